@@ -97,8 +97,7 @@ pub async fn run(host: Arc<PodHost>, mut events: Events) {
 
     let mut fencing = host.fencing.state.subscribe();
     let mut shutdown = host.lifecycle.shutdown.subscribe();
-
-    let mut following = pin!(worker.run());
+    let mut worker_loop = pin!(worker.run());
     loop {
         tokio::select! {
             event = events.recv() => match event {
@@ -107,7 +106,7 @@ pub async fn run(host: Arc<PodHost>, mut events: Events) {
             },
             _ = shutdown.changed() => shared.wake_all(),
             _ = fencing.changed() => shared.wake_all(),
-            () = &mut following => return,
+            () = &mut worker_loop => return,
         }
     }
 }
@@ -119,13 +118,13 @@ impl Worker {
         self.wait_for_quorum().await;
 
         self.shared.confirm();
-        let mut seen = self.load_all().await;
+        let mut applied_revision = self.load_all().await;
         if self.cluster.config.evicts_for_storage {
             spawn(pressure::run(self.cluster.clone(), self.host.runtime.clone(), self.shared.clone()));
         }
 
         while changes.changed().await.is_ok() {
-            seen = self.follow(&changes.view(), seen);
+            applied_revision = self.follow(&changes.view(), applied_revision);
         }
     }
 
@@ -134,7 +133,7 @@ impl Worker {
     async fn wait_for_quorum(&mut self) {
         let cluster = self.cluster.clone();
         let started_ms = clock::millis();
-        let mut loaded = None;
+        let mut loaded_revision = None;
 
         while cluster.store.linearizable().await.is_none() && !self.host.lifecycle.is_removed() {
             let Some(view) = cluster.store.local_now() else { continue };
@@ -146,9 +145,9 @@ impl Worker {
                     || !cluster.mesh.unknown_nodes().is_empty(),
             };
 
-            if situation.allows_start() && loaded != Some(view.revision()) {
+            if situation.allows_start() && loaded_revision != Some(view.revision()) {
                 self.load_unconfirmed(&view).await;
-                loaded = Some(view.revision());
+                loaded_revision = Some(view.revision());
             }
         }
     }
@@ -157,28 +156,29 @@ impl Worker {
     async fn load_unconfirmed(&mut self, view: &View) {
         // A pod that the runtime lacks may have been removed by a change that this state does not show.
         let states = self.host.runtime.pods().await.into_iter();
-        let present: BTreeSet<PodUid> =
+        let local_uids: BTreeSet<PodUid> =
             states.filter(|state| !state.released).map(|state| state.spec.uid).collect();
         let mut assigned = self.assigned_pods(view);
-        for (_, pod) in assigned.extract_if(.., |uid, _| !present.contains(uid)) {
+        for (_, pod) in assigned.extract_if(.., |uid, _| !local_uids.contains(uid)) {
             let reason = without_quorum::WaitReason::NotSetUp;
             info!(namespace = pod.namespace(), pod = pod.name(), %reason, "not starting the pod without a quorum");
         }
+
         self.restore_addresses(view, &assigned);
 
-        let mut wanted = BTreeMap::new();
+        let mut runnable_pods = BTreeMap::new();
         for (uid, pod) in assigned {
             if !self.tasks.contains_key(&uid)
                 && let Err(reason) = without_quorum::check(view, &pod)
             {
                 info!(namespace = pod.namespace(), pod = pod.name(), %reason, "not starting the pod without a quorum");
             } else {
-                wanted.insert(uid, pod);
+                runnable_pods.insert(uid, pod);
             }
         }
 
-        info!(pods = wanted.len(), "no quorum: running the pods that cannot have been replaced");
-        self.load(view, wanted);
+        info!(pods = runnable_pods.len(), "no quorum: running the pods that cannot have been replaced");
+        self.load(view, runnable_pods);
     }
 
     /// Starts tasks for all pods: those assigned to this node and those that the runtime still has.
@@ -189,7 +189,6 @@ impl Worker {
 
         // Assigned pods come first: a task that starts without an object removes its pod.
         self.load(&view, assigned);
-
         for state in self.host.runtime.pods().await {
             let uid = state.spec.uid;
             if !self.tasks.contains_key(&uid) {
@@ -226,16 +225,17 @@ impl Worker {
     }
 
     /// Gives each wanted pod to its task. The other tasks remove their pods.
-    fn load(&mut self, view: &View, wanted: BTreeMap<PodUid, Object>) {
-        let gone: Vec<PodUid> = self.tasks.keys().filter(|uid| !wanted.contains_key(uid)).cloned().collect();
+    fn load(&mut self, view: &View, desired_pods: BTreeMap<PodUid, Object>) {
+        let stale_uids: Vec<PodUid> =
+            self.tasks.keys().filter(|uid| !desired_pods.contains_key(uid)).cloned().collect();
         // Without the history, any of them may have been deleted while this node was unreachable.
-        for uid in gone {
+        for uid in stale_uids {
             self.mark_replaced(&uid, self.last_known(&uid));
             self.update_task(uid, None);
         }
 
         self.is_unreachable = is_unreachable(view.get(self.node_key().as_bytes()));
-        for (uid, pod) in wanted {
+        for (uid, pod) in desired_pods {
             self.update_task(uid, Some(pod));
         }
     }
@@ -248,9 +248,9 @@ impl Worker {
             return view.revision();
         };
 
-        let node = self.node_key();
+        let node_key = self.node_key();
         for change in changes {
-            if change.key() == node.as_bytes() {
+            if change.key() == node_key.as_bytes() {
                 self.is_unreachable = is_unreachable(change.after.as_ref());
             }
 
@@ -268,6 +268,7 @@ impl Worker {
         let before_uid = before.filter(|object| is_assigned(object)).map(|object| object.uid().to_string());
         let after = after.filter(|object| is_assigned(object));
         let after_uid = after.map(|object| object.uid().to_string());
+
         if self.is_unreachable
             && (before_uid != after_uid || after.is_some_and(is_force_deleted))
             && let Some(Ok(uid)) = before_uid.as_deref().map(PodUid::new)
@@ -323,7 +324,6 @@ impl Worker {
         let addresses = self.host.addresses.clone();
         let task_uid = uid.clone();
         info!(pod = %uid.as_str(), "starting the pod's task");
-
         spawn(async move {
             task.run().instrument(span).await;
             // The address may have been restored for a pod that never started again.

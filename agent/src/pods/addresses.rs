@@ -60,13 +60,13 @@ pub enum AddressError {
 
 impl Addresses {
     /// Loads the allocations of a previous agent.
-    pub fn open(run: &std::path::Path) -> Result<Addresses, AddressError> {
-        let directory = run.join("addresses");
+    pub fn open(run_directory: &std::path::Path) -> Result<Addresses, AddressError> {
+        let directory = run_directory.join("addresses");
         fs::create_dir_all(&directory)
             .map_err(|cause| AddressError::Record { path: directory.clone(), cause })?;
-
         let entries = fs::read_dir(&directory)
             .map_err(|cause| AddressError::Record { path: directory.clone(), cause })?;
+
         let mut state = State::default();
         for entry in entries.flatten() {
             if let (Ok(text), Ok(uid)) = (fs::read_to_string(entry.path()), entry.file_name().into_string()) {
@@ -85,8 +85,8 @@ impl Addresses {
         if state.allocated.get(uid).map_or(&[][..], Vec::as_slice) != leases {
             let path = self.directory.join(uid);
             let lines = leases.iter().map(format_lease).collect::<Vec<_>>();
-            let written = images::files::replace(&path, lines.join("\n").as_bytes(), 0o644);
-            written.map_err(|cause| AddressError::Record { path, cause })?;
+            let write_result = images::files::replace(&path, lines.join("\n").as_bytes(), 0o644);
+            write_result.map_err(|cause| AddressError::Record { path, cause })?;
             state.allocated.insert(uid.into(), leases);
         }
 
@@ -119,42 +119,49 @@ impl Addresses {
     /// other requests are served nevertheless.
     pub fn assign(&self, uid: &str, requests: &[Request]) -> Result<(), AddressError> {
         let mut state = self.state();
-        let old = state.allocated.get(uid).cloned().unwrap_or_default();
-        let mut new = Vec::<(bool, Lease)>::new();
+        let old_leases = state.allocated.get(uid).cloned().unwrap_or_default();
+        // Each lease is paired with whether its network is internal.
+        let mut new_leases = Vec::<(bool, Lease)>::new();
         let mut result = Ok(());
+
         for request in requests {
-            let existing = old.iter().find(|lease| request.cidr.contains(lease.address));
-            let Some(address) = request.fixed.or_else(|| state.choose(request, existing)) else {
+            let existing_lease = old_leases.iter().find(|lease| request.cidr.contains(lease.address));
+            let Some(address) = request.fixed.or_else(|| state.choose(request, existing_lease)) else {
                 result = Err(AddressError::Exhausted(request.block.range));
                 continue;
             };
 
             // A higher number than all others, so that a new network does not take over the default route.
-            let leases = old.iter().chain(new.iter().map(|(_, lease)| lease));
-            let used: BTreeSet<u16> = leases.map(|lease| lease.interface.number).collect();
-            let next = used.last().and_then(|last| last.checked_add(1));
-            let next = next.or_else(|| (0..u16::MAX).find(|number| !used.contains(number))).unwrap_or(0);
+            let leases = old_leases.iter().chain(new_leases.iter().map(|(_, lease)| lease));
+            let used_numbers: BTreeSet<u16> = leases.map(|lease| lease.interface.number).collect();
+            let next_number = used_numbers.last().and_then(|last| last.checked_add(1));
+            let next_number = next_number
+                .or_else(|| (0..u16::MAX).find(|number| !used_numbers.contains(number)))
+                .unwrap_or(0);
 
-            let number = existing.map_or(next, |lease| lease.interface.number);
-            new.push((
+            let number = existing_lease.map_or(next_number, |lease| lease.interface.number);
+            new_leases.push((
                 request.is_internal,
                 Lease { address, interface: Interface { number, mac: request.mac } },
             ));
         }
 
+        // A fixed address is taken away from any other pod that still has it.
         for address in requests.iter().filter_map(|request| request.fixed) {
             let has_address = |leases: &[Lease]| leases.iter().any(|lease| lease.address == address);
-            let previous =
-                state.allocated.iter().find(|(other, leases)| *other != uid && has_address(leases));
-            if let Some((other, mut leases)) = previous.map(|(other, leases)| (other.clone(), leases.clone()))
+            let holder =
+                state.allocated.iter().find(|(holder_uid, leases)| *holder_uid != uid && has_address(leases));
+            if let Some((holder_uid, mut leases)) =
+                holder.map(|(holder_uid, leases)| (holder_uid.clone(), leases.clone()))
             {
                 leases.retain(|lease| lease.address != address);
-                self.save(&mut state, &other, leases)?;
+                self.save(&mut state, &holder_uid, leases)?;
             }
         }
 
-        new.sort_by_key(|(is_internal, lease)| (*is_internal, lease.interface.number));
-        self.save(&mut state, uid, new.into_iter().map(|(_, lease)| lease).collect()).and(result)
+        // Internal networks come last, because the first lease has the default route.
+        new_leases.sort_by_key(|(is_internal, lease)| (*is_internal, lease.interface.number));
+        self.save(&mut state, uid, new_leases.into_iter().map(|(_, lease)| lease).collect()).and(result)
     }
 
     /// The address that has the pod's default route.
@@ -185,8 +192,8 @@ impl Addresses {
 
 impl State {
     fn taken(&self, block: Ipv4Net) -> BTreeSet<Ipv4Addr> {
-        let all = self.allocated.values().flatten().map(|lease| lease.address);
-        all.filter(|address| block.contains(*address)).collect()
+        let addresses = self.allocated.values().flatten().map(|lease| lease.address);
+        addresses.filter(|address| block.contains(*address)).collect()
     }
 
     fn choose(&mut self, request: &Request, existing: Option<&Lease>) -> Option<Ipv4Addr> {
@@ -249,11 +256,12 @@ mod tests {
         let run = std::env::temp_dir().join(format!("skein-leases-{}", std::process::id()));
         let addresses = Addresses::open(&run).unwrap();
 
-        let request = |second| {
-            let [cidr, range] = [16, 24].map(|length| Ipv4Net::around([10, second, 0, 0].into(), length));
+        let request = |second_octet| {
+            let [cidr, range] =
+                [16, 24].map(|length| Ipv4Net::around([10, second_octet, 0, 0].into(), length));
             Request {
                 cidr,
-                is_internal: second == 46,
+                is_internal: second_octet == 46,
                 block: block(range),
                 fixed: None,
                 previous: None,
@@ -282,16 +290,16 @@ mod tests {
     fn pods_keep_their_addresses_across_a_reboot() {
         let run = std::env::temp_dir().join(format!("skein-kept-addresses-{}", std::process::id()));
         let addresses = Addresses::open(&run).unwrap();
-        let low = |n| Ipv4Addr::new(10, 42, 3, n);
-        addresses.restore("b", low(3), BLOCK);
-        addresses.restore("a", low(2), BLOCK);
-        addresses.restore("late", low(2), BLOCK);
+        let address = |n| Ipv4Addr::new(10, 42, 3, n);
+        addresses.restore("b", address(3), BLOCK);
+        addresses.restore("a", address(2), BLOCK);
+        addresses.restore("late", address(2), BLOCK);
         addresses.restore("of another block", Ipv4Addr::new(10, 42, 4, 9), BLOCK);
         addresses.restore("on the host's network", Ipv4Addr::new(192, 0, 2, 1), BLOCK);
 
         let allocated =
             ["late", "b", "a", "of another block"].map(|uid| addresses.allocate(uid, block(BLOCK)).unwrap());
-        assert_eq!(allocated, [low(4), low(3), low(2), low(5)]);
+        assert_eq!(allocated, [address(4), address(3), address(2), address(5)]);
 
         fs::remove_dir_all(&run).unwrap();
     }
@@ -311,14 +319,14 @@ mod tests {
             "a released address is not reused at once"
         );
 
-        let again = Addresses::open(&run).unwrap();
-        assert_eq!(again.allocate("b", block(BLOCK)).unwrap(), second);
+        let reopened_addresses = Addresses::open(&run).unwrap();
+        assert_eq!(reopened_addresses.allocate("b", block(BLOCK)).unwrap(), second);
 
         for n in 0..251 {
-            again.allocate(&format!("x{n}"), block(BLOCK)).unwrap();
+            reopened_addresses.allocate(&format!("x{n}"), block(BLOCK)).unwrap();
         }
 
-        assert!(matches!(again.allocate("more", block(BLOCK)), Err(AddressError::Exhausted(_))));
+        assert!(matches!(reopened_addresses.allocate("more", block(BLOCK)), Err(AddressError::Exhausted(_))));
         fs::remove_dir_all(&run).unwrap();
     }
 }

@@ -44,10 +44,11 @@ pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
         !local_pods.iter().any(|state| state.spec.uid.as_str() == pod.uid() && !state.containers.is_empty());
     let scope = Scope::from(Pod::of(pod).spec().security_context().fs_group_change_policy());
     let view = objects.store.view();
-    let mut resolved = pod.clone();
+    let mut resolved_pod = pod.clone();
 
     for (index, volume) in Pod::of(pod).spec().volumes().enumerate() {
         let Some(claim) = claim_name(pod, volume.json()) else { continue };
+
         // A container can create device nodes in its volumes.
         if Process::of(pod)
             .is_ok_and(|process| process.devices.iter().any(|device| device.volume == volume.name()))
@@ -55,17 +56,16 @@ pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
             return Err(format!("the device {} is not a hostPath volume", volume.name()));
         }
 
-        let persistent = bound_volume(&view, pod.namespace(), &claim)?;
-        check_present(&persistent, &claim, Pod::of(pod).spec().node_name())?;
-
+        let persistent_volume = bound_volume(&view, pod.namespace(), &claim)?;
+        check_present(&persistent_volume, &claim, Pod::of(pod).spec().node_name())?;
         if is_first_start {
             check_not_deleting(&view, pod, &claim)?;
         }
 
-        let mut orphans = local_pods.iter().filter(|other| is_orphan(&view, other));
-        if let Some(other) = orphans.find(|other| may_use(runtime, other, pod.namespace(), &claim)) {
-            let namespace = &other.spec.namespace;
-            let name = &other.spec.name;
+        let mut orphans = local_pods.iter().filter(|orphan| is_orphan(&view, orphan));
+        if let Some(orphan) = orphans.find(|orphan| may_use(runtime, orphan, pod.namespace(), &claim)) {
+            let namespace = &orphan.spec.namespace;
+            let name = &orphan.spec.name;
             return Err(format!(
                 "waiting for the deleted pod {namespace}/{name} to stop: it may still write to the volume"
             ));
@@ -73,23 +73,23 @@ pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
 
         let assigns_group = is_first_start && !volume.persistent_volume_claim().read_only();
         let group = if assigns_group { volume_group(pod) } else { None };
-        let source = match super::volumes::of_nfs_volume(volume.name(), &persistent) {
+        let source = match super::volumes::of_nfs_volume(volume.name(), &persistent_volume) {
             Some(source) => source,
-            None => prepare(objects, &persistent, group.map(|group| (group, scope)))
+            None => prepare(objects, &persistent_volume, group.map(|group| (group, scope)))
                 .await
                 .map(|path| json!({"name": volume.name(), "hostPath": path}))
                 .map_err(|error| format!("the volume of persistentvolumeclaim \"{claim}\": {error}"))?,
         };
 
-        if let Some(mut item) = Pod::edit(&mut resolved).spec().volumes().items().nth(index) {
+        if let Some(mut item) = Pod::edit(&mut resolved_pod).spec().volumes().items().nth(index) {
             item.set_json(source);
         }
         if volume.persistent_volume_claim().read_only() {
-            mount_read_only(&mut resolved, volume.name());
+            mount_read_only(&mut resolved_pod, volume.name());
         }
     }
 
-    Ok(resolved)
+    Ok(resolved_pod)
 }
 
 /// Deletes a container's anonymous volumes, except those that something else uses. Their data is removed after the container.
@@ -113,9 +113,9 @@ pub async fn remove_anonymous(objects: &Objects, pod: &Object) {
 /// Keeps a pod that has never run off a claim that is being deleted: whatever it wrote would be lost.
 fn check_not_deleting(view: &View, pod: &Object, claim: &str) -> Result<(), String> {
     let has_run = Pod::of(pod).status().container_statuses().any(|status| !status.container_id().is_empty());
-    let stored = view.get(claim_key(pod.namespace(), claim).as_bytes()).and_then(shared_object);
+    let stored_claim = view.get(claim_key(pod.namespace(), claim).as_bytes()).and_then(shared_object);
 
-    if !has_run && stored.is_some_and(|stored| stored.is_deleting()) {
+    if !has_run && stored_claim.is_some_and(|stored_claim| stored_claim.is_deleting()) {
         return Err(format!(
             "persistentvolumeclaim \"{claim}\" is being deleted: delete this pod, then create the claim again"
         ));
@@ -152,37 +152,36 @@ fn check_present(volume: &Object, claim: &str, node: &str) -> Result<(), String>
 
 /// Whether a pod on this node mounts the claim, or its object is unknown.
 pub fn may_use(runtime: &Runtime, state: &PodState, namespace: &str, claim: &str) -> bool {
-    let mounts = |pod: Object| claim_names(&pod).iter().any(|name| name == claim);
-    state.spec.namespace == namespace && super::replaced::saved(runtime, &state.spec.uid).is_none_or(mounts)
+    let mounts_claim = |pod: Object| claim_names(&pod).iter().any(|name| name == claim);
+    state.spec.namespace == namespace
+        && super::replaced::saved(runtime, &state.spec.uid).is_none_or(mounts_claim)
 }
 
 /// Whether a pod still runs on this node although its object is gone.
 fn is_orphan(view: &View, pod: &PodState) -> bool {
     let entry = view.get(keys::object(Pod::KIND, &pod.spec.namespace, &pod.spec.name).as_bytes());
-    let stored = entry.and_then(read_object);
+    let stored_pod = entry.and_then(read_object);
     pod.containers.iter().any(|container| matches!(container.status, ContainerStatus::Running(_)))
-        && stored.is_none_or(|stored| stored.uid() != pod.spec.uid.as_str())
+        && stored_pod.is_none_or(|stored_pod| stored_pod.uid() != pod.spec.uid.as_str())
 }
 
 fn mount_read_only(pod: &mut Object, volume: &str) {
-    let protect = |mut mounts: Edit<'_, List<'_, VolumeMount<'_>>>| {
-        let matching = mounts.items().filter(|mount| mount.view().name() == volume);
-        for mut mount in matching {
+    let set_read_only = |mut mounts: Edit<'_, List<'_, VolumeMount<'_>>>| {
+        let volume_mounts = mounts.items().filter(|mount| mount.view().name() == volume);
+        for mut mount in volume_mounts {
             mount.read_only().set(true);
         }
     };
 
     let mut pod = Pod::edit(pod);
     for mut container in pod.spec().containers().items() {
-        protect(container.volume_mounts());
+        set_read_only(container.volume_mounts());
     }
-
     for mut container in pod.spec().init_containers().items() {
-        protect(container.volume_mounts());
+        set_read_only(container.volume_mounts());
     }
-
     for mut container in pod.spec().ephemeral_containers().items() {
-        protect(container.volume_mounts());
+        set_read_only(container.volume_mounts());
     }
 }
 

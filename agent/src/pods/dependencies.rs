@@ -54,9 +54,9 @@ pub fn of(pod: &Object, view: &View, obstacles: Obstacles) -> Dependencies {
         store_keys.extend(kind.map(|kind| keys::object(kind, pod.namespace(), owner.name())));
     }
 
-    let by_digest = pod.annotation_is_true(containers::CONTAINER)
+    let may_use_digest = pod.annotation_is_true(containers::CONTAINER)
         || all_containers(pod).any(|container| container.image().contains('@'));
-    Dependencies { keys: store_keys, all_images: obstacles.has_failed && by_digest }
+    Dependencies { keys: store_keys, all_images: obstacles.has_failed && may_use_digest }
 }
 
 /// The names of the pod's pull secrets, or of its ServiceAccount's if it has none.
@@ -100,8 +100,8 @@ mod tests {
 
     fn names(pod: &Object, kind: &api::Kind, obstacles: Obstacles) -> String {
         let prefix = keys::prefix(kind, Some("n"));
-        let found = dependencies(pod, obstacles);
-        found.keys.iter().filter_map(|key| key.strip_prefix(&prefix)).collect::<Vec<_>>().join(" ")
+        let pod_dependencies = dependencies(pod, obstacles);
+        pod_dependencies.keys.iter().filter_map(|key| key.strip_prefix(&prefix)).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
@@ -137,13 +137,13 @@ mod tests {
 
     #[test]
     fn other_images_matter_only_to_a_pod_that_may_wait_for_a_digest() {
-        let mut tagged = pod(json!({"containers": [{"image": "nginx"}]}));
-        let found = dependencies(&tagged, FAILED);
+        let mut tagged_pod = pod(json!({"containers": [{"image": "nginx"}]}));
+        let pod_dependencies = dependencies(&tagged_pod, FAILED);
         let key = keys::object(Image::KIND, "", &object_names("docker.io/library/nginx:latest")[0]);
-        assert!(found.keys.contains(&key) && !found.all_images);
+        assert!(pod_dependencies.keys.contains(&key) && !pod_dependencies.all_images);
 
-        tagged.set_annotation(containers::CONTAINER, "true");
-        for pod in [tagged, pod(json!({"containers": [{"image": "nginx@sha256:12"}]}))] {
+        tagged_pod.set_annotation(containers::CONTAINER, "true");
+        for pod in [tagged_pod, pod(json!({"containers": [{"image": "nginx@sha256:12"}]}))] {
             assert!(dependencies(&pod, FAILED).all_images);
             assert!(!dependencies(&pod, Obstacles::default()).all_images);
         }

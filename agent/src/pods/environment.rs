@@ -31,13 +31,14 @@ pub fn environment(
     let is_docker_style =
         pod.annotation_is_true(containers::CONTAINER) || pod.label(docker_compat::stack::STACK).is_some();
     if !is_docker_style && !services.iter().any(|service| service.name() == "kubernetes") {
-        let api = (context.services)("default").into_iter().find(|service| service.name() == "kubernetes");
-        services.extend(api);
+        let api_service =
+            (context.services)("default").into_iter().find(|service| service.name() == "kubernetes");
+        services.extend(api_service);
     }
-
     env.extend(services.iter().flat_map(service_variables));
-    let set = |env: &mut Vec<(String, String)>, name: String, value: String| {
-        env.retain(|(known, _)| *known != name);
+
+    let set_variable = |env: &mut Vec<(String, String)>, name: String, value: String| {
+        env.retain(|(existing_name, _)| *existing_name != name);
         env.push((name, value));
     };
 
@@ -49,7 +50,7 @@ pub fn environment(
 
         for (key, value) in entries(reference, context)? {
             if let Ok(value) = String::from_utf8(value) {
-                set(&mut env, format!("{}{key}", source.prefix()), value);
+                set_variable(&mut env, format!("{}{key}", source.prefix()), value);
             }
         }
     }
@@ -60,7 +61,7 @@ pub fn environment(
             _ => Some(expand_variables(variable.value().unwrap_or(""), &env)),
         };
         if let Some(value) = value {
-            set(&mut env, variable.name().into(), value);
+            set_variable(&mut env, variable.name().into(), value);
         }
     }
 
@@ -74,13 +75,13 @@ fn service_variables(service: &Object) -> Vec<(String, String)> {
     if matches!(address, "" | "None") {
         return Vec::new();
     }
-    let Some(first) = spec.ports().next() else { return Vec::new() };
+    let Some(first_port) = spec.ports().next() else { return Vec::new() };
 
-    let upper = |text: &str| text.to_uppercase().replace('-', "_");
-    let name = upper(service.name());
+    let to_variable_name = |text: &str| text.to_uppercase().replace('-', "_");
+    let name = to_variable_name(service.name());
     let mut variables = vec![
         (format!("{name}_SERVICE_HOST"), address.to_string()),
-        (format!("{name}_SERVICE_PORT"), first.port().to_string()),
+        (format!("{name}_SERVICE_PORT"), first_port.port().to_string()),
     ];
 
     for (index, port) in spec.ports().enumerate() {
@@ -88,7 +89,7 @@ fn service_variables(service: &Object) -> Vec<(String, String)> {
         let protocol = port.protocol().or(Protocol::TCP).as_str();
 
         if let Some(port_name) = non_empty(port.name()) {
-            variables.push((format!("{name}_SERVICE_PORT_{}", upper(port_name)), number.clone()));
+            variables.push((format!("{name}_SERVICE_PORT_{}", to_variable_name(port_name)), number.clone()));
         }
 
         let url = format!("{}://{address}:{number}", protocol.to_lowercase());
@@ -96,12 +97,12 @@ fn service_variables(service: &Object) -> Vec<(String, String)> {
             variables.push((format!("{name}_PORT"), url.clone()));
         }
 
-        let link = format!("{name}_PORT_{number}_{protocol}");
+        let link_prefix = format!("{name}_PORT_{number}_{protocol}");
         variables.extend([
-            (format!("{link}_PROTO"), protocol.to_lowercase()),
-            (format!("{link}_PORT"), number),
-            (format!("{link}_ADDR"), address.to_string()),
-            (link, url),
+            (format!("{link_prefix}_PROTO"), protocol.to_lowercase()),
+            (format!("{link_prefix}_PORT"), number),
+            (format!("{link_prefix}_ADDR"), address.to_string()),
+            (link_prefix, url),
         ]);
     }
 
@@ -113,11 +114,11 @@ fn entries(
     reference: Reference<'_>,
     context: &PodContext<'_>,
 ) -> Result<BTreeMap<String, Vec<u8>>, SpecError> {
-    let found = match reference.kind {
-        DataKind::Secret => (context.secret)(reference.name).map(|found| secret_data(&found)),
-        DataKind::ConfigMap => (context.config_map)(reference.name).map(|found| text_data(&found)),
+    let source = match reference.kind {
+        DataKind::Secret => (context.secret)(reference.name).map(|source| secret_data(&source)),
+        DataKind::ConfigMap => (context.config_map)(reference.name).map(|source| text_data(&source)),
     };
-    or_missing(found, reference)
+    or_missing(source, reference)
 }
 
 fn value_from(
@@ -169,11 +170,14 @@ pub fn downward_api_value(
     }
 
     let spec = Pod::of(pod).spec();
-    let named = non_empty(resource_ref.container_name());
-    let found =
-        spec.containers().chain(spec.init_containers()).find(|candidate| Some(candidate.name()) == named);
+    let container_name = non_empty(resource_ref.container_name());
+    let named_container = spec
+        .containers()
+        .chain(spec.init_containers())
+        .find(|candidate| Some(candidate.name()) == container_name);
     let resource = resource_ref.resource();
-    let amount = found.or(container).and_then(|container| resource_amount(container, resource, context));
+    let amount =
+        named_container.or(container).and_then(|container| resource_amount(container, resource, context));
     let amount =
         amount.ok_or_else(|| SpecError::Unsupported { what: format!("resourceFieldRef {resource}") })?;
 
@@ -207,11 +211,11 @@ fn resource_amount(container: Container<'_>, resource: &str, context: &PodContex
 }
 
 fn field(pod: &Object, path: &str, context: &PodContext<'_>) -> Option<String> {
-    let keyed = |prefix: &str| path.strip_prefix(prefix).and_then(|rest| rest.strip_suffix("']"));
-    if let Some(key) = keyed("metadata.labels['") {
+    let key_after = |prefix: &str| path.strip_prefix(prefix).and_then(|rest| rest.strip_suffix("']"));
+    if let Some(key) = key_after("metadata.labels['") {
         return Some(pod.label(key).unwrap_or("").into());
     }
-    if let Some(key) = keyed("metadata.annotations['") {
+    if let Some(key) = key_after("metadata.annotations['") {
         return Some(pod.annotation(key).unwrap_or("").into());
     }
 
@@ -239,29 +243,30 @@ fn format_map(map: Map<'_, &str>) -> String {
 
 /// `$(NAME)` becomes the variable's value, `$$(NAME)` stays as `$(NAME)`, unknown names stay as they are.
 pub fn expand_variables(text: &str, env: &[(String, String)]) -> String {
-    let mut out = String::new();
+    let mut expansion = String::new();
     let mut rest = text;
-    while let Some(at) = rest.find('$') {
-        out.push_str(&rest[..at]);
-        rest = &rest[at..];
+    while let Some(dollar_index) = rest.find('$') {
+        expansion.push_str(&rest[..dollar_index]);
+        rest = &rest[dollar_index..];
 
         if let Some(tail) = rest.strip_prefix("$$") {
-            out.push('$');
+            expansion.push('$');
             rest = tail;
         } else if let Some((name, tail)) = rest.strip_prefix("$(").and_then(|inner| inner.split_once(')')) {
-            match env.iter().find(|(known, _)| known == name) {
-                Some((_, value)) => out.push_str(value),
-                None => out.push_str(&rest[..name.len() + 3]),
+            match env.iter().find(|(existing_name, _)| existing_name == name) {
+                Some((_, value)) => expansion.push_str(value),
+                // The name with its `$(` and `)`.
+                None => expansion.push_str(&rest[..name.len() + 3]),
             }
             rest = tail;
         } else {
-            out.push('$');
+            expansion.push('$');
             rest = &rest[1..];
         }
     }
 
-    out.push_str(rest);
-    out
+    expansion.push_str(rest);
+    expansion
 }
 
 #[cfg(test)]
@@ -325,10 +330,10 @@ mod tests {
 
     #[test]
     fn only_text_entries_of_a_secret_become_variables() {
-        let of = |key: &str| json!({"env": [{"name": "A", "valueFrom": {"secretKeyRef": {"name": "s", "key": key}}}]});
-        assert!(env_of(of("p")).unwrap().contains(&("A".into(), "hunter2".into())));
-        assert!(env_of(of("b")).unwrap_err().to_string().contains("mount it as a file"));
-        assert_eq!(env_of(of("x")).unwrap_err().to_string(), "secret \"s\" has no key \"x\"");
+        let container_with_key = |key: &str| json!({"env": [{"name": "A", "valueFrom": {"secretKeyRef": {"name": "s", "key": key}}}]});
+        assert!(env_of(container_with_key("p")).unwrap().contains(&("A".into(), "hunter2".into())));
+        assert!(env_of(container_with_key("b")).unwrap_err().to_string().contains("mount it as a file"));
+        assert_eq!(env_of(container_with_key("x")).unwrap_err().to_string(), "secret \"s\" has no key \"x\"");
     }
 
     #[test]
@@ -345,7 +350,9 @@ mod tests {
     #[test]
     fn services_are_named_as_kubernetes_names_them() {
         let env = env_of(json!({"env": [{"name": "URL", "value": "$(MY_DB_PORT)"}]})).unwrap();
-        let value = |name: &str| env.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str());
+        let value = |name: &str| {
+            env.iter().find(|(existing_name, _)| existing_name == name).map(|(_, value)| value.as_str())
+        };
         assert_eq!(value("MY_DB_SERVICE_HOST"), Some("10.43.1.2"));
         assert_eq!(value("MY_DB_SERVICE_PORT"), Some("5432"));
         assert_eq!(value("MY_DB_SERVICE_PORT_SQL"), Some("5432"));
@@ -378,7 +385,7 @@ mod tests {
 
     #[test]
     fn resources_are_divided_and_rounded_up() {
-        let of = |resource: &str, divisor: Option<&str>| {
+        let resource_value = |resource: &str, divisor: Option<&str>| {
             let mut reference = json!({"resource": resource});
             if let Some(divisor) = divisor {
                 reference["divisor"] = json!(divisor);
@@ -392,9 +399,9 @@ mod tests {
             env.unwrap().into_iter().find(|(name, _)| name == "A").unwrap().1
         };
 
-        assert_eq!(of("limits.cpu", None), "2");
-        assert_eq!(of("limits.cpu", Some("1m")), "1500");
-        assert_eq!(of("limits.memory", Some("1Mi")), "100");
-        assert_eq!(of("requests.memory", None), "0");
+        assert_eq!(resource_value("limits.cpu", None), "2");
+        assert_eq!(resource_value("limits.cpu", Some("1m")), "1500");
+        assert_eq!(resource_value("limits.memory", Some("1Mi")), "100");
+        assert_eq!(resource_value("requests.memory", None), "0");
     }
 }

@@ -64,7 +64,8 @@ pub async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, fencing: Arc<Fenc
     let mut changes = cluster.store.subscribe().kinds(&[Pod::KIND]).kinds(&fencing::INPUTS).membership();
     let mut stopping = fencing.is_stopping.subscribe();
     let mut driver = Driver { cluster, runtime, fencing, leases, guard_error: None, next_relay: 0 };
-    let mut due = 0;
+    let mut renewal_due_ms = 0;
+
     loop {
         let view = changes.view();
         let is_stopping = *stopping.borrow_and_update();
@@ -73,10 +74,10 @@ pub async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, fencing: Arc<Fenc
 
         // While the guard fails, the record stays outdated; that is retried at the interval.
         let is_outdated = driver.leases.is_outdated(&view, can_guard) && driver.guard_error.is_none();
-        let is_due =
-            clock::millis() >= due && (!driver.leases.deadlines().is_empty() || driver.guard_error.is_some());
+        let is_due = clock::millis() >= renewal_due_ms
+            && (!driver.leases.deadlines().is_empty() || driver.guard_error.is_some());
         if is_outdated || is_due || (is_stopping && driver.leases.is_armed()) {
-            due = clock::millis() + timing::LEASE_RENEWAL.as_millis() as u64;
+            renewal_due_ms = clock::millis() + timing::LEASE_RENEWAL.as_millis() as u64;
             driver.renew(can_guard).await;
         }
 
@@ -84,12 +85,15 @@ pub async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, fencing: Arc<Fenc
 
         // A slow renewal has used up the interval before the next one.
         let has_leases = !driver.leases.deadlines().is_empty();
-        let wake_at =
-            if has_leases { due } else { clock::millis() + timing::LEASE_RENEWAL.as_millis() as u64 };
+        let wake_at_ms = if has_leases {
+            renewal_due_ms
+        } else {
+            clock::millis() + timing::LEASE_RENEWAL.as_millis() as u64
+        };
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             _ = stopping.changed() => {}
-            () = sleep_until(wake_at) => {}
+            () = sleep_until(wake_at_ms) => {}
         }
     }
 }
@@ -116,11 +120,11 @@ impl Driver {
         let started_ms = clock::millis();
         let store = self.cluster.store.clone();
         let mut own_read = pin!(timeout(timing::LEASE_OWN_READ, store.linearizable()));
-        let mut relay_due = started_ms + timing::LEASE_RELAY_DELAY.as_millis() as u64;
+        let mut relay_due_ms = started_ms + timing::LEASE_RELAY_DELAY.as_millis() as u64;
 
         let view = loop {
             let relayed_read = async {
-                sleep_until(relay_due).await;
+                sleep_until(relay_due_ms).await;
                 let relay_started_ms = clock::millis();
                 (relay_started_ms, self.relay().await)
             };
@@ -135,7 +139,7 @@ impl Driver {
             }
             // Also without a renewal: a guard that was killed is started again.
             let _ = self.update_guard().await;
-            relay_due = relay_started_ms + timing::LEASE_RENEWAL.as_millis() as u64;
+            relay_due_ms = relay_started_ms + timing::LEASE_RENEWAL.as_millis() as u64;
         };
 
         if let Ok(Some(view)) = view {
@@ -151,19 +155,19 @@ impl Driver {
                 warn!(%error, "cannot start the fencing guard: this node's fenced pods will not be replaced automatically");
             }
 
+            // Without a guard, the record must not promise that this node freezes its pods.
             update = self.leases.renew(started_ms, view, false);
             let _ = self.update_guard().await;
         }
-
         self.guard_error = error;
 
         if let Some(RecordUpdate { key, revision, node }) = update {
             let write = TransactionBuilder::new().expect_revision(&key, revision.0).put(&key, node.to_vec());
             let store = self.cluster.store.clone();
-            let written = clock::spawn(async move { store.transact(write.build(), None).await });
+            let write_task = clock::spawn(async move { store.transact(write.build(), None).await });
 
             // A slow write must not delay the next renewal. Whatever its outcome, a later read shows it.
-            let _ = timeout(timing::LEASE_RENEWAL, written).await;
+            let _ = timeout(timing::LEASE_RENEWAL, write_task).await;
         }
     }
 
@@ -199,12 +203,12 @@ impl Driver {
     /// Hands the deadlines to the guard, and counts the pods that this thaws.
     async fn update_guard(&mut self) -> std::io::Result<()> {
         let runtime = &self.runtime;
-        let existing: BTreeSet<String> =
+        let local_uids: BTreeSet<String> =
             runtime.pods().await.iter().map(|pod| pod.spec.uid.to_string()).collect();
-        self.leases.prune_deadlines(|uid| existing.contains(uid));
+        self.leases.prune_deadlines(|uid| local_uids.contains(uid));
 
-        let before = runtime.deadlines();
-        if before.is_empty() && self.leases.deadlines().is_empty() {
+        let old_deadlines = runtime.deadlines();
+        if old_deadlines.is_empty() && self.leases.deadlines().is_empty() {
             return Ok(());
         }
 
@@ -212,23 +216,24 @@ impl Driver {
         let deadlines: BTreeMap<PodUid, u64> = deadlines
             .filter_map(|(uid, deadline)| Some((PodUid::new(uid.as_str()).ok()?, *deadline)))
             .collect();
-        let now = clock::millis();
 
+        let now = clock::millis();
         // Announced before the guard acts, so that no pod task sees a thawed pod with its old probe results.
         self.fencing.state.send_if_modified(|state| {
-            state.thaws.retain(|uid, _| existing.contains(uid));
-            let thawed = before
+            state.thaws.retain(|uid, _| local_uids.contains(uid));
+            let thawed_pods = old_deadlines
                 .iter()
                 .filter(|(uid, old)| **old <= now && deadlines.get(uid).is_none_or(|new| *new > now));
-            for (uid, _) in thawed.filter(|(uid, _)| existing.contains(uid.as_str())) {
+            for (uid, _) in thawed_pods.filter(|(uid, _)| local_uids.contains(uid.as_str())) {
                 info!(pod = %uid, "lease renewed: thawing the pod");
                 *state.thaws.entry(uid.to_string()).or_default() += 1;
             }
 
+            // The pod tasks are woken below, once the guard has acted.
             false
         });
 
-        let is_thawing = before.values().any(|deadline| *deadline <= now);
+        let is_thawing = old_deadlines.values().any(|deadline| *deadline <= now);
         let result = runtime.set_deadlines(deadlines).await;
         self.fencing.state.send_if_modified(|_| is_thawing);
 

@@ -25,9 +25,9 @@ pub fn first_container(pod: &Object) -> Container<'_> {
 /// A container's entry in the pod's status; empty if there is none.
 pub fn reported_status<'a>(pod: &'a Object, name: &str) -> ContainerStatus<'a> {
     let status = Pod::of(pod).status();
-    let others = status.init_container_statuses().chain(status.ephemeral_container_statuses());
-    let found = status.container_statuses().chain(others).find(|status| status.name() == name);
-    found.unwrap_or(ContainerStatus::new(&Value::Null))
+    let other_statuses = status.init_container_statuses().chain(status.ephemeral_container_statuses());
+    let entry = status.container_statuses().chain(other_statuses).find(|status| status.name() == name);
+    entry.unwrap_or(ContainerStatus::new(&Value::Null))
 }
 
 /// Whether an init container keeps running alongside the main containers.

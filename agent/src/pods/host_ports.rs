@@ -35,13 +35,13 @@ pub fn mappings(pod: &Object, agent_ports: AgentPorts) -> Result<Vec<PortMapping
         }
     }
 
-    let mut found = Vec::new();
+    let mut port_mappings = Vec::new();
     for port in spec.ports() {
         if let Some(host_port) = port_number("hostPort", port.host_port())? {
-            found.push(mapping(port, host_port, agent_ports)?);
+            port_mappings.push(mapping(port, host_port, agent_ports)?);
         }
     }
-    Ok(found)
+    Ok(port_mappings)
 }
 
 fn mapping(
@@ -64,11 +64,11 @@ fn mapping(
         },
     };
 
-    let reserved = match protocol {
+    let reserved_ports = match protocol {
         PortProtocol::Tcp => vec![agent_ports.api],
         PortProtocol::Udp => vec![agent_ports.mesh, agent_ports.vxlan],
     };
-    if reserved.contains(&host_port) {
+    if reserved_ports.contains(&host_port) {
         let message =
             format!("hostPort {host_port} is reserved for skein on every node: choose another port");
         return Err(SpecError::Invalid(message));
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn host_ports_of_both_protocols_are_mapped() {
-        let found = of(json!([
+        let port_mappings = of(json!([
             {"containerPort": 80, "hostPort": 8080},
             {"containerPort": 53, "hostPort": 6443, "protocol": "UDP", "hostIP": "0.0.0.0"},
             {"containerPort": 81, "hostPort": 8081, "hostIP": "127.0.0.1"},
@@ -115,7 +115,7 @@ mod tests {
         };
 
         assert_eq!(
-            found,
+            port_mappings,
             Ok(vec![
                 mapping(PortProtocol::Tcp, 8080, 80, None),
                 mapping(PortProtocol::Udp, 6443, 53, None),
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn unavailable_port_is_named_in_the_error() {
-        for (port, words) in [
+        for (port, expected_message) in [
             (
                 json!({"containerPort": 1, "hostPort": 2, "protocol": "SCTP"}),
                 "hostPort 2 with protocol SCTP is not supported",
@@ -149,7 +149,7 @@ mod tests {
             (json!({"containerPort": 70_000, "hostPort": 2}), "containerPort 70000 is not a valid port"),
         ] {
             let message = of(json!([port])).unwrap_err();
-            assert!(message.contains(words), "{message}");
+            assert!(message.contains(expected_message), "{message}");
         }
     }
 

@@ -14,24 +14,24 @@ use super::spec::SpecError;
 const MAX_DEFAULT_PIDS: u64 = 32_768;
 
 /// The pod's annotation, else the agent's setting, else a quarter of what the kernel allows. None is unlimited.
-pub fn pids(pod: &Object, configured: Option<i64>) -> Result<Option<u64>, SpecError> {
+pub fn pids(pod: &Object, agent_limit: Option<i64>) -> Result<Option<u64>, SpecError> {
     let invalid = |text| {
         SpecError::Invalid(format!(
             "invalid {} {text:?}: use a number, or -1 for no limit",
             containers::PIDS_LIMIT
         ))
     };
-
-    let annotated =
+    let annotation_limit =
         pod.annotation(containers::PIDS_LIMIT).map(|text| text.parse().map_err(|_| invalid(text)));
-    Ok(match annotated.transpose()?.or(configured) {
+
+    Ok(match annotation_limit.transpose()?.or(agent_limit) {
         // The kernel rejects values above its highest PID.
         Some(limit) => u64::try_from(limit.min(1 << 22)).ok().filter(|limit| *limit > 0),
         None => {
-            let read =
+            let read_kernel_limit =
                 |name| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse().ok();
-            let kernel = ["pid_max", "threads-max"].into_iter().filter_map(read);
-            Some(kernel.map(|limit: u64| limit / 4).fold(MAX_DEFAULT_PIDS, u64::min))
+            let kernel_limits = ["pid_max", "threads-max"].into_iter().filter_map(read_kernel_limit);
+            Some(kernel_limits.map(|limit: u64| limit / 4).fold(MAX_DEFAULT_PIDS, u64::min))
         }
     })
 }
@@ -67,14 +67,17 @@ pub fn storage_request(pod: &Object) -> u64 {
 fn pod_total(pod: &Object, amount: fn(ResourceRequirements<'_>) -> u64) -> u64 {
     let spec = Pod::of(pod).spec();
     let amount = |container: Container<'_>| amount(container.resources());
-    let lasting = spec.containers().chain(spec.init_containers().filter(|init| is_sidecar(*init)));
-    spec.init_containers().map(amount).fold(lasting.map(amount).fold(0, u64::saturating_add), u64::max)
+    let long_running_containers =
+        spec.containers().chain(spec.init_containers().filter(|init| is_sidecar(*init)));
+    spec.init_containers()
+        .map(amount)
+        .fold(long_running_containers.map(amount).fold(0, u64::saturating_add), u64::max)
 }
 
 /// The eviction message, if a container or the whole pod is above its limit.
 pub fn eviction_message(pod: &Object, usage: &StorageUsage) -> Option<String> {
     let spec = Pod::of(pod).spec();
-    let mut total = usage.volumes;
+    let mut total_bytes = usage.volumes;
     for container in spec.containers().chain(spec.init_containers()) {
         let Some(entry) = usage.containers.iter().find(|entry| container.name() == entry.name.as_str())
         else {
@@ -82,22 +85,21 @@ pub fn eviction_message(pod: &Object, usage: &StorageUsage) -> Option<String> {
         };
 
         let name = &entry.name;
-        let used = entry.layer + entry.logs;
-
+        let used_bytes = entry.layer + entry.logs;
         let limit = storage(container.resources().limits());
-        if limit > 0 && used > limit {
+        if limit > 0 && used_bytes > limit {
             return Some(format!(
-                "Container {name} uses {used} bytes, more than its ephemeral-storage limit of {limit}."
+                "Container {name} uses {used_bytes} bytes, more than its ephemeral-storage limit of {limit}."
             ));
         }
 
-        total += used;
+        total_bytes += used_bytes;
     }
 
     let limit = storage_limit(pod);
-    (limit > 0 && total > limit).then(|| {
+    (limit > 0 && total_bytes > limit).then(|| {
         format!(
-            "The pod uses {total} bytes, more than its containers' total ephemeral-storage limit of {limit}."
+            "The pod uses {total_bytes} bytes, more than its containers' total ephemeral-storage limit of {limit}."
         )
     })
 }

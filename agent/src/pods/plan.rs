@@ -144,21 +144,21 @@ pub fn should_restart(policy: RestartPolicy<'_>, code: i32) -> bool {
 }
 
 /// The delay before the next restart, after `restart_streak` consecutive restarts.
-pub fn back_off(streak: u32, ran_for: i64) -> i64 {
-    if streak == 0 || ran_for >= BACK_OFF_RESET_MS {
+pub fn back_off(streak: u32, ran_for_ms: i64) -> i64 {
+    if streak == 0 || ran_for_ms >= BACK_OFF_RESET_MS {
         return 0;
     }
     INITIAL_BACK_OFF_MS.saturating_mul(1 << (streak - 1).min(10)).min(MAX_BACK_OFF_MS)
 }
 
 /// Docker's back-off: from a tenth of a second to a minute, and none after a run of ten seconds.
-fn docker_back_off(streak: u32, ran_for: i64) -> i64 {
-    if ran_for >= 10_000 { 0 } else { (100 << streak.min(10)).min(60_000) }
+fn docker_back_off(streak: u32, ran_for_ms: i64) -> i64 {
+    if ran_for_ms >= 10_000 { 0 } else { (100 << streak.min(10)).min(60_000) }
 }
 
 /// The streak after restarting a container that exited by itself.
-pub fn next_restart_streak(before: u32, ran_for: i64) -> u32 {
-    if ran_for >= BACK_OFF_RESET_MS { 1 } else { before.saturating_add(1) }
+pub fn next_restart_streak(streak: u32, ran_for_ms: i64) -> u32 {
+    if ran_for_ms >= BACK_OFF_RESET_MS { 1 } else { streak.saturating_add(1) }
 }
 
 /// The attempt number for a container that the runtime does not know. It continues after the one in the status.
@@ -176,10 +176,10 @@ fn first_attempt(pod: &Object, name: &str) -> u32 {
 /// Decides for a pod that should run here; `None` when its object is gone.
 pub fn next(pod: Option<&Object>, facts: &ObservedPod) -> Step {
     let is_busy = facts.has_activity(Activity::Starting) || facts.has_activity(Activity::Stopping);
-    let paused = pod.is_some_and(|pod| wants_pause(pod, facts));
+    let should_pause = pod.is_some_and(|pod| wants_pause(pod, facts));
 
     match reconcile(pod, facts) {
-        Step::Wait { .. } if paused != facts.paused && !is_busy => Step::Pause(paused),
+        Step::Wait { .. } if should_pause != facts.paused && !is_busy => Step::Pause(should_pause),
         step @ (Step::Start { .. } | Step::Discard { .. } | Step::Stop { .. } | Step::Wait { .. }) => step,
         // The other steps change the whole pod.
         _ if is_busy => Step::Wait { until: None },
@@ -227,10 +227,10 @@ pub fn stops_all(pod: Option<&Object>, facts: &ObservedPod) -> bool {
 /// Whether a user has paused the attempt that is running.
 fn wants_pause(pod: &Object, facts: &ObservedPod) -> bool {
     let name = first_container(pod).name();
-    let is_paused = |id, fact: &ObservedContainer| {
-        fact.name == name
-            && matches!(fact.state, ContainerState::Running { .. })
-            && id == container_id(pod, name, fact.attempt)
+    let is_paused = |id, observed_container: &ObservedContainer| {
+        observed_container.name == name
+            && matches!(observed_container.state, ContainerState::Running { .. })
+            && id == container_id(pod, name, observed_container.attempt)
     };
 
     if !pod.annotation_is_true(containers::CONTAINER) {
@@ -238,7 +238,7 @@ fn wants_pause(pod: &Object, facts: &ObservedPod) -> bool {
     }
 
     let id = pod.annotation(lifecycle::PAUSE);
-    id.is_some_and(|id| facts.containers.iter().any(|fact| is_paused(id, fact)))
+    id.is_some_and(|id| facts.containers.iter().any(|observed_container| is_paused(id, observed_container)))
 }
 
 /// The ID of one attempt of a container.
@@ -248,6 +248,7 @@ pub fn container_id(pod: &Object, name: &str, attempt: u32) -> String {
 
 fn reconcile(pod: Option<&Object>, facts: &ObservedPod) -> Step {
     match pod {
+        // The object is gone: there is no grace period, and nothing to delete afterwards.
         None => plan_removal(None, facts, 0, false),
         Some(pod) if pod.is_deleting() => plan_removal(Some(pod), facts, remaining_grace(pod, facts), true),
         Some(pod) if is_terminal(pod) => plan_ended(pod, facts),
@@ -284,8 +285,8 @@ pub fn is_terminal(pod: &Object) -> bool {
 /// The next containers to stop: all but sidecars, then the sidecars one by one in reverse order.
 fn next_stop(pod: Option<&Object>, facts: &ObservedPod, grace_seconds: i64) -> Option<Step> {
     let is_running = |name: &str| {
-        let found = facts.containers.iter().find(|container| container.name == name);
-        found.is_some_and(|container| matches!(container.state, ContainerState::Running { .. }))
+        let container_state = facts.containers.iter().find(|container| container.name == name);
+        container_state.is_some_and(|container| matches!(container.state, ContainerState::Running { .. }))
     };
 
     let init = pod.into_iter().flat_map(|pod| Pod::of(pod).spec().init_containers());
@@ -317,12 +318,12 @@ fn remaining_grace(pod: &Object, facts: &ObservedPod) -> i64 {
     remaining.clamp(grace.min(LAST_GRACE_SECONDS), grace)
 }
 
-fn plan_removal(pod: Option<&Object>, facts: &ObservedPod, grace_seconds: i64, forget: bool) -> Step {
+fn plan_removal(pod: Option<&Object>, facts: &ObservedPod, grace_seconds: i64, deletes_object: bool) -> Step {
     if let Some(stop) = next_stop(pod, facts, grace_seconds) {
         stop
     } else if facts.known {
         Step::Remove
-    } else if forget {
+    } else if deletes_object {
         Step::Forget
     } else {
         Step::Wait { until: None }
@@ -370,7 +371,11 @@ fn has_finished(pod: &Object, facts: &ObservedPod) -> bool {
     let spec = Pod::of(pod).spec();
     let policy = spec.restart_policy();
     let last_code = |container: Container<'_>, policy: RestartPolicy<'_>| {
-        facts.containers.iter().find(|fact| fact.name == container.name())?.final_exit_code(policy)
+        facts
+            .containers
+            .iter()
+            .find(|observed_container| observed_container.name == container.name())?
+            .final_exit_code(policy)
     };
 
     spec.init_containers()
@@ -383,22 +388,23 @@ fn plan_running(pod: &Object, facts: &ObservedPod) -> Step {
     let policy = spec.restart_policy();
 
     // Once a main container has started, the others do not wait for a restarting sidecar.
-    let main_started =
-        spec.containers().any(|main| facts.containers.iter().any(|fact| fact.name == main.name()));
-    let mut earliest: Option<i64> = None;
+    let main_started = spec
+        .containers()
+        .any(|main| facts.containers.iter().any(|observed_container| observed_container.name == main.name()));
+    let mut earliest_wake_ms: Option<i64> = None;
     for container in spec.init_containers() {
         let name = container.name();
         match plan_container(pod, name, init_policy(policy, container), facts) {
             ContainerPlan::Done => {}
             ContainerPlan::Do(step) => return step,
-            ContainerPlan::Starting => return Step::Wait { until: earliest },
+            ContainerPlan::Starting => return Step::Wait { until: earliest_wake_ms },
             ContainerPlan::Later(until)
                 if is_sidecar(container) && (main_started || has_started(name, facts)) =>
             {
-                earliest = earliest.into_iter().chain(until).min();
+                earliest_wake_ms = earliest_wake_ms.into_iter().chain(until).min();
             }
             ContainerPlan::Later(until) => {
-                return Step::Wait { until: earliest.into_iter().chain(until).min() };
+                return Step::Wait { until: earliest_wake_ms.into_iter().chain(until).min() };
             }
         }
     }
@@ -406,8 +412,8 @@ fn plan_running(pod: &Object, facts: &ObservedPod) -> Step {
     for container in spec.containers() {
         match plan_container(pod, container.name(), policy, facts) {
             ContainerPlan::Do(step) => return step,
-            ContainerPlan::Starting => return Step::Wait { until: earliest },
-            ContainerPlan::Later(until) => earliest = earliest.into_iter().chain(until).min(),
+            ContainerPlan::Starting => return Step::Wait { until: earliest_wake_ms },
+            ContainerPlan::Later(until) => earliest_wake_ms = earliest_wake_ms.into_iter().chain(until).min(),
             ContainerPlan::Done => {}
         }
     }
@@ -419,21 +425,28 @@ fn plan_running(pod: &Object, facts: &ObservedPod) -> Step {
         }
     }
 
-    Step::Wait { until: earliest }
+    Step::Wait { until: earliest_wake_ms }
 }
 
 /// The containers that are in back-off, with the attempt that exited.
 pub fn backing_off<'a>(pod: &'a Object, facts: &'a ObservedPod) -> impl Iterator<Item = (&'a str, u32)> {
     let spec = Pod::of(pod).spec();
     let policy = spec.restart_policy();
-    let waits = move |fact: &&ObservedContainer| {
-        let init = spec.init_containers().find(|init| init.name() == fact.name);
+    let is_backing_off = move |observed_container: &&ObservedContainer| {
+        let init = spec.init_containers().find(|init| init.name() == observed_container.name);
         let policy = init.map_or(policy, |init| init_policy(policy, init));
         !is_terminal(pod)
-            && matches!(plan_container(pod, &fact.name, policy, facts), ContainerPlan::Later(Some(_)))
+            && matches!(
+                plan_container(pod, &observed_container.name, policy, facts),
+                ContainerPlan::Later(Some(_))
+            )
     };
 
-    facts.containers.iter().filter(waits).map(|fact| (fact.name.as_str(), fact.attempt))
+    facts
+        .containers
+        .iter()
+        .filter(is_backing_off)
+        .map(|observed_container| (observed_container.name.as_str(), observed_container.attempt))
 }
 
 fn has_started(name: &str, facts: &ObservedPod) -> bool {
@@ -444,6 +457,7 @@ enum ContainerPlan {
     Do(Step),
     /// The containers after it wait for its start, as in Kubernetes.
     Starting,
+    /// Nothing to do now. The time is when its back-off ends, if it has one.
     Later(Option<i64>),
     /// Exited, and will not be restarted.
     Done,
@@ -479,14 +493,15 @@ fn plan_container(pod: &Object, name: &str, policy: RestartPolicy<'_>, facts: &O
             ContainerPlan::Done
         }
         ContainerState::Exited { code, started, finished } if should_restart(policy, code) => {
-            let wait = if pod.annotation_is_true(containers::CONTAINER) { docker_back_off } else { back_off };
-            let due = finished + wait(observed.restart_streak, finished - started);
+            let back_off_ms =
+                if pod.annotation_is_true(containers::CONTAINER) { docker_back_off } else { back_off };
+            let due_ms = finished + back_off_ms(observed.restart_streak, finished - started);
 
             // The container cannot have exited in the future, so the clock was set back.
-            if facts.now >= due || finished > facts.now + CLOCK_STEP_MS {
+            if facts.now >= due_ms || finished > facts.now + CLOCK_STEP_MS {
                 start(observed.attempt + 1)
             } else {
-                ContainerPlan::Later(Some(due))
+                ContainerPlan::Later(Some(due_ms))
             }
         }
         ContainerState::Exited { .. } => ContainerPlan::Done,

@@ -126,7 +126,7 @@ impl PodTask {
     ) -> PodTask {
         let wake = shared.waker(&uid);
         let (probe_ended, ended_probes) = mpsc::unbounded_channel();
-        let excess = enforcement::watch(&host.cluster.config, &host.runtime, &uid, pod.clone());
+        let limit_violations = enforcement::watch(&host.cluster.config, &host.runtime, &uid, pod.clone());
         let (start_ended, ended_starts) = mpsc::unbounded_channel();
         let tokens = PodTokens::start(&host, &uid, pod.clone(), wake.clone());
 
@@ -155,7 +155,7 @@ impl PodTask {
             previous_exits: BTreeMap::new(),
             restart_streaks: BTreeMap::new(),
             failures: 0,
-            limit_violations: excess,
+            limit_violations,
             pending_eviction: None,
             attached: false,
             probes: Probes::default(),
@@ -174,13 +174,13 @@ impl PodTask {
     }
 
     pub async fn run(mut self) {
-        let found = self.host.runtime.pod(&self.uid).await;
-        self.attached = is_already_attached(found.as_ref());
+        let initial_state = self.host.runtime.pod(&self.uid).await;
+        self.attached = is_already_attached(initial_state.as_ref());
         if !self.attached {
             // It may be a container whose start failed, which must hold no ports.
             self.host.fabric.detach(self.uid.as_str()).await;
         }
-        if found.is_some_and(|state| state.spec.cpu_shares.is_none()) {
+        if initial_state.is_some_and(|state| state.spec.cpu_shares.is_none()) {
             self.set_cpu_weight().await;
         }
         self.subscribe();
@@ -190,8 +190,8 @@ impl PodTask {
 
     /// Observes the pod, reports its status, and takes one step or waits. Breaks once the pod is gone.
     async fn pass(&mut self) -> ControlFlow<()> {
-        while let Ok(ended) = self.ended_starts.try_recv() {
-            self.finish_start(*ended).await;
+        while let Ok(start_result) = self.ended_starts.try_recv() {
+            self.finish_start(*start_result).await;
         }
 
         // This pass reads everything that has changed so far.
@@ -199,10 +199,10 @@ impl PodTask {
         self.is_held = false;
         self.needs_retry = false;
 
-        let stored = self.pod.borrow_and_update().clone();
+        let stored_pod = self.pod.borrow_and_update().clone();
         let state = self.host.runtime.pod(&self.uid).await;
         let state = state.as_ref();
-        let pod = self.effective_pod(stored, state);
+        let pod = self.effective_pod(stored_pod, state);
         let pod = pod.as_ref();
 
         self.starts.follow(state, clock::millis());
@@ -223,24 +223,24 @@ impl PodTask {
 
         let mut facts = self.facts(pod, state);
         let deadline = pod.and_then(|pod| local_deadline(pod, facts.now));
-        let is_late = deadline.is_some_and(|at| at <= facts.now);
-        if self.fail_if_due(pod, state, is_late).await {
+        let is_past_deadline = deadline.is_some_and(|at| at <= facts.now);
+        if self.fail_if_due(pod, state, is_past_deadline).await {
             return ControlFlow::Continue(());
         }
         if plan::stops_all(pod, &facts) {
             self.starts.cancel_all();
         }
 
-        let visible = state.map(|state| self.starts.visible(state));
-        self.check_health(pod, visible.as_ref());
+        let visible_state = state.map(|state| self.starts.visible(state));
+        self.check_health(pod, visible_state.as_ref());
         let probed_pod = if facts.paused { None } else { pod };
-        self.probe(probed_pod, visible.as_ref());
+        self.probe(probed_pod, visible_state.as_ref());
 
         let step = self.next_step(pod, &mut facts);
         // Before the status is written, which takes long without a quorum.
         self.begin_stops(&step, pod, state, &facts);
         if let Some(pod) = pod {
-            self.maintain(pod, visible.as_ref(), &facts).await;
+            self.maintain(pod, visible_state.as_ref(), &facts).await;
         }
 
         match step {
@@ -251,25 +251,30 @@ impl PodTask {
             Step::Stop { .. } => self.wait_until(deadline).await,
             step => {
                 log_restart(&step, state, &facts);
-                self.take_step(&step, pod, visible.as_ref()).await;
+                self.take_step(&step, pod, visible_state.as_ref()).await;
             }
         }
         ControlFlow::Continue(())
     }
 
     fn facts(&self, pod: Option<&Object>, state: Option<&PodState>) -> ObservedPod {
-        let first = pod.and_then(|pod| status::first(pod, state));
+        let first_container = pod.and_then(|pod| status::first(pod, state));
 
         let mut facts = observe(pod, state, &self.restart_streaks, clock::wall().as_millisecond());
         facts.sandboxed &= self.attached;
         facts.attached = facts.sandboxed;
-        facts.paused = first.is_some_and(|first| self.is_paused(first));
+        facts.paused = first_container.is_some_and(|first_container| self.is_paused(first_container));
         facts.shutdown = pod.is_some_and(|pod| self.host.lifecycle.shutdown.borrow().stops(pod));
         facts
     }
 
     /// Marks the pod as failed if it is lost, evicted or past its deadline, and returns whether it is.
-    async fn fail_if_due(&mut self, pod: Option<&Object>, state: Option<&PodState>, is_late: bool) -> bool {
+    async fn fail_if_due(
+        &mut self,
+        pod: Option<&Object>,
+        state: Option<&PodState>,
+        is_past_deadline: bool,
+    ) -> bool {
         let eviction = self.take_eviction(pod).await;
         let Some(pod) = pod.filter(|pod| !plan::is_terminal(pod)) else { return false };
 
@@ -277,7 +282,7 @@ impl PodTask {
             (lost::REASON, lost::MESSAGE)
         } else if let Some(message) = &eviction {
             ("Evicted", message.as_str())
-        } else if is_late {
+        } else if is_past_deadline {
             ("DeadlineExceeded", DEADLINE_MESSAGE)
         } else {
             return false;
@@ -396,56 +401,59 @@ impl PodTask {
         let mut inputs = vec![Input::Running(running(pod, state))];
         inputs.extend(self.stops.probe_inputs());
         inputs.append(&mut self.probe_results);
-
-        while let Ok(ended) = self.ended_probes.try_recv() {
-            inputs.push(ended);
+        while let Ok(probe_result) = self.ended_probes.try_recv() {
+            inputs.push(probe_result);
         }
 
         for input in inputs {
             for effect in self.probes.handle(clock::millis(), input) {
                 match effect {
-                    Effect::Probe(which) => self.begin_probe(pod, which),
-                    Effect::Unhealthy { which, message } => {
+                    Effect::Probe(probe_id) => self.begin_probe(pod, probe_id),
+                    Effect::Unhealthy { which: probe_id, message } => {
                         // The message is not logged: it holds the probe's output, which may be secret.
-                        debug!(container = which.container, probe = which.kind.as_str(), "probe failed");
-                        let message = format!("{} probe failed: {message}", which.kind.as_str());
+                        debug!(
+                            container = probe_id.container,
+                            probe = probe_id.kind.as_str(),
+                            "probe failed"
+                        );
+                        let message = format!("{} probe failed: {message}", probe_id.kind.as_str());
                         Report::warning(Pod::KIND, pod, "Unhealthy", &message).send_later(&self.cluster);
                     }
-                    Effect::Warning { which, message } => {
-                        let message = format!("{} probe warning: {message}", which.kind.as_str());
+                    Effect::Warning { which: probe_id, message } => {
+                        let message = format!("{} probe warning: {message}", probe_id.kind.as_str());
                         Report::warning(Pod::KIND, pod, "ProbeWarning", &message).send_later(&self.cluster);
                     }
-                    Effect::Restart { which } => self.stop_unhealthy(pod, state, &which),
+                    Effect::Restart { which: probe_id } => self.stop_unhealthy(pod, state, &probe_id),
                 }
             }
         }
     }
 
     /// The probe's grace period overrides the pod's.
-    fn stop_unhealthy(&mut self, pod: &Object, state: Option<&PodState>, which: &ProbeId) {
+    fn stop_unhealthy(&mut self, pod: &Object, state: Option<&PodState>, probe_id: &ProbeId) {
         // The plan stops the containers of a deleted pod, in their order.
         if pod.is_deleting() {
             return;
         }
 
-        let probe = which.kind.of(fields::container(pod, &which.container));
+        let probe = probe_id.kind.of(fields::container(pod, &probe_id.container));
         let grace_seconds = probe.termination_grace_period_seconds().unwrap_or(termination_grace(pod));
         if let Some(container) =
-            running_states(state).find(|container| container.name.as_str() == which.container)
+            running_states(state).find(|container| container.name.as_str() == probe_id.container)
         {
             self.stop(Some(pod), container, grace_seconds, Turn::Now, StopReason::ProbeFailed);
         }
     }
 
-    fn begin_probe(&self, pod: &Object, which: ProbeId) {
-        let container = fields::container(pod, &which.container);
-        let target = self.target(pod, container, which.kind.of(container).into());
+    fn begin_probe(&self, pod: &Object, probe_id: ProbeId) {
+        let container = fields::container(pod, &probe_id.container);
+        let target = self.target(pod, container, probe_id.kind.of(container).into());
         let runtime = self.host.runtime.clone();
-        let ended = self.probe_ended.clone();
+        let result_sender = self.probe_ended.clone();
         clock::spawn_in_span(async move {
             let outcome = probing::run_probe(&runtime, &target).await;
             // The pod's task may have ended meanwhile.
-            let _ = ended.send(Input::Ended { which, outcome });
+            let _ = result_sender.send(Input::Ended { which: probe_id, outcome });
         });
     }
 
@@ -455,9 +463,11 @@ impl PodTask {
             Duration::from_millis(u64::try_from(until - now).unwrap_or(0))
         });
 
-        let check = self.health_checker.as_ref().and_then(health::HealthChecker::due);
-        let next_timer_ms =
-            [self.probes.next_due(), check, self.starts.next_retry_ms()].into_iter().flatten().min();
+        let health_check_due_ms = self.health_checker.as_ref().and_then(health::HealthChecker::due);
+        let next_timer_ms = [self.probes.next_due(), health_check_due_ms, self.starts.next_retry_ms()]
+            .into_iter()
+            .flatten()
+            .min();
         let wait = match next_timer_ms {
             Some(due) => wait.min(Duration::from_millis(due.saturating_sub(clock::millis()))),
             None => wait,
@@ -466,7 +476,7 @@ impl PodTask {
         self.wait_for_change(if self.needs_retry { wait.min(MAX_RETRY_DELAY) } else { wait }).await;
     }
 
-    async fn wait_for_change(&mut self, at_most: Duration) {
+    async fn wait_for_change(&mut self, timeout: Duration) {
         self.subscribe();
 
         tokio::select! {
@@ -476,16 +486,16 @@ impl PodTask {
             Ok(()) = self.changes.changed() => self.starts.retry_now(),
             Some(message) = self.limit_violations.recv() => self.pending_eviction = Some(message),
             () = self.wake.notified() => self.starts.retry_now(),
-            Some(ended) = self.ended_starts.recv() => self.finish_start(*ended).await,
-            Some(ended) = self.ended_probes.recv() => self.probe_results.push(ended),
-            () = tokio::time::sleep(at_most) => {}
+            Some(result) = self.ended_starts.recv() => self.finish_start(*result).await,
+            Some(result) = self.ended_probes.recv() => self.probe_results.push(result),
+            () = tokio::time::sleep(timeout) => {}
         }
     }
 
     /// Namespace and name, as far as they are known.
     fn display_name(&self) -> String {
-        let known = self.last_pod.as_ref();
-        known.map_or(self.uid.as_str().to_string(), |pod| format!("{}/{}", pod.namespace(), pod.name()))
+        let last_pod = self.last_pod.as_ref();
+        last_pod.map_or(self.uid.as_str().to_string(), |pod| format!("{}/{}", pod.namespace(), pod.name()))
     }
 
     async fn back_off(&mut self) {
@@ -495,7 +505,7 @@ impl PodTask {
 
     async fn act(&mut self, step: &Step, pod: Option<&Object>) -> Result<(), ActionError> {
         let runtime = &self.host.runtime;
-        let present = || pod.ok_or_else(|| failed("the pod was removed"));
+        let require_pod = || pod.ok_or_else(|| failed("the pod was removed"));
 
         match step {
             Step::Sandbox
@@ -503,15 +513,15 @@ impl PodTask {
             {
                 self.create_container_sandbox(pod).await
             }
-            Step::Sandbox => self.create_sandbox(present()?).await,
-            Step::Create => self.create(present()?).await,
-            Step::Pause(paused) => self.set_paused(present()?, *paused).await,
+            Step::Sandbox => self.create_sandbox(require_pod()?).await,
+            Step::Create => self.create(require_pod()?).await,
+            Step::Pause(paused) => self.set_paused(require_pod()?, *paused).await,
             Step::Start { container, attempt } => {
-                self.begin_start(present()?, container, Work::Start { attempt: *attempt }).await;
+                self.begin_start(require_pod()?, container, Work::Start { attempt: *attempt }).await;
                 Ok(())
             }
             Step::Discard { container } => {
-                self.begin_start(present()?, container, Work::Discard).await;
+                self.begin_start(require_pod()?, container, Work::Discard).await;
                 Ok(())
             }
             Step::Release => {
@@ -543,25 +553,25 @@ impl PodTask {
         let view = self.cluster.store.view();
         let Some(entry) = view.get(target.key().as_bytes()) else { return self.wait_for_deletion().await };
 
-        let current = decode_object(entry).map_err(failed)?;
-        if current.uid() != pod.uid() {
+        let stored_pod = decode_object(entry).map_err(failed)?;
+        if stored_pod.uid() != pod.uid() {
             return self.wait_for_deletion().await;
         }
 
-        if current.finalizers() == [control::job_tracking::FINALIZER] {
+        if stored_pod.finalizers() == [control::job_tracking::FINALIZER] {
             // Its Job is about to count it.
             return self.wait_for_deletion().await;
         }
 
-        if !current.finalizers().is_empty() {
+        if !stored_pod.finalizers().is_empty() {
             // The removal of the last finalizer wakes this task.
-            return Err(failed(format!("waiting for finalizers {}", current.finalizers().join(", "))));
+            return Err(failed(format!("waiting for finalizers {}", stored_pod.finalizers().join(", "))));
         }
 
-        let plan = TransactionBuilder::new()
+        let deletion = TransactionBuilder::new()
             .expect_revision(&target.key(), entry.mod_revision().0)
             .delete(&target.key());
-        self.cluster.store.transact(plan.build(), None).await.map_err(failed)?;
+        self.cluster.store.transact(deletion.build(), None).await.map_err(failed)?;
 
         self.wait_for_deletion().await
     }
@@ -594,8 +604,8 @@ fn log_restart(step: &Step, state: Option<&PodState>, facts: &ObservedPod) {
 
 /// The pod's deadline by this node's clock, on which its plan is based.
 fn local_deadline(pod: &Object, now_ms: i64) -> Option<i64> {
-    let agreed = clock::agreed();
-    let remaining_ms = plan::deadline(pod, agreed)?.saturating_sub(agreed.as_millisecond());
+    let cluster_time = clock::agreed();
+    let remaining_ms = plan::deadline(pod, cluster_time)?.saturating_sub(cluster_time.as_millisecond());
 
     Some(now_ms.saturating_add(remaining_ms))
 }

@@ -40,19 +40,20 @@ struct Candidate {
 /// Runs until the process ends.
 pub(super) async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, shared: Arc<Shared>) {
     // The pods' usage at the previous check, if the disk was already low then.
-    let mut before: Option<HashMap<PodUid, u64>> = None;
+    let mut previous_usage: Option<HashMap<PodUid, u64>> = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
         let directory = cluster.config.data.join("pods");
         let (reserve, free) =
             clock::blocking(move || disks::reserve_and_free(&directory)).await.unwrap_or_default();
         if free >= reserve {
-            before = None;
+            previous_usage = None;
             continue;
         }
 
-        let pods = candidates(&cluster.store, &runtime, before.as_ref()).await;
-        if before.replace(pods.iter().map(|pod| (pod.uid.clone(), pod.used)).collect()).is_none() {
+        let pods = candidates(&cluster.store, &runtime, previous_usage.as_ref()).await;
+        // The first check only records the usage, from which growth is measured.
+        if previous_usage.replace(pods.iter().map(|pod| (pod.uid.clone(), pod.used)).collect()).is_none() {
             continue;
         }
 
@@ -68,29 +69,29 @@ pub(super) async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, shared: Ar
 async fn candidates(
     store: &Store,
     runtime: &Runtime,
-    before: Option<&HashMap<PodUid, u64>>,
+    previous_usage: Option<&HashMap<PodUid, u64>>,
 ) -> Vec<Candidate> {
-    let mut found = Vec::new();
+    let mut candidate_pods = Vec::new();
     for state in runtime.pods().await {
         let key = keys::object(Pod::KIND, &state.spec.namespace, &state.spec.name);
         let pod: Option<Object> = store.view().get(key.as_bytes()).and_then(read_object);
         let Some(pod) = pod.filter(|pod| pod.uid() == state.spec.uid.as_str()) else { continue };
-
         if state.released {
             continue;
         }
 
         let usage = runtime.storage_usage(&state.spec.uid, limits::disk_volumes(&pod)).await;
         let used = usage.volumes + usage.containers.iter().map(|container| container.layer).sum::<u64>();
-        let earlier = before.and_then(|before| before.get(&state.spec.uid));
+        let previous_bytes = previous_usage.and_then(|previous_usage| previous_usage.get(&state.spec.uid));
 
         let priority = Pod::of(&pod).spec().priority().unwrap_or(0);
         let keeps_files = pod.annotation_is_true(containers::CONTAINER);
-        found.push(Candidate {
+        candidate_pods.push(Candidate {
             priority,
             used,
             requested: limits::storage_request(&pod),
-            is_growing: earlier.is_some_and(|earlier| used >= earlier + SIGNIFICANT_BYTES),
+            is_growing: previous_bytes
+                .is_some_and(|previous_bytes| used >= previous_bytes + SIGNIFICANT_BYTES),
             is_evictable: !api::priority::is_critical(&pod) && limits::is_evictable(&state, &pod),
             keeps_files,
             is_leaving: pod.is_deleting() || plan::is_terminal(&pod) && !keeps_files,
@@ -98,7 +99,7 @@ async fn candidates(
         });
     }
 
-    found
+    candidate_pods
 }
 
 /// The next pod to evict, in the kubelet's order, among those that are to blame. None if evicting them all would
@@ -119,6 +120,7 @@ fn victim(mut pods: Vec<Candidate>, reserve: u64, free: u64) -> Option<Candidate
     }
 
     let excess = |pod: &Candidate| i128::from(pod.used) - i128::from(pod.requested);
+    // Pods above their request come first, then those of lower priority, then the larger excess.
     pods.into_iter().min_by_key(|pod| (excess(pod) <= 0, pod.priority, Reverse(excess(pod))))
 }
 

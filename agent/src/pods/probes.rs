@@ -144,18 +144,22 @@ impl Probes {
     }
 
     pub fn is_started(&self, container: &str) -> bool {
-        self.containers.get(container).is_none_or(|tracked| tracked.started)
+        self.containers.get(container).is_none_or(|container_probes| container_probes.started)
     }
 
     pub fn is_ready(&self, container: &str) -> bool {
-        self.containers.get(container).is_none_or(|tracked| tracked.started && tracked.ready)
+        self.containers
+            .get(container)
+            .is_none_or(|container_probes| container_probes.started && container_probes.ready)
     }
 
     /// When the next probe is due.
     pub fn next_due(&self) -> Option<u64> {
         self.containers
             .values()
-            .flat_map(|tracked| tracked.tracks.values().filter_map(|track| track.due))
+            .flat_map(|container_probes| {
+                container_probes.tracks.values().filter_map(|probe_state| probe_state.due)
+            })
             .min()
     }
 
@@ -166,15 +170,15 @@ impl Probes {
                 Vec::new()
             }
             Input::Stopping(container) => {
-                if let Some(tracked) = self.containers.get_mut(&container) {
-                    tracked.tracks.retain(|kind, _| *kind == Kind::Readiness);
+                if let Some(container_probes) = self.containers.get_mut(&container) {
+                    container_probes.tracks.retain(|kind, _| *kind == Kind::Readiness);
                 }
                 Vec::new()
             }
             Input::Abandoned(container) => {
-                if let Some(tracked) = self.containers.get_mut(&container) {
-                    tracked.started = false;
-                    tracked.tracks.clear();
+                if let Some(container_probes) = self.containers.get_mut(&container) {
+                    container_probes.started = false;
+                    container_probes.tracks.clear();
                 }
                 Vec::new()
             }
@@ -186,8 +190,10 @@ impl Probes {
     }
 
     fn follow(&mut self, now: u64, running: Vec<Running>) {
-        self.containers.retain(|name, tracked| {
-            running.iter().any(|current| current.container == *name && current.attempt == tracked.attempt)
+        self.containers.retain(|name, container_probes| {
+            running
+                .iter()
+                .any(|current| current.container == *name && current.attempt == container_probes.attempt)
         });
 
         for Running { container, attempt, was_started, was_ready } in running {
@@ -195,78 +201,83 @@ impl Probes {
                 continue;
             }
 
-            let has = |kind| self.timings.contains_key(&(container.clone(), kind));
-            let mut tracked = ContainerProbes {
+            let has_probe = |kind| self.timings.contains_key(&(container.clone(), kind));
+            let mut container_probes = ContainerProbes {
                 attempt,
-                started: was_started || !has(Kind::Startup),
-                ready: was_ready || !has(Kind::Readiness),
+                started: was_started || !has_probe(Kind::Startup),
+                ready: was_ready || !has_probe(Kind::Readiness),
                 tracks: BTreeMap::new(),
             };
 
             for kind in KINDS {
                 let Some(timing) = self.timings.get(&(container.clone(), kind)) else { continue };
                 // The other probes start once the container counts as started.
-                let waits = (kind == Kind::Startup) == tracked.started;
+                let is_inactive = (kind == Kind::Startup) == container_probes.started;
 
                 // A previous agent's result is valid for one period: this one may still be setting up its network.
-                let first = if was_ready { timing.period_ms } else { timing.delay_ms };
-                let due = (!waits).then_some(now + first);
-                tracked.tracks.insert(kind, ProbeState { due, ..ProbeState::default() });
+                let first_delay_ms = if was_ready { timing.period_ms } else { timing.delay_ms };
+                let due = (!is_inactive).then_some(now + first_delay_ms);
+                container_probes.tracks.insert(kind, ProbeState { due, ..ProbeState::default() });
             }
 
-            self.containers.insert(container, tracked);
+            self.containers.insert(container, container_probes);
         }
     }
 
-    fn record_outcome(&mut self, now: u64, which: ProbeId, outcome: Result<Success, String>) -> Vec<Effect> {
-        let key = (which.container.clone(), which.kind);
-        let (Some(timing), Some(tracked)) =
-            (self.timings.get(&key).copied(), self.containers.get_mut(&which.container))
+    fn record_outcome(
+        &mut self,
+        now: u64,
+        probe_id: ProbeId,
+        outcome: Result<Success, String>,
+    ) -> Vec<Effect> {
+        let key = (probe_id.container.clone(), probe_id.kind);
+        let (Some(timing), Some(container_probes)) =
+            (self.timings.get(&key).copied(), self.containers.get_mut(&probe_id.container))
         else {
             return Vec::new();
         };
-        if tracked.attempt != which.attempt {
+        if container_probes.attempt != probe_id.attempt {
             return Vec::new();
         }
 
-        let Some(track) = tracked.tracks.get_mut(&which.kind) else { return Vec::new() };
-        track.due = Some(now + timing.period_ms);
+        let Some(probe_state) = container_probes.tracks.get_mut(&probe_id.kind) else { return Vec::new() };
+        probe_state.due = Some(now + timing.period_ms);
 
         match outcome {
             Ok(success) => {
                 let mut effects = Vec::new();
                 if let Success::Warning(message) = success
-                    && track.last_message != message
+                    && probe_state.last_message != message
                 {
-                    track.last_message.clone_from(&message);
-                    effects.push(Effect::Warning { which: which.clone(), message });
+                    probe_state.last_message.clone_from(&message);
+                    effects.push(Effect::Warning { which: probe_id.clone(), message });
                 }
 
-                track.succeeded = track.succeeded.saturating_add(1);
-                track.failed = 0;
-                if track.succeeded >= timing.successes {
-                    tracked.record_success(now, which.kind);
+                probe_state.succeeded = probe_state.succeeded.saturating_add(1);
+                probe_state.failed = 0;
+                if probe_state.succeeded >= timing.successes {
+                    container_probes.record_success(now, probe_id.kind);
                 }
                 effects
             }
             Err(message) => {
-                track.failed = track.failed.saturating_add(1);
-                track.succeeded = 0;
+                probe_state.failed = probe_state.failed.saturating_add(1);
+                probe_state.succeeded = 0;
 
-                let failed = track.failed;
-                let has_reached_threshold = track.failed >= timing.failures;
+                let failure_streak = probe_state.failed;
+                let has_reached_threshold = probe_state.failed >= timing.failures;
 
                 let mut effects = Vec::new();
-                if failed == 1 || track.last_message != message {
-                    track.last_message.clone_from(&message);
-                    effects.push(Effect::Unhealthy { which: which.clone(), message });
+                if failure_streak == 1 || probe_state.last_message != message {
+                    probe_state.last_message.clone_from(&message);
+                    effects.push(Effect::Unhealthy { which: probe_id.clone(), message });
                 }
 
-                if has_reached_threshold && which.kind == Kind::Readiness {
-                    tracked.ready = false;
+                if has_reached_threshold && probe_id.kind == Kind::Readiness {
+                    container_probes.ready = false;
                 } else if has_reached_threshold {
-                    track.failed = 0;
-                    effects.push(Effect::Restart { which });
+                    probe_state.failed = 0;
+                    effects.push(Effect::Restart { which: probe_id });
                 }
 
                 effects
@@ -275,12 +286,12 @@ impl Probes {
     }
 
     fn begin_due(&mut self, now: u64, effects: &mut Vec<Effect>) {
-        for (name, tracked) in &mut self.containers {
-            for (kind, track) in &mut tracked.tracks {
-                if track.due.is_some_and(|due| due <= now) {
-                    track.due = None;
+        for (name, container_probes) in &mut self.containers {
+            for (kind, probe_state) in &mut container_probes.tracks {
+                if probe_state.due.is_some_and(|due| due <= now) {
+                    probe_state.due = None;
                     let container = name.clone();
-                    let attempt = tracked.attempt;
+                    let attempt = container_probes.attempt;
                     effects.push(Effect::Probe(ProbeId { container, attempt, kind: *kind }));
                 }
             }
@@ -293,8 +304,8 @@ impl ContainerProbes {
         match kind {
             Kind::Startup => {
                 self.started = true;
-                for (kind, track) in &mut self.tracks {
-                    track.due = (*kind != Kind::Startup).then_some(now);
+                for (kind, probe_state) in &mut self.tracks {
+                    probe_state.due = (*kind != Kind::Startup).then_some(now);
                 }
             }
             Kind::Readiness => self.ready = true,
@@ -342,8 +353,11 @@ mod tests {
         ProbeId { container: "a".into(), attempt: 0, kind }
     }
 
-    fn ended(kind: Kind, good: bool) -> Input {
-        Input::Ended { which: which(kind), outcome: if good { Ok(Success::Plain) } else { Err("no".into()) } }
+    fn ended(kind: Kind, is_success: bool) -> Input {
+        Input::Ended {
+            which: which(kind),
+            outcome: if is_success { Ok(Success::Plain) } else { Err("no".into()) },
+        }
     }
 
     fn begins(kind: Kind) -> Vec<Effect> {
@@ -376,8 +390,8 @@ mod tests {
         probes.handle(16_200, ended(Kind::Readiness, true));
         assert!(probes.is_ready("a"));
 
-        let reported = probes.handle(26_200, ended(Kind::Readiness, false));
-        assert!(matches!(reported[..], [Effect::Unhealthy { .. }]), "{reported:?}");
+        let effects = probes.handle(26_200, ended(Kind::Readiness, false));
+        assert!(matches!(effects[..], [Effect::Unhealthy { .. }]), "{effects:?}");
         assert!(probes.is_ready("a"), "one failure is below the threshold");
         assert_eq!(
             probes.handle(26_300, ended(Kind::Readiness, false)),
@@ -443,14 +457,14 @@ mod tests {
 
     #[test]
     fn other_probes_wait_for_the_startup_probe() {
-        let all = json!({"startupProbe": probe(json!({})), "readinessProbe": probe(json!({})), "livenessProbe": probe(json!({}))});
-        let mut probes = probes(all);
+        let container_spec = json!({"startupProbe": probe(json!({})), "readinessProbe": probe(json!({})), "livenessProbe": probe(json!({}))});
+        let mut probes = probes(container_spec);
         assert_eq!(probes.handle(0, up(0, false)), begins(Kind::Startup));
         assert!(!probes.is_started("a"));
 
         probes.handle(1, ended(Kind::Startup, false));
-        let began = probes.handle(2, ended(Kind::Startup, true));
-        assert_eq!(began, [begins(Kind::Readiness), begins(Kind::Liveness)].concat());
+        let effects = probes.handle(2, ended(Kind::Startup, true));
+        assert_eq!(effects, [begins(Kind::Readiness), begins(Kind::Liveness)].concat());
         assert!(probes.is_started("a") && !probes.is_ready("a"));
 
         probes.handle(3, ended(Kind::Readiness, true));
@@ -485,8 +499,8 @@ mod tests {
 
     #[test]
     fn readiness_survives_an_agent_restart() {
-        let all = json!({"startupProbe": probe(json!({})), "readinessProbe": probe(json!({}))});
-        let mut probes = probes(all);
+        let container_spec = json!({"startupProbe": probe(json!({})), "readinessProbe": probe(json!({}))});
+        let mut probes = probes(container_spec);
         assert_eq!(probes.handle(0, up(0, true)), []);
         assert!(probes.is_ready("a") && probes.is_started("a"));
         assert_eq!(probes.handle(10_000, up(0, true)), begins(Kind::Readiness), "after a period");

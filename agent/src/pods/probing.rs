@@ -37,8 +37,8 @@ pub struct Target {
 /// Runs a probe with its timeout. The error is the message of an event.
 pub async fn run_probe(runtime: &Runtime, target: &Target) -> Result<Success, String> {
     let seconds = Probe::new(&target.probe).timeout_seconds().max(1).unsigned_abs();
-    let timed = tokio::time::timeout(Duration::from_secs(seconds), run_action(runtime, target)).await;
-    timed.unwrap_or_else(|_| Err(format!("no response within {seconds} s")))
+    let result = tokio::time::timeout(Duration::from_secs(seconds), run_action(runtime, target)).await;
+    result.unwrap_or_else(|_| Err(format!("no response within {seconds} s")))
 }
 
 /// Runs the action of a probe or hook, without a timeout.
@@ -62,18 +62,18 @@ pub async fn run_action(runtime: &Runtime, target: &Target) -> Result<Success, S
     Ok(Success::Plain)
 }
 
-async fn connect(target: &Target, host: &str, wanted: IntOrString<'_>) -> Result<TcpStream, String> {
+async fn connect(target: &Target, host: &str, port_spec: IntOrString<'_>) -> Result<TcpStream, String> {
     let host = non_empty(host).unwrap_or(&target.address);
-    let port = port(Container::new(&target.container), wanted);
-    let port = port.ok_or_else(|| format!("port {} not found", wanted.json()))?;
+    let port = port(Container::new(&target.container), port_spec);
+    let port = port.ok_or_else(|| format!("port {} not found", port_spec.json()))?;
     TcpStream::connect((host, port)).await.map_err(|error| format!("{host}:{port}: {error}"))
 }
 
 /// A number, or the name of one of the container's ports.
 fn port(container: Container<'_>, port: IntOrString<'_>) -> Option<u16> {
     let Some(text) = port.as_str() else { return u16::try_from(port.as_int()?).ok() };
-    let named = container.ports().find(|port| non_empty(port.name()) == Some(text));
-    named.and_then(|port| u16::try_from(port.container_port()).ok()).or_else(|| text.parse().ok())
+    let named_port = container.ports().find(|port| non_empty(port.name()) == Some(text));
+    named_port.and_then(|port| u16::try_from(port.container_port()).ok()).or_else(|| text.parse().ok())
 }
 
 async fn exec(runtime: &Runtime, target: &Target) -> Result<(), String> {
@@ -84,8 +84,11 @@ async fn exec(runtime: &Runtime, target: &Target) -> Result<(), String> {
         return Ok(());
     }
 
-    let [out, err] = output.await;
-    Err(format!("the command exited with code {code}: {}", format!("{} {}", out.trim(), err.trim()).trim()))
+    let [stdout, stderr] = output.await;
+    Err(format!(
+        "the command exited with code {code}: {}",
+        format!("{} {}", stdout.trim(), stderr.trim()).trim()
+    ))
 }
 
 /// Runs a command in a container. Returns its exit code, and then the beginnings of both outputs.
@@ -97,13 +100,13 @@ pub async fn command(
 ) -> Result<(i32, impl Future<Output = [String; 2]> + use<>), String> {
     let session = runtime.exec(uid, name, ExecSpec { args, ..ExecSpec::default() }).await;
     let mut session = session.map_err(|error| error.to_string())?;
-    let out = OutputReader::of(session.stdout);
-    let err = OutputReader::of(session.stderr);
+    let stdout = OutputReader::of(session.stdout);
+    let stderr = OutputReader::of(session.stderr);
     let code = session.end.wait().await.map_err(|error| error.to_string())?;
 
     Ok((code, async {
         // Later output of a background process is not awaited.
-        let output = async { [out.into_bytes().await, err.into_bytes().await] };
+        let output = async { [stdout.into_bytes().await, stderr.into_bytes().await] };
         let output = tokio::time::timeout(Duration::from_millis(200), output).await.unwrap_or_default();
         output.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
     }))

@@ -24,11 +24,11 @@ pub fn other_directories(data: &Path, run: &Path) -> Option<Directories> {
     let own_namespace = namespace(Path::new("/proc/thread-self"));
     processes().filter(|process| namespace(&process.path) == own_namespace).find_map(|process| {
         let pod = shim_directory(&process.command)?;
-        let found = Directories {
+        let directories = Directories {
             data: data_directory(&pod).unwrap_or_else(|| data.into()),
             run: pod.parent()?.parent()?.into(),
         };
-        (!is_same(&found.data, data) || !is_same(&found.run, run)).then_some(found)
+        (!is_same(&directories.data, data) || !is_same(&directories.run, run)).then_some(directories)
     })
 }
 
@@ -55,11 +55,11 @@ impl PodProcess {
 
 /// The processes in the cgroups of these pods, under whatever parent.
 pub fn of_pods(uids: &BTreeSet<String>) -> Vec<PodProcess> {
-    let found = processes().filter_map(|process| {
+    let pod_processes = processes().filter_map(|process| {
         let cgroups = fs::read_to_string(process.path.join("cgroup")).ok()?;
         cgroups.lines().find_map(|line| in_pod(process.pid, line, uids))
     });
-    found.collect()
+    pod_processes.collect()
 }
 
 /// The cgroup parent of these pods, if one has a process. A container takes precedence: a later agent may have moved the shim.
@@ -69,13 +69,14 @@ pub fn cgroup_parent(uids: &BTreeSet<String>) -> Option<String> {
 
 /// Parses a line of `/proc/PID/cgroup` that ends in `PARENT/podUID/CONTAINER` or `PARENT/shimUID`.
 fn in_pod(pid: i32, line: &str, uids: &BTreeSet<String>) -> Option<PodProcess> {
+    // A line is `ID:CONTROLLERS:PATH`.
     let path = line.splitn(3, ':').nth(2)?;
-    path.match_indices('/').find_map(|(at, _)| {
-        let name = path[at + 1..].split('/').next()?;
+    path.match_indices('/').find_map(|(slash_index, _)| {
+        let name = path[slash_index + 1..].split('/').next()?;
         let uid = name.strip_prefix("pod").or_else(|| name.strip_prefix("shim"))?;
         uids.contains(uid).then(|| PodProcess {
             pid,
-            cgroup_parent: path[..at].into(),
+            cgroup_parent: path[..slash_index].into(),
             is_shim: name.starts_with("shim"),
         })
     })

@@ -8,11 +8,15 @@ use serde_json::{Value, json};
 /// Why the gates keep the pod from being ready, given its conditions.
 pub fn unmet(pod: &Object, conditions: &[Value]) -> Option<String> {
     let is_met = |gate: &&str| {
-        conditions.iter().map(PodCondition::new).any(|found| found.type_() == *gate && found.status() == True)
+        conditions
+            .iter()
+            .map(PodCondition::new)
+            .any(|condition| condition.type_() == *gate && condition.status() == True)
     };
     let gates = Pod::of(pod).spec().readiness_gates().map(|gate| gate.condition_type());
-    let unmet: Vec<&str> = gates.filter(|gate| !is_met(gate)).collect();
-    (!unmet.is_empty()).then(|| format!("these readiness gates are not True: {}", unmet.join(", ")))
+    let unmet_gates: Vec<&str> = gates.filter(|gate| !is_met(gate)).collect();
+    (!unmet_gates.is_empty())
+        .then(|| format!("these readiness gates are not True: {}", unmet_gates.join(", ")))
 }
 
 /// Records on the Ready condition that it takes the gates into account.
@@ -24,7 +28,7 @@ pub fn mark_applied(pod: &Object, ready: &mut Value) {
 
 /// The conditions that keep a pod ready if an earlier release, which ignored its gates, reported it as ready.
 pub fn inherited(pod: &Object) -> impl Iterator<Item = Value> {
-    let find = |name: &str| Pod::of(pod).status().conditions().find(|found| found.type_() == name);
+    let find = |name: &str| Pod::of(pod).status().conditions().find(|condition| condition.type_() == name);
     let ready = find("Ready").filter(|ready| ready.status() == True && ready.observed_generation() == 0);
     let gates = Pod::of(pod).spec().readiness_gates().map(|gate| gate.condition_type());
 

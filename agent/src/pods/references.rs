@@ -37,27 +37,31 @@ pub struct Reference<'a> {
 
 /// The references of all volumes and variables, without image pull secrets.
 pub fn all(pod: &Object) -> impl Iterator<Item = Reference<'_>> {
-    let files = Pod::of(pod).spec().volumes().flat_map(sources).filter_map(of_files).map(|(found, _)| found);
-    files.chain(all_containers(pod).flat_map(|container| {
-        let single = container.env().filter_map(|variable| Some(of_variable(variable.value_from())?.0));
-        container.env_from().filter_map(of_env_from).chain(single)
+    let volume_references =
+        Pod::of(pod).spec().volumes().flat_map(sources).filter_map(of_files).map(|(reference, _)| reference);
+    volume_references.chain(all_containers(pod).flat_map(|container| {
+        let variable_references =
+            container.env().filter_map(|variable| Some(of_variable(variable.value_from())?.0));
+        container.env_from().filter_map(of_env_from).chain(variable_references)
     }))
 }
 
 pub fn of_env_from(source: EnvFromSource<'_>) -> Option<Reference<'_>> {
     match (source.config_map_ref(), source.secret_ref()) {
-        (map, _) if map.exists() => Some(DataKind::ConfigMap.named(map.name(), map.optional())),
+        (config_map, _) if config_map.exists() => {
+            Some(DataKind::ConfigMap.named(config_map.name(), config_map.optional()))
+        }
         (_, secret) => secret.exists().then(|| DataKind::Secret.named(secret.name(), secret.optional())),
     }
 }
 
 /// The object and the key that a variable reads.
 pub fn of_variable(source: EnvVarSource<'_>) -> Option<(Reference<'_>, &str)> {
-    let map = source.config_map_key_ref();
+    let config_map = source.config_map_key_ref();
     let secret = source.secret_key_ref();
 
-    if map.exists() {
-        return Some((DataKind::ConfigMap.named(map.name(), map.optional()), map.key()));
+    if config_map.exists() {
+        return Some((DataKind::ConfigMap.named(config_map.name(), config_map.optional()), config_map.key()));
     }
     secret.exists().then(|| (DataKind::Secret.named(secret.name(), secret.optional()), secret.key()))
 }
@@ -69,11 +73,14 @@ pub fn sources(volume: Volume<'_>) -> impl Iterator<Item = VolumeProjection<'_>>
 
 /// The object behind one of a volume's [`sources`], and the selected keys.
 pub fn of_files(source: VolumeProjection<'_>) -> Option<(Reference<'_>, List<'_, KeyToPath<'_>>)> {
-    let map = source.config_map();
+    let config_map = source.config_map();
     let secret = source.secret();
 
-    if map.exists() {
-        return Some((DataKind::ConfigMap.named(map.name(), map.optional()), map.items()));
+    if config_map.exists() {
+        return Some((
+            DataKind::ConfigMap.named(config_map.name(), config_map.optional()),
+            config_map.items(),
+        ));
     }
 
     // A volume has `secretName` where a projection has `name`.

@@ -51,9 +51,15 @@ impl Replaced {
     /// Whether a replaced pod with this pod's name, or one of its claims, has yet to stop.
     pub fn blocks(&self, pod: &Object) -> bool {
         let claims = claim_names(pod);
-        self.lock().values().filter(|old| old.namespace() == pod.namespace() && old.uid() != pod.uid()).any(
-            |old| old.name() == pod.name() || claim_names(old).iter().any(|claim| claims.contains(claim)),
-        )
+        self.lock()
+            .values()
+            .filter(|replaced_pod| {
+                replaced_pod.namespace() == pod.namespace() && replaced_pod.uid() != pod.uid()
+            })
+            .any(|replaced_pod| {
+                replaced_pod.name() == pod.name()
+                    || claim_names(replaced_pod).iter().any(|claim| claims.contains(claim))
+            })
     }
 }
 

@@ -92,10 +92,10 @@ pub fn container(
         container.termination_message_policy() == TerminationMessagePolicy::FallbackToLogsOnError;
 
     spec.resources = resources(container.resources());
-
     let class = Pod::of(pod).status().qos_class();
     spec.resources.oom_score_adj = Some(oom_score_adj(class, container.resources(), context.memory_bytes));
     spec.resources.oom_kills_all = !is_from_docker(pod);
+
     spec.security = security(Pod::of(pod).spec().security_context(), container.security_context());
     spec.security.apparmor = apparmor::profile(pod, container)?;
 
@@ -172,13 +172,17 @@ fn strings(list: List<'_, &str>) -> Vec<String> {
 }
 
 fn resources(resources: ResourceRequirements<'_>) -> Resources {
-    let positive = |value: i64| u64::try_from(value).ok();
-    let shares = resources.requests().quantity("cpu").and_then(|cpu| positive(cpu.millis() * 1024 / 1000));
+    let non_negative = |value: i64| u64::try_from(value).ok();
+    let shares =
+        resources.requests().quantity("cpu").and_then(|cpu| non_negative(cpu.millis() * 1024 / 1000));
     Resources {
         // Without a request, a container gets the lowest weight.
         cpu_shares: Some(shares.unwrap_or(0).max(2)),
-        cpu_quota_millis: resources.limits().quantity("cpu").and_then(|cpu| positive(cpu.millis())),
-        memory_limit_bytes: resources.limits().quantity("memory").and_then(|memory| positive(memory.units())),
+        cpu_quota_millis: resources.limits().quantity("cpu").and_then(|cpu| non_negative(cpu.millis())),
+        memory_limit_bytes: resources
+            .limits()
+            .quantity("memory")
+            .and_then(|memory| non_negative(memory.units())),
         ..Resources::default()
     }
 }
@@ -187,10 +191,10 @@ fn resources(resources: ResourceRequirements<'_>) -> Resources {
 /// guaranteed ones.
 fn oom_score_adj(class: QosClass<'_>, resources: ResourceRequirements<'_>, memory_bytes: i64) -> i32 {
     let request = resources.requests().quantity("memory");
-    let share = request.map_or(0, |request| request.units().saturating_mul(1000) / memory_bytes.max(1));
+    let per_mille = request.map_or(0, |request| request.units().saturating_mul(1000) / memory_bytes.max(1));
     match class {
         QosClass::Guaranteed => -997,
-        QosClass::Burstable => i32::try_from((1000 - share).clamp(2, 999)).unwrap_or(999),
+        QosClass::Burstable => i32::try_from((1000 - per_mille).clamp(2, 999)).unwrap_or(999),
         _ => 1000,
     }
 }
@@ -198,8 +202,8 @@ fn oom_score_adj(class: QosClass<'_>, resources: ResourceRequirements<'_>, memor
 /// The CPU shares of each main container.
 pub fn weights(pod: &Object) -> Vec<(ContainerName, u64)> {
     let weights = Pod::of(pod).spec().containers().filter_map(|container| {
-        let annotated = process::of(pod, container).ok().and_then(|process| process.cpu_shares);
-        let shares = annotated.or(resources(container.resources()).cpu_shares)?;
+        let annotation_shares = process::of(pod, container).ok().and_then(|process| process.cpu_shares);
+        let shares = annotation_shares.or(resources(container.resources()).cpu_shares)?;
         Some((ContainerName::new(container.name()).ok()?, shares.min(1 << 32)))
     });
     weights.collect()
@@ -246,8 +250,8 @@ mod tests {
             (QosClass::Burstable, requests("8Ei"), 2),
             (QosClass::Guaranteed, requests("64Mi"), -997),
         ] {
-            let found = oom_score_adj(class, ResourceRequirements::new(&resources), 1 << 30);
-            assert_eq!(found, score, "{class:?} {resources}");
+            let adjustment = oom_score_adj(class, ResourceRequirements::new(&resources), 1 << 30);
+            assert_eq!(adjustment, score, "{class:?} {resources}");
         }
     }
 
@@ -265,10 +269,10 @@ mod tests {
 
     #[test]
     fn limits_become_cgroup_numbers() {
-        let wanted = json!({"requests": {"cpu": "250m"}, "limits": {"cpu": "1", "memory": "64Mi"}});
-        let found = resources(ResourceRequirements::new(&wanted));
+        let requirements = json!({"requests": {"cpu": "250m"}, "limits": {"cpu": "1", "memory": "64Mi"}});
+        let cgroup_values = resources(ResourceRequirements::new(&requirements));
         assert_eq!(
-            (found.cpu_shares, found.cpu_quota_millis, found.memory_limit_bytes),
+            (cgroup_values.cpu_shares, cgroup_values.cpu_quota_millis, cgroup_values.memory_limit_bytes),
             (Some(256), Some(1000), Some(64 << 20))
         );
     }

@@ -65,10 +65,10 @@ pub struct Observed<'a> {
 /// The new status of `pod`; equal to the old one when nothing that it shows has changed.
 pub fn of(pod: &Object, observed: &Observed<'_>) -> Value {
     let spec = Pod::of(pod).spec();
-    let old = Pod::of(pod).status();
+    let old_status = Pod::of(pod).status();
 
     let policy = spec.restart_policy();
-    let init = spec.init_containers().map(|spec| {
+    let init_statuses = spec.init_containers().map(|spec| {
         let mut status = container(pod, spec, init_policy(policy, spec), Reason::PodInitializing, observed);
         if !is_sidecar(spec) {
             // An init container is ready only once it has succeeded.
@@ -78,13 +78,14 @@ pub fn of(pod: &Object, observed: &Observed<'_>) -> Value {
 
         status
     });
+    let init_statuses: Vec<Value> = init_statuses.collect();
 
-    let init: Vec<Value> = init.collect();
-    let main =
+    let main_statuses =
         spec.containers().map(|spec| container(pod, spec, policy, Reason::ContainerCreating, observed));
-    let mut main: Vec<Value> = main.collect();
-    let has_started = main.iter().any(|status| !Reported::new(status).container_id().is_empty());
-    let incomplete = spec.init_containers().zip(&init).filter(|(spec, status)| {
+    let mut main_statuses: Vec<Value> = main_statuses.collect();
+
+    let has_started = main_statuses.iter().any(|status| !Reported::new(status).container_id().is_empty());
+    let incomplete_inits = spec.init_containers().zip(&init_statuses).filter(|(spec, status)| {
         let is_complete = if is_sidecar(*spec) {
             Reported::new(status).started() == Some(true)
         } else {
@@ -92,52 +93,56 @@ pub fn of(pod: &Object, observed: &Observed<'_>) -> Value {
         };
         !has_started && !is_complete
     });
-
-    let incomplete: Vec<&str> = incomplete.map(|(spec, _)| spec.name()).collect();
-    let initialized = incomplete.is_empty();
+    let incomplete_inits: Vec<&str> = incomplete_inits.map(|(spec, _)| spec.name()).collect();
+    let initialized = incomplete_inits.is_empty();
     if !initialized && failure_reason(pod).is_none() {
-        for status in &mut main {
+        for status in &mut main_statuses {
             Reported::edit_json(status)
                 .state()
                 .set_json(json!({"waiting": {"reason": Reason::PodInitializing}}));
         }
     }
 
-    let ephemeral = spec.ephemeral_containers().map(|spec| {
+    let ephemeral_statuses = spec.ephemeral_containers().map(|spec| {
         let spec = Container::new(spec.json());
         let mut status = container(pod, spec, RestartPolicy::Never, Reason::ContainerCreating, observed);
         Reported::edit_json(&mut status).ready().set(false);
         status
     });
+    let ephemeral_statuses: Vec<Value> = ephemeral_statuses.collect();
 
-    let ephemeral: Vec<Value> = ephemeral.collect();
-    let phase = if Pod::of(pod).has_ended() { old.phase() } else { phase(Pod::of(pod), &init, &main) };
+    let phase = if Pod::of(pod).has_ended() {
+        old_status.phase()
+    } else {
+        phase(Pod::of(pod), &init_statuses, &main_statuses)
+    };
 
-    let sidecars = spec.init_containers().zip(&init).filter(|(spec, _)| is_sidecar(*spec));
-    let mut serving = main.iter().chain(sidecars.map(|(_, status)| status));
-    let ready = phase != PodPhase::Failed && serving.all(|status| Reported::new(status).ready());
+    let sidecars = spec.init_containers().zip(&init_statuses).filter(|(spec, _)| is_sidecar(*spec));
+    let mut serving_statuses = main_statuses.iter().chain(sidecars.map(|(_, status)| status));
+    let ready = phase != PodPhase::Failed && serving_statuses.all(|status| Reported::new(status).ready());
+
     let mut status = json!({
         "phase": phase.as_str(), "hostIP": observed.host_ip, "hostIPs": [{"ip": observed.host_ip}],
-        "startTime": duration::rfc3339(observed.now), "containerStatuses": main, "observedGeneration": pod.generation(),
-        "conditions": conditions(pod, phase, &incomplete, ready, observed),
+        "startTime": duration::rfc3339(observed.now), "containerStatuses": main_statuses, "observedGeneration": pod.generation(),
+        "conditions": conditions(pod, phase, &incomplete_inits, ready, observed),
     });
-
     let mut edit = PodStatus::edit_json(&mut status);
-    let is_wrong = |started| observed.is_clock_trusted && wrong_clock::is_implausible(started, observed.now);
-    if !old.start_time().timestamp().is_some_and(is_wrong) {
-        edit.start_time().set_if_present(non_empty(old.start_time().as_str()));
+    let is_implausible =
+        |started| observed.is_clock_trusted && wrong_clock::is_implausible(started, observed.now);
+    if !old_status.start_time().timestamp().is_some_and(is_implausible) {
+        edit.start_time().set_if_present(non_empty(old_status.start_time().as_str()));
     }
 
-    edit.qos_class().set_if_present(old.qos_class());
-    edit.reason().set_or_omit(old.reason());
-    edit.message().set_or_omit(old.message());
-    edit.nominated_node_name().set_or_omit(old.nominated_node_name());
+    edit.qos_class().set_if_present(old_status.qos_class());
+    edit.reason().set_or_omit(old_status.reason());
+    edit.message().set_or_omit(old_status.message());
+    edit.nominated_node_name().set_or_omit(old_status.nominated_node_name());
 
-    if !init.is_empty() {
-        edit.init_container_statuses().set_json(init);
+    if !init_statuses.is_empty() {
+        edit.init_container_statuses().set_json(init_statuses);
     }
-    if !ephemeral.is_empty() {
-        edit.ephemeral_container_statuses().set_json(ephemeral);
+    if !ephemeral_statuses.is_empty() {
+        edit.ephemeral_container_statuses().set_json(ephemeral_statuses);
     }
 
     if let Some(ip) = &observed.pod_ip {
@@ -204,8 +209,8 @@ fn container(
     observed: &Observed<'_>,
 ) -> Value {
     let name = spec.name();
-    let old = reported_status(pod, spec.name());
-    let found =
+    let old_status = reported_status(pod, spec.name());
+    let runtime_state =
         observed.containers.iter().find(|state| state.name.as_str() == name && !has_not_run(pod, state));
     let waiting = |reason: Reason| match (failure_reason(pod), observed.waiting.get(name)) {
         (Some(reason), _) => json!({"waiting": {"reason": reason}}),
@@ -214,27 +219,27 @@ fn container(
     };
 
     // Between two attempts and after a reboot, the runtime has no record: the reported count and ID stay valid.
-    let restart_count = found.map_or(old.restart_count(), |state| state.attempt.into());
+    let restart_count = runtime_state.map_or(old_status.restart_count(), |state| state.attempt.into());
     let mut status = json!({
         "name": name, "image": spec.image(), "imageID": "", "ready": false, "started": false,
         "restartCount": restart_count, "state": waiting(default_reason), "lastState": {},
     });
 
     let mut edit = Reported::edit_json(&mut status);
-    if let Some(earlier) = observed.previous_exits.get(name) {
-        edit.last_state().set_json(terminated(earlier));
-    } else if old.restart_count() == restart_count {
+    if let Some(previous_exit) = observed.previous_exits.get(name) {
+        edit.last_state().set_json(terminated(previous_exit));
+    } else if old_status.restart_count() == restart_count {
         // A previous agent may have reported how the previous attempt ended.
-        edit.last_state().set_if_present(old.last_state());
+        edit.last_state().set_if_present(old_status.last_state());
     }
 
-    let Some(state) = found else {
+    let Some(state) = runtime_state else {
         edit.image_id()
             .set_if_present(containers::image(pod).filter(|_| first_container(pod).name() == name));
-        edit.container_id().set_or_omit(old.container_id());
+        edit.container_id().set_or_omit(old_status.container_id());
 
         if failure_reason(pod) == Some(lost::REASON)
-            && let Some(state) = without_record(old, observed.now)
+            && let Some(state) = without_record(old_status, observed.now)
         {
             edit.state().set_json(state);
         }
@@ -246,7 +251,7 @@ fn container(
     edit.container_id().set(&container_id(pod, state));
     edit.image().set_if_present(image(pod, state));
 
-    let replaced = is_replaced(pod, state);
+    let needs_replacement = is_replaced(pod, state);
     match &state.status {
         ContainerStatus::Creating => {}
         ContainerStatus::Running(started) => {
@@ -255,14 +260,14 @@ fn container(
             edit.started().set(observed.probes.is_started(name));
         }
         ContainerStatus::Exited(exit)
-            if (replaced
+            if (needs_replacement
                 || should_restart(policy, exit.code) && !containers::is_last_attempt(pod, state.attempt))
                 && !is_terminal(pod)
                 && containers::stop_grace_seconds(pod).is_none() =>
         {
             edit.last_state().set_json(terminated(exit));
             // A container that was lost with its shim or node restarts without a back-off.
-            if !replaced && exit.reason != ExitReason::ShimLost {
+            if !needs_replacement && exit.reason != ExitReason::ShimLost {
                 edit.state().set_json(waiting(Reason::CrashLoopBackOff));
             }
         }
@@ -318,9 +323,9 @@ fn has_succeeded(status: &Value) -> bool {
 }
 
 fn phase(pod: Pod<'_>, init: &[Value], main: &[Value]) -> PodPhase<'static> {
-    let failed = |(spec, status)| !is_sidecar(spec) && exit_code(status).is_some_and(|code| code != 0);
+    let has_failed = |(spec, status)| !is_sidecar(spec) && exit_code(status).is_some_and(|code| code != 0);
     if pod.spec().restart_policy() == RestartPolicy::Never
-        && pod.spec().init_containers().zip(init).any(failed)
+        && pod.spec().init_containers().zip(init).any(has_failed)
     {
         return PodPhase::Failed;
     }
@@ -334,7 +339,7 @@ fn phase(pod: Pod<'_>, init: &[Value], main: &[Value]) -> PodPhase<'static> {
         return if main.iter().all(has_succeeded) { PodPhase::Succeeded } else { PodPhase::Failed };
     }
 
-    let begun = |status: &Value| {
+    let has_begun = |status: &Value| {
         is_running(status)
             || exit_code(status).is_some()
             || Reported::new(status).restart_count() > 0
@@ -342,7 +347,7 @@ fn phase(pod: Pod<'_>, init: &[Value], main: &[Value]) -> PodPhase<'static> {
     };
 
     let was_running = pod.status().phase() == PodPhase::Running;
-    let is_up = main.iter().any(begun) && (was_running || main.iter().all(begun));
+    let is_up = main.iter().any(has_begun) && (was_running || main.iter().all(has_begun));
     if is_up { PodPhase::Running } else { PodPhase::Pending }
 }
 
@@ -361,16 +366,16 @@ fn conditions(
         _ => "ContainersNotReady",
     };
 
-    let wanted = [
+    let own_conditions = [
         ("PodReadyToStartContainers", observed.pod_ip.is_some(), ""),
         ("Initialized", initialized || phase == PodPhase::Succeeded, "ContainersNotInitialized"),
         ("Ready", ready && initialized, not_ready_reason),
         ("ContainersReady", ready, not_ready_reason),
     ];
 
-    let mut list: Vec<Value> = wanted
+    let mut list: Vec<Value> = own_conditions
         .iter()
-        .map(|(name, holds, reason)| condition(old, name, *holds, reason, observed.now))
+        .map(|(name, is_true, reason)| condition(old, name, *is_true, reason, observed.now))
         .collect();
     if let Some(entry) =
         list.iter_mut().find(|entry| PodCondition::new(entry).reason() == "ContainersNotInitialized")
@@ -380,17 +385,18 @@ fn conditions(
     }
 
     // Conditions of other writers, such as the scheduler, are kept.
-    let others = old.conditions().filter(|other| wanted.iter().all(|(name, ..)| other.type_() != *name));
-    list.extend(others.map(Value::from));
+    let foreign_conditions =
+        old.conditions().filter(|other| own_conditions.iter().all(|(name, ..)| other.type_() != *name));
+    list.extend(foreign_conditions.map(Value::from));
 
     if !old.conditions().any(|condition| condition.type_() == "PodScheduled") {
         list.push(condition(old, "PodScheduled", true, "", observed.now));
     }
 
     list.extend(readiness_gates::inherited(pod));
-    let unmet = if ready && initialized { readiness_gates::unmet(pod, &list) } else { None };
-    if let Some(entry) = list.iter_mut().find(|found| PodCondition::new(found).type_() == "Ready") {
-        if let Some(message) = unmet {
+    let unmet_message = if ready && initialized { readiness_gates::unmet(pod, &list) } else { None };
+    if let Some(entry) = list.iter_mut().find(|entry| PodCondition::new(entry).type_() == "Ready") {
+        if let Some(message) = unmet_message {
             *entry = condition(old, "Ready", false, "ReadinessGatesNotReady", observed.now);
             PodCondition::edit_json(entry).message().set(&message);
         }
@@ -402,13 +408,17 @@ fn conditions(
 }
 
 /// A condition, which keeps its transition time while its status is unchanged.
-fn condition(old: PodStatus<'_>, name: &str, holds: bool, reason: &str, now: Timestamp) -> Value {
-    let status = if holds { ConditionStatus::True } else { ConditionStatus::False };
-    let before = old.conditions().find(|before| before.type_() == name && before.status() == status);
-    let since =
-        before.map_or_else(|| json!(duration::rfc3339(now)), |before| before.last_transition_time().into());
+fn condition(old: PodStatus<'_>, name: &str, is_true: bool, reason: &str, now: Timestamp) -> Value {
+    let status = if is_true { ConditionStatus::True } else { ConditionStatus::False };
+    let previous_condition = old.conditions().find(|previous_condition| {
+        previous_condition.type_() == name && previous_condition.status() == status
+    });
+    let since = previous_condition.map_or_else(
+        || json!(duration::rfc3339(now)),
+        |previous_condition| previous_condition.last_transition_time().into(),
+    );
     let mut condition = json!({"type": name, "status": status.as_str(), "lastTransitionTime": since});
-    PodCondition::edit_json(&mut condition).reason().set_or_omit(if holds { "" } else { reason });
+    PodCondition::edit_json(&mut condition).reason().set_or_omit(if is_true { "" } else { reason });
 
     condition
 }

@@ -149,8 +149,12 @@ impl TokenReader {
 
     pub fn get(&self, projection: ServiceAccountTokenProjection<'_>) -> Result<String, String> {
         let state = self.state.borrow();
-        let wanted = TokenParams::of(projection);
-        let token = state.held.iter().find(|held| held.wanted == wanted).map(|held| held.token.clone());
+        let params = TokenParams::of(projection);
+        let token = state
+            .held
+            .iter()
+            .find(|issued_token| issued_token.wanted == params)
+            .map(|issued_token| issued_token.token.clone());
         token.ok_or_else(|| state.failure.clone().unwrap_or_else(|| "it has not been issued".into()))
     }
 }
@@ -158,8 +162,8 @@ impl TokenReader {
 /// The tokens that a pod's volumes need.
 fn wanted(pod: &Object, account: Option<&Object>) -> BTreeSet<TokenParams> {
     // Admission could not know the setting of an account that did not exist yet.
-    let created = |object: &Object| object.meta().creation_timestamp().timestamp();
-    let is_declined = account.is_some_and(|account| created(account) >= created(pod))
+    let created_at = |object: &Object| object.meta().creation_timestamp().timestamp();
+    let is_declined = account.is_some_and(|account| created_at(account) >= created_at(pod))
         && !service_accounts::automounts(pod, account);
     let volumes = Pod::of(pod).spec().volumes();
     let volumes = volumes.filter(|volume| !(is_declined && service_accounts::is_automounted(*volume)));
@@ -175,21 +179,21 @@ fn wanted(pod: &Object, account: Option<&Object>) -> BTreeSet<TokenParams> {
 /// Returns at once for a pod without tokens.
 async fn keep_fresh(
     keyring: KeyAccess,
-    mut pods: watch::Receiver<Option<Object>>,
+    mut pod_updates: watch::Receiver<Option<Object>>,
     sender: watch::Sender<State>,
     wake: Arc<Notify>,
 ) {
     let mut changes = keyring.cluster.store.subscribe();
     let started_ms = clock::millis();
     let mut delay = MIN_DELAY;
-    let mut reported = None;
+    let mut reported_failure = None;
     loop {
-        let current = pods.borrow_and_update().clone();
+        let current = pod_updates.borrow_and_update().clone();
         let Some(pod) = current.filter(|pod| !Pod::of(pod).has_ended()) else {
             // A recovery from quorum loss can bring the pod back.
             sender.send_modify(|state| state.is_settled = true);
 
-            if pods.changed().await.is_err() {
+            if pod_updates.changed().await.is_err() {
                 return;
             }
             continue;
@@ -209,9 +213,9 @@ async fn keep_fresh(
         let is_overdue = clock::millis() - started_ms >= START_WAIT_MS;
         state.is_settled |= has_all || is_overdue;
 
-        if is_overdue && state.failure != reported && !pod.is_deleting() {
-            reported.clone_from(&state.failure);
-            if let Some(failure) = &reported {
+        if is_overdue && state.failure != reported_failure && !pod.is_deleting() {
+            reported_failure.clone_from(&state.failure);
+            if let Some(failure) = &reported_failure {
                 let message = format!("Cannot get a service account token: {failure}");
                 Report::warning(Pod::KIND, &pod, "TokenUnavailable", &message).send_later(&keyring.cluster);
             }
@@ -225,7 +229,7 @@ async fn keep_fresh(
         let now_s = clock::agreed().as_second();
         let wait = match state.failure {
             Some(_) => delay,
-            None if state.held.iter().all(|held| held.has_fresh_claims(now_s)) => MAX_DELAY,
+            None if state.held.iter().all(|issued_token| issued_token.has_fresh_claims(now_s)) => MAX_DELAY,
             None => WRONG_CLOCK_DELAY,
         };
 
@@ -247,31 +251,39 @@ async fn refresh(
     state: &mut State,
 ) -> bool {
     let account_uid = account.map_or("", Object::uid);
-    let required = wanted(pod, account);
+    let required_params = wanted(pod, account);
     state.failure = None;
 
     // A token that the pod already has is kept fresh in any case.
-    let needed: BTreeSet<TokenParams> =
-        state.held.iter().map(|held| held.wanted.clone()).chain(required.clone()).collect();
-    for wanted in needed {
+    let all_params: BTreeSet<TokenParams> = state
+        .held
+        .iter()
+        .map(|issued_token| issued_token.wanted.clone())
+        .chain(required_params.clone())
+        .collect();
+    for params in all_params {
         let now_s = clock::agreed().as_second();
-        if state.held.iter().any(|held| held.wanted == wanted && held.is_fresh(account_uid, now_s)) {
+        if state
+            .held
+            .iter()
+            .any(|issued_token| issued_token.wanted == params && issued_token.is_fresh(account_uid, now_s))
+        {
             continue;
         }
 
         let spec = TokenSpec {
             namespace: pod.namespace().into(),
             account: service_accounts::name_of(pod).into(),
-            audiences: vec![wanted.audience.clone()],
-            lifetime_s: wanted.lifetime_s,
+            audiences: vec![params.audience.clone()],
+            lifetime_s: params.lifetime_s,
             bound_to: Some((BoundKind::Pod, Reference { name: pod.name().into(), uid: pod.uid().into() })),
         };
 
         match issue::issue(keyring, view, &spec).await {
             Ok(token) => {
-                state.held.retain(|held| held.wanted != wanted);
+                state.held.retain(|issued_token| issued_token.wanted != params);
                 state.held.push(IssuedToken {
-                    wanted,
+                    wanted: params,
                     token,
                     account_uid: account_uid.into(),
                     issued_s: now_s,
@@ -284,7 +296,7 @@ async fn refresh(
         }
     }
 
-    required.iter().all(|wanted| state.held.iter().any(|held| held.wanted == *wanted))
+    required_params.iter().all(|params| state.held.iter().any(|issued_token| issued_token.wanted == *params))
 }
 
 #[cfg(test)]

@@ -74,11 +74,11 @@ fn find<'a>(pod: &'a Object, name: &str) -> Option<Volume<'a>> {
 
 fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<MountSource, SpecError> {
     let name = VolumeName::new(volume.name()).map_err(|error| SpecError::Invalid(error.to_string()))?;
-    let empty = volume.empty_dir();
-    let host = volume.host_path();
+    let empty_dir = volume.empty_dir();
+    let host_path = volume.host_path();
 
-    if empty.exists() {
-        let memory = match empty.medium() {
+    if empty_dir.exists() {
+        let memory = match empty_dir.medium() {
             StorageMedium::Memory => true,
             StorageMedium::Unset | StorageMedium::Other("") => false,
             StorageMedium::Other(medium) => {
@@ -86,12 +86,12 @@ fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<
             }
         };
 
-        let size_bytes = empty.size_limit().quantity().and_then(|size| u64::try_from(size.units()).ok());
+        let size_bytes = empty_dir.size_limit().quantity().and_then(|size| u64::try_from(size.units()).ok());
         return Ok(MountSource::EmptyDir { name, memory, size_bytes });
     }
 
-    if host.exists() {
-        let kind = match host.type_() {
+    if host_path.exists() {
+        let kind = match host_path.type_() {
             HostPathType::Unset | HostPathType::Other("") => HostPathKind::Any,
             HostPathType::Directory => HostPathKind::Directory,
             HostPathType::DirectoryOrCreate => HostPathKind::DirectoryOrCreate,
@@ -105,7 +105,7 @@ fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<
             }
         };
 
-        return Ok(MountSource::HostPath { path: host.path().into(), kind });
+        return Ok(MountSource::HostPath { path: host_path.path().into(), kind });
     }
 
     if volume.nfs().exists() {
@@ -117,7 +117,7 @@ fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<
         Err(SpecError::Token(_)) if service_accounts::is_automounted(volume) => {
             files(volume, pod, &PodContext { token: &|_| Ok(None), ..*context })
         }
-        found => found,
+        result => result,
     };
 
     let files = files?.ok_or_else(|| unsupported("a volume of type", volume.json()))?;
@@ -162,13 +162,13 @@ fn holds_secrets(volume: Volume<'_>) -> bool {
 pub fn files(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<Option<Files>, SpecError> {
     if volume.projected().exists() {
         let mode = mode(volume.projected().default_mode(), DEFAULT_MODE);
-        let mut all = Files::new();
+        let mut projected_files = Files::new();
         for source in volume.projected().sources() {
             let files = project(source, mode, pod, context)?;
-            all.extend(files.ok_or_else(|| unsupported("a projected", source.json()))?);
+            projected_files.extend(files.ok_or_else(|| unsupported("a projected", source.json()))?);
         }
 
-        return Ok(Some(all));
+        return Ok(Some(projected_files));
     }
 
     let source_mode = volume.config_map().default_mode().or(volume.secret().default_mode());
@@ -188,10 +188,10 @@ fn project(
 ) -> Result<Option<Files>, SpecError> {
     if let Some((reference, items)) = references::of_files(source) {
         let data = match reference.kind {
-            DataKind::ConfigMap => {
-                (context.config_map)(reference.name).map(|found| config_map_data(&found)).transpose()?
-            }
-            DataKind::Secret => (context.secret)(reference.name).map(|found| secret_data(&found)),
+            DataKind::ConfigMap => (context.config_map)(reference.name)
+                .map(|data_object| config_map_data(&data_object))
+                .transpose()?,
+            DataKind::Secret => (context.secret)(reference.name).map(|data_object| secret_data(&data_object)),
         };
 
         return select(reference, or_missing(data, reference)?, items, default_mode).map(Some);
@@ -236,12 +236,12 @@ pub fn text_data(config_map: &Object) -> Data {
 }
 
 fn config_map_data(config_map: &Object) -> Result<Data, SpecError> {
-    let mut all = text_data(config_map);
+    let mut entries = text_data(config_map);
     for (key, value) in ConfigMap::of(config_map).binary_data().iter() {
         let invalid = |error| SpecError::Invalid(format!("binaryData {key}: {error}"));
-        all.insert(key.into(), STANDARD.decode(value).map_err(invalid)?);
+        entries.insert(key.into(), STANDARD.decode(value).map_err(invalid)?);
     }
-    Ok(all)
+    Ok(entries)
 }
 
 /// A Secret's decoded entries. The API accepts only valid base64.
@@ -285,11 +285,11 @@ pub fn generated_files(
     context: &PodContext<'_>,
 ) -> Vec<(VolumeName, Files)> {
     let names: BTreeSet<&str> = container.volume_mounts().map(|mount| mount.name()).collect();
-    let found = names.into_iter().filter_map(|name| {
+    let volumes = names.into_iter().filter_map(|name| {
         let files = files(find(pod, name)?, pod, context).ok()??;
         Some((VolumeName::new(name).ok()?, files))
     });
-    found.collect()
+    volumes.collect()
 }
 
 #[cfg(test)]
@@ -364,8 +364,9 @@ mod tests {
 
     #[test]
     fn a_projected_volume_joins_its_sources() {
-        let own = json!({"items": [{"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}}]});
-        let sources = json!([{"configMap": {"name": "c"}}, {"downwardAPI": own}]);
+        let downward_api =
+            json!({"items": [{"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}}]});
+        let sources = json!([{"configMap": {"name": "c"}}, {"downwardAPI": downward_api}]);
         let found = files_of(json!({"projected": {"sources": sources}})).unwrap().unwrap();
         assert_eq!(found["labels"].bytes, b"a=\"1\"\nb=\"2\"");
         assert_eq!(found.len(), 3);

@@ -54,8 +54,8 @@ fn the_first_restart_is_immediate_and_later_ones_back_off() {
     assert_eq!(next(Some(&pod), &facts(exited(1), 1_000)), Step::Wait { until: Some(11_000) });
     assert_eq!(next(Some(&pod), &facts(exited(1), 11_000)), start("a", 2));
 
-    let reported = |attempt| backing_off(&pod, &facts(exited(attempt), 1_000)).count();
-    assert_eq!((reported(0), reported(1)), (0, 1));
+    let back_off_count = |attempt| backing_off(&pod, &facts(exited(attempt), 1_000)).count();
+    assert_eq!((back_off_count(0), back_off_count(1)), (0, 1));
     assert_eq!(next(Some(&pod), &facts(exited(3), 1_000)), Step::Wait { until: Some(41_000) });
     assert_eq!(next(Some(&pod), &facts(exited(40), 1_000)), Step::Wait { until: Some(301_000) });
 }
@@ -139,12 +139,12 @@ fn the_restart_policy_decides_which_containers_restart() {
 fn a_changed_image_restarts_the_container_regardless_of_policy() {
     let mut pod = pod("Never", json!({}));
     pod.set(&["spec", "terminationGracePeriodSeconds"], json!(7));
-    let after = |state| {
+    let next_step = |state| {
         let replaced = ObservedContainer { replaced: true, ..fact("a", 3, state) };
         next(Some(&pod), &facts(vec![replaced, fact("b", 0, UP)], 0))
     };
-    assert_eq!(after(UP), Step::Stop { containers: vec!["a".into()], grace_seconds: 7 });
-    assert_eq!(after(ContainerState::Exited { code: 143, started: 0, finished: 0 }), start("a", 4));
+    assert_eq!(next_step(UP), Step::Stop { containers: vec!["a".into()], grace_seconds: 7 });
+    assert_eq!(next_step(ContainerState::Exited { code: 143, started: 0, finished: 0 }), start("a", 4));
 }
 
 #[test]
@@ -169,36 +169,43 @@ fn a_sidecar_starts_before_and_stops_after_the_main_containers() {
     let init = |name: &str, attempt| Step::Start { container: name.into(), attempt };
     let stop = |name: &str| Step::Stop { containers: vec![name.into()], grace_seconds: 7 };
     let exited = |code| ContainerState::Exited { code, started: 0, finished: 0 };
-    let after = |containers: &[ObservedContainer]| next(Some(&pod), &facts(containers.to_vec(), 0));
-    let probed = ObservedContainer { started: false, ..fact("s", 0, UP) };
-    assert_eq!(after(&[]), init("s", 0));
-    assert_eq!(after(&[probed]), Step::Wait { until: None }, "its startup probe has not succeeded");
+    let next_step = |containers: &[ObservedContainer]| next(Some(&pod), &facts(containers.to_vec(), 0));
+    let unstarted_sidecar = ObservedContainer { started: false, ..fact("s", 0, UP) };
 
-    let mut all = vec![fact("s", 0, UP)];
-    assert_eq!(after(&all), init("i", 0));
+    assert_eq!(next_step(&[]), init("s", 0));
+    assert_eq!(
+        next_step(&[unstarted_sidecar]),
+        Step::Wait { until: None },
+        "its startup probe has not succeeded"
+    );
 
-    all.push(fact("i", 0, exited(0)));
-    assert_eq!(after(&all), init("t", 0));
+    // The containers start in order. In the end, the list is s, i, t, a, b.
+    let mut observed = vec![fact("s", 0, UP)];
+    assert_eq!(next_step(&observed), init("i", 0));
 
-    all.push(fact("t", 0, UP));
-    assert_eq!(after(&all), start("a", 0));
+    observed.push(fact("i", 0, exited(0)));
+    assert_eq!(next_step(&observed), init("t", 0));
 
-    all.extend([fact("a", 0, UP), fact("b", 0, UP)]);
-    all[0].state = exited(1);
-    assert_eq!(after(&all), init("s", 1), "whatever the pod's policy");
+    observed.push(fact("t", 0, UP));
+    assert_eq!(next_step(&observed), start("a", 0));
 
-    all[0] = fact("s", 1, UP);
-    all[3].state = exited(0);
-    assert_eq!(after(&all), Step::Wait { until: None });
+    observed.extend([fact("a", 0, UP), fact("b", 0, UP)]);
+    observed[0].state = exited(1);
+    assert_eq!(next_step(&observed), init("s", 1), "whatever the pod's policy");
 
-    all[4].state = exited(0);
-    assert_eq!(after(&all), stop("t"), "the last first");
+    // Once both main containers have exited, the sidecars stop.
+    observed[0] = fact("s", 1, UP);
+    observed[3].state = exited(0);
+    assert_eq!(next_step(&observed), Step::Wait { until: None });
 
-    all[2].state = exited(143);
-    assert_eq!(after(&all), stop("s"));
+    observed[4].state = exited(0);
+    assert_eq!(next_step(&observed), stop("t"), "the last first");
 
-    all[0].state = exited(143);
-    assert_eq!(after(&all), Step::Wait { until: None });
+    observed[2].state = exited(143);
+    assert_eq!(next_step(&observed), stop("s"));
+
+    observed[0].state = exited(143);
+    assert_eq!(next_step(&observed), Step::Wait { until: None });
 }
 
 #[test]

@@ -23,7 +23,7 @@ impl PodTask {
     /// The object to act on: for a pod that was replaced during a partition, this node's copy until the pod has been removed.
     pub(super) fn effective_pod(
         &mut self,
-        stored: Option<Object>,
+        stored_pod: Option<Object>,
         state: Option<&PodState>,
     ) -> Option<Object> {
         if state.is_none() && self.shared.replaced.remove(&self.uid) {
@@ -33,7 +33,7 @@ impl PodTask {
         let is_sandboxed = state.is_some_and(|state| state.sandboxed);
         if is_sandboxed
             && !self.is_saved
-            && let Some(pod) = &stored
+            && let Some(pod) = &stored_pod
         {
             // The next agent needs it for a graceful stop, should the object be deleted in the meantime.
             let path = self.host.runtime.document_path(&self.uid);
@@ -43,15 +43,15 @@ impl PodTask {
         }
 
         self.is_saved = is_sandboxed;
-        self.shared.replaced.get(&self.uid).or(stored).map(|pod| self.with_full_grace(pod))
+        self.shared.replaced.get(&self.uid).or(stored_pod).map(|pod| self.with_full_grace(pod))
     }
 
     /// The grace period counts from when this node learns of the deletion, which a partition can delay.
     fn with_full_grace(&mut self, mut pod: Object) -> Object {
         let Some(end) = pod.meta().deletion_timestamp().timestamp() else { return pod };
-        let seen = *self.deletion_seen.get_or_insert_with(clock::wall);
+        let seen_at = *self.deletion_seen.get_or_insert_with(clock::wall);
         let grace = SignedDuration::from_secs(fields::deletion_grace(&pod));
-        let end = seen.checked_add(grace).map_or(end, |local_end| local_end.max(end));
+        let end = seen_at.checked_add(grace).map_or(end, |local_end| local_end.max(end));
         pod.edit_meta().deletion_timestamp().set(&duration::rfc3339(end));
         pod
     }
@@ -101,8 +101,8 @@ impl PodTask {
     fn port_conflict(&self, owner: &str) -> Option<Rejection> {
         let view = self.cluster.store.view();
         let prefix = keys::prefix(Pod::KIND, None);
-        let mentions = |value: &[u8]| std::str::from_utf8(value).is_ok_and(|text| text.contains(owner));
-        let entries = view.prefix(prefix.as_bytes(), None).filter(|entry| mentions(entry.value()));
+        let mentions_owner = |value: &[u8]| std::str::from_utf8(value).is_ok_and(|text| text.contains(owner));
+        let entries = view.prefix(prefix.as_bytes(), None).filter(|entry| mentions_owner(entry.value()));
         let holder = entries.filter_map(read_object).find(|other| other.uid() == owner)?;
         if plan::is_terminal(&holder) {
             return None;

@@ -68,7 +68,7 @@ impl PodTask {
     pub(super) async fn start_after_boot(&mut self, pod: &Object, state: Option<&PodState>) {
         let runtime = &self.host.runtime;
         let is_always = pod.annotation(RESTART) == Some("always");
-        let Some(known) = state else { return };
+        let Some(runtime_state) = state else { return };
         if !is_always || runtime.is_boot_marked(&self.uid) {
             return;
         }
@@ -76,7 +76,7 @@ impl PodTask {
         // A stop that was requested while the node was down has not been reported yet, and remains in effect.
         let was_stopped =
             containers::stop_grace_seconds(pod).is_some() && Pod::of(pod).has_ended() && !pod.is_deleting();
-        if was_stopped && !known.sandboxed && status::first(pod, state).is_some() {
+        if was_stopped && !runtime_state.sandboxed && status::first(pod, state).is_some() {
             let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
             let start = Action::Start { attached: false };
             match container_requests::submit(&self.host.objects, target, Some(pod.uid()), start).await {

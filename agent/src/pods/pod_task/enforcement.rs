@@ -38,10 +38,11 @@ pub(super) fn watch(
     uid: &PodUid,
     pod: watch::Receiver<Option<Object>>,
 ) -> mpsc::Receiver<String> {
-    let (sender, excess) = mpsc::channel(1);
+    let (sender, violations) = mpsc::channel(1);
     let limits = pod.borrow().as_ref().map(limits).unwrap_or_default();
     let has_storage_limit =
         config.evicts_for_storage && pod.borrow().as_ref().is_some_and(|pod| limits::storage_limit(pod) > 0);
+
     if has_storage_limit || !limits.is_empty() {
         let runtime = runtime.clone();
         let uid = uid.clone();
@@ -70,7 +71,7 @@ pub(super) fn watch(
         });
     }
 
-    excess
+    violations
 }
 
 impl PodTask {
@@ -152,8 +153,8 @@ mod tests {
             json!({"name": "e", "hostPath": {"path": "/"}}),
         ];
 
-        let wanted =
+        let expected =
             VolumeLimit { volume: VolumeName::new("a").unwrap(), bytes: 1 << 20, text: "1Mi".into() };
-        assert_eq!(limits(&Object(json!({"spec": {"volumes": volumes}}))), [wanted]);
+        assert_eq!(limits(&Object(json!({"spec": {"volumes": volumes}}))), [expected]);
     }
 }

@@ -37,35 +37,41 @@ impl HealthChecker {
 impl PodTask {
     /// Takes the result of the last check, and starts the next one if it is due.
     pub(super) fn check_health(&mut self, pod: Option<&Object>, state: Option<&PodState>) {
-        let before = self.health_checker.take();
+        let previous_checker = self.health_checker.take();
         let is_checked =
             |pod: &&Object| pod.annotation_is_true(CONTAINER) && pod.annotation(HEALTH_CHECK).is_some();
         let Some(pod) = pod.filter(is_checked) else { return };
         let Some(container) = status::first(pod, state).filter(|container| !self.is_paused(container)) else {
             return;
         };
-
         let ContainerStatus::Running(started) = container.status else { return };
-        let key = (container.attempt, self.thaws);
-        let now = clock::millis();
-        let mut checking = before.filter(|before| before.key == key).unwrap_or_else(|| {
-            let known = status::of_attempt(pod, container).and_then(|_| lifecycle::health(pod));
-            let ran_for = u64::try_from(clock::wall().as_millisecond() - millis(started.started_at));
-            let monitor =
-                Monitor::new(HealthCheck::of(pod).unwrap_or_default(), known, ran_for.unwrap_or(0), now);
-            HealthChecker { key, monitor, result: None }
-        });
 
-        if let Some(Ok(result)) = checking.result.as_mut().map(oneshot::Receiver::try_recv) {
-            checking.monitor.record_result(now, result);
+        let attempt_and_thaws = (container.attempt, self.thaws);
+        let now = clock::millis();
+        let mut checker = previous_checker
+            .filter(|previous_checker| previous_checker.key == attempt_and_thaws)
+            .unwrap_or_else(|| {
+                let reported_health = status::of_attempt(pod, container).and_then(|_| lifecycle::health(pod));
+                let ran_for_ms = u64::try_from(clock::wall().as_millisecond() - millis(started.started_at));
+                let monitor = Monitor::new(
+                    HealthCheck::of(pod).unwrap_or_default(),
+                    reported_health,
+                    ran_for_ms.unwrap_or(0),
+                    now,
+                );
+                HealthChecker { key: attempt_and_thaws, monitor, result: None }
+            });
+
+        if let Some(Ok(result)) = checker.result.as_mut().map(oneshot::Receiver::try_recv) {
+            checker.monitor.record_result(now, result);
         }
 
-        if let Some(timeout_ms) = checking.monitor.begin(now) {
-            checking.result =
+        if let Some(timeout_ms) = checker.monitor.begin(now) {
+            checker.result =
                 Some(self.begin_check(pod, container.name.clone(), Duration::from_millis(timeout_ms)));
         }
 
-        self.health_checker = Some(checking);
+        self.health_checker = Some(checker);
     }
 
     fn begin_check(
@@ -111,7 +117,7 @@ async fn run(
     args: Result<Vec<String>, String>,
     timeout: Duration,
 ) -> Result<(i32, String), String> {
-    let ended = tokio::time::timeout(timeout, probing::command(runtime, uid, name, args?)).await;
-    let (code, output) = ended.map_err(|_| format!("the health check timed out after {timeout:?}"))??;
+    let result = tokio::time::timeout(timeout, probing::command(runtime, uid, name, args?)).await;
+    let (code, output) = result.map_err(|_| format!("the health check timed out after {timeout:?}"))??;
     Ok((code, output.await.concat()))
 }

@@ -55,11 +55,11 @@ pub(super) struct Launch {
 impl Launch {
     /// A cancellation interrupts only the hook. Work on volumes and in the runtime must end before the pod is removed.
     pub(super) async fn start(&mut self, attempt: u32, mut cancelled: watch::Receiver<bool>) -> Outcome {
-        let prepared = self.container_spec(attempt).await;
+        let spec_result = self.container_spec(attempt).await;
         if *cancelled.borrow() {
             return Outcome::Skipped;
         }
-        let spec = match prepared {
+        let spec = match spec_result {
             Ok(spec) => spec,
             Err(error) => return Outcome::NotPrepared(error),
         };
@@ -96,7 +96,7 @@ impl Launch {
         let awaits_volume =
             self.pod.annotation_is_true(containers::CONTAINER) && self.failures < QUIET_VOLUME_ATTEMPTS;
         let pod = match claims::resolve(&self.host.objects, &self.host.runtime, &self.pod).await {
-            Ok(located) => located,
+            Ok(resolved_pod) => resolved_pod,
             Err(message) if awaits_volume => return Err(failed(message)),
             Err(message) => return Err(self.container_error(Reason::CreateContainerConfigError, message)),
         };
@@ -104,8 +104,8 @@ impl Launch {
         let container = fields::container(&pod, &self.name);
         let image = self.puller.image(&pod, container, self.last_reason).await?;
 
-        let loaded = self.lookups.load_data_keys(&pod).await;
-        loaded.map_err(|error| self.container_error(Reason::CreateContainerConfigError, error))?;
+        let load_result = self.lookups.load_data_keys(&pod).await;
+        load_result.map_err(|error| self.container_error(Reason::CreateContainerConfigError, error))?;
         self.lookups.tokens.wait_until_settled().await;
 
         self.lookups

@@ -47,7 +47,7 @@ impl Lookups {
             None if name == service_accounts::ROOT_CA => {
                 Some(Object(json!({"data": {"ca.crt": self.host.cluster.identity.ca_certificate}})))
             }
-            found => read_object(found?),
+            stored_entry => read_object(stored_entry?),
         };
 
         let secret = |name: &str| self.opener.borrow().read(entry(Secret::KIND, name)?).ok();
@@ -72,10 +72,10 @@ impl Lookups {
     /// Loads the data keys if the pod refers to Secrets.
     pub(super) async fn load_data_keys(&self, pod: &Object) -> Result<(), ApiError> {
         let view = self.host.cluster.store.view();
-        let opener = self.opener.borrow().clone();
+        let cipher = self.opener.borrow().clone();
         if view.version() >= features::SECRETS
-            && (opener.is_empty() || opener.is_outdated(&view))
-            && (references::all(pod).any(|found| found.kind == DataKind::Secret)
+            && (cipher.is_empty() || cipher.is_outdated(&view))
+            && (references::all(pod).any(|reference| reference.kind == DataKind::Secret)
                 || !dependencies::pull_secrets(pod, &view).is_empty())
         {
             self.opener.send_replace(self.host.objects.cipher(Secret::KIND).await?);
@@ -91,16 +91,20 @@ impl PodTask {
         let obstacles = Obstacles { is_held: self.is_held, has_failed: !self.waiting.is_empty() };
         let pod = self.pod.borrow().clone();
         let store = &self.cluster.store;
-        let wanted = pod.map(|pod| dependencies::of(&pod, &store.view(), obstacles)).unwrap_or_default();
-        if std::mem::replace(&mut self.follows_all_images, wanted.all_images) != wanted.all_images {
-            self.changes = store.subscribe().kinds(wanted.all_images.then_some(Image::KIND).as_slice());
+        let pod_dependencies =
+            pod.map(|pod| dependencies::of(&pod, &store.view(), obstacles)).unwrap_or_default();
+        if std::mem::replace(&mut self.follows_all_images, pod_dependencies.all_images)
+            != pod_dependencies.all_images
+        {
+            self.changes =
+                store.subscribe().kinds(pod_dependencies.all_images.then_some(Image::KIND).as_slice());
         }
 
         // Another pod may claim one of its addresses before that has been reported.
         let leases = self.host.addresses.leases(self.uid.as_str()).into_iter().map(|lease| lease.address);
-        let claims =
+        let address_claim_keys =
             leases.filter(|address| !self.cluster.network().pod_cidr.contains(*address)).map(fixed::key);
-        self.changes.set_keys(wanted.keys.into_iter().chain(claims));
+        self.changes.set_keys(pod_dependencies.keys.into_iter().chain(address_claim_keys));
     }
 
     /// Sets the CPU weight of a pod that the first release created with the highest weight, which would
@@ -127,7 +131,7 @@ impl PodTask {
         }
 
         // The update in flight wakes this task when it ends.
-        let Ok(updating) = self.updating_files.clone().try_lock_owned() else { return };
+        let Ok(update_guard) = self.updating_files.clone().try_lock_owned() else { return };
 
         let mut updates = Vec::new();
         for container in
@@ -152,18 +156,18 @@ impl PodTask {
         let runtime = self.host.runtime.clone();
         let uid = self.uid.clone();
         let wake = self.wake.clone();
-        let title = self.display_name();
+        let pod_name = self.display_name();
         let group = spec::volume_group(pod);
 
         // The runtime delays an update while it starts another container, which a stalled volume can block.
         clock::spawn_in_span(async move {
             for (container, volume, files) in updates {
                 if let Err(error) = runtime.replace_files(&uid, &container, &volume, files, group).await {
-                    warn!(pod = %title, %error, "cannot update the files of a volume");
+                    warn!(pod = %pod_name, %error, "cannot update the files of a volume");
                 }
             }
 
-            drop(updating);
+            drop(update_guard);
             wake.notify_one();
         });
     }

@@ -55,15 +55,15 @@ pub(super) fn observe(
     now: i64,
 ) -> ObservedPod {
     let Some(state) = state else { return ObservedPod { now, ..ObservedPod::default() } };
+
     // A container that was lost with its shim or node has not failed.
     let is_lost = |status: &ContainerStatus| matches!(status, ContainerStatus::Exited(exit) if exit.reason == ExitReason::ShimLost);
     let streak = |name: &str| streaks.get(name).copied().unwrap_or(0);
-    let ran = state
+    let started_containers = state
         .containers
         .iter()
         .filter(|container| !pod.is_some_and(|pod| status::has_not_run(pod, container)));
-
-    let containers = ran.map(|container| ObservedContainer {
+    let containers = started_containers.map(|container| ObservedContainer {
         name: container.name.as_str().into(),
         attempt: container.attempt,
         restart_streak: if is_lost(&container.status) { 0 } else { streak(container.name.as_str()) },

@@ -78,9 +78,10 @@ impl PullState {
 }
 
 fn back_off(failures: &mut BTreeMap<String, Failure>, request: PullRequest, why: &str, now: u64) {
-    let before = failures.get(&request.reference).filter(|failure| failure.request == request);
-    let wait = before.map_or(INITIAL_BACK_OFF_MS, |failure| (failure.back_off_ms * 2).min(MAX_BACK_OFF_MS));
-    let failure = Failure { message: why.into(), back_off_ms: wait, until_ms: now + wait, request };
+    let previous_failure = failures.get(&request.reference).filter(|failure| failure.request == request);
+    let back_off_ms = previous_failure
+        .map_or(INITIAL_BACK_OFF_MS, |failure| (failure.back_off_ms * 2).min(MAX_BACK_OFF_MS));
+    let failure = Failure { message: why.into(), back_off_ms, until_ms: now + back_off_ms, request };
     failures.insert(failure.request.reference.clone(), failure);
 }
 
@@ -110,27 +111,29 @@ impl Puller {
         let policy = container.image_pull_policy().or(PullPolicy::IfNotPresent);
         let is_retry = matches!(last_reason, Some(Reason::ErrImagePull | Reason::ImagePullBackOff));
 
-        let chosen = match self.pinned_digest(pod, name, reference).await {
+        let result = match self.pinned_digest(pod, name, reference).await {
             Some(digest) => match self.get_pinned(pod, digest, reference, policy).await {
                 // The container has files here, and its image is gone from this disk and from every reachable node.
                 // An image that is loaded under the same name is the only way to start it with those files.
                 Err(ImageError::NoHolder { .. }) if self.last_image(pod, name, reference).await.is_some() => {
-                    let chosen = self.choose(pod, name, reference, policy).await;
-                    if let Some(other) = chosen.as_ref().ok().filter(|other| **other != digest) {
+                    let result = self.choose(pod, name, reference, policy).await;
+                    if let Some(replacement) =
+                        result.as_ref().ok().filter(|replacement| **replacement != digest)
+                    {
                         let message = format!(
-                            "No reachable node has the container's image {digest}: starting it from {other}, the current {reference}"
+                            "No reachable node has the container's image {digest}: starting it from {replacement}, the current {reference}"
                         );
                         Report::warning(Pod::KIND, pod, "ImageReplaced", &message).send_later(&self.cluster);
                     }
 
-                    chosen
+                    result
                 }
                 pinned => pinned,
             },
             None => self.choose(pod, name, reference, policy).await,
         };
 
-        chosen.map_err(|error| {
+        result.map_err(|error| {
             let (reason, message) = match error {
                 ImageError::Pulling { .. } => return ActionError::ImagePending,
                 ImageError::Never { .. } => (Reason::ErrImageNeverPull, error.to_string()),
@@ -178,39 +181,41 @@ impl Puller {
         reference: &str,
         policy: PullPolicy<'_>,
     ) -> Result<Digest, ImageError> {
-        let existing = find(&self.cluster.store.view(), reference);
+        let cluster_image = find(&self.cluster.store.view(), reference);
         // An image that the cluster has lost is pulled again.
-        let is_present = |existing: &Object| {
-            policy == PullPolicy::Never || (policy != PullPolicy::Always && !is_lost(existing))
+        let is_present = |cluster_image: &Object| {
+            policy == PullPolicy::Never || (policy != PullPolicy::Always && !is_lost(cluster_image))
         };
-        if let Some(existing) =
-            existing.as_ref().filter(|existing| is_present(existing) || is_built_locally(existing))
+        if let Some(cluster_image) = cluster_image
+            .as_ref()
+            .filter(|cluster_image| is_present(cluster_image) || is_built_locally(cluster_image))
         {
             // The state may show the image before its pull has ended.
-            if !platforms::is_pending(existing, api::ARCHITECTURE) {
-                for name in [reference, Image::of(existing).spec().reference()] {
+            if !platforms::is_pending(cluster_image, api::ARCHITECTURE) {
+                for name in [reference, Image::of(cluster_image).spec().reference()] {
                     if let Some(pull) = self.pulling.running.remove(name) {
-                        self.report_pulled(pod, &pull, existing);
+                        self.report_pulled(pod, &pull, cluster_image);
                     }
                 }
             }
 
-            return self.ensure(pod, existing, policy).await;
+            return self.ensure(pod, cluster_image, policy).await;
         }
 
         // A container restarts from this node's copy if its image was removed from the cluster.
-        let local = if existing.is_none() { self.last_local_image(pod, name, reference).await } else { None };
-        match (policy, local) {
-            (PullPolicy::IfNotPresent | PullPolicy::Never, Some(local)) => return Ok(local),
+        let local_digest =
+            if cluster_image.is_none() { self.last_local_image(pod, name, reference).await } else { None };
+        match (policy, local_digest) {
+            (PullPolicy::IfNotPresent | PullPolicy::Never, Some(local_digest)) => return Ok(local_digest),
             (PullPolicy::Never, None) => return Err(ImageError::Never { reference: reference.into() }),
             _ => {}
         }
 
-        let image = match (self.pull(pod, reference, existing.as_ref()).await, local) {
+        let image = match (self.pull(pod, reference, cluster_image.as_ref()).await, local_digest) {
             (Err(error @ ImageError::Pulling { .. }), _) => return Err(error),
-            (Err(_), Some(local)) => return Ok(local),
+            (Err(_), Some(local_digest)) => return Ok(local_digest),
             (Err(error), None) => {
-                let Some(existing) = existing else { return Err(error) };
+                let Some(cluster_image) = cluster_image else { return Err(error) };
                 if let ImageError::NotPulled { why, .. } = error {
                     let message = format!(
                         "Using the cluster's copy of image \"{reference}\", which may be outdated: {why}"
@@ -218,7 +223,7 @@ impl Puller {
                     Report::normal(Pod::KIND, pod, "Pulled", &message).send_later(&self.cluster);
                 }
 
-                existing
+                cluster_image
             }
             (Ok(image), _) => image,
         };
@@ -235,20 +240,20 @@ impl Puller {
     ) -> Result<Digest, ImageError> {
         self.check_access(pod, image).await?;
         let spec = Image::of(image).spec();
-        let mut completed = None;
+        let mut completed_image = None;
         if policy != PullPolicy::Never && platforms::is_pending(image, api::ARCHITECTURE) {
-            completed = match (self.pull(pod, spec.reference(), None).await, platforms::mismatch(image)) {
+            completed_image = match (self.pull(pod, spec.reference(), None).await, platforms::mismatch(image))
+            {
                 (Err(ImageError::NotPulled { why, .. }), Some(mismatch)) => {
                     return Err(ImageError::PlatformNotPulled { mismatch: mismatch.into(), why });
                 }
                 // A container's image may have lost its name to another one.
-                (pulled, _) => {
-                    Some(pulled?).filter(|pulled| Image::of(pulled).spec().index() == spec.index())
-                }
+                (pulled_image, _) => Some(pulled_image?)
+                    .filter(|pulled_image| Image::of(pulled_image).spec().index() == spec.index()),
             };
         }
 
-        let image = completed.as_ref().unwrap_or(image);
+        let image = completed_image.as_ref().unwrap_or(image);
         let digest = self.host.images.ensure_unpacked(image).await?;
 
         if let Some(mismatch) = platforms::mismatch(image) {
@@ -275,22 +280,24 @@ impl Puller {
         }
 
         let reference = Image::of(image).spec().reference();
-        let private = |why| ImageError::Private { reference: reference.into(), why };
+        let private_error = |why| ImageError::Private { reference: reference.into(), why };
         let request = PullRequest {
             reference: reference.into(),
             keys: self.pull_keys(pod).await.0,
             ..Default::default()
         };
 
-        let last = self.pulling.denied.get(reference);
-        if let Some(last) = last.filter(|last| last.request == request && clock::millis() < last.until_ms) {
-            return Err(private(last.message.clone()));
+        let last_failure = self.pulling.denied.get(reference);
+        if let Some(last_failure) = last_failure
+            .filter(|last_failure| last_failure.request == request && clock::millis() < last_failure.until_ms)
+        {
+            return Err(private_error(last_failure.message.clone()));
         }
 
         let proof = self.host.images.prove_access(image, pod.namespace(), &request.keys).await;
         proof
             .inspect_err(|why| back_off(&mut self.pulling.denied, request, why, clock::millis()))
-            .map_err(private)
+            .map_err(private_error)
     }
 
     /// Pulls the image, unless it is in back-off. Must be called again while the pull is in flight.
@@ -298,26 +305,26 @@ impl Puller {
         &mut self,
         pod: &Object,
         reference: &str,
-        known: Option<&Object>,
+        cluster_image: Option<&Object>,
     ) -> Result<Object, ImageError> {
         let mut pull = match self.pulling.running.remove(reference) {
             Some(pull) => pull,
-            None => self.begin(pod, reference, known).await?,
+            None => self.begin(pod, reference, cluster_image).await?,
         };
-        let Ok(pulled) = tokio::time::timeout(POLL_INTERVAL, &mut pull.task).await else {
+        let Ok(result) = tokio::time::timeout(POLL_INTERVAL, &mut pull.task).await else {
             self.pulling.running.insert(reference.into(), pull);
             return Err(ImageError::Pulling { reference: reference.into() });
         };
 
         let join_error =
             |error: JoinError| ImageError::NotPulled { reference: reference.into(), why: error.to_string() };
-        let pulled = pulled.map_err(join_error).flatten();
-        match &pulled {
+        let result = result.map_err(join_error).flatten();
+        match &result {
             Ok(image) => self.report_pulled(pod, &pull, image),
             Err(ImageError::NotPulled { why, .. }) => self.pulling.failed(pull.request, why, clock::millis()),
             _ => {}
         }
-        pulled
+        result
     }
 
     fn report_pulled(&self, pod: &Object, pull: &Pull, image: &Object) {
@@ -332,10 +339,10 @@ impl Puller {
         &mut self,
         pod: &Object,
         reference: &str,
-        known: Option<&Object>,
+        cluster_image: Option<&Object>,
     ) -> Result<Pull, ImageError> {
-        let refresh = known.is_some();
-        let before = known.map(|known| Image::of(known).spec().digest().to_string());
+        let refresh = cluster_image.is_some();
+        let before = cluster_image.map(|cluster_image| Image::of(cluster_image).spec().digest().to_string());
         parse_name(reference)?;
 
         let (keys, warnings) = self.pull_keys(pod).await;
@@ -356,8 +363,8 @@ impl Puller {
         }
 
         let images = self.host.images.clone();
-        let wanted = request.clone();
-        let task = clock::spawn_in_span(async move { images.pull(&wanted).await });
+        let task_request = request.clone();
+        let task = clock::spawn_in_span(async move { images.pull(&task_request).await });
 
         Ok(Pull { request, started_ms: clock::millis(), before, task })
     }
@@ -371,15 +378,15 @@ impl Puller {
             return (keys, warnings);
         }
 
-        let opened = self.lookups.load_data_keys(pod).await;
+        let load_result = self.lookups.load_data_keys(pod).await;
         for name in &secrets {
             let secret = self.lookups.with_context(pod, |context| (context.secret)(name));
-            if let Some(found) = secret.as_ref().and_then(keys_of) {
-                keys.extend(found);
+            if let Some(credentials) = secret.as_ref().and_then(keys_of) {
+                keys.extend(credentials);
                 continue;
             }
 
-            let cause = match (&opened, secret) {
+            let cause = match (&load_result, secret) {
                 (Err(error), _) => error.to_string(),
                 (_, None) => "it does not exist in the pod's namespace".into(),
                 (_, Some(_)) => "it has no valid .dockerconfigjson or .dockercfg".into(),
@@ -400,8 +407,8 @@ impl Puller {
     /// The image of the container's last attempt, if it had this name.
     async fn last_image(&self, pod: &Object, name: &str, reference: &str) -> Option<Digest> {
         let state = self.host.runtime.pod(&self.uid).await?;
-        let last = state.containers.iter().find(|state| state.name.as_str() == name)?;
-        status::image(pod, last).is_none_or(|image| image == reference).then_some(last.image)
+        let last_attempt = state.containers.iter().find(|state| state.name.as_str() == name)?;
+        status::image(pod, last_attempt).is_none_or(|image| image == reference).then_some(last_attempt.image)
     }
 
     async fn is_local(&self, image: Digest) -> bool {
@@ -417,28 +424,28 @@ mod tests {
     #[test]
     fn failed_pulls_back_off_unless_the_credentials_change() {
         let request = |refresh| PullRequest { reference: "a:1".into(), refresh, ..Default::default() };
-        let mut pulling = PullState::default();
-        assert!(pulling.back_off_error(&request(false), 0).is_none());
+        let mut pulls = PullState::default();
+        assert!(pulls.back_off_error(&request(false), 0).is_none());
 
-        pulling.failed(request(false), "gone", 0);
+        pulls.failed(request(false), "gone", 0);
         assert!(
-            pulling
+            pulls
                 .back_off_error(&request(false), 9_999)
                 .unwrap()
                 .to_string()
                 .starts_with("gone; image a:1 is not")
         );
 
-        assert!(pulling.back_off_error(&request(true), 0).is_none(), "another request");
-        assert!(pulling.back_off_error(&request(false), 10_000).is_none());
+        assert!(pulls.back_off_error(&request(true), 0).is_none(), "another request");
+        assert!(pulls.back_off_error(&request(false), 10_000).is_none());
 
-        pulling.failed(request(false), "gone", 10_000);
-        assert!(pulling.back_off_error(&request(false), 29_999).is_some());
+        pulls.failed(request(false), "gone", 10_000);
+        assert!(pulls.back_off_error(&request(false), 29_999).is_some());
 
         for _ in 0..10 {
-            pulling.failed(request(false), "gone", 0);
+            pulls.failed(request(false), "gone", 0);
         }
 
-        assert!(pulling.back_off_error(&request(false), MAX_BACK_OFF_MS).is_none());
+        assert!(pulls.back_off_error(&request(false), MAX_BACK_OFF_MS).is_none());
     }
 }

@@ -40,7 +40,6 @@ impl PodTask {
 
         let ActionError::Container { name, reason, message } = error else { return };
         let waiting = Waiting { reason: *reason, message: message.clone() };
-
         let is_due = self
             .reported_at
             .get(name)
@@ -107,7 +106,7 @@ impl PodTask {
         let address = self.host.addresses.get(pod.uid()).map(|address| address.to_string());
         let sandboxed = state.is_some_and(|state| state.sandboxed);
         let pod_ip = if host_network { Some(host_ip.clone()) } else { address.filter(|_| sandboxed) };
-        let first = status::first(pod, state);
+        let first_container = status::first(pod, state);
         let observed = Observed {
             containers: state.map(|state| state.containers.as_slice()).unwrap_or(&[]),
             waiting: &self.waiting,
@@ -115,8 +114,9 @@ impl PodTask {
             host_ip: &host_ip,
             previous_exits: &self.previous_exits,
             probes: &self.probes,
-            health: first.and_then(|first| self.health_checker.as_ref()?.health_of(first)),
-            is_paused: first.is_some_and(|first| self.is_paused(first)),
+            health: first_container
+                .and_then(|first_container| self.health_checker.as_ref()?.health_of(first_container)),
+            is_paused: first_container.is_some_and(|first_container| self.is_paused(first_container)),
             now: clock::agreed(),
             is_clock_trusted: clock::verdict() == Verdict::Trusted,
         };
@@ -128,21 +128,21 @@ impl PodTask {
     pub(super) async fn fail(&self, pod: &Object, reason: &str, message: &str) {
         debug!(reason, "marking the pod as failed: {message}");
 
-        let mut ended = pod.clone();
-        let mut edit = Pod::edit(&mut ended);
+        let mut failed_pod = pod.clone();
+        let mut edit = Pod::edit(&mut failed_pod);
         edit.status().phase().set(PodPhase::Failed);
         edit.status().reason().set(reason);
         edit.status().message().set(message);
 
         let state = self.host.runtime.pod(&self.uid).await;
-        match self.write_status(&ended, state.as_ref()).await {
+        match self.write_status(&failed_pod, state.as_ref()).await {
             Ok(()) => Report::warning(Pod::KIND, pod, reason, message).send_later(&self.cluster),
             Err(error) => warn!(pod = pod.name(), %error, "cannot write the pod's final status"),
         }
 
-        let mut object = self.pod.clone();
+        let mut pod_updates = self.pod.clone();
         let is_reported = |pod: &Option<Object>| pod.as_ref().is_none_or(plan::is_terminal);
-        let _ = tokio::time::timeout(Duration::from_secs(1), object.wait_for(is_reported)).await;
+        let _ = tokio::time::timeout(Duration::from_secs(1), pod_updates.wait_for(is_reported)).await;
     }
 
     /// Writes the status on top of the stored conditions, which others may have changed since `pod` was read.
@@ -152,12 +152,12 @@ impl PodTask {
         let with_status = |entry: Option<&Entry>| {
             let mut current = read_object(entry?)?.without_resource_version();
             // The status of a finished run must not overwrite that of a newer run.
-            let is_other = current.uid() != pod.uid()
+            let is_other_run = current.uid() != pod.uid()
                 || containers::current_run(&current) != containers::current_run(&pod);
             Pod::edit(&mut pod).status().conditions().set(Pod::of(&current).status().conditions());
 
             let status = self.status(&pod, state);
-            if is_other || *Pod::of(&current).status().json() == status {
+            if is_other_run || *Pod::of(&current).status().json() == status {
                 return None;
             }
 

@@ -33,38 +33,40 @@ impl PodTask {
         rejection::check(pod).map_err(ActionError::Rejected)?;
 
         let sandbox = Sandbox::of(pod).map_err(ActionError::Sandbox)?;
-        let before = self.host.addresses.leases(pod.uid());
+        let previous_leases = self.host.addresses.leases(pod.uid());
 
         let report = self.allocate_addresses(pod, &sandbox).await;
         if let Some(message) = report.failure {
             return Err(ActionError::Sandbox(message));
         }
 
-        let refused = |error: &dyn std::fmt::Display| ActionError::Sandbox(error.to_string());
+        let to_sandbox_error = |error: &dyn std::fmt::Display| ActionError::Sandbox(error.to_string());
         let mut spec = self.sandbox_spec(pod, &sandbox).map_err(ActionError::Sandbox)?;
         self.join_namespaces(pod, &sandbox, &mut spec).await.map_err(ActionError::Sandbox)?;
         spec.shm_size = sandbox.shm_size;
         spec.namespace_uid = crate::disks::deleted_logs::namespace_uid_of(&self.cluster.store.view(), pod);
 
-        let mesh = self.cluster.identity.member.address.port();
-        let vxlan = self.cluster.network().vxlan_port;
-        let agent_ports = AgentPorts { api: self.cluster.config.api_port, mesh, vxlan };
-        spec.port_mappings = host_ports::mappings(pod, agent_ports).map_err(|error| refused(&error))?;
-        self.set_limits(pod, &mut spec).await.map_err(|error| refused(&error))?;
+        let mesh_port = self.cluster.identity.member.address.port();
+        let vxlan_port = self.cluster.network().vxlan_port;
+        let agent_ports =
+            AgentPorts { api: self.cluster.config.api_port, mesh: mesh_port, vxlan: vxlan_port };
+        spec.port_mappings =
+            host_ports::mappings(pod, agent_ports).map_err(|error| to_sandbox_error(&error))?;
+        self.set_limits(pod, &mut spec).await.map_err(|error| to_sandbox_error(&error))?;
 
-        let existed = self.host.runtime.pod(&self.uid).await.is_some_and(|state| state.sandboxed);
-        let created = self.host.runtime.create_pod(spec.clone()).await.map_err(sandbox_error)?;
+        let had_sandbox = self.host.runtime.pod(&self.uid).await.is_some_and(|state| state.sandboxed);
+        let created_pod = self.host.runtime.create_pod(spec.clone()).await.map_err(sandbox_error)?;
 
         let leases = self.host.addresses.leases(pod.uid());
-        if existed && (leases != before || pod.annotation_is_true(containers::CONTAINER)) {
+        if had_sandbox && (leases != previous_leases || pod.annotation_is_true(containers::CONTAINER)) {
             self.host.runtime.update_hosts(&spec).await.map_err(failed)?;
         }
 
-        if let Some(netns) = created.network_namespace {
+        if let Some(netns) = created_pod.network_namespace {
             let interfaces = network::local_pods(&spec, &leases, &netns);
-            let began = clock::millis();
+            let started_ms = clock::millis();
             self.host.fabric.attach_all(pod.uid(), interfaces).await.map_err(ActionError::Network)?;
-            debug!(took_ms = clock::millis().saturating_sub(began), "attached the pod to the network");
+            debug!(took_ms = clock::millis().saturating_sub(started_ms), "attached the pod to the network");
         }
 
         self.record_networks(pod, report);
@@ -75,31 +77,32 @@ impl PodTask {
     /// The sandbox of a pod on this node, with the names for its current addresses.
     fn sandbox_spec(&self, pod: &Object, sandbox: &Sandbox) -> Result<PodSpec, String> {
         let leases = self.host.addresses.leases(pod.uid());
-        let first = leases.first().map(|lease| lease.address.to_string()).unwrap_or_default();
+        let primary_address = leases.first().map(|lease| lease.address.to_string()).unwrap_or_default();
         let host_name = nix::unistd::gethostname().unwrap_or_default();
         let node_resolv_conf = resolv_conf::read();
         let result = spec::sandbox(
             pod,
-            &first,
+            &primary_address,
             &host_name.to_string_lossy(),
             &node_resolv_conf,
             self.cluster.network(),
         );
         let mut spec = result.map_err(|error| error.to_string())?;
+        // `spec::sandbox` has added the first address.
         spec.hosts
             .extend(leases.iter().skip(1).map(|lease| (lease.address.into(), vec![spec.hostname.clone()])));
 
         // Unlike the node's addresses in the networks, this one also serves published ports.
-        let node = self.cluster.identity.local_ip();
-        spec.hosts.extend(sandbox.gateway_names.iter().map(|name| (node, vec![name.clone()])));
+        let node_address = self.cluster.identity.local_ip();
+        spec.hosts.extend(sandbox.gateway_names.iter().map(|name| (node_address, vec![name.clone()])));
 
         // Older nodes would answer in this one's place without applying the container's settings.
         if pod.annotation_is_true(containers::CONTAINER)
             && Pod::of(pod).spec().dns_policy() == DnsPolicy::ClusterFirst
             && self.cluster.store.view().version() >= features::CONTAINERS
         {
-            let cluster = self.cluster.network().dns_addresses().map(IpAddr::V4);
-            spec.dns = resolv_conf::of_container(Pod::of(pod).spec(), &node_resolv_conf, &cluster);
+            let cluster_dns = self.cluster.network().dns_addresses().map(IpAddr::V4);
+            spec.dns = resolv_conf::of_container(Pod::of(pod).spec(), &node_resolv_conf, &cluster_dns);
         }
 
         Ok(spec)
@@ -140,10 +143,10 @@ impl PodTask {
         // Users know a container by its name, not by its pod's UID.
         if let ActionError::Network(FabricError::Attach(netfabric::Reason::PortTaken { owner, .. })) =
             &mut error
-            && let Some(other) =
-                self.host.runtime.pods().await.iter().find(|other| other.spec.uid.as_str() == owner)
+            && let Some(holder) =
+                self.host.runtime.pods().await.iter().find(|holder| holder.spec.uid.as_str() == owner)
         {
-            owner.clone_from(&other.spec.name);
+            owner.clone_from(&holder.spec.name);
         }
 
         let name = first_container(pod).name().into();

@@ -102,12 +102,12 @@ impl Starts {
         visible.containers.retain(|container| !self.in_flight.contains_key(container.name.as_str()));
 
         for start in self.in_flight.values() {
-            let Some(mut before) = start.before.clone() else { continue };
+            let Some(mut previous_state) = start.before.clone() else { continue };
             // The previous exit would be reported as final, although the new attempt may be running.
-            if *start.cancel.borrow() && !before.is_unstarted() {
-                before.status = ContainerStatus::Creating;
+            if *start.cancel.borrow() && !previous_state.is_unstarted() {
+                previous_state.status = ContainerStatus::Creating;
             }
-            visible.containers.push(before);
+            visible.containers.push(previous_state);
         }
         visible
     }
@@ -117,14 +117,16 @@ impl PodTask {
     pub(super) async fn begin_start(&mut self, pod: &Object, name: &str, work: Work) {
         let state = self.host.runtime.pod(&self.uid).await;
         let mut containers = state.into_iter().flat_map(|state| state.containers);
-        let before = containers.find(|container| container.name.as_str() == name);
+        let previous_state = containers.find(|container| container.name.as_str() == name);
 
         let (cancel, cancelled) = watch::channel(false);
-        self.starts.in_flight.insert(name.into(), InFlight { work, before, cancel, is_outdated: false });
+        self.starts
+            .in_flight
+            .insert(name.into(), InFlight { work, before: previous_state, cancel, is_outdated: false });
 
         let failures = self.starts.failures.get(name).copied().unwrap_or(0);
         let mut launch = self.launch(pod, name, failures);
-        let ended = self.start_ended.clone();
+        let result_sender = self.start_ended.clone();
 
         clock::spawn_in_span(async move {
             let started_ms = clock::millis();
@@ -136,7 +138,7 @@ impl PodTask {
             let took_ms = clock::millis().saturating_sub(started_ms);
             debug!(container = launch.name, ?work, took_ms, "a container's start has ended");
             // The pod's task outlives its starts, unless the agent is exiting.
-            let _ = ended.send(Box::new(StartResult { launch, outcome }));
+            let _ = result_sender.send(Box::new(StartResult { launch, outcome }));
         });
     }
 
@@ -170,8 +172,8 @@ impl PodTask {
         }
     }
 
-    pub(super) async fn finish_start(&mut self, ended: StartResult) {
-        let StartResult { launch: Launch { pod, name, puller, .. }, outcome } = ended;
+    pub(super) async fn finish_start(&mut self, result: StartResult) {
+        let StartResult { launch: Launch { pod, name, puller, .. }, outcome } = result;
         self.starts.pullers.insert(name.clone(), puller);
 
         let Some(start) = self.starts.in_flight.remove(&name) else { return };
@@ -208,19 +210,19 @@ impl PodTask {
 
     /// Remembers how the replaced attempt ended, for the status and the back-off.
     fn count_restart(&mut self, pod: &Object, start: &InFlight) {
-        let Some(before) = &start.before else { return };
-        let ContainerStatus::Exited(exit) = &before.status else { return };
+        let Some(previous_state) = &start.before else { return };
+        let ContainerStatus::Exited(exit) = &previous_state.status else { return };
         // The record of a created container has the number of its first attempt.
-        if start.work == (Work::Start { attempt: before.attempt }) {
+        if start.work == (Work::Start { attempt: previous_state.attempt }) {
             return;
         }
 
-        let name = before.name.as_str();
+        let name = previous_state.name.as_str();
         self.previous_exits.insert(name.into(), exit.clone());
 
         if exit.reason != ExitReason::ShimLost {
             let streak = self.restart_streaks.entry(name.into()).or_default();
-            *streak = if status::is_replaced(pod, before) {
+            *streak = if status::is_replaced(pod, previous_state) {
                 0
             } else {
                 plan::next_restart_streak(*streak, run_time_ms(exit))

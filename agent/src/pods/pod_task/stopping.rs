@@ -50,14 +50,14 @@ impl StopTerms {
         StopTerms { turn, grace_seconds, deadline_ms: now_ms.saturating_add(grace_ms) }
     }
 
-    fn update(&mut self, pod: Option<&Object>, newer: StopTerms) {
-        if newer.turn == Turn::Now {
+    fn update(&mut self, pod: Option<&Object>, new_terms: StopTerms) {
+        if new_terms.turn == Turn::Now {
             self.turn = Turn::Now;
         }
 
         if plan::shortens_grace(pod, self.grace_seconds) {
-            self.grace_seconds = self.grace_seconds.min(newer.grace_seconds);
-            self.deadline_ms = self.deadline_ms.min(newer.deadline_ms);
+            self.grace_seconds = self.grace_seconds.min(new_terms.grace_seconds);
+            self.deadline_ms = self.deadline_ms.min(new_terms.deadline_ms);
         }
     }
 
@@ -126,9 +126,9 @@ impl PodTask {
         reason: StopReason,
     ) {
         let name = container.name.as_str();
-        let order = StopTerms::new(turn, grace_seconds, clock::millis());
+        let terms = StopTerms::new(turn, grace_seconds, clock::millis());
         if let Some(stop) = self.stops.by_name.get(name) {
-            stop.order.send_modify(|current| current.update(pod, order));
+            stop.order.send_modify(|current| current.update(pod, terms));
             return;
         }
 
@@ -138,7 +138,7 @@ impl PodTask {
             Report::normal(Pod::KIND, pod, "Killing", &message).send_later(&self.cluster);
         }
 
-        let order = watch::Sender::new(order);
+        let terms = watch::Sender::new(terms);
         let task = StopTask {
             host: self.host.clone(),
             uid: self.uid.clone(),
@@ -147,13 +147,13 @@ impl PodTask {
             stored: self.pod.clone(),
             hook: pod.and_then(|pod| self.hook(pod, name, HookKind::PreStop)),
             drained: self.stops.drained.clone(),
-            order: order.subscribe(),
+            order: terms.subscribe(),
         };
         clock::spawn_in_span(task.run());
 
         self.stops
             .by_name
-            .insert(name.into(), Stop { attempt: container.attempt, order, is_abandoned: false });
+            .insert(name.into(), Stop { attempt: container.attempt, order: terms, is_abandoned: false });
         // The plan can now continue with the other containers.
         self.wake.notify_one();
     }
@@ -204,9 +204,9 @@ impl StopTask {
             self.signal_until_exit().await;
         };
 
-        let mut order = self.order.clone();
-        let exited = async { while order.changed().await.is_ok() {} };
-
+        let mut terms = self.order.clone();
+        // The pod's task drops the sender when the container has exited.
+        let exited = async { while terms.changed().await.is_ok() {} };
         // The exit comes first, so that no signal reaches the container's next attempt.
         tokio::select! {
             biased;
@@ -228,13 +228,13 @@ impl StopTask {
 
     async fn grace_expired(&self) {
         loop {
-            let order = self.order();
-            let remaining = order.remaining(clock::millis());
+            let terms = self.order();
+            let remaining = terms.remaining(clock::millis());
             if remaining.is_zero() {
                 return;
             }
 
-            let shortened = self.until_order(|newer| newer.deadline_ms < order.deadline_ms);
+            let shortened = self.until_order(|new_terms| new_terms.deadline_ms < terms.deadline_ms);
             let _ = tokio::time::timeout(remaining, shortened).await;
         }
     }
@@ -245,7 +245,7 @@ impl StopTask {
 
         let drain = async {
             if plan::is_terminal(pod) {
-                let leave = || {
+                let wait_until_drained = || {
                     draining::wait_until_drained(
                         &self.host.cluster,
                         &self.host.fabric,
@@ -253,7 +253,7 @@ impl StopTask {
                         self.order().grace(),
                     )
                 };
-                self.drained.get_or_init(leave).await;
+                self.drained.get_or_init(wait_until_drained).await;
             }
         };
         let hook = async {
@@ -262,18 +262,18 @@ impl StopTask {
             }
         };
 
-        tokio::join!(drain, hook, self.until_order(|order| order.turn == Turn::Now));
+        tokio::join!(drain, hook, self.until_order(|terms| terms.turn == Turn::Now));
     }
 
     async fn signal_until_exit(&self) {
         let mut failures = 0;
         loop {
-            let order = self.order();
-            let stopped = tokio::select! {
-                stopped = self.signal(order) => stopped,
-                () = self.until_order(|newer| newer.deadline_ms < order.deadline_ms) => continue,
+            let terms = self.order();
+            let result = tokio::select! {
+                result = self.signal(terms) => result,
+                () = self.until_order(|new_terms| new_terms.deadline_ms < terms.deadline_ms) => continue,
             };
-            let Err(error) = stopped else { return };
+            let Err(error) = result else { return };
 
             failures += 1;
             if failures == 1 {
@@ -289,10 +289,10 @@ impl StopTask {
         }
     }
 
-    async fn signal(&self, order: StopTerms) -> Result<(), ActionError> {
+    async fn signal(&self, terms: StopTerms) -> Result<(), ActionError> {
         self.resume().await?;
 
-        let grace = order.until_kill(clock::millis());
+        let grace = terms.until_kill(clock::millis());
         self.host.runtime.stop_container(&self.uid, &self.name, grace).await.map_err(failed)?;
         Ok(())
     }
@@ -325,10 +325,10 @@ mod tests {
             let metadata = json!({"deletionTimestamp": "2027-01-01T00:00:00Z", "deletionGracePeriodSeconds": grace_seconds});
             let pod = Object(json!({"metadata": metadata}));
 
-            let mut order = StopTerms::new(Turn::Now, 30, 0);
-            order.update(Some(&pod), StopTerms::new(Turn::AfterOthers, grace_seconds, now_ms));
-            assert_eq!(order.turn, Turn::Now);
-            order.until_kill(now_ms).as_secs()
+            let mut terms = StopTerms::new(Turn::Now, 30, 0);
+            terms.update(Some(&pod), StopTerms::new(Turn::AfterOthers, grace_seconds, now_ms));
+            assert_eq!(terms.turn, Turn::Now);
+            terms.until_kill(now_ms).as_secs()
         };
 
         assert_eq!(until_kill(30, 10_000), 20);

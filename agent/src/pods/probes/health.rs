@@ -34,9 +34,10 @@ fn millis(nanos: u64, default: u64) -> u64 {
 }
 
 impl Monitor {
-    /// `known` is what has been reported for this run, before a pause or by a previous agent.
-    pub fn new(check: HealthCheck, known: Option<Health>, ran_for_ms: u64, now: u64) -> Monitor {
-        let current = known.unwrap_or_else(|| Health { status: STARTING.into(), ..Health::default() });
+    /// `reported_health` is what has been reported for this run, before a pause or by a previous agent.
+    pub fn new(check: HealthCheck, reported_health: Option<Health>, ran_for_ms: u64, now: u64) -> Monitor {
+        let current =
+            reported_health.unwrap_or_else(|| Health { status: STARTING.into(), ..Health::default() });
         let start_period_end = now + millis(check.start_period, 0).saturating_sub(ran_for_ms);
         let mut monitor = Monitor {
             check,
@@ -141,9 +142,9 @@ mod tests {
 
     #[test]
     fn health_survives_an_agent_restart() {
-        let known = Health { status: HEALTHY.into(), ..Health::default() };
-        let mut monitor = Monitor::new(HealthCheck::default(), Some(known.clone()), 0, 0);
+        let reported_health = Health { status: HEALTHY.into(), ..Health::default() };
+        let mut monitor = Monitor::new(HealthCheck::default(), Some(reported_health.clone()), 0, 0);
         play(&mut monitor, &[0, 1, 0]);
-        assert_eq!(monitor.health(), &known);
+        assert_eq!(monitor.health(), &reported_health);
     }
 }

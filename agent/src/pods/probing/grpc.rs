@@ -46,6 +46,7 @@ pub async fn check(stream: TcpStream, target: &Target) -> Result<(), String> {
         return Err(failure);
     }
 
+    // The message follows a header of five bytes: the compression flag and the length.
     match body.to_bytes().get(5..) {
         Some(message) if message.starts_with(&SERVING) => Ok(()),
         _ => Err(format!("gRPC service \"{service}\" is not serving")),
@@ -56,6 +57,7 @@ pub async fn check(stream: TcpStream, target: &Target) -> Result<(), String> {
 fn encode_request(service: &str) -> Vec<u8> {
     let mut message = Vec::new();
     if !service.is_empty() {
+        // The tag of field 1, length-delimited. Its length follows as a varint.
         message.push(0x0a);
         let mut length = service.len();
         while length >= 0x80 {
@@ -67,11 +69,11 @@ fn encode_request(service: &str) -> Vec<u8> {
         message.extend_from_slice(service.as_bytes());
     }
 
-    let mut framed = vec![0];
-    framed.extend_from_slice(&(message.len() as u32).to_be_bytes());
-    framed.extend_from_slice(&message);
+    let mut frame = vec![0];
+    frame.extend_from_slice(&(message.len() as u32).to_be_bytes());
+    frame.extend_from_slice(&message);
 
-    framed
+    frame
 }
 
 #[cfg(test)]

@@ -32,10 +32,10 @@ pub(super) async fn check(target: &Target) -> Result<Success, String> {
             };
         };
 
-        let next = url.join(&location).map_err(|error| format!("invalid redirect: {error}"))?;
-        if next.host() != url.host() {
+        let next_url = url.join(&location).map_err(|error| format!("invalid redirect: {error}"))?;
+        if next_url.host() != url.host() {
             // The rest of the URL often differs each time, which would record an event for each probe.
-            let host = next.host_str().unwrap_or_default();
+            let host = next_url.host_str().unwrap_or_default();
             return Ok(Success::Warning(format!(
                 "Probe terminated redirects: {host:.253} is another host, so the probe counts as successful"
             )));
@@ -45,7 +45,7 @@ pub(super) async fn check(target: &Target) -> Result<Success, String> {
         if Url::parse(&location).is_ok() {
             headers.remove(HOST);
         }
-        url = next;
+        url = next_url;
     }
 
     Err(format!("stopped after {MAX_REDIRECTS} redirects"))
@@ -131,8 +131,8 @@ async fn send(
     let response = tokio::select! {
         response = &mut response => response?,
         // A server may close the connection right after its response.
-        ended = &mut connection => {
-            ended?;
+        result = &mut connection => {
+            result?;
             response.await?
         }
     };

@@ -37,14 +37,15 @@ pub fn sandbox(
 
     let mut names = vec![spec.hostname.clone()];
     if let Some(subdomain) = non_empty(pod_spec.subdomain()) {
-        let full = format!("{}.{subdomain}.{}.svc.cluster.local", spec.hostname, pod.namespace());
+        let fqdn = format!("{}.{subdomain}.{}.svc.cluster.local", spec.hostname, pod.namespace());
         if pod_spec.set_hostname_as_fqdn() == Some(true) {
-            spec.hostname = full.clone();
+            spec.hostname = fqdn.clone();
         }
-        names.insert(0, full);
+        names.insert(0, fqdn);
     }
 
     match pod_ip.parse::<IpAddr>() {
+        // A Docker-style container keeps the host name that it was given.
         _ if spec.host_network && pod.annotation_is_true(containers::CONTAINER) && !hostname.is_empty() => {}
         // A pod on the host's network has the node's host name.
         _ if spec.host_network => spec.hostname = host_name.into(),
@@ -87,11 +88,11 @@ Err(SpecError::Invalid(format!(
     sysctls.collect()
 }
 
-/// `host` is the node's resolv.conf.
-fn dns(pod: &Object, host_network: bool, host: &str, network: &ClusterNetwork) -> DnsConfig {
+/// The pod's resolver configuration, by its `dnsPolicy` and `dnsConfig`.
+fn dns(pod: &Object, host_network: bool, node_resolv_conf: &str, network: &ClusterNetwork) -> DnsConfig {
     let pod_config = Pod::of(pod).spec().dns_config();
-    let mut node = resolv_conf::parse(host);
-    let cluster: Vec<IpAddr> = network.dns_addresses().map(IpAddr::V4).into();
+    let mut node_config = resolv_conf::parse(node_resolv_conf);
+    let cluster_servers: Vec<IpAddr> = network.dns_addresses().map(IpAddr::V4).into();
     let mut config = match (Pod::of(pod).spec().dns_policy(), host_network) {
         (DnsPolicy::None, _) => DnsConfig::default(),
         (DnsPolicy::Default | DnsPolicy::ClusterFirst, true) => {
@@ -99,18 +100,26 @@ fn dns(pod: &Object, host_network: bool, host: &str, network: &ClusterNetwork) -
                 // The runtime copies the node's file.
                 return DnsConfig::default();
             }
-            node
+            node_config
         }
         (DnsPolicy::Default, false) => {
             // The cluster's DNS forwards to a local resolver, such as systemd-resolved's, and so keeps its routing by domain.
-            node.servers.retain(resolv_conf::is_reachable_from_pods);
-            if node.servers.is_empty() { DnsConfig { servers: cluster, ..node } } else { node }
+            node_config.servers.retain(resolv_conf::is_reachable_from_pods);
+            if node_config.servers.is_empty() {
+                DnsConfig { servers: cluster_servers, ..node_config }
+            } else {
+                node_config
+            }
         }
         _ => {
             let namespace = format!("{}.svc.cluster.local", pod.namespace());
             let mut search = vec![namespace, "svc.cluster.local".into(), "cluster.local".into()];
-            resolv_conf::inherit_search(&mut search, node.search);
-            DnsConfig { servers: cluster, search, options: vec!["ndots:5".into(), "timeout:2".into()] }
+            resolv_conf::inherit_search(&mut search, node_config.search);
+            DnsConfig {
+                servers: cluster_servers,
+                search,
+                options: vec!["ndots:5".into(), "timeout:2".into()],
+            }
         }
     };
 

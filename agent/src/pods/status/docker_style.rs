@@ -23,13 +23,14 @@ pub(super) fn update(list: &mut Vec<Value>, pod: &Object, observed: &Observed<'_
         return;
     }
 
-    list.retain(|found| ![CREATED, PROCESS, PAUSED, HEALTHY].contains(&PodCondition::new(found).type_()));
+    list.retain(|entry| ![CREATED, PROCESS, PAUSED, HEALTHY].contains(&PodCondition::new(entry).type_()));
+
     let name = first_container(pod).name();
     let state = observed.containers.iter().find(|state| state.name.as_str() == name);
-    let mut add = |name, holds, message: String| {
-        let mut added = condition(Pod::of(pod).status(), name, holds, "", observed.now);
-        PodCondition::edit_json(&mut added).message().set_or_omit(&message);
-        list.push(added);
+    let mut add = |name, is_true, message: String| {
+        let mut entry = condition(Pod::of(pod).status(), name, is_true, "", observed.now);
+        PodCondition::edit_json(&mut entry).message().set_or_omit(&message);
+        list.push(entry);
     };
 
     if state.is_some_and(ContainerState::is_unstarted) {
@@ -44,14 +45,14 @@ pub(super) fn update(list: &mut Vec<Value>, pod: &Object, observed: &Observed<'_
     }
 
     // As in Docker, a container that is paused or has exited is unhealthy.
-    let unchecked = || {
+    let health_without_check = || {
         let has_run = state.is_some_and(|state| !has_not_run(pod, state));
         let is_checked = has_run && pod.annotation(HEALTH_CHECK).is_some();
-        let last = lifecycle::health(pod).or_else(|| is_checked.then(Health::default))?;
-        Some(Health { status: health::UNHEALTHY.into(), ..last })
+        let last_health = lifecycle::health(pod).or_else(|| is_checked.then(Health::default))?;
+        Some(Health { status: health::UNHEALTHY.into(), ..last_health })
     };
 
-    if let Some(found) = observed.health.cloned().or_else(unchecked) {
-        add(HEALTHY, found.status == health::HEALTHY, json!(found).to_string());
+    if let Some(entry) = observed.health.cloned().or_else(health_without_check) {
+        add(HEALTHY, entry.status == health::HEALTHY, json!(entry).to_string());
     }
 }

@@ -10,9 +10,9 @@ use super::{container_id, format_time, has_not_run, terminated, without_record};
 
 /// The pod with the states of its main containers taken from the runtime's `records`.
 pub fn corrected(pod: &Object, records: &[ContainerState], now: Timestamp) -> Object {
-    let mut shown = pod.clone();
+    let mut corrected_pod = pod.clone();
 
-    for mut status in Pod::edit(&mut shown).status().container_statuses().items() {
+    for mut status in Pod::edit(&mut corrected_pod).status().container_statuses().items() {
         let record = records.iter().find(|record| record.name.as_str() == status.view().name());
         let Some(record) = record else {
             if let Some(state) = without_record(status.view(), now) {
@@ -33,5 +33,5 @@ pub fn corrected(pod: &Object, records: &[ContainerState], now: Timestamp) -> Ob
         status.container_id().set(&container_id(pod, record));
     }
 
-    shown
+    corrected_pod
 }

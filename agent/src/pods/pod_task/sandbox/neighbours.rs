@@ -29,50 +29,63 @@ impl PodTask {
         }
 
         let view = self.cluster.store.view();
-        let all = neighbours(&view, pod);
-        let enforced = pod_security::policy(&view, pod.namespace()).enforce;
+        let neighbour_pods = neighbours(&view, pod);
+        let enforced_policy = pod_security::policy(&view, pod.namespace()).enforce;
 
-        for other in &all {
-            if let Some(violation) = enforced.violation(PodTemplateSpec::of(other)) {
+        for neighbour in &neighbour_pods {
+            if let Some(violation) = enforced_policy.violation(PodTemplateSpec::of(neighbour)) {
                 return Err(format!(
                     "cannot share namespaces with container {}, which violates {violation}",
-                    names::display_name(&other.0)
+                    names::display_name(&neighbour.0)
                 ));
             }
         }
 
-        if let Some(other) = self.running_neighbour(&all, "--network", sandbox.network_of.as_deref()).await? {
-            let mut owner = other.uid.to_string();
-            for _ in &all {
-                let Some(object) = all.iter().find(|object| object.uid() == owner) else { break };
+        if let Some(neighbour) =
+            self.running_neighbour(&neighbour_pods, "--network", sandbox.network_of.as_deref()).await?
+        {
+            let mut owner_uid = neighbour.uid.to_string();
+            // Follow the chain of pods to the network's owner. The number of steps is bounded, in case of a
+            // cycle.
+            for _ in &neighbour_pods {
+                let Some(object) = neighbour_pods.iter().find(|object| object.uid() == owner_uid) else {
+                    break;
+                };
                 let owner_sandbox = Sandbox::of(object)?;
-                let named = self.sandbox_spec(object, &owner_sandbox)?;
-                spec.hostname = named.hostname;
-                spec.hosts = named.hosts;
-                spec.dns = named.dns;
+                let owner_spec = self.sandbox_spec(object, &owner_sandbox)?;
+                spec.hostname = owner_spec.hostname;
+                spec.hosts = owner_spec.hosts;
+                spec.dns = owner_spec.dns;
 
-                let Some(next) = owner_sandbox.network_of else { break };
-                owner = next;
+                let Some(next_uid) = owner_sandbox.network_of else { break };
+                owner_uid = next_uid;
             }
 
-            spec.host_network |= other.host_network;
-            spec.joined.network = Some(other.uid);
+            spec.host_network |= neighbour.host_network;
+            spec.joined.network = Some(neighbour.uid);
         }
 
-        if let Some(other) = self.running_neighbour(&all, "--ipc", sandbox.ipc_of.as_deref()).await? {
-            spec.host_ipc |= other.host_ipc;
-            spec.joined.ipc = Some(other.uid);
+        if let Some(neighbour) =
+            self.running_neighbour(&neighbour_pods, "--ipc", sandbox.ipc_of.as_deref()).await?
+        {
+            spec.host_ipc |= neighbour.host_ipc;
+            spec.joined.ipc = Some(neighbour.uid);
         }
 
-        if let Some(other) = self.running_neighbour(&all, "--pid", sandbox.pid_of.as_deref()).await? {
-            spec.host_pid = spec.host_pid || other.host_pid;
+        if let Some(neighbour) =
+            self.running_neighbour(&neighbour_pods, "--pid", sandbox.pid_of.as_deref()).await?
+        {
+            spec.host_pid = spec.host_pid || neighbour.host_pid;
             spec.shared_pid = false;
-            spec.joined.pid = Some(other.uid);
+            spec.joined.pid = Some(neighbour.uid);
         }
 
         // The other pod may have these from a pod that no longer exists.
-        if enforced.level > Level::Privileged && (spec.host_network || spec.host_ipc || spec.host_pid) {
-            return Err(format!("sharing a namespace of the node violates PodSecurity \"{enforced}\""));
+        if enforced_policy.level > Level::Privileged && (spec.host_network || spec.host_ipc || spec.host_pid)
+        {
+            return Err(format!(
+                "sharing a namespace of the node violates PodSecurity \"{enforced_policy}\""
+            ));
         }
 
         let affects_node =
@@ -86,27 +99,27 @@ impl PodTask {
     /// The sandbox of one of the pod's neighbours, which must be running on this node.
     async fn running_neighbour(
         &self,
-        all: &[Arc<Object>],
+        neighbour_pods: &[Arc<Object>],
         flag: &str,
         uid: Option<&str>,
     ) -> Result<Option<PodSpec>, String> {
         let Some(uid) = uid else { return Ok(None) };
-        let Some(other) = all.iter().find(|other| other.uid() == uid) else {
+        let Some(neighbour) = neighbour_pods.iter().find(|neighbour| neighbour.uid() == uid) else {
             let id = uid.replace('-', "");
             return Err(format!(
                 "{flag}: container {id:.12} does not exist in this namespace: recreate this container"
             ));
         };
 
-        let name = names::display_name(&other.0);
-        let node = Pod::of(other).spec().node_name();
+        let name = names::display_name(&neighbour.0);
+        let node = Pod::of(neighbour).spec().node_name();
         if node != self.cluster.name() {
             return Err(format!("{flag}: container {name} is not on node {}", self.cluster.name()));
         }
 
         let state = self.host.runtime.pod(&PodUid::new(uid).map_err(|error| error.to_string())?).await;
         let state = state.filter(|state| {
-            !plan::is_terminal(other)
+            !plan::is_terminal(neighbour)
                 && state
                     .containers
                     .iter()

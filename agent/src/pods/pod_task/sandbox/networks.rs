@@ -39,7 +39,7 @@ impl PodTask {
             }
         }
 
-        let assigned = self.host.addresses.assign(pod.uid(), &requests);
+        let assign_result = self.host.addresses.assign(pod.uid(), &requests);
         let interfaces = self.host.addresses.leases(pod.uid()).into_iter().filter_map(|lease| {
             let (network, gateway) =
                 gateways.iter().find(|(network, _)| network.cidr.contains(lease.address))?;
@@ -50,19 +50,19 @@ impl PodTask {
 
         Report {
             interfaces: interfaces.collect(),
-            failure: failure.or(assigned.err().map(|error| error.to_string())),
+            failure: failure.or(assign_result.err().map(|error| error.to_string())),
         }
     }
 
     /// A pod that lists no networks stays in that of its address, even if its namespace has moved to another.
     fn endpoints(&self, pod: &Object, sandbox: &Sandbox, view: &View) -> Vec<Endpoint> {
         let mut endpoints = sandbox.endpoints(pod, &networks::of_namespace(view, pod.namespace()));
-        if let (None, [only], Some(address)) =
+        if let (None, [endpoint], Some(address)) =
             (&sandbox.networks, &mut endpoints[..], self.host.addresses.get(pod.uid()))
-            && !networks::named(view, &only.network).is_ok_and(|network| network.cidr.contains(address))
-            && let Some(actual) = Networks::in_view(view).of_address(address)
+            && !networks::named(view, &endpoint.network).is_ok_and(|network| network.cidr.contains(address))
+            && let Some(current_network) = Networks::in_view(view).of_address(address)
         {
-            only.network.clone_from(&actual.name);
+            endpoint.network.clone_from(&current_network.name);
         }
 
         endpoints
@@ -97,7 +97,6 @@ impl PodTask {
     ) {
         let is_live = self.attached && !plan::is_terminal(pod);
         let Some(state) = state.filter(|state| is_live && state.sandboxed) else { return };
-
         if state.spec.host_network || state.spec.joined.network.is_some() {
             return;
         }
@@ -106,25 +105,26 @@ impl PodTask {
         let Ok(sandbox) = Sandbox::of(pod) else { return };
 
         let addresses = &self.host.addresses;
-        let before = addresses.leases(pod.uid());
-        let previous = addresses.report(pod.uid());
-
+        let previous_leases = addresses.leases(pod.uid());
+        let previous_report = addresses.report(pod.uid());
         let mut report = self.allocate_addresses(pod, &sandbox).await;
         let leases = addresses.leases(pod.uid());
-        if leases != before || previous.as_ref().is_some_and(|previous| previous.failure.is_some()) {
+        if leases != previous_leases
+            || previous_report.as_ref().is_some_and(|previous_report| previous_report.failure.is_some())
+        {
             let netns = self.cluster.config.run.join("netns").join(pod.uid());
-            let attached = self
+            let attach_result = self
                 .host
                 .fabric
                 .attach_all(pod.uid(), crate::network::local_pods(&state.spec, &leases, &netns))
                 .await;
-            report.failure = report.failure.or(attached.err().map(|error| error.to_string()));
+            report.failure = report.failure.or(attach_result.err().map(|error| error.to_string()));
         }
 
-        if leases != before
-            && let Err(why) = self.update_hosts(pod, &sandbox).await
+        if leases != previous_leases
+            && let Err(error) = self.update_hosts(pod, &sandbox).await
         {
-            tracing::warn!(pod = %self.display_name(), why, "cannot update the pod's /etc/hosts");
+            tracing::warn!(pod = %self.display_name(), why = error, "cannot update the pod's /etc/hosts");
         }
 
         self.needs_retry |= report.failure.is_some();
@@ -134,7 +134,7 @@ impl PodTask {
 
         let is_running =
             state.containers.iter().any(|container| matches!(container.status, ContainerStatus::Running(_)));
-        if previous.is_some() && !is_running {
+        if previous_report.is_some() && !is_running {
             self.wait_for_dns(pod).await;
         }
     }
@@ -153,24 +153,24 @@ impl PodTask {
         let Some(report) = self.host.addresses.report(pod.uid()) else { return status };
         let state = if report.failure.is_none() { ConditionStatus::True } else { ConditionStatus::False };
 
-        let mut old = Pod::of(pod).status().conditions();
-        let before =
-            old.find(|condition| condition.type_() == NETWORKS_ATTACHED && condition.status() == state);
-        let since = before.map_or_else(
+        let mut old_conditions = Pod::of(pod).status().conditions();
+        let unchanged_condition = old_conditions
+            .find(|condition| condition.type_() == NETWORKS_ATTACHED && condition.status() == state);
+        let since = unchanged_condition.map_or_else(
             || json!(duration::rfc3339(clock::wall())),
             |condition| condition.last_transition_time().into(),
         );
-        let mut attached =
+        let mut new_condition =
             json!({"type": NETWORKS_ATTACHED, "status": state.as_str(), "lastTransitionTime": since});
-        PodCondition::edit_json(&mut attached).message().set_or_omit(report.message().as_str());
+        PodCondition::edit_json(&mut new_condition).message().set_or_omit(report.message().as_str());
 
         let mut conditions: Vec<Value> = PodStatus::new(&status).conditions().map(Value::from).collect();
         match conditions
             .iter_mut()
             .find(|condition| PodCondition::new(condition).type_() == NETWORKS_ATTACHED)
         {
-            Some(existing) => *existing = attached,
-            None => conditions.push(attached),
+            Some(existing) => *existing = new_condition,
+            None => conditions.push(new_condition),
         }
 
         PodStatus::edit_json(&mut status).conditions().set_json(conditions);
@@ -183,8 +183,8 @@ impl PodTask {
             return self.cluster.host_ip();
         }
 
-        let other = Sandbox::of(pod).ok().and_then(|sandbox| sandbox.network_of);
-        let address = self.host.addresses.get(other.as_deref().unwrap_or(pod.uid()));
+        let network_owner = Sandbox::of(pod).ok().and_then(|sandbox| sandbox.network_of);
+        let address = self.host.addresses.get(network_owner.as_deref().unwrap_or(pod.uid()));
         address.map(|address| address.to_string()).unwrap_or_default()
     }
 }

@@ -54,8 +54,8 @@ pub async fn run(
         tokio: Handle::current(),
     };
 
-    let building = clock::blocking(move || {
-        let built = images::build::build(
+    let build_task = clock::blocking(move || {
+        let image = images::build::build(
             &request.options,
             &host.builder.images.store,
             &host.builder.images.sums,
@@ -67,24 +67,25 @@ pub async fn run(
                 .map_err(|error| build_error(&error))?;
         }
 
-        Ok(built)
+        Ok(image)
     });
 
-    let built = building.await.map_err(|error| build_error(&error))??;
+    let image = build_task.await.map_err(|error| build_error(&error))??;
     if !should_record {
-        return Ok(built.manifest);
+        return Ok(image.manifest);
     }
 
-    record(&builder.images, &built, &request.tags).await.map_err(|error| build_error(&error))
+    record(&builder.images, &image, &request.tags).await.map_err(|error| build_error(&error))
 }
 
 async fn record(images: &Images, image: &Loaded, tags: &[String]) -> Result<Digest, ImageError> {
     let names =
         tags.iter().map(|tag| Ok(parse_name(tag)?.to_string())).collect::<Result<Vec<_>, ImageError>>()?;
-    let first = names.first().cloned().unwrap_or(format!("{UNTAGGED}@{}", image.manifest));
-    let recorded = copies::replicate_and_record(images, &first, image, true).await?;
+    let first_name = names.first().cloned().unwrap_or(format!("{UNTAGGED}@{}", image.manifest));
+    let image_record = copies::replicate_and_record(images, &first_name, image, true).await?;
+    // The other names are tags of that record.
     for name in names.iter().skip(1) {
-        copies::tag(&images.cluster.store, &recorded, name).await?;
+        copies::tag(&images.cluster.store, &image_record, name).await?;
     }
 
     Ok(image.manifest)
@@ -122,7 +123,7 @@ impl BuildHost for Host {
 
     fn fetch_image(&self, name: &str) -> io::Result<Digest> {
         let images = &self.builder.images;
-        let fetched = async {
+        let fetch = async {
             // The client has already pulled the images that it could foresee, with its credentials.
             let request = pulls::PullRequest { reference: name.into(), typed: true, ..Default::default() };
             let image = match find(&images.cluster.store.view(), name) {
@@ -134,15 +135,15 @@ impl BuildHost for Host {
             images.fetch_all(&image).await
         };
 
-        self.tokio.block_on(fetched).map_err(io::Error::other)
+        self.tokio.block_on(fetch).map_err(io::Error::other)
     }
 
     fn cache_get(&self, key: &Digest) -> Option<StepResult> {
         self.tokio.block_on(build_cache::get(&self.builder.images, key))
     }
 
-    fn cache_put(&self, key: &Digest, made: &StepResult) {
-        self.tokio.block_on(build_cache::put(&self.builder.images.cluster.store, key, *made));
+    fn cache_put(&self, key: &Digest, result: &StepResult) {
+        self.tokio.block_on(build_cache::put(&self.builder.images.cluster.store, key, *result));
     }
 
     fn run(&self, run: Run) -> io::Result<Option<Layer>> {

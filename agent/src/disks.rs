@@ -51,16 +51,18 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
 
     clock::spawn(async move {
         let cluster = &images.cluster;
-        let mut waiting = BTreeMap::new();
-        let mut checks = 0u32;
+        let mut checks_by_waiting_pod = BTreeMap::new();
+        let mut checks_under_pressure = 0u32;
         let mut is_recheck = false;
         for round in 1u32.. {
             images.catalog.uploads.expire_idle(clock::millis());
             let data = cluster.config.data.clone();
-            let before = sender.borrow().clone();
+            let previous_shortage = sender.borrow().clone();
 
             // A disk that hangs keeps its last result.
-            if let Ok(shortage) = clock::blocking(move || shortage_message(&data, before.is_some())).await {
+            if let Ok(shortage) =
+                clock::blocking(move || shortage_message(&data, previous_shortage.is_some())).await
+            {
                 // These logs go first, and that may be enough.
                 if shortage.is_some()
                     && deleted_logs::erase_all(&runtime).await
@@ -70,28 +72,31 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
                 }
 
                 is_recheck = false;
-                sender.send_if_modified(|now| std::mem::replace(now, shortage.clone()) != shortage);
+                sender.send_if_modified(|current| std::mem::replace(current, shortage.clone()) != shortage);
             }
 
-            let full = cluster.store.disk_full();
-            let reason =
-                sender.borrow().clone().or_else(|| full.borrow().then(|| "the store's disk is full".into()));
+            let store_full = cluster.store.disk_full();
+            let reason = sender
+                .borrow()
+                .clone()
+                .or_else(|| store_full.borrow().then(|| "the store's disk is full".into()));
             match reason {
                 None if round.is_multiple_of(CHECKS_PER_IDLE_COLLECTION) => {
                     collect_garbage(&runtime, &images, true).await
                 }
                 None => {
-                    waiting.clear();
-                    checks = 0;
+                    checks_by_waiting_pod.clear();
+                    checks_under_pressure = 0;
                 }
                 Some(reason) => {
                     deleted_logs::erase_all(&runtime).await;
-                    if checks.is_multiple_of(CHECKS_PER_COLLECTION) {
+                    if checks_under_pressure.is_multiple_of(CHECKS_PER_COLLECTION) {
                         collect_garbage(&runtime, &images, false).await;
                     }
 
-                    checks += 1;
-                    waiting = handle_waiting_pods(cluster, &images.objects, &waiting, &reason).await;
+                    checks_under_pressure += 1;
+                    checks_by_waiting_pod =
+                        handle_waiting_pods(cluster, &images.objects, &checks_by_waiting_pod, &reason).await;
                 }
             }
 
@@ -120,7 +125,7 @@ pub fn shortage_message(data: &Path, was_low: bool) -> Option<String> {
     ))
 }
 
-/// How many bytes should be free on the disk of `place`, and how many are.
+/// How many bytes should be free on the disk of `path`, and how many are.
 pub fn reserve_and_free(path: &Path) -> (u64, u64) {
     statvfs(path).map_or((0, 0), |disk| {
         let bytes = |blocks| blocks * disk.fragment_size();
@@ -142,23 +147,29 @@ pub async fn collect_garbage(runtime: &Runtime, images: &Images, keeps_build_cac
 
     let prefix = keys::prefix(images::images(), None);
     let records = view.prefix(prefix.as_bytes(), None);
-    let live = records.map(|entry| images::digests(&read_object(entry)?)).collect::<Option<Vec<_>>>();
-    let Some(live) = live else { return };
+    let live_digests = records.map(|entry| images::digests(&read_object(entry)?)).collect::<Option<Vec<_>>>();
+    let Some(live_digests) = live_digests else { return };
 
-    let pushed = images.catalog.uploads.linked_blobs();
-    let cached = if keeps_build_cache { build_cache::blobs(&view) } else { Vec::new() };
-    let held = holds::all(&view).filter_map(|image| images::digests(&image));
-    let live = live.into_iter().chain(held).flatten().chain(pushed).chain(cached).collect();
+    let uploaded_blobs = images.catalog.uploads.linked_blobs();
+    let cache_blobs = if keeps_build_cache { build_cache::blobs(&view) } else { Vec::new() };
+    let held_digests = holds::all(&view).filter_map(|image| images::digests(&image));
+    let live_digests = live_digests
+        .into_iter()
+        .chain(held_digests)
+        .flatten()
+        .chain(uploaded_blobs)
+        .chain(cache_blobs)
+        .collect();
 
     if !keeps_build_cache {
         let directories = images.cluster.config.data.join(build_cache::DIRECTORIES);
         let _ = clock::blocking(move || ::images::files::remove_tree(&directories)).await;
     }
 
-    match runtime.collect_garbage(live, MIN_GARBAGE_AGE).await {
-        Ok(removed) if removed.blobs.is_empty() && removed.layers.is_empty() => {}
-        Ok(removed) => {
-            info!(bytes = removed.bytes, blobs = removed.blobs.len(), "removed the data of deleted images")
+    match runtime.collect_garbage(live_digests, MIN_GARBAGE_AGE).await {
+        Ok(garbage) if garbage.blobs.is_empty() && garbage.layers.is_empty() => {}
+        Ok(garbage) => {
+            info!(bytes = garbage.bytes, blobs = garbage.blobs.len(), "removed the data of deleted images")
         }
         Err(error) => warn!(%error, "cannot remove the data of deleted images"),
     }
@@ -169,13 +180,13 @@ pub async fn collect_garbage(runtime: &Runtime, images: &Images, keeps_build_cac
 async fn handle_waiting_pods(
     cluster: &Cluster,
     objects: &Objects,
-    before: &BTreeMap<String, u32>,
+    previous_checks: &BTreeMap<String, u32>,
     reason: &str,
 ) -> BTreeMap<String, u32> {
     let view = cluster.store.view();
     let mut waiting = BTreeMap::new();
     for pod in waiting_pods(&view, cluster.name()) {
-        let checks = before.get(pod.uid()).map_or(0, |checks| checks + 1);
+        let checks = previous_checks.get(pod.uid()).map_or(0, |checks| checks + 1);
         waiting.insert(pod.uid().to_string(), checks);
 
         if checks == 1 {
@@ -228,8 +239,10 @@ fn is_recreated_elsewhere(view: &View, pod: &Object) -> bool {
         && owners.any(|owner| {
             let Some(kind) = owner.replicating_kind() else { return false };
             let key = keys::object(kind, pod.namespace(), owner.name());
-            let set = view.get(key.as_bytes()).and_then(read_object);
-            set.is_some_and(|set| ReplicaSet::of(&set).spec().template().spec().node_name().is_empty())
+            let controller = view.get(key.as_bytes()).and_then(read_object);
+            controller.is_some_and(|controller| {
+                ReplicaSet::of(&controller).spec().template().spec().node_name().is_empty()
+            })
         })
 }
 
@@ -253,7 +266,7 @@ mod tests {
 
     #[test]
     fn unstarted_pods_move_only_if_a_controller_recreates_them() {
-        let waits = || json!({"waiting": {"reason": "ErrImagePull"}});
+        let waiting_state = || json!({"waiting": {"reason": "ErrImagePull"}});
         let pod = |name: &str, node: &str, set: &str, state: Value| {
             let owners = json!([{"kind": "ReplicaSet", "name": set, "controller": true}]);
             let pod = json!({
@@ -265,11 +278,11 @@ mod tests {
             (keys::object(Pod::KIND, "default", name), pod.to_string().into_bytes())
         };
 
-        let mut stays = pod("stays", "a", "free", waits());
-        let tolerant = json!({"nodeName": "a", "tolerations": [{"key": TAINT, "operator": "Exists"}]});
-        let mut document: Value = serde_json::from_slice(&stays.1).unwrap();
-        document["spec"] = tolerant;
-        stays.1 = document.to_string().into_bytes();
+        let mut tolerating_pod = pod("stays", "a", "free", waiting_state());
+        let tolerating_spec = json!({"nodeName": "a", "tolerations": [{"key": TAINT, "operator": "Exists"}]});
+        let mut document: Value = serde_json::from_slice(&tolerating_pod.1).unwrap();
+        document["spec"] = tolerating_spec;
+        tolerating_pod.1 = document.to_string().into_bytes();
 
         let set = |name: &str, node: &str| {
             let set = json!({"metadata": {"name": name}, "spec": {"template": {"spec": {"nodeName": node}}}});
@@ -278,13 +291,13 @@ mod tests {
         let view = crate::testing::view(&[
             set("free", ""),
             set("bound", "a"),
-            pod("alone", "a", "", waits()),
-            pod("bound", "a", "bound", waits()),
-            pod("elsewhere", "b", "free", waits()),
-            pod("free", "a", "free", waits()),
-            pod("orphan", "a", "gone", waits()),
+            pod("alone", "a", "", waiting_state()),
+            pod("bound", "a", "bound", waiting_state()),
+            pod("elsewhere", "b", "free", waiting_state()),
+            pod("free", "a", "free", waiting_state()),
+            pod("orphan", "a", "gone", waiting_state()),
             pod("runs", "a", "free", json!({"running": {}})),
-            stays,
+            tolerating_pod,
         ]);
 
         let waiting = waiting_pods(&view, "a");

@@ -182,23 +182,23 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
         .kinds(&[api::typed::IngressClass::KIND])
         .kinds(&networks::Networks::KINDS);
 
-    let known = NetworkState::new(sources.settings.clone());
-    let failed = Vec::new();
-    let (held_sender, held) = watch::channel(None);
+    let state = NetworkState::new(sources.settings.clone());
+    let failures = Vec::new();
+    let (held_sender, held_addresses) = watch::channel(None);
     spawn(holding::run(sources.store.clone(), sources.me.name.clone(), held_sender));
     spawn(fixed::release_unused(store.clone(), sources.me.node_id()));
 
     let driver = Driver {
         fabric,
         sources,
-        held,
+        held: held_addresses,
         changes,
-        state: known,
+        state,
         pods,
         conditions,
         published,
         applied,
-        failures: failed,
+        failures,
     };
     spawn(driver.run(receiver, refresh.clone()));
 
@@ -282,28 +282,30 @@ impl Driver {
                 continue;
             }
 
-            let mut replies = Vec::new();
-            let mut detached = Vec::new();
-            let mut checks = Vec::new();
+            let mut attach_replies = Vec::new();
+            let mut detach_replies = Vec::new();
+            let mut check_replies = Vec::new();
             for command in batch {
                 match command {
                     Command::Attach(uid, interfaces, reply) => {
                         self.pods.insert(uid.clone(), interfaces);
-                        replies.push((uid, reply));
+                        attach_replies.push((uid, reply));
                     }
                     Command::Detach(uid, reply) => {
                         self.pods.remove(&uid);
-                        detached.push(reply);
+                        detach_replies.push(reply);
                     }
-                    Command::Check(reply) => checks.push(reply),
+                    Command::Check(reply) => check_replies.push(reply),
                 }
             }
 
+            // Skip the kernel if the desired state is the same and no caller waits for a change.
             let desired = self.desired();
-            let is_forced = is_full_pass || has_drifted || !replies.is_empty() || !detached.is_empty();
+            let is_forced =
+                is_full_pass || has_drifted || !attach_replies.is_empty() || !detach_replies.is_empty();
             if !is_forced && last_desired.as_ref() == Some(&desired) {
                 self.publish_applied();
-                self.check(checks, &desired).await;
+                self.check(check_replies, &desired).await;
                 continue;
             }
 
@@ -316,15 +318,15 @@ impl Driver {
                 );
             }
 
-            self.check(checks, &desired).await;
+            self.check(check_replies, &desired).await;
             last_desired = Some(desired);
 
-            for (uid, reply) in replies {
+            for (uid, reply) in attach_replies {
                 let failure = failures.get(&uid).cloned();
                 let _ = reply.send(failure.map_or(Ok(()), |reason| Err(FabricError::Attach(reason))));
             }
 
-            for reply in detached {
+            for reply in detach_replies {
                 let _ = reply.send(());
             }
         }
@@ -337,8 +339,8 @@ impl Driver {
     }
 
     /// Returns the failures by pod. The fabric schedules the retries.
-    async fn reconcile(&mut self, desired: Arc<Desired>, full: bool) -> BTreeMap<String, Reason> {
-        let report = if full {
+    async fn reconcile(&mut self, desired: Arc<Desired>, is_full_pass: bool) -> BTreeMap<String, Reason> {
+        let report = if is_full_pass {
             self.fabric.reconcile_full(desired).await
         } else {
             self.fabric.reconcile(desired).await
@@ -346,7 +348,8 @@ impl Driver {
 
         debug!(changes = report.changes, failures = report.failures.len(), "network reconciled");
         let conditions = report.all_conditions();
-        self.conditions.send_if_modified(|now| std::mem::replace(now, conditions.clone()) != conditions);
+        self.conditions
+            .send_if_modified(|current| std::mem::replace(current, conditions.clone()) != conditions);
 
         if !report.node_port_addresses.is_empty() && *self.published.borrow() != report.node_port_addresses {
             self.published.send_replace(report.node_port_addresses.clone());
@@ -406,8 +409,8 @@ impl Driver {
 }
 
 /// The failures that the previous pass did not have. A host port conflict recurs in every pass.
-fn new_failures<'a>(before: &'a [Failure], now: &'a [Failure]) -> impl Iterator<Item = &'a Failure> {
-    now.iter().filter(|failure| !before.contains(failure))
+fn new_failures<'a>(previous: &'a [Failure], current: &'a [Failure]) -> impl Iterator<Item = &'a Failure> {
+    current.iter().filter(|failure| !previous.contains(failure))
 }
 
 /// The network's state in the store, updated from view to view. The mapping is pure.
@@ -462,14 +465,14 @@ impl NetworkState {
         pods: Vec<LocalPod>,
     ) -> Desired {
         let members = if self.members.is_empty() { roster.all() } else { self.members.clone() };
-        let nodes_that_are = |wanted: Health| {
-            let found = self.unhealthy.all().filter(move |(_, health)| *health == wanted);
-            found.map(|(name, _)| name.clone())
+        let nodes_that_are = |wanted_health: Health| {
+            let nodes = self.unhealthy.all().filter(move |(_, health)| *health == wanted_health);
+            nodes.map(|(name, _)| name.clone())
         };
-        let suspected = members.iter().filter(|member| suspects.contains(&member.node_id()));
+        let suspected_members = members.iter().filter(|member| suspects.contains(&member.node_id()));
 
         let excluded = Excluded {
-            suspected: suspected
+            suspected: suspected_members
                 .map(|member| member.name.clone())
                 .chain(nodes_that_are(Health::AgentDown))
                 .chain(nodes_that_are(Health::Stale))
@@ -477,8 +480,10 @@ impl NetworkState {
             dead: nodes_that_are(Health::Dead).collect(),
         };
 
-        if let (IpAddr::V4(listed), IpAddr::V4(local)) = (me.address.ip(), self.settings.local_address) {
-            self.services.own_address = Some((listed, local));
+        if let (IpAddr::V4(listed_address), IpAddr::V4(own_address)) =
+            (me.address.ip(), self.settings.local_address)
+        {
+            self.services.own_address = Some((listed_address, own_address));
         }
 
         self.services.exclude(excluded.clone());
@@ -494,8 +499,9 @@ impl NetworkState {
 
         let local_networks = networks.all().filter_map(|network| {
             let PeerNetwork { id, block, overlay } = peer_network(network, me)?;
-            let fixed = self.fixed.range(network.cidr.address()..=network.cidr.last());
-            let fixed = fixed.map(|(address, node)| (*address, node.as_str().into())).collect();
+            let fixed_addresses = self.fixed.range(network.cidr.address()..=network.cidr.last());
+            let fixed_addresses =
+                fixed_addresses.map(|(address, node)| (*address, node.as_str().into())).collect();
             Some(Network {
                 id,
                 name: network.name.clone(),
@@ -503,19 +509,24 @@ impl NetworkState {
                 vni: network.vni,
                 block,
                 overlay,
-                options: NetworkOptions { is_internal: network.is_internal, gateway: network.gateway, fixed },
+                options: NetworkOptions {
+                    is_internal: network.is_internal,
+                    gateway: network.gateway,
+                    fixed: fixed_addresses,
+                },
             })
         });
 
-        let dead = members.iter().filter(|member| excluded.dead.contains(&member.name));
+        let dead_members = members.iter().filter(|member| excluded.dead.contains(&member.name));
         let Settings { network, local_address, publish_addresses, checksum_offload } = &self.settings;
         let (node_port_addresses, node_port_ranges) = published(publish_addresses, *local_address);
-        let [local, fallback] = network.dns_addresses();
+        let [local_dns, fallback_dns] = network.dns_addresses();
+
         Desired {
             node: LocalNode { name: me.name.as_str().into(), underlay: *local_address },
             networks: local_networks.collect(),
             peers: members.iter().filter(|member| member.id != me.id).map(peer).collect(),
-            filters: self.policies.filters(&pods, local),
+            filters: self.policies.filters(&pods, local_dns),
             pods,
             service_cidr: network.service_cidr,
             allowed_sources: networks.allowed_sources(),
@@ -524,10 +535,10 @@ impl NetworkState {
             vxlan_port: network.vxlan_port,
             encryption: Default::default(),
             checksum_offload: *checksum_offload,
-            dead_blocks: dead
+            dead_blocks: dead_members
                 .flat_map(|member| networks.all().filter_map(|network| network.block(member.block)))
                 .collect(),
-            dns: Some(DnsAddresses { local, fallback }),
+            dns: Some(DnsAddresses { local: local_dns, fallback: fallback_dns }),
             services,
         }
     }

@@ -71,21 +71,22 @@ struct Problems {
 pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<String>>) {
     let cluster = &sources.cluster;
     let mut conditions = sources.fabric.conditions.clone();
-    let mut rules = rule_failures::watch(cluster.clone(), conditions.clone());
-    let mut published = sources.fabric.published.clone();
+    let mut rules_failure = rule_failures::watch(cluster.clone(), conditions.clone());
+    let mut published_addresses = sources.fabric.published.clone();
     let mut disk_full = cluster.store.disk_full();
     let mut shutdown = sources.lifecycle.shutdown.subscribe();
     let mut ingress = sources.ingress.subscribe();
-    let mut broken = sources.paths.broken.clone();
+    let mut broken_paths = sources.paths.broken.clone();
     let mut clock_suspicion = cluster.clock_suspicion.subscribe();
     let node_key = keys::object(Node::KIND, "", cluster.name());
     let mut changes = cluster.store.subscribe().key(node_key).key(roster::key(cluster.name()));
     loop {
         let view = changes.view();
         let is_member = !sources.lifecycle.is_removed();
-        let problems = Problems { shortage: shortage.borrow().clone(), rules: rules.borrow().clone() };
-        if is_member && let Some(plan) = status_update(&sources, &view, &problems) {
-            match cluster.store.transact(plan.build(), None).await {
+        let problems =
+            Problems { shortage: shortage.borrow().clone(), rules: rules_failure.borrow().clone() };
+        if is_member && let Some(transaction) = status_update(&sources, &view, &problems) {
+            match cluster.store.transact(transaction.build(), None).await {
                 Ok(_) | Err(TransactError::CompareFailed { .. }) => {}
                 Err(error) => {
                     warn!(%error, "cannot update this node's Node object");
@@ -98,13 +99,13 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             _ = conditions.changed() => {}
-            Ok(()) = rules.changed() => {}
-            _ = published.changed() => {}
+            Ok(()) = rules_failure.changed() => {}
+            _ = published_addresses.changed() => {}
             _ = disk_full.changed() => {}
             _ = shortage.changed() => {}
             _ = shutdown.changed() => {}
             _ = ingress.changed() => {}
-            _ = broken.changed() => {}
+            _ = broken_paths.changed() => {}
             _ = clock_suspicion.changed() => {}
         }
     }
@@ -123,11 +124,11 @@ fn status_update(sources: &StatusSources, view: &View, problems: &Problems) -> O
             problems,
         );
 
-        let plan = TransactionBuilder::new()
+        let transaction = TransactionBuilder::new()
             .expect_revision(&member_key, member.mod_revision().0)
             .expect_absent(&key);
 
-        return Some(plan.put(&key, new.to_vec()));
+        return Some(transaction.put(&key, new.to_vec()));
     };
 
     let old = read_object(entry)?.without_resource_version();
@@ -146,34 +147,35 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
     let is_tainted = Node::of(node).spec().taints().any(|taint| health::is_removed_on_recovery(taint.json()));
     let is_shutting_down = *sources.lifecycle.shutdown.borrow() != Stage::Up;
     let is_current = (is_ready || is_shutting_down) && !is_tainted;
-    let mut new =
+    let mut updated_node =
         if is_current { node.clone() } else { health::with_health(node, Health::Healthy, clock::agreed()) };
 
     if is_shutting_down {
-        set_condition(&mut new, "Ready", "False", "NodeShutdown", "the node is shutting down");
+        set_condition(&mut updated_node, "Ready", "False", "NodeShutdown", "the node is shutting down");
     }
 
-    set_disk_condition(&mut new, *cluster.store.disk_full().borrow(), problems.shortage.as_deref());
-    set_disk_taint(&mut new);
-    set_network_conditions(&mut new, &sources.fabric.conditions.borrow(), problems.rules.as_deref());
-    set_taint(&mut new, rule_failures::TAINT, problems.rules.is_some());
+    set_disk_condition(&mut updated_node, *cluster.store.disk_full().borrow(), problems.shortage.as_deref());
+    set_disk_taint(&mut updated_node);
+    set_network_conditions(&mut updated_node, &sources.fabric.conditions.borrow(), problems.rules.as_deref());
+    set_taint(&mut updated_node, rule_failures::TAINT, problems.rules.is_some());
 
-    let port = crate::members::encryption::overlay_port(&cluster.store.view(), cluster.network());
-    set_paths_condition(&mut new, &sources.paths.broken.borrow(), port);
-    set_ingress_condition(&mut new, sources.ingress.borrow().as_ref());
-    set_clock_condition(&mut new, *cluster.clock_suspicion.borrow());
-    annotate_published(&mut new, &cluster.publish_addresses(), &sources.fabric.published.borrow());
+    let overlay_port = crate::members::encryption::overlay_port(&cluster.store.view(), cluster.network());
+    set_paths_condition(&mut updated_node, &sources.paths.broken.borrow(), overlay_port);
+    set_ingress_condition(&mut updated_node, sources.ingress.borrow().as_ref());
+    set_clock_condition(&mut updated_node, *cluster.clock_suspicion.borrow());
+    annotate_published(&mut updated_node, &cluster.publish_addresses(), &sources.fabric.published.borrow());
 
-    let volumes = cluster.config.data.join("volumes");
-    new.set_annotation(control::directory::VOLUMES_DIR_ANNOTATION, &volumes.to_string_lossy());
+    let volumes_directory = cluster.config.data.join("volumes");
+    updated_node
+        .set_annotation(control::directory::VOLUMES_DIR_ANNOTATION, &volumes_directory.to_string_lossy());
 
     for label in join::ARCHITECTURE_LABELS {
-        new.set_label(label, api::ARCHITECTURE);
+        updated_node.set_label(label, api::ARCHITECTURE);
     }
 
-    set_capacity(&mut new, capacity(&cluster.config));
-    let mut edit = Node::edit(&mut new);
+    set_capacity(&mut updated_node, capacity(&cluster.config));
 
+    let mut edit = Node::edit(&mut updated_node);
     // Prometheus scrapes a node at this port.
     edit.status().daemon_endpoints().kubelet_endpoint().port().set(cluster.identity.member.api_port.into());
     edit.status().node_info().set_json(node_info(cluster.config.commit));
@@ -185,7 +187,7 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
     }
 
     edit.status().addresses().set_json(addresses);
-    new
+    updated_node
 }
 
 /// Tells clients where the node's published ports answer. `addresses` is empty until the network is set up.
@@ -197,9 +199,13 @@ fn annotate_published(node: &mut Object, setting: &PublishAddresses, addresses: 
         }
         PublishAddresses::Ranges(_) if addresses.is_empty() => {}
         PublishAddresses::Ranges(_) => {
-            let shown = addresses.iter().filter(|address| !address.is_loopback());
-            let shown = shown.map(ToString::to_string).collect::<Vec<_>>().join(",");
-            node.set_annotation(PUBLISHED_ON, if shown.is_empty() { "127.0.0.1" } else { &shown });
+            let external_addresses = addresses.iter().filter(|address| !address.is_loopback());
+            let external_addresses =
+                external_addresses.map(ToString::to_string).collect::<Vec<_>>().join(",");
+            node.set_annotation(
+                PUBLISHED_ON,
+                if external_addresses.is_empty() { "127.0.0.1" } else { &external_addresses },
+            );
         }
     }
 }
@@ -210,10 +216,10 @@ fn set_condition(node: &mut Object, name: &str, status: &str, reason: &str, mess
 
 /// A node whose store's disk is full cannot persist new entries, which weakens the quorum if it is a voter.
 fn set_disk_condition(node: &mut Object, store_full: bool, shortage: Option<&str>) {
-    let full =
+    let store_full_message =
         "the store's disk is full, so this node cannot accept writes. Free up space in its data directory";
     if store_full {
-        set_condition(node, DISK_PRESSURE, "True", STORE_FULL, full);
+        set_condition(node, DISK_PRESSURE, "True", STORE_FULL, store_full_message);
     } else if let Some(shortage) = shortage {
         set_condition(node, DISK_PRESSURE, "True", "LittleRoom", shortage);
     } else if has_condition(node, DISK_PRESSURE) {
@@ -283,8 +289,8 @@ fn set_taint(node: &mut Object, key: &str, is_set: bool) {
         return;
     }
 
-    let others = Node::of(node).spec().taints().filter(|taint| taint.key() != key);
-    let mut taints: Vec<Value> = others.map(Value::from).collect();
+    let other_taints = Node::of(node).spec().taints().filter(|taint| taint.key() != key);
+    let mut taints: Vec<Value> = other_taints.map(Value::from).collect();
     if is_set {
         taints.push(json!({"key": key, "effect": "NoSchedule"}));
     }
@@ -321,14 +327,14 @@ fn conditions(node: &Object) -> impl Iterator<Item = NodeCondition<'_>> {
 }
 
 /// Reports network failures, and foreign firewalls that drop pod traffic.
-fn set_network_conditions(node: &mut Object, conditions: &[Condition], rules: Option<&str>) {
-    let unavailable = conditions.iter().find_map(|condition| match condition {
+fn set_network_conditions(node: &mut Object, conditions: &[Condition], rules_failure: Option<&str>) {
+    let fabric_failure = conditions.iter().find_map(|condition| match condition {
         Condition::NetworkUnavailable(text) => Some(text.as_str()),
         _ => None,
     });
-    let rules = rules.map(|text| (rule_failures::REASON, text));
+    let rules_failure = rules_failure.map(|text| (rule_failures::REASON, text));
 
-    match rules.or(unavailable.map(|text| ("FabricIncomplete", text))) {
+    match rules_failure.or(fabric_failure.map(|text| ("FabricIncomplete", text))) {
         Some((reason, text)) => set_condition(node, NETWORK_UNAVAILABLE, "True", reason, text),
         None if has_condition(node, NETWORK_UNAVAILABLE) => {
             set_condition(node, NETWORK_UNAVAILABLE, "False", "FabricStands", "the network is set up")
@@ -336,7 +342,7 @@ fn set_network_conditions(node: &mut Object, conditions: &[Condition], rules: Op
         None => {}
     }
 
-    let texts: Vec<&str> = conditions
+    let blocked_messages: Vec<&str> = conditions
         .iter()
         .filter_map(|condition| match condition {
             Condition::NetworkBlocked(text) => Some(text.as_str()),
@@ -345,7 +351,7 @@ fn set_network_conditions(node: &mut Object, conditions: &[Condition], rules: Op
         .collect();
 
     let was_reported = has_condition(node, NETWORK_BLOCKED);
-    match texts.as_slice() {
+    match blocked_messages.as_slice() {
         [] if was_reported => set_condition(
             node,
             NETWORK_BLOCKED,
@@ -354,7 +360,9 @@ fn set_network_conditions(node: &mut Object, conditions: &[Condition], rules: Op
             "no other program's firewall rules drop pod traffic",
         ),
         [] => {}
-        texts => set_condition(node, NETWORK_BLOCKED, "True", "ForeignFirewall", &texts.join("; ")),
+        blocked_messages => {
+            set_condition(node, NETWORK_BLOCKED, "True", "ForeignFirewall", &blocked_messages.join("; "))
+        }
     }
 }
 
@@ -425,7 +433,7 @@ mod tests {
     fn low_disk_space_taints_the_node_until_space_is_freed() {
         let foreign = json!({"key": "theirs", "effect": "NoSchedule"});
         let mut node = Object(json!({"metadata": {}, "spec": {"taints": [foreign]}, "status": {}}));
-        let mut after = |store_full: bool, shortage: Option<&str>| {
+        let mut update = |store_full: bool, shortage: Option<&str>| {
             set_disk_condition(&mut node, store_full, shortage);
             set_disk_taint(&mut node);
             let taints =
@@ -434,14 +442,14 @@ mod tests {
             (taints, condition["status"].clone(), condition["message"].clone(), has_full_disk(&node))
         };
 
-        assert_eq!(after(false, None), (vec![json!("theirs")], Value::Null, Value::Null, false));
+        assert_eq!(update(false, None), (vec![json!("theirs")], Value::Null, Value::Null, false));
         let both = vec![json!("theirs"), json!(disks::TAINT)];
-        assert_eq!(after(false, Some("why")), (both.clone(), json!("True"), json!("why"), false));
+        assert_eq!(update(false, Some("why")), (both.clone(), json!("True"), json!("why"), false));
 
-        let (taints, _, _, store_full) = after(true, Some("why"));
+        let (taints, _, _, store_full) = update(true, Some("why"));
         assert_eq!((taints, store_full), (both, true));
 
-        let (taints, status, _, store_full) = after(false, None);
+        let (taints, status, _, store_full) = update(false, None);
         assert_eq!((taints, status, store_full), (vec![json!("theirs")], json!("False"), false));
     }
 }

@@ -100,18 +100,18 @@ impl Mover {
             }
 
             let setting = (Now { millis: clock::millis(), wall: clock::agreed() }, *self.cluster.network());
-            let state = view.clone();
+            let plan_view = view.clone();
             let move_request = request.clone();
             let template = template.clone();
-            let planned =
-                clock::blocking(move || moves::plan(&state, setting, &move_request, template)).await;
-            let planned = planned.map_err(|error| ApiError::Internal(error.to_string()))?;
-            let planned = planned.map_err(ApiError::BadRequest)?;
-            if let Readiness::Refused(reason) = replacements::check(self, &view, &planned).await? {
+            let planned_move =
+                clock::blocking(move || moves::plan(&plan_view, setting, &move_request, template)).await;
+            let planned_move = planned_move.map_err(|error| ApiError::Internal(error.to_string()))?;
+            let planned_move = planned_move.map_err(ApiError::BadRequest)?;
+            if let Readiness::Refused(reason) = replacements::check(self, &view, &planned_move).await? {
                 return Err(ApiError::BadRequest(reason));
             }
-            if request.dry_run || record::write(&self.cluster, &view, &planned).await? {
-                return Ok(planned);
+            if request.dry_run || record::write(&self.cluster, &view, &planned_move).await? {
+                return Ok(planned_move);
             }
         }
 
@@ -123,14 +123,14 @@ impl Mover {
         let mut attempts = Attempts::default();
         while attempts.next().await.is_some() {
             let view = self.objects.view(Freshness::Linearizable).await?;
-            let stored = moves::get(&view, id).ok_or_else(|| not_found(id))?;
-            if stored.phase.has_ended() {
-                return Ok(stored);
+            let stored_move = moves::get(&view, id).ok_or_else(|| not_found(id))?;
+            if stored_move.phase.has_ended() {
+                return Ok(stored_move);
             }
 
-            let failed = moves::failed(&stored, "it was cancelled");
-            if record::write(&self.cluster, &view, &failed).await? {
-                return Ok(failed);
+            let failed_move = moves::failed(&stored_move, "it was cancelled");
+            if record::write(&self.cluster, &view, &failed_move).await? {
+                return Ok(failed_move);
             }
         }
 
@@ -167,17 +167,17 @@ impl Mover {
 pub async fn run(mover: Arc<Mover>) {
     let mut changes = mover.cluster.store.subscribe().prefix(moves::PREFIX);
     loop {
-        for open in moves::all(&changes.view()).filter(|record| !record.is_closed) {
-            if mover.tasks().contains_key(&open.id) {
+        for open_move in moves::all(&changes.view()).filter(|record| !record.is_closed) {
+            if mover.tasks().contains_key(&open_move.id) {
                 continue;
             }
 
             let mover = mover.clone();
             let target = Arc::new(Target::default());
-            mover.tasks().insert(open.id.clone(), target.clone());
+            mover.tasks().insert(open_move.id.clone(), target.clone());
             clock::spawn(async move {
-                drive(&mover, &open.id, &target).await;
-                mover.tasks().remove(&open.id);
+                drive(&mover, &open_move.id, &target).await;
+                mover.tasks().remove(&open_move.id);
             });
         }
 
@@ -209,7 +209,7 @@ async fn drive(mover: &Mover, id: &str, target: &Target) {
 }
 
 async fn perform(mover: &Mover, target: &Target, record: &VolumeMove, action: &Action) {
-    let after = match action {
+    let next_record = match action {
         Action::Wait => return,
         Action::Fill | Action::Finish => return target.work(mover, record).await,
         Action::StopUsers => match source::stop_users(mover, record).await {
@@ -222,16 +222,16 @@ async fn perform(mover: &Mover, target: &Target, record: &VolumeMove, action: &A
             remove(mover, record, paths).await;
             VolumeMove { is_closed: true, ..record.clone() }
         }
-        Action::Close(closed) => (**closed).clone(),
+        Action::Close(closed_record) => (**closed_record).clone(),
     };
 
-    record::advance(&mover.cluster, record, after).await;
+    record::advance(&mover.cluster, record, next_record).await;
 }
 
 /// Removes the discarded directories of an ended move, retrying until they are gone.
 async fn remove(mover: &Mover, record: &VolumeMove, paths: &[String]) {
     let cluster = &mover.cluster;
-    for (moved, path) in record.volumes.iter().zip(paths) {
+    for (moved_volume, path) in record.volumes.iter().zip(paths) {
         loop {
             // Removal is irreversible, so it is decided from a linearizable read.
             let Some(view) = cluster.store.linearizable().await else {
@@ -244,7 +244,7 @@ async fn remove(mover: &Mover, record: &VolumeMove, paths: &[String]) {
 
             let Err(error) = volumes::run_job(Remove(path.into())).await else { break };
             warn!(path, %error, "cannot remove the discarded directory of a moved volume");
-            if let Some(volume) = object(&view, PersistentVolume::KIND, "", &moved.volume) {
+            if let Some(volume) = object(&view, PersistentVolume::KIND, "", &moved_volume.volume) {
                 let message = format!("{path} on {}: {error}", cluster.name());
                 Report::warning(PersistentVolume::KIND, &volume, "VolumeFailedDelete", &message)
                     .send_later(cluster);
@@ -293,11 +293,11 @@ impl Observer<'_> {
     }
 
     async fn wait_for_other_action(&mut self, record: &VolumeMove, action: &Action) {
-        let tick = if record.phase.has_ended() { REMOVAL_TICK } else { TICK };
+        let interval = if record.phase.has_ended() { REMOVAL_TICK } else { TICK };
         while self.decide().is_some_and(|(current, next)| current.phase == record.phase && next == *action) {
             tokio::select! {
                 Ok(()) = self.changes.changed() => {}
-                () = tokio::time::sleep(tick) => {}
+                () = tokio::time::sleep(interval) => {}
             }
         }
     }

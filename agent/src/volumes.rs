@@ -76,9 +76,9 @@ pub async fn record_directory(objects: &Objects, name: &str, exists: bool) -> Re
             finalizers.push(DIRECTORY_FINALIZER);
         }
 
-        let mut changed = volume.clone();
-        changed.edit_meta().finalizers().set_json(finalizers);
-        Ok(changed)
+        let mut updated_volume = volume.clone();
+        updated_volume.edit_meta().finalizers().set_json(finalizers);
+        Ok(updated_volume)
     };
 
     let target = Target { kind: PersistentVolume::KIND, namespace: "", name };

@@ -23,8 +23,9 @@ pub fn namespace_uid(view: &View, name: &str) -> Option<String> {
 
 /// The UID of a pod's namespace. `None` if the pod is gone, because the name may have been reused.
 pub fn namespace_uid_of(view: &View, pod: &Object) -> Option<String> {
-    let stored = shared_object(view.get(keys::object(Pod::KIND, pod.namespace(), pod.name()).as_bytes())?)?;
-    if stored.uid() != pod.uid() {
+    let stored_pod =
+        shared_object(view.get(keys::object(Pod::KIND, pod.namespace(), pod.name()).as_bytes())?)?;
+    if stored_pod.uid() != pod.uid() {
         return None;
     }
 
@@ -36,23 +37,24 @@ pub async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let pods = runtime.deleted_pods(|_| true);
-        let mut gone = deleted_namespaces(&cluster.store.view(), &pods);
+        let mut deleted_uids = deleted_namespaces(&cluster.store.view(), &pods);
 
         // A replica that is catching up may not have the namespace yet.
-        if !gone.is_empty() {
+        if !deleted_uids.is_empty() {
             let view = cluster.store.linearizable().await;
-            gone = view.map(|view| deleted_namespaces(&view, &pods)).unwrap_or_default();
+            deleted_uids = view.map(|view| deleted_namespaces(&view, &pods)).unwrap_or_default();
         }
 
-        runtime.prune_deleted_logs(|pod| !gone.contains(&pod.namespace_uid)).await;
+        runtime.prune_deleted_logs(|pod| !deleted_uids.contains(&pod.namespace_uid)).await;
     }
 }
 
 /// The UIDs of the pods' namespaces that no longer exist.
 fn deleted_namespaces(view: &View, pods: &[DeletedPod]) -> BTreeSet<String> {
-    let all: BTreeSet<_> = pods.iter().map(|pod| (&pod.namespace, &pod.namespace_uid)).collect();
-    let gone = all.into_iter().filter(|(name, uid)| namespace_uid(view, name).as_ref() != Some(uid));
-    gone.map(|(_, uid)| uid.clone()).collect()
+    let namespaces: BTreeSet<_> = pods.iter().map(|pod| (&pod.namespace, &pod.namespace_uid)).collect();
+    let missing_namespaces =
+        namespaces.into_iter().filter(|(name, uid)| namespace_uid(view, name).as_ref() != Some(uid));
+    missing_namespaces.map(|(_, uid)| uid.clone()).collect()
 }
 
 /// Erases all kept logs to free disk space. Returns whether there were any.

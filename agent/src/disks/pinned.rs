@@ -29,8 +29,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// Runs on every node until the process ends.
-pub async fn run(local: Arc<Images>) {
-    let cluster = &local.cluster;
+pub async fn run(node_images: Arc<Images>) {
+    let cluster = &node_images.cluster;
     let mut leadership = cluster.store.leadership();
     let mut changes = cluster.store.subscribe().kinds(&[images()]);
     loop {
@@ -40,77 +40,86 @@ pub async fn run(local: Arc<Images>) {
             let view = changes.view();
             is_done = true;
 
+            // Only the leader has an epoch.
             if epoch.is_some() {
                 for transaction in plan(&view, &clock::uuid) {
                     is_done &= cluster.store.transact(transaction, epoch).await.is_ok();
                 }
             }
 
-            record_local_images(&local, &view).await;
+            record_local_images(&node_images, &view).await;
         }
 
         tokio::time::sleep(MIN_INTERVAL).await;
         tokio::select! {
             () = tokio::time::sleep(if is_done { INTERVAL } else { RETRY_DELAY }) => {}
-            Ok(_) = leadership.wait_for(|now| now.epoch != epoch) => {}
+            Ok(_) = leadership.wait_for(|current| current.epoch != epoch) => {}
             Ok(()) = changes.changed(), if epoch.is_some() => {}
         }
     }
 }
 
 /// What the leader writes: pins, holds and untagged records. Empty when everything is in place.
-fn plan(view: &View, uid: &dyn Fn() -> String) -> Vec<Transaction> {
-    let unchanged = |key: &str| TransactionBuilder::new().expect_unchanged(key, view.get(key.as_bytes()));
-    let mut plans = Vec::new();
-    let mut pinned = BTreeSet::new();
+fn plan(view: &View, new_uid: &dyn Fn() -> String) -> Vec<Transaction> {
+    let expect_unchanged =
+        |key: &str| TransactionBuilder::new().expect_unchanged(key, view.get(key.as_bytes()));
+    let mut transactions = Vec::new();
+    let mut pinned_digests = BTreeSet::new();
     for pod in holds::containers(view) {
         let Some(digest) = containers::image(&pod) else { continue };
-        pinned.insert(digest.to_string());
+        pinned_digests.insert(digest.to_string());
 
         // A pin that only the status knows would be lost when the container is rescheduled.
-        let mut annotated = pod.clone();
-        containers::pin(&mut annotated, digest);
+        let mut annotated_pod = pod.clone();
+        containers::pin(&mut annotated_pod, digest);
 
-        if annotated != pod {
-            api::managed::system::record(Pod::KIND, &pod, &mut annotated, clock::wall());
+        if annotated_pod != pod {
+            api::managed::system::record(Pod::KIND, &pod, &mut annotated_pod, clock::wall());
             let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
-            plans.push(unchanged(&key).put(&key, annotated.to_vec()));
+            transactions.push(expect_unchanged(&key).put(&key, annotated_pod.to_vec()));
         }
     }
 
+    // Release the holds that no container needs.
     let by_digest = |image: Object| (Image::of(&image).spec().digest().to_string(), image);
-    let held: BTreeMap<String, Object> = holds::all(view).map(by_digest).collect();
-    for key in held.keys().filter(|digest| !pinned.contains(*digest)).map(|digest| holds::key(digest)) {
-        plans.push(unchanged(&key).delete(&key));
+    let holds_by_digest: BTreeMap<String, Object> = holds::all(view).map(by_digest).collect();
+    for key in holds_by_digest
+        .keys()
+        .filter(|digest| !pinned_digests.contains(*digest))
+        .map(|digest| holds::key(digest))
+    {
+        transactions.push(expect_unchanged(&key).delete(&key));
     }
 
+    // Refresh the hold of an image that has a record, and give a record to one that has only a hold.
     let prefix = keys::prefix(images(), None);
-    let named: BTreeMap<String, Object> = if pinned.is_empty() {
+    let images_by_digest: BTreeMap<String, Object> = if pinned_digests.is_empty() {
         BTreeMap::new()
     } else {
         view.prefix(prefix.as_bytes(), None).filter_map(read_unversioned).map(by_digest).collect()
     };
 
-    for digest in &pinned {
+    for digest in &pinned_digests {
         let key = holds::key(digest);
-        match (named.get(digest), held.get(digest)) {
+        match (images_by_digest.get(digest), holds_by_digest.get(digest)) {
             // The status lists the nodes that have the blobs.
             (Some(image), hold)
                 if hold.is_none_or(|hold| {
                     Image::of(hold).status().json() != Image::of(image).status().json()
                 }) =>
             {
-                plans.push(unchanged(&key).put(&key, image.to_vec()));
+                transactions.push(expect_unchanged(&key).put(&key, image.to_vec()));
             }
             (None, Some(hold)) => {
-                let (record, image) = untagged(hold, &uid());
-                plans.push(unchanged(&key).expect_absent(&record).put(&record, image.to_vec()));
+                let (record_key, image) = untagged(hold, &new_uid());
+                transactions
+                    .push(expect_unchanged(&key).expect_absent(&record_key).put(&record_key, image.to_vec()));
             }
             _ => {}
         }
     }
 
-    plans.into_iter().map(TransactionBuilder::build).collect()
+    transactions.into_iter().map(TransactionBuilder::build).collect()
 }
 
 /// `REPOSITORY@DIGEST`. An image that was deleted from the cluster's registry must not reappear in it.
@@ -128,8 +137,8 @@ pub fn untagged(image: &Object, uid: &str) -> (String, Object) {
     let reference = digest_reference(Image::of(image).spec().reference(), Image::of(image).spec().digest());
     let [name, _] = object_names(&reference);
     let mut record = image.clone();
-    let created = image.meta().creation_timestamp().as_str();
-    record.edit_meta().set_json(json!({"name": name, "uid": uid, "creationTimestamp": created}));
+    let created_at = image.meta().creation_timestamp().as_str();
+    record.edit_meta().set_json(json!({"name": name, "uid": uid, "creationTimestamp": created_at}));
     record.edit_meta().annotations().key(PULLED_BY).set_if_present(image.annotation(PULLED_BY));
     Image::edit(&mut record).spec().reference().set(&reference);
 
@@ -157,9 +166,10 @@ async fn record_local_images(images: &Images, view: &View) {
 }
 
 fn local_image(store: &ImageStore, manifest: Digest) -> Option<Loaded> {
-    let parsed = store.manifest(&manifest).ok()?;
-    let digests =
-        [manifest, parsed.config.digest].into_iter().chain(parsed.layers.iter().map(|layer| layer.digest));
+    let parsed_manifest = store.manifest(&manifest).ok()?;
+    let digests = [manifest, parsed_manifest.config.digest]
+        .into_iter()
+        .chain(parsed_manifest.layers.iter().map(|layer| layer.digest));
     let blobs = digests.map(|digest| Some((digest, store.size(&digest)?))).collect::<Option<_>>()?;
     Some(Loaded::new(manifest, blobs))
 }

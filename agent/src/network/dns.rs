@@ -41,7 +41,7 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
         [typed::Service::KIND, typed::EndpointSlice::KIND, typed::Pod::KIND, typed::NetworkPolicy::KIND];
     let mut changes =
         cluster.store.subscribe().kinds(&kinds).kinds(&[typed::Node::KIND]).kinds(&Networks::KINDS);
-    let cluster_dns @ [local, _] = cluster.network().dns_addresses();
+    let cluster_dns @ [local_address, _] = cluster.network().dns_addresses();
 
     let mut names = Names::new(*cluster.network());
     names.node = cluster.name().into();
@@ -52,9 +52,9 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
     names.follow(&changes.view(), &sender);
 
     let mut forwarders = upstreams(&cluster.config.upstream_dns, cluster_dns);
-    let mut server = DnsServer::new(records, forwarders.clone(), local);
-    let mut domains = names.forwarders();
-    server.forward_domains(domains.clone());
+    let mut server = DnsServer::new(records, forwarders.clone(), local_address);
+    let mut domain_forwarders = names.forwarders();
+    server.forward_domains(domain_forwarders.clone());
     fabric.dns_revision.send_replace(names.revision);
 
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
@@ -66,8 +66,8 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
                     return;
                 }
                 let has_new_networks = names.follow(&changes.view(), &sender);
-                if std::mem::replace(&mut domains, names.forwarders()) != domains {
-                    server.forward_domains(domains.clone());
+                if std::mem::replace(&mut domain_forwarders, names.forwarders()) != domain_forwarders {
+                    server.forward_domains(domain_forwarders.clone());
                 }
                 fabric.dns_revision.send_replace(names.revision);
                 if !has_new_networks {
@@ -75,9 +75,9 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
                 }
             }
             _ = ticks.tick() => {
-                let now = upstreams(&cluster.config.upstream_dns, cluster_dns);
-                if std::mem::replace(&mut forwarders, now.clone()) != now {
-                    server.forward_to(now);
+                let current_upstreams = upstreams(&cluster.config.upstream_dns, cluster_dns);
+                if std::mem::replace(&mut forwarders, current_upstreams.clone()) != current_upstreams {
+                    server.forward_to(current_upstreams);
                 }
                 names.search = search_domains();
                 sender.send_modify(|records| records.set_search(&names.search));
@@ -86,7 +86,7 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
 
         let blocks = names.networks.all().filter_map(|network| network.block(cluster.identity.member.block));
         let addresses: Vec<SocketAddr> =
-            blocks.map(network::node_address).chain([local]).map(|ip| (ip, 53).into()).collect();
+            blocks.map(network::node_address).chain([local_address]).map(|ip| (ip, 53).into()).collect();
 
         let result = server.listen(&addresses);
         if result.is_err() {
@@ -189,24 +189,24 @@ impl Names {
     fn follow(&mut self, view: &View, records: &watch::Sender<Records>) -> bool {
         let mut changes = self.changes(view);
         let have_networks_changed = self.networks.follow(view);
-        let rebuilds = have_networks_changed || !self.is_built;
+        let needs_rebuild = have_networks_changed || !self.is_built;
         self.is_built = true;
 
-        if rebuilds {
+        if needs_rebuild {
             self.published.clear();
             changes.services = self.services.entries().map(|(key, _)| key.clone()).collect();
             changes.pods = self.pods.all().map(|pod| (pod.clone(), true)).collect();
             changes.has_custom_changed = true;
 
             // Queries are answered from the old records meanwhile.
-            let mut new = self.empty_records();
-            self.apply(changes, &mut new);
-            records.send_replace(new);
+            let mut new_records = self.empty_records();
+            self.apply(changes, &mut new_records);
+            records.send_replace(new_records);
         } else {
             records.send_modify(|records| self.apply(changes, records));
         }
 
-        rebuilds
+        needs_rebuild
     }
 
     fn changes(&mut self, view: &View) -> Changes {
@@ -229,9 +229,9 @@ impl Names {
 
         self.policies.follow(view, |_, _, _| have_policies_changed = true);
         if have_policies_changed {
-            let now: BTreeSet<&String> = self.policies.all().collect();
-            changes.have_restrictions_changed = !self.restricted.iter().eq(now.iter().copied());
-            self.restricted = now.into_iter().cloned().collect();
+            let namespaces: BTreeSet<&String> = self.policies.all().collect();
+            changes.have_restrictions_changed = !self.restricted.iter().eq(namespaces.iter().copied());
+            self.restricted = namespaces.into_iter().cloned().collect();
         }
 
         self.nodes.follow(view, |_, _, _| changes.has_custom_changed = true);
@@ -296,6 +296,7 @@ impl Names {
             )
         });
 
+        // The default network comes first, and its records contain those of the others.
         let mut records = by_network
             .next()
             .map(|(_, records)| records)
@@ -311,17 +312,20 @@ impl Names {
         let keys =
             self.slices_of.range((key.clone(), Key::new())..).take_while(|(service, _)| service == key);
         let slices = keys.filter_map(|(_, slice)| self.slices.get(slice));
-        let ready = slices.clone().flat_map(|slice| &slice.endpoints);
+        let ready_endpoints = slices.clone().flat_map(|slice| &slice.endpoints);
+        let unready_addresses = slices.flat_map(|slice| &slice.unready).copied();
 
-        let unready = slices.flat_map(|slice| &slice.unready).copied();
-        let home =
-            self.networks.of_service(choice, ready.clone().map(|endpoint| endpoint.address), unready)?;
-        let endpoints = ready
-            .filter(|endpoint| !self.networks.is_in_other_network(endpoint.address, home))
+        let home_network = self.networks.of_service(
+            choice,
+            ready_endpoints.clone().map(|endpoint| endpoint.address),
+            unready_addresses,
+        )?;
+        let endpoints = ready_endpoints
+            .filter(|endpoint| !self.networks.is_in_other_network(endpoint.address, home_network))
             .cloned()
             .collect();
         let networks =
-            self.networks.all().filter(|network| *choice == NetworkChoice::All || *network == home);
+            self.networks.all().filter(|network| *choice == NetworkChoice::All || *network == home_network);
 
         Some((
             NamedService { endpoints, ..service.clone() },

@@ -36,8 +36,8 @@ async fn wait_until_removed_everywhere(cluster: &Cluster, fabric: &FabricHandle,
         return tokio::time::sleep(timing::LEAVE_FALLBACK.get()).await;
     }
 
-    let dead = nodes_with_health(&view, |health| health == Health::Dead);
-    let members = cluster.roster.all().into_iter().filter(|member| !dead.contains(&member.name));
+    let dead_nodes = nodes_with_health(&view, |health| health == Health::Dead);
+    let members = cluster.roster.all().into_iter().filter(|member| !dead_nodes.contains(&member.name));
     join_all(members.map(|member| applied_or_suspected(cluster, fabric, member.node_id(), view.revision())))
         .await;
 
@@ -47,13 +47,13 @@ async fn wait_until_removed_everywhere(cluster: &Cluster, fabric: &FabricHandle,
 
 /// Like [`wait_for_revision`], but waits only a fixed time for a suspected member, which may just be slow.
 async fn applied_or_suspected(cluster: &Cluster, fabric: &FabricHandle, member: NodeId, revision: Revision) {
-    let suspected = async {
+    let suspicion_timeout = async {
         let _ = cluster.suspects.clone().wait_for(|suspects| suspects.contains(&member)).await;
         tokio::time::sleep(timing::LEAVE_FALLBACK.get()).await;
     };
     tokio::select! {
         () = wait_for_revision(cluster, fabric, member, revision) => {}
-        () = suspected => {}
+        () = suspicion_timeout => {}
     }
 }
 

@@ -45,14 +45,15 @@ pub fn prepare_join(data: &Path) -> Result<(), IdentityError> {
 /// Waits until packets to pods no longer take the default route, as they do after a reboot or a join until the
 /// network is configured. Gives up eventually, because another program's routes may always take precedence.
 pub async fn wait_for_routes(cluster: &Cluster) {
-    let pods = cluster.network().pod_cidr;
-    let is_outside = |source| !matches!(source, IpAddr::V4(source) if pods.contains(source));
-    let configured = async {
-        while source_address((pods.last(), 9).into()).is_some_and(is_outside) {
+    let pod_cidr = cluster.network().pod_cidr;
+    let is_outside = |source| !matches!(source, IpAddr::V4(source) if pod_cidr.contains(source));
+    let wait_until_configured = async {
+        // The port is arbitrary: only the route is looked up.
+        while source_address((pod_cidr.last(), 9).into()).is_some_and(is_outside) {
             tokio::time::sleep(timing::RETRY_PAUSE).await;
         }
     };
-    let _ = tokio::time::timeout(ROUTES_TIMEOUT, configured).await;
+    let _ = tokio::time::timeout(ROUTES_TIMEOUT, wait_until_configured).await;
 }
 
 /// The serial of the setting that the kernel was given, and why that failed.
@@ -125,6 +126,7 @@ impl Tunnels {
             })
         };
 
+        // No key generation is accepted, only clear text: encryption is off.
         if self.setting.accepts() == [None] {
             return Encryption::default();
         }
@@ -150,33 +152,41 @@ impl Tunnels {
             Subject::Network(_) | Subject::Pod(_) | Subject::Service(_) => false,
         });
 
-        let new = Some((self.setting.serial, problem.map(|failure| failure.reason.to_string())));
-        self.applied.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
+        let outcome = Some((self.setting.serial, problem.map(|failure| failure.reason.to_string())));
+        self.applied.send_if_modified(|old| std::mem::replace(old, outcome.clone()) != outcome);
     }
 }
 
-async fn run(cluster: Arc<Cluster>, current: watch::Sender<Saved>, mut applied: watch::Receiver<Applied>) {
+async fn run(
+    cluster: Arc<Cluster>,
+    saved_sender: watch::Sender<Saved>,
+    mut applied: watch::Receiver<Applied>,
+) {
     let store = &cluster.store;
     let data = &cluster.config.data;
-    let mut on_disk = Saved::load(data);
+    let mut saved_on_disk = Saved::load(data);
     let mut changes = store.subscribe().key(SETTING).key(encryption::report_key(cluster.name()));
 
     // Without a quorum, the node starts from what it has saved.
-    current.send_replace(on_disk.clone());
+    saved_sender.send_replace(saved_on_disk.clone());
     store.startup_view().await;
 
     let mut is_confirmed = false;
     let mut probes = None;
     loop {
         let view = changes.view();
-        let stored = encryption::setting(&view);
-        let saved = current.borrow().clone();
+        let stored_setting = encryption::setting(&view);
+        let saved = saved_sender.borrow().clone();
         let mut is_done = is_confirmed;
-        let setting = if is_confirmed { Some(stored) } else { Setting::unconfirmed(stored, saved.setting) };
+        let setting = if is_confirmed {
+            Some(stored_setting)
+        } else {
+            Setting::unconfirmed(stored_setting, saved.setting)
+        };
         if let Some(setting) = setting {
-            let new = saved.with(setting);
-            let save_error = save(&new, &mut on_disk, data).await.err();
-            current.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
+            let new_saved = saved.with(setting);
+            let save_error = save(&new_saved, &mut saved_on_disk, data).await.err();
+            saved_sender.send_if_modified(|old| std::mem::replace(old, new_saved.clone()) != new_saved);
             cluster.mesh.set_wireguard_ports(setting.ports());
             is_done &= save_error.is_none();
 
@@ -185,11 +195,15 @@ async fn run(cluster: Arc<Cluster>, current: watch::Sender<Saved>, mut applied: 
                 && setting.serial > 0
                 && let Some((serial, problem)) = result
             {
-                let unheard = probe(&cluster, &view, &setting, &mut probes).await;
-                is_done &= probes.is_none() && unheard.is_ok();
-                let problem = problem.or(save_error).or(unheard.clone().err());
-                let report =
-                    Report { keys: new.public_keys(), serial, problem, unheard: unheard.unwrap_or_default() };
+                let unheard_peers = probe(&cluster, &view, &setting, &mut probes).await;
+                is_done &= probes.is_none() && unheard_peers.is_ok();
+                let problem = problem.or(save_error).or(unheard_peers.clone().err());
+                let report = Report {
+                    keys: new_saved.public_keys(),
+                    serial,
+                    problem,
+                    unheard: unheard_peers.unwrap_or_default(),
+                };
                 is_done &= publish(&cluster, &view, report).await;
             }
         }
@@ -211,8 +225,8 @@ async fn save(new: &Saved, on_disk: &mut Saved, data: &Path) -> Result<(), Strin
     if new != on_disk {
         let copy = new.clone();
         let data = data.to_owned();
-        let saved = blocking(move || copy.save(&data)).await.map_err(|error| error.to_string())?;
-        saved.map_err(|error| format!("cannot save its keys: {error}"))?;
+        let result = blocking(move || copy.save(&data)).await.map_err(|error| error.to_string())?;
+        result.map_err(|error| format!("cannot save its keys: {error}"))?;
         *on_disk = new.clone();
     }
 
@@ -221,14 +235,14 @@ async fn save(new: &Saved, on_disk: &mut Saved, data: &Path) -> Result<(), Strin
 
 /// Writes the report while this node is a member. Returns false if that must be retried.
 async fn publish(cluster: &Cluster, view: &View, report: Report) -> bool {
-    let member = roster::key(cluster.name());
-    let is_listed = || roster::in_view(view).iter().any(|member| member.node_id() == cluster.me());
+    let member_key = roster::key(cluster.name());
+    let is_listed = || roster::in_view(view).iter().any(|member_key| member_key.node_id() == cluster.me());
     if encryption::report(view, cluster.name()).as_ref() == Some(&report) || !is_listed() {
         return true;
     }
 
     let write = TransactionBuilder::new()
-        .expect_unchanged(&member, view.get(member.as_bytes()))
+        .expect_unchanged(&member_key, view.get(member_key.as_bytes()))
         .put(&encryption::report_key(cluster.name()), serde_json::to_vec(&report).unwrap_or_default());
 
     cluster.store.transact(write.build(), None).await.is_ok()
@@ -270,10 +284,10 @@ async fn probe(
         })
     };
 
-    let Some(local) = target(&cluster.identity.member) else { return Ok(Vec::new()) };
+    let Some(local_target) = target(&cluster.identity.member) else { return Ok(Vec::new()) };
     let origin = Origin {
-        name: local.name,
-        overlay: local.overlay,
+        name: local_target.name,
+        overlay: local_target.overlay,
         underlay: cluster.identity.local_ip(),
         network: networks::id(&network),
         vni: network.vni,
@@ -285,13 +299,13 @@ async fn probe(
         members.iter().filter(|member| member.name != cluster.name()).filter_map(target).collect();
     probes.heard.extend(probes.prober.received());
 
-    let unheard = peers.iter().filter(|peer| !probes.heard.contains(&peer.overlay));
-    let unheard = unheard.map(|peer| peer.name.to_string()).collect();
+    let unheard_peers = peers.iter().filter(|peer| !probes.heard.contains(&peer.overlay));
+    let unheard_peers = unheard_peers.map(|peer| peer.name.to_string()).collect();
     let prober = probes.prober.clone();
     blocking(move || prober.send(&origin, &peers))
         .await
         .map_err(|error| error.to_string())?
         .map_err(describe_error)?;
 
-    Ok(unheard)
+    Ok(unheard_peers)
 }

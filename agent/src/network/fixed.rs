@@ -55,20 +55,20 @@ pub fn all(view: &View) -> BTreeMap<Ipv4Addr, String> {
 /// Checks that no other running pod has claimed the address or was given it by its node.
 pub fn check_free(view: &View, pod: &Object, address: Ipv4Addr) -> Result<(), String> {
     let claimant = view.get(key(address).as_bytes()).and_then(Claim::of).and_then(|claim| claim.pod(view));
+
     let prefix = keys::prefix(Pod::KIND, None);
-
-    let text = address.to_string();
+    let address_text = address.to_string();
     let entries = view.prefix(prefix.as_bytes(), None);
-    let candidates =
-        entries.filter(|entry| str::from_utf8(entry.value()).is_ok_and(|document| document.contains(&text)));
-
+    let candidates = entries
+        .filter(|entry| str::from_utf8(entry.value()).is_ok_and(|document| document.contains(&address_text)));
     let holders =
         candidates.filter_map(shared_object).filter(|other| sandbox::addresses(other).contains(&address));
-    let user = claimant
+
+    let conflicting_pod = claimant
         .into_iter()
         .chain(holders)
         .find(|other| other.uid() != pod.uid() && !Pod::of(other).has_ended());
-    let name = match &user {
+    let name = match &conflicting_pod {
         None => return Ok(()),
         Some(other) if other.namespace() == pod.namespace() => containers::names::display_name(&other.0),
         Some(_) => "a pod in another namespace",
@@ -94,13 +94,13 @@ pub async fn claim(store: &Store, node: &str, pod: &Object, address: Ipv4Addr) -
         check_free(&view, pod, address)?;
 
         let entry = view.get(key.as_bytes());
-        let mut plan = TransactionBuilder::new().expect_unchanged(&key, entry);
+        let mut transaction = TransactionBuilder::new().expect_unchanged(&key, entry);
         if let Some(Claim { pod_key, .. }) = entry.and_then(Claim::of) {
             // Its pod may be starting again.
-            plan = plan.expect_unchanged(pod_key, view.get(pod_key.as_bytes()));
+            transaction = transaction.expect_unchanged(pod_key, view.get(pod_key.as_bytes()));
         }
 
-        match store.transact(plan.put(&key, value.clone()).build(), None).await {
+        match store.transact(transaction.put(&key, value.clone()).build(), None).await {
             Ok(revision) => view = store.at_least(revision).await.unwrap_or(view),
             Err(TransactError::CompareFailed { .. }) => {}
             Err(error) => return Err(unavailable(&error)),
@@ -124,11 +124,11 @@ pub async fn release_unused(store: Store, me: NodeId) {
         let mut has_failed = false;
         for entry in &entries {
             let Some(claim) = Claim::of(entry).filter(|claim| claim.pod(&view).is_none()) else { continue };
-            let plan = TransactionBuilder::new()
+            let transaction = TransactionBuilder::new()
                 .expect_unchanged(&key(claim.address), Some(entry))
                 .expect_unchanged(claim.pod_key, view.get(claim.pod_key.as_bytes()))
                 .delete(&key(claim.address));
-            has_failed |= store.transact(plan.build(), None).await.is_err();
+            has_failed |= store.transact(transaction.build(), None).await.is_err();
         }
 
         tokio::select! {

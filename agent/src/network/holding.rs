@@ -65,7 +65,7 @@ impl Holder {
 }
 
 /// Publishes the addresses that this node may hold, once they are known. Runs until the process ends.
-pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>>) {
+pub async fn run(store: Store, node_name: String, held: watch::Sender<Option<Addresses>>) {
     store.startup_view().await;
     let mut changes = store.subscribe().kinds(&[Service::KIND, Node::KIND]);
     let mut services = ObjectCache::of(Service::KIND, |service| {
@@ -76,44 +76,45 @@ pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>
     // The addresses assigned to this node, and whether an address or a node was added or removed.
     let mut read_assigned = || {
         let view = store.view();
-        let mut differs = false;
-        services.follow(&view, |_, _, _| differs = true);
-        nodes.follow(&view, |_, _, _| differs = true);
+        let mut has_new_changes = false;
+        services.follow(&view, |_, _, _| has_new_changes = true);
+        nodes.follow(&view, |_, _, _| has_new_changes = true);
 
-        let mine = services.all().filter(|(_, holder)| *holder == me);
-        (mine.map(|(ip, _)| *ip).collect::<Addresses>(), differs)
+        let own_assignments = services.all().filter(|(_, holder)| *holder == node_name);
+        (own_assignments.map(|(ip, _)| *ip).collect::<Addresses>(), has_new_changes)
     };
 
     let mut holder = Holder::default();
     let mut responder = ArpResponder::new();
-    let mut in_table = None;
+    let mut addresses_in_table = None;
     let (mut assigned, mut has_changed) = read_assigned();
     loop {
         let round = probe(&store, &assigned).await;
         let has_quorum = matches!(round, RoundResult::Confirmed);
 
         // Addresses that were assigned meanwhile have not been probed. The next round does that.
-        let (newest, differs) = read_assigned();
-        let (to_hold, should_announce) = holder.decide(&(&assigned & &newest), round, has_changed);
-        held.send_if_modified(|now| now.replace(to_hold.clone()).as_ref() != Some(&to_hold));
+        let (latest_assigned, has_new_changes) = read_assigned();
+        let (to_hold, should_announce) = holder.decide(&(&assigned & &latest_assigned), round, has_changed);
+        held.send_if_modified(|current| current.replace(to_hold.clone()).as_ref() != Some(&to_hold));
 
-        let agent_served = responder.respond(&store.view(), &to_hold, has_quorum);
+        let agent_addresses = responder.respond(&store.view(), &to_hold, has_quorum);
         // The previous holder's last announcement may have arrived after the first round.
-        let is_due = !to_hold.is_empty() && holder.rounds % RESTORE_TABLE_ROUNDS == INITIAL_ANNOUNCE_ROUNDS;
-        if in_table.replace(to_hold.clone()).as_ref() != Some(&to_hold) || is_due {
+        let is_rewrite_due =
+            !to_hold.is_empty() && holder.rounds % RESTORE_TABLE_ROUNDS == INITIAL_ANNOUNCE_ROUNDS;
+        if addresses_in_table.replace(to_hold.clone()).as_ref() != Some(&to_hold) || is_rewrite_due {
             write_table(to_hold.clone()).await;
         }
 
         if should_announce && !to_hold.is_empty() {
             let _ = blocking(move || {
                 arp::announce(&to_hold);
-                agent_served.into_iter().try_for_each(arp::announce_unassigned)
+                agent_addresses.into_iter().try_for_each(arp::announce_unassigned)
             })
             .await;
         }
 
-        assigned = newest;
-        has_changed = differs;
+        assigned = latest_assigned;
+        has_changed = has_new_changes;
 
         let mut pause = std::pin::pin!(tokio::time::sleep(HOLDER_ROUND));
         while !has_changed {
@@ -158,21 +159,23 @@ impl ArpResponder {
     /// Answers for those that are held and that this node can serve, and returns them.
     fn respond(&mut self, view: &raft_store::View, held: &Addresses, has_quorum: bool) -> Addresses {
         self.addresses.follow(view, |_, _, _| {});
-        let served = self.addresses.all().filter(|(_, needs_quorum)| has_quorum || !needs_quorum);
-        let wanted: Addresses =
-            served.map(|(address, _)| *address).filter(|address| held.contains(address)).collect();
+        let servable_addresses = self.addresses.all().filter(|(_, needs_quorum)| has_quorum || !needs_quorum);
+        let addresses_to_answer: Addresses = servable_addresses
+            .map(|(address, _)| *address)
+            .filter(|address| held.contains(address))
+            .collect();
         self.responding.retain(|address, task| {
-            if !wanted.contains(address) {
+            if !addresses_to_answer.contains(address) {
                 task.abort();
             }
-            wanted.contains(address) && !task.is_finished()
+            addresses_to_answer.contains(address) && !task.is_finished()
         });
 
-        for address in &wanted {
+        for address in &addresses_to_answer {
             self.responding.entry(*address).or_insert_with(|| spawn(arp::answer_for(*address)));
         }
 
-        wanted
+        addresses_to_answer
     }
 }
 
@@ -196,23 +199,24 @@ mod tests {
     #[test]
     fn holder_without_quorum_yields_only_when_claimed() {
         let assigned = Addresses::from([[192, 0, 2, 100].into()]);
-        let none = Addresses::new();
+        let no_addresses = Addresses::new();
 
         let mut holder = Holder::default();
-        let announced = (0..40).filter(|_| holder.decide(&assigned, RoundResult::Confirmed, false).1).count();
-        assert_eq!(announced, 6);
+        let announcement_count =
+            (0..40).filter(|_| holder.decide(&assigned, RoundResult::Confirmed, false).1).count();
+        assert_eq!(announcement_count, 6);
         assert_eq!(
-            holder.decide(&assigned, RoundResult::NoQuorum(none.clone()), true),
+            holder.decide(&assigned, RoundResult::NoQuorum(no_addresses.clone()), true),
             (assigned.clone(), false)
         );
 
         assert_eq!(
             holder.decide(&assigned, RoundResult::NoQuorum(assigned.clone()), false),
-            (none.clone(), false)
+            (no_addresses.clone(), false)
         );
         assert_eq!(
-            holder.decide(&assigned, RoundResult::NoQuorum(none.clone()), false),
-            (none, false),
+            holder.decide(&assigned, RoundResult::NoQuorum(no_addresses.clone()), false),
+            (no_addresses, false),
             "it does not bounce back"
         );
 

@@ -114,23 +114,25 @@ impl Networks {
         &self,
         choice: &NetworkChoice,
         ready: impl Iterator<Item = Ipv4Addr>,
-        others: impl Iterator<Item = Ipv4Addr>,
+        unready: impl Iterator<Item = Ipv4Addr>,
     ) -> Option<&Network> {
-        let named = |name: &str| self.all().find(|network| network.name == name);
-        let preferred = match choice {
-            NetworkChoice::Named(name) => return named(name),
-            NetworkChoice::Unspecified(Some(name), _) if named(name).is_some() => name,
+        let find_network = |name: &str| self.all().find(|network| network.name == name);
+        let preferred_name = match choice {
+            NetworkChoice::Named(name) => return find_network(name),
+            NetworkChoice::Unspecified(Some(name), _) if find_network(name).is_some() => name,
             NetworkChoice::Unspecified(_, namespace) => {
                 self.namespaces.get(namespace).map_or(DEFAULT, String::as_str)
             }
             NetworkChoice::All => DEFAULT,
         };
 
-        let addresses = ready.map(|address| (0, address)).chain(others.map(|address| (1, address)));
-        let found = addresses.filter_map(|(rank, address)| Some((rank, self.of_address(address)?)));
-        let best = found.min_by_key(|(rank, network)| (*rank, network.name != preferred, network.vni));
+        // Ready endpoints rank before the others.
+        let addresses = ready.map(|address| (0, address)).chain(unready.map(|address| (1, address)));
+        let ranked_networks = addresses.filter_map(|(rank, address)| Some((rank, self.of_address(address)?)));
+        let best = ranked_networks
+            .min_by_key(|(rank, network)| (*rank, network.name != preferred_name, network.vni));
 
-        best.map(|(_, network)| network).or_else(|| named(preferred))
+        best.map(|(_, network)| network).or_else(|| find_network(preferred_name))
     }
 }
 
@@ -163,8 +165,8 @@ pub fn named(view: &View, name: &str) -> Result<Network, String> {
     }
 
     let object = view.get(&key(typed::Network::KIND, name)).and_then(shared_object);
-    let found = object.and_then(|object| Network::of(&object));
-    found.ok_or_else(|| format!("network {name} not found: create it with 'skein network create {name}'"))
+    let network = object.and_then(|object| Network::of(&object));
+    network.ok_or_else(|| format!("network {name} not found: create it with 'skein network create {name}'"))
 }
 
 /// The block of the node with this block number, or why there is none.
@@ -182,9 +184,9 @@ let max_nodes = network.node_capacity();
 
 /// The block for the address of a new pod that has one network.
 pub fn block_for(view: &View, pod: &Object, block_number: u16) -> Result<Block, String> {
-    let preferred = of_namespace(view, pod.namespace());
+    let namespace_network = of_namespace(view, pod.namespace());
     let is_host_network = typed::Pod::of(pod).spec().host_network();
-    let name = if is_host_network { DEFAULT } else { network::named_by(pod).unwrap_or(&preferred) };
+    let name = if is_host_network { DEFAULT } else { network::named_by(pod).unwrap_or(&namespace_network) };
     block(view, &named(view, name)?, block_number)
 }
 

@@ -74,35 +74,40 @@ fn publish<T: PartialEq + Clone>(sender: &watch::Sender<T>, new: T) {
 impl Prober {
     async fn run(self, unreachable: watch::Sender<BTreeSet<NodeId>>, broken: watch::Sender<BrokenPaths>) {
         let cluster = &self.cluster;
-        let pods = cluster.network().default_network();
+        let pod_network = cluster.network().default_network();
         cluster.store.startup_view().await;
         super::encryption::wait_for_routes(cluster).await;
 
         let mut tracker = Tracker::default();
-        let mut unhealthy = ObjectCache::of(Node::KIND, |node| {
+        let mut unhealthy_nodes = ObjectCache::of(Node::KIND, |node| {
             (Health::of(node) != Health::Healthy).then(|| node.name().to_owned())
         });
         loop {
             let peers = cluster.roster.all().into_iter().filter(|member| member.node_id() != cluster.me());
-            let address = |member: Member| Some((node_address(pods.block(member.block)?), member));
-            let peers: Vec<(Ipv4Addr, Member)> = peers.filter_map(address).collect();
+            let with_overlay_address =
+                |member: Member| Some((node_address(pod_network.block(member.block)?), member));
+            let peers: Vec<(Ipv4Addr, Member)> = peers.filter_map(with_overlay_address).collect();
             let count = u32::try_from(peers.len()).unwrap_or(u32::MAX);
-            let round = timing::PATH_ROUND.get().max(timing::PATH_PROBE_SPACING * count);
-            let echo = Echo::send(peers.iter().map(|(address, _)| *address));
-            tokio::time::sleep(round).await;
+            let round_duration = timing::PATH_ROUND.get().max(timing::PATH_PROBE_SPACING * count);
+            let echo = Echo::send(peers.iter().map(|(with_overlay_address, _)| *with_overlay_address));
+            tokio::time::sleep(round_duration).await;
 
-            let answered = echo.map(Echo::answered).unwrap_or_default();
+            let responders = echo.map(Echo::answered).unwrap_or_default();
             // A firewall may drop ICMP and nothing else, so silence is confirmed with TCP.
-            let faults = join_all(peers.iter().map(async |(address, member)| {
-                if answered.contains(address) { None } else { confirm(*address, member).await }
+            let faults = join_all(peers.iter().map(async |(with_overlay_address, member)| {
+                if responders.contains(with_overlay_address) {
+                    None
+                } else {
+                    confirm(*with_overlay_address, member).await
+                }
             }))
             .await;
-            unhealthy.follow(&cluster.store.view(), |_, _, _| {});
+            unhealthy_nodes.follow(&cluster.store.view(), |_, _, _| {});
 
             let suspects = cluster.suspects();
             let probes = peers.into_iter().zip(faults).map(|((_, member), fault)| Probe {
                 node: member.node_id(),
-                is_healthy: unhealthy.all().all(|name| *name != member.name),
+                is_healthy: unhealthy_nodes.all().all(|name| *name != member.name),
                 is_suspected: suspects.contains(&member.node_id()),
                 name: member.name,
                 fault,
@@ -112,13 +117,13 @@ impl Prober {
             publish(&unreachable, tracker.unreachable());
             self.pings.set_lost_overlays(tracker.lost());
 
-            let now = tracker.broken();
-            if !now.is_empty() && now != *broken.borrow() {
+            let broken_now = tracker.broken();
+            if !broken_now.is_empty() && broken_now != *broken.borrow() {
                 let port = crate::members::encryption::overlay_port(&cluster.store.view(), cluster.network());
-                warn!("{}", tracker::describe(&now, port).1);
+                warn!("{}", tracker::describe(&broken_now, port).1);
             }
 
-            publish(&broken, now);
+            publish(&broken, broken_now);
         }
     }
 }

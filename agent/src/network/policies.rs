@@ -132,9 +132,10 @@ impl Policies {
     pub fn follow(&mut self, view: &View) -> bool {
         let Policies { policies, pods, namespaces, traefik, by_uid, rules, members, filters } = self;
         let was_empty = policies.all().next().is_none();
-        let mut changed = BTreeSet::new();
-        policies
-            .follow(view, |_, old, new| changed.extend(old.or(new).map(|policy| policy.namespace.clone())));
+        let mut changed_namespaces = BTreeSet::new();
+        policies.follow(view, |_, old, new| {
+            changed_namespaces.extend(old.or(new).map(|policy| policy.namespace.clone()))
+        });
 
         if policies.all().next().is_none() {
             rules.clear();
@@ -144,10 +145,11 @@ impl Policies {
         }
 
         let mut has_changed = was_empty;
-        if !changed.is_empty() {
+        // A changed policy invalidates the rules of the pods in its namespace.
+        if !changed_namespaces.is_empty() {
             rules.retain(|uid, _| {
                 let pod = by_uid.get(uid).and_then(|key| pods.get(key));
-                let is_outdated = pod.is_some_and(|pod| changed.contains(&pod.namespace));
+                let is_outdated = pod.is_some_and(|pod| changed_namespaces.contains(&pod.namespace));
                 has_changed |= is_outdated;
                 !is_outdated
             });
@@ -166,6 +168,7 @@ impl Policies {
             });
         });
 
+        // A changed pod loses its rules, and is matched against each tracked set of peers again.
         pods.follow(view, |key, old, new| {
             if let Some(old) = old {
                 by_uid.remove(&old.uid);
@@ -192,28 +195,30 @@ impl Policies {
         has_changed
     }
 
-    pub fn filters(&mut self, local: &[LocalPod], dns: Ipv4Addr) -> Vec<Filter> {
+    pub fn filters(&mut self, local_pods: &[LocalPod], dns: Ipv4Addr) -> Vec<Filter> {
         if self.policies.all().next().is_none() {
             return Vec::new();
         }
 
-        let local = local.iter().filter(|pod| !pod.uid.0.starts_with(super::BUILD_STEP_PREFIX));
-        let local: Vec<_> = local.map(|pod| (pod.uid.0.clone(), pod.address)).collect();
-        if let Some((_, filters)) = self.filters.as_ref().filter(|(previous, _)| *previous == local) {
+        let local_pods = local_pods.iter().filter(|pod| !pod.uid.0.starts_with(super::BUILD_STEP_PREFIX));
+        let local_pods: Vec<_> = local_pods.map(|pod| (pod.uid.0.clone(), pod.address)).collect();
+        if let Some((_, filters)) =
+            self.filters.as_ref().filter(|(previous_rules, _)| *previous_rules == local_pods)
+        {
             return filters.clone();
         }
 
-        let mut previous = std::mem::take(&mut self.rules);
-        for (uid, _) in &local {
+        let mut previous_rules = std::mem::take(&mut self.rules);
+        for (uid, _) in &local_pods {
             if !self.rules.contains_key(uid) {
-                let rules = previous.remove(uid).unwrap_or_else(|| self.rules_of(uid).into());
+                let rules = previous_rules.remove(uid).unwrap_or_else(|| self.rules_of(uid).into());
                 self.rules.insert(uid.clone(), rules);
             }
         }
 
         let built_in = built_in(dns, self.traefik.all().next().is_none());
         let resolved = self.resolve(&built_in);
-        let filters = local.iter().flat_map(|(uid, address)| {
+        let filters = local_pods.iter().flat_map(|(uid, address)| {
             let directions = self.rules[uid].iter().zip([Direction::Ingress, Direction::Egress]);
             directions.filter_map(|(rules, direction)| {
                 Some(Filter { pod: *address, direction, allowed: allowed(rules.as_ref()?, &resolved) })
@@ -221,7 +226,7 @@ impl Policies {
         });
 
         let filters: Vec<Filter> = filters.collect();
-        self.filters = Some((local, filters.clone()));
+        self.filters = Some((local_pods, filters.clone()));
         filters
     }
 
@@ -237,7 +242,7 @@ impl Policies {
     /// Tracks exactly the peers of the local pods' rules, and returns their addresses.
     fn resolve(&mut self, built_in: &[Pod]) -> Resolved {
         let Policies { pods, namespaces, rules, members, .. } = self;
-        let mut previous = std::mem::take(members);
+        let mut previous_members = std::mem::take(members);
         let mut resolved = Resolved::new();
         for peers in rules.values().flat_map(|directions| directions.iter().flatten()).flat_map(Rules::keys) {
             if resolved.contains_key(peers) {
@@ -245,15 +250,15 @@ impl Policies {
             }
 
             let includes = |pod: &Pod| peers.includes(pod, namespaces.labels(&pod.namespace));
-            let keys = previous.remove(peers).unwrap_or_else(|| {
+            let keys = previous_members.remove(peers).unwrap_or_else(|| {
                 let candidates = pods.entries().filter(|(_, pod)| peers.may_include(&pod.namespace));
                 candidates.filter(|(_, pod)| includes(pod)).map(|(key, _)| key.clone()).collect()
             });
-            let included = keys
+            let included_pods = keys
                 .iter()
                 .filter_map(|key| pods.get(key))
                 .chain(built_in.iter().filter(|pod| includes(pod)));
-            resolved.insert(peers.clone(), peers.resolve(included, namespaces));
+            resolved.insert(peers.clone(), peers.resolve(included_pods, namespaces));
             members.insert(peers.clone(), keys);
         }
 
@@ -267,15 +272,15 @@ type Resolved = BTreeMap<Arc<Peers>, Vec<Allowed>>;
 /// Rules with the same peers have been merged, and now those with the same ports are. The kernel is slow to load many.
 fn allowed(rules: &Rules, resolved: &Resolved) -> Vec<Allowed> {
     let mut by_ports = BTreeMap::<&Ports, Allowed>::new();
-    let mut named = Vec::new();
+    let mut named_port_entries = Vec::new();
     for (peers, ports) in rules {
         for entry in &resolved[peers] {
             if entry.ports.is_some() {
-                named.push(entry.clone());
+                named_port_entries.push(entry.clone());
                 continue;
             }
 
-            let merged = by_ports.entry(ports).or_insert_with(|| Allowed {
+            let merged_entry = by_ports.entry(ports).or_insert_with(|| Allowed {
                 peers: Vec::new(),
                 proxies: false,
                 ports: ports.as_ref().map(|ranges| {
@@ -283,10 +288,10 @@ fn allowed(rules: &Rules, resolved: &Resolved) -> Vec<Allowed> {
                 }),
             });
 
-            merged.peers.extend_from_slice(&entry.peers);
-            merged.proxies |= entry.proxies;
+            merged_entry.peers.extend_from_slice(&entry.peers);
+            merged_entry.proxies |= entry.proxies;
         }
     }
 
-    by_ports.into_values().chain(named).collect()
+    by_ports.into_values().chain(named_port_entries).collect()
 }

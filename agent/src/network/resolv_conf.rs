@@ -35,8 +35,8 @@ pub fn parse(text: &str) -> DnsConfig {
 }
 
 /// Appends the node's search domains to a pod's, as far as they fit.
-pub fn inherit_search(search: &mut Vec<String>, node: Vec<String>) {
-    for domain in node {
+pub fn inherit_search(search: &mut Vec<String>, node_domains: Vec<String>) {
+    for domain in node_domains {
         let length: usize = search.iter().chain([&domain]).map(|domain| domain.len() + 1).sum();
         if length < MAX_SEARCH_LENGTH && !search.contains(&domain) {
             search.push(domain);
@@ -66,10 +66,10 @@ pub fn search_override(pod_config: PodDNSConfig<'_>) -> Option<Vec<String>> {
 
 /// The resolv.conf of a Docker-style container. The cluster's server completes its short names and forwards to its
 /// `--dns`, so neither appears here: some resolvers try every entry, and take the first "no such name".
-pub fn of_container(pod: PodSpec<'_>, node: &str, cluster: &[IpAddr]) -> DnsConfig {
+pub fn of_container(pod: PodSpec<'_>, node_resolv_conf: &str, cluster_dns: &[IpAddr]) -> DnsConfig {
     let pod_config = pod.dns_config();
     let mut config = DnsConfig {
-        servers: cluster.into(),
+        servers: cluster_dns.into(),
         search: Vec::new(),
         options: vec!["ndots:0".into(), "timeout:2".into()],
     };
@@ -83,7 +83,7 @@ pub fn of_container(pod: PodSpec<'_>, node: &str, cluster: &[IpAddr]) -> DnsConf
             return DnsConfig::default();
         }
 
-        config = parse(node);
+        config = parse(node_resolv_conf);
         if !pod_config.nameservers().is_empty() {
             config.servers = pod_config.nameservers().filter_map(|text| text.parse().ok()).collect();
         }

@@ -126,10 +126,10 @@ impl Services {
 
     /// Advances to this view. Returns whether any Service has changed.
     pub fn follow(&mut self, view: &View) -> bool {
-        let Services { stale, slices_of, slices_on, built: made, .. } = self;
+        let Services { stale, slices_of, slices_on, built: table, .. } = self;
         self.specs.follow(view, |key, before, after| {
             if let (Some(before), None) = (before, after) {
-                made.remove(&before.id);
+                table.remove(&before.id);
             }
             stale.insert(key.clone());
         });
@@ -160,9 +160,12 @@ impl Services {
 
     /// Sets the nodes whose endpoints are excluded.
     pub fn exclude(&mut self, excluded: Excluded) {
-        let suspected = self.excluded.suspected.symmetric_difference(&excluded.suspected);
-        for node in suspected.chain(self.excluded.dead.symmetric_difference(&excluded.dead)) {
-            let slices = self.slices_on.range((node.clone(), Key::new())..).take_while(|(on, _)| on == node);
+        let changed_suspects = self.excluded.suspected.symmetric_difference(&excluded.suspected);
+        for node in changed_suspects.chain(self.excluded.dead.symmetric_difference(&excluded.dead)) {
+            let slices = self
+                .slices_on
+                .range((node.clone(), Key::new())..)
+                .take_while(|(slice_node, _)| slice_node == node);
             self.stale.extend(slices.filter_map(|(_, key)| Some(self.slices.get(key)?.service.clone())));
         }
         self.excluded = excluded;
@@ -175,22 +178,22 @@ impl Services {
         }
 
         let is_outdated = |balancer: &Balancer| balancer.held != held.contains(&balancer.address);
-        let outdated = self
+        let outdated_services = self
             .built
             .balanced()
             .filter(|service| service.traffic.balancer.as_ref().is_some_and(is_outdated));
-        let names = outdated.filter_map(|service| service.id.0.split_once('/'));
+        let names = outdated_services.filter_map(|service| service.id.0.split_once('/'));
         self.stale.extend(
             names.map(|(namespace, name)| keys::object(typed::Service::KIND, namespace, name).into_bytes()),
         );
         self.held = held;
     }
 
-    /// The Services as the node `me` sees them.
-    pub fn desired(&mut self, me: &str) -> netfabric::Services {
+    /// The Services as this node sees them.
+    pub fn desired(&mut self, node_name: &str) -> netfabric::Services {
         for key in std::mem::take(&mut self.stale) {
             let Some(spec) = self.specs.get(&key) else { continue };
-            match self.build(&key, spec, me) {
+            match self.build(&key, spec, node_name) {
                 Some(service) => self.built.insert(service),
                 None => self.built.remove(&spec.id),
             }
@@ -204,7 +207,7 @@ impl Services {
         self.stale.iter().filter_map(|key| std::str::from_utf8(key).ok()).collect()
     }
 
-    fn build(&self, key: &Key, spec: &ServiceSpec, me: &str) -> Option<Service> {
+    fn build(&self, key: &Key, spec: &ServiceSpec, node_name: &str) -> Option<Service> {
         let slices =
             self.slices_of.range((key.clone(), Key::new())..).take_while(|(service, _)| service == key);
         let slices: Vec<&Slice> = slices.filter_map(|(_, slice)| self.slices.get(slice)).collect();
@@ -213,8 +216,8 @@ impl Services {
         let unready = slices.iter().flat_map(|slice| &slice.unready).copied();
         let network = self.networks.of_service(&spec.network, ready, unready)?;
 
-        let home = (spec.network != NetworkChoice::All).then(|| networks::id(network));
-        let mut traffic = Traffic { network: home, ..spec.traffic.clone() };
+        let network_id = (spec.network != NetworkChoice::All).then(|| networks::id(network));
+        let mut traffic = Traffic { network: network_id, ..spec.traffic.clone() };
         if let Some(balancer) = &mut traffic.balancer {
             balancer.held = self.held.contains(&balancer.address);
         }
@@ -225,7 +228,7 @@ impl Services {
             node_port: port.node_port,
             endpoints: self
                 .endpoints(&port.name, &slices, network, |node| !self.excluded.dead.contains(node)),
-            local: self.endpoints(&port.name, &slices, network, |node| node == me),
+            local: self.endpoints(&port.name, &slices, network, |node| node == node_name),
         });
 
         Some(Service { id: spec.id.clone(), vip: spec.vip, ports: ports.collect(), traffic })
@@ -258,6 +261,7 @@ impl Services {
             }
         }
 
+        // Only the best tier is used.
         tiers.into_values().next().unwrap_or_default().into_iter().collect()
     }
 }
@@ -334,9 +338,9 @@ pub fn slice(object: &Object) -> Option<Slice> {
     let ports = slice
         .ports()
         .filter_map(|port| Some((port.name().unwrap_or("").to_string(), port_number(port.port()?)?)));
-    let usable =
+    let usable_endpoints =
         slice.endpoints().filter(|endpoint| is_ready(endpoint) || endpoint.serves_while_terminating());
-    let endpoints = usable.filter_map(|endpoint| {
+    let endpoints = usable_endpoints.filter_map(|endpoint| {
         let node = endpoint.node_name().unwrap_or("").to_string();
         Some(Candidate { address: address(endpoint)?, node, is_ready: is_ready(&endpoint) })
     });

@@ -23,16 +23,16 @@ const ROUNDS_PER_RANK: usize = 2;
 /// Runs until the process ends.
 pub async fn run(cluster: Arc<Cluster>, ingress: IngressState) {
     let mut leadership = cluster.store.leadership();
-    while leadership.wait_for(|now| now.leader.is_none()).await.is_ok() {
+    while leadership.wait_for(|current| current.leader.is_none()).await.is_ok() {
         tokio::select! {
             () = substitute(&cluster, &ingress) => {}
-            _ = leadership.wait_for(|now| now.leader.is_some()) => {}
+            _ = leadership.wait_for(|current| current.leader.is_some()) => {}
         }
     }
 }
 
 async fn substitute(cluster: &Cluster, ingress: &IngressState) {
-    let mut assigned = ObjectCache::of(Service::KIND, |service| {
+    let mut assignments = ObjectCache::of(Service::KIND, |service| {
         if !api::ingress::is_service(service) {
             return None;
         }
@@ -44,9 +44,9 @@ async fn substitute(cluster: &Cluster, ingress: &IngressState) {
     let mut silent_rounds = 0;
     loop {
         tokio::time::sleep(HOLDER_ROUND).await;
-        assigned.follow(&cluster.store.view(), |_, _, _| {});
+        assignments.follow(&cluster.store.view(), |_, _, _| {});
 
-        let Some((address, holder)) = assigned.all().next().cloned() else { continue };
+        let Some((address, holder)) = assignments.all().next().cloned() else { continue };
         silent_rounds =
             if is_abandoned(cluster, ingress, address, &holder).await { silent_rounds + 1 } else { 0 };
 

@@ -159,7 +159,9 @@ fn recurring_failure_is_logged_once_per_cause() {
         subject: Subject::Pod(uid.into()),
         reason: reason.to_string().into(),
     };
-    let logged = |before: &[Failure], now: &[Failure]| new_failures(before, now).cloned().collect::<Vec<_>>();
+    let logged = |previous: &[Failure], current: &[Failure]| {
+        new_failures(previous, current).cloned().collect::<Vec<_>>()
+    };
     let first = [failure("a", "taken")];
     let both = [first[0].clone(), failure("b", "taken")];
 

@@ -30,7 +30,7 @@ pub fn watch(
 ) -> watch::Receiver<Option<String>> {
     let (sender, receiver) = watch::channel(None);
     spawn(async move {
-        while conditions.wait_for(|all| failure(all).is_some()).await.is_ok() {
+        while conditions.wait_for(|current| failure(current).is_some()).await.is_ok() {
             if tokio::time::timeout(GRACE, wait_for_recovery(&mut conditions)).await.is_ok() {
                 continue;
             }
@@ -54,12 +54,12 @@ pub fn watch(
 
 /// Waits until the rules are applied again.
 async fn wait_for_recovery(conditions: &mut watch::Receiver<Vec<Condition>>) {
-    if conditions.wait_for(|all| failure(all).is_none()).await.is_err() {
+    if conditions.wait_for(|current| failure(current).is_none()).await.is_err() {
         std::future::pending().await
     }
 }
 
 fn failure(conditions: &[Condition]) -> Option<String> {
-    let found = conditions.iter().find(|condition| matches!(condition, Condition::RulesFailed(_)));
-    found.map(|condition| condition.message().into())
+    let rules_failure = conditions.iter().find(|condition| matches!(condition, Condition::RulesFailed(_)));
+    rules_failure.map(|condition| condition.message().into())
 }

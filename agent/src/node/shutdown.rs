@@ -56,30 +56,30 @@ fn is_system_stopping() -> bool {
 async fn stop_pods(host: &PodHost) {
     let cluster = &host.cluster;
     let view = cluster.store.view();
-    let all = store::list(&view, Pod::KIND, None);
-    let mut local_pods: Vec<&Object> = all.iter().filter(|pod| runs_on(pod, cluster.name())).collect();
-
+    let all_pods = store::list(&view, Pod::KIND, None);
+    let mut local_pods: Vec<&Object> = all_pods.iter().filter(|pod| runs_on(pod, cluster.name())).collect();
     // The pod that is deleted first is replaced first.
     local_pods.sort_by_key(|pod| Reverse(Pod::of(pod).spec().priority().unwrap_or(0)));
 
-    let (critical, ordinary): (Vec<&Object>, Vec<&Object>) =
+    let (critical_pods, ordinary_pods): (Vec<&Object>, Vec<&Object>) =
         local_pods.iter().partition(|pod| priority::is_critical(pod));
-    let grace = longest_grace(&ordinary).saturating_add(longest_grace(&critical));
+    let grace = longest_grace(&ordinary_pods).saturating_add(longest_grace(&critical_pods));
     extend_stop_timeout(grace.saturating_add(6 * NOTIFY_TIMEOUT));
     info!(pods = local_pods.len(), grace_s = grace.as_secs(), "the node is shutting down: stopping its pods");
     host.lifecycle.shutdown.send_replace(Stage::Leaving);
 
-    let has_others = store::list(&view, Node::KIND, None)
+    let has_other_nodes = store::list(&view, Node::KIND, None)
         .iter()
         .any(|node| node.name() != cluster.name() && is_schedulable(node));
-    let leaving = if has_others { replaceable(host, &view, &local_pods).await } else { BTreeSet::new() };
-    hand_over(host, &ordinary, &leaving).await;
+    let leaving_uids =
+        if has_other_nodes { replaceable(host, &view, &local_pods).await } else { BTreeSet::new() };
+    hand_over(host, &ordinary_pods, &leaving_uids).await;
 
-    if !critical.is_empty() {
+    if !critical_pods.is_empty() {
         host.lifecycle.shutdown.send_replace(Stage::EndingOrdinary);
-        let limit = longest_grace(&ordinary).saturating_add(NOTIFY_TIMEOUT);
-        let _ = tokio::time::timeout(limit, wait_until_stopped(&host.runtime, &critical)).await;
-        hand_over(host, &critical, &leaving).await;
+        let limit = longest_grace(&ordinary_pods).saturating_add(NOTIFY_TIMEOUT);
+        let _ = tokio::time::timeout(limit, wait_until_stopped(&host.runtime, &critical_pods)).await;
+        hand_over(host, &critical_pods, &leaving_uids).await;
     }
 
     host.lifecycle.shutdown.send_replace(Stage::Ending);
@@ -103,10 +103,10 @@ fn longest_grace(pods: &[&Object]) -> Duration {
 
 /// The UIDs of the pods that are better off on another node than waiting for this one.
 async fn replaceable<'a>(host: &PodHost, view: &View, pods: &[&'a Object]) -> BTreeSet<&'a str> {
-    let all: Vec<Object> = pods.iter().copied().cloned().collect();
-    let checked =
-        host.objects.replacement_obstacles(view, *host.cluster.network(), &all, NOTIFY_TIMEOUT).await;
-    let obstacles = checked.unwrap_or_else(|error| {
+    let owned_pods: Vec<Object> = pods.iter().copied().cloned().collect();
+    let result =
+        host.objects.replacement_obstacles(view, *host.cluster.network(), &owned_pods, NOTIFY_TIMEOUT).await;
+    let obstacles = result.unwrap_or_else(|error| {
         warn!(%error, "cannot check whether the pods would be recreated");
         Default::default()
     });
@@ -122,16 +122,17 @@ async fn replaceable<'a>(host: &PodHost, view: &View, pods: &[&'a Object]) -> BT
     uids
 }
 
-async fn hand_over(host: &PodHost, pods: &[&Object], leaving: &BTreeSet<&str>) {
-    let replaced: Vec<&Object> = pods.iter().copied().filter(|pod| leaving.contains(pod.uid())).collect();
-    let notified = notify(&host.cluster, &host.objects, replaced.into_iter());
-    if tokio::time::timeout(NOTIFY_TIMEOUT, notified).await.is_err() {
+async fn hand_over(host: &PodHost, pods: &[&Object], leaving_uids: &BTreeSet<&str>) {
+    let leaving_pods: Vec<&Object> =
+        pods.iter().copied().filter(|pod| leaving_uids.contains(pod.uid())).collect();
+    let notification = notify(&host.cluster, &host.objects, leaving_pods.into_iter());
+    if tokio::time::timeout(NOTIFY_TIMEOUT, notification).await.is_err() {
         warn!("timed out notifying the cluster of the shutdown");
     }
 }
 
 /// First stops new traffic and pods from coming here, then marks the pods to be replaced elsewhere.
-async fn notify(cluster: &Cluster, objects: &Objects, replaced: impl Iterator<Item = &Object>) {
+async fn notify(cluster: &Cluster, objects: &Objects, leaving_pods: impl Iterator<Item = &Object>) {
     wait_until(&cluster.store, Node::KIND, |view| {
         !store::list(view, Node::KIND, None)
             .iter()
@@ -139,7 +140,7 @@ async fn notify(cluster: &Cluster, objects: &Objects, replaced: impl Iterator<It
     })
     .await;
 
-    for pod in replaced {
+    for pod in leaving_pods {
         let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
         let options = DeleteOptions { uid: Some(pod.uid().into()), ..DeleteOptions::default() };
         if let Err(error) = objects.delete(target, &options).await {
@@ -148,8 +149,8 @@ async fn notify(cluster: &Cluster, objects: &Objects, replaced: impl Iterator<It
     }
 }
 
-async fn wait_until(store: &Store, kind: &Kind, holds: impl Fn(&View) -> bool) {
-    let _ = store.subscribe().kinds(&[kind]).wait_for(holds).await;
+async fn wait_until(store: &Store, kind: &Kind, predicate: impl Fn(&View) -> bool) {
+    let _ = store.subscribe().kinds(&[kind]).wait_for(predicate).await;
 }
 
 async fn wait_until_stopped(runtime: &Runtime, except: &[&Object]) {
@@ -188,8 +189,8 @@ fn is_schedulable(node: &Object) -> bool {
 fn extend_stop_timeout(needed: Duration) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let message = format!("EXTEND_TIMEOUT_USEC={}", needed.as_micros());
-    let sent = UnixDatagram::unbound().and_then(|sender| sender.send_to(message.as_bytes(), socket));
-    if let Err(error) = sent {
+    let result = UnixDatagram::unbound().and_then(|sender| sender.send_to(message.as_bytes(), socket));
+    if let Err(error) = result {
         warn!(%error, "cannot extend the systemd stop timeout");
     }
 }

@@ -34,25 +34,29 @@ pub fn contended() -> ApiError {
 pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> Result<bool, ApiError> {
     let key = moves::key(&record.id);
     let value = serde_json::to_vec(record).unwrap_or_default();
-    let mut plan = TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes()));
-    plan = if record.is_closed { plan.put_for(&key, value, RESULT_TTL) } else { plan.put(&key, value) };
+    let mut transaction = TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes()));
+    transaction = if record.is_closed {
+        transaction.put_for(&key, value, RESULT_TTL)
+    } else {
+        transaction.put(&key, value)
+    };
 
     // Once a move has ended, its volumes may belong to the next one.
-    let is_new_phase = moves::get(view, &record.id).is_none_or(|before| before.phase != record.phase);
-
+    let is_new_phase =
+        moves::get(view, &record.id).is_none_or(|stored_record| stored_record.phase != record.phase);
     let mut reports = Vec::new();
     let changed_volumes = if is_new_phase { record.volumes.as_slice() } else { &[] };
-    for moved in changed_volumes {
-        let key = keys::object(PersistentVolume::KIND, "", &moved.volume);
-        plan = plan.expect_unchanged(&key, view.get(key.as_bytes()));
+    for moved_volume in changed_volumes {
+        let key = keys::object(PersistentVolume::KIND, "", &moved_volume.volume);
+        transaction = transaction.expect_unchanged(&key, view.get(key.as_bytes()));
 
-        if let Some(old) = object(view, PersistentVolume::KIND, "", &moved.volume) {
-            let mut new = moves::apply(record, moved, &old).without_resource_version();
+        if let Some(old) = object(view, PersistentVolume::KIND, "", &moved_volume.volume) {
+            let mut new = moves::apply(record, moved_volume, &old).without_resource_version();
             api::managed::system::record(PersistentVolume::KIND, &old, &mut new, clock::agreed());
-            plan = plan.put(&key, new.to_vec());
+            transaction = transaction.put(&key, new.to_vec());
         }
 
-        let claim = object(view, PersistentVolumeClaim::KIND, &record.namespace, &moved.claim);
+        let claim = object(view, PersistentVolumeClaim::KIND, &record.namespace, &moved_volume.claim);
         reports.extend(claim.and_then(|claim| phase_event(view, record, &claim)));
     }
 
@@ -60,8 +64,8 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
     let cluster = cluster.clone();
     let id = record.id.clone();
     let phase = record.phase;
-    let written = clock::spawn(async move {
-        cluster.store.transact(plan.build(), None).await?;
+    let write_task = clock::spawn(async move {
+        cluster.store.transact(transaction.build(), None).await?;
         if is_new_phase {
             info!(id, ?phase, "a volume move has entered a new phase");
         }
@@ -73,7 +77,7 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
         Ok(())
     });
 
-    match written.await.map_err(|error| ApiError::Internal(error.to_string()))? {
+    match write_task.await.map_err(|error| ApiError::Internal(error.to_string()))? {
         Ok(()) => Ok(true),
         Err(TransactError::CompareFailed { .. }) => Ok(false),
         Err(error) => Err(write_error(error)),
@@ -85,8 +89,8 @@ pub async fn advance(cluster: &Arc<Cluster>, before: &VolumeMove, mut after: Vol
     loop {
         if let Some(view) = cluster.store.linearizable().await {
             match moves::get(&view, &before.id) {
-                Some(stored) if stored == *before => {}
-                stored => return stored == Some(after),
+                Some(stored_record) if stored_record == *before => {}
+                stored_record => return stored_record == Some(after),
             }
 
             let is_committing = after.phase == MovePhase::Moved && before.phase != after.phase;

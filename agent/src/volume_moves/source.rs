@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Answers `Request::CopyVolume`.
 pub async fn serve(
     mover: &Mover,
-    from: NodeId,
+    peer: NodeId,
     id: &str,
     volume: &str,
     mut send: SendStream,
@@ -38,18 +38,18 @@ pub async fn serve(
 ) {
     // The target tries again if the stream just ends.
     let Some(view) = mover.cluster.store.linearizable().await else { return };
-    let located = locate(mover, &view, from, id, volume);
+    let location = locate(mover, &view, peer, id, volume);
     drop(view);
 
-    let served = match located {
+    let result = match location {
         Ok((path, is_new)) => {
-            let served = serve_directory(mover, Path::new(&path), is_new, &mut send, receive).await;
-            served.map_err(|error| unreadable(Path::new(&path), &error))
+            let result = serve_directory(mover, Path::new(&path), is_new, &mut send, receive).await;
+            result.map_err(|error| unreadable(Path::new(&path), &error))
         }
         Err(refusal) => Err(refusal),
     };
 
-    if let Err(reason) = served {
+    if let Err(reason) = result {
         let mut frame = Vec::new();
         wire::put_frame(&tree::Message::Failed(reason), &mut frame);
         let _ = send.write_all(&frame).await;
@@ -66,7 +66,7 @@ async fn serve_directory(
     let prepare = |is_new| volumes::run_job(Prepare { path: path.into(), is_new, group: None });
     match prepare(false).await {
         Err(error) if is_new && error.kind() == io::ErrorKind::NotFound => prepare(true).await?,
-        found => found?,
+        result => result?,
     }
 
     let config = &mover.cluster.config;
@@ -83,15 +83,19 @@ fn locate(
     volume: &str,
 ) -> Result<(String, bool), String> {
     let cluster = &mover.cluster;
-    let refused = "the source has no such move in progress";
+    let refusal = "the source has no such move in progress";
     let record = moves::get(view, id).filter(|record| {
         let is_target = cluster.roster.get(peer).is_some_and(|member| member.name == record.to);
         is_target && record.from == cluster.name() && !record.phase.has_ended()
     });
-    let moved = record.ok_or(refused)?.volumes.into_iter().find(|moved| moved.volume == volume);
-    let stored = object(view, PersistentVolume::KIND, "", volume).ok_or(refused)?;
+    let moved_volume =
+        record.ok_or(refusal)?.volumes.into_iter().find(|moved_volume| moved_volume.volume == volume);
+    let persistent_volume = object(view, PersistentVolume::KIND, "", volume).ok_or(refusal)?;
 
-    Ok((moved.ok_or(refused)?.from_path, !stored.finalizers().contains(&DIRECTORY_FINALIZER)))
+    Ok((
+        moved_volume.ok_or(refusal)?.from_path,
+        !persistent_volume.finalizers().contains(&DIRECTORY_FINALIZER),
+    ))
 }
 
 /// Deletes the pods, and returns once none of their containers can write to the volumes. No new one starts,
@@ -156,16 +160,18 @@ async fn is_in_use(mover: &Mover, record: &VolumeMove) -> bool {
     let local_pods = mover.runtime.pods().await;
     let view = mover.cluster.store.view();
     local_pods.iter().any(|state| {
-        let stored = object(&view, Pod::KIND, &state.spec.namespace, &state.spec.name);
-        let stored = stored.filter(|pod| pod.uid() == state.spec.uid.as_str());
-        let has_ended = stored.as_ref().is_some_and(|pod| !pod.is_deleting() && plan::is_terminal(pod));
+        let stored_pod = object(&view, Pod::KIND, &state.spec.namespace, &state.spec.name);
+        let stored_pod = stored_pod.filter(|pod| pod.uid() == state.spec.uid.as_str());
+        let has_ended = stored_pod.as_ref().is_some_and(|pod| !pod.is_deleting() && plan::is_terminal(pod));
         let is_active =
             state.containers.iter().any(|container| matches!(container.status, ContainerStatus::Running(_)))
                 || (state.sandboxed && !state.released && !has_ended);
-        let may_use =
-            |moved: &MovedVolume| claims::may_use(&mover.runtime, state, &record.namespace, &moved.claim);
+        let may_use = |moved_volume: &MovedVolume| {
+            claims::may_use(&mover.runtime, state, &record.namespace, &moved_volume.claim)
+        };
 
         is_active
-            && stored.map_or_else(|| record.volumes.iter().any(may_use), |pod| moves::mounts(record, &pod))
+            && stored_pod
+                .map_or_else(|| record.volumes.iter().any(may_use), |pod| moves::mounts(record, &pod))
     })
 }

@@ -53,8 +53,8 @@ pub struct Download {
 
 impl Download {
     pub async fn start(path: &Path, send: SendStream, receive: RecvStream) -> Result<Download, CopyError> {
-        let started = volumes::start_job(ReceiveVolume(path.into())).await;
-        let (helper, mut stream) = started.map_err(|error| target_error(path, &error))?;
+        let result = volumes::start_job(ReceiveVolume(path.into())).await;
+        let (helper, mut stream) = result.map_err(|error| target_error(path, &error))?;
 
         let relay = clock::spawn(async move {
             let (output, input) = stream.split();

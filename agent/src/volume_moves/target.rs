@@ -59,8 +59,8 @@ impl Target {
         }
     }
 
-    fn set_waiting_reason(&self, what: &str) {
-        *self.waiting.lock() = what.into();
+    fn set_waiting_reason(&self, reason: &str) {
+        *self.waiting.lock() = reason.into();
     }
 
     fn downloads(&self) -> MutexGuard<'_, Vec<Download>> {
@@ -73,46 +73,46 @@ impl Target {
     }
 
     /// Does the work of `Copying` or `Finishing`, and enters the next phase.
-    pub async fn work(&self, mover: &Mover, seen: &VolumeMove) {
+    pub async fn work(&self, mover: &Mover, observed_record: &VolumeMove) {
         // A switch that an earlier attempt or agent has proposed must not be applied while this one writes.
-        let current = VolumeMove { attempt: seen.attempt + 1, ..seen.clone() };
-        if !record::advance(&mover.cluster, seen, current.clone()).await {
+        let attempt_record = VolumeMove { attempt: observed_record.attempt + 1, ..observed_record.clone() };
+        if !record::advance(&mover.cluster, observed_record, attempt_record.clone()).await {
             return;
         }
 
-        if current.phase == MovePhase::Copying {
+        if attempt_record.phase == MovePhase::Copying {
             self.set_waiting_reason("fetching the pods' images");
-            fetch_images(mover, &current).await;
+            fetch_images(mover, &attempt_record).await;
             self.set_waiting_reason("");
         }
 
-        let (result, phase) = match (current.phase, &current.origin) {
-            (MovePhase::Copying, None) => (self.copy_live(mover, &current).await, MovePhase::Stopping),
-            (MovePhase::Copying, Some(_)) => (self.fill(mover, &current).await, MovePhase::Stopping),
-            (_, None) => (self.pass(mover, &current, true).await, MovePhase::Moved),
-            (_, Some(_)) => (for_each_directory(&current, SyncFileSystem).await, MovePhase::Moved),
+        let (result, next_phase) = match (attempt_record.phase, &attempt_record.origin) {
+            (MovePhase::Copying, None) => (self.copy_live(mover, &attempt_record).await, MovePhase::Stopping),
+            (MovePhase::Copying, Some(_)) => (self.fill(mover, &attempt_record).await, MovePhase::Stopping),
+            (_, None) => (self.pass(mover, &attempt_record, true).await, MovePhase::Moved),
+            (_, Some(_)) => (for_each_directory(&attempt_record, SyncFileSystem).await, MovePhase::Moved),
         };
 
-        if result.is_err() || phase == MovePhase::Moved {
+        if result.is_err() || next_phase == MovePhase::Moved {
             self.release();
         }
 
-        let next = match result {
-            Ok(()) => VolumeMove { phase, ..current.clone() },
+        let next_record = match result {
+            Ok(()) => VolumeMove { phase: next_phase, ..attempt_record.clone() },
             Err(error) => {
-                warn!(id = current.id, %error, "a volume move has failed");
+                warn!(id = attempt_record.id, %error, "a volume move has failed");
 
                 // If the disk is full, the store may need this space to record the failure.
-                if (current.origin.is_none() || current.phase == MovePhase::Copying)
-                    && let Err(error) = for_each_directory(&current, Remove).await
+                if (attempt_record.origin.is_none() || attempt_record.phase == MovePhase::Copying)
+                    && let Err(error) = for_each_directory(&attempt_record, Remove).await
                 {
-                    debug!(id = current.id, %error, "cannot remove the partial copy of a failed move");
+                    debug!(id = attempt_record.id, %error, "cannot remove the partial copy of a failed move");
                 }
-                moves::failed(&current, &error.to_string())
+                moves::failed(&attempt_record, &error.to_string())
             }
         };
 
-        record::advance(&mover.cluster, &current, next).await;
+        record::advance(&mover.cluster, &attempt_record, next_record).await;
     }
 
     async fn fill(&self, mover: &Mover, record: &VolumeMove) -> Result<(), CopyError> {
@@ -122,12 +122,12 @@ impl Target {
         for_each_directory(record, |path| Prepare { path, is_new: true, group: None }).await?;
 
         for MovedVolume { claim, to_path, .. } in &record.volumes {
-            let filling = FillRequest {
+            let request = FillRequest {
                 origin: record.origin.clone().unwrap_or_default(),
                 claim: claim.clone(),
                 directory: to_path.into(),
             };
-            fill(filling).await.map_err(CopyError::Failed)?;
+            fill(request).await.map_err(CopyError::Failed)?;
         }
         Ok(())
     }
@@ -145,6 +145,7 @@ impl Target {
 
             // Without pods, nothing changes and nobody waits.
             if has_converged(passes, previous_ms, took_ms) || moves::to_stop(&view, record).is_empty() {
+                // A dry run, which shows whether the pods may be stopped.
                 let Err(reason) = source::delete_users(mover, &view, record, true).await else { break };
                 self.set_waiting_reason(&reason);
                 tokio::time::sleep(BLOCKED_DELAY).await;
@@ -166,11 +167,11 @@ impl Target {
                 counter.store(0, Relaxed);
             }
 
-            let passed = self.try_pass(mover, record, is_final).await;
+            let result = self.try_pass(mover, record, is_final).await;
             let bytes = self.progress.bytes.load(Relaxed);
             let now = clock::millis();
 
-            let Err(CopyError::Lost(reason)) = passed else {
+            let Err(CopyError::Lost(reason)) = result else {
                 info!(
                     id = record.id,
                     is_final,
@@ -179,7 +180,7 @@ impl Target {
                     "a pass of a volume move has ended"
                 );
 
-                return passed;
+                return result;
             };
 
             let was_progress_made = !is_final && bytes > 0;
@@ -215,11 +216,11 @@ impl Target {
         let source = source.ok_or_else(|| CopyError::Failed(format!("node {} was removed", record.from)))?;
 
         let mut downloads = Vec::new();
-        for moved in &record.volumes {
-            let request = Request::CopyVolume { id: record.id.clone(), volume: moved.volume.clone() };
-            let opened = mover.cluster.mesh.open(source.node_id(), Class::Bulk, &request).await;
-            let (send, receive) = opened.map_err(|error| CopyError::Lost(error.to_string()))?;
-            downloads.push(Download::start(Path::new(&moved.to_path), send, receive).await?);
+        for moved_volume in &record.volumes {
+            let request = Request::CopyVolume { id: record.id.clone(), volume: moved_volume.volume.clone() };
+            let streams = mover.cluster.mesh.open(source.node_id(), Class::Bulk, &request).await;
+            let (send, receive) = streams.map_err(|error| CopyError::Lost(error.to_string()))?;
+            downloads.push(Download::start(Path::new(&moved_volume.to_path), send, receive).await?);
         }
 
         let mut total_bytes = 0;
@@ -230,9 +231,9 @@ impl Target {
             total_bytes += survey.bytes;
             total_files += survey.files;
 
-            let needed = needed_by_disk.entry(survey.device).or_insert(0);
-            *needed += survey.allocated_bytes;
-            download.run::<()>(Command::CheckSpace { bytes: *needed }, &self.progress).await?;
+            let needed_bytes = needed_by_disk.entry(survey.device).or_insert(0);
+            *needed_bytes += survey.allocated_bytes;
+            download.run::<()>(Command::CheckSpace { bytes: *needed_bytes }, &self.progress).await?;
         }
 
         self.progress.total_bytes.store(total_bytes, Relaxed);
@@ -247,8 +248,8 @@ async fn for_each_directory<J: Job<Output = ()>>(
     record: &VolumeMove,
     job: fn(PathBuf) -> J,
 ) -> Result<(), CopyError> {
-    for moved in &record.volumes {
-        let path = Path::new(&moved.to_path);
+    for moved_volume in &record.volumes {
+        let path = Path::new(&moved_volume.to_path);
         volumes::run_job(job(path.into())).await.map_err(|error| target_error(path, &error))?;
     }
     Ok(())

@@ -220,7 +220,7 @@ fn open(directory: &File, name: &[u8], flags: OFlag) -> nix::Result<File> {
 fn if_present<T>(result: nix::Result<T>) -> nix::Result<Option<T>> {
     match result {
         Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => Ok(None),
-        other => other.map(Some),
+        result => result.map(Some),
     }
 }
 
@@ -268,10 +268,10 @@ fn is_copied(xattr: &OsString) -> bool {
 }
 
 /// A file system without extended attributes has none.
-fn xattr_names(listed: io::Result<xattr::XAttrs>) -> io::Result<Vec<OsString>> {
-    match listed {
+fn xattr_names(listing: io::Result<xattr::XAttrs>) -> io::Result<Vec<OsString>> {
+    match listing {
         Err(error) if error.raw_os_error() == Some(Errno::EOPNOTSUPP as i32) => Ok(Vec::new()),
-        listed => Ok(listed?.filter(is_copied).collect()),
+        listing => Ok(listing?.filter(is_copied).collect()),
     }
 }
 
@@ -279,21 +279,21 @@ fn xattr_names(listed: io::Result<xattr::XAttrs>) -> io::Result<Vec<OsString>> {
 fn next_data(file: &File, offset: u64) -> io::Result<u64> {
     match rustix::fs::seek(file, SeekFrom::Data(offset)) {
         Err(rustix::io::Errno::NXIO) => Ok(u64::MAX),
-        found => Ok(found?),
+        result => Ok(result?),
     }
 }
 
 /// Fills the buffer, unless the file ends. Returns the bytes that were read.
 fn read_at<'a>(file: &File, buffer: &'a mut [u8], offset: u64) -> io::Result<&'a [u8]> {
-    let mut filled = 0;
-    while filled < buffer.len() {
-        match file.read_at(&mut buffer[filled..], offset + filled as u64)? {
+    let mut filled_bytes = 0;
+    while filled_bytes < buffer.len() {
+        match file.read_at(&mut buffer[filled_bytes..], offset + filled_bytes as u64)? {
             0 => break,
-            count => filled += count,
+            count => filled_bytes += count,
         }
     }
 
-    Ok(&buffer[..filled])
+    Ok(&buffer[..filled_bytes])
 }
 
 /// The hash of each block in a range. That of a hole is zero.
@@ -352,6 +352,7 @@ impl Summary {
         self.digest = XxHash3_128::oneshot(&wire::encode(&(self.digest, fields)));
 
         let links = if is_directory { 1 } else { link_count(stat).max(1) };
+        // `st_blocks` counts units of 512 bytes, whatever the file system's block size.
         let allocated = stat.st_blocks.unsigned_abs() * 512;
         self.files += u64::from(!is_directory);
         self.bytes += size.min(allocated) / links;

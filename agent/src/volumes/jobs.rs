@@ -74,9 +74,11 @@ impl Job for Remove {
         let paths = [self.0.clone(), privacy::jobs::relocated_path(&self.0)];
 
         for path in &paths {
-            if let Some(point) = runtime::mount_points_below(path)?.first() {
-                let point = point.display();
-                return Err(io::Error::other(format!("a file system is mounted at {point}: unmount it")));
+            if let Some(mount_point) = runtime::mount_points_below(path)?.first() {
+                let mount_point = mount_point.display();
+                return Err(io::Error::other(format!(
+                    "a file system is mounted at {mount_point}: unmount it"
+                )));
             }
         }
 
@@ -84,7 +86,7 @@ impl Job for Remove {
             files::remove_tree(path)?;
             match durable::sync_parent(path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
-                synced => synced?,
+                result => result?,
             }
         }
         Ok(())

@@ -48,14 +48,14 @@ pub fn assign(path: &Path, group: u32, scope: Scope) -> io::Result<()> {
     let mut has_changed = false;
 
     while let Some(directory) = directories.pop() {
-        let Some(opened) = open_below(&root, &directory)? else { continue };
-        if !opened.metadata()?.is_dir() {
+        let Some(directory_handle) = open_below(&root, &directory)? else { continue };
+        if !directory_handle.metadata()?.is_dir() {
             continue;
         }
 
-        for entry in fs::read_dir(descriptor_path(&opened))? {
+        for entry in fs::read_dir(descriptor_path(&directory_handle))? {
             let name = entry?.file_name();
-            let Some(file) = open_below(&opened, Path::new(&name))? else { continue };
+            let Some(file) = open_below(&directory_handle, Path::new(&name))? else { continue };
 
             let metadata = file.metadata()?;
             if !metadata.is_symlink() && (scope == Scope::All || metadata.gid() != group) {

@@ -59,7 +59,7 @@ pub(super) async fn run(cluster: &Cluster) {
 
     let mut changes = cluster.store.subscribe().kinds(&[PersistentVolume::KIND, StorageClass::KIND]);
     let default_parent = cluster.config.data.join("volumes");
-    let mut protected = BTreeSet::new();
+    let mut protected_paths = BTreeSet::new();
     let mut warnings = BTreeSet::new();
 
     loop {
@@ -68,10 +68,10 @@ pub(super) async fn run(cluster: &Cluster) {
         let may_relocate = view.version() >= RELOCATION_VERSION;
         drop(view);
 
-        protected.retain(|path| volumes.private.contains(path) || *path == default_parent);
-        let mut groups = super::by_parent(volumes.private.difference(&protected).cloned());
+        protected_paths.retain(|path| volumes.private.contains(path) || *path == default_parent);
+        let mut groups = super::by_parent(volumes.private.difference(&protected_paths).cloned());
         // It may still hold the files of retained volumes whose objects are gone.
-        if protected.insert(default_parent.clone()) {
+        if protected_paths.insert(default_parent.clone()) {
             groups.entry(default_parent.clone()).or_default();
         }
 
@@ -85,7 +85,7 @@ pub(super) async fn run(cluster: &Cluster) {
 
         for (paths, result) in groups.into_values().zip(results) {
             match result {
-                Ok(()) if may_relocate => protected.extend(paths),
+                Ok(()) if may_relocate => protected_paths.extend(paths),
                 Err(error) if error.kind() != ErrorKind::NotFound && warnings.insert(error.to_string()) => {
                     warn!(%error, "cannot make a volume private: see 'skein doctor'");
                 }
@@ -95,7 +95,7 @@ pub(super) async fn run(cluster: &Cluster) {
 
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY_DELAY), if !volumes.private.is_subset(&protected) => {}
+            () = tokio::time::sleep(RETRY_DELAY), if !volumes.private.is_subset(&protected_paths) => {}
         }
     }
 }

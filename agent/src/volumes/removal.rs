@@ -26,7 +26,7 @@ const MAX_HELPERS: usize = 8;
 /// Runs until the process ends.
 pub(super) async fn run(cluster: &Cluster, objects: &Objects) {
     let mut changes = cluster.store.subscribe().kinds(&[PersistentVolume::KIND]);
-    let helpers = &Semaphore::new(MAX_HELPERS);
+    let helper_slots = &Semaphore::new(MAX_HELPERS);
     let mut in_progress = BTreeSet::new();
     let mut removals = FuturesUnordered::new();
 
@@ -34,7 +34,7 @@ pub(super) async fn run(cluster: &Cluster, objects: &Objects) {
         for volume in pending_removal(&changes.view(), cluster.name()) {
             if in_progress.insert(volume.name().to_owned()) {
                 removals.push(async move {
-                    if !remove(cluster, objects, helpers, volume.name()).await {
+                    if !remove(cluster, objects, helper_slots, volume.name()).await {
                         tokio::time::sleep(RETRY_DELAY).await;
                     }
                     volume
@@ -66,8 +66,8 @@ pub(super) fn awaits_removal(volume: &Object, node: &str) -> bool {
 }
 
 /// Returns whether nothing is left to do.
-async fn remove(cluster: &Cluster, objects: &Objects, helpers: &Semaphore, name: &str) -> bool {
-    let _permit = helpers.acquire().await;
+async fn remove(cluster: &Cluster, objects: &Objects, helper_slots: &Semaphore, name: &str) -> bool {
+    let _permit = helper_slots.acquire().await;
 
     // Removal is irreversible, so it is decided from a linearizable read.
     let Ok(view) = objects.view(Freshness::Linearizable).await else { return false };

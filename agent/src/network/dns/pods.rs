@@ -69,7 +69,7 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
     let is_host_network = fields.spec().host_network();
 
     let hostname = pod.annotation(containers::HOSTNAME).unwrap_or(fields.spec().hostname());
-    let named = addresses.iter().map(|address| {
+    let named_addresses = addresses.iter().map(|address| {
         // In the default network pods have the names that Kubernetes gives them, and no more.
         let is_named = is_container || !settings.pod_cidr.contains(*address);
         let interface = report.interfaces.iter().find(|interface| interface.address == *address);
@@ -89,7 +89,7 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
     let resolver = (!is_host_network && (is_container || addresses.len() > 1 || !sandbox.links.is_empty()))
         .then(|| {
             let dns_config = fields.spec().dns_config();
-            let cluster = settings.dns_addresses().map(IpAddr::V4);
+            let cluster_dns = settings.dns_addresses().map(IpAddr::V4);
 
             let servers = dns_config.nameservers().filter_map(|text| text.parse().ok());
             let links =
@@ -99,34 +99,36 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
 
             Box::new(Resolver {
                 client: Client { namespace, search, links: links.collect(), ..Client::default() },
-                servers: servers.filter(|server| is_container && !cluster.contains(server)).collect(),
+                servers: servers.filter(|server| is_container && !cluster_dns.contains(server)).collect(),
                 uid: pod.uid().into(),
                 node: fields.spec().node_name().into(),
             })
         });
 
-    Some(Pod { named: named.collect(), resolver, rank: rank(pod) })
+    Some(Pod { named: named_addresses.collect(), resolver, rank: rank(pod) })
 }
 
 impl Pod {
     /// Adds or removes its names. Pods on the host's network belong to the default network.
     pub fn set_names(&self, records: &mut Records, is_present: bool) {
-        for named in self.named.iter() {
-            records.of_address(named.address).set_pod(named, self.rank, is_present);
+        for named_pod in self.named.iter() {
+            records.of_address(named_pod.address).set_pod(named_pod, self.rank, is_present);
         }
     }
 
     /// Adds or removes the pod as a client, under each of its addresses.
     pub fn set_client(&self, records: &mut Records, server: &Server<'_>, is_present: bool) {
-        let (Some(resolver), Some(first)) = (&self.resolver, self.named.first()) else { return };
-        let networks =
-            self.named.iter().filter_map(|named| Some(server.networks.of_address(named.address)?.cidr));
-        let upstream = resolver.upstream(server, &first.namespace);
+        let (Some(resolver), Some(primary)) = (&self.resolver, self.named.first()) else { return };
+        let networks = self
+            .named
+            .iter()
+            .filter_map(|named_pod| Some(server.networks.of_address(named_pod.address)?.cidr));
+        let upstream = resolver.upstream(server, &primary.namespace);
         let client =
             is_present.then(|| Client { networks: networks.collect(), upstream, ..resolver.client.clone() });
 
-        for named in self.named.iter() {
-            records.set_client(named.address, &resolver.uid, client.clone());
+        for named_pod in self.named.iter() {
+            records.set_client(named_pod.address, &resolver.uid, client.clone());
         }
     }
 }

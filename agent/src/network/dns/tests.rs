@@ -49,7 +49,7 @@ fn incremental_names_equal_a_full_rebuild() {
         let mut bed = Bed::new(&["host1", "host2", "host3"]);
         let mut rng = Rng(seed);
         let mut names = Names::new(Default::default());
-        let published = watch::Sender::default();
+        let incremental_records = watch::Sender::default();
         for round in 0..60 {
             for _ in 0..rng.below(3) {
                 random_change(&mut bed, &mut rng);
@@ -63,10 +63,14 @@ fn incremental_names_equal_a_full_rebuild() {
                 bed.forget_history();
             }
 
-            names.follow(&bed.view(), &published);
-            let fresh = watch::Sender::default();
-            Names::new(Default::default()).follow(&bed.view(), &fresh);
-            assert_eq!(*published.borrow(), *fresh.borrow(), "seed {seed}, round {round}");
+            names.follow(&bed.view(), &incremental_records);
+            let rebuilt_records = watch::Sender::default();
+            Names::new(Default::default()).follow(&bed.view(), &rebuilt_records);
+            assert_eq!(
+                *incremental_records.borrow(),
+                *rebuilt_records.borrow(),
+                "seed {seed}, round {round}"
+            );
         }
     }
 }

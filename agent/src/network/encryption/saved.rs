@@ -29,7 +29,7 @@ impl Saved {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 Saved::default().with(Setting::default())
             }
-            read => read.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default(),
+            result => result.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default(),
         }
     }
 

@@ -38,23 +38,25 @@ impl Echo {
     /// The addresses that have replied so far.
     pub fn answered(self) -> BTreeSet<Ipv4Addr> {
         let mut packet = [0; 128];
-        let mut answered = BTreeSet::new();
+        let mut addresses = BTreeSet::new();
         for _ in 0..MAX_PACKETS {
             let Ok((length, from)) = self.socket.recv_from(&mut packet) else { break };
-            let header = usize::from(packet[0] & 0x0f) * 4;
+            // The IP header's length, in units of four bytes, is in the low bits of its first byte.
+            let ip_header_length = usize::from(packet[0] & 0x0f) * 4;
             if let (Some([REPLY, _, _, _, id @ ..]), IpAddr::V4(from)) =
-                (packet.get(header..length), from.ip())
+                (packet.get(ip_header_length..length), from.ip())
                 && id == self.id
             {
-                answered.insert(from);
+                addresses.insert(from);
             }
         }
 
-        answered
+        addresses
     }
 }
 
 fn request(id: [u8; 4]) -> [u8; 8] {
+    // The Internet checksum: the complement of the one's complement sum of all words.
     let words = [[REQUEST, 0], [id[0], id[1]], [id[2], id[3]]].map(u16::from_be_bytes);
     let sum = words.into_iter().fold(0u16, |sum, word| {
         let (sum, carry) = sum.overflowing_add(word);

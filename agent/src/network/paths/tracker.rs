@@ -52,9 +52,9 @@ pub struct Tracker(BTreeMap<NodeId, Path>);
 impl Tracker {
     /// Takes one probe for every other member.
     pub fn record_round(&mut self, probes: impl Iterator<Item = Probe>) {
-        let mut before = std::mem::take(&mut self.0);
+        let mut previous_paths = std::mem::take(&mut self.0);
         for probe in probes {
-            let mut path = before.remove(&probe.node).unwrap_or_default();
+            let mut path = previous_paths.remove(&probe.node).unwrap_or_default();
             if probe.fault.is_some() {
                 path.failures = path.failures.saturating_add(1);
                 path.successes = 0;
@@ -98,20 +98,23 @@ impl Tracker {
 
 /// The reason and the message of the Node's condition.
 pub fn describe(broken: &BrokenPaths, vxlan_port: u16) -> (&'static str, String) {
-    let names = |wanted| {
-        let names: Vec<&str> =
-            broken.iter().filter(|(_, cause)| **cause == wanted).map(|(name, _)| name.as_str()).collect();
+    let names = |wanted_cause| {
+        let names: Vec<&str> = broken
+            .iter()
+            .filter(|(_, cause)| **cause == wanted_cause)
+            .map(|(name, _)| name.as_str())
+            .collect();
         (!names.is_empty()).then(|| names.join(", "))
     };
 
-    let network = names(Cause::Network).map(|names| {
+    let network_message = names(Cause::Network).map(|names| {
         format!("this node cannot reach {names}, although other nodes can: check routes and firewalls")
     });
-    let overlay = names(Cause::Overlay).map(|names| {
+    let overlay_message = names(Cause::Overlay).map(|names| {
         format!("pod traffic to or from {names} is dropped: open {vxlan_port}/udp in both directions")
     });
-    let reason = if network.is_some() { "NoConnectivity" } else { "OverlayBlocked" };
-    let causes: Vec<String> = network.into_iter().chain(overlay).collect();
+    let reason = if network_message.is_some() { "NoConnectivity" } else { "OverlayBlocked" };
+    let causes: Vec<String> = network_message.into_iter().chain(overlay_message).collect();
 
     (
         reason,
@@ -124,6 +127,7 @@ mod tests {
     use super::*;
 
     /// Plays rounds for one node, and returns for each: `a` if it is avoided, `R` if also reported, `r` if only reported.
+    /// In `rounds`, `.` is an answer, `x` a fault, `s` a fault of a suspected node, and `d` one of a dead node.
     fn play(rounds: &str) -> String {
         let mut tracker = Tracker::default();
         let round = |round| {
@@ -158,7 +162,7 @@ mod tests {
 
     #[test]
     fn silent_node_is_lost_unless_probes_are_filtered() {
-        let is_lost = |rounds: &str, other: Option<Cause>| {
+        let is_lost = |rounds: &str, other_fault: Option<Cause>| {
             let mut tracker = Tracker::default();
             let probe = |node, fault, is_healthy| Probe {
                 node: NodeId(node),
@@ -170,7 +174,8 @@ mod tests {
 
             for round in rounds.chars() {
                 let fault = (round != '.').then_some(Cause::Overlay);
-                tracker.record_round([probe(2, fault, round != 'd'), probe(3, other, true)].into_iter());
+                tracker
+                    .record_round([probe(2, fault, round != 'd'), probe(3, other_fault, true)].into_iter());
             }
 
             tracker.lost().contains(&NodeId(2))

@@ -92,11 +92,11 @@ impl Peers {
         Arc::new(Peers { identity, namespace: namespace.into(), blocks, selectors, port_name })
     }
 
-    fn selects(&self, pod: &Pod, namespace: &Value) -> bool {
+    fn selects(&self, pod: &Pod, namespace_labels: &Value) -> bool {
         self.selectors.iter().any(|(namespaces, pods)| {
             namespaces
                 .as_ref()
-                .map_or(pod.namespace == self.namespace, |selector| selector.matches(namespace))
+                .map_or(pod.namespace == self.namespace, |selector| selector.matches(namespace_labels))
                 && pods.matches(&pod.labels)
         })
     }
@@ -104,18 +104,21 @@ impl Peers {
     /// A quick test that precedes [`Peers::includes`].
     pub fn may_include(&self, namespace: &str) -> bool {
         self.port_name.is_some()
-            || self.selectors.iter().any(|(others, _)| others.is_some() || namespace == self.namespace)
+            || self
+                .selectors
+                .iter()
+                .any(|(namespace_selector, _)| namespace_selector.is_some() || namespace == self.namespace)
     }
 
     /// Whether the pod, in a namespace with these labels, affects the result of [`Peers::resolve`].
-    pub(super) fn includes(&self, pod: &Pod, namespace: &Value) -> bool {
+    pub(super) fn includes(&self, pod: &Pod, namespace_labels: &Value) -> bool {
         let is_reachable = pod.is_proxy || !pod.addresses.is_empty();
         is_reachable
             && match &self.port_name {
-                None => self.selects(pod, namespace),
+                None => self.selects(pod, namespace_labels),
                 Some(name) => {
                     port_number(pod, name).is_some()
-                        && (self.selects(pod, namespace)
+                        && (self.selects(pod, namespace_labels)
                             || pod.addresses.iter().any(|address| self.is_in_block(address)))
                 }
             }
@@ -174,9 +177,9 @@ fn protocol_number(protocol: typed::Protocol<'_>) -> Option<u8> {
 
 fn port_number(pod: &Pod, (protocol, name): &PortName) -> Option<u16> {
     let mut ports = pod.ports.iter().map(typed::ContainerPort::new);
-    let found =
+    let named_port =
         ports.find(|port| port.name() == name && protocol_number(port.protocol()) == Some(*protocol))?;
-    found.container_port().try_into().ok()
+    named_port.container_port().try_into().ok()
 }
 
 #[derive(PartialEq)]
@@ -206,7 +209,7 @@ impl Policy {
 
         let spec = NetworkPolicySpec::new(&spec);
         let namespace = policy.namespace();
-        let has = |wanted| spec.policy_types().any(|policy_type| policy_type == wanted);
+        let has_type = |wanted_type| spec.policy_types().any(|policy_type| policy_type == wanted_type);
 
         let ingress =
             spec.ingress().flat_map(|entry| parse_rule(entry.from(), entry.ports(), namespace, false));
@@ -215,8 +218,8 @@ impl Policy {
             namespace: namespace.into(),
             pods: Selector::of(spec.pod_selector()),
             rules: [
-                has(PolicyType::Ingress).then(|| ingress.collect()),
-                has(PolicyType::Egress).then(|| egress.collect()),
+                has_type(PolicyType::Ingress).then(|| ingress.collect()),
+                has_type(PolicyType::Egress).then(|| egress.collect()),
             ],
         }
     }
@@ -234,7 +237,7 @@ fn parse_rule<'a>(
     }
 
     let number = |number: Option<i64>| u16::try_from(number?).ok();
-    let parsed = ports.filter_map(|port| {
+    let rules = ports.filter_map(|port| {
         let protocol = protocol_number(port.protocol())?;
         let port = match port.port().json() {
             Value::Null => Port::Range(protocol, 1, u16::MAX),
@@ -251,7 +254,7 @@ fn parse_rule<'a>(
         Some((peers.clone(), port))
     });
 
-    parsed.collect()
+    rules.collect()
 }
 
 /// For ingress and egress, `None` if no policy selects the pod.
@@ -260,20 +263,22 @@ pub(super) fn of_pod<'a>(pod: &Pod, policies: impl Iterator<Item = &'a Policy>) 
     for policy in
         policies.filter(|policy| policy.namespace == pod.namespace && policy.pods.matches(&pod.labels))
     {
-        for (merged, policy_rules) in directions.iter_mut().zip(&policy.rules) {
+        for (merged_rules, policy_rules) in directions.iter_mut().zip(&policy.rules) {
             let Some(policy_rules) = policy_rules else { continue };
-            let merged: &mut Rules = merged.get_or_insert_default();
+            let merged_rules: &mut Rules = merged_rules.get_or_insert_default();
             for (peers, port) in policy_rules {
                 let range = match port {
                     Port::All => {
-                        merged.insert(peers.clone(), None);
+                        merged_rules.insert(peers.clone(), None);
                         continue;
                     }
                     Port::Range(protocol, first, last) => Some((*protocol, *first, *last)),
                     Port::Named(name) => port_number(pod, name).map(|number| (name.0, number, number)),
                 };
 
-                if let Some(ports) = merged.entry(peers.clone()).or_insert_with(|| Some(BTreeSet::new())) {
+                if let Some(ports) =
+                    merged_rules.entry(peers.clone()).or_insert_with(|| Some(BTreeSet::new()))
+                {
                     ports.extend(range);
                 }
             }
@@ -287,10 +292,14 @@ pub(super) fn of_pod<'a>(pod: &Pod, policies: impl Iterator<Item = &'a Policy>) 
 fn block_ranges(block: typed::IPBlock<'_>) -> Option<Vec<Range>> {
     block.except().try_fold(vec![balancer::range(block.cidr())?], |remaining, hole| {
         let hole = balancer::range(hole)?;
-        let [below, above] = [hole.start().to_bits().checked_sub(1), hole.end().to_bits().checked_add(1)]
-            .map(|edge| edge.map(Ipv4Addr::from));
+        let [last_before_hole, first_after_hole] =
+            [hole.start().to_bits().checked_sub(1), hole.end().to_bits().checked_add(1)]
+                .map(|edge| edge.map(Ipv4Addr::from));
         let parts = remaining.into_iter().map(Range::into_inner).flat_map(|(first, last)| {
-            [below.map(|edge| first..=last.min(edge)), above.map(|edge| first.max(edge)..=last)]
+            [
+                last_before_hole.map(|edge| first..=last.min(edge)),
+                first_after_hole.map(|edge| first.max(edge)..=last),
+            ]
         });
 
         Some(parts.flatten().filter(|part| !part.is_empty()).collect())

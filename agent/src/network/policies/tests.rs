@@ -48,11 +48,11 @@ fn rules(rng: &mut Rng, side: &str) -> Value {
 }
 
 fn random_change(bed: &mut Bed, rng: &mut Rng) {
-    let space = rng.below(2);
+    let namespace_index = rng.below(2);
     let index = rng.below(3);
     let labels = pick(rng, json!([{}, {"k": "a"}, {"k": "b"}]));
 
-    let namespace = format!("n{space}");
+    let namespace = format!("n{namespace_index}");
     let (kind, name, mut object) = match rng.below(7) {
         0 => (typed::Namespace::KIND, namespace.clone(), json!({})),
         1 | 2 => {
@@ -65,7 +65,7 @@ fn random_change(bed: &mut Bed, rng: &mut Rng) {
                 rng,
                 json!([[], [{"name": "web", "containerPort": 80}], [{"name": "web", "containerPort": 83}]]),
             );
-            let status = json!({"podIP": format!("10.42.{space}.{index}"), "phase": pick(rng, json!(["Running", "Running", "Failed"]))});
+            let status = json!({"podIP": format!("10.42.{namespace_index}.{index}"), "phase": pick(rng, json!(["Running", "Running", "Failed"]))});
 
             (
                 Pod::KIND,
@@ -75,7 +75,8 @@ fn random_change(bed: &mut Bed, rng: &mut Rng) {
         }
     };
 
-    let uid = format!("{space}-{index}-{}", rng.below(8) / 7);
+    // One object in eight is recreated with another UID.
+    let uid = format!("{namespace_index}-{index}-{}", rng.below(8) / 7);
     object["metadata"] = json!({"name": name, "namespace": namespace, "uid": uid, "labels": labels});
     api::defaults::apply(kind.type_name, &mut object);
 
@@ -114,7 +115,7 @@ fn is_allowed(view: &View, pod: &Object, direction: Direction, peer: &Object, po
         }
     };
 
-    let any = |list: &Value, test: &dyn Fn(&Value) -> bool| {
+    let is_empty_or_any = |list: &Value, test: &dyn Fn(&Value) -> bool| {
         list[0].is_null() || list.as_array().unwrap().iter().any(test)
     };
     let mut specs: Vec<Value> = all(view, NetworkPolicy::KIND, Some(pod.namespace()))
@@ -126,7 +127,9 @@ fn is_allowed(view: &View, pod: &Object, direction: Direction, peer: &Object, po
     });
 
     let mut rules = specs.iter().flat_map(|spec| spec[field].as_array().unwrap());
-    specs.is_empty() || rules.any(|rule| any(&rule[side], &is_peer) && any(&rule["ports"], &is_port))
+    specs.is_empty()
+        || rules
+            .any(|rule| is_empty_or_any(&rule[side], &is_peer) && is_empty_or_any(&rule["ports"], &is_port))
 }
 
 fn local(uid: String, address: Ipv4Addr) -> LocalPod {
@@ -157,21 +160,23 @@ fn incremental_filters_equal_a_full_rebuild() {
             }
 
             let view = bed.view();
-            let moves = rng.below(8) == 0;
-            if moves {
-                let all = [(0, 0), (0, 1), (1, 0), (1, 2)].into_iter().filter(|_| rng.below(3) > 0);
-                pods = all
-                    .map(|(space, index)| local(format!("{space}-{index}-0"), [10, 42, space, index].into()))
+            let have_local_pods_changed = rng.below(8) == 0;
+            if have_local_pods_changed {
+                let indexes = [(0, 0), (0, 1), (1, 0), (1, 2)].into_iter().filter(|_| rng.below(3) > 0);
+                pods = indexes
+                    .map(|(namespace_index, index)| {
+                        local(format!("{namespace_index}-{index}-0"), [10, 42, namespace_index, index].into())
+                    })
                     .collect();
             }
 
-            if policies.follow(&view) || moves {
+            if policies.follow(&view) || have_local_pods_changed {
                 filters = policies.filters(&pods, DNS);
             }
 
-            let mut fresh = Policies::default();
-            fresh.follow(&view);
-            assert_eq!(filters, fresh.filters(&pods, DNS), "seed {seed}, round {round}");
+            let mut rebuilt_policies = Policies::default();
+            rebuilt_policies.follow(&view);
+            assert_eq!(filters, rebuilt_policies.filters(&pods, DNS), "seed {seed}, round {round}");
 
             if round % 4 == 0 {
                 assert_matches_policies(&view, &pods, &filters);

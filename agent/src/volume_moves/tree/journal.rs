@@ -19,9 +19,10 @@ pub struct Journal {
 impl Journal {
     /// The journal of the following pass, which is written to `directory` if there is one.
     pub fn rotate(self, directory: Option<&Path>) -> Journal {
-        let written = self.next.and_then(|writer| writer.into_inner().ok());
+        let file_of_last_pass = self.next.and_then(|writer| writer.into_inner().ok());
         Journal {
-            previous: written.and_then(|mut file| file.rewind().is_ok().then(|| BufReader::new(file))),
+            previous: file_of_last_pass
+                .and_then(|mut file| file.rewind().is_ok().then(|| BufReader::new(file))),
             next: directory.and_then(|directory| tempfile::tempfile_in(directory).ok()).map(BufWriter::new),
             ..Journal::default()
         }

@@ -60,7 +60,7 @@ fn is_valid_name(name: &[u8]) -> bool {
 fn remove(parent: &File, name: &[u8]) -> io::Result<()> {
     match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
         Err(Errno::EISDIR) => fs::remove_dir_all(path_in(parent, name)),
-        removed => Ok(removed?),
+        result => Ok(result?),
     }
 }
 
@@ -118,8 +118,8 @@ impl Receiver {
 
     fn receive_directory(&mut self, directory: &File, path: &[u8], depth: usize) -> Result<(), CopyError> {
         check_depth(depth)?;
-        let mut old = list_names(directory)?.into_iter().peekable();
-        let mut last = Vec::new();
+        let mut existing_names = list_names(directory)?.into_iter().peekable();
+        let mut last_name = Vec::new();
         loop {
             let message = self.channel.receive()?;
             let name = match &message {
@@ -128,22 +128,25 @@ impl Receiver {
                     name
                 }
                 Message::Leave(meta) => {
-                    old.try_for_each(|name| remove(directory, &name))?;
+                    existing_names.try_for_each(|name| remove(directory, &name))?;
                     return Ok(meta.apply(directory)?);
                 }
                 _ => return Err(invalid_message()),
             };
 
-            if !is_valid_name(name) || *name <= last {
+            if !is_valid_name(name) || *name <= last_name {
                 return Err(invalid_message());
             }
 
-            last.clone_from(name);
-            while let Some(gone) = old.next_if(|old| **old < *last) {
-                remove(directory, &gone)?;
+            last_name.clone_from(name);
+            // Both sides list names in order, so the source lacks those that it has skipped.
+            while let Some(stale_name) =
+                existing_names.next_if(|existing_names| **existing_names < *last_name)
+            {
+                remove(directory, &stale_name)?;
             }
 
-            let exists = old.next_if(|old| **old == *last).is_some();
+            let exists = existing_names.next_if(|existing_names| **existing_names == *last_name).is_some();
             let path = join_path(path, name);
             self.receive_entry(directory, message, exists, &path, depth).map_err(|error| error.at(&path))?;
         }
@@ -158,7 +161,7 @@ impl Receiver {
         depth: usize,
     ) -> Result<(), CopyError> {
         let old = |name: &[u8]| exists.then(|| stat_at(parent, name)).transpose();
-        let clear = |name: &[u8]| if exists { remove(parent, name) } else { Ok(()) };
+        let remove_existing = |name: &[u8]| if exists { remove(parent, name) } else { Ok(()) };
         self.account(ENTRY_BYTES)?;
 
         match message {
@@ -166,7 +169,7 @@ impl Receiver {
             Message::Keep(_) => return Err(io::Error::other("it was removed from the copy").into()),
             Message::Enter(name) => {
                 if old(&name)?.is_none_or(|old| file_type(old.st_mode) != SFlag::S_IFDIR) {
-                    clear(&name)?;
+                    remove_existing(&name)?;
                     mkdirat(parent, &*name, Mode::S_IRWXU)?;
                 }
                 return self.receive_directory(&open(parent, &name, OFlag::O_DIRECTORY)?, path, depth + 1);
@@ -177,7 +180,7 @@ impl Receiver {
                     |old: FileStat| file_type(old.st_mode) == SFlag::S_IFREG && link_count(&old) == 1;
                 let is_new = !is_delta || !old(&name)?.is_some_and(is_unshared_file);
                 let file = if is_new {
-                    clear(&name)?;
+                    remove_existing(&name)?;
                     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
                     File::from(openat(parent, &*name, flags, Mode::S_IRUSR | Mode::S_IWUSR)?)
                 } else {
@@ -189,10 +192,10 @@ impl Receiver {
                 self.receive_content(&file, size, is_new)?;
             }
             Message::Special { name, target, device, meta } => {
-                clear(&name)?;
+                remove_existing(&name)?;
                 match file_type(meta.mode) {
                     SFlag::S_IFLNK => symlinkat(&*target, parent, &*name)?,
-                    other => mknodat(parent, &*name, other, Mode::empty(), device)?,
+                    kind => mknodat(parent, &*name, kind, Mode::empty(), device)?,
                 }
                 meta.apply_at(parent, &name)?;
             }
@@ -200,7 +203,7 @@ impl Receiver {
                 let (directory, first) = self.parent_of(&first)?;
                 let inode = stat_at(&directory, first)?.st_ino;
                 if old(&name)?.is_none_or(|old| old.st_ino != inode) {
-                    clear(&name)?;
+                    remove_existing(&name)?;
                     linkat(&directory, first, parent, &*name, AtFlags::empty())?;
                 }
             }
@@ -225,12 +228,12 @@ impl Receiver {
 
     fn receive_content(&mut self, file: &File, size: u64, is_new: bool) -> Result<(), CopyError> {
         let end_of = |offset: u64, length| offset.checked_add(length).filter(|end| *end <= size);
-        let mut written = 0;
-        let mut flushed = 0;
+        let mut written_end = 0;
+        let mut flushed_end = 0;
         loop {
             match self.channel.receive()? {
                 Message::Data { offset, length } => {
-                    written = end_of(offset, length.into()).ok_or_else(invalid_message)?;
+                    written_end = end_of(offset, length.into()).ok_or_else(invalid_message)?;
                     self.account(length.into())?;
 
                     let bytes = self.buffer.get_mut(..length as usize).ok_or_else(invalid_message)?;
@@ -239,10 +242,10 @@ impl Receiver {
                     self.progress.bytes.fetch_add(length.into(), Relaxed);
 
                     // This starts the writeback. A large backlog would delay the store's syncs on the same disk.
-                    if is_new && written >= flushed + BATCH_BYTES {
-                        let length = NonZeroU64::new(written - flushed);
-                        let _ = rustix::fs::fadvise(file, flushed, length, Advice::DontNeed);
-                        flushed = written;
+                    if is_new && written_end >= flushed_end + BATCH_BYTES {
+                        let length = NonZeroU64::new(written_end - flushed_end);
+                        let _ = rustix::fs::fadvise(file, flushed_end, length, Advice::DontNeed);
+                        flushed_end = written_end;
                     }
                 }
                 Message::Hole { .. } if is_new => {}
@@ -257,7 +260,7 @@ impl Receiver {
                     self.channel.send_now(&Message::Hashes(local_hashes))?;
                 }
                 Message::Close(meta) => {
-                    if is_new && written < size {
+                    if is_new && written_end < size {
                         file.set_len(size)?;
                     }
                     return Ok(meta.apply(file)?);
@@ -306,8 +309,10 @@ impl Meta {
     }
 
     /// The attributes that the source does not have, such as an inherited ACL.
-    fn stale_xattrs(&self, present: Vec<OsString>) -> impl Iterator<Item = OsString> {
-        present.into_iter().filter(|name| !self.xattrs.iter().any(|(wanted, _)| wanted == name.as_bytes()))
+    fn stale_xattrs(&self, existing_names: Vec<OsString>) -> impl Iterator<Item = OsString> {
+        existing_names
+            .into_iter()
+            .filter(|name| !self.xattrs.iter().any(|(source_name, _)| source_name == name.as_bytes()))
     }
 
     fn times(&self) -> [TimeSpec; 2] {

@@ -55,9 +55,9 @@ pub fn serve(channel: Channel, root: Result<File, String>, scratch: &Path, settl
         linked: HashMap::new(),
         buffer: vec![0; CHUNK_BYTES],
     };
-    let served =
+    let result =
         root.map_err(CopyError::Failed).and_then(|root| sender.serve_requests(&root, scratch, settle));
-    if let Err(CopyError::Failed(reason)) = served.map_err(|error| error.at(b"")) {
+    if let Err(CopyError::Failed(reason)) = result.map_err(|error| error.at(b"")) {
         let _ = sender.channel.send_now(&Message::Failed(reason));
     }
 }
@@ -66,8 +66,8 @@ pub fn serve(channel: Channel, root: Result<File, String>, scratch: &Path, settl
 pub(super) fn reports_mapped_writes(root: &File) -> bool {
     // nix does not define this one for musl.
     let xfs = statfs::FsType(0x5846_5342);
-    let known = [statfs::EXT4_SUPER_MAGIC, xfs, statfs::BTRFS_SUPER_MAGIC, statfs::F2FS_SUPER_MAGIC];
-    fstatfs(root).is_ok_and(|found| known.contains(&found.filesystem_type()))
+    let reliable_types = [statfs::EXT4_SUPER_MAGIC, xfs, statfs::BTRFS_SUPER_MAGIC, statfs::F2FS_SUPER_MAGIC];
+    fstatfs(root).is_ok_and(|file_system| reliable_types.contains(&file_system.filesystem_type()))
 }
 
 fn stamp(stat: &FileStat) -> u128 {
@@ -77,12 +77,12 @@ fn stamp(stat: &FileStat) -> u128 {
 
 fn meta(
     stat: &FileStat,
-    listed: io::Result<xattr::XAttrs>,
-    get: impl Fn(&OsString) -> io::Result<Option<Vec<u8>>>,
+    listing: io::Result<xattr::XAttrs>,
+    get_xattr: impl Fn(&OsString) -> io::Result<Option<Vec<u8>>>,
 ) -> io::Result<Meta> {
     let mut xattrs = Vec::new();
-    for name in xattr_names(listed)? {
-        xattrs.extend(get(&name)?.map(|value| (name.into_vec(), value)));
+    for name in xattr_names(listing)? {
+        xattrs.extend(get_xattr(&name)?.map(|value| (name.into_vec(), value)));
     }
 
     Ok(Meta {
@@ -143,10 +143,10 @@ impl Sender {
         }
 
         let inode = (stat.st_dev, stat.st_ino);
-        if let Some((first, remaining)) = self.linked.remove(&inode) {
-            self.channel.send(&Message::Link { name: name.into(), first: first.clone() })?;
-            if remaining > 1 {
-                self.linked.insert(inode, (first, remaining - 1));
+        if let Some((first_path, remaining_links)) = self.linked.remove(&inode) {
+            self.channel.send(&Message::Link { name: name.into(), first: first_path.clone() })?;
+            if remaining_links > 1 {
+                self.linked.insert(inode, (first_path, remaining_links - 1));
             }
             return Ok(());
         }
@@ -156,9 +156,7 @@ impl Sender {
         } else {
             // Opening it for reading could open a device that has just taken its place.
             let Some(handle) = if_present(open(parent, name, OFlag::O_PATH))? else { return Ok(()) };
-
             stat = fstat(&handle)?;
-
             match file_type(stat.st_mode) {
                 SFlag::S_IFDIR => return Ok(()),
                 SFlag::S_IFREG => self.send_file(&handle, name, &stat)?,

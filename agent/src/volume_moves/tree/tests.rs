@@ -52,11 +52,11 @@ impl Pair {
     }
 
     fn connect(&self) -> Receiver {
-        let [near, far] = channels();
+        let [receiver_end, sender_end] = channels();
         let root = File::open(self.path("from")).unwrap();
         let scratch = self.path("");
-        thread(move || serve(far, Ok(root), &scratch, TICK));
-        self.receiver(near, 0)
+        thread(move || serve(sender_end, Ok(root), &scratch, TICK));
+        self.receiver(receiver_end, 0)
     }
 
     /// Returns the bytes that the pass has sent.
@@ -73,13 +73,13 @@ impl Pair {
 }
 
 fn paths(root: &Path) -> Vec<PathBuf> {
-    let mut all = vec![root.to_path_buf()];
+    let mut entries = vec![root.to_path_buf()];
     if fs::symlink_metadata(root).unwrap().is_dir() {
-        all.extend(fs::read_dir(root).unwrap().flat_map(|entry| paths(&entry.unwrap().path())));
+        entries.extend(fs::read_dir(root).unwrap().flat_map(|entry| paths(&entry.unwrap().path())));
     }
 
-    all.sort();
-    all
+    entries.sort();
+    entries
 }
 
 fn describe(root: &Path) -> Vec<String> {
@@ -90,10 +90,10 @@ fn describe(root: &Path) -> Vec<String> {
         let value = |name: OsString| (name.clone(), xattr::get(path, name).unwrap());
         let xattrs: BTreeMap<_, _> = xattr::list(path).unwrap().map(value).collect();
         let meta = (stat.mode(), stat.uid(), stat.gid(), stat.mtime(), stat.mtime_nsec(), stat.rdev());
-        let first = *inodes.entry(stat.ino()).or_insert(index);
+        let first_index = *inodes.entry(stat.ino()).or_insert(index);
         let name = path.strip_prefix(root).unwrap();
 
-        format!("{name:?} {meta:?} {content:?} {:?} {xattrs:?} {first}", fs::read_link(path).ok())
+        format!("{name:?} {meta:?} {content:?} {:?} {xattrs:?} {first_index}", fs::read_link(path).ok())
     };
 
     paths(root).iter().enumerate().map(line).collect()
@@ -148,48 +148,54 @@ const MUTATIONS: [Mutation; 17] = [
 
 /// One random change. Many are impossible, and fail.
 fn mutate(root: &Path, random: &mut StdRng) -> io::Result<()> {
-    let all = paths(root);
+    let entries = paths(root);
     let mut pick = |test: fn(&fs::Metadata) -> bool| {
-        let found: Vec<_> = all.iter().filter(|path| test(&fs::symlink_metadata(path).unwrap())).collect();
-        found
-            .get(random.random_range(0..found.len().max(1)))
+        let candidates: Vec<_> =
+            entries.iter().filter(|path| test(&fs::symlink_metadata(path).unwrap())).collect();
+        candidates
+            .get(random.random_range(0..candidates.len().max(1)))
             .map_or(root.join("none"), |path| path.to_path_buf())
     };
 
     let directory = pick(|stat| stat.is_dir());
     let file = pick(|stat| stat.is_file());
-    let any = pick(|_| true);
-    let other = pick(|_| true);
-    let real = pick(|stat| !stat.is_symlink());
-    let names: [&[u8]; 5] = [b"a", b"a b", b"a-", b"b", b"\xff\n"];
+    let any_path = pick(|_| true);
+    let other_path = pick(|_| true);
+    let non_symlink = pick(|stat| !stat.is_symlink());
 
-    let new = directory.join(OsStr::from_bytes(names[random.random_range(0..names.len())]));
+    let names: [&[u8]; 5] = [b"a", b"a b", b"a-", b"b", b"\xff\n"];
+    let new_path = directory.join(OsStr::from_bytes(names[random.random_range(0..names.len())]));
     let offset = random.random_range(0..3u64 << 20);
     let byte = random.random::<u8>();
-    let resize = || OpenOptions::new().write(true).open(&file);
+    let open_for_writing = || OpenOptions::new().write(true).open(&file);
+
     match MUTATIONS[random.random_range(0..MUTATIONS.len())] {
-        Mutation::CreateDirectory => fs::create_dir(new),
-        Mutation::CreateFile => File::create_new(new)?.write_all(&[byte; 100]),
+        Mutation::CreateDirectory => fs::create_dir(new_path),
+        Mutation::CreateFile => File::create_new(new_path)?.write_all(&[byte; 100]),
         Mutation::OverwriteByte => overwrite(&file, 0, &[byte]),
         Mutation::OverwriteRange => overwrite(&file, offset, &vec![byte; 100_000]),
-        Mutation::Resize => resize()?.set_len(offset),
+        Mutation::Resize => open_for_writing()?.set_len(offset),
         Mutation::PunchHole => {
             let flags = rustix::fs::FallocateFlags::PUNCH_HOLE | rustix::fs::FallocateFlags::KEEP_SIZE;
-            Ok(rustix::fs::fallocate(resize()?, flags, offset / 2, 1 << 20)?)
+            Ok(rustix::fs::fallocate(open_for_writing()?, flags, offset / 2, 1 << 20)?)
         }
-        Mutation::Symlink => symlink(root.join("../outside"), new),
-        Mutation::HardLink => fs::hard_link(any, new),
-        Mutation::Remove if any != root => fs::remove_file(&any).or_else(|_| fs::remove_dir_all(&any)),
+        Mutation::Symlink => symlink(root.join("../outside"), new_path),
+        Mutation::HardLink => fs::hard_link(any_path, new_path),
+        Mutation::Remove if any_path != root => {
+            fs::remove_file(&any_path).or_else(|_| fs::remove_dir_all(&any_path))
+        }
         Mutation::Exchange => {
             let cwd = rustix::fs::CWD;
-            Ok(rustix::fs::renameat_with(cwd, any, cwd, other, rustix::fs::RenameFlags::EXCHANGE)?)
+            Ok(rustix::fs::renameat_with(cwd, any_path, cwd, other_path, rustix::fs::RenameFlags::EXCHANGE)?)
         }
-        Mutation::Chmod => fs::set_permissions(real, Permissions::from_mode(offset as u32 & 0o7777 | 0o700)),
-        Mutation::Chown => lchown(any, Some(byte.into()), Some(7)),
+        Mutation::Chmod => {
+            fs::set_permissions(non_symlink, Permissions::from_mode(offset as u32 & 0o7777 | 0o700))
+        }
+        Mutation::Chown => lchown(any_path, Some(byte.into()), Some(7)),
         Mutation::ToggleXattr => {
-            xattr::remove(&any, "user.k").or_else(|_| xattr::set(&any, "user.k", &[byte]))
+            xattr::remove(&any_path, "user.k").or_else(|_| xattr::set(&any_path, "user.k", &[byte]))
         }
-        Mutation::Remove | Mutation::CreateSpecial => Ok(make_special(&new, byte)?),
+        Mutation::Remove | Mutation::CreateSpecial => Ok(make_special(&new_path, byte)?),
     }
 }
 
@@ -302,28 +308,31 @@ fn invalid_names_are_refused_and_nothing_outside_is_touched() {
     let link = |first: &[u8]| Message::Link { name: b"z".into(), first: first.into() };
     let file = |name: &[u8]| Message::File { name: name.into(), size: 0, is_delta: true };
     let meta = Meta { mode: SFlag::S_IFLNK.bits(), ..Meta::default() };
-    let out = Message::Special { name: b"l".into(), target: b"../outside".into(), device: 0, meta };
+    let escaping_link = Message::Special { name: b"l".into(), target: b"../outside".into(), device: 0, meta };
     for messages in [
         vec![file(b"../outside/b")],
         vec![file(b"")],
         vec![Message::Enter(b"..".into())],
         vec![link(b"..\0outside\0a")],
         vec![link(b"../outside/a")],
-        vec![out.clone(), link(b"l\0a")],
-        vec![out, Message::Enter(b"l".into())],
+        vec![escaping_link.clone(), link(b"l\0a")],
+        vec![escaping_link, Message::Enter(b"l".into())],
         vec![file(b"a"), Message::Data { offset: 0, length: 1 }],
     ] {
         let pair = Pair::new();
-        let [near, mut far] = channels();
-        let before = describe(&pair.path("outside"));
+        let [receiver_end, mut sender_end] = channels();
+        let outside_before = describe(&pair.path("outside"));
 
         for message in &messages {
-            far.send_now(message).unwrap();
+            sender_end.send_now(message).unwrap();
         }
 
-        let result = pair.receiver(near, 0).pass(false);
+        let result = pair.receiver(receiver_end, 0).pass(false);
         assert!(matches!(result, Err(CopyError::Failed(_))), "{messages:?}: {result:?}");
-        assert!(before == describe(&pair.path("outside")) && !pair.path("to/z").exists(), "{messages:?}");
+        assert!(
+            outside_before == describe(&pair.path("outside")) && !pair.path("to/z").exists(),
+            "{messages:?}"
+        );
     }
 }
 
@@ -332,10 +341,10 @@ fn copy_stops_at_the_reserve_and_the_depth_limit() {
     let pair = Pair::new();
     fs::write(pair.path("from/large"), vec![1; 8 << 20]).unwrap();
 
-    let [near, far] = channels();
+    let [receiver_end, sender_end] = channels();
     let root = File::open(pair.path("from")).unwrap();
-    thread(move || serve(far, Ok(root), Path::new("/nonexistent"), TICK));
-    let error = pair.receiver(near, u64::MAX).pass(false).unwrap_err();
+    thread(move || serve(sender_end, Ok(root), Path::new("/nonexistent"), TICK));
+    let error = pair.receiver(receiver_end, u64::MAX).pass(false).unwrap_err();
     assert!(error.to_string().contains("not enough disk space"), "{error}");
 
     fs::create_dir_all(pair.path("from").join("d/".repeat(MAX_DEPTH))).unwrap();

@@ -49,12 +49,15 @@ pub fn relocated_path(volume: &Path) -> PathBuf {
 
 /// Moves a volume into a private directory next to it, and leaves a symlink. Mounts of it follow the move.
 fn relocate(volume: &Path) -> io::Result<()> {
-    let private = volume.with_file_name(PRIVATE_DIRECTORY);
-    durable::create_directory(&private, 0o700)?;
-    if !is_owned_by_skein(&private) {
-        return Err(io::Error::other(format!("{} is not skein's own directory", private.display())));
+    let private_directory = volume.with_file_name(PRIVATE_DIRECTORY);
+    durable::create_directory(&private_directory, 0o700)?;
+    if !is_owned_by_skein(&private_directory) {
+        return Err(io::Error::other(format!(
+            "{} is not skein's own directory",
+            private_directory.display()
+        )));
     }
-    restrict(&private)?;
+    restrict(&private_directory)?;
 
     // It is relocated already, or an administrator has put its files elsewhere.
     if !fs::symlink_metadata(volume)?.is_dir() {
@@ -66,14 +69,14 @@ fn relocate(volume: &Path) -> io::Result<()> {
     if fs::read_link(&destination).ok().as_ref() != Some(&link) {
         symlink(&link, &destination)?;
     }
-    durable::sync(&private)?;
+    durable::sync(&private_directory)?;
 
     // With an exchange, the volume's path is valid at every moment, and after a crash.
     if let Err(error) = renameat_with(CWD, volume, CWD, &destination, RenameFlags::EXCHANGE) {
         fs::remove_file(destination)?;
         return Err(error.into());
     }
-    durable::sync(&private)?;
+    durable::sync(&private_directory)?;
     durable::sync_parent(volume)
 }
 
@@ -165,13 +168,13 @@ mod tests {
     fn relocation_refuses_links_and_existing_files() {
         let disk = tempfile::tempdir().unwrap();
         let volume = disk.path().join("pvc-1_a_b");
-        let private = disk.path().join(PRIVATE_DIRECTORY);
+        let private_directory = disk.path().join(PRIVATE_DIRECTORY);
         fs::create_dir(&volume).unwrap();
 
-        symlink(".", &private).unwrap();
+        symlink(".", &private_directory).unwrap();
         assert!(relocate(&volume).unwrap_err().to_string().contains("not skein's own"));
 
-        fs::remove_file(private).unwrap();
+        fs::remove_file(private_directory).unwrap();
         fs::create_dir_all(relocated_path(&volume)).unwrap();
         assert_eq!(relocate(&volume).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
         assert!(!volume.is_symlink());

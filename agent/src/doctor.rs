@@ -93,6 +93,7 @@ pub(crate) async fn check_cluster(
         let _ = tokio::time::timeout(OVERLAY_TIMEOUT, wait_for_overlay(cluster, fabric)).await;
     }
 
+    // Zero means that no quorum was reached.
     let revision = cluster.store.linearizable().await.map_or(0, |view| view.revision().0);
     let newcomer = has_joined.then_some(cluster.me().0);
     let requests = members(cluster, has_joined).map(async |member| {
@@ -120,15 +121,17 @@ pub(crate) async fn check_cluster(
     });
 
     let mut reports = join_all(requests).await;
-    if let Some((_, local)) = reports.iter_mut().find(|(name, _)| name == cluster.name() && !has_joined) {
+    if let Some((_, local_findings)) =
+        reports.iter_mut().find(|(name, _)| name == cluster.name() && !has_joined)
+    {
         if revision == 0 {
             let why = "this node reaches no majority of the voters, so nothing can be changed through it: start the nodes that do not respond, or see 'skein cluster status'";
             let why = cluster.store.disk_read_error().unwrap_or_else(|| why.into());
-            local.insert(0, Finding::of("quorum", Err(why)));
+            local_findings.insert(0, Finding::of("quorum", Err(why)));
         }
 
-        local.extend(check_images(cluster));
-        local.extend(tenants::examine(&cluster.store.view()));
+        local_findings.extend(check_images(cluster));
+        local_findings.extend(tenants::examine(&cluster.store.view()));
     }
 
     reports
@@ -158,9 +161,9 @@ async fn wait_for_overlay(cluster: &Cluster, fabric: &FabricHandle) {
     };
 
     if view.version() >= control::features::KERNEL_PROBES {
-        let follows =
+        let wait_for_member =
             |member: Member| draining::wait_for_revision(cluster, fabric, member.node_id(), view.revision());
-        join_all(members(cluster, true).map(follows)).await;
+        join_all(members(cluster, true).map(wait_for_member)).await;
     }
 }
 
@@ -173,14 +176,16 @@ pub(crate) async fn check_node(
 ) -> Vec<Finding> {
     draining::respond_when_applied(fabric, revision).await;
     let me = cluster.me().0;
-    let others: Vec<Member> = members(cluster, newcomer.is_some())
-        .filter(|member| member.id != me && newcomer.is_none_or(|new| [me, member.id].contains(&new)))
+    let peers: Vec<Member> = members(cluster, newcomer.is_some())
+        .filter(|member| {
+            member.id != me && newcomer.is_none_or(|newcomer_id| [me, member.id].contains(&newcomer_id))
+        })
         .collect();
     let has_ingress = newcomer.is_none() && has_ingress(&cluster.store.view());
     let layout = Layout::of(cluster);
 
     let ports = encryption::ports(cluster);
-    let paths = join_all(others.iter().map(|member| {
+    let path_findings = join_all(peers.iter().map(|member| {
         let name = member.name.clone();
         let overlay = layout.overlay(member).map(|address| Overlay { address, port: ports[0] });
         let peer = Peer { name, mesh: member.address, api_port: member.api_port, overlay, has_ingress };
@@ -189,7 +194,7 @@ pub(crate) async fn check_node(
 
     let mut findings = match newcomer {
         None => machine::examine(&cluster.config, &ports).await,
-        Some(new) if new == me => vec![machine::firewall(&cluster.config, &ports).await],
+        Some(newcomer_id) if newcomer_id == me => vec![machine::firewall(&cluster.config, &ports).await],
         Some(_) => Vec::new(),
     };
 
@@ -199,21 +204,22 @@ pub(crate) async fn check_node(
         return findings;
     }
 
-    findings.extend(check_latency(&others).await);
+    findings.extend(check_latency(&peers).await);
     if newcomer.is_some() {
-        findings.extend(paths.await.into_iter().flatten());
+        findings.extend(path_findings.await.into_iter().flatten());
         return findings;
     }
 
-    let (paths, traffic) = tokio::join!(paths, traffic::measure(cluster, fabric, &layout, &others));
+    let (path_findings, traffic) =
+        tokio::join!(path_findings, traffic::measure(cluster, fabric, &layout, &peers));
     let has_fault =
         |findings: &Vec<Finding>| findings.iter().any(|finding| finding.is_fault && finding.topic != "clock");
-    let known = traffic::KnownFaults {
+    let known_faults = traffic::KnownFaults {
         firewall: findings.iter().any(|finding| finding.is_fault && finding.topic == "firewall"),
-        paths: paths.iter().map(has_fault).collect(),
+        paths: path_findings.iter().map(has_fault).collect(),
     };
 
-    findings.extend(paths.into_iter().flatten());
+    findings.extend(path_findings.into_iter().flatten());
     findings.extend(encryption::examine(cluster));
     findings.extend(network_faults(fabric));
     findings.extend(blocking(apparmor::examine).await.unwrap_or_default());
@@ -225,29 +231,30 @@ pub(crate) async fn check_node(
     }
 
     findings.extend(blocking(move || managers::examine(Path::new("/run"))).await.unwrap_or_default());
-    let diagnose = move || traffic::diagnose(traffic, &known, &layout, netfabric::suspected_firewall);
-    let failed = |error| vec![Finding::of("traffic", Err(format!("the check failed: {error}")))];
-    findings.extend(blocking(diagnose).await.unwrap_or_else(failed));
+    let diagnose = move || traffic::diagnose(traffic, &known_faults, &layout, netfabric::suspected_firewall);
+    let check_failure = |error| vec![Finding::of("traffic", Err(format!("the check failed: {error}")))];
+    findings.extend(blocking(diagnose).await.unwrap_or_else(check_failure));
 
     findings
 }
 
 /// A note if the longest round trip to the other nodes needs a larger timeout factor, or else if one is set.
-async fn check_latency(others: &[Member]) -> Option<Finding> {
+async fn check_latency(peers: &[Member]) -> Option<Finding> {
     let measure = async |member: &Member| {
         Some((peer::round_trip((member.address.ip(), member.api_port).into()).await?, member.name.clone()))
     };
-    let (longest, name) = join_all(others.iter().map(measure)).await.into_iter().flatten().max()?;
+    let (longest_round_trip, name) = join_all(peers.iter().map(measure)).await.into_iter().flatten().max()?;
     let factor = crate::timing::factor();
-    let recommended = timeout_factor::recommended(longest);
-    let measured = format!("the longest round trip takes {} ms, to {name}", longest.as_millis());
+    let recommended = timeout_factor::recommended(longest_round_trip);
+    let measurement =
+        format!("the longest round trip takes {} ms, to {name}", longest_round_trip.as_millis());
 
     if recommended > factor {
         let remedy = format!("run 'skein cluster timeout-factor {recommended}'");
-        return Some(Finding::note("latency", format!("{measured}: to avoid false failures, {remedy}")));
+        return Some(Finding::note("latency", format!("{measurement}: to avoid false failures, {remedy}")));
     }
 
-    let text = format!("{measured}: it needs timeout factor {recommended}, and the cluster has {factor}");
+    let text = format!("{measurement}: it needs timeout factor {recommended}, and the cluster has {factor}");
     (factor > 1).then(|| Finding::of("latency", Ok(text)))
 }
 
@@ -262,10 +269,10 @@ fn network_faults(fabric: &FabricHandle) -> Vec<Finding> {
 
 /// A fault if no interface has this node's address, or if other nodes see another than it advertises.
 async fn check_address(cluster: &Cluster) -> Option<Finding> {
-    let listed = cluster.identity.local_ip();
-    if listed.is_loopback() || address::local_addresses().contains(&listed) {
-        let behind_nat = cluster.identity.local_address.map(|_| cluster.identity.member.address.ip());
-        let error = advertised::check_member(cluster, cluster.config.advertise_address.or(behind_nat)?)
+    let listed_address = cluster.identity.local_ip();
+    if listed_address.is_loopback() || address::local_addresses().contains(&listed_address) {
+        let nat_address = cluster.identity.local_address.map(|_| cluster.identity.member.address.ip());
+        let error = advertised::check_member(cluster, cluster.config.advertise_address.or(nat_address)?)
             .await
             .err()?;
 
@@ -278,15 +285,15 @@ async fn check_address(cluster: &Cluster) -> Option<Finding> {
     let remedy = match (address::new_address(cluster), cluster.config.address) {
         (None, Some(_)) => "change or remove the agent's --address flag, then run 'systemctl restart skein'".into(),
         (None, None) => "no route leads to another node, and there is no default route: repair the network, or start the agent with --address".into(),
-        (Some(new), _) if cluster.store.leader().is_none() => format!(
-            "it cannot record {new} without a quorum. If other nodes have new addresses too, run 'skein node locate ADDRESS...' with those addresses"
+        (Some(new_address), _) if cluster.store.leader().is_none() => format!(
+            "it cannot record {new_address} without a quorum. If other nodes have new addresses too, run 'skein node locate ADDRESS...' with those addresses"
         ),
-        (Some(new), _) => format!("it is changing to {new}; if this lasts, 'journalctl -u skein' says why"),
+        (Some(new_address), _) => format!("it is changing to {new_address}; if this lasts, 'journalctl -u skein' says why"),
     };
 
     Some(Finding::of(
         "address",
-        Err(format!("this node is listed with {listed}, which no interface has: {remedy}")),
+        Err(format!("this node is listed with {listed_address}, which no interface has: {remedy}")),
     ))
 }
 

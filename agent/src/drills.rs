@@ -75,31 +75,37 @@ impl Drills {
         let _ = timeout(timing::DRILL_RETURN, changes.wait_for(have_returned)).await;
 
         let member = admission::check(&store.view(), &request)?;
-        let order = StartRequest { id: clock::uuid(), user: user.into(), request };
+        let start_request = StartRequest { id: clock::uuid(), user: user.into(), request };
         if member.node_id() == self.cluster.me() {
-            Ok(self.start_local(order).await?)
+            Ok(self.start_local(start_request).await?)
         } else {
-            self.forward(&member, &order).await
+            self.forward(&member, &start_request).await
         }
     }
 
-    async fn forward(&self, member: &Member, order: &StartRequest) -> Result<DrillResponse, ApiError> {
+    async fn forward(
+        &self,
+        member: &Member,
+        start_request: &StartRequest,
+    ) -> Result<DrillResponse, ApiError> {
         let Cluster { mesh, store, .. } = &*self.cluster;
-        let request = Request::StartDrill(serde_json::to_vec(order).unwrap_or_default());
+        let request = Request::StartDrill(serde_json::to_vec(start_request).unwrap_or_default());
         let why = match mesh.request_with_timeout(member.node_id(), request, timing::DRILL_START).await {
             Ok(Response::Drill(bytes)) => match serde_json::from_slice::<Result<_, DrillError>>(&bytes) {
                 Ok(result) => return Ok(result?),
                 Err(error) => error.to_string(),
             },
             Ok(_) => "invalid response".into(),
-            Err(error) if order.request.dry_run || !matches!(error, MeshError::Broken { .. }) => {
+            Err(error) if start_request.request.dry_run || !matches!(error, MeshError::Broken { .. }) => {
                 return Err(ApiError::Unavailable(format!("a drill needs the node's agent: {error}")));
             }
             Err(error) => error.to_string(),
         };
 
         // On a slow node, the drill can take effect before the response has left.
-        match records::of_node(&store.view(), &member.name).filter(|record| record.drill.id == order.id) {
+        match records::of_node(&store.view(), &member.name)
+            .filter(|record| record.drill.id == start_request.id)
+        {
             Some(record) => Ok(DrillResponse { drill: record.current(), effects: Vec::new() }),
             None => Err(ApiError::OutcomeUnknown(format!(
                 "the drill may have started ({why}): check with 'skein chaos status'"
@@ -110,8 +116,8 @@ impl Drills {
     /// The newest state that this node can get. Drills must be listed and stopped without a quorum too.
     async fn view(&self) -> View {
         let store = &self.cluster.store;
-        let confirmed = timeout(timing::DRILL_READ, store.linearizable()).await;
-        confirmed.ok().flatten().unwrap_or_else(|| store.view())
+        let linearizable_view = timeout(timing::DRILL_READ, store.linearizable()).await;
+        linearizable_view.ok().flatten().unwrap_or_else(|| store.view())
     }
 
     /// The records of the other nodes.
@@ -122,8 +128,9 @@ impl Drills {
     pub async fn status(&self) -> DrillStatus {
         let view = self.view().await;
         let local_drill = local::running(&self.cluster.config.run).map(|local_drill| local_drill.current());
-        let others = self.remote_records(&view).filter(Record::is_running).map(|record| record.current());
-        let mut drills: Vec<Drill> = others.chain(local_drill).collect();
+        let remote_drills =
+            self.remote_records(&view).filter(Record::is_running).map(|record| record.current());
+        let mut drills: Vec<Drill> = remote_drills.chain(local_drill).collect();
         drills.sort_by(|a, b| a.node.cmp(&b.node));
         DrillStatus { enabled: records::is_enabled(&view), drills }
     }
@@ -147,8 +154,8 @@ impl Drills {
         }
 
         let view = self.view().await;
-        let selected = self.remote_records(&view).filter(|record| is_selected(&record.drill.node));
-        let stops = selected.map(async |record| (record.current(), self.stop_remote(&record).await));
+        let selected_records = self.remote_records(&view).filter(|record| is_selected(&record.drill.node));
+        let stops = selected_records.map(async |record| (record.current(), self.stop_remote(&record).await));
         for (drill, is_confirmed) in join_all(stops).await {
             if drill.remaining_seconds == 0 {
                 continue;

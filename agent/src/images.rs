@@ -112,15 +112,15 @@ pub fn parse_name(name: &str) -> Result<Reference, ImageError> {
 /// Rejects the cluster's own registry with a missing or wrong port.
 pub fn wrong_port_error(registry: &str) -> Option<ImageError> {
     let host = |registry: &str| registry.split(':').next().map(str::to_ascii_lowercase);
-    let is_other = registry != OWN_REGISTRY && host(registry) == host(OWN_REGISTRY);
-    is_other.then(|| ImageError::WrongPort { registry: registry.into() })
+    let has_wrong_port = registry != OWN_REGISTRY && host(registry) == host(OWN_REGISTRY);
+    has_wrong_port.then(|| ImageError::WrongPort { registry: registry.into() })
 }
 
 /// Podman names an image built as `app` `localhost/app`, whereas other tools resolve `app` to Docker Hub.
 fn podman_name_hint(view: &View, name: &str) -> Option<ImageError> {
-    let short = name.strip_prefix("docker.io/library/").unwrap_or(name);
-    let exists = !short.contains(['/', '@']) && find(view, &format!("localhost/{short}")).is_some();
-    exists.then(|| ImageError::PodmanName { name: short.into() })
+    let short_name = name.strip_prefix("docker.io/library/").unwrap_or(name);
+    let exists = !short_name.contains(['/', '@']) && find(view, &format!("localhost/{short_name}")).is_some();
+    exists.then(|| ImageError::PodmanName { name: short_name.into() })
 }
 
 /// The record of an image, by its name or else by the reference's digest under any name.
@@ -144,26 +144,27 @@ pub fn resolve_argument(view: &View, text: &str) -> Result<Vec<Object>, ImageErr
     }
 
     let prefix = keys::prefix(images(), None);
-    let all = view.prefix(prefix.as_bytes(), None).filter_map(read_object);
-    find_by_id_prefix(all, text).map_err(|error| podman_name_hint(view, text).unwrap_or(error))
+    let records = view.prefix(prefix.as_bytes(), None).filter_map(read_object);
+    find_by_id_prefix(records, text).map_err(|error| podman_name_hint(view, text).unwrap_or(error))
 }
 
-fn find_by_id_prefix(all: impl Iterator<Item = Object>, text: &str) -> Result<Vec<Object>, ImageError> {
-    let shown = || text.chars().take(100).collect::<String>();
+fn find_by_id_prefix(records: impl Iterator<Item = Object>, text: &str) -> Result<Vec<Object>, ImageError> {
+    let truncated_text = || text.chars().take(100).collect::<String>();
     let id = text.strip_prefix("sha256:").unwrap_or(text);
-
     let is_id = !id.is_empty() && id.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     let has_prefix =
         |image: &Object| Image::of(image).spec().digest().trim_start_matches("sha256:").starts_with(id);
-    let found: Vec<Object> = all.filter(|image| is_id && has_prefix(image)).collect();
-    let distinct: BTreeSet<&str> = found.iter().map(|image| Image::of(image).spec().digest()).collect();
 
-    match distinct.len() {
-        0 => Err(ImageError::NotFound { name: shown() }),
-        1 => Ok(found),
+    let matches: Vec<Object> = records.filter(|image| is_id && has_prefix(image)).collect();
+    let distinct_digests: BTreeSet<&str> =
+        matches.iter().map(|image| Image::of(image).spec().digest()).collect();
+
+    match distinct_digests.len() {
+        0 => Err(ImageError::NotFound { name: truncated_text() }),
+        1 => Ok(matches),
         _ => {
-            let names = found.iter().map(|image| Image::of(image).spec().reference().to_string());
-            Err(ImageError::Ambiguous { id: shown(), images: names.take(5).collect() })
+            let names = matches.iter().map(|image| Image::of(image).spec().reference().to_string());
+            Err(ImageError::Ambiguous { id: truncated_text(), images: names.take(5).collect() })
         }
     }
 }
@@ -172,7 +173,7 @@ fn find_by_id_prefix(all: impl Iterator<Item = Object>, text: &str) -> Result<Ve
 pub fn is_built_locally(image: &Object) -> bool {
     let is_plain = ["docker.io/library/", "localhost/"]
         .iter()
-        .any(|start| Image::of(image).spec().reference().starts_with(start));
+        .any(|prefix| Image::of(image).spec().reference().starts_with(prefix));
     is_plain && Image::of(image).spec().built()
 }
 
@@ -247,10 +248,11 @@ mod tests {
     #[test]
     fn id_may_be_shortened_while_unambiguous() {
         let image = |name: &str, digest: &str| Object(json!({"spec": {"reference": name, "digest": digest}}));
-        let all = [image("a:1", "sha256:12ab"), image("b:1", "sha256:12ab"), image("c:1", "sha256:12cd")];
+        let records = [image("a:1", "sha256:12ab"), image("b:1", "sha256:12ab"), image("c:1", "sha256:12cd")];
         let names = |text: &str| {
-            let found = find_by_id_prefix(all.iter().cloned(), text).map_err(|error| error.to_string())?;
-            Ok(found.iter().map(|image| image.text("/spec/reference").to_string()).collect::<Vec<_>>())
+            let matches =
+                find_by_id_prefix(records.iter().cloned(), text).map_err(|error| error.to_string())?;
+            Ok(matches.iter().map(|image| image.text("/spec/reference").to_string()).collect::<Vec<_>>())
         };
         assert_eq!(names("12a").unwrap(), ["a:1", "b:1"]);
         assert_eq!(names("sha256:12cd").unwrap(), ["c:1"]);
@@ -258,8 +260,8 @@ mod tests {
         let message: String = names("12").unwrap_err();
         assert!(message.contains("several images (a:1, b:1, c:1)"), "{message}");
 
-        for none in ["", "sha256:", "3", "c:1", "12AB"] {
-            assert!(names(none).unwrap_err().contains("there is no image"), "{none}");
+        for unknown_id in ["", "sha256:", "3", "c:1", "12AB"] {
+            assert!(names(unknown_id).unwrap_err().contains("there is no image"), "{unknown_id}");
         }
     }
 

@@ -57,16 +57,16 @@ impl Ingresses {
 
     /// Returns the keys of the Ingresses that have changed, or whose class may have.
     fn follow(&mut self, view: &View) -> BTreeSet<Key> {
-        let mut changed = BTreeSet::new();
+        let mut changed_keys = BTreeSet::new();
         let mut has_new_classes = false;
-        self.objects.follow(view, |key, _, _| changed.extend([key.clone()]));
+        self.objects.follow(view, |key, _, _| changed_keys.extend([key.clone()]));
         self.classes.follow(view, |_, _, _| has_new_classes = true);
 
         if has_new_classes {
-            changed.extend(self.objects.entries().map(|(key, _)| key.clone()));
+            changed_keys.extend(self.objects.entries().map(|(key, _)| key.clone()));
         }
 
-        changed
+        changed_keys
     }
 
     fn served(&self, key: &Key) -> Option<&Object> {
@@ -111,8 +111,8 @@ fn record_expiries(update: &Update) {
     }
 
     for (host, certificate) in update.added.iter().flat_map(|(routes, _)| routes.certificates()) {
-        if let Ok((_, until)) = crate::identity::pki::validity(certificate) {
-            METRICS.ingress_expiry.get_or_create(&[("host", host.into())]).set(until as f64);
+        if let Ok((_, expiry)) = crate::identity::pki::validity(certificate) {
+            METRICS.ingress_expiry.get_or_create(&[("host", host.into())]).set(expiry as f64);
         }
     }
 }
@@ -178,18 +178,18 @@ pub async fn run(
 
 impl Driver {
     async fn follow(&mut self, view: &View, is_round: bool) {
-        let is_new = self.groups.follow(view, &self.opener);
-        if (is_new || is_round)
+        let has_rebuilt = self.groups.follow(view, &self.opener);
+        if (has_rebuilt || is_round)
             && self.groups.is_locked()
-            && let Ok(Ok(opener)) =
+            && let Ok(Ok(cipher)) =
                 tokio::time::timeout(ROUND_INTERVAL / 2, self.objects.cipher(Secret::KIND)).await
         {
-            self.groups.unlock(view, &opener);
-            self.opener = opener;
+            self.groups.unlock(view, &cipher);
+            self.opener = cipher;
         }
 
         let was_running = self.ports.proxy().is_some();
-        let must_toggle_ports = (is_new || is_round)
+        let must_toggle_ports = (has_rebuilt || is_round)
             && self.ports.set_wanted(&self.cluster, &self.lifecycle, !self.groups.is_empty());
         self.configure(view, !was_running && self.ports.proxy().is_some());
 
@@ -261,6 +261,7 @@ impl Driver {
             .map(|fault| (fault.clone(), self.ages.get(&fault).map_or(0, |age| (age + 1) % REPEAT_ROUNDS)))
             .collect();
 
+        // A fault is reported in its second round, and again each time its age wraps around.
         for ((key, reason, message), _) in self.ages.iter().filter(|(_, age)| **age == 1) {
             if let Some(ingress) = self.groups.ingresses.objects.get(key) {
                 Report::warning(Ingress::KIND, ingress, reason, message).send_later(&self.cluster);

@@ -54,7 +54,7 @@ impl Report {
     ];
 
     pub fn from_path(path: &str) -> Option<Report> {
-        Report::PATHS.iter().find(|(_, known)| *known == path).map(|(report, _)| *report)
+        Report::PATHS.iter().find(|(_, report_path)| *report_path == path).map(|(report, _)| *report)
     }
 
     fn path(self) -> &'static str {
@@ -108,8 +108,8 @@ impl Monitor {
 
     /// Any node's report.
     pub async fn report_of(&self, node: &str, report: Report) -> Result<Vec<u8>, ApiError> {
-        let missing = || ApiError::NotFound { resource: "nodes".into(), name: node.into() };
-        let id = self.cluster.roster.by_name(node).ok_or_else(missing)?.node_id();
+        let not_found = || ApiError::NotFound { resource: "nodes".into(), name: node.into() };
+        let id = self.cluster.roster.by_name(node).ok_or_else(not_found)?.node_id();
         if id == self.cluster.me() {
             return Ok(self.report(report).await);
         }

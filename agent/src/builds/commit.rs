@@ -29,22 +29,22 @@ pub struct PodCommit {
 }
 
 pub async fn commit(runtime: &Runtime, images: &Images, request: &[u8]) -> Response {
-    let committed = async { create_image(runtime, images, serde_json::from_slice(request)?).await };
-    match committed.await {
+    let creation = async { create_image(runtime, images, serde_json::from_slice(request)?).await };
+    match creation.await {
         Ok(id) => Response::Committed(id.to_string()),
         Err(error) => Response::Refused(error.to_string()),
     }
 }
 
 pub async fn changes(runtime: &Runtime, uid: &str, container: &str) -> Response {
-    let listed = async {
+    let listing = async {
         let (uid, name) = parse_ids(uid, container)?;
         runtime.changes(&uid, &name, false, |_, changes| Ok(changes.lines().collect::<Vec<_>>())).await
     };
     let encoded_size =
         |lines: &[String]| lines.iter().map(|line| line.len() + size_of::<String>()).sum::<usize>();
 
-    match listed.await {
+    match listing.await {
         Ok(lines) if encoded_size(&lines) < MAX_FRAME_BYTES => Response::Differences(lines),
         Ok(lines) => Response::Refused(format!(
             "too many changes to list ({}); 'skein commit' includes them all",
@@ -67,7 +67,7 @@ async fn create_image(
     let pod = Object(pod);
     let store = images.store.clone();
     let (uid, name) = parse_ids(pod.uid(), &request.container)?;
-    let sealed = runtime.changes(&uid, &name, request.pause, move |image, changes| {
+    let new_image = runtime.changes(&uid, &name, request.pause, move |image, changes| {
         let mut draft = Draft::from_image(&store, &image).map_err(io::Error::other)?;
         apply_settings(&mut draft, &pod, &request.container);
 
@@ -86,7 +86,7 @@ async fn create_image(
         draft.seal(&store)
     });
 
-    super::record(images, &sealed.await?, request.tag.as_slice()).await.map_err(io::Error::other)
+    super::record(images, &new_image.await?, request.tag.as_slice()).await.map_err(io::Error::other)
 }
 
 fn apply_settings(draft: &mut Draft, pod: &Object, name: &str) {
@@ -100,10 +100,10 @@ fn apply_settings(draft: &mut Draft, pod: &Object, name: &str) {
     let [command, args] =
         [container.command(), container.args()].map(|list| list.map(unescape).collect::<Vec<_>>());
     let user = user(pod, container);
-    let (entrypoint, rest) = command.split_at(command.len().min(1));
+    let (entrypoint, command_args) = command.split_at(command.len().min(1));
     let settings = [
         ("Entrypoint", json!(entrypoint), !command.is_empty()),
-        ("Cmd", json!([rest, &args].concat()), !command.is_empty() || !args.is_empty()),
+        ("Cmd", json!([command_args, &args].concat()), !command.is_empty() || !args.is_empty()),
         ("WorkingDir", json!(container.working_dir()), !container.working_dir().is_empty()),
         ("User", json!(user), !user.is_empty()),
     ];
@@ -122,8 +122,8 @@ fn unescape(word: &str) -> String {
 
 /// A variable with neither a value nor a source is empty.
 fn literal_variables(container: Container<'_>) -> impl Iterator<Item = (&str, String)> {
-    let literal = container.env().filter(|variable| !variable.value_from().exists());
-    literal.map(|variable| (variable.name(), unescape(variable.value().unwrap_or_default())))
+    let variables = container.env().filter(|variable| !variable.value_from().exists());
+    variables.map(|variable| (variable.name(), unescape(variable.value().unwrap_or_default())))
 }
 
 /// `USER` or `USER:GROUP`, or empty if the image's user applies.
@@ -156,7 +156,7 @@ mod tests {
             {"name": "A", "value": "$$1"}, {"name": "EMPTY"},
             {"name": "SECRET", "value": "", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}},
         ]});
-        let found: Vec<_> = literal_variables(Container::new(&container)).collect();
-        assert_eq!(found, [("A", "$1".into()), ("EMPTY", String::new())]);
+        let variables: Vec<_> = literal_variables(Container::new(&container)).collect();
+        assert_eq!(variables, [("A", "$1".into()), ("EMPTY", String::new())]);
     }
 }

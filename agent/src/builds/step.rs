@@ -34,11 +34,11 @@ pub(super) async fn run(host: &Host, run: Run) -> io::Result<Option<Layer>> {
         PodUid::new(format!("{}{}", network::BUILD_STEP_PREFIX, clock::uuid())).map_err(io::Error::other)?;
     let _locks = lock_caches(&images.cluster.config.data, &run)?;
     let layer = run_in_pod(host, &uid, run).await;
-    fabric.detach(uid.as_str()).await;
 
-    let removed = runtime.remove_pod(&uid).await;
+    fabric.detach(uid.as_str()).await;
+    let removal_result = runtime.remove_pod(&uid).await;
     addresses.release(uid.as_str());
-    removed.map_err(io::Error::other).and(layer)
+    removal_result.map_err(io::Error::other).and(layer)
 }
 
 async fn run_in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>> {
@@ -70,14 +70,14 @@ async fn run_in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<La
     let mut output = runtime
         .logs(uid, &name, LogOptions { follow: true, ..LogOptions::default() })
         .map_err(io::Error::other)?;
-    let ended = host.until_disconnect(async {
+    let step_exit = host.until_disconnect(async {
         while let Some(line) = output.recv().await {
             host.send_progress(BuildEvent::Output(String::from_utf8_lossy(&line.text).into())).await?;
         }
         runtime.wait(uid, &name).await.ok_or_else(|| io::Error::other("the step's container was removed"))
     });
 
-    let exit = ended.await?;
+    let exit = step_exit.await?;
     if exit.oom_killed {
         return Err(io::Error::other("the command was killed: the node ran out of memory"));
     }
@@ -94,16 +94,19 @@ async fn create_sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io:
     let cluster = &images.cluster;
     let is_isolated = network == Some("none");
 
-    let (gateways, fixed): (Vec<_>, Vec<_>) =
+    let (gateway_hosts, fixed_hosts): (Vec<_>, Vec<_>) =
         host.hosts.iter().partition(|(_, address)| address == "host-gateway");
     let aliases: Vec<_> =
-        fixed.iter().map(|(name, address)| json!({"ip": address, "hostnames": [name]})).collect();
+        fixed_hosts.iter().map(|(name, address)| json!({"ip": address, "hostnames": [name]})).collect();
     let mut pod = Object(json!({
         "metadata": {"name": NAME, "namespace": "default", "uid": uid.as_str(), "annotations": {NETWORK: network.filter(|_| !is_isolated)}},
         "spec": {"hostNetwork": network == Some("host"), "dnsPolicy": "ClusterFirst", "hostAliases": aliases, "containers": [{"name": NAME}]},
     }));
-    Sandbox { gateway_names: gateways.iter().map(|(name, _)| name.clone()).collect(), ..Sandbox::default() }
-        .store(&mut pod);
+    Sandbox {
+        gateway_names: gateway_hosts.iter().map(|(name, _)| name.clone()).collect(),
+        ..Sandbox::default()
+    }
+    .store(&mut pod);
 
     let block = networks::block_for(&cluster.store.view(), &pod, cluster.identity.member.block)
         .map_err(io::Error::other)?;

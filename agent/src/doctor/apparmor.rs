@@ -9,8 +9,8 @@ pub(super) fn examine() -> Option<Finding> {
     apparmor::is_enabled().then(|| finding(apparmor::ensure_default()))
 }
 
-fn finding(loaded: Result<(), AppArmorError>) -> Finding {
-    match loaded {
+fn finding(load_result: Result<(), AppArmorError>) -> Finding {
+    match load_result {
         Ok(()) => Finding::of("apparmor", Ok(format!("containers run under the profile {DEFAULT_PROFILE}"))),
         Err(error) => Finding::note(
             "apparmor",
@@ -27,9 +27,9 @@ mod tests {
 
     #[test]
     fn a_profile_that_cannot_be_loaded_is_a_note_with_the_cause() {
-        let found = finding(Err(AppArmorError::NoParser));
+        let note = finding(Err(AppArmorError::NoParser));
 
-        assert!(found.is_note && !found.is_fault);
-        assert!(found.text.ends_with("install the package apparmor"), "{}", found.text);
+        assert!(note.is_note && !note.is_fault);
+        assert!(note.text.ends_with("install the package apparmor"), "{}", note.text);
     }
 }

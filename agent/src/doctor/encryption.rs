@@ -7,9 +7,9 @@ use crate::members::encryption;
 /// The UDP ports that pod traffic needs, beginning with the one in use.
 pub fn ports(cluster: &Cluster) -> Vec<u16> {
     let view = cluster.store.view();
-    let used = encryption::overlay_port(&view, cluster.network());
-    let others = encryption::setting(&view).ports().into_iter().chain([cluster.network().vxlan_port]);
-    [used].into_iter().chain(others.filter(|port| *port != used)).collect()
+    let active_port = encryption::overlay_port(&view, cluster.network());
+    let other_ports = encryption::setting(&view).ports().into_iter().chain([cluster.network().vxlan_port]);
+    [active_port].into_iter().chain(other_ports.filter(|port| *port != active_port)).collect()
 }
 
 /// Waits until a new member has published its key, if it needs one.

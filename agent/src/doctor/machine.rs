@@ -47,7 +47,6 @@ pub async fn examine(config: &Config, overlay_ports: &[u16]) -> Vec<Finding> {
     });
 
     let results = checks.await.into_iter().flatten();
-
     let mut findings = Vec::from_iter(user_namespace());
     findings.extend(results.map(|(topic, result)| Finding::of(topic, result)));
     findings.push(firewall(config, overlay_ports).await);
@@ -85,22 +84,22 @@ pub async fn firewall(config: &Config, overlay_ports: &[u16]) -> Finding {
 
 /// Checks that the ports are free, on a machine that is not a member.
 pub(super) fn check_ports(config: &Config, vxlan_port: u16) -> Finding {
-    let any = Ipv4Addr::UNSPECIFIED;
-    let taken = |port: u16, protocol: &str| {
+    let any_address = Ipv4Addr::UNSPECIFIED;
+    let in_use_message = |port: u16, protocol: &str| {
         format!(
             "{port}/{protocol} is in use: stop the program that 'ss -lnp --{protocol} sport = :{port}' shows"
         )
     };
 
     // An overlay outlives its agent.
-    let is_ours = nix::ifaddrs::getifaddrs()
-        .is_ok_and(|mut all| all.any(|link| netfabric::is_our_link(&link.interface_name)));
+    let has_our_overlay = nix::ifaddrs::getifaddrs()
+        .is_ok_and(|mut links| links.any(|link| netfabric::is_our_link(&link.interface_name)));
 
-    let result = if TcpListener::bind((any, config.api_port)).is_err() {
-        Err(taken(config.api_port, "tcp"))
-    } else if UdpSocket::bind((any, config.mesh_port)).is_err() {
-        Err(taken(config.mesh_port, "udp"))
-    } else if !is_ours && UdpSocket::bind((any, vxlan_port)).is_err() {
+    let result = if TcpListener::bind((any_address, config.api_port)).is_err() {
+        Err(in_use_message(config.api_port, "tcp"))
+    } else if UdpSocket::bind((any_address, config.mesh_port)).is_err() {
+        Err(in_use_message(config.mesh_port, "udp"))
+    } else if !has_our_overlay && UdpSocket::bind((any_address, vxlan_port)).is_err() {
         Err(format!("{vxlan_port}/udp is in use: remove the overlay that 'ip -d link show type vxlan' shows"))
     } else {
         Ok(format!("{}/tcp, {}/udp and {vxlan_port}/udp are free", config.api_port, config.mesh_port))
@@ -165,8 +164,11 @@ fn check_cgroups() -> CheckResult {
     match ["cpu", "memory", "pids"].into_iter().find(|name| !version.has_controller(name)) {
         None => Ok(format!("version {}, with cpu, memory and pids", version.number())),
         Some(name) => {
-            let pi = PI_COMMAND_LINES.into_iter().find(|path| Path::new(path).exists());
-            Err(format!("/sys/fs/cgroup has no {name} controller: {}", controller_advice(name, pi)))
+            let pi_command_line = PI_COMMAND_LINES.into_iter().find(|path| Path::new(path).exists());
+            Err(format!(
+                "/sys/fs/cgroup has no {name} controller: {}",
+                controller_advice(name, pi_command_line)
+            ))
         }
     }
 }
@@ -188,7 +190,7 @@ async fn check_disk_with_timeout(data: &Path) -> CheckResult {
     let directory = data.to_owned();
 
     match tokio::time::timeout(DISK_TIMEOUT, blocking(move || check_disk(&directory))).await {
-        Ok(checked) => checked.map_err(|error| format!("the check failed: {error}"))?,
+        Ok(result) => result.map_err(|error| format!("the check failed: {error}"))?,
         Err(_) => Err(format!(
             "{} hangs, or takes seconds to sync a write: check the disk and 'dmesg'",
             data.display()
@@ -197,9 +199,9 @@ async fn check_disk_with_timeout(data: &Path) -> CheckResult {
 }
 
 fn check_disk(data: &Path) -> CheckResult {
-    let with_remedy = |what: String| {
+    let with_remedy = |problem: String| {
         format!(
-            "{} {what}: mount a local SSD with ext4 or XFS there, or choose another directory with 'skein agent --data'",
+            "{} {problem}: mount a local SSD with ext4 or XFS there, or choose another directory with 'skein agent --data'",
             data.display()
         )
     };

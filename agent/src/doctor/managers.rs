@@ -34,14 +34,14 @@ const MANAGERS: [Manager; 2] = [
 /// `run` is the machine's /run.
 pub fn examine(run: &Path) -> Vec<Finding> {
     let Ok(links) = nix::net::if_::if_nameindex() else { return Vec::new() };
-    let ours: Vec<_> = links
+    let our_links: Vec<_> = links
         .iter()
         .map(|link| (link.index(), link.name().to_string_lossy()))
         .filter(|(_, name)| netfabric::is_our_link(name))
         .collect();
 
     let notes = MANAGERS.into_iter().filter_map(|Manager { name: manager, directory, managed, command }| {
-        let (_, link) = ours.iter().find(|(index, _)| {
+        let (_, link) = our_links.iter().find(|(index, _)| {
             let state = std::fs::read_to_string(run.join(directory).join(index.to_string()));
             state.is_ok_and(|state| state.lines().any(|line| managed.contains(&line)))
         })?;

@@ -59,42 +59,45 @@ impl Peer {
         let (mtu, api) =
             tokio::join!(with_retries(|| probe_mesh(*mesh, MIN_PACKET_BYTES)), connect(mesh.ip()));
 
-        let closed = |port, protocol| {
+        let closed_port_message = |port, protocol| {
             format!(
                 "port {port}/{protocol} of {name} is closed; on that node, run {}",
                 open_port_commands(port, protocol)
             )
         };
 
+        // The mesh port and the API port.
         match (mtu, &api) {
             (None, None) => faults.push(("ports", format!("{name} does not respond on {api_port}/tcp or {0}/udp. If it is up and has joined a cluster, \
              open both ports there, for example with 'ufw allow {api_port}/tcp; ufw allow {0}/udp'", mesh.port()))),
             (None, _) if mesh.port() == *api_port => faults.push(("ports", crate::mesh::join::advice(*mesh))),
-            (None, _) => faults.push(("ports", closed(mesh.port(), "udp"))),
-            (_, None) => faults.push(("ports", closed(*api_port, "tcp"))),
+            (None, _) => faults.push(("ports", closed_port_message(mesh.port(), "udp"))),
+            (_, None) => faults.push(("ports", closed_port_message(*api_port, "tcp"))),
             _ => {}
         }
 
+        // The Ingress ports, which may be closed on purpose.
         let ports = if self.has_ingress && api.is_some() { vec![80, 443] } else { Vec::new() };
         let notes = futures_util::future::join_all(ports.into_iter().map(async |port| {
-            let text = format!("as seen from this node, {}", closed(port, "tcp"));
+            let text = format!("as seen from this node, {}", closed_port_message(port, "tcp"));
             let note = Finding::note("ingress", text);
             with_retries(|| probe_tcp((mesh.ip(), port).into())).await.is_none().then_some(note)
         }))
         .await;
 
+        // The clock and the overlay, both through the API port.
         if let Some(api) = api {
-            let before = clock::wall();
-            let theirs = timeout(Duration::from_secs(5), peer_time(api)).await.ok().flatten();
-            match theirs {
+            let sent_at = clock::wall();
+            let remote_time = timeout(Duration::from_secs(5), peer_time(api)).await.ok().flatten();
+            match remote_time {
                 None => {
                     let text = format!(
                         "cannot read the clock of {name}: run 'ss -ltnp' there to see which program uses port {api_port}"
                     );
                     faults.push(("clock", text));
                 }
-                Some(theirs) => {
-                    if let Some(seconds) = skew(before, theirs, clock::wall()) {
+                Some(remote_time) => {
+                    if let Some(seconds) = skew(sent_at, remote_time, clock::wall()) {
                         let text = format!(
                             "the clock of {name} differs by {seconds:+} s; on both nodes, run 'timedatectl set-ntp true || apt install systemd-timesyncd'"
                         );
@@ -114,20 +117,21 @@ impl Peer {
             }
         }
 
+        // A packet of the full MTU.
         if let Some(mtu) = mtu
             && with_retries(|| probe_mesh(*mesh, mtu)).await.is_none()
         {
-            let fits = find_path_mtu(*mesh, mtu).await;
-            faults.push(("MTU", format!("packets to {name} larger than {fits} bytes are dropped, but the local MTU is {mtu}; on all nodes, run 'ip link set INTERFACE mtu {fits}'")));
+            let path_mtu = find_path_mtu(*mesh, mtu).await;
+            faults.push(("MTU", format!("packets to {name} larger than {path_mtu} bytes are dropped, but the local MTU is {mtu}; on all nodes, run 'ip link set INTERFACE mtu {path_mtu}'")));
         }
 
-        let healthy = faults.is_empty().then(|| {
+        let success_finding = faults.is_empty().then(|| {
             Finding::of("peer", Ok(format!("{name}: ports open, clock in sync, MTU {}", mtu.unwrap_or(0))))
         });
         faults
             .into_iter()
             .map(|(topic, text)| Finding::of(topic, Err(text)))
-            .chain(healthy)
+            .chain(success_finding)
             .chain(notes.into_iter().flatten())
             .collect()
     }
@@ -216,6 +220,7 @@ async fn probe_mesh(mesh: SocketAddr, size: usize) -> Option<usize> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await.ok()?;
     socket.connect(mesh).await.ok()?;
 
+    // A long header, a reserved version, and the length of the connection ID.
     let mut packet = vec![0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8];
     packet.resize(size.max(MIN_PACKET_BYTES) - HEADER_BYTES, 0);
     socket.send(&packet).await.ok()?;
@@ -224,17 +229,17 @@ async fn probe_mesh(mesh: SocketAddr, size: usize) -> Option<usize> {
     getsockopt(&socket, sockopt::IpMtu).ok()?.try_into().ok()
 }
 
-async fn find_path_mtu(mesh: SocketAddr, mut lost: usize) -> usize {
-    let mut fits = MIN_PACKET_BYTES;
-    while fits + 1 < lost {
-        let size = fits.midpoint(lost);
+async fn find_path_mtu(mesh: SocketAddr, mut smallest_lost: usize) -> usize {
+    let mut largest_delivered = MIN_PACKET_BYTES;
+    while largest_delivered + 1 < smallest_lost {
+        let size = largest_delivered.midpoint(smallest_lost);
         match timeout(Duration::from_millis(400), probe_mesh(mesh, size)).await {
-            Ok(Some(_)) => fits = size,
-            _ => lost = size,
+            Ok(Some(_)) => largest_delivered = size,
+            _ => smallest_lost = size,
         }
     }
 
-    fits
+    largest_delivered
 }
 
 /// Reads the peer's time from the `Date` header of an API response.

@@ -17,11 +17,11 @@ pub(super) async fn examine(cluster: &Cluster) -> Vec<Finding> {
     // Everything in `pods` is private by itself, so it may be an open mount point.
     let names = DATA_DIRECTORIES.into_iter().filter(|name| *name != "pods");
     let mut directories: Vec<_> = names.map(|name| cluster.config.data.join(name)).collect();
-    let exposed = blocking(move || {
+    let exposed_directories = blocking(move || {
         directories.retain(|directory| is_exposed(directory));
         directories
     });
-    for directory in exposed.await.unwrap_or_default() {
+    for directory in exposed_directories.await.unwrap_or_default() {
         findings.push(Finding::of("data", Err(exposure("files", &directory))));
     }
 

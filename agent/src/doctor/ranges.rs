@@ -35,8 +35,9 @@ mod tests {
     fn an_address_in_the_pod_range_is_a_fault() {
         let faults = |address: [u8; 4]| {
             let addresses = vec![HostAddress { link: "eth1".into(), address: address.into(), length: 24 }];
-            let found = examine(&HostNetwork { addresses, routes: Vec::new() }, &ClusterNetwork::default());
-            found.iter().filter(|finding| finding.is_fault).count()
+            let findings =
+                examine(&HostNetwork { addresses, routes: Vec::new() }, &ClusterNetwork::default());
+            findings.iter().filter(|finding| finding.is_fault).count()
         };
         assert_eq!([faults([10, 42, 7, 5]), faults([10, 44, 7, 5])], [1, 0]);
     }

@@ -41,27 +41,28 @@ pub fn examine(view: &View) -> Vec<Finding> {
 /// One note for each binding. Those in the namespace itself are named first.
 fn findings(view: &View) -> Vec<Finding> {
     let grants = grants(view);
-    let mut exposed: BTreeMap<(usize, bool), Vec<String>> = BTreeMap::new();
+    let mut namespaces_by_grant: BTreeMap<(usize, bool), Vec<String>> = BTreeMap::new();
     for namespace in
         store::list(view, Namespace::KIND, None).iter().filter(|namespace| !namespace.is_deleting())
     {
         let name = namespace.name();
         let is_enforced = pod_security::Policy::of(namespace).enforce.level >= Level::Baseline;
-        let relabels = |rule: &Rule| allows_any_verb(rule, &["update", "patch"], "", "namespaces", name);
-        let found = grants.iter().position(|grant| {
+        let allows_relabeling =
+            |rule: &Rule| allows_any_verb(rule, &["update", "patch"], "", "namespaces", name);
+        let grant_index = grants.iter().position(|grant| {
             ["", name].contains(&grant.binding.namespace.as_str())
-                && if is_enforced { grant.relabels.iter().any(relabels) } else { grant.runs_pods }
+                && if is_enforced { grant.relabels.iter().any(allows_relabeling) } else { grant.runs_pods }
         });
 
-        if let Some(index) = found {
-            exposed.entry((index, is_enforced)).or_default().push(name.into());
+        if let Some(index) = grant_index {
+            namespaces_by_grant.entry((index, is_enforced)).or_default().push(name.into());
         }
     }
 
     let note = |((index, is_enforced), names): ((usize, bool), Vec<String>)| {
         let Grant { binding, subject, .. } = &grants[index];
         let kind = if binding.namespace.is_empty() { "ClusterRoleBinding" } else { "RoleBinding" };
-        let who = format!("{subject} ({kind} {})", binding.name);
+        let grantee = format!("{subject} ({kind} {})", binding.name);
         let list = names.join(", ");
         let fixes = names
             .iter()
@@ -69,12 +70,12 @@ fn findings(view: &View) -> Vec<Finding> {
 
         let text = if is_enforced {
             format!(
-                "{who} can remove the Pod Security labels of namespace {list}: bind a role that cannot change \
+                "{grantee} can remove the Pod Security labels of namespace {list}: bind a role that cannot change \
                  namespaces, such as admin"
             )
         } else {
             format!(
-                "{who} can run privileged pods in namespace {list}, and so become root on a node: run '{}'",
+                "{grantee} can run privileged pods in namespace {list}, and so become root on a node: run '{}'",
                 fixes.collect::<Vec<_>>().join("; ")
             )
         };
@@ -82,7 +83,7 @@ fn findings(view: &View) -> Vec<Finding> {
         Finding::note(TOPIC, text)
     };
 
-    exposed.into_iter().map(note).collect()
+    namespaces_by_grant.into_iter().map(note).collect()
 }
 
 fn grants(view: &View) -> Vec<Grant> {
@@ -93,14 +94,15 @@ fn grants(view: &View) -> Vec<Grant> {
         let binding = Binding::of(object)?;
         let rules = policy.rules(&binding)?;
         let subject = subjects(&binding).find(|(_, user)| !policy.allows(user, &Attributes::everything()))?.0;
-        let relabels = rules.iter().filter(|rule| allows_writing(rule, "", "namespaces")).cloned().collect();
+        let relabel_rules =
+            rules.iter().filter(|rule| allows_writing(rule, "", "namespaces")).cloned().collect();
         let runs_pods = WORKLOADS.iter().any(|(group, resources)| {
             resources
                 .split(' ')
                 .any(|resource| rules.iter().any(|rule| allows_writing(rule, group, resource)))
         });
 
-        Some(Grant { binding, subject, runs_pods, relabels })
+        Some(Grant { binding, subject, runs_pods, relabels: relabel_rules })
     };
 
     [store::list(view, RoleBinding::KIND, None), store::list(view, ClusterRoleBinding::KIND, None)]
@@ -168,12 +170,12 @@ mod tests {
         let texts = |objects: &[Object]| {
             findings(&view(objects)).into_iter().map(|finding| finding.text).collect::<Vec<_>>()
         };
-        let found = texts(&objects);
-        assert_eq!(found.len(), 2, "{found:?}");
+        let notes = texts(&objects);
+        assert_eq!(notes.len(), 2, "{notes:?}");
         assert!(
-            found[0].starts_with("service account open/ci (RoleBinding deploy-ci) can run privileged pods")
+            notes[0].starts_with("service account open/ci (RoleBinding deploy-ci) can run privileged pods")
         );
-        assert!(found[1].starts_with("user ann (RoleBinding all-ann) can remove the Pod Security labels"));
+        assert!(notes[1].starts_with("user ann (RoleBinding all-ann) can remove the Pod Security labels"));
 
         objects.push(binding("", ("ClusterRole", "deploy"), ("Group", "staff")));
         assert!(

@@ -104,8 +104,8 @@ impl TestPods {
     ) -> Result<Arc<TestPods>, StartError> {
         let addresses = layout.test_addresses(&cluster.identity.member).ok_or(StartError::NoBlock)?;
         let start = async {
-            let mut running = RUNNING.lock().await;
-            if let Some(pods) = running.upgrade() {
+            let mut running_pods = RUNNING.lock().await;
+            if let Some(pods) = running_pods.upgrade() {
                 return Ok(pods);
             }
 
@@ -118,19 +118,19 @@ impl TestPods {
                 server.pod("server", *addresses.server.ip(), vec![service]),
             ];
 
-            let (stop, stopped) = oneshot::channel();
-            let (attached, ready) = oneshot::channel();
+            let (stop_sender, stop_receiver) = oneshot::channel();
+            let (attach_sender, attach_receiver) = oneshot::channel();
 
             let fabric = fabric.clone();
             let namespaces = (client.clone(), server);
             spawn(async move {
-                run(&fabric, pods, listener, attached, stopped).await;
+                run(&fabric, pods, listener, attach_sender, stop_receiver).await;
                 drop(namespaces);
             });
-            ready.await.map_err(|_| FabricError::Stopped)??;
+            attach_receiver.await.map_err(|_| FabricError::Stopped)??;
 
-            let pods = Arc::new(TestPods { client, _stop: stop });
-            *running = Arc::downgrade(&pods);
+            let pods = Arc::new(TestPods { client, _stop: stop_sender });
+            *running_pods = Arc::downgrade(&pods);
             Ok(pods)
         };
 
@@ -167,15 +167,15 @@ async fn run(
     fabric: &FabricHandle,
     pods: [LocalPod; 2],
     listener: TcpListener,
-    attached: oneshot::Sender<Result<(), FabricError>>,
-    stopped: oneshot::Receiver<()>,
+    attach_sender: oneshot::Sender<Result<(), FabricError>>,
+    stop_receiver: oneshot::Receiver<()>,
 ) {
     let _in_use = ADDRESSES_IN_USE.lock().await;
     let results = join_all(pods.iter().map(|pod| fabric.attach(pod.clone()))).await;
-    let _ = attached.send(results.into_iter().collect());
+    let _ = attach_sender.send(results.into_iter().collect());
 
     tokio::select! {
-        _ = stopped => {}
+        _ = stop_receiver => {}
         () = echo_all(listener) => {}
     }
 

@@ -38,7 +38,7 @@ pub async fn measure(
     cluster: &Cluster,
     fabric: &FabricHandle,
     layout: &Layout,
-    others: &[Member],
+    peers: &[Member],
 ) -> Result<Measurements, StartError> {
     let addresses = layout.test_addresses(&cluster.identity.member).ok_or(StartError::NoBlock)?;
     let pods = TestPods::start(cluster, fabric, layout).await?;
@@ -48,7 +48,7 @@ pub async fn measure(
         exchange(&pods, addresses.server),
         exchange(&pods, layout.test_service()),
         resolve(&pods, layout.dns()),
-        join_all(others.iter().map(remote)),
+        join_all(peers.iter().map(remote)),
     );
 
     Ok(Measurements { local, service, dns, remote })
@@ -102,8 +102,8 @@ async fn connect(pods: &TestPods, server: SocketAddrV4) -> Result<TcpStream, Fai
     let rejection = OnceLock::new();
 
     let attempt = || async {
-        let connected = async { pods.in_client(tcp_socket).await?.connect(server.into()).await };
-        connected.await.inspect_err(|error| _ = rejection.set(error.kind())).ok()
+        let connection = async { pods.in_client(tcp_socket).await?.connect(server.into()).await };
+        connection.await.inspect_err(|error| _ = rejection.set(error.kind())).ok()
     };
     if let Some(stream) = with_retries(attempt).await {
         return Ok(stream);
@@ -135,14 +135,14 @@ async fn resolve(pods: &TestPods, server: Ipv4Addr) -> Result<(), DnsFailure> {
 
     // Right after this agent starts, another node may answer for it, and an older one does not know the name.
     let has_responded = AtomicBool::new(false);
-    let answered = with_retries(|| async {
+    let lookup = with_retries(|| async {
         let response = attempt().await.ok()?;
         has_responded.store(true, Relaxed);
         // The header has the ID, the response code and the number of answers (RFC 1035, 4.1.1).
         (response[..2] == id && response[3] & 0x0f == 0 && response[6..8] != [0, 0]).then_some(())
     });
 
-    answered.await.ok_or_else(|| {
+    lookup.await.ok_or_else(|| {
         if has_responded.load(Relaxed) { DnsFailure::NoAnswer } else { DnsFailure::NoResponse }
     })
 }
@@ -150,5 +150,7 @@ async fn resolve(pods: &TestPods, server: Ipv4Addr) -> Result<(), DnsFailure> {
 /// A recursive query for the name's IPv4 addresses.
 fn query(id: [u8; 2], name: &str) -> Vec<u8> {
     let labels = name.split('.').flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
+    // The header has the flag for recursion and one question. The name's final zero is followed by type A and
+    // class IN.
     id.into_iter().chain([1, 0, 0, 1, 0, 0, 0, 0, 0, 0]).chain(labels).chain([0, 0, 1, 0, 1]).collect()
 }

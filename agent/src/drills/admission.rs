@@ -101,34 +101,38 @@ pub struct Admitted {
     pub effects: Vec<String>,
 }
 
-pub fn admit(request: &DrillRequest, situation: &ClusterState) -> Result<Admitted, DrillError> {
-    let ClusterState { voters, unavailable, .. } = situation;
-    let remaining = voters.difference(unavailable).filter(|voter| **voter != request.node).count();
-    let needed = voters.len() / 2 + 1;
+pub fn admit(request: &DrillRequest, state: &ClusterState) -> Result<Admitted, DrillError> {
+    let ClusterState { voters, unavailable, .. } = state;
+    let remaining_voters = voters.difference(unavailable).filter(|voter| **voter != request.node).count();
+    let majority = voters.len() / 2 + 1;
 
-    let mut count = format!("{remaining} of {} voters would remain, and it needs {needed}", voters.len());
-    let down: Vec<&str> = voters.intersection(unavailable).map(String::as_str).collect();
-    if !down.is_empty() {
-        count += &format!(" (already down, unable to store writes or in a drill: {})", down.join(", "));
+    let mut voter_summary =
+        format!("{remaining_voters} of {} voters would remain, and it needs {majority}", voters.len());
+    let unavailable_voters: Vec<&str> = voters.intersection(unavailable).map(String::as_str).collect();
+    if !unavailable_voters.is_empty() {
+        voter_summary += &format!(
+            " (already down, unable to store writes or in a drill: {})",
+            unavailable_voters.join(", ")
+        );
     }
 
-    let loses_quorum = remaining < needed;
+    let loses_quorum = remaining_voters < majority;
     if loses_quorum && !request.force {
-        return Err(DrillError::Quorum(count));
+        return Err(DrillError::Quorum(voter_summary));
     }
 
-    let mut effects = vec![node_effect(request, situation.pods)];
+    let mut effects = vec![node_effect(request, state.pods)];
     if loses_quorum {
-        effects.push(format!("THE CLUSTER LOSES ITS QUORUM: {count}."));
+        effects.push(format!("THE CLUSTER LOSES ITS QUORUM: {voter_summary}."));
         effects.push(format!(
             "Until it has a quorum again, it accepts no changes and replaces no pods, and fenced pods on all nodes are frozen after {LEASE_SECONDS} seconds."
         ));
     } else {
-        effects.extend(pod_effects(request.kind, situation.fenced_pods));
-        if situation.is_leader {
+        effects.extend(pod_effects(request.kind, state.fenced_pods));
+        if state.is_leader {
             effects.push("It is the leader, so the others elect a new one.".into());
         }
-        effects.push(format!("The cluster keeps its quorum: {count}."));
+        effects.push(format!("The cluster keeps its quorum: {voter_summary}."));
     }
 
     Ok(Admitted { loses_quorum, effects })
@@ -148,7 +152,7 @@ fn node_effect(DrillRequest { kind, node, .. }: &DrillRequest, pods: usize) -> S
     }
 }
 
-fn pod_effects(kind: DrillKind, fenced: usize) -> Vec<String> {
+fn pod_effects(kind: DrillKind, fenced_pods: usize) -> Vec<String> {
     let replacement = match kind {
         DrillKind::StopAgent => "The cluster replaces its running pods only after 5 minutes.",
         _ => "The cluster declares it dead, and replaces the pods that can run elsewhere.",
@@ -159,9 +163,9 @@ fn pod_effects(kind: DrillKind, fenced: usize) -> Vec<String> {
     };
 
     let mut effects = vec![replacement.into()];
-    if fenced > 0 {
+    if fenced_pods > 0 {
         effects.push(format!(
-            "Its fenced pods ({fenced}) are {fencing}. A lease lasts {LEASE_SECONDS} seconds by default."
+            "Its fenced pods ({fenced_pods}) are {fencing}. A lease lasts {LEASE_SECONDS} seconds by default."
         ));
     }
     effects

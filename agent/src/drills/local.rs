@@ -87,14 +87,14 @@ mod tests {
         };
 
         begin(run, Record { drill, stop_token: [0; 16] }, 7443).unwrap();
-        let active = running(run).unwrap();
-        assert!((590..=600).contains(&active.current().remaining_seconds));
+        let active_drill = running(run).unwrap();
+        assert!((590..=600).contains(&active_drill.current().remaining_seconds));
 
-        for ended in [
-            LocalDrill { ends_ms: clock::millis(), ..active.clone() },
-            LocalDrill { boot_id: "0".into(), ..active },
+        for ended_drill in [
+            LocalDrill { ends_ms: clock::millis(), ..active_drill.clone() },
+            LocalDrill { boot_id: "0".into(), ..active_drill },
         ] {
-            files::write_json(&path(run), &ended).unwrap();
+            files::write_json(&path(run), &ended_drill).unwrap();
             assert!(running(run).is_none());
         }
 

@@ -80,8 +80,9 @@ pub fn is_enabled(view: &View) -> bool {
 }
 
 fn change_setting(view: &View, setting: &Setting) -> TransactionBuilder {
-    let plan = TransactionBuilder::new().expect_unchanged(SETTING_KEY, view.get(SETTING_KEY.as_bytes()));
-    plan.put(SETTING_KEY, json!(setting).to_string())
+    let transaction =
+        TransactionBuilder::new().expect_unchanged(SETTING_KEY, view.get(SETTING_KEY.as_bytes()));
+    transaction.put(SETTING_KEY, json!(setting).to_string())
 }
 
 pub async fn set_enabled(store: &Store, enabled: bool, user: &str) -> Result<(), DrillError> {
@@ -95,10 +96,10 @@ pub async fn set_enabled(store: &Store, enabled: bool, user: &str) -> Result<(),
         }
 
         admission::check_version(&view)?;
-        let plan = change_setting(&view, &Setting { enabled, ..Setting::default() });
+        let transaction = change_setting(&view, &Setting { enabled, ..Setting::default() });
         let event = if enabled { "DrillsEnabled" } else { "DrillsDisabled" };
-        let plan = history::append(plan, &view, event, "", &format!("by {user}"));
-        match store.transact(plan.build(), None).await {
+        let transaction = history::append(transaction, &view, event, "", &format!("by {user}"));
+        match store.transact(transaction.build(), None).await {
             Err(TransactError::CompareFailed { .. }) if attempts.has_next() => {}
             result => return Ok(result.map(drop)?),
         }
@@ -110,10 +111,16 @@ pub async fn create(cluster: &Cluster, view: &View, record: &Record) -> Result<(
     let Drill { id, kind, node, user, seconds, forced, .. } = &record.drill;
     let force = if *forced { ", forced to lose the quorum" } else { "" };
     let detail = format!("{kind} for {seconds}s, by {user}{force}");
-    let plan = change_setting(view, &Setting { enabled: true, last_drill: id.clone() });
-    let plan =
-        plan.put_for(&key(node), json!(record).to_string(), record.duration() + timing::DRILL_RECORD_GRACE);
-    cluster.store.transact(history::append(plan, view, "DrillStarted", node, &detail).build(), None).await?;
+    let transaction = change_setting(view, &Setting { enabled: true, last_drill: id.clone() });
+    let transaction = transaction.put_for(
+        &key(node),
+        json!(record).to_string(),
+        record.duration() + timing::DRILL_RECORD_GRACE,
+    );
+    cluster
+        .store
+        .transact(history::append(transaction, view, "DrillStarted", node, &detail).build(), None)
+        .await?;
     report(cluster, node, Report::warning, "DrillStarted", &detail).await;
 
     Ok(())
@@ -131,9 +138,10 @@ pub async fn finish(cluster: &Cluster, drill: &Drill) {
 
         let when = if record.is_running() { "early" } else { "on time" };
         let detail = format!("{} ended {when}", drill.kind);
-        let plan = TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes())).delete(&key);
-        let plan = history::append(plan, &view, "DrillEnded", &drill.node, &detail);
-        match cluster.store.transact(plan.build(), None).await {
+        let transaction =
+            TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes())).delete(&key);
+        let transaction = history::append(transaction, &view, "DrillEnded", &drill.node, &detail);
+        match cluster.store.transact(transaction.build(), None).await {
             Ok(_) => return report(cluster, &drill.node, Report::normal, "DrillEnded", &detail).await,
             Err(TransactError::CompareFailed { .. }) => {}
             Err(_) => return,
@@ -143,10 +151,10 @@ pub async fn finish(cluster: &Cluster, drill: &Drill) {
 
 type NewReport = fn(&api::kinds::Kind, &api::Object, &str, &str) -> Report;
 
-async fn report(cluster: &Cluster, node: &str, new: NewReport, reason: &str, detail: &str) {
+async fn report(cluster: &Cluster, node: &str, new_report: NewReport, reason: &str, detail: &str) {
     let key = keys::object(Node::KIND, "", node);
     let object = cluster.store.view().get(key.as_bytes()).and_then(read_object);
     if let Some(object) = object {
-        new(Node::KIND, &object, reason, &format!("{node}: {detail}")).send(cluster).await;
+        new_report(Node::KIND, &object, reason, &format!("{node}: {detail}")).send(cluster).await;
     }
 }

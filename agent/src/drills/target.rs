@@ -34,7 +34,9 @@ impl Drills {
     /// Handles another node's `StartDrill`.
     pub async fn handle_start(self: &Arc<Self>, bytes: &[u8]) -> Response {
         let result = match serde_json::from_slice::<StartRequest>(bytes) {
-            Ok(order) if order.request.node == self.cluster.name() => self.start_local(order).await,
+            Ok(start_request) if start_request.request.node == self.cluster.name() => {
+                self.start_local(start_request).await
+            }
             _ => Err(node_error("invalid request")),
         };
         Response::Drill(serde_json::to_vec(&result).unwrap_or_default())
@@ -50,15 +52,15 @@ impl Drills {
     /// Runs in its own task, so that a client that disconnects cannot leave a drill half started.
     pub(super) async fn start_local(
         self: &Arc<Self>,
-        order: StartRequest,
+        start_request: StartRequest,
     ) -> Result<DrillResponse, DrillError> {
         let drills = self.clone();
         let task = clock::spawn(async move {
-            let _changing = drills.changing.lock().await;
-            let (record, effects) = drills.admit(&order).await?;
+            let _change_guard = drills.changing.lock().await;
+            let (record, effects) = drills.admit(&start_request).await?;
             let drill = record.current();
 
-            if !order.request.dry_run {
+            if !start_request.request.dry_run {
                 warn!(kind = %drill.kind, seconds = drill.seconds, user = %drill.user, "starting a drill");
                 if let Err(error) = drills.perform(record).await {
                     if let Err(error) = local::end(&drills.cluster.config.run) {
@@ -90,7 +92,7 @@ impl Drills {
             let view = self.cluster.store.linearizable().await.ok_or_else(DrillError::no_leader)?;
             admission::check(&view, request)?;
 
-            let admitted = admission::admit(request, &self.cluster_state(&view).await)?;
+            let verdict = admission::admit(request, &self.cluster_state(&view).await)?;
             let drill = Drill {
                 id: id.clone(),
                 kind,
@@ -98,16 +100,16 @@ impl Drills {
                 user: user.clone(),
                 seconds,
                 started: clock::wall(),
-                forced: admitted.loses_quorum,
+                forced: verdict.loses_quorum,
                 remaining_seconds: 0,
             };
 
             let record = Record { drill, stop_token };
-            let stored =
+            let result =
                 if request.dry_run { Ok(()) } else { records::create(&self.cluster, &view, &record).await };
-            match stored {
+            match result {
                 Err(TransactError::CompareFailed { .. }) if attempts.has_next() => {}
-                stored => return Ok(stored.map(|()| (record, admitted.effects))?),
+                result => return Ok(result.map(|()| (record, verdict.effects))?),
             }
         }
     }
@@ -119,11 +121,13 @@ impl Drills {
 
         let voters = &view.members().voters;
         let is_silent = async |id: &NodeId| (*id != me && !self.pings.reach(mesh, *id).await).then_some(*id);
-        let silent = join_all(voters.iter().map(is_silent)).await.into_iter().flatten();
-        let down = silent.chain(unable_to_write(store, view)).map(|id| mesh.name_of(id));
+        let silent_voters = join_all(voters.iter().map(is_silent)).await.into_iter().flatten();
+        let down_nodes = silent_voters.chain(unable_to_write(store, view)).map(|id| mesh.name_of(id));
         ClusterState {
             voters: voters.iter().map(|id| mesh.name_of(*id)).collect(),
-            unavailable: down.chain(records::all(view).into_iter().map(|record| record.drill.node)).collect(),
+            unavailable: down_nodes
+                .chain(records::all(view).into_iter().map(|record| record.drill.node))
+                .collect(),
             is_leader: store.leader() == Some(me),
             pods: self.runtime.pods().await.iter().filter(|pod| !pod.released).count(),
             fenced_pods: self.runtime.deadlines().len(),
@@ -161,10 +165,11 @@ impl Drills {
 
     async fn isolation(&self, record: &Record, mesh_port: u16) -> io::Result<Isolation> {
         let pods = self.runtime.pods().await;
-        let on_host: BTreeSet<String> =
+        let host_network_uids: BTreeSet<String> =
             pods.iter().filter(|pod| pod.spec.host_network).map(|pod| pod.spec.uid.to_string()).collect();
         let find_listeners = move || {
-            let pods = processes::of_pods(&on_host).into_iter().map(|process| process.pid.cast_unsigned());
+            let pods =
+                processes::of_pods(&host_network_uids).into_iter().map(|process| process.pid.cast_unsigned());
             netfabric::drill::listeners(pods.chain([std::process::id()]))
         };
         let mut listeners = clock::blocking(find_listeners).await?;
@@ -186,7 +191,7 @@ impl Drills {
 
     /// Ends this node's drill if it has this ID.
     pub(super) async fn end_local(&self, id: &str) -> Result<(), DrillError> {
-        let _changing = self.changing.lock().await;
+        let _change_guard = self.changing.lock().await;
         let run = &self.cluster.config.run;
         if local::running(run).is_some_and(|local_drill| local_drill.record.drill.id == id) {
             info!("ending the drill early");
@@ -198,7 +203,7 @@ impl Drills {
 
     /// This node's running drill. Without one, removes any leftovers.
     async fn running_or_clean_up(&self) -> Option<Drill> {
-        let _changing = self.changing.lock().await;
+        let _change_guard = self.changing.lock().await;
         let run = &self.cluster.config.run;
         let running = local::running(run);
         if running.is_none()
@@ -215,19 +220,19 @@ impl Drills {
 pub async fn run(drills: Arc<Drills>) {
     let cluster = &drills.cluster;
     let mut changes = cluster.store.subscribe().key(records::key(cluster.name()));
-    let recorded = |view: &View| records::of_node(view, cluster.name()).map(|record| record.drill);
+    let recorded_drill = |view: &View| records::of_node(view, cluster.name()).map(|record| record.drill);
     loop {
         // In this order: a drill that is starting holds the lock from before its record exists.
-        let record = recorded(&changes.view());
+        let record = recorded_drill(&changes.view());
 
-        let running = drills.running_or_clean_up().await;
-        match (&record, &running) {
+        let running_drill = drills.running_or_clean_up().await;
+        match (&record, &running_drill) {
             (Some(record), None) => records::finish(cluster, record).await,
             // The local state may be older than the drill.
-            (None, Some(running)) => {
-                let confirmed = cluster.store.linearizable().await;
-                if confirmed.is_some_and(|view| recorded(&view).is_none())
-                    && let Err(error) = drills.end_local(&running.id).await
+            (None, Some(running_drill)) => {
+                let linearizable_view = cluster.store.linearizable().await;
+                if linearizable_view.is_some_and(|view| recorded_drill(&view).is_none())
+                    && let Err(error) = drills.end_local(&running_drill.id).await
                 {
                     debug!(%error, "cannot end a drill whose record is gone");
                 }
@@ -237,7 +242,7 @@ pub async fn run(drills: Arc<Drills>) {
 
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
-            () = sleep(timing::DRILL_CHECK), if record.is_some() || running.is_some() => {}
+            () = sleep(timing::DRILL_CHECK), if record.is_some() || running_drill.is_some() => {}
         }
     }
 }

@@ -31,25 +31,26 @@ struct Record {
 
 pub async fn get(images: &Images, key: &Digest) -> Option<StepResult> {
     let view = images.cluster.store.view();
-    let Record { made, used_seconds } = read_json(view.get(format!("{PREFIX}{key}").as_bytes())?)?;
-    if let Some(layer) = made.layer
+    let Record { made: step_result, used_seconds } =
+        read_json(view.get(format!("{PREFIX}{key}").as_bytes())?)?;
+    if let Some(layer) = step_result.layer
         && !images.fetch_from_any_node(&layer.blob, layer.size).await
     {
         return None;
     }
 
     if clock::agreed().as_second() - used_seconds > DAY_SECONDS {
-        put(&images.cluster.store, key, made).await;
+        put(&images.cluster.store, key, step_result).await;
     }
 
-    Some(made)
+    Some(step_result)
 }
 
-pub async fn put(store: &Store, key: &Digest, made: StepResult) {
-    let record =
-        serde_json::to_vec(&Record { made, used_seconds: clock::agreed().as_second() }).unwrap_or_default();
-    let plan = TransactionBuilder::new().put_for(&format!("{PREFIX}{key}"), record, LIFETIME);
-    if let Err(error) = store.transact(plan.build(), None).await {
+pub async fn put(store: &Store, key: &Digest, step_result: StepResult) {
+    let record = serde_json::to_vec(&Record { made: step_result, used_seconds: clock::agreed().as_second() })
+        .unwrap_or_default();
+    let transaction = TransactionBuilder::new().put_for(&format!("{PREFIX}{key}"), record, LIFETIME);
+    if let Err(error) = store.transact(transaction.build(), None).await {
         debug!(%error, "cannot record a step in the build cache");
     }
 }
@@ -66,7 +67,8 @@ pub async fn clear(store: &Store, view: &View) -> Result<usize, TransactError> {
         .map(|entry| String::from_utf8_lossy(entry.key()).into())
         .collect();
     for batch in keys.chunks(1_000) {
-        let deletions = batch.iter().fold(TransactionBuilder::new(), |plan, key| plan.delete(key));
+        let deletions =
+            batch.iter().fold(TransactionBuilder::new(), |transaction, key| transaction.delete(key));
         store.transact(deletions.build(), None).await?;
     }
 

@@ -30,11 +30,11 @@ struct CatalogState {
 impl Catalog {
     pub fn new(store: Arc<ImageStore>) -> Catalog {
         let records = ObjectCache::of(Image::KIND, Entry::from_image);
-        let known = CatalogState { records, index: RepositoryIndex::default(), revision: Revision(0) };
+        let state = CatalogState { records, index: RepositoryIndex::default(), revision: Revision(0) };
         Catalog {
             uploads: Arc::new(Uploads::new(store)),
             has_no_quorum: AtomicBool::new(false),
-            state: Mutex::new(known),
+            state: Mutex::new(state),
         }
     }
 

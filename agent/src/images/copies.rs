@@ -56,14 +56,14 @@ impl Images {
         loop {
             self.fetch_missing(image, &blobs).await?;
             let store = self.store.clone();
-            let unpacked = clock::blocking(move || store.unpacked(&manifest).map(drop)).await;
-            match unpacked.map_err(|error| ImageError::Corrupted(error.to_string()))? {
+            let result = clock::blocking(move || store.unpacked(&manifest).map(drop)).await;
+            match result.map_err(|error| ImageError::Corrupted(error.to_string()))? {
                 Err(error) if error.corrupted_blob().is_some() && refetches_left > 0 => {
                     let blob = error.corrupted_blob().map(|digest| digest.to_string());
                     warn!(image = image.name(), blob, "a blob is corrupted on this node: fetching it again");
                     refetches_left -= 1;
                 }
-                unpacked => return Ok(unpacked.map(|()| manifest)?),
+                result => return Ok(result.map(|()| manifest)?),
             }
         }
     }
@@ -104,22 +104,22 @@ impl Images {
     pub async fn documents<const N: usize>(
         &self,
         image: &Object,
-        wanted: [Digest; N],
+        digests: [Digest; N],
     ) -> Result<[Vec<u8>; N], ImageError> {
-        let blobs: Vec<_> = blobs_of(image)?.into_iter().filter(|(blob, _)| wanted.contains(blob)).collect();
+        let blobs: Vec<_> = blobs_of(image)?.into_iter().filter(|(blob, _)| digests.contains(blob)).collect();
         self.fetch_missing(image, &blobs).await?;
 
         let store = self.store.clone();
-        let read = clock::blocking(move || {
+        let read_result = clock::blocking(move || {
             let mut documents = [const { Vec::new() }; N];
-            for (document, digest) in documents.iter_mut().zip(&wanted) {
+            for (document, digest) in documents.iter_mut().zip(&digests) {
                 *document = store.document(digest)?;
             }
             Ok(documents)
         });
 
-        let read = read.await.map_err(|error| ImageError::Corrupted(error.to_string()))?;
-        read.map_err(|error: ManifestError| ImageError::Corrupted(error.to_string()))
+        let read_result = read_result.await.map_err(|error| ImageError::Corrupted(error.to_string()))?;
+        read_result.map_err(|error: ManifestError| ImageError::Corrupted(error.to_string()))
     }
 
     /// Fetches the image's blobs that this node lacks.
@@ -129,21 +129,21 @@ impl Images {
         }
 
         let holders = holders(image);
-        let failed = Mutex::new(self.cluster.suspects());
+        let failed_nodes = Mutex::new(self.cluster.suspects());
         let fetch = async |(digest, size): &(Digest, u64)| {
             let lock = self.lock_of(digest);
             let _guard = lock.lock().await;
 
-            if self.store.has(digest) || self.fetch_from_any(&holders, &failed, digest, *size).await {
+            if self.store.has(digest) || self.fetch_from_any(&holders, &failed_nodes, digest, *size).await {
                 return Ok(());
             }
 
-            let damaged = self.store.is_quarantined(digest);
+            let is_quarantined = self.store.is_quarantined(digest);
             let holders = if holders.is_empty() { "none".into() } else { holders.join(", ") };
             let digest = digest.to_string();
             let reference = Image::of(image).spec().reference().to_string();
 
-            Err(if damaged {
+            Err(if is_quarantined {
                 ImageError::NoGoodCopy { digest, reference, holders }
             } else {
                 ImageError::NoHolder { digest, holders }
@@ -167,33 +167,35 @@ impl Images {
         locks.entry(*digest).or_default().clone()
     }
 
-    /// Fetches one blob from any node that has it. Nodes that `failed` before are tried last.
+    /// Fetches one blob from any node that has it. The `failed_nodes` are tried last.
     async fn fetch_from_any(
         &self,
         holders: &[String],
-        failed: &Mutex<BTreeSet<NodeId>>,
+        failed_nodes: &Mutex<BTreeSet<NodeId>>,
         digest: &Digest,
         size: u64,
     ) -> bool {
         let cluster = &self.cluster;
         // Holders first, then all others: a node that pulled the image to run it has its blobs too.
-        let named = holders.iter().filter_map(|name| cluster.roster.by_name(name));
-        let mut candidates: Vec<_> =
-            named.chain(cluster.roster.all()).filter(|member| member.node_id() != cluster.me()).collect();
-        let failed = || failed.lock();
-        let before = failed().clone();
-        candidates.sort_by_key(|member| before.contains(&member.node_id()));
+        let holder_members = holders.iter().filter_map(|name| cluster.roster.by_name(name));
+        let mut candidates: Vec<_> = holder_members
+            .chain(cluster.roster.all())
+            .filter(|member| member.node_id() != cluster.me())
+            .collect();
+        let failed_nodes = || failed_nodes.lock();
+        let earlier_failures = failed_nodes().clone();
+        candidates.sort_by_key(|member| earlier_failures.contains(&member.node_id()));
 
-        let mut tried = BTreeSet::new();
+        let mut tried_ids = BTreeSet::new();
         for member in candidates {
-            if !tried.insert(member.id) {
+            if !tried_ids.insert(member.id) {
                 continue;
             }
             if self.download(member.node_id(), digest, size).await.is_ok() {
                 return true;
             }
 
-            failed().insert(member.node_id());
+            failed_nodes().insert(member.node_id());
         }
 
         false
@@ -209,7 +211,7 @@ impl Images {
     /// Downloads one blob from one member, verifies and syncs it. The caller holds the blob's lock.
     async fn download(&self, from: NodeId, digest: &Digest, size: u64) -> Result<(), ImageError> {
         let name = self.cluster.roster.get(from).map_or_else(|| from.to_string(), |member| member.name);
-        let failed = |reason: String| ImageError::Fetch { from: name.clone(), why: reason };
+        let fetch_error = |reason: String| ImageError::Fetch { from: name.clone(), why: reason };
 
         let request = Request::FetchBlob(digest.to_string());
         let (_send, mut receive) = self
@@ -217,23 +219,24 @@ impl Images {
             .mesh
             .open(from, Class::Bulk, &request)
             .await
-            .map_err(|error: MeshError| failed(error.to_string()))?;
+            .map_err(|error: MeshError| fetch_error(error.to_string()))?;
 
-        let timed_out = || failed(format!("the peer sent no data for {} s", IDLE_TIMEOUT.as_secs()));
+        let timeout_error = || fetch_error(format!("the peer sent no data for {} s", IDLE_TIMEOUT.as_secs()));
         let response = tokio::time::timeout(IDLE_TIMEOUT, wire::read_frame::<Response>(&mut receive)).await;
-        match response.map_err(|_| timed_out())? {
+        match response.map_err(|_| timeout_error())? {
             Ok(Response::Blob { size: peer_size }) if peer_size == size => {}
-            Ok(Response::Refused(reason)) => return Err(failed(reason)),
-            Ok(_) => return Err(failed("the peer's copy has a different size".into())),
-            Err(error) => return Err(failed(error.to_string())),
+            Ok(Response::Refused(reason)) => return Err(fetch_error(reason)),
+            Ok(_) => return Err(fetch_error("the peer's copy has a different size".into())),
+            Err(error) => return Err(fetch_error(error.to_string())),
         }
 
         let (sender, writer) = self.writer(*digest, size);
         // The writer detects a truncated stream, whatever the cause.
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-            let mut next = (&mut receive).take(CHUNK_BYTES as u64);
-            let Ok(Ok(1..)) = tokio::time::timeout(IDLE_TIMEOUT, next.read_to_end(&mut chunk)).await else {
+            let mut chunk_reader = (&mut receive).take(CHUNK_BYTES as u64);
+            let Ok(Ok(1..)) = tokio::time::timeout(IDLE_TIMEOUT, chunk_reader.read_to_end(&mut chunk)).await
+            else {
                 break;
             };
             if !matches!(tokio::time::timeout(IDLE_TIMEOUT, sender.send(chunk.into())).await, Ok(Ok(()))) {
@@ -242,7 +245,7 @@ impl Images {
         }
 
         drop(sender);
-        finish_write(writer, size).await.map_err(failed)
+        finish_write(writer, size).await.map_err(fetch_error)
     }
 
     /// Stores a blob from the chunks that are sent to it, once it is complete.
@@ -288,22 +291,24 @@ impl Images {
         name: Option<String>,
     ) -> Result<Vec<Object>, ImageError> {
         let store = self.store.clone();
-        let wanted = platforms::cluster_architectures(&self.cluster.store.view());
-        let refusal = |name: Option<&str>| match name {
+        let architectures = platforms::cluster_architectures(&self.cluster.store.view());
+        let name_error = |name: Option<&str>| match name {
             None => Some(ImageError::NoName.to_string()),
             Some(name) => parse_name(name).err().map(|error| error.to_string()),
         };
 
-        let loading = clock::blocking(move || store.load_if(archive, name.as_deref(), &wanted, refusal));
-        let loaded = loading.await.map_err(|error| ImageError::Archive(error.to_string()))?;
-        let loaded = loaded.map_err(|error| ImageError::Archive(error.to_string()))?;
-        let mut recorded = Vec::new();
-        for image in loaded {
+        let load_task =
+            clock::blocking(move || store.load_if(archive, name.as_deref(), &architectures, name_error));
+        let loaded_images = load_task.await.map_err(|error| ImageError::Archive(error.to_string()))?;
+        let loaded_images = loaded_images.map_err(|error| ImageError::Archive(error.to_string()))?;
+
+        let mut records = Vec::new();
+        for image in loaded_images {
             let reference = parse_name(image.name.as_deref().unwrap_or(""))?.to_string();
-            recorded.push(replicate_and_record(self, &reference, &image, false).await?);
+            records.push(replicate_and_record(self, &reference, &image, false).await?);
         }
 
-        Ok(recorded)
+        Ok(records)
     }
 }
 
@@ -311,11 +316,11 @@ type Writer = JoinHandle<Result<(), PutError>>;
 
 /// Waits for a writer whose input has ended.
 pub(super) async fn finish_write(writer: Writer, size: u64) -> Result<(), String> {
-    let written =
+    let result =
         tokio::time::timeout(IDLE_TIMEOUT + Duration::from_secs(size / MIN_DISK_BYTES_PER_SECOND), writer)
             .await;
-    let written = written.map_err(|_| "timed out writing to this node's disk".to_string())?;
-    written.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    let result = result.map_err(|_| "timed out writing to this node's disk".to_string())?;
+    result.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
 /// Replicates a local image to a second node, and records it.
@@ -334,7 +339,7 @@ pub(super) async fn replicate_and_record_with(
     reference: &str,
     image: &Loaded,
     is_built: bool,
-    searched: &[String],
+    searched_architectures: &[String],
     pulled_by: Option<&str>,
 ) -> Result<Object, ImageError> {
     let (mut spec, blobs) = spec_of(reference, image, is_built);
@@ -342,21 +347,25 @@ pub(super) async fn replicate_and_record_with(
     for variant in image.all() {
         let architecture = match &variant.architecture {
             None => images.architecture(variant.manifest).await,
-            known => known.clone(),
+            known_architecture => known_architecture.clone(),
         };
         entries.extend(architecture.map(|architecture| (architecture, Some(variant.manifest))));
     }
 
-    let is_absent = |wanted: &&String| {
-        image.index.is_some() && image.all().all(|variant| variant.architecture.as_ref() != Some(wanted))
+    let is_absent = |architecture: &&String| {
+        image.index.is_some()
+            && image.all().all(|variant| variant.architecture.as_ref() != Some(architecture))
     };
-    entries.extend(searched.iter().filter(is_absent).map(|architecture| (architecture.clone(), None)));
+    entries.extend(
+        searched_architectures.iter().filter(is_absent).map(|architecture| (architecture.clone(), None)),
+    );
     platforms::record(&mut spec, &images.cluster.store.view(), entries);
 
+    // Repeat if a drain has made the holders insufficient meanwhile.
     let mut holders = Vec::new();
     loop {
-        let placed = place(images, &blobs, holders).await;
-        holders = placed.map_err(|why| ImageError::TooFewCopies { reference: reference.into(), why })?;
+        let placement = place(images, &blobs, holders).await;
+        holders = placement.map_err(|why| ImageError::TooFewCopies { reference: reference.into(), why })?;
 
         let (object, revision) = record(&images.cluster.store, reference, &spec, &holders, pulled_by).await?;
         if is_placed(&images.cluster, &holders, revision).await {
@@ -382,11 +391,14 @@ fn holders(image: &Object) -> Vec<String> {
 
 /// The spec of an image's record, and the blobs of all its platforms.
 fn spec_of(reference: &str, image: &Loaded, is_built: bool) -> (Value, Vec<(Digest, u64)>) {
-    let mut seen: BTreeSet<Digest> = image.blobs.iter().map(|(digest, _)| *digest).collect();
-    let others =
-        image.others.iter().flat_map(|other| &other.blobs).filter(|(digest, _)| seen.insert(*digest));
-    let blobs: Vec<(Digest, u64)> = image.blobs.iter().chain(others).copied().collect();
-    let listed = blobs.iter().enumerate().map(|(position, (digest, size))| {
+    let mut seen_digests: BTreeSet<Digest> = image.blobs.iter().map(|(digest, _)| *digest).collect();
+    let other_blobs = image
+        .others
+        .iter()
+        .flat_map(|variant| &variant.blobs)
+        .filter(|(digest, _)| seen_digests.insert(*digest));
+    let blobs: Vec<(Digest, u64)> = image.blobs.iter().chain(other_blobs).copied().collect();
+    let blob_entries = blobs.iter().enumerate().map(|(position, (digest, size))| {
         let mut blob = json!({"digest": digest.to_string(), "size": size});
         ImageBlob::edit_json(&mut blob).is_elsewhere().set_or_omit(position >= image.blobs.len());
         blob
@@ -394,7 +406,7 @@ fn spec_of(reference: &str, image: &Loaded, is_built: bool) -> (Value, Vec<(Dige
 
     let size: u64 = image.blobs.iter().map(|(_, size)| size).sum();
     let mut spec = json!({
-        "reference": reference, "digest": image.manifest.to_string(), "size": size, "blobs": listed.collect::<Value>(),
+        "reference": reference, "digest": image.manifest.to_string(), "size": size, "blobs": blob_entries.collect::<Value>(),
     });
     if let Some(index) = &image.index {
         ImageSpec::edit_json(&mut spec).index().set(&index.to_string());
@@ -428,20 +440,20 @@ async fn record(
 
 /// Records an image under a further name.
 pub async fn tag(store: &Store, image: &Object, reference: &str) -> Result<Object, ImageError> {
-    let (key, tagged) = with_name(image, reference);
-    store.transact(TransactionBuilder::new().put(&key, tagged.to_vec()).build(), None).await?;
-    Ok(tagged)
+    let (key, new_record) = with_name(image, reference);
+    store.transact(TransactionBuilder::new().put(&key, new_record.to_vec()).build(), None).await?;
+    Ok(new_record)
 }
 
 /// The key and the record of another name for an image.
 pub fn with_name(image: &Object, reference: &str) -> (String, Object) {
     let [name, _] = object_names(reference);
     let key = keys::object(images(), "", &name);
-    let mut tagged = image.clone().without_resource_version();
-    tagged.edit_meta().set_json(json!({
+    let mut new_record = image.clone().without_resource_version();
+    new_record.edit_meta().set_json(json!({
         "name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed()),
     }));
-    Image::edit(&mut tagged).spec().reference().set(reference);
+    Image::edit(&mut new_record).spec().reference().set(reference);
 
-    (key, tagged)
+    (key, new_record)
 }

@@ -38,6 +38,7 @@ struct NeededBlobs {
 }
 
 impl NeededBlobs {
+    /// Returns whether the blob is new.
     fn add(&mut self, digest: Digest, size: u64, is_manifest: bool, is_elsewhere: bool) -> bool {
         if self.seen.insert(digest, size).is_some() {
             return false;
@@ -62,22 +63,24 @@ impl Images {
         bytes: &[u8],
     ) -> Result<(Digest, Option<Digest>), DistributionError> {
         let digest = Digest::of(bytes);
-        if let ManifestName::Digest(declared) = name
-            && *declared != digest
+        if let ManifestName::Digest(declared_digest) = name
+            && *declared_digest != digest
         {
-            return Err(DistributionError::DigestMismatch { expected: *declared, got: digest });
+            return Err(DistributionError::DigestMismatch { expected: *declared_digest, got: digest });
         }
 
         let document = Document::parse(bytes, media_type)?;
         let view = self.objects.view(Freshness::Linearizable).await.map_err(|error| unavailable(&error))?;
         let mut entries = self.pushed_platforms(&view, repository, &document).await?;
-        let image = entries.first().and_then(|(_, image)| *image);
-        let needed = self.needed_blobs(&view, repository, (digest, bytes), image).await?;
+        let primary_image = entries.first().and_then(|(_, primary_image)| *primary_image);
+        let needed = self.needed_blobs(&view, repository, (digest, bytes), primary_image).await?;
 
+        // Store the manifest, and get every blob that it needs onto this node.
         let store = self.store.clone();
         let copy = bytes.to_vec();
-        let put = clock::blocking(move || store.put(&digest, copy.len() as u64, copy.as_slice())).await;
-        put.map_err(|error| unavailable(&error))?.map_err(|error| unavailable(&error))?;
+        let put_result =
+            clock::blocking(move || store.put(&digest, copy.len() as u64, copy.as_slice())).await;
+        put_result.map_err(|error| unavailable(&error))?.map_err(|error| unavailable(&error))?;
 
         for (blob, size) in &needed.seen {
             if !self.store.renew(blob) && !self.fetch_from_any_node(blob, *size).await {
@@ -88,15 +91,15 @@ impl Images {
 
         let mut blobs: Vec<(Digest, u64)> =
             needed.seen.iter().map(|(digest, size)| (*digest, *size)).collect();
-
         // The largest blob selects the second node, which may already have that layer from another image.
         blobs.sort_by_key(|(_, size)| Reverse(*size));
 
+        // Build the record's spec.
         let is_index = document.manifests().next().is_some();
-        let local = needed.blobs.iter().map(ImageBlob::new).filter(|blob| !blob.is_elsewhere());
-        let size: i64 = local.map(|blob| blob.size()).sum();
+        let primary_blobs = needed.blobs.iter().map(ImageBlob::new).filter(|blob| !blob.is_elsewhere());
+        let size: i64 = primary_blobs.map(|blob| blob.size()).sum();
         let mut spec = json!({
-            "digest": image.unwrap_or(digest).to_string(), "size": size, "blobs": needed.blobs,
+            "digest": primary_image.unwrap_or(digest).to_string(), "size": size, "blobs": needed.blobs,
         });
 
         if is_index {
@@ -109,6 +112,7 @@ impl Images {
         entries.extend(self.architecture(digest).await.map(|architecture| (architecture, Some(digest))));
         platforms::record(&mut spec, &view, entries);
 
+        // Replicate and record, again if a drain has made the holders insufficient meanwhile.
         let mut holders = Vec::new();
         loop {
             holders = place(self, &blobs, holders).await.map_err(|why| {
@@ -133,8 +137,8 @@ impl Images {
     ) -> Result<Vec<(String, Option<Digest>)>, DistributionError> {
         let mut architectures = ["amd64", "arm64"].map(String::from);
         let mut entries = Vec::new();
-        let wanted = platforms::cluster_architectures(view);
-        architectures.sort_by_key(|architecture| !wanted.contains(architecture));
+        let cluster_architectures = platforms::cluster_architectures(view);
+        architectures.sort_by_key(|architecture| !cluster_architectures.contains(architecture));
 
         for architecture in architectures {
             for image in index.images_for(&architecture).collect::<Vec<_>>() {
@@ -170,13 +174,13 @@ impl Images {
 
             let document = Document::parse(&bytes, "")?;
             for blob in document.blobs() {
-                let known = self.size_in(view, repository, &blob.digest);
-                let size = known
+                let known_size = self.size_in(view, repository, &blob.digest);
+                let size = known_size
                     .ok_or_else(|| DistributionError::MissingManifestBlob(blob.digest, repository.into()))?;
                 if size != blob.size {
-                    let declared = blob.size;
+                    let declared_size = blob.size;
                     return Err(DistributionError::InvalidManifest(format!(
-                        "{} has {size} bytes, not {declared}",
+                        "{} has {size} bytes, not {declared_size}",
                         blob.digest
                     )));
                 }
@@ -246,7 +250,7 @@ impl Images {
         repository: &str,
         name: &ManifestName,
     ) -> Result<Option<(Digest, Vec<u8>)>, DistributionError> {
-        let found = self.catalog.query(view, |index| {
+        let digest_and_size = self.catalog.query(view, |index| {
             let (key, digest) = index.find(repository, name)?;
             let is_image_lost = |key: &Key| record(view, key).is_some_and(|image| is_lost(&image));
             let is_tag = matches!(name, ManifestName::Tag(_));
@@ -259,15 +263,15 @@ impl Images {
             Some((digest, index.blob(repository, &digest)?.1))
         });
 
-        let Some((digest, size)) = found else { return Ok(None) };
+        let Some((digest, size)) = digest_and_size else { return Ok(None) };
         if !self.store.has(&digest) && !self.fetch_from_any_node(&digest, size).await {
             return Err(DistributionError::Unavailable(format!("no reachable node has {digest}")));
         }
 
         let store = self.store.clone();
-        let read =
+        let result =
             clock::blocking(move || store.document(&digest)).await.map_err(|error| unavailable(&error))?;
-        read.map(|bytes| Some((digest, bytes))).map_err(|error| unavailable(&error))
+        result.map(|bytes| Some((digest, bytes))).map_err(|error| unavailable(&error))
     }
 
     /// Records a name, and keeps its previous image by digest if nothing else references it. Deletes the
@@ -281,7 +285,7 @@ impl Images {
     ) -> Result<Revision, DistributionError> {
         // The manifest's own digest comes first.
         let manifests = ImageSpec::new(spec).blobs().filter(|blob| blob.is_manifest());
-        let included: Vec<Digest> = manifests.filter_map(|blob| blob.digest().parse().ok()).collect();
+        let included_digests: Vec<Digest> = manifests.filter_map(|blob| blob.digest().parse().ok()).collect();
         let mut attempts = Attempts::up_to(MAX_ATTEMPTS);
         while attempts.next().await.is_some() {
             let view =
@@ -289,24 +293,25 @@ impl Images {
             let reference = reference(repository, name);
             let image = image_object(&reference, spec, status);
             let key = keys::object(images(), "", image.name());
-            let mut plan = TransactionBuilder::new().put(&key, image.to_vec());
-            let before = view.get(key.as_bytes());
-            plan = plan.expect_unchanged(&key, before);
+            let mut transaction = TransactionBuilder::new().put(&key, image.to_vec());
+            let stored_entry = view.get(key.as_bytes());
+            transaction = transaction.expect_unchanged(&key, stored_entry);
 
             if let Some((digest_key, object)) =
-                self.digest_record(&view, repository, key.as_bytes(), &included)
+                self.digest_record(&view, repository, key.as_bytes(), &included_digests)
             {
-                plan = plan.put(&digest_key, object.to_vec());
+                transaction = transaction.put(&digest_key, object.to_vec());
             }
 
-            for obsolete in self.catalog.query(&view, |index| index.redundant_records(repository, &included))
+            for obsolete_key in
+                self.catalog.query(&view, |index| index.redundant_records(repository, &included_digests))
             {
-                if obsolete != key.as_bytes() {
-                    plan = plan.delete(&String::from_utf8_lossy(&obsolete));
+                if obsolete_key != key.as_bytes() {
+                    transaction = transaction.delete(&String::from_utf8_lossy(&obsolete_key));
                 }
             }
 
-            match self.cluster.store.transact(plan.build(), None).await {
+            match self.cluster.store.transact(transaction.build(), None).await {
                 Err(TransactError::CompareFailed { .. }) => {}
                 result => return result.map_err(|error| unavailable(&error)),
             }
@@ -321,7 +326,7 @@ impl Images {
         view: &View,
         repository: &str,
         key: &[u8],
-        included: &[Digest],
+        included_digests: &[Digest],
     ) -> Option<(String, Object)> {
         let old = record(view, &key.to_vec())?;
         let (digest, has_others) = self.catalog.query(view, |index| {
@@ -330,7 +335,10 @@ impl Images {
         })?;
 
         let has_subject = !Image::of(&old).spec().subject().is_empty();
-        if has_others || included.first() == Some(&digest) || (!has_subject && included.contains(&digest)) {
+        if has_others
+            || included_digests.first() == Some(&digest)
+            || (!has_subject && included_digests.contains(&digest))
+        {
             return None;
         }
 
@@ -349,8 +357,8 @@ impl Images {
         while attempts.next().await.is_some() {
             let view =
                 self.objects.view(Freshness::Linearizable).await.map_err(|error| unavailable(&error))?;
-            let plan = self.plan_deletion(&view, repository, name)?;
-            match self.cluster.store.transact(plan.build(), None).await {
+            let transaction = self.plan_deletion(&view, repository, name)?;
+            match self.cluster.store.transact(transaction.build(), None).await {
                 Err(TransactError::CompareFailed { .. }) => {}
                 result => return result.map(drop).map_err(|error| unavailable(&error)),
             }
@@ -365,25 +373,25 @@ impl Images {
         repository: &str,
         name: &ManifestName,
     ) -> Result<TransactionBuilder, DistributionError> {
-        let missing =
+        let not_found =
             || DistributionError::NoManifest { repository: repository.into(), reference: name_text(name) };
         let (key, digest) = self
             .catalog
             .query(view, |index| index.find(repository, name).map(|(key, digest)| (key.clone(), digest)))
-            .ok_or_else(missing)?;
+            .ok_or_else(not_found)?;
 
         // A concurrent push to the same name is not deleted.
-        let delete = |plan: TransactionBuilder, key: &Key| {
+        let delete = |transaction: TransactionBuilder, key: &Key| {
             let text = String::from_utf8_lossy(key);
-            plan.expect_unchanged(&text, view.get(key)).delete(&text)
+            transaction.expect_unchanged(&text, view.get(key)).delete(&text)
         };
-        let mut plan = TransactionBuilder::new();
+        let mut transaction = TransactionBuilder::new();
 
         match name {
             ManifestName::Tag(_) => {
-                plan = delete(plan, &key);
+                transaction = delete(transaction, &key);
                 if let Some((digest_key, object)) = self.digest_record(view, repository, &key, &[]) {
-                    plan = plan.put(&digest_key, object.to_vec());
+                    transaction = transaction.put(&digest_key, object.to_vec());
                 }
             }
             ManifestName::Digest(_) => {
@@ -395,11 +403,11 @@ impl Images {
                     )));
                 }
 
-                plan = records.iter().fold(plan, delete);
+                transaction = records.iter().fold(transaction, delete);
             }
         }
 
-        Ok(plan)
+        Ok(transaction)
     }
 }
 

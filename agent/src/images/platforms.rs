@@ -23,10 +23,12 @@ pub fn cluster_architectures(view: &View) -> Vec<String> {
 
     let prefix = keys::prefix(Node::KIND, None);
     let nodes = view.prefix(prefix.as_bytes(), None).filter_map(read_object);
-    let reported = nodes.map(|node| Node::of(&node).status().node_info().architecture().to_string());
-    let all: std::collections::BTreeSet<String> = reported.chain([ARCHITECTURE.into()]).collect();
+    let node_architectures =
+        nodes.map(|node| Node::of(&node).status().node_info().architecture().to_string());
+    let architectures: std::collections::BTreeSet<String> =
+        node_architectures.chain([ARCHITECTURE.into()]).collect();
 
-    all.into_iter().filter(|architecture| !architecture.is_empty()).collect()
+    architectures.into_iter().filter(|architecture| !architecture.is_empty()).collect()
 }
 
 /// Records architectures and their manifests in an image's spec, if the cluster's version allows it.
@@ -55,13 +57,14 @@ pub fn manifest(image: &Object) -> &str {
 }
 
 fn native_manifest(image: &Object) -> Option<&str> {
-    let found = entries(image).into_iter().find(|(architecture, _)| *architecture == ARCHITECTURE);
-    found.map(|(_, digest)| digest).filter(|digest| !digest.is_empty())
+    let entry = entries(image).into_iter().find(|(architecture, _)| *architecture == ARCHITECTURE);
+    entry.map(|(_, digest)| digest).filter(|digest| !digest.is_empty())
 }
 
 /// Whether the image's index may offer a manifest for this architecture that the record lacks.
 pub fn is_pending(image: &Object, architecture: &str) -> bool {
-    has_index(image) && entries(image).iter().all(|(known, _)| *known != architecture)
+    has_index(image)
+        && entries(image).iter().all(|(recorded_architecture, _)| *recorded_architecture != architecture)
 }
 
 fn has_index(image: &Object) -> bool {
@@ -83,11 +86,12 @@ pub fn mismatch(image: &Object) -> Option<ImageError> {
         return None;
     }
 
-    let present = entries(image).into_iter().filter(|(_, digest)| !digest.is_empty());
-    let present: Vec<&str> = present.map(|(architecture, _)| architecture).collect();
+    let available_architectures = entries(image).into_iter().filter(|(_, digest)| !digest.is_empty());
+    let available_architectures: Vec<&str> =
+        available_architectures.map(|(architecture, _)| architecture).collect();
     let reference = Image::of(image).spec().reference().into();
 
-    Some(ImageError::WrongPlatform { reference, present: present.join(", ") })
+    Some(ImageError::WrongPlatform { reference, present: available_architectures.join(", ") })
 }
 
 #[cfg(test)]
@@ -96,16 +100,16 @@ mod tests {
 
     #[test]
     fn node_uses_the_manifest_of_its_architecture() {
-        let image = |index: &str, own: &[Value]| {
-            let platforms = [&[json!({"architecture": "s390x", "digest": "first"})], own].concat();
+        let image = |index: &str, native_entry: &[Value]| {
+            let platforms = [&[json!({"architecture": "s390x", "digest": "first"})], native_entry].concat();
             Object(json!({"spec": {"digest": "first", "index": index, "platforms": platforms}}))
         };
         let state = |image: Object| {
             let manifest = manifest(&image).to_string();
             (manifest, is_pending(&image, ARCHITECTURE), check(&image).is_ok(), mismatch(&image).is_some())
         };
-        let own = json!({"architecture": ARCHITECTURE, "digest": "own"});
-        assert_eq!(state(image("i", &[own])), ("own".into(), false, true, false));
+        let native_entry = json!({"architecture": ARCHITECTURE, "digest": "own"});
+        assert_eq!(state(image("i", &[native_entry])), ("own".into(), false, true, false));
         assert_eq!(state(image("i", &[])), ("first".into(), true, false, true));
 
         let not_offered = json!({"architecture": ARCHITECTURE});

@@ -31,21 +31,23 @@ impl Images {
         &self,
         image: &Object,
         namespace: &str,
-        keys: &[Credential],
+        credentials: &[Credential],
     ) -> Result<(), String> {
         let spec = Image::of(image).spec();
         let name = parse_name(spec.reference()).map_err(|error| error.to_string())?;
 
         let digest = if spec.index().is_empty() { spec.digest() } else { spec.index() };
-        let exact = parse_name(&format!("{}/{}@{digest}", name.registry(), name.path()));
-        let exact = exact.map_err(|error| error.to_string())?;
-        let request = async { Registry::new(&exact, Path::new(CONFIG_DIRECTORY), keys)?.digest().await };
+        let digest_reference = parse_name(&format!("{}/{}@{digest}", name.registry(), name.path()));
+        let digest_reference = digest_reference.map_err(|error| error.to_string())?;
+        let request = async {
+            Registry::new(&digest_reference, Path::new(CONFIG_DIRECTORY), credentials)?.digest().await
+        };
         let response = tokio::time::timeout(TIMEOUT, request).await;
         response
             .map_err(|_| "the registry did not respond".to_string())?
             .map_err(|error| error.to_string())?;
 
-        let add = |current: &Object| {
+        let add_namespace = |current: &Object| {
             let mut current = current.clone();
             let is_same = Image::of(&current).spec().digest() == spec.digest();
             if is_same
@@ -61,7 +63,7 @@ impl Images {
 
         // If this fails, the namespace's next pod asks the registry again.
         let target = Target { kind: Image::KIND, namespace: "", name: image.name() };
-        if let Err(error) = self.objects.change(target, WriteOptions::default(), add).await {
+        if let Err(error) = self.objects.change(target, WriteOptions::default(), add_namespace).await {
             debug!(image = image.name(), %error, "cannot record access to a private image");
         }
 

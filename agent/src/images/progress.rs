@@ -35,15 +35,15 @@ impl Progress {
     /// Starts tracking these layers. `exists` selects those that need no transfer.
     pub fn begin(&self, layers: &[(Digest, u64)], exists: impl Fn(&Digest) -> bool) {
         let stage = |digest| if exists(digest) { Stage::Exists } else { Stage::Waiting };
-        let all = layers.iter().map(|(digest, size)| Layer {
+        let tracked_layers = layers.iter().map(|(digest, size)| Layer {
             digest: *digest,
             size: *size,
             stage: stage(digest),
             transferred: Arc::default(),
         });
 
-        let mut seen = BTreeSet::new();
-        *self.layers() = all.filter(|layer| seen.insert(layer.digest)).collect();
+        let mut seen_digests = BTreeSet::new();
+        *self.layers() = tracked_layers.filter(|layer| seen_digests.insert(layer.digest)).collect();
     }
 
     /// The counter of a layer's transferred bytes.
@@ -74,8 +74,8 @@ impl Progress {
                 Stage::Mounted(from) => ("there", Some(from)),
             };
 
-            let moved = layer.transferred.load(Ordering::Relaxed).min(layer.size);
-            json!({"digest": layer.digest.to_string(), "size": layer.size, "stage": stage, "from": from, "moved": moved})
+            let transferred_bytes = layer.transferred.load(Ordering::Relaxed).min(layer.size);
+            json!({"digest": layer.digest.to_string(), "size": layer.size, "stage": stage, "from": from, "moved": transferred_bytes})
         });
 
         report.collect()

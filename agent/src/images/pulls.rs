@@ -92,8 +92,8 @@ impl Pulls {
     }
 
     fn is_unresponsive(&self, registry: &str) -> bool {
-        let silent = self.unresponsive.lock();
-        silent.get(registry).is_some_and(|until| clock::millis() < *until)
+        let unresponsive_registries = self.unresponsive.lock();
+        unresponsive_registries.get(registry).is_some_and(|until| clock::millis() < *until)
     }
 }
 
@@ -102,8 +102,8 @@ impl Images {
     pub async fn pull(self: &Arc<Self>, pull_request: &PullRequest) -> Result<Object, ImageError> {
         let cluster = &self.cluster;
         let not_pulled = |why: String| {
-            let of_podman = podman_name_hint(&cluster.store.view(), &pull_request.reference);
-            let why = of_podman.map_or(why.clone(), |error| format!("{error}; {why}"));
+            let podman_hint = podman_name_hint(&cluster.store.view(), &pull_request.reference);
+            let why = podman_hint.map_or(why.clone(), |error| format!("{error}; {why}"));
             ImageError::NotPulled { reference: pull_request.reference.clone(), why }
         };
 
@@ -116,7 +116,7 @@ impl Images {
             return existing.ok_or_else(|| not_pulled("the image is not in the cluster's registry".into()));
         }
 
-        let chosen = puller(cluster, &pull_request.reference);
+        let chosen_node = puller(cluster, &pull_request.reference);
         // A registry on the loopback interface is this node's own.
         let host = reference.registry().rsplit_once(':').map_or(reference.registry(), |(host, _)| host);
         let is_local = host == "localhost"
@@ -125,9 +125,9 @@ impl Images {
                 .parse::<std::net::IpAddr>()
                 .is_ok_and(|address| address.is_loopback());
 
-        if chosen != cluster.me() && !is_local && cluster.store.view().version() >= features::PULLS {
+        if chosen_node != cluster.me() && !is_local && cluster.store.view().version() >= features::PULLS {
             let request = Request::Pull(serde_json::to_vec(pull_request).unwrap_or_default());
-            match cluster.mesh.request_bulk(chosen, request).await {
+            match cluster.mesh.request_bulk(chosen_node, request).await {
                 Ok(Response::Pulled(image)) => {
                     return serde_json::from_slice(&image)
                         .map(Object)
@@ -137,17 +137,18 @@ impl Images {
                 // The cause may be that node's network or its hosts.toml.
                 // A mere update check can wait.
                 Ok(Response::NotPulled { why, .. }) if pull_request.refresh => {
-                    let node = cluster.roster.all().into_iter().find(|member| member.node_id() == chosen);
-                    let node = node.map_or_else(|| chosen.to_string(), |member| member.name.clone());
+                    let node =
+                        cluster.roster.all().into_iter().find(|member| member.node_id() == chosen_node);
+                    let node = node.map_or_else(|| chosen_node.to_string(), |member| member.name.clone());
                     return Err(not_pulled(format!("{why} (attempted on node {node})")));
                 }
                 other => {
-                    debug!(first = %chosen, ?other, "the chosen node cannot pull the image: pulling it on this node")
+                    debug!(first = %chosen_node, ?other, "the chosen node cannot pull the image: pulling it on this node")
                 }
             }
         }
 
-        self.pull_here(pull_request).await.map_err(|refusal| not_pulled(refusal.message))
+        self.pull_here(pull_request).await.map_err(|failure| not_pulled(failure.message))
     }
 
     /// The progress of a pull that this node waits for, on whichever node runs it; null if none does.
@@ -159,14 +160,17 @@ impl Images {
 
         let pull_request = PullRequest { reference, ..pull_request.clone() };
         let key = pull_request.key();
-        let chosen = puller(cluster, &pull_request.reference);
+        let chosen_node = puller(cluster, &pull_request.reference);
 
-        let local = self.progress_of(&key);
-        if !local.is_null() || chosen == cluster.me() || cluster.store.view().version() < features::PULLS {
-            return local;
+        let local_progress = self.progress_of(&key);
+        if !local_progress.is_null()
+            || chosen_node == cluster.me()
+            || cluster.store.view().version() < features::PULLS
+        {
+            return local_progress;
         }
 
-        match cluster.mesh.request(chosen, Request::PullProgress(key)).await {
+        match cluster.mesh.request(chosen_node, Request::PullProgress(key)).await {
             Ok(Response::PullProgress(report)) => serde_json::from_slice(&report).unwrap_or_default(),
             _ => Value::Null,
         }
@@ -186,35 +190,43 @@ impl Images {
 
         match self.pull_here(&pull_request).await {
             Ok(image) => Response::Pulled(image.to_vec()),
-            Err(PullFailure { message: why, is_permanent: settled }) => Response::NotPulled { why, settled },
+            Err(PullFailure { message: why, is_permanent }) => {
+                Response::NotPulled { why, settled: is_permanent }
+            }
         }
     }
 
     /// Starts a pull, or joins an identical one. It continues even if all callers are cancelled.
     async fn pull_here(self: &Arc<Self>, pull_request: &PullRequest) -> Result<Object, PullFailure> {
         let key = pull_request.key();
-        let mut ended = {
+        let mut outcome_receiver = {
             let mut running = self.pulls.running.lock();
-            let joined = running.get(&key).map(|running| running.ended.clone());
-            joined.filter(|ended| ended.has_changed().is_ok()).unwrap_or_else(|| {
-                let (sender, ended) = watch::channel(None);
-                let progress = Arc::<Progress>::default();
-                running.insert(key.clone(), RunningPull { ended: ended.clone(), progress: progress.clone() });
+            let existing_receiver = running.get(&key).map(|running| running.ended.clone());
+            existing_receiver
+                .filter(|outcome_receiver| outcome_receiver.has_changed().is_ok())
+                .unwrap_or_else(|| {
+                    let (sender, outcome_receiver) = watch::channel(None);
+                    let progress = Arc::<Progress>::default();
+                    running.insert(
+                        key.clone(),
+                        RunningPull { ended: outcome_receiver.clone(), progress: progress.clone() },
+                    );
 
-                let images = self.clone();
-                let pull_request = pull_request.clone();
-                clock::spawn(async move {
-                    let outcome = images.pull_now(&pull_request, &progress).await;
-                    let mut running = images.pulls.running.lock();
-                    running.remove(&key);
-                    sender.send_replace(Some(outcome));
-                });
+                    let images = self.clone();
+                    let pull_request = pull_request.clone();
+                    clock::spawn(async move {
+                        let outcome = images.pull_now(&pull_request, &progress).await;
+                        let mut running = images.pulls.running.lock();
+                        running.remove(&key);
+                        sender.send_replace(Some(outcome));
+                    });
 
-                ended
-            })
+                    outcome_receiver
+                })
         };
 
-        let outcome = ended.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
+        let outcome =
+            outcome_receiver.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
         outcome.unwrap_or_else(|| {
             Err(PullFailure { message: "the pull was interrupted".into(), is_permanent: false })
         })
@@ -223,9 +235,9 @@ impl Images {
     async fn pull_now(&self, pull_request: &PullRequest, progress: &Progress) -> Result<Object, PullFailure> {
         let cluster = &self.cluster;
         let existing = find(&cluster.store.view(), &pull_request.reference);
-        let mut wanted = platforms::cluster_architectures(&cluster.store.view());
+        let mut architectures = platforms::cluster_architectures(&cluster.store.view());
         let is_complete = existing.as_ref().is_some_and(|existing| {
-            !wanted.iter().any(|architecture| platforms::is_pending(existing, architecture))
+            !architectures.iter().any(|architecture| platforms::is_pending(existing, architecture))
         });
 
         let reference = parse_name(&pull_request.reference).map_err(permanent_failure)?;
@@ -241,8 +253,8 @@ impl Images {
         };
 
         // Keeps the image's ID.
-        let first = existing.as_ref().map(|existing| platforms::entries(existing)[0].0);
-        wanted.sort_by_key(|architecture| Some(architecture.as_str()) != first);
+        let primary_architecture = existing.as_ref().map(|existing| platforms::entries(existing)[0].0);
+        architectures.sort_by_key(|architecture| Some(architecture.as_str()) != primary_architecture);
 
         let host = reference.registry().to_string();
         if existing.is_some() && !pull_request.typed && self.pulls.is_unresponsive(&host) {
@@ -256,7 +268,7 @@ impl Images {
             return Err(PullFailure { message: why.clone(), is_permanent: true });
         }
 
-        let pulled = async {
+        let download = async {
             let registry = Registry::new(&source, Path::new(CONFIG_DIRECTORY), &pull_request.keys)?;
             // An image without a reachable copy is downloaded again, even if its tag has not moved.
             if let Some(existing) = existing.filter(|existing| is_complete && is_held(cluster, existing))
@@ -266,32 +278,39 @@ impl Images {
             }
 
             let started_ms = clock::millis();
-            let found = registry.find(&wanted).await?;
-            let blobs: Vec<_> = found.iter().flat_map(|found| found.blobs.clone()).collect();
+            let resolved = registry.find(&architectures).await?;
+            let blobs: Vec<_> = resolved.iter().flat_map(|resolved| resolved.blobs.clone()).collect();
             check_space(&cluster.config.data, &blobs)?;
 
             // Each manifest's first blob is its config, not a layer.
-            let layers: Vec<_> = found.iter().flat_map(|found| found.blobs.iter().skip(1).copied()).collect();
+            let layers: Vec<_> =
+                resolved.iter().flat_map(|resolved| resolved.blobs.iter().skip(1).copied()).collect();
             progress.begin(&layers, |digest| self.store.has(digest));
 
-            let mut others = Vec::new();
-            for found in found {
-                others.push(self.download_image(&registry, found, progress).await?);
+            let mut loaded_images = Vec::new();
+            for resolved in resolved {
+                loaded_images.push(self.download_image(&registry, resolved, progress).await?);
             }
 
-            let first = others.remove(0);
-            let loaded = Loaded { others, ..first };
+            let primary_image = loaded_images.remove(0);
+            let loaded = Loaded { others: loaded_images, ..primary_image };
             let pulled_by = pull_request.namespace.as_deref().filter(|_| registry.has_credentials());
-            let image =
-                replicate_and_record_with(self, &reference.to_string(), &loaded, false, &wanted, pulled_by)
-                    .await?;
+            let image = replicate_and_record_with(
+                self,
+                &reference.to_string(),
+                &loaded,
+                false,
+                &architectures,
+                pulled_by,
+            )
+            .await?;
             info!(image = %reference, took_ms = clock::millis() - started_ms, "pulled");
 
             Ok(image)
         };
 
-        pulled.await.map_err(|error: PullError| {
-            let settled = matches!(&error, PullError::Registry(error) if error.is_same_on_every_node());
+        download.await.map_err(|error: PullError| {
+            let is_permanent = matches!(&error, PullError::Registry(error) if error.is_same_on_every_node());
             if let PullError::Registry(error) = &error
                 && let Some(pause) = error.retry_after()
             {
@@ -299,12 +318,12 @@ impl Images {
                 self.pulls.paused().insert(pull_request.key(), (until, error.to_string()));
             }
 
-            if !settled {
-                let mut silent = self.pulls.unresponsive.lock();
-                silent.insert(host, clock::millis() + UNRESPONSIVE_BACKOFF_MS);
+            if !is_permanent {
+                let mut unresponsive_registries = self.pulls.unresponsive.lock();
+                unresponsive_registries.insert(host, clock::millis() + UNRESPONSIVE_BACKOFF_MS);
             }
 
-            PullFailure { message: error.to_string(), is_permanent: settled }
+            PullFailure { message: error.to_string(), is_permanent }
         })
     }
 
@@ -312,23 +331,28 @@ impl Images {
     async fn download_image(
         &self,
         registry: &Registry,
-        found: ResolvedImage,
+        resolved_image: ResolvedImage,
         progress: &Progress,
     ) -> Result<Loaded, PullError> {
-        let missing: BTreeSet<(Digest, u64)> =
-            found.blobs.iter().copied().filter(|(digest, _)| !self.store.has(digest)).collect();
-        stream::iter(missing.into_iter().map(Ok))
+        let missing_blobs: BTreeSet<(Digest, u64)> =
+            resolved_image.blobs.iter().copied().filter(|(digest, _)| !self.store.has(digest)).collect();
+        stream::iter(missing_blobs.into_iter().map(Ok))
             .try_for_each_concurrent(CONCURRENT_BLOBS, |blob| self.download_blob(registry, blob, progress))
             .await?;
 
         let store = self.store.clone();
-        let manifest = found.manifest;
-        let size = found.document.len() as u64;
-        let put = clock::blocking(move || store.put(&manifest, size, found.document.as_slice()));
-        put.await.map_err(|error| PullError::Store(error.to_string()))?.map_err(store_error)?;
+        let manifest = resolved_image.manifest;
+        let size = resolved_image.document.len() as u64;
+        let put_task =
+            clock::blocking(move || store.put(&manifest, size, resolved_image.document.as_slice()));
+        put_task.await.map_err(|error| PullError::Store(error.to_string()))?.map_err(store_error)?;
 
-        let blobs = std::iter::once((manifest, size)).chain(found.blobs).collect();
-        Ok(Loaded { index: found.index, architecture: found.architecture, ..Loaded::new(manifest, blobs) })
+        let blobs = std::iter::once((manifest, size)).chain(resolved_image.blobs).collect();
+        Ok(Loaded {
+            index: resolved_image.index,
+            architecture: resolved_image.architecture,
+            ..Loaded::new(manifest, blobs)
+        })
     }
 
     async fn download_blob(
@@ -340,17 +364,18 @@ impl Images {
         let (sender, writer) = self.writer(digest, size);
         progress.set_stage(&digest, Stage::Transferring);
 
-        let downloaded = registry.download_blob(&digest, size, &sender, &progress.counter(&digest)).await;
+        let download_result =
+            registry.download_blob(&digest, size, &sender, &progress.counter(&digest)).await;
         drop(sender);
 
         let store_failed = |reason| {
             PullError::Store(format!("cannot store the image from registry {}: {reason}", registry.name()))
         };
-        let written = finish_write(writer, size).await.map_err(store_failed);
+        let write_result = finish_write(writer, size).await.map_err(store_failed);
 
         // A failed download is the cause of a failed write, so it is reported first.
-        downloaded?;
-        written?;
+        download_result?;
+        write_result?;
         progress.set_stage(&digest, Stage::Done);
 
         Ok(())
@@ -394,7 +419,8 @@ fn permanent_failure(error: ImageError) -> PullFailure {
 /// The node that pulls an image. All callers choose the same one among those that take new copies.
 fn puller(cluster: &Cluster, reference: &str) -> NodeId {
     let nodes = nodes_now(cluster);
-    let eligible = nodes.0.iter().filter(|(name, _)| nodes.accepts_copies(name));
-    let first = eligible.min_by_key(|(name, _)| Sha256::digest(format!("{name}{reference}")).to_vec());
-    first.map_or(cluster.me(), |(_, node)| node.id)
+    let eligible_nodes = nodes.0.iter().filter(|(name, _)| nodes.accepts_copies(name));
+    let best_node =
+        eligible_nodes.min_by_key(|(name, _)| Sha256::digest(format!("{name}{reference}")).to_vec());
+    best_node.map_or(cluster.me(), |(_, node)| node.id)
 }

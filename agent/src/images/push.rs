@@ -43,52 +43,53 @@ impl Images {
         &self,
         image: &Object,
         reference: &Reference,
-        keys: &[Credential],
+        credentials: &[Credential],
         progress: &Progress,
     ) -> Result<Pushed, ImageError> {
         if reference.registry() == OWN_REGISTRY {
-            let all = blobs_of(image)?;
-            let root =
-                index_of(image, &all).map_or_else(|| parse_digest(Image::of(image).spec().digest()), Ok)?;
-            let size = all.iter().find(|(digest, _)| *digest == root).map_or(0, |(_, size)| *size);
+            let image_blobs = blobs_of(image)?;
+            let root = index_of(image, &image_blobs)
+                .map_or_else(|| parse_digest(Image::of(image).spec().digest()), Ok)?;
+            let size = image_blobs.iter().find(|(digest, _)| *digest == root).map_or(0, |(_, size)| *size);
             return Ok(Pushed { digest: root, size });
         }
 
         let Payload { manifests, blobs } = self.payload(image).await?;
+        // The first blob is a config, not a layer.
         progress.begin(blobs.get(1..).unwrap_or_default(), |_| false);
 
-        let failed = |error: RegistryError| ImageError::NotPushed(error.to_string());
-        let mut neighbours = mount_sources(&self.cluster.store.view(), reference);
-        neighbours.retain(|digest, _| blobs.iter().any(|(needed, _)| needed == digest));
+        let push_error = |error: RegistryError| ImageError::NotPushed(error.to_string());
+        let mut source_repositories = mount_sources(&self.cluster.store.view(), reference);
+        source_repositories.retain(|digest, _| blobs.iter().any(|(needed, _)| needed == digest));
 
-        let others = neighbours.values().cloned().collect();
-        let registry =
-            Registry::for_push(reference, Path::new(CONFIG_DIRECTORY), keys, others).map_err(failed)?;
+        let repositories = source_repositories.values().cloned().collect();
+        let registry = Registry::for_push(reference, Path::new(CONFIG_DIRECTORY), credentials, repositories)
+            .map_err(push_error)?;
         self.fetch_missing(image, &blobs).await?;
 
         stream::iter(blobs.iter().map(Ok))
             .try_for_each_concurrent(CONCURRENT_BLOBS, |(digest, size)| {
-                let perhaps_of = neighbours.get(digest).map(String::as_str);
-                self.push_blob(&registry, (*digest, *size), perhaps_of, progress)
+                let mount_from = source_repositories.get(digest).map(String::as_str);
+                self.push_blob(&registry, (*digest, *size), mount_from, progress)
             })
             .await
-            .map_err(failed)?;
+            .map_err(push_error)?;
 
-        let (last, children) =
+        let (root_manifest, children) =
             manifests.split_last().ok_or_else(|| ImageError::Corrupted("the image is empty".into()))?;
-        for (digest, kind, document) in children {
-            registry.push_manifest(document, kind, Some(digest)).await.map_err(failed)?;
+        for (digest, media_type, document) in children {
+            registry.push_manifest(document, media_type, Some(digest)).await.map_err(push_error)?;
         }
 
-        let (digest, kind, document) = last;
-        registry.push_manifest(document, kind, None).await.map_err(failed)?;
+        let (digest, media_type, document) = root_manifest;
+        registry.push_manifest(document, media_type, None).await.map_err(push_error)?;
         Ok(Pushed { digest: *digest, size: document.len() as u64 })
     }
 
     /// The index with all its images if the cluster has them, or else only the image for this platform.
     async fn payload(&self, image: &Object) -> Result<Payload, ImageError> {
         let blobs = blobs_of(image)?;
-        let native = parse_digest(super::platforms::manifest(image))?;
+        let native_manifest = parse_digest(super::platforms::manifest(image))?;
 
         if let Some(index) = index_of(image, &blobs)
             && let Some(payload) = self.gather(image, index, &blobs).await?
@@ -96,8 +97,8 @@ impl Images {
             return Ok(payload);
         }
 
-        let single = self.gather(image, native, &blobs).await?;
-        single.ok_or_else(|| ImageError::Corrupted("the image's manifest is missing".into()))
+        let native_payload = self.gather(image, native_manifest, &blobs).await?;
+        native_payload.ok_or_else(|| ImageError::Corrupted("the image's manifest is missing".into()))
     }
 
     /// A manifest and everything that it references, if all of that is among the image's blobs.
@@ -105,22 +106,22 @@ impl Images {
         &self,
         image: &Object,
         root: Digest,
-        all: &[(Digest, u64)],
+        image_blobs: &[(Digest, u64)],
     ) -> Result<Option<Payload>, ImageError> {
         let mut manifests = Vec::new();
         let mut blobs = Vec::new();
         let mut seen = BTreeSet::new();
         let mut queue = VecDeque::from([root]);
         while let Some(digest) = queue.pop_front() {
-            if !all.iter().any(|(blob, _)| *blob == digest) {
+            if !image_blobs.iter().any(|(blob, _)| *blob == digest) {
                 return Ok(None);
             }
 
             let [bytes] = self.documents(image, [digest]).await?;
             let document =
                 Document::parse(&bytes, "").map_err(|why| ImageError::Corrupted(why.to_string()))?;
-            let new = document.blobs().filter(|blob| seen.insert(blob.digest));
-            blobs.extend(new.map(|blob| (blob.digest, blob.size)));
+            let new_blobs = document.blobs().filter(|blob| seen.insert(blob.digest));
+            blobs.extend(new_blobs.map(|blob| (blob.digest, blob.size)));
 
             let children = document.manifests().filter(|manifest| seen.insert(manifest.digest));
             queue.extend(children.map(|manifest| manifest.digest));
@@ -135,14 +136,14 @@ impl Images {
         &self,
         registry: &Registry,
         (digest, size): (Digest, u64),
-        perhaps_of: Option<&str>,
+        mount_from: Option<&str>,
         progress: &Progress,
     ) -> Result<(), RegistryError> {
         let sent = progress.counter(&digest);
         progress.set_stage(&digest, Stage::Transferring);
 
         let open = || self.store.read(&digest).map_err(std::io::Error::other);
-        let blob = Blob { digest, size, mount_from: perhaps_of, open: &open, sent: &sent };
+        let blob = Blob { digest, size, mount_from, open: &open, sent: &sent };
         let stage = match registry.push_blob(&blob).await? {
             PushOutcome::Uploaded => Stage::Done,
             PushOutcome::AlreadyExists => Stage::Exists,
@@ -162,16 +163,16 @@ fn index_of(image: &Object, blobs: &[(Digest, u64)]) -> Option<Digest> {
 
 /// The other images of the same registry from which a blob may be mounted.
 fn mount_sources(view: &View, reference: &Reference) -> BTreeMap<Digest, String> {
-    let mut found = BTreeMap::new();
+    let mut sources = BTreeMap::new();
     for entry in view.prefix(keys::prefix(images(), None).as_bytes(), None) {
         let Some(image) = read_object(entry) else { continue };
-        let Ok(other) = Reference::parse(Image::of(&image).spec().reference()) else { continue };
+        let Ok(other_reference) = Reference::parse(Image::of(&image).spec().reference()) else { continue };
 
-        if other.registry() == reference.registry() && other.path() != reference.path() {
+        if other_reference.registry() == reference.registry() && other_reference.path() != reference.path() {
             let blobs = blobs_of(&image).unwrap_or_default();
-            found.extend(blobs.into_iter().map(|(digest, _)| (digest, other.path().to_string())));
+            sources.extend(blobs.into_iter().map(|(digest, _)| (digest, other_reference.path().to_string())));
         }
     }
 
-    found
+    sources
 }

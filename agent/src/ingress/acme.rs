@@ -39,8 +39,8 @@ fn desired_certificates(
     view: &View,
 ) -> BTreeMap<(String, String), DesiredCertificate> {
     let mut certificates = BTreeMap::new();
-    let served = |object: &&Object| !Ingress::of(object).status().load_balancer().ingress().is_empty();
-    for ingress in ingresses.all_served().into_iter().filter(served) {
+    let has_address = |object: &&Object| !Ingress::of(object).status().load_balancer().ingress().is_empty();
+    for ingress in ingresses.all_served().into_iter().filter(has_address) {
         let Some((kind, name)) = api::ingress::issuer(ingress) else { continue };
         let kind = api::certificates::issuer_kind(kind);
         let issuer = issuer_settings(ingress, kind, name, view);
@@ -48,12 +48,13 @@ fn desired_certificates(
             continue;
         }
 
-        let listed = Ingress::of(ingress).spec().tls();
-        let absent = listed.is_empty().then_some(IngressTLS::new(&Value::Null));
-        for tls in listed.chain(absent) {
+        let tls_entries = Ingress::of(ingress).spec().tls();
+        // Without `spec.tls`, an empty entry makes the task report what is missing.
+        let empty_entry = tls_entries.is_empty().then_some(IngressTLS::new(&Value::Null));
+        for tls in tls_entries.chain(empty_entry) {
             let identity =
                 json!({"namespace": ingress.namespace(), "name": ingress.name(), "uid": ingress.uid()});
-            let new = DesiredCertificate {
+            let new_certificate = DesiredCertificate {
                 ingress: Object(json!({"metadata": identity})),
                 secret: tls.secret_name().into(),
                 names: BTreeSet::new(),
@@ -61,7 +62,9 @@ fn desired_certificates(
                 retry: String::new(),
             };
 
-            let desired = certificates.entry((ingress.namespace().into(), new.secret.clone())).or_insert(new);
+            let desired = certificates
+                .entry((ingress.namespace().into(), new_certificate.secret.clone()))
+                .or_insert(new_certificate);
             desired.names.extend(tls.hosts().map(String::from));
             desired.retry += ingress.annotation(ACME_RETRY).unwrap_or("");
         }
@@ -114,34 +117,38 @@ fn reconcile_tasks<K: Ord, T: Clone + PartialEq>(
 pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
     let mut leadership = cluster.store.leadership();
     let mut ingresses = Ingresses::matching(|object| api::ingress::issuer(object).is_some());
-    while let Ok(Some(epoch)) = leadership.wait_for(|now| now.epoch.is_some()).await.map(|now| now.epoch) {
+    while let Ok(Some(epoch)) =
+        leadership.wait_for(|current| current.epoch.is_some()).await.map(|current| current.epoch)
+    {
         let kinds = [ISSUERS[0], ISSUERS[1], Certificate::KIND];
         let mut changes = cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&kinds);
         changes.set_keys(kinds.map(|kind| api::definitions::key(kind.group, kind.plural)));
 
         let leader = Arc::new(Leader::new(cluster.clone(), objects.clone(), epoch));
-        let mut ordering = BTreeMap::new();
-        let mut signing = BTreeMap::new();
+        let mut acme_tasks = BTreeMap::new();
+        let mut signing_tasks = BTreeMap::new();
         loop {
             let view = changes.view();
             ingresses.follow(&view);
 
-            let mut ordered = desired_certificates(&ingresses, &view);
-            let signed = signed::desired(&ingresses.all_served(), &view);
+            let mut acme_certificates = desired_certificates(&ingresses, &view);
+            let signed_certificates = signed::desired(&ingresses.all_served(), &view);
             drop(view);
 
-            for secret in signed.values().filter_map(signed::Desired::claim) {
-                ordered.remove(&secret);
+            for secret in signed_certificates.values().filter_map(signed::Desired::claim) {
+                acme_certificates.remove(&secret);
             }
 
-            reconcile_tasks(&mut ordering, ordered, |desired| {
+            reconcile_tasks(&mut acme_tasks, acme_certificates, |desired| {
                 spawn(certificate::maintain(leader.clone(), desired))
             });
-            reconcile_tasks(&mut signing, signed, |desired| spawn(signed::maintain(leader.clone(), desired)));
+            reconcile_tasks(&mut signing_tasks, signed_certificates, |desired| {
+                spawn(signed::maintain(leader.clone(), desired))
+            });
 
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
-                _ = leadership.wait_for(|now| now.epoch != Some(epoch)) => break,
+                _ = leadership.wait_for(|current| current.epoch != Some(epoch)) => break,
             }
         }
     }

@@ -48,45 +48,45 @@ impl Backends {
     /// Advances to this view. Returns the keys of the changed Services, or `None` if a node's health has changed.
     pub fn follow(&mut self, view: &View, suspected: BTreeSet<String>) -> Option<BTreeSet<Key>> {
         let mut affects_all = std::mem::replace(&mut self.suspected, suspected) != self.suspected;
-        let mut changed = BTreeSet::new();
+        let mut changed_services = BTreeSet::new();
         self.unhealthy.follow(view, |_, _, _| affects_all = true);
-        self.services.follow(view, |key, _, _| changed.extend([key.clone()]));
+        self.services.follow(view, |key, _, _| changed_services.extend([key.clone()]));
         self.slices.follow(view, |key, old, new| {
             if let Some(old) = old {
                 self.slices_of.remove(&(old.service.clone(), key.clone()));
             }
             self.slices_of.extend(new.map(|new| (new.service.clone(), key.clone())));
-            changed.extend(old.iter().chain(&new).map(|slice| slice.service.clone()));
+            changed_services.extend(old.iter().chain(&new).map(|slice| slice.service.clone()));
         });
 
-        (!affects_all).then_some(changed)
+        (!affects_all).then_some(changed_services)
     }
 
     /// The address blocks of dead nodes.
     pub fn dead(&self, view: &View) -> Vec<api::prefix::Ipv4Net> {
-        let dead: Vec<_> = self
+        let dead_nodes: Vec<_> = self
             .unhealthy
             .all()
             .filter(|(_, health)| *health == Health::Dead)
             .map(|(name, _)| name)
             .collect();
-
-        if dead.is_empty() {
+        if dead_nodes.is_empty() {
             return Vec::new();
         }
 
         let networks = Networks::in_view(view);
         let members = roster::in_view(view);
-        let members = members.iter().filter(|member| dead.contains(&&member.name));
+        let members = members.iter().filter(|member| dead_nodes.contains(&&member.name));
 
         members.flat_map(|member| networks.all().filter_map(|network| network.block(member.block))).collect()
     }
 
-    /// The backend's endpoints, or why it can have none. Adds the keys of the Services that it reads to `read`.
-    pub fn endpoints(&self, backend: &Backend, read: &mut BTreeSet<Key>) -> Result<Endpoints, String> {
+    /// The backend's endpoints, or why it can have none. Adds the keys of the Services that it reads to `read_keys`.
+    pub fn endpoints(&self, backend: &Backend, read_keys: &mut BTreeSet<Key>) -> Result<Endpoints, String> {
         let (mut key, mut port, external_name) =
-            self.port(&backend.namespace, &backend.service, &backend.port, read)?;
+            self.port(&backend.namespace, &backend.service, &backend.port, read_keys)?;
         let protocol = backend.protocol.or_else(|| Protocol::named(port.app_protocol()?)).unwrap_or_default();
+        // An external name is either another Service of the cluster, or is dialed as it is.
         if !external_name.is_empty() {
             let number = if port.exists() { port.port().to_string() } else { backend.port.clone() };
             let cluster_name =
@@ -97,7 +97,7 @@ impl Backends {
                 return Ok(Endpoints { protocol, ready, lost: Vec::new() });
             };
 
-            (key, port, _) = self.port(namespace, name, &number, read)?;
+            (key, port, _) = self.port(namespace, name, &number, read_keys)?;
         }
 
         let mut tiers: BTreeMap<Tier, Vec<(String, u16)>> = BTreeMap::new();
@@ -111,13 +111,13 @@ impl Backends {
 
             for candidate in &slice.endpoints {
                 let address = (candidate.address.to_string(), *number);
-                let unhealthy = self.unhealthy.all().find(|(name, _)| *name == candidate.node);
-                if let Some((_, Health::Dead)) = unhealthy {
+                let node_health = self.unhealthy.all().find(|(name, _)| *name == candidate.node);
+                if let Some((_, Health::Dead)) = node_health {
                     lost.push(address);
                     continue;
                 }
 
-                let is_suspected = unhealthy.is_some() || self.suspected.contains(&candidate.node);
+                let is_suspected = node_health.is_some() || self.suspected.contains(&candidate.node);
                 tiers.entry(candidate.tier(is_suspected)).or_default().push(address);
             }
         }
@@ -135,27 +135,30 @@ impl Backends {
         &self,
         namespace: &str,
         name: &str,
-        wanted: &str,
-        read: &mut BTreeSet<Key>,
+        name_or_number: &str,
+        read_keys: &mut BTreeSet<Key>,
     ) -> Result<(Key, ServicePort<'_>, &str), String> {
         let key = keys::object(Service::KIND, namespace, name).into_bytes();
-        read.insert(key.clone());
+        read_keys.insert(key.clone());
 
         let (ports, external_name) = self
             .services
             .get(&key)
             .ok_or_else(|| format!("Service {name} not found in namespace {namespace}"))?;
         let is_wanted = |port: &ServicePort<'_>| {
-            let is_named = !wanted.is_empty() && port.name() == wanted;
-            port.protocol() != typed::Protocol::UDP && (is_named || wanted.parse::<i64>() == Ok(port.port()))
+            let is_named = !name_or_number.is_empty() && port.name() == name_or_number;
+            port.protocol() != typed::Protocol::UDP
+                && (is_named || name_or_number.parse::<i64>() == Ok(port.port()))
         };
-        let unlisted = (!external_name.is_empty()).then_some(ServicePort::new(&Value::Null));
-        let port = ports.iter().map(ServicePort::new).find(is_wanted).or(unlisted);
+        let unlisted_port = (!external_name.is_empty()).then_some(ServicePort::new(&Value::Null));
+        let port = ports.iter().map(ServicePort::new).find(is_wanted).or(unlisted_port);
 
         Ok((
             key,
             port.ok_or_else(|| {
-                format!("Service {name} has no port {wanted}: use a port of the Service, not of its pods")
+                format!(
+                    "Service {name} has no port {name_or_number}: use a port of the Service, not of its pods"
+                )
             })?,
             external_name,
         ))

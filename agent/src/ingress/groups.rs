@@ -106,12 +106,12 @@ impl Groups {
     }
 
     /// Advances the routes to this view. Returns whether any were rebuilt.
-    pub fn follow(&mut self, view: &View, opener: &Cipher) -> bool {
-        let mut changed = self.ingresses.follow(view);
-        let mut stale = self.with_changed_secrets(view);
-        stale.extend(changed.iter().flat_map(|key| self.readers_of(key)));
+    pub fn follow(&mut self, view: &View, cipher: &Cipher) -> bool {
+        let mut changed_keys = self.ingresses.follow(view);
+        let mut stale_groups = self.with_changed_secrets(view);
+        stale_groups.extend(changed_keys.iter().flat_map(|key| self.readers_of(key)));
 
-        changed.retain(|key| {
+        changed_keys.retain(|key| {
             match self.ingresses.unserved_reason(key) {
                 Some((reason, message)) => self.unserved.insert(key.clone(), (key.clone(), reason, message)),
                 None => self.unserved.remove(key),
@@ -119,22 +119,26 @@ impl Groups {
             self.ingresses.served(key).is_some()
         });
 
-        let hosts = changed.iter().filter_map(|key| self.ingresses.served(key)).flat_map(host_keys);
-        stale.extend(hosts.flat_map(|host| self.readers_of(&host)));
+        let hosts = changed_keys.iter().filter_map(|key| self.ingresses.served(key)).flat_map(host_keys);
+        stale_groups.extend(hosts.flat_map(|host| self.readers_of(&host)));
 
-        let has_changed = !stale.is_empty() || !changed.is_empty();
-        self.rebuild(stale, changed, view, opener);
+        let has_changed = !stale_groups.is_empty() || !changed_keys.is_empty();
+        self.rebuild(stale_groups, changed_keys, view, cipher);
         has_changed
     }
 
     /// Rebuilds the groups whose Secrets could not be decrypted.
-    pub fn unlock(&mut self, view: &View, opener: &Cipher) {
-        self.rebuild(self.locked.clone(), BTreeSet::new(), view, opener);
+    pub fn unlock(&mut self, view: &View, cipher: &Cipher) {
+        self.rebuild(self.locked.clone(), BTreeSet::new(), view, cipher);
     }
 
     fn with_changed_secrets(&mut self, view: &View) -> BTreeSet<GroupId> {
-        let seen = self.seen.replace(view.revision()).filter(|seen| *seen <= view.revision());
-        let Some(Ok(changes)) = seen.map(|seen| view.changes(seen)) else {
+        let previous_revision = self
+            .seen
+            .replace(view.revision())
+            .filter(|previous_revision| *previous_revision <= view.revision());
+        let Some(Ok(changes)) = previous_revision.map(|previous_revision| view.changes(previous_revision))
+        else {
             return self.groups.keys().copied().collect();
         };
 
@@ -143,9 +147,15 @@ impl Groups {
         secrets.flat_map(|key| self.readers_of(&key.to_vec())).collect()
     }
 
-    /// Dissolves groups, and forms new ones of their Ingresses and of `loose`, which share no host with any other group.
-    fn rebuild(&mut self, stale: BTreeSet<GroupId>, mut loose: BTreeSet<Key>, view: &View, opener: &Cipher) {
-        for id in stale {
+    /// Dissolves groups, and forms new ones of their Ingresses and of `ungrouped`, which share no host with any other group.
+    fn rebuild(
+        &mut self,
+        stale_groups: BTreeSet<GroupId>,
+        mut ungrouped: BTreeSet<Key>,
+        view: &View,
+        cipher: &Cipher,
+    ) {
+        for id in stale_groups {
             let Some(group) = self.groups.remove(&id) else { continue };
             for key in group.inputs.into_iter().chain(group.services) {
                 self.readers.remove(&(key, id));
@@ -154,12 +164,12 @@ impl Groups {
             self.locked.remove(&id);
             self.unpublished.remove(&id);
             self.removed.push(group.routes);
-            loose.extend(group.members);
+            ungrouped.extend(group.members);
         }
 
-        let served = loose.into_iter().filter_map(|key| Some((self.ingresses.served(&key)?, key)));
+        let served = ungrouped.into_iter().filter_map(|key| Some((self.ingresses.served(&key)?, key)));
         for members in connected_components(served.collect()) {
-            let (group, is_locked) = Group::of(members, view, opener);
+            let (group, is_locked) = Group::of(members, view, cipher);
             let id = self.next_id;
             self.readers.extend(group.inputs.iter().map(|key| (key.clone(), id)));
             if is_locked {
@@ -183,9 +193,9 @@ impl Groups {
         if !self.groups.is_empty() {
             match self.backends.follow(view, suspected) {
                 Some(services) => {
-                    let affected: Vec<GroupId> =
+                    let affected_groups: Vec<GroupId> =
                         services.iter().flat_map(|key| self.readers_of(key)).collect();
-                    self.unpublished.extend(affected);
+                    self.unpublished.extend(affected_groups);
                 }
                 None => self.republish(),
             }
@@ -202,7 +212,7 @@ impl Groups {
             let mut endpoints = Vec::new();
             for (backend, owner) in group.routes.backends.iter().zip(&group.owners) {
                 match self.backends.endpoints(backend, &mut group.services) {
-                    Ok(found) => endpoints.push(found),
+                    Ok(backend_endpoints) => endpoints.push(backend_endpoints),
                     Err(message) => {
                         group.missing_backends.push((owner.clone(), "NoBackend", message));
                         endpoints.push(Endpoints::default());
@@ -219,37 +229,38 @@ impl Groups {
 }
 
 /// Partitions Ingresses so that those which share a host are together, the oldest first.
-fn connected_components(all: Vec<(&Object, Key)>) -> Vec<Vec<(&Object, Key)>> {
-    let mut users: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
-    for (index, (object, _)) in all.iter().enumerate() {
+fn connected_components(ingresses: Vec<(&Object, Key)>) -> Vec<Vec<(&Object, Key)>> {
+    let mut indexes_by_host: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
+    for (index, (object, _)) in ingresses.iter().enumerate() {
         for host in host_keys(object) {
-            users.entry(host).or_default().push(index);
+            indexes_by_host.entry(host).or_default().push(index);
         }
     }
 
-    let mut unvisited = all.into_iter().map(Some).collect::<Vec<_>>();
-    let mut parts = Vec::new();
+    let mut unvisited = ingresses.into_iter().map(Some).collect::<Vec<_>>();
+    let mut components = Vec::new();
     for first in 0..unvisited.len() {
-        let mut part = Vec::new();
+        let mut component = Vec::new();
         let mut stack = vec![first];
         while let Some(index) = stack.pop() {
             let Some(member) = unvisited[index].take() else { continue };
-            stack.extend(host_keys(member.0).filter_map(|host| users.remove(&host)).flatten());
-            part.push(member);
+            stack.extend(host_keys(member.0).filter_map(|host| indexes_by_host.remove(&host)).flatten());
+            component.push(member);
         }
 
-        part.sort_by_cached_key(|(object, key)| (object.meta().creation_timestamp().as_str(), key.clone()));
-        if !part.is_empty() {
-            parts.push(part);
+        component
+            .sort_by_cached_key(|(object, key)| (object.meta().creation_timestamp().as_str(), key.clone()));
+        if !component.is_empty() {
+            components.push(component);
         }
     }
 
-    parts
+    components
 }
 
 impl Group {
     /// Also returns whether a Secret could not be decrypted.
-    fn of(members: Vec<(&Object, Key)>, view: &View, opener: &Cipher) -> (Group, bool) {
+    fn of(members: Vec<(&Object, Key)>, view: &View, cipher: &Cipher) -> (Group, bool) {
         let mut group = Group::default();
         let mut routes = Routes::default();
         let mut is_locked = false;
@@ -258,9 +269,9 @@ impl Group {
                 let key = keys::object(Secret::KIND, namespace, name).into_bytes();
                 let entry = view.get(&key);
                 group.inputs.insert(key);
-                is_locked |= entry.is_some() && (opener.is_empty() || opener.is_outdated(view));
+                is_locked |= entry.is_some() && (cipher.is_empty() || cipher.is_outdated(view));
 
-                opener
+                cipher
                     .read(entry.ok_or_else(|| format!("Secret {name} not found in namespace {namespace}"))?)
                     .map_err(|error| error.to_string())
             });
@@ -295,8 +306,10 @@ fn shared_hosts(ingresses: &[(&Object, Key)]) -> Vec<Fault> {
     users.retain(|_, users| users.iter().any(|(member, _)| member.namespace() != users[0].0.namespace()));
     let faults = users.iter().flat_map(|(host, users)| {
         users.iter().filter_map(move |(member, key)| {
-            let (other, _) = users.iter().find(|(other, _)| other.namespace() != member.namespace())?;
-            Some((key.clone(), "SharedHost", ingress::shared_host(host, other)))
+            let (foreign_ingress, _) = users
+                .iter()
+                .find(|(foreign_ingress, _)| foreign_ingress.namespace() != member.namespace())?;
+            Some((key.clone(), "SharedHost", ingress::shared_host(host, foreign_ingress)))
         })
     });
 

@@ -64,35 +64,37 @@ impl Ports {
     }
 
     /// Opens or closes the ports to match the desired state.
-    pub fn open(&mut self, view: &View, me: &str) -> Listening {
-        let (true, Some((proxy, threads))) = (self.is_wanted, &self.running) else {
-            for served in self.served.iter_mut().filter_map(Option::take) {
-                served.abort();
+    pub fn open(&mut self, view: &View, node_name: &str) -> Listening {
+        let (true, Some((proxy, runtime))) = (self.is_wanted, &self.running) else {
+            for listener_task in self.served.iter_mut().filter_map(Option::take) {
+                listener_task.abort();
             }
             return Listening::Unwanted;
         };
 
         proxy.sweep();
-        let _runtime_guard = threads.enter();
+        let _runtime_guard = runtime.enter();
 
         let mut state = Listening::Open;
-        for (served, port) in self.served.iter_mut().zip(PORTS) {
-            if served.as_ref().is_some_and(|task| !task.is_finished()) {
+        for (listener_task, port) in self.served.iter_mut().zip(PORTS) {
+            if listener_task.as_ref().is_some_and(|task| !task.is_finished()) {
                 continue;
             }
 
-            let bound = match host_port_user(view, me, port) {
+            let bind_result = match host_port_user(view, node_name, port) {
                 Some(pod) => Err(format!("pod {pod} uses it as a host port")),
                 None => bind(port, self.restricted_to.as_deref()).map_err(|error| {
                     format!("{}; run 'ss -ltnp' to see which program uses it", error.kind())
                 }),
             };
 
-            match bound {
-                Ok(listener) => *served = Some(spawn(ingress::serve(proxy.clone(), listener, port == 443))),
+            match bind_result {
+                Ok(listener) => {
+                    *listener_task = Some(spawn(ingress::serve(proxy.clone(), listener, port == 443)))
+                }
                 Err(cause) => {
                     state = Listening::PortTaken(format!(
-                        "Port {port} on {me} will be served once it is free: {cause}"
+                        "Port {port} on {node_name} will be served once it is free: {cause}"
                     ))
                 }
             }
@@ -128,31 +130,32 @@ fn bind(port: u16, restricted_to: Option<&[Ipv4Net]>) -> io::Result<TcpListener>
 }
 
 /// A published port has no socket, but still receives the connections.
-fn host_port_user(view: &View, me: &str, port: u16) -> Option<String> {
+fn host_port_user(view: &View, node_name: &str, port: u16) -> Option<String> {
     let prefix = keys::prefix(Pod::KIND, None);
     let text = format!("\"hostPort\":{port}");
     let candidates = view
         .prefix(prefix.as_bytes(), None)
         .filter(|entry| std::str::from_utf8(entry.value()).is_ok_and(|pod| pod.contains(&text)));
 
-    let found = candidates.filter_map(read_unversioned).find(|pod| {
+    let holder = candidates.filter_map(read_unversioned).find(|pod| {
         let pod = Pod::of(pod);
         let mut ports = pod.spec().ports();
-        (pod.spec().node_name(), pod.status().phase()) == (me, PodPhase::Running)
+        (pod.spec().node_name(), pod.status().phase()) == (node_name, PodPhase::Running)
             && ports
                 .any(|entry| entry.host_port() == i64::from(port) && entry.protocol() != typed::Protocol::UDP)
     });
 
-    found.map(|pod| pod.name().into())
+    holder.map(|pod| pod.name().into())
 }
 
 fn start(cluster: &Cluster) -> io::Result<(Arc<Proxy>, &'static Runtime)> {
-    let share = (getrlimit(Resource::RLIMIT_NOFILE)?.0 / 4).min(MAX_CLIENTS) as usize;
-    let dialer = Dialer::new(&tls::without_verification().map_err(io::Error::other)?, share);
-    let threads = tokio::runtime::Builder::new_multi_thread().thread_name("ingress").enable_all().build()?;
-    let proxy = Arc::new(Proxy::new(dialer, acme::proofs(cluster.store.clone()), share));
+    // A quarter of the descriptors for clients, and a quarter for backends.
+    let max_connections = (getrlimit(Resource::RLIMIT_NOFILE)?.0 / 4).min(MAX_CLIENTS) as usize;
+    let dialer = Dialer::new(&tls::without_verification().map_err(io::Error::other)?, max_connections);
+    let runtime = tokio::runtime::Builder::new_multi_thread().thread_name("ingress").enable_all().build()?;
+    let proxy = Arc::new(Proxy::new(dialer, acme::proofs(cluster.store.clone()), max_connections));
     spawn(write_access_log(proxy.clone(), cluster.config.data.join(ACCESS_LOG)));
-    Ok((proxy, Box::leak(Box::new(threads))))
+    Ok((proxy, Box::leak(Box::new(runtime))))
 }
 
 async fn write_access_log(proxy: Arc<Proxy>, path: PathBuf) {

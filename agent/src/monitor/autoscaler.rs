@@ -40,16 +40,18 @@ pub async fn run(monitor: &Monitor, objects: &Objects) {
 
     loop {
         let view = changes.view();
-        let seen = specs(&view);
-        states.retain(|uid, _| seen.iter().any(|(seen_uid, _)| seen_uid == uid));
+        let current_specs = specs(&view);
+        states.retain(|uid, _| current_specs.iter().any(|(seen_uid, _)| seen_uid == uid));
 
-        if !seen.is_empty() {
+        if !current_specs.is_empty() {
             reconcile_all(monitor, objects, &view, &mut states).await;
         }
 
         // A new or changed autoscaler does not wait for the interval.
-        let wait = if seen.is_empty() { Duration::MAX } else { INTERVAL };
-        if let Ok(Err(_)) = tokio::time::timeout(wait, changes.wait_for(|view| specs(view) != seen)).await {
+        let wait = if current_specs.is_empty() { Duration::MAX } else { INTERVAL };
+        if let Ok(Err(_)) =
+            tokio::time::timeout(wait, changes.wait_for(|view| specs(view) != current_specs)).await
+        {
             return;
         }
     }
@@ -62,15 +64,16 @@ async fn workload(
     autoscaler: &Object,
 ) -> Option<(Object, &'static Kind, Vec<Object>)> {
     // Lazy, so that the catalog is read only if the search reaches it.
-    let custom = std::iter::once(())
+    let custom_kinds = std::iter::once(())
         .flat_map(|()| objects.catalog.all(view))
         .flat_map(|definition| definition.kinds.clone());
-    let model = objects.model(target_kind(autoscaler, custom)?).await.ok()?;
+    let model = objects.model(target_kind(autoscaler, custom_kinds)?).await.ok()?;
     let name = HorizontalPodAutoscaler::of(autoscaler).spec().scale_target_ref().name();
-    let stored = store::get(view, model.kind, autoscaler.namespace(), name)?;
+    let stored_workload = store::get(view, model.kind, autoscaler.namespace(), name)?;
 
     // A conversion webhook may be down, which must not hold up the other autoscalers for long.
-    let workload = tokio::time::timeout(CONVERSION_TIMEOUT, model.present(stored)).await.ok()?.ok()?;
+    let workload =
+        tokio::time::timeout(CONVERSION_TIMEOUT, model.present(stored_workload)).await.ok()?.ok()?;
     let scale = Object(model.scale_of(&workload));
     let selector =
         LabelSelector::parse(scale.text("/status/selector")).ok().filter(|selector| !selector.is_empty())?;
@@ -89,6 +92,7 @@ fn measured<'a>(pod: &'a Object, nodes: &BTreeMap<String, NodeUsage>) -> Measure
     let node = nodes.get(Pod::of(pod).spec().node_name());
     let containers =
         node.and_then(|node| node.pods.get(pod.uid())).into_iter().flat_map(|pod| &pod.containers);
+    // Millicores and bytes.
     let usage = containers.map(|(name, container)| {
         (
             name.clone(),
@@ -106,25 +110,28 @@ async fn reconcile_all(
     view: &View,
     states: &mut BTreeMap<String, Autoscaler>,
 ) {
-    let mut work = Vec::new();
+    let mut targets = Vec::new();
     for autoscaler in store::list(view, HorizontalPodAutoscaler::KIND, None) {
-        work.push((workload(objects, view, &autoscaler).await, autoscaler));
+        targets.push((workload(objects, view, &autoscaler).await, autoscaler));
         tokio::task::yield_now().await;
     }
 
-    let pods = work.iter().filter_map(|(resolved, _)| resolved.as_ref()).flat_map(|(.., pods)| pods);
+    let pods = targets
+        .iter()
+        .filter_map(|(resolved_target, _)| resolved_target.as_ref())
+        .flat_map(|(.., pods)| pods);
     let nodes: Vec<String> = pods.map(|pod| Pod::of(pod).spec().node_name().to_string()).collect();
     let nodes = monitor.usage_of(nodes).await;
-    for (resolved, autoscaler) in &work {
+    for (resolved_target, autoscaler) in &targets {
         let state = states.entry(autoscaler.uid().into()).or_default();
         let pods: Vec<Measured> =
-            resolved.iter().flat_map(|(.., pods)| pods).map(|pod| measured(pod, &nodes)).collect();
-        let workload = resolved.as_ref().map(|(workload, ..)| workload);
+            resolved_target.iter().flat_map(|(.., pods)| pods).map(|pod| measured(pod, &nodes)).collect();
+        let workload = resolved_target.as_ref().map(|(workload, ..)| workload);
         let now = control::Now { millis: clock::millis(), wall: clock::agreed() };
         let decision = state.decide(autoscaler, workload, &pods, now);
 
         if let Some((replicas, reason)) = &decision.scale
-            && let Some((workload, scaled_kind, _)) = resolved
+            && let Some((workload, scaled_kind, _)) = resolved_target
         {
             let kind = HorizontalPodAutoscaler::KIND;
             if let Err(error) = scale(objects, scaled_kind, workload, *replicas).await {
@@ -146,13 +153,12 @@ async fn reconcile_all(
             };
 
             let options = WriteOptions { part: Part::Status, ..WriteOptions::default() };
-            let mut updated = decision.updated.without_resource_version();
-
+            let mut updated_autoscaler = decision.updated.without_resource_version();
             // They may have changed since the autoscaler was read.
-            updated.edit_meta().annotations().remove();
+            updated_autoscaler.edit_meta().annotations().remove();
 
             // The next pass repeats a failed write.
-            if let Err(error) = objects.change(target, options, |_| Ok(updated.clone())).await {
+            if let Err(error) = objects.change(target, options, |_| Ok(updated_autoscaler.clone())).await {
                 debug!(%error, "cannot update an autoscaler");
             }
         }
@@ -162,18 +168,18 @@ async fn reconcile_all(
 async fn scale(
     objects: &Objects,
     kind: &'static Kind,
-    observed: &Object,
+    observed_scale: &Object,
     replicas: i64,
 ) -> Result<Object, ApiError> {
-    let target = Target { kind, namespace: observed.namespace(), name: observed.name() };
+    let target = Target { kind, namespace: observed_scale.namespace(), name: observed_scale.name() };
     let model = objects.model(kind).await?;
     let objects = objects.managed_by(api::managed::system::AUTOSCALER, kind);
-    let scaled = |current: &Object| {
-        if model.scale_of(current)["spec"] != observed.0["spec"] {
+    let apply_scale = |current: &Object| {
+        if model.scale_of(current)["spec"] != observed_scale.0["spec"] {
             return Err(ApiError::Unavailable("the workload was scaled by someone else meanwhile".into()));
         }
         Ok(objects.scaled(&model, current, Scaling::Update(Some(replicas)))?.without_resource_version())
     };
 
-    objects.change(target, WriteOptions { part: Part::Scale, ..WriteOptions::default() }, scaled).await
+    objects.change(target, WriteOptions { part: Part::Scale, ..WriteOptions::default() }, apply_scale).await
 }

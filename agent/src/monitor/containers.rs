@@ -57,12 +57,12 @@ fn add_columns(
     for (metric, help, value) in columns {
         let rows = node.pods.iter().flat_map(|(uid, pod)| {
             pod.containers.iter().filter_map(move |(name, container)| {
-                let all = [
+                let label_groups = [
                     pod_labels(pod),
                     labels([("container", name)]),
                     extra_labels(uid, name, &container.image),
                 ];
-                Some((all.concat(), value(container)?))
+                Some((label_groups.concat(), value(container)?))
             })
         });
         page.add(metric, help, rows);
@@ -80,8 +80,9 @@ pub fn cadvisor(node: &NodeUsage) -> String {
     for (index, direction) in ["receive", "transmit"].into_iter().enumerate() {
         let rows = node.pods.iter().filter_map(|(uid, pod)| {
             let image = &pod.containers.values().next()?.image;
-            let all = [pod_labels(pod), labels([("interface", "eth0"), ("name", uid), ("image", image)])];
-            Some((all.concat(), pod.network?[index] as f64))
+            let label_groups =
+                [pod_labels(pod), labels([("interface", "eth0"), ("name", uid), ("image", image)])];
+            Some((label_groups.concat(), pod.network?[index] as f64))
         });
         page.add(&format!("container_network_{direction}_bytes_total"), "The pod's network traffic", rows);
     }
@@ -104,9 +105,9 @@ pub fn resources(node: &NodeUsage) -> String {
     let pods: Vec<(Labels, ResourceUsage)> =
         node.pods.values().map(|pod| (pod_labels(pod), pod.total())).collect();
     for (scope, rows) in [("pod", pods), ("node", vec![(Vec::new(), node.used)])] {
-        let cpu = rows.iter().map(|(labels, used)| (labels.clone(), seconds(used.cpu_ns)));
+        let cpu = rows.iter().map(|(labels, usage)| (labels.clone(), seconds(usage.cpu_ns)));
         page.add(&format!("{scope}_cpu_usage_seconds_total"), COLUMNS[0].1, cpu);
-        let memory = rows.iter().map(|(labels, used)| (labels.clone(), used.memory_bytes as f64));
+        let memory = rows.iter().map(|(labels, usage)| (labels.clone(), usage.memory_bytes as f64));
         page.add(&format!("{scope}_memory_working_set_bytes"), COLUMNS[1].1, memory);
     }
 
@@ -116,10 +117,10 @@ pub fn resources(node: &NodeUsage) -> String {
 /// `/stats/summary`.
 pub fn summary(name: &str, node: &NodeUsage) -> Value {
     let time = api::duration::rfc3339(node.time);
-    let with_usage = |used: ResourceUsage, mut fields: Value| {
+    let with_usage = |usage: ResourceUsage, mut fields: Value| {
         fields["cpu"] =
-            json!({"time": time, "usageNanoCores": used.nanocores, "usageCoreNanoSeconds": used.cpu_ns});
-        fields["memory"] = json!({"time": time, "workingSetBytes": used.memory_bytes});
+            json!({"time": time, "usageNanoCores": usage.nanocores, "usageCoreNanoSeconds": usage.cpu_ns});
+        fields["memory"] = json!({"time": time, "workingSetBytes": usage.memory_bytes});
         fields
     };
 

@@ -39,10 +39,10 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
         return Err(ApiError::BadRequest(why));
     }
 
-    let down = nodes_with_health(&view, Health::is_down);
+    let down_nodes = nodes_with_health(&view, Health::is_down);
     let unavailable = &cluster.suspects() | &unable_to_write(&cluster.store, &view);
-    let up = members.iter().filter(|member| !down.contains(&member.name)).map(Member::node_id);
-    let up: BTreeSet<NodeId> = up.filter(|id| !unavailable.contains(id)).collect();
+    let up_nodes = members.iter().filter(|member| !down_nodes.contains(&member.name)).map(Member::node_id);
+    let up_nodes: BTreeSet<NodeId> = up_nodes.filter(|id| !unavailable.contains(id)).collect();
     let backups = Settings::of(&view).ok();
 
     members.retain(|member| names.is_empty() || names.contains(member.name.as_str()));
@@ -59,7 +59,7 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
                 LastCopies::of(&survey, &member.name);
             images.extend(unconfirmed_images);
 
-            let quorum = quorum(view.members(), &up, member.node_id());
+            let quorum = quorum(view.members(), &up_nodes, member.node_id());
             let hosted_backups =
                 backups.as_ref().filter(|settings| settings.node.as_ref() == Some(&member.name));
             forecaster.predict(NodeForecast {
@@ -82,11 +82,12 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
 }
 
 /// While the voters change, both the old and the new ones need a majority.
-fn quorum(members: &Members, up: &BTreeSet<NodeId>, dead: NodeId) -> QuorumForecast {
-    let remaining = |voters: &[NodeId]| voters.iter().filter(|id| **id != dead && up.contains(id)).count();
-    let holds = |voters: &[NodeId]| voters.is_empty() || 2 * remaining(voters) > voters.len();
+fn quorum(members: &Members, up_nodes: &BTreeSet<NodeId>, failed_node: NodeId) -> QuorumForecast {
+    let remaining =
+        |voters: &[NodeId]| voters.iter().filter(|id| **id != failed_node && up_nodes.contains(id)).count();
+    let has_majority = |voters: &[NodeId]| voters.is_empty() || 2 * remaining(voters) > voters.len();
     QuorumForecast {
-        holds: holds(&members.voters) && holds(&members.voters_outgoing),
+        holds: has_majority(&members.voters) && has_majority(&members.voters_outgoing),
         voters: members.voters.len(),
         remaining: remaining(&members.voters),
     }

@@ -59,23 +59,23 @@ fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> 
     let mut events = Vec::new();
     let mut add = |event, node: &str, detail: String| events.push((event, node.to_string(), detail));
     if (old.epoch, &old.leader) != (new.epoch, &new.leader) {
-        let previous = if old.leader.is_empty() {
+        let detail = if old.leader.is_empty() {
             String::new()
         } else {
             format!("the previous leader was {}", old.leader)
         };
-        add("LeaderElected", &new.leader, previous);
+        add("LeaderElected", &new.leader, detail);
     }
 
-    for (name, current) in &new.nodes {
-        let Some(before) = old.nodes.get(name) else {
-            add(if old.recorded == 0 { "NodePresent" } else { "NodeJoined" }, name, current.build.clone());
+    for (name, new_state) in &new.nodes {
+        let Some(old_state) = old.nodes.get(name) else {
+            add(if old.recorded == 0 { "NodePresent" } else { "NodeJoined" }, name, new_state.build.clone());
             continue;
         };
 
-        match current.problem.as_str() {
-            _ if current.problem == before.problem => {}
-            "" if Cause::from_reason(&before.problem).is_some() => add("NodeFit", name, String::new()),
+        match new_state.problem.as_str() {
+            _ if new_state.problem == old_state.problem => {}
+            "" if Cause::from_reason(&old_state.problem).is_some() => add("NodeFit", name, String::new()),
             "" => add("NodeReturned", name, String::new()),
             "NodeDied" => add("NodeDied", name, "a majority of the voters cannot reach it".into()),
             reason if let Some(cause) = Cause::from_reason(reason) => {
@@ -84,8 +84,8 @@ fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> 
             _ => add("AgentStopped", name, "the machine responds, but its agent does not".into()),
         }
 
-        if current.build != before.build && !before.build.is_empty() && !current.build.is_empty() {
-            add("NodeUpgraded", name, format!("from {} to {}", before.build, current.build));
+        if new_state.build != old_state.build && !old_state.build.is_empty() && !new_state.build.is_empty() {
+            add("NodeUpgraded", name, format!("from {} to {}", old_state.build, new_state.build));
         }
     }
 
@@ -107,8 +107,9 @@ fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> 
     }
 
     if events.len() > MAX_ENTRIES_PER_WRITE {
-        let more = format!("{} further changes at the same time", events.len() - MAX_ENTRIES_PER_WRITE);
-        events.splice(MAX_ENTRIES_PER_WRITE.., [("Omitted", String::new(), more)]);
+        let omitted_detail =
+            format!("{} further changes at the same time", events.len() - MAX_ENTRIES_PER_WRITE);
+        events.splice(MAX_ENTRIES_PER_WRITE.., [("Omitted", String::new(), omitted_detail)]);
     }
 
     events
@@ -121,32 +122,36 @@ pub fn entries(view: &View) -> Vec<HistoryEntry> {
 
 /// Adds an entry to a transaction, which then fails if the history has changed since `view`.
 pub fn append(
-    plan: TransactionBuilder,
+    transaction: TransactionBuilder,
     view: &View,
     event: &str,
     node: &str,
     detail: &str,
 ) -> TransactionBuilder {
-    let stored = view.get(SUMMARY_KEY.as_bytes());
-    let mut summary: Summary = stored.and_then(read_json).unwrap_or_default();
+    let summary_entry = view.get(SUMMARY_KEY.as_bytes());
+    let mut summary: Summary = summary_entry.and_then(read_json).unwrap_or_default();
     let time = api::duration::rfc3339(clock::agreed());
     let entry = HistoryEntry { time, event: event.into(), node: node.into(), detail: detail.into() };
-    let plan = push(plan.expect_unchanged(SUMMARY_KEY, stored), &mut summary, &entry);
+    let transaction = push(transaction.expect_unchanged(SUMMARY_KEY, summary_entry), &mut summary, &entry);
 
-    plan.put(SUMMARY_KEY, json!(summary).to_string())
+    transaction.put(SUMMARY_KEY, json!(summary).to_string())
 }
 
 /// Stores the next entry in place of the oldest.
-fn push(mut plan: TransactionBuilder, summary: &mut Summary, entry: &HistoryEntry) -> TransactionBuilder {
+fn push(
+    mut transaction: TransactionBuilder,
+    summary: &mut Summary,
+    entry: &HistoryEntry,
+) -> TransactionBuilder {
     let key = |number: u64| format!("{ENTRY_PREFIX}{number:020}");
-    plan = plan.put(&key(summary.recorded), json!(entry).to_string());
+    transaction = transaction.put(&key(summary.recorded), json!(entry).to_string());
 
     if let Some(oldest) = summary.recorded.checked_sub(MAX_ENTRIES) {
-        plan = plan.delete(&key(oldest));
+        transaction = transaction.delete(&key(oldest));
     }
 
     summary.recorded += 1;
-    plan
+    transaction
 }
 
 /// Runs on the leader until the store stops.
@@ -191,7 +196,7 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
     {
         let since = clock::agreed();
         let started_ms = clock::millis();
-        let mut missing = BTreeSet::new();
+        let mut missing_voters = BTreeSet::new();
         let voters = cluster.store.view().members().voters.clone();
 
         while tokio::time::timeout(MIN_QUORUM_LOSS, leadership.wait_for(|state| state.leader.is_some()))
@@ -199,27 +204,29 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
             .is_err()
         {
             let suspects = cluster.suspects();
-            missing
+            missing_voters
                 .extend(voters.iter().filter(|id| suspects.contains(id)).map(|id| cluster.mesh.name_of(*id)));
         }
 
-        if missing.is_empty() || !voters.contains(&cluster.me()) {
+        if missing_voters.is_empty() || !voters.contains(&cluster.me()) {
             continue;
         }
 
-        let ended = clock::agreed();
+        let ended_at = clock::agreed();
         let seconds = (clock::millis() - started_ms) / 1000;
 
         let since = api::duration::rfc3339(since);
-        let missing = Vec::from_iter(missing).join(", ");
-        let detail = format!("no leader for {seconds} s from {since}; this node could not reach {missing}");
+        let missing_voters = Vec::from_iter(missing_voters).join(", ");
+        let detail =
+            format!("no leader for {seconds} s from {since}; this node could not reach {missing_voters}");
         for _ in 0..5 {
             tokio::time::sleep(Duration::from_secs(1)).await;
             let Some(view) = cluster.store.linearizable().await else { continue };
 
-            if view.version() >= features::MONITORING && is_unreported(&entries(&view), ended) {
-                let plan = append(TransactionBuilder::new(), &view, "QuorumLost", cluster.name(), &detail);
-                if let Err(error) = cluster.store.transact(plan.build(), None).await {
+            if view.version() >= features::MONITORING && is_unreported(&entries(&view), ended_at) {
+                let transaction =
+                    append(TransactionBuilder::new(), &view, "QuorumLost", cluster.name(), &detail);
+                if let Err(error) = cluster.store.transact(transaction.build(), None).await {
                     debug!(%error, "cannot record the loss of quorum in the history");
                 }
             }
@@ -229,17 +236,18 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
 
 /// Whether an election ended a node's time without a leader, and no node has reported that yet. Without an election, only
 /// this node was cut off.
-fn is_unreported(entries: &[HistoryEntry], ended: Timestamp) -> bool {
+fn is_unreported(entries: &[HistoryEntry], ended_at: Timestamp) -> bool {
     let last = entries.iter().rfind(|entry| matches!(entry.event.as_str(), "LeaderElected" | "QuorumLost"));
-    let elected =
+    let elected_at =
         last.filter(|entry| entry.event == "LeaderElected").and_then(|entry| entry.time.parse().ok());
-    elected.is_some_and(|time| ended.duration_since(time).as_secs() < MIN_QUORUM_LOSS.as_secs().cast_signed())
+    elected_at
+        .is_some_and(|time| ended_at.duration_since(time).as_secs() < MIN_QUORUM_LOSS.as_secs().cast_signed())
 }
 
 /// Returns whether the history is current.
 async fn record(cluster: &Cluster, epoch: Epoch, view: &View, nodes: &ObjectCache<NodeState>) -> bool {
-    let stored = view.get(SUMMARY_KEY.as_bytes());
-    let old: Summary = stored.and_then(read_json).unwrap_or_default();
+    let summary_entry = view.get(SUMMARY_KEY.as_bytes());
+    let old: Summary = summary_entry.and_then(read_json).unwrap_or_default();
 
     let members = roster::in_view(view);
     let state =
@@ -259,13 +267,17 @@ async fn record(cluster: &Cluster, epoch: Epoch, view: &View, nodes: &ObjectCach
     }
 
     let time = api::duration::rfc3339(clock::agreed());
-    let mut plan = TransactionBuilder::new().expect_unchanged(SUMMARY_KEY, stored);
+    let mut transaction = TransactionBuilder::new().expect_unchanged(SUMMARY_KEY, summary_entry);
     for (event, node, detail) in changes(&old, &new) {
         let entry = HistoryEntry { time: time.clone(), event: event.into(), node, detail };
-        plan = push(plan, &mut new, &entry);
+        transaction = push(transaction, &mut new, &entry);
     }
 
-    cluster.store.transact(plan.put(SUMMARY_KEY, json!(new).to_string()).build(), Some(epoch)).await.is_ok()
+    cluster
+        .store
+        .transact(transaction.put(SUMMARY_KEY, json!(new).to_string()).build(), Some(epoch))
+        .await
+        .is_ok()
 }
 
 #[cfg(test)]

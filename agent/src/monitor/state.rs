@@ -81,11 +81,11 @@ pub async fn page(monitor: &Monitor) -> String {
     add_traffic(&mut page);
 
     let certificate = pki::certificate_der(&monitor.credential.certificate());
-    if let Ok((_, until)) = certificate.and_then(|certificate| pki::validity(&certificate)) {
+    if let Ok((_, expiry)) = certificate.and_then(|certificate| pki::validity(&certificate)) {
         page.gauge(
             "skein_node_certificate_expiry_timestamp_seconds",
             "When this node's certificate expires",
-            until as f64,
+            expiry as f64,
         );
     }
 
@@ -108,9 +108,9 @@ fn add_process(page: &mut Page) {
     );
 
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let resident =
+    let resident_kib =
         status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok());
-    page.gauge("process_resident_memory_bytes", "The agent's memory", resident.unwrap_or(0.0) * 1024.0);
+    page.gauge("process_resident_memory_bytes", "The agent's memory", resident_kib.unwrap_or(0.0) * 1024.0);
 
     let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     page.gauge("process_open_fds", "The agent's open files", files as f64);
@@ -118,7 +118,7 @@ fn add_process(page: &mut Page) {
 
 fn add_raft(page: &mut Page, cluster: &Cluster, view: &View, status: &Status) {
     let suspects = cluster.suspects();
-    let reachable = status.voters.iter().filter(|voter| !suspects.contains(voter)).count();
+    let reachable_voters = status.voters.iter().filter(|voter| !suspects.contains(voter)).count();
     for (name, help, value) in [
         ("raft_has_leader", "Whether this node knows a leader", u64::from(status.leader.is_some())),
         ("raft_is_leader", "Whether this node is the leader", u64::from(status.leader == Some(status.id))),
@@ -126,7 +126,7 @@ fn add_raft(page: &mut Page, cluster: &Cluster, view: &View, status: &Status) {
         ("raft_commit_index", "The last log entry known to be committed", status.commit),
         ("raft_applied_index", "The last log entry applied here", status.applied),
         ("raft_voters", "Voters", status.voters.len() as u64),
-        ("raft_voters_reachable", "Voters that this node does not suspect", reachable as u64),
+        ("raft_voters_reachable", "Voters that this node does not suspect", reachable_voters as u64),
         ("raft_disk_full", "Whether this node's store cannot write", u64::from(status.disk_full)),
         ("store_keys", "Keys in the store", view.len() as u64),
         ("store_bytes", "Size of the cluster state", view.bytes()),
@@ -136,12 +136,12 @@ fn add_raft(page: &mut Page, cluster: &Cluster, view: &View, status: &Status) {
         page.gauge(&format!("skein_{name}"), help, value as f64);
     }
 
-    let (open, opened) = cluster.mesh.connection_counts();
-    page.gauge("skein_mesh_connections", "Open connections to other nodes", open as f64);
+    let (open_connections, opened_total) = cluster.mesh.connection_counts();
+    page.gauge("skein_mesh_connections", "Open connections to other nodes", open_connections as f64);
     page.add(
         "skein_mesh_connections_opened_total",
         "Connections to other nodes that were opened",
-        [(labels([]), opened as f64)],
+        [(labels([]), opened_total as f64)],
     );
 }
 
@@ -260,9 +260,9 @@ async fn add_disks(page: &mut Page, cluster: &Cluster, view: &View) {
     // The volumes on a disk that does not respond are left out.
     let groups = volumes::by_parent(claims.keys().cloned()).into_iter();
     let queries = groups.map(|(parent, volumes)| volumes::query(MeasureSpace { parent, volumes }));
-    let measured = join_all(queries).await.into_iter().flat_map(Result::unwrap_or_default);
+    let spaces = join_all(queries).await.into_iter().flat_map(Result::unwrap_or_default);
 
-    let rows: Vec<_> = measured.filter_map(|(path, space)| Some((claims.remove(&path)?, space))).collect();
+    let rows: Vec<_> = spaces.filter_map(|(path, space)| Some((claims.remove(&path)?, space))).collect();
     add_space(page, "kubelet_volume_stats", &rows);
 }
 

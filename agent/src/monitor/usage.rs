@@ -89,6 +89,7 @@ fn parse_machine(stat: &str, meminfo: &str) -> (ResourceUsage, u64) {
 fn read_network(pid: i32) -> Option<[u64; 2]> {
     // A long count follows the colon without a space.
     let table = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?.replace(':', ": ");
+    // Column 1 has the received bytes, and column 9 the sent bytes.
     Some([parse_column(&table, "eth0:", 1)?, parse_column(&table, "eth0:", 9)?])
 }
 
@@ -136,21 +137,24 @@ pub async fn read(runtime: &Runtime) -> NodeUsage {
 
 impl NodeUsage {
     /// Adds the CPU rates since an earlier reading. A container that has started since then is averaged over its life.
-    fn since(mut self, earlier: &NodeUsage, window_ms: u64) -> NodeUsage {
+    fn since(mut self, earlier_reading: &NodeUsage, window_ms: u64) -> NodeUsage {
         let rate = |ns: u64, ms: u64| (u128::from(ns) * 1000 / u128::from(ms.max(1))) as u64;
-        self.used.nanocores = rate(self.used.cpu_ns.saturating_sub(earlier.used.cpu_ns), window_ms);
+        self.used.nanocores = rate(self.used.cpu_ns.saturating_sub(earlier_reading.used.cpu_ns), window_ms);
 
         for (uid, pod) in &mut self.pods {
             for (name, current) in &mut pod.containers {
-                let before = earlier.pods.get(uid).and_then(|pod| pod.containers.get(name));
-                current.used.nanocores = match before.filter(|before| before.started == current.started) {
-                    Some(before) => rate(current.used.cpu_ns.saturating_sub(before.used.cpu_ns), window_ms),
-                    None => {
-                        let life_ms =
-                            u64::try_from(self.time.as_millisecond() - current.started.as_millisecond());
-                        rate(current.used.cpu_ns, life_ms.unwrap_or(0).max(1000))
-                    }
-                };
+                let earlier_usage = earlier_reading.pods.get(uid).and_then(|pod| pod.containers.get(name));
+                current.used.nanocores =
+                    match earlier_usage.filter(|earlier_usage| earlier_usage.started == current.started) {
+                        Some(earlier_usage) => {
+                            rate(current.used.cpu_ns.saturating_sub(earlier_usage.used.cpu_ns), window_ms)
+                        }
+                        None => {
+                            let life_ms =
+                                u64::try_from(self.time.as_millisecond() - current.started.as_millisecond());
+                            rate(current.used.cpu_ns, life_ms.unwrap_or(0).max(1000))
+                        }
+                    };
             }
         }
 
@@ -177,22 +181,22 @@ pub struct Sampler(tokio::sync::Mutex<Option<(u64, Arc<NodeUsage>)>>);
 
 impl Sampler {
     pub async fn sample(&self, runtime: &Runtime) -> Arc<NodeUsage> {
-        let mut last = self.0.lock().await;
-        let (then, earlier) = match last.clone() {
-            Some((at, sample)) if clock::millis() - at < FRESH_MS => return sample,
-            Some((at, sample)) if clock::millis() - at < USABLE_MS => (at, sample),
+        let mut last_sample = self.0.lock().await;
+        let (window_start_ms, earlier_reading) = match last_sample.clone() {
+            Some((taken_ms, sample)) if clock::millis() - taken_ms < FRESH_MS => return sample,
+            Some((taken_ms, sample)) if clock::millis() - taken_ms < USABLE_MS => (taken_ms, sample),
             _ => {
-                let first = Arc::new(read(runtime).await);
-                let at = clock::millis();
+                let first_reading = Arc::new(read(runtime).await);
+                let taken_ms = clock::millis();
                 tokio::time::sleep(FIRST_WINDOW).await;
-                (at, first)
+                (taken_ms, first_reading)
             }
         };
 
         let reading = read(runtime).await;
         let now = clock::millis();
-        let sample = Arc::new(reading.since(&earlier, now - then));
-        *last = Some((now, sample.clone()));
+        let sample = Arc::new(reading.since(&earlier_reading, now - window_start_ms));
+        *last_sample = Some((now, sample.clone()));
         sample
     }
 }

@@ -68,40 +68,43 @@ pub struct KnownFaults {
 
 /// `suspects` describes this node's firewall chains that can drop packets at a hook.
 pub fn diagnose(
-    measured: Result<Measurements, StartError>,
-    known: &KnownFaults,
+    measurements: Result<Measurements, StartError>,
+    known_faults: &KnownFaults,
     layout: &Layout,
     suspects: impl Fn(Hook) -> Option<String>,
 ) -> Vec<Finding> {
-    let Measurements { local, service, dns, remote } = match measured {
-        Ok(measured) => measured,
+    let Measurements { local, service, dns, remote } = match measurements {
+        Ok(measurements) => measurements,
         Err(error) => return vec![Finding::of(TOPIC, Err(format!("cannot start a test pod: {error}")))],
     };
-    let firewall =
-        |hook| if known.firewall { Some("fix the firewall fault above".into()) } else { suspects(hook) };
 
-    let forward = || firewall(Hook::Forward).unwrap_or_else(|| "run 'skein net check'".into());
+    let firewall = |hook| {
+        if known_faults.firewall { Some("fix the firewall fault above".into()) } else { suspects(hook) }
+    };
+    let forward_advice = || firewall(Hook::Forward).unwrap_or_else(|| "run 'skein net check'".into());
+
     let mut findings = vec![Finding::of(
         TOPIC,
         match (local, service) {
             (Err(failure), _) => {
-                Err(format!("pods on this node cannot reach each other ({failure}): {}", forward()))
+                Err(format!("pods on this node cannot reach each other ({failure}): {}", forward_advice()))
             }
             (_, Err(failure)) => {
-                Err(format!("pods cannot reach Service addresses ({failure}): {}", forward()))
+                Err(format!("pods cannot reach Service addresses ({failure}): {}", forward_advice()))
             }
             _ => Ok("pods reach each other and a Service address on this node".into()),
         },
     )];
 
     findings.push(dns_finding(dns, layout, || firewall(Hook::Input)));
-    let mut reached = Vec::new();
-    for ((name, result), has_fault) in remote.into_iter().zip(&known.paths) {
-        let unchecked = |why| Finding::note(TOPIC, format!("pod traffic to {name} was not checked: {why}"));
+    let mut reached_nodes = Vec::new();
+    for ((name, result), has_fault) in remote.into_iter().zip(&known_faults.paths) {
+        let unchecked_note =
+            |why| Finding::note(TOPIC, format!("pod traffic to {name} was not checked: {why}"));
         match result {
-            Remote::Tested(Ok(())) => reached.push(name),
-            Remote::TooOld => findings.push(unchecked("it runs an older version of skein".into())),
-            Remote::NoServer(why) => findings.push(unchecked(why)),
+            Remote::Tested(Ok(())) => reached_nodes.push(name),
+            Remote::TooOld => findings.push(unchecked_note("it runs an older version of skein".into())),
+            Remote::NoServer(why) => findings.push(unchecked_note(why)),
             Remote::Tested(Err(failure)) => {
                 let advice = if *has_fault || local.is_err() {
                     "fix the faults above first".into()
@@ -115,8 +118,8 @@ pub fn diagnose(
         }
     }
 
-    if !reached.is_empty() {
-        findings.push(Finding::of(TOPIC, Ok(format!("pods reach pods on {}", reached.join(", ")))));
+    if !reached_nodes.is_empty() {
+        findings.push(Finding::of(TOPIC, Ok(format!("pods reach pods on {}", reached_nodes.join(", ")))));
     }
 
     findings
@@ -156,10 +159,10 @@ fn remote_advice(
     let offload = offload_advice(layout.vxlan_port);
     match failure {
         Failure::Rejected(_) | Failure::Dropped => {
-            let remote = format!("a firewall blocks forwarded packets. Fix any faults of {name} first");
+            let advice = format!("a firewall blocks forwarded packets. Fix any faults of {name} first");
             match firewall() {
-                Some(local) => format!("{remote}; on this node, {local}"),
-                None => format!("{remote}, and allow forwarding from and to its skp* and skx* interfaces"),
+                Some(local_advice) => format!("{advice}; on this node, {local_advice}"),
+                None => format!("{advice}, and allow forwarding from and to its skp* and skx* interfaces"),
             }
         }
         Failure::OnlyPings => format!("unless a firewall on either node drops forwarded TCP, {offload}"),
@@ -174,9 +177,9 @@ mod tests {
 
     fn about_peer(result: Remote, has_fault: bool) -> Finding {
         let remote = vec![("b".into(), result)];
-        let measured = Measurements { local: Ok(()), service: Ok(()), dns: Ok(()), remote };
-        let known = KnownFaults { firewall: false, paths: vec![has_fault] };
-        diagnose(Ok(measured), &known, &Layout::default(), |_| None).pop().unwrap()
+        let measurements = Measurements { local: Ok(()), service: Ok(()), dns: Ok(()), remote };
+        let known_faults = KnownFaults { firewall: false, paths: vec![has_fault] };
+        diagnose(Ok(measurements), &known_faults, &Layout::default(), |_| None).pop().unwrap()
     }
 
     #[test]

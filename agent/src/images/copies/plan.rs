@@ -109,15 +109,15 @@ impl Nodes {
 
     /// How many further copies the nodes that stay should take. At least one copy is wanted even if none of them is up.
     pub fn missing_copies(&self, holders: &[String]) -> usize {
-        let eligible = self.0.keys().filter(|name| self.accepts_copies(name)).count();
-        eligible.clamp(1, TARGET_COPIES).saturating_sub(self.safe_copies(holders))
+        let eligible_count = self.0.keys().filter(|name| self.accepts_copies(name)).count();
+        eligible_count.clamp(1, TARGET_COPIES).saturating_sub(self.safe_copies(holders))
     }
 
     /// The nodes that could take a further copy, best first: by a rendezvous hash of the first blob.
     pub fn candidates(&self, holders: &[String], blobs: &[Blob]) -> Vec<String> {
         let key = blobs.first().map(|(digest, _)| digest.hex()).unwrap_or_default();
-        let free = self.0.keys().filter(|name| self.accepts_copies(name) && !holders.contains(name));
-        let mut candidates: Vec<String> = free.cloned().collect();
+        let non_holders = self.0.keys().filter(|name| self.accepts_copies(name) && !holders.contains(name));
+        let mut candidates: Vec<String> = non_holders.cloned().collect();
         candidates.sort_by_cached_key(|name| Sha256::digest(format!("{name}{key}")).to_vec());
         candidates
     }
@@ -125,8 +125,9 @@ impl Nodes {
     /// Whether a new image with these holders may be acknowledged: a node that stays has it, and so does a second node unless
     /// none could take it.
     pub fn may_acknowledge(&self, holders: &[String]) -> bool {
-        let up = holders.iter().filter(|name| self.is_up(name)).count();
-        self.safe_copies(holders) > 0 && (up >= TARGET_COPIES || self.missing_copies(holders) == 0)
+        let reachable_copies = holders.iter().filter(|name| self.is_up(name)).count();
+        self.safe_copies(holders) > 0
+            && (reachable_copies >= TARGET_COPIES || self.missing_copies(holders) == 0)
     }
 
     /// The holders of a new image. The cordoned node that it came through is listed only while its copy is needed.
@@ -143,7 +144,7 @@ impl Nodes {
         match holders.iter().filter(|name| self.is_up(name)).count() {
             0 if holders.iter().any(|name| self.0.contains_key(name)) => State::Unavailable,
             0 => State::Lost,
-            up if up < TARGET_COPIES.min(self.0.len()) => State::UnderReplicated,
+            reachable_copies if reachable_copies < TARGET_COPIES.min(self.0.len()) => State::UnderReplicated,
             _ => State::Replicated,
         }
     }
@@ -162,11 +163,11 @@ impl Inventory {
     /// Whether the node has all these blobs, or `None` if that is unknown.
     pub fn has(&self, node: &str, blobs: &[Blob]) -> Option<bool> {
         let presence = self.0.get(node)?;
-        let each = || blobs.iter().map(|(digest, _)| presence.get(digest).copied());
-        if each().any(|has| has == Some(false)) {
+        let presence_of_blobs = || blobs.iter().map(|(digest, _)| presence.get(digest).copied());
+        if presence_of_blobs().any(|is_present| is_present == Some(false)) {
             Some(false)
         } else {
-            each().collect::<Option<Vec<_>>>().map(|_| true)
+            presence_of_blobs().collect::<Option<Vec<_>>>().map(|_| true)
         }
     }
 
@@ -198,8 +199,9 @@ pub fn plan(nodes: &Nodes, inventory: &Inventory, record: &Record) -> Plan {
     let mut holders: Vec<String> = record.holders.iter().filter(may_hold).cloned().collect();
     if !nodes.is_settled(&inventory.confirmed(&holders, blobs)) {
         // A node that fetched the image to run it, or that came back with its disk, has a copy too.
-        let unlisted: Vec<String> = nodes.0.keys().filter(|name| !holders.contains(name)).cloned().collect();
-        holders.extend(inventory.confirmed(&unlisted, blobs));
+        let unlisted_nodes: Vec<String> =
+            nodes.0.keys().filter(|name| !holders.contains(name)).cloned().collect();
+        holders.extend(inventory.confirmed(&unlisted_nodes, blobs));
     }
 
     let confirmed = inventory.confirmed(&holders, blobs);

@@ -66,9 +66,11 @@ pub async fn place(
     let view = if view.is_empty() { cluster.store.linearizable().await.unwrap_or(view) } else { view };
     let nodes = nodes(&view, &cluster.suspects());
 
-    let sourced: Vec<_> = blobs.iter().map(|blob| (*blob, vec![cluster.me()])).collect();
+    let blobs_with_sources: Vec<_> = blobs.iter().map(|blob| (*blob, vec![cluster.me()])).collect();
     for target in nodes.candidates(&holders, blobs) {
-        if nodes.missing_copies(&holders) > 0 && copy(images, nodes.id(&target), &sourced).await.is_ok() {
+        if nodes.missing_copies(&holders) > 0
+            && copy(images, nodes.id(&target), &blobs_with_sources).await.is_ok()
+        {
             holders.push(target);
         }
     }
@@ -85,23 +87,23 @@ pub async fn place(
 
 /// Whether the holders of an image that was recorded at this revision still suffice. A drain that began earlier may have missed
 /// the record, so the image is placed again if not; a later drain sees it.
-pub async fn is_placed(cluster: &Cluster, holders: &[String], recorded: Revision) -> bool {
-    cluster.store.at_least(recorded).await;
+pub async fn is_placed(cluster: &Cluster, holders: &[String], revision: Revision) -> bool {
+    cluster.store.at_least(revision).await;
     nodes_now(cluster).may_acknowledge(holders)
 }
 
 /// Has `target` fetch each blob from the first of its sources that works.
 async fn copy(images: &Images, target: NodeId, blobs: &[(Blob, Vec<NodeId>)]) -> Result<(), String> {
     let copy_one = async |(blob, sources): &(Blob, Vec<NodeId>)| {
-        let mut copied = Err("no reachable node has it".to_string());
+        let mut result = Err("no reachable node has it".to_string());
         for source in sources {
-            copied = copy_blob(images, target, *source, *blob).await;
-            if copied.is_ok() {
+            result = copy_blob(images, target, *source, *blob).await;
+            if result.is_ok() {
                 break;
             }
         }
 
-        copied
+        result
     };
 
     // One blob is transferred while another is synced.
@@ -119,7 +121,7 @@ async fn copy_blob(images: &Images, target: NodeId, source: NodeId, blob: Blob) 
     match tokio::time::timeout(timeout, images.cluster.mesh.request_bulk(target, request)).await {
         Ok(Ok(Response::Done)) => Ok(()),
         Ok(Ok(Response::Refused(reason))) => Err(reason),
-        Ok(Ok(other)) => Err(format!("unexpected response {other:?}")),
+        Ok(Ok(response)) => Err(format!("unexpected response {response:?}")),
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("timed out".into()),
     }
@@ -132,10 +134,10 @@ async fn replicate(images: &Images, survey: &Survey, record: &Record) -> (Plan, 
     let mut plan = plan(&nodes, &survey.inventory, record);
     let mut failures = Vec::new();
 
-    let mut sourced = Vec::new();
+    let mut blobs_with_sources = Vec::new();
     for blob in &record.blobs {
         let sources = survey.inventory.sources(&blob.0).filter_map(|name| nodes.0.get(name));
-        sourced.push((*blob, sources.filter(|node| node.is_up).map(|node| node.id).collect()));
+        blobs_with_sources.push((*blob, sources.filter(|node| node.is_up).map(|node| node.id).collect()));
     }
 
     for target in std::mem::take(&mut plan.targets) {
@@ -145,12 +147,12 @@ async fn replicate(images: &Images, survey: &Survey, record: &Record) -> (Plan, 
 
         let id = nodes.id(&target);
         let mut suspects = images.cluster.suspects.clone();
-        let copied = tokio::select! {
-            copied = copy(images, id, &sourced) => copied,
+        let result = tokio::select! {
+            result = copy(images, id, &blobs_with_sources) => result,
             _ = suspects.wait_for(|suspects| suspects.contains(&id)) => Err("it is unreachable".into()),
         };
 
-        match copied {
+        match result {
             Ok(()) if plan.holders.contains(&target) => plan.confirmed.push(target),
             Ok(()) => {
                 plan.holders.push(target.clone());
@@ -242,8 +244,8 @@ async fn repair(images: &Images) -> bool {
         return is_done;
     }
 
+    // The corrections have changed the records, so they are read again.
     survey = Survey::of(images, cluster.store.view()).await;
-
     for (key, record) in &survey.records {
         if !plan(&survey.nodes, &survey.inventory, record).targets.is_empty() {
             let (plan, _) = replicate(images, &survey, record).await;
@@ -278,18 +280,18 @@ pub async fn run_on_leader(images: &Images) {
     loop {
         tokio::time::sleep(delay).await;
         let view = cluster.store.view();
-        let down = suspects.borrow_and_update().clone();
-        let known = nodes(&view, &down);
+        let suspected_nodes = suspects.borrow_and_update().clone();
+        let nodes_at_pass = nodes(&view, &suspected_nodes);
         records.follow(&view, |_, _, _| {});
         failures = if repair(images).await { 0 } else { failures + 1 };
 
         let mut retry = std::pin::pin!(tokio::time::sleep(until_next_pass(failures)));
         delay = loop {
             let view = changes.view();
-            if node_changes.has_changed(&view) && nodes(&view, &down) != known {
+            if node_changes.has_changed(&view) && nodes(&view, &suspected_nodes) != nodes_at_pass {
                 break Duration::ZERO;
             }
-            if images_need_pass(&mut records, &view, &known) {
+            if images_need_pass(&mut records, &view, &nodes_at_pass) {
                 break IMAGE_DELAY;
             }
 
@@ -333,7 +335,7 @@ pub async fn drain(images: &Images, view: View, node: &str) -> DrainProgress {
     }
 
     let mut progress = DrainProgress::default();
-    let end = clock::millis() + DRAIN_ROUND_MS;
+    let round_end_ms = clock::millis() + DRAIN_ROUND_MS;
     for (key, record) in &survey.records {
         let is_here = plan(&survey.nodes, &survey.inventory, record).holders.iter().any(|name| name == node);
         if !is_here
@@ -342,7 +344,7 @@ pub async fn drain(images: &Images, view: View, node: &str) -> DrainProgress {
             continue;
         }
 
-        if progress.copied == 0 || clock::millis() < end {
+        if progress.copied == 0 || clock::millis() < round_end_ms {
             match drain_image(images, &survey, key, record).await {
                 Ok(true) => {
                     progress.copied += 1;

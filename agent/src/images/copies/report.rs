@@ -50,8 +50,8 @@ impl ImageHealth {
             (&self.under_replicated, State::UnderReplicated),
         ];
 
-        let found = kinds.into_iter().filter(|(images, _)| !images.is_empty());
-        found
+        let problems = kinds.into_iter().filter(|(images, _)| !images.is_empty());
+        problems
             .filter_map(|(images, state)| {
                 Some((describe_problem(images, state)?, state != State::UnderReplicated))
             })
@@ -61,7 +61,7 @@ impl ImageHealth {
 
 /// What is wrong with images in this state, and the remedy.
 pub(super) fn describe_problem(images: &[String], state: State) -> Option<String> {
-    let (what, advice) = match state {
+    let (state_name, advice) = match state {
         State::Replicated => return None,
         State::UnderReplicated => (
             "under-replicated",
@@ -86,7 +86,7 @@ pub(super) fn describe_problem(images: &[String], state: State) -> Option<String
     }
 
     let count = if images.len() == 1 { "1 image is".into() } else { format!("{} images are", images.len()) };
-    Some(format!("{count} {what}: {names}. {advice}"))
+    Some(format!("{count} {state_name}: {names}. {advice}"))
 }
 
 /// The data that the cluster loses with one node.
@@ -103,18 +103,21 @@ pub struct LastCopies {
 
 impl LastCopies {
     pub(crate) fn of(survey: &Survey, node: &str) -> LastCopies {
-        let mut last = LastCopies { volumes: volumes(&survey.view, node), ..LastCopies::default() };
+        let mut last_copies = LastCopies { volumes: volumes(&survey.view, node), ..LastCopies::default() };
         for (_, record) in &survey.records {
             let plan = plan(&survey.nodes, &survey.inventory, record);
             if plan.holders.iter().any(|name| name == node) && plan.confirmed.iter().all(|name| name == node)
             {
-                let list =
-                    if plan.holders.len() == 1 { &mut last.images } else { &mut last.unconfirmed_images };
+                let list = if plan.holders.len() == 1 {
+                    &mut last_copies.images
+                } else {
+                    &mut last_copies.unconfirmed_images
+                };
                 list.push(record.reference.clone());
             }
         }
 
-        last
+        last_copies
     }
 
     /// A paragraph for each kind of data, with every name.
@@ -134,14 +137,16 @@ impl LastCopies {
             ),
         ];
 
-        let found = lists.into_iter().filter(|(names, _)| !names.is_empty());
-        found.map(|(names, what)| format!("\"{node}\" {what}:\n  {}", names.join("\n  "))).collect()
+        let non_empty_lists = lists.into_iter().filter(|(names, _)| !names.is_empty());
+        non_empty_lists
+            .map(|(names, consequence)| format!("\"{node}\" {consequence}:\n  {}", names.join("\n  ")))
+            .collect()
     }
 }
 
 fn volumes(view: &View, node: &str) -> Vec<String> {
     let prefix = keys::prefix(PersistentVolume::KIND, None);
-    let all = view.prefix(prefix.as_bytes(), None).filter_map(read_unversioned);
+    let all_volumes = view.prefix(prefix.as_bytes(), None).filter_map(read_unversioned);
 
     let describe = |volume: Object| {
         let spec = PersistentVolume::of(&volume).spec();
@@ -152,7 +157,7 @@ fn volumes(view: &View, node: &str) -> Vec<String> {
         }
     };
 
-    all.filter(|volume| directory::volume_node(volume) == Some(node)).map(describe).collect()
+    all_volumes.filter(|volume| directory::volume_node(volume) == Some(node)).map(describe).collect()
 }
 
 /// The result of one round of copying images off a cordoned node.

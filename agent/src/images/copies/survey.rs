@@ -52,11 +52,11 @@ pub fn reset_key(member: NodeId) -> String {
 /// Every valid image record, with its key.
 pub fn records(view: &View) -> Vec<(String, Record)> {
     let prefix = keys::prefix(images(), None);
-    let all = view.prefix(prefix.as_bytes(), None).filter_map(|entry| {
+    let valid_records = view.prefix(prefix.as_bytes(), None).filter_map(|entry| {
         let record: Record = read_json(entry)?;
         (!record.blobs.is_empty()).then(|| (String::from_utf8_lossy(entry.key()).into_owned(), record))
     });
-    all.collect()
+    valid_records.collect()
 }
 
 /// The records of one view, and where their blobs were found afterwards.
@@ -92,17 +92,20 @@ impl Survey {
             }
         }
 
-        let unresponsive = survey.query(stores, queries).await;
-        let mut wanted = BTreeSet::new();
+        // Ask the listed holders.
+        let unresponsive_nodes = survey.query(stores, queries).await;
+
+        let mut unsettled_digests = BTreeSet::new();
         for (_, record) in &survey.records {
             if !survey.nodes.is_settled(&survey.inventory.confirmed(&record.holders, &record.blobs)) {
-                wanted.extend(record.blobs.iter().map(|blob| blob.0));
+                unsettled_digests.extend(record.blobs.iter().map(|blob| blob.0));
             }
         }
 
-        if !wanted.is_empty() {
-            let responsive = survey.nodes.0.keys().filter(|name| !unresponsive.contains(name));
-            let queries = responsive.map(|name| (name.clone(), wanted.clone())).collect();
+        // Ask all other nodes too about the images that are short of copies.
+        if !unsettled_digests.is_empty() {
+            let responsive_nodes = survey.nodes.0.keys().filter(|name| !unresponsive_nodes.contains(name));
+            let queries = responsive_nodes.map(|name| (name.clone(), unsettled_digests.clone())).collect();
             survey.query(stores, queries).await;
         }
 
@@ -143,11 +146,11 @@ impl Stores<'_> {
         let mut presence = Vec::new();
         for batch in digests.chunks(DIGESTS_PER_REQUEST) {
             let request = Request::HaveBlobs(batch.iter().map(Digest::to_string).collect());
-            let Ok(Response::Blobs(has)) = self.mesh?.request_with_timeout(node, request, TIMEOUT).await
+            let Ok(Response::Blobs(flags)) = self.mesh?.request_with_timeout(node, request, TIMEOUT).await
             else {
                 return None;
             };
-            presence.extend(batch.iter().copied().zip(has));
+            presence.extend(batch.iter().copied().zip(flags));
         }
 
         Some(presence)

@@ -137,7 +137,7 @@ pub async fn maintain(leader: Arc<Leader>, desired: DesiredCertificate) {
     let mut changes = leader.cluster.store.subscribe().key(task.secret_key());
     loop {
         drop(changes.view());
-        let next = task.step().await.unwrap_or_else(|error| {
+        let next_step_at = task.step().await.unwrap_or_else(|error| {
             task.warn(
                 "OrderFailed",
                 format!("Failed to obtain a certificate for Secret {:?}: {error}", desired.secret),
@@ -147,7 +147,7 @@ pub async fn maintain(leader: Arc<Leader>, desired: DesiredCertificate) {
 
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
-            () = sleep_until(next) => {}
+            () = sleep_until(next_step_at) => {}
         }
     }
 }
@@ -165,12 +165,11 @@ impl Task<'_> {
         let server = Acme::new(&issuer.acme).server();
         let revision = self.secret_revision();
         let current = read(&leader.objects, self.secret_target).await?;
-
         let current = current.and_then(|secret| Certificate::of(&secret, &desired.names, server));
         if let Some(current) = &current
-            && let Some(next) = self.wait_for_renewal(issuer, current).await
+            && let Some(next_step_at) = self.wait_for_renewal(issuer, current).await
         {
-            return Ok(next);
+            return Ok(next_step_at);
         }
 
         if let Some(name) = desired.names.iter().find(|name| name.starts_with('*')) {
@@ -187,15 +186,16 @@ impl Task<'_> {
 
         if issuer.has_self_check
             && let Err(error) = leader.self_check(&desired.names).await?
-            && let next = self.self_check_failed(&error)
+            && let next_step_at = self.self_check_failed(&error)
             && !history.may_order_unchecked(current.as_ref(), now())
         {
-            return Ok(next);
+            return Ok(next_step_at);
         }
 
         self.self_check_failing_since = None;
-        let _turn = leader.ordering.lock().await;
+        let _order_guard = leader.ordering.lock().await;
 
+        // If the Secret changed during the wait, the next step looks at it again.
         if self.secret_revision() == revision {
             self.attempt(issuer, current.as_ref(), &mut history).await?;
         }
@@ -212,13 +212,13 @@ impl Task<'_> {
 
         if now() >= self.renewal.1.refresh_at {
             let _permit = self.leader.lookups.acquire().await;
-            let fetched = match client(issuer).await {
+            let new_info = match client(issuer).await {
                 Ok(http) => RenewalInfo::fetch(&http, Acme::new(&issuer.acme).server(), id, now()).await,
                 // The order will report it.
                 Err(_) => RenewalInfo { window: None, refresh_at: now() + REPORT_INTERVAL_S },
             };
 
-            let is_urgent = fetched.window.as_ref().is_some_and(|window| window.end.as_second() <= now());
+            let is_urgent = new_info.window.as_ref().is_some_and(|window| window.end.as_second() <= now());
             if is_urgent && now() < current.renews_at(None) {
                 let secret = self.secret_target.name;
                 let message =
@@ -227,7 +227,7 @@ impl Task<'_> {
             }
 
             self.renewal.1 =
-                RenewalInfo { window: fetched.window.or(self.renewal.1.window.take()), ..fetched };
+                RenewalInfo { window: new_info.window.or(self.renewal.1.window.take()), ..new_info };
         }
 
         let due = current.renews_at(self.renewal.1.window.as_ref());
@@ -267,7 +267,7 @@ impl Task<'_> {
         };
 
         match outcome {
-            Ok(new) => history.issued(&new, now()),
+            Ok(certificate) => history.issued(&certificate, now()),
             Err(error) => history.record_failure(error.to_string(), session.retry_after(), now()),
         }
 
@@ -278,8 +278,9 @@ impl Task<'_> {
         let objects = &self.leader.objects;
         let acme = Acme::new(&issuer.acme);
         let target = secret(&issuer.namespace, acme.private_key_secret_ref().name());
-        let (account, new) = Account::open(session, acme, read(objects, target).await?.as_ref()).await?;
-        if let Some(data) = new {
+        let (account, new_account_data) =
+            Account::open(session, acme, read(objects, target).await?.as_ref()).await?;
+        if let Some(data) = new_account_data {
             write_acme(objects, target, acme.server(), &data, false).await?;
         }
 
@@ -301,8 +302,8 @@ impl Task<'_> {
         };
 
         let data = account.order(names, current.and_then(|current| current.id.as_deref()), publish).await?;
-        let new = Certificate::of(&Object(json!({"data": data})), names, server);
-        let new = new.filter(|new| now() < new.renews_at(None)).ok_or(
+        let certificate = Certificate::of(&Object(json!({"data": data})), names, server);
+        let certificate = certificate.filter(|certificate| now() < certificate.renews_at(None)).ok_or(
             "the new certificate is for other names or is already due for renewal: check this node's clock",
         )?;
         write_acme(&leader.objects, self.secret_target, server, &data, false).await?;
@@ -310,11 +311,11 @@ impl Task<'_> {
         let message = format!(
             "Secret {} has a new certificate; it will be renewed at {}, or when the CA suggests",
             self.secret_target.name,
-            jiff::Timestamp::from_second(new.renews_at(None))?
+            jiff::Timestamp::from_second(certificate.renews_at(None))?
         );
 
         Report::normal(Ingress::KIND, &self.desired.ingress, "Issued", &message).send(&leader.cluster).await;
-        Ok(new)
+        Ok(certificate)
     }
 
     fn secret_key(&self) -> String {
@@ -333,12 +334,12 @@ impl Task<'_> {
     fn history(&self, issuer: &IssuerSettings) -> History {
         let view = self.leader.cluster.store.view();
         let entry = view.get(self.history_key().as_bytes());
-        let stored: Option<History> = entry.and_then(read_json);
+        let stored_history: Option<History> = entry.and_then(read_json);
         let digest = |inputs: Value| hex::encode(&Sha256::digest(inputs.to_string())[..8]);
         let subject = digest(json!([Acme::new(&issuer.acme).server(), self.desired.names]));
         let settings = digest(json!([issuer.acme, issuer.has_self_check, self.desired.retry]));
 
-        stored.unwrap_or_default().continued(subject, settings, now())
+        stored_history.unwrap_or_default().continued(subject, settings, now())
     }
 
     async fn save(&self, history: &History, current: Option<&Certificate>) -> Result<(), Failure> {

@@ -84,18 +84,21 @@ fn issuer_in(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Ar
 
 /// By the UID of the subject and the name of the Secret. Certificates precede Ingresses, and the oldest gets a Secret.
 pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String), Desired> {
-    let built_in = |kind| if is_taken_over(kind, view) { Vec::new() } else { all(view, kind, None) };
+    let list_unless_taken_over =
+        |kind| if is_taken_over(kind, view) { Vec::new() } else { all(view, kind, None) };
     let mut tasks = Vec::new();
     let mut owners = BTreeMap::<SecretName, usize>::new();
 
+    // Issuers get a task for their status.
     for kind in super::ISSUERS {
-        let issuers = built_in(kind).into_iter();
+        let issuers = list_unless_taken_over(kind).into_iter();
         tasks.extend(
             issuers.filter_map(|issuer| Some(Desired::new(kind, &issuer, None, Ok(authority_of(&issuer)?)))),
         );
     }
 
-    let mut certificates = built_in(Certificate::KIND);
+    // Certificates claim their Secrets, the oldest first.
+    let mut certificates = list_unless_taken_over(Certificate::KIND);
     certificates.sort_by_key(|certificate| certificate.meta().creation_timestamp().timestamp());
 
     for certificate in certificates {
@@ -105,7 +108,7 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
         let secret_id: SecretName = (certificate.namespace().into(), spec.secret_name().into());
         let authority = match (issuer_in(view, kind, certificate.namespace(), name), owners.get(&secret_id)) {
             _ if is_taken_over(kind, view) => Err(format!("cert-manager has taken over {}: complete its installation", kind.plural)),
-            (_, Some(first)) => Err(format!("it belongs to Certificate {}", tasks[*first].subject.name())),
+            (_, Some(owner_index)) => Err(format!("it belongs to Certificate {}", tasks[*owner_index].subject.name())),
             (None, _) => Err(format!("{} {name} not found", kind.kind)),
             (Some(issuer), _) => authority_of(&issuer).ok_or_else(|| {
                 "skein orders ACME certificates only for Ingresses: annotate the Ingress with the issuer, or install cert-manager".into()
@@ -119,6 +122,7 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
         tasks.push(Desired::new(Certificate::KIND, &certificate, Some(spec.json().clone()), authority));
     }
 
+    // Ingresses get the remaining Secrets. Those that share one pool their hosts.
     for ingress in ingresses {
         let Some((kind, name)) = api::ingress::issuer(ingress).map(|(kind, name)| (issuer_kind(kind), name))
         else {
@@ -128,15 +132,15 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
         let issuer = issuer_in(view, kind, ingress.namespace(), name).filter(|_| !is_taken_over(kind, view));
         let Some(authority) = issuer.and_then(|issuer| authority_of(&issuer)) else { continue };
 
-        let listed = Ingress::of(ingress).spec().tls();
-        if listed.is_empty()
-            || listed.clone().any(|tls| tls.hosts().is_empty() || tls.secret_name().is_empty())
+        let tls_entries = Ingress::of(ingress).spec().tls();
+        if tls_entries.is_empty()
+            || tls_entries.clone().any(|tls| tls.hosts().is_empty() || tls.secret_name().is_empty())
         {
             let message = "spec.tls must specify hosts and a secretName".into();
             tasks.push(Desired::new(Ingress::KIND, ingress, Some(json!({})), Err(message)));
         }
 
-        for tls in listed.filter(|tls| !tls.hosts().is_empty() && !tls.secret_name().is_empty()) {
+        for tls in tls_entries.filter(|tls| !tls.hosts().is_empty() && !tls.secret_name().is_empty()) {
             let index = *owners.entry((ingress.namespace().into(), tls.secret_name().into())).or_insert_with(|| {
                 let spec = json!({"secretName": tls.secret_name(), "issuerRef": {"kind": kind.kind, "name": name}, "usages": ["signing", "server auth"]});
                 tasks.push(Desired::new(Ingress::KIND, ingress, Some(spec), Ok(authority.clone())));
@@ -153,9 +157,10 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
         }
     }
 
-    let signer = |index: &usize| owners.get(tasks[*index].authority.as_ref().ok()?.as_ref()?).copied();
+    // A chain of signers that does not end is circular.
+    let signer_index = |index: &usize| owners.get(tasks[*index].authority.as_ref().ok()?.as_ref()?).copied();
     let is_circular =
-        |index: &usize| std::iter::successors(Some(*index), signer).nth(MAX_CHAIN_LENGTH).is_some();
+        |index: &usize| std::iter::successors(Some(*index), signer_index).nth(MAX_CHAIN_LENGTH).is_some();
     for index in owners.values().copied().filter(is_circular).collect::<Vec<_>>() {
         tasks[index].authority =
             Err("its chain of CAs is circular: start it with a selfSigned issuer".into());
@@ -173,7 +178,7 @@ pub async fn maintain(leader: Arc<Leader>, desired: Desired) {
     let secrets = desired.secret_name().into_iter().chain(desired.authority.clone().unwrap_or_default());
     changes.set_keys(secrets.map(|(namespace, name)| keys::object(Secret::KIND, &namespace, &name)));
 
-    let mut reported = (String::new(), 0);
+    let mut last_warning = (String::new(), 0);
     let mut issued_at = 0;
     loop {
         drop(changes.view());
@@ -185,19 +190,19 @@ pub async fn maintain(leader: Arc<Leader>, desired: Desired) {
         let is_published = write_status(&leader, &desired, &outcome).await.is_ok();
 
         if let Err(error) = &outcome
-            && (reported.0 != *error || now() >= reported.1 + REPORT_INTERVAL_S)
+            && (last_warning.0 != *error || now() >= last_warning.1 + REPORT_INTERVAL_S)
         {
             Report::warning(desired.kind, &desired.subject, "IssueFailed", error).send_later(&leader.cluster);
-            reported = (error.clone(), now());
+            last_warning = (error.clone(), now());
         }
 
-        let next = match outcome {
-            Ok((_, next)) if is_published => next,
+        let next_step_at = match outcome {
+            Ok((_, next_step_at)) if is_published => next_step_at,
             _ => now() + RETRY_S,
         };
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
-            () = sleep_until(next) => {}
+            () = sleep_until(next_step_at) => {}
         }
     }
 }
@@ -210,10 +215,10 @@ async fn step(
 ) -> Result<(Option<Validity>, i64), Failure> {
     let (authority, expiry) = match desired.authority.clone()? {
         Some((namespace, name)) => {
-            let found = read(&leader.objects, secret(&namespace, &name)).await?;
-            let found =
-                found.ok_or_else(|| format!("the CA's Secret {name} is not in namespace {namespace}: create it, or its Certificate, there"))?;
-            let (authority, expiry) = Credential::authority(&found, now())
+            let ca_secret = read(&leader.objects, secret(&namespace, &name)).await?;
+            let ca_secret =
+                ca_secret.ok_or_else(|| format!("the CA's Secret {name} is not in namespace {namespace}: create it, or its Certificate, there"))?;
+            let (authority, expiry) = Credential::authority(&ca_secret, now())
                 .map_err(|error| format!("the CA's Secret {name}: {error}"))?;
             (Some(authority), expiry)
         }
@@ -223,22 +228,23 @@ async fn step(
     let Some(spec) = desired.spec.as_ref().map(CertificateSpec::new) else { return Ok((None, expiry)) };
     let target = secret(desired.subject.namespace(), spec.secret_name());
 
-    let old = read(&leader.objects, target).await?;
-    let current = old.as_ref().and_then(|old| signing::current(spec, authority.as_ref(), old));
+    let old_secret = read(&leader.objects, target).await?;
+    let current =
+        old_secret.as_ref().and_then(|old_secret| signing::current(spec, authority.as_ref(), old_secret));
     let is_due = current.is_none_or(|current| current.renews_at <= now());
     let data = if is_due {
         sleep_until(*issued_at + MIN_INTERVAL_S).await;
         *issued_at = now();
-        signing::issue(spec, authority.as_ref(), old.as_ref(), now())?
+        signing::issue(spec, authority.as_ref(), old_secret.as_ref(), now())?
     } else {
         json!({})
     };
 
-    let written =
+    let written_secret =
         write(&leader.objects, target, &data, false, |secret| set_secret_metadata(secret, spec, desired))
             .await?;
-    let validity =
-        signing::current(spec, authority.as_ref(), &written).ok_or("the Secret was changed meanwhile")?;
+    let validity = signing::current(spec, authority.as_ref(), &written_secret)
+        .ok_or("the Secret was changed meanwhile")?;
 
     if is_due {
         let message = format!(
@@ -290,9 +296,9 @@ async fn write_status(
     };
 
     let with_status = |old: &Object| {
-        let same =
+        let unchanged_condition =
             AnyObject::of(old).status().conditions().find(|condition| condition.status().as_str() == state);
-        let since = same
+        let since = unchanged_condition
             .map_or_else(|| format_time(now()), |condition| condition.last_transition_time().as_str().into());
         let mut status = json!({"conditions": [{
             "type": "Ready", "status": state, "reason": reason, "message": message,

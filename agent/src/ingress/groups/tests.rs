@@ -19,8 +19,8 @@ fn proxy() -> Proxy {
     )
 }
 
-fn pick<'a>(rng: &mut Rng, all: &[&'a str]) -> &'a str {
-    all[rng.below(all.len() as u64) as usize]
+fn pick<'a>(rng: &mut Rng, choices: &[&'a str]) -> &'a str {
+    choices[rng.below(choices.len() as u64) as usize]
 }
 
 fn random_ingress(rng: &mut Rng) -> Value {
@@ -113,15 +113,15 @@ fn incremental_routes_equal_a_full_rebuild_after_any_changes() {
             }
 
             let view = bed.view();
-            let mut fresh = Groups::new();
+            let mut rebuilt_groups = Groups::new();
             let update = advance(&mut groups, &view, &suspected);
             proxy.update(&update.removed, update.added);
-            advance(&mut fresh, &view, &suspected);
+            advance(&mut rebuilt_groups, &view, &suspected);
             let faults = |groups: &Groups| groups.faults().cloned().collect::<BTreeSet<_>>();
-            assert_eq!(faults(&groups), faults(&fresh), "seed {seed}, round {round}");
-            assert_eq!(groups.readers.len(), fresh.readers.len(), "seed {seed}, round {round}");
+            assert_eq!(faults(&groups), faults(&rebuilt_groups), "seed {seed}, round {round}");
+            assert_eq!(groups.readers.len(), rebuilt_groups.readers.len(), "seed {seed}, round {round}");
 
-            let whole = whole(&fresh, &view);
+            let whole = whole(&rebuilt_groups, &view);
             for host in ["a.test", "b.test", "c.test", "d.other", "e.test", "e.other"] {
                 for path in ["/", "/x", "/x/y/z"] {
                     assert_eq!(
@@ -143,16 +143,16 @@ fn change_replaces_only_its_group() {
         let path = json!({"path": "/", "backend": {"service": {"name": name, "port": {"number": 80}}}});
         json!({"metadata": {"name": name}, "spec": {"rules": [{"host": name, "http": {"paths": [path]}}]}})
     };
-    let mut cost = |kind: &str, object: Value| {
+    let mut removed_and_added = |kind: &str, object: Value| {
         bed.create(kind, object);
         let update = advance(&mut groups, &bed.view(), &BTreeSet::new());
         (update.removed.len(), update.added.len())
     };
 
     for name in ["a", "b", "c"] {
-        assert_eq!(cost("Ingress", ingress(name)), (0, 1));
+        assert_eq!(removed_and_added("Ingress", ingress(name)), (0, 1));
     }
 
-    assert_eq!(cost("Service", json!({"metadata": {"name": "b"}, "spec": {}})), (0, 1));
-    assert_eq!(cost("Service", json!({"metadata": {"name": "unused"}, "spec": {}})), (0, 0));
+    assert_eq!(removed_and_added("Service", json!({"metadata": {"name": "b"}, "spec": {}})), (0, 1));
+    assert_eq!(removed_and_added("Service", json!({"metadata": {"name": "unused"}, "spec": {}})), (0, 0));
 }

@@ -24,19 +24,20 @@ fn record(holders: &str) -> Record {
     Record { reference: "app:1".into(), blobs, holders: names(holders) }
 }
 
-/// Every node that is up answers; those in `having` have the image.
-fn inventory(nodes: &Nodes, having: &str) -> Inventory {
-    let answers =
-        |name: &str| record("").blobs.iter().map(|(digest, _)| (*digest, having.contains(name))).collect();
+/// Every node that is up answers; those in `with_blobs` have the image.
+fn inventory(nodes: &Nodes, with_blobs: &str) -> Inventory {
+    let answers = |name: &str| {
+        record("").blobs.iter().map(|(digest, _)| (*digest, with_blobs.contains(name))).collect()
+    };
     Inventory(
         nodes.0.keys().filter(|name| nodes.is_up(name)).map(|name| (name.clone(), answers(name))).collect(),
     )
 }
 
 /// The planned holders, the sorted targets and the state.
-fn planned(cluster: &str, listed: &str, having: &str) -> (String, String, State) {
+fn planned(cluster: &str, listed_holders: &str, with_blobs: &str) -> (String, String, State) {
     let nodes = nodes(cluster);
-    let mut plan = plan(&nodes, &inventory(&nodes, having), &record(listed));
+    let mut plan = plan(&nodes, &inventory(&nodes, with_blobs), &record(listed_holders));
     plan.targets.sort();
     (plan.holders.concat(), plan.targets.concat(), nodes.state(&plan.holders))
 }
@@ -99,8 +100,9 @@ fn new_image_needs_a_copy_on_a_schedulable_node() {
 
 #[test]
 fn one_pass_converges_in_every_cluster_of_three() {
+    // Each node has four bits of the case: cordoned, down, listed as a holder, and has the blobs.
     for case in 0..1u32 << 12 {
-        let pick = |bit: u32| -> String {
+        let nodes_with_bit = |bit: u32| -> String {
             "ABC"
                 .chars()
                 .zip(0..)
@@ -109,20 +111,21 @@ fn one_pass_converges_in_every_cluster_of_three() {
                 .collect()
         };
 
-        let cordoned = pick(0);
-        let down = pick(1);
-        let listed = pick(2) + "X";
-        let mut having = pick(3);
+        let cordoned = nodes_with_bit(0);
+        let down = nodes_with_bit(1);
+        let listed_holders = nodes_with_bit(2) + "X";
+        let mut with_blobs = nodes_with_bit(3);
         let flag = |set: &str, name: char, flag| if set.contains(name) { flag } else { "" };
         let words = ['A', 'B', 'C']
             .map(|name| format!("{name}{}{}", flag(&cordoned, name, "c"), flag(&down, name, "d")));
         let nodes = nodes(&words.join(" "));
 
-        let first = plan(&nodes, &inventory(&nodes, &having), &record(&listed));
-        let mut holders = first.holders.clone();
-        for target in first.targets.iter().take(nodes.missing_copies(&first.confirmed)) {
+        // Plan, and carry out the copies.
+        let first_plan = plan(&nodes, &inventory(&nodes, &with_blobs), &record(&listed_holders));
+        let mut holders = first_plan.holders.clone();
+        for target in first_plan.targets.iter().take(nodes.missing_copies(&first_plan.confirmed)) {
             assert!(!down.contains(target) && (!cordoned.contains(target) || cordoned.len() == 3), "{case}");
-            having.push_str(target);
+            with_blobs.push_str(target);
             holders.push(target.clone());
         }
 
@@ -131,19 +134,20 @@ fn one_pass_converges_in_every_cluster_of_three() {
             let is_down = down.contains(&name);
             assert!(
                 if is_down {
-                    is_holder == listed.contains(&name)
+                    is_holder == listed_holders.contains(&name)
                 } else {
-                    !is_holder || having.contains(&name)
+                    !is_holder || with_blobs.contains(&name)
                 },
                 "{case}"
             );
         }
 
-        let has_source = having.chars().any(|name| !down.contains(name));
+        let has_source = with_blobs.chars().any(|name| !down.contains(name));
         let has_taker = names("ABC").iter().any(|name| nodes.accepts_copies(name));
         assert_eq!(nodes.missing_copies(&holders) == 0, has_source && has_taker, "{case}");
 
-        let second = plan(&nodes, &inventory(&nodes, &having), &record(&holders.concat()));
-        assert_eq!((second.holders, second.targets), (holders, Vec::new()), "{case}");
+        // A second pass has nothing left to do.
+        let second_plan = plan(&nodes, &inventory(&nodes, &with_blobs), &record(&holders.concat()));
+        assert_eq!((second_plan.holders, second_plan.targets), (holders, Vec::new()), "{case}");
     }
 }

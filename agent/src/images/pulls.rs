@@ -202,27 +202,25 @@ impl Images {
         let mut outcome_receiver = {
             let mut running = self.pulls.running.lock();
             let existing_receiver = running.get(&key).map(|running| running.ended.clone());
-            existing_receiver
-                .filter(|outcome_receiver| outcome_receiver.has_changed().is_ok())
-                .unwrap_or_else(|| {
-                    let (sender, outcome_receiver) = watch::channel(None);
-                    let progress = Arc::<Progress>::default();
-                    running.insert(
-                        key.clone(),
-                        RunningPull { ended: outcome_receiver.clone(), progress: progress.clone() },
-                    );
+            existing_receiver.filter(|receiver| receiver.has_changed().is_ok()).unwrap_or_else(|| {
+                let (sender, outcome_receiver) = watch::channel(None);
+                let progress = Arc::<Progress>::default();
+                running.insert(
+                    key.clone(),
+                    RunningPull { ended: outcome_receiver.clone(), progress: progress.clone() },
+                );
 
-                    let images = self.clone();
-                    let pull_request = pull_request.clone();
-                    clock::spawn(async move {
-                        let outcome = images.pull_now(&pull_request, &progress).await;
-                        let mut running = images.pulls.running.lock();
-                        running.remove(&key);
-                        sender.send_replace(Some(outcome));
-                    });
+                let images = self.clone();
+                let pull_request = pull_request.clone();
+                clock::spawn(async move {
+                    let outcome = images.pull_now(&pull_request, &progress).await;
+                    let mut running = images.pulls.running.lock();
+                    running.remove(&key);
+                    sender.send_replace(Some(outcome));
+                });
 
-                    outcome_receiver
-                })
+                outcome_receiver
+            })
         };
 
         let outcome =
@@ -278,17 +276,17 @@ impl Images {
             }
 
             let started_ms = clock::millis();
-            let resolved = registry.find(&architectures).await?;
-            let blobs: Vec<_> = resolved.iter().flat_map(|resolved| resolved.blobs.clone()).collect();
+            let resolved_images = registry.find(&architectures).await?;
+            let blobs: Vec<_> = resolved_images.iter().flat_map(|resolved| resolved.blobs.clone()).collect();
             check_space(&cluster.config.data, &blobs)?;
 
             // Each manifest's first blob is its config, not a layer.
             let layers: Vec<_> =
-                resolved.iter().flat_map(|resolved| resolved.blobs.iter().skip(1).copied()).collect();
+                resolved_images.iter().flat_map(|resolved| resolved.blobs.iter().skip(1).copied()).collect();
             progress.begin(&layers, |digest| self.store.has(digest));
 
             let mut loaded_images = Vec::new();
-            for resolved in resolved {
+            for resolved in resolved_images {
                 loaded_images.push(self.download_image(&registry, resolved, progress).await?);
             }
 

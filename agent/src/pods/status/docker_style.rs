@@ -52,7 +52,7 @@ pub(super) fn update(list: &mut Vec<Value>, pod: &Object, observed: &Observed<'_
         Some(Health { status: health::UNHEALTHY.into(), ..last_health })
     };
 
-    if let Some(entry) = observed.health.cloned().or_else(health_without_check) {
-        add(HEALTHY, entry.status == health::HEALTHY, json!(entry).to_string());
+    if let Some(report) = observed.health.cloned().or_else(health_without_check) {
+        add(HEALTHY, report.status == health::HEALTHY, json!(report).to_string());
     }
 }

@@ -140,13 +140,11 @@ impl Receiver {
 
             last_name.clone_from(name);
             // Both sides list names in order, so the source lacks those that it has skipped.
-            while let Some(stale_name) =
-                existing_names.next_if(|existing_names| **existing_names < *last_name)
-            {
+            while let Some(stale_name) = existing_names.next_if(|existing| **existing < *last_name) {
                 remove(directory, &stale_name)?;
             }
 
-            let exists = existing_names.next_if(|existing_names| **existing_names == *last_name).is_some();
+            let exists = existing_names.next_if(|existing| **existing == *last_name).is_some();
             let path = join_path(path, name);
             self.receive_entry(directory, message, exists, &path, depth).map_err(|error| error.at(&path))?;
         }

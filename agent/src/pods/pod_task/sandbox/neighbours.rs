@@ -29,10 +29,10 @@ impl PodTask {
         }
 
         let view = self.cluster.store.view();
-        let neighbour_pods = neighbours(&view, pod);
+        let peer_pods = neighbours(&view, pod);
         let enforced_policy = pod_security::policy(&view, pod.namespace()).enforce;
 
-        for neighbour in &neighbour_pods {
+        for neighbour in &peer_pods {
             if let Some(violation) = enforced_policy.violation(PodTemplateSpec::of(neighbour)) {
                 return Err(format!(
                     "cannot share namespaces with container {}, which violates {violation}",
@@ -42,23 +42,21 @@ impl PodTask {
         }
 
         if let Some(neighbour) =
-            self.running_neighbour(&neighbour_pods, "--network", sandbox.network_of.as_deref()).await?
+            self.running_neighbour(&peer_pods, "--network", sandbox.network_of.as_deref()).await?
         {
-            let mut owner_uid = neighbour.uid.to_string();
+            let mut owner = neighbour.uid.to_string();
             // Follow the chain of pods to the network's owner. The number of steps is bounded, in case of a
             // cycle.
-            for _ in &neighbour_pods {
-                let Some(object) = neighbour_pods.iter().find(|object| object.uid() == owner_uid) else {
-                    break;
-                };
+            for _ in &peer_pods {
+                let Some(object) = peer_pods.iter().find(|object| object.uid() == owner) else { break };
                 let owner_sandbox = Sandbox::of(object)?;
                 let owner_spec = self.sandbox_spec(object, &owner_sandbox)?;
                 spec.hostname = owner_spec.hostname;
                 spec.hosts = owner_spec.hosts;
                 spec.dns = owner_spec.dns;
 
-                let Some(next_uid) = owner_sandbox.network_of else { break };
-                owner_uid = next_uid;
+                let Some(next) = owner_sandbox.network_of else { break };
+                owner = next;
             }
 
             spec.host_network |= neighbour.host_network;
@@ -66,14 +64,14 @@ impl PodTask {
         }
 
         if let Some(neighbour) =
-            self.running_neighbour(&neighbour_pods, "--ipc", sandbox.ipc_of.as_deref()).await?
+            self.running_neighbour(&peer_pods, "--ipc", sandbox.ipc_of.as_deref()).await?
         {
             spec.host_ipc |= neighbour.host_ipc;
             spec.joined.ipc = Some(neighbour.uid);
         }
 
         if let Some(neighbour) =
-            self.running_neighbour(&neighbour_pods, "--pid", sandbox.pid_of.as_deref()).await?
+            self.running_neighbour(&peer_pods, "--pid", sandbox.pid_of.as_deref()).await?
         {
             spec.host_pid = spec.host_pid || neighbour.host_pid;
             spec.shared_pid = false;
@@ -99,12 +97,12 @@ impl PodTask {
     /// The sandbox of one of the pod's neighbours, which must be running on this node.
     async fn running_neighbour(
         &self,
-        neighbour_pods: &[Arc<Object>],
+        peer_pods: &[Arc<Object>],
         flag: &str,
         uid: Option<&str>,
     ) -> Result<Option<PodSpec>, String> {
         let Some(uid) = uid else { return Ok(None) };
-        let Some(neighbour) = neighbour_pods.iter().find(|neighbour| neighbour.uid() == uid) else {
+        let Some(neighbour) = peer_pods.iter().find(|neighbour| neighbour.uid() == uid) else {
             let id = uid.replace('-', "");
             return Err(format!(
                 "{flag}: container {id:.12} does not exist in this namespace: recreate this container"

@@ -122,9 +122,9 @@ impl PodTask {
         }
 
         if leases != previous_leases
-            && let Err(error) = self.update_hosts(pod, &sandbox).await
+            && let Err(why) = self.update_hosts(pod, &sandbox).await
         {
-            tracing::warn!(pod = %self.display_name(), why = error, "cannot update the pod's /etc/hosts");
+            tracing::warn!(pod = %self.display_name(), why, "cannot update the pod's /etc/hosts");
         }
 
         self.needs_retry |= report.failure.is_some();

@@ -52,12 +52,12 @@ impl Cluster {
 
     /// Where this node's published ports answer.
     pub fn publish_addresses(&self) -> PublishAddresses {
-        let by_default = if self.network().publish_on_all_addresses {
+        let default_addresses = if self.network().publish_on_all_addresses {
             PublishAddresses::All
         } else {
             PublishAddresses::Primary
         };
-        self.config.publish_addresses.clone().unwrap_or(by_default)
+        self.config.publish_addresses.clone().unwrap_or(default_addresses)
     }
 
     /// The address that this node's pods can bind in the host network.

@@ -71,24 +71,24 @@ impl Report {
     /// Writes several events in one transaction, or one by one if that conflicts.
     pub async fn send_all(reports: Vec<Report>, cluster: &Cluster) {
         let mut names = BTreeSet::new();
-        let (first, repeated): (Vec<Report>, Vec<Report>) = reports
+        let (distinct_reports, duplicates): (Vec<Report>, Vec<Report>) = reports
             .into_iter()
             .partition(|report| names.insert((report.namespace.clone(), report.name.clone())));
 
         let view = cluster.store.view();
-        let plan = first
+        let plan = distinct_reports
             .iter()
             .fold(TransactionBuilder::new(), |plan, report| report.add(plan, &view, cluster.name()));
-        let conflicted = match cluster.store.transact(plan.build(), None).await {
+        let conflicting_reports = match cluster.store.transact(plan.build(), None).await {
             Ok(_) => Vec::new(),
-            Err(TransactError::CompareFailed { .. }) => first,
+            Err(TransactError::CompareFailed { .. }) => distinct_reports,
             Err(error) => {
-                debug!(count = first.len(), %error, "cannot record events");
+                debug!(count = distinct_reports.len(), %error, "cannot record events");
                 Vec::new()
             }
         };
 
-        for report in conflicted.into_iter().chain(repeated) {
+        for report in conflicting_reports.into_iter().chain(duplicates) {
             report.send(cluster).await;
         }
     }
@@ -104,14 +104,15 @@ impl Report {
         let key = keys::object(Event::KIND, &self.namespace, &self.name);
         let now = duration::rfc3339(clock::agreed());
 
-        let old = view.get(key.as_bytes());
-        let (mut event, plan) =
-            match old.and_then(|entry| read_object(entry).map(|event| (event, entry.mod_revision()))) {
-                Some((event, revision)) => {
-                    (event.without_resource_version(), plan.expect_revision(&key, revision.0))
-                }
-                None => (self.new_event(&now, source), plan.expect_absent(&key)),
-            };
+        let existing_entry = view.get(key.as_bytes());
+        let (mut event, plan) = match existing_entry
+            .and_then(|entry| read_object(entry).map(|event| (event, entry.mod_revision())))
+        {
+            Some((event, revision)) => {
+                (event.without_resource_version(), plan.expect_revision(&key, revision.0))
+            }
+            None => (self.new_event(&now, source), plan.expect_absent(&key)),
+        };
 
         let count = Event::of(&event).count() + 1;
         Event::edit(&mut event).count().set(count);

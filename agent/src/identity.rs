@@ -239,13 +239,14 @@ pub fn remove_joining_keys(data: &Path) {
 /// Increments the boot number durably. Call it before sending anything, because gossip identities contain it.
 pub fn next_boot(data: &Path) -> Result<u64, IdentityError> {
     let path = data.join("member").join(BOOT);
-    let last = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse::<u64>().ok()).unwrap_or(0);
-
+    let last_boot =
+        fs::read_to_string(&path).ok().and_then(|text| text.trim().parse::<u64>().ok()).unwrap_or(0);
     // A number repeats only if both files are corrupted.
-    let last = last.max(BootMark::read(&data.join("member").join(STORE_SEEN)).map_or(0, |seen| seen.boot));
-    write_number(&path, &(last + 1).to_string())?;
+    let last_boot =
+        last_boot.max(BootMark::read(&data.join("member").join(STORE_SEEN)).map_or(0, |seen| seen.boot));
+    write_number(&path, &(last_boot + 1).to_string())?;
 
-    Ok(last + 1)
+    Ok(last_boot + 1)
 }
 
 /// Like [`write_durably`], but overwrites the file in place if the disk is full, so that the agent can still
@@ -291,21 +292,24 @@ impl BootMark {
 
 /// Records, in the store and with the identity, that this boot opened the store.
 pub fn record_store_opened(data: &Path, boot: u64, node: NodeId) -> Result<(), IdentityError> {
-    let seen = data.join("member").join(STORE_SEEN);
+    let identity_mark_path = data.join("member").join(STORE_SEEN);
     let mark = BootMark { boot, node };
-    let Err(error) = mark.write(&Stores::in_data_dir(data).boot()) else { return mark.write(&seen) };
+    let Err(error) = mark.write(&Stores::in_data_dir(data).boot()) else {
+        return mark.write(&identity_mark_path);
+    };
 
     // A full disk must not prevent the start. The identity's mark must then not be ahead of the store's.
     tracing::warn!(%error, "cannot record this start in the store: rollback detection relies on earlier starts only");
-    if seen.exists() { Ok(()) } else { BootMark { boot: 0, node }.write(&seen) }
+    if identity_mark_path.exists() { Ok(()) } else { BootMark { boot: 0, node }.write(&identity_mark_path) }
 }
 
 /// Detects a store that was rolled back to an older copy. Returns the boot that the store recorded and the
 /// latest boot. Another node's store is not reported here: opening it fails.
 pub fn detect_store_rollback(data: &Path) -> Option<(u64, u64)> {
-    let in_store = BootMark::read(&Stores::in_data_dir(data).boot())?;
-    let seen = BootMark::read(&data.join("member").join(STORE_SEEN))?;
-    (in_store.node == seen.node && in_store.boot < seen.boot).then_some((in_store.boot, seen.boot))
+    let store_mark = BootMark::read(&Stores::in_data_dir(data).boot())?;
+    let identity_mark = BootMark::read(&data.join("member").join(STORE_SEEN))?;
+    (store_mark.node == identity_mark.node && store_mark.boot < identity_mark.boot)
+        .then_some((store_mark.boot, identity_mark.boot))
 }
 
 /// Creates a directory that only root can enter.
@@ -324,16 +328,16 @@ pub fn write_chunks_durably<P: AsRef<[u8]>>(
     path: &Path,
     chunks: impl Iterator<Item = P>,
 ) -> Result<(), IdentityError> {
-    let failed = |cause| IdentityError::File { path: path.to_path_buf(), cause };
+    let to_error = |cause| IdentityError::File { path: path.to_path_buf(), cause };
     let temporary = path.with_extension(TEMPORARY_EXTENSION);
     if let Err(cause) = write_synced(&temporary, chunks).and_then(|()| fs::rename(&temporary, path)) {
         // Frees the space of the partial file.
         let _ = fs::remove_file(&temporary);
-        return Err(failed(cause));
+        return Err(to_error(cause));
     }
 
     let directory = path.parent().unwrap_or(Path::new("/"));
-    File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)
+    File::open(directory).and_then(|directory| directory.sync_all()).map_err(to_error)
 }
 
 fn write_synced<P: AsRef<[u8]>>(path: &Path, chunks: impl Iterator<Item = P>) -> io::Result<()> {

@@ -93,10 +93,10 @@ impl Ring {
         recovery: Option<SealPublic>,
         mut fresh: impl FnMut() -> [u8; 32],
     ) -> Result<Ring, SealError> {
-        let plain = Zeroizing::new(serde_json::to_vec(secrets).unwrap_or_default());
+        let plaintext = Zeroizing::new(serde_json::to_vec(secrets).unwrap_or_default());
         let mut wrap = |id: u64, key: &SealPublic| {
             let sealed =
-                seal::seal(key, fresh(), &context(cluster, id), &plain).ok_or(SealError(NodeId(id)))?;
+                seal::seal(key, fresh(), &context(cluster, id), &plaintext).ok_or(SealError(NodeId(id)))?;
             Ok(Wrap { id, key: pki::hex(key), sealed: STANDARD.encode(sealed) })
         };
 
@@ -147,9 +147,9 @@ impl Ring {
             return Err(OpenError::Newer(self.version));
         }
 
-        let sealed = STANDARD.decode(&wrap.sealed).map_err(|_| OpenError::Sealed)?;
-        let plain = seal::open(key, &context(cluster, wrap.id), &sealed).ok_or(OpenError::Sealed)?;
-        serde_json::from_slice(&plain).map_err(|_| OpenError::Sealed)
+        let ciphertext = STANDARD.decode(&wrap.sealed).map_err(|_| OpenError::Sealed)?;
+        let plaintext = seal::open(key, &context(cluster, wrap.id), &ciphertext).ok_or(OpenError::Sealed)?;
+        serde_json::from_slice(&plaintext).map_err(|_| OpenError::Sealed)
     }
 }
 

@@ -155,9 +155,9 @@ impl Store {
     /// leader has appeared to confirm that ([`Store::staleness_warning`]). `None` on timeout.
     pub async fn local(&self) -> Option<View> {
         let mut serving = self.0.serving.clone();
-        let served = serving.wait_for(|serving| *serving != Serving::No);
-        let waited = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), served).await;
-        waited.is_ok().then(|| self.view())
+        let is_serving = serving.wait_for(|serving| *serving != Serving::No);
+        let wait_result = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), is_serving).await;
+        wait_result.is_ok().then(|| self.view())
     }
 
     /// The state to configure this node from: [`Store::local`] or, failing that, whatever is known, but never
@@ -226,15 +226,18 @@ impl Store {
 
     /// Like [`Store::disk_full_error`], given the members that are known to be unreachable.
     pub fn disk_full_error_without(&self, unreachable: &BTreeSet<NodeId>) -> Option<String> {
-        let full = self.full_disks();
-        if full.is_empty() {
+        let full_nodes = self.full_disks();
+        if full_nodes.is_empty() {
             return None;
         }
 
         let view = self.view();
         let members = view.members();
-        let voters =
-            full_disks::blocking_voters([&members.voters, &members.voters_outgoing], &full, unreachable);
+        let voters = full_disks::blocking_voters(
+            [&members.voters, &members.voters_outgoing],
+            &full_nodes,
+            unreachable,
+        );
         let mut names: Vec<String> = voters.into_iter().map(|id| self.0.mesh.name_of(id)).collect();
         names.sort();
 
@@ -308,16 +311,16 @@ impl Store {
         transaction: Transaction,
         epoch: Option<Epoch>,
     ) -> Result<Revision, TransactError> {
-        let began = clock::monotonic();
+        let started_at = clock::monotonic();
         let outcome = self.transact_within(transaction, epoch).await;
-        let result = match outcome {
+        let result_label = match outcome {
             Ok(_) => "applied",
             Err(TransactError::CompareFailed { .. }) => "conflict",
             Err(_) => "failed",
         };
 
-        let seconds = (clock::monotonic() - began).as_secs_f64();
-        crate::metrics::METRICS.write_seconds.get_or_create(&[("result", result)]).observe(seconds);
+        let seconds = (clock::monotonic() - started_at).as_secs_f64();
+        crate::metrics::METRICS.write_seconds.get_or_create(&[("result", result_label)]).observe(seconds);
         outcome
     }
 
@@ -336,6 +339,7 @@ impl Store {
 
         let session = self.with_deadline(deadline, slot.session(|id| self.open_session(id, deadline))).await;
         let session = session.ok_or_else(|| self.no_outcome_error(false))??;
+
         let command = Command::Transact { session, sequence: slot.sequence, epoch, transaction };
         let (outcome, uncertain) = self.propose_with_retries(&command, deadline).await;
         match outcome.ok_or_else(|| self.no_outcome_error(uncertain))? {
@@ -383,14 +387,14 @@ impl Store {
         }
 
         let is_orphaned = |session: &SessionId| session_pool::belongs_to_non_member(*session, members);
-        let orphaned: Vec<SessionId> = view.sessions().filter(is_orphaned).collect();
-        let mut closed = 0;
-        for session in orphaned {
+        let orphaned_sessions: Vec<SessionId> = view.sessions().filter(is_orphaned).collect();
+        let mut closed_count = 0;
+        for session in orphaned_sessions {
             let outcome = self.propose_here(Command::CloseSession { session }).await;
-            closed += usize::from(matches!(outcome, Some(Outcome::Applied { .. })));
+            closed_count += usize::from(matches!(outcome, Some(Outcome::Applied { .. })));
         }
 
-        closed
+        closed_count
     }
 
     async fn open_session(&self, session: SessionId, deadline: Deadline) -> Result<SessionId, TransactError> {
@@ -426,13 +430,14 @@ impl Store {
             }
             Some(leader) => {
                 let mut leadership = self.leadership();
-                let replaced =
-                    |now: &Leadership| now.leader.is_some_and(|id| (id, now.term) != (leader, term));
+                let is_replaced = |current: &Leadership| {
+                    current.leader.is_some_and(|id| (id, current.term) != (leader, term))
+                };
                 tokio::select! {
                     attempt = self.0.forward.propose((leader, term), command) => attempt,
                     // A dead leader never responds, so retry with the next one immediately, even if it is the
                     // same node after a restart.
-                    _ = leadership.wait_for(replaced) => Attempt::NoAnswer,
+                    _ = leadership.wait_for(is_replaced) => Attempt::NoAnswer,
                 }
             }
         }
@@ -463,9 +468,9 @@ impl Store {
     }
 
     /// Waits until there is a leader.
-    pub async fn wait_for_leader(&self, limit: Duration) -> bool {
+    pub async fn wait_for_leader(&self, timeout: Duration) -> bool {
         let mut leadership = self.leadership();
-        tokio::time::timeout(limit, leadership.wait_for(|now| now.leader.is_some())).await.is_ok()
+        tokio::time::timeout(timeout, leadership.wait_for(|current| current.leader.is_some())).await.is_ok()
     }
 }
 
@@ -505,8 +510,8 @@ impl TransactionBuilder {
     }
 
     /// Sets a key that expires this long after its last change.
-    pub fn put_for(mut self, key: &str, value: impl AsRef<[u8]>, time: Duration) -> TransactionBuilder {
-        let seconds = u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
+    pub fn put_for(mut self, key: &str, value: impl AsRef<[u8]>, ttl: Duration) -> TransactionBuilder {
+        let seconds = u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX);
         self.0.ops.push(Op::PutFor { key: Key::from(key), value: value.into(), seconds });
         self
     }
@@ -555,10 +560,10 @@ pub mod testing {
     }
 
     pub async fn alone(name: &str) -> SingleNodeStore {
-        let alone = open(name, OpenMode::First);
-        assert!(alone.store.wait_for_leader(Duration::from_secs(10)).await);
-        alone.store.begin_session(None).await.unwrap();
-        alone
+        let fixture = open(name, OpenMode::First);
+        assert!(fixture.store.wait_for_leader(Duration::from_secs(10)).await);
+        fixture.store.begin_session(None).await.unwrap();
+        fixture
     }
 
     /// A joining store that never receives any state.

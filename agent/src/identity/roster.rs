@@ -76,9 +76,9 @@ pub fn supported_versions() -> Option<(u32, u32)> {
 
 /// A member's Raft ID, derived from the hash of its key. Never zero.
 pub fn id_of_key(hash: &[u8; 32]) -> u64 {
-    let mut first = [0u8; 8];
-    first.copy_from_slice(&hash[..8]);
-    u64::from_be_bytes(first).max(1)
+    let mut id_bytes = [0u8; 8];
+    id_bytes.copy_from_slice(&hash[..8]);
+    u64::from_be_bytes(id_bytes).max(1)
 }
 
 /// The key of a member's record.

@@ -128,12 +128,9 @@ pub fn generations_in_use(view: &View) -> BTreeSet<u64> {
     let encrypted_kinds = api::KINDS.iter().filter(|kind| is_encrypted(kind));
     let prefixes: Vec<String> = encrypted_kinds.map(|kind| keys::prefix(kind, None)).collect();
     let entries = prefixes.iter().flat_map(|prefix| view.prefix(prefix.as_bytes(), None));
-
     let settings = store::get_json(view, BACKUP_SETTINGS);
     let objects = entries.filter_map(|entry| Some(read_object(entry)?.0));
-
     let generation =
         |value: serde_json::Value| generation_of(&STANDARD.decode(value[SEALED].as_str()?).ok()?);
-
     objects.chain(settings).filter_map(generation).collect()
 }

@@ -54,16 +54,16 @@ impl Holders {
         }
 
         let grace = timing::KEYRING_GRACE.as_millis() as u64;
-        let expired =
+        let is_expired =
             |id: &NodeId| self.surplus_since.get(id).is_some_and(|since| now.since(*since) >= grace);
         let mut to: SealKeys =
-            inputs.held.iter().filter(|(id, _)| !expired(id)).map(|(id, key)| (*id, *key)).collect();
+            inputs.held.iter().filter(|(id, _)| !is_expired(id)).map(|(id, key)| (*id, *key)).collect();
 
         // A voter that was removed from the member list has no key there. It keeps its wrap until it stops
         // being a voter.
         to.extend(inputs.keys.iter().filter(|(id, _)| needs_wrap(id)).map(|(id, key)| (*id, *key)));
 
-        let new_data_key = inputs.held.keys().any(expired);
+        let new_data_key = inputs.held.keys().any(is_expired);
         if to == *inputs.held { Step::Nothing } else { Step::Seal { to, new_data_key } }
     }
 }

@@ -177,8 +177,8 @@ async fn store_first_keyring(keyring: &KeyAccess, epoch: Epoch) -> Result<(), Ke
     let cluster = &keyring.cluster;
     let directory = cluster.config.data.join("member");
 
-    let first = std::fs::read(directory.join(FIRST_KEYRING)).ok();
-    if let Some(ring) = first.and_then(|text| serde_json::from_slice::<Ring>(&text).ok()) {
+    let saved_keyring = std::fs::read(directory.join(FIRST_KEYRING)).ok();
+    if let Some(ring) = saved_keyring.and_then(|text| serde_json::from_slice::<Ring>(&text).ok()) {
         put(&cluster.store, epoch, None, &ring).await?;
         info!("keyring written to the store");
         return Ok(());
@@ -296,18 +296,22 @@ pub fn note(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String
 
     let members = view.members();
     let voters: BTreeSet<NodeId> = members.voters.iter().chain(&members.voters_outgoing).copied().collect();
-    let held: BTreeSet<NodeId> = ring.holders().into_keys().collect();
-    let list = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| name(*id)).collect::<Vec<_>>().join(", ");
-    if leader.is_some_and(|leader| !held.contains(&leader)) {
+    let holder_ids: BTreeSet<NodeId> = ring.holders().into_keys().collect();
+    let join_names = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| name(*id)).collect::<Vec<_>>().join(", ");
+    if leader.is_some_and(|leader| !holder_ids.contains(&leader)) {
         Some(format!(
             "the leader cannot open the keyring (sealed to: {}): nodes cannot join and certificates cannot \
              be renewed. On the leader, run 'skein cluster unlock --recovery-key FILE'. If the recovery key \
              is lost, move to a new cluster with 'skein snapshot save' and 'skein snapshot restore' before \
              the certificates expire in a few days",
-            list(&held)
+            join_names(&holder_ids)
         ))
-    } else if held != voters {
-        Some(format!("the keyring is sealed to {}, but the voters are {}", list(&held), list(&voters)))
+    } else if holder_ids != voters {
+        Some(format!(
+            "the keyring is sealed to {}, but the voters are {}",
+            join_names(&holder_ids),
+            join_names(&voters)
+        ))
     } else if ring.recovery().is_none() {
         Some("the keyring has no recovery key: create one with 'skein cluster recovery-key'".into())
     } else {

@@ -55,21 +55,21 @@ pub fn is_valid(to: &SealPublic) -> bool {
 
 /// Seals data to `to`. `ephemeral` must be 32 bytes that were never used before, and opening requires the
 /// same `context`. `None` if the public key is invalid.
-pub fn seal(to: &SealPublic, ephemeral: [u8; KEY_LEN], context: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
+pub fn seal(to: &SealPublic, ephemeral: [u8; KEY_LEN], context: &[u8], plaintext: &[u8]) -> Option<Vec<u8>> {
     let ephemeral = StaticSecret::from(ephemeral);
     let sender = PublicKey::from(&ephemeral).to_bytes();
 
-    let shared = ephemeral.diffie_hellman(&PublicKey::from(*to));
-    if !shared.was_contributory() {
+    let shared_secret = ephemeral.diffie_hellman(&PublicKey::from(*to));
+    if !shared_secret.was_contributory() {
         return None;
     }
 
-    let key = derive(shared.as_bytes(), &sender, to, context)?;
-    let mut sealed = Vec::with_capacity(HEADER_LEN + plain.len() + CHACHA20_POLY1305.tag_len());
+    let key = derive(shared_secret.as_bytes(), &sender, to, context)?;
+    let mut sealed = Vec::with_capacity(HEADER_LEN + plaintext.len() + CHACHA20_POLY1305.tag_len());
     sealed.push(VERSION);
     sealed.extend_from_slice(&sender);
 
-    let mut body = plain.to_vec();
+    let mut body = plaintext.to_vec();
     key.seal_in_place_append_tag(fixed_nonce(), Aad::from(&sealed[..HEADER_LEN]), &mut body).ok()?;
     sealed.extend_from_slice(&body);
 
@@ -78,29 +78,29 @@ pub fn seal(to: &SealPublic, ephemeral: [u8; KEY_LEN], context: &[u8], plain: &[
 
 /// Opens data that was sealed to this key with this context. `None` for anything else.
 pub fn open(recipient: &SealKey, context: &[u8], sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
-    let (head, body) = sealed.split_at_checked(HEADER_LEN)?;
-    let (version, sender) = head.split_first()?;
+    let (header, body) = sealed.split_at_checked(HEADER_LEN)?;
+    let (version, sender) = header.split_first()?;
     if *version != VERSION {
         return None;
     }
 
     let sender: SealPublic = sender.try_into().ok()?;
-    let shared = recipient.0.diffie_hellman(&PublicKey::from(sender));
-    if !shared.was_contributory() {
+    let shared_secret = recipient.0.diffie_hellman(&PublicKey::from(sender));
+    if !shared_secret.was_contributory() {
         return None;
     }
 
-    let key = derive(shared.as_bytes(), &sender, &recipient.public(), context)?;
+    let key = derive(shared_secret.as_bytes(), &sender, &recipient.public(), context)?;
     let mut body = Zeroizing::new(body.to_vec());
-    let length = key.open_in_place(fixed_nonce(), Aad::from(head), &mut body).ok()?.len();
+    let length = key.open_in_place(fixed_nonce(), Aad::from(header), &mut body).ok()?.len();
     body.truncate(length);
 
     Some(body)
 }
 
-fn derive(shared: &[u8], sender: &SealPublic, to: &SealPublic, context: &[u8]) -> Option<LessSafeKey> {
+fn derive(shared_secret: &[u8], sender: &SealPublic, to: &SealPublic, context: &[u8]) -> Option<LessSafeKey> {
     let info = [sender.as_slice(), to.as_slice(), context];
-    let extracted = Salt::new(HKDF_SHA256, SALT).extract(shared);
+    let extracted = Salt::new(HKDF_SHA256, SALT).extract(shared_secret);
     let expanded = extracted.expand(&info, &CHACHA20_POLY1305).ok()?;
     Some(LessSafeKey::new(UnboundKey::from(expanded)))
 }
@@ -116,27 +116,27 @@ mod tests {
 
     #[test]
     fn opening_requires_the_recipients_key_and_the_same_context() {
-        let own = SealKey::from_bytes([1; 32]);
+        let key = SealKey::from_bytes([1; 32]);
         let other = SealKey::from_bytes([2; 32]);
-        let sealed = seal(&own.public(), [3; 32], b"here", b"secret").unwrap();
-        assert_eq!(open(&own, b"here", &sealed).unwrap().as_slice(), b"secret");
+        let sealed = seal(&key.public(), [3; 32], b"here", b"secret").unwrap();
+        assert_eq!(open(&key, b"here", &sealed).unwrap().as_slice(), b"secret");
         assert!(open(&other, b"here", &sealed).is_none());
-        assert!(open(&own, b"there", &sealed).is_none());
+        assert!(open(&key, b"there", &sealed).is_none());
         assert!(!sealed.windows(6).any(|window| window == b"secret"));
     }
 
     #[test]
     fn truncated_and_modified_data_is_rejected() {
-        let own = SealKey::from_bytes([1; 32]);
-        let sealed = seal(&own.public(), [3; 32], b"", b"secret").unwrap();
+        let key = SealKey::from_bytes([1; 32]);
+        let sealed = seal(&key.public(), [3; 32], b"", b"secret").unwrap();
         for cut in 0..sealed.len() {
-            assert!(open(&own, b"", &sealed[..cut]).is_none());
+            assert!(open(&key, b"", &sealed[..cut]).is_none());
         }
 
         for at in 0..sealed.len() {
             let mut changed = sealed.clone();
             changed[at] ^= 1;
-            assert!(open(&own, b"", &changed).is_none(), "byte {at}");
+            assert!(open(&key, b"", &changed).is_none(), "byte {at}");
         }
     }
 

@@ -20,8 +20,8 @@ const HEADER_LEN: usize = 4 + 8 + NONCE_LEN;
 
 /// The generation of the data key that encrypted these bytes, if they are an encrypted Secret.
 pub fn generation_of(sealed: &[u8]) -> Option<u64> {
-    let number = sealed.get(..HEADER_LEN)?.strip_prefix(MAGIC)?.get(..8)?;
-    Some(u64::from_be_bytes(number.try_into().ok()?))
+    let generation_bytes = sealed.get(..HEADER_LEN)?.strip_prefix(MAGIC)?.get(..8)?;
+    Some(u64::from_be_bytes(generation_bytes.try_into().ok()?))
 }
 
 /// The decrypted contents of the keyring.
@@ -88,8 +88,8 @@ impl Secrets {
         self.generation += 1;
         self.data_keys.insert(self.generation, data_key);
 
-        let kept_from = self.generation.saturating_sub(RETAINED_KEYS - 1);
-        let is_retained = |generation: &u64| *generation >= kept_from || in_use.contains(generation);
+        let oldest_retained = self.generation.saturating_sub(RETAINED_KEYS - 1);
+        let is_retained = |generation: &u64| *generation >= oldest_retained || in_use.contains(generation);
         for (_, mut key) in self.data_keys.extract_if(.., |generation, _| !is_retained(generation)) {
             key.zeroize();
         }
@@ -100,20 +100,20 @@ impl Secrets {
     pub fn import_data_keys(&mut self, old: &Secrets, data_key: [u8; 32]) {
         self.data_keys = old.data_keys.clone();
         self.generation = old.generation;
-        let all = self.data_keys.keys().copied().collect();
-        self.rotate(data_key, &all);
+        let all_generations = self.data_keys.keys().copied().collect();
+        self.rotate(data_key, &all_generations);
     }
 
     /// Encrypts a Secret. `nonce` must be random and unused. `context` identifies the object, and decryption
     /// requires the same one.
-    pub fn seal_secret(&self, nonce: [u8; NONCE_LEN], context: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
+    pub fn seal_secret(&self, nonce: [u8; NONCE_LEN], context: &[u8], plaintext: &[u8]) -> Option<Vec<u8>> {
         let key = self.key(self.generation)?;
-        let mut sealed = Vec::with_capacity(HEADER_LEN + plain.len() + CHACHA20_POLY1305.tag_len());
+        let mut sealed = Vec::with_capacity(HEADER_LEN + plaintext.len() + CHACHA20_POLY1305.tag_len());
         sealed.extend_from_slice(MAGIC);
         sealed.extend_from_slice(&self.generation.to_be_bytes());
         sealed.extend_from_slice(&nonce);
 
-        let mut body = plain.to_vec();
+        let mut body = plaintext.to_vec();
         let aad = Aad::from([&sealed[..HEADER_LEN - NONCE_LEN], context].concat());
         key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut body).ok()?;
         sealed.extend_from_slice(&body);
@@ -123,15 +123,15 @@ impl Secrets {
 
     /// Decrypts the output of [`Secrets::seal_secret`] for this object, with any known generation.
     pub fn open_secret(&self, context: &[u8], sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, SecretError> {
-        let (head, body) = sealed.split_at_checked(HEADER_LEN).ok_or(SecretError::Format)?;
-        let (front, nonce) = head.split_at(HEADER_LEN - NONCE_LEN);
-        let number = front.strip_prefix(MAGIC).ok_or(SecretError::Format)?;
-        let generation = u64::from_be_bytes(number.try_into().map_err(|_| SecretError::Format)?);
+        let (header, body) = sealed.split_at_checked(HEADER_LEN).ok_or(SecretError::Format)?;
+        let (magic_and_generation, nonce) = header.split_at(HEADER_LEN - NONCE_LEN);
+        let generation_bytes = magic_and_generation.strip_prefix(MAGIC).ok_or(SecretError::Format)?;
+        let generation = u64::from_be_bytes(generation_bytes.try_into().map_err(|_| SecretError::Format)?);
         let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| SecretError::Format)?;
         let key = self.key(generation).ok_or(SecretError::Generation(generation))?;
 
         let mut body = Zeroizing::new(body.to_vec());
-        let aad = Aad::from([front, context].concat());
+        let aad = Aad::from([magic_and_generation, context].concat());
         let length = key.open_in_place(nonce, aad, &mut body).map_err(|_| SecretError::Corrupt)?.len();
         body.truncate(length);
 

@@ -120,6 +120,7 @@ pub fn renew_in(validity: (i64, i64), now: i64) -> Duration {
 /// invalid here.
 pub fn is_better(new: (i64, i64), old: (i64, i64), now: i64) -> bool {
     let is_valid = |(from, until): (i64, i64)| (from..=until).contains(&now);
+    // A valid certificate beats an invalid one; otherwise the later expiry wins.
     (is_valid(new), new.1) > (is_valid(old), old.1)
 }
 
@@ -129,8 +130,8 @@ pub fn sign_for_cluster(
     request: &JoinRequest,
     cluster: &Cluster,
 ) -> Result<String, pki::PkiError> {
-    let extra = control::api_service::setting(&cluster.store.view()).certificate_names();
-    sign_node(authority, request, cluster.network(), extra, cluster.config.certificate_lifetime)
+    let extra_names = control::api_service::setting(&cluster.store.view()).certificate_names();
+    sign_node(authority, request, cluster.network(), extra_names, cluster.config.certificate_lifetime)
 }
 
 /// Signs a member's request with the CA's key.
@@ -144,8 +145,15 @@ pub fn sign_node(
     let mut addresses =
         vec![request.address.ip(), std::net::Ipv4Addr::LOCALHOST.into(), network.api_address().into()];
     addresses.dedup();
-    let others: Vec<String> = addresses.iter().map(ToString::to_string).chain(extra_names).collect();
-    authority.sign_member(&request.signing_request, &request.name, &others, clock::agreed(), lifetime)
+    let alternative_names: Vec<String> =
+        addresses.iter().map(ToString::to_string).chain(extra_names).collect();
+    authority.sign_member(
+        &request.signing_request,
+        &request.name,
+        &alternative_names,
+        clock::agreed(),
+        lifetime,
+    )
 }
 
 #[cfg(test)]

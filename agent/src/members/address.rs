@@ -92,7 +92,7 @@ pub async fn run(cluster: Arc<Cluster>, credential: Credential) {
 
     let mut previous = None;
     loop {
-        let is_check = tokio::select! {
+        let is_periodic_check = tokio::select! {
             _ = checks.tick() => true,
             Some(()) = async { changes.as_ref().ok()?.next().await; Some(()) } => false,
         };
@@ -110,7 +110,7 @@ pub async fn run(cluster: Arc<Cluster>, credential: Credential) {
             continue;
         }
 
-        if !is_check {
+        if !is_periodic_check {
             continue;
         }
 
@@ -133,29 +133,33 @@ pub async fn run(cluster: Arc<Cluster>, credential: Credential) {
 
 /// The addresses that this node should have, if it has others.
 pub fn new_address(cluster: &Cluster) -> Option<Addresses> {
-    let others = cluster.roster.all().into_iter().filter(|member| member.node_id() != cluster.me());
-    let others = others.map(|member| cluster.mesh.hint(member.node_id()).unwrap_or(member.address));
+    let peers = cluster.roster.all().into_iter().filter(|member| member.node_id() != cluster.me());
+    let peers = peers.map(|member| cluster.mesh.hint(member.node_id()).unwrap_or(member.address));
     let old = Addresses::of(&cluster.identity);
-    let available = local_addresses();
-    let local =
-        choose_address(old.local, cluster.config.address, &available, others.chain([DEFAULT_ROUTE_PROBE]));
+    let machine_addresses = local_addresses();
+    let local = choose_address(
+        old.local,
+        cluster.config.address,
+        &machine_addresses,
+        peers.chain([DEFAULT_ROUTE_PROBE]),
+    );
 
-    let new = old.moved(local.unwrap_or(old.local), cluster.config.advertise_address, &available);
+    let new = old.moved(local.unwrap_or(old.local), cluster.config.advertise_address, &machine_addresses);
     (new != old).then_some(new)
 }
 
 /// The address that should replace the local one, if any: the configured one, or else the first with a route
-/// to one of `others`.
+/// to one of `peers`.
 fn choose_address(
     current: IpAddr,
     configured: Option<IpAddr>,
     local_addresses: &BTreeSet<IpAddr>,
-    mut others: impl Iterator<Item = SocketAddr>,
+    mut peers: impl Iterator<Item = SocketAddr>,
 ) -> Option<IpAddr> {
     match configured {
         Some(configured) => (configured != current).then_some(configured),
         None if local_addresses.contains(&current) => None,
-        None => others.find_map(source_address).filter(|address| local_addresses.contains(address)),
+        None => peers.find_map(source_address).filter(|address| local_addresses.contains(address)),
     }
 }
 
@@ -169,10 +173,10 @@ pub fn source_address(address: SocketAddr) -> Option<IpAddr> {
 /// The addresses of all interfaces except loopback and skein's own.
 pub fn local_addresses() -> BTreeSet<IpAddr> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let others = interfaces.filter(|interface| {
+    let candidates = interfaces.filter(|interface| {
         interface.interface_name != "lo" && !netfabric::is_our_link(&interface.interface_name)
     });
-    others
+    candidates
         .filter_map(|interface| {
             let address = interface.address?;
             let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
@@ -198,20 +202,21 @@ async fn switch_address(cluster: &Cluster, credential: &Credential, new: Address
     }
 
     let view = cluster.store.view();
-    let listed = roster::in_view(&view);
-
+    let members = roster::in_view(&view);
     let key = roster::key(cluster.name());
-    let member = listed.iter().find(|member| member.node_id() == cluster.me()).ok_or(MoveError::Unlisted)?;
+    let member = members.iter().find(|member| member.node_id() == cluster.me()).ok_or(MoveError::Unlisted)?;
     let revision = view.get(key.as_bytes()).ok_or(MoveError::Unlisted)?.mod_revision();
-    let moved = Member { address: SocketAddr::new(new.listed, member.address.port()), ..member.clone() };
-    if moved != *member {
-        let record = serde_json::to_vec(&moved).unwrap_or_default();
+
+    let updated_member =
+        Member { address: SocketAddr::new(new.listed, member.address.port()), ..member.clone() };
+    if updated_member != *member {
+        let record = serde_json::to_vec(&updated_member).unwrap_or_default();
         let plan = TransactionBuilder::new().expect_revision(&key, revision.0).put(&key, record);
         cluster.store.transact(plan.build(), None).await?;
     }
 
     let identity = Identity {
-        member: moved,
+        member: updated_member,
         local_address: Some(new.local).filter(|local| *local != new.listed),
         certificate: credential.certificate(),
         known: cluster.roster.all(),

@@ -99,10 +99,10 @@ pub async fn check_member(cluster: &Cluster, advertised: IpAddr) -> Result<(), A
     let Ok(authority) = pki::certificate_der(&cluster.identity.ca_certificate) else { return Ok(()) };
     let token = Token { ca_hash: super::join::sha256(&authority), secret: String::new() };
     let suspects = cluster.suspects();
-    let mut others = cluster.roster.all();
-    others.retain(|member| member.node_id() != cluster.me() && !suspects.contains(&member.node_id()));
+    let mut witnesses = cluster.roster.all();
+    witnesses.retain(|member| member.node_id() != cluster.me() && !suspects.contains(&member.node_id()));
 
-    let verdicts = join_all(others.iter().take(MAX_WITNESSES).map(async |member| {
+    let verdicts = join_all(witnesses.iter().take(MAX_WITNESSES).map(async |member| {
         let seen = join::connect(member.address, &token, Supported::OURS).await.ok()?.greeting.seen_as?;
         Some(compare(seen, advertised, is_local))
     }));

@@ -137,10 +137,10 @@ fn publish(cluster: &Cluster) {
 /// A responsive voter with a trusted clock, which has no other reason to transfer leadership back.
 async fn better_leader(cluster: &Cluster) -> Option<NodeId> {
     let status = cluster.store.status().await?;
-    let trusted = clock::compare(|comparison, now| comparison.trusted_voters(now));
+    let trusted_voters = clock::compare(|comparison, now| comparison.trusted_voters(now));
     let view = cluster.store.view();
     let holders = Ring::in_view(&view)?.holders();
-    let full = cluster.store.full_disks();
+    let full_disks = cluster.store.full_disks();
 
     let is_responsive = |id: NodeId| status.peers.iter().any(|peer| peer.id == id && peer.recent_active);
     let candidates = voters::candidates(&view).into_iter();
@@ -149,6 +149,9 @@ async fn better_leader(cluster: &Cluster) -> Option<NodeId> {
         .map(|candidate| candidate.id);
 
     eligible.find(|id| {
-        trusted.contains(id) && holders.contains_key(id) && !full.contains(id) && is_responsive(*id)
+        trusted_voters.contains(id)
+            && holders.contains_key(id)
+            && !full_disks.contains(id)
+            && is_responsive(*id)
     })
 }

@@ -43,9 +43,9 @@ pub fn report_duplicate(cluster: &Cluster, from: NodeId, [one, other]: &[String;
     let locations = format!("{one} and {other}");
     // The other machine may be talking to a different member, so the store notifies it and everyone else.
     let store = cluster.store.clone();
-    let record = TransactionBuilder::new().put(&key(&name), &locations).build();
+    let transaction = TransactionBuilder::new().put(&key(&name), &locations).build();
     clock::spawn(async move {
-        if let Err(error) = store.transact(record, None).await {
+        if let Err(error) = store.transact(transaction, None).await {
             error!(%error, "cannot record the duplicate identity in the store: only machines that contact this node are notified");
         }
     });
@@ -98,8 +98,8 @@ pub fn location<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
 
 fn recipients(cluster: &Cluster) -> Vec<Member> {
     let me = cluster.me();
-    let mut others = cluster.roster.all();
-    others.retain(|member| member.node_id() != me);
+    let mut peers = cluster.roster.all();
+    peers.retain(|member| member.node_id() != me);
 
     let leader = cluster.store.leader();
     let view = cluster.store.view();
@@ -108,11 +108,11 @@ fn recipients(cluster: &Cluster) -> Vec<Member> {
         Some(leader) => leader == member.node_id(),
         None => voters.contains(&member.node_id()),
     };
-    let targets: Vec<Member> = others.iter().filter(may_lead).cloned().collect();
+    let targets: Vec<Member> = peers.iter().filter(may_lead).cloned().collect();
 
-    if targets.is_empty() && !others.is_empty() {
-        let index = clock::random_u64() as usize % others.len();
-        return vec![others.swap_remove(index)];
+    if targets.is_empty() && !peers.is_empty() {
+        let index = clock::random_u64() as usize % peers.len();
+        return vec![peers.swap_remove(index)];
     }
 
     targets

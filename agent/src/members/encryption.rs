@@ -53,8 +53,8 @@ pub fn setting(view: &View) -> Setting {
 
 /// Replaces the setting, unless it has changed since `view`.
 pub fn replace_setting(view: &View, new: &Setting) -> raft_store::Transaction {
-    let unchanged = TransactionBuilder::new().expect_unchanged(SETTING, view.get(SETTING.as_bytes()));
-    unchanged.put(SETTING, serde_json::to_vec(new).unwrap_or_default()).build()
+    let builder = TransactionBuilder::new().expect_unchanged(SETTING, view.get(SETTING.as_bytes()));
+    builder.put(SETTING, serde_json::to_vec(new).unwrap_or_default()).build()
 }
 
 fn port_of(transport: Transport, network: &ClusterNetwork) -> u16 {
@@ -74,6 +74,7 @@ pub fn status(view: &View, network: &ClusterNetwork) -> EncryptionStatus {
         .map(|member| (member.name.clone(), report(view, &member.name).unwrap_or_default()));
     let waits_for = pending_nodes(&setting, &reports.collect(), port_of(setting.target(), network));
 
+    // A transport of `None` is clear text. During a change, the old transport comes first.
     let state = match setting.accepts().as_slice() {
         [None] => "off",
         [_] => "on",
@@ -173,14 +174,14 @@ mod tests {
             ("silent", report(0, Some("outdated"), &[])),
         ];
 
-        let found = pending_nodes(
+        let waits = pending_nodes(
             &Setting::encrypted(),
             &reports.map(|(node, report)| (node.into(), report)).into(),
             7444,
         );
         assert_eq!(
             Vec::from_iter(
-                found.iter().map(|wait| format!("{} {} {}", wait.node, wait.reason, wait.has_failed))
+                waits.iter().map(|wait| format!("{} {} {}", wait.node, wait.reason, wait.has_failed))
             ),
             [
                 "b receives no test packets from a: open port 7444/udp in both directions false",

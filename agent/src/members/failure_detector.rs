@@ -32,7 +32,7 @@ use ordering::{Detector, Effect, Input, Write};
 /// Runs while this node is the leader.
 pub async fn lead(cluster: &Arc<Cluster>, pings: &Arc<Pings>, epoch: Epoch) {
     let mut core = Detector::default();
-    let (reports, mut reported) = mpsc::unbounded_channel();
+    let (reports, mut report_receiver) = mpsc::unbounded_channel();
     let mut suspects = cluster.suspects.clone();
     let mut changes =
         cluster.store.subscribe().prefix(PREFIX).kinds(&[Node::KIND]).key(eviction_pause::KEY).membership();
@@ -45,7 +45,7 @@ pub async fn lead(cluster: &Arc<Cluster>, pings: &Arc<Pings>, epoch: Epoch) {
 
     loop {
         let input = tokio::select! {
-            report = reported.recv() => match report {
+            report = report_receiver.recv() => match report {
                 Some(report) => Input::Liveness(report),
                 None => return,
             },
@@ -57,16 +57,17 @@ pub async fn lead(cluster: &Arc<Cluster>, pings: &Arc<Pings>, epoch: Epoch) {
                 Input::Liveness(members_input(&cluster.store))
             }
             _ = ticks.tick() => {
-                let before = std::mem::replace(&mut voters, cluster.store.view().members().voters.clone());
+                let previous_voters = std::mem::replace(&mut voters, cluster.store.view().members().voters.clone());
                 Input::Tick {
-                    have_voters_changed: before != voters,
+                    have_voters_changed: previous_voters != voters,
                     are_writes_blocked: cluster.store.disk_full_error().is_some(),
                 }
             }
         };
 
-        let mut next = Some(input);
-        while let Some(input) = next.take() {
+        // An effect may produce a follow-up input, which is handled before any other.
+        let mut next_input = Some(input);
+        while let Some(input) = next_input.take() {
             for effect in core.handle(clock::millis(), input) {
                 match effect {
                     Effect::Probe { inquiry, voter, node } => {
@@ -77,9 +78,10 @@ pub async fn lead(cluster: &Arc<Cluster>, pings: &Arc<Pings>, epoch: Epoch) {
                         info!(%node, timeout = ?upgrading::DEATH_SILENCE, "unreachable during its upgrade: not declared dead yet");
                     }
                     Effect::Store(write) => {
-                        next = Some(Input::Stored { succeeded: perform_write(cluster, epoch, write).await })
+                        next_input =
+                            Some(Input::Stored { succeeded: perform_write(cluster, epoch, write).await })
                     }
-                    Effect::Reload => next = Some(Input::Liveness(members_input(&cluster.store))),
+                    Effect::Reload => next_input = Some(Input::Liveness(members_input(&cluster.store))),
                 }
             }
         }
@@ -97,27 +99,29 @@ async fn perform_write(cluster: &Cluster, epoch: Epoch, write: Write) -> bool {
 fn members_input(store: &Store) -> liveness::Input {
     let view = store.view();
     let members = in_view(&view);
-    let millis = clock::millis();
 
+    let monotonic_ms = clock::millis();
     let now = clock::agreed();
-    let wall = now.as_millisecond();
-    let to_monotonic = |written: i64| millis.saturating_sub(u64::try_from(wall - written).unwrap_or(0));
+    let wall_ms = now.as_millisecond();
+    let to_monotonic =
+        |written: i64| monotonic_ms.saturating_sub(u64::try_from(wall_ms - written).unwrap_or(0));
+
     let node = |member: &Member| store::get(&view, Node::KIND, "", &member.name);
 
     let nodes: Vec<(NodeId, Object)> =
         members.iter().filter_map(|member| Some((member.node_id(), node(member)?))).collect();
     let with_health = |health| nodes.iter().filter(move |(_, node)| Health::of(node) == health);
-    let died = |node: &Object| {
-        to_monotonic(health::unreachable_since(node).map_or(wall, |time| time.as_millisecond()))
+    let time_of_death = |node: &Object| {
+        to_monotonic(health::unreachable_since(node).map_or(wall_ms, |time| time.as_millisecond()))
     };
     let pause = eviction_pause::in_view(&view);
 
     liveness::Input::Members {
-        dead: with_health(Health::Dead).map(|(id, node)| (*id, died(node))).collect(),
+        dead: with_health(Health::Dead).map(|(id, node)| (*id, time_of_death(node))).collect(),
         away: with_health(Health::AgentDown).map(|(id, _)| *id).collect(),
         upgrading: nodes
             .iter()
-            .filter_map(|(id, node)| Some((*id, millis + upgrading::remaining_ms(node, now)?)))
+            .filter_map(|(id, node)| Some((*id, monotonic_ms + upgrading::remaining_ms(node, now)?)))
             .collect(),
         members: members.iter().map(Member::node_id).collect(),
         voters: view.members().voters.iter().copied().collect(),
@@ -133,8 +137,8 @@ async fn write_pause(store: &Store, epoch: Epoch, on: bool) -> bool {
         on,
         "eviction pause changed; it applies when many nodes fail at once, and 'skein node confirm-dead' ends it"
     );
-    let written = store.transact(eviction_pause::decided(on), Some(epoch)).await;
-    written.inspect_err(|error| warn!(%error, "cannot write the eviction pause to the store")).is_ok()
+    let result = store.transact(eviction_pause::decided(on), Some(epoch)).await;
+    result.inspect_err(|error| warn!(%error, "cannot write the eviction pause to the store")).is_ok()
 }
 
 fn spawn_probe(

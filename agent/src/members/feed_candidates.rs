@@ -18,14 +18,14 @@ pub async fn run(store: Store, roster: Roster, me: NodeId, mut suspects: watch::
     let mut members: BTreeSet<NodeId> = roster.all().iter().map(Member::node_id).collect();
     let mut last_sent = None;
     loop {
-        let listed = in_view(&changes.view());
-        if !listed.is_empty() {
-            members = listed.iter().map(Member::node_id).collect();
+        let stored_members = in_view(&changes.view());
+        if !stored_members.is_empty() {
+            members = stored_members.iter().map(Member::node_id).collect();
         }
 
         let current_suspects = suspects.borrow_and_update().clone();
-        let others = members.iter().copied().filter(|id| *id != me);
-        let (suspected, answering): (Vec<_>, Vec<_>) = others.partition(|id| current_suspects.contains(id));
+        let peers = members.iter().copied().filter(|id| *id != me);
+        let (suspected, answering): (Vec<_>, Vec<_>) = peers.partition(|id| current_suspects.contains(id));
         if last_sent.as_ref() != Some(&(answering.clone(), suspected.clone())) {
             store.input(Input::Peers { answering: answering.clone(), suspected: suspected.clone() });
             last_sent = Some((answering, suspected));

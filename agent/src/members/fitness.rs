@@ -47,9 +47,9 @@ impl Reported {
 
         let reason_of = |name: &str| {
             let mut conditions = Node::of(node).status().conditions();
-            let found = conditions
+            let condition_found = conditions
                 .find(|condition| condition.type_() == name && condition.status() == ConditionStatus::True);
-            found.map(|condition| condition.reason())
+            condition_found.map(|condition| condition.reason())
         };
         let peers = node.annotation(health::UNREACHABLE_PEERS).unwrap_or_default();
 
@@ -129,12 +129,13 @@ async fn store_verdict(cluster: &Cluster, epoch: Epoch, id: NodeId, verdict: Opt
     let Some(entry) = view.get(key.as_bytes()) else { return };
     let Some(node) = read_object(entry) else { return };
 
-    let mut updated =
+    let mut updated_node =
         health::with_verdict(&node.clone().without_resource_version(), verdict, clock::agreed());
-    api::managed::system::record(Node::KIND, &node, &mut updated, clock::agreed());
+    api::managed::system::record(Node::KIND, &node, &mut updated_node, clock::agreed());
 
-    let write =
-        TransactionBuilder::new().expect_revision(&key, entry.mod_revision().0).put(&key, updated.to_vec());
+    let write = TransactionBuilder::new()
+        .expect_revision(&key, entry.mod_revision().0)
+        .put(&key, updated_node.to_vec());
     if let Err(error) = cluster.store.transact(write.build(), Some(epoch)).await {
         debug!(node = %name, ?verdict, %error, "cannot store the verdict on the node's fitness");
         return;

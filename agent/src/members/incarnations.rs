@@ -73,23 +73,25 @@ impl Incarnations {
 
     /// Records an announcement. Returns both locations if two incarnations are running as this member.
     pub fn observe(&mut self, now: u64, node: NodeId, number: u64, location: &str) -> Option<[String; 2]> {
-        let announced = Incarnation { number, location: location.to_owned() };
+        let incarnation = Incarnation { number, location: location.to_owned() };
         let Some(history) = self.histories.get_mut(&node) else {
-            self.histories
-                .insert(node, History { current: announced, past: BTreeMap::new(), duplicates: Vec::new() });
+            self.histories.insert(
+                node,
+                History { current: incarnation, past: BTreeMap::new(), duplicates: Vec::new() },
+            );
             return None;
         };
 
-        if !history.duplicates.contains(&announced) {
+        if !history.duplicates.contains(&incarnation) {
             match history.past.get(&number) {
                 _ if history.current.number == number => return None,
                 None => {
-                    let superseded = std::mem::replace(&mut history.current, announced);
+                    let superseded = std::mem::replace(&mut history.current, incarnation);
                     history.past.insert(superseded.number, now);
                     return None;
                 }
                 Some(since) if now.saturating_sub(*since) < LATE_MS => return None,
-                Some(_) => history.duplicates = vec![history.current.clone(), announced],
+                Some(_) => history.duplicates = vec![history.current.clone(), incarnation],
             }
         }
 

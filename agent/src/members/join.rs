@@ -95,6 +95,7 @@ pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
 /// Admits a node. Runs only on the leader.
 pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinResponse, JoinError> {
     let cluster = &keyring.cluster;
+    // Only the secret's hash is needed here.
     let token = Token { ca_hash: [0; 32], secret: request.secret.clone() };
     let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
     let token_key = format!("{TOKENS}{}", token.secret_hash());
@@ -146,22 +147,26 @@ async fn add(
     let mut attempts = Attempts::default();
     while attempts.next().await.is_some() {
         let view = store.linearizable().await.ok_or(TransactError::NoLeader)?;
-        let listed = in_view(&view);
+        let members = in_view(&view);
 
         // A retry by the same node, after a lost response, returns the existing record.
-        if let Some(known) = listed.iter().find(|member| member.key == pki::hex(&hash)) {
-            let same = known.name == request.name && known.address == request.address;
-            return if same { Ok(known.clone()) } else { Err(JoinError::KnownAs(known.name.clone())) };
+        if let Some(existing) = members.iter().find(|member| member.key == pki::hex(&hash)) {
+            let is_retry = existing.name == request.name && existing.address == request.address;
+            return if is_retry {
+                Ok(existing.clone())
+            } else {
+                Err(JoinError::KnownAs(existing.name.clone()))
+            };
         }
 
-        if listed.iter().any(|member| member.name == request.name) {
+        if members.iter().any(|member| member.name == request.name) {
             return Err(JoinError::Name(request.name.clone()));
         }
-        if let Some(other) = listed.iter().find(|member| member.address == request.address) {
-            return Err(JoinError::Address(request.address, other.name.clone()));
+        if let Some(owner) = members.iter().find(|member| member.address == request.address) {
+            return Err(JoinError::Address(request.address, owner.name.clone()));
         }
 
-        let block = free_block(network, &listed)?;
+        let block = free_block(network, &members)?;
         let member = Member {
             name: request.name.clone(),
             id: roster::id_of_key(&hash),
@@ -197,11 +202,12 @@ async fn add(
 
 /// The lowest block number that no member has.
 fn free_block(network: &ClusterNetwork, members: &[Member]) -> Result<u16, JoinError> {
-    let used: BTreeSet<u16> = members.iter().map(|member| member.block).collect();
-    let pods = network.default_network();
-    let free =
-        (0..=u16::MAX).find(|block| !used.contains(block)).filter(|block| pods.block(*block).is_some());
-    free.ok_or(JoinError::Full { range: pods.cidr, nodes: pods.node_capacity() })
+    let used_blocks: BTreeSet<u16> = members.iter().map(|member| member.block).collect();
+    let pod_network = network.default_network();
+    let block_number = (0..=u16::MAX)
+        .find(|block| !used_blocks.contains(block))
+        .filter(|block| pod_network.block(*block).is_some());
+    block_number.ok_or(JoinError::Full { range: pod_network.cidr, nodes: pod_network.node_capacity() })
 }
 
 /// A removal was rejected or failed.
@@ -229,13 +235,13 @@ pub async fn remove(cluster: &Cluster, name: &str, force: bool) -> Result<(), Re
     let mut attempts = Attempts::default();
     while attempts.next().await.is_some() {
         let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
-        let listed = in_view(&view);
-        let member = listed.iter().find(|member| member.name == name);
+        let members = in_view(&view);
+        let member = members.iter().find(|member| member.name == name);
         let member = member.ok_or_else(|| RemoveError::Unknown(name.into()))?;
 
         let is_down = |id: NodeId| {
-            let known = listed.iter().find(|other| other.node_id() == id);
-            known.is_none_or(|other| is_unreachable(cluster, &view, other))
+            let record = members.iter().find(|other| other.node_id() == id);
+            record.is_none_or(|other| is_unreachable(cluster, &view, other))
         };
         let voters = view.members().voters.as_slice();
         check_removable(member, voters, is_down, force)?;
@@ -258,9 +264,10 @@ pub async fn remove(cluster: &Cluster, name: &str, force: bool) -> Result<(), Re
 /// are safe one by one may be unsafe together. It also deletes all join tokens, which anyone with access to
 /// that node may know.
 fn removal_transaction(view: &View, member: &Member, voters: &[NodeId]) -> Transaction {
-    let listed = in_view(view);
-    let counted = listed.iter().filter(|other| other.id == member.id || voters.contains(&other.node_id()));
-    let plan = counted.fold(TransactionBuilder::new(), |plan, other| {
+    let members = in_view(view);
+    let guarded_members =
+        members.iter().filter(|other| other.id == member.id || voters.contains(&other.node_id()));
+    let plan = guarded_members.fold(TransactionBuilder::new(), |plan, other| {
         let key = roster::key(&other.name);
         let revision = view.get(key.as_bytes()).map_or(0, |entry| entry.mod_revision().0);
         plan.expect_revision(&key, revision)
@@ -303,9 +310,9 @@ fn check_removable(
         return Err(RemoveError::OnlyVoter(member.name.clone()));
     }
 
-    let alive = remaining.iter().filter(|id| !is_down(**id)).count();
-    if alive * 2 <= remaining.len() {
-        return Err(RemoveError::Quorum(member.name.clone(), alive, remaining.len()));
+    let alive_count = remaining.iter().filter(|id| !is_down(**id)).count();
+    if alive_count * 2 <= remaining.len() {
+        return Err(RemoveError::Quorum(member.name.clone(), alive_count, remaining.len()));
     }
 
     Ok(())
@@ -319,9 +326,10 @@ pub fn keys_of(name: &str, block: u16) -> [String; 3] {
 /// The transaction that adds a member, including the first one. An existing Node object of that name in `view` is kept.
 pub fn joining(member: &Member, network: &ClusterNetwork, view: &View) -> Transaction {
     let [_, _, node_key] = keys_of(&member.name, member.block);
-    let known = view.get(node_key.as_bytes()).and_then(read_object).map(Object::without_resource_version);
+    let existing_node =
+        view.get(node_key.as_bytes()).and_then(read_object).map(Object::without_resource_version);
 
-    let new = || {
+    let create_node = || {
         let mut node = new_node(member, network);
         if let Some(settings) = NodeSettings::saved(view, &member.name) {
             settings.apply(&mut node);
@@ -337,7 +345,7 @@ pub fn joining(member: &Member, network: &ClusterNetwork, view: &View) -> Transa
         node
     };
 
-    joining_of(member, &known.unwrap_or_else(new))
+    joining_of(member, &existing_node.unwrap_or_else(create_node))
 }
 
 /// Like [`joining`], with the given Node object.

@@ -134,13 +134,13 @@ impl Liveness {
     }
 
     fn update_dead(&mut self, now: u64, dead: BTreeMap<NodeId, u64>, effects: &mut Vec<Effect>) {
-        let returned = self.dead.keys().any(|node| !dead.contains_key(node));
+        let has_node_returned = self.dead.keys().any(|node| !dead.contains_key(node));
         self.dead = dead;
         self.inquiries.retain(|node, _| self.members.contains(node) && !self.dead.contains_key(node));
 
         if self.is_paused() && self.dead.len() < self.max_failures() {
             self.release(now, effects);
-        } else if self.is_paused() && returned {
+        } else if self.is_paused() && has_node_returned {
             self.pause(now, effects);
         }
     }
@@ -179,19 +179,21 @@ impl Liveness {
             None => {}
         }
 
+        // Wait until every voter has reported.
         if !inquiry.waiting.iter().all(|waiting| *waiting == node) {
             return;
         }
 
-        let unreached = inquiry.unreached.len();
-        let kernel = inquiry.has_kernel_responded;
+        let failed_probes = inquiry.unreached.len();
+        let has_kernel_responded = inquiry.has_kernel_responded;
         self.inquiries.remove(&node);
 
-        if unreached * 2 <= self.voters.len() {
+        // A verdict needs a majority of the voters.
+        if failed_probes * 2 <= self.voters.len() {
             return;
         }
 
-        if kernel {
+        if has_kernel_responded {
             self.cleared.insert(node, now);
             if self.away.insert(node) {
                 effects.push(Effect::Away(node));
@@ -223,10 +225,10 @@ impl Liveness {
         self.dead.insert(node, now);
 
         let window = timing::EVICTION_PAUSE_WINDOW.as_millis() as u64;
-        let counts = |at: &u64| {
+        let is_recent = |at: &u64| {
             now.saturating_sub(*at) <= window && self.released.is_none_or(|released| *at > released)
         };
-        let deaths = self.dead.values().filter(|at| counts(at)).count();
+        let deaths = self.dead.values().filter(|at| is_recent(at)).count();
 
         // Pause first, so that the pods of the failure that triggered the pause are not replaced.
         if deaths > self.max_failures() {
@@ -247,8 +249,8 @@ impl Liveness {
     }
 
     fn check_release(&mut self, now: u64, effects: &mut Vec<Effect>) {
-        let quiet = timing::EVICTION_PAUSE_RELEASE.as_millis() as u64;
-        if self.paused_since.is_some_and(|since| now.saturating_sub(since) >= quiet) {
+        let quiet_period_ms = timing::EVICTION_PAUSE_RELEASE.as_millis() as u64;
+        if self.paused_since.is_some_and(|since| now.saturating_sub(since) >= quiet_period_ms) {
             self.release(now, effects);
         }
     }
@@ -483,7 +485,7 @@ mod tests {
         assert_eq!(report(&mut core, 900, inquiry, 1, Some(ProbeResult::Nothing)), []);
         assert_eq!(report(&mut core, 901, inquiry, 2, Some(ProbeResult::Kernel)), [Effect::Away(NodeId(3))]);
 
-        let again = |core: &mut Liveness, now| {
+        let next_inquiry = |core: &mut Liveness, now| {
             let effects = core.handle(now, Input::Tick);
             let number = effects.iter().find_map(|effect| match effect {
                 Effect::Probe { inquiry, node: NodeId(3), .. } => Some(*inquiry),
@@ -492,7 +494,7 @@ mod tests {
             number.expect("it is probed again")
         };
 
-        let inquiry = again(&mut core, 2_000);
+        let inquiry = next_inquiry(&mut core, 2_000);
         report(&mut core, 2_900, inquiry, 1, Some(ProbeResult::Kernel));
         assert_eq!(
             report(&mut core, 2_901, inquiry, 2, Some(ProbeResult::Kernel)),
@@ -500,7 +502,7 @@ mod tests {
             "it is already marked"
         );
 
-        let inquiry = again(&mut core, 4_000);
+        let inquiry = next_inquiry(&mut core, 4_000);
         report(&mut core, 4_900, inquiry, 1, Some(ProbeResult::Nothing));
         let silent = report(&mut core, 4_901, inquiry, 2, Some(ProbeResult::Nothing));
         assert_eq!(silent, [Effect::Dead(NodeId(3))], "unplugged or powered off");

@@ -130,8 +130,8 @@ impl Membership {
             }
             Input::Members(ids) => self.announce(&ids, &mut runtime),
             Input::Exchange(bytes) => {
-                let known: Vec<Known<Gossiper>> = serde_json::from_slice(&bytes).unwrap_or_default();
-                let _ = self.foca.apply_many(known.into_iter(), true, &mut runtime);
+                let peer_state: Vec<Known<Gossiper>> = serde_json::from_slice(&bytes).unwrap_or_default();
+                let _ = self.foca.apply_many(peer_state.into_iter(), true, &mut runtime);
             }
         }
 
@@ -140,8 +140,8 @@ impl Membership {
 
     /// The full gossip state, for the exchange over a stream.
     pub fn state(&self) -> Vec<u8> {
-        let known: Vec<&Known<Gossiper>> = self.foca.iter_membership_state().collect();
-        serde_json::to_vec(&known).unwrap_or_default()
+        let members: Vec<&Known<Gossiper>> = self.foca.iter_membership_state().collect();
+        serde_json::to_vec(&members).unwrap_or_default()
     }
 
     fn announce(&mut self, ids: &[u64], runtime: &mut AccumulatingRuntime<Gossiper>) {
@@ -166,8 +166,8 @@ impl Membership {
     fn never_answered(&self) -> impl Iterator<Item = NodeId> {
         let is_unknown = |id: &u64| self.foca.iter_membership_state().all(|known| known.id().id != *id);
         let max_unanswered = timing::GOSSIP_UNANSWERED * self.timeout_factor;
-        let silent = self.unmet.iter().filter(move |(_, count)| **count > max_unanswered);
-        silent.map(|(id, _)| *id).filter(is_unknown).map(NodeId)
+        let silent_members = self.unmet.iter().filter(move |(_, count)| **count > max_unanswered);
+        silent_members.map(|(id, _)| *id).filter(is_unknown).map(NodeId)
     }
 
     fn effects(&mut self, mut runtime: AccumulatingRuntime<Gossiper>, is_probe: bool) -> Vec<Effect> {
@@ -186,6 +186,7 @@ impl Membership {
             effects.push(Effect::Wake { after: after * self.timeout_factor, timer: Timer(Due::Foca(timer)) });
         }
 
+        // Notifications are discarded: the suspects are computed from the state instead.
         while runtime.to_notify().is_some() {}
 
         let suspects: BTreeSet<NodeId> = self

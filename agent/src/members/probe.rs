@@ -45,8 +45,8 @@ impl Pings {
 
     /// Probes a member's agent and kernel for the full probe duration.
     pub async fn find(&self, mesh: &Mesh, member: &Member) -> ProbeResult {
-        let port = SocketAddr::new(member.address.ip(), member.api_port);
-        match tokio::join!(self.reach(mesh, member.node_id()), kernel_responds(port)) {
+        let api_address = SocketAddr::new(member.address.ip(), member.api_port);
+        match tokio::join!(self.reach(mesh, member.node_id()), kernel_responds(api_address)) {
             (true, _) => ProbeResult::Agent,
             (false, true) if !self.is_another_machine(mesh, member).await => ProbeResult::Kernel,
             (false, _) => ProbeResult::Nothing,
@@ -101,9 +101,9 @@ impl Pings {
 }
 
 /// Whether a connection to this port is accepted or refused. Tries twice, because a packet may be lost.
-pub async fn kernel_responds(port: SocketAddr) -> bool {
+pub async fn kernel_responds(address: SocketAddr) -> bool {
     for _ in 0..2 {
-        match timeout(timing::DEATH_SILENCE.get() / 2, TcpStream::connect(port)).await {
+        match timeout(timing::DEATH_SILENCE.get() / 2, TcpStream::connect(address)).await {
             Ok(Ok(_)) => return true,
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return true,
             // An unreachable host may become reachable in a moment.

@@ -19,8 +19,8 @@ const MISSED_ROUNDS: u32 = 3;
 
 /// Runs while this node is the leader.
 pub async fn run(cluster: &Cluster, pings: &Pings) {
-    let mut missed = BTreeSet::new();
-    let mut rounds = 0;
+    let mut previously_silent = BTreeSet::new();
+    let mut silent_rounds = 0;
     loop {
         tokio::time::sleep(timing::PATH_ROUND.get()).await;
 
@@ -37,16 +37,17 @@ pub async fn run(cluster: &Cluster, pings: &Pings) {
             (!pings.reach(&cluster.mesh, member.node_id()).await).then_some(member.node_id())
         }));
         let silent: BTreeSet<NodeId> = silent.await.into_iter().flatten().collect();
-        rounds = if silent.is_disjoint(&missed) { 1 } else { rounds + 1 };
-        missed = silent;
+        silent_rounds = if silent.is_disjoint(&previously_silent) { 1 } else { silent_rounds + 1 };
+        previously_silent = silent;
 
-        if rounds < MISSED_ROUNDS {
+        if silent_rounds < MISSED_ROUNDS {
             continue;
         }
 
-        rounds = 0;
-        if let Some(to) = better_leader(cluster, &missed).await {
-            let unreachable: Vec<String> = missed.iter().map(|id| cluster.mesh.name_of(*id)).collect();
+        silent_rounds = 0;
+        if let Some(to) = better_leader(cluster, &previously_silent).await {
+            let unreachable: Vec<String> =
+                previously_silent.iter().map(|id| cluster.mesh.name_of(*id)).collect();
             warn!(?unreachable, to = %cluster.mesh.name_of(to), "transferring leadership to a voter that reaches every node");
             cluster.store.input(raft_store::Input::TransferLeadership { to });
         }
@@ -54,20 +55,21 @@ pub async fn run(cluster: &Cluster, pings: &Pings) {
 }
 
 /// A voter that can store writes and reaches the agent of every healthy node. It will have no reason to transfer again.
-async fn better_leader(cluster: &Cluster, missed: &BTreeSet<NodeId>) -> Option<NodeId> {
+async fn better_leader(cluster: &Cluster, silent_nodes: &BTreeSet<NodeId>) -> Option<NodeId> {
     let view = cluster.store.view();
     let unhealthy = nodes_with_health(&view, |health| health != Health::Healthy);
 
     let healthy = cluster.roster.all().into_iter().filter(|member| !unhealthy.contains(&member.name));
     let healthy: Vec<NodeId> = healthy.map(|member| member.node_id()).collect();
-    let unable = super::fitness::unable_to_write(&cluster.store, &view);
-    let is_candidate = |id: &NodeId| *id != cluster.me() && !missed.contains(id) && !unable.contains(id);
+    let unable_to_write = super::fitness::unable_to_write(&cluster.store, &view);
+    let is_candidate =
+        |id: &NodeId| *id != cluster.me() && !silent_nodes.contains(id) && !unable_to_write.contains(id);
     for voter in view.members().voters.iter().copied().filter(is_candidate) {
-        let reaches = healthy.iter().filter(|node| **node != voter).map(async |node| {
-            let found = cluster.mesh.request(voter, Request::Find { node: node.0 }).await;
-            matches!(found, Ok(Response::ProbeResult(ProbeResult::Agent)))
+        let probes = healthy.iter().filter(|node| **node != voter).map(async |node| {
+            let response = cluster.mesh.request(voter, Request::Find { node: node.0 }).await;
+            matches!(response, Ok(Response::ProbeResult(ProbeResult::Agent)))
         });
-        if join_all(reaches).await.into_iter().all(|reached| reached) {
+        if join_all(probes).await.into_iter().all(|reached| reached) {
             return Some(voter);
         }
     }

@@ -35,16 +35,16 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
         tokio::time::sleep(MAX_SLEEP).await;
     }
 
-    let mut pause = RETRY_DELAY;
+    let mut backoff = RETRY_DELAY;
     let mut changes = keyring.cluster.store.subscribe().key(api::api_address::KEY);
-    let mut signed_for = setting(&keyring.cluster.store.startup_view().await);
+    let mut signed_setting = setting(&keyring.cluster.store.startup_view().await);
     loop {
-        let wanted = setting(&changes.view());
-        let is_current = wanted == signed_for && covers(&credential, &wanted);
+        let wanted_setting = setting(&changes.view());
+        let is_current = wanted_setting == signed_setting && covers(&credential, &wanted_setting);
 
         let wait = if is_current { due_in(&keyring.cluster, &credential) } else { Duration::ZERO };
         if !wait.is_zero() {
-            pause = RETRY_DELAY;
+            backoff = RETRY_DELAY;
             if let Ok(Err(_)) = tokio::time::timeout(wait.min(MAX_SLEEP), changes.changed()).await {
                 return;
             }
@@ -53,19 +53,19 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
 
         match renew(&keyring, &credential, is_current).await {
             // This node or the leader has not applied the newest setting yet.
-            Ok(()) if !covers(&credential, &wanted) => {
+            Ok(()) if !covers(&credential, &wanted_setting) => {
                 let _ = tokio::time::timeout(RETRY_DELAY, changes.changed()).await;
             }
             Ok(()) if due_in(&keyring.cluster, &credential).is_zero() => {
-                signed_for = wanted;
+                signed_setting = wanted_setting;
                 warn!(
                     "the leader's clock differs from this node's, so the new certificate is already due for renewal: synchronize the clocks"
                 );
-                tokio::time::sleep(pause).await;
-                pause = MAX_SLEEP.min(2 * pause);
+                tokio::time::sleep(backoff).await;
+                backoff = MAX_SLEEP.min(2 * backoff);
             }
             Ok(()) => {
-                signed_for = wanted;
+                signed_setting = wanted_setting;
                 info!("certificate renewed");
             }
             Err(error) => {
@@ -115,10 +115,10 @@ fn validity(credential: &Credential) -> Option<(i64, i64)> {
 /// A certificate that `is_current` has the right extra names, and is replaced only by a better one.
 async fn renew(keyring: &KeyAccess, credential: &Credential, is_current: bool) -> Result<(), String> {
     let cluster = &keyring.cluster;
-    let text = |error: &dyn std::fmt::Display| error.to_string();
+    let to_message = |error: &dyn std::fmt::Display| error.to_string();
     let member = &cluster.identity.member;
     let request = Request::SignMember {
-        signing_request: pki::signing_request(&cluster.identity.key).map_err(|error| text(&error))?,
+        signing_request: pki::signing_request(&cluster.identity.key).map_err(|error| to_message(&error))?,
         name: member.name.clone(),
         address: member.address.ip().to_string(),
     };
@@ -129,19 +129,20 @@ async fn renew(keyring: &KeyAccess, credential: &Credential, is_current: bool) -
         _ => return Err("invalid response from the leader".into()),
     };
 
-    let new = pki::certificate_der(&certificate)
+    let new_validity = pki::certificate_der(&certificate)
         .and_then(|der| pki::validity(&der))
-        .map_err(|error| text(&error))?;
+        .map_err(|error| to_message(&error))?;
     let is_covered = is_current && covers_this_node(cluster, credential);
     if is_covered
-        && validity(credential).is_some_and(|old| !signing::is_better(new, old, clock::agreed().as_second()))
+        && validity(credential)
+            .is_some_and(|old| !signing::is_better(new_validity, old, clock::agreed().as_second()))
     {
         return Ok(());
     }
 
     // Takes effect immediately, also for running servers and clients.
-    credential.replace(&certificate).map_err(|error| text(&error))?;
+    credential.replace(&certificate).map_err(|error| to_message(&error))?;
 
     let path = cluster.config.data.join("member").join("node.crt");
-    identity::write_durably(&path, certificate.as_bytes()).map_err(|error| text(&error))
+    identity::write_durably(&path, certificate.as_bytes()).map_err(|error| to_message(&error))
 }

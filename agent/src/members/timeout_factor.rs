@@ -28,8 +28,8 @@ pub fn check(factor: u32) -> Result<u32, InvalidFactor> {
 
 /// The factor for a cluster with this longest round trip.
 pub fn recommended(round_trip: Duration) -> u32 {
-    let suits = (1..).zip(ROUND_TRIPS_MS).find(|(_, longest)| round_trip.as_millis() <= *longest);
-    suits.map_or(MAX_FACTOR, |(factor, _)| factor)
+    let first_fit = (1..).zip(ROUND_TRIPS_MS).find(|(_, longest)| round_trip.as_millis() <= *longest);
+    first_fit.map_or(MAX_FACTOR, |(factor, _)| factor)
 }
 
 pub fn in_view(view: &View) -> u32 {

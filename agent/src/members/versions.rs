@@ -27,13 +27,12 @@ pub async fn run(store: &Store, epoch: Epoch) {
 
         // A failed attempt is retried even if nothing changes.
         let changed = views.changed();
-        let ended = if is_due {
+        let has_store_stopped = if is_due {
             matches!(tokio::time::timeout(timing::REQUEST_DEADLINE.get(), changed).await, Ok(Err(_)))
         } else {
             changed.await.is_err()
         };
-
-        if ended {
+        if has_store_stopped {
             return;
         }
     }
@@ -60,7 +59,7 @@ async fn try_raise(store: &Store, epoch: Epoch, view: &View) -> bool {
 /// Why a binary with these supported versions cannot join this cluster. `None` if it can.
 pub fn incompatibility(cluster: Version, binary: Supported) -> Option<String> {
     let Supported { oldest, newest } = binary;
-    let how = if binary.contains(cluster) {
+    let advice = if binary.contains(cluster) {
         return None;
     } else if newest < cluster {
         "too old: upgrade skein on this machine, then join again"
@@ -69,7 +68,7 @@ pub fn incompatibility(cluster: Version, binary: Supported) -> Option<String> {
     };
 
     Some(format!(
-        "the cluster is at version {cluster}, and the binary on this machine supports {oldest} to {newest}: it is {how}"
+        "the cluster is at version {cluster}, and the binary on this machine supports {oldest} to {newest}: it is {advice}"
     ))
 }
 
@@ -78,16 +77,16 @@ pub fn status(view: &View) -> VersionStatus {
     let mut members = in_view(view);
     members.retain(|member| member.supported().newest <= view.version());
 
-    let behind: Vec<String> = members.into_iter().map(|member| member.name).collect();
+    let lagging_members: Vec<String> = members.into_iter().map(|member| member.name).collect();
     let ours = Supported::OURS;
 
     // If this binary supports a newer version, the members that do not are holding the cluster back.
-    let waits = ours.newest > view.version();
+    let is_held_back = ours.newest > view.version();
     VersionStatus {
         cluster: view.version().0,
         oldest: ours.oldest.0,
         newest: ours.newest.0,
-        waits_for: if waits { behind } else { Vec::new() },
+        waits_for: if is_held_back { lagging_members } else { Vec::new() },
     }
 }
 

@@ -52,9 +52,9 @@ pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
         .key(PINNED)
         .membership();
 
-    let mut previous = Next::Nothing;
-    let nodes = keys::prefix(Node::KIND, None);
-    let mut prefix_changes = PrefixChanges::below([PREFIX, keyring::KEY, nodes.as_str()]);
+    let mut previous_step = Next::Nothing;
+    let node_prefix = keys::prefix(Node::KIND, None);
+    let mut prefix_changes = PrefixChanges::below([PREFIX, keyring::KEY, node_prefix.as_str()]);
     let mut members: Vec<Candidate> = Vec::new();
     let mut holders = SealKeys::new();
 
@@ -79,9 +79,9 @@ pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
             let is_sealed = keeper.reconcile(keyring, epoch, &view, &proposal.promoting()).await;
             let plan = proposal.approve(is_sealed);
 
-            perform(cluster, &plan.next, plan.next == previous).await;
+            perform(cluster, &plan.next, plan.next == previous_step).await;
             interval = plan.interval;
-            previous = plan.next;
+            previous_step = plan.next;
         }
 
         if tokio::time::timeout(interval, changes.changed()).await.is_ok() {
@@ -133,12 +133,12 @@ fn candidate(view: &View, member: &Member, dead: &BTreeSet<String>) -> Candidate
     let drain = node.as_ref().and_then(|node| node.annotation(DRAIN));
 
     // A new voter must be able to open the keyring. An existing one is not demoted for lacking a key.
-    let can_hold = seal_key_of(member).is_some() || view.members().is_voter(member.node_id());
+    let can_hold_keyring = seal_key_of(member).is_some() || view.members().is_voter(member.node_id());
     Candidate {
         id: member.node_id(),
         zone: zone.unwrap_or("").to_string(),
         may_vote: !member.no_voter,
-        avoid_as_voter: !can_hold
+        avoid_as_voter: !can_hold_keyring
             || drain.is_some_and(|drain| !drain.is_empty())
             || node.as_ref().is_some_and(store::full_disks::has_full_disk),
         // A live node recreates its Node object within a second or two.

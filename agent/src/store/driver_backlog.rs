@@ -23,9 +23,10 @@ pub struct DriverBacklog {
 
 impl DriverBacklog {
     pub fn add(&mut self, change: &Change, now: u64) {
-        let value = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value().len());
+        let value_length = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value().len());
         self.changes += 1;
-        self.bytes += (change.key().len() + value(&change.before) + value(&change.after)) as u64;
+        self.bytes +=
+            (change.key().len() + value_length(&change.before) + value_length(&change.after)) as u64;
         self.since.get_or_insert(now);
     }
 

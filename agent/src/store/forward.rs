@@ -49,7 +49,7 @@ impl Forwarder {
     fn enqueue(&self, leader: Leader, queued: Queued) {
         let mut stream = self.stream.lock();
         let queued = match stream.as_ref() {
-            Some((known, sender)) if *known == leader => match sender.send(queued) {
+            Some((stream_leader, sender)) if *stream_leader == leader => match sender.send(queued) {
                 Ok(()) => return,
                 Err(mpsc::error::SendError(queued)) => queued,
             },
@@ -79,11 +79,11 @@ async fn run(mesh: Mesh, leader: NodeId, mut queued: mpsc::UnboundedReceiver<Que
 }
 
 async fn relay(mut send: SendStream, receive: RecvStream, mut queued: mpsc::UnboundedReceiver<Queued>) {
-    let (settled, mut outcomes) = mpsc::unbounded_channel();
-    let reading = spawn(read(receive, settled));
+    let (outcome_sender, mut outcomes) = mpsc::unbounded_channel();
+    let reader = spawn(read(receive, outcome_sender));
 
-    let mut waiting: HashMap<u64, oneshot::Sender<Attempt>> = HashMap::new();
-    let mut next = 0;
+    let mut pending_replies: HashMap<u64, oneshot::Sender<Attempt>> = HashMap::new();
+    let mut last_id = 0;
     let mut burst = Vec::new();
     let mut bytes = Vec::new();
     loop {
@@ -92,33 +92,33 @@ async fn relay(mut send: SendStream, receive: RecvStream, mut queued: mpsc::Unbo
                 if count == 0 {
                     break;
                 }
-                waiting.retain(|_, reply| !reply.is_closed());
+                pending_replies.retain(|_, reply| !reply.is_closed());
                 // Skips commands whose callers have given up.
                 for (command, reply) in burst.drain(..).filter(|(_, reply)| !reply.is_closed()) {
-                    next += 1;
-                    waiting.insert(next, reply);
-                    wire::put_frame(&Forwarded { id: next, command }, &mut bytes);
+                    last_id += 1;
+                    pending_replies.insert(last_id, reply);
+                    wire::put_frame(&Forwarded { id: last_id, command }, &mut bytes);
                 }
                 if send.write_all(&bytes).await.is_err() {
                     break;
                 }
                 bytes.clear();
             }
-            settled = outcomes.recv() => {
-                let Some(ForwardOutcome { id, outcome }) = settled else { break };
-                if let Some(reply) = waiting.remove(&id) {
+            received = outcomes.recv() => {
+                let Some(ForwardOutcome { id, outcome }) = received else { break };
+                if let Some(reply) = pending_replies.remove(&id) {
                     let _ = reply.send(wire::decode::<Outcome>(&outcome).map_or(Attempt::NoAnswer, Attempt::Answered));
                 }
             }
         }
     }
 
-    reading.abort();
+    reader.abort();
 }
 
-async fn read(mut receive: RecvStream, settled: mpsc::UnboundedSender<ForwardOutcome>) {
+async fn read(mut receive: RecvStream, outcomes: mpsc::UnboundedSender<ForwardOutcome>) {
     while let Ok(outcome) = wire::read_frame::<ForwardOutcome>(&mut receive).await {
-        if settled.send(outcome).is_err() {
+        if outcomes.send(outcome).is_err() {
             return;
         }
     }

@@ -111,10 +111,9 @@ mod tests {
         let ids = |list: &[u64]| -> Vec<NodeId> { list.iter().copied().map(NodeId).collect() };
         let stuck_without = |voters: &[u64], outgoing: &[u64], full: &[u64], unreachable: &[u64]| {
             let set = |list: &[u64]| ids(list).into_iter().collect();
-            let found = blocking_voters([&ids(voters), &ids(outgoing)], &set(full), &set(unreachable));
-            found.into_iter().map(|id| id.0).collect::<Vec<_>>()
+            let blockers = blocking_voters([&ids(voters), &ids(outgoing)], &set(full), &set(unreachable));
+            blockers.into_iter().map(|id| id.0).collect::<Vec<_>>()
         };
-
         let stuck =
             |voters: &[u64], outgoing: &[u64], full: &[u64]| stuck_without(voters, outgoing, full, &[]);
         assert_eq!(
@@ -122,7 +121,6 @@ mod tests {
             [2],
             "with one voter dead, one full disk is enough"
         );
-
         assert_eq!(
             stuck_without(&[1, 2, 3], &[], &[1], &[2, 3]),
             NONE,

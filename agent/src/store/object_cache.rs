@@ -68,12 +68,12 @@ impl<T: PartialEq> ObjectCache<T> {
         let seen = self.seen.replace(view.revision()).filter(|seen| *seen <= view.revision());
         match seen.map(|seen| view.changes(seen)) {
             Some(Ok(changes)) => {
-                let matching = changes.map(|change| change.key()).filter(|key| key.starts_with(prefix));
-                matching.map(<[u8]>::to_vec).collect()
+                let matching_keys = changes.map(|change| change.key()).filter(|key| key.starts_with(prefix));
+                matching_keys.map(<[u8]>::to_vec).collect()
             }
             _ => {
-                let stored = view.prefix(prefix, None).map(|entry| entry.key().to_vec());
-                stored.chain(self.values.keys().cloned()).collect()
+                let stored_keys = view.prefix(prefix, None).map(|entry| entry.key().to_vec());
+                stored_keys.chain(self.values.keys().cloned()).collect()
             }
         }
     }

@@ -136,17 +136,17 @@ mod tests {
 
     #[test]
     fn a_round_outlives_the_runtime_that_started_it() {
-        let new = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let workers = new();
-        let other = new();
+        let new_runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let workers = new_runtime();
+        let caller_runtime = new_runtime();
 
         let (sender, mut requests) = mpsc::unbounded_channel();
         let rounds = workers.block_on(async { ReadBatches::new() });
         let read = {
-            let _guard = other.enter();
+            let _guard = caller_runtime.enter();
             join(&rounds, &sender)
         };
-        drop(other);
+        drop(caller_runtime);
         workers.block_on(async {
             requests.recv().await.unwrap().send(Some(crate::testing::view(&[]))).unwrap();
             read.await.unwrap();

@@ -111,17 +111,18 @@ pub fn start(
     let (requests, receiver) = unbounded_channel();
     let disk_jobs = disk_thread::start(requests.downgrade())
         .map_err(|error| StoreError::Disk(format!("cannot start the store's disk thread: {error}")))?;
+
     let (view_sender, views) = watch::channel(replica.view());
     let (object_sender, objects) = watch::channel(replica.view());
-
     let (serving_sender, serving) = watch::channel(Serving::No);
     let (leader_sender, leadership) = watch::channel(Leadership::default());
     let (full_sender, disk_full) = watch::channel(false);
     let (hang_sender, disk_hangs) = watch::channel(false);
+
     let dispatcher = Dispatcher::new(&replica.view());
     let subscriptions = dispatcher.subscriptions(views.clone());
 
-    let thread = ReplicaDriver {
+    let driver = ReplicaDriver {
         replica,
         disk_jobs,
         views: view_sender,
@@ -145,7 +146,7 @@ pub fn start(
         driver_backlog: DriverBacklog::default(),
     };
 
-    mesh.spawn_replica(|timers| thread.run(receiver, timers));
+    mesh.spawn_replica(|timers| driver.run(receiver, timers));
     Ok(Running { requests, views, objects, subscriptions, serving, leadership, disk_full, disk_hangs })
 }
 
@@ -241,6 +242,7 @@ impl ReplicaDriver {
                 };
 
                 match request {
+                    // A stop was requested, or every handle is gone.
                     Some(Some(ReplicaRequest::Stop) | None) => return,
                     Some(Some(request)) => {
                         if self.ticks.stop_waiting(clock::millis()) {
@@ -254,6 +256,7 @@ impl ReplicaDriver {
                 }
             }
 
+            // Batches the requests that are already waiting. The first may have been handled above.
             for _ in 1..MAX_REQUESTS_PER_ROUND {
                 match requests.try_recv() {
                     Ok(ReplicaRequest::Stop) => return,
@@ -264,8 +267,8 @@ impl ReplicaDriver {
 
             let now = clock::millis();
             let received_message = std::mem::take(&mut self.received_message);
-            let passed = self.ticks.after_input(now, received_message, self.is_leader);
-            self.tick(now, passed);
+            let elapsed_ticks = self.ticks.after_input(now, received_message, self.is_leader);
+            self.tick(now, elapsed_ticks);
             self.round().await;
 
             // Send outgoing messages and read incoming ones before the next round.
@@ -287,8 +290,8 @@ impl ReplicaDriver {
     /// Applies the ticks of the silence that preceded a new input.
     fn count_silence(&mut self) {
         let now = clock::millis();
-        let silent = self.ticks.before_input(now);
-        self.tick(now, silent);
+        let silent_ticks = self.ticks.before_input(now);
+        self.tick(now, silent_ticks);
     }
 
     fn tick(&mut self, now: u64, count: u64) {
@@ -321,12 +324,12 @@ impl ReplicaDriver {
             self.perform(effect);
         }
 
-        let ended = clock::millis();
-        let full = self.replica.is_disk_full();
-        self.disk_full.send_if_modified(|current| std::mem::replace(current, full) != full);
-        self.report_hanging_disk(ended);
-        self.update_serving(ended);
-        self.notify_overdue_drivers(ended);
+        let now = clock::millis();
+        let is_full = self.replica.is_disk_full();
+        self.disk_full.send_if_modified(|current| std::mem::replace(current, is_full) != is_full);
+        self.report_hanging_disk(now);
+        self.update_serving(now);
+        self.notify_overdue_drivers(now);
     }
 
     fn start_disk_job(&mut self) {
@@ -372,6 +375,7 @@ impl ReplicaDriver {
         if let Fatal::RolledBack { .. } = fatal {
             (self.on_untrusted)(&fatal.to_string());
         }
+        // 70 is EX_SOFTWARE.
         std::process::exit(70);
     }
 
@@ -448,7 +452,7 @@ impl ReplicaDriver {
             }
             Effect::EpochBegan { epoch } => {
                 info!(epoch = epoch.0, "became the leader");
-                self.leadership.send_modify(|now| now.epoch = Some(epoch));
+                self.leadership.send_modify(|current| current.epoch = Some(epoch));
             }
             Effect::Applied { view } => self.publish_view(view),
         }
@@ -459,21 +463,22 @@ impl ReplicaDriver {
     fn notify_drivers(&mut self, view: &View) {
         let now = clock::millis();
         // Checks only new changes, because the drivers' own view may be thousands of changes behind.
-        let mut changed = true;
+        let mut has_object_changed = true;
         if let Ok(changes) = view.changes(self.checked_revision) {
-            changed = false;
+            has_object_changed = false;
             for change in changes {
-                changed |= !change.key().starts_with(STREAM_KEYS);
+                has_object_changed |= !change.key().starts_with(STREAM_KEYS);
                 self.driver_backlog.add(change, now);
             }
         }
 
         self.checked_revision = view.revision();
-        let notified = self.objects.borrow();
-        let has_membership_changed = view.members() != notified.members() || view.epoch() != notified.epoch();
-        drop(notified);
+        let drivers_view = self.objects.borrow();
+        let has_membership_changed =
+            view.members() != drivers_view.members() || view.epoch() != drivers_view.epoch();
+        drop(drivers_view);
 
-        if changed || has_membership_changed || self.driver_backlog.is_overdue(now) {
+        if has_object_changed || has_membership_changed || self.driver_backlog.is_overdue(now) {
             self.driver_backlog = DriverBacklog::default();
             self.objects.send_replace(view.clone());
         }

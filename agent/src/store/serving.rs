@@ -27,12 +27,13 @@ pub struct Progress {
 }
 
 /// Advances `current`, given how long the replica has run. The level never decreases.
-pub fn next(current: Serving, ran_ms: u64, replica: Progress) -> Serving {
-    let confirmed = replica.applied > 0 && replica.applied >= replica.commit;
-    let leaderless = !replica.has_leader && ran_ms >= timing::LEADERLESS_START.get().as_millis() as u64;
+pub fn next(current: Serving, uptime_ms: u64, replica: Progress) -> Serving {
+    let has_applied_commits = replica.applied > 0 && replica.applied >= replica.commit;
+    let has_waited_for_leader =
+        !replica.has_leader && uptime_ms >= timing::LEADERLESS_START.get().as_millis() as u64;
     if replica.caught_up {
         Serving::All
-    } else if confirmed && leaderless {
+    } else if has_applied_commits && has_waited_for_leader {
         current.max(Serving::Confirmed)
     } else {
         current

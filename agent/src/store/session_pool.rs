@@ -102,6 +102,7 @@ impl SessionPool {
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
         };
 
+        // The lowest two bits are left for the lane.
         let random = clock::random_u64() & 0xffff_fffc;
         let first = SessionId(id_prefix(me) | random);
         SessionPool { first, next: AtomicUsize::new(0), lanes: std::array::from_fn(|_| lane()) }
@@ -117,8 +118,9 @@ impl SessionPool {
             }
         }
 
-        let free = self.lanes.iter().position(|lane| lane.in_flight.available_permits() > 0);
-        let index = free.unwrap_or_else(|| self.next.fetch_add(1, Ordering::Relaxed) % LANES);
+        // No lane can take the request now, so wait for one.
+        let free_lane = self.lanes.iter().position(|lane| lane.in_flight.available_permits() > 0);
+        let index = free_lane.unwrap_or_else(|| self.next.fetch_add(1, Ordering::Relaxed) % LANES);
         let lane = &self.lanes[index];
         let permit = lane.in_flight.acquire().await.ok()?;
         loop {

@@ -66,30 +66,32 @@ impl Dispatcher {
     /// Wakes the subscribers of what has changed since the last view, or all of them if that is unknown.
     pub fn dispatch(&mut self, view: &View, now: u64) {
         let registry = self.registry.lock();
-        let mut woken = BTreeSet::new();
+        let mut ids_to_wake = BTreeSet::new();
         let since = std::mem::replace(&mut self.revision, view.revision());
         match view.changes(since) {
             Ok(changes) if since <= view.revision() => {
                 for change in changes {
                     let key = change.key();
-                    let matching =
+                    let matching_prefixes =
                         registry.prefixes.iter().filter(|(prefix, _)| key.starts_with(prefix.as_bytes()));
-                    woken.extend(
-                        matching.map(|(_, id)| id).chain(registry.keys.get(key).into_iter().flatten()),
+                    ids_to_wake.extend(
+                        matching_prefixes
+                            .map(|(_, id)| id)
+                            .chain(registry.keys.get(key).into_iter().flatten()),
                     );
                     self.backlog.add(change, now);
                 }
             }
-            _ => woken.extend(registry.wakers.keys()),
+            _ => ids_to_wake.extend(registry.wakers.keys()),
         }
 
         let (members, epoch, version) = &self.membership;
         if (members, *epoch, *version) != (view.members(), view.epoch(), view.version()) {
             self.membership = (view.members().clone(), view.epoch(), view.version());
-            woken.extend(&registry.membership);
+            ids_to_wake.extend(&registry.membership);
         }
 
-        registry.wake(woken);
+        registry.wake(ids_to_wake);
         drop(registry);
         self.tick(now);
     }
@@ -171,13 +173,13 @@ impl Subscription {
 
     /// Replaces the exact keys. Only a key that is new to the set counts as a change.
     pub fn set_keys(&mut self, keys: impl IntoIterator<Item = String>) {
-        let old = std::mem::replace(&mut self.keys, keys.into_iter().collect());
+        let old_keys = std::mem::replace(&mut self.keys, keys.into_iter().collect());
         self.source.update(|registry| {
-            for key in old.difference(&self.keys) {
+            for key in old_keys.difference(&self.keys) {
                 registry.remove_key(key, self.id);
             }
 
-            for key in self.keys.difference(&old) {
+            for key in self.keys.difference(&old_keys) {
                 registry.keys.entry(key.clone().into_bytes()).or_default().insert(self.id);
                 self.woken.mark_changed();
             }

@@ -9,20 +9,24 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn sessions_of_removed_members_are_closed() {
-    let alone = testing::alone("store-sessions").await;
-    let store = &alone.store;
+    let fixture = testing::alone("store-sessions").await;
+    let store = &fixture.store;
     let me = store.0.me;
 
-    let removed = NodeId(!store.0.me.0);
-    let pool = SessionPool::new(removed);
-    let orphaned =
+    let removed_node = NodeId(!store.0.me.0);
+    let pool = SessionPool::new(removed_node);
+    let orphaned_session =
         pool.first_session(async |id| store.open_session(id, Deadline::from_now()).await).await.unwrap();
 
-    assert_eq!(store.close_sessions_of_non_members(&store.view(), &[me, removed]).await, 0, "it is a member");
+    assert_eq!(
+        store.close_sessions_of_non_members(&store.view(), &[me, removed_node]).await,
+        0,
+        "it is a member"
+    );
     assert_eq!(store.close_sessions_of_non_members(&store.view(), &[]).await, 0, "the members are not known");
-    assert!(store.view().has_session(orphaned));
+    assert!(store.view().has_session(orphaned_session));
     assert_eq!(store.close_sessions_of_non_members(&store.view(), &[me]).await, 1);
-    assert!(!store.view().has_session(orphaned));
+    assert!(!store.view().has_session(orphaned_session));
 
     let write = TransactionBuilder::new().put("c/x", "1").build();
     store.transact(write, None).await.expect("this node's own session is still open");
@@ -30,8 +34,8 @@ async fn sessions_of_removed_members_are_closed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_startup_view_waits_for_the_first_state() {
-    let alone = testing::alone("store-set-up").await;
-    assert!(alone.store.startup_view().await.applied().0 > 0);
+    let fixture = testing::alone("store-set-up").await;
+    assert!(fixture.store.startup_view().await.applied().0 > 0);
 
     let joining = testing::joining("store-set-up-joining");
     let startup = joining.store.startup_view();
@@ -56,64 +60,67 @@ impl Wake for Woken {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_woken_driver_sees_the_state_that_woke_it() {
-    let alone = testing::alone("store-woken").await;
-    let store = &alone.store;
+    let fixture = testing::alone("store-woken").await;
+    let store = &fixture.store;
     let objects = store.objects();
     let views = store.views();
-    let woken = Arc::new(Woken { objects, views, found: Mutex::default() });
+    let recorder = Arc::new(Woken { objects, views, found: Mutex::default() });
 
-    let waker = Waker::from(woken.clone());
+    let waker = Waker::from(recorder.clone());
     let mut objects = store.objects();
-    for at in 0..20 {
+    for index in 0..20 {
         objects.mark_unchanged();
         let mut changed = pin!(objects.changed());
         assert!(changed.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
-        store.transact(TransactionBuilder::new().put("c/x", at.to_string()).build(), None).await.unwrap();
+        store.transact(TransactionBuilder::new().put("c/x", index.to_string()).build(), None).await.unwrap();
     }
 
-    let found = woken.found.lock().clone();
+    let found = recorder.found.lock().clone();
     assert!(found.len() >= 20 && !found.contains(&false), "{found:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn drivers_keep_up_with_large_stream_values() {
-    let alone = testing::alone("store-drivers-behind").await;
+    let fixture = testing::alone("store-drivers-behind").await;
     // The history does not shrink gradually: one large value displaces all the small ones.
-    for at in 0..200 {
-        alone
+    for index in 0..200 {
+        fixture
             .store
-            .transact(TransactionBuilder::new().put(&format!("stream/small/{at}"), "v").build(), None)
+            .transact(TransactionBuilder::new().put(&format!("stream/small/{index}"), "v").build(), None)
             .await
             .unwrap();
     }
 
-    let written =
-        alone.store.transact(TransactionBuilder::new().put("c/x", "1").build(), None).await.unwrap();
-    alone.store.at_least(written).await.unwrap();
+    let small_revision =
+        fixture.store.transact(TransactionBuilder::new().put("c/x", "1").build(), None).await.unwrap();
+    fixture.store.at_least(small_revision).await.unwrap();
 
-    let mut objects = alone.store.objects();
-    let mut seen = objects.borrow_and_update().revision();
+    let mut objects = fixture.store.objects();
+    let mut drivers_revision = objects.borrow_and_update().revision();
+
     let value = "v".repeat(500_000);
-
-    let key = |at: u32| format!("stream/{at}");
-    let mut woken = 0;
-    for at in 0..150 {
-        let revision = alone
+    let key = |index: u32| format!("stream/{index}");
+    let mut wakeups = 0;
+    for index in 0..150 {
+        let revision = fixture
             .store
-            .transact(TransactionBuilder::new().put(&key(at), &value).build(), None)
+            .transact(TransactionBuilder::new().put(&key(index), &value).build(), None)
             .await
             .unwrap();
 
-        alone.store.at_least(revision).await.unwrap();
+        fixture.store.at_least(revision).await.unwrap();
         if objects.has_changed().unwrap() {
             let view = objects.borrow_and_update().clone();
-            assert!(view.changes(seen).is_ok(), "at {at}: the drivers would have to reread everything");
-            seen = view.revision();
-            woken += 1;
+            assert!(
+                view.changes(drivers_revision).is_ok(),
+                "at {index}: the drivers would have to reread everything"
+            );
+            drivers_revision = view.revision();
+            wakeups += 1;
         }
     }
 
-    assert!(alone.store.view().floor() > Revision(0), "the history has been compacted");
-    assert!(alone.store.view().changes(seen).is_ok());
-    assert!(woken < 20, "stream keys woke the drivers {woken} times");
+    assert!(fixture.store.view().floor() > Revision(0), "the history has been compacted");
+    assert!(fixture.store.view().changes(drivers_revision).is_ok());
+    assert!(wakeups < 20, "stream keys woke the drivers {wakeups} times");
 }

@@ -69,9 +69,9 @@ impl Ticks {
 
     /// The ticks since the last call, up to `MAX_TICKS`. The excess is dropped.
     fn take_elapsed(&mut self, now: u64) -> u64 {
-        let passed = now.saturating_sub(self.last) / TICK_MS;
-        self.last = if passed > MAX_TICKS { now } else { self.last + passed * TICK_MS };
-        passed.min(MAX_TICKS)
+        let elapsed_ticks = now.saturating_sub(self.last) / TICK_MS;
+        self.last = if elapsed_ticks > MAX_TICKS { now } else { self.last + elapsed_ticks * TICK_MS };
+        elapsed_ticks.min(MAX_TICKS)
     }
 }
 

@@ -71,8 +71,8 @@ impl Attempts {
     /// The first retry is immediate, because its usual cause is a stale view and not a competing writer.
     fn backoff(&self, attempt: usize, random: u64) -> Duration {
         let Some(doublings) = attempt.checked_sub(2) else { return Duration::ZERO };
-        let longest = (FIRST_BACKOFF * (1 << doublings.min(16))).min(self.max_backoff);
-        longest.mul_f64((random % 1000) as f64 / 1000.0)
+        let max_delay = (FIRST_BACKOFF * (1 << doublings.min(16))).min(self.max_backoff);
+        max_delay.mul_f64((random % 1000) as f64 / 1000.0)
     }
 }
 
@@ -152,8 +152,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn update_builds_on_a_concurrent_write() {
-        let alone = testing::alone("update-conflict").await;
-        let store = &alone.store;
+        let fixture = testing::alone("update-conflict").await;
+        let store = &fixture.store;
 
         let append = |entry: Option<&Entry>| {
             let Some(entry) = entry else {
@@ -169,8 +169,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn update_gives_up_after_the_last_attempt() {
-        let alone = testing::alone("update-contended").await;
-        let store = &alone.store;
+        let fixture = testing::alone("update-contended").await;
+        let store = &fixture.store;
 
         let mut calls = 0;
         let lose = |_: Option<&Entry>| {
@@ -185,13 +185,13 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn update_needs_a_change_and_the_current_epoch() {
-        let alone = testing::alone("update-epoch").await;
-        let store = &alone.store;
+        let fixture = testing::alone("update-epoch").await;
+        let store = &fixture.store;
 
         assert_eq!(store.update(KEY, None, |_| None).await, Ok(None));
 
-        let deposed = store.update(KEY, Some(Epoch(u64::MAX)), |_| Some(b"a".to_vec())).await;
-        assert!(matches!(deposed, Err(TransactError::StaleEpoch(_))));
+        let result = store.update(KEY, Some(Epoch(u64::MAX)), |_| Some(b"a".to_vec())).await;
+        assert!(matches!(result, Err(TransactError::StaleEpoch(_))));
         assert_eq!(stored(store).await, None);
     }
 }

@@ -73,14 +73,16 @@ pub(crate) fn translate_body(
     let name = names::of_object(context.name)?;
     let image = set(&mut config.image).ok_or("the request names no image")?;
 
-    let short = name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).replace('.', "-");
+    // The name of a pod's container must be a DNS label.
+    let container_name =
+        name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).replace('.', "-");
     let mut pod = Object(json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
-        "spec": {"containers": [{"name": short, "image": image}], "automountServiceAccountToken": false, "enableServiceLinks": false},
+        "spec": {"containers": [{"name": container_name, "image": image}], "automountServiceAccountToken": false, "enableServiceLinks": false},
     }));
     labels::store(&mut pod, config.labels.take().unwrap_or_default());
-    pod.set_annotation(CONTAINER, "true");
 
+    pod.set_annotation(CONTAINER, "true");
     if name != context.name {
         pod.set_annotation(NAME, context.name);
     }
@@ -108,9 +110,9 @@ pub(crate) fn translate_body(
 
 /// A name for a container that was given none: the image's base name and a suffix.
 pub fn generated_name(image: &str, random: u64) -> String {
-    let last = image.rsplit('/').next().unwrap_or(image).split([':', '@']).next().unwrap_or(image);
-    let plain = last.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-    let base = format!("{plain:.40}");
+    let image_name = image.rsplit('/').next().unwrap_or(image).split([':', '@']).next().unwrap_or(image);
+    let sanitized_name = image_name.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let base = format!("{sanitized_name:.40}");
     let base = Some(base.trim_matches('-')).filter(|base| !base.is_empty()).unwrap_or("container");
     format!("{base}-{}", api::names::suffix(random, 5))
 }
@@ -132,23 +134,23 @@ impl Draft<'_> {
         self.result.warnings.push(warning.into());
     }
 
-    /// A container with which the new one shares something, and therefore its node.
-    fn neighbour(&mut self, flag: &str, word: &str) -> Result<Object, String> {
-        let other = (self.context.container)(word).map_err(|why| format!("{flag}: {why}"))?;
+    /// Finds a container with which the new one shares something, and pins the new one to its node.
+    fn neighbour(&mut self, flag: &str, reference: &str) -> Result<Object, String> {
+        let container = (self.context.container)(reference).map_err(|why| format!("{flag}: {why}"))?;
         if self.context.reschedule {
-            return Err(format!("{flag} ties the container to the node of {word}: omit --reschedule"));
+            return Err(format!("{flag} ties the container to the node of {reference}: omit --reschedule"));
         }
 
-        match (other.text("/spec/nodeName"), self.result.pod.text("/spec/nodeName")) {
-            ("", _) => return Err(format!("{flag}: container {word} has no node yet: start it first")),
+        match (container.text("/spec/nodeName"), self.result.pod.text("/spec/nodeName")) {
+            ("", _) => return Err(format!("{flag}: container {reference} has no node yet: start it first")),
             (node, "") => self.spec()["nodeName"] = json!(node),
-            (node, own) if node != own => {
-                return Err(format!("{flag}: container {word} is on node {node}: add '--node {node}'"));
+            (node, requested_node) if node != requested_node => {
+                return Err(format!("{flag}: container {reference} is on node {node}: add '--node {node}'"));
             }
             _ => {}
         }
 
-        Ok(other)
+        Ok(container)
     }
 }
 
@@ -165,6 +167,7 @@ fn list<T>(field: &mut Option<Vec<T>>) -> Vec<T> {
     field.take().unwrap_or_default()
 }
 
+/// Takes a number: zero counts as not set, and a negative one is an error.
 fn positive(field: &mut Option<i64>, flag: &str) -> Result<Option<u64>, String> {
     set(field)
         .map(|value| u64::try_from(value).map_err(|_| format!("{flag} must not be negative")))

@@ -102,8 +102,8 @@ impl Setting {
 
     /// Both of WireGuard's ports, if it is in use.
     pub fn ports(&self) -> Vec<u16> {
-        let first = self.generations().map(|generation| generation.first_port).take(1);
-        first.flat_map(|port| [port, port.saturating_add(1)]).collect()
+        let first_port = self.generations().map(|generation| generation.first_port).take(1);
+        first_port.flat_map(|port| [port, port.saturating_add(1)]).collect()
     }
 
     fn with_next_phase(&self, phase: Phase) -> Setting {
@@ -123,13 +123,16 @@ impl Setting {
     pub fn request(&self, action: EncryptionAction, port: Option<u16>) -> Result<Setting, Refusal> {
         use EncryptionAction::{Cancel, Off, On, Rotate};
 
-        let used = self.generations().next().map(|generation| generation.first_port);
-        if let Some(used) = used.filter(|used| port.is_some_and(|port| port != *used)) {
-            return Err(Refusal::OtherPort(used));
+        let port_in_use = self.generations().next().map(|generation| generation.first_port);
+        if let Some(port_in_use) =
+            port_in_use.filter(|port_in_use| port.is_some_and(|port| port != *port_in_use))
+        {
+            return Err(Refusal::OtherPort(port_in_use));
         }
 
         let id = self.serial + 1;
         let begin = |to| Ok(self.with_next_phase(Phase::Prepare { from: self.target(), to }));
+        // The accepted transports are `[current]`, or `[old, new]` during a change. `None` is clear text.
         match (action, self.accepts().as_slice()) {
             (On | Rotate, [Some(_), Some(_)]) | (On, [.., Some(_)]) | (Off, [.., None]) => Ok(*self),
             (On, [None]) => {

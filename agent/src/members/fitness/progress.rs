@@ -58,8 +58,9 @@ async fn query_through_voters(cluster: &Cluster, view: &View, node: NodeId) -> O
     let relays = voters.filter(|voter| *voter != node && *voter != cluster.me() && !suspects.contains(voter));
 
     let limit = 2 * timing::PROGRESS_REQUEST.get();
-    let relayed = |relay| Box::pin(async move { request(cluster, relay, node, limit).await.ok_or(()) });
-    let requests: Vec<_> = relays.take(MAX_RELAYS).map(relayed).collect();
+    let request_through =
+        |relay| Box::pin(async move { request(cluster, relay, node, limit).await.ok_or(()) });
+    let requests: Vec<_> = relays.take(MAX_RELAYS).map(request_through).collect();
     if requests.is_empty() {
         return None;
     }

@@ -135,14 +135,12 @@ impl Fitness {
             };
 
             let had_trial = timers.trial.is_some();
-            let store = timers.judge_store(self.now, node.verdict, &evidence);
+            let store_fault = timers.judge_store(self.now, node.verdict, &evidence);
             // If every store is full, no other node could take over.
-            let store = if node.is_stale() || !are_all_full { store } else { None };
+            let store_fault = if node.is_stale() || !are_all_full { store_fault } else { None };
             needs_test_write |= !had_trial && timers.trial.is_some();
-
-            let network = timers.judge_network(self.now, node.verdict, network_faults.get(id).copied());
-
-            let cause = if node.is_exempt { None } else { store.or(network) };
+            let network_fault = timers.judge_network(self.now, node.verdict, network_faults.get(id).copied());
+            let cause = if node.is_exempt { None } else { store_fault.or(network_fault) };
             if cause != node.verdict {
                 effects.push(Effect::Verdict { node: *id, cause });
             }
@@ -212,7 +210,7 @@ impl Timers {
         })
     }
 
-    /// A passed trial stays, so that the verdict is repeated until it is stored.
+    /// Returns whether the trial is passed. A passed trial stays, so that the verdict is repeated until it is stored.
     fn passes_trial(&mut self, now: u64, is_working: bool, leader_applied: u64) -> bool {
         match &self.trial {
             Some(trial) if now - trial.since < RECOVERY_MS => {}

@@ -150,6 +150,7 @@ fn a_member_that_was_never_met_is_suspected_until_it_responds() {
     }
 
     assert_eq!(world.suspects(0), [3], "it died before this node started, so no gossip mentions it");
+
     world.cores[2] = Some(Membership::new(NodeId(3), 2, 9));
     world.deliver(2, Input::Members(ids));
     world.run_until(6_000);
@@ -161,7 +162,7 @@ fn all_members_reconnect_after_a_total_network_outage() {
     for count in [2, 5] {
         let mut world = World::new(count);
         let ids: Vec<u64> = (1..=count as u64).collect();
-        let second = |world: &mut World| {
+        let run_one_second = |world: &mut World| {
             let end = world.now + 1_000;
             world.run_until(end);
             for at in 0..count {
@@ -170,19 +171,19 @@ fn all_members_reconnect_after_a_total_network_outage() {
         };
 
         for _ in 0..3 {
-            second(&mut world);
+            run_one_second(&mut world);
         }
 
         world.partitioned = true;
         for _ in 0..20 {
-            second(&mut world);
+            run_one_second(&mut world);
         }
 
         assert!((0..count).all(|at| world.suspects(at).len() == count - 1), "each node is isolated");
-        world.partitioned = false;
 
+        world.partitioned = false;
         for _ in 0..10 {
-            second(&mut world);
+            run_one_second(&mut world);
         }
 
         assert!((0..count).all(|at| world.suspects(at).is_empty()), "{count} nodes");

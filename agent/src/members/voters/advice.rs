@@ -10,10 +10,10 @@ use crate::identity::roster::in_view;
 
 /// The advice, if any. `alive` holds the members that are neither suspected nor dead.
 pub fn advice(view: &View, alive: &BTreeSet<NodeId>, has_leader: bool) -> Option<String> {
-    let listed = in_view(view);
+    let records = in_view(view);
     let name = |id: NodeId| {
-        let found = listed.iter().find(|member| member.node_id() == id);
-        found.map_or_else(|| id.to_string(), |member| member.name.clone())
+        let record = records.iter().find(|member| member.node_id() == id);
+        record.map_or_else(|| id.to_string(), |member| member.name.clone())
     };
     let members = view.members();
 
@@ -42,8 +42,9 @@ impl VoterSets<'_> {
 
     /// The live voters without which a set would lose its majority.
     fn indispensable(&self) -> BTreeSet<NodeId> {
-        let tight = self.sets().filter(|set| self.alive_count(set).saturating_sub(1) * 2 <= set.len());
-        tight.flatten().copied().filter(|id| self.alive.contains(id)).collect()
+        let sets_without_margin =
+            self.sets().filter(|set| self.alive_count(set).saturating_sub(1) * 2 <= set.len());
+        sets_without_margin.flatten().copied().filter(|id| self.alive.contains(id)).collect()
     }
 
     fn advice(&self, eligible: usize, has_leader: bool, name: impl Fn(NodeId) -> String) -> Option<String> {

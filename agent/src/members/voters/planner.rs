@@ -81,11 +81,11 @@ impl Planner {
     fn advance_clock(&mut self, now: u64, timeout_factor: u32) -> Millis {
         let factor = u64::from(timeout_factor.max(1));
         let counted = self.counted_ms.get_or_insert(now);
-        let passed = now.saturating_sub(*counted) / factor;
+        let elapsed_ms = now.saturating_sub(*counted) / factor;
 
         // The remainder of the division is left for the next call.
-        *counted += passed * factor;
-        self.slowed_ms += passed;
+        *counted += elapsed_ms * factor;
+        self.slowed_ms += elapsed_ms;
         Millis(self.slowed_ms)
     }
 }
@@ -134,15 +134,16 @@ fn preferring_holders(
     voters: &[NodeId],
     is_available: impl Fn(NodeId) -> bool,
 ) -> Vec<Candidate> {
-    let fit = |member: &Candidate| {
+    let is_suitable = |member: &Candidate| {
         let id = member.id;
-        let preferred = holders.contains_key(&id) && (voters == [leader] || voters.contains(&id));
-        preferred && member.may_vote && !member.dead && !member.avoid_as_voter && is_available(id)
+        let is_preferred = holders.contains_key(&id) && (voters == [leader] || voters.contains(&id));
+        is_preferred && member.may_vote && !member.dead && !member.avoid_as_voter && is_available(id)
     };
 
-    let step_aside = !holders.contains_key(&leader) && members.iter().any(fit);
-    let avoid_as_voter =
-        |member: &Candidate| member.avoid_as_voter || (step_aside && !holders.contains_key(&member.id));
+    let should_step_aside = !holders.contains_key(&leader) && members.iter().any(is_suitable);
+    let avoid_as_voter = |member: &Candidate| {
+        member.avoid_as_voter || (should_step_aside && !holders.contains_key(&member.id))
+    };
 
     members
         .iter()

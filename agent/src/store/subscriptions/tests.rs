@@ -35,10 +35,10 @@ impl Fixture {
 
     /// One subscriber each of a kind, of the key `a` and of the membership, with nothing pending.
     fn subscribers(&self) -> [Subscription; 3] {
-        let mut all =
+        let mut subscribers =
             [self.subscribe().kinds(&[Pod::KIND]), self.subscribe().key("a"), self.subscribe().membership()];
-        assert_eq!(woken(&mut all), [true; 3], "subscribing counts as a change");
-        all
+        assert_eq!(woken(&mut subscribers), [true; 3], "subscribing counts as a change");
+        subscribers
     }
 }
 
@@ -49,7 +49,7 @@ fn woken<const N: usize>(subscriptions: &mut [Subscription; N]) -> [bool; N] {
 #[test]
 fn a_write_wakes_only_the_subscribers_of_its_key() {
     let mut fixture = Fixture::new();
-    let mut all = fixture.subscribers();
+    let mut subscribers = fixture.subscribers();
     for (key, expected) in [
         ("o/core/configmaps/default/a", [false, false, false]),
         ("ab", [false, false, false]),
@@ -58,7 +58,7 @@ fn a_write_wakes_only_the_subscribers_of_its_key() {
     ] {
         fixture.write(key);
         fixture.publish();
-        assert_eq!(woken(&mut all), expected, "{key}");
+        assert_eq!(woken(&mut subscribers), expected, "{key}");
     }
 }
 
@@ -85,34 +85,35 @@ fn replaced_keys_stop_waking_and_added_keys_miss_no_write() {
 #[test]
 fn a_gap_in_the_history_wakes_all_subscribers() {
     let mut fixture = Fixture::new();
-    let mut all = fixture.subscribers();
+    let mut subscribers = fixture.subscribers();
     fixture.write("other");
     fixture.bed.forget_history();
     fixture.publish();
-    assert_eq!(woken(&mut all), [true; 3]);
+    assert_eq!(woken(&mut subscribers), [true; 3]);
 }
 
 #[test]
 fn a_new_cluster_version_wakes_the_membership_subscribers() {
     let mut fixture = Fixture::new();
-    let mut all = fixture.subscribers();
+    let mut subscribers = fixture.subscribers();
+    // Makes the dispatcher remember another cluster version than the view has.
     fixture.dispatcher.membership.2 = Version(0);
     fixture.publish();
-    assert_eq!(woken(&mut all), [false, false, true]);
+    assert_eq!(woken(&mut subscribers), [false, false, true]);
 }
 
 #[test]
 fn prefix_subscribers_are_woken_before_they_fall_behind_the_history() {
     let mut fixture = Fixture::new();
-    let mut all = fixture.subscribers();
+    let mut subscribers = fixture.subscribers();
     fixture.write("other");
     fixture.publish();
     fixture.dispatcher.tick(HISTORY_MS / 2);
-    assert_eq!(woken(&mut all), [true, false, false]);
+    assert_eq!(woken(&mut subscribers), [true, false, false]);
 
     fixture.dispatcher.tick(HISTORY_MS * 2);
-    assert_eq!(woken(&mut all), [false; 3], "an idle store wakes nobody");
+    assert_eq!(woken(&mut subscribers), [false; 3], "an idle store wakes nobody");
 
     drop(fixture);
-    assert_eq!(all[0].changed().now_or_never(), Some(Err(Stopped)));
+    assert_eq!(subscribers[0].changed().now_or_never(), Some(Err(Stopped)));
 }

@@ -65,6 +65,7 @@ const DEFAULTS: [(&str, &str); 6] = [
 /// Returns the request, and warnings about the fields that Docker's API does not have.
 pub(super) fn parse(mut request: Value) -> Result<(ContainerCreateBody, Vec<String>), String> {
     let fields = request.as_object_mut().ok_or("the request must be a JSON object")?;
+    // Docker also accepts a single string for these lists.
     for (name, value) in fields.iter_mut() {
         if matches!(name.as_str(), "Cmd" | "Entrypoint") && value.is_string() {
             *value = json!([value]);
@@ -78,18 +79,17 @@ pub(super) fn parse(mut request: Value) -> Result<(ContainerCreateBody, Vec<Stri
     let mut body: ContainerCreateBody = serde_json::from_value(request.clone())
         .map_err(|error| format!("invalid create request: {error}"))?;
 
-    let known = json!(body);
-    let unknown = ["", "/HostConfig"].into_iter().flat_map(|pointer| {
+    // A field is unknown if it does not survive the round trip through the typed request.
+    let parsed_fields = json!(body);
+    let unknown_fields = ["", "/HostConfig"].into_iter().flat_map(|pointer| {
         let fields = request.pointer(pointer).and_then(Value::as_object);
-        let known = known.pointer(pointer);
-        fields
-            .into_iter()
-            .flatten()
-            .filter(move |(name, value)| is_set(value) && known.is_none_or(|known| known.get(name).is_none()))
+        let parsed_fields = parsed_fields.pointer(pointer);
+        fields.into_iter().flatten().filter(move |(name, value)| {
+            is_set(value) && parsed_fields.is_none_or(|parsed_fields| parsed_fields.get(name).is_none())
+        })
     });
-
     let warnings =
-        unknown.map(|(name, _)| format!("the field {name:?} is unknown and has no effect")).collect();
+        unknown_fields.map(|(name, _)| format!("the field {name:?} is unknown and has no effect")).collect();
 
     // Before API 1.44, the address of the first network was a field of the container.
     if let Some(mac) = mac {

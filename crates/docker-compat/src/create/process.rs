@@ -31,6 +31,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     logs(draft, &mut process)?;
     process.check()?;
 
+    // Docker's default weight is 1024, so the user expects these values to lower the priority.
     if process.cpu_shares.is_some_and(|shares| (3..1024).contains(&shares)) {
         draft.warn(
             "--cpu-shares raises this container's priority: containers without it have the lowest weight, 2",
@@ -48,20 +49,20 @@ fn literal(text: &str) -> String {
 }
 
 fn command(draft: &mut Draft<'_>) {
-    let escaped = |words: &[String]| json!(words.iter().map(|word| literal(word)).collect::<Vec<_>>());
+    let escape_all = |words: &[String]| json!(words.iter().map(|word| literal(word)).collect::<Vec<_>>());
     let arguments = list(&mut draft.config.cmd);
     let (command, arguments) = match draft.config.entrypoint.take() {
         // An empty entrypoint removes the image's.
-        Some(entry) if entry.iter().all(String::is_empty) && arguments.is_empty() => {
+        Some(entrypoint) if entrypoint.iter().all(String::is_empty) && arguments.is_empty() => {
             (serde_json::from_value(draft.context.image["Cmd"].clone()).unwrap_or_default(), arguments)
         }
-        Some(entry) if entry.iter().all(String::is_empty) => (arguments, Vec::new()),
-        entry => (entry.unwrap_or_default(), arguments),
+        Some(entrypoint) if entrypoint.iter().all(String::is_empty) => (arguments, Vec::new()),
+        entrypoint => (entrypoint.unwrap_or_default(), arguments),
     };
 
     for (field, words) in [("command", command), ("args", arguments)] {
         if !words.is_empty() {
-            draft.container()[field] = escaped(&words);
+            draft.container()[field] = escape_all(&words);
         }
     }
 
@@ -70,8 +71,9 @@ fn command(draft: &mut Draft<'_>) {
     }
 
     let stdin = switch(&mut draft.config.open_stdin);
-    let once = switch(&mut draft.config.stdin_once) && stdin;
-    for (field, flag) in [("tty", switch(&mut draft.config.tty)), ("stdin", stdin), ("stdinOnce", once)] {
+    let stdin_once = switch(&mut draft.config.stdin_once) && stdin;
+    for (field, flag) in [("tty", switch(&mut draft.config.tty)), ("stdin", stdin), ("stdinOnce", stdin_once)]
+    {
         if flag {
             draft.container()[field] = json!(true);
         }
@@ -88,7 +90,7 @@ fn environment(draft: &mut Draft<'_>) -> Result<(), String> {
             return Err(format!("{line:?} has no name before its '='"));
         }
 
-        variables.retain(|known| known["name"] != name);
+        variables.retain(|variable| variable["name"] != name);
         variables.extend(value.map(|value| json!({"name": name, "value": literal(value)})));
     }
 
@@ -136,7 +138,6 @@ fn security(draft: &mut Draft<'_>) -> Result<(), String> {
             .map(|name| name.to_uppercase().trim_start_matches("CAP_").to_string())
             .collect::<Vec<_>>()
     });
-
     if !add.is_empty() || !drop.is_empty() {
         context["capabilities"] = json!({"add": add, "drop": drop});
     }
@@ -228,7 +229,6 @@ fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
             nanos.map(|nanos| nanos / 1_000_000).or(quota.map(|quota| quota.saturating_mul(1000) / period))
         }
     };
-
     if let Some(millis) = millis {
         limits["cpu"] = json!(format!("{}m", millis.max(1)));
     }
@@ -239,7 +239,7 @@ fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
     }
 
     process.memory_swap = set(&mut host.memory_swap);
-
+    // -1 is unlimited swap.
     if process
         .memory_swap
         .is_some_and(|total| total != -1 && memory.is_none_or(|memory| total < memory.cast_signed()))

@@ -19,7 +19,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     let mode = draft.host.network_mode.take().unwrap_or_default();
     let mode = if switch(&mut draft.config.network_disabled) { "none".into() } else { mode };
 
-    let mut requested: BTreeMap<String, EndpointSettings> = draft
+    let mut requested_endpoints: BTreeMap<String, EndpointSettings> = draft
         .config
         .networking_config
         .take()
@@ -28,22 +28,24 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         .flatten()
         .collect();
 
-    let is_special = matches!(mode.as_str(), "host" | "none") || mode.starts_with("container:");
-    let endpoints = if is_special {
-        requested.retain(|name, settings| {
+    let has_no_own_address = matches!(mode.as_str(), "host" | "none") || mode.starts_with("container:");
+    let endpoints = if has_no_own_address {
+        // Clients send an empty entry for the mode itself, which requests nothing.
+        requested_endpoints.retain(|name, settings| {
             ![&mode, "", "default"].contains(&name.as_str()) || leftovers::is_set(&json!(settings))
         });
 
-        if requested.keys().any(|name| ![&mode, "", "default"].contains(&name.as_str())) {
+        if requested_endpoints.keys().any(|name| ![&mode, "", "default"].contains(&name.as_str())) {
             return Err(format!("--network {mode} cannot be combined with other networks"));
         }
-        if !requested.is_empty() || !list(&mut draft.host.links).is_empty() {
+        if !requested_endpoints.is_empty() || !list(&mut draft.host.links).is_empty() {
             draft.warn(format!("aliases, addresses and links have no effect with --network {mode}"));
         }
 
+        // An empty list means no network; `None` leaves the networks unspecified.
         (mode == "none").then(Vec::new)
     } else {
-        endpoints(draft, &mode, requested, &mut sandbox.links)?
+        endpoints(draft, &mode, requested_endpoints, &mut sandbox.links)?
     };
 
     if mode == "host" {
@@ -53,9 +55,10 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         sandbox.network_of = Some(draft.neighbour("--network", container)?.uid().into());
     }
 
-    publish(draft, is_special.then_some(&mode))?;
+    publish(draft, has_no_own_address.then_some(&mode))?;
     resolver(draft, &mut sandbox)?;
     namespaces(draft, &mut sandbox)?;
+
     sandbox.store_with(&mut draft.result.pod, endpoints);
     draft.result.needs_new_nodes |= Sandbox::of(&draft.result.pod)? != Sandbox::default();
 
@@ -66,42 +69,45 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
 fn endpoints(
     draft: &mut Draft<'_>,
     mode: &str,
-    mut requested: BTreeMap<String, EndpointSettings>,
+    mut requested_endpoints: BTreeMap<String, EndpointSettings>,
     links: &mut Vec<Link>,
 ) -> Result<Option<Vec<Endpoint>>, String> {
-    let mut link_texts = list(&mut draft.host.links);
-    let is_named = !matches!(mode, "" | "default");
-    let first = requested.remove_entry(mode);
-    let first = first.or_else(|| {
-        (is_named || (requested.is_empty() && !mode.is_empty()))
+    let mut link_specs = list(&mut draft.host.links);
+    let mode_names_network = !matches!(mode, "" | "default");
+    // A mode without settings still gets an endpoint, except "default" beside other networks.
+    let primary_endpoint = requested_endpoints.remove_entry(mode);
+    let primary_endpoint = primary_endpoint.or_else(|| {
+        (mode_names_network || (requested_endpoints.is_empty() && !mode.is_empty()))
             .then(|| (mode.into(), EndpointSettings::default()))
     });
-    let mut endpoints: Vec<Endpoint> = Vec::new();
 
-    for (reference, mut settings) in first.into_iter().chain(requested) {
-        link_texts.extend(list(&mut settings.links));
+    let mut endpoints: Vec<Endpoint> = Vec::new();
+    for (reference, mut settings) in primary_endpoint.into_iter().chain(requested_endpoints) {
+        link_specs.extend(list(&mut settings.links));
         let network =
             (draft.context.network)(if reference == "bridge" { network::DEFAULT } else { &reference })?;
         let (endpoint, warnings) = endpoint(network, settings)?;
         draft.result.warnings.extend(warnings);
 
-        match endpoints.iter_mut().find(|known| known.network == endpoint.network) {
+        match endpoints.iter_mut().find(|existing| existing.network == endpoint.network) {
             // The mode may name a network by its ID, and the settings by its name.
-            Some(known)
-                if *known == (Endpoint { network: endpoint.network.clone(), ..Endpoint::default() }) =>
+            Some(existing)
+                if *existing == (Endpoint { network: endpoint.network.clone(), ..Endpoint::default() }) =>
             {
-                *known = endpoint
+                *existing = endpoint
             }
             Some(_) => return Err(format!("network {} is given twice", endpoint.network)),
             None => endpoints.push(endpoint),
         }
     }
 
-    for text in link_texts {
+    for text in link_specs {
         let (reference, alias) = text.split_once(':').unwrap_or((&text, &text));
-        let other = (draft.context.container)(reference).map_err(|why| format!("--link: {why}"))?;
+        let linked_container =
+            (draft.context.container)(reference).map_err(|why| format!("--link: {why}"))?;
         let link = Link {
-            container: names::display_name(&other.0).into(),
+            container: names::display_name(&linked_container.0).into(),
+            // Docker writes a link's alias as `/CONTAINER/ALIAS`.
             alias: alias.rsplit('/').next().unwrap_or(alias).into(),
         };
 
@@ -124,30 +130,33 @@ pub(crate) fn endpoint(
     let mut aliases = list(&mut settings.aliases);
     aliases.dedup();
 
-    if let Some(wrong) = aliases.iter().find(|alias| !network::is_name(alias)) {
-        return Err(format!("--network-alias {wrong:?} {}", network::NAME_RULE));
+    if let Some(invalid_alias) = aliases.iter().find(|alias| !network::is_name(alias)) {
+        return Err(format!("--network-alias {invalid_alias:?} {}", network::NAME_RULE));
     }
 
     let address = settings.ipam_config.as_mut().and_then(|config| set(&mut config.ipv4_address));
-    let repeated = set(&mut settings.ip_address);
+    let fallback_address = set(&mut settings.ip_address);
     let address = address
-        .or(repeated)
+        .or(fallback_address)
         .map(|text| text.parse().map_err(|_| format!("--ip {text:?} is not an IPv4 address")));
     let mac = set(&mut settings.mac_address).map(|text| text.to_lowercase().replace('-', ":"));
-    settings.network_id = None;
 
+    // The network is already resolved, so its ID must not be reported as a leftover.
+    settings.network_id = None;
     let warnings = leftovers::check_remaining(&json!(settings))?;
+
     let endpoint = Endpoint { network, aliases, address: address.transpose()?, mac };
+    // Only validates the MAC address.
     endpoint.mac_bytes().map(|_| (endpoint, warnings))
 }
 
-/// `special` is the network mode of a container that has no address of its own.
-fn publish(draft: &mut Draft<'_>, special: Option<&String>) -> Result<(), String> {
+/// `addressless_mode` is the network mode of a container that has no address of its own.
+fn publish(draft: &mut Draft<'_>, addressless_mode: Option<&String>) -> Result<(), String> {
     let mut bindings = draft.host.port_bindings.take().unwrap_or_default();
     let mut exposed = list(&mut draft.config.exposed_ports);
     let publish_all = switch(&mut draft.host.publish_all_ports);
 
-    match special {
+    match addressless_mode {
         Some(_) if bindings.is_empty() && !publish_all => return Ok(()),
         Some(mode) if mode.starts_with("container:") => {
             return Err(format!(
@@ -159,8 +168,9 @@ fn publish(draft: &mut Draft<'_>, special: Option<&String>) -> Result<(), String
             return Ok(());
         }
         None if publish_all => {
-            let declared = draft.context.image["ExposedPorts"].as_object().into_iter().flatten();
-            exposed.extend(declared.map(|(port, _)| port.clone()).filter(|port| ports::is_supported(port)));
+            let image_ports = draft.context.image["ExposedPorts"].as_object().into_iter().flatten();
+            exposed
+                .extend(image_ports.map(|(port, _)| port.clone()).filter(|port| ports::is_supported(port)));
         }
         None => {}
     }
@@ -177,25 +187,26 @@ fn publish(draft: &mut Draft<'_>, special: Option<&String>) -> Result<(), String
         ));
     }
 
-    let (ports, open) = ports::translate(bindings, &exposed, publish_all)?;
+    let (ports, open_ports) = ports::translate(bindings, &exposed, publish_all)?;
     draft.container()["ports"] = ports;
-    draft.result.open_ports = open;
+    draft.result.open_ports = open_ports;
 
     Ok(())
 }
 
 /// Publishes a port on `[::]` on all IPv4 addresses instead, unless another binding has that port on IPv4.
 fn move_to_ipv4(draft: &mut Draft<'_>, bindings: &mut Vec<PortBinding>) {
-    let is_ipv6 = |candidate: &PortBinding| {
+    let is_ipv6_wildcard = |candidate: &PortBinding| {
         candidate.host_ip.as_ref().is_some_and(|text| text.parse() == Ok(Ipv6Addr::UNSPECIFIED))
     };
-    let moved: Vec<PortBinding> = bindings.extract_if(.., |candidate| is_ipv6(candidate)).collect();
-    for binding in moved {
+    let wildcard_bindings: Vec<PortBinding> =
+        bindings.extract_if(.., |candidate| is_ipv6_wildcard(candidate)).collect();
+    for binding in wildcard_bindings {
         let warning = "IPv6 is not supported: ports on [::] are published on IPv4 only".to_string();
         if !draft.result.warnings.contains(&warning) {
             draft.warn(warning);
         }
-        if bindings.iter().all(|other| other.host_port != binding.host_port) {
+        if bindings.iter().all(|existing| existing.host_port != binding.host_port) {
             bindings.push(PortBinding { host_ip: Some("0.0.0.0".into()), ..binding });
         }
     }
@@ -204,14 +215,14 @@ fn move_to_ipv4(draft: &mut Draft<'_>, bindings: &mut Vec<PortBinding>) {
 /// The host name, `/etc/hosts` and `/etc/resolv.conf`.
 fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> {
     let hostname = set(&mut draft.config.hostname);
-    let mut aliases = Vec::new();
-    let mut dns = json!({});
 
+    let mut host_aliases = Vec::new();
+    let mut dns = json!({});
     for text in list(&mut draft.host.extra_hosts) {
         match text.split_once(['=', ':']).map(|(name, address)| (name, address.trim_matches(['[', ']']))) {
             Some((name, "host-gateway")) if network::is_name(name) => sandbox.gateway_names.push(name.into()),
             Some((name, address)) if address.parse::<IpAddr>().is_ok() => {
-                aliases.push(json!({"ip": address, "hostnames": [name]}))
+                host_aliases.push(json!({"ip": address, "hostnames": [name]}))
             }
             _ => return Err(format!("invalid --add-host {text:?}: use NAME:ADDRESS or NAME:host-gateway")),
         }
@@ -239,7 +250,7 @@ fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> 
     }
 
     let has_resolver_settings = hostname.is_some()
-        || !aliases.is_empty()
+        || !host_aliases.is_empty()
         || !sandbox.gateway_names.is_empty()
         || leftovers::is_set(&dns);
     if sandbox.network_of.is_some() && has_resolver_settings {
@@ -257,7 +268,7 @@ fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> 
         None => {}
     }
 
-    for (field, value) in [("hostAliases", json!(aliases)), ("dnsConfig", dns)] {
+    for (field, value) in [("hostAliases", json!(host_aliases)), ("dnsConfig", dns)] {
         if leftovers::is_set(&value) {
             draft.spec()[field] = value;
         }

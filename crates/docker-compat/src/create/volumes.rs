@@ -34,15 +34,14 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
             mounts::volume(&text, "/")
         }
     });
-
-    let long_form = list(&mut draft.host.mounts).into_iter().map(|mount| mounts::of_request(&mount));
+    let long_form_mounts = list(&mut draft.host.mounts).into_iter().map(|mount| mounts::of_request(&mount));
     let mut tmpfs: Vec<_> = draft.host.tmpfs.take().into_iter().flatten().collect();
     tmpfs.sort();
-
     let tmpfs = tmpfs.into_iter().map(|(path, options)| mounts::tmpfs(&format!("{path}:{options}")));
-    let mut collected = Mounts::default();
-    for mount in binds.chain(long_form).chain(tmpfs) {
-        collected.add(mount?, draft)?;
+
+    let mut all_mounts = Mounts::default();
+    for mount in binds.chain(long_form_mounts).chain(tmpfs) {
+        all_mounts.add(mount?, draft)?;
     }
 
     for text in list(&mut draft.host.volumes_from) {
@@ -53,42 +52,44 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
 
         for mut mount in inherited(&draft.neighbour("--volumes-from", container)?) {
             mount.read_only |= mode == "ro";
-            if !collected.has(&mount.target) {
-                collected.add(mount, draft)?;
+            if !all_mounts.has(&mount.target) {
+                all_mounts.add(mount, draft)?;
             }
         }
     }
 
-    let mut declared = list(&mut draft.config.volumes);
-    declared.sort();
-    declared.extend(
+    let mut declared_paths = list(&mut draft.config.volumes);
+    declared_paths.sort();
+    declared_paths.extend(
         draft.context.image["Volumes"].as_object().into_iter().flat_map(|paths| paths.keys().cloned()),
     );
-    collected.add_declared(&declared);
-    draft.result.warnings.extend(collected.0.iter().filter_map(|mount| mount.warning.clone()));
-    draft.result.volumes = collected.apply(&mut draft.result.pod, draft.context.new_volume_name)?;
+    all_mounts.add_declared(&declared_paths);
+
+    draft.result.warnings.extend(all_mounts.0.iter().filter_map(|mount| mount.warning.clone()));
+    draft.result.volumes = all_mounts.apply(&mut draft.result.pod, draft.context.new_volume_name)?;
 
     Ok(())
 }
 
 /// The bind mounts and volumes of another container, without its devices.
-fn inherited(other: &Object) -> Vec<Mount> {
-    let devices = Process::of(other).unwrap_or_default().devices;
-    let mounts = other.list("/spec/containers/0/volumeMounts").iter().filter_map(|mounted| {
-        let volume = other.list("/spec/volumes").iter().find(|volume| volume["name"] == mounted["name"])?;
+fn inherited(container: &Object) -> Vec<Mount> {
+    let devices = Process::of(container).unwrap_or_default().devices;
+    let mounts = container.list("/spec/containers/0/volumeMounts").iter().filter_map(|volume_mount| {
+        let volume =
+            container.list("/spec/volumes").iter().find(|volume| volume["name"] == volume_mount["name"])?;
         let source = match volume["hostPath"]["path"].as_str() {
-            _ if devices.iter().any(|device| mounted["name"] == device.volume) => return None,
+            _ if devices.iter().any(|device| volume_mount["name"] == device.volume) => return None,
             Some(path) => Source::Host { path: path.into(), must_exist: false },
             None => Source::Named(volume["persistentVolumeClaim"]["claimName"].as_str()?.into()),
         };
 
-        let read_only = mounted["readOnly"] == true;
-        let sub_path = mounted["subPath"].as_str().map(String::from);
+        let read_only = volume_mount["readOnly"] == true;
+        let sub_path = volume_mount["subPath"].as_str().map(String::from);
         Some(Mount {
             read_only,
             sub_path,
             no_copy: true,
-            ..Mount::new(source, mounted["mountPath"].as_str()?).ok()?
+            ..Mount::new(source, volume_mount["mountPath"].as_str()?).ok()?
         })
     });
 
@@ -133,17 +134,21 @@ impl Mounts {
     }
 
     /// Adds an anonymous volume for each of these paths that has no mount.
-    fn add_declared(&mut self, declared: &[String]) {
-        for path in declared {
+    fn add_declared(&mut self, paths: &[String]) {
+        for path in paths {
             let Ok(mut mount) = Mount::new(Source::Anonymous, &format!("/{path}")) else { continue };
             if self.has(&mount.target) {
                 continue;
             }
 
-            let persistent = |outer: &&Mount| matches!(outer.source, Source::Named(_) | Source::Host { .. });
+            let is_persistent =
+                |outer: &&Mount| matches!(outer.source, Source::Named(_) | Source::Host { .. });
             let target = &mount.target;
-            let outer =
-                self.0.iter().filter(persistent).find(|outer| Path::new(target).starts_with(&outer.target));
+            let outer = self
+                .0
+                .iter()
+                .filter(is_persistent)
+                .find(|outer| Path::new(target).starts_with(&outer.target));
             mount.warning = outer.map(|outer| {
                 format!(
                     "the image's VOLUME {target} gets an anonymous volume, which hides that part of the mount at {}: mount {target} itself to keep its data there",
@@ -160,15 +165,15 @@ impl Mounts {
         let mut volumes = Vec::new();
         let mut mounts = Vec::new();
         let mut requests = Vec::new();
-        let mut filled = Vec::new();
+        let mut volumes_to_fill = Vec::new();
         let mut tmpfs = Vec::new();
         for (number, mount) in self.0.into_iter().enumerate() {
             let is_anonymous = mount.source == Source::Anonymous;
             let id = format!("{}{number}", if is_anonymous { ANONYMOUS_PREFIX } else { "v" });
-            let mut claim = |name: String| -> Result<Value, String> {
+            let mut request_claim = |name: String| -> Result<Value, String> {
                 let volume = json!({"persistentVolumeClaim": {"claimName": names::of_object(&name)?}});
                 if !mount.no_copy {
-                    filled.push(id.clone());
+                    volumes_to_fill.push(id.clone());
                 }
 
                 requests.push(VolumeRequest {
@@ -183,8 +188,8 @@ impl Mounts {
 
             let mut volume = match &mount.source {
                 Source::Host { path, .. } => json!({"hostPath": {"path": path}}),
-                Source::Named(name) => claim(name.clone())?,
-                Source::Anonymous => claim(new_name())?,
+                Source::Named(name) => request_claim(name.clone())?,
+                Source::Anonymous => request_claim(new_name())?,
                 Source::Memory => json!({"emptyDir": {"medium": "Memory"}}),
             };
 
@@ -194,22 +199,23 @@ impl Mounts {
             }
 
             tmpfs.extend(mount.tmpfs.iter().map(|option| format!("{id}:{option}")));
-            let mut mounted = json!({"name": id, "mountPath": mount.target, "readOnly": mount.read_only});
+            let mut volume_mount =
+                json!({"name": id, "mountPath": mount.target, "readOnly": mount.read_only});
             if let Some(path) = mount.sub_path {
-                mounted["subPath"] = json!(path);
+                volume_mount["subPath"] = json!(path);
             }
             if let Some(mode) = mount.propagation {
-                mounted["mountPropagation"] = json!(mode);
+                volume_mount["mountPropagation"] = json!(mode);
             }
 
             volumes.push(volume);
-            mounts.push(mounted);
+            mounts.push(volume_mount);
         }
 
         pod.0["spec"]["volumes"] = json!(volumes);
         pod.0["spec"]["containers"][0]["volumeMounts"] = json!(mounts);
 
-        for (name, items) in [(FILLED, filled), (TMPFS, tmpfs)] {
+        for (name, items) in [(FILLED, volumes_to_fill), (TMPFS, tmpfs)] {
             if !items.is_empty() {
                 pod.set_annotation(name, &items.join(","));
             }

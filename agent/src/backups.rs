@@ -212,9 +212,9 @@ impl Backups {
     }
 
     fn member(&self, name: &str) -> Result<Member, BackupError> {
-        let unknown =
+        let unknown_node_message =
             || format!("{name:.253} is not a node of this cluster: list the nodes with 'skein node ls'");
-        self.cluster.roster.by_name(name).ok_or_else(|| BackupError::Invalid(unknown()))
+        self.cluster.roster.by_name(name).ok_or_else(|| BackupError::Invalid(unknown_node_message()))
     }
 
     /// Access to the configured repository.
@@ -270,25 +270,28 @@ impl Backups {
         }
 
         let BackupChange { repository, node, every, keep } = change;
-        let old = Settings::of(&view).ok();
-        let before = old.as_ref().map_or(settings::DEFAULT_SCHEDULE, |old| old.schedule);
-        let schedule = before.changed(&ScheduleChange { every, keep }).map_err(BackupError::Invalid)?;
+        let old_settings = Settings::of(&view).ok();
+        let old_schedule =
+            old_settings.as_ref().map_or(settings::DEFAULT_SCHEDULE, |old_settings| old_settings.schedule);
+        let schedule = old_schedule.changed(&ScheduleChange { every, keep }).map_err(BackupError::Invalid)?;
 
-        let is_directory = repository.as_ref().is_some_and(|new| settings::is_directory(&new.location));
+        let is_directory =
+            repository.as_ref().is_some_and(|new_settings| settings::is_directory(&new_settings.location));
         if node.is_some() && !is_directory {
             return Err(BackupError::Invalid("--node needs a --repository that is a directory".into()));
         }
 
         let mut plan = TransactionBuilder::new().expect_unchanged(SETTINGS, view.get(SETTINGS.as_bytes()));
-        let mut new = match (repository, &old) {
-            (None, Some(old)) => Settings { schedule, ..old.clone() },
+        let mut new_settings = match (repository, &old_settings) {
+            (None, Some(old_settings)) => Settings { schedule, ..old_settings.clone() },
             (None, None) => return Err(BackupError::Invalid("name a repository with --repository".into())),
             (Some(repository), _) => {
                 settings::check(&repository)?;
-                let old_at_location = old.as_ref().filter(|old| old.location == repository.location);
-                let node = node.or(old_at_location.and_then(|old| old.node.clone()));
+                let old_at_location =
+                    old_settings.as_ref().filter(|old_settings| old_settings.location == repository.location);
+                let node = node.or(old_at_location.and_then(|old_settings| old_settings.node.clone()));
                 let node = is_directory.then(|| node.unwrap_or(self.cluster.name().into()));
-                if old_at_location.is_none_or(|old| old.node != node) {
+                if old_at_location.is_none_or(|old_settings| old_settings.node != node) {
                     check_idle(&view)?;
                     plan = plan.expect_unchanged(HISTORY, view.get(HISTORY.as_bytes())).delete(HISTORY);
                 }
@@ -297,16 +300,24 @@ impl Backups {
                 self.run_on::<()>(&preparing_node, &Job::Prepare(repository.clone())).await?;
 
                 let keys = self.objects.keys.data_keys().await?;
-                let sealed = settings::seal(&repository.credentials, &keys, random_nonce());
-                Settings { location: repository.location, node, schedule, not_before: 0, sealed }
+                let sealed_credentials = settings::seal(&repository.credentials, &keys, random_nonce());
+                Settings {
+                    location: repository.location,
+                    node,
+                    schedule,
+                    not_before: 0,
+                    sealed: sealed_credentials,
+                }
             }
         };
 
-        if new.not_before == 0 || schedule.every_s != before.every_s {
-            new.not_before = clock::agreed().as_second();
+        if new_settings.not_before == 0 || schedule.every_s != old_schedule.every_s {
+            new_settings.not_before = clock::agreed().as_second();
         }
 
-        let view = self.write(plan.put(SETTINGS, json!(new).to_string())).await?;
+        let view = self.write(plan.put(SETTINGS, json!(new_settings).to_string())).await?;
+
+        // Nodes that lack restic cause only warnings.
         let members = self.cluster.roster.all();
         let checks =
             join_all(members.iter().map(|member| self.run_on::<()>(&member.name, &Job::FindRestic))).await;
@@ -358,9 +369,10 @@ impl Backups {
         let backup = catalog::find(&snapshots, id)?;
         check_idle(&view)?;
 
-        let busy =
+        let busy_error =
             || BackupError::Invalid("a volume is being moved or restored: try again afterwards".into());
-        let removal = catalog::removal_of(&snapshots, backup, &snapshots_in_use(&view).ok_or_else(busy)?);
+        let removal =
+            catalog::removal_of(&snapshots, backup, &snapshots_in_use(&view).ok_or_else(busy_error)?);
         restic.unlock().await?;
 
         forget(&restic, &removal).await
@@ -373,9 +385,9 @@ fn check_idle(view: &View) -> Result<(), BackupError> {
 
 fn status(view: &View) -> BackupStatus {
     let volumes = store::list(view, PersistentVolume::KIND, None);
-    let waiting = volumes.iter().filter(|volume| pending::of(volume).is_some());
+    let waiting_volumes = volumes.iter().filter(|volume| pending::of(volume).is_some());
     let restoring =
-        waiting.map(|volume| (selection::label(volume), volume_node(volume).unwrap_or("").into()));
+        waiting_volumes.map(|volume| (selection::label(volume), volume_node(volume).unwrap_or("").into()));
     let status = BackupStatus { restoring: restoring.collect(), ..BackupStatus::default() };
     let Ok(Settings { location, node, schedule, .. }) = Settings::of(view) else { return status };
 

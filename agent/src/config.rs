@@ -189,7 +189,7 @@ impl Config {
         }
 
         let interfaces = nix::ifaddrs::getifaddrs().map_err(|_| ConfigError::NoAddress)?;
-        let found = interfaces
+        let first_address = interfaces
             .filter(|interface| {
                 !netfabric::is_our_link(&interface.interface_name) && interface.interface_name != "lo"
             })
@@ -198,7 +198,7 @@ impl Config {
                 (!address.is_loopback() && !address.is_link_local()).then_some(IpAddr::V4(address))
             });
 
-        found.ok_or(ConfigError::NoAddress)
+        first_address.ok_or(ConfigError::NoAddress)
     }
 }
 

@@ -39,19 +39,21 @@ enum BatchOutcome {
 
 /// Runs until the process ends.
 pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
-    let (events, waiting) = mpsc::channel(EVENT_QUEUE_LEN);
-    spawn(record_events(cluster.clone(), waiting));
+    let (events, event_receiver) = mpsc::channel(EVENT_QUEUE_LEN);
+    spawn(record_events(cluster.clone(), event_receiver));
 
     let mut leadership = cluster.store.leadership();
     loop {
-        let Ok(epoch) = leadership.wait_for(|now| now.epoch.is_some()).await.map(|now| now.epoch) else {
+        let Ok(epoch) =
+            leadership.wait_for(|current| current.epoch.is_some()).await.map(|current| current.epoch)
+        else {
             return;
         };
 
         if let Some(epoch) = epoch {
             tokio::select! {
                 () = lead(&cluster, &objects, epoch, &events) => {}
-                _ = leadership.wait_for(|now| now.epoch != Some(epoch)) => {}
+                _ = leadership.wait_for(|current| current.epoch != Some(epoch)) => {}
             }
         }
     }
@@ -263,12 +265,12 @@ fn qualified_name(object: &api::Object) -> String {
 }
 
 /// Writes events in the background, so that they do not delay the changes that they report.
-async fn record_events(cluster: Arc<Cluster>, mut waiting: mpsc::Receiver<EventRecord>) {
+async fn record_events(cluster: Arc<Cluster>, mut event_receiver: mpsc::Receiver<EventRecord>) {
     let mut events = Vec::new();
-    while waiting.recv_many(&mut events, EVENT_BATCH_LEN).await > 0 {
+    while event_receiver.recv_many(&mut events, EVENT_BATCH_LEN).await > 0 {
         let report = |event: EventRecord| {
-            let make = if event.warning { Report::warning } else { Report::normal };
-            make(event.kind, &event.object, event.reason, &event.message)
+            let new_report = if event.warning { Report::warning } else { Report::normal };
+            new_report(event.kind, &event.object, event.reason, &event.message)
         };
         Report::send_all(events.drain(..).map(report).collect(), &cluster).await;
     }

@@ -198,22 +198,24 @@ impl Mesh {
         incoming: mpsc::Sender<Incoming>,
     ) -> Result<Mesh, MeshError> {
         let address = listen_address(identity.member.address.port());
-        let failed = |cause| MeshError::Listen { address, cause };
-        let (mesh_socket, raft_socket) = port::bind_both(address).map_err(failed)?;
+        let listen_error = |cause| MeshError::Listen { address, cause };
+        let (mesh_socket, raft_socket) = port::bind_both(address).map_err(listen_error)?;
 
-        let (packets, arrived) = mpsc::channel(1024);
-        let unknown = Arc::new(UnknownNodes::new(&identity.ca_certificate));
-        let lane = |half: Half, socket| {
-            let server = tls::server(credential, roster.clone(), unknown.clone(), half, identity.epoch)?;
-            Lane::start(half, socket, server, packets.clone()).map_err(failed)
+        let (packets, packet_receiver) = mpsc::channel(1024);
+        let unknown_nodes = Arc::new(UnknownNodes::new(&identity.ca_certificate));
+        let start_lane = |half: Half, socket| {
+            let server =
+                tls::server(credential, roster.clone(), unknown_nodes.clone(), half, identity.epoch)?;
+            Lane::start(half, socket, server, packets.clone()).map_err(listen_error)
         };
-        let mesh = lane(Half::Mesh, mesh_socket)?;
-        let raft_lane = lane(Half::Raft, raft_socket)?;
+        let mesh = start_lane(Half::Mesh, mesh_socket)?;
+        let raft_lane = start_lane(Half::Raft, raft_socket)?;
 
-        let mut client = HashMap::new();
+        let mut client_configs = HashMap::new();
         for class in [Class::Control, Class::Bulk, Class::Raft] {
-            let config = tls::client(credential, roster.clone(), unknown.clone(), class, identity.epoch)?;
-            client.insert(class, config);
+            let config =
+                tls::client(credential, roster.clone(), unknown_nodes.clone(), class, identity.epoch)?;
+            client_configs.insert(class, config);
         }
 
         let inner = Inner {
@@ -225,12 +227,12 @@ impl Mesh {
             network: identity.network,
             wireguard_ports: Default::default(),
             is_behind_nat: identity.local_address.is_some(),
-            client_configs: client,
+            client_configs,
             links: Links::default(),
             packets: OnceLock::new(),
             is_on_demand: AtomicBool::new(false),
             refusals: Refusals::default(),
-            unknown_nodes: unknown,
+            unknown_nodes,
             hints: Default::default(),
             raft_queues: Mutex::default(),
             incoming,
@@ -244,7 +246,7 @@ impl Mesh {
             mesh.spawn_on(half, connection::accept_all(mesh.clone(), half, endpoint));
         }
 
-        mesh.spawn(datagrams::receive(mesh.clone(), arrived));
+        mesh.spawn(datagrams::receive(mesh.clone(), packet_receiver));
         info!(%address, "mesh is listening");
         Ok(mesh)
     }
@@ -518,8 +520,8 @@ impl Lane {
         let mut config = quinn::EndpointConfig::default();
         config.cid_generator(move || Box::new(port::IdGenerator(half)));
 
-        let shared = Arc::new(OnceLock::new());
-        let slot = shared.clone();
+        let socket_slot = Arc::new(OnceLock::new());
+        let slot = socket_slot.clone();
         let listen = move |timers| {
             let socket = Arc::new(MeshSocket::new(socket, packets)?);
             let _ = slot.set(Arc::downgrade(&socket));
@@ -533,7 +535,7 @@ impl Lane {
         };
 
         let (thread, endpoint) = thread::start(name, listen)?;
-        Ok(Lane { thread, endpoint, socket: shared })
+        Ok(Lane { thread, endpoint, socket: socket_slot })
     }
 }
 

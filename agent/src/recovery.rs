@@ -119,8 +119,9 @@ pub enum FollowDecision {
 /// `remote` the newer epoch's past recoveries. A node that was partitioned for a long time may have started
 /// that epoch without knowing the later voters.
 pub fn decide_follow(local: &Survivor, voters: &[Vec<String>], remote: &[RecoveryRecord]) -> FollowDecision {
-    let find_record =
-        |all: &[RecoveryRecord], wanted: u64| all.iter().find(|record| record.number == wanted).cloned();
+    let find_record = |records: &[RecoveryRecord], wanted: u64| {
+        records.iter().find(|record| record.number == wanted).cloned()
+    };
     let epoch = number(local.epoch);
 
     // Older binaries do not report their recoveries.
@@ -202,25 +203,29 @@ pub fn plan(
     survivors: &[Survivor],
     lost: &[String],
 ) -> Result<Verdict, RecoverError> {
-    if let Some(newer) = survivors.iter().find(|survivor| number(survivor.epoch) > number(epoch)) {
-        return Err(RecoverError::NewerEpoch(newer.name.clone(), number(newer.epoch)));
+    // Recovery is refused if the cluster has moved on, or still has a leader.
+    if let Some(survivor_ahead) = survivors.iter().find(|survivor| number(survivor.epoch) > number(epoch)) {
+        return Err(RecoverError::NewerEpoch(survivor_ahead.name.clone(), number(survivor_ahead.epoch)));
     }
 
     let same_epoch: Vec<&Survivor> = survivors.iter().filter(|survivor| survivor.epoch == epoch).collect();
-    if let Some(led) = same_epoch.iter().find(|survivor| survivor.led) {
-        return Err(RecoverError::HasLeader(led.name.clone()));
+    if let Some(survivor_with_leader) = same_epoch.iter().find(|survivor| survivor.led) {
+        return Err(RecoverError::HasLeader(survivor_with_leader.name.clone()));
     }
 
+    // Only known and unreachable nodes can be declared lost.
     let all_voters: BTreeSet<&String> = voters.iter().flatten().collect();
-    if let Some(unknown) = lost.iter().find(|name| !members.contains(name) && !all_voters.contains(name)) {
-        return Err(RecoverError::Unknown(unknown.clone()));
+    if let Some(unknown_name) = lost.iter().find(|name| !members.contains(name) && !all_voters.contains(name))
+    {
+        return Err(RecoverError::Unknown(unknown_name.clone()));
     }
 
-    let responded = |name: &String| same_epoch.iter().any(|survivor| survivor.name == *name);
-    if let Some(alive) = lost.iter().find(|name| responded(name)) {
-        return Err(RecoverError::LostButReachable(alive.clone()));
+    let has_responded = |name: &String| same_epoch.iter().any(|survivor| survivor.name == *name);
+    if let Some(reachable_name) = lost.iter().find(|name| has_responded(name)) {
+        return Err(RecoverError::LostButReachable(reachable_name.clone()));
     }
 
+    // Another recovery may be in progress.
     for (survivor, claimant) in
         same_epoch.iter().filter_map(|survivor| Some((survivor, survivor.awaits.as_ref()?)))
     {
@@ -230,41 +235,46 @@ pub fn plan(
 
         // A node that has since been removed from the member list can no longer start an epoch.
         let may_start = members.contains(&claimant.name) && !lost.contains(&claimant.name);
-        if may_start && !responded(&claimant.name) {
+        if may_start && !has_responded(&claimant.name) {
             return Err(RecoverError::ClaimantUnreachable(claimant.name.clone()));
         }
     }
 
-    let responding = |set: &[String]| set.iter().filter(|voter| responded(voter)).count();
-    let weakest =
-        voters.iter().min_by_key(|set| responding(set) * 2 > set.len()).map_or(&[][..], Vec::as_slice);
-    if responding(weakest) * 2 > weakest.len() {
-        return Err(RecoverError::Majority(responding(weakest), weakest.len()));
+    // A set without a majority decides, if there is one.
+    let count_responding = |set: &[String]| set.iter().filter(|voter| has_responded(voter)).count();
+    let deciding_set =
+        voters.iter().min_by_key(|set| count_responding(set) * 2 > set.len()).map_or(&[][..], Vec::as_slice);
+    if count_responding(deciding_set) * 2 > deciding_set.len() {
+        return Err(RecoverError::Majority(count_responding(deciding_set), deciding_set.len()));
     }
 
-    let undeclared: Vec<&String> =
-        all_voters.iter().copied().filter(|voter| !responded(voter) && !lost.contains(voter)).collect();
+    // Every voter that did not respond must be declared lost.
+    let undeclared_voters: Vec<&String> =
+        all_voters.iter().copied().filter(|voter| !has_responded(voter) && !lost.contains(voter)).collect();
 
-    let is_elsewhere = |survivor: &&Survivor| survivor.epoch != epoch && undeclared.contains(&&survivor.name);
-    if let Some(other) =
+    let is_elsewhere =
+        |survivor: &&Survivor| survivor.epoch != epoch && undeclared_voters.contains(&&survivor.name);
+    if let Some(parallel_survivor) =
         survivors.iter().find(|survivor| number(survivor.epoch) == number(epoch) && is_elsewhere(survivor))
     {
-        return Err(RecoverError::Parallel(other.name.clone()));
+        return Err(RecoverError::Parallel(parallel_survivor.name.clone()));
     }
 
-    if !undeclared.is_empty() {
-        let flags: Vec<String> = undeclared.iter().map(|name| format!("--lost {name}")).collect();
+    if !undeclared_voters.is_empty() {
+        let flags: Vec<String> = undeclared_voters.iter().map(|name| format!("--lost {name}")).collect();
         let descriptions: Vec<String> =
-            undeclared.iter().map(|name| describe_unreachable(name, members)).collect();
+            undeclared_voters.iter().map(|name| describe_unreachable(name, members)).collect();
         return Err(RecoverError::Unreached(descriptions.join(", "), flags.join(" ")));
     }
 
     // Among equal logs, prefer a voter's, because it can open the keyring.
     let rank = |survivor: &Survivor| (survivor.last, all_voters.contains(&survivor.name));
     let best = same_epoch.iter().max_by(|a, b| (rank(a), &b.name).cmp(&(rank(b), &a.name)));
-    let Some(best) = best else { return Err(RecoverError::Majority(responding(weakest), weakest.len())) };
+    let Some(best) = best else {
+        return Err(RecoverError::Majority(count_responding(deciding_set), deciding_set.len()));
+    };
 
-    let is_silent = |name: &&String| !responded(name) && !lost.contains(name);
+    let is_silent = |name: &&String| !has_responded(name) && !lost.contains(name);
     Ok(Verdict {
         best: (*best).clone(),
         unconfirmed: best.last.1.saturating_sub(best.commit),
@@ -313,13 +323,13 @@ mod tests {
 
     #[test]
     fn the_newest_log_wins_even_if_it_is_a_non_voters() {
-        let found = [survivor("a", (3, 100)), survivor("d", (3, 104))];
-        let verdict = planned(&found, &["b", "c"]).unwrap();
+        let survivors = [survivor("a", (3, 100)), survivor("d", (3, 104))];
+        let verdict = planned(&survivors, &["b", "c"]).unwrap();
         assert_eq!((verdict.best.name.as_str(), verdict.unconfirmed), ("d", 14));
 
-        let found = [survivor("a", (4, 95)), survivor("d", (3, 104))];
+        let survivors = [survivor("a", (4, 95)), survivor("d", (3, 104))];
         assert_eq!(
-            planned(&found, &["b", "c"]).unwrap().best.name,
+            planned(&survivors, &["b", "c"]).unwrap().best.name,
             "a",
             "a later term outranks a longer log"
         );
@@ -327,10 +337,10 @@ mod tests {
 
     #[test]
     fn among_equal_logs_a_voters_is_chosen_because_it_can_open_the_keyring() {
-        let found = [survivor("a", (3, 100)), survivor("b", (3, 100)), survivor("c", (3, 100))];
+        let survivors = [survivor("a", (3, 100)), survivor("b", (3, 100)), survivor("c", (3, 100))];
         let planned = |voters: &[&str], lost: &[&str]| {
             let voters = [names(voters)];
-            plan(0, &voters, &names(&["a", "b", "c", "d", "e"]), &found, &names(lost)).unwrap().best.name
+            plan(0, &voters, &names(&["a", "b", "c", "d", "e"]), &survivors, &names(lost)).unwrap().best.name
         };
         assert_eq!(planned(&["c", "d", "e"], &["d", "e"]), "c");
         assert_eq!(planned(&["d"], &["d"]), "a", "the first observer, whichever node decides");
@@ -338,8 +348,8 @@ mod tests {
 
     #[test]
     fn every_unreachable_voter_must_be_declared_lost() {
-        let refused = planned(&[survivor("a", (3, 100))], &["b"]).unwrap_err().to_string();
-        assert!(refused.contains("cannot be reached: c.") && refused.contains("--lost c"), "{refused}");
+        let error = planned(&[survivor("a", (3, 100))], &["b"]).unwrap_err().to_string();
+        assert!(error.contains("cannot be reached: c.") && error.contains("--lost c"), "{error}");
     }
 
     #[test]
@@ -349,8 +359,8 @@ mod tests {
             let voters = [names(&["a", "b", gone])];
             plan(0, &voters, &names(&["a", "b", "c"]), &[survivor("a", (3, 100))], &names(lost))
         };
-        let refused = planned(&["b"]).unwrap_err().to_string();
-        assert!(refused.contains("no longer a member") && refused.contains("--lost 0123"), "{refused}");
+        let error = planned(&["b"]).unwrap_err().to_string();
+        assert!(error.contains("no longer a member") && error.contains("--lost 0123"), "{error}");
         assert_eq!(planned(&["b", gone]).unwrap().lost, ["b", gone]);
     }
 
@@ -406,15 +416,15 @@ mod tests {
 
     #[test]
     fn both_voter_sets_count_during_a_membership_change() {
-        let found = [survivor("d", (3, 100)), survivor("e", (3, 100))];
+        let survivors = [survivor("d", (3, 100)), survivor("e", (3, 100))];
         let members = names(&["a", "b", "c", "d", "e"]);
 
         let sets = [names(&["c", "d", "e"]), names(&["a", "b", "c"])];
-        let planned = |lost: &[&str]| plan(0, &sets, &members, &found, &names(lost));
-        let refused = planned(&["c"]).unwrap_err();
+        let planned = |lost: &[&str]| plan(0, &sets, &members, &survivors, &names(lost));
+        let error = planned(&["c"]).unwrap_err();
         assert!(
-            matches!(refused, RecoverError::Unreached(..)),
-            "a majority of only the new voters cannot elect a leader: {refused}"
+            matches!(error, RecoverError::Unreached(..)),
+            "a majority of only the new voters cannot elect a leader: {error}"
         );
         assert_eq!(planned(&["a", "b", "c"]).unwrap().best.name, "d");
     }
@@ -438,9 +448,9 @@ mod tests {
 
     #[test]
     fn a_reachable_or_unknown_node_cannot_be_declared_lost() {
-        let found = [survivor("a", (3, 100))];
-        assert_eq!(planned(&found, &["a", "b", "c"]), Err(RecoverError::LostButReachable("a".into())));
-        assert_eq!(planned(&found, &["b", "x"]), Err(RecoverError::Unknown("x".into())));
+        let survivors = [survivor("a", (3, 100))];
+        assert_eq!(planned(&survivors, &["a", "b", "c"]), Err(RecoverError::LostButReachable("a".into())));
+        assert_eq!(planned(&survivors, &["b", "x"]), Err(RecoverError::Unknown("x".into())));
     }
 
     #[test]
@@ -449,7 +459,8 @@ mod tests {
             awaits: Some(Claimant { name: whom.into(), epoch: 1 << 32 }),
             ..survivor(who, (3, 100))
         };
-        let plan = |found: &[Survivor], lost: &[&str]| planned(found, lost).map(|verdict| verdict.best.name);
+        let plan =
+            |survivors: &[Survivor], lost: &[&str]| planned(survivors, lost).map(|verdict| verdict.best.name);
 
         // d was never a voter, so only this claim reveals it.
         let claimed = [awaits("a", "d")];

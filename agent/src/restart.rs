@@ -19,6 +19,7 @@ pub fn restart_soon(before_exec: impl FnOnce() + Send + 'static) {
 pub fn restart_now() {
     let cause = exec_self();
     error!(%cause, "the agent cannot restart itself; exiting so that its service manager restarts it");
+    // 75 is EX_TEMPFAIL.
     std::process::exit(75);
 }
 
@@ -32,8 +33,9 @@ fn exec_self() -> std::io::Error {
 /// Reaps the child processes that were started before the agent re-executed itself.
 pub fn reap_earlier_children() {
     let agent_pid = std::process::id();
-    let listed = std::fs::read_to_string(format!("/proc/self/task/{agent_pid}/children")).unwrap_or_default();
-    for child in listed.split_whitespace().filter_map(|pid| pid.parse().ok()) {
+    let child_pids =
+        std::fs::read_to_string(format!("/proc/self/task/{agent_pid}/children")).unwrap_or_default();
+    for child in child_pids.split_whitespace().filter_map(|pid| pid.parse().ok()) {
         clock::blocking(move || nix::sys::wait::waitpid(nix::unistd::Pid::from_raw(child), None));
     }
 }

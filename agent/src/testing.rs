@@ -98,8 +98,8 @@ impl Bed {
         assert_eq!(self.view().floor(), floor, "the history is compacted");
     }
 
-    pub fn create(&mut self, name: &str, body: Value) -> Object {
-        let kind = kind(name);
+    pub fn create(&mut self, kind_name: &str, body: Value) -> Object {
+        let kind = kind(kind_name);
         let mut object = Object(body);
         object.0["apiVersion"] = json!(kind.api_version());
         object.0["kind"] = json!(kind.kind);
@@ -118,14 +118,14 @@ impl Bed {
         self.write(vec![Op::Put { key: key(object).into(), value: object.to_vec().into() }]);
     }
 
-    pub fn get(&self, name: &str, object: &str) -> Option<Object> {
-        let namespace = if kind(name).namespaced { "default" } else { "" };
-        let key = keys::object(kind(name), namespace, object);
+    pub fn get(&self, kind_name: &str, object: &str) -> Option<Object> {
+        let namespace = if kind(kind_name).namespaced { "default" } else { "" };
+        let key = keys::object(kind(kind_name), namespace, object);
         self.view().get(key.as_bytes()).map(|entry| Object::from_slice(entry.value()).unwrap())
     }
 
-    pub fn change(&mut self, name: &str, object: &str, change: impl FnOnce(&mut Object)) {
-        let mut object = self.get(name, object).unwrap();
+    pub fn change(&mut self, kind_name: &str, object: &str, change: impl FnOnce(&mut Object)) {
+        let mut object = self.get(kind_name, object).unwrap();
         change(&mut object);
         self.put(&object);
     }

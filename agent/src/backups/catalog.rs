@@ -90,15 +90,18 @@ impl Manifest {
     ) {
         let exists = |id: &str| snapshots.iter().any(|snapshot| snapshot.id.starts_with(id));
         for volume in self.contents.volumes.iter_mut().filter(|volume| volume.copy.is_none()) {
-            let earlier = previous.contents.volumes.iter().find(|earlier| earlier.name == volume.name);
-            volume.copy =
-                earlier.and_then(|earlier| earlier.copy.clone()).filter(|copy| exists(&copy.snapshot));
+            let previous_volume =
+                previous.contents.volumes.iter().find(|previous_volume| previous_volume.name == volume.name);
+            volume.copy = previous_volume
+                .and_then(|previous_volume| previous_volume.copy.clone())
+                .filter(|copy| exists(&copy.snapshot));
         }
 
         for (snapshot, blobs) in previous.blobs.iter().filter(|(snapshot, _)| exists(snapshot)) {
-            let found: BTreeSet<Digest> = blobs.iter().copied().filter(|blob| missing.remove(blob)).collect();
-            if !found.is_empty() {
-                self.blobs.insert(snapshot.clone(), found);
+            let inherited_blobs: BTreeSet<Digest> =
+                blobs.iter().copied().filter(|blob| missing.remove(blob)).collect();
+            if !inherited_blobs.is_empty() {
+                self.blobs.insert(snapshot.clone(), inherited_blobs);
             }
         }
     }
@@ -110,10 +113,10 @@ impl Manifest {
     /// The tags of its own snapshot. They name all that it uses, so that retention has to read no manifest.
     pub fn tags(&self, bytes: u64) -> Vec<String> {
         let copies = self.contents.volumes.iter().filter_map(|volume| Some(&volume.copy.as_ref()?.snapshot));
-        let used = copies.chain(self.blobs.keys()).chain([&self.state]);
+        let used_snapshots = copies.chain(self.blobs.keys()).chain([&self.state]);
         let mut tags = tags(&self.contents.cluster, &self.contents.id, MANIFEST);
         tags.extend([format!("result={}", self.result().as_str()), format!("bytes={bytes}")]);
-        tags.extend(used.map(|snapshot| format!("uses={}", short_id(snapshot))));
+        tags.extend(used_snapshots.map(|snapshot| format!("uses={}", short_id(snapshot))));
         tags
     }
 }
@@ -125,9 +128,10 @@ fn short_id(id: &str) -> &str {
 
 /// The snapshots of all manifests, oldest first.
 pub fn backups(snapshots: &[Snapshot]) -> Vec<&Snapshot> {
-    let mut all: Vec<_> = snapshots.iter().filter(|snapshot| snapshot.tag("kind") == MANIFEST).collect();
-    all.sort_by_key(|snapshot| snapshot.time);
-    all
+    let mut manifests: Vec<_> =
+        snapshots.iter().filter(|snapshot| snapshot.tag("kind") == MANIFEST).collect();
+    manifests.sort_by_key(|snapshot| snapshot.time);
+    manifests
 }
 
 pub fn find<'a>(snapshots: &'a [Snapshot], id: &str) -> Result<&'a Snapshot, BackupError> {
@@ -143,12 +147,12 @@ pub fn newest_of_only_cluster(snapshots: &[Snapshot]) -> Result<&Snapshot, Backu
         [] => Err(BackupError::Invalid("the repository holds no backup".into())),
         [only] => Ok(only),
         several => {
-            let named = several
+            let descriptions = several
                 .iter()
                 .map(|backup| format!("{} (cluster {})", backup.tag("backup"), backup.tag("cluster")));
             Err(BackupError::Invalid(format!(
                 "the repository holds backups of several clusters: name one. The newest of each: {}",
-                named.collect::<Vec<_>>().join(", ")
+                descriptions.collect::<Vec<_>>().join(", ")
             )))
         }
     }
@@ -178,17 +182,19 @@ pub struct Removal {
 /// Removes these backups, and the removable snapshots that neither another backup nor a restore (`in_use`) needs.
 fn removal(
     snapshots: &[Snapshot],
-    removed: &[&Snapshot],
+    backups_to_remove: &[&Snapshot],
     in_use: &[String],
     is_removable: impl Fn(&Snapshot) -> bool,
 ) -> Removal {
-    let manifests: Vec<String> = removed.iter().map(|backup| backup.id.clone()).collect();
-    let kept = backups(snapshots).into_iter().filter(|backup| !manifests.contains(&backup.id));
-    let used: BTreeSet<&str> =
-        kept.flat_map(|backup| backup.values("uses")).chain(in_use.iter().map(|id| short_id(id))).collect();
+    let manifests: Vec<String> = backups_to_remove.iter().map(|backup| backup.id.clone()).collect();
+    let kept_backups = backups(snapshots).into_iter().filter(|backup| !manifests.contains(&backup.id));
+    let used_ids: BTreeSet<&str> = kept_backups
+        .flat_map(|backup| backup.values("uses"))
+        .chain(in_use.iter().map(|id| short_id(id)))
+        .collect();
     let is_data = |snapshot: &Snapshot| [STATE, VOLUME, IMAGES].contains(&snapshot.tag("kind"));
     let data = snapshots.iter().filter(|snapshot| {
-        is_data(snapshot) && is_removable(snapshot) && !used.contains(short_id(&snapshot.id))
+        is_data(snapshot) && is_removable(snapshot) && !used_ids.contains(short_id(&snapshot.id))
     });
 
     Removal { data: data.map(|snapshot| snapshot.id.clone()).collect(), manifests }
@@ -206,8 +212,11 @@ pub fn retention(
         backups(snapshots).into_iter().filter(|backup| backup.tag("cluster") == cluster).collect();
 
     // A backup that is dated after the current one comes from a clock that was ahead, and must not displace newer ones.
-    let now = expired.iter().find(|backup| backup.tag("backup") == current).map(|backup| backup.time);
-    expired.sort_by_key(|backup| (backup.tag("backup") == current, now.is_none_or(|now| backup.time <= now)));
+    let current_time =
+        expired.iter().find(|backup| backup.tag("backup") == current).map(|backup| backup.time);
+    expired.sort_by_key(|backup| {
+        (backup.tag("backup") == current, current_time.is_none_or(|current_time| backup.time <= current_time))
+    });
     expired.truncate(expired.len().saturating_sub(keep));
     removal(snapshots, &expired, in_use, |snapshot| snapshot.tag("cluster") == cluster)
 }

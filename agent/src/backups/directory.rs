@@ -74,12 +74,13 @@ impl Tunnel {
 }
 
 async fn forward(cluster: &Cluster, to: NodeId, token: &str, mut stream: TcpStream) -> io::Result<()> {
-    let mut start = [0; TOKEN_END];
-    tokio::time::timeout(TOKEN_TIMEOUT, stream.read_exact(&mut start)).await??;
+    let mut request_start = [0; TOKEN_END];
+    tokio::time::timeout(TOKEN_TIMEOUT, stream.read_exact(&mut request_start)).await??;
 
-    let presented = start.split(|byte| *byte == b'/').nth(1).unwrap_or_default();
+    // The request starts with `METHOD /TOKEN/`.
+    let presented_token = request_start.split(|byte| *byte == b'/').nth(1).unwrap_or_default();
     // Digests are compared, so that the time taken says nothing about the token.
-    if images::Digest::of(presented) != images::Digest::of(token.as_bytes()) {
+    if images::Digest::of(presented_token) != images::Digest::of(token.as_bytes()) {
         return Ok(());
     }
 
@@ -87,7 +88,7 @@ async fn forward(cluster: &Cluster, to: NodeId, token: &str, mut stream: TcpStre
     let opened = cluster.mesh.open(to, Class::Bulk, &wire::Request::BackupDirectory).await;
     let (send, receive) = opened.map_err(io::Error::other)?;
     let mut remote = tokio::io::join(receive, send);
-    remote.write_all(&start).await?;
+    remote.write_all(&request_start).await?;
 
     tokio::io::copy_bidirectional_with_sizes(&mut stream, &mut remote, CHUNK_BYTES, CHUNK_BYTES)
         .await
@@ -135,9 +136,11 @@ enum Target {
 
 fn parse_target(root: &Path, path: &str) -> Option<Target> {
     let is_id = |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    // Skips the empty segment before the leading slash, and the token.
     Some(match *path.split('/').skip(2).collect::<Vec<_>>() {
         ["config"] => Target::Config,
         [kind, ""] if KINDS.contains(&kind) => Target::List(root.join(kind)),
+        // restic keeps data files in subdirectories named after their first two digits.
         ["data", name] if is_id(name) => Target::File(root.join("data").join(&name[..2]).join(name)),
         [kind, name] if KINDS.contains(&kind) && is_id(name) => Target::File(root.join(kind).join(name)),
         _ => return None,
@@ -208,8 +211,8 @@ fn parse_range(header: &str, size: u64) -> Option<(u64, u64)> {
 async fn download(path: &Path, request: Request<Incoming>) -> io::Result<HttpResponse> {
     let mut file = tokio::fs::File::open(path).await?;
     let size = file.metadata().await?.len();
-    let wanted = request.headers().get(RANGE).and_then(|header| header.to_str().ok());
-    let Some((first, end)) = wanted.map_or(Some((0, size)), |header| parse_range(header, size)) else {
+    let range_header = request.headers().get(RANGE).and_then(|header| header.to_str().ok());
+    let Some((first, end)) = range_header.map_or(Some((0, size)), |header| parse_range(header, size)) else {
         return Ok(empty(StatusCode::RANGE_NOT_SATISFIABLE));
     };
 
@@ -222,8 +225,8 @@ async fn download(path: &Path, request: Request<Incoming>) -> io::Result<HttpRes
 
     let mut response = Response::builder().header(CONTENT_LENGTH, end - first);
     if end - first < size {
-        let part = format!("bytes {first}-{}/{size}", end - 1);
-        response = response.status(StatusCode::PARTIAL_CONTENT).header(CONTENT_RANGE, part);
+        let content_range = format!("bytes {first}-{}/{size}", end - 1);
+        response = response.status(StatusCode::PARTIAL_CONTENT).header(CONTENT_RANGE, content_range);
     }
 
     response.body(BodyExt::boxed_unsync(StreamBody::new(chunks))).map_err(io::Error::other)

@@ -78,7 +78,7 @@ impl FetchedBackup {
 
             let data = data.to_path_buf();
             let blobs = blobs.clone();
-            let added = match self.restic.restore(snapshot, &staging).await {
+            let result = match self.restic.restore(snapshot, &staging).await {
                 Ok(()) => {
                     on_disk(&staging, move |staging| add_blobs(&data, &restored_directory(staging)?, &blobs))
                         .await
@@ -87,7 +87,7 @@ impl FetchedBackup {
             };
 
             on_disk(&staging, files::remove_tree).await?;
-            warnings.extend(added?);
+            warnings.extend(result?);
         }
 
         Ok(warnings)
@@ -109,9 +109,9 @@ impl FetchedBackup {
     /// `keys` and `cluster` are those of the new cluster, whose first node is `node`.
     pub fn changes(&self, view: &View, keys: &Secrets, cluster: &str, node: &str) -> TransactionBuilder {
         let mut plan = TransactionBuilder::new();
-        for listed in &self.manifest.contents.volumes {
-            let volume = store::get(view, PersistentVolume::KIND, "", &listed.name);
-            let Some((mut volume, copy)) = volume.zip(listed.copy.clone()) else { continue };
+        for backup_volume in &self.manifest.contents.volumes {
+            let volume = store::get(view, PersistentVolume::KIND, "", &backup_volume.name);
+            let Some((mut volume, copy)) = volume.zip(backup_volume.copy.clone()) else { continue };
             let Some((parent, _)) = provisioned_path(&volume).and_then(|path| path.rsplit_once('/')) else {
                 continue;
             };
@@ -119,12 +119,12 @@ impl FetchedBackup {
             let parent = parent.to_string();
             clear_move(&mut volume);
             pending::mark(&mut volume, &parent, cluster, copy);
-            plan = plan.put(&keys::object(PersistentVolume::KIND, "", &listed.name), encode(volume));
+            plan = plan.put(&keys::object(PersistentVolume::KIND, "", &backup_volume.name), encode(volume));
         }
 
         let BackupRepository { location, credentials } = &self.repository;
         let schedule = Settings::of(view).map_or(settings::DEFAULT_SCHEDULE, |old| old.schedule);
-        let new = Settings {
+        let new_settings = Settings {
             location: location.clone(),
             node: settings::is_directory(location).then(|| node.into()),
             schedule,
@@ -135,7 +135,7 @@ impl FetchedBackup {
             sealed: settings::seal(credentials, keys, super::random_nonce()),
         };
 
-        plan.put(SETTINGS, json!(new).to_string())
+        plan.put(SETTINGS, json!(new_settings).to_string())
     }
 }
 

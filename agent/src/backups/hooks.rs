@@ -66,10 +66,10 @@ pub fn of(pod: &Object, phase: Phase) -> Result<Option<Hook>, String> {
     };
 
     let mut containers = Pod::of(pod).spec().containers().chain(Pod::of(pod).spec().init_containers());
-    let wanted = option("container");
-    let container = containers.find(|container| wanted.is_none_or(|name| name == container.name()));
+    let container_name = option("container");
+    let container = containers.find(|container| container_name.is_none_or(|name| name == container.name()));
     let container =
-        container.ok_or_else(|| format!("the pod has no container {:.63}", wanted.unwrap_or("")))?;
+        container.ok_or_else(|| format!("the pod has no container {:.63}", container_name.unwrap_or("")))?;
 
     let timeout = match option("timeout").map(str::parse::<SignedDuration>) {
         None => Some(if skein.is_some() { DEFAULT_TIMEOUT } else { VELERO_TIMEOUT }),

@@ -140,8 +140,8 @@ async fn wait_until_lost(
     mut suspects: watch::Receiver<BTreeSet<raft_store::NodeId>>,
     node: raft_store::NodeId,
 ) {
-    while suspects.wait_for(|all| all.contains(&node)).await.is_ok() {
-        if tokio::time::timeout(SUSPICION_TIMEOUT, suspects.wait_for(|all| !all.contains(&node)))
+    while suspects.wait_for(|nodes| nodes.contains(&node)).await.is_ok() {
+        if tokio::time::timeout(SUSPICION_TIMEOUT, suspects.wait_for(|nodes| !nodes.contains(&node)))
             .await
             .is_err()
         {
@@ -319,6 +319,7 @@ impl Backups {
         let mut saved = SavedVolumes::default();
         let mut fatal_failure = None::<String>;
 
+        // Recorded first, so that the post-backup hooks run even after a restart.
         if !pods.is_empty() {
             let pending: Value = pods.iter().map(|pod| pod.0.clone()).collect();
             on_disk(&self.path(PENDING_HOOKS), move |path| images::durable::write_json(path, &pending))
@@ -365,8 +366,8 @@ impl Backups {
             (!is_removable).then(|| (PathBuf::from(path), selection::label(&volume)))
         };
 
-        let gone = || BackupError::Invalid("it was moved or deleted during the backup".into());
-        let (path, claim) = locate().ok_or_else(gone)?;
+        let gone_error = || BackupError::Invalid("it was moved or deleted during the backup".into());
+        let (path, claim) = locate().ok_or_else(gone_error)?;
         let time = clock::agreed();
         let mut tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::VOLUME);
         tags.push(format!("claim={claim}"));
@@ -375,7 +376,7 @@ impl Backups {
         // A directory that was being removed would give a copy that lacks files.
         match locate() {
             Some((current_path, _)) if current_path == path => Ok(VolumeCopy { snapshot, time, bytes }),
-            _ => Err(gone()),
+            _ => Err(gone_error()),
         }
     }
 
@@ -397,7 +398,7 @@ impl Backups {
         let Ok(uid) = PodUid::new(pod.uid()) else { return Ok(()) };
         let Some(state) = self.runtime.pod(&uid).await else { return Ok(()) };
 
-        let failed = |why: String, may_fail| {
+        let report_failure = |why: String, may_fail| {
             let what =
                 format!("the {}-backup command of pod {}/{}", phase.as_str(), pod.namespace(), pod.name());
             let message = format!("{what} failed: {why:.300}");
@@ -405,25 +406,27 @@ impl Backups {
             HookFailure { message, is_tolerated: may_fail }
         };
 
-        let Some(hook) = hooks::of(pod, phase).map_err(|why| failed(why, false))? else { return Ok(()) };
-        let running = state.containers.iter().find(|container| {
+        let Some(hook) = hooks::of(pod, phase).map_err(|why| report_failure(why, false))? else {
+            return Ok(());
+        };
+        let running_container = state.containers.iter().find(|container| {
             container.name.as_str() == hook.container
                 && matches!(container.status, ContainerStatus::Running(_))
         });
-        let Some(container) = running else { return Ok(()) };
+        let Some(container) = running_container else { return Ok(()) };
 
         let command = probing::command(&self.runtime, &uid, &container.name, hook.command);
         let why = match tokio::time::timeout(hook.timeout, command).await {
             Ok(Ok((0, _))) => return Ok(()),
             Ok(Ok((code, output))) => {
-                let [out, err] = output.await;
-                format!("exit code {code}: {}", format!("{} {}", err.trim(), out.trim()).trim())
+                let [stdout, stderr] = output.await;
+                format!("exit code {code}: {}", format!("{} {}", stderr.trim(), stdout.trim()).trim())
             }
             Ok(Err(why)) => why,
             Err(_) => format!("it did not end within {:?}", hook.timeout),
         };
 
-        Err(failed(why, hook.may_fail))
+        Err(report_failure(why, hook.may_fail))
     }
 }
 

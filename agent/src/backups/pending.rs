@@ -90,9 +90,9 @@ async fn restore_and_unmark(backups: &Backups, name: &str) -> bool {
     drop(view);
 
     if let Some((copy, path)) = of(&volume).zip(provisioned_path(&volume)) {
-        let restored = restore(backups, name, &copy, Path::new(path)).await;
+        let restore_result = restore(backups, name, &copy, Path::new(path)).await;
         let kind = PersistentVolumeClaim::KIND;
-        let report = match &restored {
+        let report = match &restore_result {
             Ok(()) => {
                 info!(volume = name, path, "restored a volume");
                 let message = format!("Restored the data of {:.0}", copy.time);
@@ -105,7 +105,7 @@ async fn restore_and_unmark(backups: &Backups, name: &str) -> bool {
         };
 
         Report::send_all(report.into_iter().collect(), cluster).await;
-        if restored.is_err() {
+        if restore_result.is_err() {
             return false;
         }
     }

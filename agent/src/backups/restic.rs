@@ -90,6 +90,7 @@ pub struct Saved {
 pub async fn version(node: &str) -> Result<(u32, u32), BackupError> {
     let output = Command::new("restic").arg("version").kill_on_drop(true).output().await;
     let text = String::from_utf8_lossy(&output.map(|output| output.stdout).unwrap_or_default()).into_owned();
+    // The output starts with `restic MAJOR.MINOR.PATCH`.
     let mut numbers = text.split([' ', '.']).skip(1).map(|number| number.parse::<u32>().ok());
     let version = numbers.next().flatten().zip(numbers.next().flatten());
     version
@@ -182,7 +183,7 @@ impl Restic {
     async fn run_with<T, F: Future<Output = io::Result<T>>>(
         &self,
         mut command: Command,
-        stall: Duration,
+        stall_timeout: Duration,
         accept: Accept,
         exchange: impl FnOnce(ChildStdin, ChildStdout) -> F,
     ) -> Result<T, BackupError> {
@@ -190,7 +191,7 @@ impl Restic {
         let program = command.as_std().get_program().display().to_string();
         let mut child =
             command.spawn().map_err(|error| failed(format!("cannot start {program}: {error}")))?;
-        let (Some(pid), Some(input), Some(output), Some(errors)) =
+        let (Some(pid), Some(input), Some(output), Some(stderr)) =
             (child.id(), child.stdin.take(), child.stdout.take(), child.stderr.take())
         else {
             return Err(failed("it has no pipes".into()));
@@ -200,23 +201,24 @@ impl Restic {
         let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
         debug!(pid, "started restic");
 
-        let mut messages = ErrorOutput::default();
-        let ended = tokio::select! {
-            ended = async { tokio::join!(exchange(input, output), messages.read(errors), child.wait()) } => Some(ended),
-            () = wait_until_stalled(pid, stall) => None,
+        let mut error_output = ErrorOutput::default();
+        let completion = tokio::select! {
+            completion = async { tokio::join!(exchange(input, output), error_output.read(stderr), child.wait()) } => Some(completion),
+            () = wait_until_stalled(pid, stall_timeout) => None,
         };
-        let Some((exchanged, (), status)) = ended else {
-            messages.add(&format!("no progress for {} s: is the repository reachable?", stall.as_secs()));
-            return Err(failed(messages.text()));
+        let Some((exchange_result, (), status)) = completion else {
+            error_output
+                .add(&format!("no progress for {} s: is the repository reachable?", stall_timeout.as_secs()));
+            return Err(failed(error_output.text()));
         };
         debug!(pid, ?status, "restic has exited");
 
         let status = status.map_err(|error| failed(error.to_string()))?;
-        let only_files_vanished = status.code() == Some(EXIT_INCOMPLETE) && !messages.has_unreadable;
+        let only_files_vanished = status.code() == Some(EXIT_INCOMPLETE) && !error_output.has_unreadable;
         let is_done = status.success() || (accept == Accept::VanishedFiles && only_files_vanished);
-        match exchanged {
+        match exchange_result {
             Ok(value) if is_done => Ok(value),
-            _ if !is_done && !messages.lines.is_empty() => Err(failed(messages.text())),
+            _ if !is_done && !error_output.lines.is_empty() => Err(failed(error_output.text())),
             Ok(_) => Err(failed(status.to_string())),
             Err(error) => Err(failed(format!("{error} ({status})"))),
         }
@@ -255,16 +257,16 @@ impl Restic {
     /// Like [`Restic::snapshots`], but fails if one cannot be read. Without its manifest, a backup's other snapshots
     /// would look like leftovers and be removed.
     pub async fn snapshots_for_removal(&self) -> Result<Vec<Snapshot>, BackupError> {
-        let mut unread = self.snapshot_ids().await?;
+        let mut unread_ids = self.snapshot_ids().await?;
 
         let command = self.command(&["snapshots", "--json", "--no-lock"]);
         let listed: Option<Vec<Snapshot>> = from_json(&self.run(command, SHORT_STALL_TIMEOUT).await?)?;
         let mut snapshots = listed.unwrap_or_default();
         for snapshot in &snapshots {
-            unread.remove(&snapshot.id);
+            unread_ids.remove(&snapshot.id);
         }
 
-        if let Some(id) = unread.first() {
+        if let Some(id) = unread_ids.first() {
             return Err(self.failure(format!(
                 "cannot read snapshot {id}, so nothing is removed: if this lasts, run 'restic check' on the repository"
             )));
@@ -411,16 +413,17 @@ fn parse_summary(output: &[u8]) -> Result<Saved, BackupError> {
 async fn wait_until_stalled(pid: u32, period: Duration) {
     let transferred = || {
         let text = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+        // The `rchar` and `wchar` lines count the bytes read and written.
         let counters = text.lines().filter_map(|line| line.split_once("char: ")?.1.parse::<u64>().ok());
         Some(counters.sum::<u64>())
     };
 
-    let mut before = 0;
+    let mut previous_total = 0;
     loop {
         tokio::time::sleep(period).await;
         match transferred() {
-            Some(now) if now < before + PROGRESS_BYTES => return,
-            now => before = now.unwrap_or(before),
+            Some(total) if total < previous_total + PROGRESS_BYTES => return,
+            total => previous_total = total.unwrap_or(previous_total),
         }
     }
 }

@@ -32,6 +32,7 @@ struct Source {
     backup: String,
     node: String,
     copy: VolumeCopy,
+    /// The PersistentVolume, then the claim.
     objects: [Value; 2],
 }
 
@@ -76,13 +77,17 @@ impl Backups {
         let mut origin = BTreeMap::new();
         let mut to_create = Vec::new();
         for name in &claims {
-            let wanted = from.as_ref().unwrap_or(name);
-            let label = if wanted.contains('/') { wanted.clone() } else { format!("{namespace}/{wanted}") };
-            let found = match &backup {
+            let source_claim = from.as_ref().unwrap_or(name);
+            let label = if source_claim.contains('/') {
+                source_claim.clone()
+            } else {
+                format!("{namespace}/{source_claim}")
+            };
+            let manifest_snapshot = match &backup {
                 Some(id) => Some(catalog::find(&snapshots, id)?),
                 None => catalog::newest_with(&snapshots, &self.lineage(&view), &label),
             };
-            let source = find_source(&restic, found, &label).await?;
+            let source = find_source(&restic, manifest_snapshot, &label).await?;
 
             let claim = store::get(&view, PersistentVolumeClaim::KIND, &namespace, name);
             let is_bound = |claim: &Object| !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty();
@@ -90,9 +95,11 @@ impl Backups {
             if replaces {
                 origin.insert(name.clone(), source.copy.snapshot.clone());
             } else {
-                let place = choose_location(&view, node.as_deref(), &source)?;
-                to_create
-                    .push((new_objects(&source, claim.clone(), (&namespace, name), &place), claim.is_some()));
+                let location = choose_location(&view, node.as_deref(), &source)?;
+                to_create.push((
+                    new_objects(&source, claim.clone(), (&namespace, name), &location),
+                    claim.is_some(),
+                ));
             }
 
             let Source { backup, copy, .. } = source;
@@ -136,20 +143,20 @@ impl Backups {
             Ok(claim)
         };
 
-        let bound = if has_claim {
+        let bind_result = if has_claim {
             objects.change(Target { kind, namespace, name: claim.name() }, options(), bind).await.map(drop)
         } else {
             objects.create(kind, namespace, bind(&claim)?.0.into(), options()).await.map(drop)
         };
 
-        if bound.is_err() {
+        if bind_result.is_err() {
             let target = Target { kind: PersistentVolume::KIND, namespace: "", name: &name };
             if let Err(error) = objects.delete(target, &DeleteOptions::default()).await {
                 debug!(volume = name, %error, "cannot delete the volume of a failed restore");
             }
         }
 
-        Ok(bound?)
+        Ok(bind_result?)
     }
 }
 
@@ -179,13 +186,14 @@ async fn find_source(restic: &Restic, backup: Option<&Snapshot>, label: &str) ->
 /// The node of a new volume, and the parent of its directory.
 fn choose_location(
     view: &View,
-    wanted: Option<&str>,
+    requested_node: Option<&str>,
     source: &Source,
 ) -> Result<(String, String), BackupError> {
-    let name = wanted.unwrap_or(&source.node);
+    let name = requested_node.unwrap_or(&source.node);
     let is_down = nodes_with_health(view, |health| health != Health::Healthy).iter().any(|down| down == name);
     let node = if is_down { None } else { store::get(view, Node::KIND, "", name) };
-    let Some(default) = node.as_ref().and_then(|node| node.annotation(VOLUMES_DIR_ANNOTATION)) else {
+    let Some(default_directory) = node.as_ref().and_then(|node| node.annotation(VOLUMES_DIR_ANNOTATION))
+    else {
         return Err(BackupError::Invalid(format!(
             "{name:.253} is not a ready node: choose another with --node"
         )));
@@ -193,9 +201,9 @@ fn choose_location(
 
     let class = source.objects[0]["spec"]["storageClassName"].as_str().unwrap_or("");
     let class = store::get(view, StorageClass::KIND, "", class);
-    let of_class = class.and_then(|class| directory::of_class(StorageClass::of(&class)));
+    let class_directory = class.and_then(|class| directory::of_class(StorageClass::of(&class)));
 
-    Ok((name.into(), of_class.unwrap_or_else(|| default.into())))
+    Ok((name.into(), class_directory.unwrap_or_else(|| default_directory.into())))
 }
 
 /// A volume that waits for the source's data, and its claim: the existing one, or one like the source's.
@@ -205,11 +213,11 @@ fn new_objects(
     (namespace, name): (&str, &str),
     (node, parent): &(String, String),
 ) -> [Object; 2] {
-    let [old, old_claim] = &source.objects;
+    let [old_volume, old_claim] = &source.objects;
     let claim = claim.unwrap_or_else(|| {
         let spec = json!({
-            "accessModes": old["spec"]["accessModes"], "storageClassName": old["spec"]["storageClassName"],
-            "resources": {"requests": old["spec"]["capacity"]},
+            "accessModes": old_volume["spec"]["accessModes"], "storageClassName": old_volume["spec"]["storageClassName"],
+            "resources": {"requests": old_volume["spec"]["capacity"]},
         });
 
         let mut metadata = json!({"namespace": namespace, "name": name});
@@ -224,11 +232,11 @@ fn new_objects(
         )
     });
 
-    let on_node =
+    let node_selector_term =
         json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
     let id = clock::uuid();
 
-    let wanted = &claim.0["spec"];
+    let claim_spec = &claim.0["spec"];
     let mut volume = Object(json!({
         "apiVersion": "v1", "kind": "PersistentVolume",
         "metadata": {
@@ -236,11 +244,11 @@ fn new_objects(
             "annotations": {"pv.kubernetes.io/provisioned-by": "skein.dev/local-path"},
         },
         "spec": {
-            "capacity": {"storage": wanted["resources"]["requests"]["storage"]}, "accessModes": wanted["accessModes"],
-            "storageClassName": wanted["storageClassName"],
-            "persistentVolumeReclaimPolicy": old["spec"]["persistentVolumeReclaimPolicy"],
+            "capacity": {"storage": claim_spec["resources"]["requests"]["storage"]}, "accessModes": claim_spec["accessModes"],
+            "storageClassName": claim_spec["storageClassName"],
+            "persistentVolumeReclaimPolicy": old_volume["spec"]["persistentVolumeReclaimPolicy"],
             "claimRef": {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": name},
-            "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [node_selector_term]}},
         },
     }));
 

@@ -55,12 +55,12 @@ pub async fn lead(backups: &Backups, epoch: Epoch) {
 
         let history = History::of(&view);
         let now = clock::agreed();
-        let due = || settings.is_due(&history, now.as_second()).then(super::new_id);
+        let id_if_due = || settings.is_due(&history, now.as_second()).then(super::new_id);
         if let Some((id, started)) = history.running.clone() {
             let why = "it was interrupted, because the leader changed".into();
             write_history(backups, epoch, &view, history.after(finished_run(id, started, Err(why)), true))
                 .await;
-        } else if let Some(id) = store::get_json(&view, REQUEST).or_else(due) {
+        } else if let Some(id) = store::get_json(&view, REQUEST).or_else(id_if_due) {
             let running = History { running: Some((id.clone(), now)), ..history.clone() };
             let is_started = write_history(backups, epoch, &view, running).await;
             drop(view);
@@ -144,12 +144,12 @@ async fn run_backup(backups: &Backups, id: &str, started: Timestamp) -> BackupRu
         Ok(restic) => restic,
         Err(error) => return finished_run(id.into(), started, Err(error.to_string())),
     };
-    let saved = save(backups, &restic, id).await.map_err(|error| error.to_string());
+    let save_result = save(backups, &restic, id).await.map_err(|error| error.to_string());
 
     // Also after a failure, whose leftovers may be what fills the repository.
-    let expired = expire(backups, &restic, id).await;
-    let mut run = finished_run(id.into(), started, saved);
-    if let Err(error) = expired {
+    let retention_result = expire(backups, &restic, id).await;
+    let mut run = finished_run(id.into(), started, save_result);
+    if let Err(error) = retention_result {
         run.warnings.push(format!("old backups were not removed: {error}"));
     }
 
@@ -165,6 +165,7 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
     let keys = backups.objects.keys.data_keys().await?;
     let revision = view.revision().0;
 
+    // Select the contents.
     let snapshot_view = view.clone();
     let task_failed = |error: tokio::task::JoinError| BackupError::Invalid(error.to_string());
     let planned = clock::blocking(move || (selection::select(&snapshot_view), images(&snapshot_view))).await;
@@ -172,6 +173,7 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
         planned.map_err(task_failed)?;
     debug!(volumes = volumes.len(), images = images.len(), ?left_out, "selected the contents");
 
+    // Save the state, preceded by a line with the data keys.
     let state = backup::make(&backups.cluster, view).await.map_err(task_failed)?;
     let chunks = std::iter::once(format!("{}\n", json!(*keys)).into_bytes()).chain(state);
     let state = restic.save_file(catalog::STATE, chunks, &catalog::tags(cluster, id, catalog::STATE)).await?;
@@ -190,10 +192,11 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
         Manifest { format: catalog::FORMAT, contents, state: state.snapshot, objects, ..Default::default() };
     save_volumes(backups, revision, groups, &mut manifest.contents).await;
 
-    let mut missing = images.values().flatten().copied().collect();
-    let mut bytes = state.bytes + save_blobs(backups, revision, &mut missing, &mut manifest).await;
+    let mut missing_blobs = images.values().flatten().copied().collect();
+    let mut bytes = state.bytes + save_blobs(backups, revision, &mut missing_blobs, &mut manifest).await;
 
-    if !missing.is_empty() || manifest.result() == BackupResult::Partial {
+    // Take over from the previous backup what could not be saved.
+    if !missing_blobs.is_empty() || manifest.result() == BackupResult::Partial {
         let snapshots = restic.snapshots().await?;
         if let Some(previous) =
             catalog::backups(&snapshots).into_iter().rfind(|snapshot| snapshot.tag("cluster") == cluster)
@@ -201,14 +204,14 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
             manifest.inherit_missing(
                 &super::read_manifest(restic, previous).await?,
                 &snapshots,
-                &mut missing,
+                &mut missing_blobs,
             );
         }
     }
 
     let contents = &mut manifest.contents;
     for (name, blobs) in images {
-        let is_complete = blobs.iter().all(|blob| !missing.contains(blob));
+        let is_complete = blobs.iter().all(|blob| !missing_blobs.contains(blob));
         if is_complete {
             contents.images.push(name);
         } else {
@@ -219,6 +222,7 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
     bytes +=
         contents.volumes.iter().filter_map(|volume| volume.copy.as_ref()).map(|copy| copy.bytes).sum::<u64>();
 
+    // The manifest is saved last, because it is what makes the snapshots a backup.
     let text = std::iter::once(json!(manifest).to_string().into_bytes());
     restic.save_file(catalog::MANIFEST, text, &manifest.tags(bytes)).await?;
     Ok(manifest)
@@ -227,10 +231,10 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
 /// The blobs of each image. An image that only containers still use goes by its digest.
 fn images(view: &View) -> BTreeMap<String, Vec<Digest>> {
     let mut images = BTreeMap::new();
-    let mut named = BTreeSet::new();
+    let mut tagged_digests = BTreeSet::new();
     for image in store::list(view, Image::KIND, None) {
         let spec = Image::of(&image).spec();
-        named.insert(spec.digest().to_string());
+        tagged_digests.insert(spec.digest().to_string());
         if let Some(blobs) = digests(&image) {
             images.insert(spec.reference().to_string(), blobs);
         }
@@ -238,7 +242,7 @@ fn images(view: &View) -> BTreeMap<String, Vec<Digest>> {
 
     for image in holds::all(view) {
         let digest = Image::of(&image).spec().digest();
-        if !named.contains(digest)
+        if !tagged_digests.contains(digest)
             && let Some(blobs) = digests(&image)
         {
             images.insert(digest.to_string(), blobs);
@@ -282,7 +286,7 @@ async fn save_node(
     groups: Vec<Group>,
 ) -> SavedVolumes {
     let _slot = slots.acquire().await;
-    let mut all = SavedVolumes::default();
+    let mut node_result = SavedVolumes::default();
     let mut is_lost = false;
     for group in groups {
         let job = Job::Volumes { backup: backup.into(), revision, group: group.clone() };
@@ -294,17 +298,19 @@ async fn save_node(
 
         match saved {
             Ok(saved) => {
-                all.copies.extend(saved.copies);
-                all.warnings.extend(saved.warnings);
+                node_result.copies.extend(saved.copies);
+                node_result.warnings.extend(saved.warnings);
             }
             Err(error) => {
                 is_lost = matches!(error, BackupError::Unreachable { .. });
-                all.copies.extend(group.volumes.into_iter().map(|name| (name, Err(error.to_string()))));
+                node_result
+                    .copies
+                    .extend(group.volumes.into_iter().map(|name| (name, Err(error.to_string()))));
             }
         }
     }
 
-    all
+    node_result
 }
 
 /// Has one node after the other save those of the `missing` blobs that it holds. Returns their size.

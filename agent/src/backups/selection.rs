@@ -114,17 +114,20 @@ pub fn select(view: &View) -> Selection {
         if copy.is_none() {
             let groups = selection.groups.entry(node.into()).or_default();
             let mut group = Group { volumes: [name.clone()].into(), pods: options.pods.clone() };
-            for other in groups.extract_if(.., |other| !other.pods.is_disjoint(&options.pods)) {
-                group.volumes.extend(other.volumes);
-                group.pods.extend(other.pods);
+            // Groups that share a pod are merged, so that each pod's hooks run once.
+            for overlapping in
+                groups.extract_if(.., |overlapping| !overlapping.pods.is_disjoint(&options.pods))
+            {
+                group.volumes.extend(overlapping.volumes);
+                group.pods.extend(overlapping.pods);
             }
 
             groups.push(group);
         }
 
-        let listed =
+        let backup_volume =
             BackupVolume { name: name.clone(), claim: label, node: node.into(), copy, problem: None };
-        selection.volumes.push(listed);
+        selection.volumes.push(backup_volume);
         selection.objects.insert(name, [volume.0, claim.map_or(Value::Null, |claim| claim.0)]);
     }
 

@@ -61,19 +61,21 @@ pub fn is_directory(location: &str) -> bool {
 pub fn check(BackupRepository { location, credentials }: &BackupRepository) -> Result<(), BackupError> {
     let BackupCredentials { password, access_key_id, secret_access_key, region, ca_certificate } =
         credentials;
-    let for_s3 = [access_key_id, secret_access_key, region, ca_certificate];
+    let s3_fields = [access_key_id, secret_access_key, region, ca_certificate];
     let why = match location.strip_prefix("s3:") {
         _ if location.len() > 1024 || location.contains(char::is_control) => {
             "the repository's location is invalid"
         }
         _ if password.is_empty() => "the repository's password is empty",
-        _ if for_s3.iter().chain([&password]).any(|text| text.contains('\0') || text.len() > 64 << 10) => {
+        _ if s3_fields.iter().chain([&password]).any(|text| text.contains('\0') || text.len() > 64 << 10) => {
             "the password and the credentials must be text of at most 64 KiB"
         }
         None if !is_directory(location) => {
             "the repository must be an absolute path, such as /mnt/backup, or a bucket, such as s3:https://HOST/BUCKET"
         }
-        None if for_s3.iter().any(|text| !text.is_empty()) => "a directory needs no S3 credentials and no CA",
+        None if s3_fields.iter().any(|text| !text.is_empty()) => {
+            "a directory needs no S3 credentials and no CA"
+        }
         Some(url) if url.contains('@') => "the repository's URL must not contain credentials",
         Some(_) if access_key_id.is_empty() || secret_access_key.is_empty() => {
             "S3 needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use --s3-credentials FILE"
@@ -86,8 +88,8 @@ pub fn check(BackupRepository { location, credentials }: &BackupRepository) -> R
 
 /// The value of [`Settings::sealed`]. `nonce` must be random.
 pub fn seal(credentials: &BackupCredentials, keys: &Secrets, nonce: [u8; 12]) -> String {
-    let plain = Zeroizing::new(serde_json::to_vec(credentials).unwrap_or_default());
-    STANDARD.encode(keys.seal_secret(nonce, SETTINGS.as_bytes(), &plain).unwrap_or_default())
+    let plaintext = Zeroizing::new(serde_json::to_vec(credentials).unwrap_or_default());
+    STANDARD.encode(keys.seal_secret(nonce, SETTINGS.as_bytes(), &plaintext).unwrap_or_default())
 }
 
 impl Settings {
@@ -97,9 +99,9 @@ impl Settings {
 
     pub fn open(&self, keys: &Secrets) -> Result<BackupRepository, BackupError> {
         let sealed = STANDARD.decode(&self.sealed).unwrap_or_default();
-        let plain =
+        let plaintext =
             keys.open_secret(SETTINGS.as_bytes(), &sealed).map_err(|_| BackupError::LostCredentials)?;
-        Ok(BackupRepository { location: self.location.clone(), credentials: from_json(&plain)? })
+        Ok(BackupRepository { location: self.location.clone(), credentials: from_json(&plaintext)? })
     }
 
     fn every_s(&self) -> Option<i64> {

@@ -71,18 +71,18 @@ impl Authority {
         Ok(Authority { certificate, key: key.serialize_pem() })
     }
 
-    /// Signs a member's request. Only the key is taken from the request. `others` are further DNS names and IP
+    /// Signs a member's request. Only the key is taken from the request. `extra_names` are further DNS names and IP
     /// addresses.
     pub fn sign_member(
         &self,
         request: &str,
         name: &str,
-        others: &[String],
+        extra_names: &[String],
         now: jiff::Timestamp,
         lifetime: Duration,
     ) -> Result<String, PkiError> {
         let mut csr = CertificateSigningRequestParams::from_pem(request)?;
-        let mut params = CertificateParams::new([&server_names(name), others].concat())?;
+        let mut params = CertificateParams::new([&server_names(name), extra_names].concat())?;
         params.distinguished_name.push(DnType::CommonName, format!("system:node:{name}"));
         params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -322,18 +322,18 @@ mod tests {
         let request = signing_request(&key).unwrap();
         let first = ca.sign_member(&request, "host1", &["10.0.0.1".into()], now, WEEK).unwrap();
 
-        let again = ca.sign_member(&request, "host1", &[], now, WEEK).unwrap();
+        let second = ca.sign_member(&request, "host1", &[], now, WEEK).unwrap();
         let hash = |pem: &str| key_hash(&certificate_der(pem).unwrap()).unwrap();
-        assert_eq!(hash(&first), hash(&again));
+        assert_eq!(hash(&first), hash(&second));
         assert_ne!(hash(&first), hash(&ca.certificate));
         assert!(key.contains("PRIVATE KEY"));
         assert!(ca.has_matching_key().unwrap());
 
-        let foreign = Authority { certificate: ca.certificate.clone(), key };
-        assert!(!foreign.has_matching_key().unwrap());
+        let mismatched_ca = Authority { certificate: ca.certificate.clone(), key };
+        assert!(!mismatched_ca.has_matching_key().unwrap());
 
-        let valid = validity(&certificate_der(&first).unwrap()).unwrap();
-        assert_eq!(valid, (now.as_second() - BACKDATED_S, now.as_second() + 604_800));
+        let validity_period = validity(&certificate_der(&first).unwrap()).unwrap();
+        assert_eq!(validity_period, (now.as_second() - BACKDATED_S, now.as_second() + 604_800));
 
         let (name, groups) = subject(&certificate_der(&first).unwrap()).unwrap();
         assert_eq!(

@@ -68,6 +68,7 @@ impl Stores {
     /// Renames the log to `log.NAME` and returns its new path. `None` if there is no log.
     pub fn move_aside(&self, name: &str) -> Result<Option<PathBuf>, IdentityError> {
         let log = self.log();
+        // An empty directory counts as no log.
         match fs::read_dir(&log).map(|mut files| files.next().is_none()) {
             Ok(false) => {}
             Ok(true) => return Ok(None),
@@ -75,9 +76,9 @@ impl Stores {
             Err(cause) => return Err(IdentityError::File { path: log, cause }),
         }
 
-        let moved = self.unused_path(&format!("log.{name}"));
-        self.rename(&log, &moved)?;
-        Ok(Some(moved))
+        let new_path = self.unused_path(&format!("log.{name}"));
+        self.rename(&log, &new_path)?;
+        Ok(Some(new_path))
     }
 
     /// Fails unless the disk has space for a second store of the same size.
@@ -123,12 +124,12 @@ impl Stores {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IdentityError> {
-        let failed = |path: &Path| {
+        let error_at = |path: &Path| {
             let path = path.to_path_buf();
             move |cause: io::Error| IdentityError::File { path, cause }
         };
-        fs::rename(from, to).map_err(failed(from))?;
-        File::open(&self.0).and_then(|directory| directory.sync_all()).map_err(failed(&self.0))
+        fs::rename(from, to).map_err(error_at(from))?;
+        File::open(&self.0).and_then(|directory| directory.sync_all()).map_err(error_at(&self.0))
     }
 }
 

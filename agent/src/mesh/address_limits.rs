@@ -34,13 +34,14 @@ mod tests {
     #[test]
     fn address_limit_blocks_only_that_address() {
         let mut addresses = AddressLimiter::default();
-        let [heavy, other] = [1, 2].map(|last| IpAddr::from([127, 0, 0, last]));
-        let mut held: Vec<AddressPermit> = (0..1000).filter_map(|_| addresses.admit(heavy)).collect();
-        assert_eq!(held.len(), MAX_PER_ADDRESS);
-        assert!(addresses.admit(other).is_some());
+        let [busy_address, other_address] = [1, 2].map(|last| IpAddr::from([127, 0, 0, last]));
+        let mut permits: Vec<AddressPermit> =
+            (0..1000).filter_map(|_| addresses.admit(busy_address)).collect();
+        assert_eq!(permits.len(), MAX_PER_ADDRESS);
+        assert!(addresses.admit(other_address).is_some());
 
-        held.pop();
-        assert!(addresses.admit(heavy).is_some());
+        permits.pop();
+        assert!(addresses.admit(busy_address).is_some());
         assert_eq!(addresses.0.len(), 1, "an address without connections is forgotten");
     }
 }

@@ -111,15 +111,15 @@ async fn accept(
 /// Dials a member and starts reading from it.
 pub async fn dial(mesh: &Mesh, to: NodeId, class: Class) -> Result<Connection, String> {
     let member = mesh.0.roster.get(to).ok_or("the peer is not a member of this cluster")?;
-    let mut error = String::new();
+    let mut last_error = String::new();
     for address in [member.address].into_iter().chain(mesh.hint(to)) {
         match dial_address(mesh, Some(to), address, class).await {
             Ok((_, connection)) => return Ok(connection),
-            Err(why) => error = why,
+            Err(why) => last_error = why,
         }
     }
 
-    Err(error)
+    Err(last_error)
 }
 
 /// Dials an address, expecting the given member or, if none is given, any other. Records which member
@@ -138,10 +138,13 @@ pub async fn dial_address(
         Err(_) => return Err("timed out".into()),
     };
 
-    let found = authenticated_peer(mesh, &connection).inspect(|found| mesh.record_address(*found, address));
-    let Some(to) = found.filter(|found| *found != mesh.me() && expected.is_none_or(|to| to == *found)) else {
+    let responder =
+        authenticated_peer(mesh, &connection).inspect(|responder| mesh.record_address(*responder, address));
+    let Some(to) =
+        responder.filter(|responder| *responder != mesh.me() && expected.is_none_or(|to| to == *responder))
+    else {
         connection.close(VarInt::from_u32(1), b"another member answered");
-        let who = if found == Some(mesh.me()) { "this node itself" } else { "a different node" };
+        let who = if responder == Some(mesh.me()) { "this node itself" } else { "a different node" };
         return Err(format!("{who} responded at this address"));
     };
 
@@ -153,7 +156,7 @@ pub async fn dial_address(
 /// Reads datagrams, Raft streams and requests until the connection ends or is no longer needed.
 async fn serve(mesh: Mesh, link: Link, pair: Pair) {
     let (peer_id, class) = pair;
-    let Link { connection, redundant: surplus } = link;
+    let Link { connection, redundant } = link;
     if let Some(mut packets) = mesh.packets() {
         packets.reset_replay_window(peer_id);
     }
@@ -186,12 +189,13 @@ async fn serve(mesh: Mesh, link: Link, pair: Pair) {
                 Err(error) => break handle_close(&mesh, Some(peer_id), &error),
             },
             _ = checks.tick() => {
+                // Each request in progress holds a clone of `serving`.
                 let is_busy = Arc::strong_count(&serving) > 1;
                 // The peer must keep its handle too, to close the connection if this node is removed.
                 if is_busy && mesh.is_on_demand() {
                     send(Datagram::InUse);
                 }
-                match idleness.check(data_frames(&connection), is_busy, *surplus.borrow(), mesh.is_on_demand()) {
+                match idleness.check(data_frames(&connection), is_busy, *redundant.borrow(), mesh.is_on_demand()) {
                     Verdict::Keep => {}
                     Verdict::Retire => mesh.0.links.retire(pair, &connection),
                     Verdict::Release => {
@@ -261,23 +265,23 @@ async fn read_request(
 
 /// Sends one peer's Raft messages in order over its current connection, until the peer leaves the member list.
 pub async fn send_raft(mesh: Mesh, to: NodeId, class: Class, mut queue: mpsc::Receiver<Vec<u8>>) {
-    let mut open: Option<(usize, SendStream)> = None;
+    let mut open_stream: Option<(usize, SendStream)> = None;
     while let Some(bytes) = queue.recv().await {
-        let delivered = match class {
+        let result = match class {
             Class::Bulk => send_bulk(&mesh, to, &bytes).await,
             Class::Control | Class::Raft => {
-                send_next(&mesh, to, frame_burst(bytes, &mut queue), &mut open).await
+                send_next(&mesh, to, frame_burst(bytes, &mut queue), &mut open_stream).await
             }
         };
-        if let Err(error) = &delivered {
+        if let Err(error) = &result {
             debug!(%to, %error, "raft message not delivered");
             // The messages queued behind it are just as stale. Raft resends what is needed.
             while class != Class::Bulk && queue.try_recv().is_ok() {}
         }
 
-        if class == Class::Bulk || delivered.is_err() {
-            let sent = Incoming::RaftSent { to, class, delivered: delivered.is_ok() };
-            let _ = mesh.0.incoming.send(sent).await;
+        if class == Class::Bulk || result.is_err() {
+            let report = Incoming::RaftSent { to, class, delivered: result.is_ok() };
+            let _ = mesh.0.incoming.send(report).await;
         }
     }
 }
@@ -301,12 +305,12 @@ async fn send_next(
     mesh: &Mesh,
     to: NodeId,
     frames: Vec<u8>,
-    open: &mut Option<(usize, SendStream)>,
+    open_stream: &mut Option<(usize, SendStream)>,
 ) -> Result<(), String> {
     let connection = mesh.connection(to, Class::Raft).await.map_err(|error| error.to_string())?;
     let id = connection.stable_id();
-    let mut stream = match open.take() {
-        Some((known, stream)) if known == id => stream,
+    let mut stream = match open_stream.take() {
+        Some((stream_connection_id, stream)) if stream_connection_id == id => stream,
         _ => connection.open_uni().await.map_err(|error| error.to_string())?,
     };
 
@@ -316,7 +320,7 @@ async fn send_next(
         // The peer has restarted and no longer reads the old connection. Do not wait for that to time out.
         () = wait_until_replaced(mesh, to, id) => return Err("the connection was replaced by a newer one".into()),
     }
-    *open = Some((id, stream));
+    *open_stream = Some((id, stream));
 
     Ok(())
 }
@@ -325,7 +329,7 @@ async fn send_next(
 async fn wait_until_replaced(mesh: &Mesh, to: NodeId, id: usize) {
     loop {
         tokio::time::sleep(timing::RETRY_PAUSE).await;
-        if mesh.0.links.active((to, Class::Raft)).is_some_and(|used| used.stable_id() != id) {
+        if mesh.0.links.active((to, Class::Raft)).is_some_and(|active| active.stable_id() != id) {
             return;
         }
     }

@@ -45,7 +45,7 @@ impl Mesh {
         }
     }
 
-    /// Like [`Mesh::send_datagram`], in both ways.
+    /// Like [`Mesh::send_datagram`], but both as a packet and on a connection.
     pub fn send_to_suspect(&self, to: NodeId, datagram: &Datagram) {
         if self.is_on_demand() {
             self.send_packet(to, datagram);
@@ -122,8 +122,8 @@ impl Mesh {
 }
 
 /// Handles the packets that arrive on the mesh's port, until it closes.
-pub async fn receive(mesh: Mesh, mut arrived: mpsc::Receiver<Vec<u8>>) {
-    while let Some(packet) = arrived.recv().await {
+pub async fn receive(mesh: Mesh, mut packet_receiver: mpsc::Receiver<Vec<u8>>) {
+    while let Some(packet) = packet_receiver.recv().await {
         let Some(member) = packets::sender(&packet).and_then(|id| mesh.0.roster.get(id)) else { continue };
         let message = mesh.packets().and_then(|mut packets| packets.open(&member, &packet));
         if let Some(reply) = message.and_then(|message| mesh.handle_datagram(member.node_id(), &message)) {

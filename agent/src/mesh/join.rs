@@ -81,8 +81,8 @@ pub(super) async fn connect_with(
     protocols: &[&[u8]],
 ) -> Result<Joining, JoinError> {
     let config = tls::joining(token.ca_hash, protocols).map_err(broken(address))?;
-    let any = SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), 0);
-    let endpoint = Endpoint::client(any).map_err(broken(address))?;
+    let local_address = SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), 0);
+    let endpoint = Endpoint::client(local_address).map_err(broken(address))?;
     let dialling = endpoint.connect_with(config, address, pki::SERVER_NAME).map_err(broken(address))?;
     let connection = match tokio::time::timeout(std::time::Duration::from_secs(5), dialling).await {
         Err(_) | Ok(Err(quinn::ConnectionError::TimedOut)) => return Err(JoinError::Unreachable { address }),
@@ -91,8 +91,8 @@ pub(super) async fn connect_with(
     };
 
     let (mut send, mut receive) = connection.open_bi().await.map_err(broken(address))?;
-    let supports = SupportedVersions { oldest: supported.oldest.0, newest: supported.newest.0 };
-    wire::write_frame(&mut send, &supports).await.map_err(broken(address))?;
+    let versions = SupportedVersions { oldest: supported.oldest.0, newest: supported.newest.0 };
+    wire::write_frame(&mut send, &versions).await.map_err(broken(address))?;
 
     // An older member can only be in a cluster with the default ranges and port.
     let greeting = if uses_old_protocol(&connection) {

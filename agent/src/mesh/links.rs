@@ -59,8 +59,8 @@ impl Links {
         table
             .active
             .get(&pair)
-            .filter(|used| used.connection.close_reason().is_none())
-            .map(|used| used.connection.clone())
+            .filter(|active| active.connection.close_reason().is_none())
+            .map(|active| active.connection.clone())
     }
 
     /// The pairs that have a connection.
@@ -84,9 +84,10 @@ impl Links {
         table.opened += 1;
         table.open.insert(connection.stable_id(), (pair.0, connection.clone()));
 
-        let (sender, surplus) = watch::channel(false);
-        let open = table.active.get(&pair).filter(|used| used.connection.close_reason().is_none());
-        if open.is_some_and(|used| keeps_old(used.dialler, now.saturating_sub(used.since), dialler)) {
+        let (sender, receiver) = watch::channel(false);
+        let current = table.active.get(&pair).filter(|active| active.connection.close_reason().is_none());
+        if current.is_some_and(|active| keeps_old(active.dialler, now.saturating_sub(active.since), dialler))
+        {
             sender.send_replace(true);
         } else {
             let new = Active { connection: connection.clone(), dialler, since: now, redundant: sender };
@@ -96,8 +97,8 @@ impl Links {
 
             // The peer may have restarted. The rarely used bulk connection would find out only by failing a request.
             let bulk = (pair.0, Class::Bulk);
-            let is_old = |used: &Active| {
-                now.saturating_sub(used.since) >= timing::SIMULTANEOUS_DIALS.as_millis() as u64
+            let is_old = |active: &Active| {
+                now.saturating_sub(active.since) >= timing::SIMULTANEOUS_DIALS.as_millis() as u64
             };
 
             if pair.1 == Class::Control && table.active.get(&bulk).is_some_and(is_old) {
@@ -106,7 +107,7 @@ impl Links {
             }
         }
 
-        Link { connection, redundant: surplus }
+        Link { connection, redundant: receiver }
     }
 
     /// The number of connections that are being read, and of those that were ever added.
@@ -125,21 +126,21 @@ impl Links {
     pub fn retire(&self, pair: Pair, connection: &Connection) {
         let mut table = self.table();
         let id = connection.stable_id();
-        if table.active.get(&pair).is_some_and(|used| used.connection.stable_id() == id) {
+        if table.active.get(&pair).is_some_and(|active| active.connection.stable_id() == id) {
             table.active.remove(&pair);
         }
     }
 
-    /// Closes every connection, including redundant ones, to nodes that are not `listed`.
-    pub fn close_non_members(&self, listed: impl Fn(NodeId) -> bool) {
+    /// Closes every connection, including redundant ones, to nodes that are not listed.
+    pub fn close_non_members(&self, is_listed: impl Fn(NodeId) -> bool) {
         let mut table = self.table();
-        for (_, connection) in table.open.values().filter(|(id, _)| !listed(*id)) {
+        for (_, connection) in table.open.values().filter(|(id, _)| !is_listed(*id)) {
             connection.close(1u32.into(), refusals::REMOVED);
         }
 
-        table.open.retain(|_, (id, _)| listed(*id));
-        table.active.retain(|(id, _), _| listed(*id));
-        table.dial_locks.retain(|(id, _), _| listed(*id));
+        table.open.retain(|_, (id, _)| is_listed(*id));
+        table.active.retain(|(id, _), _| is_listed(*id));
+        table.dial_locks.retain(|(id, _), _| is_listed(*id));
     }
 }
 

@@ -111,12 +111,13 @@ impl Packets {
 
     /// Decrypts a packet of this member. `None` if it is forged, damaged or a duplicate.
     pub fn open(&mut self, from: &Member, packet: &[u8]) -> Option<Vec<u8>> {
+        // Skips the marker and the sender's ID.
         let (nonce, body) = packet.get(MARKER.len() + size_of::<u64>()..)?.split_first_chunk()?;
         let peer = self.peer(from)?;
         let mut body = body.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
-        let plain = peer.receiving.open_in_place(nonce, Aad::empty(), &mut body).ok()?;
-        let (number, message) = plain.split_first_chunk()?;
+        let plaintext = peer.receiving.open_in_place(nonce, Aad::empty(), &mut body).ok()?;
+        let (number, message) = plaintext.split_first_chunk()?;
         peer.is_heard = true;
 
         peer.received.admit(u64::from_be_bytes(*number)).then(|| message.to_vec())

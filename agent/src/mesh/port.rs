@@ -111,11 +111,14 @@ fn as_raw(socket: &UdpSocket) -> std::os::fd::RawFd {
 fn program() -> [sock_filter; 8] {
     let instruction = |code: u32, jt: u8, jf: u8, k: u32| sock_filter { code: code as u16, jt, jf, k };
     [
+        // The top bit of the first byte marks a long header.
         instruction(BPF_LD | BPF_B | BPF_ABS, 0, 0, 0),
         instruction(BPF_JMP | BPF_JSET | BPF_K, 0, 2, 0x80),
+        // Load the first two bytes of the ID, at the offset for that header.
         instruction(BPF_LD | BPF_H | BPF_ABS, 0, 0, LONG_HEADER_ID_OFFSET),
         instruction(BPF_JMP, 0, 0, 1),
         instruction(BPF_LD | BPF_H | BPF_ABS, 0, 0, SHORT_HEADER_ID_OFFSET),
+        // The Raft socket has index 1, and the mesh socket index 0.
         instruction(BPF_JMP | BPF_JEQ | BPF_K, 0, 1, u32::from(u16::from_be_bytes(RAFT))),
         instruction(BPF_RET | BPF_K, 0, 0, 1),
         instruction(BPF_RET | BPF_K, 0, 0, 0),
@@ -161,7 +164,7 @@ mod tests {
     #[test]
     fn a_port_in_use_is_detected() {
         let (mesh, _raft) = bind_both("127.0.0.1:0".parse().unwrap()).unwrap();
-        let again = bind_both(mesh.local_addr().unwrap()).unwrap_err();
-        assert_eq!(again.kind(), io::ErrorKind::AddrInUse);
+        let error = bind_both(mesh.local_addr().unwrap()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
     }
 }

@@ -41,6 +41,7 @@ impl Refusals {
         }
 
         let mut state = self.0.lock();
+        // Keeps the time of the first refusal, and updates that of the latest.
         state.by_peer.entry(peer).or_insert((now, now)).1 = now;
 
         let duration_ms = now.saturating_sub(*state.since.get_or_insert(now));
@@ -69,11 +70,11 @@ impl Refusals {
         let is_persistent = |(first, latest): &(u64, u64)| {
             latest.saturating_sub(*first) >= timing::REFUSED.get().as_millis() as u64
         };
-        let refusing: Vec<&NodeId> =
+        let refusing_peers: Vec<&NodeId> =
             state.by_peer.iter().filter(|(_, times)| is_persistent(times)).map(|(peer, _)| peer).collect();
 
-        refusing.iter().any(|peer| is_unlisted || state.accepted.contains(peer))
-            || voters.iter().filter(|voter| refusing.contains(voter)).count() * 2 > voters.len()
+        refusing_peers.iter().any(|peer| is_unlisted || state.accepted.contains(peer))
+            || voters.iter().filter(|voter| refusing_peers.contains(voter)).count() * 2 > voters.len()
     }
 }
 

@@ -31,13 +31,14 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
     let mut endpoint = Endpoint::client(listen_address(0))?;
     roster.replace(identity.known.clone());
 
-    let unknown = UnknownNodes::new(&identity.ca_certificate).into();
-    let config = tls::client(&Credential::new(&identity)?, roster, unknown, Class::Control, identity.epoch)?;
+    let unknown_nodes = UnknownNodes::new(&identity.ca_certificate).into();
+    let config =
+        tls::client(&Credential::new(&identity)?, roster, unknown_nodes, Class::Control, identity.epoch)?;
     endpoint.set_default_client_config(config);
 
     let agent_down = watch::Sender::new(false);
-    let others = identity.known.iter().filter(|member| member.id != identity.member.id);
-    let responders = join_all(others.map(|member| serve(&endpoint, member.address, agent_down.subscribe())));
+    let peers = identity.known.iter().filter(|member| member.id != identity.member.id);
+    let responders = join_all(peers.map(|member| serve(&endpoint, member.address, agent_down.subscribe())));
     let poll_agent = async {
         while timeout(timing::RETRY_PAUSE, sigterm.recv()).await.is_err() {
             agent_down.send_replace(!is_bound(identity.member.address.port()));

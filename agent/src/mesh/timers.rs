@@ -74,12 +74,12 @@ impl Timers {
         let mut queue = self.lock();
         queue.armed = None;
 
-        let later = queue.waiting.split_off(&(now + 1, 0));
-        let due = std::mem::replace(&mut queue.waiting, later);
+        let pending_timers = queue.waiting.split_off(&(now + 1, 0));
+        let due_timers = std::mem::replace(&mut queue.waiting, pending_timers);
         self.arm(&mut queue);
         drop(queue);
 
-        for waker in due.into_values() {
+        for waker in due_timers.into_values() {
             waker.wake();
         }
     }
@@ -97,10 +97,10 @@ impl Timers {
         let first = queue.first();
         let outcome = match first {
             Some(tick) => {
-                let since = clock::monotonic().saturating_duration_since(self.0.started);
+                let elapsed = clock::monotonic().saturating_duration_since(self.0.started);
                 // Zero would turn the alarm off.
                 let remaining =
-                    Duration::from_millis(tick).saturating_sub(since).max(Duration::from_nanos(1));
+                    Duration::from_millis(tick).saturating_sub(elapsed).max(Duration::from_nanos(1));
                 let expiration = Expiration::OneShot(TimeSpec::from_duration(remaining));
                 self.0.alarm.set(expiration, TimerSetTimeFlags::empty())
             }
@@ -123,14 +123,14 @@ impl Timers {
     }
 
     fn tick(&self, at: Instant) -> Tick {
-        let since = at.saturating_duration_since(self.0.started).as_nanos();
-        Tick::try_from(since.div_ceil(1_000_000)).unwrap_or(Tick::MAX)
+        let elapsed = at.saturating_duration_since(self.0.started).as_nanos();
+        Tick::try_from(elapsed.div_ceil(1_000_000)).unwrap_or(Tick::MAX)
     }
 
     /// The latest tick that has elapsed.
     fn current_tick(&self) -> Tick {
-        let since = clock::monotonic().saturating_duration_since(self.0.started).as_millis();
-        Tick::try_from(since).unwrap_or(Tick::MAX)
+        let elapsed = clock::monotonic().saturating_duration_since(self.0.started).as_millis();
+        Tick::try_from(elapsed).unwrap_or(Tick::MAX)
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
@@ -178,8 +178,8 @@ impl Timer {
         queue.next_id += 1;
         queue.waiting.insert(key, context.waker().clone());
 
-        if let Some(earlier) = registration.replace(key) {
-            queue.waiting.remove(&earlier);
+        if let Some(old_key) = registration.replace(key) {
+            queue.waiting.remove(&old_key);
         }
         if queue.armed.is_none_or(|armed| *at < armed) {
             timers.arm(&mut queue);
@@ -311,13 +311,13 @@ mod tests {
             timer.set(started + SHORT);
             (&mut timer).await;
 
-            let again = clock::monotonic();
-            timer.set(again + LONG);
+            let restarted_at = clock::monotonic();
+            timer.set(restarted_at + LONG);
             assert!(poll_once(&mut timer).await.is_pending());
 
-            timer.set(again + LONG + SHORT);
+            timer.set(restarted_at + LONG + SHORT);
             (&mut timer).await;
-            assert!(clock::monotonic() - again >= LONG + SHORT);
+            assert!(clock::monotonic() - restarted_at >= LONG + SHORT);
         })
         .await;
     }

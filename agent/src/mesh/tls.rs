@@ -62,7 +62,7 @@ fn tls_error(error: impl std::fmt::Display) -> MeshError {
 pub fn server(
     credential: &Credential,
     roster: Roster,
-    unknown: Arc<UnknownNodes>,
+    unknown_nodes: Arc<UnknownNodes>,
     half: Half,
     epoch: u64,
 ) -> Result<quinn::ServerConfig, MeshError> {
@@ -71,7 +71,7 @@ pub fn server(
         .map_err(tls_error)?
         .with_client_cert_verifier(Arc::new(MemberVerifier {
             roster,
-            unknown,
+            unknown: unknown_nodes,
             members_only: half == Half::Raft,
         }))
         .with_cert_resolver(Arc::new(credential.clone()));
@@ -99,7 +99,7 @@ pub fn server(
 pub fn client(
     credential: &Credential,
     roster: Roster,
-    unknown: Arc<UnknownNodes>,
+    unknown_nodes: Arc<UnknownNodes>,
     class: Class,
     epoch: u64,
 ) -> Result<quinn::ClientConfig, MeshError> {
@@ -107,7 +107,11 @@ pub fn client(
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(tls_error)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(MemberVerifier { roster, unknown, members_only: true }))
+        .with_custom_certificate_verifier(Arc::new(MemberVerifier {
+            roster,
+            unknown: unknown_nodes,
+            members_only: true,
+        }))
         .with_client_cert_resolver(Arc::new(credential.clone()));
 
     let protocol = match class {

@@ -41,8 +41,8 @@ impl MeshSocket {
         let state = UdpSocketState::new((&socket).into())?;
         // With UDP_GRO, packets for the two halves could be coalesced and delivered to the half that the first is for.
         setsockopt(&socket, sockopt::UdpGroSegment, &false)?;
-        let packets = sys::watch(socket.as_fd().try_clone_to_owned()?, Interest::READABLE)?;
-        Ok(MeshSocket { socket, readable: packets, state, is_full: AtomicBool::new(false), diverted })
+        let readable = sys::watch(socket.as_fd().try_clone_to_owned()?, Interest::READABLE)?;
+        Ok(MeshSocket { socket, readable, state, is_full: AtomicBool::new(false), diverted })
     }
 }
 
@@ -74,6 +74,7 @@ impl AsyncUdpSocket for MeshSocket {
                     ready.clear_ready();
                 }
 
+                // Diverts the packets that are not QUIC. A length of zero hides them from quinn.
                 let count = *received.as_ref().unwrap_or(&0);
                 for (buffer, meta) in buffers.iter().zip(meta.iter_mut()).take(count) {
                     if let Some(packet) = buffer.get(..meta.len).filter(|packet| packet.starts_with(&MARKER))
@@ -168,8 +169,8 @@ mod tests {
         assert_eq!((&bytes[..count], from), (&b"packet"[..], ours.local_addr().unwrap()));
 
         peer.send_to(b"answer", from).unwrap();
-        let mut meta = [RecvMeta::default()];
 
+        let mut meta = [RecvMeta::default()];
         let mut storage = vec![0; 2048];
         let received = std::future::poll_fn(|context| {
             let mut buffers = [IoSliceMut::new(&mut storage)];

@@ -87,12 +87,12 @@ mod tests {
             let request = pki::signing_request(&pki::new_key().unwrap()).unwrap();
             authority.sign_member(&request, name, &[], issued, Duration::from_secs(60)).unwrap()
         };
-        let own = Authority::create("test").unwrap();
-        let foreign = Authority::create("test").unwrap();
-        let user = own.sign_client("system:node:user", &[], issued).unwrap().certificate.clone();
+        let own_ca = Authority::create("test").unwrap();
+        let foreign_ca = Authority::create("test").unwrap();
+        let user = own_ca.sign_client("system:node:user", &[], issued).unwrap().certificate.clone();
 
-        let unknown = UnknownNodes::new(&own.certificate);
-        for certificate in [node(&own, "host4"), node(&foreign, "host5"), user] {
+        let unknown = UnknownNodes::new(&own_ca.certificate);
+        for certificate in [node(&own_ca, "host4"), node(&foreign_ca, "host5"), user] {
             unknown.record(&pki::certificate_der(&certificate).unwrap(), 0);
         }
 

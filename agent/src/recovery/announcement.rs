@@ -30,18 +30,18 @@ pub async fn announce(cluster: &Cluster) {
     }
 
     let epoch = cluster.identity.epoch;
-    let mut confirmed = BTreeSet::from([cluster.me()]);
+    let mut confirmed_nodes = BTreeSet::from([cluster.me()]);
     loop {
         let members = in_view(&cluster.store.view());
-        let text = serde_json::to_string(&members).unwrap_or_default();
-        let waiting: Vec<NodeId> =
-            members.iter().map(Member::node_id).filter(|id| !confirmed.contains(id)).collect();
-        for id in waiting {
-            let request = Request::NewEpoch { epoch, members: text.clone() };
+        let members_json = serde_json::to_string(&members).unwrap_or_default();
+        let unconfirmed_nodes: Vec<NodeId> =
+            members.iter().map(Member::node_id).filter(|id| !confirmed_nodes.contains(id)).collect();
+        for id in unconfirmed_nodes {
+            let request = Request::NewEpoch { epoch, members: members_json.clone() };
             if let Ok(Response::InEpoch(their_epoch)) = cluster.mesh.request(id, request).await
                 && their_epoch >= epoch
             {
-                confirmed.insert(id);
+                confirmed_nodes.insert(id);
             }
         }
 
@@ -97,9 +97,9 @@ pub async fn on_announcement(recovery: &Arc<Recovery>, from: NodeId, epoch: u64,
 /// Saves the order to join an announced epoch, unless this node must stay. Returns whether it did.
 async fn prepare_to_follow(recovery: &Recovery, from: NodeId, epoch: u64, members: Vec<Member>) -> bool {
     // Checked concurrently, because the new epoch soon declares a missing node dead.
-    let (leader, decision) =
+    let (confirmed_view, decision) =
         tokio::join!(recovery.cluster.store.linearizable(), check_epoch_is_over(recovery, from));
-    if leader.is_some() {
+    if confirmed_view.is_some() {
         warn!(epoch = number(epoch), "rejected a newer cluster epoch because the current one has a leader");
         return false;
     }

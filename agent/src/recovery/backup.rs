@@ -100,10 +100,10 @@ pub async fn run(cluster: Arc<Cluster>) {
 
         // A linearizable read, so that a node that was off for days does not save stale state under today's
         // date. Without a quorum, nothing has changed.
-        let newest = cluster.store.linearizable();
-        let failed = is_responsible
-            && !backups.create_if_due(schedule, cluster.identity.cluster_id(), newest, now).await;
-        let pause = match (initialized, failed) {
+        let linearizable_view = cluster.store.linearizable();
+        let has_failed = is_responsible
+            && !backups.create_if_due(schedule, cluster.identity.cluster_id(), linearizable_view, now).await;
+        let pause = match (initialized, has_failed) {
             (false, _) => Duration::from_secs(1),
             (true, false) => CHECK_INTERVAL,
             (true, true) => RETRY_DELAY,
@@ -151,33 +151,33 @@ impl BackupDirectory {
         &self,
         schedule: Schedule,
         id: raft_store::ClusterId,
-        newest: impl Future<Output = Option<View>>,
+        linearizable_view: impl Future<Output = Option<View>>,
         now: i64,
     ) -> bool {
         if schedule.every_s == 0 || !is_due(&self.list(), schedule, now) {
             return true;
         }
 
-        let Some(view) = newest.await else {
+        let Some(view) = linearizable_view.await else {
             warn!(
                 "the scheduled snapshot is postponed: this node's state may be outdated, because there is no quorum or it is still catching up"
             );
             return false;
         };
 
-        let created = self.add(id, view, now).await;
-        match &created {
+        let result = self.add(id, view, now).await;
+        match &result {
             Ok(path) => info!(path = %path.display(), "snapshot saved"),
             Err(error) => warn!(%error, "cannot save the scheduled snapshot"),
         }
 
-        for old in surplus(self.list(), schedule.keep, now) {
-            if let Err(error) = std::fs::remove_file(self.path(old)) {
+        for created_at in surplus(self.list(), schedule.keep, now) {
+            if let Err(error) = std::fs::remove_file(self.path(created_at)) {
                 debug!(%error, "cannot remove an old snapshot");
             }
         }
 
-        created.is_ok()
+        result.is_ok()
     }
 
     /// Removes the partial files left by a crash.

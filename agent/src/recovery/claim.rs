@@ -111,15 +111,15 @@ mod tests {
         fs::create_dir_all(data.join("member")).unwrap();
 
         let load = |name: &str, epoch: u64| RecoveryClaim::load(&data, name, epoch);
-        let of = |name: &str, epoch: u64| Claimant { name: name.into(), epoch: epoch << 32 };
+        let claimant = |name: &str, epoch: u64| Claimant { name: name.into(), epoch: epoch << 32 };
         let claim = load("c", 0);
-        claim.take(&of("a", 1), &[]).unwrap();
-        assert!(matches!(claim.take(&of("b", 1), &[]), Err(AlreadyClaimed(name)) if name == "a"));
+        claim.take(&claimant("a", 1), &[]).unwrap();
+        assert!(matches!(claim.take(&claimant("b", 1), &[]), Err(AlreadyClaimed(name)) if name == "a"));
 
         let claim = load("c", 0);
-        assert_eq!(claim.claimant(), Some(of("a", 1)));
+        assert_eq!(claim.claimant(), Some(claimant("a", 1)));
 
-        claim.take(&of("b", 1), &[1 << 32]).unwrap();
+        claim.take(&claimant("b", 1), &[1 << 32]).unwrap();
         assert_eq!(load("b", 0).claimant(), None, "the claimant has restarted, so its attempt is over");
         assert_eq!(load("c", 1 << 32).claimant(), None, "the claimed epoch has started");
 

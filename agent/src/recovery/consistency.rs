@@ -31,21 +31,21 @@ pub async fn run(cluster: &Cluster) {
 
 /// The checksums of all members that respond.
 async fn gather(cluster: &Cluster) -> BTreeMap<NodeId, Marks> {
-    let others = cluster.roster.all().into_iter().map(|member| member.node_id());
-    let mut all = BTreeMap::new();
-    for id in others.filter(|id| *id != cluster.me()) {
+    let member_ids = cluster.roster.all().into_iter().map(|member| member.node_id());
+    let mut checksums = BTreeMap::new();
+    for id in member_ids.filter(|id| *id != cluster.me()) {
         if let Ok(Response::Checksums(bytes)) = cluster.mesh.request(id, Request::Checksums).await
             && let Ok(marks) = wire::decode::<Marks>(&bytes)
         {
-            all.insert(id, marks);
+            checksums.insert(id, marks);
         }
     }
 
     if let Some(status) = cluster.store.status().await {
-        all.insert(cluster.me(), status.marks);
+        checksums.insert(cluster.me(), status.marks);
     }
 
-    all
+    checksums
 }
 
 /// This node's checksums, for the leader.

@@ -109,7 +109,6 @@ pub fn execute(data: &Path, identity: &mut Identity) -> Result<(), OrderError> {
 
             // Removed first, to free space on a full disk.
             let _ = std::fs::remove_dir_all(stores.next());
-
             let failure = format!("{}: {cause}", api::duration::rfc3339(clock::wall()));
             if let Err(error) = identity::write_durably(&failed_path(data), failure.as_bytes()) {
                 error!(%error, "cannot save the failure: 'skein cluster recover' will not report it");
@@ -167,10 +166,10 @@ fn build_next_store(
     let next = stores.next();
     remove(&next)?;
 
-    let old = Rescued::read(&mut FileDisk::open(&stores.log())?, &config(identity, identity.epoch))?;
-    let changes = changes(&old.view(), identity, order, lost);
+    let old_store = Rescued::read(&mut FileDisk::open(&stores.log())?, &config(identity, identity.epoch))?;
+    let changes = changes(&old_store.view(), identity, order, lost);
     identity::create_private_directory(&next)?;
-    old.bootstrap_new_epoch(FileDisk::open(&next)?, config(identity, epoch), &changes)?;
+    old_store.bootstrap_new_epoch(FileDisk::open(&next)?, config(identity, epoch), &changes)?;
 
     Ok(())
 }
@@ -205,8 +204,8 @@ fn changes(view: &View, identity: &Identity, order: &Order, lost: &[String]) -> 
 }
 
 fn remove(path: &Path) -> Result<(), OrderError> {
-    let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
-    match removed {
+    let result = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
+    match result {
         Err(cause) if cause.kind() != std::io::ErrorKind::NotFound => {
             Err(OrderError::File { path: path.into(), cause })
         }

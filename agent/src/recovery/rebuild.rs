@@ -77,9 +77,8 @@ pub fn marked_untrusted(stores: &Stores) -> Option<String> {
 /// Rejoins the cluster under a new key, and moves the old store aside.
 pub async fn rebuild(config: &Config, identity: &Identity, why: &str) -> Result<Identity, RebuildError> {
     let me = &identity.member;
-    let others: Vec<Member> =
-        identity.known.iter().filter(|member| member.name != me.name).cloned().collect();
-    if others.is_empty() {
+    let peers: Vec<Member> = identity.known.iter().filter(|member| member.name != me.name).cloned().collect();
+    if peers.is_empty() {
         return Err(RebuildError::NoPeers);
     }
 
@@ -89,16 +88,16 @@ pub async fn rebuild(config: &Config, identity: &Identity, why: &str) -> Result<
 
     let directory_id = stores.directory_id();
     let is_same_store = || stores.directory_id() == directory_id;
-    let new_identity = match requester::request_rejoin(identity, &key, &others, why, is_same_store).await {
+    let new_identity = match requester::request_rejoin(identity, &key, &peers, why, is_same_store).await {
         Err(RebuildError::Duplicate(locations)) => {
             duplicate_members::stop_as_duplicate(&config.data, &me.name, &locations)
         }
         answer => answer?,
     };
 
-    let next = config.data.join(NEXT_IDENTITY);
-    let _ = fs::remove_dir_all(&next);
-    new_identity.save_in(&next)?;
+    let next_directory = config.data.join(NEXT_IDENTITY);
+    let _ = fs::remove_dir_all(&next_directory);
+    new_identity.save_in(&next_directory)?;
 
     // The mark is moved aside with the store.
     mark_untrusted(&stores, why);
@@ -123,40 +122,40 @@ fn new_key(data: &Path) -> Result<String, RebuildError> {
 /// Replaces the identity with the prepared one, if there is one, and moves the old store aside. Safe to
 /// repeat after a power failure at any point.
 pub fn finish(data: &Path) -> Result<(), RebuildError> {
-    let next = data.join(NEXT_IDENTITY);
-    let member = data.join("member");
+    let next_directory = data.join(NEXT_IDENTITY);
+    let member_directory = data.join("member");
 
-    if !next.join(identity::RECORD).exists() {
-        let _ = fs::remove_dir_all(&next);
+    if !next_directory.join(identity::RECORD).exists() {
+        let _ = fs::remove_dir_all(&next_directory);
         return Ok(());
     }
 
-    let aside = format!("set-aside-{}", clock::wall().as_second());
-    if let Some(kept) = Stores::in_data_dir(data).move_aside(&aside)? {
+    let aside_name = format!("set-aside-{}", clock::wall().as_second());
+    if let Some(kept) = Stores::in_data_dir(data).move_aside(&aside_name)? {
         info!(kept = %kept.display(), "moved the old store aside");
     }
 
     for name in [identity::STORE_SEEN, identity::MEMBERS, NEW_KEY_FILE] {
-        let _ = fs::remove_file(member.join(name));
+        let _ = fs::remove_file(member_directory.join(name));
     }
 
     // The record is written last. Until then, the next start repeats these steps.
     for name in identity::CREDENTIAL_FILES.into_iter().chain([identity::RECORD]) {
-        if let Ok(bytes) = fs::read(next.join(name)) {
-            identity::write_durably(&member.join(name), &bytes)?;
+        if let Ok(bytes) = fs::read(next_directory.join(name)) {
+            identity::write_durably(&member_directory.join(name), &bytes)?;
         }
     }
 
-    fs::remove_file(next.join(identity::RECORD))
-        .map_err(|cause| IdentityError::File { path: next.clone(), cause })?;
+    fs::remove_file(next_directory.join(identity::RECORD))
+        .map_err(|cause| IdentityError::File { path: next_directory.clone(), cause })?;
 
     // Without this sync, a power failure could restore the record, and the new store would be moved aside
     // after it has voted.
-    fs::File::open(&next)
+    fs::File::open(&next_directory)
         .and_then(|directory| directory.sync_all())
-        .map_err(|cause| IdentityError::File { path: next.clone(), cause })?;
+        .map_err(|cause| IdentityError::File { path: next_directory.clone(), cause })?;
 
-    let _ = fs::remove_dir_all(&next);
+    let _ = fs::remove_dir_all(&next_directory);
     Ok(())
 }
 

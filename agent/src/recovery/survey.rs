@@ -80,10 +80,10 @@ fn recoveries(view: &View) -> Vec<RecoveryRecord> {
 
 /// The voters' names, in two sets during a membership change. A voter that is no longer a member is named by its ID.
 pub fn voters(view: &View) -> Vec<Vec<String>> {
-    let listed = in_view(view);
+    let records = in_view(view);
     let name = |id: &NodeId| {
-        let found = listed.iter().find(|member| member.node_id() == *id);
-        found.map_or_else(|| id.to_string(), |member| member.name.clone())
+        let record = records.iter().find(|member| member.node_id() == *id);
+        record.map_or_else(|| id.to_string(), |member| member.name.clone())
     };
     let raft = view.members();
     let sets = [&raft.voters, &raft.voters_outgoing].into_iter().filter(|set| !set.is_empty());
@@ -129,11 +129,11 @@ pub enum SurveyError {
 pub async fn survey(recovery: &Recovery, lost: &[String]) -> Result<Verdict, SurveyError> {
     let cluster = &recovery.cluster;
     let view = cluster.store.view();
-    let listed = in_view(&view);
-    let members: Vec<String> = listed.iter().map(|member| member.name.clone()).collect();
+    let records = in_view(&view);
+    let members: Vec<String> = records.iter().map(|member| member.name.clone()).collect();
 
-    let others = listed.iter().map(|member| member.node_id()).filter(|id| *id != cluster.me());
-    let requests: Vec<_> = others
+    let peer_ids = records.iter().map(|member| member.node_id()).filter(|id| *id != cluster.me());
+    let requests: Vec<_> = peer_ids
         .map(|id| {
             let mesh = cluster.mesh.clone();
             clock::spawn(async move { mesh.request(id, Request::Survey).await })

@@ -90,45 +90,45 @@ async fn replace(
     let mut attempts = Attempts::default();
     while attempts.next().await.is_some() {
         let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
-        let mut listed = in_view(&view);
+        let mut members = in_view(&view);
         let index =
-            listed.iter().position(|member| member.node_id() == from).ok_or(ReplaceError::NotListed)?;
+            members.iter().position(|member| member.node_id() == from).ok_or(ReplaceError::NotListed)?;
 
-        let old = listed[index].clone();
-        if view.get(duplicate_members::key(&old.name).as_bytes()).is_some() {
-            return Err(ReplaceError::Duplicate(old.name));
+        let old_member = members[index].clone();
+        if view.get(duplicate_members::key(&old_member.name).as_bytes()).is_some() {
+            return Err(ReplaceError::Duplicate(old_member.name));
         }
 
-        let (certificate, new) = with_new_key(keyring, &old, &rejoin.signing_request)?;
-        if listed.iter().any(|other| other.id == new.id && other.name != new.name) {
+        let (certificate, new_member) = with_new_key(keyring, &old_member, &rejoin.signing_request)?;
+        if members.iter().any(|other| other.id == new_member.id && other.name != new_member.name) {
             return Err(ReplaceError::Taken);
         }
 
-        listed[index] = new.clone();
+        members[index] = new_member.clone();
 
-        let answer = JoinResponse::Welcome {
+        let welcome = JoinResponse::Welcome {
             cluster: cluster.identity.cluster.clone(),
             epoch: cluster.identity.epoch,
             certificate,
             ca_certificate: cluster.identity.ca_certificate.clone(),
             ca_key: None,
-            member: serde_json::to_string(&new).unwrap_or_default(),
-            members: serde_json::to_string(&listed).unwrap_or_default(),
+            member: serde_json::to_string(&new_member).unwrap_or_default(),
+            members: serde_json::to_string(&members).unwrap_or_default(),
         };
 
         // A retry after a lost response.
-        if new.key == old.key {
-            return Ok(answer);
+        if new_member.key == old_member.key {
+            return Ok(welcome);
         }
 
-        let key = roster::key(&old.name);
+        let key = roster::key(&old_member.name);
         let revision = view.get(key.as_bytes()).map_or(0, |entry| entry.mod_revision().0);
-        let record = serde_json::to_vec(&new).unwrap_or_default();
+        let record = serde_json::to_vec(&new_member).unwrap_or_default();
         let plan = TransactionBuilder::new().expect_revision(&key, revision).put(&key, record);
         match cluster.store.transact(plan.build(), Some(epoch)).await {
             Ok(_) => {
-                audit(cluster, &old, &new, &rejoin.why).await;
-                return Ok(answer);
+                audit(cluster, &old_member, &new_member, &rejoin.why).await;
+                return Ok(welcome);
             }
             Err(TransactError::CompareFailed { .. }) => {}
             Err(error) => return Err(error.into()),

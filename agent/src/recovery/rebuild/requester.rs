@@ -69,28 +69,29 @@ fn next(waited_ms: u64, replies: &[Reply]) -> Next {
 pub(super) async fn request_rejoin(
     identity: &Identity,
     key: &str,
-    others: &[Member],
+    peers: &[Member],
     why: &str,
     is_same_store: impl Fn() -> bool,
 ) -> Result<Identity, RebuildError> {
     let request = Request::Replace {
         signing_request: pki::signing_request(key)?,
         life: clock::random_u64(),
-        place: crate::members::duplicate_members::location(others),
+        place: crate::members::duplicate_members::location(peers),
         why: why.to_owned(),
     };
 
-    let mut keys = [identity.clone(), with_new_key(identity, key)?];
+    // The first of these is the one to authenticate with.
+    let mut identities = [identity.clone(), with_new_key(identity, key)?];
     let mut last_progress = clock::millis();
     loop {
-        let mesh = start_mesh(&keys[0], others).await?;
+        let mesh = start_mesh(&identities[0], peers).await?;
         loop {
             if !is_same_store() {
                 mesh.shutdown().await;
                 return Err(RebuildError::Mounted);
             }
 
-            let replies = request_from_all(&mesh, others, &request).await;
+            let replies = request_from_all(&mesh, peers, &request).await;
             if replies.contains(&Reply::NotYet) {
                 last_progress = clock::millis();
             }
@@ -107,7 +108,7 @@ pub(super) async fn request_rejoin(
         }
 
         mesh.shutdown().await;
-        keys.swap(0, 1);
+        identities.swap(0, 1);
     }
 }
 
@@ -151,17 +152,17 @@ fn with_new_key(identity: &Identity, key: &str) -> Result<Identity, RebuildError
 }
 
 /// Starts a temporary mesh for the request. The previous mesh may still be releasing the port.
-async fn start_mesh(identity: &Identity, others: &[Member]) -> Result<Mesh, RebuildError> {
+async fn start_mesh(identity: &Identity, peers: &[Member]) -> Result<Mesh, RebuildError> {
     let credential = Credential::new(identity)?;
     let roster = Roster::default();
-    roster.replace(others.iter().chain([&identity.member]).cloned().collect());
+    roster.replace(peers.iter().chain([&identity.member]).cloned().collect());
 
-    let tries = 100;
-    for attempt in 0..=tries {
+    let max_retries = 100;
+    for attempt in 0..=max_retries {
         // Incoming messages are dropped. The mesh answers pings itself.
         let (incoming, _) = mpsc::channel(1);
         match Mesh::start(identity, &credential, roster.clone(), incoming) {
-            Err(MeshError::Listen { .. }) if attempt < tries => {
+            Err(MeshError::Listen { .. }) if attempt < max_retries => {
                 tokio::time::sleep(timing::RETRY_PAUSE).await;
             }
             opened => return Ok(opened?),
@@ -172,9 +173,9 @@ async fn start_mesh(identity: &Identity, others: &[Member]) -> Result<Mesh, Rebu
 }
 
 #[expect(clippy::disallowed_methods, reason = "driver: all tasks are awaited here")]
-async fn request_from_all(mesh: &Mesh, others: &[Member], request: &Request) -> Vec<Reply> {
+async fn request_from_all(mesh: &Mesh, peers: &[Member], request: &Request) -> Vec<Reply> {
     let mut tasks = tokio::task::JoinSet::new();
-    for other in others {
+    for other in peers {
         let mesh = mesh.clone();
         let to = other.node_id();
         let request = request.clone();

@@ -65,26 +65,26 @@ decoders! {
 fn check<T: wire::Fuzzed>(bytes: &[u8]) -> Result<bool, String> {
     let Ok(message) = wire::decode::<T>(bytes) else { return Ok(false) };
     match wire::decode::<T>(&wire::encode(&message)) {
-        Ok(again) if again == message => Ok(true),
+        Ok(decoded) if decoded == message => Ok(true),
         _ => Err("a message changed in an encode and decode round trip".into()),
     }
 }
 
 fn datagrams() -> Vec<Vec<u8>> {
-    let all =
+    let samples =
         [Datagram::Gossip(vec![7; 40]), Datagram::Ping(1 << 40), Datagram::Pong(3), Datagram::DiskFull(true)];
-    all.iter().map(wire::encode).collect()
+    samples.iter().map(wire::encode).collect()
 }
 
 fn volume_copies() -> Vec<Vec<u8>> {
-    let all = [
+    let samples = [
         Message::Hashes(vec![0, 1 << 100]),
         Message::File { name: b"a".into(), size: 1 << 33, is_delta: true },
         Message::Special { name: b"b".into(), target: b"a".into(), device: 0, meta: Meta::default() },
         Message::Link { name: b"c".into(), first: b"d\0a".into() },
     ];
 
-    all.iter().map(wire::encode).collect()
+    samples.iter().map(wire::encode).collect()
 }
 
 fn requests() -> Vec<Vec<u8>> {
@@ -98,7 +98,7 @@ fn requests() -> Vec<Vec<u8>> {
         limit_bytes: None,
     };
 
-    let all = [
+    let samples = [
         Request::Propose(vec![1; 30]),
         Request::Exchange(vec![2; 30]),
         Request::Probe { node: 77 },
@@ -135,11 +135,11 @@ fn requests() -> Vec<Vec<u8>> {
         Request::Incarnation { number: 1 << 50, place: "host2 (10.0.0.2)".into() },
     ];
 
-    all.iter().map(wire::encode).collect()
+    samples.iter().map(wire::encode).collect()
 }
 
 fn responses() -> Vec<Vec<u8>> {
-    let all = [
+    let samples = [
         Response::Done,
         Response::Outcome(vec![0; 9]),
         Response::Exchanged(vec![3; 20]),
@@ -158,11 +158,11 @@ fn responses() -> Vec<Vec<u8>> {
         Response::PullProgress(b"[]".to_vec()),
     ];
 
-    all.iter().map(wire::encode).collect()
+    samples.iter().map(wire::encode).collect()
 }
 
 fn exec_frames() -> Vec<Vec<u8>> {
-    let all = [
+    let samples = [
         ExecFrame::Stdin(vec![1; 20]),
         ExecFrame::StdinEnd,
         ExecFrame::Stat(Some(FileStat {
@@ -176,7 +176,7 @@ fn exec_frames() -> Vec<Vec<u8>> {
         ExecFrame::Resize { width: 80, height: 24 },
     ];
 
-    all.iter().map(wire::encode).collect()
+    samples.iter().map(wire::encode).collect()
 }
 
 fn join_requests() -> Vec<Vec<u8>> {
@@ -252,7 +252,7 @@ fn check_token(bytes: &[u8]) -> Result<bool, String> {
     let Ok(token) = Token::parse(&text) else { return Ok(false) };
 
     match Token::parse(&token.to_string()) {
-        Ok(again) if again == token => Ok(true),
+        Ok(reparsed) if reparsed == token => Ok(true),
         other => Err(format!("the token {token} reads as {other:?}")),
     }
 }
@@ -289,12 +289,12 @@ fn transaction() -> Transaction {
 fn commands() -> Vec<Vec<u8>> {
     let session = SessionId(5);
     let transact = Command::Transact { session, sequence: 2, epoch: None, transaction: transaction() };
-    let all = [Command::OpenSession { session }, transact, Command::CloseSession { session }];
-    all.iter().map(wire::encode).collect()
+    let samples = [Command::OpenSession { session }, transact, Command::CloseSession { session }];
+    samples.iter().map(wire::encode).collect()
 }
 
 fn outcomes() -> Vec<Vec<u8>> {
-    let all = [
+    let samples = [
         Outcome::Applied { revision: Revision(300), changed: true },
         Outcome::CompareFailed { index: 1, key: Key::from("stream/a"), actual: Some(Revision(4)) },
         Outcome::NotLeader { leader: Some(NodeId(2)) },
@@ -302,17 +302,17 @@ fn outcomes() -> Vec<Vec<u8>> {
         Outcome::Refused(Refusal::Busy),
     ];
 
-    all.iter().map(wire::encode).collect()
+    samples.iter().map(wire::encode).collect()
 }
 
 fn forwarded() -> Vec<Vec<u8>> {
-    let all = commands().into_iter().map(|command| Forwarded { id: 70_000, command });
-    all.map(|forwarded| wire::encode(&forwarded)).collect()
+    let samples = commands().into_iter().map(|command| Forwarded { id: 70_000, command });
+    samples.map(|forwarded| wire::encode(&forwarded)).collect()
 }
 
 fn forward_outcomes() -> Vec<Vec<u8>> {
-    let all = outcomes().into_iter().map(|outcome| ForwardOutcome { id: 70_000, outcome });
-    all.map(|settled| wire::encode(&settled)).collect()
+    let samples = outcomes().into_iter().map(|outcome| ForwardOutcome { id: 70_000, outcome });
+    samples.map(|settled| wire::encode(&settled)).collect()
 }
 
 fn marks() -> Vec<Vec<u8>> {
@@ -330,7 +330,7 @@ fn sample_requests() -> Vec<StoreRequest> {
         range,
     ];
 
-    operations.into_iter().map(|ask| StoreRequest { id: 70_000, operation: ask }).collect()
+    operations.into_iter().map(|operation| StoreRequest { id: 70_000, operation }).collect()
 }
 
 fn stream_requests() -> Vec<Vec<u8>> {
@@ -356,36 +356,36 @@ fn replies() -> Vec<Vec<u8>> {
 
 fn frames() -> Vec<Vec<u8>> {
     let mut bytes = Vec::new();
-    for question in &sample_requests() {
-        protocol::put_frame(question, &mut bytes);
+    for request in &sample_requests() {
+        protocol::put_frame(request, &mut bytes);
     }
     vec![bytes]
 }
 
 /// Decodes the complete frames, as the server does. They must survive a round trip.
 fn check_frame(bytes: &[u8]) -> Result<bool, String> {
-    let take = |bytes: &[u8]| {
-        let mut used = 0;
-        let mut questions = Vec::new();
-        while let Ok(Some((question, length))) = protocol::take_frame::<StoreRequest>(&bytes[used..]) {
-            used += length;
-            questions.push(question);
+    let decode_frames = |bytes: &[u8]| {
+        let mut offset = 0;
+        let mut requests = Vec::new();
+        while let Ok(Some((request, length))) = protocol::take_frame::<StoreRequest>(&bytes[offset..]) {
+            offset += length;
+            requests.push(request);
         }
 
-        questions
+        requests
     };
 
-    let questions = take(bytes);
-    let mut again = Vec::new();
-    for question in &questions {
-        protocol::put_frame(question, &mut again);
+    let requests = decode_frames(bytes);
+    let mut reencoded = Vec::new();
+    for request in &requests {
+        protocol::put_frame(request, &mut reencoded);
     }
 
-    if take(&again) != questions {
+    if decode_frames(&reencoded) != requests {
         return Err("requests changed in an encode and decode round trip".into());
     }
 
-    Ok(!questions.is_empty())
+    Ok(!requests.is_empty())
 }
 
 /// Member `id` of a small cluster, and its first packets.
@@ -403,7 +403,7 @@ fn packets(effects: Vec<Effect>) -> Vec<Vec<u8>> {
 /// Three members, and the packets that they exchange until they know each other.
 fn gossip() -> (Vec<Membership>, Vec<Vec<u8>>) {
     let (mut cores, mut sent): (Vec<Membership>, Vec<_>) = (1..=3).map(gossip_member).unzip();
-    let mut all = Vec::new();
+    let mut all_packets = Vec::new();
     for _ in 0..3 {
         let received: Vec<Vec<u8>> = sent.drain(..).flatten().collect();
         for core in &mut cores {
@@ -412,14 +412,14 @@ fn gossip() -> (Vec<Membership>, Vec<Vec<u8>>) {
             sent.push(replies.collect());
         }
 
-        all.extend(received);
+        all_packets.extend(received);
     }
 
-    all.sort();
-    all.dedup();
-    all.truncate(40);
+    all_packets.sort();
+    all_packets.dedup();
+    all_packets.truncate(40);
 
-    (cores, all)
+    (cores, all_packets)
 }
 
 fn gossip_packets() -> Vec<Vec<u8>> {

@@ -28,7 +28,7 @@ pub fn start(
     roster: Roster,
 ) -> (mpsc::UnboundedSender<GossipRequest>, watch::Receiver<BTreeSet<NodeId>>) {
     let (requests, mut receiver) = mpsc::unbounded_channel();
-    let (suspects, suspected) = watch::channel(BTreeSet::new());
+    let (suspects, suspects_receiver) = watch::channel(BTreeSet::new());
     let feedback = requests.clone();
     let incoming = requests.clone();
     mesh.set_gossip_sink(Box::new(move |_, bytes| {
@@ -38,8 +38,8 @@ pub fn start(
     let thread = mesh.clone();
     // On the thread that handles its packets, probes are not delayed and an idle agent wakes no other thread.
     thread.spawn(async move {
-        let mut exchange = mesh.timers().after(Duration::ZERO);
-        let mut members = mesh.timers().after(Duration::ZERO);
+        let mut exchange_timer = mesh.timers().after(Duration::ZERO);
+        let mut members_timer = mesh.timers().after(Duration::ZERO);
         loop {
             let input = tokio::select! {
                 request = receiver.recv() => match request {
@@ -50,12 +50,12 @@ pub fn start(
                     }
                     None => return,
                 },
-                () = &mut members => {
-                    members.set_after(timing::GOSSIP_MEMBERS);
+                () = &mut members_timer => {
+                    members_timer.set_after(timing::GOSSIP_MEMBERS);
                     Input::Members(roster.all().iter().map(|member| member.id).collect())
                 }
-                () = &mut exchange => {
-                    exchange.set_after(timing::GOSSIP_EXCHANGE);
+                () = &mut exchange_timer => {
+                    exchange_timer.set_after(timing::GOSSIP_EXCHANGE);
                     exchange_state(&core, &mesh, &roster, &feedback);
                     continue;
                 }
@@ -79,7 +79,7 @@ pub fn start(
         }
     });
 
-    (requests, suspected)
+    (requests, suspects_receiver)
 }
 
 fn wake(
@@ -100,13 +100,13 @@ fn exchange_state(
     roster: &Roster,
     feedback: &mpsc::UnboundedSender<GossipRequest>,
 ) {
-    let others: Vec<NodeId> =
+    let peers: Vec<NodeId> =
         roster.all().iter().map(|member| member.node_id()).filter(|id| *id != mesh.me()).collect();
-    if others.is_empty() {
+    if peers.is_empty() {
         return;
     }
 
-    let to = others[(crate::clock::random_u64() % others.len() as u64) as usize];
+    let to = peers[(crate::clock::random_u64() % peers.len() as u64) as usize];
     let mesh = mesh.clone();
     let feedback = feedback.clone();
     let state = core.state();

@@ -35,7 +35,7 @@ async fn retry_until_answered(keyring: &KeyAccess, request: &Request) -> Respons
             Some(leader) if leader == cluster.me() => handle(keyring, cluster.me(), request.clone()).await,
             Some(leader) => tokio::select! {
                 response = cluster.mesh.request_bulk(leader, request.clone()) => response.unwrap_or(Response::NotLeader),
-                _ = leadership.wait_for(|now| now.leader != Some(leader)) => Response::NotLeader,
+                _ = leadership.wait_for(|current| current.leader != Some(leader)) => Response::NotLeader,
             },
             None => Response::NotLeader,
         };

@@ -73,6 +73,7 @@ pub fn start(
         runtime.spawn(async move {
             if let Err(why) = timer_loop.await {
                 error!(%why, "cannot poll this thread's timers; the agent is exiting");
+                // 70 is EX_SOFTWARE.
                 std::process::exit(70);
             }
         });

@@ -51,12 +51,12 @@ pub fn between(before: Option<&Object>, after: Option<&Object>, time: Timestamp)
         return events(after, actions_between(before, after)).collect();
     }
 
-    let removed = before.into_iter().flat_map(|pod| {
-        let died = is_running(pod).then(|| detailed("die", "exitCode", KILLED));
-        events(pod, died.into_iter().chain([plain("destroy")]).collect())
+    let removal_events = before.into_iter().flat_map(|pod| {
+        let die_action = is_running(pod).then(|| detailed("die", "exitCode", KILLED));
+        events(pod, die_action.into_iter().chain([plain("destroy")]).collect())
     });
 
-    removed.chain(after.map(|pod| event(pod, plain("create"), time))).collect()
+    removal_events.chain(after.map(|pod| event(pod, plain("create"), time))).collect()
 }
 
 fn event(pod: &Object, (action, detail): Action, time: Timestamp) -> Event {
@@ -121,22 +121,23 @@ fn actions_between(before: &Object, after: &Object) -> Vec<Action> {
 
 /// Adds the starts and exits, including those of a run that was too short to be reported.
 fn add_run_actions(before: &Object, after: &Object, verb: &str, actions: &mut Vec<Action>) {
-    let first = progress(before);
-    let last = progress(after);
-    let requested = i64::from(containers::current_run(after));
+    let first_step = progress(before);
+    let last_step = progress(after);
+    let requested_run = i64::from(containers::current_run(after));
 
     // A rescheduled container begins with the number of its predecessor's run.
-    let first = if first == 0 { 2 * requested } else { first };
-    for step in first.max(last - MAX_STEPS) + 1..=last {
+    let first_step = if first_step == 0 { 2 * requested_run } else { first_step };
+    for step in first_step.max(last_step - MAX_STEPS) + 1..=last_step {
         let attempt = (step - 1) / 2;
-        let is_latest = attempt == (last - 1) / 2;
+        let is_latest = attempt == (last_step - 1) / 2;
         let exit =
             if is_latest { last_exit(after) } else { lifecycle::status(after).last_state().terminated() };
 
+        // An odd step is a start, and an even one an exit.
         if step % 2 == 1 {
-            if step == last || exit.reason() != "ContainerCannotRun" {
+            if step == last_step || exit.reason() != "ContainerCannotRun" {
                 actions.push(plain("start"));
-                if verb == "restart" && attempt == requested {
+                if verb == "restart" && attempt == requested_run {
                     actions.push(plain("restart"));
                 }
             }
@@ -147,7 +148,7 @@ fn add_run_actions(before: &Object, after: &Object, verb: &str, actions: &mut Ve
             actions.push(plain("oom"));
         }
         actions.push(detailed("die", "exitCode", exit.exit_code()));
-        if verb == "stop" || verb == "restart" && attempt < requested {
+        if verb == "stop" || verb == "restart" && attempt < requested_run {
             actions.push(plain("stop"));
         }
     }
@@ -211,7 +212,7 @@ impl Filter {
     pub fn matches(&self, event: &Event) -> bool {
         self.0.iter().all(|(key, values)| {
             let mut results = values.iter().map(|value| event.matches_filter(key, value));
-            if key == "label" { results.all(|holds| holds) } else { results.any(|holds| holds) }
+            if key == "label" { results.all(|is_match| is_match) } else { results.any(|is_match| is_match) }
         })
     }
 }

@@ -13,10 +13,11 @@ pub struct Filters(Vec<(String, String)>);
 
 impl Filters {
     /// Parses values of `--filter`.
-    pub fn parse(texts: &[String], known: &[&str]) -> Result<Filters, String> {
+    pub fn parse(texts: &[String], known_fields: &[&str]) -> Result<Filters, String> {
         let pairs = texts.iter().map(|text| {
             let is_valid = |(field, value): &(&str, &str)| {
-                known.contains(field) && (*field != "until" || time(value, Timestamp::UNIX_EPOCH).is_some())
+                known_fields.contains(field)
+                    && (*field != "until" || time(value, Timestamp::UNIX_EPOCH).is_some())
             };
             let pair =
                 text.split_once('=').filter(is_valid).map(|(field, value)| (field.into(), value.into()));
@@ -24,7 +25,7 @@ impl Filters {
             pair.ok_or_else(|| {
                 format!(
                     "invalid --filter {text:?}: use FIELD=VALUE, where FIELD is one of: {}",
-                    known.join(", ")
+                    known_fields.join(", ")
                 )
             })
         });
@@ -33,21 +34,23 @@ impl Filters {
     }
 
     /// Parses the Engine API's parameter: for each field, a list of values or an object with them as keys.
-    pub fn of_request(document: &Value, known: &[&str]) -> Result<Filters, String> {
-        let wrong = || "invalid filters: use a form such as {\"label\": [\"a=b\"]}".to_string();
+    pub fn of_request(document: &Value, known_fields: &[&str]) -> Result<Filters, String> {
+        let invalid_filters = || "invalid filters: use a form such as {\"label\": [\"a=b\"]}".to_string();
         let mut texts = Vec::new();
         for (field, values) in
-            document.as_object().or(document.is_null().then_some(&Map::new())).ok_or_else(wrong)?
+            document.as_object().or(document.is_null().then_some(&Map::new())).ok_or_else(invalid_filters)?
         {
             let values: Option<Vec<&str>> = match values {
                 Value::Array(list) => list.iter().map(Value::as_str).collect(),
                 Value::Object(set) => Some(set.keys().map(String::as_str).collect()),
                 _ => None,
             };
-            texts.extend(values.ok_or_else(wrong)?.into_iter().map(|value| format!("{field}={value}")));
+            texts.extend(
+                values.ok_or_else(invalid_filters)?.into_iter().map(|value| format!("{field}={value}")),
+            );
         }
 
-        Filters::parse(&texts, known)
+        Filters::parse(&texts, known_fields)
     }
 
     pub fn values(&self, field: &str) -> impl Iterator<Item = &str> {
@@ -85,6 +88,7 @@ impl Filters {
 /// Unix seconds with an optional fraction, an RFC 3339 time, or a duration before `now`.
 pub fn time(text: &str, now: Timestamp) -> Option<Timestamp> {
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
+    // The fraction is padded or cut to nine digits, which makes it nanoseconds.
     let unix = || Timestamp::new(seconds.parse().ok()?, format!("{fraction:0<9.9}").parse().ok()?).ok();
     unix()
         .or_else(|| text.parse().ok())
@@ -94,7 +98,7 @@ pub fn time(text: &str, now: Timestamp) -> Option<Timestamp> {
 /// `KEY` or `KEY=VALUE`
 pub fn has_label(labels: &Map<String, Value>, wanted: &str) -> bool {
     match wanted.split_once('=') {
-        Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
+        Some((key, value)) => labels.get(key).is_some_and(|actual| actual == value),
         None => labels.contains_key(wanted),
     }
 }

@@ -20,9 +20,9 @@ pub fn familiar(reference: &str) -> (String, String) {
     let short = reference.strip_prefix("docker.io/library/").or(reference.strip_prefix("docker.io/"));
     let short = short.unwrap_or(reference);
     let name = short.split_once('@').map_or(short, |(name, _)| name);
-    let last = name.rfind('/').map_or(0, |at| at + 1);
-    match name[last..].rfind(':') {
-        Some(at) => (name[..last + at].into(), name[last + at + 1..].into()),
+    let last_segment_start = name.rfind('/').map_or(0, |at| at + 1);
+    match name[last_segment_start..].rfind(':') {
+        Some(at) => (name[..last_segment_start + at].into(), name[last_segment_start + at + 1..].into()),
         None => (name.into(), "<none>".into()),
     }
 }
@@ -132,15 +132,16 @@ pub fn steps(details: &ImageDetails) -> Vec<(Value, i64)> {
     let history = details.config["history"].as_array().cloned().unwrap_or_default();
 
     // Some builders record no history for their layers.
-    let unlisted =
+    let layers_without_history =
         layers.len().saturating_sub(history.iter().filter(|step| step["empty_layer"] != true).count());
-    let all = history.into_iter().chain(std::iter::repeat_n(Value::Null, unlisted));
+    let all_steps = history.into_iter().chain(std::iter::repeat_n(Value::Null, layers_without_history));
 
-    all.map(|step| {
-        let size = if step["empty_layer"] == true { 0 } else { sizes.next().unwrap_or(0) };
-        (step, size)
-    })
-    .collect()
+    all_steps
+        .map(|step| {
+            let size = if step["empty_layer"] == true { 0 } else { sizes.next().unwrap_or(0) };
+            (step, size)
+        })
+        .collect()
 }
 
 /// The Engine API's history, newest first.

@@ -55,8 +55,8 @@ pub fn command(spec: &Value, image: &Value) -> [Vec<String>; 2] {
 }
 
 /// A claim and its PersistentVolume, which may be null, as a Docker volume.
-pub fn volume(claim: &Value, bound: &Value) -> Value {
-    let spec = &bound["spec"];
+pub fn volume(claim: &Value, persistent_volume: &Value) -> Value {
+    let spec = &persistent_volume["spec"];
     let path = spec["local"]["path"].as_str().or(spec["hostPath"]["path"].as_str());
     let rule = &spec["nodeAffinity"]["required"]["nodeSelectorTerms"][0]["matchExpressions"][0];
     let has_single_node =
@@ -84,13 +84,13 @@ pub fn container(pod: &Object, context: &Context<'_>) -> Value {
     let running = &status["state"]["running"];
     let is_up = matches!(state_name, "running" | "paused");
 
-    let ended = &status[if state_name == "restarting" { "lastState" } else { "state" }]["terminated"];
+    let termination = &status[if state_name == "restarting" { "lastState" } else { "state" }]["terminated"];
     let mut state = json!({
         "Status": state_name, "Running": is_up, "Restarting": state_name == "restarting", "Paused": state_name == "paused", "Dead": false,
         "Pid": if is_up { lifecycle::pid(pod) } else { 0 },
-        "ExitCode": ended["exitCode"].as_i64().unwrap_or(0), "Error": text(&ended["message"]),
-        "OOMKilled": ended["reason"] == "OOMKilled", "FinishedAt": ended["finishedAt"].as_str().unwrap_or(NEVER),
-        "StartedAt": running["startedAt"].as_str().or(ended["startedAt"].as_str()).unwrap_or(NEVER),
+        "ExitCode": termination["exitCode"].as_i64().unwrap_or(0), "Error": text(&termination["message"]),
+        "OOMKilled": termination["reason"] == "OOMKilled", "FinishedAt": termination["finishedAt"].as_str().unwrap_or(NEVER),
+        "StartedAt": running["startedAt"].as_str().or(termination["startedAt"].as_str()).unwrap_or(NEVER),
     });
 
     if let Some(mut health) = lifecycle::health(pod) {
@@ -119,14 +119,16 @@ pub fn container(pod: &Object, context: &Context<'_>) -> Value {
 }
 
 fn config(pod: &Object, spec: &Value, process: &Process, image: &Value) -> Value {
-    let declared = items(&spec["env"]).map(|variable| {
+    let declared_variables = items(&spec["env"]).map(|variable| {
         format!("{}={}", text(&variable["name"]), text(&variable["value"]).replace("$$", "$"))
     });
     let is_inherited =
         |line: &&str| items(&spec["env"]).all(|variable| variable["name"].as_str() != line.split('=').next());
-    let variables: Vec<String> =
-        declared.chain(items(&image["Env"]).map(text).filter(is_inherited).map(String::from)).collect();
-    let [entry, arguments] = command(spec, image).map(|words| Some(words).filter(|words| !words.is_empty()));
+    let variables: Vec<String> = declared_variables
+        .chain(items(&image["Env"]).map(text).filter(is_inherited).map(String::from))
+        .collect();
+    let [entrypoint, arguments] =
+        command(spec, image).map(|words| Some(words).filter(|words| !words.is_empty()));
     let user = match ["runAsUser", "runAsGroup"].map(|field| spec["securityContext"][field].as_i64()) {
         [Some(user), Some(group)] => format!("{user}:{group}"),
         [Some(user), None] => user.to_string(),
@@ -136,16 +138,16 @@ fn config(pod: &Object, spec: &Value, process: &Process, image: &Value) -> Value
     let mut all_labels = image["Labels"].as_object().cloned().unwrap_or_default();
     all_labels.extend(labels::of(&pod.0));
 
-    let mut exposed = image["ExposedPorts"].as_object().cloned().unwrap_or_default();
-    exposed.extend(items(&spec["ports"]).map(|port| (port_key(port), json!({}))));
+    let mut exposed_ports = image["ExposedPorts"].as_object().cloned().unwrap_or_default();
+    exposed_ports.extend(items(&spec["ports"]).map(|port| (port_key(port), json!({}))));
 
     let hostname = pod.annotation(containers::HOSTNAME).or(pod.0["spec"]["hostname"].as_str());
     let mut config = json!({
-        "Image": spec["image"], "Env": variables, "Entrypoint": entry, "Cmd": arguments, "User": user, "Labels": all_labels,
+        "Image": spec["image"], "Env": variables, "Entrypoint": entrypoint, "Cmd": arguments, "User": user, "Labels": all_labels,
         "WorkingDir": spec["workingDir"].as_str().unwrap_or(text(&image["WorkingDir"])),
         "Tty": spec["tty"] == true, "OpenStdin": spec["stdin"] == true, "StdinOnce": spec["stdinOnce"] == true,
         "Hostname": hostname.unwrap_or(pod.name()), "Domainname": "", "Volumes": image["Volumes"],
-        "ExposedPorts": Some(exposed).filter(|ports| !ports.is_empty()),
+        "ExposedPorts": Some(exposed_ports).filter(|ports| !ports.is_empty()),
         "StopTimeout": pod.int("/spec/terminationGracePeriodSeconds"),
     });
 
@@ -175,10 +177,10 @@ fn bindings(spec: &Value) -> BTreeMap<String, Vec<Value>> {
 }
 
 fn network_settings(pod: &Object, spec: &Value, is_up: bool, context: &Context<'_>) -> Value {
-    let current = |attached: Attached| {
+    let without_stale_address = |attached: Attached| {
         if is_up { attached } else { Attached { endpoint: attached.endpoint, ..Attached::default() } }
     };
-    let all: Vec<Attached> = sandbox::attached(pod).into_iter().map(current).collect();
+    let all: Vec<Attached> = sandbox::attached(pod).into_iter().map(without_stale_address).collect();
     let networks = all.iter().map(|Attached { endpoint, address, prefix_length, gateway, mac }| {
         let settings = json!({
             "NetworkID": (context.network_id)(&endpoint.network), "IPAddress": address, "IPPrefixLen": prefix_length,
@@ -188,9 +190,9 @@ fn network_settings(pod: &Object, spec: &Value, is_up: bool, context: &Context<'
         (endpoint.network.clone(), settings)
     });
 
-    let first = all.first().cloned().unwrap_or_default();
+    let primary = all.first().cloned().unwrap_or_default();
     json!({
-        "IPAddress": first.address, "IPPrefixLen": first.prefix_length, "Gateway": first.gateway, "MacAddress": first.mac,
+        "IPAddress": primary.address, "IPPrefixLen": primary.prefix_length, "Gateway": primary.gateway, "MacAddress": primary.mac,
         "Ports": if is_up { bindings(spec) } else { BTreeMap::new() }, "Networks": networks.collect::<Map<_, _>>(),
     })
 }
@@ -200,17 +202,18 @@ fn volume_of<'a>(pod: &'a Object, name: &Value) -> &'a Value {
 }
 
 fn mount_point(pod: &Object, mount: &Value, context: &Context<'_>) -> Value {
-    let found = volume_of(pod, &mount["name"]);
-    let named = found["persistentVolumeClaim"]["claimName"].as_str().map(context.volume).unwrap_or_default();
-    let (kind, source, propagation) = match found["hostPath"]["path"].as_str() {
+    let volume = volume_of(pod, &mount["name"]);
+    let docker_volume =
+        volume["persistentVolumeClaim"]["claimName"].as_str().map(context.volume).unwrap_or_default();
+    let (kind, source, propagation) = match volume["hostPath"]["path"].as_str() {
         Some(path) => ("bind", path, propagation_name(text(&mount["mountPropagation"]))),
-        None if found["emptyDir"]["medium"] == "Memory" => ("tmpfs", "", ""),
-        None => ("volume", text(&named["Mountpoint"]), ""),
+        None if volume["emptyDir"]["medium"] == "Memory" => ("tmpfs", "", ""),
+        None => ("volume", text(&docker_volume["Mountpoint"]), ""),
     };
 
     let is_writable = mount["readOnly"] != true;
     json!({
-        "Type": kind, "Name": text(&named["Name"]), "Source": source, "Destination": mount["mountPath"],
-        "Driver": text(&named["Driver"]), "Mode": if is_writable { "" } else { "ro" }, "RW": is_writable, "Propagation": propagation,
+        "Type": kind, "Name": text(&docker_volume["Name"]), "Source": source, "Destination": mount["mountPath"],
+        "Driver": text(&docker_volume["Driver"]), "Mode": if is_writable { "" } else { "ro" }, "RW": is_writable, "Propagation": propagation,
     })
 }

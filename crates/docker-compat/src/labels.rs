@@ -18,28 +18,29 @@ pub fn parse(texts: &[String]) -> BTreeMap<String, String> {
 }
 
 pub fn store(object: &mut Object, labels: impl IntoIterator<Item = (String, String)>) {
-    let mut others = BTreeMap::new();
+    let mut extra_labels = BTreeMap::new();
     for (key, value) in labels {
         match (is_label_key(&key), is_label_value(&value)) {
             (true, true) => object.set_label(&key, &value),
             (true, false) => object.set_annotation(&key, &value),
-            (false, _) => _ = others.insert(key, value),
+            (false, _) => _ = extra_labels.insert(key, value),
         }
     }
 
-    if !others.is_empty() {
-        object.set_annotation(OTHERS, &json!(others).to_string());
+    if !extra_labels.is_empty() {
+        object.set_annotation(OTHERS, &json!(extra_labels).to_string());
     }
 }
 
 /// The Docker labels of a pod or claim.
 pub fn of(object: &Value) -> Map<String, Value> {
-    let of = |field: &str| object["metadata"][field].as_object().cloned().unwrap_or_default();
-    let mut labels = of("annotations");
-    let others = labels.get(OTHERS).and_then(Value::as_str).and_then(|text| serde_json::from_str(text).ok());
+    let metadata_map = |field: &str| object["metadata"][field].as_object().cloned().unwrap_or_default();
+    let mut labels = metadata_map("annotations");
+    let extra_labels =
+        labels.get(OTHERS).and_then(Value::as_str).and_then(|text| serde_json::from_str(text).ok());
     labels.retain(|key, _| !key.contains("skein.dev/") && !key.contains("kubernetes.io/"));
-    labels.extend::<Map<String, Value>>(others.unwrap_or_default());
-    labels.extend(of("labels"));
+    labels.extend::<Map<String, Value>>(extra_labels.unwrap_or_default());
+    labels.extend(metadata_map("labels"));
 
     labels
 }

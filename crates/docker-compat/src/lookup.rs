@@ -18,8 +18,8 @@ pub fn find<'a>(
     reference: &str,
 ) -> Result<Option<&'a Value>, String> {
     let reference = reference.strip_prefix('/').unwrap_or(reference);
-    let display_name = pods.clone().find(|pod| names::display_name(pod) == reference);
-    if let Some(pod) = display_name.or_else(|| pods.clone().find(|pod| is_named(pod, reference))) {
+    let exact_match = pods.clone().find(|pod| names::display_name(pod) == reference);
+    if let Some(pod) = exact_match.or_else(|| pods.clone().find(|pod| is_named(pod, reference))) {
         return Ok(Some(pod));
     }
 

@@ -45,14 +45,14 @@ const PROPAGATIONS: [&str; 6] = ["rslave", "slave", "rprivate", "private", "rsha
 
 impl Mount {
     pub fn new(source: Source, target: &str) -> Result<Mount, String> {
-        let clean = absolute(target, "/");
-        if !target.starts_with('/') || clean == "/" {
+        let normalized_target = absolute(target, "/");
+        if !target.starts_with('/') || normalized_target == "/" {
             return Err(format!("invalid mount target {target:?}: it must be an absolute path below /"));
         }
 
         Ok(Mount {
             source,
-            target: clean,
+            target: normalized_target,
             read_only: false,
             no_copy: false,
             sub_path: None,
@@ -84,32 +84,32 @@ impl Mount {
 
         let text = || value.filter(|text| !text.is_empty()).ok_or_else(|| format!("{key} needs a value"));
         let invalid = |valid: &str| format!("{key}={} is not supported: use {valid}", value.unwrap_or(""));
-        let switch = || match value {
+        let boolean = || match value {
             None | Some("1" | "t" | "T" | "true" | "True" | "TRUE") => Ok(true),
             Some("0" | "f" | "F" | "false" | "False" | "FALSE") => Ok(false),
             _ => Err(invalid("true or false")),
         };
-
         let one_of = |valid: &[&str]| match text()? {
             text if valid.contains(&text) => Ok(text),
             _ => Err(invalid(&valid.join(" or "))),
         };
+
         match key {
-            "readonly" | "ro" => self.read_only = switch()?,
+            "readonly" | "ro" => self.read_only = boolean()?,
             // A hint for Docker Desktop; on Linux every mount is consistent.
             "consistency" => _ = one_of(&["default", "consistent", "cached", "delegated"])?,
             "bind-propagation" => self.propagate(one_of(&PROPAGATIONS)?),
             "bind-recursive" => _ = one_of(&["enabled"])?,
-            "bind-nonrecursive" if !switch()? => {}
+            "bind-nonrecursive" if !boolean()? => {}
             "bind-nonrecursive" => {
                 return Err(format!("{key} is not supported: submounts are always included"));
             }
             "bind-create-src" => {
                 if let Source::Host { must_exist, .. } = &mut self.source {
-                    *must_exist = !switch()?;
+                    *must_exist = !boolean()?;
                 }
             }
-            "volume-nocopy" => self.no_copy = switch()?,
+            "volume-nocopy" => self.no_copy = boolean()?,
             "volume-driver" => _ = one_of(&["local"])?,
             "volume-label" => self.labels.push(text()?.into()),
             "volume-subpath" | "volume-opt" if self.source == Source::Anonymous => {
@@ -414,16 +414,16 @@ fn volume_name(name: &str) -> Result<String, String> {
 
 /// The path, resolved in `directory`, without `.` and `..`.
 pub fn absolute(path: &str, directory: &str) -> String {
-    let mut found = PathBuf::from(directory);
+    let mut resolved = PathBuf::from(directory);
     for part in Path::new(path).components() {
         match part {
-            Component::ParentDir => _ = found.pop(),
+            Component::ParentDir => _ = resolved.pop(),
             Component::CurDir => {}
-            part => found.push(part),
+            part => resolved.push(part),
         }
     }
 
-    found.to_string_lossy().into_owned()
+    resolved.to_string_lossy().into_owned()
 }
 
 #[cfg(test)]

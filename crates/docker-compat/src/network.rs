@@ -50,22 +50,25 @@ pub fn create(mut request: Value) -> Result<(Object, Vec<String>), String> {
         return Err("a network has exactly one subnet, which is IPv4: omit --ipv6 and further subnets".into());
     }
 
-    let given = [
+    let spec_fields = [
         ("cidr", "/IPAM/Config/0/Subnet"),
         ("gateway", "/IPAM/Config/0/Gateway"),
         ("internal", "/Internal"),
         ("vni", "/VNI"),
     ];
-
     let spec: Map<String, Value> =
-        given.into_iter().filter_map(|(field, from)| Some((field.into(), take(from)?))).collect();
+        spec_fields.into_iter().filter_map(|(field, from)| Some((field.into(), take(from)?))).collect();
     let mut network = Object(
         json!({"apiVersion": "skein.dev/v1", "kind": "Network", "metadata": {"name": name}, "spec": spec}),
     );
-    let given = request["Labels"].as_object().into_iter().flatten();
-    labels::store(&mut network, given.map(|(key, value)| (key.clone(), value.as_str().unwrap_or("").into())));
 
-    let ignored = [
+    let request_labels = request["Labels"].as_object().into_iter().flatten();
+    labels::store(
+        &mut network,
+        request_labels.map(|(key, value)| (key.clone(), value.as_str().unwrap_or("").into())),
+    );
+
+    let ignored_flags = [
         ("/Options", "--opt"),
         ("/IPAM/Options", "--ipam-opt"),
         ("/IPAM/Config/0/IPRange", "--ip-range"),
@@ -74,8 +77,7 @@ pub fn create(mut request: Value) -> Result<(Object, Vec<String>), String> {
         ("/ConfigOnly", "--config-only"),
         ("/ConfigFrom", "--config-from"),
     ];
-
-    let ignored = ignored
+    let ignored_flags = ignored_flags
         .into_iter()
         .filter(|(pointer, _)| request.pointer(pointer).is_some_and(is_set))
         .map(|(_, flag)| flag);
@@ -87,7 +89,7 @@ pub fn create(mut request: Value) -> Result<(Object, Vec<String>), String> {
 
     Ok((
         network,
-        ignored
+        ignored_flags
             .chain(driver)
             .chain(ipv4)
             .map(|flag| format!("{flag} is not supported and has no effect"))
@@ -153,7 +155,7 @@ pub fn endpoint(network: &str, settings: Value) -> Result<(Endpoint, Vec<String>
 /// Adds a network to a pod. `default_network` is the network of its namespace.
 pub fn connect(pod: &mut Object, default_network: &str, endpoint: Endpoint) -> Result<(), String> {
     change(pod, default_network, |endpoints, name| {
-        if endpoints.iter().any(|known| known.network == endpoint.network) {
+        if endpoints.iter().any(|existing| existing.network == endpoint.network) {
             return Err(format!("container {name} is already connected to network {}", endpoint.network));
         }
 
@@ -164,7 +166,7 @@ pub fn connect(pod: &mut Object, default_network: &str, endpoint: Endpoint) -> R
 
 pub fn disconnect(pod: &mut Object, default_network: &str, network: &str) -> Result<(), String> {
     change(pod, default_network, |endpoints, name| {
-        let index = endpoints.iter().position(|known| known.network == network);
+        let index = endpoints.iter().position(|existing| existing.network == network);
         endpoints
             .remove(index.ok_or_else(|| format!("container {name} is not connected to network {network}"))?);
         Ok(())
@@ -192,10 +194,12 @@ fn change(
     // It stays in the network of its address, even if its namespace has moved to another.
     let has_address =
         |attached: &sandbox::Attached| sandbox.networks.is_none() && !attached.address.is_empty();
-    let actual =
+    let current_attachment =
         sandbox::attached(pod).into_iter().find(has_address).filter(|_| sandbox::Report::of(pod).is_some());
-    let mut endpoints = sandbox
-        .endpoints(pod, actual.as_ref().map_or(default_network, |attached| &attached.endpoint.network));
+    let mut endpoints = sandbox.endpoints(
+        pod,
+        current_attachment.as_ref().map_or(default_network, |attached| &attached.endpoint.network),
+    );
     edit(&mut endpoints, name)?;
     sandbox.networks = Some(endpoints);
     sandbox.store(pod);
@@ -222,13 +226,13 @@ mod tests {
         assert_eq!(inspect(&network, &[])["Labels"], json!({"path": "/a b"}));
 
         let isolated = json!({"Name": "n", "Options": {"com.docker.network.bridge.enable_icc": "false"}});
-        for wrong in [
+        for invalid_request in [
             json!({"Name": "n", "Driver": "macvlan"}),
             json!({"Name": "n", "EnableIPv6": true}),
             isolated,
             json!([]),
         ] {
-            assert!(create(wrong).is_err());
+            assert!(create(invalid_request).is_err());
         }
     }
 

@@ -26,8 +26,8 @@ pub fn range(text: &str) -> Option<RangeInclusive<u16>> {
 fn parse_port(text: &str) -> Result<(&'static str, u16), String> {
     let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let protocol = ["TCP", "UDP"].into_iter().find(|known| known.eq_ignore_ascii_case(protocol));
-    let found = protocol.zip(number.parse().ok().filter(|number| *number > 0));
-    found.ok_or_else(|| format!("invalid port {text:?}: use a number from 1 to 65535, with /tcp or /udp"))
+    let port = protocol.zip(number.parse().ok().filter(|number| *number > 0));
+    port.ok_or_else(|| format!("invalid port {text:?}: use a number from 1 to 65535, with /tcp or /udp"))
 }
 
 /// The container's ports. An exposed port without a binding is published only with `publish_all`.
@@ -37,15 +37,16 @@ pub(crate) fn translate(
     publish_all: bool,
 ) -> Result<(Value, OpenPorts), String> {
     // In this order, the ports of a range stay consecutive.
-    let mut sorted: BTreeMap<(&str, usize, u16), Option<PortBinding>> = BTreeMap::new();
+    // The key is the protocol, the binding's position among those of its port, and the port.
+    let mut sorted_ports: BTreeMap<(&str, usize, u16), Option<PortBinding>> = BTreeMap::new();
     for text in exposed {
         let (protocol, number) = parse_port(text)?;
-        sorted.insert((protocol, 0, number), publish_all.then(PortBinding::default));
+        sorted_ports.insert((protocol, 0, number), publish_all.then(PortBinding::default));
     }
 
     for (text, list) in bindings {
         let (protocol, number) = parse_port(&text)?;
-        sorted.extend(
+        sorted_ports.extend(
             list.into_iter()
                 .flatten()
                 .enumerate()
@@ -54,8 +55,8 @@ pub(crate) fn translate(
     }
 
     let mut ports = Vec::new();
-    let mut open = Vec::new();
-    for ((protocol, _, number), binding) in sorted {
+    let mut open_ports = Vec::new();
+    for ((protocol, _, number), binding) in sorted_ports {
         let mut port = json!({"containerPort": number, "protocol": protocol});
         if let Some(PortBinding { host_ip, host_port }) = binding {
             if let Some(address) = host_ip.filter(|address| !address.is_empty()) {
@@ -65,20 +66,20 @@ pub(crate) fn translate(
                 port["hostIP"] = json!(address);
             }
 
-            let wanted = match host_port.as_deref().unwrap_or("") {
+            let host_range = match host_port.as_deref().unwrap_or("") {
                 "" | "0" => DYNAMIC_PORTS,
                 text => range(text).ok_or_else(|| format!("invalid host port {text:?} for port {number}"))?,
             };
-            match wanted.len() {
-                1 => port["hostPort"] = json!(wanted.start()),
-                _ => open.push((ports.len(), wanted)),
+            match host_range.len() {
+                1 => port["hostPort"] = json!(host_range.start()),
+                _ => open_ports.push((ports.len(), host_range)),
             }
         }
 
         ports.push(port);
     }
 
-    Ok((json!(ports), OpenPorts(open)))
+    Ok((json!(ports), OpenPorts(open_ports)))
 }
 
 /// Whether the image's `ExposedPorts` entry can be published.
@@ -105,16 +106,20 @@ impl OpenPorts {
         random: u64,
     ) -> Result<Vec<u16>, String> {
         taken.extend(of_host(pod));
-        let mut chosen = Vec::new();
+        let mut chosen_ports = Vec::new();
         for (index, range) in &self.0 {
             // A user's range is filled from its start, as in Docker.
-            let first = if *range == DYNAMIC_PORTS {
-                (random as usize % DYNAMIC_PORTS.len()) + chosen.len()
+            let start_offset = if *range == DYNAMIC_PORTS {
+                (random as usize % DYNAMIC_PORTS.len()) + chosen_ports.len()
             } else {
                 0
             };
-            let number =
-                range.clone().cycle().skip(first).take(range.len()).find(|number| taken.insert(*number));
+            let number = range
+                .clone()
+                .cycle()
+                .skip(start_offset)
+                .take(range.len())
+                .find(|number| taken.insert(*number));
             let number = number.ok_or_else(|| {
                 format!(
                     "no host port from {} to {} is free: choose another with -p",
@@ -127,10 +132,10 @@ impl OpenPorts {
                 port["hostPort"] = json!(number);
             }
 
-            chosen.push(number);
+            chosen_ports.push(number);
         }
 
-        Ok(chosen)
+        Ok(chosen_ports)
     }
 }
 

@@ -33,13 +33,16 @@ pub fn cannot_run(pod: &Object) -> Option<(u8, String)> {
     let status = &pod.0["status"]["containerStatuses"][0];
     let state =
         if status["state"]["waiting"]["reason"] == "CrashLoopBackOff" { "lastState" } else { "state" };
-    let end = status[state].get("terminated").filter(|end| end["startedAt"].is_null() && is_current(pod))?;
-    let code = code(end).filter(|code| matches!(code, 126 | 127)).unwrap_or(NOTHING_RAN);
-    Some((code, end["message"].as_str()?.into()))
+    let termination = status[state]
+        .get("terminated")
+        .filter(|termination| termination["startedAt"].is_null() && is_current(pod))?;
+    // As in a shell, 126 is a command that cannot be executed, and 127 one that was not found.
+    let code = code(termination).filter(|code| matches!(code, 126 | 127)).unwrap_or(NOTHING_RAN);
+    Some((code, termination["message"].as_str()?.into()))
 }
 
-fn code(end: &Value) -> Option<u8> {
-    end["exitCode"].as_i64().map(|code| u8::try_from(code).unwrap_or(255))
+fn code(termination: &Value) -> Option<u8> {
+    termination["exitCode"].as_i64().map(|code| u8::try_from(code).unwrap_or(255))
 }
 
 fn condition<'a>(pod: &'a Value, reason: &str) -> Option<&'a Value> {
@@ -63,8 +66,8 @@ pub fn status_of(pod: &Value) -> Status {
         )),
         _ if state["running"].is_object() => Status::Running,
         _ if let Some(code) = code(&state["terminated"]) => Status::Ended(code),
-        _ if let Some(found) = condition(pod, "Unschedulable") => {
-            blocked(&found["message"], "no node can run the container")
+        _ if let Some(unschedulable) = condition(pod, "Unschedulable") => {
+            blocked(&unschedulable["message"], "no node can run the container")
         }
         _ if pod["status"]["phase"] == "Failed" => {
             blocked(&pod["status"]["message"], "the node rejected the container")

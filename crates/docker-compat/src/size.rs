@@ -2,7 +2,7 @@
 
 /// `512m`, `1.5g`, `1000` (bytes).
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a size: use a value such as 512m or 2g");
+    let invalid_size = || format!("{text:?} is not a size: use a value such as 512m or 2g");
     let lower = text.trim().to_ascii_lowercase();
     let number = lower.trim_end_matches("ib").trim_end_matches('b');
     let (number, shift) = match number.chars().last() {
@@ -13,9 +13,9 @@ pub fn bytes(text: &str) -> Result<u64, String> {
         _ => (number, 0),
     };
 
-    let number: f64 = number.trim_end().parse().map_err(|_| wrong())?;
+    let number: f64 = number.trim_end().parse().map_err(|_| invalid_size())?;
     let count = number * (1u64 << shift) as f64;
-    if count >= 1.0 && count < i64::MAX as f64 { Ok(count as u64) } else { Err(wrong()) }
+    if count >= 1.0 && count < i64::MAX as f64 { Ok(count as u64) } else { Err(invalid_size()) }
 }
 
 #[cfg(test)]

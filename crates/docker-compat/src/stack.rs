@@ -153,9 +153,10 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
     }
 
     let dependencies: Vec<_> = entries.iter_mut().map(|(_, keys)| dependencies(keys)).collect();
-    let awaited =
+    let awaited_services =
         dependencies.iter().flatten().filter(|dependency| dependency.condition == Condition::Completed);
-    let awaited: BTreeSet<String> = awaited.map(|dependency| dependency.service.clone()).collect();
+    let awaited_services: BTreeSet<String> =
+        awaited_services.map(|dependency| dependency.service.clone()).collect();
     let mut services: Vec<Service> = Vec::new();
     for ((name, mut keys), dependencies) in entries.into_iter().zip(dependencies) {
         let deploy = keys.section("deploy");
@@ -168,7 +169,7 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
             deploy,
             pinned_by: None,
         };
-        let service = draft.finish(awaited.contains(&name), dependencies);
+        let service = draft.finish(awaited_services.contains(&name), dependencies);
         let service = service.map_err(|why| format!("service {name}: {why}"))?;
         if let Some(other) = services.iter().find(|other| other.workload.name() == service.workload.name()) {
             return Err(format!(
@@ -234,7 +235,7 @@ fn object_name(name: &str) -> String {
 
 fn dependencies(service: &mut Keys) -> Vec<Dependency> {
     let links = service.peek("links").as_array().cloned().unwrap_or_default();
-    let all = service.entries("depends_on").into_iter().map(|(name, mut keys)| {
+    let dependencies = service.entries("depends_on").into_iter().map(|(name, mut keys)| {
         let condition = match keys.text("condition").as_deref() {
             Some("service_healthy") => Condition::Healthy,
             Some("service_completed_successfully") => Condition::Completed,
@@ -249,20 +250,24 @@ fn dependencies(service: &mut Keys) -> Vec<Dependency> {
         Dependency { service: name, condition, is_required: keys.take("required") != false }
     });
 
-    all.collect()
+    dependencies.collect()
 }
 
-fn sort_by_dependencies(mut rest: Vec<Service>) -> Result<Vec<Service>, String> {
+fn sort_by_dependencies(mut remaining: Vec<Service>) -> Result<Vec<Service>, String> {
     let mut ordered = Vec::new();
-    while !rest.is_empty() {
-        let waiting: BTreeSet<String> = rest.iter().map(|service| service.name.clone()).collect();
+    while !remaining.is_empty() {
+        let remaining_names: BTreeSet<String> =
+            remaining.iter().map(|service| service.name.clone()).collect();
         let is_ready = |service: &mut Service| {
-            service.dependencies.iter().all(|dependency| !waiting.contains(&dependency.service))
+            service.dependencies.iter().all(|dependency| !remaining_names.contains(&dependency.service))
         };
-        ordered.extend(rest.extract_if(.., is_ready));
+        ordered.extend(remaining.extract_if(.., is_ready));
 
-        if rest.len() == waiting.len() {
-            return Err(format!("depends_on has a cycle among {}", Vec::from_iter(waiting).join(", ")));
+        if remaining.len() == remaining_names.len() {
+            return Err(format!(
+                "depends_on has a cycle among {}",
+                Vec::from_iter(remaining_names).join(", ")
+            ));
         }
     }
 

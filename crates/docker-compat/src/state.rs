@@ -14,8 +14,9 @@ pub fn is_lost(pod: &Value) -> bool {
 
 /// The elapsed time, in Docker's format.
 pub fn age(time: Option<&str>, now: Timestamp) -> String {
-    let then = time.and_then(|time| time.parse::<Timestamp>().ok()).unwrap_or(now);
-    let seconds = now.as_second() - then.as_second();
+    let start = time.and_then(|time| time.parse::<Timestamp>().ok()).unwrap_or(now);
+    let seconds = now.as_second() - start.as_second();
+    // The second value is the number of hours, rounded to the nearest.
     match (seconds, (seconds + 1800) / 3600) {
         (..1, _) => "Less than a second".into(),
         (1, _) => "1 second".into(),

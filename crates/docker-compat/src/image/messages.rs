@@ -54,8 +54,9 @@ pub fn build_messages(line: &Value, file: &str, tags: &[String], is_quiet: bool)
         (Some(why), _) => error(&format!("{file}:{}: {why}", line["line"])),
         (_, Some(id)) if is_quiet => vec![stream(id)],
         (_, Some(id)) => {
-            let built = [json!({"aux": {"ID": id}}), stream(&format!("Successfully built {}", short_id(id)))];
-            built
+            let success_messages =
+                [json!({"aux": {"ID": id}}), stream(&format!("Successfully built {}", short_id(id)))];
+            success_messages
                 .into_iter()
                 .chain(tags.iter().map(|tag| stream(&format!("Successfully tagged {tag}"))))
                 .collect()

@@ -17,14 +17,14 @@ pub fn add_used(object: &Object, used: &mut BTreeSet<String>) {
 }
 
 /// Collects the `image` of every container anywhere in a document.
-fn collect_images(value: &Value, found: &mut BTreeSet<String>) {
+fn collect_images(value: &Value, images: &mut BTreeSet<String>) {
     match value {
-        Value::Array(items) => items.iter().for_each(|item| collect_images(item, found)),
+        Value::Array(items) => items.iter().for_each(|item| collect_images(item, images)),
         Value::Object(fields) => {
             for (name, value) in fields {
                 match value.as_str().filter(|_| name == "image").map(Reference::parse) {
-                    Some(Ok(image)) => _ = found.insert(image.to_string()),
-                    _ => collect_images(value, found),
+                    Some(Ok(image)) => _ = images.insert(image.to_string()),
+                    _ => collect_images(value, images),
                 }
             }
         }
@@ -39,16 +39,17 @@ pub fn unused<'a>(images: &'a [Value], used: &BTreeSet<String>) -> Vec<&'a Value
     let is_pushed = |image: &Value| {
         !is_dangling(image) && text(image, "/spec/reference").starts_with(&format!("{OWN_REGISTRY}/"))
     };
-    let pushed =
+    let pushed_blobs =
         images.iter().filter(|image| is_pushed(image)).flat_map(|image| image["spec"]["blobs"].as_array());
-    let pushed: BTreeSet<&str> = pushed.flatten().filter_map(|blob| blob["digest"].as_str()).collect();
+    let pushed_blobs: BTreeSet<&str> =
+        pushed_blobs.flatten().filter_map(|blob| blob["digest"].as_str()).collect();
 
     let is_used = |image: &Value| {
-        let known = [text(image, "/spec/digest"), text(image, "/spec/index")];
+        let own_digests = [text(image, "/spec/digest"), text(image, "/spec/index")];
         used.contains(text(image, "/spec/reference"))
-            || known.iter().any(|digest| digests.contains(digest))
+            || own_digests.iter().any(|digest| digests.contains(digest))
             || is_pushed(image)
-            || pushed.contains(text(image, "/spec/subject"))
+            || pushed_blobs.contains(text(image, "/spec/subject"))
     };
 
     images.iter().filter(|image| !is_used(image)).collect()
@@ -66,12 +67,12 @@ pub fn reclaimed_bytes<'a>(images: &'a [Value], removed: &BTreeSet<&str>) -> i64
             .collect::<Vec<_>>()
     };
 
-    let mut freed: BTreeMap<&str, i64> = pruned.iter().flat_map(blobs).collect();
+    let mut freed_blobs: BTreeMap<&str, i64> = pruned.iter().flat_map(blobs).collect();
     for (digest, _) in kept.iter().flat_map(blobs) {
-        freed.remove(digest);
+        freed_blobs.remove(digest);
     }
 
-    freed.values().sum()
+    freed_blobs.values().sum()
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ fn access(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]) -> Va
         ("no-new-privileges", security["allowPrivilegeEscalation"] == false),
         ("seccomp=unconfined", security["seccompProfile"]["type"] == "Unconfined"),
     ];
-    let options = options.into_iter().filter(|(_, is)| *is).map(|(name, _)| name.to_owned());
+    let options = options.into_iter().filter(|(_, is_enabled)| *is_enabled).map(|(name, _)| name.to_owned());
     let options = options.chain(apparmor_option(&security["appArmorProfile"]));
 
     let binds = mounts.iter().filter(|mount| mount["Type"] != "tmpfs").map(|mount| {
@@ -93,7 +93,7 @@ fn apparmor_option(profile: &Value) -> Option<String> {
 fn namespaces(pod: &Object) -> Value {
     let spec = &pod.0["spec"];
     let sandbox = Sandbox::of(pod).unwrap_or_default();
-    let mode = |field: &str, other: &Option<String>, default: &str| match other {
+    let mode = |field: &str, shared_with: &Option<String>, default: &str| match shared_with {
         Some(uid) => format!("container:{}", uid.replace('-', "")),
         None => if spec[field] == true { "host" } else { default }.into(),
     };

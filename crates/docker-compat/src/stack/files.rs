@@ -39,14 +39,14 @@ pub(super) fn translate(
     let services = project.peek("services").clone();
     for (section, kind, _) in SECTIONS {
         let services = services.as_object().into_iter().flat_map(|all| all.values());
-        let mounted: Vec<&Value> =
+        let mounts: Vec<&Value> =
             services.filter_map(|service| service[section].as_array()).flatten().collect();
         for (key, mut keys) in project.entries(section) {
             let name = keys.text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
-            let failed = |why| format!("{section}.{key}: {why}");
+            let in_context = |why| format!("{section}.{key}: {why}");
 
             if keys.take("external") == true {
-                files.stored.insert((kind, key.clone()), external(context, kind, &name).map_err(failed)?);
+                files.stored.insert((kind, key.clone()), external(context, kind, &name).map_err(in_context)?);
                 continue;
             }
 
@@ -64,17 +64,18 @@ pub(super) fn translate(
             }
 
             // A secret that only a build uses is not stored.
-            if !mounted.iter().any(|mount| mount["source"] == key) {
+            if !mounts.iter().any(|mount| mount["source"] == key) {
                 continue;
             }
 
-            let content =
-                source.map_or(Ok(content.unwrap_or_default().into_bytes()), context.read).map_err(failed)?;
+            let content = source
+                .map_or(Ok(content.unwrap_or_default().into_bytes()), context.read)
+                .map_err(in_context)?;
 
             let mut object =
                 Object(json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": object_name(&name)}}));
             if find(objects, kind, object.name()).is_some() {
-                return Err(failed("its name is too similar to another: rename it".into()));
+                return Err(in_context("its name is too similar to another: rename it".into()));
             }
 
             match str::from_utf8(&content) {
@@ -95,8 +96,8 @@ pub(super) fn translate(
 
 /// The name and the only key of an existing object.
 fn external(context: &Context<'_>, kind: &str, name: &str) -> Result<(String, String), String> {
-    let found = find(context.existing, kind, name).or(find(context.existing, kind, &object_name(name)));
-    let object = found.ok_or_else(|| {
+    let existing = find(context.existing, kind, name).or(find(context.existing, kind, &object_name(name)));
+    let object = existing.ok_or_else(|| {
         let command = if kind == "Secret" { "secret generic" } else { "configmap" };
         format!(
             "{name} not found: create it with 'skein create {command} {} --from-file=FILE'",

@@ -23,22 +23,24 @@ pub(super) fn align(
     nfs_claims: &BTreeSet<String>,
     context: &Context<'_>,
 ) -> Result<(), String> {
+    // Merge the services into groups that share claims.
     let mut groups: Vec<Group> = Vec::new();
     for (index, service) in services.iter().enumerate() {
         let claims = inspect::claims(&service.workload.0).filter(|claim| !nfs_claims.contains(*claim));
-        let mounted: BTreeSet<String> = claims.map(String::from).collect();
+        let mounted_claims: BTreeSet<String> = claims.map(String::from).collect();
 
-        let mut group = Group { members: [index].into(), claims: mounted.clone() };
-        for other in groups.extract_if(.., |other| !other.claims.is_disjoint(&mounted)) {
+        let mut group = Group { members: [index].into(), claims: mounted_claims.clone() };
+        for other in groups.extract_if(.., |other| !other.claims.is_disjoint(&mounted_claims)) {
             group.members.extend(other.members);
             group.claims.extend(other.claims);
         }
 
-        if !mounted.is_empty() {
+        if !mounted_claims.is_empty() {
             groups.push(group);
         }
     }
 
+    // Give each member the constraints and the volumes of its whole group.
     for group in groups {
         check_one_node(&group, services, context.existing)?;
         let mut rules: Vec<Value> = Vec::new();
@@ -50,16 +52,17 @@ pub(super) fn align(
 
         for index in group.members {
             let workload = &mut services[index].workload;
-            let mounted: Vec<String> = inspect::claims(&workload.0).map(String::from).collect();
+            let mounted_claims: Vec<String> = inspect::claims(&workload.0).map(String::from).collect();
             let spec = &mut workload.0["spec"]["template"]["spec"];
             placement::require(spec, rules.clone());
 
-            let others = group.claims.iter().filter(|claim| !mounted.contains(claim)).enumerate();
-            let others = others.map(|(number, claim)| {
+            let extra_volumes =
+                group.claims.iter().filter(|claim| !mounted_claims.contains(claim)).enumerate();
+            let extra_volumes = extra_volumes.map(|(number, claim)| {
                 json!({"name": format!("beside-{number}"), "persistentVolumeClaim": {"claimName": claim}})
             });
             if let Some(volumes) = spec["volumes"].as_array_mut() {
-                volumes.extend(others);
+                volumes.extend(extra_volumes);
             }
         }
     }
@@ -68,13 +71,13 @@ pub(super) fn align(
 }
 
 fn check_one_node(group: &Group, services: &[Service], existing: &[Object]) -> Result<(), String> {
-    let pinned = group.members.iter().map(|index| &services[*index]).flat_map(|service| {
+    let pinned_services = group.members.iter().map(|index| &services[*index]).flat_map(|service| {
         let rules = placement::rules(&service.workload).iter();
         let nodes = rules.filter(|rule| rule["key"] == HOSTNAME && rule["operator"] == "In");
         nodes.map(|rule| (format!("service {}", service.name), rule["values"][0].clone()))
     });
 
-    let bound = group.claims.iter().filter_map(|name| {
+    let bound_volumes = group.claims.iter().filter_map(|name| {
         let claim = find(existing, "PersistentVolumeClaim", name)?;
         let volume =
             inspect::volume(&claim.0, &find(existing, "PersistentVolume", claim.text("/spec/volumeName"))?.0);
@@ -82,12 +85,12 @@ fn check_one_node(group: &Group, services: &[Service], existing: &[Object]) -> R
             .filter(|(_, node)| node != "")
     });
 
-    let mut placements = pinned.chain(bound);
+    let mut placements = pinned_services.chain(bound_volumes);
     let Some((first, node)) = placements.next() else { return Ok(()) };
 
-    placements.find(|(_, other)| *other != node).map_or(Ok(()), |(second, other)| {
+    placements.find(|(_, other_node)| *other_node != node).map_or(Ok(()), |(second, other_node)| {
         Err(format!(
-            "{first} is on node {node} and {second} on node {other}, but services that share volumes need one node: use 'skein volume move', or change a 'node.hostname' constraint"
+            "{first} is on node {node} and {second} on node {other_node}, but services that share volumes need one node: use 'skein volume move', or change a 'node.hostname' constraint"
         ))
     })
 }

@@ -13,6 +13,7 @@ const RETRIES: u64 = 3;
 
 pub(super) fn translate(pod: &mut Object) {
     let check = HealthCheck::of(pod).unwrap_or_default();
+    // Removes the check from the pod, because the probes replace it.
     HealthCheck::default().store(pod);
 
     let command = match check.test.split_first() {

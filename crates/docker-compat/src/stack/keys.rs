@@ -28,9 +28,9 @@ impl Keys {
     }
 
     pub fn warn(&self, warning: String) {
-        let mut all = self.warnings.borrow_mut();
-        if !all.contains(&warning) {
-            all.push(warning);
+        let mut warnings = self.warnings.borrow_mut();
+        if !warnings.contains(&warning) {
+            warnings.push(warning);
         }
     }
 
@@ -78,8 +78,8 @@ impl Keys {
 
     /// The pairs of a mapping, without those that have no value.
     pub fn pairs(&mut self, key: &str) -> Vec<(String, String)> {
-        let all = into_map(self.take(key)).into_iter().filter(|(_, value)| !value.is_null());
-        all.map(|(name, value)| (name, text(&value))).collect()
+        let pairs = into_map(self.take(key)).into_iter().filter(|(_, value)| !value.is_null());
+        pairs.map(|(name, value)| (name, text(&value))).collect()
     }
 
     /// Compose prints sizes as strings.
@@ -99,14 +99,14 @@ impl Keys {
 
     /// A mapping of names to mappings.
     pub fn entries(&mut self, key: &str) -> Vec<(String, Keys)> {
-        let all = into_map(self.take(key)).into_iter();
-        all.map(|(name, value)| (name.clone(), self.part(&format!("{key}.{name}"), value))).collect()
+        let entries = into_map(self.take(key)).into_iter();
+        entries.map(|(name, value)| (name.clone(), self.part(&format!("{key}.{name}"), value))).collect()
     }
 
     /// A list of mappings.
     pub fn items(&mut self, key: &str) -> Vec<Keys> {
-        let all = self.take(key);
-        all.as_array().into_iter().flatten().map(|value| self.part(key, value.clone())).collect()
+        let list = self.take(key);
+        list.as_array().into_iter().flatten().map(|value| self.part(key, value.clone())).collect()
     }
 
     fn part(&self, key: &str, value: Value) -> Keys {

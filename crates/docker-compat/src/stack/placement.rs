@@ -25,19 +25,21 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
         }
     }
 
-    let named = rules.iter().find(|rule| rule["key"] == HOSTNAME && rule["operator"] == "In");
-    let named = named.and_then(|rule| rule["values"][0].as_str());
+    let constrained_node = rules.iter().find(|rule| rule["key"] == HOSTNAME && rule["operator"] == "In");
+    let constrained_node = constrained_node.and_then(|rule| rule["values"][0].as_str());
 
     let stored = draft.context.existing.iter().filter(|stored| stored.label(SERVICE) == Some(draft.name));
     let mut templates = stored.map(|stored| &stored.0["spec"]["template"]);
-    let before = templates.find_map(|template| template["metadata"]["annotations"][PINNED].as_str());
-    if let Some(node) =
-        named.or(before).or(draft.context.node).filter(|_| draft.pinned_by.is_some() && !is_global)
+    let previous_node = templates.find_map(|template| template["metadata"]["annotations"][PINNED].as_str());
+    if let Some(node) = constrained_node
+        .or(previous_node)
+        .or(draft.context.node)
+        .filter(|_| draft.pinned_by.is_some() && !is_global)
     {
         pod.set_annotation(PINNED, node);
     }
 
-    match (draft.pinned_by, named, before.or(draft.context.node)) {
+    match (draft.pinned_by, constrained_node, previous_node.or(draft.context.node)) {
         (None, ..) => {}
         (Some(why), Some(node), _) => draft.warn(&format!("it has {why}, which refers to node {node}")),
         (Some(why), None, _) if is_global => {

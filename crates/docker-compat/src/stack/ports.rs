@@ -75,7 +75,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
 
 pub(super) fn service(draft: &Draft<'_>, ports: Vec<Value>, workload: &Object) -> Option<Object> {
     let network = workload.0["spec"]["template"]["metadata"]["annotations"][NETWORK].as_str()?;
-    let needs_any =
+    let needs_any_node_port =
         ports.iter().filter_map(|port| port["nodePort"].as_i64()).any(|port| !NODE_PORTS.contains(&port));
     let mut service = Object(json!({
         "apiVersion": "v1", "kind": "Service",
@@ -83,7 +83,7 @@ pub(super) fn service(draft: &Draft<'_>, ports: Vec<Value>, workload: &Object) -
         "spec": {"type": "NodePort", "selector": draft.labels(), "ports": ports},
     }));
 
-    if needs_any {
+    if needs_any_node_port {
         service.set_annotation(ANY_NODE_PORT, "true");
     }
 

@@ -304,7 +304,7 @@ fn endpoints(draft: &mut Draft<'_>) -> Result<Vec<Endpoint>, String> {
     names.extend(draft.keys.text("container_name"));
 
     let mut mac = draft.keys.text("mac_address");
-    let mut all = Vec::new();
+    let mut endpoints = Vec::new();
     for (key, mut keys) in draft.keys.entries("networks") {
         let network = draft.resources.networks.get(&key).ok_or(format!("network {key} is not defined"))?;
         let mut aliases = [names.clone(), keys.texts("aliases")].concat();
@@ -316,12 +316,15 @@ fn endpoints(draft: &mut Draft<'_>) -> Result<Vec<Endpoint>, String> {
         let address = keys.number("ipv4_address")?;
         let mac = keys.text("mac_address");
         let endpoint = Endpoint { network: network.name.clone(), aliases, address, mac };
-        all.push(((network.is_internal, std::cmp::Reverse(priority)), endpoint));
+        // Networks that are not internal come first, then those with a higher priority.
+        endpoints.push(((network.is_internal, std::cmp::Reverse(priority)), endpoint));
     }
 
-    all.sort_by_key(|(order, _)| *order);
-    let all = all.into_iter().map(|(_, endpoint)| Endpoint { mac: endpoint.mac.or(mac.take()), ..endpoint });
-    Ok(all.collect())
+    endpoints.sort_by_key(|(order, _)| *order);
+    // The service's MAC address goes to the first endpoint.
+    let endpoints =
+        endpoints.into_iter().map(|(_, endpoint)| Endpoint { mac: endpoint.mac.or(mac.take()), ..endpoint });
+    Ok(endpoints.collect())
 }
 
 fn links(keys: &mut Keys) -> Vec<Link> {

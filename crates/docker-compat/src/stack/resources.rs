@@ -32,9 +32,9 @@ pub(super) fn translate(
     let mut resources = Resources::default();
     for (key, mut keys) in project.entries("networks") {
         let name = keys.text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
-        let stored = find(context.existing, "Network", &name);
+        let existing = find(context.existing, "Network", &name);
         let declared = match keys.take("external") == true {
-            true if stored.is_none() && name != api::network::DEFAULT => {
+            true if existing.is_none() && name != api::network::DEFAULT => {
                 return Err(format!(
                     "external network {name} not found: create it with 'skein network create {name}'"
                 ));
@@ -44,9 +44,9 @@ pub(super) fn translate(
         };
 
         let is_internal = |network: &Object| network.0["spec"]["internal"] == true;
-        if let Some((declared, stored)) = declared.as_ref().zip(stored) {
-            let differs = |field| ![stored.text(field), ""].contains(&declared.text(field));
-            if is_internal(declared) != is_internal(stored)
+        if let Some((declared, existing)) = declared.as_ref().zip(existing) {
+            let differs = |field| ![existing.text(field), ""].contains(&declared.text(field));
+            if is_internal(declared) != is_internal(existing)
                 || differs("/spec/cidr")
                 || differs("/spec/gateway")
             {
@@ -56,7 +56,7 @@ pub(super) fn translate(
             }
         }
 
-        let is_internal = stored.or(declared.as_ref()).is_some_and(is_internal);
+        let is_internal = existing.or(declared.as_ref()).is_some_and(is_internal);
         objects.extend(declared);
         resources.networks.insert(key, Network { name, is_internal });
     }
@@ -65,17 +65,17 @@ pub(super) fn translate(
         let name = keys.text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
         let claim = claim(&name, &mut keys).map_err(|why| format!("volume {key}: {why}"))?;
 
-        let stored = find(context.existing, claim.kind(), claim.name());
-        if let Some((stored, options)) = stored.zip(nfs::options_of(&claim.0)) {
-            nfs::check_existing(&name, &stored.0, &options)?;
+        let existing = find(context.existing, claim.kind(), claim.name());
+        if let Some((existing, options)) = existing.zip(nfs::options_of(&claim.0)) {
+            nfs::check_existing(&name, &existing.0, &options)?;
         }
 
         resources
             .nfs_claims
-            .extend(nfs::options_of(&stored.unwrap_or(&claim).0).map(|_| claim.name().into()));
+            .extend(nfs::options_of(&existing.unwrap_or(&claim).0).map(|_| claim.name().into()));
 
         match keys.take("external") == true {
-            true if stored.is_none() => {
+            true if existing.is_none() => {
                 return Err(format!(
                     "external volume {name} not found: create it with 'skein volume create {name}'"
                 ));

@@ -114,12 +114,12 @@ fn settings_with_another_meaning_are_refused() {
         assert!(error.contains(words), "{error}");
     }
 
-    for wrong in [
+    for invalid_project in [
         json!([]),
         json!({"services": 1}),
         json!({"services": {"a": {"ports": 1, "volumes": [1], "labels": 2}}}),
     ] {
-        assert!(translate_on(None, wrong).is_err());
+        assert!(translate_on(None, invalid_project).is_err());
     }
 }
 
@@ -157,12 +157,12 @@ fn redeploy_keeps_pin_and_volume_groups() {
     }});
 
     let shape = |stack: &Stack| {
-        let each = stack.services.iter().map(|one| {
+        let rows = stack.services.iter().map(|one| {
             let nodes: Value =
                 placement::rules(&one.workload).iter().map(|rule| rule["values"][0].clone()).collect();
             json!([nodes, crate::inspect::claims(&one.workload.0).count()])
         });
-        each.collect::<Value>()
+        rows.collect::<Value>()
     };
 
     let on = |node: &str| json!([[[node], 2], [[node], 2], [[node], 2], [[], 1]]);
@@ -226,7 +226,7 @@ fn secrets_and_configs_are_single_files() {
     let mounts = pod
         .list("/spec/containers/0/volumeMounts")
         .iter()
-        .map(|one| json!([one["mountPath"], one["subPath"]]));
+        .map(|mount| json!([mount["mountPath"], mount["subPath"]]));
     assert_eq!(
         mounts.collect::<Value>(),
         json!([["/run/secrets/token", "content"], ["/etc/key", "key.pem"], ["/motd", "content"]])

@@ -89,8 +89,8 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
 
 /// The condition in the words of `restart`, or empty if there is none; and the limit on attempts.
 fn restart(draft: &mut Draft<'_>) -> Result<(String, Option<i32>), String> {
-    let short = draft.keys.text("restart").unwrap_or_default();
-    let (condition, attempts) = short.split_once(':').unwrap_or((&short, ""));
+    let short_form = draft.keys.text("restart").unwrap_or_default();
+    let (condition, attempts) = short_form.split_once(':').unwrap_or((&short_form, ""));
     let mut policy = draft.deploy.section("restart_policy");
     let condition = policy.text("condition").unwrap_or(condition.into()).replace("none", "no");
     Ok((condition, policy.number("max_attempts")?.or(attempts.parse().ok())))

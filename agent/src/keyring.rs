@@ -85,18 +85,18 @@ pub enum OpenError {
 pub struct SealError(NodeId);
 
 impl Ring {
-    /// Seals the secrets to the holders and the recovery key. `fresh` must return new random bytes on each call.
+    /// Seals the secrets to the holders and the recovery key. `random_bytes` must return new random bytes on each call.
     pub fn seal(
         cluster: &str,
         secrets: &Secrets,
         holders: &SealKeys,
         recovery: Option<SealPublic>,
-        mut fresh: impl FnMut() -> [u8; 32],
+        mut random_bytes: impl FnMut() -> [u8; 32],
     ) -> Result<Ring, SealError> {
         let plaintext = Zeroizing::new(serde_json::to_vec(secrets).unwrap_or_default());
         let mut wrap = |id: u64, key: &SealPublic| {
-            let sealed =
-                seal::seal(key, fresh(), &context(cluster, id), &plaintext).ok_or(SealError(NodeId(id)))?;
+            let sealed = seal::seal(key, random_bytes(), &context(cluster, id), &plaintext)
+                .ok_or(SealError(NodeId(id)))?;
             Ok(Wrap { id, key: pki::hex(key), sealed: STANDARD.encode(sealed) })
         };
 

@@ -100,42 +100,46 @@ async fn close_reason(connection: &Connection) -> ConnectionError {
 
 #[tokio::test]
 async fn removed_member_is_disconnected_and_refused() {
-    let mut stays = start_node("stays");
-    let removed = start_node("removed");
-    let both = vec![stays.member.clone(), removed.member.clone()];
-    stays.roster.replace(both.clone());
-    removed.roster.replace(both);
+    let mut remaining_node = start_node("stays");
+    let removed_node = start_node("removed");
+    let both = vec![remaining_node.member.clone(), removed_node.member.clone()];
+    remaining_node.roster.replace(both.clone());
 
-    let to = stays.member.node_id();
+    removed_node.roster.replace(both);
+
+    let to = remaining_node.member.node_id();
     let classes = [Class::Control, Class::Bulk, Class::Raft];
-
-    let mut open = Vec::new();
+    let mut connections = Vec::new();
     for class in classes {
-        assert!(matches!(round_trip(&removed, &mut stays, class).await, Ok(Response::Exchanged(_))));
-        open.push(removed.mesh.0.links.active((to, class)).unwrap());
+        assert!(matches!(
+            round_trip(&removed_node, &mut remaining_node, class).await,
+            Ok(Response::Exchanged(_))
+        ));
+        connections.push(removed_node.mesh.0.links.active((to, class)).unwrap());
     }
 
     // The removed node does not know yet: its own roster still lists both.
-    stays.roster.replace(vec![stays.member.clone()]);
-    stays.mesh.disconnect_non_members();
+    remaining_node.roster.replace(vec![remaining_node.member.clone()]);
+    remaining_node.mesh.disconnect_non_members();
 
-    for connection in open {
+    for connection in connections {
         let ConnectionError::ApplicationClosed(close) = close_reason(&connection).await else { panic!() };
         assert_eq!(&close.reason[..], refusals::REMOVED);
     }
 
     for class in classes {
-        assert!(round_trip(&removed, &mut stays, class).await.is_err(), "{class:?}");
+        assert!(round_trip(&removed_node, &mut remaining_node, class).await.is_err(), "{class:?}");
 
         // A dial may appear to succeed, because this end completes its handshake before the other checks its key.
-        if let Ok(connection) = removed.mesh.connection(to, class).await {
+        if let Ok(connection) = removed_node.mesh.connection(to, class).await {
             let why = close_reason(&connection).await;
             assert!(refusals::is_refusal(&why), "{class:?}: {why}");
         }
     }
 
-    let back = stays.mesh.request(removed.member.node_id(), Request::Exchange(Vec::new())).await;
-    assert!(matches!(back, Err(MeshError::NotAMember(_))), "it is not dialled either");
+    let reverse_request =
+        remaining_node.mesh.request(removed_node.member.node_id(), Request::Exchange(Vec::new())).await;
+    assert!(matches!(reverse_request, Err(MeshError::NotAMember(_))), "it is not dialled either");
 }
 
 #[tokio::test]
@@ -149,8 +153,8 @@ async fn only_raft_handshakes_fail_across_epochs() {
         here.roster.replace(both.clone());
         there.roster.replace(both);
 
-        let refused = round_trip(&here, &mut there, Class::Raft).await.err();
-        let why = refused.map(|why| why.to_string()).unwrap_or_default();
+        let error = round_trip(&here, &mut there, Class::Raft).await.err();
+        let why = error.map(|why| why.to_string()).unwrap_or_default();
         assert!(why.contains("in another cluster epoch"), "{why}");
         assert!(
             round_trip(&here, &mut there, Class::Control).await.is_ok(),
@@ -176,8 +180,8 @@ async fn a_snapshots_delivery_result_is_always_reported() {
     there.roster.replace(both);
 
     let to = there.member.node_id();
-    let (arrived, mut received) = mpsc::unbounded_channel();
-    there.mesh.set_raft_sink(Box::new(move |_, bytes| arrived.send(bytes.len()).unwrap()));
+    let (sender, mut received) = mpsc::unbounded_channel();
+    there.mesh.set_raft_sink(Box::new(move |_, bytes| sender.send(bytes.len()).unwrap()));
 
     let delivery_result = async |here: &mut TestNode| {
         let report =
@@ -193,11 +197,11 @@ async fn a_snapshots_delivery_result_is_always_reported() {
 
     // The connection closes during the transfer.
     let connection = there.mesh.0.links.active((here.member.node_id(), Class::Bulk)).unwrap();
-    let before = connection.stats().udp_rx.bytes;
+    let bytes_before = connection.stats().udp_rx.bytes;
     here.mesh.send_raft(to, vec![7; 60 << 20], true);
 
     let started = async {
-        while connection.stats().udp_rx.bytes < before + (1 << 20) {
+        while connection.stats().udp_rx.bytes < bytes_before + (1 << 20) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -231,25 +235,26 @@ async fn unauthenticated_peer_is_limited_to_one_stream() {
     assert!(tokio::time::timeout(within(100), joiner.open_bi()).await.is_err(), "a second stream");
     assert!(tokio::time::timeout(within(100), joiner.open_uni()).await.is_err(), "a unidirectional stream");
     joiner.send_datagram(vec![0; 100].into()).unwrap();
+
     // It is closed immediately, not by the timeout.
-    let ended = tokio::time::timeout(within(2_000), joiner.closed()).await.unwrap();
-    let ConnectionError::ApplicationClosed(close) = ended else { panic!() };
+    let close_error = tokio::time::timeout(within(2_000), joiner.closed()).await.unwrap();
+    let ConnectionError::ApplicationClosed(close) = close_error else { panic!() };
     assert_eq!(&close.reason[..], b"no join request");
 
     let connection = member.mesh.connection(here.member.node_id(), Class::Control).await.unwrap();
-    let mut open = Vec::new();
+    let mut streams = Vec::new();
     for _ in 0..100 {
-        open.push(tokio::time::timeout(within(5_000), connection.open_bi()).await.unwrap().unwrap());
+        streams.push(tokio::time::timeout(within(5_000), connection.open_bi()).await.unwrap().unwrap());
     }
 }
 
 #[tokio::test]
 async fn old_join_protocol_needs_default_network_settings() {
     let custom = ClusterNetwork { vxlan_port: 8472, ..ClusterNetwork::default() };
-    let new = ClusterNetwork { publish_on_all_addresses: true, ..ClusterNetwork::default() };
+    let default_addressing = ClusterNetwork { publish_on_all_addresses: true, ..ClusterNetwork::default() };
     for (network, protocol, expected) in [
         (custom, tls::JOIN, "passed on"),
-        (new, tls::OLD_JOIN, "passed on"),
+        (default_addressing, tls::OLD_JOIN, "passed on"),
         (custom, tls::OLD_JOIN, "upgrade skein"),
     ] {
         let mut here = start_node_with("here", 0, network);
@@ -282,20 +287,20 @@ async fn datagrams_use_packets_only_once_all_members_support_them() {
     let from = here.member.node_id();
     let to = there.member.node_id();
     let has_packet = |mesh: &Mesh| mesh.packets().unwrap().is_heard(from);
-    let next = async |side: &mut TestNode| {
+    let expect_notice = async |side: &mut TestNode| {
         let incoming = tokio::time::timeout(Duration::from_secs(5), side.incoming.recv()).await;
         assert!(matches!(incoming, Ok(Some(Incoming::DiskFull { full: true, .. }))));
     };
 
     here.mesh.connection(to, Class::Control).await.unwrap();
     here.mesh.send_datagram(to, &wire::Datagram::DiskFull(true));
-    next(&mut there).await;
+    expect_notice(&mut there).await;
     assert!(!has_packet(&there.mesh));
 
     // The recipient has sent no packet yet, so it gets the datagram in both ways.
     here.mesh.connect_on_demand();
     here.mesh.send_datagram(to, &wire::Datagram::DiskFull(true));
-    next(&mut there).await;
-    next(&mut there).await;
+    expect_notice(&mut there).await;
+    expect_notice(&mut there).await;
     assert!(has_packet(&there.mesh));
 }

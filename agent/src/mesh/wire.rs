@@ -401,9 +401,9 @@ pub trait Fuzzed: Encode + Decode<()> + PartialEq {}
 /// Decodes a message that spans all of `bytes`, within the frame limit.
 pub fn decode<T: Fuzzed>(bytes: &[u8]) -> Result<T, FrameError> {
     let config = bincode::config::standard().with_limit::<MAX_FRAME_BYTES>();
-    let (message, used) = bincode::decode_from_slice(bytes, config)
+    let (message, consumed) = bincode::decode_from_slice(bytes, config)
         .map_err(|error| FrameError::Malformed(error.to_string()))?;
-    if used == bytes.len() { Ok(message) } else { Err(FrameError::Malformed("trailing bytes".into())) }
+    if consumed == bytes.len() { Ok(message) } else { Err(FrameError::Malformed("trailing bytes".into())) }
 }
 
 /// Writes one length-prefixed message.
@@ -414,17 +414,17 @@ pub async fn write_frame<T: Encode>(stream: &mut SendStream, message: &T) -> Res
 /// Writes a 32-bit big-endian length, followed by the bytes.
 pub async fn write_bytes(stream: &mut SendStream, bytes: &[u8]) -> Result<(), FrameError> {
     let length = u32::try_from(bytes.len()).map_err(|_| FrameError::TooLong(bytes.len()))?;
-    let ended = |error: quinn::WriteError| FrameError::Ended(error.to_string());
+    let stream_ended = |error: quinn::WriteError| FrameError::Ended(error.to_string());
 
     if bytes.len() <= SMALL_FRAME_BYTES {
         // A single write, because two can become two packets.
         let mut frame = Vec::with_capacity(4 + bytes.len());
         put_bytes(bytes, &mut frame);
-        return stream.write_all(&frame).await.map_err(ended);
+        return stream.write_all(&frame).await.map_err(stream_ended);
     }
 
-    stream.write_all(&length.to_be_bytes()).await.map_err(ended)?;
-    stream.write_all(bytes).await.map_err(ended)
+    stream.write_all(&length.to_be_bytes()).await.map_err(stream_ended)?;
+    stream.write_all(bytes).await.map_err(stream_ended)
 }
 
 /// Appends the length and the bytes, which must be fewer than 4 GiB.
@@ -445,7 +445,7 @@ pub async fn read_frame<T: Fuzzed>(stream: &mut RecvStream) -> Result<T, FrameEr
 
 /// Reads length-prefixed bytes. Memory is allocated as bytes arrive, not according to the declared length.
 pub async fn read_bytes(stream: &mut RecvStream, limit: usize) -> Result<Vec<u8>, FrameError> {
-    let ended = |error| match error {
+    let stream_ended = |error| match error {
         quinn::ReadExactError::ReadError(quinn::ReadError::ConnectionLost(why)) => {
             FrameError::Ended(format!("connection lost: {why}"))
         }
@@ -453,7 +453,7 @@ pub async fn read_bytes(stream: &mut RecvStream, limit: usize) -> Result<Vec<u8>
     };
 
     let mut length = [0u8; 4];
-    stream.read_exact(&mut length).await.map_err(ended)?;
+    stream.read_exact(&mut length).await.map_err(stream_ended)?;
 
     let length = u32::from_be_bytes(length) as usize;
     if length > limit {
@@ -462,8 +462,9 @@ pub async fn read_bytes(stream: &mut RecvStream, limit: usize) -> Result<Vec<u8>
 
     let mut bytes = Vec::with_capacity(length.min(64 << 10));
     while bytes.len() < length {
-        let wanted = (length - bytes.len()).min(64 << 10);
-        match stream.read_chunk(wanted, true).await {
+        let max_chunk = (length - bytes.len()).min(64 << 10);
+        // `true` reads the chunks in order.
+        match stream.read_chunk(max_chunk, true).await {
             Ok(Some(chunk)) => bytes.extend_from_slice(&chunk.bytes),
             Ok(None) => return Err(FrameError::Ended("in the middle of a frame".into())),
             Err(error) => return Err(FrameError::Ended(error.to_string())),

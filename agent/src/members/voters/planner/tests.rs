@@ -73,14 +73,14 @@ impl Simulation {
     fn inject_fault(&mut self) {
         let node = NodeId(self.random.random_range(1..=self.nodes.len() as u64));
         let states = [State::Fit, State::Fit, State::Full, State::Stale, State::Dead];
-        let before =
+        let previous_state =
             std::mem::replace(self.nodes.get_mut(&node).unwrap(), states[self.random.random_range(0..5)]);
 
-        let fit = self.fit_voters();
-        if 2 * fit.len() <= self.voters.len() {
-            self.nodes.insert(node, before);
+        let fit_voters = self.fit_voters();
+        if 2 * fit_voters.len() <= self.voters.len() {
+            self.nodes.insert(node, previous_state);
         } else if matches!(self.nodes[&self.leader], State::Stale | State::Dead) {
-            self.elect(fit[0]);
+            self.elect(fit_voters[0]);
         }
     }
 
@@ -259,11 +259,12 @@ fn a_keyring_holder_replaces_a_leader_that_cannot_open_it() {
     };
 
     let members: Vec<Candidate> = (1..=4).map(candidate).collect();
-    let avoid_as_voter = |voters: &[u64], held: &[u64], is_available: bool| {
-        let held = held.iter().map(|id| (NodeId(*id), [0; 32])).collect();
+    let avoid_as_voter = |voters: &[u64], holders: &[u64], is_available: bool| {
+        let holders = holders.iter().map(|id| (NodeId(*id), [0; 32])).collect();
         let voters: Vec<NodeId> = voters.iter().copied().map(NodeId).collect();
-        let seen = preferring_holders(&members, &held, NodeId(1), &voters, |_| is_available);
-        seen.into_iter()
+        let candidates = preferring_holders(&members, &holders, NodeId(1), &voters, |_| is_available);
+        candidates
+            .into_iter()
             .filter(|candidate| candidate.avoid_as_voter)
             .map(|candidate| candidate.id.0)
             .collect::<Vec<_>>()

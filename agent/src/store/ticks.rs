@@ -35,10 +35,10 @@ impl Ticks {
         (self.last + interval).saturating_sub(now)
     }
 
-    /// The thread starts waiting for input, for at most `wait` milliseconds.
-    pub fn start_waiting(&mut self, now: u64, wait: u64) {
+    /// The thread starts waiting for input, for at most `timeout_ms`.
+    pub fn start_waiting(&mut self, now: u64, timeout_ms: u64) {
         self.stalled = now > self.last_woke + TICK_MS;
-        self.wait_ends = now + wait;
+        self.wait_ends = now + timeout_ms;
     }
 
     /// The thread stops waiting. Returns whether it was stalled, either before the wait or beyond its end.

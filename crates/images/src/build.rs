@@ -87,16 +87,17 @@ pub fn build(
     host: &dyn BuildHost,
 ) -> Result<Loaded, LineError> {
     let without_line = |error: io::Error| LineError { line: 0, message: error.to_string() };
-    let recipe = &StagePlan::of(options)?;
+    let plan = &StagePlan::of(options)?;
     let ignore = Ignore::parse(&options.ignore)
         .map_err(|message| LineError { line: 0, message: format!(".dockerignore: {message}") })?;
 
     let context = Node::root(&[options.context.as_str().into()], ignore).map_err(without_line)?;
     let empty = store.scratch().map_err(without_line)?;
-    let mut build = Build { options, recipe, store, digests, host, context, empty, built: BTreeMap::new() };
+    let mut build =
+        Build { options, recipe: plan, store, digests, host, context, empty, built: BTreeMap::new() };
 
     let mut draft = Draft::default();
-    for index in &recipe.order {
+    for index in &plan.order {
         draft = build.build_stage(*index)?;
         build.built.insert(*index, draft.clone());
     }
@@ -141,11 +142,12 @@ impl Build<'_> {
         report_step(1, &stage.from)?;
         let mut draft = self.draft_of(&stage.base).map_err(|error| stage.from.error(error))?;
 
+        // The base image's ONBUILD triggers are reported as part of step 1, the FROM.
         for trigger in draft.begin_stage() {
-            let failed = |message: String| stage.from.error(format!("ONBUILD {trigger}: {message}"));
-            for step in dockerfile::parse(&trigger).map_err(|error| failed(error.message))? {
+            let trigger_error = |message: String| stage.from.error(format!("ONBUILD {trigger}: {message}"));
+            for step in dockerfile::parse(&trigger).map_err(|error| trigger_error(error.message))? {
                 report_step(1, &Instruction { text: format!("ONBUILD {}", step.text), ..step.clone() })?;
-                self.apply_step(&mut draft, &step).map_err(|error| failed(error.to_string()))?;
+                self.apply_step(&mut draft, &step).map_err(|error| trigger_error(error.to_string()))?;
             }
         }
 
@@ -165,8 +167,8 @@ impl Build<'_> {
             "RUN" => Some(self.run(draft, step, &scope)?),
             "COPY" | "ADD" => Some(self.copy(draft, step, &scope)?),
             "ARG" => {
-                let declared = stages::declare(step, &scope, &self.options.args, &self.recipe.globals)?;
-                draft.args.extend(declared);
+                let declared_args = stages::declare(step, &scope, &self.options.args, &self.recipe.globals)?;
+                draft.args.extend(declared_args);
                 None
             }
             keyword => {

@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(config.command, ["a"]);
         assert_eq!((config.stop_signal, config.volumes), (Some(3), vec!["/data".to_owned()]));
 
-        let found = ["SIGRTMIN+3", "rtmin", "RTMIN+31", "RTMIN-1", "RTMIN+"].map(parse_signal);
-        assert_eq!(found, [Some(37), Some(34), None, None, None]);
+        let signals = ["SIGRTMIN+3", "rtmin", "RTMIN+31", "RTMIN-1", "RTMIN+"].map(parse_signal);
+        assert_eq!(signals, [Some(37), Some(34), None, None, None]);
     }
 }

@@ -71,6 +71,7 @@ pub fn parse(text: &str) -> Result<Vec<Instruction>, LineError> {
     let mut lines = (1..).zip(text.lines());
     let mut instructions = Vec::new();
     while let Some((line, mut part)) = lines.find(has_content) {
+        // Join continued lines. Comments and blank lines between them are skipped.
         let mut joined = String::new();
         while let Some(continued) =
             part.trim_end().strip_suffix(escape).filter(|before| !before.ends_with(escape))
@@ -113,8 +114,8 @@ impl Instruction {
         following_lines: &mut impl Iterator<Item = &'a str>,
     ) -> Result<Instruction, String> {
         let (word, mut rest) = words::split_first(text, escape);
-        let found = KEYWORDS.into_iter().find(|(keyword, _)| keyword.eq_ignore_ascii_case(word));
-        let (keyword, supported_flags) = found.ok_or_else(|| {
+        let entry = KEYWORDS.into_iter().find(|(keyword, _)| keyword.eq_ignore_ascii_case(word));
+        let (keyword, supported_flags) = entry.ok_or_else(|| {
             format!("unknown instruction {word:.40}: if it continues the previous line, end that line with {escape}")
         })?;
 
@@ -156,7 +157,7 @@ impl Instruction {
 
     /// The values of a flag.
     pub fn flag(&self, name: &str) -> impl Iterator<Item = &str> {
-        self.flags.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.flags.iter().filter(move |(flag, _)| flag == name).map(|(_, value)| value.as_str())
     }
 
     /// What follows the flags, with the heredocs below it.
@@ -173,6 +174,7 @@ impl Instruction {
 
 /// What follows `<<` in a word that opens a heredoc.
 pub(crate) fn heredoc_delimiter(word: &str) -> Option<&str> {
+    // A file descriptor may come first, as in `3<<EOF`.
     let name = word.trim_start_matches(|c: char| c.is_ascii_digit()).strip_prefix("<<")?;
     (!name.is_empty() && !name.contains(['<', ')'])).then_some(name)
 }
@@ -182,14 +184,14 @@ impl Heredoc {
         opener: &str,
         following_lines: &mut impl Iterator<Item = &'a str>,
     ) -> Result<Heredoc, String> {
-        let written = opener.strip_prefix('-').unwrap_or(opener);
-        let name = written.replace(['"', '\''], "");
+        let delimiter = opener.strip_prefix('-').unwrap_or(opener);
+        let name = delimiter.replace(['"', '\''], "");
 
         let mut body = String::new();
         for line in following_lines {
             let line = if opener.starts_with('-') { line.trim_start_matches('\t') } else { line };
             if line == name {
-                return Ok(Heredoc { expands: name == written, name, body });
+                return Ok(Heredoc { expands: name == delimiter, name, body });
             }
             body.extend([line, "\n"]);
         }

@@ -39,7 +39,7 @@ fn check_dockerfile(bytes: &[u8]) -> Result<bool, String> {
         Err(error) if error.line > options.dockerfile.lines().count() => {
             Err(format!("no such line: {error:?}"))
         }
-        recipe => Ok(Draft::default().change(&options.dockerfile).is_ok() || recipe.is_ok()),
+        plan => Ok(Draft::default().change(&options.dockerfile).is_ok() || plan.is_ok()),
     }
 }
 
@@ -83,12 +83,12 @@ pub(crate) fn manifests() -> Vec<Vec<u8>> {
 
 /// The registry accepts more manifests than can be run, so both parsers get the same input.
 pub(crate) fn check_manifest(bytes: &[u8]) -> Result<bool, String> {
-    let pushed = Document::parse(bytes, "").map(|document| document.blobs().count());
+    let blob_count = Document::parse(bytes, "").map(|document| document.blobs().count());
     let Ok(manifest) = Manifest::parse(&digest(), bytes) else { return Ok(false) };
 
-    let written = serde_json::to_vec(&manifest).map_err(|error| error.to_string())?;
-    match Manifest::parse(&digest(), &written) {
-        Ok(_) if pushed.is_ok_and(|blobs| blobs > manifest.layers.len() + 1) => {
+    let json = serde_json::to_vec(&manifest).map_err(|error| error.to_string())?;
+    match Manifest::parse(&digest(), &json) {
+        Ok(_) if blob_count.is_ok_and(|blobs| blobs > manifest.layers.len() + 1) => {
             Err("more blobs than the manifest references".into())
         }
         Ok(reparsed) if reparsed == manifest => Ok(true),
@@ -109,13 +109,13 @@ pub(crate) fn check_config(bytes: &[u8]) -> Result<bool, String> {
 pub(crate) fn archives() -> Vec<Vec<u8>> {
     let layers = json!([{"Config": "c", "RepoTags": ["a:1"], "Layers": ["l/layer.tar", "l/layer.tar"]}]);
     let layer = ("l/layer.tar", "x".repeat(600));
-    let all = [
+    let layouts = [
         vec![("oci-layout", "{}".into()), ("index.json", index().to_string()), layer.clone()],
         vec![layer.clone(), ("c", config().to_string()), ("manifest.json", layers.to_string())],
         vec![layer, ("l/json", config().to_string()), ("repositories", json!({"a": {"1": "l"}}).to_string())],
     ];
 
-    all.iter().filter_map(|files| tar_archive(files)).collect()
+    layouts.iter().filter_map(|files| tar_archive(files)).collect()
 }
 
 fn tar_archive(files: &[(&str, String)]) -> Option<Vec<u8>> {
@@ -137,11 +137,11 @@ pub(crate) fn check_archive(bytes: &[u8]) -> Result<bool, String> {
     let store = ImageStore::open(&directory).map_err(|error| error.to_string())?;
 
     // An archive without its blobs is read to the end and then rejected. A corrupt one is rejected earlier.
-    let loaded = store.load_archive(bytes, None);
+    let result = store.load_archive(bytes, None);
     let staged = std::fs::read_dir(directory.join("staging")).map_err(|error| error.to_string())?.count();
     std::fs::remove_dir_all(&directory).map_err(|error| error.to_string())?;
 
-    match loaded {
+    match result {
         _ if staged > 0 => Err(format!("{staged} staging files are left")),
         Err(ArchiveError::MissingBlob(_)) | Ok(_) => Ok(true),
         Err(_) => Ok(false),
@@ -151,11 +151,11 @@ pub(crate) fn check_archive(bytes: &[u8]) -> Result<bool, String> {
 /// A layer with an entry of each type, uncompressed and compressed.
 pub(crate) fn layers() -> Vec<Vec<u8>> {
     let mut archive = tar::Builder::new(Vec::new());
-    let long = format!("d/{}", "n".repeat(150));
+    let long_path = format!("d/{}", "n".repeat(150));
     let kinds = [
         (tar::EntryType::Directory, "d", "", ""),
         (tar::EntryType::Regular, "d/file", "text", ""),
-        (tar::EntryType::Regular, &long, "text", ""),
+        (tar::EntryType::Regular, &long_path, "text", ""),
         (tar::EntryType::Symlink, "d/symbolic", "", "file"),
         (tar::EntryType::Link, "d/hard", "", "d/file"),
         (tar::EntryType::Fifo, "d/fifo", "", ""),
@@ -181,11 +181,13 @@ pub(crate) fn layers() -> Vec<Vec<u8>> {
     let sparse = [("major", "1"), ("minor", "0"), ("name", "d/sparse"), ("realsize", "3000")];
     let sparse = sparse.map(|(key, value)| (format!("GNU.sparse.{key}"), value));
     let _ = archive.append_pax_extensions(sparse.iter().map(|(key, value)| (key.as_str(), value.as_bytes())));
+
+    // The map, padded to one block: one region, of 4 bytes at offset 2000.
     let data = format!("{:\0<512}text", "1\n2000\n4\n");
     let mut header = tar::Header::new_gnu();
     header.set_size(data.len() as u64);
-
     let _ = archive.append_data(&mut header, "d/GNUSparseFile.1/sparse", data.as_bytes());
+
     let plain = archive.into_inner().unwrap_or_default();
     let compressed = zstd::encode_all(plain.as_slice(), 1).unwrap_or_default();
 
@@ -199,12 +201,13 @@ pub(crate) fn check_layer(bytes: &[u8]) -> Result<bool, String> {
     let thread = format!("{:?}", std::thread::current().id()).replace(['(', ')'], "-");
     let directory = std::env::temp_dir().join(format!("skein-fuzz-layer-{}-{thread}", std::process::id()));
     let root = directory.join("root");
-    let failed = |error: std::io::Error| error.to_string();
-    std::fs::create_dir_all(&root).map_err(failed)?;
+    let to_message = |error: std::io::Error| error.to_string();
+    std::fs::create_dir_all(&root).map_err(to_message)?;
 
     let is_accepted = decompress(bytes).is_ok_and(|tar| unpack_at_most(tar, &root, &[], LAYER_BYTES).is_ok());
-    let top_level_entries = std::fs::read_dir(&directory).map_err(failed)?.count();
-    std::fs::remove_dir_all(&directory).map_err(failed)?;
+    let top_level_entries = std::fs::read_dir(&directory).map_err(to_message)?.count();
+    std::fs::remove_dir_all(&directory).map_err(to_message)?;
+
     if top_level_entries == 1 {
         Ok(is_accepted)
     } else {

@@ -193,26 +193,26 @@ impl Unpacker<'_> {
             return Ok(());
         }
 
-        let relative = normalize(path)?;
-        if relative.iter().next().is_some_and(is_aufs_metadata) {
+        let relative_path = normalize(path)?;
+        if relative_path.iter().next().is_some_and(is_aufs_metadata) {
             return Ok(());
         }
 
         let meta = Meta::from_entry(header, records).map_err(LayerError::Corrupted)?;
-        let Some(name) = relative.file_name() else { return self.root_entry(kind, meta) };
+        let Some(name) = relative_path.file_name() else { return self.root_entry(kind, meta) };
 
         let write_error = |source: io::Error| LayerError::Write { path: path.to_owned(), source };
-        let refused = |what| LayerError::Refused { path: path.to_owned(), what };
-        let parent = relative.parent().unwrap_or(Path::new(""));
+        let refusal = |what| LayerError::Refused { path: path.to_owned(), what };
+        let parent = relative_path.parent().unwrap_or(Path::new(""));
 
-        if let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") {
-            return self.whiteout(parent, hidden).map_err(write_error);
+        if let Some(hidden_name) = name.as_bytes().strip_prefix(b".wh.") {
+            return self.whiteout(parent, hidden_name).map_err(write_error);
         }
 
         let location = self.tree.ensure_directory(parent).map_err(write_error)?;
         let parent = &location.directory;
         let mut directory = None;
-        self.devices.remove(&relative);
+        self.devices.remove(&relative_path);
 
         match kind {
             EntryType::Directory => {
@@ -222,7 +222,7 @@ impl Unpacker<'_> {
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
                 let written = match sparse::size(records) {
                     None => make::file(parent, name, &meta, entry, self.remaining_bytes),
-                    Some(None) => return Err(refused("is a sparse file in an unsupported format")),
+                    Some(None) => return Err(refusal("is a sparse file in an unsupported format")),
                     Some(Some(size)) => sparse::Expanded::new(entry, size).and_then(|mut expanded| {
                         make::file(parent, name, &meta, &mut expanded, self.remaining_bytes)
                     }),
@@ -235,32 +235,32 @@ impl Unpacker<'_> {
             }
             EntryType::Symlink => {
                 let target =
-                    link_target(target, records).ok_or_else(|| refused("is a link without a target"))?;
+                    link_target(target, records).ok_or_else(|| refusal("is a link without a target"))?;
                 make::symlink(parent, name, &target, &meta).map_err(write_error)?;
             }
             EntryType::Link => {
                 let target =
-                    link_target(target, records).ok_or_else(|| refused("is a link without a target"))?;
+                    link_target(target, records).ok_or_else(|| refusal("is a link without a target"))?;
 
                 let target = normalize(Path::new(&target))?;
                 if self.devices.contains(&target) {
-                    self.devices.insert(relative);
+                    self.devices.insert(relative_path);
                     return Ok(());
                 }
 
                 self.hard_link(parent, name, &target).map_err(|error| match error.kind() {
                     io::ErrorKind::NotFound => {
-                        refused("is a link to a file that is not in this layer or a lower one")
+                        refusal("is a link to a file that is not in this layer or a lower one")
                     }
                     _ => write_error(error),
                 })?;
             }
             EntryType::Fifo => make::fifo(parent, name, &meta).map_err(write_error)?,
             EntryType::Char | EntryType::Block => {
-                self.devices.insert(relative);
+                self.devices.insert(relative_path);
                 return Ok(());
             }
-            _ => return Err(refused("has an unknown type")),
+            _ => return Err(refusal("has an unknown type")),
         }
 
         self.tree.record_created(location.path.join(name), directory);
@@ -285,15 +285,15 @@ impl Unpacker<'_> {
     }
 
     /// `.wh..wh..opq` hides the lower directory's contents, `.wh.NAME` one name.
-    fn whiteout(&mut self, parent: &Path, hidden: &[u8]) -> io::Result<()> {
-        if hidden == b".wh..opq" {
+    fn whiteout(&mut self, parent: &Path, hidden_name: &[u8]) -> io::Result<()> {
+        if hidden_name == b".wh..opq" {
             return self.tree.make_opaque(parent);
         }
-        if matches!(hidden, b"" | b"." | b"..") || hidden.starts_with(b".wh.") {
+        if matches!(hidden_name, b"" | b"." | b"..") || hidden_name.starts_with(b".wh.") {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "is an invalid whiteout"));
         }
 
-        self.tree.hide(parent, OsStr::from_bytes(hidden))
+        self.tree.hide(parent, OsStr::from_bytes(hidden_name))
     }
 }
 
@@ -304,18 +304,18 @@ fn is_aufs_metadata(name: &OsStr) -> bool {
 
 /// Converts an entry's path to a relative path of plain names. `..` is rejected, not resolved.
 fn normalize(path: &Path) -> Result<PathBuf, LayerError> {
-    let refused = |what| LayerError::Refused { path: path.to_owned(), what };
+    let refusal = |what| LayerError::Refused { path: path.to_owned(), what };
     if path.as_os_str().len() > MAX_PATH_BYTES || path.as_os_str().as_bytes().contains(&0) {
-        return Err(refused("has an invalid file name"));
+        return Err(refusal("has an invalid file name"));
     }
 
     let mut relative = PathBuf::new();
     for (depth, component) in path.components().enumerate() {
         match component {
-            _ if depth > MAX_DEPTH => return Err(refused("is nested too deeply")),
+            _ if depth > MAX_DEPTH => return Err(refusal("is nested too deeply")),
             Component::Normal(name) => relative.push(name),
             Component::CurDir | Component::RootDir => {}
-            Component::ParentDir | Component::Prefix(_) => return Err(refused("points outside the layer")),
+            Component::ParentDir | Component::Prefix(_) => return Err(refusal("points outside the layer")),
         }
     }
 

@@ -55,12 +55,19 @@ mod tests {
 
     #[test]
     fn the_baseline_variant_wins_wherever_it_is_listed() {
-        let all = ["windows/amd64", "linux/386", "linux/amd64/v4", "linux/amd64/v2", "linux/amd64"];
-        let found = [5, 4, 3, 2, 1].map(|count| best(&all[..count], "amd64"));
-        assert_eq!(found, [Some(all[4]), Some(all[3]), Some(all[2]), Some(all[1]), None]);
+        let platforms = ["windows/amd64", "linux/386", "linux/amd64/v4", "linux/amd64/v2", "linux/amd64"];
+        let choices = [5, 4, 3, 2, 1].map(|count| best(&platforms[..count], "amd64"));
+        assert_eq!(
+            choices,
+            [Some(platforms[4]), Some(platforms[3]), Some(platforms[2]), Some(platforms[1]), None]
+        );
 
-        let all = ["unknown/unknown", "linux/arm/v6", "linux/arm/v7", "linux/arm64/v9", "linux/arm64/v8"];
-        let found = [5, 4, 3, 2, 1].map(|count| best(&all[..count], "arm64"));
-        assert_eq!(found, [Some(all[4]), Some(all[3]), Some(all[2]), Some(all[1]), None]);
+        let platforms =
+            ["unknown/unknown", "linux/arm/v6", "linux/arm/v7", "linux/arm64/v9", "linux/arm64/v8"];
+        let choices = [5, 4, 3, 2, 1].map(|count| best(&platforms[..count], "arm64"));
+        assert_eq!(
+            choices,
+            [Some(platforms[4]), Some(platforms[3]), Some(platforms[2]), Some(platforms[1]), None]
+        );
     }
 }

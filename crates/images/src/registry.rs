@@ -127,7 +127,7 @@ impl RegistryError {
 
     /// The registry's `Retry-After` delay, if any.
     pub fn retry_after(&self) -> Option<Duration> {
-        if let Self::Status { retry_after: pause, .. } = self.last_error() { *pause } else { None }
+        if let Self::Status { retry_after: delay, .. } = self.last_error() { *delay } else { None }
     }
 
     /// The underlying error from the last server, without mirror errors or explanations.
@@ -274,15 +274,15 @@ impl Registry {
 
     /// The digest of the manifest or index that the reference currently resolves to.
     pub async fn digest(&self) -> Result<Digest, RegistryError> {
-        let manifest = format!("manifests/{}", self.tag_or_digest);
-        let declared = match self.request(&Method::HEAD, &manifest, &accept_header(), true).await {
+        let subpath = format!("manifests/{}", self.tag_or_digest);
+        let digest_header = match self.request(&Method::HEAD, &subpath, &accept_header(), true).await {
             Ok(response) => response.headers().get("docker-content-digest").cloned(),
             // Only the response to a GET has a body with the reason.
             Err(error) if error.is_denial() => None,
             Err(error) => return Err(error),
         };
 
-        match declared.and_then(|digest| digest.to_str().ok()?.parse().ok()) {
+        match digest_header.and_then(|digest| digest.to_str().ok()?.parse().ok()) {
             Some(digest) => Ok(digest),
             None => Ok(self.document(&self.tag_or_digest).await?.digest),
         }
@@ -298,8 +298,8 @@ impl Registry {
         let mut images = Vec::new();
         for architecture in architectures {
             match self.follow_indexes(root.clone(), architecture).await? {
-                Some(found) if found.index.is_none() => return Ok(vec![found]),
-                found => images.extend(found),
+                Some(image) if image.index.is_none() => return Ok(vec![image]),
+                image => images.extend(image),
             }
         }
 
@@ -356,11 +356,11 @@ impl Registry {
         let mut received = 0;
         let mut failures = 0;
         while received < size && !to.is_closed() {
-            let before = received;
+            let start = received;
             let failure = self.download_blob_from((digest, size), &mut received, to, progress).await.err();
 
             // A transfer that still makes progress starts the count again.
-            failures = if received - before >= http::MIN_WINDOW_BYTES { 0 } else { failures + 1 };
+            failures = if received - start >= http::MIN_WINDOW_BYTES { 0 } else { failures + 1 };
 
             match failure {
                 Some(error) if error.is_retryable() => {
@@ -453,26 +453,29 @@ impl Registry {
         headers: &[(HeaderName, String)],
         is_resolving: bool,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let mut last = None;
+        let mut last_failure = None;
         let is_capable =
             |server: &&Server| server.host.can_pull && (server.host.can_resolve || !is_resolving);
         for server in self.servers.iter().filter(is_capable) {
             match self.request_from(server, method, subpath, headers).await {
                 Ok(response) => return Ok(response),
                 // A mirror need not have every image, so its "not found" is not reported.
-                Err(error) => match last.filter(|before| !matches!(before, RegistryError::NotFound { .. })) {
+                Err(error) => match last_failure
+                    .filter(|earlier_error| !matches!(earlier_error, RegistryError::NotFound { .. }))
+                {
                     Some(mirror) => {
-                        last = Some(RegistryError::Mirrored {
+                        last_failure = Some(RegistryError::Mirrored {
                             mirror: Box::new(mirror),
                             last_error: error.into(),
                         });
                     }
-                    None => last = Some(error),
+                    None => last_failure = Some(error),
                 },
             }
         }
 
-        Err(last.unwrap_or_else(|| self.invalid_response("its hosts.toml lists no server to pull from")))
+        Err(last_failure
+            .unwrap_or_else(|| self.invalid_response("its hosts.toml lists no server to pull from")))
     }
 
     async fn request_from(
@@ -498,8 +501,8 @@ impl Registry {
         url: &str,
         call: &RegistryCall<'_>,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let accepted = server.accepted_authorization.lock().clone();
-        let response = self.send(server, url, call, accepted).await?;
+        let last_authorization = server.accepted_authorization.lock().clone();
+        let response = self.send(server, url, call, last_authorization).await?;
         if response.status() != StatusCode::UNAUTHORIZED {
             return self.error_for_status(server, response, call.subpath).await;
         }
@@ -573,8 +576,9 @@ fn as_index(document: &Document) -> Result<Option<Index>, ManifestError> {
 
     let malformed = |source| ManifestError::Malformed { digest: document.digest, source };
     let kind: Kind = serde_json::from_slice(&document.bytes).map_err(malformed)?;
-    let declared = if kind.media_type.is_empty() { &document.media_type } else { &kind.media_type };
-    if kind.manifests.is_none() && ![manifest::OCI_INDEX, manifest::DOCKER_INDEX].contains(&declared.as_str())
+    let media_type = if kind.media_type.is_empty() { &document.media_type } else { &kind.media_type };
+    if kind.manifests.is_none()
+        && ![manifest::OCI_INDEX, manifest::DOCKER_INDEX].contains(&media_type.as_str())
     {
         return Ok(None);
     }
@@ -584,6 +588,7 @@ fn as_index(document: &Document) -> Result<Option<Index>, ManifestError> {
 
 /// The scheme, host and port of a URL.
 fn origin(url: &str) -> &str {
+    // The third slash is the first one after `://`.
     let end = url.match_indices('/').nth(2).map_or(url.len(), |(at, _)| at);
     &url[..end]
 }

@@ -164,10 +164,10 @@ impl ImageStore {
         min_age: Duration,
         now: i64,
     ) -> Result<Collected, StoreError> {
-        let (blobs, layers) = self.live_blobs_and_layers(live);
+        let (live_blobs, live_layers) = self.live_blobs_and_layers(live);
         let mut collected = Collected::default();
         for (digest, size) in self.list()? {
-            if !blobs.contains(&digest) && is_older(&self.blob_path(&digest), min_age, now) {
+            if !live_blobs.contains(&digest) && is_older(&self.blob_path(&digest), min_age, now) {
                 self.remove(&digest)?;
                 collected.blobs.push(digest);
                 collected.bytes += size;
@@ -177,7 +177,7 @@ impl ImageStore {
         for name in files::names(&self.blobs).map_err(store_error("list", &self.blobs))? {
             let quarantined =
                 name.strip_suffix(blob::QUARANTINE_SUFFIX).and_then(|hex| Digest::from_hex(hex).ok());
-            if quarantined.is_some_and(|digest| !blobs.contains(&digest)) {
+            if quarantined.is_some_and(|digest| !live_blobs.contains(&digest)) {
                 let path = self.blobs.join(name);
                 files::remove_file(&path).map_err(store_error("remove", &path))?;
             }
@@ -185,7 +185,7 @@ impl ImageStore {
 
         for name in files::names(&self.layers).map_err(store_error("list", &self.layers))? {
             let layer = self.layers.join(&name);
-            if !layers.contains(&name) && is_older(&layer, min_age, now) {
+            if !live_layers.contains(&name) && is_older(&layer, min_age, now) {
                 self.remove_layer(&layer)?;
                 collected.layers.push(name);
             }

@@ -16,8 +16,8 @@ use crate::layer::view::Node;
 /// Unpacks a tar archive, compressed or not, into an empty directory. Returns `false` if the file is not an archive.
 pub fn unpack_context(file: File, directory: &Path) -> io::Result<bool> {
     let Some(archive) = copy::open_archive(file) else { return Ok(false) };
-    let unpacked = layer::unpack(archive, directory, &[]);
-    unpacked.map(|_| true).map_err(|error| io::Error::other(error.to_string().replace("layer", "archive")))
+    let result = layer::unpack(archive, directory, &[]);
+    result.map(|_| true).map_err(|error| io::Error::other(error.to_string().replace("layer", "archive")))
 }
 
 /// A named context, without what its own `.dockerignore` excludes.
@@ -39,6 +39,7 @@ impl Build<'_> {
         let tree = sources::tree(root(path)?, &Ignore::default())?;
         let result = self.cached(&draft, json!(["CONTEXT", self.digest_of_tree(&tree, false)?]), || {
             let entry = |node: Node| Entry::Copy { mode: node.stat.mode() & 0o7777, owner: (0, 0), node };
+            // The first entry is the root, which is not written.
             let entries = tree.into_iter().skip(1).map(|(path, node)| (path, entry(node))).collect();
             Ok(self.store.put_layer(&entries)?)
         })?;
@@ -50,6 +51,7 @@ impl Build<'_> {
     /// Writes the image's files to an existing file, as a tar archive.
     pub(super) fn export(&self, draft: &Draft, to: &Path) -> Result<(), StepError> {
         let tree = sources::tree(self.files(draft)?, &Ignore::default())?;
+        // The first entry is the root, which is not written.
         let entries = tree.into_iter().skip(1).map(|(path, node)| (path, Entry::of(node))).collect();
 
         let file = File::options().write(true).open(to)?;

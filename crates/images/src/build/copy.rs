@@ -62,7 +62,7 @@ impl Build<'_> {
                 is_directory || builder.root.resolve(&to)?.1.is_some_and(|node| node.stat.is_dir());
 
             // The layer refers to the extracted files, so their directories must live until it is written.
-            let mut unpacked = Vec::new();
+            let mut unpacked_directories = Vec::new();
             for item in &items {
                 let top = &item.tree[0].1;
                 if item.unpacks
@@ -73,7 +73,7 @@ impl Build<'_> {
                         .map_err(|error| format!("{}: {error}", item.name.display()))?;
                     let tree = sources::tree(node_in(&directory, "")?, &Ignore::default())?;
                     builder.add_tree(&tree, &to, true)?;
-                    unpacked.push(directory);
+                    unpacked_directories.push(directory);
                 } else if is_directory || top.stat.is_dir() {
                     builder.add_tree(&item.tree, &to.join(&item.name), item.keeps_owners)?;
                 } else if items.len() == 1 {
@@ -116,12 +116,12 @@ impl Build<'_> {
         let unpacks = is_set("unpack")?;
         let has_parents = is_set("parents")? == Some(true);
 
-        let excluded =
+        let exclusions =
             step.flag("exclude").map(|pattern| scope.expand_word(pattern)).collect::<Result<Vec<_>, _>>()?;
-        let excluded = Ignore::parse(&excluded.join("\n"))?;
+        let exclusions = Ignore::parse(&exclusions.join("\n"))?;
 
         let item = |name: &Path, node, unpacks| -> io::Result<CopySource> {
-            let tree = sources::tree(node, &excluded)?;
+            let tree = sources::tree(node, &exclusions)?;
             let keeps_owners = self.keeps_owners(from.as_deref());
             Ok(CopySource {
                 name: clean(name),
@@ -148,18 +148,18 @@ impl Build<'_> {
                 items.push(item(name.as_ref(), node_in(scratch, &scratch_name)?, unpacks == Some(true))?);
             } else {
                 // With `--parents`, the preserved part of the path starts after `/./`.
-                let skipped =
+                let skipped_components =
                     source.split_once("/./").map_or(0, |(before, _)| clean(before.as_ref()).iter().count());
                 for (path, node) in sources::find(&root, source, from.as_deref())? {
                     let name: PathBuf = if has_parents {
-                        path.iter().skip(skipped).collect()
+                        path.iter().skip(skipped_components).collect()
                     } else if node.stat.is_dir() {
                         PathBuf::new()
                     } else {
                         path.file_name().unwrap_or_default().into()
                     };
 
-                    if !excluded.excludes(&name) {
+                    if !exclusions.excludes(&name) {
                         items.push(item(&name, node, is_add && unpacks != Some(false))?);
                     }
                 }
@@ -181,10 +181,10 @@ impl Build<'_> {
         self.host.download(url, &mut File::create(to)?).map_err(|error| format!("{url}: {error}"))?;
 
         if let Some(expected) = checksum
-            && let got = Digest::of_reader(File::open(to)?)?.to_string()
-            && got != expected
+            && let actual = Digest::of_reader(File::open(to)?)?.to_string()
+            && actual != expected
         {
-            return Err(format!("checksum mismatch for {url}: got {got}, expected {expected}").into());
+            return Err(format!("checksum mismatch for {url}: got {actual}, expected {expected}").into());
         }
 
         Ok(path.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("download"))
@@ -221,8 +221,8 @@ struct LayerBuilder<'a> {
 impl LayerBuilder<'_> {
     /// Resolves a directory path, creating missing directories.
     fn ensure_directory(&mut self, path: &Path) -> Result<PathBuf, StepError> {
-        let (resolved, found) = self.root.resolve(path)?;
-        if !found.is_some_and(|node| node.stat.is_dir()) {
+        let (resolved, existing) = self.root.resolve(path)?;
+        if !existing.is_some_and(|node| node.stat.is_dir()) {
             self.add_ancestors(&resolved)?;
         }
         Ok(resolved)
@@ -323,6 +323,7 @@ pub(super) fn open_archive(file: File) -> Option<impl Read> {
     };
 
     let mut header = [0; 512];
+    // It is a tar archive if its first block is a valid header.
     plain.read_exact(&mut header).ok()?;
     tar::Archive::new(&header[..]).entries().ok()?.raw(true).next()?.ok()?;
 

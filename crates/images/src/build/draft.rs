@@ -65,10 +65,9 @@ impl Draft {
 
         // Other tools expect a history entry for each layer.
         let mut history = history.unwrap_or_default();
-
-        let described = history.iter().filter(|line| line["empty_layer"] != true).count();
+        let described_layers = history.iter().filter(|line| line["empty_layer"] != true).count();
         history.extend(
-            (described..manifest.layers.len())
+            (described_layers..manifest.layers.len())
                 .map(|_| json!({"created": created.as_deref().unwrap_or("1970-01-01T00:00:00Z")})),
         );
 
@@ -166,10 +165,10 @@ impl Draft {
         self.args.remove(name);
 
         let mut lines = self.list("Env");
-        let start = format!("{name}=");
-        match lines.iter_mut().find(|line| line.starts_with(&start)) {
-            Some(line) => *line = start + value,
-            None => lines.push(start + value),
+        let prefix = format!("{name}=");
+        match lines.iter_mut().find(|line| line.starts_with(&prefix)) {
+            Some(line) => *line = prefix + value,
+            None => lines.push(prefix + value),
         }
 
         self.settings.insert("Env".into(), json!(lines));

@@ -96,6 +96,7 @@ impl Build<'_> {
             }
         };
 
+        // If a heredoc is the only word, its body is the command.
         let command = match (&step.heredocs[..], words::split(&step.arguments, step.escape).len()) {
             ([script], 1) if script.body.starts_with("#!") => {
                 let path = scratch.0.join("script");
@@ -149,8 +150,8 @@ impl Build<'_> {
         let source = match kind {
             "bind" => {
                 let path = options.get("source").unwrap_or("/");
-                let found = sources::find(&self.files_from(from)?, path, from)?.pop();
-                let (_, node) = found.ok_or(format!("mount source {path} not found"))?;
+                let last_match = sources::find(&self.files_from(from)?, path, from)?.pop();
+                let (_, node) = last_match.ok_or(format!("mount source {path} not found"))?;
                 let tree = sources::tree(node, &Ignore::default())?;
                 let keeps_owners = self.keeps_owners(from);
 
@@ -177,11 +178,11 @@ impl Build<'_> {
                     .transpose()?,
             },
             "secret" => {
-                let named = options
+                let name_option = options
                     .get("id")
                     .or(options.get("source"))
                     .or(options.get("target").and_then(|path| path.rsplit('/').next()));
-                let id = named.ok_or("a secret mount requires id=NAME".to_string())?;
+                let id = name_option.ok_or("a secret mount requires id=NAME".to_string())?;
 
                 let bytes = match self.options.secrets.get(id) {
                     Some(bytes) => bytes.clone(),
@@ -265,6 +266,7 @@ impl MountOptions {
 
 fn parse_size(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    // The unit's position in this string is its power of 1024.
     let power = "bkmg".find(unit.chars().next().unwrap_or('b').to_ascii_lowercase())?;
     number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
 }

@@ -15,25 +15,25 @@ impl Draft {
 
     pub(super) fn set(&mut self, step: &Instruction) -> Result<(), String> {
         let scope = self.scope(step.escape);
-        let rest = step.arguments.as_str();
+        let arguments = step.arguments.as_str();
         match step.keyword {
             "ENV" => {
-                for (name, value) in &scope.expand_pairs(rest)? {
+                for (name, value) in &scope.expand_pairs(arguments)? {
                     self.set_variable(name, value);
                 }
             }
             "LABEL" => {
-                for (name, value) in &scope.expand_pairs(rest)? {
+                for (name, value) in &scope.expand_pairs(arguments)? {
                     self.insert("Labels", name, json!(value));
                 }
             }
             "VOLUME" => {
-                for path in &scope.expand_list(rest)? {
+                for path in &scope.expand_list(arguments)? {
                     self.insert("Volumes", path, json!({}));
                 }
             }
             "EXPOSE" => {
-                for word in scope.expand_word(rest)?.split_whitespace() {
+                for word in scope.expand_word(arguments)?.split_whitespace() {
                     let ports = expand_ports(word)
                         .ok_or(format!("invalid port {word}: use a form such as 80, 53/udp or 8000-8010"))?;
                     for port in &ports {
@@ -41,36 +41,37 @@ impl Draft {
                     }
                 }
             }
-            "MAINTAINER" => self.author = Some(rest.into()),
-            "USER" => self.put("User", json!(scope.expand_word(rest)?)),
-            "WORKDIR" => self.put("WorkingDir", json!(self.path(&scope.expand_word(rest)?))),
+            "MAINTAINER" => self.author = Some(arguments.into()),
+            "USER" => self.put("User", json!(scope.expand_word(arguments)?)),
+            "WORKDIR" => self.put("WorkingDir", json!(self.path(&scope.expand_word(arguments)?))),
             "STOPSIGNAL" => {
-                let signal = scope.expand_word(rest)?;
+                let signal = scope.expand_word(arguments)?;
                 parse_signal(&signal)
                     .ok_or(format!("invalid signal {signal}: use a name such as SIGTERM or SIGQUIT"))?;
                 self.put("StopSignal", json!(signal));
             }
             "SHELL" => {
-                let shell = words::parse_json_list(rest).filter(|words| !words.is_empty());
+                let shell = words::parse_json_list(arguments).filter(|words| !words.is_empty());
                 self.put("Shell", json!(shell.ok_or(r#"SHELL takes a list such as ["/bin/bash", "-c"]"#)?));
             }
             "CMD" => {
                 self.has_own_command = true;
-                self.put("Cmd", json!(self.command(rest)));
+                self.put("Cmd", json!(self.command(arguments)));
             }
             "ENTRYPOINT" => {
                 // An inherited `Cmd` holds arguments for the old entrypoint.
                 if !self.has_own_command {
                     self.settings.remove("Cmd");
                 }
-                self.put("Entrypoint", json!(self.command(rest)));
+                self.put("Entrypoint", json!(self.command(arguments)));
             }
             "HEALTHCHECK" => self.put("Healthcheck", health_check(step)?),
             "ONBUILD" => {
                 let trigger = step.with_heredocs();
-                let inner = dockerfile::parse(&trigger).map_err(|error| error.message)?;
-                if let Some(forbidden) =
-                    inner.iter().find(|inner| matches!(inner.keyword, "ONBUILD" | "FROM" | "MAINTAINER"))
+                let instructions = dockerfile::parse(&trigger).map_err(|error| error.message)?;
+                if let Some(forbidden) = instructions
+                    .iter()
+                    .find(|instructions| matches!(instructions.keyword, "ONBUILD" | "FROM" | "MAINTAINER"))
                 {
                     return Err(format!("{} cannot follow ONBUILD", forbidden.keyword));
                 }

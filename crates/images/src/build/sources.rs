@@ -53,12 +53,13 @@ impl DigestCache {
 /// A file, or a directory and its descendants, with relative paths. The first entry is the top, with an empty path.
 pub type Tree = Vec<(PathBuf, Node)>;
 
-pub fn tree(top: Node, excluded: &Ignore) -> io::Result<Tree> {
+pub fn tree(top: Node, exclusions: &Ignore) -> io::Result<Tree> {
     let mut entries = vec![(PathBuf::new(), top)];
+    // Breadth first: `entries` is also the queue of directories to list.
     let mut next = 0;
     while let Some((path, node)) = entries.get(next) {
         let children = node.children()?.into_iter().map(|child| (path.join(child.name()), child));
-        entries.extend(children.filter(|(path, _)| !excluded.excludes(path)).collect::<Vec<_>>());
+        entries.extend(children.filter(|(path, _)| !exclusions.excludes(path)).collect::<Vec<_>>());
         next += 1;
     }
 
@@ -77,14 +78,14 @@ pub fn find(root: &Node, text: &str, from: Option<&str>) -> Result<Vec<(PathBuf,
         return Err(format!("{text} was not found in {location}").into());
     }
 
-    let mut found = vec![(PathBuf::new(), root.clone())];
+    let mut matches = vec![(PathBuf::new(), root.clone())];
     for part in &path {
         let pattern = parse_pattern(&part.to_string_lossy())?;
-        for (parent, node) in std::mem::take(&mut found) {
+        for (parent, node) in std::mem::take(&mut matches) {
             if part == "**" {
                 let directories =
                     tree(node, &Ignore::default())?.into_iter().filter(|(_, node)| node.stat.is_dir());
-                found.extend(directories.map(|(path, node)| (parent.join(path), node)));
+                matches.extend(directories.map(|(path, node)| (parent.join(path), node)));
                 continue;
             }
 
@@ -95,12 +96,12 @@ pub fn find(root: &Node, text: &str, from: Option<&str>) -> Result<Vec<(PathBuf,
 
                 let path = parent.join(child.name());
                 let (_, target) = root.resolve(&child.path)?;
-                found.push((path, target.unwrap_or(child)));
+                matches.push((path, target.unwrap_or(child)));
             }
         }
     }
 
-    Ok(found)
+    Ok(matches)
 }
 
 impl Build<'_> {

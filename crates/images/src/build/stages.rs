@@ -54,23 +54,19 @@ impl StagePlan {
             .collect();
 
         for step in dockerfile::parse(&options.dockerfile)? {
-            plan.add_instruction(&step, options).map_err(|why| step.error(why))?;
+            plan.add_instruction(&step, options).map_err(|message| step.error(message))?;
         }
 
         let names: Vec<&str> = plan.stages.iter().filter_map(|stage| stage.name.as_deref()).collect();
         let target = match &options.target {
             Some(name) => {
-                let others = if names.is_empty() { "none".into() } else { names.join(", ") };
-                plan.stage_index(name).ok_or(format!("stage {name} not found; named stages: {others}"))
+                let stage_names = if names.is_empty() { "none".into() } else { names.join(", ") };
+                plan.stage_index(name).ok_or(format!("stage {name} not found; named stages: {stage_names}"))
             }
             None => plan.stages.len().checked_sub(1).ok_or("the Dockerfile has no FROM instruction".into()),
         };
 
-        plan.visit(
-            target.map_err(|why| LineError { line: 0, message: why })?,
-            options,
-            &mut BTreeSet::new(),
-        )?;
+        plan.visit(target.map_err(|message| LineError { line: 0, message })?, options, &mut BTreeSet::new())?;
         Ok(plan)
     }
 
@@ -116,14 +112,16 @@ impl StagePlan {
 
     /// Resolves a name to a named context, to a stage by name or number, or else to an image.
     pub(super) fn resolve(&self, name: &str) -> Base {
-        let short = |name: &str| {
+        let short_name = |name: &str| {
             name.trim_start_matches("docker.io/")
                 .trim_start_matches("library/")
                 .trim_end_matches(":latest")
                 .to_string()
         };
 
-        if let Some((_, source)) = self.contexts.iter().find(|(context, _)| short(context) == short(name)) {
+        if let Some((_, source)) =
+            self.contexts.iter().find(|(context, _)| short_name(context) == short_name(name))
+        {
             return source
                 .strip_prefix("docker-image://")
                 .map_or(Base::Directory(source.clone()), |image| Base::Image(image.into()));
@@ -145,6 +143,7 @@ impl StagePlan {
         }
     }
 
+    /// Appends a stage to `order`, after the stages that it depends on.
     fn visit(
         &mut self,
         index: usize,
@@ -155,12 +154,12 @@ impl StagePlan {
 
         for (line, base) in self.dependencies(&self.stages[index], options)? {
             match base {
-                Base::Stage(other) if self.order.contains(&other) => {}
-                Base::Stage(other) if visited.contains(&other) => {
+                Base::Stage(dependency) if self.order.contains(&dependency) => {}
+                Base::Stage(dependency) if visited.contains(&dependency) => {
                     return Err(LineError { line, message: "circular dependency between stages".into() });
                 }
-                Base::Stage(other) => self.visit(other, options, visited)?,
-                Base::Image(name) if self.images.iter().all(|(known, _)| *known != name) => {
+                Base::Stage(dependency) => self.visit(dependency, options, visited)?,
+                Base::Image(name) if self.images.iter().all(|(image, _)| *image != name) => {
                     self.images.push((name, line))
                 }
                 Base::Image(_) | Base::Directory(_) | Base::Scratch => {}
@@ -173,30 +172,32 @@ impl StagePlan {
 
     fn dependencies(&self, stage: &Stage, options: &BuildOptions) -> Result<Vec<(usize, Base)>, LineError> {
         let mut scope = Scope { variables: self.globals.clone(), escape: stage.from.escape };
-        let native = format!("linux/{}", api::ARCHITECTURE);
-        let requested = super::flag(&stage.from, &scope, "platform").map_err(|why| stage.from.error(why))?;
-        if let Some(other) =
-            requested.filter(|requested| !native.contains(requested) && !requested.starts_with(&native))
-        {
-            return Err(stage
-                .from
-                .error(format!("cannot build for platform {other}: this node builds only {native}")));
+        let native_platform = format!("linux/{}", api::ARCHITECTURE);
+        let requested_platform =
+            super::flag(&stage.from, &scope, "platform").map_err(|message| stage.from.error(message))?;
+        if let Some(platform) = requested_platform.filter(|requested_platform| {
+            !native_platform.contains(requested_platform) && !requested_platform.starts_with(&native_platform)
+        }) {
+            return Err(stage.from.error(format!(
+                "cannot build for platform {platform}: this node builds only {native_platform}"
+            )));
         }
 
         let mut dependencies = vec![(stage.from.line, stage.base.clone())];
         for step in &stage.steps {
-            step.check_supported().map_err(|why| step.error(why))?;
+            step.check_supported().map_err(|message| step.error(message))?;
             if step.keyword == "ARG" {
                 scope
                     .variables
                     .extend(declare(step, &scope, &options.args, &self.globals).unwrap_or_default());
             }
 
-            let mounted = step
+            let mount_sources = step
                 .flag("mount")
                 .flat_map(|mount| mount.split(','))
                 .filter_map(|part| part.strip_prefix("from="));
-            let names = step.flag("from").chain(mounted).filter_map(|name| scope.expand_word(name).ok());
+            let names =
+                step.flag("from").chain(mount_sources).filter_map(|name| scope.expand_word(name).ok());
             dependencies.extend(names.map(|name| (step.line, self.resolve(&name))));
         }
 

@@ -42,19 +42,19 @@ impl Document {
             return Err(invalid("schemaVersion must be 2; older versions are not supported"));
         }
 
-        let declared = std::mem::take(&mut document.media_type);
+        let declared_type = std::mem::take(&mut document.media_type);
         let is_known = |text: &str| [OCI_MANIFEST, DOCKER_MANIFEST, OCI_INDEX, DOCKER_INDEX].contains(&text);
-        if !declared.is_empty() && is_known(content_type) && declared != content_type {
+        if !declared_type.is_empty() && is_known(content_type) && declared_type != content_type {
             return Err(invalid("mediaType does not match the request's Content-Type"));
         }
 
-        let guess = if document.manifests.is_some() { OCI_INDEX } else { OCI_MANIFEST };
-        document.media_type = if !declared.is_empty() {
-            declared
+        let guessed_type = if document.manifests.is_some() { OCI_INDEX } else { OCI_MANIFEST };
+        document.media_type = if !declared_type.is_empty() {
+            declared_type
         } else if is_known(content_type) {
             content_type.into()
         } else {
-            guess.into()
+            guessed_type.into()
         };
 
         let is_index = [OCI_INDEX, DOCKER_INDEX].contains(&document.media_type.as_str());
@@ -84,8 +84,9 @@ impl Document {
 
     /// The images of an index that a node of this architecture can run, best first.
     pub fn images_for(&self, architecture: &str) -> impl Iterator<Item = Digest> {
-        let all = crate::platform::candidates(self.manifests.as_deref().unwrap_or_default(), architecture);
-        all.into_iter().filter(|manifest| !manifest.is_index()).map(|manifest| manifest.digest)
+        let candidates =
+            crate::platform::candidates(self.manifests.as_deref().unwrap_or_default(), architecture);
+        candidates.into_iter().filter(|manifest| !manifest.is_index()).map(|manifest| manifest.digest)
     }
 
     /// The manifest that this one refers to, such as the image that a signature signs.
@@ -147,15 +148,15 @@ mod tests {
     #[test]
     fn referrer_type_falls_back_to_the_config_type() {
         let mut manifest = json!({"schemaVersion": 2, "config": descriptor("application/x"), "layers": [], "annotations": {"a": "b"}});
-        let listed = |manifest: &Value, wanted| referrer(manifest.to_string().as_bytes(), wanted);
-        let found = listed(&manifest, Some("application/x")).unwrap();
+        let referrer_of = |manifest: &Value, wanted| referrer(manifest.to_string().as_bytes(), wanted);
+        let entry = referrer_of(&manifest, Some("application/x")).unwrap();
         assert_eq!(
-            (&found["artifactType"], &found["annotations"]["a"]),
+            (&entry["artifactType"], &entry["annotations"]["a"]),
             (&json!("application/x"), &json!("b"))
         );
 
         manifest["artifactType"] = json!("application/y");
-        assert!(listed(&manifest, Some("application/x")).is_none());
-        assert_eq!(listed(&manifest, None).unwrap()["artifactType"], "application/y");
+        assert!(referrer_of(&manifest, Some("application/x")).is_none());
+        assert_eq!(referrer_of(&manifest, None).unwrap()["artifactType"], "application/y");
     }
 }

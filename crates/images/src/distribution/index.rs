@@ -163,8 +163,8 @@ impl<K: Ord + Clone> RepositoryIndex<K> {
             entry.tag.is_none()
                 && (is_top_level || entry.subject.is_none() && digests.contains(&entry.digest))
         };
-        let found = self.entries(repository).filter(|(_, entry)| is_redundant(entry));
-        found.map(|(key, _)| key.clone()).collect()
+        let records = self.entries(repository).filter(|(_, entry)| is_redundant(entry));
+        records.map(|(key, _)| key.clone()).collect()
     }
 
     /// The manifests that refer to `subject`, each with the key of one record.

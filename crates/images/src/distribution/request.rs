@@ -76,8 +76,8 @@ impl Operation {
             let count = query("n").map(|count| count.parse().map_err(invalid)).transpose()?;
             Ok(Page { count, last: query("last").map(String::from) })
         };
-
         let digest = |text: &str| text.parse::<Digest>().map_err(DistributionError::from);
+
         let rest = path.strip_prefix("/v2").ok_or_else(unsupported)?;
         let parts: Vec<&str> = rest.trim_start_matches('/').split('/').collect();
 
@@ -181,7 +181,7 @@ pub fn check_chunk_range(range: &str, length: Option<u64>, size: u64) -> Result<
     }
 }
 
-/// The first and last byte that a `InvalidRange` header requests, or `None` if the header should be ignored.
+/// The first and last byte that a `Range` header requests, or `None` if the header should be ignored.
 pub fn byte_range(header: &str, size: u64) -> Result<Option<(u64, u64)>, DistributionError> {
     let Some((first, last)) = header.strip_prefix("bytes=").and_then(|range| range.split_once('-')) else {
         return Ok(None);

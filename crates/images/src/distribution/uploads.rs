@@ -90,7 +90,8 @@ impl Uploads {
     ) -> Result<(), DistributionError> {
         let mut state = self.state();
         if let Some(name) = user
-            && state.open.values().filter(|open| open.user.as_deref() == user).count() >= MAX_UPLOADS_PER_USER
+            && state.open.values().filter(|session| session.user.as_deref() == user).count()
+                >= MAX_UPLOADS_PER_USER
         {
             return Err(DistributionError::Unavailable(format!(
                 "{name} already has {MAX_UPLOADS_PER_USER} uploads in progress on this node: finish or cancel some, or try again later"
@@ -107,39 +108,39 @@ impl Uploads {
             .store
             .upload()
             .map_err(|error| DistributionError::Unavailable(disk_error_message(&error)))?;
-        let open = Session {
+        let session = Session {
             user: user.map(String::from),
             repository: repository.into(),
             upload: Some(upload),
             last_active_ms: now_ms,
         };
 
-        state.open.insert(id, open);
+        state.open.insert(id, session);
         Ok(())
     }
 
     /// The number of bytes uploaded so far.
     pub fn size(&self, repository: &str, id: &str) -> Result<u64, DistributionError> {
         let state = self.state();
-        let open = state
+        let session = state
             .open
             .get(id)
-            .filter(|open| open.repository == repository)
+            .filter(|session| session.repository == repository)
             .ok_or(DistributionError::NoUpload)?;
-        open.upload.as_ref().map(Upload::size).ok_or_else(busy)
+        session.upload.as_ref().map(Upload::size).ok_or_else(busy)
     }
 
     pub fn take(&self, repository: &str, id: &str) -> Result<ActiveUpload, DistributionError> {
         let mut state = self.state();
-        let open = state.open.get_mut(id).filter(|open| open.repository == repository);
-        let upload = open.ok_or(DistributionError::NoUpload)?.upload.take().ok_or_else(busy)?;
+        let session = state.open.get_mut(id).filter(|session| session.repository == repository);
+        let upload = session.ok_or(DistributionError::NoUpload)?.upload.take().ok_or_else(busy)?;
         Ok(ActiveUpload { id: id.into(), upload })
     }
 
-    pub fn put_back(&self, uploading: ActiveUpload, now_ms: u64) {
-        if let Some(open) = self.state().open.get_mut(&uploading.id) {
-            open.upload = Some(uploading.upload);
-            open.last_active_ms = now_ms;
+    pub fn put_back(&self, active_upload: ActiveUpload, now_ms: u64) {
+        if let Some(session) = self.state().open.get_mut(&active_upload.id) {
+            session.upload = Some(active_upload.upload);
+            session.last_active_ms = now_ms;
         }
     }
 
@@ -207,19 +208,19 @@ mod tests {
         uploads.begin("1".into(), "a", None, 0).unwrap();
         assert_eq!(uploads.size("b", "1"), Err(DistributionError::NoUpload));
 
-        let mut uploading = uploads.take("a", "1").unwrap();
+        let mut active_upload = uploads.take("a", "1").unwrap();
         assert!(matches!(uploads.take("a", "1"), Err(DistributionError::Unavailable(_))));
 
-        uploading.upload.write(b"text").unwrap();
-        uploads.put_back(uploading, 1);
+        active_upload.upload.write(b"text").unwrap();
+        uploads.put_back(active_upload, 1);
         assert_eq!(uploads.size("a", "1"), Ok(4));
 
         uploads.link_blob("a", Digest::of(b"before"), 6, 0);
         uploads.expire_idle(IDLE_TIMEOUT_MS);
 
-        let uploading = uploads.take("a", "1").unwrap();
+        let active_upload = uploads.take("a", "1").unwrap();
         uploads.expire_idle(2 * IDLE_TIMEOUT_MS);
-        uploads.put_back(uploading, 2 * IDLE_TIMEOUT_MS);
+        uploads.put_back(active_upload, 2 * IDLE_TIMEOUT_MS);
         assert_eq!(uploads.size("a", "1"), Ok(4), "an upload does not expire during a write");
         assert_eq!(uploads.linked_blobs(), [Digest::of(b"before")], "its manifest is still to come");
 

@@ -49,11 +49,12 @@ impl Ignore {
 
     /// Whether a `!` pattern could re-include something in an excluded directory.
     pub fn may_include_below(&self, directory: &Path) -> bool {
-        let fits = |(part, name): (&str, &std::ffi::OsStr)| part.contains(['*', '?', '[']) || name == part;
+        let may_match =
+            |(part, name): (&str, &std::ffi::OsStr)| part.contains(['*', '?', '[']) || name == part;
         self.0.iter().filter(|rule| rule.is_exception).map(|rule| rule.parse_pattern.as_str()).any(
             |pattern| {
                 let is_deeper = pattern.split('/').count() > directory.iter().count();
-                pattern.contains("**") || is_deeper && pattern.split('/').zip(directory).all(fits)
+                pattern.contains("**") || is_deeper && pattern.split('/').zip(directory).all(may_match)
             },
         )
     }
@@ -87,16 +88,16 @@ pub fn parse_pattern(text: &str) -> Result<Pattern, String> {
 
 /// Normalizes a path to be relative to the root, without `.` and `..`. A `..` at the root is dropped.
 pub fn clean(path: &Path) -> PathBuf {
-    let mut clean = PathBuf::new();
+    let mut normalized = PathBuf::new();
     for part in path.components() {
         match part {
-            Component::Normal(name) => clean.push(name),
+            Component::Normal(name) => normalized.push(name),
             Component::ParentDir => {
-                clean.pop();
+                normalized.pop();
             }
             _ => {}
         }
     }
 
-    clean
+    normalized
 }

@@ -18,9 +18,9 @@ fn continuations_skip_comments_with_any_line_ending() {
 fn heredocs_open_anywhere_except_in_quotes() {
     let instructions =
         parse("RUN cat <<A >a && cat <<-'B' '<<C' $((1 <<2))\n# kept \\\nA\n\tb\n\tB\nUSER x").unwrap();
-    let found: Vec<_> =
+    let heredocs: Vec<_> =
         instructions[0].heredocs.iter().map(|heredoc| (heredoc.body.as_str(), heredoc.expands)).collect();
-    assert_eq!((found, instructions[1].line), (vec![("# kept \\\n", true), ("b\n", false)], 6));
+    assert_eq!((heredocs, instructions[1].line), (vec![("# kept \\\n", true), ("b\n", false)], 6));
 }
 
 #[test]

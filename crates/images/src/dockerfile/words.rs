@@ -18,6 +18,7 @@ pub fn split_first(text: &str, escape: char) -> (&str, &str) {
     let mut is_escaped = false;
     for (at, c) in text.char_indices() {
         match c {
+            // An escaped character has no special meaning.
             _ if std::mem::take(&mut is_escaped) => {}
             _ if c == escape && quote != Some('\'') => is_escaped = true,
             _ if quote == Some(c) => quote = None,
@@ -32,9 +33,9 @@ pub fn split_first(text: &str, escape: char) -> (&str, &str) {
 }
 
 pub fn split(text: &str, escape: char) -> Vec<&str> {
-    let all =
+    let splits =
         std::iter::successors(Some(split_first(text, escape)), |(_, rest)| Some(split_first(rest, escape)));
-    all.map(|(word, _)| word).take_while(|word| !word.is_empty()).collect()
+    splits.map(|(word, _)| word).take_while(|word| !word.is_empty()).collect()
 }
 
 /// The form `["a", "b"]`.
@@ -130,14 +131,15 @@ impl Scope {
         let has_braces = text.next_if_eq(&'{').is_some();
         let name: String =
             std::iter::from_fn(|| text.next_if(|c| c.is_alphanumeric() || *c == '_')).collect();
-        let defined = self.variables.get(&name);
-        let value = defined.cloned().unwrap_or_default();
+        let definition = self.variables.get(&name);
+        let value = definition.cloned().unwrap_or_default();
 
         if !has_braces || text.next_if_eq(&'}').is_some() {
             return Ok(if name.is_empty() { "$".into() } else { value });
         }
 
-        let is_set = if text.next_if_eq(&':').is_some() { !value.is_empty() } else { defined.is_some() };
+        // With a colon, as in `${A:-b}`, an empty variable counts as unset.
+        let is_set = if text.next_if_eq(&':').is_some() { !value.is_empty() } else { definition.is_some() };
         let operator = text.next().unwrap_or('}');
         let is_double = "#%/".contains(operator) && text.next_if_eq(&operator).is_some();
         let word = self.read(text, Quoting::Braces, depth)?;
@@ -166,14 +168,15 @@ fn trim_pattern<'a>(value: &'a str, pattern: &str, at_front: bool, longest: bool
     rest.unwrap_or(value)
 }
 
-fn replace_pattern(mut value: &str, pattern: &str, new: &str, all: bool) -> String {
+fn replace_pattern(mut value: &str, pattern: &str, new: &str, replaces_all: bool) -> String {
     let mut out = String::new();
     while let Some(c) = value.chars().next() {
+        // Try the longest match at the front.
         let rest = trim_pattern(value, pattern, true, true);
         if rest.len() == value.len() {
             out.push(c);
             value = &value[c.len_utf8()..];
-        } else if all {
+        } else if replaces_all {
             out += new;
             value = rest;
         } else {

@@ -21,11 +21,12 @@ pub struct Changes {
 impl Changes {
     /// Compares the overlayfs `upper` directory with `layers`, lowest first.
     pub fn between(layers: &[PathBuf], upper: &Path, mounts: &[String]) -> io::Result<Changes> {
-        let now = Node::root(&[layers, &[upper.into()]].concat(), Ignore::default())?;
-        let before = (!layers.is_empty()).then(|| Node::root(layers, Ignore::default())).transpose()?;
-        let mounts = mounts.iter().filter_map(|path| Some(now.resolve(Path::new(path)).ok()?.0)).collect();
+        let new_root = Node::root(&[layers, &[upper.into()]].concat(), Ignore::default())?;
+        let old_root = (!layers.is_empty()).then(|| Node::root(layers, Ignore::default())).transpose()?;
+        let mounts =
+            mounts.iter().filter_map(|path| Some(new_root.resolve(Path::new(path)).ok()?.0)).collect();
         let mut changes = Changes { mounts, ..Changes::default() };
-        changes.compare(&now, before.as_ref())?;
+        changes.compare(&new_root, old_root.as_ref())?;
         Ok(changes)
     }
 
@@ -39,27 +40,27 @@ impl Changes {
     }
 
     /// Recursively records the changes in a directory of the upper layer.
-    fn compare(&mut self, now: &Node, before: Option<&Node>) -> io::Result<()> {
-        let old_children = before.map_or(Ok(Vec::new()), Node::children)?;
+    fn compare(&mut self, directory: &Node, old_directory: Option<&Node>) -> io::Result<()> {
+        let old_children = old_directory.map_or(Ok(Vec::new()), Node::children)?;
         let mut old_children: BTreeMap<PathBuf, Node> =
             old_children.into_iter().map(|node| (node.path.clone(), node)).collect();
-        for node in now.children()? {
+        for node in directory.children()? {
             let old = old_children.remove(&node.path);
-            if !node.has_same_top_layer(now)
+            if !node.has_same_top_layer(directory)
                 || self.mounts.contains(&node.path)
                 || node.stat.file_type().is_socket()
             {
                 continue;
             }
 
-            let count = self.entries.len();
+            let earlier_changes = self.entries.len();
             if node.stat.is_dir() {
                 self.compare(&node, old.as_ref())?;
             }
 
             let differs = match &old {
                 // Something below this directory has changed.
-                _ if self.entries.len() > count => true,
+                _ if self.entries.len() > earlier_changes => true,
                 Some(old) => !is_same(old, &node)?,
                 None => !self.mounts.iter().any(|mount| mount.starts_with(&node.path)),
             };

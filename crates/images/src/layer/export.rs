@@ -30,9 +30,9 @@ const MQUEUE_MAGIC: statfs::FsType = statfs::FsType(0x1980_0202);
 /// Writes `file`, which may be opened with `O_PATH`, under `name`. After an error, `to` may have received the
 /// archive's end marker, so the caller must report the error separately.
 pub fn export(file: OwnedFd, name: &Path, to: impl Write) -> io::Result<()> {
-    let mut export = Exporter { tar: Builder::new(to), links: BTreeMap::new() };
-    export.tree(file, name, 0)?;
-    export.tar.into_inner()?.flush()
+    let mut exporter = Exporter { tar: Builder::new(to), links: BTreeMap::new() };
+    exporter.tree(file, name, 0)?;
+    exporter.tar.into_inner()?.flush()
 }
 
 /// Whether a file is on a file system such as /proc, where the agent may do more than the container.
@@ -132,16 +132,16 @@ impl<W: Write> Exporter<W> {
                 }
             }
             kind if !kind.is_file() => Ok(()),
-            _ if let Some(first) = self.links.get(&inode) => {
-                tar.append_link(&mut header(EntryType::Link), path, first)
+            _ if let Some(first_path) = self.links.get(&inode) => {
+                tar.append_link(&mut header(EntryType::Link), path, first_path)
             }
             _ => {
                 if stat.nlink() > 1 && self.links.len() < MAX_TRACKED_LINKS {
                     self.links.insert(inode, path.into());
                 }
 
-                let opened = reopen(file)?;
-                let xattrs = Meta::from_file(&opened).map(|meta| meta.xattrs).unwrap_or_default();
+                let readable_file = reopen(file)?;
+                let xattrs = Meta::from_file(&readable_file).map(|meta| meta.xattrs).unwrap_or_default();
                 let keys: Vec<_> =
                     xattrs.iter().map(|(name, _)| format!("SCHILY.xattr.{}", name.display())).collect();
                 tar.append_pax_extensions(
@@ -149,7 +149,7 @@ impl<W: Write> Exporter<W> {
                 )?;
 
                 let mut header = header(EntryType::Regular);
-                let mut bytes = opened.take(stat.len());
+                let mut bytes = readable_file.take(stat.len());
                 header.set_size(stat.len());
                 tar.append_data(&mut header, path, &mut bytes)?;
 

@@ -37,17 +37,18 @@ pub enum Confinement<'a> {
 /// a container, for the caller to sync.
 pub fn extract(
     archive: impl BufRead,
-    into: &Confinement<'_>,
+    confinement: &Confinement<'_>,
     owner: Option<(u32, u32)>,
 ) -> io::Result<Unsynced> {
-    let mut extract = Extractor { into, owner, open_directories: Vec::new(), unsynced: Unsynced::default() };
-    let read = for_each_entry(decompress(archive)?, &mut |path, records, header, target, data| {
-        let failed = |source| LayerError::Write { path: path.into(), source };
-        extract.entry(path, records, header, target, data).map_err(failed)
+    let mut extractor =
+        Extractor { into: confinement, owner, open_directories: Vec::new(), unsynced: Unsynced::default() };
+    let read_result = for_each_entry(decompress(archive)?, &mut |path, records, header, target, data| {
+        let write_error = |source| LayerError::Write { path: path.into(), source };
+        extractor.entry(path, records, header, target, data).map_err(write_error)
     });
-    let closed = extract.close_directories(None);
+    let close_result = extractor.close_directories(None);
 
-    read.map_err(|error| match error {
+    read_result.map_err(|error| match error {
         LayerError::Write { path, source } => with_path(&path)(source),
         LayerError::Corrupted(cause) if cause.kind() == ErrorKind::ConnectionAborted => cause,
         LayerError::Corrupted(cause) => {
@@ -56,7 +57,7 @@ pub fn extract(
         other => io::Error::other(other.to_string().replace("layer", "archive")),
     })?;
 
-    closed.map(|()| extract.unsynced)
+    close_result.map(|()| extractor.unsynced)
 }
 
 struct Extractor<'a> {
@@ -119,11 +120,11 @@ impl Extractor<'_> {
                 set_owner_and_time(&parent, temporary, &meta)
             }),
             EntryType::Link => {
-                let first = self.checked_path(Path::new(&target()?))?;
-                let from = self.parent(&first)?;
-                let first = first.file_name().unwrap_or_default();
+                let original = self.checked_path(Path::new(&target()?))?;
+                let original_parent = self.parent(&original)?;
+                let original = original.file_name().unwrap_or_default();
                 replace(&parent, name, |temporary| {
-                    Ok(linkat(&from, first, &parent, temporary, AtFlags::empty())?)
+                    Ok(linkat(&original_parent, original, &parent, temporary, AtFlags::empty())?)
                 })
             }
             _ => Err(io::Error::other("unknown type of archive entry")),
@@ -246,20 +247,20 @@ impl Extractor<'_> {
                         let _ = fchmod(&file, meta.mode - (Mode::S_ISUID | Mode::S_ISGID));
                         Ok(())
                     }
-                    applied => applied,
+                    result => result,
                 }
             });
         }
 
         // A mounted file is written in place, and keeps its mode and owner.
-        let mounted = open_no_follow(parent, Path::new(name), OFlag::O_PATH)?;
-        self.check_file_system(&mounted)?;
+        let mount_point = open_no_follow(parent, Path::new(name), OFlag::O_PATH)?;
+        self.check_file_system(&mount_point)?;
 
-        if fstat(&mounted)?.st_mode & libc::S_IFMT != libc::S_IFREG {
+        if fstat(&mount_point)?.st_mode & libc::S_IFMT != libc::S_IFREG {
             return Err(io::Error::other("cannot overwrite a mount point that is not a regular file"));
         }
 
-        let file = fill(File::create(format!("/proc/self/fd/{}", mounted.as_raw_fd()))?)?;
+        let file = fill(File::create(format!("/proc/self/fd/{}", mount_point.as_raw_fd()))?)?;
         self.mark_unsynced(file)
     }
 
@@ -277,7 +278,7 @@ impl Extractor<'_> {
                         error.kind(),
                         ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem
                     ) => {}
-                applied => applied.map_err(with_path(&path))?,
+                result => result.map_err(with_path(&path))?,
             }
         }
 
@@ -305,11 +306,11 @@ fn replace(parent: &OwnedFd, name: &OsStr, create: impl FnOnce(&str) -> io::Resu
     // A process with the same ID may have been killed during a copy.
     remove();
 
-    let replaced = create(&temporary).and_then(|()| Ok(renameat(parent, temporary.as_str(), parent, name)?));
+    let result = create(&temporary).and_then(|()| Ok(renameat(parent, temporary.as_str(), parent, name)?));
     // Renaming also leaves it in place if both names are links to one file.
     remove();
 
-    replaced
+    result
 }
 
 fn is_mount_point(parent: &OwnedFd, name: &OsStr) -> bool {
@@ -382,6 +383,7 @@ mod tests {
         let whole = archive(&[(EntryType::Regular, "top", "new")]);
 
         fs::write(&top, "old").unwrap();
+        // Cut after the header and two bytes of data.
         assert!(download(&whole[..514], directory.path()).is_err());
         assert_eq!(
             (fs::read(&top).unwrap(), fs::read_dir(directory.path()).unwrap().count()),

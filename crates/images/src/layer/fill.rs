@@ -47,23 +47,24 @@ pub fn fill_volume(
     if !volume.is_dir() {
         return Ok(());
     }
+
     let volume = File::open(volume)?;
-    let partial = format!("{PARTIAL}{caller}");
+    let partial_name = format!("{PARTIAL}{caller}");
 
     if is_empty(&volume)? {
         if is_empty(&source)? {
             return finish(&source, &volume);
         }
 
-        let staged = stage(&source, &volume, &partial, sync);
-        files::remove_tree(&path_of(&volume).join(&partial))?;
+        let stage_result = stage(&source, &volume, &partial_name, sync);
+        files::remove_tree(&path_of(&volume).join(&partial_name))?;
         // Otherwise, a concurrent call has won, and may have removed this one's copy.
         if is_empty(&volume)? {
-            return staged;
+            return stage_result;
         }
     }
 
-    match publish(&source, &volume, &partial) {
+    match publish(&source, &volume, &partial_name) {
         // There is no complete copy, or a concurrent call has finished it.
         Err(error) if is_gone(&error) => Ok(()),
         result => result,
@@ -95,14 +96,14 @@ fn is_empty(directory: &File) -> io::Result<bool> {
 fn stage(
     source: &File,
     volume: &File,
-    partial: &str,
+    partial_name: &str,
     sync: fn(Unsynced) -> io::Result<()>,
 ) -> io::Result<()> {
-    let path = path_of(volume).join(partial);
+    let path = path_of(volume).join(partial_name);
     files::remove_tree(&path)?;
     fs::create_dir(&path)?;
 
-    let root = open_directory(volume, partial)?;
+    let root = open_directory(volume, partial_name)?;
     let mut copy = TreeCopy { root: &root, linked: BTreeMap::new(), unsynced: Unsynced::default() };
     copy.directory(source, &root, Path::new(""))?;
     sync(copy.unsynced)?;
@@ -114,22 +115,22 @@ fn stage(
 }
 
 /// Moves the entries of the complete copy into the volume.
-fn publish(source: &File, volume: &File, partial: &str) -> io::Result<()> {
-    let complete = open_directory(volume, COMPLETE)?;
-    remove_partial_copies(volume, partial)?;
+fn publish(source: &File, volume: &File, partial_name: &str) -> io::Result<()> {
+    let complete_copy = open_directory(volume, COMPLETE)?;
+    remove_partial_copies(volume, partial_name)?;
 
-    let entries: Vec<_> = fs::read_dir(path_of(&complete))?.collect::<io::Result<_>>()?;
+    let entries: Vec<_> = fs::read_dir(path_of(&complete_copy))?.collect::<io::Result<_>>()?;
     for entry in entries {
         let destination = path_of(volume).join(entry.file_name());
-        let moved = if destination.symlink_metadata().is_ok() {
+        let result = if destination.symlink_metadata().is_ok() {
             fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()))
         } else {
             fs::rename(entry.path(), destination)
         };
 
-        match moved {
+        match result {
             Err(error) if is_gone(&error) => {}
-            moved => moved?,
+            result => result?,
         }
     }
 
@@ -139,16 +140,16 @@ fn publish(source: &File, volume: &File, partial: &str) -> io::Result<()> {
     finish(source, volume)
 }
 
-fn remove_partial_copies(volume: &File, own: &str) -> io::Result<()> {
+fn remove_partial_copies(volume: &File, own_name: &str) -> io::Result<()> {
     let volume = path_of(volume);
-    let discarded = volume.join(own);
+    let trash = volume.join(own_name);
 
     for name in files::names(&volume)? {
         // The rename keeps a call that is still running from publishing a half-removed copy.
-        if name.starts_with(PARTIAL) && fs::rename(volume.join(name), &discarded).is_ok() {
+        if name.starts_with(PARTIAL) && fs::rename(volume.join(name), &trash).is_ok() {
             // That call can add an entry until it finds its directory removed.
             for _ in 0..REMOVAL_ATTEMPTS {
-                if files::remove_tree(&discarded).is_ok() {
+                if files::remove_tree(&trash).is_ok() {
                     break;
                 }
             }
@@ -182,23 +183,23 @@ impl TreeCopy<'_> {
             let name = PathBuf::from(entry.file_name());
             let metadata = entry.metadata()?;
             let inode = (metadata.dev(), metadata.ino());
-            let new = path_of(to).join(&name);
+            let destination = path_of(to).join(&name);
 
             if metadata.is_dir() {
-                fs::create_dir(&new)?;
+                fs::create_dir(&destination)?;
                 self.directory(
                     &open_directory(from, &name)?,
                     &open_directory(to, &name)?,
                     &path.join(&name),
                 )?;
             } else if metadata.is_symlink() {
-                symlink(fs::read_link(entry.path())?, &new)?;
-                lchown(&new, Some(metadata.uid()), Some(metadata.gid()))?;
+                symlink(fs::read_link(entry.path())?, &destination)?;
+                lchown(&destination, Some(metadata.uid()), Some(metadata.gid()))?;
                 let time = TimeSpec::new(metadata.mtime(), metadata.mtime_nsec());
                 utimensat(to, &name, &time, &time, UtimensatFlags::NoFollowSymlink)?;
-            } else if metadata.is_file() && !self.link(inode, &new) {
+            } else if metadata.is_file() && !self.link(inode, &destination) {
                 let mut original = File::from(open_no_follow(from, &name, OFlag::O_RDONLY)?);
-                let mut file = File::create_new(&new)?;
+                let mut file = File::create_new(&destination)?;
                 io::copy(&mut original, &mut file)?;
                 Meta::from_file(&original)?.apply(&file)?;
                 self.unsynced.add(file)?;

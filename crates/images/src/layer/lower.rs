@@ -36,17 +36,17 @@ impl LowerLayers<'_> {
         while let Some(name) = names.next() {
             let parents = std::mem::take(&mut directories);
             for parent in &parents {
-                if let Some(found) = open_directory(parent, name)? {
-                    let is_opaque = found.get_xattr(OPAQUE)?.is_some();
-                    directories.push(found);
+                if let Some(entry) = open_directory(parent, name)? {
+                    let is_opaque = entry.get_xattr(OPAQUE)?.is_some();
+                    directories.push(entry);
                     if is_opaque {
                         break;
                     }
-                } else if let Some((found, stat)) = open_non_directory(parent, name)? {
+                } else if let Some((entry, stat)) = open_non_directory(parent, name)? {
                     // A non-directory hides lower layers. A device is a whiteout, as layers store no other devices.
                     let is_whiteout = stat.st_mode & libc::S_IFMT == libc::S_IFCHR;
                     if directories.is_empty() && names.peek().is_none() && !is_whiteout {
-                        return Ok(Some(LowerEntry::Other(found, stat)));
+                        return Ok(Some(LowerEntry::Other(entry, stat)));
                     }
                     break;
                 }

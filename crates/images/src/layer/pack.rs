@@ -51,10 +51,10 @@ pub fn xattrs(node: &Node) -> io::Result<Vec<(OsString, Vec<u8>)>> {
 
 pub fn write<W: Write>(entries: &Entries, to: W) -> io::Result<W> {
     let mut tar = Builder::new(to);
-    let mut linked = BTreeMap::new();
+    let mut first_paths = BTreeMap::new();
     for (path, entry) in entries {
         let name = path.file_name().unwrap_or_default();
-        let written = match entry {
+        let result = match entry {
             _ if name.as_encoded_bytes().starts_with(b".wh.") => {
                 Err(io::Error::other("this file name is not allowed in an image"))
             }
@@ -72,7 +72,7 @@ pub fn write<W: Write>(entries: &Entries, to: W) -> io::Result<W> {
                 let header = |kind| header(kind, *mode, *owner, stat.mtime().max(0).cast_unsigned());
                 let is_hard_linked = stat.is_file() && stat.nlink() > 1;
                 let first_name =
-                    is_hard_linked.then(|| *linked.entry((stat.dev(), stat.ino())).or_insert(path));
+                    is_hard_linked.then(|| *first_paths.entry((stat.dev(), stat.ino())).or_insert(path));
 
                 match first_name {
                     Some(first) if first != path => {
@@ -83,7 +83,7 @@ pub fn write<W: Write>(entries: &Entries, to: W) -> io::Result<W> {
             }
         };
 
-        written.map_err(|error| io::Error::new(error.kind(), format!("/{}: {error}", path.display())))?;
+        result.map_err(|error| io::Error::new(error.kind(), format!("/{}: {error}", path.display())))?;
     }
 
     tar.into_inner()

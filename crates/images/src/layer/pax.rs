@@ -61,15 +61,15 @@ impl<'a> Records<'a> {
     fn parse(mut data: &'a [u8]) -> io::Result<Records<'a>> {
         let mut records = Vec::new();
         while data.first().is_some_and(|byte| *byte != 0) {
-            let digits = data.iter().position(|byte| *byte == b' ').ok_or_else(malformed)?;
-            let length = std::str::from_utf8(&data[..digits]).ok().and_then(|text| text.parse().ok());
+            let digit_count = data.iter().position(|byte| *byte == b' ').ok_or_else(malformed)?;
+            let length = std::str::from_utf8(&data[..digit_count]).ok().and_then(|text| text.parse().ok());
 
             let (record, after) =
                 length.and_then(|length| data.split_at_checked(length)).ok_or_else(malformed)?;
-            let record = record.get(digits + 1..).and_then(|record| record.strip_suffix(b"\n"));
+            let record = record.get(digit_count + 1..).and_then(|record| record.strip_suffix(b"\n"));
             let record = record.ok_or_else(malformed)?;
-            let equals = record.iter().position(|byte| *byte == b'=').ok_or_else(malformed)?;
-            records.push((&record[..equals], &record[equals + 1..]));
+            let equals_index = record.iter().position(|byte| *byte == b'=').ok_or_else(malformed)?;
+            records.push((&record[..equals_index], &record[equals_index + 1..]));
             data = after;
         }
 
@@ -78,7 +78,7 @@ impl<'a> Records<'a> {
 
     /// If a key is repeated, the last value wins.
     pub fn get(&self, key: &str) -> Option<&'a [u8]> {
-        self.0.iter().rev().find(|(known, _)| *known == key.as_bytes()).map(|(_, value)| *value)
+        self.0.iter().rev().find(|(record_key, _)| *record_key == key.as_bytes()).map(|(_, value)| *value)
     }
 
     pub fn number(&self, key: &str) -> Option<u64> {

@@ -59,6 +59,7 @@ impl<R: Read> Expanded<R> {
 /// Reads a decimal number terminated by a newline.
 fn read_number(data: &mut impl Read, map_bytes: &mut u64) -> io::Result<u64> {
     let mut number: u64 = 0;
+    // At most 19 digits and the newline.
     for _ in 0..20 {
         let mut byte = [0];
         data.read_exact(&mut byte)?;
@@ -67,9 +68,9 @@ fn read_number(data: &mut impl Read, map_bytes: &mut u64) -> io::Result<u64> {
         number = match byte[0] {
             b'\n' => return Ok(number),
             digit @ b'0'..=b'9' => {
-                let more =
+                let next =
                     number.checked_mul(10).and_then(|number| number.checked_add(u64::from(digit - b'0')));
-                more.ok_or_else(malformed)?
+                next.ok_or_else(malformed)?
             }
             _ => return Err(malformed()),
         };

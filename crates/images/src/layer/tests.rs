@@ -48,12 +48,12 @@ fn data_before_an_entry_is_not_part_of_its_name() {
     header.set_mode(0o755);
     archive.append_data(&mut header, "etc", io::repeat(0).take(3 << 20)).unwrap();
 
-    let long = format!("etc/{}/{}", "a".repeat(200), "b".repeat(200));
-    append_file(&mut archive, &long);
+    let long_path = format!("etc/{}/{}", "a".repeat(200), "b".repeat(200));
+    append_file(&mut archive, &long_path);
 
     let root = tempfile::tempdir().unwrap();
     unpack(archive.into_inner().unwrap().as_slice(), root.path(), &[]).unwrap();
-    assert_eq!(std::fs::read(root.path().join(long)).unwrap(), b"text");
+    assert_eq!(std::fs::read(root.path().join(long_path)).unwrap(), b"text");
 }
 
 #[test]
@@ -94,6 +94,7 @@ fn archive_may_lack_padding_but_not_data() {
     append_file(&mut archive, "last");
 
     let complete = archive.into_inner().unwrap();
+    // The last file's header ends at byte 1536, and its data at 1540.
     for (length, is_valid) in [(1540, true), (1600, true), (1539, false), (1536, false), (1400, false)] {
         let root = tempfile::tempdir().unwrap();
         assert_eq!(unpack(&complete[..length], root.path(), &[]).is_ok(), is_valid, "{length}");

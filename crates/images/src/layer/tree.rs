@@ -66,7 +66,8 @@ impl<'a> Tree<'a> {
 
     /// Opens the directory at a path, creating it if it is missing.
     pub fn ensure_directory(&mut self, path: &Path) -> io::Result<Rc<OpenDirectory>> {
-        if let Some((_, directory)) = self.last_parent.as_ref().filter(|(known, _)| known == path) {
+        if let Some((_, directory)) = self.last_parent.as_ref().filter(|(cached_path, _)| cached_path == path)
+        {
             return Ok(directory.clone());
         }
 
@@ -131,20 +132,20 @@ impl<'a> Tree<'a> {
     fn enter(&mut self, path: &Path, creates: bool) -> io::Result<Option<OsString>> {
         match open_no_follow(&self.root, path, OFlag::O_PATH) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            found => {
-                let found = found?;
-                return match file_type(&fstat(&found)?) {
+            entry => {
+                let entry = entry?;
+                return match file_type(&fstat(&entry)?) {
                     libc::S_IFDIR => Ok(None),
-                    libc::S_IFLNK => Ok(Some(readlinkat(&found, "")?)),
+                    libc::S_IFLNK => Ok(Some(readlinkat(&entry, "")?)),
                     _ => Err(Errno::ENOTDIR.into()),
                 };
             }
         }
 
         let meta = match self.find_lower(path)? {
-            Some(LowerEntry::Directory(found)) => Some(Meta::from_file(&found)?),
-            Some(LowerEntry::Other(found, stat)) if file_type(&stat) == libc::S_IFLNK => {
-                return Ok(Some(readlinkat(&found, "")?));
+            Some(LowerEntry::Directory(entry)) => Some(Meta::from_file(&entry)?),
+            Some(LowerEntry::Other(entry, stat)) if file_type(&stat) == libc::S_IFLNK => {
+                return Ok(Some(readlinkat(&entry, "")?));
             }
             _ => None,
         };
@@ -218,16 +219,16 @@ impl<'a> Tree<'a> {
     }
 
     fn copy_up(&mut self, parent: &OwnedFd, name: &OsStr, path: &Path) -> io::Result<()> {
-        let Some(LowerEntry::Other(found, stat)) = self.find_lower(path)? else {
+        let Some(LowerEntry::Other(entry, stat)) = self.find_lower(path)? else {
             return Err(io::ErrorKind::NotFound.into());
         };
 
         match file_type(&stat) {
             libc::S_IFREG => {
-                let mut file = reopen(&found)?;
+                let mut file = reopen(&entry)?;
                 make::file(parent, name, &Meta::from_file(&file)?, &mut file, u64::MAX).map(drop)
             }
-            libc::S_IFLNK => make::symlink(parent, name, &readlinkat(&found, "")?, &Meta::from_stat(&stat)),
+            libc::S_IFLNK => make::symlink(parent, name, &readlinkat(&entry, "")?, &Meta::from_stat(&stat)),
             _ => make::fifo(parent, name, &Meta::from_stat(&stat)),
         }
     }
@@ -244,17 +245,17 @@ impl<'a> Tree<'a> {
             })
         };
 
-        let copied = self.copied_up.iter().filter(|path| self.is_hidden(path)).cloned().collect();
-        for_each_path(copied, &mut |path| {
+        let hidden_copies = self.copied_up.iter().filter(|path| self.is_hidden(path)).cloned().collect();
+        for_each_path(hidden_copies, &mut |path| {
             let (parent, name) = self.open_parent(path)?;
             Ok(unlinkat(&parent, name, UnlinkatFlags::NoRemoveDir)?)
         })?;
 
-        let hidden = self.hidden.iter().filter(|path| !self.is_in_hidden(path)).cloned().collect();
-        for_each_path(hidden, &mut |path| self.white_out(path))?;
+        let whiteouts = self.hidden.iter().filter(|path| !self.is_in_hidden(path)).cloned().collect();
+        for_each_path(whiteouts, &mut |path| self.white_out(path))?;
 
-        let opaque = self.opaque.iter().filter(|path| !self.is_hidden(path)).cloned().collect();
-        for_each_path(opaque, &mut |path| match self.lower_layers.find(path)? {
+        let opaque_directories = self.opaque.iter().filter(|path| !self.is_hidden(path)).cloned().collect();
+        for_each_path(opaque_directories, &mut |path| match self.lower_layers.find(path)? {
             Some(LowerEntry::Directory(_)) => mark_opaque(self.ensure_resolved_directory(path)?),
             _ => Ok(()),
         })?;

@@ -77,28 +77,28 @@ impl Node {
 
         // Directories merge downward, until a whiteout, another type of file or an opaque directory ends that.
         let mut layers = Vec::new();
-        let mut top = None;
+        let mut top_stat = None;
         for layer in &self.layers {
             let stat = match open_no_follow(&**layer, &path, OFlag::O_PATH) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                found => File::from(found?).metadata()?,
+                result => File::from(result?).metadata()?,
             };
 
             let is_whiteout = stat.file_type().is_char_device() && stat.rdev() == 0;
             let is_dir = stat.is_dir();
-            if is_whiteout || top.is_some() && !is_dir {
+            if is_whiteout || top_stat.is_some() && !is_dir {
                 break;
             }
 
             layers.push(layer.clone());
-            top.get_or_insert(stat);
+            top_stat.get_or_insert(stat);
 
             if !is_dir || self.layers.len() > 1 && is_opaque(layer, &path)? {
                 break;
             }
         }
 
-        let Some(stat) = top else { return Ok(None) };
+        let Some(stat) = top_stat else { return Ok(None) };
         let node = Node { path, stat, layers, ignore: self.ignore.clone() };
         let is_visible = !self.ignore.excludes(&node.path)
             || self.ignore.may_include_below(&node.path) && !node.children()?.is_empty();

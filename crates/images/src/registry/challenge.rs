@@ -33,8 +33,8 @@ pub fn parse(header: &str) -> Option<Challenge> {
         };
 
         if let Some(next) = new_scheme {
-            if let Some(found) = challenge(&scheme, &parameters) {
-                return Some(found);
+            if let Some(supported_challenge) = challenge(&scheme, &parameters) {
+                return Some(supported_challenge);
             }
 
             scheme = next.to_lowercase();

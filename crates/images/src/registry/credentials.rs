@@ -143,22 +143,25 @@ mod tests {
             ("a.b.corp.io", "x", vec![]),
             ("broken", "x", vec![]),
         ] {
-            let found = credentials
+            let matching_users = credentials
                 .iter()
                 .filter(|credential| credential.applies_to(registry, path))
                 .map(|credential| credential.user.as_str());
-            assert_eq!(found.collect::<Vec<_>>(), users, "{registry}/{path}");
+            assert_eq!(matching_users.collect::<Vec<_>>(), users, "{registry}/{path}");
         }
 
-        let of_port = credentials.iter().find(|credential| credential.user == "plain").unwrap();
-        assert_eq!(of_port.basic_authorization(), format!("Basic {}", STANDARD.encode("plain:with:colons")));
+        let port_credential = credentials.iter().find(|credential| credential.user == "plain").unwrap();
+        assert_eq!(
+            port_credential.basic_authorization(),
+            format!("Basic {}", STANDARD.encode("plain:with:colons"))
+        );
 
         for scope in ["identity.io", "helper.io"] {
             let credential = credentials.iter().find(|credential| credential.applies_to(scope, "x")).unwrap();
             assert_eq!(credential.identity(), Some("long"), "{scope}");
         }
 
-        assert_eq!(of_port.identity(), None);
+        assert_eq!(port_credential.identity(), None);
         assert!(Credential::from_docker_config(b"{").is_err());
         assert_eq!(Credential::from_dockercfg(br#"{"a.io": {"username": "u"}}"#).unwrap().len(), 1);
     }

@@ -27,8 +27,8 @@ impl Registry {
 
         match (head.status, head.extensions.get::<Redirected>()) {
             // A CDN takes no login, and a registry responds in JSON.
-            (StatusCode::FORBIDDEN, Some(Redirected(at))) => {
-                RegistryError::Blocked { server: at.clone(), message: explanation }
+            (StatusCode::FORBIDDEN, Some(Redirected(origin))) => {
+                RegistryError::Blocked { server: origin.clone(), message: explanation }
             }
             (StatusCode::FORBIDDEN, None) if json.is_null() && !body.is_empty() => RegistryError::Blocked {
                 server: format!("registry {}", server.host.authority()),

@@ -37,6 +37,7 @@ pub struct TlsOptions {
 impl RegistryHost {
     /// Host and port.
     pub fn authority(&self) -> &str {
+        // In `https://HOST/v2`, it follows the second slash.
         self.base.split('/').nth(2).unwrap_or_default()
     }
 }
@@ -76,15 +77,17 @@ struct HostOptions {
 
 /// Mirrors first, then the registry itself.
 pub fn load_hosts(directory: &Path, registry: &str) -> Result<Vec<RegistryHost>, HostsConfigError> {
-    let specific = directory.join(registry);
-    let default = directory.join("_default");
-    let hosts = match read_hosts_file(&specific, registry)? {
+    let registry_directory = directory.join(registry);
+    let default_directory = directory.join("_default");
+    let hosts = match read_hosts_file(&registry_directory, registry)? {
         Some(hosts) => return Ok(hosts),
-        None => read_hosts_file(&default, registry)?,
+        None => read_hosts_file(&default_directory, registry)?,
     };
 
-    let files = match certificate_files(&specific) {
-        None if hosts.is_none() => certificate_files(&default),
+    // Without a hosts.toml of the registry's own, certificate files apply to the last server: the registry
+    // itself.
+    let files = match certificate_files(&registry_directory) {
+        None if hosts.is_none() => certificate_files(&default_directory),
         files => files,
     };
     let mut hosts = match hosts {
@@ -163,8 +166,8 @@ fn registry_host(
 
     let url = url.trim_end_matches('/');
     let base = if options.override_path || url.ends_with("/v2") { url.into() } else { format!("{url}/v2") };
-    let can = |what: &str| {
-        options.capabilities.as_ref().is_none_or(|entries| entries.iter().any(|entry| entry == what))
+    let has_capability = |capability: &str| {
+        options.capabilities.as_ref().is_none_or(|entries| entries.iter().any(|entry| entry == capability))
     };
 
     let authorities = match &options.ca {
@@ -192,9 +195,9 @@ fn registry_host(
     Ok(RegistryHost {
         base,
         is_mirror,
-        can_resolve: can("resolve"),
-        can_pull: can("pull"),
-        can_push: can("push"),
+        can_resolve: has_capability("resolve"),
+        can_pull: has_capability("pull"),
+        can_push: has_capability("push"),
         tls: TlsOptions { authorities, skip_verify: options.skip_verify, client },
         headers,
     })
@@ -206,13 +209,15 @@ fn one_or_many(value: &Value) -> &[Value] {
 
 /// `client` is a file with certificate and key, or a list of such files or of `[certificate, key]` pairs.
 fn client_files(client: &Value, directory: &Path) -> Result<Option<(PathBuf, PathBuf)>, String> {
-    let Some((first, more)) = one_or_many(client).split_first() else { return Ok(None) };
-    if !more.is_empty() {
+    let Some((first, other_clients)) = one_or_many(client).split_first() else { return Ok(None) };
+    if !other_clients.is_empty() {
         tracing::warn!(folder = %directory.display(), "hosts.toml lists several client certificates: using the first");
     }
 
     match one_or_many(first).iter().map(Value::as_str).collect::<Vec<_>>()[..] {
-        [Some(both)] | [Some(both), Some("")] => Ok(Some((directory.join(both), directory.join(both)))),
+        [Some(combined_file)] | [Some(combined_file), Some("")] => {
+            Ok(Some((directory.join(combined_file), directory.join(combined_file))))
+        }
         [Some(certificate), Some(key)] => Ok(Some((directory.join(certificate), directory.join(key)))),
         _ => Err("client must be a file name, or a list such as [[\"client.cert\", \"client.key\"]]".into()),
     }

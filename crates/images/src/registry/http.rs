@@ -143,7 +143,7 @@ impl HttpClient {
         let malformed =
             |url: &str| RegistryError::InvalidResponse { server: url.into(), reason: "invalid URL".into() };
         let mut url: Uri = url.parse().map_err(|_| malformed(url))?;
-        let requested = server(&url);
+        let requested_server = server(&url);
         for _ in 0..MAX_REDIRECTS {
             let host = url.host().ok_or_else(|| malformed(&url.to_string()))?.to_string();
             let mut request = Request::builder().method(method).uri(&url).header(USER_AGENT, "skein");
@@ -169,7 +169,7 @@ impl HttpClient {
 
             let mut response =
                 self.send_once(&url, request, payload).await.inspect_err(|_| self.resolver.forget())?;
-            if server(&url) != requested {
+            if server(&url) != requested_server {
                 response.extensions_mut().insert(Redirected(server(&url)));
             }
 
@@ -240,9 +240,11 @@ impl HttpClient {
         let (sender, body) = Channel::<Bytes, io::Error>::new(4);
         let request = request.header(CONTENT_LENGTH, size).body(body.boxed()).map_err(malformed)?;
 
+        // Wait for the response while the file is sent. Time out only if no bytes went out for a whole
+        // interval.
         let mut response = std::pin::pin!(send(request));
         let mut streaming = std::pin::pin!(stream_file(file, sender, sent));
-        let mut before = 0;
+        let mut sent_before = 0;
         let mut is_streamed = false;
         loop {
             let idle_timeout = if is_streamed { UPLOAD_RESPONSE_TIMEOUT } else { IDLE_TIMEOUT };
@@ -251,10 +253,10 @@ impl HttpClient {
                 () = &mut streaming, if !is_streamed => is_streamed = true,
                 () = tokio::time::sleep(idle_timeout) => {
                     let now = sent.load(Ordering::Relaxed);
-                    if is_streamed || now == before {
+                    if is_streamed || now == sent_before {
                         return Err(unreachable("timed out sending the request body".into()));
                     }
-                    before = now;
+                    sent_before = now;
                 }
             }
         }
@@ -290,8 +292,8 @@ pub struct RateCheckedBody<'a> {
 
 impl<'a> RateCheckedBody<'a> {
     /// `server` names the server in errors.
-    pub fn new(body: Incoming, at: &'a str) -> RateCheckedBody<'a> {
-        RateCheckedBody { body, server: at, window_end: Box::pin(sleep(RATE_WINDOW)), window_bytes: 0 }
+    pub fn new(body: Incoming, server: &'a str) -> RateCheckedBody<'a> {
+        RateCheckedBody { body, server, window_end: Box::pin(sleep(RATE_WINDOW)), window_bytes: 0 }
     }
 
     /// The next chunk, or `None` at the end.
@@ -322,14 +324,14 @@ impl<'a> RateCheckedBody<'a> {
 }
 
 /// Reads a whole body. Fails if it is larger than `limit` bytes.
-pub async fn read_to_end(body: Incoming, at: &str, limit: u64) -> Result<Vec<u8>, RegistryError> {
+pub async fn read_to_end(body: Incoming, server: &str, limit: u64) -> Result<Vec<u8>, RegistryError> {
     let mut bytes = Vec::new();
-    let mut body = RateCheckedBody::new(body, at);
+    let mut body = RateCheckedBody::new(body, server);
     while let Some(chunk) = body.next_chunk().await? {
         bytes.extend_from_slice(&chunk);
         if bytes.len() as u64 > limit {
             let reason = format!("the response is larger than {limit} bytes");
-            return Err(RegistryError::InvalidResponse { server: at.into(), reason });
+            return Err(RegistryError::InvalidResponse { server: server.into(), reason });
         }
     }
 
@@ -386,17 +388,17 @@ fn client_config(options: &TlsOptions) -> Result<ClientConfig, RegistryError> {
     let provider = Arc::new(ring::default_provider());
     let unusable = |reason: String| RegistryError::Certificates { reason };
 
-    let mut pinned = Vec::new();
+    let mut pinned_certificates = Vec::new();
     for path in &options.authorities {
         let unusable = |error: pem::Error| unusable(format!("{}: {error}", path.display()));
         for certificate in CertificateDer::pem_file_iter(path).map_err(unusable)? {
-            pinned.push(certificate.map_err(unusable)?);
+            pinned_certificates.push(certificate.map_err(unusable)?);
         }
     }
 
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    roots.add_parsable_certificates(pinned.iter().cloned());
+    roots.add_parsable_certificates(pinned_certificates.iter().cloned());
 
     // A node without CA certificates can still use plain HTTP.
     let verifier =
@@ -405,9 +407,13 @@ fn client_config(options: &TlsOptions) -> Result<ClientConfig, RegistryError> {
 
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| unusable(error.to_string()))?;
-    let trust =
-        Arc::new(RegistryCertVerifier { verifier, pinned, skip_verify: options.skip_verify, algorithms });
-    let builder = builder.dangerous().with_custom_certificate_verifier(trust);
+    let certificate_verifier = Arc::new(RegistryCertVerifier {
+        verifier,
+        pinned: pinned_certificates,
+        skip_verify: options.skip_verify,
+        algorithms,
+    });
+    let builder = builder.dangerous().with_custom_certificate_verifier(certificate_verifier);
     let Some((certificate, key)) = &options.client else { return Ok(builder.with_no_client_auth()) };
 
     let invalid = |path: &Path, error: &dyn Display| unusable(format!("{}: {error}", path.display()));

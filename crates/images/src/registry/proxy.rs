@@ -45,9 +45,9 @@ impl Proxies {
         for (variable, value) in [&https, &http] {
             let matcher = Matcher::builder().all(value.clone()).build();
             let proxy = matcher.intercept(&Uri::from_static("https://any"));
-            let is_known =
+            let is_supported =
                 proxy.is_some_and(|proxy| matches!(proxy.uri().scheme_str(), Some("http" | "https")));
-            if !value.is_empty() && !is_known {
+            if !value.is_empty() && !is_supported {
                 return Err(RegistryError::Proxy { variable });
             }
         }

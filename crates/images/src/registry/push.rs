@@ -65,8 +65,8 @@ impl Registry {
     }
 
     /// The scopes to request for a token.
-    pub(super) fn scopes(&self, challenged: Option<&str>) -> Vec<String> {
-        match challenged {
+    pub(super) fn scopes(&self, challenge_scope: Option<&str>) -> Vec<String> {
+        match challenge_scope {
             _ if self.path.is_empty() => Vec::new(),
             // Request push access even for an existence check, because an upload follows.
             _ if self.is_for_push => {
@@ -103,12 +103,14 @@ impl Registry {
             Err(_) => {}
         }
 
+        // A registry that cannot mount the blob starts an upload session instead.
         let mut session = None;
-        if let Some(other) = blob.mount_from {
-            let mount = format!("blobs/uploads/?mount={}&from={}", blob.digest, encode_query_value(other));
+        if let Some(repository) = blob.mount_from {
+            let mount =
+                format!("blobs/uploads/?mount={}&from={}", blob.digest, encode_query_value(repository));
             match self.push_request(&Method::POST, &mount, Payload::Empty, None).await {
                 Ok(response) if response.status() == StatusCode::CREATED => {
-                    return Ok(PushOutcome::Mounted(other.into()));
+                    return Ok(PushOutcome::Mounted(repository.into()));
                 }
                 response => session = response.ok(),
             }
@@ -128,6 +130,7 @@ impl Registry {
         let location = location
             .ok_or_else(|| self.invalid_response("the upload response has no Location header"))?
             .to_string();
+
         let separator = if location.contains('?') { '&' } else { '?' };
         let url = format!("{location}{separator}digest={}", blob.digest);
 
@@ -190,7 +193,7 @@ impl Registry {
 
         let challenge = challenge::from_headers(response.headers())
             .ok_or_else(|| invalid("the response has no supported authentication challenge"))?;
-        let refused = |error: RegistryError| {
+        let to_login_error = |error: RegistryError| {
             if error.is_denial() {
                 RegistryError::InvalidCredentials { registry: name.clone() }
             } else {
@@ -198,11 +201,11 @@ impl Registry {
             }
         };
         let authorization =
-            client.authorization(server, &challenge, Some(credential)).await.map_err(refused)?;
+            client.authorization(server, &challenge, Some(credential)).await.map_err(to_login_error)?;
         let headers = authorization.map(|value| (hyper::header::AUTHORIZATION, value));
         let response = send(headers.into_iter().collect()).await?;
 
-        client.error_for_status(server, response, "").await.map(drop).map_err(refused)
+        client.error_for_status(server, response, "").await.map(drop).map_err(to_login_error)
     }
 
     fn server(&self) -> Result<&Server, RegistryError> {

@@ -26,9 +26,9 @@ impl Resolver {
         }
 
         let unresolved = |reason: String| RegistryError::Unresolved { host: host.into(), reason };
-        let found = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host((name, 0))).await;
-        let found = found.map_err(|_| unresolved("the DNS lookup timed out".into()))?;
-        let addresses: Vec<SocketAddr> = found.map_err(|error| unresolved(error.to_string()))?.collect();
+        let lookup = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host((name, 0))).await;
+        let lookup = lookup.map_err(|_| unresolved("the DNS lookup timed out".into()))?;
+        let addresses: Vec<SocketAddr> = lookup.map_err(|error| unresolved(error.to_string()))?.collect();
         self.0.lock().insert(name.into(), addresses.clone());
 
         Ok(addresses)

@@ -37,8 +37,8 @@ fn index() -> Vec<u8> {
         let platform = json!({"os": "linux", "architecture": architecture});
         json!({"mediaType": manifest::DOCKER_MANIFEST, "digest": digest, "size": 1, "platform": platform})
     };
-    let all = [entry(Digest::of(b"other"), "s390x"), entry(Digest::of(&manifest()), api::ARCHITECTURE)];
-    json!({"schemaVersion": 2, "manifests": all}).to_string().into()
+    let entries = [entry(Digest::of(b"other"), "s390x"), entry(Digest::of(&manifest()), api::ARCHITECTURE)];
+    json!({"schemaVersion": 2, "manifests": entries}).to_string().into()
 }
 
 /// Responds as the registry `127.0.0.1:PORT`. Blobs are served by `localhost:PORT`, which must not receive
@@ -47,7 +47,10 @@ fn respond(request: &str, port: u16) -> Vec<u8> {
     let path = request.split(' ').nth(1).unwrap();
     let header = |name: &str| {
         let lines = request.lines().filter_map(|line| line.split_once(": "));
-        lines.into_iter().find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+        lines
+            .into_iter()
+            .find(|(header_name, _)| header_name.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value)
     };
     let manifest_path = format!("/v2/team/app/manifests/{}", Digest::of(&manifest()));
 
@@ -145,10 +148,10 @@ fn pull_handles_tokens_redirects_and_interruptions() {
         let registry = client_for(port, "team/app:1", &credentials(port));
         assert_eq!(registry.digest().await.unwrap(), Digest::of(&index()));
 
-        let found = registry.find(&[api::ARCHITECTURE.into()]).await.unwrap().remove(0);
-        assert_eq!((found.manifest, found.index), (Digest::of(&manifest()), Some(Digest::of(&index()))));
+        let image = registry.find(&[api::ARCHITECTURE.into()]).await.unwrap().remove(0);
+        assert_eq!((image.manifest, image.index), (Digest::of(&manifest()), Some(Digest::of(&index()))));
 
-        let (digest, size) = found.blobs[1];
+        let (digest, size) = image.blobs[1];
         assert_eq!((digest, size), (Digest::of(LAYER), LAYER.len() as u64));
 
         let (sender, mut chunks) = mpsc::channel(16);
@@ -187,23 +190,23 @@ fn failed_pulls_report_the_reason() {
         }
     });
 
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let closed_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let error =
-        runtime.block_on(client_for(closed, "a:1", &[]).find(&[api::ARCHITECTURE.into()])).unwrap_err();
+        runtime.block_on(client_for(closed_port, "a:1", &[]).find(&[api::ARCHITECTURE.into()])).unwrap_err();
     assert!(error.to_string().contains("is unreachable: Connection refused"), "{error}");
 }
 
 #[test]
 fn mirror_errors_are_reported_except_not_found() {
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed_address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let config_directory = tempfile::tempdir().unwrap();
-    let folder = config_directory.path().join(closed.to_string());
+    let folder = config_directory.path().join(closed_address.to_string());
     std::fs::create_dir(&folder).unwrap();
 
     with_registry(async |port| {
         std::fs::write(folder.join("hosts.toml"), format!("[host.\"http://127.0.0.1:{port}\"]")).unwrap();
-        let reference = Reference::parse(&format!("{closed}/team/app:none")).unwrap();
+        let reference = Reference::parse(&format!("{closed_address}/team/app:none")).unwrap();
         let pull_error = async |keys: &[Credential]| {
             let registry = Registry::new(&reference, config_directory.path(), keys).unwrap();
             registry.find(&[api::ARCHITECTURE.into()]).await.unwrap_err()

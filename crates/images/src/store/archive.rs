@@ -115,13 +115,13 @@ impl ImageStore {
         self.load_if(reader, name, &[api::ARCHITECTURE.into()], |_| None)
     }
 
-    /// Like `load_archive`, for these architectures. Fails if `refuses` returns a reason to reject an image's name.
+    /// Like `load_archive`, for these architectures. Fails if `refusal_reason` returns one for an image's name.
     pub fn load_if(
         &self,
         mut reader: impl BufRead,
         name: Option<&str>,
         architectures: &[String],
-        refuses: impl Fn(Option<&str>) -> Option<String>,
+        refusal_reason: impl Fn(Option<&str>) -> Option<String>,
     ) -> Result<Vec<Loaded>, ArchiveError> {
         match reader.fill_buf().map_err(ArchiveError::Corrupted)? {
             [0xfd, b'7', b'z', b'X', b'Z', ..] => return Err(ArchiveError::UnsupportedCompression("xz")),
@@ -129,21 +129,21 @@ impl ImageStore {
             _ => {}
         }
 
-        let mut load = Loader { store: self, staged: BTreeMap::new(), files: BTreeMap::new() };
-        load.read(decompress(reader).map_err(ArchiveError::Corrupted)?)?;
+        let mut loader = Loader { store: self, staged: BTreeMap::new(), files: BTreeMap::new() };
+        loader.read(decompress(reader).map_err(ArchiveError::Corrupted)?)?;
 
-        let mut images = load.images(architectures)?;
+        let mut images = loader.images(architectures)?;
         let is_single_image = images.iter().all(|image| image.blobs[0] == images[0].blobs[0]);
         if is_single_image && let Some(name) = name {
             images.truncate(1);
             images[0].name = Some(name.into());
         }
 
-        if let Some(reason) = images.iter().find_map(|image| refuses(image.name.as_deref())) {
+        if let Some(reason) = images.iter().find_map(|image| refusal_reason(image.name.as_deref())) {
             return Err(ArchiveError::BadName(reason));
         }
 
-        load.publish(&images)?;
+        loader.publish(&images)?;
         Ok(images)
     }
 }
@@ -204,22 +204,22 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Copies a file to the staging directory. `announced` is the size from the tar header.
+    /// Copies a file to the staging directory.
     fn stage_file(
         &mut self,
         path: &str,
-        announced: u64,
+        header_size: u64,
         entry: &mut impl Read,
     ) -> Result<Digest, ArchiveError> {
         let staged = Staged(self.store.staging_path());
         let (got, size) = copy_hashed(entry, &staged.0)?;
-        if size < announced {
+        if size < header_size {
             let truncated = io::Error::new(io::ErrorKind::UnexpectedEof, "unexpected end of file");
             return Err(ArchiveError::Corrupted(truncated));
         }
 
-        let named = path.strip_prefix("blobs/sha256/").and_then(|hex| Digest::from_hex(hex).ok());
-        if let Some(digest) = named.filter(|digest| *digest != got) {
+        let digest_in_name = path.strip_prefix("blobs/sha256/").and_then(|hex| Digest::from_hex(hex).ok());
+        if let Some(digest) = digest_in_name.filter(|digest| *digest != got) {
             return Err(ArchiveError::WrongDigest { digest, got });
         }
 
@@ -252,8 +252,8 @@ impl Loader<'_> {
             Some(index) => (index, docker::tags(self)?),
             None => (docker::index(self)?.ok_or(ArchiveError::NotAnArchive)?, BTreeMap::new()),
         };
-        let mut images: Vec<Loaded> = Vec::new();
 
+        let mut images: Vec<Loaded> = Vec::new();
         for entry in &index.manifests {
             let Some(image) = self.variants(entry, architectures)? else { continue };
             let names = &entry.annotations;
@@ -261,11 +261,14 @@ impl Loader<'_> {
             let names: Vec<Option<String>> =
                 match (names.get(FULL_NAME_ANNOTATION), tags.get(&image.blobs[1].0)) {
                     (None, Some(tags)) => tags.iter().cloned().map(Some).collect(),
-                    (full, _) => vec![full.or_else(|| names.get(NAME_ANNOTATION)).cloned()],
+                    (full_name, _) => vec![full_name.or_else(|| names.get(NAME_ANNOTATION)).cloned()],
                 };
 
             for name in names {
-                if !images.iter().any(|known| known.name == name && known.manifest == image.manifest) {
+                if !images
+                    .iter()
+                    .any(|other_image| other_image.name == name && other_image.manifest == image.manifest)
+                {
                     images.push(Loaded { name, ..image.clone() });
                 }
             }
@@ -281,8 +284,8 @@ impl Loader<'_> {
     /// The image of an entry of `index.json`, for each architecture that it offers. `docker save` lists all platforms of an
     /// index but includes only those that were pulled.
     fn variants(&self, entry: &Descriptor, architectures: &[String]) -> Result<Option<Loaded>, ArchiveError> {
-        let mut found = Vec::new();
-        let mut missing = None;
+        let mut images = Vec::new();
+        let mut missing_blob_error = None;
         for architecture in architectures {
             let Some(manifest) =
                 self.select_manifest(std::slice::from_ref(entry), architecture, MAX_INDEX_DEPTH)?
@@ -292,7 +295,7 @@ impl Loader<'_> {
 
             let image = match self.image_blobs(&manifest) {
                 Err(ArchiveError::MissingBlob(digest)) => {
-                    missing = Some(ArchiveError::MissingBlob(digest));
+                    missing_blob_error = Some(ArchiveError::MissingBlob(digest));
                     continue;
                 }
                 blobs => Loaded::new(manifest.digest, blobs?),
@@ -302,17 +305,17 @@ impl Loader<'_> {
                 return Ok(Some(image));
             }
 
-            found.push(Loaded {
+            images.push(Loaded {
                 index: Some(entry.digest),
                 architecture: Some(architecture.clone()),
                 ..image
             });
         }
 
-        let mut found = found.into_iter();
-        match found.next() {
-            Some(first) => Ok(Some(Loaded { others: found.collect(), ..first })),
-            None => missing.map_or(Ok(None), Err),
+        let mut images = images.into_iter();
+        match images.next() {
+            Some(first) => Ok(Some(Loaded { others: images.collect(), ..first })),
+            None => missing_blob_error.map_or(Ok(None), Err),
         }
     }
 
@@ -387,6 +390,7 @@ impl Loader<'_> {
     /// Publishes only the blobs that the images need. The other staged files are deleted on drop.
     fn publish(&self, images: &[Loaded]) -> Result<(), ArchiveError> {
         let mut published = BTreeSet::new();
+        // In reverse, so that an image's manifest comes last.
         for (digest, _) in images.iter().flat_map(Loaded::all).flat_map(|image| image.blobs.iter().rev()) {
             if let Some((staged, _)) = self.staged.get(digest)
                 && published.insert(*digest)

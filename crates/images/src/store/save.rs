@@ -77,6 +77,7 @@ impl PlannedArchive {
     pub fn length(&self) -> u64 {
         let documents = self.documents.iter().map(|(_, bytes)| bytes.len() as u64);
         let sizes = documents.chain(self.blobs.values().copied());
+        // Each file has a header block and padded data. Two empty blocks end the archive.
         sizes.map(|size| BLOCK + size.div_ceil(BLOCK) * BLOCK).sum::<u64>() + 2 * BLOCK
     }
 
@@ -93,6 +94,7 @@ impl PlannedArchive {
             tar.append_data(&mut header(*size), blob_path(digest), &mut bytes)?;
 
             if Digest::from_bytes(bytes.hasher.finalize().into()) != *digest {
+                // Quarantines the blob.
                 store.verify(digest);
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,

@@ -63,14 +63,14 @@ impl ImageStore {
             let directory = match self.known_layer(&ids) {
                 Some(directory) => directory,
                 None => {
-                    let unpacked = self.unpack_layer(&layer.digest, &ids, &directories);
-                    unpacked.map_err(|error| self.attribute_to_corruption(error))?
+                    let result = self.unpack_layer(&layer.digest, &ids, &directories);
+                    result.map_err(|error| self.attribute_to_corruption(error))?
                 }
             };
 
             // The kernel rejects duplicate directories. For a repeated layer, the upper occurrence covers the
             // lower.
-            directories.retain(|known| *known != directory);
+            directories.retain(|lower_directory| *lower_directory != directory);
             directories.push(directory);
         }
 
@@ -118,33 +118,38 @@ impl ImageStore {
         let file = fs::File::open(self.blob_path(&blob)).map_err(|_| UnpackError::MissingBlob(blob))?;
         let corrupted = |error| UnpackError::Layer { blob, source: LayerError::Corrupted(error) };
         let reader = decompress(io::BufReader::with_capacity(128 << 10, file)).map_err(corrupted)?;
-        let mut hashed = HashingReader { reader, hasher: Sha256::new() };
-        let depends = unpack(&mut hashed, &staged.0, lower_layers);
-        let depends = depends.map_err(|source| UnpackError::Layer { blob, source })?;
+        let mut hashing_reader = HashingReader { reader, hasher: Sha256::new() };
+        let depends_on_lower = unpack(&mut hashing_reader, &staged.0, lower_layers);
+        let depends_on_lower = depends_on_lower.map_err(|source| UnpackError::Layer { blob, source })?;
 
         // The digest also covers any data after the archive's end marker.
-        io::copy(&mut hashed, &mut io::sink()).map_err(corrupted)?;
+        io::copy(&mut hashing_reader, &mut io::sink()).map_err(corrupted)?;
 
-        let got = Digest::from_bytes(hashed.hasher.finalize().into());
+        let got = Digest::from_bytes(hashing_reader.hasher.finalize().into());
         if got != diff_id {
             return Err(UnpackError::WrongDiffId { blob, diff_id, got });
         }
 
-        self.publish_layer(&staged, ids, depends).map_err(store_error)
+        self.publish_layer(&staged, ids, depends_on_lower).map_err(store_error)
     }
 
     fn unpacking(&self) -> MutexGuard<'_, BTreeMap<Digest, Arc<Mutex<()>>>> {
         self.unpacking.lock()
     }
 
-    fn publish_layer(&self, staged: &StagedTree, ids: &LayerIds, depends: bool) -> io::Result<PathBuf> {
+    fn publish_layer(
+        &self,
+        staged: &StagedTree,
+        ids: &LayerIds,
+        depends_on_lower: bool,
+    ) -> io::Result<PathBuf> {
         let [independent, dependent, legacy] = ids.names().map(|name| self.layers.join(name));
-        let directory = if depends { dependent } else { independent };
+        let directory = if depends_on_lower { dependent } else { independent };
         let layers = fs::File::open(&self.layers)?;
 
         // A directory with the legacy name may be in use by a running container. Its contents are the same,
         // so rename it instead of storing the layer twice.
-        if !depends && legacy.is_dir() {
+        if !depends_on_lower && legacy.is_dir() {
             fs::rename(&legacy, &directory)?;
         } else {
             nix::unistd::syncfs(&layers)?;

@@ -55,7 +55,7 @@ impl Upload {
             return Err(PutError::WrongDigest { digest, got });
         }
 
-        let stored = self.file.sync_all().and_then(|()| publish(&self.blobs, &self.staged.0, &digest));
-        stored.map(|()| self.size).map_err(|source| PutError::Store { digest, source })
+        let result = self.file.sync_all().and_then(|()| publish(&self.blobs, &self.staged.0, &digest));
+        result.map(|()| self.size).map_err(|source| PutError::Store { digest, source })
     }
 }

@@ -35,32 +35,33 @@ fn look_up_ids(root: &Node, file: &str, name: &str) -> Result<(u32, u32), StepEr
         (_, None) => Vec::new(),
     };
 
-    let found = String::from_utf8_lossy(&bytes).lines().find_map(|line| {
+    let ids = String::from_utf8_lossy(&bytes).lines().find_map(|line| {
+        // A line is `NAME:PASSWORD:ID:…`, and the password is skipped.
         let mut fields =
             line.strip_prefix(name)?.strip_prefix(':')?.split(':').skip(1).map(|field| field.parse().ok());
         Some((fields.next()??, fields.next().flatten().unwrap_or(0)))
     });
 
-    Ok(found
+    Ok(ids
         .ok_or(format!("the image has no {name} in {file}: add it before this step, or use a numeric ID"))?)
 }
 
-/// Applies an octal or symbolic chmod expression to the mode `before`.
-pub fn mode(text: &str, before: u32) -> Option<u32> {
+/// Applies an octal or symbolic chmod expression to `old_mode`.
+pub fn mode(text: &str, old_mode: u32) -> Option<u32> {
     if text.starts_with(|c: char| c.is_ascii_digit()) {
         return u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
     }
 
     // `X` applies only to directories and to files that somebody can already execute.
     let conditional_execute =
-        if before & libc::S_IFMT == libc::S_IFDIR || before & 0o111 != 0 { 0o111 } else { 0 };
+        if old_mode & libc::S_IFMT == libc::S_IFDIR || old_mode & 0o111 != 0 { 0o111 } else { 0 };
     let bits = |letters: &str, table: &[(char, u32)]| {
-        letters
-            .chars()
-            .try_fold(0, |all, letter| Some(all | table.iter().find(|(known, _)| *known == letter)?.1))
+        letters.chars().try_fold(0, |sum, letter| {
+            Some(sum | table.iter().find(|(candidate, _)| *candidate == letter)?.1)
+        })
     };
 
-    text.split(',').try_fold(before & 0o7777, |mode, clause| {
+    text.split(',').try_fold(old_mode & 0o7777, |mode, clause| {
         let (who, what) = clause.split_at(clause.find(['+', '-', '='])?);
         let (operator, letters) = what.split_at(1);
 

@@ -124,9 +124,10 @@ fn with_registry<T>(fake: &Mutex<FakeRegistry>, act: impl AsyncFnOnce(u16) -> T)
     })
 }
 
-fn registry(port: u16, keys: &[Credential]) -> Registry {
+fn registry(port: u16, credentials: &[Credential]) -> Registry {
     let reference = Reference::parse(&format!("127.0.0.1:{port}/team/app:1")).unwrap();
-    Registry::for_push(&reference, "/nowhere".as_ref(), keys, BTreeSet::from(["team/base".into()])).unwrap()
+    Registry::for_push(&reference, "/nowhere".as_ref(), credentials, BTreeSet::from(["team/base".into()]))
+        .unwrap()
 }
 
 #[test]
@@ -137,32 +138,38 @@ fn push_retries_an_interrupted_upload() {
 
     let open = || File::open(folder.path().join("blob"));
     let sent = AtomicU64::new(0);
-    let [new, old, other] = [&bytes[..], b"old", b"other"].map(Digest::of);
+    let [new_digest, existing_digest, mountable_digest] = [&bytes[..], b"old", b"other"].map(Digest::of);
     let fake = Mutex::new(FakeRegistry::default());
-    fake.lock().contents.insert(format!("/v2/team/app/blobs/{old}"), Vec::new());
+    fake.lock().contents.insert(format!("/v2/team/app/blobs/{existing_digest}"), Vec::new());
 
     with_registry(&fake, async |port| {
         let registry = registry(port, &credentials(port));
         let blob =
             |digest, mount_from| Blob { digest, size: SIZE as u64, mount_from, open: &open, sent: &sent };
-        assert_eq!(registry.push_blob(&blob(old, None)).await.unwrap(), PushOutcome::AlreadyExists);
         assert_eq!(
-            registry.push_blob(&blob(other, Some("team/base"))).await.unwrap(),
+            registry.push_blob(&blob(existing_digest, None)).await.unwrap(),
+            PushOutcome::AlreadyExists
+        );
+        assert_eq!(
+            registry.push_blob(&blob(mountable_digest, Some("team/base"))).await.unwrap(),
             PushOutcome::Mounted("team/base".into())
         );
 
         assert_eq!(sent.load(Ordering::Relaxed), 0);
-        assert_eq!(registry.push_blob(&blob(new, Some("team/none"))).await.unwrap(), PushOutcome::Uploaded);
+        assert_eq!(
+            registry.push_blob(&blob(new_digest, Some("team/none"))).await.unwrap(),
+            PushOutcome::Uploaded
+        );
         assert_eq!(sent.load(Ordering::Relaxed), SIZE as u64);
 
         registry.push_manifest(b"{}", OCI_MANIFEST, None).await.unwrap();
-        registry.push_manifest(b"{}", OCI_MANIFEST, Some(&new)).await.unwrap();
+        registry.push_manifest(b"{}", OCI_MANIFEST, Some(&new_digest)).await.unwrap();
     });
 
     let fake = fake.into_inner();
-    assert_eq!(fake.contents[&format!("/v2/up/1?_state=x%3D&digest={new}")], bytes);
+    assert_eq!(fake.contents[&format!("/v2/up/1?_state=x%3D&digest={new_digest}")], bytes);
     assert_eq!(fake.contents["/v2/team/app/manifests/1"], b"{}");
-    assert!(fake.contents.contains_key(&format!("/v2/team/app/manifests/{new}")));
+    assert!(fake.contents.contains_key(&format!("/v2/team/app/manifests/{new_digest}")));
     assert!(
         fake.has_interrupted
             && fake.requests.iter().filter(|request| request.starts_with("PUT /v2/up/")).count() == 2

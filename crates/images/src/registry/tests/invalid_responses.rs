@@ -45,13 +45,13 @@ async fn serve(listener: TcpListener, respond: impl Fn(&str) -> (Vec<u8>, Then))
 
 /// Pulls into a fresh store, as the agent does. Returns the error message.
 async fn pull(registry: &Registry) -> String {
-    let place = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(place.path()).unwrap();
-    let found = match registry.find(&[api::ARCHITECTURE.into()]).await {
-        Ok(mut found) => found.remove(0),
+    let data = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(data.path()).unwrap();
+    let image = match registry.find(&[api::ARCHITECTURE.into()]).await {
+        Ok(mut image) => image.remove(0),
         Err(error) => return error.to_string(),
     };
-    let (digest, size) = found.blobs[1];
+    let (digest, size) = image.blobs[1];
 
     let (sender, mut chunks) = mpsc::channel(1);
     let progress = AtomicU64::new(0);
@@ -73,7 +73,7 @@ async fn pull(registry: &Registry) -> String {
 
     let (download, ingestion): (_, Result<(), PutError>) = tokio::join!(download, ingestion);
     for directory in ["staging", "blobs/sha256"] {
-        assert_eq!(std::fs::read_dir(place.path().join(directory)).unwrap().count(), 0);
+        assert_eq!(std::fs::read_dir(data.path().join(directory)).unwrap().count(), 0);
     }
 
     download.map_or_else(|error| error.to_string(), |()| ingestion.unwrap_err().to_string())
@@ -109,19 +109,19 @@ fn invalid_blobs_fail_the_pull_and_leave_no_files() {
     };
     let head = |length: &str| format!("HTTP/1.1 200 OK\r\n{length}\r\n").into_bytes();
     let close = || Then::Close;
-    let other: Vec<u8> = LAYER.iter().rev().copied().collect();
+    let wrong_bytes: Vec<u8> = LAYER.iter().rev().copied().collect();
 
     let endless = || Then::Repeat(&[7; 4096], Duration::ZERO);
     let trickle = || Then::Repeat(b"1\r\nx\r\n", Duration::from_millis(20));
-    let long = head("Content-Length: 100000000\r\n");
-    let chunked = head("Transfer-Encoding: chunked\r\n");
+    let long_head = head("Content-Length: 100000000\r\n");
+    let chunked_head = head("Transfer-Encoding: chunked\r\n");
     for (message, words) in [
-        (blob(http_response("200 OK", &other), close), "the received data has the digest"),
+        (blob(http_response("200 OK", &wrong_bytes), close), "the received data has the digest"),
         (blob(http_response("200 OK", &LAYER[1..]), close), "a blob is truncated"),
         (blob(http_response("200 OK", &[LAYER, b"more"].concat()), close), "is larger than the 33 bytes"),
         (blob(head(""), endless), "is larger than the 33 bytes"),
-        (blob(long, endless), "is larger than the 33 bytes"),
-        (blob(chunked, trickle), "received less than 65536 bytes"),
+        (blob(long_head, endless), "is larger than the 33 bytes"),
+        (blob(chunked_head, trickle), "received less than 65536 bytes"),
     ] {
         assert!(message.contains(words), "{message}");
     }
@@ -131,7 +131,7 @@ fn invalid_blobs_fail_the_pull_and_leave_no_files() {
 
 #[test]
 fn invalid_manifests_fail_the_pull() {
-    let manifest_is = |name: &str, bytes: Vec<u8>| {
+    let error_for_manifest = |name: &str, bytes: Vec<u8>| {
         pull_error(name, move |path, _| {
             path.contains("/manifests/").then(|| (http_response("200 OK", &bytes), Then::Close))
         })
@@ -144,17 +144,17 @@ fn invalid_manifests_fail_the_pull() {
         json!({"schemaVersion": 2, "manifests": [entry]}).to_string().into_bytes()
     };
 
-    let other = format!("a@{}", Digest::of(b"other"));
-    let endless = pull_error("a:1", |_, _| {
+    let other_reference = format!("a@{}", Digest::of(b"other"));
+    let endless_error = pull_error("a:1", |_, _| {
         let head = b"HTTP/1.1 200 OK\r\n\r\n".to_vec();
         Some((head, Then::Repeat(&[b' '; 65536], Duration::ZERO)))
     });
 
     for (message, words) in [
-        (manifest_is("a:1", cyclic_index), "does not match the digest in the index"),
-        (manifest_is(&other, manifest()), "does not match the requested digest"),
-        (manifest_is("a:1", b"<html>".to_vec()), "an unusable manifest"),
-        (endless, "larger than 4194304 bytes"),
+        (error_for_manifest("a:1", cyclic_index), "does not match the digest in the index"),
+        (error_for_manifest(&other_reference, manifest()), "does not match the requested digest"),
+        (error_for_manifest("a:1", b"<html>".to_vec()), "an unusable manifest"),
+        (endless_error, "larger than 4194304 bytes"),
     ] {
         assert!(message.contains(words), "{message}");
     }
@@ -162,7 +162,7 @@ fn invalid_manifests_fail_the_pull() {
 
 #[test]
 fn invalid_token_responses_fail_the_pull() {
-    let token_is = |bytes: &'static [u8]| {
+    let error_for_token = |bytes: &'static [u8]| {
         pull_error("a:1", move |path, port| {
             let challenge = format!(
                 "401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://127.0.0.1:{port}/token\""
@@ -177,7 +177,7 @@ fn invalid_token_responses_fail_the_pull() {
     };
 
     for bytes in [b"<html>".as_slice(), b"[]", br#"{"token": 7}"#, br#"{"token": "a\r\nHost: b"}"#] {
-        let response = token_is(bytes);
+        let response = error_for_token(bytes);
         assert!(response.contains("/token returned no token"), "{response}");
     }
 }
@@ -185,25 +185,28 @@ fn invalid_token_responses_fail_the_pull() {
 #[test]
 fn tag_that_moves_during_a_pull_gives_one_image() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let found = runtime.block_on(async {
+    let image = runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
 
         let requests = AtomicU64::new(0);
         let respond = |path: &str| {
-            let of_tag = match requests.fetch_add(1, Ordering::Relaxed) {
+            let tagged_document = match requests.fetch_add(1, Ordering::Relaxed) {
                 0 => index(),
                 _ => b"{}".to_vec(),
             };
-            (http_response("200 OK", &if path.ends_with("/1") { of_tag } else { manifest() }), Then::Close)
+            (
+                http_response("200 OK", &if path.ends_with("/1") { tagged_document } else { manifest() }),
+                Then::Close,
+            )
         };
 
         let registry = client_for(port, "a:1", &[]);
         tokio::select! {
-            found = async { registry.find(&[api::ARCHITECTURE.into()]).await } => found.unwrap().remove(0),
+            image = async { registry.find(&[api::ARCHITECTURE.into()]).await } => image.unwrap().remove(0),
             () = serve(listener, respond) => unreachable!(),
         }
     });
 
-    assert_eq!((found.index, found.manifest), (Some(Digest::of(&index())), Digest::of(&manifest())));
+    assert_eq!((image.index, image.manifest), (Some(Digest::of(&index())), Digest::of(&manifest())));
 }

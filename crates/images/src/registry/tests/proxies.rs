@@ -113,8 +113,9 @@ fn tls_is_tunneled_through_the_proxy() {
 
 #[test]
 fn no_proxy_and_loopback_bypass_the_proxy() {
-    let all = proxies("proxy.test:3128", "https://proxy.test", "corp.test,10.0.0.0/8").unwrap();
-    for (server, through) in [
+    let configured_proxies =
+        proxies("proxy.test:3128", "https://proxy.test", "corp.test,10.0.0.0/8").unwrap();
+    for (server, expected_proxy) in [
         ("https://r.io/v2/", Some("http://proxy.test:3128/")),
         ("http://r.io/v2/", Some("https://proxy.test/")),
         ("https://r.corp.test/", None),
@@ -125,8 +126,9 @@ fn no_proxy_and_loopback_bypass_the_proxy() {
         ("http://127.0.0.9/", None),
         ("http://[::1]:5000/", None),
     ] {
-        let found = all.for_server(&server.parse().unwrap()).map(|proxy| proxy.uri().to_string());
-        assert_eq!(found.as_deref(), through, "{server}");
+        let chosen_proxy =
+            configured_proxies.for_server(&server.parse().unwrap()).map(|proxy| proxy.uri().to_string());
+        assert_eq!(chosen_proxy.as_deref(), expected_proxy, "{server}");
     }
 
     assert!(proxies("", "", "").unwrap().for_server(&"https://r.io/".parse().unwrap()).is_none());

@@ -82,12 +82,12 @@ fn a_manifest_request_is_retried_after_transient_errors_only() {
     {
         let mut responses =
             [http_response(&format!("{status} No"), b""), http_response("200 OK", &manifest())].into_iter();
-        let found = with_server(
+        let result = with_server(
             None,
             |_| responses.next().unwrap(),
             async |port| find(client_for(port, "a:1", &[])).await,
         );
-        assert_eq!(found.is_ok(), is_retried, "{status}: {found:?}");
+        assert_eq!(result.is_ok(), is_retried, "{status}: {result:?}");
     }
 }
 
@@ -95,6 +95,7 @@ fn a_manifest_request_is_retried_after_transient_errors_only() {
 fn a_403_is_reported_with_its_cause() {
     let respond = |request: &str| {
         let port = request.split("host: ").nth(1).unwrap().split([':', '\r']).nth(1).unwrap();
+        // The repository, in `get /v2/REPOSITORY/…`.
         match request.split(['/', ' ']).nth(3).unwrap() {
             "expired" if !request.contains("authorization:") => {
                 http_response("401 No\r\nWWW-Authenticate: Basic", b"")
@@ -138,10 +139,10 @@ fn client_certificates_come_from_hosts_toml_or_from_bare_files() {
     let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let config =
         config.with_client_cert_verifier(verifier).with_single_cert(vec![server.cert.der().clone()], key);
-    let mut headers = 0;
 
+    let mut tenant_headers = 0;
     let respond = |request: &str| {
-        headers += request.matches("x-tenant: a\r\n").count();
+        tenant_headers += request.matches("x-tenant: a\r\n").count();
         http_response("200 OK", &manifest())
     };
     with_server(config.ok(), respond, async |port| {
@@ -168,5 +169,5 @@ fn client_certificates_come_from_hosts_toml_or_from_bare_files() {
         pull().await.unwrap();
     });
 
-    assert_eq!(headers, 1);
+    assert_eq!(tenant_headers, 1);
 }

@@ -26,32 +26,32 @@ struct ManifestEntry {
 }
 
 /// The tags in `manifest.json`, by configuration digest.
-pub(super) fn tags(load: &Loader<'_>) -> Result<BTreeMap<Digest, Vec<String>>, ArchiveError> {
-    let listed: Vec<ManifestEntry> = load.parse_json("manifest.json")?.unwrap_or_default();
-    let tagged = listed.into_iter().filter_map(|image| {
+pub(super) fn tags(loader: &Loader<'_>) -> Result<BTreeMap<Digest, Vec<String>>, ArchiveError> {
+    let entries: Vec<ManifestEntry> = loader.parse_json("manifest.json")?.unwrap_or_default();
+    let tagged = entries.into_iter().filter_map(|image| {
         let tags = image.repo_tags.filter(|tags| !tags.is_empty())?;
-        Some((load.file(&image.config)?, tags))
+        Some((loader.file(&image.config)?, tags))
     });
     Ok(tagged.collect())
 }
 
 /// Generates the index and manifests for an archive without `index.json`. `None` if it is not a Docker archive.
-pub(super) fn index(load: &mut Loader<'_>) -> Result<Option<Index>, ArchiveError> {
+pub(super) fn index(loader: &mut Loader<'_>) -> Result<Option<Index>, ArchiveError> {
     let mut manifests = Vec::new();
-    if let Some(listed) = load.parse_json::<Vec<ManifestEntry>>("manifest.json")? {
-        for image in listed {
-            let config = find(load, &image.config)?;
+    if let Some(entries) = loader.parse_json::<Vec<ManifestEntry>>("manifest.json")? {
+        for image in entries {
+            let config = find(loader, &image.config)?;
             let layers = image.layers.unwrap_or_default();
-            let layers = layers.iter().map(|path| find(load, path)).collect::<Result<Vec<_>, _>>()?;
-            manifests.extend(manifest(load, config, &layers, &image.repo_tags.unwrap_or_default())?);
+            let layers = layers.iter().map(|path| find(loader, path)).collect::<Result<Vec<_>, _>>()?;
+            manifests.extend(manifest(loader, config, &layers, &image.repo_tags.unwrap_or_default())?);
         }
     } else if let Some(names) =
-        load.parse_json::<BTreeMap<String, BTreeMap<String, String>>>("repositories")?
+        loader.parse_json::<BTreeMap<String, BTreeMap<String, String>>>("repositories")?
     {
         for (name, tags) in names {
             for (tag, id) in tags {
-                let (config, layers) = follow_parents(load, id)?;
-                manifests.extend(manifest(load, config, &layers, &[format!("{name}:{tag}")])?);
+                let (config, layers) = follow_parents(loader, id)?;
+                manifests.extend(manifest(loader, config, &layers, &[format!("{name}:{tag}")])?);
             }
         }
     } else {
@@ -61,31 +61,31 @@ pub(super) fn index(load: &mut Loader<'_>) -> Result<Option<Index>, ArchiveError
     Ok(Some(Index { manifests }))
 }
 
-fn find(load: &Loader<'_>, path: &str) -> Result<Digest, ArchiveError> {
-    load.file(path).ok_or_else(|| ArchiveError::MissingFile(path.chars().take(200).collect()))
+fn find(loader: &Loader<'_>, path: &str) -> Result<Digest, ArchiveError> {
+    loader.file(path).ok_or_else(|| ArchiveError::MissingFile(path.chars().take(200).collect()))
 }
 
 /// Generates an image's manifest, and returns one descriptor per tag.
 fn manifest(
-    load: &mut Loader<'_>,
+    loader: &mut Loader<'_>,
     config: Digest,
     layers: &[Digest],
     tags: &[String],
 ) -> Result<Vec<Descriptor>, ArchiveError> {
     let descriptor = |kind: &str, digest: &Digest| {
-        let size = load.staged.get(digest).map_or(0, |(_, size)| *size);
+        let size = loader.staged.get(digest).map_or(0, |(_, size)| *size);
         json!({"mediaType": kind, "digest": digest, "size": size})
     };
     let layers = layers
         .iter()
-        .map(|digest| Ok(descriptor(&format!("{LAYER}{}", load.compression_suffix(digest)?), digest)));
+        .map(|digest| Ok(descriptor(&format!("{LAYER}{}", loader.compression_suffix(digest)?), digest)));
     let document = json!({
         "schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": descriptor(CONFIG, &config),
         "layers": layers.collect::<Result<Vec<_>, ArchiveError>>()?,
     });
-    let (digest, size) = load.add(document.to_string().as_bytes())?;
+    let (digest, size) = loader.add(document.to_string().as_bytes())?;
 
-    let named = |tag: Option<&String>| Descriptor {
+    let descriptor_for_tag = |tag: Option<&String>| Descriptor {
         media_type: OCI_MANIFEST.into(),
         digest,
         size,
@@ -93,11 +93,15 @@ fn manifest(
         platform: None,
     };
 
-    Ok(if tags.is_empty() { vec![named(None)] } else { tags.iter().map(|tag| named(Some(tag))).collect() })
+    Ok(if tags.is_empty() {
+        vec![descriptor_for_tag(None)]
+    } else {
+        tags.iter().map(|tag| descriptor_for_tag(Some(tag))).collect()
+    })
 }
 
 /// Configuration and layers of the oldest format, in which each layer is an image that names its parent.
-fn follow_parents(load: &mut Loader<'_>, top: String) -> Result<(Digest, Vec<Digest>), ArchiveError> {
+fn follow_parents(loader: &mut Loader<'_>, top: String) -> Result<(Digest, Vec<Digest>), ArchiveError> {
     let mut next = Some(top);
     let mut layers = Vec::new();
     let mut config = None;
@@ -108,10 +112,10 @@ fn follow_parents(load: &mut Loader<'_>, top: String) -> Result<(Digest, Vec<Dig
             return Err(ManifestError::TooManyLayers { digest, count }.into());
         }
 
-        layers.push(find(load, &format!("{id}/layer.tar"))?);
-        let document = find(load, &format!("{id}/json"))?;
+        layers.push(find(loader, &format!("{id}/layer.tar"))?);
+        let document = find(loader, &format!("{id}/json"))?;
         let malformed = |source| ManifestError::Malformed { digest: document, source };
-        let image: Value = serde_json::from_slice(&load.bytes(&document)?).map_err(malformed)?;
+        let image: Value = serde_json::from_slice(&loader.bytes(&document)?).map_err(malformed)?;
         next = image["parent"].as_str().filter(|parent| !parent.is_empty()).map(String::from);
         config.get_or_insert(image);
     }
@@ -123,7 +127,7 @@ fn follow_parents(load: &mut Loader<'_>, top: String) -> Result<(Digest, Vec<Dig
         fields.insert("rootfs".into(), json!({"type": "layers", "diff_ids": layers}));
     }
 
-    let (config, _) = load.add(config.to_string().as_bytes())?;
+    let (config, _) = loader.add(config.to_string().as_bytes())?;
     Ok((config, layers))
 }
 

@@ -66,22 +66,22 @@ fn config(layers: &[&[u8]]) -> Value {
 fn docker() -> Tar {
     let base = layer("base");
     let top = layer("top");
-    let long = "1".repeat(64);
-    let longer = "2".repeat(64);
-    let listed = json!([
-        {"Config": "a.json", "RepoTags": ["base:1", "localhost:5000/team/base:latest"], "Layers": [format!("{long}/layer.tar")]},
-        {"Config": "b.json", "RepoTags": ["app:1"], "Layers": [format!("{longer}/layer.tar"), "3/layer.tar"]},
+    let first_id = "1".repeat(64);
+    let second_id = "2".repeat(64);
+    let docker_manifest = json!([
+        {"Config": "a.json", "RepoTags": ["base:1", "localhost:5000/team/base:latest"], "Layers": [format!("{first_id}/layer.tar")]},
+        {"Config": "b.json", "RepoTags": ["app:1"], "Layers": [format!("{second_id}/layer.tar"), "3/layer.tar"]},
     ]);
 
     Tar(Vec::new())
-        .file(&format!("{long}/VERSION"), "1.0")
-        .file(&format!("{long}/layer.tar"), &base)
-        .link(&format!("{longer}/layer.tar"), &format!("../{long}/layer.tar"))
+        .file(&format!("{first_id}/VERSION"), "1.0")
+        .file(&format!("{first_id}/layer.tar"), &base)
+        .link(&format!("{second_id}/layer.tar"), &format!("../{first_id}/layer.tar"))
         .file("3/layer.tar", &top)
         .json("a.json", &config(&[&base]))
         .json("b.json", &config(&[&base, &top]))
-        .json("manifest.json", &listed)
-        .json("repositories", &json!({"app": {"1": longer}}))
+        .json("manifest.json", &docker_manifest)
+        .json("repositories", &json!({"app": {"1": second_id}}))
 }
 
 /// A store in a temporary directory.
@@ -106,6 +106,7 @@ fn load(bytes: &[u8], name: Option<&str>) -> Result<(TemporaryStore, Vec<Loaded>
     let images = loaded?;
     for image in &images {
         let (layers, _) = store.unpacked(&image.manifest).expect("a loaded image unpacks");
+        // The two other blobs are the manifest and the configuration.
         assert_eq!(layers.len(), image.blobs.len() - 2);
     }
 
@@ -185,8 +186,8 @@ fn oci_layout_takes_names_from_manifest_json() {
     let mut entry = descriptor(manifest.as_bytes(), "application/vnd.oci.image.manifest.v1+json");
     entry["annotations"] = json!({NAME_ANNOTATION: "1"});
 
-    let mut again = entry.clone();
-    again["annotations"] = json!({NAME_ANNOTATION: "latest"});
+    let mut latest_entry = entry.clone();
+    latest_entry["annotations"] = json!({NAME_ANNOTATION: "latest"});
 
     let archive = |manifests: &[Value]| {
         Tar(Vec::new())
@@ -196,10 +197,10 @@ fn oci_layout_takes_names_from_manifest_json() {
             .json("index.json", &json!({"schemaVersion": 2, "manifests": manifests}))
     };
 
-    let listed = json!([{"Config": blob(config.as_bytes()), "RepoTags": ["a:1", "a:latest"], "Layers": [blob(&layer)]}]);
-    let both = archive(&[entry.clone(), again]).json("manifest.json", &listed);
-    assert_eq!(names(&load(&both.bytes(), None).unwrap().1), ["a:1", "a:latest"]);
-    assert_eq!(names(&load(&both.bytes(), Some("b:2")).unwrap().1), ["b:2"], "it is one image");
+    let docker_manifest = json!([{"Config": blob(config.as_bytes()), "RepoTags": ["a:1", "a:latest"], "Layers": [blob(&layer)]}]);
+    let two_tags = archive(&[entry.clone(), latest_entry]).json("manifest.json", &docker_manifest);
+    assert_eq!(names(&load(&two_tags.bytes(), None).unwrap().1), ["a:1", "a:latest"]);
+    assert_eq!(names(&load(&two_tags.bytes(), Some("b:2")).unwrap().1), ["b:2"], "it is one image");
 
     entry["annotations"] = json!({FULL_NAME_ANNOTATION: "docker.io/library/c:1", NAME_ANNOTATION: "1"});
     assert_eq!(names(&load(&archive(&[entry]).bytes(), None).unwrap().1), ["docker.io/library/c:1"]);
@@ -229,24 +230,25 @@ fn save_and_load_preserve_names() {
     let images = store.load_archive(docker().bytes().as_slice(), None).unwrap();
 
     let names = ["docker.io/library/app:1", "r.io/app:2"].map(String::from);
-    let saved = [
+    let selection = [
         ImageToSave { manifest: images[2].manifest, names: names.to_vec() },
         ImageToSave { manifest: images[0].manifest, names: Vec::new() },
     ];
-    let saving = store.save(&saved).unwrap();
+    let plan = store.save(&selection).unwrap();
 
     let mut archive = Vec::new();
-    saving.write(&store, &mut archive).unwrap();
-    assert_eq!(archive.len() as u64, saving.length());
+    plan.write(&store, &mut archive).unwrap();
+    assert_eq!(archive.len() as u64, plan.length());
 
-    let (_, again) = load(&archive, None).unwrap();
-    let all: Vec<_> = again.iter().map(|image| (image.name.clone(), image.manifest)).collect();
+    let (_, reloaded_images) = load(&archive, None).unwrap();
+    let names_and_manifests: Vec<_> =
+        reloaded_images.iter().map(|image| (image.name.clone(), image.manifest)).collect();
     let [first, second] = names.map(|name| (Some(name), images[2].manifest));
-    assert_eq!(all, [first, second, (None, images[0].manifest)]);
+    assert_eq!(names_and_manifests, [first, second, (None, images[0].manifest)]);
 
     // Without `index.json`, the archive is read in Docker's older format.
-    let mut read = tar::Archive::new(archive.as_slice());
-    let files = read.entries().unwrap().map(|entry| {
+    let mut reader = tar::Archive::new(archive.as_slice());
+    let files = reader.entries().unwrap().map(|entry| {
         let mut entry = entry.unwrap();
         let mut bytes = Vec::new();
         entry.read_to_end(&mut bytes).unwrap();
@@ -259,5 +261,5 @@ fn save_and_load_preserve_names() {
 
     let layer = store.manifest(&images[2].manifest).unwrap().layers[0].digest;
     std::fs::write(directory.path().join("blobs/sha256").join(layer.hex()), "other").unwrap();
-    assert!(saving.write(&store, io::sink()).is_err(), "a damaged blob ends the archive");
+    assert!(plan.write(&store, io::sink()).is_err(), "a damaged blob ends the archive");
 }

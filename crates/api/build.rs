@@ -33,6 +33,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut text = String::new();
     for file in FILES {
         println!("cargo::rerun-if-changed={file}");
+        // A line that starts with `+` continues the previous one.
         text += &fs::read_to_string(file)?.replace("\n+", "");
     }
 
@@ -82,7 +83,11 @@ impl<'a> Schema<'a> {
 
         for path in schema.optional.iter().chain(&schema.with_json).chain(schema.enum_fields.keys()) {
             let (name, field) = path.rsplit_once('.').unwrap_or_default();
-            if !schema.types.get(name).is_some_and(|fields| fields.iter().any(|known| known.name == field)) {
+            if !schema
+                .types
+                .get(name)
+                .is_some_and(|fields| fields.iter().any(|candidate| candidate.name == field))
+            {
                 return Err(format!("views.schema names the unknown field {path}"));
             }
         }
@@ -96,15 +101,16 @@ impl<'a> Schema<'a> {
         let mut pending = [&self.kinds[..], &self.views].concat();
         while let Some(name) = pending.pop() {
             let fields = self.types.get(name).ok_or_else(|| format!("unknown type {name}"))?;
-            let [group, _, short] = name.split('.').collect::<Vec<_>>()[..] else {
+            let [group, _, short_name] = name.split('.').collect::<Vec<_>>()[..] else {
                 return Err(format!("invalid type name {name}: expected GROUP.VERSION.NAME"));
             };
 
-            let has = |other: &str| self.types.contains_key(format!("{other}.v1.{short}").as_str());
-            let collides = (group != "core" && has("core"))
-                || (group == "apiextensions" && has("admissionregistration"));
+            let exists_in_group =
+                |other: &str| self.types.contains_key(format!("{other}.v1.{short_name}").as_str());
+            let collides = (group != "core" && exists_in_group("core"))
+                || (group == "apiextensions" && exists_in_group("admissionregistration"));
             let prefix = if collides { group[..1].to_uppercase() + &group[1..] } else { String::new() };
-            if names.insert(name, prefix + short).is_none() {
+            if names.insert(name, prefix + short_name).is_none() {
                 let shapes = fields.iter().filter(|field| !field.is_unsupported).map(|field| field.shape);
                 let items = shapes.map(|shape| shape.trim_matches(['[', ']', '{', '}']));
                 pending.extend(items.filter(|item| item.contains('.')));
@@ -115,7 +121,7 @@ impl<'a> Schema<'a> {
     }
 
     fn write_type(&self, name: &str, names: &BTreeMap<&str, String>, code: &mut String) -> std::fmt::Result {
-        let rust = &names[name];
+        let rust_name = &names[name];
         let mut getters = String::new();
         let mut editors = String::new();
 
@@ -131,17 +137,17 @@ impl<'a> Schema<'a> {
             let path = format!("{name}.{key}");
             let value = rust_type(field.shape, self.enum_fields.get(path.as_str()).copied(), names);
             let is_optional = field.is_optional || self.optional.contains(path.as_str());
-            let read = match value.as_str() {
+            let getter_type = match value.as_str() {
                 "&'a str" | "i64" | "bool" if is_optional => format!("Option<{value}>"),
                 _ => value.clone(),
             };
 
             // Times are written as RFC 3339 text.
-            let written = if value == "Time<'a>" { "&'a str" } else { &value };
-            writeln!(getters, "#[inline] pub fn {method}(self) -> {read} {{ self.field({key:?}) }}")?;
+            let editor_type = if value == "Time<'a>" { "&'a str" } else { &value };
+            writeln!(getters, "#[inline] pub fn {method}(self) -> {getter_type} {{ self.field({key:?}) }}")?;
             writeln!(
                 editors,
-                "#[inline] pub fn {method}<'a>(&mut self) -> Edit<'_, {written}> {{ self.field({key:?}) }}"
+                "#[inline] pub fn {method}<'a>(&mut self) -> Edit<'_, {editor_type}> {{ self.field({key:?}) }}"
             )?;
 
             if self.with_json.contains(path.as_str()) {
@@ -153,8 +159,11 @@ impl<'a> Schema<'a> {
             }
         }
 
-        writeln!(code, "/// A view of `{name}`.\npub type {rust}<'a> = View<'a, marker::{rust}>;")?;
-        writeln!(code, "impl<'a> {rust}<'a> {{\n{getters}}}\nimpl Edit<'_, {rust}<'_>> {{\n{editors}}}")
+        writeln!(code, "/// A view of `{name}`.\npub type {rust_name}<'a> = View<'a, marker::{rust_name}>;")?;
+        writeln!(
+            code,
+            "impl<'a> {rust_name}<'a> {{\n{getters}}}\nimpl Edit<'_, {rust_name}<'_>> {{\n{editors}}}"
+        )
     }
 }
 

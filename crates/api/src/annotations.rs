@@ -48,23 +48,26 @@ mod tests {
 
     #[test]
     fn fencing_is_turned_on_in_the_template_of_a_deployment() {
-        let with = |value| json!({"metadata": {"annotations": {crate::FENCING: value}}});
+        let annotated = |value| json!({"metadata": {"annotations": {crate::FENCING: value}}});
         let deployment = Deployment::KIND.type_name;
 
-        assert!(warnings(deployment, &with("true"))[0].contains("in its pod template"));
-        assert_eq!(warnings(deployment, &with("false")), [""; 0]);
-        assert_eq!(warnings(deployment, &json!({"spec": {"template": with("true")}})), [""; 0]);
+        assert!(warnings(deployment, &annotated("true"))[0].contains("in its pod template"));
+        assert_eq!(warnings(deployment, &annotated("false")), [""; 0]);
+        assert_eq!(warnings(deployment, &json!({"spec": {"template": annotated("true")}})), [""; 0]);
     }
 
     #[test]
     fn misplaced_and_invalid_annotations_are_reported() {
-        let with = |value| json!({"metadata": {"annotations": {ROLLBACK: value}}});
+        let annotated = |value| json!({"metadata": {"annotations": {ROLLBACK: value}}});
         let deployment = Deployment::KIND.type_name;
-        assert_eq!(warnings(deployment, &with("true")), [""; 0]);
-        assert!(warnings(deployment, &with("yes"))[0].contains("counts as \"false\""));
-        assert!(warnings(StatefulSet::KIND.type_name, &with("true"))[0].contains("only in a Deployment"));
+        assert_eq!(warnings(deployment, &annotated("true")), [""; 0]);
+        assert!(warnings(deployment, &annotated("yes"))[0].contains("counts as \"false\""));
         assert!(
-            warnings(deployment, &json!({"spec": {"template": with("true")}}))[0].contains("own metadata")
+            warnings(StatefulSet::KIND.type_name, &annotated("true"))[0].contains("only in a Deployment")
+        );
+        assert!(
+            warnings(deployment, &json!({"spec": {"template": annotated("true")}}))[0]
+                .contains("own metadata")
         );
     }
 }

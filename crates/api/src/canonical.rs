@@ -45,7 +45,7 @@ pub fn omit_empty_metadata(object: &mut Value) {
 
 /// Whether two pod templates differ at most in their spelling.
 pub fn is_same_template(first: &Value, second: &Value) -> bool {
-    let complete = |template: &Value| {
+    let normalize = |template: &Value| {
         let mut template = template.clone();
         rewrite("core.v1.PodTemplateSpec", &mut template);
         defaults::apply_legacy("core.v1.PodTemplateSpec", &mut template);
@@ -54,7 +54,7 @@ pub fn is_same_template(first: &Value, second: &Value) -> bool {
 
     first == second
         || (distinguishing_values(first).eq(distinguishing_values(second))
-            && complete(first) == complete(second))
+            && normalize(first) == normalize(second))
 }
 
 /// The images and annotations, which have only one spelling and quickly tell most revisions of a template apart.

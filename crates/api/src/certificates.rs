@@ -47,8 +47,10 @@ pub fn duration_s(spec: CertificateSpec<'_>) -> i64 {
 
 /// How long before its expiry a certificate with this lifetime is renewed.
 pub fn renew_before_s(spec: CertificateSpec<'_>, lifetime_s: i64) -> i64 {
-    let share = Some(spec.renew_before_percentage()).filter(|percent| (1..100).contains(percent));
-    seconds(spec.renew_before()).or(share.map(|percent| lifetime_s * percent / 100)).unwrap_or(lifetime_s / 3)
+    let percentage = Some(spec.renew_before_percentage()).filter(|percent| (1..100).contains(percent));
+    seconds(spec.renew_before())
+        .or(percentage.map(|percent| lifetime_s * percent / 100))
+        .unwrap_or(lifetime_s / 3)
 }
 
 pub fn issuer_kind(name: &str) -> &'static Kind {
@@ -58,6 +60,7 @@ pub fn issuer_kind(name: &str) -> &'static Kind {
 pub fn check(certificate: &Object) -> Vec<Cause> {
     let spec = Certificate::of(certificate).spec();
     let mut causes = Vec::new();
+    // Only a field that is present can fail.
     let mut require = |is_valid: bool, field: &str, why: &str| {
         let value = certificate.0["spec"].pointer(&format!("/{}", field.replace('.', "/")));
         if let Some(value) = value.filter(|_| !is_valid) {
@@ -71,6 +74,7 @@ pub fn check(certificate: &Object) -> Vec<Cause> {
     require(["", "Issuer", "ClusterIssuer"].contains(&issuer.kind()), "issuerRef.kind", NEEDS_CERT_MANAGER);
     require(["", Issuer::KIND.group].contains(&issuer.group()), "issuerRef.group", NEEDS_CERT_MANAGER);
 
+    // These fields are invalid whenever they are present.
     for field in [
         "keystores",
         "additionalOutputFormats",
@@ -114,8 +118,9 @@ pub fn check(certificate: &Object) -> Vec<Cause> {
     let is_valid = seconds(spec.duration()).is_some_and(|seconds| DURATIONS_S.contains(&seconds));
     require(is_valid, "duration", "must be from 1 hour to 100 years, written like 2160h");
 
-    let longest = duration_s(spec).saturating_sub(MIN_AGE_S);
-    let is_valid = seconds(spec.renew_before()).is_some_and(|seconds| (1..=longest).contains(&seconds));
+    let max_renew_before_s = duration_s(spec).saturating_sub(MIN_AGE_S);
+    let is_valid =
+        seconds(spec.renew_before()).is_some_and(|seconds| (1..=max_renew_before_s).contains(&seconds));
     require(
         is_valid,
         "renewBefore",

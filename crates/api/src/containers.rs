@@ -91,8 +91,8 @@ pub fn user(pod: &Object) -> Option<&str> {
 
 /// The grace period in seconds for a run to exit before the next one starts.
 pub fn restart_grace_seconds(pod: &Object) -> i64 {
-    let requested = pod.annotation(GRACE).and_then(|seconds| seconds.parse().ok());
-    requested.unwrap_or_else(|| pod.int("/spec/terminationGracePeriodSeconds"))
+    let requested_grace = pod.annotation(GRACE).and_then(|seconds| seconds.parse().ok());
+    requested_grace.unwrap_or_else(|| pod.int("/spec/terminationGracePeriodSeconds"))
 }
 
 /// Whether this is the last attempt since a user started the container.
@@ -106,9 +106,10 @@ pub fn is_last_attempt(pod: &Object, attempt: u32) -> bool {
 pub fn image(pod: &Object) -> Option<&str> {
     let name = pod.text("/spec/containers/0/image");
     let status = &pod.0["status"]["containerStatuses"][0];
-    let ran = status["imageID"].as_str().filter(|digest| !digest.is_empty() && status["image"] == name);
-    let created = || pod.annotation(IMAGE)?.strip_prefix(name)?.strip_prefix('=');
-    ran.or_else(created).filter(|_| pod.annotation_is_true(CONTAINER))
+    let last_run_digest =
+        status["imageID"].as_str().filter(|digest| !digest.is_empty() && status["image"] == name);
+    let pinned_digest = || pod.annotation(IMAGE)?.strip_prefix(name)?.strip_prefix('=');
+    last_run_digest.or_else(pinned_digest).filter(|_| pod.annotation_is_true(CONTAINER))
 }
 
 /// Pins the image name of a container to a manifest digest.

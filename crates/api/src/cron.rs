@@ -98,8 +98,8 @@ impl Schedule {
             return Ok(Schedule::Every(interval.as_secs().max(60)));
         }
 
-        let named = NAMED.iter().find(|(name, _)| *name == text);
-        match named {
+        let named_schedule = NAMED.iter().find(|(name, _)| *name == text);
+        match named_schedule {
             Some((_, fields)) => Calendar::parse(fields),
             None if text.starts_with('@') => Err(ParseScheduleError::Name(text.into())),
             None => Calendar::parse(text),
@@ -159,6 +159,7 @@ impl Calendar {
 
         let [minutes, hours, days, months, weekdays] = sets;
         let is_wildcard = |text: &str| text.split(',').any(|part| matches!(part, "*" | "?" | "*/1" | "?/1"));
+        // The fields at 2 and 4 are the day of the month and the day of the week.
         let either_day = !is_wildcard(texts[2]) && !is_wildcard(texts[4]);
 
         Ok(Calendar { minutes, hours, days, months, weekdays, either_day })
@@ -171,6 +172,7 @@ impl Calendar {
             let at = Timestamp::from_second(second).ok()?;
             let local = zone.to_datetime(at);
             let minute = i64::from(local.minute());
+            // Skip to the next day, hour or minute, whichever is the first that does not match.
             second = if !self.has_day(local.date()) {
                 midnight_after(local, zone)?.max(second + 60)
             } else if !has(self.hours, local.hour()) {
@@ -271,11 +273,11 @@ mod tests {
             ("@every 90m", ["Fri 01-01 01:30", "Fri 01-01 03:00"]),
             ("0 0 31 feb *", ["", ""]),
         ] {
-            let found = next_times(schedule, "UTC", after, 2);
-            for (found, expected) in found.iter().zip(expected).filter(|(_, expected)| !expected.is_empty()) {
-                assert_eq!(*found, format!("{expected} +0000"), "{schedule}");
+            let times = next_times(schedule, "UTC", after, 2);
+            for (times, expected) in times.iter().zip(expected).filter(|(_, expected)| !expected.is_empty()) {
+                assert_eq!(*times, format!("{expected} +0000"), "{schedule}");
             }
-            assert_eq!(found.is_empty(), expected[0].is_empty(), "{schedule}");
+            assert_eq!(times.is_empty(), expected[0].is_empty(), "{schedule}");
         }
     }
 
@@ -334,8 +336,8 @@ mod tests {
             ("@reboot", "unknown schedule @reboot"),
             ("@every soon", "unknown schedule @every soon"),
         ] {
-            let why = Schedule::parse(text).unwrap_err().to_string();
-            assert!(why.contains(field), "{text}: {why}");
+            let message = Schedule::parse(text).unwrap_err().to_string();
+            assert!(message.contains(field), "{text}: {message}");
         }
 
         assert!(zone("Europe/Atlantis").is_none() && zone("").is_none() && zone("Local").is_none());

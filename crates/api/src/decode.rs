@@ -19,60 +19,60 @@ pub struct Decoded {
 
 /// Checks `value` against the named type, removing unknown fields and explicit nulls (an absent field and a null one are the same).
 pub fn decode(type_name: &str, value: &mut Value) -> Decoded {
-    let mut found = Decoded::default();
+    let mut problems = Decoded::default();
     match Schema::get().lookup(type_name) {
-        Some(kind) => check_map(kind, value, "", &mut found),
-        None => found.mistyped.push(format!("no type {type_name} in the schema")),
+        Some(kind) => check_map(kind, value, "", &mut problems),
+        None => problems.mistyped.push(format!("no type {type_name} in the schema")),
     }
-    found
+    problems
 }
 
-fn check_map(kind: &Type, value: &mut Value, path: &str, found: &mut Decoded) {
+fn check_map(kind: &Type, value: &mut Value, path: &str, problems: &mut Decoded) {
     let Value::Object(map) = value else {
-        return mistyped(found, path, "an object", value);
+        return mistyped(problems, path, "an object", value);
     };
 
     map.retain(|_, item| !item.is_null());
     let unknown: Vec<String> = map.keys().filter(|key| !kind.fields.contains_key(*key)).cloned().collect();
     for key in unknown {
         map.remove(&key);
-        found.unknown.push(join(path, &key));
+        problems.unknown.push(join(path, &key));
     }
 
     for (key, item) in map.iter_mut() {
         if let Some(field) = kind.fields.get(key) {
-            check(&field.shape, item, &join(path, key), found);
+            check(&field.shape, item, &join(path, key), problems);
         }
     }
 }
 
-fn check(shape: &Shape, value: &mut Value, path: &str, found: &mut Decoded) {
+fn check(shape: &Shape, value: &mut Value, path: &str, problems: &mut Decoded) {
     let is_valid = match shape {
         Shape::String => value.is_string(),
-        Shape::Bytes => return check_bytes(value, path, found),
+        Shape::Bytes => return check_bytes(value, path, problems),
         Shape::Time | Shape::MicroTime => value.as_str().is_some_and(is_time),
-        Shape::Int32 => return check_integer(value, i32::MIN.into(), i32::MAX.into(), path, found),
-        Shape::Int64 => return check_integer(value, i64::MIN, i64::MAX, path, found),
+        Shape::Int32 => return check_integer(value, i32::MIN.into(), i32::MAX.into(), path, problems),
+        Shape::Int64 => return check_integer(value, i64::MIN, i64::MAX, path, problems),
         Shape::Number => value.is_number(),
         Shape::Bool => value.is_boolean(),
         Shape::IntOrString if value.is_number() => {
-            return check_integer(value, i32::MIN.into(), i32::MAX.into(), path, found);
+            return check_integer(value, i32::MIN.into(), i32::MAX.into(), path, problems);
         }
         Shape::IntOrString => value.is_string(),
-        Shape::Quantity => return check_quantity(value, path, found),
+        Shape::Quantity => return check_quantity(value, path, problems),
         Shape::Any => true,
-        Shape::List(item) => return check_list(item, value, path, found),
-        Shape::Map(item) => return check_entries(item, value, path, found),
+        Shape::List(item) => return check_list(item, value, path, problems),
+        Shape::Map(item) => return check_entries(item, value, path, problems),
         Shape::Type(name) => {
             if let Some(kind) = Schema::get().lookup(name) {
-                check_map(kind, value, path, found);
+                check_map(kind, value, path, problems);
             }
             return;
         }
     };
 
     if !is_valid {
-        mistyped(found, path, describe(shape), value);
+        mistyped(problems, path, describe(shape), value);
     }
 }
 
@@ -113,9 +113,9 @@ fn fill_nested(shape: &Shape, value: &mut Value) {
     }
 }
 
-fn check_list(item: &Shape, value: &mut Value, path: &str, found: &mut Decoded) {
+fn check_list(item: &Shape, value: &mut Value, path: &str, problems: &mut Decoded) {
     let Value::Array(items) = value else {
-        return mistyped(found, path, "a list", value);
+        return mistyped(problems, path, "a list", value);
     };
 
     for (index, element) in items.iter_mut().enumerate() {
@@ -126,59 +126,60 @@ fn check_list(item: &Shape, value: &mut Value, path: &str, found: &mut Decoded) 
             _ => {}
         }
 
-        check(item, element, &format!("{path}[{index}]"), found);
+        check(item, element, &format!("{path}[{index}]"), problems);
     }
 }
 
-fn check_entries(item: &Shape, value: &mut Value, path: &str, found: &mut Decoded) {
+fn check_entries(item: &Shape, value: &mut Value, path: &str, problems: &mut Decoded) {
     let Value::Object(map) = value else {
-        return mistyped(found, path, "a map", value);
+        return mistyped(problems, path, "a map", value);
     };
 
     fill_null_entries(item, map);
     map.retain(|_, entry| !entry.is_null());
 
     for (key, entry) in map.iter_mut() {
-        check(item, entry, &join(path, key), found);
+        check(item, entry, &join(path, key), problems);
     }
 }
 
 /// Base64 may contain line breaks, which are stripped. The value may be secret, so errors do not include it.
-fn check_bytes(value: &mut Value, path: &str, found: &mut Decoded) {
-    let Some(text) = value.as_str() else { return mistyped(found, path, "base64 text", value) };
+fn check_bytes(value: &mut Value, path: &str, problems: &mut Decoded) {
+    let Some(text) = value.as_str() else { return mistyped(problems, path, "base64 text", value) };
     let plain: String = text.chars().filter(|letter| !matches!(letter, '\n' | '\r')).collect();
     match STANDARD.decode(&plain) {
         Ok(_) => *value = plain.into(),
         Err(error) => {
-            let at = match error {
-                DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol(at, _) => at,
+            let offset = match error {
+                DecodeError::InvalidByte(offset, _) | DecodeError::InvalidLastSymbol(offset, _) => offset,
                 _ => plain.len(),
             };
-            found.mistyped.push(format!("{path}: illegal base64 data at input byte {at}"));
+            problems.mistyped.push(format!("{path}: illegal base64 data at input byte {offset}"));
         }
     }
 }
 
 /// A quantity may be a JSON number. It is stored as a string, as Kubernetes returns it.
-fn check_quantity(value: &mut Value, path: &str, found: &mut Decoded) {
+fn check_quantity(value: &mut Value, path: &str, problems: &mut Decoded) {
     if let Value::Number(number) = value {
         *value = Value::String(number.to_string());
     }
 
     match value.as_str().map(quantity::Quantity::parse) {
         Some(Ok(_)) => {}
-        _ => mistyped(found, path, "a quantity such as 500m or 64Mi", value),
+        _ => mistyped(problems, path, "a quantity such as 500m or 64Mi", value),
     }
 }
 
 /// JSON converted from YAML may contain whole numbers as floats (`3.0`), which are accepted as integers.
-fn check_integer(value: &mut Value, min: i64, max: i64, path: &str, found: &mut Decoded) {
+fn check_integer(value: &mut Value, min: i64, max: i64, path: &str, problems: &mut Decoded) {
     let is_whole = value.as_f64().is_some_and(|float| float.fract() == 0.0);
+    // Below 2^53, about 9e15, a float holds every integer exactly.
     let float = value.as_f64().filter(|float| is_whole && value.is_f64() && float.abs() < 9e15);
     match value.as_i64().or(float.map(|float| float as i64)) {
         Some(number) if (min..=max).contains(&number) => *value = number.into(),
-        _ if is_whole => mistyped(found, path, &format!("an integer from {min} to {max}"), value),
-        _ => mistyped(found, path, "an integer", value),
+        _ if is_whole => mistyped(problems, path, &format!("an integer from {min} to {max}"), value),
+        _ => mistyped(problems, path, "an integer", value),
     }
 }
 
@@ -203,7 +204,7 @@ fn describe(shape: &Shape) -> &'static str {
     }
 }
 
-pub(crate) fn mistyped(found: &mut Decoded, path: &str, expected: &str, value: &Value) {
+pub(crate) fn mistyped(problems: &mut Decoded, path: &str, expected: &str, value: &Value) {
     let actual = match value {
         Value::Null => "null".to_string(),
         Value::Bool(_) => "a boolean".to_string(),
@@ -214,7 +215,7 @@ pub(crate) fn mistyped(found: &mut Decoded, path: &str, expected: &str, value: &
     };
 
     let path = if path.is_empty() { "the document" } else { path };
-    found.mistyped.push(format!("{path}: expected {expected}, got {actual}"));
+    problems.mistyped.push(format!("{path}: expected {expected}, got {actual}"));
 }
 
 fn join(path: &str, key: &str) -> String {
@@ -238,17 +239,17 @@ mod tests {
     #[test]
     fn unknown_fields_are_reported_and_removed() {
         let mut value = pod(json!({"bogus": 1, "containers": [{"name": "a", "foo": 2}]}));
-        let found = decode("core.v1.Pod", &mut value);
-        assert_eq!(found.unknown, ["spec.bogus", "spec.containers[0].foo"]);
+        let problems = decode("core.v1.Pod", &mut value);
+        assert_eq!(problems.unknown, ["spec.bogus", "spec.containers[0].foo"]);
         assert_eq!(value["spec"], json!({"containers": [{"name": "a"}]}));
     }
 
     #[test]
     fn type_errors_are_reported_by_path() {
         let mut value = pod(json!({"containers": [{"name": 7, "ports": [{"containerPort": "80"}]}]}));
-        let found = decode("core.v1.Pod", &mut value);
+        let problems = decode("core.v1.Pod", &mut value);
         assert_eq!(
-            found.mistyped,
+            problems.mistyped,
             [
                 "spec.containers[0].name: expected a string, got the number 7",
                 "spec.containers[0].ports[0].containerPort: expected an integer, got the string \"80\"",
@@ -317,13 +318,13 @@ mod tests {
     fn base64_may_span_lines_and_invalid_data_is_rejected_without_echo() {
         let decoded = |text: &str| {
             let mut object = json!({"data": {"a": text}});
-            let found = decode("core.v1.Secret", &mut object);
-            (object["data"]["a"].clone(), found.mistyped)
+            let problems = decode("core.v1.Secret", &mut object);
+            (object["data"]["a"].clone(), problems.mistyped)
         };
         assert_eq!(decoded("aHVu\ndGVyMg==\n"), (json!("aHVudGVyMg=="), vec![]));
 
-        let wrong = decoded("hunter2!").1;
-        assert_eq!(wrong, ["data.a: illegal base64 data at input byte 7"]);
+        let errors = decoded("hunter2!").1;
+        assert_eq!(errors, ["data.a: illegal base64 data at input byte 7"]);
         assert_eq!(decoded("abc").1.len(), 1);
     }
 }

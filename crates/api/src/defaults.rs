@@ -54,6 +54,7 @@ fn fill(type_name: &str, value: &mut Value, mut context: Context) {
     let (Some(kind), Value::Object(map)) = (Schema::get().lookup(type_name), value) else { return };
     context.in_template |= !context.is_legacy && type_name.ends_with("TemplateSpec");
 
+    // A Job's spec gets its defaults when the Job is created, not in a template.
     if !(context.in_template && type_name == "batch.v1.JobSpec") {
         let had_type = map.contains_key("type");
         if type_name == "batch.v1.JobSpec" {
@@ -127,7 +128,7 @@ fn fill_computed(type_name: &str, map: &mut Map<String, Value>) {
         "core.v1.LimitRangeItem" => crate::limit_range::complete(map),
         "core.v1.ReplicationController" => labels_from_template(map),
         "autoscaling.v2.HorizontalPodAutoscalerSpec"
-            if map.get("metrics").is_none_or(|all| all[0].is_null()) =>
+            if map.get("metrics").is_none_or(|metrics| metrics[0].is_null()) =>
         {
             map.insert("metrics".into(), json!([autoscaler_metric()]));
         }

@@ -66,8 +66,11 @@ fn kind(
     names: CustomResourceDefinitionNames<'_>,
     version: CustomResourceDefinitionVersion<'_>,
 ) -> &'static Kind {
-    let declared = version.subresources();
-    let subresources = [("status", declared.status().exists()), ("scale", declared.scale().exists())];
+    let declared_subresources = version.subresources();
+    let subresources = [
+        ("status", declared_subresources.status().exists()),
+        ("scale", declared_subresources.scale().exists()),
+    ];
     let fields = version.selectable_fields().map(|field| field.json_path().trim_start_matches('.').into());
     let names = Names {
         group: spec.group().into(),
@@ -91,15 +94,17 @@ fn kind(
 
 /// Sorts version names by preference: stable, beta, alpha, each newest first, and then all others.
 pub fn preference(version: &str) -> impl Ord + use<'_> {
-    let parsed = || {
+    let rank = || {
         let rest = version.strip_prefix('v')?;
-        let staged = |(stage, word)| rest.split_once(word).map(|(major, minor)| (stage, major, minor));
+        let split_at_stage =
+            |(stage, word)| rest.split_once(word).map(|(major, minor)| (stage, major, minor));
+        // The stage is 3 for stable, 2 for beta and 1 for alpha.
         let (stage, major, minor) =
-            [(2, "beta"), (1, "alpha")].into_iter().find_map(staged).unwrap_or((3, rest, "0"));
+            [(2, "beta"), (1, "alpha")].into_iter().find_map(split_at_stage).unwrap_or((3, rest, "0"));
         Some((stage, major.parse::<u64>().ok()?, minor.parse::<u64>().ok()?))
     };
 
-    (Reverse(parsed()), version)
+    (Reverse(rank()), version)
 }
 
 /// Derives the singular and the list kind of `spec.names`.
@@ -111,7 +116,7 @@ pub(crate) fn default_names(spec: &mut Map<String, Value>) {
     };
 
     for (field, value) in [("singular", kind.to_lowercase()), ("listKind", format!("{kind}List"))] {
-        if names.get(field).is_none_or(|given| given == "") {
+        if names.get(field).is_none_or(|current_value| current_value == "") {
             names.insert(field.into(), json!(value));
         }
     }

@@ -53,16 +53,16 @@ impl Discovery {
 
     /// The names of all groups, each with its versions, the preferred one first.
     fn versions_by_group(&self) -> Vec<(&'static str, Vec<&'static str>)> {
-        let mut found: Vec<(&str, Vec<&str>)> = Vec::new();
+        let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
         for Kind { group, version, .. } in &self.0 {
-            match found.iter_mut().find(|(name, _)| name == group) {
+            match groups.iter_mut().find(|(name, _)| name == group) {
                 Some((_, versions)) if versions.contains(version) => {}
                 Some((_, versions)) => versions.push(version),
-                None => found.push((group, vec![version])),
+                None => groups.push((group, vec![version])),
             }
         }
 
-        found
+        groups
     }
 
     /// `/api` or `/apis` in aggregated form (`APIGroupDiscoveryList` v2).
@@ -173,19 +173,19 @@ fn subresource_verbs(subresource: &str) -> &'static [&'static str] {
 
 /// Whether a built-in kind has this verb. `*` matches anything.
 pub fn is_served(group: &str, resource: &str, subresource: &str, verb: &str) -> bool {
-    let matches_pattern = |wanted: &str, found: &str| wanted == "*" || wanted == found;
+    let matches_pattern = |pattern: &str, actual: &str| pattern == "*" || pattern == actual;
     let verbs = |row: &'static Kind| -> Vec<&str> {
-        let subresource_part = row.subresources.iter().filter(|name| matches_pattern(subresource, name));
+        let subresources = row.subresources.iter().filter(|name| matches_pattern(subresource, name));
         if subresource.is_empty() {
             row.verbs.into()
         } else {
-            subresource_part.flat_map(|name| subresource_verbs(name)).copied().collect()
+            subresources.flat_map(|name| subresource_verbs(name)).copied().collect()
         }
     };
 
-    let mut named =
+    let mut kinds =
         builtin().filter(|row| matches_pattern(group, row.group) && matches_pattern(resource, row.plural));
-    named.any(|row| verbs(row).iter().any(|found| matches_pattern(verb, found)))
+    kinds.any(|row| verbs(row).iter().any(|actual| matches_pattern(verb, actual)))
 }
 
 fn aggregated_resource(row: &'static Kind) -> Value {
@@ -224,11 +224,11 @@ pub fn versions() -> Value {
 }
 
 fn group_document(group: &str, versions: &[&str]) -> Value {
-    let named = versions.iter();
-    let named =
-        named.map(|version| json!({"groupVersion": format!("{group}/{version}"), "version": version}));
-    let named: Vec<Value> = named.collect();
-    json!({"name": group, "versions": named, "preferredVersion": named.first()})
+    let entries = versions.iter();
+    let entries =
+        entries.map(|version| json!({"groupVersion": format!("{group}/{version}"), "version": version}));
+    let entries: Vec<Value> = entries.collect();
+    json!({"name": group, "versions": entries, "preferredVersion": entries.first()})
 }
 
 /// `/version`.
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn is_served_matches_group_resource_and_verb() {
-        for (group, resource, subresource_part, verb, served) in [
+        for (group, resource, subresource, verb, served) in [
             ("", "pods", "", "create", true),
             ("apps", "pods", "", "create", false),
             ("", "pods", "log", "get", true),
@@ -271,17 +271,17 @@ mod tests {
             ("authentication.k8s.io", "selfsubjectreviews", "", "list", false),
         ] {
             assert_eq!(
-                is_served(group, resource, subresource_part, verb),
+                is_served(group, resource, subresource, verb),
                 served,
-                "{verb} {resource}.{group}/{subresource_part}"
+                "{verb} {resource}.{group}/{subresource}"
             );
         }
     }
 
     #[test]
     fn subresources_are_named_with_their_own_groups() {
-        let group = |of: &str, name: &str| {
-            let list = Discovery::with([]).resource_list(of, "v1").unwrap();
+        let group = |parent_group: &str, name: &str| {
+            let list = Discovery::with([]).resource_list(parent_group, "v1").unwrap();
             let mut entries = list["resources"].as_array().unwrap().iter();
             entries.find(|entry| entry["name"] == name).unwrap()["group"].clone()
         };

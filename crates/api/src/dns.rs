@@ -40,13 +40,13 @@ impl Settings {
         for annotation in SETTINGS {
             let text = namespace.annotation(annotation).unwrap_or("");
             for entry in text.split(|c: char| c == ',' || c.is_whitespace()).filter(|item| !item.is_empty()) {
-                let added = match (annotation, entry.split_once('=')) {
+                let result = match (annotation, entry.split_once('=')) {
                     (RECORDS, Some((name, value))) => settings.add_record(name, value),
                     (RECORDS, None) => Err("must be NAME=ADDRESS or NAME=OTHER-NAME, without spaces"),
                     (_, Some((domain, server))) => settings.add_forwarder(domain, server),
                     (_, None) => Err("must be DOMAIN=ADDRESS or DOMAIN=ADDRESS:PORT, without spaces"),
                 };
-                causes.extend(added.err().map(|why| Cause::invalid(&field(annotation), &json!(entry), why)));
+                causes.extend(result.err().map(|why| Cause::invalid(&field(annotation), &json!(entry), why)));
             }
         }
 
@@ -69,9 +69,9 @@ impl Settings {
         match (self.records.get_mut(&name), new) {
             (_, Target::Alias(other)) if other == name => return Err("a name cannot be an alias of itself"),
             (None, new) => _ = self.records.insert(name, new),
-            (Some(Target::Addresses(known)), Target::Addresses(new)) => {
-                known.retain(|address| !new.contains(address));
-                known.extend(new);
+            (Some(Target::Addresses(addresses)), Target::Addresses(new)) => {
+                addresses.retain(|address| !new.contains(address));
+                addresses.extend(new);
             }
             _ => return Err("a name that is an alias can have only one entry"),
         }

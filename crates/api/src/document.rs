@@ -30,9 +30,9 @@ impl From<Value> for Document {
 
 impl Document {
     pub fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Document, D::Error> {
-        let mut repeated = Vec::new();
-        let value = Reader(&mut repeated).deserialize(source)?;
-        Ok(Document { value, repeated, source: Vec::new() })
+        let mut duplicate_fields = Vec::new();
+        let value = Reader(&mut duplicate_fields).deserialize(source)?;
+        Ok(Document { value, repeated: duplicate_fields, source: Vec::new() })
     }
 
     pub fn from_json(bytes: &[u8]) -> Result<Document, serde_json::Error> {
@@ -51,19 +51,19 @@ impl Document {
         /// Each search reads the whole source.
         const MAX_SORTED: usize = 32;
 
-        let repeated = self.repeated.iter().map(|path| ("duplicate", path));
-        let mut found: Vec<_> = repeated.chain(unknown.iter().map(|path| ("unknown", path))).collect();
-        if (2..=MAX_SORTED).contains(&found.len()) {
+        let duplicates = self.repeated.iter().map(|path| ("duplicate", path));
+        let mut problems: Vec<_> = duplicates.chain(unknown.iter().map(|path| ("unknown", path))).collect();
+        if (2..=MAX_SORTED).contains(&problems.len()) {
             let source = String::from_utf8_lossy(&self.source);
-            found.sort_by_cached_key(|(problem, path)| offset(&source, path, *problem == "duplicate"));
+            problems.sort_by_cached_key(|(problem, path)| offset(&source, path, *problem == "duplicate"));
         }
 
-        found.iter().map(|(problem, path)| format!("{problem} field \"{path}\"")).collect()
+        problems.iter().map(|(problem, path)| format!("{problem} field \"{path}\"")).collect()
     }
 
     /// Parses a request body according to its media type.
     pub fn from_body(media_type: &str, bytes: &[u8]) -> Result<Document, ApiError> {
-        let bad = |kind: &str, error: &dyn fmt::Display| {
+        let invalid_body = |kind: &str, error: &dyn fmt::Display| {
             ApiError::BadRequest(format!("the body is not valid {kind}: {error}"))
         };
         match media_type {
@@ -71,17 +71,17 @@ impl Document {
                 if error.to_string().starts_with("recursion limit") {
                     ApiError::BadRequest("the body is nested too deeply: use fewer than 128 levels".into())
                 } else {
-                    bad("JSON", &error)
+                    invalid_body("JSON", &error)
                 }
             }),
             "application/yaml" => {
-                let text = std::str::from_utf8(bytes).map_err(|error| bad("YAML", &error))?;
+                let text = std::str::from_utf8(bytes).map_err(|error| invalid_body("YAML", &error))?;
                 let first = yaml::read(text).into_iter().next();
                 let first = first.ok_or_else(|| ApiError::BadRequest("the body is empty".into()))?;
-                first.map(|(_, document)| document).map_err(|error| bad("YAML", &error))
+                first.map(|(_, document)| document).map_err(|error| invalid_body("YAML", &error))
             }
             protobuf::MEDIA_TYPE => {
-                let value = protobuf::decode(bytes).map_err(|error| bad("protobuf", &error))?;
+                let value = protobuf::decode(bytes).map_err(|error| invalid_body("protobuf", &error))?;
                 Ok(value.into())
             }
             _ => {
@@ -95,9 +95,9 @@ impl Document {
 /// The approximate offset of a field in JSON text, found by searching for each key of its path in turn.
 fn offset(source: &str, path: &str, is_second: bool) -> usize {
     let keys = path.split('.').map(|key| key.split('[').next().unwrap_or(key));
-    let again = keys.clone().next_back().filter(|_| is_second);
-    keys.chain(again)
-        .fold(0, |at, key| source[at..].find(&format!("\"{key}\"")).map_or(at, |found| at + found + 1))
+    let repeated_key = keys.clone().next_back().filter(|_| is_second);
+    keys.chain(repeated_key)
+        .fold(0, |at, key| source[at..].find(&format!("\"{key}\"")).map_or(at, |position| at + position + 1))
 }
 
 impl<'de> Deserialize<'de> for Document {
@@ -112,15 +112,15 @@ struct Reader<'a>(&'a mut Vec<String>);
 impl Reader<'_> {
     /// Reads the value under a key or index, and prefixes the duplicates found in it with that path segment.
     fn nested<T>(&mut self, step: impl Fn() -> String, read: impl FnOnce(Reader<'_>) -> T) -> T {
-        let before = self.0.len();
-        let found = read(Reader(self.0));
+        let earlier_duplicates = self.0.len();
+        let result = read(Reader(self.0));
 
-        for path in &mut self.0[before..] {
+        for path in &mut self.0[earlier_duplicates..] {
             let dot = if path.starts_with('[') { "" } else { "." };
             *path = format!("{}{dot}{path}", step());
         }
 
-        found
+        result
     }
 }
 

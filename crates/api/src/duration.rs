@@ -28,10 +28,11 @@ pub fn human(seconds: i64) -> String {
     let minutes = seconds / 60;
     let hours = seconds / 3600;
     let days = seconds / 86_400;
-    let pair = |big: i64, unit: char, small: i64, below: char| {
-        if small == 0 { format!("{big}{unit}") } else { format!("{big}{unit}{small}{below}") }
+    let pair = |big: i64, unit: char, small: i64, small_unit: char| {
+        if small == 0 { format!("{big}{unit}") } else { format!("{big}{unit}{small}{small_unit}") }
     };
 
+    // The unit changes at 2 minutes, 10 minutes, 3 hours, 8 hours, 2 days, 8 days and 2 years.
     match seconds {
         i64::MIN..=-2 => "<invalid>".into(),
         -1..=0 => "0s".into(),

@@ -21,9 +21,9 @@ pub fn of_pod(pod: &Object) -> Value {
 fn qos_class(pod: &Object) -> &'static str {
     let containers = pod.list("/spec/containers");
     let has_resources = |container: &Value| {
-        let section =
+        let has_section =
             |name: &str| container["resources"][name].as_object().is_some_and(|map| !map.is_empty());
-        section("requests") || section("limits")
+        has_section("requests") || has_section("limits")
     };
 
     let is_guaranteed = |container: &Value| {
@@ -49,8 +49,8 @@ mod tests {
 
     #[test]
     fn gated_pod_gets_a_scheduling_condition() {
-        let with = |gates: Value| of_pod(&Object(json!({"spec": {"schedulingGates": gates}})));
-        assert_eq!(with(json!([])), json!({"phase": "Pending", "qosClass": "BestEffort"}));
-        assert_eq!(with(json!([{"name": "g"}]))["conditions"][0]["reason"], "SchedulingGated");
+        let status_with_gates = |gates: Value| of_pod(&Object(json!({"spec": {"schedulingGates": gates}})));
+        assert_eq!(status_with_gates(json!([])), json!({"phase": "Pending", "qosClass": "BestEffort"}));
+        assert_eq!(status_with_gates(json!([{"name": "g"}]))["conditions"][0]["reason"], "SchedulingGated");
     }
 }

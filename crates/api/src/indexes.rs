@@ -30,6 +30,7 @@ impl Indexes {
 
     /// Adds an inclusive range.
     pub fn insert(&mut self, mut first: i64, mut last: i64) {
+        // Absorb every range that overlaps or touches the new one.
         while let Some((from, to)) = self.0.range(..=last.saturating_add(1)).next_back()
             && *to >= first.saturating_sub(1)
         {
@@ -69,16 +70,16 @@ impl Indexes {
 
     /// The size of the intersection with `other`.
     pub fn intersection_count(&self, other: &Indexes) -> i64 {
-        let mut both = self.clone();
-        both.insert_all(other);
-        self.count() + other.count() - both.count()
+        let mut combined = self.clone();
+        combined.insert_all(other);
+        self.count() + other.count() - combined.count()
     }
 
     /// The indexes below `end` that are not in the set, in ascending order.
     pub fn missing(&self, end: i64) -> impl Iterator<Item = i64> + '_ {
-        let froms = std::iter::once(0).chain(self.0.values().map(|last| last + 1));
-        let tos = self.0.keys().copied().chain([end]);
-        froms.zip(tos).flat_map(move |(from, to)| from..to.min(end))
+        let gap_starts = std::iter::once(0).chain(self.0.values().map(|last| last + 1));
+        let gap_ends = self.0.keys().copied().chain([end]);
+        gap_starts.zip(gap_ends).flat_map(move |(from, to)| from..to.min(end))
     }
 }
 

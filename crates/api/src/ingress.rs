@@ -37,8 +37,8 @@ const SUPPORTED_ANNOTATIONS: &str = "allowlist-source-range app-root auth-realm 
     proxy-send-timeout rewrite-target ssl-redirect upstream-vhost use-regex whitelist-source-range x-forwarded-prefix";
 
 pub fn class(ingress: &Object) -> &str {
-    let named = ingress.0["spec"]["ingressClassName"].as_str().filter(|name| !name.is_empty());
-    named.or(ingress.annotation("kubernetes.io/ingress.class")).unwrap_or("")
+    let class_name = ingress.0["spec"]["ingressClassName"].as_str().filter(|name| !name.is_empty());
+    class_name.or(ingress.annotation("kubernetes.io/ingress.class")).unwrap_or("")
 }
 
 /// Whether an IngressClass shows that Traefik is installed, or that another controller has its name.
@@ -116,9 +116,9 @@ fn ignored_annotations(ingress: &Object) -> impl Iterator<Item = (&str, &str)> {
     let annotations = ingress.0["metadata"]["annotations"].as_object().into_iter().flatten();
     annotations.filter_map(|(name, text)| Some((name.as_str(), text.as_str()?))).filter(
         |(name, _)| match name.strip_prefix(NGINX) {
-            Some(short) => !is_supported(short),
+            Some(short_name) => !is_supported(short_name),
             None if proxies::misplaced(name).is_some() => true,
-            None if ISSUERS.iter().any(|(_, known)| known == name) => false,
+            None if ISSUERS.iter().any(|(_, annotation)| annotation == name) => false,
             None => ["ingress.kubernetes.io/", "nginx.org/", "cert-manager.io/", "kubernetes.io/tls-acme"]
                 .iter()
                 .any(|part| name.contains(part)),
@@ -126,16 +126,18 @@ fn ignored_annotations(ingress: &Object) -> impl Iterator<Item = (&str, &str)> {
     )
 }
 
-fn is_supported(short: &str) -> bool {
-    SUPPORTED_ANNOTATIONS.split(' ').any(|known| known == short)
+fn is_supported(short_name: &str) -> bool {
+    SUPPORTED_ANNOTATIONS.split(' ').any(|supported_name| supported_name == short_name)
 }
 
 /// Warnings about ignored annotations. The proxy enforces or reports those that restrict access.
 pub fn warnings(ingress: &Object) -> Vec<String> {
-    let harmless = ignored_annotations(ingress)
+    let non_restricting = ignored_annotations(ingress)
         .filter(|(name, _)| access::restrictions(ingress).all(|(other, ..)| other != *name));
-    let ignored = |name| format!("{name} has no effect: this release ignores it");
-    harmless.map(|(name, _)| proxies::misplaced(name).unwrap_or_else(|| ignored(name))).collect()
+    let ignored_warning = |name| format!("{name} has no effect: this release ignores it");
+    non_restricting
+        .map(|(name, _)| proxies::misplaced(name).unwrap_or_else(|| ignored_warning(name)))
+        .collect()
 }
 
 /// The host names of an Ingress's rules.

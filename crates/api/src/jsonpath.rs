@@ -12,9 +12,9 @@ pub fn query(text: &str) -> Option<String> {
             continue;
         }
 
-        if let Some(deeper) = rest.strip_prefix("..") {
+        if let Some(after_descent) = rest.strip_prefix("..") {
             query.push_str("..");
-            rest = deeper;
+            rest = after_descent;
         } else {
             rest = rest.strip_prefix('.').unwrap_or(rest);
         }

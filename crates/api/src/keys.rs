@@ -37,6 +37,7 @@ pub fn prefix_of_resource(group: &str, plural: &str, namespace: &str) -> String 
 
 /// The namespace in the key of a namespaced object, whatever its kind.
 pub fn namespace_of(key: &str) -> Option<&str> {
+    // Skip the group and the plural. What follows is a namespace only if a name comes after it.
     let mut parts = key.strip_prefix(OBJECTS)?.splitn(4, '/').skip(2);
     parts.next().filter(|_| parts.next().is_some())
 }

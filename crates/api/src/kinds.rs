@@ -57,8 +57,8 @@ impl Kind {
             word.split_once('.').map_or((word.as_str(), None), |(name, group)| (name, Some(group)));
 
         KINDS.iter().find(|row| {
-            let named = row.plural == name || row.singular == name || row.short_names.contains(&name);
-            named && group.is_none_or(|group| row.group == group || group.is_empty())
+            let has_name = row.plural == name || row.singular == name || row.short_names.contains(&name);
+            has_name && group.is_none_or(|group| row.group == group || group.is_empty())
         })
     }
 }

@@ -64,21 +64,26 @@ pub fn set_defaults(range: &Object, pod: &mut Object) {
 
 fn fill(item: LimitRangeItem<'_>, mut container: Edit<'_, Container<'_>>, noun: &str) -> Vec<String> {
     let mut notes = Vec::new();
-    for (what, defaults) in [("request", item.default_request()), ("limit", item.default())] {
+    for (amount_type, defaults) in [("request", item.default_request()), ("limit", item.default())] {
         let mut resources = container.resources();
-        let mut added = Vec::new();
+        let mut added_names = Vec::new();
         for (name, amount) in defaults.iter().filter(|(name, _)| constrains(item, name)) {
-            let mut amounts = if what == "request" { resources.requests() } else { resources.limits() };
+            let mut amounts =
+                if amount_type == "request" { resources.requests() } else { resources.limits() };
             if amounts.key(name).view().exists() {
                 continue;
             }
 
             amounts.key(name).set(amount);
-            added.push(name);
+            added_names.push(name);
         }
 
-        if !added.is_empty() {
-            notes.push(format!("{} {what} for {noun} {}", added.join(", "), container.view().name()));
+        if !added_names.is_empty() {
+            notes.push(format!(
+                "{} {amount_type} for {noun} {}",
+                added_names.join(", "),
+                container.view().name()
+            ));
         }
     }
 
@@ -102,7 +107,7 @@ fn storage(claim: &Object) -> Option<Quantity> {
 /// Why a pod or claim is outside the range.
 pub fn violation(range: &Object, kind: &Kind, object: &Object) -> Option<String> {
     let spec = Pod::of(object).spec();
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     let containers = || spec.containers().chain(spec.init_containers());
     for item in LimitRange::of(range).spec().limits() {
         match (kind.id(), item.type_()) {
@@ -111,23 +116,25 @@ pub fn violation(range: &Object, kind: &Kind, object: &Object) -> Option<String>
                     let resources = container.resources();
                     let amounts =
                         |name: &str| (resources.requests().quantity(name), resources.limits().quantity(name));
-                    check(item, &format!("container {}", container.name()), amounts, &mut found);
+                    check(item, &format!("container {}", container.name()), amounts, &mut violations);
                 }
             }
             (Pod::ID, "Pod") => {
-                let set = |total: Quantity| (total.0 > 0).then_some(total);
-                let amounts =
-                    |name: &str| (set(resources::request(spec, name)), set(resources::limit(spec, name)));
-                check(item, "the pod", amounts, &mut found);
+                let if_nonzero = |total: Quantity| (total.0 > 0).then_some(total);
+                let amounts = |name: &str| {
+                    (if_nonzero(resources::request(spec, name)), if_nonzero(resources::limit(spec, name)))
+                };
+                check(item, "the pod", amounts, &mut violations);
             }
             (PersistentVolumeClaim::ID, "PersistentVolumeClaim") => {
-                check(item, "the claim", |_| (storage(object), storage(object)), &mut found);
+                check(item, "the claim", |_| (storage(object), storage(object)), &mut violations);
             }
             _ => {}
         }
     }
 
-    (!found.is_empty()).then(|| format!("violates LimitRange {}: {}", range.name(), found.join("; ")))
+    (!violations.is_empty())
+        .then(|| format!("violates LimitRange {}: {}", range.name(), violations.join("; ")))
 }
 
 /// `amounts` gives the request and the limit of a resource.
@@ -135,7 +142,7 @@ fn check(
     item: LimitRangeItem<'_>,
     subject: &str,
     amounts: impl Fn(&str) -> (Option<Quantity>, Option<Quantity>),
-    found: &mut Vec<String>,
+    violations: &mut Vec<String>,
 ) {
     let mut names: Vec<&str> = [item.min(), item.max(), item.max_limit_request_ratio(), item.default()]
         .into_iter()
@@ -153,38 +160,39 @@ fn check(
             amount.map_or(String::new(), |amount| format!(", not {}", text(amount)))
         };
 
-        let given = || request.into_iter().chain(limit);
+        let given_amounts = || request.into_iter().chain(limit);
         if let Some(min) = item.min().quantity(name)
-            && (request.is_none() || given().any(|amount| amount < min))
+            && (request.is_none() || given_amounts().any(|amount| amount < min))
         {
-            found.push(format!(
+            violations.push(format!(
                 "{subject} must request at least {} of {name}{}",
                 text(min),
-                actual_suffix(given().min().filter(|lowest| *lowest < min))
+                actual_suffix(given_amounts().min().filter(|lowest| *lowest < min))
             ));
         }
 
         if let Some(max) = item.max().quantity(name)
-            && (limit.is_none() || given().any(|amount| amount > max))
+            && (limit.is_none() || given_amounts().any(|amount| amount > max))
         {
-            found.push(format!(
+            violations.push(format!(
                 "{subject} must be limited to at most {} of {name}{}",
                 text(max),
-                actual_suffix(given().max().filter(|highest| *highest > max))
+                actual_suffix(given_amounts().max().filter(|highest| *highest > max))
             ));
         }
 
         if let Some(ratio) = item.max_limit_request_ratio().quantity(name)
             && request.zip(limit).is_none_or(|(request, limit)| {
+                // Quantities are in thousandths, and so is the ratio.
                 limit.0 == 0 || limit.0.saturating_mul(1000) > request.0.saturating_mul(ratio.0)
             })
         {
             let ratio = format("", ratio);
-            found.push(format!("{subject} needs a {name} limit of at most {ratio} times its request"));
+            violations.push(format!("{subject} needs a {name} limit of at most {ratio} times its request"));
         }
 
         if let Some(limit) = limit.filter(|limit| item.type_() == "Container" && request > Some(*limit)) {
-            found.push(format!("{subject} requests more {name} than its limit of {}", text(limit)));
+            violations.push(format!("{subject} requests more {name} than its limit of {}", text(limit)));
         }
     }
 }
@@ -231,10 +239,10 @@ mod tests {
             [("min", "1", "2"), ("max", "3", "2"), ("maxLimitRequestRatio", "3", "2.5")]
         {
             for type_ in ["Container", "Pod"] {
-                let found = |amount| {
+                let violation_for = |amount| {
                     violation(&range(json!({"type": type_, bound: {"cpu": amount}})), Pod::KIND, &pod)
                 };
-                assert!(found(passes).is_none() && found(fails).is_some(), "{type_} {bound}");
+                assert!(violation_for(passes).is_none() && violation_for(fails).is_some(), "{type_} {bound}");
             }
         }
     }

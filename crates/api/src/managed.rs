@@ -68,9 +68,10 @@ impl Writer<'_> {
     /// The managed fields after a create, update or patch. `new` is defaulted, and may carry entries with which
     /// the client replaces the stored ones. An existing object that is not tracked stays so.
     pub fn update(&self, old: Option<&Object>, new: &Object) -> Option<Value> {
-        let requested = new.0["metadata"]["managedFields"].as_array().filter(|_| self.scope == Scope::Main);
-        let mut entries = self.decode(requested.map_or(&[], Vec::as_slice));
-        if entries.0.is_empty() && !requested.is_some_and(|list| is_reset(list)) {
+        let requested_entries =
+            new.0["metadata"]["managedFields"].as_array().filter(|_| self.scope == Scope::Main);
+        let mut entries = self.decode(requested_entries.map_or(&[], Vec::as_slice));
+        if entries.0.is_empty() && !requested_entries.is_some_and(|list| is_reset(list)) {
             entries = self.decode(old.map_or(&[], of));
         }
         if entries.0.is_empty() && old.is_some() {
@@ -124,19 +125,21 @@ impl Writer<'_> {
     }
 
     fn in_scope(&self, mut fields: FieldSet) -> FieldSet {
-        let mut only = |path: &[&str]| fields.take(path).prefixed(path);
+        let mut take_subtree = |path: &[&str]| fields.take(path).prefixed(path);
         match self.scope {
             Scope::Status => {
-                let mut status = only(&["status"]);
+                let mut status = take_subtree(&["status"]);
                 if !self.kind.is_custom() {
-                    status.add(only(&["metadata", "annotations"]));
+                    status.add(take_subtree(&["metadata", "annotations"]));
                 }
                 status
             }
-            Scope::EphemeralContainers => only(&["spec", "ephemeralContainers"]),
+            Scope::EphemeralContainers => take_subtree(&["spec", "ephemeralContainers"]),
             Scope::Main | Scope::Scale => {
                 let mut metadata = fields.take(&["metadata"]);
                 metadata.strip(&UNOWNED);
+                // Without a status subresource, the status is owned here, and naming `kind` twice strips
+                // nothing more.
                 fields.strip(&["apiVersion", "kind", if self.kind.has_status() { "status" } else { "kind" }]);
                 fields.add(metadata.prefixed(&["metadata"]));
                 fields

@@ -55,28 +55,32 @@ pub fn parse(bytes: &[u8]) -> Vec<Result<Manifest, ManifestError>> {
         Ok(text) => text,
         Err(error) => return vec![Err(error)],
     };
-    let mut found = Vec::new();
 
+    let mut manifests = Vec::new();
     for (index, document) in yaml::read(&text).into_iter().enumerate() {
         match document {
-            Err(cause) => found.push(Err(ManifestError::Syntax { document: index + 1, cause })),
+            Err(cause) => manifests.push(Err(ManifestError::Syntax { document: index + 1, cause })),
             Ok((line, document)) => {
-                let place = Position { document: index + 1, line, item: None };
-                let mut repeated = document.repeated;
-                for (place, value) in expand_lists(place, document.value) {
-                    let repeated = std::mem::take(&mut repeated);
-                    found.push(check(place, &value).map(|()| Manifest { position: place, value, repeated }));
+                let position = Position { document: index + 1, line, item: None };
+                let mut duplicate_fields = document.repeated;
+                for (position, value) in expand_lists(position, document.value) {
+                    let duplicate_fields = std::mem::take(&mut duplicate_fields);
+                    manifests.push(check(position, &value).map(|()| Manifest {
+                        position,
+                        value,
+                        repeated: duplicate_fields,
+                    }));
                 }
             }
         }
     }
 
-    found
+    manifests
 }
 
 /// Decodes a file as UTF-8 or UTF-16. Byte order marks are accepted, also in the middle of concatenated files.
 fn to_text(bytes: &[u8]) -> Result<Cow<'_, str>, ManifestError> {
-    let wide = |read: fn([u8; 2]) -> u16| {
+    let from_utf16 = |read: fn([u8; 2]) -> u16| {
         let units = bytes.chunks(2).map(|pair| read([pair[0], pair.get(1).copied().unwrap_or(0)]));
         let mut line = 1;
         char::decode_utf16(units)
@@ -85,9 +89,10 @@ fn to_text(bytes: &[u8]) -> Result<Cow<'_, str>, ManifestError> {
             .map_err(|_| ManifestError::Encoding { line })
     };
 
+    // Without a byte order mark, UTF-16 shows in the zero byte of a first ASCII character.
     let text = match bytes {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => Cow::Owned(wide(u16::from_le_bytes)?),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => Cow::Owned(wide(u16::from_be_bytes)?),
+        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => Cow::Owned(from_utf16(u16::from_le_bytes)?),
+        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => Cow::Owned(from_utf16(u16::from_be_bytes)?),
         _ => Cow::Borrowed(std::str::from_utf8(bytes).map_err(|error| {
             let lines = bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count();
             ManifestError::Encoding { line: lines + 1 }
@@ -103,30 +108,30 @@ fn to_text(bytes: &[u8]) -> Result<Cow<'_, str>, ManifestError> {
 
 /// The objects in a document: none, the document itself, or the items of a list. Items may omit their kind if the
 /// list's kind implies it.
-fn expand_lists(place: Position, mut value: Value) -> Vec<(Position, Value)> {
+fn expand_lists(position: Position, mut value: Value) -> Vec<(Position, Value)> {
     let kind = value["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(String::from);
     match (kind, value.get_mut("items").map(Value::take)) {
         _ if value.is_null() => Vec::new(),
         (Some(kind), Some(Value::Array(items))) => {
-            let each = items.into_iter().enumerate().flat_map(|(index, mut item)| {
+            let objects = items.into_iter().enumerate().flat_map(|(index, mut item)| {
                 let is_bare = item.is_object() && item["kind"].is_null() && item["apiVersion"].is_null();
                 if is_bare && !kind.is_empty() {
                     item["kind"] = kind.as_str().into();
                     item["apiVersion"] = value["apiVersion"].clone();
                 }
 
-                let place = Position { item: Some(place.item.unwrap_or(0) + index), ..place };
-                if item.is_null() { vec![(place, item)] } else { expand_lists(place, item) }
+                let position = Position { item: Some(position.item.unwrap_or(0) + index), ..position };
+                if item.is_null() { vec![(position, item)] } else { expand_lists(position, item) }
             });
 
-            each.collect()
+            objects.collect()
         }
         (Some(kind), None | Some(Value::Null)) if kind.is_empty() => Vec::new(),
         (_, items) => {
             if let Some(items) = items {
                 value["items"] = items;
             }
-            vec![(place, value)]
+            vec![(position, value)]
         }
     }
 }

@@ -48,10 +48,11 @@ pub fn is_label(name: &str) -> bool {
 }
 
 fn is_subdomain_part(part: &str) -> bool {
-    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
+    let is_alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let bytes = part.as_bytes();
-    let ends = bytes.first().is_some_and(|b| plain(*b)) && bytes.last().is_some_and(|b| plain(*b));
-    ends && bytes.iter().all(|b| plain(*b) || *b == b'-')
+    let has_valid_ends = bytes.first().is_some_and(|b| is_alphanumeric(*b))
+        && bytes.last().is_some_and(|b| is_alphanumeric(*b));
+    has_valid_ends && bytes.iter().all(|b| is_alphanumeric(*b) || *b == b'-')
 }
 
 /// Whether the text can be a label's key: optional DNS prefix, then a name of up to 63 characters.
@@ -65,10 +66,10 @@ pub fn is_label_key(key: &str) -> bool {
 /// Whether the text can be a label's value: empty, or up to 63 characters that start and end alphanumeric.
 pub fn is_label_value(value: &str) -> bool {
     let bytes = value.as_bytes();
-    let ends = |b: Option<&u8>| b.is_none_or(u8::is_ascii_alphanumeric);
+    let is_valid_end = |b: Option<&u8>| b.is_none_or(u8::is_ascii_alphanumeric);
     bytes.len() <= 63
-        && ends(bytes.first())
-        && ends(bytes.last())
+        && is_valid_end(bytes.first())
+        && is_valid_end(bytes.last())
         && bytes.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'))
 }
 

@@ -134,9 +134,9 @@ pub fn node_address(block: Ipv4Net) -> Ipv4Addr {
 /// The default block size of a range: enough blocks for this many nodes, with about four times as many pods
 /// on each as there are nodes.
 pub fn block_size(cidr: Ipv4Net, node_count: u32) -> u8 {
-    let needed = node_count.next_power_of_two().ilog2() as u8;
-    let balanced = 30u8.saturating_sub(cidr.length()) / 2;
-    (cidr.length() + needed.max(balanced)).clamp(24, SMALLEST_BLOCK)
+    let bits_for_nodes = node_count.next_power_of_two().ilog2() as u8;
+    let balanced_bits = 30u8.saturating_sub(cidr.length()) / 2;
+    (cidr.length() + bits_for_nodes.max(balanced_bits)).clamp(24, SMALLEST_BLOCK)
 }
 
 /// Describes the names that [`is_name`] accepts.
@@ -147,8 +147,10 @@ pub const NAME_RULE: &str =
 /// DNS.
 pub fn is_name(name: &str) -> bool {
     let is_label = |label: &str| {
-        let fits = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
-        label.len() <= 63 && label.starts_with(|c: char| c.is_ascii_alphanumeric()) && label.chars().all(fits)
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+        label.len() <= 63
+            && label.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && label.chars().all(is_allowed)
     };
     name.len() <= 120 && name.split('.').all(is_label)
 }
@@ -199,15 +201,15 @@ mod tests {
 
     #[test]
     fn a_fixed_address_may_be_in_any_block_but_not_that_of_a_node() {
-        let of = |gateway| {
+        let with_gateway = |gateway| {
             let spec = serde_json::json!({"cidr": "172.20.0.0/24", "blockSize": 27, "gateway": gateway});
             Network::of(&Object(serde_json::json!({"metadata": {"name": "n"}, "spec": spec}))).unwrap()
         };
-        assert_eq!(of("172.20.0.1").gateway, None);
+        assert_eq!(with_gateway("172.20.0.1").gateway, None);
 
-        let refused =
-            (0..=255).filter(|last| of("172.20.0.254").check_fixed([172, 20, 0, *last].into()).is_err());
-        assert_eq!(Vec::from_iter(refused), [0, 1, 33, 65, 97, 129, 161, 193, 225, 254, 255]);
+        let refused_octets = (0..=255)
+            .filter(|last| with_gateway("172.20.0.254").check_fixed([172, 20, 0, *last].into()).is_err());
+        assert_eq!(Vec::from_iter(refused_octets), [0, 1, 33, 65, 97, 129, 161, 193, 225, 254, 255]);
     }
 
     #[test]

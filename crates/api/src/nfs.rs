@@ -20,7 +20,7 @@ const MAX_PATH_BYTES: usize = 1024;
 pub type DriverOptions = BTreeMap<String, String>;
 
 fn contains_word(list: &str, word: &str) -> bool {
-    list.split(' ').any(|known| known == word)
+    list.split(' ').any(|entry| entry == word)
 }
 
 /// Parses a server's name or address. Brackets around an IPv6 address are stripped.
@@ -62,7 +62,7 @@ pub fn volume_spec(options: &DriverOptions) -> Result<Value, String> {
         return Err(format!("invalid NFS device {:?}: use :/PATH or SERVER:/PATH", get("device")));
     };
 
-    let (addresses, rest): (Vec<_>, Vec<_>) =
+    let (addresses, other_options): (Vec<_>, Vec<_>) =
         get("o").split(',').map(str::trim).partition(|option| option.starts_with("addr="));
 
     let host = addresses.last().and_then(|option| option.strip_prefix("addr=")).unwrap_or(host);
@@ -71,10 +71,11 @@ pub fn volume_spec(options: &DriverOptions) -> Result<Value, String> {
     }
 
     let host = server(host).map_err(|why| format!("the NFS server {host:?} {why}"))?;
+    // Drop the colon.
     let path = &path[1..];
     check_path(path).map_err(|why| format!("the NFS path {path:?} {why}"))?;
 
-    let mut flags = mount_options(rest)?;
+    let mut flags = mount_options(other_options)?;
     let version = flags.iter().rev().find_map(|option| option.strip_prefix("vers="));
     match (get("type"), version) {
         ("nfs4", None) => flags.push("vers=4".into()),

@@ -26,12 +26,12 @@ pub fn path_of(kind: &Kind) -> String {
 /// of their definitions.
 pub fn index(custom: impl IntoIterator<Item = (&'static Kind, u64)>) -> Value {
     static HASHES: LazyLock<BTreeMap<String, DefaultHasher>> = LazyLock::new(|| {
-        let hashed = |(path, document): (&String, &Value)| {
+        let hash_document = |(path, document): (&String, &Value)| {
             let mut hasher = DefaultHasher::new();
             hasher.write(document.to_string().as_bytes());
             (path.clone(), hasher)
         };
-        DOCUMENTS.iter().map(hashed).collect()
+        DOCUMENTS.iter().map(hash_document).collect()
     });
 
     let mut hashes = HASHES.clone();
@@ -51,11 +51,13 @@ pub fn index(custom: impl IntoIterator<Item = (&'static Kind, u64)>) -> Value {
 pub fn v3_with(path: &str, custom: impl IntoIterator<Item = (&'static Kind, Object)>) -> Vec<u8> {
     let mut document =
         v3(path).cloned().unwrap_or_else(|| document("none", path.rsplit('/').next().unwrap_or("")));
-    let Value::Object(mut shared) = document["components"]["schemas"].take() else { return Vec::new() };
+    let Value::Object(mut built_in_schemas) = document["components"]["schemas"].take() else {
+        return Vec::new();
+    };
 
-    let metadata = shape(&Shape::Type("meta.v1.ObjectMeta".into()), &mut shared);
+    let metadata = shape(&Shape::Type("meta.v1.ObjectMeta".into()), &mut built_in_schemas);
     let mut schemas: BTreeMap<String, String> =
-        shared.into_iter().map(|(name, component)| (name, component.to_string())).collect();
+        built_in_schemas.into_iter().map(|(name, component)| (name, component.to_string())).collect();
     for (kind, definition) in custom {
         let Some(version) = definitions::version(&definition, kind.version) else { continue };
         let mut schema = Object(version.schema().json()["openAPIV3Schema"].clone());
@@ -75,6 +77,7 @@ pub fn v3_with(path: &str, custom: impl IntoIterator<Item = (&'static Kind, Obje
         document["paths"][path] = operations;
     }
 
+    // The schemas are already serialized, so the document is assembled as text.
     let schemas: Vec<String> =
         schemas.into_iter().map(|(name, schema)| format!("{}:{schema}", json!(name))).collect();
     let info = &document["info"];
@@ -136,7 +139,7 @@ fn component(type_name: &str) -> String {
 /// Adds a type, and all types that it references, to `schemas`.
 fn describe(type_name: &str, schemas: &mut Map<String, Value>) {
     let name = component(type_name);
-    let Some(found) = Schema::get().lookup(type_name).filter(|_| !schemas.contains_key(&name)) else {
+    let Some(schema_type) = Schema::get().lookup(type_name).filter(|_| !schemas.contains_key(&name)) else {
         return;
     };
 
@@ -144,10 +147,10 @@ fn describe(type_name: &str, schemas: &mut Map<String, Value>) {
     schemas.insert(name.clone(), Value::Null);
 
     let properties: Map<String, Value> =
-        found.fields.values().map(|field| (field.name.clone(), property(field, schemas))).collect();
+        schema_type.fields.values().map(|field| (field.name.clone(), property(field, schemas))).collect();
     let mut schema = json!({"type": "object", "properties": properties});
     let required: Vec<&str> =
-        found.fields.values().filter(|field| field.required).map(|field| field.name.as_str()).collect();
+        schema_type.fields.values().filter(|field| field.required).map(|field| field.name.as_str()).collect();
 
     if !required.is_empty() {
         schema["required"] = json!(required);

@@ -70,8 +70,8 @@ pub fn apply(
         }),
         PatchFormat::Strategic => {
             require_object(patch)?;
-            let fixed = three_way::fix_same_port_patch(kind.type_name, document, patch);
-            strategic::merge(kind.type_name, document, fixed.as_ref().unwrap_or(patch))
+            let corrected_patch = three_way::fix_same_port_patch(kind.type_name, document, patch);
+            strategic::merge(kind.type_name, document, corrected_patch.as_ref().unwrap_or(patch))
                 .map_err(|error| ApiError::BadRequest(error.to_string()))
         }
     }

@@ -98,9 +98,9 @@ struct Violation {
 impl Standard {
     /// Why the pod does not meet this standard, as `PodSecurity "LEVEL:VERSION": REASON (DETAIL), ...`.
     pub fn violation(self, pod: PodTemplateSpec<'_>) -> Option<String> {
-        let found = checks::run(self, pod).into_iter();
+        let violations = checks::run(self, pod).into_iter();
         let texts: Vec<String> =
-            found.map(|violation| format!("{} ({})", violation.reason, violation.detail)).collect();
+            violations.map(|violation| format!("{} ({})", violation.reason, violation.detail)).collect();
         (!texts.is_empty()).then(|| format!("PodSecurity \"{self}\": {}", texts.join(", ")))
     }
 
@@ -111,8 +111,8 @@ impl Standard {
         let after = PodTemplateSpec::of(new);
         let images = |pod| all_containers(pod).map(Container::image);
         let adds_violation = || {
-            let known = checks::run(self, before);
-            checks::run(self, after).iter().any(|found| !known.contains(found))
+            let previous = checks::run(self, before);
+            checks::run(self, after).iter().any(|violation| !previous.contains(violation))
         };
 
         !images(before).eq(images(after))
@@ -120,7 +120,7 @@ impl Standard {
             // Unlike other pods, a container can be started again after it has ended.
             || (new.annotation_is_true(containers::CONTAINER) && !old.annotation_is_true(containers::CONTAINER))
             || (containers::stop_grace_seconds(old).is_some() && containers::stop_grace_seconds(new).is_none())
-            || pins(new).any(|pin| pins(old).all(|known| known != pin))
+            || pins(new).any(|pin| pins(old).all(|previous| previous != pin))
             || adds_violation()
     }
 

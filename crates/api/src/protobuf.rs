@@ -37,13 +37,12 @@ pub fn decode(bytes: &[u8]) -> Result<Value, ProtobufError> {
     };
 
     let envelope = Part::whole(envelope, MAGIC.len());
-    let named = envelope.field(1)?;
-    let version = named.field(1)?.text()?;
-    let name = named.field(2)?.text()?;
+    let type_meta = envelope.field(1)?;
+    let version = type_meta.field(1)?.text()?;
+    let name = type_meta.field(2)?.text()?;
     let Some(kind) = type_of(version, name) else {
-        return Err(
-            named.error(format!("{name:?} of version {version:?} is not supported in protobuf: send JSON"))
-        );
+        return Err(type_meta
+            .error(format!("{name:?} of version {version:?} is not supported in protobuf: send JSON")));
     };
 
     let mut document = Map::new();
@@ -64,9 +63,10 @@ fn type_of(version: &str, kind: &str) -> Option<&'static Type> {
         _ => format!("{group}.{version}.{kind}"),
     };
 
-    let found = Schema::get().lookup(&name)?;
-    (found.fields.contains_key("kind") && found.fields.values().any(|field| field.number.is_some()))
-        .then_some(found)
+    let schema_type = Schema::get().lookup(&name)?;
+    (schema_type.fields.contains_key("kind")
+        && schema_type.fields.values().any(|field| field.number.is_some()))
+    .then_some(schema_type)
 }
 
 /// Reads the fields of a message, or of a nested message that JSON inlines (`within`).
@@ -77,9 +77,11 @@ fn read_message(
     into: &mut Map<String, Value>,
 ) -> Result<(), ProtobufError> {
     while let Some((number, part)) = message.next()? {
-        let mut numbered = kind.fields.values().filter_map(|field| Some((field, field.number?)));
-        let here = numbered.clone().find(|(_, found)| (found.within, found.number) == (within, number));
-        if let Some((field, found)) = here {
+        let mut numbered_fields = kind.fields.values().filter_map(|field| Some((field, field.number?)));
+        let matching_field = numbered_fields
+            .clone()
+            .find(|(_, numbering)| (numbering.within, numbering.number) == (within, number));
+        if let Some((field, numbering)) = matching_field {
             let value = match (field.name.as_str(), &field.shape) {
                 ("openAPIV3Schema", _) => json_schema::read(Form::Schema, part, None)?,
                 // An empty message that turns on a custom kind's subresource.
@@ -89,10 +91,10 @@ fn read_message(
                 _ => read(&field.shape, part, into.remove(&field.name))?,
             };
 
-            if found.is_zero_explicit || is_set(field, &value) {
+            if numbering.is_zero_explicit || is_set(field, &value) {
                 into.insert(field.name.clone(), value);
             }
-        } else if within == 0 && numbered.any(|(_, found)| found.within == number) {
+        } else if within == 0 && numbered_fields.any(|(_, numbering)| numbering.within == number) {
             read_message(kind, number, part, into)?;
         }
     }
@@ -126,6 +128,7 @@ fn read(shape: &Shape, part: Part<'_>, earlier: Option<Value>) -> Result<Value, 
         Shape::Bool => (part.number()? != 0).into(),
         Shape::Time | Shape::MicroTime => read_time(shape, part)?,
         Shape::Quantity => part.field(1)?.text()?.into(),
+        // Field 1 selects the number in field 2 (0) or the string in field 3.
         Shape::IntOrString if part.field(1)?.number()? == 0 => (part.field(2)?.number()? as i32).into(),
         Shape::IntOrString => part.field(3)?.text()?.into(),
         Shape::Any => {
@@ -171,11 +174,11 @@ fn read_time(shape: &Shape, part: Part<'_>) -> Result<Value, ProtobufError> {
 
     let seconds = part.field(1)?.number()? as i64;
     let nanoseconds = part.field(2)?.number()? as i32;
-    let precise = *shape == Shape::MicroTime;
-    let time = Timestamp::new(seconds, if precise { nanoseconds / 1_000 * 1_000 } else { 0 });
+    let has_microseconds = *shape == Shape::MicroTime;
+    let time = Timestamp::new(seconds, if has_microseconds { nanoseconds / 1_000 * 1_000 } else { 0 });
     let time = time.map_err(|error| part.error(error.to_string()))?;
 
-    Ok(if precise { format!("{time:.6}") } else { time.to_string() }.into())
+    Ok(if has_microseconds { format!("{time:.6}") } else { time.to_string() }.into())
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ pub struct Quantity(pub i128);
 #[error("\"{0}\" is not a quantity: write a number with an optional suffix such as m, k, M, Ki, Mi or Gi")]
 pub struct QuantityError(pub String);
 
+/// Each suffix with its multiplier and divisor.
 const SUFFIXES: [(&str, i128, i128); 16] = [
     ("Ki", 1 << 10, 1),
     ("Mi", 1 << 20, 1),
@@ -33,32 +34,34 @@ const SUFFIXES: [(&str, i128, i128); 16] = [
 impl Quantity {
     /// Parses the text form; parts below a thousandth are rounded up, as Kubernetes does.
     pub fn parse(text: &str) -> Result<Quantity, QuantityError> {
-        let fail = || QuantityError(text.chars().take(64).collect());
-        let (number, multiply, divide) = split(text).ok_or_else(fail)?;
+        let invalid = || QuantityError(text.chars().take(64).collect());
+        let (number, multiplier, divisor) = split(text).ok_or_else(invalid)?;
         let (mantissa, exponent) = match number.split_once(['e', 'E']) {
-            Some((head, tail)) => (head, tail.parse::<i32>().map_err(|_| fail())?),
+            Some((head, tail)) => (head, tail.parse::<i32>().map_err(|_| invalid())?),
             None => (number, 0),
         };
-        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
 
+        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let digits = format!("{whole}{fraction}");
         if digits.trim_start_matches(['+', '-']).is_empty()
             || digits.len() > 24
             || !(-18..=18).contains(&exponent)
         {
-            return Err(fail());
+            return Err(invalid());
         }
 
-        let value: i128 = digits.parse().map_err(|_| fail())?;
+        let value: i128 = digits.parse().map_err(|_| invalid())?;
         let scale = exponent - fraction.len() as i32;
-        let numerator = value.checked_mul(multiply).and_then(|v| v.checked_mul(1000)).ok_or_else(fail)?;
+        let numerator =
+            value.checked_mul(multiplier).and_then(|v| v.checked_mul(1000)).ok_or_else(invalid)?;
         let numerator = if scale > 0 {
-            numerator.checked_mul(10i128.pow(scale as u32)).ok_or_else(fail)?
+            numerator.checked_mul(10i128.pow(scale as u32)).ok_or_else(invalid)?
         } else {
             numerator
         };
-        let denominator = if scale < 0 { 10i128.checked_pow((-scale) as u32).ok_or_else(fail)? } else { 1 };
-        let denominator = denominator.checked_mul(divide).ok_or_else(fail)?;
+        let denominator =
+            if scale < 0 { 10i128.checked_pow((-scale) as u32).ok_or_else(invalid)? } else { 1 };
+        let denominator = denominator.checked_mul(divisor).ok_or_else(invalid)?;
 
         Ok(Quantity(round_up(numerator, denominator)))
     }
@@ -114,19 +117,19 @@ fn bounded(value: i128) -> i64 {
         .clamp(-MAX_AMOUNT, MAX_AMOUNT)
 }
 
-fn round_up(value: i128, by: i128) -> i128 {
-    let quotient = value / by;
-    let rest = value % by;
-    if rest > 0 { quotient + 1 } else { quotient }
+fn round_up(value: i128, divisor: i128) -> i128 {
+    let quotient = value / divisor;
+    let remainder = value % divisor;
+    if remainder > 0 { quotient + 1 } else { quotient }
 }
 
 fn split(text: &str) -> Option<(&str, i128, i128)> {
-    for (suffix, multiply, divide) in SUFFIXES {
+    for (suffix, multiplier, divisor) in SUFFIXES {
         let Some(number) = text.strip_suffix(suffix) else { continue };
-        let plain =
+        let is_numeric =
             number.bytes().all(|b| b.is_ascii_digit() || matches!(b, b'.' | b'+' | b'-' | b'e' | b'E'));
-        if plain && !number.is_empty() && number.ends_with(|c: char| c.is_ascii_digit() || c == '.') {
-            return Some((number, multiply, divide));
+        if is_numeric && !number.is_empty() && number.ends_with(|c: char| c.is_ascii_digit() || c == '.') {
+            return Some((number, multiplier, divisor));
         }
     }
 

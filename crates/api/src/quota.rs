@@ -34,8 +34,8 @@ const ONE: Quantity = Quantity(1000);
 
 /// The API group and plural of the objects that use a quota's resource; `None` if nothing does.
 pub fn resource_of(name: &str) -> Option<(&str, &str)> {
-    if let Some(counted) = name.strip_prefix("count/") {
-        let (plural, group) = counted.split_once('.').unwrap_or((counted, ""));
+    if let Some(resource) = name.strip_prefix("count/") {
+        let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
         // Events are never limited, because they report that a quota is exhausted.
         return (plural != "events" || !matches!(group, "" | "events.k8s.io")).then_some((group, plural));
     }
@@ -106,7 +106,7 @@ impl Meter {
         let class = claim.annotation("volume.beta.kubernetes.io/storage-class");
         let class = class.or(spec.storage_class_name()).or(self.default_class.as_deref());
         match name.split_once(OF_CLASS) {
-            Some((wanted, _)) if Some(wanted) != class => Quantity(0),
+            Some((quota_class, _)) if Some(quota_class) != class => Quantity(0),
             _ if name.ends_with("requests.storage") => {
                 spec.resources().requests().quantity("storage").unwrap_or_default()
             }
@@ -149,11 +149,11 @@ pub fn is_unscoped(quota: &Object) -> bool {
 /// Whether an object is in all of a quota's scopes.
 pub fn is_in_scope(quota: &Object, kind: &Kind, object: &Object) -> bool {
     let spec = ResourceQuota::of(quota).spec();
-    let listed = spec.scopes().map(|scope| (scope, "Exists", Vec::new()));
-    let selected = spec.scope_selector().match_expressions();
-    let selected = selected
+    let listed_scopes = spec.scopes().map(|scope| (scope, "Exists", Vec::new()));
+    let selector_scopes = spec.scope_selector().match_expressions();
+    let selector_scopes = selector_scopes
         .map(|expression| (expression.scope_name(), expression.operator(), expression.values().collect()));
-    listed.chain(selected).all(|(scope, operator, values): (&str, &str, Vec<&str>)| {
+    listed_scopes.chain(selector_scopes).all(|(scope, operator, values): (&str, &str, Vec<&str>)| {
         let pod = Pod::of(object).spec();
         let has_class = |class: &str| match operator {
             "In" => values.contains(&class),

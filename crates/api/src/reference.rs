@@ -44,9 +44,12 @@ pub enum ReferenceError {
 
 impl Reference {
     pub fn parse(text: &str) -> Result<Reference, ReferenceError> {
-        let (named, digest) = split(text, text.find('@'));
-        let last = named.rfind('/').map_or(0, |at| at + 1);
-        let (name, tag) = split(named, named[last..].find(':').map(|at| last + at));
+        let (name_and_tag, digest) = split(text, text.find('@'));
+        let last_component_start = name_and_tag.rfind('/').map_or(0, |at| at + 1);
+        let (name, tag) = split(
+            name_and_tag,
+            name_and_tag[last_component_start..].find(':').map(|at| last_component_start + at),
+        );
 
         // The first component is a registry if it contains `.`, `:` or a capital letter, or is `localhost`.
         let is_registry = |first: &str| {
@@ -54,7 +57,7 @@ impl Reference {
         };
         let (registry, path) = match name.split_once('/').filter(|(first, _)| is_registry(first)) {
             Some(("index.docker.io", path)) => ("docker.io", path),
-            Some(found) => found,
+            Some(parts) => parts,
             None => ("docker.io", name),
         };
 
@@ -147,8 +150,8 @@ fn is_registry_name(text: &str) -> bool {
         None => {
             let (host, port) = text.split_at(text.find(':').unwrap_or(text.len()));
             let is_label = |label: &str| {
-                let ends = !label.is_empty() && !label.starts_with('-') && !label.ends_with('-');
-                ends && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+                let has_valid_ends = !label.is_empty() && !label.starts_with('-') && !label.ends_with('-');
+                has_valid_ends && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
             };
             (host.split('.').all(is_label), port)
         }
@@ -159,16 +162,18 @@ fn is_registry_name(text: &str) -> bool {
 }
 
 fn is_path_part(part: &str) -> bool {
-    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    let separates = |gap: &str| matches!(gap, "." | "_" | "__") || gap.bytes().all(|b| b == b'-');
-    part.starts_with(plain) && part.ends_with(plain) && part.split(plain).all(separates)
+    let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_separator = |gap: &str| matches!(gap, "." | "_" | "__") || gap.bytes().all(|b| b == b'-');
+    part.starts_with(is_alphanumeric)
+        && part.ends_with(is_alphanumeric)
+        && part.split(is_alphanumeric).all(is_separator)
 }
 
 fn is_tag(tag: &str) -> bool {
-    let word = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
+    let is_word_byte = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
     tag.len() <= MAX_TAG_LENGTH
-        && tag.bytes().next().is_some_and(word)
-        && tag.bytes().all(|b| word(b) || matches!(b, b'.' | b'-'))
+        && tag.bytes().next().is_some_and(is_word_byte)
+        && tag.bytes().all(|b| is_word_byte(b) || matches!(b, b'.' | b'-'))
 }
 
 #[cfg(test)]

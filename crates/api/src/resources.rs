@@ -26,18 +26,18 @@ pub fn limit(spec: PodSpec<'_>, name: &str) -> Quantity {
 }
 
 fn total(spec: PodSpec<'_>, amount: impl Fn(Container<'_>) -> Option<Quantity>) -> Quantity {
-    let of = |container: Container<'_>| amount(container).unwrap_or_default().0;
+    let millis_of = |container: Container<'_>| amount(container).unwrap_or_default().0;
     let mut sidecars = 0_i128;
     let mut peak = 0;
     for container in spec.init_containers() {
-        let with_sidecars = sidecars.saturating_add(of(container));
+        let with_sidecars = sidecars.saturating_add(millis_of(container));
         match container.restart_policy() {
             RestartPolicy::Always => sidecars = with_sidecars,
             _ => peak = peak.max(with_sidecars),
         }
     }
 
-    Quantity(spec.containers().map(of).fold(sidecars, i128::saturating_add).max(peak))
+    Quantity(spec.containers().map(millis_of).fold(sidecars, i128::saturating_add).max(peak))
 }
 
 #[cfg(test)]

@@ -154,8 +154,8 @@ impl Schema {
 
             let name = current.as_ref().ok_or_else(|| fail("field before any type".into()))?;
             let field = parse_field(field).map_err(fail)?;
-            if let Some(found) = self.types.get_mut(name) {
-                found.fields.insert(field.name.clone(), field);
+            if let Some(schema_type) = self.types.get_mut(name) {
+                schema_type.fields.insert(field.name.clone(), field);
             }
         }
 
@@ -266,18 +266,18 @@ mod tests {
     use super::*;
     use crate::kinds::KINDS;
 
-    fn named<'a>(shape: &'a Shape, found: &mut Vec<&'a str>) {
+    fn named<'a>(shape: &'a Shape, names: &mut Vec<&'a str>) {
         match shape {
-            Shape::Type(name) => found.push(name),
-            Shape::List(item) | Shape::Map(item) => named(item, found),
+            Shape::Type(name) => names.push(name),
+            Shape::List(item) | Shape::Map(item) => named(item, names),
             _ => {}
         }
     }
 
     #[test]
     fn every_named_type_exists() {
-        for (owner, found) in Schema::get().types() {
-            for field in found.fields.values() {
+        for (owner, schema_type) in Schema::get().types() {
+            for field in schema_type.fields.values() {
                 let mut names = Vec::new();
                 named(&field.shape, &mut names);
                 for name in names {
@@ -290,8 +290,8 @@ mod tests {
     #[test]
     fn merge_keys_are_fields_of_the_element() {
         let schema = Schema::get();
-        for (owner, found) in schema.types() {
-            for field in found.fields.values() {
+        for (owner, schema_type) in schema.types() {
+            for field in schema_type.fields.values() {
                 let (Some(key), Shape::List(item)) = (&field.merge_key, &field.shape) else { continue };
                 let element = schema.of(item).unwrap();
                 assert!(element.fields.contains_key(key), "{owner}.{}: no key {key}", field.name);
@@ -318,7 +318,7 @@ mod tests {
             "policy.v1.Eviction",
         ]);
 
-        let whole = names.clone();
+        let top_level_types = names.clone();
         let mut seen = BTreeSet::new();
         while let Some(name) = names.pop() {
             if !seen.insert(name) {
@@ -329,7 +329,7 @@ mod tests {
             let mut numbers = BTreeSet::new();
             for field in fields.values() {
                 named(&field.shape, &mut names);
-                if whole.contains(&name) && ["apiVersion", "kind"].contains(&field.name.as_str()) {
+                if top_level_types.contains(&name) && ["apiVersion", "kind"].contains(&field.name.as_str()) {
                     continue;
                 }
 
@@ -338,8 +338,8 @@ mod tests {
                 assert!(is_unique, "{name}.{}: another field has its number", field.name);
             }
 
-            let around = numbers.iter().filter(|(within, _)| *within > 0);
-            assert!(around.clone().all(|(within, _)| !numbers.contains(&(0, *within))), "{name}");
+            let inlined_fields = numbers.iter().filter(|(within, _)| *within > 0);
+            assert!(inlined_fields.clone().all(|(within, _)| !numbers.contains(&(0, *within))), "{name}");
         }
 
         assert!(seen.len() > 100);

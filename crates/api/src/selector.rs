@@ -96,16 +96,16 @@ impl LabelSelector {
         let value = |key: &str| labels.and_then(|labels| labels.get(key)).and_then(Value::as_str);
         self.0.iter().all(|requirement| match requirement {
             Requirement::In { key, values } => {
-                value(key).is_some_and(|found| values.iter().any(|v| v == found))
+                value(key).is_some_and(|label| values.iter().any(|v| v == label))
             }
             Requirement::NotIn { key, values } => {
-                value(key).is_none_or(|found| values.iter().all(|v| v != found))
+                value(key).is_none_or(|label| values.iter().all(|v| v != label))
             }
             Requirement::Exists { key } => value(key).is_some(),
             Requirement::Absent { key } => value(key).is_none(),
             Requirement::Compare { key, order, bound } => value(key)
-                .and_then(|found| found.parse::<i64>().ok())
-                .is_some_and(|found| found.cmp(bound) == *order),
+                .and_then(|label| label.parse::<i64>().ok())
+                .is_some_and(|label| label.cmp(bound) == *order),
         })
     }
 
@@ -238,15 +238,15 @@ impl FieldSelector {
 
     pub fn matches(&self, object: &Object) -> bool {
         self.0.iter().all(|term| {
-            let found = match object.0.pointer(&term.pointer) {
+            let actual = match object.0.pointer(&term.pointer) {
                 None if term.pointer == EVENT_SOURCE => object.text("/reportingComponent").to_string(),
                 Some(Value::String(text)) => text.clone(),
                 Some(Value::Null) | None => String::new(),
                 Some(other) => other.to_string(),
             };
 
-            let is_unset = found.is_empty() && matches!(term.value.as_str(), "false" | "0");
-            (found == term.value || is_unset) == term.equal
+            let is_unset = actual.is_empty() && matches!(term.value.as_str(), "false" | "0");
+            (actual == term.value || is_unset) == term.equal
         })
     }
 
@@ -270,9 +270,9 @@ fn parse_term(kind: &Kind, part: &str) -> Result<FieldTerm, SelectorError> {
         return Err(SelectorError(format!("\"{part}\" has no = or !=")));
     };
 
-    let permitted = ["metadata.name", "metadata.namespace"].iter().chain(kind.selectable_fields);
-    if !permitted.clone().any(|name| *name == field) {
-        let names: Vec<&str> = permitted.copied().collect();
+    let selectable_fields = ["metadata.name", "metadata.namespace"].iter().chain(kind.selectable_fields);
+    if !selectable_fields.clone().any(|name| *name == field) {
+        let names: Vec<&str> = selectable_fields.copied().collect();
         return Err(SelectorError(format!(
             "\"{field}\" is not a known field selector: only {} are supported",
             names.join(", ")
@@ -289,8 +289,8 @@ fn stored_name(kind: &Kind, field: &str) -> String {
         (crate::typed::Job::ID, "status.successful") => "status.succeeded".into(),
         (Event::ID, "source") => "source.component".into(),
         (event::ID, _) => {
-            let renamed = event::RENAMED.iter().find(|(_, name)| field.starts_with(name));
-            renamed.map_or(field.into(), |(stored, name)| field.replacen(name, stored, 1))
+            let renaming = event::RENAMED.iter().find(|(_, name)| field.starts_with(name));
+            renaming.map_or(field.into(), |(stored_field, name)| field.replacen(name, stored_field, 1))
         }
         _ => field.into(),
     }

@@ -43,8 +43,8 @@ pub fn requested_by(pod: &Object) -> &str {
 
 /// Whether the pod gets a token without asking for one. Its own setting overrides its account's.
 pub fn automounts(pod: &Object, account: Option<&Object>) -> bool {
-    let of_account = || ServiceAccount::of(account?).automount_service_account_token();
-    Pod::of(pod).spec().automount_service_account_token().or_else(of_account).unwrap_or(true)
+    let account_setting = || ServiceAccount::of(account?).automount_service_account_token();
+    Pod::of(pod).spec().automount_service_account_token().or_else(account_setting).unwrap_or(true)
 }
 
 /// Whether [`admit`] added this volume.
@@ -111,9 +111,10 @@ fn can_mount(spec: PodSpec<'_>, container: Container<'_>) -> bool {
     // In most images, /var/run is a link to /run.
     let paths = [MOUNT_PATH, &MOUNT_PATH["/var".len()..]].map(Path::new);
     container.volume_mounts().all(|mount| {
-        let other = Path::new(mount.mount_path());
+        let mount_path = Path::new(mount.mount_path());
         let is_compatible = |path: &&Path| {
-            !other.starts_with(path) && (!path.starts_with(other) || allows_mount_points(spec, mount))
+            !mount_path.starts_with(path)
+                && (!path.starts_with(mount_path) || allows_mount_points(spec, mount))
         };
         paths.iter().all(is_compatible)
     })
@@ -149,9 +150,9 @@ pub fn preserve(old: &Object, new: &mut Object) {
     restore(before.json(), &mut new.0["spec"], "volumes", &name);
 
     for list in CONTAINER_LISTS {
-        let olds = before.json()[list].as_array().into_iter().flatten();
-        let news = new.0["spec"].get_mut(list).and_then(Value::as_array_mut).into_iter().flatten();
-        for (old, new) in olds.zip(news) {
+        let old_containers = before.json()[list].as_array().into_iter().flatten();
+        let new_containers = new.0["spec"].get_mut(list).and_then(Value::as_array_mut).into_iter().flatten();
+        for (old, new) in old_containers.zip(new_containers) {
             restore(old, new, "volumeMounts", &name);
         }
     }
@@ -163,8 +164,8 @@ fn restore(old: &Value, new: &mut Value, list: &str, name: &str) {
     let Some(index) = old[list].as_array().and_then(|items| items.iter().rposition(is_named)) else { return };
     let Some(new) = new.as_object_mut() else { return };
     let Value::Array(items) = new.entry(list).or_insert_with(|| json!([])) else { return };
-    let moved = items.iter().rposition(is_named).map(|at| items.remove(at));
-    items.insert(index.min(items.len()), moved.unwrap_or_else(|| old[list][index].clone()));
+    let current_item = items.iter().rposition(is_named).map(|at| items.remove(at));
+    items.insert(index.min(items.len()), current_item.unwrap_or_else(|| old[list][index].clone()));
 }
 
 #[cfg(test)]
@@ -201,9 +202,9 @@ mod tests {
         assert_eq!((spec.service_account_name(), spec.volumes().len()), (DEFAULT, 1));
         assert_eq!(validate::create(Pod::KIND, &pod), Ok(()));
 
-        let mut again = admitted(pod.clone(), None);
-        defaults::apply(Pod::KIND.type_name, &mut again.0);
-        assert_eq!(again, pod);
+        let mut readmitted_pod = admitted(pod.clone(), None);
+        defaults::apply(Pod::KIND.type_name, &mut readmitted_pod.0);
+        assert_eq!(readmitted_pod, pod);
     }
 
     #[test]
@@ -258,9 +259,9 @@ mod tests {
             preserve(old, &mut new);
             validate::update(Pod::KIND, old, &new).is_ok()
         };
-        let own = json!({"serviceAccount": "a", "volumes": [{"name": "e", "emptyDir": {}}]});
+        let spec_with_volume = json!({"serviceAccount": "a", "volumes": [{"name": "e", "emptyDir": {}}]});
 
-        for written in [json!({}), json!({"serviceAccountName": "a"}), own].map(manifest) {
+        for written in [json!({}), json!({"serviceAccountName": "a"}), spec_with_volume].map(manifest) {
             let stored = admitted(written.clone(), None);
             let mut reordered = stored.clone();
             reordered.0["spec"]["volumes"].as_array_mut().unwrap().reverse();

@@ -237,7 +237,7 @@ pub enum Include {
 
 /// A row of the table.
 pub fn row(kind: &Kind, cells: Vec<Value>, object: &Object, include: Include) -> Value {
-    let carried = match include {
+    let included_object = match include {
         Include::None => Value::Null,
         Include::Metadata => json!({
             "kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object.0["metadata"],
@@ -245,7 +245,7 @@ pub fn row(kind: &Kind, cells: Vec<Value>, object: &Object, include: Include) ->
         Include::Object => crate::conversion::in_version_of(kind, object.clone()).0,
     };
 
-    json!({"cells": cells, "object": carried})
+    json!({"cells": cells, "object": included_object})
 }
 
 /// A whole table.
@@ -294,9 +294,9 @@ pub fn node(object: &Object, now: Timestamp) -> Vec<Value> {
         status.push_str(",SchedulingDisabled");
     }
 
-    let address = |wanted: &str| {
-        let found = object.list("/status/addresses").iter().find(|address| address["type"] == wanted);
-        or_none(found.and_then(|address| address["address"].as_str()).unwrap_or("").to_string())
+    let address = |address_type: &str| {
+        let entry = object.list("/status/addresses").iter().find(|address| address["type"] == address_type);
+        or_none(entry.and_then(|address| address["address"].as_str()).unwrap_or("").to_string())
     };
 
     let role_prefix = "node-role.kubernetes.io/";
@@ -328,13 +328,14 @@ pub fn service(object: &Object, now: Timestamp) -> Vec<Value> {
     });
 
     let kind = object.text("/spec/type");
-    let assigned = object.list("/status/loadBalancer/ingress").iter();
-    let assigned = assigned.filter_map(|ingress| ingress["ip"].as_str().or(ingress["hostname"].as_str()));
+    let assigned_addresses = object.list("/status/loadBalancer/ingress").iter();
+    let assigned_addresses =
+        assigned_addresses.filter_map(|ingress| ingress["ip"].as_str().or(ingress["hostname"].as_str()));
     let external_ips = object.list("/spec/externalIPs").iter().filter_map(Value::as_str);
-    let external = match kind {
+    let external_address = match kind {
         "ExternalName" => object.text("/spec/externalName").to_string(),
-        "LoadBalancer" => match join(assigned.chain(external_ips).map(String::from)) {
-            none if none.is_empty() => "<pending>".into(),
+        "LoadBalancer" => match join(assigned_addresses.chain(external_ips).map(String::from)) {
+            list if list.is_empty() => "<pending>".into(),
             addresses => addresses,
         },
         _ => join(external_ips.map(String::from)),
@@ -344,7 +345,7 @@ pub fn service(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(object.name()),
         json!(kind),
         or_none(object.text("/spec/clusterIP").to_string()),
-        or_none(external),
+        or_none(external_address),
         or_none(join(ports)),
         created(object, now),
         selector(object.0.pointer("/spec/selector")),
@@ -364,8 +365,8 @@ pub fn config_map(object: &Object, now: Timestamp) -> Vec<Value> {
 /// Events that were written through events.k8s.io have other fields for their times, count and source.
 pub fn event(object: &Object, now: Timestamp) -> Vec<Value> {
     let first_set =
-        |pointers: &[&str]| pointers.iter().map(|at| object.text(at)).find(|text| !text.is_empty());
-    let seen = |pointers: &[&str]| json!(age(first_set(pointers), now));
+        |pointers: &[&str]| pointers.iter().map(|pointer| object.text(pointer)).find(|text| !text.is_empty());
+    let age_at = |pointers: &[&str]| json!(age(first_set(pointers), now));
 
     let mut target = object.text("/involvedObject/kind").to_lowercase();
     if let Some(name) = first_set(&["/involvedObject/name"]) {
@@ -375,14 +376,14 @@ pub fn event(object: &Object, now: Timestamp) -> Vec<Value> {
     let component = first_set(&["/source/component", "/reportingComponent"]).unwrap_or("");
     let instance = first_set(&["/source/host", "/reportingInstance"]);
     vec![
-        seen(&["/series/lastObservedTime", "/lastTimestamp", "/firstTimestamp", "/eventTime"]),
+        age_at(&["/series/lastObservedTime", "/lastTimestamp", "/firstTimestamp", "/eventTime"]),
         json!(object.text("/type")),
         json!(object.text("/reason")),
         json!(target),
         json!(object.text("/involvedObject/fieldPath")),
         json!(instance.map_or(component.into(), |instance| format!("{component}, {instance}"))),
         json!(object.text("/message").trim_end()),
-        seen(&["/firstTimestamp", "/eventTime"]),
+        age_at(&["/firstTimestamp", "/eventTime"]),
         json!(object.int("/series/count").max(object.int("/count")).max(1).to_string()),
         json!(object.name()),
     ]
@@ -393,19 +394,19 @@ pub fn endpoint_slice(object: &Object, now: Timestamp) -> Vec<Value> {
         object.list("/ports").iter().filter_map(|port| port["port"].as_i64()).map(|port| port.to_string());
     let endpoints = object.list("/endpoints").iter();
     let addresses = endpoints.filter_map(|endpoint| endpoint["addresses"][0].as_str().map(String::from));
-    let shown: Vec<String> = addresses.collect();
-    let more = shown.len().saturating_sub(3);
-    let mut text = shown.iter().take(3).cloned().collect::<Vec<_>>().join(",");
-    if more > 0 {
-        text.push_str(&format!(" + {more} more..."));
+    let all_addresses: Vec<String> = addresses.collect();
+    let hidden_count = all_addresses.len().saturating_sub(3);
+    let mut text = all_addresses.iter().take(3).cloned().collect::<Vec<_>>().join(",");
+    if hidden_count > 0 {
+        text.push_str(&format!(" + {hidden_count} more..."));
     }
 
-    let unset = |text: String| json!(if text.is_empty() { "<unset>".to_string() } else { text });
+    let or_unset = |text: String| json!(if text.is_empty() { "<unset>".to_string() } else { text });
     vec![
         json!(object.name()),
         json!(object.text("/addressType")),
-        unset(join(ports)),
-        unset(text),
+        or_unset(join(ports)),
+        or_unset(text),
         created(object, now),
     ]
 }
@@ -417,6 +418,7 @@ pub fn image(object: &Object, now: Timestamp) -> Vec<Value> {
     vec![
         json!(object.name()),
         json!(object.text("/spec/reference")),
+        // `sha256:` and twelve digits.
         json!(digest.chars().take(19).collect::<String>()),
         json!(bytes(object.int("/spec/size"))),
         json!(holders.len()),

@@ -22,23 +22,23 @@ pub fn of_new(kind: &Kind, document: &Value) -> Vec<String> {
 
 /// A warning for each such field that is set in a document or merge patch.
 pub fn warnings(type_name: &str, document: &Value) -> Vec<String> {
-    let mut found = Vec::new();
-    collect_warnings(&Shape::Type(type_name.into()), document, String::new(), &mut found);
-    found.extend(crate::annotations::warnings(type_name, document));
+    let mut warnings = Vec::new();
+    collect_warnings(&Shape::Type(type_name.into()), document, String::new(), &mut warnings);
+    warnings.extend(crate::annotations::warnings(type_name, document));
 
     let spec = &document["spec"];
     if type_name == "core.v1.PersistentVolume"
         && !spec["mountOptions"][0].is_null()
         && ["hostPath", "local"].iter().any(|kind| !spec[kind].is_null())
     {
-        found.push("spec.mountOptions has no effect: it applies only to nfs volumes".into());
+        warnings.push("spec.mountOptions has no effect: it applies only to nfs volumes".into());
     }
 
     if type_name == "networking.v1.Ingress" {
-        found.extend(crate::ingress::warnings(&crate::Object(document.clone())));
+        warnings.extend(crate::ingress::warnings(&crate::Object(document.clone())));
     }
 
-    found
+    warnings
 }
 
 /// The warning for a write to a pod whose ephemeral containers were dropped. Omitting the newest is not a change.
@@ -55,22 +55,22 @@ pub fn of_dropped_change(kind: &Kind, requested: &Value, written: &Value) -> Opt
         .then(|| "spec.ephemeralContainers has no effect in an update: use 'kubectl debug'".into())
 }
 
-fn collect_warnings(shape: &Shape, value: &Value, path: String, found: &mut Vec<String>) {
+fn collect_warnings(shape: &Shape, value: &Value, path: String, warnings: &mut Vec<String>) {
     match (shape, value) {
         (Shape::List(item), Value::Array(items)) => {
             for (index, value) in items.iter().enumerate() {
-                collect_warnings(item, value, format!("{path}[{index}]"), found);
+                collect_warnings(item, value, format!("{path}[{index}]"), warnings);
             }
         }
         (Shape::Type(name), Value::Object(map)) => {
-            found.extend(advice::of_type(name, value).iter().map(|text| format!("{path}.{text}")));
+            warnings.extend(advice::of_type(name, value).iter().map(|text| format!("{path}.{text}")));
             let fields = Schema::get().lookup(name).map(|kind| &kind.fields);
             for (key, value) in map.iter().filter(|(key, _)| !(path.is_empty() && *key == "status")) {
                 let Some(field) = fields.and_then(|fields| fields.get(key)) else { continue };
                 let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
                 match &field.ignored {
                     Some(neutral) if is_non_default(field, neutral, value) => {
-                        found.push(match field.is_unsupported {
+                        warnings.push(match field.is_unsupported {
                             true if key == "csi" => {
                                 format!("{path} is stored, but {NO_CSI}: a pod that uses it cannot start")
                             }
@@ -79,7 +79,7 @@ fn collect_warnings(shape: &Shape, value: &Value, path: String, found: &mut Vec<
                         })
                     }
                     Some(_) => {}
-                    None => collect_warnings(&field.shape, value, path, found),
+                    None => collect_warnings(&field.shape, value, path, warnings),
                 }
             }
         }
@@ -112,29 +112,30 @@ mod tests {
         let container = json!({"name": "a", "volumeDevices": [{"name": "v"}]});
         let spec = json!({"containers": [{"name": "b", "stdin": false}, container], "resourceClaims": [{"name": "r"}], "preemptionPolicy": "Never", "hostUsers": false});
         let pod = json!({"metadata": {"name": "p"}, "spec": spec, "status": {"phase": "Running"}});
-        let wanted = ["spec.containers[1].volumeDevices", "spec.resourceClaims"];
-        let found = warnings("core.v1.Pod", &pod);
-        assert_eq!(found.iter().map(|text| text.split(' ').next().unwrap()).collect::<Vec<_>>(), wanted);
+        let expected = ["spec.containers[1].volumeDevices", "spec.resourceClaims"];
+        let messages = warnings("core.v1.Pod", &pod);
+        assert_eq!(messages.iter().map(|text| text.split(' ').next().unwrap()).collect::<Vec<_>>(), expected);
 
         let volumes = json!([
             {"name": "a", "rbd": {"image": "s"}}, {"name": "b", "secret": {"secretName": "s"}},
             {"name": "c", "emptyDir": {"medium": "HugePages"}}, {"name": "d", "emptyDir": {"medium": "Memory"}},
         ]);
-        let barred = |path: &str| format!("{path} is not supported in this release: the pod cannot start");
-        let wanted = ["spec.volumes[0].rbd", "spec.volumes[2].emptyDir.medium"].map(barred);
-        assert_eq!(warnings("core.v1.Pod", &json!({"spec": {"volumes": volumes}})), wanted);
+        let unsupported_message =
+            |path: &str| format!("{path} is not supported in this release: the pod cannot start");
+        let expected = ["spec.volumes[0].rbd", "spec.volumes[2].emptyDir.medium"].map(unsupported_message);
+        assert_eq!(warnings("core.v1.Pod", &json!({"spec": {"volumes": volumes}})), expected);
 
         let mounts =
             ["/mnt", "/dev"].map(|path| json!({"mountPath": path, "mountPropagation": "Bidirectional"}));
-        let wanted = ["volumeMounts[1].mountPropagation: Bidirectional acts as HostToContainer at /dev"];
-        assert_eq!(warnings("core.v1.Container", &json!({"volumeMounts": mounts})), wanted);
+        let expected = ["volumeMounts[1].mountPropagation: Bidirectional acts as HostToContainer at /dev"];
+        assert_eq!(warnings("core.v1.Container", &json!({"volumeMounts": mounts})), expected);
     }
 
     #[test]
     fn values_that_only_kubernetes_rejects_cause_a_warning() {
         let sysctls = json!({"sysctls": [{"name": "kernel/sem"}, {"name": "net.core.somaxconn"}]});
         let claims = json!({"type": "PersistentVolumeClaim", "max": {"storage": "1Gi", "cpu": "1"}});
-        for (type_name, value, wanted) in [
+        for (type_name, value, expected) in [
             ("PodSpec", json!({"securityContext": sysctls}), ""),
             ("PodSpec", json!({"hostIPC": true, "securityContext": sysctls}), "securityContext.sysctls[0]"),
             (
@@ -146,8 +147,11 @@ mod tests {
             ("ServiceSpec", json!({"clusterIPs": ["10.96.0.7", "fd00::7"]}), "clusterIPs"),
             ("LimitRangeItem", claims, "max[cpu]"),
         ] {
-            let found = advice::of_type(&format!("core.v1.{type_name}"), &value);
-            assert_eq!(found.iter().filter_map(|text| text.split(' ').next()).collect::<String>(), wanted);
+            let messages = advice::of_type(&format!("core.v1.{type_name}"), &value);
+            assert_eq!(
+                messages.iter().filter_map(|text| text.split(' ').next()).collect::<String>(),
+                expected
+            );
         }
 
         let pod = |containers: Value| json!({"spec": {"ephemeralContainers": containers}});
@@ -162,9 +166,9 @@ mod tests {
         let env = json!([{"name": "A"}, {"name": "A", "value": "$(A):b"}, {"name": "B"}, {"name": "A"}]);
         let resources =
             json!({"limits": {"memory": "512m", "cpu": "5m"}, "requests": {"memory": "107374182400m"}});
-        let found =
+        let messages =
             warnings("core.v1.PodSpec", &json!({"containers": [{"env": env, "resources": resources}]}));
-        let paths: Vec<_> = found.iter().filter_map(|text| text.split(' ').next()).collect();
+        let paths: Vec<_> = messages.iter().filter_map(|text| text.split(' ').next()).collect();
         assert_eq!(paths, ["containers[0].env[3]", "containers[0].resources.limits[memory]"]);
     }
 }

@@ -67,18 +67,18 @@ pub fn create(kind: &Kind, object: &Object) -> Result<(), ApiError> {
 /// Validates an update.
 pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
     let mut causes = metadata(kind, new);
-    let mut found = content(kind, new);
+    let mut content_causes = content(kind, new);
 
     // A value that was accepted before a rule existed stays valid, even if it moves within its list.
-    if !found.is_empty() {
-        let mut before: Vec<_> = content(kind, old).iter().map(without_indexes).collect();
-        found.retain(|cause| {
-            let known = before.iter().position(|known| *known == without_indexes(cause));
-            known.map(|at| before.swap_remove(at)).is_none()
+    if !content_causes.is_empty() {
+        let mut old_causes: Vec<_> = content(kind, old).iter().map(without_indexes).collect();
+        content_causes.retain(|cause| {
+            let known = old_causes.iter().position(|known| *known == without_indexes(cause));
+            known.map(|at| old_causes.swap_remove(at)).is_none()
         });
     }
 
-    add_for_other_fields(&mut causes, found);
+    add_for_other_fields(&mut causes, content_causes);
 
     let before = old.meta();
     let after = new.meta();
@@ -121,9 +121,9 @@ fn content(kind: &Kind, object: &Object) -> Vec<Cause> {
 }
 
 /// Adds the causes for fields that have none yet.
-fn add_for_other_fields(causes: &mut Vec<Cause>, more: Vec<Cause>) {
-    let known: BTreeSet<String> = causes.iter().map(|cause| cause.field.clone()).collect();
-    causes.extend(more.into_iter().filter(|cause| !known.contains(&cause.field)));
+fn add_for_other_fields(causes: &mut Vec<Cause>, new_causes: Vec<Cause>) {
+    let reported_fields: BTreeSet<String> = causes.iter().map(|cause| cause.field.clone()).collect();
+    causes.extend(new_causes.into_iter().filter(|cause| !reported_fields.contains(&cause.field)));
 }
 
 fn without_indexes(cause: &Cause) -> (String, String) {

@@ -60,8 +60,9 @@ impl Action<'_> {
             return None;
         }
 
-        let others = self.equivalents.iter().copied().filter(|_| webhook.match_policy() != Some("Exact"));
-        let mut versions = std::iter::once(self.kind).chain(others);
+        let other_versions =
+            self.equivalents.iter().copied().filter(|_| webhook.match_policy() != Some("Exact"));
+        let mut versions = std::iter::once(self.kind).chain(other_versions);
         versions.find(|kind| webhook.rules().any(|rule| self.matches(rule, kind)))
     }
 
@@ -162,8 +163,8 @@ mod tests {
             ("*/*", "*", KINDS[0], "", false),
         ] {
             let action = Action { operation: Operation::Create, kind, subresource, equivalents: &[] };
-            let found = action.version_for(Webhook::new(&webhook(resource, "*", scope)));
-            assert_eq!(found.is_some(), expected, "{resource} {scope} {} {subresource}", kind.kind);
+            let version = action.version_for(Webhook::new(&webhook(resource, "*", scope)));
+            assert_eq!(version.is_some(), expected, "{resource} {scope} {} {subresource}", kind.kind);
         }
     }
 

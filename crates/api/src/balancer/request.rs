@@ -32,8 +32,8 @@ fn annotations<'a>(
     service: &'a Object,
     names: &'static [&'static str],
 ) -> impl Iterator<Item = (&'static str, &'a str)> {
-    let set = names.iter().filter_map(|name| Some((*name, service.annotation(name)?.trim())));
-    set.filter(|(_, text)| !text.is_empty())
+    let values = names.iter().filter_map(|name| Some((*name, service.annotation(name)?.trim())));
+    values.filter(|(_, text)| !text.is_empty())
 }
 
 /// The effective entry of a comma-separated list: the first that is not an IPv6 address.
@@ -52,9 +52,9 @@ impl<'a> Request<'a> {
 
     pub fn of(service: &'a Object) -> Request<'a> {
         let first = |names| annotations(service, names).next();
-        let annotated = first(ADDRESS).map(|(name, list)| (name, effective_entry(list)));
+        let annotated_address = first(ADDRESS).map(|(name, list)| (name, effective_entry(list)));
         Request {
-            address: Request::of_spec(service).address.or(annotated),
+            address: Request::of_spec(service).address.or(annotated_address),
             pool: first(POOL).map(|(_, pool)| pool),
             sharing_key: first(SHARING_KEY).map(|(_, key)| key),
         }
@@ -88,8 +88,8 @@ pub fn sharing_conflict(service: &Object, other: &Object, pool: Option<&Object>)
     }
 
     let is_allowed = |service: &Object| {
-        let listed = pool.and_then(|pool| pool.annotation(SHARED_BY)).unwrap_or("");
-        listed.split(',').map(str::trim).any(|entry| entry == "*" || entry == service.namespace())
+        let namespaces = pool.and_then(|pool| pool.annotation(SHARED_BY)).unwrap_or("");
+        namespaces.split(',').map(str::trim).any(|entry| entry == "*" || entry == service.namespace())
     };
     let is_same_namespace = service.namespace() == other.namespace();
 
@@ -105,9 +105,9 @@ pub fn sharing_conflict(service: &Object, other: &Object, pool: Option<&Object>)
     let spec = Service::of(service).spec();
     let other_spec = Service::of(other).spec();
 
-    let mut used = spec.ports().map(|port| (port.port(), port.protocol()));
+    let mut ports = spec.ports().map(|port| (port.port(), port.protocol()));
     if let Some((port, protocol)) =
-        used.find(|used| other_spec.ports().any(|port| (port.port(), port.protocol()) == *used))
+        ports.find(|ports| other_spec.ports().any(|port| (port.port(), port.protocol()) == *ports))
     {
         return Some(format!("both use port {port}/{}, so they cannot share it", protocol.as_str()));
     }
@@ -132,7 +132,7 @@ pub fn warnings(service: &Object) -> Vec<String> {
     }
 
     let is_foreign =
-        |name: &str| METALLB.iter().chain(&["kube-vip.io/"]).any(|known| name.starts_with(known));
+        |name: &str| METALLB.iter().chain(&["kube-vip.io/"]).any(|prefix| name.starts_with(prefix));
 
     let warning = |(name, text): (&str, &str)| {
         let Some(names) = [ADDRESS, POOL, SHARING_KEY].into_iter().find(|names| names.contains(&name)) else {
@@ -194,9 +194,9 @@ mod tests {
             (json!({POOL[0]: "a", POOL[1]: "b"}), "takes precedence"),
             (json!({"metallb.io/ip-allocated-from-pool": "a"}), "ignores it"),
         ] {
-            let found = warnings(&service(annotations));
-            assert_eq!(found.len(), usize::from(!expected.is_empty()), "{found:?}");
-            assert!(found.concat().contains(expected), "{found:?}");
+            let messages = warnings(&service(annotations));
+            assert_eq!(messages.len(), usize::from(!expected.is_empty()), "{messages:?}");
+            assert!(messages.concat().contains(expected), "{messages:?}");
         }
     }
 

@@ -16,17 +16,18 @@ fn manifests() -> Vec<(&'static Kind, Value)> {
     let labels = json!({"a": "b"});
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "0.5Gi"}}});
     let template = json!({"metadata": {"labels": labels, "annotations": {}}, "spec": pod_spec()});
-    let set = json!({"selector": {"matchLabels": labels, "matchExpressions": []}, "template": template});
-    let mut stateful = set.clone();
-    let mut job = set.clone();
-    stateful["volumeClaimTemplates"] = json!([{"metadata": {"name": "d"}, "spec": claim}]);
-    job["template"]["spec"]["restartPolicy"] = json!("Never");
+    let workload_spec =
+        json!({"selector": {"matchLabels": labels, "matchExpressions": []}, "template": template});
+    let mut stateful_spec = workload_spec.clone();
+    let mut job_spec = workload_spec.clone();
+    stateful_spec["volumeClaimTemplates"] = json!([{"metadata": {"name": "d"}, "spec": claim}]);
+    job_spec["template"]["spec"]["restartPolicy"] = json!("Never");
 
     let specs = [
         ("Pod", pod_spec()),
-        ("Deployment", set),
-        ("StatefulSet", stateful),
-        ("Job", job),
+        ("Deployment", workload_spec),
+        ("StatefulSet", stateful_spec),
+        ("Job", job_spec),
         ("PersistentVolumeClaim", claim),
     ];
 
@@ -49,9 +50,9 @@ fn unchanged_manifest_keeps_legacy_object() {
         apply(kind.type_name, &mut canonical);
         assert_ne!(canonical, stored, "{}", kind.kind);
 
-        for mut sent in [manifest, stored.clone(), canonical] {
-            apply_to_update(kind.type_name, &stored, &mut sent);
-            assert_eq!(sent, stored, "{}", kind.kind);
+        for mut update in [manifest, stored.clone(), canonical] {
+            apply_to_update(kind.type_name, &stored, &mut update);
+            assert_eq!(update, stored, "{}", kind.kind);
         }
     }
 }

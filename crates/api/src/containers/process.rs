@@ -91,15 +91,16 @@ pub fn signal_number(text: &str) -> Option<i32> {
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
     let offset = |digits: &str| digits.parse::<u8>().ok().filter(|offset| *offset <= 30).map(i32::from);
+    // Containers see glibc's real-time signals, 34 to 64.
     match (name, name.split_at_checked(6)) {
         ("RTMIN", _) => Some(34),
         ("RTMAX", _) => Some(64),
         (_, Some(("RTMIN+", digits))) => offset(digits).map(|offset| 34 + offset),
         (_, Some(("RTMAX-", digits))) => offset(digits).map(|offset| 64 - offset),
         _ => {
-            let named =
-                SIGNALS.split(' ').zip(1..).find(|(known, _)| *known == name).map(|(_, number)| number);
-            named.or_else(|| text.parse().ok().filter(|number| (1..=64).contains(number)))
+            let number_by_name =
+                SIGNALS.split(' ').zip(1..).find(|(signal, _)| *signal == name).map(|(_, number)| number);
+            number_by_name.or_else(|| text.parse().ok().filter(|number| (1..=64).contains(number)))
         }
     }
 }

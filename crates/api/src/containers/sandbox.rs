@@ -116,10 +116,10 @@ impl Sandbox {
             endpoint.mac_bytes()?;
         }
 
-        let of_endpoints =
+        let endpoint_names =
             endpoints.iter().flat_map(|endpoint| endpoint.aliases.iter().chain([&endpoint.network]));
         let mut names =
-            of_endpoints.chain(&self.gateway_names).chain(self.links.iter().map(|link| &link.alias));
+            endpoint_names.chain(&self.gateway_names).chain(self.links.iter().map(|link| &link.alias));
 
         names
             .find(|name| !network::is_name(name))
@@ -164,12 +164,13 @@ impl Endpoint {
         let Some(text) = &self.mac else { return Ok(None) };
         let byte = |digits: &str| u8::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 2);
         let bytes =
-            text.split(':').map(byte).collect::<Option<Vec<u8>>>().and_then(|all| all.try_into().ok());
+            text.split(':').map(byte).collect::<Option<Vec<u8>>>().and_then(|octets| octets.try_into().ok());
+        // The lowest bit of the first byte marks a multicast address.
         let unicast = bytes.filter(|bytes: &[u8; 6]| bytes[0].is_multiple_of(2) && *bytes != [0; 6]);
-        let why =
+        let error_message =
             || format!("invalid --mac-address {text:?}: use a unicast address such as 02:42:ac:11:00:02");
 
-        unicast.map(Some).ok_or_else(why)
+        unicast.map(Some).ok_or_else(error_message)
     }
 }
 
@@ -229,9 +230,9 @@ impl Report {
 /// All addresses that a pod's node has reported for it, its `podIP` first.
 pub fn addresses(pod: &Object) -> Vec<Ipv4Addr> {
     let Ok(first) = Pod::of(pod).status().pod_ip().parse() else { return Vec::new() };
-    let others =
+    let reported_addresses =
         Report::of(pod).unwrap_or_default().interfaces.into_iter().map(|interface| interface.address);
-    [first].into_iter().chain(others.filter(|address| *address != first)).collect()
+    [first].into_iter().chain(reported_addresses.filter(|address| *address != first)).collect()
 }
 
 /// The networks of any pod, with the addresses that its node has reported. As in Docker, `host` and `none` count
@@ -239,13 +240,13 @@ pub fn addresses(pod: &Object) -> Vec<Ipv4Addr> {
 pub fn attached(pod: &Object) -> Vec<Attached> {
     let sandbox = Sandbox::of(pod).unwrap_or_default();
     let report = Report::of(pod);
-    let special = match &sandbox.networks {
+    let special_network = match &sandbox.networks {
         _ if Pod::of(pod).spec().host_network() => Some("host"),
-        Some(all) if all.is_empty() && sandbox.network_of.is_none() => Some("none"),
+        Some(networks) if networks.is_empty() && sandbox.network_of.is_none() => Some("none"),
         _ => None,
     };
 
-    if let Some(name) = special {
+    if let Some(name) = special_network {
         return vec![Attached {
             endpoint: Endpoint { network: name.into(), ..Endpoint::default() },
             ..Attached::default()
@@ -267,20 +268,22 @@ pub fn attached(pod: &Object) -> Vec<Attached> {
     });
 
     let default_network = interfaces.first().map_or(network::DEFAULT, |first| &first.network);
-    let all = sandbox.endpoints(pod, default_network).into_iter().map(|endpoint| {
-        let Some(found) = interfaces.iter().find(|interface| interface.network == endpoint.network) else {
+    let networks = sandbox.endpoints(pod, default_network).into_iter().map(|endpoint| {
+        let Some(matching_interface) =
+            interfaces.iter().find(|interface| interface.network == endpoint.network)
+        else {
             return Attached { endpoint, ..Attached::default() };
         };
 
-        let [a, b, c, d] = found.address.octets();
+        let [a, b, c, d] = matching_interface.address.octets();
         let mac = endpoint.mac.clone().unwrap_or_else(|| format!("02:73:{a:02x}:{b:02x}:{c:02x}:{d:02x}"));
-        let address = found.address.to_string();
-        let gateway = found.gateway.to_string();
+        let address = matching_interface.address.to_string();
+        let gateway = matching_interface.gateway.to_string();
 
-        Attached { endpoint, address, prefix_length: found.prefix_length, gateway, mac }
+        Attached { endpoint, address, prefix_length: matching_interface.prefix_length, gateway, mac }
     });
 
-    all.collect()
+    networks.collect()
 }
 
 #[cfg(test)]
@@ -294,7 +297,10 @@ mod tests {
     }
 
     fn shown(pod: &Object) -> Vec<String> {
-        attached(pod).iter().map(|one| format!("{} {}", one.endpoint.network, one.address)).collect()
+        attached(pod)
+            .iter()
+            .map(|attachment| format!("{} {}", attachment.endpoint.network, attachment.address))
+            .collect()
     }
 
     #[test]
@@ -326,15 +332,15 @@ mod tests {
     #[test]
     fn invalid_endpoints_are_rejected() {
         let with_mac = |mac: &str| vec![Endpoint { mac: Some(mac.into()), ..endpoint("a") }];
-        let check = |all| Sandbox { networks: Some(all), ..Sandbox::default() }.check();
+        let check = |endpoints| Sandbox { networks: Some(endpoints), ..Sandbox::default() }.check();
         assert_eq!(check(with_mac("02:42:ac:11:00:02")), Ok(()));
 
-        let wrong = [
+        let invalid_lists = [
             vec![endpoint("a"), endpoint("a")],
             vec![endpoint("")],
             with_mac("01:00:00:00:00:01"),
             with_mac("02:42"),
         ];
-        assert!(wrong.into_iter().all(|all| check(all).is_err()));
+        assert!(invalid_lists.into_iter().all(|endpoints| check(endpoints).is_err()));
     }
 }

@@ -51,8 +51,9 @@ pub fn to_storage_version(document: Value) -> Value {
 fn swap_names(mut document: Value) -> Value {
     let Some(fields) = document.as_object_mut() else { return document };
     for (core, structured) in RENAMED {
-        let moved = [(structured, fields.remove(core)), (core, fields.remove(structured))];
-        fields.extend(moved.into_iter().filter_map(|(name, value)| Some((name.to_string(), value?))));
+        let swapped_fields = [(structured, fields.remove(core)), (core, fields.remove(structured))];
+        fields
+            .extend(swapped_fields.into_iter().filter_map(|(name, value)| Some((name.to_string(), value?))));
     }
     document
 }

@@ -98,52 +98,54 @@ pub fn is_omitted(form: Form, value: &Value) -> bool {
 }
 
 /// Removes unknown and empty keywords from a definition's schemas, and reports those of a wrong type.
-pub fn decode(definition: &mut Object, found: &mut Decoded) {
+pub fn decode(definition: &mut Object, problems: &mut Decoded) {
     let versions = definition.0.pointer_mut("/spec/versions").and_then(Value::as_array_mut);
     for (index, version) in versions.into_iter().flatten().enumerate() {
         if let Some(schema) = version.pointer_mut("/schema/openAPIV3Schema") {
-            check(Schema, schema, &mut format!("spec.versions[{index}].schema.openAPIV3Schema"), found);
+            check(Schema, schema, &mut format!("spec.versions[{index}].schema.openAPIV3Schema"), problems);
         }
     }
 }
 
-fn check(form: Form, value: &mut Value, path: &mut String, found: &mut Decoded) {
-    let length = path.len();
+fn check(form: Form, value: &mut Value, path: &mut String, problems: &mut Decoded) {
+    let parent_length = path.len();
     match (form, &mut *value) {
         (Json, _) | (Text, Value::String(_)) | (Number, Value::Number(_)) => {}
         (Flag | Bool | SchemaOrBool, Value::Bool(_)) => {}
         (Integer, Value::Number(number)) if number.is_i64() => {}
         (Schema, Value::Null) => *value = Value::Object(Default::default()),
-        (Schema | SchemaOrBool | SchemaOrList, Value::Object(_)) => check(Struct(SCHEMA), value, path, found),
-        (SchemaOrList, Value::Array(_)) => check(List(&Schema), value, path, found),
+        (Schema | SchemaOrBool | SchemaOrList, Value::Object(_)) => {
+            check(Struct(SCHEMA), value, path, problems)
+        }
+        (SchemaOrList, Value::Array(_)) => check(List(&Schema), value, path, problems),
         (List(item), Value::Array(items)) => {
             for (index, value) in items.iter_mut().enumerate() {
                 path.push_str(&format!("[{index}]"));
-                check(*item, value, path, found);
-                path.truncate(length);
+                check(*item, value, path, problems);
+                path.truncate(parent_length);
             }
         }
         (Map(item), Value::Object(entries)) => {
             for (key, value) in entries {
                 path.extend([".", key]);
-                check(*item, value, path, found);
-                path.truncate(length);
+                check(*item, value, path, problems);
+                path.truncate(parent_length);
             }
         }
         (Struct(keywords), Value::Object(entries)) => entries.retain(|key, value| {
             path.extend([".", key]);
             let form = keywords.iter().find(|(_, name, _)| name == key).map(|(.., form)| *form);
-            let kept = form.filter(|form| !is_omitted(*form, value));
+            let form_to_keep = form.filter(|form| !is_omitted(*form, value));
             if form.is_none() {
-                found.unknown.push(path.clone());
+                problems.unknown.push(path.clone());
             }
 
-            if let Some(form) = kept {
-                check(form, value, path, found);
+            if let Some(form) = form_to_keep {
+                check(form, value, path, problems);
             }
 
-            path.truncate(length);
-            kept.is_some()
+            path.truncate(parent_length);
+            form_to_keep.is_some()
         }),
         _ => {
             let expected = match form {
@@ -155,7 +157,7 @@ fn check(form: Form, value: &mut Value, path: &mut String, found: &mut Decoded) 
                 _ => "an object",
             };
 
-            crate::decode::mistyped(found, path, expected, value);
+            crate::decode::mistyped(problems, path, expected, value);
         }
     }
 }

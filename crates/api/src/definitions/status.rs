@@ -57,43 +57,43 @@ pub(super) fn set(
 /// Adds the storage version to those in which objects may be stored.
 pub fn record_storage_version(definition: &mut Object) {
     let Some(name) = super::storage_version(definition).map(|version| json!(version.name())) else { return };
-    let mut stored = definition.list("/status/storedVersions").to_vec();
-    if !stored.contains(&name) {
-        stored.push(name);
-        definition.set(&["status", "storedVersions"], stored.into());
+    let mut stored_versions = definition.list("/status/storedVersions").to_vec();
+    if !stored_versions.contains(&name) {
+        stored_versions.push(name);
+        definition.set(&["status", "storedVersions"], stored_versions.into());
     }
 }
 
 /// Accepts the names that no other definition of the group uses, and establishes the definition once all are accepted.
 pub fn accept_names(definition: &mut Object, group: &[&Object], time: &str) {
-    let wanted = &definition.0["spec"]["names"];
-    let mut accepted = json!({"kind": "", "plural": ""});
+    let requested_names = &definition.0["spec"]["names"];
+    let mut accepted_names = json!({"kind": "", "plural": ""});
     let mut conflict = None;
     for (field, is_kind, reason) in UNIQUE {
-        let before = &definition.0["status"]["acceptedNames"][field];
+        let previous_value = &definition.0["status"]["acceptedNames"][field];
         let is_taken = |name: &&str| {
             // Definitions that were created at the same moment can both hold a name. The later one reports it.
-            let is_held = names_in(before).any(|held| held == *name);
+            let is_held = names_in(previous_value).any(|held_name| held_name == *name);
             let rivals = group.iter().filter(|other| other.name() != definition.name());
             rivals
                 .filter(|other| !is_held || creation_order(other) < creation_order(definition))
                 .any(|other| has_accepted_name(other, is_kind, name))
         };
 
-        let taken = names_in(&wanted[field]).find(is_taken);
-        conflict = taken.map(|name| (reason, format!("\"{name}\" is already in use"))).or(conflict);
+        let taken_name = names_in(&requested_names[field]).find(is_taken);
+        conflict = taken_name.map(|name| (reason, format!("\"{name}\" is already in use"))).or(conflict);
 
-        let value = if taken.is_some() { before } else { &wanted[field] };
+        let value = if taken_name.is_some() { previous_value } else { &requested_names[field] };
         if names_in(value).next().is_some() {
-            accepted[field] = value.clone();
+            accepted_names[field] = value.clone();
         }
     }
 
-    if names_in(&wanted["categories"]).next().is_some() {
-        accepted["categories"] = wanted["categories"].clone();
+    if names_in(&requested_names["categories"]).next().is_some() {
+        accepted_names["categories"] = requested_names["categories"].clone();
     }
 
-    definition.set(&["status", "acceptedNames"], accepted);
+    definition.set(&["status", "acceptedNames"], accepted_names);
     report_approval(definition, time);
 
     let (reason, message) = conflict.clone().unwrap_or(("NoConflicts", "no conflicts found".into()));
@@ -128,9 +128,9 @@ fn creation_order(definition: &Object) -> (&str, &str) {
 }
 
 fn has_accepted_name(definition: &Object, is_kind: bool, name: &str) -> bool {
-    let accepted = &definition.0["status"]["acceptedNames"];
+    let accepted_names = &definition.0["status"]["acceptedNames"];
     let fields = UNIQUE.iter().filter(|(_, of_kind, _)| *of_kind == is_kind);
-    fields.flat_map(|(field, ..)| names_in(&accepted[field])).any(|held| held == name)
+    fields.flat_map(|(field, ..)| names_in(&accepted_names[field])).any(|held_name| held_name == name)
 }
 
 /// A name, or the names in a list.

@@ -28,6 +28,7 @@ fn a_definition_is_served_once_its_names_are_free() {
     assert_eq!((kind.version, kind.singular, kind.subresources), ("v1", "widget", &["status"][..]));
     assert!(served(&second).is_empty());
     assert_eq!(second.text("/status/conditions/0/reason"), "ListKindConflict");
+
     status::accept_names(&mut second, &[], "later");
     assert_eq!(served(&second).len(), 1);
 
@@ -42,20 +43,20 @@ fn a_definition_is_served_once_its_names_are_free() {
 
 #[test]
 fn a_change_to_a_summary_keeps_the_rest_of_the_object() {
-    let mut whole = definition("widgets", "Widget");
-    status::accept_names(&mut whole, &[], "now");
+    let mut object = definition("widgets", "Widget");
+    status::accept_names(&mut object, &[], "now");
 
-    let stored = whole.to_vec();
-    let mut light = summary::of_definition(&stored).unwrap();
-    assert!(summary::is_summary(&light) && !light.0.to_string().contains("long"));
-    assert_eq!(served(&light), served(&whole));
+    let bytes = object.to_vec();
+    let mut object_summary = summary::of_definition(&bytes).unwrap();
+    assert!(summary::is_summary(&object_summary) && !object_summary.0.to_string().contains("long"));
+    assert_eq!(served(&object_summary), served(&object));
 
-    mark_terminating(&mut light, "now");
-    mark_terminating(&mut whole, "now");
-    assert_eq!(summary::complete(&light, &stored), Some(whole));
+    mark_terminating(&mut object_summary, "now");
+    mark_terminating(&mut object, "now");
+    assert_eq!(summary::complete(&object_summary, &bytes), Some(object));
 
-    let custom = summary::of_custom(&stored).unwrap();
-    assert_eq!(summary::complete(&custom, &stored).unwrap().to_vec(), stored);
+    let custom = summary::of_custom(&bytes).unwrap();
+    assert_eq!(summary::complete(&custom, &bytes).unwrap().to_vec(), bytes);
 }
 
 #[test]
@@ -71,16 +72,16 @@ fn versions_are_ordered_by_preference() {
 #[test]
 fn unknown_and_empty_keywords_are_removed_and_wrong_types_reported() {
     let mut object = definition("widgets", "Widget");
-    let mut found = crate::decode::Decoded::default();
+    let mut problems = crate::decode::Decoded::default();
     let inner = json!({"type": "string", "readOnly": true, "nullable": false, "maxLength": "3"});
     object.0["spec"]["versions"][0]["schema"]["openAPIV3Schema"] =
         json!({"required": [], "additionalProperties": inner});
-    keywords::decode(&mut object, &mut found);
+    keywords::decode(&mut object, &mut problems);
 
-    let at = "spec.versions[0].schema.openAPIV3Schema.additionalProperties";
-    assert_eq!(found.unknown, [format!("{at}.readOnly")]);
-    assert_eq!(found.mistyped, [format!("{at}.maxLength: expected an integer, got the string \"3\"")]);
+    let path = "spec.versions[0].schema.openAPIV3Schema.additionalProperties";
+    assert_eq!(problems.unknown, [format!("{path}.readOnly")]);
+    assert_eq!(problems.mistyped, [format!("{path}.maxLength: expected an integer, got the string \"3\"")]);
 
-    let kept = json!({"additionalProperties": {"type": "string", "maxLength": "3"}});
-    assert_eq!(object.0["spec"]["versions"][0]["schema"]["openAPIV3Schema"], kept);
+    let expected = json!({"additionalProperties": {"type": "string", "maxLength": "3"}});
+    assert_eq!(object.0["spec"]["versions"][0]["schema"]["openAPIV3Schema"], expected);
 }

@@ -38,38 +38,38 @@ pub fn read(text: &str) -> Vec<Result<(usize, Document), YamlError>> {
     let parser = Parser::new_from_str_with_options(text, options);
     let mut reader =
         Reader { text, parser, anchors: HashMap::new(), path: Vec::new(), repeated: Vec::new(), copied: 0 };
-    let mut found = Vec::new();
 
+    let mut documents = Vec::new();
     while let Some(document) = reader.document().transpose() {
         let failed = document.is_err();
-        found.push(document);
+        documents.push(document);
         if failed {
             break;
         }
     }
 
-    found
+    documents
 }
 
 /// Parses concatenated JSON documents. Returns `None` if the text contains anything else.
 fn json(text: &str) -> Option<Vec<(usize, Document)>> {
     let mut documents = serde_json::Deserializer::from_str(text).into_iter::<Document>();
-    let mut found = Vec::new();
+    let mut parsed_documents = Vec::new();
     let mut line = 1;
-    let mut counted = 0;
+    let mut counted_bytes = 0;
     loop {
         let rest = text.get(documents.byte_offset()..)?;
         let begin = text.len() - rest.trim_start().len();
-        line += text.get(counted..begin)?.matches('\n').count();
-        counted = begin;
+        line += text.get(counted_bytes..begin)?.matches('\n').count();
+        counted_bytes = begin;
 
         match documents.next() {
             Some(document) => {
                 let mut document = document.ok()?;
                 scalar::make_whole(&mut document.value);
-                found.push((line, document));
+                parsed_documents.push((line, document));
             }
-            None => return Some(found),
+            None => return Some(parsed_documents),
         }
     }
 }
@@ -109,9 +109,12 @@ impl<'a> Reader<'a> {
 
                     // Reading the next event detects invalid trailing content.
                     self.next()?;
-                    let repeated = std::mem::take(&mut self.repeated);
+                    let duplicate_fields = std::mem::take(&mut self.repeated);
 
-                    return Ok(Some((line, Document { value, repeated, source: Vec::new() })));
+                    return Ok(Some((
+                        line,
+                        Document { value, repeated: duplicate_fields, source: Vec::new() },
+                    )));
                 }
             }
         }
@@ -184,28 +187,28 @@ impl<'a> Reader<'a> {
 
     fn mapping(&mut self, span: &Span) -> Result<Value, YamlError> {
         let mut map = Map::new();
-        let mut written = HashSet::new();
+        let mut explicit_keys = HashSet::new();
         loop {
             let next = self.next_in_collection(span)?;
             if matches!(next.0, Event::MappingEnd { .. }) {
                 return Ok(Value::Object(map));
             }
 
-            let at = next.1;
+            let key_span = next.1;
             let merges = is_merge(&next.0);
             let key = if merges {
                 "<<".to_string()
             } else {
-                key(self.value(next)?).map_err(|message| error_at(&at, message))?
+                key(self.value(next)?).map_err(|message| error_at(&key_span, message))?
             };
 
             self.path.push(Step::Key(key.clone()));
             let value = self.next_in_collection(span)?;
             let value = self.value(value)?;
             if merges {
-                merge(&mut map, value).map_err(|message| error_at(&at, message))?;
+                merge(&mut map, value).map_err(|message| error_at(&key_span, message))?;
             } else {
-                if !written.insert(key.clone()) {
+                if !explicit_keys.insert(key.clone()) {
                     let path = format_path(&self.path);
                     if !self.repeated.contains(&path) {
                         self.repeated.push(path);
@@ -222,23 +225,23 @@ impl<'a> Reader<'a> {
 
 /// Builds the error for a line, replacing the parser's message with advice for common mistakes.
 fn explain_error(text: &str, line: usize, message: String) -> YamlError {
-    let at = |line: usize| line.checked_sub(1).and_then(|index| text.lines().nth(index)).unwrap_or("");
-    let indented = |line: &usize| {
-        let line = at(*line);
+    let line_text = |line: usize| line.checked_sub(1).and_then(|index| text.lines().nth(index)).unwrap_or("");
+    let is_tab_indented = |line: &usize| {
+        let line = line_text(*line);
         line[..line.len() - line.trim_start().len()].contains('\t')
     };
 
     // The parser may stop one line before or after the tab.
-    if let Some(line) = [line, line + 1, line.saturating_sub(1)].into_iter().find(indented) {
+    if let Some(line) = [line, line + 1, line.saturating_sub(1)].into_iter().find(is_tab_indented) {
         return YamlError { line, message: "this line is indented with a tab: YAML requires spaces".into() };
     }
 
-    let near = format!("{}\n{}", at(line), at(line.saturating_sub(1)));
-    let advice = if near.contains("{{") {
+    let nearby_text = format!("{}\n{}", line_text(line), line_text(line.saturating_sub(1)));
+    let advice = if nearby_text.contains("{{") {
         " (this looks like a template: render it first, and apply the output)"
-    } else if near.contains("```") {
+    } else if nearby_text.contains("```") {
         " (lines with ``` are Markdown code fences: remove them)"
-    } else if near.contains('\u{a0}') {
+    } else if nearby_text.contains('\u{a0}') {
         " (this line contains a no-break space: replace it with a normal space)"
     } else if ["anchor", "`@", "``", "`%"].iter().any(|cause| message.contains(cause)) {
         " (a string that starts with one of * & @ ` % must be quoted)"
@@ -317,12 +320,14 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
 fn measure(value: &Value) -> (usize, usize) {
     const NODE: usize = 100;
 
-    let below = |sizes: &mut dyn Iterator<Item = (usize, usize)>| {
-        sizes.fold((NODE, 0), |(bytes, depth), (more, deeper)| (bytes + more, depth.max(deeper + 1)))
+    let collection_size = |sizes: &mut dyn Iterator<Item = (usize, usize)>| {
+        sizes.fold((NODE, 0), |(bytes, depth), (item_bytes, item_depth)| {
+            (bytes + item_bytes, depth.max(item_depth + 1))
+        })
     };
     match value {
-        Value::Array(items) => below(&mut items.iter().map(measure)),
-        Value::Object(entries) => below(&mut entries.iter().map(|(key, value)| {
+        Value::Array(items) => collection_size(&mut items.iter().map(measure)),
+        Value::Object(entries) => collection_size(&mut entries.iter().map(|(key, value)| {
             let (bytes, depth) = measure(value);
             (bytes + key.len(), depth)
         })),

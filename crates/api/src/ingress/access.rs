@@ -50,10 +50,10 @@ fn restriction(name: &str, value: &str) -> Option<Restriction> {
         return (value == "false").then_some(Restriction::HttpsOnly);
     }
 
-    let (domain, short) = name.split_once('/')?;
+    let (domain, short_name) = name.split_once('/')?;
     let is_known =
-        DOMAINS.split_whitespace().any(|known| domain == known || domain.ends_with(&format!(".{known}")));
-    let is_native = name.starts_with(NGINX) && is_supported(short);
+        DOMAINS.split_whitespace().any(|suffix| domain == suffix || domain.ends_with(&format!(".{suffix}")));
+    let is_native = name.starts_with(NGINX) && is_supported(short_name);
     if !is_known || is_native || matches!(value.as_str(), "" | "false" | "off" | "none") {
         return None;
     }
@@ -63,9 +63,9 @@ fn restriction(name: &str, value: &str) -> Option<Restriction> {
             .split(|c: char| c.is_whitespace() || ",;{}\"'".contains(c))
             .any(|word| contains_word(list, word))
     };
-    match short {
-        _ if contains_word(ALLOW, short) => Some(Restriction::AllowSources),
-        _ if contains_word(DENY, short) => Some(Restriction::DenySources),
+    match short_name {
+        _ if contains_word(ALLOW, short_name) => Some(Restriction::AllowSources),
+        _ if contains_word(DENY, short_name) => Some(Restriction::DenySources),
         "router.tls" | "force-ssl-redirect" => Some(Restriction::HttpsOnly),
         "router.entrypoints" | "frontend-entry-points" | "protocols" if mentions("web http grpc ws") => None,
         "router.entrypoints" | "frontend-entry-points" | "protocols" => {
@@ -78,10 +78,10 @@ fn restriction(name: &str, value: &str) -> Option<Restriction> {
         }
         "listen-ports" if domain.starts_with("alb.") => (!mentions("http")).then_some(Restriction::HttpsOnly),
         "scheme" => (value == "internal").then_some(Restriction::Unsupported),
-        _ if short.contains("snippet") || short.starts_with("config-") => {
+        _ if short_name.contains("snippet") || short_name.starts_with("config-") => {
             mentions(DENYING).then_some(Restriction::Unsupported)
         }
-        _ => (contains_word(UNSUPPORTED, short) || short.starts_with("conditions."))
+        _ => (contains_word(UNSUPPORTED, short_name) || short_name.starts_with("conditions."))
             .then_some(Restriction::Unsupported),
     }
 }

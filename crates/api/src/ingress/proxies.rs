@@ -80,8 +80,9 @@ pub fn check(namespace: &Object) -> Vec<Cause> {
     }
 
     let why = format!("applies to the whole cluster: set it on namespace {SETTINGS_NAMESPACE}");
-    let misplaced = |name| Some(Cause::invalid(&field(name), &json!(namespace.annotation(name)?), &why));
-    SETTINGS.into_iter().filter_map(misplaced).collect()
+    let misplaced_error =
+        |name| Some(Cause::invalid(&field(name), &json!(namespace.annotation(name)?), &why));
+    SETTINGS.into_iter().filter_map(misplaced_error).collect()
 }
 
 /// The warning for a key that has the name of a setting, with any prefix, in a place where it has no effect.

@@ -72,57 +72,58 @@ impl Writer<'_> {
     ) -> Result<Value, ApiError> {
         let root = &self.topology.0;
         let owner = self.owner(Operation::Apply);
-        let mut repeated = Vec::new();
-        let applied = self.in_scope(merge::fields_of(root, config, &mut repeated));
+        let mut duplicate_paths = Vec::new();
+        let applied_fields = self.in_scope(merge::fields_of(root, config, &mut duplicate_paths));
 
-        if let Some(path) = repeated.first() {
+        if let Some(path) = duplicate_paths.first() {
             let why =
                 format!("the list item {path} occurs more than once; server-side apply needs unique keys");
             return Err(ApiError::BadRequest(why));
         }
 
-        let mut previous = entries.0.remove(&owner).unwrap_or_default();
+        let mut previous_entry = entries.0.remove(&owner).unwrap_or_default();
         if self.scope == Scope::Main {
-            previous.fields.add(system::take_rollback(entries, self.manager));
+            previous_entry.fields.add(system::take_rollback(entries, self.manager));
         }
 
         let mut merged = live.clone();
         merge::merge(root, &mut merged, config);
 
-        if !previous.fields.is_empty() {
-            let mut kept = self.implicitly_kept(live, &previous.fields);
-            kept.add(applied.clone());
+        // Remove what this manager no longer applies, unless another one owns it.
+        if !previous_entry.fields.is_empty() {
+            let mut kept_fields = self.implicitly_kept(live, &previous_entry.fields);
+            kept_fields.add(applied_fields.clone());
 
             for entry in entries.0.values() {
-                kept.add(entry.fields.clone());
+                kept_fields.add(entry.fields.clone());
             }
-            merge::prune(root, &mut merged, &self.in_scope(previous.fields), Some(&kept));
+            merge::prune(root, &mut merged, &self.in_scope(previous_entry.fields), Some(&kept_fields));
         }
 
         let changes = self.compare(live, &merged, Zero::Explicit);
         if let Overrides::Only(allowed) = overrides {
-            let mut contested = changes.changed.clone();
-            contested.subtract(allowed);
-            check_conflicts(entries, &contested)?;
+            let mut contested_fields = changes.changed.clone();
+            contested_fields.subtract(allowed);
+            check_conflicts(entries, &contested_fields)?;
         }
 
         entries.release(&changes.changed);
         entries.release(&changes.removed);
 
-        let time = if merged == *live { previous.time } else { Some(self.now) };
-        entries.0.insert(owner, Entry { api_version: self.kind.api_version(), time, fields: applied });
+        let time = if merged == *live { previous_entry.time } else { Some(self.now) };
+        entries.0.insert(owner, Entry { api_version: self.kind.api_version(), time, fields: applied_fields });
         Ok(merged)
     }
 
     /// Fields without an owner that must not be removed together with their parent: the object's identity, and
     /// the status that skein's components write.
     fn implicitly_kept(&self, live: &Value, previous: &FieldSet) -> FieldSet {
-        let mut kept = FieldSet::LEAF.prefixed(&["metadata", "name"]);
+        let mut kept_fields = FieldSet::LEAF.prefixed(&["metadata", "name"]);
         if self.scope != Scope::Main && self.scope != Scope::Scale {
-            kept.add(merge::fields_of(&self.topology.0, live, &mut Vec::new()));
-            kept.subtract(previous);
+            kept_fields.add(merge::fields_of(&self.topology.0, live, &mut Vec::new()));
+            kept_fields.subtract(previous);
         }
-        kept
+        kept_fields
     }
 }
 
@@ -152,13 +153,15 @@ fn check_conflicts(entries: &Entries, contested: &FieldSet) -> Result<(), ApiErr
     // Programs match Kubernetes' wording.
     let message = match causes.as_slice() {
         [] => return Ok(()),
-        [only] => format!("Apply failed with 1 conflict: {}: {}", only.message, only.field),
-        all => {
+        [single_cause] => {
+            format!("Apply failed with 1 conflict: {}: {}", single_cause.message, single_cause.field)
+        }
+        several_causes => {
             let list = |(owner, paths): &(&Owner, Vec<String>)| {
                 format!("conflicts with {owner}:\n- {}", paths.join("\n- "))
             };
             let lists: Vec<String> = conflicts.iter().map(list).collect();
-            format!("Apply failed with {} conflicts: {}", all.len(), lists.join("\n"))
+            format!("Apply failed with {} conflicts: {}", several_causes.len(), lists.join("\n"))
         }
     };
 

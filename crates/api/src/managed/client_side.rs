@@ -20,12 +20,12 @@ const MAX_ANNOTATION_BYTES: usize = 256 << 10;
 
 /// The fields of the last client-side apply that still have the applied value.
 pub(super) fn unchanged_fields(topology: &Topology, live: &Object) -> FieldSet {
-    let Some(last) = live.annotation(LAST_APPLIED).and_then(|text| text.parse::<Value>().ok()) else {
+    let Some(last_applied) = live.annotation(LAST_APPLIED).and_then(|text| text.parse::<Value>().ok()) else {
         return FieldSet::default();
     };
 
-    let mut fields = merge::fields_of(&topology.0, &last, &mut Vec::new());
-    let changes = compare::compare(&topology.0, Some(&last), Some(&live.0), Zero::Explicit);
+    let mut fields = merge::fields_of(&topology.0, &last_applied, &mut Vec::new());
+    let changes = compare::compare(&topology.0, Some(&last_applied), Some(&live.0), Zero::Explicit);
     fields.subtract(&changes.changed);
     fields.subtract(&changes.removed);
 
@@ -62,16 +62,16 @@ pub fn migrate(kind: &Kind, object: &Object, manager: &str) -> Option<Value> {
     let mut entries = Entries::decode(super::of(object), &Topology::of(kind).0);
     let applier = Owner { manager: manager.into(), operation: Operation::Apply, subresource: String::new() };
 
-    let mut inherited = FieldSet::default();
+    let mut inherited_fields = FieldSet::default();
     entries.0.retain(|owner, entry| {
         let is_client_side = owner.operation != Operation::Apply && entry.fields.at(PATH).is_some();
         if is_client_side {
-            inherited.add(std::mem::take(&mut entry.fields));
+            inherited_fields.add(std::mem::take(&mut entry.fields));
         }
         !is_client_side
     });
 
-    if inherited.is_empty() {
+    if inherited_fields.is_empty() {
         return None;
     }
 
@@ -81,9 +81,9 @@ pub fn migrate(kind: &Kind, object: &Object, manager: &str) -> Option<Value> {
             .0
             .entry(Owner { manager: LAST_APPLIED_MANAGER.into(), ..applier.clone() })
             .or_insert_with(entry);
-        annotation_owner.fields.add(inherited.take(PATH).prefixed(PATH));
+        annotation_owner.fields.add(inherited_fields.take(PATH).prefixed(PATH));
     }
 
-    entries.0.entry(applier).or_insert_with(entry).fields.add(inherited);
+    entries.0.entry(applier).or_insert_with(entry).fields.add(inherited_fields);
     entries.encode()
 }

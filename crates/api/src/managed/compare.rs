@@ -79,10 +79,11 @@ impl Changes {
         let has =
             |map: Option<&Map<String, Value>>, name: &str| map.is_some_and(|map| map.contains_key(name));
         let keys = |map| Option::into_iter(map).flat_map(Map::keys).map(String::as_str);
-        let implied = fields.declared.iter().filter(|field| field.presence == Presence::Always);
-        let implied = implied.map(|field| &*field.name).filter(|name| !has(old, name) && !has(new, name));
+        let implied_fields = fields.declared.iter().filter(|field| field.presence == Presence::Always);
+        let implied_fields =
+            implied_fields.map(|field| &*field.name).filter(|name| !has(old, name) && !has(new, name));
 
-        for name in keys(new).chain(keys(old).filter(|name| !has(new, name))).chain(implied) {
+        for name in keys(new).chain(keys(old).filter(|name| !has(new, name))).chain(implied_fields) {
             if old.zip(new).is_some_and(|(old, new)| old.get(name) == new.get(name)) {
                 continue;
             }
@@ -104,7 +105,8 @@ impl Changes {
 
         for (element, [old, new]) in by_element.into_iter().filter(|(_, [old, new])| old != new) {
             // Items that share a key are one atomic value.
-            let [before, after] = [&old, &new].map(|all| all.first().copied().filter(|_| all.len() == 1));
+            let [before, after] = [&old, &new]
+                .map(|same_key_items| same_key_items.first().copied().filter(|_| same_key_items.len() == 1));
             let mut changes = compare(&items.item, before, after, zero);
             changes.changed.is_member |= new.len() > 1;
             changes.removed.is_member |= old.len() > 1 && new.len() < 2;

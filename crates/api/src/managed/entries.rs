@@ -76,9 +76,9 @@ impl fmt::Display for Owner {
 impl Entry {
     /// The fields with the paths of the entry's own version.
     pub fn into_versioned_fields(mut self) -> FieldSet {
-        for [stored, versioned] in &renamed(&self.api_version) {
-            let moved = self.fields.take(stored);
-            self.fields.add(moved.prefixed(versioned));
+        for [stored_path, versioned_path] in &renamed(&self.api_version) {
+            let subtree = self.fields.take(stored_path);
+            self.fields.add(subtree.prefixed(versioned_path));
         }
         self.fields
     }
@@ -114,27 +114,32 @@ impl Entries {
             return;
         }
 
-        let mut oldest: Vec<_> = updates().map(|(owner, entry)| (seconds(entry), owner.clone())).collect();
-        oldest.sort();
+        let mut oldest_first: Vec<_> =
+            updates().map(|(owner, entry)| (seconds(entry), owner.clone())).collect();
+        oldest_first.sort();
 
         // Renaming the first entry of a version would not shorten the list, so it waits for a second one.
         let mut waiting: BTreeMap<Owner, Owner> = BTreeMap::new();
-        for (_, owner) in oldest {
-            let ancient = Owner { manager: ANCIENT.into(), subresource: String::new(), ..owner.clone() };
-            if excess == 0 || owner == ancient {
+        for (_, owner) in oldest_first {
+            let ancient_owner =
+                Owner { manager: ANCIENT.into(), subresource: String::new(), ..owner.clone() };
+            if excess == 0 || owner == ancient_owner {
                 continue;
             }
 
-            let first =
-                if self.0.contains_key(&ancient) { Some(ancient.clone()) } else { waiting.remove(&ancient) };
+            let first = if self.0.contains_key(&ancient_owner) {
+                Some(ancient_owner.clone())
+            } else {
+                waiting.remove(&ancient_owner)
+            };
             let Some(first) = first.and_then(|first| self.0.remove(&first)) else {
-                waiting.insert(ancient, owner);
+                waiting.insert(ancient_owner, owner);
                 continue;
             };
 
             let mut merged = self.0.remove(&owner).unwrap_or_default();
             merged.fields.add(first.fields);
-            self.0.insert(ancient, merged);
+            self.0.insert(ancient_owner, merged);
             excess -= 1;
         }
     }
@@ -158,9 +163,9 @@ fn decode(value: &Value, root: &Node) -> Option<(Owner, Entry)> {
     };
 
     let mut fields = value.get("fieldsV1").map_or(Some(FieldSet::default()), FieldSet::decode)?;
-    for [stored, versioned] in &renamed(api_version) {
-        let moved = fields.take(versioned);
-        fields.add(moved.prefixed(stored));
+    for [stored_path, versioned_path] in &renamed(api_version) {
+        let subtree = fields.take(versioned_path);
+        fields.add(subtree.prefixed(stored_path));
     }
 
     fields.fit(root);

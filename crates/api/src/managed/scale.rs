@@ -32,14 +32,14 @@ fn replicas_at(object: &Value, path: &[&str]) -> i64 {
 impl Writer<'_> {
     /// `object` with a new replica count at `path`, as after an update of its Scale.
     pub fn update_scale(&self, object: &Object, path: &[&str], replicas: i64) -> Object {
-        let (all, mut owners) = self.replica_owners(object, path);
+        let (entries, mut owners) = self.replica_owners(object, path);
         if !owners.0.is_empty() {
             let writer = Writer { topology: &Topology(Node::Untyped), ..*self };
             let before = document(replicas_at(&object.0, path));
             writer.record(&mut owners, writer.compare(&before, &document(replicas), Zero::Unset));
         }
 
-        scaled(object, path, replicas, all, owners)
+        scaled(object, path, replicas, entries, owners)
     }
 
     /// `object` after applying a Scale that has this count, or none.
@@ -50,10 +50,10 @@ impl Writer<'_> {
         replicas: Option<i64>,
         force: bool,
     ) -> Result<Object, ApiError> {
-        let (mut all, mut owners) = self.replica_owners(object, path);
-        if all.0.is_empty() {
-            Writer { scope: super::Scope::Main, ..*self }.adopt(&mut all, &object.0);
-            all.release(&FieldSet::LEAF.prefixed(path));
+        let (mut entries, mut owners) = self.replica_owners(object, path);
+        if entries.0.is_empty() {
+            Writer { scope: super::Scope::Main, ..*self }.adopt(&mut entries, &object.0);
+            entries.release(&FieldSet::LEAF.prefixed(path));
         }
 
         let writer = Writer { topology: &Topology(Node::Untyped), ..*self };
@@ -67,40 +67,41 @@ impl Writer<'_> {
         let overrides = if force { Overrides::All } else { Overrides::Only(FieldSet::default()) };
         let merged = writer.merge(&mut owners, &live, &config, &overrides)?;
 
-        Ok(scaled(object, path, replicas_at(&merged, REPLICAS), all, owners))
+        Ok(scaled(object, path, replicas_at(&merged, REPLICAS), entries, owners))
     }
 
     /// All entries, and those of the Scale.
     fn replica_owners(&self, object: &Object, path: &[&str]) -> (Entries, Entries) {
-        let all = self.decode(super::of(object));
+        let entries = self.decode(super::of(object));
         let owners =
-            all.0.iter().filter(|(_, entry)| entry.fields.at(path).is_some()).map(|(owner, entry)| {
+            entries.0.iter().filter(|(_, entry)| entry.fields.at(path).is_some()).map(|(owner, entry)| {
                 let api_version = entry.api_version.clone();
                 let fields = FieldSet::LEAF.prefixed(REPLICAS);
                 (in_version(owner.clone(), "autoscaling/v1"), Entry { api_version, time: None, fields })
             });
 
         let owners = Entries(owners.collect());
-        (all, owners)
+        (entries, owners)
     }
 }
 
-fn scaled(object: &Object, path: &[&str], replicas: i64, mut all: Entries, owners: Entries) -> Object {
+fn scaled(object: &Object, path: &[&str], replicas: i64, mut entries: Entries, owners: Entries) -> Object {
     // As in Kubernetes, entries keep their times, and new ones have none.
-    for entry in all.0.values_mut() {
+    for entry in entries.0.values_mut() {
         entry.fields.take(path);
     }
 
-    for (owner, owned) in owners.0.into_iter().filter(|(_, entry)| entry.fields.at(REPLICAS).is_some()) {
-        let owner = in_version(owner, &owned.api_version);
-        let entry = all.0.entry(owner).or_default();
-        entry.api_version = owned.api_version;
+    for (owner, scale_entry) in owners.0.into_iter().filter(|(_, entry)| entry.fields.at(REPLICAS).is_some())
+    {
+        let owner = in_version(owner, &scale_entry.api_version);
+        let entry = entries.0.entry(owner).or_default();
+        entry.api_version = scale_entry.api_version;
         entry.fields.add(FieldSet::LEAF.prefixed(path));
     }
 
     let mut new = object.clone();
     new.set(path, json!(replicas));
-    super::replace(&mut new.0, all.encode());
+    super::replace(&mut new.0, entries.encode());
 
     new
 }

@@ -58,9 +58,9 @@ impl FieldSet {
             return FieldSet::default();
         };
 
-        let taken = child.take(rest);
+        let subtree = child.take(rest);
         self.insert(element, child);
-        taken
+        subtree
     }
 
     /// Removes the fields with these names, and this path itself.
@@ -93,14 +93,15 @@ impl FieldSet {
     }
 
     pub fn intersection(&self, other: &FieldSet) -> FieldSet {
-        let mut both = FieldSet { is_member: self.is_member && other.is_member, ..FieldSet::default() };
+        let mut common_fields =
+            FieldSet { is_member: self.is_member && other.is_member, ..FieldSet::default() };
         for (element, child) in &self.children {
             if let Some(other) = other.child(element) {
-                both.insert(element.clone(), child.intersection(other));
+                common_fields.insert(element.clone(), child.intersection(other));
             }
         }
 
-        both
+        common_fields
     }
 
     /// Adapts to a schema in which a value has become atomic: whoever owned a part of it owns all of it.

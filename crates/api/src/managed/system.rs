@@ -33,18 +33,18 @@ pub fn record_rollback(kind: &Kind, old: &Object, new: &mut Object, now: Timesta
 }
 
 fn record_as(manager: &str, kind: &Kind, old: &Object, new: &mut Object, now: Timestamp) -> bool {
-    let stored = super::of(old);
-    if stored.is_empty() {
+    let stored_entries = super::of(old);
+    if stored_entries.is_empty() {
         return super::replace(&mut new.0, None).is_some();
     }
 
-    let is_status_owned = stored.iter().any(|entry| entry["fieldsV1"].get("f:status").is_some());
+    let is_status_owned = stored_entries.iter().any(|entry| entry["fieldsV1"].get("f:status").is_some());
     if !is_status_owned && except(&old.0, &["status"]).eq(except(&new.0, &["status"])) {
         return false;
     }
 
     let writer = Writer { kind, topology: &Topology::of(kind), manager, scope: Scope::Main, now };
-    let mut entries = writer.decode(stored);
+    let mut entries = writer.decode(stored_entries);
     if !entries.0.is_empty() {
         writer.record(&mut entries, writer.compare(&old.0, &new.0, Zero::Unset));
     }
@@ -74,13 +74,13 @@ fn rollback_manager(applier: &str) -> String {
 /// Removes and returns the fields that a rollback holds for this manager.
 pub(super) fn take_rollback(entries: &mut Entries, applier: &str) -> FieldSet {
     let name = rollback_manager(applier);
-    let mut held = FieldSet::default();
+    let mut held_fields = FieldSet::default();
     entries.0.retain(|owner, entry| {
         if owner.manager == name {
-            held.add(std::mem::take(&mut entry.fields));
+            held_fields.add(std::mem::take(&mut entry.fields));
         }
         owner.manager != name
     });
 
-    held
+    held_fields
 }

@@ -101,8 +101,8 @@ impl Node {
 
 impl Fields {
     pub fn get(&self, name: &str) -> Option<&Field> {
-        let found = self.declared.binary_search_by(|field| (*field.name).cmp(name));
-        found.ok().map(|index| &self.declared[index])
+        let position = self.declared.binary_search_by(|field| (*field.name).cmp(name));
+        position.ok().map(|index| &self.declared[index])
     }
 
     pub fn node(&self, name: &str) -> &Node {
@@ -130,16 +130,16 @@ fn restore_nulls(node: &Node, written: &Value, decoded: &mut Value) {
     match (node, written, decoded) {
         (Node::Map(fields), Value::Object(written), Value::Object(decoded)) => {
             for (name, value) in written {
-                if let Some(kept) = decoded.get_mut(name) {
-                    restore_nulls(fields.node(name), value, kept);
+                if let Some(decoded_value) = decoded.get_mut(name) {
+                    restore_nulls(fields.node(name), value, decoded_value);
                 } else if value.is_null() && (fields.others.is_some() || fields.get(name).is_some()) {
                     decoded.insert(name.clone(), Value::Null);
                 }
             }
         }
         (Node::List(items), Value::Array(written), Value::Array(decoded)) => {
-            for (value, kept) in written.iter().zip(decoded) {
-                restore_nulls(&items.item, value, kept);
+            for (value, decoded_value) in written.iter().zip(decoded) {
+                restore_nulls(&items.item, value, decoded_value);
             }
         }
         _ => {}
@@ -163,7 +163,7 @@ fn built_in_struct(name: &'static str, nodes: &mut BTreeMap<&'static str, Node>)
     // A type that contains itself is atomic from there on.
     nodes.insert(name, Node::Atomic);
 
-    let fields = Schema::get().lookup(name).into_iter().flat_map(|found| found.fields.values());
+    let fields = Schema::get().lookup(name).into_iter().flat_map(|struct_type| struct_type.fields.values());
     let declared = fields.map(|field| built_in_field(field, nodes)).collect();
     let node = Node::Map(Arc::new(Fields { declared, others: None }));
     nodes.insert(name, node.clone());
@@ -200,7 +200,9 @@ fn built_in_value(
     nodes: &mut BTreeMap<&'static str, Node>,
 ) -> Node {
     match shape {
-        _ if is_atomic.or(Schema::get().of(shape).map(|found| found.is_atomic)) == Some(true) => Node::Atomic,
+        _ if is_atomic.or(Schema::get().of(shape).map(|struct_type| struct_type.is_atomic)) == Some(true) => {
+            Node::Atomic
+        }
         Shape::Type(name) => built_in_struct(name, nodes),
         Shape::Map(values) => map_of(built_in_value(values, None, nodes)),
         _ => Node::Atomic,

@@ -21,11 +21,11 @@ fn manifests() -> Vec<Vec<u8>> {
 /// Checks that parsed objects survive a round trip through YAML.
 fn check(bytes: &[u8]) -> Result<bool, String> {
     let mut is_accepted = false;
-    for found in manifest::parse(bytes).into_iter().flatten() {
-        let text = yaml::to_string(&found.value);
+    for original in manifest::parse(bytes).into_iter().flatten() {
+        let text = yaml::to_string(&original.value);
         match manifest::parse(text.as_bytes()).as_slice() {
-            [Ok(again)] if again.value == found.value => is_accepted = true,
-            other => return Err(format!("{} is read as {other:?}", found.value)),
+            [Ok(reparsed)] if reparsed.value == original.value => is_accepted = true,
+            results => return Err(format!("{} is read as {results:?}", original.value)),
         }
     }
 

@@ -5,8 +5,10 @@ use super::*;
 const MAP: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: a\ndata:\n  k: é\n";
 
 fn names(bytes: impl AsRef<[u8]>) -> Vec<String> {
-    let name = |found: Result<Manifest, ManifestError>| match found {
-        Ok(found) => format!("{}/{}", found.value["kind"], found.value["metadata"]["name"]).replace('"', ""),
+    let name = |result: Result<Manifest, ManifestError>| match result {
+        Ok(result) => {
+            format!("{}/{}", result.value["kind"], result.value["metadata"]["name"]).replace('"', "")
+        }
         Err(error) => error.to_string(),
     };
     parse(bytes.as_ref()).into_iter().map(name).collect()
@@ -18,25 +20,25 @@ fn error(text: &str) -> String {
 
 #[test]
 fn files_saved_by_various_editors_are_parsed() {
-    let wide =
+    let utf16 =
         |bytes: fn(u16) -> [u8; 2], text: &str| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
-    let marked = format!("\u{feff}{}", MAP.replace('\n', "\r\n"));
+    let text_with_bom = format!("\u{feff}{}", MAP.replace('\n', "\r\n"));
     let files = [
         MAP.into(),
         MAP.trim_end().into(),
-        marked.clone().into_bytes(),
-        wide(u16::to_le_bytes, &marked),
-        wide(u16::to_be_bytes, &marked),
-        wide(u16::to_le_bytes, MAP),
-        wide(u16::to_be_bytes, MAP),
+        text_with_bom.clone().into_bytes(),
+        utf16(u16::to_le_bytes, &text_with_bom),
+        utf16(u16::to_be_bytes, &text_with_bom),
+        utf16(u16::to_le_bytes, MAP),
+        utf16(u16::to_be_bytes, MAP),
         MAP.replace('\n', "\r").into_bytes(),
         format!("\n# first\n--- # second\n{MAP}...\n").into_bytes(),
     ];
 
     for bytes in files {
-        let found = parse(&bytes);
-        assert_eq!(found.len(), 1, "{bytes:?}");
-        assert_eq!(found[0].as_ref().unwrap().value["data"]["k"], "é", "{bytes:?}");
+        let manifests = parse(&bytes);
+        assert_eq!(manifests.len(), 1, "{bytes:?}");
+        assert_eq!(manifests[0].as_ref().unwrap().value["data"]["k"], "é", "{bytes:?}");
     }
 
     let latin: Vec<u8> = MAP.chars().map(|c| c as u8).collect();
@@ -64,21 +66,21 @@ fn lists_are_expanded_and_supply_the_kind_of_their_items() {
                 ---\napiVersion: apps/v1\nkind: DeploymentList\nitems:\n- metadata: {name: c}\n---\nkind: List\nitems: []\n";
     assert_eq!(names(text), ["Pod/a", "Pod/b", "Deployment/c"]);
 
-    let found = parse(text.as_bytes()).pop().unwrap().unwrap();
-    assert_eq!(found.value["apiVersion"], "apps/v1");
-    assert_eq!(found.position.to_string(), "document 2, line 7, items[0]");
+    let manifest = parse(text.as_bytes()).pop().unwrap().unwrap();
+    assert_eq!(manifest.value["apiVersion"], "apps/v1");
+    assert_eq!(manifest.position.to_string(), "document 2, line 7, items[0]");
 }
 
 #[test]
 fn non_objects_are_reported_and_the_others_are_read() {
     let broken = format!("{MAP}---\nkind: Pod\n---\n{MAP}---\na: [\n---\n{MAP}");
-    let found = names(broken);
-    assert_eq!(found.len(), 4, "{found:?}");
-    assert!(found[1].starts_with("document 2, line 8: apiVersion is missing"), "{found:?}");
-    assert_eq!(found[2], "ConfigMap/a");
-    assert!(found[3].starts_with("document 4, line 17"), "{found:?}");
+    let results = names(broken);
+    assert_eq!(results.len(), 4, "{results:?}");
+    assert!(results[1].starts_with("document 2, line 8: apiVersion is missing"), "{results:?}");
+    assert_eq!(results[2], "ConfigMap/a");
+    assert!(results[3].starts_with("document 4, line 17"), "{results:?}");
 
-    for (from, to, wanted) in [
+    for (from, to, expected) in [
         ("name: a", "name:", "metadata.name is empty"),
         ("name: a", "name: ''", "metadata.name is empty"),
         ("name: a", "name: 5", "metadata.name is not a string (put it in quotes)"),
@@ -91,6 +93,6 @@ fn non_objects_are_reported_and_the_others_are_read() {
         (MAP, "{kind: List, items: [~]}", "items[0]: expected an object, found nothing"),
     ] {
         let message = error(&MAP.replace(from, to));
-        assert!(message.contains(wanted), "{to}: {message}");
+        assert!(message.contains(expected), "{to}: {message}");
     }
 }

@@ -149,8 +149,8 @@ impl ClusterNetwork {
     pub fn assignable(&self, random: u64) -> impl Iterator<Item = Ipv4Addr> {
         let count = self.service_count();
         let start = random as u32 % count;
-        let all = (0..count).map(move |step| self.service_address((start + step) % count));
-        all.filter(|address| self.is_assignable(*address))
+        let addresses = (0..count).map(move |step| self.service_address((start + step) % count));
+        addresses.filter(|address| self.is_assignable(*address))
     }
 
     fn service_count(&self) -> u32 {

@@ -141,9 +141,9 @@ mod tests {
         let given = ["hard, nfsvers=4.1", "_netdev,bg,retry=2", "sec=krb5:sys", "", "timeo=600"];
         assert_eq!(mount_options(given).unwrap(), ["hard", "vers=4.1", "sec=krb5:sys", "timeo=600"]);
 
-        let refused = "bind remount suid dev sharecache -o addr=10.0.0.1 context=x vers=2 timeo= timeo=+1 timeo=x \
+        let invalid_options = "bind remount suid dev sharecache -o addr=10.0.0.1 context=x vers=2 timeo= timeo=+1 timeo=x \
             hard=1 port sec=\"a proto=tcp\0 = v2 v mounthost=nas X-mount.subdir=a X-mount.owner=a nosymfollow";
-        for option in refused.split(' ') {
+        for option in invalid_options.split(' ') {
             let error = mount_options([format!("ro,{option}").as_str()]).unwrap_err();
             assert!(error.contains(&format!("{option:?}")), "{error}");
         }

@@ -94,13 +94,14 @@ fn merge_map(
     order: Order,
 ) -> Result<(), StrategicError> {
     if let Some(retain) = patch.get(RETAIN_KEYS).and_then(Value::as_array) {
-        target.retain(|key, _| retain.iter().any(|kept| kept == key));
+        target.retain(|key, _| retain.iter().any(|retained_key| retained_key == key));
     }
 
     let field = |name: &str| kind.and_then(|kind| kind.fields.get(name));
-    let mut lists = Vec::new();
+    // Before merging, note which lists to reorder, and how many items each had.
+    let mut lists_to_order = Vec::new();
     for (key, value) in patch {
-        let (name, wanted) = match key.strip_prefix(SET_ORDER) {
+        let (name, wanted_order) = match key.strip_prefix(SET_ORDER) {
             Some(name) => (name, value.as_array().ok_or_else(|| StrategicError::NotAList(key.clone()))?),
             None if order == Order::Stored || patch.contains_key(&format!("{SET_ORDER}{key}")) => continue,
             None => match value.as_array().filter(|_| field(key).is_some_and(|field| field.patch.merge)) {
@@ -110,20 +111,24 @@ fn merge_map(
         };
 
         // With the directive, Kubernetes ranks a new item that takes the place of a deleted one like a stored item.
-        let stored = target.get(name).and_then(Value::as_array).map_or(0, Vec::len);
+        let stored_count = target.get(name).and_then(Value::as_array).map_or(0, Vec::len);
         let is_keyed = field(name).is_some_and(|field| field.merge_key.is_some());
 
-        let deleted = patch
+        let deletions = patch
             .get(name)
             .and_then(Value::as_array)
             .into_iter()
             .flatten()
             .filter(|item| item[PATCH] == "delete");
 
-        lists.push((
+        lists_to_order.push((
             name,
-            wanted,
-            if key == name && is_keyed { stored.saturating_sub(deleted.count()) } else { stored },
+            wanted_order,
+            if key == name && is_keyed {
+                stored_count.saturating_sub(deletions.count())
+            } else {
+                stored_count
+            },
         ));
     }
 
@@ -131,11 +136,16 @@ fn merge_map(
         merge_field(field(key), target, key, value, order)?;
     }
 
-    for (name, wanted, stored) in lists {
+    for (name, wanted_order, stored_count) in lists_to_order {
         let is_replaced =
             patch.get(name).and_then(Value::as_array).is_some_and(|items| items.iter().any(replaces_list));
         if let Some(Value::Array(items)) = target.get_mut(name).filter(|_| !is_replaced) {
-            set_order(items, stored, wanted, field(name).and_then(|field| field.merge_key.as_deref()));
+            set_order(
+                items,
+                stored_count,
+                wanted_order,
+                field(name).and_then(|field| field.merge_key.as_deref()),
+            );
         }
     }
 
@@ -221,21 +231,22 @@ fn merge_list(
         _ => None,
     };
     for item in patch {
-        let wanted = item
+        let key_value = item
             .get(key)
             .ok_or_else(|| StrategicError::NoKey { field: field.name.clone(), key: key.clone() })?;
-        let has_key = |found: &Value| found.get(key) == Some(wanted);
+        let has_key = |existing: &Value| existing.get(key) == Some(key_value);
 
         // If two ports have the same number, prefer the one with this protocol.
-        let exact = target.iter().position(|found| has_key(found) && found["protocol"] == item["protocol"]);
-        let at = exact.or_else(|| target.iter().position(has_key));
-        match (at, item[PATCH] == "delete") {
-            (_, true) => target.retain(|found| found.get(key) != Some(wanted)),
-            (Some(at), false) => merge_value(element, &mut target[at], item, order)?,
+        let exact_match =
+            target.iter().position(|existing| has_key(existing) && existing["protocol"] == item["protocol"]);
+        let position = exact_match.or_else(|| target.iter().position(has_key));
+        match (position, item[PATCH] == "delete") {
+            (_, true) => target.retain(|existing| existing.get(key) != Some(key_value)),
+            (Some(position), false) => merge_value(element, &mut target[position], item, order)?,
             (None, false) => {
-                let mut added = Value::Null;
-                merge_value(element, &mut added, item, order)?;
-                target.push(added);
+                let mut new_item = Value::Null;
+                merge_value(element, &mut new_item, item, order)?;
+                target.push(new_item);
             }
         }
     }
@@ -263,11 +274,11 @@ fn set_order(items: &mut Vec<Value>, stored: usize, wanted: &[Value], merge_key:
     let ranks: BTreeMap<String, usize> =
         wanted.iter().enumerate().rev().map(|(rank, item)| (identity(item), rank)).collect();
     let ranked = items.drain(..).enumerate().map(|(index, item)| (ranks.get(&identity(&item)), index, item));
-    let (mut named, others): (Vec<_>, Vec<_>) = ranked.partition(|(rank, ..)| rank.is_some());
-    named.sort_by_key(|(rank, ..)| *rank);
+    let (mut named_items, others): (Vec<_>, Vec<_>) = ranked.partition(|(rank, ..)| rank.is_some());
+    named_items.sort_by_key(|(rank, ..)| *rank);
 
     let mut others = others.into_iter().peekable();
-    for (_, index, item) in named {
+    for (_, index, item) in named_items {
         while let Some((.., other)) = others.next_if(|(_, other, _)| *other < index && index < stored) {
             items.push(other);
         }

@@ -12,15 +12,16 @@ pub const APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// kubectl treats a TCP and a UDP port with the same number as one port. Its patch also contains the applied
 /// document: if that or the previous one has such a pair, this returns the corrected patch.
 pub fn fix_same_port_patch(type_name: &str, live: &Value, patch: &Value) -> Option<Value> {
-    let applied =
-        |of: &Value| serde_json::from_str::<Value>(of["metadata"]["annotations"][APPLIED].as_str()?).ok();
-    let new = applied(patch)?;
-    let last = applied(live)?;
+    let applied_document = |object: &Value| {
+        serde_json::from_str::<Value>(object["metadata"]["annotations"][APPLIED].as_str()?).ok()
+    };
+    let new = applied_document(patch)?;
+    let last = applied_document(live)?;
     let spec = create(type_name, &last, &new).get_mut("spec").filter(|spec| replaces_list(spec))?.take();
-    let mut fixed = patch.clone();
-    fixed["spec"] = spec;
+    let mut corrected_patch = patch.clone();
+    corrected_patch["spec"] = spec;
 
-    Some(fixed)
+    Some(corrected_patch)
 }
 
 fn replaces_list(patch: &Value) -> bool {
@@ -125,9 +126,9 @@ fn list_patch(field: &Field, last: &[Value], new: &[Value]) -> Value {
         })
         .collect();
 
-    for removed in last.iter().filter(|item| item.get(key).is_some() && find(new, item).is_none()) {
+    for removed_item in last.iter().filter(|item| item.get(key).is_some() && find(new, item).is_none()) {
         let mut directive = Map::new();
-        directive.insert(key.clone(), removed[key.as_str()].clone());
+        directive.insert(key.clone(), removed_item[key.as_str()].clone());
         directive.insert("$patch".into(), json!("delete"));
         items.push(Value::Object(directive));
     }
@@ -183,25 +184,25 @@ mod tests {
 
     #[test]
     fn changing_the_strategy_removes_the_old_strategys_fields() {
-        let with = |strategy: Value| json!({"spec": {"strategy": strategy}});
-        let live = with(json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%"}}));
+        let with_strategy = |strategy: Value| json!({"spec": {"strategy": strategy}});
+        let live = with_strategy(json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%"}}));
 
-        let new = with(json!({"type": "Recreate"}));
-        for last in [json!({"spec": {}}), with(json!({"type": "RollingUpdate"}))] {
+        let new = with_strategy(json!({"type": "Recreate"}));
+        for last in [json!({"spec": {}}), with_strategy(json!({"type": "RollingUpdate"}))] {
             assert_eq!(applied("apps.v1.Deployment", &live, &last, &new), new);
         }
 
-        let same = with(json!({"type": "RollingUpdate"}));
+        let same = with_strategy(json!({"type": "RollingUpdate"}));
         assert_eq!(applied("apps.v1.Deployment", &live, &same, &same), live, "others may set them");
     }
 
     #[test]
     fn tcp_and_udp_ports_with_the_same_number_are_distinct() {
-        let with = |protocols: &[&str]| {
+        let with_ports = |protocols: &[&str]| {
             let ports = protocols.iter().map(|name| json!({"name": name, "port": 53, "protocol": name}));
             json!({"spec": {"ports": ports.collect::<Vec<_>>()}})
         };
-        let forms = [with(&["UDP"]), with(&["UDP", "TCP"]), with(&["TCP"])];
+        let forms = [with_ports(&["UDP"]), with_ports(&["UDP", "TCP"]), with_ports(&["TCP"])];
 
         for (last, new) in [(0, 1), (1, 1), (1, 2)].map(|(last, new)| (&forms[last], &forms[new])) {
             assert_eq!(applied("core.v1.Service", last, last, new), *new);
@@ -219,16 +220,16 @@ mod tests {
 
     #[test]
     fn a_list_takes_the_manifests_order_only_when_its_items_change() {
-        let with = |names: &[&str]| {
+        let with_containers = |names: &[&str]| {
             let mut manifest =
                 deployment(names.iter().map(|name| json!({"name": name})).collect(), json!({}));
             manifest["metadata"]["annotations"] = json!({APPLIED: "{}"});
             manifest
         };
 
-        let live = with(&["b", "a"]);
-        let last = with(&["a", "b"]);
-        let new = with(&["a", "c", "b"]);
+        let live = with_containers(&["b", "a"]);
+        let last = with_containers(&["a", "b"]);
+        let new = with_containers(&["a", "c", "b"]);
         assert_eq!(applied("apps.v1.Deployment", &live, &last, &last), live);
         assert_eq!(applied("apps.v1.Deployment", &live, &last, &new), new);
     }

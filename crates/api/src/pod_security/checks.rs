@@ -45,6 +45,7 @@ type Check = fn(Subject<'_>) -> Option<Violation>;
 /// The violations in the order in which Kubernetes reports them.
 pub fn run(standard: Standard, pod: PodTemplateSpec<'_>) -> Vec<Violation> {
     let subject = Subject { pod, version: standard.version };
+    // The argument is the minor version of Kubernetes that introduced the check.
     let baseline = |since| standard.level >= Level::Baseline && subject.is_since(since);
     let restricted = |since| standard.level == Level::Restricted && subject.is_since(since);
 
@@ -141,97 +142,98 @@ fn report(reason: &'static str, mut offenders: Vec<String>, remedy: &str) -> Opt
 }
 
 fn app_armor(subject: Subject<'_>) -> Option<Violation> {
-    let mut found = subject.contexts(|context| {
+    let mut offenders = subject.contexts(|context| {
         let profile = context.app_armor_profile();
         profile.exists() && !matches!(profile.type_(), AppArmorType::RuntimeDefault | AppArmorType::Localhost)
     });
-    found.extend(subject.annotations(|key, value| {
+    offenders.extend(subject.annotations(|key, value| {
         key.starts_with("container.apparmor.security.beta.kubernetes.io/")
             && !(matches!(value, "" | "runtime/default") || value.starts_with("localhost/"))
     }));
 
-    let reason = if found.len() > 1 { "forbidden AppArmor profiles" } else { "forbidden AppArmor profile" };
-    report(reason, found, "use the profile RuntimeDefault or Localhost")
+    let reason =
+        if offenders.len() > 1 { "forbidden AppArmor profiles" } else { "forbidden AppArmor profile" };
+    report(reason, offenders, "use the profile RuntimeDefault or Localhost")
 }
 
 fn added_capabilities(subject: Subject<'_>) -> Option<Violation> {
-    let extra = |container| {
-        let added = Container::security_context(container).capabilities().add();
-        added.filter(|name| !contains_word(CAPABILITIES, name))
+    let extra_capabilities = |container| {
+        let additions = Container::security_context(container).capabilities().add();
+        additions.filter(|name| !contains_word(CAPABILITIES, name))
     };
-    let names: BTreeSet<&str> = all_containers(subject.pod).flat_map(extra).collect();
+    let names: BTreeSet<&str> = all_containers(subject.pod).flat_map(extra_capabilities).collect();
     let remedy = format!("remove {:?} from securityContext.capabilities.add", Vec::from_iter(names));
 
     report(
         "non-default capabilities",
-        subject.containers(|container| extra(container).next().is_some()),
+        subject.containers(|container| extra_capabilities(container).next().is_some()),
         &remedy,
     )
 }
 
 fn host_namespaces(subject: Subject<'_>) -> Option<Violation> {
     let spec = subject.pod.spec();
-    let all =
+    let settings =
         [("hostNetwork", spec.host_network()), ("hostPID", spec.host_pid()), ("hostIPC", spec.host_ipc())];
-    let found = all.into_iter().filter(|(_, is_set)| *is_set).map(|(field, _)| field.to_string());
-    report("host namespaces", found.collect(), "must be false")
+    let offenders = settings.into_iter().filter(|(_, is_set)| *is_set).map(|(field, _)| field.to_string());
+    report("host namespaces", offenders.collect(), "must be false")
 }
 
 fn host_paths(subject: Subject<'_>) -> Option<Violation> {
-    let found = subject.pod.spec().volumes().filter(|volume| volume.host_path().exists());
-    let found = found.map(|volume| format!("volume {:?}", volume.name()));
-    report("hostPath volumes", found.collect(), "use a PersistentVolumeClaim or an emptyDir")
+    let offenders = subject.pod.spec().volumes().filter(|volume| volume.host_path().exists());
+    let offenders = offenders.map(|volume| format!("volume {:?}", volume.name()));
+    report("hostPath volumes", offenders.collect(), "use a PersistentVolumeClaim or an emptyDir")
 }
 
 fn host_ports(subject: Subject<'_>) -> Option<Violation> {
-    let found = subject.containers(|container| container.ports().any(|port| port.host_port() != 0));
-    report("hostPort", found, "publish the port with a Service")
+    let offenders = subject.containers(|container| container.ports().any(|port| port.host_port() != 0));
+    report("hostPort", offenders, "publish the port with a Service")
 }
 
 fn probe_hosts(subject: Subject<'_>) -> Option<Violation> {
-    let found = subject.containers(|container| {
+    let offenders = subject.containers(|container| {
         let probes = [container.liveness_probe(), container.readiness_probe(), container.startup_probe()];
         let hooks = [container.lifecycle().post_start(), container.lifecycle().pre_stop()];
-        let of_probes = probes.map(|probe| [probe.http_get().host(), probe.tcp_socket().host()]);
-        let of_hooks = hooks.map(|hook| [hook.http_get().host(), hook.tcp_socket().host()]);
-        of_probes.iter().chain(&of_hooks).flatten().any(|host| !host.is_empty())
+        let probe_hosts = probes.map(|probe| [probe.http_get().host(), probe.tcp_socket().host()]);
+        let hook_hosts = hooks.map(|hook| [hook.http_get().host(), hook.tcp_socket().host()]);
+        probe_hosts.iter().chain(&hook_hosts).flatten().any(|host| !host.is_empty())
     });
 
-    report("probe or lifecycle host", found, "remove the host field of probes and hooks")
+    report("probe or lifecycle host", offenders, "remove the host field of probes and hooks")
 }
 
 fn privileged(subject: Subject<'_>) -> Option<Violation> {
-    let found = subject.containers(|container| container.security_context().privileged() == Some(true));
-    report("privileged", found, "remove securityContext.privileged")
+    let offenders = subject.containers(|container| container.security_context().privileged() == Some(true));
+    report("privileged", offenders, "remove securityContext.privileged")
 }
 
 fn proc_mount(subject: Subject<'_>) -> Option<Violation> {
-    let found = subject.containers(|container| {
+    let offenders = subject.containers(|container| {
         container.security_context().proc_mount().is_some_and(|mode| mode != "Default")
     });
-    report("procMount", found, "remove securityContext.procMount")
+    report("procMount", offenders, "remove securityContext.procMount")
 }
 
 fn se_linux(subject: Subject<'_>) -> Option<Violation> {
-    let found = subject.contexts(|context| {
+    let offenders = subject.contexts(|context| {
         let options = context.se_linux_options().json();
         let field = |name: &str| options[name].as_str().filter(|text| !text.is_empty());
         field("user").or(field("role")).is_some()
             || field("type").is_some_and(|name| !subject.allows(SELINUX_TYPES, name))
     });
 
-    report("seLinuxOptions", found, "set no user or role, and only a container type such as container_t")
+    report("seLinuxOptions", offenders, "set no user or role, and only a container type such as container_t")
 }
 
 fn seccomp_annotations(subject: Subject<'_>) -> Option<Violation> {
-    let found = subject.annotations(|key, value| {
+    let offenders = subject.annotations(|key, value| {
         let container = key.strip_prefix("container.seccomp.security.alpha.kubernetes.io/");
         let applies = key == "seccomp.security.alpha.kubernetes.io/pod"
             || all_containers(subject.pod).any(|candidate| Some(candidate.name()) == container);
         applies && !(matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/"))
     });
 
-    report("seccompProfile", found, "use runtime/default")
+    report("seccompProfile", offenders, "use runtime/default")
 }
 
 fn is_unconfined(context: SecurityContext<'_>) -> bool {
@@ -247,33 +249,37 @@ fn unconfined_seccomp(subject: Subject<'_>) -> Option<Violation> {
 
 fn required_seccomp(subject: Subject<'_>) -> Option<Violation> {
     let is_inherited = subject.context().seccomp_profile().exists();
-    let unset = subject
+    let containers_without_setting = subject
         .containers(|container| !is_inherited && !container.security_context().seccomp_profile().exists());
-    report("seccompProfile", [subject.contexts(is_unconfined), unset].concat(), SET_SECCOMP)
+    report(
+        "seccompProfile",
+        [subject.contexts(is_unconfined), containers_without_setting].concat(),
+        SET_SECCOMP,
+    )
 }
 
 fn sysctls(subject: Subject<'_>) -> Option<Violation> {
     let names = subject.pod.spec().security_context().sysctls().map(|sysctl| sysctl.name());
-    let found = names.filter(|name| !subject.allows(SYSCTLS, name)).map(|name| format!("{name:?}"));
-    report("forbidden sysctls", found.collect(), "remove from securityContext.sysctls")
+    let offenders = names.filter(|name| !subject.allows(SYSCTLS, name)).map(|name| format!("{name:?}"));
+    report("forbidden sysctls", offenders.collect(), "remove from securityContext.sysctls")
 }
 
 fn host_process(subject: Subject<'_>) -> Option<Violation> {
-    let found = subject.contexts(|context| context.windows_options().json()["hostProcess"] == true);
-    report("hostProcess", found, "remove securityContext.windowsOptions.hostProcess")
+    let offenders = subject.contexts(|context| context.windows_options().json()["hostProcess"] == true);
+    report("hostProcess", offenders, "remove securityContext.windowsOptions.hostProcess")
 }
 
 /// In Kubernetes, only a node's operator can raise this limit.
 fn pids_limit(subject: Subject<'_>) -> Option<Violation> {
     let is_low = |value: &str| value.parse().is_ok_and(|limit: i64| (1..=MAX_PIDS).contains(&limit));
-    let found = subject.annotations(|key, value| key == PIDS_LIMIT && !is_low(value));
-    report("PID limit", found, &format!("remove it, or choose at most {MAX_PIDS}"))
+    let offenders = subject.annotations(|key, value| key == PIDS_LIMIT && !is_low(value));
+    report("PID limit", offenders, &format!("remove it, or choose at most {MAX_PIDS}"))
 }
 
 /// An exempt pod could fill the node's disk, and others would be evicted for it.
 fn storage_eviction(subject: Subject<'_>) -> Option<Violation> {
-    let found = subject.annotations(|key, value| (key, value) == (STORAGE_EVICTION, "false"));
-    report("storage eviction exemption", found, "remove it")
+    let offenders = subject.annotations(|key, value| (key, value) == (STORAGE_EVICTION, "false"));
+    report("storage eviction exemption", offenders, "remove it")
 }
 
 /// Settings that reach the node, or take more of it than the pod's requests and limits account for.
@@ -293,67 +299,70 @@ fn process_settings(subject: Subject<'_>) -> Option<Violation> {
         .and_then(|first| first.resources().limits().quantity("memory"));
 
     let swap = process.memory_swap.filter(|total| memory.is_some_and(|memory| memory.units() != *total));
-    let size = process.log_size.unwrap_or(10 << 20);
-    let count = process.log_file_count().unwrap_or(5);
-    let others = [
+    let log_size = process.log_size.unwrap_or(10 << 20);
+    let log_file_count = process.log_file_count().unwrap_or(5);
+    let other_offenders = [
         process.oom_score_adj.filter(|score| *score < 0).map(|score| format!("--oom-score-adj {score} (at least 0)")),
         process.cpu_shares.filter(|shares| *shares > 2).map(|shares| format!("--cpu-shares {shares}")),
         swap.map(|total| format!("--memory-swap {total} (no more than --memory)")),
-        (size < MIN_LOG_FILE_BYTES || count > 10 || size.saturating_mul(count.into()) > MAX_LOG_BYTES).then(|| {
-            format!("--log-opt max-size={size} max-file={count} (at most 10 files of 64k or more, and 50m in total)")
+        (log_size < MIN_LOG_FILE_BYTES || log_file_count > 10 || log_size.saturating_mul(log_file_count.into()) > MAX_LOG_BYTES).then(|| {
+            format!("--log-opt max-size={log_size} max-file={log_file_count} (at most 10 files of 64k or more, and 50m in total)")
         }),
     ];
 
-    let found = devices.chain(ulimits).chain(others.into_iter().flatten());
-    report("process settings", found.collect(), &format!("change the flags, or the annotation {PROCESS}"))
+    let offenders = devices.chain(ulimits).chain(other_offenders.into_iter().flatten());
+    report("process settings", offenders.collect(), &format!("change the flags, or the annotation {PROCESS}"))
 }
 
 /// The image decides which names are group 0.
 fn root_group(subject: Subject<'_>) -> Option<Violation> {
-    let found = subject.process().groups.into_iter().filter(|group| !matches!(group.parse(), Ok(1_u32..)));
+    let offenders =
+        subject.process().groups.into_iter().filter(|group| !matches!(group.parse(), Ok(1_u32..)));
     report(
         "supplementary groups",
-        found.map(|group| format!("--group-add {group:?}")).collect(),
+        offenders.map(|group| format!("--group-add {group:?}")).collect(),
         "use an ID other than 0",
     )
 }
 
 fn privilege_escalation(subject: Subject<'_>) -> Option<Violation> {
-    let found = subject
+    let offenders = subject
         .containers(|container| container.security_context().allow_privilege_escalation() != Some(false));
     report(
         "allowPrivilegeEscalation != false",
-        found,
+        offenders,
         "set securityContext.allowPrivilegeEscalation to false",
     )
 }
 
 fn dropped_capabilities(subject: Subject<'_>) -> Option<Violation> {
-    let found = subject.containers(|container| {
+    let offenders = subject.containers(|container| {
         let capabilities = container.security_context().capabilities();
         capabilities.drop().all(|name| name != "ALL")
             || capabilities.add().any(|name| name != "NET_BIND_SERVICE")
     });
 
     let remedy = "set securityContext.capabilities.drop to [ALL], and add at most NET_BIND_SERVICE";
-    report("unrestricted capabilities", found, remedy)
+    report("unrestricted capabilities", offenders, remedy)
 }
 
 fn volume_types(subject: Subject<'_>) -> Option<Violation> {
-    let found = subject.pod.spec().volumes().filter_map(|volume| {
+    let offenders = subject.pod.spec().volumes().filter_map(|volume| {
         let mut fields = volume.json().as_object()?.keys();
         let source = fields.find(|field| *field != "name" && !contains_word(VOLUME_TYPES, field))?;
         Some(format!("{source} volume {:?}", volume.name()))
     });
-    report("restricted volume types", found.collect(), "use a PersistentVolumeClaim or an emptyDir")
+    report("restricted volume types", offenders.collect(), "use a PersistentVolumeClaim or an emptyDir")
 }
 
 fn non_root(subject: Subject<'_>) -> Option<Violation> {
     let is_inherited = subject.context().run_as_non_root().is_some();
-    let unset = subject
+    let containers_without_setting = subject
         .containers(|container| !is_inherited && container.security_context().run_as_non_root().is_none());
-    let found = [subject.contexts(|context| context.run_as_non_root() == Some(false)), unset].concat();
-    report("runAsNonRoot != true", found, "set securityContext.runAsNonRoot to true")
+    let offenders =
+        [subject.contexts(|context| context.run_as_non_root() == Some(false)), containers_without_setting]
+            .concat();
+    report("runAsNonRoot != true", offenders, "set securityContext.runAsNonRoot to true")
 }
 
 /// The user annotation overrides `runAsUser`. If another name turns out to be root, `runAsNonRoot` stops the start.
@@ -361,6 +370,6 @@ fn root_user(subject: Subject<'_>) -> Option<Violation> {
     let is_root = |user: &str| matches!(user, "" | "root") || user.parse() == Ok(0_u32);
     let annotation =
         subject.annotations(|key, value| key == USER && value.split(':').next().is_some_and(is_root));
-    let found = [subject.contexts(|context| context.run_as_user() == Some(0)), annotation].concat();
-    report("runAsUser=0", found, "choose a user other than root")
+    let offenders = [subject.contexts(|context| context.run_as_user() == Some(0)), annotation].concat();
+    report("runAsUser=0", offenders, "choose a user other than root")
 }

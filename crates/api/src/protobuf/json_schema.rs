@@ -9,7 +9,8 @@ use crate::schema::Shape;
 
 /// List items and map entries arrive separately, and are added to `earlier`.
 pub fn read(form: Form, part: Part<'_>, earlier: Option<Value>) -> Result<Value, ProtobufError> {
-    let has = |number| part.field(number).and_then(|field| field.bytes()).map(|bytes| !bytes.is_empty());
+    let has_field =
+        |number| part.field(number).and_then(|field| field.bytes()).map(|bytes| !bytes.is_empty());
     Ok(match form {
         Form::Text => part.text()?.into(),
         Form::Integer => (part.number()? as i64).into(),
@@ -18,12 +19,12 @@ pub fn read(form: Form, part: Part<'_>, earlier: Option<Value>) -> Result<Value,
             number => number.into(),
         },
         Form::Flag | Form::Bool => (part.number()? != 0).into(),
-        Form::Json if !has(1)? => Value::Null,
+        Form::Json if !has_field(1)? => Value::Null,
         Form::Json => super::read(&Shape::Any, part, None)?,
         Form::Schema => read(Form::Struct(SCHEMA), part, None)?,
-        Form::SchemaOrBool if has(2)? => read(Form::Schema, part.field(2)?, None)?,
+        Form::SchemaOrBool if has_field(2)? => read(Form::Schema, part.field(2)?, None)?,
         Form::SchemaOrBool => read(Form::Bool, part.field(1)?, None)?,
-        Form::SchemaOrList if has(2)? => read(Form::List(&Form::Schema), part.field(2)?, None)?,
+        Form::SchemaOrList if has_field(2)? => read(Form::List(&Form::Schema), part.field(2)?, None)?,
         Form::SchemaOrList => read(Form::Schema, part.field(1)?, None)?,
         Form::List(item) => {
             let mut items = if let Some(Value::Array(items)) = earlier { items } else { Vec::new() };
@@ -39,7 +40,9 @@ pub fn read(form: Form, part: Part<'_>, earlier: Option<Value>) -> Result<Value,
             let mut message = part;
             let mut fields = Map::new();
             while let Some((number, part)) = message.next()? {
-                let Some((_, name, form)) = keywords.iter().find(|(known, ..)| *known == number) else {
+                let Some((_, name, form)) =
+                    keywords.iter().find(|(keyword_number, ..)| *keyword_number == number)
+                else {
                     continue;
                 };
                 let value = read(*form, part, fields.remove(*name))?;

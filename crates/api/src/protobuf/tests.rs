@@ -6,7 +6,7 @@ use super::fuzzing::RECORDED;
 use super::*;
 
 fn recorded(command: &str) -> Vec<u8> {
-    let (_, text) = RECORDED.iter().find(|(found, _)| found.starts_with(command)).unwrap();
+    let (_, text) = RECORDED.iter().find(|(arguments, _)| arguments.starts_with(command)).unwrap();
     STANDARD.decode(text).unwrap()
 }
 
@@ -16,8 +16,8 @@ fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
 }
 
 fn body(version: &str, kind: &str, object: &[u8]) -> Vec<u8> {
-    let named = [field(1, version.as_bytes()), field(2, kind.as_bytes())].concat();
-    [MAGIC, &field(1, &named), &field(2, object)].concat()
+    let type_meta = [field(1, version.as_bytes()), field(2, kind.as_bytes())].concat();
+    [MAGIC, &field(1, &type_meta), &field(2, object)].concat()
 }
 
 #[test]
@@ -98,9 +98,9 @@ fn times_have_json_precision() {
 #[test]
 fn delete_options_are_accepted_in_any_group() {
     let options = [vec![1 << 3, 0], field(4, b"Orphan"), field(5, b"All")].concat();
-    let read = decode(&body("apps/v1", "DeleteOptions", &options)).unwrap();
+    let document = decode(&body("apps/v1", "DeleteOptions", &options)).unwrap();
     assert_eq!(
-        (&read["gracePeriodSeconds"], &read["propagationPolicy"], &read["dryRun"]),
+        (&document["gracePeriodSeconds"], &document["propagationPolicy"], &document["dryRun"]),
         (&json!(0), &json!("Orphan"), &json!(["All"]))
     );
 }
@@ -108,8 +108,8 @@ fn delete_options_are_accepted_in_any_group() {
 #[test]
 fn unknown_fields_are_skipped() {
     let object = [field(1, &field(1, b"c")), field(15, b"new"), vec![0x80 | 5, 0x7f, 1, 2, 3, 4]].concat();
-    let read = decode(&body("v1", "ConfigMap", &object)).unwrap();
-    assert_eq!(read["metadata"], json!({"name": "c"}));
+    let document = decode(&body("v1", "ConfigMap", &object)).unwrap();
+    assert_eq!(document["metadata"], json!({"name": "c"}));
 }
 
 #[test]
@@ -117,8 +117,8 @@ fn malformed_input_is_reported_with_its_location() {
     let problem = |bytes: &[u8]| decode(bytes).unwrap_err().to_string();
     assert_eq!(problem(b"{}"), "at byte 0: the body does not start with \"k8s\" and a zero byte");
 
-    let whole = recorded("configmap");
-    assert_eq!(problem(&whole[..40]), "at byte 23: expected 59 more bytes, found 17");
+    let complete_body = recorded("configmap");
+    assert_eq!(problem(&complete_body[..40]), "at byte 23: expected 59 more bytes, found 17");
 
     let image = problem(&body("skein.dev/v1", "Image", b""));
     assert!(
@@ -129,9 +129,9 @@ fn malformed_input_is_reported_with_its_location() {
     let group = problem(&body("v1", "ConfigMap", &[1 << 3 | 3]));
     assert!(group.ends_with("invalid wire type 3"), "{group}");
 
-    let endless = problem(&body("v1", "ConfigMap", &[0xff; 20]));
-    assert!(endless.ends_with("unterminated varint"), "{endless}");
+    let varint_error = problem(&body("v1", "ConfigMap", &[0xff; 20]));
+    assert!(varint_error.ends_with("unterminated varint"), "{varint_error}");
 
-    let mistaken = problem(&body("v1", "ConfigMap", &[2 << 3, 5]));
-    assert!(mistaken.ends_with("expected bytes, found a number"), "{mistaken}");
+    let type_error = problem(&body("v1", "ConfigMap", &[2 << 3, 5]));
+    assert!(type_error.ends_with("expected bytes, found a number"), "{type_error}");
 }

@@ -51,16 +51,16 @@ impl<'a> Part<'a> {
     }
 
     /// The message's field with this number. If it is repeated, the last occurrence.
-    pub fn field(&self, wanted: u32) -> Result<Part<'a>, ProtobufError> {
+    pub fn field(&self, field_number: u32) -> Result<Part<'a>, ProtobufError> {
         let mut message = *self;
-        let mut found = Part { value: RawValue::Bytes(&[]), ..*self };
+        let mut last_match = Part { value: RawValue::Bytes(&[]), ..*self };
         while let Some((number, part)) = message.next()? {
-            if number == wanted {
-                found = part;
+            if number == field_number {
+                last_match = part;
             }
         }
 
-        Ok(found)
+        Ok(last_match)
     }
 
     /// Whether the field is length-delimited, which for a list of numbers means packed encoding.
@@ -87,11 +87,13 @@ impl<'a> Part<'a> {
             return Err(self.error("messages are nested too deeply".into()));
         }
 
-        let begin = self.at;
+        let tag_offset = self.at;
         let tag = self.varint()?;
 
+        // The tag's low three bits are the wire type: varint (0), 64 bits (1), length-delimited (2) or 32 bits
+        // (5).
         let mut at = self.at;
-        let held = match tag & 7 {
+        let value = match tag & 7 {
             0 => RawValue::Number(self.varint()?),
             1 => RawValue::Number(little_endian(self.take(8)?)),
             2 => {
@@ -100,15 +102,15 @@ impl<'a> Part<'a> {
                 RawValue::Bytes(self.take(length)?)
             }
             5 => RawValue::Number(little_endian(self.take(4)?)),
-            other => {
-                let problem = format!("invalid wire type {other}");
-                return Err(ProtobufError { at: begin, problem });
+            wire_type => {
+                let problem = format!("invalid wire type {wire_type}");
+                return Err(ProtobufError { at: tag_offset, problem });
             }
         };
 
         match u32::try_from(tag >> 3) {
-            Ok(number) if number > 0 => Ok(Some((number, Part { value: held, at, depth: self.depth + 1 }))),
-            _ => Err(ProtobufError { at: begin, problem: format!("invalid field number {}", tag >> 3) }),
+            Ok(number) if number > 0 => Ok(Some((number, Part { value, at, depth: self.depth + 1 }))),
+            _ => Err(ProtobufError { at: tag_offset, problem: format!("invalid field number {}", tag >> 3) }),
         }
     }
 

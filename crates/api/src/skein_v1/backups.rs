@@ -133,11 +133,11 @@ impl BackupContents {
     /// What the backup lacks, one line each.
     pub fn problems(&self) -> Vec<String> {
         let volumes = self.volumes.iter().filter_map(|volume| {
-            let instead = match &volume.copy {
+            let fallback = match &volume.copy {
                 Some(copy) => format!("the backup has its copy of {:.0}", copy.time),
                 None => "the backup has no copy of it".into(),
             };
-            Some(format!("volume {}: {}; {instead}", volume.claim, volume.problem.as_ref()?))
+            Some(format!("volume {}: {}; {fallback}", volume.claim, volume.problem.as_ref()?))
         });
 
         let images = self.missing_images.iter().map(|name| format!("image {name}: no node could back it up"));

@@ -19,13 +19,13 @@ fn a_status_of_cluster_version_3_is_read_and_keeps_its_fields() {
         "brake": true, "epoch": 1, "recoveries": [{"from": "a", "lastTerm": 2}],
     });
 
-    let read: ClusterStatus<Value> = from_value(status.clone()).unwrap();
+    let parsed_status: ClusterStatus<Value> = from_value(status.clone()).unwrap();
     status["images"] = Value::Null;
     status["timeoutFactor"] = json!(0);
     status["network"] = json!({"podCIDR": "10.42.0.0/16", "serviceCIDR": "10.43.0.0/16", "vxlanPort": 4789, "publishOnAllAddresses": false});
     status["members"][0]["networkBlocked"] = json!(false);
     status["members"][0]["peersUnreachable"] = json!(false);
-    assert_eq!(json!(read), status);
+    assert_eq!(json!(parsed_status), status);
 }
 
 #[test]

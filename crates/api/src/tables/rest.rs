@@ -19,12 +19,12 @@ pub fn endpoints(object: &Object, now: Timestamp) -> Vec<Value> {
         }
     }
 
-    let more = targets.len().saturating_sub(3);
+    let hidden_count = targets.len().saturating_sub(3);
     targets.truncate(3);
 
     let mut text = targets.join(",");
-    if more > 0 {
-        text.push_str(&format!(" + {more} more..."));
+    if hidden_count > 0 {
+        text.push_str(&format!(" + {hidden_count} more..."));
     }
 
     vec![json!(object.name()), or_none(text), created(object, now)]
@@ -116,7 +116,7 @@ pub fn role(object: &Object, _now: Timestamp) -> Vec<Value> {
 }
 
 pub fn role_binding(object: &Object, now: Timestamp) -> Vec<Value> {
-    let of_kind = |kind: &str| {
+    let subjects_of_kind = |kind: &str| {
         let subjects = object.list("/subjects").iter().filter(|subject| subject["kind"] == kind);
         let names = subjects.map(|subject| match subject["namespace"].as_str() {
             Some(namespace) => format!("{namespace}/{}", subject["name"].as_str().unwrap_or("")),
@@ -129,9 +129,9 @@ pub fn role_binding(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(object.name()),
         json!(format!("{}/{}", object.text("/roleRef/kind"), object.text("/roleRef/name"))),
         created(object, now),
-        of_kind("User"),
-        of_kind("Group"),
-        of_kind("ServiceAccount"),
+        subjects_of_kind("User"),
+        subjects_of_kind("Group"),
+        subjects_of_kind("ServiceAccount"),
     ]
 }
 
@@ -158,7 +158,7 @@ mod tests {
         let addresses: Vec<Value> = (1..=3).map(|last| json!({"ip": format!("10.0.0.{last}")})).collect();
         let subset = json!({"addresses": addresses, "ports": [{"port": 80}, {"port": 443}]});
         let object = Object(json!({"metadata": {"name": "a"}, "subsets": [subset]}));
-        let shown = endpoints(&object, Timestamp::UNIX_EPOCH)[1].clone();
-        assert_eq!(shown, "10.0.0.1:80,10.0.0.1:443,10.0.0.2:80 + 3 more...");
+        let cell = endpoints(&object, Timestamp::UNIX_EPOCH)[1].clone();
+        assert_eq!(cell, "10.0.0.1:80,10.0.0.1:443,10.0.0.2:80 + 3 more...");
     }
 }

@@ -15,7 +15,7 @@ pub fn secret(object: &Object, now: Timestamp) -> Vec<Value> {
 }
 
 fn access_modes(modes: &[Value]) -> Value {
-    let short = modes.iter().filter_map(Value::as_str).map(|mode| match mode {
+    let abbreviations = modes.iter().filter_map(Value::as_str).map(|mode| match mode {
         "ReadWriteOnce" => "RWO",
         "ReadOnlyMany" => "ROX",
         "ReadWriteMany" => "RWX",
@@ -23,7 +23,7 @@ fn access_modes(modes: &[Value]) -> Value {
         other => other,
     });
 
-    json!(join(short.map(String::from)))
+    json!(join(abbreviations.map(String::from)))
 }
 
 fn phase(object: &Object) -> Value {

@@ -21,13 +21,13 @@ pub fn pod(object: &Object, now: Timestamp) -> Vec<Value> {
         object.list("/spec/initContainers").iter().filter(|spec| spec["restartPolicy"] == "Always");
     let total = object.list("/spec/containers").len() + sidecars.count();
     let is_initializing = init.len() > 0 && !is_initialized(object);
-    let counted = if is_initializing { init.collect() } else { long_running };
+    let restart_statuses = if is_initializing { init.collect() } else { long_running };
 
     vec![
         json!(object.name()),
         json!(format!("{ready}/{total}")),
         json!(pod_status(object)),
-        json!(restarts(&counted, now)),
+        json!(restarts(&restart_statuses, now)),
         created(object, now),
         or_none(object.text("/status/podIP").to_string()),
         or_none(object.text("/spec/nodeName").to_string()),
@@ -40,7 +40,9 @@ pub fn pod(object: &Object, now: Timestamp) -> Vec<Value> {
 fn readiness_gates(pod: crate::typed::Pod<'_>) -> String {
     let gates = pod.spec().readiness_gates().map(|gate| gate.condition_type());
     let is_met = |gate: &&str| {
-        pod.status().conditions().any(|found| found.type_() == *gate && found.status().as_str() == "True")
+        pod.status()
+            .conditions()
+            .any(|condition| condition.type_() == *gate && condition.status().as_str() == "True")
     };
     match gates.len() {
         0 => String::new(),
@@ -56,8 +58,8 @@ fn is_sidecar(object: &Object, status: &Value) -> bool {
 
 fn is_initialized(object: &Object) -> bool {
     let conditions = object.list("/status/conditions");
-    let found = conditions.iter().find(|condition| condition["type"] == "Initialized");
-    found.is_some_and(|condition| condition["status"] == "True")
+    let initialized_condition = conditions.iter().find(|condition| condition["type"] == "Initialized");
+    initialized_condition.is_some_and(|condition| condition["status"] == "True")
 }
 
 fn restarts(statuses: &[&Value], now: Timestamp) -> String {
@@ -89,6 +91,7 @@ pub fn pod_status(object: &Object) -> String {
     if let Some(init) = init_status(object) {
         status = init;
     } else {
+        // In reverse, so that the first container with a reason decides.
         for container in object.list("/status/containerStatuses").iter().rev() {
             if let Some(reason) = container_reason(container) {
                 status = reason;
@@ -96,8 +99,8 @@ pub fn pod_status(object: &Object) -> String {
         }
     }
 
-    let running = object.list("/status/containerStatuses").iter().any(|c| c["ready"] == true);
-    if status == "Completed" && running {
+    let has_ready_container = object.list("/status/containerStatuses").iter().any(|c| c["ready"] == true);
+    if status == "Completed" && has_ready_container {
         status = "Running".into();
     }
 
@@ -125,10 +128,10 @@ fn container_reason(container: &Value) -> Option<String> {
         return Some(if reason == "ShimLost" { "Interrupted" } else { reason }.to_string());
     }
 
-    let ended = state.get("terminated")?;
-    match ended["signal"].as_i64() {
+    let termination = state.get("terminated")?;
+    match termination["signal"].as_i64() {
         Some(signal) if signal != 0 => Some(format!("Signal:{signal}")),
-        _ => Some(format!("ExitCode:{}", ended["exitCode"])),
+        _ => Some(format!("ExitCode:{}", termination["exitCode"])),
     }
 }
 
@@ -141,9 +144,9 @@ fn init_status(object: &Object) -> Option<String> {
     }
 
     for (index, status) in statuses.iter().enumerate() {
-        let ended = status.pointer("/state/terminated");
+        let termination = status.pointer("/state/terminated");
         let is_running_sidecar = status["started"] == true && is_sidecar(object, status);
-        if ended.is_some_and(|ended| ended["exitCode"] == 0) || is_running_sidecar {
+        if termination.is_some_and(|termination| termination["exitCode"] == 0) || is_running_sidecar {
             continue;
         }
 
@@ -191,7 +194,9 @@ pub fn replica_set(object: &Object, now: Timestamp) -> Vec<Value> {
         created(object, now),
         names,
         images,
-        super::or_none(LabelSelector::of_workload(object).map(|found| found.to_string()).unwrap_or_default()),
+        super::or_none(
+            LabelSelector::of_workload(object).map(|selector| selector.to_string()).unwrap_or_default(),
+        ),
     ]
 }
 
@@ -268,27 +273,27 @@ pub fn cron_job(object: &Object, now: Timestamp) -> Vec<Value> {
 
 pub fn job(object: &Object, now: Timestamp) -> Vec<Value> {
     let (names, images) = containers(object);
-    let condition = |wanted: &str| {
-        object.list("/status/conditions").iter().any(|c| c["type"] == wanted && c["status"] == "True")
+    let has_condition = |condition_type: &str| {
+        object.list("/status/conditions").iter().any(|c| c["type"] == condition_type && c["status"] == "True")
     };
-    let status = if condition("Complete") {
+    let status = if has_condition("Complete") {
         "Complete"
-    } else if condition("Failed") {
+    } else if has_condition("Failed") {
         "Failed"
     } else if object.is_deleting() {
         "Terminating"
-    } else if condition("Suspended") {
+    } else if has_condition("Suspended") {
         "Suspended"
-    } else if condition("FailureTarget") {
+    } else if has_condition("FailureTarget") {
         "FailureTarget"
-    } else if condition("SuccessCriteriaMet") {
+    } else if has_condition("SuccessCriteriaMet") {
         "SuccessCriteriaMet"
     } else {
         "Running"
     };
 
-    let wanted = match (&object.0["spec"]["completions"], object.int("/spec/parallelism")) {
-        (Value::Null, parallel @ 2..) => format!("1 of {parallel}"),
+    let desired_completions = match (&object.0["spec"]["completions"], object.int("/spec/parallelism")) {
+        (Value::Null, parallelism @ 2..) => format!("1 of {parallelism}"),
         (Value::Null, _) => "1".into(),
         (completions, _) => completions.to_string(),
     };
@@ -296,7 +301,7 @@ pub fn job(object: &Object, now: Timestamp) -> Vec<Value> {
     vec![
         json!(object.name()),
         json!(status),
-        json!(format!("{}/{wanted}", object.int("/status/succeeded"))),
+        json!(format!("{}/{desired_completions}", object.int("/status/succeeded"))),
         json!(span(object.text("/status/startTime"), object.text("/status/completionTime"), now)),
         created(object, now),
         names,

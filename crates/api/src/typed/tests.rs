@@ -26,10 +26,10 @@ fn a_document_of_the_wrong_shape_reads_as_absent() {
 
 #[test]
 fn an_enum_keeps_a_value_that_it_does_not_know() {
-    for (stored, phase) in
+    for (text, phase) in
         [("Running", PodPhase::Running), ("Paused", PodPhase::Other("Paused")), ("", PodPhase::Other(""))]
     {
-        let pod = Object(json!({"status": {"phase": stored}}));
+        let pod = Object(json!({"status": {"phase": text}}));
         let mut copy = Object::default();
         assert_eq!(Pod::of(&pod).status().phase(), phase);
         Pod::edit(&mut copy).status().phase().set(phase);

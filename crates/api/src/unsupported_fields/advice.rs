@@ -23,7 +23,7 @@ pub fn of_type(type_name: &str, value: &Value) -> Vec<String> {
 /// A variable that extends its earlier value, as in `$(PATH):/opt`, is repeated on purpose.
 fn repeated_variables(container: Container<'_>) -> Vec<String> {
     let mut seen = std::collections::BTreeSet::new();
-    let repeated = container.env().enumerate().filter(|(_, variable)| {
+    let duplicates = container.env().enumerate().filter(|(_, variable)| {
         !seen.insert(variable.name())
             && !variable.value().unwrap_or("").contains(&format!("$({})", variable.name()))
     });
@@ -33,7 +33,7 @@ fn repeated_variables(container: Container<'_>) -> Vec<String> {
         )
     };
 
-    repeated.map(|(index, variable)| warning(index, variable.name())).collect()
+    duplicates.map(|(index, variable)| warning(index, variable.name())).collect()
 }
 
 fn fractions_of_bytes(resources: ResourceRequirements<'_>) -> Vec<String> {
@@ -80,7 +80,7 @@ fn sysctls_of_the_node(spec: PodSpec<'_>) -> Vec<String> {
     const OF_IPC: [&str; 4] = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
 
     let warning = |index: usize, name: String| {
-        let shared = if name.starts_with("net.") && spec.host_network() {
+        let host_field = if name.starts_with("net.") && spec.host_network() {
             "hostNetwork"
         } else if spec.host_ipc() && OF_IPC.iter().any(|prefix| name.starts_with(prefix)) {
             "hostIPC"
@@ -89,7 +89,7 @@ fn sysctls_of_the_node(spec: PodSpec<'_>) -> Vec<String> {
         };
 
         Some(format!(
-            "securityContext.sysctls[{index}] would affect the whole node with {shared}, so the pod cannot start: set {name} on the node"
+            "securityContext.sysctls[{index}] would affect the whole node with {host_field}, so the pod cannot start: set {name} on the node"
         ))
     };
 

@@ -83,12 +83,12 @@ fn check_handler(at: &str, handler: Probe<'_>, causes: &mut Vec<Cause>) {
         ("grpc", handler.grpc().exists()),
         ("sleep", LifecycleHandler::new(handler.json()).sleep().exists()),
     ];
-    let mut present = types.into_iter().filter_map(|(field, exists)| exists.then_some(field));
-    let Some(first) = present.next() else {
+    let mut present_types = types.into_iter().filter_map(|(field, exists)| exists.then_some(field));
+    let Some(first) = present_types.next() else {
         return causes.push(Cause::required(at, "must specify a handler type"));
     };
 
-    for field in present {
+    for field in present_types {
         causes.push(Cause::forbidden(&format!("{at}.{field}"), "may not specify more than 1 handler type"));
     }
 
@@ -266,15 +266,15 @@ mod tests {
     #[test]
     fn a_variable_has_exactly_one_valid_source() {
         let from = |path: &str| json!({"name": "A", "valueFrom": {"fieldRef": {"fieldPath": path}}});
-        let mut both = from("metadata.name");
-        both["value"] = json!("x");
+        let mut value_and_source = from("metadata.name");
+        value_and_source["value"] = json!("x");
 
         for (variable, expected) in [
             (from("status.podIP"), ""),
             (from("metadata.labels['app.kubernetes.io/name']"), ""),
             (from("spec.foo"), "env[0].valueFrom.fieldRef.fieldPath"),
             (from("metadata.labels"), "env[0].valueFrom.fieldRef.fieldPath"),
-            (both, "env[0].valueFrom"),
+            (value_and_source, "env[0].valueFrom"),
             (json!({"name": "A", "valueFrom": {}}), "env[0].valueFrom"),
         ] {
             assert_eq!(wrong(json!({"env": [variable]})), expected, "{variable}");
@@ -283,30 +283,37 @@ mod tests {
 
     #[test]
     fn only_a_privileged_container_propagates_mounts_to_the_node() {
-        let with = |mode: &str, privileged: bool| {
+        let errors_for = |mode: &str, privileged: bool| {
             let mount = json!({"name": "a", "mountPath": "/a", "mountPropagation": mode});
             wrong(json!({"volumeMounts": [mount], "securityContext": {"privileged": privileged}}))
         };
         assert_eq!(
-            [with("None", false), with("HostToContainer", false), with("Bidirectional", true)],
+            [
+                errors_for("None", false),
+                errors_for("HostToContainer", false),
+                errors_for("Bidirectional", true)
+            ],
             [""; 3]
         );
         assert_eq!(
-            [with("Bidirectional", false), with("rshared", true)],
+            [errors_for("Bidirectional", false), errors_for("rshared", true)],
             ["volumeMounts[0].mountPropagation"; 2]
         );
     }
 
     #[test]
     fn mount_paths_are_unique_and_subpaths_stay_within_their_volumes() {
-        let with = |within: &str| {
-            let first = json!({"name": "a", "mountPath": "/a", "subPath": within});
+        let errors_for = |sub_path: &str| {
+            let first = json!({"name": "a", "mountPath": "/a", "subPath": sub_path});
             wrong(json!({"volumeMounts": [first, {"name": "b", "mountPath": "/b"}]}))
         };
-        assert_eq!((with("x/..y"), with("")), (String::new(), String::new()));
-        assert_eq!([with("../x"), with("/x")], ["volumeMounts[0].subPath", "volumeMounts[0].subPath"]);
+        assert_eq!((errors_for("x/..y"), errors_for("")), (String::new(), String::new()));
+        assert_eq!(
+            [errors_for("../x"), errors_for("/x")],
+            ["volumeMounts[0].subPath", "volumeMounts[0].subPath"]
+        );
 
-        let same = json!([{"name": "a", "mountPath": "/a"}, {"name": "b", "mountPath": "/a"}]);
-        assert_eq!(wrong(json!({"volumeMounts": same})), "volumeMounts[1].mountPath");
+        let mounts_at_one_path = json!([{"name": "a", "mountPath": "/a"}, {"name": "b", "mountPath": "/a"}]);
+        assert_eq!(wrong(json!({"volumeMounts": mounts_at_one_path})), "volumeMounts[1].mountPath");
     }
 }

@@ -63,6 +63,7 @@ fn check_schedule(spec: CronJobSpec<'_>, causes: &mut Vec<Cause>) {
 
 /// Validates the Job template with the rules for Jobs.
 fn check_template(object: &Object) -> Vec<Cause> {
+    // A Job's name ends in its scheduled time in minutes, which has eight digits.
     let name = format!("{}-{}", object.name(), "0".repeat(8));
     let spec = CronJob::of(object).spec().job_template().spec();
     let mut job = Object(json!({"metadata": {"name": name}, "spec": spec.json()}));
@@ -84,10 +85,10 @@ mod tests {
 
     #[test]
     fn errors_name_their_field() {
-        let long = "x".repeat(53);
+        let long_name = "x".repeat(53);
         for (name, spec, expected) in [
             ("c", json!({"timeZone": "Europe/Berlin"}), ""),
-            (long.as_str(), json!({}), "metadata.name"),
+            (long_name.as_str(), json!({}), "metadata.name"),
             ("c", json!({"schedule": "0 25 * * *"}), "spec.schedule"),
             ("c", json!({"schedule": "TZ=UTC 0 2 * * *"}), "spec.schedule"),
             ("c", json!({"timeZone": "Europe/Atlantis"}), "spec.timeZone"),
@@ -101,10 +102,10 @@ mod tests {
         ] {
             let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "x:1"}]});
             let template = json!({"spec": {"template": {"spec": pod}}});
-            let mut whole = json!({"schedule": "@hourly", "jobTemplate": template});
-            whole.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
+            let mut full_spec = json!({"schedule": "@hourly", "jobTemplate": template});
+            full_spec.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
 
-            let mut object = json!({"metadata": {"name": name}, "spec": whole});
+            let mut object = json!({"metadata": {"name": name}, "spec": full_spec});
             crate::defaults::apply("batch.v1.CronJob", &mut object);
             let fields: Vec<String> = check(&Object(object)).into_iter().map(|cause| cause.field).collect();
             assert_eq!(fields.join(" "), expected, "{spec}");

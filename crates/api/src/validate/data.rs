@@ -39,6 +39,7 @@ pub fn config_map(object: &Object) -> Vec<Cause> {
 
     let text_length: usize = map.data().iter().map(|(_, text)| text.len()).sum();
     let base64_length: usize = map.binary_data().iter().map(|(_, text)| text.len()).sum();
+    // Four characters of base64 encode three bytes.
     if text_length + base64_length / 4 * 3 > MAX_BYTES {
         causes.push(too_long(""));
     }
@@ -81,8 +82,9 @@ pub fn secret(object: &Object) -> Vec<Cause> {
     let data = Secret::of(object).data();
     let mut causes = check_keys("data", data);
 
-    let required = REQUIRED_KEYS.iter().find(|(name, _)| *name == kind).map_or(&[][..], |(_, groups)| groups);
-    for group in required.iter().filter(|group| group.iter().all(|key| data.get(key).is_none())) {
+    let key_groups =
+        REQUIRED_KEYS.iter().find(|(name, _)| *name == kind).map_or(&[][..], |(_, groups)| groups);
+    for group in key_groups.iter().filter(|group| group.iter().all(|key| data.get(key).is_none())) {
         causes.push(Cause::required(&format!("data[{}]", group[0]), ""));
     }
 

@@ -17,6 +17,7 @@ pub fn check(object: &Object) -> Vec<Cause> {
 
     for (field, value) in [("minAvailable", spec.min_available()), ("maxUnavailable", spec.max_unavailable())]
     {
+        // As a share of 100, a percentage is its own number.
         let is_valid =
             share(value.json(), 100, true).is_some_and(|part| value.as_int().is_some() || part <= 100);
         if value.exists() && !is_valid {

@@ -48,16 +48,16 @@ pub fn check(object: &Object) -> Vec<Cause> {
     let mut causes = Vec::new();
 
     let namespace = object.namespace();
-    let involved = event.involved_object().namespace();
+    let involved_namespace = event.involved_object().namespace();
     let is_structured = event.event_time().exists();
-    let is_valid = match involved {
+    let is_valid = match involved_namespace {
         "" => namespace == "default" || (is_structured && namespace == "kube-system"),
-        _ => namespace == involved || is_structured,
+        _ => namespace == involved_namespace || is_structured,
     };
     if !is_valid {
         let why =
             "must be the event's namespace. Events of cluster-wide objects belong in the namespace default";
-        causes.push(Cause::invalid("involvedObject.namespace", &json!(involved), why));
+        causes.push(Cause::invalid("involvedObject.namespace", &json!(involved_namespace), why));
     }
 
     for (field, value) in [

@@ -38,12 +38,12 @@ pub struct Found {
 }
 
 pub fn check(type_name: &str, value: &Value) -> Found {
-    let mut found = Found::default();
-    check_type(type_name, value, "", &mut found);
-    found
+    let mut causes = Found::default();
+    check_type(type_name, value, "", &mut causes);
+    causes
 }
 
-fn check_type(type_name: &str, value: &Value, path: &str, found: &mut Found) {
+fn check_type(type_name: &str, value: &Value, path: &str, causes: &mut Found) {
     let (Some(kind), Some(map)) = (Schema::get().lookup(type_name), value.as_object()) else { return };
     // Controllers write the status incrementally.
     let is_status = path.starts_with("status");
@@ -56,50 +56,50 @@ fn check_type(type_name: &str, value: &Value, path: &str, found: &mut Found) {
         };
 
         if field.required && !is_status && item.is_none_or(is_empty) {
-            found.basic.push(Cause::required(&at(), ""));
+            causes.basic.push(Cause::required(&at(), ""));
         } else if let Some(item) = item.filter(|item| !is_omitted(field, item)) {
             let rule = rules::of_field(type_name, &field.name).filter(|_| !is_status);
-            check_value(&field.shape, rule, item, &at(), found);
+            check_value(&field.shape, rule, item, &at(), causes);
         }
     }
 
     if !is_status {
         let problem = combinations::of_type(type_name, value);
-        found.invalid.extend(problem.map(|(field, why)| {
+        causes.invalid.extend(problem.map(|(field, why)| {
             Cause::invalid(format!("{path}.{field}").trim_matches('.'), &value[field], why)
         }));
     }
 }
 
-fn check_value(shape: &Shape, rule: Option<Rule>, value: &Value, at: &str, found: &mut Found) {
+fn check_value(shape: &Shape, rule: Option<Rule>, value: &Value, at: &str, causes: &mut Found) {
     match (shape, value) {
-        (Shape::Type(name), _) => check_type(name, value, at, found),
+        (Shape::Type(name), _) => check_type(name, value, at, causes),
         (Shape::List(item), Value::Array(items)) => {
             for (index, value) in items.iter().enumerate() {
-                check_value(item, rule, value, &format!("{at}[{index}]"), found);
+                check_value(item, rule, value, &format!("{at}[{index}]"), causes);
             }
         }
         (Shape::Map(item), Value::Object(map)) if **item == Shape::Quantity => {
             for (name, amount) in map.iter() {
-                check_value(item, rule, amount, &format!("{at}[{name}]"), found);
+                check_value(item, rule, amount, &format!("{at}[{name}]"), causes);
             }
         }
         (Shape::Quantity, Value::String(text)) if Quantity::is_scaled_twice(text) => {
             let why = "a quantity may have an exponent (1e3) or a suffix (1k), but not both";
-            found.basic.push(Cause::invalid(at, value, why));
+            causes.basic.push(Cause::invalid(at, value, why));
         }
         (Shape::Quantity, Value::String(text)) => {
             if let Some(Rule::AtLeast(min)) = rule
                 && Quantity::parse(text).is_ok_and(|amount| amount.0 < min.into())
             {
-                found.invalid.push(Cause::invalid(
+                causes.invalid.push(Cause::invalid(
                     at,
                     value,
                     if min == 0 { "must not be negative" } else { "must be positive" },
                 ));
             }
         }
-        _ => found.invalid.extend(rule.into_iter().flat_map(|rule| rule.check(at, value))),
+        _ => causes.invalid.extend(rule.into_iter().flat_map(|rule| rule.check(at, value))),
     }
 }
 
@@ -108,8 +108,8 @@ impl Rule {
         let text = value.as_str().unwrap_or("");
         let number = value.as_i64().unwrap_or(0);
         let why = match self {
-            Rule::OneOf(known) if !known.contains(&text) => {
-                return vec![Cause::not_supported(at, text, known)];
+            Rule::OneOf(allowed) if !allowed.contains(&text) => {
+                return vec![Cause::not_supported(at, text, allowed)];
             }
             Rule::AtLeast(min) if number < min => format!("must be greater than or equal to {min}"),
             Rule::Between(min, max) if !(min..=max).contains(&number) => {

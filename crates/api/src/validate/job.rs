@@ -39,14 +39,14 @@ pub fn check(object: &Object) -> Vec<Cause> {
     }
 
     let needs_failed_pods = spec.pod_failure_policy().exists() || spec.backoff_limit_per_index().is_some();
-    let restarts: &[&str] = if needs_failed_pods { &["Never"] } else { &["OnFailure", "Never"] };
+    let allowed_policies: &[&str] = if needs_failed_pods { &["Never"] } else { &["OnFailure", "Never"] };
     let policy = spec.template().spec().restart_policy().as_str();
     if policy == "Always" {
         // This is the default, so the field was probably omitted.
-        let why = format!("set it to {}", restarts.join(" or "));
+        let why = format!("set it to {}", allowed_policies.join(" or "));
         causes.push(Cause::required("spec.template.spec.restartPolicy", &why));
-    } else if !restarts.contains(&policy) {
-        causes.push(Cause::not_supported("spec.template.spec.restartPolicy", policy, restarts));
+    } else if !allowed_policies.contains(&policy) {
+        causes.push(Cause::not_supported("spec.template.spec.restartPolicy", policy, allowed_policies));
     }
 
     if spec.completion_mode() == CompletionMode::Indexed {
@@ -162,14 +162,14 @@ fn check_indexed(object: &Object, spec: JobSpec<'_>, causes: &mut Vec<Cause>) {
             ));
         }
 
-        let parsed = indexes.map(|text| Indexes::parse(text, completions));
-        if parsed == Some(None) {
+        let parsed_indexes = indexes.map(|text| Indexes::parse(text, completions));
+        if parsed_indexes == Some(None) {
             let why =
                 "must be indexes and ranges in increasing order, such as 0,2-4, less than `completions`";
             causes.push(Cause::invalid(&format!("{at}.succeededIndexes"), &json!(indexes), why));
         }
 
-        let max = parsed.flatten().map_or(completions, |indexes| indexes.count());
+        let max = parsed_indexes.flatten().map_or(completions, |indexes| indexes.count());
         if count.is_some_and(|count| count < 1 || count > max) {
             let why = format!("must be between 1 and {max}");
             causes.push(Cause::invalid(&format!("{at}.succeededCount"), &json!(count), &why));
@@ -276,16 +276,20 @@ mod tests {
             )
         };
 
-        let chosen = json!({"nodeSelector": {"a": "b"}, "schedulingGates": [{"name": "g"}], "affinity": {"nodeAffinity": {}}});
-        let may = |suspend: bool, spec: &Value| {
+        let placement = json!({"nodeSelector": {"a": "b"}, "schedulingGates": [{"name": "g"}], "affinity": {"nodeAffinity": {}}});
+        let may_update = |suspend: bool, spec: &Value| {
             check_update(&job(suspend, json!({})), &job(false, spec.clone())).is_empty()
         };
-        assert!(may(true, &chosen) && !may(false, &chosen));
-        assert!(!may(true, &json!({"restartPolicy": "Never"})));
+        assert!(may_update(true, &placement) && !may_update(false, &placement));
+        assert!(!may_update(true, &json!({"restartPolicy": "Never"})));
 
-        let mut lost = job(true, chosen);
-        lost.set(&["spec", "template", "metadata", "labels"], json!({}));
-        assert_eq!(check_update(&job(true, json!({})), &lost).len(), 1, "it would not find its pods");
+        let mut job_without_labels = job(true, placement);
+        job_without_labels.set(&["spec", "template", "metadata", "labels"], json!({}));
+        assert_eq!(
+            check_update(&job(true, json!({})), &job_without_labels).len(),
+            1,
+            "it would not find its pods"
+        );
     }
 
     #[test]

@@ -49,9 +49,9 @@ pub fn check(network: &Object) -> Vec<Cause> {
                 causes.push(Cause::invalid("spec.gateway", &json!(gateway), &why));
             }
 
-            let largest = cidr.length().max(16);
-            if !(largest.into()..=SMALLEST_BLOCK.into()).contains(&spec.block_size()) {
-                let why = format!("must be between {largest} and {SMALLEST_BLOCK}");
+            let min_block_size = cidr.length().max(16);
+            if !(min_block_size.into()..=SMALLEST_BLOCK.into()).contains(&spec.block_size()) {
+                let why = format!("must be between {min_block_size} and {SMALLEST_BLOCK}");
                 causes.push(Cause::invalid("spec.blockSize", spec.block_size_json(), &why));
             }
         }
@@ -107,6 +107,6 @@ pub fn check_pool(pool: &Object) -> Vec<Cause> {
 }
 
 fn overlap_problem(range: &Range) -> Option<String> {
-    let found = reserved_overlap(range)?;
-    Some(format!("overlaps {found}, which is reserved"))
+    let reserved_range = reserved_overlap(range)?;
+    Some(format!("overlaps {reserved_range}, which is reserved"))
 }

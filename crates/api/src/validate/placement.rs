@@ -140,42 +140,42 @@ mod tests {
 
     #[test]
     fn rules_that_the_scheduler_could_not_follow_are_named() {
-        let near = |term: Value| json!({"affinity": {"podAffinity": {REQUIRED: [term]}}});
-        let node = |rule: Value| json!({"affinity": {"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}}}});
-        let even = |constraint: Value| json!({"topologySpreadConstraints": [constraint]});
+        let pod_affinity = |term: Value| json!({"affinity": {"podAffinity": {REQUIRED: [term]}}});
+        let node_affinity = |rule: Value| json!({"affinity": {"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}}}});
+        let spread = |constraint: Value| json!({"topologySpreadConstraints": [constraint]});
         for (spec, expected) in [
-            (near(json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"a": "b"}}})), ""),
-            (near(json!({"labelSelector": {}})), "topologyKey"),
+            (pod_affinity(json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"a": "b"}}})), ""),
+            (pod_affinity(json!({"labelSelector": {}})), "topologyKey"),
             (
-                near(
+                pod_affinity(
                     json!({"topologyKey": "z", "labelSelector": {"matchExpressions": [{"key": "a", "operator": "Gt", "values": ["1"]}]}}),
                 ),
                 "operator",
             ),
-            (node(json!({"key": "a", "operator": "Gt", "values": ["1"]})), ""),
-            (node(json!({"key": "a", "operator": "In"})), "values"),
-            (node(json!({"key": "a", "operator": "Exists", "values": ["x"]})), "values"),
+            (node_affinity(json!({"key": "a", "operator": "Gt", "values": ["1"]})), ""),
+            (node_affinity(json!({"key": "a", "operator": "In"})), "values"),
+            (node_affinity(json!({"key": "a", "operator": "Exists", "values": ["x"]})), "values"),
             (
                 json!({"affinity": {"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": []}}}}),
                 "nodeSelectorTerms",
             ),
             (json!({"affinity": {"nodeAffinity": {PREFERRED: [{"weight": 0, "preference": {}}]}}}), "weight"),
             (
-                even(
+                spread(
                     json!({"maxSkew": 1, "topologyKey": "z", "whenUnsatisfiable": "DoNotSchedule", "minDomains": 2}),
                 ),
                 "",
             ),
             (
-                even(json!({"maxSkew": 0, "topologyKey": "z", "whenUnsatisfiable": "DoNotSchedule"})),
+                spread(json!({"maxSkew": 0, "topologyKey": "z", "whenUnsatisfiable": "DoNotSchedule"})),
                 "maxSkew",
             ),
             (
-                even(json!({"maxSkew": 1, "topologyKey": "z", "whenUnsatisfiable": "Never"})),
+                spread(json!({"maxSkew": 1, "topologyKey": "z", "whenUnsatisfiable": "Never"})),
                 "whenUnsatisfiable",
             ),
             (
-                even(
+                spread(
                     json!({"maxSkew": 1, "topologyKey": "z", "whenUnsatisfiable": "ScheduleAnyway", "minDomains": 2}),
                 ),
                 "minDomains",

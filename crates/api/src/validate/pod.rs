@@ -25,8 +25,10 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
     let after = Pod::of(new).spec();
 
     let mut gates = after.scheduling_gates();
-    if let Some(added) = gates.find(|gate| before.scheduling_gates().all(|old| old.json() != gate.json())) {
-        let why = format!("only deletion is allowed, but found new scheduling gate {}", json!(added.name()));
+    if let Some(new_gate) = gates.find(|gate| before.scheduling_gates().all(|old| old.json() != gate.json()))
+    {
+        let why =
+            format!("only deletion is allowed, but found new scheduling gate {}", json!(new_gate.name()));
         return vec![Cause::forbidden("spec.schedulingGates", &why)];
     }
 
@@ -326,13 +328,14 @@ mod tests {
             json!({"containers": [container("a")], "initContainers": [container("b")]})
         };
 
-        for fine in [json!(0), json!(1), json!(65_535), Value::Null] {
-            assert_eq!(fields(spec(fine.clone())), [""; 0], "{fine}");
+        for valid_port in [json!(0), json!(1), json!(65_535), Value::Null] {
+            assert_eq!(fields(spec(valid_port.clone())), [""; 0], "{valid_port}");
         }
 
-        for wrong in [json!(65_536), json!(70_000), json!(-1), json!(1.5), json!("80")] {
-            let both = ["spec.containers[0].ports[1].hostPort", "spec.initContainers[0].ports[1].hostPort"];
-            assert_eq!(fields(spec(wrong.clone())), both, "{wrong}");
+        for invalid_port in [json!(65_536), json!(70_000), json!(-1), json!(1.5), json!("80")] {
+            let expected =
+                ["spec.containers[0].ports[1].hostPort", "spec.initContainers[0].ports[1].hostPort"];
+            assert_eq!(fields(spec(invalid_port.clone())), expected, "{invalid_port}");
         }
     }
 
@@ -344,12 +347,12 @@ mod tests {
             fields(spec)
         };
 
-        let shared = json!({"hostPID": true, "shareProcessNamespace": true});
-        assert_eq!(spec(shared), ["spec.shareProcessNamespace"]);
+        let shared_pid_namespace = json!({"hostPID": true, "shareProcessNamespace": true});
+        assert_eq!(spec(shared_pid_namespace), ["spec.shareProcessNamespace"]);
         assert_eq!(spec(json!({"dnsPolicy": "None"})), ["spec.dnsConfig.nameservers"]);
 
-        let own = json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["1.1.1.1"]}});
-        assert_eq!(spec(own), [""; 0]);
+        let custom_dns = json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["1.1.1.1"]}});
+        assert_eq!(spec(custom_dns), [""; 0]);
         assert_eq!(spec(json!({"hostname": "Bad_Host", "subdomain": "a"})), ["spec.hostname"]);
     }
 
@@ -362,13 +365,13 @@ mod tests {
 
     #[test]
     fn user_ids_must_be_in_range() {
-        let with =
+        let spec_with =
             |security| json!({"containers": [{"name": "a", "image": "x", "securityContext": security}]});
-        assert_eq!(fields(with(json!({"runAsUser": 2147483647}))), [""; 0]);
+        assert_eq!(fields(spec_with(json!({"runAsUser": 2147483647}))), [""; 0]);
 
         for id in [-5i64, 1 << 31, 4294967295] {
-            let found = fields(with(json!({"runAsUser": id})));
-            assert_eq!(found, ["spec.containers[0].securityContext.runAsUser"], "{id}");
+            let invalid_fields = fields(spec_with(json!({"runAsUser": id})));
+            assert_eq!(invalid_fields, ["spec.containers[0].securityContext.runAsUser"], "{id}");
         }
     }
 
@@ -380,8 +383,8 @@ mod tests {
         assert!(check_update(&pod("x:1", "Always"), &pod("x:2", "Always")).is_empty());
         assert_eq!(check_update(&pod("x:1", "Always"), &pod("x:1", "Never")).len(), 1);
 
-        let on = |node: Option<&str>| Object(json!({"spec": {"nodeName": node}}));
-        assert!(check_update(&on(None), &on(Some("a"))).is_empty());
-        assert_eq!(check_update(&on(Some("a")), &on(None)).len(), 1, "it stays where it is");
+        let pod_on = |node: Option<&str>| Object(json!({"spec": {"nodeName": node}}));
+        assert!(check_update(&pod_on(None), &pod_on(Some("a"))).is_empty());
+        assert_eq!(check_update(&pod_on(Some("a")), &pod_on(None)).len(), 1, "it stays where it is");
     }
 }

@@ -29,13 +29,13 @@ pub fn check(object: &Object) -> Vec<Cause> {
         }
     }
 
-    let listed: Vec<&str> = spec.scopes().collect();
-    check_scopes("spec.scopes", &listed, spec.hard(), &mut causes);
+    let listed_scopes: Vec<&str> = spec.scopes().collect();
+    check_scopes("spec.scopes", &listed_scopes, spec.hard(), &mut causes);
 
     let at = "spec.scopeSelector.matchExpressions";
     let expressions = spec.scope_selector().match_expressions();
-    let selected: Vec<&str> = expressions.clone().map(|expression| expression.scope_name()).collect();
-    check_scopes(at, &selected, spec.hard(), &mut causes);
+    let selector_scopes: Vec<&str> = expressions.clone().map(|expression| expression.scope_name()).collect();
+    check_scopes(at, &selector_scopes, spec.hard(), &mut causes);
 
     for expression in expressions {
         causes.extend(check_operator(at, expression.operator(), expression.values()));
@@ -75,9 +75,9 @@ fn check_scopes(at: &str, scopes: &[&str], hard: Map<'_, Amount<'_>>, causes: &m
 pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
     let scopes = |quota| ResourceQuota::of(quota).spec().scopes();
     let [before, after] = [old, new].map(|quota| scopes(quota).collect::<std::collections::BTreeSet<_>>());
-    let changed =
+    let cause =
         (before != after).then(|| Cause::invalid("spec.scopes", scopes(new).json(), "field is immutable"));
-    changed.into_iter().collect()
+    cause.into_iter().collect()
 }
 
 pub fn check_limit_range(object: &Object) -> Vec<Cause> {
@@ -118,6 +118,8 @@ fn check_order(at: &str, item: LimitRangeItem<'_>, causes: &mut Vec<Cause>) {
     let max = ("max", item.max());
     let request = ("defaultRequest", item.default_request());
     let limit = ("default", item.default());
+    // The lower bound, the upper bound, and the one that an error names. Each is a field's name and its
+    // amounts.
     for (low, high, blamed) in [
         (min, max, min),
         (min, request, request),

@@ -105,8 +105,8 @@ pub fn check_binding_update(old: &Object, new: &Object) -> Vec<Cause> {
     let old = RoleBinding::of(old).role_ref();
     let new = RoleBinding::of(new).role_ref();
     let why = "cannot change roleRef: delete the binding and create it again";
-    let changed = (old.kind(), old.name()) != (new.kind(), new.name());
-    changed.then(|| Cause::invalid("roleRef", new.json(), why)).into_iter().collect()
+    let has_changed = (old.kind(), old.name()) != (new.kind(), new.name());
+    has_changed.then(|| Cause::invalid("roleRef", new.json(), why)).into_iter().collect()
 }
 
 #[cfg(test)]

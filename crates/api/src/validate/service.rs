@@ -130,8 +130,9 @@ fn check_port(
         ));
     }
 
-    let mut earlier = spec.ports().take(index);
-    if earlier.any(|other| other.port_json() == port.port_json() && other.protocol() == port.protocol()) {
+    let mut earlier_ports = spec.ports().take(index);
+    if earlier_ports.any(|other| other.port_json() == port.port_json() && other.protocol() == port.protocol())
+    {
         causes.push(Cause::duplicate(&at, &format!("{}/{}", port.port_json(), port.protocol().as_str())));
     }
 
@@ -199,8 +200,8 @@ mod tests {
 
     #[test]
     fn the_cluster_ip_is_immutable() {
-        let with = |ip: &str| Object(json!({"spec": {"clusterIP": ip}}));
-        assert!(check_update(&with(""), &with("10.43.0.5")).is_empty());
-        assert_eq!(check_update(&with("10.43.0.5"), &with("10.43.0.6")).len(), 1);
+        let service_with = |ip: &str| Object(json!({"spec": {"clusterIP": ip}}));
+        assert!(check_update(&service_with(""), &service_with("10.43.0.5")).is_empty());
+        assert_eq!(check_update(&service_with("10.43.0.5"), &service_with("10.43.0.6")).len(), 1);
     }
 }

@@ -69,29 +69,31 @@ pub fn stateful_set(object: &Object) -> Vec<Cause> {
 fn check_pod_names(object: &Object, causes: &mut Vec<Cause>) {
     let spec = StatefulSet::of(object).spec();
     let replicas = spec.replicas().unwrap_or(0).clamp(1, i64::from(i32::MAX));
-    let last = format!("{}-{}", object.name(), spec.ordinals().start() + replicas - 1);
-    if !object.name().is_empty() && !names::is_label(&last) {
-        let why =
-            format!("the last pod would be named {last}, which is not a DNS label of at most 63 characters");
+    let last_pod_name = format!("{}-{}", object.name(), spec.ordinals().start() + replicas - 1);
+    if !object.name().is_empty() && !names::is_label(&last_pod_name) {
+        let why = format!(
+            "the last pod would be named {last_pod_name}, which is not a DNS label of at most 63 characters"
+        );
         causes.push(Cause::invalid("metadata.name", &json!(object.name()), &why));
     }
 }
 
 /// The spec as if its template had the volumes that come from `volumeClaimTemplates`: containers mount them by name.
 fn with_claim_volumes(spec: StatefulSetSpec<'_>) -> Value {
-    let mut completed = spec.json().clone();
+    let mut full_spec = spec.json().clone();
     let names: Vec<&Value> =
         spec.volume_claim_templates().map(|claim| claim.metadata().name_json()).collect();
     if names.is_empty() {
-        return completed;
+        return full_spec;
     }
 
-    let declared = spec.template().spec().volumes().filter(|volume| !names.contains(&volume.name_json()));
+    let declared_volumes =
+        spec.template().spec().volumes().filter(|volume| !names.contains(&volume.name_json()));
     let claims = names.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {}}));
-    let volumes: Value = declared.map(Volume::into).chain(claims).collect();
-    StatefulSetSpec::edit_json(&mut completed).template().spec().volumes().set_json(volumes);
+    let volumes: Value = declared_volumes.map(Volume::into).chain(claims).collect();
+    StatefulSetSpec::edit_json(&mut full_spec).template().spec().volumes().set_json(volumes);
 
-    completed
+    full_spec
 }
 
 pub fn stateful_set_update(old: &Object, new: &Object) -> Vec<Cause> {
@@ -248,8 +250,8 @@ mod tests {
         let extra = |name: &str| json!({"template": template(name), "volumeClaimTemplates": claims});
         assert_eq!(fields("StatefulSet", "web", extra("data")), "");
 
-        let lost = "spec.template.spec.containers[0].volumeMounts[0].name";
-        assert_eq!(fields("StatefulSet", "web", extra("other")), lost);
+        let unknown_volume_field = "spec.template.spec.containers[0].volumeMounts[0].name";
+        assert_eq!(fields("StatefulSet", "web", extra("other")), unknown_volume_field);
     }
 
     #[test]
@@ -270,8 +272,8 @@ mod tests {
         let changes = |extra: Value| validate::update(kind, &old, &made("StatefulSet", "web", &extra));
         assert_eq!(changes(json!({"replicas": 5, "minReadySeconds": 3, "ordinals": {"start": 1}})), Ok(()));
 
-        let refused = changes(json!({"serviceName": "other"})).unwrap_err().to_string();
-        assert!(refused.contains("spec.serviceName") && refused.contains("field is immutable"), "{refused}");
+        let message = changes(json!({"serviceName": "other"})).unwrap_err().to_string();
+        assert!(message.contains("spec.serviceName") && message.contains("field is immutable"), "{message}");
         assert!(changes(json!({"volumeClaimTemplates": [{"metadata": {"name": "x"}}]})).is_err());
     }
 

@@ -106,8 +106,8 @@ pub fn check_volume(object: &Object) -> Vec<Cause> {
     let policy = spec.persistent_volume_reclaim_policy();
     one_of("spec", "persistentVolumeReclaimPolicy", policy, &["Delete", "Retain"], &mut causes);
 
-    let mut present = sources(spec).into_iter().filter(|(_, source)| !source.is_null());
-    match (present.next(), present.next()) {
+    let mut present_sources = sources(spec).into_iter().filter(|(_, source)| !source.is_null());
+    match (present_sources.next(), present_sources.next()) {
         (Some(_), None) if spec.csi().exists() => {}
         (Some(_), None) if spec.nfs().exists() => {
             check_nfs("spec", spec.nfs(), &mut causes);
@@ -272,15 +272,15 @@ mod tests {
     }
 
     fn claim(spec: Value) -> Object {
-        let mut whole =
+        let mut full_spec =
             json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
-        whole.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
-        Object(json!({"spec": whole}))
+        full_spec.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
+        Object(json!({"spec": full_spec}))
     }
 
     #[test]
     fn a_claim_needs_a_size_and_access_modes() {
-        for (spec, wrong) in [
+        for (spec, expected) in [
             (json!({}), vec![]),
             (json!({"accessModes": []}), vec!["spec.accessModes"]),
             (json!({"accessModes": ["RWO"]}), vec!["spec.accessModes"]),
@@ -289,21 +289,24 @@ mod tests {
             (json!({"resources": {"requests": {"storage": "0"}}}), vec!["spec.resources.requests[storage]"]),
             (json!({"volumeMode": "Block"}), vec!["spec.volumeMode"]),
         ] {
-            assert_eq!(fields(check_claim(&claim(spec.clone()))), wrong, "{spec}");
+            assert_eq!(fields(check_claim(&claim(spec.clone()))), expected, "{spec}");
         }
 
-        let own =
+        let ephemeral_volume =
             json!({"name": "v", "ephemeral": {"volumeClaimTemplate": claim(json!({"accessModes": []})).0}});
-        let pod = json!({"containers": [{"name": "c", "image": "x"}], "volumes": [own]});
-        let wrong = "spec.volumes[0].ephemeral.volumeClaimTemplate.spec.accessModes";
-        assert_eq!(fields(super::super::pod::check_spec("spec", crate::typed::PodSpec::new(&pod))), [wrong]);
+        let pod = json!({"containers": [{"name": "c", "image": "x"}], "volumes": [ephemeral_volume]});
+        let expected = "spec.volumes[0].ephemeral.volumeClaimTemplate.spec.accessModes";
+        assert_eq!(
+            fields(super::super::pod::check_spec("spec", crate::typed::PodSpec::new(&pod))),
+            [expected]
+        );
     }
 
     #[test]
     fn a_claim_may_only_grow_once_it_has_its_class_and_volume() {
         let old = claim(json!({"storageClassName": "a", "volumeName": "v"}));
         let size = |text: &str| json!({"requests": {"storage": text}});
-        for (spec, wrong) in [
+        for (spec, expected) in [
             (json!({"storageClassName": "a", "volumeName": "v", "resources": size("2Gi")}), vec![]),
             (
                 json!({"storageClassName": "a", "volumeName": "v", "resources": size("1Mi")}),
@@ -312,7 +315,7 @@ mod tests {
             (json!({"storageClassName": "b", "volumeName": "v"}), vec!["spec"]),
             (json!({"storageClassName": "a"}), vec!["spec"]),
         ] {
-            assert_eq!(fields(check_claim_update(&old, &claim(spec.clone()))), wrong, "{spec}");
+            assert_eq!(fields(check_claim_update(&old, &claim(spec.clone()))), expected, "{spec}");
         }
 
         assert!(check_claim_update(&claim(json!({})), &old).is_empty(), "it gets them once");
@@ -329,7 +332,7 @@ mod tests {
         let good = volume(json!({"hostPath": {"path": "/srv"}}));
         assert!(check_volume(&good).is_empty());
 
-        for (spec, wrong) in [
+        for (spec, expected) in [
             (json!({}), "spec"),
             (json!({"hostPath": {"path": "srv"}}), "spec.hostPath.path"),
             (json!({"hostPath": {"path": "/srv/.."}}), "spec.hostPath.path"),
@@ -339,11 +342,11 @@ mod tests {
                 "spec.persistentVolumeReclaimPolicy",
             ),
         ] {
-            assert_eq!(fields(check_volume(&volume(spec.clone()))), [wrong], "{spec}");
+            assert_eq!(fields(check_volume(&volume(spec.clone()))), [expected], "{spec}");
         }
 
-        let moved = check_volume_update(&good, &volume(json!({"hostPath": {"path": "/mnt"}})));
-        assert_eq!(fields(moved), ["spec.persistentvolumesource"]);
+        let causes = check_volume_update(&good, &volume(json!({"hostPath": {"path": "/mnt"}})));
+        assert_eq!(fields(causes), ["spec.persistentvolumesource"]);
     }
 
     #[test]

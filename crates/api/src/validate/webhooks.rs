@@ -85,12 +85,12 @@ fn check_rule(at: &str, rule: RuleWithOperations<'_>, causes: &mut Vec<Cause>) {
         ("resources", rule.resources(), "*/*"),
     ];
 
-    for (name, list, all) in lists {
+    for (name, list, wildcard) in lists {
         let field = format!("{at}.{name}");
         if list.is_empty() {
             causes.push(Cause::required(&field, ""));
-        } else if list.len() > 1 && list.clone().any(|item| item == all) {
-            causes.push(Cause::invalid(&field, list.json(), &format!("'{all}' must be the only item")));
+        } else if list.len() > 1 && list.clone().any(|item| item == wildcard) {
+            causes.push(Cause::invalid(&field, list.json(), &format!("'{wildcard}' must be the only item")));
         }
 
         for (index, item) in list.enumerate() {
@@ -203,8 +203,8 @@ fn check_service(at: &str, service: ServiceReference<'_>) -> Vec<Cause> {
 pub fn check_api_service(object: &Object) -> Vec<Cause> {
     let spec = APIService::of(object).spec();
     let mut causes = Vec::new();
-    let mut require = |holds: bool, field: &str, value: Value, why: &str| {
-        causes.extend((!holds).then(|| Cause::invalid(field, &value, why)));
+    let mut require = |is_valid: bool, field: &str, value: Value, why: &str| {
+        causes.extend((!is_valid).then(|| Cause::invalid(field, &value, why)));
     };
     let group = spec.group();
     let version = spec.version();

@@ -111,22 +111,22 @@ pub(super) fn check_selector(spec: WorkloadSpec<'_>) -> Option<Cause> {
         }
         Ok(selector) if selector.matches(labels.as_object()) => None,
         Ok(_) => {
-            let shown = if labels.exists() { labels.into() } else { json!({}) };
+            let reported_labels = if labels.exists() { labels.into() } else { json!({}) };
             let why = "`selector` does not match template `labels`";
-            Some(Cause::invalid("spec.template.metadata.labels", &shown, why))
+            Some(Cause::invalid("spec.template.metadata.labels", &reported_labels, why))
         }
     }
 }
 
 /// A whole number, or a percentage of `total` (rounded up or down). `None` for anything else.
-pub fn share(value: &Value, total: i64, up: bool) -> Option<i64> {
+pub fn share(value: &Value, total: i64, rounds_up: bool) -> Option<i64> {
     if let Some(number) = value.as_i64() {
         return (number >= 0).then_some(number);
     }
 
     let percent: i64 = value.as_str()?.strip_suffix('%')?.parse().ok()?;
     let product = percent.checked_mul(total).filter(|product| *product >= 0)?;
-    Some(if up { (product + 99) / 100 } else { product / 100 })
+    Some(if rounds_up { (product + 99) / 100 } else { product / 100 })
 }
 
 #[cfg(test)]

@@ -23,8 +23,8 @@ pub fn plain(text: &str) -> Result<Value, String> {
 pub fn tagged(text: &str, tag: &str) -> Result<Value, String> {
     let value = match tag {
         "binary" => {
-            let packed: String = text.split_whitespace().collect();
-            let bytes = base64::engine::general_purpose::STANDARD.decode(packed).ok();
+            let encoded: String = text.split_whitespace().collect();
+            let bytes = base64::engine::general_purpose::STANDARD.decode(encoded).ok();
             return bytes
                 .and_then(|bytes| String::from_utf8(bytes).ok())
                 .map(Value::String)
@@ -59,7 +59,7 @@ fn number(text: &str) -> Option<Value> {
 
 /// Parses an integer in base 10, 2 (`0b`), 8 (`0o` or a leading `0`) or 16 (`0x`).
 fn integer(text: &str) -> Option<Value> {
-    let (minus, signed, digits) = match text.split_at_checked(1)? {
+    let (is_negative, has_sign, digits) = match text.split_at_checked(1)? {
         ("-", rest) => (true, true, rest),
         ("+", rest) => (false, true, rest),
         _ => (false, false, text),
@@ -80,11 +80,11 @@ fn integer(text: &str) -> Option<Value> {
         return None;
     }
 
-    let size = u64::from_str_radix(digits, base).ok()?;
-    match (minus, signed) {
-        (true, _) => 0i64.checked_sub_unsigned(size).map(Value::from),
-        (_, true) => i64::try_from(size).ok().map(Value::from),
-        _ => Some(size.into()),
+    let magnitude = u64::from_str_radix(digits, base).ok()?;
+    match (is_negative, has_sign) {
+        (true, _) => 0i64.checked_sub_unsigned(magnitude).map(Value::from),
+        (_, true) => i64::try_from(magnitude).ok().map(Value::from),
+        _ => Some(magnitude.into()),
     }
 }
 
@@ -116,26 +116,31 @@ pub fn make_whole(value: &mut Value) {
 fn is_decimal(text: &str) -> bool {
     let text = text.strip_prefix(['+', '-']).unwrap_or(text);
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let (whole, part) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let is_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     let exponent = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
-    digits(whole) && digits(part) && whole.len() + part.len() > 0 && !exponent.is_empty() && digits(exponent)
+    is_digits(whole)
+        && is_digits(fraction)
+        && whole.len() + fraction.len() > 0
+        && !exponent.is_empty()
+        && is_digits(exponent)
 }
 
 /// Whether any YAML parser would read this text, unquoted, as something other than a string. Covers this parser, full
 /// YAML 1.1 (times, dates, base-60 numbers) and YAML 1.2.
 pub fn is_ambiguous(text: &str) -> bool {
-    let signless = text.strip_prefix(['+', '-']).unwrap_or(text).replace('_', "");
-    let digits =
+    let magnitude = text.strip_prefix(['+', '-']).unwrap_or(text).replace('_', "");
+    let is_digits =
         |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    let date = || {
+    let is_date = || {
         let mut parts = text.splitn(3, '-');
-        parts.next().is_some_and(|year| year.len() == 4 && digits(year)) && parts.next().is_some_and(digits)
+        parts.next().is_some_and(|year| year.len() == 4 && is_digits(year))
+            && parts.next().is_some_and(is_digits)
     };
 
     !plain(text).is_ok_and(|value| value.is_string())
         || matches!(text, "=" | "<<" | "...")
-        || is_decimal(&signless)
-        || signless.contains(':') && signless.split(':').all(digits)
-        || date()
+        || is_decimal(&magnitude)
+        || magnitude.contains(':') && magnitude.split(':').all(is_digits)
+        || is_date()
 }

@@ -4,9 +4,9 @@ use super::*;
 use serde_json::json;
 
 fn read_single(text: &str) -> Result<Value, YamlError> {
-    let mut found = read(text);
-    assert_eq!(found.len(), 1, "{text}");
-    found.remove(0).map(|(_, document)| document.value)
+    let mut documents = read(text);
+    assert_eq!(documents.len(), 1, "{text}");
+    documents.remove(0).map(|(_, document)| document.value)
 }
 
 fn error(text: &str) -> String {
@@ -37,8 +37,8 @@ fn unquoted_scalars_are_read_as_in_kubectl() {
 
     let texts = "oN nUll 0x 0b2 0o9 _1 ._5 1e400 12:30:45 2024-01-02 2001-12-14t21:59:43.10-05:00 = << 1.2.3 100m 0x1p3";
     for text in texts.split(' ').chain(["'yes'", "\"0755\"", "!!str 5", "!own 5", "! 5"]) {
-        let wanted = text.rsplit(' ').next().unwrap().trim_matches(['\'', '"']);
-        assert_eq!(read_single(&format!("a: {text}")).unwrap(), json!({"a": wanted}), "{text}");
+        let expected = text.rsplit(' ').next().unwrap().trim_matches(['\'', '"']);
+        assert_eq!(read_single(&format!("a: {text}")).unwrap(), json!({"a": expected}), "{text}");
     }
 
     assert_eq!(
@@ -55,7 +55,7 @@ fn unquoted_scalars_are_read_as_in_kubectl() {
 #[test]
 fn merge_keys_use_kubectls_precedence() {
     let maps = "x: &x {a: '1', b: '2'}\ny: &y {a: '9', c: '3'}\n";
-    for (text, wanted) in [
+    for (text, expected) in [
         ("{<<: *x, a: '5'}", json!({"a": "5", "b": "2"})),
         ("{a: '5', <<: *x}", json!({"a": "1", "b": "2"})),
         ("{<<: [*x, *y]}", json!({"a": "1", "b": "2", "c": "3"})),
@@ -63,7 +63,7 @@ fn merge_keys_use_kubectls_precedence() {
         ("{'<<': *x}", json!({"<<": {"a": "1", "b": "2"}})),
     ] {
         let text = format!("{maps}z: {text}");
-        assert_eq!(read_single(&text).unwrap()["z"], wanted, "{text}");
+        assert_eq!(read_single(&text).unwrap()["z"], expected, "{text}");
         assert!(read(&text)[0].as_ref().unwrap().1.repeated.is_empty(), "{text}");
     }
 
@@ -72,7 +72,7 @@ fn merge_keys_use_kubectls_precedence() {
 
 #[test]
 fn errors_name_the_line_and_the_remedy() {
-    for (text, wanted) in [
+    for (text, expected) in [
         ("a:\n  b: c\n\td: e\n", "line 3: this line is indented with a tab: YAML requires spaces"),
         ("a: |\n  \tb\n  c\n\td: e\n", "line 4: this line is indented with a tab"),
         ("a:\n  b: */5 * * * *\n", "must be quoted"),
@@ -85,7 +85,7 @@ fn errors_name_the_line_and_the_remedy() {
         ("a: &a [*a]\n", "line 1: this alias refers to a value that contains it"),
         ("~: a\n", "a key is missing or null"),
     ] {
-        assert!(error(text).contains(wanted), "{text}: {}", error(text));
+        assert!(error(text).contains(expected), "{text}: {}", error(text));
     }
 }
 
@@ -102,11 +102,11 @@ fn alias_expansion_is_limited() {
 
 #[test]
 fn concatenated_json_documents_are_accepted() {
-    let found = read("{\"a\": \"\\ud83d\\ude00\\/\"}\n\n{\"a\": 1, \"a\": 2.0} {}\n");
-    let found: Vec<_> =
-        found.into_iter().map(Result::unwrap).map(|(line, d)| (line, d.value, d.repeated)).collect();
+    let documents = read("{\"a\": \"\\ud83d\\ude00\\/\"}\n\n{\"a\": 1, \"a\": 2.0} {}\n");
+    let documents: Vec<_> =
+        documents.into_iter().map(Result::unwrap).map(|(line, d)| (line, d.value, d.repeated)).collect();
     assert_eq!(
-        found,
+        documents,
         [(1, json!({"a": "😀/"}), vec![]), (3, json!({"a": 2}), vec!["a".into()]), (3, json!({}), vec![])]
     );
     assert_eq!(read_single("{a: b, c: [d,],}").unwrap(), json!({"a": "b", "c": ["d"]}));

@@ -24,8 +24,8 @@ pub fn to_string(value: &Value) -> String {
 
 /// Writes a non-empty map or list. The caller has already indented the first line.
 fn write_collection(out: &mut String, value: &Value, indent: usize) {
-    let margin = |out: &mut String, first: bool| {
-        if !first {
+    let write_margin = |out: &mut String, is_first: bool| {
+        if !is_first {
             out.extend(std::iter::repeat_n(' ', indent));
         }
     };
@@ -33,8 +33,9 @@ fn write_collection(out: &mut String, value: &Value, indent: usize) {
     match value {
         Value::Object(map) => {
             for (index, (key, value)) in map.iter().enumerate() {
-                margin(out, index == 0);
+                write_margin(out, index == 0);
                 let key = single_line(key);
+                // A longer key needs the explicit form: `? KEY`, with the colon on the next line.
                 if key.len() > MAX_KEY_BYTES {
                     out.push_str("? ");
                 }
@@ -42,7 +43,7 @@ fn write_collection(out: &mut String, value: &Value, indent: usize) {
                 out.push_str(&key);
                 if key.len() > MAX_KEY_BYTES {
                     out.push('\n');
-                    margin(out, false);
+                    write_margin(out, false);
                 }
 
                 out.push(':');
@@ -60,7 +61,7 @@ fn write_collection(out: &mut String, value: &Value, indent: usize) {
         }
         Value::Array(items) => {
             for (index, item) in items.iter().enumerate() {
-                margin(out, index == 0);
+                write_margin(out, index == 0);
                 out.push_str("- ");
 
                 match item {
@@ -109,7 +110,7 @@ fn literal_block(text: &str, indent: usize) -> Option<String> {
         return None;
     }
 
-    let (sign, body) = match text.strip_suffix('\n') {
+    let (header, body) = match text.strip_suffix('\n') {
         None => ("|-", text),
         Some(body) if body.ends_with('\n') => ("|+", body),
         Some(body) => ("|", body),
@@ -121,7 +122,7 @@ fn literal_block(text: &str, indent: usize) -> Option<String> {
         .map(|line| if line.is_empty() { String::new() } else { format!("\n{margin}{line}") });
 
     Some(
-        sign.to_string()
+        header.to_string()
             + &lines.map(|line| if line.is_empty() { "\n".into() } else { line }).collect::<String>(),
     )
 }

@@ -59,7 +59,7 @@ fn review(cx: &Context<'_>, owner: &Cached, mut new: NewObject, step: &mut Step)
     }
 
     let namespace = owner.object.namespace();
-    let before = (new.kind == Pod::KIND).then(|| new.object.clone());
+    let original_pod = (new.kind == Pod::KIND).then(|| new.object.clone());
     let ranges = || cx.cache.in_namespace(LimitRange::KIND, namespace).map(|(_, range)| &range.object);
 
     if new.kind == Pod::KIND {
@@ -80,20 +80,21 @@ fn review(cx: &Context<'_>, owner: &Cached, mut new: NewObject, step: &mut Step)
         }
     }
 
-    if before.is_some_and(|before| before != new.object) {
+    if original_pod.is_some_and(|original_pod| original_pod != new.object) {
         reset_status(&mut new.object);
     }
 
     // In a simulation, a mutating webhook is assumed to do what it did for the running pods.
     let is_checked = new.kind == Pod::KIND && !cx.is_simulation;
-    let insecure = if is_checked {
+    let security_violation = if is_checked {
         pod_security::rejection(cx, namespace, PodTemplateSpec::of(&new.object))
     } else {
         None
     };
     let limit_violation = || ranges().find_map(|range| limit_range::violation(range, new.kind, &new.object));
-
-    if let Some(message) = insecure.or_else(|| limit_violation().map(|why| forbidden(new.kind, &why))) {
+    if let Some(message) =
+        security_violation.or_else(|| limit_violation().map(|why| forbidden(new.kind, &why)))
+    {
         step.admission.refuse(namespace, message);
         return None;
     }
@@ -159,7 +160,7 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
         return true;
     }
 
-    let earlier = step.writes.iter().filter_map(|(key, write)| {
+    let planned_writes = step.writes.iter().filter_map(|(key, write)| {
         let old = cx.cached(key);
         let new = write.object.as_ref();
         let kind = new
@@ -170,17 +171,17 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
     });
 
     let writes: Vec<Transition<'_>> =
-        earlier.chain([Transition { kind, old: None, new: Some(object) }]).collect();
+        planned_writes.chain([Transition { kind, old: None, new: Some(object) }]).collect();
     let meter = Meter { now: cx.now.wall, default_class: class::default(cx.cache).map(String::from) };
     let mut census = Census::new(cx.view, &meter, namespace);
-    let mut charged = Vec::new();
+    let mut updated_quotas = Vec::new();
 
     for (key, cached) in quotas {
         // The recorded usage includes planned writes, which a count of the store would miss.
         let recount =
             |name: &str, recorded: Option<_>| recorded.unwrap_or_else(|| census.usage(&cached.object, name));
         match quota::charge(&meter, &cached.object, &writes, recount) {
-            Ok(updated) => charged.extend(updated.map(|updated| (key, updated))),
+            Ok(updated) => updated_quotas.extend(updated.map(|updated| (key, updated))),
             Err(why) => {
                 step.read(key.clone());
 
@@ -195,7 +196,7 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
         }
     }
 
-    for (key, updated) in charged {
+    for (key, updated) in updated_quotas {
         step.writes.retain(|(written, _)| written != key);
         step.put(key.clone(), ResourceQuota::KIND, updated);
     }

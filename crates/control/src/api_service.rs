@@ -47,8 +47,8 @@ pub fn setting(view: &View) -> Setting {
 /// Creates the `kubernetes` Service and its slices. Fields that users add are preserved.
 pub(crate) fn reconcile(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step {
     let mut step = Step::default();
-    let desired = endpoints_by_port(cx, view);
-    let Some((&port, _)) = desired.first_key_value() else { return step };
+    let endpoints = endpoints_by_port(cx, view);
+    let Some((&port, _)) = endpoints.first_key_value() else { return step };
     if !cx.is_namespace_active(NAMESPACE) {
         return step;
     }
@@ -63,7 +63,7 @@ pub(crate) fn reconcile(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
         None => create(cx, Service::KIND, NAMESPACE, new_service(&address, port), &mut step),
     }
 
-    set_slices(cx, (NAMESPACE, NAME), desired, &mut step);
+    set_slices(cx, (NAMESPACE, NAME), endpoints, &mut step);
     step
 }
 
@@ -90,16 +90,16 @@ pub(crate) fn reconcile_stable(cx: &Context<'_>, key: &ObjectKey) -> Step {
         "externalTrafficPolicy": "Local", "allocateLoadBalancerNodePorts": false,
     });
 
-    let mut desired =
+    let mut desired_service =
         Object(json!({"metadata": {"name": name}, "spec": spec, "status": {"loadBalancer": {}}}));
     match cx.cached(key) {
         Some(cached) if address.is_none() || !has_reserved_ip(cx, &cached.object) => {
             removal::finish(key, cached, &mut step)
         }
         Some(cached) => {
-            api::defaults::apply(Service::KIND.type_name, &mut desired.0);
+            api::defaults::apply(Service::KIND.type_name, &mut desired_service.0);
             let mut service = cached.object.clone();
-            Service::edit(&mut service).spec().set_json(Service::of(&desired).spec().json().clone());
+            Service::edit(&mut service).spec().set_json(Service::of(&desired_service).spec().json().clone());
 
             let ranges = Service::of(&cached.object).spec().load_balancer_source_ranges();
             if !ranges.is_empty() {
@@ -111,7 +111,7 @@ pub(crate) fn reconcile_stable(cx: &Context<'_>, key: &ObjectKey) -> Step {
 
             step.put_changed(key, cached, service);
         }
-        None if address.is_some() => create(cx, Service::KIND, namespace, desired.0, &mut step),
+        None if address.is_some() => create(cx, Service::KIND, namespace, desired_service.0, &mut step),
         None => {}
     }
 

@@ -66,7 +66,7 @@ impl Autoscaler {
     ) -> Decision {
         let mut updated = autoscaler.clone();
         let time = duration::rfc3339(now.wall);
-        let mut set = |name, is_true, reason, message: &str| {
+        let mut set_condition = |name, is_true, reason, message: &str| {
             let status = if is_true { ConditionStatus::True } else { ConditionStatus::False };
             conditions::set(&mut updated, &Condition { name, status, reason, message }, &time);
         };
@@ -81,17 +81,17 @@ impl Autoscaler {
         let mut metrics = Vec::new();
         if workload.is_none() {
             let why = "the target must exist and have a scale subresource with a selector, like a Deployment";
-            set("AbleToScale", false, "FailedGetScale", why);
+            set_condition("AbleToScale", false, "FailedGetScale", why);
         } else if max < min {
             // Earlier releases stored such autoscalers.
-            set(
+            set_condition(
                 "AbleToScale",
                 false,
                 "InvalidBounds",
                 "maxReplicas must be at least minReplicas, and at least 1",
             );
         } else if current == 0 {
-            set(
+            set_condition(
                 "ScalingActive",
                 false,
                 "ScalingDisabled",
@@ -101,45 +101,58 @@ impl Autoscaler {
             desired = current.clamp(min, max);
             reason = format!("the number of replicas must be from {min} to {max}");
         } else {
-            set("AbleToScale", true, "ReadyForNewScale", "the target can be scaled");
+            set_condition("AbleToScale", true, "ReadyForNewScale", "the target can be scaled");
             let tolerance = |rules: HPAScalingRules<'_>| {
                 rules
                     .tolerance()
                     .quantity()
                     .map_or(DEFAULT_TOLERANCE, |amount| amount.millis() as f64 / 1000.0)
             };
-
-            let tolerated =
+            let tolerated_ratios =
                 1.0 - tolerance(spec.behavior().scale_down())..=1.0 + tolerance(spec.behavior().scale_up());
+
             let proposed;
-            (metrics, proposed) = proposal::for_all_metrics(spec, current, pods, &tolerated, now.wall);
+            (metrics, proposed) = proposal::for_all_metrics(spec, current, pods, &tolerated_ratios, now.wall);
 
             match proposed {
-                Err(why) => set("ScalingActive", false, "FailedGetResourceMetric", &why),
+                Err(why) => set_condition("ScalingActive", false, "FailedGetResourceMetric", &why),
                 Ok((replicas, metric)) => {
-                    set("ScalingActive", true, "ValidMetricFound", &format!("the replicas follow {metric}"));
-                    let stable = self.stabilized(autoscaler, current, replicas, now);
-                    if stable != replicas {
-                        let reason =
-                            if replicas < stable { "ScaleDownStabilized" } else { "ScaleUpStabilized" };
-                        set("AbleToScale", true, reason, "recent usage asked for another size");
+                    set_condition(
+                        "ScalingActive",
+                        true,
+                        "ValidMetricFound",
+                        &format!("the replicas follow {metric}"),
+                    );
+                    let stabilized_replicas = self.stabilized(autoscaler, current, replicas, now);
+                    if stabilized_replicas != replicas {
+                        let reason = if replicas < stabilized_replicas {
+                            "ScaleDownStabilized"
+                        } else {
+                            "ScaleUpStabilized"
+                        };
+                        set_condition("AbleToScale", true, reason, "recent usage asked for another size");
                     }
 
-                    desired = self.rate_limited(autoscaler, current, stable.clamp(min, max), now);
+                    desired =
+                        self.rate_limited(autoscaler, current, stabilized_replicas.clamp(min, max), now);
 
                     let (limit, message) = match desired {
-                        _ if desired == stable => ("DesiredWithinRange", "the size is within all limits"),
-                        _ if desired == max && stable > max => {
+                        _ if desired == stabilized_replicas => {
+                            ("DesiredWithinRange", "the size is within all limits")
+                        }
+                        _ if desired == max && stabilized_replicas > max => {
                             ("TooManyReplicas", "usage asks for more than maxReplicas")
                         }
-                        _ if desired == min && stable < min => {
+                        _ if desired == min && stabilized_replicas < min => {
                             ("TooFewReplicas", "usage asks for fewer than minReplicas")
                         }
-                        _ if stable > desired => ("ScaleUpLimit", "the scale-up policy limits the change"),
+                        _ if stabilized_replicas > desired => {
+                            ("ScaleUpLimit", "the scale-up policy limits the change")
+                        }
                         _ => ("ScaleDownLimit", "the scale-down policy limits the change"),
                     };
 
-                    set("ScalingLimited", desired != stable, limit, message);
+                    set_condition("ScalingLimited", desired != stabilized_replicas, limit, message);
                     reason = format!("{metric} {} target", if desired > current { "above" } else { "below" });
                 }
             }
@@ -167,7 +180,7 @@ impl Autoscaler {
         }
 
         self.proposals.retain(|(at, _)| now.millis - at < MAX_HISTORY_MS);
-        let recent = |rules: HPAScalingRules<'_>, default: i64| {
+        let recent_proposals = |rules: HPAScalingRules<'_>, default: i64| {
             let window_ms = rules.stabilization_window_seconds().unwrap_or(default).max(0) as u64 * 1000;
             self.proposals
                 .iter()
@@ -175,11 +188,11 @@ impl Autoscaler {
                 .map(|(_, replicas)| *replicas)
         };
 
-        let at_least = recent(behavior.scale_up(), 0).fold(proposed, i64::min);
-        let at_most = recent(behavior.scale_down(), 300).fold(proposed, i64::max);
+        let lower_bound = recent_proposals(behavior.scale_up(), 0).fold(proposed, i64::min);
+        let upper_bound = recent_proposals(behavior.scale_down(), 300).fold(proposed, i64::max);
         self.proposals.push((now.millis, proposed));
 
-        current.clamp(at_least, at_most)
+        current.clamp(lower_bound, upper_bound)
     }
 
     /// Limits the change to what the direction's scaling policies allow.
@@ -195,26 +208,31 @@ impl Autoscaler {
             .map(|policy| (policy.type_(), policy.value(), policy.period_seconds()))
             .collect();
         if policies.is_empty() {
+            // Kubernetes' defaults, as (type, value, period in seconds).
             policies.push(("Percent", 100, 15));
             if sign > 0 {
                 policies.push(("Pods", 4, 15));
             }
         }
 
-        let inherited = autoscaler.status().last_scale_time().timestamp().filter(|_| !self.has_scaled);
+        let inherited_scale_time =
+            autoscaler.status().last_scale_time().timestamp().filter(|_| !self.has_scaled);
         let steps = policies.into_iter().map(|(unit, value, period)| {
             // The size of an earlier leader's step is unknown, so it counts as the period's whole allowance.
-            if inherited.is_some_and(|at| (0..period).contains(&(now.wall.as_second() - at.as_second()))) {
+            if inherited_scale_time
+                .is_some_and(|at| (0..period).contains(&(now.wall.as_second() - at.as_second())))
+            {
                 return 0;
             }
 
             let in_period =
                 self.scalings.iter().filter(|(at, _)| now.millis - at < period.max(0) as u64 * 1000);
-            let changed: i64 = in_period.map(|(_, difference)| difference).sum();
-            let start = (current - changed).max(0);
-            let allowed = if unit == "Pods" { value } else { (start * value + 99) / 100 };
+            let change_in_period: i64 = in_period.map(|(_, difference)| difference).sum();
+            let replicas_at_start = (current - change_in_period).max(0);
+            // A percentage is rounded up.
+            let allowance = if unit == "Pods" { value } else { (replicas_at_start * value + 99) / 100 };
 
-            (allowed - sign * changed).max(0)
+            (allowance - sign * change_in_period).max(0)
         });
 
         let step = match rules.select_policy() {

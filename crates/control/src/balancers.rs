@@ -44,11 +44,11 @@ pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
     services.sort_by_cached_key(|(_, cached)| addresses.request(&cached.object).address.is_none());
 
     let mut allocations = Vec::new();
-    let mut sharers: BTreeMap<Ipv4Addr, Vec<_>> = BTreeMap::new();
+    let mut services_by_address: BTreeMap<Ipv4Addr, Vec<_>> = BTreeMap::new();
     for (key, cached) in services {
         let allocation = needs_address(&cached.object).then(|| addresses.allocate(&cached.object));
         if let Some(Ok(Allocation { address, .. })) = allocation {
-            sharers.entry(address).or_default().push((key, cached));
+            services_by_address.entry(address).or_default().push((key, cached));
         }
         allocations.push(((key, cached), allocation));
     }
@@ -66,9 +66,9 @@ pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
     let mut holders = BTreeMap::new();
     let steps = allocations.into_iter().map(|((key, cached), allocation)| {
         let mut step = Step::default();
-        let assigned = allocation.map(|allocation| {
+        let assignment = allocation.map(|allocation| {
             let allocation = allocation?;
-            let services = &sharers[&allocation.address];
+            let services = &services_by_address[&allocation.address];
             let current = current_holders.get(&allocation.address).copied();
             let holder = holders
                 .entry(allocation.address)
@@ -77,7 +77,7 @@ pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
             Ok((allocation, holder.clone()?))
         });
 
-        let updated = with_status(cx, cached, assigned, &mut step);
+        let updated = with_status(cx, cached, assignment, &mut step);
         step.put_changed(key, cached, updated);
         step
     });
@@ -137,56 +137,56 @@ fn holder<'a>(
     loads: &mut BTreeMap<&'a str, usize>,
     step: &mut Step,
 ) -> Result<&'a str, String> {
-    let any = |test: fn(&Object) -> bool| services.iter().any(|(_, cached)| test(&cached.object));
+    let any_service = |test: fn(&Object) -> bool| services.iter().any(|(_, cached)| test(&cached.object));
     let is_local =
-        any(|service| Service::of(service).spec().external_traffic_policy() == TrafficPolicy::Local);
-    let is_ingress = any(api::ingress::is_service);
-    let is_api = any(api_address::is_service);
-    let slices = || services.iter().flat_map(|(key, _)| cx.cache.slices_of(key)).map(|(_, slice)| slice);
+        any_service(|service| Service::of(service).spec().external_traffic_policy() == TrafficPolicy::Local);
+    let is_ingress = any_service(api::ingress::is_service);
+    let is_api = any_service(api_address::is_service);
 
+    let slices = || services.iter().flat_map(|(key, _)| cx.cache.slices_of(key)).map(|(_, slice)| slice);
     let endpoints = || slices().flat_map(|slice| EndpointSlice::of(&slice.object).endpoints());
     let ready = endpoints().filter(|endpoint| endpoint.conditions().ready() != Some(false));
-    let mut serving: BTreeSet<&str> = ready.filter_map(Endpoint::node_name).collect();
-    if serving.is_empty() {
+    let mut serving_nodes: BTreeSet<&str> = ready.filter_map(Endpoint::node_name).collect();
+    if serving_nodes.is_empty() {
         // The nodes then route to the terminating pods.
         let terminating = endpoints().filter(|endpoint| endpoint.serves_while_terminating());
-        serving.extend(terminating.filter_map(Endpoint::node_name));
+        serving_nodes.extend(terminating.filter_map(Endpoint::node_name));
     }
 
     let nodes = || cx.cache.of_kind(Node::KIND).map(|(_, cached)| &cached.object);
     let current_node = current.and_then(|name| cx.cached(&ObjectKey::new(Node::KIND, "", name)));
-    let agent_down = current_node.filter(|node| Health::of(&node.object) == Health::AgentDown);
+    let down_node = current_node.filter(|node| Health::of(&node.object) == Health::AgentDown);
 
     // The node's kernel keeps forwarding with the last rules.
-    if let Some(agent_down) = agent_down
-        && !any(balancer::is_served_by_agents)
+    if let Some(down_node) = down_node
+        && !any_service(balancer::is_served_by_agents)
     {
         let mut inputs = slices().chain(services.iter().map(|(_, cached)| *cached));
-        let is_outdated = inputs.any(|changed| changed.revision > agent_down.revision);
-        let limit = health::unreachable_since(&agent_down.object)
+        let is_outdated = inputs.any(|changed| changed.revision > down_node.revision);
+        let limit = health::unreachable_since(&down_node.object)
             .and_then(|since| since.checked_add(AGENT_DOWN_LIMIT).ok());
 
         if cx.version < ADDRESS_HANDOVER {
-            return Ok(agent_down.object.name());
+            return Ok(down_node.object.name());
         }
 
         if let Some(limit) = limit.filter(|limit| !is_outdated && cx.now.wall < *limit) {
             step.wake_at(limit);
-            return Ok(agent_down.object.name());
+            return Ok(down_node.object.name());
         }
     }
 
     // A node that has lost contact with the leader cannot report that, so the other nodes' reports are also used for
     // the API address.
     let reporters = nodes().filter(|node| is_api && Health::of(node) == Health::Healthy);
-    let unreached: BTreeSet<&str> = reporters.flat_map(unreachable_from).collect();
+    let unreached_nodes: BTreeSet<&str> = reporters.flat_map(unreachable_from).collect();
 
     // The Ingress proxy may need a pod on any node. Other addresses need one of their endpoints.
     let reachability_penalty = |node: &Object| {
         let unreachable: BTreeSet<&str> = unreachable_from(node).collect();
-        let reaches_none = !serving.is_empty() && serving.is_subset(&unreachable);
+        let reaches_none = !serving_nodes.is_empty() && serving_nodes.is_subset(&unreachable);
         let penalty = if is_ingress || is_api { unreachable.len() } else { reaches_none.into() };
-        (unreached.contains(node.name()), penalty)
+        (unreached_nodes.contains(node.name()), penalty)
     };
 
     // An unfit node gets no address, and keeps one only if a `Local` Service has no endpoint on a fit node.
@@ -194,12 +194,13 @@ fn holder<'a>(
         let is_holder = Some(node.name()) == current;
         conditions::is_true(node, "Ready") || (is_holder && health::is_in_service(node))
     };
-    let eligible = nodes().filter(|node| may_hold(node) && node.label(EXCLUDE_LABEL).is_none());
+    let eligible_nodes = nodes().filter(|node| may_hold(node) && node.label(EXCLUDE_LABEL).is_none());
 
-    let best = eligible.min_by_key(|node| {
+    // The criteria, most important first. For each, lower is better.
+    let best_node = eligible_nodes.min_by_key(|node| {
         let name = node.name();
         let is_cordoned = Node::of(node).spec().unschedulable();
-        let has_no_endpoint = !serving.contains(name);
+        let has_no_endpoint = !serving_nodes.contains(name);
         (
             is_local && has_no_endpoint,
             Cause::of(node).is_some(),
@@ -211,13 +212,13 @@ fn holder<'a>(
         )
     });
 
-    let best = best.map(Object::name).or(current);
-    let best = best.ok_or_else(|| {
+    let best_node = best_node.map(Object::name).or(current);
+    let best_node = best_node.ok_or_else(|| {
         format!("No node can hold the address: every node is not ready or has the label {EXCLUDE_LABEL}")
     })?;
-    *loads.entry(best).or_default() += usize::from(Some(best) != current);
+    *loads.entry(best_node).or_default() += usize::from(Some(best_node) != current);
 
-    Ok(best)
+    Ok(best_node)
 }
 
 fn unreachable_from(node: &Object) -> impl Iterator<Item = &str> {

@@ -139,14 +139,14 @@ impl Cache {
         object: Object,
         revision: Revision,
     ) -> Option<Cached> {
-        let before = self.remove(&key);
+        let previous = self.remove(&key);
         let pod = (kind == Pod::KIND).then(|| PodInfo::read(&object));
         let node = (kind == Node::KIND).then(|| NodeSummary::read(&object));
         let cached = Cached { kind, object, revision, pod, node };
 
         self.add_to_indexes(&key, &cached);
         self.objects.insert(key, cached);
-        before
+        previous
     }
 
     pub fn remove(&mut self, key: &ObjectKey) -> Option<Cached> {
@@ -182,8 +182,8 @@ impl Cache {
     }
 
     fn with_prefix(&self, prefix: String) -> impl Iterator<Item = (&ObjectKey, &Cached)> + use<'_> {
-        let from = self.objects.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
-        from.take_while(move |(key, _)| key.as_str().starts_with(&prefix))
+        let entries = self.objects.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+        entries.take_while(move |(key, _)| key.as_str().starts_with(&prefix))
     }
 
     pub fn of_kind(&self, kind: &Kind) -> impl Iterator<Item = (&ObjectKey, &Cached)> + use<'_> {
@@ -236,8 +236,9 @@ impl Cache {
     /// The pods of a namespace that have no controller.
     pub fn orphan_pods(&self, namespace: &str) -> impl Iterator<Item = (&ObjectKey, &Cached)> + use<'_> {
         let prefix = keys::prefix(Pod::KIND, Some(namespace));
-        let from = self.orphans.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
-        let keys = from.take_while(move |key| key.as_str().starts_with(&prefix));
+        let keys_from_prefix =
+            self.orphans.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+        let keys = keys_from_prefix.take_while(move |key| key.as_str().starts_with(&prefix));
         keys.filter_map(|key| self.objects.get_key_value(key))
     }
 
@@ -404,8 +405,8 @@ impl Cache {
         }
 
         self.balanced.remove(key);
-        let Some(pod) = &cached.pod else { return };
 
+        let Some(pod) = &cached.pod else { return };
         for label in label_keys(&cached.object) {
             remove_from_index(&mut self.pods_by_label, &label, key);
         }

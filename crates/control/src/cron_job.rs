@@ -74,25 +74,25 @@ fn reference(job: &Object) -> Value {
 
 /// Records events for the Jobs that the status still lists as active, but that have finished or are gone.
 fn record_finished(cron: &Cached, jobs: &[JobRef<'_>], running: &[JobRef<'_>], step: &mut Step) {
-    for old in CronJob::of(&cron.object).status().active() {
-        let is_same = |(_, job): &&JobRef<'_>| old.uid() == job.object.uid();
+    for active_reference in CronJob::of(&cron.object).status().active() {
+        let is_same = |(_, job): &&JobRef<'_>| active_reference.uid() == job.object.uid();
         if running.iter().any(|job| is_same(&job)) {
             continue;
         }
 
-        let name = old.name();
-        let cached = (cron.kind, &cron.object);
+        let name = active_reference.name();
+        let subject = (cron.kind, &cron.object);
         match jobs.iter().find(is_same) {
             Some((_, job)) => {
                 let condition =
                     if conditions::is_true(&job.object, "Complete") { "Complete" } else { "Failed" };
                 step.record_event(
-                    cached,
+                    subject,
                     "SawCompletedJob",
                     format!("Saw completed job: {name}, condition: {condition}"),
                 );
             }
-            None => step.record_event(cached, "MissingJob", format!("Active job went missing: {name}")),
+            None => step.record_event(subject, "MissingJob", format!("Active job went missing: {name}")),
         }
     }
 }
@@ -179,15 +179,16 @@ fn start(
         "" => TimeZone::UTC,
         name => cron::zone(name)?,
     };
-    let last = last_run(cx, object)?;
+    let last_run_time = last_run(cx, object)?;
 
-    let due = schedule.last(last, cx.now.wall, &zone);
-    if let Some(next) = schedule.next(due.unwrap_or(last).max(cx.now.wall), &zone) {
+    let due = schedule.last(last_run_time, cx.now.wall, &zone);
+    if let Some(next) = schedule.next(due.unwrap_or(last_run_time).max(cx.now.wall), &zone) {
         step.wake_at(next);
     }
 
     let due = due.filter(|due| is_within_deadline(cx, cron, *due))?;
 
+    // Remember the state, to undo a replacement if the new Job is not admitted.
     let running_before = running.clone();
     let write_count = step.writes.len();
     let event_count = step.events.len();
@@ -203,9 +204,10 @@ fn start(
         _ => {}
     }
 
-    let times = std::iter::successors(schedule.next(last, &zone), |time| schedule.next(*time, &zone));
-    let missed: Vec<Timestamp> = times.take_while(|time| *time < due).take(MAX_MISSED + 1).collect();
-    record_missed(cron, &missed, step);
+    let times =
+        std::iter::successors(schedule.next(last_run_time, &zone), |time| schedule.next(*time, &zone));
+    let missed_times: Vec<Timestamp> = times.take_while(|time| *time < due).take(MAX_MISSED + 1).collect();
+    record_missed(cron, &missed_times, step);
 
     let job = create(cx, cron, due, &zone, step);
     // The run stays due, and replaces nothing yet.

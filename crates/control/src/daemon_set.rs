@@ -99,11 +99,11 @@ fn revision(pod: &Cached) -> &str {
 
 /// The template with the default tolerations of DaemonSet pods.
 fn with_default_tolerations(set: &Cached) -> Value {
-    let original = DaemonSet::of(&set.object).spec().template();
-    let mut template = original.json().clone();
-    let spec = original.spec();
-    let network = spec.host_network().then_some(("network-unavailable", "NoSchedule"));
-    for (taint, effect) in DEFAULT_TOLERATIONS.into_iter().chain(network) {
+    let original_template = DaemonSet::of(&set.object).spec().template();
+    let mut template = original_template.json().clone();
+    let spec = original_template.spec();
+    let network_taint = spec.host_network().then_some(("network-unavailable", "NoSchedule"));
+    for (taint, effect) in DEFAULT_TOLERATIONS.into_iter().chain(network_taint) {
         let key = format!("node.kubernetes.io/{taint}");
         let toleration = json!({"key": key, "operator": "Exists", "effect": effect});
         if !spec.tolerations().any(|existing| *existing.json() == toleration) {
@@ -177,12 +177,13 @@ impl<'a> Reconciler<'a> {
             let mut has_new = false;
             let mut has_old = false;
             for pod in target.pods.iter().filter(|(_, _, pod)| !pod.deleting) {
-                let seen = if self.is_new(pod) { &mut has_new } else { &mut has_old };
+                let has_same_generation = if self.is_new(pod) { &mut has_new } else { &mut has_old };
                 if pod.2.is_terminated() {
                     self.replace_terminated(target, pod, step);
                 } else if !target.may_stay {
                     self.remove(pod, DeletionCause::NodeIneligible, step);
-                } else if std::mem::replace(seen, true) {
+                // The oldest pod of the current revision stays, and so does the oldest outdated one.
+                } else if std::mem::replace(has_same_generation, true) {
                     self.remove(pod, DeletionCause::Duplicate, step);
                 }
             }
@@ -212,8 +213,8 @@ impl<'a> Reconciler<'a> {
 
     /// Creates pods on nodes that have none, not even a terminating one, which could still hold the same ports and files.
     fn create_missing(&self, step: &mut Step) {
-        let empty = self.targets.iter().filter(|target| target.is_eligible && target.pods.is_empty());
-        for target in empty {
+        let empty_nodes = self.targets.iter().filter(|target| target.is_eligible && target.pods.is_empty());
+        for target in empty_nodes {
             self.create(target, step);
         }
     }
@@ -255,6 +256,7 @@ impl<'a> Reconciler<'a> {
 
         let eligible: Vec<&NodePods<'_>> = self.targets.iter().filter(|target| target.is_eligible).collect();
         let share = |limit: IntOrString<'_>| {
+            // Percentages are rounded up.
             let share = share(limit.json(), eligible.len() as i64, true);
             share.and_then(|share| usize::try_from(share).ok()).unwrap_or(0)
         };
@@ -264,20 +266,20 @@ impl<'a> Reconciler<'a> {
         let unavailable = share(limits.max_unavailable());
         let bounds = Bounds { surge, unavailable: unavailable.max(usize::from(surge == 0)) };
 
-        let active = |target: &NodePods<'a>, is_new: bool| {
+        let active_pod = |target: &NodePods<'a>, is_new: bool| {
             let mut pods = target.pods.iter().filter(|pod| pod.2.is_active());
             pods.find(|pod| self.is_new(pod) == is_new).copied()
         };
         let states: Vec<NodeState> = eligible
             .iter()
             .map(|target| NodeState {
-                new: active(target, true).map(|pod| self.is_available(&pod)),
-                old: active(target, false).map(|pod| self.is_available(&pod)),
+                new: active_pod(target, true).map(|pod| self.is_available(&pod)),
+                old: active_pod(target, false).map(|pod| self.is_available(&pod)),
             })
             .collect();
 
         for (index, action) in rolling::next(&states, bounds) {
-            match (action, active(eligible[index], false)) {
+            match (action, active_pod(eligible[index], false)) {
                 (Action::CreateNew, _) => self.create(eligible[index], step),
                 (Action::DeleteOld, Some(old)) => self.remove(&old, DeletionCause::Rollout, step),
                 (Action::DeleteOld, None) => {}

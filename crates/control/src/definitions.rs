@@ -44,7 +44,6 @@ pub fn complete(step: &mut Step, view: &View) {
     }
 
     step.write_size = 0;
-
     for (key, write) in std::mem::take(&mut step.writes) {
         if !step.has_capacity() {
             step.requeue = true;
@@ -54,14 +53,15 @@ pub fn complete(step: &mut Step, view: &View) {
         match write.object {
             None => step.delete(key),
             Some(written) if is_partial(&written) => {
-                let stored = view.get(key.as_str().as_bytes());
+                let stored_entry = view.get(key.as_str().as_bytes());
                 // It is gone if a deletion is in flight, whose result queues the work again.
-                let Some(whole) = stored.and_then(|entry| summary::complete(&written.1, entry.value()))
+                let Some(full_object) =
+                    stored_entry.and_then(|entry| summary::complete(&written.1, entry.value()))
                 else {
                     return;
                 };
 
-                step.put(key, written.0, whole);
+                step.put(key, written.0, full_object);
             }
             Some((kind, object)) => step.put(key, kind, object),
         }
@@ -122,7 +122,8 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
     let waits_for_finalizers = cached.object.finalizers().contains(&CLEANUP);
     let mut objects = kind.into_iter().flat_map(|kind| cx.cache.of_kind(kind)).peekable();
     if objects.peek().is_some() {
-        let pending = objects.filter(|(_, instance)| !waits_for_finalizers || !instance.object.is_deleting());
+        let objects_to_delete =
+            objects.filter(|(_, instance)| !waits_for_finalizers || !instance.object.is_deleting());
         let delete = |(key, instance): (&ObjectKey, &Cached)| {
             let mut step = Step::default();
             if waits_for_finalizers {
@@ -134,7 +135,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
             step
         };
 
-        return pending.take(MAX_DELETIONS).map(delete).collect();
+        return objects_to_delete.take(MAX_DELETIONS).map(delete).collect();
     }
 
     if kind.is_some_and(|kind| has_garbage(cx, kind)) {

@@ -99,6 +99,7 @@ impl<'a> Rollout<'a> {
         };
 
         let sets = || cx.cache.controlled(cached.object.uid(), ReplicaSet::KIND);
+        // Two or more sets with replicas mean that an update is in progress.
         if sets().filter(|(_, set)| Workload::of(&set.object).spec().replicas() > 0).nth(1).is_some() {
             rollout.min_ready_floor = MIN_READY_SECONDS;
         }
@@ -152,10 +153,11 @@ impl<'a> Rollout<'a> {
 
     /// Finds or creates the set with the current template.
     fn choose_current(&mut self, step: &mut Step) {
-        let desired = template_without_hash(&self.object);
-        let exact = self.sets.iter().position(|set| template_without_hash(&set.object) == desired);
-        self.current =
-            exact.or_else(|| self.sets.iter().position(|set| has_template_of(&set.object, &self.object)));
+        let desired_template = template_without_hash(&self.object);
+        let exact_match =
+            self.sets.iter().position(|set| template_without_hash(&set.object) == desired_template);
+        self.current = exact_match
+            .or_else(|| self.sets.iter().position(|set| has_template_of(&set.object, &self.object)));
 
         if self.current.is_none()
             && !self.spec().paused()
@@ -195,15 +197,15 @@ impl<'a> Rollout<'a> {
         edit.metadata().labels().set(spec.template().metadata().labels());
         set.set_label(HASH, &hash);
 
-        let created = template::complete(self.cx, ReplicaSet::KIND, self.object.namespace(), set);
-        if !crate::admission::charge(self.cx, created.kind, &created.object, step) {
+        let new_set = template::complete(self.cx, ReplicaSet::KIND, self.object.namespace(), set);
+        if !crate::admission::charge(self.cx, new_set.kind, &new_set.object, step) {
             return crate::admission::report(self.cached, "FailedCreate", step);
         }
 
         self.sets.push(Set {
-            key: created.key,
+            key: new_set.key,
             before: None,
-            object: created.object,
+            object: new_set.object,
             pod_counts: PodCounts::default(),
             is_pruned: false,
         });
@@ -231,11 +233,11 @@ impl<'a> Rollout<'a> {
     /// `change-cause` that is set later also appears in the history.
     fn update_current_revision(&mut self) {
         let Some(current) = self.current else { return };
-        let others = self.sets.iter().enumerate().filter(|(index, _)| *index != current);
-        let highest = others.map(|(_, set)| set.revision()).max().unwrap_or(0);
+        let other_sets = self.sets.iter().enumerate().filter(|(index, _)| *index != current);
+        let highest_revision = other_sets.map(|(_, set)| set.revision()).max().unwrap_or(0);
         let set = &mut self.sets[current];
-        if set.revision() <= highest {
-            set.object.set_annotation(REVISION, &(highest + 1).to_string());
+        if set.revision() <= highest_revision {
+            set.object.set_annotation(REVISION, &(highest_revision + 1).to_string());
         }
 
         for (key, value) in self.object.meta().annotations().iter() {
@@ -252,13 +254,13 @@ impl<'a> Rollout<'a> {
 
         let is_empty =
             |set: &Set| set.replicas() == 0 && set.pod_counts.active == 0 && set.pod_counts.terminating == 0;
-        let mut empty: Vec<usize> = (0..self.sets.len())
+        let mut empty_sets: Vec<usize> = (0..self.sets.len())
             .filter(|index| Some(*index) != current && is_empty(&self.sets[*index]))
             .collect();
-        let surplus = empty.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
-        empty.sort_by_key(|index| self.sets[*index].revision());
+        let surplus = empty_sets.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
+        empty_sets.sort_by_key(|index| self.sets[*index].revision());
 
-        for index in empty.into_iter().take(surplus) {
+        for index in empty_sets.into_iter().take(surplus) {
             self.sets[index].is_pruned = !rollback::is_target(&self.sets[index]);
         }
     }
@@ -306,11 +308,14 @@ impl<'a> Rollout<'a> {
     }
 }
 
-fn record_scaling(cached: &Cached, set: &Set, old: i64, step: &mut Step) {
-    let new = set.replicas();
-    let direction = if new > old { "up" } else { "down" };
-    if new != old {
-        let text = format!("Scaled {direction} replica set {} from {old} to {new}", set.object.name());
+fn record_scaling(cached: &Cached, set: &Set, old_replicas: i64, step: &mut Step) {
+    let new_replicas = set.replicas();
+    let direction = if new_replicas > old_replicas { "up" } else { "down" };
+    if new_replicas != old_replicas {
+        let text = format!(
+            "Scaled {direction} replica set {} from {old_replicas} to {new_replicas}",
+            set.object.name()
+        );
         step.record_event((cached.kind, &cached.object), "ScalingReplicaSet", text);
     }
 }

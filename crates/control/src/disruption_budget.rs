@@ -96,6 +96,7 @@ fn expected(
     let max = spec.max_unavailable();
     let count =
         if min.as_str().is_some() || max.exists() { expected_scale(cx, pods)? } else { pods.len() as i64 };
+    // Percentages are rounded up.
     let healthy = if max.exists() {
         (count - share(max.json(), count, true).unwrap_or(0)).max(0)
     } else {
@@ -115,13 +116,15 @@ fn expected_scale(cx: &Context<'_>, pods: &[&Cached]) -> Result<i64, String> {
         };
         let Some(owner) = controller(&pod.object) else { continue };
 
-        let top = controller(&owner.object).filter(|top| top.kind.subresources.contains(&"scale"));
-        let top = top.unwrap_or(owner);
-        if !top.kind.subresources.contains(&"scale") {
-            return Err(format!("{} does not implement the scale subresource", top.kind.resource()));
+        // A ReplicaSet's pods count towards its Deployment.
+        let workload =
+            controller(&owner.object).filter(|workload| workload.kind.subresources.contains(&"scale"));
+        let workload = workload.unwrap_or(owner);
+        if !workload.kind.subresources.contains(&"scale") {
+            return Err(format!("{} does not implement the scale subresource", workload.kind.resource()));
         }
 
-        owners.insert(top.object.uid(), Workload::of(&top.object).spec().replicas());
+        owners.insert(workload.object.uid(), Workload::of(&workload.object).spec().replicas());
     }
 
     Ok(owners.values().sum())

@@ -130,16 +130,16 @@ impl Draft {
     /// Whether a step creates an object that this draft deletes. It must wait: in one transaction, the two writes would look like
     /// an update.
     pub fn recreates(&self, step: &Step) -> bool {
-        let created = step.writes.iter().filter(|(_, write)| write.object.is_some());
+        let puts = step.writes.iter().filter(|(_, write)| write.object.is_some());
         let mut planned =
-            created.filter_map(|(key, _)| self.groups.get(self.group_by_key.get(key)?)?.writes.get(key));
+            puts.filter_map(|(key, _)| self.groups.get(self.group_by_key.get(key)?)?.writes.get(key));
         planned.any(|planned| planned.base.is_some() && planned.value.is_none())
     }
 
     /// Whether a step deletes a Job that this draft updates. It must wait, or watchers would never see the Job's result.
     pub fn hides_result(&self, step: &Step, cache: &Cache) -> bool {
-        let mut deleted = step.writes.iter().filter(|(_, write)| write.object.is_none());
-        deleted.any(|(key, _)| {
+        let mut deletions = step.writes.iter().filter(|(_, write)| write.object.is_none());
+        deletions.any(|(key, _)| {
             self.group_by_key.contains_key(key)
                 && cache.get(key).is_some_and(|cached| cached.kind == Job::KIND)
         })
@@ -173,47 +173,46 @@ impl Draft {
 
     /// The group for a step. All groups that the step touches are merged into the largest one.
     fn join(&mut self, step: &Step) -> usize {
-        let touched = step.writes.iter().map(|(key, _)| key).chain(&step.reads);
-        let mut joined: BTreeSet<usize> =
-            touched.filter_map(|key| self.group_by_key.get(key).copied()).collect();
+        let touched_keys = step.writes.iter().map(|(key, _)| key).chain(&step.reads);
+        let mut group_ids: BTreeSet<usize> =
+            touched_keys.filter_map(|key| self.group_by_key.get(key).copied()).collect();
         let write_count = |id: &usize| self.groups.get(id).map_or(0, |group| group.writes.len());
-        let Some(largest) = joined.iter().copied().max_by_key(write_count) else {
+        let Some(largest_id) = group_ids.iter().copied().max_by_key(write_count) else {
             self.last_id += 1;
             return self.last_id;
         };
 
-        joined.remove(&largest);
-        for other in joined.iter().filter_map(|id| self.groups.remove(id)).collect::<Vec<_>>() {
-            self.group_by_key.extend(other.writes.keys().map(|key| (key.clone(), largest)));
-            self.groups.entry(largest).or_default().merge(other);
+        group_ids.remove(&largest_id);
+        for absorbed_group in group_ids.iter().filter_map(|id| self.groups.remove(id)).collect::<Vec<_>>() {
+            self.group_by_key.extend(absorbed_group.writes.keys().map(|key| (key.clone(), largest_id)));
+            self.groups.entry(largest_id).or_default().merge(absorbed_group);
         }
 
-        largest
+        largest_id
     }
 
     /// Packs the groups into transactions, or gives each its own if `isolate` is set.
     fn pack(self, isolate: bool) -> Vec<Group> {
-        let mut packed: Vec<Group> = Vec::new();
+        let mut batches: Vec<Group> = Vec::new();
         let mut size = 0;
         for mut group in self.groups.into_values() {
             // An object that is created and deleted in the same round needs no write.
             group.writes.retain(|_, planned| planned.base.is_some() || planned.value.is_some());
-
             if group.is_empty() {
                 continue;
             }
 
             size += group.size();
-            match packed.last_mut() {
+            match batches.last_mut() {
                 Some(last) if !isolate && size <= MAX_BATCH => last.merge(group),
                 _ => {
                     size = group.size();
-                    packed.push(group);
+                    batches.push(group);
                 }
             }
         }
 
-        packed
+        batches
     }
 }
 
@@ -260,8 +259,8 @@ impl InFlight {
 
     /// Whether a step writes or reads an object that has a write in flight.
     pub fn conflicts_with(&self, step: &Step) -> bool {
-        let mut touched = step.writes.iter().map(|(key, _)| key).chain(&step.reads);
-        touched.any(|key| self.contains(key))
+        let mut touched_keys = step.writes.iter().map(|(key, _)| key).chain(&step.reads);
+        touched_keys.any(|key| self.contains(key))
     }
 
     /// Turns a draft into batches.
@@ -289,17 +288,17 @@ impl InFlight {
     }
 
     /// Removes the batches whose result is visible at this revision, and returns their keys and planned values.
-    pub fn take_completed(&mut self, visible: Revision) -> Vec<(ObjectKey, Option<Value>)> {
+    pub fn take_completed(&mut self, visible_revision: Revision) -> Vec<(ObjectKey, Option<Value>)> {
         let is_complete = |batch: &PendingBatch| match batch.result {
-            Some(BatchResult::Applied(revision)) => revision <= visible,
+            Some(BatchResult::Applied(revision)) => revision <= visible_revision,
             Some(BatchResult::Rejected) => true,
             None => false,
         };
 
-        let complete: Vec<u64> =
+        let completed_ids: Vec<u64> =
             self.pending.iter().filter(|(_, batch)| is_complete(batch)).map(|(id, _)| *id).collect();
-        let pending_writes = complete.iter().filter_map(|id| self.pending.remove(id));
-        let writes: Vec<_> = pending_writes.flat_map(|batch| batch.writes).collect();
+        let completed_batches = completed_ids.iter().filter_map(|id| self.pending.remove(id));
+        let writes: Vec<_> = completed_batches.flat_map(|batch| batch.writes).collect();
         for (key, _) in &writes {
             self.keys.remove(key);
         }

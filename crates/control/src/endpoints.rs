@@ -148,21 +148,25 @@ fn assign_slices(
     slices: Vec<Slice<'_>>,
 ) -> Vec<DesiredSlice<'_>> {
     let mut desired_slices = Vec::new();
-    let mut spare = Vec::new();
+    let mut spare_slices = Vec::new();
+    // Keep the endpoints that are already in a slice with the right ports.
     for slice in slices {
-        let stored = EndpointSlice::of(&slice.1.object);
-        let Some(group) = by_ports.get_mut(&stored.ports().json().to_string()) else {
-            spare.push(slice);
+        let stored_slice = EndpointSlice::of(&slice.1.object);
+        let Some(group) = by_ports.get_mut(&stored_slice.ports().json().to_string()) else {
+            spare_slices.push(slice);
             continue;
         };
 
-        let endpoints =
-            stored.endpoints().filter_map(|old| group.endpoints.remove(old.target_ref().uid())).collect();
+        let endpoints = stored_slice
+            .endpoints()
+            .filter_map(|old| group.endpoints.remove(old.target_ref().uid()))
+            .collect();
         desired_slices.push(DesiredSlice { slice: Some(slice), ports: group.ports.clone(), endpoints });
     }
 
     merge(&mut desired_slices);
 
+    // Fill the existing slices with new endpoints.
     for desired in &mut desired_slices {
         let Some(group) = by_ports.get_mut(&json!(desired.ports).to_string()) else { continue };
         while desired.endpoints.len() < MAX_ENDPOINTS
@@ -172,22 +176,26 @@ fn assign_slices(
         }
     }
 
+    // The remaining endpoints take spare slices, or new ones.
     for EndpointGroup { ports, endpoints } in by_ports.into_values() {
-        let rest: Vec<Value> = endpoints.into_values().collect();
-        desired_slices.extend(rest.chunks(MAX_ENDPOINTS).map(|chunk| DesiredSlice {
-            slice: spare.pop(),
+        let new_endpoints: Vec<Value> = endpoints.into_values().collect();
+        desired_slices.extend(new_endpoints.chunks(MAX_ENDPOINTS).map(|chunk| DesiredSlice {
+            slice: spare_slices.pop(),
             ports: ports.clone(),
             endpoints: chunk.to_vec(),
         }));
 
         if desired_slices.is_empty() {
-            desired_slices.push(DesiredSlice { slice: spare.pop(), ports, endpoints: rest });
+            desired_slices.push(DesiredSlice { slice: spare_slices.pop(), ports, endpoints: new_endpoints });
         }
     }
 
-    let unused =
-        spare.into_iter().map(|slice| DesiredSlice { slice: Some(slice), ports: vec![], endpoints: vec![] });
-    desired_slices.extend(unused);
+    let unused_slices = spare_slices.into_iter().map(|slice| DesiredSlice {
+        slice: Some(slice),
+        ports: vec![],
+        endpoints: vec![],
+    });
+    desired_slices.extend(unused_slices);
 
     desired_slices
 }
@@ -198,12 +206,12 @@ fn merge(desired_slices: &mut [DesiredSlice<'_>]) {
 
     for last in (1..desired_slices.len()).rev() {
         let (before, rest) = desired_slices.split_at_mut(last);
-        let [.., other] = before else { return };
+        let [.., larger_slice] = before else { return };
 
-        if other.ports == rest[0].ports
-            && other.endpoints.len() + rest[0].endpoints.len() <= MAX_ENDPOINTS / 2
+        if larger_slice.ports == rest[0].ports
+            && larger_slice.endpoints.len() + rest[0].endpoints.len() <= MAX_ENDPOINTS / 2
         {
-            other.endpoints.append(&mut rest[0].endpoints);
+            larger_slice.endpoints.append(&mut rest[0].endpoints);
         }
     }
 }
@@ -233,8 +241,8 @@ fn target_port(port: ServicePort<'_>, protocol: Protocol<'_>, pod: Option<&Objec
 
 fn endpoint(cx: &Context<'_>, service: &Object, pod: &Object, conditions: Value) -> Value {
     let spec = Pod::of(pod).spec();
-    let external = spec.host_network().then(|| nodes::external_address(cx.cache, spec.node_name()));
-    let address = external.flatten().unwrap_or(Pod::of(pod).status().pod_ip());
+    let external_address = spec.host_network().then(|| nodes::external_address(cx.cache, spec.node_name()));
+    let address = external_address.flatten().unwrap_or(Pod::of(pod).status().pod_ip());
     let mut endpoint = json!({
         "addresses": [address], "conditions": conditions, "nodeName": spec.node_name(),
         "targetRef": {"kind": "Pod", "namespace": pod.namespace(), "name": pod.name(), "uid": pod.uid()},

@@ -17,8 +17,8 @@ pub fn reconcile(cx: &Context<'_>, view: &View) -> Step {
     let mut step = Step::default();
     let prefix = keys::prefix(Event::KIND, None);
     let entries = view.prefix(prefix.as_bytes(), None);
-    let expired = entries.filter(|entry| is_expired(cx, entry)).take(MAX_DELETIONS);
-    step.raw_deletes.extend(expired.filter_map(|entry| String::from_utf8(entry.key().to_vec()).ok()));
+    let expired_events = entries.filter(|entry| is_expired(cx, entry)).take(MAX_DELETIONS);
+    step.raw_deletes.extend(expired_events.filter_map(|entry| String::from_utf8(entry.key().to_vec()).ok()));
 
     let delay = if step.raw_deletes.len() == MAX_DELETIONS { SignedDuration::from_secs(1) } else { INTERVAL };
     step.wake = cx.now.wall.checked_add(delay).ok();
@@ -34,9 +34,9 @@ fn is_expired(cx: &Context<'_>, entry: &Entry) -> bool {
         event.event_time(),
         event.metadata().creation_timestamp(),
     ];
-    let seen = times.into_iter().find_map(Time::timestamp);
-    let Some(seen) = seen else { return false };
+    let last_seen = times.into_iter().find_map(Time::timestamp);
+    let Some(last_seen) = last_seen else { return false };
 
-    let is_from_wrong_clock = cx.is_clock_trusted && wrong_clock::is_in_future(seen, cx.now.wall);
-    is_from_wrong_clock || seen.checked_add(RETENTION).is_ok_and(|end| end < cx.now.wall)
+    let is_from_wrong_clock = cx.is_clock_trusted && wrong_clock::is_in_future(last_seen, cx.now.wall);
+    is_from_wrong_clock || last_seen.checked_add(RETENTION).is_ok_and(|end| end < cx.now.wall)
 }

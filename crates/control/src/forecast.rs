@@ -43,10 +43,10 @@ pub struct Forecaster {
 impl Forecaster {
     pub fn new(view: View, now: Now, network: ClusterNetwork, eviction_paused: bool) -> Forecaster {
         // Every change of a pod is matched against all Services of its namespace, which would take most of the time.
-        let services = keys::prefix(Service::KIND, None);
+        let service_prefix = keys::prefix(Service::KIND, None);
         let mut control =
-            Control::load(&view, 0, "", network, |entry| !entry.key().starts_with(services.as_bytes()));
-        for entry in view.prefix(services.as_bytes(), None) {
+            Control::load(&view, 0, "", network, |entry| !entry.key().starts_with(service_prefix.as_bytes()));
+        for entry in view.prefix(service_prefix.as_bytes(), None) {
             // Without their owner, its dependents would be garbage.
             let has_dependents = |service: Object| {
                 control
@@ -116,15 +116,15 @@ impl Forecaster {
     }
 
     /// No controller runs, and no node can renew its leases.
-    fn without_quorum(&self, dead: &str) -> Outcome {
+    fn without_quorum(&self, dead_node: &str) -> Outcome {
         let cache = &self.control.cache;
         let mut outcome = Outcome::default();
         for (_, node) in cache.of_kind(Node::KIND) {
             let name = node.object.name();
             let record = Record::of(&node.object);
-            let pods = cache.pods_on(name).filter(|(_, pod, _)| name != dead && is_serving(cache, pod));
-            let fenced = pods.filter(|(_, pod, _)| record.lease(&pod.object).is_some());
-            outcome.displaced.extend(fenced.map(|(_, pod, _)| (pod.object.clone(), FROZEN.into())));
+            let pods = cache.pods_on(name).filter(|(_, pod, _)| name != dead_node && is_serving(cache, pod));
+            let fenced_pods = pods.filter(|(_, pod, _)| record.lease(&pod.object).is_some());
+            outcome.displaced.extend(fenced_pods.map(|(_, pod, _)| (pod.object.clone(), FROZEN.into())));
         }
 
         outcome
@@ -134,9 +134,9 @@ impl Forecaster {
         let cache = &self.control.cache;
         let displaced = outcome.displaced.iter().filter(|(pod, _)| conditions::is_true(pod, "Ready"));
         let on_node = cache.pods_on(&partial.node).filter(|(_, pod, _)| is_serving(cache, pod));
-        let mut affected: BTreeMap<Workload, WorkloadForecast> = BTreeMap::new();
+        let mut affected_workloads: BTreeMap<Workload, WorkloadForecast> = BTreeMap::new();
         for pod in on_node.map(|(_, pod, _)| &pod.object).chain(displaced.map(|(pod, _)| pod)) {
-            let forecast = affected.entry(workload(cache, pod)).or_insert_with_key(|workload| {
+            let forecast = affected_workloads.entry(workload(cache, pod)).or_insert_with_key(|workload| {
                 let ready = self.ready.get(workload).copied().unwrap_or(0);
                 let Workload { namespace, kind, name } = workload.clone();
                 WorkloadForecast { kind, namespace, name, ready, surviving: ready, ..Default::default() }
@@ -147,7 +147,7 @@ impl Forecaster {
         }
 
         for (pod, seconds) in &outcome.started {
-            if let Some(forecast) = affected.get_mut(&workload(cache, pod)) {
+            if let Some(forecast) = affected_workloads.get_mut(&workload(cache, pod)) {
                 forecast.recovered = forecast.ready.min(forecast.recovered + 1);
                 let first = forecast.replaced_after_seconds.map_or(*seconds, |first| first.min(*seconds));
                 forecast.replaced_after_seconds = Some(first);
@@ -156,7 +156,7 @@ impl Forecaster {
 
         // The most specific reason is written last.
         for (pod, reason) in outcome.displaced.iter().chain(&outcome.waiting).chain(&outcome.unschedulable) {
-            if let Some(forecast) = affected.get_mut(&workload(cache, pod))
+            if let Some(forecast) = affected_workloads.get_mut(&workload(cache, pod))
                 && forecast.recovered < forecast.ready
             {
                 forecast.reason.clone_from(reason);
@@ -169,28 +169,28 @@ impl Forecaster {
                 || (forecast.recovered < forecast.ready && forecast.kind != DaemonSet::KIND.kind)
         };
 
-        let mut notable: Vec<_> = affected.into_values().filter(is_notable).collect();
-        for forecast in &mut notable {
+        let mut notable_workloads: Vec<_> = affected_workloads.into_values().filter(is_notable).collect();
+        for forecast in &mut notable_workloads {
             if !partial.quorum.holds && forecast.reason.is_empty() {
                 forecast.reason = NO_QUORUM.into();
             }
         }
 
-        notable
+        notable_workloads
     }
 }
 
 fn risks(forecast: &NodeForecast) -> Vec<String> {
-    let stopped = || forecast.workloads.iter().filter(|workload| workload.surviving == 0);
+    let stopped_workloads = || forecast.workloads.iter().filter(|workload| workload.surviving == 0);
     let lacks_capacity = !forecast.unschedulable.is_empty() || !forecast.displaced.is_empty();
     let loses_data =
         !forecast.volumes.is_empty() || !forecast.images.is_empty() || forecast.backup_repository.is_some();
     let risks = [
         (risk::QUORUM, !forecast.quorum.holds),
-        (risk::OUTAGE, stopped().any(|workload| workload.recovered == 0)),
+        (risk::OUTAGE, stopped_workloads().any(|workload| workload.recovered == 0)),
         (risk::CAPACITY, lacks_capacity && forecast.quorum.holds),
         (risk::DATA, loses_data),
-        (risk::INTERRUPTION, stopped().any(|workload| workload.recovered > 0)),
+        (risk::INTERRUPTION, stopped_workloads().any(|workload| workload.recovered > 0)),
     ];
 
     risks.into_iter().filter(|(_, applies)| *applies).map(|(risk, _)| risk.into()).collect()
@@ -204,8 +204,9 @@ fn workload(cache: &Cache, pod: &Object) -> Workload {
     let owner = pod.controller_uid().and_then(|uid| cache.by_uid(&Uid::new(uid)));
     let set = owner.map(|(_, owner)| owner).filter(|owner| owner.kind == ReplicaSet::KIND);
     let mut objects = set.map(|set| &set.object).into_iter().chain([pod]);
-    let top = objects.find_map(|object| object.meta().owner_references().find(|owner| owner.is_controller()));
-    let (kind, name) = match top {
+    let top_owner =
+        objects.find_map(|object| object.meta().owner_references().find(|owner| owner.is_controller()));
+    let (kind, name) = match top_owner {
         Some(owner) => (owner.kind(), owner.name()),
         None if pod.annotation_is_true(containers::CONTAINER) => ("Container", pod.name()),
         None => (Pod::KIND.kind, pod.name()),

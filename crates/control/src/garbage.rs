@@ -57,15 +57,15 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 /// Removes the references to owners that are gone from an object that has another owner.
 fn forget_absent_owners(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Step) {
     let object = &cached.object;
-    let absent: Vec<_> =
+    let absent_owners: Vec<_> =
         object.meta().owner_references().filter(|owner| !is_live_owner(cx, *owner)).collect();
-    if absent.is_empty() {
+    if absent_owners.is_empty() {
         return;
     }
 
-    let mut released = object.clone();
-    for owner in absent.into_iter().take(MAX_ABSENT_OWNERS) {
-        released.edit_meta().owner_references().retain(|reference| reference.uid() != owner.uid());
+    let mut released_object = object.clone();
+    for owner in absent_owners.into_iter().take(MAX_ABSENT_OWNERS) {
+        released_object.edit_meta().owner_references().retain(|reference| reference.uid() != owner.uid());
 
         // The owner's deletion may only be planned so far.
         if let Some(kind) = cx.cache.kinds().find(|kind| is_of(owner, kind))
@@ -74,11 +74,11 @@ fn forget_absent_owners(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step
             step.read(ObjectKey::new(kind, object.namespace(), owner.name()));
         }
         if owner.is_controller() && policy::stays_fenced(cx, cached) {
-            released.set_annotation(api::FENCING, "true");
+            released_object.set_annotation(api::FENCING, "true");
         }
     }
 
-    step.put(key.clone(), cached.kind, released);
+    step.put(key.clone(), cached.kind, released_object);
 }
 
 /// An object's controller, if its selector no longer matches the object. The controller releases it and creates a replacement.
@@ -92,9 +92,9 @@ fn non_matching_controller<'a>(
         return None;
     }
 
-    let selecting =
+    let kinds_with_selector =
         [Deployment::ID, ReplicaSet::ID, ReplicationController::ID, StatefulSet::ID, DaemonSet::ID, Job::ID];
-    if !selecting.contains(&owner.kind.id()) || owner.object.is_deleting() {
+    if !kinds_with_selector.contains(&owner.kind.id()) || owner.object.is_deleting() {
         return None;
     }
 
@@ -104,13 +104,13 @@ fn non_matching_controller<'a>(
 
 fn without_owner(cx: &Context<'_>, dependent: &Cached, owner: &Cached) -> Object {
     let uid = owner.object.uid();
-    let mut released = dependent.object.clone();
-    released.edit_meta().owner_references().retain(|reference| reference.uid() != uid).omit_if_empty();
+    let mut released_object = dependent.object.clone();
+    released_object.edit_meta().owner_references().retain(|reference| reference.uid() != uid).omit_if_empty();
 
     if policy::inherits_fencing(cx, dependent, owner) {
-        released.set_annotation(api::FENCING, "true");
+        released_object.set_annotation(api::FENCING, "true");
     }
-    released
+    released_object
 }
 
 /// Propagates a foreground deletion: a dependent with blocking dependents of its own waits for them too.
@@ -135,20 +135,20 @@ fn foreground_owner<'a>(cx: &Context<'a>, object: &Object) -> Option<(&'a Object
 
 /// Whether the object is part of an ownership cycle, and all its blocking dependents are in foreground deletion too.
 fn is_deadlocked(cx: &Context<'_>, start: &Cached) -> bool {
-    let mut seen = BTreeSet::new();
+    let mut visited_uids = BTreeSet::new();
     let mut stack = vec![start.object.uid()];
     while let Some(uid) = stack.pop() {
         for (_, dependent) in cx.cache.dependents(uid).filter(|(_, cached)| blocks(&cached.object, uid)) {
             if !is_deleting_dependents(&dependent.object) {
                 return false;
             }
-            if seen.insert(dependent.object.uid()) {
+            if visited_uids.insert(dependent.object.uid()) {
                 stack.push(dependent.object.uid());
             }
         }
     }
 
-    seen.contains(start.object.uid())
+    visited_uids.contains(start.object.uid())
 }
 
 fn is_blocked(cx: &Context<'_>, owner: &Cached) -> bool {

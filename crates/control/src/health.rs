@@ -68,10 +68,10 @@ pub fn nodes_with_health(view: &View, predicate: impl Fn(Health) -> bool) -> BTr
 ///
 /// Only [`with_verdict`] makes a node stale, or ends that. An unfit node whose agent is running stays not ready.
 pub fn with_health(node: &Object, health: Health, now: Timestamp) -> Object {
-    let mut new = node.clone();
-    set_ready(&mut new, health, now);
+    let mut updated_node = node.clone();
+    set_ready(&mut updated_node, health, now);
 
-    let mut edit = Node::edit(&mut new);
+    let mut edit = Node::edit(&mut updated_node);
     let mut spec = edit.spec();
     spec.taints()
         .retain(|taint| {
@@ -85,29 +85,36 @@ pub fn with_health(node: &Object, health: Health, now: Timestamp) -> Object {
         }
     }
 
-    new
+    updated_node
 }
 
 /// The node with the leader's verdict recorded: why it is unfit, or `None` if it is fit again.
 pub fn with_verdict(node: &Object, verdict: Option<Cause>, now: Timestamp) -> Object {
-    let mut new = node.clone();
+    let mut updated_node = node.clone();
 
     // The condition's transition time must tell since when the node has been stale.
     if Cause::of(node).map(Cause::is_stale) != verdict.map(Cause::is_stale) {
-        conditions::remove(&mut new, fitness::CONDITION);
+        conditions::remove(&mut updated_node, fitness::CONDITION);
     }
     match verdict {
-        Some(cause) => {
-            set_condition(&mut new, fitness::CONDITION, "True", cause.reason(), &describe(cause), now)
+        Some(cause) => set_condition(
+            &mut updated_node,
+            fitness::CONDITION,
+            "True",
+            cause.reason(),
+            &describe(cause),
+            now,
+        ),
+        None => {
+            set_condition(&mut updated_node, fitness::CONDITION, "False", "Recovered", "the node is fit", now)
         }
-        None => set_condition(&mut new, fitness::CONDITION, "False", "Recovered", "the node is fit", now),
     }
 
     if is_in_service(node) {
-        set_ready(&mut new, Health::Healthy, now);
+        set_ready(&mut updated_node, Health::Healthy, now);
     }
 
-    new
+    updated_node
 }
 
 /// Whether the node is ready, or would be without a verdict. Otherwise it is joining, shutting down or unreachable.
@@ -168,14 +175,14 @@ pub fn set_condition(
     now: Timestamp,
 ) {
     let now = json!(duration::rfc3339(now));
-    let unchanged = Node::of(node)
+    let same_status_condition = Node::of(node)
         .status()
         .conditions()
         .find(|old| old.type_() == name && old.status().as_str() == status);
     let condition = json!({
         "type": name, "status": status, "reason": reason, "message": message,
-        "lastHeartbeatTime": unchanged.map_or(&now, |old| old.last_heartbeat_time().json()),
-        "lastTransitionTime": unchanged.map_or(&now, |old| old.last_transition_time().json()),
+        "lastHeartbeatTime": same_status_condition.map_or(&now, |old| old.last_heartbeat_time().json()),
+        "lastTransitionTime": same_status_condition.map_or(&now, |old| old.last_transition_time().json()),
     });
 
     Node::edit(node).status().conditions().retain(|old| old.type_() != name).push(condition);
@@ -211,12 +218,16 @@ mod tests {
             assert!(!conditions::is_true(&unfit, "Ready"));
 
             let agent_down = with_health(&unfit, Health::AgentDown, now);
-            let returned = with_health(&agent_down, Health::Healthy, now);
-            assert_eq!(Cause::of(&returned), Some(cause));
-            assert!(!conditions::is_true(&returned, "Ready"));
-            assert_eq!(with_health(&returned, Health::Healthy, now), returned, "the node rewrites nothing");
+            let returned_node = with_health(&agent_down, Health::Healthy, now);
+            assert_eq!(Cause::of(&returned_node), Some(cause));
+            assert!(!conditions::is_true(&returned_node, "Ready"));
+            assert_eq!(
+                with_health(&returned_node, Health::Healthy, now),
+                returned_node,
+                "the node rewrites nothing"
+            );
 
-            assert!(conditions::is_true(&with_verdict(&returned, None, now), "Ready"));
+            assert!(conditions::is_true(&with_verdict(&returned_node, None, now), "Ready"));
             assert_eq!(Health::of(&with_verdict(&agent_down, None, now)), Health::AgentDown);
         }
     }

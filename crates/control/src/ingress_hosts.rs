@@ -22,12 +22,12 @@ pub fn is_served<'a>(object: &Object, classes: impl Iterator<Item = &'a Object>)
 /// Whether a write changes what an Ingress asks for, or with which classes it is served.
 pub fn changes_claim(old: Option<&Object>, new: &Object) -> bool {
     let Some(old) = old else { return true };
-    let switches = [WITHHELD, ingress::REPLACES_TRAEFIK];
+    let serving_annotations = [WITHHELD, ingress::REPLACES_TRAEFIK];
 
     hosts(old) != hosts(new)
         || backends(old) != backends(new)
         || ingress::class(old) != ingress::class(new)
-        || switches.iter().any(|name| old.annotation(name) != new.annotation(name))
+        || serving_annotations.iter().any(|name| old.annotation(name) != new.annotation(name))
 }
 
 /// The hosts that one Ingress asks for.
@@ -68,11 +68,14 @@ impl<'a> Hosts<'a> {
         }
 
         let mut conflicts = Vec::new();
-        for other in self.0.iter().filter(|claim| claim.ingress.namespace() != namespace) {
+        for other_claim in self.0.iter().filter(|claim| claim.ingress.namespace() != namespace) {
             for &host in &requested {
-                let mut overlapping = other.hosts.iter().filter(|taken| overlaps(host, taken));
-                if overlapping.any(|taken| other.is_served || self.reserves(other.ingress, taken, ingress)) {
-                    conflicts.push(Conflict { host, other: other.ingress });
+                let mut overlapping_hosts =
+                    other_claim.hosts.iter().filter(|taken_host| overlaps(host, taken_host));
+                if overlapping_hosts.any(|taken_host| {
+                    other_claim.is_served || self.reserves(other_claim.ingress, taken_host, ingress)
+                }) {
+                    conflicts.push(Conflict { host, other: other_claim.ingress });
                 }
             }
         }
@@ -88,8 +91,9 @@ impl<'a> Hosts<'a> {
             return false;
         }
 
-        let mut foreign = self.served().filter(|claim| claim.ingress.namespace() != unserved.namespace());
-        !foreign.any(|claim| claim.hosts.iter().any(|taken| overlaps(host, taken)))
+        let mut foreign_claims =
+            self.served().filter(|claim| claim.ingress.namespace() != unserved.namespace());
+        !foreign_claims.any(|claim| claim.hosts.iter().any(|taken_host| overlaps(host, taken_host)))
     }
 }
 
@@ -110,9 +114,10 @@ pub fn withhold(
         let mut conflicts = all_hosts.conflicts(ingress, claim.hosts.clone()).into_iter();
         // A catch-all takes nothing from the Ingresses of another controller.
         let conflict = conflicts.find(|conflict| !conflict.host.is_empty() || will_be_served(conflict.other));
-        let external = backends(ingress).into_iter().find(|name| is_external(ingress.namespace(), name));
+        let external_backend =
+            backends(ingress).into_iter().find(|name| is_external(ingress.namespace(), name));
 
-        let reason = match (conflict, external) {
+        let reason = match (conflict, external_backend) {
             (Some(Conflict { host: "", .. }), _) => {
                 "it applies to all hosts, including those of other namespaces".into()
             }
@@ -120,9 +125,9 @@ pub fn withhold(
             (None, Some(name)) => format!("Service {name} has an external name outside the namespace"),
             (None, None) => continue,
         };
-        let mut marked = ingress.clone();
-        marked.set_annotation(WITHHELD, &reason);
-        withheld.push(marked);
+        let mut marked_ingress = ingress.clone();
+        marked_ingress.set_annotation(WITHHELD, &reason);
+        withheld.push(marked_ingress);
     }
 
     withheld
@@ -159,14 +164,14 @@ pub fn external_name(service: &Object) -> &str {
 pub fn hosts(ingress: &Object) -> BTreeSet<&str> {
     let spec = Ingress::of(ingress).spec();
     let is_default = spec.rules().is_empty() || spec.tls().any(|entry| entry.hosts().is_empty());
-    let named = spec.rules().map(|rule| rule.host()).chain(spec.tls().flat_map(|entry| entry.hosts()));
-    named.chain(is_default.then_some("")).collect()
+    let named_hosts = spec.rules().map(|rule| rule.host()).chain(spec.tls().flat_map(|entry| entry.hosts()));
+    named_hosts.chain(is_default.then_some("")).collect()
 }
 
 pub fn backends(ingress: &Object) -> BTreeSet<&str> {
     let spec = Ingress::of(ingress).spec();
-    let of_rules = spec.rules().flat_map(|rule| rule.http().paths()).map(|path| path.backend());
-    of_rules.chain([spec.default_backend()]).map(|backend| backend.service().name()).collect()
+    let rule_backends = spec.rules().flat_map(|rule| rule.http().paths()).map(|path| path.backend());
+    rule_backends.chain([spec.default_backend()]).map(|backend| backend.service().name()).collect()
 }
 
 /// Whether a new host would get requests for one that is taken. A catch-all does not reserve the named hosts.

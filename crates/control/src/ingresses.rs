@@ -24,22 +24,23 @@ const SERVED: &str = "skein.dev/served";
 
 /// Updates the shared objects, and the status of `only` or else of every Ingress.
 pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
-    let all = |kind: &Kind| cx.cache.of_kind(kind).map(|(_, cached)| &cached.object);
-    let is_managed = |object: &Object| ingress_hosts::is_served(object, all(IngressClass::KIND));
+    let objects_of = |kind: &Kind| cx.cache.of_kind(kind).map(|(_, cached)| &cached.object);
+    let is_managed = |object: &Object| ingress_hosts::is_served(object, objects_of(IngressClass::KIND));
     let is_listening = |node: &&Object| {
         Health::of(node) == Health::Healthy
             && conditions::is_true(node, "Ready")
             && conditions::is_true(node, READY)
     };
 
-    let listeners: Vec<(&str, &str)> = all(Node::KIND)
+    let listeners: Vec<(&str, &str)> = objects_of(Node::KIND)
         .filter(is_listening)
         .map(|node| {
-            let first = Node::of(node).status().addresses().next().map_or("", NodeAddress::address);
-            (node.name(), super::nodes::external_address(cx.cache, node.name()).unwrap_or(first))
+            let first_address = Node::of(node).status().addresses().next().map_or("", NodeAddress::address);
+            (node.name(), super::nodes::external_address(cx.cache, node.name()).unwrap_or(first_address))
         })
         .collect();
 
+    // The shared objects: the IngressClass, and the Service with its endpoints.
     let mut step = Step::default();
     if cx.cached(&ObjectKey::new(IngressClass::KIND, "", CLASS)).is_none() {
         let class = json!({"metadata": {"name": CLASS}, "spec": {"controller": CONTROLLER}});
@@ -50,19 +51,22 @@ pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
         cx.cached(&ObjectKey::new(Service::KIND, SERVICE.0, SERVICE.1)).map(|cached| &cached.object);
     match service {
         Some(service) => set_endpoints(cx, service, &listeners, &mut step),
-        None if all(AddressPool::KIND).next().is_some() && all(Ingress::KIND).any(is_managed) => {
+        None if objects_of(AddressPool::KIND).next().is_some()
+            && objects_of(Ingress::KIND).any(is_managed) =>
+        {
             create(cx, Service::KIND, SERVICE.0, new_service(cx), &mut step)
         }
         None => {}
     }
 
+    // Each Ingress shows the Service's address, or else those of the listening nodes.
     let addresses: Vec<Value> = match service.and_then(balancer::assigned_address) {
         Some((address, _)) => vec![json!({"ip": address})],
         None => listeners.iter().map(|(_, address)| json!({"ip": address})).collect(),
     };
     let status = json!({"ingress": addresses});
 
-    let update = |(key, cached): (&ObjectKey, &Cached)| {
+    let update_status = |(key, cached): (&ObjectKey, &Cached)| {
         let was_served = cached.object.annotation(SERVED).is_some();
         let is_served = is_managed(&cached.object) && !addresses.is_empty();
 
@@ -81,8 +85,8 @@ pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
             Ingress::edit(&mut object).status().load_balancer().set_json(json!({}));
         }
 
-        if let Some(class) = ingress::deciding_class(&object, all(IngressClass::KIND))
-            && !ingress::is_ours(&object, all(IngressClass::KIND))
+        if let Some(class) = ingress::deciding_class(&object, objects_of(IngressClass::KIND))
+            && !ingress::is_ours(&object, objects_of(IngressClass::KIND))
         {
             let message = format!(
                 "skein no longer serves this Ingress, because IngressClass {} gives it to the controller {}: \
@@ -97,12 +101,12 @@ pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
         Some(step)
     };
 
-    let statuses: Vec<Step> = match only {
-        Some(key) => cx.cached(key).and_then(|cached| update((key, cached))).into_iter().collect(),
-        None => cx.cache.of_kind(Ingress::KIND).filter_map(update).collect(),
+    let status_steps: Vec<Step> = match only {
+        Some(key) => cx.cached(key).and_then(|cached| update_status((key, cached))).into_iter().collect(),
+        None => cx.cache.of_kind(Ingress::KIND).filter_map(update_status).collect(),
     };
 
-    std::iter::once(step).chain(statuses).collect()
+    std::iter::once(step).chain(status_steps).collect()
 }
 
 /// If the step deletes this object and it is an IngressClass, withholds Ingresses as the API server would.
@@ -112,13 +116,20 @@ pub fn guard_class_removal(cx: &Context<'_>, key: &ObjectKey, class: &Cached, st
         return;
     }
 
-    let all = |kind: &Kind| cx.cache.of_kind(kind).map(|(_, cached)| &cached.object).collect::<Vec<_>>();
-    let before = all(IngressClass::KIND);
-    let after: Vec<_> = before.iter().copied().filter(|other| other.name() != class.object.name()).collect();
-    let withheld = ingress_hosts::withhold(&all(Ingress::KIND), &before, &after, |namespace, name| {
-        let service = cx.cached(&ObjectKey::new(Service::KIND, namespace, name));
-        service.is_some_and(|service| ingress_hosts::leaves_namespace(&service.object))
-    });
+    let objects_of =
+        |kind: &Kind| cx.cache.of_kind(kind).map(|(_, cached)| &cached.object).collect::<Vec<_>>();
+    let classes_before = objects_of(IngressClass::KIND);
+    let classes_after: Vec<_> =
+        classes_before.iter().copied().filter(|other| other.name() != class.object.name()).collect();
+    let withheld = ingress_hosts::withhold(
+        &objects_of(Ingress::KIND),
+        &classes_before,
+        &classes_after,
+        |namespace, name| {
+            let service = cx.cached(&ObjectKey::new(Service::KIND, namespace, name));
+            service.is_some_and(|service| ingress_hosts::leaves_namespace(&service.object))
+        },
+    );
 
     for object in withheld {
         step.put(ObjectKey::new(Ingress::KIND, object.namespace(), object.name()), Ingress::KIND, object);

@@ -67,8 +67,9 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         return step;
     }
 
-    let created = step.writes.iter().filter(|(key, _)| cx.cached(key).is_none()).count() as i64;
-    write_status(&mut object, &pods, pods.active.len() as i64 + created);
+    // A write to a key that is not cached creates a pod.
+    let created_count = step.writes.iter().filter(|(key, _)| cx.cached(key).is_none()).count() as i64;
+    write_status(&mut object, &pods, pods.active.len() as i64 + created_count);
     set_replica_failure(cx, job, &mut object, rejection.as_deref(), &mut step);
 
     if object == job.object && !step.writes.is_empty() {
@@ -153,16 +154,19 @@ fn advance(
 
     delete_active(cx, pods, pods.surplus, CountAs::Uncounted, DeletionCause::ScaleDown, step);
     let waits_for_termination = awaits_termination(object) || pods.has_stopping_fenced_pod;
-    let missing = desired_active(object, pods) - pods.active.len() as i64;
-    let missing =
-        if waits_for_termination && missing > 0 { (missing - pods.terminating).max(0) } else { missing };
-    match missing {
+    let missing_count = desired_active(object, pods) - pods.active.len() as i64;
+    let missing_count = if waits_for_termination && missing_count > 0 {
+        (missing_count - pods.terminating).max(0)
+    } else {
+        missing_count
+    };
+    match missing_count {
         1.. if let Some(rejection) = template_rejection(cx, job) => return Some(rejection),
-        1.. => create(cx, job, pods, missing, step),
+        1.. => create(cx, job, pods, missing_count, step),
         0 => {}
         _ => {
             pods.active.sort_by_key(|(key, _, pod)| (pod.is_ready(), (*key).clone()));
-            let surplus = usize::try_from(missing.unsigned_abs()).unwrap_or(usize::MAX);
+            let surplus = usize::try_from(missing_count.unsigned_abs()).unwrap_or(usize::MAX);
             delete_active(cx, pods, surplus, CountAs::Uncounted, DeletionCause::ScaleDown, step);
         }
     }
@@ -267,7 +271,7 @@ fn delete_active(
     cause: DeletionCause,
     step: &mut Step,
 ) {
-    let mut stopped = 0;
+    let mut stopped_count = 0;
     for (key, cached, _) in pods.active.iter().take(limit) {
         if !step.has_capacity() {
             break;
@@ -281,10 +285,10 @@ fn delete_active(
         let is_deleted =
             step.writes.last().is_some_and(|(last, write)| last == *key && write.object.is_none());
         pods.terminating += i64::from(!is_deleted);
-        stopped += 1;
+        stopped_count += 1;
     }
 
-    pods.active.drain(..stopped);
+    pods.active.drain(..stopped_count);
 }
 
 fn update_suspended_condition(cx: &Context<'_>, job: &Cached, object: &mut Object, step: &mut Step) {

@@ -158,12 +158,12 @@ impl Control {
         };
 
         // Definitions come first, because they name the kinds of other keys.
-        let prefix = keys::prefix(CustomResourceDefinition::KIND, None);
-        let others = view
+        let definition_prefix = keys::prefix(CustomResourceDefinition::KIND, None);
+        let other_entries = view
             .prefix(keys::OBJECTS.as_bytes(), None)
-            .filter(|entry| !entry.key().starts_with(prefix.as_bytes()));
+            .filter(|entry| !entry.key().starts_with(definition_prefix.as_bytes()));
 
-        for entry in view.prefix(prefix.as_bytes(), None).chain(others).filter(is_wanted) {
+        for entry in view.prefix(definition_prefix.as_bytes(), None).chain(other_entries).filter(is_wanted) {
             control.update_cache(entry.key(), Some(entry));
         }
 
@@ -223,19 +223,19 @@ impl Control {
 
         let mut draft = Draft::new(&self.pending_writes);
         let mut write_counts: BTreeMap<Work, u32> = BTreeMap::new();
-        let mut is_throttled = false;
+        let mut has_run_throttled = false;
         'round: while !draft.is_full()
-            && let Some((work, is_throttled_work)) = self.work_queue.pop(now.millis, is_throttled)
+            && let Some((work, is_throttled_work)) = self.work_queue.pop(now.millis, has_run_throttled)
         {
-            let count = write_counts.entry(work.clone()).or_default();
-            if *count >= MAX_WRITES_PER_ROUND {
+            let write_count = write_counts.entry(work.clone()).or_default();
+            if *write_count >= MAX_WRITES_PER_ROUND {
                 tracing::error!(?work, "controllers did not converge; retrying on the next change");
                 continue;
             }
 
             let steps = self.reconcile(view, now, &work);
             // An owner is reconciled once for each of its dependents; only a step that writes or requeues can be part of a loop.
-            *count += u32::from(steps.iter().any(|step| step.requeue || !step.writes.is_empty()));
+            *write_count += u32::from(steps.iter().any(|step| step.requeue || !step.writes.is_empty()));
 
             for mut step in steps {
                 definitions::complete(&mut step, view);
@@ -243,12 +243,12 @@ impl Control {
                     self.work_queue.queue.insert(work);
                     break 'round;
                 }
-                is_throttled |= self.apply_step(step, &work, now, &mut draft) && is_throttled_work;
+                has_run_throttled |= self.apply_step(step, &work, now, &mut draft) && is_throttled_work;
             }
         }
 
         let batches = self.pending_writes.submit(draft);
-        if is_throttled {
+        if has_run_throttled {
             self.work_queue.submitted(now.millis, self.pending_writes.newest());
         }
 
@@ -454,8 +454,9 @@ impl Control {
 
         for (key, planned) in keys {
             // A pod that is stored as it was planned need not be decoded again.
-            let stored = view.get(key.as_str().as_bytes()).zip(planned);
-            if let Some((entry, _)) = stored.filter(|(entry, planned)| entry.value() == &*planned.0)
+            let stored_and_planned = view.get(key.as_str().as_bytes()).zip(planned);
+            if let Some((entry, _)) =
+                stored_and_planned.filter(|(entry, planned)| entry.value() == &*planned.0)
                 && self.cache.get(&key).is_some_and(|cached| cached.pod.is_some())
             {
                 self.cache.confirm(&key, entry.mod_revision());

@@ -30,10 +30,10 @@ pub fn reconcile(cx: &Context<'_>, view: &View, name: &str) -> Vec<Step> {
     let content: Vec<(&ObjectKey, &Cached)> = content(cx, name);
     // A terminating pod may still need its configuration, credentials and network policies.
     let has_pods = content.iter().any(|(_, cached)| cached.pod.is_some());
-    let deletable = content.iter().filter(|(_, cached)| cached.pod.is_some() || !has_pods);
-    let undeleted = deletable.filter(|(_, cached)| !cached.object.is_deleting());
+    let deletable_objects = content.iter().filter(|(_, cached)| cached.pod.is_some() || !has_pods);
+    let objects_to_delete = deletable_objects.filter(|(_, cached)| !cached.object.is_deleting());
     let mut steps: Vec<Step> =
-        undeleted.take(MAX_DELETIONS).map(|(key, cached)| delete_object(cx, key, cached)).collect();
+        objects_to_delete.take(MAX_DELETIONS).map(|(key, cached)| delete_object(cx, key, cached)).collect();
 
     if content.is_empty() && cached.object.finalizers().is_empty() {
         steps.push(delete_namespace(&key, view, name));
@@ -53,30 +53,33 @@ fn report_remaining(
 ) -> Step {
     let kinds = format_counts(content.iter().map(|(_, cached)| cached.kind.plural));
     let finalizers = format_counts(content.iter().flat_map(|(_, cached)| cached.object.finalizers()));
-    let remaining = format!("Remaining resources: {kinds}");
+    let resource_message = format!("Remaining resources: {kinds}");
     let finalizer_message = format!("Remaining finalizers: {finalizers}");
 
     let mut object = cached.object.clone();
-    let mut set = |name, (status, reason, message)| {
+    let mut set_condition = |name, (status, reason, message)| {
         conditions::set(&mut object, &Condition { name, status, reason, message }, &cx.time());
     };
-    set("NamespaceDeletionDiscoveryFailure", (False, "ResourcesDiscovered", "All resource types are known"));
-    set(
+    set_condition(
+        "NamespaceDeletionDiscoveryFailure",
+        (False, "ResourcesDiscovered", "All resource types are known"),
+    );
+    set_condition(
         "NamespaceDeletionGroupVersionParsingFailure",
         (False, "ParsedGroupVersions", "All API versions are valid"),
     );
-    set("NamespaceDeletionContentFailure", (False, "ContentDeleted", "No deletion has failed"));
+    set_condition("NamespaceDeletionContentFailure", (False, "ContentDeleted", "No deletion has failed"));
 
-    set(
+    set_condition(
         "NamespaceContentRemaining",
         if kinds.is_empty() {
             (False, "ContentRemoved", "No resources remain")
         } else {
-            (True, "SomeResourcesRemain", remaining.as_str())
+            (True, "SomeResourcesRemain", resource_message.as_str())
         },
     );
 
-    set(
+    set_condition(
         "NamespaceFinalizersRemaining",
         if finalizers.is_empty() {
             (False, "ContentHasNoFinalizers", "No resource has a finalizer")

@@ -117,10 +117,10 @@ fn state_label(cache: &Cache, node: &str) -> &'static str {
 
 /// Abandons a pod on an unreachable node. One with finalizers keeps its object until they are removed, but no longer counts.
 pub fn abandon(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, step: &mut Step) {
-    let writes = step.writes.len();
+    let write_count_before = step.writes.len();
     removal::remove_because(cx, key, cached, DeletionCause::NodeFailure, step);
 
-    if step.writes.len() > writes {
+    if step.writes.len() > write_count_before {
         let text = format!("Node {} is {}: replacing the pod", pod.node, state_label(cx.cache, &pod.node));
         step.warn((cached.kind, &cached.object), "TaintManagerEviction", text);
     }
@@ -146,8 +146,8 @@ fn evict(
     } else if is_paused {
         step.wake_at(cx.now.wall.checked_add(PAUSE_INTERVAL).ok()?);
     } else if may_evict(cx, (key, cached, pod), &mut step) {
-        let disrupted = taints::disrupted(cx, cached);
-        removal::remove_because(cx, key, &disrupted, DeletionCause::NodeFailure, &mut step);
+        let disrupted_pod = taints::disrupted(cx, cached);
+        removal::remove_because(cx, key, &disrupted_pod, DeletionCause::NodeFailure, &mut step);
         step.read(self::key(&pod.node));
 
         let text = match Health::of(&node.object) {
@@ -162,14 +162,14 @@ fn evict(
 
 /// When many agents stop at once, as after a bad upgrade, their pods should not overload the remaining nodes.
 fn too_many_agents_down(cache: &Cache) -> bool {
-    let mut total = 0;
-    let mut agent_down = 0;
+    let mut node_count = 0;
+    let mut down_count = 0;
     for (_, cached) in cache.of_kind(Node::KIND) {
-        total += 1;
-        agent_down += usize::from(matches!(Health::of(&cached.object), Health::AgentDown | Health::Stale));
+        node_count += 1;
+        down_count += usize::from(matches!(Health::of(&cached.object), Health::AgentDown | Health::Stale));
     }
 
-    agent_down > (total / 3).max(2)
+    down_count > (node_count / 3).max(2)
 }
 
 /// How long a pod stays on a node whose agent is down; `None` is no limit.
@@ -190,17 +190,17 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
         let evictions = node.map_or_else(Vec::new, |cached| taints::evict(cx, &key(name), cached));
         // One pass must not write a pod twice. An evicted pod's change queues the node again.
         let is_evicting = evictions.iter().any(|step| !step.writes.is_empty());
-        let cleared = if is_evicting { Vec::new() } else { unfit::clear(cx, name) };
-        return evictions.into_iter().chain(cleared).collect();
+        let clearing_steps = if is_evicting { Vec::new() } else { unfit::clear(cx, name) };
+        return evictions.into_iter().chain(clearing_steps).collect();
     }
 
     // A stale node's pods are as unmanaged as those of a node without an agent.
-    let agent_down = node.filter(|_| matches!(health, Health::AgentDown | Health::Stale));
-    let is_paused = agent_down.is_some() && (cx.eviction_paused || too_many_agents_down(cx.cache));
+    let unmanaged_node = node.filter(|_| matches!(health, Health::AgentDown | Health::Stale));
+    let is_paused = unmanaged_node.is_some() && (cx.eviction_paused || too_many_agents_down(cx.cache));
     let steps = cx.cache.pods_on(name).filter_map(|pod_ref @ (key, cached, pod)| {
         let mut step = Step::default();
         if pod.is_terminated() {
-            if pod.deleting && agent_down.is_none() && cached.object.finalizers().is_empty() {
+            if pod.deleting && unmanaged_node.is_none() && cached.object.finalizers().is_empty() {
                 step.delete(key.clone());
             }
             return Some(step);
@@ -217,7 +217,8 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
             unfit::explain(cx, pod_ref, decision, &mut step);
         }
 
-        match (decision, agent_down) {
+        match (decision, unmanaged_node) {
+            // Its controller abandons it when it creates the replacement.
             (Decision::Abandon, _) if is_replaced && !pod.deleting => {}
             (Decision::Abandon, _) if pod.deleting => removal::remove(cx, key, cached, &mut step),
             (Decision::Abandon, _) if is_rescheduled => {
@@ -234,8 +235,8 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
                 step.warn((cached.kind, &cached.object), "TaintManagerEviction", text);
                 step.read(self::key(name));
 
-                let moved = anonymous::with_new_claims(cx, rescheduled(cx, &cached.object), &mut step);
-                step.put_changed(key, cached, moved);
+                let moved_pod = anonymous::with_new_claims(cx, rescheduled(cx, &cached.object), &mut step);
+                step.put_changed(key, cached, moved_pod);
             }
             (Decision::Stay(Reason::Other), Some(node)) if is_replaced && pod.is_active() => {
                 // An exclusive pod is not replaced while it terminates, so it is left running.
@@ -290,12 +291,12 @@ pub fn mark_unready(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, message: S
 
 /// A new pod with the same name, to be scheduled again.
 fn rescheduled(cx: &Context<'_>, pod: &Object) -> Object {
-    let mut new = pod.clone();
-    let mut edit = Pod::edit(&mut new);
+    let mut new_pod = pod.clone();
+    let mut edit = Pod::edit(&mut new_pod);
     edit.metadata().uid().set(&cx.random.uid());
     edit.metadata().creation_timestamp().set(&cx.time());
     edit.status().set_json(json!({"phase": "Pending"}));
     edit.spec().node_name().remove();
 
-    new
+    new_pod
 }

@@ -17,13 +17,13 @@ pub struct Outages(RefCell<BTreeMap<String, u64>>);
 impl Outages {
     /// Must observe every change, because a node can renew its leases even if it is healthy only briefly.
     pub fn observe(&mut self, change: &Change) {
-        let since = self.0.get_mut();
-        if !since.is_empty()
+        let start_times = self.0.get_mut();
+        if !start_times.is_empty()
             && ObjectKey::parse(change.key()).is_some_and(|(_, kind)| kind == Node::KIND)
             && let Some(node) = change.after.as_ref().and_then(|entry| Object::from_slice(entry.value()).ok())
             && Health::of(&node) == Health::Healthy
         {
-            since.remove(node.name());
+            start_times.remove(node.name());
         }
     }
 

@@ -186,17 +186,17 @@ fn affinity_rules(pod: &Object) -> Option<String> {
         return None;
     }
 
-    let mut reduced = Object::default();
-    reduced.edit_meta().namespace().set(pod.namespace());
-    Pod::edit(&mut reduced).spec().affinity().pod_affinity().set(affinity.pod_affinity());
-    Pod::edit(&mut reduced).spec().affinity().pod_anti_affinity().set(affinity.pod_anti_affinity());
+    let mut reduced_pod = Object::default();
+    reduced_pod.edit_meta().namespace().set(pod.namespace());
+    Pod::edit(&mut reduced_pod).spec().affinity().pod_affinity().set(affinity.pod_affinity());
+    Pod::edit(&mut reduced_pod).spec().affinity().pod_anti_affinity().set(affinity.pod_anti_affinity());
 
     // The substring matches both `matchLabelKeys` and `mismatchLabelKeys`.
-    if reduced.0.to_string().contains("atchLabelKeys") {
-        reduced.edit_meta().labels().set(pod.meta().labels());
+    if reduced_pod.0.to_string().contains("atchLabelKeys") {
+        reduced_pod.edit_meta().labels().set(pod.meta().labels());
     }
 
-    Some(reduced.0.to_string())
+    Some(reduced_pod.0.to_string())
 }
 
 fn claims(pod: &Object) -> Vec<ObjectKey> {
@@ -239,8 +239,8 @@ fn requests(spec: PodSpec<'_>) -> Requests {
         }
     }
 
-    let all = spec.containers().map(container_requests);
-    all.fold(sidecars, |sum, next| sum.plus(&next)).max_with(&peak)
+    let per_container = spec.containers().map(container_requests);
+    per_container.fold(sidecars, |sum, next| sum.plus(&next)).max_with(&peak)
 }
 
 impl Requests {

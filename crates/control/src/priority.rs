@@ -25,15 +25,17 @@ fn class_of<'a>(cache: &'a Cache, pod: &Object) -> Option<&'a Object> {
 
 /// The priority by which a pod is scheduled and preempted.
 pub fn of(cx: &Context<'_>, pod: &Cached) -> i64 {
-    let unresolved = || priority::value(class_of(cx.cache, &pod.object).or_else(|| default_class(cx.cache)));
-    let stored = pod.pod.as_ref().and_then(|pod| pod.priority);
-    if cx.version < features::HEALING { 0 } else { stored.unwrap_or_else(unresolved) }
+    let priority_from_class =
+        || priority::value(class_of(cx.cache, &pod.object).or_else(|| default_class(cx.cache)));
+    let stored_priority = pod.pod.as_ref().and_then(|pod| pod.priority);
+    if cx.version < features::HEALING { 0 } else { stored_priority.unwrap_or_else(priority_from_class) }
 }
 
 /// Whether any pod on a node has a lower priority. If none has, the scheduler does not look for victims.
 pub fn exceeds_any(cx: &Context<'_>, value: i64) -> bool {
-    let is_lower =
-        |stored: Option<i64>| stored.unwrap_or_else(|| priority::value(default_class(cx.cache))) < value;
+    let is_lower = |stored_priority: Option<i64>| {
+        stored_priority.unwrap_or_else(|| priority::value(default_class(cx.cache))) < value
+    };
     cx.version >= features::HEALING && cx.cache.priorities().any(is_lower)
 }
 

@@ -92,7 +92,7 @@ enum Throttle {
 
 impl WorkQueue {
     /// The next work item, and whether it is throttled. A round runs at most one throttled item.
-    pub fn pop(&mut self, now: u64, is_throttled: bool) -> Option<(Work, bool)> {
+    pub fn pop(&mut self, now: u64, has_run_throttled: bool) -> Option<(Work, bool)> {
         while let Some(work) = self.queue.pop_first() {
             if !self.throttled.contains(&work) {
                 return Some((work, false));
@@ -103,9 +103,9 @@ impl WorkQueue {
         }
 
         let may_run = match self.throttle {
-            Throttle::Idle => !is_throttled,
+            Throttle::Idle => !has_run_throttled,
             Throttle::InProgress { .. } => false,
-            Throttle::Pause { until } => !is_throttled && now >= until,
+            Throttle::Pause { until } => !has_run_throttled && now >= until,
         };
 
         if may_run { self.deferred.pop_front().map(|work| (work, true)) } else { None }
@@ -194,11 +194,12 @@ pub fn on_change(
             }
         }
         Namespace::ID if before.is_some() => {
-            let enforced =
+            let enforced_standard =
                 |version: Option<&Cached>| version.map(|cached| Policy::of(&cached.object).enforce);
-            if enforced(before) != enforced(after) {
-                let kinds = POD_OWNERS.iter().flat_map(|kind| cache.in_namespace(kind, cached.object.name()));
-                queue.extend(kinds.filter_map(|(key, cached)| controller(key, cached)));
+            if enforced_standard(before) != enforced_standard(after) {
+                let pod_owners =
+                    POD_OWNERS.iter().flat_map(|kind| cache.in_namespace(kind, cached.object.name()));
+                queue.extend(pod_owners.filter_map(|(key, cached)| controller(key, cached)));
                 on_unreachable_nodes(cache, queue);
             }
         }
@@ -208,8 +209,9 @@ pub fn on_change(
         // A mutating webhook may make rejected pods acceptable.
         MutatingWebhookConfiguration::ID => {
             let owners = POD_OWNERS.iter().flat_map(|kind| cache.of_kind(kind));
-            let failing = owners.filter(|(_, owner)| conditions::is_true(&owner.object, REPLICA_FAILURE));
-            queue.extend(failing.filter_map(|(key, cached)| controller(key, cached)));
+            let failing_owners =
+                owners.filter(|(_, owner)| conditions::is_true(&owner.object, REPLICA_FAILURE));
+            queue.extend(failing_owners.filter_map(|(key, cached)| controller(key, cached)));
         }
         // Its settings decide whether, and for how long, its pods wait for their nodes.
         CronJob::ID | Deployment::ID if failover_settings(before) != failover_settings(after) => {
@@ -223,8 +225,8 @@ pub fn on_change(
         // The Job may no longer adopt an orphaned pod that kept the tracking finalizer for it.
         Job::ID => {
             let pods = cache.orphan_pods(cached.object.namespace());
-            let tracked = pods.filter(|(_, pod)| markers::is_tracked(&pod.object));
-            queue.extend(tracked.map(|(key, _)| Work::Collect(key.clone())));
+            let tracked_pods = pods.filter(|(_, pod)| markers::is_tracked(&pod.object));
+            queue.extend(tracked_pods.map(|(key, _)| Work::Collect(key.clone())));
         }
         _ => {}
     }
@@ -248,6 +250,8 @@ fn failover_settings(workload: Option<&Cached>) -> Option<(i64, [Option<&str>; 2
     Some((object.generation(), annotations))
 }
 
+/// Queues the work that one version of a changed object calls for. It runs for the old version and for the new
+/// one.
 fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue) {
     let object = &cached.object;
     let has_owners = !object.meta().owner_references().is_empty();
@@ -300,8 +304,8 @@ fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue
         }
         PriorityClass::ID => {
             queue.insert(Work::Classes);
-            let unresolved = cache.of_kind(Pod::KIND).filter(|(_, pod)| priority::is_unresolved(pod));
-            queue.extend(unresolved.map(|(key, _)| Work::Priority(key.clone())));
+            let unresolved_pods = cache.of_kind(Pod::KIND).filter(|(_, pod)| priority::is_unresolved(pod));
+            queue.extend(unresolved_pods.map(|(key, _)| Work::Priority(key.clone())));
             if cache.has_unscheduled() {
                 queue.insert(Work::Schedule);
             }
@@ -345,8 +349,8 @@ fn on_name_freed(cache: &Cache, object: &Object, queue: &mut Queue) {
 fn queue_adopters(cache: &Cache, kinds: &[&Kind], object: &Object, queue: &mut Queue) {
     if object.controller_uid().is_none() {
         let workloads = kinds.iter().flat_map(|kind| cache.in_namespace(kind, object.namespace()));
-        let selecting = workloads.filter(|(_, cached)| selects(cached, object));
-        queue.extend(selecting.filter_map(|(key, cached)| controller(key, cached)));
+        let adopters = workloads.filter(|(_, cached)| selects(cached, object));
+        queue.extend(adopters.filter_map(|(key, cached)| controller(key, cached)));
     }
 }
 
@@ -445,8 +449,8 @@ pub fn on_node(cache: &Cache, node: &str, queue: &mut Queue) {
 
 /// Queues everything that depends on the pods of unreachable nodes.
 pub fn on_unreachable_nodes(cache: &Cache, queue: &mut Queue) {
-    let unreachable = cache.loads().keys().filter(|node| nodes::is_unreachable(cache, node));
-    for node in unreachable {
+    let unreachable_nodes = cache.loads().keys().filter(|node| nodes::is_unreachable(cache, node));
+    for node in unreachable_nodes {
         on_node(cache, node, queue);
     }
 }

@@ -68,8 +68,8 @@ pub fn charge(
         return Err(format!("failed quota: {}: must specify {missing}", quota.name()));
     }
 
-    let mut charged = None;
-    let mut exceeded = Vec::new();
+    let mut charged_quota = None;
+    let mut excesses = Vec::new();
     for (name, limit) in hard_limits(quota) {
         let usage = |kind, object: Option<&Object>| {
             object
@@ -91,28 +91,28 @@ pub fn charge(
         let used =
             recorded.filter(|used| plus_demand(*used) <= limit).unwrap_or_else(|| recount(name, recorded));
         if plus_demand(used) > limit {
-            exceeded.push(Excess { name, requested: Quantity(demand), used, limit });
+            excesses.push(Excess { name, requested: Quantity(demand), used, limit });
         }
 
         // The value has to change: writing the same bytes would not make a concurrent write conflict.
         let total = plus_demand(used.max(recorded.unwrap_or_default()));
-        let charged = charged.get_or_insert_with(|| quota.clone());
-        ResourceQuota::edit(charged).status().used().key(name).set_json(quota::format(name, total));
+        let charged_quota = charged_quota.get_or_insert_with(|| quota.clone());
+        ResourceQuota::edit(charged_quota).status().used().key(name).set_json(quota::format(name, total));
     }
 
-    if exceeded.is_empty() {
-        return Ok(charged);
+    if excesses.is_empty() {
+        return Ok(charged_quota);
     }
 
-    let list = |amount: fn(&Excess<'_>) -> Quantity| {
-        let items = exceeded
+    let format_amounts = |amount: fn(&Excess<'_>) -> Quantity| {
+        let items = excesses
             .iter()
             .map(|excess| format!("{}={}", excess.name, quota::format(excess.name, amount(excess))));
         items.collect::<Vec<_>>().join(",")
     };
-    let requested = list(|excess| excess.requested);
-    let used = list(|excess| excess.used);
-    let limited = list(|excess| excess.limit);
+    let requested = format_amounts(|excess| excess.requested);
+    let used = format_amounts(|excess| excess.used);
+    let limited = format_amounts(|excess| excess.limit);
 
     Err(format!("exceeded quota: {}, requested: {requested}, used: {used}, limited: {limited}", quota.name()))
 }
@@ -139,6 +139,7 @@ impl<'a> Census<'a> {
         let Some(kind) = METERED_KINDS.into_iter().find(|kind| (kind.group, kind.plural) == (group, plural))
         else {
             let count = view.prefix(prefix.as_bytes(), None).count();
+            // A `Quantity` is in thousandths.
             return Quantity(if quota::is_unscoped(quota) { count as i128 * 1000 } else { 0 });
         };
 
@@ -169,19 +170,19 @@ pub(crate) fn affected_by(cache: &Cache, change: &Change) -> Option<String> {
         cache.in_namespace(ResourceQuota::KIND, namespace).map(|(_, cached)| &cached.object).peekable();
     quotas.peek()?;
 
-    let is_of = |kind: &Kind| key.starts_with(&keys::prefix(kind, None));
+    let is_of_kind = |kind: &Kind| key.starts_with(&keys::prefix(kind, None));
     let is_affected = match (&change.before, &change.after) {
-        _ if is_of(ResourceQuota::KIND) => true,
+        _ if is_of_kind(ResourceQuota::KIND) => true,
         // Most pod changes are status updates from the node, which do not affect usage.
-        (Some(before), Some(after)) if is_of(Pod::KIND) => {
-            let state = |entry| {
+        (Some(before), Some(after)) if is_of_kind(Pod::KIND) => {
+            let usage_inputs = |entry| {
                 let pod = decode(entry)?;
                 let has_ended = Pod::of(&pod).has_ended();
                 Some((has_ended, quota::released_at(&pod), pod.generation(), pod.uid().to_string()))
             };
-            state(before) != state(after)
+            usage_inputs(before) != usage_inputs(after)
         }
-        (Some(_), Some(_)) => METERED_KINDS.into_iter().any(is_of),
+        (Some(_), Some(_)) => METERED_KINDS.into_iter().any(is_of_kind),
         _ => quotas
             .flat_map(hard_limits)
             .filter_map(|(name, _)| quota::resource_of(name))

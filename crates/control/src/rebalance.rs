@@ -94,8 +94,8 @@ impl Rebalancer {
 
         self.settling.update(cx);
 
-        let next = match (Move::in_progress(cx), self.watched.take()) {
-            (Some(current), _) => self.advance(cx, &current, &mut step),
+        let next_check_at = match (Move::in_progress(cx), self.watched.take()) {
+            (Some(current_move), _) => self.advance(cx, &current_move, &mut step),
             (None, Some(watched)) => {
                 watched.report_loss(cx, &mut step);
                 self.pause(cx, MOVE_INTERVAL_MS)
@@ -104,8 +104,8 @@ impl Rebalancer {
             (None, None) => self.start(cx, &mut step),
         };
 
-        let delay =
-            next.map(|at| SignedDuration::from_millis(at.saturating_sub(cx.now.millis).cast_signed()));
+        let delay = next_check_at
+            .map(|at| SignedDuration::from_millis(at.saturating_sub(cx.now.millis).cast_signed()));
         step.wake = delay.and_then(|delay| cx.now.wall.checked_add(delay).ok());
 
         step
@@ -148,10 +148,11 @@ impl Rebalancer {
 
         let mut is_deferred = cx.eviction_paused || receivers.len() < targets.len();
         if !receivers.is_empty() && !cx.eviction_paused {
-            let (movable, skipped) = self.classify(cx, Purpose::Balance);
+            let (movable_sets, skipped) = self.classify(cx, Purpose::Balance);
             let balance = Balance::read(cx, &receivers);
 
-            let mut options = Goal::ALL.iter().flat_map(|goal| movable.iter().map(move |set| (*goal, *set)));
+            let mut options =
+                Goal::ALL.iter().flat_map(|goal| movable_sets.iter().map(move |set| (*goal, *set)));
             if let Some(choice) = options.find_map(|(goal, set)| balance.choose(cx, set, goal)) {
                 return self.begin(cx, &choice, step);
             }
@@ -184,8 +185,8 @@ impl Rebalancer {
         delay_ms: u64,
     ) -> Option<Choice<'a>> {
         let now = cx.now.millis;
-        let stranded = capacity::stranded(cx);
-        if stranded.is_empty() {
+        let stranded_pods = capacity::stranded(cx);
+        if stranded_pods.is_empty() {
             self.next_search = None;
             self.reserved.clear();
             return None;
@@ -204,14 +205,14 @@ impl Rebalancer {
         } else {
             self.settling.settled(now, delay_ms.min(CAPACITY_SEARCH_INTERVAL_MS))
         };
-        let (movable, _) = self.classify(cx, Purpose::Capacity);
-        let found = capacity::search(cx, &stranded, &movable, receivers);
+        let (movable_sets, _) = self.classify(cx, Purpose::Capacity);
+        let search_result = capacity::search(cx, &stranded_pods, &movable_sets, receivers);
 
-        self.reserved = found.reserved;
-        if found.next_move.is_some() {
+        self.reserved = search_result.reserved;
+        if search_result.next_move.is_some() {
             self.next_search = Some(now);
         }
-        found.next_move
+        search_result.next_move
     }
 
     /// Like [`eligibility::classify`], without the ReplicaSets whose moves have failed.
@@ -267,6 +268,7 @@ pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
         (sets, Balance::read(&cx, &all_targets(&cx)))
     };
 
+    // Apply each move to the private cache, so that the next choice sees it.
     for (goal, set) in Goal::ALL.iter().flat_map(|goal| sets.iter().map(move |set| (*goal, set))) {
         loop {
             let cx = control.context(view, now);
@@ -276,23 +278,23 @@ pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
             balance.record(pod, &choice.target);
 
             let key = key.clone();
-            let mut moved = cached.object.clone();
+            let mut moved_pod = cached.object.clone();
             let revision = cached.revision;
-            Pod::edit(&mut moved).spec().node_name().set(&choice.target);
+            Pod::edit(&mut moved_pod).spec().node_name().set(&choice.target);
             plan.moves.push(planned_move(&cx, &choice));
-            control.cache.put(key, Pod::KIND, moved, revision);
+            control.cache.put(key, Pod::KIND, moved_pod, revision);
         }
     }
 
     let cx = control.context(view, now);
     let (_, skipped) = eligibility::classify(&cx, Purpose::Balance);
-    let uneven = skipped.iter().filter(|skip| balance.is_uneven(&cx, skip.set));
-    plan.skipped.extend(uneven.map(skipped_deployment));
+    let uneven_sets = skipped.iter().filter(|skip| balance.is_uneven(&cx, skip.set));
+    plan.skipped.extend(uneven_sets.map(skipped_deployment));
 
     // A Deployment is listed once, and not as skipped if it moves to free capacity.
-    let mut listed: BTreeSet<(String, String)> =
+    let mut listed_deployments: BTreeSet<(String, String)> =
         plan.moves.iter().map(|planned| (planned.namespace.clone(), planned.deployment.clone())).collect();
-    plan.skipped.retain(|skip| listed.insert((skip.namespace.clone(), skip.deployment.clone())));
+    plan.skipped.retain(|skip| listed_deployments.insert((skip.namespace.clone(), skip.deployment.clone())));
 
     plan
 }

@@ -78,8 +78,8 @@ fn is_available(cx: &Context<'_>, pod: &PodInfo, min_ready_seconds: i64) -> bool
 
 /// How many more unscheduled pods this owner may have.
 pub fn unscheduled_allowance(cx: &Context<'_>, uid: &str) -> i64 {
-    let waiting = cx.cache.counts(uid).find(|(node, _)| node.is_empty());
-    (MAX_UNSCHEDULED - waiting.map_or(0, |(_, count)| count.active)).max(0)
+    let unscheduled_count = cx.cache.counts(uid).find(|(node, _)| node.is_empty());
+    (MAX_UNSCHEDULED - unscheduled_count.map_or(0, |(_, count)| count.active)).max(0)
 }
 
 /// The message for an owner that has reached [`MAX_UNSCHEDULED`].
@@ -122,73 +122,74 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 
     // A set that is about to be garbage-collected creates no more pods.
     let is_live = !set.object.is_deleting() && !garbage::is_collectable(cx, &set.object);
-    let created = if is_live { manage_replicas(cx, set, &mut step) } else { 0 };
+    let created_count = if is_live { manage_replicas(cx, set, &mut step) } else { 0 };
 
-    let counts = counts_after(cx, set, &step, created);
+    let counts = counts_after(cx, set, &step, created_count);
     if let Some(at) = counts.next {
         step.wake_at(at);
     }
 
-    let mut updated = set.object.clone();
-    write_status(&mut updated, counts);
+    let mut updated_set = set.object.clone();
+    write_status(&mut updated_set, counts);
 
     let is_below_desired = is_live && counts.active < Workload::of(&set.object).spec().replicas();
-    let is_at_limit = created >= unscheduled_allowance(cx, set.object.uid());
+    let is_at_limit = created_count >= unscheduled_allowance(cx, set.object.uid());
     let failure = if is_below_desired {
         template_rejection(cx, set).or_else(|| is_at_limit.then(unscheduled_limit_message))
     } else {
         None
     };
-    set_replica_failure(cx, set, &mut updated, failure.as_deref(), &mut step);
+    set_replica_failure(cx, set, &mut updated_set, failure.as_deref(), &mut step);
 
     // A step that creates or deletes pods must write or compare the set, even if its status is unchanged.
-    if updated == set.object && !step.writes.is_empty() {
+    if updated_set == set.object && !step.writes.is_empty() {
         step.read(key.clone());
     }
 
-    step.put_changed(key, set, updated);
+    step.put_changed(key, set, updated_set);
     step
 }
 
 /// Creates or deletes as many pods as fit into the step. Returns how many were created or adopted.
 fn manage_replicas(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
     let uid = set.object.uid();
-    let active: i64 = cx.cache.counts(uid).map(|(_, count)| count.active).sum();
-    let adopted = adopt(cx, set, step);
-    let mut missing = Workload::of(&set.object).spec().replicas() - active - adopted;
+    let active_count: i64 = cx.cache.counts(uid).map(|(_, count)| count.active).sum();
+    let adopted_count = adopt(cx, set, step);
+    let mut missing_count = Workload::of(&set.object).spec().replicas() - active_count - adopted_count;
 
     let allowance = unscheduled_allowance(cx, uid);
-    let mut created = 0;
+    let mut created_count = 0;
     for pod @ (_, _, info) in nodes::pods_to_abandon(cx, uid) {
         if !step.has_capacity() {
             break;
         }
 
-        if missing < 0 || !lost_pods::may_return(cx, info) {
+        if missing_count < 0 || !lost_pods::may_return(cx, info) {
             nodes::abandon(cx, pod, step);
-            missing += i64::from(info.is_active());
-        } else if created < allowance {
+            missing_count += i64::from(info.is_active());
+        } else if created_count < allowance {
             match replace(cx, set, pod, step) {
-                Ok(()) => created += 1,
+                Ok(()) => created_count += 1,
                 Err(obstacle) => lost_pods::keep(cx, pod, obstacle, step),
             }
         }
     }
 
-    match missing {
+    match missing_count {
         1.. => {
-            let needed = missing - stopping_fenced_pods(cx, uid);
-            created += create(cx, set, needed.min(allowance - created), step);
+            let needed_count = missing_count - stopping_fenced_pods(cx, uid);
+            created_count += create(cx, set, needed_count.min(allowance - created_count), step);
         }
         0 => {}
+        // The additional pod belongs to a rebalancing move.
         -1 if Move::of(cx, set).is_some() => {}
-        _ => delete_surplus(cx, set, missing.unsigned_abs() as usize, step),
+        _ => delete_surplus(cx, set, missing_count.unsigned_abs() as usize, step),
     }
 
-    if created > 0 {
+    if created_count > 0 {
         step.read_namespace(set.object.namespace());
     }
-    adopted + created
+    adopted_count + created_count
 }
 
 /// Abandons a lost pod and creates its replacement, or does neither.
@@ -217,29 +218,29 @@ fn stopping_fenced_pods(cx: &Context<'_>, uid: &str) -> i64 {
         return 0;
     }
 
-    let stopping = cx.cache.pods_of(uid).filter(|(_, cached, pod)| {
+    let stopping_pods = cx.cache.pods_of(uid).filter(|(_, cached, pod)| {
         pod.deleting
             && !pod.is_terminated()
             && !fencing::is_force_deleted(&cached.object)
             && fencing::is_exclusive(cx, &cached.object)
             && !nodes::should_abandon(cx, cached)
     });
-    stopping.count() as i64
+    stopping_pods.count() as i64
 }
 
 /// Adopts matching pods that have no controller.
 fn adopt(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
     let Some(selector) = queue::selector(set) else { return 0 };
-    let mut adopted = 0;
+    let mut adopted_count = 0;
     for (key, pod) in cx.cache.orphan_pods(set.object.namespace()) {
         let is_active = pod.pod.as_ref().is_some_and(PodInfo::is_active);
         if is_active && step.has_capacity() && selector.matches(pod.object.labels()) {
             step.put(key.clone(), pod.kind, template::adopted(&pod.object, set));
-            adopted += 1;
+            adopted_count += 1;
         }
     }
 
-    adopted
+    adopted_count
 }
 
 fn create(cx: &Context<'_>, set: &Cached, count: i64, step: &mut Step) -> i64 {
@@ -247,14 +248,14 @@ fn create(cx: &Context<'_>, set: &Cached, count: i64, step: &mut Step) -> i64 {
         return 0;
     }
 
-    let mut created = 0;
+    let mut created_count = 0;
     for _ in 0..count {
         if !step.has_capacity() || step.admission.is_stalled {
             break;
         }
-        created += i64::from(create_pod(cx, set, step));
+        created_count += i64::from(create_pod(cx, set, step));
     }
-    created
+    created_count
 }
 
 /// Returns whether the pod was admitted.
@@ -334,10 +335,10 @@ pub fn deletion_cost(pod: &Cached) -> i64 {
 }
 
 /// The pod counts once the step has been applied.
-fn counts_after(cx: &Context<'_>, set: &Cached, step: &Step, created: i64) -> PodCounts {
+fn counts_after(cx: &Context<'_>, set: &Cached, step: &Step, created_count: i64) -> PodCounts {
     let min_ready_seconds = ReplicaSet::of(&set.object).spec().min_ready_seconds();
     let mut counts = count_pods(cx, set.object.uid(), min_ready_seconds);
-    counts.active += created;
+    counts.active += created_count;
 
     for (key, write) in &step.writes {
         let Some(pod) = cx.cached(key).and_then(|cached| cached.pod.as_ref()) else { continue };

@@ -36,17 +36,21 @@ pub struct History<'a> {
 impl<'a> History<'a> {
     /// Finds or creates the revision of the current template. Name collisions are counted in `status`, the owner's new version.
     pub fn read(cx: &Context<'a>, owner: &'a Cached, status: &mut Object) -> History<'a> {
-        let owned = cx.cache.controlled(owner.object.uid(), ControllerRevision::KIND);
-        let owned = owned.map(|(key, cached)| (key, cached, cached.object.clone()));
+        let owned_revisions = cx.cache.controlled(owner.object.uid(), ControllerRevision::KIND);
+        let owned_revisions = owned_revisions.map(|(key, cached)| (key, cached, cached.object.clone()));
 
-        let all = cx.cache.in_namespace(ControllerRevision::KIND, owner.object.namespace());
-        let orphans = all.filter(|(_, cached)| cached.object.controller_uid().is_none());
+        let revisions_found = cx.cache.in_namespace(ControllerRevision::KIND, owner.object.namespace());
+        let orphans = revisions_found.filter(|(_, cached)| cached.object.controller_uid().is_none());
         let orphans = orphans.filter(|(_, cached)| queue::selects(owner, &cached.object));
         let orphans = orphans.map(|(key, cached)| (key, cached, template::adopted(&cached.object, owner)));
-        let all = owned.chain(orphans).filter(|(_, cached, _)| !cached.object.is_deleting());
+        let revisions_found =
+            owned_revisions.chain(orphans).filter(|(_, cached, _)| !cached.object.is_deleting());
 
-        let revisions =
-            all.map(|(key, cached, object)| Revision { key: key.clone(), cached: Some(cached), object });
+        let revisions = revisions_found.map(|(key, cached, object)| Revision {
+            key: key.clone(),
+            cached: Some(cached),
+            object,
+        });
         let mut history = History { owner, revisions: revisions.collect(), current: 0 };
         history.revisions.sort_by_key(|revision| (number(&revision.object), revision.key.clone()));
         history.choose_current(cx, status);
@@ -55,29 +59,31 @@ impl<'a> History<'a> {
     }
 
     fn choose_current(&mut self, cx: &Context<'_>, status: &mut Object) {
-        let desired = data(Workload::of(&self.owner.object).spec().template());
-        let stored =
+        let desired_patch = data(Workload::of(&self.owner.object).spec().template());
+        let stored_patches =
             self.revisions.iter().map(|revision| ControllerRevision::of(&revision.object).data().json());
         let is_same = |data: &Value| {
             let stored_template = Workload::new(data).spec().template().json();
-            let desired_template = Workload::new(&desired).spec().template().json();
+            let desired_template = Workload::new(&desired_patch).spec().template().json();
             api::canonical::is_same_template(stored_template, desired_template)
         };
-        let found =
-            stored.clone().rposition(|data| *data == desired).or_else(|| stored.clone().rposition(is_same));
-        self.current = found.unwrap_or_else(|| {
-            let new = self.create(cx, desired, status);
+        let matching_index = stored_patches
+            .clone()
+            .rposition(|data| *data == desired_patch)
+            .or_else(|| stored_patches.clone().rposition(is_same));
+        self.current = matching_index.unwrap_or_else(|| {
+            let new = self.create(cx, desired_patch, status);
             self.revisions.push(new);
             self.revisions.len() - 1
         });
 
-        let others = self.revisions.iter().enumerate().filter(|(index, _)| *index != self.current);
-        let highest = others.map(|(_, revision)| number(&revision.object)).max().unwrap_or(0);
+        let other_revisions = self.revisions.iter().enumerate().filter(|(index, _)| *index != self.current);
+        let highest_number = other_revisions.map(|(_, revision)| number(&revision.object)).max().unwrap_or(0);
 
         // A revision that is rolled back to becomes the newest.
         let current = &mut self.revisions[self.current].object;
-        if number(current) <= highest {
-            ControllerRevision::edit(current).revision().set(highest + 1);
+        if number(current) <= highest_number {
+            ControllerRevision::edit(current).revision().set(highest_number + 1);
         }
     }
 
@@ -130,9 +136,9 @@ impl<'a> History<'a> {
 
     /// The template of the revision with this label value, if it still exists.
     pub fn template(&self, label: &str) -> Option<Value> {
-        let found = self.revisions.iter().find(|revision| self.label_value(revision) == label)?;
+        let matching_revision = self.revisions.iter().find(|revision| self.label_value(revision) == label)?;
         // The data is a patch of the workload, so it has the workload's shape.
-        let patch = Workload::new(ControllerRevision::of(&found.object).data().json());
+        let patch = Workload::new(ControllerRevision::of(&matching_revision.object).data().json());
         let mut template = patch.spec().template().json().clone();
         template.as_object_mut()?.remove("$patch");
         Some(template)
@@ -144,12 +150,14 @@ impl<'a> History<'a> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let is_old =
             |index: usize| index != self.current && !is_used(self.label_value(&self.revisions[index]));
-        let old: Vec<usize> = (0..self.revisions.len()).filter(|index| is_old(*index)).collect();
-        let pruned = &old[..old.len().saturating_sub(limit)];
+        let unused_indexes: Vec<usize> = (0..self.revisions.len()).filter(|index| is_old(*index)).collect();
+        let pruned_indexes = &unused_indexes[..unused_indexes.len().saturating_sub(limit)];
 
         for (index, revision) in self.revisions.iter().enumerate() {
             match revision.cached {
-                Some(cached) if pruned.contains(&index) => removal::remove(cx, &revision.key, cached, step),
+                Some(cached) if pruned_indexes.contains(&index) => {
+                    removal::remove(cx, &revision.key, cached, step)
+                }
                 Some(cached) => step.put_changed(&revision.key, cached, revision.object.clone()),
                 None => {
                     step.read_namespace(self.owner.object.namespace());

@@ -105,8 +105,8 @@ pub fn run(cx: &Context<'_>) -> Vec<Step> {
         Some((priority::of(cx, first.1), size, first, pods))
     });
 
-    let awaited = cx.cache.awaited_priority();
-    let mut groups: Vec<_> = classes.filter(|group| Some(group.0) >= awaited).collect();
+    let awaited_priority = cx.cache.awaited_priority();
+    let mut groups: Vec<_> = classes.filter(|group| Some(group.0) >= awaited_priority).collect();
     if groups.is_empty() {
         return Vec::new();
     }
@@ -117,6 +117,7 @@ pub fn run(cx: &Context<'_>) -> Vec<Step> {
     let mut pass = Pass::new(cx);
     pass.nominated_nodes = groups.iter().map(|(_, _, first, _)| first.2.nominated_node.as_str()).collect();
 
+    // Within a priority, nominated pods come before the others.
     for same_priority in groups.chunk_by_mut(|a, b| a.0 == b.0) {
         let classes = same_priority.iter_mut().map(|(_, _, first, rest)| (*first, rest));
         let (nominees, others): (Vec<_>, Vec<_>) =
@@ -138,11 +139,16 @@ pub fn run(cx: &Context<'_>) -> Vec<Step> {
     }
 
     let has_more = pass.unschedulable.len() >= MAX_UNSCHEDULABLE || !pass.preemptions.steps.is_empty();
-    let later = cx.now.wall.checked_add(SignedDuration::from_secs(1)).ok().filter(|_| has_more);
-    let wake = later.into_iter().chain(pass.wake).min();
-    let rest = Step { requeue: pass.placed.len() >= MAX_PLACED, wake, ..Step::default() };
+    let retry_at = cx.now.wall.checked_add(SignedDuration::from_secs(1)).ok().filter(|_| has_more);
+    let wake = retry_at.into_iter().chain(pass.wake).min();
+    let follow_up = Step { requeue: pass.placed.len() >= MAX_PLACED, wake, ..Step::default() };
 
-    pass.placed.into_iter().chain(pass.preemptions.steps).chain(pass.unschedulable).chain([rest]).collect()
+    pass.placed
+        .into_iter()
+        .chain(pass.preemptions.steps)
+        .chain(pass.unschedulable)
+        .chain([follow_up])
+        .collect()
 }
 
 impl<'a> Group<'a> {
@@ -151,8 +157,8 @@ impl<'a> Group<'a> {
         let pod = &first.1.object;
         let info = first.2;
         let claims = Claims::read(pass, &first)?;
-        let active = |(node, count): (&str, Count)| (node.to_string(), count.active);
-        let mut spread: BTreeMap<String, i64> = pass.cx.cache.counts(&info.group).map(active).collect();
+        let active_count = |(node, count): (&str, Count)| (node.to_string(), count.active);
+        let mut spread: BTreeMap<String, i64> = pass.cx.cache.counts(&info.group).map(active_count).collect();
 
         // Pods of the same group may have been scheduled earlier in this pass.
         for (cached, index) in &pass.assumed {
@@ -234,10 +240,10 @@ impl<'a> Pass<'a> {
 
     /// The pods that a term selects, with their nodes, including those scheduled in this pass.
     fn matching_pods<'b>(&'b self, term: &'b Term) -> impl Iterator<Item = (&'b Cached, &'b NodeInfo<'a>)> {
-        let existing = term.selected(self.cx.cache).filter(|(_, pod)| !pod.is_terminated());
-        let existing = existing.filter_map(|(cached, pod)| Some((cached, self.node(&pod.node)?)));
+        let existing_pods = term.selected(self.cx.cache).filter(|(_, pod)| !pod.is_terminated());
+        let existing_pods = existing_pods.filter_map(|(cached, pod)| Some((cached, self.node(&pod.node)?)));
         let assumed = self.assumed.iter().filter(|(cached, _)| term.selects(self.cx.cache, &cached.object));
-        existing.chain(assumed.map(|(cached, index)| (*cached, &self.nodes[*index])))
+        existing_pods.chain(assumed.map(|(cached, index)| (*cached, &self.nodes[*index])))
     }
 
     /// Whether another scheduled pod uses a claim.
@@ -287,26 +293,26 @@ impl<'a> Pass<'a> {
             }
         };
 
-        let mut rest = pods;
+        let mut remaining_pods = pods;
         loop {
             // A nomination can allow further placements, as under a spread constraint.
-            rest = &rest[self.place(rest, &mut group)..];
+            remaining_pods = &remaining_pods[self.place(remaining_pods, &mut group)..];
 
-            let Some(next) = rest.first() else { return };
+            let Some(next_pod) = remaining_pods.first() else { return };
             if self.is_full() {
                 return;
             }
 
             let may_preempt = self.may_preempt(&group);
-            if !may_preempt || !self.preempt(*next, &mut group) {
-                let mut message = self.unschedulable_message(next, &group.claims, &group.pod_rules);
+            if !may_preempt || !self.preempt(*next_pod, &mut group) {
+                let mut message = self.unschedulable_message(next_pod, &group.claims, &group.pod_rules);
                 if may_preempt {
                     message.push_str(" Preempting pods of lower priority would not help.");
                 }
-                return self.mark_unschedulable(rest, &message);
+                return self.mark_unschedulable(remaining_pods, &message);
             }
 
-            rest = &rest[1..];
+            remaining_pods = &remaining_pods[1..];
         }
     }
 
@@ -381,9 +387,12 @@ impl<'a> Pass<'a> {
         }
 
         // Pods without spread constraints are spread within their group, with less weight than anti-affinity.
-        let doubled = 2 * spread.get(node.name).copied().unwrap_or(0) + 1;
-        let spread_count =
-            if pod_rules.has_soft_spread() { pod_rules.spread_count(node) } else { Some(doubled) };
+        let default_spread_count = 2 * spread.get(node.name).copied().unwrap_or(0) + 1;
+        let spread_count = if pod_rules.has_soft_spread() {
+            pod_rules.spread_count(node)
+        } else {
+            Some(default_spread_count)
+        };
         let resources = score::resources(node, load, pod);
         let tie_breaker = score::tie_breaker(&pod.group, node.name);
 
@@ -399,18 +408,23 @@ impl<'a> Pass<'a> {
 
     fn assign(&mut self, key: &ObjectKey, cached: &Cached, index: usize, claims: &Claims<'_>) -> Step {
         let node = &self.nodes[index];
-        let mut placed = cached.object.clone();
-        Pod::edit(&mut placed).spec().node_name().set(node.name);
-        Pod::edit(&mut placed).status().nominated_node_name().remove();
+        let mut placed_pod = cached.object.clone();
+        Pod::edit(&mut placed_pod).spec().node_name().set(node.name);
+        Pod::edit(&mut placed_pod).status().nominated_node_name().remove();
 
         let condition = Condition { name: "PodScheduled", status: True, reason: "", message: "" };
-        conditions::set(&mut placed, &condition, &self.cx.time());
+        conditions::set(&mut placed_pod, &condition, &self.cx.time());
 
         let mut step = Step::default();
-        let text = format!("Successfully assigned {}/{} to {}", placed.namespace(), placed.name(), node.name);
+        let text = format!(
+            "Successfully assigned {}/{} to {}",
+            placed_pod.namespace(),
+            placed_pod.name(),
+            node.name
+        );
         step.record_event((cached.kind, &cached.object), "Scheduled", text);
         step.read(node.key.clone());
-        step.put(key.clone(), cached.kind, placed);
+        step.put(key.clone(), cached.kind, placed_pod);
 
         for binding in claims.bind(self.cx, node, &mut step) {
             self.bindings.insert(binding.claim.0.clone(), Binding { is_provisioned: false, ..binding });
@@ -422,17 +436,18 @@ impl<'a> Pass<'a> {
     /// Marks pods as unschedulable and ends their nominations, unless they already have this message.
     fn mark_unschedulable(&mut self, pods: &[PodRef<'_>], message: &str) {
         let condition = Condition { name: "PodScheduled", status: False, reason: "Unschedulable", message };
-        let outdated = pods.iter().filter(|(_, cached, pod)| {
+        let outdated_pods = pods.iter().filter(|(_, cached, pod)| {
             !pod.nominated_node.is_empty() || !conditions::is_current(&cached.object, &condition)
         });
-        for (key, cached, _) in outdated.take(MAX_UNSCHEDULABLE.saturating_sub(self.unschedulable.len())) {
-            let mut pending = cached.object.clone();
-            Pod::edit(&mut pending).status().nominated_node_name().remove();
-            conditions::set(&mut pending, &condition, &self.cx.time());
+        for (key, cached, _) in outdated_pods.take(MAX_UNSCHEDULABLE.saturating_sub(self.unschedulable.len()))
+        {
+            let mut pending_pod = cached.object.clone();
+            Pod::edit(&mut pending_pod).status().nominated_node_name().remove();
+            conditions::set(&mut pending_pod, &condition, &self.cx.time());
 
             let mut step = Step::default();
             step.warn((cached.kind, &cached.object), "FailedScheduling", message.into());
-            step.put((*key).clone(), cached.kind, pending);
+            step.put((*key).clone(), cached.kind, pending_pod);
             self.unschedulable.push(step);
         }
     }

@@ -97,9 +97,10 @@ fn has_been_ready(object: &Object) -> bool {
     });
 
     // The node's first report sets both times, and only a change of readiness moves the second.
-    let started = pod.status().start_time().timestamp();
-    let changed = conditions::get(object, "Ready").and_then(|ready| ready.last_transition_time().timestamp());
-    !only_crashes && started.is_some() && changed > started
+    let started_at = pod.status().start_time().timestamp();
+    let readiness_changed_at =
+        conditions::get(object, "Ready").and_then(|ready| ready.last_transition_time().timestamp());
+    !only_crashes && started_at.is_some() && readiness_changed_at > started_at
 }
 
 impl<'a> Reconciler<'a> {
@@ -208,10 +209,10 @@ impl<'a> Reconciler<'a> {
     /// The revision for the pod of this ordinal. Below the update's partition, that is the previous revision.
     fn target(&self, ordinal: i64) -> &str {
         let partition = self.spec().update_strategy().rolling_update().partition().unwrap_or(0);
-        let current = self.stable_revision();
+        let previous_revision = self.stable_revision();
         let is_below_partition =
-            ordinal - self.start() < partition && self.history.template(current).is_some();
-        if is_below_partition { current } else { self.history.current() }
+            ordinal - self.start() < partition && self.history.template(previous_revision).is_some();
+        if is_below_partition { previous_revision } else { self.history.current() }
     }
 
     fn slots(&self, step: &mut Step) -> Vec<Slot> {
@@ -358,16 +359,16 @@ impl<'a> Reconciler<'a> {
 
     /// The new `status.currentRevision`, which changes only when an update is complete.
     fn next_stable_revision(&self, pods: &[(State, &str)]) -> &str {
-        let before = self.stable_revision();
-        let update = self.history.current();
+        let previous_revision = self.stable_revision();
+        let update_revision = self.history.current();
         let is_rolling = self.spec().update_strategy().type_() != StrategyType::OnDelete;
 
         let has_all_replicas = pods.len() as i64 >= self.replicas();
-        let is_new = |(state, revision): &(State, &str)| is_ready(*state) && *revision == update;
-        if before.is_empty() || (is_rolling && has_all_replicas && pods.iter().all(is_new)) {
-            update
+        let is_new = |(state, revision): &(State, &str)| is_ready(*state) && *revision == update_revision;
+        if previous_revision.is_empty() || (is_rolling && has_all_replicas && pods.iter().all(is_new)) {
+            update_revision
         } else {
-            before
+            previous_revision
         }
     }
 
@@ -375,8 +376,8 @@ impl<'a> Reconciler<'a> {
     fn write_status(&self, object: &mut Object, step: &mut Step) {
         let pods: Vec<(State, &str)> =
             self.pods.values().map(|pod| (self.state(pod, step), revision(pod.1))).collect();
-        let current = self.next_stable_revision(&pods);
-        let update = self.history.current();
+        let current_revision = self.next_stable_revision(&pods);
+        let update_revision = self.history.current();
         let count = |is_counted: &dyn Fn(State) -> bool| pods.iter().filter(|pod| is_counted(pod.0)).count();
         let with_revision =
             |label: &str| pods.iter().filter(|pod| pod.0 != State::Terminating && pod.1 == label).count();
@@ -387,10 +388,10 @@ impl<'a> Reconciler<'a> {
         status.replicas().set(pods.len() as i64);
         status.ready_replicas().set_or_omit(count(&is_ready) as i64);
         status.available_replicas().set(count(&|state| state == State::Available) as i64);
-        status.current_replicas().set_or_omit(with_revision(current) as i64);
-        status.updated_replicas().set_or_omit(with_revision(update) as i64);
-        status.current_revision().set(current);
-        status.update_revision().set(update);
+        status.current_replicas().set_or_omit(with_revision(current_revision) as i64);
+        status.updated_replicas().set_or_omit(with_revision(update_revision) as i64);
+        status.current_revision().set(current_revision);
+        status.update_revision().set(update_revision);
         status.observed_generation().set(self.set.object.generation());
         status.collision_count().set(collisions);
     }

@@ -45,6 +45,7 @@ impl Random {
     pub fn uid(&self) -> String {
         let a = self.next();
         let b = self.next();
+        // Set the version and variant bits.
         let head = (a & !0xf000) | 0x4000;
         let tail = (b & !(3 << 62)) | (2 << 62);
         format!(
@@ -204,6 +205,7 @@ impl Step {
     }
 
     fn write(&mut self, key: ObjectKey, object: Option<(&'static Kind, Object)>, value: Option<Value>) {
+        // A write is a compare and an operation, each with the key.
         let size = 2 * (MIN_OP_SIZE + key.as_str().len()) + value.as_ref().map_or(0, |value| value.0.len());
         self.write_size += size;
         self.writes.push((key, Write { object, value, size }));
@@ -229,6 +231,7 @@ impl Step {
         self.write(key, None, None);
     }
 
+    /// Makes the step conditional on this object being unchanged.
     pub fn read(&mut self, key: ObjectKey) {
         self.reads.push(key);
     }

@@ -37,7 +37,6 @@ pub fn evict(cx: &Context<'_>, key: &ObjectKey, node: &Cached) -> Vec<Step> {
         Node::of(&node.object).spec().taints().filter(|taint| is_no_execute(*taint)).collect();
     let mut steps = Vec::new();
     let mut needs_time_added = false;
-
     if taints.is_empty() {
         return steps;
     }
@@ -48,10 +47,10 @@ pub fn evict(cx: &Context<'_>, key: &ObjectKey, node: &Cached) -> Vec<Step> {
             Tolerance::None => Some((cx.now.wall, *taint)),
             Tolerance::Forever => None,
             Tolerance::Seconds(seconds) => {
-                let added = taint.time_added().timestamp();
-                needs_time_added |= added.is_none();
+                let added_at = taint.time_added().timestamp();
+                needs_time_added |= added_at.is_none();
                 let since =
-                    added.unwrap_or(cx.now.wall).max(pod.object.meta().creation_timestamp().timestamp()?);
+                    added_at.unwrap_or(cx.now.wall).max(pod.object.meta().creation_timestamp().timestamp()?);
                 Some((since.checked_add(SignedDuration::from_secs(seconds)).ok()?, *taint))
             }
         });

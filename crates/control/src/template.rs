@@ -110,6 +110,7 @@ pub fn named_pod(
 /// A short hash of a template and the number of name collisions so far.
 pub fn hash(template: PodTemplateSpec<'_>, collisions: i64) -> String {
     let digest = Sha256::digest(format!("{}{collisions}", template.json()));
+    // The first eight bytes as a number, from which ten characters are derived.
     let number = digest.iter().take(8).fold(0, |number: u64, byte| (number << 8) | u64::from(*byte));
     names::suffix(number, 10)
 }

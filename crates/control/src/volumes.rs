@@ -47,6 +47,7 @@ pub fn reconcile_claim(cx: &Context<'_>, key: &ObjectKey) -> Step {
     }
 
     let mut claim = cached.object.clone();
+    // A claim without the finalizer is seen for the first time.
     let is_new = binding::add_finalizer(&mut claim, CLAIM_PROTECTION);
 
     if class::name_of(&claim).is_none()
@@ -56,8 +57,8 @@ pub fn reconcile_claim(cx: &Context<'_>, key: &ObjectKey) -> Step {
     }
 
     match binding_state(cx, key, &claim) {
-        BindingState::Bindable(planned) => {
-            planned.write(&mut step);
+        BindingState::Bindable(planned_binding) => {
+            planned_binding.write(&mut step);
             return step;
         }
         BindingState::Bound(key, volume) => {
@@ -95,8 +96,8 @@ fn binding_state<'a>(cx: &'a Context<'_>, key: &ObjectKey, claim: &Object) -> Bi
     }
 
     let class = Class::of(cx.cache, claim);
-    let mut placed = cx.cache.pods_claiming(key).map(|(_, _, pod)| pod.node.as_str());
-    let node = placed.find(|node| !node.is_empty());
+    let mut consumer_nodes = cx.cache.pods_claiming(key).map(|(_, _, pod)| pod.node.as_str());
+    let node = consumer_nodes.find(|node| !node.is_empty());
     if class.waits_for_consumer() && node.is_none() {
         let text = "waiting for first consumer to be created before binding";
         return BindingState::Pending(PendingEvent::normal("WaitForFirstConsumer", text.into()));
@@ -153,22 +154,22 @@ fn named_volume_state<'a>(
 
 /// The claim's volume, expanded to the requested size. Sizes are not enforced.
 fn expanded(cx: &Context<'_>, claim: &Object, key: ObjectKey, volume: &Cached, step: &mut Step) -> Object {
-    let mut expanded = volume.object.clone();
+    let mut expanded_volume = volume.object.clone();
     let requests = PersistentVolumeClaim::of(claim).spec().resources().requests();
-    let is_larger = requests.quantity("storage").is_some_and(|size| size > matching::size(&expanded));
+    let is_larger = requests.quantity("storage").is_some_and(|size| size > matching::size(&expanded_volume));
     if is_larger
-        && directory::provisioned_path(&expanded).is_some()
+        && directory::provisioned_path(&expanded_volume).is_some()
         && Class::of(cx.cache, claim).allows_expansion()
     {
-        PersistentVolume::edit(&mut expanded)
+        PersistentVolume::edit(&mut expanded_volume)
             .spec()
             .capacity()
             .key("storage")
             .set_if_present(requests.get("storage"));
-        step.put(key, volume.kind, expanded.clone());
+        step.put(key, volume.kind, expanded_volume.clone());
     }
 
-    expanded
+    expanded_volume
 }
 
 /// Updates a volume's phase, and reclaims it once it is released.

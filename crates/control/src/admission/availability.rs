@@ -24,20 +24,20 @@ struct Outage<'a> {
     pods: Vec<&'a Object>,
 }
 
-/// Why the creation of this object would fail once the pods with the UIDs in `leaving` have stopped.
+/// Why the creation of this object would fail once the pods with the UIDs in `stopping_uids` have stopped.
 pub fn refusal(
     cx: &Context<'_>,
     kind: &'static Kind,
     object: &Object,
-    leaving: &BTreeSet<&str>,
+    stopping_uids: &BTreeSet<&str>,
 ) -> Option<String> {
     let configurations = webhooks::KINDS.iter().flat_map(|kind| cx.cache.of_kind(kind));
     let hooks = configurations.flat_map(|(_, cached)| webhooks::of(&cached.object));
-    let outages: Vec<Outage<'_>> = hooks.filter_map(|webhook| outage(cx, webhook, leaving)).collect();
+    let outages: Vec<Outage<'_>> = hooks.filter_map(|webhook| outage(cx, webhook, stopping_uids)).collect();
 
-    let first =
+    let first_match =
         outages.iter().position(|outage| matches(cx, outage.webhook, object.namespace(), kind, object))?;
-    let webhook = outages[first].webhook;
+    let webhook = outages[first_match].webhook;
     let service = webhook.client_config().service();
     let refusal = format!(
         "the webhook {} fails closed, and its Service {}/{} would have no ready pod",
@@ -46,7 +46,7 @@ pub fn refusal(
         service.name()
     );
 
-    let Some(cycle) = cycle(cx, &outages, first) else { return Some(refusal) };
+    let Some(cycle) = cycle(cx, &outages, first_match) else { return Some(refusal) };
     let names: Vec<&str> = cycle.iter().map(|index| outages[*index].webhook.name()).collect();
     Some(format!(
         "{refusal}. This is a webhook cycle, in which the pods of each need the next: {}. Exclude the pods of all \
@@ -55,7 +55,7 @@ pub fn refusal(
     ))
 }
 
-fn outage<'a>(cx: &Context<'a>, webhook: Webhook<'a>, leaving: &BTreeSet<&str>) -> Option<Outage<'a>> {
+fn outage<'a>(cx: &Context<'a>, webhook: Webhook<'a>, stopping_uids: &BTreeSet<&str>) -> Option<Outage<'a>> {
     let reference = webhook.client_config().service();
     if !reference.exists()
         || webhook.failure_policy() == Some("Ignore")
@@ -72,7 +72,7 @@ fn outage<'a>(cx: &Context<'a>, webhook: Webhook<'a>, leaving: &BTreeSet<&str>) 
 
     let mut pods = Vec::new();
     for (key, pod) in cx.cache.pods_with_labels(reference.namespace(), selector) {
-        if is_answering(cx, pod) && !leaving.contains(pod.object.uid()) {
+        if is_answering(cx, pod) && !stopping_uids.contains(pod.object.uid()) {
             return None;
         }
         pods.extend(cx.cached(key).map(|pod| &pod.object));

@@ -37,34 +37,35 @@ impl Tickets {
     ) -> Option<(u64, NewObject)> {
         let fingerprint = fingerprint(new);
         let notes = &mut step.admission;
-        let version = (owner.object.uid().to_string(), owner.object.generation());
+        let owner_version = (owner.object.uid().to_string(), owner.object.generation());
         let key = |object: &Object| ObjectKey::new(new.kind, object.namespace(), object.name());
         let unmatched = || self.by_id.iter().filter(|(id, _)| !notes.matched.contains(id));
         let matching = || unmatched().filter(|(_, ticket)| ticket.fingerprint == fingerprint);
-        let mut admitted = matching().filter_map(|(id, ticket)| Some((*id, &ticket.admitted.as_ref()?.0)));
+        let mut approvals = matching().filter_map(|(id, ticket)| Some((*id, &ticket.admitted.as_ref()?.0)));
 
         // A StatefulSet's replacement is admitted while the old pod still has its name.
         let is_usable = |object: &Object| key(object) == new.key || cx.cached(&key(object)).is_none();
-        if let Some((id, object)) = admitted.find(|(_, object)| is_usable(object)) {
+        if let Some((id, object)) = approvals.find(|(_, object)| is_usable(object)) {
             notes.matched.push(id);
             return Some((id, NewObject { key: key(object), kind: new.kind, object: object.clone() }));
         }
 
-        let pending = matching().find(|(_, ticket)| ticket.admitted.is_none()).map(|(id, _)| *id);
+        let pending_id = matching().find(|(_, ticket)| ticket.admitted.is_none()).map(|(id, _)| *id);
         let has_admitted = unmatched().any(|(_, ticket)| ticket.admitted.is_some());
-        let refusal = self.refusals.get(&version);
-        let current = self.by_id.values().filter(|ticket| ticket.owner == version);
-        let in_flight = current.filter(|ticket| ticket.admitted.is_none()).count() + notes.requests.len();
+        let refusal = self.refusals.get(&owner_version);
+        let owner_tickets = self.by_id.values().filter(|ticket| ticket.owner == owner_version);
+        let in_flight =
+            owner_tickets.filter(|ticket| ticket.admitted.is_none()).count() + notes.requests.len();
         let wait_ms = refusal.map_or(0, |refusal| refusal.retry_at.saturating_sub(cx.now.millis));
         notes.is_waiting |= wait_ms == 0;
         notes.refusal = notes.refusal.take().or(refusal.map(|refusal| refusal.message.clone()));
 
-        match pending {
+        match pending_id {
             Some(id) => notes.matched.push(id),
             None if wait_ms == 0 && in_flight < refusal.map_or(MAX_IN_FLIGHT, |_| 1) => {
                 let request =
                     Request { id: 0, owner: owner.kind, kind: new.kind, object: new.object.clone() };
-                notes.requests.push((Ticket { fingerprint, owner: version, admitted: None }, request));
+                notes.requests.push((Ticket { fingerprint, owner: owner_version, admitted: None }, request));
             }
             None => notes.is_stalled = !has_admitted || notes.matched.len() >= self.by_id.len(),
         }

@@ -67,17 +67,19 @@ fn quota_refusal(cx: &Context<'_>, old: &Object, new: &Object, timing: Timing) -
 
     cx.cache.in_namespace(ResourceQuota::KIND, old.namespace()).find_map(|(_, cached)| {
         let quota = &cached.object;
-        let mut used = |name: &str| {
+        let mut usage_of = |name: &str| {
             let recorded = ResourceQuota::of(quota).status().used().quantity(name);
             recorded.unwrap_or_else(|| census.usage(quota, name))
         };
 
         let charged = match timing {
-            Timing::WithDeletion => quota::charge(&meter, quota, &[deletion, creation], |name, _| used(name)),
+            Timing::WithDeletion => {
+                quota::charge(&meter, quota, &[deletion, creation], |name, _| usage_of(name))
+            }
             Timing::AfterDeletion => quota::charge(&meter, quota, &[creation], |name, _| {
                 let is_counted = api::quota::is_in_scope(quota, Pod::KIND, old);
-                let freed = if is_counted { meter.usage(name, Pod::KIND, old).0 } else { 0 };
-                Quantity(used(name).0.saturating_sub(freed))
+                let freed_amount = if is_counted { meter.usage(name, Pod::KIND, old).0 } else { 0 };
+                Quantity(usage_of(name).0.saturating_sub(freed_amount))
             }),
         };
         charged.err()

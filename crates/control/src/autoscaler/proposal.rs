@@ -42,7 +42,7 @@ pub fn for_all_metrics(
     spec: HorizontalPodAutoscalerSpec<'_>,
     current: i64,
     pods: &[Measured<'_>],
-    tolerated: &RangeInclusive<f64>,
+    tolerated_ratios: &RangeInclusive<f64>,
     now: Timestamp,
 ) -> (Vec<Value>, Result<(i64, String), String>) {
     // Autoscalers from earlier releases were stored without the default.
@@ -50,11 +50,11 @@ pub fn for_all_metrics(
 
     let metrics = spec.metrics().chain(spec.metrics().is_empty().then(|| MetricSpec::new(&default)));
     let mut statuses = Vec::new();
-    let mut largest = None;
+    let mut largest_proposal = None;
     let mut failure = None;
     for spec in metrics {
         let proposed = Metric::of(spec).and_then(|metric| {
-            let (replicas, value) = metric.propose(current, pods, tolerated, now)?;
+            let (replicas, value) = metric.propose(current, pods, tolerated_ratios, now)?;
             statuses.push(match metric.container {
                 None => json!({"type": "Resource", "resource": {"name": metric.resource, "current": value}}),
                 Some(container) => {
@@ -67,7 +67,7 @@ pub fn for_all_metrics(
         });
 
         match proposed {
-            Ok(proposal) => largest = largest.max(Some(proposal)),
+            Ok(proposal) => largest_proposal = largest_proposal.max(Some(proposal)),
             Err(why) => {
                 // Clients match statuses to metrics by position.
                 statuses.push(json!({"type": ""}));
@@ -77,8 +77,8 @@ pub fn for_all_metrics(
     }
 
     // A metric that failed might have asked for more.
-    let usable = largest.filter(|(replicas, _)| failure.is_none() || *replicas >= current);
-    (statuses, usable.ok_or_else(|| failure.unwrap_or_default()))
+    let usable_proposal = largest_proposal.filter(|(replicas, _)| failure.is_none() || *replicas >= current);
+    (statuses, usable_proposal.ok_or_else(|| failure.unwrap_or_default()))
 }
 
 impl<'a> Metric<'a> {
@@ -112,6 +112,7 @@ impl<'a> Metric<'a> {
     fn usage(&self, pod: &Measured<'_>) -> Option<f64> {
         let containers =
             pod.usage.iter().filter(|(name, _)| self.container.is_none_or(|container| container == *name));
+        // The usage is `[CPU, memory]`.
         containers.map(|(_, usage)| usage[usize::from(!self.is_cpu())] as f64).reduce(|a, b| a + b)
     }
 
@@ -165,23 +166,23 @@ impl<'a> Metric<'a> {
         &self,
         current: i64,
         pods: &[Measured<'_>],
-        tolerated: &RangeInclusive<f64>,
+        tolerated_ratios: &RangeInclusive<f64>,
         now: Timestamp,
     ) -> Result<(i64, Value), String> {
         let is_active =
             |measured: &&Measured<'_>| !measured.pod.is_deleting() && !Pod::of(measured.pod).has_ended();
 
-        let mut known = PodGroup::default();
+        let mut reporting = PodGroup::default();
         let mut missing = PodGroup::default();
         let mut starting = PodGroup::default();
-        let mut used = 0.0;
+        let mut total_usage = 0.0;
         for measured in pods.iter().filter(is_active) {
             let group = match self.usage(measured) {
                 _ if self.is_starting(measured, now) => &mut starting,
                 None => &mut missing,
                 Some(usage) => {
-                    used += usage;
-                    &mut known
+                    total_usage += usage;
+                    &mut reporting
                 }
             };
 
@@ -190,34 +191,37 @@ impl<'a> Metric<'a> {
         }
 
         let target = self.target.average_utilization().map_or(1.0, |percent| percent as f64 / 100.0);
-        if known.count == 0.0 {
+        if reporting.count == 0.0 {
             return Err("no ready pod has reported its usage yet".into());
         }
-        if known.base * target <= 0.0 {
+        if reporting.base * target <= 0.0 {
             return Err(format!("the {} request and the target must be above zero", self.resource));
         }
 
         let unit = if self.is_cpu() { "m" } else { "" };
-        let utilization = self.target.average_utilization().map(|_| (100.0 * used / known.base) as i64);
+        let utilization =
+            self.target.average_utilization().map(|_| (100.0 * total_usage / reporting.base) as i64);
         let mut value = Value::Null;
         let mut edit = MetricValueStatus::edit_json(&mut value);
-        edit.average_value().set_json(format!("{}{unit}", (used / known.count) as i64));
+        edit.average_value().set_json(format!("{}{unit}", (total_usage / reporting.count) as i64));
         edit.average_utilization().set_if_present(utilization);
 
         // Unknown pods count as idle when scaling up, and as fully used when scaling down.
-        let is_up = used > known.base * target;
-        let (count, ratio) = if is_up {
-            let base = known.base + missing.base + starting.base;
-            (known.count + missing.count + starting.count, used / (base * target))
+        let is_scale_up = total_usage > reporting.base * target;
+        let (count, ratio) = if is_scale_up {
+            let base = reporting.base + missing.base + starting.base;
+            (reporting.count + missing.count + starting.count, total_usage / (base * target))
         } else {
-            let assumed_usage = used + missing.base * target.max(1.0);
-            (known.count + missing.count, assumed_usage / ((known.base + missing.base) * target))
+            let assumed_usage = total_usage + missing.base * target.max(1.0);
+            (reporting.count + missing.count, assumed_usage / ((reporting.base + missing.base) * target))
         };
 
         // Without the subtraction, a rounding error could add a replica.
         let replicas = (ratio * count - 1e-9).ceil() as i64;
-        let is_clear = !tolerated.contains(&ratio) && (ratio > 1.0) == is_up && (replicas > current) == is_up;
+        let is_significant = !tolerated_ratios.contains(&ratio)
+            && (ratio > 1.0) == is_scale_up
+            && (replicas > current) == is_scale_up;
 
-        Ok((if is_clear { replicas } else { current }, value))
+        Ok((if is_significant { replicas } else { current }, value))
     }
 }

@@ -65,19 +65,19 @@ impl<'a> Addresses<'a> {
         let current = balancer::assigned_address(service).map(|(address, _)| address);
         let current = current.filter(|address| self.pool_of(*address).is_some());
         let requested = self.choose(service, self.request(service), current);
-        let retained = current.filter(|current| {
+        let retained_address = current.filter(|current| {
             requested != Ok(*current)
                 && !request::is_movable(service)
                 && self.choose(service, Request::of_spec(service), Some(*current)) == Ok(*current)
         });
 
-        let address = retained.map_or(requested, Ok)?;
+        let address = retained_address.map_or(requested, Ok)?;
         let owners = self.owners.entry(address).or_default();
         if owners.iter().all(|owner| owner.uid() != service.uid()) {
             owners.push(service);
         }
 
-        Ok(Allocation { address, is_kept: retained.is_some() })
+        Ok(Allocation { address, is_kept: retained_address.is_some() })
     }
 
     fn choose(
@@ -108,12 +108,13 @@ impl<'a> Addresses<'a> {
             };
         }
 
-        let shared = request.sharing_key.into_iter().flat_map(|_| self.owners.keys().copied());
+        let shared_addresses = request.sharing_key.into_iter().flat_map(|_| self.owners.keys().copied());
 
         // These are usually a subnet's network and broadcast addresses.
-        let pooled = ranges.iter().flat_map(|range| (*range).clone());
-        let pooled = pooled.filter(|address| !matches!(address.octets()[3], 0 | 255));
-        let mut candidates = current.into_iter().chain(shared).filter(is_pooled).chain(pooled);
+        let pool_addresses = ranges.iter().flat_map(|range| (*range).clone());
+        let pool_addresses = pool_addresses.filter(|address| !matches!(address.octets()[3], 0 | 255));
+        let mut candidates =
+            current.into_iter().chain(shared_addresses).filter(is_pooled).chain(pool_addresses);
 
         let is_free = |address: &Ipv4Addr| {
             let has_other_owner =

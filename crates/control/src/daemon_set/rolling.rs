@@ -24,15 +24,15 @@ pub enum Action {
 
 /// The next actions, each with the index of its node.
 pub fn next(states: &[NodeState], bounds: Bounds) -> Vec<(usize, Action)> {
-    let surges = bounds.surge > 0;
-    let action = if surges { Action::CreateNew } else { Action::DeleteOld };
+    let uses_surge = bounds.surge > 0;
+    let action = if uses_surge { Action::CreateNew } else { Action::DeleteOld };
 
     let is_in_progress = |state: &&NodeState| match state.new {
-        Some(is_available) => !is_available && (state.old.is_some() || !surges),
-        None => state.old.is_none() && !surges,
+        Some(is_available) => !is_available && (state.old.is_some() || !uses_surge),
+        None => state.old.is_none() && !uses_surge,
     };
     let in_progress = states.iter().filter(is_in_progress).count();
-    let limit = if surges { bounds.surge } else { bounds.unavailable };
+    let limit = if uses_surge { bounds.surge } else { bounds.unavailable };
     let mut allowance = limit.saturating_sub(in_progress);
 
     let mut actions = Vec::new();
@@ -43,7 +43,7 @@ pub fn next(states: &[NodeState], bounds: Bounds) -> Vec<(usize, Action)> {
                 allowance -= 1;
                 actions.push((index, action));
             }
-            (Some(is_available), Some(_)) if is_available || !surges => {
+            (Some(is_available), Some(_)) if is_available || !uses_surge => {
                 actions.push((index, Action::DeleteOld))
             }
             _ => {}
@@ -60,7 +60,7 @@ mod tests {
     /// One token for each node: `n` new pod, `o` old pod, capitals are available, `-` none. In the result, `+` creates a new pod and
     /// `x` deletes the old one.
     fn actions(nodes: &str, surge: usize, unavailable: usize) -> String {
-        let has = |word: &str, letter: char| {
+        let availability = |word: &str, letter: char| {
             if word.contains(letter.to_ascii_uppercase()) {
                 Some(true)
             } else if word.contains(letter) {
@@ -70,8 +70,10 @@ mod tests {
             }
         };
 
-        let states: Vec<NodeState> =
-            nodes.split(' ').map(|word| NodeState { new: has(word, 'n'), old: has(word, 'o') }).collect();
+        let states: Vec<NodeState> = nodes
+            .split(' ')
+            .map(|word| NodeState { new: availability(word, 'n'), old: availability(word, 'o') })
+            .collect();
         let actions = next(&states, Bounds { surge, unavailable });
         let word = |index| match actions.iter().find(|(node, _)| *node == index) {
             Some((_, Action::CreateNew)) => "+",

@@ -33,27 +33,32 @@ pub fn is_target(set: &Set) -> bool {
 
 /// Marks the last good ReplicaSet, or removes the mark when it is no longer needed.
 pub fn track(rollout: &mut Rollout<'_>) {
-    let stored = &rollout.cached.object;
-    let is_enabled = stored.annotation(ROLLBACK) == Some("true") && rollout.cx.version >= features::HEALING;
-    let has_switched = stored.annotation(REVISION) != rollout.object.annotation(REVISION);
+    let stored_deployment = &rollout.cached.object;
+    let is_enabled =
+        stored_deployment.annotation(ROLLBACK) == Some("true") && rollout.cx.version >= features::HEALING;
+    let has_switched = stored_deployment.annotation(REVISION) != rollout.object.annotation(REVISION);
 
-    let marked = rollout.sets.iter().position(is_target);
-    let old = || (0..rollout.sets.len()).filter(|index| Some(*index) != rollout.current);
+    let marked_index = rollout.sets.iter().position(is_target);
+    let old_sets = || (0..rollout.sets.len()).filter(|index| Some(*index) != rollout.current);
     let target = if !is_enabled {
         None
     } else if has_switched {
-        let is_previous = |set: &Set| set.object.annotation(REVISION) == stored.annotation(REVISION);
-        let previous = old().find(|index| is_previous(&rollout.sets[*index]));
-        previous.filter(|index| was_good(rollout, &rollout.sets[*index], marked.is_some())).or(marked)
+        let is_previous =
+            |set: &Set| set.object.annotation(REVISION) == stored_deployment.annotation(REVISION);
+        let previous = old_sets().find(|index| is_previous(&rollout.sets[*index]));
+        previous
+            .filter(|index| was_good(rollout, &rollout.sets[*index], marked_index.is_some()))
+            .or(marked_index)
     } else {
-        marked.filter(|_| observed_until(rollout).is_none_or(|until| rollout.cx.now.wall < until))
+        marked_index.filter(|_| observed_until(rollout).is_none_or(|until| rollout.cx.now.wall < until))
     };
 
     // The Deployment may have opted in during a rollout.
     let available =
         |index: &usize| rollout.sets[*index].pod_counts.available.min(rollout.sets[*index].replicas());
-    let serving = || old().filter(|index| is_enabled && available(index) > 0).max_by_key(available);
-    let target = target.or_else(|| rollout.current.and_then(|_| serving()));
+    let most_available_set =
+        || old_sets().filter(|index| is_enabled && available(index) > 0).max_by_key(available);
+    let target = target.or_else(|| rollout.current.and_then(|_| most_available_set()));
 
     for (index, set) in rollout.sets.iter_mut().enumerate() {
         match (Some(index) == target, is_target(set)) {
@@ -68,7 +73,9 @@ pub fn track(rollout: &mut Rollout<'_>) {
     // A rollback is reported until the next rollout. A pending one is decided again after any change.
     let is_outdated = match rollback_status(rollout) {
         Some(Unknown) => {
-            target.is_none() || Deployment::of(stored).status().observed_generation() != stored.generation()
+            target.is_none()
+                || Deployment::of(stored_deployment).status().observed_generation()
+                    != stored_deployment.generation()
         }
         _ => has_switched && target != rollout.current,
     };
@@ -164,9 +171,11 @@ fn report_failure(rollout: &mut Rollout<'_>, current: usize, target: usize) {
         None => return,
     };
 
-    let failed = rollout.sets[current].revision();
-    let good = rollout.sets[target].revision();
-    let message = &format!("Rolling back to revision {good}, because revision {failed} failed: {why}");
+    let failed_revision = rollout.sets[current].revision();
+    let good_revision = rollout.sets[target].revision();
+    let message = &format!(
+        "Rolling back to revision {good_revision}, because revision {failed_revision} failed: {why}"
+    );
 
     // Clients recognize a failed rollout only by this reason.
     status::set(
@@ -181,12 +190,12 @@ fn report_failure(rollout: &mut Rollout<'_>, current: usize, target: usize) {
 fn crash_loop(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
     let mut pods = rollout.cx.cache.pods_of(set.object.uid()).filter(|(_, _, pod)| pod.is_active());
     pods.find_map(|(_, pod, _)| {
-        let crashed = container_statuses(&pod.object).find(|status| {
+        let crashed_container = container_statuses(&pod.object).find(|status| {
             status.restart_count() >= CRASH_LOOP_RESTARTS
                 && status.state().waiting().reason() == "CrashLoopBackOff"
         })?;
-        let name = crashed.name();
-        let code = crashed.last_state().terminated().exit_code();
+        let name = crashed_container.name();
+        let code = crashed_container.last_state().terminated().exit_code();
 
         Some(format!("container {name} of pod {} keeps crashing (exit code {code})", pod.object.name()))
     })
@@ -207,14 +216,14 @@ fn unready_reason(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
 }
 
 fn restore(rollout: &mut Rollout<'_>, target: usize) {
-    let good = &rollout.sets[target].object;
+    let good_set = &rollout.sets[target].object;
     let generation = rollout.object.generation();
-    Deployment::edit(&mut rollout.object).spec().template().set_json(template_without_hash(good));
+    Deployment::edit(&mut rollout.object).spec().template().set_json(template_without_hash(good_set));
 
     let mut metadata = rollout.object.edit_meta();
     metadata.generation().set(generation + 1);
 
-    match good.annotation(CHANGE_CAUSE) {
+    match good_set.annotation(CHANGE_CAUSE) {
         Some(cause) => metadata.annotations().key(CHANGE_CAUSE).set(cause),
         None => {
             metadata.annotations().key(CHANGE_CAUSE).remove();

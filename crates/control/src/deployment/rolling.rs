@@ -26,6 +26,7 @@ impl Bounds {
 
         let replicas = spec.replicas().unwrap_or(0);
         let rolling = spec.strategy().rolling_update();
+        // As a percentage, the surge is rounded up and the unavailable pods are rounded down.
         let surge = share(rolling.max_surge().json(), replicas, true).unwrap_or(1);
         let unavailable = share(rolling.max_unavailable().json(), replicas, false).unwrap_or(0).min(replicas);
 
@@ -88,10 +89,10 @@ fn scale_paused(rollout: &mut Rollout<'_>) {
 /// remainder. Among equal sizes, newer sets grow first and older ones shrink first.
 fn scale_proportionally(rollout: &mut Rollout<'_>, mut active: Vec<usize>) {
     let replicas = rollout.replicas();
-    let allowed = if replicas > 0 { replicas + Bounds::of(rollout.spec()).surge } else { 0 };
+    let max_total = if replicas > 0 { replicas + Bounds::of(rollout.spec()).surge } else { 0 };
     let total: i64 = active.iter().map(|index| rollout.sets[*index].replicas()).sum();
 
-    let mut remainder = allowed - total;
+    let mut remainder = max_total - total;
     if remainder == 0 || total == 0 {
         return;
     }
@@ -102,7 +103,8 @@ fn scale_proportionally(rollout: &mut Rollout<'_>, mut active: Vec<usize>) {
     active.sort_by_key(|index| std::cmp::Reverse(rollout.sets[*index].replicas()));
     for index in &active {
         let size = rollout.sets[*index].replicas();
-        let change = (2 * size * allowed + total) / (2 * total) - size;
+        // The set's share of the new total, rounded to the nearest integer, minus its size.
+        let change = (2 * size * max_total + total) / (2 * total) - size;
         let change = if remainder > 0 { change.clamp(0, remainder) } else { change.clamp(remainder, 0) };
         rollout.sets[*index].scale(size + change);
         remainder -= change;
@@ -175,14 +177,15 @@ fn available(set: &Set) -> i64 {
 
 /// Scales down the old sets: first all unready replicas, then ready ones while enough others are available.
 fn scale_down(rollout: &mut Rollout<'_>, current: usize) {
-    let required = min_available(rollout);
+    let required_available = min_available(rollout);
     let sets = &mut rollout.sets;
-
     let new_available = available(&sets[current]);
-    let mut old: Vec<usize> = (0..sets.len()).filter(|index| *index != current).collect();
-    let mut removable =
-        (old.iter().map(|index| sets[*index].replicas()).sum::<i64>() + new_available - required).max(0);
-    for index in &old {
+
+    let mut old_sets: Vec<usize> = (0..sets.len()).filter(|index| *index != current).collect();
+    let mut removable = (old_sets.iter().map(|index| sets[*index].replicas()).sum::<i64>() + new_available
+        - required_available)
+        .max(0);
+    for index in &old_sets {
         let set = &mut sets[*index];
         let unready = (set.replicas() - ready(set)).min(removable);
         set.scale(set.replicas() - unready);
@@ -190,15 +193,15 @@ fn scale_down(rollout: &mut Rollout<'_>, current: usize) {
     }
 
     // `removable` is now the number of ready pods above the minimum. Sets without available pods are scaled down first.
-    old.sort_by_key(|index| available(&sets[*index]) > 0);
+    old_sets.sort_by_key(|index| available(&sets[*index]) > 0);
 
-    let mut spare = (sets.iter().map(available).sum::<i64>() - required).max(0);
-    for index in old {
+    let mut spare = (sets.iter().map(available).sum::<i64>() - required_available).max(0);
+    for index in old_sets {
         let set = &mut sets[index];
-        let before = available(set);
-        let removed = if before <= spare { set.replicas() } else { spare }.min(removable);
-        set.scale(set.replicas() - removed);
-        spare -= before - available(set);
-        removable -= removed;
+        let available_before = available(set);
+        let reduction = if available_before <= spare { set.replicas() } else { spare }.min(removable);
+        set.scale(set.replicas() - reduction);
+        spare -= available_before - available(set);
+        removable -= reduction;
     }
 }

@@ -46,9 +46,9 @@ pub fn write(rollout: &mut Rollout<'_>, step: &mut Step) {
 }
 
 fn count(rollout: &Rollout<'_>, step: &mut Step) -> Counts {
-    let sum = |of: fn(&super::Set) -> i64| rollout.sets.iter().map(of).sum::<i64>();
-    let next = rollout.sets.iter().filter_map(|set| set.pod_counts.next).min();
-    if let Some(at) = next {
+    let sum = |count_of: fn(&super::Set) -> i64| rollout.sets.iter().map(count_of).sum::<i64>();
+    let next_available_at = rollout.sets.iter().filter_map(|set| set.pod_counts.next).min();
+    if let Some(at) = next_available_at {
         step.wake_at(at);
     }
 
@@ -143,15 +143,15 @@ fn was_complete(rollout: &Rollout<'_>, counts: &Counts) -> bool {
 }
 
 fn has_progressed(rollout: &Rollout<'_>, counts: &Counts) -> bool {
-    let old = Deployment::of(&rollout.object).status();
-    let previous = conditions::get(&rollout.object, "Progressing");
+    let old_status = Deployment::of(&rollout.object).status();
+    let old_condition = conditions::get(&rollout.object, "Progressing");
     rollout.created
-        || previous.is_none_or(|condition| condition.reason() == PAUSED)
-        || old.observed_generation() != rollout.object.generation()
-        || counts.updated > old.updated_replicas()
-        || counts.total - counts.updated < old.replicas() - old.updated_replicas()
-        || counts.ready > old.ready_replicas()
-        || counts.available > old.available_replicas()
+        || old_condition.is_none_or(|condition| condition.reason() == PAUSED)
+        || old_status.observed_generation() != rollout.object.generation()
+        || counts.updated > old_status.updated_replicas()
+        || counts.total - counts.updated < old_status.replicas() - old_status.updated_replicas()
+        || counts.ready > old_status.ready_replicas()
+        || counts.available > old_status.available_replicas()
 }
 
 /// A deadline that counts from a wrong time would fail the rollout at once, or never.

@@ -46,18 +46,19 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     }
 
     let endpoints = cx.cached(&ObjectKey::new(Endpoints::KIND, namespace, name));
-    let mirrored = endpoints.map(|endpoints| slices_of(cx, endpoints)).unwrap_or_default();
-    let managed = if *key == api_service::key() {
+    let mirrored_slices = endpoints.map(|endpoints| slices_of(cx, endpoints)).unwrap_or_default();
+    let managed_slices = if *key == api_service::key() {
         cx.cache.slices_of(key).collect()
     } else if !spec.selector().is_empty() {
         slices_of(cx, service)
     } else {
-        mirror(cx, service, endpoints, mirrored, &mut step);
+        mirror(cx, service, endpoints, mirrored_slices, &mut step);
         return step;
     };
 
-    publish(cx, service, endpoints, &managed, &mut step);
-    mirror(cx, service, None, mirrored, &mut step);
+    publish(cx, service, endpoints, &managed_slices, &mut step);
+    // Without a source, this deletes the slices that were mirrored earlier.
+    mirror(cx, service, None, mirrored_slices, &mut step);
     step
 }
 
@@ -78,11 +79,12 @@ fn publish(cx: &Context<'_>, service: &Cached, old: Option<&Cached>, slices: &[S
         return;
     }
 
-    let last = old.and_then(|old| old.object.annotation(LAST_CHANGE)?.parse::<Timestamp>().ok());
+    let last_change = old.and_then(|old| old.object.annotation(LAST_CHANGE)?.parse::<Timestamp>().ok());
     // A time in the future comes from a wrong clock, and must not delay the update until then.
-    let last = last.filter(|last| *last <= cx.now.wall);
-    let due =
-        last.and_then(|last| last.checked_add(MIN_UPDATE_INTERVAL).ok()).filter(|due| *due > cx.now.wall);
+    let last_change = last_change.filter(|last_change| *last_change <= cx.now.wall);
+    let due = last_change
+        .and_then(|last_change| last_change.checked_add(MIN_UPDATE_INTERVAL).ok())
+        .filter(|due| *due > cx.now.wall);
     if let Some(due) = due {
         return step.wake_at(due);
     }
@@ -139,9 +141,9 @@ fn subsets(slices: &[Slice<'_>]) -> (Value, bool) {
         }
     }
 
-    let filled =
+    let non_empty_groups =
         by_ports.into_iter().filter(|(_, lists)| !lists.ready.is_empty() || !lists.not_ready.is_empty());
-    let subsets = filled.map(|(ports, SubsetAddresses { ready, not_ready })| {
+    let subsets = non_empty_groups.map(|(ports, SubsetAddresses { ready, not_ready })| {
         let mut ports: Vec<Value> = serde_json::from_str(&ports).unwrap_or_default();
         for port in ports.iter_mut().filter_map(Value::as_object_mut) {
             port.retain(|_, value| *value != "");
@@ -207,9 +209,9 @@ fn mirror(
 /// A subset's ports and endpoints in the format of a slice.
 fn slice_fields(subset: EndpointSubset<'_>) -> (Vec<Value>, Vec<Value>) {
     let ports = subset.ports().map(|port| {
-        let mut named = port.json().clone();
-        DiscoveryEndpointPort::edit_json(&mut named).name().set(port.name());
-        named
+        let mut slice_port = port.json().clone();
+        DiscoveryEndpointPort::edit_json(&mut slice_port).name().set(port.name());
+        slice_port
     });
 
     let endpoint = |address: EndpointAddress<'_>, ready: bool| {

@@ -34,17 +34,18 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let pod_networks: BTreeSet<&str> = pod_networks.collect();
 
     let mut service = cached.object.clone();
-    let previous = cached.object.annotation(FOUND_IN).unwrap_or(DEFAULT);
-    let current = pod_networks.get(previous).or(pod_networks.first()).copied().unwrap_or(previous);
-    if current != previous {
-        service.set_annotation(FOUND_IN, current);
+    let previous_network = cached.object.annotation(FOUND_IN).unwrap_or(DEFAULT);
+    let current_network =
+        pod_networks.get(previous_network).or(pod_networks.first()).copied().unwrap_or(previous_network);
+    if current_network != previous_network {
+        service.set_annotation(FOUND_IN, current_network);
     }
 
-    let service_network = network::named_by(&cached.object).unwrap_or(current);
+    let service_network = network::named_by(&cached.object).unwrap_or(current_network);
     match pod_networks.iter().find(|name| **name != service_network) {
-        Some(other) => {
+        Some(other_network) => {
             let message = format!(
-                "The Service is in network {service_network}: its pods in {other} receive no traffic"
+                "The Service is in network {service_network}: its pods in {other_network} receive no traffic"
             );
             conditions::set(
                 &mut service,

@@ -104,8 +104,8 @@ impl Leases {
 
     /// Drops the deadlines of pods that no longer exist on this node. A replaced pod stays frozen until then.
     pub fn prune_deadlines(&mut self, exists: impl Fn(&str) -> bool) {
-        let local: BTreeSet<&str> = self.pods.values().map(|pod| pod.uid.as_str()).collect();
-        self.deadlines.retain(|uid, _| local.contains(uid.as_str()) || exists(uid));
+        let local_uids: BTreeSet<&str> = self.pods.values().map(|pod| pod.uid.as_str()).collect();
+        self.deadlines.retain(|uid, _| local_uids.contains(uid.as_str()) || exists(uid));
     }
 
     /// Processes the local state. Returns whether the record or the admitted pods need an update.
@@ -129,25 +129,26 @@ impl Leases {
             Object::from_slice(entry.value()).ok().filter(|node| Health::of(node) == Health::Healthy)?;
 
         let revision = entry.mod_revision();
-        let desired = self.desired.record.clone();
-        let published = if view.version() < features::FENCING { desired.clone() } else { Record::of(&node) };
+        let desired_record = self.desired.record.clone();
+        let published_record =
+            if view.version() < features::FENCING { desired_record.clone() } else { Record::of(&node) };
 
         if self.proposed.revision != revision {
             self.proposed = Proposed { revision, records: Vec::new() };
         }
 
-        let local: Vec<String> = self.pods.values().map(|pod| pod.uid.clone()).collect();
-        self.extend(started_at, local, &published);
-        self.admitted = published.by_uid().map(|(uid, _)| uid.to_string()).collect();
+        let local_uids: Vec<String> = self.pods.values().map(|pod| pod.uid.clone()).collect();
+        self.extend(started_at, local_uids, &published_record);
+        self.admitted = published_record.by_uid().map(|(uid, _)| uid.to_string()).collect();
 
         // Even an unchanged record is written after a proposal with an unknown outcome: the new revision rules that proposal out.
-        if published == desired && self.proposed.records.is_empty() {
+        if published_record == desired_record && self.proposed.records.is_empty() {
             return None;
         }
 
-        desired.write_to(&mut node);
-        if !self.proposed.records.contains(&desired) {
-            self.proposed.records.push(desired);
+        desired_record.write_to(&mut node);
+        if !self.proposed.records.contains(&desired_record) {
+            self.proposed.records.push(desired_record);
         }
 
         Some(RecordUpdate { key, revision, node })
@@ -163,7 +164,7 @@ impl Leases {
     fn extend(&mut self, started_at: u64, uids: Vec<String>, published: &Record) {
         for uid in uids {
             let records = [published, &self.desired.record].into_iter().chain(&self.proposed.records);
-            let entries = records.flat_map(Record::by_uid).filter(|(listed, _)| *listed == uid);
+            let entries = records.flat_map(Record::by_uid).filter(|(listed_uid, _)| *listed_uid == uid);
             match entries.filter_map(|(_, lease)| lease).min() {
                 Some(seconds) => {
                     self.deadlines.insert(uid, started_at.saturating_add(seconds.saturating_mul(1_000)))
@@ -190,22 +191,23 @@ impl Leases {
 
     /// Updates the node's pods. Returns whether they, or another input of the policy, have changed.
     fn read_changes(&mut self, view: &View) -> bool {
-        let pods = keys::prefix(Pod::KIND, None);
-        let inputs = INPUTS.map(|kind| keys::prefix(kind, None));
+        let pod_prefix = keys::prefix(Pod::KIND, None);
+        let input_prefixes = INPUTS.map(|kind| keys::prefix(kind, None));
 
         let last_revision = self.last_revision.replace(view.revision());
         let changes = last_revision.map(|revision| view.changes(revision));
-        let (changed, mut is_relevant): (Vec<&[u8]>, bool) = match changes {
+        let (changed_keys, mut is_relevant): (Vec<&[u8]>, bool) = match changes {
             Some(Ok(changes)) => (changes.map(|change| change.key()).collect(), false),
+            // On the first call, or if the changes are no longer available, all pods are read again.
             _ => {
                 self.pods.clear();
-                (view.prefix(pods.as_bytes(), None).map(|entry| entry.key()).collect(), true)
+                (view.prefix(pod_prefix.as_bytes(), None).map(|entry| entry.key()).collect(), true)
             }
         };
 
-        for key in changed {
-            is_relevant |= inputs.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
-            if key.starts_with(pods.as_bytes()) {
+        for key in changed_keys {
+            is_relevant |= input_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+            if key.starts_with(pod_prefix.as_bytes()) {
                 is_relevant |= self.pods.remove(key).is_some();
                 if let Some(pod) = local_pod(view, key, &self.node) {
                     is_relevant = true;
@@ -241,8 +243,8 @@ fn local_pod(view: &View, key: &[u8], node: &str) -> Option<Object> {
 /// The entries of a node's record that a linearizable read confirms: none unless the node is healthy, and only pods still bound to it.
 /// This is the response to a lease request from a node that cannot reach the leader.
 pub fn confirmed_record(view: &View, node: &str) -> Record {
-    let healthy = view.object(Node::KIND, "", node).filter(|node| Health::of(node) == Health::Healthy);
-    let mut record = healthy.as_deref().map(Record::of).unwrap_or_default();
+    let healthy_node = view.object(Node::KIND, "", node).filter(|node| Health::of(node) == Health::Healthy);
+    let mut record = healthy_node.as_deref().map(Record::of).unwrap_or_default();
     record.0.retain(|entry, _| {
         let [namespace, name, uid] = entry.split('/').collect::<Vec<_>>()[..] else { return false };
         let key = keys::object(Pod::KIND, namespace, name);

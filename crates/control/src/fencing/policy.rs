@@ -225,12 +225,12 @@ pub fn is_pinned(objects: &impl Objects, pod: &Object) -> bool {
 
     // An ephemeral volume is created again with the replacement, and so are the anonymous volumes of a rescheduled container.
     let is_rescheduled = pod.annotation_is_true(containers::RESCHEDULE);
-    let persistent = Pod::of(pod).spec().volumes().filter(|volume| {
+    let persistent_volumes = Pod::of(pod).spec().volumes().filter(|volume| {
         !(volume.ephemeral().exists()
             || (is_rescheduled && containers::anonymous_claim(volume.json()).is_some()))
     });
 
-    let volumes: Vec<_> = persistent
+    let volumes: Vec<_> = persistent_volumes
         .filter_map(|volume| {
             objects.object(PersistentVolumeClaim::KIND, pod.namespace(), &claim_name(pod, volume.json())?)
         })
@@ -239,8 +239,8 @@ pub fn is_pinned(objects: &impl Objects, pod: &Object) -> bool {
         })
         .collect();
 
-    !objects.nodes().filter(|other| other.name() != node).any(|other| {
-        let info = NodeInfo::read(&ObjectKey::new(Node::KIND, "", other.name()), &other);
+    !objects.nodes().filter(|other_node| other_node.name() != node).any(|other_node| {
+        let info = NodeInfo::read(&ObjectKey::new(Node::KIND, "", other_node.name()), &other_node);
         info.is_selected(pod) && volumes.iter().all(|volume| info.can_access(volume))
     })
 }

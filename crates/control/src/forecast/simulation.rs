@@ -76,7 +76,9 @@ pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating
     };
 
     simulation.kill(node);
+    // Repeat until the controllers fail to converge, or no node has work and no timer is left.
     while simulation.run_controllers() && (simulation.run_nodes() || simulation.advance()) {}
+
     let outcome = simulation.outcome(node);
     simulation.undo();
 
@@ -239,7 +241,7 @@ impl Simulation<'_> {
         true
     }
 
-    fn outcome(&self, dead: &str) -> Outcome {
+    fn outcome(&self, dead_node: &str) -> Outcome {
         let cache = &self.control.cache;
         let mut outcome = Outcome::default();
         for (key, original) in &self.originals {
@@ -256,8 +258,8 @@ impl Simulation<'_> {
             }
 
             let Some(Cached { object: old, pod: Some(info), .. }) = original else { continue };
-            if info.node == dead {
-                let prefix = format!("Node {dead} is unreachable. ");
+            if info.node == dead_node {
+                let prefix = format!("Node {dead_node} is unreachable. ");
                 let reason = self.waiting.get(old.uid()).or_else(|| self.waiting.get(old.controller_uid()?));
                 if let Some(reason) = reason {
                     outcome.waiting.push((old.clone(), reason.trim_start_matches(&prefix).into()));

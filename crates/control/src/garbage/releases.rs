@@ -17,10 +17,10 @@ pub struct Releases(BTreeMap<Uid, BTreeSet<ObjectKey>>);
 impl Releases {
     /// Records a planned write.
     pub fn record(&mut self, key: &ObjectKey, before: &Cached, after: Option<&Cached>) {
-        let remaining = after.map(|after| owner_uids(&after.object)).unwrap_or_default();
+        let remaining_owners = after.map(|after| owner_uids(&after.object)).unwrap_or_default();
 
         for owner in owner_uids(&before.object) {
-            if !remaining.contains(&owner) {
+            if !remaining_owners.contains(&owner) {
                 self.0.entry(owner).or_default().insert(key.clone());
             }
         }

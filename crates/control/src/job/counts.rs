@@ -43,8 +43,10 @@ impl<'a> Pods<'a> {
     pub fn collect(cx: &Context<'a>, job: &'a Cached, step: &mut Step) -> Pods<'a> {
         let mut pods = Pods { progress: Progress::read(&job.object), ..Pods::default() };
         if !markers::is_incremental(&job.object) {
-            let finished = cx.cache.pods_of(job.object.uid()).filter(|(_, _, pod)| pod.is_terminated());
-            for (_, cached, pod) in finished.filter(|(_, cached, _)| !markers::is_tracked(&cached.object)) {
+            let finished_pods = cx.cache.pods_of(job.object.uid()).filter(|(_, _, pod)| pod.is_terminated());
+            for (_, cached, pod) in
+                finished_pods.filter(|(_, cached, _)| !markers::is_tracked(&cached.object))
+            {
                 pods.count(&job.object, &cached.object, pod.phase == PodPhase::Succeeded);
             }
         }
@@ -175,11 +177,11 @@ impl<'a> Pods<'a> {
 fn finish_time(pod: &Object) -> Timestamp {
     let statuses = Pod::of(pod).status().container_statuses();
     let finish_times = statuses.filter_map(|status| status.state().terminated().finished_at().timestamp());
-    let ready = || conditions::get(pod, "Ready")?.last_transition_time().timestamp();
+    let readiness_change = || conditions::get(pod, "Ready")?.last_transition_time().timestamp();
 
     finish_times
         .max()
-        .or_else(ready)
+        .or_else(readiness_change)
         .or_else(|| pod.meta().creation_timestamp().timestamp())
         .unwrap_or(Timestamp::UNIX_EPOCH)
 }

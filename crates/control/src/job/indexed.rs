@@ -102,11 +102,11 @@ impl Progress {
 
     pub fn record_failure(&mut self, pod: &Object, verdict: &Verdict) {
         let Some(index) = self.index_of(pod).filter(|index| !self.is_finished(*index)) else { return };
-        let before = |name: &str| pod.annotation(name).and_then(|text| text.parse().ok()).unwrap_or(0);
+        let earlier_count = |name: &str| pod.annotation(name).and_then(|text| text.parse().ok()).unwrap_or(0);
         let is_ignored = *verdict == Verdict::Ignore;
         let failures = self.failures.entry(index).or_default();
-        failures.counted = failures.counted.max(before(FAILURES) + i64::from(!is_ignored));
-        failures.ignored = failures.ignored.max(before(IGNORED) + i64::from(is_ignored));
+        failures.counted = failures.counted.max(earlier_count(FAILURES) + i64::from(!is_ignored));
+        failures.ignored = failures.ignored.max(earlier_count(IGNORED) + i64::from(is_ignored));
 
         let is_finished =
             self.limit.is_some_and(|limit| failures.counted > limit || *verdict == Verdict::FailIndex);
@@ -139,11 +139,11 @@ impl Progress {
 
     /// Unfinished indexes that have no pod, lowest first.
     pub fn next(&self, limit: usize) -> Vec<i64> {
-        let mut taken = self.active.clone();
-        taken.insert_all(&self.reserved);
-        taken.insert_all(&self.succeeded);
-        taken.insert_all(&self.failed);
-        taken.missing(self.completions).take(limit).collect()
+        let mut taken_indexes = self.active.clone();
+        taken_indexes.insert_all(&self.reserved);
+        taken_indexes.insert_all(&self.succeeded);
+        taken_indexes.insert_all(&self.failed);
+        taken_indexes.missing(self.completions).take(limit).collect()
     }
 
     /// The pod template and name prefix for an index.

@@ -34,8 +34,8 @@ pub struct Outcome {
 
 /// When a Job completed or failed, if it has.
 pub fn finished_at(job: &Object) -> Option<Timestamp> {
-    let terminal = ["Complete", "Failed"].iter().find(|name| conditions::is_true(job, name))?;
-    let since = conditions::get(job, terminal)?.last_transition_time();
+    let final_condition = ["Complete", "Failed"].iter().find(|name| conditions::is_true(job, name))?;
+    let since = conditions::get(job, final_condition)?.last_transition_time();
     since.exists().then(|| since.timestamp().unwrap_or(Timestamp::UNIX_EPOCH))
 }
 
@@ -66,8 +66,8 @@ pub fn evaluate(cx: &Context<'_>, job: &Object, pods: &Pods<'_>, step: &mut Step
         None => pods.succeeded > 0 && pods.active.is_empty(),
     };
     if is_done {
-        let by_policy = pods.progress.as_ref().and_then(|progress| met_success_policy(job, progress));
-        return by_policy
+        let policy_outcome = pods.progress.as_ref().and_then(|progress| met_success_policy(job, progress));
+        return policy_outcome
             .or(Some(Outcome::complete("CompletionsReached", "Reached expected number of succeeded pods")));
     }
 
@@ -81,8 +81,8 @@ pub fn evaluate(cx: &Context<'_>, job: &Object, pods: &Pods<'_>, step: &mut Step
         return Some(outcome);
     }
 
-    let started = Job::of(job).status().start_time().timestamp()?;
-    let deadline = started.checked_add(SignedDuration::from_secs(spec.active_deadline_seconds()?)).ok()?;
+    let start_time = Job::of(job).status().start_time().timestamp()?;
+    let deadline = start_time.checked_add(SignedDuration::from_secs(spec.active_deadline_seconds()?)).ok()?;
     if deadline <= cx.now.wall {
         return Some(Outcome::failed("DeadlineExceeded", "Job was active longer than specified deadline"));
     }
@@ -92,13 +92,13 @@ pub fn evaluate(cx: &Context<'_>, job: &Object, pods: &Pods<'_>, step: &mut Step
 }
 
 fn evaluate_indexes(job: &Object, progress: &Progress) -> Option<Outcome> {
-    let failed = progress.failed.count();
-    if Job::of(job).spec().max_failed_indexes().is_some_and(|max| failed > max) {
+    let failed_count = progress.failed.count();
+    if Job::of(job).spec().max_failed_indexes().is_some_and(|max| failed_count > max) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
         return Some(Outcome::failed("MaxFailedIndexesExceeded", message));
     }
 
-    if failed > 0 && failed + progress.succeeded.count() >= progress.completions {
+    if failed_count > 0 && failed_count + progress.succeeded.count() >= progress.completions {
         return Some(Outcome::failed("FailedIndexes", "Job has failed indexes"));
     }
 

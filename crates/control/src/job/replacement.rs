@@ -60,8 +60,8 @@ fn next_attempt_of_index(cx: &Context<'_>, job: &Cached, pod: &Object) -> Option
     let mut progress = Progress::read(&job.object)?;
     let index = progress.index_of(pod)?;
 
-    let lost = markers::disrupted(pod, "");
-    progress.record_failure(&lost, &policy::evaluate(&job.object, &lost));
+    let lost_pod = markers::disrupted(pod, "");
+    progress.record_failure(&lost_pod, &policy::evaluate(&job.object, &lost_pod));
 
     let (template, prefix) = progress.pod_template(&job.object, index);
     Some(template::generated_pod(cx, job, PodTemplateSpec::of(&template), &prefix))

@@ -18,11 +18,12 @@ pub fn would_replace(job: &Object, pod: &Object, lost_pods: i64) -> bool {
 
     // A terminating pod without the finalizer is already counted, or exempt because its Job deleted it.
     let is_counted = !pod.is_deleting() || markers::is_tracked(pod);
-    let lost = markers::disrupted(pod, "");
-    let verdict = if is_counted { policy::evaluate(job, &lost) } else { Verdict::Ignore };
+    let lost_pod = markers::disrupted(pod, "");
+    let verdict = if is_counted { policy::evaluate(job, &lost_pod) } else { Verdict::Ignore };
 
-    let failed = Job::of(job).status().failed() + if verdict == Verdict::Ignore { 0 } else { lost_pods };
-    if matches!(verdict, Verdict::FailJob(_)) || failed > outcome::backoff_limit(job) {
+    let failed_count =
+        Job::of(job).status().failed() + if verdict == Verdict::Ignore { 0 } else { lost_pods };
+    if matches!(verdict, Verdict::FailJob(_)) || failed_count > outcome::backoff_limit(job) {
         return false;
     }
 
@@ -30,6 +31,6 @@ pub fn would_replace(job: &Object, pod: &Object, lost_pods: i64) -> bool {
         return Job::of(job).status().succeeded() < Job::of(job).spec().completions().unwrap_or(1);
     };
 
-    progress.record_failure(&lost, &verdict);
-    progress.try_activate(&lost)
+    progress.record_failure(&lost_pod, &verdict);
+    progress.try_activate(&lost_pod)
 }

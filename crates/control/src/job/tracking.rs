@@ -81,7 +81,7 @@ pub(super) fn untracked(cached: &Cached) -> Cached {
 pub(crate) fn release(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Step) {
     let Some(info) = &cached.pod else { return };
     let cached = untracked(cached);
-    let writes = step.writes.len();
+    let write_count_before = step.writes.len();
 
     if nodes::should_abandon(cx, &cached) && info.controller.is_some() {
         nodes::abandon(cx, (key, &cached, info), step);
@@ -93,7 +93,8 @@ pub(crate) fn release(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: 
         }
     }
 
-    if step.writes.len() == writes {
+    // Nothing above has written the pod, so only the finalizer is removed.
+    if step.writes.len() == write_count_before {
         step.put(key.clone(), cached.kind, cached.object);
     }
 }

@@ -111,14 +111,14 @@ fn decide_ignoring_pause(
 
 /// Waits for the lease to expire on the monotonic clock; the wall-clock time only determines when to check again.
 fn after_lease(cx: &Context<'_>, node: &str, lease_seconds: u64) -> Decision {
-    let remaining =
+    let remaining_ms =
         fencing::expiry_millis(lease_seconds).saturating_sub(cx.outages.millis(node, cx.now.millis));
-    let due = i64::try_from(remaining)
+    let due = i64::try_from(remaining_ms)
         .ok()
-        .and_then(|remaining| cx.now.wall.checked_add(SignedDuration::from_millis(remaining)).ok());
+        .and_then(|remaining_ms| cx.now.wall.checked_add(SignedDuration::from_millis(remaining_ms)).ok());
 
     match due {
-        _ if remaining == 0 => Decision::Abandon,
+        _ if remaining_ms == 0 => Decision::Abandon,
         Some(due) => Decision::Wait(due, Reason::Lease),
         None => Decision::Stay(Reason::Toleration),
     }

@@ -22,11 +22,11 @@ pub fn track(cache: &mut Cache, queue: &mut Queue, work: &Work, step: &Step, is_
         _ => None,
     });
 
-    let highest = priorities.max();
-    let before = cache.awaited_priority();
-    cache.set_awaited(owner, highest);
+    let highest_priority = priorities.max();
+    let previous_priority = cache.awaited_priority();
+    cache.set_awaited(owner, highest_priority);
 
-    if cache.awaited_priority() < before && cache.has_unscheduled() {
+    if cache.awaited_priority() < previous_priority && cache.has_unscheduled() {
         queue.insert(Work::Schedule);
     }
 }

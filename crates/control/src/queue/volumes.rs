@@ -48,9 +48,9 @@ pub fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Q
 /// Queues the unbound claims, and the scheduler for the pods that wait for them.
 fn queue_unbound_claims(cache: &Cache, queue: &mut Queue) {
     let claims = cache.of_kind(PersistentVolumeClaim::KIND);
-    let waiting =
+    let unbound_claims =
         claims.filter(|(_, claim)| PersistentVolumeClaim::of(&claim.object).spec().volume_name().is_empty());
-    queue.extend(waiting.map(|(key, _)| Work::Claim(key.clone())));
+    queue.extend(unbound_claims.map(|(key, _)| Work::Claim(key.clone())));
 
     if cache.has_unscheduled() {
         queue.insert(Work::Schedule);

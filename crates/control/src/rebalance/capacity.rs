@@ -38,8 +38,8 @@ pub fn stranded<'a>(cx: &Context<'a>) -> Vec<PodRef<'a>> {
         return Vec::new();
     }
 
-    let firsts = cx.cache.unscheduled().filter_map(|(_, mut pods)| pods.next());
-    let mut stranded: Vec<PodRef<'a>> = firsts.filter(|pod| is_stranded(*pod)).collect();
+    let representatives = cx.cache.unscheduled().filter_map(|(_, mut pods)| pods.next());
+    let mut stranded: Vec<PodRef<'a>> = representatives.filter(|pod| is_stranded(*pod)).collect();
     stranded.sort_by_key(|(key, cached, _)| (Reverse(priority::of(cx, cached)), *key));
     stranded.truncate(MAX_STRANDED);
     stranded
@@ -65,9 +65,9 @@ pub fn search<'a>(
     let sets = by_uid(sets.iter().copied());
     let mut result = SearchResult::default();
 
-    for pending in stranded {
-        let found = clearance(cx, *pending, &receivers, |pod| set_of(&sets, pod).is_some());
-        let Some(Clearance { node, moves }) = found else { continue };
+    for pending_pod in stranded {
+        let best_clearance = clearance(cx, *pending_pod, &receivers, |pod| set_of(&sets, pod).is_some());
+        let Some(Clearance { node, moves }) = best_clearance else { continue };
 
         if let Some((pod, target)) = moves.first() {
             result.next_move =
@@ -91,10 +91,10 @@ fn set_of<'a>(sets: &BTreeMap<&str, &'a Cached>, (_, _, pod): PodRef<'_>) -> Opt
 
 /// Adds the moves that free capacity to a plan, and makes them in `control`, which must be a private copy.
 pub fn plan(control: &mut Control, view: &View, now: Now, plan: &mut RebalancePlan) {
-    let pending: Vec<ObjectKey> =
+    let pending_keys: Vec<ObjectKey> =
         stranded(&control.context(view, now)).into_iter().map(|(key, ..)| key.clone()).collect();
 
-    for key in pending {
+    for key in pending_keys {
         let placements = plan_for(&control.context(view, now), &key, plan).unwrap_or_default();
         for (key, node) in placements {
             let Some(cached) = control.cache.get(&key) else { continue };
@@ -114,13 +114,13 @@ fn plan_for<'a>(
     plan: &mut RebalancePlan,
 ) -> Option<Vec<(ObjectKey, String)>> {
     let cached = cx.cached(key)?;
-    let pending = (key, cached, cached.pod.as_ref()?);
+    let pending_pod = (key, cached, cached.pod.as_ref()?);
     let receivers = all_targets(cx);
-    let (movable, skipped) = eligibility::classify(cx, Purpose::Capacity);
-    let sets = by_uid(movable.into_iter());
+    let (movable_sets, skipped) = eligibility::classify(cx, Purpose::Capacity);
+    let sets = by_uid(movable_sets.into_iter());
 
     if let Some(Clearance { node, moves }) =
-        clearance(cx, pending, &receivers, |pod| set_of(&sets, pod).is_some())
+        clearance(cx, pending_pod, &receivers, |pod| set_of(&sets, pod).is_some())
     {
         let mut placements = vec![(key.clone(), node.to_string())];
         for (pod, target) in moves {
@@ -134,12 +134,16 @@ fn plan_for<'a>(
 
     // Names the Deployments that would free capacity if they were allowed to move. A pod with a claim never could.
     let all_sets = by_uid(sets.into_values().chain(skipped.iter().map(|skip| skip.set)));
-    let hypothetical = clearance(cx, pending, &receivers, |pod| {
+    let hypothetical_clearance = clearance(cx, pending_pod, &receivers, |pod| {
         pod.2.claims.is_empty() && set_of(&all_sets, pod).is_some()
     })?;
     for skip in &skipped {
         let uid = skip.set.object.uid();
-        if hypothetical.moves.iter().any(|((_, pod, _), _)| pod.object.controller_uid() == Some(uid)) {
+        if hypothetical_clearance
+            .moves
+            .iter()
+            .any(|((_, pod, _), _)| pod.object.controller_uid() == Some(uid))
+        {
             plan.skipped.push(skipped_deployment(skip));
         }
     }

@@ -79,9 +79,12 @@ impl Balance {
         for (key, node) in cx.cache.of_kind(Node::KIND).filter(|(_, node)| is_usable(&node.object)) {
             let node = NodeInfo::read(key, &node.object);
             let capacity = Resources { cpu_millis: node.cpu_millis, memory_bytes: node.memory_bytes };
-            let empty = Usage { capacity, requested: Resources::default() };
+            let empty_usage = Usage { capacity, requested: Resources::default() };
             let pods = cx.cache.pods_on(node.name).filter(|(_, _, pod)| pod.is_active());
-            usage.insert(node.name.to_string(), pods.fold(empty, |usage, (_, _, pod)| usage.with(pod, 1)));
+            usage.insert(
+                node.name.to_string(),
+                pods.fold(empty_usage, |usage, (_, _, pod)| usage.with(pod, 1)),
+            );
         }
 
         Balance { usage, targets: targets.to_vec() }
@@ -134,6 +137,7 @@ impl Balance {
         sources.into_iter().filter_map(move |(pod @ (_, cached, info), source)| {
             let improves = |name: &&String| match (goal, count(&info.node) - count(name)) {
                 (Goal::Spread, difference) => difference > 1,
+                // With a difference of one, the move only swaps the counts and keeps the spread.
                 (Goal::Load, 1) => {
                     self.usage.get(*name).is_some_and(|target| relieves(source, *target, info))
                 }
@@ -154,8 +158,8 @@ impl Balance {
 }
 
 fn relieves(source: Usage, target: Usage, pod: &PodInfo) -> bool {
-    let relieved = source.with(pod, -1).load();
-    relieved < source.load()
-        && target.with(pod, 1).load() <= relieved
+    let source_load_after = source.with(pod, -1).load();
+    source_load_after < source.load()
+        && target.with(pod, 1).load() <= source_load_after
         && target.load() < MAX_LOAD_RATIO * source.load()
 }

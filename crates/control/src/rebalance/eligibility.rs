@@ -97,7 +97,7 @@ fn active_sets<'a>(cx: &Context<'a>, deployment: &'a Cached) -> impl Iterator<It
 
 /// The ReplicaSets that may move, and the Deployments that may not.
 pub fn classify<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
-    let mut movable = Vec::new();
+    let mut movable_sets = Vec::new();
     let mut skipped = Vec::new();
     for (_, deployment) in
         cx.cache.of_kind(Deployment::KIND).filter(|(_, deployment)| !deployment.object.is_deleting())
@@ -111,12 +111,12 @@ pub fn classify<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec
         };
 
         match reason {
-            None => movable.push(set),
+            None => movable_sets.push(set),
             Some(reason) => skipped.push(Skipped { deployment, set, reason }),
         }
     }
 
-    (movable, skipped)
+    (movable_sets, skipped)
 }
 
 /// The reasons that also end a move in progress.
@@ -129,8 +129,8 @@ pub fn spec_obstacle<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached)
             || volume.ephemeral().exists()
             || volume.host_path().exists()
     };
-
     let has_host_port = || pod.ports().any(|port| port.host_port() > 0);
+
     Some(if setting.is_some_and(|setting| setting != "true") {
         Reason::OptedOut(REBALANCE)
     } else if spec.template().metadata().annotations().get(SAFE_TO_EVICT) == Some("false") {
@@ -174,8 +174,9 @@ fn pod_obstacle<'a>(cx: &Context<'a>, set: &'a Cached) -> Option<Reason> {
         Some(Reason::Unavailable)
     } else {
         let mut pods = cx.cache.pods_of(set.object.uid());
-        let exhausted = pods.find_map(|(_, pod, _)| budgets(cx, pod).find(|budget| is_exhausted(budget)));
-        exhausted.map(|budget| Reason::Budget(budget.object.name().into()))
+        let exhausted_budget =
+            pods.find_map(|(_, pod, _)| budgets(cx, pod).find(|budget| is_exhausted(budget)));
+        exhausted_budget.map(|budget| Reason::Budget(budget.object.name().into()))
     }
 }
 

@@ -118,10 +118,10 @@ impl<'a> Move<'a> {
     pub fn advance(&self, cx: &Context<'a>, step: &mut Step) -> Progress {
         let set = self.set;
         let (new_key, new, info) = self.new;
-        let active: i64 = cx.cache.counts(set.object.uid()).map(|(_, count)| count.active).sum();
+        let active_count: i64 = cx.cache.counts(set.object.uid()).map(|(_, count)| count.active).sum();
         let owner =
             eligibility::owner(cx, set).filter(|owner| eligibility::spec_obstacle(cx, owner, set).is_none());
-        let has_surge_pod = active == Workload::of(&set.object).spec().replicas() + 1;
+        let has_surge_pod = active_count == Workload::of(&set.object).spec().replicas() + 1;
         let Some(owner) = owner.filter(|_| has_surge_pod) else {
             // The Deployment has changed, or needs the new pod in place of another. Its ReplicaSet takes over.
             self.release(step);
@@ -132,7 +132,7 @@ impl<'a> Move<'a> {
         let is_available = is_serving(cx, info) && available_from.is_some_and(|at| at <= cx.now.wall);
         let budgets = || eligibility::budgets(cx, self.old.1);
         let failure = self.failure(cx, owner);
-        let old = self.old.1.object.name();
+        let old_name = self.old.1.object.name();
         let source = &self.old.2.node;
         let target = &info.node;
 
@@ -144,7 +144,7 @@ impl<'a> Move<'a> {
                 self.release(step);
             }
 
-            let text = format!("Did not move {old} from {source} to {target}: {why}");
+            let text = format!("Did not move {old_name} from {source} to {target}: {why}");
             step.warn((owner.kind, &owner.object), "RebalanceFailed", text);
             return Progress::Failed;
         }
@@ -160,7 +160,7 @@ impl<'a> Move<'a> {
         step.reads.extend([key_of(set), new_key.clone(), nodes::key(target)]);
         step.reads.extend(budgets().map(key_of));
 
-        let text = format!("Moved {old} from {source} to {target}, as {}", new.object.name());
+        let text = format!("Moved {old_name} from {source} to {target}, as {}", new.object.name());
         step.record_event((owner.kind, &owner.object), "Rebalanced", text);
         Progress::Finished
     }
@@ -181,8 +181,8 @@ impl<'a> Move<'a> {
         let deadline = Deployment::of(&owner.object).spec().progress_deadline_seconds();
         let seconds = deadline.unwrap_or(MAX_MOVE_SECONDS).min(MAX_MOVE_SECONDS)
             + eligibility::min_ready_seconds(self.set);
-        let created = new.meta().creation_timestamp().timestamp()?;
-        let is_late = cx.now.wall.duration_since(created) > SignedDuration::from_secs(seconds);
+        let created_at = new.meta().creation_timestamp().timestamp()?;
+        let is_late = cx.now.wall.duration_since(created_at) > SignedDuration::from_secs(seconds);
 
         is_late.then(|| {
             if is_serving(cx, self.new.2) {
@@ -196,8 +196,8 @@ impl<'a> Move<'a> {
     /// Makes the new pod an ordinary replica.
     fn release(&self, step: &mut Step) {
         let (key, new, _) = self.new;
-        let mut released = new.object.clone();
-        released.edit_meta().annotations().key(REPLACES).remove();
-        step.put(key.clone(), new.kind, released);
+        let mut released_pod = new.object.clone();
+        released_pod.edit_meta().annotations().key(REPLACES).remove();
+        step.put(key.clone(), new.kind, released_pod);
     }
 }

@@ -67,14 +67,14 @@ impl Settling {
     pub fn update(&mut self, cx: &Context<'_>) {
         let now = cx.now.millis;
         let delay = super::setting(cx.view).after_seconds.saturating_mul(1_000);
-        let mut known = std::mem::take(&mut self.0);
+        let mut previous_records = std::mem::take(&mut self.0);
         for (_, node) in cx.cache.of_kind(Node::KIND) {
-            let mut record = known.remove(node.object.name()).unwrap_or_default();
+            let mut record = previous_records.remove(node.object.name()).unwrap_or_default();
             if std::mem::take(&mut record.has_died) {
                 let uptime = record.returned_at.take().map_or(0, |at| now - at);
-                let stable =
+                let stable_uptime =
                     delay.saturating_mul(STABLE_AFTER_WAITS).max(record.wait(delay).saturating_mul(2));
-                record.deaths = if uptime < stable { record.deaths.saturating_add(1) } else { 1 };
+                record.deaths = if uptime < stable_uptime { record.deaths.saturating_add(1) } else { 1 };
             }
 
             if std::mem::take(&mut record.was_interrupted) {

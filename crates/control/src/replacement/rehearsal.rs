@@ -37,9 +37,10 @@ impl Rehearsal {
     /// Takes time proportional to the size of the cluster. `seed` determines the names of the replacement pods.
     pub fn new(view: View, now: Now, network: ClusterNetwork, seed: u64, pods: &[Object]) -> Rehearsal {
         // Loading a pod matches it against all Services of its namespace, which would take most of the time.
-        let services = keys::prefix(Service::KIND, None);
-        let control =
-            Control::load(&view, seed, "", network, |entry| !entry.key().starts_with(services.as_bytes()));
+        let service_prefix = keys::prefix(Service::KIND, None);
+        let control = Control::load(&view, seed, "", network, |entry| {
+            !entry.key().starts_with(service_prefix.as_bytes())
+        });
         let pods = pods.iter().map(|pod| ObjectKey::new(Pod::KIND, pod.namespace(), pod.name())).collect();
 
         Rehearsal { control, view, now, pods }
@@ -71,9 +72,9 @@ impl Rehearsal {
         let pod = cx.cached(key)?;
 
         // A webhook that answers now may run in one of the pods that are about to stop.
-        let leaving: BTreeSet<&str> =
+        let stopping_uids: BTreeSet<&str> =
             self.pods.iter().filter_map(|key| Some(cx.cached(key)?.object.uid())).collect();
-        let obstacle = match availability::refusal(cx, Pod::KIND, &pod.object, &leaving) {
+        let obstacle = match availability::refusal(cx, Pod::KIND, &pod.object, &stopping_uids) {
             Some(why) => Obstacle::Refused(why),
             None => super::check(cx, (key, pod, pod.pod.as_ref()?), step).err()?,
         };

@@ -49,15 +49,16 @@ impl Pass<'_> {
             return false;
         }
 
-        let running =
+        let running_pods =
             cache.pods_on(node.name).filter(|(_, _, pod)| !pod.is_terminated()).map(|(_, cached, _)| cached);
-        let placed =
+        let placed_pods =
             self.assumed.iter().filter(|(_, node_index)| *node_index == index).map(|(cached, _)| *cached);
-        let users =
-            running.chain(placed).filter(|cached| match Pod::of(&cached.object).status().pod_ip().parse() {
+        let users = running_pods.chain(placed_pods).filter(|cached| {
+            match Pod::of(&cached.object).status().pod_ip().parse() {
                 Ok(address) => network.cidr.contains(address),
                 Err(_) => network_name(cache, &cached.object).as_ref() == Some(&network.name),
-            });
+            }
+        });
 
         users.count() >= capacity
     }

@@ -40,11 +40,13 @@ impl PlacedRules {
         let mut terms = self.terms.iter().filter(|term| term.kind == Constraint::Affinity);
         terms.any(|term| {
             let is_near = |node: &NodeInfo<'_>| node.label(&term.key) == from.label(&term.key);
-            let is_other = |other: &Object| other.uid() != pod.uid() && !other.is_deleting();
+            let is_other = |other_pod: &Object| other_pod.uid() != pod.uid() && !other_pod.is_deleting();
             term.selects(pass.cx.cache, pod)
                 && !is_near(to)
                 && self.nodes.iter().any(|(node, count)| *count > 0 && pass.node(node).is_some_and(is_near))
-                && !pass.matching_pods(term).any(|(other, node)| is_near(node) && is_other(&other.object))
+                && !pass
+                    .matching_pods(term)
+                    .any(|(other_pod, node)| is_near(node) && is_other(&other_pod.object))
         })
     }
 }
@@ -107,16 +109,16 @@ impl PodRules {
     }
 
     /// Changes how often the required rules count a pod that is on this node.
-    pub fn count(&mut self, cache: &Cache, other: &Cached, node: &NodeInfo<'_>, change: i64) {
-        let is_required = self.requires(cache, &other.object);
-        let other_rules = other.pod.as_ref().and_then(|pod| pod.affinity_rules.as_ref());
+    pub fn count(&mut self, cache: &Cache, other_pod: &Cached, node: &NodeInfo<'_>, change: i64) {
+        let is_required = self.requires(cache, &other_pod.object);
+        let other_rules = other_pod.pod.as_ref().and_then(|pod| pod.affinity_rules.as_ref());
         for rule in &mut self.0 {
             let is_counted = match (rule.kind, &rule.placed_text) {
                 (Constraint::AntiAffinity, Some(text)) => other_rules == Some(text),
-                (Constraint::AntiAffinity, None) => rule.term.selects(cache, &other.object),
+                (Constraint::AntiAffinity, None) => rule.term.selects(cache, &other_pod.object),
                 (Constraint::Affinity, _) => is_required,
                 (Constraint::HardSpread { .. }, _) => {
-                    !other.object.is_deleting() && rule.term.selects(cache, &other.object)
+                    !other_pod.object.is_deleting() && rule.term.selects(cache, &other_pod.object)
                 }
                 (Constraint::Preference(_) | Constraint::SoftSpread { .. }, _) => false,
             };
@@ -128,9 +130,9 @@ impl PodRules {
     }
 
     /// Whether another pod satisfies the group's required affinity.
-    pub fn requires(&self, cache: &Cache, other: &Object) -> bool {
+    pub fn requires(&self, cache: &Cache, other_pod: &Object) -> bool {
         let mut rules = self.0.iter().filter(|rule| rule.kind == Constraint::Affinity).peekable();
-        rules.peek().is_some() && rules.all(|rule| rule.term.selects(cache, other))
+        rules.peek().is_some() && rules.all(|rule| rule.term.selects(cache, other_pod))
     }
 
     /// Stops counting a pod of the group.
@@ -217,8 +219,8 @@ impl Rule {
                 };
 
                 let has_too_few_domains = (self.counts.len() as i64) < domains;
-                let lowest = || self.counts.values().copied().min().unwrap_or(0);
-                let minimum = if has_too_few_domains { 0 } else { *self.minimum.get_or_init(lowest) };
+                let lowest_count = || self.counts.values().copied().min().unwrap_or(0);
+                let minimum = if has_too_few_domains { 0 } else { *self.minimum.get_or_init(lowest_count) };
                 let exceeds_skew = count + i64::from(self.selects_self) - minimum > skew;
 
                 exceeds_skew.then_some("node(s) didn't match pod topology spread constraints")
@@ -232,13 +234,17 @@ fn own_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
     let cache = pass.cx.cache;
     let terms = terms::affinity(pod);
 
-    let matches_all_affinity = |other: &Object| {
-        terms.iter().filter(|term| term.kind == Constraint::Affinity).all(|term| term.selects(cache, other))
+    let matches_all_affinity = |other_pod: &Object| {
+        terms
+            .iter()
+            .filter(|term| term.kind == Constraint::Affinity)
+            .all(|term| term.selects(cache, other_pod))
     };
     let to_rule = |term: &Term| {
-        let is_counted = |other: &Object| term.kind != Constraint::Affinity || matches_all_affinity(other);
+        let is_counted =
+            |other_pod: &Object| term.kind != Constraint::Affinity || matches_all_affinity(other_pod);
         let mut rule = Rule::new(term, term.selects(cache, pod) && is_counted(pod));
-        let matching = pass.matching_pods(term).filter(|(other, _)| is_counted(&other.object));
+        let matching = pass.matching_pods(term).filter(|(other_pod, _)| is_counted(&other_pod.object));
         for (_, node) in matching {
             rule.add(Some(node), 1);
         }
@@ -254,7 +260,7 @@ fn spread_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
     let is_hard = |constraint: &TopologySpreadConstraint<'_>| {
         constraint.when_unsatisfiable() != UnsatisfiableAction::ScheduleAnyway
     };
-    let keys: Vec<&str> =
+    let hard_topology_keys: Vec<&str> =
         constraints.clone().filter(is_hard).map(|constraint| constraint.topology_key()).collect();
 
     let to_rule = |constraint: TopologySpreadConstraint<'_>| {
@@ -275,7 +281,7 @@ fn spread_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
             (constraint.node_affinity_policy() == InclusionPolicy::Ignore || node.is_selected(pod))
                 && (constraint.node_taints_policy() != InclusionPolicy::Honor
                     || node.untolerated(pod).is_none())
-                && (!is_hard(&constraint) || keys.iter().all(|key| node.label(key).is_some()))
+                && (!is_hard(&constraint) || hard_topology_keys.iter().all(|key| node.label(key).is_some()))
         };
 
         // Domains without pods count too.
@@ -285,7 +291,7 @@ fn spread_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
 
         let matching = pass
             .matching_pods(&term)
-            .filter(|(other, node)| !other.object.is_deleting() && is_eligible(node));
+            .filter(|(other_pod, node)| !other_pod.object.is_deleting() && is_eligible(node));
         for (_, node) in matching {
             rule.add(Some(node), 1);
         }

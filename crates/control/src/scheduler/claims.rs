@@ -51,17 +51,18 @@ impl<'a> Claims<'a> {
             return Some("node(s) had an agent that does not support volumes: upgrade it".into());
         }
 
-        let mut taken = BTreeSet::new();
+        let mut taken_volumes = BTreeSet::new();
         self.0.iter().find_map(|state| {
             let (is_satisfied, reason) = match state {
                 ClaimState::Bound { volume, .. } => {
                     (node.can_access(volume), "didn't match PersistentVolume's node affinity")
                 }
-                ClaimState::PendingBinding(planned) => {
-                    (node.can_access(&planned.volume.1), "didn't match PersistentVolume's node affinity")
-                }
+                ClaimState::PendingBinding(planned_binding) => (
+                    node.can_access(&planned_binding.volume.1),
+                    "didn't match PersistentVolume's node affinity",
+                ),
                 ClaimState::Unbound { claim, class, candidates, .. } => {
-                    let is_found = choose(candidates, node, &mut taken).is_some();
+                    let is_found = choose(candidates, node, &mut taken_volumes).is_some();
                     (
                         is_found || class.provisioning_error(claim).is_none(),
                         "didn't find available persistent volumes to bind",
@@ -75,7 +76,7 @@ impl<'a> Claims<'a> {
 
     /// Binds the claims on the pod's node.
     pub fn bind(&self, cx: &Context<'_>, node: &NodeInfo<'_>, step: &mut Step) -> Vec<Binding> {
-        let mut taken = BTreeSet::new();
+        let mut taken_volumes = BTreeSet::new();
         let mut bindings = Vec::new();
         for state in &self.0 {
             bindings.push(match state {
@@ -85,9 +86,9 @@ impl<'a> Claims<'a> {
                     step.read(ObjectKey::new(PersistentVolume::KIND, "", volume.name()));
                     continue;
                 }
-                ClaimState::PendingBinding(planned) => (**planned).clone(),
+                ClaimState::PendingBinding(planned_binding) => (**planned_binding).clone(),
                 ClaimState::Unbound { key, claim, class, candidates } => {
-                    match choose(candidates, node, &mut taken) {
+                    match choose(candidates, node, &mut taken_volumes) {
                         Some(volume) => binding::bind_existing(cx, (key, claim), volume),
                         None => binding::provision(
                             cx,
@@ -100,8 +101,8 @@ impl<'a> Claims<'a> {
             });
         }
 
-        for planned in &bindings {
-            planned.write(step);
+        for planned_binding in &bindings {
+            planned_binding.write(step);
         }
 
         bindings
@@ -109,7 +110,7 @@ impl<'a> Claims<'a> {
 
     /// For each bound claim that blocks the pod: where its data is, and the remedy.
     pub fn hints(&self, pass: &Pass<'_>, pod: &PodRef<'_>) -> Vec<String> {
-        let bound = self.0.iter().filter_map(|state| match state {
+        let bound_claims = self.0.iter().filter_map(|state| match state {
             ClaimState::Bound { claim, volume, .. } => Some((claim.name(), directory::volume_node(volume)?)),
             _ => None,
         });
@@ -132,7 +133,7 @@ impl<'a> Claims<'a> {
             Some(format!("The data of persistentvolumeclaim \"{claim}\" is on node {node_name}, {reason}."))
         };
 
-        bound.filter_map(hint).collect()
+        bound_claims.filter_map(hint).collect()
     }
 }
 
@@ -140,11 +141,11 @@ impl<'a> Claims<'a> {
 fn choose<'a>(
     candidates: &[(&'a ObjectKey, &'a Cached)],
     node: &NodeInfo<'_>,
-    taken: &mut BTreeSet<&'a ObjectKey>,
+    taken_volumes: &mut BTreeSet<&'a ObjectKey>,
 ) -> Option<(&'a ObjectKey, &'a Cached)> {
-    let mut free = candidates.iter().filter(|(key, _)| !taken.contains(key));
+    let mut free = candidates.iter().filter(|(key, _)| !taken_volumes.contains(key));
     let volume = free.find(|(_, volume)| node.can_access(&volume.object))?;
-    taken.insert(volume.0);
+    taken_volumes.insert(volume.0);
     Some(*volume)
 }
 
@@ -169,17 +170,17 @@ impl<'a> ClaimState<'a> {
             return error("is ReadWriteOncePod and is in use by another pod");
         }
 
-        if let Some(planned) = pass.bindings.get(key) {
-            return Ok(ClaimState::PendingBinding(Box::new(planned.clone())));
+        if let Some(planned_binding) = pass.bindings.get(key) {
+            return Ok(ClaimState::PendingBinding(Box::new(planned_binding.clone())));
         }
 
         let volume = spec.volume_name();
         if !volume.is_empty() {
-            let found = pass
+            let named_volume = pass
                 .cx
                 .cached(&ObjectKey::new(PersistentVolume::KIND, "", volume))
                 .map(|cached| &cached.object);
-            return match found.filter(|volume| matching::is_bound(volume, claim)) {
+            return match named_volume.filter(|volume| matching::is_bound(volume, claim)) {
                 Some(volume) if let Some(node) = directory::held_for(volume) => {
                     error(&format!("is being moved to node {node}"))
                 }
@@ -197,7 +198,9 @@ impl<'a> ClaimState<'a> {
         }
 
         let mut candidates = matching::candidates(pass.cx.cache, claim);
-        candidates.retain(|(key, _)| !pass.bindings.values().any(|planned| planned.volume.0 == **key));
+        candidates.retain(|(key, _)| {
+            !pass.bindings.values().any(|planned_binding| planned_binding.volume.0 == **key)
+        });
         Ok(ClaimState::Unbound { key, claim, class, candidates })
     }
 }

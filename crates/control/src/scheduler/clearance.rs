@@ -25,19 +25,19 @@ pub struct Clearance<'a> {
 /// The clearance with the fewest moves, if there is one. Pods move only to `receivers`.
 pub fn clearance<'a>(
     cx: &'a Context<'a>,
-    pending: PodRef<'a>,
+    pending_pod: PodRef<'a>,
     receivers: &[String],
     is_movable: impl Fn(PodRef<'a>) -> bool,
 ) -> Option<Clearance<'a>> {
     let mut pass = Pass::new(cx);
     pass.assume_nominees();
-    let mut group = Group::read(&pass, pending).ok()?;
+    let mut group = Group::read(&pass, pending_pod).ok()?;
     // Every terminating pod is waited for, whatever its priority. It may be the old pod of the previous move.
     group.priority = i64::MAX;
 
-    let usable: Vec<&str> = group.feasible.iter().map(|node| pass.nodes[node.index].name).collect();
+    let usable_nodes: Vec<&str> = group.feasible.iter().map(|node| pass.nodes[node.index].name).collect();
     let receivers: Vec<&str> =
-        receivers.iter().map(String::as_str).filter(|name| !usable.contains(name)).collect();
+        receivers.iter().map(String::as_str).filter(|name| !usable_nodes.contains(name)).collect();
     if receivers.is_empty() {
         return None;
     }
@@ -75,10 +75,12 @@ fn necessary_moves<'a>(
             moves.push((pod, target));
         }
     }
+
     if !trial.fits() {
         return None;
     }
 
+    // Drop the moves that later ones have made unnecessary.
     moves.retain(|(pod, _)| {
         trial.restore(*pod);
         let is_needed = !trial.fits();
@@ -95,13 +97,14 @@ fn destination<'a>(
     cx: &'a Context<'a>,
     pod: PodRef<'a>,
     receivers: &[&str],
-    earlier: &[(PodRef<'a>, &'a str)],
+    earlier_moves: &[(PodRef<'a>, &'a str)],
 ) -> Option<&'a str> {
     let mut pass = Pass::new(cx);
-    for (moved, target) in earlier {
+    for (moved_pod, target) in earlier_moves {
         let index = *pass.by_name.get(target)?;
-        pass.assume(*moved, index);
+        pass.assume(*moved_pod, index);
     }
 
+    // The pod may not stay on its own node.
     best_node(pass, pod, receivers, false)
 }

@@ -51,7 +51,7 @@ impl<'a> Pass<'a> {
     /// Returns false if the pod would no longer fit its node.
     fn follow_nomination(&mut self, pod: PodRef<'a>, index: usize) -> bool {
         let Ok(mut group) = Group::read(self, pod) else { return false };
-        let Some(nominated) = group.feasible.iter().copied().find(|node| node.index == index) else {
+        let Some(nominated_node) = group.feasible.iter().copied().find(|node| node.index == index) else {
             return false;
         };
 
@@ -61,16 +61,15 @@ impl<'a> Pass<'a> {
         }
 
         let recheck = trial.recheck;
-        let mut others = std::mem::replace(&mut group.feasible, vec![nominated]);
-
+        // Try the nominated node first.
+        let mut other_nodes = std::mem::replace(&mut group.feasible, vec![nominated_node]);
         if self.place(&[pod], &mut group) == 1 {
             return true;
         }
 
         // Capacity that was freed for another pod is left to it, or that pod would need new victims.
-        others.retain(|node| !self.nominated_nodes.contains(self.nodes[node.index].name));
-        group.feasible = others;
-
+        other_nodes.retain(|node| !self.nominated_nodes.contains(self.nodes[node.index].name));
+        group.feasible = other_nodes;
         if self.place(&[pod], &mut group) == 0 {
             self.assume(pod, index);
             self.wake = self.wake.into_iter().chain(recheck).min();

@@ -102,12 +102,12 @@ impl<'a> Victim<'a> {
 
 /// Whether each victim exceeds a budget, if they are deleted in this order.
 fn violations(victims: &[Victim<'_>], budgets: &[Budget<'_>]) -> Vec<bool> {
-    let mut spent: BTreeMap<usize, i64> = BTreeMap::new();
+    let mut disruptions: BTreeMap<usize, i64> = BTreeMap::new();
     let exceeds = |victim: &Victim<'_>| {
         for index in &victim.budgets {
-            *spent.entry(*index).or_default() += 1;
+            *disruptions.entry(*index).or_default() += 1;
         }
-        victim.budgets.iter().any(|index| spent[index] > budgets[*index].allowed)
+        victim.budgets.iter().any(|index| disruptions[index] > budgets[*index].allowed)
     };
 
     victims.iter().map(exceeds).collect()
@@ -150,6 +150,7 @@ impl<'a> Pass<'a> {
         let best = options.min_by_key(|(index, victims)| {
             let node = self.nodes[*index].name;
             let priorities = || victims.iter().map(|victim| victim.priority);
+            // The criteria, most important first. For each, lower is better.
             (
                 violations(victims, &budgets).into_iter().filter(|exceeds| *exceeds).count(),
                 priorities().max(),
@@ -206,12 +207,14 @@ impl<'a> Pass<'a> {
         for pod @ (key, cached, _) in cache.pods_on(node.name).filter(|(_, _, pod)| !pod.is_terminated()) {
             if self.preemptions.victims.contains(key) {
                 trial.remove(pod);
-            } else if let Some(end) = cached.object.meta().deletion_timestamp().timestamp()
-                && let Some(stuck) = end.checked_add(STUCK_AFTER).ok().filter(|stuck| *stuck > now)
-                && (end.duration_since(now) <= MAX_WAIT || priority::of(self.cx, cached) < group.priority)
+            } else if let Some(grace_end) = cached.object.meta().deletion_timestamp().timestamp()
+                && let Some(stuck_at) =
+                    grace_end.checked_add(STUCK_AFTER).ok().filter(|stuck_at| *stuck_at > now)
+                && (grace_end.duration_since(now) <= MAX_WAIT
+                    || priority::of(self.cx, cached) < group.priority)
             {
                 trial.remove(pod);
-                trial.recheck = trial.recheck.into_iter().chain([stuck]).min();
+                trial.recheck = trial.recheck.into_iter().chain([stuck_at]).min();
             }
         }
 
@@ -233,12 +236,12 @@ impl<'a> Pass<'a> {
         }
 
         candidates.sort_by_cached_key(Victim::importance);
-        let mut ordered: Vec<(bool, Victim<'a>)> =
+        let mut ranked_victims: Vec<(bool, Victim<'a>)> =
             violations(&candidates, budgets).into_iter().zip(candidates).collect();
-        ordered.sort_by_key(|(exceeds_budget, _)| *exceeds_budget);
+        ranked_victims.sort_by_key(|(exceeds_budget, _)| *exceeds_budget);
 
         // Spares as many as possible: first those that a budget protects, then the most important.
-        let needed = ordered.into_iter().rev().map(|(_, victim)| victim).filter(|victim| {
+        let needed_victims = ranked_victims.into_iter().rev().map(|(_, victim)| victim).filter(|victim| {
             trial.restore(victim.pod);
             let is_needed = !trial.fits();
             if is_needed {
@@ -247,7 +250,7 @@ impl<'a> Pass<'a> {
             is_needed
         });
 
-        Some(needed.collect())
+        Some(needed_victims.collect())
     }
 
     fn candidate(&self, group: &Group<'a>, pod: PodRef<'a>, budgets: &[Budget<'_>]) -> Option<Victim<'a>> {
@@ -283,11 +286,15 @@ impl<'a> Pass<'a> {
 }
 
 fn delete(cx: &Context<'_>, (key, cached, info): PodRef<'_>, preemptor: PodRef<'_>, step: &mut Step) {
-    let other = &preemptor.1.object;
+    let preemptor_pod = &preemptor.1.object;
     let mut victim = cached.clone();
 
     // Pod names must not leak to other namespaces.
-    let name = if other.namespace() == cached.object.namespace() { other.name() } else { other.uid() };
+    let name = if preemptor_pod.namespace() == cached.object.namespace() {
+        preemptor_pod.name()
+    } else {
+        preemptor_pod.uid()
+    };
     let message = format!("Preempted by pod {name} on node {}", info.node);
     let condition = Condition {
         name: "DisruptionTarget",

@@ -27,23 +27,22 @@ pub(super) fn best_node<'a>(
     pass.assume_nominees();
 
     let source = *pass.by_name.get(pod.node.as_str())?;
-    let during = PodRules::read(&pass, object, pod);
+    let rules_during_move = PodRules::read(&pass, object, pod);
     pass.loads[source].subtract(pod);
-
     if let Some(rules) = pod.affinity_rules.as_deref().and_then(|text| pass.placed_rules.get_mut(text)) {
         rules.remove(&pod.node);
     }
 
-    let mut after = PodRules::read(&pass, object, pod);
-    after.remove(&pass.nodes[source]);
+    let mut rules_after_move = PodRules::read(&pass, object, pod);
+    rules_after_move.remove(&pass.nodes[source]);
 
-    let others = |(node, count): (&str, crate::cache::Count)| {
+    let count_without_pod = |(node, count): (&str, crate::cache::Count)| {
         (node.to_string(), count.active - i64::from(node == pod.node))
     };
-    let spread: BTreeMap<String, i64> = cx.cache.counts(&pod.group).map(others).collect();
+    let spread: BTreeMap<String, i64> = cx.cache.counts(&pod.group).map(count_without_pod).collect();
     let is_allowed = |node: &NodeInfo<'_>| {
         node.rejection_reason(object).is_none()
-            && during.rejection_reason(node).is_none()
+            && rules_during_move.rejection_reason(node).is_none()
             && !pass.placed_rules.values().any(|rules| rules.needs(&pass, object, &pass.nodes[source], node))
     };
 
@@ -56,11 +55,11 @@ pub(super) fn best_node<'a>(
         let node = &pass.nodes[*index];
         // The pod already has an address on its own node.
         let network = network.as_ref().filter(|_| *index != source);
-        pass.score_inputs(FeasibleNode::new(*index, node, object), pod, network, &after, &spread)
+        pass.score_inputs(FeasibleNode::new(*index, node, object), pod, network, &rules_after_move, &spread)
     };
 
-    let best = nodes[score::Ranking::new(nodes.iter().map(inputs).collect()).best()?];
-    (best != source).then(|| pass.nodes[best].name)
+    let best_index = nodes[score::Ranking::new(nodes.iter().map(inputs).collect()).best()?];
+    (best_index != source).then(|| pass.nodes[best_index].name)
 }
 
 /// Why the replacements of these pods could not all be scheduled on `target`, once the pods are gone and their volumes

@@ -61,6 +61,7 @@ pub struct Ranking {
     heap: BinaryHeap<(i64, u64, usize)>,
 }
 
+/// The minimum and maximum of each criterion: taints, node affinity, pod affinity and spread.
 type Ranges = [(i64, i64); 4];
 
 impl Ranking {
@@ -126,13 +127,14 @@ impl Ranking {
 }
 
 fn score(inputs: &ScoreInputs, ranges: &Ranges) -> i64 {
-    let [(_, taints), (_, preferred), (min_affinity, max_affinity), (min_spread, max_spread)] = *ranges;
+    let [(_, max_taints), (_, max_preferred), (min_affinity, max_affinity), (min_spread, max_spread)] =
+        *ranges;
     let spread = inputs
         .spread_count
         .map_or(0, |spread_count| normalize(max_spread + min_spread - spread_count, max_spread, MAX_SCORE));
 
-    TAINT_WEIGHT * (MAX_SCORE - normalize(inputs.taints, taints, 0))
-        + NODE_AFFINITY_WEIGHT * normalize(inputs.preferred, preferred, 0)
+    TAINT_WEIGHT * (MAX_SCORE - normalize(inputs.taints, max_taints, 0))
+        + NODE_AFFINITY_WEIGHT * normalize(inputs.preferred, max_preferred, 0)
         + POD_AFFINITY_WEIGHT * normalize(inputs.pod_affinity - min_affinity, max_affinity - min_affinity, 0)
         + SPREAD_WEIGHT * spread
         + inputs.resources

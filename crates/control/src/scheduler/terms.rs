@@ -106,13 +106,13 @@ impl Term {
     /// The existing pods that the term selects, scheduled or not.
     pub fn selected<'a>(&'a self, cache: &'a Cache) -> impl Iterator<Item = (&'a Cached, &'a PodInfo)> {
         let namespaces = cache.of_kind(Namespace::KIND).map(|(_, cached)| cached.object.name());
-        let included =
+        let included_namespaces =
             namespaces.filter(|name| self.selector.is_some() && self.includes_namespace(cache, name));
-        let pods = included.flat_map(|namespace| {
-            let indexed = (!self.match_labels.is_empty())
+        let pods = included_namespaces.flat_map(|namespace| {
+            let pods_by_label = (!self.match_labels.is_empty())
                 .then(|| cache.pods_with_labels(namespace, &self.match_labels));
-            let all = self.match_labels.is_empty().then(|| cache.in_namespace(Pod::KIND, namespace));
-            indexed.into_iter().flatten().chain(all.into_iter().flatten())
+            let all_pods = self.match_labels.is_empty().then(|| cache.in_namespace(Pod::KIND, namespace));
+            pods_by_label.into_iter().flatten().chain(all_pods.into_iter().flatten())
         });
 
         let info = pods.filter_map(|(_, cached)| Some((cached, cached.pod.as_ref()?)));

@@ -34,18 +34,18 @@ pub fn create(cx: &Context<'_>, set: &Cached, pod: &str, step: &mut Step) -> boo
     let kind = PersistentVolumeClaim::KIND;
     let namespace = set.object.namespace();
 
-    let mut missing = Vec::new();
+    let mut missing_claims = Vec::new();
     for (template, name) in claim_templates(set, pod) {
         match cx.cached(&ObjectKey::new(kind, namespace, &name)) {
             Some(claim) if claim.object.is_deleting() || garbage::is_collectable(cx, &claim.object) => {
                 return false;
             }
             Some(_) => {}
-            None => missing.push((template, name)),
+            None => missing_claims.push((template, name)),
         }
     }
 
-    for (template, name) in missing {
+    for (template, name) in missing_claims {
         let new = template::complete(cx, kind, namespace, claim(set, template, &name));
         let Some(new) = admission::admit(cx, set, new, step) else { return false };
         let text = format!("create Claim {name} Pod {pod} in StatefulSet {} success", set.object.name());
@@ -72,9 +72,9 @@ fn claim(set: &Cached, template: PersistentVolumeClaim<'_>, name: &str) -> Objec
 }
 
 /// A claim's owner under the retention policy: the set, or its pod if a scale-down removes that.
-fn owner(set: &Cached, surplus: Option<&Cached>) -> Option<Value> {
+fn owner(set: &Cached, surplus_pod: Option<&Cached>) -> Option<Value> {
     let policy = StatefulSet::of(&set.object).spec().persistent_volume_claim_retention_policy();
-    match surplus {
+    match surplus_pod {
         Some(pod) if policy.when_scaled() == RetentionPolicy::Delete => {
             Some(template::controller_reference(pod))
         }

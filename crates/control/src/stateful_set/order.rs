@@ -47,15 +47,17 @@ pub enum Action {
 
 /// The next actions. `slots` is sorted by ordinal. Later actions are planned once these are done.
 pub fn next(slots: &[Slot], rules: Rules) -> Vec<Action> {
-    let (desired, condemned): (Vec<Slot>, Vec<Slot>) = slots.iter().partition(|slot| slot.is_desired);
-    let first_unavailable = desired.iter().position(|slot| slot.state != State::Available);
+    let (desired_slots, surplus_slots): (Vec<Slot>, Vec<Slot>) =
+        slots.iter().partition(|slot| slot.is_desired);
+    let first_unavailable = desired_slots.iter().position(|slot| slot.state != State::Available);
 
     // With `OrderedReady`, ordinals after the first unavailable pod are not considered.
-    let considered = match first_unavailable {
-        Some(index) if rules.is_ordered => &desired[..=index],
-        _ => &desired[..],
+    let considered_slots = match first_unavailable {
+        Some(index) if rules.is_ordered => &desired_slots[..=index],
+        _ => &desired_slots[..],
     };
-    let steps = [create_missing(considered), replace_unready_stale(considered, &desired, rules)];
+    let steps =
+        [create_missing(considered_slots), replace_unready_stale(considered_slots, &desired_slots, rules)];
 
     if let Some(actions) = steps.into_iter().find(|actions| !actions.is_empty()) {
         return actions;
@@ -64,18 +66,19 @@ pub fn next(slots: &[Slot], rules: Rules) -> Vec<Action> {
         return Vec::new();
     }
 
-    let deletable = condemned.iter().rev().filter(|slot| slot.state != State::Terminating);
+    // Scale down from the highest ordinal. With `OrderedReady`, one pod goes at a time.
+    let deletable = surplus_slots.iter().rev().filter(|slot| slot.state != State::Terminating);
     let mut actions: Vec<Action> = deletable.map(|slot| Action::Delete(slot.ordinal)).collect();
-    if rules.is_ordered && !condemned.is_empty() {
-        let any_terminating = condemned.iter().any(|slot| slot.state == State::Terminating);
+    if rules.is_ordered && !surplus_slots.is_empty() {
+        let any_terminating = surplus_slots.iter().any(|slot| slot.state == State::Terminating);
         // An unready pod is removed only if no lower ordinal is unready too.
-        let mut unready = condemned.iter().rev().map(|slot| slot.state == State::Unready);
+        let mut unready = surplus_slots.iter().rev().map(|slot| slot.state == State::Unready);
         let is_blocked = unready.next() == Some(true) && unready.any(|is_unready| is_unready);
         actions.truncate(usize::from(!any_terminating && !is_blocked));
         return actions;
     }
 
-    actions.extend(rolling_update(&desired, rules));
+    actions.extend(rolling_update(&desired_slots, rules));
     actions
 }
 
@@ -110,9 +113,10 @@ fn replace_unready_stale(considered: &[Slot], desired: &[Slot], rules: Rules) ->
 /// Deletes outdated pods from the highest ordinal down.
 fn rolling_update(desired: &[Slot], rules: Rules) -> Vec<Action> {
     let unavailable = desired.iter().filter(|slot| slot.state != State::Available).count();
-    let old = desired.iter().rev().filter(|slot| slot.may_update && slot.state == State::Available);
+    let outdated_slots =
+        desired.iter().rev().filter(|slot| slot.may_update && slot.state == State::Available);
     let allowance = rules.max_unavailable.saturating_sub(unavailable);
-    old.take(allowance).map(|slot| Action::Delete(slot.ordinal)).collect()
+    outdated_slots.take(allowance).map(|slot| Action::Delete(slot.ordinal)).collect()
 }
 
 #[cfg(test)]

@@ -59,12 +59,16 @@ impl Reconciler<'_> {
         let mut is_available = |ordinal: &i64| {
             self.pods.get(ordinal).is_some_and(|pod| self.order_state(pod, step) == State::Available)
         };
-        let Some(lower) = (self.start()..ordinal).find(|lower| !is_available(lower)) else { return Ok(()) };
+        let Some(lower_ordinal) = (self.start()..ordinal).find(|lower_ordinal| !is_available(lower_ordinal))
+        else {
+            return Ok(());
+        };
 
         let name = self.set.object.name();
-        let why =
-            format!("StatefulSet {name} creates its pods in order, and {name}-{lower} is not available");
-        Err(if self.is_starting(lower) { Obstacle::Starting(why) } else { Obstacle::Blocked(why) })
+        let why = format!(
+            "StatefulSet {name} creates its pods in order, and {name}-{lower_ordinal} is not available"
+        );
+        Err(if self.is_starting(lower_ordinal) { Obstacle::Starting(why) } else { Obstacle::Blocked(why) })
     }
 
     fn is_starting(&self, ordinal: i64) -> bool {

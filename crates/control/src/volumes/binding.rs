@@ -30,16 +30,16 @@ pub struct Binding {
 impl Binding {
     /// Writes both in one step, with an event if the volume is new.
     pub fn write(&self, step: &mut Step) {
-        let claim = PersistentVolumeClaim::KIND;
-        let volume = PersistentVolume::KIND;
+        let claim_kind = PersistentVolumeClaim::KIND;
+        let volume_kind = PersistentVolume::KIND;
 
         if self.is_provisioned {
             let text = format!("Successfully provisioned volume {}", self.volume.1.name());
-            step.record_event((claim, &self.claim.1), "ProvisioningSucceeded", text);
+            step.record_event((claim_kind, &self.claim.1), "ProvisioningSucceeded", text);
         }
 
-        step.put(self.claim.0.clone(), claim, self.claim.1.clone());
-        step.put(self.volume.0.clone(), volume, self.volume.1.clone());
+        step.put(self.claim.0.clone(), claim_kind, self.claim.1.clone());
+        step.put(self.volume.0.clone(), volume_kind, self.volume.1.clone());
     }
 }
 
@@ -83,18 +83,18 @@ pub(super) fn bind(
     key: ObjectKey,
     mut volume: Object,
 ) -> Binding {
-    let mut claimed = claim.1.clone();
-    PersistentVolumeClaim::edit(&mut claimed).spec().volume_name().set(volume.name());
+    let mut bound_claim = claim.1.clone();
+    PersistentVolumeClaim::edit(&mut bound_claim).spec().volume_name().set(volume.name());
     PersistentVolume::edit(&mut volume).spec().claim_ref().set_json(json!({
-        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claimed.namespace(),
-        "name": claimed.name(), "uid": claimed.uid(),
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": bound_claim.namespace(),
+        "name": bound_claim.name(), "uid": bound_claim.uid(),
     }));
 
     add_finalizer(&mut volume, VOLUME_PROTECTION);
     set_phase(&mut volume, VolumePhase::Bound, &rfc3339(cx.now.wall));
-    PersistentVolumeClaim::edit(&mut claimed).status().set_json(status(&volume));
+    PersistentVolumeClaim::edit(&mut bound_claim).status().set_json(status(&volume));
 
-    Binding { claim: (claim.0.clone(), claimed), volume: (key, volume), is_provisioned: false }
+    Binding { claim: (claim.0.clone(), bound_claim), volume: (key, volume), is_provisioned: false }
 }
 
 /// The `nodeAffinity` of a volume on a node.

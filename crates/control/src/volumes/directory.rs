@@ -38,8 +38,10 @@ pub fn claim_name(pod: &Object, volume: &Value) -> Option<String> {
 pub fn provisioned_path(volume: &Object) -> Option<&str> {
     let path = PersistentVolume::of(volume).spec().local().path();
     let is_provisioned = volume.annotation(PROVISIONED_BY).is_some_and(|name| PROVISIONERS.contains(&name));
-    let rest = path.rsplit('/').next().and_then(|last| last.strip_prefix(volume.name()));
-    let is_named = volume.name().starts_with("pvc-") && rest.is_some_and(|rest| rest.starts_with('_'));
+    let name_suffix =
+        path.rsplit('/').next().and_then(|directory_name| directory_name.strip_prefix(volume.name()));
+    let is_named = volume.name().starts_with("pvc-")
+        && name_suffix.is_some_and(|name_suffix| name_suffix.starts_with('_'));
     (is_provisioned && is_named && !path.split('/').any(|part| part == "..")).then_some(path)
 }
 

@@ -14,10 +14,11 @@ use crate::template::{self, controller_reference};
 pub fn create(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let mut pods = cx.cache.pods_claiming(key).filter(|(_, _, pod)| pod.is_active());
-    let found = pods.find_map(|(pod_key, pod, _)| {
-        let ephemeral = Pod::of(&pod.object).spec().volumes().filter(|volume| volume.ephemeral().exists());
+    let consumer = pods.find_map(|(pod_key, pod, _)| {
+        let ephemeral_volumes =
+            Pod::of(&pod.object).spec().volumes().filter(|volume| volume.ephemeral().exists());
         let mut claims =
-            ephemeral.filter_map(|volume| Some((volume, claim_name(&pod.object, volume.json())?)));
+            ephemeral_volumes.filter_map(|volume| Some((volume, claim_name(&pod.object, volume.json())?)));
         let (volume, name) = claims.find(|(_, name)| {
             ObjectKey::new(PersistentVolumeClaim::KIND, pod.object.namespace(), name) == *key
         })?;
@@ -25,7 +26,7 @@ pub fn create(cx: &Context<'_>, key: &ObjectKey) -> Step {
         Some((pod_key, pod, volume, name))
     });
 
-    let Some((pod_key, pod, volume, name)) = found else { return step };
+    let Some((pod_key, pod, volume, name)) = consumer else { return step };
     if !cx.is_namespace_active(pod.object.namespace()) {
         return step;
     }

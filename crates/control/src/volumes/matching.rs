@@ -12,10 +12,11 @@ use crate::key::ObjectKey;
 
 /// The volumes that a claim can bind to, best first: those reserved for it, then the smallest.
 pub fn candidates<'a>(cache: &'a Cache, claim: &Object) -> Vec<(&'a ObjectKey, &'a Cached)> {
-    let all = cache.of_kind(PersistentVolume::KIND);
-    let mut fitting: Vec<_> = all.filter(|(_, volume)| fits(claim, &volume.object)).collect();
-    fitting.sort_by_key(|(_, volume)| (!is_reserved_for(&volume.object, claim), size(&volume.object)));
-    fitting
+    let volumes = cache.of_kind(PersistentVolume::KIND);
+    let mut fitting_volumes: Vec<_> = volumes.filter(|(_, volume)| fits(claim, &volume.object)).collect();
+    fitting_volumes
+        .sort_by_key(|(_, volume)| (!is_reserved_for(&volume.object, claim), size(&volume.object)));
+    fitting_volumes
 }
 
 /// Whether the volume refers to this claim by UID.

@@ -88,13 +88,13 @@ pub fn failed(record: &VolumeMove, reason: &str) -> VolumeMove {
 
 pub fn next(record: &VolumeMove, facts: &Facts) -> Action {
     let close = |record: VolumeMove| Action::Close(Box::new(VolumeMove { is_closed: true, ..record }));
-    let unreachable = |node: &str| Action::Fail(format!("node {node} is unreachable"));
+    let fail_unreachable = |node: &str| Action::Fail(format!("node {node} is unreachable"));
     let stopping_node = if record.abandons_source { &record.to } else { &record.from };
 
     // After the source's confirmation, only a copy from it still needs that node.
     let needs_source =
         !record.abandons_source && (record.origin.is_none() || record.phase != MovePhase::Finishing);
-    let discarded = |volume: &MovedVolume| match record.phase {
+    let discarded_path = |volume: &MovedVolume| match record.phase {
         MovePhase::Moved => volume.from_path.clone(),
         _ => volume.to_path.clone(),
     };
@@ -105,7 +105,7 @@ pub fn next(record: &VolumeMove, facts: &Facts) -> Action {
         MovePhase::Moved if record.abandons_source => close(record.clone()),
         MovePhase::Moved | MovePhase::Failed => {
             if facts.node == cleanup_node(record) {
-                Action::Remove(record.volumes.iter().map(discarded).collect())
+                Action::Remove(record.volumes.iter().map(discarded_path).collect())
             } else if facts.is_cleanup_node_removed {
                 close(record.clone())
             } else {
@@ -118,8 +118,10 @@ pub fn next(record: &VolumeMove, facts: &Facts) -> Action {
             &format!("the cluster was recovered during the move. The copy on {} is kept", record.to),
         )),
         _ if let Some(reason) = &facts.obstacle => Action::Fail(reason.clone()),
-        phase if facts.target_absent_ms > node_timeout_ms(phase) => unreachable(&record.to),
-        phase if needs_source && facts.source_absent_ms > node_timeout_ms(phase) => unreachable(&record.from),
+        phase if facts.target_absent_ms > node_timeout_ms(phase) => fail_unreachable(&record.to),
+        phase if needs_source && facts.source_absent_ms > node_timeout_ms(phase) => {
+            fail_unreachable(&record.from)
+        }
         MovePhase::Copying if facts.node == record.to => Action::Fill,
         MovePhase::Stopping if facts.node == *stopping_node => Action::StopUsers,
         MovePhase::Finishing if facts.node == record.to => Action::Finish,
@@ -185,23 +187,26 @@ pub fn readiness(pods: &[Object], obstacles: &BTreeMap<String, Obstacle>) -> Rea
 
 /// Why a move that has begun must not continue.
 pub fn obstacle(view: &View, record: &VolumeMove) -> Option<String> {
-    let changed = record.volumes.iter().find(|moved| {
-        !view.object(PersistentVolume::KIND, "", &moved.volume).is_some_and(|volume| {
-            !volume.is_deleting() && directory::is_moving(&volume) && is_at_source(record, moved, &volume)
+    let changed_volume = record.volumes.iter().find(|moved_volume| {
+        !view.object(PersistentVolume::KIND, "", &moved_volume.volume).is_some_and(|volume| {
+            !volume.is_deleting()
+                && directory::is_moving(&volume)
+                && is_at_source(record, moved_volume, &volume)
         })
     });
 
-    let changed = changed.map(|moved| format!("volume {} was deleted or changed", moved.claim));
-    changed.or_else(|| users(view, record).iter().find_map(|pod| request::refusal(view, record, pod)))
+    let changed_volume =
+        changed_volume.map(|moved_volume| format!("volume {} was deleted or changed", moved_volume.claim));
+    changed_volume.or_else(|| users(view, record).iter().find_map(|pod| request::refusal(view, record, pod)))
 }
 
-fn is_at_source(record: &VolumeMove, moved: &MovedVolume, volume: &Object) -> bool {
+fn is_at_source(record: &VolumeMove, moved_volume: &MovedVolume, volume: &Object) -> bool {
     directory::volume_node(volume) == Some(&record.from)
-        && directory::provisioned_path(volume) == Some(&moved.from_path)
+        && directory::provisioned_path(volume) == Some(&moved_volume.from_path)
 }
 
 /// A volume as it is written together with its record.
-pub fn apply(record: &VolumeMove, moved: &MovedVolume, volume: &Object) -> Object {
+pub fn apply(record: &VolumeMove, moved_volume: &MovedVolume, volume: &Object) -> Object {
     let mut volume = volume.clone();
     if !record.phase.has_ended() {
         volume.set_annotation(MOVING_TO, &record.to);
@@ -211,7 +216,7 @@ pub fn apply(record: &VolumeMove, moved: &MovedVolume, volume: &Object) -> Objec
 
     directory::clear_move(&mut volume);
     if record.phase == MovePhase::Moved {
-        PersistentVolume::edit(&mut volume).spec().local().path().set(&moved.to_path);
+        PersistentVolume::edit(&mut volume).spec().local().path().set(&moved_volume.to_path);
         PersistentVolume::edit(&mut volume).spec().node_affinity().set_json(binding::affinity(&record.to));
         binding::add_finalizer(&mut volume, DIRECTORY_FINALIZER);
     }

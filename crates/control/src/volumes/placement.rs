@@ -39,6 +39,7 @@ pub fn choose<'a>(cache: &'a Cache, node: Option<&str>) -> Option<(&'a str, &'a 
         let allocatable = cache
             .get(&ObjectKey::new(Node::KIND, "", name))
             .and_then(|node| Node::of(&node.object).status().allocatable().quantity("cpu"));
+        // In quarters, so that the number of volumes decides between similar nodes.
         load * 4 / allocatable.map_or(1, |allocatable| allocatable.millis()).max(1)
     };
 

@@ -19,7 +19,7 @@ pub(super) fn controller(pod: &Object) -> Option<(&'static Kind, &str)> {
 
 /// Whether the pod's controller is of this kind.
 pub(super) fn belongs_to(pod: &Object, kind: &Kind) -> bool {
-    controller(pod).is_some_and(|(found, _)| found == kind)
+    controller(pod).is_some_and(|(controller_kind, _)| controller_kind == kind)
 }
 
 /// The pod's controller, if it is a built-in one that replaces pods.
@@ -49,15 +49,15 @@ pub(super) struct Owners<'a> {
 impl<'a> Owners<'a> {
     pub fn of(state: &'a impl State, pod: &Object) -> Owners<'a> {
         let controller = owner(state, pod);
-        let above = |kind: &Kind, parent: &Kind| {
+        let parent_workload = |kind: &Kind, parent_kind: &Kind| {
             if state.version() < features::CAUTIOUS_FAILOVER || !belongs_to(pod, kind) {
                 return None;
             }
-            controller_of_kind(state, controller.as_deref()?, parent)
+            controller_of_kind(state, controller.as_deref()?, parent_kind)
         };
 
-        let deployment = above(ReplicaSet::KIND, Deployment::KIND);
-        let cron_job = above(Job::KIND, CronJob::KIND);
+        let deployment = parent_workload(ReplicaSet::KIND, Deployment::KIND);
+        let cron_job = parent_workload(Job::KIND, CronJob::KIND);
         Owners { controller, deployment, cron_job }
     }
 

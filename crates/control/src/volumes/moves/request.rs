@@ -82,23 +82,23 @@ pub(super) fn refusal(view: &View, record: &VolumeMove, pod: &Object) -> Option<
 
 /// The sets of claims that one pod mounts, or that a workload's next pod will mount.
 fn mounted_together(view: &View, namespace: &str) -> Vec<BTreeSet<String>> {
-    let of_template = |template: PodTemplateSpec<'_>| -> BTreeSet<String> {
+    let template_claims = |template: PodTemplateSpec<'_>| -> BTreeSet<String> {
         let sources = template.spec().volumes().map(|volume| volume.persistent_volume_claim());
         sources.filter(|source| source.exists()).map(|source| source.claim_name().into()).collect()
     };
-    let all = |kind| objects(view, kind, Some(namespace));
+    let objects_of = |kind| objects(view, kind, Some(namespace));
 
     let mut sets: Vec<_> = pods(view, namespace).iter().map(|pod| claims_of(pod).collect()).collect();
-    for deployment in all(Deployment::KIND) {
-        sets.push(of_template(Workload::of(&deployment).spec().template()));
+    for deployment in objects_of(Deployment::KIND) {
+        sets.push(template_claims(Workload::of(&deployment).spec().template()));
     }
-    for cron_job in all(CronJob::KIND) {
-        sets.push(of_template(CronJob::of(&cron_job).spec().job_template().spec().template()));
+    for cron_job in objects_of(CronJob::KIND) {
+        sets.push(template_claims(CronJob::of(&cron_job).spec().job_template().spec().template()));
     }
 
-    let claims: Vec<Object> = all(PersistentVolumeClaim::KIND).collect();
-    for set in all(StatefulSet::KIND) {
-        let shared = of_template(Workload::of(&set).spec().template());
+    let claims: Vec<Object> = objects_of(PersistentVolumeClaim::KIND).collect();
+    for set in objects_of(StatefulSet::KIND) {
+        let shared_claims = template_claims(Workload::of(&set).spec().template());
         let templates = StatefulSet::of(&set).spec().volume_claim_templates();
 
         let prefixes: Vec<_> =
@@ -106,9 +106,13 @@ fn mounted_together(view: &View, namespace: &str) -> Vec<BTreeSet<String>> {
         let ordinals =
             claims.iter().filter_map(|claim| claim.name().strip_prefix(prefixes.first()?)?.parse().ok());
         sets.extend(ordinals.map(|ordinal: u32| {
-            prefixes.iter().map(|prefix| format!("{prefix}{ordinal}")).chain(shared.iter().cloned()).collect()
+            prefixes
+                .iter()
+                .map(|prefix| format!("{prefix}{ordinal}"))
+                .chain(shared_claims.iter().cloned())
+                .collect()
         }));
-        sets.push(shared);
+        sets.push(shared_claims);
     }
 
     sets
@@ -176,11 +180,12 @@ pub fn plan(
     request: &MoveRequest,
     mut record: VolumeMove,
 ) -> Result<VolumeMove, String> {
-    let first = request.claims.first().ok_or("name the volume to move")?;
-    let (claim, volume) = bound_claim(view, &request.namespace, first)?;
+    let first_claim = request.claims.first().ok_or("name the volume to move")?;
+    let (claim, volume) = bound_claim(view, &request.namespace, first_claim)?;
     record.from = directory::volume_node(&volume).unwrap_or_default().into();
     check_movable(&claim, &volume, &record.from)?;
 
+    // Without a healthy source, only a restore from a backup is possible.
     let health = view.object(Node::KIND, "", &record.from).map(|node| Health::of(&node));
     let is_up = health == Some(Health::Healthy);
     let fault = match health {
@@ -189,12 +194,12 @@ pub fn plan(
     };
 
     if !is_up && record.origin.is_none() {
-        return Err(format!("volume {first} is on node {}, which {fault}", record.from));
+        return Err(format!("volume {first_claim} is on node {}, which {fault}", record.from));
     }
 
     if !is_up && request.node.is_none() {
         return Err(format!(
-            "volume {first} is on node {}, which {fault}, or choose another with --node",
+            "volume {first_claim} is on node {}, which {fault}, or choose another with --node",
             record.from
         ));
     }
@@ -207,9 +212,10 @@ pub fn plan(
         request.node.clone().or((is_up && record.origin.is_some()).then(|| record.from.clone()));
     let is_in_place = requested_node.as_ref() == Some(&record.from);
     if is_in_place && record.origin.is_none() {
-        return Err(format!("volume {first} is on node {} already", record.from));
+        return Err(format!("volume {first_claim} is on node {} already", record.from));
     }
 
+    // Collect the volumes that move together.
     let names = if is_in_place {
         request.claims.iter().cloned().collect()
     } else {
@@ -221,7 +227,7 @@ pub fn plan(
         check_movable(&claim, &volume, &record.from)?;
 
         if record.origin.is_some() && !request.claims.contains(&name) {
-            return Err(format!("a pod mounts {first} together with volume {name}: name both"));
+            return Err(format!("a pod mounts {first_claim} together with volume {name}: name both"));
         }
 
         let from_path = directory::provisioned_path(&volume).unwrap_or_default().into();
@@ -235,8 +241,10 @@ pub fn plan(
         claims.push(claim);
     }
 
-    let services = keys::prefix(Service::KIND, None);
-    let control = Control::load(view, 0, "", network, |entry| !entry.key().starts_with(services.as_bytes()));
+    // Check their pods, and choose the target on a private copy of the state.
+    let service_prefix = keys::prefix(Service::KIND, None);
+    let control =
+        Control::load(view, 0, "", network, |entry| !entry.key().starts_with(service_prefix.as_bytes()));
     let cx = control.context(view, now);
     let users = super::users(view, &record);
     record.to = requested_node.clone().unwrap_or_else(|| "NODE".into());
@@ -248,15 +256,15 @@ pub fn plan(
     let node = target(&cx, &record, requested_node.as_deref(), &users)?;
     record.to = node.name.into();
 
-    for (moved, claim) in record.volumes.iter_mut().zip(&claims) {
+    for (moved_volume, claim) in record.volumes.iter_mut().zip(&claims) {
         let parent = Class::of(cx.cache, claim).directory(node.volumes().unwrap_or_default());
         // The name includes the move's ID, so that no earlier directory of the volume is ever reused.
         let name = binding::directory_name(
-            &format!("{}_{}", moved.volume, record.id),
+            &format!("{}_{}", moved_volume.volume, record.id),
             claim.namespace(),
             claim.name(),
         );
-        moved.to_path = format!("{parent}/{name}");
+        moved_volume.to_path = format!("{parent}/{name}");
     }
 
     Ok(record)

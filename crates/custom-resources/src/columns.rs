@@ -18,13 +18,14 @@ pub struct Columns {
 
 impl Columns {
     pub fn of(version: CustomResourceDefinitionVersion<'_>) -> Columns {
-        let age = [json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"})];
-        let declared = version.additional_printer_columns().json().as_array().filter(|list| !list.is_empty());
+        let age_column = [json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"})];
+        let declared_columns =
+            version.additional_printer_columns().json().as_array().filter(|list| !list.is_empty());
         let name =
             json!({"name": "Name", "type": "string", "format": "name", "description": "Name", "priority": 0});
         let mut columns = Columns { definitions: vec![name], paths: Vec::new() };
 
-        for column in declared.map_or(&age[..], Vec::as_slice) {
+        for column in declared_columns.map_or(&age_column[..], Vec::as_slice) {
             let text = |field: &str| column[field].as_str().filter(|text| !text.is_empty());
             let path = text("jsonPath").unwrap_or("");
             columns.definitions.push(json!({
@@ -32,9 +33,9 @@ impl Columns {
                 "description": text("description").unwrap_or(path), "priority": column["priority"].as_i64().unwrap_or(0),
             }));
 
-            let costly =
+            let costly_steps =
                 path.matches('?').count() + path.matches('(').count() / 2 + 3 * path.matches("..").count();
-            let query = if costly <= MAX_COSTLY_STEPS { api::jsonpath::query(path) } else { None };
+            let query = if costly_steps <= MAX_COSTLY_STEPS { api::jsonpath::query(path) } else { None };
             columns.paths.push(query.and_then(|query| JsonPath::parse(&query).ok()));
         }
 
@@ -46,12 +47,12 @@ impl Columns {
     }
 
     pub fn cells(&self, object: &Object, now: Timestamp) -> Vec<Value> {
-        let declared = self.paths.iter().zip(&self.definitions[1..]).map(|(path, definition)| {
-            let found = path.as_ref().and_then(|path| path.query(&object.0).first());
-            match (definition["type"].as_str().unwrap_or(""), found.unwrap_or(&Value::Null)) {
-                ("string", found @ Value::String(_)) | ("boolean", found @ Value::Bool(_)) => found.clone(),
-                ("string", found) if !found.is_null() => found.to_string().into(),
-                ("number", found @ Value::Number(_)) => found.clone(),
+        let declared_cells = self.paths.iter().zip(&self.definitions[1..]).map(|(path, definition)| {
+            let value = path.as_ref().and_then(|path| path.query(&object.0).first());
+            match (definition["type"].as_str().unwrap_or(""), value.unwrap_or(&Value::Null)) {
+                ("string", value @ Value::String(_)) | ("boolean", value @ Value::Bool(_)) => value.clone(),
+                ("string", value) if !value.is_null() => value.to_string().into(),
+                ("number", value @ Value::Number(_)) => value.clone(),
                 ("integer", Value::Number(number)) => {
                     json!(number.as_i64().or(number.as_f64().map(|float| float as i64)))
                 }
@@ -60,7 +61,7 @@ impl Columns {
             }
         });
 
-        std::iter::once(json!(object.name())).chain(declared).collect()
+        std::iter::once(json!(object.name())).chain(declared_cells).collect()
     }
 }
 

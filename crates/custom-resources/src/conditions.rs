@@ -71,9 +71,10 @@ mod tests {
     #[test]
     fn a_false_condition_outweighs_an_error() {
         let request = json!({"name": "a", "object": {"spec": {"replicas": 2}}});
-        let hold = |all: &[&str]| hold(&all.iter().map(|one| one.to_string()).collect::<Vec<_>>(), &request);
+        let hold = |sources: &[&str]| {
+            hold(&sources.iter().map(|source| source.to_string()).collect::<Vec<_>>(), &request)
+        };
         assert_eq!(hold(&["object.spec.replicas > 1", "oldObject == null && request.name == 'a'"]), Ok(true));
-
         assert_eq!(hold(&["object.absent == 1", "false"]), Ok(false));
         assert_eq!(
             hold(&["'replicas' in object.spec && object.spec.exists(key, object.spec[key] == 2)"]),

@@ -3,17 +3,22 @@
 use api::Object;
 use serde_json::{Value, json};
 
-/// `version` is that of the review, and `wanted` the `apiVersion` that the objects must get.
-pub fn request(version: &str, uid: &str, wanted: &str, objects: &[&mut Object]) -> Value {
+/// `version` is that of the review, and `desired_version` the `apiVersion` that the objects must get.
+pub fn request(version: &str, uid: &str, desired_version: &str, objects: &[&mut Object]) -> Value {
     let objects: Vec<&Value> = objects.iter().map(|object| &object.0).collect();
     json!({
         "apiVersion": format!("apiextensions.k8s.io/{version}"), "kind": "ConversionReview",
-        "request": {"uid": uid, "desiredAPIVersion": wanted, "objects": objects},
+        "request": {"uid": uid, "desiredAPIVersion": desired_version, "objects": objects},
     })
 }
 
 /// Replaces the objects with those of the response. Of their metadata, a webhook may change only labels and annotations.
-pub fn accept(mut review: Value, uid: &str, wanted: &str, objects: &mut [&mut Object]) -> Result<(), String> {
+pub fn accept(
+    mut review: Value,
+    uid: &str,
+    desired_version: &str,
+    objects: &mut [&mut Object],
+) -> Result<(), String> {
     let mut response = review.get_mut("response").map(Value::take).unwrap_or_default();
     if response["uid"] != uid {
         return Err("its response lacks the request's uid".into());
@@ -22,22 +27,28 @@ pub fn accept(mut review: Value, uid: &str, wanted: &str, objects: &mut [&mut Ob
         return Err(response["result"]["message"].as_str().unwrap_or("it did not report success").into());
     }
 
-    let converted = match response["convertedObjects"].take() {
+    let converted_objects = match response["convertedObjects"].take() {
         Value::Array(items) if items.len() == objects.len() => items,
         _ => return Err(format!("it did not return {} objects", objects.len())),
     };
-    for (object, new) in objects.iter_mut().zip(converted) {
+    for (object, new) in objects.iter_mut().zip(converted_objects) {
         let mut new = Object(new);
         let identity = |object: &Object| {
             [object.kind(), object.namespace(), object.name(), object.uid()].map(String::from)
         };
-        if new.api_version() != wanted || identity(&new) != identity(object) {
-            return Err(format!("it did not return {} \"{}\" in {wanted}", object.kind(), object.name()));
+        if new.api_version() != desired_version || identity(&new) != identity(object) {
+            return Err(format!(
+                "it did not return {} \"{}\" in {desired_version}",
+                object.kind(),
+                object.name()
+            ));
         }
 
-        let mut changed = std::mem::replace(new.metadata_mut(), std::mem::take(object.metadata_mut()));
+        // Keep the original metadata, and take only the labels and annotations from the response.
+        let mut returned_metadata =
+            std::mem::replace(new.metadata_mut(), std::mem::take(object.metadata_mut()));
         for field in ["labels", "annotations"] {
-            match changed.remove(field) {
+            match returned_metadata.remove(field) {
                 None | Some(Value::Null) => new.metadata_mut().remove(field),
                 Some(Value::Object(map)) if map.values().all(Value::is_string) => {
                     new.metadata_mut().insert(field.into(), map.into())

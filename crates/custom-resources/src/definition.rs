@@ -44,9 +44,9 @@ pub fn check(old: Option<&Object>, new: &Object) -> Vec<Cause> {
 
     if let Some(old) = old {
         let is_established = status::is_true(old, status::ESTABLISHED);
-        let fixed =
+        let immutable_fields =
             [("scope", true), ("names.kind", is_established), ("group", true), ("names.plural", true)];
-        for (field, _) in fixed.into_iter().filter(|(_, is_fixed)| *is_fixed) {
+        for (field, _) in immutable_fields.into_iter().filter(|(_, is_fixed)| *is_fixed) {
             let pointer = format!("/spec/{}", field.replace('.', "/"));
             if old.text(&pointer) != new.text(&pointer) {
                 causes.push(Cause::invalid(
@@ -87,8 +87,8 @@ fn check_group(spec: CustomResourceDefinitionSpec<'_>, causes: &mut Vec<Cause>) 
 
 /// Kinds may have upper-case letters; all other names are DNS labels.
 fn check_label(field: &str, name: &str, causes: &mut Vec<Cause>) {
-    let plain = if field.to_lowercase().ends_with("kind") { name.to_lowercase() } else { name.into() };
-    match names::problem(NameForm::ServiceLabel, &plain) {
+    let label = if field.to_lowercase().ends_with("kind") { name.to_lowercase() } else { name.into() };
+    match names::problem(NameForm::ServiceLabel, &label) {
         Some(_) if name.is_empty() && !field.ends_with(']') => causes.push(Cause::required(field, "")),
         Some(problem) => causes.push(Cause::invalid(field, &json!(name), problem)),
         None => {}
@@ -97,14 +97,13 @@ fn check_label(field: &str, name: &str, causes: &mut Vec<Cause>) {
 
 fn check_names(spec: CustomResourceDefinitionSpec<'_>, causes: &mut Vec<Cause>) {
     let names = spec.names();
-    let single = [
+    let single_names = [
         ("plural", names.plural()),
         ("singular", names.singular()),
         ("kind", names.kind()),
         ("listKind", names.list_kind()),
     ];
-
-    for (field, name) in single {
+    for (field, name) in single_names {
         check_label(&format!("spec.names.{field}"), name, causes);
     }
 
@@ -169,18 +168,18 @@ fn check_conversion(spec: CustomResourceDefinitionSpec<'_>, causes: &mut Vec<Cau
 }
 
 fn check_stored_versions(definition: &Object, causes: &mut Vec<Cause>) {
-    let stored = || CustomResourceDefinition::of(definition).status().stored_versions();
-    let storage = definitions::storage_version(definition).map(|version| version.name());
-    if !stored().any(|name| Some(name) == storage) {
+    let stored_versions = || CustomResourceDefinition::of(definition).status().stored_versions();
+    let storage_version = definitions::storage_version(definition).map(|version| version.name());
+    if !stored_versions().any(|name| Some(name) == storage_version) {
         causes.push(Cause::invalid(
             "status.storedVersions",
-            stored().json(),
+            stored_versions().json(),
             "must include the storage version",
         ));
     }
 
     for (index, name) in
-        stored().enumerate().filter(|(_, name)| definitions::version(definition, name).is_none())
+        stored_versions().enumerate().filter(|(_, name)| definitions::version(definition, name).is_none())
     {
         let why = "must appear in spec.versions: rewrite the objects that are stored in this version, then remove it from \
             status.storedVersions";

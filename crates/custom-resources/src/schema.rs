@@ -84,15 +84,17 @@ impl Schema {
 
 #[expect(clippy::disallowed_methods, reason = "the thread only provides a stack, and is joined at once")]
 pub(crate) fn on_large_stack(work: impl FnOnce() -> Vec<Cause> + Send) -> Vec<Cause> {
-    let failed = |why: String| {
+    let internal_error = |why: String| {
         let message = format!("Internal error: {why}");
         vec![Cause { reason: "InternalError", message, field: causes::NO_FIELD.into() }]
     };
     std::thread::scope(|scope| {
         let builder = std::thread::Builder::new().name("schema".into()).stack_size(STACK_BYTES);
         match builder.spawn_scoped(scope, work) {
-            Ok(thread) => thread.join().unwrap_or_else(|_| failed("validation failed unexpectedly".into())),
-            Err(error) => failed(format!("cannot start a thread for validation: {error}; try again")),
+            Ok(thread) => {
+                thread.join().unwrap_or_else(|_| internal_error("validation failed unexpectedly".into()))
+            }
+            Err(error) => internal_error(format!("cannot start a thread for validation: {error}; try again")),
         }
     })
 }

@@ -29,42 +29,42 @@ pub fn check(old: Option<&Object>, new: &Object, causes: &mut Vec<Cause>) {
         return causes.push(Cause::invalid("spec.versions", &json!(versions.len()), &why));
     }
 
-    let is_stored = |wanted: &Value| {
+    let is_stored = |new_schema: &Value| {
         old.is_some_and(|old| {
-            CustomResourceDefinition::of(old).spec().versions().any(|other| schema(other) == wanted)
+            CustomResourceDefinition::of(old).spec().versions().any(|other| schema(other) == new_schema)
         })
     };
 
     for (index, &version) in versions.iter().enumerate() {
-        let at = format!("spec.versions[{index}]");
+        let version_path = format!("spec.versions[{index}]");
         // As in Kubernetes, what all versions share is checked once and reported directly under `spec`.
-        let report_path = |field: &str, shared: &str| {
+        let report_path = |field: &str, shared_name: &str| {
             if versions.iter().all(|other| other.json()[field] == version.json()[field]) {
-                (index == 0).then(|| format!("spec.{shared}"))
+                (index == 0).then(|| format!("spec.{shared_name}"))
             } else {
-                Some(format!("{at}.{field}"))
+                Some(format!("{version_path}.{field}"))
             }
         };
 
-        check_label(&format!("{at}.name"), version.name(), causes);
+        check_label(&format!("{version_path}.name"), version.name(), causes);
 
         if version.deprecation_warning().is_some_and(|text| {
             !version.deprecated() || text.is_empty() || text.len() > 256 || text.contains(char::is_control)
         }) {
             let why = "needs deprecated: true, and must have 1 to 256 printable characters";
             causes.push(Cause::invalid(
-                &format!("{at}.deprecationWarning"),
+                &format!("{version_path}.deprecationWarning"),
                 &json!(version.deprecation_warning()),
                 why,
             ));
         }
 
         if schema(version).is_null() {
-            causes.push(Cause::required(&format!("{at}.schema.openAPIV3Schema"), ""));
-        } else if let Some(at) = report_path("schema", "validation")
+            causes.push(Cause::required(&format!("{version_path}.schema.openAPIV3Schema"), ""));
+        } else if let Some(version_path) = report_path("schema", "validation")
             && !is_stored(schema(version))
         {
-            causes.extend(Schema::check(schema(version), &format!("{at}.openAPIV3Schema")));
+            causes.extend(Schema::check(schema(version), &format!("{version_path}.openAPIV3Schema")));
         }
 
         let parts: [(&str, Check); 3] = [
@@ -72,10 +72,9 @@ pub fn check(old: Option<&Object>, new: &Object, causes: &mut Vec<Cause>) {
             ("additionalPrinterColumns", check_columns),
             ("selectableFields", check_fields),
         ];
-
         for (field, check) in parts {
-            if let Some(at) = report_path(field, field) {
-                check(version, &at, causes);
+            if let Some(version_path) = report_path(field, field) {
+                check(version, &version_path, causes);
             }
         }
     }
@@ -108,7 +107,6 @@ fn check_scale(version: Version<'_>, at: &str, causes: &mut Vec<Cause>) {
             &[".spec.", ".status."],
         ),
     ];
-
     for (field, path, roots) in paths {
         if path.is_some_and(|path| !roots.iter().any(|root| path.starts_with(root))) {
             let why = format!("must start with {}", roots.join(" or "));
@@ -138,10 +136,11 @@ fn check_fields(version: Version<'_>, at: &str, causes: &mut Vec<Cause>) {
     let paths: Vec<&str> = version.selectable_fields().map(|field| field.json_path()).collect();
     for (index, path) in paths.iter().enumerate() {
         let field = format!("{at}[{index}].jsonPath");
-        let found = path.split('.').skip(1).fold(schema(version), |node, name| {
+        // The path starts with a dot, so its first part is empty.
+        let field_schema = path.split('.').skip(1).fold(schema(version), |node, name| {
             node["properties"].get(name).unwrap_or(&node["additionalProperties"])
         });
-        let is_scalar = matches!(found["type"].as_str(), Some("string" | "boolean" | "integer"));
+        let is_scalar = matches!(field_schema["type"].as_str(), Some("string" | "boolean" | "integer"));
 
         if !path.starts_with('.') || path.starts_with(".metadata.") || !is_scalar {
             let why = "must be the path of a declared string, boolean or integer outside metadata, such as .spec.color";

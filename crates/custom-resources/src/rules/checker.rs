@@ -56,7 +56,7 @@ fn no_overload(name: &str, types: &[Ty]) -> String {
     format!("found no matching overload for '{name}' applied to ({})", shorten(&types.join(", ")))
 }
 
-/// The value of an optional, or the type itself.
+/// The value of an optional, or the type itself, and whether it was an optional.
 fn unwrapped<'a>(ty: &Ty<'a>) -> (Ty<'a>, bool) {
     match ty {
         Ty::Optional(value) => ((**value).clone(), true),
@@ -84,10 +84,10 @@ impl<'a> Checker<'a, '_> {
                 (Ty::list(item, items.len() as u64), sum([cost, 10]))
             }
             Expr::Map(entries) => {
-                let (key, keys) = self.common_type(entries.iter().map(|(key, ..)| (key, false)))?;
-                let (value, values) =
+                let (key, key_cost) = self.common_type(entries.iter().map(|(key, ..)| (key, false)))?;
+                let (value, value_cost) =
                     self.common_type(entries.iter().map(|(_, value, optional)| (value, *optional)))?;
-                (Ty::map(key, value, entries.len() as u64), sum([keys, values, 30]))
+                (Ty::map(key, value, entries.len() as u64), sum([key_cost, value_cost, 30]))
             }
             Expr::Not(operand) => (Ty::Bool, sum([self.condition(operand)?, 1])),
             Expr::Negate(operand) => match self.check(operand)? {
@@ -95,20 +95,23 @@ impl<'a> Checker<'a, '_> {
                 (ty, _) => return Err(no_overload("-", &[ty])),
             },
             Expr::Binary(operator, operands) => {
-                let (left, first) = self.check(&operands[0])?;
-                let (right, second) = self.check(&operands[1])?;
+                let (left, first_cost) = self.check(&operands[0])?;
+                let (right, second_cost) = self.check(&operands[1])?;
                 let result = binary(*operator, &left, &right);
                 let (ty, cost) = result.ok_or_else(|| no_overload(&operator.symbol(), &[left, right]))?;
-                (ty, sum([first, second, cost]))
+                (ty, sum([first_cost, second_cost, cost]))
             }
             Expr::Conditional(parts) => {
                 let test = self.condition(&parts[0])?;
-                let (yes, first) = self.check(&parts[1])?;
-                let (no, second) = self.check(&parts[2])?;
-                (yes.join(&no).ok_or_else(|| no_overload("?:", &[yes, no]))?, sum([test, first.max(second)]))
+                let (then_type, first_cost) = self.check(&parts[1])?;
+                let (else_type, second_cost) = self.check(&parts[2])?;
+                (
+                    then_type.join(&else_type).ok_or_else(|| no_overload("?:", &[then_type, else_type]))?,
+                    sum([test, first_cost.max(second_cost)]),
+                )
             }
             Expr::Call { name, is_method, args } => self.call(name, *is_method, args)?,
-            Expr::Loop(looped) => self.check_loop(looped)?,
+            Expr::Loop(loop_expr) => self.check_loop(loop_expr)?,
         })
     }
 
@@ -168,10 +171,11 @@ impl<'a> Checker<'a, '_> {
             _ => {}
         }
 
-        let checked = args.iter().map(|arg| self.check(arg)).collect::<Result<Vec<_>, _>>()?;
-        let (types, costs): (Vec<Ty>, Vec<u64>) = checked.into_iter().unzip();
-        let found = overloads.find_map(|function| Some((function.result(is_method, &types)?, function.cost)));
-        let (ty, cost) = found.ok_or_else(|| no_overload(name, &types))?;
+        let checked_args = args.iter().map(|arg| self.check(arg)).collect::<Result<Vec<_>, _>>()?;
+        let (types, costs): (Vec<Ty>, Vec<u64>) = checked_args.into_iter().unzip();
+        let overload =
+            overloads.find_map(|function| Some((function.result(is_method, &types)?, function.cost)));
+        let (ty, cost) = overload.ok_or_else(|| no_overload(name, &types))?;
 
         let size = |index: usize| types.get(index).map_or(0, Ty::size);
         let (ty, call_cost) = match cost {
@@ -192,10 +196,10 @@ impl<'a> Checker<'a, '_> {
         Ok((ty, costs.into_iter().fold(call_cost, u64::saturating_add)))
     }
 
-    fn check_loop(&mut self, looped: &Loop) -> Checked<'a> {
-        let (range, range_cost) = self.check(&looped.range)?;
-        let is_for_optional = matches!(looped.fold, Fold::OptMap | Fold::OptFlatMap);
-        let (key, value, only) = match (&range, is_for_optional) {
+    fn check_loop(&mut self, loop_expr: &Loop) -> Checked<'a> {
+        let (range, range_cost) = self.check(&loop_expr.range)?;
+        let is_for_optional = matches!(loop_expr.fold, Fold::OptMap | Fold::OptFlatMap);
+        let (key, value, single_variable) = match (&range, is_for_optional) {
             (Ty::Dyn(_), _) => (Ty::DYN, Ty::DYN, Ty::DYN),
             (Ty::List(item, _), false) | (Ty::Optional(item), true) => {
                 (Ty::Int, (**item).clone(), (**item).clone())
@@ -204,19 +208,24 @@ impl<'a> Checker<'a, '_> {
             _ => return Err(format!("this macro cannot be applied to a value of type {range}")),
         };
 
-        let outer = self.variables.len();
-        self.variables.extend(if looped.has_two_variables { vec![key.clone(), value] } else { vec![only] });
+        let outer_variable_count = self.variables.len();
+        self.variables.extend(if loop_expr.has_two_variables {
+            vec![key.clone(), value]
+        } else {
+            vec![single_variable]
+        });
 
-        let filter = looped.filter.as_ref().map_or(Ok(0), |filter| self.condition(filter))?;
-        let (body, body_cost) = match looped.fold {
-            Fold::All | Fold::Exists | Fold::ExistsOne => (Ty::Bool, self.condition(&looped.body)?),
-            _ => self.check(&looped.body)?,
+        let filter_cost =
+            loop_expr.filter.as_ref().map_or(Ok(0), |filter_cost| self.condition(filter_cost))?;
+        let (body, body_cost) = match loop_expr.fold {
+            Fold::All | Fold::Exists | Fold::ExistsOne => (Ty::Bool, self.condition(&loop_expr.body)?),
+            _ => self.check(&loop_expr.body)?,
         };
-        self.variables.truncate(outer);
+        self.variables.truncate(outer_variable_count);
 
         let size = range.size();
         // The overhead is what the macro's expansion costs for each item.
-        let (ty, overhead) = match looped.fold {
+        let (ty, overhead) = match loop_expr.fold {
             Fold::All => (body, 3),
             Fold::Exists => (body, 4),
             Fold::ExistsOne => (body, 2),
@@ -228,21 +237,21 @@ impl<'a> Checker<'a, '_> {
             Fold::OptFlatMap => return Ok((body, sum([range_cost, body_cost]))),
         };
 
-        Ok((ty, sum([range_cost, size.saturating_mul(sum([filter, body_cost, overhead])), 1])))
+        Ok((ty, sum([range_cost, size.saturating_mul(sum([filter_cost, body_cost, overhead])), 1])))
     }
 }
 
 fn binary<'a>(operator: Operator, left: &Ty<'a>, right: &Ty<'a>) -> Option<(Ty<'a>, u64)> {
-    let compare = scan(left.size().min(right.size()));
+    let compare_cost = scan(left.size().min(right.size()));
     match operator {
         Operator::And | Operator::Or => {
             (left.fits(&Ty::Bool) && right.fits(&Ty::Bool)).then_some((Ty::Bool, 0))
         }
-        Operator::Equal | Operator::NotEqual => left.join(right).map(|_| (Ty::Bool, compare)),
+        Operator::Equal | Operator::NotEqual => left.join(right).map(|_| (Ty::Bool, compare_cost)),
         Operator::Less | Operator::LessOrEqual | Operator::Greater | Operator::GreaterOrEqual => {
             let is_ordered =
                 !matches!(left, Ty::List(..) | Ty::Map(..) | Ty::Object(_) | Ty::Optional(_) | Ty::Named(_));
-            let cost = if left.is_number() { 1 } else { compare };
+            let cost = if left.is_number() { 1 } else { compare_cost };
             (left.is_number() && right.is_number() || is_ordered && left.fits(right))
                 .then_some((Ty::Bool, cost))
         }

@@ -71,9 +71,9 @@ impl<'a> Evaluator<'a, '_> {
                     meter,
                 )?
             }
-            Expr::Map(written) => {
+            Expr::Map(entry_exprs) => {
                 let mut entries = Entries::new();
-                for (key, value, optional) in written {
+                for (key, value, optional) in entry_exprs {
                     if let (key, Some(value)) = (self.eval(key)?, self.present(value, *optional)?) {
                         insert(&mut entries, key, value, self.meter)?;
                     }
@@ -96,11 +96,11 @@ impl<'a> Evaluator<'a, '_> {
                 result.map_err(|error| explain(error, &operator.symbol(), &values))?
             }
             Expr::Conditional(parts) => {
-                let chosen = if self.test(&parts[0])? { &parts[1] } else { &parts[2] };
-                self.eval(chosen)?
+                let branch = if self.test(&parts[0])? { &parts[1] } else { &parts[2] };
+                self.eval(branch)?
             }
             Expr::Call { name, args, .. } => self.call(name, args)?,
-            Expr::Loop(looped) => self.eval_loop(looped)?,
+            Expr::Loop(loop_expr) => self.eval_loop(loop_expr)?,
         })
     }
 
@@ -138,13 +138,14 @@ impl<'a> Evaluator<'a, '_> {
 
         let args = args.iter().map(|arg| self.eval(arg)).collect::<Result<Vec<_>, _>>()?;
         for function in library::named(name) {
-            let read = args
+            // A prefix or suffix test reads only as much as its second argument has.
+            let bytes_read = args
                 .iter()
                 .skip(usize::from(function.cost == Cost::Affix))
                 .map(Val::bytes_len)
                 .sum::<usize>();
 
-            self.meter.bytes(if function.cost == Cost::Fixed { read / 100 } else { read })?;
+            self.meter.bytes(if function.cost == Cost::Fixed { bytes_read / 100 } else { bytes_read })?;
 
             // Implementations index their arguments.
             if function.takes(args.len()) {
@@ -159,40 +160,43 @@ impl<'a> Evaluator<'a, '_> {
     }
 
     /// Evaluates the body for one entry. `None` if the filter rejects it.
-    fn step(&mut self, looped: &'a Loop, variables: &[Val<'a>]) -> Result<Option<Val<'a>>, Error> {
-        let outer = self.variables.len();
+    fn step(&mut self, loop_expr: &'a Loop, variables: &[Val<'a>]) -> Result<Option<Val<'a>>, Error> {
+        let outer_variable_count = self.variables.len();
         self.variables.extend_from_slice(variables);
-        let passes = looped.filter.as_ref().map_or(Ok(true), |filter| self.test(filter));
-        let result = passes.and_then(|passes| passes.then(|| self.eval(&looped.body)).transpose());
-        self.variables.truncate(outer);
+        let passes = loop_expr.filter.as_ref().map_or(Ok(true), |filter| self.test(filter));
+        let result = passes.and_then(|passes| passes.then(|| self.eval(&loop_expr.body)).transpose());
+        self.variables.truncate(outer_variable_count);
         result
     }
 
-    fn eval_loop(&mut self, looped: &'a Loop) -> Evaluated<'a> {
-        let range = self.eval(&looped.range)?;
+    fn eval_loop(&mut self, loop_expr: &'a Loop) -> Evaluated<'a> {
+        let range = self.eval(&loop_expr.range)?;
         let meter = self.meter;
 
         if let Val::Optional(value) = &range {
             let Some(value) = value else { return Ok(range) };
-            let mapped = self.step(looped, std::slice::from_ref(value))?;
-            return Ok(if looped.fold == Fold::OptMap {
+            let mapped = self.step(loop_expr, std::slice::from_ref(value))?;
+            return Ok(if loop_expr.fold == Fold::OptMap {
                 Val::optional(mapped)
             } else {
                 mapped.unwrap_or(Val::Null)
             });
         }
 
-        let only = usize::from(range.list_len().is_some());
+        // A single variable is bound to the item of a list, but to the key of a map.
+        let variable_index = usize::from(range.list_len().is_some());
         let entries =
             range.entries(meter).map_err(|error| explain(error, "a macro", std::slice::from_ref(&range)))?;
         let results = entries.map(|entry| {
             let entry = <[Val; 2]>::from(entry?);
-            let result =
-                self.step(looped, if looped.has_two_variables { &entry } else { &entry[only..=only] })?;
+            let result = self.step(
+                loop_expr,
+                if loop_expr.has_two_variables { &entry } else { &entry[variable_index..=variable_index] },
+            )?;
             Ok(result.map(|result| (entry, result)))
         });
 
-        fold(looped.fold, results.filter_map(Result::transpose), meter)
+        fold(loop_expr.fold, results.filter_map(Result::transpose), meter)
     }
 }
 

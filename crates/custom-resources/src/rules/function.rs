@@ -41,6 +41,7 @@ pub const fn function(name: &'static str, signatures: &'static str, cost: Cost, 
     let mut arities = 0;
     let mut count = 0;
     let mut at = 0;
+    // A dot stands for the receiver, a comma for one parameter, and a non-empty list for one more.
     while at < bytes.len() {
         match bytes[at] {
             b'.' | b',' => count += 1,
@@ -81,15 +82,15 @@ impl Function {
     }
 }
 
-fn inner(outer: &str, written: &'static str) -> Option<&'static str> {
-    written.strip_prefix(outer)?.strip_prefix('<')?.strip_suffix('>')
+fn inner(outer: &str, type_name: &'static str) -> Option<&'static str> {
+    type_name.strip_prefix(outer)?.strip_prefix('<')?.strip_suffix('>')
 }
 
 /// `generic` is what `T` stands for so far.
 fn accepts<'a>(parameter: &'static str, arg: &Ty<'a>, generic: &mut Option<Ty<'a>>) -> bool {
     match (parameter, arg) {
         ("T", _) => {
-            *generic = generic.as_ref().map_or(Some(arg.clone()), |known| known.join(arg));
+            *generic = generic.as_ref().map_or(Some(arg.clone()), |bound_type| bound_type.join(arg));
             generic.is_some()
         }
         ("dyn", _) | (_, Ty::Dyn(_)) | ("map", Ty::Map(..)) => true,
@@ -101,16 +102,16 @@ fn accepts<'a>(parameter: &'static str, arg: &Ty<'a>, generic: &mut Option<Ty<'a
     }
 }
 
-fn instantiate<'a>(written: &'static str, generic: &Ty<'a>) -> Ty<'a> {
-    if let Some(item) = inner("list", written) {
+fn instantiate<'a>(type_name: &'static str, generic: &Ty<'a>) -> Ty<'a> {
+    if let Some(item) = inner("list", type_name) {
         return Ty::list(instantiate(item, generic), 0);
-    } else if let Some(value) = inner("map", written) {
+    } else if let Some(value) = inner("map", type_name) {
         return Ty::map(Ty::String(0), instantiate(value, generic), 0);
-    } else if let Some(value) = inner("optional", written) {
+    } else if let Some(value) = inner("optional", type_name) {
         return instantiate(value, generic).optional();
     }
 
-    match written {
+    match type_name {
         "T" => generic.clone(),
         "dyn" => Ty::DYN,
         "bool" => Ty::Bool,

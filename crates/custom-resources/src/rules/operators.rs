@@ -9,14 +9,15 @@ use super::value::{Error, Evaluated, Meter, Text, Val, every, failed, no_overloa
 use crate::schema::path::shorten;
 
 pub fn apply<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>, meter: &Meter) -> Evaluated<'a> {
-    let ordered = |test: fn(Ordering) -> bool| Ok(Val::Bool(left.compare(right, meter)?.is_some_and(test)));
+    let compare_with =
+        |test: fn(Ordering) -> bool| Ok(Val::Bool(left.compare(right, meter)?.is_some_and(test)));
     match operator {
         Operator::Equal => left.equals(right, meter).map(Val::Bool),
         Operator::NotEqual => left.equals(right, meter).map(|equal| Val::Bool(!equal)),
-        Operator::Less => ordered(Ordering::is_lt),
-        Operator::LessOrEqual => ordered(Ordering::is_le),
-        Operator::Greater => ordered(Ordering::is_gt),
-        Operator::GreaterOrEqual => ordered(Ordering::is_ge),
+        Operator::Less => compare_with(Ordering::is_lt),
+        Operator::LessOrEqual => compare_with(Ordering::is_le),
+        Operator::Greater => compare_with(Ordering::is_gt),
+        Operator::GreaterOrEqual => compare_with(Ordering::is_ge),
         Operator::In if right.list_len().is_some() => right.contains(left, meter).map(Val::Bool),
         Operator::In => Ok(Val::Bool(right.get(left, meter)?.is_some())),
         Operator::Index | Operator::OptionalIndex => {
@@ -29,7 +30,7 @@ pub fn apply<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>, meter: &Me
 
 /// Reads an item, entry or field. Reading from an optional gives an optional.
 pub fn index<'a>(container: &Val<'a>, key: &Val, optional: bool, meter: &Meter) -> Evaluated<'a> {
-    let found = match (container, container.list_len()) {
+    let entry = match (container, container.list_len()) {
         (Val::Optional(Some(value)), _) => return index(value, key, true, meter),
         (Val::Optional(None), _) => return Ok(Val::Optional(None)),
         (_, Some(length)) => {
@@ -39,8 +40,8 @@ pub fn index<'a>(container: &Val<'a>, key: &Val, optional: bool, meter: &Meter) 
         _ => container.get(key, meter)?,
     };
 
-    match (found, key) {
-        (found, _) if optional => Ok(Val::optional(found)),
+    match (entry, key) {
+        (entry, _) if optional => Ok(Val::optional(entry)),
         (Some(value), _) => Ok(value),
         (None, Val::Int(position)) => Err(failed(format!("index out of bounds: {position}"))),
         (None, key) => Err(failed(format!("no such key: {}", shorten(key.text().unwrap_or_default())))),
@@ -51,21 +52,21 @@ pub fn index<'a>(container: &Val<'a>, key: &Val, optional: bool, meter: &Meter) 
 fn concatenate<'a>(left: &Val<'a>, right: &Val<'a>, meter: &Meter) -> Evaluated<'a> {
     let mut items = left.items(meter)?.collect::<Result<Vec<_>, _>>()?;
     let schema = left.unordered_schema();
-    for added in right.items(meter)? {
-        let added = added?;
-        let mut same = None;
+    for new_item in right.items(meter)? {
+        let new_item = new_item?;
+        let mut existing_position = None;
         if let Some(node) = schema {
             for (position, item) in items.iter().enumerate() {
-                if has_same_identity(item, &added, node.map_keys(), meter)? {
-                    same = Some(position);
+                if has_same_identity(item, &new_item, node.map_keys(), meter)? {
+                    existing_position = Some(position);
                     break;
                 }
             }
         }
 
-        match same {
-            Some(position) => items[position] = added,
-            None => items.push(added),
+        match existing_position {
+            Some(position) => items[position] = new_item,
+            None => items.push(new_item),
         }
     }
 
@@ -86,7 +87,7 @@ fn has_same_identity<'a>(
 }
 
 pub fn arithmetic<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>, meter: &Meter) -> Evaluated<'a> {
-    let integer = |a: i128, b: i128| match operator {
+    let apply_wide = |a: i128, b: i128| match operator {
         Operator::Divide | Operator::Remainder if b == 0 => Err(failed("division by zero")),
         Operator::Add => Ok(a + b),
         Operator::Subtract => Ok(a - b),
@@ -95,13 +96,14 @@ pub fn arithmetic<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>, meter
         _ => Ok(a % b),
     };
 
-    let signed = |a: i64, b: i64| i64::try_from(integer(a.into(), b.into())?).map_err(|_| overflow());
+    let apply_signed =
+        |a: i64, b: i64| i64::try_from(apply_wide(a.into(), b.into())?).map_err(|_| overflow());
     meter.bytes(left.bytes_len() + right.bytes_len())?;
 
     match (operator, left, right) {
-        (_, Val::Int(a), Val::Int(b)) => signed(*a, *b).map(Val::Int),
+        (_, Val::Int(a), Val::Int(b)) => apply_signed(*a, *b).map(Val::Int),
         (_, Val::Uint(a), Val::Uint(b)) => {
-            integer((*a).into(), (*b).into())?.try_into().map(Val::Uint).map_err(|_| overflow())
+            apply_wide((*a).into(), (*b).into())?.try_into().map(Val::Uint).map_err(|_| overflow())
         }
         (Operator::Add, Val::Double(a), Val::Double(b)) => Ok(Val::Double(a + b)),
         (Operator::Subtract, Val::Double(a), Val::Double(b)) => Ok(Val::Double(a - b)),
@@ -112,11 +114,11 @@ pub fn arithmetic<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>, meter
         }
         (Operator::Add, Val::Bytes(a), Val::Bytes(b)) => Ok(Val::Bytes([&**a, &**b].concat().into())),
         (Operator::Add | Operator::Subtract, Val::Duration(a), Val::Duration(b)) => {
-            signed(*a, *b).map(Val::Duration)
+            apply_signed(*a, *b).map(Val::Duration)
         }
         (Operator::Add | Operator::Subtract, Val::Timestamp(time), Val::Duration(span))
         | (Operator::Add, Val::Duration(span), Val::Timestamp(time)) => {
-            let span = SignedDuration::from_nanos(signed(0, *span)?);
+            let span = SignedDuration::from_nanos(apply_signed(0, *span)?);
             time.checked_add(span).map(Val::Timestamp).map_err(|_| overflow())
         }
         (Operator::Subtract, Val::Timestamp(a), Val::Timestamp(b)) => {

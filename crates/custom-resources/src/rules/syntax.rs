@@ -170,7 +170,7 @@ const OPERATORS: [(&str, Operator); 16] = [
 
 impl Operator {
     pub fn symbol(self) -> String {
-        let name = OPERATORS.iter().find(|(_, known)| *known == self).map_or("", |(name, _)| name);
+        let name = OPERATORS.iter().find(|(_, candidate)| *candidate == self).map_or("", |(name, _)| name);
         name.replace(['_', '@'], "")
     }
 }
@@ -287,13 +287,13 @@ impl<'a> Lowering<'a> {
     }
 
     fn name(&mut self, name: &str) -> Lowered {
-        if let Some(slot) = self.scope.iter().rposition(|known| *known == name) {
+        if let Some(slot) = self.scope.iter().rposition(|candidate| *candidate == name) {
             self.uses_old_self |= slot == OLD_SELF;
             return Ok(Expr::Variable(slot));
         }
 
-        let known = TYPES.into_iter().find(|known| *known == name);
-        known.map(Expr::Type).ok_or_else(|| format!("undeclared reference to '{}'", shorten(name)))
+        let candidate = TYPES.into_iter().find(|candidate| *candidate == name);
+        candidate.map(Expr::Type).ok_or_else(|| format!("undeclared reference to '{}'", shorten(name)))
     }
 
     /// An identifier that is not a variable.
@@ -318,7 +318,7 @@ impl<'a> Lowering<'a> {
             return Ok(Expr::Call { name: name.into(), is_method: false, args: self.all(&call.args)? });
         }
 
-        let (fold, variables, filters) = match name {
+        let (fold, variable_count, accepts_filter) = match name {
             "all" => (Fold::All, 2, false),
             "exists" => (Fold::Exists, 2, false),
             "exists_one" | "existsOne" => (Fold::ExistsOne, 2, false),
@@ -336,9 +336,9 @@ impl<'a> Lowering<'a> {
             }
         };
 
-        let (names, filter, body) = match call.args.split_at_checked(variables) {
+        let (names, filter, body) = match call.args.split_at_checked(variable_count) {
             Some((names, [body])) => (names, None, body),
-            Some((names, [filter, body])) if filters => (names, Some(filter), body),
+            Some((names, [filter, body])) if accepts_filter => (names, Some(filter), body),
             _ => return Err(format!("wrong number of arguments for '{name}'")),
         };
 
@@ -347,7 +347,7 @@ impl<'a> Lowering<'a> {
     }
 
     fn global_call(&mut self, name: &str, args: &'a [IdedExpr]) -> Lowered {
-        let binary = OPERATORS.iter().find(|(known, _)| *known == name);
+        let binary = OPERATORS.iter().find(|(operator_name, _)| *operator_name == name);
         Ok(match (name, args, binary) {
             (_, [left, right], Some((_, operator))) => {
                 Expr::Binary(*operator, Box::new([self.lower(left)?, self.lower(right)?]))
@@ -385,24 +385,30 @@ impl<'a> Lowering<'a> {
     }
 
     /// Recovers a macro from the parser's expansion, whose accumulator would copy a list for each item.
-    fn standard_macro(&mut self, expanded: &'a ComprehensionExpr) -> Lowered {
+    fn standard_macro(&mut self, comprehension: &'a ComprehensionExpr) -> Lowered {
         let operands = |parsed: &'a IdedExpr| match &parsed.expr {
             ast::Expr::Call(call) => (call.func_name.as_str(), call.args.as_slice()),
             ast::Expr::List(list) => ("", list.elements.as_slice()),
             _ => ("", &[][..]),
         };
 
-        let appended = |step| operands(step).1.get(1).and_then(|list| operands(list).1.first());
-        let counts = matches!(expanded.accu_init.expr, ast::Expr::Literal(LiteralValue::Int(_)));
-        let (fold, filter, body) = match operands(&expanded.loop_step) {
+        let appended_item = |step| operands(step).1.get(1).and_then(|list| operands(list).1.first());
+        let is_counting = matches!(comprehension.accu_init.expr, ast::Expr::Literal(LiteralValue::Int(_)));
+        let (fold, filter, body) = match operands(&comprehension.loop_step) {
             (operators::LOGICAL_AND, [_, test]) => (Fold::All, None, Some(test)),
             (operators::LOGICAL_OR, [_, test]) => (Fold::Exists, None, Some(test)),
-            (operators::CONDITIONAL, [test, ..]) if counts => (Fold::ExistsOne, None, Some(test)),
-            (operators::CONDITIONAL, [test, step, _]) => (Fold::List, Some(test), appended(step)),
-            _ => (Fold::List, None, appended(&expanded.loop_step)),
+            (operators::CONDITIONAL, [test, ..]) if is_counting => (Fold::ExistsOne, None, Some(test)),
+            (operators::CONDITIONAL, [test, step, _]) => (Fold::List, Some(test), appended_item(step)),
+            _ => (Fold::List, None, appended_item(&comprehension.loop_step)),
         };
 
-        self.bind(fold, &expanded.iter_range, &[&expanded.iter_var], filter, body.ok_or("unsupported macro")?)
+        self.bind(
+            fold,
+            &comprehension.iter_range,
+            &[&comprehension.iter_var],
+            filter,
+            body.ok_or("unsupported macro")?,
+        )
     }
 
     fn bind(
@@ -453,9 +459,10 @@ fn unescape(identifier: &str) -> String {
     let mut name = String::new();
     while let Some(next) = rest.chars().next() {
         let escape = escapes.into_iter().find(|(escape, _)| rest.starts_with(escape));
-        let (written, meant) = escape.unwrap_or((&rest[..next.len_utf8()], &rest[..next.len_utf8()]));
-        name.push_str(meant);
-        rest = &rest[written.len()..];
+        let (source_text, replacement) =
+            escape.unwrap_or((&rest[..next.len_utf8()], &rest[..next.len_utf8()]));
+        name.push_str(replacement);
+        rest = &rest[source_text.len()..];
     }
 
     name

@@ -72,15 +72,15 @@ semver('1.0.0-rc.10').isGreaterThan(semver('1.0.0-rc.9')) && semver('v1.2', true
 
 #[test]
 fn libraries_give_the_documented_results() {
-    let wrong: Vec<_> = TRUE_RULES.trim().lines().filter_map(outcome).collect();
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    let failures: Vec<_> = TRUE_RULES.trim().lines().filter_map(outcome).collect();
+    assert!(failures.is_empty(), "{failures:#?}");
 }
 
 #[test]
 fn errors_name_the_mistake() {
-    let deep = format!("{}1 == 1", "1 + ".repeat(1500));
+    let deep_rule = format!("{}1 == 1", "1 + ".repeat(1500));
     let chain = format!("self.text{} == ''", ".trim()".repeat(900));
-    let long = "true && ".repeat(50_000) + "true";
+    let long_rule = "true && ".repeat(50_000) + "true";
     let brackets = "[".repeat(2000) + &"]".repeat(2000);
     for (rule, message) in [
         ("self.count == 4", "failed rule: self.count == 4"),
@@ -100,10 +100,10 @@ fn errors_name_the_mistake() {
         ("self.text.matches('(')", "invalid regular expression"),
         ("self.wait > duration('1d')", "invalid duration"),
         ("self.count ==", "compilation failed: 1:"),
-        (&deep, "nested more than 128 levels"),
+        (&deep_rule, "nested more than 128 levels"),
         (&chain, "nested more than 128 levels"),
-        (&long, "exceed"),
-        (&long[..40_000], "more than 4096 tokens"),
+        (&long_rule, "exceed"),
+        (&long_rule[..40_000], "more than 4096 tokens"),
         (&brackets, "recursion limit"),
     ] {
         let outcome = outcome(rule).unwrap_or_default();
@@ -133,13 +133,17 @@ fn damaged_rules_never_panic() {
     for rule in TRUE_RULES.trim().lines() {
         for (at, _) in rule.char_indices().step_by(3) {
             count += 1;
-            let inserted =
+            let insertion =
                 ["é", "'", "\\", "(", ".", "?", "0x", "\"\"\"", "`", "-", "{", ", 1", "b'\\"][count % 13];
-            for damaged in [rule[..at].to_string(), format!("{}{inserted}{}", &rule[..at], &rule[at..])] {
-                let schema = schema(&damaged);
+            for damaged_rule in [rule[..at].to_string(), format!("{}{insertion}{}", &rule[..at], &rule[at..])]
+            {
+                let schema = schema(&damaged_rule);
                 let causes =
                     [Schema::check(&schema, "s"), Schema::compile(&schema).validate(None, &object())];
-                assert!(causes.concat().iter().all(|cause| cause.reason != "InternalError"), "{damaged}");
+                assert!(
+                    causes.concat().iter().all(|cause| cause.reason != "InternalError"),
+                    "{damaged_rule}"
+                );
             }
         }
     }

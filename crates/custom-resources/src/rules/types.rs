@@ -130,7 +130,9 @@ pub struct Sizes {
 impl Sizes {
     /// `None` for a value without a type, which rules cannot read.
     pub fn type_of<'a>(&self, node: &'a Node) -> Option<Ty<'a>> {
-        let unbounded = |child, overhead| (REQUEST_BYTES - 2) / (self.min_bytes(child) + overhead);
+        // The 2 bytes are the enclosing brackets or quotes. The overhead is what each item needs besides its
+        // value.
+        let max_count_in_request = |child, overhead| (REQUEST_BYTES - 2) / (self.min_bytes(child) + overhead);
         let length = node.at_most(Count::Characters);
         Some(match (node.of_type, node.format) {
             (Type::Any, _) => return None,
@@ -142,18 +144,20 @@ impl Sizes {
             (Type::String, Some(Format::Duration)) => Ty::Duration,
             (Type::String, Some(Format::Date | Format::DateTime)) => Ty::Timestamp,
             (Type::String, _) => {
+                // A character takes up to 4 bytes.
                 Ty::String(length.map_or_else(|| self.longest(node), |max| max.saturating_mul(4)))
             }
             (Type::Array, _) => {
                 let items = node.items()?;
                 Ty::list(
                     self.type_of(items)?,
-                    node.at_most(Count::Items).unwrap_or_else(|| unbounded(items, 1)),
+                    node.at_most(Count::Items).unwrap_or_else(|| max_count_in_request(items, 1)),
                 )
             }
             (Type::Object, _) => match node.map_values() {
                 Some(values) => {
-                    let size = node.at_most(Count::Properties).unwrap_or_else(|| unbounded(values, 6));
+                    let size =
+                        node.at_most(Count::Properties).unwrap_or_else(|| max_count_in_request(values, 6));
                     Ty::map(Ty::String(0), self.type_of(values)?, size)
                 }
                 None => Ty::Object(node),
@@ -173,6 +177,8 @@ impl Sizes {
             return *bytes;
         }
 
+        // The shortest forms, such as `true`, `"0"` and `""`. A field also needs two quotes, a colon and a
+        // comma.
         let bytes = match (node.of_type, node.format) {
             (Type::Boolean, _) => 4,
             (Type::String, Some(Format::Duration)) => 3,
@@ -181,8 +187,11 @@ impl Sizes {
             (Type::String | Type::Array, _) => 2,
             (Type::Object, _) => {
                 let required = node.required().iter().filter_map(|name| Some((name, node.property(name)?)));
-                let written = required.filter(|(_, child)| child.default_value().is_none());
-                written.map(|(name, child)| self.min_bytes(child) + name.len() as u64 + 4).sum::<u64>() + 2
+                let mandatory_fields = required.filter(|(_, child)| child.default_value().is_none());
+                mandatory_fields
+                    .map(|(name, child)| self.min_bytes(child) + name.len() as u64 + 4)
+                    .sum::<u64>()
+                    + 2
             }
             _ => 1,
         };

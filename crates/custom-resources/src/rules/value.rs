@@ -143,14 +143,14 @@ impl<'a> Val<'a> {
                 let Some(format) = format else { return Ok(Val::String(Text::Borrowed(text))) };
 
                 meter.bytes(text.len())?;
-                let typed = match format {
+                let typed_value = match format {
                     Format::Byte => formats::bytes(text).map(|bytes| Val::Bytes(bytes.into())),
                     Format::Date => formats::date(text).map(Val::Timestamp),
                     Format::Duration => formats::duration(text).map(Val::Duration),
                     _ => formats::date_time(text).map(Val::Timestamp),
                 };
 
-                typed.ok_or_else(|| failed(format!("invalid {} '{}'", format.name(), shorten(text))))?
+                typed_value.ok_or_else(|| failed(format!("invalid {} '{}'", format.name(), shorten(text))))?
             }
         })
     }
@@ -356,14 +356,14 @@ impl<'a> Val<'a> {
 
     /// The order of the items of a set or map does not matter.
     fn has_items_of(&self, other: &Val<'a>, meter: &Meter) -> Result<bool, Error> {
-        let unordered = self.unordered_schema();
-        if let (Some(node), Val::JsonList(..)) = (unordered, other) {
-            let ours = self.by_identity(node, meter)?;
-            let theirs = other.by_identity(node, meter)?;
-            return every(ours.iter().zip(&theirs), |(a, b)| {
+        let unordered_schema = self.unordered_schema();
+        if let (Some(node), Val::JsonList(..)) = (unordered_schema, other) {
+            let own_items = self.by_identity(node, meter)?;
+            let other_items = other.by_identity(node, meter)?;
+            return every(own_items.iter().zip(&other_items), |(a, b)| {
                 self.item(a.1, meter)?.equals(&other.item(b.1, meter)?, meter)
             });
-        } else if unordered.is_some() {
+        } else if unordered_schema.is_some() {
             return every(self.items(meter)?, |item| other.contains(&item?, meter));
         }
 
@@ -381,31 +381,31 @@ impl<'a> Val<'a> {
     /// The identities of the items with their indexes, sorted.
     pub fn by_identity(&self, node: &Node, meter: &Meter) -> Result<Vec<(String, usize)>, Error> {
         let Val::JsonList(items, _) = self else { return Err(no_overload()) };
-        let identified = items.iter().enumerate().map(|(index, item)| {
+        let identities = items.iter().enumerate().map(|(index, item)| {
             let identity = node.identity(item).unwrap_or_default();
             meter.bytes(identity.len() + 50).map(|()| (identity, index))
         });
-        let mut identified = identified.collect::<Result<Vec<_>, _>>()?;
-        identified.sort();
+        let mut identities = identities.collect::<Result<Vec<_>, _>>()?;
+        identities.sort();
 
-        Ok(identified)
+        Ok(identities)
     }
 
     fn has_entries_of(&self, other: &Val<'a>, meter: &Meter) -> Result<bool, Error> {
         every(self.entries(meter)?, |entry| {
-            let (key, ours) = entry?;
+            let (key, own_value) = entry?;
             match other.get(&key, meter)? {
-                Some(theirs) => ours.equals(&theirs, meter),
+                Some(other_value) => own_value.equals(&other_value, meter),
                 None => Ok(
-                    matches!((ours, other, key.text()), (Val::Null, Val::JsonObject(fields, _), Ok(name)) if fields.contains_key(name)),
+                    matches!((own_value, other, key.text()), (Val::Null, Val::JsonObject(fields, _), Ok(name)) if fields.contains_key(name)),
                 ),
             }
         })
     }
 
     /// Whether a list has the item.
-    pub fn contains(&self, wanted: &Val<'a>, meter: &Meter) -> Result<bool, Error> {
-        Ok(!every(self.items(meter)?, |item| Ok(!wanted.equals(&item?, meter)?))?)
+    pub fn contains(&self, needle: &Val<'a>, meter: &Meter) -> Result<bool, Error> {
+        Ok(!every(self.items(meter)?, |item| Ok(!needle.equals(&item?, meter)?))?)
     }
 }
 
@@ -435,7 +435,8 @@ pub fn sort<'a>(mut keyed: Vec<(Val<'a>, Val<'a>)>, meter: &Meter) -> Evaluated<
         }
     }
 
-    let prepaid = Meter::new(u64::MAX);
-    keyed.sort_by(|a, b| a.0.compare(&b.0, &prepaid).ok().flatten().unwrap_or(Ordering::Equal));
+    // The comparisons were charged above.
+    let unlimited_meter = Meter::new(u64::MAX);
+    keyed.sort_by(|a, b| a.0.compare(&b.0, &unlimited_meter).ok().flatten().unwrap_or(Ordering::Equal));
     Val::list(keyed.into_iter().map(|(_, value)| Ok(value)), meter)
 }

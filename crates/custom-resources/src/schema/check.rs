@@ -20,7 +20,6 @@ const MAX_PATTERN_BYTES: usize = 48 << 20;
 pub fn check(open_api: &Value, path: &Path) -> Vec<Cause> {
     let mut causes = Causes::default();
     check_shape(open_api, path, 0, &mut 0, &mut causes);
-
     if !causes.is_empty() {
         return causes.into_vec();
     }
@@ -136,27 +135,27 @@ impl Defaults {
     fn check(&mut self, node: &Node, in_metadata: bool, path: &Path, causes: &mut Causes) {
         if let Some((default, _)) = node.default_value() {
             let path = path.field("default");
-            let mut found = Causes::default();
+            let mut default_causes = Causes::default();
 
-            let mut pruned = default.clone();
-            let removed = prune::prune(node, &mut pruned);
-            if !in_metadata && let Some(field) = removed.unknown.first() {
+            let mut pruned_default = default.clone();
+            let prune_report = prune::prune(node, &mut pruned_default);
+            if !in_metadata && let Some(field) = prune_report.unknown.first() {
                 causes.invalid(&path, default, &format!("has the unknown field {field}"));
             }
-            if let Some(why) = removed.mistyped.first() {
-                found.invalid(&path, default, why);
+            if let Some(why) = prune_report.mistyped.first() {
+                default_causes.invalid(&path, default, why);
             }
 
-            validate::embedded_resources(node, default, &path, &mut found);
-            self.validator.validate(node, None, default, &path, &mut found);
+            validate::embedded_resources(node, default, &path, &mut default_causes);
+            self.validator.validate(node, None, default, &path, &mut default_causes);
 
             for old in [Some(default), None] {
-                if found.is_empty() {
-                    self.runner.run(node, old, default, &path, &mut found);
+                if default_causes.is_empty() {
+                    self.runner.run(node, old, default, &path, &mut default_causes);
                 }
             }
 
-            causes.extend(found);
+            causes.extend(default_causes);
         }
 
         for (name, child) in node.properties.iter().filter(|(_, child)| child.has_defaults) {

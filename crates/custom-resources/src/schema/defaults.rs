@@ -31,6 +31,7 @@ fn walk(node: &Node, value: &mut Value, added_bytes: &mut usize) {
                     && let Some((default, bytes)) = child.default_value()
                 {
                     fields.insert(name.to_string(), default.clone());
+                    // The 3 bytes are the name's quotes and the colon.
                     *added_bytes += name.len() + bytes + 3;
                 }
             }

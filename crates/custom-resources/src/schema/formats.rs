@@ -47,11 +47,11 @@ const PLAIN: &[(&str, Accepts)] = &[
 impl Format {
     /// `None` for a format that is not validated. Dashes in the name are insignificant.
     pub fn named(name: &str) -> Option<Format> {
-        let plain = (0..PLAIN.len() as u8).map(Format::Plain);
-        let mut all =
-            [Format::Byte, Format::Date, Format::DateTime, Format::Duration].into_iter().chain(plain);
+        let plain_formats = (0..PLAIN.len() as u8).map(Format::Plain);
+        let mut formats =
+            [Format::Byte, Format::Date, Format::DateTime, Format::Duration].into_iter().chain(plain_formats);
         let letters = |name| str::bytes(name).filter(|byte| *byte != b'-');
-        all.find(|format| letters(format.name()).eq(letters(name)))
+        formats.find(|format| letters(format.name()).eq(letters(name)))
     }
 
     pub fn name(self) -> &'static str {
@@ -172,8 +172,9 @@ pub fn duration(text: &str) -> Option<i64> {
         rest = after.trim_start_matches(char::is_alphabetic);
 
         let unit = after[..after.len() - rest.len()].to_lowercase();
-        let known = UNITS.iter().find(|(short, long, _)| short.contains(&&*unit) || unit.starts_with(long));
-        if let Some((.., scale)) = known {
+        let unit_entry =
+            UNITS.iter().find(|(short, long, _)| short.contains(&&*unit) || unit.starts_with(long));
+        if let Some((.., scale)) = unit_entry {
             total = Some(total.unwrap_or(0).checked_add(count.checked_mul(*scale)?)?);
         }
     }
@@ -277,6 +278,7 @@ fn is_cidr(text: &str) -> bool {
 }
 
 fn is_mac(text: &str) -> bool {
+    // Addresses of 6, 8 or 20 bytes, in groups of two or four digits.
     [(':', 2), ('-', 2), ('.', 4)].into_iter().any(|(separator, digits)| {
         text.split(separator).all(|group| is_hex(group, digits))
             && [12, 16, 40].contains(&(text.split(separator).count() * digits))
@@ -297,6 +299,7 @@ fn uuid_digits(text: &str) -> Option<Vec<u8>> {
 }
 
 fn is_uuid_of_version(text: &str, version: u8) -> bool {
+    // Digit 12 is the version, and digit 16 the variant.
     uuid_digits(text).is_some_and(|digits| digits[12] == version && b"89ab".contains(&digits[16]))
 }
 

@@ -36,9 +36,9 @@ pub fn each_child<'a>(schema: &'a Value, path: &Path, mut visit: impl FnMut(Edge
         visit(Edge::Property(name), child, &path.field("properties").key(name));
     }
 
-    let single =
+    let single_children =
         [("additionalProperties", Edge::Additional), ("items", Edge::Items), ("not", Edge::Branch("not", 0))];
-    for (keyword, edge) in single.into_iter().filter(|(keyword, _)| schema[keyword].is_object()) {
+    for (keyword, edge) in single_children.into_iter().filter(|(keyword, _)| schema[keyword].is_object()) {
         visit(edge, &schema[keyword], &path.field(keyword));
     }
 
@@ -121,7 +121,7 @@ struct Context {
 }
 
 fn walk(schema: &Value, context: Context, path: &Path, causes: &mut Causes) -> bool {
-    let mut supported = check_supported(schema, path, causes);
+    let mut is_supported = check_supported(schema, path, causes);
     check_general(schema, context, path, causes);
     check_list_type(schema, path, causes);
     check_map_keys(schema, path, causes);
@@ -131,30 +131,30 @@ fn walk(schema: &Value, context: Context, path: &Path, causes: &mut Causes) -> b
     }
 
     each_child(schema, path, |edge, child, path| {
-        let mut below = Context { is_root: false, ..context };
+        let mut child_context = Context { is_root: false, ..context };
         match edge {
             Edge::Property(name) if RESOURCE_FIELDS.contains(&name) && context.is_root => {
-                below.in_metadata = true;
-                below.no_defaults =
+                child_context.in_metadata = true;
+                child_context.no_defaults =
                     Some("the object's own apiVersion, kind and metadata cannot have defaults");
             }
             Edge::Property(name) if RESOURCE_FIELDS.contains(&name) && schema[EMBEDDED] == true => {
-                below.in_metadata = true;
+                child_context.in_metadata = true;
             }
             Edge::Additional if context.in_metadata => {
-                below.no_defaults = Some("the entries of maps in metadata cannot have defaults");
+                child_context.no_defaults = Some("the entries of maps in metadata cannot have defaults");
             }
             _ => {}
         }
 
-        supported &= walk(child, below, path, causes);
+        is_supported &= walk(child, child_context, path, causes);
     });
 
-    supported
+    is_supported
 }
 
 fn check_supported(schema: &Value, path: &Path, causes: &mut Causes) -> bool {
-    let before = causes.len();
+    let cause_count = causes.len();
     for keyword in UNSUPPORTED {
         if is_set(&schema[keyword]) || schema[keyword] == false {
             causes.forbidden(&path.field(keyword), "this keyword is not supported; remove it");
@@ -168,7 +168,7 @@ fn check_supported(schema: &Value, path: &Path, causes: &mut Causes) -> bool {
         causes.invalid(&path.field(PRESERVE_UNKNOWN), &false.into(), "must be true or absent");
     }
 
-    causes.len() == before
+    causes.len() == cause_count
 }
 
 fn check_choice(schema: &Value, keyword: &str, choices: &[&str], path: &Path, causes: &mut Causes) {
@@ -178,20 +178,20 @@ fn check_choice(schema: &Value, keyword: &str, choices: &[&str], path: &Path, ca
     }
 }
 
-/// Requires `keyword` to be `wanted`, because of `by`.
+/// Requires `keyword` to be `expected`, because of `reason`.
 pub fn require_value(
     schema: &Value,
     keyword: &str,
-    wanted: &str,
-    by: &str,
+    expected: &str,
+    reason: &str,
     path: &Path,
     causes: &mut Causes,
 ) {
-    if schema[keyword] == wanted {
+    if schema[keyword] == expected {
         return;
     }
 
-    let why = format!("must be {wanted} {by}");
+    let why = format!("must be {expected} {reason}");
     if is_set(&schema[keyword]) {
         causes.invalid(&path.field(keyword), &schema[keyword], &why)
     } else {
@@ -243,13 +243,15 @@ fn check_list_type(schema: &Value, path: &Path, causes: &mut Causes) {
     require_value(schema, "type", "array", "with x-kubernetes-list-type", path, causes);
     check_choice(schema, LIST_TYPE, &["atomic", "set", "map"], path, causes);
 
-    let granular = match text(&items["type"]) {
+    let atomicity_keyword = match text(&items["type"]) {
         "array" if !items[LIST_TYPE].is_null() => Some(LIST_TYPE),
         "object" => Some(MAP_TYPE),
         _ => None,
     };
 
-    if let Some(keyword) = granular.filter(|keyword| list_type == "set" && items[keyword] != "atomic") {
+    if let Some(keyword) =
+        atomicity_keyword.filter(|keyword| list_type == "set" && items[keyword] != "atomic")
+    {
         causes.invalid(&items_path.field(keyword), &items[keyword], "must be atomic for the items of a set");
     }
     if matches!(list_type, "set" | "map") && items["nullable"] == true {
@@ -287,10 +289,10 @@ fn check_map_keys(schema: &Value, path: &Path, causes: &mut Causes) {
         );
     }
 
-    let mut seen = BTreeSet::new();
+    let mut seen_keys = BTreeSet::new();
     let properties = items_path.field("properties");
     for key in keys {
-        if !seen.insert(text(key)) {
+        if !seen_keys.insert(text(key)) {
             causes.invalid(&keys_path, key, "is listed twice");
             continue;
         }
@@ -316,8 +318,8 @@ fn check_map_keys(schema: &Value, path: &Path, causes: &mut Causes) {
 fn check_rule(rule: &Value, path: &Path, causes: &mut Causes) {
     let trimmed = |name: &str| text(&rule[name]).trim();
     let is_blank = |name: &str| is_set(&rule[name]) && trimmed(name).is_empty();
-
     let has_lines = |name: &str| trimmed(name).contains(['\n', '\r']);
+
     if trimmed("rule").is_empty() {
         causes.required(&path.field("rule"), "");
     } else if is_blank("message") || has_lines("message") {

@@ -122,20 +122,21 @@ impl Node {
             return Node { preserves_unknown: true, ..Node::unconstrained() };
         }
 
-        let declared = schema["properties"].as_object().into_iter().flatten();
-        let mut properties = Vec::with_capacity(declared.size_hint().0);
-        properties
-            .extend(declared.map(|(name, child)| (Box::from(&**name), Node::compile(child, depth + 1))));
+        let declared_properties = schema["properties"].as_object().into_iter().flatten();
+        let mut properties = Vec::with_capacity(declared_properties.size_hint().0);
+        properties.extend(
+            declared_properties.map(|(name, child)| (Box::from(&**name), Node::compile(child, depth + 1))),
+        );
         properties.sort_by(|a: &(Box<str>, Node), b| a.0.cmp(&b.0));
 
         let mut keywords = value_keywords(schema);
         keywords.extend(nested_keywords(schema, depth + 1));
 
-        let defaulted =
+        let defaulted_indexes =
             properties.iter().enumerate().filter(|(_, (_, child))| child.default_value().is_some());
-        let defaulted: Box<[usize]> = defaulted.map(|(index, _)| index).collect();
-        if !defaulted.is_empty() {
-            keywords.push(Keyword::Defaulted(defaulted));
+        let defaulted_indexes: Box<[usize]> = defaulted_indexes.map(|(index, _)| index).collect();
+        if !defaulted_indexes.is_empty() {
+            keywords.push(Keyword::Defaulted(defaulted_indexes));
         }
 
         let mut node = Node {
@@ -159,7 +160,8 @@ impl Node {
     }
 
     pub fn property(&self, name: &str) -> Option<&Node> {
-        let index = self.properties.binary_search_by(|(known, _)| (**known).cmp(name)).ok()?;
+        let index =
+            self.properties.binary_search_by(|(property_name, _)| (**property_name).cmp(name)).ok()?;
         Some(&self.properties[index].1)
     }
 
@@ -189,14 +191,16 @@ impl Node {
             Node::compile(&json!({"properties": {"apiVersion": text, "kind": text, "metadata": metadata}}), 0)
         });
 
-        let declared = self.property(name);
+        let declared_field = self.property(name);
         if !self.is_resource {
-            return declared;
+            return declared_field;
         }
 
         let has_names =
             |node: &&Node| ["name", "generateName"].iter().all(|name| node.property(name).is_some());
-        declared.filter(|node| name != "metadata" || has_names(node)).or_else(|| RESOURCE.property(name))
+        declared_field
+            .filter(|node| name != "metadata" || has_names(node))
+            .or_else(|| RESOURCE.property(name))
     }
 
     pub fn default_value(&self) -> Option<(&Value, usize)> {
@@ -270,6 +274,7 @@ pub fn text(value: &Value) -> &str {
 
 /// The value of an integer, which JSON may also write as `3.0`.
 pub fn integer(value: &Value) -> Option<i64> {
+    // Up to about 2^53, a float holds every integer exactly.
     let whole = || value.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < 9.007e15);
     value.as_i64().or_else(|| whole().map(|float| float as i64))
 }
@@ -277,7 +282,7 @@ pub fn integer(value: &Value) -> Option<i64> {
 /// The keywords that contain no schemas. Lengths precede the pattern, which is the order of validation.
 fn value_keywords(schema: &Value) -> Vec<Keyword> {
     let names = |keyword: &str| list(&schema[keyword]).iter().map(|name| text(name).into()).collect();
-    let present = |keyword: &str| !list(&schema[keyword]).is_empty();
+    let has_items = |keyword: &str| !list(&schema[keyword]).is_empty();
     let count = |keyword: &str| integer(&schema[keyword]).map(|limit| limit.max(0) as u64);
 
     let mut keywords = Vec::new();
@@ -292,16 +297,16 @@ fn value_keywords(schema: &Value) -> Vec<Keyword> {
 
     let default = &schema["default"];
     let rules = "x-kubernetes-validations";
-    let above = schema["exclusiveMinimum"] == true;
-    let below = schema["exclusiveMaximum"] == true;
-    let optional = [
+    let is_min_exclusive = schema["exclusiveMinimum"] == true;
+    let is_max_exclusive = schema["exclusiveMaximum"] == true;
+    let optional_keywords = [
         schema["pattern"].as_str().map(|source| Keyword::Pattern(Pattern::new(source))),
         schema["multipleOf"].as_f64().map(Keyword::MultipleOf),
-        schema["minimum"].as_f64().map(|limit| Keyword::Minimum { limit, exclusive: above }),
-        schema["maximum"].as_f64().map(|limit| Keyword::Maximum { limit, exclusive: below }),
-        present("enum").then(|| Keyword::Enum(list(&schema["enum"]).into())),
-        present("required").then(|| Keyword::Required(names("required"))),
-        present(rules).then(|| Keyword::Rules(list(&schema[rules]).iter().map(rule).collect())),
+        schema["minimum"].as_f64().map(|limit| Keyword::Minimum { limit, exclusive: is_min_exclusive }),
+        schema["maximum"].as_f64().map(|limit| Keyword::Maximum { limit, exclusive: is_max_exclusive }),
+        has_items("enum").then(|| Keyword::Enum(list(&schema["enum"]).into())),
+        has_items("required").then(|| Keyword::Required(names("required"))),
+        has_items(rules).then(|| Keyword::Rules(list(&schema[rules]).iter().map(rule).collect())),
         (!default.is_null()).then(|| Keyword::Default(Box::new(default.clone()), default.to_string().len())),
         (schema["additionalProperties"] == false).then_some(Keyword::Closed),
         match text(&schema["x-kubernetes-list-type"]) {
@@ -311,26 +316,26 @@ fn value_keywords(schema: &Value) -> Vec<Keyword> {
         },
     ];
 
-    keywords.extend(optional.into_iter().flatten());
+    keywords.extend(optional_keywords.into_iter().flatten());
     keywords
 }
 
 fn nested_keywords(schema: &Value, depth: usize) -> impl Iterator<Item = Keyword> {
-    let single =
+    let compile_child =
         |keyword: &str| schema[keyword].is_object().then(|| Box::new(Node::compile(&schema[keyword], depth)));
-    let several = |keyword: &str| {
+    let compile_branches = |keyword: &str| {
         let branches = list(&schema[keyword]);
         (!branches.is_empty()).then(|| branches.iter().map(|branch| Node::compile(branch, depth)).collect())
     };
     let untyped = || schema["additionalProperties"].is_boolean().then(|| Box::new(Node::unconstrained()));
 
     let keywords = [
-        single("items").map(Keyword::Items),
-        single("additionalProperties").or_else(untyped).map(Keyword::Additional),
-        several("anyOf").map(Keyword::AnyOf),
-        several("oneOf").map(Keyword::OneOf),
-        several("allOf").map(Keyword::AllOf),
-        single("not").map(Keyword::Not),
+        compile_child("items").map(Keyword::Items),
+        compile_child("additionalProperties").or_else(untyped).map(Keyword::Additional),
+        compile_branches("anyOf").map(Keyword::AnyOf),
+        compile_branches("oneOf").map(Keyword::OneOf),
+        compile_branches("allOf").map(Keyword::AllOf),
+        compile_child("not").map(Keyword::Not),
     ];
 
     keywords.into_iter().flatten()

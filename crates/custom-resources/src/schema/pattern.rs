@@ -129,8 +129,9 @@ fn repetition(rest: &str) -> Result<Option<usize>, String> {
         return Ok(None);
     }
 
-    let allowed = |count: &str| count.is_empty() || count.parse().is_ok_and(|count: u32| count <= MAX_REPEAT);
-    if allowed(min) && allowed(max) {
+    let is_allowed =
+        |count: &str| count.is_empty() || count.parse().is_ok_and(|count: u32| count <= MAX_REPEAT);
+    if is_allowed(min) && is_allowed(max) {
         return Ok(Some(length + 1));
     }
 
@@ -197,8 +198,9 @@ fn class(rest: &mut &str, out: &mut String) -> Result<(), String> {
     }
 
     loop {
-        let named = rest.strip_prefix("[:").and_then(|after| after.split_once(":]"));
-        if let Some((name, after)) = named.filter(|(name, _)| name.len() <= 7) {
+        let posix_class = rest.strip_prefix("[:").and_then(|after| after.split_once(":]"));
+        // The longest name of a POSIX class is `^xdigit`.
+        if let Some((name, after)) = posix_class.filter(|(name, _)| name.len() <= 7) {
             out.extend(["[:", name, ":]"]);
             *rest = after;
         } else {

@@ -147,12 +147,12 @@ impl<'a> Check<'a, '_> {
             return None;
         }
 
-        let checked = expression.program().map_err(String::from).and_then(|program| {
+        let check_result = expression.program().map_err(String::from).and_then(|program| {
             program.patterns.iter().try_for_each(&mut *self.compile_pattern)?;
             checker::check(program, node, rule.optional_old_self == Some(true), result, &self.sizes)
         });
 
-        match checked {
+        match check_result {
             Ok(cost) => Some(cost),
             Err(why) => {
                 let why = format!("compilation failed: {why}");

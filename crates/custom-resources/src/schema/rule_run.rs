@@ -112,11 +112,12 @@ impl Runner {
     }
 
     fn report(&mut self, rule: &Rule, bindings: Bindings, path: &Path, causes: &mut Causes) {
-        let computed =
+        let computed_message =
             rule.message_expression.as_ref().and_then(|message| self.evaluate(message, bindings).ok());
-        let computed = computed.as_ref().and_then(|message| message.text().ok()).map(str::trim);
+        let computed_message =
+            computed_message.as_ref().and_then(|message| message.text().ok()).map(str::trim);
         let is_usable = |text: &&str| (1..=MAX_MESSAGE_BYTES).contains(&text.len()) && !text.contains('\n');
-        let message = match computed.filter(is_usable) {
+        let message = match computed_message.filter(is_usable) {
             Some(message) => message.to_string(),
             None if rule.message.is_empty() => {
                 format!("failed rule: {}", shorten(rule.expression.source().trim()))
@@ -124,8 +125,8 @@ impl Runner {
             None => rule.message[..rule.message.floor_char_boundary(MAX_MESSAGE_BYTES)].to_string(),
         };
 
-        let below = resolve_field_path(bindings.node, &rule.field_path).unwrap_or_default();
-        let path = if below.is_empty() { *path } else { path.field(&below) };
+        let relative_path = resolve_field_path(bindings.node, &rule.field_path).unwrap_or_default();
+        let path = if relative_path.is_empty() { *path } else { path.field(&relative_path) };
         match Reason::of_rule(&rule.reason).unwrap_or(Reason::Invalid) {
             reason @ (Reason::Required | Reason::Forbidden) => causes.add(reason, &path, &message),
             reason if bindings.new.is_object() || bindings.new.is_array() => {
@@ -139,7 +140,7 @@ impl Runner {
 /// Converts a rule's `fieldPath` to the form of causes. `None` if it names no declared field.
 pub fn resolve_field_path(mut node: &Node, field_path: &str) -> Option<String> {
     let mut rest = field_path;
-    let mut resolved = String::new();
+    let mut resolved_path = String::new();
     while !rest.is_empty() {
         let name;
         (name, rest) = match rest.strip_prefix("['") {
@@ -155,13 +156,13 @@ pub fn resolve_field_path(mut node: &Node, field_path: &str) -> Option<String> {
         };
 
         match node.property(&name) {
-            Some(_) if resolved.is_empty() => resolved.push_str(&name),
-            Some(_) => resolved.extend([".", &name]),
-            None => resolved.extend(["[", &name, "]"]),
+            Some(_) if resolved_path.is_empty() => resolved_path.push_str(&name),
+            Some(_) => resolved_path.extend([".", &name]),
+            None => resolved_path.extend(["[", &name, "]"]),
         }
 
         node = node.child(&name)?;
     }
 
-    Some(resolved)
+    Some(resolved_path)
 }

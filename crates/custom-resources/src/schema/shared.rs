@@ -36,6 +36,7 @@ impl<T> Pool<T> {
             return shared;
         }
 
+        // Each entry also counts a fixed overhead. Dead entries are removed after every 256 KiB.
         entries.added_bytes += source.len() + 128;
         if entries.added_bytes > 256 << 10 {
             entries.by_source.retain(|_, entry| entry.strong_count() > 0);

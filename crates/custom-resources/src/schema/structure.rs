@@ -53,25 +53,27 @@ pub fn check(schema: &Value, path: &Path, causes: &mut Causes) {
 }
 
 fn walk(schema: &Value, is_root: bool, path: &Path, causes: &mut Causes) {
-    let is = |keyword: &str| schema[keyword] == true;
+    let is_enabled = |keyword: &str| schema[keyword] == true;
     if schema["type"] == "array" && !schema["items"].is_object() {
         causes.required(&path.field("items"), "an array needs a schema for its items");
     }
 
-    if is(EMBEDDED) {
+    if is_enabled(EMBEDDED) {
         require_value(schema, "type", "object", "for an embedded resource", path, causes);
-        if !is(PRESERVE_UNKNOWN) && !is_set(&schema["properties"]) {
+        if !is_enabled(PRESERVE_UNKNOWN) && !is_set(&schema["properties"]) {
             let why = "an embedded resource needs properties or x-kubernetes-preserve-unknown-fields";
             causes.required(&path.field("properties"), why);
         }
-    } else if !is_set(&schema["type"]) && !is(INT_OR_STRING) && !is(PRESERVE_UNKNOWN) {
+    } else if !is_set(&schema["type"]) && !is_enabled(INT_OR_STRING) && !is_enabled(PRESERVE_UNKNOWN) {
         causes.required(
             &path.field("type"),
             "set a type, or x-kubernetes-preserve-unknown-fields for any value",
         );
     }
 
-    for keyword in [PRESERVE_UNKNOWN, EMBEDDED].into_iter().filter(|keyword| is(keyword) && is(INT_OR_STRING))
+    for keyword in [PRESERVE_UNKNOWN, EMBEDDED]
+        .into_iter()
+        .filter(|keyword| is_enabled(keyword) && is_enabled(INT_OR_STRING))
     {
         causes.invalid(
             &path.field(keyword),
@@ -80,7 +82,7 @@ fn walk(schema: &Value, is_root: bool, path: &Path, causes: &mut Causes) {
         );
     }
 
-    if is_root || is(EMBEDDED) {
+    if is_root || is_enabled(EMBEDDED) {
         check_resource(schema, path, causes);
     }
 
@@ -104,21 +106,21 @@ fn check_resource(schema: &Value, path: &Path, causes: &mut Causes) {
         causes.forbidden(&path.field("additionalProperties"), "cannot be used at the root of a resource");
     }
 
-    for (name, wanted) in [("apiVersion", "string"), ("kind", "string"), ("metadata", "object")] {
-        if let Some(field) = schema["properties"].get(name).filter(|field| field["type"] != wanted) {
-            let why = format!("must be {wanted}");
+    for (name, expected_type) in [("apiVersion", "string"), ("kind", "string"), ("metadata", "object")] {
+        if let Some(field) = schema["properties"].get(name).filter(|field| field["type"] != expected_type) {
+            let why = format!("must be {expected_type}");
             causes.invalid(&path.field("properties").key(name).field("type"), &field["type"], &why);
         }
     }
 }
 
 fn check_branch(branch: &Value, skip_any_of: bool, path: &Path, causes: &mut Causes) {
-    let set = NOT_IN_BRANCHES.into_iter().filter(|keyword| is_set(&branch[keyword]));
-    let present =
+    let set_keywords = NOT_IN_BRANCHES.into_iter().filter(|keyword| is_set(&branch[keyword]));
+    let present_keywords =
         ["default", "additionalProperties"].into_iter().filter(|keyword| !branch[keyword].is_null());
     let why = "cannot be used inside allOf, anyOf, oneOf or not; move it outside";
 
-    for keyword in set.chain(present) {
+    for keyword in set_keywords.chain(present_keywords) {
         causes.forbidden(&path.field(keyword), why);
     }
 
@@ -143,8 +145,8 @@ fn check_declared(branch: &Value, schema: &Value, branch_path: &Path, path: &Pat
         Edge::Items => check_declared(child, &schema["items"], child_path, &path.field("items"), causes),
         Edge::Property(name) => {
             let values = Some(&schema["additionalProperties"]).filter(|values| values.is_object());
-            let declared = values.unwrap_or(&schema["properties"][name]);
-            check_declared(child, declared, child_path, &path.field("properties").key(name), causes);
+            let declared_schema = values.unwrap_or(&schema["properties"][name]);
+            check_declared(child, declared_schema, child_path, &path.field("properties").key(name), causes);
         }
         Edge::Additional => {}
     });

@@ -209,16 +209,20 @@ fn unchanged_invalid_values_are_accepted() {
 
 #[test]
 fn transition_rules_see_the_item_with_the_same_key() {
-    let grows = compiled(map_list(ruled(json!({"type": "integer"}), json!({"rule": "self > oldSelf"}))));
+    let growing_schema =
+        compiled(map_list(ruled(json!({"type": "integer"}), json!({"rule": "self > oldSelf"}))));
     let old = json!([{"name": "a", "value": 2}]);
     let new = json!([{"name": "b", "value": 1}, {"name": "a", "value": 2}]);
-    assert_eq!(validated(&grows, None, new.clone()), "");
-    assert_eq!(validated(&grows, Some(old), new), "Invalid spec[1].value");
+    assert_eq!(validated(&growing_schema, None, new.clone()), "");
+    assert_eq!(validated(&growing_schema, Some(old), new), "Invalid spec[1].value");
 
     let rule = json!({"rule": "oldSelf.hasValue() || self == 0", "optionalOldSelf": true});
-    let starts = compiled(ruled(json!({"type": "integer"}), rule));
+    let zero_start_schema = compiled(ruled(json!({"type": "integer"}), rule));
     assert_eq!(
-        [validated(&starts, None, json!(1)), validated(&starts, Some(json!(0)), json!(1))],
+        [
+            validated(&zero_start_schema, None, json!(1)),
+            validated(&zero_start_schema, Some(json!(0)), json!(1))
+        ],
         ["Invalid spec", ""]
     );
 }

@@ -11,14 +11,14 @@ use super::path::{Path, shorten};
 /// Reports duplicates, unless the old object already had some.
 pub fn check(node: &Node, old: Option<&Value>, new: &Value, causes: &mut Causes) {
     let duplicates = |value| {
-        let mut found = Causes::default();
-        walk(node, value, &Path::Root(""), &mut found);
-        found
+        let mut duplicate_causes = Causes::default();
+        walk(node, value, &Path::Root(""), &mut duplicate_causes);
+        duplicate_causes
     };
 
-    let found = duplicates(new);
-    if !found.is_empty() && old.is_none_or(|old| duplicates(old).is_empty()) {
-        causes.extend(found);
+    let duplicate_causes = duplicates(new);
+    if !duplicate_causes.is_empty() && old.is_none_or(|old| duplicates(old).is_empty()) {
+        causes.extend(duplicate_causes);
     }
 }
 

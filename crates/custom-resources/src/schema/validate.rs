@@ -55,9 +55,9 @@ impl Validator {
                 continue;
             }
 
-            let before = causes.len();
+            let cause_count = causes.len();
             self.check_keyword(node, keyword, new, path, causes);
-            text_failed |= is_for_text && new.is_string() && causes.len() > before;
+            text_failed |= is_for_text && new.is_string() && causes.len() > cause_count;
         }
 
         for (name, value) in new.as_object().into_iter().flatten() {
@@ -130,10 +130,11 @@ impl Validator {
                 }
             }
             (Keyword::Enum(allowed), _) => {
-                let same =
-                    |known: &Value| known == value || known.is_number() && known.as_f64() == value.as_f64();
+                let is_same = |choice: &Value| {
+                    choice == value || choice.is_number() && choice.as_f64() == value.as_f64()
+                };
                 let steps = (allowed.len() as u64).saturating_mul(2 + weight(value));
-                if self.spend(steps) && !allowed.iter().any(same) {
+                if self.spend(steps) && !allowed.iter().any(is_same) {
                     causes.not_supported(path, value, allowed.iter().map(brief));
                 }
             }
@@ -159,7 +160,7 @@ impl Validator {
     }
 
     fn check_branches(&mut self, keyword: &Keyword, value: &Value, path: &Path, causes: &mut Causes) {
-        let (branches, allowed, requirement) = match keyword {
+        let (branches, allowed_matches, requirement) = match keyword {
             Keyword::AllOf(all) => (&**all, all.len()..=all.len(), "must match every schema of allOf"),
             Keyword::AnyOf(any) => (&**any, 1..=any.len(), "must match at least one schema of anyOf"),
             Keyword::OneOf(one) => (&**one, 1..=1, "must match exactly one schema of oneOf"),
@@ -168,26 +169,28 @@ impl Validator {
         };
 
         // Every failure of allOf is reported, and comes first. Otherwise, only those of the closest branch are.
-        let mut matched = 0;
-        let mut reported = Causes::default();
+        let mut match_count = 0;
+        let mut closest_causes = Causes::default();
         for branch in branches {
-            let mut found = Causes::default();
-            self.walk(branch, None, value, path, &mut found);
+            let mut branch_causes = Causes::default();
+            self.walk(branch, None, value, path, &mut branch_causes);
 
-            if !self.spend(STEPS_PER_CAUSE * found.len() as u64) {
+            if !self.spend(STEPS_PER_CAUSE * branch_causes.len() as u64) {
                 return;
             }
 
             match keyword {
-                Keyword::AnyOf(_) if found.is_empty() => return,
-                _ if found.is_empty() => matched += 1,
-                Keyword::AllOf(_) => causes.extend(found),
-                _ if reported.is_empty() || found.len() < reported.len() => reported = found,
+                Keyword::AnyOf(_) if branch_causes.is_empty() => return,
+                _ if branch_causes.is_empty() => match_count += 1,
+                Keyword::AllOf(_) => causes.extend(branch_causes),
+                _ if closest_causes.is_empty() || branch_causes.len() < closest_causes.len() => {
+                    closest_causes = branch_causes
+                }
                 _ => {}
             }
         }
 
-        if !allowed.contains(&matched) {
+        if !allowed_matches.contains(&match_count) {
             let why = if path.is_empty() {
                 format!("the object {requirement}")
             } else {
@@ -195,8 +198,8 @@ impl Validator {
             };
             causes.without_field(&why);
 
-            if matched < *allowed.start() {
-                causes.extend(reported);
+            if match_count < *allowed_matches.start() {
+                causes.extend(closest_causes);
             }
         }
     }
@@ -298,8 +301,8 @@ fn embedded_type(resource: &Value, path: &Path, causes: &mut Causes) {
 
 fn embedded_metadata(metadata: &Value, path: &Path, causes: &mut Causes) {
     for (name, form) in [("name", NameForm::PathSegment), ("namespace", NameForm::Label)] {
-        let given = Some(text(&metadata[name])).filter(|given| !given.is_empty());
-        if let Some(why) = given.and_then(|given| names::problem(form, given)) {
+        let field_text = Some(text(&metadata[name])).filter(|field_text| !field_text.is_empty());
+        if let Some(why) = field_text.and_then(|field_text| names::problem(form, field_text)) {
             causes.invalid(&path.field(name), &metadata[name], why);
         }
     }

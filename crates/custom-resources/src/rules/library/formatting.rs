@@ -39,8 +39,8 @@ functions!(
 );
 
 fn named<'a>(args: &[Val<'a>], _: &Meter) -> Evaluated<'a> {
-    let wanted = args[0].text()?;
-    Ok(Val::optional(NAMES.iter().find(|name| **name == wanted).map(|name| Val::Format(name))))
+    let format_name = args[0].text()?;
+    Ok(Val::optional(NAMES.iter().find(|name| **name == format_name).map(|name| Val::Format(name))))
 }
 
 fn validate<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
@@ -50,15 +50,15 @@ fn validate<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
         (Some(name), Some(start)) if !start.is_empty() => (name, format!("{start}a")),
         (base, _) => (base.unwrap_or(name), text.to_string()),
     };
-    let unless = |is_valid: bool| (!is_valid).then(|| format!("must be a valid {name}"));
+    let problem_unless = |is_valid: bool| (!is_valid).then(|| format!("must be a valid {name}"));
 
     let problem = match name {
         "dns1123Label" => names::problem(NameForm::Label, &text).map(String::from),
         "dns1123Subdomain" => names::problem(NameForm::Subdomain, &text).map(String::from),
         "dns1035Label" => names::problem(NameForm::ServiceLabel, &text).map(String::from),
-        "qualifiedName" => unless(names::is_label_key(&text)),
-        "labelValue" => unless(names::is_label_value(&text)),
-        _ => unless(Format::named(name).is_some_and(|format| format.accepts(&text))),
+        "qualifiedName" => problem_unless(names::is_label_key(&text)),
+        "labelValue" => problem_unless(names::is_label_value(&text)),
+        _ => problem_unless(Format::named(name).is_some_and(|format| format.accepts(&text))),
     };
 
     Ok(Val::optional(problem.map(|why| Val::list([Val::string(&why, meter)], meter)).transpose()?))
@@ -83,6 +83,7 @@ fn format<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
     while let Some((before, after)) = rest.split_once('%') {
         out.push_str(before);
         let clause = after.trim_start_matches(|c: char| c == '.' || c.is_ascii_digit());
+        // As in printf, the default precision is 6.
         let precision = after[..after.len() - clause.len()].strip_prefix('.').map_or(Ok(6), str::parse::<u8>);
         let precision = precision.map_err(|_| failed("invalid precision in format"))?;
         let verb = clause.chars().next().ok_or_else(|| failed("the format ends in '%'"))?;
@@ -130,7 +131,7 @@ fn format_one(verb: char, precision: usize, value: &Val, meter: &Meter) -> Resul
 
 /// Strings are quoted inside lists and maps.
 fn display(value: &Val, is_nested: bool, meter: &Meter) -> Result<String, Error> {
-    let shown = match value {
+    let rendering = match value {
         Val::Null => "null".into(),
         Val::Type(name) => name.to_string(),
         Val::String(text) if is_nested => quote(text),
@@ -148,5 +149,5 @@ fn display(value: &Val, is_nested: bool, meter: &Meter) -> Result<String, Error>
         _ => to_text(value)?,
     };
 
-    meter.bytes(shown.len() + 30).map(|()| shown)
+    meter.bytes(rendering.len() + 30).map(|()| rendering)
 }

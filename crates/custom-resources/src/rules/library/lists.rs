@@ -103,15 +103,15 @@ fn flatten<'a>(list: &Val<'a>, depth: u64, flat: &mut Vec<Val<'a>>, meter: &Mete
 }
 
 fn distinct<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
-    let mut kept: Vec<Val> = Vec::new();
+    let mut unique_items: Vec<Val> = Vec::new();
     for item in args[0].items(meter)? {
         let item = item?;
-        if every(kept.iter(), |known| Ok(!known.equals(&item, meter)?))? {
-            kept.push(item);
+        if every(unique_items.iter(), |unique_item| Ok(!unique_item.equals(&item, meter)?))? {
+            unique_items.push(item);
         }
     }
 
-    Val::list(kept.into_iter().map(Ok), meter)
+    Val::list(unique_items.into_iter().map(Ok), meter)
 }
 
 fn includes<'a>(whole: &Val<'a>, part: &Val<'a>, meter: &Meter) -> Result<bool, Error> {

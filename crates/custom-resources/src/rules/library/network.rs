@@ -62,6 +62,7 @@ pub const FUNCTIONS: &[Function] = &[
     function("isLoopback", IP_TEST, Fixed, |args, _| Ok(Val::Bool(ip(&args[0])?.is_loopback()))),
     function("isLinkLocalUnicast", IP_TEST, Fixed, |args, _| Ok(Val::Bool(is_link_local(ip(&args[0])?)))),
     function("isLinkLocalMulticast", IP_TEST, Fixed, |args, _| {
+        // 224.0.0.0/24, or IPv6 multicast with the link-local scope.
         Ok(Val::Bool(match ip(&args[0])? {
             IpAddr::V4(address) => address.octets()[..3] == [224, 0, 0],
             IpAddr::V6(address) => address.segments()[0] & 0xff0f == 0xff02,
@@ -131,8 +132,8 @@ fn parse_ip(text: &str) -> Option<IpAddr> {
 }
 
 fn parse_cidr(text: &str) -> Option<IpNet> {
-    let (address, written) = text.split_once('/')?;
-    let length = written.parse().ok().filter(|length: &u8| length.to_string() == written)?;
+    let (address, length_text) = text.split_once('/')?;
+    let length = length_text.parse().ok().filter(|length: &u8| length.to_string() == length_text)?;
     IpNet::new(parse_ip(address)?, length).ok()
 }
 

@@ -79,8 +79,8 @@ fn offset(text: &Val, position: &Val) -> Result<usize, Error> {
     let text = text.text()?;
     let position = position.int()?;
     let mut offsets = text.char_indices().map(|(offset, _)| offset).chain([text.len()]);
-    let found = usize::try_from(position).ok().and_then(|position| offsets.nth(position));
-    found.ok_or_else(|| failed(format!("index out of range: {position}")))
+    let byte_offset = usize::try_from(position).ok().and_then(|position| offsets.nth(position));
+    byte_offset.ok_or_else(|| failed(format!("index out of range: {position}")))
 }
 
 fn position<'a>(text: &str, offset: Option<usize>) -> Val<'a> {
@@ -141,14 +141,14 @@ fn with_matcher<'a>(
     let invalid = |why: &str| failed(format!("invalid regular expression: {why}"));
     let text = args[0].text()?;
 
-    let computed;
+    let dynamic_matcher;
     let matcher = match &args[1] {
         Val::Pattern(pattern) => pattern.matcher().map_err(invalid)?,
         source => {
             meter.charge(200 + 50 * source.text()?.len() as u64)?;
-            computed = Matcher::compile(source.text()?);
-            meter.bytes(computed.as_ref().map_or(10 << 20, |matcher| matcher.regex.memory_usage()))?;
-            computed.as_ref().map_err(|why| invalid(why))?
+            dynamic_matcher = Matcher::compile(source.text()?);
+            meter.bytes(dynamic_matcher.as_ref().map_or(10 << 20, |matcher| matcher.regex.memory_usage()))?;
+            dynamic_matcher.as_ref().map_err(|why| invalid(why))?
         }
     };
 

@@ -72,17 +72,17 @@ fn pods_wait_for_admission_across_leader_changes() {
         let mut fixture = cluster();
         add_webhook(&mut fixture, "pods");
         fixture.create(kind, workload(kind));
-        let mut first = requests(&mut fixture);
-        assert_eq!((first.len(), fixture.list("Pod").len()), (3, 0), "{kind}");
+        let mut first_requests = requests(&mut fixture);
+        assert_eq!((first_requests.len(), fixture.list("Pod").len()), (3, 0), "{kind}");
 
-        admit(&mut fixture, first.split_off(2));
+        admit(&mut fixture, first_requests.split_off(2));
         assert_eq!((requests(&mut fixture).len(), fixture.list("Pod").len()), (0, 1), "{kind}");
 
         fixture.new_leader();
-        let second = requests(&mut fixture);
-        assert_eq!(second.len(), 2, "{kind}");
+        let second_requests = requests(&mut fixture);
+        assert_eq!(second_requests.len(), 2, "{kind}");
 
-        admit(&mut fixture, second);
+        admit(&mut fixture, second_requests);
         let pods = fixture.list("Pod");
         assert!(
             pods.len() == 3 && pods.iter().all(is_admitted) && !fixture.spread().contains_key(""),
@@ -141,9 +141,9 @@ fn approval_of_an_old_template_creates_nothing() {
     add_webhook(&mut fixture, "pods");
     fixture.create("ReplicaSet", workload("ReplicaSet"));
 
-    let old = requests(&mut fixture);
+    let old_requests = requests(&mut fixture);
     fixture.change("ReplicaSet", "w", |set| set.set(&["spec", "template", "spec", "hostname"], json!("new")));
-    admit(&mut fixture, old);
+    admit(&mut fixture, old_requests);
     assert_eq!((fixture.list("Pod").len(), requests(&mut fixture).len()), (0, 3));
 }
 
@@ -159,9 +159,9 @@ fn pod_security_checks_the_mutated_pod() {
         add_webhook(&mut fixture, "pods");
         fixture.create("ReplicaSet", set);
 
-        let mut sent = requests(&mut fixture);
-        sent[0].object.set(&["spec", "hostPID"], json!(!is_fixed));
-        admit(&mut fixture, sent);
+        let mut sent_requests = requests(&mut fixture);
+        sent_requests[0].object.set(&["spec", "hostPID"], json!(!is_fixed));
+        admit(&mut fixture, sent_requests);
         assert_eq!(fixture.active().len(), usize::from(is_fixed));
         assert_eq!(failure(&fixture, "ReplicaSet").contains("PodSecurity"), !is_fixed);
     }
@@ -179,10 +179,10 @@ fn cron_job_run_stays_due_until_admitted() {
     );
     fixture.advance(61);
 
-    let sent = requests(&mut fixture);
-    assert_eq!((sent.len(), fixture.list("Job").len()), (1, 0));
+    let sent_requests = requests(&mut fixture);
+    assert_eq!((sent_requests.len(), fixture.list("Job").len()), (1, 0));
 
-    admit(&mut fixture, sent);
+    admit(&mut fixture, sent_requests);
     assert_eq!(fixture.list("Job").iter().map(is_admitted).collect::<Vec<_>>(), [true]);
 }
 
@@ -339,17 +339,17 @@ fn rebalancing_surge_pod_passes_admission() {
 
         // The rebalancer checks every second while it waits, so the cluster never converges.
         fixture.advance(1);
-        let sent = fixture.control.take_admissions().0;
-        assert_eq!((sent.len(), fixture.active().len()), (1, 2));
+        let sent_requests = fixture.control.take_admissions().0;
+        assert_eq!((sent_requests.len(), fixture.active().len()), (1, 2));
 
-        admit(&mut fixture, sent);
+        admit(&mut fixture, sent_requests);
         for _ in 0..10 {
             fixture.advance(1);
             fixture.run_nodes();
         }
 
-        let moved = fixture.active().iter().filter(|pod| is_admitted(pod)).count();
-        assert_eq!((fixture.active().len(), moved), (2, usize::from(has_capacity)));
+        let moved_count = fixture.active().iter().filter(|pod| is_admitted(pod)).count();
+        assert_eq!((fixture.active().len(), moved_count), (2, usize::from(has_capacity)));
         assert!(fixture.view().get(crate::rebalance::REQUEST.as_bytes()).is_none(), "the request ends");
     }
 }

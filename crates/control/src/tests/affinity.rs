@@ -48,8 +48,8 @@ fn node_of(fixture: &Fixture, name: &str) -> String {
 }
 
 fn scheduling_message(fixture: &Fixture) -> String {
-    let waiting = fixture.active().into_iter().find(|pod| pod.text("/spec/nodeName").is_empty()).unwrap();
-    waiting.list("/status/conditions")[0]["message"].as_str().unwrap().to_string()
+    let pending_pod = fixture.active().into_iter().find(|pod| pod.text("/spec/nodeName").is_empty()).unwrap();
+    pending_pod.list("/status/conditions")[0]["message"].as_str().unwrap().to_string()
 }
 
 fn spread(pairs: &[(&str, usize)]) -> BTreeMap<String, usize> {
@@ -128,7 +128,7 @@ fn self_affinity_allows_the_first_pod() {
 
 #[test]
 fn affinity_matches_other_namespaces_only_if_selected() {
-    let with = |extra: Value| {
+    let affinity_with = |extra: Value| {
         let mut term = term("db", HOST);
         term.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         required("podAffinity", term)
@@ -144,7 +144,7 @@ fn affinity_matches_other_namespaces_only_if_selected() {
         let mut fixture = fixture();
         fixture.create("Namespace", json!({"metadata": {"name": "other", "labels": {"team": "x"}}}));
         fixture.create("Pod", json!({"metadata": {"name": "db", "namespace": "other", "labels": {"app": "db"}}, "spec": {"nodeName": "c", "containers": []}}));
-        pod(&mut fixture, "p", json!({}), with(extra.clone()));
+        pod(&mut fixture, "p", json!({}), affinity_with(extra.clone()));
         assert_eq!(node_of(&fixture, "p"), expected, "{extra}");
     }
 }
@@ -157,8 +157,8 @@ fn preferences_rank_feasible_nodes() {
     assert_eq!(node_of(&fixture, "near"), "c");
 
     replicas(&mut fixture, "far", 12, preferred("podAntiAffinity", term("db", "zone")));
-    let far = fixture.active().into_iter().filter(|pod| pod.label("app") == Some("far"));
-    assert_eq!(far.filter(|pod| pod.text("/spec/nodeName") == "c").count(), 0);
+    let far_pods = fixture.active().into_iter().filter(|pod| pod.label("app") == Some("far"));
+    assert_eq!(far_pods.filter(|pod| pod.text("/spec/nodeName") == "c").count(), 0);
 
     let preference = json!({"weight": 1, "preference": {"matchExpressions": [{"key": "zone", "operator": "In", "values": ["3"]}]}});
     let preference = json!({"affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [preference]}}});
@@ -215,12 +215,12 @@ fn min_domains_makes_the_global_minimum_zero() {
 fn node_affinity_policy_selects_eligible_domains() {
     let selector = json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": ["1", "2"]}]});
     let affinity = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [selector]}}});
-    for (policy, placed) in [("Honor", 6), ("Ignore", 2)] {
+    for (policy, placed_count) in [("Honor", 6), ("Ignore", 2)] {
         let mut fixture = fixture();
         let mut extra = constraint("web", "zone", "DoNotSchedule", json!({"nodeAffinityPolicy": policy}));
         extra["affinity"] = affinity.clone();
         replicas(&mut fixture, "web", 6, extra);
-        assert_eq!(zones(&fixture).iter().sum::<usize>(), placed, "{policy}");
+        assert_eq!(zones(&fixture).iter().sum::<usize>(), placed_count, "{policy}");
     }
 }
 

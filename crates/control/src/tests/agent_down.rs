@@ -55,17 +55,17 @@ fn agent_recovery_cancels_eviction() {
 
     let names =
         |fixture: &Fixture| fixture.list("Pod").iter().map(|pod| pod.name().to_string()).collect::<Vec<_>>();
-    let before = names(&fixture);
+    let names_before = names(&fixture);
     stop_agent(&mut fixture, "b");
     fixture.advance(200);
     restore_agent(&mut fixture, "b");
     fixture.advance(200);
-    assert_eq!(names(&fixture), before);
+    assert_eq!(names(&fixture), names_before);
 }
 
 #[test]
 fn toleration_seconds_set_the_eviction_delay() {
-    for (seconds, after, moved) in
+    for (seconds, elapsed_seconds, is_moved) in
         [(json!(10), 11, true), (json!(10), 8, false), (json!(null), 10_000, false)]
     {
         let mut fixture = Fixture::new(&["a", "b"]);
@@ -76,8 +76,8 @@ fn toleration_seconds_set_the_eviction_delay() {
         fixture.converge();
 
         stop_agent(&mut fixture, "b");
-        fixture.advance(after);
-        assert_eq!(!fixture.spread().contains_key("b"), moved, "{seconds} after {after} s");
+        fixture.advance(elapsed_seconds);
+        assert_eq!(!fixture.spread().contains_key("b"), is_moved, "{seconds} after {elapsed_seconds} s");
     }
 }
 

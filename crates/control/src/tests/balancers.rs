@@ -22,6 +22,7 @@ fn pool(fixture: &mut Fixture) {
     );
 }
 
+/// The last octet of a Service's address, and its holder, once the controllers have settled.
 fn assignment(fixture: &mut Fixture, name: &str) -> Option<(u8, String)> {
     fixture.settle();
     balancer::assigned_address(&fixture.get("Service", name)?)
@@ -68,7 +69,8 @@ fn address_sharing_needs_compatible_services() {
     let mut fixture = Fixture::at_version(&["a", "b"], Version(5));
     pool(&mut fixture);
 
-    let first = annotated(&mut fixture, "first", json!({KEY: "k"}), spec(53, "TCP", "Cluster", "x"));
+    let first_assignment =
+        annotated(&mut fixture, "first", json!({KEY: "k"}), spec(53, "TCP", "Cluster", "x"));
     for (name, key, spec, is_shared) in [
         ("keyless", "", spec(54, "TCP", "Cluster", "x"), false),
         ("other-key", "l", spec(54, "TCP", "Cluster", "x"), false),
@@ -78,13 +80,16 @@ fn address_sharing_needs_compatible_services() {
         ("same-pods", "k", spec(54, "TCP", "Local", "x"), true),
     ] {
         let assigned = annotated(&mut fixture, name, json!({KEY: key, ADDRESS: "192.0.2.100"}), spec);
-        assert_eq!(assigned, first.clone().filter(|_| is_shared), "{name}");
+        assert_eq!(assigned, first_assignment.clone().filter(|_| is_shared), "{name}");
     }
 
-    assert_eq!(annotated(&mut fixture, "any", json!({KEY: "k"}), spec(55, "TCP", "Cluster", "x")), first);
+    assert_eq!(
+        annotated(&mut fixture, "any", json!({KEY: "k"}), spec(55, "TCP", "Cluster", "x")),
+        first_assignment
+    );
+
     let now = fixture.now().wall;
     fixture.change("Node", "a", |node| *node = health::with_health(node, Health::Dead, now));
-
     for name in ["first", "udp", "same-pods", "any"] {
         assert_eq!(assignment(&mut fixture, name), Some((100, "b".into())));
     }
@@ -134,6 +139,7 @@ fn holder(fixture: &mut Fixture) -> String {
     assignment(fixture, "web").unwrap().1
 }
 
+/// Sets the health of node `a`, and returns the holder of the address afterwards.
 fn set_health(fixture: &mut Fixture, health: Health) -> String {
     let now = fixture.now().wall;
     fixture.change("Node", "a", |node| *node = health::with_health(node, health, now));

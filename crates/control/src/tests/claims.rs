@@ -84,9 +84,9 @@ fn claim_binds_on_the_node_of_its_first_consumer() {
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));
     fixture.settle();
 
-    let waiting = fixture.get("PersistentVolumeClaim", "data").unwrap();
+    let pending_claim = fixture.get("PersistentVolumeClaim", "data").unwrap();
     assert_eq!(
-        (waiting.text("/status/phase"), waiting.text("/spec/storageClassName")),
+        (pending_claim.text("/status/phase"), pending_claim.text("/spec/storageClassName")),
         ("Pending", "local-path")
     );
     assert_eq!(fixture.event_count("WaitForFirstConsumer"), 1);
@@ -102,14 +102,15 @@ fn claim_binds_on_the_node_of_its_first_consumer() {
         "both pods are scheduled on the same node in one pass"
     );
 
-    let provisioned = bound_volume(&fixture, "data");
+    let provisioned_volume = bound_volume(&fixture, "data");
     assert_eq!(
-        provisioned.text("/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0"),
+        provisioned_volume
+            .text("/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0"),
         data_node
     );
     assert_eq!(
-        provisioned.text("/spec/local/path"),
-        format!("/var/lib/skein/volumes/{}_default_data", provisioned.name())
+        provisioned_volume.text("/spec/local/path"),
+        format!("/var/lib/skein/volumes/{}_default_data", provisioned_volume.name())
     );
     assert_eq!(
         (phase(&fixture, "PersistentVolumeClaim", "data"), fixture.event_count("ProvisioningSucceeded")),
@@ -117,8 +118,8 @@ fn claim_binds_on_the_node_of_its_first_consumer() {
     );
 
     for name in ["first", "second"] {
-        let old = fixture.get("Pod", name).unwrap();
-        fixture.remove(&old);
+        let old_pod = fixture.get("Pod", name).unwrap();
+        fixture.remove(&old_pod);
     }
 
     // Load the volume's node, so that the others would score higher.
@@ -149,8 +150,8 @@ fn unavailable_volume_reports_node_and_remedy() {
     let data_node = node(&fixture, "p");
     assert!(!data_node.is_empty(), "the pod is scheduled once the claim exists");
 
-    let old = fixture.get("Pod", "p").unwrap();
-    fixture.remove(&old);
+    let old_pod = fixture.get("Pod", "p").unwrap();
+    fixture.remove(&old_pod);
     fixture.kill_node(&data_node);
     fixture.create("Pod", pod("p", &["data"]));
     fixture.settle();
@@ -181,11 +182,11 @@ fn claim_is_protected_while_in_use() {
     fixture.create("Pod", pod("p", &["data"]));
     fixture.settle();
 
-    let provisioned = bound_volume(&fixture, "data");
-    create_directory(&mut fixture, provisioned.name());
-    delete(&mut fixture, "PersistentVolume", provisioned.name());
+    let provisioned_volume = bound_volume(&fixture, "data");
+    create_directory(&mut fixture, provisioned_volume.name());
+    delete(&mut fixture, "PersistentVolume", provisioned_volume.name());
     delete(&mut fixture, "PersistentVolumeClaim", "data");
-    assert_eq!(phase(&fixture, "PersistentVolume", provisioned.name()), "Bound");
+    assert_eq!(phase(&fixture, "PersistentVolume", provisioned_volume.name()), "Bound");
 
     fixture.create("Pod", pod("late", &["data"]));
     fixture.settle();
@@ -196,7 +197,7 @@ fn claim_is_protected_while_in_use() {
     fixture.settle();
     assert!(fixture.get("PersistentVolumeClaim", "data").is_none());
 
-    remove_directory(&mut fixture, provisioned.name());
+    remove_directory(&mut fixture, provisioned_volume.name());
     assert!(fixture.list("PersistentVolume").is_empty());
 }
 
@@ -208,12 +209,12 @@ fn deleting_a_retained_volume_keeps_its_directory() {
     fixture.create("PersistentVolumeClaim", claim("data", json!({"storageClassName": "kept"})));
     fixture.settle();
 
-    let provisioned = bound_volume(&fixture, "data");
-    create_directory(&mut fixture, provisioned.name());
+    let provisioned_volume = bound_volume(&fixture, "data");
+    create_directory(&mut fixture, provisioned_volume.name());
     delete(&mut fixture, "PersistentVolumeClaim", "data");
-    assert_eq!(phase(&fixture, "PersistentVolume", provisioned.name()), "Released");
+    assert_eq!(phase(&fixture, "PersistentVolume", provisioned_volume.name()), "Released");
 
-    delete(&mut fixture, "PersistentVolume", provisioned.name());
+    delete(&mut fixture, "PersistentVolume", provisioned_volume.name());
     assert!(
         fixture.list("PersistentVolume").is_empty(),
         "the deletion does not wait for the directory to be removed"
@@ -227,8 +228,8 @@ fn rejected_claim_deletion_keeps_the_volume() {
     fixture.create("Pod", pod("p", &["data"]));
     fixture.settle();
 
-    let provisioned = bound_volume(&fixture, "data");
-    create_directory(&mut fixture, provisioned.name());
+    let provisioned_volume = bound_volume(&fixture, "data");
+    create_directory(&mut fixture, provisioned_volume.name());
 
     let user = fixture.get("Pod", "p").unwrap();
     fixture.remove(&user);
@@ -237,11 +238,12 @@ fn rejected_claim_deletion_keeps_the_volume() {
     });
 
     // A concurrent write wins twice: after the first conflict, the plan is split into small transactions.
-    for others in [vec![], vec!["example.com/wait"]] {
+    for other_finalizers in [vec![], vec!["example.com/wait"]] {
         let batches = fixture.plan();
         fixture.change("PersistentVolumeClaim", "data", |claim| {
-            claim.set_annotation("others", &others.len().to_string());
-            claim.set(&["metadata", "finalizers"], json!([vec![CLAIM_PROTECTION], others].concat()));
+            claim.set_annotation("others", &other_finalizers.len().to_string());
+            claim
+                .set(&["metadata", "finalizers"], json!([vec![CLAIM_PROTECTION], other_finalizers].concat()));
         });
 
         for batch in batches {
@@ -250,7 +252,7 @@ fn rejected_claim_deletion_keeps_the_volume() {
     }
 
     fixture.settle();
-    assert!(!fixture.get("PersistentVolume", provisioned.name()).unwrap().is_deleting());
+    assert!(!fixture.get("PersistentVolume", provisioned_volume.name()).unwrap().is_deleting());
 }
 
 #[test]
@@ -258,9 +260,9 @@ fn volume_follows_the_node_name_of_its_pod() {
     let mut fixture = fixture(&["a", "b"]);
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));
 
-    let mut bound = pod("p", &["data"]);
-    bound["spec"]["nodeName"] = json!("b");
-    fixture.create("Pod", bound);
+    let mut bound_pod = pod("p", &["data"]);
+    bound_pod["spec"]["nodeName"] = json!("b");
+    fixture.create("Pod", bound_pod);
     fixture.settle();
     assert_eq!(crate::volumes::directory::volume_node(&bound_volume(&fixture, "data")), Some("b"));
 }
@@ -274,13 +276,13 @@ fn released_volume_follows_its_reclaim_policy() {
     }
 
     fixture.settle();
-    let kept = bound_volume(&fixture, "kept");
-    let lost = bound_volume(&fixture, "lost");
-    for provisioned in [&kept, &lost] {
-        create_directory(&mut fixture, provisioned.name());
+    let retained_volume = bound_volume(&fixture, "kept");
+    let deleted_volume = bound_volume(&fixture, "lost");
+    for provisioned_volume in [&retained_volume, &deleted_volume] {
+        create_directory(&mut fixture, provisioned_volume.name());
     }
 
-    fixture.change("PersistentVolume", kept.name(), |volume| {
+    fixture.change("PersistentVolume", retained_volume.name(), |volume| {
         volume.set(&["spec", "persistentVolumeReclaimPolicy"], json!("Retain"));
     });
 
@@ -290,22 +292,22 @@ fn released_volume_follows_its_reclaim_policy() {
         delete(&mut fixture, "PersistentVolumeClaim", name);
     }
 
-    assert_eq!(phase(&fixture, "PersistentVolume", kept.name()), "Released");
-    assert!(fixture.get("PersistentVolume", lost.name()).unwrap().is_deleting());
+    assert_eq!(phase(&fixture, "PersistentVolume", retained_volume.name()), "Released");
+    assert!(fixture.get("PersistentVolume", deleted_volume.name()).unwrap().is_deleting());
 
     fixture.set_member("a", false);
     fixture.settle();
     assert!(
-        fixture.get("PersistentVolume", lost.name()).is_none(),
+        fixture.get("PersistentVolume", deleted_volume.name()).is_none(),
         "a removed node cannot delete the directory"
     );
 
     fixture.set_member("a", true);
-    fixture.change("PersistentVolume", kept.name(), |volume| {
+    fixture.change("PersistentVolume", retained_volume.name(), |volume| {
         volume.set(&["spec", "persistentVolumeReclaimPolicy"], json!("Delete"));
     });
     fixture.settle();
-    remove_directory(&mut fixture, kept.name());
+    remove_directory(&mut fixture, retained_volume.name());
     assert!(fixture.list("PersistentVolume").is_empty());
 }
 
@@ -318,7 +320,6 @@ fn static_volumes_match_claims_and_keep_data() {
         "PersistentVolume",
         volume("fits", "2Gi", json!({"nodeAffinity": on_b, "persistentVolumeReclaimPolicy": "Delete"})),
     );
-
     fixture.create("PersistentVolume", volume("small", "1Mi", json!({})));
     fixture.create("PersistentVolume", volume("manual", "1Gi", json!({"storageClassName": "manual"})));
     fixture.create(
@@ -337,9 +338,9 @@ fn static_volumes_match_claims_and_keep_data() {
         fixture.settle();
     }
 
-    let actual = ["plain", "classy", "named", "none", "asks"]
+    let volume_names = ["plain", "classy", "named", "none", "asks"]
         .map(|name| fixture.get("PersistentVolumeClaim", name).unwrap().text("/spec/volumeName").to_string());
-    assert_eq!(actual, ["fits", "manual", "meant", "", "big"]);
+    assert_eq!(volume_names, ["fits", "manual", "meant", "", "big"]);
     assert_eq!(
         (phase(&fixture, "PersistentVolume", "small"), phase(&fixture, "PersistentVolume", "big")),
         ("Available".into(), "Bound".into())
@@ -357,8 +358,8 @@ fn static_volumes_match_claims_and_keep_data() {
     let user = fixture.get("Pod", "p").unwrap();
     fixture.remove(&user);
     delete(&mut fixture, "PersistentVolumeClaim", "plain");
-    let released = fixture.get("PersistentVolume", "fits").unwrap();
-    assert_eq!((released.text("/status/phase"), released.is_deleting()), ("Released", false));
+    let released_volume = fixture.get("PersistentVolume", "fits").unwrap();
+    assert_eq!((released_volume.text("/status/phase"), released_volume.is_deleting()), ("Released", false));
 }
 
 #[test]
@@ -432,8 +433,8 @@ fn immediate_class_provisions_without_a_pod() {
 
     fixture.create("StorageClass", class);
     fixture.settle();
-    let provisioned = bound_volume(&fixture, "data");
-    assert!(provisioned.text("/spec/local/path").starts_with("/ssd/skein-volumes/pvc-"));
+    let provisioned_volume = bound_volume(&fixture, "data");
+    assert!(provisioned_volume.text("/spec/local/path").starts_with("/ssd/skein-volumes/pvc-"));
 
     fixture.create("Pod", pod("p", &["data"]));
     fixture.settle();
@@ -446,10 +447,10 @@ fn immediate_class_provisions_without_a_pod() {
     });
     fixture.settle();
 
-    let expanded = fixture.get("PersistentVolumeClaim", "data").unwrap();
+    let expanded_claim = fixture.get("PersistentVolumeClaim", "data").unwrap();
     assert_eq!(
         (
-            expanded.text("/status/capacity/storage"),
+            expanded_claim.text("/status/capacity/storage"),
             bound_volume(&fixture, "data").text("/spec/capacity/storage")
         ),
         ("3Gi", "3Gi")
@@ -465,9 +466,9 @@ fn ephemeral_claim_is_deleted_with_its_pod() {
     fixture.create("Pod", body);
     fixture.settle();
 
-    let provisioned = fixture.get("PersistentVolumeClaim", "p-scratch").unwrap();
+    let ephemeral_claim = fixture.get("PersistentVolumeClaim", "p-scratch").unwrap();
     assert_eq!(
-        (provisioned.text("/status/phase"), provisioned.label("app"), node(&fixture, "p").as_str()),
+        (ephemeral_claim.text("/status/phase"), ephemeral_claim.label("app"), node(&fixture, "p").as_str()),
         ("Bound", Some("x"), "a")
     );
 
@@ -485,8 +486,8 @@ fn default_class_is_recreated_and_replaceable() {
         "skein.dev/local-path"
     );
 
-    let old = fixture.get("StorageClass", "local-path").unwrap();
-    fixture.remove(&old);
+    let old_class = fixture.get("StorageClass", "local-path").unwrap();
+    fixture.remove(&old_class);
     fixture.settle();
     fixture.change("StorageClass", "local-path", |class| {
         class.set_annotation("storageclass.kubernetes.io/is-default-class", "false");
@@ -494,8 +495,10 @@ fn default_class_is_recreated_and_replaceable() {
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));
     fixture.settle();
 
-    let waiting = fixture.get("PersistentVolumeClaim", "data").unwrap();
-    assert!(waiting.0["spec"]["storageClassName"].is_null() && fixture.event_count("FailedBinding") == 1);
+    let pending_claim = fixture.get("PersistentVolumeClaim", "data").unwrap();
+    assert!(
+        pending_claim.0["spec"]["storageClassName"].is_null() && fixture.event_count("FailedBinding") == 1
+    );
 
     let class = json!({"metadata": {"name": "mine", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}, "provisioner": "skein.dev/local-path"});
     fixture.create("StorageClass", class);

@@ -43,7 +43,6 @@ fn job_is_created_at_the_scheduled_time() {
     assert!(jobs(&fixture).is_empty());
 
     fixture.advance(1);
-
     // The suffix is the scheduled time in minutes since the Unix epoch.
     assert_eq!(jobs(&fixture), ["c-30000030"]);
     assert_eq!((status(&fixture), fixture.active().len()), ((1, "15T08:30".into(), String::new()), 1));
@@ -117,13 +116,13 @@ fn concurrency_policy_applies_to_overlapping_runs() {
 
 #[test]
 fn forbidden_run_starts_after_the_previous_one() {
-    for (deadline, created) in [(json!(null), 2), (json!(600), 1)] {
+    for (deadline, job_count) in [(json!(null), 2), (json!(600), 1)] {
         let mut fixture = Fixture::new(&["a"]);
         cron(&mut fixture, json!({"concurrencyPolicy": "Forbid", "startingDeadlineSeconds": deadline}));
         fixture.advance(HOUR);
         fixture.advance(HOUR);
         finish_all(&mut fixture, "Succeeded");
-        assert_eq!(jobs(&fixture).len(), created, "{deadline}");
+        assert_eq!(jobs(&fixture).len(), job_count, "{deadline}");
     }
 }
 
@@ -139,16 +138,15 @@ fn only_the_latest_missed_run_is_started() {
 
         // There is no leader for hours, then several leader changes.
         fixture.millis += downtime * 1000;
-
         for _ in 0..3 {
             fixture.new_leader();
             fixture.settle();
         }
 
         assert_eq!(jobs(&fixture).len(), 1, "{schedule}");
-        let warned = ["MissSchedule", "TooManyMissedTimes"].map(|reason| fixture.event_count(reason));
+        let warning_counts = ["MissSchedule", "TooManyMissedTimes"].map(|reason| fixture.event_count(reason));
         assert_eq!(
-            warned,
+            warning_counts,
             ["MissSchedule", "TooManyMissedTimes"].map(|reason| usize::from(reason == expected))
         );
 

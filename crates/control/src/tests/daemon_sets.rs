@@ -33,6 +33,7 @@ fn fixture(nodes: &[&str], template: Value) -> Fixture {
 
 /// The nodes of the active pods, with their image tags.
 fn pods(fixture: &Fixture) -> String {
+    // The tag follows `nginx:`.
     let tag = |pod: &Object| pod.list("/spec/containers")[0]["image"].as_str().unwrap()[6..].to_string();
     let mut pods: Vec<String> =
         fixture.active().iter().map(|pod| format!("{}:{}", pod.text("/spec/nodeName"), tag(pod))).collect();
@@ -46,6 +47,7 @@ fn set_image(fixture: &mut Fixture, tag: &str) {
     });
 }
 
+/// The counts in the status, with `number` and `Number` taken out of their names.
 fn counts(fixture: &Fixture) -> BTreeMap<String, i64> {
     let set = fixture.get("DaemonSet", "log").unwrap();
     let counts = set.0["status"].as_object().unwrap().iter().filter(|(field, _)| field.contains("umber"));
@@ -70,9 +72,13 @@ fn daemon_set_runs_one_pod_on_every_node() {
     let pod = fixture.active().remove(0);
     assert!(api::validate::create(kind("Pod"), &pod).is_ok());
 
-    let required = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution";
-    let bound = json!([{"key": "metadata.name", "operator": "In", "values": [pod.text("/spec/nodeName")]}]);
-    assert_eq!(pod.0.pointer(required).unwrap()["nodeSelectorTerms"], json!([{"matchFields": bound}]));
+    let required_path = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution";
+    let node_name_rule =
+        json!([{"key": "metadata.name", "operator": "In", "values": [pod.text("/spec/nodeName")]}]);
+    assert_eq!(
+        pod.0.pointer(required_path).unwrap()["nodeSelectorTerms"],
+        json!([{"matchFields": node_name_rule}])
+    );
     assert_eq!(pod.list("/spec/tolerations").len(), 7);
 
     let revision = fixture.list("ControllerRevision").remove(0);
@@ -118,7 +124,7 @@ fn pods_are_scheduled_on_cordoned_nodes() {
 #[test]
 fn pods_stay_until_an_unreachable_node_is_deleted() {
     let mut fixture = fixture(&["a", "b"], json!({}));
-    let before: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
+    let uids_before: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
 
     for health in [Health::AgentDown, Health::Dead] {
         let node = health::with_health(&fixture.get("Node", "b").unwrap(), health, fixture.now().wall);
@@ -130,8 +136,8 @@ fn pods_stay_until_an_unreachable_node_is_deleted() {
     let node = health::with_health(&fixture.get("Node", "b").unwrap(), Health::Healthy, fixture.now().wall);
     fixture.store(&node);
     fixture.converge();
-    let after: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
-    assert_eq!(before, after);
+    let uids_after: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
+    assert_eq!(uids_before, uids_after);
 
     let node = fixture.get("Node", "b").unwrap();
     fixture.remove(&node);
@@ -208,8 +214,8 @@ fn on_delete_updates_only_deleted_pods() {
 #[test]
 fn failed_pod_is_recreated_after_a_backoff() {
     let mut fixture = fixture(&["a"], json!({}));
-    let failed = fixture.active().remove(0);
-    fixture.set_pod(&failed, "Failed", false);
+    let failed_pod = fixture.active().remove(0);
+    fixture.set_pod(&failed_pod, "Failed", false);
     fixture.advance(20);
     assert_eq!(pods(&fixture), "");
 
@@ -226,8 +232,8 @@ fn failed_pod_from_the_future_is_recreated() {
     fixture.converge();
 
     fixture.offset_clock(0);
-    let failed = fixture.active().remove(0);
-    fixture.set_pod(&failed, "Failed", false);
+    let failed_pod = fixture.active().remove(0);
+    fixture.set_pod(&failed_pod, "Failed", false);
     fixture.converge();
     assert_eq!(pods(&fixture), "a:1");
 }

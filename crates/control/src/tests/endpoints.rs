@@ -58,17 +58,17 @@ fn slice_gets_its_service_label_back() {
     service(&mut fixture, json!({"port": 80}));
     fixture.settle();
 
-    let before = fixture.list("EndpointSlice").pop().unwrap();
+    let original_slice = fixture.list("EndpointSlice").pop().unwrap();
     let change_label = |slice: &mut Object| slice.set_label("kubernetes.io/service-name", "other");
     let remove_label = |slice: &mut Object| {
         slice.0["metadata"]["labels"].as_object_mut().unwrap().remove("kubernetes.io/service-name");
     };
 
     for change in [change_label, remove_label] {
-        fixture.change("EndpointSlice", before.name(), change);
+        fixture.change("EndpointSlice", original_slice.name(), change);
         fixture.settle();
         let slices = fixture.list("EndpointSlice");
-        assert_eq!(slices.iter().map(Object::labels).collect::<Vec<_>>(), [before.labels()]);
+        assert_eq!(slices.iter().map(Object::labels).collect::<Vec<_>>(), [original_slice.labels()]);
     }
 }
 
@@ -89,8 +89,8 @@ fn conditions_show_unready_and_terminating_pods() {
     let slices = fixture.list("EndpointSlice");
     let conditions = |pod: &Object| {
         let endpoints = slices.iter().flat_map(|slice| slice.list("/endpoints"));
-        let found = endpoints.into_iter().find(|endpoint| endpoint["targetRef"]["name"] == pod.name());
-        ["ready", "serving", "terminating"].map(|name| found.unwrap()["conditions"][name] == true)
+        let pod_endpoint = endpoints.into_iter().find(|endpoint| endpoint["targetRef"]["name"] == pod.name());
+        ["ready", "serving", "terminating"].map(|name| pod_endpoint.unwrap()["conditions"][name] == true)
     };
     assert_eq!(conditions(&pods[0]), [false, false, false]);
     assert_eq!(conditions(&pods[1]), [false, true, true]);
@@ -138,14 +138,14 @@ fn many_endpoints_are_split_across_slices() {
     sizes.sort();
     assert_eq!(sizes, [50, 100, 100]);
 
-    let before = fixture.list("EndpointSlice");
-    let first = fixture.active()[0].clone();
-    fixture.set_pod(&first, "Running", false);
+    let slices_before = fixture.list("EndpointSlice");
+    let first_pod = fixture.active()[0].clone();
+    fixture.set_pod(&first_pod, "Running", false);
     fixture.settle();
 
-    let after = fixture.list("EndpointSlice");
+    let slices_after = fixture.list("EndpointSlice");
     assert_eq!(
-        before.iter().filter(|slice| !after.contains(slice)).count(),
+        slices_before.iter().filter(|slice| !slices_after.contains(slice)).count(),
         1,
         "the other slices are unchanged"
     );
@@ -170,7 +170,7 @@ fn kubernetes_service_tracks_the_cluster_members() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     assert!(fixture.list("Service").is_empty(), "without members there is no API");
 
-    let write = |fixture: &mut Fixture, name: &str, port: i64| {
+    let write_member = |fixture: &mut Fixture, name: &str, port: i64| {
         let member = json!({"name": name, "address": format!("192.0.2.{}:7000", name.as_bytes()[0]), "api_port": port});
         let op =
             Op::Put { key: Key::from(&format!("m/{name}")), value: member.to_string().into_bytes().into() };
@@ -178,7 +178,7 @@ fn kubernetes_service_tracks_the_cluster_members() {
     };
 
     for (name, port) in [("a", 6443), ("b", 6443), ("c", 7443)] {
-        write(&mut fixture, name, port);
+        write_member(&mut fixture, name, port);
     }
 
     let members = |fixture: &mut Fixture| -> Vec<(Value, Vec<Value>)> {
@@ -199,7 +199,7 @@ fn kubernetes_service_tracks_the_cluster_members() {
     fixture.kill_node("b");
     assert_eq!(members(&mut fixture)[0].1, [json!("a")]);
 
-    write(&mut fixture, "c", 6443);
+    write_member(&mut fixture, "c", 6443);
     assert_eq!(members(&mut fixture), [(json!(6443), vec![json!("a"), json!("c")])]);
 
     fixture.delete("Service", "kubernetes", None);
@@ -253,9 +253,9 @@ fn selectorless_endpoints_are_mirrored_to_a_slice() {
 
     fixture.change("Endpoints", "outside", |outside| outside.0["subsets"] = subset("10.1.1.2"));
     fixture.settle();
-    let changed = fixture.list("EndpointSlice").pop().unwrap();
+    let changed_slice = fixture.list("EndpointSlice").pop().unwrap();
     assert_eq!(
-        (changed.uid(), &changed.list("/endpoints")[0]["addresses"][0]),
+        (changed_slice.uid(), &changed_slice.list("/endpoints")[0]["addresses"][0]),
         (slice.uid(), &json!("10.1.1.2"))
     );
 
@@ -278,8 +278,8 @@ fn legacy_endpoints_update_after_a_clock_correction() {
     fixture.converge();
     fixture.advance(1);
 
-    let legacy = fixture.get("Endpoints", "web").unwrap();
-    assert_eq!((endpoints(&fixture), legacy.list("/subsets/0/addresses").len()), (4, 4));
+    let legacy_endpoints = fixture.get("Endpoints", "web").unwrap();
+    assert_eq!((endpoints(&fixture), legacy_endpoints.list("/subsets/0/addresses").len()), (4, 4));
 }
 
 #[test]

@@ -49,12 +49,12 @@ fn rescheduled_container_keeps_its_name() {
     fixture.create("Pod", json!({"metadata": {"name": "alone", "annotations": annotations}, "spec": spec}));
     fixture.converge();
 
-    let before = fixture.get("Pod", "alone").unwrap();
+    let old_pod = fixture.get("Pod", "alone").unwrap();
     fixture.kill_node("a");
     fixture.converge();
-    let after = fixture.get("Pod", "alone").unwrap();
-    assert_eq!((before.text("/spec/nodeName"), after.text("/spec/nodeName")), ("a", "b"));
-    assert_ne!(before.uid(), after.uid(), "the recovered node must not mistake the new pod for its own");
+    let new_pod = fixture.get("Pod", "alone").unwrap();
+    assert_eq!((old_pod.text("/spec/nodeName"), new_pod.text("/spec/nodeName")), ("a", "b"));
+    assert_ne!(old_pod.uid(), new_pod.uid(), "the recovered node must not mistake the new pod for its own");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn unobserved_batch_is_not_planned_again() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 3);
 
-    let before = fixture.view();
+    let stale_view = fixture.view();
     let batches = fixture.plan();
     let epoch = fixture.epoch();
     for batch in batches {
@@ -118,7 +118,7 @@ fn unobserved_batch_is_not_planned_again() {
     }
 
     let now = fixture.now();
-    assert!(fixture.control.plan(&before, now, false).is_empty());
+    assert!(fixture.control.plan(&stale_view, now, false).is_empty());
 
     fixture.settle();
     assert_eq!(fixture.list("Pod").len(), 3);
@@ -157,11 +157,11 @@ fn one_conflict_does_not_block_other_writes() {
     assert_eq!(batches.len(), 2);
 
     fixture.change("Deployment", "one", |one| one.set_annotation("touched", "2"));
-    let mut applied = 0;
+    let mut applied_count = 0;
     for batch in batches {
-        applied += usize::from(fixture.apply(batch));
+        applied_count += usize::from(fixture.apply(batch));
     }
-    assert_eq!(applied, 1);
+    assert_eq!(applied_count, 1);
 
     fixture.converge();
     assert_eq!(fixture.list("Pod").len(), 4);
@@ -175,8 +175,9 @@ fn batches_of_a_deposed_leader_are_rejected() {
     fixture.kill_node("a");
 
     // The old leader plans and stalls; the new leader, with a different seed, plans and commits.
-    let mut old = Control::new(&fixture.view(), 77, super::fixture::CA_CERTIFICATE, Default::default());
-    let stale_batches = old.plan(&fixture.view(), fixture.now(), false);
+    let mut old_leader =
+        Control::new(&fixture.view(), 77, super::fixture::CA_CERTIFICATE, Default::default());
+    let stale_batches = old_leader.plan(&fixture.view(), fixture.now(), false);
     assert!(!stale_batches.is_empty());
 
     fixture.converge();
@@ -184,8 +185,8 @@ fn batches_of_a_deposed_leader_are_rejected() {
 
     // Even with a valid epoch, the compares would reject the batch.
     for batch in stale_batches {
-        let stale = raft_store::Epoch(fixture.epoch().0 - 1);
-        let outcome = fixture.transact(batch.transaction.clone(), Some(stale));
+        let stale_epoch = raft_store::Epoch(fixture.epoch().0 - 1);
+        let outcome = fixture.transact(batch.transaction.clone(), Some(stale_epoch));
         assert!(matches!(outcome, raft_store::Outcome::StaleEpoch { .. }));
 
         let epoch = fixture.epoch();
@@ -205,14 +206,16 @@ fn reordered_batches_create_no_extra_pods() {
         fixture.deployment("web", 4);
 
         let mut in_flight = Vec::new();
-        let mut desired = 4;
+        let mut desired_replicas = 4;
         for _ in 0..120 {
             in_flight.extend(fixture.plan());
 
             match random.next() % 6 {
-                0 if desired < 9 => {
-                    desired += 1;
-                    fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(desired)));
+                0 if desired_replicas < 9 => {
+                    desired_replicas += 1;
+                    fixture.change("Deployment", "web", |web| {
+                        web.set(&["spec", "replicas"], json!(desired_replicas))
+                    });
                 }
                 1 => fixture.run_nodes(),
                 _ if !in_flight.is_empty() => {
@@ -223,7 +226,7 @@ fn reordered_batches_create_no_extra_pods() {
                 _ => fixture.millis += 10,
             }
 
-            assert!(fixture.active().len() <= desired, "seed {seed}");
+            assert!(fixture.active().len() <= desired_replicas, "seed {seed}");
         }
 
         for batch in in_flight {
@@ -231,7 +234,7 @@ fn reordered_batches_create_no_extra_pods() {
         }
 
         fixture.converge();
-        assert_eq!(fixture.list("Pod").len(), desired, "seed {seed}");
+        assert_eq!(fixture.list("Pod").len(), desired_replicas, "seed {seed}");
     }
 }
 
@@ -252,20 +255,20 @@ fn finalizer_keeps_a_replaced_pod_of_a_dead_node() {
     fixture.deployment("web", 4);
     fixture.converge();
 
-    let finalized = with_finalizer(&mut fixture, "b");
+    let pod_name = with_finalizer(&mut fixture, "b");
     fixture.kill_node("b");
     fixture.settle();
     assert_eq!(fixture.spread(), [("a".to_string(), 4)].into(), "the pod is replaced immediately");
-    assert!(fixture.get("Pod", &finalized).unwrap().is_deleting());
+    assert!(fixture.get("Pod", &pod_name).unwrap().is_deleting());
     assert_eq!(fixture.list("Pod").len(), 5);
     assert_eq!(fixture.event_count("TaintManagerEviction"), 2);
 
     fixture.advance(120);
-    assert!(fixture.get("Pod", &finalized).is_some(), "only the finalizer's owner removes it");
+    assert!(fixture.get("Pod", &pod_name).is_some(), "only the finalizer's owner removes it");
 
-    fixture.change("Pod", &finalized, remove_finalizers);
+    fixture.change("Pod", &pod_name, remove_finalizers);
     fixture.settle();
-    assert!(fixture.get("Pod", &finalized).is_none());
+    assert!(fixture.get("Pod", &pod_name).is_none());
     assert_eq!(fixture.list("Pod").len(), 4);
 }
 
@@ -300,13 +303,13 @@ fn finalizer_keeps_a_replaced_job_pod() {
     );
     fixture.converge();
 
-    let finalized = with_finalizer(&mut fixture, "b");
+    let pod_name = with_finalizer(&mut fixture, "b");
     fixture.kill_node("b");
     fixture.settle();
     assert_eq!(fixture.spread(), [("a".to_string(), 2)].into());
-    assert!(fixture.get("Pod", &finalized).unwrap().is_deleting());
+    assert!(fixture.get("Pod", &pod_name).unwrap().is_deleting());
 
-    fixture.change("Pod", &finalized, remove_finalizers);
+    fixture.change("Pod", &pod_name, remove_finalizers);
     fixture.settle();
     assert_eq!(fixture.list("Pod").len(), 2);
 }

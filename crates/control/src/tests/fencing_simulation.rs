@@ -181,20 +181,20 @@ impl Simulation {
     }
 
     fn run_agent(&mut self, index: usize) {
-        let delivers = !self.one_in(4);
-        let commits = self.one_in(2);
+        let delivers_reply = !self.one_in(4);
+        let commits_proposal = self.one_in(2);
         let node = &mut self.nodes[index];
         let fixture = &mut self.fixture;
         let now = fixture.millis + node.offset;
 
-        if commits && let Some(RecordUpdate { key, revision, node }) = node.proposals.pop() {
+        if commits_proposal && let Some(RecordUpdate { key, revision, node }) = node.proposals.pop() {
             let compares = vec![Compare { key: Key::from(&key), expect: Expect::ModRevision(revision) }];
             let ops = vec![Op::Put { key: Key::from(&key), value: node.to_vec().into() }];
             fixture.transact(Transaction { compares, ops }, None);
         }
 
         let Some(leases) = &mut node.agent else { return };
-        match node.read.take_if(|_| delivers) {
+        match node.read.take_if(|_| delivers_reply) {
             Some((started_at, Reply::Direct(view))) => {
                 node.proposals.extend(leases.renew(started_at, &view, !node.is_stopping))
             }
@@ -252,24 +252,25 @@ impl Simulation {
     }
 
     fn check(&mut self) -> Result<(), String> {
-        let mut unfrozen = BTreeMap::new();
-        let mut frozen = BTreeSet::new();
+        let mut unfrozen_nodes = BTreeMap::new();
+        let mut frozen_identities = BTreeSet::new();
         for node in &self.nodes {
             let now = self.fixture.millis + node.offset;
             for (uid, identity) in &node.running {
                 if node.guard.get(uid).is_some_and(|deadline| deadline + self.guard_delay <= now) {
                     self.freezes.insert(uid.clone());
-                    frozen.insert(identity);
-                } else if let Some(other) = unfrozen.insert(identity, node.name) {
+                    frozen_identities.insert(identity);
+                } else if let Some(other_node) = unfrozen_nodes.insert(identity, node.name) {
                     return Err(format!(
-                        "{identity} runs on {other} and {} at {} ms",
+                        "{identity} runs on {other_node} and {} at {} ms",
                         node.name, self.fixture.millis
                     ));
                 }
             }
         }
 
-        self.overlaps_prevented += frozen.iter().filter(|identity| unfrozen.contains_key(*identity)).count();
+        self.overlaps_prevented +=
+            frozen_identities.iter().filter(|identity| unfrozen_nodes.contains_key(*identity)).count();
         Ok(())
     }
 
@@ -278,6 +279,7 @@ impl Simulation {
             self.step(true)?;
         }
 
+        // Repair every node, and give the cluster time to recover.
         for (index, name) in NODES.iter().enumerate() {
             self.repair(index);
             self.fixture.change("Node", name, |node| node.set_label("pool", "db"));
@@ -312,10 +314,11 @@ impl Node {
     fn run_pods(&mut self, fixture: &mut Fixture, now: u64) {
         let pods =
             self.local.prefix(b"o/core/pods/", None).map(|entry| Object::from_slice(entry.value()).unwrap());
-        let local: Vec<Object> = pods.filter(|pod| pod.text("/spec/nodeName") == self.name).collect();
-        self.running.retain(|uid, _| local.iter().any(|pod| pod.uid() == uid && !pod.is_deleting()));
+        let local_pods: Vec<Object> = pods.filter(|pod| pod.text("/spec/nodeName") == self.name).collect();
+        self.running.retain(|uid, _| local_pods.iter().any(|pod| pod.uid() == uid && !pod.is_deleting()));
 
-        for pod in local.iter().filter(|pod| pod.text("/status/phase") != "Failed" || pod.is_deleting()) {
+        for pod in local_pods.iter().filter(|pod| pod.text("/status/phase") != "Failed" || pod.is_deleting())
+        {
             let is_admitted = self.agent.as_ref().is_some_and(|leases| leases.admitted().contains(pod.uid()));
             if is_admitted
                 && !pod.is_deleting()
@@ -325,15 +328,15 @@ impl Node {
                 self.running.insert(pod.uid().into(), identity.into());
             }
 
-            let stored = fixture
+            let stored_pod = fixture
                 .get("Pod", pod.name())
-                .filter(|stored| stored.uid() == pod.uid() && self.link == Link::Up);
-            let Some(stored) = stored else { continue };
+                .filter(|stored_pod| stored_pod.uid() == pod.uid() && self.link == Link::Up);
+            let Some(stored_pod) = stored_pod else { continue };
 
-            let is_ready = crate::conditions::is_true(&stored, "Ready");
-            match (pod.is_deleting(), stored.finalizers().is_empty()) {
+            let is_ready = crate::conditions::is_true(&stored_pod, "Ready");
+            match (pod.is_deleting(), stored_pod.finalizers().is_empty()) {
                 (true, true) => fixture.remove(pod),
-                (true, false) if stored.text("/status/phase") != "Failed" => {
+                (true, false) if stored_pod.text("/status/phase") != "Failed" => {
                     fixture.set_pod(pod, "Failed", false)
                 }
                 (false, _) if !is_ready && self.running.contains_key(pod.uid()) => {
@@ -352,7 +355,7 @@ fn seeds() -> std::ops::Range<u64> {
 #[test]
 fn exclusive_pods_never_run_twice_and_recover() {
     let mut freezes = 0;
-    let mut prevented = 0;
+    let mut prevented_overlaps = 0;
     for seed in seeds() {
         let mut simulation = Simulation::new(seed, 0);
         assert_eq!(simulation.run(), Ok(()), "seed {seed}");
@@ -361,10 +364,13 @@ fn exclusive_pods_never_run_twice_and_recover() {
         assert_eq!(simulation.unfrozen() as i64, replicas, "seed {seed}");
 
         freezes += simulation.freezes.len();
-        prevented += simulation.overlaps_prevented;
+        prevented_overlaps += simulation.overlaps_prevented;
     }
 
-    assert!(freezes > 20 && prevented > 20, "the faults must exercise fencing: {freezes} and {prevented}");
+    assert!(
+        freezes > 20 && prevented_overlaps > 20,
+        "the faults must exercise fencing: {freezes} and {prevented_overlaps}"
+    );
 }
 
 #[test]

@@ -60,14 +60,14 @@ impl Fixture {
         replica.advance(Millis(1)).unwrap();
 
         let control = Control::new(&replica.view(), 1, CA_CERTIFICATE, Default::default());
-        let seen = replica.view().revision();
+        let observed_revision = replica.view().revision();
         let random = Random::new(99);
         let mut fixture = Fixture {
             replica,
             sequence: 0,
             random,
             control,
-            observed_revision: seen,
+            observed_revision,
             millis: 0,
             wall_offset_ms: 0,
             eviction_paused: false,
@@ -225,6 +225,7 @@ impl Fixture {
         self.control.plan(&view, self.now(), self.eviction_paused)
     }
 
+    /// Commits a batch and reports the result to the controllers. Returns whether it was applied.
     pub fn apply(&mut self, batch: Batch) -> bool {
         let epoch = self.epoch();
         let outcome = self.transact(batch.transaction, Some(epoch));
@@ -290,6 +291,7 @@ impl Fixture {
     pub fn set_pod(&mut self, pod: &Object, phase: &str, ready: bool) {
         let mut pod = self.get("Pod", pod.name()).unwrap();
         let time = rfc3339(self.now().wall);
+        // A stable address from a hash of the name.
         let host = pod.name().bytes().fold(0u32, |sum, byte| (sum * 31 + u32::from(byte)) % 65_000);
         pod.set(&["status", "phase"], json!(phase));
         pod.set(&["status", "podIP"], json!(format!("10.42.{}.{}", host / 256, host % 256)));
@@ -323,11 +325,11 @@ impl Fixture {
     /// Runs the controllers and the nodes until neither has work left.
     pub fn converge(&mut self) {
         for _ in 0..100 {
-            let before = self.view().revision();
+            let revision_before = self.view().revision();
             self.settle();
             self.run_nodes();
 
-            if self.view().revision() != before {
+            if self.view().revision() != revision_before {
                 continue;
             }
 
@@ -369,7 +371,7 @@ impl Fixture {
     }
 
     pub fn event_count(&self, reason: &str) -> usize {
-        self.events.iter().filter(|(found, _)| found == reason).count()
+        self.events.iter().filter(|(event_reason, _)| event_reason == reason).count()
     }
 }
 
@@ -385,8 +387,8 @@ pub fn deployment(name: &str, replicas: i64) -> Value {
 
 /// Whether a transaction compares every key that it writes.
 pub fn compares_all(transaction: &Transaction) -> bool {
-    let compared = |key: &Key| {
+    let is_compared = |key: &Key| {
         transaction.compares.iter().any(|compare| compare.key == *key && compare.expect != Expect::Present)
     };
-    transaction.ops.iter().all(|op| compared(op.key()) || !op.key().0.starts_with(b"o/"))
+    transaction.ops.iter().all(|op| is_compared(op.key()) || !op.key().0.starts_with(b"o/"))
 }

@@ -11,10 +11,10 @@ fn forecaster(fixture: &Fixture) -> Forecaster {
     Forecaster::new(fixture.view(), fixture.now(), Default::default(), fixture.eviction_paused)
 }
 
-fn partial_forecast(node: &str, holds: bool) -> NodeForecast {
+fn partial_forecast(node: &str, has_quorum: bool) -> NodeForecast {
     NodeForecast {
         node: node.into(),
-        quorum: QuorumForecast { holds, ..Default::default() },
+        quorum: QuorumForecast { holds: has_quorum, ..Default::default() },
         ..Default::default()
     }
 }
@@ -63,9 +63,9 @@ fn on_first_node(objects: &[(&str, Value)]) -> Fixture {
 fn forecast_predicts_recovery_of_each_pod_kind() {
     let toleration =
         json!([{"key": crate::health::UNREACHABLE, "operator": "Exists", "tolerationSeconds": 60}]);
-    let mut stored = deployment("stored", 1);
+    let mut set_with_claim = deployment("stored", 1);
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
-    stored["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim}]);
+    set_with_claim["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim}]);
 
     let pod = |name: &str, annotations: Value| {
         let spec = json!({"containers": [{"name": "c", "image": "x:1"}]});
@@ -75,7 +75,7 @@ fn forecast_predicts_recovery_of_each_pod_kind() {
         ("Deployment", deployment("web", 2)),
         ("Deployment", with_spec(deployment("patient", 1), "tolerations", toleration)),
         ("StatefulSet", deployment("fenced", 1)),
-        ("StatefulSet", stored),
+        ("StatefulSet", set_with_claim),
         ("DaemonSet", deployment("everywhere", 1)),
         ("Pod", pod("bare", json!({}))),
         (
@@ -103,9 +103,13 @@ fn forecast_predicts_recovery_of_each_pod_kind() {
     assert!(predictor.predict(partial_forecast("b", true)).risks.is_empty());
     assert_eq!(predictor.predict(partial_forecast("a", true)), forecast, "a forecast leaves nothing behind");
 
-    let stranded = predictor.predict(partial_forecast("b", false));
-    assert_eq!(summary(&stranded), ["StatefulSet/fenced 1 0 0 never"], "it is frozen without a quorum");
-    assert_eq!(stranded.risks, ["quorum", "outage"]);
+    let no_quorum_forecast = predictor.predict(partial_forecast("b", false));
+    assert_eq!(
+        summary(&no_quorum_forecast),
+        ["StatefulSet/fenced 1 0 0 never"],
+        "it is frozen without a quorum"
+    );
+    assert_eq!(no_quorum_forecast.risks, ["quorum", "outage"]);
     assert!(
         predictor
             .predict(partial_forecast("a", false))
@@ -186,17 +190,17 @@ fn forecast_does_not_reload_state_for_each_node() {
 
     let started_at = std::time::Instant::now();
     let mut predictor = forecaster(&fixture);
-    let loaded = started_at.elapsed();
+    let load_time = started_at.elapsed();
 
     for name in &names[..10] {
         let forecast = predictor.predict(partial_forecast(name, true));
         assert_eq!((forecast.pods, summary(&forecast), forecast.risks.len()), (50, vec![], 0));
     }
 
-    println!("loaded in {loaded:?}, ten nodes checked after {:?}", started_at.elapsed());
+    println!("loaded in {load_time:?}, ten nodes checked after {:?}", started_at.elapsed());
 
     // The limit is relative to the load time, so that the machine's speed does not matter.
-    assert!(started_at.elapsed() < 6 * loaded, "a node must cost less than half of loading the state");
+    assert!(started_at.elapsed() < 6 * load_time, "a node must cost less than half of loading the state");
 }
 
 #[test]

@@ -12,7 +12,6 @@ fn deployment_deletion_cascades_to_sets_and_pods() {
     fixture.delete("Deployment", "web", None);
     fixture.settle();
     assert!(fixture.list("ReplicaSet").is_empty());
-
     assert!(
         fixture
             .list("Pod")
@@ -75,8 +74,12 @@ fn owners_are_matched_by_uid_not_by_name() {
     let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": "another"});
     fixture.create("ConfigMap", json!({"metadata": {"name": "owned", "ownerReferences": [reference]}}));
 
-    let foreign = json!({"apiVersion": "example.com/v1", "kind": "Thing", "name": "x", "uid": "unknown"});
-    fixture.create("ConfigMap", json!({"metadata": {"name": "foreign", "ownerReferences": [foreign]}}));
+    let foreign_reference =
+        json!({"apiVersion": "example.com/v1", "kind": "Thing", "name": "x", "uid": "unknown"});
+    fixture.create(
+        "ConfigMap",
+        json!({"metadata": {"name": "foreign", "ownerReferences": [foreign_reference]}}),
+    );
     fixture.settle();
     assert!(fixture.get("ConfigMap", "owned").is_none() && fixture.get("ConfigMap", "foreign").is_some());
 }
@@ -112,10 +115,10 @@ fn namespace_is_deleted_once_it_is_empty() {
 
     fixture.converge();
     let view = fixture.view();
-    let mut remaining: Vec<_> =
+    let mut remaining_keys: Vec<_> =
         view.prefix(b"", None).map(|entry| String::from_utf8_lossy(entry.key()).into_owned()).collect();
-    remaining.retain(|key| !key.contains("classes/"));
-    assert_eq!(remaining, ["o/core/nodes/a", "o/skein.dev/networks/default"]);
+    remaining_keys.retain(|key| !key.contains("classes/"));
+    assert_eq!(remaining_keys, ["o/core/nodes/a", "o/skein.dev/networks/default"]);
 }
 
 #[test]
@@ -162,8 +165,8 @@ fn foreground_deletion_of_a_cycle_completes() {
 
             for _ in 0..size {
                 fixture.settle();
-                let released = fixture.list("Pod").into_iter().filter(|pod| pod.finalizers().is_empty());
-                for pod in released.filter(|pod| !pod.text("/spec/nodeName").is_empty()) {
+                let released_pods = fixture.list("Pod").into_iter().filter(|pod| pod.finalizers().is_empty());
+                for pod in released_pods.filter(|pod| !pod.text("/spec/nodeName").is_empty()) {
                     fixture.remove(&pod);
                 }
             }

@@ -119,8 +119,8 @@ fn backoff_limit_per_index_fails_indexes_separately() {
     job(&mut fixture, with(indexed(3, 3), json!({"backoffLimitPerIndex": 1})));
     finish(&mut fixture, "1", 1);
     fixture.advance(11);
-    let second = finish(&mut fixture, "1", 1);
-    assert_eq!(second.annotation("batch.kubernetes.io/job-index-failure-count"), Some("1"));
+    let second_attempt = finish(&mut fixture, "1", 1);
+    assert_eq!(second_attempt.annotation("batch.kubernetes.io/job-index-failure-count"), Some("1"));
 
     fixture.advance(600);
     assert_eq!(
@@ -213,7 +213,7 @@ fn pod_failure_policy_can_ignore_disruptions() {
 
 #[test]
 fn success_policy_completes_a_job_early() {
-    for (rule, needed) in [
+    for (rule, needed_indexes) in [
         (json!({"succeededIndexes": "0,2"}), ["0", "2"].as_slice()),
         (json!({"succeededIndexes": "1-3", "succeededCount": 1}), &["0", "2"]),
         (json!({"succeededCount": 3}), &["0", "1", "3"]),
@@ -222,8 +222,8 @@ fn success_policy_completes_a_job_early() {
         let mut fixture = Fixture::new(&["a"]);
         job(&mut fixture, with(indexed(4, 4), json!({"successPolicy": {"rules": [rule]}})));
 
-        for (finished, index) in needed.iter().enumerate() {
-            assert_eq!(running(&fixture).len(), 4 - finished, "{rule}");
+        for (finished_count, index) in needed_indexes.iter().enumerate() {
+            assert_eq!(running(&fixture).len(), 4 - finished_count, "{rule}");
             finish(&mut fixture, index, 0);
         }
 

@@ -34,16 +34,16 @@ fn withheld(ingresses: &[&Object], before: &[&Object], after: &[&Object]) -> Str
 #[test]
 fn class_change_never_gives_away_a_served_host() {
     let owner = ingress("owner", "skein", "shop.test", 2);
-    let ours = class("nginx", CONTROLLER, false);
-    let foreign = class("nginx", FOREIGN, false);
+    let our_class = class("nginx", CONTROLLER, false);
+    let foreign_class = class("nginx", FOREIGN, false);
     let foreign_default = class("nginx", FOREIGN, true);
     let our_default = class("edge", CONTROLLER, true);
 
     for (change, name, before, after) in [
         ("created", "edge", vec![], vec![&our_default]),
-        ("deleted", "nginx", vec![&foreign], vec![]),
-        ("replaced", "nginx", vec![&foreign], vec![&ours]),
-        ("no longer the default", "", vec![&foreign_default], vec![&foreign]),
+        ("deleted", "nginx", vec![&foreign_class], vec![]),
+        ("replaced", "nginx", vec![&foreign_class], vec![&our_class]),
+        ("no longer the default", "", vec![&foreign_default], vec![&foreign_class]),
         ("made the default", "", vec![&foreign_default], vec![&our_default, &foreign_default]),
     ] {
         for (host, expected) in [("shop.test", "rival"), ("*.test", "rival"), ("", "rival"), ("own.test", "")]
@@ -90,12 +90,16 @@ fn only_a_provably_earlier_ingress_is_served() {
 
 #[test]
 fn waiting_ingress_reserves_only_available_hosts() {
-    let served = ingress("a", "skein", "shop.test", 1);
-    let waiting = ingress("b", "edge", "*.test", 2);
-    let new = ingress("a", "skein", "blog.test", 3);
+    let served_ingress = ingress("a", "skein", "shop.test", 1);
+    let waiting_ingress = ingress("b", "edge", "*.test", 2);
+    let new_ingress = ingress("a", "skein", "blog.test", 3);
 
-    assert_eq!(Hosts::new(&[&waiting], &[]).conflicts(&new, hosts(&new)).len(), 1);
-    assert!(Hosts::new(&[&served, &waiting], &[]).conflicts(&new, hosts(&new)).is_empty());
+    assert_eq!(Hosts::new(&[&waiting_ingress], &[]).conflicts(&new_ingress, hosts(&new_ingress)).len(), 1);
+    assert!(
+        Hosts::new(&[&served_ingress, &waiting_ingress], &[])
+            .conflicts(&new_ingress, hosts(&new_ingress))
+            .is_empty()
+    );
 }
 
 #[test]

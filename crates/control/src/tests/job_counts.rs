@@ -111,12 +111,16 @@ fn deleted_pod_counts_as_failed_despite_exit_zero() {
 fn succeeded_pod_is_not_repeated_after_deletion() {
     for deletion in [Deletion::Plain, Deletion::Forced, Deletion::Eviction] {
         let mut fixture = running(json!({"completions": 3}));
-        for done in 1..=3 {
+        for completed_count in 1..=3 {
             let pod = first(&fixture);
             finish(&mut fixture, &pod, "Succeeded");
             delete(&mut fixture, &pod, deletion);
             fixture.converge();
-            assert_eq!(counts(&fixture), (done, 0, usize::from(done < 3)), "{deletion:?}");
+            assert_eq!(
+                counts(&fixture),
+                (completed_count, 0, usize::from(completed_count < 3)),
+                "{deletion:?}"
+            );
         }
 
         assert!(conditions::is_true(&job(&fixture), "Complete") && fixture.list("Pod").is_empty());
@@ -130,7 +134,7 @@ fn would_replace_predicts_the_controller() {
     let mut fails_index = per_index(3);
     fails_index["podFailurePolicy"] = on_disruption("FailIndex");
 
-    for (spec, failed, is_replaced) in [
+    for (spec, failed_count, is_replaced) in [
         (json!({"backoffLimit": 0}), 1, false),
         (json!({"backoffLimit": 1}), 1, true),
         (json!({"backoffLimit": 0, "podFailurePolicy": on_disruption("Ignore")}), 0, true),
@@ -145,7 +149,7 @@ fn would_replace_predicts_the_controller() {
 
         fixture.kill_node(pod.text("/spec/nodeName"));
         fixture.advance(FAILOVER_SECONDS);
-        assert_eq!(counts(&fixture), (0, failed, usize::from(is_replaced)), "{spec}");
+        assert_eq!(counts(&fixture), (0, failed_count, usize::from(is_replaced)), "{spec}");
         assert_eq!(conditions::is_true(&job(&fixture), "Failed"), !is_replaced, "{spec}");
         assert!(fixture.get("Pod", pod.name()).is_none(), "{spec}");
     }
@@ -273,9 +277,9 @@ fn job_adopts_and_releases_pods_by_selector() {
     let pod = first(&fixture);
     fixture.change("Pod", &pod, |pod| pod.set_label("job-name", "other"));
     fixture.converge();
-    let released = fixture.get("Pod", &pod).unwrap();
+    let released_pod = fixture.get("Pod", &pod).unwrap();
     assert_eq!(
-        (released.controller_uid(), is_tracked(&released), counts(&fixture)),
+        (released_pod.controller_uid(), is_tracked(&released_pod), counts(&fixture)),
         (None, false, (1, 0, 2))
     );
 }
@@ -377,8 +381,9 @@ fn counts_are_exact_under_random_faults() {
         let random = Random::new(seed);
         let mut outcomes = Outcomes { ignores_disruptions: seed % 3 == 2, ..Outcomes::default() };
         let mut spec = json!({"completions": COMPLETIONS, "parallelism": 1 + seed % 5, "backoffLimit": 1000});
-        let waits = seed % 3 > 0;
-        spec["podReplacementPolicy"] = json!(if waits { "Failed" } else { "TerminatingOrFailed" });
+        let waits_for_termination = seed % 3 > 0;
+        spec["podReplacementPolicy"] =
+            json!(if waits_for_termination { "Failed" } else { "TerminatingOrFailed" });
 
         if outcomes.ignores_disruptions {
             spec["podFailurePolicy"] = on_disruption("Ignore");
@@ -399,7 +404,6 @@ fn counts_are_exact_under_random_faults() {
 
             // A leader may be deposed with any part of its plan applied.
             let loses_leadership = random.next().is_multiple_of(5);
-
             for batch in batches {
                 if !loses_leadership || random.next().is_multiple_of(2) {
                     fixture.apply(batch);
@@ -415,8 +419,8 @@ fn counts_are_exact_under_random_faults() {
                 // Let deletions in progress finish first: on a dead node they would become disruptions.
                 fixture.converge();
 
-                let lost = fixture.active().into_iter().filter(|pod| pod.text("/spec/nodeName") == "a");
-                for pod in lost {
+                let lost_pods = fixture.active().into_iter().filter(|pod| pod.text("/spec/nodeName") == "a");
+                for pod in lost_pods {
                     outcomes.fail(&pod, true);
                 }
 
@@ -432,11 +436,15 @@ fn counts_are_exact_under_random_faults() {
             );
             assert!((outcomes.succeeded.len() + active) as i64 <= COMPLETIONS, "{context}: work is repeated");
 
-            let unfinished =
+            let unfinished_count =
                 fixture.list("Pod").iter().filter(|pod| is_tracked(pod) && !is_terminated(pod)).count();
-            assert!(!waits || unfinished as u64 <= 1 + seed % 5, "{context}: replaced while terminating");
+            assert!(
+                !waits_for_termination || unfinished_count as u64 <= 1 + seed % 5,
+                "{context}: replaced while terminating"
+            );
         }
 
+        // Without further faults, let the remaining pods succeed.
         for _ in 0..=COMPLETIONS {
             fixture.converge();
             fixture.advance(400);

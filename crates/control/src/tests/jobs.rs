@@ -22,6 +22,7 @@ fn finish_all(fixture: &mut Fixture, phase: &str) {
     fixture.settle();
 }
 
+/// The type and reason of the Job's last condition.
 fn condition(fixture: &Fixture) -> (String, String) {
     let job = fixture.get("Job", "j").unwrap();
     let last = job.list("/status/conditions").last().cloned().unwrap_or_default();
@@ -201,9 +202,9 @@ fn job_result_is_visible_with_a_ttl_of_zero() {
         let view = fixture.view();
         let changes =
             view.changes(start_revision).unwrap().filter(|change| change.key().starts_with(b"o/batch/jobs/"));
-        let last = changes.filter_map(|change| change.before.as_ref()).last().unwrap();
+        let last_version = changes.filter_map(|change| change.before.as_ref()).last().unwrap();
         assert!(
-            crate::conditions::is_true(&api::Object::from_slice(last.value()).unwrap(), condition),
+            crate::conditions::is_true(&api::Object::from_slice(last_version.value()).unwrap(), condition),
             "{phase}"
         );
     }
@@ -212,19 +213,21 @@ fn job_result_is_visible_with_a_ttl_of_zero() {
 #[test]
 fn deadline_restarts_after_a_clock_correction() {
     // The offsets of the node that creates the Job, and of the leader that starts it.
-    for (creator, leader) in [(0, DAYS_TO_1970), (DAYS_TO_1970, DAYS_TO_1970), (0, -400), (400, 400)] {
+    for (creator_offset, leader_offset) in
+        [(0, DAYS_TO_1970), (DAYS_TO_1970, DAYS_TO_1970), (0, -400), (400, 400)]
+    {
         let mut fixture = Fixture::new(&["a"]);
-        fixture.offset_clock(creator);
+        fixture.offset_clock(creator_offset);
         job(&mut fixture, json!({"activeDeadlineSeconds": 3600, "suspend": true}));
-        fixture.offset_clock(leader);
+        fixture.offset_clock(leader_offset);
         fixture.change("Job", "j", |job| job.set(&["spec", "suspend"], json!(false)));
         fixture.converge();
 
         fixture.offset_clock(0);
         fixture.advance(3599);
-        assert_eq!(fixture.active().len(), 1, "{creator}, {leader}");
+        assert_eq!(fixture.active().len(), 1, "{creator_offset}, {leader_offset}");
         fixture.advance(2);
-        assert_eq!(condition(&fixture).1, "DeadlineExceeded", "{creator}, {leader}");
+        assert_eq!(condition(&fixture).1, "DeadlineExceeded", "{creator_offset}, {leader_offset}");
     }
 }
 

@@ -27,8 +27,10 @@ fn controller_owns_only_the_fields_it_changes() {
         json!({"f:metadata": {"f:annotations": {".": {}, "f:deployment.kubernetes.io/revision": {}}}});
     assert_eq!((&controller["manager"], &controller["fieldsV1"]), (&json!("skein-controller"), &revision));
 
-    let derived = [fixture.list("ReplicaSet"), fixture.list("Pod")].concat();
-    assert!(derived.len() == 2 && derived.iter().all(|object| managed::of(object).is_empty()));
+    let derived_objects = [fixture.list("ReplicaSet"), fixture.list("Pod")].concat();
+    assert!(
+        derived_objects.len() == 2 && derived_objects.iter().all(|object| managed::of(object).is_empty())
+    );
 }
 
 #[test]

@@ -79,35 +79,38 @@ fn pending_pod_is_scheduled_when_capacity_frees() {
     fixture.add_node("b", json!({}));
     fixture.create("Pod", pod("third", cpu("3")));
     fixture.settle();
-    let placed = [node_of(&fixture, "second"), node_of(&fixture, "third")];
-    assert_eq!(placed.iter().filter(|node| *node == "b").count(), 1);
+    let assigned_nodes = [node_of(&fixture, "second"), node_of(&fixture, "third")];
+    assert_eq!(assigned_nodes.iter().filter(|node| *node == "b").count(), 1);
 
-    let first = fixture.get("Pod", "first").unwrap();
-    fixture.remove(&first);
+    let first_pod = fixture.get("Pod", "first").unwrap();
+    fixture.remove(&first_pod);
     fixture.settle();
 
-    let mut placed = [node_of(&fixture, "second"), node_of(&fixture, "third")];
-    placed.sort();
-    assert_eq!(placed, ["a", "b"]);
+    let mut assigned_nodes = [node_of(&fixture, "second"), node_of(&fixture, "third")];
+    assigned_nodes.sort();
+    assert_eq!(assigned_nodes, ["a", "b"]);
 }
 
 #[test]
 fn scheduling_gates_hold_a_pod_until_removed() {
     let mut fixture = Fixture::new(&["a"]);
-    let mut gated = deployment("web", 1);
-    gated["spec"]["template"]["spec"]["schedulingGates"] = json!([{"name": "later"}]);
-    fixture.create("Deployment", gated);
+    let mut gated_deployment = deployment("web", 1);
+    gated_deployment["spec"]["template"]["spec"]["schedulingGates"] = json!([{"name": "later"}]);
+    fixture.create("Deployment", gated_deployment);
     fixture.settle();
 
     let pod = fixture.active().remove(0);
-    let scheduled = |pod: &Object| pod.list("/status/conditions")[0].clone();
-    assert_eq!((pod.text("/spec/nodeName"), &scheduled(&pod)["reason"]), ("", &json!("SchedulingGated")));
+    let scheduled_condition = |pod: &Object| pod.list("/status/conditions")[0].clone();
+    assert_eq!(
+        (pod.text("/spec/nodeName"), &scheduled_condition(&pod)["reason"]),
+        ("", &json!("SchedulingGated"))
+    );
 
     fixture.change("Pod", pod.name(), |pod| pod.set(&["spec", "schedulingGates"], json!([])));
     fixture.settle();
     assert_eq!(node_of(&fixture, pod.name()), "a");
 
-    let condition = scheduled(&fixture.get("Pod", pod.name()).unwrap());
+    let condition = scheduled_condition(&fixture.get("Pod", pod.name()).unwrap());
     assert_eq!((&condition["status"], condition.get("reason")), (&json!("True"), None));
 }
 
@@ -174,8 +177,8 @@ fn host_port_is_allocated_once_per_node() {
     fixture.settle();
     assert_eq!(fixture.spread().get("a"), Some(&1));
 
-    let waiting = fixture.active().into_iter().find(|pod| pod.text("/spec/nodeName").is_empty()).unwrap();
-    let message = waiting.list("/status/conditions")[0]["message"].as_str().unwrap().to_string();
+    let pending_pod = fixture.active().into_iter().find(|pod| pod.text("/spec/nodeName").is_empty()).unwrap();
+    let message = pending_pod.list("/status/conditions")[0]["message"].as_str().unwrap().to_string();
     assert_eq!(
         message,
         "0/2 nodes are available: 2 node(s) didn't have free ports for the requested pod ports."

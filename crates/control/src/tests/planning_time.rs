@@ -20,8 +20,9 @@ fn planning_scales_with_the_pods() {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let mut fixture = Fixture::new(&names);
         fixture.deployment("web", pods);
-        let (batches, first) = timed(&format!("{pods} pods on {nodes} nodes, first plan"), || fixture.plan());
-        assert!(first < Duration::from_secs(5));
+        let (batches, first_plan_time) =
+            timed(&format!("{pods} pods on {nodes} nodes, first plan"), || fixture.plan());
+        assert!(first_plan_time < Duration::from_secs(5));
 
         let writes: usize = batches.iter().map(|batch| batch.transaction.ops.len()).sum();
         for batch in batches {

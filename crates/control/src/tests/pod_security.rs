@@ -80,11 +80,11 @@ fn rejected_template_keeps_the_old_pods() {
         fixture.create(kind, workload(false));
         fixture.converge();
 
-        let before = fixture.active();
+        let old_pods = fixture.active();
         set_host_pid(&mut fixture, kind, true);
         fixture.converge();
         assert!(
-            before.len() == 1 && fixture.active() == before && failure(&fixture, kind).is_some(),
+            old_pods.len() == 1 && fixture.active() == old_pods && failure(&fixture, kind).is_some(),
             "{kind}"
         );
     }

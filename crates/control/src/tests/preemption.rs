@@ -61,7 +61,7 @@ fn nodes_of(fixture: &Fixture, name: &str) -> [String; 2] {
 
 #[test]
 fn victims_are_the_least_important_and_the_fewest() {
-    for (existing, cpu, expected) in [
+    for (existing_pods, cpu, expected) in [
         (vec![pod("x", "a", 2, 2), pod("y", "a", 1, 2), pod("z", "b", 3, 4)], 2, "y"),
         (vec![pod("x", "a", 1, 2), pod("y", "a", 1, 2), pod("z", "b", 2, 4)], 4, "x y"),
         (vec![pod("x", "a", 1, 2), pod("y", "a", 1, 2), pod("z", "b", 1, 4)], 4, "z"),
@@ -69,8 +69,8 @@ fn victims_are_the_least_important_and_the_fewest() {
         (vec![pod("x", "a", 1, 1), pod("y", "a", 2, 3), pod("z", "b", 9, 4)], 3, "y"),
         (vec![pod("x", "a", 1, 2), pod("y", "a", 5, 2), pod("z", "b", 9, 4)], 3, ""),
     ] {
-        let mut fixture = running(&["a", "b"], &existing);
-        assert_eq!(add(&mut fixture, pod("new", "", 5, cpu)), expected, "{existing:?}");
+        let mut fixture = running(&["a", "b"], &existing_pods);
+        assert_eq!(add(&mut fixture, pod("new", "", 5, cpu)), expected, "{existing_pods:?}");
     }
 }
 
@@ -140,21 +140,22 @@ fn stuck_victims_cause_a_new_preemption() {
 
 #[test]
 fn budget_is_violated_only_as_a_last_resort() {
-    let mut existing = [pod("w", "a", 1, 2), pod("x", "a", 2, 2), pod("y", "b", 1, 2), pod("z", "b", 9, 2)];
-    existing[2]["metadata"]["labels"]["app"] = json!("w");
+    let mut existing_pods =
+        [pod("w", "a", 1, 2), pod("x", "a", 2, 2), pod("y", "b", 1, 2), pod("z", "b", 9, 2)];
+    existing_pods[2]["metadata"]["labels"]["app"] = json!("w");
 
-    let mut fixture = running(&["a", "b"], &existing);
+    let mut fixture = running(&["a", "b"], &existing_pods);
     let spec = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "w"}}});
     fixture.create("PodDisruptionBudget", json!({"metadata": {"name": "b"}, "spec": spec}));
     fixture.create("Pod", pod("first", "", 5, 2));
-    let both = add(&mut fixture, pod("second", "", 5, 2));
-    assert!(both == "w x" || both == "x y", "{both}");
+    let victim_names = add(&mut fixture, pod("second", "", 5, 2));
+    assert!(victim_names == "w x" || victim_names == "x y", "{victim_names}");
     assert_eq!(add(&mut fixture, pod("third", "", 5, 2)), "w x y");
 }
 
 #[test]
 fn preemption_resolves_ports_and_keeps_affinity() {
-    let listening = |mut pod: Value| {
+    let with_host_port = |mut pod: Value| {
         pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 80}]);
         pod
     };
@@ -162,7 +163,7 @@ fn preemption_resolves_ports_and_keeps_affinity() {
     let new = pod("new", "", 5, 1);
 
     for (x, new) in [
-        (listening(x.clone()), listening(new.clone())),
+        (with_host_port(x.clone()), with_host_port(new.clone())),
         (x.clone(), with(new.clone(), "affinity", rule("podAntiAffinity", "x"))),
         (with(x.clone(), "affinity", rule("podAntiAffinity", "new")), new),
         (x, with(pod("new", "", 5, 3), "affinity", rule("podAffinity", "y"))),
@@ -182,13 +183,13 @@ fn containers_and_node_bound_pods_are_not_victims() {
         pod
     };
     let mut fixture = running(&["a", "b"], &[container(pod("x", "a", 1, 4))]);
-    let mut fixed = workload("fixed", 1, 1, "4");
-    fixed["spec"]["template"]["spec"]["nodeName"] = json!("b");
-    fixture.create("Deployment", fixed);
+    let mut node_bound_workload = workload("fixed", 1, 1, "4");
+    node_bound_workload["spec"]["template"]["spec"]["nodeName"] = json!("b");
+    fixture.create("Deployment", node_bound_workload);
     fixture.converge();
     assert_eq!(add(&mut fixture, pod("new", "", 5, 1)), "");
-    let waiting = fixture.get("Pod", "new").unwrap();
-    assert!(conditions::get(&waiting, "PodScheduled").unwrap().message().ends_with("would not help."));
+    let pending_pod = fixture.get("Pod", "new").unwrap();
+    assert!(conditions::get(&pending_pod, "PodScheduled").unwrap().message().ends_with("would not help."));
 
     let mut fixture = running(&["a"], &[pod("x", "a", 1, 4)]);
     assert_eq!(add(&mut fixture, container(pod("run", "", 5, 1))), "");

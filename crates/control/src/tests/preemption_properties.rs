@@ -52,27 +52,28 @@ fn add_workload(fixture: &mut Fixture, name: &str, pick: &impl Fn(u64) -> i64) {
 
 /// Applies a batch, and checks that no node is overcommitted and that every new victim frees capacity for a more important pod.
 fn apply(fixture: &mut Fixture, batch: Batch, seed: u64) {
-    let before = fixture.list("Pod");
+    let pods_before = fixture.list("Pod");
     fixture.apply(batch);
 
-    let after = fixture.list("Pod");
+    let pods_after = fixture.list("Pod");
     for node in NODES {
-        assert!(fit(on(&after, node)), "seed {seed}: {node} is overcommitted");
+        assert!(fit(on(&pods_after, node)), "seed {seed}: {node} is overcommitted");
     }
 
-    for victim in after.iter().filter(|pod| pod.is_deleting()) {
-        if before.iter().any(|pod| pod.uid() == victim.uid() && pod.is_deleting()) {
+    for victim in pods_after.iter().filter(|pod| pod.is_deleting()) {
+        if pods_before.iter().any(|pod| pod.uid() == victim.uid() && pod.is_deleting()) {
             continue;
         }
 
         let message = conditions::get(victim, "DisruptionTarget").unwrap().message();
-        let preemptor = after.iter().find(|pod| message.contains(pod.name())).unwrap();
+        let preemptor = pods_after.iter().find(|pod| message.contains(pod.name())).unwrap();
         assert!(priority(victim) < priority(preemptor), "seed {seed}: {message}");
         assert_ne!(Pod::of(preemptor).spec().preemption_policy(), PreemptionPolicy::Never, "seed {seed}");
 
         let node = Pod::of(victim).spec().node_name();
-        let staying = on(&after, node).filter(|pod| !pod.is_deleting() && pod.uid() != preemptor.uid());
-        assert!(fit(staying.chain([preemptor])), "seed {seed}: no capacity although {message}");
+        let remaining_pods =
+            on(&pods_after, node).filter(|pod| !pod.is_deleting() && pod.uid() != preemptor.uid());
+        assert!(fit(remaining_pods.chain([preemptor])), "seed {seed}: no capacity although {message}");
     }
 }
 
@@ -87,7 +88,7 @@ fn simulate(seed: u64) -> usize {
     }
 
     let mut in_flight: Vec<Batch> = Vec::new();
-    let mut alive: &[&str] = &NODES;
+    let mut live_nodes: &[&str] = &NODES;
     for turn in 0..40 {
         let pods = fixture.list("Pod");
         match pick(12) {
@@ -106,7 +107,7 @@ fn simulate(seed: u64) -> usize {
             }
             8 if turn > 20 => {
                 fixture.kill_node("c");
-                alive = &NODES[..2];
+                live_nodes = &NODES[..2];
             }
             _ => {}
         }
@@ -124,7 +125,6 @@ fn simulate(seed: u64) -> usize {
 
     // While the victims terminate, neither time nor a new leader adds any.
     fixture.advance(2);
-
     let victims = fixture.event_count("Preempted");
     fixture.new_leader();
     assert_eq!(fixture.settle(), 0, "seed {seed}");
@@ -132,14 +132,15 @@ fn simulate(seed: u64) -> usize {
     fixture.advance(20);
     assert_eq!(fixture.event_count("Preempted"), victims, "seed {seed}");
 
+    // In the end, no pending pod could run anywhere, even by preempting.
     fixture.converge();
     let pods = fixture.list("Pod");
     for pod in on(&pods, "") {
         assert_eq!(Pod::of(pod).status().nominated_node_name(), "", "seed {seed}");
-        for node in alive {
-            let staying =
+        for node in live_nodes {
+            let remaining_pods =
                 on(&pods, node).filter(|other| priority(pod) == NEVER || priority(other) >= priority(pod));
-            assert!(!fit(staying.chain([pod])), "seed {seed}: {} could run on {node}", pod.name());
+            assert!(!fit(remaining_pods.chain([pod])), "seed {seed}: {} could run on {node}", pod.name());
         }
     }
 

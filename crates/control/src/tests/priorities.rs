@@ -44,10 +44,10 @@ fn priority_comes_from_the_class_not_the_template() {
     fixture.create("Deployment", workload("named", 1, 7, "0"));
 
     for (name, class) in [("plain", ""), ("missing", "p9")] {
-        let mut forged = deployment(name, 1);
-        forged["spec"]["template"]["spec"]["priority"] = json!(2_000_000_000);
-        forged["spec"]["template"]["spec"]["priorityClassName"] = json!(class);
-        fixture.create("Deployment", forged);
+        let mut forged_workload = deployment(name, 1);
+        forged_workload["spec"]["template"]["spec"]["priority"] = json!(2_000_000_000);
+        forged_workload["spec"]["template"]["spec"]["priorityClassName"] = json!(class);
+        fixture.create("Deployment", forged_workload);
     }
 
     fixture.converge();

@@ -47,17 +47,17 @@ fn after_failure(deployments: impl IntoIterator<Item = Value>) -> Fixture {
 fn run(fixture: &mut Fixture, seconds: u64) {
     for _ in 0..seconds {
         fixture.advance(1);
-        let mut extra = 0;
+        let mut extra_pods = 0;
         for workload in fixture.list("Deployment") {
             assert!(
                 workload.int("/status/readyReplicas") >= workload.int("/spec/replicas"),
                 "{}",
                 workload.0
             );
-            extra += workload.int("/status/replicas") - workload.int("/spec/replicas");
+            extra_pods += workload.int("/status/replicas") - workload.int("/spec/replicas");
         }
 
-        assert!(extra <= 1, "{extra} moves at once");
+        assert!(extra_pods <= 1, "{extra_pods} moves at once");
         fixture.run_nodes();
     }
 }
@@ -114,10 +114,11 @@ fn plan_predicts_the_moves_of_small_deployments() {
     assert_eq!(counts(&fixture), [4, 4, 4]);
     assert!(fixture.view().get(REQUEST.as_bytes()).is_none());
 
-    let moved = fixture.events.iter().filter(|(reason, _)| reason == "Rebalanced").map(|(_, text)| text);
-    assert_eq!(moved.clone().count(), planned.len());
+    let move_messages =
+        fixture.events.iter().filter(|(reason, _)| reason == "Rebalanced").map(|(_, text)| text);
+    assert_eq!(move_messages.clone().count(), planned.len());
 
-    for (text, planned) in moved.zip(planned) {
+    for (text, planned) in move_messages.zip(planned) {
         assert!(text.starts_with(&format!("Moved {} from {} to c", planned.pod, planned.from)), "{text}");
     }
 }
@@ -158,17 +159,17 @@ fn immovable_deployments_are_skipped_with_a_reason() {
         assert!(reasons[name].contains(reason), "{reasons:?}");
     }
 
-    let moved = |fixture: &Fixture| -> std::collections::BTreeSet<String> {
+    let moved_apps = |fixture: &Fixture| -> std::collections::BTreeSet<String> {
         let pods = fixture.active().into_iter().filter(|pod| pod.text("/spec/nodeName") == "c");
         pods.map(|pod| pod.label("app").unwrap().to_string()).collect()
     };
     enable(&mut fixture, 5);
     run(&mut fixture, 30);
-    assert_eq!(moved(&fixture), ["scratch".into()].into());
+    assert_eq!(moved_apps(&fixture), ["scratch".into()].into());
 
     fixture.change("PodDisruptionBudget", "none", |budget| budget.set(&["spec", "maxUnavailable"], json!(1)));
     run(&mut fixture, 30);
-    assert_eq!(moved(&fixture), ["budget".into(), "scratch".into()].into(), "tried again later");
+    assert_eq!(moved_apps(&fixture), ["budget".into(), "scratch".into()].into(), "tried again later");
 }
 
 #[test]
@@ -238,7 +239,7 @@ fn move_is_abandoned_if_the_new_pod_fails() {
 
     for (fault, attempts) in faults {
         let mut fixture = after_failure([deployment("web", 3)]);
-        let before = fixture.active();
+        let original_pods = fixture.active();
         enable(&mut fixture, 1);
 
         for _ in 0..8 {
@@ -250,7 +251,7 @@ fn move_is_abandoned_if_the_new_pod_fails() {
         }
 
         fixture.advance(2_000);
-        assert_eq!((fixture.active(), fixture.event_count("Rebalancing")), (before, attempts));
+        assert_eq!((fixture.active(), fixture.event_count("Rebalancing")), (original_pods, attempts));
     }
 }
 
@@ -306,12 +307,12 @@ fn flapping_node_causes_a_bounded_number_of_moves() {
         );
         enable(&mut fixture, WAIT);
 
-        let longest = [WAIT - 1, 2 * WAIT, 5 * WAIT][seed as usize % 3];
+        let max_uptime = [WAIT - 1, 2 * WAIT, 5 * WAIT][seed as usize % 3];
         let mut cycles_with_moves = Vec::new();
         for cycle in 0..12 {
-            let before = fixture.event_count("Rebalancing");
-            run(&mut fixture, 1 + random.next() % longest);
-            if fixture.event_count("Rebalancing") > before {
+            let moves_before = fixture.event_count("Rebalancing");
+            run(&mut fixture, 1 + random.next() % max_uptime);
+            if fixture.event_count("Rebalancing") > moves_before {
                 cycles_with_moves.push(cycle);
             }
 
@@ -323,7 +324,7 @@ fn flapping_node_causes_a_bounded_number_of_moves() {
 
         // The wait doubles with every death: 10, 10, 20 and 40 seconds are below the longest uptime.
         assert!(
-            cycles_with_moves.iter().all(|cycle| *cycle < 4 && longest > WAIT),
+            cycles_with_moves.iter().all(|cycle| *cycle < 4 && max_uptime > WAIT),
             "seed {seed}: {cycles_with_moves:?}"
         );
 

@@ -124,9 +124,9 @@ fn lost_pod_stays_if_its_replacement_is_rejected() {
 
             case.fixture.new_leader();
             assert!(case.stays_for(FAILOVER_SECONDS));
-            let settled = case.fixture.view().revision();
+            let settled_revision = case.fixture.view().revision();
             assert!(case.stays_for(600));
-            assert_eq!(case.fixture.view().revision(), settled, "it causes no further writes");
+            assert_eq!(case.fixture.view().revision(), settled_revision, "it causes no further writes");
 
             case.set_health(Health::Healthy);
             assert!(case.stays_for(600));
@@ -195,8 +195,8 @@ fn each_lost_pod_needs_an_approval_of_its_own() {
 
         let (mut requests, _) = fixture.control.take_admissions();
         assert_eq!(requests.len(), 3, "{kind}");
-        let approved = requests.remove(1);
-        fixture.control.record_admission(approved.id, Ok(approved.object), fixture.millis);
+        let approved_request = requests.remove(1);
+        fixture.control.record_admission(approved_request.id, Ok(approved_request.object), fixture.millis);
         fixture.settle();
 
         assert_eq!(fixture.spread(), [("a".to_string(), 2), ("b".to_string(), 1)].into(), "{kind}");
@@ -229,13 +229,13 @@ fn eviction_waits_for_the_replacements_admission() {
     fixture.converge();
     fixture.add_node("b", json!({}));
     add_webhook(&mut fixture, "policy", "policy");
-    let before = uids(&fixture);
+    let original_uids = uids(&fixture);
 
     set_health(&mut fixture, "a", Health::AgentDown);
     fixture.advance(301);
     assert_eq!(respond(&mut fixture, false), 2);
     assert_eq!(respond(&mut fixture, false), 0, "both owners back off");
-    assert_eq!(uids(&fixture), before);
+    assert_eq!(uids(&fixture), original_uids);
 
     fixture.advance(1);
     respond(&mut fixture, true);
@@ -270,29 +270,29 @@ fn forecast(fixture: &Fixture) -> NodeForecast {
 fn webhook_cycle_keeps_pods_and_is_forecast() {
     let mut fixture = webhook_pods(&["first", "second"]);
 
-    let predicted = forecast(&fixture);
-    assert_eq!(predicted.risks, ["outage"]);
-    assert_eq!(predicted.workloads.len(), 3);
+    let prediction = forecast(&fixture);
+    assert_eq!(prediction.risks, ["outage"]);
+    assert_eq!(prediction.workloads.len(), 3);
     assert!(
-        predicted
+        prediction
             .workloads
             .iter()
             .all(|workload| workload.recovered == 0 && workload.reason.contains("webhook cycle"))
     );
-    assert!(predicted.workloads[0].reason.contains("second -> first -> second"), "{predicted:?}");
+    assert!(prediction.workloads[0].reason.contains("second -> first -> second"), "{prediction:?}");
 
-    let before = uids(&fixture);
+    let original_uids = uids(&fixture);
     fixture.kill_node("a");
     assert_eq!(respond(&mut fixture, false), 3);
-    assert_eq!(uids(&fixture), before);
+    assert_eq!(uids(&fixture), original_uids);
 }
 
 #[test]
 fn forecast_recovers_a_self_exempting_webhook() {
-    let predicted = forecast(&webhook_pods(&["second"]));
+    let prediction = forecast(&webhook_pods(&["second"]));
 
-    assert_eq!(predicted.risks, ["interruption"]);
-    assert!(predicted.workloads.iter().all(|workload| workload.recovered == 1), "{predicted:?}");
+    assert_eq!(prediction.risks, ["interruption"]);
+    assert!(prediction.workloads.iter().all(|workload| workload.recovered == 1), "{prediction:?}");
 }
 
 #[test]
@@ -342,8 +342,9 @@ fn database() -> Fixture {
 fn moved_pods(fixture: &Fixture, origin: Option<Value>) -> Vec<Object> {
     let request =
         MoveRequest { namespace: "default".into(), claims: vec!["data-db-1".into()], ..Default::default() };
-    let blank = VolumeMove { origin, ..Default::default() };
-    let record = moves::plan(&fixture.view(), (fixture.now(), Default::default()), &request, blank).unwrap();
+    let blank_record = VolumeMove { origin, ..Default::default() };
+    let record =
+        moves::plan(&fixture.view(), (fixture.now(), Default::default()), &request, blank_record).unwrap();
 
     moves::to_recreate(&fixture.view(), &record)
 }

@@ -44,18 +44,18 @@ fn only_matching_pods_are_adopted_and_kept() {
 
     fixture.change(KIND, "web", |set| set.set(&["spec", "replicas"], json!(1)));
     fixture.converge();
-    let owned = |fixture: &Fixture| {
+    let owned_pods = |fixture: &Fixture| {
         let pods = fixture.active().into_iter().filter(|pod| pod.controller_uid().is_some());
         pods.map(|pod| pod.name().to_string()).collect::<Vec<_>>()
     };
-    assert_eq!((owned(&fixture), fixture.active().len()), (vec!["web".into()], 2));
+    assert_eq!((owned_pods(&fixture), fixture.active().len()), (vec!["web".into()], 2));
 
     fixture.change(KIND, "web", |set| {
         set.set(&["spec", "selector", "app"], json!("other"));
         set.set(&["spec", "template", "metadata", "labels", "app"], json!("other"));
     });
     fixture.converge();
-    assert_eq!((owned(&fixture), fixture.active().len()), (vec!["other".into()], 2));
+    assert_eq!((owned_pods(&fixture), fixture.active().len()), (vec!["other".into()], 2));
 }
 
 #[test]

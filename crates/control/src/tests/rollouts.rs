@@ -81,7 +81,7 @@ fn rollback_reuses_the_old_replica_set() {
     fixture.deployment("web", 2);
     fixture.converge();
 
-    let first = fixture.list("ReplicaSet")[0].name().to_string();
+    let first_set_name = fixture.list("ReplicaSet")[0].name().to_string();
     set_image(&mut fixture, "nginx:2");
     fixture.converge();
     assert_eq!(fixture.list("ReplicaSet").len(), 2);
@@ -90,7 +90,7 @@ fn rollback_reuses_the_old_replica_set() {
     fixture.converge();
     assert_eq!(fixture.list("ReplicaSet").len(), 2);
 
-    let set = fixture.get("ReplicaSet", &first).unwrap();
+    let set = fixture.get("ReplicaSet", &first_set_name).unwrap();
     assert_eq!(
         (set.int("/spec/replicas"), set.annotation("deployment.kubernetes.io/revision")),
         (2, Some("3"))
@@ -110,9 +110,9 @@ fn equivalent_template_does_not_roll_out() {
             json!({"requests": {"cpu": "0.1"}});
 
         let type_name = super::fixture::kind(kind).type_name;
-        let mut stored = manifest.clone();
-        api::defaults::apply_legacy(type_name, &mut stored);
-        fixture.create(kind, stored);
+        let mut legacy_manifest = manifest.clone();
+        api::defaults::apply_legacy(type_name, &mut legacy_manifest);
+        fixture.create(kind, legacy_manifest);
         fixture.converge();
 
         let pods = fixture.active();
@@ -218,20 +218,21 @@ fn recreate_is_available_only_with_all_replicas() {
     fixture.create("Deployment", body);
     fixture.settle();
 
-    let available = |fixture: &Fixture| {
+    let is_available = |fixture: &Fixture| {
         let web = fixture.get("Deployment", "web").unwrap();
-        let found = web.list("/status/conditions").iter().find(|condition| condition["type"] == "Available");
-        found.unwrap()["status"] == "True"
+        let available_condition =
+            web.list("/status/conditions").iter().find(|condition| condition["type"] == "Available");
+        available_condition.unwrap()["status"] == "True"
     };
-    assert!(!available(&fixture));
+    assert!(!is_available(&fixture));
 
-    let first = fixture.active()[0].clone();
-    fixture.set_pod(&first, "Running", true);
+    let first_pod = fixture.active()[0].clone();
+    fixture.set_pod(&first_pod, "Running", true);
     fixture.settle();
-    assert!(!available(&fixture));
+    assert!(!is_available(&fixture));
 
     fixture.converge();
-    assert!(available(&fixture));
+    assert!(is_available(&fixture));
 }
 
 fn sizes(fixture: &Fixture) -> Vec<i64> {
@@ -285,15 +286,16 @@ fn briefly_ready_pod_does_not_advance_the_rollout() {
 
     for _ in 0..20 {
         fixture.settle();
-        let of_image = |pod: &api::Object| pod.list("/spec/containers")[0]["image"] == "ends-at-once:1";
-        let placed = |pod: &api::Object| !pod.text("/spec/nodeName").is_empty();
-        let new: Vec<_> = fixture.active().into_iter().filter(|pod| of_image(pod) && placed(pod)).collect();
-        for pod in &new {
+        let has_new_image = |pod: &api::Object| pod.list("/spec/containers")[0]["image"] == "ends-at-once:1";
+        let is_scheduled = |pod: &api::Object| !pod.text("/spec/nodeName").is_empty();
+        let new_pods: Vec<_> =
+            fixture.active().into_iter().filter(|pod| has_new_image(pod) && is_scheduled(pod)).collect();
+        for pod in &new_pods {
             fixture.set_pod(pod, "Running", true);
         }
 
         fixture.settle();
-        for pod in &new {
+        for pod in &new_pods {
             fixture.set_pod(pod, "Running", false);
         }
 
@@ -337,7 +339,7 @@ fn raising_min_ready_seconds_does_not_delete_serving_pods() {
             fixture.settle();
             assert_eq!(ready(&fixture) as i64, replicas);
             assert_eq!(
-                images(&fixture).iter().filter(|found| **found != "nginx:1").collect::<Vec<_>>(),
+                images(&fixture).iter().filter(|pod_image| **pod_image != "nginx:1").collect::<Vec<_>>(),
                 [&image]
             );
         }
@@ -387,13 +389,13 @@ fn random_edit(fixture: &mut Fixture, random: &Random, may_scale: bool) {
 fn min_available(fixture: &Fixture) -> usize {
     let web = fixture.get("Deployment", "web").unwrap();
     let replicas = web.int("/spec/replicas");
-    let of = |field: &str, rounding: i64| {
+    let pod_count = |field: &str, rounding: i64| {
         let value = &web.0["spec"]["strategy"]["rollingUpdate"][field];
         let percent = value.as_str().map(|text| text.trim_end_matches('%').parse::<i64>().unwrap());
         percent.map_or_else(|| value.as_i64().unwrap(), |percent| (percent * replicas + rounding) / 100)
     };
 
-    let unavailable = of("maxUnavailable", 0).max(i64::from(of("maxSurge", 99) == 0));
+    let unavailable = pod_count("maxUnavailable", 0).max(i64::from(pod_count("maxSurge", 99) == 0));
     (replicas - unavailable).max(0) as usize
 }
 
@@ -426,23 +428,26 @@ fn no_sequence_of_edits_violates_max_unavailable() {
                 random_edit(&mut fixture, &random, may_scale);
             }
 
-            let was_ready = ready(&fixture);
-            let was_available = available(&fixture);
+            let ready_before = ready(&fixture);
+            let available_before = available(&fixture);
             for batch in fixture.plan() {
                 fixture.apply(batch);
                 let ready_count = ready(&fixture);
                 let min_available = min_available(&fixture);
                 assert!(
-                    ready_count >= min_available.min(was_ready),
+                    ready_count >= min_available.min(ready_before),
                     "seed {seed} round {round}: {ready_count} ready, {min_available} needed"
                 );
 
                 let still_active = fixture
                     .active()
                     .iter()
-                    .filter(|pod| was_available.iter().any(|name| name == pod.name()))
+                    .filter(|pod| available_before.iter().any(|name| name == pod.name()))
                     .count();
-                assert!(still_active >= min_available.min(was_available.len()), "seed {seed} round {round}");
+                assert!(
+                    still_active >= min_available.min(available_before.len()),
+                    "seed {seed} round {round}"
+                );
             }
 
             for pod in &fixture.list("Pod") {
@@ -450,10 +455,11 @@ fn no_sequence_of_edits_violates_max_unavailable() {
                     continue;
                 }
 
-                let starts = pod.text("/status/phase") == "Pending" && !pod.text("/spec/nodeName").is_empty();
+                let is_starting =
+                    pod.text("/status/phase") == "Pending" && !pod.text("/spec/nodeName").is_empty();
                 if pod.is_deleting() {
                     fixture.remove(pod);
-                } else if starts {
+                } else if is_starting {
                     fixture.set_pod(
                         pod,
                         "Running",
@@ -468,6 +474,7 @@ fn no_sequence_of_edits_violates_max_unavailable() {
             }
         }
 
+        // Whatever the edits were, a last rollout must finish.
         for (field, value) in [("paused", json!(false)), ("minReadySeconds", json!(0))] {
             edit(&mut fixture, field, value);
         }

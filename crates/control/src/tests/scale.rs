@@ -147,12 +147,12 @@ fn deleted_deployment_creates_no_more_pods() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("Deployment", oversized_deployment("a"));
     rounds(&mut fixture, 3);
-    let created = fixture.list("Pod").len();
-    assert!(created > 0);
+    let created_count = fixture.list("Pod").len();
+    assert!(created_count > 0);
 
     fixture.delete("Deployment", "a", None);
     rounds(&mut fixture, 1);
-    assert!(fixture.list("Pod").len() < created, "{} after {created}", fixture.list("Pod").len());
+    assert!(fixture.list("Pod").len() < created_count, "{} after {created_count}", fixture.list("Pod").len());
 
     fixture.settle();
     assert!(fixture.list("Pod").is_empty() && fixture.list("ReplicaSet").is_empty());

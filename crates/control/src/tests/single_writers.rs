@@ -160,9 +160,9 @@ fn cron_job_annotation_releases_a_waiting_pod() {
 
 #[test]
 fn deleted_fenced_pod_is_replaced_once_stopped() {
-    let single = running(with_share("ReadWriteOnce", 6), "Deployment", claiming(recreating(1)));
+    let single_writer = running(with_share("ReadWriteOnce", 6), "Deployment", claiming(recreating(1)));
 
-    for mut case in [single, cron_run("Forbid", 3)] {
+    for mut case in [single_writer, cron_run("Forbid", 3)] {
         case.delete_pod();
         assert!(case.stays_for(5) && case.fixture.active().is_empty());
 
@@ -206,10 +206,10 @@ fn pods_of_orphaned_owners_stay_fenced() {
     run.fixture.change("Job", &name, |job| job.set_annotation(FAILOVER_DELAY, "false"));
     run.fixture.delete("CronJob", "cron", Some("orphan"));
 
-    let mut single = running(with_share("ReadWriteOnce", 6), "Deployment", claiming(recreating(1)));
-    single.fixture.delete("Deployment", "app", Some("orphan"));
+    let mut single_writer = running(with_share("ReadWriteOnce", 6), "Deployment", claiming(recreating(1)));
+    single_writer.fixture.delete("Deployment", "app", Some("orphan"));
 
-    for mut case in [run, single] {
+    for mut case in [run, single_writer] {
         case.publish_record(true);
         assert!(case.fixture.list("CronJob").is_empty() && case.fixture.list("Deployment").is_empty());
         assert_fenced(&mut case);

@@ -27,6 +27,7 @@ fn claims() -> Value {
 
 /// The names of the active pods, with their image tags.
 fn pods(fixture: &Fixture) -> String {
+    // The tag follows `nginx:`.
     let tag = |pod: &Object| pod.list("/spec/containers")[0]["image"].as_str().unwrap()[6..].to_string();
     let pods = fixture.active().iter().map(|pod| format!("{}:{}", pod.name(), tag(pod))).collect::<Vec<_>>();
     pods.join(" ")
@@ -226,8 +227,8 @@ fn claims_are_reused_by_a_replacement_pod() {
 
     fixture.remove(&pod);
     fixture.converge();
-    let reused = fixture.get("PersistentVolumeClaim", "data-web-0").unwrap();
-    assert_eq!((reused.uid(), pods(&fixture).as_str()), (claim.uid(), "web-0:1"));
+    let reused_claim = fixture.get("PersistentVolumeClaim", "data-web-0").unwrap();
+    assert_eq!((reused_claim.uid(), pods(&fixture).as_str()), (claim.uid(), "web-0:1"));
 
     let web = fixture.get("StatefulSet", "web").unwrap();
     fixture.remove(&web);
@@ -237,11 +238,11 @@ fn claims_are_reused_by_a_replacement_pod() {
 
 #[test]
 fn claims_are_deleted_according_to_the_retention_policy() {
-    for (scaled, deleted, after_scaling, after_deletion) in
+    for (when_scaled, when_deleted, after_scaling, after_deletion) in
         [("Retain", "Delete", 2, 0), ("Delete", "Retain", 1, 1), ("Delete", "Delete", 1, 0)]
     {
         let mut fixture = Fixture::new(&["a"]);
-        let policy = json!({"whenScaled": scaled, "whenDeleted": deleted});
+        let policy = json!({"whenScaled": when_scaled, "whenDeleted": when_deleted});
         let extra = json!({"volumeClaimTemplates": claims(), "persistentVolumeClaimRetentionPolicy": policy});
         fixture.create("StatefulSet", set(2, extra));
         fixture.converge();
@@ -252,12 +253,20 @@ fn claims_are_deleted_according_to_the_retention_policy() {
         assert_eq!(fixture.list("PersistentVolumeClaim").len(), 2, "the claim is still in use by its pod");
 
         fixture.converge();
-        assert_eq!(fixture.list("PersistentVolumeClaim").len(), after_scaling, "{scaled} {deleted}");
+        assert_eq!(
+            fixture.list("PersistentVolumeClaim").len(),
+            after_scaling,
+            "{when_scaled} {when_deleted}"
+        );
 
         let web = fixture.get("StatefulSet", "web").unwrap();
         fixture.remove(&web);
         fixture.converge();
-        assert_eq!(fixture.list("PersistentVolumeClaim").len(), after_deletion, "{scaled} {deleted}");
+        assert_eq!(
+            fixture.list("PersistentVolumeClaim").len(),
+            after_deletion,
+            "{when_scaled} {when_deleted}"
+        );
     }
 }
 
@@ -286,11 +295,11 @@ fn lost_pod_is_deleted_before_it_is_recreated() {
     fixture.create("StatefulSet", set(2, json!({})));
     fixture.converge();
 
-    let lost = fixture.active().remove(0);
+    let lost_pod = fixture.active().remove(0);
     fixture.eviction_paused = true;
-    fixture.kill_node(lost.text("/spec/nodeName"));
+    fixture.kill_node(lost_pod.text("/spec/nodeName"));
     fixture.advance(60);
-    assert_eq!(fixture.get("Pod", "web-0").unwrap().uid(), lost.uid());
+    assert_eq!(fixture.get("Pod", "web-0").unwrap().uid(), lost_pod.uid());
     assert_eq!(status(&fixture, "readyReplicas"), 1);
 
     fixture.eviction_paused = false;
@@ -300,8 +309,10 @@ fn lost_pod_is_deleted_before_it_is_recreated() {
 
     assert!(fixture.get("Pod", "web-0").is_none());
     fixture.converge();
-    let new = fixture.get("Pod", "web-0").unwrap();
-    assert!(new.uid() != lost.uid() && new.text("/spec/nodeName") != lost.text("/spec/nodeName"));
+    let new_pod = fixture.get("Pod", "web-0").unwrap();
+    assert!(
+        new_pod.uid() != lost_pod.uid() && new_pod.text("/spec/nodeName") != lost_pod.text("/spec/nodeName")
+    );
 }
 
 #[test]
@@ -310,12 +321,12 @@ fn failed_pod_is_recreated_even_if_its_node_is_dead() {
     fixture.create("StatefulSet", set(1, json!({})));
     fixture.converge();
 
-    for dies in [false, true] {
-        let failed = fixture.active().remove(0);
-        fixture.set_pod(&failed, "Failed", false);
+    for node_dies in [false, true] {
+        let failed_pod = fixture.active().remove(0);
+        fixture.set_pod(&failed_pod, "Failed", false);
 
-        if dies {
-            fixture.kill_node(failed.text("/spec/nodeName"));
+        if node_dies {
+            fixture.kill_node(failed_pod.text("/spec/nodeName"));
         }
 
         fixture.converge();
@@ -329,28 +340,28 @@ fn recreated_set_adopts_its_pods_and_revisions() {
     fixture.create("StatefulSet", set(2, json!({})));
     fixture.converge();
 
-    let before: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
+    let uids_before: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
     fixture.delete("StatefulSet", "web", Some("orphan"));
     fixture.converge();
     assert!(fixture.get("StatefulSet", "web").is_none() && fixture.active().len() == 2);
 
     fixture.create("StatefulSet", set(2, json!({})));
     fixture.converge();
-    let after: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
-    assert_eq!((before, fixture.list("ControllerRevision").len()), (after, 1));
+    let uids_after: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
+    assert_eq!((uids_before, fixture.list("ControllerRevision").len()), (uids_after, 1));
 }
 
 #[test]
 fn pod_name_conflict_is_reported_and_retried() {
     let mut fixture = Fixture::new(&["a"]);
-    let other =
+    let foreign_pod =
         json!({"metadata": {"name": "web-0"}, "spec": {"containers": [{"name": "c", "image": "nginx:9"}]}});
-    let other = fixture.create("Pod", other);
+    let foreign_pod = fixture.create("Pod", foreign_pod);
     fixture.create("StatefulSet", set(1, json!({})));
     fixture.advance(100);
     assert_eq!((pods(&fixture).as_str(), fixture.event_count("FailedCreate")), ("web-0:9", 1));
 
-    fixture.remove(&other);
+    fixture.remove(&foreign_pod);
     fixture.converge();
     assert_eq!(pods(&fixture), "web-0:1");
     assert!(fixture.get("StatefulSet", "web").unwrap().list("/status/conditions").is_empty());

@@ -126,8 +126,8 @@ fn pod_stranded_later_also_gets_capacity() {
     fixture.converge();
     assert_eq!(fixture.spread()["a"], 2);
 
-    let grown = requesting("db", 1, "4")["spec"]["template"].take();
-    fixture.change("StatefulSet", "db", |db| db.set(&["spec", "template"], grown));
+    let larger_template = requesting("db", 1, "4")["spec"]["template"].take();
+    fixture.change("StatefulSet", "db", |db| db.set(&["spec", "template"], larger_template));
     run(&mut fixture, 20);
     assert_eq!(fixture.spread(), [("a".to_string(), 1), ("b".to_string(), 1)].into());
 }
@@ -151,8 +151,8 @@ fn move_whose_new_pod_crashes_is_not_repeated() {
     enable(&mut fixture, 300);
     fixture.advance(21);
 
-    let new = fixture.active().into_iter().find(|pod| pod.text("/spec/nodeName") == "b").unwrap();
-    fixture.change("Pod", new.name(), |pod| {
+    let new_pod = fixture.active().into_iter().find(|pod| pod.text("/spec/nodeName") == "b").unwrap();
+    fixture.change("Pod", new_pod.name(), |pod| {
         pod.set(&["status", "containerStatuses"], json!([{"name": "c", "restartCount": 1}]));
     });
     run(&mut fixture, 120);

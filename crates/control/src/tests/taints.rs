@@ -30,9 +30,9 @@ fn pods_without_a_toleration_are_evicted() {
     assert_eq!(fixture.spread(), [("a".to_string(), 4)].into());
     assert_eq!((fixture.list("Pod").len(), fixture.event_count("TaintManagerEviction")), (6, 2));
 
-    let terminating = fixture.list("Pod").into_iter().find(|pod| pod.is_deleting()).unwrap();
+    let evicted_pod = fixture.list("Pod").into_iter().find(|pod| pod.is_deleting()).unwrap();
     assert!(
-        terminating
+        evicted_pod
             .list("/status/conditions")
             .iter()
             .any(|condition| condition["type"] == "DisruptionTarget")

@@ -13,9 +13,8 @@ use crate::queue::{self, Queue, Work};
 #[test]
 fn unknown_fields_survive_the_writes_of_controllers() {
     let mut fixture = Fixture::new(&["a"]);
-    let unknown = json!({"empty": {}, "list": [], "null": null, "zero": 0});
-    let pod =
-        json!({"future": unknown, "restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
+    let unknown_value = json!({"empty": {}, "list": [], "null": null, "zero": 0});
+    let pod = json!({"future": unknown_value, "restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
 
     for (kind, name) in [
         ("Deployment", "deployment"),
@@ -31,22 +30,26 @@ fn unknown_fields_survive_the_writes_of_controllers() {
         let paths: [&[&str]; 4] =
             [&["future"], &["metadata", "future"], &["spec", "future"], &["status", "future"]];
         for path in paths {
-            object.set(path, unknown.clone());
+            object.set(path, unknown_value.clone());
         }
 
-        let created = fixture.create(kind, object.0);
+        let created_object = fixture.create(kind, object.0);
         fixture.settle();
-        let written = fixture.get(kind, name).unwrap();
-        assert_ne!(written, created, "a controller writes the {kind}");
+        let written_object = fixture.get(kind, name).unwrap();
+        assert_ne!(written_object, created_object, "a controller writes the {kind}");
 
         for path in paths {
-            assert_eq!(written.0.pointer(&format!("/{}", path.join("/"))), Some(&unknown), "{kind} {path:?}");
+            assert_eq!(
+                written_object.0.pointer(&format!("/{}", path.join("/"))),
+                Some(&unknown_value),
+                "{kind} {path:?}"
+            );
         }
     }
 
     let pods = fixture.list("Pod");
     assert_eq!(pods.len(), 6);
-    assert!(pods.iter().all(|pod| pod.0["spec"]["future"] == unknown), "templates are copied whole");
+    assert!(pods.iter().all(|pod| pod.0["spec"]["future"] == unknown_value), "templates are copied whole");
 }
 
 #[test]

@@ -53,13 +53,13 @@ fn explanation(fixture: &Fixture, pod: &Object) -> Option<String> {
 fn unfit_node_loses_its_address_and_gets_no_pods() {
     for cause in Cause::ALL {
         let mut fixture = serving(3, json!({"type": "LoadBalancer"}));
-        let unfit = holder(&fixture);
-        set_verdict(&mut fixture, &unfit, Some(cause));
-        assert_ne!(holder(&fixture), unfit, "{cause:?}");
+        let unfit_node = holder(&fixture);
+        set_verdict(&mut fixture, &unfit_node, Some(cause));
+        assert_ne!(holder(&fixture), unfit_node, "{cause:?}");
 
         fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(9)));
         fixture.converge();
-        assert_eq!(fixture.spread()[&unfit], 1, "{cause:?}");
+        assert_eq!(fixture.spread()[&unfit_node], 1, "{cause:?}");
 
         fixture.new_leader();
         assert_eq!(fixture.settle(), 0, "{cause:?}");
@@ -69,10 +69,10 @@ fn unfit_node_loses_its_address_and_gets_no_pods() {
 #[test]
 fn unfit_node_keeps_an_address_that_only_it_can_serve() {
     let mut fixture = serving(1, json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"}));
-    let unfit = holder(&fixture);
+    let unfit_node = holder(&fixture);
 
-    set_verdict(&mut fixture, &unfit, Some(Cause::StoreFull));
-    assert_eq!(holder(&fixture), unfit);
+    set_verdict(&mut fixture, &unfit_node, Some(Cause::StoreFull));
+    assert_eq!(holder(&fixture), unfit_node);
 }
 
 #[test]
@@ -82,12 +82,12 @@ fn endpoints_on_unfit_nodes_are_a_last_resort() {
     set_verdict(&mut fixture, "b", Some(Cause::NetworkBlocked));
     assert_eq!(ready_endpoints(&fixture), "c");
 
-    let last = fixture.active().into_iter().find(|pod| pod.text("/spec/nodeName") == "c").unwrap();
-    fixture.set_pod(&last, "Running", false);
+    let last_fit_pod = fixture.active().into_iter().find(|pod| pod.text("/spec/nodeName") == "c").unwrap();
+    fixture.set_pod(&last_fit_pod, "Running", false);
     fixture.settle();
     assert_eq!(ready_endpoints(&fixture), "ab");
 
-    fixture.set_pod(&last, "Running", true);
+    fixture.set_pod(&last_fit_pod, "Running", true);
     set_verdict(&mut fixture, "a", None);
     assert_eq!(ready_endpoints(&fixture), "ac");
 }

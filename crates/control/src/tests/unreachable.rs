@@ -81,6 +81,7 @@ impl Case {
         Record::of(&self.fixture.get("Node", &self.node).unwrap()).lease(&self.pod)
     }
 
+    /// Advances the clock by this many seconds, and returns whether the pod still exists.
     pub fn stays_for(&mut self, seconds: u64) -> bool {
         self.fixture.advance(seconds);
         self.fixture.get("Pod", self.pod.name()).is_some_and(|pod| pod.uid() == self.pod.uid())

@@ -73,29 +73,29 @@ fn volumes_of_one_pod_move_together() {
 #[test]
 fn impossible_move_is_refused_with_a_reason() {
     let mut fixture = fixture();
-    let refused = |fixture: &Fixture, node, expected: &str| {
+    let assert_refused = |fixture: &Fixture, node, expected: &str| {
         let error = plan(fixture, node, None).unwrap_err();
         assert!(error.contains(expected), "{error}");
     };
-    refused(&fixture, Some("a"), "is on node a already");
-    refused(&fixture, Some("z"), "z is not a node");
-    refused(&fixture, Some("aa"), "didn't match Pod's node affinity/selector");
+    assert_refused(&fixture, Some("a"), "is on node a already");
+    assert_refused(&fixture, Some("z"), "z is not a node");
+    assert_refused(&fixture, Some("aa"), "didn't match Pod's node affinity/selector");
 
     fixture.change("Node", "b", |node| node.set(&["spec", "unschedulable"], json!(true)));
-    refused(&fixture, None, "b: it is cordoned");
+    assert_refused(&fixture, None, "b: it is cordoned");
 
     let spec =
         json!({"nodeName": "a", "containers": [{"name": "c", "image": "x:1"}], "volumes": volumes(&["log"])});
     fixture.create("Pod", json!({"metadata": {"name": "bare"}, "spec": spec}));
-    refused(&fixture, None, "pod bare mounts the volume, and has no controller");
+    assert_refused(&fixture, None, "pod bare mounts the volume, and has no controller");
     fixture.change("Pod", "bare", |pod| pod.set_annotation(api::containers::CONTAINER, "true"));
-    refused(&fixture, Some("b"), "'--node b'");
+    assert_refused(&fixture, Some("b"), "'--node b'");
 
     let name = fixture.get("PersistentVolumeClaim", "log").unwrap().text("/spec/volumeName").to_string();
     fixture.change("PersistentVolume", &name, |volume| volume.set(&["spec", "local", "path"], json!("/own")));
-    refused(&fixture, Some("b"), "skein did not create");
+    assert_refused(&fixture, Some("b"), "skein did not create");
     fixture.kill_node("a");
-    refused(&fixture, Some("b"), "which is unreachable");
+    assert_refused(&fixture, Some("b"), "which is unreachable");
 }
 
 #[test]
@@ -119,17 +119,17 @@ fn replacement_pod_waits_for_the_move_to_end() {
         let [pod] = moves::to_stop(&fixture.view(), &record).try_into().unwrap();
         fixture.remove(&pod);
         fixture.settle();
-        let waiting = fixture.active()[0].text("/status/conditions/0/message").to_string();
-        assert!(waiting.contains("is being moved to node b"), "{waiting}");
+        let scheduling_message = fixture.active()[0].text("/status/conditions/0/message").to_string();
+        assert!(scheduling_message.contains("is being moved to node b"), "{scheduling_message}");
         assert!(moves::to_stop(&fixture.view(), &record).is_empty());
 
         enter(&mut fixture, &record, end);
         assert_eq!(fixture.active()[0].text("/spec/nodeName"), node);
         assert!(moves::obstacle(&fixture.view(), &record).is_some(), "it cannot end twice");
 
-        let moved = &record.volumes[0];
-        let volume = fixture.get("PersistentVolume", &moved.volume).unwrap();
-        let path = if node == "b" { &moved.to_path } else { &moved.from_path };
+        let moved_volume = &record.volumes[0];
+        let volume = fixture.get("PersistentVolume", &moved_volume.volume).unwrap();
+        let path = if node == "b" { &moved_volume.to_path } else { &moved_volume.from_path };
         assert_eq!(directory::provisioned_path(&volume), Some(path.as_str()));
         assert_eq!(volume.finalizers().contains(&DIRECTORY_FINALIZER), node == "b");
         assert!(moves::is_volume(&fixture.view(), node, path) && !directory::is_moving(&volume));

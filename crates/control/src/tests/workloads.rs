@@ -69,11 +69,11 @@ fn unready_pods_are_deleted_first() {
     fixture.deployment("web", 3);
     fixture.converge();
 
-    let unready = fixture.active()[1].clone();
-    fixture.set_pod(&unready, "Running", false);
+    let unready_pod = fixture.active()[1].clone();
+    fixture.set_pod(&unready_pod, "Running", false);
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(2)));
     fixture.settle();
-    assert!(fixture.active().iter().all(|pod| pod.name() != unready.name()));
+    assert!(fixture.active().iter().all(|pod| pod.name() != unready_pod.name()));
 }
 
 #[test]
@@ -118,9 +118,9 @@ fn converged_cluster_plans_nothing() {
     fixture.advance(3_000);
     assert_eq!(fixture.view().revision(), revision);
 
-    let mut fresh =
+    let mut new_leader =
         crate::Control::new(&fixture.view(), 5, super::fixture::CA_CERTIFICATE, Default::default());
-    assert!(fresh.plan(&fixture.view(), fixture.now(), false).is_empty());
+    assert!(new_leader.plan(&fixture.view(), fixture.now(), false).is_empty());
 }
 
 #[test]
@@ -138,10 +138,9 @@ fn status_has_the_fields_that_kubectl_reads() {
         ),
         (2, 0, 1)
     );
-
     assert_eq!(web.annotation("deployment.kubernetes.io/revision"), Some("1"));
-    fixture.converge();
 
+    fixture.converge();
     let web = fixture.get("Deployment", "web").unwrap();
     assert_eq!(
         (
@@ -157,7 +156,6 @@ fn status_has_the_fields_that_kubectl_reads() {
         .iter()
         .map(|c| (c["type"].clone(), c["status"].clone(), c["reason"].clone()))
         .collect();
-
     assert_eq!(
         json!(reasons),
         json!([

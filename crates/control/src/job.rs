@@ -262,17 +262,17 @@ enum CountAs {
     Failed,
 }
 
-/// Deletes up to `limit` active pods, as many as fit into the step. The rest stay active.
+/// Deletes up to `max_count` active pods, as many as fit into the step. The rest stay active.
 fn delete_active(
     cx: &Context<'_>,
     pods: &mut Pods<'_>,
-    limit: usize,
+    max_count: usize,
     counts_as: CountAs,
     cause: DeletionCause,
     step: &mut Step,
 ) {
     let mut stopped_count = 0;
-    for (key, cached, _) in pods.active.iter().take(limit) {
+    for (key, cached, _) in pods.active.iter().take(max_count) {
         if !step.has_capacity() {
             break;
         }

@@ -204,16 +204,16 @@ impl Cluster {
 
     /// Loads the archive on the first host and runs a pod everywhere once, so that the image is present on each.
     fn load_image(&self, archive: &std::path::Path) -> Result<(), BenchError> {
-        let copy = self.host(0).srv_path().join("image.tar");
-        std::fs::copy(archive, &copy)?;
+        let archive_copy = self.host(0).srv_path().join("image.tar");
+        std::fs::copy(archive, &archive_copy)?;
         self.host(0)
             .command(["skein", "image", "load", "/srv/image.tar"])
             .timeout(Duration::from_secs(120))
             .ok()?;
-        std::fs::remove_file(&copy)?;
+        std::fs::remove_file(&archive_copy)?;
 
-        let warm = start::deployment(&self.image, "warm", 6);
-        self.api(0).post(start::DEPLOYMENTS, &warm)?;
+        let warm_up_deployment = start::deployment(&self.image, "warm", 6);
+        self.api(0).post(start::DEPLOYMENTS, &warm_up_deployment)?;
         self.wait("six warm pods", || Ok(self.running_pods("warm")? == 6))?;
 
         self.delete_deployment("warm")
@@ -223,10 +223,12 @@ impl Cluster {
         &self.testbed.hosts()[index]
     }
 
+    /// A client for the API of the host at `index`.
     pub fn api(&self, index: usize) -> Api {
         Api::for_init(self.host(index).init_pid().unwrap_or(0))
     }
 
+    /// The cluster's status, as the host at `index` reports it.
     pub fn status(&self, index: usize) -> Result<Value, BenchError> {
         Ok(self.api(index).get("/skein/v1/cluster")?)
     }
@@ -325,7 +327,8 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     // The words after `changes` are its arguments.
     let names: Vec<&String> = config.selected.iter().take_while(|name| *name != "changes").collect();
     let is_known = |name: &str| {
-        DEFAULT_BENCHMARKS.contains(&name) || STANDALONE_BENCHMARKS.iter().any(|(known, _)| *known == name)
+        DEFAULT_BENCHMARKS.contains(&name)
+            || STANDALONE_BENCHMARKS.iter().any(|(standalone_name, _)| *standalone_name == name)
     };
     if let Some(unknown) = names.into_iter().find(|name| !is_known(name)) {
         return Err(BenchError::Unknown(unknown.clone()));
@@ -375,10 +378,10 @@ mod tests {
     #[test]
     fn help_lists_every_benchmark() {
         let message = BenchError::Unknown("x".into()).to_string();
-        let separate = STANDALONE_BENCHMARKS.iter().map(|(name, _)| name);
+        let standalone_names = STANDALONE_BENCHMARKS.iter().map(|(name, _)| name);
         for part in DEFAULT_BENCHMARKS
             .iter()
-            .chain(separate)
+            .chain(standalone_names)
             .chain(&store::ARGUMENTS)
             .chain(&api::OPERATIONS.map(|(name, _)| name))
         {

@@ -68,7 +68,7 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
         History { seed: config.seed, hosts: config.hosts, start_revision, ..History::default() },
     );
 
-    let injected = clock::threads(|scope| {
+    let injection_result = clock::threads(|scope| {
         for number in 0..CLIENTS {
             let clients = &clients;
             scope.spawn(move || clients.send_requests(number));
@@ -80,17 +80,17 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
             scope.spawn(move || clients.watch_near_latest(number));
         }
 
-        let injected = inject_faults(config, &cluster, &clients);
+        let injection_result = inject_faults(config, &cluster, &clients);
         clients.stop.store(true, Ordering::Relaxed);
-        injected
+        injection_result
     });
 
     let mut history = clients.into_history();
     history.calls.sort_by_key(|call| call.called);
 
-    let faults = history.faults.len();
+    let fault_count = history.faults.len();
     let (counts, mut violations) = checker::check(&history);
-    let (voter_sets, voter_changes) = match &injected {
+    let (voter_sets, voter_changes) = match &injection_result {
         Ok(result) => *result,
         Err(error) => {
             violations.push(error.to_string());
@@ -98,16 +98,16 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
         }
     };
 
-    if let Some(first) = violations.first() {
+    if let Some(first_violation) = violations.first() {
         let path = config.directory.join(format!("history-{}.json", config.seed));
         save(&history, &path)?;
-        let what = format!("{} violations, the first: {first}", violations.len());
+        let what = format!("{} violations, the first: {first_violation}", violations.len());
         return Err(ChaosError::Violation { seed: config.seed, what, path });
     }
 
     let AppliedVoterChanges { drained, pinned } = voter_changes;
     let text = format!(
-        "seed {}: {} hosts, {} voters in {voter_sets} sets, {} s, {faults} faults; \
+        "seed {}: {} hosts, {} voters in {voter_sets} sets, {} s, {fault_count} faults; \
          Obeyed {{ drained: {drained}, pinned: {pinned} }}; {counts:?}: no violations",
         config.seed, config.hosts, cluster.voters, config.seconds
     );
@@ -117,9 +117,9 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
 
 /// Checks a saved history.
 pub fn check_saved_history(path: &Path) -> Result<String, ChaosError> {
-    let failed = |cause| ChaosError::File { path: path.to_owned(), cause };
-    let text = std::fs::read(path).map_err(failed)?;
-    let history: History = serde_json::from_slice(&text).map_err(|error| failed(error.into()))?;
+    let file_error = |cause| ChaosError::File { path: path.to_owned(), cause };
+    let text = std::fs::read(path).map_err(file_error)?;
+    let history: History = serde_json::from_slice(&text).map_err(|error| file_error(error.into()))?;
     let (counts, violations) = checker::check(&history);
     Ok(format!("{counts:?}\n{}", violations.join("\n")))
 }
@@ -161,7 +161,7 @@ fn current_revision(cluster: &Cluster) -> Result<u64, ChaosError> {
 }
 
 fn save(history: &History, path: &Path) -> Result<(), ChaosError> {
-    let failed = |cause| ChaosError::File { path: path.to_owned(), cause };
-    let text = serde_json::to_vec(history).map_err(|error| failed(error.into()))?;
-    std::fs::write(path, text).map_err(failed)
+    let file_error = |cause| ChaosError::File { path: path.to_owned(), cause };
+    let text = serde_json::to_vec(history).map_err(|error| file_error(error.into()))?;
+    std::fs::write(path, text).map_err(file_error)
 }

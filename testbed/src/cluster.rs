@@ -133,12 +133,14 @@ impl Cluster {
         };
 
         let mut cluster = Cluster { listeners: Vec::new(), inner: Arc::new(inner) };
+
         let listen = |address: Ipv4Addr, port: u16| {
-            let bound = cluster.outside().within(|| TcpListener::bind((address, port)));
-            bound.and_then(|listener| listener).map_err(error::io_error("listen in the outside namespace"))
+            let bind_result = cluster.outside().within(|| TcpListener::bind((address, port)));
+            bind_result
+                .and_then(|listener| listener)
+                .map_err(error::io_error("listen in the outside namespace"))
         };
         let mut listeners = vec![cluster.forward(listen(Ipv4Addr::LOCALHOST, API_PORT)?, None, API_PORT)?];
-
         if config.allow_pulls {
             listeners.push(proxy::serve(listen(OUTSIDE_ADDRESS, proxy::PORT)?)?);
         }
@@ -219,9 +221,9 @@ impl Cluster {
     pub fn load_busybox(&self) -> Result<(), ClusterError> {
         let name = format!("docker.io/library/{BUSYBOX}");
         let archive = small_image::layer().and_then(|layer| small_image::archive_of(&layer, &name));
-        let missing =
+        let missing_busybox =
             |source| ClusterError::MissingProgram { program: "busybox", package: "busybox-static", source };
-        self.load_archive(&archive.map_err(missing)?)
+        self.load_archive(&archive.map_err(missing_busybox)?)
     }
 
     fn load_archive(&self, archive: &[u8]) -> Result<(), ClusterError> {

@@ -54,8 +54,8 @@ pub fn run(config: &DemoConfig) -> ExitCode {
 }
 
 fn run_demo(config: &DemoConfig, transcript: &Transcript, started_at: Instant) -> Result<(), DemoError> {
-    let prepared = prepare(config, transcript);
-    let (session, images) = prepared.inspect_err(|error| transcript.failed(&error.to_string()))?;
+    let preparation = prepare(config, transcript);
+    let (session, images) = preparation.inspect_err(|error| transcript.failed(&error.to_string()))?;
     let cluster = Cluster { session, transcript, flavor: images.flavor };
 
     let result = run_steps(&cluster, &images);
@@ -73,8 +73,8 @@ fn run_demo(config: &DemoConfig, transcript: &Transcript, started_at: Instant) -
     transcript.done(&format!("all steps passed in {:.1} s", started_at.elapsed().as_secs_f64()));
 
     let console = Console::start(&cluster.cluster);
-    transcript.title("The web console");
 
+    transcript.title("The web console");
     match &console {
         Ok(console) => transcript.line(&console.link),
         Err(error) => transcript.note(&error.to_string()),
@@ -89,25 +89,27 @@ fn run_demo(config: &DemoConfig, transcript: &Transcript, started_at: Instant) -
 
 fn run_steps(cluster: &Cluster<'_>, images: &Images) -> Result<(), DemoError> {
     cluster.prepare(images)?;
-    cluster.transcript.title("Applications");
 
+    cluster.transcript.title("Applications");
     let applications = application::start(cluster)?;
+
     cluster.transcript.title("An agent is killed");
     failure::crash_agent(cluster, &applications)?;
-    cluster.transcript.title("The leader node is killed");
 
-    let killed = failure::kill_leader(cluster, &applications)?;
+    cluster.transcript.title("The leader node is killed");
+    let killed_node = failure::kill_leader(cluster, &applications)?;
+
     cluster.transcript.title("The node comes back");
-    failure::restart_node(cluster, &applications, &killed)
+    failure::restart_node(cluster, &applications, &killed_node)
 }
 
 fn prepare(config: &DemoConfig, transcript: &Transcript) -> Result<(Session, Images), DemoError> {
     let interrupted = on_interrupt()?;
+
     transcript.title("Three hosts on this machine");
-
     let images = prepare_images(transcript)?;
-    transcript.title("A cluster");
 
+    transcript.title("A cluster");
     let cluster = transcript.step("skein init on host1, skein join on the others", || {
         let directory = config.directory.clone();
         let driver = DriverKind::Namespaces;
@@ -132,7 +134,9 @@ fn prepare_images(transcript: &Transcript) -> Result<Images, DemoError> {
         let (images, reason) = images::ensure_or_busybox(&images::cache()).map_err(std::io::Error::other)?;
         let outcome = match (&reason, images.build_time) {
             (Some(_), _) => "BusyBox instead of Debian's nginx and Redis".to_owned(),
-            (None, Some(took)) => format!("Debian's nginx and Redis, built in {:.0} s", took.as_secs_f64()),
+            (None, Some(build_time)) => {
+                format!("Debian's nginx and Redis, built in {:.0} s", build_time.as_secs_f64())
+            }
             (None, None) => "Debian's nginx and Redis, cached".to_owned(),
         };
 
@@ -183,8 +187,8 @@ fn leave_running(cluster: &Cluster<'_>, config: &DemoConfig) {
     let flag =
         if is_default { String::new() } else { format!(" --directory {}", config.directory.display()) };
     let address = cluster.cluster.nodes().first().map(|node| node.address.to_string()).unwrap_or_default();
-    cluster.transcript.title("The cluster runs until Ctrl-C. In another terminal:");
 
+    cluster.transcript.title("The cluster runs until Ctrl-C. In another terminal:");
     for line in [
         format!(
             "{program} shell{flag} host1                      # then: skein get pods -o wide, skein cluster status"

@@ -162,10 +162,10 @@ impl Host {
         }
 
         cgroups::create(&self.shared.run_id, &self.name)?;
-        let started = self.start_init()?;
-        self.shared.state_file.add_init(&self.name, started.init.id().cast_signed())?;
+        let new_instance = self.start_init()?;
+        self.shared.state_file.add_init(&self.name, new_instance.init.id().cast_signed())?;
 
-        let running = running.insert(started);
+        let running = running.insert(new_instance);
         self.plug(&running.network)?;
         running
             .link
@@ -233,19 +233,20 @@ impl Host {
         let namespace = pid_namespace(init);
         let pids = fs::read_dir("/proc").map_err(|source| self.io_error("reading /proc", source))?;
         let mut pids = pids.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-        Ok(pids.find(|outer| pid_namespace(*outer) == namespace && inner_pid(*outer) == Some(pid)))
+        Ok(pids
+            .find(|outer_pid| pid_namespace(*outer_pid) == namespace && inner_pid(*outer_pid) == Some(pid)))
     }
 
     /// Starts the init in new namespaces, from a dedicated thread.
     fn start_init(&self) -> Result<Running, TestbedError> {
-        let io = |source| self.io_error("starting its init", source);
+        let start_error = |source| self.io_error("starting its init", source);
         let flags = SockFlag::SOCK_CLOEXEC;
         let pair = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, flags);
-        let (testbed_end, init_end) = pair.map_err(|error| io(error.into()))?;
+        let (testbed_end, init_end) = pair.map_err(|error| start_error(error.into()))?;
 
-        let setup = serde_json::to_string(&self.setup()).map_err(|error| io(error.into()))?;
+        let setup = serde_json::to_string(&self.setup()).map_err(|error| start_error(error.into()))?;
         let program = self.shared.program.clone();
-        let spawned = namespace::on_new_thread(move || -> io::Result<(Child, OwnedFd)> {
+        let spawn_result = namespace::on_new_thread(move || -> io::Result<(Child, OwnedFd)> {
             let namespaces = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID;
             unshare(namespaces | CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC)?;
 
@@ -257,8 +258,8 @@ impl Host {
             Ok((command.spawn()?, network))
         });
 
-        let (init, network) = spawned.and_then(|result| result).map_err(TestbedError::Namespace)?;
-        let link = InitConnection::new(testbed_end).map_err(io)?;
+        let (init, network) = spawn_result.and_then(|result| result).map_err(TestbedError::Namespace)?;
+        let link = InitConnection::new(testbed_end).map_err(start_error)?;
         Ok(Running { init, network: Arc::new(network), link })
     }
 
@@ -304,7 +305,7 @@ impl Host {
     /// Kills the init, and with it every process in its PID namespace, then cleans up after the host.
     fn kill_and_clean_up(&self, mut running: Running) -> Result<(), HostError> {
         running.init.kill().map_err(|source| self.io_error("killing its init", source))?;
-        let run = &self.shared.run_id;
+        let run_id = &self.shared.run_id;
         let name = &self.name;
 
         let deadline = clock::now() + slowdown::stretch(EXIT_TIMEOUT);
@@ -322,13 +323,13 @@ impl Host {
                 });
             }
 
-            cgroups::thaw(run, name);
+            cgroups::thaw(run_id, name);
             std::thread::sleep(Duration::from_millis(1));
         }
 
         drop(running);
         self.shared.switch.unplug(&self.port);
-        cgroups::remove_host(run, name)?;
+        cgroups::remove_host(run_id, name)?;
 
         // A failure is harmless: a later testbed also compares start times.
         let _ = self.shared.state_file.remove_init(name);

@@ -57,8 +57,8 @@ impl Api {
         content_type: &str,
         body: &str,
     ) -> Result<(Head, BufReader<UnixStream>), HttpError> {
-        let failed = |cause| HttpError::Connect { path: self.socket.clone(), cause };
-        let mut stream = UnixStream::connect(&self.socket).map_err(failed)?;
+        let connect_error = |cause| HttpError::Connect { path: self.socket.clone(), cause };
+        let mut stream = UnixStream::connect(&self.socket).map_err(connect_error)?;
         let timeout = crate::slowdown::stretch(self.timeout);
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))?;
@@ -155,8 +155,8 @@ fn read_head(reader: &mut impl BufRead) -> Result<Head, HttpError> {
         }
     }
 
-    let lines = bytes.split(|byte| *byte == b'\n').count();
-    let mut headers = vec![httparse::EMPTY_HEADER; lines];
+    let line_count = bytes.split(|byte| *byte == b'\n').count();
+    let mut headers = vec![httparse::EMPTY_HEADER; line_count];
     let mut response = httparse::Response::new(&mut headers);
     response.parse(&bytes).map_err(|_| invalid_response(&bytes))?;
 
@@ -202,8 +202,8 @@ impl Iterator for Events {
 
     fn next(&mut self) -> Option<Value> {
         loop {
-            if let Some(at) = self.buffer.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.buffer.drain(..=at).collect();
+            if let Some(line_end) = self.buffer.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.buffer.drain(..=line_end).collect();
                 return serde_json::from_slice(&line).ok();
             }
 

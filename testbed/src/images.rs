@@ -77,17 +77,16 @@ pub struct Images {
 
 /// `SKEIN_CACHE`, or `.cache` of the checkout that this binary was built in, or /var/lib/skein-testbed.
 pub fn cache() -> PathBuf {
-    let checkout = |inside: PathBuf| {
-        inside
-            .ancestors()
+    let checkout_cache = |path: PathBuf| {
+        path.ancestors()
             .find(|root| root.join("testbed/Cargo.toml").is_file())
             .map(|root| root.join(".cache"))
     };
 
     let variable = |name| std::env::var_os(name).map(PathBuf::from);
     variable("SKEIN_CACHE")
-        .or_else(|| checkout(std::env::current_exe().ok()?))
-        .or_else(|| checkout(variable("CARGO_MANIFEST_DIR")?))
+        .or_else(|| checkout_cache(std::env::current_exe().ok()?))
+        .or_else(|| checkout_cache(variable("CARGO_MANIFEST_DIR")?))
         .unwrap_or_else(|| PathBuf::from("/var/lib/skein-testbed"))
 }
 
@@ -99,8 +98,8 @@ pub fn ensure(cache: &Path) -> Result<Images, ImageError> {
     let [web, redis] = ["web.tar", "redis.tar"].map(|name| directory.join(name));
     let started_at = clock::now();
 
-    let missing = !web.exists() || !redis.exists();
-    if missing {
+    let needs_build = !web.exists() || !redis.exists();
+    if needs_build {
         build(&directory, &web, &redis)?;
     }
 
@@ -109,7 +108,7 @@ pub fn ensure(cache: &Path) -> Result<Images, ImageError> {
         directory,
         web,
         store: redis,
-        build_time: missing.then(|| started_at.elapsed()),
+        build_time: needs_build.then(|| started_at.elapsed()),
     })
 }
 
@@ -145,10 +144,11 @@ fn build(directory: &Path, web: &Path, redis: &Path) -> Result<(), ImageError> {
         let entries = layer::entries(root).map_err(|error| file_error(root, error))?;
         Layer::write(&base_file, &entries).map_err(|error| file_error(&base_file, error))
     })?;
+
     for (archive, image) in [(web, web_image()), (redis, redis_image())] {
         let file = archive.with_extension("layer");
-        let top = Layer::write(&file, &image.files).map_err(|error| file_error(&file, error))?;
-        archive::write(archive, &image, &[&base, &top]).map_err(|error| file_error(archive, error))?;
+        let top_layer = Layer::write(&file, &image.files).map_err(|error| file_error(&file, error))?;
+        archive::write(archive, &image, &[&base, &top_layer]).map_err(|error| file_error(archive, error))?;
         fs::remove_file(&file).map_err(|error| file_error(&file, error))?;
     }
 
@@ -183,13 +183,13 @@ fn redis_image() -> Image {
     }
 }
 
-fn config(command: &[&str], port: &str, stop: &str) -> Value {
+fn config(command: &[&str], port: &str, stop_signal: &str) -> Value {
     json!({
         "Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"],
         "Cmd": command,
         "WorkingDir": "/",
         "ExposedPorts": { port: {} },
-        "StopSignal": stop,
+        "StopSignal": stop_signal,
     })
 }
 

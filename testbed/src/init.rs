@@ -53,8 +53,8 @@ pub fn main(setup: &str) -> io::Result<()> {
     signals.add(Signal::SIGCHLD);
     signals.thread_block()?;
 
-    let children = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-    let prepared =
+    let child_signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
+    let setup_result =
         serde_json::from_str::<HostSetup>(setup).map_err(|error| error.to_string()).and_then(|setup| {
             root::build(&setup).map_err(|error| error.to_string())?;
             DROPPED_CAPABILITIES
@@ -62,12 +62,12 @@ pub fn main(setup: &str) -> io::Result<()> {
                 .try_for_each(sys::drop_capability)
                 .map_err(|error| error.to_string())
         });
-    if let Err(reason) = prepared {
+    if let Err(reason) = setup_result {
         return wire::send(control.as_fd(), &Report::Failed { reason }, &[]);
     }
 
     wire::send(control.as_fd(), &Report::Ready, &[])?;
-    serve(control.as_fd(), &children)
+    serve(control.as_fd(), &child_signals)
 }
 
 /// A TCP echo server, for tests that need a peer inside a host.
@@ -84,18 +84,18 @@ pub fn echo(address: &str) -> io::Result<()> {
     Ok(())
 }
 
-fn serve(control: BorrowedFd<'_>, children: &SignalFd) -> io::Result<()> {
+fn serve(control: BorrowedFd<'_>, child_signals: &SignalFd) -> io::Result<()> {
     let mut init = Init { commands: BTreeMap::new(), agent: None };
     loop {
         let mut fds =
-            [PollFd::new(control, PollFlags::POLLIN), PollFd::new(children.as_fd(), PollFlags::POLLIN)];
+            [PollFd::new(control, PollFlags::POLLIN), PollFd::new(child_signals.as_fd(), PollFlags::POLLIN)];
         match poll(&mut fds, init.timeout()) {
             Ok(_) | Err(nix::errno::Errno::EINTR) => {}
             Err(error) => return Err(error.into()),
         }
 
         let has_request = fds[0].any().unwrap_or(true);
-        while let Ok(Some(_)) = children.read_signal() {}
+        while let Ok(Some(_)) = child_signals.read_signal() {}
 
         for report in init.reap().into_iter().chain(init.restart_agent()) {
             wire::send(control, &report, &[])?;
@@ -114,8 +114,10 @@ fn serve(control: BorrowedFd<'_>, children: &SignalFd) -> io::Result<()> {
 
 impl Init {
     fn timeout(&self) -> PollTimeout {
-        let Some(at) = self.agent.as_ref().and_then(|a| a.restart_at) else { return PollTimeout::NONE };
-        let remaining = at.saturating_duration_since(clock::now()).as_millis() + 1;
+        let Some(restart_at) = self.agent.as_ref().and_then(|agent| agent.restart_at) else {
+            return PollTimeout::NONE;
+        };
+        let remaining = restart_at.saturating_duration_since(clock::now()).as_millis() + 1;
         u16::try_from(remaining).map_or(PollTimeout::MAX, PollTimeout::from)
     }
 
@@ -192,8 +194,8 @@ impl Init {
 
     fn restart_agent(&mut self) -> Option<Report> {
         let agent = self.agent.as_mut()?;
-        let due = agent.restart_at.is_some_and(|at| at <= clock::now());
-        due.then(|| agent.start())
+        let is_due = agent.restart_at.is_some_and(|at| at <= clock::now());
+        is_due.then(|| agent.start())
     }
 }
 
@@ -201,8 +203,8 @@ impl Agent {
     fn start(&mut self) -> Report {
         self.restart_at = None;
         let log = || self.log.try_clone().map(Stdio::from);
-        let started = log().and_then(|out| spawn(&self.argv, &self.env, Stdio::null(), out, log()?));
-        match started {
+        let spawn_result = log().and_then(|out| spawn(&self.argv, &self.env, Stdio::null(), out, log()?));
+        match spawn_result {
             Ok(pid) => {
                 self.pid = Some(pid);
                 Report::AgentStarted { pid: pid.as_raw() }

@@ -205,14 +205,15 @@ fn run(command: Commands, matches: &clap::ArgMatches) -> io::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn bench(only: Vec<String>) -> io::Result<()> {
+fn bench(arguments: Vec<String>) -> io::Result<()> {
     let directory = images::cache().join("bench");
-    if only.first().is_some_and(|name| name == "store") {
+    if arguments.first().is_some_and(|name| name == "store") {
         std::fs::create_dir_all(&directory)?;
-        return bench::store::run(&directory, &only[1..]).map_err(io::Error::other);
+        return bench::store::run(&directory, &arguments[1..]).map_err(io::Error::other);
     }
 
-    let config = bench::BenchConfig { selected: only, ..bench::BenchConfig::with_small_image(&directory)? };
+    let config =
+        bench::BenchConfig { selected: arguments, ..bench::BenchConfig::with_small_image(&directory)? };
     bench::run(&config).map_err(io::Error::other)
 }
 
@@ -221,7 +222,7 @@ fn hold(directory: PathBuf) -> io::Result<()> {
     let testbed = testbed::Testbed::create(testbed::TestbedConfig::new("hold", 2, directory))
         .map_err(io::Error::other)?;
     let pids: Vec<String> =
-        testbed.hosts().iter().filter_map(|h| h.init_pid().ok()).map(|p| p.to_string()).collect();
+        testbed.hosts().iter().filter_map(|host| host.init_pid().ok()).map(|pid| pid.to_string()).collect();
     println!("{} {}", testbed.run_id(), pids.join(" "));
 
     loop {

@@ -56,18 +56,18 @@ pub fn run_tool(
     args: &[&str],
     script: &str,
 ) -> Result<(), ToolError> {
-    let missing = |source| ToolError::Missing { program, source };
+    let start_error = |source| ToolError::Missing { program, source };
     let mut command = Command::new(program);
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    sys::join_network(&mut command, namespace.try_clone_to_owned().map_err(missing)?);
+    sys::join_network(&mut command, namespace.try_clone_to_owned().map_err(start_error)?);
 
-    let mut child = command.spawn().map_err(missing)?;
+    let mut child = command.spawn().map_err(start_error)?;
     if let Some(mut input) = child.stdin.take() {
         // Ignore write errors: a tool that has already exited reports the reason on standard error.
         let _ = input.write_all(script.as_bytes());
     }
 
-    let output = child.wait_with_output().map_err(missing)?;
+    let output = child.wait_with_output().map_err(start_error)?;
     if output.status.success() {
         return Ok(());
     }

@@ -102,7 +102,7 @@ pub fn program() -> String {
 fn print(text: &str) -> io::Result<()> {
     match io::Write::write_all(&mut io::stdout(), text.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        written => written,
+        result => result,
     }
 }
 
@@ -208,7 +208,6 @@ let down = self.hint("down");
 
         let mut owner = Command::new(std::env::current_exe()?);
         owner.args(["own", &serde_json::to_string(launch)?]);
-
         // It must not keep the caller's terminal or pipes open.
         owner.stdin(Stdio::piped()).stdout(Stdio::piped());
 
@@ -218,12 +217,10 @@ let down = self.hint("down");
         sys::fork_and_new_session(&mut owner);
 
         let mut owner = owner.spawn()?;
-
         let progress = owner.stderr.take().map(show_progress).transpose()?;
         let mut report = BufReader::new(owner.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?);
         if let Err(error) = protocol::receive::<Result<(), String>>(&mut report)? {
             owner.wait()?;
-
             // The owner's last messages may explain the error.
             if let Some(progress) = progress {
                 let _ = progress.join();
@@ -286,10 +283,10 @@ let down = self.hint("down");
         if self.is_running()? {
             let pid: i32 = self.request(&Request::Down)?;
             let has_exited = || testbed::process_start(pid).is_none().then_some(());
-            let timed_out =
+            let timeout_error =
                 || io::Error::other(format!("the cluster's process {pid} did not exit: kill it and retry"));
             clock::poll(Duration::from_secs(120), Duration::from_millis(10), has_exited)
-                .ok_or_else(timed_out)?;
+                .ok_or_else(timeout_error)?;
         }
 
         if testbed::clean_up(&directory).map_err(io::Error::other)? {

@@ -225,14 +225,14 @@ fn run_on_new_cluster(
 }
 
 fn start(args: &CommonArgs, directory: &Path, nodes: usize) -> Result<Session, RunError> {
-    let interrupted = session::on_interrupt()?;
-    let cluster = directory.join(testbed::RUN_SUBDIRECTORY);
-    if let Some(pid) = testbed::owner_of(directory).or_else(|| testbed::owner_of(&cluster)) {
+    let interrupt_flag = session::on_interrupt()?;
+    let cluster_directory = directory.join(testbed::RUN_SUBDIRECTORY);
+    if let Some(pid) = testbed::owner_of(directory).or_else(|| testbed::owner_of(&cluster_directory)) {
         return Err(ClusterError::from(TestbedError::InUse(directory.to_owned(), pid)).into());
     }
 
     let results = RESULTS.map(|name| directory.join(name));
-    if !testbed::is_testbed(&cluster) && results.iter().any(|path| path.exists()) {
+    if !testbed::is_testbed(&cluster_directory) && results.iter().any(|path| path.exists()) {
         return Err(ClusterError::from(TestbedError::ForeignDirectory(directory.to_owned())).into());
     }
 
@@ -243,13 +243,13 @@ fn start(args: &CommonArgs, directory: &Path, nodes: usize) -> Result<Session, R
 
     let config = ClusterConfig {
         nodes,
-        directory: cluster,
+        directory: cluster_directory,
         driver: args.driver,
         allow_pulls: args.allow_pulls,
         machines: args.machines.clone(),
     };
 
-    Ok(Session::new(Cluster::start(&config)?, interrupted))
+    Ok(Session::new(Cluster::start(&config)?, interrupt_flag))
 }
 
 fn keep_evidence(session: &Session, directory: &Path) -> io::Result<PathBuf> {

@@ -69,7 +69,7 @@ pub fn adopt_fd(fd: RawFd) -> OwnedFd {
 /// does on a kernel that was built without them.
 pub fn deny_sockets(family: i32, protocol: i32) -> io::Result<()> {
     let argument = |number: u32| 16 + 8 * number; // struct seccomp_data: nr, arch, instruction pointer, arguments
-    let refused = libc::SECCOMP_RET_ERRNO | libc::EPROTONOSUPPORT.cast_unsigned();
+    let refusal = libc::SECCOMP_RET_ERRNO | libc::EPROTONOSUPPORT.cast_unsigned();
     let filter = [
         instruction(LOAD, 0, 0, 0),
         instruction(EQUAL, 0, 5, libc::SYS_socket as u32),
@@ -77,7 +77,7 @@ pub fn deny_sockets(family: i32, protocol: i32) -> io::Result<()> {
         instruction(EQUAL, 0, 3, family.cast_unsigned()),
         instruction(LOAD, 0, 0, argument(2)),
         instruction(EQUAL, 0, 1, protocol.cast_unsigned()),
-        instruction(RETURN, 0, 0, refused),
+        instruction(RETURN, 0, 0, refusal),
         instruction(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
     ];
 
@@ -193,7 +193,7 @@ pub fn wait_for_call(listener: &OwnedFd) -> bool {
         match poll(&mut fds, PollTimeout::NONE) {
             Err(nix::errno::Errno::EINTR) => {}
             Err(_) => return false,
-            Ok(_) => return fds[0].revents().is_some_and(|seen| seen.contains(PollFlags::POLLIN)),
+            Ok(_) => return fds[0].revents().is_some_and(|events| events.contains(PollFlags::POLLIN)),
         }
     }
 }
@@ -236,9 +236,9 @@ fn respond(listener: &OwnedFd, call: &InterceptedCall, error: i32, flags: u32) -
 /// including reads, and unwritten data in memory is lost. It works again after being unmounted and mounted.
 pub fn shut_down_filesystem(file: &std::fs::File) -> io::Result<()> {
     const SHUTDOWN: libc::c_ulong = 0x8004_587d; // _IOR('X', 125, __u32)
-    let without_log: u32 = 2;
+    let skip_log_flush: u32 = 2;
     // SAFETY: the call reads four bytes from the pointer, which live until it returns.
-    let result = unsafe { libc::ioctl(file.as_raw_fd(), SHUTDOWN, &raw const without_log) };
+    let result = unsafe { libc::ioctl(file.as_raw_fd(), SHUTDOWN, &raw const skip_log_flush) };
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 

@@ -83,14 +83,14 @@ pub fn delay_syncs(file: PathBuf, argv: &[String]) -> io::Error {
             return sys::resume_call(listener, syscall);
         };
 
-        let copy = listener.try_clone();
+        let listener_copy = listener.try_clone();
         let call = *syscall;
-        let delayed = crate::clock::thread("testbed-sync", move || {
+        let spawn_result = crate::clock::thread("testbed-sync", move || {
             std::thread::sleep(delay);
-            let _ = copy.and_then(|listener| sys::resume_call(&listener, &call));
+            let _ = listener_copy.and_then(|listener| sys::resume_call(&listener, &call));
         });
 
-        delayed.map(drop).or_else(|_| sys::resume_call(listener, syscall))
+        spawn_result.map(drop).or_else(|_| sys::resume_call(listener, syscall))
     };
 
     exec_after(argv, || supervise(&[libc::SYS_fsync, libc::SYS_fdatasync], decide))
@@ -148,10 +148,10 @@ fn supervise(
     if sys::fork_child()? {
         drop(fd_writer);
         let mut fd_bytes = [0; 4];
-        let copied = fd_reader
+        let listener_copy = fd_reader
             .read_exact(&mut fd_bytes)
             .and_then(|()| sys::pidfd_getfd(&pidfd, i32::from_le_bytes(fd_bytes)));
-        if let Ok(listener) = copied
+        if let Ok(listener) = listener_copy
             && ready_writer.write_all(b"1").is_ok()
         {
             drop(ready_writer);
@@ -191,8 +191,8 @@ fn replace_device_kind(memory: &File, address: u64, length: usize, kind: &str) -
     let kind = [b"\x01\x00", kind.as_bytes()].concat();
     let mut message = vec![0; length];
     let count = memory.read_at(&mut message, address)?;
-    if let Some(at) = message[..count].windows(kind.len()).position(|window| window == kind) {
-        memory.write_at(b"none.", address + at as u64 + 2)?;
+    if let Some(offset) = message[..count].windows(kind.len()).position(|window| window == kind) {
+        memory.write_at(b"none.", address + offset as u64 + 2)?;
     }
 
     Ok(())

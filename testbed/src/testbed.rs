@@ -194,9 +194,9 @@ impl Testbed {
     pub fn partition(&self, groups: &[&[&str]]) -> Result<(), TestbedError> {
         let mut pairs = BTreeSet::new();
         for (i, group) in groups.iter().enumerate() {
-            for (_, other) in groups.iter().enumerate().filter(|(j, _)| *j != i) {
+            for (_, other_group) in groups.iter().enumerate().filter(|(j, _)| *j != i) {
                 for from in *group {
-                    for to in *other {
+                    for to in *other_group {
                         pairs.insert((self.port(from)?, self.port(to)?));
                     }
                 }
@@ -247,7 +247,7 @@ impl Drop for Testbed {
 }
 
 fn host_address(index: u8) -> Ipv4Addr {
-    let last = FIRST_HOST_OCTET + index;
+    let last_octet = FIRST_HOST_OCTET + index;
     // Skips .100, the address of the external network.
-    Ipv4Addr::new(10, 77, 0, if last >= 100 { last + 1 } else { last })
+    Ipv4Addr::new(10, 77, 0, if last_octet >= 100 { last_octet + 1 } else { last_octet })
 }

@@ -50,8 +50,8 @@ impl<S: System + Sync> Server<'_, S> {
         &self,
         requests: impl AsyncFnOnce(&Endpoint) -> Result<T, RequestError> + Send,
     ) -> Result<T, BenchError> {
-        let failed = |source| BenchError::Request { server: self.name, source };
-        load::run_outside(self.store, async move || requests(&self.endpoint).await.map_err(failed))
+        let to_bench_error = |source| BenchError::Request { server: self.name, source };
+        load::run_outside(self.store, async move || requests(&self.endpoint).await.map_err(to_bench_error))
     }
 
     fn round(
@@ -69,8 +69,8 @@ impl<S: System + Sync> Server<'_, S> {
 pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchError> {
     let mode = arguments.first().map(String::as_str);
     let is_access = mode == Some("access");
-    let is_custom = mode == Some("definitions");
-    let selection = parse(&arguments[usize::from(is_access || is_custom)..])?;
+    let is_definitions = mode == Some("definitions");
+    let selection = parse(&arguments[usize::from(is_access || is_definitions)..])?;
 
     let settings = TestbedConfig::new("bench-api", 3, directory.join("api"));
     let cluster = Skein::from_cluster(Cluster::form_untraced(settings, |_| Ok(()))?)?;
@@ -78,9 +78,9 @@ pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchErr
     skein.request(workload::populate)?;
 
     if is_access {
-        let account = Server { endpoint: skein.request(access::populate)?, ..skein };
+        let account_server = Server { endpoint: skein.request(access::populate)?, ..skein };
         return compare(
-            &account,
+            &account_server,
             &Server { name: "administrator", ..skein },
             selection,
             ACCESS_ROUNDS,
@@ -88,22 +88,27 @@ pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchErr
         );
     }
 
-    if is_custom {
-        let before = cluster.memory("VmRSS:");
+    if is_definitions {
+        let memory_before = cluster.memory("VmRSS:");
         let megabytes = skein.request(definitions::populate)? as f64 / 1e6;
-        let added: Vec<f64> =
-            cluster.memory("VmRSS:").iter().zip(before).map(|(after, before)| after - before).collect();
+        let added_megabytes: Vec<f64> = cluster
+            .memory("VmRSS:")
+            .iter()
+            .zip(memory_before)
+            .map(|(memory_after, memory_before)| memory_after - memory_before)
+            .collect();
         println!(
-            "{} definitions of {megabytes:.0} MB in all add {added:.0?} MB to the agents",
+            "{} definitions of {megabytes:.0} MB in all add {added_megabytes:.0?} MB to the agents",
             definitions::COUNT
         );
 
         let settings = TestbedConfig::new("bench-plain", 3, directory.join("plain"));
-        let other = Skein::from_cluster(Cluster::form_untraced(settings, |_| Ok(()))?)?;
-        let plain = Server { name: "without", store: &other, endpoint: leader_endpoint(&other)? };
-        plain.request(workload::populate)?;
+        let plain_cluster = Skein::from_cluster(Cluster::form_untraced(settings, |_| Ok(()))?)?;
+        let plain_server =
+            Server { name: "without", store: &plain_cluster, endpoint: leader_endpoint(&plain_cluster)? };
+        plain_server.request(workload::populate)?;
 
-        return compare(&skein, &plain, selection, ACCESS_ROUNDS, directory);
+        return compare(&skein, &plain_server, selection, ACCESS_ROUNDS, directory);
     }
 
     let reference = peer::Peer::start(&directory.join("apiserver"))?;
@@ -139,6 +144,7 @@ fn compare(
     Ok(())
 }
 
+/// The named operations, and the client counts to measure each with.
 type Selection = (Vec<(&'static str, Operation)>, Vec<usize>);
 
 fn parse(arguments: &[String]) -> Result<Selection, BenchError> {

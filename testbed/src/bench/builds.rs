@@ -28,12 +28,12 @@ pub fn compare_with_buildah(cluster: &Cluster, archive: &Path) -> Result<(), Ben
 
     let buildah = format!("{BUILDAH} bud --layers --pull-never --isolation chroot");
     for (name, build) in [("skein", "skein build"), ("buildah", &buildah)] {
-        for (case, before, flags) in [
+        for (case, preparation, flags) in [
             ("without cache", "true", "--no-cache"),
             ("after a change", "date +%N > /srv/app/src/aa", ""),
             ("unchanged", "true", ""),
         ] {
-            let line = format!("{before} && {build} {flags} -q -t app /srv/app");
+            let line = format!("{preparation} && {build} {flags} -q -t app /srv/app");
             let times = (0..ROUNDS).map(|_| time_shell(cluster, &line));
             println!("build {case}, {name}: {}", summarize(times.collect::<Result<_, _>>()?));
         }

@@ -14,6 +14,7 @@ use super::{BenchConfig, BenchError, Cluster, proc_kilobytes, start};
 use crate::clock;
 use crate::http::Api;
 
+/// A measurement, which takes the divisor of its sizes.
 type Row = fn(&Cluster, usize) -> Result<(), BenchError>;
 const ROWS: [(&str, Row); 4] =
     [("endpoints", endpoints), ("ingresses", ingresses), ("policies", policies), ("memory", memory)];
@@ -30,11 +31,13 @@ const IDLE_WINDOW: Duration = Duration::from_millis(300);
 pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     let arguments: Vec<&String> =
         config.selected.iter().skip_while(|argument| *argument != "changes").skip(1).collect();
-    let number = |argument: &str| argument.parse::<usize>().ok().filter(|number| *number > 0);
-    let divisor = arguments.iter().find_map(|argument| number(argument)).unwrap_or(1);
+    let parse_divisor =
+        |argument: &str| argument.parse::<usize>().ok().filter(|parse_divisor| *parse_divisor > 0);
+    let divisor = arguments.iter().find_map(|argument| parse_divisor(argument)).unwrap_or(1);
 
-    let names: Vec<&String> = arguments.into_iter().filter(|argument| number(argument).is_none()).collect();
-    if let Some(unknown) = names.iter().find(|name| ROWS.iter().all(|(known, _)| known != *name)) {
+    let names: Vec<&String> =
+        arguments.into_iter().filter(|argument| parse_divisor(argument).is_none()).collect();
+    if let Some(unknown) = names.iter().find(|name| ROWS.iter().all(|(row_name, _)| row_name != *name)) {
         return Err(BenchError::Unknown((*unknown).clone()));
     }
 
@@ -53,9 +56,9 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
 fn endpoints(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
     let endpoints =
         |first: usize| [first, 100, 200].map(|last| json!({"addresses": [format!("10.42.9.{last}")]}));
-    let mut created = 0;
+    let mut created_count = 0;
     for size in [100, (10_000 / divisor).max(100)] {
-        in_parallel(cluster, created..size, |api, index| {
+        in_parallel(cluster, created_count..size, |api, index| {
             let name = format!("s{index}");
             api.post(SERVICES, &json!({"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}}))?;
             let metadata = json!({"name": name, "labels": {"kubernetes.io/service-name": name}});
@@ -66,20 +69,24 @@ fn endpoints(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
 
         for (what, keeps_old) in [("added", true), ("replaced", false)] {
             measure(cluster, &format!("an endpoint {what} among {size} Services"), |api, index| {
-                let added = endpoints(2);
-                let kept = endpoints(1).into_iter().take(usize::from(keeps_old));
+                let new_endpoints = endpoints(2);
+                let old_endpoints = endpoints(1).into_iter().take(usize::from(keeps_old));
+                // Each of the four measurements changes slices that no other has changed.
                 let slice = format!(
                     "{SLICES}/s{}",
-                    index + CHANGES * (2 * usize::from(created > 0) + usize::from(keeps_old))
+                    index + CHANGES * (2 * usize::from(created_count > 0) + usize::from(keeps_old))
                 );
 
                 Ok(api
-                    .merge(&slice, &json!({"endpoints": kept.chain(added).collect::<Vec<_>>()}))
+                    .merge(
+                        &slice,
+                        &json!({"endpoints": old_endpoints.chain(new_endpoints).collect::<Vec<_>>()}),
+                    )
                     .map(drop)?)
             })?;
         }
 
-        created = size;
+        created_count = size;
         cluster.host(0).command(["skein", "net", "check"]).timeout(Duration::from_secs(120)).ok()?;
     }
 
@@ -96,13 +103,13 @@ fn ingresses(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
         Ok(api.post(&format!("{NETWORKING}/ingresses"), &ingress)?)
     };
 
-    let mut created = 0;
+    let mut created_count = 0;
     for size in [50, (500 / divisor).max(50 + CHANGES)] {
-        in_parallel(cluster, created..size, create)?;
+        in_parallel(cluster, created_count..size, create)?;
         measure(cluster, &format!("one more Ingress among {size}"), |api, index| {
             create(api, size + index).map(drop)
         })?;
-        created = size + CHANGES;
+        created_count = size + CHANGES;
     }
 
     Ok(())
@@ -110,9 +117,9 @@ fn ingresses(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
 
 /// Every policy selects the new pods, and admits them as peers.
 fn policies(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
-    let mut created = 0;
+    let mut created_count = 0;
     for size in [0, 50, (500 / divisor).max(51)] {
-        in_parallel(cluster, created..size, |api, index| {
+        in_parallel(cluster, created_count..size, |api, index| {
             let pods = json!({"matchLabels": {"app": "guarded"}});
             let rule = json!({"from": [{"podSelector": pods}], "ports": [{"port": 1000 + 2 * index}]});
             let spec = json!({"podSelector": pods, "ingress": [rule]});
@@ -120,7 +127,7 @@ fn policies(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
             Ok(api.post(&format!("{NETWORKING}/networkpolicies"), &policy)?)
         })?;
 
-        created = size;
+        created_count = size;
         cluster.api(0).post(start::DEPLOYMENTS, &start::deployment(&cluster.image, "guarded", 3))?;
         cluster.wait("three pods", || Ok(cluster.running_pods("guarded")? == 3))?;
 
@@ -155,10 +162,10 @@ fn memory(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
     let count = 20_000 / divisor;
     let settle_time = Duration::from_secs(300 / divisor as u64);
     let pid = pids(cluster)?[0];
-    let resident = || proc_kilobytes(&format!("/proc/{pid}/status"), "VmRSS:") / 1000.0;
+    let resident_megabytes = || proc_kilobytes(&format!("/proc/{pid}/status"), "VmRSS:") / 1000.0;
     wait_until_idle(&[pid]);
 
-    let idle = resident();
+    let idle_megabytes = resident_megabytes();
     in_parallel(cluster, 0..count, |api, index| {
         Ok(api.post(
             MAPS,
@@ -166,16 +173,16 @@ fn memory(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
         )?)
     })?;
 
-    let full = resident();
+    let full_megabytes = resident_megabytes();
     in_parallel(cluster, 0..count, |api, index| Ok(api.delete(&format!("{MAPS}/m{index}"))?))?;
     std::thread::sleep(settle_time);
 
-    let after = resident();
+    let final_megabytes = resident_megabytes();
     println!(
-        "leader's memory: {idle:.0} MB idle, {full:.0} MB with {count} ConfigMaps of 1 kB, {after:.0} MB {} s after \
+        "leader's memory: {idle_megabytes:.0} MB idle, {full_megabytes:.0} MB with {count} ConfigMaps of 1 kB, {final_megabytes:.0} MB {} s after \
          their deletion ({:.1} times idle)",
         settle_time.as_secs(),
-        after / idle
+        final_megabytes / idle_megabytes
     );
 
     Ok(())
@@ -224,13 +231,16 @@ fn measure(
         wait_until_idle(&pids);
 
         let after = cpu_times();
-        let took = started_at.elapsed();
+        let elapsed = started_at.elapsed();
         std::thread::sleep(IDLE_WINDOW);
 
-        let share = took.as_secs_f64() / IDLE_WINDOW.as_secs_f64();
+        // Subtract what the agents would have used in the same time without the change.
+        let idle_windows = elapsed.as_secs_f64() / IDLE_WINDOW.as_secs_f64();
         let cost: Vec<f64> = (0..)
             .zip(cpu_times())
-            .map(|(agent, idle)| after[agent] - before[agent] - (idle - after[agent]) * share)
+            .map(|(agent, after_idle)| {
+                after[agent] - before[agent] - (after_idle - after[agent]) * idle_windows
+            })
             .collect();
         let mean = cost.iter().sum::<f64>() / cost.len() as f64;
         means.push(mean);
@@ -252,8 +262,9 @@ fn measure(
 /// The agents' processes, the leader's first.
 fn pids(cluster: &Cluster) -> Result<Vec<i32>, BenchError> {
     let leader = cluster.leader()?;
-    let all: Option<_> = (0..3).map(|offset| agent_pid_on_machine(cluster, (leader + offset) % 3)).collect();
-    Ok(all.ok_or_else(|| std::io::Error::other("an agent is not running"))?)
+    let agent_pids: Option<_> =
+        (0..3).map(|offset| agent_pid_on_machine(cluster, (leader + offset) % 3)).collect();
+    Ok(agent_pids.ok_or_else(|| std::io::Error::other("an agent is not running"))?)
 }
 
 /// Times out after a minute, so that agents that never become idle show up in the result.
@@ -261,6 +272,7 @@ fn wait_until_idle(pids: &[i32]) {
     clock::poll(Duration::from_secs(60), Duration::ZERO, || {
         let before: Vec<f64> = pids.iter().map(|pid| cpu_ms(*pid)).collect();
         std::thread::sleep(IDLE_WINDOW);
+        // A tenth of the window, in milliseconds.
         let limit = IDLE_WINDOW.as_secs_f64() * 100.0;
         pids.iter().zip(before).all(|(pid, before)| cpu_ms(*pid) - before < limit).then_some(())
     });
@@ -270,8 +282,10 @@ fn wait_until_idle(pids: &[i32]) {
 fn cpu_ms(pid: i32) -> f64 {
     let read = |path: String| fs::read_to_string(path).unwrap_or_default();
     let stat = read(format!("/proc/{pid}/stat"));
+    // The fields `cutime` and `cstime` of proc_pid_stat(5), in ticks of 10 ms.
     let children_ticks = stat.rsplit(')').next().unwrap_or("").split_whitespace().skip(13).take(2);
     let mut total = 10.0 * children_ticks.filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>();
+
     for task in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
         let file = |name: &str| read(format!("{}/{name}", task.path().display()));
         total += file("schedstat").split(' ').next().and_then(|ns| ns.parse().ok()).unwrap_or(0.0) / 1e6;

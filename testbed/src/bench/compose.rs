@@ -46,9 +46,9 @@ pub fn compare_with_docker(config: &BenchConfig) -> Result<(), BenchError> {
     let settings =
         TestbedConfig { binds, ..TestbedConfig::new("bench-compose", 4, config.directory.join("compose")) };
     let cluster = Cluster::form_untraced(settings, |_| Ok(()))?;
-    let parent =
+    let cgroup_flag =
         format!("--cgroup-parent=/{}/docker", cluster.host(3).cgroup_parent().trim_start_matches('/'));
-    let _daemon = cluster.host(3).spawn(["dockerd", "--data-root=/srv/docker", &parent])?;
+    let _daemon = cluster.host(3).spawn(["dockerd", "--data-root=/srv/docker", &cgroup_flag])?;
 
     let mut engines =
         [("skein", 0, "unix:///run/skein/docker.sock"), ("Docker", 3, "unix:///run/docker.sock")].map(
@@ -79,11 +79,11 @@ pub fn compare_with_docker(config: &BenchConfig) -> Result<(), BenchError> {
     // The first round warms up.
     for round in 0..=ROUNDS {
         for engine in &mut engines {
-            let up = engine.timed("docker-compose", &["up", "-d"])?;
+            let up_ms = engine.timed("docker-compose", &["up", "-d"])?;
             let fetch = ["curl", "-fsm1", &format!("{}:8080", engine.host.address())];
             cluster.wait("the published port", || Ok(engine.host.run(fetch)?.success()))?;
 
-            let down = engine.timed("docker-compose", &["down"])?;
+            let down_ms = engine.timed("docker-compose", &["down"])?;
             // skein deletes files in the background, which must not slow the other engine.
             let pods = cluster.host(0).data_path().join("pods");
             cluster.wait("the containers' files to be deleted", || {
@@ -91,8 +91,8 @@ pub fn compare_with_docker(config: &BenchConfig) -> Result<(), BenchError> {
             })?;
 
             if round > 0 {
-                engine.up.push(up);
-                engine.down.push(down);
+                engine.up.push(up_ms);
+                engine.down.push(down_ms);
             }
         }
     }

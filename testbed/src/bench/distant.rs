@@ -36,29 +36,29 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     let distance = Distance::between_hosts(&cluster.testbed).map_err(std::io::Error::other)?;
     count_false_failures(&cluster)?;
 
-    let doctor = cluster.host(0).command(["skein", "doctor"]).timeout(DURATION).run()?.stdout;
-    for line in doctor.lines().filter(|line| line.contains("round trip")) {
+    let doctor_output = cluster.host(0).command(["skein", "doctor"]).timeout(DURATION).run()?.stdout;
+    for line in doctor_output.lines().filter(|line| line.contains("round trip")) {
         println!("{}", line.trim());
     }
 
     cluster.delete_deployment(APP)?;
 
     for is_leader in [false, true] {
-        let mut pods = Vec::new();
-        let mut writes = Vec::new();
+        let mut pod_times = Vec::new();
+        let mut write_times = Vec::new();
         for _ in 0..3 {
             let victim = (cluster.leader()? + usize::from(!is_leader)) % 3;
             let failover =
                 failover::measure_failover(&cluster, victim, usize::from(victim == 0), Some(&distance))?;
-            pods.push(failover.pods_running_ms);
-            writes.push(failover.first_write_ms);
+            pod_times.push(failover.pods_running_ms);
+            write_times.push(failover.first_write_ms);
         }
 
         let role = if is_leader { "leader" } else { "follower" };
         println!(
             "{role} killed: pods Running elsewhere {}, writes back {}",
-            summarize(pods),
-            summarize(writes)
+            summarize(pod_times),
+            summarize(write_times)
         );
     }
 
@@ -80,7 +80,7 @@ fn count_false_failures(cluster: &Cluster) -> Result<(), BenchError> {
     let monitors = hosts.iter().map(|host| host.spawn(["sh", "-c", "exec nft monitor >/srv/rules.log"]));
     let _monitors = monitors.collect::<Result<Vec<_>, _>>()?;
 
-    let logged = |text: &str| -> Result<usize, BenchError> {
+    let count_in_logs = |text: &str| -> Result<usize, BenchError> {
         hosts.iter().map(|host| Ok(cluster.testbed.logs(host.name())?.matches(text).count())).sum()
     };
     let rule_changes = || -> String {
@@ -89,8 +89,8 @@ fn count_false_failures(cluster: &Cluster) -> Result<(), BenchError> {
 
     let counts = || -> Result<Disruptions, BenchError> {
         Ok(Disruptions {
-            suspicions: logged("the set of suspected nodes changed")?,
-            deaths: logged("a majority of the voters had no response")?,
+            suspicions: count_in_logs("the set of suspected nodes changed")?,
+            deaths: count_in_logs("a majority of the voters had no response")?,
             elections: cluster.status(0)?["term"].as_u64().unwrap_or(0) as usize,
             rule_changes: rule_changes().matches("# new generation").count(),
         })
@@ -99,13 +99,13 @@ fn count_false_failures(cluster: &Cluster) -> Result<(), BenchError> {
     let before = counts()?;
     let started_at = clock::now();
     let mut times = Vec::new();
-    let mut failed = 0;
+    let mut failed_writes = 0;
     while started_at.elapsed() < DURATION {
-        let sent = clock::now();
+        let sent_at = clock::now();
         let body = json!({"metadata": {"generateName": "write-"}});
-        let written = cluster.api(times.len() % 3).post("/api/v1/namespaces/default/configmaps", &body);
-        failed += usize::from(written.is_err());
-        times.push(sent.elapsed().as_secs_f64() * 1000.0);
+        let write_result = cluster.api(times.len() % 3).post("/api/v1/namespaces/default/configmaps", &body);
+        failed_writes += usize::from(write_result.is_err());
+        times.push(sent_at.elapsed().as_secs_f64() * 1000.0);
         std::thread::sleep(Duration::from_secs(1));
     }
 
@@ -121,7 +121,7 @@ fn count_false_failures(cluster: &Cluster) -> Result<(), BenchError> {
     );
 
     print!("{}", rule_changes());
-    println!("writes: {}, {failed} failed", summarize(times));
+    println!("writes: {}, {failed_writes} failed", summarize(times));
 
     // Shows that the monitors work.
     cluster.api(0).delete(&format!("/api/v1/namespaces/default/services/{APP}"))?;

@@ -33,18 +33,18 @@ pub fn follower(cluster: &Cluster) -> Result<(), BenchError> {
 
 /// Measures failover after killing the leader's host.
 pub fn leader(cluster: &Cluster) -> Result<(), BenchError> {
-    let mut times = Vec::new();
-    let mut writes = Vec::new();
+    let mut pod_times = Vec::new();
+    let mut write_times = Vec::new();
     for _ in 0..ROUNDS {
         let victim = cluster.leader()?;
         let witness = usize::from(victim == 0);
         let failover = measure_failover(cluster, victim, witness, None)?;
-        times.push(failover.pods_running_ms);
-        writes.push(failover.first_write_ms);
+        pod_times.push(failover.pods_running_ms);
+        write_times.push(failover.first_write_ms);
     }
 
-    println!("leader host killed to its pods Running elsewhere: {}", summarize(times));
-    println!("leader host killed to writes back: {}", summarize(writes));
+    println!("leader host killed to its pods Running elsewhere: {}", summarize(pod_times));
+    println!("leader host killed to writes back: {}", summarize(write_times));
     Ok(())
 }
 
@@ -59,18 +59,19 @@ pub fn measure_failover(
     api.post(start::DEPLOYMENTS, &start::deployment(&cluster.image, APP, 6))?;
     start::wait_until_running(cluster, witness, APP, 6)?;
 
-    let name = cluster.host(victim).name().to_string();
+    let victim_name = cluster.host(victim).name().to_string();
     let started_at = clock::now();
     cluster.host(victim).kill(KillMode::Silent)?;
 
-    let (rescheduled, written) = clock::threads(|scope| {
+    let (rescheduling_result, write_result) = clock::threads(|scope| {
         let writer = scope.spawn(|| wait_for_write(cluster, witness, started_at));
-        let rescheduled = wait_for_rescheduling(cluster, witness, &name, started_at);
-        (rescheduled, writer.join())
+        let rescheduling_result = wait_for_rescheduling(cluster, witness, &victim_name, started_at);
+        (rescheduling_result, writer.join())
     });
-    let pods_running_ms = rescheduled?;
-    let first_write_ms = written.map_err(|_| std::io::Error::other("the writer failed"))??;
+    let pods_running_ms = rescheduling_result?;
+    let first_write_ms = write_result.map_err(|_| std::io::Error::other("the writer failed"))??;
 
+    // Restore the cluster for the next round.
     cluster.host(victim).boot()?;
     if let Some(distance) = distance {
         distance.reapply(&cluster.testbed).map_err(std::io::Error::other)?;
@@ -83,8 +84,8 @@ pub fn measure_failover(
     })?;
 
     cluster.wait("its agent to respond", || Ok(cluster.status(victim).is_ok()))?;
-    api.delete(&format!("{}/{APP}", start::DEPLOYMENTS))?;
 
+    api.delete(&format!("{}/{APP}", start::DEPLOYMENTS))?;
     cluster.wait("the pods to be deleted", || {
         let list = cluster
             .api(witness)
@@ -104,9 +105,10 @@ fn wait_for_write(
     let name = format!("write-{}", started_at.elapsed().as_nanos());
     let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
     let timeout = Duration::from_secs(20);
-    let done = clock::poll(timeout, Duration::from_millis(5), || cluster.api(witness).post(path, &body).ok());
+    let response =
+        clock::poll(timeout, Duration::from_millis(5), || cluster.api(witness).post(path, &body).ok());
 
-    done.map(|_| started_at.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Timeout {
+    response.map(|_| started_at.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Timeout {
         what: "a write".into(),
         timeout,
         logs: cluster.directory.clone(),
@@ -116,23 +118,23 @@ fn wait_for_write(
 fn wait_for_rescheduling(
     cluster: &Cluster,
     witness: usize,
-    dead: &str,
+    dead_node: &str,
     started_at: std::time::Instant,
 ) -> Result<f64, BenchError> {
     let path = format!("/api/v1/namespaces/default/pods?resourceVersion=0&labelSelector=app%3D{APP}");
     let timeout = Duration::from_secs(30);
-    let done = clock::poll(timeout, Duration::from_millis(10), || {
+    let outcome = clock::poll(timeout, Duration::from_millis(10), || {
         let list = cluster.api(witness).get(&path).ok()?;
         let is_running_elsewhere = |pod: &&serde_json::Value| {
             pod["status"]["phase"] == "Running"
                 && pod["metadata"]["deletionTimestamp"].is_null()
-                && pod["spec"]["nodeName"] != dead
+                && pod["spec"]["nodeName"] != dead_node
         };
 
         (list["items"].as_array()?.iter().filter(is_running_elsewhere).count() == 6).then_some(())
     });
 
-    done.map(|()| started_at.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Timeout {
+    outcome.map(|()| started_at.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Timeout {
         what: "six pods on the other hosts".into(),
         timeout,
         logs: cluster.directory.clone(),

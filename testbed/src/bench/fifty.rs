@@ -113,6 +113,7 @@ fn sample(cluster: &Cluster, index: usize) -> Result<Sample, BenchError> {
 
     Ok(Sample {
         cpu_seconds: cpu_seconds(pid),
+        // After the eight receive columns come the transmitted bytes and packets.
         sent_bytes: number(&links, "eth0:", 8)?,
         sent_packets: number(&links, "eth0:", 9)?,
         handshakes: number(&metrics, "skein_mesh_connections_opened_total ", 0)?,
@@ -134,7 +135,7 @@ fn measure_idle(cluster: &Cluster) -> Result<(), BenchError> {
     let samples = || -> Result<Vec<_>, BenchError> {
         (0..cluster.testbed.hosts().len()).map(|index| sample(cluster, index)).collect()
     };
-    let status = cluster.status(0)?;
+    let initial_status = cluster.status(0)?;
     let before = samples()?;
     std::thread::sleep(IDLE_TIME);
 
@@ -162,9 +163,9 @@ fn measure_idle(cluster: &Cluster) -> Result<(), BenchError> {
         println!("idle {role} (mean of {}): {}", nodes.len(), figures.join(", "));
     }
 
-    let now = cluster.status(0)?;
-    let [revision, term] =
-        ["revision", "term"].map(|field| format!("{field} {} to {}", status[field], now[field]));
+    let final_status = cluster.status(0)?;
+    let [revision, term] = ["revision", "term"]
+        .map(|field| format!("{field} {} to {}", initial_status[field], final_status[field]));
     println!("in {} idle seconds: {revision}, {term}", IDLE_TIME.as_secs());
 
     Ok(())
@@ -172,9 +173,9 @@ fn measure_idle(cluster: &Cluster) -> Result<(), BenchError> {
 
 /// Cuts the power of a node, and watches from a voter.
 fn measure_failover(cluster: &Cluster, role: &str) -> Result<(), BenchError> {
-    let missing = || std::io::Error::other("no node has the required role");
-    let victim = hosts_with_role(cluster, 0, role)?.into_iter().max().ok_or_else(missing)?;
-    let witness = *hosts_with_role(cluster, 0, "voter")?.first().ok_or_else(missing)?;
+    let no_such_node = || std::io::Error::other("no node has the required role");
+    let victim = hosts_with_role(cluster, 0, role)?.into_iter().max().ok_or_else(no_such_node)?;
+    let witness = *hosts_with_role(cluster, 0, "voter")?.first().ok_or_else(no_such_node)?;
     let started_at = clock::now();
     cluster.host(victim).kill(KillMode::Silent)?;
 
@@ -182,12 +183,12 @@ fn measure_failover(cluster: &Cluster, role: &str) -> Result<(), BenchError> {
     let write = || Ok(cluster.api(witness).post("/api/v1/namespaces/default/configmaps", &body).is_ok());
     cluster.wait("a write", write)?;
 
-    let written = started_at.elapsed().as_millis();
+    let first_write_ms = started_at.elapsed().as_millis();
     cluster.wait("the node's death", || {
         Ok(ready_status(cluster, witness, cluster.host(victim).name())? == "Unknown")
     })?;
     println!(
-        "{role} killed: a write succeeds after {written} ms, declared dead after {} ms",
+        "{role} killed: a write succeeds after {first_write_ms} ms, declared dead after {} ms",
         started_at.elapsed().as_millis()
     );
 

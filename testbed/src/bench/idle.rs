@@ -17,21 +17,26 @@ pub fn measure_idle(cluster: &Cluster) -> Result<(), BenchError> {
     let pids: Vec<i32> = (0..3).filter_map(|index| agent_pid_on_machine(cluster, index)).collect();
     std::thread::sleep(Duration::from_secs(5));
 
-    let before = pids.iter().map(|pid| cpu_seconds(*pid)).collect::<Vec<_>>();
-    let revision = cluster.status(0)?["revision"].clone();
+    let cpu_before = pids.iter().map(|pid| cpu_seconds(*pid)).collect::<Vec<_>>();
+    let initial_revision = cluster.status(0)?["revision"].clone();
     std::thread::sleep(length);
 
-    let after = cluster.status(0)?["revision"].clone();
-    for (pid, before) in pids.iter().zip(before) {
-        let share = (cpu_seconds(*pid) - before) / length.as_secs_f64() * 100.0;
-        let [resident, anonymous] =
+    let final_revision = cluster.status(0)?["revision"].clone();
+    for (pid, cpu_before) in pids.iter().zip(cpu_before) {
+        let cpu_percent = (cpu_seconds(*pid) - cpu_before) / length.as_secs_f64() * 100.0;
+        let [resident_megabytes, anonymous_megabytes] =
             ["VmRSS:", "RssAnon:"].map(|name| proc_kilobytes(&format!("/proc/{pid}/status"), name) / 1000.0);
         println!(
-            "idle agent: {resident:.1} MB resident, {share:.2} % of a core, {anonymous:.1} MB without the binary's pages"
+            "idle agent: {resident_megabytes:.1} MB resident, {cpu_percent:.2} % of a core, {anonymous_megabytes:.1} MB without the binary's pages"
         );
     }
 
-    println!("store revisions in {} s of idling: {} to {}", length.as_secs(), revision, after);
+    println!(
+        "store revisions in {} s of idling: {} to {}",
+        length.as_secs(),
+        initial_revision,
+        final_revision
+    );
     for pods in [3, 30] {
         measure_shims(cluster, pods)?;
     }
@@ -47,14 +52,14 @@ fn measure_shims(cluster: &Cluster, pods: u32) -> Result<(), BenchError> {
     // A shim releases memory after it has been idle briefly.
     std::thread::sleep(Duration::from_secs(1));
 
-    let shims: Vec<f64> = processes()
+    let shim_kilobytes: Vec<f64> = processes()
         .into_iter()
         .filter(|pid| is_shim(*pid) && is_in_testbed(cluster, *pid))
         .map(|pid| proc_kilobytes(&format!("/proc/{pid}/smaps_rollup"), "Pss:"))
         .collect();
 
-    let largest = shims.iter().copied().fold(0.0, f64::max);
-    println!("shims: {} idle, at most {:.2} MB proportional (PSS)", shims.len(), largest / 1000.0);
+    let largest = shim_kilobytes.iter().copied().fold(0.0, f64::max);
+    println!("shims: {} idle, at most {:.2} MB proportional (PSS)", shim_kilobytes.len(), largest / 1000.0);
     cluster.delete_deployment("shims")
 }
 
@@ -67,8 +72,8 @@ const CROWD_HOSTS: usize = 10;
 pub fn measure_busy(cluster: &Cluster) -> Result<(), BenchError> {
     let stop = AtomicBool::new(false);
     let mut polls = 0;
-    let mut suspected = 0;
-    let mut dead = 0;
+    let mut suspected_count = 0;
+    let mut dead_count = 0;
     let first_term = cluster.status(0)?["term"].as_u64();
 
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
@@ -88,8 +93,8 @@ pub fn measure_busy(cluster: &Cluster) -> Result<(), BenchError> {
 
             for member in status["members"].as_array().into_iter().flatten() {
                 polls += 1;
-                suspected += usize::from(member["state"] == "suspected");
-                dead += usize::from(member["state"] == "dead");
+                suspected_count += usize::from(member["state"] == "suspected");
+                dead_count += usize::from(member["state"] == "dead");
             }
         }
 
@@ -97,7 +102,7 @@ pub fn measure_busy(cluster: &Cluster) -> Result<(), BenchError> {
     });
 
     println!(
-        "{} hosts, all cores busy for {} s: nodes seen dead {dead} times, suspected {suspected} times (in {polls} polls); term {} to {}",
+        "{} hosts, all cores busy for {} s: nodes seen dead {dead_count} times, suspected {suspected_count} times (in {polls} polls); term {} to {}",
         cluster.testbed.hosts().len(),
         BUSY_TIME.as_secs(),
         first_term.unwrap_or(0),
@@ -110,6 +115,7 @@ pub fn measure_busy(cluster: &Cluster) -> Result<(), BenchError> {
 /// Runs `measure_busy` with ten hosts, five of which are voters.
 pub fn measure_busy_crowd(directory: &Path) -> Result<(), BenchError> {
     let cluster = Cluster::form_with("bench-crowd", &directory.join("crowd"), CROWD_HOSTS, |_| Ok(()))?;
+    // The first three hosts are nodes already.
     for host in cluster.testbed.hosts().iter().skip(3) {
         cluster.add_node(host, &[])?;
     }
@@ -128,6 +134,7 @@ pub(super) fn cpu_seconds(pid: i32) -> f64 {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields: Vec<&str> = text.rsplit(')').next().unwrap_or("").split_whitespace().collect();
     let ticks = |index: usize| fields.get(index).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
+    // The fields `utime` and `stime` of proc_pid_stat(5), counted from the one after the command name.
     (ticks(11) + ticks(12)) / TICKS_PER_SECOND
 }
 
@@ -140,7 +147,7 @@ fn processes() -> Vec<i32> {
 fn is_in_testbed(cluster: &Cluster, pid: i32) -> bool {
     let namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     let hosts = cluster.testbed.hosts().iter().filter_map(|host| host.init_pid().ok());
-    hosts.map(namespace).any(|of_host| of_host.is_some() && of_host == namespace(pid))
+    hosts.map(namespace).any(|host_namespace| host_namespace.is_some() && host_namespace == namespace(pid))
 }
 
 /// Whether a process is a pod's shim, which runs from the agent's sealed copy with the argument `shim`.

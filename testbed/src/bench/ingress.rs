@@ -19,6 +19,8 @@ pub fn compare_with_nginx(cluster: &Cluster) -> Result<(), BenchError> {
     let host = cluster.host(0);
     let shell = |line: &str| host.ok(["sh", "-ec", line]);
     let write = |name: &str, text: String| std::fs::write(host.srv_path().join(name), text);
+
+    // The backend: an nginx pod behind a Service and an Ingress.
     write(
         "pod.conf",
         format!("{COMMON} access_log off; server {{ listen 80; return 200 {}; }} }}", "x".repeat(1000)),
@@ -39,12 +41,13 @@ pub fn compare_with_nginx(cluster: &Cluster) -> Result<(), BenchError> {
         &json!({"metadata": {"name": "site"}, "spec": spec}),
     )?;
 
-    let pod = shell("skein get pod site -o jsonpath={.status.podIP}")?;
+    // The proxy to compare with: nginx on the host, in front of the same pod.
+    let pod_ip = shell("skein get pod site -o jsonpath={.status.podIP}")?;
     shell(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=web -out /srv/web.crt -keyout /srv/web.key",
     )?;
 
-    let upstream = format!("upstream pod {{ server {pod}; keepalive 64; keepalive_requests 1000000; }}");
+    let upstream = format!("upstream pod {{ server {pod_ip}; keepalive 64; keepalive_requests 1000000; }}");
     write(
         "nginx.conf",
         format!("worker_processes auto; {} {upstream} {PROXY} }}", COMMON.replace("/tmp", "/srv")),

@@ -43,14 +43,16 @@ fn measure_throughput(cluster: &Cluster) -> Result<(), BenchError> {
 
     let vip = expose(cluster, "sink", "ClusterIP", 5201)?["spec"]["clusterIP"].take();
     let pod_ip = cluster.api(0).get(&format!("{OBJECTS}/pods/sink"))?["status"]["podIP"].take();
-    let send = |to: &Value| {
-        format!("skein exec source /usr/bin/iperf3 -c {to} -t 2 -f m | awk '/receiver/ {{print $7}}'")
+    let iperf_command = |address: &Value| {
+        format!("skein exec source /usr/bin/iperf3 -c {address} -t 2 -f m | awk '/receiver/ {{print $7}}'")
     };
-    cluster.wait("the service to respond", || Ok(run_for_number(cluster.host(0), &send(&vip))? > 0.0))?;
+    cluster.wait("the service to respond", || {
+        Ok(run_for_number(cluster.host(0), &iperf_command(&vip))? > 0.0)
+    })?;
     compare_rates(
         cluster.host(0),
         "TCP, Mbit/s",
-        [("through the VIP", send(&vip)), ("to the pod", send(&pod_ip))],
+        [("through the VIP", iperf_command(&vip)), ("to the pod", iperf_command(&pod_ip))],
     )?;
     shell("skein rm -f source sink; skein delete service sink")?;
 
@@ -75,16 +77,20 @@ fn measure_dns(cluster: &Cluster) -> Result<(), BenchError> {
         })?;
     }
 
-    let query = |address| {
+    let dnsperf_command = |address| {
         format!("dnsperf -s {address} -d /srv/questions -c 8 -l 2 | awk '/per second/ {{print $4}}'")
     };
-    compare_rates(host, "DNS, queries per second", servers.map(|(name, address)| (name, query(address))))
+    compare_rates(
+        host,
+        "DNS, queries per second",
+        servers.map(|(name, address)| (name, dnsperf_command(address))),
+    )
 }
 
 fn measure_balancer_failover(cluster: &Cluster) -> Result<(), BenchError> {
     let hosts = cluster.testbed.hosts();
-    let first = cluster.host(0);
-    first.ok(["skein", "address-pool", "add", &format!("{BALANCER}-{BALANCER}")])?;
+    let first_host = cluster.host(0);
+    first_host.ok(["skein", "address-pool", "add", &format!("{BALANCER}-{BALANCER}")])?;
 
     let mut web = super::start::deployment(&cluster.image, "web", 3);
     web["spec"]["template"]["spec"]["containers"][0]["command"] = json!(["httpd", "-f"]);
@@ -96,8 +102,8 @@ fn measure_balancer_failover(cluster: &Cluster) -> Result<(), BenchError> {
     let holds_address = |host: &&Host| {
         host.ok(["ip", "address", "show", "to", &BALANCER.to_string()]).is_ok_and(|output| !output.is_empty())
     };
-    let mut times = Vec::new();
 
+    let mut times = Vec::new();
     for _ in 0..ROUNDS {
         cluster.wait("one node to hold the address and respond", || {
             Ok(hosts.iter().filter(holds_address).count() == 1
@@ -105,7 +111,7 @@ fn measure_balancer_failover(cluster: &Cluster) -> Result<(), BenchError> {
                 && responds()?)
         })?;
 
-        let holder = hosts.iter().find(holds_address).unwrap_or(first).name();
+        let holder = hosts.iter().find(holds_address).unwrap_or(first_host).name();
         let others: Vec<_> =
             hosts.iter().map(Host::name).filter(|name| *name != holder).chain(["outside"]).collect();
         cluster.testbed.partition(&[&[holder], &others])?;
@@ -120,7 +126,7 @@ fn measure_balancer_failover(cluster: &Cluster) -> Result<(), BenchError> {
     }
 
     println!("load balancer failover, from partition to first response: {}", summarize(times));
-    first.ok(["sh", "-ec", "skein delete service web; skein delete addresspools --all"])?;
+    first_host.ok(["sh", "-ec", "skein delete service web; skein delete addresspools --all"])?;
     cluster.delete_deployment("web")
 }
 
@@ -135,8 +141,8 @@ async fn measure_rule_programming() -> io::Result<()> {
 
     let netns = Some(format!("/proc/{}/fd/{}", std::process::id(), network.as_raw_fd()).into());
     let mut fabric = Fabric::open(FabricConfig { netns }).await.map_err(io::Error::other)?;
-    let mut reconcile = async |count, first| {
-        let desired = Arc::new(services(count, first).ok_or(io::ErrorKind::InvalidInput)?);
+    let mut reconcile = async |count, first_octet| {
+        let desired = Arc::new(services(count, first_octet).ok_or(io::ErrorKind::InvalidInput)?);
         let started_at = clock::now();
         match fabric.reconcile(desired).await.failures.first() {
             None => Ok(started_at.elapsed().as_secs_f64() * 1000.0),
@@ -149,8 +155,8 @@ async fn measure_rule_programming() -> io::Result<()> {
     for _ in 0..3 {
         reconcile(0, 1).await?;
         full_passes.push(reconcile(10_000, 1).await?);
-        for first in 2..5 {
-            incremental_passes.push(reconcile(10_000, first).await?);
+        for first_octet in 2..5 {
+            incremental_passes.push(reconcile(10_000, first_octet).await?);
         }
     }
 
@@ -163,16 +169,16 @@ async fn measure_rule_programming() -> io::Result<()> {
 }
 
 /// `count` Services with three endpoints each. `first` is the last octet of the first Service's first endpoint.
-fn services(count: u16, first: u8) -> Option<Desired> {
-    let service = |n: u16| {
-        let [high, low] = n.to_be_bytes();
-        let end = |last| Endpoint { address: Ipv4Addr::new(10, 42, 9, last), port: 8080 };
-        let endpoints = [if n == 0 { first } else { 1 }, 100, 200].map(end).into();
+fn services(count: u16, first_octet: u8) -> Option<Desired> {
+    let service = |number: u16| {
+        let [high, low] = number.to_be_bytes();
+        let endpoint = |last_octet| Endpoint { address: Ipv4Addr::new(10, 42, 9, last_octet), port: 8080 };
+        let endpoints = [if number == 0 { first_octet } else { 1 }, 100, 200].map(endpoint).into();
         let port =
             ServicePort { protocol: Protocol::Tcp, port: 80, node_port: None, local: Vec::new(), endpoints };
 
         Service {
-            id: format!("default/s{n:05}").as_str().into(),
+            id: format!("default/s{number:05}").as_str().into(),
             vip: Ipv4Addr::new(10, 43, 10 + high, low),
             ports: vec![port],
             traffic: Default::default(),
@@ -218,6 +224,7 @@ pub fn expose(cluster: &Cluster, app: &str, kind: &str, port: u16) -> Result<Val
 /// Prints the medians of the rates that two named commands print, and their ratio.
 pub fn compare_rates(host: &Host, what: &str, sides: [(&str, String); 2]) -> Result<(), BenchError> {
     let mut rates = [Vec::new(), Vec::new()];
+    // The two sides take turns at running first.
     for side in (0..ROUNDS).flat_map(|round| [round % 2, 1 - round % 2]) {
         rates[side].push(run_for_number(host, &sides[side].1)?);
     }

@@ -40,20 +40,20 @@ pub fn compare_with_docker_registry(cluster: &Cluster) -> Result<(), BenchError>
     let shell = |line: &str| host.command(["sh", "-c", line]).timeout(TIMEOUT).ok();
     shell("echo secret | skein user add bench --password-stdin --admin && skein registry trust")?;
 
-    let other = format!("{}:{PORT}", host.address());
+    let docker_registry = format!("{}:{PORT}", host.address());
     shell(&format!(
         "openssl req -x509 -newkey rsa:2048 -nodes -keyout /srv/key -out /srv/crt -days 9 -subj /CN=other -addext subjectAltName=IP:{} 2>/dev/null
-        mkdir -p /etc/docker/certs.d/{other} && cp /srv/crt /etc/docker/certs.d/{other}/ca.crt
-        echo 'version: 0.1\nstorage: {{filesystem: {{rootdirectory: /srv/registry}}}}\nhttp: {{addr: \"{other}\", tls: {{certificate: /srv/crt, key: /srv/key}}}}' > /srv/registry.yml",
+        mkdir -p /etc/docker/certs.d/{docker_registry} && cp /srv/crt /etc/docker/certs.d/{docker_registry}/ca.crt
+        echo 'version: 0.1\nstorage: {{filesystem: {{rootdirectory: /srv/registry}}}}\nhttp: {{addr: \"{docker_registry}\", tls: {{certificate: /srv/crt, key: /srv/key}}}}' > /srv/registry.yml",
         host.address()
     ))?;
 
     let _registry = host.spawn(["docker-registry", "serve", "/srv/registry.yml"])?;
     cluster.wait("docker-registry to respond", || {
-        Ok(host.run(["curl", "-sk", &format!("https://{other}/v2/")])?.success())
+        Ok(host.run(["curl", "-sk", &format!("https://{docker_registry}/v2/")])?.success())
     })?;
 
-    let registries = [("ours", "registry.skein:5000".to_string()), ("docker-registry", other)];
+    let registries = [("ours", "registry.skein:5000".to_string()), ("docker-registry", docker_registry)];
     let mut pushes = [Vec::new(), Vec::new()];
     let mut pulls = [Vec::new(), Vec::new()];
     for round in 0..ROUNDS {
@@ -99,7 +99,7 @@ fn copy(host: &Host, from: &str, to: &str) -> Result<f64, BenchError> {
 /// Six hosts: two have a pushed image, and one or all of the others fetch, verify and sync it. Nothing is unpacked.
 fn measure_node_copies(directory: &Path) -> Result<(), BenchError> {
     let cluster = Cluster::form_with("copies", directory, 6, |_| Ok(()))?;
-    let first = cluster.host(0);
+    let first_host = cluster.host(0);
 
     let hosts = cluster.testbed.hosts();
     for host in &hosts[3..] {
@@ -110,7 +110,7 @@ fn measure_node_copies(directory: &Path) -> Result<(), BenchError> {
         host.ok(["skein", "registry", "trust"])?;
     }
 
-    let shell = |line: &str| first.command(["sh", "-c", line]).timeout(TIMEOUT).ok();
+    let shell = |line: &str| first_host.command(["sh", "-c", line]).timeout(TIMEOUT).ok();
     shell(
         "echo secret | skein user add bench --password-stdin && skein repository share bench/app --public",
     )?;
@@ -119,7 +119,7 @@ fn measure_node_copies(directory: &Path) -> Result<(), BenchError> {
     for _ in 0..COPY_ROUNDS {
         for (count, times) in &mut times {
             shell(CREATE_IMAGE)?;
-            copy(first, "dir:/srv/image", "docker://registry.skein:5000/bench/app:1")?;
+            copy(first_host, "dir:/srv/image", "docker://registry.skein:5000/bench/app:1")?;
 
             let layers = shell("find /srv/image -size +1M -printf '%f '")?;
             let layers: Vec<&str> = layers.split_whitespace().collect();

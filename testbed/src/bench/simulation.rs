@@ -22,19 +22,19 @@ pub(super) fn run(arguments: &[String]) -> Result<(), BenchError> {
     }
 
     let is_wanted = |part| parts.is_empty() || parts.contains(&part);
-    let failed = |reason| BenchError::Io(std::io::Error::other(reason));
+    let to_bench_error = |reason| BenchError::Io(std::io::Error::other(reason));
 
     if is_wanted("leader") {
-        let before = proc_kilobytes("/proc/self/status", "VmRSS:");
+        let initial_kilobytes = proc_kilobytes("/proc/self/status", "VmRSS:");
         leader::run(nodes, nodes * PODS_PER_NODE, || {
-            let megabytes = (proc_kilobytes("/proc/self/status", "VmRSS:") - before) / 1e3;
+            let megabytes = (proc_kilobytes("/proc/self/status", "VmRSS:") - initial_kilobytes) / 1e3;
             println!("  memory of the controllers, the store and its log: {megabytes:.0} MB");
         })
-        .map_err(failed)?;
+        .map_err(to_bench_error)?;
     }
 
     if is_wanted("gossip") {
-        gossip::run(nodes).map_err(failed)?;
+        gossip::run(nodes).map_err(to_bench_error)?;
     }
 
     Ok(())

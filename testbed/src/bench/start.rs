@@ -32,7 +32,7 @@ pub fn wait_until_running(
     count: usize,
 ) -> Result<f64, BenchError> {
     let started_at = clock::now();
-    let mut running = std::collections::BTreeSet::new();
+    let mut running_uids = std::collections::BTreeSet::new();
     let path =
         format!("/api/v1/namespaces/default/pods?watch=true&timeoutSeconds=60&labelSelector=app%3D{app}");
     for event in cluster.api(index).watch(&path)? {
@@ -42,12 +42,12 @@ pub fn wait_until_running(
             && pod["status"]["phase"] == "Running"
             && pod["metadata"]["deletionTimestamp"].is_null()
         {
-            running.insert(uid);
+            running_uids.insert(uid);
         } else {
-            running.remove(&uid);
+            running_uids.remove(&uid);
         }
 
-        if running.len() == count {
+        if running_uids.len() == count {
             return Ok(started_at.elapsed().as_secs_f64() * 1000.0);
         }
     }
@@ -72,8 +72,8 @@ pub fn measure_startup(cluster: &Cluster) -> Result<(), BenchError> {
     }
 
     println!("deployment of one replica, apply to Running: {}", summarize(times.clone()));
-    if let Some((round, slowest)) = times.iter().enumerate().max_by(|a, b| a.1.total_cmp(b.1)) {
-        trace::print(cluster, &format!("one{round}-"), *slowest);
+    if let Some((round, slowest_ms)) = times.iter().enumerate().max_by(|a, b| a.1.total_cmp(b.1)) {
+        trace::print(cluster, &format!("one{round}-"), *slowest_ms);
     }
 
     Ok(())
@@ -95,8 +95,8 @@ pub fn measure_scaling(cluster: &Cluster) -> Result<(), BenchError> {
     }
 
     println!("scale 1 to 30 over three hosts: {}", summarize(times.clone()));
-    if let Some((round, slowest)) = times.iter().enumerate().max_by(|a, b| a.1.total_cmp(b.1)) {
-        trace::print(cluster, &format!("many{round}-"), *slowest);
+    if let Some((round, slowest_ms)) = times.iter().enumerate().max_by(|a, b| a.1.total_cmp(b.1)) {
+        trace::print(cluster, &format!("many{round}-"), *slowest_ms);
     }
 
     Ok(())

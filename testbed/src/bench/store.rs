@@ -82,11 +82,11 @@ pub(super) trait System {
 /// `ours` skips etcd, and numbers set the client counts. If `SKEIN_OTHER` names another build of `skein`, its writes
 /// and reads are measured instead of etcd's.
 pub fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchError> {
-    let number = |name: &String| name.parse::<NonZeroUsize>().ok();
-    let counts: Vec<usize> = arguments.iter().filter_map(number).map(NonZeroUsize::get).collect();
+    let parse_count = |name: &String| name.parse::<NonZeroUsize>().ok();
+    let counts: Vec<usize> = arguments.iter().filter_map(parse_count).map(NonZeroUsize::get).collect();
     let clients = if counts.is_empty() { CLIENTS.to_vec() } else { counts.clone() };
 
-    let arguments: Vec<&String> = arguments.iter().filter(|name| number(name).is_none()).collect();
+    let arguments: Vec<&String> = arguments.iter().filter(|name| parse_count(name).is_none()).collect();
     if let Some(unknown) = arguments.iter().find(|name| !ARGUMENTS.contains(&name.as_str())) {
         return Err(BenchError::Unknown(format!("store {unknown}")));
     }
@@ -95,14 +95,14 @@ pub fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchError> {
     let selects_all = arguments.iter().all(|name| *name == "ours");
     let is_selected = |name: &str| selects_all || is_named(name);
 
-    let other = std::env::var_os("SKEIN_OTHER").map(PathBuf::from);
-    if let Some(path) = other.as_ref().filter(|path| !path.is_file()) {
+    let other_binary = std::env::var_os("SKEIN_OTHER").map(PathBuf::from);
+    if let Some(path) = other_binary.as_ref().filter(|path| !path.is_file()) {
         let message =
             format!("SKEIN_OTHER is {}, which is not a file: set it to a skein binary", path.display());
         return Err(std::io::Error::other(message).into());
     }
 
-    if other.is_some() && ["memory", "kills", "restart", "observers"].into_iter().any(is_named) {
+    if other_binary.is_some() && ["memory", "kills", "restart", "observers"].into_iter().any(is_named) {
         let message =
             "with SKEIN_OTHER, only writes, reads and local can be measured: omit the other arguments";
         return Err(std::io::Error::other(message).into());
@@ -179,7 +179,7 @@ fn compare<S: System + Sync>(
     is_selected: &dyn Fn(&str) -> bool,
     clients: &[usize],
     skein: &skein::Skein,
-    (title, other): (&str, Option<&S>),
+    (title, peer_system): (&str, Option<&S>),
     directory: &Path,
 ) -> Result<(), BenchError> {
     table::print_header(title);
@@ -196,16 +196,17 @@ fn compare<S: System + Sync>(
                     rounds,
                     disk: (workload == Workload::Put).then_some(directory),
                 };
-                let peer = other.map(|other| move || load::round(other, workload, clients, ROUND_LENGTH));
-                let peer = peer.as_ref().map(|round| round as table::Round);
-                row.compare(&|| load::round(skein, workload, clients, ROUND_LENGTH), title, peer)?;
+                let peer_round = peer_system
+                    .map(|peer_system| move || load::round(peer_system, workload, clients, ROUND_LENGTH));
+                let peer_round = peer_round.as_ref().map(|round| round as table::Round);
+                row.compare(&|| load::round(skein, workload, clients, ROUND_LENGTH), title, peer_round)?;
             }
 
             if is_selected("memory") {
                 let when = format!("after {name}");
                 print_memory(&when, skein);
-                if let Some(other) = other {
-                    print_memory(&when, other);
+                if let Some(peer_system) = peer_system {
+                    print_memory(&when, peer_system);
                 }
             }
         }

@@ -19,19 +19,23 @@ pub fn print(cluster: &Cluster, name: &str, span_ms: f64) {
     let mut lines: Vec<(f64, String)> = Vec::new();
     for host in cluster.testbed.hosts() {
         let text = std::fs::read_to_string(host.log_path()).unwrap_or_default();
-        let timed = text.lines().filter_map(|line| Some((time_of_day_ms(line)?, line.get(28..)?)));
-        lines.extend(timed.map(|(at, line)| (at, format!("{:<6} {line}", host.name()))));
+        // The message follows the 27 characters of the timestamp and a space.
+        let timed_lines = text.lines().filter_map(|line| Some((time_of_day_ms(line)?, line.get(28..)?)));
+        lines.extend(timed_lines.map(|(time_ms, line)| (time_ms, format!("{:<6} {line}", host.name()))));
     }
 
     lines.sort_by(|a, b| a.0.total_cmp(&b.0));
-    let Some(started_at) = lines.iter().find(|(_, line)| line.contains(name)).map(|(at, _)| *at) else {
+    let Some(started_at) = lines.iter().find(|(_, line)| line.contains(name)).map(|(time_ms, _)| *time_ms)
+    else {
         return;
     };
 
     println!("  the slowest, since the controllers first saw it:");
-    for (at, line) in lines.iter().filter(|(at, _)| (started_at..=started_at + span_ms).contains(at)) {
+    for (time_ms, line) in
+        lines.iter().filter(|(time_ms, _)| (started_at..=started_at + span_ms).contains(time_ms))
+    {
         if line.contains(name) || line.contains("planned") {
-            println!("  {:>7.1} ms  {line}", at - started_at);
+            println!("  {:>7.1} ms  {line}", time_ms - started_at);
         }
     }
 }

@@ -25,21 +25,21 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
         [number] => number.parse().ok().filter(|divisor| (1..=1000).contains(divisor)),
         _ => None,
     };
-
     let divisor: u64 = divisor.ok_or_else(|| BenchError::Unknown(arguments.join(" ")))?;
+
     let bytes = BYTES / divisor;
     let files = FILES / divisor;
-    let small = format!(
+    let create_small_files = format!(
         "for d in $(seq 100); do mkdir $d; head -c {} /dev/urandom | split -b 4096 -a 4 - $d/; done",
         files / 100 * 4096
     );
 
-    for (case, fill) in [
+    for (case, fill_script) in [
         (format!("one file of {} MB", bytes / 1_000_000), format!("head -c {bytes} /dev/urandom > large")),
-        (format!("{} files of 4 KiB", files / 100 * 100), small),
+        (format!("{} files of 4 KiB", files / 100 * 100), create_small_files),
     ] {
         // A cluster for each, so that the peak memory is its own.
-        measure(&Cluster::start(config)?, &case, &fill)?;
+        measure(&Cluster::start(config)?, &case, &fill_script)?;
     }
 
     Ok(())
@@ -66,7 +66,7 @@ fn median(mut values: Vec<f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-fn measure(cluster: &Cluster, case: &str, fill: &str) -> Result<(), BenchError> {
+fn measure(cluster: &Cluster, case: &str, fill_script: &str) -> Result<(), BenchError> {
     shell(cluster, 0, "skein volume create data")?;
     let mut writer = start::deployment(&cluster.image, "writer", 1);
     let spec = &mut writer["spec"]["template"]["spec"];
@@ -74,38 +74,39 @@ fn measure(cluster: &Cluster, case: &str, fill: &str) -> Result<(), BenchError> 
     spec["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
     spec["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
     spec["containers"][0]["command"] = json!(["sh", "-c", HEARTBEAT]);
-
     cluster.api(0).post(start::DEPLOYMENTS, &writer)?;
     cluster.wait("the writer", || Ok(cluster.running_pods("writer")? == 1))?;
 
-    let (first, path) = locate_volume(cluster)?;
-    let nodes = [first, (first + 1) % 3];
-    shell(cluster, first, &format!("cd {path}; {fill}; sync -f ."))?;
+    let (first_node, path) = locate_volume(cluster)?;
+    let nodes = [first_node, (first_node + 1) % 3];
+    shell(cluster, first_node, &format!("cd {path}; {fill_script}; sync -f ."))?;
 
-    let before = nodes.map(|index| peak_megabytes(cluster, index));
+    let peak_before = nodes.map(|index| peak_megabytes(cluster, index));
     let mut rsync = Vec::new();
-    let mut moves = Vec::new();
-    let mut stops = Vec::new();
+    let mut move_times = Vec::new();
+    let mut downtimes = Vec::new();
     for round in 0..ROUNDS {
         let from = nodes[round % 2];
         let to = nodes[1 - round % 2];
         rsync.push(with_rsync(cluster, from, to)?);
-        let (seconds, stopped) = with_skein(cluster, from, to)?;
-        moves.push(seconds);
-        stops.push(stopped);
+        let (seconds, downtime) = with_skein(cluster, from, to)?;
+        move_times.push(seconds);
+        downtimes.push(downtime);
     }
 
     let rsync = median(rsync);
-    let moved = median(moves);
-    let longest = stops.iter().copied().fold(0.0, f64::max);
+    let move_time = median(move_times);
+    let max_downtime = downtimes.iter().copied().fold(0.0, f64::max);
     println!(
-        "volumes, {case}: move {moved:.2} s, rsync {rsync:.2} s, speed ratio {:.2} (n {ROUNDS})",
-        rsync / moved
+        "volumes, {case}: move {move_time:.2} s, rsync {rsync:.2} s, speed ratio {:.2} (n {ROUNDS})",
+        rsync / move_time
     );
-    println!("volumes, {case}: pod stopped for {:.2} s (max {longest:.2})", median(stops));
+    println!("volumes, {case}: pod stopped for {:.2} s (max {max_downtime:.2})", median(downtimes));
 
-    let after = nodes.map(|index| peak_megabytes(cluster, index));
-    println!("volumes, {case}: peak RSS of the two agents {after:.0?} MB, before the moves {before:.0?} MB");
+    let peak_after = nodes.map(|index| peak_megabytes(cluster, index));
+    println!(
+        "volumes, {case}: peak RSS of the two agents {peak_after:.0?} MB, before the moves {peak_before:.0?} MB"
+    );
     shell(cluster, locate_volume(cluster)?.0, &format!("cd {}; rm -rf ./*", locate_volume(cluster)?.1))
         .map(drop)
 }
@@ -142,8 +143,8 @@ fn with_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchErr
 
 /// Seconds that the command took, and the longest gap between two of the pod's heartbeats.
 fn with_skein(cluster: &Cluster, from: usize, to: usize) -> Result<(f64, f64), BenchError> {
-    let old = warm_page_cache(cluster, from)?;
-    shell(cluster, from, &format!(": > {old}/beats"))?;
+    let old_path = warm_page_cache(cluster, from)?;
+    shell(cluster, from, &format!(": > {old_path}/beats"))?;
 
     let started_at = clock::now();
     shell(cluster, to, &format!("skein volume move data {}", cluster.host(to).name()))?;
@@ -151,12 +152,13 @@ fn with_skein(cluster: &Cluster, from: usize, to: usize) -> Result<(f64, f64), B
     let seconds = started_at.elapsed().as_secs_f64();
     let path = locate_volume(cluster)?.1;
     let beats = || shell(cluster, to, &format!("cat {path}/beats"));
-    let copied = beats()?.len();
-    cluster.wait("the pod's next heartbeat", || Ok(beats()?.len() > copied))?;
+    let copied_length = beats()?.len();
+    cluster.wait("the pod's next heartbeat", || Ok(beats()?.len() > copied_length))?;
 
     let times: Vec<f64> = beats()?.lines().filter_map(|line| line.parse().ok()).collect();
-    cluster
-        .wait("the old copy's removal", || Ok(!cluster.host(from).run(["test", "-e", &old])?.success()))?;
+    cluster.wait("the old copy's removal", || {
+        Ok(!cluster.host(from).run(["test", "-e", &old_path])?.success())
+    })?;
 
     Ok((seconds, times.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max)))
 }

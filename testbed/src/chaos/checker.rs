@@ -45,7 +45,7 @@ type Changes = ReferenceHistory<u64, u64>;
 pub fn check(history: &History) -> (Counts, Vec<String>) {
     let mut violations = Vec::new();
     let changes = merge_changes(history, &mut violations);
-    let covered = covered_revision(history);
+    let covered_up_to = covered_revision(history);
 
     for watch in &history.watches {
         let events: Vec<_> =
@@ -55,8 +55,8 @@ pub fn check(history: &History) -> (Counts, Vec<String>) {
         }
     }
 
-    check_acknowledged_writes(history, &changes, covered, &mut violations);
-    check_lists(history, &changes, covered, &mut violations);
+    check_acknowledged_writes(history, &changes, covered_up_to, &mut violations);
+    check_lists(history, &changes, covered_up_to, &mut violations);
     check_revision_order(history, &mut violations);
     check_watch_errors(history, &mut violations);
 
@@ -73,13 +73,13 @@ pub fn check(history: &History) -> (Counts, Vec<String>) {
         ..Counts::default()
     };
 
-    check_linearizable(history, covered, &mut counts, &mut violations);
-    check_coverage(history, covered, &counts, &mut violations);
+    check_linearizable(history, covered_up_to, &mut counts, &mut violations);
+    check_coverage(history, covered_up_to, &counts, &mut violations);
     (counts, violations)
 }
 
 /// Reports missing coverage as a failure, so that a run cannot pass vacuously.
-fn check_coverage(history: &History, covered: u64, counts: &Counts, violations: &mut Vec<String>) {
+fn check_coverage(history: &History, covered_up_to: u64, counts: &Counts, violations: &mut Vec<String>) {
     if [counts.operations, counts.lists, counts.carried, counts.watches].contains(&0) {
         violations.push(format!("nothing to check: {counts:?}"));
     }
@@ -89,22 +89,22 @@ fn check_coverage(history: &History, covered: u64, counts: &Counts, violations: 
     }
 
     // The run may end before the watches deliver the last writes.
-    let ended = history.calls.iter().map(|call| call.returned).max().unwrap_or(0);
+    let ended_at = history.calls.iter().map(|call| call.returned).max().unwrap_or(0);
     let is_covered = |call: &&Call| match call.outcome {
         Outcome::Done { revision, .. } => {
-            revision <= covered || call.returned + DELIVERY_GRACE_MICROS >= ended
+            revision <= covered_up_to || call.returned + DELIVERY_GRACE_MICROS >= ended_at
         }
         _ => true,
     };
-    let uncovered = history
+    let uncovered_count = history
         .calls
         .iter()
         .filter(|call| call.request.written_value().is_some() && !is_covered(call))
         .count();
 
-    if uncovered > 0 {
+    if uncovered_count > 0 {
         violations.push(format!(
-            "the watches have a gap after revision {covered}: {uncovered} later acknowledged writes were not checked"
+            "the watches have a gap after revision {covered_up_to}: {uncovered_count} later acknowledged writes were not checked"
         ));
     }
 }
@@ -125,29 +125,31 @@ fn merge_changes(history: &History, violations: &mut Vec<String>) -> Changes {
 
 /// The revision up to which the watches together cover every change without a gap.
 fn covered_revision(history: &History) -> u64 {
-    let ends = |from: u64, last: Option<u64>, bookmark: Option<u64>| last.max(bookmark).unwrap_or(from);
+    let end_of = |from: u64, last: Option<u64>, bookmark: Option<u64>| last.max(bookmark).unwrap_or(from);
     let mut spans: Vec<(u64, u64)> = history
         .watches
         .iter()
-        .map(|watch| (watch.from, ends(watch.from, watch.events.last().map(|e| e.revision), watch.bookmark)))
+        .map(|watch| {
+            (watch.from, end_of(watch.from, watch.events.last().map(|e| e.revision), watch.bookmark))
+        })
         .collect();
 
     spans.sort_unstable();
-    let mut covered = history.start_revision;
+    let mut covered_up_to = history.start_revision;
     for (from, to) in spans {
-        if from <= covered {
-            covered = covered.max(to);
+        if from <= covered_up_to {
+            covered_up_to = covered_up_to.max(to);
         }
     }
 
-    covered
+    covered_up_to
 }
 
 /// C3: an acknowledged write is in the history at its reported revision. A write reported as not applied is not.
 fn check_acknowledged_writes(
     history: &History,
     changes: &Changes,
-    covered: u64,
+    covered_up_to: u64,
     violations: &mut Vec<String>,
 ) {
     let values: BTreeSet<(u64, u64)> =
@@ -156,7 +158,7 @@ fn check_acknowledged_writes(
         let Some(value) = call.request.written_value() else { continue };
         match call.outcome {
             Outcome::Done { revision, .. }
-                if revision <= covered && changes.at(revision, &call.key) != Some(&Some(value)) =>
+                if revision <= covered_up_to && changes.at(revision, &call.key) != Some(&Some(value)) =>
             {
                 violations.push(format!("C3: {call:?} was acknowledged and is not in the history"));
             }
@@ -169,14 +171,14 @@ fn check_acknowledged_writes(
 }
 
 /// A5: a list equals the result of all changes up to its revision. A6: an agent's lists never go back in time.
-fn check_lists(history: &History, changes: &Changes, covered: u64, violations: &mut Vec<String>) {
-    for list in history.lists.iter().filter(|list| list.revision <= covered) {
-        let listed: BTreeMap<u64, (u64, u64)> =
+fn check_lists(history: &History, changes: &Changes, covered_up_to: u64, violations: &mut Vec<String>) {
+    for list in history.lists.iter().filter(|list| list.revision <= covered_up_to) {
+        let listed_state: BTreeMap<u64, (u64, u64)> =
             list.items.iter().map(|(key, value, revision)| (*key, (*revision, *value))).collect();
-        let expected = changes.state_at(list.revision);
-        if listed != expected {
+        let expected_state = changes.state_at(list.revision);
+        if listed_state != expected_state {
             violations.push(format!(
-                "A5: host{} listed {listed:?} at {}; the changes add up to {expected:?}",
+                "A5: host{} listed {listed_state:?} at {}; the changes add up to {expected_state:?}",
                 list.host + 1,
                 list.revision
             ));
@@ -193,12 +195,12 @@ fn check_lists(history: &History, changes: &Changes, covered: u64, violations: &
     }
 
     for host in 0..history.hosts {
-        let of_host = history.lists.iter().filter(|list| list.host == host);
-        check_monotonic("A6", of_host.collect(), violations);
+        let host_lists = history.lists.iter().filter(|list| list.host == host);
+        check_monotonic("A6", host_lists.collect(), violations);
     }
 
-    let fresh = history.lists.iter().filter(|list| !list.stale);
-    check_monotonic("A1", fresh.collect(), violations);
+    let fresh_lists = history.lists.iter().filter(|list| !list.stale);
+    check_monotonic("A1", fresh_lists.collect(), violations);
 }
 
 /// An agent that restarts without a leader may lack the changes of this many microseconds before it died. This covers a
@@ -206,32 +208,37 @@ fn check_lists(history: &History, changes: &Changes, covered: u64, violations: &
 const CRASH_WINDOW_MICROS: u64 = 1_000_000;
 
 /// Whether each consecutive run of lists newer than `revision` lasted at most `CRASH_WINDOW_MICROS`, as it does if the agent died
-/// right then. `ended` is sorted by completion time.
-fn is_within_crash_window(ended: &[&List], at: u64) -> bool {
-    let runs = ended.chunk_by(|list, next| (list.revision > at) == (next.revision > at));
-    runs.filter(|run| run[0].revision > at)
+/// right then. `completed_lists` is sorted by completion time.
+fn is_within_crash_window(completed_lists: &[&List], revision: u64) -> bool {
+    let runs =
+        completed_lists.chunk_by(|list, next| (list.revision > revision) == (next.revision > revision));
+    runs.filter(|run| run[0].revision > revision)
         .all(|run| run[run.len() - 1].returned - run[0].returned <= CRASH_WINDOW_MICROS)
 }
 
 /// A list that began after another had ended must not be older, unless the agent warned that it may be.
 fn check_monotonic(name: &str, mut lists: Vec<&List>, violations: &mut Vec<String>) {
     lists.sort_by_key(|list| list.called);
-    let mut ended: Vec<&List> = lists.clone();
-    ended.sort_by_key(|list| list.returned);
+    let mut completed_lists: Vec<&List> = lists.clone();
+    completed_lists.sort_by_key(|list| list.returned);
 
-    let mut newest = 0;
-    let mut next = 0;
+    let mut newest_revision = 0;
+    let mut next_completed = 0;
     for list in lists {
-        while ended.get(next).is_some_and(|done| done.returned < list.called) {
-            newest = newest.max(ended[next].revision);
-            next += 1;
+        while completed_lists
+            .get(next_completed)
+            .is_some_and(|earlier_list| earlier_list.returned < list.called)
+        {
+            newest_revision = newest_revision.max(completed_lists[next_completed].revision);
+            next_completed += 1;
         }
 
-        let is_excused =
-            list.has_warning && list.stale && is_within_crash_window(&ended[..next], list.revision);
-        if list.revision < newest && !is_excused {
+        let is_excused = list.has_warning
+            && list.stale
+            && is_within_crash_window(&completed_lists[..next_completed], list.revision);
+        if list.revision < newest_revision && !is_excused {
             violations.push(format!(
-                "{name}: host{} listed {} after {newest} was shown",
+                "{name}: host{} listed {} after {newest_revision} was shown",
                 list.host + 1,
                 list.revision
             ));
@@ -245,26 +252,28 @@ fn check_watch_errors(history: &History, violations: &mut Vec<String>) {
     for watch in &history.watches {
         let Some((code, failed_at)) = watch.error else { continue };
         // `last_write_at` is the latest start of a write that the watch had already covered. Its position is no older than that.
-        let covered =
+        let covered_up_to =
             watch.events.last().map(|event| event.revision).max(watch.bookmark).unwrap_or(watch.from);
-        let before = history.calls.iter().filter(|call| match call.outcome {
-            Outcome::Done { revision, .. } => call.request.written_value().is_some() && revision <= covered,
+        let covered_writes = history.calls.iter().filter(|call| match call.outcome {
+            Outcome::Done { revision, .. } => {
+                call.request.written_value().is_some() && revision <= covered_up_to
+            }
             _ => false,
         });
-        let last_write_at = before.map(|call| call.called).max().unwrap_or(0);
-        let newest =
-            history.calls.iter().filter(|call| call.called <= failed_at).filter_map(|call| {
-                match call.outcome {
-                    Outcome::Done { revision, .. } => Some(revision),
-                    _ => None,
-                }
-            });
+        let last_write_at = covered_writes.map(|call| call.called).max().unwrap_or(0);
+        let revisions = history.calls.iter().filter(|call| call.called <= failed_at).filter_map(|call| {
+            match call.outcome {
+                Outcome::Done { revision, .. } => Some(revision),
+                _ => None,
+            }
+        });
 
-        let behind = newest.max().unwrap_or(0).saturating_sub(covered);
-        let is_in_window = failed_at < last_write_at + HISTORY_MS * 1_000 && behind < HISTORY_REVISIONS;
+        let revisions_behind = revisions.max().unwrap_or(0).saturating_sub(covered_up_to);
+        let is_in_window =
+            failed_at < last_write_at + HISTORY_MS * 1_000 && revisions_behind < HISTORY_REVISIONS;
         if code != 410 || is_in_window {
             violations.push(format!(
-                "A4: host{} ended a watch from {} with error {code} after {covered}, {behind} revisions behind",
+                "A4: host{} ended a watch from {} with error {code} after {covered_up_to}, {revisions_behind} revisions behind",
                 watch.host + 1,
                 watch.from
             ));
@@ -275,11 +284,14 @@ fn check_watch_errors(history: &History, violations: &mut Vec<String>) {
 /// A1 and A2, by revision: a write that starts after another was acknowledged has a higher revision, and a non-stale
 /// list includes every write that was acknowledged before it started.
 fn check_revision_order(history: &History, violations: &mut Vec<String>) {
-    let mut acknowledged: Vec<(u64, u64)> = Vec::new();
+    // When each write was acknowledged, and its revision.
+    let mut acknowledgements: Vec<(u64, u64)> = Vec::new();
+    // When each request began, the latest revision that may have been acknowledged by then, and its
+    // description.
     let mut requests: Vec<(u64, u64, String)> = Vec::new();
     for call in &history.calls {
         if let (Some(_), Outcome::Done { revision, .. }) = (call.request.written_value(), call.outcome) {
-            acknowledged.push((call.returned, revision));
+            acknowledgements.push((call.returned, revision));
             requests.push((call.called, revision.saturating_sub(1), format!("{call:?}")));
         }
     }
@@ -292,43 +304,49 @@ fn check_revision_order(history: &History, violations: &mut Vec<String>) {
         ));
     }
 
-    acknowledged.sort_unstable();
+    acknowledgements.sort_unstable();
     requests.sort_unstable();
 
-    let mut newest = 0;
-    let mut next = 0;
-    for (called, at_most, what) in requests {
-        while acknowledged.get(next).is_some_and(|(returned, _)| *returned < called) {
-            newest = newest.max(acknowledged[next].1);
-            next += 1;
+    let mut newest_revision = 0;
+    let mut next_acknowledgement = 0;
+    for (called, max_revision, what) in requests {
+        while acknowledgements.get(next_acknowledgement).is_some_and(|(returned, _)| *returned < called) {
+            newest_revision = newest_revision.max(acknowledgements[next_acknowledgement].1);
+            next_acknowledgement += 1;
         }
 
-        if at_most < newest {
-            violations.push(format!("A1: {what} began after {newest} was acknowledged"));
+        if max_revision < newest_revision {
+            violations.push(format!("A1: {what} began after {newest_revision} was acknowledged"));
         }
     }
 }
 
 /// A1: each key behaves as a linearizable register.
-fn check_linearizable(history: &History, covered: u64, counts: &mut Counts, violations: &mut Vec<String>) {
-    let seen = first_seen(history);
+fn check_linearizable(
+    history: &History,
+    covered_up_to: u64,
+    counts: &mut Counts,
+    violations: &mut Vec<String>,
+) {
+    let first_seen_times = first_seen(history);
     let is_complete = history.calls.iter().all(|call| match call.outcome {
-        Outcome::Done { revision, .. } => revision <= covered,
+        Outcome::Done { revision, .. } => revision <= covered_up_to,
         _ => true,
     });
-    let mut keys: BTreeMap<u64, Vec<Operation>> = BTreeMap::new();
 
+    let mut operations_by_key: BTreeMap<u64, Vec<Operation>> = BTreeMap::new();
     for call in &history.calls {
-        let first = call.request.written_value().and_then(|value| seen.get(&(call.key, value)).copied());
+        let first_seen_at =
+            call.request.written_value().and_then(|value| first_seen_times.get(&(call.key, value)).copied());
         if call.outcome == Outcome::Unknown {
-            counts.unknown_done += usize::from(first.is_some());
+            counts.unknown_done += usize::from(first_seen_at.is_some());
         }
-        if let Some(operation) = to_operation(call, first, is_complete) {
-            keys.entry(call.key).or_default().push(operation);
+        if let Some(operation) = to_operation(call, first_seen_at, is_complete) {
+            operations_by_key.entry(call.key).or_default().push(operation);
         }
     }
 
-    for (key, operations) in keys {
+    for (key, operations) in operations_by_key {
         match linear::check_with_limit(&operations, MAX_STEPS) {
             Ok(true) => {}
             Ok(false) => {
@@ -344,35 +362,36 @@ fn check_linearizable(history: &History, covered: u64, counts: &mut Counts, viol
 
 /// When each value was first seen by any client.
 fn first_seen(history: &History) -> BTreeMap<(u64, u64), u64> {
-    let mut seen: BTreeMap<(u64, u64), u64> = BTreeMap::new();
-    let mut see = |key: u64, value: u64, time: u64| {
-        let first = seen.entry((key, value)).or_insert(time);
-        *first = time.min(*first);
+    let mut times: BTreeMap<(u64, u64), u64> = BTreeMap::new();
+    let mut record_sighting = |key: u64, value: u64, time: u64| {
+        let earliest = times.entry((key, value)).or_insert(time);
+        *earliest = time.min(*earliest);
     };
+
     for event in history.watches.iter().flat_map(|watch| &watch.events) {
         if let Some(value) = event.value {
-            see(event.key, value, event.time);
+            record_sighting(event.key, value, event.time);
         }
     }
 
     for list in &history.lists {
         for (key, value, _) in list.items.iter() {
-            see(*key, *value, list.returned);
+            record_sighting(*key, *value, list.returned);
         }
     }
 
     for call in &history.calls {
         if let (Request::Read, Outcome::Done { value, .. }) = (call.request, call.outcome) {
-            see(call.key, value, call.returned);
+            record_sighting(call.key, value, call.returned);
         }
     }
 
-    seen
+    times
 }
 
-/// Converts a call to a register operation. `first` is when its value was first seen. If the watches have no gap
+/// Converts a call to a register operation, given when its value was first seen. If the watches have no gap
 /// (`is_complete`), a write with an unknown outcome whose value was never seen did not happen.
-fn to_operation(call: &Call, first: Option<u64>, is_complete: bool) -> Option<Operation> {
+fn to_operation(call: &Call, first_seen_at: Option<u64>, is_complete: bool) -> Option<Operation> {
     let act = match (call.request, call.outcome) {
         (_, Outcome::Nothing) | (Request::Read, Outcome::Unknown | Outcome::Conflict) => return None,
         (Request::Write(_) | Request::Delete, Outcome::Conflict) => return None,
@@ -386,8 +405,8 @@ fn to_operation(call: &Call, first: Option<u64>, is_complete: bool) -> Option<Op
         (Request::Delete, _) => Action::Write(0),
     };
 
-    let returned = match (call.outcome, first) {
-        (Outcome::Unknown, Some(first)) => first.max(call.called),
+    let returned = match (call.outcome, first_seen_at) {
+        (Outcome::Unknown, Some(first_seen_at)) => first_seen_at.max(call.called),
         (Outcome::Unknown, None) if is_complete && call.request != Request::Delete => return None,
         (Outcome::Unknown, None) => u64::MAX,
         _ => call.returned,

@@ -95,19 +95,25 @@ impl<'a> Clients<'a> {
     pub fn send_requests(&self, number: u64) {
         let mut rng = SmallRng::seed_from_u64(self.seed() ^ (number + 1).wrapping_mul(0x9e37_79b9));
         // The latest revision that this client has seen. It carries that over to the next agent.
-        let mut seen = self.start_revision();
+        let mut seen_revision = self.start_revision();
         while !self.is_stopped() && !self.stop_requests.load(Ordering::Relaxed) {
             let host = rng.random_range(0..self.cluster.len());
             let key = rng.random_range(0..KEYS);
             match rng.random_range(0..100) {
-                0..30 => seen = seen.max(self.call(host, key, Request::Read, None)),
-                30..48 => seen = seen.max(self.call(host, key, Request::Write(self.unique_value()), None)),
-                48..54 => seen = seen.max(self.call(host, key, Request::Create(self.unique_value()), None)),
-                54..57 => seen = seen.max(self.call(host, key, Request::Delete, None)),
+                0..30 => seen_revision = seen_revision.max(self.call(host, key, Request::Read, None)),
+                30..48 => {
+                    seen_revision =
+                        seen_revision.max(self.call(host, key, Request::Write(self.unique_value()), None))
+                }
+                48..54 => {
+                    seen_revision =
+                        seen_revision.max(self.call(host, key, Request::Create(self.unique_value()), None))
+                }
+                54..57 => seen_revision = seen_revision.max(self.call(host, key, Request::Delete, None)),
                 57..80 => self.swap(host, rng.random_range(0..self.cluster.len()), key),
-                80..85 => seen = seen.max(self.list(host, Freshness::Latest)),
-                85..92 => seen = seen.max(self.list(host, Freshness::Any)),
-                _ => seen = seen.max(self.list(host, Freshness::AtLeast(seen))),
+                80..85 => seen_revision = seen_revision.max(self.list(host, Freshness::Latest)),
+                85..92 => seen_revision = seen_revision.max(self.list(host, Freshness::Any)),
+                _ => seen_revision = seen_revision.max(self.list(host, Freshness::AtLeast(seen_revision))),
             }
 
             std::thread::sleep(REQUEST_INTERVAL);
@@ -125,8 +131,10 @@ impl<'a> Clients<'a> {
     /// Reads a possibly stale value from one agent, and compare-and-swaps it at another.
     fn swap(&self, reader: usize, writer: usize, key: u64) {
         let Some(api) = self.api(reader) else { return };
-        let Ok(map) = api.get(&format!("{CONFIG_MAPS}/hot-{key}?resourceVersion=0")) else { return };
-        let (Some(expected), Some(revision)) = (value_of(&map), revision_of(&map)) else { return };
+        let Ok(config_map) = api.get(&format!("{CONFIG_MAPS}/hot-{key}?resourceVersion=0")) else { return };
+        let (Some(expected), Some(revision)) = (value_of(&config_map), revision_of(&config_map)) else {
+            return;
+        };
         self.call(writer, key, Request::Swap { expected, new: self.unique_value() }, Some(revision));
     }
 
@@ -137,11 +145,11 @@ impl<'a> Clients<'a> {
         let response = send(&api, key, request, revision);
         let returned = self.elapsed_micros();
         let outcome = classify(request, response);
-        let seen = if let Outcome::Done { revision, .. } = outcome { revision } else { 0 };
-        self.observe_revision(seen);
+        let seen_revision = if let Outcome::Done { revision, .. } = outcome { revision } else { 0 };
+        self.observe_revision(seen_revision);
         self.record(|history| history.calls.push(Call { host, key, request, outcome, called, returned }));
 
-        seen
+        seen_revision
     }
 
     /// Sends and records one list request. Returns the list's revision, or 0.
@@ -151,7 +159,9 @@ impl<'a> Clients<'a> {
         let (query, stale, at_least) = match freshness {
             Freshness::Latest => (String::new(), false, 0),
             Freshness::Any => ("?resourceVersion=0".to_owned(), true, 0),
-            Freshness::AtLeast(seen) => (format!("?resourceVersion={seen}"), true, seen),
+            Freshness::AtLeast(seen_revision) => {
+                (format!("?resourceVersion={seen_revision}"), true, seen_revision)
+            }
         };
 
         let Ok((list, has_warning)) = api.get_with_warning(&format!("{CONFIG_MAPS}{query}")) else {
@@ -159,7 +169,9 @@ impl<'a> Clients<'a> {
         };
         let (Some(revision), Some(items)) = (revision_of(&list), list["items"].as_array()) else { return 0 };
 
-        let items = items.iter().filter_map(|map| Some((key_of(map)?, value_of(map)?, revision_of(map)?)));
+        let items = items.iter().filter_map(|config_map| {
+            Some((key_of(config_map)?, value_of(config_map)?, revision_of(config_map)?))
+        });
         let list = List {
             host,
             stale,
@@ -198,8 +210,9 @@ impl<'a> Clients<'a> {
     pub fn watch_near_latest(&self, number: u64) {
         let mut rng = SmallRng::seed_from_u64(self.seed() ^ (number + 201).wrapping_mul(0x9e37_79b9));
         while !self.is_stopped() {
-            let newest = self.latest_revision.load(Ordering::Relaxed);
-            let from = (newest + rng.random_range(0..=200)).saturating_sub(100).max(self.start_revision());
+            let latest_revision = self.latest_revision.load(Ordering::Relaxed);
+            let from =
+                (latest_revision + rng.random_range(0..=200)).saturating_sub(100).max(self.start_revision());
             self.watch(rng.random_range(0..self.cluster.len()), from, rng.random_range(1..=2));
         }
     }
@@ -233,31 +246,32 @@ impl<'a> Clients<'a> {
             }
         }
 
-        let reached = watch.events.last().map(|event| event.revision).max(watch.bookmark).unwrap_or(from);
+        let reached_revision =
+            watch.events.last().map(|event| event.revision).max(watch.bookmark).unwrap_or(from);
         self.record(|history| history.watches.push(watch));
-        reached
+        reached_revision
     }
 
     /// Whether the cluster has recovered: a write succeeds at every agent, and all of them list the same state.
     pub fn has_recovered(&self) -> bool {
         let mut states: Vec<BTreeMap<u64, u64>> = Vec::new();
         for host in 0..self.cluster.len() {
-            let before = self.call_count();
+            let earlier_count = self.call_count();
             self.call(host, 0, Request::Write(self.unique_value()), None);
             self.call(host, 0, Request::Create(self.unique_value()), None);
 
             let history = self.history.lock();
-            let new_calls = &history.calls[before.min(history.calls.len())..];
+            let new_calls = &history.calls[earlier_count.min(history.calls.len())..];
             if !new_calls.iter().any(|call| matches!(call.outcome, Outcome::Done { .. })) {
                 return false;
             }
         }
 
         for host in 0..self.cluster.len() {
-            let before = self.list_count();
+            let earlier_count = self.list_count();
             self.list(host, Freshness::Latest);
             let history = self.history.lock();
-            let Some(list) = history.lists.get(before) else { return false };
+            let Some(list) = history.lists.get(earlier_count) else { return false };
             states.push(list.items.iter().map(|(key, value, _)| (*key, *value)).collect());
         }
 
@@ -271,14 +285,14 @@ impl<'a> Clients<'a> {
 
 fn send(api: &Api, key: u64, request: Request, revision: Option<u64>) -> Result<Value, HttpError> {
     let path = format!("{CONFIG_MAPS}/hot-{key}");
-    let map =
+    let config_map =
         |value: u64| json!({"metadata": {"name": format!("hot-{key}")}, "data": {"v": value.to_string()}});
     match request {
         Request::Read => api.get(&path),
-        Request::Create(value) => api.post(CONFIG_MAPS, &map(value)),
+        Request::Create(value) => api.post(CONFIG_MAPS, &config_map(value)),
         Request::Write(value) => api.merge(&path, &json!({"data": {"v": value.to_string()}})),
         Request::Swap { new, .. } => {
-            let mut body = map(new);
+            let mut body = config_map(new);
             body["metadata"]["resourceVersion"] = json!(revision.unwrap_or_default().to_string());
             api.request("PUT", &path, "application/json", &body.to_string())
         }
@@ -290,7 +304,7 @@ fn send(api: &Api, key: u64, request: Request, revision: Option<u64>) -> Result<
 fn classify(request: Request, response: Result<Value, HttpError>) -> Outcome {
     match response {
         Ok(_) if request == Request::Delete => Outcome::Done { value: 0, revision: 0 },
-        Ok(map) => match (value_of(&map), revision_of(&map)) {
+        Ok(config_map) => match (value_of(&config_map), revision_of(&config_map)) {
             (Some(value), Some(revision)) => Outcome::Done { value, revision },
             // The response was truncated.
             _ => Outcome::Unknown,
@@ -303,14 +317,14 @@ fn classify(request: Request, response: Result<Value, HttpError>) -> Outcome {
     }
 }
 
-fn key_of(map: &Value) -> Option<u64> {
-    map["metadata"]["name"].as_str()?.strip_prefix("hot-")?.parse().ok()
+fn key_of(config_map: &Value) -> Option<u64> {
+    config_map["metadata"]["name"].as_str()?.strip_prefix("hot-")?.parse().ok()
 }
 
-fn value_of(map: &Value) -> Option<u64> {
-    map["data"]["v"].as_str()?.parse().ok()
+fn value_of(config_map: &Value) -> Option<u64> {
+    config_map["data"]["v"].as_str()?.parse().ok()
 }
 
-fn revision_of(map: &Value) -> Option<u64> {
-    map["metadata"]["resourceVersion"].as_str()?.parse().ok()
+fn revision_of(config_map: &Value) -> Option<u64> {
+    config_map["metadata"]["resourceVersion"].as_str()?.parse().ok()
 }

@@ -88,8 +88,8 @@ impl Cluster {
     }
 
     pub fn wait(&self, what: &str, condition: impl Fn() -> bool) -> Result<(), ChaosError> {
-        let found = clock::poll(TIMEOUT, Duration::from_millis(50), || condition().then_some(()));
-        found.ok_or_else(|| ChaosError::Timeout { what: what.to_owned(), timeout: TIMEOUT })
+        let outcome = clock::poll(TIMEOUT, Duration::from_millis(50), || condition().then_some(()));
+        outcome.ok_or_else(|| ChaosError::Timeout { what: what.to_owned(), timeout: TIMEOUT })
     }
 }
 

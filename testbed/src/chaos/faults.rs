@@ -65,8 +65,9 @@ impl<'a> FaultInjector<'a> {
 
         let victim = self.choose_victim();
         let name = self.cluster.host(victim).name().to_owned();
-        let kinds = if self.cluster.len() > self.cluster.voters { 13 } else { 10 };
-        match self.rng.random_range(0..kinds) {
+        // The last three kinds change the voters, which needs a host that is not one.
+        let kind_count = if self.cluster.len() > self.cluster.voters { 13 } else { 10 };
+        match self.rng.random_range(0..kind_count) {
             0..2 => {
                 self.record(format!("kill -9 of {name}'s agent"));
                 self.kill_agent(victim)?;
@@ -94,11 +95,11 @@ impl<'a> FaultInjector<'a> {
             }
             6..8 => self.partition(victim)?,
             8 => {
-                let other =
+                let receiver =
                     (victim + 1 + self.rng.random_range(0..self.cluster.len() - 1)) % self.cluster.len();
-                let to = self.cluster.host(other).name();
-                self.record(format!("all packets from {name} to {to} dropped"));
-                self.cluster.testbed.cut(&name, to)?;
+                let receiver_name = self.cluster.host(receiver).name();
+                self.record(format!("all packets from {name} to {receiver_name} dropped"));
+                self.cluster.testbed.cut(&name, receiver_name)?;
                 self.wait_and_heal()?;
             }
             10..12 => self.drain_another(&voters)?,
@@ -145,9 +146,9 @@ impl<'a> FaultInjector<'a> {
 
     /// Toggles the voter count between one and several.
     fn toggle_voter_count(&mut self) -> Result<(), ChaosError> {
-        let usual = self.cluster.voters;
-        let count = match (self.is_pinned, usual) {
-            (true, _) => usual,
+        let initial_count = self.cluster.voters;
+        let count = match (self.is_pinned, initial_count) {
+            (true, _) => initial_count,
             (false, 1) => 3.min(self.cluster.len()),
             (false, _) => 1,
         };
@@ -160,8 +161,8 @@ impl<'a> FaultInjector<'a> {
     /// Picks the leader half of the time, and otherwise a random host.
     fn choose_victim(&mut self) -> usize {
         let leader = if self.rng.random_bool(0.5) { self.cluster.leader() } else { None };
-        let other = self.rng.random_range(0..self.cluster.len());
-        leader.unwrap_or(other)
+        let random_host = self.rng.random_range(0..self.cluster.len());
+        leader.unwrap_or(random_host)
     }
 
     fn random_duration(&mut self, min_ms: u64, max_ms: u64) -> Duration {
@@ -189,8 +190,12 @@ impl<'a> FaultInjector<'a> {
 
     fn isolate(&self, index: usize) -> Result<(), ChaosError> {
         let names: Vec<&str> = self.cluster.testbed.hosts().iter().map(|host| host.name()).collect();
-        let others: Vec<&str> =
-            names.iter().enumerate().filter(|(at, _)| *at != index).map(|(_, name)| *name).collect();
+        let others: Vec<&str> = names
+            .iter()
+            .enumerate()
+            .filter(|(position, _)| *position != index)
+            .map(|(_, name)| *name)
+            .collect();
         Ok(self.cluster.testbed.partition(&[&[names[index]], &others])?)
     }
 
@@ -202,8 +207,8 @@ impl<'a> FaultInjector<'a> {
         } else {
             let mut names: Vec<&str> = self.cluster.testbed.hosts().iter().map(|host| host.name()).collect();
             names.shuffle(&mut self.rng);
-            let at = self.rng.random_range(1..names.len());
-            let (left, right) = names.split_at(at);
+            let split_index = self.rng.random_range(1..names.len());
+            let (left, right) = names.split_at(split_index);
             self.record(format!("{} partitioned from {}", left.join(" "), right.join(" ")));
             self.cluster.testbed.partition(&[left, right])?;
         }

@@ -32,14 +32,14 @@ struct Latency {
 
 impl DelayLine {
     pub fn create(switch: &OwnedFd, port: &str) -> Result<DelayLine, ClusterError> {
-        let failed = io_error("create a tap device for the delay");
+        let tap_error = io_error("create a tap device for the delay");
         let tap = format!("delay-{port}");
         let file = namespace::within(switch.as_fd(), || sys::create_tap(&tap)).and_then(|file| file);
-        let file = file.map_err(&failed)?;
-        let switch = switch.try_clone().map_err(&failed)?;
+        let file = file.map_err(&tap_error)?;
+        let switch = switch.try_clone().map_err(&tap_error)?;
         let line = DelayLine { switch, port: port.to_owned(), tap, latency: Arc::default() };
         namespace::ip(&line.switch, &format!("link set {} txqueuelen {QUEUE_FRAMES} up\n", line.tap))?;
-        start(file, Arc::clone(&line.latency)).map_err(failed)?;
+        start(file, Arc::clone(&line.latency)).map_err(tap_error)?;
 
         Ok(line)
     }
@@ -73,11 +73,11 @@ impl Drop for DelayLine {
 }
 
 fn start(mut tap: File, latency: Arc<Latency>) -> io::Result<()> {
-    let (queue, delayed) = mpsc::sync_channel::<(Instant, Vec<u8>)>(QUEUE_FRAMES);
+    let (queue, delayed_frames) = mpsc::sync_channel::<(Instant, Vec<u8>)>(QUEUE_FRAMES);
     let mut writer = tap.try_clone()?;
     clock::thread("testbed-release", move || {
-        for (due, frame) in delayed {
-            std::thread::sleep(due.saturating_duration_since(clock::now()));
+        for (due_at, frame) in delayed_frames {
+            std::thread::sleep(due_at.saturating_duration_since(clock::now()));
             let _ = writer.write(&frame);
         }
     })?;
@@ -93,8 +93,9 @@ fn start(mut tap: File, latency: Arc<Latency>) -> io::Result<()> {
             };
 
             let jitter = rng.random_range(0..=latency.jitter_ms.load(Ordering::Relaxed));
-            let due = clock::now() + Duration::from_millis(latency.delay_ms.load(Ordering::Relaxed) + jitter);
-            let _ = queue.try_send((due, buffer[..length].to_vec()));
+            let due_at =
+                clock::now() + Duration::from_millis(latency.delay_ms.load(Ordering::Relaxed) + jitter);
+            let _ = queue.try_send((due_at, buffer[..length].to_vec()));
         }
     })
     .map(drop)

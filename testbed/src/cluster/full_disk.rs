@@ -51,12 +51,12 @@ impl Nodes {
             return Ok(Filled::Completely);
         }
 
-        let filled = self.exhaust_store(host);
+        let outcome = self.exhaust_store(host);
         self.delete_ballast(Duration::ZERO);
 
         // The store gave back the unused end of its last segment.
         self.take_free_space(host)?;
-        Ok(filled)
+        Ok(outcome)
     }
 
     pub fn take_free_space(&self, host: &Host) -> Result<(), ClusterError> {
@@ -118,7 +118,8 @@ impl Nodes {
 
     fn delete_ballast(&self, timeout: Duration) {
         let delete = ["skein", "delete", "configmap", BALLAST, "-n", BALLAST_NAMESPACE, "--ignore-not-found"];
-        let deleted = clock::poll(self.scaled(timeout), POLL_INTERVAL, || self.run_on_any(&delete).ok());
-        *self.has_ballast.lock() = deleted.is_none();
+        let delete_output =
+            clock::poll(self.scaled(timeout), POLL_INTERVAL, || self.run_on_any(&delete).ok());
+        *self.has_ballast.lock() = delete_output.is_none();
     }
 }

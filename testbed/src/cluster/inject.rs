@@ -24,20 +24,21 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 impl Nodes {
     pub fn inject(&self, fault: &Fault, rng: &mut impl Rng) -> Result<Applied, ClusterError> {
         fault.validate().map_err(ClusterError::InvalidFault)?;
-        let injecting = self.injecting.lock();
+        let injection_guard = self.injecting.lock();
 
         let mut fault = fault.clone();
         let mut hosts = self.resolve(&mut fault, rng)?;
         let mut description = fault.to_string();
         match &fault {
             Fault::Partition { groups, one_way, port, .. } => {
-                let present = self.nodes().into_iter().filter(|node| PRESENT.contains(&node.state));
-                if groups.len() == 1 && hosts.len() == present.count() {
+                let present_nodes = self.nodes().into_iter().filter(|node| PRESENT.contains(&node.state));
+                if groups.len() == 1 && hosts.len() == present_nodes.count() {
                     let message = "a group of all nodes is cut off from none: separate groups with spaces";
                     return Err(ClusterError::InvalidFault(message.into()));
                 }
 
-                let groups = groups.iter().map(|Group(all)| all.iter().map(Target::to_string).collect());
+                let groups =
+                    groups.iter().map(|Group(targets)| targets.iter().map(Target::to_string).collect());
                 let groups = groups.collect();
                 let description = description.clone();
                 self.network.add_partition(Partition {
@@ -48,8 +49,8 @@ impl Nodes {
                 })?;
             }
             Fault::Start { .. } => in_parallel(&hosts, |host| self.start(host))?,
-            Fault::Heal { all } => {
-                hosts = self.heal(*all)?;
+            Fault::Heal { all: targets } => {
+                hosts = self.heal(*targets)?;
                 self.delete_leftover_ballast();
             }
             Fault::FillDisk { .. } => {
@@ -62,13 +63,13 @@ impl Nodes {
             Fault::Add => {
                 let host = self.boot_new()?;
                 // Other faults, above all `heal`, must not wait for a join or a drain.
-                drop(injecting);
+                drop(injection_guard);
                 self.join_new(host)?;
                 description = format!("add {}", host.name());
                 hosts.push(host);
             }
             Fault::Remove { .. } => {
-                drop(injecting);
+                drop(injection_guard);
                 for host in &hosts {
                     self.remove(host)?;
                 }
@@ -100,7 +101,9 @@ impl Nodes {
             Fault::Loss { target, .. } | Fault::Delay { target, .. } | Fault::Remove { target } => {
                 (vec![target], PRESENT)
             }
-            Fault::Partition { groups, .. } => (groups.iter_mut().flat_map(|g| &mut g.0).collect(), PRESENT),
+            Fault::Partition { groups, .. } => {
+                (groups.iter_mut().flat_map(|group| &mut group.0).collect(), PRESENT)
+            }
         };
 
         // The most specific targets choose first.
@@ -114,7 +117,7 @@ impl Nodes {
                 return Err(ClusterError::State { node: name, state });
             }
 
-            if hosts.iter().any(|taken| taken.name() == name) {
+            if hosts.iter().any(|chosen_host| chosen_host.name() == name) {
                 return Err(ClusterError::InvalidFault(format!(
                     "{name} is the leader and also listed by name"
                 )));
@@ -131,34 +134,36 @@ impl Nodes {
         &self,
         target: &Target,
         states: &[NodeState],
-        taken: &[&Host],
+        chosen_hosts: &[&Host],
         rng: &mut impl Rng,
     ) -> Result<String, ClusterError> {
-        let available = |states: &[NodeState]| -> Vec<String> {
+        let available_names = |states: &[NodeState]| -> Vec<String> {
             let names = self.hosts_in(states).into_iter().map(|host| host.name().to_owned());
-            names.filter(|name| taken.iter().all(|host| host.name() != name)).collect()
+            names.filter(|name| chosen_hosts.iter().all(|host| host.name() != name)).collect()
         };
 
-        let roles = || {
+        let leader_and_voters = || {
             if self.serving_hosts().is_empty() {
                 return Err(ClusterError::NoAgent);
             }
 
-            let none = || ClusterError::Unexpected("name a node instead, or run 'heal --all'".to_owned());
-            self.wait("a leader", || self.leader_and_voters().ok_or_else(none))
+            let no_leader =
+                || ClusterError::Unexpected("name a node instead, or run 'heal --all'".to_owned());
+            self.wait("a leader", || self.leader_and_voters().ok_or_else(no_leader))
         };
 
         let candidates = match target {
             Target::Name(name) => return Ok(name.clone()),
-            Target::Leader => return Ok(roles()?.0),
+            Target::Leader => return Ok(leader_and_voters()?.0),
             Target::Follower => {
-                let (leader, voters) = roles()?;
-                let others = available(&[Running]).into_iter().filter(|name| *name != leader);
-                let (voting, observing): (Vec<_>, Vec<_>) = others.partition(|name| voters.contains(name));
-                if voting.is_empty() { observing } else { voting }
+                let (leader, voters) = leader_and_voters()?;
+                let followers = available_names(&[Running]).into_iter().filter(|name| *name != leader);
+                let (voter_names, observer_names): (Vec<_>, Vec<_>) =
+                    followers.partition(|name| voters.contains(name));
+                if voter_names.is_empty() { observer_names } else { voter_names }
             }
             // A network fault on a powered-off node would have no effect.
-            Target::Random => available(if states == PRESENT { AWAKE } else { states }),
+            Target::Random => available_names(if states == PRESENT { AWAKE } else { states }),
         };
 
         candidates.choose(rng).cloned().ok_or_else(|| ClusterError::NoTarget(target.to_string()))
@@ -215,7 +220,7 @@ impl Nodes {
     }
 
     /// Returns the nodes that it started or resumed.
-    fn heal(&self, all: bool) -> Result<Vec<&Host>, ClusterError> {
+    fn heal(&self, restarts_nodes: bool) -> Result<Vec<&Host>, ClusterError> {
         self.network.heal()?;
         for node in self.records.lock().iter_mut() {
             node.slow_disk = None;
@@ -227,24 +232,24 @@ impl Nodes {
             self.apply_clock_fault(host)?;
         }
 
-        if !all {
+        if !restarts_nodes {
             return Ok(Vec::new());
         }
 
-        let stopped = self.hosts_in(&[Paused, Down, AgentStopped]);
+        let stopped_hosts = self.hosts_in(&[Paused, Down, AgentStopped]);
         for host in self.hosts_in(&[Paused]) {
             self.resume(host)?;
         }
         in_parallel(self.hosts_in(STOPPED), |host| self.start(host))?;
-        Ok(stopped)
+        Ok(stopped_hosts)
     }
 
     fn boot_new(&self) -> Result<&Host, ClusterError> {
         let hosts = self.testbed.hosts();
         let count = self.records.lock().len();
-        let full =
+        let no_name_left =
             || ClusterError::InvalidFault(format!("all {count} node names are used: start a new cluster"));
-        let host = hosts.get(count).ok_or_else(full)?;
+        let host = hosts.get(count).ok_or_else(no_name_left)?;
 
         // It counts as removed until it has joined, so it is neither queried nor chosen as a target.
         self.records.lock().push(Node { removed: true, ..Node::default() });
@@ -265,14 +270,17 @@ impl Nodes {
     fn remove(&self, host: &Host) -> Result<(), ClusterError> {
         let name = host.name();
         let other = || {
-            let none = || ClusterError::InvalidFault(format!("no other node is running to remove {name}"));
-            self.serving_hosts().into_iter().find(|other| other.name() != name).ok_or_else(none)
+            let no_other_node =
+                || ClusterError::InvalidFault(format!("no other node is running to remove {name}"));
+            self.serving_hosts().into_iter().find(|other| other.name() != name).ok_or_else(no_other_node)
         };
         let member = other()?;
         let is_member = || {
             let status = self.json(other()?, &["cluster", "status"])?;
             let members = status["members"].as_array();
-            Ok::<_, ClusterError>(members.is_none_or(|all| all.iter().any(|member| member["name"] == name)))
+            Ok::<_, ClusterError>(
+                members.is_none_or(|members| members.iter().any(|member| member["name"] == name)),
+            )
         };
 
         if self.find(name)?.1 == Running && is_member()? {
@@ -285,7 +293,7 @@ impl Nodes {
         }
 
         self.wait(&format!("the removal of {name}"), || {
-            let removed = self.driver.ok(
+            let removal_result = self.driver.ok(
                 other()?,
                 &["skein", "node", "rm", name, "--force"],
                 &[],
@@ -293,7 +301,7 @@ impl Nodes {
             );
 
             // An earlier attempt may have succeeded although its response was lost.
-            removed.map(drop).or_else(|error| if is_member()? { Err(error) } else { Ok(()) })
+            removal_result.map(drop).or_else(|error| if is_member()? { Err(error) } else { Ok(()) })
         })?;
 
         let _injecting = self.injecting.lock();

@@ -89,12 +89,12 @@ impl Driver for Namespaces {
     }
 
     fn start_agent(&self, host: &Host) -> Result<(), ClusterError> {
-        let delay = format!("{SETTINGS}/{}", host.name());
-        let parent = host.cgroup_parent();
+        let delay_path = format!("{SETTINGS}/{}", host.name());
+        let cgroup_parent = host.cgroup_parent();
         let mut argv = vec!["env"];
         argv.extend(self.proxy.iter().map(String::as_str));
-        argv.extend(["/usr/local/bin/testbed", "delay-syncs", &delay]);
-        argv.extend(["/usr/local/bin/skein", "agent", "--cgroup-parent", &parent]);
+        argv.extend(["/usr/local/bin/testbed", "delay-syncs", &delay_path]);
+        argv.extend(["/usr/local/bin/skein", "agent", "--cgroup-parent", &cgroup_parent]);
         host.ok(["rm", "-f", AGENT_SOCKET])?;
         host.start_program_as_agent(argv.into_iter().map(str::to_owned).collect(), true)?;
 

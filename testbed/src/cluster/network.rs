@@ -26,8 +26,9 @@ pub struct Partition {
 impl Partition {
     fn drops(&self, from: &str, to: &str) -> bool {
         let side = |name: &str| {
-            let listed = self.groups.iter().position(|group| group.iter().any(|node| node == name));
-            listed.or((self.groups.len() == 1).then_some(1))
+            let group_index = self.groups.iter().position(|group| group.iter().any(|node| node == name));
+            // With a single group, all unlisted nodes form the second.
+            group_index.or((self.groups.len() == 1).then_some(1))
         };
         side(from).zip(side(to)).is_some_and(|(from, to)| from != to && (from == 0 || !self.one_way))
     }
@@ -54,10 +55,10 @@ impl Network {
         Network { testbed, faults: Mutex::default(), delay_lines: Mutex::default() }
     }
 
-    pub fn add_partition(&self, cut: Partition) -> Result<(), ClusterError> {
+    pub fn add_partition(&self, partition: Partition) -> Result<(), ClusterError> {
         self.update(|faults| {
-            faults.partitions.retain(|other| *other != cut);
-            faults.partitions.push(cut);
+            faults.partitions.retain(|existing| *existing != partition);
+            faults.partitions.push(partition);
         })
     }
 
@@ -104,17 +105,21 @@ impl Network {
 
     pub fn describe(&self) -> Vec<String> {
         let faults = self.faults.lock();
-        let cuts = faults.partitions.iter().map(|cut| cut.description.clone());
+        let partitions = faults.partitions.iter().map(|partition| partition.description.clone());
         let loss = faults.loss.iter().map(|(node, share)| format!("loss {node} {share}"));
         let delays = faults.delays.iter().map(|(node, time)| format!("delay {node} {time}"));
-        cuts.chain(loss).chain(delays).collect()
+        partitions.chain(loss).chain(delays).collect()
     }
 
     /// How many of `peers` a node is cut off from, and whether its link is bad.
     pub fn impairment(&self, node: &str, peers: &[&str]) -> (usize, bool) {
         let faults = self.faults.lock();
-        let is_cut =
-            |peer: &str| faults.partitions.iter().any(|cut| cut.drops(node, peer) || cut.drops(peer, node));
+        let is_cut = |peer: &str| {
+            faults
+                .partitions
+                .iter()
+                .any(|partition| partition.drops(node, peer) || partition.drops(peer, node))
+        };
         let is_bad = faults.loss.contains_key(node) || faults.delays.contains_key(node);
         (peers.iter().filter(|peer| is_cut(peer)).count(), is_bad)
     }
@@ -159,15 +164,15 @@ impl Network {
             rules.extend(["iifname", "oifname"].map(|side| format!("{side} {port} drop")));
         }
 
-        for cut in &faults.partitions {
+        for partition in &faults.partitions {
             let hosts = self.testbed.hosts();
             let pairs = hosts.iter().flat_map(|from| hosts.iter().map(move |to| (from, to)));
-            let pairs = pairs.filter(|(from, to)| cut.drops(from.name(), to.name()));
+            let pairs = pairs.filter(|(from, to)| partition.drops(from.name(), to.name()));
             let pairs: Vec<String> =
                 pairs.map(|(from, to)| format!("{} . {}", from.port(), to.port())).collect();
             let links = format!("iifname . oifname {{ {} }}", pairs.join(", "));
 
-            match cut.port {
+            match partition.port {
                 None => rules.push(format!("{links} drop")),
                 Some(Port { number, protocol }) => rules.extend(["sport", "dport"].map(|end| {
                     format!(
@@ -186,8 +191,9 @@ impl Network {
 
         for (node, share) in &faults.loss {
             let port = self.port(node);
-            let last = ((share.0 * 10_000.0) as u32).max(1) - 1;
-            let drop = |side| format!("{side} {port} numgen random mod 1000000 <= {last} drop");
+            // A percentage of a million, less one because the random numbers start at 0.
+            let threshold = ((share.0 * 10_000.0) as u32).max(1) - 1;
+            let drop = |side| format!("{side} {port} numgen random mod 1000000 <= {threshold} drop");
             rules.extend(["iifname", "oifname"].map(drop));
         }
 

@@ -53,7 +53,6 @@ pub fn in_parallel<T: Send>(
 ) -> Result<(), ClusterError> {
     clock::threads(|scope| {
         let threads: Vec<_> = nodes.into_iter().map(|node| scope.spawn(|| action(node))).collect();
-
         for thread in threads {
             thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         }
@@ -135,8 +134,9 @@ impl Nodes {
         self.wait(&format!("{} to be Ready", host.name()), || {
             let node = self.json(host, &["get", "node", host.name()])?;
             let conditions = &node["status"]["conditions"];
-            let mut all = conditions.as_array().into_iter().flatten();
-            let is_ready = all.any(|c| c["type"] == "Ready" && c["status"] == "True");
+            let mut entries = conditions.as_array().into_iter().flatten();
+            let is_ready =
+                entries.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
             if is_ready { Ok(()) } else { Err(ClusterError::Unexpected(conditions.to_string())) }
         })?;
 
@@ -153,11 +153,11 @@ impl Nodes {
         let timeout = self.scaled(TIMEOUT / 2);
         let mut last_error = String::new();
         let interval = self.scaled(Duration::from_millis(100));
-        let found =
+        let outcome =
             clock::poll(timeout, interval, || attempt().map_err(|error| last_error = error.to_string()).ok());
 
         let timeout = slowdown::stretch(timeout);
-        found.ok_or_else(|| ClusterError::Timeout { what: what.to_owned(), timeout, last_error })
+        outcome.ok_or_else(|| ClusterError::Timeout { what: what.to_owned(), timeout, last_error })
     }
 
     pub fn scaled(&self, timeout: Duration) -> Duration {
@@ -166,11 +166,12 @@ impl Nodes {
 
     /// The leader and the voters.
     pub fn leader_and_voters(&self) -> Option<(String, Vec<String>)> {
-        let serving = self.serving_hosts();
-        serving.iter().find_map(|host| {
+        let serving_hosts = self.serving_hosts();
+        serving_hosts.iter().find_map(|host| {
             let status = self.json(host, &["cluster", "status"]).ok()?;
-            let leader =
-                status["leader"].as_str().filter(|name| serving.iter().any(|h| h.name() == *name))?;
+            let leader = status["leader"]
+                .as_str()
+                .filter(|name| serving_hosts.iter().any(|candidate| candidate.name() == *name))?;
             let voters = status["voters"].as_array()?.iter().filter_map(Value::as_str);
             Some((leader.to_owned(), voters.map(str::to_owned).collect()))
         })
@@ -222,8 +223,8 @@ impl Nodes {
     }
 
     pub fn hosts_in(&self, states: &[NodeState]) -> Vec<&Host> {
-        let all = self.testbed.hosts().iter().zip(self.nodes());
-        all.filter(|(_, node)| states.contains(&node.state)).map(|(host, _)| host).collect()
+        let hosts_and_nodes = self.testbed.hosts().iter().zip(self.nodes());
+        hosts_and_nodes.filter(|(_, node)| states.contains(&node.state)).map(|(host, _)| host).collect()
     }
 
     pub fn nodes(&self) -> Vec<NodeStatus> {
@@ -245,11 +246,11 @@ impl Nodes {
 
     pub fn find(&self, name: &str) -> Result<(&Host, NodeState), ClusterError> {
         let nodes = self.nodes();
-        let found = self.testbed.hosts().iter().zip(&nodes).find(|(host, _)| host.name() == name);
-        found.map(|(host, node)| (host, node.state)).ok_or_else(|| {
-            let present = nodes.iter().filter(|node| node.state != NodeState::Removed);
-            let known = present.map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
-            ClusterError::UnknownNode { name: name.to_owned(), known }
+        let entry = self.testbed.hosts().iter().zip(&nodes).find(|(host, _)| host.name() == name);
+        entry.map(|(host, node)| (host, node.state)).ok_or_else(|| {
+            let present_nodes = nodes.iter().filter(|node| node.state != NodeState::Removed);
+            let known_names = present_nodes.map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
+            ClusterError::UnknownNode { name: name.to_owned(), known: known_names }
         })
     }
 
@@ -263,8 +264,8 @@ impl Nodes {
 
     pub fn with_record<T>(&self, host: &Host, action: impl FnOnce(&mut Node) -> T) -> T {
         let mut nodes = self.records.lock();
-        let mut all = nodes.iter_mut().zip(self.testbed.hosts());
-        match all.find(|(_, other)| other.name() == host.name()) {
+        let mut records_and_hosts = nodes.iter_mut().zip(self.testbed.hosts());
+        match records_and_hosts.find(|(_, candidate)| candidate.name() == host.name()) {
             Some((node, _)) => action(node),
             None => action(&mut Node::default()),
         }
@@ -290,11 +291,11 @@ mod tests {
 
     #[test]
     fn in_parallel_finishes_all_despite_a_failure() {
-        let started_at = AtomicUsize::new(0);
+        let started_count = AtomicUsize::new(0);
 
         let result = in_parallel(0..3, |node| {
-            started_at.fetch_add(1, Ordering::SeqCst);
-            let all_have_begun = || (started_at.load(Ordering::SeqCst) == 3).then_some(());
+            started_count.fetch_add(1, Ordering::SeqCst);
+            let all_have_begun = || (started_count.load(Ordering::SeqCst) == 3).then_some(());
             clock::poll(TIMEOUT, Duration::from_millis(1), all_have_begun).unwrap();
 
             if node == 0 { Err(ClusterError::NoAgent) } else { Ok(()) }

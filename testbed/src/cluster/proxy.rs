@@ -39,9 +39,9 @@ struct Proxy {
 }
 
 pub fn serve(listener: TcpListener) -> Result<Forward, ClusterError> {
-    let failed = io_error("start the proxy for image pulls");
-    let https = upstream("HTTPS_PROXY").map_err(&failed)?;
-    let http = upstream("HTTP_PROXY").map_err(&failed)?;
+    let start_error = io_error("start the proxy for image pulls");
+    let https = upstream("HTTPS_PROXY").map_err(&start_error)?;
+    let http = upstream("HTTP_PROXY").map_err(&start_error)?;
     let proxy = Proxy { https, http, exceptions: variable("NO_PROXY") };
     let serve = move |mut client: TcpStream| match proxy.open(&mut client) {
         Ok(server) => forward::relay(client.into(), server.into()),
@@ -50,7 +50,7 @@ pub fn serve(listener: TcpListener) -> Result<Forward, ClusterError> {
         }
     };
 
-    Forward::tcp(listener, serve).map_err(failed)
+    Forward::tcp(listener, serve).map_err(start_error)
 }
 
 fn variable(name: &str) -> String {
@@ -85,14 +85,14 @@ impl Proxy {
     /// Reads a request's head and returns the connection that the rest is relayed to.
     fn open(&self, client: &mut TcpStream) -> io::Result<TcpStream> {
         let head = read_head(client)?;
-        let invalid = || io::Error::other("invalid proxy request");
-        let (first, headers) = head.split_once("\r\n").ok_or_else(invalid)?;
-        let [method, target, version] = first.split(' ').collect::<Vec<_>>()[..] else {
-            return Err(invalid());
+        let invalid_request = || io::Error::other("invalid proxy request");
+        let (request_line, headers) = head.split_once("\r\n").ok_or_else(invalid_request)?;
+        let [method, target, version] = request_line.split(' ').collect::<Vec<_>>()[..] else {
+            return Err(invalid_request());
         };
 
-        let uri: Uri = target.parse().map_err(|_| invalid())?;
-        let host = uri.host().ok_or_else(invalid)?;
+        let uri: Uri = target.parse().map_err(|_| invalid_request())?;
+        let host = uri.host().ok_or_else(invalid_request)?;
         let port = uri.port_u16().unwrap_or(80);
         let is_tunnel = method == "CONNECT";
         let upstream = if is_tunnel { &self.https } else { &self.http };
@@ -112,9 +112,10 @@ impl Proxy {
         let mut request = format!("{method} {path} {version}\r\n");
         request += upstream.map_or("", |upstream| &upstream.authorization);
 
-        let is_hop =
-            |line: &str| ["connection:", "proxy-"].iter().any(|h| line.to_lowercase().starts_with(h));
-        for line in headers.lines().filter(|line| !line.is_empty() && !is_hop(line)) {
+        let is_hop_by_hop = |line: &str| {
+            ["connection:", "proxy-"].iter().any(|prefix| line.to_lowercase().starts_with(prefix))
+        };
+        for line in headers.lines().filter(|line| !line.is_empty() && !is_hop_by_hop(line)) {
             request.extend([line, "\r\n"]);
         }
 
@@ -146,9 +147,10 @@ fn read_head(client: &mut TcpStream) -> io::Result<String> {
 
 fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     let addresses = (host.trim_matches(['[', ']']), port).to_socket_addrs()?;
-    let none = Err(io::Error::other(format!("{host} has no address that nodes may use")));
-    let allowed = addresses.filter(|address| !is_link_local(address.ip()));
-    allowed.fold(none, |result, address| result.or_else(|_| TcpStream::connect_timeout(&address, TIMEOUT)))
+    let no_address = Err(io::Error::other(format!("{host} has no address that nodes may use")));
+    let allowed_addresses = addresses.filter(|address| !is_link_local(address.ip()));
+    allowed_addresses
+        .fold(no_address, |result, address| result.or_else(|_| TcpStream::connect_timeout(&address, TIMEOUT)))
 }
 
 /// Cloud providers serve the machine's credentials on such addresses.

@@ -66,8 +66,8 @@ impl Qemu {
         prerequisites::build_disks(systems, cache, testbed.directory())?;
         let cache = cache.canonicalize().map_err(file_error(cache))?;
 
-        let native = systems.iter().find(|system| !system.is_arm());
-        let has_kvm = native.is_some_and(|system| prerequisites::boots_with_kvm(*system, &cache));
+        let native_system = systems.iter().find(|system| !system.is_arm());
+        let has_kvm = native_system.is_some_and(|system| prerequisites::boots_with_kvm(*system, &cache));
         if has_kvm {
             print_progress("Accelerator: KVM.");
         } else if systems.contains(&System::Minimal) || is_bare {
@@ -130,6 +130,7 @@ impl Qemu {
             qemu.args(["-chardev", &format!("file,id={log},path={log}.log,append=on")]);
             qemu.args(["-serial", &format!("chardev:{log}")]);
         }
+
         let log = host.directory().join("qemu.log");
         qemu.stderr(fs::File::create(&log).map_err(file_error(&log))?);
 
@@ -145,18 +146,18 @@ impl Qemu {
 
         // A key exchange takes an emulated machine a second, so the shared connection itself is what is retried.
         // ssh creates the forwarded socket once it has logged in.
-        let forwarded = host.directory().join("agent.sock");
+        let forwarded_socket = host.directory().join("agent.sock");
         let mut ssh = self.start_ssh(host)?;
         let outcome = clock::poll(BOOT_TIMEOUT, Duration::from_millis(100), || {
             if !self.is_on(host) {
                 return Some(Err(self.boot_failure(host)));
             }
             if ssh.is_running() {
-                return forwarded.exists().then_some(Ok(()));
+                return forwarded_socket.exists().then_some(Ok(()));
             }
 
             match self.start_ssh(host) {
-                Ok(next) => ssh = next,
+                Ok(new_ssh) => ssh = new_ssh,
                 Err(error) => return Some(Err(error)),
             }
 
@@ -216,12 +217,12 @@ impl Qemu {
     fn ssh_arguments(&self, host: &Host) -> Vec<String> {
         let options = "-F none -S ssh.sock -o LogLevel=ERROR -o BatchMode=yes -o IdentitiesOnly=yes \
             -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o ConnectTimeout=20 -i";
-        let last = [
+        let key_and_destination = [
             self.system(host).directory(&self.cache).join("key").display().to_string(),
             format!("root@{}", host.address()),
         ];
 
-        options.split_whitespace().map(str::to_owned).chain(last).collect()
+        options.split_whitespace().map(str::to_owned).chain(key_and_destination).collect()
     }
 }
 
@@ -293,8 +294,8 @@ impl Driver for Qemu {
     /// Limits the disk to one write per `delay`. QEMU counts whole operations per second, so a longer delay
     /// than a second has the effect of one second.
     fn slow_disk(&self, host: &Host, delay: Duration) -> Result<(), ClusterError> {
-        let writes = 1000_u128.checked_div(delay.as_millis()).map_or(0, |rate| rate.max(1));
-        let limits = json!({"device": "disk", "iops_wr": writes, "iops": 0, "iops_rd": 0, "bps": 0, "bps_rd": 0, "bps_wr": 0});
+        let writes_per_second = 1000_u128.checked_div(delay.as_millis()).map_or(0, |rate| rate.max(1));
+        let limits = json!({"device": "disk", "iops_wr": writes_per_second, "iops": 0, "iops_rd": 0, "bps": 0, "bps_rd": 0, "bps_wr": 0});
         let throttle = json!({"execute": "block_set_io_throttle", "arguments": limits});
         let exchange = || {
             let mut monitor = forward::connect_unix(&host.directory().join("qmp.sock"))?;
@@ -304,6 +305,7 @@ impl Driver for Qemu {
             let lines = BufReader::new(monitor).lines().map_while(Result::ok);
             let mut responses =
                 lines.filter(|line| line.starts_with("{\"return") || line.starts_with("{\"error"));
+            // The first response is to `qmp_capabilities`.
             match responses.nth(1).unwrap_or_else(|| "no answer".to_owned()) {
                 response if response.starts_with("{\"return") => Ok(()),
                 response => Err(io::Error::other(response)),
@@ -320,7 +322,7 @@ impl Driver for Qemu {
         stdin: &[u8],
         timeout: Duration,
     ) -> Result<Output, ClusterError> {
-        let failed = io_error("run ssh");
+        let ssh_error = io_error("run ssh");
         let timeout = slowdown::stretch(timeout);
 
         // Killing ssh does not end the command in the guest.
@@ -328,8 +330,8 @@ impl Driver for Qemu {
         let mut ssh = Command::new("ssh");
         ssh.current_dir(host.directory()).args(self.ssh_arguments(host));
         ssh.arg(quote(&[&["timeout", "-s", "KILL", &seconds], argv].concat()));
-        self.testbed.outside().enter(&mut ssh).map_err(&failed)?;
-        process::run(ssh, argv.join(" "), stdin, timeout).map_err(failed)
+        self.testbed.outside().enter(&mut ssh).map_err(&ssh_error)?;
+        process::run(ssh, argv.join(" "), stdin, timeout).map_err(ssh_error)
     }
 
     fn shell(&self, host: &Host, command: &[String]) -> Result<Vec<String>, ClusterError> {

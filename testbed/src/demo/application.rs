@@ -87,7 +87,7 @@ fn check_spread(cluster: &Cluster<'_>) -> Result<(String, (Vec<Pod>, Pod)), Demo
 fn check_node_ports(cluster: &Cluster<'_>, web: &[Pod]) -> Result<(), DemoError> {
     cluster.transcript.step("NodePort on each host, from outside", || {
         // Without a readiness probe, a pod is ready once its process runs, shortly before the process listens.
-        let responded = cluster.wait("responses from all pods on all hosts", SETTLE_TIMEOUT, || {
+        let responder_count = cluster.wait("responses from all pods on all hosts", SETTLE_TIMEOUT, || {
             let mut names = BTreeSet::new();
             for host in cluster.names() {
                 names.extend(responding_pods(cluster, &host, web)?);
@@ -100,7 +100,10 @@ fn check_node_ports(cluster: &Cluster<'_>, web: &[Pod]) -> Result<(), DemoError>
         })?;
 
         Ok((
-            format!("{} requests, {responded} pods responded", REQUESTS_PER_HOST * cluster.names().len()),
+            format!(
+                "{} requests, {responder_count} pods responded",
+                REQUESTS_PER_HOST * cluster.names().len()
+            ),
             (),
         ))
     })

@@ -73,16 +73,17 @@ impl Cluster<'_> {
         let leaders = hosts.iter().map(|host| {
             self.wait(&format!("three nodes alive and three voters, seen by {host}"), JOIN_TIMEOUT, || {
                 let status = self.json(host, &["cluster", "status"])?;
-                let voters = status["voters"].as_array().map_or(0, Vec::len);
+                let voter_count = status["voters"].as_array().map_or(0, Vec::len);
                 let members = items(&status["members"]);
-                let alive = members.filter(|m| m["state"] == "alive").count();
+                let alive_count = members.filter(|member| member["state"] == "alive").count();
                 let leader = status["leader"].as_str().unwrap_or("").to_owned();
-                let formed = voters == hosts.len() && alive == hosts.len() && !leader.is_empty();
+                let is_formed =
+                    voter_count == hosts.len() && alive_count == hosts.len() && !leader.is_empty();
 
-                Ok(if formed {
+                Ok(if is_formed {
                     Ok(leader)
                 } else {
-                    Err(format!("{alive} alive, {voters} voters, leader {leader:?}"))
+                    Err(format!("{alive_count} alive, {voter_count} voters, leader {leader:?}"))
                 })
             })
         });
@@ -108,17 +109,17 @@ impl Pod {
     fn from_json(pod: &Value) -> Pod {
         let text = |pointer: &str| pod.pointer(pointer).and_then(Value::as_str).unwrap_or("").to_owned();
         let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
-
-        let mut ready = conditions.filter(|c| c["type"] == "Ready");
+        let mut ready_conditions = conditions.filter(|condition| condition["type"] == "Ready");
         let status = "/status/containerStatuses/0";
         let restarts = pod.pointer(&format!("{status}/restartCount")).and_then(Value::as_u64);
-        let started = text(&format!("{status}/state/running/startedAt"));
+        let started_at = text(&format!("{status}/state/running/startedAt"));
+
         Pod {
             name: text("/metadata/name"),
             node: text("/spec/nodeName"),
             address: text("/status/podIP"),
-            ready: ready.any(|c| c["status"] == "True"),
-            container: (text(&format!("{status}/containerID")), started, restarts.unwrap_or(0)),
+            ready: ready_conditions.any(|condition| condition["status"] == "True"),
+            container: (text(&format!("{status}/containerID")), started_at, restarts.unwrap_or(0)),
         }
     }
 }

@@ -26,7 +26,7 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long requests are sent before the kill and after the replacement.
 const PROBE_MARGIN: Duration = Duration::from_secs(1);
 const MAX_LATENCY: Duration = Duration::from_millis(1500);
-/// Prints the pid of the agent, which is the only process named skein with the argument `crash_agent`.
+/// Prints the pid of the agent, which is the only process named skein with the argument "agent".
 const FIND_AGENT: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" = skein ] && \
                      grep -qzx agent $p/cmdline && echo ${p#/proc/}; done 2>/dev/null; true";
 /// Prints pid and start time of each process of a name.
@@ -36,19 +36,19 @@ const FIND_PROCESSES: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [
 /// Kills the agent on the store's node, and checks that the store is unaffected.
 pub fn crash_agent(cluster: &Cluster<'_>, applications: &Applications) -> Result<(), DemoError> {
     let store = cluster.flavor.store_name();
-    let before = store_process(cluster)?;
+    let process_before = store_process(cluster)?;
 
-    let old =
+    let old_pid =
         cluster.transcript.step(&format!("kill -9 the agent of {STORE_HOST}, where {store} runs"), || {
-            let old = kill_agent(cluster)?;
+            let old_pid = kill_agent(cluster)?;
             // The init restarts the agent only after a delay, so no agent is running now.
             expect_keys(cluster, STORE_HOST, applications)?;
             expect_keys(cluster, "host1", applications)?;
-            Ok((format!("{store} still responds: {KEYS} keys"), old))
+            Ok((format!("{store} still responds: {KEYS} keys"), old_pid))
         })?;
 
     cluster.transcript.step("the agent restarts automatically", || {
-        wait_for_new_agent(cluster, &old)?;
+        wait_for_new_agent(cluster, &old_pid)?;
         let pod =
             cluster.wait("the store to be ready, seen by its own agent", AGENT_RESTART_TIMEOUT, || {
                 let pods = cluster.pods(STORE_HOST, store)?;
@@ -56,17 +56,22 @@ pub fn crash_agent(cluster: &Cluster<'_>, applications: &Applications) -> Result
                 Ok(pod.ok_or_else(|| format!("{pods:?}")))
             })?;
 
-        let after = store_process(cluster)?;
-        if before != after || before.is_none() || pod.container != applications.store.container {
-            let expected =
-                format!("the same {store}: process {before:?}, container {:?}", applications.store.container);
+        let process_after = store_process(cluster)?;
+        if process_before != process_after
+            || process_before.is_none()
+            || pod.container != applications.store.container
+        {
+            let expected = format!(
+                "the same {store}: process {process_before:?}, container {:?}",
+                applications.store.container
+            );
             return Err(DemoError::Expected {
                 expected,
-                found: format!("process {after:?}, container {:?}", pod.container),
+                found: format!("process {process_after:?}, container {:?}", pod.container),
             });
         }
 
-        let pid = before.as_ref().and_then(|line| line.split(' ').next()).unwrap_or("");
+        let pid = process_before.as_ref().and_then(|line| line.split(' ').next()).unwrap_or("");
         Ok((format!("{store} is the same process, pid {pid}, 0 restarts"), ()))
     })
 }
@@ -78,11 +83,11 @@ fn kill_agent(cluster: &Cluster<'_>) -> Result<String, DemoError> {
     Ok(pid)
 }
 
-fn wait_for_new_agent(cluster: &Cluster<'_>, old: &str) -> Result<(), DemoError> {
+fn wait_for_new_agent(cluster: &Cluster<'_>, old_pid: &str) -> Result<(), DemoError> {
     cluster.wait("a new agent that responds", AGENT_RESTART_TIMEOUT, || {
         let pid = cluster.ok(STORE_HOST, &["sh", "-c", FIND_AGENT])?;
         cluster.leader(STORE_HOST)?;
-        Ok(if pid.is_empty() || pid == old { Err(format!("pid {pid:?}")) } else { Ok(()) })
+        Ok(if pid.is_empty() || pid == old_pid { Err(format!("pid {pid:?}")) } else { Ok(()) })
     })
 }
 
@@ -113,29 +118,30 @@ pub fn kill_leader(cluster: &Cluster<'_>, applications: &Applications) -> Result
         .check(&cluster.session)
         .map_err(|error| DemoError::expected("responses from the survivors", error))?;
 
-    let (mut milestones, killed) = clock::threads(|scope| {
+    let (mut milestones, killed_ms) = clock::threads(|scope| {
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| prober.run(&cluster.session, &stop));
         cluster.sleep(PROBE_MARGIN)?;
 
-        let (milestones, killed) = kill_and_watch(cluster, applications, &name, &survivors, &prober)?;
+        let (milestones, killed_ms) = kill_and_watch(cluster, applications, &name, &survivors, &prober)?;
         let web = cluster.pods(survivors.first().copied().unwrap_or("host1"), "web")?;
 
         // Each request goes to a random pod, so no fixed number of them is sure to reach the replacement.
         clock::poll(REPLACEMENT_TIMEOUT, PROBE_MARGIN / 10, || {
-            time_to_first_response(&prober.samples(), &web, applications, killed)
+            time_to_first_response(&prober.samples(), &web, applications, killed_ms)
         });
-        cluster.sleep(PROBE_MARGIN).map(|()| (milestones, killed))
+        cluster.sleep(PROBE_MARGIN).map(|()| (milestones, killed_ms))
     })?;
 
     let samples = prober.samples();
     let web = cluster.pods(survivors.first().copied().unwrap_or("host1"), "web")?;
     milestones.extend(
-        time_to_first_response(&samples, &web, applications, killed).map(|after| (Milestone::Serving, after)),
+        time_to_first_response(&samples, &web, applications, killed_ms)
+            .map(|elapsed| (Milestone::Serving, elapsed)),
     );
     report_timeline(cluster, &milestones)?;
 
-    check_requests(cluster, &samples, killed)?;
+    check_requests(cluster, &samples, killed_ms)?;
     cluster.transcript.step("pods spread over the survivors", || check_spread_over_survivors(&name, &web))?;
     print_pods(cluster, web.iter());
     cluster.transcript.step(&format!("{} was not affected", cluster.flavor.store_name()), || {
@@ -164,8 +170,8 @@ pub fn restart_node(
             REJOIN_TIMEOUT,
             || {
                 for from in cluster.names() {
-                    if let Err(seen) = check_membership(cluster, &from, name)? {
-                        return Ok(Err(format!("{from}: {seen}")));
+                    if let Err(observation) = check_membership(cluster, &from, name)? {
+                        return Ok(Err(format!("{from}: {observation}")));
                     }
                 }
                 Ok(Ok(()))
@@ -179,10 +185,11 @@ pub fn restart_node(
         let expected_count = cluster.pods(name, "web")?.iter().filter(|pod| pod.node == name).count();
         let server = cluster.flavor.web_process();
         cluster.wait(&format!("{expected_count} {server} on {name}"), REJOIN_TIMEOUT, || {
-            let running = processes(cluster, name, server)?.len();
+            let process_count = processes(cluster, name, server)?.len();
             // A server may have child processes.
-            let matches = if expected_count == 0 { running == 0 } else { running >= expected_count };
-            Ok(if matches { Ok(()) } else { Err(format!("{running} processes of {server}")) })
+            let is_as_expected =
+                if expected_count == 0 { process_count == 0 } else { process_count >= expected_count };
+            Ok(if is_as_expected { Ok(()) } else { Err(format!("{process_count} processes of {server}")) })
         })?;
 
         Ok((String::new(), ()))
@@ -206,17 +213,21 @@ pub fn restart_node(
 fn check_membership(cluster: &Cluster<'_>, from: &str, name: &str) -> Result<Result<(), String>, DemoError> {
     let status = cluster.json(from, &["cluster", "status"])?;
     let members = status["members"].as_array().into_iter().flatten();
-    let member =
-        members.filter(|m| m["name"] == name).map(|m| (m["state"].as_str(), m["role"].as_str())).next();
+    let member = members
+        .filter(|member| member["name"] == name)
+        .map(|member| (member["state"].as_str(), member["role"].as_str()))
+        .next();
     let (state, role) = member.unwrap_or_default();
 
     let node = cluster.json(from, &["get", "node", name])?;
     let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    let ready = conditions.filter(|c| c["type"] == "Ready").any(|c| c["status"] == "True");
-    let voter = matches!(role, Some("voter" | "leader"));
-    let is_member = state == Some("alive") && voter && ready;
+    let is_ready = conditions
+        .filter(|condition| condition["type"] == "Ready")
+        .any(|condition| condition["status"] == "True");
+    let is_voter = matches!(role, Some("voter" | "leader"));
+    let is_member = state == Some("alive") && is_voter && is_ready;
 
-    Ok(if is_member { Ok(()) } else { Err(format!("state {state:?}, role {role:?}, node ready {ready}")) })
+    Ok(if is_member { Ok(()) } else { Err(format!("state {state:?}, role {role:?}, node ready {is_ready}")) })
 }
 
 fn expect_keys(cluster: &Cluster<'_>, from: &str, applications: &Applications) -> Result<(), DemoError> {
@@ -238,25 +249,25 @@ fn processes(cluster: &Cluster<'_>, host: &str, name: &str) -> Result<BTreeSet<S
 
 /// The PID and start time of the store's oldest process. Its children handle single requests.
 fn store_process(cluster: &Cluster<'_>) -> Result<Option<String>, DemoError> {
-    let all = processes(cluster, STORE_HOST, cluster.flavor.store_process())?;
-    let started = |line: &String| line.rsplit(' ').next().and_then(|ticks| ticks.parse::<u64>().ok());
+    let store_processes = processes(cluster, STORE_HOST, cluster.flavor.store_process())?;
+    let start_time = |line: &String| line.rsplit(' ').next().and_then(|ticks| ticks.parse::<u64>().ok());
 
     // A process that has just exited has no start time.
-    Ok(all.into_iter().min_by_key(|line| started(line).unwrap_or(u64::MAX)))
+    Ok(store_processes.into_iter().min_by_key(|line| start_time(line).unwrap_or(u64::MAX)))
 }
 
 /// Returns a leader other than the store's node. While that node leads, kills its agent to force an election.
 fn move_leader_off_store_host(cluster: &Cluster<'_>) -> Result<String, DemoError> {
     cluster.wait(&format!("a leader that is not {STORE_HOST}"), ELECTION_TIMEOUT, || {
-        let seen = BTreeSet::from([cluster.leader("host1")?, cluster.leader("host3")?]);
-        let leader = seen.iter().flatten().next().cloned();
+        let reported_leaders = BTreeSet::from([cluster.leader("host1")?, cluster.leader("host3")?]);
+        let leader = reported_leaders.iter().flatten().next().cloned();
         match leader {
-            Some(name) if seen.len() == 1 && name != STORE_HOST => Ok(Ok(name)),
-            Some(name) if seen.len() == 1 => {
+            Some(name) if reported_leaders.len() == 1 && name != STORE_HOST => Ok(Ok(name)),
+            Some(name) if reported_leaders.len() == 1 => {
                 wait_for_new_agent(cluster, &kill_agent(cluster)?)?;
                 Ok(Err(format!("{name} is the leader")))
             }
-            _ => Ok(Err(format!("the nodes disagree: {seen:?}"))),
+            _ => Ok(Err(format!("the nodes disagree: {reported_leaders:?}"))),
         }
     })
 }
@@ -276,9 +287,9 @@ fn kill_and_watch(
         let victim = Victim { name, pods, killed: clock::now() };
         let milestones = clock::threads(|scope| {
             let watch = scope.spawn(|| timeline::watch(cluster, &victim, survivors, REPLACEMENT_TIMEOUT));
-            let done = inject(cluster, &Fault::Kill { target: Target::Name(name.to_owned()) });
+            let kill_result = inject(cluster, &Fault::Kill { target: Target::Name(name.to_owned()) });
             let milestones = watch.join().unwrap_or_default();
-            done.map(|()| milestones)
+            kill_result.map(|()| milestones)
         })?;
 
         if cluster.is_interrupted() {
@@ -302,29 +313,33 @@ fn time_to_first_response(
     applications: &Applications,
     killed_ms: u64,
 ) -> Option<Duration> {
-    let new = replacements(web, applications);
-    let responses =
-        samples.iter().filter(|sample| sample.result.as_ref().is_ok_and(|name| new.contains(name)));
+    let replacement_names = replacements(web, applications);
+    let responses = samples
+        .iter()
+        .filter(|sample| sample.result.as_ref().is_ok_and(|name| replacement_names.contains(name)));
     responses
         .map(|sample| Duration::from_millis((sample.at_ms + sample.took_ms).saturating_sub(killed_ms)))
         .min()
 }
 
 fn report_timeline(cluster: &Cluster<'_>, milestones: &Timeline) -> Result<(), DemoError> {
-    let mut moments: Vec<_> = milestones.iter().collect();
-    moments.sort_by_key(|(_, after)| **after);
+    let mut ordered_milestones: Vec<_> = milestones.iter().collect();
+    ordered_milestones.sort_by_key(|(_, elapsed)| **elapsed);
 
-    for (moment, after) in moments {
-        cluster.transcript.line(&format!("{:>6} ms  {}", after.as_millis(), moment.name()));
+    for (milestone, elapsed) in ordered_milestones {
+        cluster.transcript.line(&format!("{:>6} ms  {}", elapsed.as_millis(), milestone.name()));
     }
 
-    let missing: Vec<&str> =
-        Milestone::ALL.iter().filter(|m| !milestones.contains_key(m)).map(|m| m.name()).collect();
-    if missing.is_empty() {
+    let missing_names: Vec<&str> = Milestone::ALL
+        .iter()
+        .filter(|milestone| !milestones.contains_key(milestone))
+        .map(|milestone| milestone.name())
+        .collect();
+    if missing_names.is_empty() {
         return Ok(());
     }
 
-    let expected = format!("after the kill, within {REPLACEMENT_TIMEOUT:?}: {}", missing.join("; "));
+    let expected = format!("after the kill, within {REPLACEMENT_TIMEOUT:?}: {}", missing_names.join("; "));
     Err(DemoError::Expected { expected, found: "it was not seen".to_owned() })
 }
 
@@ -339,16 +354,19 @@ fn check_requests(cluster: &Cluster<'_>, samples: &[Sample], killed_ms: u64) -> 
             return Ok((format!("{requests} sent, none failed, longest wait {longest}"), ()));
         }
 
-        let bad = samples.iter().filter(|sample| sample.result.is_err() || sample.took_ms > limit_ms).take(8);
-        let bad = bad.map(|sample| {
-            let after = sample.at_ms.saturating_sub(killed_ms);
+        let bad_samples =
+            samples.iter().filter(|sample| sample.result.is_err() || sample.took_ms > limit_ms).take(8);
+        let bad_samples = bad_samples.map(|sample| {
+            let since_kill_ms = sample.at_ms.saturating_sub(killed_ms);
             let took = span(sample.took_ms);
-            format!("\n{after} ms after the kill, took {took}: {:?}", sample.result)
+            format!("\n{since_kill_ms} ms after the kill, took {took}: {:?}", sample.result)
         });
 
         let expected = format!("no failed request, no wait above {}", span(limit_ms));
-        let found =
-            format!("{failed} of {requests} failed, longest wait {longest}{}", bad.collect::<String>());
+        let found = format!(
+            "{failed} of {requests} failed, longest wait {longest}{}",
+            bad_samples.collect::<String>()
+        );
 
         Err(DemoError::expected(expected, found))
     })

@@ -85,12 +85,12 @@ impl Query {
 }
 
 /// A milestone is reached when the last survivor has seen it.
-fn merge(timelines: &[Timeline], survivors: usize) -> Timeline {
+fn merge(timelines: &[Timeline], survivor_count: usize) -> Timeline {
     let mut merged = Timeline::new();
     for milestone in Milestone::ALL {
-        let seen: Vec<Duration> =
+        let times: Vec<Duration> =
             timelines.iter().filter_map(|timeline| timeline.get(&milestone).copied()).collect();
-        if let Some(last) = seen.iter().max().filter(|_| seen.len() == survivors) {
+        if let Some(last) = times.iter().max().filter(|_| times.len() == survivor_count) {
             merged.insert(milestone, *last);
         }
     }
@@ -108,18 +108,18 @@ fn poll_host(
     let mut timeline = Timeline::new();
     clock::poll(timeout, POLL_INTERVAL, || {
         // A query that fails temporarily counts as no progress.
-        let seen = match query {
+        let milestones = match query {
             Query::Status => status(cluster, victim.name, host),
             Query::Endpoints => endpoints(cluster, victim, host),
             Query::Pods => pods(cluster, victim.name, host),
         };
 
-        for milestone in seen.unwrap_or_default() {
+        for milestone in milestones.unwrap_or_default() {
             timeline.entry(milestone).or_insert_with(|| victim.killed.elapsed());
         }
 
-        let all = query.milestones().iter().all(|milestone| timeline.contains_key(milestone));
-        (all || cluster.is_interrupted()).then_some(())
+        let is_complete = query.milestones().iter().all(|milestone| timeline.contains_key(milestone));
+        (is_complete || cluster.is_interrupted()).then_some(())
     });
 
     timeline
@@ -128,32 +128,35 @@ fn poll_host(
 fn status(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Milestone>, DemoError> {
     let status = cluster.json(host, &["cluster", "status"])?;
     let members = status["members"].as_array().into_iter().flatten();
-    let state = members.filter(|m| m["name"] == victim).find_map(|m| m["state"].as_str()).unwrap_or("");
+    let state = members
+        .filter(|member| member["name"] == victim)
+        .find_map(|member| member["state"].as_str())
+        .unwrap_or("");
 
-    let mut seen = Vec::new();
+    let mut milestones = Vec::new();
     if matches!(state, "suspected" | "dead") {
-        seen.push(Milestone::Suspected);
+        milestones.push(Milestone::Suspected);
     }
     if state == "dead" {
-        seen.push(Milestone::Dead);
+        milestones.push(Milestone::Dead);
     }
     if status["leader"].as_str().is_some_and(|leader| !leader.is_empty() && leader != victim) {
-        seen.push(Milestone::NewLeader);
+        milestones.push(Milestone::NewLeader);
     }
 
-    Ok(seen)
+    Ok(milestones)
 }
 
 /// Checks whether the victim's pods have left the kernel's map of node port endpoints.
 fn endpoints(cluster: &Cluster<'_>, victim: &Victim<'_>, host: &str) -> Result<Vec<Milestone>, DemoError> {
     let table = cluster.ok(host, &["nft", "list", "map", "inet", "skein", "port_slots"])?;
     let addresses: BTreeSet<&str> = table.split(|c: char| !c.is_ascii_digit() && c != '.').collect();
-    let gone = !victim.pods.iter().any(|pod| addresses.contains(pod.address.as_str()));
-    Ok(if gone { vec![Milestone::EndpointsRemoved] } else { Vec::new() })
+    let are_removed = !victim.pods.iter().any(|pod| addresses.contains(pod.address.as_str()));
+    Ok(if are_removed { vec![Milestone::EndpointsRemoved] } else { Vec::new() })
 }
 
 fn pods(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Milestone>, DemoError> {
     let pods = cluster.pods(host, "web")?;
-    let elsewhere = pods.iter().filter(|pod| pod.ready && pod.node != victim).count();
-    Ok(if elsewhere >= WEB_REPLICAS { vec![Milestone::Replaced] } else { Vec::new() })
+    let ready_elsewhere = pods.iter().filter(|pod| pod.ready && pod.node != victim).count();
+    Ok(if ready_elsewhere >= WEB_REPLICAS { vec![Milestone::Replaced] } else { Vec::new() })
 }

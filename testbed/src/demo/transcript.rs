@@ -39,8 +39,8 @@ impl Transcript {
     }
 
     pub fn title(&self, text: &str) {
-        let at = paint(DIM, &format!("[{:.1} s]", self.started_at.elapsed().as_secs_f64()));
-        print(&format!("\n{} {at}", paint(BOLD, text)));
+        let timestamp = paint(DIM, &format!("[{:.1} s]", self.started_at.elapsed().as_secs_f64()));
+        print(&format!("\n{} {timestamp}", paint(BOLD, text)));
     }
 
     /// Prints a detail of the previous step.

@@ -23,9 +23,9 @@ impl Host {
             return Err(HostError::NoSkein { host: self.name.clone() });
         }
 
-        let parent = self.cgroup_parent();
-        let fixed = [SKEIN, "agent", "--cgroup-parent", &parent];
-        let argv = fixed.iter().chain(flags).map(|a| (*a).to_owned()).collect();
+        let cgroup_parent = self.cgroup_parent();
+        let base_argv = [SKEIN, "agent", "--cgroup-parent", &cgroup_parent];
+        let argv = base_argv.iter().chain(flags).map(|argument| (*argument).to_owned()).collect();
 
         self.start_program_as_agent(argv, restart)
     }
@@ -34,34 +34,38 @@ impl Host {
     pub fn start_program_as_agent(&self, argv: Vec<String>, restart: bool) -> Result<i32, HostError> {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.log_path());
         let log = log.map_err(|source| self.io_error("opening the agent's log", source))?;
-        let link = self.link()?;
-        let started =
-            link.start_agent(argv, self.shared.config.env.clone(), restart, log.as_fd(), AGENT_TIMEOUT);
-        started.map_err(|reason| HostError::Agent { host: self.name.clone(), reason })
+        let connection = self.link()?;
+        let start_result =
+            connection.start_agent(argv, self.shared.config.env.clone(), restart, log.as_fd(), AGENT_TIMEOUT);
+        start_result.map_err(|reason| HostError::Agent { host: self.name.clone(), reason })
     }
 
     /// Signals the agent, disables its restart, and waits for it to exit. `None` if it was not running.
     pub fn stop_agent(&self, signal: Signal) -> Result<Option<End>, HostError> {
-        let link = self.link()?;
-        let pid = link.agent().pid;
-        link.signal_agent(signal, true).map_err(|source| self.io_error("signalling the agent", source))?;
+        let connection = self.link()?;
+        let pid = connection.agent().pid;
+        connection
+            .signal_agent(signal, true)
+            .map_err(|source| self.io_error("signalling the agent", source))?;
         let Some(pid) = pid else { return Ok(None) };
-        self.wait_for_agent_exit(&link, pid).map(Some)
+        self.wait_for_agent_exit(&connection, pid).map(Some)
     }
 
     /// Kills the agent as a crash would: the init restarts it if it was started with `restart`.
     pub fn kill_agent(&self, signal: Signal) -> Result<(), HostError> {
-        let link = self.link()?;
-        let Some(pid) = link.agent().pid else { return Ok(()) };
-        link.signal_agent(signal, false).map_err(|source| self.io_error("signalling the agent", source))?;
-        self.wait_for_agent_exit(&link, pid).map(drop)
+        let connection = self.link()?;
+        let Some(pid) = connection.agent().pid else { return Ok(()) };
+        connection
+            .signal_agent(signal, false)
+            .map_err(|source| self.io_error("signalling the agent", source))?;
+        self.wait_for_agent_exit(&connection, pid).map(drop)
     }
 
     /// Waits until an agent other than `previous` runs.
     pub fn wait_for_new_agent(&self, previous: Option<i32>, timeout: Duration) -> Result<i32, HostError> {
-        let link = self.link()?;
-        let found = link.wait_agent(timeout, |agent| agent.pid.filter(|pid| Some(*pid) != previous));
-        found.ok_or_else(|| HostError::Timeout {
+        let connection = self.link()?;
+        let new_pid = connection.wait_agent(timeout, |agent| agent.pid.filter(|pid| Some(*pid) != previous));
+        new_pid.ok_or_else(|| HostError::Timeout {
             host: self.name.clone(),
             what: "restart its agent",
             timeout,
@@ -78,14 +82,14 @@ impl Host {
         Ok(self.link()?.agent())
     }
 
-    fn wait_for_agent_exit(&self, link: &InitConnection, pid: i32) -> Result<End, HostError> {
+    fn wait_for_agent_exit(&self, connection: &InitConnection, pid: i32) -> Result<End, HostError> {
         let ended =
-            link.wait_agent(AGENT_TIMEOUT, |agent| agent.last_exit.filter(|(ended, _)| *ended == pid));
-        let timed_out = || HostError::Timeout {
+            connection.wait_agent(AGENT_TIMEOUT, |agent| agent.last_exit.filter(|(ended, _)| *ended == pid));
+        let timeout_error = || HostError::Timeout {
             host: self.name.clone(),
             what: "see its agent exit",
             timeout: AGENT_TIMEOUT,
         };
-        ended.map(|(_, end)| end).ok_or_else(timed_out)
+        ended.map(|(_, end)| end).ok_or_else(timeout_error)
     }
 }

@@ -61,19 +61,23 @@ impl<'h> Command<'h> {
 
     pub fn spawn(self) -> Result<Process, HostError> {
         let host = self.host;
-        let io = |source| host.io_error("creating pipes", source);
-        let input = input(self.input).map_err(io)?;
-        let (output, stdout) = Collector::pipe().map_err(io)?;
-        let (error, stderr) = Collector::pipe().map_err(io)?;
+        let pipe_error = |source| host.io_error("creating pipes", source);
+        let input = input(self.input).map_err(pipe_error)?;
+        let (stdout_writer, stdout) = Collector::pipe().map_err(pipe_error)?;
+        let (stderr_writer, stderr) = Collector::pipe().map_err(pipe_error)?;
 
         let link = host.link()?;
         let command = self.argv.join(" ");
         let started_at = clock::now();
-        let started =
-            link.start(self.argv, self.env, [input.as_fd(), output.as_fd(), error.as_fd()], START_TIMEOUT);
-        let refused =
+        let start_result = link.start(
+            self.argv,
+            self.env,
+            [input.as_fd(), stdout_writer.as_fd(), stderr_writer.as_fd()],
+            START_TIMEOUT,
+        );
+        let start_error =
             |reason| HostError::NotStarted { host: host.name().to_owned(), command: command.clone(), reason };
-        let (id, pid) = started.map_err(refused)?;
+        let (id, pid) = start_result.map_err(start_error)?;
 
         Ok(Process {
             host: host.name().to_owned(),
@@ -126,14 +130,15 @@ impl Process {
 
     /// Sends a signal to the command's process group.
     pub fn signal(&self, signal: Signal) -> Result<(), HostError> {
-        let failed = |source| HostError::Io { host: self.host.clone(), what: "signalling a command", source };
-        self.link.signal(self.id, signal).map_err(failed)
+        let signal_error =
+            |source| HostError::Io { host: self.host.clone(), what: "signalling a command", source };
+        self.link.signal(self.id, signal).map_err(signal_error)
     }
 
     /// Waits for the command to exit, and kills it on timeout.
     pub fn wait(self, timeout: Duration) -> Result<Output, HostError> {
-        let ended = self.link.wait_for_exit(self.id, timeout);
-        let timed_out = ended.is_none();
+        let end_in_time = self.link.wait_for_exit(self.id, timeout);
+        let timed_out = end_in_time.is_none();
         if timed_out {
             self.signal(Signal::SIGKILL)?;
         }
@@ -143,7 +148,8 @@ impl Process {
             what: "reap a killed command",
             timeout: KILL_TIMEOUT,
         };
-        let end = ended.or_else(|| self.link.wait_for_exit(self.id, KILL_TIMEOUT)).ok_or_else(not_reaped)?;
+        let end =
+            end_in_time.or_else(|| self.link.wait_for_exit(self.id, KILL_TIMEOUT)).ok_or_else(not_reaped)?;
         let took = self.begun.elapsed();
         let stdout = self.stdout.finish();
         let stderr = self.stderr.finish();

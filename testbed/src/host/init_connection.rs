@@ -54,27 +54,28 @@ pub struct InitConnection {
 impl InitConnection {
     pub fn new(socket: OwnedFd) -> io::Result<Arc<InitConnection>> {
         let reader = socket.try_clone()?;
-        let link = Arc::new(InitConnection { socket, state: Mutex::default(), changed: Condvar::new() });
+        let connection =
+            Arc::new(InitConnection { socket, state: Mutex::default(), changed: Condvar::new() });
 
-        let weak = Arc::downgrade(&link);
+        let weak = Arc::downgrade(&connection);
         clock::thread("testbed-link", move || {
             loop {
                 let report = wire::recv::<Report>(reader.as_fd());
-                let Some(link) = weak.upgrade() else { return };
+                let Some(connection) = weak.upgrade() else { return };
 
                 match report {
-                    Ok(Some((report, _))) => link.lock().apply(report),
-                    Ok(None) | Err(_) => link.lock().is_closed = true,
+                    Ok(Some((report, _))) => connection.lock().apply(report),
+                    Ok(None) | Err(_) => connection.lock().is_closed = true,
                 }
 
-                link.changed.notify_all();
-                if link.lock().is_closed {
+                connection.changed.notify_all();
+                if connection.lock().is_closed {
                     return;
                 }
             }
         })?;
 
-        Ok(link)
+        Ok(connection)
     }
 
     /// Waits until the init has built the root filesystem.
@@ -97,7 +98,7 @@ impl InitConnection {
         wire::send(self.socket.as_fd(), &Request::Run { id, argv, env }, &fds)
             .map_err(|error| error.to_string())?;
 
-        let known = self.wait(timeout, |state| match state.commands.get(&id) {
+        let outcome = self.wait(timeout, |state| match state.commands.get(&id) {
             Some(CommandState::Requested) if !state.is_closed => None,
             Some(CommandState::Running(pid)) => Some(Ok((id, *pid))),
             // It exited before we saw it running.
@@ -106,7 +107,7 @@ impl InitConnection {
             Some(CommandState::Requested) | None => Some(Err(HOST_GONE.to_owned())),
         });
 
-        known.unwrap_or_else(|| Err(format!("its init did not respond within {timeout:?}")))
+        outcome.unwrap_or_else(|| Err(format!("its init did not respond within {timeout:?}")))
     }
 
     /// Waits for a command to exit; `None` on timeout. If the host died, the command is reported as killed by SIGKILL.
@@ -133,7 +134,7 @@ impl InitConnection {
         log: BorrowedFd<'_>,
         timeout: Duration,
     ) -> Result<i32, String> {
-        let before = {
+        let earlier_starts = {
             let mut state = self.lock();
             state.agent.start_error = None;
             state.agent.starts
@@ -142,16 +143,16 @@ impl InitConnection {
         wire::send(self.socket.as_fd(), &Request::StartAgent { argv, env, restart }, &[log])
             .map_err(|error| error.to_string())?;
 
-        let started = self.wait(timeout, |state| match (&state.agent.start_error, state.agent.pid) {
+        let outcome = self.wait(timeout, |state| match (&state.agent.start_error, state.agent.pid) {
             (Some(reason), _) => Some(Err(reason.clone())),
-            (None, Some(pid)) if state.agent.starts > before => Some(Ok(pid)),
-            (None, None) if state.agent.starts > before => {
+            (None, Some(pid)) if state.agent.starts > earlier_starts => Some(Ok(pid)),
+            (None, None) if state.agent.starts > earlier_starts => {
                 Some(Err("it exited immediately: see its log".to_owned()))
             }
             _ => state.is_closed.then(|| Err(HOST_GONE.to_owned())),
         });
 
-        started.unwrap_or_else(|| Err(format!("its init did not respond within {timeout:?}")))
+        outcome.unwrap_or_else(|| Err(format!("its init did not respond within {timeout:?}")))
     }
 
     pub fn signal_agent(&self, signal: Signal, disable_restart: bool) -> io::Result<()> {
@@ -170,8 +171,8 @@ impl InitConnection {
         let deadline = clock::now() + slowdown::stretch(timeout);
         let mut state = self.lock();
         loop {
-            if let Some(found) = check(&state) {
-                return Some(found);
+            if let Some(value) = check(&state) {
+                return Some(value);
             }
 
             let remaining = deadline.saturating_duration_since(clock::now());

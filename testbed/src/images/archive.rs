@@ -25,22 +25,22 @@ pub struct Image {
 }
 
 pub fn write(archive: &Path, image: &Image, layers: &[&Layer]) -> io::Result<()> {
-    let diffs: Vec<String> = layers.iter().map(|layer| format!("sha256:{}", layer.diff_id)).collect();
+    let diff_ids: Vec<String> = layers.iter().map(|layer| format!("sha256:{}", layer.diff_id)).collect();
     let configuration = json!({
         "architecture": api::ARCHITECTURE,
         "os": "linux",
         "created": CREATED,
         "config": image.config,
-        "rootfs": { "type": "layers", "diff_ids": diffs },
+        "rootfs": { "type": "layers", "diff_ids": diff_ids },
     });
 
     let config = serde_json::to_vec(&configuration)?;
-    let stored = |layer: &&Layer| descriptor(LAYER, &layer.digest, layer.size);
+    let layer_descriptor = |layer: &&Layer| descriptor(LAYER, &layer.digest, layer.size);
     let manifest = serde_json::to_vec(&json!({
         "schemaVersion": 2,
         "mediaType": MANIFEST,
         "config": descriptor(CONFIG, &digest(&config), config.len() as u64),
-        "layers": layers.iter().map(stored).collect::<Vec<_>>(),
+        "layers": layers.iter().map(layer_descriptor).collect::<Vec<_>>(),
     }))?;
 
     let mut entry = descriptor(MANIFEST, &digest(&manifest), manifest.len() as u64);
@@ -49,8 +49,8 @@ pub fn write(archive: &Path, image: &Image, layers: &[&Layer]) -> io::Result<()>
     let index = serde_json::to_vec(&json!({ "schemaVersion": 2, "manifests": [entry] }))?;
     let layout = br#"{"imageLayoutVersion":"1.0.0"}"#;
 
-    let temporary = archive.with_extension("new");
-    let mut tar = Builder::new(BufWriter::new(File::create(&temporary)?));
+    let temporary_path = archive.with_extension("new");
+    let mut tar = Builder::new(BufWriter::new(File::create(&temporary_path)?));
     append_file(&mut tar, "oci-layout", layout.len() as u64, &layout[..])?;
     append_file(&mut tar, "index.json", index.len() as u64, index.as_slice())?;
 
@@ -68,7 +68,7 @@ pub fn write(archive: &Path, image: &Image, layers: &[&Layer]) -> io::Result<()>
     }
 
     tar.into_inner()?.flush()?;
-    fs::rename(temporary, archive)
+    fs::rename(temporary_path, archive)
 }
 
 fn descriptor(kind: &str, digest: &str, size: u64) -> Value {

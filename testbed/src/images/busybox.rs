@@ -39,6 +39,8 @@ fn is_static(program: &[u8]) -> Option<bool> {
     if !program.starts_with(b"\x7fELF\x02\x01") {
         return None;
     }
+
+    // `e_phoff` and `e_phnum`: where the program headers start, and their number.
     let offset = u64::from_le_bytes(program.get(32..40)?.try_into().ok()?);
     let count = u16::from_le_bytes(program.get(56..58)?.try_into().ok()?);
 
@@ -55,16 +57,16 @@ pub fn build(cache: &Path) -> Result<Images, ImageError> {
     let _lock = lock(&directory)?;
 
     let busybox = static_busybox().map_err(|error| file_error(Path::new("/bin/busybox"), error))?;
-    let mut base = vec![Entry::directory("bin"), Entry::program("bin/busybox", busybox)];
+    let mut base_entries = vec![Entry::directory("bin"), Entry::program("bin/busybox", busybox)];
     // BusyBox runs under any name that starts with its own, which tells the two servers' processes apart.
     for name in APPLETS.into_iter().chain([flavor.web_process(), flavor.store_process()]) {
-        base.push(Entry::symlink(&format!("bin/{name}"), "busybox"));
+        base_entries.push(Entry::symlink(&format!("bin/{name}"), "busybox"));
     }
-    base.extend(["data", "www", "www/cgi-bin"].map(Entry::directory));
-    base.push(Entry::program("www/cgi-bin/keys", STORE.into()));
+    base_entries.extend(["data", "www", "www/cgi-bin"].map(Entry::directory));
+    base_entries.push(Entry::program("www/cgi-bin/keys", STORE.into()));
 
     let layer_file = directory.join("base.layer");
-    let layer = Layer::write(&layer_file, &base).map_err(|error| file_error(&layer_file, error))?;
+    let layer = Layer::write(&layer_file, &base_entries).map_err(|error| file_error(&layer_file, error))?;
     let write = |file: &str, name: &'static str, line: String| {
         let path = directory.join(file);
         let config = config(&["sh", "-c", &line], "80/tcp", "SIGTERM");

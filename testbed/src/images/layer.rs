@@ -82,17 +82,17 @@ pub struct Layer {
 
 impl Layer {
     pub fn write(file: &Path, entries: &[Entry]) -> io::Result<Layer> {
-        let stored = HashingWriter::new(BufWriter::new(File::create(file)?));
-        let compressed = zstd::Encoder::new(stored, ZSTD_LEVEL)?;
+        let file_writer = HashingWriter::new(BufWriter::new(File::create(file)?));
+        let encoder = zstd::Encoder::new(file_writer, ZSTD_LEVEL)?;
 
-        let mut tar = Builder::new(HashingWriter::new(compressed));
+        let mut tar = Builder::new(HashingWriter::new(encoder));
         for entry in entries {
             append(&mut tar, entry)?;
         }
 
-        let (compressed, diff_id, _) = tar.into_inner()?.into_parts();
-        let (mut stored, digest, size) = compressed.finish()?.into_parts();
-        stored.flush()?;
+        let (encoder, diff_id, _) = tar.into_inner()?.into_parts();
+        let (mut file_writer, digest, size) = encoder.finish()?.into_parts();
+        file_writer.flush()?;
 
         Ok(Layer { file: file.to_owned(), size, digest, diff_id })
     }
@@ -100,20 +100,21 @@ impl Layer {
 
 /// The sorted entries below `root` that belong in an image.
 pub fn entries(root: &Path) -> io::Result<Vec<Entry>> {
-    let mut found = Vec::new();
-    let mut seen = BTreeMap::new();
-    walk(root, Path::new(""), &mut seen, &mut found)?;
-    Ok(found)
+    let mut entries = Vec::new();
+    let mut inodes = BTreeMap::new();
+    walk(root, Path::new(""), &mut inodes, &mut entries)?;
+    Ok(entries)
 }
 
 fn walk(
     root: &Path,
     relative: &Path,
     inodes: &mut BTreeMap<u64, PathBuf>,
-    found: &mut Vec<Entry>,
+    entries: &mut Vec<Entry>,
 ) -> io::Result<()> {
-    let mut names: Vec<_> =
-        fs::read_dir(root.join(relative))?.map(|e| e.map(|e| e.file_name())).collect::<Result<_, _>>()?;
+    let mut names: Vec<_> = fs::read_dir(root.join(relative))?
+        .map(|entry| entry.map(|entry| entry.file_name()))
+        .collect::<Result<_, _>>()?;
     names.sort();
 
     for path in names.iter().map(|name| relative.join(name)) {
@@ -123,15 +124,14 @@ fn walk(
 
         let source = root.join(&path);
         let meta = fs::symlink_metadata(&source)?;
-
         let kind = meta.file_type();
         let content = if kind.is_dir() {
             Content::Directory
         } else if kind.is_symlink() {
             Content::Symlink(fs::read_link(&source)?)
         } else if kind.is_file() {
-            let first = inodes.entry(meta.ino()).or_insert_with(|| path.clone());
-            if *first == path { Content::Source(source) } else { Content::Hardlink(first.clone()) }
+            let first_path = inodes.entry(meta.ino()).or_insert_with(|| path.clone());
+            if *first_path == path { Content::Source(source) } else { Content::Hardlink(first_path.clone()) }
         } else {
             continue;
         };
@@ -139,10 +139,10 @@ fn walk(
         let should_descend =
             matches!(content, Content::Directory) && !EMPTY.iter().any(|empty| path == Path::new(empty));
         let owner = (u64::from(meta.uid()), u64::from(meta.gid()));
-        found.push(Entry { path: path.clone(), mode: meta.mode() & 0o7777, owner, content });
+        entries.push(Entry { path: path.clone(), mode: meta.mode() & 0o7777, owner, content });
 
         if should_descend {
-            walk(root, &path, inodes, found)?;
+            walk(root, &path, inodes, entries)?;
         }
     }
 
@@ -167,15 +167,15 @@ fn append(tar: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> {
             header.set_entry_type(EntryType::Symlink);
             tar.append_link(&mut header, &entry.path, target)
         }
-        Content::Hardlink(first) => {
+        Content::Hardlink(first_path) => {
             header.set_entry_type(EntryType::Link);
-            tar.append_link(&mut header, &entry.path, first)
+            tar.append_link(&mut header, &entry.path, first_path)
         }
         Content::Bytes(bytes) => file(tar, header, &entry.path, bytes.len() as u64, bytes.as_slice()),
         Content::Source(source) => {
-            let opened = File::open(source)?;
-            let size = opened.metadata()?.len();
-            file(tar, header, &entry.path, size, opened)
+            let source_file = File::open(source)?;
+            let size = source_file.metadata()?.len();
+            file(tar, header, &entry.path, size, source_file)
         }
     }
 }

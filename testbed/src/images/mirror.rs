@@ -57,8 +57,8 @@ fn choose(
     match urls.iter().find(|url| release_file(url).is_some_and(is_debian)) {
         Some(url) => Ok(url.clone()),
         None => {
-            let tried: Vec<String> = urls.iter().map(|url| without_password(url)).collect();
-            Err(MirrorError::Unusable { suite: suite.to_owned(), tried: tried.join(", ") })
+            let tried_urls: Vec<String> = urls.iter().map(|url| without_password(url)).collect();
+            Err(MirrorError::Unusable { suite: suite.to_owned(), tried: tried_urls.join(", ") })
         }
     }
 }
@@ -109,10 +109,10 @@ fn resolve(uri: &str) -> Vec<String> {
 fn files(directory: &Path) -> Vec<PathBuf> {
     let parts = fs::read_dir(directory.join("sources.list.d")).into_iter().flatten().flatten();
 
-    let mut found: Vec<PathBuf> = parts.map(|entry| entry.path()).collect();
-    found.sort();
-    found.insert(0, directory.join("sources.list"));
-    found
+    let mut paths: Vec<PathBuf> = parts.map(|entry| entry.path()).collect();
+    paths.sort();
+    paths.insert(0, directory.join("sources.list"));
+    paths
 }
 
 fn sources(path: &Path) -> Vec<Source> {
@@ -154,13 +154,21 @@ fn parse_stanza(lines: &[&str]) -> Option<Source> {
 
 /// The words of a stanza's field, which continues on indented lines.
 fn field(lines: &[&str], name: &str) -> Option<Vec<String>> {
-    let (index, first) = lines.iter().enumerate().find_map(|(index, line)| {
+    let (index, first_line) = lines.iter().enumerate().find_map(|(index, line)| {
         let (key, value) = line.split_once(':')?;
         key.eq_ignore_ascii_case(name).then_some((index, value))
     })?;
-    let continued = lines.iter().skip(index + 1).copied().take_while(|line| line.starts_with([' ', '\t']));
+    let continuation_lines =
+        lines.iter().skip(index + 1).copied().take_while(|line| line.starts_with([' ', '\t']));
 
-    Some([first].into_iter().chain(continued).flat_map(str::split_whitespace).map(str::to_owned).collect())
+    Some(
+        [first_line]
+            .into_iter()
+            .chain(continuation_lines)
+            .flat_map(str::split_whitespace)
+            .map(str::to_owned)
+            .collect(),
+    )
 }
 
 /// Downloads a suite's Release file. Unlike debootstrap, it gives up soon on a machine without a network.

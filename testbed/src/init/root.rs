@@ -19,6 +19,7 @@ pub enum RootError {
     Step { what: &'static str, path: PathBuf, source: io::Error },
 }
 
+/// The name, major number and minor number of each character device.
 const DEVICES: [(&str, u64, u64); 8] = [
     ("null", 1, 3),
     ("zero", 1, 5),
@@ -40,8 +41,8 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
 /// Builds the root filesystem and switches to it. None of this machine's mounts stays reachable.
 pub fn build(setup: &HostSetup) -> Result<(), RootError> {
     let none = None::<&str>;
-    let all = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-    step("making mounts private", "/", mount(none, "/", none, all, none))?;
+    let flags = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
+    step("making mounts private", "/", mount(none, "/", none, flags, none))?;
 
     let root = mount_overlay(&setup.stage)?;
     mount_pseudo_filesystems(&root)?;
@@ -76,10 +77,10 @@ fn mount_overlay(stage: &Path) -> Result<PathBuf, RootError> {
 
 /// Mounts /proc for the PID namespace, and /sys for the network namespace with this machine's cgroups in it.
 fn mount_pseudo_filesystems(root: &Path) -> Result<(), RootError> {
-    let restricted = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    let restricted_flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     for kind in ["proc", "sysfs"] {
         let target = root.join(if kind == "proc" { "proc" } else { "sys" });
-        step("mounting", &target, mount(Some(kind), &target, Some(kind), restricted, None::<&str>))?;
+        step("mounting", &target, mount(Some(kind), &target, Some(kind), restricted_flags, None::<&str>))?;
     }
 
     let cgroups = root.join("sys/fs/cgroup");
@@ -99,14 +100,13 @@ fn create_devices(dev: &Path) -> Result<(), RootError> {
     }
 
     let mode = Mode::from_bits_truncate(0o666);
-    let mask = nix::sys::stat::umask(Mode::empty());
-
+    let previous_mask = nix::sys::stat::umask(Mode::empty());
     for (name, major, minor) in DEVICES {
         let path = dev.join(name);
         step("creating the device", &path, mknod(&path, SFlag::S_IFCHR, mode, makedev(major, minor)))?;
     }
+    nix::sys::stat::umask(previous_mask);
 
-    nix::sys::stat::umask(mask);
     for (target, name) in DEVICE_LINKS {
         step("linking", name, symlink(target, dev.join(name)))?;
     }

@@ -27,6 +27,7 @@ pub struct Forwards(Vec<(Endpoint, Forward)>);
 impl Forwards {
     /// The local ports differ from the nodes', which a real agent on this machine would need.
     pub fn open_standard(&mut self, cluster: &Cluster) -> io::Result<()> {
+        // The name, the port on the nodes, and the preferred local port.
         let standard = [("api", API_PORT, 16443), ("ingress http", 80, 8080), ("ingress https", 443, 8443)];
         for (name, port, preferred_port) in standard {
             self.open(
@@ -59,16 +60,17 @@ impl Forwards {
 
     /// Opens and closes forwards to match a list of Services.
     pub fn sync_with_services(&mut self, cluster: &Cluster, services: &Value) {
-        let mut missing: Vec<ForwardSpec> = items(&services["items"]).flat_map(of_service).collect();
-        self.0.retain(|(open, _)| {
-            let same = |spec: &ForwardSpec| {
-                (&spec.name, spec.address, spec.port) == (&open.name, open.address, open.port)
+        let mut missing_specs: Vec<ForwardSpec> = items(&services["items"]).flat_map(of_service).collect();
+        self.0.retain(|(endpoint, _)| {
+            let is_same = |spec: &ForwardSpec| {
+                (&spec.name, spec.address, spec.port) == (&endpoint.name, endpoint.address, endpoint.port)
             };
-            let found = missing.iter().position(same).map(|index| missing.remove(index));
-            found.is_some() || !open.name.starts_with(SERVICE_PREFIX)
+            let matching_spec =
+                missing_specs.iter().position(is_same).map(|index| missing_specs.remove(index));
+            matching_spec.is_some() || !endpoint.name.starts_with(SERVICE_PREFIX)
         });
 
-        for spec in missing {
+        for spec in missing_specs {
             // The next list retries it.
             let _ = self.open(cluster, spec, None);
         }
@@ -91,9 +93,9 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 fn of_service(service: &Value) -> impl Iterator<Item = ForwardSpec> {
     let text = |pointer| service.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
     let address: Option<Ipv4Addr> = text("/status/loadBalancer/ingress/0/ip").parse().ok();
-    let tcp =
+    let tcp_ports =
         items(&service["spec"]["ports"]).filter(|port| port["protocol"].as_str().is_none_or(|p| p == "TCP"));
-    tcp.filter_map(move |entry| {
+    tcp_ports.filter_map(move |entry| {
         let number = |field: &str| u16::try_from(entry[field].as_u64()?).ok();
         let port = number("port")?;
         let node_port = number("nodePort");

@@ -33,27 +33,27 @@ struct Owner {
 pub fn serve(launch: &str) -> io::Result<()> {
     let launch: Launch = serde_json::from_str(launch)?;
     // Standard input ends without a line if `up` is interrupted. A half-started cluster then ends too.
-    let (confirm, confirmed) = mpsc::channel();
+    let (confirmation_sender, confirmation) = mpsc::channel();
     clock::thread("testbed-launcher", move || match protocol::receive::<()>(&mut io::stdin().lock()) {
-        Ok(()) => drop(confirm.send(())),
+        Ok(()) => drop(confirmation_sender.send(())),
         Err(_) => std::process::exit(1),
     })?;
 
-    let (stop, stopped) = mpsc::channel();
-    let started = Owner::start(launch, stop);
-    protocol::send(io::stdout(), &started.as_ref().map(drop).map_err(ToString::to_string))?;
+    let (stop, stop_signal) = mpsc::channel();
+    let start_result = Owner::start(launch, stop);
+    protocol::send(io::stdout(), &start_result.as_ref().map(drop).map_err(ToString::to_string))?;
 
     // `up` prints the error that was just sent.
-    let Ok((owner, control)) = started else { return Ok(()) };
+    let Ok((owner, control)) = start_result else { return Ok(()) };
 
-    confirmed.recv().map_err(io::Error::other)?;
+    confirmation.recv().map_err(io::Error::other)?;
     let log = File::create(owner.cluster.directory().join("testbed.log"))?;
     nix::unistd::dup2_stderr(&log)?;
     nix::unistd::dup2_stdout(&log)?;
 
     let is_qemu = owner.launch.config.driver == DriverKind::Qemu;
     let interval = Duration::from_secs(if is_qemu { 20 } else { 2 });
-    while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+    while stop_signal.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
         owner.sync_service_forwards();
     }
 
@@ -102,12 +102,12 @@ impl Owner {
             eprintln!("{fault}: {}", json!(response));
         }
 
-        let sent = protocol::send(client, &response);
+        let send_result = protocol::send(client, &response);
         if matches!(request, Request::Down) {
             let _ = self.stop.send(());
         }
 
-        sent
+        send_result
     }
 
     fn handle(&self, request: &Request) -> Result<Value, Box<dyn std::error::Error>> {

@@ -119,7 +119,7 @@ pub fn all(histories: &Histories, end_ms: u64, skew_ms: u64) -> Vec<Check> {
 
 fn durability(name: &str, history: &Durability, min_count: usize) -> Check {
     let count = history.acknowledged.len();
-    let Some(found) = &history.found else {
+    let Some(found_numbers) = &history.found else {
         return Check::new(
             name,
             format!("{count} acknowledged, but the final read failed"),
@@ -128,32 +128,38 @@ fn durability(name: &str, history: &Durability, min_count: usize) -> Check {
         );
     };
 
-    let lost = history.acknowledged.iter().filter(|(number, _)| !found.contains(number));
-    let lost: Vec<String> = lost
-        .map(|(number, at)| format!("number {number}, acknowledged at {}, is lost", timestamp(*at)))
+    let lost_writes = history.acknowledged.iter().filter(|(number, _)| !found_numbers.contains(number));
+    let lost_writes: Vec<String> = lost_writes
+        .map(|(number, at_ms)| format!("number {number}, acknowledged at {}, is lost", timestamp(*at_ms)))
         .collect();
 
-    Check::new(name, format!("{count} acknowledged, {} lost", lost.len()), lost, count >= min_count)
+    Check::new(
+        name,
+        format!("{count} acknowledged, {} lost", lost_writes.len()),
+        lost_writes,
+        count >= min_count,
+    )
 }
 
 fn fencing(instances: &BTreeMap<String, Instance>, skew_ms: u64) -> Check {
-    let mut ordered: Vec<&Instance> = instances.values().collect();
-    ordered.sort_by_key(|instance| (&instance.pod, instance.first_ms));
+    let mut sorted_instances: Vec<&Instance> = instances.values().collect();
+    sorted_instances.sort_by_key(|instance| (&instance.pod, instance.first_ms));
 
     let mut replacements = 0;
     let mut overlaps = Vec::new();
-    for (index, new) in ordered.iter().enumerate() {
-        let earlier = ordered[..index].iter().filter(|old| old.pod == new.pod);
-        let Some(old) = earlier.max_by_key(|old| old.last_ms) else { continue };
+    for (index, successor) in sorted_instances.iter().enumerate() {
+        let predecessors =
+            sorted_instances[..index].iter().filter(|predecessor| predecessor.pod == successor.pod);
+        let Some(predecessor) = predecessors.max_by_key(|predecessor| predecessor.last_ms) else { continue };
 
         replacements += 1;
-        let skew_ms = if old.node == new.node { 0 } else { skew_ms };
-        if old.last_ms > new.first_ms + skew_ms {
-            let pod = &new.pod;
-            let overlap = span(old.last_ms - new.first_ms);
+        let skew_ms = if predecessor.node == successor.node { 0 } else { skew_ms };
+        if predecessor.last_ms > successor.first_ms + skew_ms {
+            let pod = &successor.pod;
+            let overlap = span(predecessor.last_ms - successor.first_ms);
             overlaps.push(format!(
                 "{pod} made progress on {} {overlap} after it started on {}",
-                old.node, new.node
+                predecessor.node, successor.node
             ));
         }
     }
@@ -204,30 +210,30 @@ fn isolation(name: &str, barrier: Barrier, attempts: &[IsolationAttempt], end_ms
 }
 
 pub fn freshness(changes: &[Change]) -> Check {
-    let mut stale = Vec::new();
+    let mut violations = Vec::new();
     for change in changes {
         let when = format!("{} after the change at {}", span(change.took_ms), timestamp(change.at_ms));
         for (node, problem) in &change.stale {
-            stale.push(format!("{node} is Ready {when}, but {problem}"));
+            violations.push(format!("{node} is Ready {when}, but {problem}"));
         }
     }
 
-    let served: usize = changes.iter().map(|change| change.current.len()).sum();
+    let served_count: usize = changes.iter().map(|change| change.current.len()).sum();
     let summary = format!(
-        "{} changes, served {served} times by a Ready node, missed {} times",
+        "{} changes, served {served_count} times by a Ready node, missed {} times",
         changes.len(),
-        stale.len()
+        violations.len()
     );
-    Check::new("freshness", summary, stale, served > 0)
+    Check::new("freshness", summary, violations, served_count > 0)
 }
 
 fn convergence(settlings: &[ConvergenceWait]) -> Check {
     let problems = settlings.iter().flat_map(|settling| {
-        let healed = timestamp(settling.at_ms);
-        settling.problems.iter().map(move |problem| format!("after healing at {healed}: {problem}"))
+        let healed_at = timestamp(settling.at_ms);
+        settling.problems.iter().map(move |problem| format!("after healing at {healed_at}: {problem}"))
     });
-    let slowest = span(settlings.iter().map(|settling| settling.took_ms).max().unwrap_or(0));
-    let summary = format!("healed {} times, longest wait {slowest}", settlings.len());
+    let longest_wait = span(settlings.iter().map(|settling| settling.took_ms).max().unwrap_or(0));
+    let summary = format!("healed {} times, longest wait {longest_wait}", settlings.len());
 
     Check::new("convergence", summary, problems.collect(), !settlings.is_empty())
 }
@@ -246,19 +252,27 @@ fn agents(alarms: &BTreeMap<String, BTreeSet<String>>) -> Check {
 }
 
 /// The resources of a node that no node had before any pod ran.
-pub fn leaked<'r>(before: &BTreeMap<String, BTreeSet<String>>, now: &'r BTreeSet<String>) -> Vec<&'r String> {
-    now.iter().filter(|resource| !before.values().any(|known| known.contains(*resource))).collect()
+pub fn leaked<'r>(
+    before: &BTreeMap<String, BTreeSet<String>>,
+    current_resources: &'r BTreeSet<String>,
+) -> Vec<&'r String> {
+    current_resources
+        .iter()
+        .filter(|resource| !before.values().any(|baseline| baseline.contains(*resource)))
+        .collect()
 }
 
 fn leaks(
     before: &BTreeMap<String, BTreeSet<String>>,
     after: &BTreeMap<String, Result<BTreeSet<String>, String>>,
 ) -> Check {
-    let listed = || after.iter().filter_map(|(node, resources)| Some((node, resources.as_ref().ok()?)));
-    let leftovers =
-        listed().flat_map(|(node, now)| leaked(before, now).into_iter().map(move |r| format!("{node}: {r}")));
+    let inspected_nodes =
+        || after.iter().filter_map(|(node, resources)| Some((node, resources.as_ref().ok()?)));
+    let leftovers = inspected_nodes().flat_map(|(node, current_resources)| {
+        leaked(before, current_resources).into_iter().map(move |resource| format!("{node}: {resource}"))
+    });
     let leftovers: Vec<String> = leftovers.collect();
-    let count = listed().count();
+    let count = inspected_nodes().count();
     let summary = format!(
         "{count} of {} nodes inspected after deleting all pods, {} leftovers",
         after.len(),

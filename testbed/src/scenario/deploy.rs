@@ -96,18 +96,21 @@ pub fn problems(session: &Session, probers: &[Prober]) -> Result<Vec<Problem>, R
 
 fn membership_problems(status: &Value, nodes: &[String]) -> Vec<String> {
     let members = || items(&status["members"]);
-    let unhealthy = members().filter(|member| member["state"] != "alive");
-    let mut problems: Vec<String> =
-        unhealthy.map(|member| format!("{} as {}", text(member, "/name"), text(member, "/state"))).collect();
-    let missing = nodes.iter().filter(|node| !members().any(|member| member["name"] == **node));
-    problems.extend(missing.map(|node| format!("no member {node}")));
+    let unhealthy_members = members().filter(|member| member["state"] != "alive");
+    let mut problems: Vec<String> = unhealthy_members
+        .map(|member| format!("{} as {}", text(member, "/name"), text(member, "/state")))
+        .collect();
+
+    let missing_nodes = nodes.iter().filter(|node| !members().any(|member| member["name"] == **node));
+    problems.extend(missing_nodes.map(|node| format!("no member {node}")));
+
     if text(status, "/leader").is_empty() {
         problems.push("no leader".to_owned());
     }
 
-    let voters = items(&status["voters"]).count();
-    if nodes.len() >= 3 && voters < 3 {
-        problems.push(format!("only {voters} voters"));
+    let voter_count = items(&status["voters"]).count();
+    if nodes.len() >= 3 && voter_count < 3 {
+        problems.push(format!("only {voter_count} voters"));
     }
 
     problems

@@ -59,13 +59,13 @@ impl Freshness {
             .wait("a change of endpoints and policy", COMMAND_LIMIT, || apply(session, &objects).map(Ok))?;
 
         let mut change = Change { at_ms: session.now_ms(), ..Change::default() };
-        let waited = session.wait("every Ready node to serve the change", STALE_TIMEOUT, || {
+        let wait_result = session.wait("every Ready node to serve the change", STALE_TIMEOUT, || {
             self.observe(session, setting, &mut change)?;
             Ok(if change.stale.is_empty() { Ok(()) } else { Err(String::new()) })
         });
         change.took_ms = session.now_ms() - change.at_ms;
 
-        match waited {
+        match wait_result {
             Err(error) if change.stale.is_empty() || session.is_interrupted() => Err(error),
             _ => {
                 session.note(change.to_string());
@@ -77,16 +77,19 @@ impl Freshness {
     /// Sends requests through the Ready nodes that have not served the change yet.
     fn observe(&self, session: &Session, setting: u16, change: &mut Change) -> Result<(), RunError> {
         let nodes = session.json(&session.api_node()?, &["get", "nodes"])?;
-        let ready = items(&nodes["items"]).filter(|node| is_ready(node));
-        let ready: BTreeSet<String> = ready.map(|node| text(node, "/metadata/name").to_owned()).collect();
+        let ready_nodes = items(&nodes["items"]).filter(|node| is_ready(node));
+        let ready_nodes: BTreeSet<String> =
+            ready_nodes.map(|node| text(node, "/metadata/name").to_owned()).collect();
 
         let results: Vec<(String, Vec<String>)> = clock::threads(|scope| {
-            let threads: Vec<_> = ready
+            let threads: Vec<_> = ready_nodes
                 .difference(&change.current)
                 .map(|node| scope.spawn(move || (node.clone(), self.problems(session, node, setting))))
                 .collect();
-            let joined = threads.into_iter().map(|thread| thread.join());
-            joined.map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+            let thread_results = threads.into_iter().map(|thread| thread.join());
+            thread_results
+                .map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+                .collect()
         });
 
         change.stale.clear();
@@ -109,10 +112,9 @@ impl Freshness {
 
         let target = (FIRST_TARGET + setting).to_string();
         match get("endpoint", REQUEST_TIMEOUT) {
-            Ok(reached) if reached.trim() == target => {}
-            Ok(reached) => {
-                problems.push(format!("its Service leads to port {} instead of {target}", reached.trim()))
-            }
+            Ok(reached_port) if reached_port.trim() == target => {}
+            Ok(reached_port) => problems
+                .push(format!("its Service leads to port {} instead of {target}", reached_port.trim())),
             Err(error) => problems.push(format!("its Service fails: {error}")),
         }
 
@@ -123,8 +125,8 @@ impl Freshness {
 
         // A denial is a timeout, which means something only if an allowed request is much faster.
         let denial_timeout = (started_at.elapsed() * 3).clamp(MIN_DENIAL_TIMEOUT, REQUEST_TIMEOUT);
-        let previous = (setting + SETTINGS - 1) % SETTINGS;
-        if get(&gate(previous), denial_timeout).is_ok() {
+        let previous_setting = (setting + SETTINGS - 1) % SETTINGS;
+        if get(&gate(previous_setting), denial_timeout).is_ok() {
             problems.push("a request that the policy denies gets through".to_owned());
         }
         problems
@@ -159,8 +161,8 @@ fn service(setting: u16) -> Value {
 
 /// Allows these gates and all targets, so that old endpoints and an old policy show separately.
 fn policy(name: &str, gates: impl IntoIterator<Item = u16>) -> Value {
-    let allowed = (FIRST_TARGET..FIRST_TARGET + SETTINGS).chain(gates);
-    let ports: Vec<Value> = allowed.map(|port| json!({"port": port})).collect();
+    let allowed_ports = (FIRST_TARGET..FIRST_TARGET + SETTINGS).chain(gates);
+    let ports: Vec<Value> = allowed_ports.map(|port| json!({"port": port})).collect();
 
     json!({
         "apiVersion": "networking.k8s.io/v1",

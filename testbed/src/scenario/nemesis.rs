@@ -36,13 +36,13 @@ fn is_fenced(pod: &Pod) -> bool {
 impl Nemesis<'_> {
     /// Plays an episode and heals. Returns whether the cluster converged.
     pub fn play(&mut self, episode: &Episode) -> Result<bool, RunError> {
-        let played = self
+        let play_result = self
             .assign_roles(episode)
             .and_then(|nodes| episode.steps.iter().try_for_each(|step| self.step(step, &nodes)));
-        self.tolerate(played)?;
+        self.tolerate(play_result)?;
 
-        let healed = self.heal();
-        self.tolerate(healed)?;
+        let heal_result = self.heal();
+        self.tolerate(heal_result)?;
         self.settle(SETTLE_TIMEOUT)
     }
 
@@ -61,10 +61,10 @@ impl Nemesis<'_> {
     }
 
     fn assign_roles(&self, episode: &Episode) -> Result<Vec<String>, RunError> {
-        let running = self.session.nodes_in(&[NodeState::Running]);
+        let running_nodes = self.session.nodes_in(&[NodeState::Running]);
         let mut nodes: Vec<String> =
-            episode.order.iter().filter_map(|&at| running.get(at).cloned()).collect();
-        nodes.extend(running.into_iter().skip(episode.order.len()));
+            episode.order.iter().filter_map(|&index| running_nodes.get(index).cloned()).collect();
+        nodes.extend(running_nodes.into_iter().skip(episode.order.len()));
 
         let candidates: Vec<String> = match episode.victim {
             Victim::Leader => self.session.cluster.leader().into_iter().collect(),
@@ -91,9 +91,9 @@ impl Nemesis<'_> {
                 self.session.wait("the fenced pods to be replaced", FENCING_TIMEOUT, || {
                     let mut pods = self.observer.pods();
                     pods.retain(is_fenced);
-                    let moved = pods.len() == 2
+                    let have_moved = pods.len() == 2
                         && pods.iter().all(|pod| pod.ready && Some(&pod.node) != nodes.first());
-                    Ok(if moved { Ok(()) } else { Err(format!("{pods:?}")) })
+                    Ok(if have_moved { Ok(()) } else { Err(format!("{pods:?}")) })
                 })
             }
             Step::Rollout(choice) => {
@@ -120,13 +120,13 @@ impl Nemesis<'_> {
                 let owner = text(object, "/metadata/ownerReferences/0/kind");
                 let has_data = items(&spec["volumes"]).any(|volume| volume["hostPath"].is_object())
                     && text(object, "/metadata/namespace") != "chaos";
-                let pinned = owner.is_empty()
+                let is_pinned = owner.is_empty()
                     || has_data
                     || mentions_node(&spec["nodeSelector"])
                     || mentions_node(&spec["affinity"]);
 
                 mentions_node(&spec["nodeAffinity"])
-                    || (spec["nodeName"] == **node && owner != "DaemonSet" && pinned)
+                    || (spec["nodeName"] == **node && owner != "DaemonSet" && is_pinned)
             })
         })
     }
@@ -137,17 +137,17 @@ impl Nemesis<'_> {
             return Ok(());
         }
 
-        let irreplaceable = self.irreplaceable_nodes()?;
-        let Some(old) = nodes.iter().find(|node| !irreplaceable(node)) else {
+        let is_irreplaceable = self.irreplaceable_nodes()?;
+        let Some(old_node) = nodes.iter().find(|node| !is_irreplaceable(node)) else {
             self.session.note("no node is replaced, because each holds a volume or a pinned pod".to_owned());
             return Ok(());
         };
 
         self.execute("add")?;
-        self.execute(&format!("drain {old}"))?;
+        self.execute(&format!("drain {old_node}"))?;
         self.workloads.collect(self.session)?;
 
-        self.execute(&format!("remove {old}")).map(drop)
+        self.execute(&format!("remove {old_node}")).map(drop)
     }
 
     fn heal(&mut self) -> Result<(), RunError> {
@@ -175,7 +175,7 @@ impl Nemesis<'_> {
         let session = self.session;
         let at_ms = self.session.now_ms();
         let mut problems = Vec::new();
-        let waited = session.wait("convergence", timeout, || {
+        let wait_result = session.wait("convergence", timeout, || {
             problems = match deploy::problems(session, self.probers) {
                 Ok(problems) => problems.iter().map(ToString::to_string).collect(),
                 Err(error) => vec![error.to_string()],
@@ -183,13 +183,13 @@ impl Nemesis<'_> {
             Ok(if problems.is_empty() { Ok(()) } else { Err(String::new()) })
         });
 
-        if let Err(RunError::Interrupted) = waited {
+        if let Err(RunError::Interrupted) = wait_result {
             return Err(RunError::Interrupted);
         }
 
-        let converged = problems.is_empty();
+        let has_converged = problems.is_empty();
         let took_ms = session.now_ms() - at_ms;
-        session.note(if converged {
+        session.note(if has_converged {
             "converged".to_owned()
         } else {
             format!("not converged: {}", problems.join("; "))
@@ -200,6 +200,6 @@ impl Nemesis<'_> {
         self.tolerate(self.workloads.record_holders(session))?;
         self.tolerate(self.workloads.record_change(session))?;
 
-        Ok(converged)
+        Ok(has_converged)
     }
 }

@@ -117,6 +117,7 @@ impl Plan {
     /// A fault of the node with this role.
     fn fault(&mut self, role: usize) -> Step {
         if self.faults.is_empty() {
+            // A stands for this role, B for the next one, and OTHERS for all but this one.
             self.faults = vec![
                 "kill A".into(),
                 "kill A".into(),
@@ -185,13 +186,14 @@ impl Plan {
             Theme::Overlap => self.overlap(),
             Theme::Change => vec![self.local_fault(), self.wait(1000, 6000), Step::CheckFreshness],
             Theme::LocalFaultAndKill => {
-                let cut = ["kill {0}", "reboot {0}", "kill {1}"][self.rng.random_range(0..3)];
-                vec![self.local_fault(), self.wait(0, 4000), step(cut), self.wait(3000, 16_000)]
+                let power_cut = ["kill {0}", "reboot {0}", "kill {1}"][self.rng.random_range(0..3)];
+                vec![self.local_fault(), self.wait(0, 4000), step(power_cut), self.wait(3000, 16_000)]
             }
             Theme::SlowDisksAndKill => {
                 let sync_ms = self.rng.random_range(700..=2000);
-                let slow = (0..self.nodes).map(|role| Step::Do(format!("slow-disk {{{role}}} {sync_ms}ms")));
-                slow.chain([self.wait(0, 6000), step("kill {0}"), self.wait(10_000, 25_000)]).collect()
+                let slow_disks =
+                    (0..self.nodes).map(|role| Step::Do(format!("slow-disk {{{role}}} {sync_ms}ms")));
+                slow_disks.chain([self.wait(0, 6000), step("kill {0}"), self.wait(10_000, 25_000)]).collect()
             }
             Theme::QuorumLoss => {
                 let verb = if self.rng.random() { "kill" } else { "stop-agent" };

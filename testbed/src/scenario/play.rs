@@ -85,7 +85,7 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
 
     let mut nemesis =
         Nemesis { session, observer, workloads, probers, rng, executed: 0, failures: Vec::new() };
-    let (played, duration_ms) = clock::threads(|scope| {
+    let (play_result, duration_ms) = clock::threads(|scope| {
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| observer.run(session, probers, &stop));
         scope.spawn(|| workloads.run(session, observer, &stop));
@@ -101,7 +101,7 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
         checks
     };
 
-    let finished = played.and_then(|()| {
+    let final_result = play_result.and_then(|()| {
         session.note("reading back all writes and images".to_owned());
         workloads.read_back(session);
 
@@ -116,7 +116,7 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
     });
 
     let mut checks = run_checks();
-    checks.push(steps(nemesis.executed, nemesis.failures, finished.is_err()));
+    checks.push(steps(nemesis.executed, nemesis.failures, final_result.is_err()));
 
     let histories = json!({"probes": samples(probers), "workloads": &*workloads.histories.lock()});
     Ok(Outcome { duration_ms, probes, checks, histories })
@@ -125,9 +125,10 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
 fn episodes(nemesis: &mut Nemesis<'_>, nodes: usize, chaos: &Chaos<'_>) -> Result<(), RunError> {
     let session = nemesis.session;
     let workloads = nemesis.workloads;
-    let sabotage = |first: bool| {
-        let mut due = chaos.sabotage.iter().filter(|sabotage| sabotage.comes_first() == first);
-        due.try_for_each(|sabotage| sabotage.apply(session, workloads))
+    let sabotage = |is_before_episodes: bool| {
+        let mut due_sabotages =
+            chaos.sabotage.iter().filter(|sabotage| sabotage.comes_first() == is_before_episodes);
+        due_sabotages.try_for_each(|sabotage| sabotage.apply(session, workloads))
     };
     nemesis.tolerate(sabotage(true))?;
 

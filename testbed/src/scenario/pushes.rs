@@ -124,25 +124,32 @@ impl Registry {
     }
 
     /// The images that can be pulled with exactly the bytes that were pushed.
-    pub fn pull_all(&self, session: &Session, mut missing: Vec<u64>) -> Result<BTreeSet<u64>, RunError> {
-        let mut found = BTreeSet::new();
+    pub fn pull_all(
+        &self,
+        session: &Session,
+        mut missing_numbers: Vec<u64>,
+    ) -> Result<BTreeSet<u64>, RunError> {
+        let mut intact_numbers = BTreeSet::new();
         let mut deadline = None;
         for round in 1.. {
-            for &number in &missing {
+            for &number in &missing_numbers {
                 if self.is_intact(session, number, number + round)? {
-                    found.insert(number);
+                    intact_numbers.insert(number);
                 }
+                // Only checks for an interrupt.
                 session.sleep(Duration::ZERO)?;
             }
 
-            missing.retain(|number| !found.contains(number));
-            if missing.is_empty() || clock::now() > *deadline.get_or_insert(clock::now() + RETRY_TIMEOUT) {
+            missing_numbers.retain(|number| !intact_numbers.contains(number));
+            if missing_numbers.is_empty()
+                || clock::now() > *deadline.get_or_insert(clock::now() + RETRY_TIMEOUT)
+            {
                 break;
             }
 
             session.sleep(Duration::from_secs(1))?;
         }
 
-        Ok(found)
+        Ok(intact_numbers)
     }
 }

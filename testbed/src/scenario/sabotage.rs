@@ -41,52 +41,54 @@ impl Sabotage {
             let args: Vec<&str> = ["-n", "chaos"].into_iter().chain(line.split(' ')).collect();
             session.skein(&args, b"", COMMAND_LIMIT).map(drop)
         };
-        let everywhere = |script: &str| {
+        let run_on_all_nodes = |script: &str| {
             let nodes = session.nodes_in(&[NodeState::Running]);
             nodes.iter().try_for_each(|node| session.ok(node, &["sh", "-c", script]).map(drop))
         };
-        let recorded = |what: &str, is_recorded: &dyn Fn(&Histories) -> bool| {
+        let wait_for_record = |what: &str, is_recorded: &dyn Fn(&Histories) -> bool| {
             let check = || {
                 Ok(if is_recorded(&workloads.histories.lock()) { Ok(()) } else { Err("none yet".to_owned()) })
             };
             session.wait(what, COMMAND_LIMIT, check)
         };
 
-        let crossed = |barrier| {
-            recorded("a breach", &|histories| {
-                histories.isolation.iter().any(|a| a.crossed && a.barrier == barrier)
+        let wait_for_breach = |barrier| {
+            wait_for_record("a breach", &|histories| {
+                histories.isolation.iter().any(|attempt| attempt.crossed && attempt.barrier == barrier)
             })
         };
 
         match self {
             Sabotage::Writes => skein("exec database-0 -- busybox truncate -s 0 /data/log"),
             Sabotage::Images => {
-                recorded("a push", &|histories| !histories.pushes.acknowledged.is_empty())?;
+                wait_for_record("a push", &|histories| !histories.pushes.acknowledged.is_empty())?;
                 let number =
                     workloads.histories.lock().pushes.acknowledged.keys().next().copied().unwrap_or(0);
                 let digest = pushes::digest(&pushes::image(number)?[0]);
 
-                everywhere(&format!(
+                run_on_all_nodes(&format!(
                     "find /var/lib/skein/blobs -name '*{}' -delete",
                     digest.trim_start_matches("sha256:")
                 ))
             }
             Sabotage::Fencing => skein("annotate statefulset fenced skein.dev/fencing=false"),
             Sabotage::Addresses => {
-                everywhere(&format!("ip address add {}/32 dev lo", workloads.database_address()))
+                run_on_all_nodes(&format!("ip address add {}/32 dev lo", workloads.database_address()))
             }
-            Sabotage::Policy => skein("delete networkpolicy guarded").and_then(|()| crossed(Barrier::Policy)),
+            Sabotage::Policy => {
+                skein("delete networkpolicy guarded").and_then(|()| wait_for_breach(Barrier::Policy))
+            }
             Sabotage::Network => {
                 skein(
                     r#"patch deployment private -p {"spec":{"template":{"metadata":{"annotations":null}}}}"#,
                 )?;
-                crossed(Barrier::Network)
+                wait_for_breach(Barrier::Network)
             }
             Sabotage::Freshness => freshness::open_all_gates(session),
             Sabotage::Convergence => skein(
                 r#"patch deployment guarded -p {"spec":{"template":{"spec":{"nodeSelector":{"no":"node"}}}}}"#,
             ),
-            Sabotage::Leaks => everywhere("ip link add stray0 type veth peer name stray1"),
+            Sabotage::Leaks => run_on_all_nodes("ip link add stray0 type veth peer name stray1"),
         }
     }
 }

@@ -113,9 +113,10 @@ fn json(cluster: &Cluster, node: &str, args: &[&str], timeout: Duration) -> Resu
 }
 
 fn api_node(cluster: &Cluster) -> Result<String, RunError> {
-    let running = cluster.nodes().into_iter().filter(|node| node.state == NodeState::Running);
-    let running: Vec<String> = running.map(|node| node.name).collect();
-    let node = cluster.leader().filter(|leader| running.contains(leader)).or(running.first().cloned());
+    let running_nodes = cluster.nodes().into_iter().filter(|node| node.state == NodeState::Running);
+    let running_nodes: Vec<String> = running_nodes.map(|node| node.name).collect();
+    let node =
+        cluster.leader().filter(|leader| running_nodes.contains(leader)).or(running_nodes.first().cloned());
     node.ok_or_else(|| RunError::expected("a node with a running agent", "there is none"))
 }
 
@@ -174,12 +175,12 @@ impl OnNodes for Session {
             "conntrack -L",
         ];
 
-        let up = self.nodes_in(&[NodeState::Running, NodeState::AgentStopped]);
+        let awake_nodes = self.nodes_in(&[NodeState::Running, NodeState::AgentStopped]);
         for node in self.cluster.nodes() {
             if let Ok(log) = self.cluster.log(&node.name) {
                 std::fs::write(directory.join(format!("{}.log", node.name)), log)?;
             }
-            if !up.contains(&node.name) {
+            if !awake_nodes.contains(&node.name) {
                 continue;
             }
 

@@ -69,6 +69,7 @@ impl Workloads {
             Err(error) if items(&pools["items"]).count() == 0 => return Err(error),
             _ => {}
         }
+
         session.skein(&["apply", "-f", "-"], MANIFESTS.as_bytes(), COMMAND_LIMIT)?;
         let database = session.wait("an address for the database", COMMAND_LIMIT, || {
             let service =
@@ -88,14 +89,14 @@ impl Workloads {
 
     /// Writes, pushes and tries to break isolation until `stop` is set.
     pub fn run(&self, session: &Session, observer: &Observer, stop: &AtomicBool) {
-        let counted = |pause_ms, work: &dyn Fn(u64)| {
+        let repeat_numbered = |pause_ms, work: &dyn Fn(u64)| {
             let mut numbers = 0..;
             repeat(stop, Duration::from_millis(pause_ms), || work(numbers.next().unwrap_or(0)));
         };
         clock::threads(|scope| {
-            scope.spawn(|| counted(200, &|number| self.write(session, number)));
-            scope.spawn(|| counted(3000, &|number| self.push(session, number)));
-            counted(200, &|turn| self.probe_isolation(session, &observer.pods(), turn));
+            scope.spawn(|| repeat_numbered(200, &|number| self.write(session, number)));
+            scope.spawn(|| repeat_numbered(3000, &|number| self.push(session, number)));
+            repeat_numbered(200, &|turn| self.probe_isolation(session, &observer.pods(), turn));
         });
     }
 
@@ -146,7 +147,7 @@ impl Workloads {
             return;
         };
 
-        let got = |word: &str| output.stdout.lines().any(|line| line == word);
+        let got_through = |word: &str| output.stdout.lines().any(|line| line == word);
         let attempt = |barrier, target: &str, control, crossed| IsolationAttempt {
             at_ms,
             barrier,
@@ -157,8 +158,13 @@ impl Workloads {
         };
 
         self.histories.lock().isolation.extend([
-            attempt(Barrier::Policy, guarded, got("allowed"), got("policy")),
-            attempt(Barrier::Network, private, got("allowed") && got("up"), got("network")),
+            attempt(Barrier::Policy, guarded, got_through("allowed"), got_through("policy")),
+            attempt(
+                Barrier::Network,
+                private,
+                got_through("allowed") && got_through("up"),
+                got_through("network"),
+            ),
         ]);
     }
 
@@ -175,9 +181,9 @@ impl Workloads {
             }
 
             for (pod, uid, at_ms) in progress.lines().filter_map(parse_progress) {
-                let new =
+                let new_instance =
                     || Instance { pod: pod.to_owned(), node: node.clone(), first_ms: at_ms, last_ms: at_ms };
-                let instance = histories.instances.entry(uid.to_owned()).or_insert_with(new);
+                let instance = histories.instances.entry(uid.to_owned()).or_insert_with(new_instance);
                 instance.last_ms = instance.last_ms.max(at_ms);
             }
         }
@@ -231,9 +237,12 @@ impl Workloads {
             |log: String| log.lines().filter_map(|line| line.strip_suffix(';')?.parse().ok()).collect();
         let writes = log.map(numbers).inspect_err(|error| session.note(error.to_string())).ok();
 
-        let pushed = self.histories.lock().pushes.acknowledged.keys().copied().collect();
-        let pushes =
-            self.registry.pull_all(session, pushed).inspect_err(|error| session.note(error.to_string())).ok();
+        let pushed_numbers = self.histories.lock().pushes.acknowledged.keys().copied().collect();
+        let pushes = self
+            .registry
+            .pull_all(session, pushed_numbers)
+            .inspect_err(|error| session.note(error.to_string()))
+            .ok();
         let mut histories = self.histories.lock();
         histories.writes.found = writes;
         histories.pushes.found = pushes;
@@ -244,9 +253,10 @@ impl Workloads {
         let kinds = "cronjobs,jobs,deployments,statefulsets,daemonsets,replicasets,pods";
         let node = session.api_node()?;
         session.wait("all pods to be deleted", COMMAND_LIMIT * 2, || {
-            let remaining = session.json(&node, &["get", kinds, "-A"])?;
-            let namespaces: BTreeSet<&str> =
-                items(&remaining["items"]).map(|o| text(o, "/metadata/namespace")).collect();
+            let remaining_objects = session.json(&node, &["get", kinds, "-A"])?;
+            let namespaces: BTreeSet<&str> = items(&remaining_objects["items"])
+                .map(|object| text(object, "/metadata/namespace"))
+                .collect();
             for namespace in &namespaces {
                 session.ok(&node, &["skein", "delete", kinds, "--all", "-n", namespace, "--no-wait"])?;
             }
@@ -256,19 +266,19 @@ impl Workloads {
 
         let started_at = clock::now();
         for node in session.nodes_in(&[NodeState::Running]) {
-            let found = loop {
-                let found = resources(session, &node).map_err(|error| error.to_string());
-                let is_clean = found
-                    .as_ref()
-                    .is_ok_and(|now| checks::leaked(&self.histories.lock().before, now).is_empty());
+            let listing = loop {
+                let listing = resources(session, &node).map_err(|error| error.to_string());
+                let is_clean = listing.as_ref().is_ok_and(|current_resources| {
+                    checks::leaked(&self.histories.lock().before, current_resources).is_empty()
+                });
                 if is_clean || started_at.elapsed() > LEAKS_TIMEOUT {
-                    break found;
+                    break listing;
                 }
 
                 session.sleep(Duration::from_millis(500))?;
             };
 
-            self.histories.lock().after.insert(node, found);
+            self.histories.lock().after.insert(node, listing);
         }
 
         Ok(())

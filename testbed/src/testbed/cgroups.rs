@@ -30,12 +30,12 @@ struct Hierarchy {
 }
 
 /// The path that an agent is given as `--cgroup-parent`.
-pub fn parent_of(run: &str, host: &str) -> String {
-    format!("/{PARENT}/{run}/{host}")
+pub fn parent_of(run_id: &str, host: &str) -> String {
+    format!("/{PARENT}/{run_id}/{host}")
 }
 
 /// Creates the cgroups of one host.
-pub fn create(run: &str, host: &str) -> Result<(), CgroupError> {
+pub fn create(run_id: &str, host: &str) -> Result<(), CgroupError> {
     let hierarchies = hierarchies();
     if hierarchies.is_empty() {
         return Err(CgroupError::None);
@@ -43,23 +43,25 @@ pub fn create(run: &str, host: &str) -> Result<(), CgroupError> {
 
     for hierarchy in hierarchies {
         // Retry once: another testbed may remove the empty parent concurrently.
-        let made = create_in(&hierarchy, run, host).or_else(|_| create_in(&hierarchy, run, host));
-        made.map_err(|source| CgroupError::Directory { path: hierarchy.mount.clone(), source })?;
+        let result = create_in(&hierarchy, run_id, host).or_else(|_| create_in(&hierarchy, run_id, host));
+        result.map_err(|source| CgroupError::Directory { path: hierarchy.mount.clone(), source })?;
     }
 
     Ok(())
 }
 
 /// Removes the cgroups of one host, killing any processes left in them.
-pub fn remove_host(run: &str, host: &str) -> Result<(), CgroupError> {
-    hierarchies().iter().try_for_each(|hierarchy| remove(&hierarchy.mount.join(PARENT).join(run).join(host)))
+pub fn remove_host(run_id: &str, host: &str) -> Result<(), CgroupError> {
+    hierarchies()
+        .iter()
+        .try_for_each(|hierarchy| remove(&hierarchy.mount.join(PARENT).join(run_id).join(host)))
 }
 
 /// Removes all cgroups of a testbed.
-pub fn remove_run(run: &str) -> Result<(), CgroupError> {
+pub fn remove_run(run_id: &str) -> Result<(), CgroupError> {
     for hierarchy in hierarchies() {
         let parent = hierarchy.mount.join(PARENT);
-        remove(&parent.join(run))?;
+        remove(&parent.join(run_id))?;
         // This fails harmlessly while another testbed has a directory in it.
         let _ = fs::remove_dir(parent);
     }
@@ -84,17 +86,17 @@ pub fn remove_abandoned(is_owner_alive: impl Fn(&str) -> bool) {
 }
 
 /// The existing cgroup directories of a run, for tests.
-pub fn directories_of_run(run: &str) -> Vec<PathBuf> {
+pub fn directories_of_run(run_id: &str) -> Vec<PathBuf> {
     hierarchies()
         .iter()
-        .map(|hierarchy| hierarchy.mount.join(PARENT).join(run))
+        .map(|hierarchy| hierarchy.mount.join(PARENT).join(run_id))
         .filter(|p| p.exists())
         .collect()
 }
 
-fn create_in(hierarchy: &Hierarchy, run: &str, host: &str) -> io::Result<()> {
+fn create_in(hierarchy: &Hierarchy, run_id: &str, host: &str) -> io::Result<()> {
     let mut directory = hierarchy.mount.clone();
-    for name in [PARENT, run, host] {
+    for name in [PARENT, run_id, host] {
         if hierarchy.is_v2 {
             enable_controllers(&directory);
         }
@@ -144,7 +146,7 @@ fn remove(directory: &Path) -> Result<(), CgroupError> {
     }
 
     let mut last_error = io::Error::from(Errno::EBUSY);
-    let removed = clock::poll(REMOVE_TIMEOUT, Duration::from_millis(10), || match remove_tree(directory) {
+    let outcome = clock::poll(REMOVE_TIMEOUT, Duration::from_millis(10), || match remove_tree(directory) {
         Ok(()) => Some(()),
         Err(error) => {
             last_error = error;
@@ -152,7 +154,7 @@ fn remove(directory: &Path) -> Result<(), CgroupError> {
         }
     });
 
-    removed.ok_or_else(|| CgroupError::Directory { path: directory.to_owned(), source: last_error })
+    outcome.ok_or_else(|| CgroupError::Directory { path: directory.to_owned(), source: last_error })
 }
 
 fn remove_tree(directory: &Path) -> io::Result<()> {
@@ -177,9 +179,9 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
 }
 
 /// Thaws a host's frozen processes, so that they can be killed.
-pub fn thaw(run: &str, host: &str) {
+pub fn thaw(run_id: &str, host: &str) {
     for hierarchy in hierarchies().iter() {
-        thaw_tree(&hierarchy.mount.join(PARENT).join(run).join(host));
+        thaw_tree(&hierarchy.mount.join(PARENT).join(run_id).join(host));
     }
 }
 
@@ -204,6 +206,7 @@ fn hierarchies_in(table: &str) -> Vec<Hierarchy> {
     let mounts = table.lines().filter_map(|line| {
         let (mount_fields, kind) = line.split_once(" - ")?;
         let kind = kind.split_whitespace().next()?;
+        // The fifth field is the mount point (proc_pid_mountinfo(5)).
         let mount = PathBuf::from(mount_fields.split_whitespace().nth(4)?);
         matches!(kind, "cgroup" | "cgroup2").then(|| Hierarchy { mount, is_v2: kind == "cgroup2" })
     });

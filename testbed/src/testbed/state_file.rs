@@ -41,39 +41,39 @@ pub struct StateFile {
 }
 
 impl StateFile {
-    pub fn claim(directory: &Path, run: &str) -> Result<StateFile, TestbedError> {
-        let content = State { run: run.to_owned(), owner: current_process()?, inits: BTreeMap::new() };
-        let record = StateFile { path: directory.join(FILE_NAME), state: Mutex::new(content) };
-        record.update(|_| {})?;
-        Ok(record)
+    pub fn claim(directory: &Path, run_id: &str) -> Result<StateFile, TestbedError> {
+        let state = State { run: run_id.to_owned(), owner: current_process()?, inits: BTreeMap::new() };
+        let state_file = StateFile { path: directory.join(FILE_NAME), state: Mutex::new(state) };
+        state_file.update(|_| {})?;
+        Ok(state_file)
     }
 
     pub fn add_init(&self, host: &str, pid: i32) -> Result<(), TestbedError> {
         let start = process_start(pid).unwrap_or(0);
-        self.update(|content| {
-            content.inits.insert(host.to_owned(), Process { pid, start });
+        self.update(|state| {
+            state.inits.insert(host.to_owned(), Process { pid, start });
         })
     }
 
     pub fn remove_init(&self, host: &str) -> Result<(), TestbedError> {
-        self.update(|content| {
-            content.inits.remove(host);
+        self.update(|state| {
+            state.inits.remove(host);
         })
     }
 
     /// Clears the owner at shutdown. The state file stays, so the directory is still recognized as a testbed's.
     pub fn release(&self) {
-        let _ = self.update(|content| content.owner = Process { pid: 0, start: 0 });
+        let _ = self.update(|state| state.owner = Process { pid: 0, start: 0 });
     }
 
     fn update(&self, action: impl FnOnce(&mut State)) -> Result<(), TestbedError> {
-        let mut content = self.state.lock();
-        action(&mut content);
+        let mut state = self.state.lock();
+        action(&mut state);
 
         // The rename keeps readers from seeing a partial file.
         let temporary = self.path.with_extension("new");
         let write = || -> io::Result<()> {
-            fs::write(&temporary, serde_json::to_vec(&*content)?)?;
+            fs::write(&temporary, serde_json::to_vec(&*state)?)?;
             fs::rename(&temporary, &self.path)
         };
 
@@ -90,23 +90,23 @@ pub fn clear_previous_run(directory: &Path) -> Result<(), TestbedError> {
         return if is_empty { Ok(()) } else { Err(TestbedError::ForeignDirectory(directory.to_owned())) };
     };
 
-    if let Ok(content) = serde_json::from_slice::<State>(&bytes) {
-        if is_alive(&content.owner) {
-            return Err(TestbedError::InUse(directory.to_owned(), content.owner.pid));
+    if let Ok(state) = serde_json::from_slice::<State>(&bytes) {
+        if is_alive(&state.owner) {
+            return Err(TestbedError::InUse(directory.to_owned(), state.owner.pid));
         }
 
-        for init in content.inits.values() {
+        for init in state.inits.values() {
             kill_and_wait(init);
         }
-        cgroups::remove_run(&content.run)?;
+        cgroups::remove_run(&state.run)?;
     }
 
     for entry in fs::read_dir(directory).map_err(file_error)? {
         let entry = entry.map_err(file_error)?;
         let is_directory = entry.file_type().map_err(file_error)?.is_dir();
-        let removed =
+        let result =
             if is_directory { fs::remove_dir_all(entry.path()) } else { fs::remove_file(entry.path()) };
-        removed.map_err(|source| TestbedError::File { path: entry.path(), source })?;
+        result.map_err(|source| TestbedError::File { path: entry.path(), source })?;
     }
 
     Ok(())
@@ -115,15 +115,15 @@ pub fn clear_previous_run(directory: &Path) -> Result<(), TestbedError> {
 /// Removes the processes, cgroups, disks and sockets that an ended testbed left, and keeps its logs.
 /// Returns false if the directory is not a testbed's.
 pub fn clean_up(directory: &Path) -> Result<bool, TestbedError> {
-    let Some(content) = read(directory) else { return Ok(false) };
-    if is_alive(&content.owner) {
-        return Err(TestbedError::InUse(directory.to_owned(), content.owner.pid));
+    let Some(state) = read(directory) else { return Ok(false) };
+    if is_alive(&state.owner) {
+        return Err(TestbedError::InUse(directory.to_owned(), state.owner.pid));
     }
 
-    for init in content.inits.values() {
+    for init in state.inits.values() {
         kill_and_wait(init);
     }
-    cgroups::remove_run(&content.run)?;
+    cgroups::remove_run(&state.run)?;
 
     let entries = fs::read_dir(directory)
         .map_err(|source| TestbedError::File { path: directory.to_owned(), source })?;
@@ -150,7 +150,7 @@ pub fn is_testbed(directory: &Path) -> bool {
 
 /// The pid of the process whose testbed runs in this directory.
 pub fn owner_of(directory: &Path) -> Option<i32> {
-    read(directory).map(|content| content.owner).filter(is_alive).map(|owner| owner.pid)
+    read(directory).map(|state| state.owner).filter(is_alive).map(|owner| owner.pid)
 }
 
 fn read(directory: &Path) -> Option<State> {
@@ -170,8 +170,9 @@ pub fn run_id_prefix(name: &str) -> Result<String, TestbedError> {
 }
 
 /// Whether the process named in a run ID is still running. IDs in any other format count as alive.
-pub fn is_owner_alive(run: &str) -> bool {
-    let mut parts = run.rsplit('-').skip(1);
+pub fn is_owner_alive(run_id: &str) -> bool {
+    // From the end: the sequence number, the start time and the PID.
+    let mut parts = run_id.rsplit('-').skip(1);
     let start = parts.next().and_then(|s| s.parse().ok());
     let pid = parts.next().and_then(|s| s.parse().ok());
     match (pid, start) {

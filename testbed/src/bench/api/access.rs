@@ -30,10 +30,11 @@ pub async fn populate(admin: &Endpoint) -> Result<Endpoint, RequestError> {
         client.create(&format!("{RBAC}/clusterrolebindings"), binding.to_string()).await?;
     }
 
-    let issued = client.create(&format!("{ACCOUNTS}/bench/token"), json!({"spec": {}}).to_string()).await?;
-    let issued: Value = serde_json::from_slice(&issued)?;
+    let token_request =
+        client.create(&format!("{ACCOUNTS}/bench/token"), json!({"spec": {}}).to_string()).await?;
+    let token_request: Value = serde_json::from_slice(&token_request)?;
     let tls = without_certificate(&admin.tls);
-    let authorization = Some(format!("Bearer {}", issued["status"]["token"].as_str().unwrap_or("")));
+    let authorization = Some(format!("Bearer {}", token_request["status"]["token"].as_str().unwrap_or("")));
 
     Ok(Endpoint { address: admin.address, tls: Arc::new(tls), authorization })
 }

@@ -59,9 +59,9 @@ impl Client {
 
         let name = ServerName::IpAddress(endpoint.address.ip().into());
         let tls = TlsConnector::from(endpoint.tls.clone()).connect(name, tcp).await?;
+
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
-
         let (sender, connection) = builder.handshake(tls).await?;
         // The requests report a broken connection.
         clock::spawn(async move { drop(connection.await) });
@@ -86,7 +86,7 @@ impl Client {
         &self,
         path: &str,
         object: Option<String>,
-        expected: StatusCode,
+        expected_status: StatusCode,
     ) -> Result<Body, RequestError> {
         let mut request = Request::builder().uri(format!("https://{}{path}", self.endpoint.address));
         if let Some(authorization) = &self.endpoint.authorization {
@@ -101,7 +101,6 @@ impl Client {
 
         let mut sender = self.sender.clone().ready().await?;
         let (response, mut upload) = sender.send_request(request.body(())?, object.is_none())?;
-
         if let Some(object) = object {
             upload.send_data(object.into(), true)?;
         }
@@ -109,8 +108,7 @@ impl Client {
         let response = response.await?;
         let status = response.status();
         let body = Body(response.into_body());
-
-        if status == expected {
+        if status == expected_status {
             return Ok(body);
         }
 

@@ -30,7 +30,7 @@ fn schema(seed: usize) -> Value {
 /// Creates the definitions and an object of each, and returns their total size in bytes.
 pub async fn populate(endpoint: &Endpoint) -> Result<usize, RequestError> {
     let client = Client::connect(endpoint).await?;
-    let mut bytes = 0;
+    let mut total_bytes = 0;
     for number in 0..COUNT {
         let group = format!("group{}.test", number / 10);
         let plural = format!("kind{number}s");
@@ -38,7 +38,7 @@ pub async fn populate(endpoint: &Endpoint) -> Result<usize, RequestError> {
         let names = json!({"plural": plural, "kind": format!("Kind{number}")});
         let spec = json!({"group": group, "scope": "Cluster", "names": names, "versions": [version]});
         let definition = json!({"metadata": {"name": format!("{plural}.{group}")}, "spec": spec}).to_string();
-        bytes += definition.len();
+        total_bytes += definition.len();
         client.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await?;
 
         let object = json!({"metadata": {"name": "a"}, "spec": {"group0": {"field0": "a"}}});
@@ -46,5 +46,5 @@ pub async fn populate(endpoint: &Endpoint) -> Result<usize, RequestError> {
     }
 
     client.get("/apis").await?;
-    Ok(bytes)
+    Ok(total_bytes)
 }

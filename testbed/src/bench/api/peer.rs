@@ -42,8 +42,8 @@ impl Peer {
         let etcd = Etcd::start_in(settings, &format!("{PREFIX}/bin/etcd"), &[])?;
         let host = etcd.host(etcd.leader()?);
         let process = host.spawn(command(host))?;
-        let admin = etcd.authority.sign_client("bench", &["system:masters"], agent::clock::wall());
 
+        let admin = etcd.authority.sign_client("bench", &["system:masters"], agent::clock::wall());
         let admin = admin.map_err(io::Error::other)?;
         let tls =
             skein::client_tls(&etcd.authority.certificate, &admin.certificate, &admin.key, client::ALPN)?;

@@ -102,18 +102,18 @@ pub async fn round(
     length: Duration,
 ) -> Result<RoundResult, RequestError> {
     with_timeout(async {
-        let control = Client::connect(endpoint).await?;
+        let setup_client = Client::connect(endpoint).await?;
         let mut namespace = READ_NAMESPACE.to_owned();
         if operation.is_write() {
             namespace = format!("bench-{}", NAMESPACES.fetch_add(1, Ordering::Relaxed));
-            create_namespace(&control, &namespace).await?;
+            create_namespace(&setup_client, &namespace).await?;
         }
 
         let path = collection(&namespace);
         let mut watchers = JoinSet::new();
         if operation == Operation::WatchedCreate {
-            let empty = control.get(&path).await?;
-            let version = serde_json::from_slice::<List>(&empty)?.metadata.resource_version;
+            let empty_list = setup_client.get(&path).await?;
+            let version = serde_json::from_slice::<List>(&empty_list)?.metadata.resource_version;
             for _ in 0..WATCHERS {
                 let client = Client::connect(endpoint).await?;
                 let body = open_watch(&client, &path, version).await?;
@@ -134,19 +134,19 @@ pub async fn round(
         }
 
         let mut latencies = Vec::new();
-        let mut completed = vec![0; clients];
+        let mut requests_per_client = vec![0; clients];
         while let Some(result) = tasks.join_next().await {
             let (number, client_latencies) = result??;
-            completed[number] = client_latencies.len();
+            requests_per_client[number] = client_latencies.len();
             latencies.extend(client_latencies);
         }
 
         if !watchers.is_empty() {
-            create(&control, &path, LAST_OBJECT).await?;
+            create(&setup_client, &path, LAST_OBJECT).await?;
         }
 
-        while let Some(received) = watchers.join_next().await {
-            expect_equal("events per client", &completed, &received??)?;
+        while let Some(events_per_client) = watchers.join_next().await {
+            expect_equal("events per client", &requests_per_client, &events_per_client??)?;
         }
 
         let elapsed = start.elapsed();
@@ -175,6 +175,7 @@ async fn run_client(
 
         match operation {
             Operation::Get => {
+                // The primes spread the clients' reads over the objects.
                 let name = name(0, (sequence * 37 + number * 101) % READ_OBJECTS);
                 check_object(&client.get(&format!("{path}/{name}")).await?, &name)?;
             }
@@ -232,8 +233,8 @@ fn check_object(body: &[u8], name: &str) -> Result<(), RequestError> {
 fn check_list(body: &[u8]) -> Result<(), RequestError> {
     let mut list: List = serde_json::from_slice(body)?;
     list.items.retain(|item| item.metadata.name != ROOT_CA);
-    let complete = list.items.iter().filter(|item| item.data.value.len() == VALUE_BYTES).count();
-    expect_equal("items and complete items", (READ_OBJECTS, READ_OBJECTS), (list.items.len(), complete))
+    let complete_count = list.items.iter().filter(|item| item.data.value.len() == VALUE_BYTES).count();
+    expect_equal("items and complete items", (READ_OBJECTS, READ_OBJECTS), (list.items.len(), complete_count))
 }
 
 async fn open_watch(client: &Client, path: &str, version: &str) -> Result<Body, RequestError> {
@@ -275,8 +276,9 @@ impl Progress {
 
     /// Checks the complete lines in the buffer, and removes them.
     fn consume(&mut self, buffer: &mut Vec<u8>) -> Result<(), RequestError> {
-        let complete = buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-        for event in serde_json::Deserializer::from_slice(&buffer[..complete]).into_iter::<Event>() {
+        let complete_length =
+            buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |position| position + 1);
+        for event in serde_json::Deserializer::from_slice(&buffer[..complete_length]).into_iter::<Event>() {
             let event = event.map_err(|_| RequestError::Mismatch {
                 expected: "ConfigMap events".into(),
                 received: String::from_utf8_lossy(buffer).into_owned(),
@@ -284,7 +286,7 @@ impl Progress {
             self.record(&event)?;
         }
 
-        buffer.drain(..complete);
+        buffer.drain(..complete_length);
         Ok(())
     }
 
@@ -308,12 +310,14 @@ impl Progress {
         }
 
         let numbers = name.strip_prefix(PREFIX).and_then(|rest| rest.split_once('-'));
-        let next = numbers.and_then(|(client, sequence)| {
-            self.received.get_mut(client.parse::<usize>().ok()?).filter(|next| sequence.parse() == Ok(**next))
+        let next_sequence = numbers.and_then(|(client, sequence)| {
+            self.received
+                .get_mut(client.parse::<usize>().ok()?)
+                .filter(|next_sequence| sequence.parse() == Ok(**next_sequence))
         });
-        let unexpected =
+        let mismatch =
             || RequestError::Mismatch { expected: "a client's next object".into(), received: name.into() };
-        *next.ok_or_else(unexpected)? += 1;
+        *next_sequence.ok_or_else(mismatch)? += 1;
 
         Ok(())
     }
@@ -350,8 +354,10 @@ mod tests {
 
     #[test]
     fn watch_rejects_unexpected_events() {
-        let expired = b"{\"type\":\"ERROR\",\"object\":{\"code\":410}}\n".to_vec();
-        for mut events in [added(&["bench-0-1"]), added(&["bench-0-0"; 2]), added(&["bench-1-0"]), expired] {
+        let expiry_event = b"{\"type\":\"ERROR\",\"object\":{\"code\":410}}\n".to_vec();
+        for mut events in
+            [added(&["bench-0-1"]), added(&["bench-0-0"; 2]), added(&["bench-1-0"]), expiry_event]
+        {
             assert!(matches!(Progress::new(1, "1").consume(&mut events), Err(RequestError::Mismatch { .. })));
         }
     }

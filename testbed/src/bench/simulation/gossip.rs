@@ -53,16 +53,17 @@ pub fn run(nodes: usize) -> Result<(), String> {
         bytes: 0,
     };
 
+    // Every node starts within the first probe period, and its timers at random phases after that.
     let period = GOSSIP_PROBE_PERIOD.as_millis() as u64;
     for node in 0..nodes {
-        for (event, within) in [
+        for (event, interval) in [
             (Event::Start, GOSSIP_PROBE_PERIOD),
             (Event::Members, GOSSIP_MEMBERS),
             (Event::Exchange, GOSSIP_EXCHANGE),
         ] {
             let offset = if matches!(event, Event::Start) { 0 } else { period };
-            let after = offset + simulation.rng.random_range(0..within.as_millis() as u64);
-            simulation.schedule(after, node, event);
+            let delay_ms = offset + simulation.rng.random_range(0..interval.as_millis() as u64);
+            simulation.schedule(delay_ms, node, event);
         }
     }
 
@@ -72,18 +73,17 @@ pub fn run(nodes: usize) -> Result<(), String> {
 
     let cpu_before = cpu_time();
     let measured_from = simulation.now;
-
     for _ in 0..WARM_UP_MS {
         simulation.tick();
     }
 
     let mut times = Vec::new();
-    for dead in 0..DEATHS {
-        simulation.cores[dead] = None;
-        let id = NodeId(simulation.ids[dead]);
+    for victim in 0..DEATHS {
+        simulation.cores[victim] = None;
+        let id = NodeId(simulation.ids[victim]);
         let start = simulation.now;
 
-        while !simulation.suspects[dead + 1..].iter().all(|suspects| suspects.contains(&id)) {
+        while !simulation.suspects[victim + 1..].iter().all(|suspects| suspects.contains(&id)) {
             if simulation.now - start > SPREAD_TIMEOUT_MS {
                 return Err(format!("a death was not known everywhere after {SPREAD_TIMEOUT_MS} ms"));
             }
@@ -111,8 +111,8 @@ pub fn run(nodes: usize) -> Result<(), String> {
 }
 
 impl Simulation {
-    fn schedule(&mut self, after: u64, node: usize, event: Event) {
-        self.events.entry(self.now + after).or_default().push((node, event));
+    fn schedule(&mut self, delay_ms: u64, node: usize, event: Event) {
+        self.events.entry(self.now + delay_ms).or_default().push((node, event));
     }
 
     /// Advances by one millisecond.
@@ -139,10 +139,12 @@ impl Simulation {
             }
             Event::Exchange => {
                 self.schedule(GOSSIP_EXCHANGE.as_millis() as u64, node, Event::Exchange);
-                let other = (node + self.rng.random_range(1..self.ids.len())) % self.ids.len();
-                let (Some(ours), Some(theirs)) = (&self.cores[node], &self.cores[other]) else { return };
+                let peer = (node + self.rng.random_range(1..self.ids.len())) % self.ids.len();
+                let (Some(node_core), Some(peer_core)) = (&self.cores[node], &self.cores[peer]) else {
+                    return;
+                };
 
-                for (to, state) in [(other, ours.state()), (node, theirs.state())] {
+                for (to, state) in [(peer, node_core.state()), (node, peer_core.state())] {
                     self.bytes += state.len();
                     self.schedule(DELAY_MS, to, Event::Input(Input::Exchange(state)));
                 }
@@ -162,6 +164,7 @@ impl Simulation {
                     self.packets += 1;
                     self.bytes += bytes.len();
                     if !self.rng.random_bool(LOSS) {
+                        // Node IDs start at 1, and indexes at 0.
                         self.schedule(DELAY_MS, to.0 as usize - 1, Event::Input(Input::Datagram(bytes)));
                     }
                 }

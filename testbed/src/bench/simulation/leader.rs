@@ -57,8 +57,8 @@ pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), Stri
     leader.report("the nodes register");
 
     leader.write((0..deployments).flat_map(application))?;
-    let took = leader.report("all Deployments are applied at once, until every pod is scheduled");
-    println!("    {:.0} pods per second, including the store", pods as f64 / took.as_secs_f64());
+    let cpu_spent = leader.report("all Deployments are applied at once, until every pod is scheduled");
+    println!("    {:.0} pods per second, including the store", pods as f64 / cpu_spent.as_secs_f64());
     leader.check_placement(pods, nodes, None)?;
 
     let view = leader.replica.view();
@@ -81,18 +81,19 @@ pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), Stri
     leader.report("one more pod is created and scheduled");
 
     // A pod is replaced only once its node's lease has expired, so the node takes one first.
-    let name = node(0).name().to_owned();
-    let lease = control::fencing::Leases::new(&name, [].into()).renew(0, &leader.replica.view(), true);
+    let victim_name = node(0).name().to_owned();
+    let lease = control::fencing::Leases::new(&victim_name, [].into()).renew(0, &leader.replica.view(), true);
     leader.write(lease.map(|update| update.node))?;
-    let unknown = json!([{"type": "Ready", "status": "Unknown"}]);
-    leader.write([changed_node(&leader, 0, |node| node.set(&["status", "conditions"], unknown))?])?;
+    let unknown_conditions = json!([{"type": "Ready", "status": "Unknown"}]);
+    leader
+        .write([changed_node(&leader, 0, |node| node.set(&["status", "conditions"], unknown_conditions))?])?;
     leader.report("a node dies, until its pods are scheduled elsewhere");
-    leader.check_placement(pods + 1, nodes, Some(&name))?;
+    leader.check_placement(pods + 1, nodes, Some(&victim_name))?;
 
     // Frees the old controllers first, so that this is not measured.
-    let empty = Leader::new().map_err(|error| error.to_string())?;
-    leader.control = Control::new(&empty.replica.view(), 1, "", Default::default());
-    drop(empty);
+    let empty_leader = Leader::new().map_err(|error| error.to_string())?;
+    leader.control = Control::new(&empty_leader.replica.view(), 1, "", Default::default());
+    drop(empty_leader);
 
     let view = leader.replica.view();
     let started_at = cpu_time();
@@ -186,10 +187,10 @@ impl Leader {
         let start: Timestamp = START.parse().unwrap_or_default();
         let now = Now { millis: self.millis, wall: start + Duration::from_millis(self.millis) };
         let batches = self.control.plan(&view, now, false);
-        let took = cpu_time() - started_at;
+        let cpu_spent = cpu_time() - started_at;
         let has_writes = !batches.is_empty();
-        self.planning += took;
-        self.longest_round = self.longest_round.max(took);
+        self.planning += cpu_spent;
+        self.longest_round = self.longest_round.max(cpu_spent);
 
         for batch in batches {
             let revision = self.transact(batch.transaction, Some(view.epoch()))?;
@@ -199,6 +200,7 @@ impl Leader {
         Ok(has_writes)
     }
 
+    /// Runs rounds until nothing is written and no timer is due within the horizon.
     fn settle(&mut self) -> Result<(), String> {
         let end = self.millis + TIMER_HORIZON_MS;
         loop {
@@ -219,18 +221,20 @@ impl Leader {
     }
 
     /// Fails unless this many pods are active, on live nodes that are about equally full.
-    fn check_placement(&self, pods: usize, nodes: usize, dead: Option<&str>) -> Result<(), String> {
+    fn check_placement(&self, pods: usize, nodes: usize, dead_node: Option<&str>) -> Result<(), String> {
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         for pod in objects(&self.replica.view(), Pod::KIND).filter(|pod| !pod.is_deleting()) {
             *counts.entry(Pod::of(&pod).spec().node_name().into()).or_default() += 1;
         }
 
-        let misplaced = dead.into_iter().chain([""]).filter_map(|node| counts.get(node)).sum::<usize>();
-        let active = counts.values().sum::<usize>();
-        let fullest = counts.values().copied().max().unwrap_or(0);
-        if (active, misplaced) != (pods, 0) || fullest > 2 * pods / nodes {
+        // An unscheduled pod has an empty node name.
+        let misplaced_count =
+            dead_node.into_iter().chain([""]).filter_map(|node| counts.get(node)).sum::<usize>();
+        let active_count = counts.values().sum::<usize>();
+        let max_per_node = counts.values().copied().max().unwrap_or(0);
+        if (active_count, misplaced_count) != (pods, 0) || max_per_node > 2 * pods / nodes {
             return Err(format!(
-                "{active} of {pods} pods are active, {misplaced} have no live node, and one node has {fullest}"
+                "{active_count} of {pods} pods are active, {misplaced_count} have no live node, and one node has {max_per_node}"
             ));
         }
 
@@ -294,6 +298,7 @@ fn deployment(namespace: &str, name: &str, replicas: usize) -> Object {
 fn application(number: usize) -> [Object; 2] {
     let namespace = format!("team-{}", number / DEPLOYMENTS_PER_NAMESPACE);
     let name = format!("app-{number}");
+    // Counts up from 10.43.1.0.
     let address = std::net::Ipv4Addr::from(0x0a2b_0100 + number as u32);
     let service = json!({"spec": {"selector": {"app": name}, "clusterIP": address, "ports": [{"port": 80}]}});
     [deployment(&namespace, &name, REPLICAS), object(Service::KIND, &namespace, &name, service)]
@@ -305,6 +310,7 @@ fn with_running_status((number, mut pod): (usize, Object)) -> Object {
         .map(|name| json!({"type": name, "status": "True", "lastTransitionTime": START}));
     let container =
         json!({"name": "web", "image": "web:1", "ready": true, "state": {"running": {"startedAt": START}}});
+    // Counts up from 11.0.0.0.
     let address = std::net::Ipv4Addr::from(0x0b00_0000 + number as u32);
     pod.0["status"] = json!({"phase": "Running", "podIP": address, "conditions": conditions, "containerStatuses": [container]});
 

@@ -60,9 +60,9 @@ pub fn run(system: &skein::Skein, directory: &Path) -> Result<(), BenchError> {
     measure(system, "a backup takes", || {
         let started_at = clock::now();
         system.host(leader).command(["skein", "cluster", "backup", "/srv/all"]).timeout(TIMEOUT).ok()?;
-        let took = started_at.elapsed();
+        let elapsed = started_at.elapsed();
         std::fs::remove_file(system.host(leader).srv_path().join("all"))?;
-        Ok(took)
+        Ok(elapsed)
     })
 }
 
@@ -74,7 +74,7 @@ fn measure(
 ) -> Result<(), BenchError> {
     let leader = system.leader()?;
     let term = || Ok::<_, BenchError>(system.cluster.status(leader)?["term"].clone());
-    let before = term()?;
+    let initial_term = term()?;
 
     // Reset each member's peak memory counter (proc_pid_clear_refs(5)).
     for pid in system.pids() {
@@ -82,22 +82,22 @@ fn measure(
     }
 
     let write_load = WriteLoad::default();
-    let took = clock::threads(|scope| {
-        let writing =
+    let work_time = clock::threads(|scope| {
+        let writer_thread =
             scope.spawn(|| load::run_outside(system, async || write(system, leader, &write_load).await));
-        let took = work();
+        let work_time = work();
         write_load.stop.store(true, Ordering::Relaxed);
 
-        let written = writing.join().map_err(|_| std::io::Error::other("the writers failed"))?;
-        written.and(took)
+        let write_result = writer_thread.join().map_err(|_| std::io::Error::other("the writers failed"))?;
+        write_result.and(work_time)
     })?;
 
     let longest_ms = write_load.slowest_ms.into_inner();
     let writes = write_load.completed.into_inner();
-    let peak = system.memory("VmHWM:");
+    let peak_megabytes = system.memory("VmHWM:");
     println!(
-        "{what} {:.1} s; meanwhile {} MB written, slowest write {longest_ms} ms; term {before} to {}; peak MB {peak:.0?}",
-        took.as_secs_f64(),
+        "{what} {:.1} s; meanwhile {} MB written, slowest write {longest_ms} ms; term {initial_term} to {}; peak MB {peak_megabytes:.0?}",
+        work_time.as_secs_f64(),
         (writes * VALUE_BYTES as u64) >> 20,
         term()?
     );
@@ -112,25 +112,25 @@ async fn write(
 ) -> Result<(), BenchError> {
     let client = system.connect(leader).await?;
     let mut in_flight = JoinSet::new();
-    let mut next = 0;
+    let mut write_number = 0;
     while !stop.load(Ordering::Relaxed) || !in_flight.is_empty() {
         while in_flight.len() < WRITERS && !stop.load(Ordering::Relaxed) {
             let client = client.clone();
-            let key = format!("stream/beside/{:03}", next % KEYS);
-            next += 1;
+            let key = format!("stream/beside/{:03}", write_number % KEYS);
+            write_number += 1;
 
             clock::spawn_in(&mut in_flight, async move {
                 let started_at = clock::now();
-                let done = client.put(key.as_bytes(), &[next as u8; VALUE_BYTES]).await;
-                let took = started_at.elapsed();
+                let outcome = client.put(key.as_bytes(), &[write_number as u8; VALUE_BYTES]).await;
+                let latency = started_at.elapsed();
                 tokio::time::sleep(WRITE_INTERVAL).await;
-                done.map(|()| took)
+                outcome.map(|()| latency)
             });
         }
 
-        if let Some(done) = in_flight.join_next().await {
-            let took = done.map_err(std::io::Error::other)?.map_err(std::io::Error::other)?;
-            slowest_ms.fetch_max(took.as_millis() as u64, Ordering::Relaxed);
+        if let Some(outcome) = in_flight.join_next().await {
+            let latency = outcome.map_err(std::io::Error::other)?.map_err(std::io::Error::other)?;
+            slowest_ms.fetch_max(latency.as_millis() as u64, Ordering::Relaxed);
             completed.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -30,10 +30,10 @@ impl SyncLatencies {
         let mut times = Vec::new();
         while started_at.elapsed() < DURATION {
             let offset = (times.len() * RECORD_BYTES) as u64 % FILE_BYTES;
-            let before = clock::now();
+            let write_started_at = clock::now();
             file.write_all_at(&[1; RECORD_BYTES], offset)?;
             file.sync_data()?;
-            times.push(before.elapsed().as_secs_f64() * 1000.0);
+            times.push(write_started_at.elapsed().as_secs_f64() * 1000.0);
         }
 
         fs::remove_file(&path)?;

@@ -44,20 +44,20 @@ impl Etcd {
     /// Starts `program`, a path in the hosts, in a testbed of three hosts.
     pub fn start_in(settings: TestbedConfig, program: &str, flags: &[&str]) -> Result<Etcd, BenchError> {
         let testbed = Testbed::create(settings)?;
-        let failed =
+        let to_bench_error =
             |error: agent::keyring::pki::PkiError| BenchError::Io(std::io::Error::other(error.to_string()));
         let now = agent::clock::wall();
-        let authority = Authority::create("etcd").map_err(failed)?;
+        let authority = Authority::create("etcd").map_err(to_bench_error)?;
 
         for host in testbed.hosts() {
-            write_certificates(&authority, host, now).map_err(failed)??;
+            write_certificates(&authority, host, now).map_err(to_bench_error)??;
         }
 
         let members: Vec<String> =
             testbed.hosts().iter().map(|host| format!("{}={}", host.name(), peer_url(host))).collect();
         let arguments =
             testbed.hosts().iter().map(|host| arguments(program, host, &members.join(","), flags)).collect();
-        let client = authority.sign_client("bench", &[], now).map_err(failed)?;
+        let client = authority.sign_client("bench", &[], now).map_err(to_bench_error)?;
         let tls = skein::client_tls(&authority.certificate, &client.certificate, &client.key, b"h2")?;
 
         let etcd = Etcd {

@@ -28,24 +28,26 @@ pub struct Client {
 }
 
 impl Client {
-    pub async fn connect(access: &ClientSettings, address: SocketAddr) -> Result<Client, String> {
-        let text = |error: &dyn std::fmt::Display| error.to_string();
-        let tcp = TcpStream::connect(address).await.map_err(|error| text(&error))?;
-        tcp.set_nodelay(true).map_err(|error| text(&error))?;
+    pub async fn connect(settings: &ClientSettings, address: SocketAddr) -> Result<Client, String> {
+        let to_message = |error: &dyn std::fmt::Display| error.to_string();
+        let tcp = TcpStream::connect(address).await.map_err(|error| to_message(&error))?;
+        tcp.set_nodelay(true).map_err(|error| to_message(&error))?;
 
         let name = ServerName::IpAddress(address.ip().into());
-        let tls =
-            TlsConnector::from(access.tls.clone()).connect(name, tcp).await.map_err(|error| text(&error))?;
+        let tls = TlsConnector::from(settings.tls.clone())
+            .connect(name, tcp)
+            .await
+            .map_err(|error| to_message(&error))?;
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
 
-        let (send, connection) = builder.handshake(tls).await.map_err(|error| text(&error))?;
+        let (send, connection) = builder.handshake(tls).await.map_err(|error| to_message(&error))?;
         clock::spawn(async move {
             let _ = connection.await;
         });
 
         let uri = |path: &str| {
-            format!("https://{address}/etcdserverpb.{path}").parse().map_err(|error| text(&error))
+            format!("https://{address}/etcdserverpb.{path}").parse().map_err(|error| to_message(&error))
         };
         Ok(Client {
             send,
@@ -88,6 +90,7 @@ impl Client {
         put_bytes(&mut message, 1, key);
 
         if serializable {
+            // Field 7 of `RangeRequest`, `serializable`, is true.
             message.put_slice(&[7 << 3, 1]);
         }
         Ok(self.call(&self.range, message).await?.len())
@@ -96,36 +99,39 @@ impl Client {
     /// Whether this member is the leader.
     pub async fn is_leader(&self) -> Result<bool, String> {
         let response = self.call(&self.status, new_message()).await?;
+        // After gRPC's prefix: field 1 is the header, whose field 2 is the member's ID. Field 4 is the leader's
+        // ID.
         let status = response.get(5..).unwrap_or_default();
-        let header = field(status, 1).and_then(|found| found.err()).unwrap_or_default();
+        let header = field(status, 1).and_then(|value| value.err()).unwrap_or_default();
         let member_id = field(header, 2).and_then(Result::ok);
         Ok(member_id.is_some() && member_id == field(status, 4).and_then(Result::ok))
     }
 
     async fn call(&self, uri: &Uri, mut message: BytesMut) -> Result<Bytes, String> {
-        let text = |error: h2::Error| error.to_string();
+        let to_message = |error: h2::Error| error.to_string();
+        // The prefix is a compression flag and a four-byte length.
         let length = (message.len() - 5) as u32;
         message[1..5].copy_from_slice(&length.to_be_bytes());
 
         let request = Request::builder().method(Method::POST).version(Version::HTTP_2).uri(uri.clone());
         let request = request.header("content-type", "application/grpc").header("te", "trailers").body(());
-        let mut send = self.send.clone().ready().await.map_err(text)?;
+        let mut sender = self.send.clone().ready().await.map_err(to_message)?;
         let (response, mut body) =
-            send.send_request(request.map_err(|error| error.to_string())?, false).map_err(text)?;
-        body.send_data(message.freeze(), true).map_err(text)?;
+            sender.send_request(request.map_err(|error| error.to_string())?, false).map_err(to_message)?;
+        body.send_data(message.freeze(), true).map_err(to_message)?;
 
-        let response = response.await.map_err(text)?;
+        let response = response.await.map_err(to_message)?;
         check_status(response.headers(), false)?;
 
         let mut body = response.into_body();
         let mut payload = Bytes::new();
         while let Some(chunk) = body.data().await {
-            let chunk = chunk.map_err(text)?;
+            let chunk = chunk.map_err(to_message)?;
             let _ = body.flow_control().release_capacity(chunk.len());
             payload = if payload.is_empty() { chunk } else { [payload, chunk].concat().into() };
         }
 
-        check_status(&body.trailers().await.map_err(text)?.unwrap_or_default(), true)?;
+        check_status(&body.trailers().await.map_err(to_message)?.unwrap_or_default(), true)?;
         Ok(payload)
     }
 }
@@ -151,6 +157,7 @@ fn put_object(message: &mut BytesMut, key: &[u8], value: &[u8]) {
     put_bytes(message, 2, value);
 }
 
+/// Appends a length-delimited protobuf field (wire type 2).
 fn put_bytes(message: &mut BytesMut, number: u8, bytes: &[u8]) {
     message.put_u8(number << 3 | 2);
     let mut length = bytes.len();
@@ -164,7 +171,7 @@ fn put_bytes(message: &mut BytesMut, number: u8, bytes: &[u8]) {
 }
 
 /// Finds a field of a protobuf message: `Ok` for a varint, `Err` for length-delimited bytes.
-fn field(mut message: &[u8], wanted: u64) -> Option<Result<u64, &[u8]>> {
+fn field(mut message: &[u8], field_number: u64) -> Option<Result<u64, &[u8]>> {
     while !message.is_empty() {
         let (tag, rest) = varint(message)?;
         let (value, rest) = match tag & 7 {
@@ -176,7 +183,7 @@ fn field(mut message: &[u8], wanted: u64) -> Option<Result<u64, &[u8]>> {
             _ => return None,
         };
 
-        if tag >> 3 == wanted {
+        if tag >> 3 == field_number {
             return Some(value);
         }
 

@@ -37,7 +37,11 @@ pub fn run<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     Ok(())
 }
 
-async fn measure_outage<S: System>(system: &S, leader: usize, number: usize) -> Result<Duration, BenchError> {
+async fn measure_outage<S: System>(
+    system: &S,
+    leader: usize,
+    kill_number: usize,
+) -> Result<Duration, BenchError> {
     let mut survivors = Vec::new();
     for index in (0..3).filter(|index| *index != leader) {
         survivors.push(system.connect(index).await?);
@@ -47,16 +51,16 @@ async fn measure_outage<S: System>(system: &S, leader: usize, number: usize) -> 
     system.kill(leader)?;
 
     let mut writes = JoinSet::new();
-    let took = loop {
+    let outage = loop {
         for client in &survivors {
             let client = client.clone();
-            let key = format!("stream/kill/{number}/{}", started_at.elapsed().as_micros());
+            let key = format!("stream/kill/{kill_number}/{}", started_at.elapsed().as_micros());
             let put = async move { client.put(key.as_bytes(), b"after").await.map(|()| clock::now()) };
             clock::spawn_in(&mut writes, put);
         }
 
-        if let Some(at) = first_success(&mut writes).await {
-            break at - started_at;
+        if let Some(completed_at) = first_success(&mut writes).await {
+            break completed_at - started_at;
         }
         if started_at.elapsed() > TIMEOUT {
             return Err(timeout_error("a write", system));
@@ -65,15 +69,15 @@ async fn measure_outage<S: System>(system: &S, leader: usize, number: usize) -> 
 
     writes.shutdown().await;
     wait_for_recovery(system, leader).await?;
-    Ok(took)
+    Ok(outage)
 }
 
 /// Waits briefly for the first successful write, and returns its completion time.
 async fn first_success(writes: &mut JoinSet<Result<Instant, String>>) -> Option<Instant> {
     let success = async {
-        while let Some(ended) = writes.join_next().await {
-            if let Ok(Ok(at)) = ended {
-                return at;
+        while let Some(outcome) = writes.join_next().await {
+            if let Ok(Ok(completed_at)) = outcome {
+                return completed_at;
             }
         }
         std::future::pending().await

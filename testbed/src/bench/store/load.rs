@@ -54,10 +54,10 @@ impl Client {
     }
 
     /// Reads a key. Fails if it does not exist.
-    pub async fn get(&self, key: &[u8], local: bool) -> Result<(), String> {
+    pub async fn get(&self, key: &[u8], is_local: bool) -> Result<(), String> {
         let length = match self {
-            Client::Etcd(client) => client.get(key, local).await?,
-            Client::Skein(client) => client.get(key, local).await?,
+            Client::Etcd(client) => client.get(key, is_local).await?,
+            Client::Skein(client) => client.get(key, is_local).await?,
         };
         if length >= VALUE_BYTES { Ok(()) } else { Err("the key was not found".into()) }
     }
@@ -238,7 +238,7 @@ async fn run_client(
     until: Instant,
 ) -> ClientResult {
     let mut result = ClientResult::default();
-    let value: Arc<[u8]> = (0..VALUE_BYTES).map(|at| (at as u64 ^ number) as u8).collect();
+    let value: Arc<[u8]> = (0..VALUE_BYTES).map(|index| (index as u64 ^ number) as u8).collect();
     for counter in 0.. {
         let started_at = clock::now();
         let outcome = match workload {
@@ -251,19 +251,20 @@ async fn run_client(
                 client.put(key.as_bytes(), &value).await
             }
             Workload::Read | Workload::Local => {
+                // The primes spread the clients' reads over the keys.
                 client.get(&read_key(counter * 37 + number * 101), workload == Workload::Local).await
             }
         };
 
-        let ended = clock::now();
+        let ended_at = clock::now();
         result.succeeded += u64::from(outcome.is_ok());
 
-        if ended >= until {
+        if ended_at >= until {
             break;
         }
 
         match outcome {
-            Ok(()) if ended >= from => result.latencies.push((ended - started_at).as_micros() as u32),
+            Ok(()) if ended_at >= from => result.latencies.push((ended_at - started_at).as_micros() as u32),
             Ok(()) => {}
             Err(error) => {
                 tracing::debug!(why = %error, "a request failed");

@@ -66,10 +66,10 @@ struct Clusters {
 /// Runs the benchmark for each of `CLIENTS`. If `client_counts` is not empty, it uses those instead, measures each for
 /// longer, and runs only the write comparison with pinned cores.
 pub fn run(directory: &Path, client_counts: &[usize]) -> Result<(), BenchError> {
-    let on_disk = |_: &Host| Ok(());
-    let plain = Cluster::form_with("bench-plain", &directory.join("plain"), VOTERS, on_disk)?;
+    let keep_data_on_disk = |_: &Host| Ok(());
+    let plain = Cluster::form_with("bench-plain", &directory.join("plain"), VOTERS, keep_data_on_disk)?;
     let observed =
-        Cluster::form_with("bench-observed", &directory.join("observed"), OBSERVED_HOSTS, on_disk)?;
+        Cluster::form_with("bench-observed", &directory.join("observed"), OBSERVED_HOSTS, keep_data_on_disk)?;
     let neighbour =
         Cluster::form_with("bench-neighbour", &directory.join("neighbour"), NEIGHBOUR_HOSTS, mount_tmpfs)?;
     let clusters = Clusters {
@@ -175,13 +175,13 @@ fn stop_most_observers(system: &skein::Skein) -> Result<(), BenchError> {
 }
 
 /// Waits until the observers among the first `hosts` hosts have caught up with the leader.
-fn wait_for_catch_up(system: &skein::Skein, hosts: usize) -> Result<(), BenchError> {
-    let written = system.cluster.status(system.leader()?)?["revision"].as_u64();
+fn wait_for_catch_up(system: &skein::Skein, host_count: usize) -> Result<(), BenchError> {
+    let leader_revision = system.cluster.status(system.leader()?)?["revision"].as_u64();
     let has_caught_up = |index: usize| {
         let status = system.cluster.status(index)?;
-        Ok(status["feed"]["from"].is_string() && status["revision"].as_u64() >= written)
+        Ok(status["feed"]["from"].is_string() && status["revision"].as_u64() >= leader_revision)
     };
-    (VOTERS..hosts)
+    (VOTERS..host_count)
         .try_for_each(|index| system.cluster.wait("an observer to catch up", || has_caught_up(index)))
 }
 
@@ -239,20 +239,20 @@ impl Clusters {
         cores: &Cores,
     ) -> Result<Measurement, BenchError> {
         clock::threads(|scope| {
-            let neighbour = scope.spawn(|| {
+            let neighbour_thread = scope.spawn(|| {
                 sched_setaffinity(Pid::from_raw(0), &cores.others).map_err(io::Error::from)?;
                 load::round(&self.neighbour, Workload::Overwrite, clients, length)
             });
-            let measured = measure(&self.plain, clients, length, cores);
+            let measurement = measure(&self.plain, clients, length, cores);
 
-            let neighbour_result = neighbour
+            let neighbour_result = neighbour_thread
                 .join()
                 .map_err(|_| io::Error::other("the load on the neighbour cluster failed"))??;
             if neighbour_result.rate == 0.0 {
                 return Err(io::Error::other("the neighbour cluster accepted no writes").into());
             }
 
-            measured
+            measurement
         })
     }
 }
@@ -269,10 +269,11 @@ impl Cores {
     fn of_this_machine() -> Result<Cores, BenchError> {
         let disk_core = disk_core();
         let count = std::thread::available_parallelism()?.get();
-        let set = |wanted: &dyn Fn(usize) -> bool| {
+        let set = |includes: &dyn Fn(usize) -> bool| {
             let mut set = CpuSet::new();
-            (0..count).filter(|core| wanted(*core)).try_for_each(|core| set.set(core)).map(|()| set)
+            (0..count).filter(|core| includes(*core)).try_for_each(|core| set.set(core)).map(|()| set)
         };
+
         let voters = set(&|core| core == disk_core).map_err(io::Error::from)?;
 
         // On a single-core machine, both sets contain that core.
@@ -290,11 +291,11 @@ impl Cores {
                 continue;
             }
 
-            let spent: Vec<f64> = words.take(8).map(|word| word.parse().unwrap_or(0.0)).collect();
-            let total = spent.iter().sum::<f64>();
+            let ticks_by_state: Vec<f64> = words.take(8).map(|word| word.parse().unwrap_or(0.0)).collect();
+            let total = ticks_by_state.iter().sum::<f64>();
 
             // Subtract idle and iowait time.
-            ticks.busy += total - spent.iter().skip(3).take(2).sum::<f64>();
+            ticks.busy += total - ticks_by_state.iter().skip(3).take(2).sum::<f64>();
             ticks.total += total;
         }
 
@@ -313,10 +314,10 @@ fn replication_sources(system: &skein::Skein) -> Result<String, BenchError> {
     let names: Vec<serde_json::Value> = (0..VOTERS)
         .map(|index| Ok(system.cluster.status(index)?["node"].clone()))
         .collect::<Result<_, BenchError>>()?;
+
     let mut from_leader = 0;
     let mut from_voters = 0;
     let mut from_observers = 0;
-
     for index in VOTERS..OBSERVED_HOSTS {
         let from = &system.cluster.status(index)?["feed"]["from"];
         match names.iter().position(|name| name == from) {
@@ -340,27 +341,30 @@ fn measure_idle(system: &skein::Skein, hosts: usize) -> Result<(), BenchError> {
     let before = cpu_times();
     std::thread::sleep(ROUND_LENGTH);
 
-    let share = |(now, before)| (now - before) / ROUND_LENGTH.as_secs_f64() * 100.0;
-    let shares: Vec<f64> = cpu_times().into_iter().zip(before).map(share).collect();
-    let leader = shares[system.leader()?];
-    let mean = shares.iter().sum::<f64>() / hosts as f64;
+    let cpu_percent = |(after, before)| (after - before) / ROUND_LENGTH.as_secs_f64() * 100.0;
+    let cpu_percents: Vec<f64> = cpu_times().into_iter().zip(before).map(cpu_percent).collect();
+    let leader = cpu_percents[system.leader()?];
+    let mean = cpu_percents.iter().sum::<f64>() / hosts as f64;
     println!("idle, {hosts} agents: {mean:.1} % of a core each, the leader {leader:.1} %");
 
     Ok(())
 }
 
 /// Prints the results of each kind. Each is compared with the earlier kinds by the median of the per-turn rate ratios.
-fn print(clients: usize, kinds: &[RoundKind], measured: &[Vec<Measurement>]) {
-    for (index, (kind, rounds)) in kinds.iter().zip(measured).enumerate() {
+fn print(clients: usize, kinds: &[RoundKind], rounds_by_kind: &[Vec<Measurement>]) {
+    for (index, (kind, rounds)) in kinds.iter().zip(rounds_by_kind).enumerate() {
         let figures = load::median(rounds.iter().map(|round| round.figures).collect());
         let sum = |value: &dyn Fn(&Measurement) -> f64| rounds.iter().map(value).sum::<f64>();
         let micros_per_write =
             |cpu: &dyn Fn(&Measurement) -> f64| sum(cpu) * 1e6 / sum(&|round| round.writes);
         let rates: Vec<u64> = rounds.iter().map(|round| round.figures.rate as u64).collect();
 
-        let comparisons = measured[..index].iter().map(|other| {
-            let mut ratios: Vec<f64> =
-                rounds.iter().zip(other).map(|(one, other)| one.figures.rate / other.figures.rate).collect();
+        let comparisons = rounds_by_kind[..index].iter().map(|other| {
+            let mut ratios: Vec<f64> = rounds
+                .iter()
+                .zip(other)
+                .map(|(round, other)| round.figures.rate / other.figures.rate)
+                .collect();
             ratios.sort_by(f64::total_cmp);
             format!("{:.2}x", ratios[ratios.len() / 2])
         });
@@ -397,13 +401,15 @@ fn measure(
     let ticks_before = cores.ticks()?;
 
     let figures = load::round(system, Workload::Overwrite, clients, length)?;
-    let used: Vec<f64> = cpu_times().iter().zip(before).map(|(now, before)| now - before).collect();
+    let cpu_used: Vec<f64> = cpu_times().iter().zip(before).map(|(after, before)| after - before).collect();
     let other_cores_utilization = cores.ticks()?.share_since(&ticks_before);
 
     let leader = system.leader()?;
     let mean = |values: &[f64]| values.iter().sum::<f64>() / values.len().max(1) as f64;
-    let voters: Vec<f64> = (0..VOTERS).filter(|index| *index != leader).map(|index| used[index]).collect();
-    let cpu = CpuSeconds { leader: used[leader], voter: mean(&voters), observer: mean(&used[VOTERS..]) };
+    let voters: Vec<f64> =
+        (0..VOTERS).filter(|index| *index != leader).map(|index| cpu_used[index]).collect();
+    let cpu =
+        CpuSeconds { leader: cpu_used[leader], voter: mean(&voters), observer: mean(&cpu_used[VOTERS..]) };
 
     // The warm-up adds a fifth to the round.
     Ok(Measurement {
@@ -430,17 +436,18 @@ impl Ticks {
 fn disk_core() -> usize {
     let text = std::fs::read_to_string("/proc/interrupts").unwrap_or_default();
     let is_disk = |line: &&str| ["nvme", "-req.", "ahci"].iter().any(|kind| line.contains(kind));
-    let mut served = Vec::<u64>::new();
+    let mut interrupts_by_core = Vec::<u64>::new();
     for line in text.lines().filter(is_disk) {
+        // Each line has the interrupt's number, and then a count for each core.
         for (core, count) in
             line.split_whitespace().skip(1).map_while(|count| count.parse::<u64>().ok()).enumerate()
         {
-            served.resize(served.len().max(core + 1), 0);
-            served[core] += count;
+            interrupts_by_core.resize(interrupts_by_core.len().max(core + 1), 0);
+            interrupts_by_core[core] += count;
         }
     }
 
-    (0..served.len()).max_by_key(|core| served[*core]).unwrap_or(0)
+    (0..interrupts_by_core.len()).max_by_key(|core| interrupts_by_core[*core]).unwrap_or(0)
 }
 
 /// Pins a process's threads, and those that they create later, to these cores. It takes two passes, because a thread
@@ -463,8 +470,9 @@ fn pin_process(pid: i32, cores: &CpuSet) -> Result<(), BenchError> {
 
 /// Steers a host's received packets to the cores in this mask.
 fn steer_packets(host: &Host, mask: u64) -> Result<(), BenchError> {
-    let set = format!("for queue in /sys/class/net/*/queues/rx-*; do echo {mask:x} > $queue/rps_cpus; done");
-    if host.run(["sh", "-c", set.as_str()])?.success() {
+    let script =
+        format!("for queue in /sys/class/net/*/queues/rx-*; do echo {mask:x} > $queue/rps_cpus; done");
+    if host.run(["sh", "-c", script.as_str()])?.success() {
         Ok(())
     } else {
         Err(io::Error::other("cannot set the cores that receive a host's packets").into())

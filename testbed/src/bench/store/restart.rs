@@ -51,10 +51,10 @@ fn fill<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     let started_at = clock::now();
     load::run_outside(system, async || put_objects(system, leader).await)?;
 
-    let took = started_at.elapsed().as_secs_f64();
-    let resident = system.memory("VmRSS:");
+    let seconds = started_at.elapsed().as_secs_f64();
+    let resident_megabytes = system.memory("VmRSS:");
     println!(
-        "{}: {OBJECTS} objects of 1 KB written in {took:.1} s, resident MB {resident:.0?}",
+        "{}: {OBJECTS} objects of 1 KB written in {seconds:.1} s, resident MB {resident_megabytes:.0?}",
         system.name()
     );
 
@@ -72,7 +72,7 @@ fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     let started_at = clock::now();
     system.start_member(victim)?;
 
-    let served = clock::poll(TIMEOUT, Duration::from_millis(10), || {
+    let response = clock::poll(TIMEOUT, Duration::from_millis(10), || {
         load::run_outside(system, async || {
             let client = system.connect(victim).await?;
             client.get(&key(OBJECTS - 1), true).await.map_err(|error| std::io::Error::other(error).into())
@@ -80,16 +80,17 @@ fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
         .ok()
     });
 
-    served.ok_or_else(|| BenchError::Timeout {
+    response.ok_or_else(|| BenchError::Timeout {
         what: "the restarted node to respond".into(),
         timeout: TIMEOUT,
         logs: system.testbed().directory().to_owned(),
     })?;
 
-    let took = started_at.elapsed().as_millis();
-    let used = host.agent_pid()?.map(|pid| host.machine_pid(pid)).transpose()?.flatten().map_or(0, cpu_ms);
+    let elapsed_ms = started_at.elapsed().as_millis();
+    let used_cpu_ms =
+        host.agent_pid()?.map(|pid| host.machine_pid(pid)).transpose()?.flatten().map_or(0, cpu_ms);
     println!(
-        "{}: a restarted node serves all objects after {took} ms, {used} ms of CPU time (first access to a memory page took \
+        "{}: a restarted node serves all objects after {elapsed_ms} ms, {used_cpu_ms} ms of CPU time (first access to a memory page took \
          {first_touches:.1?} µs in successive samples)",
         system.name()
     );
@@ -116,6 +117,7 @@ fn touch_memory() -> f64 {
 fn cpu_ms(pid: i32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields = text.rsplit(')').next().unwrap_or_default().split_whitespace();
+    // The fields `utime` and `stime` of proc_pid_stat(5).
     fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).map(|ticks| ticks * 10).sum()
 }
 
@@ -126,24 +128,25 @@ fn key(number: u64) -> Vec<u8> {
 async fn put_objects<S: System>(system: &S, leader: usize) -> Result<(), BenchError> {
     let client = system.connect(leader).await?;
     let mut writes = tokio::task::JoinSet::new();
-    for first in (0..OBJECTS).step_by(BATCH_SIZE as usize) {
+    for first_number in (0..OBJECTS).step_by(BATCH_SIZE as usize) {
         let object = |number: u64| {
-            let value = (0..1024u64).map(|at| (at ^ number.rotate_left(at as u32 % 64)) as u8).collect();
+            let value =
+                (0..1024u64).map(|index| (index ^ number.rotate_left(index as u32 % 64)) as u8).collect();
             (key(number), value)
         };
-        let objects = (first..first + BATCH_SIZE).map(object).collect();
+        let objects = (first_number..first_number + BATCH_SIZE).map(object).collect();
         let client = client.clone();
         clock::spawn_in(&mut writes, async move { client.put_all(objects).await });
 
         while writes.len() >= MAX_IN_FLIGHT {
-            if let Some(done) = writes.join_next().await {
-                done.map_err(std::io::Error::other)?.map_err(std::io::Error::other)?;
+            if let Some(outcome) = writes.join_next().await {
+                outcome.map_err(std::io::Error::other)?.map_err(std::io::Error::other)?;
             }
         }
     }
 
-    while let Some(done) = writes.join_next().await {
-        done.map_err(std::io::Error::other)?.map_err(std::io::Error::other)?;
+    while let Some(outcome) = writes.join_next().await {
+        outcome.map_err(std::io::Error::other)?.map_err(std::io::Error::other)?;
     }
 
     Ok(())

@@ -41,16 +41,16 @@ impl Skein {
 /// The administrator's TLS settings, which are valid for any agent.
 pub fn access(api: &Api) -> Result<ClientSettings, BenchError> {
     let config = api.get("/skein/v1/kubeconfig")?;
-    let text = |value: &serde_json::Value| {
+    let decode_pem = |value: &serde_json::Value| {
         let bytes = base64::engine::general_purpose::STANDARD.decode(value.as_str().unwrap_or_default());
         String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
     };
-    let user = &config["users"][0]["user"];
 
+    let user = &config["users"][0]["user"];
     let tls = client_tls(
-        &text(&config["clusters"][0]["cluster"]["certificate-authority-data"]),
-        &text(&user["client-certificate-data"]),
-        &text(&user["client-key-data"]),
+        &decode_pem(&config["clusters"][0]["cluster"]["certificate-authority-data"]),
+        &decode_pem(&user["client-certificate-data"]),
+        &decode_pem(&user["client-key-data"]),
         protocol::ALPN,
     )?;
 
@@ -107,12 +107,12 @@ impl System for Skein {
     }
 
     fn leader(&self) -> Result<usize, BenchError> {
-        let status = (0..3).find_map(|index| {
-            let status = self.cluster.status(index).ok()?;
-            let name = status["leader"].as_str()?.to_owned();
+        let leader_index = (0..3).find_map(|index| {
+            let leader_index = self.cluster.status(index).ok()?;
+            let name = leader_index["leader"].as_str()?.to_owned();
             self.testbed().hosts().iter().position(|host| host.name() == name)
         });
-        status.ok_or_else(|| BenchError::Io(std::io::Error::other("there is no leader")))
+        leader_index.ok_or_else(|| BenchError::Io(std::io::Error::other("there is no leader")))
     }
 }
 
@@ -123,19 +123,21 @@ pub fn client_tls(
     key: &str,
     protocol: &[u8],
 ) -> Result<Arc<rustls::ClientConfig>, BenchError> {
-    let failed = |error: &dyn std::fmt::Display| BenchError::Io(std::io::Error::other(error.to_string()));
-    let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| failed(&error));
+    let to_bench_error =
+        |error: &dyn std::fmt::Display| BenchError::Io(std::io::Error::other(error.to_string()));
+    let der =
+        |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| to_bench_error(&error));
     let mut roots = RootCertStore::empty();
-    roots.add(der(authority)?).map_err(|error| failed(&error))?;
+    roots.add(der(authority)?).map_err(|error| to_bench_error(&error))?;
 
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| failed(&error))?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| to_bench_error(&error))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(|error| failed(&error))?
+        .map_err(|error| to_bench_error(&error))?
         .with_root_certificates(roots)
         .with_client_auth_cert(vec![der(certificate)?], key)
-        .map_err(|error| failed(&error))?;
+        .map_err(|error| to_bench_error(&error))?;
 
     config.alpn_protocols = vec![protocol.to_vec()];
     Ok(Arc::new(config))

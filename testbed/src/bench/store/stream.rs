@@ -23,14 +23,14 @@ pub struct Client {
 }
 
 impl Client {
-    pub async fn connect(access: &ClientSettings, address: SocketAddr) -> Result<Client, String> {
-        let text = |error: std::io::Error| error.to_string();
-        let tcp = TcpStream::connect(address).await.map_err(text)?;
-        tcp.set_nodelay(true).map_err(text)?;
+    pub async fn connect(settings: &ClientSettings, address: SocketAddr) -> Result<Client, String> {
+        let to_message = |error: std::io::Error| error.to_string();
+        let tcp = TcpStream::connect(address).await.map_err(to_message)?;
+        tcp.set_nodelay(true).map_err(to_message)?;
 
-        let name = ServerName::try_from(access.server_name.unwrap_or_default())
+        let name = ServerName::try_from(settings.server_name.unwrap_or_default())
             .map_err(|error| error.to_string())?;
-        let tls = TlsConnector::from(access.tls.clone()).connect(name, tcp).await.map_err(text)?;
+        let tls = TlsConnector::from(settings.tls.clone()).connect(name, tcp).await.map_err(to_message)?;
         let (requests, receiver) = mpsc::unbounded_channel();
         clock::spawn(async move {
             if let Err(error) = drive(tls, receiver).await {
@@ -41,9 +41,9 @@ impl Client {
         Ok(Client { requests })
     }
 
-    pub async fn request(&self, ask: Operation) -> Result<Answer, String> {
+    pub async fn request(&self, operation: Operation) -> Result<Answer, String> {
         let (reply, answer) = oneshot::channel();
-        let _ = self.requests.send((ask, reply));
+        let _ = self.requests.send((operation, reply));
         answer.await.map_err(|_| "the connection ended".into())
     }
 
@@ -79,21 +79,21 @@ async fn drive(
     mut stream: TlsStream<TcpStream>,
     mut requests: mpsc::UnboundedReceiver<PendingRequest>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let mut waiting: HashMap<u64, oneshot::Sender<Answer>> = HashMap::new();
+    let mut pending_replies: HashMap<u64, oneshot::Sender<Answer>> = HashMap::new();
     let mut input = Vec::new();
     let mut output = Vec::new();
     let mut batch = Vec::new();
-    let mut next = 0u64;
+    let mut last_id = 0u64;
     loop {
         tokio::select! {
             count = requests.recv_many(&mut batch, 1024) => {
                 if count == 0 {
                     return Ok(());
                 }
-                for (ask, reply) in batch.drain(..) {
-                    next += 1;
-                    waiting.insert(next, reply);
-                    protocol::put_frame(&StoreRequest { id: next, operation: ask }, &mut output);
+                for (operation, reply) in batch.drain(..) {
+                    last_id += 1;
+                    pending_replies.insert(last_id, reply);
+                    protocol::put_frame(&StoreRequest { id: last_id, operation }, &mut output);
                 }
                 stream.write_all(&output).await?;
                 stream.flush().await?;
@@ -103,14 +103,14 @@ async fn drive(
                 if read? == 0 {
                     return Ok(());
                 }
-                let mut used = 0;
-                while let Some((Reply { id, answer }, length)) = protocol::take_frame(&input[used..])? {
-                    used += length;
-                    if let Some(reply) = waiting.remove(&id) {
+                let mut consumed_bytes = 0;
+                while let Some((Reply { id, answer }, length)) = protocol::take_frame(&input[consumed_bytes..])? {
+                    consumed_bytes += length;
+                    if let Some(reply) = pending_replies.remove(&id) {
                         let _ = reply.send(answer);
                     }
                 }
-                input.drain(..used);
+                input.drain(..consumed_bytes);
             }
         }
     }

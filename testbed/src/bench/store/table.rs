@@ -24,7 +24,7 @@ pub fn print_header(peer: &str) {
 
 impl Row<'_> {
     /// Measures and prints the row. The systems take turns going first.
-    pub fn compare(&self, skein: Round, title: &str, peer: Option<Round>) -> Result<(), BenchError> {
+    pub fn compare(&self, skein: Round, peer_name: &str, peer: Option<Round>) -> Result<(), BenchError> {
         let Row { name, clients, rounds, disk } = *self;
         let mut skein_rounds = Vec::new();
         let mut peer_rounds = Vec::new();
@@ -44,12 +44,12 @@ impl Row<'_> {
         let mut details = format!("rounds: ours {:?}/s", rates(&skein_rounds));
         let skein_rounds = load::median(skein_rounds);
         if peer.is_some() {
-            details += &format!(", {title} {:?}/s", rates(&peer_rounds));
+            details += &format!(", {peer_name} {:?}/s", rates(&peer_rounds));
             let peer_rounds = load::median(peer_rounds);
-            let ops = skein_rounds.rate / peer_rounds.rate;
-            let tail = skein_rounds.p99 / peer_rounds.p99;
+            let rate_ratio = skein_rounds.rate / peer_rounds.rate;
+            let p99_ratio = skein_rounds.p99 / peer_rounds.p99;
             println!(
-                "{name:<8} {clients:>7} | {skein_rounds:>34} | {peer_rounds:>34} | {ops:>5.2}x {tail:>5.2}x"
+                "{name:<8} {clients:>7} | {skein_rounds:>34} | {peer_rounds:>34} | {rate_ratio:>5.2}x {p99_ratio:>5.2}x"
             );
         } else {
             println!("{name:<8} {clients:>7} | {skein_rounds:>34} |");

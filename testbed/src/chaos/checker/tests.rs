@@ -15,6 +15,7 @@ fn event(revision: u64, value: Option<u64>, time: u64) -> Event {
     Event { revision, key: 1, value, time }
 }
 
+/// A list of the one key. `item` is its value and its revision.
 fn list(stale: bool, revision: u64, item: (u64, u64), called: u64) -> List {
     let items = vec![(1, item.0, item.1)];
     let returned = called + 1;
@@ -66,8 +67,8 @@ fn violations(history: &History) -> String {
 
 #[test]
 fn valid_history_passes() {
-    let (counts, found) = check(&valid_history());
-    assert_eq!(found, Vec::<String>::new());
+    let (counts, violations) = check(&valid_history());
+    assert_eq!(violations, Vec::<String>::new());
     assert_eq!((counts.operations, counts.unknown, counts.unknown_done, counts.changes), (10, 2, 1, 5));
 }
 

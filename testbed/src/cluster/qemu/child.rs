@@ -27,15 +27,15 @@ impl OwnedChild {
     }
 
     pub fn spawn(mut command: Command) -> io::Result<OwnedChild> {
-        let (parent, dropped) = mpsc::channel();
-        let (report, spawned) = mpsc::channel();
+        let (parent, drop_signal) = mpsc::channel();
+        let (result_sender, result_receiver) = mpsc::channel();
 
         clock::thread("testbed-parent", move || {
-            let _ = report.send(command.spawn());
-            let _ = dropped.recv();
+            let _ = result_sender.send(command.spawn());
+            let _ = drop_signal.recv();
         })?;
 
-        let child = spawned.recv().map_err(io::Error::other)??;
+        let child = result_receiver.recv().map_err(io::Error::other)??;
         Ok(OwnedChild { child, _parent: parent })
     }
 

@@ -22,8 +22,8 @@ pub fn check_programs(systems: &[System]) -> Result<(), ClusterError> {
     let tools = [("qemu-img", "qemu-utils"), ("ssh", "openssh-client")];
 
     for (program, package) in emulators.chain(tools) {
-        let found = Command::new(program).arg("-h").output();
-        found.map_err(|source| ClusterError::MissingProgram { program, package, source })?;
+        let output = Command::new(program).arg("-h").output();
+        output.map_err(|source| ClusterError::MissingProgram { program, package, source })?;
     }
     Ok(())
 }

@@ -381,13 +381,13 @@ impl Client {
 pub async fn across_restart<T, F: Future<Output = Result<T, ClientError>>>(
     read: impl Fn() -> F,
 ) -> Result<T, ClientError> {
-    let started = agent::clock::monotonic();
+    let started_at = agent::clock::monotonic();
     loop {
         match read().await {
             Err(error)
                 if (error.is_unreachable()
                     || matches!(error, ClientError::Broken(_) | ClientError::Starting(_)))
-                    && agent::clock::monotonic().duration_since(started) < RESTART_TIMEOUT =>
+                    && agent::clock::monotonic().duration_since(started_at) < RESTART_TIMEOUT =>
             {
                 tokio::time::sleep(RETRY_INTERVAL).await
             }
@@ -398,9 +398,10 @@ pub async fn across_restart<T, F: Future<Output = Result<T, ClientError>>>(
 
 /// Extracts the text from a `Warning` header, `299 - "TEXT"`, in which quotes are escaped.
 fn warning_text(header: &str) -> String {
-    let quoted = header.strip_prefix("299 - ").unwrap_or(header);
-    let inner = quoted.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(quoted);
-    inner.replace("\\\"", "\"").replace("\\\\", "\\")
+    let quoted_text = header.strip_prefix("299 - ").unwrap_or(header);
+    let escaped_text =
+        quoted_text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(quoted_text);
+    escaped_text.replace("\\\"", "\"").replace("\\\\", "\\")
 }
 
 pub fn request_builder(method: Method, path: &str) -> hyper::http::request::Builder {

@@ -49,13 +49,13 @@ pub struct Context {
 
 /// The files that kubectl reads by default, which need not exist.
 pub fn default_paths() -> Vec<PathBuf> {
-    let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
-    let listed: Vec<PathBuf> =
-        std::env::split_paths(&listed).filter(|path| !path.as_os_str().is_empty()).collect();
-    if listed.is_empty() {
+    let listed_paths = std::env::var_os("KUBECONFIG").unwrap_or_default();
+    let listed_paths: Vec<PathBuf> =
+        std::env::split_paths(&listed_paths).filter(|path| !path.as_os_str().is_empty()).collect();
+    if listed_paths.is_empty() {
         std::env::home_dir().map(|home| home.join(".kube/config")).into_iter().collect()
     } else {
-        listed
+        listed_paths
     }
 }
 
@@ -106,16 +106,16 @@ fn invalid(field: &str, error: impl std::fmt::Display) -> String {
 }
 
 fn parse(path: &Path) -> Result<Value, String> {
-    let failed =
+    let read_error =
         |reason: &dyn std::fmt::Display| format!("cannot read the kubeconfig {}: {reason}", path.display());
-    let text = std::fs::read_to_string(path).map_err(|error| failed(&error))?;
+    let text = std::fs::read_to_string(path).map_err(|error| read_error(&error))?;
     match api::document::yaml::read(&text).into_iter().next() {
         None => Ok(Value::Null),
         Some(Ok((_, document))) if document.value.is_object() || document.value.is_null() => {
             Ok(document.value)
         }
-        Some(Ok(_)) => Err(failed(&format!("it is not a kubeconfig; {REMEDY}"))),
-        Some(Err(error)) => Err(failed(&error)),
+        Some(Ok(_)) => Err(read_error(&format!("it is not a kubeconfig; {REMEDY}"))),
+        Some(Err(error)) => Err(read_error(&error)),
     }
 }
 
@@ -126,13 +126,13 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String>
 
     let file_names = paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
     let find = |kind: &str, name: &str| {
-        let found = files().find_map(|file| {
+        let first_entry = files().find_map(|file| {
             let entry =
                 file.fields[format!("{kind}s")].as_array()?.iter().find(|entry| entry["name"] == name)?;
             Some(Entry { fields: &entry[kind], ..file })
         });
 
-        found.ok_or_else(|| {
+        first_entry.ok_or_else(|| {
             format!("{file_names} has no {kind} {name:?}: select another context with --context, or {REMEDY}")
         })
     };
@@ -143,22 +143,24 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String>
     })?;
     let context = find("context", name)?;
     let title = format!("context {name:?} of {}", context.path.display());
-    let failed = |reason: String| format!("{title}: {reason}");
+    let context_error = |reason: String| format!("{title}: {reason}");
     let cluster = find("cluster", context.text("cluster").unwrap_or(""))?;
-    let roots = roots(cluster).map_err(failed)?;
+    let roots = roots(cluster).map_err(context_error)?;
 
     let user = find("user", context.text("user").unwrap_or(""))?;
-    cluster.check_support().and(user.check_support()).map_err(failed)?;
+    cluster.check_support().and(user.check_support()).map_err(context_error)?;
 
-    let authorization = authorization(user).map_err(failed)?;
+    let authorization = authorization(user).map_err(context_error)?;
     // Every node's certificate has this name, whatever address or tunnel leads to it.
     let server_name = cluster.text("tls-server-name").unwrap_or(pki::SERVER_NAME).to_string();
     Ok(Context {
         name: name.into(),
         paths: paths.into(),
-        servers: servers(cluster).map_err(failed)?,
-        server_name: server_name.try_into().map_err(|error| failed(invalid("tls-server-name", error)))?,
-        tls: Arc::new(tls(roots, user, authorization.is_some()).map_err(failed)?),
+        servers: servers(cluster).map_err(context_error)?,
+        server_name: server_name
+            .try_into()
+            .map_err(|error| context_error(invalid("tls-server-name", error)))?,
+        tls: Arc::new(tls(roots, user, authorization.is_some()).map_err(context_error)?),
         authorization,
         namespace: context.text("namespace").map(String::from),
         title,
@@ -182,8 +184,8 @@ fn roots(cluster: Entry<'_>) -> Result<RootCertStore, String> {
 
 fn servers(cluster: Entry<'_>) -> Result<Vec<String>, String> {
     let mut extensions = cluster.fields["extensions"].as_array().into_iter().flatten();
-    let others = match extensions.find(|extension| extension["name"] == KUBECONFIG_EXTENSION) {
-        Some(found) => KubeconfigNodes::deserialize(&found["extension"])
+    let other_nodes = match extensions.find(|extension| extension["name"] == KUBECONFIG_EXTENSION) {
+        Some(nodes_extension) => KubeconfigNodes::deserialize(&nodes_extension["extension"])
             .map_err(|error| invalid(KUBECONFIG_EXTENSION, error))?,
         None => KubeconfigNodes::default(),
     };
@@ -195,7 +197,7 @@ fn servers(cluster: Entry<'_>) -> Result<Vec<String>, String> {
         address.ok_or_else(|| format!("invalid server {url:?}: use https://HOST:PORT"))
     };
 
-    let urls = others.servers.iter().map(String::as_str);
+    let urls = other_nodes.servers.iter().map(String::as_str);
     std::iter::once(cluster.text("server").unwrap_or("")).chain(urls).map(address).collect()
 }
 

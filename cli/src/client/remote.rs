@@ -113,10 +113,11 @@ impl Remote {
         }
 
         let head = request.into_parts().0;
-        let read =
-            |link| self.exchange(link, Request::from_parts(head.clone(), full("")), READ_SILENCE_TIMEOUT);
-        if let Some(link) = self.reuse().await
-            && let Ok(response) = read(link).await
+        let read = |connection| {
+            self.exchange(connection, Request::from_parts(head.clone(), full("")), READ_SILENCE_TIMEOUT)
+        };
+        if let Some(connection) = self.reuse().await
+            && let Ok(response) = read(connection).await
             && response.status() != StatusCode::SERVICE_UNAVAILABLE
         {
             return Ok(response);
@@ -139,37 +140,37 @@ impl Remote {
 
         let server = self.current.load(Relaxed);
         match self.take_idle(server) {
-            Some(link) => Some(link),
+            Some(connection) => Some(connection),
             None => timeout(CHECK_INTERVAL, self.connect(server)).await.ok()?.ok(),
         }
     }
 
     fn take_idle(&self, server: usize) -> Option<Connection> {
         let mut idle = self.idle.lock();
-        idle.retain(|link| link.server == server && link.sender.is_ready());
+        idle.retain(|connection| connection.server == server && connection.sender.is_ready());
         idle.pop()
     }
 
     /// The first node that is ready. Failing that, a member that is not: some requests need no quorum.
     async fn select(&self) -> Result<Connection, ClientError> {
         let servers = &self.context.servers;
-        let first = self.current.load(Relaxed);
+        let first_server = self.current.load(Relaxed);
 
-        let mut untried = (0..servers.len()).map(|offset| (first + offset) % servers.len());
+        let mut untried_servers = (0..servers.len()).map(|offset| (first_server + offset) % servers.len());
         let mut probes = FuturesUnordered::new();
         let mut fallback = None;
         let mut failures = Vec::new();
-        let chosen = loop {
-            if let Some(server) = untried.next() {
+        let chosen_connection = loop {
+            if let Some(server) = untried_servers.next() {
                 probes.push(async move {
-                    let silent = |_| Err("no response".into());
-                    (server, timeout(SELECTION_TIMEOUT, self.probe(server)).await.unwrap_or_else(silent))
+                    let no_response = |_| Err("no response".into());
+                    (server, timeout(SELECTION_TIMEOUT, self.probe(server)).await.unwrap_or_else(no_response))
                 });
             }
 
             match timeout(HEAD_START, probes.next()).await {
-                Ok(Some((_, Ok((link, Health::Healthy))))) => break Some(link),
-                Ok(Some((_, Ok((link, Health::NotReady))))) => fallback = fallback.or(Some(link)),
+                Ok(Some((_, Ok((connection, Health::Healthy))))) => break Some(connection),
+                Ok(Some((_, Ok((connection, Health::NotReady))))) => fallback = fallback.or(Some(connection)),
                 Ok(Some((server, Ok((_, Health::Removed(reason))) | Err(reason)))) => {
                     failures.push(format!("\n  {}: {reason}", servers[server]))
                 }
@@ -179,29 +180,29 @@ impl Remote {
         };
 
         let title = &self.context.title;
-        let link = chosen.ok_or_else(|| {
+        let connection = chosen_connection.ok_or_else(|| {
             ClientError::Unreachable(format!(
                 "cannot reach any node of the {title}; check your network, or get a new kubeconfig if the nodes have changed:{}",
                 failures.concat()
             ))
         })?;
 
-        self.current.store(link.server, Relaxed);
-        Ok(link)
+        self.current.store(connection.server, Relaxed);
+        Ok(connection)
     }
 
     async fn probe(&self, server: usize) -> Result<(Connection, Health), String> {
         // An idle connection may have been closed, or dropped by a NAT gateway.
         if server == self.current.load(Relaxed)
-            && let Some(mut link) = self.take_idle(server)
-            && let Ok(Ok(readiness)) = timeout(CHECK_INTERVAL, link.health("/readyz")).await
+            && let Some(mut connection) = self.take_idle(server)
+            && let Ok(Ok(readiness)) = timeout(CHECK_INTERVAL, connection.health("/readyz")).await
         {
-            return Ok((link, readiness));
+            return Ok((connection, readiness));
         }
 
-        let mut link = self.connect(server).await?;
-        let readiness = link.health("/readyz").await?;
-        Ok((link, readiness))
+        let mut connection = self.connect(server).await?;
+        let readiness = connection.health("/readyz").await?;
+        Ok((connection, readiness))
     }
 
     async fn connect(&self, server: usize) -> Result<Connection, String> {
@@ -228,14 +229,14 @@ impl Remote {
     /// Sends a request once, and waits for its response for as long as the node is alive.
     async fn exchange(
         &self,
-        mut link: Connection,
+        mut connection: Connection,
         request: Request<Body>,
-        silence: Duration,
+        silence_timeout: Duration,
     ) -> Result<Response<Incoming>, ClientError> {
-        let server = link.server;
+        let server = connection.server;
         let response = tokio::select! {
-            response = link.sender.send_request(request) => response.map_err(error_text),
-            () = self.until_silent(server, silence) => Err("the node stopped responding".into()),
+            response = connection.sender.send_request(request) => response.map_err(error_text),
+            () = self.until_silent(server, silence_timeout) => Err("the node stopped responding".into()),
         };
         self.is_working.store(response.is_ok(), Relaxed);
 
@@ -246,48 +247,48 @@ impl Remote {
 
         // After a 401, only a new connection presents the certificate again.
         if !matches!(response.status(), StatusCode::SWITCHING_PROTOCOLS | StatusCode::UNAUTHORIZED) {
-            self.return_to_pool(link);
+            self.return_to_pool(connection);
         }
 
         Ok(response)
     }
 
     /// Keeps a connection for reuse once its response has been read.
-    fn return_to_pool(&self, mut link: Connection) {
+    fn return_to_pool(&self, mut connection: Connection) {
         let idle = self.idle.clone();
         spawn(async move {
-            if link.sender.ready().await.is_ok() {
+            if connection.sender.ready().await.is_ok() {
                 let mut idle = idle.lock();
                 idle.truncate(MAX_IDLE - 1);
-                idle.push(link);
+                idle.push(connection);
             }
         });
     }
 
     /// Returns once a node has answered no check for this long. TCP alone would miss a frozen agent.
-    async fn until_silent(&self, server: usize, silence: Duration) {
-        let mut checked: Option<Connection> = None;
+    async fn until_silent(&self, server: usize, silence_timeout: Duration) {
+        let mut check_connection: Option<Connection> = None;
         loop {
             sleep(CHECK_INTERVAL).await;
 
             let check = async {
                 loop {
-                    let link = match checked.take() {
-                        Some(link) => Ok(link),
+                    let connection = match check_connection.take() {
+                        Some(connection) => Ok(connection),
                         None => self.connect(server).await,
                     };
-                    if let Ok(mut link) = link
-                        && link.health("/livez").await.is_ok()
+                    if let Ok(mut connection) = connection
+                        && connection.health("/livez").await.is_ok()
                     {
-                        return link;
+                        return connection;
                     }
 
                     sleep(HEAD_START).await;
                 }
             };
 
-            let Ok(link) = timeout(silence, check).await else { return };
-            checked = Some(link);
+            let Ok(connection) = timeout(silence_timeout, check).await else { return };
+            check_connection = Some(connection);
         }
     }
 }

@@ -179,12 +179,12 @@ impl Agent {
 
 /// Adds a directive that suppresses per-query DNS logs, unless the filter names that crate or already
 /// excludes warnings.
-fn filter(requested: &str) -> String {
-    let is_stricter = requested.split(',').any(|part| ["error", "off"].contains(&part.trim()));
-    if is_stricter || requested.contains(DNS_CRATE) {
-        requested.to_owned()
+fn filter(requested_filter: &str) -> String {
+    let is_stricter = requested_filter.split(',').any(|part| ["error", "off"].contains(&part.trim()));
+    if is_stricter || requested_filter.contains(DNS_CRATE) {
+        requested_filter.to_owned()
     } else {
-        format!("{DNS_CRATE}=warn,{requested}")
+        format!("{DNS_CRATE}=warn,{requested_filter}")
     }
 }
 

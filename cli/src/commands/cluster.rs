@@ -189,14 +189,18 @@ pub fn resolve_mesh_address(text: &str) -> Result<SocketAddr, CommandError> {
     let authority = url.as_ref().and_then(hyper::Uri::host).unwrap_or(text);
 
     // A static binary cannot load the host's NSS modules.
-    let resolved = || {
+    let resolve_name = || {
         let (host, port) = authority.split_at(authority.find(':').unwrap_or(authority.len()));
-        let found = std::process::Command::new("getent").args(["ahostsv4", "--", host]).output().ok()?;
-        parse_address(&format!("{}{port}", String::from_utf8_lossy(&found.stdout).split_whitespace().next()?))
+        let getent_output =
+            std::process::Command::new("getent").args(["ahostsv4", "--", host]).output().ok()?;
+        parse_address(&format!(
+            "{}{port}",
+            String::from_utf8_lossy(&getent_output.stdout).split_whitespace().next()?
+        ))
     };
 
     let is_name = authority.contains(char::is_alphabetic);
-    parse_address(authority).or_else(|| is_name.then(resolved)?).ok_or_else(|| {
+    parse_address(authority).or_else(|| is_name.then(resolve_name)?).ok_or_else(|| {
         CommandError::Failed(format!(
             "\"{text}\" is not an IP address or a resolvable hostname: use IP or IP:PORT"
         ))
@@ -370,8 +374,8 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
     }
 
     let status: ClusterStatus = decode(status)?;
-    let ClusterStatus { objects, version, network, .. } = &status;
 
+    let ClusterStatus { objects, version, network, .. } = &status;
     println!("Cluster:   {}", status.cluster);
     println!("Leader:    {}", status.leader.as_deref().unwrap_or("none"));
     println!("Voters:    {}", status.voters.join(", "));
@@ -394,9 +398,9 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
     }
 
     println!("Revision:  {}", status.revision);
-    let [used, allowed] =
+    let [used_megabytes, allowed_megabytes] =
         [objects.bytes, objects.bytes_allowed].map(|bytes| bytes as f64 / f64::from(1 << 20));
-    println!("Objects:   {}, {used:.1} MB of {allowed:.0}", objects.count);
+    println!("Objects:   {}, {used_megabytes:.1} MB of {allowed_megabytes:.0}", objects.count);
     println!(
         "Version:   {} (this binary supports {} to {})",
         version.cluster, version.oldest, version.newest

@@ -54,8 +54,9 @@ impl Completion {
     pub fn run(self) -> Result<(), CommandError> {
         let shells = Shells::builtins();
         let mut script = Vec::new();
-        let unknown = || CommandError::Failed(format!("completion is not supported for {}", self.shell));
-        let shell = shells.completer(&self.shell.to_string()).ok_or_else(unknown)?;
+        let unsupported_shell =
+            || CommandError::Failed(format!("completion is not supported for {}", self.shell));
+        let shell = shells.completer(&self.shell.to_string()).ok_or_else(unsupported_shell)?;
         shell.write_registration(VARIABLE, "skein", "skein", "skein", &mut script)?;
         output::write(&script);
 
@@ -72,8 +73,8 @@ pub fn complete_if_requested() {
     let command = || {
         let wants_flags =
             std::env::args_os().last().is_some_and(|word| word.as_encoded_bytes().starts_with(b"-"));
-        let before = Arg::new("namespace").short('n').long("namespace");
-        with_completers(Skein::command().arg(before).disable_help_flag(!wants_flags), "", wants_flags)
+        let namespace_flag = Arg::new("namespace").short('n').long("namespace");
+        with_completers(Skein::command().arg(namespace_flag).disable_help_flag(!wants_flags), "", wants_flags)
     };
     CompleteEnv::with_factory(command).var(VARIABLE).complete();
 }
@@ -127,10 +128,10 @@ fn with_completers(command: Command, group: &str, wants_flags: bool) -> Command 
     let command = command.mut_args(|arg| {
         let arg = if wants_flags || arg.is_positional() { arg } else { arg.hide(true) };
         match candidates_for(group, &verb, arg.get_id().as_str()) {
-            Some(meaning) => arg.add(ArgValueCompleter::new(move |prefix: &OsStr| {
+            Some(candidates) => arg.add(ArgValueCompleter::new(move |prefix: &OsStr| {
                 let prefix = prefix.to_string_lossy();
                 let words =
-                    PartialLine::read().map(|typed| typed.complete(meaning, &prefix)).unwrap_or_default();
+                    PartialLine::read().map(|line| line.complete(candidates, &prefix)).unwrap_or_default();
                 words
                     .into_iter()
                     .filter(|word| word.starts_with(&*prefix))
@@ -161,9 +162,10 @@ impl PartialLine {
         let (arguments, _) = parser::reorder(std::env::args_os().skip(3).collect(), &command);
         let matches = command.try_get_matches_from(arguments).ok()?;
 
-        let last = std::iter::successors(Some(&matches), |at| Some(at.subcommand()?.1)).last()?;
+        let subcommand_matches =
+            std::iter::successors(Some(&matches), |parent| Some(parent.subcommand()?.1)).last()?;
         let values = |id: &str| -> Vec<&String> {
-            last.try_get_many(id).ok().flatten().into_iter().flatten().collect()
+            subcommand_matches.try_get_many(id).ok().flatten().into_iter().flatten().collect()
         };
         let first = match values("words").as_slice() {
             [first, _, ..] => Some(first.to_string()),
@@ -174,11 +176,12 @@ impl PartialLine {
         target.complete(&matches);
 
         let client = target.client().ok()?;
-        let typed = values("namespace")
+        let typed_namespace = values("namespace")
             .first()
             .copied()
-            .filter(|_| last.value_source("namespace") == Some(ValueSource::CommandLine));
-        let namespace = client::escape(typed.map(String::as_str).or(client.namespace()).unwrap_or("default"));
+            .filter(|_| subcommand_matches.value_source("namespace") == Some(ValueSource::CommandLine));
+        let namespace =
+            client::escape(typed_namespace.map(String::as_str).or(client.namespace()).unwrap_or("default"));
 
         Some(PartialLine { client, namespace, first, discovered: OnceCell::new() })
     }
@@ -203,8 +206,9 @@ impl PartialLine {
             (Candidates::Names(kinds), ..) => self.names(kinds),
             (Candidates::Objects([]), ..) => self.kinds(),
             (Candidates::Objects(kinds), ..) => {
-                let alone: Vec<&str> = kinds.iter().copied().filter(|kind| *kind != "nodes").collect();
-                kinds.iter().map(ToString::to_string).chain(self.names(&alone)).collect()
+                let kinds_without_nodes: Vec<&str> =
+                    kinds.iter().copied().filter(|kind| *kind != "nodes").collect();
+                kinds.iter().map(ToString::to_string).chain(self.names(&kinds_without_nodes)).collect()
             }
         }
     }

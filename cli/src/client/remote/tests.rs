@@ -32,6 +32,7 @@ async fn respond(
     request: Request<Incoming>,
 ) -> Result<Response<Body>, &'static str> {
     let path = request.uri().path();
+    // The health checks are /readyz and /livez.
     if !path.ends_with('z') {
         assert_eq!(request.headers()[AUTHORIZATION], "Bearer t");
         log.lock().push(format!("{index} {}", request.method()));
@@ -62,9 +63,9 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
     let server = server.unwrap().with_no_client_auth();
     let server = server.with_single_cert(vec![pki::certificate_der(&certificate).unwrap()], key).unwrap();
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(server));
+
     let mut servers = Vec::new();
     let log = Log::default();
-
     for (index, &node) in nodes.iter().enumerate() {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -72,7 +73,6 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
 
         let acceptor = acceptor.clone();
         let log = log.clone();
-
         if node == Node::Refusing {
             // Keeps the port reserved.
             std::mem::forget(socket);

@@ -46,8 +46,14 @@ impl AddressPool {
             AddressPool::Rm { names } => {
                 let pools = resources::all(client, "addresspools").await?;
                 for name in &names {
-                    let added = pools.iter().find(|pool| pool.list("/spec/addresses") == [json!(name)]);
-                    resources::remove(client, "addresspools", added.map_or(name, |pool| pool.name())).await?;
+                    let pool_with_range =
+                        pools.iter().find(|pool| pool.list("/spec/addresses") == [json!(name)]);
+                    resources::remove(
+                        client,
+                        "addresspools",
+                        pool_with_range.map_or(name, |pool| pool.name()),
+                    )
+                    .await?;
                 }
                 Ok(())
             }
@@ -81,7 +87,7 @@ async fn list(client: &Client) -> Result<(), CommandError> {
     let services = resources::all(client, "services").await?;
     let mut rows = Vec::new();
     for pool in &pools {
-        let mut used = services.iter().filter_map(|service| {
+        let mut allocations = services.iter().filter_map(|service| {
             let (address, holder) = balancer::assigned_address(service)?;
             let is_in_pool = balancer::ranges(pool).any(|range| range.contains(&address));
             is_in_pool.then(|| {
@@ -92,8 +98,8 @@ async fn list(client: &Client) -> Result<(), CommandError> {
         let addresses: Vec<&str> =
             pool.list("/spec/addresses").iter().filter_map(|range| range.as_str()).collect();
         let pool_columns = [pool.name().to_string(), addresses.join(",")];
-        rows.push([&pool_columns[..], &used.next().unwrap_or_default()].concat());
-        rows.extend(used.map(|used| [&pool_columns[..], &used].concat()));
+        rows.push([&pool_columns[..], &allocations.next().unwrap_or_default()].concat());
+        rows.extend(allocations.map(|allocations| [&pool_columns[..], &allocations].concat()));
     }
 
     output::print(&output::layout(

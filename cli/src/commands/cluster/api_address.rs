@@ -16,23 +16,25 @@ pub struct ApiAddress {
 
 impl ApiAddress {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let old: skein_v1::ApiAddress = client.fetch(&Endpoint::GetApiAddress.path()).await?;
+        let old_status: skein_v1::ApiAddress = client.fetch(&Endpoint::GetApiAddress.path()).await?;
         let Some(address) = self.address else {
-            println!("API address: {}", describe(&old).unwrap_or("off".into()));
+            println!("API address: {}", describe(&old_status).unwrap_or("off".into()));
             return Ok(());
         };
 
         let change = ApiAddressChange { address: Some(address), ..ApiAddressChange::default() };
-        let new: skein_v1::ApiAddress = client.put(&Endpoint::SetApiAddress.path(), &change).await?;
-        println!("API address: {}", describe(&new).unwrap_or("off".into()));
+        let new_status: skein_v1::ApiAddress = client.put(&Endpoint::SetApiAddress.path(), &change).await?;
+        println!("API address: {}", describe(&new_status).unwrap_or("off".into()));
 
-        if let Some(old) = old.address.filter(|old| Some(*old) != new.address) {
+        if let Some(old_status) =
+            old_status.address.filter(|old_status| Some(*old_status) != new_status.address)
+        {
             output::warn(&format!(
-                "kubectl no longer works with kubeconfigs that name {old}: issue new ones"
+                "kubectl no longer works with kubeconfigs that name {old_status}: issue new ones"
             ));
         }
 
-        if new.address.is_some() {
+        if new_status.address.is_some() {
             println!("New kubeconfigs use it: run 'skein kubeconfig --merge'.");
         }
 
@@ -71,19 +73,19 @@ pub enum TlsSan {
 
 impl TlsSan {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let unchanged = ApiAddressChange::default();
+        let no_change = ApiAddressChange::default();
         let status: skein_v1::ApiAddress = match self {
             TlsSan::Ls => client.fetch(&Endpoint::GetApiAddress.path()).await?,
             TlsSan::Add { names } => {
                 client
-                    .put(&Endpoint::SetApiAddress.path(), &ApiAddressChange { add_names: names, ..unchanged })
+                    .put(&Endpoint::SetApiAddress.path(), &ApiAddressChange { add_names: names, ..no_change })
                     .await?
             }
             TlsSan::Rm { names } => {
                 client
                     .put(
                         &Endpoint::SetApiAddress.path(),
-                        &ApiAddressChange { remove_names: names, ..unchanged },
+                        &ApiAddressChange { remove_names: names, ..no_change },
                     )
                     .await?
             }

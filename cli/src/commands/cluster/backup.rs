@@ -143,11 +143,14 @@ impl Backup {
                 }
             }
             Backup::Restore { id, repository, name } => {
-                let missing = || {
+                let no_repository = || {
                     CommandError::Failed("name the repository with --repository. For a file of 'skein snapshot save', use 'skein snapshot restore'".into())
                 };
-                let request =
-                    ClusterRestore { repository: repository.read()?.ok_or_else(missing)?, backup: id, name };
+                let request = ClusterRestore {
+                    repository: repository.read()?.ok_or_else(no_repository)?,
+                    backup: id,
+                    name,
+                };
                 restore(client, &request).await?;
             }
         }
@@ -195,8 +198,8 @@ fn print_status(status: &BackupStatus) {
     print_lines("Queued:", status.queued.as_slice());
 
     if let Some(BackupRun { id, started, ended, result, problems, warnings }) = &status.last {
-        let took = api::duration::human(ended.as_second() - started.as_second());
-        println!("Last:       {id}, {} after {took}", result.as_str());
+        let duration = api::duration::human(ended.as_second() - started.as_second());
+        println!("Last:       {id}, {} after {duration}", result.as_str());
         print_lines("Problem:", problems);
         print_lines("Warning:", warnings);
     }
@@ -270,8 +273,8 @@ async fn wait_for(
 }
 
 async fn create(client: &Client, detach: bool) -> Result<ExitCode, CommandError> {
-    let created: Value = client.post(&Endpoint::CreateBackup.path(), &()).await?;
-    let id = created["id"].as_str().unwrap_or("");
+    let response: Value = client.post(&Endpoint::CreateBackup.path(), &()).await?;
+    let id = response["id"].as_str().unwrap_or("");
 
     if detach {
         println!("{id}");

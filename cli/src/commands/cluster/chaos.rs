@@ -170,12 +170,12 @@ pub async fn list(client: &Client) -> Result<DrillStatus, CommandError> {
 
 /// This machine's run directory and drill, if the client's agent does not respond.
 async fn drill_without_agent(client: &Client) -> Option<(&Path, Drill)> {
-    let run = client.socket()?.parent()?;
-    local::running(run)?;
+    let run_directory = client.socket()?.parent()?;
+    local::running(run_directory)?;
 
     match tokio::time::timeout(AGENT_TIMEOUT, client.poll("/version")).await {
         Ok(Ok(_)) => None,
-        _ => Some((run, local::running(run)?.current())),
+        _ => Some((run_directory, local::running(run_directory)?.current())),
     }
 }
 
@@ -192,26 +192,27 @@ fn explain(error: ClientError) -> CommandError {
 /// Ends the drill on a node, or all drills, and returns those that were running.
 pub async fn stop(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, CommandError> {
     let local_drill = drill_without_agent(client).await;
-    let Some((run, drill)) = local_drill.filter(|(_, drill)| node.is_none_or(|node| node == drill.node))
+    let Some((run_directory, drill)) =
+        local_drill.filter(|(_, drill)| node.is_none_or(|node| node == drill.node))
     else {
         return stop_through_agent(client, node).await;
     };
 
     let is_waiting = drill.kind != DrillKind::Isolate && client.socket().is_some_and(is_locked);
-    local::end(run)
+    local::end(run_directory)
         .map_err(|error| CommandError::Failed(format!("cannot end this node's drill: {error}")))?;
 
     let has_agent = is_waiting && client.wait_for_agent().await.is_ok();
-    let mut stopped = vec![drill];
+    let mut stopped_drills = vec![drill];
     match node {
         Some(_) => {}
-        None if has_agent => stopped.extend(stop_through_agent(client, None).await?),
+        None if has_agent => stopped_drills.extend(stop_through_agent(client, None).await?),
         None => {
             output::warn("the agent on this node is not running, so drills on other nodes were not stopped")
         }
     }
 
-    Ok(stopped)
+    Ok(stopped_drills)
 }
 
 /// Whether an agent holds the lock of this socket.

@@ -63,8 +63,8 @@ impl Doctor {
             Ok(nodes) => nodes,
             Err(error) if client.is_remote() => return Err(error.into()),
             Err(error) if error.code() == Some(404) => {
-                let old = "the agent is older than this command, so only this node is checked: run 'skein upgrade FILE'";
-                let mut nodes = doctor::check_unjoined(&config, Err(old.into())).await;
+                let old_agent_message = "the agent is older than this command, so only this node is checked: run 'skein upgrade FILE'";
+                let mut nodes = doctor::check_unjoined(&config, Err(old_agent_message.into())).await;
                 // The running agent holds the ports.
                 nodes[0].1.retain(|finding| finding.topic != "ports");
                 nodes
@@ -123,6 +123,9 @@ fn break_before_command(text: &str) -> String {
     text.replacen(" with: ", " with:\n        ", 1)
 }
 
-async fn check_members(client: &Client, is_new: bool) -> Result<Vec<(String, Vec<Finding>)>, ClientError> {
-    client.fetch(&Endpoint::Doctor.with_query(&format!("joined={is_new}"))).await
+async fn check_members(
+    client: &Client,
+    has_just_joined: bool,
+) -> Result<Vec<(String, Vec<Finding>)>, ClientError> {
+    client.fetch(&Endpoint::Doctor.with_query(&format!("joined={has_just_joined}"))).await
 }

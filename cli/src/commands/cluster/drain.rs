@@ -129,26 +129,26 @@ const COPY_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Result<(), CommandError> {
     let started_ms = clock::millis();
-    let timed_out = |seconds: u64, what: &str| {
+    let timeout_error = |seconds: u64, what: &str| {
         CommandError::Timeout(format!(
             "draining \"{name}\" timed out after {seconds} s: {what}. The node stays cordoned: run the command again, with a longer --timeout if needed"
         ))
     };
 
-    let remaining = |seconds: u64| match seconds {
+    let remaining_time = |seconds: u64| match seconds {
         0 => Duration::MAX,
         _ => Duration::from_secs(seconds).saturating_sub(Duration::from_millis(clock::millis() - started_ms)),
     };
 
     let seconds = options.timeout.unwrap_or(0);
     let move_volumes = async |skips_refused| {
-        let moving = async {
-            let planned = moves::plan_all(client, name, skips_refused).await?;
+        let move_all = async {
+            let planned_moves = moves::plan_all(client, name, skips_refused).await?;
             check_controllers(client, name, options.force).await?;
-            moves::move_all(client, planned).await
+            moves::move_all(client, planned_moves).await
         };
 
-        let result = tokio::time::timeout(remaining(seconds), moving).await;
+        let result = tokio::time::timeout(remaining_time(seconds), move_all).await;
         result.map_err(|_| {
             CommandError::Timeout(format!(
                 "draining \"{name}\" timed out after {seconds} s: a volume is still being moved. Run the command again to continue"
@@ -161,8 +161,10 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
         move_volumes(options.force).await?;
     }
 
-    let evicted = tokio::time::timeout(remaining(seconds), evict_pods(client, name, options.force)).await;
-    let evicted_count = evicted.map_err(|_| timed_out(seconds, "pods are still running on the node"))??;
+    let eviction_result =
+        tokio::time::timeout(remaining_time(seconds), evict_pods(client, name, options.force)).await;
+    let evicted_count =
+        eviction_result.map_err(|_| timeout_error(seconds, "pods are still running on the node"))??;
 
     // New volumes, and those of the pods that --force has deleted.
     if options.move_volumes {
@@ -175,12 +177,12 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
     }
 
     if !options.skip_images {
-        let (seconds, time) = match options.timeout {
-            Some(seconds) => (seconds, remaining(seconds)),
+        let (seconds, time_limit) = match options.timeout {
+            Some(seconds) => (seconds, remaining_time(seconds)),
             None => (IMAGE_TIMEOUT_SECONDS, Duration::from_secs(IMAGE_TIMEOUT_SECONDS)),
         };
-        let copied = tokio::time::timeout(time, copy_images(client, name)).await;
-        copied.map_err(|_| timed_out(seconds, "not all of its images are on other nodes yet"))??;
+        let copy_result = tokio::time::timeout(time_limit, copy_images(client, name)).await;
+        copy_result.map_err(|_| timeout_error(seconds, "not all of its images are on other nodes yet"))??;
     }
 
     println!(
@@ -193,7 +195,7 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
 /// Has the agent copy the node's images to the remaining nodes. Fails only if an image is on none of them.
 async fn copy_images(client: &Client, name: &str) -> Result<(), CommandError> {
     let mut failing_since = None;
-    let mut shown = 0;
+    let mut shown_remaining = 0;
     loop {
         let is_last_try = failing_since.is_some_and(|since| clock::millis() - since > COPY_RETRY_MS);
         let progress: DrainProgress = match client.post(&Endpoint::CopyImages(name).path(), &()).await {
@@ -225,14 +227,14 @@ async fn copy_images(client: &Client, name: &str) -> Result<(), CommandError> {
         }
 
         if progress.remaining == 0 {
-            if shown + progress.copied > 0 {
+            if shown_remaining + progress.copied > 0 {
                 println!("The images of \"{name}\" have been copied to other nodes.");
             }
             return Ok(());
         }
 
-        if shown != progress.remaining {
-            shown = progress.remaining;
+        if shown_remaining != progress.remaining {
+            shown_remaining = progress.remaining;
             let size = api::tables::bytes(i64::try_from(progress.remaining_bytes).unwrap_or(i64::MAX));
             println!("Copying images to other nodes: {} left ({size})...", progress.remaining);
         }
@@ -253,21 +255,22 @@ fn report_copy_failures(name: &str, failures: Vec<CopyFailure>) -> Result<(), Co
         failures.iter().map(|failure| format!("\n  {} ({})", failure.image, failure.reason)).collect()
     };
 
-    let (safe, at_risk): (Vec<_>, Vec<_>) = failures.into_iter().partition(|failure| failure.is_safe);
-    if !safe.is_empty() {
+    let (safe_failures, risky_failures): (Vec<_>, Vec<_>) =
+        failures.into_iter().partition(|failure| failure.is_safe);
+    if !safe_failures.is_empty() {
         output::warn(&format!(
             "only one schedulable node has these images; a second copy failed:{}",
-            list(&safe)
+            list(&safe_failures)
         ));
     }
 
-    if at_risk.is_empty() {
+    if risky_failures.is_empty() {
         return Ok(());
     }
 
     Err(CommandError::Failed(format!(
         "no node could take these images of \"{name}\":{}\nThe node stays cordoned, and removing it now may lose them. Start or uncordon another node or free disk space on one, then drain again; or add --skip-images",
-        list(&at_risk)
+        list(&risky_failures)
     )))
 }
 
@@ -314,7 +317,7 @@ async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, C
     set_drained(client, name, true).await?;
 
     // The pods are listed after cordoning, so the list includes every pod bound before that.
-    let mut evicted = 0;
+    let mut evicted_count = 0;
     let mut has_reported_wait = false;
     for pod in pods_of(client, name).await?.iter().filter(|pod| !has_ended(pod)) {
         let path = format!(
@@ -346,7 +349,7 @@ async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, C
         }
 
         match response {
-            Ok(_) => evicted += 1,
+            Ok(_) => evicted_count += 1,
             // The pod is already gone.
             Err(error) if error.code() == Some(404) => {}
             Err(error) => return Err(error.into()),
@@ -354,7 +357,7 @@ async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, C
     }
 
     wait_for_termination(client, name).await?;
-    Ok(evicted)
+    Ok(evicted_count)
 }
 
 /// Waits for the pods to terminate, each for its grace period plus a margin.
@@ -364,15 +367,19 @@ async fn wait_for_termination(client: &Client, name: &str) -> Result<(), Command
         let mut terminating = pods_of(client, name).await?;
         terminating.retain(|pod| pod["metadata"]["deletionTimestamp"].is_string());
 
-        let ends =
+        let deadlines =
             terminating.iter().filter_map(|pod| pod["metadata"]["deletionTimestamp"].as_str()?.parse().ok());
-        let Some(last) = ends.max().map(|last: jiff::Timestamp| last.as_second()) else { return Ok(()) };
+        let Some(last_deadline) =
+            deadlines.max().map(|last_deadline: jiff::Timestamp| last_deadline.as_second())
+        else {
+            return Ok(());
+        };
 
         let names: Vec<&str> =
             terminating.iter().filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
         let advice = format!("If the node is powered off, run 'skein node confirm-dead {name}'");
 
-        if clock::wall().as_second() > last + STALL_SECONDS {
+        if clock::wall().as_second() > last_deadline + STALL_SECONDS {
             return Err(CommandError::Timeout(format!(
                 "{} did not terminate on {name} in time: check with 'skein node ls' that the node's agent is responding. {advice}",
                 names.join(", ")

@@ -56,7 +56,7 @@ impl Encryption {
 
         let mut status: EncryptionStatus =
             client.put(&Endpoint::SetEncryption.path(), &EncryptionRequest { action, port }).await?;
-        let target = status.generation;
+        let target_generation = status.generation;
         println!("Encryption is {}.", summary(&status));
 
         if timeout == 0 {
@@ -64,39 +64,42 @@ impl Encryption {
         }
 
         let _ = tokio::time::timeout(Duration::from_secs(timeout), wait(client, &mut status)).await;
-        if status.generation != target {
+        if status.generation != target_generation {
             return Err(CommandError::Failed("another command has reversed the change".into()));
         }
 
         let Some(phase) = status.phase else { return Ok(()) };
         let waits: String =
             status.waits_for.iter().map(|wait| format!("\n  {}: {}", wait.node, wait.reason)).collect();
-        let cancel = if phase < 3 { "; to reverse it, run 'skein cluster encryption cancel'" } else { "" };
+        let cancel_hint =
+            if phase < 3 { "; to reverse it, run 'skein cluster encryption cancel'" } else { "" };
 
         Err(CommandError::Failed(format!(
-            "not all nodes have confirmed phase {phase} of 3:{waits}\nThe change continues once they do{cancel}"
+            "not all nodes have confirmed phase {phase} of 3:{waits}\nThe change continues once they do{cancel_hint}"
         )))
     }
 }
 
 /// Prints each phase, until the change is complete, reversed, or has failed on a node.
 async fn wait(client: &Client, status: &mut EncryptionStatus) {
-    let target = status.generation;
-    let mut failed = 0;
-    while status.phase.is_some() && status.generation == target && failed < MAX_FAILED_POLLS {
+    let target_generation = status.generation;
+    let mut failed_polls = 0;
+    while status.phase.is_some() && status.generation == target_generation && failed_polls < MAX_FAILED_POLLS
+    {
         tokio::time::sleep(POLL_INTERVAL).await;
 
         // The change survives an election or a restart of this node's agent.
-        let Ok(new) = client.fetch::<EncryptionStatus>(&Endpoint::GetEncryption.path()).await else {
+        let Ok(new_status) = client.fetch::<EncryptionStatus>(&Endpoint::GetEncryption.path()).await else {
             continue;
         };
 
-        if new.phase != status.phase {
-            println!("Encryption is {}.", summary(&new));
+        if new_status.phase != status.phase {
+            println!("Encryption is {}.", summary(&new_status));
         }
 
-        failed = if new.waits_for.iter().any(|wait| wait.has_failed) { failed + 1 } else { 0 };
-        *status = new;
+        failed_polls =
+            if new_status.waits_for.iter().any(|wait| wait.has_failed) { failed_polls + 1 } else { 0 };
+        *status = new_status;
     }
 }
 

@@ -90,13 +90,13 @@ fn details(node: &NodeForecast) -> Vec<String> {
     // The scheduler's reason is on the line of the workload, if it has one.
     let is_explained =
         |pod: &&PodForecast| node.workloads.iter().any(|workload| workload.reason == pod.reason);
-    let mut waiting = BTreeMap::<_, usize>::new();
+    let mut waiting_counts = BTreeMap::<_, usize>::new();
     for pod in &node.unschedulable {
         let reason = if is_explained(&pod) { String::new() } else { format!(": {}", pod.reason) };
-        *waiting.entry((owner(pod), reason)).or_default() += 1;
+        *waiting_counts.entry((owner(pod), reason)).or_default() += 1;
     }
 
-    for ((owner, reason), count) in waiting {
+    for ((owner, reason), count) in waiting_counts {
         let pods = if count == 1 {
             format!("1 pod of {owner} fits")
         } else {
@@ -105,9 +105,9 @@ fn details(node: &NodeForecast) -> Vec<String> {
         lines.push(format!("{pods} on no other node{reason}"));
     }
 
-    let displaced = node.displaced.iter();
+    let displaced_pods = node.displaced.iter();
     lines.extend(
-        displaced.map(|pod| format!("Pod {}/{} is stopped: {}", pod.namespace, pod.name, pod.reason)),
+        displaced_pods.map(|pod| format!("Pod {}/{} is stopped: {}", pod.namespace, pod.name, pod.reason)),
     );
     lines.extend(node.volumes.iter().map(|volume| format!("Volume {volume} has no other copy")));
     lines.extend(node.images.iter().map(|image| format!("Image {image} has no other copy")));

@@ -45,14 +45,15 @@ fn namespace(name: &str) -> Result<String, String> {
 
 impl Kubeconfig {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let mut new = with_names(self.issue(client).await?, &self.name, self.user.as_deref());
-        if let Some((context, namespace)) = new.pointer_mut("/contexts/0/context").zip(self.default_namespace)
+        let mut new_config = with_names(self.issue(client).await?, &self.name, self.user.as_deref());
+        if let Some((context, namespace)) =
+            new_config.pointer_mut("/contexts/0/context").zip(self.default_namespace)
         {
             context["namespace"] = json!(namespace);
         }
 
         if !self.merge {
-            output::raw(&output::yaml(&new));
+            output::raw(&output::yaml(&new_config));
             return Ok(());
         }
 
@@ -62,17 +63,21 @@ impl Kubeconfig {
             )
         })?;
 
-        let refused = |reason: String| CommandError::Failed(format!("{}: {reason}", path.display()));
-        let old = match std::fs::read_to_string(&path) {
-            Ok(text) => read(&text).map_err(refused)?,
+        let file_error = |reason: String| CommandError::Failed(format!("{}: {reason}", path.display()));
+        let old_config = match std::fs::read_to_string(&path) {
+            Ok(text) => read(&text).map_err(file_error)?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Value::Null,
             Err(cause) => return Err(CommandError::File { path, cause }),
         };
 
-        let merged = merge(old, new).map_err(refused)?;
-        write(&path, &output::yaml(&merged))
+        let merged_config = merge(old_config, new_config).map_err(file_error)?;
+        write(&path, &output::yaml(&merged_config))
             .map_err(|cause| CommandError::File { path: path.clone(), cause })?;
-        println!("Updated {}: the current context is now {}.", path.display(), merged["current-context"]);
+        println!(
+            "Updated {}: the current context is now {}.",
+            path.display(),
+            merged_config["current-context"]
+        );
 
         Ok(())
     }
@@ -95,7 +100,7 @@ impl Kubeconfig {
 }
 
 /// A user's entries get their own names, so that merging them keeps the administrator's.
-fn with_names(mut new: Value, name: &str, user: Option<&str>) -> Value {
+fn with_names(mut config: Value, name: &str, user: Option<&str>) -> Value {
     let (context, user) = match user {
         Some(user) => (format!("{user}@{name}"), format!("{user}@{name}")),
         None => (name.into(), format!("{name}-admin")),
@@ -108,12 +113,12 @@ fn with_names(mut new: Value, name: &str, user: Option<&str>) -> Value {
         ("/users/0/name", &user),
         ("/contexts/0/context/user", &user),
     ] {
-        if let Some(field) = new.pointer_mut(pointer) {
+        if let Some(field) = config.pointer_mut(pointer) {
             *field = json!(value);
         }
     }
 
-    new
+    config
 }
 
 fn read(text: &str) -> Result<Value, String> {
@@ -128,14 +133,14 @@ fn read(text: &str) -> Result<Value, String> {
 }
 
 /// New entries replace those of the same name, if they belong to the same cluster.
-fn merge(old: Value, new: Value) -> Result<Value, String> {
-    let Value::Object(mut fields) = old else { return Ok(new) };
-    let ours = &new["clusters"][0];
+fn merge(old_config: Value, new_config: Value) -> Result<Value, String> {
+    let Value::Object(mut fields) = old_config else { return Ok(new_config) };
+    let new_cluster = &new_config["clusters"][0];
     let mut clusters = fields.get("clusters").and_then(Value::as_array).into_iter().flatten();
-    if let Some(other) = clusters.find(|cluster| cluster["name"] == ours["name"])
-        && other["cluster"][CERTIFICATE] != ours["cluster"][CERTIFICATE]
+    if let Some(existing_cluster) = clusters.find(|cluster| cluster["name"] == new_cluster["name"])
+        && existing_cluster["cluster"][CERTIFICATE] != new_cluster["cluster"][CERTIFICATE]
     {
-        let name = ours["name"].as_str().unwrap_or("");
+        let name = new_cluster["name"].as_str().unwrap_or("");
         return Err(format!(
             "\"{name}\" already refers to another cluster: choose a different name with --name"
         ));
@@ -143,13 +148,13 @@ fn merge(old: Value, new: Value) -> Result<Value, String> {
 
     for list in ["clusters", "users", "contexts"] {
         let mut entries = fields.get(list).and_then(Value::as_array).cloned().unwrap_or_default();
-        entries.retain(|entry| entry["name"] != new[list][0]["name"]);
-        entries.push(new[list][0].clone());
+        entries.retain(|entry| entry["name"] != new_config[list][0]["name"]);
+        entries.push(new_config[list][0].clone());
         fields.insert(list.into(), json!(entries));
     }
 
     for field in ["apiVersion", "kind", "current-context"] {
-        fields.insert(field.into(), new[field].clone());
+        fields.insert(field.into(), new_config[field].clone());
     }
 
     Ok(Value::Object(fields))

@@ -128,9 +128,12 @@ impl Node {
 /// The version and commit that a node last reported, as `skein://VERSION+COMMIT`. Releases before 0.2.0 report no commit.
 pub(super) fn build_of(nodes: &Value, name: &str) -> [String; 2] {
     let node = nodes["items"].as_array().into_iter().flatten().find(|node| node["metadata"]["name"] == name);
-    let reported = node.and_then(|node| node["status"]["nodeInfo"]["containerRuntimeVersion"].as_str());
-    let mut parts =
-        reported.and_then(|text| text.strip_prefix("skein://")).into_iter().flat_map(|text| text.split('+'));
+    let runtime_version =
+        node.and_then(|node| node["status"]["nodeInfo"]["containerRuntimeVersion"].as_str());
+    let mut parts = runtime_version
+        .and_then(|text| text.strip_prefix("skein://"))
+        .into_iter()
+        .flat_map(|text| text.split('+'));
     [parts.next(), parts.next()].map(|part| part.unwrap_or("<unknown>").to_owned())
 }
 
@@ -185,16 +188,16 @@ async fn remove(client: &Client, name: &str, force: bool) -> Result<(), CommandE
         output::warn(warning);
     }
 
-    let removed: RemovedNode =
+    let removal: RemovedNode =
         client.delete(&Endpoint::RemoveNode(name).with_query(&format!("force={force}"))).await?;
     println!(
         "\"{name}\" is no longer a member of the cluster. Existing join tokens are now invalid: create a new one with 'skein token create'."
     );
 
-    if !removed.still_trusted_by.is_empty() {
+    if !removal.still_trusted_by.is_empty() {
         output::warn(&format!(
             "these nodes did not respond, and accept the WireGuard key of \"{name}\" until their agents reach the cluster again: {}",
-            removed.still_trusted_by.join(", ")
+            removal.still_trusted_by.join(", ")
         ));
     }
 
@@ -224,8 +227,8 @@ fn runs_at_most_once(pod: &Value) -> bool {
 /// Tries every address, and then fails if any had no node.
 async fn locate(client: &Client, addresses: &[String]) -> Result<(), CommandError> {
     let is_valid = |text: &&String| text.parse::<IpAddr>().is_ok() || text.parse::<SocketAddr>().is_ok();
-    if let Some(invalid) = addresses.iter().find(|text| !is_valid(text)) {
-        return Err(CommandError::Failed(format!("invalid address {invalid:?}: use IP or IP:PORT")));
+    if let Some(invalid_address) = addresses.iter().find(|text| !is_valid(text)) {
+        return Err(CommandError::Failed(format!("invalid address {invalid_address:?}: use IP or IP:PORT")));
     }
 
     let mut failure = None;
@@ -233,8 +236,8 @@ async fn locate(client: &Client, addresses: &[String]) -> Result<(), CommandErro
         match client.post(&Endpoint::Locate(address).path(), &()).await {
             Ok(LocatedNode { name }) => println!("Found {name} at {address}."),
             Err(error) => {
-                if let Some(earlier) = failure.replace(error) {
-                    output::warn(&earlier.to_string());
+                if let Some(earlier_error) = failure.replace(error) {
+                    output::warn(&earlier_error.to_string());
                 }
             }
         }
@@ -261,7 +264,7 @@ async fn confirm_dead(client: &Client, name: &str) -> Result<(), CommandError> {
             .await
         {
             Err(error) if error.code() == Some(409) => continue,
-            written => written?,
+            result => result?,
         };
         println!("\"{name}\" is confirmed dead: its pods are replaced now.");
         return Ok(());

@@ -34,10 +34,10 @@ pub struct Rebalance {
 
 impl Rebalance {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let waits = !self.dry_run && !self.detach;
-        let mut seen = BTreeSet::new();
-        if waits {
-            new_events(client, &mut seen).await?;
+        let should_wait = !self.dry_run && !self.detach;
+        let mut seen_events = BTreeSet::new();
+        if should_wait {
+            new_events(client, &mut seen_events).await?;
         }
 
         let plan: RebalancePlan = if self.dry_run {
@@ -51,7 +51,7 @@ impl Rebalance {
             None => print_plan(&plan),
         }
 
-        if !waits || plan.moves.is_empty() {
+        if !should_wait || plan.moves.is_empty() {
             return Ok(());
         }
 
@@ -61,7 +61,7 @@ impl Rebalance {
             let status: RebalancingStatus =
                 fetch_with_retries(client, &Endpoint::GetRebalancing.path()).await?;
 
-            for (is_failure, text) in new_events(client, &mut seen).await? {
+            for (is_failure, text) in new_events(client, &mut seen_events).await? {
                 failures += usize::from(is_failure);
                 if is_failure {
                     output::warn(&text);
@@ -79,9 +79,9 @@ impl Rebalance {
         if let Some(status) =
             if_allowed(fetch_with_retries::<ClusterStatus>(client, &Endpoint::ClusterStatus.path()).await)?
         {
-            let mut failed = status.members.iter().filter(|member| member.state == MemberState::Dead);
+            let mut dead_members = status.members.iter().filter(|member| member.state == MemberState::Dead);
             if let Some(member) =
-                failed.find(|member| plan.moves.iter().any(|pod_move| pod_move.to == member.name))
+                dead_members.find(|member| plan.moves.iter().any(|pod_move| pod_move.to == member.name))
             {
                 return Err(CommandError::Failed(format!(
                     "{} failed while pods were moving to it",
@@ -90,8 +90,9 @@ impl Rebalance {
             }
         }
 
-        let remaining: RebalancePlan = fetch_with_retries(client, &Endpoint::PreviewRebalance.path()).await?;
-        match remaining.moves.len().max(failures) {
+        let remaining_plan: RebalancePlan =
+            fetch_with_retries(client, &Endpoint::PreviewRebalance.path()).await?;
+        match remaining_plan.moves.len().max(failures) {
             0 => Ok(()),
             count => Err(CommandError::Failed(format!(
                 "{count} of the moves were not made: see 'skein events -A' and 'skein rebalance --dry-run'"

@@ -26,8 +26,8 @@ pub async fn recover(client: &Client, lost: Vec<String>, yes: bool) -> Result<()
 
     let headers = ["SURVIVOR", "TERM", "INDEX", "CONFIRMED", "TAKEN"].map(String::from);
     let row = |Survivor { name, last: (term, index), commit, .. }: &Survivor| {
-        let taken = if *name == best { "this log" } else { "" };
-        vec![name.clone(), term.to_string(), index.to_string(), commit.to_string(), taken.into()]
+        let selection_note = if *name == best { "this log" } else { "" };
+        vec![name.clone(), term.to_string(), index.to_string(), commit.to_string(), selection_note.into()]
     };
     output::print(&output::layout(&headers, &survivors.iter().map(row).collect::<Vec<_>>()));
     println!();
@@ -50,9 +50,11 @@ pub async fn recover(client: &Client, lost: Vec<String>, yes: bool) -> Result<()
         "Kept:            all of {best}'s log, including {unconfirmed} entries not known to be committed"
     );
 
-    let missed =
+    let missing_nodes =
         if silent.is_empty() { "the lost voters" } else { "the lost voters and the unreachable nodes" };
-    println!("May be missing:  writes that only {missed} had; whether there are any cannot be determined");
+    println!(
+        "May be missing:  writes that only {missing_nodes} had; whether there are any cannot be determined"
+    );
     println!("Watches:         must restart (410 Gone); the revision jumps ahead");
 
     if yes {
@@ -100,16 +102,17 @@ pub fn format_interval(seconds: u64) -> Option<String> {
 /// Downloads a snapshot to a temporary file, syncs it, and renames it to `file`.
 pub async fn save_snapshot(client: &Client, file: &Path) -> Result<(), CommandError> {
     // In the same directory, under a unique name.
-    let mut temporary = file.as_os_str().to_owned();
-    temporary.push(format!(".{}.part", std::process::id()));
+    let mut temporary_path = file.as_os_str().to_owned();
+    temporary_path.push(format!(".{}.part", std::process::id()));
 
-    let temporary = std::path::PathBuf::from(temporary);
-    let downloaded = download(client, &temporary).await;
-    let written = downloaded.and_then(|bytes| Ok(std::fs::rename(&temporary, file).map(|()| bytes)?));
-    let bytes = match written {
+    let temporary_path = std::path::PathBuf::from(temporary_path);
+    let download_result = download(client, &temporary_path).await;
+    let write_result =
+        download_result.and_then(|bytes| Ok(std::fs::rename(&temporary_path, file).map(|()| bytes)?));
+    let bytes = match write_result {
         Ok(bytes) => bytes,
         Err(error) => {
-            let _ = std::fs::remove_file(&temporary);
+            let _ = std::fs::remove_file(&temporary_path);
             return Err(match error {
                 CommandError::Io(error) => {
                     CommandError::Failed(format!("cannot write {}: {error}", file.display()))
@@ -121,9 +124,9 @@ pub async fn save_snapshot(client: &Client, file: &Path) -> Result<(), CommandEr
 
     // Otherwise a power loss could undo the rename.
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let synced =
+    let sync_result =
         std::fs::File::open(directory.unwrap_or(Path::new("."))).and_then(|directory| directory.sync_all());
-    if let Err(error) = synced {
+    if let Err(error) = sync_result {
         output::warn(&format!(
             "{} could be lost in a power failure in the next few seconds: cannot sync its directory ({error})",
             file.display()
@@ -139,24 +142,24 @@ async fn download(client: &Client, temporary: &Path) -> Result<u64, CommandError
     let mut options = std::fs::OpenOptions::new();
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
 
-    let mut out = options.create_new(true).write(true).open(temporary)?;
+    let mut file = options.create_new(true).write(true).open(temporary)?;
     let mut bytes = 0;
-    let mut synced = 0;
+    let mut synced_bytes = 0;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| client::ClientError::Broken(error.to_string()))?;
         if let Some(chunk) = frame.data_ref() {
-            out.write_all(chunk)?;
+            file.write_all(chunk)?;
             bytes += chunk.len() as u64;
         }
 
         // Sync periodically, because the node's store may be on the same disk.
-        if bytes - synced >= ::agent::identity::SYNC_INTERVAL_BYTES as u64 {
-            out.sync_data()?;
-            synced = bytes;
+        if bytes - synced_bytes >= ::agent::identity::SYNC_INTERVAL_BYTES as u64 {
+            file.sync_data()?;
+            synced_bytes = bytes;
         }
     }
 
-    out.sync_all()?;
+    file.sync_all()?;
     Ok(bytes)
 }
 

@@ -48,14 +48,14 @@ impl Upgrade {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let binaries =
             self.files.iter().map(|file| image::read_binary(file)).collect::<Result<Vec<_>, _>>()?;
-        let refused = |reason| CommandError::Failed(format!("nothing was upgraded: {reason}"));
-        remove_finished_pod(client).await.map_err(refused)?;
+        let refusal = |reason| CommandError::Failed(format!("nothing was upgraded: {reason}"));
+        remove_finished_pod(client).await.map_err(refusal)?;
 
-        let status = retry_for(10, async || healthy_status(client).await).await.map_err(refused)?;
+        let status = retry_for(10, async || healthy_status(client).await).await.map_err(refusal)?;
         let architectures = architectures(client, &status).await?;
 
         let mut archives = BTreeMap::new();
-        for (architecture, binary) in self.assign_binaries(&architectures, &binaries).map_err(refused)? {
+        for (architecture, binary) in self.assign_binaries(&architectures, &binaries).map_err(refusal)? {
             // The stand-in is this command's own binary, which is known to work.
             let stand_in = needs_stand_in(&status).then(|| std::fs::read("/proc/self/exe")).transpose()?;
             let stand_in = stand_in
@@ -68,12 +68,13 @@ impl Upgrade {
         }
 
         self.take_snapshot(client, archives.values().next().map_or("", |(id, _)| id)).await?;
-        let local = &status.node;
+
+        let local_node = &status.node;
         let mut images = BTreeMap::new();
         for (architecture, (id, archive)) in archives {
             let image = format!("localhost/{POD}:{id:.12}");
-            self.mark(client, local).await.map_err(refused)?;
-            let loaded = client
+            self.mark(client, local_node).await.map_err(refusal)?;
+            let load_result = client
                 .request_json(
                     Method::POST,
                     &image_path(Endpoint::LoadImages, &image),
@@ -81,8 +82,8 @@ impl Upgrade {
                     archive,
                 )
                 .await;
-            unmark(client, local).await;
-            loaded?;
+            unmark(client, local_node).await;
+            load_result?;
             images.insert(architecture, image);
         }
 
@@ -112,12 +113,12 @@ impl Upgrade {
         nodes: &'a BTreeMap<String, String>,
         binaries: &'a [Vec<u8>],
     ) -> Result<BTreeMap<&'a str, &'a [u8]>, String> {
-        let mut assigned = BTreeMap::new();
+        let mut assignments = BTreeMap::new();
         for (node, architecture) in nodes {
-            let matching: Vec<_> =
+            let candidates: Vec<_> =
                 binaries.iter().filter(|binary| image::matches_architecture(binary, architecture)).collect();
-            match matching[..] {
-                [binary] => assigned.insert(architecture.as_str(), binary.as_slice()),
+            match candidates[..] {
+                [binary] => assignments.insert(architecture.as_str(), binary.as_slice()),
                 [] => {
                     return Err(format!(
                         "{node} needs a binary for {architecture}: build it with 'make package ARCH={architecture}', and pass one file for each architecture"
@@ -128,24 +129,27 @@ impl Upgrade {
         }
 
         for (file, binary) in self.files.iter().zip(binaries) {
-            if !assigned.values().any(|used| used == binary) {
+            if !assignments.values().any(|assigned_binary| assigned_binary == binary) {
                 crate::output::warn(&format!("{} is not used: no node has its architecture", file.display()));
             }
         }
 
-        Ok(assigned)
+        Ok(assignments)
     }
 
     async fn take_snapshot(&self, client: &Client, id: &str) -> Result<(), CommandError> {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.backups)?;
         let suffix = format!("-{id:.12}");
-        let earlier = self.backups.read_dir()?.flatten().map(|entry| entry.path());
-        let first = earlier.filter(|path| path.to_string_lossy().ends_with(&suffix)).min();
+        let existing_files = self.backups.read_dir()?.flatten().map(|entry| entry.path());
+        let first_snapshot = existing_files.filter(|path| path.to_string_lossy().ends_with(&suffix)).min();
         let name = format!("before-upgrade-{}{suffix}", clock::wall().strftime("%Y%m%d-%H%M%S"));
         recovery::save_snapshot(client, &self.backups.join(name)).await?;
 
-        if let Some(first) = first {
-            println!("The snapshot from before the first attempt with this binary is {}.", first.display());
+        if let Some(first_snapshot) = first_snapshot {
+            println!(
+                "The snapshot from before the first attempt with this binary is {}.",
+                first_snapshot.display()
+            );
         }
 
         Ok(())
@@ -161,26 +165,27 @@ impl Upgrade {
         let mut names: Vec<&str> = status.members.iter().map(|member| member.name.as_str()).collect();
         names.sort_by_key(|name| (status.leader.as_deref() == Some(*name), *name));
 
-        for (done, name) in names.iter().enumerate() {
-            let rollback_hint = if done > 0 { ", or run it with the old file to roll back" } else { "" };
-            let stopped = |reason| {
+        for (upgraded_count, name) in names.iter().enumerate() {
+            let rollback_hint =
+                if upgraded_count > 0 { ", or run it with the old file to roll back" } else { "" };
+            let stop_error = |reason| {
                 CommandError::Failed(format!(
-                    "{name}: {reason}\nStopped after {done} of {} nodes. Run the same command again to resume{rollback_hint}",
+                    "{name}: {reason}\nStopped after {upgraded_count} of {} nodes. Run the same command again to resume{rollback_hint}",
                     names.len()
                 ))
             };
 
-            eprintln!("Node {} of {}, {name}…", done + 1, names.len());
+            eprintln!("Node {} of {}, {name}…", upgraded_count + 1, names.len());
             let pod = pod(name);
-            self.mark(client, name).await.map_err(stopped)?;
+            self.mark(client, name).await.map_err(stop_error)?;
 
-            let upgraded = async {
+            let upgrade = async {
                 println!("{name}: {}", self.run_step(client, &pod).await?);
                 retry_for(self.recovery_timeout(), async || healthy_status(client).await).await
             };
-            let upgraded = upgraded.await;
+            let upgrade = upgrade.await;
             unmark(client, name).await;
-            upgraded.map_err(stopped)?;
+            upgrade.map_err(stop_error)?;
         }
 
         if names.len() > 1 {
@@ -204,8 +209,8 @@ impl Upgrade {
     /// interrupted, and then expires.
     async fn mark(&self, client: &Client, node: &str) -> Result<(), String> {
         let until = clock::wall() + Duration::from_secs(self.step_timeout() + self.recovery_timeout());
-        let marked = annotate(client, node, json!(format!("{until:.0}"))).await;
-        marked.map_err(|error| format!("could not mark {node} as being upgraded: {error}"))
+        let result = annotate(client, node, json!(format!("{until:.0}"))).await;
+        result.map_err(|error| format!("could not mark {node} as being upgraded: {error}"))
     }
 
     /// Runs a node's upgrade pod and returns its output.
@@ -213,12 +218,12 @@ impl Upgrade {
         let path = &format!("{PODS}/{POD}");
         remove_finished_pod(client).await?;
 
-        let created: Value = match client.post(PODS, pod).await {
-            Ok(created) => created,
+        let created_pod: Value = match client.post(PODS, pod).await {
+            Ok(created_pod) => created_pod,
             Err(error) => return remove_finished_pod(client).await.and(Err(error.to_string())),
         };
-        let ended = retry_for(self.step_timeout(), async || match client.poll(path).await {
-            Ok(pod) if pod["metadata"]["uid"] != created["metadata"]["uid"] => Ok(None),
+        let ended_pod = retry_for(self.step_timeout(), async || match client.poll(path).await {
+            Ok(pod) if pod["metadata"]["uid"] != created_pod["metadata"]["uid"] => Ok(None),
             Ok(pod) if has_ended(&pod) => Ok(Some(pod)),
             Ok(pod) => Err(pods::startup_problem(&pod)
                 .unwrap_or("timed out waiting for the node: check 'journalctl -u skein' on it".into())),
@@ -226,7 +231,7 @@ impl Upgrade {
             Err(error) => Err(error.to_string()),
         });
 
-        let pod = ended.await?.ok_or(
+        let pod = ended_pod.await?.ok_or(
             "the upgrade pod was deleted, manually or by another upgrade: check the node with 'skein node ls'",
         )?;
         let log = retry_for(10, async || {
@@ -280,11 +285,11 @@ async fn architectures(
     let mut architectures = BTreeMap::new();
     for name in status.members.iter().map(|member| &member.name) {
         let node = client.get(&format!("/api/v1/nodes/{}", escape(name))).await?;
-        let unknown =
+        let still_joining =
             || CommandError::Failed(format!("nothing was upgraded: {name} is still joining; try again"));
         architectures.insert(
             name.clone(),
-            node["status"]["nodeInfo"]["architecture"].as_str().ok_or_else(unknown)?.into(),
+            node["status"]["nodeInfo"]["architecture"].as_str().ok_or_else(still_joining)?.into(),
         );
     }
 
@@ -303,9 +308,9 @@ async fn annotate(client: &Client, node: &str, until: Value) -> Result<(), Strin
     let path = format!("/api/v1/nodes/{}", escape(node));
     let patch = json!({"metadata": {"annotations": {upgrading::UNTIL: until}}}).to_string();
     retry_for(10, async || {
-        let patched =
+        let request =
             client.request_json(Method::PATCH, &path, "application/merge-patch+json", patch.clone().into());
-        patched.await.map(drop).map_err(|error| error.to_string())
+        request.await.map(drop).map_err(|error| error.to_string())
     })
     .await
 }
@@ -366,15 +371,15 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, String> {
         .await
         .and_then(decode)
         .map_err(|error| error.to_string())?;
-    if let Some(stalled) =
+    if let Some(stalled_member) =
         status.members.iter().find(|member| member.unfit_cause() == Some(Cause::StoreStalled))
     {
-        return Err(format!("{} is unfit: {}", stalled.name, Cause::StoreStalled.message()));
+        return Err(format!("{} is unfit: {}", stalled_member.name, Cause::StoreStalled.message()));
     }
 
-    let unhealthy =
+    let unhealthy_member =
         status.members.iter().find(|member| member.state != MemberState::Alive || member.disk_full);
-    match unhealthy.map(|member| (&member.name, &member.state)) {
+    match unhealthy_member.map(|member| (&member.name, &member.state)) {
         Some((name, MemberState::Alive)) => Err(format!("the disk of {name} is full: free some space on it")),
         Some((name, MemberState::Dead)) => {
             Err(format!("{name} is dead: start it, or run 'skein node rm {name}' if it is permanently lost"))

@@ -76,8 +76,8 @@ impl User {
                 }
             }
             User::Passwd { name, password_stdin } => {
-                let new = NewPassword { password: read_password(password_stdin)? };
-                client.put::<Value>(&Endpoint::SetPassword(&name).path(), &new).await?;
+                let request = NewPassword { password: read_password(password_stdin)? };
+                client.put::<Value>(&Endpoint::SetPassword(&name).path(), &request).await?;
                 println!("password of user {name} changed");
             }
             User::Ls => list(client, "users").await?,
@@ -137,7 +137,7 @@ async fn list(client: &Client, kind: &str) -> Result<(), CommandError> {
 
 /// Bindings refer to users by name, so they outlive a user and apply to the next one.
 async fn warn_about_bindings(client: &Client, user: &str) {
-    let mut found = Vec::new();
+    let mut binding_names = Vec::new();
     for kind in ["clusterrolebinding", "rolebinding"] {
         for binding in resources::all(client, kind).await.unwrap_or_default() {
             if RoleBinding::of(&binding)
@@ -145,13 +145,13 @@ async fn warn_about_bindings(client: &Client, user: &str) {
                 .any(|subject| subject.kind() == "User" && subject.name() == user)
             {
                 let name = format!("{}/{}", binding.namespace(), binding.name());
-                found.push(format!("{kind} {}", name.trim_start_matches('/')));
+                binding_names.push(format!("{kind} {}", name.trim_start_matches('/')));
             }
         }
     }
 
-    if !found.is_empty() {
-        output::warn(&format!("any user named {user} has the permissions of {}", found.join(", ")));
+    if !binding_names.is_empty() {
+        output::warn(&format!("any user named {user} has the permissions of {}", binding_names.join(", ")));
     }
 }
 
@@ -235,10 +235,10 @@ impl Registry {
 
         let host = OWN_REGISTRY.split(':').next().unwrap_or(OWN_REGISTRY);
         let path = Path::new(HOSTS);
-        let failed = |cause| CommandError::File { path: path.into(), cause };
-        let before = std::fs::read_to_string(path).map_err(failed)?;
-        if let Some(after) = with_host(&before, host, &addresses) {
-            std::fs::write(path, after).map_err(failed)?;
+        let file_error = |cause| CommandError::File { path: path.into(), cause };
+        let old_hosts = std::fs::read_to_string(path).map_err(file_error)?;
+        if let Some(new_hosts) = with_host(&old_hosts, host, &addresses) {
+            std::fs::write(path, new_hosts).map_err(file_error)?;
             println!("wrote {HOSTS}: {host} is {}", addresses.join(" and "));
         }
 
@@ -254,9 +254,9 @@ impl Registry {
 }
 
 fn write(path: &PathBuf, text: &str) -> Result<(), CommandError> {
-    let failed = |cause| CommandError::File { path: path.clone(), cause };
-    std::fs::create_dir_all(path.parent().unwrap_or(path)).map_err(failed)?;
-    std::fs::write(path, text).map_err(failed)
+    let file_error = |cause| CommandError::File { path: path.clone(), cause };
+    std::fs::create_dir_all(path.parent().unwrap_or(path)).map_err(file_error)?;
+    std::fs::write(path, text).map_err(file_error)
 }
 
 /// The hosts file with `host` mapped to these addresses, or `None` if it is unchanged. Other names on a line
@@ -264,6 +264,7 @@ fn write(path: &PathBuf, text: &str) -> Result<(), CommandError> {
 fn with_host(before: &str, host: &str, addresses: &[String]) -> Option<String> {
     let lines = before.lines().filter_map(|line| {
         let (names, comment) = line.split_at(line.find('#').unwrap_or(line.len()));
+        // The first word is the address.
         if !names.split_whitespace().skip(1).any(|name| name == host) {
             return Some(line.to_string());
         }

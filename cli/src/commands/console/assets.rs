@@ -22,10 +22,10 @@ const ASSETS: [(&str, &str, &[u8]); 5] = [
 
 /// The media type and content of the file at a URL path. A debug build prefers the files in `SKEIN_CONSOLE_DIR`.
 pub fn find(path: &str) -> Option<(&'static str, Bytes)> {
-    let wanted = if path == "/" { "index.html" } else { path.strip_prefix('/')? };
-    let (name, media, embedded) = ASSETS.into_iter().find(|(name, ..)| *name == wanted)?;
+    let file_name = if path == "/" { "index.html" } else { path.strip_prefix('/')? };
+    let (name, media, embedded_content) = ASSETS.into_iter().find(|(name, ..)| *name == file_name)?;
     let directory = std::env::var_os("SKEIN_CONSOLE_DIR").filter(|_| cfg!(debug_assertions));
-    let edited =
+    let content_on_disk =
         directory.and_then(|directory| std::fs::read(std::path::Path::new(&directory).join(name)).ok());
-    Some((media, edited.map_or(Bytes::from_static(embedded), Bytes::from)))
+    Some((media, content_on_disk.map_or(Bytes::from_static(embedded_content), Bytes::from)))
 }

@@ -54,7 +54,7 @@ fn header(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
 
 fn token(headers: &HeaderMap) -> Option<&str> {
     match header(headers, SEC_WEBSOCKET_PROTOCOL) {
-        Some(offered) => offered.split(',').find_map(|name| name.trim().strip_prefix(TOKEN_PROTOCOL)),
+        Some(protocols) => protocols.split(',').find_map(|name| name.trim().strip_prefix(TOKEN_PROTOCOL)),
         None => header(headers, AUTHORIZATION)?.strip_prefix("Bearer "),
     }
 }
@@ -62,8 +62,8 @@ fn token(headers: &HeaderMap) -> Option<&str> {
 /// Rejects other host names (DNS rebinding) and other origins. Any port is accepted, for SSH tunnels.
 pub fn check_origin(headers: &HeaderMap, is_get: bool) -> Result<(), &'static str> {
     let is_loopback = |host: &&str| {
-        let parsed = host.parse::<Authority>().ok().filter(|_| !host.contains('@'));
-        parsed.is_some_and(|parsed| ["127.0.0.1", "localhost", "[::1]"].contains(&parsed.host()))
+        let authority = host.parse::<Authority>().ok().filter(|_| !host.contains('@'));
+        authority.is_some_and(|authority| ["127.0.0.1", "localhost", "[::1]"].contains(&authority.host()))
     };
     let host = header(headers, HOST).filter(is_loopback);
     let host = host.ok_or("the console is served only as 127.0.0.1 or localhost")?;

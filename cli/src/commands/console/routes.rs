@@ -62,6 +62,7 @@ pub fn find(method: &str, path: &str) -> Option<Transport> {
 }
 
 fn is_custom_collection(path: &str) -> bool {
+    // The parts are "", "apis", the group, and last the plural.
     let parts: Vec<&str> = path.split('/').collect();
     (matches("/apis/*/*/*", path) || matches("/apis/*/*/namespaces/*/*", path))
         && api::definitions::may_define(parts[2], parts[parts.len() - 1])
@@ -82,9 +83,9 @@ fn matches(pattern: &str, path: &str) -> bool {
     let pattern = pattern.split('/');
     let path = path.split('/');
     pattern.clone().count() == path.clone().count()
-        && pattern
-            .zip(path)
-            .all(|(wanted, part)| if wanted == "*" { is_name(part) } else { is_among(wanted, part) })
+        && pattern.zip(path).all(|(pattern_part, part)| {
+            if pattern_part == "*" { is_name(part) } else { is_among(pattern_part, part) }
+        })
 }
 
 fn is_among(alternatives: &str, word: &str) -> bool {

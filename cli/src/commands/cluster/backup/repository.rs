@@ -36,7 +36,7 @@ impl Repository {
         let read = |path: Option<PathBuf>| path.as_deref().map(read_secret).transpose();
         let password = read(self.password_file)?.or_else(|| std::env::var("RESTIC_PASSWORD").ok());
 
-        let missing =
+        let no_password =
             || CommandError::Failed("give the repository's password with --password-file FILE".into());
         let s3_variable = |name: &str| std::env::var(name).ok().filter(|_| location.starts_with("s3:"));
         let [access_key_id, secret_access_key] = match &self.s3_credentials {
@@ -46,7 +46,7 @@ impl Repository {
         };
 
         let credentials = BackupCredentials {
-            password: password.ok_or_else(missing)?,
+            password: password.ok_or_else(no_password)?,
             access_key_id,
             secret_access_key,
             region: self.s3_region.or_else(|| s3_variable("AWS_DEFAULT_REGION")).unwrap_or_default(),
@@ -63,10 +63,12 @@ fn expiring_credentials_error() -> CommandError {
 
 /// Reads an environment file, or AWS's credentials file with one profile.
 fn parse_access_key(text: &str, path: &Path) -> Result<[String; 2], CommandError> {
-    let values = |wanted: &str| {
+    let values = |variable: &str| {
         let pairs = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
-        let matching = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case(wanted));
-        matching.map(|(_, value)| value.trim().trim_matches(['"', '\'']).to_string()).collect::<Vec<_>>()
+        let matching_pairs = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case(variable));
+        matching_pairs
+            .map(|(_, value)| value.trim().trim_matches(['"', '\'']).to_string())
+            .collect::<Vec<_>>()
     };
 
     match KEY_NAMES.map(|name| <[String; 1]>::try_from(values(name))) {

@@ -49,9 +49,11 @@ impl Restore {
         if !yes {
             let VolumeRestoring { volumes, .. } =
                 client.post(&Endpoint::RestoreVolumes.path(), &request).await?;
-            let replaced: Vec<_> = volumes.iter().filter(|volume| volume.replaces).map(describe).collect();
-            let warning = format!("This resets {}. The current data is deleted.", replaced.join(" and "));
-            if !replaced.is_empty() && !output::is_confirmed(&warning)? {
+            let replaced_volumes: Vec<_> =
+                volumes.iter().filter(|volume| volume.replaces).map(describe).collect();
+            let warning =
+                format!("This resets {}. The current data is deleted.", replaced_volumes.join(" and "));
+            if !replaced_volumes.is_empty() && !output::is_confirmed(&warning)? {
                 return Err(CommandError::Failed(
                     "nothing was restored. To proceed without a prompt, add --yes".into(),
                 ));
@@ -93,8 +95,9 @@ impl Restore {
             );
 
             let label = format!("{}/{claim}", request.namespace);
-            let is_done =
-                |status: &BackupStatus| status.restoring.iter().all(|(waiting, _)| *waiting != label);
+            let is_done = |status: &BackupStatus| {
+                status.restoring.iter().all(|(waiting_claim, _)| *waiting_claim != label)
+            };
             super::wait_for(client, is_done).await?;
             println!("Volume {claim} is restored.");
         }

@@ -91,9 +91,11 @@ impl Run {
             skein: None,
         };
 
-        let scenario = Scenario::read(&self.file, &site).map_err(|e| CommandError::Failed(e.to_string()))?;
+        let scenario =
+            Scenario::read(&self.file, &site).map_err(|error| CommandError::Failed(error.to_string()))?;
         let mut objects = Objects::new(client.namespace().unwrap_or("default"));
-        let plan = Plan::new(&scenario, &facts, &mut objects, self.force).map_err(|all| self.refuse(all))?;
+        let plan = Plan::new(&scenario, &facts, &mut objects, self.force)
+            .map_err(|refusals| self.refuse(refusals))?;
 
         let refusals = objects.check(client).await?;
         if !refusals.is_empty() {
@@ -119,26 +121,26 @@ impl Run {
             return Ok(ExitCode::SUCCESS);
         }
 
-        let unwritable = |cause| CommandError::File { path: self.directory.clone(), cause };
+        let directory_error = |cause| CommandError::File { path: self.directory.clone(), cause };
         fs::create_dir_all(&self.directory)
             .and_then(|()| tempfile::tempfile_in(&self.directory))
-            .map_err(unwritable)?;
+            .map_err(directory_error)?;
 
         let interrupted = on_interrupt()?;
         let cluster = Installed::new(facts, &plan, objects, endpoints, interrupted.clone());
 
         // This thread keeps serving the connections of the blocking calls.
-        let played = agent::clock::blocking(move || {
+        let playback = agent::clock::blocking(move || {
             self.play_and_clean_up(Session::new(cluster, interrupted), &scenario)
         });
 
-        Ok(played.await.map_err(std::io::Error::other)?)
+        Ok(playback.await.map_err(std::io::Error::other)?)
     }
 
     fn refuse(&self, mut refusals: Vec<Refusal>) -> CommandError {
         refusals.sort_by_key(|refusal| refusal.line);
-        let located = |Refusal { line, message }| format!("{}:{line}: {message}", self.file.display());
-        CommandError::Failed(refusals.into_iter().map(located).collect::<Vec<_>>().join("\n"))
+        let with_location = |Refusal { line, message }| format!("{}:{line}: {message}", self.file.display());
+        CommandError::Failed(refusals.into_iter().map(with_location).collect::<Vec<_>>().join("\n"))
     }
 
     /// Plays the scenario, and cleans up however that ends.
@@ -198,8 +200,8 @@ impl Run {
         });
         let path = self.directory.join(EVIDENCE_FILE);
 
-        let created = path.parent().map_or(Ok(()), fs::create_dir_all);
-        match created.and_then(|()| fs::write(&path, sections.concat())) {
+        let directory_result = path.parent().map_or(Ok(()), fs::create_dir_all);
+        match directory_result.and_then(|()| fs::write(&path, sections.concat())) {
             Ok(()) => terminal::print(&format!("pods and events: {}", path.display())),
             Err(error) => output::warn(&format!("cannot write {}: {error}", path.display())),
         }
@@ -225,8 +227,9 @@ fn gather_facts(client: &Client, status: &ClusterStatus) -> Result<Facts, Comman
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
 
     // Only a local address can be bound, unless the kernel is set to allow all.
-    let local: Vec<_> = nodes.iter().filter(|node| UdpSocket::bind((node.address, 0)).is_ok()).collect();
-    let local_node = match local[..] {
+    let local_nodes: Vec<_> =
+        nodes.iter().filter(|node| UdpSocket::bind((node.address, 0)).is_ok()).collect();
+    let local_node = match local_nodes[..] {
         _ if !client.is_remote() => Some(status.node.clone()),
         [node] => Some(node.name.clone()),
         _ => None,

@@ -67,7 +67,7 @@ pub async fn write(
     path: &Path,
     checks: impl Future<Output = Content>,
 ) -> Result<(), CommandError> {
-    let failed = |cause| CommandError::File { path: path.into(), cause };
+    let file_error = |cause| CommandError::File { path: path.into(), cause };
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
 
     if path == Path::new("-") {
@@ -80,24 +80,27 @@ pub async fn write(
     }
 
     // Fails before the checks if the directory is not writable.
-    drop(tempfile::tempfile_in(directory).map_err(failed)?);
+    drop(tempfile::tempfile_in(directory).map_err(file_error)?);
 
     let files = gather(client, checks).await;
-    let missing: Vec<String> = files
+    let missing_lines: Vec<String> = files
         .iter()
         .filter_map(|(name, content)| Some(format!("{name}: {}\n", content.as_ref().err()?.lines().next()?)))
         .collect();
     let mut texts: Vec<_> = files.into_iter().filter_map(|(name, text)| Some((name, text.ok()?))).collect();
-    texts.push(("missing.txt".into(), missing.concat()));
+    texts.push(("missing.txt".into(), missing_lines.concat()));
 
     // Created with mode 0600.
-    let mut file = tempfile::NamedTempFile::new_in(directory).map_err(failed)?;
-    write_archive(&mut file, &texts).map_err(failed)?;
-    file.persist_noclobber(path).map_err(|error| failed(error.error))?;
+    let mut file = tempfile::NamedTempFile::new_in(directory).map_err(file_error)?;
+    write_archive(&mut file, &texts).map_err(file_error)?;
+    file.persist_noclobber(path).map_err(|error| file_error(error.error))?;
     println!("Wrote {} with {} files.", path.display(), texts.len());
 
-    if !missing.is_empty() {
-        output::warn(&format!("{} could not be gathered: missing.txt in the bundle says why", missing.len()));
+    if !missing_lines.is_empty() {
+        output::warn(&format!(
+            "{} could not be gathered: missing.txt in the bundle says why",
+            missing_lines.len()
+        ));
     }
 
     println!("It has no secrets, but names and addresses. Review it before you share it.");
@@ -138,8 +141,8 @@ async fn gather(client: &Client, checks: impl Future<Output = Content>) -> Vec<F
     let (mut files, metrics) = tokio::join!(join_all(sources), metrics(client));
     files.extend(metrics);
 
-    let about = format!("{}\ngathered at {}\n", crate::commands::version(), agent::clock::wall());
-    files.push(("version.txt".into(), Ok(about)));
+    let version_text = format!("{}\ngathered at {}\n", crate::commands::version(), agent::clock::wall());
+    files.push(("version.txt".into(), Ok(version_text)));
     files
 }
 
@@ -205,28 +208,28 @@ async fn metrics(client: &Client) -> Vec<File> {
 async fn run(line: &str) -> Content {
     let mut words = line.split(' ');
     let mut command = tokio::process::Command::new(words.next().unwrap_or_default());
-    let finished = command.args(words).stdin(Stdio::null()).kill_on_drop(true).output().await;
-    let finished = finished.map_err(|error| format!("{line}: {error}"))?;
-    if finished.status.success() || !finished.stdout.is_empty() {
-        Ok(String::from_utf8_lossy(&finished.stdout).into_owned())
+    let output = command.args(words).stdin(Stdio::null()).kill_on_drop(true).output().await;
+    let output = output.map_err(|error| format!("{line}: {error}"))?;
+    if output.status.success() || !output.stdout.is_empty() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     } else {
-        Err(format!("{line}: {} {}", finished.status, String::from_utf8_lossy(&finished.stderr)))
+        Err(format!("{line}: {} {}", output.status, String::from_utf8_lossy(&output.stderr)))
     }
 }
 
 /// From the file that the running agent logs to, or else the journal, or else the usual file.
 async fn agent_log(socket: &Path) -> Content {
-    let redacted = |text: String| Some(redact::log(&text)).filter(|lines| !lines.is_empty());
+    let redact_log = |text: String| Some(redact::log(&text)).filter(|lines| !lines.is_empty());
     if let Some(path) = standard_error(socket).await
-        && let Some(lines) = tail(&path).await.ok().and_then(redacted)
+        && let Some(lines) = tail(&path).await.ok().and_then(redact_log)
     {
         return Ok(lines);
     }
 
     let journal = run("journalctl --unit=skein --lines=10000 --output=cat --no-pager").await;
-    match journal.ok().and_then(redacted) {
+    match journal.ok().and_then(redact_log) {
         Some(lines) => Ok(lines),
-        None => tail(Path::new(LOG_FILE)).await.ok().and_then(redacted).ok_or_else(|| {
+        None => tail(Path::new(LOG_FILE)).await.ok().and_then(redact_log).ok_or_else(|| {
             format!("no log was found in the agent's standard error, in the journal or in {LOG_FILE}")
         }),
     }

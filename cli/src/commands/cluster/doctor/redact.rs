@@ -98,9 +98,10 @@ fn select(value: &Value, paths: &[&[&str]]) -> Value {
                 let is_named = |step: &str| {
                     step.trim_matches(['{', '}']).split(',').any(|alternative| alternative == name)
                 };
-                let below = paths.iter().filter_map(|path| path.split_first());
-                let below: Vec<_> = below.filter(|(step, _)| is_named(step)).map(|(_, rest)| rest).collect();
-                (!below.is_empty()).then(|| (name.clone(), select(value, &below)))
+                let subpaths = paths.iter().filter_map(|path| path.split_first());
+                let subpaths: Vec<_> =
+                    subpaths.filter(|(step, _)| is_named(step)).map(|(_, rest)| rest).collect();
+                (!subpaths.is_empty()).then(|| (name.clone(), select(value, &subpaths)))
             };
 
             Value::Object(fields.iter().filter_map(field).collect::<Map<_, _>>())
@@ -111,29 +112,29 @@ fn select(value: &Value, paths: &[&[&str]]) -> Value {
 
 /// skein's own lines from the level `info` up, the locations of panics, and the errors that ended the agent.
 pub fn log(text: &str) -> String {
-    let mut redacted = String::new();
+    let mut redacted_log = String::new();
     let mut may_continue_quote = false;
     for line in text.lines() {
         let is_fatal =
             (line.starts_with("thread '") && line.contains(" panicked at ")) || line.starts_with("error: ");
         let time = line.split(' ').next().filter(|word| word.parse::<jiff::Timestamp>().is_ok());
-        let clean = match time {
+        let safe_line = match time {
             Some(_) => log_line(line),
             None => (is_fatal && !may_continue_quote).then(|| line.into()),
         };
 
         // A quote may have several lines, and those may look like anything.
         if time.is_some() {
-            may_continue_quote = clean.as_deref() != Some(line);
+            may_continue_quote = safe_line.as_deref() != Some(line);
         }
 
-        if let Some(clean) = clean {
-            redacted += &clean;
-            redacted.push('\n');
+        if let Some(safe_line) = safe_line {
+            redacted_log += &safe_line;
+            redacted_log.push('\n');
         }
     }
 
-    redacted
+    redacted_log
 }
 
 fn log_line(line: &str) -> Option<String> {
@@ -172,27 +173,27 @@ fn log_line(line: &str) -> Option<String> {
 /// Removes what looks like a credential: tokens, and the password and query of a URL. This is a second line of defense.
 pub fn credentials(text: &str) -> String {
     let is_separator = |c: char| c.is_whitespace() || c == '"' || c == '\\';
-    let mut clean = String::with_capacity(text.len());
+    let mut redacted_text = String::with_capacity(text.len());
     for chunk in text.split_inclusive(is_separator) {
         let word = chunk.trim_end_matches(is_separator);
         // Join tokens and JSON Web Tokens.
-        let token = ["skein1.", "eyJ"].iter().filter_map(|start| word.find(start)).min();
-        match (token.filter(|at| word.len() - at > 64), word.split_once("://")) {
+        let token_start = ["skein1.", "eyJ"].iter().filter_map(|start| word.find(start)).min();
+        match (token_start.filter(|position| word.len() - position > 64), word.split_once("://")) {
             (_, Some((scheme, rest))) => {
                 let rest = rest
                     .rsplit_once('@')
                     .filter(|_| !rest.contains("@sha256:"))
                     .map_or(rest, |(_, host)| host);
-                clean.extend([scheme, "://", rest.split('?').next().unwrap_or_default()]);
+                redacted_text.extend([scheme, "://", rest.split('?').next().unwrap_or_default()]);
             }
-            (Some(at), None) => clean.extend([&word[..at], REDACTED]),
-            (None, None) => clean.push_str(word),
+            (Some(position), None) => redacted_text.extend([&word[..position], REDACTED]),
+            (None, None) => redacted_text.push_str(word),
         }
 
-        clean.push_str(&chunk[word.len()..]);
+        redacted_text.push_str(&chunk[word.len()..]);
     }
 
-    clean
+    redacted_text
 }
 
 #[cfg(test)]
@@ -221,15 +222,18 @@ mod tests {
 
     #[test]
     fn log_omits_other_crates_and_quoting_errors() {
-        let at = "2026-01-01T00:00:00.000001Z";
-        let kept = format!("{at}  WARN agent::store: slow error=disk\nerror: the store failed\n");
+        let timestamp = "2026-01-01T00:00:00.000001Z";
+        let kept_lines =
+            format!("{timestamp}  WARN agent::store: slow error=disk\nerror: the store failed\n");
         let text = format!(
-            "{kept}{at} DEBUG agent::store: secret\n{at}  INFO hyper::proto: secret\nsecret on a second line\n\
-             {at}  WARN agent::node::worker::pod_task: failed pod=a/b error=no secret pod=secret\nerror: secret\n"
+            "{kept_lines}{timestamp} DEBUG agent::store: secret\n{timestamp}  INFO hyper::proto: secret\nsecret on a second line\n\
+             {timestamp}  WARN agent::node::worker::pod_task: failed pod=a/b error=no secret pod=secret\nerror: secret\n"
         );
         assert_eq!(
             log(&text),
-            format!("{kept}{at}  WARN agent::node::worker::pod_task: failed pod=a/b [redacted]\n")
+            format!(
+                "{kept_lines}{timestamp}  WARN agent::node::worker::pod_task: failed pod=a/b [redacted]\n"
+            )
         );
     }
 

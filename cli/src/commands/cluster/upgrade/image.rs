@@ -13,18 +13,18 @@ use crate::commands::CommandError;
 
 /// The file itself, or the binary in a package or tarball.
 pub fn read_binary(file: &Path) -> Result<Vec<u8>, CommandError> {
-    let unreadable = |cause| CommandError::File { path: file.into(), cause };
+    let read_error = |cause| CommandError::File { path: file.into(), cause };
     let mut magic = Vec::new();
-    std::fs::File::open(file).and_then(|open| open.take(4).read_to_end(&mut magic)).map_err(unreadable)?;
+    std::fs::File::open(file).and_then(|open| open.take(4).read_to_end(&mut magic)).map_err(read_error)?;
 
-    let found = match magic.as_slice() {
+    let candidate = match magic.as_slice() {
         b"!<ar" => unpack(file, "dpkg-deb", "--fsys-tarfile")?,
         [0x1f, 0x8b, ..] => unpack(file, "gzip", "-dc")?,
-        b"\x7fELF" | [b'#', b'!', ..] => Some(std::fs::read(file).map_err(unreadable)?),
+        b"\x7fELF" | [b'#', b'!', ..] => Some(std::fs::read(file).map_err(read_error)?),
         _ => None,
     };
 
-    match found {
+    match candidate {
         Some(binary)
             if !is_truncated(&binary)
                 && (!matches_architecture(&binary, api::ARCHITECTURE) || runs(&binary)?) =>
@@ -41,6 +41,7 @@ pub fn read_binary(file: &Path) -> Result<Vec<u8>, CommandError> {
 /// Whether the binary is for this architecture, by its ELF header. Running it proves nothing on a node with an emulator.
 pub fn matches_architecture(binary: &[u8], architecture: &str) -> bool {
     !binary.starts_with(b"\x7fELF")
+        // `e_machine` is 62 for x86-64 and 183 for AArch64 (elf(5)).
         || matches!((binary.get(18..20), architecture), (Some([62, 0]), "amd64") | (Some([183, 0]), "arm64"))
 }
 
@@ -52,13 +53,13 @@ fn unpack(file: &Path, program: &str, flag: &str) -> Result<Option<Vec<u8>>, Com
         ))
     };
 
-    let unpacked = Command::new(program).args([flag, "--"]).arg(file).output().map_err(missing_program)?;
-    let mut archive = tar::Archive::new(unpacked.stdout.as_slice());
-    let found = archive.entries()?.map_while(Result::ok).find(|entry| {
+    let output = Command::new(program).args([flag, "--"]).arg(file).output().map_err(missing_program)?;
+    let mut archive = tar::Archive::new(output.stdout.as_slice());
+    let binary_entry = archive.entries()?.map_while(Result::ok).find(|entry| {
         let is_program = entry.size() > 0 && entry.header().mode().is_ok_and(|mode| mode & 0o100 != 0);
         is_program && entry.path().is_ok_and(|path| path.ends_with("skein"))
     });
-    let Some(mut entry) = found.filter(|_| unpacked.status.success()) else { return Ok(None) };
+    let Some(mut entry) = binary_entry.filter(|_| output.status.success()) else { return Ok(None) };
 
     let mut binary = Vec::new();
     entry.read_to_end(&mut binary)?;
@@ -69,6 +70,7 @@ fn unpack(file: &Path, program: &str, flag: &str) -> Result<Option<Vec<u8>>, Com
 fn is_truncated(binary: &[u8]) -> bool {
     let number =
         |at, bytes| binary.iter().skip(at).take(bytes).rfold(0, |sum, byte| sum << 8 | u128::from(*byte));
+    // `e_shoff`, `e_shentsize` and `e_shnum` of the ELF header.
     let offset = number(0x28, 8);
     let size = number(0x3a, 2);
     let count = number(0x3c, 2);
@@ -147,14 +149,14 @@ mod tests {
             std::process::Command::new("sh").args(["-c", script]).current_dir(&directory).output().unwrap();
         assert!(output.status.success(), "{output:?}");
 
-        let found =
+        let read_binary =
             |name| super::read_binary(&directory.path().join(name)).map_err(|error| error.to_string());
         for name in ["bare", "deb", "tarball"] {
-            assert_eq!(found(name).unwrap(), b"#!/bin/sh\necho skein 9", "{name}");
+            assert_eq!(read_binary(name).unwrap(), b"#!/bin/sh\necho skein 9", "{name}");
         }
 
         for name in ["other", "without", "cut-tarball", "cut-deb", "empty", "/dev/zero"] {
-            assert!(found(name).unwrap_err().contains("is not a skein binary"), "{name}");
+            assert!(read_binary(name).unwrap_err().contains("is not a skein binary"), "{name}");
         }
     }
 }

@@ -48,7 +48,7 @@ impl Endpoints {
             });
         };
 
-        let reach = async |server: &String| {
+        let connect_to = async |server: &String| {
             let client = Client::remote(Ok(Context { servers: vec![server.clone()], ..context.clone() }));
             let status = tokio::time::timeout(CONNECT_TIMEOUT, client.poll(&Endpoint::ClusterStatus.path()))
                 .await
@@ -59,7 +59,7 @@ impl Endpoints {
 
         // The first server may be the cluster's API address, which moves. A node's own address takes precedence.
         let mut clients: Vec<_> =
-            join_all(context.servers.iter().rev().map(reach)).await.into_iter().flatten().collect();
+            join_all(context.servers.iter().rev().map(connect_to)).await.into_iter().flatten().collect();
         clients.sort_by(|a, b| a.0.cmp(&b.0));
         clients.dedup_by(|a, b| a.0 == b.0);
 
@@ -71,8 +71,9 @@ impl Endpoints {
             json!({"apiVersion": "v1", "kind": "Config", "current-context": context.name})
         )?;
 
-        let first = PathBuf::from(format!("/proc/{}/fd/{}", std::process::id(), selection.as_raw_fd()));
-        let paths = [&first].into_iter().chain(&context.paths).map(std::path::absolute);
+        let selection_path =
+            PathBuf::from(format!("/proc/{}/fd/{}", std::process::id(), selection.as_raw_fd()));
+        let paths = [&selection_path].into_iter().chain(&context.paths).map(std::path::absolute);
         let paths = std::env::join_paths(paths.collect::<io::Result<Vec<_>>>()?).map_err(io::Error::other)?;
         let flag = format!("--context={}", context.name).into();
 

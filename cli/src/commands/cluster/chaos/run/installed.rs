@@ -102,16 +102,17 @@ impl Installed {
 
     /// A node that has had no drill, or else the one whose drill was longest ago.
     fn api(&self) -> &Client {
-        let disturbed = self.disturbed.lock().clone();
-        let recovered = || {
-            disturbed
+        let disturbed_nodes = self.disturbed.lock().clone();
+        let recovered_client = || {
+            disturbed_nodes
                 .iter()
                 .filter(|node| !self.has_drill(node))
-                .find_map(|old| self.endpoints.find(|node| node == old))
+                .find_map(|disturbed_node| self.endpoints.find(|node| node == disturbed_node))
         };
 
-        let spared = self.endpoints.find(|node| !disturbed.iter().any(|old| old == node));
-        spared.or_else(recovered).unwrap_or(&self.endpoints.any)
+        let spared_client =
+            self.endpoints.find(|node| !disturbed_nodes.iter().any(|disturbed_node| disturbed_node == node));
+        spared_client.or_else(recovered_client).unwrap_or(&self.endpoints.any)
     }
 
     fn status(&self) -> Result<ClusterStatus, Failure> {
@@ -125,28 +126,29 @@ impl Installed {
 
     fn choose(&self, target: &Target, rng: &mut StdRng) -> Result<String, Failure> {
         let leader = || {
-            let found = clock::poll(LEADER_TIMEOUT, POLL_INTERVAL, || {
+            let leader_name = clock::poll(LEADER_TIMEOUT, POLL_INTERVAL, || {
                 self.leader().filter(|node| !self.has_drill(node))
             });
-            found.ok_or("the cluster has no leader: name a node instead")
+            leader_name.ok_or("the cluster has no leader: name a node instead")
         };
 
-        let excluded = match target {
+        let excluded_node = match target {
             Target::Name(name) => return Ok(name.clone()),
             Target::Leader => return Ok(leader()?),
             Target::Follower => Some(leader()?),
             Target::Random => None,
         };
 
-        let alive = self.status()?.members.into_iter().filter(|member| member.state == MemberState::Alive);
-        let mut nodes: Vec<String> = alive.map(|member| member.name).collect();
+        let alive_members =
+            self.status()?.members.into_iter().filter(|member| member.state == MemberState::Alive);
+        let mut nodes: Vec<String> = alive_members.map(|member| member.name).collect();
         nodes.retain(|node| {
-            !self.has_drill(node) && ![&excluded, &self.facts.local_node].contains(&&Some(node.clone()))
+            !self.has_drill(node) && ![&excluded_node, &self.facts.local_node].contains(&&Some(node.clone()))
         });
         nodes.sort();
 
         // A follower is a voter if there is one.
-        if excluded.is_some() && nodes.iter().any(|node| self.facts.voters.contains(node)) {
+        if excluded_node.is_some() && nodes.iter().any(|node| self.facts.voters.contains(node)) {
             nodes.retain(|node| self.facts.voters.contains(node));
         }
 
@@ -157,34 +159,34 @@ impl Installed {
     }
 
     fn start(&self, kind: DrillKind, target: &Target, rng: &mut StdRng) -> Result<Applied, Failure> {
-        let planned = self.planned.lock().pop_front().ok_or("this drill is not in the plan")?;
+        let planned_drill = self.planned.lock().pop_front().ok_or("this drill is not in the plan")?;
         let node = self.choose(target, rng)?;
         if self.has_drill(&node) {
             return Err(format!("{node} already has a drill").into());
         }
-        if self.facts.local_node.as_ref() == Some(&node) && !planned.works_offline {
+        if self.facts.local_node.as_ref() == Some(&node) && !planned_drill.works_offline {
             return Err(self.facts.local_node_needed_message().into());
         }
 
-        let seconds = planned.seconds;
-        let force = planned.loses_quorum;
+        let seconds = planned_drill.seconds;
+        let force = planned_drill.loses_quorum;
         let drill = Running { kind, end: clock::now() + Duration::from_secs(seconds), is_in_effect: false };
 
         // From here on, requests and probes avoid the node.
         self.running.lock().insert(node.clone(), drill);
-        self.disturbed.lock().retain(|old| *old != node);
+        self.disturbed.lock().retain(|disturbed_node| *disturbed_node != node);
         self.disturbed.lock().push(node.clone());
 
         let request = DrillRequest { kind, node: node.clone(), seconds, force, dry_run: false };
-        let started = self.runtime.block_on(chaos::start(self.api(), &request));
+        let start_result = self.runtime.block_on(chaos::start(self.api(), &request));
 
         // After any other error, the drill may have started.
-        if matches!(&started, Err(CommandError::Client(error)) if error.code().is_some_and(|code| code < 500))
+        if matches!(&start_result, Err(CommandError::Client(error)) if error.code().is_some_and(|code| code < 500))
         {
             self.running.lock().remove(&node);
         }
 
-        started?;
+        start_result?;
         self.running.lock().insert(node.clone(), Running { is_in_effect: true, ..drill });
         Ok(Applied { description: format!("{kind} {node}"), nodes: vec![node] })
     }
@@ -197,23 +199,23 @@ impl Installed {
         // Once it is over, the node may have somebody else's drill.
         let mut was_running = false;
         if clock::now() < end {
-            let stopped = self.wait(COMMAND_LIMIT, chaos::stop(self.api(), Some(node))).map_err(|error| {
+            let stopped_drills = self.wait(COMMAND_LIMIT, chaos::stop(self.api(), Some(node))).map_err(|error| {
                 let remaining = end.saturating_duration_since(clock::now()).as_secs();
                 format!(
                     "cannot stop the {kind} drill on {node}, which ends by itself in {remaining}s: {error}"
                 )
             })?;
-            was_running = !stopped.is_empty();
+            was_running = !stopped_drills.is_empty();
         }
 
         self.running.lock().remove(node);
-        let early = || {
+        let ended_early_message = || {
             format!(
                 "the {kind} drill on {node} was already over: it was stopped, or slow steps delayed the timeline"
             )
         };
 
-        if was_running || !is_in_effect { Ok(()) } else { Err(early().into()) }
+        if was_running || !is_in_effect { Ok(()) } else { Err(ended_early_message().into()) }
     }
 
     /// Ends this run's drills. Returns what did not go as planned.
@@ -250,22 +252,23 @@ impl Installed {
 
     /// Waits for the nodes to return, and deletes what the run created.
     pub fn clean_up(&self) {
-        let mut pending = self.disturbed.lock().clone();
-        pending.retain(|node| !self.has_drill(node));
+        let mut pending_nodes = self.disturbed.lock().clone();
+        pending_nodes.retain(|node| !self.has_drill(node));
 
         clock::poll(RETURN_TIMEOUT, POLL_INTERVAL, || {
             // A short drill may be over before the others notice it, so ask the node itself too.
             let members = self.status().map(|status| status.members).unwrap_or_default();
-            pending.retain(|node| {
-                let is_alive = members.iter().any(|m| m.name == *node && m.state == MemberState::Alive);
+            pending_nodes.retain(|node| {
+                let is_alive =
+                    members.iter().any(|member| member.name == *node && member.state == MemberState::Alive);
                 !(is_alive
                     && self.endpoints.find(|other| other == node).is_none_or(|client| self.is_ready(client)))
             });
 
-            pending.is_empty().then_some(())
+            pending_nodes.is_empty().then_some(())
         });
 
-        for node in pending {
+        for node in pending_nodes {
             output::warn(&format!("{node} has not returned after its drill: check 'skein node ls'"));
         }
 
@@ -321,7 +324,7 @@ impl Cluster for Installed {
     }
 
     fn is_observable(&self) -> bool {
-        self.facts.local_node.as_ref().is_none_or(|own| !self.has_drill(own))
+        self.facts.local_node.as_ref().is_none_or(|local_node| !self.has_drill(local_node))
     }
 
     fn injects_late(&self) -> bool {
@@ -400,7 +403,7 @@ impl Cluster for Installed {
 
         // Through the node itself, the attempt does not depend on another node that a drill may hit.
         let client = self.endpoints.find(|other| other == node).unwrap_or_else(|| self.api());
-        let started = clock::now();
+        let started_at = clock::now();
 
         let mut stdout = Vec::new();
         let mut stderr = Vec::new();
@@ -418,12 +421,12 @@ impl Cluster for Installed {
             }
         };
 
-        let ended = self.runtime.block_on(async { tokio::time::timeout(timeout, exec).await });
-        let timed_out = ended.is_err();
-        let end = ended.unwrap_or(Ok(End::Signal(nix::libc::SIGKILL)))?;
+        let exec_result = self.runtime.block_on(async { tokio::time::timeout(timeout, exec).await });
+        let timed_out = exec_result.is_err();
+        let end = exec_result.unwrap_or(Ok(End::Signal(nix::libc::SIGKILL)))?;
         let [stdout, stderr] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
 
-        Ok(Output { command: argv.join(" "), end, stdout, stderr, took: started.elapsed(), timed_out })
+        Ok(Output { command: argv.join(" "), end, stdout, stderr, took: started_at.elapsed(), timed_out })
     }
 
     /// An exec goes through the agent of the pod's node.

@@ -90,8 +90,8 @@ impl Objects {
         self.prober.iter().chain(self.planned.iter().map(|(_, object)| object))
     }
 
-    fn is_planned(&self, wanted: &str) -> bool {
-        self.all().any(|object| path(object) == wanted)
+    fn is_planned(&self, wanted_path: &str) -> bool {
+        self.all().any(|object| path(object) == wanted_path)
     }
 
     fn creates_namespace(&self, name: &str) -> bool {
@@ -174,10 +174,10 @@ impl Objects {
         };
 
         let (kind, name) = workload.split_once('/').unwrap_or_default();
-        let wanted =
+        let wanted_path =
             resources::path(resources::kind(kind).map_err(|error| error.to_string())?, namespace, name);
 
-        self.all().find(|object| path(object) == wanted).map(title).ok_or_else(|| {
+        self.all().find(|object| path(object) == wanted_path).map(title).ok_or_else(|| {
             format!("this run has not created {workload} in namespace {namespace}, so it must not change it: add '-n NAMESPACE', or run 'skein rollout restart' while a scenario without this step probes")
         })
     }
@@ -187,7 +187,7 @@ impl Objects {
         let mut refusals = Vec::new();
         let mut applier = Applier::dry_run();
         for (line, object) in &self.planned {
-            let checked = async {
+            let check_object = async {
                 if let Some(live) = get(client, object).await? {
                     return Ok(Some(already_exists_message(object, &live)));
                 }
@@ -206,7 +206,7 @@ impl Objects {
                 Ok::<_, ClientError>(overlap(object, &pods, &services, &claims))
             };
 
-            let reason = match checked.await {
+            let reason = match check_object.await {
                 Err(error) if error.is_unreachable() => return Err(error.into()),
                 Err(error) => Some(format!("is rejected: {error}")),
                 Ok(reason) => reason,
@@ -341,15 +341,16 @@ impl Objects {
 }
 
 async fn create(client: &Client, object: &Object) -> Result<(), ClientError> {
-    let mut new = api::Object(object.value.clone());
+    let mut annotated_object = api::Object(object.value.clone());
     // A later 'apply' step removes the fields that it omits.
-    new.set_annotation(LAST_APPLIED, &object.value.to_string());
+    annotated_object.set_annotation(LAST_APPLIED, &object.value.to_string());
 
     let path = format!(
         "{}?fieldManager=skein-apply&fieldValidation=Strict",
         object.kind.path(Some(&object.namespace))
     );
-    let response = client.request_json(Method::POST, &path, "application/json", new.to_vec()).await?;
+    let response =
+        client.request_json(Method::POST, &path, "application/json", annotated_object.to_vec()).await?;
 
     for warning in response.warnings.iter() {
         output::warn(warning);
@@ -378,7 +379,7 @@ fn overlap(object: &Object, pods: &Value, services: &Value, claims: &Value) -> O
     // A Service without pods of its own is a way to probe those that already run.
     let selector = spec.get("selector").filter(|_| !is_kind(object, Service::KIND));
     let selector = selector.and_then(|selector| LabelSelector::from_object(selector).ok());
-    let selected =
+    let is_selected =
         |pod: &&Value| selector.as_ref().is_some_and(|s| s.matches(pod["metadata"]["labels"].as_object()));
 
     let template = if is_kind(object, Pod::KIND) {
@@ -389,7 +390,7 @@ fn overlap(object: &Object, pods: &Value, services: &Value, claims: &Value) -> O
         &spec["template"]
     };
 
-    let selects = |service: &&Value| {
+    let selects_template = |service: &&Value| {
         let selector = service["spec"]["selector"].as_object().filter(|labels| !labels.is_empty());
         selector
             .is_some_and(|s| LabelSelector::from_map(s).matches(template["metadata"]["labels"].as_object()))
@@ -399,9 +400,9 @@ fn overlap(object: &Object, pods: &Value, services: &Value, claims: &Value) -> O
         let prefix = |template| format!("{}-{}-", name(template), object.name);
         items(&spec["volumeClaimTemplates"]).any(|template| name(claim).starts_with(&prefix(template)))
     };
-    let pod = items(&pods["items"]).find(selected).map(|pod| format!("select the pod {}", name(pod)));
+    let pod = items(&pods["items"]).find(is_selected).map(|pod| format!("select the pod {}", name(pod)));
     let service = items(&services["items"])
-        .find(selects)
+        .find(selects_template)
         .map(|s| format!("get the traffic of the Service {}", name(s)));
     let claim =
         items(&claims["items"]).find(is_claimed).map(|claim| format!("take over the claim {}", name(claim)));
@@ -445,15 +446,15 @@ mod tests {
         assert!(objects.belongs_to_run(&set.value) && !Objects::new("default").belongs_to_run(&set.value));
         assert_eq!(set.value["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"], "Delete");
 
-        let found = |app: &str, tier: &str, claim: &str| {
+        let overlap_with = |app: &str, tier: &str, claim: &str| {
             let pods = json!({"items": [{"metadata": {"name": "p", "labels": {"app": app}}}]});
             let services = json!({"items": [{"spec": {}}, {"spec": {"selector": {"tier": tier}}}]});
             overlap(&set, &pods, &services, &json!({"items": [{"metadata": {"name": claim}}]}))
                 .unwrap_or_default()
         };
-        assert_eq!(found("web", "front", "data-other-0"), "");
-        assert!(found("db", "front", "a").contains("select the pod p"));
-        assert!(found("web", "back", "a").contains("traffic"));
-        assert!(found("web", "front", "data-db-0").contains("claim data-db-0"));
+        assert_eq!(overlap_with("web", "front", "data-other-0"), "");
+        assert!(overlap_with("db", "front", "a").contains("select the pod p"));
+        assert!(overlap_with("web", "back", "a").contains("traffic"));
+        assert!(overlap_with("web", "front", "data-db-0").contains("claim data-db-0"));
     }
 }

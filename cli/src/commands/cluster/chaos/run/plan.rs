@@ -202,8 +202,8 @@ impl Plan {
             (step, format!("At {}", timestamp(step.at.as_millis() as u64)), &scenario.timeline[index + 1..])
         });
 
-        for (step, when, later) in setup.chain(timeline) {
-            match planner.step(step, later) {
+        for (step, when, later_steps) in setup.chain(timeline) {
+            match planner.step(step, later_steps) {
                 Ok(description) => planner.plan.steps.push(format!("{when}: {description}")),
                 Err(message) => refusals.push(Refusal { line: step.line, message }),
             }
@@ -216,8 +216,8 @@ impl Plan {
     pub fn check_reach(&self, reachable: &[String]) -> Result<(), Refusal> {
         let cuts_off = |drill: &&PlannedDrill| {
             let targets = || drill.overlaps.iter().chain([&drill.target]).map(name);
-            let spared = reachable.iter().filter(|node| !targets().any(|target| target == Some(node)));
-            spared.count() <= targets().filter(Option::is_none).count()
+            let spared_nodes = reachable.iter().filter(|node| !targets().any(|target| target == Some(node)));
+            spared_nodes.count() <= targets().filter(Option::is_none).count()
         };
 
         self.drills.iter().find(cuts_off).map_or(Ok(()), |drill| {
@@ -276,10 +276,10 @@ fn refuse_image((line, image): &(usize, Image)) -> Refusal {
 
 impl Planner<'_> {
     /// Checks a step, and describes it.
-    fn step(&mut self, step: &Step, later: &[Step]) -> Result<String, String> {
+    fn step(&mut self, step: &Step, later_steps: &[Step]) -> Result<String, String> {
         match &step.action {
             Action::Fault(fault) => match change(fault, self.facts.nodes.len())? {
-                Change::Start(kind, target) => self.start(step, kind, target, later),
+                Change::Start(kind, target) => self.start(step, kind, target, later_steps),
                 Change::End(ending) => self.end(&ending).map(|()| fault.to_string()),
             },
             Action::Drain(_) | Action::Undrain(_) => Err(format!(
@@ -301,7 +301,7 @@ impl Planner<'_> {
         step: &Step,
         kind: DrillKind,
         target: Target,
-        later: &[Step],
+        later_steps: &[Step],
     ) -> Result<String, String> {
         let overlaps: Vec<Target> = self.running.iter().map(|(_, target)| target.clone()).collect();
         self.running.push((kind, target.clone()));
@@ -324,8 +324,9 @@ impl Planner<'_> {
             _ => None,
         };
 
-        let end = later.iter().position(|step| ending(step).is_some_and(|e| e.covers(kind, name(&target))));
-        let end_at = end.map_or(self.plan.longest, |index| later[index].at);
+        let end_index =
+            later_steps.iter().position(|step| ending(step).is_some_and(|e| e.covers(kind, name(&target))));
+        let end_at = end_index.map_or(self.plan.longest, |index| later_steps[index].at);
         let seconds = (end_at - step.at + SLACK).as_secs_f64().ceil() as u64;
         if seconds > MAX_DRILL_SECONDS {
             return Err(format!(
@@ -335,7 +336,9 @@ impl Planner<'_> {
 
         let loses_quorum = self.check_quorum()?;
         let is_alone = overlaps.is_empty()
-            && later[..end.unwrap_or(later.len())].iter().all(|step| ending(step).is_some());
+            && later_steps[..end_index.unwrap_or(later_steps.len())]
+                .iter()
+                .all(|step| ending(step).is_some());
         let works_offline = is_alone && self.facts.has_socket && !self.probes_inside;
         self.check_local_node(&target, works_offline)?;
 
@@ -367,13 +370,14 @@ impl Planner<'_> {
         let voters = &self.facts.voters;
         let is_voter =
             |target: &Target| name(target).is_none_or(|node| voters.iter().any(|voter| voter == node));
-        let lost = self.running.iter().filter(|(_, target)| is_voter(target)).count();
-        let remaining = voters.iter().filter(|voter| self.facts.is_up(voter)).count().saturating_sub(lost);
+        let lost_voters = self.running.iter().filter(|(_, target)| is_voter(target)).count();
+        let remaining_voters =
+            voters.iter().filter(|voter| self.facts.is_up(voter)).count().saturating_sub(lost_voters);
 
-        let loses_quorum = remaining <= voters.len() / 2;
+        let loses_quorum = remaining_voters <= voters.len() / 2;
         if loses_quorum && !self.force {
             return Err(format!(
-                "this step can leave {remaining} of {} voters, which is no quorum: let fewer faults overlap, or add --force",
+                "this step can leave {remaining_voters} of {} voters, which is no quorum: let fewer faults overlap, or add --force",
                 voters.len()
             ));
         }
@@ -431,8 +435,8 @@ fn check_command(words: &[String]) -> Result<(), String> {
         ParseError::Hint(hint) => hint,
         ParseError::Clap(error) => {
             let text = error.to_string();
-            let first = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
-            format!("invalid command: {}", first.split_whitespace().collect::<Vec<_>>().join(" "))
+            let first_paragraph = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
+            format!("invalid command: {}", first_paragraph.split_whitespace().collect::<Vec<_>>().join(" "))
         }
     })
 }

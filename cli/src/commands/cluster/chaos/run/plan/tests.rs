@@ -134,9 +134,9 @@ fn overlapping_faults_of_voters_need_force() {
     }
 
     let scenario = read(&format!("probes: [dns: web]\n{}", timeline("kill alpha"))).unwrap();
-    let mut degraded = facts();
-    degraded.nodes[1].state = NodeState::Down;
-    assert!(Plan::new(&scenario, &degraded, &mut Objects::new("default"), false).is_err());
+    let mut degraded_facts = facts();
+    degraded_facts.nodes[1].state = NodeState::Down;
+    assert!(Plan::new(&scenario, &degraded_facts, &mut Objects::new("default"), false).is_err());
 }
 
 #[test]
@@ -166,22 +166,22 @@ fn probes_use_the_clusters_own_names_and_ranges() {
 
 #[test]
 fn local_node_is_a_target_only_if_no_api_is_needed() {
-    let plan = |own: &str, has_socket, probe: &str, steps| {
-        let facts = Facts { local_node: Some(own.into()), has_socket, ..facts() };
+    let plan = |local_node: &str, has_socket, probe: &str, steps| {
+        let facts = Facts { local_node: Some(local_node.into()), has_socket, ..facts() };
         let scenario = read(&format!("probes: [{probe}]\n{}", timeline(steps))).unwrap();
         let plan = Plan::new(&scenario, &facts, &mut Objects::new("default"), true).ok()?;
         Some(plan.describe(&scenario, &facts).last().unwrap().starts_with("This machine is"))
     };
 
-    let outside = "tcp: 'any-node:80'";
+    let outside_probe = "tcp: 'any-node:80'";
     let warned = Some(true);
     let spared = Some(false);
 
-    assert_eq!(plan("alpha", true, outside, "kill leader; start; skein get pods"), warned);
-    assert_eq!(plan("alpha", true, outside, "kill leader; skein get pods; start"), None);
-    assert_eq!(plan("alpha", true, outside, "kill beta; kill alpha"), None);
+    assert_eq!(plan("alpha", true, outside_probe, "kill leader; start; skein get pods"), warned);
+    assert_eq!(plan("alpha", true, outside_probe, "kill leader; skein get pods; start"), None);
+    assert_eq!(plan("alpha", true, outside_probe, "kill beta; kill alpha"), None);
     assert_eq!(plan("alpha", true, "dns: web", "kill leader"), None);
-    assert_eq!(plan("alpha", false, outside, "kill leader"), None);
+    assert_eq!(plan("alpha", false, outside_probe, "kill leader"), None);
     assert_eq!(plan("alpha", true, "dns: web", "kill follower; kill random"), spared);
     assert_eq!(plan("beta", true, "dns: web", "kill leader; skein get pods"), spared);
     assert_eq!(plan("beta", true, "dns: web", "kill leader; start; kill leader"), None);

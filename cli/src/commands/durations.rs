@@ -6,11 +6,11 @@ pub fn seconds(text: &str) -> Result<u64, String> {
         return Ok(number);
     }
 
-    let invalid = || "expected a duration such as 30s, 5m or 1h30m".to_string();
-    let span = api::duration::parse(text).ok_or_else(invalid)?;
-    let whole = u64::try_from(span.as_secs()).map_err(|_| invalid())?;
+    let invalid_duration = || "expected a duration such as 30s, 5m or 1h30m".to_string();
+    let span = api::duration::parse(text).ok_or_else(invalid_duration)?;
+    let whole_seconds = u64::try_from(span.as_secs()).map_err(|_| invalid_duration())?;
 
-    Ok(whole + u64::from(span.subsec_nanos() > 0))
+    Ok(whole_seconds + u64::from(span.subsec_nanos() > 0))
 }
 
 /// The same as [`seconds`], with longer examples in its error.

@@ -95,10 +95,10 @@ fn sort_by_time(table: &mut Value) {
 
 impl Docker {
     async fn follow(&self, client: &Client, namespace: Option<&str>) -> Result<(), CommandError> {
-        if let Some(other) =
+        if let Some(type_filter) =
             self.filter.iter().find(|text| text.starts_with("type=") && *text != "type=container")
         {
-            output::warn(&format!("--filter {other} matches nothing: only containers have events"));
+            output::warn(&format!("--filter {type_filter} matches nothing: only containers have events"));
         }
 
         let format = self.format.as_deref().map(|text| if text == "json" { "{{json .}}" } else { text });
@@ -168,12 +168,14 @@ fn line(event: &Value) -> String {
 
 /// Docker's forms of a time. A duration counts back from now, and a time without an offset is local.
 fn time(text: &str) -> Result<Timestamp, String> {
-    let unix = || Timestamp::from_duration(SignedDuration::try_from_secs_f64(text.parse().ok()?).ok()?).ok();
-    let ago = || agent::clock::wall().checked_sub(api::duration::parse(text)?).ok();
-    let local = || TimeZone::system().to_timestamp(text.parse().ok()?).ok();
-    let parsed = unix().or_else(ago).or_else(|| text.parse().ok()).or_else(local);
+    let from_unix_seconds =
+        || Timestamp::from_duration(SignedDuration::try_from_secs_f64(text.parse().ok()?).ok()?).ok();
+    let from_duration = || agent::clock::wall().checked_sub(api::duration::parse(text)?).ok();
+    let from_local_time = || TimeZone::system().to_timestamp(text.parse().ok()?).ok();
+    let timestamp =
+        from_unix_seconds().or_else(from_duration).or_else(|| text.parse().ok()).or_else(from_local_time);
 
-    parsed.ok_or_else(|| {
+    timestamp.ok_or_else(|| {
         "expected a time such as 2026-01-31T10:00:00Z, Unix seconds, or a duration such as 10m".into()
     })
 }

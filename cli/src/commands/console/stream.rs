@@ -66,19 +66,23 @@ pub fn accept(
             },
         };
 
-        let end = match result {
+        let final_message = match result {
             Ok(code) => json!({"exit": code}),
             Err(error) => json!({"code": status_of(&error).as_u16(), "message": error.to_string()}),
         };
-        let _ = send_json(&mut output, end).await;
+        let _ = send_json(&mut output, final_message).await;
         let _ = output.close().await;
     });
 
     let response = Response::builder().status(StatusCode::SWITCHING_PROTOCOLS);
     let response = response.header(CONNECTION, "upgrade").header(UPGRADE, "websocket");
-    let proof = BASE64_STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, &key));
+    let accept_key = BASE64_STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, &key));
 
-    response.header(SEC_WEBSOCKET_PROTOCOL, "skein").header(SEC_WEBSOCKET_ACCEPT, proof).body(full("")).ok()
+    response
+        .header(SEC_WEBSOCKET_PROTOCOL, "skein")
+        .header(SEC_WEBSOCKET_ACCEPT, accept_key)
+        .body(full(""))
+        .ok()
 }
 
 async fn relay_body(client: &Client, target: &str, output: &mut Output) -> Result<i32, ClientError> {

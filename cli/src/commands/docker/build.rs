@@ -118,11 +118,11 @@ pub enum Builder {
 }
 
 fn own_platform(platform: &str) -> Result<String, String> {
-    let native = format!("linux/{}", api::ARCHITECTURE);
-    if platform.trim_end_matches("/v8") == native {
-        Ok(native)
+    let native_platform = format!("linux/{}", api::ARCHITECTURE);
+    if platform.trim_end_matches("/v8") == native_platform {
+        Ok(native_platform)
     } else {
-        Err(format!("this node builds only {native}: run the build on a node of the other platform"))
+        Err(format!("this node builds only {native_platform}: run the build on a node of the other platform"))
     }
 }
 
@@ -169,7 +169,7 @@ impl Build {
         let context = Context::open(&self.context, keeps_git).await?;
         let dockerfile = self.dockerfile(&context)?;
         let mut request = self.request(&context, &dockerfile)?;
-        let _named = self.add_named_contexts(&mut request.options.contexts, keeps_git).await?;
+        let _named_contexts = self.add_named_contexts(&mut request.options.contexts, keeps_git).await?;
 
         let files = kind.wants_files().then(tempfile::NamedTempFile::new).transpose()?;
         request.options.export = files.as_ref().map(|file| file.path().to_string_lossy().into());
@@ -181,9 +181,9 @@ impl Build {
         }
 
         for (image, line) in plan.images {
-            let ready =
+            let pull =
                 images::ensure_present(client, &image, if self.pull { "always" } else { "missing" }, false);
-            ready.await.map_err(|error| dockerfile.error_at(line, &error.to_string()))?;
+            pull.await.map_err(|error| dockerfile.error_at(line, &error.to_string()))?;
         }
 
         let style = if self.quiet { Style::Quiet } else { self.progress };
@@ -233,12 +233,12 @@ impl Build {
     /// Adds the contexts of `--build-context`. Those that were fetched last as long as the result.
     async fn add_named_contexts(
         &self,
-        named: &mut BTreeMap<String, String>,
+        named_sources: &mut BTreeMap<String, String>,
         keeps_git: bool,
     ) -> Result<Vec<Context>, CommandError> {
         let mut contexts = Vec::new();
         for text in &self.build_context {
-            let invalid = || {
+            let invalid_context = || {
                 CommandError::Failed(format!(
                     "invalid --build-context {text:?}: use NAME=DIRECTORY, NAME=URL of a Git repository or tar archive, or NAME=docker-image://IMAGE"
                 ))
@@ -247,18 +247,18 @@ impl Build {
             let (name, source) = text
                 .split_once('=')
                 .filter(|(_, source)| *source != "-" && !source.starts_with("oci-layout:"))
-                .ok_or_else(invalid)?;
+                .ok_or_else(invalid_context)?;
             if source.starts_with("docker-image://") {
-                named.insert(name.into(), source.into());
+                named_sources.insert(name.into(), source.into());
                 continue;
             }
 
             let context = Context::open(source, keeps_git).await?;
             if context.dockerfile.is_some() {
-                return Err(invalid());
+                return Err(invalid_context());
             }
 
-            named.insert(name.into(), context.directory.to_string_lossy().into());
+            named_sources.insert(name.into(), context.directory.to_string_lossy().into());
             contexts.push(context);
         }
 
@@ -273,7 +273,7 @@ impl Build {
                 .find(|name| context.directory.join(name).exists())
         };
 
-        let missing = || {
+        let no_dockerfile = || {
             CommandError::NotFound(format!(
                 "no Dockerfile found in {}: specify one with -f FILE",
                 self.context
@@ -288,15 +288,17 @@ impl Build {
                     "standard input cannot be both the context and the Dockerfile".into(),
                 ));
             }
-            (Some(file), Some(piped)) if file == Path::new("-") && self.context == "-" => {
-                (piped.clone(), file)
+            (Some(file), Some(piped_path)) if file == Path::new("-") && self.context == "-" => {
+                (piped_path.clone(), file)
             }
-            (None, Some(piped)) => (piped.clone(), self.context.clone().into()),
-            (Some(file), piped) if piped.is_some() || !context.is_fetched() || file == Path::new("-") => {
+            (None, Some(piped_path)) => (piped_path.clone(), self.context.clone().into()),
+            (Some(file), piped_path)
+                if piped_path.is_some() || !context.is_fetched() || file == Path::new("-") =>
+            {
                 (file.clone(), file)
             }
             (file, _) => {
-                let name = file.or_else(|| default_name().map(PathBuf::from)).ok_or_else(missing)?;
+                let name = file.or_else(|| default_name().map(PathBuf::from)).ok_or_else(no_dockerfile)?;
                 let local_path = Path::new(&self.context).join(&name);
                 if context.is_fetched() {
                     (context.resolve_inside(&name)?, name)
@@ -409,14 +411,14 @@ fn read_secret(text: &str) -> Result<(String, Vec<u8>), CommandError> {
 
 fn read_bytes(path: &Path) -> Result<Vec<u8>, CommandError> {
     let mut bytes = Vec::new();
-    let failed = |cause| CommandError::File { path: path.into(), cause };
+    let file_error = |cause| CommandError::File { path: path.into(), cause };
     let file: Box<dyn Read> = if path == Path::new("-") {
         Box::new(std::io::stdin())
     } else {
-        Box::new(std::fs::File::open(path).map_err(failed)?)
+        Box::new(std::fs::File::open(path).map_err(file_error)?)
     };
 
-    match file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(failed)? as u64 {
+    match file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(file_error)? as u64 {
         0..=MAX_FILE_BYTES => Ok(bytes),
         _ => Err(CommandError::Failed(format!(
             "{} is larger than {} KiB",

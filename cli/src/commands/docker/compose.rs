@@ -33,7 +33,7 @@ pub fn program() -> Result<Command, CommandError> {
         command
     };
 
-    let works = |words: &&[&str]| {
+    let is_installed = |words: &&[&str]| {
         command(words)
             .arg("version")
             .stdin(Stdio::null())
@@ -41,7 +41,7 @@ pub fn program() -> Result<Command, CommandError> {
             .is_ok_and(|output| output.status.success())
     };
 
-    candidates.into_iter().find(works).map(command).ok_or_else(|| {
+    candidates.into_iter().find(is_installed).map(command).ok_or_else(|| {
         CommandError::NotFound(
             "Docker Compose is not installed: install version 2 or later, such as the package docker-compose (Debian 13), docker-compose-v2 (Ubuntu) or docker-compose-plugin. It needs no Docker daemon".into(),
         )

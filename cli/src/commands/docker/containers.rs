@@ -98,9 +98,9 @@ async fn for_each_container(
     let apply = async |name_or_id: &String| {
         act(pods::find_pod(client, &named.namespace, name_or_id).await?).await.map(|()| name_or_id.clone())
     };
+
     let mut results = stream::iter(&named.containers).map(&apply).buffered(concurrency);
     let mut failures = Vec::new();
-
     while let Some(result) = results.next().await {
         match result {
             Ok(name_or_id) => println!("{name_or_id}"),
@@ -113,11 +113,11 @@ async fn for_each_container(
 
 /// Reports all failures. The last one becomes the command's error.
 pub fn report_failures(mut failures: Vec<CommandError>) -> Result<(), CommandError> {
-    let last = failures.pop();
+    let last_failure = failures.pop();
     for error in failures.iter() {
         output::error(error);
     }
-    last.map_or(Ok(()), Err)
+    last_failure.map_or(Ok(()), Err)
 }
 
 fn namespace_and_name(pod: &Value) -> [&str; 2] {
@@ -202,8 +202,8 @@ async fn start_and_wait<'a>(
         if Object(pod.clone()).annotation_is_true(REMOVE) {
             let _ = delete(client, pod, true).await;
         } else if request(client, pod, Action::Stop { seconds: None }).await.is_ok() {
-            let settled = async { while let Ok(Status::Blocked(_)) = watch.next().await {} };
-            let _ = tokio::time::timeout(TIMEOUT, settled).await;
+            let wait_until_unblocked = async { while let Ok(Status::Blocked(_)) = watch.next().await {} };
+            let _ = tokio::time::timeout(TIMEOUT, wait_until_unblocked).await;
         }
 
         return Err(error);
@@ -325,27 +325,27 @@ impl Named {
     pub async fn port(self, client: &Client) -> Result<(), CommandError> {
         // `port NAME 80`: the second word is a port.
         let name_or_id = &self.containers[0];
-        let wanted = self.containers.get(1);
+        let requested_port = self.containers.get(1);
         let pod = pods::find_pod(client, &self.namespace, name_or_id).await?;
         let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
         let nodes = ports::NodeAddresses::of(client, &[&pod]).await;
         let mappings = containers.flat_map(|container| ports::mappings(container, nodes.for_pod(&pod)));
         let lines = mappings.filter_map(|line| {
-            let (outer, inner) = line.split_once("->")?;
-            match wanted {
-                None => Some(format!("{inner} -> {outer}\n")),
-                Some(wanted) => {
-                    (inner == wanted || inner.split('/').next() == Some(wanted)).then(|| format!("{outer}\n"))
-                }
+            let (host_side, container_side) = line.split_once("->")?;
+            match requested_port {
+                None => Some(format!("{container_side} -> {host_side}\n")),
+                Some(requested_port) => (container_side == requested_port
+                    || container_side.split('/').next() == Some(requested_port))
+                .then(|| format!("{host_side}\n")),
             }
         });
 
         let text: String = lines.collect();
-        if let Some(wanted) = wanted
+        if let Some(requested_port) = requested_port
             && text.is_empty()
         {
             return Err(CommandError::NotFound(format!(
-                "port {wanted} is not published: 'skein port {name_or_id}' lists the published ports"
+                "port {requested_port} is not published: 'skein port {name_or_id}' lists the published ports"
             )));
         }
 

@@ -84,11 +84,11 @@ pub async fn ensure_present(
     }
 
     let reference = parse_reference(name)?;
-    let wanted = reference.to_string();
+    let full_name = reference.to_string();
     let known = images.find(|image| {
-        let known = [text(image, "/spec/digest"), text(image, "/spec/index")];
-        text(image, "/spec/reference") == wanted
-            || reference.digest().is_some_and(|digest| known.contains(&digest))
+        let digests = [text(image, "/spec/digest"), text(image, "/spec/index")];
+        text(image, "/spec/reference") == full_name
+            || reference.digest().is_some_and(|digest| digests.contains(&digest))
     });
 
     match pull_policy {
@@ -105,7 +105,7 @@ pub async fn ensure_present(
             )));
         }
         _ if quiet => {}
-        _ => eprintln!("Unable to find image '{}' in the cluster", familiar_name(&wanted)),
+        _ => eprintln!("Unable to find image '{}' in the cluster", familiar_name(&full_name)),
     }
 
     transfer::Pull::silently(client, name).await.map(|()| name.into())
@@ -166,34 +166,34 @@ impl Rmi {
         client: &Client,
         print: impl Fn(&str, &RemovedImage),
     ) -> Result<(), CommandError> {
-        let mut failed = None;
+        let mut last_failure = None;
         for name in &self.names {
             let path =
                 Endpoint::RemoveImage.with_query(&format!("name={}&force={}", escape(name), self.force));
             match client.delete(&path).await {
                 Ok(removed) => print(name, &removed),
                 Err(error) => {
-                    if let Some(earlier) = failed.replace(explain_missing(error)) {
-                        output::error(&earlier);
+                    if let Some(earlier_failure) = last_failure.replace(explain_missing(error)) {
+                        output::error(&earlier_failure);
                     }
                 }
             }
         }
 
-        failed.map_or(Ok(()), Err)
+        last_failure.map_or(Ok(()), Err)
     }
 }
 
 /// The pods that reference an image by any form of its name, and resolve that name at their next start.
 fn pods_using(pods: &Value, name: &str) -> Vec<String> {
-    let names = |pod: &&Value| {
+    let references_image = |pod: &&Value| {
         let lists = ["/spec/containers", "/spec/initContainers"];
         let containers = lists.iter().filter_map(|list| pod.pointer(list)?.as_array()).flatten();
         let mut images = containers.filter_map(|container| container["image"].as_str());
         images.any(|image| Reference::parse(image).is_ok_and(|image| image.to_string() == name))
     };
 
-    let pods = pods["items"].as_array().into_iter().flatten().filter(names);
+    let pods = pods["items"].as_array().into_iter().flatten().filter(references_image);
     let pods = pods.filter(|pod| pod["metadata"]["annotations"][CONTAINER] != "true");
     pods.map(|pod| format!("{}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name"))).collect()
 }

@@ -41,14 +41,14 @@ pub async fn run(client: &Client) -> Result<(), CommandError> {
 
     let cpus = nodes.iter().map(|node| capacity(node, "cpu").units()).fold(0, i64::saturating_add);
     let memory = nodes.iter().map(|node| capacity(node, "memory").units()).fold(0, i64::saturating_add);
-    let containers: usize = pods.iter().map(|pod| list(&pod["spec"]["containers"]).len()).sum();
+    let container_count: usize = pods.iter().map(|pod| list(&pod["spec"]["containers"]).len()).sum();
     let statuses = pods.iter().flat_map(|pod| list(&pod["status"]["containerStatuses"]));
-    let running = statuses.filter(|status| status["state"]["running"].is_object()).count();
+    let running_count = statuses.filter(|status| status["state"]["running"].is_object()).count();
     let digests: BTreeSet<_> = images.iter().map(|image| image["spec"]["digest"].as_str()).collect();
 
     println!("skein:     {} (Kubernetes API {})", env!("CARGO_PKG_VERSION"), api::KUBERNETES_VERSION);
     println!("Machines:  {}, with {cpus} CPUs and {} of memory", nodes.len(), api::tables::bytes(memory));
-    println!("Pods:      {}; {running} of their {containers} containers running", pods.len());
+    println!("Pods:      {}; {running_count} of their {container_count} containers running", pods.len());
     println!("Images:    {}", digests.len());
 
     cluster::status(client, &Output { format: None }).await

@@ -139,21 +139,21 @@ impl Network {
                 list(client, &filter, format.or(quiet.then(|| "{{.ID}}".into()))).await?
             }
             Network::Inspect { names, format } => {
-                let mut found = Vec::new();
+                let mut networks = Vec::new();
                 for name in &names {
-                    found.push(request(client, Endpoint::InspectNetwork, name).await?);
+                    networks.push(request(client, Endpoint::InspectNetwork, name).await?);
                 }
 
                 match format.filter(|format| format != "json") {
-                    Some(format) => print_with_template(&format, &found)?,
-                    None => output::raw(&output::json(&json!(found))),
+                    Some(format) => print_with_template(&format, &networks)?,
+                    None => output::raw(&output::json(&json!(networks))),
                 }
             }
             Network::Rm { names, force } => {
                 let mut code = ExitCode::SUCCESS;
                 for name in &names {
                     match request(client, Endpoint::RemoveNetwork, name).await {
-                        Ok(removed) => println!("{}", removed["Name"].as_str().unwrap_or(name)),
+                        Ok(network) => println!("{}", network["Name"].as_str().unwrap_or(name)),
                         Err(CommandError::NotFound(_)) if force => {}
                         Err(error) => {
                             output::error(&error);

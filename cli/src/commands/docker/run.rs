@@ -86,7 +86,7 @@ impl Run {
 impl Flags {
     /// Creates a container without starting it, and prints its ID.
     pub async fn run(self, client: &Client) -> ExitCode {
-        let created = async {
+        let creation = async {
             let pod = self.create(client, false, "start=false").await?;
             if let Err(error) = StatusWatch::of(client, &pod).await?.created().await {
                 self.discard(client, &pod).await;
@@ -97,7 +97,7 @@ impl Flags {
             Ok(ExitCode::SUCCESS)
         };
 
-        exit_code(created.await)
+        exit_code(creation.await)
     }
 
     /// Removes a container that is unusable. The reason matters more than a failure to remove it.
@@ -133,22 +133,23 @@ impl Flags {
             path.extend(value.iter().map(|value| format!("&{name}={}", escape(value))));
         }
 
-        let unwritable = |error| CommandError::Failed(format!("--cidfile must name a new file: {error}"));
-        let id_file = self.cidfile.as_ref().map(std::fs::File::create_new).transpose().map_err(unwritable)?;
+        let cidfile_error = |error| CommandError::Failed(format!("--cidfile must name a new file: {error}"));
+        let id_file =
+            self.cidfile.as_ref().map(std::fs::File::create_new).transpose().map_err(cidfile_error)?;
         let body = request::to_json(&request, self).to_string().into_bytes();
-        let created = client.request_json(Method::POST, &path, "application/json", body).await;
-        let created = created.inspect_err(|_| drop(self.cidfile.as_ref().map(std::fs::remove_file)));
+        let response = client.request_json(Method::POST, &path, "application/json", body).await;
+        let response = response.inspect_err(|_| drop(self.cidfile.as_ref().map(std::fs::remove_file)));
 
-        let created = created.map_err(containers::needs_new_agent)?;
-        for warning in created.warnings.iter() {
+        let response = response.map_err(containers::needs_new_agent)?;
+        for warning in response.warnings.iter() {
             output::warn(warning);
         }
 
         if let Some(mut file) = id_file {
-            file.write_all(pods::id(&created.value).as_bytes())?;
+            file.write_all(pods::id(&response.value).as_bytes())?;
         }
 
-        Ok(created.value)
+        Ok(response.value)
     }
 
     /// Includes the checks that do not need the cluster.

@@ -97,18 +97,18 @@ async fn list(
     namespace: &str,
     selector: Option<&str>,
 ) -> Result<Vec<Object>, ClientError> {
-    let mut all = Vec::new();
+    let mut objects = Vec::new();
     for kind in kinds {
         for item in Object(client.get(&resources::list_path(kind, namespace, selector)).await?).list("/items")
         {
             let mut item = item.clone();
             item["apiVersion"] = json!(kind.api_version());
             item["kind"] = json!(kind.kind);
-            all.push(Object(item));
+            objects.push(Object(item));
         }
     }
 
-    Ok(all)
+    Ok(objects)
 }
 
 fn kind_of(object: &Object) -> Result<&'static Kind, CommandError> {
@@ -133,13 +133,14 @@ fn counts(workload: &Object) -> (i64, i64) {
 async fn ls(client: &Client, namespace: &str) -> Result<(), CommandError> {
     let mut stacks: BTreeMap<String, (usize, usize)> = BTreeMap::new();
     for workload in list(client, &WORKLOADS, namespace, Some(STACK)).await? {
-        let (all, ready) = stacks.entry(workload.label(STACK).unwrap_or("").into()).or_default();
+        let (total, ready) = stacks.entry(workload.label(STACK).unwrap_or("").into()).or_default();
         let (running, desired) = counts(&workload);
-        *all += 1;
+        *total += 1;
         *ready += usize::from(running >= desired);
     }
 
-    let rows = stacks.into_iter().map(|(name, (all, ready))| vec![name, all.to_string(), ready.to_string()]);
+    let rows =
+        stacks.into_iter().map(|(name, (total, ready))| vec![name, total.to_string(), ready.to_string()]);
     print_table(&["NAME", "SERVICES", "READY"], rows.collect());
     Ok(())
 }
@@ -151,9 +152,10 @@ impl Deployed<'_> {
 
     /// The networks that it created, if the user may list networks.
     async fn networks(self) -> Result<Vec<Object>, CommandError> {
-        let mut all = if_allowed(self.list_owned(&[Network::KIND]).await)?.unwrap_or_default();
-        all.retain(|network| network.label(NAMESPACE).is_none_or(|namespace| namespace == self.namespace));
-        Ok(all)
+        let mut networks = if_allowed(self.list_owned(&[Network::KIND]).await)?.unwrap_or_default();
+        networks
+            .retain(|network| network.label(NAMESPACE).is_none_or(|namespace| namespace == self.namespace));
+        Ok(networks)
     }
 
     fn not_found(self) -> CommandError {
@@ -165,15 +167,15 @@ impl Deployed<'_> {
     }
 
     async fn services(self) -> Result<(), CommandError> {
-        let published = self.list_owned(&[Service::KIND]).await?;
+        let stack_services = self.list_owned(&[Service::KIND]).await?;
         let rows = self.workloads().await?.into_iter().map(|workload| {
-            let matching = published.iter().filter(|service| service.name() == workload.name());
-            let on_all = matching
+            let workload_services = stack_services.iter().filter(|service| service.name() == workload.name());
+            let node_ports = workload_services
                 .flat_map(|service| service.list("/spec/ports"))
                 .map(|port| ("*:", port, "nodePort", "targetPort"));
-            let on_host = workload.list("/spec/template/spec/containers/0/ports").iter();
+            let host_ports = workload.list("/spec/template/spec/containers/0/ports").iter();
 
-            let ports = on_all.chain(on_host.map(|port| ("", port, "hostPort", "containerPort"))).map(
+            let ports = node_ports.chain(host_ports.map(|port| ("", port, "hostPort", "containerPort"))).map(
                 |(nodes, port, from, to)| {
                     format!(
                         "{nodes}{}->{}/{}",
@@ -202,7 +204,7 @@ impl Deployed<'_> {
         self.workloads().await?;
 
         let rows = self.list_owned(&[Pod::KIND]).await?.into_iter().map(|pod| {
-            let trouble = pods::startup_problem(&pod.0);
+            let problem = pods::startup_problem(&pod.0);
             let state = match pod.text("/status/phase") {
                 _ if pod.is_deleting() => "Terminating",
                 "Running" if !waiting::has_condition(&pod, "Ready") => "NotReady",
@@ -215,7 +217,7 @@ impl Deployed<'_> {
                 pod.text("/spec/nodeName").into(),
                 state.into(),
                 pod.int("/status/containerStatuses/0/restartCount").to_string(),
-                output::one_line(&trouble.unwrap_or_default()),
+                output::one_line(&problem.unwrap_or_default()),
             ]
         });
 

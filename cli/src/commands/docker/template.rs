@@ -69,12 +69,12 @@ fn render_parts(parts: &[Part], variables: &Variables<'_>) -> Result<String, Str
         Part::Output(term) => Ok(format_value(&evaluate(term, variables)?)),
         Part::Block { word, names, term, body, other } => {
             let render_body = |key: Value, item: &Value| {
-                let mut inner = variables.clone();
-                inner.extend(names.iter().rev().map(String::as_str).zip([item, &key]));
+                let mut scope = variables.clone();
+                scope.extend(names.iter().rev().map(String::as_str).zip([item, &key]));
                 if word != "if" {
-                    inner.insert("", item);
+                    scope.insert("", item);
                 }
-                render_parts(body, &inner)
+                render_parts(body, &scope)
             };
 
             match (word.as_str(), evaluate(term, variables)?) {
@@ -111,7 +111,7 @@ fn evaluate(term: &Term, variables: &Variables<'_>) -> Result<Value, String> {
 }
 
 fn call(name: &str, values: &[Value]) -> Result<Value, String> {
-    let joined = |values: &[Value], separator: &str| {
+    let join_values = |values: &[Value], separator: &str| {
         values.iter().map(format_value).collect::<Vec<_>>().join(separator)
     };
     Ok(match (name, values) {
@@ -121,11 +121,11 @@ fn call(name: &str, values: &[Value]) -> Result<Value, String> {
             fields.get(key).cloned().unwrap_or(json!(""))
         }
         ("index", [value, keys @ ..]) => {
-            keys.iter().try_fold(value, |at, key| find_field(at, &format_value(key)))?.clone()
+            keys.iter().try_fold(value, |current, key| find_field(current, &format_value(key)))?.clone()
         }
-        ("join", [Value::Array(items), Value::String(separator)]) => json!(joined(items, separator)),
-        ("split", [Value::String(text), Value::String(at)]) => text.split(at.as_str()).collect(),
-        ("println", values) => json!(joined(values, " ") + "\n"),
+        ("join", [Value::Array(items), Value::String(separator)]) => json!(join_values(items, separator)),
+        ("split", [Value::String(text), Value::String(current)]) => text.split(current.as_str()).collect(),
+        ("println", values) => json!(join_values(values, " ") + "\n"),
         ("lower", [Value::String(text)]) => json!(text.to_lowercase()),
         ("upper", [Value::String(text)]) => json!(text.to_uppercase()),
         ("len", [Value::Array(items)]) => json!(items.len()),
@@ -142,13 +142,13 @@ fn call(name: &str, values: &[Value]) -> Result<Value, String> {
 }
 
 fn find_field<'a>(value: &'a Value, name: &str) -> Result<&'a Value, String> {
-    let found = value.get(name).or_else(|| value.get(name.parse::<usize>().ok()?));
+    let field = value.get(name).or_else(|| value.get(name.parse::<usize>().ok()?));
     // Docker accepts both spellings.
-    found.or_else(|| value.get("Id").filter(|_| name == "ID")).ok_or_else(|| {
-        let known: Vec<&str> =
+    field.or_else(|| value.get("Id").filter(|_| name == "ID")).ok_or_else(|| {
+        let field_names: Vec<&str> =
             value.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
-        let known = if known.is_empty() { "none".into() } else { known.join(", ") };
-        format!("unknown field {name:?}; available fields: {known}")
+        let field_names = if field_names.is_empty() { "none".into() } else { field_names.join(", ") };
+        format!("unknown field {name:?}; available fields: {field_names}")
     })
 }
 

@@ -169,8 +169,8 @@ impl Volume {
                 let body =
                     json!({"Name": name, "Labels": labels, "DriverOpts": api::nfs::driver_options(&opt)});
 
-                let created: Value = call(client, Endpoint::CreateVolume(&namespace), "", Some(body)).await?;
-                println!("{}", created["Name"].as_str().unwrap_or(""));
+                let volume: Value = call(client, Endpoint::CreateVolume(&namespace), "", Some(body)).await?;
+                println!("{}", volume["Name"].as_str().unwrap_or(""));
             }
             Volume::Ls { quiet, filter, format, namespace } => {
                 let query = filter_query(&filter);
@@ -211,9 +211,9 @@ impl Volume {
                 report_failures(failures)?;
             }
             Volume::Prune { force, all, filter, namespace } => {
-                let which = if all { "" } else { " (anonymous ones only)" };
+                let scope = if all { "" } else { " (anonymous ones only)" };
                 let warning =
-                    format!("This will remove unused volumes{which}, with their data, on all nodes.");
+                    format!("This will remove unused volumes{scope}, with their data, on all nodes.");
                 if force || output::is_confirmed(&warning)? {
                     prune(client, &namespace, all, &filter).await?;
                 }

@@ -23,12 +23,13 @@ fn git_parts(text: &str) -> Option<(String, &str, &str)> {
     let (url, fragment) = text.split_once('#').unwrap_or((text, ""));
     let (reference, directory) = fragment.split_once(':').unwrap_or((fragment, ""));
 
-    let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| url.starts_with(prefix));
-    let is_git_url = starts(&["git://", "git@", "ssh://"])
-        || (starts(&["http://", "https://", "file://"]) && url.trim_end_matches('/').ends_with(".git"));
+    let starts_with_any = |prefixes: &[&str]| prefixes.iter().any(|prefix| url.starts_with(prefix));
+    let is_git_url = starts_with_any(&["git://", "git@", "ssh://"])
+        || (starts_with_any(&["http://", "https://", "file://"])
+            && url.trim_end_matches('/').ends_with(".git"));
     let url = if is_git_url {
         url.into()
-    } else if starts(&["github.com/"]) && !Path::new(text).exists() {
+    } else if starts_with_any(&["github.com/"]) && !Path::new(text).exists() {
         format!("https://{url}")
     } else {
         return None;
@@ -99,25 +100,25 @@ impl Context {
             return Ok(context);
         }
 
-        let failed = |error| CommandError::Failed(format!("build context {text}: {error}"));
+        let context_error = |error| CommandError::Failed(format!("build context {text}: {error}"));
         let mut file = if is_url || text == "-" {
             File::create_new(&path)?
         } else {
-            File::open(text).map_err(failed)?
+            File::open(text).map_err(context_error)?
         };
 
         if is_url {
-            ::images::registry::download(text, &mut file).await.map_err(failed)?;
+            ::images::registry::download(text, &mut file).await.map_err(context_error)?;
         } else if text == "-" {
             if io::stdin().is_terminal() {
                 eprintln!("Reading the Dockerfile from standard input; end it with Ctrl-D");
             }
-            io::copy(&mut io::stdin(), &mut file).map_err(failed)?;
+            io::copy(&mut io::stdin(), &mut file).map_err(context_error)?;
         }
 
         file.rewind()?;
 
-        match ::images::build::unpack_context(file, &context.directory).map_err(failed)? {
+        match ::images::build::unpack_context(file, &context.directory).map_err(context_error)? {
             true => {}
             false if path.exists() => context.dockerfile = Some(path),
             false => {
@@ -137,9 +138,14 @@ impl Context {
 
     /// A path in a fetched context. Its symbolic links must not lead to the user's files.
     pub fn resolve_inside(&self, path: &Path) -> Result<PathBuf, CommandError> {
-        let found =
-            self.directory.join(path).canonicalize().ok().filter(|found| found.starts_with(&self.directory));
-        found.ok_or_else(|| CommandError::NotFound(format!("{} is not in the build context", path.display())))
+        let resolved_path = self
+            .directory
+            .join(path)
+            .canonicalize()
+            .ok()
+            .filter(|resolved_path| resolved_path.starts_with(&self.directory));
+        resolved_path
+            .ok_or_else(|| CommandError::NotFound(format!("{} is not in the build context", path.display())))
     }
 }
 

@@ -97,6 +97,7 @@ impl Progress {
             if label.is_empty() { "DONE " } else { label },
             self.seconds()
         ));
+        // The ANSI colors red and blue.
         self.draw(label, if has_failed { "31" } else { "34" }, 0);
 
         if has_failed && self.style != Style::Plain {
@@ -112,7 +113,7 @@ impl Progress {
         }
     }
 
-    fn draw(&mut self, label: &str, color: &str, lines: usize) {
+    fn draw(&mut self, label: &str, color: &str, max_lines: usize) {
         if self.style != Style::Tty || self.number == 0 {
             return;
         }
@@ -127,9 +128,9 @@ impl Progress {
             self.seconds()
         );
 
-        let last = self.output.range(self.output.len().saturating_sub(lines)..);
-        self.drawn = 1 + last.len();
-        text.extend(last.map(|line| format!("\n\x1b[2m => => # {:.width$}\x1b[0m", printable(line))));
+        let last_lines = self.output.range(self.output.len().saturating_sub(max_lines)..);
+        self.drawn = 1 + last_lines.len();
+        text.extend(last_lines.map(|line| format!("\n\x1b[2m => => # {:.width$}\x1b[0m", printable(line))));
         crate::output::styled_error_line(&format!("{text}\x1b[?7h"));
     }
 }

@@ -34,11 +34,11 @@ impl Inspect {
             Some("volume") => volume::inspect_volume(client, &self.namespace, name).await,
             kind => match pods::find_pod(client, &self.namespace, name).await {
                 Ok(pod) => container(client, &pod).await,
-                Err(missing) if kind.is_some() => Err(missing),
-                Err(missing) => match images::inspect_image(client, name).await {
+                Err(not_found) if kind.is_some() => Err(not_found),
+                Err(not_found) => match images::inspect_image(client, name).await {
                     // If nothing matches, the user most likely meant a container.
                     Err(_) => {
-                        volume::inspect_volume(client, &self.namespace, name).await.map_err(|_| missing)
+                        volume::inspect_volume(client, &self.namespace, name).await.map_err(|_| not_found)
                     }
                     image => image,
                 },

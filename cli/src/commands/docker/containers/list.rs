@@ -77,10 +77,9 @@ impl Ps {
             pods.retain(|pod| pod["spec"]["nodeName"] == node);
 
             if pods.is_empty()
-                && let Err(unknown @ CommandError::UnknownNode { .. }) =
-                    select_node(client, Some(&node)).await
+                && let Err(error @ CommandError::UnknownNode { .. }) = select_node(client, Some(&node)).await
             {
-                return Err(unknown);
+                return Err(error);
             }
         }
 
@@ -119,7 +118,7 @@ impl Ps {
         let nodes = ports::NodeAddresses::of(client, if is_table { &pods } else { &[] }).await;
         let rows = pods.iter().flat_map(|pod| {
             let rows = rows(pod, &image_configs, nodes.for_pod(pod), now, self.no_trunc).into_iter();
-            rows.filter(|row| filters.matches(|field, wanted| matches(pod, row, field, wanted)))
+            rows.filter(|row| filters.matches(|field, value| matches(pod, row, field, value)))
         });
 
         let mut rows: Vec<Value> = rows.collect();
@@ -154,31 +153,31 @@ impl Ps {
     }
 }
 
-fn matches(pod: &Value, row: &Value, field: &str, wanted: &str) -> bool {
+fn matches(pod: &Value, row: &Value, field: &str, value: &str) -> bool {
     let text = |field: &str| row[field].as_str().unwrap_or("");
     match field {
-        "name" => is_named(text("Names"), wanted),
-        "id" => pods::id(pod).starts_with(wanted),
-        "status" => text("State") == wanted,
-        "exited" => text("Status").starts_with(&format!("Exited ({wanted})")),
+        "name" => is_named(text("Names"), value),
+        "id" => pods::id(pod).starts_with(value),
+        "status" => text("State") == value,
+        "exited" => text("Status").starts_with(&format!("Exited ({value})")),
         "ancestor" => {
-            text("Image") == images::short_name(wanted) || text("Image").starts_with(&format!("{wanted}:"))
+            text("Image") == images::short_name(value) || text("Image").starts_with(&format!("{value}:"))
         }
-        "label" => has_label(&labels(pod), wanted),
+        "label" => has_label(&labels(pod), value),
         "volume" => text("Mounts")
             .split(',')
-            .any(|name| name == wanted || names::of_object(wanted).as_deref() == Ok(name)),
+            .any(|name| name == value || names::of_object(value).as_deref() == Ok(name)),
         "network" => {
-            text("Networks").split(',').any(|name| name == wanted || (name, wanted) == ("default", "bridge"))
+            text("Networks").split(',').any(|name| name == value || (name, value) == ("default", "bridge"))
         }
         "health" => {
             match ["starting", "unhealthy", "healthy"].into_iter().find(|word| text("Status").contains(word))
             {
-                Some(health) => health == wanted,
-                None => wanted == "none",
+                Some(health) => health == value,
+                None => value == "none",
             }
         }
-        _ => text("Node") == wanted,
+        _ => text("Node") == value,
     }
 }
 

@@ -27,13 +27,13 @@ impl NodeAddresses {
         }
 
         let nodes = resources::all(client, "nodes").await.unwrap_or_default();
-        let published = nodes.iter().filter_map(|node| {
-            let primary = || Some(Node::of(node).status().addresses().next()?.address());
-            let addresses = node.annotation(PUBLISHED_ON).or_else(primary)?;
+        let addresses_by_node = nodes.iter().filter_map(|node| {
+            let primary_address = || Some(Node::of(node).status().addresses().next()?.address());
+            let addresses = node.annotation(PUBLISHED_ON).or_else(primary_address)?;
             Some((node.name().into(), addresses.split(',').map(String::from).collect()))
         });
 
-        NodeAddresses(published.collect())
+        NodeAddresses(addresses_by_node.collect())
     }
 
     /// The addresses of a pod's ports. Empty if they are unknown, or if its own process chooses them.
@@ -60,10 +60,10 @@ impl Range<'_> {
 
     /// `0.0.0.0:8080-8081->80-81/tcp`
     fn mapping(&self) -> String {
-        let inner = format!("{}/{}", self.numbers(self.container), self.protocol.to_lowercase());
+        let container_side = format!("{}/{}", self.numbers(self.container), self.protocol.to_lowercase());
         match self.host {
-            Some(host) => format!("{}:{}->{inner}", self.address, self.numbers(host)),
-            None => inner,
+            Some(host) => format!("{}:{}->{container_side}", self.address, self.numbers(host)),
+            None => container_side,
         }
     }
 

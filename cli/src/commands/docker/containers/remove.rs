@@ -94,8 +94,8 @@ impl Rm {
 
         if is_up(pod) && is_container(pod) {
             // Free the ports and volumes for the next container.
-            let killed = tokio::time::timeout(TIMEOUT, stop_and_wait(client, pod, Action::Kill)).await;
-            if killed.is_err() || is_lost(pod) {
+            let kill_result = tokio::time::timeout(TIMEOUT, stop_and_wait(client, pod, Action::Kill)).await;
+            if kill_result.is_err() || is_lost(pod) {
                 output::warn(&format!(
                     "node {node} has not confirmed that {name} has stopped: it may run until the node is reachable"
                 ));
@@ -109,9 +109,9 @@ impl Rm {
 /// Describes the named containers that belong to a workload or are not on `local_node`. One container that the user named
 /// explicitly needs no confirmation.
 fn foreign(pods: &[Value], words: &[String], local_node: Option<&str>) -> Vec<String> {
-    let found = words.iter().filter_map(|word| Some((word, lookup::find(pods.iter(), word).ok()??)));
-    let listed = found.filter(|(word, pod)| words.len() > 1 || !lookup::is_named(pod, word));
-    let described = listed.filter_map(|(_, pod)| {
+    let matches = words.iter().filter_map(|word| Some((word, lookup::find(pods.iter(), word).ok()??)));
+    let candidates = matches.filter(|(word, pod)| words.len() > 1 || !lookup::is_named(pod, word));
+    let descriptions = candidates.filter_map(|(_, pod)| {
         let name = names::display_name(pod);
         let owner = &pod["metadata"]["ownerReferences"][0];
         match (owner["kind"].as_str().zip(owner["name"].as_str()), pod["spec"]["nodeName"].as_str()) {
@@ -121,7 +121,7 @@ fn foreign(pods: &[Value], words: &[String], local_node: Option<&str>) -> Vec<St
         }
     });
 
-    described.collect()
+    descriptions.collect()
 }
 
 #[cfg(test)]

@@ -97,30 +97,30 @@ impl Stats {
         Ok(())
     }
 
-    /// The current table; `previous` holds each container's CPU time at the previous sample.
+    /// The current table; `previous_samples` holds each container's CPU time at the previous sample.
     async fn sample(
         &self,
         client: &Client,
-        previous: &mut BTreeMap<String, (u64, std::time::Instant)>,
+        previous_samples: &mut BTreeMap<String, (u64, std::time::Instant)>,
     ) -> Result<String, CommandError> {
-        let mut found = Vec::new();
+        let mut selected_pods = Vec::new();
         for word in &self.containers {
-            found.push(pods::find_pod(client, &self.namespace, word).await?);
+            selected_pods.push(pods::find_pod(client, &self.namespace, word).await?);
         }
 
         if self.containers.is_empty() {
             let list = client.get(&resources::kind("pods")?.path(Some(&self.namespace))).await?;
-            found = list["items"].as_array().cloned().unwrap_or_default();
+            selected_pods = list["items"].as_array().cloned().unwrap_or_default();
         }
 
         let mut rows = Vec::new();
-        for pod in &found {
-            let running = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
-            for status in running.filter(|status| status["state"]["running"].is_object()) {
+        for pod in &selected_pods {
+            let statuses = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
+            for status in statuses.filter(|status| status["state"]["running"].is_object()) {
                 let container = status["name"].as_str().unwrap_or("");
                 // A container whose node does not respond is left out of this sample.
                 let Ok(usage) = usage(client, pod, container).await else { continue };
-                rows.push(row(pod, container, &usage, previous));
+                rows.push(row(pod, container, &usage, previous_samples));
             }
         }
 
@@ -133,15 +133,15 @@ fn row(
     pod: &Value,
     container: &str,
     usage: &Usage,
-    previous: &mut BTreeMap<String, (u64, std::time::Instant)>,
+    previous_samples: &mut BTreeMap<String, (u64, std::time::Instant)>,
 ) -> Vec<String> {
     let id = pods::id(pod);
     let now = ::agent::clock::monotonic();
     let Usage { cpu_ns, memory_bytes: memory, .. } = *usage;
 
-    let last = previous.insert(format!("{id}/{container}"), (cpu_ns, now));
-    let cpu_percent = last.map_or(0.0, |(ns, at)| {
-        cpu_ns.saturating_sub(ns) as f64 / now.duration_since(at).as_nanos().max(1) as f64 * 100.0
+    let last_sample = previous_samples.insert(format!("{id}/{container}"), (cpu_ns, now));
+    let cpu_percent = last_sample.map_or(0.0, |(ns, sampled_at)| {
+        cpu_ns.saturating_sub(ns) as f64 / now.duration_since(sampled_at).as_nanos().max(1) as f64 * 100.0
     });
     let size = |count: u64| bytes(i64::try_from(count).unwrap_or(i64::MAX));
     let (limit, memory_percent) = match usage.memory_limit_bytes {

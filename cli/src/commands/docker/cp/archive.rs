@@ -37,12 +37,12 @@ fn target<'a>(
     (from, from_directory): (&'a str, bool),
     (to, to_directory): (&'a str, Option<bool>),
 ) -> Result<(&'a str, &'a str), CommandError> {
-    let failed = |reason: String| Err(CommandError::Failed(reason));
+    let fail = |reason: String| Err(CommandError::Failed(reason));
     match to_directory {
         Some(true) => Ok((to, name_of(from))),
-        Some(false) if from_directory => failed(format!("cannot copy the directory {from} to the file {to}")),
+        Some(false) if from_directory => fail(format!("cannot copy the directory {from} to the file {to}")),
         None if !from_directory && (to.ends_with('/') || name_of(to) == ".") => {
-            failed(format!("the destination directory {to} does not exist"))
+            fail(format!("the destination directory {to} does not exist"))
         }
         _ => {
             let to = to.trim_end_matches('/');
@@ -53,8 +53,8 @@ fn target<'a>(
 }
 
 fn open(path: &str, flags: OFlag) -> Result<OwnedFd, CommandError> {
-    let opened = nix::fcntl::open(path, OFlag::O_PATH | OFlag::O_CLOEXEC | flags, Mode::empty());
-    opened.map_err(|cause| CommandError::File { path: path.into(), cause: cause.into() })
+    let result = nix::fcntl::open(path, OFlag::O_PATH | OFlag::O_CLOEXEC | flags, Mode::empty());
+    result.map_err(|cause| CommandError::File { path: path.into(), cause: cause.into() })
 }
 
 /// Passes on the output of a session, and succeeds if the node reports success.
@@ -128,9 +128,9 @@ impl Remote<'_> {
         }
 
         // A symlink that is the destination itself is followed.
-        let real = fs::canonicalize(&cp.to).ok().filter(|_| Path::new(&cp.to).is_symlink());
-        let to = real.map_or(cp.to.clone(), |real| real.to_string_lossy().into());
-        let existing = match fs::metadata(&to) {
+        let link_target = fs::canonicalize(&cp.to).ok().filter(|_| Path::new(&cp.to).is_symlink());
+        let to = link_target.map_or(cp.to.clone(), |link_target| link_target.to_string_lossy().into());
+        let is_existing_directory = match fs::metadata(&to) {
             Ok(metadata) if metadata.is_dir() || metadata.is_file() => Some(metadata.is_dir()),
             Ok(_) => {
                 return Err(CommandError::Failed(format!(
@@ -141,33 +141,34 @@ impl Remote<'_> {
             Err(cause) => return Err(CommandError::File { path: to.into(), cause }),
         };
 
-        let (directory, name) = target((self.path, stat.is_directory()), (&to, existing))?;
+        let (directory, name) = target((self.path, stat.is_directory()), (&to, is_existing_directory))?;
         let directory = open(directory, OFlag::O_DIRECTORY)?;
         let session = read(name).await?;
 
         let owner = (!cp.archive).then(|| (geteuid().as_raw(), getegid().as_raw()));
-        let (ours, theirs) = Pipe::pair()?;
+        let (writer, reader) = Pipe::pair()?;
         let name = name.to_owned();
-        let extracting = spawn_blocking(move || {
+        let extractor = spawn_blocking(move || {
             let into = Confinement::Local { directory: &directory, name: Path::new(&name) };
-            runtime::extract(BufReader::with_capacity(CHUNK_BYTES, &theirs), &into, owner)?;
-            io::copy(&mut &theirs, &mut io::sink()).map(drop)
+            runtime::extract(BufReader::with_capacity(CHUNK_BYTES, &reader), &into, owner)?;
+            io::copy(&mut &reader, &mut io::sink()).map(drop)
         });
 
-        let mut ours = into_async(ours)?;
+        let mut writer = into_async(writer)?;
         // The extractor reports why it stopped reading.
-        let received = receive(session, async |bytes: Vec<u8>| ours.write_all(&bytes).await.is_ok()).await;
-        drop(ours);
+        let receive_result =
+            receive(session, async |bytes: Vec<u8>| writer.write_all(&bytes).await.is_ok()).await;
+        drop(writer);
 
-        received.and(join(extracting).await)
+        receive_result.and(join(extractor).await)
     }
 
     pub(super) async fn upload(&self, stat: Option<FileStat>, cp: &Cp) -> Result<(), CommandError> {
         let (path, stat) = self.follow_link(stat).await?;
-        let existing = stat.map(|stat| stat.is_directory());
+        let is_existing_directory = stat.map(|stat| stat.is_directory());
 
         if cp.from == STANDARD_STREAM {
-            if existing != Some(true) || io::stdin().is_terminal() {
+            if is_existing_directory != Some(true) || io::stdin().is_terminal() {
                 let reason =
                     "- needs a tar archive on standard input, and an existing directory as the destination";
                 return Err(CommandError::Failed(reason.into()));
@@ -181,18 +182,18 @@ impl Remote<'_> {
             return Err(CommandError::Failed(format!("{} is not a file or directory", cp.from)));
         }
 
-        let (directory, name) = target((&cp.from, kind.is_dir()), (&path, existing))?;
-        if existing.is_none() && self.stat(directory).await?.is_none() {
+        let (directory, name) = target((&cp.from, kind.is_dir()), (&path, is_existing_directory))?;
+        if is_existing_directory.is_none() && self.stat(directory).await?.is_none() {
             return Err(self.missing(directory));
         }
 
-        let (ours, theirs) = Pipe::pair()?;
+        let (reader, writer) = Pipe::pair()?;
         let name = name.to_owned();
-        let packing = spawn_blocking(move || {
-            runtime::export(source, Path::new(&name), BufWriter::with_capacity(CHUNK_BYTES, theirs))
+        let packer = spawn_blocking(move || {
+            runtime::export(source, Path::new(&name), BufWriter::with_capacity(CHUNK_BYTES, writer))
         });
 
-        self.send(directory, cp, into_async(ours)?, join(packing)).await
+        self.send(directory, cp, into_async(reader)?, join(packer)).await
     }
 
     /// Streams an archive into a directory. `complete` tells at its end whether it is whole.
@@ -220,7 +221,7 @@ impl Remote<'_> {
         };
 
         tokio::select! {
-            failed = sending => failed,
+            failure = sending => failure,
             result = receive(reader, async |_| true) => result,
         }
     }
@@ -229,9 +230,9 @@ impl Remote<'_> {
 /// Standard input, read by a thread that does not delay the exit while it waits.
 #[expect(clippy::disallowed_methods, reason = "the thread ends with its input, its reader or the process")]
 fn standard_input() -> io::Result<tokio::net::UnixStream> {
-    let (ours, mut theirs) = Pipe::pair()?;
-    std::thread::spawn(move || io::copy(io::stdin().by_ref(), &mut theirs));
-    into_async(ours)
+    let (reader, mut writer) = Pipe::pair()?;
+    std::thread::spawn(move || io::copy(io::stdin().by_ref(), &mut writer));
+    into_async(reader)
 }
 
 #[cfg(test)]

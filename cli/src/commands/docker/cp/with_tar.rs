@@ -40,11 +40,11 @@ impl Remote<'_> {
         };
 
         let name = name.unwrap_or_else(|| ".".into());
-        let (ours, theirs) = Pipe::pair()?;
+        let (reader, writer) = Pipe::pair()?;
 
         let source = from.to_owned();
-        let packing = spawn_blocking(move || {
-            let mut archive = tar::Builder::new(std::io::BufWriter::new(theirs));
+        let packer = spawn_blocking(move || {
+            let mut archive = tar::Builder::new(std::io::BufWriter::new(writer));
             archive.follow_symlinks(false);
 
             if metadata.is_dir() {
@@ -56,28 +56,28 @@ impl Remote<'_> {
             archive.into_inner()?.flush()
         });
 
-        let (code, stderr) = self.run(&["tar", "xmf", "-", "-C", directory], Some(ours), None).await?;
+        let (code, stderr) = self.run(&["tar", "xmf", "-", "-C", directory], Some(reader), None).await?;
         if code != 0 {
             return Err(self.failed(code, &stderr));
         }
 
-        join(packing).await
+        join(packer).await
     }
 
     pub(super) async fn download_with_tar(&self, to: &Path) -> Result<(), CommandError> {
         let (directory, name) = split(self.path);
         let target = if to.is_dir() && name != "." { to.join(name) } else { to.to_owned() };
-        let (ours, theirs) = Pipe::pair()?;
+        let (writer, reader) = Pipe::pair()?;
         let base = name.to_owned();
-        let unpacking = spawn_blocking(move || unpack(theirs, &base, &target));
-        let (code, stderr) = self.run(&["tar", "cf", "-", "-C", directory, name], None, Some(ours)).await?;
-        let unpacked = join(unpacking).await;
+        let unpacker = spawn_blocking(move || unpack(reader, &base, &target));
+        let (code, stderr) = self.run(&["tar", "cf", "-", "-C", directory, name], None, Some(writer)).await?;
+        let unpack_result = join(unpacker).await;
 
         if code != 0 {
             return Err(self.failed(code, &stderr));
         }
 
-        unpacked
+        unpack_result
     }
 
     fn failed(&self, code: i32, stderr: &str) -> CommandError {
@@ -180,8 +180,8 @@ mod tests {
 
     #[test]
     fn paths_are_split_into_directory_and_name() {
-        let all = ["/a/b", "/a", "a", "a/b/", "/", ""].map(split);
-        assert_eq!(all, [("/a", "b"), ("/", "a"), (".", "a"), ("a", "b"), ("/", "."), ("/", ".")]);
+        let parts = ["/a/b", "/a", "a", "a/b/", "/", ""].map(split);
+        assert_eq!(parts, [("/a", "b"), ("/", "a"), (".", "a"), ("a", "b"), ("/", "."), ("/", ".")]);
     }
 
     #[test]

@@ -146,25 +146,25 @@ enum Filter {
 
 impl Filter {
     fn parse(filter: &str, images: &[&Value]) -> Result<Filter, CommandError> {
-        let invalid = || {
+        let invalid_filter = || {
             CommandError::Failed(format!(
                 "invalid filter {filter:?}: use reference=PATTERN, dangling=true, dangling=false, before=IMAGE or since=IMAGE"
             ))
         };
 
-        let (name, value) = filter.split_once('=').ok_or_else(invalid)?;
+        let (name, value) = filter.split_once('=').ok_or_else(invalid_filter)?;
         match (name, value) {
             ("reference", pattern) => Ok(Filter::Reference(pattern.into())),
             ("dangling", "true" | "1") => Ok(Filter::Dangling(true)),
             ("dangling", "false" | "0") => Ok(Filter::Dangling(false)),
             ("before" | "since", image) => {
-                let found = images.iter().find(|other| has_name_or_id(other, image));
-                let found =
-                    found.ok_or_else(|| CommandError::NotFound(format!("{filter}: no such image")))?;
-                let time = text(found, "/metadata/creationTimestamp").into();
+                let named_image = images.iter().find(|other| has_name_or_id(other, image));
+                let named_image =
+                    named_image.ok_or_else(|| CommandError::NotFound(format!("{filter}: no such image")))?;
+                let time = text(named_image, "/metadata/creationTimestamp").into();
                 Ok(Filter::Created { before: name == "before", time })
             }
-            _ => Err(invalid()),
+            _ => Err(invalid_filter()),
         }
     }
 
@@ -187,8 +187,9 @@ impl Filter {
 
 fn has_name_or_id(image: &Value, name: &str) -> bool {
     let id = text(image, "/spec/digest").trim_start_matches("sha256:");
-    let full = Reference::parse(name).is_ok_and(|name| name.to_string() == text(image, "/spec/reference"));
-    full || (name.len() >= 4 && id.starts_with(name.trim_start_matches("sha256:")))
+    let is_full_name =
+        Reference::parse(name).is_ok_and(|name| name.to_string() == text(image, "/spec/reference"));
+    is_full_name || (name.len() >= 4 && id.starts_with(name.trim_start_matches("sha256:")))
 }
 
 #[cfg(test)]
@@ -203,7 +204,7 @@ mod tests {
     fn filters_accept_dockers_syntax() {
         let old = image("docker.io/library/nginx:1", "2026-01-01T00:00:00Z");
         let new = image("r.io/team/app@sha256:aa", "2026-02-01T00:00:00Z");
-        let all = [&old, &new];
+        let images = [&old, &new];
 
         for (filter, expected) in [
             ("reference=nginx", [true, false]),
@@ -216,12 +217,12 @@ mod tests {
             ("since=nginx:1", [false, true]),
             ("before=nginx:1", [false, false]),
         ] {
-            let parsed = Filter::parse(filter, &all).unwrap();
-            assert_eq!(all.map(|image| parsed.matches(image)), expected, "{filter}");
+            let parsed = Filter::parse(filter, &images).unwrap();
+            assert_eq!(images.map(|image| parsed.matches(image)), expected, "{filter}");
         }
 
         for invalid in ["nginx", "label=a", "dangling=x", "before=none"] {
-            assert!(Filter::parse(invalid, &all).is_err(), "{invalid}");
+            assert!(Filter::parse(invalid, &images).is_err(), "{invalid}");
         }
     }
 

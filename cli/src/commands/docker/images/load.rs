@@ -65,10 +65,10 @@ impl Load {
         let path = self.file.or(self.input).filter(|path| path != Path::new("-"));
         let mut archive = open(path.as_deref()).await?;
         let source = path.unwrap_or_else(|| "standard input".into());
-        let failed = |cause| CommandError::File { path: source.clone(), cause };
-        let mut buffer = vec![0u8; 256 << 10];
+        let file_error = |cause| CommandError::File { path: source.clone(), cause };
 
-        let mut count = archive.read(&mut buffer).await.map_err(failed)?;
+        let mut buffer = vec![0u8; 256 << 10];
+        let mut count = archive.read(&mut buffer).await.map_err(file_error)?;
         if count == 0 {
             return Err(CommandError::Failed(format!("{}: the archive is empty", source.display())));
         }
@@ -81,14 +81,14 @@ impl Load {
 
         let (mut sender, body) = Channel::<Bytes, std::io::Error>::new(8);
         spawn(async move {
-            let mut sent = 0;
+            let mut sent_bytes = 0;
             let mut shown_percent = 0;
             let size = size.unwrap_or(0);
             while count > 0 && sender.send_data(Bytes::copy_from_slice(&buffer[..count])).await.is_ok() {
-                sent += count as u64;
-                let percent = sent * 100 / size.max(1);
+                sent_bytes += count as u64;
+                let percent = sent_bytes * 100 / size.max(1);
                 if let Some(width) = width.filter(|_| percent > shown_percent) {
-                    output::raw(&format!("\r\x1b[2KLoading {}", transfer::bar(sent, size, width)));
+                    output::raw(&format!("\r\x1b[2KLoading {}", transfer::bar(sent_bytes, size, width)));
                     shown_percent = percent;
                 }
 

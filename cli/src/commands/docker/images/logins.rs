@@ -49,10 +49,10 @@ impl Login {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let registry = registry(self.server.as_deref())?;
         let mut config = Config::read(docker_file()?)?;
-        let stored = config.login(&registry)?;
+        let stored_credentials = config.login(&registry)?;
 
         let is_interactive = self.username.is_none() && self.password.is_none();
-        if let Some(login) = stored.as_ref().filter(|_| is_interactive) {
+        if let Some(login) = stored_credentials.as_ref().filter(|_| is_interactive) {
             println!("Authenticating with existing credentials...");
             if verify(client, &registry, login).await.is_ok() {
                 println!("Login Succeeded");
@@ -60,7 +60,7 @@ impl Login {
             }
         }
 
-        let login = self.prompt(stored)?;
+        let login = self.prompt(stored_credentials)?;
         verify(client, &registry, &login).await?;
         config.store(&registry, &login)?;
         println!("Login Succeeded");
@@ -68,22 +68,23 @@ impl Login {
         Ok(())
     }
 
-    fn prompt(self, stored: Option<Credentials>) -> Result<Credentials, CommandError> {
+    fn prompt(self, stored_credentials: Option<Credentials>) -> Result<Credentials, CommandError> {
         let has_terminal = io::stdin().is_terminal();
         if !has_terminal && (self.username.is_none() || (self.password.is_none() && !self.password_stdin)) {
             let message = "standard input is not a terminal: use --username and --password-stdin";
             return Err(CommandError::Failed(message.into()));
         }
 
-        let user = match (self.username, stored) {
+        let user = match (self.username, stored_credentials) {
             (Some(user), _) => user,
-            (None, stored) => {
-                let before = stored.map(|login| login.user).unwrap_or_default();
-                let shown = if before.is_empty() { String::new() } else { format!(" ({before})") };
-                output::print(&format!("Username{shown}: "));
+            (None, stored_credentials) => {
+                let previous_user = stored_credentials.map(|login| login.user).unwrap_or_default();
+                let default_hint =
+                    if previous_user.is_empty() { String::new() } else { format!(" ({previous_user})") };
+                output::print(&format!("Username{default_hint}: "));
                 let mut line = String::new();
                 io::stdin().read_line(&mut line)?;
-                if line.trim().is_empty() { before } else { line.trim().into() }
+                if line.trim().is_empty() { previous_user } else { line.trim().into() }
             }
         };
 
@@ -153,9 +154,11 @@ pub fn credentials_for<'a>(registries: impl Iterator<Item = &'a str>) -> Result<
     let mut auths = Map::new();
     for registry in registries {
         // The first file with credentials for a registry takes precedence.
-        let found =
-            configs.iter().map(|config| config.credentials_for(registry)).find(|found| !found.is_empty());
-        auths.extend(found.unwrap_or_default());
+        let registry_auths = configs
+            .iter()
+            .map(|config| config.credentials_for(registry))
+            .find(|registry_auths| !registry_auths.is_empty());
+        auths.extend(registry_auths.unwrap_or_default());
     }
 
     Ok(if auths.is_empty() { Vec::new() } else { json!({"auths": auths}).to_string().into_bytes() })
@@ -165,12 +168,16 @@ pub fn credentials_for<'a>(registries: impl Iterator<Item = &'a str>) -> Result<
 fn registry(server: Option<&str>) -> Result<String, CommandError> {
     let Some(server) = server else { return Ok("docker.io".into()) };
     let name = host(server);
-    let refused = |reason: String| CommandError::Failed(format!("invalid registry {server:?}: {reason}"));
-    let image = Reference::parse(&format!("{name}/any")).map_err(|reason| refused(reason.to_string()))?;
+    let invalid_registry =
+        |reason: String| CommandError::Failed(format!("invalid registry {server:?}: {reason}"));
+    let image =
+        Reference::parse(&format!("{name}/any")).map_err(|reason| invalid_registry(reason.to_string()))?;
     if image.registry() == name {
         Ok(name.into())
     } else {
-        Err(refused("the name must contain a '.' or a port, as in registry.example.org or host:5000".into()))
+        Err(invalid_registry(
+            "the name must contain a '.' or a port, as in registry.example.org or host:5000".into(),
+        ))
     }
 }
 
@@ -193,9 +200,9 @@ fn home() -> Option<PathBuf> {
 }
 
 fn docker_file() -> Result<PathBuf, CommandError> {
-    let named =
+    let configured_directory =
         std::env::var_os("DOCKER_CONFIG").filter(|directory| !directory.is_empty()).map(PathBuf::from);
-    let directory = named.or_else(|| Some(home()?.join(".docker")));
+    let directory = configured_directory.or_else(|| Some(home()?.join(".docker")));
     let directory = directory.ok_or_else(|| {
         CommandError::Failed("HOME is not set: set DOCKER_CONFIG to the directory for credentials".into())
     })?;
@@ -206,11 +213,11 @@ fn docker_file() -> Result<PathBuf, CommandError> {
 /// The files that Podman, Buildah and skopeo read before Docker's.
 fn podman_files() -> Vec<PathBuf> {
     let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let runtime = variable("XDG_RUNTIME_DIR").map(|directory| directory.join("containers/auth.json"));
-    let runtime =
-        runtime.unwrap_or_else(|| format!("/run/containers/{}/auth.json", nix::unistd::getuid()).into());
-    let persistent = home().map(|home| home.join(".config/containers/auth.json"));
-    variable("REGISTRY_AUTH_FILE").into_iter().chain([runtime]).chain(persistent).collect()
+    let runtime_file = variable("XDG_RUNTIME_DIR").map(|directory| directory.join("containers/auth.json"));
+    let runtime_file =
+        runtime_file.unwrap_or_else(|| format!("/run/containers/{}/auth.json", nix::unistd::getuid()).into());
+    let persistent_file = home().map(|home| home.join(".config/containers/auth.json"));
+    variable("REGISTRY_AUTH_FILE").into_iter().chain([runtime_file]).chain(persistent_file).collect()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -267,23 +274,24 @@ impl Config {
     /// The unmodified entries for a registry or for a path within it.
     fn entries(&self, registry: &str) -> Vec<(String, Value)> {
         let auths = self.document.get("auths").and_then(Value::as_object).into_iter().flatten();
-        let filled = |entry: &Value| {
+        let has_credentials = |entry: &Value| {
             ["auth", "username", "identitytoken"]
                 .iter()
                 .any(|field| entry[*field].as_str().is_some_and(|text| !text.is_empty()))
         };
 
-        let matching = auths.filter(|(server, entry)| host(server) == registry && filled(entry));
-        matching.map(|(server, entry)| (server.clone(), entry.clone())).collect()
+        let matching_entries =
+            auths.filter(|(server, entry)| host(server) == registry && has_credentials(entry));
+        matching_entries.map(|(server, entry)| (server.clone(), entry.clone())).collect()
     }
 
     /// The credential helper for a registry.
     fn helper(&self, registry: &str) -> Option<&str> {
-        let specific = self
+        let registry_helper = self
             .document
             .get("credHelpers")
-            .and_then(|all| all.get(key(registry)).or_else(|| all.get(registry)));
-        specific.or_else(|| self.document.get("credsStore"))?.as_str().filter(|name| !name.is_empty())
+            .and_then(|helpers| helpers.get(key(registry)).or_else(|| helpers.get(registry)));
+        registry_helper.or_else(|| self.document.get("credsStore"))?.as_str().filter(|name| !name.is_empty())
     }
 
     fn helper_credentials(&self, registry: &str) -> Option<Credentials> {
@@ -307,7 +315,7 @@ impl Config {
             return Ok(Some(login));
         }
 
-        let auth = self.document.get("auths").and_then(|all| all.get(key(registry))?["auth"].as_str());
+        let auth = self.document.get("auths").and_then(|auths| auths.get(key(registry))?["auth"].as_str());
         let pair = auth.and_then(|auth| String::from_utf8(STANDARD.decode(auth).ok()?).ok());
         Ok(pair
             .as_deref()
@@ -319,9 +327,9 @@ impl Config {
         let Credentials { user, password } = login;
         let entry = match self.helper(registry) {
             Some(helper) => {
-                let stored = json!({"ServerURL": key(registry), "Username": user, "Secret": password});
-                let stored = run_helper(helper, "store", stored.to_string().as_bytes());
-                stored.map_err(|cause| CommandError::File { path: self.path.clone(), cause })?;
+                let store_request = json!({"ServerURL": key(registry), "Username": user, "Secret": password});
+                let store_request = run_helper(helper, "store", store_request.to_string().as_bytes());
+                store_request.map_err(|cause| CommandError::File { path: self.path.clone(), cause })?;
                 json!({})
             }
             None => {
@@ -345,47 +353,47 @@ impl Config {
         }
 
         let auths = self.document.get_mut("auths").and_then(Value::as_object_mut);
-        let removed = auths.is_some_and(|auths| {
-            let before = auths.len();
+        let was_removed = auths.is_some_and(|auths| {
+            let initial_count = auths.len();
             // Remove only registry-wide entries: `host/team` may belong to another user.
             auths.retain(|server, _| {
                 server != key(registry)
                     && server.trim_start_matches("https://").trim_end_matches('/') != registry
             });
 
-            auths.len() < before
+            auths.len() < initial_count
         });
 
-        if removed {
+        if was_removed {
             self.write()?;
         }
 
-        Ok(is_in_helper || removed)
+        Ok(is_in_helper || was_removed)
     }
 
     /// Replaces the file atomically and preserves its owner.
     fn write(&self) -> Result<(), CommandError> {
-        let failed = |cause| CommandError::File { path: self.path.clone(), cause };
+        let file_error = |cause| CommandError::File { path: self.path.clone(), cause };
         // Preserve a symlink by writing to its target.
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
         let directory = path.parent().unwrap_or(Path::new("/"));
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(file_error)?;
 
-        let temporary = path.with_extension(format!("json.{}", std::process::id()));
-        let written = self.write_to(&temporary, fs::metadata(&path).ok());
+        let temporary_path = path.with_extension(format!("json.{}", std::process::id()));
+        let result = self.write_to(&temporary_path, fs::metadata(&path).ok());
 
-        let written = written.and_then(|()| fs::rename(&temporary, &path));
-        if written.is_err() {
-            let _ = fs::remove_file(&temporary);
+        let result = result.and_then(|()| fs::rename(&temporary_path, &path));
+        if result.is_err() {
+            let _ = fs::remove_file(&temporary_path);
         }
 
-        written.map_err(failed)
+        result.map_err(file_error)
     }
 
-    fn write_to(&self, path: &Path, before: Option<fs::Metadata>) -> io::Result<()> {
+    fn write_to(&self, path: &Path, old_metadata: Option<fs::Metadata>) -> io::Result<()> {
         let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        if let Some(before) = before {
-            std::os::unix::fs::fchown(&file, Some(before.uid()), Some(before.gid()))?;
+        if let Some(old_metadata) = old_metadata {
+            std::os::unix::fs::fchown(&file, Some(old_metadata.uid()), Some(old_metadata.gid()))?;
         }
 
         file.write_all(format!("{}\n", serde_json::to_string_pretty(&self.document)?).as_bytes())?;
@@ -396,18 +404,18 @@ impl Config {
 /// Runs a credential helper as Docker does; one that fails gives an error of the kind `Other`.
 fn run_helper(name: &str, verb: &str, input: &[u8]) -> io::Result<Vec<u8>> {
     let program = format!("docker-credential-{name}");
-    let named =
+    let with_helper_name =
         |error: io::Error| io::Error::new(error.kind(), format!("credential helper {program}: {error}"));
     let mut command = Command::new(&program);
     command.arg(verb).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
 
-    let mut helper = command.spawn().map_err(named)?;
+    let mut helper = command.spawn().map_err(with_helper_name)?;
     if let Some(mut stdin) = helper.stdin.take() {
         // A helper that does not read its input reports its own error.
         let _ = stdin.write_all(input);
     }
 
-    let output = helper.wait_with_output().map_err(named)?;
+    let output = helper.wait_with_output().map_err(with_helper_name)?;
     if output.status.success() {
         Ok(output.stdout)
     } else {

@@ -23,9 +23,9 @@ pub struct Prune {
 
 impl Prune {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let which =
+        let scope =
             if self.all { "all images that no pod or workload uses" } else { "all unused dangling images" };
-        if !self.force && !output::is_confirmed(&format!("This will remove {which}."))? {
+        if !self.force && !output::is_confirmed(&format!("This will remove {scope}."))? {
             return Ok(());
         }
 

@@ -42,31 +42,32 @@ impl Save {
             };
         };
 
-        let failed = |cause| CommandError::File { path: file.clone(), cause };
+        let file_error = |cause| CommandError::File { path: file.clone(), cause };
         let with_path = |error| match error {
-            CommandError::Io(cause) => failed(cause),
+            CommandError::Io(cause) => file_error(cause),
             other => other,
         };
 
         // Devices and pipes are written directly.
-        if fs::metadata(&file).is_ok_and(|found| !found.is_file()) {
-            let mut out = OpenOptions::new().write(true).open(&file).map_err(failed)?;
+        if fs::metadata(&file).is_ok_and(|metadata| !metadata.is_file()) {
+            let mut out = OpenOptions::new().write(true).open(&file).map_err(file_error)?;
             return write(client, &path, |bytes| out.write_all(bytes)).await.map_err(with_path);
         }
 
         // An existing file is replaced only when the archive is complete.
-        let mut temporary = file.clone().into_os_string();
-        temporary.push(format!(".{}.part", std::process::id()));
+        let mut temporary_path = file.clone().into_os_string();
+        temporary_path.push(format!(".{}.part", std::process::id()));
 
-        let temporary = PathBuf::from(temporary);
-        let mut out = OpenOptions::new().write(true).create_new(true).open(&temporary).map_err(failed)?;
-        let written = write(client, &path, |bytes| out.write_all(bytes)).await;
-        let renamed = written.and_then(|()| fs::rename(&temporary, &file).map_err(failed));
-        if renamed.is_err() {
-            let _ = fs::remove_file(&temporary);
+        let temporary_path = PathBuf::from(temporary_path);
+        let mut out =
+            OpenOptions::new().write(true).create_new(true).open(&temporary_path).map_err(file_error)?;
+        let write_result = write(client, &path, |bytes| out.write_all(bytes)).await;
+        let result = write_result.and_then(|()| fs::rename(&temporary_path, &file).map_err(file_error));
+        if result.is_err() {
+            let _ = fs::remove_file(&temporary_path);
         }
 
-        renamed.map_err(with_path)
+        result.map_err(with_path)
     }
 }
 

@@ -105,17 +105,21 @@ impl Pull {
 
 pub fn warn_about_platform(client: &Client, image: &Value) {
     let spec = api::typed::ImageSpec::new(&image["spec"]);
-    let present = spec.platforms().filter(|platform| !platform.digest().is_empty());
-    let present: Vec<&str> = present.map(|platform| platform.architecture()).collect();
+    let architectures = spec.platforms().filter(|platform| !platform.digest().is_empty());
+    let architectures: Vec<&str> = architectures.map(|platform| platform.architecture()).collect();
 
     // A node that joined later pulls its own version of an index.
     let may_follow = !spec.index().is_empty()
         && spec.platforms().all(|platform| platform.architecture() != api::ARCHITECTURE);
-    if !client.is_remote() && !may_follow && !present.is_empty() && !present.contains(&api::ARCHITECTURE) {
+    if !client.is_remote()
+        && !may_follow
+        && !architectures.is_empty()
+        && !architectures.contains(&api::ARCHITECTURE)
+    {
         let name = spec.reference();
-        let present = present.join(", ");
+        let architectures = architectures.join(", ");
         crate::output::warn(&format!(
-            "image {name} is for {present}, but this node is {}",
+            "image {name} is for {architectures}, but this node is {}",
             api::ARCHITECTURE
         ));
     }
@@ -132,9 +136,9 @@ impl Push {
             // For an ID, the name is needed to select the credentials.
             false if self.name.bytes().all(|b| b.is_ascii_hexdigit()) => {
                 let path = Endpoint::InspectImage.with_query(&format!("name={}", escape(&self.name)));
-                let found: ImageDetails = client.fetch(&path).await.map_err(explain_missing)?;
-                match found.names.len() {
-                    1 => vec![text(&found.image, "/spec/reference").into()],
+                let details: ImageDetails = client.fetch(&path).await.map_err(explain_missing)?;
+                match details.names.len() {
+                    1 => vec![text(&details.image, "/spec/reference").into()],
                     _ => vec![self.name.clone()],
                 }
             }
@@ -173,8 +177,8 @@ impl Push {
 
 /// The names of all images in a repository.
 async fn tags(client: &Client, name: &str) -> Result<Vec<String>, CommandError> {
-    let wanted = parse_reference(name)?;
-    if familiar_name(&wanted.to_string()) == name {
+    let repository = parse_reference(name)?;
+    if familiar_name(&repository.to_string()) == name {
         return Err(CommandError::Failed("a tag cannot be used with --all-tags".into()));
     }
 
@@ -182,8 +186,9 @@ async fn tags(client: &Client, name: &str) -> Result<Vec<String>, CommandError> 
     let references =
         list["items"].as_array().into_iter().flatten().map(|image| text(image, "/spec/reference"));
     let is_in_repository = |reference: &&str| {
-        let Ok(found) = Reference::parse(reference) else { return false };
-        found.digest().is_none() && (found.registry(), found.path()) == (wanted.registry(), wanted.path())
+        let Ok(candidate) = Reference::parse(reference) else { return false };
+        candidate.digest().is_none()
+            && (candidate.registry(), candidate.path()) == (repository.registry(), repository.path())
     };
     let mut found: Vec<String> = references.filter(is_in_repository).map(String::from).collect();
     found.sort();
@@ -236,6 +241,7 @@ async fn follow(
             .into());
         }
 
+        // A progress line has one field, and the result has several.
         if line.as_object().is_some_and(|fields| fields.len() > 1) {
             return Ok(line);
         }
@@ -248,10 +254,16 @@ async fn follow(
 
 /// Formats the transferred size, with a bar if the line is wide enough.
 pub fn bar(transferred: u64, size: u64, width: usize) -> String {
-    let shown = |count: u64| bytes(i64::try_from(count).unwrap_or(i64::MAX));
-    let filled = usize::try_from(transferred * BAR_WIDTH as u64 / size.max(1)).unwrap_or(0).min(BAR_WIDTH);
-    let bar = format!("[{}>{}] ", "=".repeat(filled), " ".repeat(BAR_WIDTH - filled));
-    format!("{}{}/{}", if width > BAR_WIDTH + 50 { &bar } else { "" }, shown(transferred), shown(size))
+    let format_size = |count: u64| bytes(i64::try_from(count).unwrap_or(i64::MAX));
+    let filled_width =
+        usize::try_from(transferred * BAR_WIDTH as u64 / size.max(1)).unwrap_or(0).min(BAR_WIDTH);
+    let bar = format!("[{}>{}] ", "=".repeat(filled_width), " ".repeat(BAR_WIDTH - filled_width));
+    format!(
+        "{}{}/{}",
+        if width > BAR_WIDTH + 50 { &bar } else { "" },
+        format_size(transferred),
+        format_size(size)
+    )
 }
 
 /// The columns and lines of standard output, if it is a terminal whose lines can be redrawn.
@@ -302,20 +314,20 @@ impl Layers {
     }
 
     fn show(&mut self, layers: &Value) {
-        let all = Vec::<LayerProgress>::deserialize(layers).unwrap_or_default();
+        let progress = Vec::<LayerProgress>::deserialize(layers).unwrap_or_default();
         // Lines that have scrolled off the screen cannot be redrawn.
-        self.terminal = self.terminal.filter(|(_, height)| all.len() < *height);
-        let current = all.iter().map(|layer| (short_id(&layer.digest), self.line(layer)));
-        self.print(current.collect());
+        self.terminal = self.terminal.filter(|(_, height)| progress.len() < *height);
+        let lines = progress.iter().map(|layer| (short_id(&layer.digest), self.line(layer)));
+        self.print(lines.collect());
     }
 
     /// Marks as done the layers that finished after the last progress line.
     fn finish<'a>(&mut self, digests: impl Iterator<Item = &'a str>) {
         let LayerLabels { done, exists, .. } = self.labels;
-        let settled =
+        let is_settled =
             |id: &String| self.shown.get(id).is_some_and(|line| [done, exists].contains(&line.as_str()));
-        let rest = digests.map(short_id).filter(|id| !settled(id)).map(|id| (id, done.to_string()));
-        self.print(rest.collect());
+        let final_lines = digests.map(short_id).filter(|id| !is_settled(id)).map(|id| (id, done.to_string()));
+        self.print(final_lines.collect());
     }
 
     fn line(&self, layer: &LayerProgress) -> String {
@@ -334,14 +346,14 @@ impl Layers {
         }
     }
 
-    fn print(&mut self, current: Vec<(String, String)>) {
+    fn print(&mut self, new_lines: Vec<(String, String)>) {
         if self.quiet {
             return;
         }
 
-        let before = self.order.len();
+        let previous_line_count = self.order.len();
         let mut changes = Vec::new();
-        for (id, line) in current {
+        for (id, line) in new_lines {
             if !self.shown.contains_key(&id) {
                 self.order.push(id.clone());
             }
@@ -354,12 +366,16 @@ impl Layers {
 
         match self.terminal {
             Some(_) if !changes.is_empty() => {
-                let up = if before > 0 { format!("\x1b[{before}A") } else { String::new() };
+                let cursor_up = if previous_line_count > 0 {
+                    format!("\x1b[{previous_line_count}A")
+                } else {
+                    String::new()
+                };
                 let lines = self
                     .order
                     .iter()
                     .map(|id| format!("\x1b[2K{}\n", output::one_line(&format!("{id}: {}", self.shown[id]))));
-                output::raw(&(up + &lines.collect::<String>()));
+                output::raw(&(cursor_up + &lines.collect::<String>()));
             }
             Some(_) => {}
             None => output::print(&changes.concat()),

@@ -212,15 +212,15 @@ fn port_bindings(flags: &Flags) -> Result<PortMap, String> {
 }
 
 fn exposed_ports(flags: &Flags) -> Result<Vec<String>, String> {
-    let mut exposed = Vec::new();
+    let mut exposed_ports = Vec::new();
     for text in &flags.expose {
         match values::ports(text) {
-            Ok(ports) if !text.contains(':') => exposed.extend(ports.into_iter().map(|(port, _)| port)),
+            Ok(ports) if !text.contains(':') => exposed_ports.extend(ports.into_iter().map(|(port, _)| port)),
             _ => return Err(format!("invalid --expose {text:?}: use 80, 53/udp or 8000-8010")),
         }
     }
 
-    Ok(exposed)
+    Ok(exposed_ports)
 }
 
 /// The networks in the order of their flags. The flags for aliases and addresses apply to the first.

@@ -89,7 +89,7 @@ impl<'a> StatusWatch<'a> {
     pub async fn created(&mut self) -> Result<(), CommandError> {
         loop {
             match self.next().await? {
-                Status::Blocked(why) => return Err(CommandError::Failed(why)),
+                Status::Blocked(reason) => return Err(CommandError::Failed(reason)),
                 Status::Removed => return Err(CommandError::Failed("the container was removed".into())),
                 Status::Created if !lifecycle::is_prepared(&self.pod) => {}
                 _ => return Ok(()),
@@ -98,11 +98,11 @@ impl<'a> StatusWatch<'a> {
     }
 
     /// Waits until the node has frozen or thawed the container.
-    pub async fn paused(&mut self, wanted: bool) -> Result<(), CommandError> {
+    pub async fn paused(&mut self, should_be_paused: bool) -> Result<(), CommandError> {
         loop {
             match self.next().await? {
-                Status::Blocked(why) => return Err(CommandError::Failed(why)),
-                _ if lifecycle::is_paused(&self.pod) == wanted => return Ok(()),
+                Status::Blocked(reason) => return Err(CommandError::Failed(reason)),
+                _ if lifecycle::is_paused(&self.pod) == should_be_paused => return Ok(()),
                 Status::Running => {}
                 _ => return Err(CommandError::Failed("the container is no longer running".into())),
             }
@@ -112,17 +112,17 @@ impl<'a> StatusWatch<'a> {
     /// Waits until the container has started, even if it has already exited.
     pub async fn started(&mut self) -> Result<(), CommandError> {
         loop {
-            let why = match self.next().await? {
-                Status::Blocked(why) => why,
+            let reason = match self.next().await? {
+                Status::Blocked(reason) => reason,
                 Status::Removed => "the container was removed".into(),
                 Status::Created => "the container was stopped before it started".into(),
                 Status::Waiting => continue,
                 _ if !is_current(&self.pod) => continue,
-                _ if let Some((_, why)) = self.cannot_run() => why,
+                _ if let Some((_, reason)) = self.cannot_run() => reason,
                 _ => return Ok(()),
             };
 
-            return Err(CommandError::Failed(why));
+            return Err(CommandError::Failed(reason));
         }
     }
 
@@ -133,7 +133,7 @@ impl<'a> StatusWatch<'a> {
                 Status::Running | Status::Restarting(_) => {}
                 Status::Ended(_)
                     if self.pod.annotation_is_true(REMOVE) && !self.pod.annotation_is_true(ATTACHED) => {}
-                Status::Blocked(why) if is_lost(&self.pod.0) => return Err(CommandError::Failed(why)),
+                Status::Blocked(reason) if is_lost(&self.pod.0) => return Err(CommandError::Failed(reason)),
                 _ => return Ok(()),
             }
         }
@@ -181,12 +181,12 @@ impl<'a> StatusWatch<'a> {
                     has_broken = true;
                 }
                 Err(CommandError::Client(_)) => {}
-                ended => return ended,
+                result => return result,
             }
 
             match self.reconnect().await? {
                 Status::Running | Status::Waiting | Status::Created => {}
-                Status::Blocked(why) => return Err(CommandError::Failed(why)),
+                Status::Blocked(reason) => return Err(CommandError::Failed(reason)),
                 Status::Removed => {
                     return Err(CommandError::NotFound("the container was removed".into()));
                 }

@@ -35,7 +35,7 @@ fn translated(line: &str) -> Result<create::Translation, String> {
         }
     };
 
-    let other =
+    let other_pod =
         json!({"metadata": {"name": "db", "uid": "1-2"}, "spec": {"nodeName": "host1", "containers": [{}]}});
     let context = create::Context {
         name: "web",
@@ -43,7 +43,7 @@ fn translated(line: &str) -> Result<create::Translation, String> {
         image: &image,
         reschedule: run.flags.reschedule,
         container: &|word| {
-            if word == "db" { Ok(Object(other.clone())) } else { Err("no such container".into()) }
+            if word == "db" { Ok(Object(other_pod.clone())) } else { Err("no such container".into()) }
         },
         network: &|word| Ok(if word.is_empty() { "default" } else { word }.into()),
         is_missing: &|path| path == "/none",
@@ -61,7 +61,7 @@ fn made(line: &str) -> Result<(Value, Vec<String>), String> {
 
 #[test]
 fn inspect_returns_what_the_flags_asked_for() {
-    for (flags, pointer, wanted) in [
+    for (flags, pointer, expected) in [
         ("--ulimit nofile=1:2", "/HostConfig/Ulimits", json!([{"Name": "nofile", "Soft": 1, "Hard": 2}])),
         (
             "--device /dev/a:/dev/b:r",
@@ -93,15 +93,20 @@ fn inspect_returns_what_the_flags_asked_for() {
         ("--expose 90-91", "/Config/ExposedPorts", json!({"90/tcp": {}, "91/tcp": {}})),
         ("--label-file vars -l A=3", "/Config/Labels", json!({"A": "3", "B": "2"})),
     ] {
-        let new = translated(&format!("{flags} nginx")).unwrap_or_else(|why| panic!("{flags}: {why}"));
+        let translation =
+            translated(&format!("{flags} nginx")).unwrap_or_else(|why| panic!("{flags}: {why}"));
         let context = inspect::Context {
             image: &Value::Null,
             volume: &|_| Value::Null,
             network_id: &|_| String::new(),
             now: jiff::Timestamp::UNIX_EPOCH,
         };
-        assert_eq!(inspect::container(&new.pod, &context).pointer(pointer), Some(&wanted), "{flags}");
-        assert_eq!(new.warnings, [""; 0], "{flags}");
+        assert_eq!(
+            inspect::container(&translation.pod, &context).pointer(pointer),
+            Some(&expected),
+            "{flags}"
+        );
+        assert_eq!(translation.warnings, [""; 0], "{flags}");
     }
 }
 
@@ -118,11 +123,11 @@ fn no_unsupported_flag_is_dropped_silently() {
         };
 
         let line = format!("{flag} {value} nginx");
-        let reported = translated(&line).map_or_else(|why| vec![why], |new| new.warnings);
-        let reported = [reported, parsed(&line).flags.unsupported.warnings].concat();
+        let messages = translated(&line).map_or_else(|why| vec![why], |new| new.warnings);
+        let messages = [messages, parsed(&line).flags.unsupported.warnings].concat();
         assert!(
-            matches!(&reported[..], [only] if only.starts_with(&format!("{flag} is not supported"))),
-            "{flag}: {reported:?}"
+            matches!(&messages[..], [only] if only.starts_with(&format!("{flag} is not supported"))),
+            "{flag}: {messages:?}"
         );
     }
 
@@ -131,9 +136,9 @@ fn no_unsupported_flag_is_dropped_silently() {
 
 #[test]
 fn an_images_ports_are_added_to_the_explicit_ones() {
-    let mut new = translated("-P -p 8080:80 nginx").unwrap();
-    new.open_ports.allocate(&mut new.pod, Default::default(), 0).unwrap();
-    assert_eq!(docker_compat::ports::of_host(&new.pod).collect::<Vec<_>>(), [8080, 61_000]);
+    let mut translation = translated("-P -p 8080:80 nginx").unwrap();
+    translation.open_ports.allocate(&mut translation.pod, Default::default(), 0).unwrap();
+    assert_eq!(docker_compat::ports::of_host(&translation.pod).collect::<Vec<_>>(), [8080, 61_000]);
 }
 
 #[test]
@@ -177,13 +182,13 @@ fn options_without_a_pod_field_become_annotations() {
     let (pod, _) =
         made("--rm -it -u www --reschedule --label com.example/a=b --label team=x.y -e PRICE=$(5) busybox")
             .unwrap();
-    let notes = &pod["metadata"]["annotations"];
+    let annotations = &pod["metadata"]["annotations"];
 
     for name in [containers::CONTAINER, containers::REMOVE, containers::RESCHEDULE] {
-        assert_eq!(notes[name], "true", "{name}");
+        assert_eq!(annotations[name], "true", "{name}");
     }
 
-    assert_eq!(notes[containers::USER], "www");
+    assert_eq!(annotations[containers::USER], "www");
     assert_eq!(pod["metadata"]["labels"], json!({"com.example/a": "b", "team": "x.y"}));
 
     let container = &pod["spec"]["containers"][0];
@@ -194,8 +199,11 @@ fn options_without_a_pod_field_become_annotations() {
 #[test]
 fn an_entrypoint_discards_the_images_command() {
     let container = |line| made(line).unwrap().0["spec"]["containers"][0].clone();
-    let own = container("--entrypoint /bin/ls nginx /etc");
-    assert_eq!((&own["command"], &own["args"]), (&json!(["/bin/ls"]), &json!(["/etc"])));
+    let overridden_container = container("--entrypoint /bin/ls nginx /etc");
+    assert_eq!(
+        (&overridden_container["command"], &overridden_container["args"]),
+        (&json!(["/bin/ls"]), &json!(["/etc"]))
+    );
     assert_eq!(container("nginx").get("command"), None);
 }
 
@@ -226,8 +234,8 @@ fn an_invalid_flag_shows_the_valid_form() {
         ("-v /a --tmpfs /a/ nginx", "duplicate mount point /a"),
         ("--reschedule -v data:/a nginx", "cannot be rescheduled"),
     ] {
-        let said = made(line).unwrap_err();
-        assert!(said.contains(words), "{line}: {said}");
+        let message = made(line).unwrap_err();
+        assert!(message.contains(words), "{line}: {message}");
     }
 }
 
@@ -243,10 +251,10 @@ fn a_failed_start_is_distinguished_from_a_pending_one() {
 
 #[test]
 fn generated_names_are_based_on_the_image() {
-    for (image, begins) in
+    for (image, prefix) in
         [("ghcr.io/team/My_App:1", "my-app-"), ("nginx", "nginx-"), ("x/y@sha256:00", "y-")]
     {
         let name = create::generated_name(image, 1);
-        assert!(name.starts_with(begins) && name.len() == begins.len() + 5, "{name}");
+        assert!(name.starts_with(prefix) && name.len() == prefix.len() + 5, "{name}");
     }
 }

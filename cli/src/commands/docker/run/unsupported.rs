@@ -58,12 +58,12 @@ impl FromArgMatches for Unsupported {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Unsupported, clap::Error> {
         let value = |flag| matches.get_one::<String>(flag);
         let fields = FLAGS.iter().filter_map(|(flag, field, shape)| Some((*field, shape(value(flag)?))));
-        let ignored =
+        let ignored_flags =
             IGNORED.iter().filter(
                 |(flag, has_value)| if *has_value { value(flag).is_some() } else { matches.get_flag(flag) },
             );
         let warnings =
-            ignored.map(|(flag, _)| format!("--{flag} is not supported and has no effect")).collect();
+            ignored_flags.map(|(flag, _)| format!("--{flag} is not supported and has no effect")).collect();
 
         Ok(Unsupported { host_config: fields.collect(), ip6: value("ip6").cloned(), warnings })
     }
@@ -75,8 +75,8 @@ impl FromArgMatches for Unsupported {
 
 impl Args for Unsupported {
     fn augment_args(command: Command) -> Command {
-        let all = FLAGS.iter().map(|(flag, ..)| (*flag, true)).chain(IGNORED).chain([("ip6", true)]);
-        command.args(all.map(|(flag, has_value)| {
+        let flags = FLAGS.iter().map(|(flag, ..)| (*flag, true)).chain(IGNORED).chain([("ip6", true)]);
+        command.args(flags.map(|(flag, has_value)| {
             let arg = Arg::new(flag).long(flag).hide(true).help("Not supported");
             if has_value { arg.allow_negative_numbers(true) } else { arg.action(ArgAction::SetTrue) }
         }))

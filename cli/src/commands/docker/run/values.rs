@@ -11,32 +11,35 @@ use docker_compat::size::bytes;
 
 /// `[[ADDRESS:]HOST:]CONTAINER[/PROTOCOL]`, each port alone or as a range. Returns each container port with its binding.
 pub fn ports(text: &str) -> Result<Vec<(String, PortBinding)>, String> {
-    let wrong = || format!("-p {text:?} is not a port mapping: use 8080:80, 127.0.0.1:8080:80 or 53:53/udp");
+    let invalid_mapping =
+        || format!("-p {text:?} is not a port mapping: use 8080:80, 127.0.0.1:8080:80 or 53:53/udp");
     let (rest, protocol) = text.rsplit_once('/').unwrap_or((text, "tcp"));
-    let (before, inner) = rest.rsplit_once(':').unwrap_or(("", rest));
-    let (address, host) = before.rsplit_once(':').unwrap_or(("", before));
+    let (host_side, container_ports) = rest.rsplit_once(':').unwrap_or(("", rest));
+    let (address, host) = host_side.rsplit_once(':').unwrap_or(("", host_side));
     let address = address.trim_matches(['[', ']']);
 
     let protocol = protocol.to_lowercase();
     if !matches!(protocol.as_str(), "tcp" | "udp")
         || !(address.is_empty() || address.parse::<std::net::IpAddr>().is_ok())
     {
-        return Err(wrong());
+        return Err(invalid_mapping());
     }
 
-    let inner = range(inner).ok_or_else(wrong)?;
+    let container_ports = range(container_ports).ok_or_else(invalid_mapping)?;
     let hosts: Vec<String> = match host {
-        "" | "0" => vec![String::new(); inner.len()],
-        _ => match range(host).ok_or_else(wrong)? {
-            outer if outer.len() == inner.len() => outer.map(|port| port.to_string()).collect(),
+        "" | "0" => vec![String::new(); container_ports.len()],
+        _ => match range(host).ok_or_else(invalid_mapping)? {
+            host_ports if host_ports.len() == container_ports.len() => {
+                host_ports.map(|port| port.to_string()).collect()
+            }
             // Any free port of the range.
-            _ if inner.len() == 1 => vec![host.into()],
+            _ if container_ports.len() == 1 => vec![host.into()],
             _ => return Err(format!("-p {text:?}: the two ranges have different lengths")),
         },
     };
 
     let binding = |host| PortBinding { host_ip: Some(address.into()), host_port: Some(host) };
-    Ok(inner.zip(hosts).map(|(port, host)| (format!("{port}/{protocol}"), binding(host))).collect())
+    Ok(container_ports.zip(hosts).map(|(port, host)| (format!("{port}/{protocol}"), binding(host))).collect())
 }
 
 /// `NAME`, or `name=NAME[,alias=ALIAS][,ip=ADDRESS][,mac-address=ADDRESS]`. Returns the name and the endpoint's settings.
@@ -108,7 +111,7 @@ pub fn nanos(flag: &str, text: &str) -> Result<i64, String> {
 
 /// `NAME=SOFT[:HARD]`
 pub fn ulimit(text: &str) -> Result<ResourcesUlimits, String> {
-    let parsed = text.split_once('=').and_then(|(name, limits)| {
+    let ulimit = text.split_once('=').and_then(|(name, limits)| {
         let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
         Some(ResourcesUlimits {
             name: Some(name.into()),
@@ -117,7 +120,7 @@ pub fn ulimit(text: &str) -> Result<ResourcesUlimits, String> {
         })
     });
 
-    parsed.ok_or_else(|| {
+    ulimit.ok_or_else(|| {
         format!("invalid --ulimit {text:?}: use NAME=SOFT or NAME=SOFT:HARD, such as nofile=4096:8192")
     })
 }
@@ -154,7 +157,7 @@ mod tests {
 
     #[test]
     fn ports_are_written_as_with_docker() {
-        for (text, wanted) in [
+        for (text, expected) in [
             ("8080:80", ":8080 80/tcp"),
             ("80", ": 80/tcp"),
             ("0:80", ": 80/tcp"),
@@ -164,10 +167,13 @@ mod tests {
             ("90-91:80-81", ":90 80/tcp, :91 81/tcp"),
             ("8000-8010:80", ":8000-8010 80/tcp"),
         ] {
-            let shown = |(port, binding): (String, PortBinding)| {
+            let describe = |(port, binding): (String, PortBinding)| {
                 format!("{}:{} {port}", binding.host_ip.unwrap(), binding.host_port.unwrap())
             };
-            assert_eq!(ports(text).unwrap().into_iter().map(shown).collect::<Vec<_>>().join(", "), wanted);
+            assert_eq!(
+                ports(text).unwrap().into_iter().map(describe).collect::<Vec<_>>().join(", "),
+                expected
+            );
         }
 
         for bad in ["", "a:80", "80:a", "80:0", "70000:80", "1-3:1-2", "80/sctp", "host:80:80", "8080:80:"] {

@@ -53,7 +53,7 @@ impl Deploy {
         let deployed = self.named.of(client);
         let project = self.project.load(deployed.name)?;
         let node = run::select_node(client, None).await?;
-        let existing = deployed.resources(&project).await?;
+        let existing_objects = deployed.resources(&project).await?;
         let translate = |images: &BTreeMap<String, (String, Value)>| {
             let image = &|name: &str| images.get(name).cloned();
             let context = Context {
@@ -61,7 +61,7 @@ impl Deploy {
                 node: node.as_deref(),
                 image,
                 read: &project::read,
-                existing: &existing,
+                existing: &existing_objects,
             };
 
             stack::translate(project.clone(), &context).map_err(CommandError::Failed)
@@ -84,7 +84,7 @@ impl Deploy {
         }
 
         deployed.check(&stack).await?;
-        self.apply(deployed, stack, existing).await
+        self.apply(deployed, stack, existing_objects).await
     }
 
     fn print(&self, stack: &Stack) -> Result<(), CommandError> {
@@ -108,11 +108,13 @@ impl Deploy {
         &self,
         deployed: Deployed<'_>,
         mut stack: Stack,
-        existing: Vec<Object>,
+        existing_objects: Vec<Object>,
     ) -> Result<(), CommandError> {
-        let mut stored = Vec::new();
-        for object in
-            stack.shared.iter().filter(|object| find(&existing, object.kind(), object.name()).is_none())
+        let mut stored_objects = Vec::new();
+        for object in stack
+            .shared
+            .iter()
+            .filter(|object| find(&existing_objects, object.kind(), object.name()).is_none())
         {
             let mut object = object.clone();
             if kind_of(&object)? == Network::KIND {
@@ -122,12 +124,12 @@ impl Deploy {
         }
 
         for object in &stack.files {
-            stored.push(deployed.apply(object).await?);
+            stored_objects.push(deployed.apply(object).await?);
         }
 
-        stored.extend(existing);
+        stored_objects.extend(existing_objects);
         for service in stack.services.iter_mut() {
-            service.record_versions(&stored);
+            service.record_versions(&stored_objects);
         }
 
         // These go first, because their ports may be needed.
@@ -157,11 +159,15 @@ impl Deploy {
         let timeout = Duration::from_secs(self.wait_timeout);
         for service in &stack.services {
             for dependency in &service.dependencies {
-                let Some(other) = stack.services.iter().find(|other| other.name == dependency.service) else {
+                let Some(required_service) = stack
+                    .services
+                    .iter()
+                    .find(|required_service| required_service.name == dependency.service)
+                else {
                     continue;
                 };
 
-                match deployed.wait_for(other, dependency.condition, timeout).await {
+                match deployed.wait_for(required_service, dependency.condition, timeout).await {
                     Err(error) if !dependency.is_required => output::warn(&error.to_string()),
                     outcome => outcome?,
                 }
@@ -201,15 +207,15 @@ fn is_used(stack: &Stack, object: &Object) -> bool {
 
 /// Whether a stored Service has a port that now belongs to another.
 fn loses_a_port(stack: &Stack, stored: &Object) -> bool {
-    let others = stack
+    let other_services = stack
         .services
         .iter()
         .flat_map(|service| &service.published)
         .filter(|other| other.name() != stored.name());
 
-    let mut wanted =
-        others.flat_map(|other| other.list("/spec/ports")).filter_map(|port| port.get("nodePort"));
-    wanted.any(|number| stored.list("/spec/ports").iter().any(|port| port["nodePort"] == *number))
+    let mut wanted_ports =
+        other_services.flat_map(|other| other.list("/spec/ports")).filter_map(|port| port.get("nodePort"));
+    wanted_ports.any(|number| stored.list("/spec/ports").iter().any(|port| port["nodePort"] == *number))
 }
 
 impl Deployed<'_> {
@@ -223,20 +229,20 @@ impl Deployed<'_> {
             ("configs", ConfigMap::KIND),
         ];
 
-        let mut all = self.list_owned(&WORKLOADS).await?;
+        let mut objects = self.list_owned(&WORKLOADS).await?;
         for (_, kind) in kinds.into_iter().filter(|(key, _)| project.get(key).is_some()) {
-            all.extend(
+            objects.extend(
                 if_allowed(list(self.client, &[kind], self.namespace, None).await)?.unwrap_or_default(),
             );
         }
 
-        Ok(all)
+        Ok(objects)
     }
 
     async fn stored(self, object: &Object) -> Result<Option<Object>, CommandError> {
         match self.client.get(&resources::path(kind_of(object)?, self.namespace, object.name())).await {
             Err(ClientError::Api { code: 404, .. }) => Ok(None),
-            found => Ok(Some(Object(found?))),
+            response => Ok(Some(Object(response?))),
         }
     }
 
@@ -254,8 +260,8 @@ impl Deployed<'_> {
 
     /// Refuses objects that are invalid or that are not the stack's, before anything is changed.
     async fn check(self, stack: &Stack) -> Result<(), CommandError> {
-        let published = self.list_owned(&[Service::KIND]).await?;
-        let ports_move = published.iter().any(|stored| loses_a_port(stack, stored));
+        let stack_services = self.list_owned(&[Service::KIND]).await?;
+        let ports_move = stack_services.iter().any(|stored| loses_a_port(stack, stored));
         for object in stack.objects().skip(stack.shared.len()) {
             let stored = self.stored(object).await?;
             if let Some(stored) = stored.as_ref().filter(|stored| stored.label(STACK) != Some(self.name)) {

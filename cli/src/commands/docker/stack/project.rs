@@ -97,10 +97,10 @@ async fn run_build(client: &Client, build: &Build) -> Result<(), CommandError> {
     }
 
     let mut words = vec!["skein build".to_string()];
-    let inline = tempfile::NamedTempFile::new()?;
+    let inline_dockerfile = tempfile::NamedTempFile::new()?;
     if let Some(text) = &build.dockerfile {
-        std::fs::write(&inline, text)?;
-        words.push(format!("--file={}", inline.path().display()));
+        std::fs::write(&inline_dockerfile, text)?;
+        words.push(format!("--file={}", inline_dockerfile.path().display()));
     }
 
     let line = CommandLine::try_parse_from(words.iter().chain(&build.arguments));
@@ -112,11 +112,11 @@ pub async fn inspect_images(
     client: &Client,
     services: &[Service],
 ) -> Result<BTreeMap<String, (String, Value)>, CommandError> {
-    let mut all = BTreeMap::new();
+    let mut images_by_name = BTreeMap::new();
     for Service { image: name, .. } in services {
         match client.fetch(&Endpoint::InspectImage.with_query(&format!("name={}", escape(name)))).await {
             Ok(ImageDetails { image, mut config, .. }) => {
-                all.insert(
+                images_by_name.insert(
                     name.clone(),
                     (docker_compat::image::registry_digest(&image).into(), config["config"].take()),
                 );
@@ -126,5 +126,5 @@ pub async fn inspect_images(
         }
     }
 
-    Ok(all)
+    Ok(images_by_name)
 }

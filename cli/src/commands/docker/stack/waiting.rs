@@ -56,31 +56,34 @@ impl Deployed<'_> {
             Condition::Completed => "complete",
         };
 
-        let mut shown = Vec::new();
+        let mut shown_problems = Vec::new();
         let waiting = async {
             loop {
                 let workload = Object(self.client.get(&path).await?);
-                let mut all = self.list_owned(&[Pod::KIND]).await?;
-                all.retain(|pod| pod.label(SERVICE) == Some(&service.name));
+                let mut service_pods = self.list_owned(&[Pod::KIND]).await?;
+                service_pods.retain(|pod| pod.label(SERVICE) == Some(&service.name));
 
-                if is_met(condition, &workload, &all)? {
+                if is_met(condition, &workload, &service_pods)? {
                     return Ok(());
                 }
 
-                let trouble =
-                    all.iter().find_map(|pod| pods::startup_problem(&pod.0)).map(|why| format!(": {why}"));
-                if !shown.contains(&trouble) {
-                    eprintln!("Waiting for {} to {goal}{}", service.name, trouble.as_deref().unwrap_or(""));
-                    shown.push(trouble);
+                let problem = service_pods
+                    .iter()
+                    .find_map(|pod| pods::startup_problem(&pod.0))
+                    .map(|why| format!(": {why}"));
+                if !shown_problems.contains(&problem) {
+                    eprintln!("Waiting for {} to {goal}{}", service.name, problem.as_deref().unwrap_or(""));
+                    shown_problems.push(problem);
                 }
 
                 tokio::time::sleep(INTERVAL).await;
             }
         };
 
-        let late = |_| Err(CommandError::Timeout(format!("timed out: see 'skein stack ps {}'", self.name)));
+        let timeout_error =
+            |_| Err(CommandError::Timeout(format!("timed out: see 'skein stack ps {}'", self.name)));
         let outcome: Result<(), CommandError> =
-            tokio::time::timeout(timeout, waiting).await.unwrap_or_else(late);
+            tokio::time::timeout(timeout, waiting).await.unwrap_or_else(timeout_error);
 
         outcome.map_err(|why| CommandError::Failed(format!("service {} did not {goal}: {why}", service.name)))
     }
@@ -91,56 +94,60 @@ impl Deployed<'_> {
         services: &[Service],
         timeout: Duration,
     ) -> Result<(), CommandError> {
-        let runs = async || {
+        let long_running_pods = async || {
             let mut pods = self.list_owned(&[Pod::KIND]).await?;
             pods.retain(|pod| !pod.is_deleting() && pod.text("/spec/restartPolicy") == "Always");
             Ok::<_, CommandError>(pods)
         };
 
-        let run = |pod: &Object| {
+        let current_run = |pod: &Object| {
             (pod.uid().to_string(), pod.0["status"]["containerStatuses"][0]["state"].get("running").cloned())
         };
-        let mut unstable = String::new();
+        let mut unstable_service = String::new();
         for _ in 0..=timeout.as_secs() / STABLE.as_secs() {
             for service in services {
                 self.wait_for(service, Condition::Healthy, timeout).await?;
             }
 
-            let before: Vec<_> = runs().await?.iter().map(run).collect();
+            let earlier_runs: Vec<_> = long_running_pods().await?.iter().map(current_run).collect();
             tokio::time::sleep(STABLE).await;
 
-            let mut after = runs().await?.into_iter();
-            let Some(pod) = after.find(|pod| run(pod).1.is_none() || !before.contains(&run(pod))) else {
+            let mut later_pods = long_running_pods().await?.into_iter();
+            let Some(pod) = later_pods
+                .find(|pod| current_run(pod).1.is_none() || !earlier_runs.contains(&current_run(pod)))
+            else {
                 return Ok(());
             };
 
-            unstable = pod.label(SERVICE).unwrap_or("").into();
-            eprintln!("Waiting for {unstable} to keep running");
+            unstable_service = pod.label(SERVICE).unwrap_or("").into();
+            eprintln!("Waiting for {unstable_service} to keep running");
         }
 
         Err(CommandError::Failed(format!(
-            "service {unstable} does not keep running: see 'skein stack ps {}'",
+            "service {unstable_service} does not keep running: see 'skein stack ps {}'",
             self.name
         )))
     }
 
     /// Gives up on pods that outlast their grace period, such as those of a dead node.
     pub async fn wait_until_detached(self, network: &str) -> Result<(), CommandError> {
-        let mut waited = Duration::ZERO;
+        let mut elapsed = Duration::ZERO;
         loop {
-            let mut all = self.list_owned(&[Pod::KIND]).await?;
-            all.retain(|pod| {
+            let mut attached_pods = self.list_owned(&[Pod::KIND]).await?;
+            attached_pods.retain(|pod| {
                 sandbox::attached(pod).iter().any(|attachment| attachment.endpoint.network == network)
             });
 
-            let grace =
-                all.iter().map(|pod| pod.int("/spec/terminationGracePeriodSeconds").unsigned_abs()).max();
-            if grace.is_none_or(|grace| waited.as_secs() > grace + LEAVING_SECONDS) {
+            let grace = attached_pods
+                .iter()
+                .map(|pod| pod.int("/spec/terminationGracePeriodSeconds").unsigned_abs())
+                .max();
+            if grace.is_none_or(|grace| elapsed.as_secs() > grace + LEAVING_SECONDS) {
                 return Ok(());
             }
 
             tokio::time::sleep(INTERVAL).await;
-            waited += INTERVAL;
+            elapsed += INTERVAL;
         }
     }
 }

@@ -44,36 +44,39 @@ fn parse_parts<'a>(rest: &mut &'a str, depth: usize) -> Result<(Vec<Part>, Optio
     let depth = depth.checked_sub(1).ok_or("blocks are nested too deeply")?;
     let plain = |text: &str| Part::Text(text.replace("\\t", "\t").replace("\\n", "\n"));
 
-    let mut parsed = Vec::new();
+    let mut parts = Vec::new();
     while let Some((before, from)) = rest.split_once("{{") {
         let (before, from) = from.strip_prefix("- ").map_or((before, from), |from| (before.trim_end(), from));
-        let (inner, after) = from.split_once("}}").ok_or("unclosed '{{'")?;
-        let (inner, after) =
-            inner.strip_suffix(" -").map_or((inner, after), |inner| (inner, after.trim_start()));
+        let (action, after) = from.split_once("}}").ok_or("unclosed '{{'")?;
+        let (action, after) =
+            action.strip_suffix(" -").map_or((action, after), |action| (action, after.trim_start()));
         *rest = after;
-        parsed.push(plain(before));
+        parts.push(plain(before));
 
-        match inner.trim().split_once(' ').unwrap_or((inner.trim(), "")) {
-            (word @ ("end" | "else"), "") => return Ok((parsed, Some(word))),
+        match action.trim().split_once(' ').unwrap_or((action.trim(), "")) {
+            (word @ ("end" | "else"), "") => return Ok((parts, Some(word))),
             (word @ ("range" | "if" | "with"), head) => {
                 let (names, head) = head.split_once(":=").unwrap_or(("", head));
                 let names = names.split_terminator(',').map(|name| name.trim().into()).collect();
-                let (body, last) = parse_parts(rest, depth)?;
+                let (body, terminator) = parse_parts(rest, depth)?;
 
-                let (other, last) =
-                    if last == Some("else") { parse_parts(rest, depth)? } else { (Vec::new(), last) };
-                if last != Some("end") {
+                let (other, terminator) = if terminator == Some("else") {
+                    parse_parts(rest, depth)?
+                } else {
+                    (Vec::new(), terminator)
+                };
+                if terminator != Some("end") {
                     return Err(format!("'{word}' without a matching {{{{end}}}}"));
                 }
 
-                parsed.push(Part::Block { word: word.into(), names, term: term(head)?, body, other });
+                parts.push(Part::Block { word: word.into(), names, term: term(head)?, body, other });
             }
-            _ => parsed.push(Part::Output(term(inner)?)),
+            _ => parts.push(Part::Output(term(action)?)),
         }
     }
 
-    parsed.push(plain(rest));
-    Ok((parsed, None))
+    parts.push(plain(rest));
+    Ok((parts, None))
 }
 
 fn term(text: &str) -> Result<Term, String> {
@@ -89,9 +92,9 @@ fn tokenize(text: &str) -> Vec<&str> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
-        let mut others = rest.char_indices().skip(1);
+        let mut later_chars = rest.char_indices().skip(1);
         let mut is_escaped = false;
-        let mut closes = |c: char| {
+        let mut is_closing_quote = |c: char| {
             let was_escaped = is_escaped;
             is_escaped = c == '\\' && !was_escaped;
             c == '"' && !was_escaped
@@ -99,8 +102,8 @@ fn tokenize(text: &str) -> Vec<&str> {
 
         let end = match first {
             '(' | '|' => Some(1),
-            '"' => others.find(|(_, c)| closes(*c)).map(|(at, _)| at + 1),
-            _ => others.find(|(_, c)| c.is_whitespace() || "()|".contains(*c)).map(|(at, _)| at),
+            '"' => later_chars.find(|(_, c)| is_closing_quote(*c)).map(|(at, _)| at + 1),
+            _ => later_chars.find(|(_, c)| c.is_whitespace() || "()|".contains(*c)).map(|(at, _)| at),
         };
 
         let (word, after) = rest.split_at(end.unwrap_or(rest.len()));
@@ -112,7 +115,7 @@ fn tokenize(text: &str) -> Vec<&str> {
 }
 
 fn pipeline(words: &mut Tokens<'_>, depth: usize) -> Option<Term> {
-    let mut piped = None;
+    let mut piped_term = None;
     loop {
         let function = words.next_if(|word| word.starts_with(char::is_alphabetic));
         let mut terms = Vec::new();
@@ -120,14 +123,14 @@ fn pipeline(words: &mut Tokens<'_>, depth: usize) -> Option<Term> {
             terms.push(operand(words, depth.checked_sub(1)?)?);
         }
 
-        terms.extend(piped);
-        piped = Some(match function {
+        terms.extend(piped_term);
+        piped_term = Some(match function {
             Some(name) => Term::Call(name.into(), terms),
             None => terms.pop().filter(|_| terms.is_empty())?,
         });
 
         if words.next_if_eq(&"|").is_none() {
-            return piped;
+            return piped_term;
         }
     }
 }

@@ -45,27 +45,29 @@ impl Move {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let claim = names::of_object(&self.name).map_err(CommandError::Failed)?;
         let name = &self.name;
-        let running = find_running_move(client, &self.namespace, &claim).await?;
+        let running_move = find_running_move(client, &self.namespace, &claim).await?;
 
         if self.cancel {
-            let running =
-                running.ok_or_else(|| CommandError::NotFound(format!("volume {name} is not being moved")))?;
-            let ended: VolumeMove = client.delete(&Endpoint::CancelVolumeMove(&running.id).path()).await?;
-            if ended.phase == MovePhase::Moved {
+            let running_move = running_move
+                .ok_or_else(|| CommandError::NotFound(format!("volume {name} is not being moved")))?;
+            let ended_move: VolumeMove =
+                client.delete(&Endpoint::CancelVolumeMove(&running_move.id).path()).await?;
+            if ended_move.phase == MovePhase::Moved {
                 return Err(CommandError::Failed(format!(
                     "volume {name} has just been moved to {}",
-                    ended.to
+                    ended_move.to
                 )));
             }
 
-            println!("Cancelled. {} on {}.", subject(&ended, "stays", "stay"), ended.from);
+            println!("Cancelled. {} on {}.", subject(&ended_move, "stays", "stay"), ended_move.from);
             return Ok(());
         }
 
-        let is_same =
-            |running: &VolumeMove| running.origin.is_none() && Some(&running.to) == self.node.as_ref();
-        let record = match running.filter(is_same) {
-            Some(running) => running,
+        let is_same = |running_move: &VolumeMove| {
+            running_move.origin.is_none() && Some(&running_move.to) == self.node.as_ref()
+        };
+        let record = match running_move.filter(is_same) {
+            Some(running_move) => running_move,
             None => {
                 let request = MoveRequest {
                     namespace: self.namespace,
@@ -106,7 +108,7 @@ async fn find_running_move(
 fn subject(record: &VolumeMove, singular: &str, plural: &str) -> String {
     match record.volumes.iter().map(|moved| moved.claim.as_str()).collect::<Vec<_>>().as_slice() {
         [claim] => format!("Volume {claim} {singular}"),
-        several => format!("Volumes {} {plural}", several.join(", ")),
+        claims => format!("Volumes {} {plural}", claims.join(", ")),
     }
 }
 
@@ -148,23 +150,23 @@ fn describe(status: &MoveStatus) -> String {
 pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandError> {
     let path = Endpoint::GetVolumeMove(&record.id).path();
     let is_terminal = std::io::stderr().is_terminal();
-    let mut shown = String::new();
+    let mut shown_line = String::new();
     let mut shown_at = 0;
     let mut last_response_ms = clock::millis();
 
     // On a terminal, each line replaces the previous one.
-    let erase = |shown: &str| if is_terminal && !shown.is_empty() { "\x1b[1A\x1b[2K" } else { "" };
-    let ended = loop {
+    let erase = |shown_line: &str| if is_terminal && !shown_line.is_empty() { "\x1b[1A\x1b[2K" } else { "" };
+    let ended_move = loop {
         match client.poll(&path).await.and_then(client::decode::<MoveStatus>) {
             Ok(status) if status.record.phase.has_ended() => break status.record,
             Ok(status) => {
                 let line = output::one_line(&describe(&status));
                 let now = clock::millis();
 
-                let is_new_step = line.split(':').next() != shown.split(':').next();
-                if line != shown && (is_terminal || is_new_step || now - shown_at >= LOG_INTERVAL_MS) {
-                    output::styled_error_line(&format!("{}{line}", erase(&shown)));
-                    shown = line;
+                let is_new_step = line.split(':').next() != shown_line.split(':').next();
+                if line != shown_line && (is_terminal || is_new_step || now - shown_at >= LOG_INTERVAL_MS) {
+                    output::styled_error_line(&format!("{}{line}", erase(&shown_line)));
+                    shown_line = line;
                     shown_at = now;
                 }
 
@@ -181,14 +183,14 @@ pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandE
         tokio::time::sleep(POLL_INTERVAL).await;
     };
 
-    if ended.phase == MovePhase::Failed {
+    if ended_move.phase == MovePhase::Failed {
         return Err(CommandError::Failed(format!(
             "{}. Existing data is unchanged on {}",
-            ended.reason, ended.from
+            ended_move.reason, ended_move.from
         )));
     }
 
-    println!("{} on {}.", subject(&ended, "is now", "are now"), ended.to);
+    println!("{} on {}.", subject(&ended_move, "is now", "are now"), ended_move.to);
     Ok(())
 }
 
@@ -225,7 +227,7 @@ pub async fn plan_all(
     node: &str,
     skips_refused: bool,
 ) -> Result<Vec<MoveRequest>, CommandError> {
-    let mut pending = Vec::new();
+    let mut requests = Vec::new();
     for volume in volumes_on(client, node).await?.iter().filter(|volume| is_movable(volume)) {
         let claim = PersistentVolume::of(volume).spec().claim_ref();
         let namespace = claim.namespace().to_string();
@@ -247,24 +249,24 @@ pub async fn plan_all(
             }
         }
 
-        pending.push(MoveRequest { dry_run: false, ..request });
+        requests.push(MoveRequest { dry_run: false, ..request });
     }
 
-    Ok(pending)
+    Ok(requests)
 }
 
 /// Moves volumes, one group at a time.
-pub async fn move_all(client: &Client, mut pending: Vec<MoveRequest>) -> Result<(), CommandError> {
-    while let Some(request) = pending.pop() {
+pub async fn move_all(client: &Client, mut pending_requests: Vec<MoveRequest>) -> Result<(), CommandError> {
+    while let Some(request) = pending_requests.pop() {
         let record = match find_running_move(client, &request.namespace, &request.claims[0]).await? {
-            Some(running) => running,
+            Some(running_move) => running_move,
             None => client.post(&Endpoint::StartVolumeMove.path(), &request).await?,
         };
         announce(&record);
         follow(client, &record).await?;
 
         let is_done = |claim: &String| record.volumes.iter().any(|moved| moved.claim == *claim);
-        pending.retain(|other| other.namespace != record.namespace || !is_done(&other.claims[0]));
+        pending_requests.retain(|other| other.namespace != record.namespace || !is_done(&other.claims[0]));
     }
 
     Ok(())
@@ -273,9 +275,10 @@ pub async fn move_all(client: &Client, mut pending: Vec<MoveRequest>) -> Result<
 /// Warns about the volumes that a drained node still has.
 pub async fn warn_about_remaining(client: &Client, node: &str) {
     let volumes = volumes_on(client, node).await.unwrap_or_default();
-    let (movable, others): (Vec<_>, Vec<_>) = volumes.iter().partition(|volume| is_movable(volume));
-    if !movable.is_empty() {
-        let claims = movable.iter().map(|volume| PersistentVolume::of(volume).spec().claim_ref());
+    let (movable_volumes, other_volumes): (Vec<_>, Vec<_>) =
+        volumes.iter().partition(|volume| is_movable(volume));
+    if !movable_volumes.is_empty() {
+        let claims = movable_volumes.iter().map(|volume| PersistentVolume::of(volume).spec().claim_ref());
         let names: Vec<_> = claims.map(|claim| format!("{}/{}", claim.namespace(), claim.name())).collect();
         output::warn(&format!(
             "these volumes stay on \"{node}\", and their pods wait for it: {}. Add --move-volumes to move them",
@@ -283,8 +286,8 @@ pub async fn warn_about_remaining(client: &Client, node: &str) {
         ));
     }
 
-    if !others.is_empty() {
-        let names: Vec<_> = others.iter().map(|volume| volume.name()).collect();
+    if !other_volumes.is_empty() {
+        let names: Vec<_> = other_volumes.iter().map(|volume| volume.name()).collect();
         output::warn(&format!(
             "these PersistentVolumes stay on \"{node}\", because skein did not create them or they have no claim: {}. Copy their files yourself",
             names.join(", ")

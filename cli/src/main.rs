@@ -45,13 +45,13 @@ fn main() -> ExitCode {
         }
     };
 
-    let failed = |error: &dyn std::fmt::Display| {
+    let report_failure = |error: &dyn std::fmt::Display| {
         output::error(error);
         ExitCode::FAILURE
     };
     let client = match command.target.client() {
         Ok(client) => client,
-        Err(error) => return failed(&error),
+        Err(error) => return report_failure(&error),
     };
 
     // The same arguments are valid with any default.
@@ -60,8 +60,8 @@ fn main() -> ExitCode {
         .and_then(|namespace| parser::parse_in(namespace, arguments()).ok())
         .unwrap_or(command);
     match (commands::run(command, client), output::failure()) {
-        (Err(error), _) => failed(&error),
-        (Ok(_), Some(failure)) => failed(&failure),
+        (Err(error), _) => report_failure(&error),
+        (Ok(_), Some(failure)) => report_failure(&failure),
         (Ok(code), None) => code,
     }
 }

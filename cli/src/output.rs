@@ -82,16 +82,16 @@ pub fn one_line(text: &str) -> String {
 }
 
 fn escaped(text: &str, allowed: &[char]) -> String {
-    let mut safe = String::with_capacity(text.len());
+    let mut escaped_text = String::with_capacity(text.len());
     for character in text.chars() {
         match character {
-            _ if !character.is_control() || allowed.contains(&character) => safe.push(character),
-            '\n' | '\r' | '\t' => safe.extend(character.escape_default()),
-            _ => safe.push_str(&format!("\\x{:02x}", u32::from(character))),
+            _ if !character.is_control() || allowed.contains(&character) => escaped_text.push(character),
+            '\n' | '\r' | '\t' => escaped_text.extend(character.escape_default()),
+            _ => escaped_text.push_str(&format!("\\x{:02x}", u32::from(character))),
         }
     }
 
-    safe
+    escaped_text
 }
 
 /// Asks for confirmation before a permanent deletion.

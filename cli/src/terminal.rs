@@ -9,11 +9,11 @@ pub struct RawMode(Termios);
 
 impl RawMode {
     pub fn enable() -> io::Result<RawMode> {
-        let before = tcgetattr(io::stdin())?;
-        let mut raw = before.clone();
+        let original_mode = tcgetattr(io::stdin())?;
+        let mut raw = original_mode.clone();
         cfmakeraw(&mut raw);
         tcsetattr(io::stdin(), SetArg::TCSANOW, &raw)?;
-        Ok(RawMode(before))
+        Ok(RawMode(original_mode))
     }
 }
 
@@ -26,7 +26,7 @@ impl Drop for RawMode {
 /// Reads a line without echo, and strips its newline.
 pub fn read_hidden() -> io::Result<String> {
     let raw = RawMode::enable()?;
-    let mut typed = Vec::new();
+    let mut typed_bytes = Vec::new();
     let mut keys = io::stdin().lock().bytes();
     let result = loop {
         match keys.next().transpose()? {
@@ -34,9 +34,9 @@ pub fn read_hidden() -> io::Result<String> {
             // Ctrl-C and Ctrl-D
             Some(3 | 4) => break Err(io::Error::new(io::ErrorKind::Interrupted, "input cancelled")),
             // Backspace erases a whole character, and Ctrl-U the whole line.
-            Some(8 | 127) => while typed.pop().is_some_and(|byte: u8| byte & 0xc0 == 0x80) {},
-            Some(21) => typed.clear(),
-            Some(byte) => typed.push(byte),
+            Some(8 | 127) => while typed_bytes.pop().is_some_and(|byte: u8| byte & 0xc0 == 0x80) {},
+            Some(21) => typed_bytes.clear(),
+            Some(byte) => typed_bytes.push(byte),
         }
     };
 
@@ -44,6 +44,6 @@ pub fn read_hidden() -> io::Result<String> {
     println!();
     result?;
 
-    String::from_utf8(typed)
+    String::from_utf8(typed_bytes)
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the input is not valid UTF-8"))
 }

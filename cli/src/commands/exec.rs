@@ -205,11 +205,11 @@ impl StreamOptions {
 
         let stream = client.upgrade(&path, "skein-exec").await?;
         let (reader, mut writer) = tokio::io::split(stream);
-        let (frames, mut to_send) = mpsc::channel(4);
+        let (frames, mut outgoing) = mpsc::channel(4);
 
-        let (detach, detached) = oneshot::channel();
+        let (detach, detach_signal) = oneshot::channel();
         spawn(async move {
-            while let Some(next) = to_send.recv().await {
+            while let Some(next) = outgoing.recv().await {
                 let Outgoing::Frame(frame) = next else {
                     let _ = detach.send(());
                     break;
@@ -235,7 +235,7 @@ impl StreamOptions {
 
         tokio::select! {
             code = show_output(reader, self) => code.map(Some),
-            Ok(()) = detached => Ok(None),
+            Ok(()) = detach_signal => Ok(None),
         }
     }
 }
@@ -252,7 +252,7 @@ async fn show_output(
             ExecFrame::Stderr(_) if !options.stderr => {}
             ExecFrame::Stdout(bytes) => match write(&mut out, &bytes).await {
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
-                written => written?,
+                result => result?,
             },
             // Standard output may still be read after standard error is closed.
             ExecFrame::Stderr(bytes) => {

@@ -139,12 +139,12 @@ mod tests {
     #[test]
     fn every_command_is_in_exactly_one_group() {
         let root = Skein::command();
-        let mut defined: Vec<&str> =
+        let mut defined_names: Vec<&str> =
             root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
-        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
-        defined.sort_unstable();
-        grouped.sort_unstable();
-        assert_eq!(grouped, defined, "GROUPS must list every command once");
+        let mut grouped_names: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
+        defined_names.sort_unstable();
+        grouped_names.sort_unstable();
+        assert_eq!(grouped_names, defined_names, "GROUPS must list every command once");
     }
 
     #[test]

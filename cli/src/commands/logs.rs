@@ -85,13 +85,13 @@ fn moment(text: &str) -> Result<Moment, String> {
     let unix = text.parse().ok().filter(|seconds| *seconds >= 1e9);
     let unix = unix.and_then(|seconds| jiff::SignedDuration::try_from_secs_f64(seconds).ok());
     let local = || text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(jiff::tz::TimeZone::system()).ok();
-    let found = match unix {
+    let parsed_moment = match unix {
         Some(since_1970) => Timestamp::from_duration(since_1970).ok().map(Moment::At),
         None if let Ok(seconds) = seconds(text) => Some(Moment::SecondsAgo(seconds)),
         None => text.parse().ok().or_else(|| Some(local()?.timestamp())).map(Moment::At),
     };
 
-    found.ok_or_else(|| {
+    parsed_moment.ok_or_else(|| {
         "expected a duration such as 30s, 5m or 1h30m, or a time such as 2026-01-31T10:00:00Z".into()
     })
 }
@@ -149,8 +149,8 @@ impl Logs {
             if self.follow { pods::running_container_id(client, &pod_path, &container).await } else { None };
 
         // A user may be allowed to read a pod's log, but not the pod.
-        let named = || serde_json::json!({"metadata": {"name": pod}});
-        let object = Object(client.get(&pod_path).await.unwrap_or_else(|_| named()));
+        let minimal_pod = || serde_json::json!({"metadata": {"name": pod}});
+        let object = Object(client.get(&pod_path).await.unwrap_or_else(|_| minimal_pod()));
         let mut source = Source::open(self, client, &object, &container, self.tail).await?;
         while let Some(chunk) = source.next().await
             && !output::is_closed()
@@ -222,13 +222,13 @@ impl Logs {
         let pods = match (&self.selector, &self.pod) {
             (Some(selector), _) => {
                 let path = format!("{}?labelSelector={}", kind.path(Some(namespace)), escape(selector));
-                let found = client.get(&path).await?["items"].as_array().cloned().unwrap_or_default();
-                if found.is_empty() {
+                let selected_pods = client.get(&path).await?["items"].as_array().cloned().unwrap_or_default();
+                if selected_pods.is_empty() {
                     let message = format!("no pods match the selector {selector} in namespace {namespace}");
                     return Err(CommandError::NotFound(message));
                 }
 
-                found
+                selected_pods
             }
             (None, pod) => {
                 let name = pods::resolve_name(client, namespace, pod.as_deref().unwrap_or("")).await?;
@@ -311,8 +311,8 @@ async fn forward_lines(mut source: Source, label: String, prefix: String, lines:
         let partial = &mut partial_lines[usize::from(is_stderr)];
         partial.extend(bytes);
 
-        let complete = partial.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
-        let bytes = with_prefix(partial.drain(..complete).as_slice(), &prefix);
+        let complete_length = partial.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
+        let bytes = with_prefix(partial.drain(..complete_length).as_slice(), &prefix);
         if lines.send(Ok(Chunk { is_stderr, bytes })).await.is_err() {
             return;
         }

@@ -14,9 +14,9 @@ pub struct Man {
 
 impl Man {
     pub fn run(self) -> Result<(), CommandError> {
-        let failed = |cause| CommandError::File { path: self.directory.clone(), cause };
-        std::fs::create_dir_all(&self.directory).map_err(failed)?;
-        clap_mangen::generate_to(help::command(), &self.directory).map_err(failed)?;
+        let file_error = |cause| CommandError::File { path: self.directory.clone(), cause };
+        std::fs::create_dir_all(&self.directory).map_err(file_error)?;
+        clap_mangen::generate_to(help::command(), &self.directory).map_err(file_error)?;
         println!("Man pages written to {}. Try 'man skein' or 'man skein-get'.", self.directory.display());
         Ok(())
     }

@@ -105,8 +105,8 @@ fn drop_misleading_tips(error: &mut clap::Error) {
 pub fn reorder(arguments: Vec<OsString>, command: &Command) -> (Vec<OsString>, Vec<String>) {
     let mut rest = arguments.into_iter().peekable();
     let mut current = command;
-    let mut before = Vec::new();
-    let mut scope = Vec::new();
+    let mut leading_arguments = Vec::new();
+    let mut scope_flags = Vec::new();
     let mut words = Vec::new();
     while current.has_subcommands()
         && let Some(argument) = rest.peek()
@@ -115,18 +115,18 @@ pub fn reorder(arguments: Vec<OsString>, command: &Command) -> (Vec<OsString>, V
         let is_scope = ["-n", "--namespace", "-A", "--all-namespaces"].contains(&text.as_str())
             || text.starts_with("--namespace=")
             || (text.starts_with("-n") && !text.starts_with("--"));
-        let values = usize::from(matches!(
+        let value_count = usize::from(matches!(
             text.as_str(),
             "-n" | "--namespace" | "--socket" | "--kubeconfig" | "--context"
         ));
 
         if text.starts_with('-') {
-            let to = if is_scope { &mut scope } else { &mut before };
-            to.extend(rest.by_ref().take(1 + values));
-        } else if let Some(found) = current.find_subcommand(&text) {
-            before.extend(rest.next());
+            let to = if is_scope { &mut scope_flags } else { &mut leading_arguments };
+            to.extend(rest.by_ref().take(1 + value_count));
+        } else if let Some(subcommand) = current.find_subcommand(&text) {
+            leading_arguments.extend(rest.next());
             words.push(text);
-            current = found;
+            current = subcommand;
         } else {
             break;
         }
@@ -138,20 +138,20 @@ pub fn reorder(arguments: Vec<OsString>, command: &Command) -> (Vec<OsString>, V
 
     // As in kubectl, commands without a namespace ignore the flag: shell aliases add it to every command.
     if !current.has_subcommands() && !current.get_arguments().any(|arg| arg.get_long() == Some("namespace")) {
-        scope.retain(|flag| flag == "-A" || flag == "--all-namespaces");
+        scope_flags.retain(|flag| flag == "-A" || flag == "--all-namespaces");
     }
 
     // Before an unknown command, the flag would hide the real error.
-    let (first, last) = if current.has_subcommands() { (rest, scope) } else { (scope, rest) };
-    (before.into_iter().chain(first).chain(last).collect(), words)
+    let (first, last) = if current.has_subcommands() { (rest, scope_flags) } else { (scope_flags, rest) };
+    (leading_arguments.into_iter().chain(first).chain(last).collect(), words)
 }
 
 /// The known word that `typed` is probably a typo of.
-pub fn nearest<'a>(typed: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn nearest<'a>(typed: &str, known_words: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let typed = typed.to_lowercase();
-    let allowed = if typed.chars().count() < 6 { 1 } else { 2 };
-    let distances = known.map(|word| (strsim::osa_distance(&typed, word), word));
-    distances.filter(|(distance, _)| *distance <= allowed).min().map(|(_, word)| word)
+    let max_distance = if typed.chars().count() < 6 { 1 } else { 2 };
+    let distances = known_words.map(|word| (strsim::osa_distance(&typed, word), word));
+    distances.filter(|(distance, _)| *distance <= max_distance).min().map(|(_, word)| word)
 }
 
 #[cfg(test)]

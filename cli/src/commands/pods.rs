@@ -18,14 +18,14 @@ pub async fn resolve_name(client: &Client, namespace: &str, word: &str) -> Resul
         return resolve_in_kind(client, namespace, word).await;
     }
 
-    let missing = match find_pod(client, namespace, word).await {
+    let not_found = match find_pod(client, namespace, word).await {
         Ok(pod) => return Ok(pod["metadata"]["name"].as_str().unwrap_or("").into()),
         Err(error) => error,
     };
     let kinds = WORKLOAD_KINDS.iter().map(|kind| resources::kind(kind)).collect::<Result<Vec<_>, _>>()?;
 
     match lookup::kinds_with_name(client, namespace, word, &kinds).await?.as_slice() {
-        [] => Err(missing),
+        [] => Err(not_found),
         [only] => resolve_in_kind(client, namespace, &format!("{}/{word}", only.singular)).await,
         several => Err(lookup::ambiguous(word, several)),
     }
@@ -84,19 +84,20 @@ pub fn startup_problem(pod: &Value) -> Option<String> {
     }
 
     let lists = ["initContainerStatuses", "containerStatuses"];
-    let all = lists.iter().filter_map(|list| pod["status"][list].as_array()).flatten();
-    let mut problems = all.filter_map(|status| {
+    let statuses = lists.iter().filter_map(|list| pod["status"][list].as_array()).flatten();
+    let mut problems = statuses.filter_map(|status| {
         let name = status["name"].as_str()?;
         let waiting = &status["state"]["waiting"];
         let reason = waiting["reason"].as_str().unwrap_or("");
         let message = waiting["message"].as_str().filter(|message| !message.is_empty()).unwrap_or(reason);
 
-        let last = &status["lastState"]["terminated"];
-        let cause = match last["message"].as_str().filter(|_| last["startedAt"].is_null()) {
-            _ if reason != "CrashLoopBackOff" || last.is_null() => String::new(),
-            Some(detail) => format!(" ({detail})"),
-            None => format!(" (exit code {})", last["exitCode"]),
-        };
+        let last_termination = &status["lastState"]["terminated"];
+        let cause =
+            match last_termination["message"].as_str().filter(|_| last_termination["startedAt"].is_null()) {
+                _ if reason != "CrashLoopBackOff" || last_termination.is_null() => String::new(),
+                Some(detail) => format!(" ({detail})"),
+                None => format!(" (exit code {})", last_termination["exitCode"]),
+            };
 
         (!matches!(reason, "" | "ContainerCreating" | "PodInitializing"))
             .then(|| format!("{name}: {message}{cause}"))
@@ -166,9 +167,10 @@ pub fn containers(pod: &Value, requested: Option<&str>, all: bool) -> Vec<String
 pub async fn running_container_id(client: &Client, path: &str, container: &str) -> Option<String> {
     let pod = client.get(path).await.ok()?;
     let lists = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
-    let mut all = lists.iter().filter_map(|list| pod["status"][list].as_array()).flatten();
-    let found = all.find(|known| known["name"] == container && known["state"]["running"].is_object())?;
-    found["containerID"].as_str().map(String::from)
+    let mut statuses = lists.iter().filter_map(|list| pod["status"][list].as_array()).flatten();
+    let running_status =
+        statuses.find(|status| status["name"] == container && status["state"]["running"].is_object())?;
+    running_status["containerID"].as_str().map(String::from)
 }
 
 /// Whether a container's first process has a terminal.
@@ -180,8 +182,8 @@ pub async fn has_terminal(
 ) -> Result<bool, CommandError> {
     let pod = client.get(&resources::path(resources::kind("pods")?, namespace, pod)).await?;
     let lists = ["containers", "initContainers", "ephemeralContainers"];
-    let mut all = lists.iter().filter_map(|list| pod["spec"][list].as_array()).flatten();
-    Ok(all.any(|known| known["name"] == container && known["tty"] == true))
+    let mut specs = lists.iter().filter_map(|list| pod["spec"][list].as_array()).flatten();
+    Ok(specs.any(|spec| spec["name"] == container && spec["tty"] == true))
 }
 
 /// The container named by the pod's annotation, or else the first. Includes kubectl's note if the choice was
@@ -194,14 +196,14 @@ fn default_container(pod: &Value) -> (String, Option<String>) {
     let main = names("containers");
     let init = names("initContainers");
 
-    let named = pod["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"].as_str();
-    if let Some(name) = named.filter(|name| main.contains(name) || init.contains(name)) {
+    let annotated_name = pod["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"].as_str();
+    if let Some(name) = annotated_name.filter(|name| main.contains(name) || init.contains(name)) {
         return (name.into(), None);
     }
 
     let first = main.first().copied().unwrap_or_default();
-    let others = init.iter().map(|name| format!("{name} (init)"));
-    let all: Vec<String> = main.iter().map(ToString::to_string).chain(others).collect();
+    let init_labels = init.iter().map(|name| format!("{name} (init)"));
+    let all: Vec<String> = main.iter().map(ToString::to_string).chain(init_labels).collect();
     let note = format!("Defaulted container \"{first}\" out of: {}", all.join(", "));
 
     (first.into(), (all.len() > 1).then_some(note))

@@ -98,16 +98,16 @@ impl Top {
             return Ok(());
         }
 
-        let measured = stream::iter(rows).map(async |row| (measure(client, &row.paths).await, row));
-        let mut measured: Vec<_> = measured.buffered(MAX_CONCURRENT_ROWS).collect().await;
-        measured.sort_by_key(|(used, _)| {
-            Reverse(used.zip(self.sort_by).map(|(used, figure)| match figure {
-                Figure::Cpu => used.cpu_millis,
-                Figure::Memory => used.memory_bytes,
+        let measurements = stream::iter(rows).map(async |row| (measure(client, &row.paths).await, row));
+        let mut measurements: Vec<_> = measurements.buffered(MAX_CONCURRENT_ROWS).collect().await;
+        measurements.sort_by_key(|(usage, _)| {
+            Reverse(usage.zip(self.sort_by).map(|(usage, figure)| match figure {
+                Figure::Cpu => usage.cpu_millis,
+                Figure::Memory => usage.memory_bytes,
             }))
         });
 
-        let rows: Vec<Vec<String>> = measured.into_iter().map(|(used, row)| cells(row, used)).collect();
+        let rows: Vec<Vec<String>> = measurements.into_iter().map(|(usage, row)| cells(row, usage)).collect();
         let text = output::layout(&headers, &rows);
         for line in text.split_inclusive('\n').skip(usize::from(self.no_headers)) {
             output::print(line);
@@ -129,12 +129,12 @@ impl Top {
             return Ok(list["items"].as_array().cloned().unwrap_or_default());
         }
 
-        let mut found = Vec::new();
+        let mut objects = Vec::new();
         for name in names {
-            found.push(client.get(&resources::path(kind, &self.scope.namespace, name)).await?);
+            objects.push(client.get(&resources::path(kind, &self.scope.namespace, name)).await?);
         }
 
-        Ok(found)
+        Ok(objects)
     }
 
     /// The cells for those of namespace, pod and container that have a column.
@@ -193,22 +193,22 @@ async fn measure(client: &Client, paths: &[String]) -> Option<Usage> {
         Some((::agent::clock::monotonic(), cpu_ns, memory_bytes))
     };
 
-    let (started, before_ns, _) = sample().await?;
+    let (started_at, before_ns, _) = sample().await?;
     tokio::time::sleep(SAMPLE_INTERVAL).await;
 
-    let (ended, after_ns, memory_bytes) = sample().await?;
-    let elapsed_us = u64::try_from(ended.duration_since(started).as_micros()).ok()?;
+    let (ended_at, after_ns, memory_bytes) = sample().await?;
+    let elapsed_us = u64::try_from(ended_at.duration_since(started_at).as_micros()).ok()?;
     Some(Usage { cpu_millis: after_ns.saturating_sub(before_ns).checked_div(elapsed_us)?, memory_bytes })
 }
 
-fn cells(row: Row, used: Option<Usage>) -> Vec<String> {
+fn cells(row: Row, usage: Option<Usage>) -> Vec<String> {
     let cell = |number: Option<u64>, unit: &str| {
         number.map_or("<unknown>".into(), |number| format!("{number}{unit}"))
     };
     let percent =
         |part: Option<u64>, total: u64| cell(part.and_then(|part| (part * 100).checked_div(total)), "%");
 
-    let (cpu, memory) = used.map(|used| (used.cpu_millis, used.memory_bytes)).unzip();
+    let (cpu, memory) = usage.map(|usage| (usage.cpu_millis, usage.memory_bytes)).unzip();
     let mut cells = row.names;
     cells.push(cell(cpu, "m"));
     cells.extend(row.capacity.map(|total| percent(cpu, total.cpu_millis)));

@@ -77,11 +77,11 @@ impl Expectation {
                 let has_type = |condition: &&Value| {
                     condition["type"].as_str().is_some_and(|kind| kind.eq_ignore_ascii_case(name))
                 };
-                let Some(found) = conditions.find(has_type) else {
+                let Some(observed) = conditions.find(has_type) else {
                     return Some(format!("the resource has no condition {name} yet"));
                 };
 
-                let text = |field: &str| found[field].as_str().unwrap_or("");
+                let text = |field: &str| observed[field].as_str().unwrap_or("");
                 let has_status = text("status").eq_ignore_ascii_case(status);
                 let problem = pods::startup_problem(object).unwrap_or_else(|| text("message").into());
 
@@ -90,7 +90,9 @@ impl Expectation {
             }
             Expectation::Value { path, text, wanted } => match (path.text(object, " "), wanted) {
                 (None, _) => Some(format!("{text} has no value")),
-                (Some(found), Some(wanted)) if found != *wanted => Some(format!("{text} is {found}")),
+                (Some(observed), Some(wanted)) if observed != *wanted => {
+                    Some(format!("{text} is {observed}"))
+                }
                 (Some(_), _) => None,
             },
         }
@@ -102,15 +104,15 @@ impl Wait {
         let Some(expectation) = &self.wanted else { return self.named.wait(client).await };
         let namespace = &self.named.namespace;
 
-        let typed = &self.named.containers;
-        let targets = self.targets(client, expectation, namespace, typed).await?;
+        let arguments = &self.named.containers;
+        let targets = self.targets(client, expectation, namespace, arguments).await?;
         let mut state = String::new();
         let wait_for_all = async {
             for (kind, name) in &targets {
-                while let Some(missing) =
+                while let Some(reason) =
                     expectation.unmet_reason(get_if_exists(client, kind, namespace, name).await?.as_ref())
                 {
-                    state = format!("{}: {missing}", resources::title(kind, name));
+                    state = format!("{}: {reason}", resources::title(kind, name));
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 println!("{} {}", resources::title(kind, name), expectation.success_message());
@@ -128,19 +130,20 @@ impl Wait {
     async fn targets(
         &self,
         client: &Client,
-        wanted: &Expectation,
+        expectation: &Expectation,
         namespace: &str,
-        typed: &[String],
+        arguments: &[String],
     ) -> Result<Vec<(&'static Kind, String)>, CommandError> {
         // An object that does not exist yet, or no longer exists, cannot be looked up.
-        if matches!(wanted, Expectation::Created | Expectation::Deleted)
-            && let Ok(named) = resources::resolve(client, typed).await
-            && let Some(named) = named.into_iter().map(|(kind, name)| Some((kind, name?))).collect()
+        if matches!(expectation, Expectation::Created | Expectation::Deleted)
+            && let Ok(named_targets) = resources::resolve(client, arguments).await
+            && let Some(named_targets) =
+                named_targets.into_iter().map(|(kind, name)| Some((kind, name?))).collect()
         {
-            return Ok(named);
+            return Ok(named_targets);
         }
 
-        let objects = self.selection.objects(client, namespace, typed).await?;
+        let objects = self.selection.objects(client, namespace, arguments).await?;
         let name = |object: &Value| object["metadata"]["name"].as_str().unwrap_or("").to_string();
         Ok(objects.iter().map(|(kind, object)| (*kind, name(object))).collect())
     }

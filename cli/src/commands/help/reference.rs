@@ -28,10 +28,10 @@ impl Page {
             return;
         }
 
-        let first = self.tables.entry(rows.clone()).or_insert_with(|| path.to_string()).clone();
-        if first != path && rows.len() > REPEATED_ROWS {
-            let anchor = first.replace(' ', "-");
-            self.paragraph(&format!("Takes the same arguments as [`{first}`](#{anchor})."));
+        let first_command = self.tables.entry(rows.clone()).or_insert_with(|| path.to_string()).clone();
+        if first_command != path && rows.len() > REPEATED_ROWS {
+            let anchor = first_command.replace(' ', "-");
+            self.paragraph(&format!("Takes the same arguments as [`{first_command}`](#{anchor})."));
         } else {
             self.paragraph(&format!("| Argument | Description |\n| --- | --- |\n{}", rows.join("\n")));
         }

@@ -86,7 +86,7 @@ fn keep_nulls(patch: &mut Value, desired: &Value, live: &Value) {
 }
 
 /// The patch from the last applied document to the new one. The patch also records the new one.
-fn patch(kind: &Kind, last: &Value, document: &Value) -> Value {
+fn patch(kind: &Kind, last_applied: &Value, document: &Value) -> Value {
     // If all annotations are omitted, delete them individually: the map must remain to hold the last-applied
     // annotation.
     let mut desired = document.clone();
@@ -96,7 +96,7 @@ fn patch(kind: &Kind, last: &Value, document: &Value) -> Value {
 
     // Without a type, the result is a JSON merge patch.
     let type_name = if discovery::may_be_custom(kind) { "" } else { kind.type_name };
-    let mut patch = three_way::create(type_name, last, &desired);
+    let mut patch = three_way::create(type_name, last_applied, &desired);
     patch["metadata"]["annotations"][LAST_APPLIED] = last_applied_value(kind, document);
 
     patch
@@ -115,9 +115,9 @@ fn patch_media_type(kind: &Kind) -> &'static str {
 fn last_applied_value(kind: &Kind, document: &Value) -> Value {
     let mut text = document.to_string();
     if kind == api::typed::CustomResourceDefinition::KIND && text.len() > MAX_RECORD_BYTES {
-        let mut short = api::Object(document.clone());
-        short.set(&["spec", "versions"], json!([]));
-        text = short.0.to_string();
+        let mut shortened_definition = api::Object(document.clone());
+        shortened_definition.set(&["spec", "versions"], json!([]));
+        text = shortened_definition.0.to_string();
     }
 
     json!(text + "\n")
@@ -140,15 +140,15 @@ impl Apply {
         };
         let note = if is_dry_run { " (dry run)" } else { "" };
         let mut all_applied = true;
-        let mut guarded = Vec::new();
+        let mut guarded_deployments = Vec::new();
         let mut resolver = Resolver::new(client, &self.scope, is_dry_run);
 
         // As with kubectl, an object that fails to apply does not affect the others.
         for object in self.files.objects(&self.more, "apply", &self.scope)? {
             let mut object = match resolver.resolve(object).await? {
                 Ok(object) => object,
-                Err(refused) => {
-                    output::error(&refused);
+                Err(manifest_error) => {
+                    output::error(&manifest_error);
                     all_applied = false;
                     continue;
                 }
@@ -163,7 +163,7 @@ impl Apply {
                 Ok(applied) => {
                     println!("{} {}{note}", resources::title(object.kind, &object.name), applied.outcome());
                     if is_guarded {
-                        guarded.push(applied.after);
+                        guarded_deployments.push(applied.after);
                     }
                 }
                 Err(error) if error.is_unreachable() => return Err(error.into()),
@@ -174,13 +174,13 @@ impl Apply {
             }
         }
 
-        if self.rollback_on_failure && all_applied && guarded.is_empty() {
+        if self.rollback_on_failure && all_applied && guarded_deployments.is_empty() {
             output::warn("--rollback-on-failure has no effect: the manifests contain no Deployment");
         }
 
         let mut rolled_out = true;
         if !is_dry_run {
-            for deployment in guarded {
+            for deployment in guarded_deployments {
                 if let Err(error) = rollout::await_outcome(client, deployment).await {
                     output::error(&error);
                     rolled_out = false;
@@ -294,8 +294,8 @@ impl Applier {
             Validate::Ignore => "Ignore",
         };
 
-        let dry = if self.is_dry_run { "&dryRun=All" } else { "" };
-        let query = format!("{}&fieldValidation={validation}{dry}", self.ownership.query());
+        let dry_run_query = if self.is_dry_run { "&dryRun=All" } else { "" };
+        let query = format!("{}&fieldValidation={validation}{dry_run_query}", self.ownership.query());
         let response = if self.ownership.server_side {
             self.ownership
                 .apply(client, kind, (&path, &query), &object.value.to_string(), self.is_dry_run)
@@ -303,15 +303,16 @@ impl Applier {
         } else {
             let (method, path, media, body) = match &before {
                 None => {
-                    let mut new = document.clone();
-                    new["metadata"]["annotations"][LAST_APPLIED] = last_applied_value(kind, &document);
-                    (Method::POST, kind.path(Some(namespace)), "application/json", new)
+                    let mut new_object = document.clone();
+                    new_object["metadata"]["annotations"][LAST_APPLIED] = last_applied_value(kind, &document);
+                    (Method::POST, kind.path(Some(namespace)), "application/json", new_object)
                 }
                 Some(live) => {
-                    let last = live["metadata"]["annotations"][LAST_APPLIED].as_str();
-                    let last =
-                        last.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_else(|| json!({}));
-                    let mut patch = patch(kind, &last, &document);
+                    let last_applied = live["metadata"]["annotations"][LAST_APPLIED].as_str();
+                    let last_applied = last_applied
+                        .and_then(|text| serde_json::from_str(text).ok())
+                        .unwrap_or_else(|| json!({}));
+                    let mut patch = patch(kind, &last_applied, &document);
                     keep_nulls(&mut patch, &document, live);
                     (Method::PATCH, path, patch_media_type(kind), patch)
                 }
@@ -351,9 +352,9 @@ mod tests {
     fn omitted_annotations_are_deleted_and_last_applied_is_kept() {
         let map = |metadata: Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
         let last = map(json!({"name": "a", "annotations": {"gone": "1"}}));
-        for now in [json!({"name": "a"}), json!({"name": "a", "annotations": null})] {
+        for new_metadata in [json!({"name": "a"}), json!({"name": "a", "annotations": null})] {
             let kind = Kind::by_name("ConfigMap").unwrap();
-            let annotations = patch(kind, &last, &map(now))["metadata"]["annotations"].clone();
+            let annotations = patch(kind, &last, &map(new_metadata))["metadata"]["annotations"].clone();
             assert_eq!(annotations.get("gone"), Some(&Value::Null));
             assert!(annotations[LAST_APPLIED].is_string());
         }

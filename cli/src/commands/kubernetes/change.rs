@@ -51,18 +51,18 @@ impl MetadataEdit {
 
         for (kind, object) in self.selection.objects(client, &self.scope.namespace, &arguments).await? {
             let name = object["metadata"]["name"].as_str().unwrap_or("");
-            let current = &object["metadata"][field];
+            let current_entries = &object["metadata"][field];
 
             let conflicts = |(key, value): &&Pair| {
-                value.is_some() && current[key].is_string() && current[key] != json!(value)
+                value.is_some() && current_entries[key].is_string() && current_entries[key] != json!(value)
             };
             if !self.overwrite
                 && let Some((key, _)) = pairs.iter().find(conflicts)
             {
                 let title = resources::title(kind, name);
-                let old = current[key].as_str().unwrap_or("");
+                let old_value = current_entries[key].as_str().unwrap_or("");
                 return Err(CommandError::Failed(format!(
-                    "{title} already has {key}={old}: use --overwrite to change it"
+                    "{title} already has {key}={old_value}: use --overwrite to change it"
                 )));
             }
 
@@ -72,8 +72,12 @@ impl MetadataEdit {
             send_patch(client, (kind, &object), "merge-patch", &patch).await?;
 
             // The resource version also changes when a controller writes in the meantime.
-            let changed = fields.iter().any(|(key, value)| current[key] != *value);
-            println!("{} {}", resources::title(kind, name), if changed { past_tense } else { "unchanged" });
+            let has_changed = fields.iter().any(|(key, value)| current_entries[key] != *value);
+            println!(
+                "{} {}",
+                resources::title(kind, name),
+                if has_changed { past_tense } else { "unchanged" }
+            );
         }
 
         Ok(())
@@ -187,11 +191,11 @@ impl Patch {
             (None, None) => String::new(),
         };
 
-        let invalid = |reason: String| CommandError::Failed(format!("invalid patch: {reason}"));
+        let invalid_patch = |reason: String| CommandError::Failed(format!("invalid patch: {reason}"));
         let document = api::document::yaml::read(&text).into_iter().next();
         let (_, document) = document
-            .ok_or_else(|| invalid("it is empty".into()))?
-            .map_err(|error| invalid(error.to_string()))?;
+            .ok_or_else(|| invalid_patch("it is empty".into()))?
+            .map_err(|error| invalid_patch(error.to_string()))?;
         for (kind, object) in self.selection.objects(client, &self.scope.namespace, &self.words).await? {
             let format = match self.form {
                 Some(Form::Strategic) if kind.is_custom() => {
@@ -207,11 +211,11 @@ impl Patch {
                 Some(Form::Json) => "json-patch",
             };
 
-            let changed =
+            let has_changed =
                 send_patch_to(client, (kind, &object), self.subresource.as_deref(), format, &document.value)
                     .await?;
             let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
-            println!("{title} patched{}", if changed { "" } else { " (no change)" });
+            println!("{title} patched{}", if has_changed { "" } else { " (no change)" });
         }
 
         Ok(())
@@ -244,12 +248,12 @@ async fn edit(client: &Client, kind: &'static Kind, mut object: Value) -> Result
     }
 
     let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
-    let before = output::yaml(&object);
+    let original_text = output::yaml(&object);
     let file = tempfile::Builder::new().prefix("skein-edit-").suffix(".yaml").tempfile()?;
-    std::fs::write(file.path(), &before)?;
+    std::fs::write(file.path(), &original_text)?;
 
-    let set = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
-    let editor = set("KUBE_EDITOR").or(set("VISUAL")).or(set("EDITOR")).unwrap_or("vi".into());
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
+    let editor = variable("KUBE_EDITOR").or(variable("VISUAL")).or(variable("EDITOR")).unwrap_or("vi".into());
 
     // Run through a shell, as git does, because the editor setting may include flags.
     let status =
@@ -260,14 +264,14 @@ async fn edit(client: &Client, kind: &'static Kind, mut object: Value) -> Result
         )));
     }
 
-    let after = std::fs::read_to_string(file.path())?;
-    if after == before || after.trim().is_empty() {
+    let edited_text = std::fs::read_to_string(file.path())?;
+    if edited_text == original_text || edited_text.trim().is_empty() {
         println!("Edit cancelled, no changes made.");
         return Ok(());
     }
 
-    let saved = replace(client, kind, &object, &after).await;
-    if let Err(error) = saved {
+    let result = replace(client, kind, &object, &edited_text).await;
+    if let Err(error) = result {
         let (_, path) = file.keep().map_err(|error| error.error)?;
         let path = path.display();
         return Err(CommandError::Failed(format!(

@@ -74,16 +74,16 @@ impl Delete {
         }
 
         self.all |= self.selector_flag().is_some() && !self.words.is_empty();
-        let more = self.more_files()?;
+        let extra_files = self.more_files()?;
         if self.files.are_given() {
             let mut resolver = Resolver::new(client, &self.scope, true);
-            for object in self.files.objects(&more, "delete", &self.scope)? {
+            for object in self.files.objects(&extra_files, "delete", &self.scope)? {
                 match resolver.resolve(object).await? {
                     Ok(files::Object { kind, namespace, name, .. }) => {
                         targets.push(Target { kind, namespace, name })
                     }
-                    Err(refused) => {
-                        output::error(&refused);
+                    Err(manifest_error) => {
+                        output::error(&manifest_error);
                         all_deleted = false;
                     }
                 }
@@ -103,12 +103,12 @@ impl Delete {
             ));
         }
 
-        let mut deleted = Vec::new();
+        let mut deleted_objects = Vec::new();
         for target in &targets {
             let path = resources::path(target.kind, &target.namespace, &target.name);
             let old_uid = uid(client, &path).await;
             match self.delete(client, target).await {
-                Ok(()) => deleted.push((old_uid, path)),
+                Ok(()) => deleted_objects.push((old_uid, path)),
                 // Already deleted, either concurrently or with its namespace from the same file.
                 Err(ClientError::Api { code: 404, .. })
                     if self.all || is_in_deleted_namespace(target, &targets) => {}
@@ -122,7 +122,7 @@ impl Delete {
 
         if self.wait.unwrap_or(!self.no_wait) {
             // An object that is recreated with the same name is a different one.
-            for (old_uid, path) in deleted.iter().filter(|(old_uid, _)| old_uid.is_some()) {
+            for (old_uid, path) in deleted_objects.iter().filter(|(old_uid, _)| old_uid.is_some()) {
                 while uid(client, path).await == *old_uid {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }

@@ -83,12 +83,12 @@ impl Describe {
             "Node" => {
                 let query = format!("?fieldSelector={}", escape(&format!("spec.nodeName={name}")));
                 let path = format!("{}{query}", resources::kind("pods")?.path(None));
-                let mut bound = items(client.get(&path).await?);
+                let mut node_pods = items(client.get(&path).await?);
                 let has_ended =
                     |pod: &Value| pod["status"]["phase"] == "Succeeded" || pod["status"]["phase"] == "Failed";
-                bound.retain(|pod| !has_ended(pod));
+                node_pods.retain(|pod| !has_ended(pod));
 
-                nodes::node(object, &bound)
+                nodes::node(object, &node_pods)
             }
             "Service" => {
                 let query =
@@ -98,14 +98,18 @@ impl Describe {
             "ResourceQuota" => quotas::quota(object),
             "LimitRange" => quotas::limit_range(object),
             "Namespace" => {
-                let all = async |kind| {
+                let list_in_namespace = async |kind| {
                     let list = crate::commands::if_allowed(
                         client.get(&resources::kind(kind)?.path(Some(name))).await,
                     )?;
                     Ok::<_, CommandError>(items(list.unwrap_or_default()))
                 };
 
-                quotas::namespace(object, &all("resourcequotas").await?, &all("limitranges").await?)
+                quotas::namespace(
+                    object,
+                    &list_in_namespace("resourcequotas").await?,
+                    &list_in_namespace("limitranges").await?,
+                )
             }
             "Secret" => return Ok(generic_description(&without_secret_values(object))),
             _ => return Ok(generic_description(object)),
@@ -219,14 +223,14 @@ fn generic_description(object: &Value) -> String {
 
 /// Replaces a Secret's values with their sizes. `get -o yaml` shows the values.
 fn without_secret_values(secret: &Value) -> Value {
-    let mut shown = secret.clone();
-    for (_, value) in shown["data"].as_object_mut().into_iter().flatten() {
+    let mut masked_secret = secret.clone();
+    for (_, value) in masked_secret["data"].as_object_mut().into_iter().flatten() {
         // Base64 encodes three bytes as four characters, and the last group may be padded.
         let text = value.as_str().unwrap_or("");
         *value = format!("{} bytes", text.trim_end_matches('=').len() * 3 / 4).into();
     }
 
-    shown
+    masked_secret
 }
 
 fn capitalize(word: &str) -> String {

@@ -57,8 +57,8 @@ impl Diff {
         for object in self.files.objects(&self.more, "diff", &self.scope)? {
             let object = match resolver.resolve(object).await? {
                 Ok(object) => object,
-                Err(refused) => {
-                    exit_code = report_failure(&refused);
+                Err(manifest_error) => {
+                    exit_code = report_failure(&manifest_error);
                     continue;
                 }
             };
@@ -102,10 +102,10 @@ fn difference(kind: &Kind, title: &str, applied: Applied) -> String {
 }
 
 /// Masks a Secret's values, showing only whether each equals that in `other`.
-fn mask_secret(secret: &mut Value, other: &Value, changed: &str) {
+fn mask_secret(secret: &mut Value, other: &Value, changed_mask: &str) {
     for field in ["data", "stringData"] {
         for (key, value) in secret.get_mut(field).and_then(Value::as_object_mut).into_iter().flatten() {
-            *value = json!(if other[field][key] == *value { "(hidden)" } else { changed });
+            *value = json!(if other[field][key] == *value { "(hidden)" } else { changed_mask });
         }
     }
 }

@@ -85,8 +85,12 @@ fn table(rows: &[Vec<String>]) -> String {
     format!("\n{}", output::layout(&["FIELDS:", "", ""].map(String::from), rows))
 }
 
-fn unknown_field<'a>(parent_path: &str, name: &str, known: impl Iterator<Item = &'a str>) -> CommandError {
-    let advice = match nearest(name, known) {
+fn unknown_field<'a>(
+    parent_path: &str,
+    name: &str,
+    known_names: impl Iterator<Item = &'a str>,
+) -> CommandError {
+    let advice = match nearest(name, known_names) {
         Some(suggestion) => format!("did you mean {suggestion}?"),
         None => format!("'skein explain {parent_path}' lists its fields"),
     };
@@ -107,19 +111,19 @@ fn find(path: &str) -> Result<Found, CommandError> {
 
     let rest = rest.strip_prefix(kind.group).unwrap_or(rest);
     let mut parent_path = word.to_string();
-    let mut last = None;
-    let mut nested = Schema::get().lookup(kind.type_name);
+    let mut last_field = None;
+    let mut nested_type = Schema::get().lookup(kind.type_name);
     for name in rest.split('.').filter(|name| !name.is_empty()) {
-        let Some(field) = nested.and_then(|nested| nested.fields.get(name)) else {
-            return Err(unknown_field(&parent_path, name, names(nested)));
+        let Some(field) = nested_type.and_then(|nested_type| nested_type.fields.get(name)) else {
+            return Err(unknown_field(&parent_path, name, names(nested_type)));
         };
 
         parent_path = format!("{parent_path}.{name}");
-        last = Some(field);
-        nested = element_type(&field.shape);
+        last_field = Some(field);
+        nested_type = element_type(&field.shape);
     }
 
-    Ok((kind, last, nested))
+    Ok((kind, last_field, nested_type))
 }
 
 fn names(parent: Option<&Type>) -> impl Iterator<Item = &str> {

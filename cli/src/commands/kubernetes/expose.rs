@@ -41,14 +41,14 @@ impl Expose {
             let name =
                 name.ok_or_else(|| CommandError::Failed("specify the resource to expose: KIND/NAME".into()))?;
             let object = client.get(&resources::path(kind, namespace, &name)).await?;
-            let refused =
+            let refusal =
                 |reason: &str| CommandError::Failed(format!("{}: {reason}", resources::title(kind, &name)));
             let selector = selector(&object)
-                .ok_or_else(|| refused("it has no labels to use as the Service's selector"))?;
+                .ok_or_else(|| refusal("it has no labels to use as the Service's selector"))?;
 
             let ports = self.ports(&object);
             if ports.is_empty() {
-                return Err(refused("its containers declare no ports: specify one with --port"));
+                return Err(refusal("its containers declare no ports: specify one with --port"));
             }
 
             let spec = json!({"selector": selector, "ports": ports, "type": self.form});
@@ -75,12 +75,12 @@ impl Expose {
         let spec = object.pointer("/spec/template/spec").unwrap_or(&object["spec"]);
         let ports: Vec<&Value> = PodSpec::new(spec).ports().map(|port| port.json()).collect();
 
-        let several = ports.len() > 1;
+        let has_several_ports = ports.len() > 1;
         let port = |(index, port): (usize, &&Value)| {
             let number = &port["containerPort"];
             let protocol = port["protocol"].as_str().unwrap_or("TCP");
             let mut service_port = json!({"port": number, "targetPort": number, "protocol": protocol});
-            if several {
+            if has_several_ports {
                 service_port["name"] = json!(format!("port-{}", index + 1));
             }
 
@@ -102,7 +102,7 @@ fn selector(object: &Value) -> Option<&Value> {
         |kind: &str| object["kind"] == kind && !object["apiVersion"].as_str().unwrap_or("").contains('/');
     let service_selector = if is_core("Service") { Some(selector) } else { None };
     let pod_labels = if is_core("Pod") { Some(&object["metadata"]["labels"]) } else { None };
-    let found = service_selector.or(pod_labels).unwrap_or(&selector["matchLabels"]);
+    let selector_labels = service_selector.or(pod_labels).unwrap_or(&selector["matchLabels"]);
 
-    found.as_object().is_some_and(|labels| !labels.is_empty()).then_some(found)
+    selector_labels.as_object().is_some_and(|labels| !labels.is_empty()).then_some(selector_labels)
 }

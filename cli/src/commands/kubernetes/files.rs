@@ -76,27 +76,27 @@ impl Files {
             return Err(CommandError::Failed(text));
         }
 
-        let mut found = Vec::new();
+        let mut objects = Vec::new();
         for path in self.named.iter().chain(more) {
             for (name, bytes) in self.read(path, verb)? {
-                found.extend(parse(&name, &bytes, scope));
+                objects.extend(parse(&name, &bytes, scope));
             }
         }
 
-        found.sort_by_key(|parsed| {
+        objects.sort_by_key(|parsed| {
             !parsed.as_ref().is_ok_and(|object| object.kind == CustomResourceDefinition::KIND)
         });
 
-        if found.is_empty() {
+        if objects.is_empty() {
             Err(CommandError::Failed("the files contain no objects".into()))
         } else {
-            Ok(found)
+            Ok(objects)
         }
     }
 
     /// Reads the files at a path, with their names.
     fn read(&self, path: &Path, verb: &str) -> Result<Vec<(String, Vec<u8>)>, CommandError> {
-        let failed = |path: &Path| {
+        let file_error = |path: &Path| {
             let path = path.to_path_buf();
             move |cause| CommandError::File { path, cause }
         };
@@ -114,17 +114,17 @@ impl Files {
         }
 
         if !path.is_dir() {
-            return Ok(vec![(text.into(), std::fs::read(path).map_err(failed(path))?)]);
+            return Ok(vec![(text.into(), std::fs::read(path).map_err(file_error(path))?)]);
         }
 
         let mut manifests = Vec::new();
-        let mut pending = vec![path.to_path_buf()];
-        while let Some(directory) = pending.pop() {
-            for entry in std::fs::read_dir(&directory).map_err(failed(&directory))? {
-                let path = entry.map_err(failed(&directory))?.path();
+        let mut pending_directories = vec![path.to_path_buf()];
+        while let Some(directory) = pending_directories.pop() {
+            for entry in std::fs::read_dir(&directory).map_err(file_error(&directory))? {
+                let path = entry.map_err(file_error(&directory))?.path();
                 if path.is_dir() {
                     if self.recursive {
-                        pending.push(path);
+                        pending_directories.push(path);
                     }
                 } else if is_manifest(&path) {
                     manifests.push(path);
@@ -137,8 +137,9 @@ impl Files {
         }
 
         manifests.sort();
-        let read =
-            |path: PathBuf| Ok((path.display().to_string(), std::fs::read(&path).map_err(failed(&path))?));
+        let read = |path: PathBuf| {
+            Ok((path.display().to_string(), std::fs::read(&path).map_err(file_error(&path))?))
+        };
 
         manifests.into_iter().map(read).collect()
     }
@@ -162,10 +163,10 @@ pub fn parse_single(
     scope: &Scope,
     custom: Option<&'static Kind>,
 ) -> Result<Object, CommandError> {
-    let mut found = api::manifest::parse(text.as_bytes()).into_iter();
-    match (found.next(), found.next()) {
+    let mut manifests = api::manifest::parse(text.as_bytes()).into_iter();
+    match (manifests.next(), manifests.next()) {
         (Some(Ok(manifest)), None) => object("the manifest", manifest, scope, custom)
-            .map_err(|refused| CommandError::Failed(refused.to_string())),
+            .map_err(|manifest_error| CommandError::Failed(manifest_error.to_string())),
         (Some(Err(error)), _) => Err(CommandError::Failed(error.to_string())),
         _ => Err(CommandError::Failed("the manifest must contain exactly one object".into())),
     }
@@ -184,12 +185,13 @@ fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static
     let Some(kind) = custom.or_else(|| Kind::of(version, word)) else {
         // A kind of the same name in a custom group is not a misspelling of the built-in kind.
         let group = version.split_once('/').map_or("", |(group, _)| group);
-        let similar = Kind::by_resource_name(word).filter(|kind| kind.group == group || !group.contains('.'));
-        return Err(unknown_kind(file, manifest, similar));
+        let similar_kind =
+            Kind::by_resource_name(word).filter(|kind| kind.group == group || !group.contains('.'));
+        return Err(unknown_kind(file, manifest, similar_kind));
     };
 
     let Manifest { position: place, value, repeated } = manifest;
-    let refused =
+    let manifest_error =
         |message: String| ManifestError { source_name: named(file, place), message, unknown_kind: None };
     let text = |pointer: &str| value.pointer(pointer).and_then(Value::as_str).unwrap_or("");
     let name = text("/metadata/name");
@@ -201,7 +203,9 @@ fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static
     // The server validates everything else, but this field is written below.
     let annotations = value.pointer("/metadata/annotations");
     if annotations.is_some_and(|value| !value.is_object() && !value.is_null()) {
-        return Err(refused("metadata.annotations is not a map: write it as \"key: value\" lines".into()));
+        return Err(manifest_error(
+            "metadata.annotations is not a map: write it as \"key: value\" lines".into(),
+        ));
     }
 
     let namespace = namespace.to_string();

@@ -80,13 +80,13 @@ impl Get {
         }
 
         // Existing objects have been printed. Report the failures, and return one as the command's error.
-        let last = failures.pop();
+        let last_failure = failures.pop();
 
         for failure in failures.iter() {
             output::error(failure);
         }
 
-        last.map_or(Ok(()), |failure| Err(failure.into()))
+        last_failure.map_or(Ok(()), |failure| Err(failure.into()))
     }
 
     /// The request paths for one kind.
@@ -106,7 +106,7 @@ impl Get {
         failures: &mut Vec<ClientError>,
     ) -> Result<(), CommandError> {
         let wide = matches!(self.output, Some(Shape::Plain(Format::Wide)));
-        let mut found = false;
+        let mut has_printed = false;
         for query in queries {
             let mut table = Value::Null;
             for mut path in self.paths(query) {
@@ -116,7 +116,7 @@ impl Get {
                 }
 
                 match client.table(&path).await {
-                    Ok(more) => append(&mut table, more),
+                    Ok(next_table) => append(&mut table, next_table),
                     // An agent of an earlier release lacks some of the kinds of `all`.
                     Err(ClientError::Api { code: 404, .. }) if queries.len() > 1 && query.1.is_empty() => {}
                     Err(failure @ ClientError::Api { code: 404, .. }) => failures.push(failure),
@@ -131,10 +131,10 @@ impl Get {
                 prefix_names_with_kind(&mut table, query.0);
             }
 
-            if found {
+            if has_printed {
                 println!();
             }
-            found = true;
+            has_printed = true;
 
             if let (Some(path), Some(rows)) =
                 (&self.sort_by, table.get_mut("rows").and_then(Value::as_array_mut))
@@ -145,10 +145,10 @@ impl Get {
             output::print(&self.table(table, wide, query.0));
         }
 
-        if !found && failures.is_empty() {
-            let scoped = !self.all_namespaces && queries.iter().all(|(kind, _)| kind.namespaced);
+        if !has_printed && failures.is_empty() {
+            let is_namespaced = !self.all_namespaces && queries.iter().all(|(kind, _)| kind.namespaced);
             let location =
-                if scoped { format!(" in {} namespace", self.scope.namespace) } else { String::new() };
+                if is_namespaced { format!(" in {} namespace", self.scope.namespace) } else { String::new() };
             eprintln!("No resources found{location}.");
         }
 
@@ -194,7 +194,7 @@ impl Get {
         shape: &Shape,
         failures: &mut Vec<ClientError>,
     ) -> Result<(), CommandError> {
-        let single = matches!(queries, [(_, names)] if names.len() == 1);
+        let is_single_object = matches!(queries, [(_, names)] if names.len() == 1);
         let mut items = Vec::new();
         for query in queries {
             for path in self.paths(query) {
@@ -240,8 +240,8 @@ impl Get {
         }
 
         let output_value = match items.pop() {
-            Some(only) if single => only,
-            None if single => return Ok(()),
+            Some(only) if is_single_object => only,
+            None if is_single_object => return Ok(()),
             last => {
                 items.extend(last);
                 json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": items})

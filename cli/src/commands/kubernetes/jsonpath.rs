@@ -39,8 +39,8 @@ impl Path {
 
     /// All matches, joined by `separator`.
     pub fn text(&self, value: &Value, separator: &str) -> Option<String> {
-        let found: Vec<String> = self.find(value).into_iter().map(plain).collect();
-        (!found.is_empty()).then(|| found.join(separator))
+        let matches: Vec<String> = self.find(value).into_iter().map(plain).collect();
+        (!matches.is_empty()).then(|| matches.join(separator))
     }
 }
 
@@ -55,44 +55,44 @@ impl Template {
         }
 
         // The parts of each range that is open, outermost first.
-        let mut open = vec![Vec::new()];
+        let mut open_ranges = vec![Vec::new()];
         let mut ranges = Vec::new();
         let mut rest = text;
         while let Some((before, _)) = rest.split_once('{') {
             let end = closing(&rest[before.len()..], '{', '}');
             let end = before.len() + end.ok_or_else(|| format!("{text:?}: unclosed '{{'"))?;
-            let inner = rest[before.len() + 1..end - 1].trim();
+            let action = rest[before.len() + 1..end - 1].trim();
             rest = &rest[end..];
 
-            let mut parts = open.pop().unwrap_or_default();
+            let mut parts = open_ranges.pop().unwrap_or_default();
             if !before.is_empty() {
                 parts.push(Part::Text(before.into()));
             }
 
-            if let Some(path) = inner.strip_prefix("range ") {
+            if let Some(path) = action.strip_prefix("range ") {
                 ranges.push(Path::parse(path)?);
-                open.extend([parts, Vec::new()]);
+                open_ranges.extend([parts, Vec::new()]);
                 continue;
             }
 
-            if inner == "end" {
-                let (Some(path), Some(mut outer)) = (ranges.pop(), open.pop()) else {
+            if action == "end" {
+                let (Some(path), Some(mut outer)) = (ranges.pop(), open_ranges.pop()) else {
                     return Err(format!("{text:?}: an {{end}} has no {{range …}}"));
                 };
 
                 outer.push(Part::Range(path, parts));
-                open.push(outer);
+                open_ranges.push(outer);
                 continue;
             }
 
-            parts.push(match inner.strip_prefix(['"', '\'']) {
+            parts.push(match action.strip_prefix(['"', '\'']) {
                 Some(quoted) => Part::Text(literal(quoted)),
-                None => Part::Values(Path::parse(inner)?),
+                None => Part::Values(Path::parse(action)?),
             });
-            open.push(parts);
+            open_ranges.push(parts);
         }
 
-        let mut parts = open.pop().unwrap_or_default();
+        let mut parts = open_ranges.pop().unwrap_or_default();
         if !ranges.is_empty() {
             return Err(format!("{text:?}: a {{range …}} has no {{end}}"));
         }

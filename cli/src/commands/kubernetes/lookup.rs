@@ -24,7 +24,7 @@ pub async fn resolve(
     is_candidate: fn(&Kind) -> bool,
 ) -> Result<Vec<Target>, CommandError> {
     let discovered = resources::discover(client, arguments).await?;
-    let unknown = match (resources::resolve_in(&discovered, arguments), arguments.first()) {
+    let unknown_kind_error = match (resources::resolve_in(&discovered, arguments), arguments.first()) {
         (Err(error), Some(first)) if !first.contains(['/', ',']) => error,
         (resolved, _) => return resolved,
     };
@@ -34,12 +34,13 @@ pub async fn resolve(
 
     for name in arguments {
         match kinds_with_name(client, namespace, name, &kinds).await?.as_slice() {
-            [] if resources::similar_kind(&discovered, name).is_some() => return Err(unknown),
+            [] if resources::similar_kind(&discovered, name).is_some() => return Err(unknown_kind_error),
             [] => {
-                let known: Vec<&str> = kinds.iter().map(|kind| kind.singular).collect();
-                let known = if known.len() > MAX_LISTED_KINDS { "object".into() } else { known.join(", ") };
+                let kind_names: Vec<&str> = kinds.iter().map(|kind| kind.singular).collect();
+                let kind_names =
+                    if kind_names.len() > MAX_LISTED_KINDS { "object".into() } else { kind_names.join(", ") };
                 return Err(CommandError::NotFound(format!(
-                    "no {known} named \"{name}\" in namespace {namespace}: list resources with 'skein get all -A'"
+                    "no {kind_names} named \"{name}\" in namespace {namespace}: list resources with 'skein get all -A'"
                 )));
             }
             [only] => targets.push((*only, Some(name.clone()))),
@@ -57,11 +58,11 @@ pub async fn kinds_with_name(
     name: &str,
     kinds: &[&'static Kind],
 ) -> Result<Vec<&'static Kind>, CommandError> {
-    let mut found = Vec::new();
+    let mut matching_kinds = Vec::new();
     let mut denials = Vec::new();
     for kind in kinds {
         match client.get(&resources::path(kind, namespace, name)).await {
-            Ok(_) => found.push(*kind),
+            Ok(_) => matching_kinds.push(*kind),
             Err(error) if error.code() == Some(404) => {}
             Err(error) if error.code() == Some(403) => denials.push(error),
             Err(error) => return Err(error.into()),
@@ -71,7 +72,7 @@ pub async fn kinds_with_name(
     let are_all_denied = denials.len() == kinds.len();
     match denials.into_iter().next() {
         Some(error) if are_all_denied => Err(error.into()),
-        _ => Ok(found),
+        _ => Ok(matching_kinds),
     }
 }
 
@@ -99,11 +100,11 @@ impl Selection {
         namespace: &str,
         arguments: &[String],
     ) -> Result<Vec<(&'static Kind, Value)>, CommandError> {
-        let mut found = Vec::new();
+        let mut objects = Vec::new();
         for (kind, name) in resolve(client, namespace, arguments, |kind| kind.namespaced).await? {
-            let selected = match (name, &self.selector) {
+            let query = match (name, &self.selector) {
                 (Some(name), _) => {
-                    found.push((kind, client.get(&resources::path(kind, namespace, &name)).await?));
+                    objects.push((kind, client.get(&resources::path(kind, namespace, &name)).await?));
                     continue;
                 }
                 (None, Some(selector)) => format!("?labelSelector={}", escape(selector)),
@@ -117,21 +118,21 @@ impl Selection {
                 }
             };
 
-            let list = client.get(&format!("{}{selected}", kind.path(Some(namespace)))).await?;
+            let list = client.get(&format!("{}{query}", kind.path(Some(namespace)))).await?;
             for mut item in list["items"].as_array().cloned().unwrap_or_default() {
                 // List items lack these fields.
                 item["kind"] = json!(kind.kind);
                 item["apiVersion"] = json!(kind.api_version());
-                found.push((kind, item));
+                objects.push((kind, item));
             }
         }
 
-        if found.is_empty() {
+        if objects.is_empty() {
             return Err(CommandError::NotFound(format!(
                 "no matching resources found in namespace {namespace}"
             )));
         }
 
-        Ok(found)
+        Ok(objects)
     }
 }

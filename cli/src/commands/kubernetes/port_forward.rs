@@ -111,11 +111,12 @@ fn port_of(pod: &Value, service: Option<&Value>, text: &str) -> Option<Port> {
     };
 
     let mut ports = service["spec"]["ports"].as_array()?.iter();
-    let wanted = text.parse::<u64>().ok();
-    let found =
-        ports.find(|port| port["name"] == text || wanted.is_some_and(|wanted| port["port"] == wanted))?;
-    let requested = number(&found["port"])?;
-    let port = match &found["targetPort"] {
+    let port_number = text.parse::<u64>().ok();
+    let service_port = ports.find(|port| {
+        port["name"] == text || port_number.is_some_and(|port_number| port["port"] == port_number)
+    })?;
+    let requested = number(&service_port["port"])?;
+    let port = match &service_port["targetPort"] {
         Value::String(name) => by_name(name)?,
         target => number(target).unwrap_or(requested),
     };

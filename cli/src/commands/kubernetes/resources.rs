@@ -19,12 +19,12 @@ pub fn kind(word: &str) -> Result<&'static Kind, CommandError> {
 pub fn kind_in(discovered: &Discovered, word: &str) -> Result<&'static Kind, CommandError> {
     discovered.find(word).ok_or_else(|| {
         let custom = discovered.custom().map(|kind| discovered.shortest_name(kind));
-        let mut known: Vec<String> = KINDS.iter().map(|row| row.plural.into()).collect();
-        known.extend(custom.filter(|word| Kind::by_resource_name(word).is_none()));
+        let mut kind_names: Vec<String> = KINDS.iter().map(|row| row.plural.into()).collect();
+        kind_names.extend(custom.filter(|word| Kind::by_resource_name(word).is_none()));
 
         CommandError::Failed(match similar_kind(discovered, word) {
             Some(suggestion) => format!("unknown kind \"{word}\": did you mean {suggestion}?"),
-            None => format!("unknown kind \"{word}\"; supported kinds: {}", known.join(", ")),
+            None => format!("unknown kind \"{word}\"; supported kinds: {}", kind_names.join(", ")),
         })
     })
 }
@@ -44,7 +44,7 @@ pub async fn discover(client: &Client, words: &[String]) -> Result<Discovered, C
         first => first.into_iter().flat_map(|list| list.split(',')).collect(),
     };
 
-    let Some(unknown) =
+    let Some(unknown_word) =
         kinds.into_iter().find(|word| *word != "all" && Kind::by_resource_name(word).is_none())
     else {
         return Ok(empty);
@@ -52,7 +52,7 @@ pub async fn discover(client: &Client, words: &[String]) -> Result<Discovered, C
 
     match Discovered::fetch(client).await {
         // A typo is reported even without a cluster.
-        Err(error) if error.is_unreachable() && similar_kind(&empty, unknown).is_some() => Ok(empty),
+        Err(error) if error.is_unreachable() && similar_kind(&empty, unknown_word).is_some() => Ok(empty),
         discovered => Ok(discovered?),
     }
 }

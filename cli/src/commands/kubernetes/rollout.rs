@@ -39,18 +39,18 @@ pub struct Scale {
 
 impl Scale {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let scalable = |kind: &Kind| kind.subresources.contains(&"scale");
-        for (kind, name) in lookup::resolve(client, &self.scope.namespace, &self.words, scalable).await? {
+        let is_scalable = |kind: &Kind| kind.subresources.contains(&"scale");
+        for (kind, name) in lookup::resolve(client, &self.scope.namespace, &self.words, is_scalable).await? {
             let name =
                 name.ok_or_else(|| CommandError::Failed("specify the workload to scale: KIND/NAME".into()))?;
 
-            if !scalable(kind) && kind.is_custom() {
+            if !is_scalable(kind) && kind.is_custom() {
                 let message = format!(
                     "{} cannot be scaled: their definition has no scale subresource",
                     kind.resource()
                 );
                 return Err(CommandError::Failed(message));
-            } else if !scalable(kind) {
+            } else if !is_scalable(kind) {
                 let message = format!(
                     "{} cannot be scaled: only deployments, replicasets, replicationcontrollers and statefulsets can",
                     kind.plural
@@ -239,11 +239,11 @@ impl Workload {
 
         let path = format!("{collection}?watch=true&fieldSelector=metadata.name%3D{}", escape(name));
         let mut lines = Lines::new(client.stream(&path, "application/json").await?);
-        let mut last = String::new();
-        let mut reported = BTreeSet::new();
+        let mut last_message = String::new();
+        let mut reported_problems = BTreeSet::new();
         loop {
             let Ok(next) = tokio::time::timeout(STALL_TIMEOUT, lines.next()).await else {
-                self.report_obstacles(client, &mut reported).await?;
+                self.report_obstacles(client, &mut reported_problems).await?;
                 continue;
             };
             let Some(event) = next.filter(|event| event["type"] != "ERROR") else {
@@ -284,12 +284,12 @@ impl Workload {
                     println!("{text}");
                     return Ok(());
                 }
-                Progress::Waiting(text) if text != last => {
+                Progress::Waiting(text) if text != last_message => {
                     println!("{text}");
                     if output::is_closed() {
                         return Ok(());
                     }
-                    last = text;
+                    last_message = text;
                 }
                 Progress::Waiting(_) => {}
             }
@@ -318,7 +318,7 @@ pub async fn await_outcome(client: &Client, deployment: Value) -> Result<(), Com
 impl Target {
     /// Fetches the selected workloads. A kind without a name selects all of that kind.
     async fn find(&self, client: &Client) -> Result<Vec<Workload>, CommandError> {
-        let mut found = Vec::new();
+        let mut workloads = Vec::new();
         let rolls_out = |kind: &Kind| {
             !kind.is_custom() && matches!(kind.kind, "Deployment" | "StatefulSet" | "DaemonSet")
         };
@@ -339,16 +339,16 @@ impl Target {
                 }
             };
 
-            found.extend(objects.into_iter().map(|object| Workload { kind, object: Object(object) }));
+            workloads.extend(objects.into_iter().map(|object| Workload { kind, object: Object(object) }));
         }
 
-        if found.is_empty() {
+        if workloads.is_empty() {
             Err(CommandError::NotFound(format!(
                 "no matching resources found in namespace {}",
                 self.scope.namespace
             )))
         } else {
-            Ok(found)
+            Ok(workloads)
         }
     }
 }
@@ -366,7 +366,7 @@ impl Rollout {
             match &self {
                 Rollout::Status { timeout: 0, .. } => workload.follow(client, false).await?,
                 Rollout::Status { timeout, .. } => {
-                    let timed_out = |_| {
+                    let timeout_error = |_| {
                         let kind = workload.kind.singular;
                         let name = workload.object.name();
                         CommandError::Timeout(format!(
@@ -374,9 +374,9 @@ impl Rollout {
                         ))
                     };
 
-                    let followed =
+                    let rollout =
                         tokio::time::timeout(Duration::from_secs(*timeout), workload.follow(client, false));
-                    followed.await.map_err(timed_out)??;
+                    rollout.await.map_err(timeout_error)??;
                 }
                 Rollout::History { revision, .. } => workload.history(client, *revision).await?,
                 Rollout::Undo { to_revision, .. } => workload.undo(client, *to_revision).await?,

@@ -62,30 +62,30 @@ impl Set {
             let pointer = POD_SPEC_POINTERS
                 .iter()
                 .find(|pointer| object.pointer(&format!("{pointer}/containers")).is_some());
-            let refused = |reason: String| CommandError::Failed(format!("{title}: {reason}"));
+            let refusal = |reason: String| CommandError::Failed(format!("{title}: {reason}"));
 
             if kind.is_custom() {
-                return Err(refused(
+                return Err(refusal(
                     "'skein set' supports only built-in workloads: use 'skein edit' or 'skein patch'".into(),
                 ));
             }
 
-            let pointer = pointer.ok_or_else(|| refused("it has no containers".into()))?;
+            let pointer = pointer.ok_or_else(|| refusal("it has no containers".into()))?;
             let spec = object.pointer(pointer).unwrap_or(&Value::Null);
             let changes = match &self {
                 Set::Image(_) => image_patch(spec, &pairs),
                 Set::Env { container, .. } => env_patch(spec, &pairs, container.as_deref()),
             };
 
-            let mut changes = changes.map_err(refused)?;
+            let mut changes = changes.map_err(refusal)?;
             for list in CONTAINER_LISTS.iter() {
                 keep_order(spec, &mut changes, list);
             }
 
             let patch = pointer.rsplit('/').filter(|field| !field.is_empty());
             let patch = patch.fold(changes, |inner, field| json!({field: inner}));
-            let changed = send_patch(client, (kind, &object), "strategic-merge-patch", &patch).await?;
-            println!("{title} {}", if changed { format!("{what} updated") } else { "unchanged".into() });
+            let has_changed = send_patch(client, (kind, &object), "strategic-merge-patch", &patch).await?;
+            println!("{title} {}", if has_changed { format!("{what} updated") } else { "unchanged".into() });
         }
 
         Ok(())
@@ -112,41 +112,44 @@ fn keep_order(old: &Value, patch: &mut Value, list: &str) {
 }
 
 fn unknown_container(spec: &Value, name: &str) -> String {
-    let known: Vec<&str> = CONTAINER_LISTS.iter().flat_map(|list| names_in(spec, list)).collect();
-    format!("container \"{name}\" not found; available containers: {}", known.join(", "))
+    let container_names: Vec<&str> = CONTAINER_LISTS.iter().flat_map(|list| names_in(spec, list)).collect();
+    format!("container \"{name}\" not found; available containers: {}", container_names.join(", "))
 }
 
 /// The pod spec patch that sets container images.
 fn image_patch(spec: &Value, pairs: &[Pair]) -> Result<Value, String> {
     let mut patch = json!({});
-    for (wanted, image) in pairs {
+    for (container_name, image) in pairs {
         let image = image.as_ref().filter(|image| !image.is_empty()).ok_or("an image cannot be removed")?;
-        let only = wanted.is_empty() && names_in(spec, "containers").count() == 1;
-        let mut found = false;
+        let is_only_container = container_name.is_empty() && names_in(spec, "containers").count() == 1;
+        let mut has_match = false;
         for list in CONTAINER_LISTS {
-            let is_selected =
-                |name: &&str| *name == wanted || wanted == "*" || (only && list == "containers");
+            let is_selected = |name: &&str| {
+                *name == container_name
+                    || container_name == "*"
+                    || (is_only_container && list == "containers")
+            };
             let changes =
                 names_in(spec, list).filter(is_selected).map(|name| json!({"name": name, "image": image}));
             let changes: Vec<Value> = changes.collect();
-            found |= !changes.is_empty();
+            has_match |= !changes.is_empty();
 
             if !changes.is_empty() {
-                let earlier = patch[list].as_array().cloned().unwrap_or_default();
-                patch[list] = json!([earlier, changes].concat());
+                let earlier_changes = patch[list].as_array().cloned().unwrap_or_default();
+                patch[list] = json!([earlier_changes, changes].concat());
             }
         }
 
-        if !found && wanted.is_empty() {
-            let known: Vec<&str> = names_in(spec, "containers").collect();
+        if !has_match && container_name.is_empty() {
+            let container_names: Vec<&str> = names_in(spec, "containers").collect();
             return Err(format!(
                 "it has several containers: specify one, as in {}={image}",
-                known.join("= or ")
+                container_names.join("= or ")
             ));
         }
 
-        if !found {
-            return Err(unknown_container(spec, wanted));
+        if !has_match {
+            return Err(unknown_container(spec, container_name));
         }
     }
 
@@ -154,9 +157,10 @@ fn image_patch(spec: &Value, pairs: &[Pair]) -> Result<Value, String> {
 }
 
 /// The pod spec patch that sets environment variables.
-fn env_patch(spec: &Value, pairs: &[Pair], only: Option<&str>) -> Result<Value, String> {
+fn env_patch(spec: &Value, pairs: &[Pair], container_name: Option<&str>) -> Result<Value, String> {
     let containers = spec["containers"].as_array().into_iter().flatten();
-    let wanted = containers.filter(|container| only.is_none_or(|only| container["name"] == only));
+    let selected_containers = containers
+        .filter(|container| container_name.is_none_or(|container_name| container["name"] == container_name));
 
     let change = |container: &Value| {
         let variable_patch = |(name, value): &Pair| {
@@ -174,8 +178,8 @@ fn env_patch(spec: &Value, pairs: &[Pair], only: Option<&str>) -> Result<Value, 
         json!({"name": container["name"], "env": pairs.iter().map(variable_patch).collect::<Vec<_>>()})
     };
 
-    let changes: Vec<Value> = wanted.map(change).collect();
-    match (changes.is_empty(), only) {
+    let changes: Vec<Value> = selected_containers.map(change).collect();
+    match (changes.is_empty(), container_name) {
         (true, Some(name)) => Err(unknown_container(spec, name)),
         _ => Ok(json!({"containers": changes})),
     }

@@ -28,7 +28,7 @@ pub struct Taint {
 
 impl Taint {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let (specs, named): (Vec<&str>, Vec<&str>) = self
+        let (specs, node_words): (Vec<&str>, Vec<&str>) = self
             .words
             .iter()
             .map(String::as_str)
@@ -39,7 +39,7 @@ impl Taint {
         }
 
         let is_kind = |word: &str| resources::kind(word).is_ok_and(|kind| kind.kind == "Node");
-        let names = named.iter().skip(usize::from(named.first().is_some_and(|word| is_kind(word))));
+        let names = node_words.iter().skip(usize::from(node_words.first().is_some_and(|word| is_kind(word))));
         let names = names.map(|word| {
             word.split_once('/').filter(|(kind, _)| is_kind(kind)).map_or(*word, |(_, name)| name)
         });
@@ -76,7 +76,7 @@ impl Taint {
             let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
             match change::send_patch(client, (kind, &node), "merge-patch", &patch).await {
                 Err(CommandError::Client(error)) if error.code() == Some(409) => {}
-                written => return written,
+                result => return result,
             }
         }
 

@@ -26,18 +26,18 @@ pub async fn run(logs: &Logs, client: &Client) -> Result<(), CommandError> {
         ));
     }
 
-    let found = match &logs.pod {
+    let deleted_pods = match &logs.pod {
         Some(word) => find(client, namespace, word).await,
         None => client.fetch(&Endpoint::DeletedPods(namespace).path()).await,
     };
 
-    let found: DeletedPods = found.map_err(explain_old_agent)?;
-    if !found.unreachable_nodes.is_empty() {
-        let nodes = found.unreachable_nodes.join(", ");
+    let deleted_pods: DeletedPods = deleted_pods.map_err(explain_old_agent)?;
+    if !deleted_pods.unreachable_nodes.is_empty() {
+        let nodes = deleted_pods.unreachable_nodes.join(", ");
         output::warn(&format!("these nodes did not respond, and may have more logs: {nodes}"));
     }
 
-    match (&logs.pod, found.pods.as_slice()) {
+    match (&logs.pod, deleted_pods.pods.as_slice()) {
         (None, []) => eprintln!("No logs of deleted pods are kept in namespace {namespace}."),
         (None, pods) => output::print(&table(pods)),
         (Some(word), []) => {
@@ -67,12 +67,12 @@ pub async fn run(logs: &Logs, client: &Client) -> Result<(), CommandError> {
 
 /// Adds to the error for a missing pod where its logs are.
 pub async fn with_hint(client: &Client, namespace: &str, word: &str, message: String) -> String {
-    let Ok(Ok(found)) = tokio::time::timeout(HINT_TIMEOUT, find(client, namespace, word)).await else {
+    let Ok(Ok(deleted_pods)) = tokio::time::timeout(HINT_TIMEOUT, find(client, namespace, word)).await else {
         return message;
     };
 
     let command = format!("skein logs --deleted{} {word}", namespace_flag(namespace));
-    match (found.pods.first(), found.unreachable_nodes.join(", ")) {
+    match (deleted_pods.pods.first(), deleted_pods.unreachable_nodes.join(", ")) {
         (Some(pod), _) => {
             format!("{message}\n  it was deleted, and {} still has its logs: run '{command}'", pod.node)
         }
@@ -88,15 +88,19 @@ async fn find(client: &Client, namespace: &str, word: &str) -> Result<DeletedPod
     let word = ["pod/", "pods/", "po/"].iter().find_map(|kind| word.strip_prefix(kind)).unwrap_or(word);
     let Ok(name) = api::containers::names::of_object(word) else { return Ok(DeletedPods::default()) };
 
-    let named: DeletedPods = client.fetch(&Endpoint::DeletedPodsNamed(namespace, &name).path()).await?;
+    let pods_with_name: DeletedPods =
+        client.fetch(&Endpoint::DeletedPodsNamed(namespace, &name).path()).await?;
     let prefix = word.replace('-', "");
-    if !named.pods.is_empty() || prefix.len() < 2 || !prefix.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Ok(named);
+    if !pods_with_name.pods.is_empty()
+        || prefix.len() < 2
+        || !prefix.bytes().all(|byte| byte.is_ascii_hexdigit())
+    {
+        return Ok(pods_with_name);
     }
 
-    let mut all: DeletedPods = client.fetch(&Endpoint::DeletedPods(namespace).path()).await?;
-    all.pods.retain(|pod| id(pod).starts_with(&prefix));
-    Ok(all)
+    let mut pods_with_id: DeletedPods = client.fetch(&Endpoint::DeletedPods(namespace).path()).await?;
+    pods_with_id.pods.retain(|pod| id(pod).starts_with(&prefix));
+    Ok(pods_with_id)
 }
 
 /// Without `--container`, prints the logs of all containers.

@@ -58,7 +58,7 @@ fn belongs_to(create: &Command, word: &str) -> bool {
 /// Rewrites the first switch that has a value, as in `--rm=true` or `-t=false`. Returns whether there was one.
 pub fn resolve_switch(arguments: &mut Vec<OsString>, command: &Command) -> bool {
     let switches = || command.get_arguments().filter(|arg| matches!(arg.get_action(), ArgAction::SetTrue));
-    let found = arguments.iter().enumerate().find_map(|(index, argument)| {
+    let first_switch = arguments.iter().enumerate().find_map(|(index, argument)| {
         let (flag, value) = argument.to_str()?.split_once('=')?;
         let is_on = match value {
             "true" | "True" | "TRUE" | "t" | "T" | "1" => true,
@@ -77,7 +77,7 @@ pub fn resolve_switch(arguments: &mut Vec<OsString>, command: &Command) -> bool 
         (is_switch && flag.len() > 1).then(|| (index, flag.to_string(), is_on))
     });
 
-    let Some((index, flag, is_on)) = found else { return false };
+    let Some((index, flag, is_on)) = first_switch else { return false };
     let rest = arguments.split_off(index + 1);
     arguments.pop();
     arguments.retain(|earlier| *earlier != *flag);

@@ -36,12 +36,12 @@ fn service_account(text: &str) -> Result<Value, &'static str> {
 
 impl Binding {
     pub fn object(self, kind: &str, role_kind: &str, role: &str) -> (CommonOptions, Value) {
-        let named =
+        let reference =
             |kind: &str, name: &str| json!({"apiGroup": ClusterRole::ID.group, "kind": kind, "name": name});
-        let users = self.user.iter().map(|name| named("User", name));
-        let groups = self.group.iter().map(|name| named("Group", name));
+        let users = self.user.iter().map(|name| reference("User", name));
+        let groups = self.group.iter().map(|name| reference("Group", name));
         let subjects: Vec<Value> = users.chain(groups).chain(self.serviceaccount).collect();
-        let role = named(role_kind, role);
+        let role = reference(role_kind, role);
 
         (
             self.common,
@@ -68,9 +68,9 @@ impl Token {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let accounts = ServiceAccount::KIND.path(Some(&escape(&self.scope.namespace)));
         let spec = json!({"audiences": self.audience, "expirationSeconds": self.duration});
-        let issued: Value =
+        let token_request: Value =
             client.post(&format!("{accounts}/{}/token", escape(&self.name)), &json!({"spec": spec})).await?;
-        println!("{}", issued["status"]["token"].as_str().unwrap_or(""));
+        println!("{}", token_request["status"]["token"].as_str().unwrap_or(""));
         Ok(())
     }
 }

@@ -103,12 +103,14 @@ pub fn read(path: &Path) -> Result<Vec<u8>, CommandError> {
 
 /// The entries for a file, or for the files in a directory, keyed by file name.
 fn files(path: &Path) -> Result<Entries, CommandError> {
-    let failed = |cause| CommandError::File { path: path.into(), cause };
+    let file_error = |cause| CommandError::File { path: path.into(), cause };
     let mut paths = vec![path.to_path_buf()];
     if path.is_dir() {
-        let children: Result<Vec<PathBuf>, _> =
-            std::fs::read_dir(path).map_err(failed)?.map(|entry| entry.map(|entry| entry.path())).collect();
-        paths = children.map_err(failed)?;
+        let children: Result<Vec<PathBuf>, _> = std::fs::read_dir(path)
+            .map_err(file_error)?
+            .map(|entry| entry.map(|entry| entry.path()))
+            .collect();
+        paths = children.map_err(file_error)?;
         paths.retain(|path| path.is_file());
         paths.sort();
     }

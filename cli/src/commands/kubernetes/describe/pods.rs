@@ -247,8 +247,8 @@ pub fn deployment(object: &Value, sets: &[Value]) -> Page {
         |object: &Value| object["metadata"]["annotations"]["deployment.kubernetes.io/revision"].clone();
     let (new, old): (Vec<&Value>, Vec<&Value>) =
         sets.iter().partition(|set| revision(set) == revision(object));
-    let used = old.into_iter().filter(|set| set["spec"]["replicas"].as_i64().unwrap_or(0) > 0);
-    page.field(0, "OldReplicaSets", join(used.map(replica_set).collect()));
+    let active_old_sets = old.into_iter().filter(|set| set["spec"]["replicas"].as_i64().unwrap_or(0) > 0);
+    page.field(0, "OldReplicaSets", join(active_old_sets.map(replica_set).collect()));
     page.field(0, "NewReplicaSet", join(new.into_iter().map(replica_set).collect()));
 
     page

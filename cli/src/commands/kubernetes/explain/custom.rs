@@ -47,13 +47,13 @@ impl Document {
         let is_this_kind =
             |id: &Value| id["group"] == group && id["version"] == version && id["kind"] == kind;
         let mut schemas = self.schemas.as_object().into_iter().flat_map(|schemas| schemas.values());
-        let found = schemas.find(|schema| {
+        let root_schema = schemas.find(|schema| {
             schema["x-kubernetes-group-version-kind"]
                 .as_array()
                 .is_some_and(|ids| ids.iter().any(is_this_kind))
         });
 
-        found.unwrap_or(&Value::Null)
+        root_schema.unwrap_or(&Value::Null)
     }
 
     /// A built-in kind's `spec` is a reference to a named type, and a definition cannot contain references.
@@ -78,17 +78,18 @@ impl Document {
     fn find(&self, word: &str, fields: &str) -> Result<(&Value, Option<Vec<String>>), CommandError> {
         let mut parent_path = word.to_string();
         let mut schema = self.root();
-        let mut last = None;
+        let mut last_cells = None;
         for name in fields.split('.').filter(|name| !name.is_empty()) {
             let parent = self.element_schema(schema);
-            let known = self.fields(schema).map(|(name, _)| name.as_str());
-            schema =
-                parent["properties"].get(name).ok_or_else(|| unknown_field(&parent_path, name, known))?;
+            let field_names = self.fields(schema).map(|(name, _)| name.as_str());
+            schema = parent["properties"]
+                .get(name)
+                .ok_or_else(|| unknown_field(&parent_path, name, field_names))?;
             parent_path = format!("{parent_path}.{name}");
-            last = Some(cells(parent, name, schema, 0));
+            last_cells = Some(cells(parent, name, schema, 0));
         }
 
-        Ok((schema, last))
+        Ok((schema, last_cells))
     }
 
     pub fn child_paths(&self, word: &str, fields: &str) -> Vec<String> {

@@ -42,8 +42,8 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    pub async fn resolve(&mut self, found: ParsedObject) -> Result<ParsedObject, ClientError> {
-        let mut error = match found {
+    pub async fn resolve(&mut self, parsed_object: ParsedObject) -> Result<ParsedObject, ClientError> {
+        let mut error = match parsed_object {
             Ok(object) => {
                 if object.kind == CustomResourceDefinition::KIND {
                     self.declared.extend(api::definitions::served(&declared(&object.value)));
@@ -63,17 +63,18 @@ impl<'a> Resolver<'a> {
             self.discovered = Some(Discovered::fetch(self.client).await?);
         }
 
-        let served =
+        let served_kind =
             self.discovered.as_ref().and_then(|discovered| discovered.by_version_and_kind(version, name));
         let declared = self.declared.iter().find(|kind| kind.kind == name && kind.api_version() == version);
-        let Some(kind) = served.or(declared.copied()) else {
+        let Some(kind) = served_kind.or(declared.copied()) else {
             let mut kinds = self.discovered.iter().flat_map(Discovered::custom);
-            let other =
+            let other_version =
                 kinds.find(|kind| kind.kind == name && version.starts_with(&format!("{}/", kind.group)));
-            return Ok(Err(other.map_or(error, |other| super::unknown_kind(&file, manifest, Some(other)))));
+            return Ok(Err(other_version
+                .map_or(error, |other_version| super::unknown_kind(&file, manifest, Some(other_version)))));
         };
 
-        if served.is_none()
+        if served_kind.is_none()
             && !self.is_dry_run
             && let Some(reason) = self.wait_for(kind).await?
         {
@@ -81,7 +82,7 @@ impl<'a> Resolver<'a> {
             return Ok(Err(ManifestError { message, ..error }));
         }
 
-        let is_served = served.is_some() || !self.is_dry_run;
+        let is_served = served_kind.is_some() || !self.is_dry_run;
         Ok(super::object(&file, manifest, self.scope, Some(kind))
             .map(|object| Object { is_served, ..object }))
     }

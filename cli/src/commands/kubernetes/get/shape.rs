@@ -98,9 +98,9 @@ fn text(value: &Value) -> String {
 }
 
 /// Adds a column for each of these labels, and one for all.
-pub fn add_labels(table: &mut Value, named: &[String], all: bool) {
-    let titles = named.iter().map(|label| label.rsplit('/').next().unwrap_or(label).to_uppercase());
-    let titles: Vec<String> = titles.chain(all.then(|| "LABELS".into())).collect();
+pub fn add_labels(table: &mut Value, label_columns: &[String], shows_all_labels: bool) {
+    let titles = label_columns.iter().map(|label| label.rsplit('/').next().unwrap_or(label).to_uppercase());
+    let titles: Vec<String> = titles.chain(shows_all_labels.then(|| "LABELS".into())).collect();
     if let Some(definitions) = table.get_mut("columnDefinitions").and_then(Value::as_array_mut) {
         definitions.extend(titles.iter().map(|title| json!({"name": title, "priority": 0})));
     }
@@ -110,7 +110,7 @@ pub fn add_labels(table: &mut Value, named: &[String], all: bool) {
         let label_value = |label: &String| labels.get(label).cloned().unwrap_or_else(|| json!(NONE));
         let pairs: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={}", text(value))).collect();
         let pairs = if pairs.is_empty() { NONE.into() } else { pairs.join(",") };
-        let cells = named.iter().map(label_value).chain(all.then(|| json!(pairs)));
+        let cells = label_columns.iter().map(label_value).chain(shows_all_labels.then(|| json!(pairs)));
         if let Some(row_cells) = row["cells"].as_array_mut() {
             row_cells.extend(cells);
         }

@@ -46,16 +46,18 @@ fn version(object: &Object) -> Option<Version> {
 
 /// The revision with this number; 0 selects the previous one.
 pub fn select(versions: &[Version], revision: i64) -> Result<&Version, CommandError> {
-    let found = match revision {
+    let selected_version = match revision {
         0 => versions.len().checked_sub(2).map(|index| &versions[index]),
         _ => versions.iter().find(|version| version.revision == revision),
     };
-    let known: Vec<String> = versions.iter().map(|version| version.revision.to_string()).collect();
+    let known_revisions: Vec<String> = versions.iter().map(|version| version.revision.to_string()).collect();
 
-    found.ok_or_else(|| {
+    selected_version.ok_or_else(|| {
         CommandError::NotFound(match revision {
             0 => "no previous revision to roll back to".into(),
-            _ => format!("revision {revision} not found; available revisions: {}", known.join(", ")),
+            _ => {
+                format!("revision {revision} not found; available revisions: {}", known_revisions.join(", "))
+            }
         })
     })
 }

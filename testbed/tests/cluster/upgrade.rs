@@ -107,10 +107,10 @@ fn upgrade_by_own_command(world: &World) {
 
 /// Waits until the voters have probed a node whose agent is down, and found the node itself alive.
 fn until_vouched_for(world: &World, index: usize) {
-    let other = (index + 1) % HOSTS;
-    if world.status(other).unwrap()["version"]["cluster"] != 3 {
+    let witness = (index + 1) % HOSTS;
+    if world.status(witness).unwrap()["version"]["cluster"] != 3 {
         return world.until("the node is recorded as running without its agent", || {
-            let node = world.get(other, "node", world.host(index).name());
+            let node = world.get(witness, "node", world.host(index).name());
             node["status"]["conditions"]
                 .as_array()
                 .into_iter()
@@ -139,6 +139,7 @@ fn is_healthy(status: &Value) -> bool {
 /// "VERSION COMMIT" of each node, from `skein node ls -o wide`.
 pub fn builds(world: &World, through: usize) -> Vec<String> {
     let table = world.run(through, &["skein", "node", "ls", "-o", "wide"]);
+    // Skips the header, and the five columns before the version.
     table.lines().skip(1).map(|row| row.split_whitespace().skip(5).collect::<Vec<_>>().join(" ")).collect()
 }
 
@@ -150,14 +151,14 @@ fn serves(world: &World, index: usize) -> bool {
 
 /// Requests each node's NodePort in turn until the sender of `stop` is dropped. Returns the successes' count and the failures.
 fn request_until_stopped(world: &World, stop: &Receiver<()>) -> (usize, Vec<String>) {
-    let mut answered = 0;
-    let mut failed = Vec::new();
+    let mut successes = 0;
+    let mut failures = Vec::new();
     let started = testbed::clock::now();
     for index in (0..HOSTS).cycle() {
         if serves(world, index) {
-            answered += 1;
+            successes += 1;
         } else {
-            failed.push(format!("{} after {:.1?}", world.host(index).name(), started.elapsed()));
+            failures.push(format!("{} after {:.1?}", world.host(index).name(), started.elapsed()));
         }
 
         if stop.recv_timeout(REQUEST_INTERVAL) != Err(RecvTimeoutError::Timeout) {
@@ -165,7 +166,7 @@ fn request_until_stopped(world: &World, stop: &Receiver<()>) -> (usize, Vec<Stri
         }
     }
 
-    (answered, failed)
+    (successes, failures)
 }
 
 fn pod_on(world: &World, index: usize, line: &str) -> Value {
@@ -244,6 +245,7 @@ fn pids(world: &World) -> Vec<String> {
 /// What an upgrade must not change about each running pod, including the start time of its first process.
 fn pods(world: &World, through: usize) -> Vec<Value> {
     let list = world.api(through).get("/api/v1/namespaces/default/pods").unwrap();
+    // Field 22 of `/proc/1/stat` is the process's start time.
     let stable_fields = |pod: &Value| {
         let name = pod["metadata"]["name"].as_str().unwrap();
         let mut process = String::new();
@@ -283,8 +285,8 @@ fn write_through_all(world: &World, round: usize) {
         world.apply(through, &map);
 
         for reader in 0..HOSTS {
-            let found = world.get(reader, "configmap", &name);
-            assert_eq!(found["data"], map["data"], "read at {}", world.host(reader).name());
+            let stored_map = world.get(reader, "configmap", &name);
+            assert_eq!(stored_map["data"], map["data"], "read at {}", world.host(reader).name());
         }
     }
 }
@@ -293,13 +295,13 @@ fn write_through_all(world: &World, round: usize) {
 fn upgrade_all(world: &World, release: Release, pods_before: &[Value]) {
     let pids_before = pids(world);
     let version = |index: usize| world.status(index).map(|status| status["version"]["cluster"].clone());
-    let old = version(0);
+    let old_version = version(0);
     let newest = Some(json!(raft_store::Supported::OURS.newest.0));
-    assert_ne!(old, newest, "there is something to raise");
+    assert_ne!(old_version, newest, "there is something to raise");
 
-    let first = world.leader(0).unwrap();
-    for (round, index) in (first..first + HOSTS).map(|index| index % HOSTS).enumerate() {
-        assert_eq!(version(0), old, "not raised before the last one");
+    let leader = world.leader(0).unwrap();
+    for (round, index) in (leader..leader + HOSTS).map(|index| index % HOSTS).enumerate() {
+        assert_eq!(version(0), old_version, "not raised before the last one");
         let log_lengths: Vec<usize> =
             (0..HOSTS).map(|client| client_log(world, index, client).len()).collect();
 
@@ -363,9 +365,9 @@ fn assert_they_are_enforced(world: &World) {
     let review =
         || world.api(1).post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &json!({"spec": spec}));
     world.until("the binding applies", || review().unwrap()["status"]["allowed"] == true);
-    let refused =
+    let refusal =
         world.api(1).post("/api/v1/namespaces/strict/pods", &pod("p", "true", "Never")).unwrap_err();
-    assert!(refused.to_string().contains("violates PodSecurity"), "{refused}");
+    assert!(refusal.to_string().contains("violates PodSecurity"), "{refusal}");
 }
 
 /// Starts pods on a release, runs `upgrade`, and checks that no pod or client was affected.
@@ -384,13 +386,13 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
     let objects_before = objects(&world, 0);
     assert_eq!(pods_before.len(), 6 + HOSTS + stateful_pods, "{pods_before:?}");
 
-    let (answered, failed) = testbed::clock::threads(|scope| {
-        let (running, stop) = channel::<()>();
+    let (successes, failures) = testbed::clock::threads(|scope| {
+        let (stop_sender, stop) = channel::<()>();
         let world = &world;
         let requests = scope.spawn(move || request_until_stopped(world, &stop));
         upgrade(world, &pods_before);
         until_version_is_raised(world);
-        drop(running);
+        drop(stop_sender);
 
         requests.join().unwrap()
     });
@@ -398,7 +400,7 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
     assert_eq!((pods(&world, 0), pids(&world)), (pods_before.clone(), pids_before));
 
     // The kernel forwards the traffic, so a stopped agent delays none of it.
-    assert!(answered > 0 && failed.is_empty(), "{answered} answered, but not {failed:#?}");
+    assert!(successes > 0 && failures.is_empty(), "{successes} answered, but not {failures:#?}");
 
     for index in 0..HOSTS {
         let log = client_log(&world, 0, index);
@@ -415,9 +417,12 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
         world.until("the further address answers", || world.http("10.77.0.111:30080").is_some());
     }
 
-    let objects_now = objects(&world, 0);
+    let objects_after = objects(&world, 0);
     for object in objects_before {
-        assert!(objects_now.iter().any(|now| is_superset(now, &object)), "{object} is lost or changed");
+        assert!(
+            objects_after.iter().any(|candidate| is_superset(candidate, &object)),
+            "{object} is lost or changed"
+        );
     }
 
     for index in 0..HOSTS {
@@ -550,24 +555,25 @@ fn upgrades_one_node_and_rolls_back(release: Release) {
     let world = cluster_of_release(release);
     start_pods(&world);
 
-    let before = pods(&world, 0);
+    let pods_before = pods(&world, 0);
     let index = (world.leader(0).unwrap() + 1) % HOSTS;
     let _stand_in =
         (release == FIRST).then(|| world.host(index).spawn([NEW, "agent", "--stand-in"]).unwrap());
     upgrade(&world, index, true);
     write_through_all(&world, 0);
 
+    // Roll the node back.
     install(&world, index, OLD);
     world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     until_vouched_for(&world, index);
     start_installed_agent(&world, index);
     world.until("the old agent is back", || world.status(index).as_ref().is_some_and(is_healthy));
     write_through_all(&world, 1);
-    assert_eq!(pods(&world, index), before);
+    assert_eq!(pods(&world, index), pods_before);
 
     world.until("its node port answers", || serves(&world, index));
     let name = format!("on-{}", world.host(index).name());
-    let pod = before.iter().find(|pod| pod["name"] == name).unwrap();
+    let pod = pods_before.iter().find(|pod| pod["name"] == name).unwrap();
     assert!(has_cgroups(&world, pod));
 
     world.run(index, &["skein", "delete", "pod", &name]);
@@ -587,8 +593,8 @@ fn has_cgroups(world: &World, pod: &Value) -> bool {
     let roots = cgroups::directories_of_run(world.testbed.run_id());
     assert!(!roots.is_empty());
     let pattern = format!("*{}*", pod["uid"].as_str().unwrap());
-    let found = Command::new("find").args(roots).args(["-type", "d", "-name", &pattern]).output().unwrap();
-    !found.stdout.is_empty()
+    let output = Command::new("find").args(roots).args(["-type", "d", "-name", &pattern]).output().unwrap();
+    !output.stdout.is_empty()
 }
 
 fn old_pod_ends_and_new_one_starts(world: &World, index: usize, pods_before: &[Value]) {
@@ -596,20 +602,20 @@ fn old_pod_ends_and_new_one_starts(world: &World, index: usize, pods_before: &[V
     let old_binaries = host.ok(["sh", "-c", "readlink /proc/[0-9]*/exe | grep 'skein (deleted)'"]).unwrap();
     assert!(!old_binaries.is_empty(), "its pods' shims are of the old binary");
 
-    let new = pod_on(world, index, "sleep 1000");
-    let name = new["metadata"]["name"].as_str().unwrap();
-    let old = pods_before.iter().find(|pod| pod["name"] == name).unwrap();
-    let has_traces = || resources_of(host).iter().any(|line| line.contains(old["uid"].as_str().unwrap()));
-    assert!(has_traces() && has_cgroups(world, old));
+    let new_pod = pod_on(world, index, "sleep 1000");
+    let name = new_pod["metadata"]["name"].as_str().unwrap();
+    let old_pod = pods_before.iter().find(|pod| pod["name"] == name).unwrap();
+    let has_traces = || resources_of(host).iter().any(|line| line.contains(old_pod["uid"].as_str().unwrap()));
+    assert!(has_traces() && has_cgroups(world, old_pod));
 
     world.run((index + 1) % HOSTS, &["skein", "delete", "pod", name]);
 
     // Sooner than its grace period ends.
     world
         .until("nothing is left of the old pod", || world.get(index, "pod", name).is_null() && !has_traces());
-    world.until("the old pod's cgroups are removed", || !has_cgroups(world, old));
+    world.until("the old pod's cgroups are removed", || !has_cgroups(world, old_pod));
     assert_eq!(std::fs::read_to_string(host.srv_path().join("end")).unwrap(), "told to end\n");
 
-    world.apply(index, &new);
+    world.apply(index, &new_pod);
     world.until("a new pod runs", || world.phase(index, name) == "Running");
 }

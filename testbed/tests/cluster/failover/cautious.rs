@@ -19,39 +19,45 @@ fn partition_overlaps_no_writers_and_spares_pods() {
     let world = &World::cluster(3, "cautious");
     let victim = world.follower();
     let node = world.host(victim).name();
-    let other = world.host(3 - victim).name();
+    // The victim is host 1 or 2, and this is the other of the two.
+    let other_node = world.host(3 - victim).name();
 
     start_single_writers(world, node);
     start_waiting_pods(world, node);
     start_ordered_set(world, node);
-    start_preemptor(world, node, other);
+    start_preemptor(world, node, other_node);
     start_webhook_cycle(world, node);
 
     let report = world.fails(0, &["skein", "cluster", "check-failover", node]);
     assert!(report.contains("second.hook.test -> first.hook.test -> second.hook.test"), "{report}");
     assert!(report.contains("Job default/work stops and is restarted after about 300 s"), "{report}");
 
-    let staying = || WAITING.iter().chain(&WEBHOOKS).flat_map(|app| world.pods(0, app)).collect::<Vec<_>>();
-    let before = staying();
+    // Cut the node off: the single writers are replaced, and the other pods wait for it.
+    let staying_pods =
+        || WAITING.iter().chain(&WEBHOOKS).flat_map(|app| world.pods(0, app)).collect::<Vec<_>>();
+    let original_pods = staying_pods();
     isolate(world, victim);
     until_state(world, victim, "dead");
 
-    let refusal = world.fails(0, &["skein", "volume", "move", "data-ordered-1", other]);
+    let refusal = world.fails(0, &["skein", "volume", "move", "data-ordered-1", other_node]);
     assert!(refusal.contains("ordered-0 is not available"), "{refusal}");
 
     let starts = WRITERS.map(|name| first_beat_elsewhere(world, victim, name));
     world.until("the pod with a local volume is preempted", || world.phase(0, "stored-0") == "Pending");
-    assert_eq!(staying(), before);
+    assert_eq!(staying_pods(), original_pods);
 
+    // Reconnect it: each writer must have stopped before its replacement started.
     world.testbed.heal().unwrap();
-    world.until("the pods that stayed are ready again", || before.iter().all(|name| is_ready(world, name)));
+    world.until("the pods that stayed are ready again", || {
+        original_pods.iter().all(|name| is_ready(world, name))
+    });
     for (name, start) in WRITERS.into_iter().zip(starts) {
         let end = last_beat(world, victim, name);
         assert!(end < start, "{name} ran until {end}, and its replacement from {start}");
     }
 
     world.run(0, &["skein", "rebalance"]);
-    world.until("the preempted pod runs again", || world.running(0, "stored") == [other]);
+    world.until("the preempted pod runs again", || world.running(0, "stored") == [other_node]);
     assert_eq!(world.running(0, "urgent"), [node]);
 }
 
@@ -142,22 +148,23 @@ fn start_ordered_set(world: &World, node: &str) {
     world.until("the second ordinal runs", || world.phase(0, "ordered-1") == "Running");
 
     // The pod must be free to move, so it is recreated without the selector. Its volume keeps it on its node.
-    let old = world.get(0, "pod", "ordered-1")["metadata"]["uid"].take();
+    let old_uid = world.get(0, "pod", "ordered-1")["metadata"]["uid"].take();
     set["spec"]["template"]["spec"].as_object_mut().unwrap().remove("nodeSelector");
     world.apply(0, &set);
     world.run(0, &["skein", "delete", "pod", "ordered-1"]);
     world.until("it is recreated", || {
-        world.get(0, "pod", "ordered-1")["metadata"]["uid"] != old && world.phase(0, "ordered-1") == "Running"
+        world.get(0, "pod", "ordered-1")["metadata"]["uid"] != old_uid
+            && world.phase(0, "ordered-1") == "Running"
     });
 }
 
 /// `urgent` runs on `node`, and its only alternative is the place of `stored-0` on `other`.
-fn start_preemptor(world: &World, node: &str, other: &str) {
+fn start_preemptor(world: &World, node: &str, other_node: &str) {
     let class = json!({"metadata": {"name": "high"}, "value": 1000});
     world.api(0).post("/apis/scheduling.k8s.io/v1/priorityclasses", &class).unwrap();
 
     let capacity = json!({"status": {"capacity": {SLOT: "1"}}}).to_string();
-    for name in [node, other] {
+    for name in [node, other_node] {
         world.run(0, &["skein", "patch", "node", name, "--subresource=status", "-p", &capacity]);
         world.until("the slot is allocatable", || {
             world.get(0, "node", name)["status"]["allocatable"][SLOT] == "1"
@@ -166,7 +173,9 @@ fn start_preemptor(world: &World, node: &str, other: &str) {
 
     let mut urgent = preferring("urgent", node);
     urgent["spec"]["template"]["spec"]["priorityClassName"] = json!("high");
-    for (mut workload, target) in [(urgent, node), (with_local_volume(preferring("stored", other)), other)] {
+    for (mut workload, target) in
+        [(urgent, node), (with_local_volume(preferring("stored", other_node)), other_node)]
+    {
         workload["spec"]["template"]["spec"]["containers"][0]["resources"] = json!({"limits": {SLOT: "1"}});
         start(world, &workload, target);
     }

@@ -38,7 +38,7 @@ fn partitioned_pod_is_frozen_before_its_replacement() {
     let (world, victim) = cluster("fenced", |node| {
         vec![heartbeat_workload("StatefulSet", "db", node), heartbeat_workload("Job", "work", node)]
     });
-    let old = uid(&world, "db-0");
+    let old_uid = uid(&world, "db-0");
 
     // The guard alone has to act: the agent is frozen too.
     let agent = world.host(victim).agent_pid().unwrap().unwrap().to_string();
@@ -49,8 +49,8 @@ fn partitioned_pod_is_frozen_before_its_replacement() {
     world.run(victim, &["kill", "-CONT", &agent]);
     world.testbed.heal().unwrap();
     world.until("the old pods and the guard are gone", || {
-        let remaining = "ls /run/skein/pods; cat /proc/[0-9]*/comm 2>/dev/null | grep skein-guard; true";
-        world.run(victim, &["sh", "-c", remaining]).is_empty()
+        let list_leftovers = "ls /run/skein/pods; cat /proc/[0-9]*/comm 2>/dev/null | grep skein-guard; true";
+        world.run(victim, &["sh", "-c", list_leftovers]).is_empty()
     });
 
     for (name, start) in ["db", "work"].into_iter().zip(starts) {
@@ -59,7 +59,7 @@ fn partitioned_pod_is_frozen_before_its_replacement() {
         assert_eq!(srv_file(&world, victim, &format!("{name}.term")), "", "it was killed while frozen");
     }
 
-    assert_ne!(uid(&world, "db-0"), old);
+    assert_ne!(uid(&world, "db-0"), old_uid);
     assert_eq!(world.get(0, "job", "work")["status"]["failed"], 1);
 }
 
@@ -72,50 +72,55 @@ fn fenced_pod_pauses_only_during_quorum_loss() {
         vec![set]
     });
 
-    let before = uid(&world, "db-0");
+    // Cut off from the leader only, the pod keeps running.
+    let original_uid = uid(&world, "db-0");
     let node = world.host(victim).name();
     let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
     world.testbed.partition(&[&[node], &[&leader]]).unwrap();
+    let cut_at = uptime();
+    world.until("it outlives its lease", || last_beat(&world, victim, "db") > cut_at + BEYOND_LEASE);
 
-    let cut = uptime();
-    world.until("it outlives its lease", || last_beat(&world, victim, "db") > cut + BEYOND_LEASE);
-
+    // Without a quorum, it is frozen.
     world.testbed.partition(&[&["host1"], &["host2"], &["host3"]]).unwrap();
     world.until("it is frozen for longer than its probe's timeout", || {
         uptime() - last_beat(&world, victim, "db") > 6.0
     });
-    world.testbed.heal().unwrap();
 
-    let healed = uptime();
-    world.until("it runs again", || last_beat(&world, victim, "db") > healed + 3.0);
+    // With a quorum again, it is thawed and not restarted.
+    world.testbed.heal().unwrap();
+    let healed_at = uptime();
+    world.until("it runs again", || last_beat(&world, victim, "db") > healed_at + 3.0);
     world.until("an event says so", || {
         world.host(0).run(["skein", "events"]).unwrap().stdout.contains("Thawed")
     });
     let pod = world.get(0, "pod", "db-0");
     assert_eq!(
         (&pod["metadata"]["uid"], &pod["status"]["containerStatuses"][0]["restartCount"]),
-        (&before, &json!(0))
+        (&original_uid, &json!(0))
     );
 }
 
 #[test]
 fn clean_stop_disarms_fencing_until_confirm_dead() {
     let (world, victim) = cluster("disarmed", |node| vec![heartbeat_workload("StatefulSet", "db", node)]);
-    let before = uid(&world, "db-0");
+    let original_uid = uid(&world, "db-0");
     let node = world.host(victim).name();
-    let record =
+    let fencing_record =
         || world.get(0, "node", node)["metadata"]["annotations"]["skein.dev/fenced-pods"].to_string();
-    assert!(record().contains(":10}"), "{}", record());
-    world.host(victim).stop_agent(Signal::SIGTERM).unwrap();
-    assert!(record().contains(":null}"), "{}", record());
-    until_state(&world, victim, "agent-away");
-    let stopped = uptime();
-    world.until("it outlives its lease", || last_beat(&world, victim, "db") > stopped + BEYOND_LEASE);
+    assert!(fencing_record().contains(":10}"), "{}", fencing_record());
 
+    // A clean stop of the agent disarms fencing, so the pod keeps running.
+    world.host(victim).stop_agent(Signal::SIGTERM).unwrap();
+    assert!(fencing_record().contains(":null}"), "{}", fencing_record());
+    until_state(&world, victim, "agent-away");
+    let stopped_at = uptime();
+    world.until("it outlives its lease", || last_beat(&world, victim, "db") > stopped_at + BEYOND_LEASE);
+
+    // If the node then dies, the pod is replaced only after `confirm-dead`.
     world.host(victim).kill(KillMode::Silent).unwrap();
     let advice = format!("skein node confirm-dead {node}");
     world.until("an event names the remedy", || world.run(0, &["skein", "events"]).contains(&advice));
-    assert_eq!(uid(&world, "db-0"), before);
+    assert_eq!(uid(&world, "db-0"), original_uid);
     world.run(0, &["skein", "node", "confirm-dead", node]);
     first_beat_elsewhere(&world, victim, "db");
 

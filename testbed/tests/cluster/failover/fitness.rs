@@ -19,9 +19,9 @@ fn holder(world: &World, seen_by: usize) -> Option<usize> {
 /// The nodes with a ready endpoint of the Service.
 fn serving_nodes(world: &World, seen_by: usize, service: &str) -> Vec<Value> {
     let slices = world.get_list(seen_by, "endpointslices");
-    let own =
+    let service_slices =
         slices.iter().filter(|slice| slice["metadata"]["labels"]["kubernetes.io/service-name"] == service);
-    let endpoints = own.flat_map(|slice| slice["endpoints"].as_array().into_iter().flatten());
+    let endpoints = service_slices.flat_map(|slice| slice["endpoints"].as_array().into_iter().flatten());
     let ready = endpoints.filter(|endpoint| endpoint["conditions"]["ready"] == true);
 
     ready.map(|endpoint| endpoint["nodeName"].clone()).collect()
@@ -44,12 +44,13 @@ fn full_store_makes_a_node_unfit_until_freed() {
     expose(world, "web", "LoadBalancer");
     world.until("the address answers", || serving_nodes(world, 0, "web").len() == 3 && responds(world));
 
-    let full = holder(world, 0).unwrap();
-    let name = world.host(full).name();
-    let observer = (full + 1) % 3;
+    let victim = holder(world, 0).unwrap();
+    let name = world.host(victim).name();
+    let observer = (victim + 1) % 3;
     let prints = |words: &[&str], text: &str| world.run(observer, words).contains(text);
 
-    fill_store_disk(world, full);
+    // Fill the disk of the node that holds the address.
+    fill_store_disk(world, victim);
     let mut count = 0;
     world.until("the store is full", || {
         count += 1;
@@ -67,7 +68,7 @@ fn full_store_makes_a_node_unfit_until_freed() {
     world.until("an event names the cause", || prints(&["skein", "events"], "is unfit (StoreFull)"));
     world.until("the node has no endpoints and no address", || {
         let serves = |service| serving_nodes(world, observer, service).contains(&json!(name));
-        !serves("web") && !serves("kubernetes") && holder(world, observer) != Some(full)
+        !serves("web") && !serves("kubernetes") && holder(world, observer) != Some(victim)
     });
 
     // The node never learns that it has lost the address, or that the pods in its rules are gone.
@@ -75,21 +76,21 @@ fn full_store_makes_a_node_unfit_until_freed() {
     world.run(observer, &["skein", "rollout", "status", "deployment/web"]);
     world.until("the address leads to the new pods", || responds(world));
     world.until("the node has released the address", || {
-        !world.run(full, &["ip", "address"]).contains(BALANCER)
+        !world.run(victim, &["ip", "address"]).contains(BALANCER)
     });
     world.until("the old pod says what it waits for", || {
         prints(&["skein", "events"], "confirms that it has stopped")
     });
 
-    let other = world.host((full + 2) % 3).name();
+    let other_node = world.host((victim + 2) % 3).name();
     let check = world
         .host(observer)
-        .run(["skein", "cluster", "check-failover", other, "--fail-on", "quorum"])
+        .run(["skein", "cluster", "check-failover", other_node, "--fail-on", "quorum"])
         .unwrap();
     assert_eq!(check.code(), Some(3), "{}", check.stdout);
     assert!(world.fails(observer, &["skein", "node", "rm", name]).contains("--force"));
 
-    free_store_disk(world, full);
+    free_store_disk(world, victim);
     world.until("the node is ready, and has stopped the old pod", || {
         condition(&world.get(observer, "node", name), "Ready")["status"] == "True"
             && world.pods(observer, "web").len() == 3

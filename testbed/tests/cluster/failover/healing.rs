@@ -37,7 +37,7 @@ impl Drop for Stop<'_> {
 #[test]
 fn rebalancing_loses_no_request() {
     let world = World::cluster(3, "rebalance");
-    let index = world.follower();
+    let victim = world.follower();
     let name = world.host(world.follower()).name().to_string();
     assert!(
         skein(&world, 0, "cluster rebalancing")
@@ -55,17 +55,19 @@ fn rebalancing_loses_no_request() {
     skein(&world, 0, "rollout status web");
     assert_eq!(skein(&world, 0, "rebalance").trim(), "Nothing to move.");
 
-    world.host(index).kill(KillMode::Silent).unwrap();
+    // A node dies and returns without pods.
+    world.host(victim).kill(KillMode::Silent).unwrap();
     world.until("its pods run elsewhere", || {
         on_node(&world, &name) == 0 && world.running(0, "web").len() == 6
     });
-    world.host(index).boot().unwrap();
-    world.host(index).start_agent().unwrap();
+    world.host(victim).boot().unwrap();
+    world.host(victim).start_agent().unwrap();
 
-    let planned = || serde_json::from_str::<Value>(&skein(&world, 0, "rebalance --dry-run -o json")).unwrap();
-    world.until("two moves are planned", || planned()["moves"].as_array().unwrap().len() == 2);
-    assert_eq!((planned()["moves"][0]["to"].as_str(), on_node(&world, &name)), (Some(name.as_str()), 0));
+    let plan = || serde_json::from_str::<Value>(&skein(&world, 0, "rebalance --dry-run -o json")).unwrap();
+    world.until("two moves are planned", || plan()["moves"].as_array().unwrap().len() == 2);
+    assert_eq!((plan()["moves"][0]["to"].as_str(), on_node(&world, &name)), (Some(name.as_str()), 0));
 
+    // Automatic rebalancing, while a client keeps sending requests.
     let stop = AtomicBool::new(false);
     testbed::clock::threads(|scope| {
         let client = scope.spawn(|| {
@@ -82,11 +84,11 @@ fn rebalancing_loses_no_request() {
         drop(stop);
 
         let responses = client.join().unwrap();
-        let failed: Vec<_> = responses
+        let failures: Vec<_> = responses
             .iter()
             .filter(|response| !response.as_ref().is_ok_and(|text| text.contains("hello")))
             .collect();
-        assert!(responses.len() > 20 && failed.is_empty(), "{} requests: {failed:?}", responses.len());
+        assert!(responses.len() > 20 && failures.is_empty(), "{} requests: {failures:?}", responses.len());
     });
 
     // On request, while the leader's agent is killed.
@@ -99,16 +101,17 @@ fn rebalancing_loses_no_request() {
 
     skein(&world, 0, "rollout status web");
     skein(&world, 0, &format!("uncordon {name}"));
-    world.until("two moves are planned again", || planned()["moves"].as_array().unwrap().len() == 2);
+    world.until("two moves are planned again", || plan()["moves"].as_array().unwrap().len() == 2);
 
     let leader = world.leader(0).unwrap();
     testbed::clock::threads(|scope| {
         let command = scope.spawn(|| skein(&world, (leader + 1) % 3, "rebalance"));
+        // The seventh pod is the replacement of the first one to move.
         world.until("a move has started", || world.pods(0, "web").len() == 7);
         world.host(leader).stop_agent(Signal::SIGKILL).unwrap();
         world.host(leader).start_agent().unwrap();
-        let printed = command.join().unwrap();
-        assert!(printed.contains("default: Moved web-"), "{printed}");
+        let output = command.join().unwrap();
+        assert!(output.contains("default: Moved web-"), "{output}");
     });
 
     world.until("they have moved", || on_node(&world, &name) == 2 && world.pods(0, "web").len() == 6);
@@ -124,13 +127,13 @@ fn failed_rollout_is_rolled_back_across_failover() {
     };
     assert!(apply(&web(2)).success());
 
-    let mut broken = web(2);
-    broken["spec"]["progressDeadlineSeconds"] = json!(6);
-    broken["spec"]["template"]["spec"]["containers"][0]["command"] = json!(["sleep", "1000"]);
+    let mut broken_web = web(2);
+    broken_web["spec"]["progressDeadlineSeconds"] = json!(6);
+    broken_web["spec"]["template"]["spec"]["containers"][0]["command"] = json!(["sleep", "1000"]);
 
     let leader = world.leader(0).unwrap();
     let outcome = testbed::clock::threads(|scope| {
-        let command = scope.spawn(|| apply(&broken));
+        let command = scope.spawn(|| apply(&broken_web));
         world.until("the rollout has started", || world.pods(index, "web").len() == 3);
         world.host(leader).stop_agent(Signal::SIGKILL).unwrap();
         let outcome = command.join().unwrap();

@@ -54,8 +54,8 @@ fn count(api: &Api, stop: &AtomicBool) -> (u64, u64) {
     let path = format!("{MAPS}/counter");
     while !stop.load(Ordering::Relaxed) {
         let Ok(mut map) = api.get(&path) else { continue };
-        let now: u64 = map["data"]["n"].as_str().and_then(|text| text.parse().ok()).unwrap();
-        map["data"]["n"] = json!((now + 1).to_string());
+        let value: u64 = map["data"]["n"].as_str().and_then(|text| text.parse().ok()).unwrap();
+        map["data"]["n"] = json!((value + 1).to_string());
 
         match outcome(&api.request("PUT", &path, "application/json", &map.to_string())) {
             Outcome::Done => certain += 1,
@@ -98,12 +98,12 @@ impl Drop for Stop<'_> {
 #[test]
 fn forwarded_writes_apply_once_across_failovers() {
     let world = World::cluster(3, "once");
-    let through = world.follower();
-    let api = world.api(through);
+    let writer_host = world.follower();
+    let api = world.api(writer_host);
     api.post(MAPS, &json!({"metadata": {"name": "counter"}, "data": {"n": "0"}})).unwrap();
 
     let stop = AtomicBool::new(false);
-    let (written, counted) = testbed::clock::threads(|scope| {
+    let (written, increments) = testbed::clock::threads(|scope| {
         let creators: Vec<_> = (0..WRITERS)
             .map(|writer| {
                 let api = &api;
@@ -114,31 +114,34 @@ fn forwarded_writes_apply_once_across_failovers() {
 
         let counters: Vec<_> = (0..2).map(|_| scope.spawn(|| count(&api, &stop))).collect();
         let guard = Stop(&stop);
-        let killed = kill_leaders(&world, through, || {
-            world.status(through).map_or(0, |status| status["revision"].as_u64().unwrap_or(0))
+        let killed = kill_leaders(&world, writer_host, || {
+            world.status(writer_host).map_or(0, |status| status["revision"].as_u64().unwrap_or(0))
         });
         drop(guard);
-        assert_ne!(killed[0], through, "at least one killed leader is not the writers' agent");
+        assert_ne!(killed[0], writer_host, "at least one killed leader is not the writers' agent");
 
         let written: Vec<(String, Outcome)> =
             creators.into_iter().flat_map(|thread| thread.join().unwrap()).collect();
-        let counted: Vec<(u64, u64)> = counters.into_iter().map(|thread| thread.join().unwrap()).collect();
+        let increments: Vec<(u64, u64)> = counters.into_iter().map(|thread| thread.join().unwrap()).collect();
 
-        (written, counted)
+        (written, increments)
     });
 
     world.until("the first agent is back", || world.api(0).get(MAPS).is_ok());
     check_maps(&world, &written);
 
-    let certain: u64 = counted.iter().map(|(certain, _)| certain).sum();
-    let possible: u64 = counted.iter().map(|(_, possible)| possible).sum();
+    let certain: u64 = increments.iter().map(|(certain, _)| certain).sum();
+    let possible: u64 = increments.iter().map(|(_, possible)| possible).sum();
     let map = world.get(0, "configmap", "counter");
-    let found: u64 = map["data"]["n"].as_str().unwrap().parse().unwrap();
-    let done = written.iter().filter(|(_, outcome)| *outcome == Outcome::Done).count();
-    eprintln!("{done} of {} created, counted to {found}, sure {certain}, perhaps {possible}", written.len());
+    let final_value: u64 = map["data"]["n"].as_str().unwrap().parse().unwrap();
+    let acknowledged_count = written.iter().filter(|(_, outcome)| *outcome == Outcome::Done).count();
+    eprintln!(
+        "{acknowledged_count} of {} created, counted to {final_value}, sure {certain}, perhaps {possible}",
+        written.len()
+    );
     assert!(
-        (certain..=certain + possible).contains(&found),
-        "{certain} to {} expected, {found} found",
+        (certain..=certain + possible).contains(&final_value),
+        "{certain} to {} expected, {final_value} found",
         certain + possible
     );
 }
@@ -146,13 +149,13 @@ fn forwarded_writes_apply_once_across_failovers() {
 /// Every acknowledged ConfigMap exists exactly once, and no rejected one exists.
 fn check_maps(world: &World, written: &[(String, Outcome)]) {
     let list = world.api(0).get(&format!("{MAPS}?labelSelector=test%3Donce")).unwrap();
-    let mut found: BTreeMap<String, usize> = BTreeMap::new();
+    let mut occurrences: BTreeMap<String, usize> = BTreeMap::new();
     for map in list["items"].as_array().unwrap() {
-        *found.entry(map["data"]["mark"].as_str().unwrap().into()).or_default() += 1;
+        *occurrences.entry(map["data"]["mark"].as_str().unwrap().into()).or_default() += 1;
     }
 
     for (mark, outcome) in written {
-        let times = found.remove(mark).unwrap_or(0);
+        let times = occurrences.remove(mark).unwrap_or(0);
         let is_consistent = match outcome {
             Outcome::Done => times == 1,
             Outcome::Refused => times == 0,
@@ -161,7 +164,7 @@ fn check_maps(world: &World, written: &[(String, Outcome)]) {
         assert!(is_consistent, "{mark}: outcome {outcome:?}, found {times} times");
     }
 
-    assert!(found.is_empty(), "nobody wrote {found:?}");
+    assert!(occurrences.is_empty(), "nobody wrote {occurrences:?}");
 }
 
 /// The application's pods that are neither terminating nor finished.
@@ -187,46 +190,46 @@ fn pause_leader_during(
     has_started: impl Fn(&Api) -> bool,
     is_done: impl Fn(usize) -> bool,
 ) -> bool {
-    let old = world.leader(0).unwrap();
-    let other = (0..3).find(|index| *index != old).unwrap();
-    let pid = world.host(old).agent_pid().unwrap().unwrap().to_string();
+    let old_leader = world.leader(0).unwrap();
+    let witness = (0..3).find(|index| *index != old_leader).unwrap();
+    let pid = world.host(old_leader).agent_pid().unwrap().unwrap().to_string();
 
-    let api = world.api(other);
+    let api = world.api(witness);
     let stop = AtomicBool::new(false);
-    let (highest, was_interrupted) = testbed::clock::threads(|scope| {
+    let (peak_pods, was_interrupted) = testbed::clock::threads(|scope| {
         let watcher = scope.spawn(|| {
-            let mut highest = 0;
+            let mut peak_pods = 0;
             while !stop.load(Ordering::Relaxed) {
-                highest = highest.max(active(&api).unwrap_or(0));
+                peak_pods = peak_pods.max(active(&api).unwrap_or(0));
             }
-            highest
+            peak_pods
         });
 
         let guard = Stop(&stop);
-        change(other);
+        change(witness);
         world.until("it has begun", || has_started(&api));
-        world.run(old, &["kill", "-STOP", &pid]);
+        world.run(old_leader, &["kill", "-STOP", &pid]);
 
-        let was_interrupted = !is_done(other);
-        world.until("another one leads", || world.leader(other).is_some_and(|now| now != old));
-        world.until("the new leader finishes", || is_done(other));
-        world.run(old, &["kill", "-CONT", &pid]);
+        let was_interrupted = !is_done(witness);
+        world.until("another one leads", || world.leader(witness).is_some_and(|leader| leader != old_leader));
+        world.until("the new leader finishes", || is_done(witness));
+        world.run(old_leader, &["kill", "-CONT", &pid]);
 
         world.until("the old leader follows", || {
-            let follows = world.status(old).is_some_and(|status| {
-                status["leader"].is_string() && status["leader"] != world.host(old).name()
+            let follows = world.status(old_leader).is_some_and(|status| {
+                status["leader"].is_string() && status["leader"] != world.host(old_leader).name()
             });
             let members =
-                world.status(other).unwrap_or_default()["members"].as_array().cloned().unwrap_or_default();
+                world.status(witness).unwrap_or_default()["members"].as_array().cloned().unwrap_or_default();
             follows && members.iter().all(|member| member["state"] == "alive")
         });
 
-        world.until("still finished", || is_done(other));
+        world.until("still finished", || is_done(witness));
         drop(guard);
         (watcher.join().unwrap(), was_interrupted)
     });
 
-    assert!(highest <= max_pods, "{highest} pods at once, {max_pods} allowed");
+    assert!(peak_pods <= max_pods, "{peak_pods} pods at once, {max_pods} allowed");
     was_interrupted
 }
 
@@ -236,7 +239,7 @@ fn paused_leader_creates_no_surplus_pods() {
     world.apply(0, &app("web", 2));
     world.until("two pods run", || world.running(0, "web").len() == 2);
 
-    let finished =
+    let is_scaled =
         |host: usize| world.running(host, "web").len() == 12 && active(&world.api(host)) == Some(12);
     let scale = |host: usize| {
         world.run(host, &["skein", "scale", "deployment/web", "--replicas", "12"]);
@@ -245,7 +248,7 @@ fn paused_leader_creates_no_surplus_pods() {
 
     // Retry if the leader finished before the signal arrived.
     let was_interrupted = (0..5).any(|_| {
-        if pause_leader_during(&world, 12, scale, has_started, finished) {
+        if pause_leader_during(&world, 12, scale, has_started, is_scaled) {
             return true;
         }
 
@@ -255,20 +258,21 @@ fn paused_leader_creates_no_surplus_pods() {
     });
     assert!(was_interrupted, "a leader was paused in the midst of its work");
 
-    let old = world.pods(0, "web");
+    // The same during a rollout, which may add 25 % to the 12 replicas.
+    let old_pods = world.pods(0, "web");
     let roll = |host: usize| {
-        let mut new = app("web", 12);
-        new["spec"]["template"]["metadata"]["annotations"] = json!({"round": "2"});
-        world.apply(host, &new);
+        let mut updated_web = app("web", 12);
+        updated_web["spec"]["template"]["metadata"]["annotations"] = json!({"round": "2"});
+        world.apply(host, &updated_web);
     };
 
-    let replaced = |host: usize| {
+    let is_replaced = |host: usize| {
         let names = active_names(&world.api(host)).unwrap_or_default();
-        finished(host) && names.iter().all(|name| !old.contains(name))
+        is_scaled(host) && names.iter().all(|name| !old_pods.contains(name))
     };
     let has_started = |api: &Api| active(api).is_some_and(|count| count != 12);
     assert!(
-        pause_leader_during(&world, 15, roll, has_started, replaced),
+        pause_leader_during(&world, 15, roll, has_started, is_replaced),
         "the leader was paused during the rollout"
     );
 

@@ -32,10 +32,11 @@ fn reconnected_node_stops_its_replaced_pods() {
 
     let victim = world.follower();
     let name = world.host(victim).name().to_owned();
-    let old: Vec<String> =
+    let old_uids: Vec<String> =
         uids(&world, 0, "web").into_iter().filter(|(_, node)| *node == name).map(|(uid, _)| uid).collect();
-    assert!(!old.is_empty(), "pods are spread over all hosts");
+    assert!(!old_uids.is_empty(), "pods are spread over all hosts");
 
+    // Cut it off until its pods are replaced. They keep running there.
     let others: Vec<&str> =
         (0..3).filter(|index| *index != victim).map(|index| world.host(index).name()).collect();
     world.testbed.partition(&[&[&name], &others]).unwrap();
@@ -46,28 +47,32 @@ fn reconnected_node_stops_its_replaced_pods() {
     });
 
     let agent = world.host(victim).agent_pid().unwrap();
-    for uid in &old {
-        let held = pod_resources(&world, victim, uid);
-        for what in ["process skein shim", "/sys/fs/cgroup/", "/run/skein/pods/", "/var/lib/skein/pods/"] {
+    for uid in &old_uids {
+        let resources = pod_resources(&world, victim, uid);
+        for prefix in ["process skein shim", "/sys/fs/cgroup/", "/run/skein/pods/", "/var/lib/skein/pods/"] {
             assert!(
-                held.iter().any(|line| line.starts_with(what)),
-                "the pod still runs there: no {what} in {held:?}"
+                resources.iter().any(|line| line.starts_with(prefix)),
+                "the pod still runs there: no {prefix} in {resources:?}"
             );
         }
     }
 
+    // Once reconnected, it removes them.
     world.testbed.heal().unwrap();
     world.until("it is alive", || world.member_state(0, &name) == "alive");
 
-    for uid in &old {
+    for uid in &old_uids {
         world.until("nothing of its old pods is left", || pod_resources(&world, victim, uid).is_empty());
     }
 
     assert_eq!(world.host(victim).agent_pid().unwrap(), agent, "the same agent all the time");
-    let now = uids(&world, 0, "web");
-    assert!(now.len() == 6 && old.iter().all(|uid| !now.contains_key(uid)), "no surplus pods: {now:?}");
+    let current_pods = uids(&world, 0, "web");
+    assert!(
+        current_pods.len() == 6 && old_uids.iter().all(|uid| !current_pods.contains_key(uid)),
+        "no surplus pods: {current_pods:?}"
+    );
 
-    for (uid, node) in now {
+    for (uid, node) in current_pods {
         let index = (0..3).find(|index| world.host(*index).name() == node).unwrap();
         assert!(!pod_resources(&world, index, &uid).is_empty(), "the new ones are where they were");
     }

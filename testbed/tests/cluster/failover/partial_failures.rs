@@ -66,35 +66,36 @@ fn broken_paths_are_avoided_and_reported() {
         condition(&world.get(seen_by, "node", name(index)), "PeersUnreachable")
     };
 
-    let all_serve = |what: &str| {
+    let until_all_serve = |what: &str| {
         for index in 0..3 {
             world.until(what, || connects(&world, index, &service, 30));
             world.until(what, || responds(&world, &world.host(index).address().to_string(), 15));
         }
     };
 
-    all_serve("healthy nodes lose no request");
+    until_all_serve("healthy nodes lose no request");
 
-    let first = world.leader(0).unwrap();
-    let cut = (first + 1) % 3;
-    let hub = (first + 2) % 3;
-    world.testbed.partition(&[&[name(first)], &[name(cut)]]).unwrap();
+    // Cut the path between the leader and one peer. The hub still reaches both.
+    let old_leader = world.leader(0).unwrap();
+    let peer = (old_leader + 1) % 3;
+    let hub = (old_leader + 2) % 3;
+    world.testbed.partition(&[&[name(old_leader)], &[name(peer)]]).unwrap();
     world.until("the node that reaches both leads", || {
         (0..3).all(|seen_by| world.leader(seen_by) == Some(hub))
     });
 
-    all_serve("no request crosses the cut");
+    until_all_serve("no request crosses the cut");
     world.until("both ends report it", || {
-        [first, cut].iter().all(|index| report(hub, *index)["status"] == "True")
+        [old_leader, peer].iter().all(|index| report(hub, *index)["status"] == "True")
     });
-    assert_eq!(report(hub, cut)["reason"], "NoConnectivity");
-    assert!(report(hub, cut)["message"].as_str().unwrap().contains(name(first)));
+    assert_eq!(report(hub, peer)["reason"], "NoConnectivity");
+    assert!(report(hub, peer)["message"].as_str().unwrap().contains(name(old_leader)));
     assert_ne!(report(hub, hub)["status"], "True");
     assert!(world.run(hub, &["skein", "cluster", "status"]).contains("PeersUnreachable"));
 
     world.testbed.heal().unwrap();
     world.until("the reports end", || {
-        [first, cut].iter().all(|index| report(hub, *index)["status"] == "False")
+        [old_leader, peer].iter().all(|index| report(hub, *index)["status"] == "False")
     });
 
     // The only pod is on the hub, and the address is on a node whose overlay then breaks.
@@ -104,26 +105,29 @@ fn broken_paths_are_avoided_and_reported() {
     let path = "/api/v1/namespaces/default/services/single";
     world.until("the address has a holder", || holder(&world, 0, path).is_some());
 
-    let broken = holder(&world, 0, path).unwrap();
-    start_server(&world, "single", "single", (broken + 1) % 3);
+    let broken_host = holder(&world, 0, path).unwrap();
+    start_server(&world, "single", "single", (broken_host + 1) % 3);
 
     let address = world.get(0, "service", "single")["status"]["loadBalancer"]["ingress"][0]["ip"].clone();
+    // Port 4789 is the overlay's (VXLAN).
     let rules = "add table inet theirs; add chain inet theirs input { type filter hook input priority -5; }; \
                  add rule inet theirs input udp dport 4789 drop";
-    world.run(broken, &["nft", rules]);
+    world.run(broken_host, &["nft", rules]);
 
-    all_serve("no request uses the broken overlay");
+    until_all_serve("no request uses the broken overlay");
     world.until("the address moves to a node that reaches the pod", || {
         responds(&world, address.as_str().unwrap(), 3)
     });
-    assert_eq!(report(0, broken)["reason"], "OverlayBlocked");
-    assert!(report(0, broken)["message"].as_str().unwrap().contains("4789/udp"));
+    assert_eq!(report(0, broken_host)["reason"], "OverlayBlocked");
+    assert!(report(0, broken_host)["message"].as_str().unwrap().contains("4789/udp"));
 
     let ready = |index: usize| condition(&world.get(0, "node", name(index)), "Ready");
-    world.until("the node that no other reaches is unfit", || ready(broken)["reason"] == "PeersUnreachable");
-    assert!((0..3).all(|index| index == broken || ready(index)["status"] == "True"));
+    world.until("the node that no other reaches is unfit", || {
+        ready(broken_host)["reason"] == "PeersUnreachable"
+    });
+    assert!((0..3).all(|index| index == broken_host || ready(index)["status"] == "True"));
 
-    all_serve("its own clients still reach its pod");
+    until_all_serve("its own clients still reach its pod");
 }
 
 #[test]
@@ -135,13 +139,14 @@ fn addresses_and_dns_outlive_a_frozen_agent() {
     let path = "/api/v1/namespaces/default/services/web";
     world.until("the address has a holder", || holder(&world, 0, path).is_some());
 
-    let stopped = holder(&world, 0, path).unwrap();
-    let other = (stopped + 1) % 3;
-    start_server(&world, "old", "web", other);
+    let victim = holder(&world, 0, path).unwrap();
+    let survivor = (victim + 1) % 3;
+    start_server(&world, "old", "web", survivor);
     world.until("the address answers", || responds(&world, BALANCER, 1));
 
+    // A client on the holder, which resolves a name once `/srv/go` exists.
     let mut client = pod("client", "exec sleep 3600", "Always");
-    client["spec"]["nodeName"] = json!(world.host(stopped).name());
+    client["spec"]["nodeName"] = json!(world.host(victim).name());
 
     let line = "until [ -e /srv/go ]; do sleep 0.1; done; \
                 until nslookup -type=a web.default.svc.cluster.local 10.43.0.10 >/srv/lookup; do :; done; sleep 3600";
@@ -154,30 +159,33 @@ fn addresses_and_dns_outlive_a_frozen_agent() {
     let mut replacement = world.get(0, "pod", "old");
     replacement["metadata"] = json!({"name": "new", "labels": {"app": "web"}});
 
-    let host = world.host(stopped);
+    // Freeze the holder's agent.
+    let host = world.host(victim);
     let agent = Pid::from_raw(host.machine_pid(host.agent_pid().unwrap().unwrap()).unwrap().unwrap());
     kill(agent, Signal::SIGSTOP).unwrap();
     world.until("the agent is away", || {
-        condition(&world.get(other, "node", host.name()), "Ready")["reason"] == "AgentAway"
+        condition(&world.get(survivor, "node", host.name()), "Ready")["reason"] == "AgentAway"
     });
 
     std::fs::write(host.srv_path().join("go"), "").unwrap();
     world.until("another node answers the lookup", || {
-        srv_file(&world, stopped, "lookup").contains("web.default.svc.cluster.local")
+        srv_file(&world, victim, "lookup").contains("web.default.svc.cluster.local")
     });
     assert!(responds(&world, BALANCER, 3), "the holder's kernel still forwards");
 
-    world.apply(other, &replacement);
-    world.run(other, &["skein", "delete", "pod", "old"]);
-    world.until("the address moves", || holder(&world, other, path).is_some_and(|now| now != stopped));
+    // Replace the endpoint, which the frozen agent cannot follow.
+    world.apply(survivor, &replacement);
+    world.run(survivor, &["skein", "delete", "pod", "old"]);
+    world.until("the address moves", || {
+        holder(&world, survivor, path).is_some_and(|current_holder| current_holder != victim)
+    });
     world.until("the address leads to the new pod", || responds(&world, BALANCER, 3));
     world.until("only the new holder answers ARP", || arp_replies(&world, BALANCER) == 1);
-    assert!(world.run(stopped, &["ip", "address"]).contains(BALANCER), "its kernel yields by itself");
+    assert!(world.run(victim, &["ip", "address"]).contains(BALANCER), "its kernel yields by itself");
 
     kill(agent, Signal::SIGCONT).unwrap();
-    world.until("the agent removes the address", || {
-        !world.run(stopped, &["ip", "address"]).contains(BALANCER)
-    });
+    world
+        .until("the agent removes the address", || !world.run(victim, &["ip", "address"]).contains(BALANCER));
 
     // Without a quorum, the last agent answers for the Ingress address.
     world.run(0, &["skein", "address-pool", "add", "10.77.0.231"]);
@@ -185,24 +193,26 @@ fn addresses_and_dns_outlive_a_frozen_agent() {
     world.until("the Ingress address answers", || responds(&world, "10.77.0.231", 1));
 
     let (namespace, name) = api::ingress::SERVICE;
-    let first = holder(&world, 0, &format!("/api/v1/namespaces/{namespace}/services/{name}")).unwrap();
-    let last = (first + 1) % 3;
-    world.until("the last node listens", || responds(&world, &world.host(last).address().to_string(), 1));
+    let ingress_holder =
+        holder(&world, 0, &format!("/api/v1/namespaces/{namespace}/services/{name}")).unwrap();
+    let last_host = (ingress_holder + 1) % 3;
+    world
+        .until("the last node listens", || responds(&world, &world.host(last_host).address().to_string(), 1));
 
-    for index in [(first + 2) % 3, first] {
+    for index in [(ingress_holder + 2) % 3, ingress_holder] {
         world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     }
 
-    let log = || world.agent_log(last);
+    let log = || world.agent_log(last_host);
     world.until("the last agent takes the address", || log().contains("answering for the Ingress address"));
     world.until("it serves there", || responds(&world, "10.77.0.231", 5));
 
-    for index in [first, (first + 2) % 3] {
+    for index in [ingress_holder, (ingress_holder + 2) % 3] {
         world.host(index).start_agent().unwrap();
     }
 
     world.until("one node answers ARP again", || {
-        world.leader(last).is_some() && arp_replies(&world, "10.77.0.231") == 1
+        world.leader(last_host).is_some() && arp_replies(&world, "10.77.0.231") == 1
     });
 }
 
@@ -215,17 +225,21 @@ fn removed_node_stops_serving() {
     route(&world, "web");
     let address = world.host(victim).address().to_string();
     world.until("its Ingress answers", || responds(&world, &address, 1));
+
+    // Port 6443 is the API's, and 5000 the registry's.
     let code = |path: &str| status_code(&world, victim, &format!("https://127.0.0.1:{path}"));
     let is_running =
         || world.host(victim).run(["sh", "-c", "grep -qs '^httpd' /proc/[0-9]*/cmdline"]).unwrap().success();
     assert_eq!([code("6443/readyz"), code("5000/v2/")], ["200", "401"]);
 
+    // Remove the node while it is cut off.
     isolate(&world, victim);
     until_state(&world, victim, "dead");
     assert_eq!([code("6443/readyz"), code("6443/livez")], ["503", "200"]);
     world.run(0, &["skein", "node", "rm", world.host(victim).name()]);
     assert!(is_running(), "a partition alone stops nothing");
 
+    // It learns of its removal when it reconnects.
     world.testbed.heal().unwrap();
     world.until("its pods stop", || !is_running());
     world.until("its Ingress closes", || world.http(&format!("{address}:80")).is_none());

@@ -25,7 +25,7 @@ fn short_partition_spares_or_stops_pods_gracefully() {
     let world = World::cluster(3, "partition");
     let victim = world.follower();
     let node = world.host(victim).name().to_string();
-    let life = |name: &str| srv_file(&world, victim, name).split_whitespace().collect::<Vec<_>>().join(" ");
+    let stages = |name: &str| srv_file(&world, victim, name).split_whitespace().collect::<Vec<_>>().join(" ");
 
     let mut database = recording("StatefulSet", "database", &node);
     let storage = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
@@ -41,7 +41,7 @@ fn short_partition_spares_or_stops_pods_gracefully() {
     let mut migration = recording("Job", "migration", &node);
     migration["spec"]["backoffLimit"] = json!(0);
 
-    let staying = ["database", "pinned", "tolerant", "migration"];
+    let staying_workloads = ["database", "pinned", "tolerant", "migration"];
     for workload in [database, pinned, tolerant, migration] {
         world.apply(0, &workload);
     }
@@ -49,8 +49,10 @@ fn short_partition_spares_or_stops_pods_gracefully() {
     // The second time, the agent that has to stop the replaced pod has never seen its object.
     for (web, restarts_agent) in [("web", false), ("api", true)] {
         world.apply(0, &recording("Deployment", web, &node));
-        for name in staying.iter().chain([&web]) {
-            world.until("the pod runs", || life(name) == "start" && world.running(0, name) == [node.clone()]);
+        for name in staying_workloads.iter().chain([&web]) {
+            world.until("the pod runs", || {
+                stages(name) == "start" && world.running(0, name) == [node.clone()]
+            });
         }
 
         isolate(&world, victim);
@@ -67,15 +69,19 @@ fn short_partition_spares_or_stops_pods_gracefully() {
             world.host(victim).start_agent().unwrap();
         }
 
-        world.until("the replaced pod has stopped", || life(web).ends_with("flushed"));
-        assert_eq!(life(web), "start preStop TERM flushed");
+        world.until("the replaced pod has stopped", || stages(web).ends_with("flushed"));
+        assert_eq!(stages(web), "start preStop TERM flushed");
 
         world.until("the database is ready again", || {
             world.get(0, "statefulset", "database")["status"]["readyReplicas"] == 1
         });
 
-        for name in staying {
-            assert_eq!((life(name), world.running(0, name)), ("start".into(), vec![node.clone()]), "{name}");
+        for name in staying_workloads {
+            assert_eq!(
+                (stages(name), world.running(0, name)),
+                ("start".into(), vec![node.clone()]),
+                "{name}"
+            );
         }
     }
 
@@ -87,14 +93,15 @@ fn short_partition_spares_or_stops_pods_gracefully() {
     until_state(&world, victim, "dead");
 
     let path = "/api/v1/namespaces/default/pods/database-0";
-    let deleted = world.api(0).delete(&format!("{path}?gracePeriodSeconds=8")).unwrap();
-    let end: jiff::Timestamp = deleted["metadata"]["deletionTimestamp"].as_str().unwrap().parse().unwrap();
-    world.until("the grace period has passed for the cluster", || agent::clock::wall() > end);
-    assert_eq!(world.api(0).get(path).unwrap()["metadata"]["uid"], deleted["metadata"]["uid"]);
+    let deleted_pod = world.api(0).delete(&format!("{path}?gracePeriodSeconds=8")).unwrap();
+    let grace_end: jiff::Timestamp =
+        deleted_pod["metadata"]["deletionTimestamp"].as_str().unwrap().parse().unwrap();
+    world.until("the grace period has passed for the cluster", || agent::clock::wall() > grace_end);
+    assert_eq!(world.api(0).get(path).unwrap()["metadata"]["uid"], deleted_pod["metadata"]["uid"]);
 
     world.testbed.heal().unwrap();
-    world.until("the database has been recreated", || life("database").ends_with(" start"));
-    assert_eq!(life("database"), "start preStop TERM flushed start");
+    world.until("the database has been recreated", || stages("database").ends_with(" start"));
+    assert_eq!(stages("database"), "start preStop TERM flushed start");
 }
 
 #[test]
@@ -129,13 +136,13 @@ fn pod_with_a_taken_host_port_is_rejected() {
     world.api(0).delete("/api/v1/namespaces/default/pods/first").unwrap();
     world.until("its pod runs once the port is free", || world.phase(0, "set-0") == "Running");
 
-    let logged = || world.testbed.logs("host1").unwrap().matches("waiting for finalizers").count();
-    world.until("the wait is logged", || logged() > 0);
+    let log_count = || world.testbed.logs("host1").unwrap().matches("waiting for finalizers").count();
+    world.until("the wait is logged", || log_count() > 0);
 
     // Each of these writes makes the pod's task try again.
     for number in 0..5 {
         world.run(0, &["skein", "create", "configmap", &format!("map-{number}")]);
     }
 
-    assert_eq!(logged(), 1);
+    assert_eq!(log_count(), 1);
 }

@@ -69,6 +69,7 @@ fn prediction_matches_a_real_failure() {
     assert!(matches!(check(&world, &["host9"]), (Some(1), text) if text.contains("not a node")));
     assert_eq!(check(&world, &["--fail-on", "rain"]).0, Some(2));
 
+    // Add workloads that a failure would harm. Exit code 3 reports a risk.
     for workload in &workloads(node) {
         world.apply(0, workload);
     }
@@ -82,29 +83,31 @@ fn prediction_matches_a_real_failure() {
     assert!(text.contains("StatefulSet default/fenced stops and is restarted after about 13 s"), "{text}");
     assert_eq!(check(&world, &["--fail-on", "quorum"]).0, Some(0));
 
-    let predicted = forecast(&world, node);
-    assert_eq!(predicted["risks"], json!(["outage", "capacity", "data", "interruption"]));
-    assert!(predicted["volumes"][0].as_str().unwrap().starts_with("default/data-stored-0"));
+    let prediction = forecast(&world, node);
+    assert_eq!(prediction["risks"], json!(["outage", "capacity", "data", "interruption"]));
+    assert!(prediction["volumes"][0].as_str().unwrap().starts_with("default/data-stored-0"));
 
     let mut expected = ready(&world, "");
-    for workload in predicted["workloads"].as_array().unwrap() {
+    for workload in prediction["workloads"].as_array().unwrap() {
         expected.insert(workload["name"].as_str().unwrap().into(), workload["recovered"].as_u64().unwrap());
     }
 
     expected.retain(|_, count| *count > 0);
 
-    let killed = testbed::clock::now();
+    // Kill the node, and compare with the prediction.
+    let killed_at = testbed::clock::now();
     world.host(victim).kill(KillMode::Silent).unwrap();
     world.until("the cluster is as predicted", || ready(&world, node) == expected);
-    assert!(killed.elapsed().as_secs() >= 12, "the fenced pod waits for its lease");
+    assert!(killed_at.elapsed().as_secs() >= 12, "the fenced pod waits for its lease");
 
     let pods = world.get_list(0, "pods");
     let waiting = pods.iter().filter(|pod| pod["spec"]["nodeName"].is_null());
     let reasons: Vec<&Value> = waiting.map(|pod| &pod["status"]["conditions"][0]["message"]).collect();
-    assert_eq!(reasons, [&predicted["unschedulable"][0]["reason"]]);
+    assert_eq!(reasons, [&prediction["unschedulable"][0]["reason"]]);
     assert_eq!(forecast(&world, node)["isDown"], true);
     assert_eq!(forecast(&world, "host1")["quorum"], json!({"holds": false, "voters": 3, "remaining": 1}));
 
+    // The victim is host 1 or 2. Killing the other of the two loses the quorum.
     world.host(3 - victim).kill(KillMode::Silent).unwrap();
     world.until("it works without a quorum", || check(&world, &[]).1.contains("no quorum now"));
 }

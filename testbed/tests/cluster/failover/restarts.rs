@@ -24,6 +24,7 @@ fn single_node_survives_agent_and_host_kills() {
     let container = |pod: &serde_json::Value| pod["status"]["containerStatuses"][0].clone();
     assert_eq!(container(&before)["state"], container(&after)["state"], "the container was not restarted");
 
+    // After a reboot, the same pod has a restarted container.
     world.host(0).kill(KillMode::Silent).unwrap();
     world.host(0).boot().unwrap();
     world.host(0).start_agent().unwrap();
@@ -92,6 +93,7 @@ fn dead_node_is_replaced_and_cleans_up_on_return() {
         let nodes = world.running(witness, "web");
         nodes.len() == 6 && !nodes.contains(&name)
     });
+
     world.host(victim).boot().unwrap();
     world.host(victim).start_agent().unwrap();
 

@@ -61,16 +61,16 @@ fn is_current(time: &Value) -> bool {
 #[test]
 fn leader_with_a_clock_jump_expires_nothing() {
     let world = with_adjustable_clocks(3, "clock-jump");
-    let wrong = world.leader(0).unwrap();
-    let name = world.host(wrong).name();
+    let victim = world.leader(0).unwrap();
+    let name = world.host(victim).name();
 
-    let mut limited = pod("limited", "sleep 1000", "Never");
-    limited["spec"]["nodeName"] = json!(name);
-    limited["spec"]["activeDeadlineSeconds"] = json!(3_600);
-    world.apply(0, &limited);
+    let mut limited_pod = pod("limited", "sleep 1000", "Never");
+    limited_pod["spec"]["nodeName"] = json!(name);
+    limited_pod["spec"]["activeDeadlineSeconds"] = json!(3_600);
+    world.apply(0, &limited_pod);
     world.apply(0, &job("running", "sleep 1000", json!({"activeDeadlineSeconds": 3_600})));
     world.apply(0, &job("finished", "true", json!({"ttlSecondsAfterFinished": 3_600})));
-    save_kubeconfig(&world, wrong, "before");
+    save_kubeconfig(&world, victim, "before");
     world.until("the workloads run", || {
         world.phase(0, "limited") == "Running"
             && job_status(&world, "running")["ready"] == 1
@@ -78,28 +78,28 @@ fn leader_with_a_clock_jump_expires_nothing() {
     });
 
     // The writes make the controllers and the pod's task run before the clock is reported as suspect.
-    set_clock(&world, wrong, AHEAD_S);
-    world.run(wrong, &["skein", "label", "pod", "limited", "touched=yes"]);
-    world.apply(wrong, &pod("created", "sleep 1000", "Never"));
-    save_kubeconfig(&world, wrong, "meanwhile");
+    set_clock(&world, victim, AHEAD_S);
+    world.run(victim, &["skein", "label", "pod", "limited", "touched=yes"]);
+    world.apply(victim, &pod("created", "sleep 1000", "Never"));
+    save_kubeconfig(&world, victim, "meanwhile");
 
-    world.until("another voter leads", || world.leader(0).is_some_and(|leader| leader != wrong));
-    let refusal = readiness(&world, wrong, "");
+    world.until("another voter leads", || world.leader(0).is_some_and(|leader| leader != victim));
+    let refusal = readiness(&world, victim, "");
     assert!(refusal.contains("400d ahead of the voters' median") && refusal.ends_with("503"), "{refusal}");
-    assert_eq!(readiness(&world, (wrong + 1) % 3, ""), "ok 200");
-    world.until("the check can be excluded", || readiness(&world, wrong, "?exclude=clock") == "ok 200");
+    assert_eq!(readiness(&world, (victim + 1) % 3, ""), "ok 200");
+    world.until("the check can be excluded", || readiness(&world, victim, "?exclude=clock") == "ok 200");
     world.until("the status names the node", || {
         world.run(0, &["skein", "cluster", "status"]).contains(&format!("{name}: its clock is 400d ahead"))
     });
 
-    assert!(is_accepted(&world, wrong, "before") && is_accepted(&world, wrong, "meanwhile"));
+    assert!(is_accepted(&world, victim, "before") && is_accepted(&world, victim, "meanwhile"));
     assert!(is_current(&world.get(0, "pod", "created")["metadata"]["creationTimestamp"]));
     assert_eq!(world.phase(0, "limited"), "Running");
     assert_eq!(job_status(&world, "running")["active"], 1);
     assert_eq!(job_status(&world, "finished")["succeeded"], 1);
 
-    set_clock(&world, wrong, 0);
-    world.until("the node is ready", || readiness(&world, wrong, "") == "ok 200");
+    set_clock(&world, victim, 0);
+    world.until("the node is ready", || readiness(&world, victim, "") == "ok 200");
     world.until("the note is gone", || !world.run(0, &["skein", "cluster", "status"]).contains("its clock"));
 }
 
@@ -112,6 +112,7 @@ fn recovery_from_undetectable_clock_errors() {
 }
 
 fn recovers_from_a_voter_in_1970(world: &World) {
+    // This offset puts the clock at the Unix epoch.
     set_clock(world, 0, -agent::clock::wall().as_second());
     world.until("the voter is not ready", || readiness(world, 0, "").ends_with("503"));
     assert!(readiness(world, 0, "").contains("a date before this release was built"));
@@ -145,7 +146,9 @@ fn recovers_from_all_clocks_being_ahead(world: &World) {
         world.run(0, &["skein", "scale", "deployment/web", &format!("--replicas={replicas}")]);
         world.until("the Endpoints follow", || {
             let endpoints = world.get(0, "endpoints", "web");
-            endpoints["subsets"][0]["addresses"].as_array().is_some_and(|found| found.len() == replicas)
+            endpoints["subsets"][0]["addresses"]
+                .as_array()
+                .is_some_and(|addresses| addresses.len() == replicas)
         });
     };
 

@@ -55,15 +55,16 @@ fn reused_name_has_the_logs_of_each_pod(world: &World, host: usize) {
         delete(world, "default", "db-0", word);
     }
 
-    let missing = world.host(0).run(["skein", "logs", "db-0"]).unwrap();
-    assert_eq!(missing.code(), Some(1));
-    assert!(missing.stderr.contains("not found") && missing.stderr.contains("'skein logs --deleted db-0'"));
+    let output = world.host(0).run(["skein", "logs", "db-0"]).unwrap();
+    assert_eq!(output.code(), Some(1));
+    assert!(output.stderr.contains("not found") && output.stderr.contains("'skein logs --deleted db-0'"));
     assert!(world.api(0).get("/api/v1/namespaces/default/pods/db-0/log").is_err());
     assert!(!world.fails(0, &["skein", "logs", "never"]).contains("--deleted"));
     assert!(world.fails(0, &["skein", "logs", "--deleted", "never"]).contains("no logs of a deleted pod"));
 
     restart(world, host, &[]);
     let list = sh(world, 0, "skein logs --deleted");
+    // Below the header, the second column is the pod's ID.
     let ids: Vec<&str> = list.lines().skip(1).map(|line| line.split_whitespace().nth(1).unwrap()).collect();
     let logs: Vec<String> =
         ids.iter().map(|id| sh(world, host, &format!("skein logs --deleted {id}"))).collect();
@@ -157,8 +158,8 @@ fn plant_secrets(world: &World) -> Vec<String> {
     sh(world, 0, "skein create configmap c --from-literal=hunter2=hunter2");
     sh(world, 0, "skein create secret docker-registry r --docker-username=u --docker-password=hunter2");
 
-    let fails = json!({"exec": {"command": ["sh", "-c", "echo hunter2; exit 1"]}});
-    let with = |name: &str, line: &str, fields: Value| {
+    let failing_handler = json!({"exec": {"command": ["sh", "-c", "echo hunter2; exit 1"]}});
+    let apply_pod = |name: &str, line: &str, fields: Value| {
         let mut pod = pod(name, line, "Never");
         pod["metadata"]["annotations"] = json!({"password": "hunter2"});
         pod["metadata"]["labels"] = json!({"password": "hunter2"});
@@ -169,10 +170,10 @@ fn plant_secrets(world: &World) -> Vec<String> {
         world.apply(0, &pod);
     };
 
-    with("probed", "sleep 999 # hunter2", json!({"readinessProbe": fails}));
-    with("hooked", "sleep 999", json!({"lifecycle": {"postStart": fails}}));
-    with("ended", "echo hunter2; exit 1", json!({"terminationMessagePolicy": "FallbackToLogsOnError"}));
-    with("unstarted", "", json!({"command": ["hunter2"], "args": ["--password=hunter2"]}));
+    apply_pod("probed", "sleep 999 # hunter2", json!({"readinessProbe": failing_handler}));
+    apply_pod("hooked", "sleep 999", json!({"lifecycle": {"postStart": failing_handler}}));
+    apply_pod("ended", "echo hunter2; exit 1", json!({"terminationMessagePolicy": "FallbackToLogsOnError"}));
+    apply_pod("unstarted", "", json!({"command": ["hunter2"], "args": ["--password=hunter2"]}));
 
     let mut app = app("web", 1);
     app["spec"]["template"]["spec"]["containers"][0]["args"] = json!(["hunter2"]);
@@ -184,8 +185,9 @@ fn plant_secrets(world: &World) -> Vec<String> {
     });
 
     let token = sh(world, 0, "skein create token default").trim().to_string();
-    let join = world.join_command(0).pop().unwrap();
-    ["hunter2", "aHVudGVyMg", "PRIVATE KEY", &token, join.rsplit('.').next().unwrap()]
+    let join_token = world.join_command(0).pop().unwrap();
+    // `aHVudGVyMg` is `hunter2` in base64, and the last part of a join token is its secret.
+    ["hunter2", "aHVudGVyMg", "PRIVATE KEY", &token, join_token.rsplit('.').next().unwrap()]
         .map(String::from)
         .into()
 }
@@ -223,18 +225,18 @@ fn bundle_has_no_secrets_and_needs_no_quorum() {
 
     world.form_cluster();
     let secrets = plant_secrets(&world);
-    let has = |file: &str, text: &str| {
-        let found = sh(&world, 0, &format!("cat /srv/skein-bundle/{file}"));
-        assert!(found.contains(text), "{file}: {found}");
+    let assert_file_contains = |file: &str, text: &str| {
+        let content = sh(&world, 0, &format!("cat /srv/skein-bundle/{file}"));
+        assert!(content.contains(text), "{file}: {content}");
     };
     assert_eq!(bundle(&world, "healthy", &secrets), "");
 
-    has("doctor.txt", "host2");
-    has("cluster/history.json", "LeaderElected");
-    has("objects/events.json", "Successfully assigned");
-    has("metrics/host2.txt", "skein_raft_is_leader");
-    has("node/agent.log", "starting the controllers");
-    has("node/nftables-skein.txt", "chain");
+    assert_file_contains("doctor.txt", "host2");
+    assert_file_contains("cluster/history.json", "LeaderElected");
+    assert_file_contains("objects/events.json", "Successfully assigned");
+    assert_file_contains("metrics/host2.txt", "skein_raft_is_leader");
+    assert_file_contains("node/agent.log", "starting the controllers");
+    assert_file_contains("node/nftables-skein.txt", "chain");
     assert!(
         world.fails(0, &["skein", "doctor", "--bundle", "/srv/healthy.tar.gz"]).contains("exists already")
     );
@@ -244,7 +246,7 @@ fn bundle_has_no_secrets_and_needs_no_quorum() {
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();
     assert!(bundle(&world, "stopped", &secrets).contains("cluster/status.json: cannot connect to the agent"));
 
-    has("node/routes.txt", "10.42.");
+    assert_file_contains("node/routes.txt", "10.42.");
     let listing = sh(&world, 1, "cd /srv && skein doctor --bundle b.tgz && tar xzOf b.tgz");
     assert!(listing.contains("\"name\": \"probed\"") && listing.contains("metrics/host1.txt: "), "{listing}");
     assert!(listing.contains("FAULT quorum"), "{listing}");

@@ -21,7 +21,7 @@ fn faults_are_reported_with_a_fixing_command() {
         )
     };
 
-    let firewall = |host, rule: &str| {
+    let set_firewall_rule = |host, rule: &str| {
         let chain = "inet filter input";
         sh(
             world,
@@ -35,20 +35,23 @@ fn faults_are_reported_with_a_fixing_command() {
     let apply_fix = |host, output: &str| {
         sh(world, host, output.split('\'').find(|part| part.starts_with("nft ")).unwrap())
     };
+
     sh(world, 0, "skein init");
     assert_eq!(faults("https://10.77.0.11:6443"), "");
     assert!(faults("localhost:7000").contains("127.0.0.1 does not respond on 6443/tcp or 7000/udp"));
 
-    let other = world.host(1).spawn(["busybox", "httpd", "-f", "-p", "6443"]).unwrap();
+    // Before the join: a port that is in use, and one that is closed.
+    let port_squatter = world.host(1).spawn(["busybox", "httpd", "-f", "-p", "6443"]).unwrap();
     world.until("a taken port is named", || faults("").contains("6443/tcp is in use"));
-    drop(other);
-    firewall(0, "udp dport 7443 drop");
+    drop(port_squatter);
+    set_firewall_rule(0, "udp dport 7443 drop");
     let output = faults("10.77.0.11");
     assert!(output.contains("port 7443/udp of 10.77.0.11 is closed"), "{output}");
 
     apply_fix(0, &output);
 
-    firewall(1, "tcp dport 6443 drop");
+    // The join itself warns about a closed port.
+    set_firewall_rule(1, "tcp dport 6443 drop");
     let output = sh(world, 1, &format!("{} 2>&1", world.join_command(0).join(" ")));
     assert!(
         output.contains("seen from host1: port 6443/tcp of host2 is closed")
@@ -59,9 +62,10 @@ fn faults_are_reported_with_a_fixing_command() {
     apply_fix(1, &output);
     assert_eq!(faults(""), "");
 
+    // A closed Ingress port is only a note.
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
     world.apply(0, &json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "web"}, "spec": {"defaultBackend": backend}}));
-    firewall(0, "tcp dport 80 drop");
+    set_firewall_rule(0, "tcp dport 80 drop");
     assert_eq!(faults(""), "");
     assert_eq!(
         sh(world, 1, "grep ' note ' /srv/said | grep -o 'port.*closed'"),
@@ -72,12 +76,12 @@ fn faults_are_reported_with_a_fixing_command() {
         ("udp dport 4789 drop", "4789/udp is closed to or from host1"),
         ("udp length > 1470 drop", "mtu 1490'"),
     ] {
-        firewall(0, rule);
+        set_firewall_rule(0, rule);
         let output = faults("");
         assert!(output.contains(expected), "{output}");
     }
 
-    firewall(
+    set_firewall_rule(
         0,
         "accept; add chain inet filter forward { type filter hook forward priority 0; policy drop; }",
     );
@@ -115,8 +119,8 @@ fn assert_contains(report: &str, parts: &[&str]) {
 #[track_caller]
 fn assert_healthy(report: &str) {
     assert!(!report.contains("FAULT") && !report.contains("not checked"), "{report}");
-    let local = ["pods reach each other and a Service address", "pods resolve names"];
-    assert_contains(report, &local);
+    let local_checks = ["pods reach each other and a Service address", "pods resolve names"];
+    assert_contains(report, &local_checks);
     assert_contains(report, &["pods reach pods on host1", "pods reach pods on host2"]);
 }
 
@@ -147,11 +151,11 @@ fn traffic_checks_reveal_firewalls() {
     wait_until_nothing_is_left(world);
 
     sh(world, 1, "iptables-nft -A FORWARD -j REJECT --reject-with icmp-host-prohibited");
-    let found = report(world);
-    let peer = "pods cannot reach pods on host2 (host unreachable): a firewall blocks";
-    assert_contains(&found, &["chain ip filter FORWARD drops", "cannot reach each other", peer]);
-    assert!(!found.contains("4789"), "{found}");
-    apply_advice(world, 1, &found);
+    let findings = report(world);
+    let peer_fault = "pods cannot reach pods on host2 (host unreachable): a firewall blocks";
+    assert_contains(&findings, &["chain ip filter FORWARD drops", "cannot reach each other", peer_fault]);
+    assert!(!findings.contains("4789"), "{findings}");
+    apply_advice(world, 1, &findings);
 
     // The cluster's ports are open, but pods cannot reach the DNS server.
     let rules = "'-i lo' '-m state --state ESTABLISHED' '-p tcp --dport 6443' '-p udp -m multiport --dports 7443,4789'";
@@ -162,27 +166,28 @@ fn traffic_checks_reveal_firewalls() {
             "for rule in {rules}; do iptables-nft -A INPUT $rule -j ACCEPT; done; iptables-nft -A INPUT -j REJECT"
         ),
     );
-    let found = report(world);
-    assert_contains(&found, &["chain ip filter INPUT drops", "FAULT dns", "fix the firewall fault above"]);
-    apply_advice(world, 1, &found);
+    let findings = report(world);
+    assert_contains(&findings, &["chain ip filter INPUT drops", "FAULT dns", "fix the firewall fault above"]);
+    apply_advice(world, 1, &findings);
 
     // Only traffic shows that this rule matters.
     sh(world, 1, "iptables-legacy -A INPUT -p udp --dport 1:1023 -j REJECT");
-    let found = report(world);
-    assert_contains(&found, &["FAULT dns", "chain iptables-legacy filter INPUT may drop"]);
-    assert_eq!(found.matches("FAULT").count(), 1, "{found}");
-    apply_advice(world, 1, &found);
+    let findings = report(world);
+    assert_contains(&findings, &["FAULT dns", "chain iptables-legacy filter INPUT may drop"]);
+    assert_eq!(findings.matches("FAULT").count(), 1, "{findings}");
+    apply_advice(world, 1, &findings);
     assert_healthy(&report(world));
 
-    let state = |directory: &str, line: &str| {
+    // Network managers that claim skein's interface.
+    let write_link_state = |directory: &str, line: &str| {
         let file = format!("/run/{directory}/$(cat /sys/class/net/skx1/ifindex)");
         sh(world, 1, &format!("mkdir -p /run/{directory}; echo {line} > {file}"))
     };
-    state("NetworkManager/devices", "managed=true");
-    state("systemd/netif/links", "ADMIN_STATE=unmanaged");
-    let found = report(world);
-    assert!(found.contains("NetworkManager manages skx1") && !found.contains("networkd"), "{found}");
-    state("systemd/netif/links", "ADMIN_STATE=configured");
+    write_link_state("NetworkManager/devices", "managed=true");
+    write_link_state("systemd/netif/links", "ADMIN_STATE=unmanaged");
+    let findings = report(world);
+    assert!(findings.contains("NetworkManager manages skx1") && !findings.contains("networkd"), "{findings}");
+    write_link_state("systemd/netif/links", "ADMIN_STATE=configured");
     assert_contains(&report(world), &["note  manager   systemd-networkd manages skx1"]);
 }
 
@@ -194,9 +199,9 @@ fn assert_unfinished_overlay_is_no_closed_port(world: &World) {
     let is_stuck = || sh(world, 0, "skein describe node host2").contains("network-unavailable:NoSchedule");
     world.until("host2 cannot apply its rules", is_stuck);
 
-    let found = report(world);
-    assert_contains(&found, &["overlay to host1 is not ready", "overlay to host2 is not ready"]);
-    assert!(!found.contains("is closed"), "{found}");
+    let findings = report(world);
+    assert_contains(&findings, &["overlay to host1 is not ready", "overlay to host2 is not ready"]);
+    assert!(!findings.contains("is closed"), "{findings}");
 
     sh(world, 1, "touch /srv/done");
     world.until("host2 recovers", || !is_stuck());
@@ -216,18 +221,18 @@ fn broken_overlay_is_diagnosed_without_leaks() {
         )
     };
     drop_on_arrival(r#"iifname "skx*" ip protocol tcp"#);
-    let found = report(world);
-    let traffic = "pods on host2 (pings pass, but TCP times out)";
-    assert_contains(&found, &[traffic, "checksum offload on VMware", "--vxlan-port"]);
-    assert!(!found.contains("is closed"), "{found}");
+    let findings = report(world);
+    let traffic_fault = "pods on host2 (pings pass, but TCP times out)";
+    assert_contains(&findings, &[traffic_fault, "checksum offload on VMware", "--vxlan-port"]);
+    assert!(!findings.contains("is closed"), "{findings}");
 
     drop_on_arrival(r#"iifname "skx*" ip length > 1400"#);
     assert_contains(&report(world), &["pods on host2 (connections open, but large packets are lost)", "MTU"]);
 
     drop_on_arrival("udp dport 4789");
-    let found = report(world);
-    assert_contains(&found, &["4789/udp is closed to or from host2", "pods on host2 (timed out)"]);
-    assert!(!found.contains("VMware"), "{found}");
+    let findings = report(world);
+    assert_contains(&findings, &["4789/udp is closed to or from host2", "pods on host2 (timed out)"]);
+    assert!(!findings.contains("VMware"), "{findings}");
 
     assert_unfinished_overlay_is_no_closed_port(world);
 
@@ -257,33 +262,35 @@ fn node_with_locked_rules_starts_no_pods() {
     let take_over = "echo 'delete table inet skein; add table inet skein { flags owner; }'";
     let script = format!("({take_over}; until [ -e /srv/done ]; do sleep 0.1; done) | nft -i");
     let _owner = world.host(0).spawn(["sh", "-c", &script]).unwrap();
-    let node = || sh(world, 0, "skein describe node host1");
+    let node_description = || sh(world, 0, "skein describe node host1");
     let taint = "node.kubernetes.io/network-unavailable:NoSchedule";
-    world.until("the node is tainted", || node().contains(taint));
-    assert_contains(&node(), &["NetworkUnavailable", "RulesNotApplied"]);
+    world.until("the node is tainted", || node_description().contains(taint));
+    assert_contains(&node_description(), &["NetworkUnavailable", "RulesNotApplied"]);
     world.until("an event is recorded", || sh(world, 0, "skein events -A").contains("RulesNotApplied"));
     assert_contains(&report(world), &["FAULT network", "cannot start a test pod", "Operation not permitted"]);
 
-    let mut pinned = pod("pinned", "sleep 1000", "Always");
-    pinned["spec"]["nodeName"] = json!("host1");
-    world.apply(0, &pinned);
+    let mut pinned_pod = pod("pinned", "sleep 1000", "Always");
+    pinned_pod["spec"]["nodeName"] = json!("host1");
+    world.apply(0, &pinned_pod);
     world.until("the pod waits", || sh(world, 0, "skein events").contains("FailedCreatePodSandBox"));
     assert_eq!(world.phase(0, "pinned"), "Pending");
 
     sh(world, 0, "touch /srv/done");
     world.until("doctor finds nothing", || !report(world).contains("FAULT"));
-    world.until("the node recovers", || !node().contains(taint) && world.phase(0, "pinned") == "Running");
+    world.until("the node recovers", || {
+        !node_description().contains(taint) && world.phase(0, "pinned") == "Running"
+    });
 }
 
 #[test]
 fn data_directory_without_overlay_support_is_a_fault() {
     let world = &World::without_agents(1, "doctor-overlayfs");
     // ramfs has no extended attributes, and is not among the types that are rejected by name.
-    let found = sh(
+    let findings = sh(
         world,
         0,
         "mkdir -p /var/lib/skein; mount -t ramfs none /var/lib/skein; skein doctor; ls -A /var/lib/skein",
     );
-    assert_contains(&found, &["cannot hold the overlay file systems of containers"]);
-    assert!(!found.contains(".skein-overlay-check"), "{found}");
+    assert_contains(&findings, &["cannot hold the overlay file systems of containers"]);
+    assert!(!findings.contains(".skein-overlay-check"), "{findings}");
 }

@@ -124,8 +124,8 @@ fn assert_pullable(client: &Client, layer: &[u8]) {
     assert_eq!((manifest.status, manifest.body), (200, artifact(layer)));
 
     for blob in [b"{}", layer] {
-        let pulled = client.get(&format!("/v2/jane/app/blobs/{}", Digest::of(blob)));
-        assert!(pulled.status == 200 && pulled.body == blob, "status {}", pulled.status);
+        let response = client.get(&format!("/v2/jane/app/blobs/{}", Digest::of(blob)));
+        assert!(response.status == 200 && response.body == blob, "status {}", response.status);
     }
 }
 
@@ -164,6 +164,7 @@ fn retiring_nodes_keeps_every_acknowledged_image() {
 
     succeeds(world, 0, "uncordon host1");
 
+    // Drain both nodes while a client keeps pushing to them.
     let is_drained = AtomicBool::new(false);
     let mut layers: Vec<String> = ["untagged", "tagged", "below an index"].map(String::from).into();
     testbed::clock::threads(|scope| {
@@ -195,6 +196,7 @@ fn retiring_nodes_keeps_every_acknowledged_image() {
 
     layers.push("late".into());
 
+    // Remove them. The first node must have everything.
     wait_for_single_voter(world);
     for host in [1, 2] {
         let output = reset(world, host) + &succeeds(world, 0, &format!("node rm host{} --force", host + 1));
@@ -227,6 +229,7 @@ fn drain_reports_failed_copies_and_survives_a_kill() {
         image_health(world)["underReplicated"].to_string().contains("app:big")
     });
 
+    // The only possible target refuses the copy.
     refuse_blobs(world, 1, true);
     succeeds(world, 0, "uncordon host2");
     assert_contains_all(
@@ -243,8 +246,8 @@ fn drain_reports_failed_copies_and_survives_a_kill() {
     let drain = world.host(0).spawn(["skein", "node", "drain", "host4"]).unwrap();
     refuse_blobs(world, 1, false);
     world.until("host2 receives the layer", || {
-        let staged = std::fs::read_dir(world.host(1).data_path().join("staging")).unwrap().flatten();
-        staged.filter_map(|file| file.metadata().ok()).any(|file| file.len() > 1 << 16)
+        let staged_files = std::fs::read_dir(world.host(1).data_path().join("staging")).unwrap().flatten();
+        staged_files.filter_map(|file| file.metadata().ok()).any(|file| file.len() > 1 << 16)
     });
     world.host(1).kill(KillMode::Silent).unwrap();
     world.until("host3 is uncordoned", || skein(world, 0, "uncordon host3").0);
@@ -291,14 +294,15 @@ fn reset_stops_containers_and_names_lost_data() {
     assert!(push(&Client::new(world, 1, "jane:secret"), "only", b"only"));
 
     start_database(world);
-    let affected = ["has the last copy", "library/only:1", "jane/app:only", "default/data (pvc-"];
+    let expected_warnings = ["has the last copy", "library/only:1", "jane/app:only", "default/data (pvc-"];
     let output = fails(world, 1, "node reset");
-    assert_contains_all(&output, &affected);
+    assert_contains_all(&output, &expected_warnings);
     assert!(!output.contains(SMALL), "{output}");
-    assert_contains_all(&fails(world, 0, "node rm host2"), &affected);
+    assert_contains_all(&fails(world, 0, "node rm host2"), &expected_warnings);
     assert_contains_all(&fails(world, 0, "node confirm-dead host2"), &["still responds"]);
     assert_contains_all(&fails(world, 1, "node reset --yes --run /run/other"), &["stop the agent first"]);
 
+    // With its agent stopped, the node's images are unavailable, but not yet lost.
     world.host(1).stop_agent(Signal::SIGTERM).unwrap();
     world.until("the images are unavailable", || events(world, "ImageUnavailable", "only:1") == 1);
     assert_contains_all(
@@ -309,7 +313,7 @@ fn reset_stops_containers_and_names_lost_data() {
         (holders(world, "only:1"), image_health(world)["lost"].clone()),
         (vec!["host2".into()], json!([]))
     );
-    assert_contains_all(&fails(world, 1, "node reset"), &affected);
+    assert_contains_all(&fails(world, 1, "node reset"), &expected_warnings);
 
     for flag in ["--run /run/other", "--data /srv/other"] {
         let output = fails(world, 1, &format!("node reset --yes {flag}"));
@@ -318,7 +322,7 @@ fn reset_stops_containers_and_names_lost_data() {
 
     assert!(database_runs(world));
     let output = succeeds(world, 1, "node reset --yes");
-    assert_contains_all(&output, &affected);
+    assert_contains_all(&output, &expected_warnings);
     assert_contains_all(&output, &[&world.host(1).cgroup_parent()]);
     assert!(!database_runs(world), "the agent's --cgroup-parent was not given");
 
@@ -341,6 +345,7 @@ fn reset_stops_containers_and_names_lost_data() {
     assert_contains_all(&succeeds(world, 0, "node rm host2"), &["default/data (pvc-", "2 images are lost"]);
     assert_eq!(events(world, "ImageLost", "only:1"), 1);
 
+    // Pushing or loading a lost image again restores it.
     let client = Client::new(world, 0, "jane:secret");
     assert_eq!(
         client.request("HEAD", "/v2/jane/app/manifests/only", "", b"").status,

@@ -118,10 +118,10 @@ fn serve_everything(world: &World) -> (usize, Bystanders) {
     web["metadata"]["labels"] = json!({"app": "web"});
     web["spec"]["containers"][0]["ports"] = json!([{"containerPort": 8080, "hostPort": 8081}]);
 
-    let mut direct = pod("direct", "httpd -f -p 8082 -h /www", "Always");
-    direct["spec"]["hostNetwork"] = json!(true);
+    let mut host_network_pod = pod("direct", "httpd -f -p 8082 -h /www", "Always");
+    host_network_pod["spec"]["hostNetwork"] = json!(true);
 
-    for mut pod in [web, direct] {
+    for mut pod in [web, host_network_pod] {
         pod["spec"]["nodeName"] = json!(world.host(victim).name());
         world.apply(0, &pod);
     }
@@ -141,7 +141,7 @@ fn isolation_blocks_only_skein_and_always_ends() {
     let (victim, bystanders) = serve_everything(world);
     let node = world.host(victim).name();
     let witness = (victim + 1) % 3;
-    let third = (victim + 2) % 3;
+    let third_host = (victim + 2) % 3;
     let isolate = format!("isolate {node} --for 10m --yes");
     world.until("drills are disabled", || refusal(world, witness, &isolate).contains("skein chaos enable"));
 
@@ -149,23 +149,20 @@ fn isolation_blocks_only_skein_and_always_ends() {
     assert!(refusal(world, witness, "isolate host9 --yes").contains("not a node of this cluster"));
     assert!(refusal(world, witness, &format!("isolate {node} --for 61m")).contains("from 1s to 1h"));
 
-    let unconfirmed = refusal(world, witness, &format!("isolate {node}"));
-    assert!(
-        unconfirmed.contains("Its pods (2) keep running") && unconfirmed.contains("--yes"),
-        "{unconfirmed}"
-    );
+    let prompt = refusal(world, witness, &format!("isolate {node}"));
+    assert!(prompt.contains("Its pods (2) keep running") && prompt.contains("--yes"), "{prompt}");
     assert_eq!(drills(world, witness), [""; 0]);
 
     // Without a quorum, no other node takes over the address, and the store cannot carry the request to stop.
     let pod_address = world.get(0, "pod", "web")["status"]["podIP"].as_str().unwrap().to_string();
     let reaches_pod =
         |host| world.host(host).run(["curl", "-sm", "1", &format!("{pod_address}:8080")]).unwrap().success();
-    world.host(third).stop_agent(Signal::SIGKILL).unwrap();
+    world.host(third_host).stop_agent(Signal::SIGKILL).unwrap();
     world.until("the quorum is protected", || {
         refusal(world, witness, &isolate).contains("would lose its quorum")
     });
 
-    let mut established =
+    let mut open_connection =
         world.testbed.outside().connect((world.host(victim).address(), 30080).into(), SILENCE).unwrap();
     assert!(is_claimed(world) && reaches_pod(witness));
     assert!(chaos(world, witness, &format!("{isolate} --force")).contains("LOSES ITS QUORUM"));
@@ -173,9 +170,9 @@ fn isolation_blocks_only_skein_and_always_ends() {
     world.until("the API is silent", || !responds(world, victim, 6443));
     assert_eq!(SKEIN_PORTS.map(|port| responds(world, victim, port)), [false; 7]);
 
-    established.set_read_timeout(Some(SILENCE)).unwrap();
-    established.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
-    assert_eq!(established.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+    open_connection.set_read_timeout(Some(SILENCE)).unwrap();
+    open_connection.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+    assert_eq!(open_connection.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
     assert!(!is_claimed(world) && !reaches_pod(witness) && reaches_pod(victim));
 
     bystanders.assert_unaffected(world, victim);
@@ -191,7 +188,7 @@ fn isolation_blocks_only_skein_and_always_ends() {
     assert!(chaos(world, witness, "stop").contains(&format!("Stopped the isolate drill on {node}")));
     assert_eq!(SKEIN_PORTS.map(|port| responds(world, victim, port)), [true; 7]);
 
-    world.host(third).start_agent().unwrap();
+    world.host(third_host).start_agent().unwrap();
     until_healthy(world);
     assert!(!has_rules(world, victim));
 
@@ -205,7 +202,7 @@ fn isolation_blocks_only_skein_and_always_ends() {
     assert!(sh(world, 0, "skein events").contains("isolate for 600s, by root"));
 
     // Each of two concurrent drills would be safe alone.
-    let admitted = testbed::clock::threads(|scope| {
+    let results = testbed::clock::threads(|scope| {
         let start = |host: usize| {
             let request = json!({"kind": "isolate", "node": world.host(host).name(), "seconds": 600});
             scope.spawn(move || {
@@ -213,24 +210,28 @@ fn isolation_blocks_only_skein_and_always_ends() {
             })
         };
 
-        [victim, third].map(start).map(|thread| thread.join().unwrap())
+        [victim, third_host].map(start).map(|thread| thread.join().unwrap())
     });
 
-    let refused: Vec<&String> = admitted.iter().filter_map(|result| result.as_ref().err()).collect();
-    assert!(matches!(refused[..], [why] if why.contains("would lose its quorum")), "{admitted:?}");
+    let refusals: Vec<&String> = results.iter().filter_map(|result| result.as_ref().err()).collect();
+    assert!(matches!(refusals[..], [message] if message.contains("would lose its quorum")), "{results:?}");
 
     chaos(world, witness, "stop");
     until_healthy(world);
 
     // Only the kernel is left to end this one.
-    let before = uptime();
+    let requested_at = uptime();
     chaos(world, victim, &format!("isolate {node} --for 8s --yes"));
 
-    let started = uptime();
+    let started_at = uptime();
     world.host(victim).stop_agent(Signal::SIGKILL).unwrap();
     until_state(world, witness, victim, "dead");
     world.until("the isolation ends", || responds(world, victim, 6443));
-    assert!((before + 8.0..started + 10.0).contains(&uptime()), "{before} {started} {}", uptime());
+    assert!(
+        (requested_at + 8.0..started_at + 10.0).contains(&uptime()),
+        "{requested_at} {started_at} {}",
+        uptime()
+    );
     assert!(has_rules(world, victim) && responds(world, victim, 8081));
 
     world.host(victim).start_agent().unwrap();
@@ -253,6 +254,7 @@ fn isolation_blocks_only_skein_and_always_ends() {
     world.host(victim).start_agent().unwrap();
     until_healthy(world);
 
+    // A reset removes the drill's rules.
     chaos(world, witness, &isolate);
     world.host(victim).stop_agent(Signal::SIGKILL).unwrap();
     sh(world, victim, "skein node reset --yes");
@@ -291,11 +293,11 @@ fn kill_and_stop_agent_expire_or_can_be_stopped() {
     let is_stopped = || world.status(victim).is_none();
 
     // The node is the leader, and the one that the command talks to. The drill is shorter than the pod's lease.
-    let before = uptime();
+    let requested_at = uptime();
     let effects = chaos(world, victim, &format!("kill {node} --for 8s --yes"));
     assert!(effects.contains("fenced pods (1)") && effects.contains("It is the leader"), "{effects}");
 
-    let started = uptime();
+    let started_at = uptime();
     until_state(world, witness, victim, "dead");
     assert_eq!(drills(world, witness), [format!("kill {node}")]);
     assert_eq!(
@@ -307,27 +309,36 @@ fn kill_and_stop_agent_expire_or_can_be_stopped() {
     world.host(victim).kill_agent(Signal::SIGKILL).unwrap();
     bystanders.assert_unaffected(world, victim);
     world.until("the agent starts", || {
-        assert!(last_beat() < started + 2.0 || uptime() > before + 8.0, "a pod runs during the drill");
+        assert!(
+            last_beat() < started_at + 2.0 || uptime() > requested_at + 8.0,
+            "a pod runs during the drill"
+        );
         !is_stopped()
     });
-    assert!((before + 8.0..started + 16.0).contains(&uptime()), "{before} {started} {}", uptime());
+    assert!(
+        (requested_at + 8.0..started_at + 16.0).contains(&uptime()),
+        "{requested_at} {started_at} {}",
+        uptime()
+    );
 
     until_healthy(world);
     world.until("the fenced pod restarts, and the other one has moved", || {
         let web = world.running(witness, "web");
-        restarts() == 1 && last_beat() > before + 8.0 && web.len() == 1 && web != [node]
+        restarts() == 1 && last_beat() > requested_at + 8.0 && web.len() == 1 && web != [node]
     });
     assert_eq!(srv_file(world, victim, "term"), "");
 
+    // `stop-agent` leaves the pods running.
     chaos(world, witness, &format!("stop-agent {node} --for 4s --yes"));
     until_state(world, witness, victim, "agent-away");
     assert!(world.fails(victim, &["skein", "get", "pods"]).contains("a drill has stopped the agent"));
 
-    let stopped = uptime();
-    world.until("its pods keep running", || last_beat() > stopped);
+    let stopped_at = uptime();
+    world.until("its pods keep running", || last_beat() > stopped_at);
     until_healthy(world);
     assert_eq!(restarts(), 1);
 
+    // A long drill can be stopped from another node, or from its target.
     for (kind, from) in [("stop-agent", witness), ("kill", witness), ("stop-agent", victim)] {
         chaos(world, witness, &format!("{kind} {node} --for 10m --yes"));
         world.until("the agent stops", is_stopped);
@@ -340,6 +351,7 @@ fn kill_and_stop_agent_expire_or_can_be_stopped() {
 
     bystanders.assert_unaffected(world, victim);
 
+    // A reboot ends a drill.
     chaos(world, witness, &format!("kill {node} --for 10m --yes"));
     world.host(victim).kill(KillMode::Silent).unwrap();
     world.host(victim).boot().unwrap();

@@ -11,7 +11,7 @@ fn agent_resumes_when_its_disk_is_mounted_late() {
     world.run(0, &["skein", "init"]);
     let uid = || world.get(0, "namespace", "default")["metadata"]["uid"].clone();
     world.until("the default namespace exists", || uid().is_string());
-    let before = uid();
+    let original_uid = uid();
 
     // An empty directory covers the data, as if its disk were not mounted yet.
     host.stop_agent(Signal::SIGKILL).unwrap();
@@ -20,7 +20,7 @@ fn agent_resumes_when_its_disk_is_mounted_late() {
     world.wait_for_unjoined_agent(0);
 
     world.run(0, &["umount", "/var/lib/skein"]);
-    world.until("the agent serves its cluster again", || uid() == before);
+    world.until("the agent serves its cluster again", || uid() == original_uid);
 }
 
 #[test]

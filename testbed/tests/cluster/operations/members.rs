@@ -23,98 +23,96 @@ fn names(world: &World) -> Vec<String> {
 #[test]
 fn dead_node_is_removed_and_can_join_as_new() {
     let world = World::cluster(3, "remove");
-    let gone = world.follower();
-    let name = world.host(gone).name().to_string();
-    let voters = || world.status(0).map(|status| status["voters"].as_array().map_or(0, Vec::len));
+    let victim = world.follower();
+    let name = world.host(victim).name().to_string();
+    let voter_count = || world.status(0).map(|status| status["voters"].as_array().map_or(0, Vec::len));
     assert!(world.fails(0, &["skein", "node", "rm", &name]).contains("is alive"));
     assert!(world.fails(0, &["skein", "node", "rm", "nobody"]).contains("not found: list the nodes"));
 
-    world.host(gone).kill(KillMode::Silent).unwrap();
+    world.host(victim).kill(KillMode::Silent).unwrap();
+    until_state(&world, victim, "dead");
 
-    until_state(&world, gone, "dead");
-
-    let others: Vec<usize> = (0..3).filter(|index| *index != gone).collect();
+    let others: Vec<usize> = (0..3).filter(|index| *index != victim).collect();
     for index in others {
         let other = world.host(index).name();
-        let refused = world.fails(0, &["skein", "node", "rm", other, "--force"]);
-        assert!(refused.contains("the cluster would lose its quorum"), "{refused}");
+        let refusal = world.fails(0, &["skein", "node", "rm", other, "--force"]);
+        assert!(refusal.contains("the cluster would lose its quorum"), "{refusal}");
     }
 
     assert!(world.run(0, &["skein", "node", "rm", &name]).contains("is no longer a member"));
-    world.until("two members have one voter", || voters() == Some(1));
+    world.until("two members have one voter", || voter_count() == Some(1));
     assert!(!names(&world).contains(&name));
     assert_eq!(world.get(0, "node", &name), serde_json::Value::Null);
 
     // The node returns with its old disk. Its key is rejected, and its log names the remedy.
-    let log = || std::fs::read_to_string(world.host(gone).log_path()).unwrap_or_default();
-    let earlier = log().len();
-    world.host(gone).boot().unwrap();
-    world.host(gone).start_agent().unwrap();
+    let log = || std::fs::read_to_string(world.host(victim).log_path()).unwrap_or_default();
+    let log_offset = log().len();
+    world.host(victim).boot().unwrap();
+    world.host(victim).start_agent().unwrap();
     world.until("it says that it was removed, and what to do", || {
-        let output = log()[earlier..].to_string();
+        let output = log()[log_offset..].to_string();
         output.contains("other nodes reject this node's key")
             && output.contains("run 'skein node reset' and join again")
     });
 
-    assert!(world.status(gone).is_some_and(|status| status["leader"].is_null()), "it cannot take part");
+    assert!(world.status(victim).is_some_and(|status| status["leader"].is_null()), "it cannot take part");
 
     // The status only suspects the removal until both other voters have rejected the key for some time.
     world.until("its status confirms the removal", || {
-        let status = world.run(gone, &["skein", "cluster", "status"]);
+        let status = world.run(victim, &["skein", "cluster", "status"]);
         assert!(status.contains("node reset"), "{status}");
         status.contains("this node has been removed from the cluster")
     });
 
-    let refused = world.fails(gone, &["skein", "cluster", "recover"]);
+    let refusal = world.fails(victim, &["skein", "cluster", "recover"]);
     assert!(
-        refused.contains("this node was removed from the cluster while it was unreachable")
-            && refused.contains("node reset"),
-        "{refused}"
+        refusal.contains("this node was removed from the cluster while it was unreachable")
+            && refusal.contains("node reset"),
+        "{refusal}"
     );
 
     assert!(!names(&world).contains(&name));
-    assert_eq!(voters(), Some(1));
+    assert_eq!(voter_count(), Some(1));
 
-    world.host(gone).stop_agent(Signal::SIGTERM).unwrap();
-    world.run(gone, &["skein", "node", "reset", "--yes"]);
-    world.host(gone).start_agent().unwrap();
+    world.host(victim).stop_agent(Signal::SIGTERM).unwrap();
+    world.run(victim, &["skein", "node", "reset", "--yes"]);
+    world.host(victim).start_agent().unwrap();
+    world.wait_for_unjoined_agent(victim);
 
-    world.wait_for_unjoined_agent(gone);
-
-    world.join(0, gone);
-    world.until("three voters again", || voters() == Some(3));
+    world.join(0, victim);
+    world.until("three voters again", || voter_count() == Some(3));
     assert!(names(&world).contains(&name));
 }
 
 #[test]
 fn voter_with_a_lost_disk_rejoins_after_removal() {
     let world = World::cluster(3, "lost-disk");
-    let lost = world.follower();
-    let name = world.host(lost).name().to_string();
-    world.host(lost).stop_agent(Signal::SIGKILL).unwrap();
-    world.run(lost, &["skein", "node", "reset", "--yes"]);
-    world.host(lost).start_agent().unwrap();
-    world.wait_for_unjoined_agent(lost);
+    let victim = world.follower();
+    let name = world.host(victim).name().to_string();
+    world.host(victim).stop_agent(Signal::SIGKILL).unwrap();
+    world.run(victim, &["skein", "node", "reset", "--yes"]);
+    world.host(victim).start_agent().unwrap();
+    world.wait_for_unjoined_agent(victim);
 
-    let words = world.join_command(0);
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let refused = world.fails(lost, &words);
-    assert!(refused.contains(&format!("the name \"{name}\" is taken by another node")), "{refused}");
-    assert!(refused.contains("remove it ('skein node rm"), "{refused}");
+    let join_command = world.join_command(0);
+    let join_command: Vec<&str> = join_command.iter().map(String::as_str).collect();
+    let refusal = world.fails(victim, &join_command);
+    assert!(refusal.contains(&format!("the name \"{name}\" is taken by another node")), "{refusal}");
+    assert!(refusal.contains("remove it ('skein node rm"), "{refusal}");
     assert!(names(&world).contains(&name), "a join under the same name does not replace the member");
 
     world.run(0, &["skein", "node", "rm", &name, "--force"]);
-    let refused = world.fails(lost, &words);
+    let refusal = world.fails(victim, &join_command);
     assert!(
-        refused.contains("was invalidated when a node was removed"),
-        "the removed node may know the token: {refused}"
+        refusal.contains("was invalidated when a node was removed"),
+        "the removed node may know the token: {refusal}"
     );
 
-    world.join(0, lost);
+    world.join(0, victim);
 
     // The status has no name for a voter that is no longer a member.
     world.until("three vote again, it among them", || {
-        let voters = world.status(lost).unwrap_or_default()["voters"].clone();
+        let voters = world.status(victim).unwrap_or_default()["voters"].clone();
         let voters: Vec<&str> =
             voters.as_array().into_iter().flatten().filter_map(|voter| voter.as_str()).collect();
         voters.len() == 3 && (0..3).all(|index| voters.contains(&world.host(index).name()))
@@ -125,17 +123,17 @@ fn voter_with_a_lost_disk_rejoins_after_removal() {
 fn leader_is_removed_after_handing_over() {
     let world = World::cluster(3, "remove-leader");
     let leader = world.status(1).unwrap()["leader"].as_str().unwrap().to_string();
-    let other = (0..3).find(|index| world.host(*index).name() != leader).unwrap();
-    world.run(other, &["skein", "node", "rm", &leader, "--force"]);
+    let follower = (0..3).find(|index| world.host(*index).name() != leader).unwrap();
+    world.run(follower, &["skein", "node", "rm", &leader, "--force"]);
 
     world.until("one voter of two members, another leader", || {
-        let status = world.status(other).unwrap_or_default();
+        let status = world.status(follower).unwrap_or_default();
         status["voters"].as_array().map_or(0, Vec::len) == 1
             && status["leader"].is_string()
             && status["leader"] != json!(leader)
     });
 
-    world.run(other, &["skein", "cluster", "status"]);
+    world.run(follower, &["skein", "cluster", "status"]);
 }
 
 #[test]
@@ -146,25 +144,25 @@ fn interrupted_join_is_repeated_or_removed() {
     // Saving the identity fails, which happens only after the cluster has admitted the node.
     world.run(1, &["touch", "/var/lib/skein/member"]);
 
-    let words = world.join_command(0);
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let refused = world.fails(1, &words);
-    assert!(refused.contains("/var/lib/skein/member"), "{refused}");
+    let join_command = world.join_command(0);
+    let join_command: Vec<&str> = join_command.iter().map(String::as_str).collect();
+    let refusal = world.fails(1, &join_command);
+    assert!(refusal.contains("/var/lib/skein/member"), "{refusal}");
 
     let id = |world: &World| {
         let members = world.status(0).unwrap_or_default()["members"].clone();
-        let found =
+        let entry =
             members.as_array().into_iter().flatten().find(|member| member["name"] == "host2").cloned();
-        found.map(|member| member["id"].clone())
+        entry.map(|member| member["id"].clone())
     };
 
-    let first = id(&world).expect("it is on the list");
+    let original_id = id(&world).expect("it is on the list");
     world.run(1, &["rm", "/var/lib/skein/member"]);
-    let other_name: Vec<&str> = words.iter().copied().chain(["--name", "other"]).collect();
-    assert!(world.fails(1, &other_name).contains("already registered this machine as \"host2\""));
+    let renamed_join: Vec<&str> = join_command.iter().copied().chain(["--name", "other"]).collect();
+    assert!(world.fails(1, &renamed_join).contains("already registered this machine as \"host2\""));
 
-    world.run(1, &words);
-    assert_eq!(id(&world), Some(first), "the node keeps its identity");
+    world.run(1, &join_command);
+    assert_eq!(id(&world), Some(original_id), "the node keeps its identity");
 
     world.until("it takes part", || world.status(1).is_some_and(|status| status["leader"] == "host1"));
 
@@ -187,11 +185,12 @@ fn join_with_incompatible_version_is_refused() {
     let world = World::unjoined(2, "skew");
     world.run(0, &["skein", "init"]);
 
-    let words = world.join_command(0);
+    let join_command = world.join_command(0);
     let address = SocketAddr::new(world.host(0).address().into(), 7443);
 
     let request = JoinRequest {
-        secret: Token::parse(&words[4]).unwrap().secret,
+        // The token is the last word of `skein join ADDRESS --token TOKEN`.
+        secret: Token::parse(&join_command[4]).unwrap().secret,
         name: "other".into(),
         address: "10.77.0.99:7443".parse().unwrap(),
         api_port: 6443,
@@ -200,20 +199,20 @@ fn join_with_incompatible_version_is_refused() {
 
     let try_join = |oldest, newest| {
         let supported = Supported { oldest: Version(oldest), newest: Version(newest) };
-        let token = Token::parse(&words[4]).unwrap();
+        let token = Token::parse(&join_command[4]).unwrap();
         let joining = async { join::connect(address, &token, supported).await?.send_request(&request).await };
         let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         world.testbed.outside().within(|| runtime().block_on(joining)).unwrap()
     };
 
-    let refused =
+    let join_error =
         |oldest, newest| try_join(oldest, newest).err().map(|error| error.to_string()).unwrap_or_default();
     let oldest = Supported::OURS.oldest.0;
     let newest = Supported::OURS.newest.0;
-    let text = refused(1, newest - 1);
+    let text = join_error(1, newest - 1);
     assert!(text.contains("too old: upgrade skein on this machine"), "{text}");
 
-    let text = refused(newest + 1, newest + 1);
+    let text = join_error(newest + 1, newest + 1);
     assert!(text.contains("too new: upgrade skein on all nodes first"), "{text}");
     assert_eq!(names(&world), ["host1"]);
 
@@ -241,10 +240,10 @@ fn commands_wait_for_a_starting_agent() {
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
 
     // The agent reads this file when it starts, so a FIFO blocks it until the test writes.
-    let boot = world.host(0).data_path().join("member/boot");
-    let number = std::fs::read(&boot).unwrap();
-    std::fs::remove_file(&boot).unwrap();
-    nix::unistd::mkfifo(&boot, nix::sys::stat::Mode::S_IRUSR | nix::sys::stat::Mode::S_IWUSR).unwrap();
+    let boot_file = world.host(0).data_path().join("member/boot");
+    let number = std::fs::read(&boot_file).unwrap();
+    std::fs::remove_file(&boot_file).unwrap();
+    nix::unistd::mkfifo(&boot_file, nix::sys::stat::Mode::S_IRUSR | nix::sys::stat::Mode::S_IWUSR).unwrap();
     testbed::small_image::write(&world.host(0).srv_path().join("small.tar")).unwrap();
     world.host(0).start_agent().unwrap();
 
@@ -257,26 +256,27 @@ fn commands_wait_for_a_starting_agent() {
 
     let command = world.host(0).spawn(["skein", "get", "nodes"]).unwrap();
     // These fail once the agent is up, but not because it is starting.
-    let refused = ["skein exec none -- true", "skein cluster restore /srv/small.tar"];
-    let others = refused.into_iter().chain(["skein image load /srv/small.tar"]);
+    let failing_commands = ["skein exec none -- true", "skein cluster restore /srv/small.tar"];
+    let other_commands = failing_commands.into_iter().chain(["skein image load /srv/small.tar"]);
 
-    let others: Vec<_> = others.map(|words| world.host(0).spawn(words.split(' ')).unwrap()).collect();
-    for command in others.iter().chain([&command]) {
+    let other_commands: Vec<_> =
+        other_commands.map(|words| world.host(0).spawn(words.split(' ')).unwrap()).collect();
+    for command in other_commands.iter().chain([&command]) {
         world.until("the command waits", || command.stderr().contains("is starting: waiting for it"));
     }
 
-    std::fs::write(&boot, number).unwrap();
-    for (number, command) in others.into_iter().enumerate() {
+    std::fs::write(&boot_file, number).unwrap();
+    for (number, command) in other_commands.into_iter().enumerate() {
         let output = command.wait(std::time::Duration::from_secs(20)).unwrap();
-        assert_eq!(output.success(), number >= refused.len(), "{output:?}");
+        assert_eq!(output.success(), number >= failing_commands.len(), "{output:?}");
         assert!(!output.stderr.contains("try again in a moment"), "{output:?}");
     }
 
     let output = command.wait(std::time::Duration::from_secs(20)).unwrap();
     assert!(output.success() && output.stdout.contains("host1"), "{output:?}");
 
-    let second = world.fails(0, &["skein", "agent"]);
-    assert!(second.contains("another agent is running on this machine"), "{second}");
+    let error = world.fails(0, &["skein", "agent"]);
+    assert!(error.contains("another agent is running on this machine"), "{error}");
     assert!(world.run(0, &["skein", "get", "nodes"]).contains("host1"), "the first agent is unaffected");
 }
 
@@ -291,6 +291,7 @@ fn outdated_node_is_told_to_reset_and_join() {
     expect_success(&world, 1, token.lines().find(|line| line.trim().starts_with("skein join")).unwrap());
     world.until("host2 has the state", || has_voters(1, 1));
 
+    // While host2 is down, every node that it knows is replaced.
     world.host(1).kill(KillMode::Silent).unwrap();
     world.join(0, 2);
     world.join(0, 3);
@@ -313,6 +314,7 @@ fn outdated_node_is_told_to_reset_and_join() {
     expect(&world, 1, &format!("skein node locate {}", world.host(2).address()), 1, remedy);
     expect(&world, 1, "skein cluster recover", 1, remedy);
 
+    // Follow the remedy.
     world.host(1).stop_agent(Signal::SIGKILL).unwrap();
     expect_success(&world, 1, "skein node reset --yes");
     world.until("host2 is removed", || attempt(&world, 2, "skein node rm host2").1.contains("not found"));
@@ -324,31 +326,32 @@ fn outdated_node_is_told_to_reset_and_join() {
 #[test]
 fn failed_joins_change_nothing_and_name_the_remedy() {
     let world = World::unjoined(2, "errors");
-    let refused = |host: usize, words: &[&str]| world.fails(host, words);
-    assert!(refused(0, &["skein", "get", "pods"]).contains("run 'skein init' or 'skein join"));
+    let refusal = |host: usize, words: &[&str]| world.fails(host, words);
+    assert!(refusal(0, &["skein", "get", "pods"]).contains("run 'skein init' or 'skein join"));
     assert!(
-        refused(0, &["skein", "join", "10.77.0.12", "--token", "rubbish"]).contains("invalid join token")
+        refusal(0, &["skein", "join", "10.77.0.12", "--token", "rubbish"]).contains("invalid join token")
     );
 
     world.run(0, &["skein", "init"]);
+    // `join[4]` is the token.
     let join = world.join_command(0);
     let other_cluster = format!("skein1.{}.{}", "0".repeat(64), "a".repeat(32));
     assert!(
-        refused(1, &["skein", "join", "10.77.0.11", "--token", &other_cluster])
+        refusal(1, &["skein", "join", "10.77.0.11", "--token", &other_cluster])
             .contains("cannot verify the node at")
     );
 
     let wrong_secret = format!("{}x", &join[4][..join[4].len() - 1]);
     assert!(
-        refused(1, &["skein", "join", "10.77.0.11", "--token", &wrong_secret])
+        refusal(1, &["skein", "join", "10.77.0.11", "--token", &wrong_secret])
             .contains("the join token is unknown")
     );
     assert!(
-        refused(1, &["skein", "join", "10.77.0.99", "--token", &join[4]])
+        refusal(1, &["skein", "join", "10.77.0.99", "--token", &join[4]])
             .contains("no response from 10.77.0.99:7443")
     );
     assert!(
-        refused(1, &["skein", "join", "10.77.0.11", "--token", &join[4], "--name", "host1"])
+        refusal(1, &["skein", "join", "10.77.0.11", "--token", &join[4], "--name", "host1"])
             .contains("is taken by another node")
     );
 
@@ -359,5 +362,5 @@ fn failed_joins_change_nothing_and_name_the_remedy() {
     world.until("two members", || {
         world.status(1).is_some_and(|status| status["members"].as_array().map_or(0, Vec::len) == 2)
     });
-    assert!(refused(0, &["skein", "init"]).contains("is already a member of a cluster"));
+    assert!(refusal(0, &["skein", "init"]).contains("is already a member of a cluster"));
 }

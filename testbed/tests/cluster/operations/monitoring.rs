@@ -16,26 +16,31 @@ fn value(page: &str, series: &str) -> f64 {
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
-fn every_node_reports(world: &World, host: usize, leader: &str, busy: &str) {
-    let raw = |node: &str, path: &str| {
+fn every_node_reports(world: &World, host: usize, leader: &str, busy_node: &str) {
+    let proxy_get = |node: &str, path: &str| {
         kubectl(world, host, &format!("get --raw /api/v1/nodes/{node}/proxy/{path}"))
     };
-    let local = kubectl(world, host, "get --raw /metrics");
-    let leaders = raw(leader, "metrics");
-    assert_eq!([value(&local, "skein_raft_is_leader"), value(&leaders, "skein_raft_is_leader")], [0.0, 1.0]);
-    assert_eq!(value(&local, "skein_nodes{state=\"alive\"}"), 3.0);
+    let local_metrics = kubectl(world, host, "get --raw /metrics");
+    let leader_metrics = proxy_get(leader, "metrics");
+    assert_eq!(
+        [value(&local_metrics, "skein_raft_is_leader"), value(&leader_metrics, "skein_raft_is_leader")],
+        [0.0, 1.0]
+    );
+    assert_eq!(value(&local_metrics, "skein_nodes{state=\"alive\"}"), 3.0);
 
     assert!(
-        value(&local, "skein_api_requests_total{verb=\"create\",resource=\"deployments\",code=\"201\"}")
-            >= 1.0
+        value(
+            &local_metrics,
+            "skein_api_requests_total{verb=\"create\",resource=\"deployments\",code=\"201\"}"
+        ) >= 1.0
     );
     assert!(
-        value(&local, "skein_node_certificate_expiry") > 1e9
-            && value(&local, "skein_disk_available_bytes") > 0.0
+        value(&local_metrics, "skein_node_certificate_expiry") > 1e9
+            && value(&local_metrics, "skein_disk_available_bytes") > 0.0
     );
-    assert!(value(&leaders, "skein_pods{state=\"ready\"}") >= 1.0);
+    assert!(value(&leader_metrics, "skein_pods{state=\"ready\"}") >= 1.0);
 
-    let containers = raw(busy, "metrics/cadvisor");
+    let containers = proxy_get(busy_node, "metrics/cadvisor");
     for series in
         ["container_cpu_usage_seconds_total", "container_memory_working_set_bytes", "container_threads"]
     {
@@ -47,9 +52,9 @@ fn every_node_reports(world: &World, host: usize, leader: &str, busy: &str) {
 
     assert!(value(&containers, "container_cpu_cfs_throttled_periods_total") > 0.0);
     assert!(value(&containers, "container_network_transmit_bytes_total") >= 0.0);
-    assert!(value(&raw(busy, "metrics/resource"), "node_memory_working_set_bytes") > 0.0);
+    assert!(value(&proxy_get(busy_node, "metrics/resource"), "node_memory_working_set_bytes") > 0.0);
 
-    let summary: Value = serde_json::from_str(&raw(busy, "stats/summary")).unwrap();
+    let summary: Value = serde_json::from_str(&proxy_get(busy_node, "stats/summary")).unwrap();
     assert!(summary["pods"][0]["cpu"]["usageNanoCores"].as_u64().unwrap() > 0, "{summary}");
 
     let port = "get nodes -o jsonpath={.items[0].status.daemonEndpoints.kubeletEndpoint.Port}";
@@ -90,15 +95,17 @@ fn usage_is_reported_and_scales_across_failover() {
 
     every_node_reports(&world, host, &leader, world.host(host).name());
 
+    // The load ends, and the leader dies.
     std::fs::write(world.host(host).srv_path().join("idle"), "").unwrap();
     let victim = world.testbed.hosts().iter().find(|node| node.name() == leader).unwrap();
     victim.kill(KillMode::Silent).unwrap();
 
     let history = || world.run(host, &["skein", "cluster", "history"]);
-    let has = |event: &str| {
+    let history_has = |event: &str| {
+        // The second and third columns are the event and its node.
         history().lines().any(|line| line.split_whitespace().skip(1).take(2).eq([event, &leader]))
     };
-    world.until("the history has the failure", || has("NodeDied"));
+    world.until("the history has the failure", || history_has("NodeDied"));
     assert!(history().contains(&format!("the previous leader was {leader}")), "{}", history());
     assert_eq!(value(&kubectl(&world, host, "get --raw /metrics"), "skein_nodes{state=\"dead\"}"), 1.0);
     assert!(kubectl(&world, host, "top pods").contains("busy-"));
@@ -112,5 +119,5 @@ fn usage_is_reported_and_scales_across_failover() {
     world.until("the new leader scales it down", || world.running(host, "busy").len() == 1);
     victim.boot().unwrap();
     victim.start_agent().unwrap();
-    world.until("the history has the return", || has("NodeReturned"));
+    world.until("the history has the return", || history_has("NodeReturned"));
 }

@@ -16,15 +16,20 @@ const FOREIGN: &str = if cfg!(target_arch = "aarch64") { "amd64" } else { "arm64
 pub fn serve_dns(socket: &UdpSocket, address: [u8; 4]) {
     let mut buffer = [0; 512];
     while let Ok((_, client)) = socket.recv_from(&mut buffer) {
+        // The question follows a 12-byte header: a name that ends with 0, then two bytes each for type and
+        // class.
         let end = 12 + buffer[12..].iter().position(|byte| *byte == 0).unwrap() + 5;
         let is_known = buffer[12..end].starts_with(b"\x06mirror\x03lan\0");
+        // Type 1 is an A record.
         let has_record = is_known && buffer[end - 3] == 1;
 
         let mut response = buffer[..end].to_vec();
+        // Response code 3 is NXDOMAIN.
         let flags_and_code = if is_known { 0x80 } else { 0x83 };
         response[2..12].copy_from_slice(&[0x81, flags_and_code, 0, 1, 0, has_record.into(), 0, 0, 0, 0]);
 
         if has_record {
+            // A pointer to the question's name, type A, class IN, a TTL of 60 s, and four bytes of data.
             response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4].into_iter().chain(address));
         }
 
@@ -53,11 +58,11 @@ fn names_resolve_despite_unusual_resolvers() {
         sh(world, host, settings);
 
         let bind = |address| world.host(host).within(|| UdpSocket::bind((address, 53))).unwrap().unwrap();
-        let dead = bind("127.0.0.54");
+        let silent_server = bind("127.0.0.54");
 let stub = bind("127.0.0.53");
         stub.set_nonblocking(true).unwrap();
 
-        (dead, stub)
+        (silent_server, stub)
     });
 
     let policies = ["Default", "ClusterFirst"];
@@ -79,11 +84,11 @@ let stub = bind("127.0.0.53");
 
 /// An archive whose index has an image for each architecture, or with `is_indexed` off the first image alone.
 fn archive(architectures: &[&str], is_indexed: bool) -> Vec<u8> {
-    let mut all = vec![("oci-layout".to_string(), br#"{"imageLayoutVersion":"1.0.0"}"#.to_vec())];
+    let mut files = vec![("oci-layout".to_string(), br#"{"imageLayoutVersion":"1.0.0"}"#.to_vec())];
     let mut add = |kind: &str, bytes: Vec<u8>| {
         let hex = format!("{:x}", Sha256::digest(&bytes));
         let size = bytes.len();
-        all.push((format!("blobs/sha256/{hex}"), bytes));
+        files.push((format!("blobs/sha256/{hex}"), bytes));
         json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{hex}"), "size": size})
     };
 
@@ -110,9 +115,9 @@ fn archive(architectures: &[&str], is_indexed: bool) -> Vec<u8> {
         json!({"schemaVersion": 2, "mediaType": kind, "manifests": manifests}).to_string().into_bytes()
     };
     let top = if is_indexed { add("index.v1+json", index(&manifests)) } else { manifests.remove(0) };
-    all.push(("index.json".into(), index(&[top])));
+    files.push(("index.json".into(), index(&[top])));
 
-    pack(&all)
+    pack(&files)
 }
 
 #[test]
@@ -134,17 +139,17 @@ fn images_are_kept_for_every_nodes_architecture() {
         );
     };
 
-    let recorded = |name: &str| -> Vec<String> {
+    let recorded_architectures = |name: &str| -> Vec<String> {
         let images = world.get_list(1, "images");
         let image =
             images.iter().find(|image| image["spec"]["reference"].as_str().unwrap().ends_with(name)).unwrap();
-        let present =
+        let platforms =
             image["spec"]["platforms"].as_array().unwrap().iter().filter(|entry| entry["digest"].is_string());
-        let mut present: Vec<String> =
-            present.map(|entry| entry["architecture"].as_str().unwrap().into()).collect();
-        present.sort();
+        let mut platforms: Vec<String> =
+            platforms.map(|entry| entry["architecture"].as_str().unwrap().into()).collect();
+        platforms.sort();
 
-        present
+        platforms
     };
 
     let run = |name: &str, image: &str, words: &str| {
@@ -158,7 +163,7 @@ fn images_are_kept_for_every_nodes_architecture() {
     assert_eq!(world.get(0, "node", "host2")["metadata"]["labels"]["kubernetes.io/arch"], NATIVE);
     push(&[FOREIGN, "s390x", NATIVE], "both:1");
     sh(world, 1, &format!("skein pull {address}/both:1"));
-    assert_eq!(recorded("both:1"), [NATIVE]);
+    assert_eq!(recorded_architectures("both:1"), [NATIVE]);
 
     // Stands in for a node that has joined.
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "pi"}, "spec": {"unschedulable": true}});
@@ -172,7 +177,7 @@ fn images_are_kept_for_every_nodes_architecture() {
     sh(world, 1, &format!("skein pull {address}/both:1; skein load --name loaded:1 /srv/a.tar"));
 
     for (pod, name) in [("pulled", format!("{address}/both:1")), ("loaded", "loaded:1".into())] {
-        assert_eq!(recorded(&name), ["amd64", "arm64"], "{name}");
+        assert_eq!(recorded_architectures(&name), ["amd64", "arm64"], "{name}");
         run(pod, &name, &format!("built for {NATIVE}"));
     }
 
@@ -184,6 +189,6 @@ fn images_are_kept_for_every_nodes_architecture() {
 
     run("lone", "lone:1", "ImagePlatformMismatch");
     sh(world, 1, "mkdir /srv/b && echo 'FROM lone:1' >/srv/b/Dockerfile && skein build -t derived:1 /srv/b");
-    assert_eq!(recorded("derived:1"), [FOREIGN]);
+    assert_eq!(recorded_architectures("derived:1"), [FOREIGN]);
     assert!(sh(world, 1, "skein run --rm derived:1 true 2>&1").contains(&mismatch));
 }

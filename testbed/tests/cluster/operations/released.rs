@@ -21,15 +21,15 @@ fn unpack(program: &str, args: &[&str], file: &Path) -> Vec<u8> {
 }
 
 /// Whether `found` has everything in `expected`. A later build may add fields.
-pub fn is_superset(found: &Value, expected: &Value) -> bool {
+pub fn is_superset(actual: &Value, expected: &Value) -> bool {
     match expected {
-        Value::Object(fields) => fields.iter().all(|(name, value)| is_superset(&found[name], value)),
+        Value::Object(fields) => fields.iter().all(|(name, value)| is_superset(&actual[name], value)),
         Value::Array(items) => {
-            let found = found.as_array().map(Vec::as_slice).unwrap_or_default();
-            found.len() == items.len()
-                && items.iter().zip(found).all(|(item, found)| is_superset(found, item))
+            let actual = actual.as_array().map(Vec::as_slice).unwrap_or_default();
+            actual.len() == items.len()
+                && items.iter().zip(actual).all(|(item, actual)| is_superset(actual, item))
         }
-        expected => found == expected,
+        expected => actual == expected,
     }
 }
 
@@ -43,8 +43,8 @@ fn assert_objects_unchanged(world: &World, release: &str) {
         let text = |field: &str| object["metadata"][field].as_str().unwrap_or("default").to_owned();
         let kind = object["kind"].as_str().unwrap().to_lowercase();
         let words = ["skein", "get", &kind, &text("name"), "-n", &text("namespace"), "-o", "json"];
-        let found: Value = serde_json::from_str(&world.run(0, &words)).unwrap();
-        assert!(is_superset(&found, &object), "{release}: {object}\nis now\n{found}");
+        let actual: Value = serde_json::from_str(&world.run(0, &words)).unwrap();
+        assert!(is_superset(&actual, &object), "{release}: {object}\nis now\n{actual}");
     }
 }
 
@@ -52,16 +52,16 @@ fn assert_objects_unchanged(world: &World, release: &str) {
 fn open_stores(release: &str) -> World {
     let world = World::without_agents(3, &format!("released-{release}"));
     for host in world.testbed.hosts() {
-        let inside = format!("{}/data", host.name());
+        let archive_path = format!("{}/data", host.name());
         let directory = host.data_path();
-        let args = ["--strip-components=2", "-C", directory.to_str().unwrap(), "-x", &inside, "-Jf"];
+        let args = ["--strip-components=2", "-C", directory.to_str().unwrap(), "-x", &archive_path, "-Jf"];
         unpack("tar", &args, &release_directory(release).join("stores.tar.xz"));
         host.start_agent().unwrap();
     }
 
     world.until("three voters have a leader", || {
         let status = world.status(0).unwrap_or_default();
-        status["leader"].is_string() && status["voters"].as_array().is_some_and(|all| all.len() == 3)
+        status["leader"].is_string() && status["voters"].as_array().is_some_and(|voters| voters.len() == 3)
     });
     assert_objects_unchanged(&world, release);
 
@@ -123,9 +123,9 @@ fn stores_of_ab0409d_open_with_all_their_data() {
         let log = world.host(0).run(["skein", "logs", "stopped"]).unwrap().stdout;
         log.ends_with("in-volume\nin-volume\nin-layer\nin-layer\n")
     });
-    let stopped = world.get(0, "pod", "stopped");
-    assert_eq!(stopped["spec"]["nodeName"], "host2");
-    assert_eq!(stopped["metadata"]["annotations"]["skein.dev/network"], "shop");
+    let stopped_pod = world.get(0, "pod", "stopped");
+    assert_eq!(stopped_pod["spec"]["nodeName"], "host2");
+    assert_eq!(stopped_pod["metadata"]["annotations"]["skein.dev/network"], "shop");
 }
 
 #[test]
@@ -154,9 +154,9 @@ fn stores_of_469c8bf_open_with_all_their_data() {
     world.until("the container has run again with its data", || {
         world.host(0).run(["sh", "-c", read]).unwrap().stdout == "one\n".repeat(4)
     });
-    let stopped = world.get(0, "pod", "stopped");
-    assert_eq!(stopped["spec"]["nodeName"], "host2");
-    assert_eq!(stopped["metadata"]["annotations"]["skein.dev/network"], "shop");
+    let stopped_pod = world.get(0, "pod", "stopped");
+    assert_eq!(stopped_pod["spec"]["nodeName"], "host2");
+    assert_eq!(stopped_pod["metadata"]["annotations"]["skein.dev/network"], "shop");
 }
 
 #[test]

@@ -65,7 +65,7 @@ impl Runs<'_> {
 fn scenario_runs_drills_checks_budgets_and_cleans_up() {
     let world = World::cluster(3, "scenario-drills");
     // The command runs on the node that is the leader at the time, or on another.
-    let runs_on = |is_leader: bool| {
+    let runner_on = |is_leader: bool| {
         let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_owned();
         let node = (0..3).find(|index| (world.host(*index).name() == leader) == is_leader).unwrap();
         (Runs { world: &world, node }, leader)
@@ -77,28 +77,31 @@ fn scenario_runs_drills_checks_budgets_and_cleans_up() {
 
     let config = |key: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "data": {key: "1"}});
     let kubeconfig = world.run(0, &["skein", "kubeconfig"]);
-    for runs in (0..3).map(|node| Runs { world: &world, node }) {
-        runs.write("web.yaml", include_str!("../../../../examples/drills/web.yaml"));
-        runs.write("shop.yaml", &app("shop", 1).to_string());
-        runs.write("old.yaml", &config("old").to_string());
-        runs.write("new.yaml", &config("new").to_string());
-        runs.write("kubeconfig", &kubeconfig);
+    for runner in (0..3).map(|node| Runs { world: &world, node }) {
+        runner.write("web.yaml", include_str!("../../../../examples/drills/web.yaml"));
+        runner.write("shop.yaml", &app("shop", 1).to_string());
+        runner.write("old.yaml", &config("old").to_string());
+        runner.write("new.yaml", &config("new").to_string());
+        runner.write("kubeconfig", &kubeconfig);
     }
 
     let example = include_str!("../../../../examples/drills/kill-leader.yaml");
-    let yes = format!("{RUN} --yes");
+    let confirmed_run = format!("{RUN} --yes");
 
-    let (runs, _) = runs_on(true);
-    assert!(runs.expect(2, &yes, example).contains("skein chaos enable"));
+    // Refused runs and a dry run change nothing.
+    let (runner, _) = runner_on(true);
+    assert!(runner.expect(2, &confirmed_run, example).contains("skein chaos enable"));
 
     world.run(0, &["skein", "chaos", "enable"]);
-    let before = runs.state();
-    assert!(runs.expect(0, &format!("{RUN} --dry-run"), example).contains("create namespace/chaos-example"));
-    assert!(runs.expect(2, RUN, example).contains("--yes"));
+    let initial_state = runner.state();
+    assert!(
+        runner.expect(0, &format!("{RUN} --dry-run"), example).contains("create namespace/chaos-example")
+    );
+    assert!(runner.expect(2, RUN, example).contains("--yes"));
 
-    let refused = runs.expect(2, &yes, "probes: [dns: shop]\nmanifests: [shop.yaml]");
-    assert!(refused.contains("scenario.yaml:2: ") && refused.contains("already exists"), "{refused}");
-    assert_eq!(runs.state(), before);
+    let refusal = runner.expect(2, &confirmed_run, "probes: [dns: shop]\nmanifests: [shop.yaml]");
+    assert!(refusal.contains("scenario.yaml:2: ") && refusal.contains("already exists"), "{refusal}");
+    assert_eq!(runner.state(), initial_state);
 
     // As from a laptop. One application is the run's own, and the other already runs.
     let within_budget = "manifests: [web.yaml, old.yaml]
@@ -114,14 +117,14 @@ timeline:
 duration: 10s
 budget: 60s";
 
-    let (runs, leader) = runs_on(false);
-    runs.expect(0, &format!("{yes} --kubeconfig /srv/kubeconfig"), within_budget);
-    assert_eq!(runs.events("fault"), [format!("kill {leader}")]);
-    assert!(runs.events("leader").len() >= 2 && runs.report()["passed"] == true);
-    assert_eq!(runs.state(), before);
+    let (runner, leader) = runner_on(false);
+    runner.expect(0, &format!("{confirmed_run} --kubeconfig /srv/kubeconfig"), within_budget);
+    assert_eq!(runner.events("fault"), [format!("kill {leader}")]);
+    assert!(runner.events("leader").len() >= 2 && runner.report()["passed"] == true);
+    assert_eq!(runner.state(), initial_state);
 
     // On the target itself. The drill outlasts the timeline, so its end cannot hide the outage.
-    let (runs, leader) = runs_on(true);
+    let (runner, leader) = runner_on(true);
     let over_budget = format!(
         "manifests: [web.yaml]
 probes:
@@ -131,24 +134,26 @@ timeline: [{{at: 1s, do: kill leader}}]
 duration: 2s"
     );
 
-    assert!(runs.expect(1, &yes, &over_budget).contains("which may be a target"));
-    assert_eq!(runs.failed_checks(), ["budget:api"]);
-    assert_eq!(runs.state(), before);
+    assert!(runner.expect(1, &confirmed_run, &over_budget).contains("which may be a target"));
+    assert_eq!(runner.failed_checks(), ["budget:api"]);
+    assert_eq!(runner.state(), initial_state);
 
+    // A failed step ends the run.
     let command = "probes: [{command: 'true'}]\nduration: 10m\ntimeline:\n- {at: 0s, do: isolate follower}\n";
-    runs.expect(
+    runner.expect(
         1,
-        &yes,
+        &confirmed_run,
         &format!("{command}- {{at: 1s, do: skein get pod missing}}\n- {{at: 2s, do: heal}}"),
     );
 
-    assert_eq!((runs.failed_checks(), runs.events("repair").len()), (vec![json!("steps")], 0));
-    assert_eq!(runs.state(), before);
+    assert_eq!((runner.failed_checks(), runner.events("repair").len()), (vec![json!("steps")], 0));
+    assert_eq!(runner.state(), initial_state);
 
+    // So does SIGINT, with exit code 130.
     let interrupt = format!(
-        "{yes} >/srv/out & until grep -q ' fault ' /srv/out; do sleep 0.1; done; kill -INT $!; wait $!"
+        "{confirmed_run} >/srv/out & until grep -q ' fault ' /srv/out; do sleep 0.1; done; kill -INT $!; wait $!"
     );
-    runs.expect(130, &interrupt, &command.replace("isolate", "stop-agent"));
-    assert_eq!(runs.report()["interrupted"], true);
-    assert_eq!(runs.state(), before);
+    runner.expect(130, &interrupt, &command.replace("isolate", "stop-agent"));
+    assert_eq!(runner.report()["interrupted"], true);
+    assert_eq!(runner.state(), initial_state);
 }

@@ -35,12 +35,13 @@ fn upgrade_installs_only_a_valid_binary() {
     world.until("they run", || world.running(0, "web").len() == 2);
 
     let containers = || [0, 1].map(|host| sh(world, host, "grep -ls 'h[t]tpd' /proc/[0-9]*/cmdline | sort"));
-    let before = containers();
+    let original_containers = containers();
     let version = sh(world, 0, "skein version");
     let commit = version.trim().rsplit_once(") commit ").unwrap().1.replace("unknown", "<unknown>");
     assert_eq!(builds(world, 0), vec![format!("{} {commit}", env!("CARGO_PKG_VERSION")); 2]);
     assert!(sh(world, 0, "skein node ls").lines().next().unwrap().ends_with("PODS"));
 
+    // `bad` only prints a version. `good` is the real binary with a marker appended.
     sh(
         world,
         0,
@@ -80,7 +81,7 @@ fn upgrade_installs_only_a_valid_binary() {
         assert_eq!(sh(world, host, &format!("tail -c 6 {agent}/exe; ls /srv/bin")), "newer\nskein\n");
     }
 
-    assert!(containers() == before && !before[1].is_empty());
+    assert!(containers() == original_containers && !original_containers[1].is_empty());
     assert!(!sh(world, 0, "skein get pods -A; skein images").contains("upgrade"));
     assert!(!world.get_list(0, "nodes").iter().any(is_marked));
 }
@@ -147,10 +148,10 @@ fn only_the_upgrading_node_outlasts_a_partition() {
     world.until("the leader defers the death", || {
         [0, 2].iter().any(|index| world.testbed.logs(name(*index)).unwrap().contains("not declared dead yet"))
     });
-    let died = testbed::clock::observe(Duration::from_secs(4), Duration::from_millis(50), || {
+    let death = testbed::clock::observe(Duration::from_secs(4), Duration::from_millis(50), || {
         (states()[1] == "dead").then_some(())
     });
-    assert_eq!(died, None);
+    assert_eq!(death, None);
 
     heal();
     assert_eq!((world.pods(0, "web"), world.running(0, "web").len()), (pods, 1));

@@ -18,11 +18,12 @@ const LISTING: &str = "stat -c '%n %F %a %u:%g %h' . rows own own/hard etc pipe;
 
 /// Like [`World::until`], with a timeout that suits restic.
 #[track_caller]
-pub fn until_with_restic(world: &World, index: usize, what: &str, test: impl Fn() -> bool) {
-    let found =
-        testbed::clock::poll(Duration::from_secs(300), Duration::from_millis(200), || test().then_some(()));
-    let state = "skein backup status; skein get pods,pv -o wide; skein get events | tail -n 20";
-    assert!(found.is_some(), "{what}: {}", attempt(world, index, state).1);
+pub fn until_with_restic(world: &World, index: usize, what: &str, condition: impl Fn() -> bool) {
+    let outcome = testbed::clock::poll(Duration::from_secs(300), Duration::from_millis(200), || {
+        condition().then_some(())
+    });
+    let describe_state = "skein backup status; skein get pods,pv -o wide; skein get events | tail -n 20";
+    assert!(outcome.is_some(), "{what}: {}", attempt(world, index, describe_state).1);
 }
 
 /// A StatefulSet whose pod writes what it finds in its volume to `/srv/found` when it starts.
@@ -59,16 +60,17 @@ fn backups(world: &World, index: usize) -> Vec<Value> {
 }
 
 /// Starts a backup that cannot end soon, and waits until the volume's node has locked the repository.
-fn start_long_backup(world: &World, repository: usize, volume: usize) {
-    expect_success(world, volume, &in_volume(CLAIM, "truncate -s 1T endless; : >/srv/hooks"));
-    expect_success(world, repository, "skein backup create -d");
-    until_with_restic(world, repository, "restic reads the volume", || {
-        srv_file(world, volume, "hooks") == "pre\n" && locks(world, repository) > 0
+fn start_long_backup(world: &World, repository_host: usize, volume_host: usize) {
+    expect_success(world, volume_host, &in_volume(CLAIM, "truncate -s 1T endless; : >/srv/hooks"));
+    expect_success(world, repository_host, "skein backup create -d");
+    until_with_restic(world, repository_host, "restic reads the volume", || {
+        srv_file(world, volume_host, "hooks") == "pre\n" && locks(world, repository_host) > 0
     });
 }
 
 fn locks(world: &World, index: usize) -> usize {
     let entries = std::fs::read_dir(world.host(index).srv_path().join("repository/locks")).unwrap();
+    // A finished lock file is named by its SHA-256 digest.
     entries.flatten().filter(|entry| entry.file_name().len() == 64).count()
 }
 
@@ -77,12 +79,13 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
     let world = World::cluster(3, "backups");
     let victim = world.follower();
     let node = world.host(world.follower()).name();
+    // The victim is host 1 or 2, and the spare is the other of the two.
     let spare = 3 - victim;
     start_database(&world, node);
     expect_success(&world, victim, &in_volume(CLAIM, FILES));
-
     let listing = expect_success(&world, victim, &in_volume(CLAIM, LISTING));
 
+    // Configuration, with its mistakes.
     expect_success(&world, 0, "echo correct-horse >/srv/password");
     expect(&world, 0, "skein backup create", 1, "run 'skein backup configure'");
 
@@ -94,24 +97,45 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
         "absolute path",
     );
 
-    let inside = "skein backup configure --repository /var/lib/skein/restic --password-file /srv/password";
-    expect(&world, 0, inside, 1, "choose a directory outside it");
+    let configure_in_data_directory =
+        "skein backup configure --repository /var/lib/skein/restic --password-file /srv/password";
+    expect(&world, 0, configure_in_data_directory, 1, "choose a directory outside it");
     expect_success(&world, spare, "mv /usr/bin/restic /usr/bin/absent");
 
-    let missing = format!("restic 0.14 or newer is missing on {}", world.host(spare).name());
-    expect(&world, 0, &format!("skein backup configure {REPOSITORY} --every off --keep 1"), 0, &missing);
+    let restic_warning = format!("restic 0.14 or newer is missing on {}", world.host(spare).name());
+    expect(
+        &world,
+        0,
+        &format!("skein backup configure {REPOSITORY} --every off --keep 1"),
+        0,
+        &restic_warning,
+    );
     expect_success(&world, spare, "mv /usr/bin/absent /usr/bin/restic");
-    expect(&world, 0, &inside.replace("/var/lib/skein", "/srv/unmounted"), 1, "mount its disk");
-    expect(&world, 0, &inside.replace("/var/lib/skein/restic", "/srv"), 1, "not a restic repository");
+    expect(
+        &world,
+        0,
+        &configure_in_data_directory.replace("/var/lib/skein", "/srv/unmounted"),
+        1,
+        "mount its disk",
+    );
+    expect(
+        &world,
+        0,
+        &configure_in_data_directory.replace("/var/lib/skein/restic", "/srv"),
+        1,
+        "not a restic repository",
+    );
 
-    let wrong = "echo wrong | skein backup configure --repository /srv/repository --password-file -";
-    expect(&world, 0, wrong, 1, "wrong password");
+    let configure_with_wrong_password =
+        "echo wrong | skein backup configure --repository /srv/repository --password-file -";
+    expect(&world, 0, configure_with_wrong_password, 1, "wrong password");
 
+    // A snapshot that is not skein's, which must survive to the end.
     let restic = "restic -r /srv/repository -p /srv/password --no-cache";
     expect_success(&world, 0, &format!("{restic} backup --tag foreign /srv/password"));
 
-    let at_risk = "The backup repository /srv/repository is on this node";
-    expect(&world, spare, "skein cluster check-failover host1 --fail-on data", 3, at_risk);
+    let risk_warning = "The backup repository /srv/repository is on this node";
+    expect(&world, spare, "skein cluster check-failover host1 --fail-on data", 3, risk_warning);
 
     expect(&world, spare, "skein backup create", 0, "is complete");
     assert_eq!(srv_file(&world, victim, "hooks"), "pre\npost\n");
@@ -129,6 +153,7 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
     });
     world.until("the database runs", || world.running(0, "db") == [node]);
 
+    // A failed hook makes the backup partial.
     expect_success(&world, victim, "touch /srv/refuse");
     expect(
         &world,
@@ -140,31 +165,47 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
 
     expect_success(&world, victim, "rm /srv/refuse");
 
+    // restic's command line has no password, and its URL cannot be guessed.
     start_long_backup(&world, 0, victim);
-    let process =
+    let in_restic_proc =
         |line: &str| format!("cd $(dirname $(grep -lx restic /proc/[0-9]*/comm 2>/dev/null)) && {line}");
-    expect(&world, victim, &process(&format!("grep {CLAIM} mountinfo")), 0, "nosymfollow");
-    expect(&world, victim, &process("grep -c correct-horse cmdline"), 1, "0");
+    expect(&world, victim, &in_restic_proc(&format!("grep {CLAIM} mountinfo")), 0, "nosymfollow");
+    expect(&world, victim, &in_restic_proc("grep -c correct-horse cmdline"), 1, "0");
 
     let url =
         "url=$(tr '\\0' '\\n' <environ | sed -n 's/^RESTIC_REPOSITORY=rest://p'); curl -sfI --noproxy '*'";
-    expect(&world, victim, &process(&format!("{url} ${{url}}config")), 0, "200 OK");
-    assert_ne!(attempt(&world, victim, &process(&format!("{url} ${{url%/*/}}/guess/config"))).0, 0);
+    expect(&world, victim, &in_restic_proc(&format!("{url} ${{url}}config")), 0, "200 OK");
+    assert_ne!(attempt(&world, victim, &in_restic_proc(&format!("{url} ${{url%/*/}}/guess/config"))).0, 0);
 
+    // The volume's node dies during the backup.
     world.host(victim).kill(KillMode::Silent).unwrap();
     until_with_restic(&world, 0, "the backup has ended", || status(&world, 0)["running"].is_null());
-    let last = &status(&world, 0)["last"];
-    assert!(last["problems"][0].as_str().unwrap().contains(&format!("{node} is unreachable")), "{last}");
-    assert_eq!((&last["warnings"], locks(&world, 0)), (&json!([]), 0), "the stale lock blocked nothing");
+    let last_backup = &status(&world, 0)["last"];
+    assert!(
+        last_backup["problems"][0].as_str().unwrap().contains(&format!("{node} is unreachable")),
+        "{last_backup}"
+    );
+    assert_eq!(
+        (&last_backup["warnings"], locks(&world, 0)),
+        (&json!([]), 0),
+        "the stale lock blocked nothing"
+    );
 
-    let unused =
+    let prune_report =
         expect_success(&world, 0, &format!("{restic} prune --dry-run --max-unused 0 | grep 'total prune'"));
-    assert!(!unused.contains(" 0 blobs"), "nothing is pruned while the lost node may write: {unused}");
+    assert!(
+        !prune_report.contains(" 0 blobs"),
+        "nothing is pruned while the lost node may write: {prune_report}"
+    );
 
-    let listed = backups(&world, 0);
-    assert_eq!((listed.len(), &listed[0]["id"], &listed[0]["result"]), (1, &last["id"], &json!("partial")));
+    let backup_list = backups(&world, 0);
+    assert_eq!(
+        (backup_list.len(), &backup_list[0]["id"], &backup_list[0]["result"]),
+        (1, &last_backup["id"], &json!("partial"))
+    );
 
     expect(&world, spare, "skein cluster status", 0, "lacks the current data");
+    // Either host 0 or the spare leads.
     let leader = usize::from(world.status(0).unwrap()["leader"] != "host1") * spare;
     expect(
         &world,
@@ -195,7 +236,7 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
     expect_success(&world, 0, &format!("skein volume restore copy --from {CLAIM} --node host1"));
     assert_eq!(expect_success(&world, 0, "skein run --rm -v copy:/data small:1 cat /data/dump"), "first\n");
 
-    expect_success(&world, spare, &format!("skein backup rm {}", last["id"].as_str().unwrap()));
+    expect_success(&world, spare, &format!("skein backup rm {}", last_backup["id"].as_str().unwrap()));
     let snapshots: Value =
         serde_json::from_str(&expect_success(&world, 0, &format!("{restic} snapshots --json"))).unwrap();
     assert_eq!((&snapshots[0]["tags"], &snapshots[1]), (&json!(["foreign"]), &Value::Null));
@@ -228,6 +269,7 @@ fn cluster_restores_from_a_scheduled_backup() {
     expect(&world, 2, "grep -lx restic /proc/[0-9]*/comm 2>/dev/null | wc -l", 0, "0");
     until_with_restic(&world, 1, "the backup has ended", || status(&world, 1)["last"]["result"] == "partial");
 
+    // The leader dies during a backup.
     let leader = world.leader(1).unwrap();
     start_long_backup(&world, 1, 2);
     world.host(leader).kill(KillMode::Silent).unwrap();
@@ -240,10 +282,11 @@ fn cluster_restores_from_a_scheduled_backup() {
         leader == 2 || srv_file(&world, 2, "hooks") == "pre\npost\n"
     });
 
+    // All nodes are lost, and the cluster is restored from the repository.
     destroy(&world, 0..3);
     expect_success(&world, 2, "rm /srv/found");
-    let listed = expect_success(&world, 1, &format!("skein backup ls {REPOSITORY}"));
-    assert_eq!(listed.lines().count(), 3, "the unfinished backup is not offered: {listed}");
+    let backup_list = expect_success(&world, 1, &format!("skein backup ls {REPOSITORY}"));
+    assert_eq!(backup_list.lines().count(), 3, "the unfinished backup is not offered: {backup_list}");
     expect(&world, 1, &format!("skein backup restore 1 {REPOSITORY}"), 1, "there is no backup \"1\"");
     expect(&world, 1, &format!("skein backup restore {REPOSITORY}"), 0, "default/data-db-0   host3");
     assert_eq!(world.get(1, "secret", "key")["data"]["k"], "aHVudGVyMg==");
@@ -252,9 +295,10 @@ fn cluster_restores_from_a_scheduled_backup() {
     expect_success(&world, 2, "mv /usr/bin/restic /usr/bin/absent");
     world.join(1, 2);
     until_with_restic(&world, 1, "the pod and the claim say why they wait", || {
-        let described = attempt(&world, 1, &format!("skein describe pod db-0; skein describe pvc {CLAIM}")).1;
-        described.contains("waiting for its data")
-            && described.contains("restic 0.14 or newer is missing on host3")
+        let description =
+            attempt(&world, 1, &format!("skein describe pod db-0; skein describe pvc {CLAIM}")).1;
+        description.contains("waiting for its data")
+            && description.contains("restic 0.14 or newer is missing on host3")
     });
     assert!(!world.host(2).srv_path().join("found").exists());
     expect_success(&world, 2, "mv /usr/bin/absent /usr/bin/restic");
@@ -274,11 +318,11 @@ fn incomplete_removal_is_an_error() {
     let remove = format!("skein backup rm {}", backups(world, 0)[0]["id"].as_str().unwrap());
 
     // restic skips a snapshot that it cannot read. It could be a manifest that refers to the others.
-    let damaged = format!("/srv/repository/snapshots/{}", "a".repeat(64));
-    expect_success(world, 0, &format!("echo damaged >{damaged}"));
+    let damaged_snapshot = format!("/srv/repository/snapshots/{}", "a".repeat(64));
+    expect_success(world, 0, &format!("echo damaged >{damaged_snapshot}"));
     expect(world, 0, &remove, 1, "cannot read snapshot aaaa");
     assert_eq!(backups(world, 0).len(), 1, "backups are still listed");
-    expect_success(world, 0, &format!("rm {damaged}"));
+    expect_success(world, 0, &format!("rm {damaged_snapshot}"));
 
     // Newer versions end a failed deletion with these codes, after retrying it for minutes.
     expect_success(world, 0, "mv /usr/bin/restic /usr/bin/real-restic");

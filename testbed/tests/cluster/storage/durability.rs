@@ -19,11 +19,11 @@ fn node_with_disk(name: &str) -> World {
 
     host.kill(testbed::KillMode::Silent).unwrap();
     File::create(host.disk_path()).unwrap().set_len(1 << 30).unwrap();
-    let formatted = Command::new("/sbin/mkfs.ext4")
+    let mkfs_status = Command::new("/sbin/mkfs.ext4")
         .args(["-q", "-E", "lazy_journal_init=1"])
         .arg(host.disk_path())
         .status();
-    assert!(formatted.unwrap().success());
+    assert!(mkfs_status.unwrap().success());
 
     boot(&world);
     host.start_agent().unwrap();
@@ -60,10 +60,10 @@ fn workload_data_survives_a_power_cut() {
     each_step_on_a_second_disk_is_durable(world);
 
     // More files than are synced one by one. Each later step syncs only its own files, and so hides no other's fault.
-    let steps =
+    let dockerfile =
         "FROM small:1\nRUN busybox mkdir /many; for i in $(busybox seq 100); do echo $i >/many/$i; done\n";
     std::fs::create_dir(world.host(0).srv_path().join("app")).unwrap();
-    std::fs::write(world.host(0).srv_path().join("app/Dockerfile"), steps).unwrap();
+    std::fs::write(world.host(0).srv_path().join("app/Dockerfile"), dockerfile).unwrap();
     expect_success(world, 0, "skein build -t app:1 /srv/app");
     expect_success(world, 0, "skein run -d --name large --restart always -v many:/many app:1 sleep 9999");
     expect_success(world, 0, "skein run -d --name kept --restart always -v page:/www small:1 sleep 9999");
@@ -72,6 +72,7 @@ fn workload_data_survives_a_power_cut() {
     expect(world, 0, "skein run --name ended small:1 sh -c 'exit 3'", 3, "");
     start_pod(world, &pod_with_claim(world, "last", "ssd"));
 
+    // Cut the power. The copy stands for what the second disk holds at that moment.
     expect_success(world, 0, "cp /srv/ssd.img /srv/after.img");
     let host = world.host(0);
     host.cut_power().unwrap();
@@ -119,7 +120,7 @@ fn each_step_on_a_second_disk_is_durable(world: &World) {
 #[test]
 fn data_is_private_to_root() {
     let world = &World::cluster(1, "private");
-    let reachable = || {
+    let readable_files = || {
         attempt(
             world,
             0,
@@ -130,22 +131,22 @@ fn data_is_private_to_root() {
     expect_success(world, 0, "mkdir /srv/disk; chmod 755 /srv /srv/disk /var/lib/skein");
 
     // With the opt-out, volumes have the layout of earlier releases.
-    let mut open = storage_class("open", "/srv/disk");
-    open["metadata"]["annotations"] = json!({"skein.dev/private": "false"});
-    world.apply(0, &open);
+    let mut open_class = storage_class("open", "/srv/disk");
+    open_class["metadata"]["annotations"] = json!({"skein.dev/private": "false"});
+    world.apply(0, &open_class);
     world.apply(0, &storage_class("disk", "/srv/disk"));
     for (name, class) in [("old", "open"), ("new", "disk"), ("default", "local-path")] {
         start_pod(world, &pod_with_claim(world, name, class));
         expect_success(world, 0, &format!("skein exec {name} -- sh -c 'echo one >/v/orders'"));
     }
-    let old = volume_path(world, "old");
-    assert_eq!(reachable(), format!("{old}/orders\n"));
+    let old_path = volume_path(world, "old");
+    assert_eq!(readable_files(), format!("{old_path}/orders\n"));
 
     // An existing volume is protected under its running pod, and keeps its path.
     expect_success(world, 0, "skein annotate storageclass open skein.dev/private-");
-    world.until("the old volume is private", || reachable().is_empty());
+    world.until("the old volume is private", || readable_files().is_empty());
     expect_success(world, 0, "skein exec old -- sh -c 'echo two >>/v/orders'");
-    assert_eq!(expect_success(world, 0, &format!("cat {old}/orders")), "one\ntwo\n");
+    assert_eq!(expect_success(world, 0, &format!("cat {old_path}/orders")), "one\ntwo\n");
     expect_success(world, 0, "skein delete pod old");
     start_pod(world, &pod_with_claim(world, "old", "open"));
     assert_eq!(expect_success(world, 0, "skein exec old -- cat /v/orders"), "one\ntwo\n");
@@ -155,7 +156,7 @@ fn data_is_private_to_root() {
     assert!(report.contains("can reach the files in /var/lib/skein/layers"), "{report}");
 
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
-    world.until("the next agent has closed its directories", || reachable().is_empty());
+    world.until("the next agent has closed its directories", || readable_files().is_empty());
     assert_eq!(expect_success(world, 0, "stat -c %a /srv/disk /var/lib/skein"), "755\n755\n");
 
     until_prints(world, "skein delete pod old && skein delete pvc old", "persistentvolumeclaim");

@@ -50,8 +50,9 @@ fn silent_server_blocks_only_its_own_pod() {
     only_administrators_name_exports(world);
 
     world.apply(0, &sleeper("user", Some(("persistentVolumeClaim", json!({"claimName": "share"})))));
-    let reports = |words: &str| world.until(words, || sh(world, "skein describe pod user").contains(words));
-    reports("cannot mount the NFS export 127.0.0.1:/share: ");
+    let until_reported =
+        |words: &str| world.until(words, || sh(world, "skein describe pod user").contains(words));
+    until_reported("cannot mount the NFS export 127.0.0.1:/share: ");
 
     // A FUSE mount without a daemon blocks every call, like a hard mount of a dead server.
     let uid = world.get(0, "pod", "user")["metadata"]["uid"].as_str().unwrap().to_string();
@@ -63,7 +64,7 @@ fn silent_server_blocks_only_its_own_pod() {
 
     world.apply(0, &sleeper("other", None));
     world.until("the other pod runs", || world.phase(0, "other") == "Running");
-    reports("the NFS server did not answer");
+    until_reported("the NFS server did not answer");
 
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
     world.host(0).start_agent().unwrap();
@@ -94,23 +95,23 @@ fn only_administrators_name_exports(world: &World) {
         "selector": {"matchLabels": {"a": "b"}}, "volumeClaimTemplates": [claim],
         "template": {"metadata": {"labels": {"a": "b"}}, "spec": sleeper("p", None)["spec"]},
     }});
-    let inline = sleeper("p", Some(("nfs", json!({"server": "127.0.0.1", "path": "/share"}))));
-    let post = |user: &str, group: &str, resource: &str, body: &Value| {
+    let inline_pod = sleeper("p", Some(("nfs", json!({"server": "127.0.0.1", "path": "/share"}))));
+    let post_command = |user: &str, group: &str, resource: &str, body: &Value| {
         let curl =
             format!("curl -s --unix-socket /run/skein/agent.sock {user} -H 'Content-Type: application/json'");
         format!("{curl} -d '{body}' 'http://skein/{group}/namespaces/shop/{resource}?dryRun=All'")
     };
 
-    let jane = "-H 'Impersonate-User: jane'";
-    assert_prints(world, &post(jane, "api/v1", "pods", &sleeper("p", None)), "creationTimestamp");
+    let as_jane = "-H 'Impersonate-User: jane'";
+    assert_prints(world, &post_command(as_jane, "api/v1", "pods", &sleeper("p", None)), "creationTimestamp");
 
     for (group, resource, body) in [
-        ("api/v1", "pods", &inline),
+        ("api/v1", "pods", &inline_pod),
         ("api/v1", "pods", &sleeper("p", Some(("ephemeral", json!({"volumeClaimTemplate": claim}))))),
         ("api/v1", "persistentvolumeclaims", &claim),
         ("apis/apps/v1", "statefulsets", &set),
     ] {
-        assert_prints(world, &post(jane, group, resource, body), "cannot name an NFS export");
-        assert_prints(world, &post("", group, resource, body), "creationTimestamp");
+        assert_prints(world, &post_command(as_jane, group, resource, body), "cannot name an NFS export");
+        assert_prints(world, &post_command("", group, resource, body), "creationTimestamp");
     }
 }

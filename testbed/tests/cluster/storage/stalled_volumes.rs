@@ -29,16 +29,17 @@ fn stalled_volume_blocks_no_agent_thread() {
         host.spawn(["sh", "-ec", &format!("exec 3<>/dev/fuse; {mount} {STALLED}; exec sleep 9999")]).unwrap();
     until_prints(world, "cat /proc/mounts", STALLED);
 
+    // Start four operations on the stalled path: a copy, two pod starts and a deletion.
     let copy = host.spawn(["skein", "cp", "/etc/hosts", "user:/v/skein-volumes/"]).unwrap();
-    let mut grouped = pod_with_claim(world, "grouped", "disk");
-    grouped["spec"]["securityContext"]["fsGroup"] = json!(2000);
-    world.apply(0, &grouped);
+    let mut fs_group_pod = pod_with_claim(world, "grouped", "disk");
+    fs_group_pod["spec"]["securityContext"]["fsGroup"] = json!(2000);
+    world.apply(0, &fs_group_pod);
 
-    let mut nested = pod("nested", "sleep 9999", "Always");
-    nested["spec"]["volumes"] = json!([{"name": "v", "hostPath": {"path": "/srv/disk"}}]);
-    nested["spec"]["containers"][0]["volumeMounts"] =
+    let mut sub_path_pod = pod("nested", "sleep 9999", "Always");
+    sub_path_pod["spec"]["volumes"] = json!([{"name": "v", "hostPath": {"path": "/srv/disk"}}]);
+    sub_path_pod["spec"]["containers"][0]["volumeMounts"] =
         json!([{"name": "v", "mountPath": "/v", "subPath": "skein-volumes/part"}]);
-    world.apply(0, &nested);
+    world.apply(0, &sub_path_pod);
 
     expect_success(world, 0, "skein delete pod deleted && skein delete pvc deleted");
 
@@ -56,6 +57,7 @@ fn stalled_volume_blocks_no_agent_thread() {
     }
     until_prints(world, "skein get events -A", "VolumeFailedDelete");
 
+    // The agent can still be restarted.
     host.kill_agent(Signal::SIGTERM).unwrap();
     host.wait_for_new_agent(Some(agent), TIMEOUT).unwrap();
     until_prints(world, "skein exec user echo adopted", "adopted");

@@ -94,12 +94,12 @@ impl Database {
         let node = self.node();
         assert_eq!(self.location("wal-db-0").0, node, "{case}");
 
-        let before = self.acknowledged(node).len();
+        let earlier_writes = self.acknowledged(node).len();
         world.until(&format!("{case}: the database writes"), || {
             let pod = world.get(WITNESS, "pod", "db-0");
             let is_current =
                 pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] == "Running";
-            is_current && self.acknowledged(node).len() > before
+            is_current && self.acknowledged(node).len() > earlier_writes
         });
 
         let copies = |index| world.run(index, &["sh", "-c", &format!("ls {VOLUMES} | wc -l")]);
@@ -107,13 +107,16 @@ impl Database {
             copies(node) == "2\n" && copies(1 - node) == "0\n"
         });
 
-        let all = [self.acknowledged(0), self.acknowledged(1)].concat();
+        let acknowledged_numbers = [self.acknowledged(0), self.acknowledged(1)].concat();
         let log = fs::read_to_string(self.directory().join("log")).unwrap();
         assert!(log.lines().zip(1..).all(|(line, number)| line == number.to_string()), "{case}: {log}");
-        assert!(all.iter().max() <= Some(&log.lines().count()), "{case}: an acknowledged write is missing");
+        assert!(
+            acknowledged_numbers.iter().max() <= Some(&log.lines().count()),
+            "{case}: an acknowledged write is missing"
+        );
         assert_eq!(
-            all.iter().collect::<BTreeSet<_>>().len(),
-            all.len(),
+            acknowledged_numbers.iter().collect::<BTreeSet<_>>().len(),
+            acknowledged_numbers.len(),
             "{case}: a write was lost and repeated"
         );
 
@@ -136,22 +139,22 @@ impl Database {
         let world = &self.0;
         let node = self.0.host(1 - self.node()).name();
         let request = json!({"namespace": "default", "claims": ["data-db-0"], "node": node, "respectsBudgets": respects_budgets});
-        let mut started = None;
+        let mut response = None;
 
         // A node that has just returned may not be ready yet.
         world.until("the move is accepted", || {
-            started = world.api(WITNESS).post(MOVES, &request).ok();
-            started.is_some()
+            response = world.api(WITNESS).post(MOVES, &request).ok();
+            response.is_some()
         });
 
-        format!("{MOVES}/{}", started.unwrap()["id"].as_str().unwrap())
+        format!("{MOVES}/{}", response.unwrap()["id"].as_str().unwrap())
     }
 
-    fn until(&self, path: &str, what: &str, test: impl Fn(&Value) -> bool) -> Value {
+    fn until(&self, path: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let mut status = Value::Null;
         self.0.until(what, || {
             status = self.0.api(WITNESS).get(path).unwrap_or_default();
-            test(&status)
+            condition(&status)
         });
         status
     }
@@ -219,15 +222,16 @@ fn move_keeps_metadata_and_drain_moves_back() {
     db.shell(TREE);
     xattr::set(db.directory().join("d/file"), "user.note", b"\0kept").unwrap();
 
-    let before = db.shell(LISTING);
-    let refused = |words: &[&str], expected: &str| {
+    let original_listing = db.shell(LISTING);
+    let assert_refused = |words: &[&str], expected: &str| {
         let output = world.fails(WITNESS, &[&["skein"], words].concat());
         assert!(output.contains(expected), "{output}");
     };
-    refused(&["volume", "move", "none", to], "no such volume");
-    refused(&["volume", "move", "data-db-0", "host3"], "pod db-0 does not fit there");
-    refused(&["volume", "move", "--cancel", "data-db-0"], "is not being moved");
+    assert_refused(&["volume", "move", "none", to], "no such volume");
+    assert_refused(&["volume", "move", "data-db-0", "host3"], "pod db-0 does not fit there");
+    assert_refused(&["volume", "move", "--cancel", "data-db-0"], "is not being moved");
 
+    // A container that uses one of the volumes prevents the move.
     db.skein(&[
         "run",
         "-d",
@@ -242,25 +246,26 @@ fn move_keeps_metadata_and_drain_moves_back() {
         "999",
     ]);
 
-    refused(&["volume", "move", "data-db-0", to], "skein rm -f reader");
-    refused(&["node", "drain", from, "--move-volumes"], "skein rm -f reader");
+    assert_refused(&["volume", "move", "data-db-0", to], "skein rm -f reader");
+    assert_refused(&["node", "drain", from, "--move-volumes"], "skein rm -f reader");
     db.skein(&["rm", "-f", "reader"]);
 
     // A container without volumes also stops the drain, before anything has moved.
     db.skein(&["run", "-d", "--reschedule", "--name", "other", "--node", from, "small:1", "sleep", "999"]);
-    refused(&["node", "drain", from, "--move-volumes"], "--reschedule applies only to a failed node");
+    assert_refused(&["node", "drain", from, "--move-volumes"], "--reschedule applies only to a failed node");
     db.skein(&["rm", "-f", "other"]);
 
     let output = db.skein(&["volume", "move", "data-db-0", to]);
     assert!(output.contains(&format!("Volumes data-db-0, wal-db-0 are now on {to}")), "{output}");
     assert_eq!(db.check("moved"), 1 - source);
-    assert_eq!(db.shell(LISTING), before);
+    assert_eq!(db.shell(LISTING), original_listing);
     assert_eq!(xattr::get(db.directory().join("hard"), "user.note").unwrap().unwrap(), b"\0kept");
     assert!(fs::metadata(db.directory().join("sparse")).unwrap().blocks() < 1024);
 
-    let described = db.skein(&["describe", "pvc", "data-db-0"]);
-    assert!(described.contains(&format!("Moved the volume from {from} to {to}")), "{described}");
+    let description = db.skein(&["describe", "pvc", "data-db-0"]);
+    assert!(description.contains(&format!("Moved the volume from {from} to {to}")), "{description}");
 
+    // A drain moves the volumes back, once the budget allows it.
     db.protect(1);
     let drain = world.host(WITNESS).spawn(["skein", "node", "drain", to, "--move-volumes"]).unwrap();
     world.until("the drain waits", || drain.stderr().contains("a disruption budget protects pod db-0"));
@@ -269,7 +274,7 @@ fn move_keeps_metadata_and_drain_moves_back() {
     db.protect(0);
     drain.wait(std::time::Duration::from_secs(60)).unwrap().ok().unwrap();
     assert_eq!(db.check("drained"), source);
-    assert_eq!(db.shell(LISTING), before);
+    assert_eq!(db.shell(LISTING), original_listing);
 }
 
 #[test]
@@ -301,9 +306,12 @@ fn move_loses_no_write_when_a_node_is_killed() {
                 db.protect(0);
             }
 
-            let ended = db.until_ended(&path);
-            assert!(phase != "Copying" || ended["phase"] == "Moved", "{case}: it continues: {ended}");
-            assert_eq!(db.check(&case) != source, ended["phase"] == "Moved", "{case}: {ended}");
+            let final_status = db.until_ended(&path);
+            assert!(
+                phase != "Copying" || final_status["phase"] == "Moved",
+                "{case}: it continues: {final_status}"
+            );
+            assert_eq!(db.check(&case) != source, final_status["phase"] == "Moved", "{case}: {final_status}");
         }
     }
 }
@@ -315,6 +323,8 @@ fn failed_move_leaves_the_volume_in_place() {
     let source = db.node();
     let from = world.host(source).name();
     let to = world.host(1 - source).name();
+
+    // The source is cut off.
     let path = db.start_move_until("Stopping");
     world.testbed.partition(&[&[from], &[to, "host3"]]).unwrap();
     assert_eq!(db.until_ended(&path)["reason"], format!("node {from} is unreachable"));
@@ -322,11 +332,13 @@ fn failed_move_leaves_the_volume_in_place() {
     world.testbed.heal().unwrap();
     assert_eq!(db.check("partition"), source);
 
+    // The move is cancelled.
     db.start_move_until("Stopping");
     db.skein(&["volume", "move", "--cancel", "wal-db-0"]);
     db.hold(source, false);
     assert_eq!(db.check("cancelled"), source);
 
+    // The target's disk is too small.
     world.run(1 - source, &["mount", "-t", "tmpfs", "-o", "size=16m", "small", VOLUMES]);
     let path = db.start_move_until("Copying");
     db.shell("head -c 20M /dev/urandom > grown");
@@ -350,15 +362,15 @@ fn move_copies_writes_to_a_dirty_mapping() {
     let mut page = testbed::SharedPage::map(&path).unwrap();
     page.write(1);
 
-    let changed = fs::metadata(&path).unwrap().modified().unwrap();
+    let modified_at = fs::metadata(&path).unwrap().modified().unwrap();
     // Only then may a pass record the file as sent.
-    db.0.until("the file has settled", || changed.elapsed().is_ok_and(|age| age.as_millis() > 2_100));
+    db.0.until("the file has settled", || modified_at.elapsed().is_ok_and(|age| age.as_millis() > 2_100));
 
     let source = db.node();
-    let status = db.start_move_until("Stopping");
+    let status_path = db.start_move_until("Stopping");
     page.write(2);
     drop(page);
     db.hold(source, false);
-    assert_eq!(db.until_ended(&status)["phase"], "Moved");
+    assert_eq!(db.until_ended(&status_path)["phase"], "Moved");
     assert_eq!(fs::read(db.directory().join("mapped")).unwrap()[0], 2);
 }

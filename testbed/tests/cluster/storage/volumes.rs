@@ -57,15 +57,15 @@ pub fn volume_outlives_its_pod_and_ends_with_its_claim(world: &World) {
     let directory = directory(world, "notes");
     assert_eq!(std::fs::metadata(directory.join("sub/file")).unwrap().gid(), 2000);
 
-    let listed = kubectl(&["get", "pvc,pv,sc"]);
+    let listing = kubectl(&["get", "pvc,pv,sc"]);
     for expected in ["local-path (default)", "default/notes", "WaitForFirstConsumer", "64Mi", "RWO"] {
-        assert!(listed.contains(expected), "{expected}: {listed}");
+        assert!(listing.contains(expected), "{expected}: {listing}");
     }
 
-    let described = kubectl(&["describe", "pvc", "notes"]);
+    let description = kubectl(&["describe", "pvc", "notes"]);
     assert!(
-        described.contains("ProvisioningSucceeded") && described.contains("Used By:       writes"),
-        "{described}"
+        description.contains("ProvisioningSucceeded") && description.contains("Used By:       writes"),
+        "{description}"
     );
 
     kubectl(&["delete", "pod", "writes"]);
@@ -94,15 +94,16 @@ fn pod_waits_for_the_node_that_has_its_volume() {
     let victim = world.follower();
     let name = world.host(victim).name().to_string();
 
-    for (data, user) in [("data", "writes"), ("unwanted", "also")] {
-        world.apply(0, &claim(data));
-        let mut writer = pod_using(data, user, "echo kept > /data/file; sync; echo done; sleep 999");
+    for (claim_name, pod_name) in [("data", "writes"), ("unwanted", "also")] {
+        world.apply(0, &claim(claim_name));
+        let mut writer =
+            pod_using(claim_name, pod_name, "echo kept > /data/file; sync; echo done; sleep 999");
         writer["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": name});
         world.apply(0, &writer);
-        until_logged(&world, user, "done");
+        until_logged(&world, pod_name, "done");
     }
 
-    let unwanted = directory(&world, "unwanted");
+    let unwanted_directory = directory(&world, "unwanted");
     world.host(victim).kill(KillMode::Silent).unwrap();
     world.until("it is dead", || {
         let members = world.status(0).unwrap_or_default()["members"].clone();
@@ -122,10 +123,10 @@ fn pod_waits_for_the_node_that_has_its_volume() {
     });
 
     assert!(world.run(0, &["skein", "events"]).contains(&expected));
-    assert!(unwanted.exists());
+    assert!(unwanted_directory.exists());
 
     world.host(victim).boot().unwrap();
     world.host(victim).start_agent().unwrap();
     until_logged(&world, "reads", "kept");
-    world.until("what was deleted meanwhile is gone", || !unwanted.exists());
+    world.until("what was deleted meanwhile is gone", || !unwanted_directory.exists());
 }

@@ -23,16 +23,16 @@ fn full_disk_refuses_writes_and_loses_nothing() {
     fill_store_disk(&world, 0);
 
     let mut written = Vec::new();
-    let refused = loop {
+    let refusal = loop {
         let name = format!("m{}", written.len());
         match write_large_map(&world, 0, &name) {
             Ok(()) => written.push(name),
-            Err(why) => break why,
+            Err(error) => break error,
         }
         assert!(written.len() < 100, "the disk never fills");
     };
 
-    assert!(refused.contains("disk is full"), "{refused}");
+    assert!(refusal.contains("disk is full"), "{refusal}");
     assert!(!written.is_empty());
 
     let has_all = |world: &World| written.iter().all(|name| has_map(world, 0, name));
@@ -97,17 +97,17 @@ fn disk_pressure_keeps_pods_off_the_node() {
     world.join(0, 1);
     world.load_image(0);
 
-    let described = || world.run(0, &["skein", "describe", "node", "host2"]);
-    let tainted = || described().contains("node.kubernetes.io/disk-pressure:NoSchedule");
-    assert!(!tainted(), "{}", described());
+    let description = || world.run(0, &["skein", "describe", "node", "host2"]);
+    let is_tainted = || description().contains("node.kubernetes.io/disk-pressure:NoSchedule");
+    assert!(!is_tainted(), "{}", description());
 
     let filler = format!("{data}/filler");
     world.run(1, &["sh", "-c", &format!("cat /dev/zero > {filler} 2>/dev/null; true")]);
+    world.until("the node is tainted", is_tainted);
 
-    world.until("the node is tainted", tainted);
-    let mut bound = pod("bound", "sleep 1000", "Always");
-    bound["spec"]["nodeName"] = json!("host2");
-    world.apply(0, &bound);
+    let mut bound_pod = pod("bound", "sleep 1000", "Always");
+    bound_pod["spec"]["nodeName"] = json!("host2");
+    world.apply(0, &bound_pod);
     world.apply(0, &app("web", 4));
 
     world.until("all pods of a deployment run elsewhere", || world.running(0, "web") == ["host1"; 4]);
@@ -121,7 +121,7 @@ fn disk_pressure_keeps_pods_off_the_node() {
 
     world.run(1, &["rm", &filler]);
     world.until("the taint is removed, and the pod starts", || {
-        !tainted() && world.phase(0, "bound") == "Running"
+        !is_tainted() && world.phase(0, "bound") == "Running"
     });
 }
 
@@ -138,8 +138,8 @@ fn full_majority_is_named_in_write_errors() {
     let world = with_small_disks(3, "full2");
     let leader_index = world.leader(0).unwrap();
 
-    let full: Vec<usize> = (0..3).filter(|index| *index != leader_index).collect();
-    for &index in &full {
+    let full_hosts: Vec<usize> = (0..3).filter(|index| *index != leader_index).collect();
+    for &index in &full_hosts {
         fill_store_disk(&world, index);
     }
 
@@ -151,14 +151,14 @@ fn full_majority_is_named_in_write_errors() {
 
         match write_large_map(&world, leader_index, &name) {
             Ok(()) => written.push(name),
-            Err(why) => error = why,
+            Err(message) => error = message,
         }
 
         assert!(started.elapsed() < MAX_RESPONSE_TIME, "failed after {:?}: {error}", started.elapsed());
         assert!(written.len() < 60, "the disks never fill");
     }
 
-    let names: Vec<&str> = full.iter().map(|index| world.host(*index).name()).collect();
+    let names: Vec<&str> = full_hosts.iter().map(|index| world.host(*index).name()).collect();
     let names_full_nodes =
         |text: &str| names.iter().all(|name| text.contains(name)) && text.contains("disk is full");
     assert!(names_full_nodes(&error), "{error}");
@@ -170,13 +170,12 @@ fn full_majority_is_named_in_write_errors() {
 
         let text = world.run(index, &["skein", "cluster", "status"]);
         let is_listed = |name: &&str| {
-            text.lines()
-                .any(|is_listed| is_listed.starts_with(*name) && is_listed.contains("alive, disk full"))
+            text.lines().any(|line| line.starts_with(*name) && line.contains("alive, disk full"))
         };
         assert!(names.iter().all(is_listed) && names_full_nodes(&text), "{text}");
     }
 
-    free_store_disk(&world, full[0]);
+    free_store_disk(&world, full_hosts[0]);
     world.until("writes succeed again without intervention", || {
         (0..3).all(|index| {
             write_large_map(&world, index, &format!("after{index}")).is_ok()
@@ -188,7 +187,7 @@ fn full_majority_is_named_in_write_errors() {
         !has_map(&world, leader_index, "later"),
         "a write that was reported as not written does not exist"
     );
-    free_store_disk(&world, full[1]);
+    free_store_disk(&world, full_hosts[1]);
     world.until("every agent has all acknowledged writes", || {
         (0..3).all(|index| written.iter().all(|name| has_map(&world, index, name)))
     });
@@ -197,15 +196,15 @@ fn full_majority_is_named_in_write_errors() {
 #[test]
 fn full_follower_is_harmless_and_full_leader_yields() {
     let world = with_small_disks(3, "full3");
-    let full = world.follower();
-    fill_store_disk(&world, full);
+    let full_host = world.follower();
+    fill_store_disk(&world, full_host);
 
     let mut written: Vec<String> = Vec::new();
-    let mut write_maps = |world: &World, by: usize, count: usize| {
+    let mut write_maps = |world: &World, writer_host: usize, count: usize| {
         for _ in 0..count {
             let name = format!("m{}", written.len());
             world.until("a write succeeds", || {
-                write_large_map(world, by, &name).is_ok() || has_map(world, by, &name)
+                write_large_map(world, writer_host, &name).is_ok() || has_map(world, writer_host, &name)
             });
             written.push(name);
         }
@@ -215,37 +214,38 @@ fn full_follower_is_harmless_and_full_leader_yields() {
     // More than its segment and its reserve can hold.
     write_maps(&world, 0, 26);
 
-    let observer = (full + 1) % 3;
+    let observer = (full_host + 1) % 3;
     let status_shows = |what: &str| {
         let text = world.run(observer, &["skein", "cluster", "status"]);
-        text.lines().any(|line| line.starts_with(world.host(full).name()) && line.contains(what))
+        text.lines().any(|line| line.starts_with(world.host(full_host).name()) && line.contains(what))
     };
     world.until("other nodes report the full disk", || status_shows("alive, disk full"));
-    free_store_disk(&world, full);
+    free_store_disk(&world, full_host);
     world.until("they report that it has space again", || !status_shows("disk full"));
 
-    let last = write_maps(&world, 0, 1).pop().unwrap();
+    let last_name = write_maps(&world, 0, 1).pop().unwrap();
     world.until("it has caught up", || {
-        world.api(full).get(&format!("{MAPS}/{last}?resourceVersion=0")).is_ok()
+        world.api(full_host).get(&format!("{MAPS}/{last_name}?resourceVersion=0")).is_ok()
     });
 
-    let old = world.leader(0).unwrap();
-    fill_store_disk(&world, old);
+    // Now the leader's disk fills up.
+    let old_leader = world.leader(0).unwrap();
+    fill_store_disk(&world, old_leader);
 
-    let witness = (0..3).find(|index| *index != old).unwrap();
+    let witness = (0..3).find(|index| *index != old_leader).unwrap();
     let mut count = 0;
-    while world.leader(witness) == Some(old) {
+    while world.leader(witness) == Some(old_leader) {
         count += 1;
-        assert!(count < 60, "host{} never hands over", old + 1);
+        assert!(count < 60, "host{} never hands over", old_leader + 1);
         write_maps(&world, witness, 1);
     }
 
-    let all = write_maps(&world, witness, 2);
-    assert!(world.agent_log(old).contains("transferring leadership"));
+    let all_names = write_maps(&world, witness, 2);
+    assert!(world.agent_log(old_leader).contains("transferring leadership"));
 
-    free_store_disk(&world, old);
+    free_store_disk(&world, old_leader);
     world.until("every agent has all acknowledged writes", || {
-        (0..3).all(|index| all.iter().all(|name| has_map(&world, index, name)))
+        (0..3).all(|index| all_names.iter().all(|name| has_map(&world, index, name)))
     });
 }
 
@@ -258,10 +258,10 @@ fn init_can_be_retried_after_a_full_disk() {
     world.run(0, &["mount", "-t", "tmpfs", "-o", "size=12m,mode=700", "small", STORE]);
     world.host(0).start_agent().unwrap();
     world.wait_for_unjoined_agent(0);
-    let refused = world.fails(0, &["skein", "init"]);
+    let refusal = world.fails(0, &["skein", "init"]);
     assert!(
-        refused.contains("cannot create the cluster's initial objects") && refused.contains("disk is full"),
-        "{refused}"
+        refusal.contains("cannot create the cluster's initial objects") && refusal.contains("disk is full"),
+        "{refusal}"
     );
 
     world.run(0, &["mount", "-o", "remount,size=64m", STORE]);
@@ -284,41 +284,46 @@ fn init_can_be_retried_after_a_full_disk() {
 fn recovery_checks_free_space_and_cleans_up() {
     let world = with_small_disks(2, "no-room");
     let voter = world.leader(0).unwrap();
-    let other = 1 - voter;
-    let lost = world.host(voter).name();
-    let recover = ["skein", "cluster", "recover", "--lost", lost];
+    let survivor = 1 - voter;
+    let lost_name = world.host(voter).name();
+    let recover = ["skein", "cluster", "recover", "--lost", lost_name];
     world.host(voter).kill(KillMode::Silent).unwrap();
 
     // Enough for the old store, which has a reserve.
-    fill_store_disk(&world, other);
-    world.run(other, &["truncate", "-s", "-4M", &format!("{STORE}/filler")]);
+    fill_store_disk(&world, survivor);
+    world.run(survivor, &["truncate", "-s", "-4M", &format!("{STORE}/filler")]);
 
-    let confirmed: Vec<&str> = recover.into_iter().chain(["--yes"]).collect();
+    let confirmed_recover: Vec<&str> = recover.into_iter().chain(["--yes"]).collect();
     world.until("the recovery is refused for lack of space", || {
-        world.fails(other, &confirmed).contains("free up space there")
+        world.fails(survivor, &confirmed_recover).contains("free up space there")
     });
-    assert!(!world.run(other, &["ls", STORE]).contains("new-epoch"));
+    assert!(!world.run(survivor, &["ls", STORE]).contains("new-epoch"));
 
     // As if the disk had filled up after that check.
-    world.host(other).stop_agent(Signal::SIGTERM).unwrap();
-    fill_store_disk(&world, other);
+    world.host(survivor).stop_agent(Signal::SIGTERM).unwrap();
+    fill_store_disk(&world, survivor);
 
-    let order =
-        Order::Lead { epoch: 1 << 32, lost: vec![lost.into()], last: (1, 1), commit: 1, at: "now".into() };
-    order::save(&world.host(other).data_path(), &order).unwrap();
-    world.host(other).start_agent().unwrap();
+    let order = Order::Lead {
+        epoch: 1 << 32,
+        lost: vec![lost_name.into()],
+        last: (1, 1),
+        commit: 1,
+        at: "now".into(),
+    };
+    order::save(&world.host(survivor).data_path(), &order).unwrap();
+    world.host(survivor).start_agent().unwrap();
 
-    let shown = || world.host(other).run(recover).unwrap().stdout;
+    let recovery_report = || world.host(survivor).run(recover).unwrap().stdout;
     world.until("the agent keeps running and reports the error", || {
-        let text = shown();
+        let text = recovery_report();
         text.contains("could not start the recovery") && text.contains("No space left on device")
     });
-    assert!(!world.run(other, &["ls", STORE]).contains("epoch"), "the partial store is removed");
+    assert!(!world.run(survivor, &["ls", STORE]).contains("epoch"), "the partial store is removed");
 
-    free_store_disk(&world, other);
-    world.run(other, &confirmed);
+    free_store_disk(&world, survivor);
+    world.run(survivor, &confirmed_recover);
     world.until("a new epoch", || {
-        world.status(other).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
+        world.status(survivor).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
     });
 }
 
@@ -345,15 +350,15 @@ fn store_of_another_cluster_is_refused() {
         world.host(index).stop_agent(Signal::SIGTERM).unwrap();
     }
 
-    let aside = store_of(&world, 0).with_file_name("aside");
-    fs::rename(store_of(&world, 0), &aside).unwrap();
+    let original_store = store_of(&world, 0).with_file_name("aside");
+    fs::rename(store_of(&world, 0), &original_store).unwrap();
     copy(&store_of(&world, 1), &store_of(&world, 0));
     world.host(0).start_agent().unwrap();
     world.until("the error is logged", || world.agent_log(0).contains("belongs to cluster"));
     assert!(world.fails(0, &["skein", "get", "nodes"]).contains("agent"));
 
     fs::remove_dir_all(store_of(&world, 0)).unwrap();
-    fs::rename(&aside, store_of(&world, 0)).unwrap();
+    fs::rename(&original_store, store_of(&world, 0)).unwrap();
     world.until("the agent opens its own store", || {
         world.status(0).is_some_and(|status| status["leader"] == "host1")
     });
@@ -373,8 +378,9 @@ fn store_of_a_newer_version_is_refused_unchanged() {
     let mut bytes = fs::read(&segment).unwrap();
     assert_eq!(crc32c(&bytes[..FIELDS]).to_le_bytes(), bytes[FIELDS..FIELDS + 4]);
 
-    let newer = u32::from_le_bytes(bytes[8..12].try_into().unwrap()) + 1;
-    bytes[8..12].copy_from_slice(&newer.to_le_bytes());
+    // Bytes 8 to 11 hold the format version.
+    let newer_version = u32::from_le_bytes(bytes[8..12].try_into().unwrap()) + 1;
+    bytes[8..12].copy_from_slice(&newer_version.to_le_bytes());
 
     let checksum = crc32c(&bytes[..FIELDS]);
     bytes[FIELDS..FIELDS + 4].copy_from_slice(&checksum.to_le_bytes());
@@ -382,7 +388,7 @@ fn store_of_a_newer_version_is_refused_unchanged() {
     world.host(0).start_agent().unwrap();
 
     let message = format!(
-        "has format version {newer}, which this binary does not support; run the skein version that wrote it"
+        "has format version {newer_version}, which this binary does not support; run the skein version that wrote it"
     );
     world.until("the error is logged", || world.agent_log(0).contains(&message));
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
@@ -402,28 +408,29 @@ fn cloned_disk_stops_both_nodes() {
     world.join(0, 2);
     world.wait_for_voters(3);
 
-    let cloned = world.follower();
-    let name = world.host(cloned).name().to_owned();
-    world.host(cloned).kill(KillMode::Silent).unwrap();
-    copy(&world.host(cloned).data_path().join("member"), &world.host(3).data_path().join("member"));
-    copy(&store_of(&world, cloned), &store_of(&world, 3));
-    world.host(cloned).boot().unwrap();
+    // Clone a follower's identity and store to the fourth host.
+    let original = world.follower();
+    let name = world.host(original).name().to_owned();
+    world.host(original).kill(KillMode::Silent).unwrap();
+    copy(&world.host(original).data_path().join("member"), &world.host(3).data_path().join("member"));
+    copy(&store_of(&world, original), &store_of(&world, 3));
+    world.host(original).boot().unwrap();
 
-    for index in [cloned, 3] {
+    for index in [original, 3] {
         world.host(index).start_agent().unwrap();
     }
 
     // One may be stopped first because the other has acknowledged what it lacks (docs/decisions/0104).
     let error = format!("two machines are running as node {name}: ");
-    let refused = |index: usize| {
+    let is_refused = |index: usize| {
         let text = world.agent_log(index);
         text.contains(&error) || text.contains("its log ends at")
     };
-    world.until("both are refused", || refused(cloned) && refused(3));
+    world.until("both are refused", || is_refused(original) && is_refused(3));
 
-    let texts = [cloned, 3].map(|index| world.agent_log(index));
-    let text = texts.iter().find(|text| text.contains(&error)).expect("one of them reports the clone");
-    let address = world.host(cloned).address();
+    let logs = [original, 3].map(|index| world.agent_log(index));
+    let text = logs.iter().find(|text| text.contains(&error)).expect("one of them reports the clone");
+    let address = world.host(original).address();
     assert!(text.contains("host4 (10.77.0.14)") && text.contains(&format!("{name} ({address})")), "{text}");
 
     world.until("the other nodes accept writes", || {
@@ -431,7 +438,7 @@ fn cloned_disk_stops_both_nodes() {
     });
 
     // Follows the remedy that the error names.
-    for index in [cloned, 3] {
+    for index in [original, 3] {
         world.host(index).stop_agent(Signal::SIGTERM).unwrap();
     }
 
@@ -439,7 +446,7 @@ fn cloned_disk_stops_both_nodes() {
         world.host(0).run(["skein", "node", "rm", &name]).is_ok_and(|output| output.success())
     });
 
-    for index in [cloned, 3] {
+    for index in [original, 3] {
         world.run(index, &["skein", "node", "reset", "--yes"]);
         world.host(index).start_agent().unwrap();
         world.wait_for_unjoined_agent(index);
@@ -447,6 +454,6 @@ fn cloned_disk_stops_both_nodes() {
     }
 
     world.until("both have joined as separate members", || {
-        has_map(&world, cloned, "after") && has_map(&world, 3, "after")
+        has_map(&world, original, "after") && has_map(&world, 3, "after")
     });
 }

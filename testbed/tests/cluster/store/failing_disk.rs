@@ -50,6 +50,7 @@ fn mount(world: &World, index: usize) {
 fn repair_file_system(world: &World, index: usize) {
     world.host(index).stop_agent(Signal::SIGTERM).unwrap();
     world.run(index, &["umount", STORE]);
+    // `e2fsck` exits with 1 if it has corrected errors.
     world.run(index, &["sh", "-c", "e2fsck -p /srv/disk; test $? -le 1"]);
     mount(world, index);
     world.host(index).start_agent().unwrap();
@@ -61,15 +62,15 @@ fn store(world: &World, index: usize) -> PathBuf {
 }
 
 fn sees_all_voting(world: &World, index: usize) -> bool {
-    let all = world.testbed.hosts().len();
+    let host_count = world.testbed.hosts().len();
     world.status(index).is_some_and(|status| {
-        status["voters"].as_array().map_or(0, Vec::len) == all && status["leader"].is_string()
+        status["voters"].as_array().map_or(0, Vec::len) == host_count && status["leader"].is_string()
     })
 }
 
 fn until_all_vote(world: &World) {
-    let all = world.testbed.hosts().len();
-    world.until("all vote", || (0..all).all(|index| sees_all_voting(world, index)));
+    let host_count = world.testbed.hosts().len();
+    world.until("all vote", || (0..host_count).all(|index| sees_all_voting(world, index)));
 }
 
 /// Writes through all other hosts before, during and after a fault of one host's disk, and returns the acknowledged
@@ -81,26 +82,26 @@ fn write_during_fault(world: &World, failing: usize, inject_fault: impl FnOnce()
     let stop = AtomicBool::new(false);
     let acknowledged = Mutex::new(Vec::new());
 
-    let keep_writing = |by: usize| {
+    let keep_writing = |writer_host: usize| {
         for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-            let body = json!({"metadata": {"name": format!("m{by}-{number}")}, "data": {"v": "x"}});
-            if world.api(by).post(MAPS, &body).is_ok() {
-                acknowledged.lock().push(format!("m{by}-{number}"));
+            let body = json!({"metadata": {"name": format!("m{writer_host}-{number}")}, "data": {"v": "x"}});
+            if world.api(writer_host).post(MAPS, &body).is_ok() {
+                acknowledged.lock().push(format!("m{writer_host}-{number}"));
             }
         }
     };
 
     let until_more = |what: &str| {
-        let before = acknowledged.lock().len();
-        world.until(what, || acknowledged.lock().len() >= before + MIN_WRITES);
+        let initial_starts = acknowledged.lock().len();
+        world.until(what, || acknowledged.lock().len() >= initial_starts + MIN_WRITES);
     };
     let starts =
         || -> Vec<u64> { others.iter().map(|index| world.host(*index).agent().unwrap().starts).collect() };
-    let before = starts();
+    let initial_starts = starts();
 
     testbed::clock::threads(|scope| {
-        for by in &others {
-            scope.spawn(|| keep_writing(*by));
+        for writer_host in &others {
+            scope.spawn(|| keep_writing(*writer_host));
         }
 
         // The writers must also stop after a failure, or the test would never end.
@@ -109,7 +110,7 @@ fn write_during_fault(world: &World, failing: usize, inject_fault: impl FnOnce()
             assert!(world.host(failing).agent_pid().unwrap().is_some(), "its disk works until now");
             inject_fault();
             until_more("the other nodes continue");
-            assert_eq!(starts(), before, "no other agent has restarted");
+            assert_eq!(starts(), initial_starts, "no other agent has restarted");
         }));
 
         stop.store(true, Ordering::Relaxed);
@@ -227,7 +228,6 @@ fn leader_with_a_slow_disk_yields_and_stays_a_voter() {
     for index in 1..3 {
         world.join(0, index);
     }
-
     until_all_vote(&world);
 
     // Every disk can be made slow, because the next leader is not known yet.
@@ -237,14 +237,15 @@ fn leader_with_a_slow_disk_yields_and_stays_a_voter() {
     }
 
     until_all_vote(&world);
-    let slow = world.leader(0).unwrap();
-    let written = write_during_fault(&world, slow, || {
-        fs::write(world.host(slow).srv_path().join("slow"), "").unwrap();
-        world.until("another one leads", || world.leader(slow).is_some_and(|leader| leader != slow));
+    let slow_host = world.leader(0).unwrap();
+    let written = write_during_fault(&world, slow_host, || {
+        fs::write(world.host(slow_host).srv_path().join("slow"), "").unwrap();
+        world
+            .until("another one leads", || world.leader(slow_host).is_some_and(|leader| leader != slow_host));
     });
 
-    world.until("it is still a voter", || sees_all_voting(&world, slow));
-    fs::remove_file(world.host(slow).srv_path().join("slow")).unwrap();
+    world.until("it is still a voter", || sees_all_voting(&world, slow_host));
+    fs::remove_file(world.host(slow_host).srv_path().join("slow")).unwrap();
     until_all_have(&world, &written);
 }
 

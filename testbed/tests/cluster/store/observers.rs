@@ -26,8 +26,8 @@ fn replication_source(world: &World, index: usize) -> Option<String> {
 fn write(world: &World, index: usize, name: &str) {
     let document = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
     world.until("a write succeeds", || {
-        let answer = world.api(index).post("/api/v1/namespaces/default/configmaps", &document);
-        answer.is_ok() || answer.is_err_and(|error| error.to_string().contains("already exists"))
+        let response = world.api(index).post("/api/v1/namespaces/default/configmaps", &document);
+        response.is_ok() || response.is_err_and(|error| error.to_string().contains("already exists"))
     });
 }
 
@@ -44,6 +44,7 @@ fn observer_survives_its_source_and_is_promoted() {
         world.join(0, index);
     }
 
+    // The fifth node may never vote.
     let text = world.run(0, &["skein", "token", "create", "--no-voter"]);
     let line = text.lines().find(|line| line.trim().starts_with("skein join")).unwrap();
     world.run(4, &line.split_whitespace().collect::<Vec<_>>());
@@ -54,18 +55,19 @@ fn observer_survives_its_source_and_is_promoted() {
     world.until("three of four vote", || voters().len() == 3);
 
     let spare = (0..4).find(|index| !voters().contains(index)).unwrap();
+
     // Observers that joined early replicate from the leader, and switch to another node after a few seconds. That may be
     // the other observer. The test kills the voter at the head of the chain.
-    let mut dead = String::new();
+    let mut victim_name = String::new();
     world.until("no observer replicates from the leader", || {
         let leader = world.status(0).unwrap_or_default()["leader"].clone();
-        let (Some(direct), Some(of_spare)) =
+        let (Some(source), Some(spare_source)) =
             (replication_source(&world, 4), replication_source(&world, spare))
         else {
             return false;
         };
-        dead = if direct == name(spare) { of_spare.clone() } else { direct.clone() };
-        leader != direct && leader != of_spare && votes(&world, 0, &dead)
+        victim_name = if source == name(spare) { spare_source.clone() } else { source.clone() };
+        leader != source && leader != spare_source && votes(&world, 0, &victim_name)
     });
 
     assert_eq!([role(&world, 0, &name(spare)), role(&world, 4, &name(4))], ["observer", "observer"]);
@@ -74,16 +76,16 @@ fn observer_survives_its_source_and_is_promoted() {
     write(&world, 4, "before");
     assert!(shows(&world, 4, "before", ""), "a linearizable read at an observer");
 
-    world.host(index_of(&dead)).kill(KillMode::Silent).unwrap();
-    let survivors: Vec<usize> = (0..4).filter(|index| name(*index) != dead).collect();
+    world.host(index_of(&victim_name)).kill(KillMode::Silent).unwrap();
+    let survivors: Vec<usize> = (0..4).filter(|index| name(*index) != victim_name).collect();
     assert!(shows(&world, 4, "before", "?resourceVersion=0"), "it still serves reads");
 
     write(&world, survivors[0], "after");
     world.until("its state advances", || shows(&world, 4, "after", "?resourceVersion=0"));
-    assert_ne!(replication_source(&world, 4), Some(dead.clone()));
+    assert_ne!(replication_source(&world, 4), Some(victim_name.clone()));
 
     world.until("the spare observer replaces the dead voter", || {
-        votes(&world, survivors[0], &name(spare)) && !votes(&world, survivors[0], &dead)
+        votes(&world, survivors[0], &name(spare)) && !votes(&world, survivors[0], &victim_name)
     });
     world.until("the new voter has no replication source", || {
         world

@@ -11,13 +11,13 @@ use crate::support::disks::{STORE, crc32c, with_small_disks};
 use crate::support::world::{World, pod};
 
 fn log_files(world: &World, index: usize, prefix: &str) -> Vec<PathBuf> {
-    let machine = PathBuf::from(format!("/proc/{}/root", world.host(index).init_pid().unwrap()));
-    files_of(&machine.join("var/lib/skein/store/log"), prefix)
+    let host_root = PathBuf::from(format!("/proc/{}/root", world.host(index).init_pid().unwrap()));
+    files_of(&host_root.join("var/lib/skein/store/log"), prefix)
 }
 
 fn files_of(directory: &Path, prefix: &str) -> Vec<PathBuf> {
-    let found = fs::read_dir(directory).into_iter().flatten().flatten();
-    let mut files: Vec<PathBuf> = found.map(|entry| entry.path()).collect();
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut files: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     files.retain(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix)));
     files.sort();
     files
@@ -55,9 +55,9 @@ fn write(world: &World, index: usize, name: &str) {
 #[test]
 fn voter_with_a_corrupt_log_rejoins_with_its_pods() {
     let world = World::cluster(3, "rot");
-    let corrupted = world.follower();
-    let name = world.host(corrupted).name().to_owned();
-    let witness = (0..3).find(|index| *index != corrupted).unwrap();
+    let victim = world.follower();
+    let name = world.host(victim).name().to_owned();
+    let witness = (0..3).find(|index| *index != victim).unwrap();
     let mut sleeper = pod("s", "sleep 1000", "Always");
     sleeper["spec"]["nodeName"] = json!(name);
     world.apply(0, &sleeper);
@@ -68,17 +68,18 @@ fn voter_with_a_corrupt_log_rejoins_with_its_pods() {
     }
 
     let container = |world: &World| world.get(witness, "pod", "s")["status"]["containerStatuses"][0].clone();
-    let started = container(&world);
-    let old = member(&world, witness, &name);
-    world.host(corrupted).stop_agent(Signal::SIGTERM).unwrap();
-    corrupt_log(&world, corrupted);
-    world.host(corrupted).start_agent().unwrap();
+    let original_status = container(&world);
+    let old_member = member(&world, witness, &name);
+
+    world.host(victim).stop_agent(Signal::SIGTERM).unwrap();
+    corrupt_log(&world, victim);
+    world.host(victim).start_agent().unwrap();
 
     world.until("it rejoins under a new identity", || {
-        let now = member(&world, witness, &name);
-        now["id"].is_string()
-            && now["id"] != old["id"]
-            && world.agent_log(corrupted).contains("rejoined the cluster under a new identity")
+        let new_member = member(&world, witness, &name);
+        new_member["id"].is_string()
+            && new_member["id"] != old_member["id"]
+            && world.agent_log(victim).contains("rejoined the cluster under a new identity")
     });
 
     world.until("three vote, this one among them, and the keyring is sealed to them", || {
@@ -93,9 +94,9 @@ fn voter_with_a_corrupt_log_rejoins_with_its_pods() {
         })
     });
 
-    write(&world, corrupted, "after");
-    assert_eq!(world.get(corrupted, "configmap", "before-4")["data"]["k"], "before-4");
-    assert_eq!(member(&world, witness, &name)["podCIDR"], old["podCIDR"]);
+    write(&world, victim, "after");
+    assert_eq!(world.get(victim, "configmap", "before-4")["data"]["k"], "before-4");
+    assert_eq!(member(&world, witness, &name)["podCIDR"], old_member["podCIDR"]);
 
     world.until("the pod is known to run", || {
         let pod = world.get(witness, "pod", "s");
@@ -103,30 +104,34 @@ fn voter_with_a_corrupt_log_rejoins_with_its_pods() {
             .as_array()
             .into_iter()
             .flatten()
-            .any(|c| c["type"] == "Ready" && c["status"] == "True")
+            .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
     });
 
-    assert_eq!(started["containerID"], container(&world)["containerID"], "the container was not restarted");
+    assert_eq!(
+        original_status["containerID"],
+        container(&world)["containerID"],
+        "the container was not restarted"
+    );
     assert!(
-        world.run(corrupted, &["ls", "/var/lib/skein/store"]).contains("log.set-aside-"),
+        world.run(victim, &["ls", "/var/lib/skein/store"]).contains("log.set-aside-"),
         "nothing is deleted"
     );
     assert!(world.run(witness, &["skein", "events", "-A"]).contains("StoreReplaced"));
 
     // A restart is an ordinary one.
-    let agent = world.host(corrupted).agent_pid().unwrap();
-    world.host(corrupted).kill_agent(Signal::SIGKILL).unwrap();
-    world.host(corrupted).wait_for_new_agent(agent, Duration::from_secs(5)).unwrap();
-    world.until("it is back", || world.status(corrupted).is_some_and(|status| status["leader"].is_string()));
+    let agent = world.host(victim).agent_pid().unwrap();
+    world.host(victim).kill_agent(Signal::SIGKILL).unwrap();
+    world.host(victim).wait_for_new_agent(agent, Duration::from_secs(5)).unwrap();
+    world.until("it is back", || world.status(victim).is_some_and(|status| status["leader"].is_string()));
 }
 
 #[test]
 fn rolled_back_store_rejoins_with_a_new_identity() {
     let world = World::cluster(3, "older");
-    let older = world.follower();
-    let others: Vec<usize> = (0..3).filter(|index| *index != older).collect();
-    let host = world.host(older);
-    let last = others[1];
+    let victim = world.follower();
+    let others: Vec<usize> = (0..3).filter(|index| *index != victim).collect();
+    let host = world.host(victim);
+    let late_host = others[1];
 
     let store = host.data_path().join("store");
     let copy_store = |from: &str, to: &str| {
@@ -135,13 +140,14 @@ fn rolled_back_store_rejoins_with_a_new_identity() {
         assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
     };
 
+    // Keep a copy of the log from before an acknowledged write.
     host.stop_agent(Signal::SIGTERM).unwrap();
     copy_store("log", "kept-by-hand");
     host.start_agent().unwrap();
-    world.until("it is back", || world.status(older).is_some_and(|status| status["leader"].is_string()));
-    write(&world, older, "acknowledged");
+    world.until("it is back", || world.status(victim).is_some_and(|status| status["leader"].is_string()));
+    write(&world, victim, "acknowledged");
 
-    let old = member(&world, last, host.name());
+    let old_member = member(&world, late_host, host.name());
     // No leader is running that could detect the rollback.
     for host in world.testbed.hosts() {
         host.stop_agent(Signal::SIGTERM).unwrap();
@@ -151,48 +157,48 @@ fn rolled_back_store_rejoins_with_a_new_identity() {
     host.start_agent().unwrap();
     world.host(others[0]).start_agent().unwrap();
     world.until("it logs the rollback", || {
-        world.agent_log(older).contains("the store was rolled back to an older copy")
+        world.agent_log(victim).contains("the store was rolled back to an older copy")
     });
 
-    let alone = world.fails(others[0], &["skein", "get", "nodes"]);
-    assert!(alone.contains("no leader"), "the rolled-back node must not vote: {alone}");
+    let error = world.fails(others[0], &["skein", "get", "nodes"]);
+    assert!(error.contains("no leader"), "the rolled-back node must not vote: {error}");
 
-    world.host(last).start_agent().unwrap();
+    world.host(late_host).start_agent().unwrap();
     world.until("it is back under a new identity", || {
-        let now = member(&world, last, host.name());
-        now["id"].is_string()
-            && now["id"] != old["id"]
-            && world.status(older).is_some_and(|status| status["leader"].is_string())
+        let new_member = member(&world, late_host, host.name());
+        new_member["id"].is_string()
+            && new_member["id"] != old_member["id"]
+            && world.status(victim).is_some_and(|status| status["leader"].is_string())
     });
 
-    assert_eq!(world.get(older, "configmap", "acknowledged")["data"]["k"], "acknowledged");
+    assert_eq!(world.get(victim, "configmap", "acknowledged")["data"]["k"], "acknowledged");
 }
 
 #[test]
 fn corrupt_store_is_moved_aside_on_its_own_disk() {
     let world = with_small_disks(3, "rot-mounted");
-    let corrupted = world.follower();
-    let name = world.host(corrupted).name().to_owned();
-    let witness = (0..3).find(|index| *index != corrupted).unwrap();
+    let victim = world.follower();
+    let name = world.host(victim).name().to_owned();
+    let witness = (0..3).find(|index| *index != victim).unwrap();
 
     for n in 0..5 {
         write(&world, witness, &format!("before-{n}"));
     }
 
-    let old = member(&world, witness, &name);
-    world.host(corrupted).stop_agent(Signal::SIGTERM).unwrap();
-    corrupt_log(&world, corrupted);
-    world.host(corrupted).start_agent().unwrap();
+    let old_member = member(&world, witness, &name);
+    world.host(victim).stop_agent(Signal::SIGTERM).unwrap();
+    corrupt_log(&world, victim);
+    world.host(victim).start_agent().unwrap();
 
     world.until("it is back under a new identity", || {
-        let now = member(&world, witness, &name);
-        now["id"].is_string()
-            && now["id"] != old["id"]
-            && world.status(corrupted).is_some_and(|status| status["leader"].is_string())
+        let new_member = member(&world, witness, &name);
+        new_member["id"].is_string()
+            && new_member["id"] != old_member["id"]
+            && world.status(victim).is_some_and(|status| status["leader"].is_string())
     });
 
-    assert_eq!(world.get(corrupted, "configmap", "before-4")["data"]["k"], "before-4");
-    assert!(world.run(corrupted, &["ls", STORE]).contains("log.set-aside-"));
+    assert_eq!(world.get(victim, "configmap", "before-4")["data"]["k"], "before-4");
+    assert!(world.run(victim, &["ls", STORE]).contains("log.set-aside-"));
 }
 
 #[test]
@@ -207,7 +213,7 @@ fn sole_voter_with_a_corrupt_log_needs_a_snapshot() {
     // Removing the first scheduled backup makes the next agent write one that has these objects.
     let backups = || {
         let mut files = files_of(&world.host(0).data_path().join("backups"), "");
-        files.retain(|path| path.extension().is_some_and(|ending| ending == "skein-backup"));
+        files.retain(|path| path.extension().is_some_and(|extension| extension == "skein-backup"));
         files
     };
 
@@ -236,9 +242,11 @@ fn sole_voter_with_a_corrupt_log_needs_a_snapshot() {
                 with the newest snapshot; a reset keeps the snapshots in /var/lib/skein/backups";
     assert!(text.contains(remedy), "{text}");
 
-    let now: Vec<Vec<u8>> = log_files(&world, 0, "log-").iter().map(|path| fs::read(path).unwrap()).collect();
-    assert!(before == now, "nothing was changed");
+    let after: Vec<Vec<u8>> =
+        log_files(&world, 0, "log-").iter().map(|path| fs::read(path).unwrap()).collect();
+    assert!(before == after, "nothing was changed");
 
+    // Follow the remedy.
     world.run(0, &["skein", "node", "reset", "--yes"]);
     world.host(0).start_agent().unwrap();
     world.wait_for_unjoined_agent(0);
@@ -254,48 +262,48 @@ fn observer_recovers_from_a_corrupt_sole_voter() {
     let voters = world.status(0).unwrap()["voters"].clone();
     assert_eq!(voters.as_array().map_or(0, Vec::len), 1, "{voters}");
 
-    let corrupted = (0..2).find(|index| voters[0] == world.host(*index).name()).unwrap();
-    let other = 1 - corrupted;
-    let name = world.host(corrupted).name().to_owned();
-    let key = world.run(corrupted, &["skein", "cluster", "recovery-key"]);
+    let victim = (0..2).find(|index| voters[0] == world.host(*index).name()).unwrap();
+    let observer = 1 - victim;
+    let name = world.host(victim).name().to_owned();
+    let key = world.run(victim, &["skein", "cluster", "recovery-key"]);
     let is_key = |line: &&str| agent::keyring::recovery_key(line).is_some();
     let key = key.lines().map(str::trim).find(is_key).unwrap().to_string();
 
     for n in 0..5 {
-        write(&world, corrupted, &format!("m{n}"));
+        write(&world, victim, &format!("m{n}"));
     }
 
     world.until("the other has it", || {
         let path = "/api/v1/namespaces/default/configmaps/m4?resourceVersion=0";
-        world.api(other).get(path).is_ok()
+        world.api(observer).get(path).is_ok()
     });
-    world.host(corrupted).stop_agent(Signal::SIGTERM).unwrap();
-    corrupt_log(&world, corrupted);
-    world.host(corrupted).start_agent_with(&[], false).unwrap();
-    world.until("the agent has exited", || world.host(corrupted).agent_pid().unwrap().is_none());
+    world.host(victim).stop_agent(Signal::SIGTERM).unwrap();
+    corrupt_log(&world, victim);
+    world.host(victim).start_agent_with(&[], false).unwrap();
+    world.until("the agent has exited", || world.host(victim).agent_pid().unwrap().is_none());
 
-    let text = world.agent_log(corrupted);
+    let text = world.agent_log(victim);
     assert!(text.contains("no leader responded"), "{text}");
     assert!(text.contains("`skein cluster recover` on another node to continue from its state"), "{text}");
 
     world.until("its loss is seen", || {
-        world.fails(other, &["skein", "cluster", "recover"]).contains(&format!("--lost {name}"))
+        world.fails(observer, &["skein", "cluster", "recover"]).contains(&format!("--lost {name}"))
     });
-    world.run(other, &["skein", "cluster", "recover", "--lost", &name, "--yes"]);
+    world.run(observer, &["skein", "cluster", "recover", "--lost", &name, "--yes"]);
     world.until("it leads a new epoch", || {
-        world.status(other).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
+        world.status(observer).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
     });
 
     // It never voted, so that it cannot open the keyring by itself ('skein cluster status' says so).
-    let unlock = world.host(other).command(["skein", "cluster", "unlock", "--recovery-key", "-"]);
+    let unlock = world.host(observer).command(["skein", "cluster", "unlock", "--recovery-key", "-"]);
     assert!(unlock.stdin(key).run().unwrap().success());
 
-    world.run(corrupted, &["skein", "node", "reset", "--yes"]);
-    world.host(corrupted).start_agent().unwrap();
-    world.wait_for_unjoined_agent(corrupted);
-    world.join(other, corrupted);
-    world.until("it shows what was written", || world.get(corrupted, "configmap", "m4")["data"]["k"] == "m4");
-    write(&world, corrupted, "after");
+    world.run(victim, &["skein", "node", "reset", "--yes"]);
+    world.host(victim).start_agent().unwrap();
+    world.wait_for_unjoined_agent(victim);
+    world.join(observer, victim);
+    world.until("it shows what was written", || world.get(victim, "configmap", "m4")["data"]["k"] == "m4");
+    write(&world, victim, "after");
 }
 
 #[test]
@@ -309,18 +317,20 @@ fn diverged_replica_is_reported() {
     world.join(0, 2);
     world.wait_for_voters(3);
 
-    let diverged = world.follower();
-    let name = world.host(diverged).name().to_owned();
-    world.host(diverged).stop_agent(Signal::SIGTERM).unwrap();
+    let victim = world.follower();
+    let name = world.host(victim).name().to_owned();
+    world.host(victim).stop_agent(Signal::SIGTERM).unwrap();
 
     // Changes one letter in the snapshot that it received when it joined, and corrects the checksum so that it still loads.
-    let path = log_files(&world, diverged, "snap-").pop().unwrap();
+    let path = log_files(&world, victim, "snap-").pop().unwrap();
     let mut bytes = fs::read(&path).unwrap();
     let value = b"\"k\":\"told\"";
     let offset =
         bytes.windows(value.len()).position(|window| window == value).expect("the map is in the snapshot");
+    // The `t` of `told`.
     bytes[offset + 5] = b'T';
 
+    // The checksum is the last four bytes.
     let end = bytes.len() - 4;
     let checksum = crc32c(&bytes[HEADER..end]).to_le_bytes();
     bytes[end..].copy_from_slice(&checksum);
@@ -332,10 +342,13 @@ fn diverged_replica_is_reported() {
         world.host(index).start_agent_with(&["--compare-states-s", "1"], true).unwrap();
     }
 
-    let other = (0..3).find(|index| *index != diverged).unwrap();
+    let witness = (0..3).find(|index| *index != victim).unwrap();
     world.until("an event names the diverged node", || {
-        let events =
-            world.host(other).run(["skein", "events", "-A"]).map(|output| output.stdout).unwrap_or_default();
+        let events = world
+            .host(witness)
+            .run(["skein", "events", "-A"])
+            .map(|output| output.stdout)
+            .unwrap_or_default();
         events.contains("StateDiffers") && events.contains(&format!("the store of {name} differs"))
     });
 }

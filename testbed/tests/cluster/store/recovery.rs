@@ -26,11 +26,11 @@ fn recover_continues_after_losing_two_of_three() {
     let index = |name: &str| (0..4).find(|index| world.host(*index).name() == name).unwrap();
     let survivor = index(&voters[0]);
     let lost = [index(&voters[1]), index(&voters[2])];
-    let other = (0..4).find(|index| *index != survivor && !lost.contains(index)).unwrap();
+    let observer = (0..4).find(|index| *index != survivor && !lost.contains(index)).unwrap();
     world.apply(survivor, &config_map("before"));
 
     // One pod runs where the new epoch begins, and one where the old store is moved aside.
-    let pods = [("s", other), ("t", survivor)];
+    let pods = [("s", observer), ("t", survivor)];
     for (name, index) in pods {
         let mut sleeper = pod(name, "sleep 1000", "Always");
         sleeper["spec"]["nodeName"] = json!(world.host(index).name());
@@ -44,14 +44,14 @@ fn recover_continues_after_losing_two_of_three() {
         })
     };
 
-    let started = containers();
+    let container_ids = containers();
     let revision = world.status(survivor).unwrap()["revision"].as_u64().unwrap();
     assert!(world.fails(survivor, &["skein", "cluster", "recover"]).contains("nothing to recover"));
 
     let name = |index: usize| world.host(index).name();
-    world.testbed.partition(&[&[name(survivor)], &[name(lost[0]), name(lost[1]), name(other)]]).unwrap();
+    world.testbed.partition(&[&[name(survivor)], &[name(lost[0]), name(lost[1]), name(observer)]]).unwrap();
     world.apply(lost[1], &config_map("late"));
-    world.until("the observer has it", || world.get(other, "configmap", "late")["data"]["k"] == "late");
+    world.until("the observer has it", || world.get(observer, "configmap", "late")["data"]["k"] == "late");
 
     for index in &lost {
         world.host(*index).kill(KillMode::Silent).unwrap();
@@ -61,28 +61,32 @@ fn recover_continues_after_losing_two_of_three() {
     world.until("the majority is gone", || {
         world.fails(survivor, &["skein", "cluster", "recover"]).contains("cannot be reached")
     });
-    let refused = world.fails(survivor, &["skein", "cluster", "recover"]);
-    assert!(refused.contains(&format!("--lost {}", voters[1])), "{refused}");
+    let refusal = world.fails(survivor, &["skein", "cluster", "recover"]);
+    assert!(refusal.contains(&format!("--lost {}", voters[1])), "{refusal}");
 
+    // Without `--yes`, the command only shows its plan.
     let recover_command = |flags: &[&str]| {
         let words = ["skein", "cluster", "recover", "--lost", &voters[1], "--lost", &voters[2]];
         words.iter().chain(flags).map(|word| (*word).to_string()).collect::<Vec<String>>()
     };
     let words = recover_command(&[]);
-    let shown = world.run(survivor, &words.iter().map(String::as_str).collect::<Vec<_>>());
-    assert!(shown.contains("this log") && shown.contains("Nothing was changed"), "{shown}");
+    let plan = world.run(survivor, &words.iter().map(String::as_str).collect::<Vec<_>>());
+    assert!(plan.contains("this log") && plan.contains("Nothing was changed"), "{plan}");
 
-    for words in
-        [world.host(survivor).name(), world.host(other).name(), "not known to be committed", "May be missing"]
-    {
-        assert!(shown.contains(words), "{words} in {shown}");
+    for words in [
+        world.host(survivor).name(),
+        world.host(observer).name(),
+        "not known to be committed",
+        "May be missing",
+    ] {
+        assert!(plan.contains(words), "{words} in {plan}");
     }
 
     let words = recover_command(&["--yes"]);
     world.run(survivor, &words.iter().map(String::as_str).collect::<Vec<_>>());
 
     world.until("a new epoch with a leader and both survivors", || {
-        [survivor, other].iter().all(|index| {
+        [survivor, observer].iter().all(|index| {
             world.status(*index).is_some_and(|status| {
                 status["epoch"] == 1
                     && status["leader"].is_string()
@@ -92,17 +96,18 @@ fn recover_continues_after_losing_two_of_three() {
     });
 
     world.until("the holder of the keyring leads, so that nodes can join", || {
-        world.status(other).is_some_and(|status| {
+        world.status(observer).is_some_and(|status| {
             status["leader"] == voters[0].as_str() && !status["keyring"].to_string().contains("cannot")
         })
     });
 
-    for index in [survivor, other] {
+    for index in [survivor, observer] {
         assert_eq!(world.get(index, "configmap", "before")["data"]["k"], "before");
         assert_eq!(world.get(index, "configmap", "late")["data"]["k"], "late");
         world.apply(index, &config_map(&format!("after-{index}")));
     }
 
+    // Revisions leap ahead in a new epoch, so watches from the old one expire.
     assert!(world.status(survivor).unwrap()["revision"].as_u64().unwrap() > revision + (1 << 30));
     let watch = format!("/api/v1/configmaps?watch=1&resourceVersion={revision}&timeoutSeconds=2");
     let response = world.host(survivor).run([
@@ -120,19 +125,19 @@ fn recover_continues_after_losing_two_of_three() {
     world.until("the pods are known to run", || {
         pods.iter().all(|(name, _)| world.phase(survivor, name) == "Running")
     });
-    assert_eq!(started, containers(), "the containers were not restarted");
+    assert_eq!(container_ids, containers(), "the containers were not restarted");
     assert!(
         world.fails(survivor, &["skein", "cluster", "recover"]).contains("nothing to recover"),
         "it runs once"
     );
     assert!(
-        world.run(other, &["ls", "/var/lib/skein/store"]).contains("log.epoch-0"),
+        world.run(observer, &["ls", "/var/lib/skein/store"]).contains("log.epoch-0"),
         "the old store is kept aside"
     );
 
     world.run(survivor, &["skein", "delete", "pod", "s"]);
     world.until("a pod that is deleted in the new epoch stops", || {
-        world.run(other, &["ls", "/run/skein/pods"]).trim().is_empty()
+        world.run(observer, &["ls", "/run/skein/pods"]).trim().is_empty()
     });
 
     // The nodes that were declared lost return, and are a majority of the old voters. What they agree on must not reach
@@ -143,8 +148,8 @@ fn recover_continues_after_losing_two_of_three() {
     }
 
     world.until("they agree among themselves", || {
-        let old = world.host(lost[0]).command(["skein", "apply", "-f", "-"]);
-        old.stdin(config_map("old").to_string()).run().unwrap().success()
+        let apply = world.host(lost[0]).command(["skein", "apply", "-f", "-"]);
+        apply.stdin(config_map("old").to_string()).run().unwrap().success()
     });
     let status = world.status(survivor).unwrap();
     assert_eq!(status["epoch"], 1);
@@ -152,12 +157,12 @@ fn recover_continues_after_losing_two_of_three() {
     let names = status["members"].to_string();
     assert!(voters[1..].iter().all(|name| !names.contains(&format!("\"{name}\""))), "{names}");
 
-    for index in [survivor, other] {
+    for index in [survivor, observer] {
         assert!(world.fails(index, &["skein", "get", "configmap", "old"]).contains("not found"));
     }
 
     world.apply(survivor, &config_map("last"));
-    assert_eq!(world.get(other, "configmap", "last")["data"]["k"], "last");
+    assert_eq!(world.get(observer, "configmap", "last")["data"]["k"], "last");
 }
 
 #[test]
@@ -167,15 +172,15 @@ fn recover_keeps_the_newest_log_and_its_tail() {
     let index = |name: &serde_json::Value| (0..4).find(|index| *name == world.host(*index).name()).unwrap();
     let leader = index(&status["leader"]);
     let voters: Vec<usize> = status["voters"].as_array().unwrap().iter().map(index).collect();
-    let stale = (0..4).find(|index| !voters.contains(index)).unwrap();
+    let observer = (0..4).find(|index| !voters.contains(index)).unwrap();
     let lost: Vec<usize> = voters.into_iter().filter(|voter| *voter != leader).collect();
 
     let name = |index: usize| world.host(index).name();
-    world.testbed.partition(&[&[name(stale)], &[name(leader), name(lost[0]), name(lost[1])]]).unwrap();
+    world.testbed.partition(&[&[name(observer)], &[name(leader), name(lost[0]), name(lost[1])]]).unwrap();
     world.apply(leader, &config_map("late"));
 
     // The last write reaches no other voter, but is in the leader's log.
-    world.testbed.partition(&[&[name(stale)], &[name(leader)], &[name(lost[0]), name(lost[1])]]).unwrap();
+    world.testbed.partition(&[&[name(observer)], &[name(leader)], &[name(lost[0]), name(lost[1])]]).unwrap();
     let maps = "/api/v1/namespaces/default/configmaps";
     assert!(world.api(leader).post(maps, &config_map("tail")).is_err());
 
@@ -183,28 +188,28 @@ fn recover_keeps_the_newest_log_and_its_tail() {
         world.host(*index).kill(KillMode::Silent).unwrap();
     }
 
-    assert!(world.fails(stale, &["skein", "get", "configmap", "late"]).contains("no leader"));
+    assert!(world.fails(observer, &["skein", "get", "configmap", "late"]).contains("no leader"));
     world.testbed.heal().unwrap();
 
     let recover = ["skein", "cluster", "recover", "--lost", name(lost[0]), "--lost", name(lost[1])];
     world.until("both survivors are shown", || {
-        let shown = world.host(stale).run(recover).unwrap();
-        shown.success() && shown.stdout.contains(name(leader)) && shown.stdout.contains(name(stale))
+        let plan = world.host(observer).run(recover).unwrap();
+        plan.success() && plan.stdout.contains(name(leader)) && plan.stdout.contains(name(observer))
     });
 
-    let shown = world.run(stale, &recover);
-    let kept = format!("all of {}'s log, including ", name(leader));
-    let unconfirmed = shown.split(&kept).nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
-    assert!(unconfirmed.parse::<u64>().unwrap() >= 1, "{shown}");
+    let plan = world.run(observer, &recover);
+    let prefix = format!("all of {}'s log, including ", name(leader));
+    let unconfirmed = plan.split(&prefix).nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
+    assert!(unconfirmed.parse::<u64>().unwrap() >= 1, "{plan}");
 
-    world.run(stale, &recover.iter().copied().chain(["--yes"]).collect::<Vec<_>>());
+    world.run(observer, &recover.iter().copied().chain(["--yes"]).collect::<Vec<_>>());
     world.until("a new epoch", || {
-        [leader, stale].iter().all(|index| {
+        [leader, observer].iter().all(|index| {
             world.status(*index).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
         })
     });
 
-    for index in [leader, stale] {
+    for index in [leader, observer] {
         for name in ["late", "tail"] {
             assert_eq!(world.get(index, "configmap", name)["data"]["k"], name);
         }
@@ -215,24 +220,24 @@ fn recover_keeps_the_newest_log_and_its_tail() {
 fn recover_and_reset_work_on_separate_disks() {
     let world = with_small_disks(4, "mounted");
     let status = world.status(0).unwrap();
-    let votes =
+    let is_voter =
         |index: &usize| status["voters"].to_string().contains(&format!("\"{}\"", world.host(*index).name()));
-    let other = (0..4).find(|index| !votes(index)).unwrap();
-    let survivor = (0..4).find(votes).unwrap();
-    let lost: Vec<usize> = (0..4).filter(|index| votes(index) && *index != survivor).collect();
+    let observer = (0..4).find(|index| !is_voter(index)).unwrap();
+    let survivor = (0..4).find(is_voter).unwrap();
+    let lost: Vec<usize> = (0..4).filter(|index| is_voter(index) && *index != survivor).collect();
     world.apply(survivor, &config_map("before"));
 
     // A write that only the lost nodes have would be lost with them.
     let map = "/api/v1/namespaces/default/configmaps/before?resourceVersion=0";
     world.until("the survivors have it", || {
-        [survivor, other].iter().all(|index| world.api(*index).get(map).is_ok())
+        [survivor, observer].iter().all(|index| world.api(*index).get(map).is_ok())
     });
 
     for index in &lost {
         world.host(*index).kill(KillMode::Silent).unwrap();
     }
 
-    fill_store_disk(&world, other);
+    fill_store_disk(&world, observer);
     let mut words = vec!["skein", "cluster", "recover", "--yes"];
     for index in &lost {
         words.extend(["--lost", world.host(*index).name()]);
@@ -240,24 +245,24 @@ fn recover_and_reset_work_on_separate_disks() {
 
     world.until("it is recovered", || world.host(survivor).run(words.iter().copied()).unwrap().success());
     world.until("the other survivor logs why it cannot follow", || {
-        let text = world.agent_log(other);
+        let text = world.agent_log(observer);
         text.contains("cannot join the new cluster epoch yet") && text.contains("free up space there")
     });
-    assert_eq!(world.status(other).unwrap()["epoch"], 0, "it keeps running in the old epoch");
+    assert_eq!(world.status(observer).unwrap()["epoch"], 0, "it keeps running in the old epoch");
 
-    free_store_disk(&world, other);
+    free_store_disk(&world, observer);
     world.until("a new epoch with a leader on both survivors", || {
-        [survivor, other].iter().all(|index| {
+        [survivor, observer].iter().all(|index| {
             world.status(*index).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
         })
     });
 
-    for index in [survivor, other] {
+    for index in [survivor, observer] {
         assert_eq!(world.get(index, "configmap", "before")["data"]["k"], "before");
         assert!(world.run(index, &["ls", STORE]).contains("log.epoch-0"), "the old store is kept");
     }
 
-    for index in [survivor, other] {
+    for index in [survivor, observer] {
         world.host(index).stop_agent(Signal::SIGTERM).unwrap();
         world.run(index, &["skein", "node", "reset", "--yes"]);
         assert_eq!(world.run(index, &["ls", "-A", STORE]).trim(), "", "nothing is left on the disk");
@@ -294,9 +299,9 @@ fn snapshots_follow_schedule_and_retention() {
     let backdate = |hours: u64| {
         let last = snapshots().pop().unwrap();
         let (time, rest) = last.split_once('.').unwrap();
-        let earlier = format!("{}.{rest}", time.parse::<u64>().unwrap() - hours * 3_600);
-        std::fs::rename(directory.join(&last), directory.join(&earlier)).unwrap();
-        earlier
+        let backdated_name = format!("{}.{rest}", time.parse::<u64>().unwrap() - hours * 3_600);
+        std::fs::rename(directory.join(&last), directory.join(&backdated_name)).unwrap();
+        backdated_name
     };
 
     // As if seven hours had gone by, twice.
@@ -332,19 +337,20 @@ fn snapshot_restores_into_a_new_cluster() {
     let text = world.run(0, &["skein", "snapshot", "save", "/srv/state"]);
     assert!(text.contains("bytes"), "{text}");
 
+    // Damaged files are refused.
     let bytes = std::fs::read(world.host(0).srv_path().join("state")).unwrap();
     let mut damaged = bytes.clone();
     let middle = damaged.len() / 2;
     damaged[middle] ^= 1;
 
-    for (name, content, words) in [
+    for (name, content, expected_text) in [
         ("damaged", damaged, "checksum"),
         ("cut", bytes[..middle].to_vec(), "length"),
         ("other", b"not a backup".to_vec(), "not a skein backup"),
     ] {
         std::fs::write(world.host(1).srv_path().join(name), content).unwrap();
-        let refused = world.fails(1, &["skein", "snapshot", "restore", &format!("/srv/{name}")]);
-        assert!(refused.contains(words), "{refused}");
+        let refusal = world.fails(1, &["skein", "snapshot", "restore", &format!("/srv/{name}")]);
+        assert!(refusal.contains(expected_text), "{refusal}");
     }
 
     assert!(
@@ -357,10 +363,10 @@ fn snapshot_restores_into_a_new_cluster() {
     let text = world.run(1, &["skein", "snapshot", "restore", "/srv/state"]);
     assert!(text.contains("restored") && text.contains("skein join"), "{text}");
 
-    let old = world.status(0).unwrap();
-    let new = world.status(1).unwrap();
-    assert_ne!(old["cluster"], new["cluster"], "the restored cluster has a new ID");
-    assert_eq!(new["members"].as_array().unwrap().len(), 1);
+    let old_status = world.status(0).unwrap();
+    let new_status = world.status(1).unwrap();
+    assert_ne!(old_status["cluster"], new_status["cluster"], "the restored cluster has a new ID");
+    assert_eq!(new_status["members"].as_array().unwrap().len(), 1);
     assert_eq!(world.get(1, "configmap", "kept")["data"]["k"], "kept");
 
     // A snapshot contains no image blobs.
@@ -391,14 +397,15 @@ fn only_one_survivor_can_start_a_recovery() {
     // Between two observers, the name decides which one starts the epoch.
     let recover = ["skein", "cluster", "recover", "--lost", "host1", "--yes"];
     world.until("both survivors are shown", || {
-        let shown = world.host(2).run(recover[..5].iter().copied()).unwrap();
-        shown.success() && shown.stdout.contains("host2") && shown.stdout.contains("host3")
+        // The command without `--yes`.
+        let plan = world.host(2).run(recover[..5].iter().copied()).unwrap();
+        plan.success() && plan.stdout.contains("host2") && plan.stdout.contains("host3")
     });
     assert!(world.run(2, &recover).contains("host2 is starting the new cluster epoch"));
 
     world.host(1).stop_agent(Signal::SIGKILL).unwrap();
-    let refused = world.fails(2, &recover);
-    assert!(refused.contains("host2 was asked to start") && refused.contains("--lost host2"), "{refused}");
+    let refusal = world.fails(2, &recover);
+    assert!(refusal.contains("host2 was asked to start") && refusal.contains("--lost host2"), "{refusal}");
 
     // The request survives a restart.
     world.host(2).stop_agent(Signal::SIGKILL).unwrap();
@@ -406,8 +413,8 @@ fn only_one_survivor_can_start_a_recovery() {
     world.until("it answers", || world.status(2).is_some());
     assert!(world.fails(2, &recover).contains("host2 was asked to start"));
 
-    let declared = ["skein", "cluster", "recover", "--lost", "host1", "--lost", "host2"];
-    assert!(world.run(2, &declared).contains("Nothing was changed"), "unless it is lost too");
+    let recover_without_both = ["skein", "cluster", "recover", "--lost", "host1", "--lost", "host2"];
+    assert!(world.run(2, &recover_without_both).contains("Nothing was changed"), "unless it is lost too");
 
     world.host(1).start_agent().unwrap();
     world.until("one new epoch", || {
@@ -439,6 +446,7 @@ fn restore_keeps_node_settings_and_reruns_no_pod() {
         world.api(0).merge(&format!("/api/v1/nodes/{name}/status"), &resources).unwrap();
     }
 
+    // Back up, destroy both nodes, and restore.
     expect_success(&world, 0, "skein cluster backup /srv/state");
     destroy(&world, 0..2);
     expect_success(&world, 0, "skein cluster restore /srv/state && skein image load /srv/small.tar");

@@ -42,9 +42,9 @@ fn restarted_node_serves_only_committed_state() {
     // It is still the leader for a moment, and appends an entry that no other node receives.
     assert!(!write(30), "the write cannot be committed");
 
-    let before = world.host(survivor).agent_pid().unwrap().unwrap();
+    let old_pid = world.host(survivor).agent_pid().unwrap().unwrap();
     world.host(survivor).kill_agent(Signal::SIGKILL).unwrap();
-    world.host(survivor).wait_for_new_agent(Some(before), Duration::from_secs(5)).unwrap();
+    world.host(survivor).wait_for_new_agent(Some(old_pid), Duration::from_secs(5)).unwrap();
 
     let mut names = Vec::new();
     world.until("it shows what it has", || {
@@ -62,10 +62,10 @@ fn restarted_node_serves_only_committed_state() {
         let url = format!("http://skein{MAPS}/m1{version}");
         world.run(survivor, &["curl", "-s", "-D", "-", socket[0], socket[1], &url])
     };
-    let local = read("?resourceVersion=0");
+    let local_read = read("?resourceVersion=0");
     assert!(
-        local.contains("200 OK") && local.contains("no quorum has confirmed"),
-        "the response has a warning: {local}"
+        local_read.contains("200 OK") && local_read.contains("no quorum has confirmed"),
+        "the response has a warning: {local_read}"
     );
     assert!(read("").contains(" 503 "), "a linearizable read is refused");
 
@@ -116,26 +116,27 @@ fn reboot_starts_only_what_cannot_run_elsewhere() {
 
     let world = World::cluster(2, "no-quorum");
     let node = world.host(1);
-    let starts = |name: &str| std::fs::read(node.srv_path().join(name)).unwrap_or_default().len();
+    let start_count = |name: &str| std::fs::read(node.srv_path().join(name)).unwrap_or_default().len();
     let all_run = |restarts: usize| {
         let pods = world.api(1).get("/api/v1/namespaces/default/pods").unwrap_or_default();
         let statuses =
             pods["items"].as_array().into_iter().flatten().map(|pod| &pod["status"]["containerStatuses"][0]);
         let running = statuses.filter(|status| status["ready"] == true && status["restartCount"] == restarts);
 
-        running.count() == 6 && STARTING.iter().chain(&WAITING).all(|name| starts(name) == restarts + 1)
+        running.count() == 6 && STARTING.iter().chain(&WAITING).all(|name| start_count(name) == restarts + 1)
     };
     start_workloads(&world);
     world.until("all pods run", || all_run(0));
     let daemon = world.pods(1, "daemon").remove(0);
 
+    // Lose the quorum, then reboot the remaining node.
     world.host(0).kill(KillMode::Silent).unwrap();
     expect(&world, 1, "skein logs always", 0, "started");
 
     node.kill(KillMode::Silent).unwrap();
     node.boot().unwrap();
     node.start_agent().unwrap();
-    world.until("the node's own pods start", || STARTING.map(starts) == [2; 2]);
+    world.until("the node's own pods start", || STARTING.map(start_count) == [2; 2]);
     world.until("the published port answers", || {
         world.http(&format!("{}:8081", node.address())).is_some_and(|response| response.contains("hello"))
     });
@@ -143,14 +144,14 @@ fn reboot_starts_only_what_cannot_run_elsewhere() {
     // Each command waits for a quorum first, so they run together.
     let commands =
         format!("skein logs {daemon} & skein ps -a --format '{{{{.Names}}}} {{{{.State}}}}'; wait");
-    let shown = expect_success(&world, 1, &commands);
+    let output = expect_success(&world, 1, &commands);
     for text in ["started", "always running", "movable exited", "volume exited", "cannot reach a quorum"] {
-        assert!(shown.contains(text), "{text}: {shown}");
+        assert!(output.contains(text), "{text}: {output}");
     }
     world.until("the status says what runs", || {
         world.status(1).is_some_and(|status| status["advice"].to_string().contains("a rebooted node starts"))
     });
-    assert_eq!(WAITING.map(starts), [1; 4]);
+    assert_eq!(WAITING.map(start_count), [1; 4]);
 
     world.host(0).boot().unwrap();
     world.host(0).start_agent().unwrap();

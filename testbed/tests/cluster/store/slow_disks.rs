@@ -26,13 +26,13 @@ fn delay_syncs(world: &World, index: usize, milliseconds: u64) {
     fs::write(world.host(index).srv_path().join("sync-ms"), milliseconds.to_string()).unwrap();
 }
 
-fn until_leader(world: &World, seen_by: usize, former: Option<usize>) -> usize {
-    let mut found = None;
+fn until_leader(world: &World, seen_by: usize, former_leader: Option<usize>) -> usize {
+    let mut leader = None;
     world.until("there is a new leader", || {
-        found = world.leader(seen_by);
-        found.is_some() && found != former
+        leader = world.leader(seen_by);
+        leader.is_some() && leader != former_leader
     });
-    found.unwrap()
+    leader.unwrap()
 }
 
 #[test]
@@ -44,26 +44,26 @@ fn slow_disks_elect_a_leader_and_freeze_no_pod() {
         world.until("the pod runs", || world.running(0, set) == [world.host(index).name()]);
     }
 
-    let lost = until_leader(&world, 0, None);
-    let survivors = [(lost + 1) % 3, (lost + 2) % 3];
+    let old_leader = until_leader(&world, 0, None);
+    let survivors = [(old_leader + 1) % 3, (old_leader + 2) % 3];
     for index in survivors {
         delay_syncs(&world, index, 2_000);
     }
-    world.host(lost).kill(KillMode::Silent).unwrap();
+    world.host(old_leader).kill(KillMode::Silent).unwrap();
 
-    until_leader(&world, survivors[0], Some(lost));
+    until_leader(&world, survivors[0], Some(old_leader));
     for index in survivors {
         world.run(index, &["skein", "create", "configmap", sets[index]]);
     }
     world.until("the lost pod's replacement is scheduled", || {
         let pods = world.get_list(survivors[0], "pods");
         let nodes = pods.iter().filter_map(|pod| pod["spec"]["nodeName"].as_str());
-        nodes.filter(|node| *node != world.host(lost).name()).count() == 3
+        nodes.filter(|node| *node != world.host(old_leader).name()).count() == 3
     });
-    let replaced = first_beat_elsewhere(&world, lost, sets[lost]);
+    let replaced_at = first_beat_elsewhere(&world, old_leader, sets[old_leader]);
 
     for index in survivors {
-        world.until("the other pods still run", || last_beat(&world, index, sets[index]) > replaced);
+        world.until("the other pods still run", || last_beat(&world, index, sets[index]) > replaced_at);
 
         let log = world.agent_log(index);
         assert!(!log.contains("thawing the pod"), "a pod was frozen:\n{log}");
@@ -74,19 +74,19 @@ fn slow_disks_elect_a_leader_and_freeze_no_pod() {
 #[test]
 fn leader_with_a_stalled_disk_yields() {
     let world = cluster("stalled-leader");
-    let stalled = until_leader(&world, 0, None);
-    let other = (stalled + 1) % 3;
+    let old_leader = until_leader(&world, 0, None);
+    let follower = (old_leader + 1) % 3;
 
-    delay_syncs(&world, stalled, 600_000);
-    world.run(other, &["skein", "create", "configmap", "written"]);
+    delay_syncs(&world, old_leader, 600_000);
+    world.run(follower, &["skein", "create", "configmap", "written"]);
 
-    until_leader(&world, other, Some(stalled));
+    until_leader(&world, follower, Some(old_leader));
 
     let cause = "this node's disk hangs";
     world.until("its status names the cause", || {
-        world.status(stalled).is_some_and(|status| status["advice"].to_string().contains(cause))
+        world.status(old_leader).is_some_and(|status| status["advice"].to_string().contains(cause))
     });
-    let error = world.fails(stalled, &["skein", "get", "nodes"]);
+    let error = world.fails(old_leader, &["skein", "get", "nodes"]);
     assert!(error.contains(cause), "{error}");
-    assert!(world.agent_log(stalled).contains(cause));
+    assert!(world.agent_log(old_leader).contains(cause));
 }

@@ -107,7 +107,7 @@ impl Load<'_> {
     fn longest_since(&self, since: Instant) -> Duration {
         let pending = self.in_flight.lock().values().map(Instant::elapsed).max();
         let responses = self.responses.lock();
-        let completed = responses.iter().filter(|(at, _)| *at > since).map(|(_, took)| *took).max();
+        let completed = responses.iter().filter(|(at, _)| *at > since).map(|(_, latency)| *latency).max();
         completed.max(pending).unwrap_or_default()
     }
 }
@@ -134,7 +134,7 @@ fn seven_nodes_die_with_one_election_each() {
     let load = Load::new(&world);
     let mut survivors: Vec<usize> = (0..7).collect();
     testbed::clock::threads(|scope| {
-        let end = StopOnDrop(&load);
+        let stop_guard = StopOnDrop(&load);
         let load = &load;
 
         for index in survivors.iter().copied() {
@@ -160,32 +160,35 @@ fn seven_nodes_die_with_one_election_each() {
                 let leader = status(survivors[0])["leader"].clone();
                 survivors.iter().copied().find(|index| leader == world.host(*index).name())
             };
-            let mut found = None;
+            let mut current_leader = None;
             world.until("there is a leader", || {
-                found = live_leader();
-                found.is_some()
+                current_leader = live_leader();
+                current_leader.is_some()
             });
 
-            let victim = found.unwrap();
-            let before = term(survivors[0]);
+            let victim = current_leader.unwrap();
+            let old_term = term(survivors[0]);
             survivors.retain(|index| *index != victim);
             load.stop(victim);
             world.until("its clients have ended", || load.has_ended(victim));
             world.host(victim).kill(KillMode::Silent).unwrap();
 
-            let killed = testbed::clock::now();
+            let killed_at = testbed::clock::now();
             world.until("another one leads", || {
                 let leader = status(survivors[0])["leader"].clone();
                 leader.is_string() && leader != world.host(victim).name()
             });
-            std::thread::sleep(KILL_INTERVAL.saturating_sub(killed.elapsed()));
+            std::thread::sleep(KILL_INTERVAL.saturating_sub(killed_at.elapsed()));
 
-            let took = load.longest_since(since);
+            let longest_outage = load.longest_since(since);
             since = testbed::clock::now();
 
-            let terms = term(survivors[0]) - before;
-            eprintln!("{} machines left: longest without an answer {took:?}, {terms} terms", survivors.len());
-            assert!(took < MAX_OUTAGE, "too long without the API");
+            let terms = term(survivors[0]) - old_term;
+            eprintln!(
+                "{} machines left: longest without an answer {longest_outage:?}, {terms} terms",
+                survivors.len()
+            );
+            assert!(longest_outage < MAX_OUTAGE, "too long without the API");
 
             // One election, which a split vote may repeat, and a transfer to a node that remains a voter.
             assert!(terms <= 3, "{terms} elections for one death");
@@ -196,7 +199,7 @@ fn seven_nodes_die_with_one_election_each() {
         // But that is rare.
         assert!(elections <= 5 + 3, "{elections} elections for five deaths");
 
-        drop(end);
+        drop(stop_guard);
     });
 
     let written = load.written.into_inner();
@@ -215,18 +218,21 @@ fn seven_nodes_die_with_one_election_each() {
 
     let late = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "late"}});
     let apply = world.host(survivors[0]).command(["skein", "apply", "-f", "-"]).stdin(late.to_string());
-    let refused = apply.run().unwrap();
-    assert!(!refused.success(), "{}", refused.stdout);
+    let apply_output = apply.run().unwrap();
+    assert!(!apply_output.success(), "{}", apply_output.stdout);
     assert!(
-        refused.stderr.contains("no leader responded within 3 s: this node may be cut off from the quorum"),
+        apply_output
+            .stderr
+            .contains("no leader responded within 3 s: this node may be cut off from the quorum"),
         "{}",
-        refused.stderr
+        apply_output.stderr
     );
 
-    assert!(refused.stderr.contains("see 'skein cluster status'"), "{}", refused.stderr);
+    assert!(apply_output.stderr.contains("see 'skein cluster status'"), "{}", apply_output.stderr);
     let late = world.api(survivors[0]).get(&format!("{MAPS}/late?resourceVersion=0"));
     assert!(late.is_err_and(|error| error.to_string().contains("404")), "nothing was written");
 
+    // Every acknowledged write is still readable.
     let list = world.api(survivors[0]).get(&format!("{MAPS}?resourceVersion=0")).unwrap();
     let items = list["items"].as_array().unwrap();
     let names: BTreeSet<&str> = items.iter().filter_map(|item| item["metadata"]["name"].as_str()).collect();
@@ -240,22 +246,25 @@ fn seven_nodes_die_with_one_election_each() {
 #[test]
 fn drain_moves_the_vote() {
     let world = World::cluster(4, "drain");
-    let first = voters(&world, 0);
-    assert_eq!(first.len(), 3);
+    let original_voters = voters(&world, 0);
+    assert_eq!(original_voters.len(), 3);
 
-    let spare = (0..4).find(|index| !first.contains(&world.host(*index).name().to_string())).unwrap();
+    let spare =
+        (0..4).find(|index| !original_voters.contains(&world.host(*index).name().to_string())).unwrap();
     let spare_name = world.host(spare).name().to_string();
 
-    let drained = first.iter().find(|name| **name != "host1").unwrap().clone();
-    crate::workloads::controller_effects::kubectl_drains_a_node(&world, &drained);
-    world.run(0, &["skein", "node", "drain", &drained]);
+    let drained_name = original_voters.iter().find(|name| **name != "host1").unwrap().clone();
+    crate::workloads::controller_effects::kubectl_drains_a_node(&world, &drained_name);
+    world.run(0, &["skein", "node", "drain", &drained_name]);
     world.until("the spare votes instead", || {
-        let now = voters(&world, 0);
-        now.contains(&spare_name) && !now.contains(&drained) && now.len() == 3
+        let current_voters = voters(&world, 0);
+        current_voters.contains(&spare_name)
+            && !current_voters.contains(&drained_name)
+            && current_voters.len() == 3
     });
     assert!(world.run(0, &["skein", "get", "nodes"]).contains("SchedulingDisabled"));
 
-    world.run(0, &["skein", "node", "undrain", &drained]);
+    world.run(0, &["skein", "node", "undrain", &drained_name]);
     world.run(0, &["skein", "cluster", "voters", "1"]);
     world.until("one votes, as pinned", || voters(&world, 0).len() == 1);
     assert!(world.fails(0, &["skein", "cluster", "voters", "2"]).contains("auto, 1, 3, 5 or 7"));
@@ -287,11 +296,11 @@ fn reboot_of_one_of_three_changes_no_voter() {
 #[test]
 fn voters_spread_over_zones() {
     let world = World::cluster(4, "zones");
-    let first = voters(&world, 0);
-    let spare = (1..=4).map(|n| format!("host{n}")).find(|name| !first.contains(name)).unwrap();
+    let original_voters = voters(&world, 0);
+    let spare = (1..=4).map(|n| format!("host{n}")).find(|name| !original_voters.contains(name)).unwrap();
 
     let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
-    let others: Vec<&String> = first.iter().filter(|name| **name != leader).collect();
+    let others: Vec<&String> = original_voters.iter().filter(|name| **name != leader).collect();
     let label = |name: &str, zone: &str| {
         let patch = json!({"metadata": {"labels": {"topology.kubernetes.io/zone": zone}}});
         world.api(0).merge(&format!("/api/v1/nodes/{name}"), &patch).unwrap();
@@ -303,9 +312,9 @@ fn voters_spread_over_zones() {
     }
 
     world.until("one votes in each zone", || {
-        let now = voters(&world, 0);
-        now.len() == 3 && now.contains(&spare) && now.contains(others[1])
+        let current_voters = voters(&world, 0);
+        current_voters.len() == 3 && current_voters.contains(&spare) && current_voters.contains(others[1])
     });
-    let shown = world.get(0, "node", &spare);
-    assert_eq!(shown["metadata"]["labels"]["topology.kubernetes.io/zone"], "c", "{shown}");
+    let spare_node = world.get(0, "node", &spare);
+    assert_eq!(spare_node["metadata"]["labels"]["topology.kubernetes.io/zone"], "c", "{spare_node}");
 }

@@ -41,13 +41,12 @@ impl<'a> ApiClient<'a> {
         });
 
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+        let media_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
         let head = format!(
-            "host: skein\r\ncontent-type: {media}\r\ncontent-length: {}\r\n{}",
+            "host: skein\r\ncontent-type: {media_type}\r\ncontent-length: {}\r\n{}",
             body.len(),
             self.headers
         );
-
         stream
             .get_mut()
             .write_all(format!("{method} {path} HTTP/1.1\r\n{head}\r\n{body}").as_bytes())
@@ -55,6 +54,7 @@ impl<'a> ApiClient<'a> {
 
         let head: Vec<String> =
             stream.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
+        // The status line is `HTTP/1.1 CODE REASON`.
         let status = head[0].split(' ').nth(1).unwrap().parse().unwrap();
         let Some(length) = head.iter().find_map(|line| line.strip_prefix("content-length: ")) else {
             return (status, Value::Null);

@@ -12,6 +12,7 @@ pub fn isolate(world: &World, index: usize) {
     world.testbed.partition(&[&[name], &others]).unwrap();
 }
 
+/// Waits until the first host reports host `index` in this state.
 pub fn until_state(world: &World, index: usize, state: &str) {
     let name = world.host(index).name();
     world.until(&format!("{name} is {state}"), || {

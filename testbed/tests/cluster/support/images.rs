@@ -9,6 +9,7 @@ use crate::support::world::World;
 /// An archive of the small image with one more file, so that no node has its blobs yet.
 pub fn image_with(path: &str, bytes: &[u8], name: &str) -> Vec<u8> {
     let mut layer = small_image::layer().unwrap();
+    // Drops the two empty blocks that end a tar, so that a file can be appended.
     layer.truncate(layer.len() - 1024);
     let mut tar = tar::Builder::new(layer);
     append_file(&mut tar, path, bytes);
@@ -50,7 +51,7 @@ pub fn append_file(tar: &mut tar::Builder<Vec<u8>>, path: &str, bytes: &[u8]) {
 /// Starts Debian's registry on the second host, and configures all hosts for it. Returns its process and its address.
 /// A private registry accepts `user` with the password `secret`.
 pub fn start_registry(world: &World, port: u16, is_private: bool) -> (impl Sized + use<>, String) {
-    let name = format!("{}:{port}", world.host(1).address());
+    let address = format!("{}:{port}", world.host(1).address());
     let mut scheme = "http";
     let mut tls = String::new();
     let mut auth = String::new();
@@ -67,32 +68,33 @@ pub fn start_registry(world: &World, port: u16, is_private: bool) -> (impl Sized
     }
 
     let config = format!(
-        "version: 0.1\nstorage: {{filesystem: {{rootdirectory: /srv/registry}}}}\nhttp: {{addr: '{name}'{tls}}}\n{auth}"
+        "version: 0.1\nstorage: {{filesystem: {{rootdirectory: /srv/registry}}}}\nhttp: {{addr: '{address}'{tls}}}\n{auth}"
     );
     let file = format!("registry-{port}.yml");
     std::fs::write(world.host(1).srv_path().join(&file), config).unwrap();
 
-    let served = world.host(1).spawn(["docker-registry", "serve", &format!("/srv/{file}")]).unwrap();
+    let process = world.host(1).spawn(["docker-registry", "serve", &format!("/srv/{file}")]).unwrap();
+
     for host in 0..world.testbed.hosts().len() {
-        let text = format!("server = '{scheme}://{name}'\n{ca}");
+        let text = format!("server = '{scheme}://{address}'\n{ca}");
         std::fs::write(world.host(host).srv_path().join(format!("{port}.toml")), text).unwrap();
-        let directory = format!("/etc/skein/certs.d/{name}");
+        let directory = format!("/etc/skein/certs.d/{address}");
         let line = format!("mkdir -p {directory} && mv /srv/{port}.toml {directory}/hosts.toml");
         world.run(host, &["sh", "-c", &line]);
     }
 
     world.until("the registry answers", || {
-        world.host(1).run(["curl", "-sk", &format!("{scheme}://{name}/v2/")]).unwrap().success()
+        world.host(1).run(["curl", "-sk", &format!("{scheme}://{address}/v2/")]).unwrap().success()
     });
 
-    (served, name)
+    (process, address)
 }
 
 /// Creates a self-signed certificate, as Docker's documentation describes, and copies it to all hosts.
 fn create_certificate(world: &World, port: u16) {
-    let name = format!("subjectAltName=IP:{}", world.host(1).address());
+    let extension = format!("subjectAltName=IP:{}", world.host(1).address());
     let line = format!(
-        "openssl req -x509 -newkey rsa:2048 -nodes -keyout /srv/{port}.key -out /srv/{port}.crt -days 9 -subj /CN=ours -addext {name}"
+        "openssl req -x509 -newkey rsa:2048 -nodes -keyout /srv/{port}.key -out /srv/{port}.crt -days 9 -subj /CN=ours -addext {extension}"
     );
     world.run(1, &line.split(' ').collect::<Vec<_>>());
 

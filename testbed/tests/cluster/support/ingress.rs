@@ -40,13 +40,13 @@ pub fn curl_outside(world: &World, address: &str, flags: &str) -> String {
 }
 
 /// Writes /srv/NAME.crt and /srv/NAME.key.
-pub fn write_certificate(world: &World, name: &str, valid_for: &str) {
-    let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -addext basicConstraints=CA:FALSE";
+pub fn write_certificate(world: &World, name: &str, alt_names: &str) {
+    let key_options = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -addext basicConstraints=CA:FALSE";
     sh(
         world,
         0,
         &format!(
-            "cd /srv && openssl req -x509 {key} -subj /CN={name} -addext subjectAltName={valid_for} -out {name}.crt -keyout {name}.key"
+            "cd /srv && openssl req -x509 {key_options} -subj /CN={name} -addext subjectAltName={alt_names} -out {name}.crt -keyout {name}.key"
         ),
     );
 }

@@ -17,6 +17,7 @@ true # a file may vanish while find runs
 /// The host's current resources, as sorted lines.
 pub fn resources_of(host: &Host) -> Vec<String> {
     let parent = host.cgroup_parent();
+    // The argument after the script is its `$0`, so the cgroup parent is `$1`.
     let text = host.ok(["sh", "-c", LIST_RESOURCES, "look", &parent]).unwrap();
     let mut lines: Vec<String> = text.lines().map(String::from).collect();
     lines.sort();
@@ -24,12 +25,12 @@ pub fn resources_of(host: &Host) -> Vec<String> {
 }
 
 /// The lines of one list that the other lacks, for a failure message.
-pub fn added_lines(now: &[String], before: &[String]) -> String {
-    let mut unmatched = before.to_vec();
+pub fn added_lines(current: &[String], baseline: &[String]) -> String {
+    let mut unmatched = baseline.to_vec();
     let mut added = Vec::new();
 
-    for line in now {
-        if let Some(position) = unmatched.iter().position(|known| known == line) {
+    for line in current {
+        if let Some(position) = unmatched.iter().position(|candidate| candidate == line) {
             unmatched.remove(position);
         } else {
             added.push(line.as_str());

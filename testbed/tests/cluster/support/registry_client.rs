@@ -53,6 +53,7 @@ impl<'a> Client<'a> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let tls = tls.unwrap().with_root_certificates(roots).with_no_client_auth();
+
         let encoded = base64::engine::general_purpose::STANDARD.encode(login);
         let authorization =
             if login.is_empty() { String::new() } else { format!("authorization: Basic {encoded}\r\n") };
@@ -114,9 +115,9 @@ impl<'a> Client<'a> {
     /// Pushes a blob in one request.
     pub fn push_blob(&self, repository: &str, bytes: &[u8]) -> Digest {
         let digest = Digest::of(bytes);
-        let pushed =
+        let response =
             self.request("POST", &format!("/v2/{repository}/blobs/uploads/?digest={digest}"), "", bytes);
-        assert_eq!(pushed.status, 201, "{}", String::from_utf8_lossy(&pushed.body));
+        assert_eq!(response.status, 201, "{}", String::from_utf8_lossy(&response.body));
         digest
     }
 }
@@ -129,18 +130,19 @@ fn read_response(stream: impl Read, is_head: bool) -> std::io::Result<Response> 
 
     let status = line.split_whitespace().nth(1).and_then(|code| code.parse().ok());
     let status = status.ok_or_else(|| std::io::Error::other(format!("no response: {line:?}")))?;
-    let mut answer = Response { status, headers: Vec::new(), body: Vec::new() };
+
+    let mut response = Response { status, headers: Vec::new(), body: Vec::new() };
     loop {
         line.clear();
         reader.read_line(&mut line)?;
         let Some((name, value)) = line.trim_end().split_once(": ") else { break };
-        answer.headers.push((name.to_ascii_lowercase(), value.into()));
+        response.headers.push((name.to_ascii_lowercase(), value.into()));
     }
 
     if !is_head {
-        answer.body.resize(answer.header("content-length").parse().unwrap_or(0), 0);
-        reader.read_exact(&mut answer.body)?;
+        response.body.resize(response.header("content-length").parse().unwrap_or(0), 0);
+        reader.read_exact(&mut response.body)?;
     }
 
-    Ok(answer)
+    Ok(response)
 }

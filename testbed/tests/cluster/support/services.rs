@@ -38,14 +38,14 @@ pub fn start_server(world: &World, name: &str, app: &str, node: usize) {
     world.until("the server is ready", || condition(&world.get(0, "pod", name), "Ready")["status"] == "True");
 }
 
-/// Returns the ClusterIP.
+/// Applies a Service of type `kind` for an application, with port 80. Returns its ClusterIP.
 pub fn expose(world: &World, app: &str, kind: &str) -> String {
     let spec = json!({"type": kind, "selector": {"app": app}, "ports": [{"port": 80, "targetPort": 8080}]});
     world.apply(0, &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": app}, "spec": spec}));
     world.get(0, "service", app)["spec"]["clusterIP"].as_str().unwrap().into()
 }
 
-/// Whether so many new connections in a row succeed from a node.
+/// Whether `count` new connections in a row succeed from a node.
 pub fn connects(world: &World, from: usize, address: &str, count: usize) -> bool {
     let address = address.parse().unwrap();
     (0..count).all(|_| world.host(from).connect(address, Duration::from_millis(900)).unwrap().is_ok())

@@ -19,8 +19,8 @@ pub fn attempt(world: &World, index: usize, line: &str) -> (i32, String) {
 /// Runs a shell line that must exit with `code` and print `text`. Returns both outputs.
 #[track_caller]
 pub fn expect(world: &World, index: usize, line: &str, code: i32, text: &str) -> String {
-    let (actual, output) = attempt(world, index, line);
-    assert!(actual == code && output.contains(text), "{line}: exit code {actual}: {output}");
+    let (actual_code, output) = attempt(world, index, line);
+    assert!(actual_code == code && output.contains(text), "{line}: exit code {actual_code}: {output}");
     output
 }
 
@@ -43,9 +43,9 @@ pub fn run_with_input(world: &World, words: &[&str], stdin: &str) -> (i32, Strin
 
 /// Runs kubectl on the first host, after [`World::write_kubeconfig`]. Returns its exit code and both outputs.
 pub fn kubectl(world: &World, words: &[&str], stdin: &str) -> (i32, String) {
-    let start = ["kubectl", "--kubeconfig", "/srv/kubeconfig", "--cache-dir", "/tmp/kube"];
-    let line: Vec<&str> = start.iter().chain(words).copied().collect();
-    run_with_input(world, &line, stdin)
+    let program = ["kubectl", "--kubeconfig", "/srv/kubeconfig", "--cache-dir", "/tmp/kube"];
+    let argv: Vec<&str> = program.iter().chain(words).copied().collect();
+    run_with_input(world, &argv, stdin)
 }
 
 /// A file in a host's `/srv`.

@@ -34,6 +34,7 @@ pub fn workload(kind: &str, name: &str, node: &str, line: &str) -> Value {
     workload
 }
 
+/// The status condition of this type, or `Null`.
 pub fn condition(object: &Value, name: &str) -> Value {
     let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
     conditions.find(|condition| condition["type"] == name).cloned().unwrap_or_default()
@@ -50,6 +51,7 @@ pub fn heartbeat_workload(kind: &str, name: &str, node: &str) -> Value {
     )
 }
 
+/// The uptimes that a [`heartbeat_workload`] has recorded on a host.
 fn beats(world: &World, index: usize, name: &str) -> Vec<f64> {
     srv_file(world, index, name).lines().filter_map(|line| line.parse().ok()).collect()
 }
@@ -64,9 +66,9 @@ pub fn last_beat(world: &World, index: usize, name: &str) -> f64 {
 
 /// When the replacement first ran.
 pub fn first_beat_elsewhere(world: &World, victim: usize, name: &str) -> f64 {
-    let first = || {
+    let first_beat = || {
         (0..3).filter(|index| *index != victim).find_map(|index| beats(world, index, name).first().copied())
     };
-    world.until("the replacement runs", || first().is_some());
-    first().unwrap()
+    world.until("the replacement runs", || first_beat().is_some());
+    first_beat().unwrap()
 }

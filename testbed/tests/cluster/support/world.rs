@@ -52,6 +52,7 @@ impl World {
         let agent = ["--", "skein", "agent", "--cgroup-parent", &parent];
 
         let argv = [&["/usr/local/bin/testbed"], subcommand, &agent].concat();
+        // `false`: do not restart it.
         host.start_program_as_agent(argv.into_iter().map(String::from).collect(), false).unwrap();
     }
 
@@ -109,8 +110,8 @@ impl World {
 
     /// Polls a condition. On a timeout, the test fails with the end of every agent's log.
     pub fn until(&self, what: &str, mut condition: impl FnMut() -> bool) {
-        let found = testbed::clock::poll(TIMEOUT, Duration::from_millis(30), || condition().then_some(()));
-        if found.is_none() {
+        let outcome = testbed::clock::poll(TIMEOUT, Duration::from_millis(30), || condition().then_some(()));
+        if outcome.is_none() {
             let logs: Vec<String> = self
                 .testbed
                 .hosts()
@@ -284,10 +285,10 @@ fn log_tail(host: &Host) -> String {
 }
 
 /// A pod with one container that runs a shell line.
-pub fn pod(name: &str, line: &str, policy: &str) -> Value {
+pub fn pod(name: &str, line: &str, restart_policy: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
-        "spec": {"restartPolicy": policy, "terminationGracePeriodSeconds": 0,
+        "spec": {"restartPolicy": restart_policy, "terminationGracePeriodSeconds": 0,
             "containers": [{"name": "c", "image": "small:1", "command": ["sh", "-c", line]}]},
     })
 }

@@ -118,6 +118,7 @@ fn certificate_id(world: &World, host: usize) -> String {
     let mut serial = bytes(text.lines().next());
     let key = bytes(text.lines().nth(2));
 
+    // A positive DER integer needs a leading zero if its top bit is set.
     if serial[0] >= 0x80 {
         serial.insert(0, 0);
     }
@@ -142,7 +143,7 @@ fn back_off_survives_failover_and_revocation_renews() {
     mock(world, "dir", "200 OK", &directory);
     mock(world, "busy", "503 Service Unavailable\r\nRetry-After: 3600", &json!({"detail": "maintenance"}));
 
-    let count = |text: &str| -> u64 {
+    let event_count = |text: &str| -> u64 {
         let events = world.api(survivor).get("/api/v1/namespaces/default/events").unwrap_or_default();
         let events = events["items"].as_array().into_iter().flatten();
         let events = events.filter(|event| event["message"].as_str().unwrap().contains(text));
@@ -156,17 +157,20 @@ fn back_off_survives_failover_and_revocation_renews() {
     resolve_on_nodes(world, "web.test", &address);
     world.apply(0, &issuer(world, "https://10.77.0.11:14001/busy"));
     world.apply(0, &ingress("web", json!({"cert-manager.io/cluster-issuer": "test"}), tls()));
-    world.until("Retry-After is honored", || count("maintenance") > 0 && count("as the CA requested") > 0);
+    world.until("Retry-After is honored", || {
+        event_count("maintenance") > 0 && event_count("as the CA requested") > 0
+    });
 
     world.apply(0, &issuer(world, "https://10.77.0.11:14001/dir"));
     let failure = "web.test must resolve to the Ingress's address";
-    world.until("the order fails", || count(failure) == 1);
+    world.until("the order fails", || event_count(failure) == 1);
 
     let leader = world.leader(survivor).unwrap();
     world.host(leader).stop_agent(Signal::SIGKILL).unwrap();
-    world.until("the next leader reports the same time for the retry", || count(failure) == 2);
+    world.until("the next leader reports the same time for the retry", || event_count(failure) == 2);
     assert_eq!(order_count(&ca), 1);
 
+    // Correct the name in the CA's name server.
     sh(
         world,
         0,
@@ -174,15 +178,15 @@ fn back_off_survives_failover_and_revocation_renews() {
     );
 
     retry(1);
-    world.until("it is issued", || count("has a new certificate") > 0);
+    world.until("it is issued", || event_count("has a new certificate") > 0);
 
-    let revoked = certificate_id(world, survivor);
+    let revoked_id = certificate_id(world, survivor);
     let window = json!({"suggestedWindow": {"start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z"}});
-    mock(world, &format!("ari/{revoked}"), "200 OK", &window);
+    mock(world, &format!("ari/{revoked_id}"), "200 OK", &window);
 
     // The CA is asked again after any change, and otherwise only after hours.
     retry(2);
     world.until("it is replaced", || {
-        count("may be revoked") > 0 && certificate_id(world, survivor) != revoked
+        event_count("may be revoked") > 0 && certificate_id(world, survivor) != revoked_id
     });
 }

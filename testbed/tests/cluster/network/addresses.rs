@@ -56,14 +56,14 @@ fn until_described(world: &World, service: &str, text: &str) {
 #[test]
 fn api_address_fails_over_after_any_fault() {
     let world = &World::cluster(3, "api-address");
-    let refused = |line: &str| world.fails(1, &["sh", "-c", line]);
-    let old = &kubeconfig(world, "old", "");
-    assert!(refused(&format!("skein cluster api-address {API}")).contains("skein address-pool add"));
+    let refusal = |line: &str| world.fails(1, &["sh", "-c", line]);
+    let old_config = &kubeconfig(world, "old", "");
+    assert!(refusal(&format!("skein cluster api-address {API}")).contains("skein address-pool add"));
 
     sh(world, 0, "skein address-pool add 10.77.0.210-10.77.0.211");
     world.apply(0, &balancer("first", 80, json!({})));
     until_described(world, "first", API);
-    assert!(refused(&format!("skein cluster api-address {API}")).contains("Service default/first"));
+    assert!(refusal(&format!("skein cluster api-address {API}")).contains("Service default/first"));
 
     sh(world, 0, "skein delete service first");
     assert!(sh(world, 1, &format!("skein cluster api-address {API}")).contains("held by host"));
@@ -72,23 +72,24 @@ fn api_address_fails_over_after_any_fault() {
     );
 
     sh(world, 0, "skein user add jane --no-password");
-    let new = &kubeconfig(world, "new", "");
-    for path in [new, &kubeconfig(world, "jane", "--user jane")] {
+    let new_config = &kubeconfig(world, "new", "");
+    for path in [new_config, &kubeconfig(world, "jane", "--user jane")] {
         assert!(std::fs::read_to_string(path).unwrap().contains(&format!("server: https://{API}:6443")));
     }
 
-    wait_for_holder(world, new);
-    assert_eq!(responding_node(world, old, &[]), Some(0));
+    wait_for_holder(world, new_config);
+    assert_eq!(responding_node(world, old_config, &[]), Some(0));
 
+    // No Service can take or share the address.
     let annotations = json!({"metallb.io/loadBalancerIPs": API, "metallb.io/allow-shared-ip": "api"});
     world.apply(0, &balancer("greedy", 443, annotations));
-    assert!(refused("skein delete service skein-api -n kube-system").contains("api-address off"));
+    assert!(refusal("skein delete service skein-api -n kube-system").contains("api-address off"));
 
     until_described(world, "greedy", "is the cluster's API address");
-    wait_for_holder(world, new);
-    assert!(refused(&format!("skein address-pool rm {API}")).contains("skein-api"));
+    wait_for_holder(world, new_config);
+    assert!(refusal(&format!("skein address-pool rm {API}")).contains("skein-api"));
 
-    assert!(refused("skein cluster tls-san add https://api.example.com").contains("without a scheme"));
+    assert!(refusal("skein cluster tls-san add https://api.example.com").contains("without a scheme"));
 
     for (verb, is_valid) in [("add", true), ("rm", false)] {
         sh(world, 2, &format!("skein cluster tls-san {verb} API.example.com 192.0.2.7"));
@@ -96,13 +97,14 @@ fn api_address_fails_over_after_any_fault() {
             let server = format!("--server=https://{}:6443", world.host(host).address());
             let flags = [server.as_str(), "--tls-server-name", name];
             world.until("the certificate changes", || {
-                responding_node(world, new, &flags) == is_valid.then_some(host)
+                responding_node(world, new_config, &flags) == is_valid.then_some(host)
             });
         }
     }
 
+    // The address moves after each kind of fault of its holder.
     for fault in ["stop", "freeze", "partition", "kill"] {
-        let holder = wait_for_holder(world, new);
+        let holder = wait_for_holder(world, new_config);
         let host = world.host(holder);
         let others: Vec<&str> = NAMES.into_iter().filter(|name| *name != NAMES[holder]).collect();
         let agent = Pid::from_raw(host.machine_pid(host.agent_pid().unwrap().unwrap()).unwrap().unwrap());
@@ -123,14 +125,15 @@ fn api_address_fails_over_after_any_fault() {
             _ => host.kill(KillMode::Silent).unwrap(),
         }
 
-        world.until(fault, || responding_node(world, new, &[]).is_some_and(|node| node != holder));
-        world.until("it has a quorum", || get(world, new, &[], "/api/v1/namespaces/default").is_some());
+        world.until(fault, || responding_node(world, new_config, &[]).is_some_and(|node| node != holder));
+        world
+            .until("it has a quorum", || get(world, new_config, &[], "/api/v1/namespaces/default").is_some());
         println!("{fault}: another node answered after {:?}", started.elapsed());
 
         for _ in 0..8 {
             world.testbed.outside().run(["ip", "neighbour", "flush", "to", API]).unwrap().ok().unwrap();
             world.until("a new client is served", || {
-                responding_node(world, new, &[])
+                responding_node(world, new_config, &[])
                     .inspect(|node| assert_ne!(*node, holder, "{fault}"))
                     .is_some()
             });
@@ -146,7 +149,7 @@ fn api_address_fails_over_after_any_fault() {
                 let other = (holder + 1) % 3;
                 assert!(sh(world, other, "skein cluster api-address off").contains("off"));
 
-                world.until("nobody answers", || responding_node(world, new, &[]).is_none());
+                world.until("nobody answers", || responding_node(world, new_config, &[]).is_none());
                 world.until("the address is free", || {
                     sh(world, other, "skein get service greedy").contains(API)
                 });
@@ -175,10 +178,10 @@ fn shared_address_fails_over_for_all_services() {
 
     let annotations =
         json!({"metallb.universe.tf/loadBalancerIPs": SHARED, "metallb.io/allow-shared-ip": "k"});
-    let mut second = balancer("b", 81, annotations.clone());
-    second["metadata"]["annotations"]["metallb.io/ip-allocated-from-pool"] = json!("lan");
+    let mut service_b = balancer("b", 81, annotations.clone());
+    service_b["metadata"]["annotations"]["metallb.io/ip-allocated-from-pool"] = json!("lan");
     world.apply(0, &balancer("a", 80, annotations.clone()));
-    assert!(apply(&second).contains("ip-allocated-from-pool has no effect"));
+    assert!(apply(&service_b).contains("ip-allocated-from-pool has no effect"));
 
     let both_answer = || {
         [(80, "a-"), (81, "b-")]
@@ -188,9 +191,9 @@ fn shared_address_fails_over_for_all_services() {
 
     world.until("both answer", both_answer);
 
-    let mut foreign = balancer("c", 82, annotations);
-    foreign["metadata"]["namespace"] = json!("other");
-    world.apply(0, &foreign);
+    let mut foreign_service = balancer("c", 82, annotations);
+    foreign_service["metadata"]["namespace"] = json!("other");
+    world.apply(0, &foreign_service);
     until_described(world, "c -n other", "skein.dev/shared-by=default,other");
     sh(world, 0, "skein annotate addresspool lan skein.dev/shared-by=default,other");
     until_described(world, "c -n other", &format!("{SHARED} is held by"));
@@ -205,14 +208,15 @@ fn shared_address_fails_over_for_all_services() {
     world.testbed.heal().unwrap();
     world.until("one node has the address", || (0..3).filter(has_address).count() == 1);
 
-    second["spec"]["loadBalancerSourceRanges"] = json!(["192.0.2.0/24"]);
-    world.until("the ranges are stored", || apply(&second).contains("service/b"));
+    service_b["spec"]["loadBalancerSourceRanges"] = json!(["192.0.2.0/24"]);
+    world.until("the ranges are stored", || apply(&service_b).contains("service/b"));
     world.until("they apply to one Service only", || answer(81).is_none() && answer(80).is_some());
     assert!(world.host(0).run(["skein", "net", "check"]).unwrap().success());
 
     world.apply(0, &balancer("a", 80, json!({"kube-vip.io/loadbalancerIPs": "10.77.0.216"})));
     world.until("a changed annotation moves the address", || world.http("10.77.0.216:80").is_some());
 
+    // MetalLB's own objects lead to a hint.
     let pool =
         json!({"apiVersion": "metallb.io/v1beta1", "kind": "IPAddressPool", "metadata": {"name": "lan"}});
     assert!(apply(&pool).contains("skein address-pool add"));

@@ -28,10 +28,10 @@ fn idle_connections_close_and_streams_continue() {
     let reader = observers[0];
     let writer = observers[1];
 
-    let mut quiet =
+    let mut quiet_pod =
         pod("quiet", "echo first; until [ -e /go ]; do sleep 0.1; done; echo second; sleep 1000", "Never");
-    quiet["spec"]["nodeName"] = json!(world.host(writer).name());
-    world.apply(0, &quiet);
+    quiet_pod["spec"]["nodeName"] = json!(world.host(writer).name());
+    world.apply(0, &quiet_pod);
     world.until("the pod runs", || world.phase(0, "quiet") == "Running");
 
     let follow = "skein logs -f quiet >/srv/log; echo ended >>/srv/log";
@@ -41,14 +41,15 @@ fn idle_connections_close_and_streams_continue() {
 
     // A node that starts connects to all others. Only some of those connections are needed for long.
     let total = |name| (0..5).map(|index| metric(&world, index, name)).sum::<usize>();
-    let followed = testbed::clock::now();
-    let open = total("skein_mesh_connections");
-    let opened = total("skein_mesh_connections_opened_total");
+    let followed_at = testbed::clock::now();
+    let open_before = total("skein_mesh_connections");
+    let opened_before = total("skein_mesh_connections_opened_total");
     world.until("connections close, and the log has been silent for longer than that takes", || {
-        followed.elapsed() > Duration::from_secs(28) && total("skein_mesh_connections") < open
+        followed_at.elapsed() > Duration::from_secs(28) && total("skein_mesh_connections") < open_before
     });
 
-    let handshakes = (total("skein_mesh_connections_opened_total") - opened) / 2;
+    // Both ends count each connection.
+    let handshakes = (total("skein_mesh_connections_opened_total") - opened_before) / 2;
     assert!(handshakes < 30, "{handshakes} handshakes for more than 500 probes");
 
     world.run(voter, &["skein", "exec", "quiet", "--", "sh", "-c", "echo >/go"]);
@@ -88,9 +89,9 @@ fn idle_connections_close_and_streams_continue() {
     });
 
     // A selector prints the logs that it can read, and fails because of the others.
-    let mut other = pod("other", "echo other", "Never");
-    other["metadata"]["labels"] = json!({"app": "quiet"});
-    world.apply(voter, &other);
+    let mut other_pod = pod("other", "echo other", "Never");
+    other_pod["metadata"]["labels"] = json!({"app": "quiet"});
+    world.apply(voter, &other_pod);
     world.until("the other pod has run", || world.phase(voter, "other") == "Succeeded");
     assert_eq!(world.run(voter, &["sh", "-c", "skein logs -l app=quiet; echo $?"]), "other\n1\n");
 }

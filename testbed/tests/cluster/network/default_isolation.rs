@@ -29,7 +29,7 @@ fn only_published_ports_are_reachable() {
     world.until("the ClusterIP is closed", || world.http(&vip).is_none());
 
     let middlewares = "traefik.ingress.kubernetes.io/router.middlewares";
-    let status =
+    let status_command =
         format!("curl -s -m 2 --noproxy '*' -o /dev/null -w '%{{http_code}}' -H 'Host: web.test' {node}");
     for (annotations, expected) in [
         (json!({"ingress.kubernetes.io/whitelist-source-range": "192.0.2.0/24"}), "403"),
@@ -39,13 +39,16 @@ fn only_published_ports_are_reachable() {
     ] {
         world.apply(0, &ingress("web", annotations, json!([])));
         world.until(expected, || {
-            world.testbed.outside().run(["sh", "-c", &status]).unwrap().stdout == expected
+            world.testbed.outside().run(["sh", "-c", &status_command]).unwrap().stdout == expected
         });
     }
 
-    let other = ingress("web", json!({}), json!([]));
-    let output =
-        sh(world, 0, &format!("skein create namespace b; echo '{other}' | skein apply -n b -f - 2>&1"));
+    let duplicate_ingress = ingress("web", json!({}), json!([]));
+    let output = sh(
+        world,
+        0,
+        &format!("skein create namespace b; echo '{duplicate_ingress}' | skein apply -n b -f - 2>&1"),
+    );
     assert!(output.contains("also used by Ingress default/web"), "{output}");
 
     for (namespace, text) in [

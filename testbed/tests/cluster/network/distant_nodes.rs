@@ -67,19 +67,19 @@ fn nodes_behind_nat_use_advertised_addresses() {
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
     assert_eq!(join[2], format!("{}:7443", public(0)));
 
-    let advertising = |address| [&join[..], &["--advertise-address", address]].concat();
-    let second = public(1);
-    let third = public(2);
+    let join_advertising = |address| [&join[..], &["--advertise-address", address]].concat();
+    let second_address = public(1);
+    let third_address = public(2);
 
-    for wrong in [join.clone(), advertising("203.0.113.99")] {
-        let refusal = world.fails(1, &wrong);
-        assert!(refusal.contains(&format!("use --advertise-address {second}")), "{refusal}");
+    for wrong_join in [join.clone(), join_advertising("203.0.113.99")] {
+        let refusal = world.fails(1, &wrong_join);
+        assert!(refusal.contains(&format!("use --advertise-address {second_address}")), "{refusal}");
     }
 
-    world.run(1, &advertising(&second));
-    restart(&world, 2, &["--advertise-address", &third]);
+    world.run(1, &join_advertising(&second_address));
+    restart(&world, 2, &["--advertise-address", &third_address]);
     world.wait_for_unjoined_agent(2);
-    assert!(world.fails(2, &advertising(&second)).contains("the agent was started with"));
+    assert!(world.fails(2, &join_advertising(&second_address)).contains("the agent was started with"));
 
     world.run(2, &join);
     until_three_voters(&world);
@@ -94,9 +94,9 @@ fn nodes_behind_nat_use_advertised_addresses() {
     world.until("the Nodes list both addresses", || {
         (0..3).all(|index| has_addresses(index, &world.host(index).address().to_string()))
     });
-    assert!(world.run(1, &["skein", "kubeconfig"]).contains(&format!("https://{second}:6443")));
+    assert!(world.run(1, &["skein", "kubeconfig"]).contains(&format!("https://{second_address}:6443")));
 
-    let url = format!("https://{second}:6443/healthz");
+    let url = format!("https://{second_address}:6443/healthz");
     world.run(0, &["curl", "-sS", "--cacert", "/var/lib/skein/member/ca.crt", &url]);
 
     start_server(&world, "web", "web", 2);
@@ -124,8 +124,8 @@ fn nodes_behind_nat_use_advertised_addresses() {
     // A wrong flag is reported and changes nothing.
     restart(&world, 1, &["--advertise-address", "203.0.113.99"]);
     world.until("doctor names the right address", || {
-        let found = world.host(1).run(["skein", "doctor"]).unwrap().stdout;
-        found.contains(&format!("use --advertise-address {second};"))
+        let report = world.host(1).run(["skein", "doctor"]).unwrap().stdout;
+        report.contains(&format!("use --advertise-address {second_address};"))
     });
     world.until("the agent refuses it", || count_in_log(&world, 1, "could not be updated") > 0);
     assert!(has_addresses(1, "10.77.0.12"));
@@ -137,7 +137,7 @@ fn nodes_behind_nat_use_advertised_addresses() {
     world.run(1, &["sh", "-ec", "ip -4 addr flush dev eth0; ip addr add 10.77.0.22/24 dev eth0; ip route add default via 10.77.0.100"]);
 
     let rules = format!(
-        "nft insert rule nat inwards ip daddr {second} dnat to 10.77.0.22; nft add rule nat outwards ip saddr 10.77.0.22 snat to {second}"
+        "nft insert rule nat inwards ip daddr {second_address} dnat to 10.77.0.22; nft add rule nat outwards ip saddr 10.77.0.22 snat to {second_address}"
     );
     world.testbed.outside().run(["sh", "-ec", &rules]).unwrap().ok().unwrap();
     world.host(1).start_agent().unwrap();
@@ -154,19 +154,19 @@ fn timeout_factor_keeps_distant_nodes_together() {
 
     world.run(0, &["skein", "init", "--timeout-factor", "2"]);
     let join = world.join_command(0);
-    let joined = world.host(1).run(join).unwrap().stderr;
-    assert!(joined.contains("run 'skein cluster timeout-factor 4'"), "{joined}");
+    let join_warnings = world.host(1).run(join).unwrap().stderr;
+    assert!(join_warnings.contains("run 'skein cluster timeout-factor 4'"), "{join_warnings}");
 
-    let saved =
+    let saved_factor =
         |index: usize| std::fs::read_to_string(world.host(index).data_path().join("member/timeout-factor"));
-    assert_eq!(saved(1).unwrap(), "2");
+    assert_eq!(saved_factor(1).unwrap(), "2");
     assert!(world.fails(1, &["skein", "cluster", "timeout-factor", "0"]).contains("use 1 to 6"));
 
     world.run(1, &["skein", "cluster", "timeout-factor", "6"]);
     world.join(0, 2);
     until_three_voters(&world);
     world.until("every node has applied it", || {
-        (0..3).all(|index| saved(index).is_ok_and(|text| text == "6"))
+        (0..3).all(|index| saved_factor(index).is_ok_and(|text| text == "6"))
     });
     assert!(world.run(2, &["skein", "cluster", "status"]).contains("Timeouts:  factor 6"));
 

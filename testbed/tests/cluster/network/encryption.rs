@@ -37,6 +37,7 @@ fn start_stream(world: &World) {
 }
 
 fn assert_stream_flows(world: &World) {
+    // The fifth column of `ls -l` is the size.
     let received = || {
         sh(world, 0, "skein exec sink -- ls -ln /got")
             .split_whitespace()
@@ -99,6 +100,7 @@ fn stuck_change_is_cancelled_without_disruption() {
     fails(world, 0, "skein cluster encryption rotate", &["encryption is off"]);
     fails(world, 0, "skein cluster encryption on --port 4788", &["cannot use port 4788"]);
 
+    // Turning it on gets stuck in the first phase.
     world.host(1).stop_agent(Signal::SIGKILL).unwrap();
     fails(
         world,
@@ -132,8 +134,9 @@ fn stuck_change_is_cancelled_without_disruption() {
     }
 
     let to = json!({"id": 3, "firstPort": 7444, "isSecond": false});
-    let saved = json!({"setting": {"serial": 5, "phase": "only", "to": to}, "keys": {"3": "11".repeat(32)}});
-    sh(world, 1, &format!("echo '{saved}' >/var/lib/skein/member/encryption.json"));
+    let saved_state =
+        json!({"setting": {"serial": 5, "phase": "only", "to": to}, "keys": {"3": "11".repeat(32)}});
+    sh(world, 1, &format!("echo '{saved_state}' >/var/lib/skein/member/encryption.json"));
     start_agent(world, 1);
 
     world.until("host2 sends to the tunnel", || {

@@ -24,6 +24,7 @@ fn service() -> Value {
 }
 
 fn node_port(host: usize) -> String {
+    // The first host's address ends in 11.
     format!("10.77.0.{}:{NODE_PORT}", host + 11)
 }
 
@@ -56,8 +57,8 @@ fn join_without_nft_names_the_package() {
 
     let nft = world.run(1, &["sh", "-c", "command -v nft"]);
     let nft = nft.trim();
-    let hidden = format!("{nft}.away");
-    world.run(1, &["mv", nft, &hidden]);
+    let hidden_path = format!("{nft}.away");
+    world.run(1, &["mv", nft, &hidden_path]);
 
     let join = world.join_command(0);
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
@@ -67,7 +68,7 @@ fn join_without_nft_names_the_package() {
     }
 
     assert_eq!(members(&world, 0), 1, "no node has joined");
-    world.run(1, &["mv", &hidden, nft]);
+    world.run(1, &["mv", &hidden_path, nft]);
     world.run(1, &join);
     world.until("both are members", || members(&world, 1) == 2);
 }
@@ -128,8 +129,8 @@ fn kernel_without_vxlan_is_refused() {
 fn blocked(world: &World, node: &str) -> Option<(String, String)> {
     let node = world.get(0, "node", node);
     let conditions = node["status"]["conditions"].as_array()?.clone();
-    let found = conditions.into_iter().find(|condition| condition["type"] == "NetworkBlocked")?;
-    let text = |field: &str| found[field].as_str().unwrap_or_default().to_owned();
+    let entry = conditions.into_iter().find(|condition| condition["type"] == "NetworkBlocked")?;
+    let text = |field: &str| entry[field].as_str().unwrap_or_default().to_owned();
     Some((text("status"), text("message")))
 }
 
@@ -144,10 +145,10 @@ fn foreign_firewall_sets_a_node_condition() {
 
     let has_status = |expected: &str| blocked(&world, "host2").is_some_and(|(status, _)| status == expected);
     world.until("the node says that it is blocked", || has_status("True"));
-    let described = world.run(0, &["skein", "describe", "node", "host2"]);
+    let description = world.run(0, &["skein", "describe", "node", "host2"]);
     assert!(
-        described.contains("NetworkBlocked") && described.contains("inet theirs forwarding"),
-        "{described}"
+        description.contains("NetworkBlocked") && description.contains("inet theirs forwarding"),
+        "{description}"
     );
     assert!(world.run(0, &["skein", "cluster", "status"]).contains("a firewall on host2"));
 
@@ -185,10 +186,10 @@ fn host_state(world: &World, index: usize) -> BTreeSet<String> {
 #[test]
 fn reset_removes_only_skeins_state() {
     let world = World::without_agents(2, "reset");
-    let foreign = "ip link add theirs0 type bridge; ip addr add 10.99.0.1/24 dev theirs0; ip link set theirs0 up; \
+    let create_foreign_state = "ip link add theirs0 type bridge; ip addr add 10.99.0.1/24 dev theirs0; ip link set theirs0 up; \
                    ip route add 10.98.0.0/16 via 10.77.0.100; mkdir /var/lib/skein/theirs; \
                    nft add table ip theirs; nft add chain ip theirs c '{ type filter hook output priority 0; }'";
-    world.run(1, &["sh", "-ec", foreign]);
+    world.run(1, &["sh", "-ec", create_foreign_state]);
 
     let before = host_state(&world, 1);
     for index in 0..2 {
@@ -232,6 +233,7 @@ fn reset_removes_only_skeins_state() {
     );
     assert_eq!(directories, "", "skein's directories are removed too");
 
+    // The machine can join again.
     world.until("its agent is reported as away", || {
         let members = world.status(0).unwrap_or_default()["members"].clone();
         members.as_array().is_some_and(|members| members.iter().any(|member| member["state"] == "agent-away"))
@@ -279,41 +281,41 @@ fn requests_survive_agent_outages_and_rollouts() {
     let world = serving_with(3, "agentless", &probed(0));
     world.until("all are ready", || updated(&world));
 
-    let done = AtomicBool::new(false);
-    let sent = AtomicUsize::new(0);
-    let lost = Mutex::new(Vec::new());
+    let is_done = AtomicBool::new(false);
+    let request_count = AtomicUsize::new(0);
+    let failures = Mutex::new(Vec::new());
     let step = Mutex::new(String::new());
-    let begin = |name: String| *step.lock() = name;
+    let begin_step = |name: String| *step.lock() = name;
 
     testbed::clock::threads(|scope| {
         for host in 0..3 {
             let world = &world;
-            let done = &done;
-            let sent = &sent;
-            let lost = &lost;
+            let is_done = &is_done;
+            let request_count = &request_count;
+            let failures = &failures;
             let step = &step;
 
             scope.spawn(move || {
-                while !done.load(Ordering::Relaxed) {
-                    sent.fetch_add(1, Ordering::Relaxed);
+                while !is_done.load(Ordering::Relaxed) {
+                    request_count.fetch_add(1, Ordering::Relaxed);
                     let response = world.try_http(&node_port(host));
                     if !response.as_ref().is_ok_and(|text| text.ends_with("hello\n")) {
                         let step = step.lock();
-                        lost.lock().push(format!("{step}, through node {host}: {response:?}"));
+                        failures.lock().push(format!("{step}, through node {host}: {response:?}"));
                     }
                 }
             });
         }
 
         for signal in [Signal::SIGTERM, Signal::SIGKILL] {
-            begin(format!("stopping the agents with {signal}"));
+            begin_step(format!("stopping the agents with {signal}"));
             for host in world.testbed.hosts() {
                 host.stop_agent(signal).unwrap();
             }
 
-            let sent_before = sent.load(Ordering::Relaxed);
-            world.until("requests continue", || sent.load(Ordering::Relaxed) > sent_before + 300);
-            begin(format!("starting the agents after {signal}"));
+            let sent_before = request_count.load(Ordering::Relaxed);
+            world.until("requests continue", || request_count.load(Ordering::Relaxed) > sent_before + 300);
+            begin_step(format!("starting the agents after {signal}"));
 
             for host in world.testbed.hosts() {
                 host.start_agent().unwrap();
@@ -323,25 +325,25 @@ fn requests_survive_agent_outages_and_rollouts() {
                 world.status(0).is_some_and(|status| status["leader"].is_string())
             });
 
-            let sent_before = sent.load(Ordering::Relaxed);
-            world.until("requests continue", || sent.load(Ordering::Relaxed) > sent_before + 100);
+            let sent_before = request_count.load(Ordering::Relaxed);
+            world.until("requests continue", || request_count.load(Ordering::Relaxed) > sent_before + 100);
         }
 
-        begin("rolling update".into());
+        begin_step("rolling update".into());
         update(&world, 1);
 
         for _ in 0..6 {
             let pods = world.pods(0, "web");
-            begin(format!("deleting {}", pods[0]));
+            begin_step(format!("deleting {}", pods[0]));
             world.run(0, &["skein", "delete", "pod", &pods[0]]);
             world.until("another pod is ready", || updated(&world));
         }
 
-        done.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
     });
 
-    let lost = lost.into_inner();
-    assert!(lost.is_empty(), "of {} requests, these failed: {lost:#?}", sent.into_inner());
+    let failures = failures.into_inner();
+    assert!(failures.is_empty(), "of {} requests, these failed: {failures:#?}", request_count.into_inner());
 }
 
 /// skein's rules, routes and neighbor entries. Packet counts and slot numbers depend on history, and are omitted.
@@ -379,27 +381,32 @@ fn killed_agent_converges_to_the_same_rules() {
     world.until("the rules lead to three", || endpoints() == 3 && responds(&world, 1));
 
     // The state of deleted pods is removed a little later.
-    let mut incremental = network_state(&world, 1);
+    let mut incremental_state = network_state(&world, 1);
     let mut unchanged_polls = 0;
     world.until("the network state is stable", || {
-        let now = network_state(&world, 1);
-        unchanged_polls = if now == incremental { unchanged_polls + 1 } else { 0 };
-        incremental = now;
+        let current_state = network_state(&world, 1);
+        unchanged_polls = if current_state == incremental_state { unchanged_polls + 1 } else { 0 };
+        incremental_state = current_state;
         unchanged_polls == 20
     });
 
+    // The rules that were built step by step must equal those built from scratch.
     world.run(1, &["nft", "delete", "table", "inet", "skein"]);
     world.until("the table is back", || {
         world.host(1).run(["nft", "list", "table", "inet", "skein"]).unwrap().success()
     });
 
-    let rebuilt = network_state(&world, 1);
-    let only = |lines: &[String], other: &[String]| -> Vec<String> {
+    let rebuilt_state = network_state(&world, 1);
+    let difference = |lines: &[String], other: &[String]| -> Vec<String> {
         lines.iter().filter(|line| !other.contains(line)).cloned().collect()
     };
     assert_eq!(
-        (only(&incremental, &rebuilt), only(&rebuilt, &incremental), incremental.len()),
-        (vec![], vec![], rebuilt.len())
+        (
+            difference(&incremental_state, &rebuilt_state),
+            difference(&rebuilt_state, &incremental_state),
+            incremental_state.len()
+        ),
+        (vec![], vec![], rebuilt_state.len())
     );
 
     for _ in 0..10 {

@@ -34,7 +34,7 @@ fn ingress_is_served_through_changes_and_failures() {
         || sh(world, 0, "skein get ingress web -o jsonpath='{.status.loadBalancer.ingress[*].ip}'");
     assert!(!sh(world, 0, "ss -ltn").contains(":80 "));
 
-    let other = world.host(2).spawn(["busybox", "httpd", "-f", "-p", "80", "-h", "/srv"]).unwrap();
+    let port_squatter = world.host(2).spawn(["busybox", "httpd", "-f", "-p", "80", "-h", "/srv"]).unwrap();
     world.until("another program has the port", || sh(world, 2, "ss -ltn").contains(":80 "));
     world.apply(0, &ingress("web", json!({}), tls()));
 
@@ -43,7 +43,7 @@ fn ingress_is_served_through_changes_and_failures() {
     }
 
     assert_eq!(addresses(), "10.77.0.11 10.77.0.12");
-    drop(other);
+    drop(port_squatter);
     world.until("it is free", || addresses().ends_with(".13"));
     let output = sh(
         world,
@@ -67,6 +67,7 @@ fn ingress_is_served_through_changes_and_failures() {
         addresses() == ADDRESS && curl_outside(world, ADDRESS, "-kL web.test") == "hello\n"
     });
 
+    // Certificate changes and rollouts lose no request.
     let failures = failures_while(world, || {
         for name in ["first", "second"] {
             write_certificate(world, name, "DNS:web.test");
@@ -97,17 +98,17 @@ fn ingress_is_served_through_changes_and_failures() {
     );
     assert!(output.starts_with("413 "), "{output}");
 
-    let holder = |asked| {
+    let holder = |seen_by| {
         (0..3)
-            .find(|host| sh(world, asked, "skein address-pool ls").contains(world.host(*host).name()))
+            .find(|host| sh(world, seen_by, "skein address-pool ls").contains(world.host(*host).name()))
             .unwrap()
     };
 
-    let first = holder(0);
-    let log = sh(world, first, "grep ' 200 ' /var/lib/skein/access.log");
+    let first_holder = holder(0);
+    let log = sh(world, first_holder, "grep ' 200 ' /var/lib/skein/access.log");
     assert!(log.starts_with("10.77.0.100 ") && log.contains(" default/web 10.42."), "{log}");
 
-    world.host(first).stop_agent(Signal::SIGKILL).unwrap();
+    world.host(first_holder).stop_agent(Signal::SIGKILL).unwrap();
     assert_eq!(
         curl_outside(world, ADDRESS, "-kL web.test"),
         "hello\n",
@@ -117,19 +118,21 @@ fn ingress_is_served_through_changes_and_failures() {
     world.testbed.outside().run(["ip", "neigh", "flush", "all"]).unwrap();
     assert_eq!(curl_outside(world, ADDRESS, "-kL web.test"), "hello\n", "only the new holder answers ARP");
 
-    world.host(first).start_agent().unwrap();
-    world.until("it is back", || world.host(first).run(["skein", "net", "check"]).unwrap().success());
+    world.host(first_holder).start_agent().unwrap();
+    world.until("it is back", || world.host(first_holder).run(["skein", "net", "check"]).unwrap().success());
 
-    let second = holder(first);
-    let [lost, rest @ ..] = [3 - first - second, first, second].map(|host| world.host(host).name());
+    let second_holder = holder(first_holder);
+    // The indexes add up to 3, so the first of these is the node that never held the address.
+    let [isolated_node, rest @ ..] =
+        [3 - first_holder - second_holder, first_holder, second_holder].map(|host| world.host(host).name());
     let failures = failures_while(world, || {
-        world.testbed.partition(&[&[lost], &[rest[0], rest[1], "outside"]]).unwrap();
-        world.until("it is dead", || sh(world, second, "skein node ls").contains("dead"));
+        world.testbed.partition(&[&[isolated_node], &[rest[0], rest[1], "outside"]]).unwrap();
+        world.until("it is dead", || sh(world, second_holder, "skein node ls").contains("dead"));
     });
     assert_eq!(failures, [""; 0]);
 
-    sh(world, second, "skein delete ingress --all");
-    world.until("the ports are released", || !sh(world, second, "ss -ltn").contains(":80 "));
+    sh(world, second_holder, "skein delete ingress --all");
+    world.until("the ports are released", || !sh(world, second_holder, "ss -ltn").contains(":80 "));
 }
 
 #[test]
@@ -137,12 +140,12 @@ fn trusted_proxies_apply_at_once_and_persist() {
     let world = &World::cluster(1, "trusted-proxies");
     deploy_web(world, 1);
 
-    let denied = json!({"nginx.ingress.kubernetes.io/denylist-source-range": "192.0.2.1"});
-    world.apply(0, &ingress("web", denied, tls()));
+    let denylist = json!({"nginx.ingress.kubernetes.io/denylist-source-range": "192.0.2.1"});
+    world.apply(0, &ingress("web", denylist, tls()));
 
     let get = |flags: &str| curl_outside(world, "10.77.0.11", flags);
-    let offloaded = "-H 'X-Forwarded-Proto: https' -H 'X-Forwarded-For: 192.0.2.2' web.test";
-    world.until("the headers are not trusted", || get(offloaded).starts_with("308 "));
+    let forwarded_request = "-H 'X-Forwarded-Proto: https' -H 'X-Forwarded-For: 192.0.2.2' web.test";
+    world.until("the headers are not trusted", || get(forwarded_request).starts_with("308 "));
 
     let annotate = "skein annotate --overwrite namespace kube-system";
     let error = world.fails(0, &["sh", "-c", &format!("{annotate} skein.dev/use-forwarded-headers=true")]);
@@ -154,7 +157,7 @@ fn trusted_proxies_apply_at_once_and_persist() {
         &format!("{annotate} skein.dev/use-forwarded-headers=true skein.dev/proxy-real-ip-cidr=10.77.0.100"),
     );
 
-    world.until("they are trusted", || get(offloaded) == "hello\n");
+    world.until("they are trusted", || get(forwarded_request) == "hello\n");
     assert!(get("-H 'X-Forwarded-For: 192.0.2.1' web.test").starts_with("403 "));
 
     world.until("the client is logged", || {

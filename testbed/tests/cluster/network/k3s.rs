@@ -193,7 +193,7 @@ fn traefik_class_ca_and_dns_survive_failover() {
     let dig = resolver(world, "client", survivor);
     let cluster_issuer = |name: &str| json!({"kind": "ClusterIssuer", "name": name});
     let root = json!({"isCA": true, "commonName": "root", "privateKey": {"algorithm": "ECDSA", "size": 384}});
-    let brief = json!({"dnsNames": ["brief.test"], "duration": "1h", "renewBefore": "59m50s"});
+    let brief_spec = json!({"dnsNames": ["brief.test"], "duration": "1h", "renewBefore": "59m50s"});
 
     let traefik_ingress = |name: &str, annotations: Value, tls: Value| {
         let mut object = ingress(name, annotations, tls);
@@ -229,7 +229,7 @@ fn traefik_class_ca_and_dns_survive_failover() {
         site,
         guarded,
         classless,
-        certificate("default", "brief", cluster_issuer("private"), brief),
+        certificate("default", "brief", cluster_issuer("private"), brief_spec),
         cert_manager("ClusterIssuer", "", "private", json!({"ca": {"secretName": "root"}})),
         certificate("kube-system", "root", cluster_issuer("bootstrap"), root),
         cert_manager("ClusterIssuer", "", "bootstrap", json!({"selfSigned": {}})),
@@ -243,18 +243,18 @@ fn traefik_class_ca_and_dns_survive_failover() {
         "skein wait --for=condition=Ready clusterissuer/private certificate/brief && skein net check",
     );
 
-    let trusted = save(world, survivor, "brief", "ca.crt", "ca.crt");
+    let root_certificate = save(world, survivor, "brief", "ca.crt", "ca.crt");
     let flags = format!("--cacert {}/ca.crt https://web.test", world.host(survivor).srv_path().display());
     world.until("the site has a trusted certificate", || curl_outside(world, &address, &flags) == "hello\n");
     assert!(curl_outside(world, &address, &format!("{flags}/index.html")).starts_with("503 "));
 
-    let forged = json!({"spec": {"tls": [{"hosts": ["bank.test"], "secretName": "bank"}]}});
+    let forged_patch = json!({"spec": {"tls": [{"hosts": ["bank.test"], "secretName": "bank"}]}});
     let output = patch_as(
         world,
         "tenant",
         "ingresses",
         "/apis/networking.k8s.io/v1/namespaces/default/ingresses/web",
-        &forged,
+        &forged_patch,
     );
     assert!(output.contains("cannot use ClusterIssuer"), "{output}");
 
@@ -288,9 +288,10 @@ fn traefik_class_ca_and_dns_survive_failover() {
     sh(world, 0, "skein annotate ingress internal skein.dev/replaces-traefik=true");
     world.until("it is served on request", || curl_outside(world, &address, "internal.test") == "hello\n");
 
+    // After a failover, renewal continues with the same CA.
     let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
     let victim = (0..3).find(|host| world.host(*host).name() == leader && *host != survivor).unwrap();
-    let kept = save(world, survivor, "web-tls", "tls.crt", "web.crt");
+    let site_certificate = save(world, survivor, "web-tls", "tls.crt", "web.crt");
     world.host(victim).kill(KillMode::Silent).unwrap();
     assert_eq!(dig("nas.test"), "192.0.2.5\n");
 
@@ -300,11 +301,13 @@ fn traefik_class_ca_and_dns_survive_failover() {
             .is_some_and(|status| status["leader"].as_str().is_some_and(|new| new != leader))
     });
 
-    let before = save(world, survivor, "brief", "tls.crt", "brief.crt");
-    world.until("the new leader renews", || save(world, survivor, "brief", "tls.crt", "brief.crt") != before);
+    let old_certificate = save(world, survivor, "brief", "tls.crt", "brief.crt");
+    world.until("the new leader renews", || {
+        save(world, survivor, "brief", "tls.crt", "brief.crt") != old_certificate
+    });
     sh(world, survivor, "openssl verify -CAfile /srv/ca.crt -verify_hostname brief.test /srv/brief.crt");
-    assert_eq!(save(world, survivor, "-n kube-system root", "tls.crt", "root.crt"), trusted);
-    assert_eq!(save(world, survivor, "web-tls", "tls.crt", "web.crt"), kept);
+    assert_eq!(save(world, survivor, "-n kube-system root", "tls.crt", "root.crt"), root_certificate);
+    assert_eq!(save(world, survivor, "web-tls", "tls.crt", "web.crt"), site_certificate);
 
     world.until("the site answers", || curl_outside(world, &address, &flags) == "hello\n");
 }

@@ -54,21 +54,21 @@ fn containers_reach_only_their_network(world: &World) {
 
     assert!(lookup(world, "front", &db).contains("name = db.shop"));
 
-    for other in ["lab", "plain"] {
+    for outsider in ["lab", "plain"] {
         for to in [&format!("{db}:8080"), &vip] {
-            assert_eq!(fetch(world, other, to), None, "{other} reaches {to}");
+            assert_eq!(fetch(world, outsider, to), None, "{outsider} reaches {to}");
         }
 
         for what in ["db.default.svc.cluster.local", "data.default.svc.cluster.local", &db, &vip] {
-            assert!(lookup(world, other, what).contains("NXDOMAIN"), "{other} knows {what}");
+            assert!(lookup(world, outsider, what).contains("NXDOMAIN"), "{outsider} knows {what}");
         }
 
         assert!(
-            fetch(world, other, &format!("{}:8088", world.host(1).address())).is_some(),
+            fetch(world, outsider, &format!("{}:8088", world.host(1).address())).is_some(),
             "a published port is reachable from every network"
         );
 
-        sh(world, 0, &format!("skein exec {other} -- nc kubernetes 443 -e true"));
+        sh(world, 0, &format!("skein exec {outsider} -- nc kubernetes 443 -e true"));
     }
 
     for (host, to) in [(0, vip.as_str()), (1, &vip), (1, "127.0.0.1:8088")] {

@@ -66,6 +66,8 @@ fn network_policies_allow_only_what_they_name() {
         }
     });
 
+    // For each of b, c and x, the last digits of the open ports: `0,,12` is 80 for b, none for c, and 81 and 82
+    // for x.
     let inwards = || [b, c, x].map(|from| from.reaches(world, &a.address)).join(",");
     let outwards = || [b, c, x].map(|to| a.reaches(world, &to.address)).join(",");
 
@@ -101,7 +103,7 @@ fn network_policies_allow_only_what_they_name() {
     sh(world, 0, &format!(r"printf 'FROM small:1\nRUN nc -w 5 {} 80 -e true' | skein build -", c.address));
 
     // A node port and the proxies come from the same addresses.
-    let system =
+    let system_peers =
         json!([{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}}}]);
     let vip = apply_service(
         world,
@@ -134,7 +136,7 @@ fn network_policies_allow_only_what_they_name() {
 
     policy(
         world,
-        json!({"ingress": [{"from": system}], "egress": [{"to": system, "ports": [{"port": 53, "protocol": "UDP"}]}]}),
+        json!({"ingress": [{"from": system_peers}], "egress": [{"to": system_peers, "ports": [{"port": 53, "protocol": "UDP"}]}]}),
     );
     assert_eq!(proxied(), ["hel"; 2]);
     assert_eq!(
@@ -154,11 +156,11 @@ fn network_policies_allow_only_what_they_name() {
         ),
     );
 
-    let mut knocking =
+    let mut probing_pod =
         pod("new", &format!("while :; do nc -w 1 {} 9 & sleep 0.05; done", c.address), "Always");
-    knocking["metadata"]["labels"] = json!({"pod": "a"});
-    knocking["spec"]["nodeName"] = json!("host1");
-    world.apply(0, &knocking);
+    probing_pod["metadata"]["labels"] = json!({"pod": "a"});
+    probing_pod["spec"]["nodeName"] = json!("host1");
+    world.apply(0, &probing_pod);
     world.until("it runs", || world.phase(0, "new") == "Running");
 
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();

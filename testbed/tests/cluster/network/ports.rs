@@ -15,18 +15,18 @@ pub enum BoundPort {
 
 /// Binds the port as soon as it is free: a child that the agent was starting when it exited may hold it briefly.
 pub fn occupy_port(world: &World, host: usize, port: u16) -> BoundPort {
-    let all = SocketAddr::from(([0, 0, 0, 0], port));
+    let address = SocketAddr::from(([0, 0, 0, 0], port));
     let bind = || match port {
-        6443 => TcpListener::bind(all).map(|_listener| BoundPort::Tcp { _listener }),
-        _ => UdpSocket::bind(all).map(|_socket| BoundPort::Udp { _socket }),
+        6443 => TcpListener::bind(address).map(|_listener| BoundPort::Tcp { _listener }),
+        _ => UdpSocket::bind(address).map(|_socket| BoundPort::Udp { _socket }),
     };
-    let mut taken = None;
+    let mut bound_port = None;
     world.until("the port is free", || {
-        taken = world.host(host).within(bind).unwrap().ok();
-        taken.is_some()
+        bound_port = world.host(host).within(bind).unwrap().ok();
+        bound_port.is_some()
     });
 
-    taken.unwrap()
+    bound_port.unwrap()
 }
 
 fn names_port_conflict(text: &str, port: u16) -> bool {
@@ -45,8 +45,8 @@ fn members(world: &World) -> Vec<[Value; 3]> {
 
 /// The directories in which a node saves its membership.
 fn saved_state(world: &World, host: usize) -> Vec<String> {
-    let found = std::fs::read_dir(world.host(host).data_path()).unwrap().flatten();
-    let names = found.map(|entry| entry.file_name().to_string_lossy().into_owned());
+    let entries = std::fs::read_dir(world.host(host).data_path()).unwrap().flatten();
+    let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
     names.filter(|name| matches!(name.as_str(), "member" | "store")).collect()
 }
 
@@ -64,14 +64,14 @@ fn taken_port_is_reported_before_any_change() {
     world.run(0, &["skein", "init"]);
     let words = world.join_command(0);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let alone = members(&world);
-    assert_eq!(alone.len(), 1);
+    let initial_members = members(&world);
+    assert_eq!(initial_members.len(), 1);
 
     for port in [6443, 7443] {
         let socket = occupy_port(&world, 1, port);
         let text = world.fails(1, &words);
         assert!(names_port_conflict(&text, port), "{text}");
-        assert_eq!(members(&world), alone, "no node was admitted: port {port}");
+        assert_eq!(members(&world), initial_members, "no node was admitted: port {port}");
         assert_eq!(saved_state(&world, 1), [""; 0], "port {port}");
 
         drop(socket);
@@ -101,8 +101,9 @@ fn failed_init_keeps_an_earlier_store() {
 
     let is_store_kept = || {
         let names = world.run(0, &["ls", "/var/lib/skein/store"]);
-        let moved = names.lines().find(|name| name.starts_with("log.left-")).unwrap_or_default().to_owned();
-        stores.join(moved).join("log-0").exists()
+        let moved_name =
+            names.lines().find(|name| name.starts_with("log.left-")).unwrap_or_default().to_owned();
+        stores.join(moved_name).join("log-0").exists()
     };
 
     for _ in 0..2 {
@@ -115,14 +116,14 @@ fn failed_init_keeps_an_earlier_store() {
 
     // An agent that exits before it has created the initial objects has not created a cluster.
     let cluster = || world.status(0).unwrap()["cluster"].as_str().unwrap().to_owned();
-    let first = cluster();
+    let first_cluster = cluster();
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();
-    std::fs::write(world.host(0).data_path().join("member/founding"), &first).unwrap();
+    std::fs::write(world.host(0).data_path().join("member/founding"), &first_cluster).unwrap();
 
     world.host(0).start_agent().unwrap();
     world.wait_for_unjoined_agent(0);
     world.run(0, &["skein", "init"]);
-    assert!(is_store_kept() && cluster() != first);
+    assert!(is_store_kept() && cluster() != first_cluster);
     assert_eq!(members(&world).len(), 1);
 }
 
@@ -134,12 +135,12 @@ fn agent_restarts_until_its_port_is_free() {
         world.host(1).stop_agent(Signal::SIGTERM).unwrap();
         let socket = occupy_port(&world, 1, port);
         let log = || std::fs::read_to_string(world.host(1).log_path()).unwrap();
-        let earlier = log().len();
+        let log_offset = log().len();
 
         // As under systemd: started again and again.
         world.host(1).start_agent().unwrap();
         world.until("it has failed twice, and logged why", || {
-            log()[earlier..].lines().filter(|line| names_port_conflict(line, port)).count() >= 2
+            log()[log_offset..].lines().filter(|line| names_port_conflict(line, port)).count() >= 2
         });
 
         let name = format!("while-{port}");
@@ -155,10 +156,10 @@ fn agent_restarts_until_its_port_is_free() {
 
 /// A web server with a host port.
 fn server_pod(name: &str, host_port: u16, node: &str) -> Value {
-    let mut served = pod(name, "httpd -f -p 8080 -h /www", "Always");
-    served["spec"]["nodeName"] = json!(node);
-    served["spec"]["containers"][0]["ports"] = json!([{"containerPort": 8080, "hostPort": host_port}]);
-    served
+    let mut server = pod(name, "httpd -f -p 8080 -h /www", "Always");
+    server["spec"]["nodeName"] = json!(node);
+    server["spec"]["containers"][0]["ports"] = json!([{"containerPort": 8080, "hostPort": host_port}]);
+    server
 }
 
 fn responds(world: &World, host: usize, port: u16) -> bool {
@@ -179,15 +180,15 @@ fn host_port_survives_agent_restarts() {
     world.host(1).wait_for_new_agent(agent, std::time::Duration::from_secs(5)).unwrap();
 
     let name = "after";
-    let mut after = pod(name, "true", "Never");
-    after["spec"]["nodeName"] = json!("host2");
-    world.apply(0, &after);
+    let mut later_pod = pod(name, "true", "Never");
+    later_pod["spec"]["nodeName"] = json!("host2");
+    world.apply(0, &later_pod);
 
     // One answer may come late on a busy machine.
-    let mut failed = 0;
+    let mut consecutive_failures = 0;
     world.until("a later pod has ended", || {
-        failed = if responds(&world, 1, 8081) { 0 } else { failed + 1 };
-        assert!(failed < 2, "while the agent starts");
+        consecutive_failures = if responds(&world, 1, 8081) { 0 } else { consecutive_failures + 1 };
+        assert!(consecutive_failures < 2, "while the agent starts");
         world.phase(0, name) == "Succeeded"
     });
 
@@ -207,12 +208,12 @@ fn replica_waits_for_a_taken_host_port() {
     world.apply(0, &replicas);
     world.until("the replicas exist", || world.pods(0, "later").len() == 4);
 
-    let later = world.pods(0, "later");
+    let replica_names = world.pods(0, "later");
     let waits = |name: &str| {
         let text = world.run(0, &["skein", "describe", "pod", name]);
         text.contains("FailedCreatePodSandBox") && text.contains("node port 8081/tcp already belongs to")
     };
-    for name in &later {
+    for name in &replica_names {
         world.until("it reports why it waits", || waits(name));
     }
 
@@ -221,19 +222,19 @@ fn replica_waits_for_a_taken_host_port() {
     world.host(0).wait_for_new_agent(agent, std::time::Duration::from_secs(5)).unwrap();
     world.until("the agent is back", || world.status(0).is_some());
 
-    let mut after = pod("after", "true", "Never");
-    after["spec"]["nodeName"] = json!("host1");
-    world.apply(0, &after);
+    let mut later_pod = pod("after", "true", "Never");
+    later_pod["spec"]["nodeName"] = json!("host1");
+    world.apply(0, &later_pod);
     world.until("a later pod has ended", || world.phase(0, "after") == "Succeeded");
 
-    for name in &later {
+    for name in &replica_names {
         assert_eq!(world.phase(0, name), "Pending", "{name}");
     }
 
     assert_eq!(world.phase(0, "first"), "Running");
     world.run(0, &["skein", "delete", "pod", "first"]);
 
-    let running = || later.iter().filter(|name| world.phase(0, name) == "Running").count();
+    let running = || replica_names.iter().filter(|name| world.phase(0, name) == "Running").count();
     world.until("one of them has it", || running() == 1 && responds(&world, 0, 8081));
 }
 

@@ -24,11 +24,11 @@ fn answers_on(world: &World, port: u16, expected: &[&str]) {
 }
 
 /// Restarts the agent, and waits until `skein port` shows the container's port on this address.
-fn restart(world: &World, flags: &[&str], shown: &str) {
+fn restart(world: &World, flags: &[&str], address: &str) {
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();
     world.host(0).start_agent_with(flags, true).unwrap();
-    world.until(shown, || {
-        world.host(0).run(["skein", "port", "web", "8080"]).unwrap().stdout == format!("{shown}:8095\n")
+    world.until(address, || {
+        world.host(0).run(["skein", "port", "web", "8080"]).unwrap().stdout == format!("{address}:8095\n")
     });
 }
 

@@ -68,59 +68,63 @@ fn custom_ranges_survive_failover_and_restore() {
 
     refused(world, 0, "skein init --vxlan-port 9", &["already a member"]);
 
-    let first = world.leader(0).unwrap();
-    let near = (first + 1) % 3;
-    let far = (first + 2) % 3;
-    serve(world, near, "client");
-    let address = serve(world, far, "web");
-    assert!(address.starts_with(&format!("172.24.{far}.")), "{address}");
+    let old_leader = world.leader(0).unwrap();
+    let client_host = (old_leader + 1) % 3;
+    let server_host = (old_leader + 2) % 3;
+    serve(world, client_host, "client");
+    let address = serve(world, server_host, "web");
+    assert!(address.starts_with(&format!("172.24.{server_host}.")), "{address}");
 
     let vip = apply_service(world, "web", json!({}));
     let range: netfabric::Ipv4Net = "192.168.128.0/20".parse().unwrap();
     assert!(range.contains(vip.parse().unwrap()), "{vip}");
 
     for to in [&format!("{address}:8080"), &vip, "web"] {
-        reaches(world, near, "client", to, "web");
+        reaches(world, client_host, "client", to, "web");
     }
 
-    let inside =
-        sh(world, near, &format!("skein exec client -- sh -c 'cat /etc/resolv.conf; nslookup {vip}'"));
-    assert!(inside.contains("nameserver 192.168.128.10") && inside.contains("web.default.svc"), "{inside}");
+    let dns_output =
+        sh(world, client_host, &format!("skein exec client -- sh -c 'cat /etc/resolv.conf; nslookup {vip}'"));
+    assert!(
+        dns_output.contains("nameserver 192.168.128.10") && dns_output.contains("web.default.svc"),
+        "{dns_output}"
+    );
 
     // The API's certificate is valid for its Service's address.
-    sh(world, far, "curl -sm 5 --cacert /var/lib/skein/member/ca.crt https://192.168.128.1/version");
-    assert!(sh(world, near, "skein doctor || true").contains("ports open"));
+    sh(world, server_host, "curl -sm 5 --cacert /var/lib/skein/member/ca.crt https://192.168.128.1/version");
+    assert!(sh(world, client_host, "skein doctor || true").contains("ports open"));
 
-    sh(world, near, "skein net check");
+    sh(world, client_host, "skein net check");
 
     // Another leader allocates from the same ranges.
-    world.host(first).kill(KillMode::Silent).unwrap();
-    world.until("a new leader", || world.leader(near).is_some_and(|new| new != first));
+    world.host(old_leader).kill(KillMode::Silent).unwrap();
+    world.until("a new leader", || world.leader(client_host).is_some_and(|leader| leader != old_leader));
 
     let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]});
     world.apply(
-        near,
+        client_host,
         &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "later"}, "spec": spec}),
     );
-    reaches(world, near, "client", "later", "web");
+    reaches(world, client_host, "client", "later", "web");
 
     // After a reboot, nothing is left in the kernel.
-    world.host(first).boot().unwrap();
-    world.host(first).start_agent().unwrap();
-    world.host(far).kill_agent(Signal::SIGKILL).unwrap();
+    world.host(old_leader).boot().unwrap();
+    world.host(old_leader).start_agent().unwrap();
+    world.host(server_host).kill_agent(Signal::SIGKILL).unwrap();
 
     world.until("all are ready", || {
         let is_alive = |member: &Value| member["state"] == "alive";
-        world.status(first).is_some_and(|status| {
+        world.status(old_leader).is_some_and(|status| {
             status["leader"].is_string() && status["members"].as_array().unwrap().iter().all(is_alive)
-        }) && sh(world, near, "skein get nodes").matches(" Ready").count() == 3
+        }) && sh(world, client_host, "skein get nodes").matches(" Ready").count() == 3
     });
 
-    assert!(serve(world, first, "rebooted").starts_with(&format!("172.24.{first}.")));
-    reaches(world, first, "rebooted", "later", "web");
+    assert!(serve(world, old_leader, "rebooted").starts_with(&format!("172.24.{old_leader}.")));
+    reaches(world, old_leader, "rebooted", "later", "web");
 
-    sh(world, near, "skein cluster backup /srv/backup");
-    std::fs::copy(world.host(near).srv_path().join("backup"), world.host(3).srv_path().join("backup"))
+    // A restore keeps the ranges, and checks them against its machine.
+    sh(world, client_host, "skein cluster backup /srv/backup");
+    std::fs::copy(world.host(client_host).srv_path().join("backup"), world.host(3).srv_path().join("backup"))
         .unwrap();
     sh(world, 3, "ip addr add 172.25.0.1/24 dev other");
 
@@ -225,24 +229,24 @@ fn subnet_of_the_257th_node_works() {
     };
 
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let all = async {
+    let register_all = async {
         for number in 2..=256 {
             register(number).await;
         }
     };
 
-    world.testbed.outside().within(|| runtime().block_on(all)).unwrap();
+    world.testbed.outside().within(|| runtime().block_on(register_all)).unwrap();
     world.api(1).post("/skein/v1/join", &json!({"address": address, "token": token})).unwrap();
     assert_eq!(world.get(0, "node", "host2")["spec"]["podCIDR"], "10.49.0.0/24");
 
     world.until("it is ready", || sh(world, 0, "skein get node host2").contains(" Ready"));
     world.load_image(0);
     serve(world, 0, "first");
-    let last = serve(world, 1, "last");
-    assert_eq!(last, "10.49.0.2");
+    let last_address = serve(world, 1, "last");
+    assert_eq!(last_address, "10.49.0.2");
 
     apply_service(world, "first", json!({}));
-    reaches(world, 0, "first", &format!("{last}:8080"), "last");
+    reaches(world, 0, "first", &format!("{last_address}:8080"), "last");
     reaches(world, 1, "last", "first", "first");
 
     // A new network has a block for it too.

@@ -7,9 +7,9 @@ use crate::support::services::{connects, expose, start_server};
 use crate::support::workloads::condition;
 use crate::support::world::World;
 
-fn set_address(world: &World, index: usize, last: u8) {
+fn set_address(world: &World, index: usize, last_byte: u8) {
     let line = format!(
-        "ip -4 addr flush dev eth0; ip addr add 10.77.0.{last}/24 dev eth0; ip route replace default via 10.77.0.100"
+        "ip -4 addr flush dev eth0; ip addr add 10.77.0.{last_byte}/24 dev eth0; ip route replace default via 10.77.0.100"
     );
     world.run(index, &["sh", "-c", &line]);
 }
@@ -20,8 +20,8 @@ fn restart_with(world: &World, addresses: [u8; 3]) {
         host.stop_agent(Signal::SIGKILL).unwrap();
     }
 
-    for (index, last) in addresses.iter().enumerate() {
-        set_address(world, index, *last);
+    for (index, last_byte) in addresses.iter().enumerate() {
+        set_address(world, index, *last_byte);
     }
 
     for host in world.testbed.hosts() {
@@ -30,10 +30,10 @@ fn restart_with(world: &World, addresses: [u8; 3]) {
 }
 
 fn until_healed(world: &World, addresses: [u8; 3]) {
-    for (index, last) in addresses.iter().enumerate() {
+    for (index, last_byte) in addresses.iter().enumerate() {
         world.until("the Node has the new address", || {
             let node = world.get(0, "node", world.host(index).name());
-            node["status"]["addresses"][0]["address"] == format!("10.77.0.{last}")
+            node["status"]["addresses"][0]["address"] == format!("10.77.0.{last_byte}")
                 && condition(&node, "Ready")["status"] == "True"
         });
     }
@@ -55,11 +55,13 @@ fn cluster_heals_after_addresses_change() {
         start_server(&world, &format!("web{node}"), "web", node);
     }
 
+    // While one address of a peer still leads to a node, the cluster heals by itself.
     for addresses in [[11, 13, 12], [13, 12, 11]] {
         restart_with(&world, addresses);
         until_healed(&world, addresses);
     }
 
+    // When all are new, an operator has to name them.
     restart_with(&world, [21, 22, 23]);
     world.until("doctor names the command", || {
         let output = world.host(0).run(["skein", "doctor"]).unwrap();
@@ -70,8 +72,8 @@ fn cluster_heals_after_addresses_change() {
         world.fails(0, &["skein", "node", "locate", "10.77.0.100"]).contains("no other node of this cluster")
     );
 
-    let found = world.run(0, &["skein", "node", "locate", "10.77.0.23", "10.77.0.22"]);
-    assert_eq!(found, "Found host3 at 10.77.0.23.\nFound host2 at 10.77.0.22.\n");
+    let locate_output = world.run(0, &["skein", "node", "locate", "10.77.0.23", "10.77.0.22"]);
+    assert_eq!(locate_output, "Found host3 at 10.77.0.23.\nFound host2 at 10.77.0.22.\n");
 
     until_healed(&world, [21, 22, 23]);
 

@@ -15,8 +15,8 @@ const ADDRESS: &str = "10.77.0.200";
 
 /// The pods that respond to twenty connections from a host.
 fn responders(world: &World, host: usize, to: &str) -> Vec<String> {
-    let all = sh(world, host, &format!("curl -s -m 2 --fail-early '{to}/?[1-20]' || echo nobody"));
-    let names: BTreeSet<&str> = all.lines().filter_map(|line| line.split(' ').next()).collect();
+    let responses = sh(world, host, &format!("curl -s -m 2 --fail-early '{to}/?[1-20]' || echo nobody"));
+    let names: BTreeSet<&str> = responses.lines().filter_map(|line| line.split(' ').next()).collect();
     names.into_iter().map(String::from).collect()
 }
 
@@ -39,9 +39,9 @@ pub fn session_affinity_and_local_traffic_policy(world: &World) {
     for (host, local_pod) in ["led-1", "led-2", "nobody"].into_iter().enumerate() {
         world.until("the node's local pod responds", || responders(world, host, &vip) == [local_pod]);
         assert_eq!(responders(world, host, &format!("127.0.0.1:{port}")), [local_pod]);
-        let seen = from_outside(world, &format!("{}:{port}", world.host(host).address()));
+        let response = from_outside(world, &format!("{}:{port}", world.host(host).address()));
         assert_eq!(
-            seen,
+            response,
             (host < 2).then(|| format!("{local_pod} {OUTSIDE_ADDRESS}")),
             "the client's address is kept"
         );
@@ -49,11 +49,11 @@ pub fn session_affinity_and_local_traffic_policy(world: &World) {
 
     apply_service(world, "led", json!({"sessionAffinity": "ClientIP"}));
     world.until("somebody answers", || !responders(world, 2, &vip).contains(&"nobody".into()));
-    let [chosen] = &responders(world, 2, &vip)[..] else { panic!("several answer") };
-    sh(world, 0, &format!("skein delete pod {chosen}"));
-    let other = if chosen == "led-1" { "led-2" } else { "led-1" };
-    world.until("the other takes over", || responders(world, 2, &vip) == [other]);
-    sh(world, 0, &format!("skein delete service/led pod/{other}"));
+    let [chosen_pod] = &responders(world, 2, &vip)[..] else { panic!("several answer") };
+    sh(world, 0, &format!("skein delete pod {chosen_pod}"));
+    let other_pod = if chosen_pod == "led-1" { "led-2" } else { "led-1" };
+    world.until("the other takes over", || responders(world, 2, &vip) == [other_pod]);
+    sh(world, 0, &format!("skein delete service/led pod/{other_pod}"));
 }
 
 pub fn unready_pods_resolve_only_if_published(world: &World) {
@@ -104,12 +104,12 @@ fn holders(world: &World) -> Vec<usize> {
 }
 
 fn wait_for_holder(world: &World) -> usize {
-    let mut found = Vec::new();
+    let mut current_holders = Vec::new();
     world.until("one node has the address, and it responds", || {
-        found = holders(world);
-        found.len() == 1 && from_outside(world, &format!("{ADDRESS}:80")).is_some()
+        current_holders = holders(world);
+        current_holders.len() == 1 && from_outside(world, &format!("{ADDRESS}:80")).is_some()
     });
-    found[0]
+    current_holders[0]
 }
 
 #[test]
@@ -122,8 +122,8 @@ fn load_balancer_address_has_one_reachable_holder() {
         world.apply(0, &echo_pod(name, "web", name));
     }
 
-    let local = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"});
-    apply_service(world, "web", local);
+    let local_spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"});
+    apply_service(world, "web", local_spec);
     world.until("an event says what to do", || {
         sh(world, 0, "skein events").contains("skein address-pool add")
     });
@@ -143,8 +143,8 @@ fn load_balancer_address_has_one_reachable_holder() {
         "skein wait --for=condition=Ready pod -l app=web && skein address-pool add 10.77.0.200-10.77.0.201",
     );
 
-    let first = wait_for_holder(world);
-    assert_eq!(from_outside(world, address), Some(format!("{} {OUTSIDE_ADDRESS}", names[first])));
+    let first_holder = wait_for_holder(world);
+    assert_eq!(from_outside(world, address), Some(format!("{} {OUTSIDE_ADDRESS}", names[first_holder])));
     assert!(
         world
             .testbed
@@ -157,36 +157,41 @@ fn load_balancer_address_has_one_reachable_holder() {
     assert!(world.fails(0, &["skein", "address-pool", "rm", ADDRESS]).contains("in use by service web"));
 
     let responses = responses_during(world, address, || {
-        world.host(first).stop_agent(Signal::SIGKILL).unwrap();
-        world.host(first).start_agent().unwrap();
-        world.until("it is back", || world.host(first).run(["skein", "net", "check"]).unwrap().success());
+        world.host(first_holder).stop_agent(Signal::SIGKILL).unwrap();
+        world.host(first_holder).start_agent().unwrap();
+        world.until("it is back", || {
+            world.host(first_holder).run(["skein", "net", "check"]).unwrap().success()
+        });
     });
     assert_eq!(
         responses,
-        [Some(format!("{} {OUTSIDE_ADDRESS}", names[first]))],
+        [Some(format!("{} {OUTSIDE_ADDRESS}", names[first_holder]))],
         "an agent's restart is not noticed"
     );
 
+    // The holder is cut off, and does not take the address back when it returns.
     let others: Vec<&str> =
-        names.into_iter().filter(|name| *name != names[first]).chain(["outside"]).collect();
-    world.testbed.partition(&[&[names[first]], &others]).unwrap();
+        names.into_iter().filter(|name| *name != names[first_holder]).chain(["outside"]).collect();
+    world.testbed.partition(&[&[names[first_holder]], &others]).unwrap();
     world.until("another one answers", || from_outside(world, address).is_some());
 
     let responses = responses_during(world, address, || {
         world.testbed.heal().unwrap();
         world.until("it is back", || {
-            sh(world, first, "skein node ls").matches("alive").count() == 3 && holders(world).len() == 1
+            sh(world, first_holder, "skein node ls").matches("alive").count() == 3
+                && holders(world).len() == 1
         });
     });
 
-    let second = wait_for_holder(world);
+    let second_holder = wait_for_holder(world);
     assert!(
-        second != first && responses == [Some(format!("{} {OUTSIDE_ADDRESS}", names[second]))],
+        second_holder != first_holder
+            && responses == [Some(format!("{} {OUTSIDE_ADDRESS}", names[second_holder]))],
         "{responses:?}"
     );
 
-    sh(world, second, &format!("skein delete pod {}", names[second]));
-    world.until("it follows its endpoints", || wait_for_holder(world) != second);
+    sh(world, second_holder, &format!("skein delete pod {}", names[second_holder]));
+    world.until("it follows its endpoints", || wait_for_holder(world) != second_holder);
 
     for (range, is_allowed) in [("192.0.2.0/24", false), ("10.77.0.96/28", true)] {
         apply_service(world, "web", json!({"type": "LoadBalancer", "loadBalancerSourceRanges": [range]}));
@@ -250,8 +255,8 @@ pub fn service_names_and_node_ports_work_everywhere(world: &World) {
 
     world.run(0, &["skein", "scale", "deployment/served", "--replicas", "0"]);
     world.until("without endpoints the connection is refused at once", || {
-        let refused =
+        let connection =
             world.testbed.outside().connect("10.77.0.11:30080".parse().unwrap(), Duration::from_secs(1));
-        refused.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+        connection.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
     });
 }

@@ -60,16 +60,20 @@ fn status_at_a_full_registry(world: &World) -> String {
     let client = Client::new(world, 0, "");
     world.until("the registry listens", || client.try_request("GET", "/v2/", "", b"").is_ok());
 
-    let mut held = Vec::new();
+    let mut open_streams = Vec::new();
     // In batches, so that the handshakes overlap.
     for _ in 0..=REGISTRY_SLOTS / 64 {
         let mut batch: Vec<_> = (0..64).map(|_| client.connect().unwrap()).collect();
         batch.retain_mut(|stream| stream.conn.write_tls(&mut stream.sock).is_ok());
         batch.retain_mut(|stream| stream.conn.complete_io(&mut stream.sock).is_ok());
-        held.append(&mut batch);
+        open_streams.append(&mut batch);
     }
 
-    assert!(held.len() >= REGISTRY_SLOTS, "one address may use every free slot, but got {}", held.len());
+    assert!(
+        open_streams.len() >= REGISTRY_SLOTS,
+        "one address may use every free slot, but got {}",
+        open_streams.len()
+    );
     let curl =
         ["curl", "-sk", "-m", "5", "-o", "/dev/null", "-w", "%{http_code}", "https://127.0.0.1:5000/v2/"];
 
@@ -79,7 +83,7 @@ fn status_at_a_full_registry(world: &World) -> String {
 #[test]
 fn storage_and_process_limits_are_enforced() {
     let world = World::cluster(1, "exhaustion");
-    let limited = |name: &str, line: &str| {
+    let limited_pod = |name: &str, line: &str| {
         let mut pod = pod(name, &format!("{line}; sleep 600"), "Always");
         pod["metadata"]["labels"] = json!({"test": "limits"});
         pod["spec"]["terminationGracePeriodSeconds"] = json!(1);
@@ -93,17 +97,19 @@ fn storage_and_process_limits_are_enforced() {
     };
 
     let fill = |path: &str| format!("dd if=/dev/zero of={path} bs=1M count=3");
-    let mut exempt = limited("exempt", &fill("/big"));
-    exempt["metadata"]["annotations"] = json!({"skein.dev/storage-eviction": "false", "note": "a\u{1b}[2Jb"});
+    let mut exempt_pod = limited_pod("exempt", &fill("/big"));
+    exempt_pod["metadata"]["annotations"] =
+        json!({"skein.dev/storage-eviction": "false", "note": "a\u{1b}[2Jb"});
 
-    for pod in [exempt, limited("layer", &fill("/big")), limited("volume", &fill("/scratch/big"))] {
+    for pod in [exempt_pod, limited_pod("layer", &fill("/big")), limited_pod("volume", &fill("/scratch/big"))]
+    {
         world.apply(0, &pod);
     }
 
     let image = pod("p", "", "Never")["spec"]["containers"][0]["image"].as_str().unwrap().to_string();
     let forks = "for i in $(seq 30); do sleep 1 & done";
-    let refused = world.fails(0, &["skein", "run", "--rm", "--pids-limit", "10", &image, "sh", "-c", forks]);
-    assert!(refused.contains("can't fork"), "{refused}");
+    let refusal = world.fails(0, &["skein", "run", "--rm", "--pids-limit", "10", &image, "sh", "-c", forks]);
+    assert!(refusal.contains("can't fork"), "{refusal}");
 
     for (name, cause) in [("layer", "Container "), ("volume", "The pod uses")] {
         world.until("the writer is evicted", || world.get(0, "pod", name)["status"]["reason"] == "Evicted");
@@ -111,15 +117,17 @@ fn storage_and_process_limits_are_enforced() {
         assert!(status["message"].as_str().unwrap().starts_with(cause), "{status}");
     }
 
+    // A container cannot raise its own memory limit of 64 MiB.
     let read = "cd /sys/fs/cgroup; test -d memory && f=memory/memory.limit_in_bytes || f=memory.max; \
                 (echo 99999999 > $f) 2>/dev/null; cat $f";
     assert_eq!(world.run(0, &["skein", "exec", "exempt", "--", "sh", "-c", read]).trim(), "67108864");
 
-    let described = world.run(0, &["skein", "describe", "pods", "-l", "test=limits"]);
-    assert!(described.contains("note=a\\x1b[2Jb") && !described.contains('\u{1b}'), "{described}");
+    // Control characters do not reach the terminal.
+    let description = world.run(0, &["skein", "describe", "pods", "-l", "test=limits"]);
+    assert!(description.contains("note=a\\x1b[2Jb") && !description.contains('\u{1b}'), "{description}");
 
-    let deleted = world.run(0, &["skein", "delete", "pods", "-l", "test=limits", "--wait=false"]);
-    assert_eq!(deleted.lines().count(), 3, "{deleted}");
+    let delete_output = world.run(0, &["skein", "delete", "pods", "-l", "test=limits", "--wait=false"]);
+    assert_eq!(delete_output.lines().count(), 3, "{delete_output}");
 }
 
 #[test]
@@ -223,14 +231,15 @@ fn idle_clients_block_nobody_and_flags_lift_limits() {
     });
 
     // An `emptyDir` limit still applies. Its eviction shows that the earlier pod has been checked too.
-    let mut later = pod("later", "dd if=/dev/zero of=/scratch/big bs=1M count=3; sleep 600", "Always");
-    later["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "scratch", "mountPath": "/scratch"}]);
-    later["spec"]["volumes"] = json!([{"name": "scratch", "emptyDir": {"sizeLimit": "1Mi"}}]);
+    let mut later_pod = pod("later", "dd if=/dev/zero of=/scratch/big bs=1M count=3; sleep 600", "Always");
+    later_pod["spec"]["containers"][0]["volumeMounts"] =
+        json!([{"name": "scratch", "mountPath": "/scratch"}]);
+    later_pod["spec"]["volumes"] = json!([{"name": "scratch", "emptyDir": {"sizeLimit": "1Mi"}}]);
     world.apply(0, &writer("free"));
     assert_eq!(pid_limit(world, "free"), "max");
 
     exec(world, "free", "touch /scratch/fill; test -e /full");
-    world.apply(0, &later);
+    world.apply(0, &later_pod);
     assert_eq!(status_at_a_full_registry(world), "000", "no connection is closed to make room");
 
     world.until("the later pod is evicted", || world.get(0, "pod", "later")["status"]["reason"] == "Evicted");

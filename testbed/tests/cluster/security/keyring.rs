@@ -51,7 +51,7 @@ fn seal_key(world: &World, index: usize) -> (SealKey, NodeId) {
     )
 }
 
-/// A backup, with the keyring that is in it.
+/// Takes a backup. Returns its bytes, the keyring that is in it, and the cluster's ID.
 fn backup(world: &World, index: usize) -> (Vec<u8>, Ring, String) {
     world.run(index, &["skein", "cluster", "backup", "/srv/state"]);
     let bytes = std::fs::read(world.host(index).srv_path().join("state")).unwrap();
@@ -82,11 +82,11 @@ fn secret_encodings(secrets: &Secrets) -> Vec<(String, Vec<u8>)> {
     forms
 }
 
-fn collect_files(directory: &Path, found: &mut Vec<PathBuf>) {
+fn collect_files(directory: &Path, paths: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         match entry.file_type() {
-            Ok(kind) if kind.is_dir() => collect_files(&entry.path(), found),
-            Ok(kind) if kind.is_file() => found.push(entry.path()),
+            Ok(kind) if kind.is_dir() => collect_files(&entry.path(), paths),
+            Ok(kind) if kind.is_file() => paths.push(entry.path()),
             _ => {}
         }
     }
@@ -126,7 +126,7 @@ fn no_file_holds_a_secret_in_plain_text() {
     });
 
     let (_, holders) = voters_and_holders(&world, 0).unwrap();
-    let before = generation(&world, 0);
+    let old_generation = generation(&world, 0);
 
     // A node that cannot open the keyring also accepts and serves Secrets.
     let observer = (0..4).find(|index| !holders.contains(world.host(*index).name())).unwrap();
@@ -138,31 +138,33 @@ fn no_file_holds_a_secret_in_plain_text() {
 
     let recovery = world.run(0, &["skein", "cluster", "recovery-key"]);
     // A demotion creates a new data key. The old one must not leak either.
-    let drained = holders.iter().find(|name| *name != "host1").unwrap().clone();
-    world.run(0, &["skein", "node", "drain", &drained]);
+    let drained_name = holders.iter().find(|name| *name != "host1").unwrap().clone();
+    world.run(0, &["skein", "node", "drain", &drained_name]);
     world.until("a new data key", || {
-        let settled = voters_and_holders(&world, 0).is_some_and(|(voters, holders)| voters == holders);
-        settled && generation(&world, 0) > before
+        let is_settled = voters_and_holders(&world, 0).is_some_and(|(voters, holders)| voters == holders);
+        is_settled && generation(&world, 0) > old_generation
     });
 
+    // Open the keyring as one of its holders, to learn what to search for.
     let (bytes, ring, cluster) = backup(&world, 0);
     let holder = ring.holders().into_keys().next().unwrap();
     let holder = (0..4).map(|index| seal_key(&world, index)).find(|(_, id)| *id == holder).unwrap();
     let secrets = ring.open(&cluster, holder.1, &holder.0).unwrap();
     assert!(secrets.generation() > 1);
 
-    let (key, id) = seal_key(&world, index_of(&world, &drained));
+    let (key, id) = seal_key(&world, index_of(&world, &drained_name));
     assert!(ring.open(&cluster, id, &key).is_err(), "a former voter cannot open the keyring");
 
     // After a restart, the log and the snapshots have been read and written again.
     for index in 0..4 {
-        let before = world.host(index).agent_pid().unwrap();
+        let old_generation = world.host(index).agent_pid().unwrap();
         world.host(index).kill_agent(Signal::SIGKILL).unwrap();
-        world.host(index).wait_for_new_agent(before, std::time::Duration::from_secs(10)).unwrap();
+        world.host(index).wait_for_new_agent(old_generation, std::time::Duration::from_secs(10)).unwrap();
     }
 
     world.until("a leader", || world.status(0).is_some_and(|status| status["leader"].is_string()));
-    let sealed = serde_json::to_value(&ring).unwrap()["wraps"][0]["sealed"].as_str().unwrap().to_string();
+    let sealed_keyring =
+        serde_json::to_value(&ring).unwrap()["wraps"][0]["sealed"].as_str().unwrap().to_string();
     let mut forms = secret_encodings(&secrets);
     let recovery = recovery.split_whitespace().max_by_key(|word| word.len()).unwrap();
     assert!(recovery.len() > 40, "{recovery}");
@@ -181,29 +183,30 @@ fn no_file_holds_a_secret_in_plain_text() {
     );
 
     // Finding the sealed keyring proves that the search covers the files in which a secret would be.
-    let sealed_in = |kind: &str, index: usize| {
-        let mut found = Vec::new();
-        collect_files(&world.host(index).data_path().join("store"), &mut found);
-        found.iter().any(|path| {
+    let has_sealed_keyring = |kind: &str, index: usize| {
+        let mut paths = Vec::new();
+        collect_files(&world.host(index).data_path().join("store"), &mut paths);
+        paths.iter().any(|path| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             name.starts_with(kind)
-                && read_without_padding(path).is_some_and(|bytes| contains_bytes(&bytes, sealed.as_bytes()))
+                && read_without_padding(path)
+                    .is_some_and(|bytes| contains_bytes(&bytes, sealed_keyring.as_bytes()))
         })
     };
 
     let search_all_files = || {
-        let mut searched = 0;
+        let mut file_count = 0;
         for index in 0..4 {
             let host = world.host(index);
             let run = PathBuf::from(format!("/proc/{}/root/run/skein", host.init_pid().unwrap()));
-            let mut found = vec![host.log_path()];
+            let mut paths = vec![host.log_path()];
             for directory in [host.data_path(), host.srv_path(), run] {
-                collect_files(&directory, &mut found);
+                collect_files(&directory, &mut paths);
             }
 
-            for path in found {
+            for path in paths {
                 let Some(bytes) = read_without_padding(&path) else { continue };
-                searched += 1;
+                file_count += 1;
                 for (what, form) in &forms {
                     assert!(!contains_bytes(&bytes, form), "{what} is in {}", path.display());
                 }
@@ -212,13 +215,13 @@ fn no_file_holds_a_secret_in_plain_text() {
             assert!(!host.data_path().join("member/ca.key").exists());
         }
 
-        searched
+        file_count
     };
 
-    assert!((0..4).all(|index| sealed_in("log-", index) || sealed_in("snap-", index)));
-    assert!((0..4).any(|index| sealed_in("log-", index)));
+    assert!((0..4).all(|index| has_sealed_keyring("log-", index) || has_sealed_keyring("snap-", index)));
+    assert!((0..4).any(|index| has_sealed_keyring("log-", index)));
+    let file_count = search_all_files();
 
-    let searched = search_all_files();
     // A snapshot is made after 32 MiB of log.
     let access = skein::access(&world.api(0)).unwrap();
     let address = SocketAddr::new(world.host(0).address().into(), access.port);
@@ -232,9 +235,9 @@ fn no_file_holds_a_secret_in_plain_text() {
     };
 
     world.testbed.outside().within(write).unwrap();
-    world.until("snapshots have it", || (0..4).all(|index| sealed_in("snap-", index)));
+    world.until("snapshots have it", || (0..4).all(|index| has_sealed_keyring("snap-", index)));
     search_all_files();
-    assert!(contains_bytes(&bytes, sealed.as_bytes()) && searched > 40, "{searched} files");
+    assert!(contains_bytes(&bytes, sealed_keyring.as_bytes()) && file_count > 40, "{file_count} files");
 }
 
 #[test]
@@ -254,12 +257,12 @@ fn only_voters_hold_the_keyring() {
     }
 
     world.until("three vote and hold", || three_hold_without(""));
-    let before = generation(&world, 0);
+    let old_generation = generation(&world, 0);
     let (voters, _) = voters_and_holders(&world, 0).unwrap();
-    let drained = voters.iter().find(|name| *name != "host1").unwrap().clone();
-    world.run(0, &["skein", "node", "drain", &drained]);
-    world.until("another one votes and holds", || three_hold_without(&drained));
-    assert!(generation(&world, 0) > before);
+    let drained_name = voters.iter().find(|name| *name != "host1").unwrap().clone();
+    world.run(0, &["skein", "node", "drain", &drained_name]);
+    world.until("another one votes and holds", || three_hold_without(&drained_name));
+    assert!(generation(&world, 0) > old_generation);
     assert!(world.status(0).unwrap()["keyring"]["note"].is_null());
 }
 
@@ -319,10 +322,10 @@ fn certificates_renew_live_and_after_expiry() {
     world.join(0, 1);
 
     let pids = [0, 1].map(|index| world.host(index).agent_pid().unwrap());
-    let first = [0, 1].map(|index| certificate_expiry(&world, index));
+    let first_expiries = [0, 1].map(|index| certificate_expiry(&world, index));
     let now = || agent::clock::wall().as_second();
 
-    for (index, end) in first.into_iter().enumerate() {
+    for (index, end) in first_expiries.into_iter().enumerate() {
         world.until("its first certificate has expired and it has another", || {
             now() > end && certificate_expiry(&world, index) > now()
         });
@@ -334,8 +337,8 @@ fn certificates_renew_live_and_after_expiry() {
     assert_eq!(pids, [0, 1].map(|index| world.host(index).agent_pid().unwrap()));
 
     world.host(1).stop_agent(Signal::SIGKILL).unwrap();
-    let last = certificate_expiry(&world, 1);
-    world.until("its certificate has expired", || now() > last + 1);
+    let last_expiry = certificate_expiry(&world, 1);
+    world.until("its certificate has expired", || now() > last_expiry + 1);
     world.host(1).start_agent_with(&["--certificate-lifetime-s", "9"], true).unwrap();
     world.until("it has a new one", || certificate_expiry(&world, 1) > now());
     world.until("it takes part", || world.status(1).is_some_and(|status| status["leader"] == "host1"));
@@ -368,8 +371,8 @@ fn cluster_recovers_after_all_certificates_expired() {
     }
 
     let now = || agent::clock::wall().as_second();
-    let last = (0..3).map(|index| certificate_expiry(&world, index)).max().unwrap();
-    world.until("all certificates have expired", || now() > last + 1);
+    let last_expiry = (0..3).map(|index| certificate_expiry(&world, index)).max().unwrap();
+    world.until("all certificates have expired", || now() > last_expiry + 1);
 
     for index in 0..3 {
         world.host(index).start_agent_with(&FLAGS, true).unwrap();
@@ -409,7 +412,7 @@ fn recovery_key_unlocks_a_surviving_observer() {
     let (voters, _) = voters_and_holders(&world, 0).unwrap();
     let survivor = (0..4).find(|index| !voters.contains(world.host(*index).name())).unwrap();
     world.until("the survivor is up to date", || {
-        voters_and_holders(&world, survivor).is_some_and(|(now, _)| now == voters)
+        voters_and_holders(&world, survivor).is_some_and(|(seen_voters, _)| seen_voters == voters)
     });
 
     for name in &voters {
@@ -422,10 +425,10 @@ fn recovery_key_unlocks_a_surviving_observer() {
     }
 
     world.until("it recovers alone", || world.host(survivor).run(words.iter().copied()).unwrap().success());
-    let note = || world.run(survivor, &["skein", "cluster", "status"]);
+    let status_text = || world.run(survivor, &["skein", "cluster", "status"]);
     world.until("it says that it cannot open the keyring", || {
         world.status(survivor).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
-            && note().contains("cannot open the keyring")
+            && status_text().contains("cannot open the keyring")
     });
 
     let join = world.join_command(survivor);
@@ -433,12 +436,12 @@ fn recovery_key_unlocks_a_surviving_observer() {
     assert!(world.fails(4, &join).contains("CA key cannot be opened"));
 
     let unlock = ["skein", "cluster", "unlock", "--recovery-key", "-"];
-    let wrong = format!("skein-recovery1.{}", "ab".repeat(32));
-    assert!(!world.host(survivor).command(unlock).stdin(wrong).run().unwrap().success());
+    let wrong_key = format!("skein-recovery1.{}", "ab".repeat(32));
+    assert!(!world.host(survivor).command(unlock).stdin(wrong_key).run().unwrap().success());
 
     world.host(survivor).command(unlock).stdin(key).ok().unwrap();
     world.run(4, &join);
-    world.until("the status no longer mentions the keyring", || !note().contains("keyring"));
+    world.until("the status no longer mentions the keyring", || !status_text().contains("keyring"));
 }
 
 #[test]
@@ -449,22 +452,22 @@ fn restore_keeps_data_keys_with_the_recovery_key() {
     let text = world.run(0, &["skein", "cluster", "recovery-key"]);
     let key = text.lines().map(str::trim).find(|line| recovery_key(line).is_some()).unwrap().to_string();
     let token = request_token(&world, 0);
-    let (bytes, old_ring, old) = backup(&world, 0);
+    let (bytes, old_ring, old_cluster) = backup(&world, 0);
     std::fs::write(world.host(1).srv_path().join("state"), &bytes).unwrap();
 
     let words = ["skein", "cluster", "restore", "/srv/state", "--recovery-key", "-"];
-    let wrong = format!("skein-recovery1.{}", "ab".repeat(32));
-    let refused = world.host(1).command(words).stdin(wrong).run().unwrap();
-    assert!(refused.stderr.contains("this key does not open the keyring"), "{}", refused.stderr);
+    let wrong_key = format!("skein-recovery1.{}", "ab".repeat(32));
+    let output = world.host(1).command(words).stdin(wrong_key).run().unwrap();
+    assert!(output.stderr.contains("this key does not open the keyring"), "{}", output.stderr);
 
     world.host(1).command(words).stdin(key.clone()).ok().unwrap();
     let (_, ring, cluster) = backup(&world, 1);
     let (node_key, id) = seal_key(&world, 1);
     let secrets = ring.open(&cluster, id, &node_key).unwrap();
 
-    let before = old_ring.open_by_recovery(&old, &recovery_key(&key).unwrap()).unwrap();
-    assert_ne!(secrets.ca_key, before.ca_key, "the CA is the new cluster's own");
-    assert_eq!(secrets.data_key(1), before.data_key(1));
+    let old_secrets = old_ring.open_by_recovery(&old_cluster, &recovery_key(&key).unwrap()).unwrap();
+    assert_ne!(secrets.ca_key, old_secrets.ca_key, "the CA is the new cluster's own");
+    assert_eq!(secrets.data_key(1), old_secrets.data_key(1));
     assert_eq!(secrets.generation(), 2);
     assert_eq!(status_with(&world, 1, &token), 401, "a restore replaces a signing key that may have leaked");
     assert_eq!(status_with(&world, 1, &request_token(&world, 1)), 200);

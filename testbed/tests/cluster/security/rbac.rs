@@ -63,10 +63,10 @@ fn paths_of(kind: &Kind, namespace: Option<&str>) -> Vec<(String, String)> {
 /// The paths of all endpoints below /skein/v1, so that a new route is walked too.
 fn own_paths(namespace: &str) -> BTreeSet<String> {
     let endpoints = Endpoint::all(|parameter| if parameter == "namespace" { namespace } else { "x" });
-    let all: BTreeSet<String> = endpoints.into_iter().map(Endpoint::path).collect();
-    assert!(all.len() > 35 && all.contains("/skein/v1/images/pull"), "endpoints are missing: {all:?}");
+    let paths: BTreeSet<String> = endpoints.into_iter().map(Endpoint::path).collect();
+    assert!(paths.len() > 35 && paths.contains("/skein/v1/images/pull"), "endpoints are missing: {paths:?}");
 
-    all
+    paths
 }
 
 /// Who may use a route.
@@ -113,9 +113,9 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
             }
         }
 
-        for (kind, namespace) in
-            METRICS.iter().flat_map(|kind| [None, Some("team"), Some("default")].map(|one| (kind, one)))
-        {
+        for (kind, namespace) in METRICS.iter().flat_map(|kind| {
+            [None, Some("team"), Some("default")].map(|namespace_name| (kind, namespace_name))
+        }) {
             add(
                 &kind.path(namespace),
                 is_get && kind.namespaced && namespace == Some("team"),
@@ -176,8 +176,8 @@ fn routes_are_denied_unless_a_role_allows_them() {
     let world = World::cluster(1, "routes");
     let lead = team(&world);
     let nobody = account(&world, "default", "nobody");
-    let mut wrong = Vec::new();
-    for (has, token) in
+    let mut mismatches = Vec::new();
+    for (granted, token) in
         [(Needs::Nothing, None), (Needs::Login, Some(&*nobody)), (Needs::NamespaceAdmin, Some(&*lead))]
     {
         let mut client = ApiClient::new(&world, 0, token);
@@ -185,14 +185,15 @@ fn routes_are_denied_unless_a_role_allows_them() {
             // The walk must not delete its own binding.
             let path = if method == "DELETE" { format!("{path}?dryRun=All") } else { path };
             let status = client.status(method, &path);
-            let expected = (needs > has).then_some(if token.is_none() { 401 } else { 403 });
+            let expected = (needs > granted).then_some(if token.is_none() { 401 } else { 403 });
             if Some(status).filter(|status| [401, 403].contains(status)) != expected {
-                wrong.push(format!("{has:?}: {method} {path} returned {status}, but needs {needs:?}"));
+                mismatches
+                    .push(format!("{granted:?}: {method} {path} returned {status}, but needs {needs:?}"));
             }
         }
     }
 
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 /// The entries of one of a node's audit files.
@@ -237,7 +238,7 @@ fn namespace_admin_cannot_escalate(world: &World, lead: &str) {
     // The right to scale is not the right to delete.
     assert_eq!(client.status("DELETE", "/apis/apps/v1/namespaces/team/deployments/x/scale"), 405);
 
-    let own = client.headers.clone();
+    let base_headers = client.headers.clone();
     for (headers, status) in [
         ("impersonate-user: system:serviceaccount:team:reader", 200),
         ("impersonate-user: system:serviceaccount:team:reader\r\nimpersonate-group: system:masters", 403),
@@ -245,7 +246,7 @@ fn namespace_admin_cannot_escalate(world: &World, lead: &str) {
         ("impersonate-user: root", 403),
         ("impersonate-group: system:masters", 400),
     ] {
-        client.headers = format!("{own}{headers}\r\n");
+        client.headers = format!("{base_headers}{headers}\r\n");
         assert_eq!(client.status("GET", "/api/v1/namespaces/team/pods"), status, "{headers}");
     }
 }
@@ -278,13 +279,13 @@ fn audit_log_records_requests_but_no_secrets(world: &World, lead: &str) {
     let manifest =
         json!({"schemaVersion": 2, "mediaType": media, "config": config, "layers": []}).to_string();
 
-    let pushed = jane.request(
+    let response = jane.request(
         "PUT",
         "/v2/jane/app/manifests/1",
         &format!("content-type: {media}\r\n"),
         manifest.as_bytes(),
     );
-    assert_eq!(pushed.status, 201);
+    assert_eq!(response.status, 201);
 
     let allowed = [
         "lead create secrets s 201",
@@ -313,9 +314,9 @@ fn roles_and_audit_log() {
 
 fn roles_hold_through_failover_and_quorum_loss(world: &World, reader: &str) {
     let leader = world.leader(0).unwrap();
-    let near = (leader + 1) % 3;
-    let far = (leader + 2) % 3;
-    let mut client = ApiClient::new(world, far, Some(reader));
+    let survivor = (leader + 1) % 3;
+    let client_host = (leader + 2) % 3;
+    let mut client = ApiClient::new(world, client_host, Some(reader));
     let pods = "/api/v1/namespaces/team/pods?resourceVersion=0";
     let nodes = "/api/v1/nodes?resourceVersion=0";
     assert_eq!([client.status("GET", pods), client.status("GET", nodes)], [200, 403]);
@@ -323,7 +324,7 @@ fn roles_hold_through_failover_and_quorum_loss(world: &World, reader: &str) {
     // The next leader aggregates roles, and restores default ones.
     world.host(leader).kill(KillMode::Silent).unwrap();
 
-    let api = world.api(near);
+    let api = world.api(survivor);
     world.until("a new leader responds", || api.get("/api/v1/nodes").is_ok());
     api.delete(&format!("{RBAC}/clusterroles/system:auth-delegator")).unwrap();
 
@@ -351,28 +352,30 @@ fn roles_hold_through_failover_and_quorum_loss(world: &World, reader: &str) {
 
     // The audit log names a revoked credential's user.
     let revoke = "skein kubeconfig --user jane >/srv/jane && skein credential revoke --user jane";
-    world.run(near, &["sh", "-c", revoke]);
+    world.run(survivor, &["sh", "-c", revoke]);
     let as_jane = ["kubectl", "--kubeconfig", "/srv/jane", "get", "--raw", "/version"];
-    assert!(world.fails(near, &as_jane).contains("logged in"));
+    assert!(world.fails(survivor, &as_jane).contains("logged in"));
 
     world.until("the credential is logged", || {
         let is_janes =
             |entry: &Value| entry["user"]["username"] == "jane" && entry["user"]["extra"].is_object();
-        audit(world, near, "denied.log").iter().any(is_janes)
+        audit(world, survivor, "denied.log").iter().any(is_janes)
     });
 
     // Without a quorum, a node decides by the roles that it knows.
-    isolate(world, far);
-    world.until("the quorum is lost", || world.status(far).is_some_and(|status| status["leader"].is_null()));
+    isolate(world, client_host);
+    world.until("the quorum is lost", || {
+        world.status(client_host).is_some_and(|status| status["leader"].is_null())
+    });
     assert_eq!([client.status("GET", pods), client.status("GET", nodes)], [200, 403]);
 
     // Nor can it tell a revoked credential from one that it has not received yet.
     world.until("the other node has no leader either", || {
-        world.status(near).is_some_and(|status| status["leader"].is_null())
+        world.status(survivor).is_some_and(|status| status["leader"].is_null())
     });
-    assert!(world.fails(near, &as_jane).contains("no leader to ask"));
+    assert!(world.fails(survivor, &as_jane).contains("no leader to ask"));
 
-    let registry = format!("--server=https://{}:5000", world.host(near).address());
+    let registry = format!("--server=https://{}:5000", world.host(survivor).address());
     let ping = ["kubectl", "--kubeconfig", "/srv/jane", &registry, "get", "--raw", "/v2/"];
-    assert!(world.fails(near, &ping).contains("ServiceUnavailable"));
+    assert!(world.fails(survivor, &ping).contains("ServiceUnavailable"));
 }

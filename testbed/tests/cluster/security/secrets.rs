@@ -22,10 +22,10 @@ pub fn secrets_reach_pods_as_variables_and_files(world: &World) {
     container["volumeMounts"] = json!([{"name": "files", "mountPath": "/files"}]);
     world.apply(0, &reader);
 
-    let waiting =
+    let waiting_state =
         || world.get(0, "pod", "reads-secrets")["status"]["containerStatuses"][0]["state"]["waiting"].clone();
-    world.until("it says what it waits for", || waiting()["message"] == "secret \"login\" not found");
-    assert_eq!(waiting()["reason"], "CreateContainerConfigError");
+    world.until("it says what it waits for", || waiting_state()["message"] == "secret \"login\" not found");
+    assert_eq!(waiting_state()["reason"], "CreateContainerConfigError");
 
     world.apply(1, &secret("login", "hunter2"));
     world.until("it runs", || world.phase(0, "reads-secrets") == "Running");
@@ -49,12 +49,12 @@ pub fn kubectl_creates_and_validates_secrets(world: &World) {
     run(&["create", "secret", "generic", "plain", "--from-literal=a=1", "--from-literal=b=2"]);
     let login = ["--docker-server=registry.example", "--docker-username=me", "--docker-password=hunter2"];
     run(&[&["create", "secret", "docker-registry", "pull"][..], &login].concat());
-    let described = run(&["describe", "secret", "plain"]);
-    assert!(described.contains("a:  1 bytes") && described.contains("Opaque"), "{described}");
+    let description = run(&["describe", "secret", "plain"]);
+    assert!(description.contains("a:  1 bytes") && description.contains("Opaque"), "{description}");
 
-    let listed =
+    let listing =
         run(&["get", "secrets", "--field-selector=type=kubernetes.io/dockerconfigjson", "--no-headers"]);
-    assert!(listed.starts_with("pull") && listed.lines().count() == 1, "{listed}");
+    assert!(listing.starts_with("pull") && listing.lines().count() == 1, "{listing}");
     assert!(run(&["get", "secret", "plain", "-o", "jsonpath={.data.b}"]).contains("Mg=="));
 
     run(&["patch", "secret", "plain", "-p", "{\"stringData\":{\"b\":\"3\"}}"]);

@@ -46,14 +46,14 @@ pub fn status_with(world: &World, index: usize, token: &str) -> u16 {
 
 /// A token of the default account, as soon as the node can obtain one.
 pub fn request_token(world: &World, index: usize) -> String {
-    let mut issued = Value::Null;
+    let mut response = Value::Null;
     world.until("a token is issued", || {
         let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
-        issued = world.api(index).post(path, &json!({})).unwrap_or_default();
-        !issued.is_null()
+        response = world.api(index).post(path, &json!({})).unwrap_or_default();
+        !response.is_null()
     });
 
-    issued["status"]["token"].as_str().unwrap().into()
+    response["status"]["token"].as_str().unwrap().into()
 }
 
 fn claims(token: &str) -> Value {
@@ -114,64 +114,68 @@ pub fn kubectl_in_a_pod_needs_only_its_token(world: &World) {
 }
 
 pub fn token_is_bound_to_its_audience_and_pod(world: &World) {
-    let mut bound = pod("bound", "exec sleep 1000", "Never");
+    let mut bound_pod = pod("bound", "exec sleep 1000", "Never");
     let source = json!({"serviceAccountToken": {"audience": "vault", "expirationSeconds": 600, "path": "t"}});
 
     // A pod can be replaced only by a manifest that names its node.
-    bound["spec"]["nodeName"] = json!(world.host(1).name());
-    bound["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [source]}}]);
-    bound["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
-    assert_eq!(run(world, "apply -f -", &bound), "pod/bound created");
+    bound_pod["spec"]["nodeName"] = json!(world.host(1).name());
+    bound_pod["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [source]}}]);
+    bound_pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    assert_eq!(run(world, "apply -f -", &bound_pod), "pod/bound created");
 
-    let run = |line: &str| run(world, line, &bound);
+    let run = |line: &str| run(world, line, &bound_pod);
     // kubectl sends protobuf.
     let line = "create token default --duration=20m --bound-object-kind=Pod --bound-object-name=bound";
-    let requested = run(line);
-    let foreign = run("create token default --audience=a --audience=b");
+    let requested_token = run(line);
+    let foreign_token = run("create token default --audience=a --audience=b");
 
-    let found = claims(&requested);
-    assert_eq!(found["exp"].as_i64().unwrap() - found["iat"].as_i64().unwrap(), 1200);
-    assert_eq!([0, 1, 2].map(|index| status_with(world, index, &requested)), [200; 3]);
-    assert_eq!(get(world, 1, MAPS, &[&bearer(&requested)]).0, 403);
-    assert_eq!(review(world, &foreign, &["b", "c"])["audiences"], json!(["b"]));
+    let token_claims = claims(&requested_token);
+    assert_eq!(token_claims["exp"].as_i64().unwrap() - token_claims["iat"].as_i64().unwrap(), 1200);
+    assert_eq!([0, 1, 2].map(|index| status_with(world, index, &requested_token)), [200; 3]);
+    assert_eq!(get(world, 1, MAPS, &[&bearer(&requested_token)]).0, 403);
+    assert_eq!(review(world, &foreign_token, &["b", "c"])["audiences"], json!(["b"]));
 
     world.until("the pod runs", || world.phase(0, "bound") == "Running");
-    let projected = run("exec bound -- cat /v/t");
-    let user = &review(world, &projected, &["vault"])["user"];
+    let projected_token = run("exec bound -- cat /v/t");
+    let user = &review(world, &projected_token, &["vault"])["user"];
     assert_eq!(user["extra"]["authentication.kubernetes.io/pod-name"], json!(["bound"]));
 
-    for token in [&projected, &foreign, &requested[1..]] {
+    for token in [&projected_token, &foreign_token, &requested_token[1..]] {
         assert_eq!(status_with(world, 1, token), 401);
         assert!(review(world, token, &[])["error"].is_string());
     }
 
+    // A token in a WebSocket subprotocol authenticates too.
     let protocols = format!(
         "Sec-WebSocket-Protocol: base64url.bearer.authorization.k8s.io.{}, v5.channel.k8s.io",
-        URL_SAFE_NO_PAD.encode(&requested)
+        URL_SAFE_NO_PAD.encode(&requested_token)
     );
     let (code, body) =
         get(world, 2, "/api/v1/namespaces/default/pods/bound/exec?command=true", &[&protocols]);
     assert!(code == 403 && body.contains("system:serviceaccount:default:default"), "{body}");
 
+    // The published key verifies the token.
     let document =
-        |path| serde_json::from_str::<Value>(&get(world, 2, path, &[&bearer(&requested)]).1).unwrap();
-    assert_eq!(document("/.well-known/openid-configuration")["issuer"], found["iss"]);
+        |path| serde_json::from_str::<Value>(&get(world, 2, path, &[&bearer(&requested_token)]).1).unwrap();
+    assert_eq!(document("/.well-known/openid-configuration")["issuer"], token_claims["iss"]);
 
     let key = &document("/openid/v1/jwks")["keys"][0];
     let decode = |text: &str| URL_SAFE_NO_PAD.decode(text).unwrap();
+    // The prefix 4 marks an uncompressed point (SEC 1).
     let point = [vec![4], decode(key["x"].as_str().unwrap()), decode(key["y"].as_str().unwrap())].concat();
-    let (message, signature) = requested.rsplit_once('.').unwrap();
+    let (message, signature) = requested_token.rsplit_once('.').unwrap();
     let key = ring::signature::UnparsedPublicKey::new(&ring::signature::ECDSA_P256_SHA256_FIXED, point);
     key.verify(message.as_bytes(), &decode(signature)).unwrap();
 
-    let admitted = world.get(0, "pod", "bound")["spec"].take();
+    // Applying the manifest again keeps what admission has added.
+    let admitted_spec = world.get(0, "pod", "bound")["spec"].take();
     run("apply -f -");
     run("replace -f -");
-    world.apply(0, &bound);
-    assert_eq!(world.get(0, "pod", "bound")["spec"], admitted);
+    world.apply(0, &bound_pod);
+    assert_eq!(world.get(0, "pod", "bound")["spec"], admitted_spec);
 
     run("delete pod bound");
-    assert_eq!(status_with(world, 0, &requested), 401);
+    assert_eq!(status_with(world, 0, &requested_token), 401);
 }
 
 pub fn pod_gets_its_token_once_the_account_exists(world: &World) {
@@ -179,9 +183,9 @@ pub fn pod_gets_its_token_once_the_account_exists(world: &World) {
     deployment["spec"]["template"]["spec"]["serviceAccountName"] = json!("late");
     world.apply(0, &deployment);
 
-    let mut bare = pod("early", "true", "Never");
-    bare["spec"]["serviceAccountName"] = json!("late");
-    assert!(run(world, "create --dry-run=server -f -", &bare).contains("\"late\" does not exist"));
+    let mut bare_pod = pod("early", "true", "Never");
+    bare_pod["spec"]["serviceAccountName"] = json!("late");
+    assert!(run(world, "create --dry-run=server -f -", &bare_pod).contains("\"late\" does not exist"));
 
     world.until("the pod runs", || world.running(0, "early").len() == 1);
     let run = |line: &str| run(world, line, &Value::Null);
@@ -221,29 +225,31 @@ pub fn token_secret_is_filled_and_ends_with_its_account(world: &World) {
     run("create -f -");
     run("create serviceaccount robot");
 
-    let filled = || {
+    let await_token = || {
         world.until("the Secret is filled", || world.get(0, "secret", "robot")["data"]["token"].is_string());
-        let stored = world.get(0, "secret", "robot");
-        assert!(stored["data"]["ca.crt"].is_string() && stored["data"]["namespace"].is_string());
-        assert!(stored["tokenDigest"].is_null());
-        String::from_utf8(STANDARD.decode(stored["data"]["token"].as_str().unwrap()).unwrap()).unwrap()
+        let stored_secret = world.get(0, "secret", "robot");
+        assert!(
+            stored_secret["data"]["ca.crt"].is_string() && stored_secret["data"]["namespace"].is_string()
+        );
+        assert!(stored_secret["tokenDigest"].is_null());
+        String::from_utf8(STANDARD.decode(stored_secret["data"]["token"].as_str().unwrap()).unwrap()).unwrap()
     };
 
-    let first = filled();
-    assert_eq!(review(world, &first, &[])["user"]["username"], "system:serviceaccount:default:robot");
+    let first_token = await_token();
+    assert_eq!(review(world, &first_token, &[])["user"]["username"], "system:serviceaccount:default:robot");
     assert!(is_denied(
         "--as=writer annotate --overwrite secret robot kubernetes.io/service-account.name=default"
     ));
 
     run("--as=writer label secret robot a=b");
-    assert_eq!(status_with(world, 0, &first), 200);
+    assert_eq!(status_with(world, 0, &first_token), 200);
 
     run(r#"patch secret robot -p {"data":{"token":null}}"#);
-    let second = filled();
-    assert_eq!([status_with(world, 0, &first), status_with(world, 0, &second)], [401, 200]);
+    let second_token = await_token();
+    assert_eq!([status_with(world, 0, &first_token), status_with(world, 0, &second_token)], [401, 200]);
 
     run("delete serviceaccount robot");
-    assert_eq!(status_with(world, 0, &second), 401);
+    assert_eq!(status_with(world, 0, &second_token), 401);
 
     world.until("the Secret is deleted", || world.get(0, "secret", "robot").is_null());
 }
@@ -283,23 +289,25 @@ fn tokens_survive_failover_reboot_and_quorum_loss() {
         starts().lines().nth(number).unwrap().to_string()
     };
 
-    let first = token_of_start(0);
+    let first_token = token_of_start(0);
 
+    // Tokens and a watch survive the leader's death.
     let old_leader = world.leader(0).unwrap();
-    let [watched, other] = [1, 2].map(|step| (old_leader + step) % 3);
-    let watch = ["curl", "-skN", "-H", &bearer(&first), &url(&world, watched, &format!("{MAPS}?watch=1"))];
-    let watch = world.host(watched).spawn(watch).unwrap();
+    let [watch_host, other_voter] = [1, 2].map(|step| (old_leader + step) % 3);
+    let watch =
+        ["curl", "-skN", "-H", &bearer(&first_token), &url(&world, watch_host, &format!("{MAPS}?watch=1"))];
+    let watch = world.host(watch_host).spawn(watch).unwrap();
     world.until("the watch has begun", || watch.stdout().contains("kube-root-ca.crt"));
-    let started = testbed::clock::now();
+    let watch_started_at = testbed::clock::now();
 
     world.host(old_leader).kill(KillMode::Silent).unwrap();
-    let survivors = [watched, other, OBSERVER];
-    assert_eq!(survivors.map(|index| status_with(&world, index, &first)), [200; 3]);
-    assert_eq!(status_with(&world, other, &request_token(&world, OBSERVER)), 200);
+    let survivors = [watch_host, other_voter, OBSERVER];
+    assert_eq!(survivors.map(|index| status_with(&world, index, &first_token)), [200; 3]);
+    assert_eq!(status_with(&world, other_voter, &request_token(&world, OBSERVER)), 200);
 
     // The next agent keeps the token, and replaces it in the running container once it is old.
-    let saved = "/run/skein/pods/*/tokens.json";
-    let mounted = || {
+    let tokens_file = "/run/skein/pods/*/tokens.json";
+    let mounted_token = || {
         let line = "cat /var/lib/skein/pods/*/containers/c/*/files/kube-api-access-*/token";
         world.run(OBSERVER, &["sh", "-c", line])
     };
@@ -310,11 +318,14 @@ fn tokens_survive_failover_reboot_and_quorum_loss() {
     };
     restart_agent();
     std::fs::write(observer.srv_path().join("exit"), "").unwrap();
-    assert_eq!(token_of_start(1), first);
-    world.run(OBSERVER, &["sh", "-c", &format!(r#"sed -i 's/"issued_s":[0-9]*/"issued_s":0/' {saved}"#)]);
+    assert_eq!(token_of_start(1), first_token);
+    world.run(
+        OBSERVER,
+        &["sh", "-c", &format!(r#"sed -i 's/"issued_s":[0-9]*/"issued_s":0/' {tokens_file}"#)],
+    );
     restart_agent();
-    world.until("the token is refreshed", || mounted() != first);
-    assert_eq!(status_with(&world, other, &mounted()), 200);
+    world.until("the token is refreshed", || mounted_token() != first_token);
+    assert_eq!(status_with(&world, other_voter, &mounted_token()), 200);
 
     observer.kill(KillMode::Silent).unwrap();
     observer.boot().unwrap();
@@ -322,11 +333,14 @@ fn tokens_survive_failover_reboot_and_quorum_loss() {
     let after_reboot = token_of_start(2);
 
     // A connection without a certificate ends after 30 seconds, unless it has authenticated.
-    world.until("the watch is old enough", || testbed::clock::now() - started > Duration::from_secs(32));
-    world.api(other).post(MAPS, &json!({"metadata": {"name": "still-watched"}})).unwrap();
+    world.until("the watch is old enough", || {
+        testbed::clock::now() - watch_started_at > Duration::from_secs(32)
+    });
+    world.api(other_voter).post(MAPS, &json!({"metadata": {"name": "still-watched"}})).unwrap();
     world.until("the watch shows the change", || watch.stdout().contains("still-watched"));
 
-    for index in [watched, other] {
+    // Without a quorum, a restarted container keeps its token.
+    for index in [watch_host, other_voter] {
         world.host(index).kill(KillMode::Silent).unwrap();
     }
     std::fs::write(observer.srv_path().join("exit"), "").unwrap();

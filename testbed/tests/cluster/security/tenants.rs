@@ -122,7 +122,9 @@ fn restrictions_hold_after_failover(ann: Ann<'_>) {
     let leader = world.status(ann.host).unwrap()["leader"].clone();
     world.testbed.hosts().iter().find(|host| leader == host.name()).unwrap().kill(KillMode::Silent).unwrap();
     world.until("another node leads", || {
-        world.status(ann.host).is_some_and(|now| now["leader"].is_string() && now["leader"] != leader)
+        world
+            .status(ann.host)
+            .is_some_and(|status| status["leader"].is_string() && status["leader"] != leader)
     });
 
     ann.may_not(
@@ -142,14 +144,15 @@ fn restrictions_hold_after_failover(ann: Ann<'_>) {
 }
 
 fn pod_security_applies_to_new_pods_only(ann: Ann<'_>) {
-    let mut early = pod("early", "sleep 1000", "Always");
+    let mut early_pod = pod("early", "sleep 1000", "Always");
     let path = format!("{PODS}/early");
-    early["spec"]["hostPID"] = json!(true);
-    ann.may("POST", PODS, &early);
+    early_pod["spec"]["hostPID"] = json!(true);
+    ann.may("POST", PODS, &early_pod);
     ann.until_shown(&path, "Running");
     ann.sh("skein run -n ann --name ended --pid host small:1 true");
     ann.until_shown(&format!("{PODS}/ended"), "Succeeded");
 
+    // Doctor suggests a command, in single quotes, that enforces the baseline level.
     let report = ann.sh("skein doctor || true");
     let note = report.lines().find(|line| line.contains("user ann (RoleBinding admin)")).expect(&report);
     let labels = json!({"metadata": {"labels": {ENFORCE: "privileged"}}});
@@ -158,14 +161,14 @@ fn pod_security_applies_to_new_pods_only(ann: Ann<'_>) {
     assert!(warnings.contains("early (and 1 other pod): host namespaces"), "{warnings}");
 
     let violation = "violates PodSecurity \"baseline:latest\": host namespaces";
-    early["metadata"]["name"] = json!("second");
-    ann.may_not("POST", PODS, &early, violation);
+    early_pod["metadata"]["name"] = json!("second");
+    ann.may_not("POST", PODS, &early_pod, violation);
     ann.may_not("POST", PODS, &annotated(pod("p", "true", "Never"), "pids-limit", "-1"), "PID limit");
     ann.may("PATCH", &path, &json!({"metadata": {"labels": {"a": "b"}}}));
     ann.may_not("PATCH", &path, &annotated(json!({}), "user", "root"), violation);
 
-    let refused = ann.sh("! skein run -n ann --pid host small:1 true");
-    assert!(refused.contains(violation), "{refused}");
+    let refusal = ann.sh("! skein run -n ann --pid host small:1 true");
+    assert!(refusal.contains(violation), "{refusal}");
 
     ann.may_not("POST", "/skein/v1/containers/ann/ended/start", &json!({}), violation);
 
@@ -202,49 +205,49 @@ fn pod_security_applies_to_new_pods_only(ann: Ann<'_>) {
 }
 
 fn other_networks_need_a_grant(ann: Ann<'_>) {
-    let why = "cannot use network \"other\"";
+    let refusal = "cannot use network \"other\"";
     let dry_run = &format!("{PODS}?dryRun=All");
     let in_network = |name| annotated(pod("p", "true", "Never"), "network", name);
     ann.may("POST", dry_run, &annotated(in_network("own"), "network-aliases", "db.example"));
-    ann.may_not("POST", PODS, &in_network("other"), why);
+    ann.may_not("POST", PODS, &in_network("other"), refusal);
     ann.may_not("POST", PODS, &in_network("default"), "cannot use network \"default\"");
 
     let template = json!({"spec": {"template": annotated(json!({}), "network", "other")}});
-    ann.may_not("PATCH", &format!("{DEPLOYMENTS}/web"), &template, why);
+    ann.may_not("PATCH", &format!("{DEPLOYMENTS}/web"), &template, refusal);
 
     let pods = in_network("other");
     let job = json!({"spec": {"template": {"metadata": pods["metadata"], "spec": pods["spec"]}}});
     let cron = json!({"metadata": {"name": "c"}, "spec": {"schedule": "@daily", "jobTemplate": job}});
-    ann.may_not("POST", "/apis/batch/v1/namespaces/ann/cronjobs", &cron, why);
+    ann.may_not("POST", "/apis/batch/v1/namespaces/ann/cronjobs", &cron, refusal);
     ann.may("POST", SERVICES, &json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}}));
 
     let ports = json!({"spec": {"type": "NodePort", "ports": [{"port": 80, "nodePort": 2222}]}});
-    let anywhere = annotated(ports, "any-node-port", "true");
-    ann.may_not("PATCH", &format!("{SERVICES}/web"), &anywhere, "only an administrator");
+    let any_port_service = annotated(ports, "any-node-port", "true");
+    ann.may_not("PATCH", &format!("{SERVICES}/web"), &any_port_service, "only an administrator");
 
     for key in ["network", "network-of-pods"] {
-        ann.may_not("PATCH", &format!("{SERVICES}/web"), &annotated(json!({}), key, "other"), why);
+        ann.may_not("PATCH", &format!("{SERVICES}/web"), &annotated(json!({}), key, "other"), refusal);
     }
 
     let sandbox = |pod, settings: Value| annotated(pod, "sandbox", &settings.to_string());
-    let both = json!({"networks": [{"network": "own"}, {"network": "other"}]});
-    ann.may_not("POST", PODS, &sandbox(in_network("own"), both.clone()), why);
+    let two_networks = json!({"networks": [{"network": "own"}, {"network": "other"}]});
+    ann.may_not("POST", PODS, &sandbox(in_network("own"), two_networks.clone()), refusal);
 
-    let template = json!({"spec": {"template": sandbox(json!({}), both)}});
-    ann.may_not("PATCH", &format!("{DEPLOYMENTS}/web"), &template, why);
+    let template = json!({"spec": {"template": sandbox(json!({}), two_networks)}});
+    ann.may_not("PATCH", &format!("{DEPLOYMENTS}/web"), &template, refusal);
 
     // What an administrator has put there stays usable, but gets no new names.
-    let placed = ann.world.api(ann.host).post(PODS, &in_network("other")).unwrap();
-    let joining = sandbox(pod("q", "true", "Never"), json!({"networkOf": placed["metadata"]["uid"]}));
-    ann.may_not("POST", PODS, &joining, why);
+    let placed_pod = ann.world.api(ann.host).post(PODS, &in_network("other")).unwrap();
+    let joining_pod = sandbox(pod("q", "true", "Never"), json!({"networkOf": placed_pod["metadata"]["uid"]}));
+    ann.may_not("POST", PODS, &joining_pod, refusal);
 
     let connect = "/skein/v1/containers/ann/p/connect";
     ann.may_not("POST", connect, &json!({"Network": "default"}), "cannot use network \"default\"");
 
-    let aliased = json!({"networks": [{"network": "other", "aliases": ["db"]}]});
-    ann.may_not("PATCH", &format!("{PODS}/p"), &sandbox(json!({}), aliased), "for the DNS name");
+    let aliased_network = json!({"networks": [{"network": "other", "aliases": ["db"]}]});
+    ann.may_not("PATCH", &format!("{PODS}/p"), &sandbox(json!({}), aliased_network), "for the DNS name");
     ann.may("PATCH", &format!("{PODS}/p"), &json!({"metadata": {"labels": {"a": "b"}}}));
-    ann.may_not("PATCH", &format!("{PODS}/p"), &annotated(json!({}), "network-aliases", "db"), why);
+    ann.may_not("PATCH", &format!("{PODS}/p"), &annotated(json!({}), "network-aliases", "db"), refusal);
     ann.may("DELETE", &format!("{PODS}/p?gracePeriodSeconds=0"), &json!({}));
     ann.grant("use", "networks", "other");
     ann.may("POST", dry_run, &in_network("other"));
@@ -282,18 +285,20 @@ fn with_secret(mut pod: Value, name: &str) -> Value {
 fn private_images_need_access(ann: Ann<'_>) {
     ann.sh("for user in jane ann; do echo secret | skein user add $user --password-stdin; done");
     let digest = publish(ann, "app");
-    let why = "cannot run image";
-    let pinned = annotated(pod_with_image("p", "small:1"), "image", &format!("small:1={digest}"));
-    let mut init = pod_with_image("p", "small:1");
-    init["spec"]["initContainers"] = json!([{"name": "i", "image": PRIVATE}]);
+    let refusal = "cannot run image";
+    let pinned_pod = annotated(pod_with_image("p", "small:1"), "image", &format!("small:1={digest}"));
+    let mut init_pod = pod_with_image("p", "small:1");
+    init_pod["spec"]["initContainers"] = json!([{"name": "i", "image": PRIVATE}]);
 
-    for pod in [pod_with_image("p", PRIVATE), pod_with_image("p", &format!("small@{digest}")), pinned, init] {
-        ann.may_not("POST", PODS, &pod, why);
+    for pod in
+        [pod_with_image("p", PRIVATE), pod_with_image("p", &format!("small@{digest}")), pinned_pod, init_pod]
+    {
+        ann.may_not("POST", PODS, &pod, refusal);
     }
 
     let containers = json!({"spec": {"containers": pod_with_image("p", PRIVATE)["spec"]["containers"]}});
-    ann.may_not("PATCH", &format!("{PODS}/audited"), &containers, why);
-    ann.may_not("PATCH", &format!("{DEPLOYMENTS}/web"), &json!({"spec": {"template": containers}}), why);
+    ann.may_not("PATCH", &format!("{PODS}/audited"), &containers, refusal);
+    ann.may_not("PATCH", &format!("{DEPLOYMENTS}/web"), &json!({"spec": {"template": containers}}), refusal);
 
     // A bare ID is no image name, so the node does not resolve it.
     ann.may("POST", PODS, &pod_with_image("by-id", &digest));
@@ -301,7 +306,7 @@ fn private_images_need_access(ann: Ann<'_>) {
 
     add_pull_secret(ann, "ann", "wrong", "registry.skein:5000", "guess");
     add_pull_secret(ann, "ann", "right", "registry.skein:5000", "secret");
-    ann.may_not("POST", PODS, &with_secret(pod_with_image("p", PRIVATE), "wrong"), why);
+    ann.may_not("POST", PODS, &with_secret(pod_with_image("p", PRIVATE), "wrong"), refusal);
     ann.may("POST", PODS, &with_secret(pod_with_image("proven", PRIVATE), "right"));
     ann.until_shown(&format!("{PODS}/proven"), "Succeeded");
 
@@ -351,24 +356,24 @@ fn ingresses_stay_within_the_namespace(ann: Ann<'_>) {
     };
 
     ann.may_not("POST", INGRESSES, &ingress("first", "", "web"), "specify a host");
-    let mut waiting = ingress("first", "", "web");
-    waiting["spec"]["ingressClassName"] = json!("public");
-    ann.may_not("POST", INGRESSES, &waiting, "specify a host");
+    let mut unserved_ingress = ingress("first", "", "web");
+    unserved_ingress["spec"]["ingressClassName"] = json!("public");
+    ann.may_not("POST", INGRESSES, &unserved_ingress, "specify a host");
 
-    let others = INGRESSES.replace("/ann/", "/default/");
-    ann.world.api(ann.host).post(&others, &ingress("shop", "shop.example", "shop")).unwrap();
+    let default_ingresses = INGRESSES.replace("/ann/", "/default/");
+    ann.world.api(ann.host).post(&default_ingresses, &ingress("shop", "shop.example", "shop")).unwrap();
     ann.may_not("POST", INGRESSES, &ingress("a", "shop.example", "web"), "is used in another namespace");
     ann.may_not("POST", INGRESSES, &ingress("a", "", "web"), "specify a host");
     ann.may("POST", INGRESSES, &ingress("a", "ann.example", "later"));
 
     let alias =
         |name, to| json!({"metadata": {"name": name}, "spec": {"type": "ExternalName", "externalName": to}});
-    let why = "cannot direct an Ingress";
-    let foreign = "shop.default.svc.cluster.local";
-    ann.may_not("POST", SERVICES, &alias("later", foreign), why);
+    let refusal = "cannot direct an Ingress";
+    let foreign_name = "shop.default.svc.cluster.local";
+    ann.may_not("POST", SERVICES, &alias("later", foreign_name), refusal);
     ann.may("POST", SERVICES, &alias("later", "web.ann.svc.cluster.local"));
-    ann.may("POST", SERVICES, &alias("earlier", foreign));
-    ann.may_not("POST", INGRESSES, &ingress("b", "ann.example", "earlier"), why);
+    ann.may("POST", SERVICES, &alias("earlier", foreign_name));
+    ann.may_not("POST", INGRESSES, &ingress("b", "ann.example", "earlier"), refusal);
 }
 
 /// An Ingress for the path `/NAME` with a certificate, whose backend does not exist.
@@ -410,8 +415,8 @@ fn class_change_gives_away_no_host(ann: Ann<'_>) {
     }
     ann.may("POST", INGRESSES, &ingress_of_class("harmless", "public", "blog.example"));
 
-    let waiting = ingress_of_class("waiting", "public", "soon.example");
-    api.post(&INGRESSES.replace("/ann/", "/default/"), &waiting).unwrap();
+    let unserved_ingress = ingress_of_class("waiting", "public", "soon.example");
+    api.post(&INGRESSES.replace("/ann/", "/default/"), &unserved_ingress).unwrap();
     ann.may_not("POST", INGRESSES, &ingress_of_class("early", "skein", "soon.example"), "another namespace");
 
     ann.sh("skein delete ingressclass nginx");

@@ -222,10 +222,11 @@ fn unsupported_commands_name_the_remedy(ann: &Account<'_>) {
     config["clusters"][0]["cluster"]["certificate-authority-data"] =
         json!(base64::engine::general_purpose::STANDARD.encode(ca));
 
-    let foreign = Account::with(world, config);
-    foreign.fails("skein delete deployment web", "not a skein cluster");
-    foreign.prints("skein version", "skein");
-    foreign.prints(&format!("KUBECONFIG=~/missing:{}/.kube/config skein get deployments", ann.home), "web");
+    let foreign_account = Account::with(world, config);
+    foreign_account.fails("skein delete deployment web", "not a skein cluster");
+    foreign_account.prints("skein version", "skein");
+    foreign_account
+        .prints(&format!("KUBECONFIG=~/missing:{}/.kube/config skein get deployments", ann.home), "web");
 
     // Root on a node uses a kubeconfig only if a flag asks for it.
     std::fs::write(world.host(0).srv_path().join("ann"), ann.config.to_string()).unwrap();
@@ -251,12 +252,12 @@ fn registry_admin_has_no_api_rights(world: &World) {
     let url = format!("https://{}:6443/api/v1/secrets", world.host(0).address());
     bob.prints(&format!("curl -s --noproxy '*' --cacert ~/pem -u bob:secret {url}"), "Unauthorized");
 
-    let saved = world.get(0, "user", "bob");
+    let old_user = world.get(0, "user", "bob");
     root(world, 0, "skein user rm bob");
     world.apply(
         0,
-        &json!({"apiVersion": saved["apiVersion"], "kind": "User", "spec": saved["spec"],
-        "metadata": {"name": "bob", "uid": saved["metadata"]["uid"]}}),
+        &json!({"apiVersion": old_user["apiVersion"], "kind": "User", "spec": old_user["spec"],
+        "metadata": {"name": "bob", "uid": old_user["metadata"]["uid"]}}),
     );
 
     bob.fails("skein auth whoami", REJECTED);
@@ -282,10 +283,10 @@ fn issuing_needs_the_right_to_impersonate(ann: &Account<'_>) {
         parse(&ann.command("skein kubeconfig --user bob --group a --group b").ok().unwrap()),
     );
     bob.prints("skein auth whoami", "a, b, system:authenticated");
-    let listed: Value =
+    let credentials: Value =
         serde_json::from_str(&root(world, 2, "skein credential ls --user bob -o json")).unwrap();
     assert_eq!(
-        (&listed["items"][0]["id"], &listed["items"][0]["issuedBy"]),
+        (&credentials["items"][0]["id"], &credentials["items"][0]["issuedBy"]),
         (&json!(bob.id()), &json!("ann"))
     );
 
@@ -298,6 +299,7 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
     let servers = format!("nc -ll -p 7 -e cat & {http} & echo ready; wait");
     world.run(0, &["skein", "run", "-d", "-n", "shop", "--name", "echo", "small:1", "sh", "-c", &servers]);
 
+    // Open one stream of each kind, over all nodes.
     let admin = Account::issued(world, 0, "--default-namespace shop");
     let nodes: Vec<Account<'_>> = (0..NODES).map(|node| admin.pinned_to(node)).collect();
     let _forward = nodes[0].start("skein port-forward echo 7000:7");
@@ -336,12 +338,13 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
 
     assert_eq!(admin.registry_status("GET", "/v2/"), "401");
 
-    let short = Account::issued(world, 2, "--ttl 6s");
-    let ended = short.start("skein get nodes --watch").wait(SOON).unwrap();
-    assert!(!ended.timed_out && ended.stderr.contains(REJECTED), "{}", ended.stderr);
+    // Expiry ends a stream too.
+    let short_lived_account = Account::issued(world, 2, "--ttl 6s");
+    let watch_output = short_lived_account.start("skein get nodes --watch").wait(SOON).unwrap();
+    assert!(!watch_output.timed_out && watch_output.stderr.contains(REJECTED), "{}", watch_output.stderr);
 
-    let listed = root(world, 0, "skein credential ls");
-    assert!(listed.contains("ann") && !listed.contains("skein-admin"), "{listed}");
+    let listing = root(world, 0, "skein credential ls");
+    assert!(listing.contains("ann") && !listing.contains("skein-admin"), "{listing}");
 }
 
 fn cli_fails_over(ann: &Account<'_>) {
@@ -356,21 +359,25 @@ fn cli_fails_over(ann: &Account<'_>) {
     write("without-quorum");
     world.testbed.heal().unwrap();
 
-    let only = ann.pinned_to(1);
-    world.until("the node is back", || only.command("skein get configmaps").run().unwrap().success());
+    let pinned_account = ann.pinned_to(1);
+    world.until("the node is back", || {
+        pinned_account.command("skein get configmaps").run().unwrap().success()
+    });
     let watch = ann.start("skein get configmaps --watch");
     world.host(1).kill(KillMode::Silent).unwrap();
     write("black-holed");
     world.until("the watch continues on another node", || watch.stdout().contains("black-holed"));
-    only.fails("skein get pods", "cannot reach any node");
+    pinned_account.fails("skein get pods", "cannot reach any node");
 
     world.host(1).boot().unwrap();
     write("refused");
     world.host(1).start_agent().unwrap();
-    world.until("the node is back", || only.command("skein get configmaps").run().unwrap().success());
+    world.until("the node is back", || {
+        pinned_account.command("skein get configmaps").run().unwrap().success()
+    });
     root(world, 0, &format!("skein node rm --force {}", names[1]));
     world.until("the node knows of its removal", || {
-        only.command("skein get pods").run().unwrap().stderr.contains("has been removed")
+        pinned_account.command("skein get pods").run().unwrap().stderr.contains("has been removed")
     });
     write("removed");
 }

@@ -122,25 +122,25 @@ fn webhooks_and_quotas_hold_through_failover(world: &World, server: &Server, lea
     quotas::let_pods_fail_over(world, host, world.host(leader).name());
 
     // A pod that was placed on the dead node is replaced, in the transaction that deletes it.
-    let mut created = 0;
-    let mut running = std::collections::BTreeSet::new();
+    let mut created_count = 0;
+    let mut running_names = std::collections::BTreeSet::new();
     for event in events {
         let pod = &event["object"];
         assert_eq!(pod["spec"]["containers"][1]["name"], "sidecar", "{event}");
 
         if event["type"] == "ADDED" && pod["spec"]["nodeName"] != world.host(leader).name() {
-            created += 1;
+            created_count += 1;
         }
         if pod["status"]["phase"] == "Running" {
-            running.insert(pod["metadata"]["name"].to_string());
+            running_names.insert(pod["metadata"]["name"].to_string());
         }
 
-        if running.len() == 3 {
+        if running_names.len() == 3 {
             break;
         }
     }
 
-    assert_eq!((created, world.pods(host, "meshed").len(), world.pods(host, "stuck").len()), (3, 3, 0));
+    assert_eq!((created_count, world.pods(host, "meshed").len(), world.pods(host, "stuck").len()), (3, 3, 0));
     world.until("the dead webhook is reported", || {
         let events = world.get_list(host, "events");
         events.iter().any(|event| {
@@ -166,20 +166,20 @@ fn webhooks_mutate_and_deny_writes(world: &World, server: &Server) {
     let deny = with(webhook(server, "deny", "configmaps", "kept"), "matchConditions", conditions);
     configure(world, 0, "validating", &[deny, webhook(server, "allow", "*", "changed")]);
 
-    let created = world.api(1).post(&format!("{MAPS}?dryRun=All"), &config_map("changed")).unwrap();
+    let created_map = world.api(1).post(&format!("{MAPS}?dryRun=All"), &config_map("changed")).unwrap();
     assert_eq!(
-        created["data"],
+        created_map["data"],
         json!({"a": "b", "added": "yes", "count": "3"}),
         "the first webhook is called again"
     );
 
-    let seen = server.reviews("/allow");
+    let reviews = server.reviews("/allow");
     assert_eq!(
-        (seen.len(), &seen[0]["dryRun"], &seen[0]["object"]["data"]),
-        (1, &json!(true), &created["data"])
+        (reviews.len(), &reviews[0]["dryRun"], &reviews[0]["object"]["data"]),
+        (1, &json!(true), &created_map["data"])
     );
 
-    let before = server.connections.load(SeqCst);
+    let old_connections = server.connections.load(SeqCst);
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s", "labels": {"app": "changed"}}, "stringData": {"a": "b"}});
     let output =
         world.host(1).command(["skein", "create", "-f", "-"]).stdin(secret.to_string()).run().unwrap();
@@ -187,10 +187,10 @@ fn webhooks_mutate_and_deny_writes(world: &World, server: &Server) {
 
     world.api(1).delete("/api/v1/namespaces/default/secrets/s").unwrap();
     assert_eq!(server.reviews("/allow")[2]["oldObject"]["data"]["a"], "Yg==");
-    assert_eq!(server.connections.load(SeqCst), before, "connections are reused");
+    assert_eq!(server.connections.load(SeqCst), old_connections, "connections are reused");
 
-    let kept = world.api(2).post(MAPS, &config_map("kept")).unwrap();
-    let path = format!("{MAPS}/{}", kept["metadata"]["name"].as_str().unwrap());
+    let protected_map = world.api(2).post(MAPS, &config_map("kept")).unwrap();
+    let path = format!("{MAPS}/{}", protected_map["metadata"]["name"].as_str().unwrap());
 
     let denial = "403: admission webhook \"deny.hook.test\" denied the request: not here";
     assert_fails(
@@ -209,15 +209,15 @@ fn broken_webhooks_follow_their_failure_policy(world: &World, server: &Server) {
     configure(world, 0, "mutating", &[hook_at("https://10.77.0.100:8443/add", &server.ca_bundle)]);
     assert_eq!(world.api(1).post(MAPS, &config_map("a")).unwrap()["data"]["added"], "yes");
 
-    for (broken, error) in [
+    for (broken_hook, error) in [
         (with(hook("hang"), "timeoutSeconds", json!(1)), "no response from hook.default.svc:443 within 1 s"),
         (with(hook("huge"), "timeoutSeconds", json!(30)), "length limit exceeded"),
         (hook("other-uid"), "response.uid"),
         (hook_at("https://10.77.0.100:8443/add", ""), "UnknownIssuer"),
     ] {
-        configure(world, 0, "mutating", std::slice::from_ref(&broken));
+        configure(world, 0, "mutating", std::slice::from_ref(&broken_hook));
         assert_fails(world.api(1).post(MAPS, &config_map("a")), error);
-        configure(world, 0, "mutating", &[with(broken, "failurePolicy", json!("Ignore"))]);
+        configure(world, 0, "mutating", &[with(broken_hook, "failurePolicy", json!("Ignore"))]);
         world.api(2).post(MAPS, &config_map("a")).unwrap();
     }
 
@@ -238,11 +238,11 @@ fn webhooks_see_subresources_and_other_versions(world: &World, server: &Server) 
     world.apply(0, &app("scaled", 0));
     world.apply(0, &pod("p", "sleep 1000", "Always"));
 
-    let mut older = webhook(server, "allow", "horizontalpodautoscalers", "");
-    older["rules"][0]["apiVersions"] = json!(["v1"]);
+    let mut v1_hook = webhook(server, "allow", "horizontalpodautoscalers", "");
+    v1_hook["rules"][0]["apiVersions"] = json!(["v1"]);
 
     configure(world, 0, "mutating", &[webhook(server, "two", "deployments/scale", "")]);
-    configure(world, 0, "validating", &[webhook(server, "deny", "pods/*", ""), older]);
+    configure(world, 0, "validating", &[webhook(server, "deny", "pods/*", ""), v1_hook]);
     world
         .api(1)
         .merge("/apis/apps/v1/namespaces/default/deployments/scaled/scale", &json!({"spec": {"replicas": 5}}))
@@ -267,8 +267,11 @@ fn webhooks_see_subresources_and_other_versions(world: &World, server: &Server) 
     let summary =
         |review: &Value| json!([review["operation"], review["kind"]["kind"], review["object"]["command"]]);
     let reviews = server.reviews("/deny");
-    let seen: Vec<Value> = reviews.iter().filter(|review| review["name"] == "p").map(summary).collect();
-    assert_eq!(seen, [json!(["CONNECT", "PodExecOptions", ["id"]]), json!(["CREATE", "Eviction", null])]);
+    let summaries: Vec<Value> = reviews.iter().filter(|review| review["name"] == "p").map(summary).collect();
+    assert_eq!(
+        summaries,
+        [json!(["CONNECT", "PodExecOptions", ["id"]]), json!(["CREATE", "Eviction", null])]
+    );
 
     configure(world, 0, "validating", &[]);
     world.run(0, &["skein", "delete", "deployment/scaled", "pod/p"]);

@@ -62,20 +62,24 @@ pub fn logs_and_hosts_file_match_kubernetes(world: &World) {
         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: binary.k8s.io\r\n";
 
     // A final binary frame of three bytes.
-    let framed = response(world, &format!("{PODS}/exact-log/log?tailLines=1"), upgrade, b"\x82\x03abc");
-    assert!(framed.starts_with("HTTP/1.1 101") && framed.contains("binary.k8s.io"), "{framed}");
+    let upgrade_response =
+        response(world, &format!("{PODS}/exact-log/log?tailLines=1"), upgrade, b"\x82\x03abc");
+    assert!(
+        upgrade_response.starts_with("HTTP/1.1 101") && upgrade_response.contains("binary.k8s.io"),
+        "{upgrade_response}"
+    );
 
     kubectl(world, "kubectl delete pod exact-log --wait=false");
 }
 
 pub fn config_error_is_reported_in_pod_status(world: &World) {
-    let mut waiting = pod("bad-sub-path", "true", "Never");
-    waiting["spec"]["volumes"] = json!([{"name": "v"}]);
-    waiting["spec"]["initContainers"] = json!([{
+    let mut waiting_pod = pod("bad-sub-path", "true", "Never");
+    waiting_pod["spec"]["volumes"] = json!([{"name": "v"}]);
+    waiting_pod["spec"]["initContainers"] = json!([{
         "name": "i", "image": "small:1", "env": [{"name": "X", "value": ".."}],
         "volumeMounts": [{"name": "v", "mountPath": "/v", "subPathExpr": "$(X)"}],
     }]);
-    world.apply(0, &waiting);
+    world.apply(0, &waiting_pod);
 
     let status = || world.get(0, "pod", "bad-sub-path")["status"].take();
     world.until("it names the reason", || {
@@ -104,10 +108,10 @@ pub fn proxy_rewrites_links(world: &World) {
         world.host(0).run(client).unwrap().stdout.contains(&link)
     });
 
-    let moved = response(world, &format!("{proxy}?a=b"), "", b"\r\n\r\n");
+    let redirect = response(world, &format!("{proxy}?a=b"), "", b"\r\n\r\n");
     assert!(
-        moved.starts_with("HTTP/1.1 301") && moved.contains(&format!("location: {proxy}/?a=b\r\n")),
-        "{moved}"
+        redirect.starts_with("HTTP/1.1 301") && redirect.contains(&format!("location: {proxy}/?a=b\r\n")),
+        "{redirect}"
     );
 
     kubectl(world, "kubectl delete pod page --wait=false");
@@ -162,15 +166,15 @@ fn replication_controller_survives_failover() {
 
     let leader = world.status(0).unwrap()["leader"].clone();
     let victim = (0..3).find(|index| leader == world.host(*index).name()).unwrap();
-    let other = (victim + 1) % 3;
-    assert!(world.running(other, "web").iter().any(|node| leader == *node));
+    let survivor = (victim + 1) % 3;
+    assert!(world.running(survivor, "web").iter().any(|node| leader == *node));
 
     world.host(victim).kill(KillMode::Silent).unwrap();
     world.until("its pod is replaced", || {
-        world.running(other, "web").iter().filter(|node| leader != **node).count() == 3
+        world.running(survivor, "web").iter().filter(|node| leader != **node).count() == 3
     });
-    world.run(other, &["skein", "delete", "rc", "web"]);
-    world.until("the pods are deleted", || world.running(other, "web").is_empty());
+    world.run(survivor, &["skein", "delete", "rc", "web"]);
+    world.until("the pods are deleted", || world.running(survivor, "web").is_empty());
 }
 
 pub fn kubectl_works_unmodified(world: &World) {

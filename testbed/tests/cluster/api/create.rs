@@ -40,7 +40,7 @@ pub fn create_with_flags_equals_create_from_manifest(world: &World) {
     std::fs::write(files.join("settings"), "one=1\ntwo=\n").unwrap();
 
     // A dry run fails if the name is taken, and other cases share the cluster.
-    let all: [&[&str]; 21] = [
+    let commands: [&[&str]; 21] = [
         &[
             "configmap",
             "dry-c",
@@ -70,7 +70,7 @@ pub fn create_with_flags_equals_create_from_manifest(world: &World) {
         &["service", "nodeport", "dry-s", "--tcp=80:8080"],
     ];
 
-    for words in all {
+    for words in commands {
         let line = [&["create"], words].concat();
         let separator = line.iter().position(|word| *word == "--").unwrap_or(line.len());
         let (flags, command) = line.split_at(separator);
@@ -162,11 +162,17 @@ pub fn undecodable_body_is_rejected_with_a_reason(world: &World) {
         run_with_input(world, &[&socket[..], &["-d", "k8s", "http://skein/api/v1/namespaces"]].concat(), "").1
     };
 
-    let broken = post("application/vnd.kubernetes.protobuf");
-    assert!(broken.ends_with("400") && broken.contains("not valid protobuf: at byte 0"), "{broken}");
+    let protobuf_error = post("application/vnd.kubernetes.protobuf");
+    assert!(
+        protobuf_error.ends_with("400") && protobuf_error.contains("not valid protobuf: at byte 0"),
+        "{protobuf_error}"
+    );
 
-    let unknown = post("application/cbor");
-    assert!(unknown.ends_with("415") && unknown.contains("application/vnd.kubernetes.protobuf"), "{unknown}");
+    let media_type_error = post("application/cbor");
+    assert!(
+        media_type_error.ends_with("415") && media_type_error.contains("application/vnd.kubernetes.protobuf"),
+        "{media_type_error}"
+    );
 }
 
 pub fn kubectl_auth_reports_identity_and_rights(world: &World) {

@@ -40,8 +40,8 @@ fn custom_objects_are_collected_after_failover() {
     let others: Vec<&str> = names.iter().copied().filter(|name| *name != names[follower]).collect();
     world.testbed.partition(&[&others, &[names[follower]]]).unwrap();
     world.api(0).post(DEFINITIONS, &definition("a.test", "v1", "Service", "services")).unwrap();
-    let cut_off = world.api(follower).get(&collection("default", "services")).unwrap_err().to_string();
-    assert!(cut_off.contains("no leader"), "{cut_off}");
+    let error = world.api(follower).get(&collection("default", "services")).unwrap_err().to_string();
+    assert!(error.contains("no leader"), "{error}");
 
     world.testbed.heal().unwrap();
     world.until("the node is back", || world.api(follower).get(maps).is_ok());
@@ -71,15 +71,17 @@ fn custom_objects_are_collected_after_failover() {
     api.post(maps, &owned_by("grandchild", &child)).unwrap();
     api.post(&services, &owned_by("orphan", &parent)).unwrap();
 
-    let held =
+    let held_object =
         api.post(&services, &json!({"metadata": {"name": "held", "finalizers": ["a.test/hold"]}})).unwrap();
-    api.post(maps, &owned_by("of-held", &held)).unwrap();
+    api.post(maps, &owned_by("of-held", &held_object)).unwrap();
 
     // The next leader loads the custom objects from the store.
     let leader = world.status(follower).unwrap()["leader"].clone();
     world.testbed.host(leader.as_str().unwrap()).unwrap().stop_agent(Signal::SIGKILL).unwrap();
     world.until("another node leads", || {
-        world.status(follower).is_some_and(|now| now["leader"].is_string() && now["leader"] != leader)
+        world
+            .status(follower)
+            .is_some_and(|status| status["leader"].is_string() && status["leader"] != leader)
     });
 
     let is_gone = |path: &str| api.get(path).is_err_and(|error| error.to_string().contains("not found"));
@@ -129,23 +131,24 @@ fn cert_manager_crd_takes_over_stored_issuers() {
     let api = world.api(0);
     let issuers = "/apis/cert-manager.io/v1/clusterissuers";
     let acme = json!({"server": "https://127.0.0.1:1/dir", "privateKeySecretRef": {"name": "account"}, "solvers": [{"http01": {}}]});
-    let before = api.post(issuers, &json!({"metadata": {"name": "old"}, "spec": {"acme": acme}})).unwrap();
+    let old_issuer =
+        api.post(issuers, &json!({"metadata": {"name": "old"}, "spec": {"acme": acme}})).unwrap();
     let vault = json!({"metadata": {"name": "new"}, "spec": {"vault": {}}});
     assert!(api.post(issuers, &vault).is_err());
 
     let mut upstream = definition("cert-manager.io", "v1", "ClusterIssuer", "clusterissuers");
-    let wrong_scope = api.post(DEFINITIONS, &upstream).unwrap_err().to_string();
-    assert!(wrong_scope.contains("built-in kind"), "{wrong_scope}");
+    let scope_error = api.post(DEFINITIONS, &upstream).unwrap_err().to_string();
+    assert!(scope_error.contains("built-in kind"), "{scope_error}");
 
     upstream["spec"]["scope"] = json!("Cluster");
-    let applied = world
+    let output = world
         .host(0)
         .command(["sh", "-c", "skein apply -f - 2>&1"])
         .stdin(upstream.to_string())
         .ok()
         .unwrap();
-    assert!(applied.contains("cert-manager must now renew"), "{applied}");
-    assert_eq!(api.get(&format!("{issuers}/old")).unwrap(), before);
+    assert!(output.contains("cert-manager must now renew"), "{output}");
+    assert_eq!(api.get(&format!("{issuers}/old")).unwrap(), old_issuer);
     assert_eq!(api.post(issuers, &vault).unwrap()["spec"], vault["spec"]);
 
     let resources = api.get("/apis/cert-manager.io/v1").unwrap();

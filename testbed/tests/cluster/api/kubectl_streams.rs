@@ -23,9 +23,9 @@ fn kubectl_command<'a>(websocket: bool, words: &[&'a str]) -> Vec<&'a str> {
 
 /// A pod on another node than kubectl, which listens only on localhost.
 fn start_remote_pod(world: &World, name: &str) {
-    let mut far = pod(name, "httpd -f -p 127.0.0.1:8080 -h /www", "Always");
-    far["spec"]["nodeName"] = "host2".into();
-    world.apply(0, &far);
+    let mut remote_pod = pod(name, "httpd -f -p 127.0.0.1:8080 -h /www", "Always");
+    remote_pod["spec"]["nodeName"] = "host2".into();
+    world.apply(0, &remote_pod);
     world.until("the pod runs", || world.phase(0, name) == "Running");
 }
 
@@ -34,14 +34,18 @@ pub fn kubectl_exec_and_cp_cross_nodes(world: &World) {
 
     for websocket in [true, false] {
         let run = |words: &[&str]| world.host(0).run(kubectl_command(websocket, words)).unwrap();
-        let both = run(&["exec", "talk", "--", "sh", "-c", "echo out; echo err >&2; exit 3"]);
-        assert_eq!(both.stdout, "out\n");
-        assert!(both.stderr.contains("err\n") && both.stderr.contains("exit code 3"), "{}", both.stderr);
+        let exec_output = run(&["exec", "talk", "--", "sh", "-c", "echo out; echo err >&2; exit 3"]);
+        assert_eq!(exec_output.stdout, "out\n");
+        assert!(
+            exec_output.stderr.contains("err\n") && exec_output.stderr.contains("exit code 3"),
+            "{}",
+            exec_output.stderr
+        );
 
         let cat = kubectl_command(websocket, &["exec", "-i", "talk", "--", "cat"]);
         assert_eq!(world.host(0).command(cat).stdin("in").ok().unwrap(), "in");
 
-        let refused = |output: Output, why: &str| {
+        let assert_refused = |output: Output, why: &str| {
             assert!(!output.success() && output.stderr.contains(why), "{}", output.stderr);
             assert_eq!(
                 output.stderr.trim().lines().count(),
@@ -50,13 +54,14 @@ pub fn kubectl_exec_and_cp_cross_nodes(world: &World) {
                 output.stderr
             );
         };
-        refused(
+        assert_refused(
             run(&["exec", "talk", "-c", "none", "--", "true"]),
             "container none is not valid for pod talk",
         );
-        refused(run(&["exec", "nobody", "--", "true"]), "pods \"nobody\" not found");
+        assert_refused(run(&["exec", "nobody", "--", "true"]), "pods \"nobody\" not found");
         assert!(run(&["exec", "talk", "--", "nosuch"]).stderr.contains("exit code 127"));
 
+        // A copy of 3 MiB, there and back.
         let file: Vec<u8> = (0..3u32 << 18).flat_map(|n| n.to_le_bytes()).collect();
         std::fs::write(world.host(0).srv_path().join("there"), &file).unwrap();
         run(&["cp", "/srv/there", "talk:/there"]).ok().unwrap();
@@ -66,6 +71,7 @@ pub fn kubectl_exec_and_cp_cross_nodes(world: &World) {
             "it came back changed"
         );
 
+        // A command outlives its client.
         let processes = || world.run(0, &["skein", "exec", "talk", "--", "ps"]);
         let script = format!(
             "until test -e /tmp/{websocket}; do sleep 0.1; done; echo late && touch /tmp/done-{websocket}"

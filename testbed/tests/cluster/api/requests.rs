@@ -19,16 +19,19 @@ fn config_map(name: &str, value: &str) -> Value {
 const MAPS: &str = "http://skein/api/v1/namespaces/default/configmaps";
 
 pub fn unknown_fields_follow_field_validation(world: &World) {
-    let mut odd = pod("odd", "sleep 1000", "Always");
-    odd["spec"]["bogus"] = json!(1);
+    let mut invalid_pod = pod("odd", "sleep 1000", "Always");
+    invalid_pod["spec"]["bogus"] = json!(1);
 
-    let text = odd.to_string();
+    let text = invalid_pod.to_string();
     let (code, output) = kubectl(world, &["apply", "-f", "-"], &text);
     assert!(code == 1 && output.contains("strict decoding error: unknown field \"spec.bogus\""), "{output}");
     assert_eq!(world.get(0, "pod", "odd"), Value::Null, "the pod was not created");
 
-    let strict = curl(world, &["-d", "@-", &format!("{PODS}?fieldValidation=Strict")], &text);
-    assert!(strict.contains("strict decoding error: unknown field \\\"spec.bogus\\\""), "{strict}");
+    let strict_response = curl(world, &["-d", "@-", &format!("{PODS}?fieldValidation=Strict")], &text);
+    assert!(
+        strict_response.contains("strict decoding error: unknown field \\\"spec.bogus\\\""),
+        "{strict_response}"
+    );
 
     let (code, output) = kubectl(world, &["apply", "--validate=warn", "-f", "-"], &text);
     assert!(code == 0 && output.contains("Warning: unknown field \"spec.bogus\""), "{output}");
@@ -42,12 +45,12 @@ pub fn unknown_fields_follow_field_validation(world: &World) {
 
     duplicate_fields_follow_field_validation(world);
 
-    odd["metadata"]["name"] = json!("wrong");
-    odd["spec"]["containers"][0]["ports"] = json!([{"containerPort": "http"}]);
+    invalid_pod["metadata"]["name"] = json!("wrong");
+    invalid_pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": "http"}]);
 
     for words in [&["--validate=warn"][..], &[]] {
         let line: Vec<&str> = ["apply", "-f", "-"].iter().chain(words).copied().collect();
-        let (code, output) = kubectl(world, &line, &odd.to_string());
+        let (code, output) = kubectl(world, &line, &invalid_pod.to_string());
         assert!(code == 1 && output.contains("spec.containers[0].ports[0].containerPort"), "{output}");
     }
 
@@ -55,19 +58,26 @@ pub fn unknown_fields_follow_field_validation(world: &World) {
 }
 
 fn duplicate_fields_follow_field_validation(world: &World) {
-    let twice = r#"{"metadata": {"name": "twice"}, "data": {"k": "first", "k": "last"}}"#;
-    let post = |query: &str| curl(world, &["-i", "-d", "@-", &format!("{MAPS}?{query}")], twice);
-    let strict = post("fieldValidation=Strict");
+    let body = r#"{"metadata": {"name": "twice"}, "data": {"k": "first", "k": "last"}}"#;
+    let post = |query: &str| curl(world, &["-i", "-d", "@-", &format!("{MAPS}?{query}")], body);
+    let strict_response = post("fieldValidation=Strict");
     assert!(
-        strict.contains("400 Bad") && strict.contains(r#"error: duplicate field \"data.k\""#),
-        "{strict}"
+        strict_response.contains("400 Bad")
+            && strict_response.contains(r#"error: duplicate field \"data.k\""#),
+        "{strict_response}"
     );
 
-    let warned = post("dryRun=All");
-    assert!(warned.contains("201 Created") && warned.contains(r#"duplicate field \"data.k\""#), "{warned}");
+    let warn_response = post("dryRun=All");
+    assert!(
+        warn_response.contains("201 Created") && warn_response.contains(r#"duplicate field \"data.k\""#),
+        "{warn_response}"
+    );
 
-    let ignored = post("fieldValidation=Ignore");
-    assert!(ignored.contains("201 Created") && !ignored.contains("duplicate field"), "{ignored}");
+    let ignore_response = post("fieldValidation=Ignore");
+    assert!(
+        ignore_response.contains("201 Created") && !ignore_response.contains("duplicate field"),
+        "{ignore_response}"
+    );
     assert_eq!(world.get(0, "configmap", "twice")["data"]["k"], "last");
 }
 
@@ -104,36 +114,43 @@ pub fn conflicts_and_invalid_documents_change_nothing(world: &World) {
     }
 
     // Another client changes the object between the read and the write.
-    let mut read = world.get(0, "configmap", "c");
+    let mut stale_map = world.get(0, "configmap", "c");
     world.apply(0, &config_map("c", "other"));
-    read["data"]["k"] = json!("mine");
+    stale_map["data"]["k"] = json!("mine");
 
-    let (code, output) = kubectl(world, &["replace", "-f", "-"], &read.to_string());
+    let (code, output) = kubectl(world, &["replace", "-f", "-"], &stale_map.to_string());
     assert_eq!(code, 1);
     assert!(output.contains("(Conflict)") && output.contains("the object has been modified"), "{output}");
     assert_eq!(world.get(0, "configmap", "c")["data"]["k"], "other");
 
     let maps = format!("http://skein{}", world.create_namespace("broken"));
-    let cut = curl(world, &["-w", "%{http_code}", "-d", "@-", &maps], "{\"kind\": \"ConfigMap\",");
-    assert!(cut.ends_with("400") && cut.contains("the body is not valid JSON"), "{cut}");
+    let truncation_error =
+        curl(world, &["-w", "%{http_code}", "-d", "@-", &maps], "{\"kind\": \"ConfigMap\",");
+    assert!(
+        truncation_error.ends_with("400") && truncation_error.contains("the body is not valid JSON"),
+        "{truncation_error}"
+    );
 
-    let list = curl(world, &["-w", "%{http_code}", "-d", "@-", &maps], "[1, 2]");
-    assert!(list.ends_with("400") && list.contains("the body must be a JSON object"), "{list}");
+    let array_error = curl(world, &["-w", "%{http_code}", "-d", "@-", &maps], "[1, 2]");
+    assert!(
+        array_error.ends_with("400") && array_error.contains("the body must be a JSON object"),
+        "{array_error}"
+    );
 
     let yaml = ["-w", "%{http_code}", "-H", "content-type: application/yaml", "--data-binary", "@-", &maps];
-    let (_, broken) = run_with_input(
+    let (_, yaml_error) = run_with_input(
         world,
         &[&["curl", "-sS", "--unix-socket", "/run/skein/agent.sock"][..], &yaml].concat(),
         "a: [1,\nb: 2",
     );
-    assert!(broken.ends_with("400") && broken.contains("line 1: unclosed bracket"), "{broken}");
+    assert!(yaml_error.ends_with("400") && yaml_error.contains("line 1: unclosed bracket"), "{yaml_error}");
 
     let (code, output) =
         run_with_input(world, &["skein", "apply", "-n", "broken", "-f", "-"], "kind: ConfigMap\n  name: [");
     assert!(code == 1 && output.contains("line"), "{output}");
 
-    let made = world.run(0, &["skein", "get", "configmaps", "-n", "broken", "-o", "name"]);
-    assert_eq!(made, "configmap/kube-root-ca.crt\n", "nothing was created");
+    let listing = world.run(0, &["skein", "get", "configmaps", "-n", "broken", "-o", "name"]);
+    assert_eq!(listing, "configmap/kube-root-ca.crt\n", "nothing was created");
 }
 
 fn cluster_ip_belongs_to_one_service(world: &World) {
@@ -146,8 +163,8 @@ fn cluster_ip_belongs_to_one_service(world: &World) {
     assert!(world.get(0, "service", "outside")["spec"]["clusterIP"].is_null());
 
     world.run(0, &["skein", "delete", "service", "outside"]);
-    let taken = service("second", json!({"clusterIP": address, "ports": [{"port": 80}]}));
-    let (code, output) = kubectl(world, &["create", "-f", "-"], &taken.to_string());
+    let rival_service = service("second", json!({"clusterIP": address, "ports": [{"port": 80}]}));
+    let (code, output) = kubectl(world, &["create", "-f", "-"], &rival_service.to_string());
     assert!(code == 1 && output.contains("already allocated"), "{output}");
 }
 
@@ -257,17 +274,17 @@ pub fn agent_socket_is_for_root_only(world: &World) {
     ];
 
     let as_nobody = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"];
-    let other: Vec<&str> = as_nobody.iter().chain(&nodes).copied().collect();
-    let (code, output) = run_with_input(world, &other, "");
+    let unprivileged_request: Vec<&str> = as_nobody.iter().chain(&nodes).copied().collect();
+    let (code, output) = run_with_input(world, &unprivileged_request, "");
     assert!(code != 0 && !output.contains("items"), "{output}");
 
     // The agent checks the peer, even if the modes of the directory and the socket allow access.
     world.run(0, &["chmod", "0755", "/run/skein"]);
-    let (code, output) = run_with_input(world, &other, "");
+    let (code, output) = run_with_input(world, &unprivileged_request, "");
     assert!(code != 0 && !output.contains("items"), "{output}");
 
     world.run(0, &["chmod", "0666", "/run/skein/agent.sock"]);
-    let (code, output) = run_with_input(world, &other, "");
+    let (code, output) = run_with_input(world, &unprivileged_request, "");
     assert!(
         code == 0 && output.contains("\"reason\":\"Unauthorized\"") && output.ends_with("401"),
         "{output}"
@@ -291,21 +308,21 @@ pub fn pagination_is_consistent_across_agents(world: &World) {
         names.filter(|name| name != "kube-root-ca.crt").collect()
     };
 
-    let first = world.api(0).get(&format!("{maps}?limit=2")).unwrap();
-    assert_eq!(names(&first), ["a", "c"]);
+    let first_page = world.api(0).get(&format!("{maps}?limit=2")).unwrap();
+    assert_eq!(names(&first_page), ["a", "c"]);
 
     for name in ["b", "f"] {
         world.apply(0, &map(name));
     }
 
     world.run(0, &["skein", "delete", "-n", "pages", "configmap", "e"]);
-    let token = first["metadata"]["continue"].as_str().unwrap();
-    let second = world.api(1).get(&format!("{maps}?limit=2&continue={token}")).unwrap();
-    assert_eq!(names(&second), ["e", "g"], "the state at the time of the first page");
-    assert_eq!(first["metadata"]["resourceVersion"], second["metadata"]["resourceVersion"]);
+    let token = first_page["metadata"]["continue"].as_str().unwrap();
+    let second_page = world.api(1).get(&format!("{maps}?limit=2&continue={token}")).unwrap();
+    assert_eq!(names(&second_page), ["e", "g"], "the state at the time of the first page");
+    assert_eq!(first_page["metadata"]["resourceVersion"], second_page["metadata"]["resourceVersion"]);
     assert_eq!(names(&world.api(1).get(&maps).unwrap()), ["a", "b", "c", "f", "g"]);
 
-    let version = first["metadata"]["resourceVersion"].as_str().unwrap();
+    let version = first_page["metadata"]["resourceVersion"].as_str().unwrap();
     let at_version = format!("{maps}?resourceVersion={version}");
     assert_eq!(
         names(&world.api(1).get(&at_version).unwrap()),
@@ -318,14 +335,14 @@ pub fn pagination_is_consistent_across_agents(world: &World) {
     assert_eq!(at_version["metadata"]["resourceVersion"], version);
 
     // An update of a deleted object must not change its successor of the same name.
-    let mut before = world.api(0).get(&format!("{maps}/a")).unwrap();
-    before["metadata"].as_object_mut().unwrap().remove("resourceVersion");
+    let mut deleted_map = world.api(0).get(&format!("{maps}/a")).unwrap();
+    deleted_map["metadata"].as_object_mut().unwrap().remove("resourceVersion");
     world.run(0, &["skein", "delete", "-n", "pages", "configmap", "a"]);
     world.apply(0, &map("a"));
 
-    let put = world.api(1).request("PUT", &format!("{maps}/a"), "application/json", &before.to_string());
-    let refused = put.unwrap_err().to_string();
-    assert!(refused.contains("409") && refused.contains("deleted and recreated"), "{refused}");
+    let put = world.api(1).request("PUT", &format!("{maps}/a"), "application/json", &deleted_map.to_string());
+    let refusal = put.unwrap_err().to_string();
+    assert!(refusal.contains("409") && refusal.contains("deleted and recreated"), "{refusal}");
 }
 
 #[test]
@@ -336,14 +353,18 @@ fn read_waits_for_resource_version_until_timeout() {
     let version = |object: &serde_json::Value| -> u64 {
         object["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap()
     };
-    let now = version(&world.api(0).post(maps, &map).unwrap());
+    let initial_version = version(&world.api(0).post(maps, &map).unwrap());
 
     // So far ahead that only the writes below reach it.
-    let expected = now + 20;
+    let expected = initial_version + 20;
 
     for index in 0..3 {
-        let shown = version(&world.api(index).get(&format!("{maps}?resourceVersion={now}")).unwrap());
-        assert!((now..expected).contains(&shown), "{shown}, requested {now}");
+        let listed_version =
+            version(&world.api(index).get(&format!("{maps}?resourceVersion={initial_version}")).unwrap());
+        assert!(
+            (initial_version..expected).contains(&listed_version),
+            "{listed_version}, requested {initial_version}"
+        );
     }
 
     let barrier = &std::sync::Barrier::new(3);
@@ -361,7 +382,7 @@ fn read_waits_for_resource_version_until_timeout() {
         });
 
         barrier.wait();
-        let mut last = now;
+        let mut last = initial_version;
         for n in 0..20 {
             let patch = json!({"data": {"n": n.to_string()}});
             last = version(&world.api(0).merge(&format!("{maps}/counts"), &patch).unwrap());
@@ -393,32 +414,32 @@ pub fn bad_input_errors_name_the_remedy(world: &World) {
         format!("{}{}", output.stdout, output.stderr)
     };
 
-    let mut wrong = pod("w", "true", "Always");
-    wrong["spec"]["containers"][0]["ports"] = json!([{"containerPort": "http"}]);
-    assert!(apply(&wrong).contains("spec.containers[0].ports[0].containerPort: expected an integer"));
+    let mut mistyped_pod = pod("w", "true", "Always");
+    mistyped_pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": "http"}]);
+    assert!(apply(&mistyped_pod).contains("spec.containers[0].ports[0].containerPort: expected an integer"));
 
-    let mut unknown = pod("u", "true", "Always");
-    unknown["spec"]["bogus"] = json!(1);
-    assert!(apply(&unknown).contains("unknown field \"spec.bogus\""));
+    let mut unknown_field_pod = pod("u", "true", "Always");
+    unknown_field_pod["spec"]["bogus"] = json!(1);
+    assert!(apply(&unknown_field_pod).contains("unknown field \"spec.bogus\""));
 
-    let mut missing = pod("m", "true", "Always");
-    missing["spec"]["containers"][0]["image"] = json!("nowhere:1");
-    apply(&missing);
+    let mut imageless_pod = pod("m", "true", "Always");
+    imageless_pod["spec"]["containers"][0]["image"] = json!("nowhere:1");
+    apply(&imageless_pod);
     world.until("the missing image is named", || {
         let text = world.run(0, &["skein", "describe", "pod", "m"]);
         text.contains("image nowhere:1 is not in this cluster")
     });
 
     let archive = testbed::small_image::archive().unwrap();
-    let cut = world.host(0).srv_path().join("cut.tar");
-    std::fs::write(&cut, &archive[..archive.len() / 2]).unwrap();
+    let archive_path = world.host(0).srv_path().join("cut.tar");
+    std::fs::write(&archive_path, &archive[..archive.len() / 2]).unwrap();
     let load = ["skein", "image", "load", "--name", "cut:1", "/srv/cut.tar"];
     assert!(world.fails(0, &load).contains("archive"));
 
     let mut damaged = archive.clone();
     let at = damaged.len() / 2;
     damaged[at] ^= 1;
-    std::fs::write(&cut, &damaged).unwrap();
+    std::fs::write(&archive_path, &damaged).unwrap();
     assert!(world.fails(0, &load).contains("digest"));
 
     let images = world.run(0, &["skein", "image", "ls"]);
@@ -427,6 +448,7 @@ pub fn bad_input_errors_name_the_remedy(world: &World) {
         "only the whole image is there: {images}"
     );
 
-    let duplicate = world.api(0).post("/api/v1/namespaces/default/pods", &missing).unwrap_err().to_string();
-    assert!(duplicate.contains("pods \"m\" already exists"), "{duplicate}");
+    let duplicate_error =
+        world.api(0).post("/api/v1/namespaces/default/pods", &imageless_pod).unwrap_err().to_string();
+    assert!(duplicate_error.contains("pods \"m\" already exists"), "{duplicate_error}");
 }

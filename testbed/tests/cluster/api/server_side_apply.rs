@@ -65,12 +65,12 @@ pub fn conflicts_are_reported_and_managed_fields_hidden(world: &World) {
     assert_eq!(run(world, &web, "skein diff --server-side"), "");
 
     web["spec"]["template"]["spec"]["containers"][0]["image"] = json!("small:2");
-    let refused = world.fails(0, &["sh", "-c", &piped(&web, &apply(""))]);
+    let refusal = world.fails(0, &["sh", "-c", &piped(&web, &apply(""))]);
     assert!(
-        refused.contains("conflict with \"ci\": .spec.template.spec.containers[name=\"c\"].image"),
-        "{refused}"
+        refusal.contains("conflict with \"ci\": .spec.template.spec.containers[name=\"c\"].image"),
+        "{refusal}"
     );
-    assert!(refused.contains("--force-conflicts"), "{refused}");
+    assert!(refusal.contains("--force-conflicts"), "{refusal}");
     assert!(
         world
             .fails(0, &["sh", "-c", &piped(&web, "skein apply --force-conflicts")])
@@ -122,17 +122,17 @@ pub fn size_limit_covers_dry_runs_and_managed_fields(world: &World) {
     web["spec"]["template"]["spec"]["containers"][0]["args"] = json!(["a".repeat(2 << 20)]);
 
     for query in ["", "?dryRun=All"] {
-        let refused =
+        let response =
             world.api(0).post(&format!("/apis/apps/v1/namespaces/default/deployments{query}"), &web);
-        assert!(refused.unwrap_err().to_string().contains("too large: limit is 2097152"), "{query}");
+        assert!(response.unwrap_err().to_string().contains("too large: limit is 2097152"), "{query}");
     }
 
     // Its key names fit once, but not twice.
     let keys = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "ssa-large"},
         "data": (0..4_150).map(|index| (format!("{index:0250}"), json!(""))).collect::<Value>()});
-    let refused =
+    let response =
         send("PATCH", &format!("{MAPS}/ssa-large?fieldManager=a"), "application/apply-patch+yaml", &keys);
-    assert!(refused.unwrap_err().to_string().contains("too large"));
+    assert!(response.unwrap_err().to_string().contains("too large"));
 
     world.api(0).post(MAPS, &keys).unwrap();
     assert_eq!(

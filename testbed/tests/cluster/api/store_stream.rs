@@ -36,15 +36,15 @@ pub fn store_stream_serves_only_stream_keys(world: &World) {
             let answer = client.request(Operation::Transact(put(&key, "value"))).await.unwrap();
             let Answer::Done { revision } = answer else { panic!("{answer:?}") };
 
-            for other in &clients {
+            for reader in &clients {
                 for read in [Read::Linearizable, Read::AtLeast(revision)] {
-                    let answer = other.request(get(&key, read)).await.unwrap();
+                    let answer = reader.request(get(&key, read)).await.unwrap();
                     assert!(matches!(answer, Answer::Entry { entry: Some(_), .. }), "{answer:?}");
                 }
             }
 
-            let again = client.request(Operation::Transact(put(&key, "value"))).await.unwrap();
-            assert!(matches!(again, Answer::CompareFailed { index: 0, .. }), "{again:?}");
+            let second_answer = client.request(Operation::Transact(put(&key, "value"))).await.unwrap();
+            assert!(matches!(second_answer, Answer::CompareFailed { index: 0, .. }), "{second_answer:?}");
         }
 
         let start = Key::from("stream/");
@@ -61,8 +61,9 @@ pub fn store_stream_serves_only_stream_keys(world: &World) {
             answer => panic!("{answer:?}"),
         }
 
-        for ask in [get("o/core/namespaces/default", Read::Local), Operation::Transact(put("o/x", "y"))] {
-            let answer = clients[0].request(ask).await.unwrap();
+        for operation in [get("o/core/namespaces/default", Read::Local), Operation::Transact(put("o/x", "y"))]
+        {
+            let answer = clients[0].request(operation).await.unwrap();
             assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
         }
 
@@ -92,25 +93,29 @@ fn stream_waits_for_a_revision_until_timeout() {
     let access = skein::access(&world.api(0)).unwrap();
     let address = |index: usize| SocketAddr::new(world.host(index).address().into(), access.port);
     let steps = async {
-        let near = Client::connect(&access, address(0)).await.unwrap();
-        let far = Client::connect(&access, address(2)).await.unwrap();
-        let now = match near.request(Operation::Transact(put("stream/first", "1"))).await.unwrap() {
-            Answer::Done { revision } => revision,
-            answer => panic!("{answer:?}"),
-        };
-        let expected = Revision(now.0 + AHEAD);
-        let mut pending = std::pin::pin!(far.request(get("stream/last", Read::AtLeast(expected))));
+        let writer = Client::connect(&access, address(0)).await.unwrap();
+        let reader = Client::connect(&access, address(2)).await.unwrap();
+        let current_revision =
+            match writer.request(Operation::Transact(put("stream/first", "1"))).await.unwrap() {
+                Answer::Done { revision } => revision,
+                answer => panic!("{answer:?}"),
+            };
+        let expected = Revision(current_revision.0 + AHEAD);
+        let mut pending = std::pin::pin!(reader.request(get("stream/last", Read::AtLeast(expected))));
 
         // A later request is answered while this one is pending.
-        let seen = tokio::select! {
+        let local_answer = tokio::select! {
             biased;
             answer = &mut pending => panic!("it did not wait: {answer:?}"),
-            answer = far.request(get("stream/first", Read::Local)) => answer.unwrap(),
+            answer = reader.request(get("stream/first", Read::Local)) => answer.unwrap(),
         };
-        assert!(matches!(seen, Answer::Entry { revision, .. } if revision < expected), "{seen:?}");
+        assert!(
+            matches!(local_answer, Answer::Entry { revision, .. } if revision < expected),
+            "{local_answer:?}"
+        );
 
         for n in 0..AHEAD {
-            near.put(b"stream/last", n.to_string().as_bytes()).await.unwrap();
+            writer.put(b"stream/last", n.to_string().as_bytes()).await.unwrap();
         }
 
         match pending.await.unwrap() {
@@ -119,7 +124,8 @@ fn stream_waits_for_a_revision_until_timeout() {
         }
 
         let started = clock::now();
-        let answer = far.request(get("stream/last", Read::AtLeast(Revision(expected.0 + 1_000_000)))).await;
+        let answer =
+            reader.request(get("stream/last", Read::AtLeast(Revision(expected.0 + 1_000_000)))).await;
         assert!(matches!(answer, Ok(Answer::NoLeader(_))), "{answer:?}");
 
         let waited = started.elapsed();
@@ -174,8 +180,8 @@ struct Paused(Pid);
 
 impl Paused {
     fn new(world: &World, index: usize) -> Paused {
-        let inside = world.host(index).agent_pid().unwrap().unwrap();
-        let paused = Paused(Pid::from_raw(world.host(index).machine_pid(inside).unwrap().unwrap()));
+        let namespaced_pid = world.host(index).agent_pid().unwrap().unwrap();
+        let paused = Paused(Pid::from_raw(world.host(index).machine_pid(namespaced_pid).unwrap().unwrap()));
         kill(paused.0, Signal::SIGSTOP).unwrap();
 
         // The signal is asynchronous: the other threads keep running until one thread has received it.

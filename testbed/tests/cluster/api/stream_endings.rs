@@ -165,6 +165,7 @@ pub fn port_forward_delivers_all_in_any_close_order(world: &World) {
     let input = vec![7; 300_000];
     let routes = ROUTES.into_iter().filter(|route| route.0 != Docker);
 
+    // Each route uses three ports, one for each order.
     for (route, port) in routes.zip((9000..).step_by(3)) {
         let script = format!("-e sh -c '{} && busybox sha256sum > {route}'", late_output(route));
         let sent = container.serve(route, port, &script).fill_and_disconnect();

@@ -64,23 +64,26 @@ fn fill_history(world: &World) {
 /// Reads a watch up to change `last`, or to its end. Returns the next change's number and the closing events.
 fn read(events: Events, first: u64, last: u64) -> (u64, Vec<Value>) {
     let mut expected = first;
-    let mut end = Vec::new();
+    let mut closing_events = Vec::new();
     for event in events {
         match event["type"].as_str() {
             Some("MODIFIED") => {}
             // Bookmarks also arrive every minute, so only the last one counts.
             Some("BOOKMARK") => {
-                end = vec![event];
+                closing_events = vec![event];
                 continue;
             }
             _ => {
-                end.push(event);
+                closing_events.push(event);
                 continue;
             }
         }
 
-        assert!(end.iter().all(|event| event["type"] == "BOOKMARK"), "a change after {end:?}");
-        end.clear();
+        assert!(
+            closing_events.iter().all(|event| event["type"] == "BOOKMARK"),
+            "a change after {closing_events:?}"
+        );
+        closing_events.clear();
         let number: u64 = event["object"]["data"]["n"].as_str().unwrap().parse().unwrap();
         assert_eq!(number, expected, "no change is skipped or repeated");
 
@@ -90,7 +93,7 @@ fn read(events: Events, first: u64, last: u64) -> (u64, Vec<Value>) {
         }
     }
 
-    (expected, end)
+    (expected, closing_events)
 }
 
 #[test]
@@ -128,44 +131,45 @@ fn slow_watchers_use_bounded_memory_and_miss_nothing() {
     eprintln!("resident {before} KB before, {after} KB after");
     assert!(after < before + MAX_GROWTH_KB, "{before} KB before, {after} KB after");
 
+    // Each watcher either gets every change, or is cut off at an accurate bookmark.
     let last = WATCHERS * CHANGES;
-    let mut complete = 0;
-    let mut cut = 0;
+    let mut complete_count = 0;
+    let mut cut_count = 0;
     for (first, events) in watchers {
-        let (next, end) = read(events, first, last);
+        let (next, closing_events) = read(events, first, last);
         if next > last {
-            complete += 1;
+            complete_count += 1;
             continue;
         }
 
-        cut += 1;
-        assert_eq!(end.len(), 2, "a bookmark, then the error: {end:?}");
-        assert_eq!(end[0]["type"], "BOOKMARK");
+        cut_count += 1;
+        assert_eq!(closing_events.len(), 2, "a bookmark, then the error: {closing_events:?}");
+        assert_eq!(closing_events[0]["type"], "BOOKMARK");
 
-        let bookmark = &end[0]["object"];
-        let error = &end[1]["object"];
+        let bookmark = &closing_events[0]["object"];
+        let error = &closing_events[1]["object"];
         assert_eq!(
-            (&end[1]["type"], &error["code"], &error["reason"]),
+            (&closing_events[1]["type"], &error["code"], &error["reason"]),
             (&json!("ERROR"), &json!(410), &json!("Expired"))
         );
 
-        let seen = revision(bookmark);
-        assert!(error["message"].as_str().unwrap().contains(&seen.to_string()), "{error}");
+        let bookmark_revision = revision(bookmark);
+        assert!(error["message"].as_str().unwrap().contains(&bookmark_revision.to_string()), "{error}");
         assert!(next > first, "it received the changes that were buffered for it");
 
-        let missing = revisions[next as usize];
+        let missing_revision = revisions[next as usize];
         assert!(
-            seen < missing,
-            "the bookmark at {seen} says that change {next} was delivered, of revision {missing}"
+            bookmark_revision < missing_revision,
+            "the bookmark at {bookmark_revision} says that change {next} was delivered, of revision {missing_revision}"
         );
         assert!(
-            seen >= revisions[next as usize - 1],
+            bookmark_revision >= revisions[next as usize - 1],
             "the bookmark is not older than the last delivered change"
         );
     }
 
-    eprintln!("{complete} watchers saw all, {cut} were cut at a bookmark");
-    assert!(complete >= 1 && cut >= 1, "{complete} whole, {cut} cut");
+    eprintln!("{complete_count} watchers saw all, {cut_count} were cut at a bookmark");
+    assert!(complete_count >= 1 && cut_count >= 1, "{complete_count} whole, {cut_count} cut");
 }
 
 pub fn initial_events_are_paged_without_losing_changes(world: &World) {
@@ -190,20 +194,21 @@ pub fn initial_events_are_paged_without_losing_changes(world: &World) {
     api.delete(&format!("{maps}/m148")).unwrap();
     api.post(&maps, &json!({"metadata": {"name": "new"}})).unwrap();
 
-    let seen: Vec<(String, String)> = events
+    let received: Vec<(String, String)> = events
         .map(|event| {
             let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
             (text(&event["type"]), text(&event["object"]["metadata"]["name"]))
         })
+        // The initial objects, the bookmark, and the three changes.
         .take(count + 1 + 3)
         .collect();
 
-    let initial: Vec<&str> = seen[..count].iter().map(|(_, name)| name.as_str()).collect();
+    let initial: Vec<&str> = received[..count].iter().map(|(_, name)| name.as_str()).collect();
     let created = (0..count - 1).map(|n| format!("m{n:03}"));
     assert_eq!(initial, std::iter::once("kube-root-ca.crt".into()).chain(created).collect::<Vec<String>>());
-    assert_eq!(seen[count].0, "BOOKMARK");
+    assert_eq!(received[count].0, "BOOKMARK");
 
     let rest: Vec<(&str, &str)> =
-        seen[count + 1..].iter().map(|(kind, name)| (kind.as_str(), name.as_str())).collect();
+        received[count + 1..].iter().map(|(kind, name)| (kind.as_str(), name.as_str())).collect();
     assert_eq!(rest, [("MODIFIED", "m149"), ("DELETED", "m148"), ("ADDED", "new")]);
 }

@@ -30,6 +30,7 @@ pub fn run_stop_start_and_remove(world: &World) {
     assert!(code == 125 && output.contains("skein pull none:1"), "{code}: {output}");
     assert!(!sh(world, 0, "skein ps -a").contains("small-"), "--rm removes it");
 
+    // A stopped container keeps its files.
     let id = sh(world, 0, "skein run -d --name kept small:1 sh -c 'echo x >> /count; sleep 1000'");
     assert_eq!(id.trim().len(), 32);
 
@@ -53,6 +54,7 @@ pub fn run_stop_start_and_remove(world: &World) {
     assert!(exit_and_output(world, "skein rm kept").1.contains("is running"));
     assert_eq!(sh(world, 0, "skein rm -f kept"), "kept\n");
 
+    // Published ports, and the commands that inspect a container.
     sh(world, 0, "skein run -d --name web -p 8085:80 -p 127.0.0.1:8086:80 small:1 httpd -f -h /www");
     world.until("its ports answer at localhost", || {
         world.host(0).run(["curl", "-sf", "localhost:8085", "127.0.0.1:8086"]).unwrap().stdout
@@ -72,6 +74,7 @@ pub fn run_stop_start_and_remove(world: &World) {
 
     sh(world, 0, "skein rm -f web");
 
+    // A named volume outlives its container.
     sh(world, 0, "skein run -d --name store -v things:/data small:1 sh -c 'echo kept > /data/a'");
     assert_eq!(sh(world, 0, "skein wait store"), "0\n");
 
@@ -179,11 +182,11 @@ pub fn volumes_are_populated_and_prune_spares_claims(world: &World) {
         &json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}),
     );
 
-    let mut resting = app("resting", 0);
-    resting["metadata"]["namespace"] = json!("filled");
-    resting["spec"]["template"]["spec"]["volumes"] =
+    let mut idle_deployment = app("resting", 0);
+    idle_deployment["metadata"]["namespace"] = json!("filled");
+    idle_deployment["spec"]["template"]["spec"]["volumes"] =
         json!([{"name": "v", "persistentVolumeClaim": {"claimName": "wanted"}}]);
-    world.apply(0, &resting);
+    world.apply(0, &idle_deployment);
     user.run("skein volume create wanted && skein volume create && skein volume prune -f");
     assert_eq!(user.run("skein volume ls -q"), "claimed\nMy_site\nwanted");
     assert_eq!(user.run("skein volume prune -af"), "Deleted Volumes:\nMy_site");
@@ -208,8 +211,8 @@ fn containers_survive_agent_restart_and_node_loss() {
     }
 
     user.run("skein restart -t 0 moves && skein kill rests");
-    let attached = "skein run --rm --node host3 --name seen small:1 sh -c 'echo begun; until test -e /end; do sleep 0.1; done; exit 5'";
-    user.run(&format!("({attached}; echo code $?) > /srv/seen 2>&1 & touch /srv/seen"));
+    let attached_run = "skein run --rm --node host3 --name seen small:1 sh -c 'echo begun; until test -e /end; do sleep 0.1; done; exit 5'";
+    user.run(&format!("({attached_run}; echo code $?) > /srv/seen 2>&1 & touch /srv/seen"));
     world.until("its output is seen", || user.run("cat /srv/seen") == "begun");
 
     for host in [world.host(2), world.host(0)] {

@@ -58,7 +58,7 @@ impl Shell<'_> {
 fn containers_keep_their_image_and_volumes() {
     let world = &World::cluster(3, "pinned");
     let sh = Shell(world);
-    let first = sh.build(1);
+    let first_digest = sh.build(1);
     assert_eq!(sh.run("skein run --name once app:1 cat /version"), "1");
 
     for (name, flags) in [("stays", ""), ("moves", "--reschedule")] {
@@ -67,19 +67,20 @@ fn containers_keep_their_image_and_volumes() {
     }
 
     // A container as cluster version 4 stored it: no pin, and its data among its own files.
-    let mut old = pod("old", "cat /version >> /data/runs; cat /data/runs", "Never");
-    old["metadata"]["annotations"] = json!({"skein.dev/container": "true"});
-    old["spec"]["nodeName"] = json!("host3");
-    old["spec"]["containers"][0]["image"] = json!("app:1");
-    world.apply(0, &old);
+    let mut old_container = pod("old", "cat /version >> /data/runs; cat /data/runs", "Never");
+    old_container["metadata"]["annotations"] = json!({"skein.dev/container": "true"});
+    old_container["spec"]["nodeName"] = json!("host3");
+    old_container["spec"]["containers"][0]["image"] = json!("app:1");
+    world.apply(0, &old_container);
 
-    let mut plain = pod("plain", "trap exit TERM; sleep 1000 & wait", "Always");
-    plain["spec"]["nodeName"] = json!("host1");
-    plain["spec"]["containers"][0]["image"] = json!("app:1");
-    world.apply(0, &plain);
+    let mut plain_pod = pod("plain", "trap exit TERM; sleep 1000 & wait", "Always");
+    plain_pod["spec"]["nodeName"] = json!("host1");
+    plain_pod["spec"]["containers"][0]["image"] = json!("app:1");
+    world.apply(0, &plain_pod);
     sh.run("skein wait old");
     sh.until("skein exec plain cat /version", "1");
 
+    // After a rebuild, containers keep their image, and a plain pod follows the tag.
     sh.fails("skein rmi app:1", "in use by container");
     sh.build(2);
     assert_eq!(sh.run("skein start -a once"), "1");
@@ -90,17 +91,17 @@ fn containers_keep_their_image_and_volumes() {
     sh.run("skein kill -s TERM stays; skein kill -s TERM plain");
     sh.until("skein exec stays cat /data/runs", "1\n1\n1");
     sh.until("skein exec plain cat /version", "2");
-    sh.until("skein images -q --no-trunc -f dangling=true", &first);
-    sh.fails(&format!("skein rmi -f {first}"), "in use by container");
-    assert!(!sh.run("skein image prune -af").contains(&first));
+    sh.until("skein images -q --no-trunc -f dangling=true", &first_digest);
+    sh.fails(&format!("skein rmi -f {first_digest}"), "in use by container");
+    assert!(!sh.run("skein image prune -af").contains(&first_digest));
 
-    let before = sh.volumes();
+    let old_volume_count = sh.volumes();
     // Its anonymous volumes would otherwise make it wait five minutes for its node.
     sh.run("skein annotate pod moves skein.dev/failover-delay=false");
     world.host(2).kill(KillMode::Silent).unwrap();
     sh.until("skein inspect -f '{{.State.Status}}' stays moves | xargs", "unknown running");
     sh.until("skein exec moves cat /data/runs", "1");
-    assert_eq!(sh.volumes(), before + 2, "it has new volumes, and the old ones are kept");
+    assert_eq!(sh.volumes(), old_volume_count + 2, "it has new volumes, and the old ones are kept");
 
     world.host(2).boot().unwrap();
     world.host(2).start_agent().unwrap();
@@ -109,17 +110,17 @@ fn containers_keep_their_image_and_volumes() {
     sh.until("skein logs old", "1\n1\n1");
 
     sh.run("skein rm -f once stays moves old");
-    assert!(sh.run("skein image prune -f").contains(&format!("Deleted: {first}")));
+    assert!(sh.run("skein image prune -f").contains(&format!("Deleted: {first_digest}")));
 
     // A container without a pin, whose image lost its name before an agent could hold it.
-    let second = sh.run("skein image inspect -f '{{.Id}}' app:1");
+    let second_digest = sh.run("skein image inspect -f '{{.Id}}' app:1");
     let note = r#"{"metadata":{"annotations":{"skein.dev/container":"true"}}}"#;
     sh.run(&format!("skein rmi app:1; skein patch pod plain --type merge -p '{note}'"));
 
     let agent = world.host(0).agent_pid().unwrap();
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
     world.host(0).wait_for_new_agent(agent, Duration::from_secs(10)).unwrap();
-    sh.until("skein images -q --no-trunc -f dangling=true", &second);
+    sh.until("skein images -q --no-trunc -f dangling=true", &second_digest);
     assert_eq!(sh.run("skein restart plain; skein exec plain cat /version"), "plain\n2");
 }
 
@@ -184,10 +185,10 @@ fn mount_options_take_effect(sh: &Shell<'_>) {
     assert_eq!(sh.run(&run("dst=/www,volume-nocopy", "ls /www")), "");
 
     let tmpfs = "sh -c 'busybox stat -c %a:%u /y; busybox grep \" /y \" /proc/mounts'";
-    let shown = sh.run(&run("type=tmpfs,dst=/y,tmpfs-size=1m,tmpfs-mode=1770", tmpfs));
-    assert!(shown.starts_with("1770:0") && shown.contains("size=1024k"), "{shown}");
-    let shown = sh.run(&format!("skein run --rm --tmpfs /y:noexec,mode=700,uid=1000 small:1 {tmpfs}"));
-    assert!(shown.starts_with("700:1000") && shown.contains("noexec"), "{shown}");
+    let output = sh.run(&run("type=tmpfs,dst=/y,tmpfs-size=1m,tmpfs-mode=1770", tmpfs));
+    assert!(output.starts_with("1770:0") && output.contains("size=1024k"), "{output}");
+    let output = sh.run(&format!("skein run --rm --tmpfs /y:noexec,mode=700,uid=1000 small:1 {tmpfs}"));
+    assert!(output.starts_with("700:1000") && output.contains("noexec"), "{output}");
 
     sh.run("mkdir /srv/shared; mount -t tmpfs --make-shared none /srv/shared; mkdir /srv/shared/later");
     let bind = "type=bind,src=/srv/shared,dst=/x,bind-propagation=rslave";

@@ -36,9 +36,9 @@ fn fetch(world: &World, host: usize, url: &str) -> Option<String> {
 
 /// Applies a file, and returns its warnings.
 fn apply(world: &World, file: &str) -> String {
-    let applied = world.host(0).command(["skein", "apply", "-f", "-"]).stdin(manifest(file)).run().unwrap();
-    assert!(applied.success(), "{file}: {}", applied.stderr);
-    applied.stderr
+    let output = world.host(0).command(["skein", "apply", "-f", "-"]).stdin(manifest(file)).run().unwrap();
+    assert!(output.success(), "{file}: {}", output.stderr);
+    output.stderr
 }
 
 fn load_images(world: &World) {
@@ -76,20 +76,20 @@ pub fn six_applications_run_unmodified(world: &World) {
 
 fn rolling_update_loses_no_request(world: &World) {
     let url = format!("http://{}/", address(&world.get(0, "service", "site")));
-    let done = AtomicBool::new(false);
-    let sent = AtomicUsize::new(0);
-    let lost = AtomicUsize::new(0);
+    let is_done = AtomicBool::new(false);
+    let request_count = AtomicUsize::new(0);
+    let failure_count = AtomicUsize::new(0);
 
     testbed::clock::threads(|scope| {
         scope.spawn(|| {
-            while !done.load(Ordering::Relaxed) {
-                sent.fetch_add(1, Ordering::Relaxed);
-                lost.fetch_add(usize::from(fetch(world, 1, &url).is_none()), Ordering::Relaxed);
+            while !is_done.load(Ordering::Relaxed) {
+                request_count.fetch_add(1, Ordering::Relaxed);
+                failure_count.fetch_add(usize::from(fetch(world, 1, &url).is_none()), Ordering::Relaxed);
             }
         });
 
-        let new = manifest("site.yaml").replace("version: \"1\"", "version: \"2\"");
-        world.host(0).command(["skein", "apply", "-f", "-"]).stdin(new).ok().unwrap();
+        let new_manifest = manifest("site.yaml").replace("version: \"1\"", "version: \"2\"");
+        world.host(0).command(["skein", "apply", "-f", "-"]).stdin(new_manifest).ok().unwrap();
 
         world.until("all replicas are updated", || {
             let site = world.get(0, "deployment", "site");
@@ -100,10 +100,10 @@ fn rolling_update_loses_no_request(world: &World) {
                 && status["readyReplicas"] == 3
         });
 
-        done.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
     });
 
-    assert_eq!(lost.load(Ordering::Relaxed), 0, "of {}", sent.load(Ordering::Relaxed));
+    assert_eq!(failure_count.load(Ordering::Relaxed), 0, "of {}", request_count.load(Ordering::Relaxed));
 }
 
 /// A file that a database pod serves, fetched by that pod's DNS name from another pod.
@@ -117,8 +117,8 @@ pub fn database_keeps_its_entries_and_is_backed_up(world: &World) {
     load_images(world);
     assert_eq!(apply(world, "database.yaml"), "");
 
-    let set = || world.get(0, "statefulset", "database")["status"].clone();
-    world.until("all three members are ready", || set()["readyReplicas"] == 3);
+    let set_status = || world.get(0, "statefulset", "database")["status"].clone();
+    world.until("all three members are ready", || set_status()["readyReplicas"] == 3);
     assert!(fetch_from_member(world, "database-0", "server.conf").contains("role=primary\nid=100"));
     assert!(fetch_from_member(world, "database-1", "server.conf").contains("role=replica\nid=101"));
     assert_eq!(
@@ -128,11 +128,11 @@ pub fn database_keeps_its_entries_and_is_backed_up(world: &World) {
     );
 
     world.run(0, &["skein", "exec", "database-0", "--", "sh", "-c", "echo second >> /data/entries"]);
-    let pod = || world.get(0, "pod", "database-0")["metadata"]["uid"].clone();
-    let before = pod();
+    let pod_uid = || world.get(0, "pod", "database-0")["metadata"]["uid"].clone();
+    let old_uid = pod_uid();
     world.run(0, &["skein", "delete", "pod", "database-0"]);
     world.until("another pod has its name and its data", || {
-        pod() != before && fetch_from_member(world, "database-0", "entries") == "first\nsecond\n"
+        pod_uid() != old_uid && fetch_from_member(world, "database-0", "entries") == "first\nsecond\n"
     });
     assert_eq!(apply(world, "backup.yaml"), "");
 
@@ -157,11 +157,13 @@ pub fn collector_runs_on_every_node(world: &World) {
     let output = apply(world, "collector.yaml");
     assert!(!output.contains("no effect"), "{output}");
 
-    let set = || {
+    let set_status = || {
         let text = world.run(0, &["skein", "get", "ds", "collector", "-n", "collecting", "-o", "json"]);
         serde_json::from_str::<Value>(&text).unwrap()["status"].clone()
     };
-    world.until("it runs everywhere", || set()["numberReady"] == 3 && set()["desiredNumberScheduled"] == 3);
+    world.until("it runs everywhere", || {
+        set_status()["numberReady"] == 3 && set_status()["desiredNumberScheduled"] == 3
+    });
 
     let text = world.run(0, &["skein", "get", "pods", "-n", "collecting", "-o", "json"]);
     let pods: Value = serde_json::from_str(&text).unwrap();

@@ -94,9 +94,9 @@ pub fn budget_admits_one_of_two_concurrent_evictions(world: &World) {
     let responses = testbed::clock::threads(|scope| {
         [0, 1].map(|index| scope.spawn(move || evict(index))).map(|thread| thread.join().unwrap())
     });
-    let refused: Vec<String> =
+    let refusals: Vec<String> =
         responses.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
-    assert!(refused.len() == 1 && refused[0].starts_with("429"), "{refused:?}");
+    assert!(refusals.len() == 1 && refusals[0].starts_with("429"), "{refusals:?}");
 
     let (code, text) = kubectl(world, &["delete", "pods", "-l", "app=pair", "--now"], "");
     assert_eq!(code, 0, "{text}");
@@ -105,12 +105,12 @@ pub fn budget_admits_one_of_two_concurrent_evictions(world: &World) {
 }
 
 pub fn anti_affinity_places_one_pod_per_node(world: &World) {
-    let mut apart = app("apart", 4);
+    let mut deployment = app("apart", 4);
     let term =
         json!({"labelSelector": {"matchLabels": {"app": "apart"}}, "topologyKey": "kubernetes.io/hostname"});
-    apart["spec"]["template"]["spec"]["affinity"] =
+    deployment["spec"]["template"]["spec"]["affinity"] =
         json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
-    world.apply(0, &apart);
+    world.apply(0, &deployment);
     world.until("three of four run", || world.running(0, "apart").len() == 3);
 
     let mut hosts = world.running(0, "apart");
@@ -120,8 +120,8 @@ pub fn anti_affinity_places_one_pod_per_node(world: &World) {
     let pods = world.get_list(0, "pods");
     let is_pending =
         |pod: &&Value| pod["metadata"]["labels"]["app"] == "apart" && pod["spec"]["nodeName"].is_null();
-    let waiting = pods.iter().find(is_pending).unwrap()["status"]["conditions"].to_string();
-    assert!(waiting.contains("3 node(s) didn't match pod anti-affinity rules"), "{waiting}");
+    let conditions = pods.iter().find(is_pending).unwrap()["status"]["conditions"].to_string();
+    assert!(conditions.contains("3 node(s) didn't match pod anti-affinity rules"), "{conditions}");
 
     world.run(0, &["skein", "delete", "deployment/apart"]);
 }
@@ -134,12 +134,12 @@ pub fn pods_reach_the_api_by_its_service_name(world: &World) {
     assert!(output.ends_with("at 10.43.0.1\n"), "{output}");
 
     let uid = || world.get(0, "service", "kubernetes")["metadata"]["uid"].clone();
-    let first = uid();
+    let old_uid = uid();
     world.run(0, &["skein", "delete", "service", "kubernetes"]);
 
     let service = "/api/v1/namespaces/default/services/kubernetes";
     world.until("the Service is recreated", || {
-        world.api(0).get(service).is_ok_and(|found| found["metadata"]["uid"] != first)
+        world.api(0).get(service).is_ok_and(|current_service| current_service["metadata"]["uid"] != old_uid)
     });
     world.until("its certificate fits its address", || {
         kubectl(world, &["--server=https://10.43.0.1", "get", "--raw", "/healthz"], "") == (0, "ok".into())
@@ -148,7 +148,7 @@ pub fn pods_reach_the_api_by_its_service_name(world: &World) {
 
 pub fn service_without_selector_uses_manual_endpoints(world: &World) {
     let addresses = world.get(0, "node", "host2")["status"]["addresses"].clone();
-    let host = addresses.as_array().unwrap().iter().find(|found| found["type"] == "InternalIP").unwrap();
+    let host = addresses.as_array().unwrap().iter().find(|entry| entry["type"] == "InternalIP").unwrap();
     let port = json!({"port": 443, "targetPort": 6443});
     world.apply(0, &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "said"}, "spec": {"ports": [port]}}));
 
@@ -172,8 +172,8 @@ pub fn service_without_selector_uses_manual_endpoints(world: &World) {
 }
 
 pub fn unchanged_apply_writes_nothing(world: &World) {
-    let mut lazy = app("lazy", 0);
-    lazy["spec"]["strategy"] = json!({"rollingUpdate": {"maxSurge": 1}});
+    let mut deployment = app("lazy", 0);
+    deployment["spec"]["strategy"] = json!({"rollingUpdate": {"maxSurge": 1}});
 
     let ports = |names: &[&str]| {
         let ports = names
@@ -183,21 +183,21 @@ pub fn unchanged_apply_writes_nothing(world: &World) {
     };
 
     let read = |kind: &str, name: &str| world.get(0, kind, name);
-    let kubectl_applies = || kubectl(world, &["apply", "-f", "-"], &lazy.to_string());
+    let kubectl_applies = || kubectl(world, &["apply", "-f", "-"], &deployment.to_string());
     assert_eq!(kubectl_applies().0, 0);
 
-    let first = read("deployment", "lazy");
+    let first_version = read("deployment", "lazy");
     assert_eq!(kubectl_applies().0, 0);
-    assert_eq!(read("deployment", "lazy")["metadata"], first["metadata"]);
+    assert_eq!(read("deployment", "lazy")["metadata"], first_version["metadata"]);
 
     world.apply(0, &ports(&["UDP"]));
     world.apply(0, &ports(&["UDP", "TCP"]));
-    let both = read("service", "names");
-    assert_eq!(both["spec"]["ports"].as_array().unwrap().len(), 2, "{both}");
-    assert_eq!(both["spec"]["ports"][1]["targetPort"], 53);
+    let two_port_service = read("service", "names");
+    assert_eq!(two_port_service["spec"]["ports"].as_array().unwrap().len(), 2, "{two_port_service}");
+    assert_eq!(two_port_service["spec"]["ports"][1]["targetPort"], 53);
 
     world.apply(0, &ports(&["UDP", "TCP"]));
-    assert_eq!(read("service", "names"), both);
+    assert_eq!(read("service", "names"), two_port_service);
 
     world.run(0, &["skein", "delete", "deployment/lazy", "service/names"]);
 }
@@ -208,14 +208,16 @@ pub fn kubectl_drains_a_node(world: &World, name: &str) {
     world.apply(0, &app("moved", 4));
     world.apply(0, &workload_of_kind("DaemonSet", "stays", &json!({})));
 
-    let mut alone = pod("alone", "sleep 1000", "Never");
-    alone["spec"]["nodeName"] = json!(name);
-    world.apply(0, &alone);
+    let mut bare_pod = pod("alone", "sleep 1000", "Never");
+    bare_pod["spec"]["nodeName"] = json!(name);
+    world.apply(0, &bare_pod);
 
     let daemons = || world.running(0, "stays");
     world.until("all run", || {
-        let moved = world.running(0, "moved").len();
-        moved == 4 && world.phase(0, "alone") == "Running" && daemons().iter().any(|host| host == name)
+        let replica_count = world.running(0, "moved").len();
+        replica_count == 4
+            && world.phase(0, "alone") == "Running"
+            && daemons().iter().any(|host| host == name)
     });
     let evict = |options: Value| {
         // Like client libraries, omits what the path already says.
@@ -232,8 +234,9 @@ pub fn kubectl_drains_a_node(world: &World, name: &str) {
     let budget = json!({"minAvailable": 3, "selector": {"matchLabels": {"app": "moved"}}});
     world.apply(0, &json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "moved"}, "spec": budget}));
 
-    let allowed = || world.get(0, "poddisruptionbudget", "moved")["status"]["disruptionsAllowed"].clone();
-    world.until("one disruption is allowed", || allowed() == 1);
+    let allowed_disruptions =
+        || world.get(0, "poddisruptionbudget", "moved")["status"]["disruptionsAllowed"].clone();
+    world.until("one disruption is allowed", || allowed_disruptions() == 1);
 
     let words = ["drain", name, "--ignore-daemonsets", "--delete-emptydir-data", "--grace-period=1"];
     let (code, output) = kubectl(world, &words, "");
@@ -275,13 +278,13 @@ pub fn jobs_logs_and_exec_work_across_nodes(world: &World) {
     world.apply(0, &sleeper);
     world.until("the pod runs", || world.phase(0, "s") == "Running");
 
-    let echoed = world
+    let exec_output = world
         .host(0)
         .command(["skein", "exec", "-i", "s", "--", "cat"])
         .stdin("through two agents")
         .run()
         .unwrap();
-    assert_eq!(echoed.stdout, "through two agents");
+    assert_eq!(exec_output.stdout, "through two agents");
     assert_eq!(
         world.host(0).run(["skein", "exec", "s", "--", "sh", "-c", "exit 3"]).unwrap().code(),
         Some(3)

@@ -49,7 +49,7 @@ fn broken_rollouts_keep_the_working_pods(world: &World) {
         world.get(0, "deployment", "web")["status"]["availableReplicas"] == 2
     });
 
-    let working = world.pods(0, "web");
+    let working_pods = world.pods(0, "web");
     for (image, expected) in [("localhost/none:1", &[2, 1][..]), ("localhost/none:2", &[2, 0, 1])] {
         let containers = json!([{"name": "c", "image": image, "imagePullPolicy": "Never"}]);
         merge(
@@ -62,7 +62,7 @@ fn broken_rollouts_keep_the_working_pods(world: &World) {
 
     merge(world, &path, &json!({"spec": {"replicas": 5}}));
     world.until("both sets grow", || sizes(world) == [4, 0, 2] && world.running(0, "web").len() == 4);
-    assert!(working.iter().all(|name| world.phase(0, name) == "Running"));
+    assert!(working_pods.iter().all(|name| world.phase(0, name) == "Running"));
 
     world.run(0, &["skein", "delete", "deployment/web"]);
 }
@@ -86,9 +86,9 @@ fn a_namespace_deletes_its_pods_first(world: &World) {
     let maps = world.create_namespace("leaving");
     api.post(&maps, &json!({"metadata": {"name": "settings"}})).unwrap();
 
-    let mut held = pod("held", "sleep 600", "Never");
-    held["metadata"]["finalizers"] = json!(["example.com/wait"]);
-    api.post(&format!("{namespace}/pods"), &held).unwrap();
+    let mut held_pod = pod("held", "sleep 600", "Never");
+    held_pod["metadata"]["finalizers"] = json!(["example.com/wait"]);
+    api.post(&format!("{namespace}/pods"), &held_pod).unwrap();
     api.delete(namespace).unwrap();
 
     world.until("the conditions name the finalizer", || {

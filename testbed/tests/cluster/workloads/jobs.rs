@@ -47,7 +47,7 @@ fn counts(world: &World, name: &str) -> [i64; 3] {
 
 fn has_condition(world: &World, name: &str, condition: &str) -> bool {
     let status = status(world, name);
-    status["conditions"].as_array().into_iter().flatten().any(|found| found["type"] == condition)
+    status["conditions"].as_array().into_iter().flatten().any(|entry| entry["type"] == condition)
 }
 
 fn start(world: &World, node: &str, jobs: &[(&str, Value)]) {
@@ -83,15 +83,15 @@ fn pods_are_counted_once() {
 
 fn deleted_finished_pods_still_count(world: &World) {
     world.apply(0, &job("short", "true", world.host(0).name(), json!({"completions": 4})));
-    let mut deleted = std::collections::BTreeSet::new();
+    let mut deleted_names = std::collections::BTreeSet::new();
     world.until("the Job is complete and its pods are gone", || {
         let list = world.api(0).get(PODS).unwrap();
         for pod in
             list["items"].as_array().unwrap().iter().filter(|pod| pod["status"]["phase"] == "Succeeded")
         {
             let name = pod["metadata"]["name"].as_str().unwrap();
-            if deleted.insert(name.to_string()) {
-                let force = if deleted.len() % 2 == 0 { "?gracePeriodSeconds=0" } else { "" };
+            if deleted_names.insert(name.to_string()) {
+                let force = if deleted_names.len() % 2 == 0 { "?gracePeriodSeconds=0" } else { "" };
                 world.api(0).delete(&format!("{PODS}/{name}{force}")).unwrap();
             }
         }
@@ -99,22 +99,22 @@ fn deleted_finished_pods_still_count(world: &World) {
         has_condition(world, "short", "Complete") && world.pods(0, "short").is_empty()
     });
 
-    assert_eq!((counts(world, "short"), deleted.len()), ([4, 0, 0], 4));
+    assert_eq!((counts(world, "short"), deleted_names.len()), ([4, 0, 0], 4));
 }
 
 fn drained_pods_count_once(world: &World, node: &str) {
-    let waits = json!({"podReplacementPolicy": "Failed"});
+    let waiting_spec = json!({"podReplacementPolicy": "Failed"});
     start(
         world,
         node,
-        &[("plain", json!({})), ("waits", waits.clone()), ("ignores", ignoring_disruptions())],
+        &[("plain", json!({})), ("waits", waiting_spec.clone()), ("ignores", ignoring_disruptions())],
     );
 
     // A pod that never starts reaches no final phase, and must not hold up the drain.
-    let mut stuck = job("stuck", GRACEFUL_WORK, node, waits);
-    stuck["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
+    let mut stuck_job = job("stuck", GRACEFUL_WORK, node, waiting_spec);
+    stuck_job["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
         json!([{"configMapRef": {"name": "missing"}}]);
-    world.apply(0, &stuck);
+    world.apply(0, &stuck_job);
     world.until("its node has seen it", || {
         let pod = world.pods(0, "stuck").first().map(|name| world.get(0, "pod", name)).unwrap_or_default();
         pod["spec"]["nodeName"] == node && pod["status"]["containerStatuses"].is_array()

@@ -13,15 +13,15 @@ use crate::support::world::{World, pod};
 const POD_COUNT_VARIABLE: &str = "SKEIN_TEST_PODS";
 
 fn until_as_before(world: &World, what: &str, before: &[String]) {
-    let same = testbed::clock::poll(Duration::from_secs(60), Duration::from_millis(200), || {
+    let outcome = testbed::clock::poll(Duration::from_secs(60), Duration::from_millis(200), || {
         (resources_of(world.host(0)) == before).then_some(())
     });
-    let now = resources_of(world.host(0));
+    let current = resources_of(world.host(0));
     assert!(
-        same.is_some(),
+        outcome.is_some(),
         "{what}: left\n{}\nmissing\n{}",
-        added_lines(&now, before),
-        added_lines(before, &now)
+        added_lines(&current, before),
+        added_lines(before, &current)
     );
 }
 
@@ -32,17 +32,17 @@ fn idle_resources(world: &World) -> Vec<String> {
     world.run(0, &["skein", "delete", "pod", "warm"]);
     world.until("it is gone", || world.get_list(0, "pods").is_empty());
 
-    let mut last = Vec::new();
+    let mut previous = Vec::new();
     // A pod without a grace period leaves the API first, and the node a moment later.
     world.until("its resources are released", || {
-        let now = resources_of(world.host(0));
-        let is_stable = now == last;
-        let has_pod_files = now.iter().any(|line| line.contains("/pods/"));
-        last = now;
+        let current = resources_of(world.host(0));
+        let is_stable = current == previous;
+        let has_pod_files = current.iter().any(|line| line.contains("/pods/"));
+        previous = current;
         is_stable && !has_pod_files
     });
 
-    last
+    previous
 }
 
 fn container(world: &World, name: &str) -> Value {
@@ -77,11 +77,11 @@ fn finished_pod_releases_all_but_its_logs() {
 
     let status = world.get(0, "pod", "j")["status"].clone();
     let is_pod_file = |line: &String| line.starts_with("/var/lib/skein/pods/");
-    let held = || -> Vec<String> {
-        let now = resources_of(world.host(0));
-        added_lines(&now, &before).lines().map(String::from).filter(|line| !is_pod_file(line)).collect()
+    let held_resources = || -> Vec<String> {
+        let current = resources_of(world.host(0));
+        added_lines(&current, &before).lines().map(String::from).filter(|line| !is_pod_file(line)).collect()
     };
-    world.until("it holds nothing but files", || held().is_empty());
+    world.until("it holds nothing but files", || held_resources().is_empty());
     assert!(pids(&world, "shim").is_empty(), "no shim");
 
     let files = added_lines(&resources_of(world.host(0)), &before);
@@ -91,7 +91,7 @@ fn finished_pod_releases_all_but_its_logs() {
         assert_eq!(world.run(0, &["skein", "logs", "j"]), "from the job\n");
         assert_eq!(world.get(0, "pod", "j")["status"], status);
         assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["exitCode"], 3);
-        assert!(held().is_empty(), "not brought back: {:?}", held());
+        assert!(held_resources().is_empty(), "not brought back: {:?}", held_resources());
     };
 
     assert_unchanged();
@@ -106,7 +106,7 @@ fn finished_pod_releases_all_but_its_logs() {
 
     world.run(0, &["skein", "delete", "pod", "after"]);
     world.until("it is gone", || world.get_list(0, "pods").len() == 1);
-    world.until("nothing of it is left", || held().is_empty());
+    world.until("nothing of it is left", || held_resources().is_empty());
     assert_unchanged();
     world.run(0, &["skein", "delete", "pod", "j"]);
     until_as_before(&world, "the deleted pod", &before);
@@ -116,6 +116,7 @@ fn finished_pod_releases_all_but_its_logs() {
 fn killed_shim_is_reported_and_restarted() {
     let world = World::cluster(1, "shim");
     let before = idle_resources(&world);
+    // 4711 is an arbitrary number by which its processes are found.
     world.apply(0, &pod("p", "sleep 4711 & exec sleep 4711", "Always"));
 
     for (restarts, agent_lives) in [true, false].into_iter().enumerate() {
@@ -126,8 +127,8 @@ fn killed_shim_is_reported_and_restarted() {
         world.until("both its processes run", || pids(&world, "4711").len() == 2);
 
         let shim = pids(&world, "shim");
-        let old = pids(&world, "4711");
-        assert_eq!((shim.len(), old.len()), (1, 2), "{shim:?} {old:?}");
+        let old_pids = pids(&world, "4711");
+        assert_eq!((shim.len(), old_pids.len()), (1, 2), "{shim:?} {old_pids:?}");
 
         if !agent_lives {
             world.host(0).stop_agent(Signal::SIGKILL).unwrap();
@@ -142,14 +143,14 @@ fn killed_shim_is_reported_and_restarted() {
             container(&world, "p")["lastState"]["terminated"]["reason"] == "ShimLost"
         });
         world.until("the old processes are dead", || {
-            let now = pids(&world, "4711");
-            old.iter().all(|pid| !now.contains(pid))
+            let current_pids = pids(&world, "4711");
+            old_pids.iter().all(|pid| !current_pids.contains(pid))
         });
         // The second restart waits out its back-off, so only the first one is waited for.
     }
 
-    let lost = container(&world, "p")["lastState"]["terminated"].clone();
-    assert_eq!((lost["exitCode"].as_i64(), lost["signal"].as_i64()), (Some(137), Some(9)));
+    let termination = container(&world, "p")["lastState"]["terminated"].clone();
+    assert_eq!((termination["exitCode"].as_i64(), termination["signal"].as_i64()), (Some(137), Some(9)));
 
     world.run(0, &["skein", "delete", "pod", "p"]);
     until_as_before(&world, "after two lost shims", &before);
@@ -196,8 +197,8 @@ fn numbered_pod(number: usize) -> Value {
 }
 
 fn has_started(pod: &Value) -> bool {
-    let word = pod["status"]["phase"].as_str().unwrap_or("");
-    matches!(word, "Running" | "Succeeded" | "Failed")
+    let phase = pod["status"]["phase"].as_str().unwrap_or("");
+    matches!(phase, "Running" | "Succeeded" | "Failed")
 }
 
 #[test]
@@ -252,15 +253,15 @@ fn many_pods_leak_nothing() {
 pub fn containers_stop_together_or_are_killed(world: &World) {
     // Each container exits only once all others have received SIGTERM, so stopping them one by one would hang.
     let line = |name: &str, others: [&str; 2]| {
-        let seen: Vec<String> = others.iter().map(|other| format!("test -e /v/{other}")).collect();
-        let wait = seen.join(" && ");
+        let checks: Vec<String> = others.iter().map(|other| format!("test -e /v/{other}")).collect();
+        let wait = checks.join(" && ");
         format!(
             "trap 'touch /v/{name}; while ! {{ {wait}; }}; do sleep 0.01; done; exit 0' TERM; echo ready; while :; do sleep 0.01; done"
         )
     };
 
-    let mut together = pod("t", &line("a", ["b", "d"]), "Never");
-    let spec = &mut together["spec"];
+    let mut three_container_pod = pod("t", &line("a", ["b", "d"]), "Never");
+    let spec = &mut three_container_pod["spec"];
     spec["terminationGracePeriodSeconds"] = json!(30);
     spec["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
 
@@ -272,7 +273,7 @@ pub fn containers_stop_together_or_are_killed(world: &World) {
         spec["containers"].as_array_mut().unwrap().push(container);
     }
 
-    world.apply(0, &together);
+    world.apply(0, &three_container_pod);
     world.until("all listen", || {
         ["c", "b", "d"]
             .iter()
@@ -289,9 +290,9 @@ pub fn containers_stop_together_or_are_killed(world: &World) {
     let events = world.run(0, &["skein", "events", "--for", "pod/t"]);
     assert!(events.contains("Stopping container"), "{events}");
 
-    let mut deaf = pod("deaf", "trap '' TERM; echo ready; while :; do sleep 0.01; done", "Never");
-    deaf["spec"]["terminationGracePeriodSeconds"] = json!(1);
-    world.apply(0, &deaf);
+    let mut deaf_pod = pod("deaf", "trap '' TERM; echo ready; while :; do sleep 0.01; done", "Never");
+    deaf_pod["spec"]["terminationGracePeriodSeconds"] = json!(1);
+    world.apply(0, &deaf_pod);
     world.until("it is deaf", || world.host(0).run(["skein", "logs", "deaf"]).unwrap().stdout == "ready\n");
     world.run(0, &["skein", "delete", "pod", "deaf"]);
     world.until("it was killed", || world.get(0, "pod", "deaf").is_null());

@@ -15,17 +15,17 @@ fn is_ready(world: &World, name: &str) -> bool {
 }
 
 pub fn init_containers_finish_and_sidecars_keep_running(world: &World) {
-    let mut initialized = pod("begun", "test -e /own/made && sleep 999", "Always");
+    let mut init_pod = pod("begun", "test -e /own/made && sleep 999", "Always");
     let mount = json!([{"name": "work", "mountPath": "/own"}]);
     let mut init = container("makes", "sleep 1; touch /own/made");
     init["volumeMounts"] = mount.clone();
 
     let mut sidecar = container("beside", "sleep 999");
     sidecar["restartPolicy"] = json!("Always");
-    initialized["spec"]["volumes"] = json!([{"name": "work", "emptyDir": {}}]);
-    initialized["spec"]["containers"][0]["volumeMounts"] = mount;
-    initialized["spec"]["initContainers"] = json!([sidecar, init]);
-    world.apply(0, &initialized);
+    init_pod["spec"]["volumes"] = json!([{"name": "work", "emptyDir": {}}]);
+    init_pod["spec"]["containers"][0]["volumeMounts"] = mount;
+    init_pod["spec"]["initContainers"] = json!([sidecar, init]);
+    world.apply(0, &init_pod);
     world.until("it is ready", || is_ready(world, "begun"));
 
     let status = world.get(0, "pod", "begun")["status"].clone();
@@ -42,16 +42,16 @@ pub fn init_containers_finish_and_sidecars_keep_running(world: &World) {
 }
 
 pub fn container_restarts_when_its_image_changes(world: &World) {
-    let mut changed = pod("changed", "sleep 999", "Never");
-    world.apply(0, &changed);
+    let mut manifest = pod("changed", "sleep 999", "Never");
+    world.apply(0, &manifest);
 
     let status = || world.get(0, "pod", "changed")["status"]["containerStatuses"][0].clone();
     world.until("it runs", || status()["state"]["running"].is_object());
 
     // No image has this name, but one has the digest.
     let image = json!(format!("renamed:2@{}", status()["imageID"].as_str().unwrap()));
-    changed["spec"]["containers"][0]["image"] = image.clone();
-    world.apply(0, &changed);
+    manifest["spec"]["containers"][0]["image"] = image.clone();
+    world.apply(0, &manifest);
     world.until("the other image runs", || {
         let status = status();
         status["image"] == image && status["restartCount"] == 1 && status["state"]["running"].is_object()
@@ -61,20 +61,20 @@ pub fn container_restarts_when_its_image_changes(world: &World) {
 pub fn termination_message_is_reported(world: &World) {
     world.apply(0, &pod("speaks", "echo -n no more beans > /dev/termination-log; exit 3", "Never"));
     world.until("the message is reported", || {
-        let ended =
+        let termination =
             world.get(0, "pod", "speaks")["status"]["containerStatuses"][0]["state"]["terminated"].clone();
-        ended["exitCode"] == 3 && ended["message"] == "no more beans"
+        termination["exitCode"] == 3 && termination["message"] == "no more beans"
     });
 }
 
 pub fn shared_process_namespace_allows_signals(world: &World) {
     let receiver = "trap 'echo told; exit 0' HUP; while :; do sleep 1; done";
-    let mut shared = pod("shared", receiver, "Never");
-    shared["spec"]["shareProcessNamespace"] = json!(true);
+    let mut shared_pod = pod("shared", receiver, "Never");
+    shared_pod["spec"]["shareProcessNamespace"] = json!(true);
 
     let sender = "until kill -HUP $(ps | awk '/[e]cho told/ {print $1; exit}'); do sleep 1; done";
-    shared["spec"]["containers"].as_array_mut().unwrap().push(container("tells", sender));
-    world.apply(0, &shared);
+    shared_pod["spec"]["containers"].as_array_mut().unwrap().push(container("tells", sender));
+    world.apply(0, &shared_pod);
     world.until("both have ended", || world.phase(0, "shared") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "shared", "-c", "c"]), "told\n");
 }
@@ -114,18 +114,18 @@ pub fn job_completes_despite_its_sidecars(world: &World) {
 }
 
 pub fn hooks_run_after_start_and_before_stop(world: &World) {
-    let mut hooked = pod("hooked", "sleep 999", "Always");
-    hooked["spec"]["nodeName"] = json!("host1");
-    hooked["spec"]["terminationGracePeriodSeconds"] = json!(5);
-    hooked["spec"]["volumes"] =
+    let mut hooked_pod = pod("hooked", "sleep 999", "Always");
+    hooked_pod["spec"]["nodeName"] = json!("host1");
+    hooked_pod["spec"]["terminationGracePeriodSeconds"] = json!(5);
+    hooked_pod["spec"]["volumes"] =
         json!([{"name": "out", "hostPath": {"path": "/srv/hooks", "type": "DirectoryOrCreate"}}]);
 
-    let container = &mut hooked["spec"]["containers"][0];
+    let container = &mut hooked_pod["spec"]["containers"][0];
     container["volumeMounts"] = json!([{"name": "out", "mountPath": "/out"}]);
 
     let touch = |file: &str| json!({"exec": {"command": ["touch", format!("/out/{file}")]}});
     container["lifecycle"] = json!({"postStart": touch("started"), "preStop": touch("stopped")});
-    world.apply(0, &hooked);
+    world.apply(0, &hooked_pod);
     world.until("it is ready", || is_ready(world, "hooked"));
     let out = world.host(0).srv_path().join("hooks");
     assert!(out.join("started").exists() && !out.join("stopped").exists());
@@ -135,12 +135,12 @@ pub fn hooks_run_after_start_and_before_stop(world: &World) {
 }
 
 pub fn https_probe_uses_tls(world: &World) {
-    let mut probed = pod("tls-probed", "sleep 999", "Always");
+    let mut probed_pod = pod("tls-probed", "sleep 999", "Always");
     // The agent's port uses TLS, and rejects clients without a certificate.
     let get = json!({"scheme": "HTTPS", "host": world.host(0).address().to_string(), "port": 6443, "path": "/api/v1/pods"});
-    probed["spec"]["containers"][0]["readinessProbe"] =
+    probed_pod["spec"]["containers"][0]["readinessProbe"] =
         json!({"httpGet": get, "periodSeconds": 1, "timeoutSeconds": 5});
-    world.apply(0, &probed);
+    world.apply(0, &probed_pod);
 
     let events = || world.run(0, &["skein", "events"]);
     world.until("the probe's response has an event", || {
@@ -167,6 +167,7 @@ pub fn config_map_files_are_mounted_and_updated(world: &World) {
     );
 
     reader["spec"]["securityContext"] = json!({"runAsUser": 1000, "fsGroup": 2000});
+    // The modes are 0o400 and 0o550.
     reader["spec"]["volumes"] = json!([
         {"name": "f", "configMap": {"name": "files"}}, {"name": "work", "emptyDir": {}},
         {"name": "t", "configMap": {"name": "files", "defaultMode": 256, "items": [{"key": "a", "path": "conf.d/a.conf", "mode": 360}]}},
@@ -228,26 +229,26 @@ pub fn environment_has_services_fields_and_limits(world: &World) {
 }
 
 pub fn run_as_non_root_and_deadline_are_enforced(world: &World) {
-    let mut root = pod("rootless", "sleep 999", "Always");
-    root["spec"]["securityContext"] = json!({"runAsNonRoot": true});
-    world.apply(0, &root);
+    let mut root_pod = pod("rootless", "sleep 999", "Always");
+    root_pod["spec"]["securityContext"] = json!({"runAsNonRoot": true});
+    world.apply(0, &root_pod);
 
-    let mut late = pod("outlived", "sleep 999", "Always");
-    world.apply(0, &late);
+    let mut late_pod = pod("outlived", "sleep 999", "Always");
+    world.apply(0, &late_pod);
 
     world.until("it runs", || world.get(0, "pod", "outlived")["status"]["phase"] == "Running");
-    late["spec"]["activeDeadlineSeconds"] = json!(1);
-    world.apply(0, &late);
+    late_pod["spec"]["activeDeadlineSeconds"] = json!(1);
+    world.apply(0, &late_pod);
     world.until("it is past its deadline", || {
         let status = &world.get(0, "pod", "outlived")["status"];
         let has_ended = status["containerStatuses"][0]["state"]["terminated"]["exitCode"].is_number();
         status["phase"] == "Failed" && status["reason"] == "DeadlineExceeded" && has_ended
     });
 
-    let mut never = pod("never-begun", "true", "Always");
-    never["spec"]["containers"][0]["image"] = json!("missing:1");
-    never["spec"]["activeDeadlineSeconds"] = json!(1);
-    world.apply(0, &never);
+    let mut unstartable_pod = pod("never-begun", "true", "Always");
+    unstartable_pod["spec"]["containers"][0]["image"] = json!("missing:1");
+    unstartable_pod["spec"]["activeDeadlineSeconds"] = json!(1);
+    world.apply(0, &unstartable_pod);
     world.until("it is past its deadline", || world.phase(0, "never-begun") == "Failed");
 
     let status = world.get(0, "pod", "never-begun")["status"].clone();

@@ -29,8 +29,8 @@ fn retry_delay_s(world: &World, app: &str) -> i64 {
     assert_eq!(attempts.len(), 2, "a first try and a second one: {attempts:?}");
     assert_eq!(attempts[0]["status"]["phase"], "Failed");
 
-    let ended = &attempts[0]["status"]["containerStatuses"][0]["state"]["terminated"]["finishedAt"];
-    seconds(&attempts[1]["metadata"]["creationTimestamp"]) - seconds(ended)
+    let finished_at = &attempts[0]["status"]["containerStatuses"][0]["state"]["terminated"]["finishedAt"];
+    seconds(&attempts[1]["metadata"]["creationTimestamp"]) - seconds(finished_at)
 }
 
 fn condition(world: &World, job: &str) -> Option<(String, String)> {
@@ -41,12 +41,12 @@ fn condition(world: &World, job: &str) -> Option<(String, String)> {
 }
 
 fn jobs_retry_up_to_their_limit(world: &World) {
-    let ended = |kind: &str, reason: &str| Some((kind.to_owned(), reason.to_owned()));
+    let outcome = |kind: &str, reason: &str| Some((kind.to_owned(), reason.to_owned()));
     world.until("the second try succeeds", || {
-        condition(world, "again") == ended("Complete", "CompletionsReached")
+        condition(world, "again") == outcome("Complete", "CompletionsReached")
     });
     world.until("the limit is reached", || {
-        condition(world, "hopeless") == ended("Failed", "BackoffLimitExceeded")
+        condition(world, "hopeless") == outcome("Failed", "BackoffLimitExceeded")
     });
 
     let counts = |job: &str| {
@@ -60,14 +60,14 @@ fn jobs_retry_up_to_their_limit(world: &World) {
     }
 
     let pods = world.get_list(0, "pods");
-    let of_job = |pod: &&Value| pod["metadata"]["labels"]["app"] == "again";
-    let second = pods.iter().filter(of_job).find(|pod| pod["status"]["phase"] == "Succeeded").unwrap();
-    let name = second["metadata"]["name"].as_str().unwrap();
+    let is_of_job = |pod: &&Value| pod["metadata"]["labels"]["app"] == "again";
+    let second_pod = pods.iter().filter(is_of_job).find(|pod| pod["status"]["phase"] == "Succeeded").unwrap();
+    let name = second_pod["metadata"]["name"].as_str().unwrap();
     assert_eq!(world.run(1, &["skein", "logs", name]), "done\n");
 
-    let of_the_job = world.host(1).run(["skein", "logs", "job/again"]).unwrap();
-    assert_eq!(of_the_job.stdout, "done\n", "the last try's");
-    assert_eq!(of_the_job.stderr, format!("Found 2 pods, using pod/{name}\n"));
+    let job_logs = world.host(1).run(["skein", "logs", "job/again"]).unwrap();
+    assert_eq!(job_logs.stdout, "done\n", "the last try's");
+    assert_eq!(job_logs.stderr, format!("Found 2 pods, using pod/{name}\n"));
 
     let events = |job: &str| world.run(1, &["skein", "events", "--for", &format!("job/{job}")]);
     for (job, reason) in [("again", "Completed"), ("hopeless", "BackoffLimitExceeded")] {
@@ -82,16 +82,16 @@ fn jobs_retry_up_to_their_limit(world: &World) {
 }
 
 fn unschedulable_pod_reports_the_reason(world: &World) {
-    let mut big = pod("big", "true", "Never");
-    big["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "1000"}});
-    world.apply(0, &big);
+    let mut big_pod = pod("big", "true", "Never");
+    big_pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "1000"}});
+    world.apply(0, &big_pod);
 
-    let why = "0/2 nodes are available: 2 Insufficient cpu.";
+    let explanation = "0/2 nodes are available: 2 Insufficient cpu.";
     for words in [["describe", "pod", "big"].as_slice(), &["events"], &["events", "--for", "pod/big"]] {
         let line: Vec<&str> = ["skein"].iter().chain(words).copied().collect();
         world.until("the scheduler's explanation is shown", || {
             let text = world.run(1, &line);
-            text.lines().any(|line| line.contains("FailedScheduling") && line.contains(why))
+            text.lines().any(|line| line.contains("FailedScheduling") && line.contains(explanation))
         });
     }
 
@@ -112,19 +112,19 @@ fn container_has_the_settings_of_its_spec(world: &World) {
     // Check both the main process and one started by exec.
     for process in ["1", "self"] {
         let status = inside(world, &["cat", &format!("/proc/{process}/status")]);
-        let has = |name: &str, value: &str| {
+        let assert_field = |name: &str, value: &str| {
             assert!(status.contains(&format!("{name}:\t{value}\n")), "{name} {value}: {status}");
         };
-        has("Seccomp", "2");
-        has("NoNewPrivs", "0");
+        assert_field("Seccomp", "2");
+        assert_field("NoNewPrivs", "0");
 
         // Docker's set without MKNOD.
         for set in ["CapEff", "CapPrm", "CapBnd"] {
-            has(set, "00000000a00425fb");
+            assert_field(set, "00000000a00425fb");
         }
 
         for set in ["CapInh", "CapAmb"] {
-            has(set, "0000000000000000");
+            assert_field(set, "0000000000000000");
         }
 
         assert_eq!(inside(world, &["busybox", "readlink", &format!("/proc/{process}/cwd")]), "/www\n");
@@ -153,14 +153,14 @@ fn dns_works_while_the_local_agent_is_down(world: &World) {
     let find = "for p in /proc/[0-9]*; do [ \"$(tr '\\0' ' ' < $p/cmdline)\" = 'sleep 4711 ' ] && echo ${p#/proc/}; done 2>/dev/null; true";
     let pid = world.run(1, &["sh", "-c", find]).trim().to_owned();
     let enter = ["nsenter", "-t", &pid, "-m", "-n", "--"];
-    let within: Vec<&str> = enter.iter().chain(&["/bin/busybox"]).chain(&wget).copied().collect();
-    assert_eq!(world.run(1, &within), "hello\n");
+    let wget_in_pod: Vec<&str> = enter.iter().chain(&["/bin/busybox"]).chain(&wget).copied().collect();
+    assert_eq!(world.run(1, &wget_in_pod), "hello\n");
 
     let agent = world.host(1).stop_agent(Signal::SIGKILL).unwrap();
     assert!(agent.is_some() && world.host(1).agent_pid().unwrap().is_none());
 
     for _ in 0..3 {
-        assert_eq!(world.run(1, &within), "hello\n", "another node responds");
+        assert_eq!(world.run(1, &wget_in_pod), "hello\n", "another node responds");
     }
 
     let lookup = ["nslookup", "web.default.svc.cluster.local", "10.43.0.10"];
@@ -201,11 +201,11 @@ fn pod_settings_and_job_retries() {
         }),
     );
 
-    let mut seen = pod("seen", "exec sleep 4711", "Always");
-    seen["spec"]["nodeName"] = json!("host2");
-    seen["spec"]["containers"][0]["workingDir"] = json!("/www");
-    seen["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": "48Mi"}});
-    world.apply(0, &seen);
+    let mut inspected_pod = pod("seen", "exec sleep 4711", "Always");
+    inspected_pod["spec"]["nodeName"] = json!("host2");
+    inspected_pod["spec"]["containers"][0]["workingDir"] = json!("/www");
+    inspected_pod["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": "48Mi"}});
+    world.apply(0, &inspected_pod);
     world.until("the pod runs", || world.phase(0, "seen") == "Running");
 
     run_in_order(cases![

@@ -88,37 +88,44 @@ fn no_acknowledged_commit_or_image_is_lost() {
         });
     };
 
-    let check = |after: &str| {
+    let assert_no_commit_lost = |after: &str| {
         let before = acknowledged().len();
         world.until(&format!("commits succeed after {after}"), || acknowledged().len() >= before + 20);
 
         let expected = acknowledged();
-        let stored = lines(query("select n from rows"));
-        assert!(expected.is_subset(&stored), "lost after {after}: {:?}", expected.difference(&stored));
+        let stored_rows = lines(query("select n from rows"));
+        assert!(
+            expected.is_subset(&stored_rows),
+            "lost after {after}: {:?}",
+            expected.difference(&stored_rows)
+        );
 
         example_serves();
         println!("after {after}: all {} acknowledged commits are stored", expected.len());
     };
 
-    check("the start");
+    assert_no_commit_lost("the start");
     assert_eq!(world.running(0, "db"), [node]);
 
-    let started = query("select pg_postmaster_start_time()");
+    // A partition does not restart the server.
+    let start_time = query("select pg_postmaster_start_time()");
     isolate(&world, victim);
     until_state(&world, victim, "dead");
     world.until("the example has left the node", || !world.running(0, "hello").contains(&node.to_string()));
     example_serves();
     world.testbed.heal().unwrap();
-    check("a partition");
-    assert_eq!(query("select pg_postmaster_start_time()"), started, "the server was not restarted");
+    assert_no_commit_lost("a partition");
+    assert_eq!(query("select pg_postmaster_start_time()"), start_time, "the server was not restarted");
 
+    // After a node kill, it returns with its node.
     world.host(victim).kill(KillMode::Silent).unwrap();
     until_state(&world, victim, "dead");
     example_serves();
     world.host(victim).boot().unwrap();
     world.host(victim).start_agent().unwrap();
-    check("a node kill");
+    assert_no_commit_lost("a node kill");
 
+    // A drain stops it cleanly, and copies the images away.
     world.run(0, &["skein", "node", "drain", node]);
     example_serves();
 
@@ -128,7 +135,7 @@ fn no_acknowledged_commit_or_image_is_lost() {
     }
 
     world.run(0, &["skein", "node", "undrain", node]);
-    check("a drain");
+    assert_no_commit_lost("a drain");
     assert!(
         world.run(0, &["skein", "logs", "db-0"]).contains("database system was shut down at"),
         "it stopped cleanly"

@@ -15,8 +15,8 @@ fn inside(world: &World, pod: &str, line: &str) {
 #[test]
 fn probes_control_start_readiness_and_restarts() {
     let world = World::cluster(1, "probes");
-    let mut probed = pod("p", "httpd -f -p 8080 -h /tmp", "Always");
-    let container_spec = &mut probed["spec"]["containers"][0];
+    let mut probed_pod = pod("p", "httpd -f -p 8080 -h /tmp", "Always");
+    let container_spec = &mut probed_pod["spec"]["containers"][0];
     container_spec["ports"] = json!([{"name": "web", "containerPort": 8080}]);
     container_spec["startupProbe"] =
         json!({"tcpSocket": {"port": "web"}, "periodSeconds": 1, "failureThreshold": 30});
@@ -24,7 +24,7 @@ fn probes_control_start_readiness_and_restarts() {
         json!({"httpGet": {"path": "/ready", "port": "web"}, "periodSeconds": 1});
     container_spec["livenessProbe"] = json!({"exec": {"command": ["sh", "-c", "! test -e /tmp/sick"]}, "periodSeconds": 1, "timeoutSeconds": 5, "failureThreshold": 2});
 
-    world.apply(0, &probed);
+    world.apply(0, &probed_pod);
     world.until("it has started and is not ready", || {
         let container = container(&world, "p");
         container["started"] == true && container["ready"] == false
@@ -64,9 +64,9 @@ pub fn rolling_update_waits_for_readiness(world: &World) {
     world.apply(0, &with_probe("/index.html"));
     world.until("both are ready", || ready() == 2);
 
-    let old = world.pods(0, "rolling");
+    let old_pods = world.pods(0, "rolling");
     world.apply(0, &with_probe("/nothing"));
-    let new = testbed::clock::poll(
+    let probe_failure = testbed::clock::poll(
         std::time::Duration::from_secs(20),
         std::time::Duration::from_millis(100),
         || {
@@ -77,7 +77,7 @@ pub fn rolling_update_waits_for_readiness(world: &World) {
     );
 
     assert!(
-        new.is_some(),
+        probe_failure.is_some(),
         "a new pod runs that never gets ready: {}{}{}",
         world.run(0, &["skein", "get", "pods", "-o", "wide"]),
         world.run(0, &["skein", "describe", "deployment", "rolling"]),
@@ -85,12 +85,12 @@ pub fn rolling_update_waits_for_readiness(world: &World) {
     );
 
     assert_eq!(ready(), 2, "the old ones stay until new ones are ready");
-    let now = world.pods(0, "rolling");
-    assert!(old.iter().all(|name| now.contains(name)), "{old:?} {now:?}");
+    let current_pods = world.pods(0, "rolling");
+    assert!(old_pods.iter().all(|name| current_pods.contains(name)), "{old_pods:?} {current_pods:?}");
 
     world.apply(0, &with_probe("/"));
     world.until("the update that gets ready replaces them", || {
-        let now = world.pods(0, "rolling");
-        ready() == 2 && now.len() == 2 && !old.iter().any(|name| now.contains(name))
+        let current_pods = world.pods(0, "rolling");
+        ready() == 2 && current_pods.len() == 2 && !old_pods.iter().any(|name| current_pods.contains(name))
     });
 }

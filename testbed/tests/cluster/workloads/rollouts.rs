@@ -6,7 +6,7 @@ use crate::support::world::{World, app};
 
 pub fn rollout_undo_pause_and_restart(world: &World) {
     let rollout = |verb: &str| world.run(0, &["skein", "rollout", verb, "deployment/back"]);
-    let version = |text: &str| {
+    let roll_out_version = |text: &str| {
         let mut deployment = app("back", 1);
         deployment["spec"]["template"]["metadata"]["annotations"] = json!({"version": text});
         deployment["metadata"]["annotations"] = json!({"kubernetes.io/change-cause": text});
@@ -14,23 +14,23 @@ pub fn rollout_undo_pause_and_restart(world: &World) {
         rollout("status")
     };
 
-    let current = || {
+    let current_version = || {
         world.get(0, "deployment", "back")["spec"]["template"]["metadata"]["annotations"]["version"].clone()
     };
-    assert!(version("one").contains("successfully rolled out"));
+    assert!(roll_out_version("one").contains("successfully rolled out"));
 
-    version("two");
+    roll_out_version("two");
     let history = rollout("history");
     assert!(history.contains("1         one\n2         two"), "{history}");
     assert_eq!(rollout("undo"), "deployment.apps/back rolled back\n");
-    assert_eq!(current(), "one");
+    assert_eq!(current_version(), "one");
 
     rollout("status");
     world.until("the old version is the newest", || {
         rollout("history").contains("2         two\n3         one")
     });
-    let again = world.run(0, &["skein", "rollout", "undo", "deployment/back", "--to-revision=3"]);
-    assert!(again.contains("skipped rollback"), "{again}");
+    let output = world.run(0, &["skein", "rollout", "undo", "deployment/back", "--to-revision=3"]);
+    assert!(output.contains("skipped rollback"), "{output}");
 
     rollout("pause");
     assert!(world.fails(0, &["skein", "rollout", "undo", "deployment/back"]).contains("resume"));

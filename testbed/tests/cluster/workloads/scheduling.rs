@@ -25,7 +25,7 @@ fn priorities_resources_and_readiness_gates() {
     ]);
 }
 
-fn high_priority_pods_preempt_after_node_loss(world: &World, host: usize, doomed: usize) {
+fn high_priority_pods_preempt_after_node_loss(world: &World, host: usize, victim: usize) {
     let class = json!({"metadata": {"name": "high"}, "value": 1000});
     world.api(host).post("/apis/scheduling.k8s.io/v1/priorityclasses", &class).unwrap();
 
@@ -45,10 +45,10 @@ fn high_priority_pods_preempt_after_node_loss(world: &World, host: usize, doomed
         "{description}"
     );
 
-    world.host(doomed).kill(KillMode::Silent).unwrap();
-    let surviving =
-        |app| world.running(host, app).iter().filter(|node| *node != world.host(doomed).name()).count();
-    world.until("web displaces one pod", || (surviving("web"), surviving("batch")) == (3, 1));
+    world.host(victim).kill(KillMode::Silent).unwrap();
+    let surviving_count =
+        |app| world.running(host, app).iter().filter(|node| *node != world.host(victim).name()).count();
+    world.until("web displaces one pod", || (surviving_count("web"), surviving_count("batch")) == (3, 1));
 
     let events =
         || world.get_list(host, "events").iter().filter(|event| event["reason"] == "Preempted").count();
@@ -96,13 +96,13 @@ fn is_ready(status: &Value) -> bool {
         .as_array()
         .into_iter()
         .flatten()
-        .any(|found| found["type"] == "Ready" && found["status"] == "True")
+        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
 fn readiness_gates_hold_back_endpoints_and_rollouts(world: &World, host: usize) {
-    let mut gated = app("gated", 1);
-    gated["spec"]["template"]["spec"]["readinessGates"] = json!([{"conditionType": "example.com/lb"}]);
-    world.apply(host, &gated);
+    let mut deployment = app("gated", 1);
+    deployment["spec"]["template"]["spec"]["readinessGates"] = json!([{"conditionType": "example.com/lb"}]);
+    world.apply(host, &deployment);
     world.run(host, &["skein", "expose", "deployment", "gated", "--port=8080"]);
     world.until("the pod runs", || world.running(host, "gated").len() == 1);
     let name = &world.pods(host, "gated")[0];
@@ -140,10 +140,10 @@ fn system_classes_need_a_permission(world: &World, host: usize) {
     world.until("a missing class is a warning", || {
         as_ann("later").contains("the default priority until it is created")
     });
-    let refused = as_ann("system-node-critical");
+    let response = as_ann("system-node-critical");
     assert!(
-        refused.starts_with("HTTP/1.1 403") && refused.contains("cannot use priority class"),
-        "{refused}"
+        response.starts_with("HTTP/1.1 403") && response.contains("cannot use priority class"),
+        "{response}"
     );
 
     let rule =

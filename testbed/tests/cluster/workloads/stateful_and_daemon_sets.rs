@@ -51,8 +51,8 @@ pub fn stateful_set_resolves_peers_and_rolls_back(world: &World) {
     container["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
     world.apply(0, &ring);
 
-    let complete = "partitioned roll out complete: 2 new pods";
-    kubectl_prints(world, &["rollout", "status", "sts/ring", "--timeout=60s"], complete);
+    let completion_message = "partitioned roll out complete: 2 new pods";
+    kubectl_prints(world, &["rollout", "status", "sts/ring", "--timeout=60s"], completion_message);
     let fetch = ["skein", "exec", "ring-0", "--", "wget", "-q", "-O", "-", "http://ring-1.ring:8080"];
     assert_eq!(world.run(1, &fetch), "ring-1\n");
 
@@ -66,7 +66,7 @@ pub fn stateful_set_resolves_peers_and_rolls_back(world: &World) {
 
     assert_eq!(world.get(0, "pod", "ring-0")["spec"]["containers"][0]["image"], "small:1");
     kubectl_prints(world, &["rollout", "undo", "sts/ring"], "rolled back");
-    kubectl_prints(world, &["rollout", "status", "sts/ring", "--timeout=60s"], complete);
+    kubectl_prints(world, &["rollout", "status", "sts/ring", "--timeout=60s"], completion_message);
     assert_eq!(world.run(1, &fetch), "ring-1\n");
     assert_eq!(world.get(0, "pvc", "data-ring-1")["spec"]["volumeName"], volume);
 
@@ -86,9 +86,9 @@ pub fn daemon_set_runs_and_updates_on_every_node(world: &World) {
         hosts
     };
 
-    let rolled = ["rollout", "status", "ds/each", "--timeout=60s"];
-    let complete = "daemon set \"each\" successfully rolled out";
-    kubectl_prints(world, &rolled, complete);
+    let rollout_status = ["rollout", "status", "ds/each", "--timeout=60s"];
+    let completion_message = "daemon set \"each\" successfully rolled out";
+    kubectl_prints(world, &rollout_status, completion_message);
     assert_eq!(hosts(), ["host1", "host2", "host3"]);
 
     let version = || {
@@ -98,11 +98,11 @@ pub fn daemon_set_runs_and_updates_on_every_node(world: &World) {
     };
 
     kubectl_prints(world, &["set", "env", "ds/each", "VERSION=2"], "env updated");
-    kubectl_prints(world, &rolled, complete);
+    kubectl_prints(world, &rollout_status, completion_message);
     assert_eq!(version(), ["2", "2", "2"]);
 
     kubectl_prints(world, &["rollout", "undo", "ds/each"], "rolled back");
-    kubectl_prints(world, &rolled, complete);
+    kubectl_prints(world, &rollout_status, completion_message);
     assert_eq!((version(), hosts().len()), (vec![Value::Null; 3], 3));
 
     world.run(0, &["skein", "delete", "daemonset/each"]);

@@ -165,9 +165,9 @@ fn hooks_run_at_once_and_sidecars_stop_last(world: &World) {
 }
 
 fn terminating_pod_serves_until_another_is_ready(world: &World) {
-    let old = TestPod::start(world, "last", json!({"containers": [container("a")]}));
-    let anywhere = apply_service(world, "last", json!({}));
-    let local =
+    let old_pod = TestPod::start(world, "last", json!({"containers": [container("a")]}));
+    let cluster_wide_ip = apply_service(world, "last", json!({}));
+    let local_ip =
         apply_service(world, "local", json!({"selector": {"app": "last"}, "internalTrafficPolicy": "Local"}));
     apply_service(world, "headless", json!({"selector": {"app": "last"}, "clusterIP": "None"}));
     world.apply(0, &ingress("last", json!({}), json!([])));
@@ -176,25 +176,27 @@ fn terminating_pod_serves_until_another_is_ready(world: &World) {
     world.until("the Ingress responds", || through_ingress() == "last\n");
     world.until("the pod has a name", || resolves(world, "headless"));
 
-    old.delete();
-    old.until_file("a.term");
+    old_pod.delete();
+    old_pod.until_file("a.term");
     world.until("DNS lists only ready pods", || !resolves(world, "headless"));
-    assert_eq!(responders(world, 0, &anywhere), ["last"]);
+    assert_eq!(responders(world, 0, &cluster_wide_ip), ["last"]);
     assert_eq!(through_ingress(), "last\n");
 
-    let new = TestPod::start(world, "next", json!({"containers": [container("a")], "nodeName": "host3"}));
+    let new_pod = TestPod::start(world, "next", json!({"containers": [container("a")], "nodeName": "host3"}));
     sh(world, 0, "skein label --overwrite pod next app=last");
-    world.until("the ready pod takes over", || responders(world, NODE, &anywhere) == ["next"]);
+    world.until("the ready pod takes over", || responders(world, NODE, &cluster_wide_ip) == ["next"]);
     world.until("also behind the Ingress", || (0..4).all(|_| through_ingress() == "next\n"));
-    assert_eq!(responders(world, NODE, &local), ["last"]);
+    assert_eq!(responders(world, NODE, &local_ip), ["last"]);
 
-    old.touch("a.unready");
-    world.until("an unready pod gets nothing", || responders(world, NODE, &local) == ["nobody"]);
+    old_pod.touch("a.unready");
+    world.until("an unready pod gets nothing", || responders(world, NODE, &local_ip) == ["nobody"]);
 
     sh(world, 0, "skein label service last service.kubernetes.io/service-proxy-name=other");
-    world.until("another proxy's Service is not routed", || responders(world, 0, &anywhere) == ["nobody"]);
-    old.remove();
-    new.remove();
+    world.until("another proxy's Service is not routed", || {
+        responders(world, 0, &cluster_wide_ip) == ["nobody"]
+    });
+    old_pod.remove();
+    new_pod.remove();
 }
 
 fn sidecar_ports_are_published(world: &World) {
@@ -204,8 +206,8 @@ fn sidecar_ports_are_published(world: &World) {
     let mut spec = json!({"initContainers": [sidecar], "containers": [container("a")]});
     let pod = TestPod::start(world, "sidecar", spec.clone());
 
-    let named = apply_service(world, "sidecar", json!({"ports": [{"port": 80, "targetPort": "web"}]}));
-    for address in [named, format!("{}:8099", world.host(NODE).address())] {
+    let service_ip = apply_service(world, "sidecar", json!({"ports": [{"port": 80, "targetPort": "web"}]}));
+    for address in [service_ip, format!("{}:8099", world.host(NODE).address())] {
         world.until(&address, || responders(world, 0, &address) == ["sidecar"]);
     }
 

@@ -28,7 +28,7 @@ fn until_reason(world: &World, host: usize, name: &str, reason: &str) {
         world
             .api(host)
             .get(&format!("{SERVICES}/{name}"))
-            .is_ok_and(|found| found["status"]["conditions"][0]["reason"] == reason)
+            .is_ok_and(|api_service| api_service["status"]["conditions"][0]["reason"] == reason)
     });
 }
 
@@ -45,8 +45,8 @@ pub fn forwards_authorized_requests(world: &World, server: &Server) {
     assert!(kubectl(world, "api-resources --api-group=things.test").contains("Thing"));
     assert_eq!(world.api(1).get("/apis/things.test").unwrap()["preferredVersion"]["version"], "v1");
 
-    let first = world.api(1).watch(&format!("{THINGS}?watch=true")).unwrap().next().unwrap();
-    assert_eq!(first["type"], "ADDED");
+    let first_event = world.api(1).watch(&format!("{THINGS}?watch=true")).unwrap().next().unwrap();
+    assert_eq!(first_event["type"], "ADDED");
 
     let token = world.run(0, &["skein", "create", "token", "default"]);
     let mut client = ApiClient::new(world, 2, Some(token.trim()));
@@ -62,16 +62,16 @@ pub fn forwards_authorized_requests(world: &World, server: &Server) {
     );
     assert_eq!(client.status("GET", &format!("{THINGS}?watch=true")), 403);
 
-    let (status, seen) = client.send("GET", THINGS, &Value::Null);
-    let headers = seen["headers"].to_string();
+    let (status, echo) = client.send("GET", THINGS, &Value::Null);
+    let headers = echo["headers"].to_string();
     assert!(
         status == 200 && headers.contains("x-remote-user: system:serviceaccount:default:default"),
-        "{seen}"
+        "{echo}"
     );
     assert!(["someone", "others", "authorization"].iter().all(|text| !headers.contains(text)), "{headers}");
 
     let names = world.api(0).get(AUTHENTICATION).unwrap()["data"]["requestheader-allowed-names"].take();
-    assert_eq!(seen["client"], "system:node:host3");
+    assert_eq!(echo["client"], "system:node:host3");
     assert_eq!(
         names,
         json!(["host1", "host2", "host3"].map(|name| format!("system:node:{name}"))).to_string()

@@ -10,9 +10,10 @@ use crate::support::world::World;
 
 /// The webhook's response.
 pub fn convert(request: &Value) -> Value {
-    let expected = &request["desiredAPIVersion"];
-    let (from, to) = if expected == "pools.test/v2" { ("size", "replicas") } else { ("replicas", "size") };
-    let convert = |object: &Value| json!({"apiVersion": expected, "kind": "Pool", "metadata": object["metadata"], "spec": {to: object["spec"][from]}, "status": object["status"]});
+    let desired_version = &request["desiredAPIVersion"];
+    let (from, to) =
+        if desired_version == "pools.test/v2" { ("size", "replicas") } else { ("replicas", "size") };
+    let convert = |object: &Value| json!({"apiVersion": desired_version, "kind": "Pool", "metadata": object["metadata"], "spec": {to: object["spec"][from]}, "status": object["status"]});
     let converted: Vec<Value> = request["objects"].as_array().unwrap().iter().map(convert).collect();
     json!({"uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": converted})
 }

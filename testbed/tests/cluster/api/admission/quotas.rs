@@ -30,11 +30,11 @@ fn pods(world: &World, host: usize, path: &str) -> Vec<Value> {
 pub fn are_exact_under_concurrent_writes(world: &World) {
     let path =
         &create_limited_namespace(world, 0, "race", json!({"requests.cpu": "250m", "count/secrets": "7"}));
-    let mut gated = pod("", "true", "Never");
+    let mut gated_pod = pod("", "true", "Never");
     let mut workload = app("web", 15);
-    gated["metadata"] = json!({"generateName": "p-"});
+    gated_pod["metadata"] = json!({"generateName": "p-"});
 
-    for spec in [&mut gated["spec"], &mut workload["spec"]["template"]["spec"]] {
+    for spec in [&mut gated_pod["spec"], &mut workload["spec"]["template"]["spec"]] {
         spec["schedulingGates"] = json!([{"name": "never"}]);
     }
 
@@ -46,7 +46,7 @@ pub fn are_exact_under_concurrent_writes(world: &World) {
                 api.post("/apis/apps/v1/namespaces/race/deployments", &workload).unwrap();
             }
 
-            for (resource, body) in [("pods", &gated), ("secrets", &secret)] {
+            for (resource, body) in [("pods", &gated_pod), ("secrets", &secret)] {
                 let result = api.post(&format!("{path}/{resource}"), body);
                 if result.is_err() {
                     assert_fails(result, "exceeded quota: q");
@@ -61,8 +61,8 @@ pub fn are_exact_under_concurrent_writes(world: &World) {
         }
     });
 
-    let used = || world.api(1).get(&format!("{path}/resourcequotas/q")).unwrap()["status"]["used"].take();
-    world.until("the quota is used up", || used() == json!({"requests.cpu": "250m", "count/secrets": "7"}));
+    let usage = || world.api(1).get(&format!("{path}/resourcequotas/q")).unwrap()["status"]["used"].take();
+    world.until("the quota is used up", || usage() == json!({"requests.cpu": "250m", "count/secrets": "7"}));
     let secrets = world.api(2).get(&format!("{path}/secrets")).unwrap()["items"].take();
     assert_eq!((pods(world, 2, path).len(), secrets.as_array().unwrap().len()), (25, 7));
 
@@ -88,13 +88,14 @@ pub fn fill(world: &World, host: usize) {
     assert!(description.contains("pods: 3/3"), "{description}");
 }
 
-pub fn let_pods_fail_over(world: &World, host: usize, dead: &str) {
+pub fn let_pods_fail_over(world: &World, host: usize, dead_node: &str) {
     world.until("the dead node's pod is replaced within the quota", || {
-        let all = pods(world, host, "/api/v1/namespaces/full");
-        assert!(all.len() <= 3);
+        let current_pods = pods(world, host, "/api/v1/namespaces/full");
+        assert!(current_pods.len() <= 3);
 
-        all.iter()
-            .filter(|pod| pod["status"]["phase"] == "Running" && pod["spec"]["nodeName"] != dead)
+        current_pods
+            .iter()
+            .filter(|pod| pod["status"]["phase"] == "Running" && pod["spec"]["nodeName"] != dead_node)
             .count()
             == 3
     });

@@ -47,9 +47,9 @@ impl Server {
             .unwrap();
         world.until("the front proxy's CA is published", || world.api(0).get(AUTHENTICATION).is_ok());
 
-        let published = world.api(0).get(AUTHENTICATION).unwrap();
+        let config_map = world.api(0).get(AUTHENTICATION).unwrap();
         let mut roots = RootCertStore::empty();
-        let client_ca = published["data"]["requestheader-client-ca-file"].as_str().unwrap();
+        let client_ca = config_map["data"]["requestheader-client-ca-file"].as_str().unwrap();
         roots.add(pki::certificate_der(client_ca).unwrap()).unwrap();
 
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -95,8 +95,12 @@ impl Server {
     }
 
     pub fn reviews(&self, path: &str) -> Vec<Value> {
-        let all = self.reviews.lock();
-        all.iter().filter(|(seen, _)| seen == path).map(|(_, request)| request.clone()).collect()
+        let reviews = self.reviews.lock();
+        reviews
+            .iter()
+            .filter(|(review_path, _)| review_path == path)
+            .map(|(_, request)| request.clone())
+            .collect()
     }
 
     pub fn clear_reviews(&self) {

@@ -151,12 +151,14 @@ impl Client {
 
     /// Sends one frame of input, after a ping where the protocol has one.
     fn send_chunk(&mut self, bytes: &[u8], pings: bool) -> io::Result<()> {
+        // WebSocket opcode 9 and SPDY control frame type 6 are pings.
         let ping = match self.protocol {
             Protocol::WebSocket if pings => websocket_frame(9, b""),
             Protocol::Spdy if pings => spdy_frame([0x80, 3, 0, 6], 0, &[0, 0, 0, 1]),
             _ => Vec::new(),
         };
 
+        // WebSocket opcode 2 is a binary frame, whose first byte is the channel: 0 for input.
         let frame = match self.protocol {
             Protocol::WebSocket => websocket_frame(2, &[&[0], bytes].concat()),
             Protocol::Spdy => spdy_frame([0, 0, 0, SPDY_INPUT], 0, bytes),
@@ -193,6 +195,7 @@ impl Client {
 
     /// Ends the input and stays connected.
     pub fn half_close(&mut self) {
+        // In WebSocket, channel 255 closes the channel that follows. In SPDY, flag 1 is FIN.
         let frame = match self.protocol {
             Protocol::WebSocket => websocket_frame(2, &[255, 0]),
             Protocol::Spdy => spdy_frame([0, 0, 0, SPDY_INPUT], 1, b""),
@@ -205,6 +208,7 @@ impl Client {
     /// Disconnects in an orderly way, without ending the input first.
     pub fn close(mut self) {
         if self.protocol == Protocol::WebSocket {
+            // Opcode 8 is a close frame.
             self.socket.write_all(&websocket_frame(8, b"")).unwrap();
         }
     }
@@ -230,12 +234,14 @@ impl Client {
         match self.protocol {
             Protocol::WebSocket => {
                 let head = self.read(2)?;
+                // A length of 126 means that the real one follows in two bytes.
                 let payload = match head[1] {
                     126 => self.read_sized(2)?,
                     length => self.read(length.into())?,
                 };
                 let channel = u8::from(!self.is_forward);
 
+                // 0x88 starts a close frame.
                 (head[0] != 0x88).then(|| payload.strip_prefix(&[channel]).unwrap_or_default().to_vec())
             }
             Protocol::Spdy => {
@@ -255,6 +261,7 @@ impl Client {
                 _ => Some(Vec::new()),
             },
             Protocol::Docker => {
+                // The stream's type and three bytes of padding.
                 self.read(4)?;
                 self.read_sized(4)
             }
@@ -291,9 +298,11 @@ fn spdy_open(stream: u8, kind: &str, port: u16) -> Vec<u8> {
 
     let mut payload = vec![0, 0, 0, stream, 0, 0, 0, 0, 0, 0];
     if stream == 1 {
+        // The zlib header, with the checksum of SPDY's dictionary.
         payload.extend([0x78, 0xbb, 0xe3, 0xc6, 0xa7, 0xc2]);
     }
     let length = headers.len() as u8;
+    // A stored deflate block: its length, and that length's complement.
     payload.extend([0, length, 0, !length, 0xff]);
     payload.extend(headers);
     spdy_frame([0x80, 3, 0, 1], 0, &payload)

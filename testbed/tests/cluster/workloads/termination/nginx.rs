@@ -32,8 +32,8 @@ fn rollouts_kills_and_drains_drop_no_request() {
     let archive = images::ensure(&images::cache()).unwrap().web;
     let world = &World::cluster(3, "nginx");
     std::fs::copy(archive, world.host(0).srv_path().join("nginx.tar")).unwrap();
-    let load = world.host(0).command(["skein", "load", "/srv/nginx.tar"]);
-    load.timeout(Duration::from_secs(180)).ok().unwrap();
+    let clients = world.host(0).command(["skein", "load", "/srv/nginx.tar"]);
+    clients.timeout(Duration::from_secs(180)).ok().unwrap();
 
     world.apply(0, &deployment(3, Value::Null));
     let port = json!({"port": 80, "targetPort": 8080, "nodePort": NODE_PORT});
@@ -49,13 +49,13 @@ fn rollouts_kills_and_drains_drop_no_request() {
         until_settled(world, 3);
     });
 
-    under_load(world, "a liveness kill", |load| {
+    under_load(world, "a liveness kill", |clients| {
         let name = &world.pods(0, "web")[0];
         let pod = TestPod { world, name };
         sh(world, 0, &format!("skein exec {name} -- touch /hold /sick"));
 
         pod.until("/status/containerStatuses/0/ready", false);
-        release_when_unused(world, load, name);
+        release_when_unused(world, clients, name);
         pod.until("/status/containerStatuses/0/restartCount", 1);
         pod.until("/status/containerStatuses/0/ready", true);
     });
@@ -71,7 +71,7 @@ fn rollouts_kills_and_drains_drop_no_request() {
         until_settled(world, 1);
     });
 
-    under_load(world, "a drain of the only replica", |load| {
+    under_load(world, "a drain of the only replica", |clients| {
         let name = &world.pods(0, "web")[0];
         let node = &world.running(0, "web")[0];
         sh(world, 0, &format!("skein exec {name} -- touch /hold"));
@@ -79,7 +79,7 @@ fn rollouts_kills_and_drains_drop_no_request() {
         // kubectl evicts the pod before a replacement exists.
         world.write_kubeconfig();
         let drain = world.host(0).spawn(["kubectl", "--kubeconfig=/srv/kubeconfig", "drain", node]).unwrap();
-        release_when_unused(world, load, name);
+        release_when_unused(world, clients, name);
         drain.wait(Duration::from_secs(60)).unwrap().ok().unwrap();
     });
 }
@@ -112,8 +112,8 @@ fn until_settled(world: &World, replicas: usize) {
 }
 
 /// Ends a pod's `preStop` hook once the other pods serve every client.
-fn release_when_unused(world: &World, load: &[Client], pod: &str) {
-    world.until("the pod gets no more requests", || load.iter().all(|client| client.avoids(pod)));
+fn release_when_unused(world: &World, clients: &[Client], pod: &str) {
+    world.until("the pod gets no more requests", || clients.iter().all(|client| client.avoids(pod)));
 
     // The container may exit before this command does.
     world.host(0).run(["skein", "exec", pod, "--", "rm", "/hold"]).unwrap();
@@ -122,27 +122,27 @@ fn release_when_unused(world: &World, load: &[Client], pod: &str) {
 /// Runs `change` while clients send requests to the NodePort and the Ingress of every node.
 fn under_load(world: &World, what: &str, change: impl FnOnce(&[Client]) + Send) {
     let outside = world.testbed.outside();
-    let mut load = Vec::new();
+    let mut clients = Vec::new();
     for host in world.testbed.hosts() {
         for port in [NODE_PORT, 80] {
             let address = SocketAddr::from((host.address(), port));
             world.until("nginx responds", || outside.within(|| request(address)).unwrap().is_ok());
-            load.push(Client { address, responses: Mutex::default() });
+            clients.push(Client { address, responses: Mutex::default() });
         }
     }
 
     testbed::clock::threads(|scope| {
-        let changing = scope.spawn(|| change(&load));
+        let changing = scope.spawn(|| change(&clients));
 
         testbed::clock::threads(|scope| {
-            for client in &load {
+            for client in &clients {
                 scope.spawn(|| outside.within(|| client.run(|| changing.is_finished())).unwrap());
             }
         });
     });
 
     let mut total = 0;
-    for Client { address, responses } in load {
+    for Client { address, responses } in clients {
         let responses = responses.into_inner();
         let failures: Vec<_> = responses.iter().filter_map(|response| response.as_ref().err()).collect();
 

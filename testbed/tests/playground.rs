@@ -243,30 +243,30 @@ fn partitions(play: &Playground) {
 }
 
 fn bad_links(play: &Playground) {
-    let received = || play.on("outside", "ping -c200 -i0.002 -W1 10.77.0.12 | grep -c 'bytes from'");
+    let reply_count = || play.on("outside", "ping -c200 -i0.002 -W1 10.77.0.12 | grep -c 'bytes from'");
     play.ok("loss host2 30%");
 
     // 49% of the round trips survive; these bounds are seven standard deviations away.
-    assert!((48..148).contains(&received().parse::<u32>().unwrap()));
+    assert!((48..148).contains(&reply_count().parse::<u32>().unwrap()));
 
     play.ok("heal");
-    assert_eq!(received(), "200");
+    assert_eq!(reply_count(), "200");
 
-    let fastest = || {
+    let fastest_ms = || {
         let summary = play.on("outside", "ping -c3 -i0.05 10.77.0.12 | awk -F'[ /]' '/^rtt/ {print $7}'");
         summary.parse::<f64>().unwrap()
     };
     play.ok("delay host2 200ms");
-    assert!((200.0..400.0).contains(&fastest()));
+    assert!((200.0..400.0).contains(&fastest_ms()));
 
     play.ok("reboot host2");
-    assert!(fastest() >= 200.0, "the delay outlasts a reboot");
+    assert!(fastest_ms() >= 200.0, "the delay outlasts a reboot");
 
     until("TCP over the delayed link", || {
         (text(play.try_on("outside", "curl -s -m 5 10.77.0.12")) == "hello").then_some(())
     });
     play.ok("heal");
-    assert!(fastest() < 100.0);
+    assert!(fastest_ms() < 100.0);
 
     play.wait_ready(3);
 }
@@ -387,11 +387,11 @@ fn power_cuts(play: &Playground) {
 fn membership(play: &Playground) {
     assert_eq!(play.inject("add"), "host4");
     play.wait_ready(4);
-    let removed = play.inject("remove leader");
+    let removed_node = play.inject("remove leader");
     play.wait_ready(3);
-    assert!(!ok(&mut play.skein("get nodes")).contains(&removed));
-    assert!(!play.pings("host4", &removed));
-    play.refuses(&format!("start {removed}"), "was removed");
+    assert!(!ok(&mut play.skein("get nodes")).contains(&removed_node));
+    assert!(!play.pings("host4", &removed_node));
+    play.refuses(&format!("start {removed_node}"), "was removed");
 
     // A node that the user has already taken off the member list is only powered off.
     play.ok("kill host4");
@@ -477,16 +477,15 @@ fn registry() -> (u16, std::sync::mpsc::Receiver<String>) {
 
     let describe = |kind: &str, bytes: &[u8]| serde_json::json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": digest(bytes), "size": bytes.len()});
     let kind = "application/vnd.oci.image.manifest.v1+json";
-    let described = describe("config.v1+json", &config);
+    let config_descriptor = describe("config.v1+json", &config);
     let layers = [describe("layer.v1.tar", &layer)];
-    let manifest =
-        serde_json::json!({"schemaVersion": 2, "mediaType": kind, "config": described, "layers": layers});
+    let manifest = serde_json::json!({"schemaVersion": 2, "mediaType": kind, "config": config_descriptor, "layers": layers});
     let manifest = manifest.to_string().into_bytes();
 
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
 
-    let (seen, heads) = std::sync::mpsc::channel();
+    let (head_sender, heads) = std::sync::mpsc::channel();
     let serve = move || {
         for mut stream in listener.incoming().flatten() {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
@@ -495,7 +494,7 @@ fn registry() -> (u16, std::sync::mpsc::Receiver<String>) {
                 [&layer, &config].into_iter().find(|blob| head.contains(&digest(blob))).unwrap_or(&manifest);
             let status = if head.starts_with("CONNECT") { "403 Forbidden" } else { "200 OK" };
 
-            let _ = seen.send(head);
+            let _ = head_sender.send(head);
             let length = body.len();
             let _ = write!(
                 stream,
@@ -515,7 +514,7 @@ fn allow_pulls_works_directly_and_through_a_proxy() {
     let (port, heads) = registry();
     let proxy = format!("http://me:secret@127.0.0.1:{port}");
     ok(play.command("up --nodes 1 --allow-pulls").env("HTTPS_PROXY", &proxy).env("HTTP_PROXY", &proxy));
-    let seen = || heads.try_iter().collect::<Vec<_>>().join("\n");
+    let take_requests = || heads.try_iter().collect::<Vec<_>>().join("\n");
     let local = format!("host.skein.internal:{port}");
     let directory = format!("/etc/skein/certs.d/{local}");
     play.on(
@@ -523,16 +522,20 @@ fn allow_pulls_works_directly_and_through_a_proxy() {
         &format!("mkdir {directory}; echo 'server = \"http://{local}\"' >{directory}/hosts.toml"),
     );
     ok(&mut play.skein(&format!("pull {local}/small:1")));
-    let direct = seen();
-    assert!(direct.contains("GET /v2/small/blobs/") && !direct.contains("Proxy-Authorization"), "{direct}");
+    let direct_requests = take_requests();
+    assert!(
+        direct_requests.contains("GET /v2/small/blobs/") && !direct_requests.contains("Proxy-Authorization"),
+        "{direct_requests}"
+    );
 
-    let tunneled = play.on("host1", &format!("curl -sS -p -x 10.77.0.100:3128 http://{local}/v2/"));
-    assert!(tunneled.contains("schemaVersion"));
+    let tunnel_response = play.on("host1", &format!("curl -sS -p -x 10.77.0.100:3128 http://{local}/v2/"));
+    assert!(tunnel_response.contains("schemaVersion"));
 
     assert!(!play.skein("pull registry.invalid/small:1").output().unwrap().status.success());
-    let chained = seen();
+    let proxy_requests = take_requests();
     assert!(
-        chained.contains("CONNECT registry.invalid:443") && chained.contains("Basic bWU6c2VjcmV0"),
-        "{chained}"
+        proxy_requests.contains("CONNECT registry.invalid:443")
+            && proxy_requests.contains("Basic bWU6c2VjcmV0"),
+        "{proxy_requests}"
     );
 }

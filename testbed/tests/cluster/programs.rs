@@ -6,7 +6,6 @@ mod docker;
 mod helm;
 mod operators;
 mod stack;
-
 mod webhook;
 
 use std::collections::BTreeSet;
@@ -22,8 +21,8 @@ use crate::workloads::postgres::INSERT_LOOP;
 fn copy_program(world: &World, name: &str, index: usize) {
     let from = images::cache().join("programs").join(name);
     let to = world.host(index).srv_path();
-    let copied = std::process::Command::new("cp").arg("-rL").args([from, to]).status();
-    assert!(copied.unwrap().success(), "run 'scripts/setup.sh programs' first");
+    let copy_status = std::process::Command::new("cp").arg("-rL").args([from, to]).status();
+    assert!(copy_status.unwrap().success(), "run 'scripts/setup.sh programs' first");
 }
 
 /// Loads `postgres-python:15`, which is large and slow to copy to the other nodes.
@@ -40,8 +39,9 @@ fn curl(world: &World, words: &[&str]) -> String {
 
 /// Whether a query to Prometheus on the first node finds any series.
 fn has_result(world: &World, query: &str) -> bool {
-    let found = curl(world, &["10.77.0.11:9090/api/v1/query", "--data-urlencode", &format!("query={query}")]);
-    serde_json::from_str::<Value>(&found).unwrap_or_default()["data"]["result"][0].is_object()
+    let response =
+        curl(world, &["10.77.0.11:9090/api/v1/query", "--data-urlencode", &format!("query={query}")]);
+    serde_json::from_str::<Value>(&response).unwrap_or_default()["data"]["result"][0].is_object()
 }
 
 fn install(world: &World) {
@@ -59,10 +59,10 @@ fn programs_with_tokens_survive_a_killed_node() {
     install(&world);
 
     // On failure, the programs' logs say why.
-    let until = |what: &str, test: &dyn Fn() -> bool| {
+    let until = |what: &str, condition: &dyn Fn() -> bool| {
         let limit = std::time::Duration::from_secs(180);
         let interval = std::time::Duration::from_millis(500);
-        if testbed::clock::poll(limit, interval, || test().then_some(())).is_none() {
+        if testbed::clock::poll(limit, interval, || condition().then_some(())).is_none() {
             let script = "skein get pods -o wide; for p in traefik prometheus db-0 db-1; do skein logs --tail 25 $p; done";
             panic!(
                 "{what}: {}",
@@ -114,6 +114,7 @@ fn programs_with_tokens_survive_a_killed_node() {
     world.run(0, &client);
     commits_continue();
 
+    // Kill the primary's node. The standby takes over with every acknowledged commit.
     let node = world.get(0, "pod", "db-0")["spec"]["nodeName"].clone();
     let victim = world.testbed.hosts().iter().find(|host| node == host.name()).unwrap();
     victim.kill(KillMode::Silent).unwrap();
@@ -123,8 +124,8 @@ fn programs_with_tokens_survive_a_killed_node() {
     let expected = acknowledged();
     let query =
         ["skein", "exec", "client", "--", "psql", "-h", "db", "-U", "postgres", "-Atc", "select n from rows"];
-    let stored = lines(world.run(0, &query));
-    assert!(expected.is_subset(&stored), "lost: {:?}", expected.difference(&stored));
+    let stored_rows = lines(world.run(0, &query));
+    assert!(expected.is_subset(&stored_rows), "lost: {:?}", expected.difference(&stored_rows));
 
     traefik_routes("after");
 
@@ -160,16 +161,17 @@ fn prometheus_scrapes_nodes_and_alerts() {
     spec["containers"][0]["ports"] = json!([{"containerPort": 9090, "hostPort": 9090}]);
     world.apply(0, &pod);
 
-    let finds = |query: &str| world.until(&format!("Prometheus has {query}"), || has_result(&world, query));
-    finds("count(up == 1) == 6");
-    finds("sum(skein_raft_is_leader) == 1");
-    finds("rate(container_cpu_usage_seconds_total{pod='prometheus', image!=''}[1m]) > 0");
+    let until_found =
+        |query: &str| world.until(&format!("Prometheus has {query}"), || has_result(&world, query));
+    until_found("count(up == 1) == 6");
+    until_found("sum(skein_raft_is_leader) == 1");
+    until_found("rate(container_cpu_usage_seconds_total{pod='prometheus', image!=''}[1m]) > 0");
     assert!(!has_result(
         &world,
         "ALERTS{alertname=~'SkeinNodeDown|SkeinNoLeader|SkeinQuorumAtRisk|.*Expiring'}"
     ));
 
     world.host(2).kill(KillMode::Silent).unwrap();
-    finds("ALERTS{alertname='SkeinNodeDown', name='host3', alertstate='firing'}");
-    finds("ALERTS{alertname='SkeinQuorumAtRisk'}");
+    until_found("ALERTS{alertname='SkeinNodeDown', name='host3', alertstate='firing'}");
+    until_found("ALERTS{alertname='SkeinQuorumAtRisk'}");
 }

@@ -31,43 +31,43 @@ const EDGES: &[u64] = &[
 ];
 
 /// Applies one random mutation.
-pub fn mutate(bytes: &[u8], other: &[u8], rng: &mut SmallRng) -> Vec<u8> {
-    let mut new = bytes.to_vec();
-    if new.is_empty() {
-        return other.to_vec();
+pub fn mutate(bytes: &[u8], donor: &[u8], rng: &mut SmallRng) -> Vec<u8> {
+    let mut mutant = bytes.to_vec();
+    if mutant.is_empty() {
+        return donor.to_vec();
     }
 
-    let offset = rng.random_range(0..new.len());
+    let offset = rng.random_range(0..mutant.len());
     match rng.random_range(0..12) {
-        0..2 => new[offset] ^= 1 << rng.random_range(0..8),
-        2 => new[offset] = rng.random(),
-        3 => new[offset] = new[offset].wrapping_add(rng.random_range(0..3u8).wrapping_sub(1)),
-        4 => new.truncate(offset),
+        0..2 => mutant[offset] ^= 1 << rng.random_range(0..8),
+        2 => mutant[offset] = rng.random(),
+        3 => mutant[offset] = mutant[offset].wrapping_add(rng.random_range(0..3u8).wrapping_sub(1)),
+        4 => mutant.truncate(offset),
         5 => {
-            new.drain(offset..(offset + rng.random_range(1..=16)).min(bytes.len()));
+            mutant.drain(offset..(offset + rng.random_range(1..=16)).min(bytes.len()));
         }
         6 => {
-            let piece = new[offset..(offset + rng.random_range(1..=64)).min(bytes.len())].to_vec();
-            let to = rng.random_range(0..=new.len());
-            new.splice(to..to, piece);
+            let chunk = mutant[offset..(offset + rng.random_range(1..=64)).min(bytes.len())].to_vec();
+            let to = rng.random_range(0..=mutant.len());
+            mutant.splice(to..to, chunk);
         }
-        7 if !other.is_empty() => {
-            let from = rng.random_range(0..other.len());
-            let piece = other[from..(from + rng.random_range(1..=256)).min(other.len())].to_vec();
-            let end = (offset + rng.random_range(0..=piece.len())).min(new.len());
-            new.splice(offset..end, piece);
+        7 if !donor.is_empty() => {
+            let from = rng.random_range(0..donor.len());
+            let chunk = donor[from..(from + rng.random_range(1..=256)).min(donor.len())].to_vec();
+            let end = (offset + rng.random_range(0..=chunk.len())).min(mutant.len());
+            mutant.splice(offset..end, chunk);
         }
-        8 => write_fixed_width(&mut new, offset, rng),
-        9 => write_varint(&mut new, offset, rng),
-        10 => write_text_token(&mut new, offset, rng),
+        8 => write_fixed_width(&mut mutant, offset, rng),
+        9 => write_varint(&mut mutant, offset, rng),
+        10 => write_text_token(&mut mutant, offset, rng),
         _ => {
-            let from = rng.random_range(0..=other.len());
-            new.truncate(offset);
-            new.extend_from_slice(&other[from..]);
+            let from = rng.random_range(0..=donor.len());
+            mutant.truncate(offset);
+            mutant.extend_from_slice(&donor[from..]);
         }
     }
 
-    new
+    mutant
 }
 
 fn edge(rng: &mut SmallRng, length: usize) -> u64 {

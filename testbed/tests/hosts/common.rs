@@ -36,16 +36,18 @@ pub fn bed(hosts: usize) -> TestBed {
 
 #[track_caller]
 pub fn eventually(mut condition: impl FnMut() -> bool) {
-    let found =
+    let outcome =
         testbed::clock::poll(Duration::from_secs(5), Duration::from_millis(10), || condition().then_some(()));
-    assert!(found.is_some(), "did not happen within 5 s");
+    assert!(outcome.is_some(), "did not happen within 5 s");
 }
 
 /// The PIDs, on the test machine, of all processes in a host.
 pub fn pids_inside(host: &Host) -> Vec<i32> {
     let namespace = |pid: i32| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     let hosts_namespace = namespace(host.init_pid().unwrap());
-    let pids =
-        std::fs::read_dir("/proc").unwrap().flatten().filter_map(|e| e.file_name().to_str()?.parse().ok());
+    let pids = std::fs::read_dir("/proc")
+        .unwrap()
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     pids.filter(|pid| namespace(*pid) == hosts_namespace).collect()
 }

@@ -38,7 +38,7 @@ fn hosts_reach_each_other_by_address_and_name() {
     assert_eq!(two.ok(["cat", "/proc/1/comm"]).unwrap().trim(), "testbed");
 
     let links = two.ok(["ls", "/sys/class/net"]).unwrap();
-    assert_eq!(links.split_whitespace().filter(|l| ["lo", "eth0"].contains(l)).count(), 2, "{links}");
+    assert_eq!(links.split_whitespace().filter(|link| ["lo", "eth0"].contains(link)).count(), 2, "{links}");
 
     let mounts = two.ok(["cat", "/proc/self/mountinfo"]).unwrap();
     assert!(mounts.contains("/sys/fs/cgroup") && mounts.contains(" /var/lib/skein "), "{mounts}");
@@ -52,21 +52,24 @@ fn commands_return_code_and_output_and_take_input() {
     let output = host.run(["sh", "-c", "echo out; echo err >&2; exit 7"]).unwrap();
     assert_eq!((output.code(), output.stdout.as_str(), output.stderr.as_str()), (Some(7), "out\n", "err\n"));
 
-    let large = "x".repeat(3_000_000);
-    assert_eq!(host.command(["cat"]).stdin(large.clone()).ok().unwrap(), large);
+    let large_input = "x".repeat(3_000_000);
+    assert_eq!(host.command(["cat"]).stdin(large_input.clone()).ok().unwrap(), large_input);
 
-    let slow = host.command(["sleep", "60"]).timeout(SECOND / 10).run().unwrap();
-    assert!(slow.timed_out && slow.end == End::Signal(9) && slow.took < stretch(SECOND));
+    let slow_output = host.command(["sleep", "60"]).timeout(SECOND / 10).run().unwrap();
+    assert!(slow_output.timed_out && slow_output.end == End::Signal(9) && slow_output.took < stretch(SECOND));
 
-    let missing = host.run(["/no/such/program"]).unwrap_err().to_string();
-    assert!(missing.contains("host1: cannot start `/no/such/program`: No such file"), "{missing}");
+    let start_error = host.run(["/no/such/program"]).unwrap_err().to_string();
+    assert!(start_error.contains("host1: cannot start `/no/such/program`: No such file"), "{start_error}");
 
-    let failed = host.ok(["sh", "-c", "echo why >&2; exit 3"]).unwrap_err().to_string();
-    assert_eq!(failed, "host1: `sh -c echo why >&2; exit 3` exited with code 3:\nwhy");
+    let exit_error = host.ok(["sh", "-c", "echo why >&2; exit 3"]).unwrap_err().to_string();
+    assert_eq!(exit_error, "host1: `sh -c echo why >&2; exit 3` exited with code 3:\nwhy");
     assert!(matches!(bed.host("host9"), Err(TestbedError::NoHost(_))));
 
-    let blocked = host.ok(["sh", "-c", "grep SigBlk /proc/self/status"]).unwrap();
-    assert!(blocked.trim().ends_with("0000000000000000"), "init's signal mask is not inherited: {blocked}");
+    let signal_mask = host.ok(["sh", "-c", "grep SigBlk /proc/self/status"]).unwrap();
+    assert!(
+        signal_mask.trim().ends_with("0000000000000000"),
+        "init's signal mask is not inherited: {signal_mask}"
+    );
 
     let clock = host.run(["date", "-s", "@1"]).unwrap();
     assert!(!clock.success(), "a host must not be able to set the clock");
@@ -160,13 +163,13 @@ fn agent_restarts_unless_it_was_stopped() {
     let bed = common::bed(1);
     let host = bed.host("host1").unwrap();
     let argv = ["sh", "-c", "trap 'echo asked; exit 0' TERM; echo started $$; while :; do sleep 0.05; done"];
-    let first = host.start_program_as_agent(argv.map(str::to_owned).to_vec(), true).unwrap();
-    assert_eq!(host.agent_pid().unwrap(), Some(first));
+    let first_pid = host.start_program_as_agent(argv.map(str::to_owned).to_vec(), true).unwrap();
+    assert_eq!(host.agent_pid().unwrap(), Some(first_pid));
 
     common::eventually(|| bed.logs("host1").unwrap().contains("started"));
     let started = testbed::clock::now();
     host.kill_agent(Signal::SIGKILL).unwrap();
-    let second = host.wait_for_new_agent(Some(first), SECOND).unwrap();
+    let second_pid = host.wait_for_new_agent(Some(first_pid), SECOND).unwrap();
     assert!(
         started.elapsed() >= Duration::from_millis(190),
         "as systemd, after a pause: {:?}",
@@ -180,7 +183,8 @@ fn agent_restarts_unless_it_was_stopped() {
     assert_eq!(host.agent_pid().unwrap(), None);
     assert!(bed.logs("host1").unwrap().ends_with("asked\n"));
     assert!(
-        host.machine_pid(second).unwrap().is_none() && host.machine_pid(1).unwrap() == host.init_pid().ok()
+        host.machine_pid(second_pid).unwrap().is_none()
+            && host.machine_pid(1).unwrap() == host.init_pid().ok()
     );
 }
 
@@ -208,23 +212,25 @@ fn killed_host_leaves_no_process_zombie_or_cgroup() {
 
     host.kill(KillMode::Silent).unwrap();
     assert!(pids.iter().all(|pid| process_start(*pid).is_none()));
-    assert!(cgroups::directories_of_run(bed.run_id()).iter().all(|d| !d.join("host1").exists()));
+    assert!(
+        cgroups::directories_of_run(bed.run_id()).iter().all(|directory| !directory.join("host1").exists())
+    );
 }
 
 #[test]
 fn concurrent_beds_are_isolated() {
-    let [bed, other] = [2, 2].map(common::bed);
-    assert_ne!(bed.run_id(), other.run_id());
+    let [bed, other_bed] = [2, 2].map(common::bed);
+    assert_ne!(bed.run_id(), other_bed.run_id());
 
     let host = bed.host("host1").unwrap();
     let (_server, address) = echo(host, 7000);
     assert!(bed.hosts()[1].connect(address, SECOND).unwrap().is_ok());
 
-    let refused = other.hosts()[1].connect(address, SECOND).unwrap().unwrap_err();
-    assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused, "its own 10.77.0.11 answers");
+    let connect_error = other_bed.hosts()[1].connect(address, SECOND).unwrap().unwrap_err();
+    assert_eq!(connect_error.kind(), std::io::ErrorKind::ConnectionRefused, "its own 10.77.0.11 answers");
 
-    let busy = Testbed::create(common::config(bed.directory(), 1)).unwrap_err();
-    assert!(matches!(busy, TestbedError::InUse(..)), "{busy}");
+    let create_error = Testbed::create(common::config(bed.directory(), 1)).unwrap_err();
+    assert!(matches!(create_error, TestbedError::InUse(..)), "{create_error}");
 }
 
 #[test]

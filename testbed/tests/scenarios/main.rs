@@ -82,7 +82,7 @@ fn chaos_for_a_minute_breaks_no_guarantee() {
 
 #[test]
 fn sabotage_fails_every_targeted_checker() {
-    let sabotaged = [
+    let targets = [
         "writes",
         "images",
         "fencing",
@@ -94,11 +94,9 @@ fn sabotage_fails_every_targeted_checker() {
         "leaks",
     ];
 
-    let run = testbed(
-        "sabotage",
-        &["chaos", "--minutes", "0.01", "--seed", "1", "--sabotage", &sabotaged.join(",")],
-    );
-    assert_eq!((run.code, run.checks("failed")), (Some(1), sabotaged.to_vec()), "{}", run.output);
+    let run =
+        testbed("sabotage", &["chaos", "--minutes", "0.01", "--seed", "1", "--sabotage", &targets.join(",")]);
+    assert_eq!((run.code, run.checks("failed")), (Some(1), targets.to_vec()), "{}", run.output);
 }
 
 #[test]

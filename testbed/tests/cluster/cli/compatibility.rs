@@ -41,15 +41,15 @@ pub fn objects_are_found_without_a_kind(world: &World) {
     assert_eq!(cli.output("logs lone --since=1h --tail=1"), "two\n");
 
     let name = "jsonpath='{.items[*].metadata.name}'";
-    let two = "custom-columns=N:.metadata.name,C:.spec.containers[0].name";
+    let two_columns = "custom-columns=N:.metadata.name,C:.spec.containers[0].name";
     assert_eq!(cli.output(&format!("get pods --field-selector metadata.name=lone -o {name}")), "lone");
-    assert_eq!(cli.output(&format!("get pod lone -o '{two}'")), "N      C\nlone   c\n");
+    assert_eq!(cli.output(&format!("get pod lone -o '{two_columns}'")), "N      C\nlone   c\n");
 
     world.until("both run", || {
         cli.output("get pods -l app=front --no-headers").matches("Running").count() == 2
     });
-    let both = cli.output("logs -l app=front --prefix");
-    assert_eq!(both.matches("/c] ready\n").count(), 2, "{both}");
+    let logs = cli.output("logs -l app=front --prefix");
+    assert_eq!(logs.matches("/c] ready\n").count(), 2, "{logs}");
 
     apply_manifest(
         serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "front"}}),
@@ -104,10 +104,10 @@ pub fn imperative_commands_change_existing_objects(world: &World) {
     assert_eq!(shop(&format!("{container}.image")), "small:3");
     assert!(edit("s/nothing/else/").stdout.contains("no changes made"));
 
-    let refused = edit("s/replicas: 0/replicas: many/").stderr;
-    let (_, file) = refused.split_once("your changes are saved in ").expect(&refused);
-    let saved = world.run(0, &["cat", file.split(':').next().unwrap()]);
-    assert!(saved.contains("replicas: many"), "{saved}");
+    let error = edit("s/replicas: 0/replicas: many/").stderr;
+    let (_, file) = error.split_once("your changes are saved in ").expect(&error);
+    let saved_edit = world.run(0, &["cat", file.split(':').next().unwrap()]);
+    assert!(saved_edit.contains("replicas: many"), "{saved_edit}");
 
     world.run(0, &["skein", "delete", "namespace", "changed"]);
 }
@@ -126,13 +126,13 @@ pub fn imperative_commands_create_and_wait(world: &World) {
     let command = "-- sh -c 'httpd -f -p 8080 -h /www'";
     cli.output(&format!("create deployment door --image=small:1 --port=8080 {command}"));
 
-    let shown = cli.output("create deployment other --image=small:1 --dry-run=client -o yaml");
-    let applied =
-        world.host(0).command(["skein", "-n", "typed", "apply", "-f", "-"]).stdin(shown).ok().unwrap();
-    assert_eq!(applied, "deployment.apps/other created\n");
+    let manifest = cli.output("create deployment other --image=small:1 --dry-run=client -o yaml");
+    let apply_output =
+        world.host(0).command(["skein", "-n", "typed", "apply", "-f", "-"]).stdin(manifest).ok().unwrap();
+    assert_eq!(apply_output, "deployment.apps/other created\n");
 
-    let met = cli.output("wait --for=condition=available door --timeout=1m");
-    assert_eq!(met, "deployment.apps/door condition met\n");
+    let wait_output = cli.output("wait --for=condition=available door --timeout=1m");
+    assert_eq!(wait_output, "deployment.apps/door condition met\n");
 
     cli.output("expose deployment door --port=80 --target-port=8080");
     let address = cli.output("get service door -o jsonpath='{.spec.clusterIP}'");

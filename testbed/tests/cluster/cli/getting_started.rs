@@ -108,7 +108,7 @@ pub fn load_busybox(world: &World) {
 fn guide_commands_print_what_it_shows() {
     let world = World::unjoined(3, "guide");
     let mut token = String::new();
-    let mut loaded = false;
+    let mut is_busybox_loaded = false;
     for step in steps() {
         if step.command == "poweroff -f" {
             world.wait_for_voters(3);
@@ -122,9 +122,9 @@ fn guide_commands_print_what_it_shows() {
             continue;
         }
 
-        if step.command.contains("busybox") && !loaded {
+        if step.command.contains("busybox") && !is_busybox_loaded {
             load_busybox(&world);
-            loaded = true;
+            is_busybox_loaded = true;
         }
 
         let output = step.run(&world, &token);

@@ -58,10 +58,10 @@ pub fn manifests_in_any_encoding_round_trip(world: &World) {
         let text = world.run(0, &["skein", "get", "-n", "files", kind, name, "-o", "json"]);
         serde_json::from_str(&text).unwrap()
     };
-    let left = get("configmap", "left");
-    assert_eq!(left["data"], json!({"empty": "", "k": "v"}));
+    let left_map = get("configmap", "left");
+    assert_eq!(left_map["data"], json!({"empty": "", "k": "v"}));
 
-    let annotations = &left["metadata"]["annotations"];
+    let annotations = &left_map["metadata"]["annotations"];
     assert_eq!((&annotations["team"], &annotations["more"]), (&json!("blue"), &json!("1")));
 
     let octal = get("deployment", "octal");
@@ -81,7 +81,10 @@ pub fn manifests_in_any_encoding_round_trip(world: &World) {
     assert!(code == 0 && output.contains("configmap/s2 replaced"), "{output}");
 
     let lines = json!({"debug": "yes", "n": "1_000", "t": "12:30:45", "lines": "a\n b\n\n"});
-    assert_eq!((&get("configmap", "s2")["data"], &get("configmap", "left")["data"]), (&lines, &left["data"]));
+    assert_eq!(
+        (&get("configmap", "s2")["data"], &get("configmap", "left")["data"]),
+        (&lines, &left_map["data"])
+    );
 
     // The object that was read back has the applied configuration exactly once.
     let (code, output) = shell("skein get -n files configmap s2 -o yaml | skein apply -f -");
@@ -111,6 +114,6 @@ pub fn manifests_in_any_encoding_round_trip(world: &World) {
         "{output}"
     );
 
-    let left = world.run(0, &["skein", "get", "-n", "files", "configmaps,deployments", "-o", "name"]);
-    assert_eq!(left, "configmap/kube-root-ca.crt\n");
+    let leftovers = world.run(0, &["skein", "get", "-n", "files", "configmaps,deployments", "-o", "name"]);
+    assert_eq!(leftovers, "configmap/kube-root-ca.crt\n");
 }

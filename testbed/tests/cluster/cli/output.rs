@@ -46,9 +46,9 @@ fn logs_follow_across_nodes_until_the_pod_exits(world: &World) {
 
 /// An agent's exit must not look like the container's exit.
 fn an_interrupted_log_stream_is_an_error(world: &World) {
-    let mut steady = pod("steady", "echo one; exec sleep 1000", "Never");
-    steady["spec"]["nodeName"] = json!("host2");
-    world.apply(0, &steady);
+    let mut steady_pod = pod("steady", "echo one; exec sleep 1000", "Never");
+    steady_pod["spec"]["nodeName"] = json!("host2");
+    world.apply(0, &steady_pod);
     world.until("the pod runs", || world.phase(0, "steady") == "Running");
 
     let logs = world.host(0).spawn(["skein", "logs", "-f", "steady"]).unwrap();
@@ -64,7 +64,7 @@ fn watch_prints_changes_until_interrupted(world: &World) {
     let names = world.host(1).spawn(["skein", "get", "configmaps", "-w", "-o", "name"]).unwrap();
 
     // Name and number of entries; the last column is the age.
-    let seen = || -> Vec<(String, String)> {
+    let printed_rows = || -> Vec<(String, String)> {
         let text = watch.stdout();
         let words = text.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>());
         words.map(|words| (words[0].to_owned(), words[1].to_owned())).collect()
@@ -75,7 +75,7 @@ fn watch_prints_changes_until_interrupted(world: &World) {
         let expected: Vec<(String, String)> =
             expected.iter().map(|(name, count)| ((*name).to_owned(), (*count).to_owned())).collect();
         let lines: String = expected.iter().map(|(name, _)| format!("configmap/{name}\n")).collect();
-        world.until("the watch shows it", || seen() == expected && names.stdout() == lines);
+        world.until("the watch shows it", || printed_rows() == expected && names.stdout() == lines);
     };
 
     until_seen(&expected);
@@ -107,7 +107,7 @@ fn get_prints_every_output_format(world: &World) {
     let address = world.get(0, "pod", "talker")["status"]["podIP"].as_str().unwrap().to_owned();
     for (header, value) in [("NODE", "host2"), ("IP", address.as_str())] {
         let column = |text: &str, row: usize, word: &str| {
-            text.lines().nth(row).unwrap().split_whitespace().any(|found| found == word)
+            text.lines().nth(row).unwrap().split_whitespace().any(|candidate| candidate == word)
         };
         assert!(column(&wide, 0, header) && column(&wide, 1, value), "{wide}");
         assert!(!column(&plain, 0, header) && !column(&plain, 1, value), "{plain}");
@@ -117,7 +117,7 @@ fn get_prints_every_output_format(world: &World) {
     let yaml = world.run(1, &["skein", "get", "configmap", "old", "-o", "yaml"]);
 
     for line in ["apiVersion: v1", "kind: ConfigMap", "data:", "  a: '1'", "  name: old"] {
-        assert!(yaml.lines().any(|found| found == line), "{line}: {yaml}");
+        assert!(yaml.lines().any(|candidate| candidate == line), "{line}: {yaml}");
     }
 
     assert!(yaml.contains(&format!("  uid: {}\n", json["metadata"]["uid"].as_str().unwrap())), "{yaml}");
@@ -151,9 +151,9 @@ fn describe_shows_replica_sets_and_events(world: &World) {
 
 /// `script` runs a command on a pseudo-terminal of its own.
 fn color_is_used_only_on_terminals(world: &World) {
-    let mut odd = config_map("odd", json!({}));
-    odd["bogus"] = json!(1);
-    std::fs::write(world.host(0).srv_path().join("odd.json"), odd.to_string()).unwrap();
+    let mut invalid_map = config_map("odd", json!({}));
+    invalid_map["bogus"] = json!(1);
+    std::fs::write(world.host(0).srv_path().join("odd.json"), invalid_map.to_string()).unwrap();
 
     let lines = [
         "skein get pod nobody",
@@ -212,11 +212,11 @@ fn every_patch_type_is_applied(world: &World) {
     assert_eq!(response["data"], json!({"a": "3", "c": "3"}));
     assert_eq!(response, api.get(&path).unwrap(), "the response is the stored object");
 
-    let failed = patch(
+    let failure = patch(
         "json-patch+json",
         json!([{"op": "replace", "path": "/data/a", "value": "9"}, {"op": "test", "path": "/data/c", "value": "4"}]),
     );
-    assert!(failed.unwrap_err().to_string().starts_with("422"), "the test operation fails");
+    assert!(failure.unwrap_err().to_string().starts_with("422"), "the test operation fails");
     assert_eq!(data(), json!({"a": "3", "c": "3"}), "no operation was applied");
 
     let response = patch(
@@ -265,8 +265,8 @@ fn kubectl_changes_one_of_two_containers(world: &World) {
 
     // A field of another writer, which kubectl must preserve.
     let path = "/apis/apps/v1/namespaces/default/deployments/two";
-    let added = json!([{"op": "add", "path": "/spec/template/spec/containers/0/env/-", "value": {"name": "THEIRS", "value": "3"}}]);
-    world.api(1).request("PATCH", path, "application/json-patch+json", &added.to_string()).unwrap();
+    let patch = json!([{"op": "add", "path": "/spec/template/spec/containers/0/env/-", "value": {"name": "THEIRS", "value": "3"}}]);
+    world.api(1).request("PATCH", path, "application/json-patch+json", &patch.to_string()).unwrap();
     let second = two_containers(("small:1", unchanged), ("small:2", env(&[("A", "9"), ("C", "4")])));
     assert_eq!(apply(&second), "deployment.apps/two configured\n");
 
@@ -288,8 +288,8 @@ fn kubectl_changes_one_of_two_containers(world: &World) {
     });
 
     let name = world.pods(0, "two")[0].clone();
-    let seen = world.run(0, &["skein", "exec", &name, "-c", "d", "--", "sh", "-c", "echo $A$B$C"]);
-    assert_eq!(seen, "94\n");
+    let variables = world.run(0, &["skein", "exec", &name, "-c", "d", "--", "sh", "-c", "echo $A$B$C"]);
+    assert_eq!(variables, "94\n");
 }
 
 /// Covers a pipe without a reader, as after `| head`, and closed descriptors.
@@ -328,8 +328,8 @@ fn closed_output_ends_a_command_quietly(world: &World) {
         }
     }
 
-    let full = world.fails(0, &["sh", "-c", "skein get pods >/dev/full"]);
-    assert!(full.contains("cannot write the output: no storage space"), "{full}");
+    let error = world.fails(0, &["sh", "-c", "skein get pods >/dev/full"]);
+    assert!(error.contains("cannot write the output: no storage space"), "{error}");
 
     world.run(0, &["skein", "delete", "pod", "chatty", "--force"]);
 }

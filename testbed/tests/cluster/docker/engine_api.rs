@@ -42,6 +42,7 @@ pub fn container_runs_through_its_nodes_socket(world: &World) {
         .as_str()
         .unwrap()
         .to_string();
+    // A frame of Docker's stream: the stream's number, three zeros, a length of four bytes, and the data.
     assert_eq!(call(world, 0, &format!("POST /exec/{id}/start -d {{}}")).1, "\x01\0\0\0\0\0\0\x03in\n");
     assert_eq!(document(world, &format!("GET /exec/{id}/json"))["ExitCode"], 2);
 
@@ -76,9 +77,9 @@ pub fn errors_have_dockers_format(world: &World) {
         ("GET /swarm", 501, "does not support"),
         ("GET /none", 404, "page not found"),
     ] {
-        let (found, body) = call(world, 0, request);
+        let (status, body) = call(world, 0, request);
         let message = serde_json::from_str::<Value>(&body).unwrap()["message"].as_str().unwrap().to_string();
-        assert!(found == code && message.contains(words), "{request}: {found} {message}");
+        assert!(status == code && message.contains(words), "{request}: {status} {message}");
     }
 
     assert_eq!(sh(world, 0, "stat -c %a /run/skein/docker.sock; test ! -e /run/docker.sock"), "600\n");

@@ -34,16 +34,18 @@ impl Shell<'_> {
     /// Each line prints these words. After `!`, it fails and prints them among others.
     #[track_caller]
     fn check(&self, lines: &[(&str, &str)]) {
-        let mut wrong = Vec::new();
+        let mut mismatches = Vec::new();
         for (line, expected) in lines {
             match (self.attempt(line), expected.strip_prefix('!')) {
                 (Ok(text), None) if text == *expected => {}
                 (Err(text), Some(words)) if text.contains(words) => {}
-                (found, _) => wrong.push(format!("{line}\n  expected {expected:?}\n  found {found:?}")),
+                (actual, _) => {
+                    mismatches.push(format!("{line}\n  expected {expected:?}\n  found {actual:?}"))
+                }
             }
         }
 
-        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+        assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
     }
 
     /// Starts an upload that stalls within its first file, and waits until that has reached the container.
@@ -119,14 +121,14 @@ fn process_settings(sh: &Shell<'_>) {
     let main = format!("{show}; trap \"exit 42\" USR1; sleep 1000 & wait");
     sh.run(&format!("run -d --name set {flags} small:1 sh -c '{main}'"));
 
-    let shown = |group: u32| format!("100 200 0 {group} 77 321 Cpus_allowed_list: 0");
+    let expected_settings = |group: u32| format!("100 200 0 {group} 77 321 Cpus_allowed_list: 0");
     let cgroup =
         |v1: &str, v2: &str| format!("skein exec set sh -c 'cd /sys/fs/cgroup; cat {v1} 2>&- || cat {v2}'");
     let is_v1 = sh.attempt("skein exec set test -d /sys/fs/cgroup/memory").is_ok();
     sh.check(&[
-        (&format!("skein exec set sh -c '{show}'"), &shown(0)),
-        (&format!("skein exec -u 5:5 set sh -c '{show}'"), &shown(5)),
-        ("skein logs set", &shown(0)),
+        (&format!("skein exec set sh -c '{show}'"), &expected_settings(0)),
+        (&format!("skein exec -u 5:5 set sh -c '{show}'"), &expected_settings(5)),
+        ("skein logs set", &expected_settings(0)),
         // Recent kernels ignore the soft limit of cgroup v1, which an event reports.
         if is_v1 {
 ("skein describe pod set | grep -c 'LimitNotApplied.*memory reservation'", "1")
@@ -250,6 +252,7 @@ fn interrupted_copies_fail_cleanly(sh: &Shell<'_>) {
     sh.run("skein rm -v fixed");
     assert_fails(upload, "removed during the copy");
 
+    // The agent is killed during an upload.
     let upload = sh.stalled_upload("rules");
     let agent = node.agent_pid().unwrap();
     node.kill_agent(Signal::SIGKILL).unwrap();
@@ -259,6 +262,7 @@ fn interrupted_copies_fail_cleanly(sh: &Shell<'_>) {
     sh.0.until("the file is unchanged", is_back);
     sh.check(&[("skein exec -u 5:5 rules true; skein logs log", "out1 err out2 err out3 err")]);
 
+    // The node dies during a download.
     let line = "cd /srv; mkfifo hold; exec 3<> hold; exec skein cp kept:/www/big - 2>&1 > hold";
     let download = sh.0.host(0).spawn(["sh", "-c", line]).unwrap();
     sh.0.until("the download has begun", || sh.attempt("test -p hold; head -c 1 hold > /dev/null").is_ok());

@@ -132,8 +132,8 @@ pub fn paused_container_is_frozen(world: &World) {
     );
 
     let expected = "create start health_status: healthy pause unpause health_status: healthy";
-    let found = actions(&user, "p");
-    assert!(found.starts_with(expected) && found.ends_with("pause kill die 3 stop"), "{found}");
+    let actual = actions(&user, "p");
+    assert!(actual.starts_with(expected) && actual.ends_with("pause kill die 3 stop"), "{actual}");
 
     user.run("skein start p && skein pause p && skein restart -t 0 p && skein exec p true && skein pause p");
 
@@ -160,6 +160,7 @@ fn states_survive_agent_kill_and_reboot() {
     let user = User::new(world, "surviving");
     let host = world.host(0);
 
+    // Containers in every state.
     for (name, flags) in [
         ("always", "--restart always"),
         ("unless", "--restart unless-stopped"),
@@ -200,13 +201,14 @@ fn states_survive_agent_kill_and_reboot() {
     user.fails(&format!("skein create --name refused {web} && skein start refused"), 1, "belongs to web");
     world.until("it is healthy", || field(&user, "checked", "Health.Status") == "healthy");
 
+    // An agent's restart changes none of these states.
     let size = format!("wc -c < /proc/{}/root/count", field(&user, "paused", "Pid"));
-    let before = user.run(&size);
+    let paused_size = user.run(&size);
     host.stop_agent(Signal::SIGKILL).unwrap();
     host.start_agent().unwrap();
     world.until("the agent is back", || user.exit_and_output("skein exec checked true").0 == 0);
     assert!(is_counting(&user, "checked"), "the detached command outlives the agent");
-    assert_eq!(user.run(&size), before, "not thawed even briefly");
+    assert_eq!(user.run(&size), paused_size, "not thawed even briefly");
 
     world.until("the running container has the port", || {
         user.exit_and_output("curl -sm 1 localhost:8093").1 == "hello"
@@ -229,14 +231,15 @@ fn states_survive_agent_kill_and_reboot() {
             == "health_status: healthy\nhealth_status: unhealthy\n"
     });
 
+    // A reboot applies the restart policies.
     host.kill(KillMode::Silent).unwrap();
     host.boot().unwrap();
     host.start_agent().unwrap();
     world.until("the node is back", || states() == "running exited exited created running exited");
     assert!(is_counting(&user, "paused"));
 
-    let listed = user.run("skein get pod checked");
-    assert!(listed.contains("Interrupted"), "{listed}");
+    let listing = user.run("skein get pod checked");
+    assert!(listing.contains("Interrupted"), "{listing}");
 
     user.run("skein kill always");
     host.stop_agent(Signal::SIGKILL).unwrap();

@@ -73,8 +73,9 @@ fn network_attachments_survive_failures() {
         &format!("--network back --ip {FIXED} --network-alias store --mac-address 02:42:ac:11:00:02"),
     );
 
+    // A running container is connected to a second network.
     serve(world, 1, "app", "--restart always --network front -p 8088:8080 --sysctl net.ipv4.ip_forward=1");
-    let started = field(world, "app", ".State.StartedAt");
+    let started_at = field(world, "app", ".State.StartedAt");
     assert_unreachable(world, "app", &format!("{FIXED}:8080"));
     sh(world, 2, "skein network connect --alias api back app");
 
@@ -84,14 +85,14 @@ fn network_attachments_survive_failures() {
         reaches(world, from, to, server);
     }
 
-    let in_front = address(world, "app", "front");
-    let in_back = address(world, "app", "back");
-    assert_eq!(fetch(world, "app", "db:8080"), format!("db {in_back}\nexit 0\n"));
+    let front_address = address(world, "app", "front");
+    let back_address = address(world, "app", "back");
+    assert_eq!(fetch(world, "app", "db:8080"), format!("db {back_address}\nexit 0\n"));
     assert_eq!(fetch(world, "db", "app:8080"), format!("app {FIXED}\nexit 0\n"));
     assert!(sh(world, 0, "skein exec db ip link show eth0").contains("02:42:ac:11:00:02"));
 
     sh(world, 0, "skein exec app busybox ping -c1 -W2 172.20.0.254");
-    for to in [FIXED, &in_back, "api"] {
+    for to in [FIXED, &back_address, "api"] {
         assert_unreachable(world, "web", &format!("{to}:8080"));
     }
 
@@ -100,12 +101,12 @@ fn network_attachments_survive_failures() {
     internal_network_has_no_egress(world);
 
     // A connection that must stay open.
-    let holds =
+    let hold_connection =
         "(echo GET / HTTP/1.0; until test -e /tmp/go; do sleep 0.1; done; echo) | nc web 8080 >/tmp/held";
-    world.run(0, &["skein", "exec", "app", "sh", "-c", &format!("({holds}) >/dev/null 2>&1 &")]);
+    world.run(0, &["skein", "exec", "app", "sh", "-c", &format!("({hold_connection}) >/dev/null 2>&1 &")]);
 
     let links = || sh(world, 1, "ip -o link | grep -o '^[0-9]*: skp[0-9a-f]*'");
-    let before = links();
+    let original_links = links();
     world.host(1).stop_agent(Signal::SIGKILL).unwrap();
     reaches(world, "db", "api", "app");
 
@@ -115,7 +116,7 @@ fn network_attachments_survive_failures() {
 
     world.host(1).start_agent().unwrap();
     world.until("the kernels match", || world.host(0).run(["skein", "net", "check"]).unwrap().success());
-    assert_eq!(links(), before);
+    assert_eq!(links(), original_links);
 
     // The first stream to the restarted agent must not use the previous agent's connection.
     sh(world, 0, "skein exec app true");
@@ -130,11 +131,12 @@ fn network_attachments_survive_failures() {
     sh(world, 0, "skein network connect --ip 172.20.0.5 back app && skein network disconnect front app");
     reaches(world, "db", "172.20.0.5", "app");
     reaches(world, "app", "db", "db");
-    assert_unreachable(world, "web", &format!("{in_front}:8080"));
+    assert_unreachable(world, "web", &format!("{front_address}:8080"));
     assert!(world.http(&format!("{}:8088", world.host(1).address())).is_some());
     assert!(sh(world, 0, "skein exec app cat /etc/hosts").contains("172.20.0.5\tapp"));
-    assert_eq!(field(world, "app", ".State.StartedAt"), started);
+    assert_eq!(field(world, "app", ".State.StartedAt"), started_at);
 
+    // While its node is cut off, the container keeps its address.
     let names = |hosts: &[usize]| Vec::from_iter(hosts.iter().map(|host| world.host(*host).name()));
     world.testbed.partition(&[&names(&[1]), &names(&[0, 2])]).unwrap();
     world.until("the majority writes", || {
@@ -146,12 +148,13 @@ fn network_attachments_survive_failures() {
     world.testbed.heal().unwrap();
     reaches(world, "web", "app", "app");
 
-    let in_front = address(world, "app", "front");
+    // Both attachments survive a reboot.
+    let front_address = address(world, "app", "front");
     world.host(1).kill(KillMode::Silent).unwrap();
     world.host(1).boot().unwrap();
     world.host(1).start_agent().unwrap();
     reaches(world, "db", "172.20.0.5", "app");
-    reaches(world, "web", &in_front, "app");
+    reaches(world, "web", &front_address, "app");
 
     sh(world, 0, "skein rm -f web && skein stop app");
     refused(world, 0, "skein network rm front", "in use by container app");
@@ -162,10 +165,10 @@ fn network_attachments_survive_failures() {
 }
 
 fn fixed_addresses_are_unique(world: &World) {
-    let dynamic = address(world, "app", "back");
+    let dynamic_address = address(world, "app", "back");
     for (flags, why) in [
         (format!("--network back --ip {FIXED}"), "already in use by db"),
-        (format!("--network back --ip {dynamic}"), "already in use by app"),
+        (format!("--network back --ip {dynamic_address}"), "already in use by app"),
         ("--network back --ip 172.20.0.33".into(), "reserved for a node"),
         ("--network back --ip 172.20.0.254".into(), "it is the gateway"),
         ("--network back --ip 172.21.0.9".into(), "outside the subnet"),
@@ -178,8 +181,8 @@ fn fixed_addresses_are_unique(world: &World) {
     let run = |node| {
         format!("skein run -d --name on-{node} --node {node} --network back --ip 172.20.0.7 small:1 sleep 99")
     };
-    let both = outcome(world, 0, &format!("{} & {}; wait", run("host2"), run("host3")));
-    assert_eq!(both.matches("already in use by on-host").count(), 1, "{both}");
+    let race_output = outcome(world, 0, &format!("{} & {}; wait", run("host2"), run("host3")));
+    assert_eq!(race_output.matches("already in use by on-host").count(), 1, "{race_output}");
 
     sh(world, 0, "skein rm -f on-host2 on-host3");
 
@@ -233,12 +236,12 @@ fn resolvers_ports_and_shared_namespaces() {
     let run =
         |flags: &str, command: &str| outcome(world, 0, &format!("skein run --rm {flags} small:1 {command}"));
 
-    let found = run("--network n", "nslookup a");
+    let lookup_output = run("--network n", "nslookup a");
     assert!(
-        found.contains(&address(world, "a", "n"))
-            && !found.contains("NXDOMAIN")
-            && found.ends_with("exit 0\n"),
-        "{found}"
+        lookup_output.contains(&address(world, "a", "n"))
+            && !lookup_output.contains("NXDOMAIN")
+            && lookup_output.ends_with("exit 0\n"),
+        "{lookup_output}"
     );
 
     apply_service(world, "data", serde_json::json!({}));
@@ -254,6 +257,7 @@ fn resolvers_ports_and_shared_namespaces() {
 
     custom_dns_servers_resolve_external_names(world);
 
+    // Namespaces that are shared with another container.
     sh(world, 0, "skein exec a touch /dev/shm/file");
     assert_eq!(run("--network container:a", "wget -qO- 127.0.0.1:8080"), "a 127.0.0.1\nexit 0\n");
     assert_eq!(run("--network container:a", "hostname"), "a\nexit 0\n");
@@ -317,8 +321,8 @@ fn custom_dns_servers_resolve_external_names(world: &World) {
 
         let path = world.host(1).srv_path().join("answer");
         world.until(&line, || {
-            for (socket, last) in sockets.iter().zip(1..) {
-                serve_dns(socket, [192, 0, 2, last]);
+            for (socket, last_byte) in sockets.iter().zip(1..) {
+                serve_dns(socket, [192, 0, 2, last_byte]);
             }
             path.exists()
         });
@@ -343,8 +347,8 @@ fn custom_dns_servers_resolve_external_names(world: &World) {
     assert!(lookup("client", "hole").contains(&address(world, "hole", "n")));
     assert!(sh(world, 0, "skein exec hole cat /etc/resolv.conf").contains("attempts:1"));
 
-    let first = run_serving_dns(format!("skein run --rm --dns {lan} small:1 nslookup mirror.lan"));
-    assert!(first.contains("192.0.2.2\n"), "{first}");
+    let one_off_answer = run_serving_dns(format!("skein run --rm --dns {lan} small:1 nslookup mirror.lan"));
+    assert!(one_off_answer.contains("192.0.2.2\n"), "{one_off_answer}");
 
     drop(sockets);
     sh(world, 0, "skein start a");

@@ -78,9 +78,9 @@ fn cli_and_api_see_the_same_objects(world: &World) {
     sh(world, 1, "skein volume create --label a=b My_data && skein run --rm -v My_data:/data small:1 true");
     sh(world, 0, "skein network create --label a=b lab");
     for (noun, name) in [("volume", "My_data"), ("network", "lab")] {
-        let shown: Value =
+        let inspect_output: Value =
             serde_json::from_str(&sh(world, 0, &format!("skein {noun} inspect {name}"))).unwrap();
-        assert_eq!(shown[0], engine(world, 1, "GET", &format!("/{noun}s/{name}")));
+        assert_eq!(inspect_output[0], engine(world, 1, "GET", &format!("/{noun}s/{name}")));
 
         let list = format!("skein {noun} ls -f label=a=b --format '{{{{.Name}}}}'");
         assert_eq!(sh(world, 0, &list).trim(), name);
@@ -89,10 +89,14 @@ fn cli_and_api_see_the_same_objects(world: &World) {
         assert_eq!(sh(world, 0, &format!("skein {noun} rm -f missing")), "");
     }
 
-    let anonymous = sh(world, 0, "skein volume create");
-    assert_eq!(anonymous.trim().len(), 64);
-    let pruned = engine(world, 0, "POST", "'/volumes/prune?filters=%7B%22all%22:%5B%221%22%5D%7D'");
-    assert_eq!(pruned["VolumesDeleted"], json!([anonymous.trim()]), "another node's volume is kept");
+    let anonymous_name = sh(world, 0, "skein volume create");
+    assert_eq!(anonymous_name.trim().len(), 64);
+    let prune_report = engine(world, 0, "POST", "'/volumes/prune?filters=%7B%22all%22:%5B%221%22%5D%7D'");
+    assert_eq!(
+        prune_report["VolumesDeleted"],
+        json!([anonymous_name.trim()]),
+        "another node's volume is kept"
+    );
     assert_contains(&engine(world, 0, "DELETE", "/volumes/My_data").to_string(), "another node");
     assert_eq!(sh(world, 0, "skein volume prune -af"), "Deleted Volumes:\nMy_data\n");
     assert_eq!(engine(world, 0, "POST", "/networks/prune")["NetworksDeleted"], json!(["lab"]));
@@ -101,8 +105,8 @@ fn cli_and_api_see_the_same_objects(world: &World) {
     sh(world, 0, "skein tag small:1 spare:1");
     assert_contains(&sh(world, 0, "skein system prune -af --volumes"), "Untagged: spare:1\nTotal");
     sh(world, 0, "skein tag small:1 spare:1");
-    let pruned = engine(world, 0, "POST", "'/images/prune?filters=%7B%22dangling%22:%5B%220%22%5D%7D'");
-    assert_eq!(pruned, json!({"ImagesDeleted": [{"Untagged": "spare:1"}], "SpaceReclaimed": 0}));
+    let prune_report = engine(world, 0, "POST", "'/images/prune?filters=%7B%22dangling%22:%5B%220%22%5D%7D'");
+    assert_eq!(prune_report, json!({"ImagesDeleted": [{"Untagged": "spare:1"}], "SpaceReclaimed": 0}));
 }
 
 fn volume_used_or_recreated_meanwhile_is_kept(world: &World, server: &Server) {
@@ -168,10 +172,10 @@ fn terminating_claim_gets_no_new_users(world: &World) {
     world.api(0).delete(&format!("/api/v1/namespaces/default/{CLAIMS}/doomed")).unwrap();
     assert_refused(world, "skein run -v doomed:/data small:1 true", "is being removed");
 
-    let mut late = pod("late", "true", "Never");
-    late["spec"]["nodeName"] = json!("host1");
-    late["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "doomed"}}]);
-    world.apply(0, &late);
+    let mut late_pod = pod("late", "true", "Never");
+    late_pod["spec"]["nodeName"] = json!("host1");
+    late_pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "doomed"}}]);
+    world.apply(0, &late_pod);
     world.until("the pod says why it waits", || {
         sh(world, 0, "skein describe pod late").contains("is being deleted")
     });
@@ -196,16 +200,16 @@ fn deletions_are_authorized_and_audited(world: &World) {
 
     sh(world, 0, "skein create --name theirs small:1");
 
-    let ann = "skein --kubeconfig /srv/ann";
-    assert_eq!(sh(world, 0, &format!("{ann} network prune -f")), "mine\n");
-    assert_eq!(sh(world, 0, &format!("! {ann} volume prune -af")), "Deleted Volumes:\nmine\n");
+    let as_ann = "skein --kubeconfig /srv/ann";
+    assert_eq!(sh(world, 0, &format!("{as_ann} network prune -f")), "mine\n");
+    assert_eq!(sh(world, 0, &format!("! {as_ann} volume prune -af")), "Deleted Volumes:\nmine\n");
 
     for line in ["volume rm theirs", "network rm theirs", "prune -f", "image prune -af"] {
-        assert_refused(world, &format!("{ann} {line}"), "cannot delete");
+        assert_refused(world, &format!("{as_ann} {line}"), "cannot delete");
     }
 
     for line in ["volume create new", "network create new"] {
-        assert_refused(world, &format!("{ann} {line}"), "cannot create");
+        assert_refused(world, &format!("{as_ann} {line}"), "cannot create");
     }
 
     world.until("the pruned claim is in the audit log", || {

@@ -25,20 +25,20 @@ pub fn concurrent_requests_get_distinct_ports_and_names(world: &World) {
     assert!(ports.iter().all(testbed::Output::success), "{ports:?}");
     assert_eq!(ports.iter().map(|output| &output.stdout).collect::<BTreeSet<_>>().len(), 6, "{ports:?}");
 
-    let full = world.fails(1, &["skein", "run", "-v", "/data", "-p", "18100-18105:80", "small:1"]);
-    assert!(full.contains("no host port from 18100 to 18105 is free"), "{full}");
+    let error = world.fails(1, &["skein", "run", "-v", "/data", "-p", "18100-18105:80", "small:1"]);
+    assert!(error.contains("no host port from 18100 to 18105 is free"), "{error}");
 
     // After the first round, the key that locks this name exists.
     for round in 0..3 {
         let renames = race(world, "skein rename racer$I Winner");
-        let (won, lost): (Vec<_>, Vec<_>) = (0..6).partition(|index| renames[*index].success());
+        let (winners, losers): (Vec<_>, Vec<_>) = (0..6).partition(|index| renames[*index].success());
         assert!(
-            won.len() == 1 && lost.iter().all(|index| renames[*index].stderr.contains("is in use")),
+            winners.len() == 1 && losers.iter().all(|index| renames[*index].stderr.contains("is in use")),
             "{renames:?}"
         );
 
         if round < 2 {
-            sh(world, 0, &format!("skein rename Winner racer{}", won[0]));
+            sh(world, 0, &format!("skein rename Winner racer{}", winners[0]));
         }
     }
 
@@ -47,16 +47,16 @@ pub fn concurrent_requests_get_distinct_ports_and_names(world: &World) {
 }
 
 pub fn renamed_container_frees_its_name(world: &World) {
-    let old = sh(world, 0, "skein run -d --name shop -e AGE=old small:1 sleep 999");
+    let old_id = sh(world, 0, "skein run -d --name shop -e AGE=old small:1 sleep 999");
     sh(world, 1, "skein rename shop shop_old");
     assert!(world.fails(1, &["skein", "exec", "shop", "true"]).contains("not found"));
 
-    let new = sh(world, 0, "skein run -d --name shop -e AGE=new small:1 sleep 999");
+    let new_id = sh(world, 0, "skein run -d --name shop -e AGE=new small:1 sleep 999");
     assert_eq!(
         sh(world, 2, "for c in shop_old shop; do skein exec $c sh -c 'echo $AGE'; done"),
         "old\nnew\n"
     );
-    assert_eq!(sh(world, 2, "skein inspect -f '{{.Id}}' shop_old shop"), old + &new);
+    assert_eq!(sh(world, 2, "skein inspect -f '{{.Id}}' shop_old shop"), old_id + &new_id);
     assert!(
         world.fails(2, &["skein", "exec", "-w", "/none", "shop", "true"]).contains("working directory /none")
     );
@@ -76,9 +76,9 @@ pub fn create_route_accepts_dockers_request(world: &World) {
         ("/Cmd", json!(5), "invalid create request"),
         ("/HostConfig", json!({"DeviceRequests": [{}]}), "--device"),
     ] {
-        let mut wrong = request.clone();
-        *wrong.pointer_mut(pointer).unwrap() = value;
-        assert!(post(&wrong).contains(words), "{wrong}: {}", post(&wrong));
+        let mut invalid_request = request.clone();
+        *invalid_request.pointer_mut(pointer).unwrap() = value;
+        assert!(post(&invalid_request).contains(words), "{invalid_request}: {}", post(&invalid_request));
     }
 
     let mut request = request;
@@ -89,9 +89,9 @@ pub fn create_route_accepts_dockers_request(world: &World) {
         "{response}"
     );
 
-    let described = world.api(1).get("/skein/v1/containers/default/posted").unwrap();
+    let description = world.api(1).get("/skein/v1/containers/default/posted").unwrap();
     assert_eq!(
-        (&described["Config"]["Labels"]["a b"], &described["HostConfig"]["ShmSize"]),
+        (&description["Config"]["Labels"]["a b"], &description["HostConfig"]["ShmSize"]),
         (&json!("c"), &json!(1 << 20))
     );
 
@@ -117,8 +117,11 @@ pub fn rm_asks_before_it_reaches_other_nodes(world: &World) {
 
     let remove =
         |answer| sh(world, 0, &format!("echo {answer} | script -qc 'skein rm -f near far' /dev/null"));
-    let declined = remove("n");
-    assert!(declined.contains("far on host2") && declined.contains("nothing was removed"), "{declined}");
+    let declined_output = remove("n");
+    assert!(
+        declined_output.contains("far on host2") && declined_output.contains("nothing was removed"),
+        "{declined_output}"
+    );
     assert_eq!(names(""), "far\nnear\n");
 
     remove("y");

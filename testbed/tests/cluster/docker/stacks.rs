@@ -111,6 +111,7 @@ fn stack_starts_in_order_updates_and_fails_over() {
     };
     world.until("every node serves the port", || (1..=3).all(is_served));
 
+    // A deploy changes only what has changed in the project.
     assert_eq!(changes(world, &project), [""; 0]);
     sh(world, 0, "printf two > /srv/token");
     assert_eq!(
@@ -121,17 +122,18 @@ fn stack_starts_in_order_updates_and_fails_over() {
     project["services"]["setup"]["environment"] = json!({"A": "1"});
     assert_eq!(changes(world, &project), ["job.batch/shop-setup deleted", "job.batch/shop-setup created"]);
 
-    let mut wrong = project.clone();
-    wrong["services"]["web"]["ports"][0]["published"] = json!("6443");
-    refused(world, &wrong, "cannot publish port 6443 on all nodes");
+    // Deploys that fail say why.
+    let mut broken_project = project.clone();
+    broken_project["services"]["web"]["ports"][0]["published"] = json!("6443");
+    refused(world, &broken_project, "cannot publish port 6443 on all nodes");
 
-    wrong = project.clone();
-    wrong["services"]["setup"]["command"] = json!(["sh", "-c", "exit 1"]);
-    refused(world, &wrong, "service setup did not complete: it failed");
+    broken_project = project.clone();
+    broken_project["services"]["setup"]["command"] = json!(["sh", "-c", "exit 1"]);
+    refused(world, &broken_project, "service setup did not complete: it failed");
 
-    wrong = project.clone();
-    wrong["services"]["client"]["command"] = json!(["sh", "-c", "sleep 1; exit 7"]);
-    write(world, &wrong);
+    broken_project = project.clone();
+    broken_project["services"]["client"]["command"] = json!(["sh", "-c", "sleep 1; exit 7"]);
+    write(world, &broken_project);
 
     let text = sh(world, 0, &format!("! {}", DEPLOY.replace("40", "9")));
     assert!(text.contains("Waiting for client to"), "{text}");
@@ -139,19 +141,23 @@ fn stack_starts_in_order_updates_and_fails_over() {
     world.until("the exit code is shown", || sh(world, 0, "skein stack ps shop").contains("exit code 7"));
     changes(world, &project);
 
+    // A node with a replica dies.
     let nodes = || {
-        let all = sh(world, 0, "skein stack ps shop");
-        let running = all.lines().filter(|line| line.starts_with("web") && line.contains(" Running"));
+        let listing = sh(world, 0, "skein stack ps shop");
+        let running = listing.lines().filter(|line| line.starts_with("web") && line.contains(" Running"));
         running.map(|line| line.split_whitespace().nth(2).unwrap().to_string()).collect::<Vec<_>>()
     };
 
     let victim = nodes().remove(0);
     world.testbed.hosts().iter().find(|host| host.name() == victim).unwrap().kill(KillMode::Silent).unwrap();
-    world.until("the replicas have moved", || matches!(&nodes()[..], all @ [_, _] if !all.contains(&victim)));
+    world.until(
+        "the replicas have moved",
+        || matches!(&nodes()[..], replica_nodes @ [_, _] if !replica_nodes.contains(&victim)),
+    );
 
-    let many = "for i in 1 2 3 4 5 6 7 8; do busybox timeout 1 wget -qO- web:8080; done";
+    let fetch_eight_times = "for i in 1 2 3 4 5 6 7 8; do busybox timeout 1 wget -qO- web:8080; done";
     world.until("the name has only live replicas", || {
-        inside(world, "client", many).matches("shop-web-").count() == 8
+        inside(world, "client", fetch_eight_times).matches("shop-web-").count() == 8
     });
     assert!(is_served(1));
 
@@ -164,7 +170,7 @@ fn stack_starts_in_order_updates_and_fails_over() {
     let text = sh(world, 0, "skein stack rm shop 2>&1");
     assert!(text.contains("volume shop_data kept"), "{text}");
 
-    let rest = sh(world, 0, "skein network ls; skein get deployments,jobs,services,secrets,configmaps");
-    assert!(!rest.contains("shop"), "{text}{rest}");
+    let leftovers = sh(world, 0, "skein network ls; skein get deployments,jobs,services,secrets,configmaps");
+    assert!(!leftovers.contains("shop"), "{text}{leftovers}");
     assert_eq!(sh(world, 0, "skein run --rm -v shop_data:/data small:1 cat /data/starts"), "start\n");
 }

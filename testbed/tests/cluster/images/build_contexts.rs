@@ -45,10 +45,10 @@ pub fn build_contexts_come_from_git_archives_and_names(world: &World) {
     );
     assert!(run("cat out/hosts").starts_with("192.0.2.9"));
 
-    let saved = run(&format!(
+    let load_output = run(&format!(
         "{build} -o type=docker,name=exported:1,dest=image.tar - && skein rmi exported:1 && skein load -i image.tar"
     ));
-    assert!(saved.contains("Loaded image: exported:1"), "{saved}");
+    assert!(load_output.contains("Loaded image: exported:1"), "{load_output}");
 
     assert_eq!(
         run(

@@ -108,21 +108,27 @@ fn dockerfiles_build_the_same_images_as_buildah() {
         sh(world, 0, &format!("id=$(skein build -q {flags}) && skein save -o /srv/{name}.tar $id"));
 
         let inspect = |line: String| serde_json::from_str::<Value>(&sh(world, 0, &line)).unwrap();
-        let theirs = image_contents(
+        let buildah_contents = image_contents(
             world,
             &image,
             &inspect(format!("{BUILDAH} inspect --type image {image}"))["Docker"]["config"],
         );
 
-        let ours = image_contents(
+        let skein_contents = image_contents(
             world,
             &format!("oci-archive:/srv/{name}.tar"),
             &inspect(format!("skein image inspect {image}"))[0]["Config"],
         );
-        assert!(ours.len() > 5, "{name}: {ours:?}");
+        assert!(skein_contents.len() > 5, "{name}: {skein_contents:?}");
 
-        differences.extend(ours.difference(&theirs).map(|fact| format!("{name}, only ours: {fact}")));
-        differences.extend(theirs.difference(&ours).map(|fact| format!("{name}, only buildah's: {fact}")));
+        differences.extend(
+            skein_contents.difference(&buildah_contents).map(|fact| format!("{name}, only ours: {fact}")),
+        );
+        differences.extend(
+            buildah_contents
+                .difference(&skein_contents)
+                .map(|fact| format!("{name}, only buildah's: {fact}")),
+        );
     }
 
     assert!(differences.is_empty(), "{}", differences.join("\n"));
@@ -138,7 +144,8 @@ fn build(world: &World, host: usize, name: &str, flags: &str, dockerfile: &str) 
 
 pub fn build_and_cache_are_shared_between_nodes(world: &World) {
     let dockerfile = "FROM small:1\nARG WHO=world\nCOPY <<A /a\n'$WHO'\nA\nRUN cat <<B >> /a\n$WHO\nB\nRUN <<C\n#!/bin/sh\nnc kubernetes 443 -e true && echo script >> /a\nC\nCOPY note /\n";
-    let built = |host, note: &str, flags| {
+    // Returns the number of cached steps and the image's ID, which is `sha256:` and 64 digits.
+    let build_with_note = |host, note: &str, flags| {
         sh(world, host, &format!("mkdir -p /srv/homemade && echo {note} > /srv/homemade/note"));
         let output = build(world, host, "homemade", flags, dockerfile);
         (
@@ -147,11 +154,11 @@ pub fn build_and_cache_are_shared_between_nodes(world: &World) {
         )
     };
 
-    let (cached, id) = built(0, "one", "");
-    assert_eq!((cached, built(1, "one", "")), (0, (4, id)));
-    assert_eq!(built(1, "two", "").0, 3);
-    assert_eq!(built(1, "two", "--no-cache").0, 0);
-    assert_eq!(built(0, "two", "--build-arg WHO=all -t registry.skein:5000/homemade --push").0, 0);
+    let (cache_hits, id) = build_with_note(0, "one", "");
+    assert_eq!((cache_hits, build_with_note(1, "one", "")), (0, (4, id)));
+    assert_eq!(build_with_note(1, "two", "").0, 3);
+    assert_eq!(build_with_note(1, "two", "--no-cache").0, 0);
+    assert_eq!(build_with_note(0, "two", "--build-arg WHO=all -t registry.skein:5000/homemade --push").0, 0);
 
     let mut pod = pod("homemade", "cat /a /note", "Never");
     pod["spec"]["containers"][0]["image"] = json!("homemade");
@@ -191,17 +198,17 @@ pub fn failed_build_names_its_line_and_is_confined(world: &World) {
         assert!(output.contains(words) && output.contains(&format!("2 | {step}\ncode 1")), "{output}");
     }
 
-    let endless = world
+    let endless_build = world
         .host(0)
         .command(["skein", "build", "-"])
         .stdin("FROM small:1\nRUN sleep 98765")
         .spawn()
         .unwrap();
 
-    let runs = || sh(world, 0, "busybox ps").contains("sleep 98765");
-    world.until("the step runs", runs);
-    endless.signal(Signal::SIGKILL).unwrap();
-    world.until("it ends with its client", || !runs());
+    let is_step_running = || sh(world, 0, "busybox ps").contains("sleep 98765");
+    world.until("the step runs", is_step_running);
+    endless_build.signal(Signal::SIGKILL).unwrap();
+    world.until("it ends with its client", || !is_step_running());
 }
 
 pub fn commit_holds_only_the_containers_changes(world: &World) {

@@ -19,7 +19,7 @@ fn refuses(world: &World, line: &str, words: &str) {
 }
 
 pub fn push_pull_save_and_load_follow_docker(world: &World) {
-    let (_served, name) = start_registry(world, PORT, true);
+    let (_server, name) = start_registry(world, PORT, true);
     let archive = image_with("www/verbs", b"verbs\n", "verbs:1");
     std::fs::write(world.host(0).srv_path().join("verbs.tar"), archive).unwrap();
     assert_eq!(skein(world, 0, "cat /srv/verbs.tar | skein load"), "Loaded image: verbs:1\n");
@@ -36,25 +36,32 @@ pub fn push_pull_save_and_load_follow_docker(world: &World) {
     let login = format!("echo secret | skein login -u user --password-stdin {name}");
     assert_eq!(skein(world, 0, &login), "Login Succeeded\n");
 
-    let pushed = skein(world, 0, &format!("skein push {app}"));
-    assert!(pushed.contains(": Pushed\n"), "{pushed}");
-    let last = pushed.lines().last().unwrap().to_string();
-    assert!(last.starts_with("1: digest: sha256:") && last.contains(" size: "), "{last}");
+    let push_output = skein(world, 0, &format!("skein push {app}"));
+    assert!(push_output.contains(": Pushed\n"), "{push_output}");
+    let digest_line = push_output.lines().last().unwrap().to_string();
+    assert!(
+        digest_line.starts_with("1: digest: sha256:") && digest_line.contains(" size: "),
+        "{digest_line}"
+    );
 
-    let again = skein(world, 0, &format!("skein push {app}"));
-    assert!(again.contains(": Layer already exists\n") && again.ends_with(&format!("{last}\n")), "{again}");
+    let second_push_output = skein(world, 0, &format!("skein push {app}"));
+    assert!(
+        second_push_output.contains(": Layer already exists\n")
+            && second_push_output.ends_with(&format!("{digest_line}\n")),
+        "{second_push_output}"
+    );
 
-    let seen = format!("skopeo inspect --tls-verify=false --creds user:secret docker://{app}");
-    let seen: Value = serde_json::from_str(&world.run(1, &["sh", "-c", &seen])).unwrap();
-    let digest = last.split(' ').nth(2).unwrap();
-    assert_eq!(seen["Digest"], digest, "the registry has the digest that push printed");
+    let inspection = format!("skopeo inspect --tls-verify=false --creds user:secret docker://{app}");
+    let inspection: Value = serde_json::from_str(&world.run(1, &["sh", "-c", &inspection])).unwrap();
+    let digest = digest_line.split(' ').nth(2).unwrap();
+    assert_eq!(inspection["Digest"], digest, "the registry has the digest that push printed");
 
     skein(world, 0, &format!("skein rmi {app} verbs:1"));
     refuses(world, &format!("DOCKER_CONFIG=/srv/none skein pull {app}"), "requires authentication for");
-    let pulled = skein(world, 0, &format!("skein pull {app}"));
+    let pull_output = skein(world, 0, &format!("skein pull {app}"));
     assert!(
-        pulled.contains(&format!("Digest: {digest}\nStatus: Downloaded newer image for {app}")),
-        "{pulled}"
+        pull_output.contains(&format!("Digest: {digest}\nStatus: Downloaded newer image for {app}")),
+        "{pull_output}"
     );
 
     mirror_login_applies_to_the_mirrored_registry(world, &name);
@@ -80,30 +87,32 @@ fn for_two_platforms(archive: &[u8]) -> (Vec<u8>, String) {
     let hex = |bytes: &[u8]| hex::encode(Sha256::digest(bytes));
     let path = |hex: &str| format!("blobs/sha256/{hex}");
     let native_path = path(&native["digest"].as_str().unwrap()["sha256:".len()..]);
-    let mut other: Value =
+    let mut foreign_manifest: Value =
         serde_json::from_slice(&files.iter().find(|(path, _)| *path == native_path).unwrap().1).unwrap();
-    other["annotations"] = json!({"for": "s390x"});
+    foreign_manifest["annotations"] = json!({"for": "s390x"});
 
     let entry = |digest: &str, size: usize, architecture: &str| {
         let platform = json!({"os": "linux", "architecture": architecture});
         json!({"mediaType": native["mediaType"], "digest": digest, "size": size, "platform": platform})
     };
-    let other = other.to_string().into_bytes();
+    let foreign_manifest = foreign_manifest.to_string().into_bytes();
     let native_architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 
     let native_size = usize::try_from(native["size"].as_u64().unwrap()).unwrap();
     let kind = "application/vnd.oci.image.index.v1+json";
 
-    let both = [
+    let two_platform_index = [
         entry(native["digest"].as_str().unwrap(), native_size, native_architecture),
-        entry(&format!("sha256:{}", hex(&other)), other.len(), "s390x"),
+        entry(&format!("sha256:{}", hex(&foreign_manifest)), foreign_manifest.len(), "s390x"),
     ];
-    let both = json!({"schemaVersion": 2, "mediaType": kind, "manifests": both}).to_string().into_bytes();
-    let digest = format!("sha256:{}", hex(&both));
-    let top = json!({"mediaType": kind, "digest": digest, "size": both.len()});
+    let two_platform_index = json!({"schemaVersion": 2, "mediaType": kind, "manifests": two_platform_index})
+        .to_string()
+        .into_bytes();
+    let digest = format!("sha256:{}", hex(&two_platform_index));
+    let top = json!({"mediaType": kind, "digest": digest, "size": two_platform_index.len()});
 
-    files.push((path(&hex(&other)), other));
-    files.push((path(&hex(&both)), both));
+    files.push((path(&hex(&foreign_manifest)), foreign_manifest));
+    files.push((path(&hex(&two_platform_index)), two_platform_index));
     files.push(("index.json".into(), json!({"schemaVersion": 2, "manifests": [top]}).to_string().into()));
 
     (pack(&files), digest)
@@ -122,9 +131,9 @@ fn push_includes_all_platforms(world: &World, name: &str) {
         "Login Succeeded\n"
     );
 
-    let pushed =
+    let push_output =
         skein(world, 0, &format!("skein tag {built_in} {name}/verbs/two:1; skein push {name}/verbs/two:1"));
-    assert!(pushed.contains(&format!("\n1: digest: {digest} size: ")), "{pushed}");
+    assert!(push_output.contains(&format!("\n1: digest: {digest} size: ")), "{push_output}");
 
     let raw =
         format!("skopeo inspect --raw --tls-verify=false --creds user:secret docker://{name}/verbs/two:1");
@@ -173,8 +182,8 @@ fn archives_are_interchangeable_with_other_tools(world: &World, app: &str, diges
     for (from, to) in [("docker-archive:/srv/saved.tar", "old"), ("oci-archive:/srv/saved.tar", "new")] {
         let copy = format!("skopeo --insecure-policy copy {from} docker-archive:/srv/{to}.tar:verbs-{to}:1");
         skein(world, 0, &copy);
-        let loaded = skein(world, 0, &format!("skein load -i /srv/{to}.tar"));
-        assert_eq!(loaded, format!("Loaded image: verbs-{to}:1\n"));
+        let load_output = skein(world, 0, &format!("skein load -i /srv/{to}.tar"));
+        assert_eq!(load_output, format!("Loaded image: verbs-{to}:1\n"));
     }
 
     let mut reader = pod("verbs", "cat /www/verbs", "Never");
@@ -194,9 +203,9 @@ fn archives_are_interchangeable_with_other_tools(world: &World, app: &str, diges
 }
 
 fn images_can_be_inspected(world: &World, app: &str, digest: &str) {
-    let inspected: Value =
+    let inspection: Value =
         serde_json::from_str(&skein(world, 0, &format!("skein image inspect {app}"))).unwrap();
-    let image = &inspected[0];
+    let image = &inspection[0];
     assert_eq!((&image["Id"], &image["Os"]), (&json!(digest), &json!("linux")));
 
     let tags: Vec<&str> = image["RepoTags"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
@@ -208,9 +217,9 @@ fn images_can_be_inspected(world: &World, app: &str, digest: &str) {
 
     refuses(world, &format!("skein rmi {id}"), "has several names");
     skein(world, 0, &format!("skein tag {id} registry.skein:5000/verbs:1"));
-    let pushed = skein(world, 0, "skein push registry.skein:5000/verbs:1");
-    assert!(pushed.contains(&format!("1: digest: {digest} size: ")), "{pushed}");
+    let push_output = skein(world, 0, "skein push registry.skein:5000/verbs:1");
+    assert!(push_output.contains(&format!("1: digest: {digest} size: ")), "{push_output}");
 
-    let removed = skein(world, 0, &format!("skein rmi -f {id}"));
-    assert!(removed.ends_with(&format!("Deleted: {digest}\n")), "{removed}");
+    let rmi_output = skein(world, 0, &format!("skein rmi -f {id}"));
+    assert!(rmi_output.ends_with(&format!("Deleted: {digest}\n")), "{rmi_output}");
 }

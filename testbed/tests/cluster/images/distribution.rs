@@ -23,10 +23,10 @@ impl Checks<'_> {
     fn equals(
         &self,
         what: &str,
-        found: impl std::fmt::Debug + PartialEq<&'static str>,
+        actual: impl std::fmt::Debug + PartialEq<&'static str>,
         expected: &'static str,
     ) {
-        self.check(&format!("{what}: {found:?} instead of {expected:?}"), found == expected);
+        self.check(&format!("{what}: {actual:?} instead of {expected:?}"), actual == expected);
     }
 
     fn check(&self, what: &str, passed: bool) {
@@ -47,13 +47,13 @@ impl Checks<'_> {
         let response = self.client.request(method, target, headers, body);
         // A response to HEAD has no body.
         let code = if method == "HEAD" { expected.1.into() } else { response.code() };
-        let found = (response.status, code.as_str());
+        let actual = (response.status, code.as_str());
 
         let text = String::from_utf8_lossy(&response.body);
         let text: String = text.chars().take(200).collect();
         self.check(
-            &format!("{method} {target} {headers:?}: {found:?} {text}, not {expected:?}"),
-            found == expected,
+            &format!("{method} {target} {headers:?}: {actual:?} {text}, not {expected:?}"),
+            actual == expected,
         );
 
         response
@@ -76,8 +76,8 @@ impl Checks<'_> {
 
     /// Starts an upload, and returns its location.
     fn start_upload(&self, repository: &str) -> String {
-        let begun = self.request("POST", &format!("/v2/{repository}/blobs/uploads/"), "", b"", (202, ""));
-        begun.header("location").into()
+        let response = self.request("POST", &format!("/v2/{repository}/blobs/uploads/"), "", b"", (202, ""));
+        response.header("location").into()
     }
 }
 
@@ -101,9 +101,9 @@ fn check_authentication_and_errors(checks: &Checks, anonymous: &Client) {
     let ping = checks.request("GET", "/v2/", "", b"", (200, ""));
     checks.equals("the API's version", ping.header("docker-distribution-api-version"), "registry/2.0");
 
-    let refused = anonymous.get("/v2/");
-    checks.equals("an anonymous request", refused.code().as_str(), "UNAUTHORIZED");
-    checks.equals("how to log in", refused.header("www-authenticate"), "Basic realm=\"skein\"");
+    let refusal = anonymous.get("/v2/");
+    checks.equals("an anonymous request", refusal.code().as_str(), "UNAUTHORIZED");
+    checks.equals("how to log in", refusal.header("www-authenticate"), "Basic realm=\"skein\"");
 
     let url = "https://10.77.0.12:5000/v2/spec/none/manifests/1";
     let curl = ["curl", "-skI", "--http2", "-u", "spec:secret", "-w", "%{http_version} %{http_code}", url];
@@ -134,9 +134,9 @@ fn check_authentication_and_errors(checks: &Checks, anonymous: &Client) {
         ("PATCH", "/v2/spec/none/blobs/uploads/none", (404, "BLOB_UPLOAD_UNKNOWN")),
         ("DELETE", "/v2/spec/none/blobs/uploads/none", (404, "BLOB_UPLOAD_UNKNOWN")),
     ] {
-        let refused = checks.request(method, target, "", b"", expected);
+        let refusal = checks.request(method, target, "", b"", expected);
         if target.contains("sha512") {
-            let text = refused.json()["errors"][0]["message"].to_string();
+            let text = refusal.json()["errors"][0]["message"].to_string();
             checks.check(&format!("{target} names the supported algorithm: {text}"), text.contains("sha256"));
         }
     }
@@ -166,11 +166,12 @@ fn check_blob_uploads(checks: &Checks) {
 
     for bytes in [b"in two".as_slice(), b"", &vec![7; 3 * MIB]] {
         let put = finish(&checks.start_upload("spec/a"), &Digest::of(bytes));
-        let done = checks.request("PUT", &put, "", bytes, (201, ""));
-        checks.check("the blob's location", done.header("location") == blob_path(&Digest::of(bytes)));
+        let completion = checks.request("PUT", &put, "", bytes, (201, ""));
+        checks.check("the blob's location", completion.header("location") == blob_path(&Digest::of(bytes)));
         check_stored(bytes);
     }
 
+    // A chunked upload, with chunks that do not fit.
     let bytes = b"0123456789";
     let digest = Digest::of(b"0123456789");
     let content_range = |first: usize, last: usize| format!("content-range: {first}-{last}\r\n");
@@ -187,8 +188,8 @@ fn check_blob_uploads(checks: &Checks) {
     let status = checks.request("GET", &upload, "", b"", (204, ""));
     checks.equals("its state", status.header("range"), "0-3");
 
-    let wrong = content_range(4, 7);
-    checks.request("PATCH", &upload, &wrong, &bytes[4..6], (400, "SIZE_INVALID"));
+    let wrong_range = content_range(4, 7);
+    checks.request("PATCH", &upload, &wrong_range, &bytes[4..6], (400, "SIZE_INVALID"));
 
     let second =
         checks.request("PATCH", status.header("location"), &content_range(4, 5), &bytes[4..6], (202, ""));
@@ -199,22 +200,23 @@ fn check_blob_uploads(checks: &Checks) {
     checks.request("PUT", &put, &content_range(6, 9), &bytes[6..], (201, ""));
     check_stored(bytes);
 
-    let streamed = checks.start_upload("spec/a");
-    checks.request("PATCH", &streamed, "", b"streamed", (202, ""));
-    checks.request("PUT", &finish(&streamed, &Digest::of(b"streamed")), "", b"", (201, ""));
+    let streamed_upload = checks.start_upload("spec/a");
+    checks.request("PATCH", &streamed_upload, "", b"streamed", (202, ""));
+    checks.request("PUT", &finish(&streamed_upload, &Digest::of(b"streamed")), "", b"", (201, ""));
     check_stored(b"streamed");
 
-    let other = finish(&checks.start_upload("spec/a"), &Digest::of(b"other"));
-    checks.request("PUT", &other, "", b"bytes", (400, "DIGEST_INVALID"));
+    let mismatched_put = finish(&checks.start_upload("spec/a"), &Digest::of(b"other"));
+    checks.request("PUT", &mismatched_put, "", b"bytes", (400, "DIGEST_INVALID"));
 
     let post = format!("/v2/spec/a/blobs/uploads/?digest={}", Digest::of(b"other"));
     checks.request("POST", &post, "", b"bytes", (400, "DIGEST_INVALID"));
 
-    let cancelled = checks.start_upload("spec/a");
-    checks.request("PUT", &cancelled, "", b"bytes", (400, "DIGEST_INVALID"));
-    checks.request("DELETE", &cancelled, "", b"", (204, ""));
-    checks.request("GET", &cancelled, "", b"", (404, "BLOB_UPLOAD_UNKNOWN"));
+    let cancelled_upload = checks.start_upload("spec/a");
+    checks.request("PUT", &cancelled_upload, "", b"bytes", (400, "DIGEST_INVALID"));
+    checks.request("DELETE", &cancelled_upload, "", b"", (204, ""));
+    checks.request("GET", &cancelled_upload, "", b"", (404, "BLOB_UPLOAD_UNKNOWN"));
 
+    // Range requests.
     for (range, status, part) in [
         ("2-5", 206, "2345"),
         ("7-", 206, "789"),
@@ -236,14 +238,16 @@ fn check_blob_mounts(checks: &Checks, eve: &Client) {
     let mount = format!("/v2/spec/b/blobs/uploads/?mount={digest}");
 
     for from in ["&from=spec%2Fa", ""] {
-        let mounted = checks.request("POST", &format!("{mount}{from}"), "", b"", (201, ""));
-        checks
-            .check("the blob's location", mounted.header("location") == format!("/v2/spec/b/blobs/{digest}"));
-        checks.request("DELETE", mounted.header("location"), "", b"", (202, ""));
+        let mount_response = checks.request("POST", &format!("{mount}{from}"), "", b"", (201, ""));
+        checks.check(
+            "the blob's location",
+            mount_response.header("location") == format!("/v2/spec/b/blobs/{digest}"),
+        );
+        checks.request("DELETE", mount_response.header("location"), "", b"", (202, ""));
     }
 
-    let missing = checks.request("POST", &format!("{mount}&from=spec/c"), "", b"", (202, ""));
-    checks.request("DELETE", missing.header("location"), "", b"", (204, ""));
+    let fallback_upload = checks.request("POST", &format!("{mount}&from=spec/c"), "", b"", (202, ""));
+    checks.request("DELETE", fallback_upload.header("location"), "", b"", (204, ""));
 
     for from in ["&from=spec/a", ""] {
         let response =
@@ -278,21 +282,21 @@ fn check_manifests(checks: &Checks) {
             expected,
         )
     };
-    let lacking = artifact("text/x", b"lacking").to_string();
-    let refused = put("two", lacking.as_bytes(), (400, "MANIFEST_BLOB_UNKNOWN"));
+    let incomplete_manifest = artifact("text/x", b"lacking").to_string();
+    let refusal = put("two", incomplete_manifest.as_bytes(), (400, "MANIFEST_BLOB_UNKNOWN"));
     checks.check("which blob is missing", {
-        refused.json()["errors"][0]["detail"]["digest"] == json!(Digest::of(b"lacking"))
+        refusal.json()["errors"][0]["detail"]["digest"] == json!(Digest::of(b"lacking"))
     });
 
     put("two", b"{}", (400, "MANIFEST_INVALID"));
     put("two", b"no document", (400, "MANIFEST_INVALID"));
     put(&digest, format!("{manifest} ").as_bytes(), (400, "DIGEST_INVALID"));
 
-    let mut long = manifest.clone();
-    long["annotations"] = json!({"long": "A".repeat(4 * MIB - 1000)});
-    checks.put("spec/a", "long", MANIFEST, &long);
-    long["annotations"] = json!({"long": "A".repeat(4 * MIB)});
-    put("longer", long.to_string().as_bytes(), (413, "MANIFEST_INVALID"));
+    let mut long_manifest = manifest.clone();
+    long_manifest["annotations"] = json!({"long": "A".repeat(4 * MIB - 1000)});
+    checks.put("spec/a", "long", MANIFEST, &long_manifest);
+    long_manifest["annotations"] = json!({"long": "A".repeat(4 * MIB)});
+    put("longer", long_manifest.to_string().as_bytes(), (413, "MANIFEST_INVALID"));
 
     let mut no_layers = manifest;
     no_layers["layers"] = json!([]);
@@ -342,10 +346,10 @@ fn check_tag_pagination(checks: &Checks) {
 
     let list = "/v2/spec/a/tags/list";
     let found = |target: &str, expected: &[&str], more: bool| {
-        let (found, next) = tags(target);
+        let (actual, next) = tags(target);
         checks.check(
-            &format!("{target}: {found} {next:?}"),
-            found == json!(expected) && next.is_empty() != more,
+            &format!("{target}: {actual} {next:?}"),
+            actual == json!(expected) && next.is_empty() != more,
         );
         next
     };
@@ -365,14 +369,14 @@ fn check_referrers(checks: &Checks) {
     let digest = Digest::of(subject.as_bytes());
 
     let target = format!("/v2/spec/a/referrers/{digest}");
-    let listed = |query: &str| {
+    let list_referrers = |query: &str| {
         let response_to_get = checks.request("GET", &format!("{target}{query}"), "", b"", (200, ""));
         checks.equals("the list is an index", response_to_get.header("content-type"), INDEX);
-        let applied = response_to_get.header("oci-filters-applied").to_string();
-        (response_to_get.json()["manifests"].as_array().cloned().unwrap_or_default(), applied)
+        let applied_filters = response_to_get.header("oci-filters-applied").to_string();
+        (response_to_get.json()["manifests"].as_array().cloned().unwrap_or_default(), applied_filters)
     };
 
-    checks.check("it has no referrers yet", listed("").0.is_empty());
+    checks.check("it has no referrers yet", list_referrers("").0.is_empty());
 
     let push_referrer = |kind: &str, subject: &[u8]| {
         let mut manifest = artifact(kind, b"layer");
@@ -397,18 +401,18 @@ fn check_referrers(checks: &Checks) {
     let bill = push_referrer("text/bill", subject.as_bytes());
     push_referrer("text/early", b"a manifest that comes later");
 
-    let (both, _) = listed("");
-    checks.check(&format!("both: {both:?}"), both.len() == 2 && both.contains(&bill));
+    let (referrers, _) = list_referrers("");
+    checks.check(&format!("both: {referrers:?}"), referrers.len() == 2 && referrers.contains(&bill));
 
-    let (filtered, applied) = listed("?artifactType=text%2Fsignature");
-    checks.check(&format!("{filtered:?}"), filtered == [signature]);
-    checks.equals("the filter", applied.as_str(), "artifactType");
-    checks.check("none of that type", listed("?artifactType=text/none").0.is_empty());
+    let (signatures, applied_filters) = list_referrers("?artifactType=text%2Fsignature");
+    checks.check(&format!("{signatures:?}"), signatures == [signature]);
+    checks.equals("the filter", applied_filters.as_str(), "artifactType");
+    checks.check("none of that type", list_referrers("?artifactType=text/none").0.is_empty());
 
     // They remain referrers when an index includes them.
     let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [bill]});
     checks.put("spec/a", "bill", INDEX, &index);
-    checks.check("still both", listed("").0.len() == 2);
+    checks.check("still both", list_referrers("").0.len() == 2);
 }
 
 fn check_deletion(checks: &Checks) {
@@ -473,6 +477,6 @@ pub fn registry_follows_the_distribution_spec(world: &World) {
     checks.request("GET", "/v2/spec/a/tags/list", "", b"", (404, "NAME_UNKNOWN"));
     world.run(0, &["skein", "user", "rm", "spec", "eva"]);
 
-    let wrong = checks.failures.take();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    let violations = checks.failures.take();
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }

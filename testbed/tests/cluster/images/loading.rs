@@ -14,19 +14,20 @@ fn changed(archive: &[u8], path: &str, change: impl Fn(Vec<u8>) -> Option<Vec<u8
 }
 
 fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
-    let all = unpack(good);
-    let largest = all.iter().max_by_key(|(_, bytes)| bytes.len()).unwrap();
+    let files = unpack(good);
+    let largest = files.iter().max_by_key(|(_, bytes)| bytes.len()).unwrap();
     let layer = largest.0.clone();
     let size = largest.1.len();
+    // Finds an offset inside the layer, by searching the archive for 64 of the layer's bytes.
     let in_layer = good.windows(64).position(|window| window == &largest.1[512 * 20..512 * 20 + 64]).unwrap();
-    let mut flipped = good.to_vec();
-    flipped[in_layer] ^= 1;
+    let mut flipped_archive = good.to_vec();
+    flipped_archive[in_layer] ^= 1;
 
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    let other = format!("sha256:{}", "0".repeat(64));
+    let unknown_digest = format!("sha256:{}", "0".repeat(64));
     let wrong_digest = changed(good, "index.json", |bytes| {
         let mut index: serde_json::Value = serde_json::from_slice(&bytes).unwrap();
-        index["manifests"][0]["digest"] = json!(other);
+        index["manifests"][0]["digest"] = json!(unknown_digest);
         Some(index.to_string().into_bytes())
     });
 
@@ -47,7 +48,7 @@ fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("cut in the first header", good[..100].to_vec(), "corrupted or truncated"),
         ("cut in the layer", good[..size / 2].to_vec(), "corrupted or truncated"),
         ("cut near the end", good[..good.len() - 2048].to_vec(), "; recreate"),
-        ("a flipped byte in the layer", flipped, "has the digest"),
+        ("a flipped byte in the layer", flipped_archive, "has the digest"),
         ("a wrong digest in the index", wrong_digest, "is incomplete: the blob sha256:0000"),
         ("no layer", changed(good, &layer, |_| None), "is incomplete: the blob"),
         ("no index", changed(good, "index.json", |_| None), "neither index.json nor manifest.json"),
@@ -73,10 +74,10 @@ fn bad_archives_are_refused_and_change_nothing() {
     let before = store_state();
 
     // The blobs must be new, because the store skips those that it has.
-    let fresh = image_with("www/other", b"other\n", "other:1");
+    let new_archive = image_with("www/other", b"other\n", "other:1");
     let file = world.host(0).srv_path().join("bad.tar");
 
-    for (what, bytes, words) in bad_archives(&fresh) {
+    for (what, bytes, words) in bad_archives(&new_archive) {
         std::fs::write(&file, bytes).unwrap();
         let output = world.fails(0, &["skein", "image", "load", "/srv/bad.tar"]);
         assert!(output.starts_with("error: ") && output.contains(words), "{what}: {output}");
@@ -84,12 +85,12 @@ fn bad_archives_are_refused_and_change_nothing() {
         assert_eq!(store_state(), before, "{what}");
     }
 
-    std::fs::write(&file, &fresh).unwrap();
+    std::fs::write(&file, &new_archive).unwrap();
     world.run(0, &["skein", "image", "load", "/srv/bad.tar"]);
 
-    let mut other = pod("o", "cat /www/other", "Never");
-    other["spec"]["containers"][0]["image"] = json!("other:1");
-    world.apply(0, &other);
+    let mut reader = pod("o", "cat /www/other", "Never");
+    reader["spec"]["containers"][0]["image"] = json!("other:1");
+    world.apply(0, &reader);
     world.until("the intact archive runs", || world.phase(0, "o") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "o"]), "other\n");
 
@@ -102,8 +103,8 @@ fn prune_spares_images_in_use(world: &World) {
 
     let digest = world.run(0, &["skein", "image", "inspect", "-f", "{{.Id}}", "other:1"]);
     world.run(0, &["skein", "tag", "other:1", &format!("dangling@{}", digest.trim())]);
-    let declined = prune("echo n | skein image prune -a");
-    assert!(declined.contains("[y/N]") && !declined.contains("Untagged"), "{declined}");
+    let declined_output = prune("echo n | skein image prune -a");
+    assert!(declined_output.contains("[y/N]") && !declined_output.contains("Untagged"), "{declined_output}");
 
     let output = prune("echo y | skein image prune");
     assert!(output.contains("Untagged: dangling@sha256:") && !output.contains("unused:1"), "{output}");
@@ -111,8 +112,8 @@ fn prune_spares_images_in_use(world: &World) {
     let output = prune("skein image prune -a -f");
     assert!(output.contains("Untagged: unused:1") && output.contains("Total reclaimed space: "), "{output}");
 
-    let remaining = prune("skein images --format '{{.Repository}}'");
-    assert!(remaining.contains("other") && !remaining.contains("unused"), "{remaining}");
+    let remaining_images = prune("skein images --format '{{.Repository}}'");
+    assert!(remaining_images.contains("other") && !remaining_images.contains("unused"), "{remaining_images}");
 }
 
 pub fn layer_that_escapes_its_root_writes_nothing(world: &World) {
@@ -133,9 +134,9 @@ pub fn layer_that_escapes_its_root_writes_nothing(world: &World) {
 }
 
 pub fn missing_image_backs_off_until_loaded(world: &World) {
-    let mut missing = pod("late", "true", "Never");
-    missing["spec"]["containers"][0]["image"] = json!("late:1");
-    world.apply(0, &missing);
+    let mut waiting_pod = pod("late", "true", "Never");
+    waiting_pod["spec"]["containers"][0]["image"] = json!("late:1");
+    world.apply(0, &waiting_pod);
     world.until("the pod waits for its image", || {
         world.run(0, &["skein", "get", "pod", "late"]).contains("ImagePullBackOff")
     });
@@ -184,14 +185,17 @@ fn corrupt_top_layer(world: &World, image: &str) {
 }
 
 pub fn pods_pull_from_the_registry_they_name(world: &World) {
-    let (public_server, public) = start_registry(world, 5004, false);
-    let (_private_server, private) = start_registry(world, 5003, true);
+    let (public_server, public_registry) = start_registry(world, 5004, false);
+    let (_private_server, private_registry) = start_registry(world, 5003, true);
 
     let push = |text: &str, to: &str| {
         let archive = image_with("www/pulled", text.as_bytes(), "pulled:1");
         std::fs::write(world.host(1).srv_path().join("pulled.tar"), archive).unwrap();
-        let from =
-            ["--dest-tls-verify=false", "oci-archive:/srv/pulled.tar", &format!("docker://{public}/{to}")];
+        let from = [
+            "--dest-tls-verify=false",
+            "oci-archive:/srv/pulled.tar",
+            &format!("docker://{public_registry}/{to}"),
+        ];
         world.run(1, &[&["skopeo", "--insecure-policy", "copy"], &from[..]].concat());
     };
 
@@ -207,19 +211,19 @@ pub fn pods_pull_from_the_registry_they_name(world: &World) {
     let until_described = |pod: &str, words: &str| {
         world.until(words, || world.run(0, &["skein", "describe", "pod", pod]).contains(words));
     };
-    let prints = |pod: &str, text: &str| {
+    let assert_prints = |pod: &str, text: &str| {
         world.until("the pod has run", || world.phase(0, pod) == "Succeeded");
         assert_eq!(world.run(0, &["skein", "logs", pod]), text);
     };
 
-    let app = format!("{public}/team/app:1");
+    let app = format!("{public_registry}/team/app:1");
     run("of-never", &app, "Never", "none");
     until_described("of-never", "ErrImageNeverPull");
 
-    run("of-nobody", &format!("{private}/team/app:1"), "IfNotPresent", "none");
+    run("of-nobody", &format!("{private_registry}/team/app:1"), "IfNotPresent", "none");
     until_described("of-nobody", "add a pull secret to its imagePullSecrets");
     until_described("of-nobody", "Cannot use the image pull secret none: it does not exist");
-    run("of-no-tag", &format!("{public}/team/app:2"), "IfNotPresent", "none");
+    run("of-no-tag", &format!("{public_registry}/team/app:2"), "IfNotPresent", "none");
     until_described("of-no-tag", "has no team/app:2");
 
     let directory = "/etc/skein/certs.d/registry.invalid";
@@ -234,17 +238,20 @@ pub fn pods_pull_from_the_registry_they_name(world: &World) {
     until_described("of-nowhere", "cannot resolve registry host registry.invalid");
 
     run("of-all", &app, "IfNotPresent", "none");
-    prints("of-all", "pulled\n");
+    assert_prints("of-all", "pulled\n");
     until_described("of-all", "Successfully pulled image");
 
+    // Only `Always` follows a tag that has moved.
     push("moved\n", "team/app:1");
     run("of-old", &app, "IfNotPresent", "none");
-    prints("of-old", "pulled\n");
+    assert_prints("of-old", "pulled\n");
     run("of-new", &app, "Always", "none");
-    prints("of-new", "moved\n");
+    assert_prints("of-new", "moved\n");
     pull_tag_list_and_remove(world, &app);
 
-    let auths = json!({"auths": {private.clone(): {"username": "user", "password": "secret"}}}).to_string();
+    // Credentials come from the pod, or from its service account.
+    let auths =
+        json!({"auths": {private_registry.clone(): {"username": "user", "password": "secret"}}}).to_string();
     world.apply(
         0,
         &json!({
@@ -253,8 +260,8 @@ pub fn pods_pull_from_the_registry_they_name(world: &World) {
         }),
     );
 
-    run("of-a-user", &format!("{private}/team/app:1"), "IfNotPresent", "mine");
-    prints("of-a-user", "moved\n");
+    run("of-a-user", &format!("{private_registry}/team/app:1"), "IfNotPresent", "mine");
+    assert_prints("of-a-user", "moved\n");
 
     push("account\n", "team/app:3");
 
@@ -265,19 +272,22 @@ pub fn pods_pull_from_the_registry_they_name(world: &World) {
     world.apply(0, &account);
 
     let mut of_account = pod("of-account", "cat /www/pulled", "Never");
-    of_account["spec"]["containers"][0]["image"] = json!(format!("{private}/team/app:3"));
+    of_account["spec"]["containers"][0]["image"] = json!(format!("{private_registry}/team/app:3"));
     of_account["spec"]["serviceAccountName"] = json!("puller");
     world.apply(0, &of_account);
-    prints("of-account", "account\n");
+    assert_prints("of-account", "account\n");
 
     push("spoilt\n", "team/app:4");
-    corrupt_top_layer(world, &format!("{public}/team/app:4"));
-    run("of-a-liar", &format!("{public}/team/app:4"), "IfNotPresent", "none");
-    until_described("of-a-liar", &format!("cannot store the image from registry {public}: blob sha256:"));
+    corrupt_top_layer(world, &format!("{public_registry}/team/app:4"));
+    run("of-a-liar", &format!("{public_registry}/team/app:4"), "IfNotPresent", "none");
+    until_described(
+        "of-a-liar",
+        &format!("cannot store the image from registry {public_registry}: blob sha256:"),
+    );
 
     drop(public_server);
     run("of-silence", &app, "Always", "none");
-    prints("of-silence", "moved\n");
+    assert_prints("of-silence", "moved\n");
     until_described("of-silence", "which may be outdated: registry");
 
     for pod in [

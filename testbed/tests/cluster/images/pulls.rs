@@ -95,8 +95,13 @@ pub fn pulls_are_shared_and_honor_retry_after(world: &World) {
     }
 
     run("1", &[0, 1, 2], "Succeeded");
-    let layer = registry.count(registry.manifest()["layers"][0]["digest"].as_str().unwrap());
-    assert_eq!((registry.count("busy"), registry.count("1"), layer), (1, 2, 1), "{:?}", registry.requests);
+    let layer_requests = registry.count(registry.manifest()["layers"][0]["digest"].as_str().unwrap());
+    assert_eq!(
+        (registry.count("busy"), registry.count("1"), layer_requests),
+        (1, 2, 1),
+        "{:?}",
+        registry.requests
+    );
     assert!(
         !world.run(0, &["skein", "events", "-n", "counted"]).contains("retry after 1 s"),
         "a short Retry-After is waited out silently"

@@ -67,7 +67,9 @@ fn boot_again(world: &World, host: usize) {
     world.host(host).start_agent().unwrap();
     world.until("all nodes are alive, and there is a leader", || {
         let status = world.status(host).unwrap_or_default();
-        status["members"].as_array().is_some_and(|all| all.iter().all(|member| member["state"] == "alive"))
+        status["members"]
+            .as_array()
+            .is_some_and(|members| members.iter().all(|member| member["state"] == "alive"))
             && status["leader"].is_string()
     });
 }
@@ -101,18 +103,20 @@ fn kill_during(
 
 fn push_survives_death_of_the_receiver(world: &World, clients: &[Client]) {
     let layer = vec![1; LAYER_BYTES];
-    let first = world.follower();
-    let upload =
-        clients[first].request("POST", "/v2/jane/app/blobs/uploads/", "", b"").header("location").to_string();
-    let mut half = clients[first].send_head("PATCH", &upload, "", LAYER_BYTES).unwrap();
-    std::io::Write::write_all(&mut half, &layer[..LAYER_BYTES / 2]).unwrap();
-    world.until("it has some of it", || staged(world, first) == 1);
-    world.host(first).kill(KillMode::Silent).unwrap();
+    let receiver = world.follower();
+    let upload = clients[receiver]
+        .request("POST", "/v2/jane/app/blobs/uploads/", "", b"")
+        .header("location")
+        .to_string();
+    let mut partial_upload = clients[receiver].send_head("PATCH", &upload, "", LAYER_BYTES).unwrap();
+    std::io::Write::write_all(&mut partial_upload, &layer[..LAYER_BYTES / 2]).unwrap();
+    world.until("it has some of it", || staged(world, receiver) == 1);
+    world.host(receiver).kill(KillMode::Silent).unwrap();
 
-    let other = (first + 1) % 3;
-    push(&clients[other], "taker", &layer);
-    boot_again(world, first);
-    assert_eq!(staged(world, first), 0, "the partial blob is removed");
+    let survivor = (receiver + 1) % 3;
+    push(&clients[survivor], "taker", &layer);
+    boot_again(world, receiver);
+    assert_eq!(staged(world, receiver), 0, "the partial blob is removed");
 
     for client in clients {
         assert_complete(client, "taker", &layer);
@@ -153,8 +157,8 @@ fn pull_survives_death_of_the_sender(world: &World, clients: &[Client]) {
     push(&clients[receiver], "sender", &layer);
 
     let hex = Digest::of(&layer).hex();
-    let has = |host: &usize| world.host(*host).data_path().join("blobs/sha256").join(&hex).exists();
-    let third = (0..3).find(|host| !has(host)).expect("two keep it");
+    let has_layer = |host: &usize| world.host(*host).data_path().join("blobs/sha256").join(&hex).exists();
+    let third = (0..3).find(|host| !has_layer(host)).expect("two keep it");
     let sender = || (staged(world, third) > 0).then_some(receiver);
     let killed = kill_during(world, || assert_complete(&clients[third], "sender", &layer), sender);
     boot_again(world, killed.expect("the third fetches it"));
@@ -169,9 +173,9 @@ fn quorum_loss_allows_pulls_but_no_pushes(world: &World, clients: &[Client]) {
     }
 
     assert_complete(&clients[0], "last", &layer);
-    let refused = put(&clients[0], "later", &layer).unwrap();
+    let response = put(&clients[0], "later", &layer).unwrap();
     assert_eq!(
-        (refused.status, refused.code().as_str()),
+        (response.status, response.code().as_str()),
         (503, "UNAVAILABLE"),
         "no push is acknowledged without a quorum"
     );
@@ -198,9 +202,12 @@ fn full_disk_refuses_a_push_cleanly(world: &World, clients: &[Client]) {
 
     let layer = vec![5; 8 * MIB];
     let target = format!("/v2/jane/app/blobs/uploads/?digest={}", Digest::of(&layer));
-    let refused = clients[1].request("POST", &target, "", &layer);
-    let output = refused.json()["errors"][0]["message"].to_string();
-    assert!(refused.status == 503 && output.contains("free some space with 'skein image rm'"), "{refused:?}");
+    let response = clients[1].request("POST", &target, "", &layer);
+    let output = response.json()["errors"][0]["message"].to_string();
+    assert!(
+        response.status == 503 && output.contains("free some space with 'skein image rm'"),
+        "{response:?}"
+    );
     assert_eq!(world.run(1, &["ls", staging]), "", "a blob that does not fit leaves nothing behind");
 
     world.run(1, &["umount", staging]);
@@ -209,7 +216,7 @@ fn full_disk_refuses_a_push_cleanly(world: &World, clients: &[Client]) {
 
 fn concurrent_pushes_are_all_complete(world: &World, clients: &[Client]) {
     let layer = vec![6; 8 * MIB];
-    let others = [vec![7; MIB], vec![8; MIB]];
+    let rival_layers = [vec![7; MIB], vec![8; MIB]];
     testbed::clock::threads(|scope| {
         for number in 0..5 {
             let client = &clients[number % 3];
@@ -217,10 +224,10 @@ fn concurrent_pushes_are_all_complete(world: &World, clients: &[Client]) {
             scope.spawn(move || push(client, &format!("same-{number}"), layer));
         }
 
-        for (client, other) in clients.iter().zip(&others) {
+        for (client, rival_layer) in clients.iter().zip(&rival_layers) {
             scope.spawn(|| {
                 for _ in 0..5 {
-                    push(client, "contended", other);
+                    push(client, "contended", rival_layer);
                 }
             });
         }
@@ -230,12 +237,15 @@ fn concurrent_pushes_are_all_complete(world: &World, clients: &[Client]) {
         assert_complete(&clients[number % 3], &format!("same-{number}"), &layer);
     }
 
-    let named = clients[2].get("/v2/jane/app/manifests/contended").body;
-    let last = others.iter().find(|other| manifest(other) == named).expect("one of both is the last");
-    assert_complete(&clients[2], "contended", last);
+    let tagged_manifest = clients[2].get("/v2/jane/app/manifests/contended").body;
+    let winner = rival_layers
+        .iter()
+        .find(|rival_layer| manifest(rival_layer) == tagged_manifest)
+        .expect("one of both is the last");
+    assert_complete(&clients[2], "contended", winner);
 
-    for other in &others {
-        assert_complete(&clients[2], &Digest::of(&manifest(other)).to_string(), other);
+    for rival_layer in &rival_layers {
+        assert_complete(&clients[2], &Digest::of(&manifest(rival_layer)).to_string(), rival_layer);
     }
 
     assert_eq!((0..3).map(|host| staged(world, host)).sum::<usize>(), 0);

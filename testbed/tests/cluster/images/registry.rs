@@ -46,18 +46,20 @@ fn pod_fetches_only_its_own_platform(world: &World, push: &str) {
 
     let native = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     // The largest blob decides which node holds the second copy, so the index brings nothing to the third node.
-    let (other, layer) = platform("s390x", &"far ".repeat(100_000));
+    let (foreign_descriptor, layer) = platform("s390x", &"far ".repeat(100_000));
     let (native, _) = platform(native, "near\n");
     let kind = "application/vnd.oci.image.index.v1+json";
-    let index = json!({"schemaVersion": 2, "mediaType": kind, "manifests": [other, native]}).to_string();
+    let index =
+        json!({"schemaVersion": 2, "mediaType": kind, "manifests": [foreign_descriptor, native]}).to_string();
     let headers = format!("content-type: {kind}\r\n");
     assert_eq!(
         client.request("PUT", "/v2/jane/platforms/manifests/1", &headers, index.as_bytes()).status,
         201
     );
 
-    let has_other = |host: &usize| world.host(*host).data_path().join("blobs/sha256").join(&layer).exists();
-    let third = (0..3).find(|host| !has_other(host)).unwrap();
+    let has_foreign_layer =
+        |host: &usize| world.host(*host).data_path().join("blobs/sha256").join(&layer).exists();
+    let third = (0..3).find(|host| !has_foreign_layer(host)).unwrap();
     let app = format!("{REGISTRY}/jane/platforms:1");
     assert!(sh(world, third, &format!("skein image inspect {app}")).contains("\"Architecture\""));
 
@@ -67,7 +69,7 @@ fn pod_fetches_only_its_own_platform(world: &World, push: &str) {
     world.apply(0, &pod);
     world.until("the pod has run", || world.phase(0, "of-platforms") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "of-platforms"]), "near\n");
-    assert!(!has_other(&third), "the other platform's layer is not fetched");
+    assert!(!has_foreign_layer(&third), "the other platform's layer is not fetched");
 
     world.run(0, &["skein", "delete", "pod", "of-platforms"]);
 }
@@ -103,10 +105,10 @@ pub fn registry_works_with_real_clients(world: &World) {
     sh(world, 2, &format!("{share} -u jane:secret -d '{{\"readers\": [\"eve\"]}}'"));
     assert_eq!(sh(world, 2, &format!("{inspect} eve:secret")), digest);
 
-    let anonymous = inspect.replace("--creds", "--no-creds");
-    fails(world, 2, &anonymous, "unauthorized");
+    let anonymous_inspect = inspect.replace("--creds", "--no-creds");
+    fails(world, 2, &anonymous_inspect, "unauthorized");
     sh(world, 0, "skein repository share jane/app --public");
-    assert_eq!(sh(world, 2, &anonymous), digest);
+    assert_eq!(sh(world, 2, &anonymous_inspect), digest);
 
     fails(world, 0, "skein repository share jane/app:1 --private", "use jane/app");
     assert!(sh(world, 0, "skein repository ls").contains("\njane/app "));

@@ -37,10 +37,10 @@ fn record(world: &World, seen_by: usize, name: &str) -> Option<Value> {
 /// Indices of the hosts that hold the image, in the order in which they are tried.
 fn holders(world: &World, seen_by: usize, name: &str) -> Vec<usize> {
     let image = record(world, seen_by, name).unwrap_or_default();
-    let named = image["status"]["holders"].as_array().cloned().unwrap_or_default();
+    let holder_names = image["status"]["holders"].as_array().cloned().unwrap_or_default();
     let index =
         |name: &Value| (0..world.testbed.hosts().len()).find(|index| world.host(*index).name() == name);
-    named.iter().filter_map(index).collect()
+    holder_names.iter().filter_map(index).collect()
 }
 
 /// The file of the image's largest blob.
@@ -54,12 +54,15 @@ fn layer(world: &World, seen_by: usize, index: usize, name: &str) -> PathBuf {
 
 fn removed_image_is_reported_by_its_pods(world: &World) {
     world.run(0, &["skein", "image", "load", "--name", "gone:1", "/srv/small.tar"]);
-    let listed = || world.run(1, &["skein", "image", "ls"]);
-    assert!(listed().contains("docker.io/library/gone:1"), "{}", listed());
+    let listing = || world.run(1, &["skein", "image", "ls"]);
+    assert!(listing().contains("docker.io/library/gone:1"), "{}", listing());
     assert_eq!(world.run(1, &["skein", "image", "rm", "gone:1"]), "image/gone:1 removed\n");
 
-    let remaining = world.run(0, &["skein", "image", "ls"]);
-    assert!(!remaining.contains("gone:1") && remaining.contains("docker.io/library/small:1"), "{remaining}");
+    let remaining_images = world.run(0, &["skein", "image", "ls"]);
+    assert!(
+        !remaining_images.contains("gone:1") && remaining_images.contains("docker.io/library/small:1"),
+        "{remaining_images}"
+    );
 
     let output = world.fails(0, &["skein", "image", "rm", "gone:1"]);
     assert!(output.starts_with("error: ") && output.contains("\"gone:1\" not found"), "{output}");
@@ -100,38 +103,41 @@ fn holder_with_a_corrupt_blob_is_skipped(world: &World) {
     let copies = holders(world, 0, "second");
     assert_eq!((copies.len(), copies[0]), (2, 0), "the first holder is tried first");
 
-    let other = (0..3).find(|index| !copies.contains(index)).unwrap();
-    let good = layer(world, 0, copies[1], "second");
-    let bad = layer(world, 0, 0, "second");
-    let mut bytes = std::fs::read(&bad).unwrap();
-    let intact = bytes.clone();
-    bytes[intact.len() / 2] ^= 1;
-    std::fs::write(&bad, &bytes).unwrap();
-    assert_runs_on(world, 0, "second", other);
+    let non_holder = (0..3).find(|index| !copies.contains(index)).unwrap();
+    let good_path = layer(world, 0, copies[1], "second");
+    let bad_path = layer(world, 0, 0, "second");
+    let mut bytes = std::fs::read(&bad_path).unwrap();
+    let intact_bytes = bytes.clone();
+    bytes[intact_bytes.len() / 2] ^= 1;
+    std::fs::write(&bad_path, &bytes).unwrap();
+    assert_runs_on(world, 0, "second", non_holder);
 
-    let fetched = std::fs::read(layer(world, 0, other, "second")).unwrap();
-    assert!(fetched == intact && fetched == std::fs::read(good).unwrap(), "the second holder's bytes");
+    let fetched_bytes = std::fs::read(layer(world, 0, non_holder, "second")).unwrap();
+    assert!(
+        fetched_bytes == intact_bytes && fetched_bytes == std::fs::read(good_path).unwrap(),
+        "the second holder's bytes"
+    );
 
-    let mut repaired = pod("repaired", "true", "Never");
-    repaired["spec"]["containers"][0]["image"] = json!("second:1");
-    repaired["spec"]["nodeName"] = json!("host1");
-    world.apply(0, &repaired);
+    let mut repair_pod = pod("repaired", "true", "Never");
+    repair_pod["spec"]["containers"][0]["image"] = json!("second:1");
+    repair_pod["spec"]["nodeName"] = json!("host1");
+    world.apply(0, &repair_pod);
     world.until("a pod runs where the bad bytes were", || world.phase(0, "repaired") == "Succeeded");
-    assert!(std::fs::read(&bad).unwrap() == intact, "they were fetched again");
+    assert!(std::fs::read(&bad_path).unwrap() == intact_bytes, "they were fetched again");
 }
 
 fn dead_holder_is_skipped(world: &World) {
-    let first = world.follower();
-    write_archive(world, first, "third");
-    load(world, first, "third");
+    let first_holder = world.follower();
+    write_archive(world, first_holder, "third");
+    load(world, first_holder, "third");
     let copies = holders(world, 0, "third");
-    assert_eq!((copies.len(), copies[0]), (2, first));
+    assert_eq!((copies.len(), copies[0]), (2, first_holder));
 
-    let other = (0..3).find(|index| !copies.contains(index)).unwrap();
-    assert!(!layer(world, 0, other, "third").exists());
+    let non_holder = (0..3).find(|index| !copies.contains(index)).unwrap();
+    assert!(!layer(world, 0, non_holder, "third").exists());
 
-    world.host(first).kill(KillMode::Silent).unwrap();
-    assert_runs_on(world, 0, "third", other);
+    world.host(first_holder).kill(KillMode::Silent).unwrap();
+    assert_runs_on(world, 0, "third", non_holder);
 }
 
 #[test]

@@ -149,8 +149,8 @@ fn current_restic_keeps_holes_and_attributes() {
 
     assert_eq!(expect_success(&world, 0, "skein backup ls").lines().count(), 2);
     expect_success(&world, 0, "skein volume restore copy --from data");
-    let found = r#"s = os.stat("sparse"); print(s.st_size, s.st_blocks < 100, *[os.getxattr(path, "user.a") for path in (".", "sparse")])"#;
-    assert_eq!(python("copy", found), "67108864 True b'b' b'b'\n");
+    let print_attributes = r#"s = os.stat("sparse"); print(s.st_size, s.st_blocks < 100, *[os.getxattr(path, "user.a") for path in (".", "sparse")])"#;
+    assert_eq!(python("copy", print_attributes), "67108864 True b'b' b'b'\n");
 
     expect_success(&world, 1, "restic -r /srv/r --password-command 'echo p' --no-cache check --read-data");
 }
@@ -206,10 +206,10 @@ fn agent_memory_does_not_grow_with_a_volume() {
 
     measure("skein backup create");
     let sums = "find . -type f | sort | xargs cksum | cksum";
-    let saved = volume("data", &format!("{sums}; rm large"));
+    let original_sums = volume("data", &format!("{sums}; rm large"));
 
     measure("skein volume restore copy --from data");
-    assert_eq!(volume("copy", sums), saved);
+    assert_eq!(volume("copy", sums), original_sums);
     assert!(
         agents().iter().zip(before).all(|(after, before)| *after < before + 48),
         "{before:?} {:?}",

@@ -72,15 +72,15 @@ fn docker_cli_logs_in_pushes_and_pulls() {
     let image = format!("{registry}/team/app:1");
     let login =
         |password: &str| format!("echo {password} | docker login -u user --password-stdin {registry}");
-    let refused = |script: &str, words: &str| {
+    let assert_refused = |script: &str, words: &str| {
         let (is_ok, text) = attempt(world, script);
         assert!(!is_ok && text.contains(words), "{script}: {text}");
     };
 
     write(world, "Dockerfile", "FROM small:1\nRUN echo pushed > /file\n");
     run(world, &format!("docker build -qt {image} ."));
-    refused(&format!("docker push {image}"), "login");
-    refused(&login("wrong"), "rejected the username and password");
+    assert_refused(&format!("docker push {image}"), "login");
+    assert_refused(&login("wrong"), "rejected the username and password");
     assert!(run(world, &login("secret")).contains("Login Succeeded"));
     assert!(run(world, &format!("docker push {image}")).contains("digest: sha256:"));
 
@@ -88,9 +88,9 @@ fn docker_cli_logs_in_pushes_and_pulls() {
         run(world, &format!("docker rmi {image}; docker pull {image}; docker run --rm {image} cat /file"));
     assert!(text.contains("Downloaded newer image") && text.ends_with("pushed\n"), "{text}");
 
-    refused(&format!("docker pull {image}9"), "has no team/app:19");
+    assert_refused(&format!("docker pull {image}9"), "has no team/app:19");
     run(world, &format!("docker rmi {image}; docker logout {registry}"));
-    refused(&format!("docker run {image}"), "login");
+    assert_refused(&format!("docker run {image}"), "login");
 
     // A registry that only this node reaches. The testbed blocks every registry that has no hosts.toml.
     write(world, "registry.yml", "version: 0.1\nstorage: {inmemory: {}}\nhttp: {addr: '127.0.0.1:5004'}\n");
@@ -123,37 +123,37 @@ fn compose_project_survives_change_and_reboot() {
     run(world, "skein compose up -d --wait");
     assert_eq!(curl(world, &["10.77.0.11:8080"]), "built\n");
 
-    let first = ids();
+    let original_ids = ids();
     run(world, "skein compose up -d --wait");
-    assert_eq!(ids(), first, "nothing has changed");
+    assert_eq!(ids(), original_ids, "nothing has changed");
 
     run(world, "FLAVOUR=new skein compose up -d --wait db");
-    let changed: Vec<bool> = ids().lines().zip(first.lines()).map(|(new, old)| new != old).collect();
+    let changed: Vec<bool> = ids().lines().zip(original_ids.lines()).map(|(new, old)| new != old).collect();
     assert_eq!(changed, [true, false]);
 
-    let inside = "skein compose exec -T db cat /data/starts /run/secrets/password /etc/motd";
-    assert_eq!(run(world, inside), "old\nnew\nsecret\nwelcome");
+    let read_files = "skein compose exec -T db cat /data/starts /run/secrets/password /etc/motd";
+    assert_eq!(run(world, read_files), "old\nnew\nsecret\nwelcome");
     assert!(run(world, "timeout 5 skein compose logs -f db || true").contains("started new"));
 
-    let once = run(
+    let one_off_output = run(
         world,
         "skein compose run --rm --no-deps -T web sh -c 'echo GET / HTTP/1.0 | nc db 5432 && echo reached'",
     );
-    assert!(once.contains("reached"), "{once}");
+    assert!(one_off_output.contains("reached"), "{one_off_output}");
 
-    let elsewhere = world.fails(1, &["skein", "run", "--name", "shop-db-1", "small:1"]);
-    assert!(elsewhere.contains("on node host1") && elsewhere.contains("project name"), "{elsewhere}");
+    let error = world.fails(1, &["skein", "run", "--name", "shop-db-1", "small:1"]);
+    assert!(error.contains("on node host1") && error.contains("project name"), "{error}");
 
     world.host(0).kill(KillMode::Silent).unwrap();
     world.host(0).boot().unwrap();
     world.host(0).start_agent().unwrap();
-    world.until("the project is back", || attempt(world, inside).1.starts_with("old\nnew\nnew\n"));
+    world.until("the project is back", || attempt(world, read_files).1.starts_with("old\nnew\nnew\n"));
     world.until("its port answers", || curl(world, &["10.77.0.11:8080"]) == "built\n");
     run(world, "skein compose down -v --rmi local");
 
-    let remaining =
+    let leftovers =
         run(world, "skein get pods,pvc,networks -o name; docker images --format '{{.Repository}}'");
-    assert!(!remaining.contains("shop"), "{remaining}");
+    assert!(!leftovers.contains("shop"), "{leftovers}");
 }
 
 #[test]
@@ -201,8 +201,8 @@ fn traefik_follows_containers_across_agent_restart() {
     };
 
     routes("before");
-    let started = || run(world, "docker inspect -f '{{.State.Pid}}' proxy");
-    let pid = started();
+    let proxy_pid = || run(world, "docker inspect -f '{{.State.Pid}}' proxy");
+    let pid = proxy_pid();
 
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();
     world.host(0).start_agent_with(&["--docker-socket"], false).unwrap();
@@ -210,5 +210,5 @@ fn traefik_follows_containers_across_agent_restart() {
         attempt(world, "unset DOCKER_HOST; docker ps").1.contains("proxy")
     });
     routes("after");
-    assert_eq!(started(), pid);
+    assert_eq!(proxy_pid(), pid);
 }

@@ -85,12 +85,12 @@ fn operators_follow_resources_across_failover() {
     world.apply(node, &web);
     sh(world, node, "skein expose deployment/web --port=8080");
 
-    let until = |what: &str, test: &dyn Fn() -> bool| {
+    let until = |what: &str, condition: &dyn Fn() -> bool| {
         let limit = std::time::Duration::from_secs(180);
         let interval = std::time::Duration::from_millis(200);
         let logs = "for p in kopf traefik; do skein logs --tail 30 $p 2>&1; done; true";
-        let reached = testbed::clock::poll(limit, interval, || test().then_some(()));
-        assert!(reached.is_some(), "{what}: {}", sh(world, node, logs));
+        let outcome = testbed::clock::poll(limit, interval, || condition().then_some(()));
+        assert!(outcome.is_some(), "{what}: {}", sh(world, node, logs));
     };
 
     let both_follow = |name: &str| {
@@ -117,7 +117,7 @@ fn operators_follow_resources_across_failover() {
     let leader = world.status(node).unwrap()["leader"].clone();
     world.testbed.host(leader.as_str().unwrap()).unwrap().kill(KillMode::Silent).unwrap();
     world.until("another node leads", || {
-        world.status(node).is_some_and(|now| now["leader"].is_string() && now["leader"] != leader)
+        world.status(node).is_some_and(|status| status["leader"].is_string() && status["leader"] != leader)
     });
 
     sh(world, node, "skein delete greeting before --wait=false");

@@ -30,8 +30,8 @@ fn example_stack_runs_and_matches_its_manifests() {
     world.until("the worker's records are counted", || {
         curl(world, &["10.77.0.12:8080"]).strip_prefix("records: ").is_some_and(|count| count != "0\n")
     });
-    let again = deploy("");
-    assert!(again.lines().all(|line| line.ends_with(" unchanged")), "{again}");
+    let second_deploy = deploy("");
+    assert!(second_deploy.lines().all(|line| line.ends_with(" unchanged")), "{second_deploy}");
 }
 
 #[test]

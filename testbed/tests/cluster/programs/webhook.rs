@@ -66,15 +66,15 @@ fn kopf_admits_the_pods_of_clients_and_controllers() {
     unsafe_pod["spec"]["hostIPC"] = json!(true);
 
     let is_ready = || {
-        let answer = world.api(0).post("/api/v1/namespaces/default/pods?dryRun=All", &unsafe_pod);
-        answer.is_err_and(|error| error.to_string().contains("denied the request: hostIPC is not allowed"))
+        let response = world.api(0).post("/api/v1/namespaces/default/pods?dryRun=All", &unsafe_pod);
+        response.is_err_and(|error| error.to_string().contains("denied the request: hostIPC is not allowed"))
             && world.get(0, "mutatingwebhookconfiguration", "kopf.example.com")["webhooks"][0].is_object()
     };
 
     let limit = std::time::Duration::from_secs(120);
     let interval = std::time::Duration::from_millis(500);
-    let registered = testbed::clock::poll(limit, interval, || is_ready().then_some(()));
-    assert!(registered.is_some(), "{}", world.run(0, &["sh", "-c", "skein logs --tail 40 kopf 2>&1"]));
+    let registration = testbed::clock::poll(limit, interval, || is_ready().then_some(()));
+    assert!(registration.is_some(), "{}", world.run(0, &["sh", "-c", "skein logs --tail 40 kopf 2>&1"]));
 
     world.apply(0, &app("web", 2));
     world.until("the Deployment's pods run", || world.running(0, "web").len() == 2);

@@ -27,8 +27,8 @@ pub fn kubeconfigs_work_until_revoked(release: Release) {
 
     until_version_is_raised(&world);
     run("skein kubeconfig >/srv/new; skein --kubeconfig /srv/mixed get nodes");
-    let listed = run("skein credential ls");
-    assert!(listed.contains("legacy") && listed.lines().count() == 3, "{listed}");
+    let listing = run("skein credential ls");
+    assert!(listing.contains("legacy") && listing.lines().count() == 3, "{listing}");
 
     let watch =
         world.host(0).spawn(["skein", "--kubeconfig", "/srv/old", "get", "nodes", "--watch"]).unwrap();

@@ -115,8 +115,8 @@ fn assert_widget_is_applied(world: &World, through: usize, size: usize) {
     apply("owner", size).unwrap();
     assert_eq!(world.get((through + 1) % HOSTS, "widget", "one")["spec"]["size"], size);
 
-    let invalid = apply("owner", 0).unwrap_err().to_string();
-    assert!(invalid.contains("self.size > 0"), "{invalid}");
+    let validation_error = apply("owner", 0).unwrap_err().to_string();
+    assert!(validation_error.contains("self.size > 0"), "{validation_error}");
     let conflict = apply("other", size + 1).unwrap_err().to_string();
     assert!(conflict.contains("conflict"), "{conflict}");
 }

@@ -50,6 +50,7 @@ pub fn start(world: &World) -> usize {
         counts(world) == [1, 1, 1] && world.running(0, "work").len() == 1
     });
 
+    // The Job's third pod, `db-0` and `kept`.
     3
 }
 
@@ -71,9 +72,11 @@ pub fn assert_nothing_is_lost(world: &World) {
     assert_eq!((counts(world), sh(world, 1, "wc -l </srv/runs").trim()), ([0, 2, 1], "3"));
 
     let uid = || -> Value { world.get(0, "pod", "db-0")["metadata"]["uid"].take() };
-    let old = uid();
+    let old_uid = uid();
     sh(world, 0, "skein delete pod db-0");
-    world.until("db-0 is recreated", || uid() != old && world.host(0).run(READ_DATABASE).unwrap().success());
+    world.until("db-0 is recreated", || {
+        uid() != old_uid && world.host(0).run(READ_DATABASE).unwrap().success()
+    });
     assert_eq!(world.run(0, &READ_DATABASE), "in-claim\n");
 
     sh(world, 0, "skein stop -t 0 kept && skein start kept");

@@ -41,6 +41,7 @@ fn corpus_files(name: &str) -> Vec<(String, Vec<u8>)> {
 /// Decodes one input. Returns whether it was accepted, or the violation.
 fn check_input(target: Target, bytes: &[u8]) -> Result<bool, String> {
     let before = sys::reset_peak();
+    // A target is its name, its seeds and its decoder.
     let result = std::panic::catch_unwind(|| (target.2)(bytes));
     let allocated = sys::peak_since(before);
     let accepted = result.map_err(|_| "a panic".to_string())??;
@@ -84,8 +85,8 @@ fn fuzz(target: Target, limit: Limit, seed: u64) -> (u64, u64) {
     while is_within_limit(tried) {
         let mut bytes = pool[rng.random_range(0..pool.len())].clone();
         for _ in 0..rng.random_range(1..=4) {
-            let other = &pool[rng.random_range(0..pool.len())];
-            bytes = mutate::mutate(&bytes, other, &mut rng);
+            let donor = &pool[rng.random_range(0..pool.len())];
+            bytes = mutate::mutate(&bytes, donor, &mut rng);
         }
 
         bytes.truncate(MAX_INPUT_BYTES);
@@ -315,15 +316,15 @@ fn code(text: &str) -> &str {
 /// The functions of a file that take bytes and are named like a decoder.
 fn decoder_functions(text: &str) -> Vec<&str> {
     let code = code(text);
-    let named = code.match_indices("fn ").filter_map(|(at, _)| {
+    let names = code.match_indices("fn ").filter_map(|(at, _)| {
         let signature = code[at + 3..].split(['{', ';']).next()?;
         let name = signature.split(['<', '(']).next()?;
-        let takes = signature.split("->").next()?;
+        let parameters = signature.split("->").next()?;
         let decodes = name.contains("decode") || name == "parse" || name.starts_with("from_backup");
-        (decodes && takes.contains("[u8]") && !takes.contains("&mut [u8]")).then_some(name)
+        (decodes && parameters.contains("[u8]") && !parameters.contains("&mut [u8]")).then_some(name)
     });
 
-    named.collect()
+    names.collect()
 }
 
 /// How often a file passes bytes to a library's decoder.
@@ -364,41 +365,45 @@ fn sources() -> Vec<(String, String)> {
 
 #[test]
 fn every_decoding_function_has_a_target() {
-    let mut found = Vec::new();
-    let mut unknown = Vec::new();
+    let mut decoders = Vec::new();
+    let mut unlisted = Vec::new();
     for (file, text) in sources() {
         for name in decoder_functions(&text) {
             let row = READERS.iter().find(|row| (row.0, row.1) == (file.as_str(), name));
             match row {
                 Some((_, _, Err(_))) => {}
                 Some((_, _, Ok(target))) => assert!(NAMES.contains(target), "no target {target}"),
-                None => unknown.push(format!("{file}: {name}")),
+                None => unlisted.push(format!("{file}: {name}")),
             }
 
-            found.push((file.clone(), name.to_owned()));
+            decoders.push((file.clone(), name.to_owned()));
         }
     }
 
-    assert!(unknown.is_empty(), "give these a target, or say in READERS which one reaches them: {unknown:?}");
-    let gone: Vec<_> = READERS
+    assert!(
+        unlisted.is_empty(),
+        "give these a target, or say in READERS which one reaches them: {unlisted:?}"
+    );
+    let stale_rows: Vec<_> = READERS
         .iter()
-        .filter(|row| !found.iter().any(|(file, name)| (row.0, row.1) == (file, name)))
+        .filter(|row| !decoders.iter().any(|(file, name)| (row.0, row.1) == (file, name)))
         .collect();
-    assert!(gone.is_empty(), "these no longer exist: {gone:?}");
+    assert!(stale_rows.is_empty(), "these no longer exist: {stale_rows:?}");
 }
 
 #[test]
 fn every_use_of_a_library_decoder_has_a_target() {
-    let mut found: Vec<(String, usize)> = sources()
+    let mut actual_counts: Vec<(String, usize)> = sources()
         .into_iter()
         .map(|(file, text)| (file, count_library_decodes(&text)))
         .filter(|row| row.1 > 0)
         .collect();
-    found.sort();
+    actual_counts.sort();
 
-    let mut known: Vec<(String, usize)> = HANDED_ON.iter().map(|row| (row.0.to_owned(), row.1)).collect();
-    known.sort();
-    assert_eq!(found, known, "a new decoder needs a target, or a reason in HANDED_ON");
+    let mut listed_counts: Vec<(String, usize)> =
+        HANDED_ON.iter().map(|row| (row.0.to_owned(), row.1)).collect();
+    listed_counts.sort();
+    assert_eq!(actual_counts, listed_counts, "a new decoder needs a target, or a reason in HANDED_ON");
 
     let targets = HANDED_ON.iter().filter_map(|row| row.2.ok());
     for target in targets {
@@ -417,10 +422,10 @@ fn long_tar_names_are_not_read_into_memory() {
         header.set_cksum();
         archive.append(&header, std::io::repeat(b'a').take(100 << 20)).unwrap();
 
-        let short = zstd::encode_all(archive.into_inner().unwrap().as_slice(), 1).unwrap();
-        assert!(short.len() < 64 << 10, "{}", short.len());
-        assert_eq!(check_input(target_named("image-archive"), &short), Ok(false));
-        assert_eq!(check_input(target_named("image-layer"), &short), Ok(false));
+        let compressed = zstd::encode_all(archive.into_inner().unwrap().as_slice(), 1).unwrap();
+        assert!(compressed.len() < 64 << 10, "{}", compressed.len());
+        assert_eq!(check_input(target_named("image-archive"), &compressed), Ok(false));
+        assert_eq!(check_input(target_named("image-layer"), &compressed), Ok(false));
     }
 }
 
@@ -436,7 +441,7 @@ fn harness_detects_panics_and_unbounded_memory() {
 #[test]
 #[ignore = "run by `make fuzz`"]
 fn fuzz_for_the_configured_time() {
-    let expected = std::env::var("SKEIN_FUZZ_TARGET").unwrap_or_default();
+    let selected_name = std::env::var("SKEIN_FUZZ_TARGET").unwrap_or_default();
     let seconds: u64 =
         std::env::var("SKEIN_FUZZ_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(60);
     let seed = std::env::var("SKEIN_FUZZ_SEED")
@@ -444,8 +449,8 @@ fn fuzz_for_the_configured_time() {
         .and_then(|text| text.parse().ok())
         .unwrap_or(u64::from(std::process::id()));
     let targets: Vec<Target> =
-        all().into_iter().filter(|target| expected.is_empty() || target.0 == expected).collect();
-    assert!(!targets.is_empty(), "no target {expected}; there are {NAMES:?}");
+        all().into_iter().filter(|target| selected_name.is_empty() || target.0 == selected_name).collect();
+    assert!(!targets.is_empty(), "no target {selected_name}; there are {NAMES:?}");
 
     println!("seed {seed}");
 
@@ -477,13 +482,13 @@ fn save_current_encodings() {
         std::fs::create_dir_all(corpus(name)).unwrap();
         let files: Vec<PathBuf> =
             std::fs::read_dir(corpus(name)).unwrap().map(|file| file.unwrap().path()).collect();
-        let saved: Vec<Vec<u8>> = files.iter().map(|file| std::fs::read(file).unwrap()).collect();
+        let saved_inputs: Vec<Vec<u8>> = files.iter().map(|file| std::fs::read(file).unwrap()).collect();
         let generation = |file: &PathBuf| file.file_name()?.to_str()?.split('-').nth(1)?.parse::<u32>().ok();
-        let next = files.iter().filter_map(generation).max().unwrap_or(0) + 1;
+        let next_generation = files.iter().filter_map(generation).max().unwrap_or(0) + 1;
 
         for (n, bytes) in seeds().into_iter().enumerate() {
-            if check(&bytes) == Ok(true) && !saved.contains(&bytes) {
-                std::fs::write(corpus(name).join(format!("seed-{next}-{n:02}")), bytes).unwrap();
+            if check(&bytes) == Ok(true) && !saved_inputs.contains(&bytes) {
+                std::fs::write(corpus(name).join(format!("seed-{next_generation}-{n:02}")), bytes).unwrap();
             }
         }
     }

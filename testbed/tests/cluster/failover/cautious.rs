@@ -158,7 +158,7 @@ fn start_ordered_set(world: &World, node: &str) {
     });
 }
 
-/// `urgent` runs on `node`, and its only alternative is the place of `stored-0` on `other`.
+/// `urgent` runs on `node`, and its only alternative is the place of `stored-0` on `other_node`.
 fn start_preemptor(world: &World, node: &str, other_node: &str) {
     let class = json!({"metadata": {"name": "high"}, "value": 1000});
     world.api(0).post("/apis/scheduling.k8s.io/v1/priorityclasses", &class).unwrap();

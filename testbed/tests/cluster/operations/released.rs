@@ -20,7 +20,7 @@ fn unpack(program: &str, args: &[&str], file: &Path) -> Vec<u8> {
     output.stdout
 }
 
-/// Whether `found` has everything in `expected`. A later build may add fields.
+/// Whether `actual` has everything in `expected`. A later build may add fields.
 pub fn is_superset(actual: &Value, expected: &Value) -> bool {
     match expected {
         Value::Object(fields) => fields.iter().all(|(name, value)| is_superset(&actual[name], value)),

@@ -35,7 +35,7 @@ fn binding(name: &str, role: &str, account: &str) -> Value {
     json!({"metadata": {"name": name}, "roleRef": {"kind": "ClusterRole", "name": role}, "subjects": [subject]})
 }
 
-/// A namespace `team`, and the token of its administrator.
+/// Creates the namespace "team", and returns the token of its administrator.
 fn team(world: &World) -> String {
     world.create_namespace("team");
     world.until("the default roles exist", || {

@@ -27,7 +27,7 @@ pub fn apply_service(world: &World, name: &str, overrides: Value) -> String {
     world.get(0, "service", name)["spec"]["clusterIP"].as_str().unwrap_or("").into()
 }
 
-/// Starts a web server on a node, as an endpoint of the Service `app`.
+/// Starts a web server on a node, as an endpoint of the application's Service.
 pub fn start_server(world: &World, name: &str, app: &str, node: usize) {
     let mut server = pod(name, "exec httpd -f -p 8080 -h /www", "Always");
     server["metadata"]["labels"] = json!({"app": app});

@@ -116,7 +116,7 @@ pub fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchError> {
     }
 
     let skein = skein::Skein::start(&directory.join("ours"))?;
-    if let Some(other) = other {
+    if let Some(other) = other_binary {
         let other = skein::Skein::from_cluster(Cluster::form_with_binary(
             "bench-other",
             &directory.join("other"),

@@ -38,13 +38,13 @@ pub struct User {
     /// Facts about the credential, such as the pod that a token is bound to.
     pub extra: BTreeMap<String, Vec<String>>,
     /// Connected through this node's Unix socket.
-    pub local: bool,
+    pub is_local: bool,
 }
 
 impl User {
     /// Root on this machine, by the Unix socket.
     pub fn root() -> User {
-        User { local: true, ..User::remote("root", true) }
+        User { is_local: true, ..User::remote("root", true) }
     }
 
     /// An authenticated remote user.
@@ -132,7 +132,7 @@ impl Authorizer {
 
     /// Waits briefly for all acknowledged writes. Without a quorum, the local state decides.
     pub async fn catch_up(&self) {
-        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.store.linearizable()).await;
+        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.store.linearizable_view()).await;
     }
 
     /// Returns once the user no longer has this permission.
@@ -157,7 +157,7 @@ pub struct Notes {
     /// Added to the request's entry in the audit log.
     pub annotations: BTreeMap<String, String>,
     /// The name of the object that the request created.
-    pub created: Option<String>,
+    pub created_name: Option<String>,
     /// The kind in the version of the request's path, and its subresource.
     pub resource: Option<(&'static api::Kind, String)>,
     /// Each gets an entry of its own in the audit log.

@@ -47,7 +47,7 @@ use catalog::{Manifest, Removal, Snapshot};
 use directory::Tunnel;
 use jobs::Job;
 use restic::Restic;
-use settings::{HISTORY, History, REQUEST, SETTINGS, Settings};
+use settings::{HISTORY_KEY, History, REQUEST_KEY, SETTINGS, Settings};
 
 /// An operation on backups failed.
 #[derive(Debug, thiserror::Error)]
@@ -130,16 +130,16 @@ fn random_nonce() -> [u8; 12] {
     nonce
 }
 
-fn new_id() -> String {
+fn new_backup_id() -> String {
     format!("{}-{:04x}", clock::agreed().strftime("%Y%m%d-%H%M%S"), clock::random_u64() & 0xffff)
 }
 
 /// `None` if backups are not configured.
 pub fn health(view: &View) -> Option<BackupHealth> {
-    let settings = Settings::of(view).ok()?;
-    let mut health = settings.health(&History::of(view), clock::agreed().as_second());
+    let settings = Settings::from_view(view).ok()?;
+    let mut health = settings.health(&History::from_view(view), clock::agreed().as_second());
     let is_removed =
-        |node: &String| crate::identity::roster::in_view(view).iter().all(|member| member.name != *node);
+        |node: &String| crate::identity::roster::read_members(view).iter().all(|member| member.name != *node);
     if let Some(node) = settings.node.filter(is_removed) {
         health.notes.push(format!("the backup repository was on {node}, which has been removed: copy its directory to a node, and run 'skein backup configure' there"));
     }
@@ -148,8 +148,8 @@ pub fn health(view: &View) -> Option<BackupHealth> {
 }
 
 async fn read_manifest(restic: &Restic, backup: &Snapshot) -> Result<Manifest, BackupError> {
-    let manifest: Manifest = restic.read_json(&backup.id, catalog::MANIFEST).await?;
-    if manifest.format > catalog::FORMAT {
+    let manifest: Manifest = restic.read_json(&backup.id, catalog::MANIFEST_KIND).await?;
+    if manifest.format > catalog::MANIFEST_FORMAT {
         return Err(BackupError::Invalid(
             "the backup was made by a newer release of skein: upgrade first".into(),
         ));
@@ -165,11 +165,11 @@ fn summaries(snapshots: &[Snapshot]) -> Vec<BackupSummary> {
 /// The snapshots that volumes wait for. `None` while a volume is moved, because that may be a restore.
 fn snapshots_in_use(view: &View) -> Option<Vec<String>> {
     let volumes = store::list(view, PersistentVolume::KIND, None);
-    let awaited = volumes.iter().filter_map(pending::of).map(|copy| copy.snapshot);
+    let awaited = volumes.iter().filter_map(pending::awaited_copy).map(|copy| copy.snapshot);
     (!volumes.iter().any(is_moving)).then(|| awaited.collect())
 }
 
-async fn forget(restic: &Restic, removal: &Removal) -> Result<(), BackupError> {
+async fn forget_snapshots(restic: &Restic, removal: &Removal) -> Result<(), BackupError> {
     restic.forget(&removal.manifests).await?;
     restic.forget(&removal.data).await
 }
@@ -202,13 +202,13 @@ impl Backups {
         }
     }
 
-    async fn view(&self) -> Result<View, BackupError> {
+    async fn linearizable_view(&self) -> Result<View, BackupError> {
         Ok(self.objects.view(Freshness::Linearizable).await?)
     }
 
     async fn write(&self, plan: TransactionBuilder) -> Result<View, BackupError> {
         self.cluster.store.transact(plan.build(), None).await.map_err(write_error)?;
-        self.view().await
+        self.linearizable_view().await
     }
 
     fn member(&self, name: &str) -> Result<Member, BackupError> {
@@ -218,9 +218,9 @@ impl Backups {
     }
 
     /// Access to the configured repository.
-    async fn open(&self, view: &View) -> Result<Restic, BackupError> {
-        let settings = Settings::of(view)?;
-        let repository = settings.open(&*self.objects.keys.data_keys().await?)?;
+    async fn open_repository(&self, view: &View) -> Result<Restic, BackupError> {
+        let settings = Settings::from_view(view)?;
+        let repository = settings.decrypt_repository(&*self.objects.keys.data_keys().await?)?;
 
         let mut tunnel = None;
         if let Some(node) = settings.node.filter(|node| node != self.cluster.name()) {
@@ -236,10 +236,10 @@ impl Backups {
             tunnel = Some(opened.map_err(file_error(Path::new(&settings.location)))?);
         }
 
-        self.restic(repository, tunnel).await
+        self.new_restic(repository, tunnel).await
     }
 
-    async fn restic(
+    async fn new_restic(
         &self,
         repository: BackupRepository,
         tunnel: Option<Tunnel>,
@@ -250,7 +250,7 @@ impl Backups {
 
     /// Answers `Request::BackupDirectory`.
     pub async fn serve_directory(&self, send: quinn::SendStream, receive: quinn::RecvStream) {
-        let settings = Settings::of(&self.cluster.store.view()).ok();
+        let settings = Settings::from_view(&self.cluster.store.view()).ok();
         if let Some(settings) =
             settings.filter(|settings| settings.node.as_deref() == Some(self.cluster.name()))
         {
@@ -259,21 +259,22 @@ impl Backups {
     }
 
     pub async fn status(&self) -> Result<BackupStatus, BackupError> {
-        Ok(status(&self.view().await?))
+        Ok(status(&self.linearizable_view().await?))
     }
 
     /// Changes the settings. A new repository is opened or created first.
     pub async fn configure(&self, change: BackupChange) -> Result<BackupStatus, BackupError> {
-        let view = self.view().await?;
+        let view = self.linearizable_view().await?;
         if view.version() < features::BACKUPS {
             return Err(BackupError::ClusterTooOld);
         }
 
         let BackupChange { repository, node, every, keep } = change;
-        let old_settings = Settings::of(&view).ok();
+        let old_settings = Settings::from_view(&view).ok();
         let old_schedule =
             old_settings.as_ref().map_or(settings::DEFAULT_SCHEDULE, |old_settings| old_settings.schedule);
-        let schedule = old_schedule.changed(&ScheduleChange { every, keep }).map_err(BackupError::Invalid)?;
+        let schedule =
+            old_schedule.with_change(&ScheduleChange { every, keep }).map_err(BackupError::Invalid)?;
 
         let is_directory =
             repository.as_ref().is_some_and(|new_settings| settings::is_directory(&new_settings.location));
@@ -293,7 +294,9 @@ impl Backups {
                 let node = is_directory.then(|| node.unwrap_or(self.cluster.name().into()));
                 if old_at_location.is_none_or(|old_settings| old_settings.node != node) {
                     check_idle(&view)?;
-                    plan = plan.expect_unchanged(HISTORY, view.get(HISTORY.as_bytes())).delete(HISTORY);
+                    plan = plan
+                        .expect_unchanged(HISTORY_KEY, view.get(HISTORY_KEY.as_bytes()))
+                        .delete(HISTORY_KEY);
                 }
 
                 let preparing_node = self.member(node.as_deref().unwrap_or(self.cluster.name()))?.name;
@@ -328,34 +331,35 @@ impl Backups {
 
     /// Forgets the repository, which also ends a running backup.
     pub async fn disable(&self) -> Result<BackupStatus, BackupError> {
-        let plan = TransactionBuilder::new().delete(SETTINGS).delete(HISTORY).delete(REQUEST);
+        let plan = TransactionBuilder::new().delete(SETTINGS).delete(HISTORY_KEY).delete(REQUEST_KEY);
         Ok(status(&self.write(plan).await?))
     }
 
     /// Asks the leader for a backup, and returns its ID. Requests that wait for the same start share it.
     pub async fn request(&self) -> Result<String, BackupError> {
-        let view = self.view().await?;
-        Settings::of(&view)?;
+        let view = self.linearizable_view().await?;
+        Settings::from_view(&view)?;
 
-        if let Some(id) = store::get_json(&view, REQUEST) {
+        if let Some(id) = store::get_json(&view, REQUEST_KEY) {
             return Ok(id);
         }
 
-        let id = new_id();
-        let plan = TransactionBuilder::new().expect_absent(REQUEST).put(REQUEST, json!(id).to_string());
+        let id = new_backup_id();
+        let plan =
+            TransactionBuilder::new().expect_absent(REQUEST_KEY).put(REQUEST_KEY, json!(id).to_string());
         match self.write(plan).await {
             Ok(_) => Ok(id),
-            Err(error) => store::get_json(&self.view().await?, REQUEST).ok_or(error),
+            Err(error) => store::get_json(&self.linearizable_view().await?, REQUEST_KEY).ok_or(error),
         }
     }
 
     pub async fn list(&self) -> Result<Vec<BackupSummary>, BackupError> {
-        let restic = self.open(&self.view().await?).await?;
+        let restic = self.open_repository(&self.linearizable_view().await?).await?;
         Ok(summaries(&restic.snapshots().await?))
     }
 
     pub async fn inspect(&self, id: &str) -> Result<BackupContents, BackupError> {
-        let restic = self.open(&self.view().await?).await?;
+        let restic = self.open_repository(&self.linearizable_view().await?).await?;
         let snapshots = restic.snapshots().await?;
         let backup = catalog::find(&snapshots, id)?;
         Ok(read_manifest(&restic, backup).await?.contents)
@@ -363,9 +367,9 @@ impl Backups {
 
     /// Removes a backup. The next backup frees its space.
     pub async fn remove(&self, id: &str) -> Result<(), BackupError> {
-        let restic = self.open(&self.view().await?).await?;
+        let restic = self.open_repository(&self.linearizable_view().await?).await?;
         let snapshots = restic.snapshots_for_removal().await?;
-        let view = self.view().await?;
+        let view = self.linearizable_view().await?;
         let backup = catalog::find(&snapshots, id)?;
         check_idle(&view)?;
 
@@ -375,29 +379,29 @@ impl Backups {
             catalog::removal_of(&snapshots, backup, &snapshots_in_use(&view).ok_or_else(busy_error)?);
         restic.unlock().await?;
 
-        forget(&restic, &removal).await
+        forget_snapshots(&restic, &removal).await
     }
 }
 
 fn check_idle(view: &View) -> Result<(), BackupError> {
-    History::of(view).running.map_or(Ok(()), |(id, _)| Err(BackupError::Running(id)))
+    History::from_view(view).running.map_or(Ok(()), |(id, _)| Err(BackupError::Running(id)))
 }
 
 fn status(view: &View) -> BackupStatus {
     let volumes = store::list(view, PersistentVolume::KIND, None);
-    let waiting_volumes = volumes.iter().filter(|volume| pending::of(volume).is_some());
-    let restoring =
-        waiting_volumes.map(|volume| (selection::label(volume), volume_node(volume).unwrap_or("").into()));
+    let waiting_volumes = volumes.iter().filter(|volume| pending::awaited_copy(volume).is_some());
+    let restoring = waiting_volumes
+        .map(|volume| (selection::claim_label(volume), volume_node(volume).unwrap_or("").into()));
     let status = BackupStatus { restoring: restoring.collect(), ..BackupStatus::default() };
-    let Ok(Settings { location, node, schedule, .. }) = Settings::of(view) else { return status };
+    let Ok(Settings { location, node, schedule, .. }) = Settings::from_view(view) else { return status };
 
-    let History { running, last, .. } = History::of(view);
+    let History { running, last, .. } = History::from_view(view);
     BackupStatus {
         repository: Some(location),
         node,
         every_s: schedule.every_s,
         keep: schedule.keep,
-        queued: store::get_json(view, REQUEST),
+        queued: store::get_json(view, REQUEST_KEY),
         running: running.map(|(id, _)| id),
         last,
         health: health(view).unwrap_or_default(),

@@ -41,7 +41,7 @@ pub async fn run(
     lines: Sender<Bytes>,
 ) -> Result<Digest, LineError> {
     let build_error = |error: &dyn std::fmt::Display| LineError { line: 0, message: error.to_string() };
-    let _building = builder.images.building.read().await;
+    let _building = builder.images.build_lock.read().await;
 
     // Files that are exported need no image, unless it was given a name.
     let should_record = request.options.export.is_none() || !request.tags.is_empty();
@@ -58,7 +58,7 @@ pub async fn run(
         let image = images::build::build(
             &request.options,
             &host.builder.images.store,
-            &host.builder.images.sums,
+            &host.builder.images.digest_cache,
             &host,
         )?;
 
@@ -75,10 +75,10 @@ pub async fn run(
         return Ok(image.manifest);
     }
 
-    record(&builder.images, &image, &request.tags).await.map_err(|error| build_error(&error))
+    record_image(&builder.images, &image, &request.tags).await.map_err(|error| build_error(&error))
 }
 
-async fn record(images: &Images, image: &Loaded, tags: &[String]) -> Result<Digest, ImageError> {
+async fn record_image(images: &Images, image: &Loaded, tags: &[String]) -> Result<Digest, ImageError> {
     let names =
         tags.iter().map(|tag| Ok(parse_name(tag)?.to_string())).collect::<Result<Vec<_>, ImageError>>()?;
     let first_name = names.first().cloned().unwrap_or(format!("{UNTAGGED}@{}", image.manifest));

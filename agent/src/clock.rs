@@ -37,7 +37,7 @@ pub fn wall() -> Timestamp {
 
 /// The wall time for whatever is stored, signed or expired: this node's own, or the voters' while its clock is suspect.
 pub fn agreed() -> Timestamp {
-    let judgement = compare(|comparison, now| comparison.judge(now));
+    let judgement = with_comparison(|comparison, now| comparison.judge(now));
     if judgement.verdict == Verdict::Trusted {
         return wall();
     }
@@ -46,11 +46,11 @@ pub fn agreed() -> Timestamp {
 
 /// Whether this node's wall clock can be trusted at this moment.
 pub fn verdict() -> Verdict {
-    compare(|comparison, now| comparison.judge(now).verdict)
+    with_comparison(|comparison, now| comparison.judge(now).verdict)
 }
 
 /// Reads or updates what this node knows about the voters' clocks.
-pub fn compare<T>(action: impl FnOnce(&mut Comparison, Now) -> T) -> T {
+pub fn with_comparison<T>(action: impl FnOnce(&mut Comparison, Now) -> T) -> T {
     let mut comparison = COMPARISON.lock();
     action(&mut comparison, Now { monotonic_ms: millis(), wall_ms: wall().as_millisecond() })
 }

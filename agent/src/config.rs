@@ -86,7 +86,7 @@ impl Default for Config {
             name: None,
             upstream_dns: Vec::new(),
             certificate_lifetime: crate::timing::CERTIFICATE_LIFETIME,
-            compare_states: crate::timing::COMPARE_STATES,
+            compare_states: crate::timing::COMPARE_STATES_INTERVAL,
             commit: None,
             built: None,
         }

@@ -65,15 +65,25 @@ async fn lead(cluster: &Cluster, objects: &Objects, epoch: Epoch, events: &mpsc:
 
     // A write still in flight from an earlier run compares the revisions that this run starts from, so of two
     // conflicting writes one is rejected.
-    let Some(view) = cluster.store.linearizable().await else { return };
+    let Some(view) = cluster.store.linearizable_view().await else { return };
     info!(epoch = epoch.0, objects = view.len(), "starting the controllers");
     let (sender, outcomes) = mpsc::unbounded_channel();
     let control =
         Control::new(&view, clock::random_u64(), &cluster.identity.ca_certificate, *cluster.network());
     let views = cluster.store.objects();
-    Driver { cluster, objects, epoch, control, seen: view.revision(), views, sender, outcomes, events }
-        .run()
-        .await;
+    Driver {
+        cluster,
+        objects,
+        epoch,
+        control,
+        last_revision: view.revision(),
+        views,
+        outcome_sender: sender,
+        outcomes,
+        events,
+    }
+    .run()
+    .await;
 }
 
 struct Driver<'a> {
@@ -81,9 +91,9 @@ struct Driver<'a> {
     objects: &'a Objects,
     epoch: Epoch,
     control: Control,
-    seen: Revision,
+    last_revision: Revision,
     views: watch::Receiver<View>,
-    sender: mpsc::UnboundedSender<BatchOutcome>,
+    outcome_sender: mpsc::UnboundedSender<BatchOutcome>,
     outcomes: mpsc::UnboundedReceiver<BatchOutcome>,
     events: &'a mpsc::Sender<EventRecord>,
 }
@@ -116,16 +126,16 @@ impl Driver<'_> {
         let eviction_paused = crate::members::eviction_pause::is_on(&view);
         let now = Now { millis: clock::millis(), wall: clock::agreed() };
 
-        match view.changes(self.seen) {
+        match view.changes(self.last_revision) {
             Ok(changes) => {
                 for change in changes {
                     self.control.observe(change);
                 }
             }
-            Err(_) => self.restart(&view),
+            Err(_) => self.reload(&view),
         }
 
-        self.seen = view.revision().max(self.seen);
+        self.last_revision = view.revision().max(self.last_revision);
         self.control.set_clock_trusted(clock::verdict() == Verdict::Trusted);
         self.control.set_explaining(tracing::enabled!(Level::DEBUG));
 
@@ -165,7 +175,7 @@ impl Driver<'_> {
     /// The task ends with the webhooks' timeouts at the latest.
     fn admit(&self, request: control::admission::Request) {
         let objects = self.objects.clone();
-        let sender = self.sender.clone();
+        let sender = self.outcome_sender.clone();
         let id = request.id;
         spawn_in_span(async move {
             let result = objects.admit_for_controller(request, WriteOptions::default()).await;
@@ -174,8 +184,11 @@ impl Driver<'_> {
     }
 
     /// Reloads everything, because the history no longer reaches back to the last revision seen.
-    fn restart(&mut self, view: &View) {
-        warn!(seen = self.seen.0, "the history was compacted: controllers are reloading all objects");
+    fn reload(&mut self, view: &View) {
+        warn!(
+            seen = self.last_revision.0,
+            "the history was compacted: controllers are reloading all objects"
+        );
         self.control = Control::new(
             view,
             clock::random_u64(),
@@ -184,13 +197,13 @@ impl Driver<'_> {
         );
 
         // Outcomes of the old batches are discarded. Those batches compare revisions, so they are harmless.
-        (self.sender, self.outcomes) = mpsc::unbounded_channel();
+        (self.outcome_sender, self.outcomes) = mpsc::unbounded_channel();
     }
 
     fn propose(&self, batch: Batch) {
         let store = self.cluster.store.clone();
         let epoch = self.epoch;
-        let sender = self.sender.clone();
+        let sender = self.outcome_sender.clone();
         spawn_in_span(async move {
             let Batch { id, transaction, events, explanations } = batch;
             let outcome = match store.transact(transaction, Some(epoch)).await {

@@ -141,18 +141,18 @@ fn is_below_reserve(total: u64, free: u64, max_reserve: u64, was_low: bool) -> b
 
 /// Deletes the images that are no longer in the cluster.
 pub async fn collect_garbage(runtime: &Runtime, images: &Images, keeps_build_cache: bool) {
-    let Ok(_exclusive) = images.building.try_write() else { return };
+    let Ok(_exclusive) = images.build_lock.try_write() else { return };
     // With an incomplete state, everything would look like garbage.
     let Ok(view) = images.objects.view(Freshness::Linearizable).await else { return };
 
-    let prefix = keys::prefix(images::images(), None);
+    let prefix = keys::prefix(images::image_kind(), None);
     let records = view.prefix(prefix.as_bytes(), None);
     let live_digests = records.map(|entry| images::digests(&read_object(entry)?)).collect::<Option<Vec<_>>>();
     let Some(live_digests) = live_digests else { return };
 
     let uploaded_blobs = images.catalog.uploads.linked_blobs();
     let cache_blobs = if keeps_build_cache { build_cache::blobs(&view) } else { Vec::new() };
-    let held_digests = holds::all(&view).filter_map(|image| images::digests(&image));
+    let held_digests = holds::held_records(&view).filter_map(|image| images::digests(&image));
     let live_digests = live_digests
         .into_iter()
         .chain(held_digests)
@@ -162,7 +162,7 @@ pub async fn collect_garbage(runtime: &Runtime, images: &Images, keeps_build_cac
         .collect();
 
     if !keeps_build_cache {
-        let directories = images.cluster.config.data.join(build_cache::DIRECTORIES);
+        let directories = images.cluster.config.data.join(build_cache::MOUNTS_DIRECTORY);
         let _ = clock::blocking(move || ::images::files::remove_tree(&directories)).await;
     }
 

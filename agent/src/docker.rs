@@ -24,7 +24,7 @@ pub use images::PrunedImages;
 pub use volumes::PrunedVolumes;
 
 /// The field manager of the objects that are written here.
-const MANAGER: &str = "skein";
+const FIELD_MANAGER: &str = "skein";
 
 /// Which containers and volumes an operation reaches. Images and networks always belong to the whole cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,10 +47,10 @@ pub(crate) struct Context<'a> {
 impl Context<'_> {
     /// Writes on behalf of the caller, so that guards, quotas and webhooks apply.
     pub fn writer(&self, kind: &'static Kind) -> Objects {
-        self.objects.on_behalf_of(self.caller).managed_by(MANAGER, kind)
+        self.objects.on_behalf_of(self.caller).managed_by(FIELD_MANAGER, kind)
     }
 
-    pub async fn newest(&self) -> Result<View, ApiError> {
+    pub async fn linearizable_view(&self) -> Result<View, ApiError> {
         self.objects.view(Freshness::Linearizable).await
     }
 
@@ -128,6 +128,6 @@ fn is_gone_or_needed(error: &ApiError) -> bool {
     matches!(error, ApiError::NotFound { .. } | ApiError::Conflict { .. } | ApiError::FieldConflict { .. })
 }
 
-pub(crate) fn stored(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>> {
+pub(crate) fn stored_object(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>> {
     shared_object(view.get(keys::object(kind, namespace, name).as_bytes())?)
 }

@@ -94,7 +94,7 @@ pub(crate) async fn check_cluster(
     }
 
     // Zero means that no quorum was reached.
-    let revision = cluster.store.linearizable().await.map_or(0, |view| view.revision().0);
+    let revision = cluster.store.linearizable_view().await.map_or(0, |view| view.revision().0);
     let newcomer = has_joined.then_some(cluster.me().0);
     let requests = members(cluster, has_joined).map(async |member| {
         if member.node_id() == cluster.me() {
@@ -108,7 +108,7 @@ pub(crate) async fn check_cluster(
             Ok(Response::Findings(findings)) => serde_json::from_slice(&findings).unwrap_or_default(),
             _ if has_joined => Vec::new(),
             // If such a node is down, the checks of the paths to it say so.
-            _ if member.supported().newest < control::features::KERNEL_PROBES => {
+            _ if member.version_range().newest < control::features::KERNEL_PROBES => {
                 vec![Finding::note("agent", "not checked: it runs an older version of skein".into())]
             }
             _ => vec![Finding::of(
@@ -154,7 +154,7 @@ fn check_images(cluster: &Cluster) -> Vec<Finding> {
 async fn wait_for_overlay(cluster: &Cluster, fabric: &FabricHandle) {
     encryption::wait_for_key(cluster).await;
     let view = loop {
-        match cluster.store.linearizable().await {
+        match cluster.store.linearizable_view().await {
             Some(view) => break view,
             None => tokio::time::sleep(crate::timing::RETRY_PAUSE).await,
         }
@@ -187,7 +187,7 @@ pub(crate) async fn check_node(
     let ports = encryption::ports(cluster);
     let path_findings = join_all(peers.iter().map(|member| {
         let name = member.name.clone();
-        let overlay = layout.overlay(member).map(|address| Overlay { address, port: ports[0] });
+        let overlay = layout.overlay_address(member).map(|address| Overlay { address, port: ports[0] });
         let peer = Peer { name, mesh: member.address, api_port: member.api_port, overlay, has_ingress };
         peer.examine_member(overlay::is_ready(cluster, fabric, member))
     }));

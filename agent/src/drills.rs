@@ -38,7 +38,7 @@ pub(crate) struct Drills {
     runtime: Arc<Runtime>,
     pings: Arc<Pings>,
     /// Held while this node's own drill starts or ends.
-    changing: Mutex<()>,
+    change_lock: Mutex<()>,
 }
 
 /// A request for a drill, as it is sent to the drill's node.
@@ -51,7 +51,7 @@ struct StartRequest {
 
 impl Drills {
     pub fn new(cluster: Arc<Cluster>, runtime: Arc<Runtime>, pings: Arc<Pings>) -> Drills {
-        Drills { cluster, runtime, pings, changing: Mutex::default() }
+        Drills { cluster, runtime, pings, change_lock: Mutex::default() }
     }
 
     /// Starts a drill on any node, or only checks it.
@@ -67,7 +67,7 @@ impl Drills {
             return Err(DrillError::Running { node: local_drill.record.drill.node }.into());
         }
 
-        store.linearizable().await.ok_or_else(no_leader)?;
+        store.linearizable_view().await.ok_or_else(no_leader)?;
 
         // A node whose drill has just ended counts as down until it has returned and deleted its record.
         let have_returned = |view: &View| records::all(view).iter().all(Record::is_running);
@@ -114,9 +114,9 @@ impl Drills {
     }
 
     /// The newest state that this node can get. Drills must be listed and stopped without a quorum too.
-    async fn view(&self) -> View {
+    async fn best_effort_view(&self) -> View {
         let store = &self.cluster.store;
-        let linearizable_view = timeout(timing::DRILL_READ, store.linearizable()).await;
+        let linearizable_view = timeout(timing::DRILL_READ, store.linearizable_view()).await;
         linearizable_view.ok().flatten().unwrap_or_else(|| store.view())
     }
 
@@ -126,7 +126,7 @@ impl Drills {
     }
 
     pub async fn status(&self) -> DrillStatus {
-        let view = self.view().await;
+        let view = self.best_effort_view().await;
         let local_drill = local::running(&self.cluster.config.run).map(|local_drill| local_drill.current());
         let remote_drills =
             self.remote_records(&view).filter(Record::is_running).map(|record| record.current());
@@ -153,7 +153,7 @@ impl Drills {
             result.stopped.push(local_drill.current());
         }
 
-        let view = self.view().await;
+        let view = self.best_effort_view().await;
         let selected_records = self.remote_records(&view).filter(|record| is_selected(&record.drill.node));
         let stops = selected_records.map(async |record| (record.current(), self.stop_remote(&record).await));
         for (drill, is_confirmed) in join_all(stops).await {

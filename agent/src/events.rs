@@ -20,7 +20,7 @@ use crate::timing;
 /// An event to record.
 #[derive(Debug, Clone)]
 pub struct Report {
-    involved: serde_json::Value,
+    involved_object: serde_json::Value,
     namespace: String,
     name: String,
     reason: String,
@@ -47,7 +47,7 @@ impl Report {
         let digest = Sha256::digest(format!("{involved}{reason}{message}"));
         let name = format!("{}.{}", object.name(), hex::encode(&digest[..8]));
         Report {
-            involved,
+            involved_object: involved,
             namespace: namespace.into(),
             name,
             reason: reason.into(),
@@ -62,7 +62,7 @@ impl Report {
     }
 
     /// Writes it in the background.
-    pub fn send_later(self, cluster: &Cluster) {
+    pub fn send_in_background(self, cluster: &Cluster) {
         let store = cluster.store.clone();
         let source = cluster.name().to_owned();
         spawn(async move { self.write(&store, &source).await });
@@ -76,9 +76,9 @@ impl Report {
             .partition(|report| names.insert((report.namespace.clone(), report.name.clone())));
 
         let view = cluster.store.view();
-        let plan = distinct_reports
-            .iter()
-            .fold(TransactionBuilder::new(), |plan, report| report.add(plan, &view, cluster.name()));
+        let plan = distinct_reports.iter().fold(TransactionBuilder::new(), |plan, report| {
+            report.add_to_transaction(plan, &view, cluster.name())
+        });
         let conflicting_reports = match cluster.store.transact(plan.build(), None).await {
             Ok(_) => Vec::new(),
             Err(TransactError::CompareFailed { .. }) => distinct_reports,
@@ -94,13 +94,13 @@ impl Report {
     }
 
     async fn write(self, store: &Store, source: &str) {
-        let plan = self.add(TransactionBuilder::new(), &store.view(), source);
+        let plan = self.add_to_transaction(TransactionBuilder::new(), &store.view(), source);
         if let Err(error) = store.transact(plan.build(), None).await {
             debug!(namespace = self.namespace, name = self.name, reason = self.reason, %error, "cannot record an event");
         }
     }
 
-    fn add(&self, plan: TransactionBuilder, view: &View, source: &str) -> TransactionBuilder {
+    fn add_to_transaction(&self, plan: TransactionBuilder, view: &View, source: &str) -> TransactionBuilder {
         let key = keys::object(Event::KIND, &self.namespace, &self.name);
         let now = duration::rfc3339(clock::agreed());
 
@@ -118,14 +118,14 @@ impl Report {
         Event::edit(&mut event).count().set(count);
         Event::edit(&mut event).last_timestamp().set(&now);
 
-        plan.put_for(&key, event.to_vec(), timing::EVENT_LIFETIME)
+        plan.put_with_ttl(&key, event.to_vec(), timing::EVENT_LIFETIME)
     }
 
     fn new_event(&self, now: &str, source: &str) -> Object {
         Object(json!({
             "apiVersion": "v1", "kind": "Event",
             "metadata": {"name": self.name, "namespace": self.namespace, "uid": clock::uuid(), "creationTimestamp": now},
-            "involvedObject": self.involved, "reason": self.reason, "message": self.message,
+            "involvedObject": self.involved_object, "reason": self.reason, "message": self.message,
             "type": if self.warning { "Warning" } else { "Normal" },
             "source": {"component": "skein", "host": source}, "firstTimestamp": now, "count": 0,
             "reportingComponent": "skein", "reportingInstance": source,

@@ -21,26 +21,26 @@ use roster::Member;
 use stores::Stores;
 
 /// The directory that holds the keys of unfinished joins.
-pub const JOINING: &str = "joining";
+pub const JOINING_DIRECTORY: &str = "joining";
 /// The extension of a file that is still being written.
 pub const TEMPORARY_EXTENSION: &str = "new";
 
 /// The identity record in `DATA/member`. Without it, the other files are ignored.
-pub const RECORD: &str = "identity.json";
+pub const IDENTITY_FILE: &str = "identity.json";
 /// Exists once the store was created. A member that has lost its store must not vote under its old ID.
-pub const STORE_SEEN: &str = "store-seen";
+pub const STORE_SEEN_FILE: &str = "store-seen";
 /// The node's key, its certificate and the CA certificate.
 pub const CREDENTIAL_FILES: [&str; 3] = ["node.key", "node.crt", "ca.crt"];
 /// The number of times the agent has started.
-const BOOT: &str = "boot";
+const BOOT_FILE: &str = "boot";
 /// Holds the cluster's ID while the cluster is being created.
 const CREATION_MARKER: &str = "founding";
 /// The sealed keyring of a new cluster, until it is in the store.
-pub(crate) const FIRST_KEYRING: &str = "keyring.first";
+pub(crate) const FIRST_KEYRING_FILE: &str = "keyring.first";
 /// The last known member list.
-pub const MEMBERS: &str = "members.json";
+pub const MEMBERS_FILE: &str = "members.json";
 /// The WireGuard keys, and the last encryption setting.
-pub const ENCRYPTION: &str = "encryption.json";
+pub const ENCRYPTION_FILE: &str = "encryption.json";
 
 /// Bytes of a large file that are written between two syncs. This bounds the delay of the store's own syncs.
 pub const SYNC_INTERVAL_BYTES: usize = 8 << 20;
@@ -110,7 +110,7 @@ impl Identity {
     /// Reads the identity. `None` if this node is not in a cluster.
     pub fn load(data: &Path) -> Result<Option<Identity>, IdentityError> {
         let directory = data.join("member");
-        let path = directory.join(RECORD);
+        let path = directory.join(IDENTITY_FILE);
         let text = match fs::read(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -128,7 +128,7 @@ impl Identity {
         identity.certificate = read("node.crt")?;
         identity.ca_certificate = read("ca.crt")?;
 
-        let members = fs::read(directory.join(MEMBERS)).ok();
+        let members = fs::read(directory.join(MEMBERS_FILE)).ok();
         if let Some(members) = members.and_then(|text| serde_json::from_slice::<Vec<Member>>(&text).ok()) {
             identity.known = members;
         }
@@ -140,7 +140,7 @@ impl Identity {
     pub fn save(&self, data: &Path) -> Result<(), IdentityError> {
         let directory = data.join("member");
         // The saved member list belongs to the previous identity.
-        let _ = fs::remove_file(directory.join(MEMBERS));
+        let _ = fs::remove_file(directory.join(MEMBERS_FILE));
         self.save_in(&directory)
     }
 
@@ -151,7 +151,7 @@ impl Identity {
         write_durably(&directory.join("node.crt"), self.certificate.as_bytes())?;
         write_durably(&directory.join("ca.crt"), self.ca_certificate.as_bytes())?;
 
-        let path = directory.join(RECORD);
+        let path = directory.join(IDENTITY_FILE);
         let text = serde_json::to_vec_pretty(self)
             .map_err(|cause| IdentityError::Damaged { path: path.clone(), cause })?;
 
@@ -191,31 +191,32 @@ pub fn finish_creation(data: &Path) -> Result<(), IdentityError> {
 /// Saves the member list, so that a start without a store can find the other nodes.
 pub fn save_members(data: &Path, members: &[Member]) {
     let text = serde_json::to_vec(members).unwrap_or_default();
-    if let Err(error) = write_durably(&data.join("member").join(MEMBERS), &text) {
+    if let Err(error) = write_durably(&data.join("member").join(MEMBERS_FILE), &text) {
         tracing::warn!(%error, "cannot save the local copy of the member list");
     }
 }
 
 /// Removes what a failed init, join or restore wrote since [`set_store_aside`]. Stores that were moved aside
 /// and the sealing key are kept. `identity.json` is removed first, which invalidates the rest.
-pub fn forget(data: &Path) {
+pub fn remove_member_files(data: &Path) {
     let member = data.join("member");
-    let _ = fs::remove_file(member.join(RECORD));
+    let _ = fs::remove_file(member.join(IDENTITY_FILE));
     let _ = File::open(&member).and_then(|directory| directory.sync_all());
 
-    let state_files = [STORE_SEEN, MEMBERS, BOOT, FIRST_KEYRING, ENCRYPTION, CREATION_MARKER];
+    let state_files =
+        [STORE_SEEN_FILE, MEMBERS_FILE, BOOT_FILE, FIRST_KEYRING_FILE, ENCRYPTION_FILE, CREATION_MARKER];
     for name in CREDENTIAL_FILES.into_iter().chain(state_files) {
         let _ = fs::remove_file(member.join(name));
     }
 
     let _ = fs::remove_dir(member);
-    Stores::in_data_dir(data).forget();
+    Stores::in_data_dir(data).remove_active_and_next();
 }
 
 /// The key for joining the cluster with this CA. It is saved before its first use, so that a retry after a
 /// lost response is recognized as the same node.
 pub fn joining_key(data: &Path, ca_hash: &[u8; 32]) -> Result<String, IdentityError> {
-    let directory = data.join(JOINING);
+    let directory = data.join(JOINING_DIRECTORY);
     create_private_directory(&directory)?;
 
     let path = directory.join(format!("{}.key", pki::hex(ca_hash)));
@@ -233,17 +234,17 @@ pub fn joining_key(data: &Path, ca_hash: &[u8; 32]) -> Result<String, IdentityEr
 /// Removes the keys of unfinished joins after a successful one.
 pub fn remove_joining_keys(data: &Path) {
     // A leftover key is harmless: the next join is to another cluster, or as the same node.
-    let _ = fs::remove_dir_all(data.join(JOINING));
+    let _ = fs::remove_dir_all(data.join(JOINING_DIRECTORY));
 }
 
 /// Increments the boot number durably. Call it before sending anything, because gossip identities contain it.
 pub fn next_boot(data: &Path) -> Result<u64, IdentityError> {
-    let path = data.join("member").join(BOOT);
+    let path = data.join("member").join(BOOT_FILE);
     let last_boot =
         fs::read_to_string(&path).ok().and_then(|text| text.trim().parse::<u64>().ok()).unwrap_or(0);
     // A number repeats only if both files are corrupted.
     let last_boot =
-        last_boot.max(BootMark::read(&data.join("member").join(STORE_SEEN)).map_or(0, |seen| seen.boot));
+        last_boot.max(BootMark::read(&data.join("member").join(STORE_SEEN_FILE)).map_or(0, |seen| seen.boot));
     write_number(&path, &(last_boot + 1).to_string())?;
 
     Ok(last_boot + 1)
@@ -292,9 +293,9 @@ impl BootMark {
 
 /// Records, in the store and with the identity, that this boot opened the store.
 pub fn record_store_opened(data: &Path, boot: u64, node: NodeId) -> Result<(), IdentityError> {
-    let identity_mark_path = data.join("member").join(STORE_SEEN);
+    let identity_mark_path = data.join("member").join(STORE_SEEN_FILE);
     let mark = BootMark { boot, node };
-    let Err(error) = mark.write(&Stores::in_data_dir(data).boot()) else {
+    let Err(error) = mark.write(&Stores::in_data_dir(data).boot_file()) else {
         return mark.write(&identity_mark_path);
     };
 
@@ -306,8 +307,8 @@ pub fn record_store_opened(data: &Path, boot: u64, node: NodeId) -> Result<(), I
 /// Detects a store that was rolled back to an older copy. Returns the boot that the store recorded and the
 /// latest boot. Another node's store is not reported here: opening it fails.
 pub fn detect_store_rollback(data: &Path) -> Option<(u64, u64)> {
-    let store_mark = BootMark::read(&Stores::in_data_dir(data).boot())?;
-    let identity_mark = BootMark::read(&data.join("member").join(STORE_SEEN))?;
+    let store_mark = BootMark::read(&Stores::in_data_dir(data).boot_file())?;
+    let identity_mark = BootMark::read(&data.join("member").join(STORE_SEEN_FILE))?;
     (store_mark.node == identity_mark.node && store_mark.boot < identity_mark.boot)
         .then_some((store_mark.boot, identity_mark.boot))
 }
@@ -360,11 +361,11 @@ fn write_synced<P: AsRef<[u8]>>(path: &Path, chunks: impl Iterator<Item = P>) ->
 /// identity. It is neither deleted nor reused.
 pub fn set_store_aside(data: &Path, now: i64) -> Result<(), IdentityError> {
     let member = data.join("member");
-    if member.join(RECORD).exists() {
+    if member.join(IDENTITY_FILE).exists() {
         return Ok(());
     }
 
-    let seen = member.join(STORE_SEEN);
+    let seen = member.join(STORE_SEEN_FILE);
     if seen.exists() {
         fs::remove_file(&seen).map_err(|cause| IdentityError::File { path: seen, cause })?;
     }
@@ -409,35 +410,38 @@ mod tests {
         let data = std::env::temp_dir().join(format!("skein-older-{}", std::process::id()));
         let stores = Stores::in_data_dir(&data);
         create_private_directory(&data.join("member")).unwrap();
-        create_private_directory(&stores.log()).unwrap();
+        create_private_directory(&stores.log_dir()).unwrap();
 
         let me = NodeId(0xab);
         record_store_opened(&data, 3, me).unwrap();
         assert_eq!(detect_store_rollback(&data), None);
 
-        let copy = fs::read(stores.boot()).unwrap();
+        let copy = fs::read(stores.boot_file()).unwrap();
         record_store_opened(&data, 4, me).unwrap();
         assert_eq!(detect_store_rollback(&data), None);
         assert_eq!(next_boot(&data).unwrap(), 5, "even if the boot counter is lost");
 
-        fs::write(stores.boot(), copy).unwrap();
+        fs::write(stores.boot_file(), copy).unwrap();
         assert_eq!(detect_store_rollback(&data), Some((3, 4)));
 
-        fs::write(stores.boot(), "3 cd").unwrap();
+        fs::write(stores.boot_file(), "3 cd").unwrap();
         assert_eq!(detect_store_rollback(&data), None, "another node's store is not a rollback");
 
         record_store_opened(&data, 6, me).unwrap();
 
         // If the store's mark cannot be written, the identity's mark does not get ahead of it.
-        let temporary = stores.boot().with_extension(TEMPORARY_EXTENSION);
+        let temporary = stores.boot_file().with_extension(TEMPORARY_EXTENSION);
         fs::create_dir(&temporary).unwrap();
         record_store_opened(&data, 7, me).unwrap();
         assert_eq!(detect_store_rollback(&data), None);
 
-        fs::remove_file(data.join("member").join(STORE_SEEN)).unwrap();
+        fs::remove_file(data.join("member").join(STORE_SEEN_FILE)).unwrap();
         record_store_opened(&data, 8, me).unwrap();
         assert_eq!(detect_store_rollback(&data), None);
-        assert!(data.join("member").join(STORE_SEEN).exists(), "the store's existence is still recorded");
+        assert!(
+            data.join("member").join(STORE_SEEN_FILE).exists(),
+            "the store's existence is still recorded"
+        );
 
         stores.move_aside("of-old").unwrap();
         assert_eq!(detect_store_rollback(&data), None, "a new store is not a rollback");

@@ -26,7 +26,7 @@ use serde_json::json;
 
 use crate::cluster::Cluster;
 use crate::objects::Objects;
-use crate::objects::image_records::by_name;
+use crate::objects::image_records::record_by_name;
 pub use crate::objects::image_records::{has_digest, object_names};
 use crate::store::{TransactError, read_object};
 
@@ -83,8 +83,8 @@ pub enum ImageError {
     NotPushed(String),
     #[error("there is no image {name:?}: list the images with 'skein images'")]
     NotFound { name: String },
-    #[error("the ID prefix {id:?} matches several images ({}): use a longer prefix", .images.join(", "))]
-    Ambiguous { id: String, images: Vec<String> },
+    #[error("the ID prefix {id:?} matches several images ({}): use a longer prefix", .image_kind.join(", "))]
+    Ambiguous { id: String, image_kind: Vec<String> },
     #[error(
         "an image in the archive has no name: save it by name or, if it is the only image, name it with 'skein load --name NAME FILE'"
     )]
@@ -98,7 +98,7 @@ pub enum ImageError {
 }
 
 /// The kind of images.
-pub fn images() -> &'static Kind {
+pub fn image_kind() -> &'static Kind {
     Image::KIND
 }
 
@@ -125,13 +125,13 @@ fn podman_name_hint(view: &View, name: &str) -> Option<ImageError> {
 
 /// The record of an image, by its name or else by the reference's digest under any name.
 pub fn find(view: &View, reference: &str) -> Option<Object> {
-    if let Some(image) = by_name(view, reference) {
+    if let Some(image) = record_by_name(view, reference) {
         return Some(image);
     }
 
     let reference = Reference::parse(reference).ok()?;
     let digest = reference.digest()?;
-    let prefix = keys::prefix(images(), None);
+    let prefix = keys::prefix(image_kind(), None);
 
     view.prefix(prefix.as_bytes(), None)
         .find_map(|entry| read_object(entry).filter(|image| has_digest(image, digest)))
@@ -143,7 +143,7 @@ pub fn resolve_argument(view: &View, text: &str) -> Result<Vec<Object>, ImageErr
         return Ok(vec![image]);
     }
 
-    let prefix = keys::prefix(images(), None);
+    let prefix = keys::prefix(image_kind(), None);
     let records = view.prefix(prefix.as_bytes(), None).filter_map(read_object);
     find_by_id_prefix(records, text).map_err(|error| podman_name_hint(view, text).unwrap_or(error))
 }
@@ -164,7 +164,7 @@ fn find_by_id_prefix(records: impl Iterator<Item = Object>, text: &str) -> Resul
         1 => Ok(matches),
         _ => {
             let names = matches.iter().map(|image| Image::of(image).spec().reference().to_string());
-            Err(ImageError::Ambiguous { id: truncated_text(), images: names.take(5).collect() })
+            Err(ImageError::Ambiguous { id: truncated_text(), image_kind: names.take(5).collect() })
         }
     }
 }
@@ -208,12 +208,12 @@ pub struct Images {
     pub objects: Objects,
     pub store: Arc<ImageStore>,
     /// One fetch per blob at a time. Waiters then find the blob in the store.
-    fetching: parking_lot::Mutex<BTreeMap<Digest, Arc<tokio::sync::Mutex<()>>>>,
+    fetch_locks: parking_lot::Mutex<BTreeMap<Digest, Arc<tokio::sync::Mutex<()>>>>,
     pulls: pulls::Pulls,
     pub catalog: catalog::Catalog,
-    pub sums: images::build::DigestCache,
+    pub digest_cache: images::build::DigestCache,
     /// Shared by builds, whose blobs are not recorded yet, and held exclusively by garbage collection.
-    pub building: tokio::sync::RwLock<()>,
+    pub build_lock: tokio::sync::RwLock<()>,
 }
 
 impl Images {
@@ -223,11 +223,11 @@ impl Images {
             cluster,
             objects,
             store,
-            fetching: Default::default(),
+            fetch_locks: Default::default(),
             pulls: pulls::Pulls::default(),
             catalog,
-            sums: Default::default(),
-            building: Default::default(),
+            digest_cache: Default::default(),
+            build_lock: Default::default(),
         }
     }
 }

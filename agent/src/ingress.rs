@@ -59,8 +59,8 @@ impl Ingresses {
     fn follow(&mut self, view: &View) -> BTreeSet<Key> {
         let mut changed_keys = BTreeSet::new();
         let mut has_new_classes = false;
-        self.objects.follow(view, |key, _, _| changed_keys.extend([key.clone()]));
-        self.classes.follow(view, |_, _, _| has_new_classes = true);
+        self.objects.advance_to(view, |key, _, _| changed_keys.extend([key.clone()]));
+        self.classes.advance_to(view, |_, _, _| has_new_classes = true);
 
         if has_new_classes {
             changed_keys.extend(self.objects.entries().map(|(key, _)| key.clone()));
@@ -71,17 +71,17 @@ impl Ingresses {
 
     fn served(&self, key: &Key) -> Option<&Object> {
         self.objects.get(key).filter(|object| {
-            ingress_hosts::is_served(object, self.classes.all()) && !ingress::is_canary(object)
+            ingress_hosts::is_served(object, self.classes.values()) && !ingress::is_canary(object)
         })
     }
 
     /// The reason and message for an Ingress that no controller serves.
     fn unserved_reason(&self, key: &Key) -> Option<(&'static str, String)> {
         let object = self.objects.get(key)?;
-        if ingress::is_ours(object, self.classes.all()) {
+        if ingress::is_ours(object, self.classes.values()) {
             Some(("Withheld", ingress_hosts::withheld_message(object)?))
         } else {
-            Some(("UnknownClass", ingress::unknown_class(object, self.classes.all())?))
+            Some(("UnknownClass", ingress::unknown_class(object, self.classes.values())?))
         }
     }
 
@@ -126,10 +126,10 @@ struct Driver {
     groups: Groups,
     /// At most one.
     settings: ObjectCache<Result<TrustedProxies, String>>,
-    opener: Cipher,
+    cipher: Cipher,
     ports: Ports,
     /// For how many rounds each fault has existed.
-    ages: BTreeMap<Fault, u32>,
+    fault_ages: BTreeMap<Fault, u32>,
 }
 
 /// Runs until the process ends.
@@ -145,7 +145,7 @@ pub async fn run(
 
     let kinds = [Service::KIND, EndpointSlice::KIND, Node::KIND, Secret::KIND, Namespace::KIND];
     let mut changes = cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&kinds);
-    let mut suspects = paths.avoided.clone();
+    let mut suspects = paths.avoided_nodes.clone();
     let groups = Groups::new();
     let settings = ObjectCache::of(Namespace::KIND, trusted_proxies);
     let mut driver = Driver {
@@ -156,9 +156,9 @@ pub async fn run(
         lifecycle,
         groups,
         settings,
-        opener: Cipher::default(),
+        cipher: Cipher::default(),
         ports: Ports::default(),
-        ages: BTreeMap::new(),
+        fault_ages: BTreeMap::new(),
     };
 
     let mut rounds = tokio::time::interval(ROUND_INTERVAL);
@@ -167,7 +167,7 @@ pub async fn run(
 
     loop {
         driver.follow(&changes.view(), std::mem::take(&mut is_round)).await;
-        let has_ingresses = driver.groups.ingresses.objects.all().next().is_some();
+        let has_ingresses = driver.groups.ingresses.objects.values().next().is_some();
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             changed = suspects.changed() => if changed.is_err() { return },
@@ -178,14 +178,14 @@ pub async fn run(
 
 impl Driver {
     async fn follow(&mut self, view: &View, is_round: bool) {
-        let has_rebuilt = self.groups.follow(view, &self.opener);
+        let has_rebuilt = self.groups.follow(view, &self.cipher);
         if (has_rebuilt || is_round)
-            && self.groups.is_locked()
+            && self.groups.has_undecrypted_secrets()
             && let Ok(Ok(cipher)) =
                 tokio::time::timeout(ROUND_INTERVAL / 2, self.objects.cipher(Secret::KIND)).await
         {
-            self.groups.unlock(view, &cipher);
-            self.opener = cipher;
+            self.groups.retry_decryption(view, &cipher);
+            self.cipher = cipher;
         }
 
         let was_running = self.ports.proxy().is_some();
@@ -194,7 +194,7 @@ impl Driver {
         self.configure(view, !was_running && self.ports.proxy().is_some());
 
         if must_toggle_ports || is_round {
-            let state = self.ports.open(view, self.cluster.name());
+            let state = self.ports.open_or_close(view, self.cluster.name());
             self.ingress.send_if_modified(|current| current.replace(state.clone()) != Some(state));
         }
 
@@ -206,13 +206,13 @@ impl Driver {
     /// Passes the changes to the proxy, or everything if it has just started.
     fn configure(&mut self, view: &View, has_started: bool) {
         let mut has_new_settings = has_started;
-        self.settings.follow(view, |_, _, _| has_new_settings = true);
+        self.settings.advance_to(view, |_, _, _| has_new_settings = true);
 
         if has_started {
             self.groups.republish();
         }
 
-        let suspects = self.paths.avoided.borrow().clone();
+        let suspects = self.paths.avoided_nodes.borrow().clone();
         let members = if suspects.is_empty() { Vec::new() } else { self.cluster.roster.all() };
         let suspected = members.into_iter().filter(|member| suspects.contains(&member.node_id()));
         let update = self.groups.update(view, suspected.map(|member| member.name).collect());
@@ -220,12 +220,12 @@ impl Driver {
 
         let Some(proxy) = self.ports.proxy() else { return };
         if has_new_settings {
-            proxy.trust(self.settings.all().flatten().next().cloned().unwrap_or_default());
+            proxy.set_trusted_proxies(self.settings.values().flatten().next().cloned().unwrap_or_default());
         }
 
         // Networks and members, which determine the blocks, may change while a node is dead.
         if std::mem::take(&mut self.groups.has_new_health) || !update.added.is_empty() {
-            proxy.set_dead(self.groups.backends.dead(view));
+            proxy.set_dead_blocks(self.groups.backends.dead_blocks(view));
         }
 
         proxy.update(&update.removed, update.added);
@@ -246,7 +246,7 @@ impl Driver {
             faults.extend(self.groups.faults().cloned());
             faults.extend(
                 self.settings
-                    .all()
+                    .values()
                     .filter_map(|setting| setting.as_ref().err())
                     .flat_map(|message| for_all_served("Invalid", message)),
             );
@@ -256,15 +256,17 @@ impl Driver {
             faults.extend(for_all_served("PortTaken", message));
         }
 
-        self.ages = faults
+        self.fault_ages = faults
             .into_iter()
-            .map(|fault| (fault.clone(), self.ages.get(&fault).map_or(0, |age| (age + 1) % REPEAT_ROUNDS)))
+            .map(|fault| {
+                (fault.clone(), self.fault_ages.get(&fault).map_or(0, |age| (age + 1) % REPEAT_ROUNDS))
+            })
             .collect();
 
         // A fault is reported in its second round, and again each time its age wraps around.
-        for ((key, reason, message), _) in self.ages.iter().filter(|(_, age)| **age == 1) {
+        for ((key, reason, message), _) in self.fault_ages.iter().filter(|(_, age)| **age == 1) {
             if let Some(ingress) = self.groups.ingresses.objects.get(key) {
-                Report::warning(Ingress::KIND, ingress, reason, message).send_later(&self.cluster);
+                Report::warning(Ingress::KIND, ingress, reason, message).send_in_background(&self.cluster);
             }
         }
     }

@@ -30,9 +30,9 @@ pub use secrets::Secrets;
 use token_key::{PublicKey, TokenKey};
 
 /// The keyring's key in the store.
-pub const KEY: &str = "k/keyring";
+pub const KEYRING_KEY: &str = "k/keyring";
 /// Only the leader writes keys with this prefix.
-pub const PREFIX: &str = "k/";
+pub const LEADER_ONLY_PREFIX: &str = "k/";
 const VERSION: u32 = 1;
 /// The sealing key's file, below `DATA/member`.
 const SEAL_KEY_FILE: &str = "seal.key";
@@ -95,7 +95,7 @@ impl Ring {
     ) -> Result<Ring, SealError> {
         let plaintext = Zeroizing::new(serde_json::to_vec(secrets).unwrap_or_default());
         let mut wrap = |id: u64, key: &SealPublic| {
-            let sealed = seal::seal(key, random_bytes(), &context(cluster, id), &plaintext)
+            let sealed = seal::seal(key, random_bytes(), &wrap_context(cluster, id), &plaintext)
                 .ok_or(SealError(NodeId(id)))?;
             Ok(Wrap { id, key: pki::hex(key), sealed: STANDARD.encode(sealed) })
         };
@@ -111,8 +111,8 @@ impl Ring {
     }
 
     /// The keyring in the store.
-    pub fn in_view(view: &View) -> Option<Ring> {
-        store::get_json(view, KEY)
+    pub fn from_view(view: &View) -> Option<Ring> {
+        store::get_json(view, KEYRING_KEY)
     }
 
     /// The nodes that it is sealed to.
@@ -148,13 +148,14 @@ impl Ring {
         }
 
         let ciphertext = STANDARD.decode(&wrap.sealed).map_err(|_| OpenError::Sealed)?;
-        let plaintext = seal::open(key, &context(cluster, wrap.id), &ciphertext).ok_or(OpenError::Sealed)?;
+        let plaintext =
+            seal::open(key, &wrap_context(cluster, wrap.id), &ciphertext).ok_or(OpenError::Sealed)?;
         serde_json::from_slice(&plaintext).map_err(|_| OpenError::Sealed)
     }
 }
 
 /// Binds a wrap to one cluster and one holder.
-fn context(cluster: &str, id: u64) -> Vec<u8> {
+fn wrap_context(cluster: &str, id: u64) -> Vec<u8> {
     format!("skein keyring {VERSION} {cluster} {id:016x}").into_bytes()
 }
 
@@ -175,14 +176,14 @@ pub fn recovery_key(text: &str) -> Option<SealKey> {
 }
 
 /// Thirty-two random bytes.
-pub fn fresh() -> [u8; 32] {
+pub fn random_key_bytes() -> [u8; 32] {
     let mut bytes = [0; 32];
     clock::fill_random(&mut bytes);
     bytes
 }
 
 /// This node's sealing key, which is generated and saved on first use.
-pub fn own_key(data: &Path) -> Result<SealKey, IdentityError> {
+pub fn load_or_create_seal_key(data: &Path) -> Result<SealKey, IdentityError> {
     let directory = data.join("member");
     let path = directory.join(SEAL_KEY_FILE);
     match std::fs::read_to_string(&path) {
@@ -195,7 +196,7 @@ pub fn own_key(data: &Path) -> Result<SealKey, IdentityError> {
         },
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             identity::create_private_directory(&directory)?;
-            let key = SealKey::from_bytes(fresh());
+            let key = SealKey::from_bytes(random_key_bytes());
             let text = Zeroizing::new(pki::hex(key.to_bytes().as_slice()));
             identity::write_durably(&path, text.as_bytes())?;
             Ok(key)
@@ -205,9 +206,9 @@ pub fn own_key(data: &Path) -> Result<SealKey, IdentityError> {
 }
 
 /// Saves a new cluster's sealed keyring next to its first member's identity. The leader then writes it to the store.
-pub fn write_first(data: &Path, ring: &Ring) -> Result<(), IdentityError> {
+pub fn save_first_keyring(data: &Path, ring: &Ring) -> Result<(), IdentityError> {
     let text = serde_json::to_vec(ring).unwrap_or_default();
-    identity::write_durably(&data.join("member").join(identity::FIRST_KEYRING), &text)
+    identity::write_durably(&data.join("member").join(identity::FIRST_KEYRING_FILE), &text)
 }
 
 #[cfg(test)]

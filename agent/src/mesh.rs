@@ -136,7 +136,7 @@ pub enum MeshError {
 }
 
 /// Outgoing Raft messages, in one queue per peer and connection.
-type Queues = HashMap<(NodeId, Class), mpsc::Sender<Vec<u8>>>;
+type RaftQueues = HashMap<(NodeId, Class), mpsc::Sender<Vec<u8>>>;
 
 struct Inner {
     mesh_lane: Lane,
@@ -156,7 +156,7 @@ struct Inner {
     refusals: Refusals,
     unknown_nodes: Arc<UnknownNodes>,
     hints: hints::Hints,
-    raft_queues: Mutex<Queues>,
+    raft_queues: Mutex<RaftQueues>,
     incoming: mpsc::Sender<Incoming>,
     /// Receives Raft messages, once the store is open.
     raft_sink: OnceLock<Sink>,
@@ -168,7 +168,7 @@ struct Inner {
 /// port while it closes, so only a longer conflict means that another process has it.
 pub async fn check_port(port: u16) -> Result<(), MeshError> {
     let address = listen_address(port);
-    let deadline = clock::millis() + 2 * timing::MESH_CLOSE.as_millis() as u64;
+    let deadline = clock::millis() + 2 * timing::MESH_CLOSE_TIMEOUT.as_millis() as u64;
     loop {
         match port::bind_both(address) {
             Ok(_) => return Ok(()),
@@ -205,7 +205,7 @@ impl Mesh {
         let unknown_nodes = Arc::new(UnknownNodes::new(&identity.ca_certificate));
         let start_lane = |half: Half, socket| {
             let server =
-                tls::server(credential, roster.clone(), unknown_nodes.clone(), half, identity.epoch)?;
+                tls::server_config(credential, roster.clone(), unknown_nodes.clone(), half, identity.epoch)?;
             Lane::start(half, socket, server, packets.clone()).map_err(listen_error)
         };
         let mesh = start_lane(Half::Mesh, mesh_socket)?;
@@ -214,7 +214,7 @@ impl Mesh {
         let mut client_configs = HashMap::new();
         for class in [Class::Control, Class::Bulk, Class::Raft] {
             let config =
-                tls::client(credential, roster.clone(), unknown_nodes.clone(), class, identity.epoch)?;
+                tls::client_config(credential, roster.clone(), unknown_nodes.clone(), class, identity.epoch)?;
             client_configs.insert(class, config);
         }
 
@@ -223,7 +223,7 @@ impl Mesh {
             raft_lane,
             roster,
             me: identity.member.node_id(),
-            raft_protocol: tls::raft(identity.epoch),
+            raft_protocol: tls::raft_alpn(identity.epoch),
             network: identity.network,
             wireguard_ports: Default::default(),
             is_behind_nat: identity.local_address.is_some(),
@@ -301,7 +301,7 @@ impl Mesh {
     }
 
     /// Whether the peers that respond reject this node's key, and none has accepted it since.
-    pub fn is_refused(&self) -> bool {
+    pub fn is_key_refused(&self) -> bool {
         self.0.refusals.is_reported()
     }
 
@@ -346,7 +346,7 @@ impl Mesh {
 
     /// Sends a request and waits for its response.
     pub async fn request(&self, to: NodeId, request: Request) -> Result<Response, MeshError> {
-        self.request_with_timeout(to, request, timing::MESH_REQUEST.get()).await
+        self.request_with_timeout(to, request, timing::MESH_REQUEST_TIMEOUT.get()).await
     }
 
     /// Like [`Mesh::request`], with the given timeout.
@@ -358,18 +358,20 @@ impl Mesh {
     ) -> Result<Response, MeshError> {
         let work = async {
             let (_send, mut receive) = self.open(to, Class::Control, &request).await?;
-            wire::read_frame::<Response>(&mut receive).await.map_err(|why| self.broken(to, why.to_string()))
+            wire::read_frame::<Response>(&mut receive)
+                .await
+                .map_err(|why| self.broken_error(to, why.to_string()))
         };
         match tokio::time::timeout(timeout, work).await {
             Ok(response) => response,
-            Err(_) => Err(self.broken(to, "request timed out".into())),
+            Err(_) => Err(self.broken_error(to, "request timed out".into())),
         }
     }
 
     /// Sends a request on the bulk connection and waits without a timeout. For large transfers.
     pub async fn request_bulk(&self, to: NodeId, request: Request) -> Result<Response, MeshError> {
         let (_send, mut receive) = self.open(to, Class::Bulk, &request).await?;
-        wire::read_frame::<Response>(&mut receive).await.map_err(|why| self.broken(to, why.to_string()))
+        wire::read_frame::<Response>(&mut receive).await.map_err(|why| self.broken_error(to, why.to_string()))
     }
 
     /// Opens a stream that starts with a request. The rest of the stream is up to the caller.
@@ -380,7 +382,7 @@ impl Mesh {
         request: &Request,
     ) -> Result<(SendStream, RecvStream), MeshError> {
         let connection = self.connection(to, class).await?;
-        let broken = |why: String| self.broken(to, why);
+        let broken = |why: String| self.broken_error(to, why);
         let (mut send, receive) = connection.open_bi().await.map_err(|error| broken(error.to_string()))?;
         wire::write_frame(&mut send, request).await.map_err(|error| broken(error.to_string()))?;
         Ok((send, receive))
@@ -402,7 +404,7 @@ impl Mesh {
             self.0.mesh_lane.endpoint.wait_idle().await;
             self.0.raft_lane.endpoint.wait_idle().await;
         };
-        let _ = tokio::time::timeout(timing::MESH_CLOSE, idle).await;
+        let _ = tokio::time::timeout(timing::MESH_CLOSE_TIMEOUT, idle).await;
     }
 
     /// Closes the connections to members that are no longer listed.
@@ -416,7 +418,7 @@ impl Mesh {
         self.0.raft_queues.lock().retain(|(id, _), _| is_listed(*id));
     }
 
-    fn broken(&self, to: NodeId, why: String) -> MeshError {
+    fn broken_error(&self, to: NodeId, why: String) -> MeshError {
         MeshError::Broken { name: self.name_of(to), why }
     }
 
@@ -436,7 +438,7 @@ impl Mesh {
         }
 
         match last_failure.as_ref().filter(|(at, _)| *at > started) {
-            Some((_, why)) => Err(self.unreachable(to, why.clone())),
+            Some((_, why)) => Err(self.unreachable_error(to, why.clone())),
             None => self.dial(pair, &mut last_failure).await,
         }
     }
@@ -453,7 +455,7 @@ impl Mesh {
             }
             Err(why) => {
                 *last_failure = Some((clock::millis(), why.clone()));
-                Err(self.unreachable(pair.0, why))
+                Err(self.unreachable_error(pair.0, why))
             }
         }
     }
@@ -478,7 +480,7 @@ impl Mesh {
         }
     }
 
-    fn unreachable(&self, to: NodeId, why: String) -> MeshError {
+    fn unreachable_error(&self, to: NodeId, why: String) -> MeshError {
         match self.0.roster.get(to) {
             Some(member) => MeshError::Unreachable { name: member.name, address: member.address, why },
             None => MeshError::NotAMember(to),

@@ -23,16 +23,16 @@ pub struct Metrics {
     pub ingress_expiry: Family<Labels<1, String>, Gauge<f64, AtomicU64>>,
 }
 
-fn seconds() -> Histogram {
+fn seconds_histogram() -> Histogram {
     Histogram::new([0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0])
 }
 
 pub static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
     api_requests: Family::default(),
-    api_seconds: Family::new_with_constructor(seconds),
+    api_seconds: Family::new_with_constructor(seconds_histogram),
     registry_requests: Family::default(),
-    write_seconds: Family::new_with_constructor(seconds),
-    planning_seconds: seconds(),
+    write_seconds: Family::new_with_constructor(seconds_histogram),
+    planning_seconds: seconds_histogram(),
     ingress_expiry: Family::default(),
 });
 

@@ -39,7 +39,7 @@ use tracing::{debug, warn};
 
 use crate::clock::spawn;
 use crate::config::PublishAddresses;
-use crate::identity::roster::{self, Member, Roster, in_view};
+use crate::identity::roster::{self, Member, Roster, read_members};
 use crate::store::object_cache::ObjectCache;
 use crate::store::{PrefixChanges, Store, Subscription};
 use control::health::Health;
@@ -80,7 +80,7 @@ pub struct FabricHandle {
     /// Network problems to report, such as a foreign firewall that drops pod traffic.
     pub conditions: watch::Receiver<Vec<Condition>>,
     /// The addresses that serve NodePorts and host ports. Empty until the first pass.
-    pub published: watch::Receiver<BTreeSet<Ipv4Addr>>,
+    pub published_addresses: watch::Receiver<BTreeSet<Ipv4Addr>>,
     /// The newest revision that this node's rules are known to reflect.
     applied: watch::Receiver<Revision>,
     /// The same for its DNS records.
@@ -150,8 +150,8 @@ pub struct Sources {
     pub settings: Settings,
     pub roster: Roster,
     pub store: Store,
-    pub avoided: watch::Receiver<BTreeSet<NodeId>>,
-    pub removed: watch::Receiver<bool>,
+    pub avoided_nodes: watch::Receiver<BTreeSet<NodeId>>,
+    pub is_removed: watch::Receiver<bool>,
     pub tunnels: encryption::Tunnels,
     /// Pods that an earlier agent attached.
     pub pods: Vec<LocalPod>,
@@ -175,9 +175,9 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     let kinds = [Node::KIND, Service::KIND, EndpointSlice::KIND, NetworkPolicy::KIND, Pod::KIND];
     let changes = store
         .subscribe()
-        .prefix(roster::PREFIX)
-        .prefix(fixed::PREFIX)
-        .prefix(crate::members::encryption::REPORTS)
+        .prefix(roster::MEMBER_PREFIX)
+        .prefix(fixed::CLAIMS_PREFIX)
+        .prefix(crate::members::encryption::REPORT_PREFIX)
         .kinds(&kinds)
         .kinds(&[api::typed::IngressClass::KIND])
         .kinds(&networks::Networks::KINDS);
@@ -191,7 +191,7 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     let driver = Driver {
         fabric,
         sources,
-        held: held_addresses,
+        held_addresses,
         changes,
         state,
         pods,
@@ -206,7 +206,7 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     FabricHandle {
         commands,
         conditions: conditions_receiver,
-        published: published_receiver,
+        published_addresses: published_receiver,
         applied: applied_receiver,
         dns_revision,
         refresh,
@@ -220,7 +220,7 @@ struct Driver {
     changes: Subscription,
     state: NetworkState,
     /// The load balancer addresses that this node holds, once they are known.
-    held: watch::Receiver<Option<holding::Addresses>>,
+    held_addresses: watch::Receiver<Option<holding::Addresses>>,
     pods: BTreeMap<String, Vec<LocalPod>>,
     conditions: watch::Sender<Vec<Condition>>,
     published: watch::Sender<BTreeSet<Ipv4Addr>>,
@@ -239,7 +239,7 @@ const BLOCKED_FULL_PASS_INTERVAL: Duration = Duration::from_secs(5);
 impl Driver {
     async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>, refresh: Arc<Notify>) {
         // The kernel may hold a previous agent's configuration, which a stale or empty state must not replace.
-        let _ = self.held.wait_for(Option::is_some).await;
+        let _ = self.held_addresses.wait_for(Option::is_some).await;
         self.sources.tunnels.wait_until_known().await;
         self.read_view();
 
@@ -263,9 +263,9 @@ impl Driver {
                     Err(_) => return,
                 },
                 () = refresh.notified() => has_store_changed = true,
-                changed = self.sources.avoided.changed() => if changed.is_err() { return },
-                changed = self.sources.removed.changed() => if changed.is_err() { return },
-                changed = self.held.changed() => if changed.is_err() { return },
+                changed = self.sources.avoided_nodes.changed() => if changed.is_err() { return },
+                changed = self.sources.is_removed.changed() => if changed.is_err() { return },
+                changed = self.held_addresses.changed() => if changed.is_err() { return },
                 () = self.sources.tunnels.changed() => {}
                 () = self.fabric.wait_for_drift() => has_drifted = true,
                 _ = full_pass.tick() => is_full_pass = true,
@@ -305,7 +305,7 @@ impl Driver {
                 is_full_pass || has_drifted || !attach_replies.is_empty() || !detach_replies.is_empty();
             if !is_forced && last_desired.as_ref() == Some(&desired) {
                 self.publish_applied();
-                self.check(check_replies, &desired).await;
+                self.respond_to_checks(check_replies, &desired).await;
                 continue;
             }
 
@@ -318,7 +318,7 @@ impl Driver {
                 );
             }
 
-            self.check(check_replies, &desired).await;
+            self.respond_to_checks(check_replies, &desired).await;
             last_desired = Some(desired);
 
             for (uid, reply) in attach_replies {
@@ -332,7 +332,11 @@ impl Driver {
         }
     }
 
-    async fn check(&mut self, replies: Vec<oneshot::Sender<Vec<String>>>, desired: &Arc<Desired>) {
+    async fn respond_to_checks(
+        &mut self,
+        replies: Vec<oneshot::Sender<Vec<String>>>,
+        desired: &Arc<Desired>,
+    ) {
         for reply in replies {
             let _ = reply.send(self.fabric.check(desired.clone()).await);
         }
@@ -379,7 +383,7 @@ impl Driver {
 
     /// Publishes the revision that the rules reflect, unless they could not be changed.
     fn publish_applied(&self) {
-        self.sources.tunnels.record(&self.failures);
+        self.sources.tunnels.record_outcome(&self.failures);
         if self.failures.iter().all(|failure| failure.subject != Subject::Rules) {
             self.applied.send_replace(self.state.revision);
         }
@@ -393,14 +397,16 @@ impl Driver {
     }
 
     fn desired(&mut self) -> Arc<Desired> {
-        let suspects = self.sources.avoided.borrow_and_update().clone();
+        let suspects = self.sources.avoided_nodes.borrow_and_update().clone();
         let pods = self.pods.values().flatten().cloned().collect();
-        self.state.services.hold(self.held.borrow_and_update().clone().unwrap_or_default());
+        self.state
+            .services
+            .set_held_addresses(self.held_addresses.borrow_and_update().clone().unwrap_or_default());
 
         let mut desired = self.state.desired(&self.sources.me, &self.sources.roster, &suspects, pods);
         desired.encryption = self.sources.tunnels.desired(&self.state.members, &self.sources.roster);
 
-        if *self.sources.removed.borrow_and_update() {
+        if *self.sources.is_removed.borrow_and_update() {
             desired.services = Default::default();
         }
 
@@ -419,9 +425,9 @@ struct NetworkState {
     revision: Revision,
     key_changes: PrefixChanges,
     members: Vec<Member>,
-    fixed: BTreeMap<Ipv4Addr, String>,
+    fixed_addresses: BTreeMap<Ipv4Addr, String>,
     /// The unhealthy nodes.
-    unhealthy: ObjectCache<(String, Health)>,
+    unhealthy_nodes: ObjectCache<(String, Health)>,
     services: Services,
     policies: policies::Policies,
 }
@@ -430,10 +436,10 @@ impl NetworkState {
     fn new(settings: Settings) -> NetworkState {
         NetworkState {
             revision: Revision(0),
-            key_changes: PrefixChanges::below([roster::PREFIX, fixed::PREFIX]),
-            fixed: BTreeMap::new(),
+            key_changes: PrefixChanges::watching([roster::MEMBER_PREFIX, fixed::CLAIMS_PREFIX]),
+            fixed_addresses: BTreeMap::new(),
             members: Vec::new(),
-            unhealthy: ObjectCache::of(Node::KIND, |node| {
+            unhealthy_nodes: ObjectCache::of(Node::KIND, |node| {
                 Some((node.name().to_string(), Health::of(node)))
                     .filter(|(_, health)| *health != Health::Healthy)
             }),
@@ -446,13 +452,13 @@ impl NetworkState {
     /// Advances to this view. Returns whether the network's state has changed.
     fn follow(&mut self, view: &View) -> bool {
         self.revision = view.revision();
-        let mut has_changed = self.key_changes.has_changed(view);
+        let mut has_changed = self.key_changes.poll_changed(view);
         if has_changed {
-            self.members = in_view(view);
-            self.fixed = fixed::all(view);
+            self.members = read_members(view);
+            self.fixed_addresses = fixed::claimed_addresses(view);
         }
 
-        self.unhealthy.follow(view, |_, _, _| has_changed = true);
+        self.unhealthy_nodes.advance_to(view, |_, _, _| has_changed = true);
         has_changed |= self.policies.follow(view);
         self.services.follow(view) || has_changed || self.members.is_empty()
     }
@@ -466,7 +472,7 @@ impl NetworkState {
     ) -> Desired {
         let members = if self.members.is_empty() { roster.all() } else { self.members.clone() };
         let nodes_that_are = |wanted_health: Health| {
-            let nodes = self.unhealthy.all().filter(move |(_, health)| *health == wanted_health);
+            let nodes = self.unhealthy_nodes.values().filter(move |(_, health)| *health == wanted_health);
             nodes.map(|(name, _)| name.clone())
         };
         let suspected_members = members.iter().filter(|member| suspects.contains(&member.node_id()));
@@ -486,7 +492,7 @@ impl NetworkState {
             self.services.own_address = Some((listed_address, own_address));
         }
 
-        self.services.exclude(excluded.clone());
+        self.services.set_excluded(excluded.clone());
         let services = self.services.desired(&me.name);
 
         let networks = &self.services.networks;
@@ -499,7 +505,7 @@ impl NetworkState {
 
         let local_networks = networks.all().filter_map(|network| {
             let PeerNetwork { id, block, overlay } = peer_network(network, me)?;
-            let fixed_addresses = self.fixed.range(network.cidr.address()..=network.cidr.last());
+            let fixed_addresses = self.fixed_addresses.range(network.cidr.address()..=network.cidr.last());
             let fixed_addresses =
                 fixed_addresses.map(|(address, node)| (*address, node.as_str().into())).collect();
             Some(Network {

@@ -33,7 +33,7 @@ use crate::members::node_settings::MEASURED_RESOURCES;
 use crate::network::FabricHandle;
 use crate::network::ingress_state::{IngressState, Listening};
 use crate::network::paths::{Paths, tracker};
-use crate::store::full_disks::{DISK_PRESSURE, STORE_FULL};
+use crate::store::full_disks::{DISK_PRESSURE, STORE_FULL_REASON};
 use crate::store::{TransactError, TransactionBuilder, read_object};
 use crate::{clock, disks};
 use control::health::{self, Health};
@@ -62,9 +62,9 @@ pub struct StatusSources {
 /// The reasons why this node cannot take new pods.
 struct Problems {
     /// Disk space is low.
-    shortage: Option<String>,
+    disk_shortage: Option<String>,
     /// The packet rules cannot be changed.
-    rules: Option<String>,
+    rules_failure: Option<String>,
 }
 
 /// Keeps this node's Node object up to date until the process ends.
@@ -72,19 +72,21 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
     let cluster = &sources.cluster;
     let mut conditions = sources.fabric.conditions.clone();
     let mut rules_failure = rule_failures::watch(cluster.clone(), conditions.clone());
-    let mut published_addresses = sources.fabric.published.clone();
+    let mut published_addresses = sources.fabric.published_addresses.clone();
     let mut disk_full = cluster.store.disk_full();
     let mut shutdown = sources.lifecycle.shutdown.subscribe();
     let mut ingress = sources.ingress.subscribe();
-    let mut broken_paths = sources.paths.broken.clone();
+    let mut broken_paths = sources.paths.broken_paths.clone();
     let mut clock_suspicion = cluster.clock_suspicion.subscribe();
     let node_key = keys::object(Node::KIND, "", cluster.name());
     let mut changes = cluster.store.subscribe().key(node_key).key(roster::key(cluster.name()));
     loop {
         let view = changes.view();
         let is_member = !sources.lifecycle.is_removed();
-        let problems =
-            Problems { shortage: shortage.borrow().clone(), rules: rules_failure.borrow().clone() };
+        let problems = Problems {
+            disk_shortage: shortage.borrow().clone(),
+            rules_failure: rules_failure.borrow().clone(),
+        };
         if is_member && let Some(transaction) = status_update(&sources, &view, &problems) {
             match cluster.store.transact(transaction.build(), None).await {
                 Ok(_) | Err(TransactError::CompareFailed { .. }) => {}
@@ -143,7 +145,7 @@ fn status_update(sources: &StatusSources, view: &View, problems: &Problems) -> O
 
 fn with_current_status(sources: &StatusSources, node: &Object, problems: &Problems) -> Object {
     let cluster = &sources.cluster;
-    let is_ready = is_true(node, "Ready");
+    let is_ready = is_condition_true(node, "Ready");
     let is_tainted = Node::of(node).spec().taints().any(|taint| health::is_removed_on_recovery(taint.json()));
     let is_shutting_down = *sources.lifecycle.shutdown.borrow() != Stage::Up;
     let is_current = (is_ready || is_shutting_down) && !is_tainted;
@@ -154,16 +156,28 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
         set_condition(&mut updated_node, "Ready", "False", "NodeShutdown", "the node is shutting down");
     }
 
-    set_disk_condition(&mut updated_node, *cluster.store.disk_full().borrow(), problems.shortage.as_deref());
+    set_disk_condition(
+        &mut updated_node,
+        *cluster.store.disk_full().borrow(),
+        problems.disk_shortage.as_deref(),
+    );
     set_disk_taint(&mut updated_node);
-    set_network_conditions(&mut updated_node, &sources.fabric.conditions.borrow(), problems.rules.as_deref());
-    set_taint(&mut updated_node, rule_failures::TAINT, problems.rules.is_some());
+    set_network_conditions(
+        &mut updated_node,
+        &sources.fabric.conditions.borrow(),
+        problems.rules_failure.as_deref(),
+    );
+    set_taint(&mut updated_node, rule_failures::TAINT, problems.rules_failure.is_some());
 
     let overlay_port = crate::members::encryption::overlay_port(&cluster.store.view(), cluster.network());
-    set_paths_condition(&mut updated_node, &sources.paths.broken.borrow(), overlay_port);
+    set_paths_condition(&mut updated_node, &sources.paths.broken_paths.borrow(), overlay_port);
     set_ingress_condition(&mut updated_node, sources.ingress.borrow().as_ref());
     set_clock_condition(&mut updated_node, *cluster.clock_suspicion.borrow());
-    annotate_published(&mut updated_node, &cluster.publish_addresses(), &sources.fabric.published.borrow());
+    annotate_published(
+        &mut updated_node,
+        &cluster.publish_addresses(),
+        &sources.fabric.published_addresses.borrow(),
+    );
 
     let volumes_directory = cluster.config.data.join("volumes");
     updated_node
@@ -219,7 +233,7 @@ fn set_disk_condition(node: &mut Object, store_full: bool, shortage: Option<&str
     let store_full_message =
         "the store's disk is full, so this node cannot accept writes. Free up space in its data directory";
     if store_full {
-        set_condition(node, DISK_PRESSURE, "True", STORE_FULL, store_full_message);
+        set_condition(node, DISK_PRESSURE, "True", STORE_FULL_REASON, store_full_message);
     } else if let Some(shortage) = shortage {
         set_condition(node, DISK_PRESSURE, "True", "LittleRoom", shortage);
     } else if has_condition(node, DISK_PRESSURE) {
@@ -279,7 +293,7 @@ fn set_clock_condition(node: &mut Object, suspicion: Option<Suspicion>) {
 
 /// The taint follows the condition.
 fn set_disk_taint(node: &mut Object) {
-    let has_pressure = is_true(node, DISK_PRESSURE);
+    let has_pressure = is_condition_true(node, DISK_PRESSURE);
     set_taint(node, disks::TAINT, has_pressure);
 }
 
@@ -300,7 +314,7 @@ fn set_taint(node: &mut Object, key: &str, is_set: bool) {
 }
 
 pub fn has_unreachable_peers(node: &Object) -> bool {
-    is_true(node, PEERS_UNREACHABLE)
+    is_condition_true(node, PEERS_UNREACHABLE)
 }
 
 /// Why the node has reported that its clock is suspect.
@@ -309,12 +323,12 @@ pub fn clock_problem(node: &Object) -> Option<String> {
     (condition.status() == ConditionStatus::True).then(|| condition.message().to_string())
 }
 
-pub fn is_blocked(node: &Object) -> bool {
-    is_true(node, NETWORK_BLOCKED)
+pub fn is_network_blocked(node: &Object) -> bool {
+    is_condition_true(node, NETWORK_BLOCKED)
 }
 
 /// Whether the node has this condition with the status `True`.
-fn is_true(node: &Object, name: &str) -> bool {
+fn is_condition_true(node: &Object, name: &str) -> bool {
     conditions(node).any(|condition| condition.type_() == name && condition.status() == ConditionStatus::True)
 }
 

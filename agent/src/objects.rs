@@ -151,15 +151,18 @@ impl Objects {
     /// A view with the requested freshness.
     pub async fn view(&self, freshness: Freshness) -> Result<View, ApiError> {
         match freshness {
-            Freshness::Any => self.store.local().await.ok_or_else(no_leader),
+            Freshness::Any => self.store.local_view().await.ok_or_else(no_leader),
             Freshness::Linearizable => self
                 .store
-                .linearizable()
+                .linearizable_view()
                 .await
                 .ok_or_else(|| self.store.disk_read_error().map_or_else(no_leader, ApiError::Unavailable)),
-            Freshness::AtLeast(revision) => self.store.at_least(Revision(revision)).await.ok_or_else(|| {
-                ApiError::FutureRevision { asked: revision, current: self.store.view().revision().0 }
-            }),
+            Freshness::AtLeast(revision) => {
+                self.store.view_at_least(Revision(revision)).await.ok_or_else(|| ApiError::FutureRevision {
+                    asked: revision,
+                    current: self.store.view().revision().0,
+                })
+            }
         }
     }
 

@@ -124,7 +124,7 @@ impl Worker {
         }
 
         while changes.changed().await.is_ok() {
-            applied_revision = self.follow(&changes.view(), applied_revision);
+            applied_revision = self.apply_changes_since(&changes.view(), applied_revision);
         }
     }
 
@@ -135,13 +135,13 @@ impl Worker {
         let started_ms = clock::millis();
         let mut loaded_revision = None;
 
-        while cluster.store.linearizable().await.is_none() && !self.host.lifecycle.is_removed() {
-            let Some(view) = cluster.store.local_now() else { continue };
+        while cluster.store.linearizable_view().await.is_none() && !self.host.lifecycle.is_removed() {
+            let Some(view) = cluster.store.try_local_view() else { continue };
             let situation = Situation {
                 waited_ms: clock::millis().saturating_sub(started_ms),
                 has_leader: cluster.store.leader().is_some(),
                 is_membership_disputed: cluster.roster.get(cluster.me()).is_none()
-                    || cluster.mesh.is_refused()
+                    || cluster.mesh.is_key_refused()
                     || !cluster.mesh.unknown_nodes().is_empty(),
             };
 
@@ -178,7 +178,7 @@ impl Worker {
         }
 
         info!(pods = runnable_pods.len(), "no quorum: running the pods that cannot have been replaced");
-        self.load(view, runnable_pods);
+        self.distribute_pods(view, runnable_pods);
     }
 
     /// Starts tasks for all pods: those assigned to this node and those that the runtime still has.
@@ -188,11 +188,11 @@ impl Worker {
         self.restore_addresses(&view, &assigned);
 
         // Assigned pods come first: a task that starts without an object removes its pod.
-        self.load(&view, assigned);
+        self.distribute_pods(&view, assigned);
         for state in self.host.runtime.pods().await {
             let uid = state.spec.uid;
             if !self.tasks.contains_key(&uid) {
-                self.mark_replaced(&uid, replaced::saved(&self.host.runtime, &uid));
+                self.mark_replaced(&uid, replaced::load_saved_pod(&self.host.runtime, &uid));
                 self.update_task(uid, None);
             }
         }
@@ -210,7 +210,7 @@ impl Worker {
 
     /// Restores the pods' addresses from the store, because a reboot clears the allocations.
     fn restore_addresses(&self, view: &View, pods: &BTreeMap<PodUid, Object>) {
-        let networks = Networks::in_view(view);
+        let networks = Networks::from_view(view);
         let block_number = self.cluster.identity.member.block;
         for (uid, pod) in pods {
             let is_active = !pod.is_deleting() && !Pod::of(pod).has_ended();
@@ -225,12 +225,12 @@ impl Worker {
     }
 
     /// Gives each wanted pod to its task. The other tasks remove their pods.
-    fn load(&mut self, view: &View, desired_pods: BTreeMap<PodUid, Object>) {
+    fn distribute_pods(&mut self, view: &View, desired_pods: BTreeMap<PodUid, Object>) {
         let stale_uids: Vec<PodUid> =
             self.tasks.keys().filter(|uid| !desired_pods.contains_key(uid)).cloned().collect();
         // Without the history, any of them may have been deleted while this node was unreachable.
         for uid in stale_uids {
-            self.mark_replaced(&uid, self.last_known(&uid));
+            self.mark_replaced(&uid, self.last_known_pod(&uid));
             self.update_task(uid, None);
         }
 
@@ -241,10 +241,10 @@ impl Worker {
     }
 
     /// Applies the changes since a revision, or rereads all pods if the history does not reach back that far.
-    fn follow(&mut self, view: &View, since: Revision) -> Revision {
+    fn apply_changes_since(&mut self, view: &View, since: Revision) -> Revision {
         let prefix = keys::prefix(Pod::KIND, None);
         let Ok(changes) = view.changes(since) else {
-            self.load(view, self.assigned_pods(view));
+            self.distribute_pods(view, self.assigned_pods(view));
             return view.revision();
         };
 
@@ -256,14 +256,14 @@ impl Worker {
 
             if change.key().starts_with(prefix.as_bytes()) {
                 let object = |entry: &Option<Entry>| entry.as_ref().and_then(shared_object);
-                self.apply(object(&change.before).as_deref(), object(&change.after).as_deref());
+                self.apply_pod_change(object(&change.before).as_deref(), object(&change.after).as_deref());
             }
         }
 
         view.revision()
     }
 
-    fn apply(&mut self, before: Option<&Object>, after: Option<&Object>) {
+    fn apply_pod_change(&mut self, before: Option<&Object>, after: Option<&Object>) {
         let is_assigned = |object: &Object| Pod::of(object).spec().node_name() == self.cluster.name();
         let before_uid = before.filter(|object| is_assigned(object)).map(|object| object.uid().to_string());
         let after = after.filter(|object| is_assigned(object));
@@ -273,7 +273,7 @@ impl Worker {
             && (before_uid != after_uid || after.is_some_and(is_force_deleted))
             && let Some(Ok(uid)) = before_uid.as_deref().map(PodUid::new)
         {
-            self.mark_replaced(&uid, self.last_known(&uid));
+            self.mark_replaced(&uid, self.last_known_pod(&uid));
         }
 
         if let Some(uid) = before_uid.filter(|uid| Some(uid) != after_uid.as_ref())
@@ -293,7 +293,7 @@ impl Worker {
         keys::object(Node::KIND, "", self.cluster.name())
     }
 
-    fn last_known(&self, uid: &PodUid) -> Option<Object> {
+    fn last_known_pod(&self, uid: &PodUid) -> Option<Object> {
         self.tasks.get(uid).filter(|task| !task.is_closed())?.borrow().clone()
     }
 

@@ -26,7 +26,7 @@ pub use backup::Schedule;
 use claim::{Claimant, RecoveryClaim};
 
 /// The prefix of the recovery audit records. The new epoch's number follows.
-pub const AUDIT: &str = "s/recovered/";
+pub const RECOVERY_AUDIT_PREFIX: &str = "s/recovered/";
 
 /// This node's part in a recovery.
 pub(crate) struct Recovery {
@@ -48,11 +48,11 @@ impl Recovery {
 /// The cluster epoch after `epoch`: a counter in the upper 32 bits, and random lower bits. Two recoveries
 /// that could not see each other thus create different epochs, whose stores and nodes never mix.
 pub fn next_epoch(epoch: u64, random: u64) -> u64 {
-    (number(epoch) + 1) << 32 | random & 0xffff_ffff
+    (epoch_number(epoch) + 1) << 32 | random & 0xffff_ffff
 }
 
 /// The number of recoveries that led to an epoch.
-pub fn number(epoch: u64) -> u64 {
+pub fn epoch_number(epoch: u64) -> u64 {
     // The first binaries used a plain counter without random bits.
     if epoch >> 32 == 0 { epoch } else { epoch >> 32 }
 }
@@ -122,7 +122,7 @@ pub fn decide_follow(local: &Survivor, voters: &[Vec<String>], remote: &[Recover
     let find_record = |records: &[RecoveryRecord], wanted: u64| {
         records.iter().find(|record| record.number == wanted).cloned()
     };
-    let epoch = number(local.epoch);
+    let epoch = epoch_number(local.epoch);
 
     // Older binaries do not report their recoveries.
     let Some(record) = find_record(remote, epoch + 1) else { return FollowDecision::Join };
@@ -204,8 +204,13 @@ pub fn plan(
     lost: &[String],
 ) -> Result<Verdict, RecoverError> {
     // Recovery is refused if the cluster has moved on, or still has a leader.
-    if let Some(survivor_ahead) = survivors.iter().find(|survivor| number(survivor.epoch) > number(epoch)) {
-        return Err(RecoverError::NewerEpoch(survivor_ahead.name.clone(), number(survivor_ahead.epoch)));
+    if let Some(survivor_ahead) =
+        survivors.iter().find(|survivor| epoch_number(survivor.epoch) > epoch_number(epoch))
+    {
+        return Err(RecoverError::NewerEpoch(
+            survivor_ahead.name.clone(),
+            epoch_number(survivor_ahead.epoch),
+        ));
     }
 
     let same_epoch: Vec<&Survivor> = survivors.iter().filter(|survivor| survivor.epoch == epoch).collect();
@@ -254,8 +259,9 @@ pub fn plan(
 
     let is_elsewhere =
         |survivor: &&Survivor| survivor.epoch != epoch && undeclared_voters.contains(&&survivor.name);
-    if let Some(parallel_survivor) =
-        survivors.iter().find(|survivor| number(survivor.epoch) == number(epoch) && is_elsewhere(survivor))
+    if let Some(parallel_survivor) = survivors
+        .iter()
+        .find(|survivor| epoch_number(survivor.epoch) == epoch_number(epoch) && is_elsewhere(survivor))
     {
         return Err(RecoverError::Parallel(parallel_survivor.name.clone()));
     }
@@ -317,19 +323,19 @@ mod tests {
         list.iter().map(|name| (*name).to_string()).collect()
     }
 
-    fn planned(survivors: &[Survivor], lost: &[&str]) -> Result<Verdict, RecoverError> {
+    fn plan_with_defaults(survivors: &[Survivor], lost: &[&str]) -> Result<Verdict, RecoverError> {
         plan(0, &[names(&["a", "b", "c"])], &names(&["a", "b", "c", "d"]), survivors, &names(lost))
     }
 
     #[test]
     fn the_newest_log_wins_even_if_it_is_a_non_voters() {
         let survivors = [survivor("a", (3, 100)), survivor("d", (3, 104))];
-        let verdict = planned(&survivors, &["b", "c"]).unwrap();
+        let verdict = plan_with_defaults(&survivors, &["b", "c"]).unwrap();
         assert_eq!((verdict.best.name.as_str(), verdict.unconfirmed), ("d", 14));
 
         let survivors = [survivor("a", (4, 95)), survivor("d", (3, 104))];
         assert_eq!(
-            planned(&survivors, &["b", "c"]).unwrap().best.name,
+            plan_with_defaults(&survivors, &["b", "c"]).unwrap().best.name,
             "a",
             "a later term outranks a longer log"
         );
@@ -348,7 +354,7 @@ mod tests {
 
     #[test]
     fn every_unreachable_voter_must_be_declared_lost() {
-        let error = planned(&[survivor("a", (3, 100))], &["b"]).unwrap_err().to_string();
+        let error = plan_with_defaults(&[survivor("a", (3, 100))], &["b"]).unwrap_err().to_string();
         assert!(error.contains("cannot be reached: c.") && error.contains("--lost c"), "{error}");
     }
 
@@ -434,23 +440,26 @@ mod tests {
         let first = next_epoch(3 << 32 | 9, 1);
         let second = next_epoch(3 << 32 | 9, 2);
         assert_ne!(first, second);
-        assert_eq!((number(first), number(second)), (4, 4));
+        assert_eq!((epoch_number(first), epoch_number(second)), (4, 4));
     }
 
     #[test]
     fn a_cluster_with_a_leader_or_a_quorum_is_not_recovered() {
         let mut led = survivor("d", (3, 100));
         led.led = true;
-        assert_eq!(planned(&[led], &["b", "c"]), Err(RecoverError::HasLeader("d".into())));
+        assert_eq!(plan_with_defaults(&[led], &["b", "c"]), Err(RecoverError::HasLeader("d".into())));
         let two = [survivor("a", (3, 100)), survivor("b", (3, 100))];
-        assert_eq!(planned(&two, &["c"]), Err(RecoverError::Majority(2, 3)));
+        assert_eq!(plan_with_defaults(&two, &["c"]), Err(RecoverError::Majority(2, 3)));
     }
 
     #[test]
     fn a_reachable_or_unknown_node_cannot_be_declared_lost() {
         let survivors = [survivor("a", (3, 100))];
-        assert_eq!(planned(&survivors, &["a", "b", "c"]), Err(RecoverError::LostButReachable("a".into())));
-        assert_eq!(planned(&survivors, &["b", "x"]), Err(RecoverError::Unknown("x".into())));
+        assert_eq!(
+            plan_with_defaults(&survivors, &["a", "b", "c"]),
+            Err(RecoverError::LostButReachable("a".into()))
+        );
+        assert_eq!(plan_with_defaults(&survivors, &["b", "x"]), Err(RecoverError::Unknown("x".into())));
     }
 
     #[test]
@@ -459,8 +468,9 @@ mod tests {
             awaits: Some(Claimant { name: whom.into(), epoch: 1 << 32 }),
             ..survivor(who, (3, 100))
         };
-        let plan =
-            |survivors: &[Survivor], lost: &[&str]| planned(survivors, lost).map(|verdict| verdict.best.name);
+        let plan = |survivors: &[Survivor], lost: &[&str]| {
+            plan_with_defaults(survivors, lost).map(|verdict| verdict.best.name)
+        };
 
         // d was never a voter, so only this claim reveals it.
         let claimed = [awaits("a", "d")];
@@ -479,7 +489,7 @@ mod tests {
         let mut ahead = survivor("d", (9, 200));
         ahead.epoch = next_epoch(0, 7);
         assert_eq!(
-            planned(&[survivor("a", (3, 100)), ahead], &["b", "c"]),
+            plan_with_defaults(&[survivor("a", (3, 100)), ahead], &["b", "c"]),
             Err(RecoverError::NewerEpoch("d".into(), 1))
         );
     }

@@ -172,8 +172,8 @@ async fn admit(
     request: &mut Request<Incoming>,
     entry: &mut Entry,
 ) -> Result<(Arc<Caller>, Route), ApiError> {
-    if server.lifecycle.is_removed() && connection_user.as_ref().is_none_or(|user| !user.local) {
-        return Err(ApiError::Unavailable(removal::MESSAGE.into()));
+    if server.lifecycle.is_removed() && connection_user.as_ref().is_none_or(|user| !user.is_local) {
+        return Err(ApiError::Unavailable(removal::REMOTE_ERROR.into()));
     }
 
     // Authenticate.
@@ -182,7 +182,7 @@ async fn admit(
         request.extensions().get().is_some_and(|connection: &Connection| connection.is_unconfirmed);
     let mut user = match tokens::authenticate(&server.tokens, connection_user, request.headers_mut()).await {
         Err(ApiError::Unauthorized) if is_unconfirmed => {
-            return Err(ApiError::Unavailable(listen::UNCONFIRMED.into()));
+            return Err(ApiError::Unavailable(listen::UNCONFIRMED_MESSAGE.into()));
         }
         user => user?.with_group(AUTHENTICATED),
     };
@@ -193,15 +193,15 @@ async fn admit(
     request_span::record_user(&user);
     entry.user = Some(user.clone());
 
-    if let Some(impersonated) = impersonation::take(request.headers_mut())? {
-        require(server, &user, &impersonation::permissions(&impersonated), entry).await?;
+    if let Some(impersonated) = impersonation::take_from_headers(request.headers_mut())? {
+        require_permissions(server, &user, &impersonation::permissions(&impersonated), entry).await?;
         user = impersonation::with_implied_groups(impersonated);
         entry.impersonated = Some(user.clone());
     }
 
     // Authorize, as the impersonated user if there is one.
     let permissions = info.permissions(route.as_ref().ok());
-    require(server, &user, &permissions, entry).await?;
+    require_permissions(server, &user, &permissions, entry).await?;
 
     if let Some(permission) = permissions.first()
         && audit::is_notable(permission)
@@ -214,7 +214,7 @@ async fn admit(
     Ok((caller, route?))
 }
 
-async fn require(
+async fn require_permissions(
     server: &ApiServer,
     user: &User,
     permissions: &[Attributes<'_>],
@@ -255,7 +255,7 @@ pub(crate) async fn serve_store_stream<S>(
     };
     entry.user = Some(user.clone());
 
-    if require(server, &user, &[permission], &mut entry).await.is_ok() {
+    if require_permissions(server, &user, &[permission], &mut entry).await.is_ok() {
         // The stream is audited like a protocol upgrade, at its start.
         entry.code = Some(101);
         drop(entry);
@@ -273,7 +273,7 @@ async fn dispatch(
     target: Route,
     request: Request<Incoming>,
 ) -> Reply {
-    let accept = http::Accept::of(&request);
+    let accept = http::Accept::from_request(&request);
     let objects = &server.objects.on_behalf_of(caller);
 
     if server.lifecycle.is_removed() && matches!(target, Route::Resource(_) | Route::Aggregated(_)) {

@@ -109,7 +109,7 @@ pub enum RunError {
 /// The header that carries the recovery key in a restore request.
 pub const RECOVERY_KEY_HEADER: &str = "skein-recovery-key";
 
-const ALREADY_MEMBER: &str = "this machine is now a cluster member: see 'skein cluster status'";
+const ALREADY_MEMBER_MESSAGE: &str = "this machine is now a cluster member: see 'skein cluster status'";
 
 /// A command that makes this node a cluster member.
 enum SetupCommand {
@@ -150,9 +150,9 @@ enum Phase {
 }
 
 #[derive(Clone, Default)]
-struct State(Arc<Mutex<Phase>>);
+struct SharedPhase(Arc<Mutex<Phase>>);
 
-impl State {
+impl SharedPhase {
     fn get(&self) -> Phase {
         self.0.lock().clone()
     }
@@ -168,7 +168,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         crate::config::check_advertised(address)?;
     }
 
-    crate::timing::set_factor(timeout_factor::saved(&config.data));
+    crate::timing::set_factor(timeout_factor::saved_factor(&config.data));
     restart::reap_earlier_children();
     identity::create_private_directory(&config.data)?;
     identity::create_private_directory(&config.run)?;
@@ -181,23 +181,23 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     volumes::privacy::restrict_data_directories(&config.data);
 
     // The sockets are served from the start, so that clients learn which phase the agent is in.
-    let state = State::default();
+    let state = SharedPhase::default();
     let (requests, mut setup_requests) = mpsc::channel::<SetupRequest>(1);
-    listen::unix(&config.socket(), handler(config.clone(), state.clone(), requests))?;
-    listen::unix(&config.docker_socket(), docker_handler(state.clone()))?;
+    listen::serve_unix(&config.socket(), socket_handler(config.clone(), state.clone(), requests))?;
+    listen::serve_unix(&config.docker_socket(), docker_handler(state.clone()))?;
 
-    if let Err(error) = docker_api::socket::link(&config, config.links_docker_socket) {
+    if let Err(error) = docker_api::socket::update_link(&config, config.links_docker_socket) {
         warn!(%error, "cannot change /var/run/docker.sock");
     }
 
-    rebuild::finish(&config.data)?;
+    rebuild::install_next_identity(&config.data)?;
     let is_half_created = |identity: &Identity| identity::is_half_created(&config.data, identity);
     let identity = match Identity::load(&config.data)? {
         Some(identity) if is_half_created(&identity) => {
             warn!(
                 "the agent was stopped while creating a cluster, and the incomplete cluster was discarded: run 'skein init' or 'skein snapshot restore' again"
             );
-            identity::forget(&config.data);
+            identity::remove_member_files(&config.data);
             None
         }
         identity => identity,
@@ -223,7 +223,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
 
             // Commands that were queued meanwhile are refused.
             while let Some((_, reply)) = setup_requests.recv().await {
-                let _ = reply.send(Err(ALREADY_MEMBER.into()));
+                let _ = reply.send(Err(ALREADY_MEMBER_MESSAGE.into()));
             }
         }
     }
@@ -260,14 +260,14 @@ async fn start_existing(
 fn open_mode(config: &Config, identity: &Identity) -> OpenMode {
     let is_sole_member =
         identity.epoch == 0 && identity.known.len() == 1 && identity.known.first() == Some(&identity.member);
-    match (config.data.join("member").join(identity::STORE_SEEN).exists(), is_sole_member) {
+    match (config.data.join("member").join(identity::STORE_SEEN_FILE).exists(), is_sole_member) {
         (true, _) => OpenMode::Existing,
         (false, true) => OpenMode::First,
         (false, false) => OpenMode::Joining,
     }
 }
 
-fn handler(config: Config, state: State, requests: mpsc::Sender<SetupRequest>) -> Handler {
+fn socket_handler(config: Config, state: SharedPhase, requests: mpsc::Sender<SetupRequest>) -> Handler {
     Arc::new(move |user, request| {
         let config = config.clone();
         let state = state.clone();
@@ -285,7 +285,7 @@ fn handler(config: Config, state: State, requests: mpsc::Sender<SetupRequest>) -
     })
 }
 
-fn docker_handler(state: State) -> Handler {
+fn docker_handler(state: SharedPhase) -> Handler {
     let sessions = Arc::<docker_api::Sessions>::default();
     Arc::new(move |user, request| {
         let server = match state.get() {
@@ -344,7 +344,7 @@ async fn request_setup(
         let name = server::path::Query::parse(request.uri().query()).get("name").map(String::from);
         let upload = Upload(config.data.join("uploads").join(clock::uuid()));
         let recovery_key = parse_recovery_key(&request)?;
-        server::skein_api::receive(&upload.0, request).await?;
+        server::skein_api::receive_upload(&upload.0, request).await?;
         return submit(requests, SetupCommand::Restore { upload, name, recovery_key }).await;
     }
 
@@ -386,7 +386,9 @@ async fn request_setup(
 fn parse_recovery_key(request: &Request<hyper::body::Incoming>) -> Result<Option<SealKey>, ApiError> {
     let Some(text) = request.headers().get(RECOVERY_KEY_HEADER) else { return Ok(None) };
     let key = text.to_str().ok().and_then(keyring::recovery_key);
-    key.map(Some).ok_or_else(|| ApiError::BadRequest(server::skein_api::maintenance::NO_RECOVERY_KEY.into()))
+    key.map(Some).ok_or_else(|| {
+        ApiError::BadRequest(server::skein_api::maintenance::INVALID_RECOVERY_KEY_MESSAGE.into())
+    })
 }
 
 /// Submits a command and waits for its result.
@@ -412,7 +414,7 @@ pub fn parse_address(text: &str) -> Option<SocketAddr> {
 /// Executes setup commands until one succeeds.
 async fn wait_for_setup(
     config: &Config,
-    state: &State,
+    state: &SharedPhase,
     setup_requests: &mut mpsc::Receiver<SetupRequest>,
 ) -> Result<(), RunError> {
     loop {
@@ -427,7 +429,7 @@ async fn wait_for_setup(
             state.set(Phase::Starting);
 
             if let Some((_, reply)) = request {
-                let _ = reply.send(Err(ALREADY_MEMBER.into()));
+                let _ = reply.send(Err(ALREADY_MEMBER_MESSAGE.into()));
             }
 
             restart::restart_soon(|| {});
@@ -460,7 +462,7 @@ async fn wait_for_setup(
                 if drivers_running {
                     // Its ports and its store stay in use until the agent restarts.
                     let data = config.data.clone();
-                    restart::restart_soon(move || identity::forget(&data));
+                    restart::restart_soon(move || identity::remove_member_files(&data));
                     return std::future::pending().await;
                 }
             }
@@ -495,7 +497,7 @@ async fn execute_setup(
     // A failed attempt's files would block the next one, but running drivers still need them.
     result.inspect_err(|error| {
         if !matches!(error, RunError::AfterStart(_)) {
-            identity::forget(&config.data);
+            identity::remove_member_files(&config.data);
         }
     })
 }

@@ -37,7 +37,7 @@ use crate::mesh::Mesh;
 use crate::timing;
 use deadline::Deadline;
 pub use decode::{
-    all, decode_object, get, get_json, list, read_json, read_object, read_unversioned, shared_object,
+    decode_object, get, get_json, list, list_shared, read_json, read_object, read_unversioned, shared_object,
 };
 use forward::Forwarder;
 use full_disks::FullDisks;
@@ -59,8 +59,8 @@ pub enum ReplicaRequest {
     Input(Input),
     /// Answered with the outcome, or dropped after the deadline (in milliseconds of the clock).
     Propose(Command, u64, oneshot::Sender<Outcome>),
-    Change(Vec<MemberChange>, oneshot::Sender<Outcome>),
-    Read(oneshot::Sender<Result<(), String>>),
+    ChangeMembers(Vec<MemberChange>, oneshot::Sender<Outcome>),
+    ReadIndex(oneshot::Sender<Result<(), String>>),
     Status(oneshot::Sender<Status>),
     IsLoadingSnapshot(oneshot::Sender<bool>),
     JobFinished(FinishedJob<FileDisk>),
@@ -110,14 +110,14 @@ struct Inner {
     subscriptions: Subscriptions,
     serving: watch::Receiver<Serving>,
     /// When the store was opened, in milliseconds of the clock.
-    started: u64,
+    opened_at: u64,
     leadership: watch::Receiver<Leadership>,
     disk_full: watch::Receiver<bool>,
     disk_hangs: watch::Receiver<bool>,
     /// The peers' disk-full notices.
     full_disks: FullDisks,
     session_pool: SessionPool,
-    forward: Forwarder,
+    forwarder: Forwarder,
     read_batches: Arc<ReadBatches>,
     mesh: Mesh,
 }
@@ -134,12 +134,12 @@ impl Store {
             objects: running.objects,
             subscriptions: running.subscriptions,
             serving: running.serving,
-            started: clock::millis(),
+            opened_at: clock::millis(),
             leadership: running.leadership,
             disk_full: running.disk_full,
             disk_hangs: running.disk_hangs,
             full_disks: FullDisks::default(),
-            forward: Forwarder::new(mesh.clone()),
+            forwarder: Forwarder::new(mesh.clone()),
             session_pool: SessionPool::new(me),
             read_batches: ReadBatches::new(),
             mesh,
@@ -153,30 +153,30 @@ impl Store {
 
     /// The newest local state, once it is as new as what this node served before it last stopped, or no
     /// leader has appeared to confirm that ([`Store::staleness_warning`]). `None` on timeout.
-    pub async fn local(&self) -> Option<View> {
+    pub async fn local_view(&self) -> Option<View> {
         let mut serving = self.0.serving.clone();
         let is_serving = serving.wait_for(|serving| *serving != Serving::No);
         let wait_result = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), is_serving).await;
         wait_result.is_ok().then(|| self.view())
     }
 
-    /// The state to configure this node from: [`Store::local`] or, failing that, whatever is known, but never
+    /// The state to configure this node from: [`Store::local_view`] or, failing that, whatever is known, but never
     /// an empty state. A node that joins, or follows a recovery with its pods running, has no state until one
     /// is replicated to it, however long that takes. Until then, the kernel's existing configuration is
     /// better.
     pub async fn startup_view(&self) -> View {
         let _ = self.0.views.clone().wait_for(|view| view.applied().0 > 0).await;
-        self.local().await.unwrap_or_else(|| self.view())
+        self.local_view().await.unwrap_or_else(|| self.view())
     }
 
-    /// Like [`Store::local`], without waiting.
-    pub fn local_now(&self) -> Option<View> {
+    /// Like [`Store::local_view`], without waiting.
+    pub fn try_local_view(&self) -> Option<View> {
         (*self.0.serving.borrow() != Serving::No).then(|| self.view())
     }
 
     /// A warning if the local state may lack changes that this node served before it last stopped.
     pub fn staleness_warning(&self) -> Option<String> {
-        let seconds = clock::millis().saturating_sub(self.0.started) / 1_000;
+        let seconds = clock::millis().saturating_sub(self.0.opened_at) / 1_000;
         (*self.0.serving.borrow() != Serving::All).then(|| {
             format!(
                 "no quorum has confirmed this node's state since its agent started {seconds} s ago: the latest changes from before then may be missing"
@@ -212,7 +212,7 @@ impl Store {
 
     /// The nodes that are known to have a full disk.
     pub fn full_disks(&self) -> BTreeSet<NodeId> {
-        let mut full = self.0.full_disks.full(clock::millis());
+        let mut full = self.0.full_disks.full_nodes(clock::millis());
         if *self.0.disk_full.borrow() {
             full.insert(self.0.me);
         }
@@ -252,12 +252,12 @@ impl Store {
         self.0.leadership.borrow().leader
     }
 
-    pub fn input(&self, input: Input) {
+    pub fn send_input(&self, input: Input) {
         let _ = self.0.requests.send(ReplicaRequest::Input(input));
     }
 
     /// A state that includes every write acknowledged before this call. `None` if no leader confirmed it in time.
-    pub async fn linearizable(&self) -> Option<View> {
+    pub async fn linearizable_view(&self) -> Option<View> {
         let store = self.clone();
         let answer = self.0.read_batches.join(move || {
             let store = store.clone();
@@ -266,11 +266,11 @@ impl Store {
         self.with_deadline(Deadline::from_now(), answer).await?.ok()
     }
 
-    /// The local state ([`Store::local`]) once it has reached `revision`. `None` on timeout.
-    pub async fn at_least(&self, revision: Revision) -> Option<View> {
+    /// The local state ([`Store::local_view`]) once it has reached `revision`. `None` on timeout.
+    pub async fn view_at_least(&self, revision: Revision) -> Option<View> {
         let mut views = self.views();
         let reached = async {
-            self.local().await?;
+            self.local_view().await?;
             views.wait_for(|view| view.revision() >= revision).await.map(|view| view.clone()).ok()
         };
         tokio::time::timeout(timing::REQUEST_DEADLINE.get(), reached).await.ok().flatten()
@@ -290,7 +290,7 @@ impl Store {
     /// Requests a read index once. `None` if the replica has stopped.
     async fn request_read_index(&self) -> Option<Result<(), String>> {
         let (reply, answer) = oneshot::channel();
-        self.0.requests.send(ReplicaRequest::Read(reply)).ok()?;
+        self.0.requests.send(ReplicaRequest::ReadIndex(reply)).ok()?;
         answer.await.ok()
     }
 
@@ -312,7 +312,7 @@ impl Store {
         epoch: Option<Epoch>,
     ) -> Result<Revision, TransactError> {
         let started_at = clock::monotonic();
-        let outcome = self.transact_within(transaction, epoch).await;
+        let outcome = self.transact_with_deadline(transaction, epoch).await;
         let result_label = match outcome {
             Ok(_) => "applied",
             Err(TransactError::CompareFailed { .. }) => "conflict",
@@ -324,7 +324,7 @@ impl Store {
         outcome
     }
 
-    async fn transact_within(
+    async fn transact_with_deadline(
         &self,
         transaction: Transaction,
         epoch: Option<Epoch>,
@@ -368,9 +368,9 @@ impl Store {
         let deadline = Deadline::from_now();
         let session = self.0.session_pool.first_session(|id| self.open_session(id, deadline)).await?;
 
-        let view = self.linearizable().await;
+        let view = self.linearizable_view().await;
         let is_open = |session: &SessionId| view.as_ref().is_none_or(|view| view.has_session(*session));
-        for session in previous.into_iter().flat_map(session_pool::sessions).filter(is_open) {
+        for session in previous.into_iter().flat_map(session_pool::sessions_of_boot).filter(is_open) {
             self.propose_with_retries(&Command::CloseSession { session }, deadline).await;
         }
 
@@ -390,7 +390,7 @@ impl Store {
         let orphaned_sessions: Vec<SessionId> = view.sessions().filter(is_orphaned).collect();
         let mut closed_count = 0;
         for session in orphaned_sessions {
-            let outcome = self.propose_here(Command::CloseSession { session }).await;
+            let outcome = self.propose_locally(Command::CloseSession { session }).await;
             closed_count += usize::from(matches!(outcome, Some(Outcome::Applied { .. })));
         }
 
@@ -410,9 +410,9 @@ impl Store {
         let mut retry = Retry::default();
         loop {
             let attempt = self.with_deadline(deadline, self.propose(command, deadline)).await;
-            let outcome = retry.settle(attempt.unwrap_or(Attempt::NoAnswer));
-            if outcome.is_some() || deadline.has_passed(retry.uncertain() && self.is_worth_waiting()) {
-                return (outcome, retry.uncertain());
+            let outcome = retry.record_attempt(attempt.unwrap_or(Attempt::NoAnswer));
+            if outcome.is_some() || deadline.has_passed(retry.may_have_applied() && self.is_worth_waiting()) {
+                return (outcome, retry.may_have_applied());
             }
             tokio::time::sleep(timing::RETRY_PAUSE).await;
         }
@@ -434,7 +434,7 @@ impl Store {
                     current.leader.is_some_and(|id| (id, current.term) != (leader, term))
                 };
                 tokio::select! {
-                    attempt = self.0.forward.propose((leader, term), command) => attempt,
+                    attempt = self.0.forwarder.propose((leader, term), command) => attempt,
                     // A dead leader never responds, so retry with the next one immediately, even if it is the
                     // same node after a restart.
                     _ = leadership.wait_for(is_replaced) => Attempt::NoAnswer,
@@ -444,22 +444,22 @@ impl Store {
     }
 
     /// Proposes at this node's own replica. Forwarded commands also end up here.
-    pub async fn propose_here(&self, command: Command) -> Option<Outcome> {
+    pub async fn propose_locally(&self, command: Command) -> Option<Outcome> {
         let deadline = Deadline::from_now();
         self.with_deadline(deadline, self.propose_until(command, deadline)).await?
     }
 
-    /// Like [`Store::propose_here`], with a deadline. A command that times out may still be applied.
+    /// Like [`Store::propose_locally`], with a deadline. A command that times out may still be applied.
     async fn propose_until(&self, command: Command, deadline: Deadline) -> Option<Outcome> {
         let (reply, answer) = oneshot::channel();
-        self.0.requests.send(ReplicaRequest::Propose(command, deadline.extended(), reply)).ok()?;
+        self.0.requests.send(ReplicaRequest::Propose(command, deadline.extended_millis(), reply)).ok()?;
         answer.await.ok()
     }
 
     /// Changes the Raft membership. Works only on the leader.
     pub async fn change_members(&self, changes: Vec<MemberChange>) -> Option<Outcome> {
         let (reply, answer) = oneshot::channel();
-        self.0.requests.send(ReplicaRequest::Change(changes, reply)).ok()?;
+        self.0.requests.send(ReplicaRequest::ChangeMembers(changes, reply)).ok()?;
         answer.await.ok()
     }
 
@@ -510,7 +510,7 @@ impl TransactionBuilder {
     }
 
     /// Sets a key that expires this long after its last change.
-    pub fn put_for(mut self, key: &str, value: impl AsRef<[u8]>, ttl: Duration) -> TransactionBuilder {
+    pub fn put_with_ttl(mut self, key: &str, value: impl AsRef<[u8]>, ttl: Duration) -> TransactionBuilder {
         let seconds = u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX);
         self.0.ops.push(Op::PutFor { key: Key::from(key), value: value.into(), seconds });
         self
@@ -559,7 +559,7 @@ pub mod testing {
         }
     }
 
-    pub async fn alone(name: &str) -> SingleNodeStore {
+    pub async fn single_node_store(name: &str) -> SingleNodeStore {
         let fixture = open(name, OpenMode::First);
         assert!(fixture.store.wait_for_leader(Duration::from_secs(10)).await);
         fixture.store.begin_session(None).await.unwrap();
@@ -567,7 +567,7 @@ pub mod testing {
     }
 
     /// A joining store that never receives any state.
-    pub fn joining(name: &str) -> SingleNodeStore {
+    pub fn joining_store(name: &str) -> SingleNodeStore {
         open(name, OpenMode::Joining)
     }
 

@@ -12,12 +12,12 @@ const SESSION: SessionId = SessionId(1);
 
 /// The view of a single-node cluster (node 1) that holds these keys.
 pub fn view(entries: &[(String, Vec<u8>)]) -> View {
-    Bed::with(entries).view()
+    Bed::with_entries(entries).view()
 }
 
 /// Like [`view`], plus a later view in which every key is deleted and the history is compacted past the deletion.
 pub fn views_across_compaction(entries: &[(String, Vec<u8>)]) -> [View; 2] {
-    let mut bed = Bed::with(entries);
+    let mut bed = Bed::with_entries(entries);
     let before = bed.view();
     bed.write(entries.iter().map(|(key, _)| Op::Delete { key: key.into() }).collect());
     bed.forget_history();
@@ -31,7 +31,7 @@ pub struct Bed {
 }
 
 impl Bed {
-    fn with(entries: &[(String, Vec<u8>)]) -> Bed {
+    fn with_entries(entries: &[(String, Vec<u8>)]) -> Bed {
         let config = Config { segment_bytes: 1 << 20, ..Config::new(NodeId(1), ClusterId([1; 16]), 1) };
         let mut replica = Replica::create_first(MemDisk::new(), config).unwrap();
         replica.advance(Millis(1)).unwrap();
@@ -48,7 +48,7 @@ impl Bed {
 
     /// A cluster with these nodes, all Ready.
     pub fn new(nodes: &[&str]) -> Bed {
-        let mut bed = Bed::with(&[]);
+        let mut bed = Bed::with_entries(&[]);
         for node in nodes {
             let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
             bed.create("Node", json!({"metadata": {"name": node}, "spec": {}, "status": status}));
@@ -58,7 +58,7 @@ impl Bed {
 
     /// An empty cluster at the newest version.
     pub fn upgraded() -> Bed {
-        let mut bed = Bed::with(&[]);
+        let mut bed = Bed::with_entries(&[]);
         bed.propose(Command::SetVersion { version: raft_store::version::NEWEST, epoch: bed.view().epoch() });
         assert_eq!(bed.view().version(), raft_store::version::NEWEST);
         bed

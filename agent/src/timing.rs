@@ -48,9 +48,9 @@ pub const GOSSIP_PROBE_COPIES: u32 = 4;
 /// How long a suspected node has to refute the suspicion before gossip marks it down.
 pub const GOSSIP_SUSPECT_TO_DOWN: Duration = ms(2_000);
 /// Interval at which gossip reads the member list and announces itself to nodes that it has not met.
-pub const GOSSIP_MEMBERS: Duration = ms(1_000);
+pub const GOSSIP_MEMBERS_INTERVAL: Duration = ms(1_000);
 /// Number of unanswered announcements after which a node that gossip has never met is suspected.
-pub const GOSSIP_UNANSWERED: u32 = 4;
+pub const GOSSIP_MAX_UNANSWERED: u32 = 4;
 /// Interval between full exchanges of gossip state over a stream.
 pub const GOSSIP_EXCHANGE: Duration = ms(10_000);
 /// Interval between the direct probes that decide whether a node is dead.
@@ -60,7 +60,7 @@ pub const DEATH_SILENCE: Stretched = Stretched(ms(800));
 /// Interval at which the leader judges the nodes' fitness. Its timeouts are in `members/fitness/verdict.rs`.
 pub const FITNESS_ROUND: Duration = ms(1_000);
 /// Timeout for a node to report how much of the log it has applied.
-pub const PROGRESS_REQUEST: Stretched = Stretched(ms(1_000));
+pub const PROGRESS_REQUEST_TIMEOUT: Stretched = Stretched(ms(1_000));
 /// Node failures within this window count towards the eviction pause.
 pub const EVICTION_PAUSE_WINDOW: Duration = ms(60_000);
 /// The eviction pause ends after this long without a change.
@@ -87,18 +87,18 @@ pub const MESH_INITIAL_RTT: Duration = ms(100);
 /// How long an unauthenticated peer has to identify itself and send its request.
 pub const UNAUTHENTICATED_TIMEOUT: Duration = ms(5_000);
 /// Timeout of a join request, which takes several writes through the leader.
-pub const JOIN_REQUEST: Duration = ms(20_000);
+pub const JOIN_REQUEST_TIMEOUT: Duration = ms(20_000);
 /// Timeout for sending a snapshot to another node.
 pub const SNAPSHOT_TRANSFER: Duration = ms(120_000);
 /// A mesh connection fails after this long without a packet.
-pub const MESH_IDLE: Duration = ms(3_000);
+pub const MESH_IDLE_TIMEOUT: Duration = ms(3_000);
 /// Interval between keep-alives on connections in use.
 pub const MESH_KEEP_ALIVE: Duration = ms(1_400);
 /// How long a closing mesh waits for its peers to be notified.
-pub const MESH_CLOSE: Duration = ms(500);
+pub const MESH_CLOSE_TIMEOUT: Duration = ms(500);
 /// How long peers must reject this node's key before it reports that it was removed. A new node's key
 /// propagates faster than this.
-pub const REFUSED: Stretched = Stretched(ms(5_000));
+pub const KEY_REFUSAL_GRACE: Stretched = Stretched(ms(5_000));
 /// Interval between attempts to bind a port that is in use.
 pub const MESH_PORT_PAUSE: Duration = ms(25);
 /// Interval between attempts to open this boot's session, which a leader with a full disk rejects at once.
@@ -110,7 +110,7 @@ pub const DISK_FULL_INTERVAL: Duration = ms(1_000);
 /// How long a disk-full notice stays valid.
 pub const DISK_FULL_LIFETIME: Duration = ms(5_000);
 /// Timeout of a request between nodes.
-pub const MESH_REQUEST: Stretched = Stretched(ms(2_000));
+pub const MESH_REQUEST_TIMEOUT: Stretched = Stretched(ms(2_000));
 /// How long a terminating pod waits at most for all nodes to stop sending it new connections.
 pub const LEAVE_SERVICES: Stretched = Stretched(ms(2_000));
 /// The wait that applies instead if some nodes cannot be asked, because they are suspected or too old.
@@ -124,7 +124,7 @@ pub const HOLDER_CHECK: Stretched = Stretched(ms(500));
 /// Timeout for a node to compare its kernel's network configuration with the cluster state.
 pub const NETWORK_CHECK: Duration = ms(20_000);
 /// Timeout of requests that only the leader can serve, such as signing a certificate or admitting a node.
-pub const LEADER_REQUEST: Duration = ms(10_000);
+pub const LEADER_REQUEST_TIMEOUT: Duration = ms(10_000);
 /// How long the keyring stays sealed to a non-voter, so that a delayed promotion is not taken for a demotion.
 pub const KEYRING_GRACE: Duration = ms(5_000);
 /// Timeout for a surviving node to start a new cluster epoch, which includes contacting the others.
@@ -132,7 +132,7 @@ pub const RECOVERY_ORDER: Stretched = Stretched(ms(8_000));
 /// Default lifetime of a node's certificate. The signing node's configuration can override it.
 pub const CERTIFICATE_LIFETIME: Duration = ms(7 * 86_400_000);
 /// A watch that has been idle for this long is sent a bookmark.
-pub const BOOKMARK: Duration = ms(60_000);
+pub const BOOKMARK_INTERVAL: Duration = ms(60_000);
 /// Interval at which an agent announces that it is running.
 pub const INCARNATION_INTERVAL: Duration = ms(2_000);
 /// How long the leader listens for a duplicate of a node that requests a new key. Covers delayed
@@ -141,7 +141,7 @@ pub const DUPLICATE_DETECTION: Duration = ms(7_000);
 /// How long a node with an untrusted store tries to rejoin without a response from a leader.
 pub const REJOIN_TIMEOUT: Duration = ms(30_000);
 /// Interval at which the leader compares the replicas' states.
-pub const COMPARE_STATES: Duration = ms(60_000);
+pub const COMPARE_STATES_INTERVAL: Duration = ms(60_000);
 /// Interval at which the leader closes the sessions of removed nodes.
 pub const SESSION_CLEANUP_INTERVAL: Duration = ms(60_000);
 /// Default timeout of a watch.
@@ -159,16 +159,16 @@ pub const LEASE_OWN_READ: Duration = ms(4_000);
 /// Timeout of one attempt to renew the leases through other nodes.
 pub const LEASE_READ: Duration = ms(1_500);
 /// How long a stopping agent tries to give up its leases.
-pub const DISARM: Duration = ms(5_000);
+pub const DISARM_TIMEOUT: Duration = ms(5_000);
 /// Interval and timeout of the probes of the overlay path to each other node.
 pub const PATH_ROUND: Stretched = Stretched(ms(1_000));
 /// In a large cluster, a round of path probes takes this long per node.
 pub const PATH_PROBE_SPACING: Duration = ms(20);
-/// How long a starting node waits for a quorum before it runs some pods without one. Longer than [`REFUSED`], so that a
+/// How long a starting node waits for a quorum before it runs some pods without one. Longer than [`KEY_REFUSAL_GRACE`], so that a
 /// removed node finds out first.
 pub const START_WITHOUT_QUORUM: Stretched = Stretched(ms(9_000));
 /// How long `/readyz` waits for a quorum.
-pub const READINESS: Stretched = Stretched(ms(2_000));
+pub const READINESS_TIMEOUT: Stretched = Stretched(ms(2_000));
 /// Interval at which a node checks whether it has been removed.
 pub const REMOVAL_CHECK: Duration = ms(1_000);
 /// How long a request to a webhook may go unacknowledged before another endpoint is tried.

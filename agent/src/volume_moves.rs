@@ -36,14 +36,14 @@ use crate::mesh::wire::{Request, Response};
 use crate::objects::{Freshness, Objects};
 use crate::store::{Attempts, Subscription};
 use crate::volumes::{self, jobs::Remove};
-use record::object;
+use record::get_object;
 pub use source::serve;
 use target::Target;
 
 /// How often a move in progress is checked, and the pause before a failed step is repeated.
-const TICK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The same for the removal of its discarded directories.
-const REMOVAL_TICK: Duration = Duration::from_secs(30);
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A directory to fill with the data of an origin.
 pub struct FillRequest {
@@ -115,7 +115,7 @@ impl Mover {
             }
         }
 
-        Err(record::contended())
+        Err(record::contention_error())
     }
 
     /// Fails a move unless it has ended. Returns it as it is then.
@@ -134,11 +134,11 @@ impl Mover {
             }
         }
 
-        Err(record::contended())
+        Err(record::contention_error())
     }
 
     pub async fn list(&self) -> Result<Vec<VolumeMove>, ApiError> {
-        Ok(moves::all(&self.objects.view(Freshness::Linearizable).await?).collect())
+        Ok(moves::all_records(&self.objects.view(Freshness::Linearizable).await?).collect())
     }
 
     /// A move, with the progress that its target reports.
@@ -165,9 +165,9 @@ impl Mover {
 
 /// Runs a task for each open move, until the process ends.
 pub async fn run(mover: Arc<Mover>) {
-    let mut changes = mover.cluster.store.subscribe().prefix(moves::PREFIX);
+    let mut changes = mover.cluster.store.subscribe().prefix(moves::KEY_PREFIX);
     loop {
-        for open_move in moves::all(&changes.view()).filter(|record| !record.is_closed) {
+        for open_move in moves::all_records(&changes.view()).filter(|record| !record.is_closed) {
             if mover.tasks().contains_key(&open_move.id) {
                 continue;
             }
@@ -190,8 +190,8 @@ pub async fn run(mover: Arc<Mover>) {
 /// Performs the current action until it is done or another one replaces it.
 async fn drive(mover: &Mover, id: &str, target: &Target) {
     // A replica that is catching up shows phases that are long over.
-    while mover.cluster.store.linearizable().await.is_none() {
-        tokio::time::sleep(TICK).await;
+    while mover.cluster.store.linearizable_view().await.is_none() {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 
     let changes = mover.cluster.store.subscribe().key(moves::key(id));
@@ -199,7 +199,8 @@ async fn drive(mover: &Mover, id: &str, target: &Target) {
     while let Some((record, action)) = observer.decide() {
         let work = async {
             perform(mover, target, &record, &action).await;
-            tokio::time::sleep(if record.phase.has_ended() { REMOVAL_TICK } else { TICK }).await;
+            tokio::time::sleep(if record.phase.has_ended() { REMOVAL_POLL_INTERVAL } else { POLL_INTERVAL })
+                .await;
         };
         tokio::select! {
             () = work => {}
@@ -211,7 +212,7 @@ async fn drive(mover: &Mover, id: &str, target: &Target) {
 async fn perform(mover: &Mover, target: &Target, record: &VolumeMove, action: &Action) {
     let next_record = match action {
         Action::Wait => return,
-        Action::Fill | Action::Finish => return target.work(mover, record).await,
+        Action::Fill | Action::Finish => return target.run_phase(mover, record).await,
         Action::StopUsers => match source::stop_users(mover, record).await {
             Ok(()) => VolumeMove { phase: MovePhase::Finishing, ..record.clone() },
             Err(reason) => moves::failed(record, &reason),
@@ -219,7 +220,7 @@ async fn perform(mover: &Mover, target: &Target, record: &VolumeMove, action: &A
         Action::Fail(reason) => moves::failed(record, reason),
         Action::Remove(paths) => {
             target.release();
-            remove(mover, record, paths).await;
+            remove_discarded_directories(mover, record, paths).await;
             VolumeMove { is_closed: true, ..record.clone() }
         }
         Action::Close(closed_record) => (**closed_record).clone(),
@@ -229,27 +230,27 @@ async fn perform(mover: &Mover, target: &Target, record: &VolumeMove, action: &A
 }
 
 /// Removes the discarded directories of an ended move, retrying until they are gone.
-async fn remove(mover: &Mover, record: &VolumeMove, paths: &[String]) {
+async fn remove_discarded_directories(mover: &Mover, record: &VolumeMove, paths: &[String]) {
     let cluster = &mover.cluster;
     for (moved_volume, path) in record.volumes.iter().zip(paths) {
         loop {
             // Removal is irreversible, so it is decided from a linearizable read.
-            let Some(view) = cluster.store.linearizable().await else {
-                tokio::time::sleep(TICK).await;
+            let Some(view) = cluster.store.linearizable_view().await else {
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
-            if moves::is_volume(&view, cluster.name(), path) {
+            if moves::is_volume_directory(&view, cluster.name(), path) {
                 break;
             }
 
             let Err(error) = volumes::run_job(Remove(path.into())).await else { break };
             warn!(path, %error, "cannot remove the discarded directory of a moved volume");
-            if let Some(volume) = object(&view, PersistentVolume::KIND, "", &moved_volume.volume) {
+            if let Some(volume) = get_object(&view, PersistentVolume::KIND, "", &moved_volume.volume) {
                 let message = format!("{path} on {}: {error}", cluster.name());
                 Report::warning(PersistentVolume::KIND, &volume, "VolumeFailedDelete", &message)
-                    .send_later(cluster);
+                    .send_in_background(cluster);
             }
-            tokio::time::sleep(REMOVAL_TICK).await;
+            tokio::time::sleep(REMOVAL_POLL_INTERVAL).await;
         }
     }
 }
@@ -272,8 +273,8 @@ impl Observer<'_> {
 
         let record = moves::get(&view, self.id).filter(|record| !record.is_closed)?;
         for (since, name) in self.absent_since.iter_mut().zip([&record.from, &record.to]) {
-            let is_up =
-                object(&view, Node::KIND, "", name).is_some_and(|node| Health::of(&node) == Health::Healthy);
+            let is_up = get_object(&view, Node::KIND, "", name)
+                .is_some_and(|node| Health::of(&node) == Health::Healthy);
             *since = if is_up { None } else { Some(since.unwrap_or(now)) };
         }
 
@@ -288,12 +289,12 @@ impl Observer<'_> {
             is_cleanup_node_removed: view.get(roster::key(moves::cleanup_node(&record)).as_bytes()).is_none(),
         };
 
-        let action = moves::next(&record, &facts);
+        let action = moves::next_action(&record, &facts);
         Some((record, action))
     }
 
     async fn wait_for_other_action(&mut self, record: &VolumeMove, action: &Action) {
-        let interval = if record.phase.has_ended() { REMOVAL_TICK } else { TICK };
+        let interval = if record.phase.has_ended() { REMOVAL_POLL_INTERVAL } else { POLL_INTERVAL };
         while self.decide().is_some_and(|(current, next)| current.phase == record.phase && next == *action) {
             tokio::select! {
                 Ok(()) = self.changes.changed() => {}

@@ -45,7 +45,7 @@ pub async fn start_job<J: Job>(job: J) -> io::Result<(Helper, UnixStream)> {
 }
 
 /// Like [`run_job`], but gives up early.
-pub async fn query<J: Job>(job: J) -> io::Result<J::Output> {
+pub async fn run_query_job<J: Job>(job: J) -> io::Result<J::Output> {
     let subject = job.subject();
     let result = tokio::time::timeout(QUERY_TIMEOUT, run_job(job)).await;
     result.unwrap_or_else(|_| Err(helper::stalled(&subject)))
@@ -59,7 +59,7 @@ pub fn on_node(view: &View, node: &str) -> Vec<Arc<Object>> {
 }
 
 /// Groups paths by their parent, and so by disk, for one helper each.
-pub fn by_parent(paths: impl IntoIterator<Item = PathBuf>) -> BTreeMap<PathBuf, Vec<PathBuf>> {
+pub fn group_by_parent(paths: impl IntoIterator<Item = PathBuf>) -> BTreeMap<PathBuf, Vec<PathBuf>> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for path in paths {
         groups.entry(path.parent().unwrap_or(&path).to_owned()).or_default().push(path);

@@ -38,7 +38,7 @@ const NEXT_ENDPOINT_AFTER: Duration = Duration::from_secs(1);
 /// A server, and how both sides authenticate.
 #[derive(Clone)]
 pub struct Peer {
-    pub place: Destination,
+    pub destination: Destination,
     pub trust: Trust,
     /// The client certificate. Webhooks get none.
     pub credential: Option<Credential>,
@@ -63,7 +63,7 @@ pub async fn call(
         ),
     };
 
-    let peer = Peer { place, trust: Trust::of(config.ca_bundle()), credential: None };
+    let peer = Peer { destination: place, trust: Trust::of(config.ca_bundle()), credential: None };
     let path = format!("{}?timeout={}s", if path.is_empty() { "/" } else { path }, timeout.as_secs());
     let request = Request::builder().method(Method::POST).uri(path).header(CONTENT_TYPE, "application/json");
     let request = request.body(Bytes::from(body.to_string())).map_err(|error| error.to_string())?;
@@ -81,11 +81,12 @@ impl Peer {
     ) -> Result<Value, String> {
         let exchange = async {
             let _permit =
-                pool::acquire_permit(format!("{}{}", self.place.authority(), request.uri().path())).await;
+                pool::acquire_permit(format!("{}{}", self.destination.authority(), request.uri().path()))
+                    .await;
             self.exchange(&store.view(), &request).await
         };
         let timed_out =
-            |_| format!("no response from {} within {} s", self.place.authority(), timeout.as_secs());
+            |_| format!("no response from {} within {} s", self.destination.authority(), timeout.as_secs());
 
         match tokio::time::timeout(timeout, exchange).await.map_err(timed_out)?? {
             (status, body) if status.is_success() => {
@@ -93,19 +94,21 @@ impl Peer {
             }
             (status, body) => {
                 let text = String::from_utf8_lossy(&body[..body.len().min(200)]);
-                Err(format!("{} responded with {status}: {:?}", self.place.authority(), text.trim()))
+                Err(format!("{} responded with {status}: {:?}", self.destination.authority(), text.trim()))
             }
         }
     }
 
     async fn exchange(&self, view: &View, request: &Request<Bytes>) -> Result<(StatusCode, Bytes), String> {
-        let mut addresses = self.place.addresses(view).map_err(|why| why.to_string())?;
+        let mut addresses = self.destination.addresses(view).map_err(|why| why.to_string())?;
         let has_alternatives = addresses.len() > 1;
 
-        if let Some(mut idle_sender) = addresses.first().and_then(|address| pool::take(&self.key(address))) {
+        if let Some(mut idle_sender) =
+            addresses.first().and_then(|address| pool::take(&self.pool_key(address)))
+        {
             match self.send(&mut idle_sender, request).await {
                 Ok(response) => {
-                    pool::put(self.key(&addresses[0]), idle_sender);
+                    pool::put(self.pool_key(&addresses[0]), idle_sender);
                     return Ok(response);
                 }
                 // The server has closed the idle connection just now, or the path to it has broken.
@@ -124,12 +127,12 @@ impl Peer {
         spawn(connection);
 
         let response = self.send(&mut sender, request).await?;
-        pool::put(self.key(&address), sender);
+        pool::put(self.pool_key(&address), sender);
         Ok(response)
     }
 
-    fn key(&self, address: &Address) -> pool::Key {
-        (address.clone(), self.place.server_name(), self.trust.clone(), self.credential.is_some())
+    fn pool_key(&self, address: &Address) -> pool::Key {
+        (address.clone(), self.destination.server_name(), self.trust.clone(), self.credential.is_some())
     }
 
     async fn send(
@@ -137,11 +140,13 @@ impl Peer {
         sender: &mut pool::Sender,
         request: &Request<Bytes>,
     ) -> Result<(StatusCode, Bytes), String> {
-        let describe_error =
-            |error: &dyn std::fmt::Display| format!("request to {} failed: {error}", self.place.authority());
+        let describe_error = |error: &dyn std::fmt::Display| {
+            format!("request to {} failed: {error}", self.destination.authority())
+        };
         let limit = MAX_RESPONSE_BYTES + 2 * request.body().len();
         let mut request = request.clone().map(Full::new);
-        let host = HeaderValue::try_from(self.place.authority()).map_err(|error| describe_error(&error))?;
+        let host =
+            HeaderValue::try_from(self.destination.authority()).map_err(|error| describe_error(&error))?;
         request.headers_mut().insert(HOST, host);
         request.headers_mut().insert(ACCEPT, HeaderValue::from_static("application/json"));
         sender.ready().await.map_err(|error| describe_error(&error))?;
@@ -154,7 +159,7 @@ impl Peer {
 
     /// A new connection. The caller limits the time.
     pub async fn connect(&self, view: &View) -> Result<TlsStream<TcpStream>, String> {
-        let addresses = self.place.addresses(view).map_err(|why| why.to_string())?;
+        let addresses = self.destination.addresses(view).map_err(|why| why.to_string())?;
         Ok(self.connect_to(addresses).await?.1)
     }
 
@@ -173,7 +178,7 @@ impl Peer {
             }
         }
 
-        Err(format!("cannot connect to {}: {failure}", self.place.authority()))
+        Err(format!("cannot connect to {}: {failure}", self.destination.authority()))
     }
 }
 

@@ -133,7 +133,7 @@ pub async fn read_json(body: Incoming) -> Result<Value, ClientError> {
     serde_json::from_slice(&bytes).map_err(|error| ClientError::InvalidResponse(error.to_string()))
 }
 
-pub fn full(bytes: impl Into<Bytes>) -> Body {
+pub fn full_body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }
 
@@ -141,15 +141,15 @@ async fn send_to_socket(path: &Path, request: Request<Body>) -> Result<Response<
     let stream =
         UnixStream::connect(path).await.map_err(|cause| ClientError::NoAgent { path: path.into(), cause })?;
     let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(connection_error)?;
     spawn(async move {
         let _ = connection.with_upgrades().await;
     });
 
-    sender.send_request(request).await.map_err(broken)
+    sender.send_request(request).await.map_err(connection_error)
 }
 
-fn broken(error: hyper::Error) -> ClientError {
+fn connection_error(error: hyper::Error) -> ClientError {
     ClientError::Broken(error.to_string())
 }
 
@@ -222,7 +222,7 @@ impl Client {
         }
 
         let (head, body) = response.into_parts();
-        let body = body.collect().await.map_err(broken)?.to_bytes();
+        let body = body.collect().await.map_err(connection_error)?.to_bytes();
         let status: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
         let message = status["message"]
             .as_str()
@@ -263,14 +263,14 @@ impl Client {
 
     /// Waits for a restarting agent, for example during an upgrade.
     pub async fn wait_for_agent(&self) -> Result<(), ClientError> {
-        across_restart(|| self.get("/version")).await.map(drop)
+        retry_across_restart(|| self.get("/version")).await.map(drop)
     }
 
     /// Upgrades a connection to another protocol.
     pub async fn upgrade(&self, path: &str, protocol: &str) -> Result<TokioIo<Upgraded>, ClientError> {
         let make_request = || {
             let request = request_builder(Method::POST, path).header(CONNECTION, "upgrade");
-            request.header(UPGRADE, protocol).body(full(Vec::new()))
+            request.header(UPGRADE, protocol).body(full_body(Vec::new()))
         };
         let response = self.send_with_retries(make_request).await?;
         let upgraded = hyper::upgrade::on(response).await;
@@ -300,7 +300,7 @@ impl Client {
         let body = Bytes::from(body);
         let make_request = || {
             let request = request_builder(method.clone(), path).header(CONTENT_TYPE, content_type);
-            request.header(ACCEPT, accept).body(full(body.clone()))
+            request.header(ACCEPT, accept).body(full_body(body.clone()))
         };
         let response = self.send_with_retries(make_request).await?;
         let warnings = response.headers().get_all("warning").iter().filter_map(|value| value.to_str().ok());
@@ -348,13 +348,13 @@ impl Client {
     /// One attempt, for callers that expect the agent to restart and retry by themselves: it does not wait or warn.
     pub async fn poll(&self, path: &str) -> Result<Value, ClientError> {
         let request =
-            request_builder(Method::GET, path).header(ACCEPT, "application/json").body(full(Vec::new()));
+            request_builder(Method::GET, path).header(ACCEPT, "application/json").body(full_body(Vec::new()));
         let response = self.send(request.map_err(|error| ClientError::Broken(error.to_string()))?).await?;
         read_json(response.into_body()).await
     }
 
     /// A table of a collection or an object.
-    pub async fn table(&self, path: &str) -> Result<Value, ClientError> {
+    pub async fn get_table(&self, path: &str) -> Result<Value, ClientError> {
         let accept = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
         Ok(self
             .request_json_accepting(Method::GET, path, "application/json", Vec::new(), accept)
@@ -363,7 +363,7 @@ impl Client {
     }
 
     /// The whole body of a response that is not JSON.
-    pub async fn bytes(&self, path: &str) -> Result<Bytes, ClientError> {
+    pub async fn get_bytes(&self, path: &str) -> Result<Bytes, ClientError> {
         let body = self.stream(path, "*/*").await?.collect().await;
         Ok(body.map_err(|error| ClientError::Broken(error.to_string()))?.to_bytes())
     }
@@ -371,14 +371,14 @@ impl Client {
     /// A streamed response body.
     pub async fn stream(&self, path: &str, accept: &str) -> Result<Incoming, ClientError> {
         let make_request =
-            || request_builder(Method::GET, path).header(ACCEPT, accept).body(full(Vec::new()));
+            || request_builder(Method::GET, path).header(ACCEPT, accept).body(full_body(Vec::new()));
         Ok(self.send_with_retries(make_request).await?.into_body())
     }
 }
 
 /// Repeats a read until a restarting agent answers it. An agent that is stopping may answer one request and drop
 /// the next, so waiting for it beforehand is not enough.
-pub async fn across_restart<T, F: Future<Output = Result<T, ClientError>>>(
+pub async fn retry_across_restart<T, F: Future<Output = Result<T, ClientError>>>(
     read: impl Fn() -> F,
 ) -> Result<T, ClientError> {
     let started_at = agent::clock::monotonic();

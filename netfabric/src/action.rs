@@ -160,7 +160,7 @@ impl Transaction {
 
         let describe = |element: &Element, fault: &str| {
             let value = element.value().map(|value| format!(" : {value}")).unwrap_or_default();
-            format!("{}{value} is {fault} in {}", element.key(), element.set())
+            format!("{}{value} is {fault} in {}", element.key(), element.set_name())
         };
         let chain_differences = self
             .put_chains

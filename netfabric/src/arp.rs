@@ -16,7 +16,7 @@ use nix::sys::socket::{LinkAddr, MsgFlags, recvfrom, sendto};
 use socket2::{Domain, Socket, Type};
 use tokio::io::Interest;
 
-use crate::net::{HELD_LABEL, is_our_link};
+use crate::net::{HELD_LABEL_SUFFIX, is_our_link};
 pub use yielding::yield_when_announced;
 
 #[doc(hidden)]
@@ -24,9 +24,9 @@ pub use crate::deprecated::arp::*;
 
 /// The ARP EtherType, then the hardware and protocol types (Ethernet, IPv4), their address lengths, and the
 /// request opcode (RFC 826).
-const REQUEST: [u8; 10] = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
+const REQUEST_HEADER: [u8; 10] = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
 /// How long to wait for replies from the subnet.
-const TIMEOUT: Duration = Duration::from_millis(100);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The maximum number of frames that are read for a reply.
 const MAX_FRAMES: usize = 4096;
 
@@ -37,7 +37,7 @@ pub fn set_silent(is_silent: bool) {
     IS_SILENT.store(is_silent, Relaxed);
 }
 
-fn send(socket: &impl AsRawFd, frame: &[u8], link: &LinkAddr) {
+fn send_frame(socket: &impl AsRawFd, frame: &[u8], link: &LinkAddr) {
     if !IS_SILENT.load(Relaxed) {
         let _ = sendto(socket.as_raw_fd(), frame, link, MsgFlags::empty());
     }
@@ -51,7 +51,7 @@ pub fn announce(addresses: &BTreeSet<Ipv4Addr>) {
 }
 
 fn try_announce(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
-    let socket = open()?;
+    let socket = open_arp_socket()?;
     let interfaces: Vec<InterfaceAddress> = getifaddrs()?.collect();
 
     for entry in &interfaces {
@@ -59,10 +59,10 @@ fn try_announce(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
         let Some(address) = address.filter(|address| addresses.contains(address)) else { continue };
 
         let is_its_link = |link: &&InterfaceAddress| {
-            format!("{:.12}{HELD_LABEL}", link.interface_name) == entry.interface_name
+            format!("{:.12}{HELD_LABEL_SUFFIX}", link.interface_name) == entry.interface_name
         };
         for link in interfaces.iter().filter(is_its_link) {
-            request(&socket, link, address, address);
+            broadcast_request(&socket, link, address, address);
         }
     }
 
@@ -84,12 +84,12 @@ pub fn announce_unassigned(address: Ipv4Addr) -> io::Result<()> {
         Some(((bits(link.address)? ^ address.to_bits()) & bits(link.netmask)? == 0, &link.interface_name))
     });
 
-    let socket = open()?;
+    let socket = open_arp_socket()?;
     let subnets: BTreeSet<_> = subnets.collect();
     let is_in_subnet = subnets.last().is_some_and(|(is_in_subnet, _)| *is_in_subnet);
 
     for link in interfaces.iter().filter(|link| subnets.contains(&(is_in_subnet, &link.interface_name))) {
-        request(&socket, link, address, address);
+        broadcast_request(&socket, link, address, address);
     }
 
     Ok(())
@@ -97,7 +97,7 @@ pub fn announce_unassigned(address: Ipv4Addr) -> io::Result<()> {
 
 /// Answers ARP requests for an unassigned address, until the future is dropped. Does not block.
 pub async fn answer_for(address: Ipv4Addr) -> io::Result<()> {
-    let socket = crate::sys::watched_descriptor(open()?.into())?;
+    let socket = crate::sys::async_descriptor(open_arp_socket()?.into())?;
     let octets = address.octets();
     // Offsets in a frame: the sender's MAC at 22, the sender's address at 28, and the target's address at 38.
     let mut frame = [0; 42];
@@ -105,7 +105,7 @@ pub async fn answer_for(address: Ipv4Addr) -> io::Result<()> {
         let (_, from) = socket
             .async_io(Interest::READABLE, |socket| Ok(recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut frame)?))
             .await?;
-        let is_request = frame[12..22] == REQUEST && frame[38..] == octets && frame[28..32] != octets;
+        let is_request = frame[12..22] == REQUEST_HEADER && frame[38..] == octets && frame[28..32] != octets;
         let Some(from) = from.filter(|from| is_request && from.pkttype() <= libc::PACKET_BROADCAST) else {
             continue;
         };
@@ -115,24 +115,25 @@ pub async fn answer_for(address: Ipv4Addr) -> io::Result<()> {
             links.find(|link| link.ifindex() == from.ifindex()).and_then(|link| Some((link, link.addr()?)))
         {
             // The last byte of the header is the opcode, which is 2 in a reply.
-            let reply = [&frame[22..28], &mac, &REQUEST[..9], &[2], &mac, &octets, &frame[22..32]].concat();
-            send(&socket, &reply, &link);
+            let reply =
+                [&frame[22..28], &mac, &REQUEST_HEADER[..9], &[2], &mac, &octets, &frame[22..32]].concat();
+            send_frame(&socket, &reply, &link);
         }
     }
 }
 
 /// The addresses that another machine answers for. The probe changes no ARP caches.
 pub fn claimed(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>> {
-    let socket = open()?;
+    let socket = open_arp_socket()?;
     let links: Vec<InterfaceAddress> =
         getifaddrs()?.filter(|link| !is_our_link(&link.interface_name)).collect();
     for link in links.iter().filter(|link| link.flags.contains(InterfaceFlags::IFF_BROADCAST)) {
         for address in addresses {
-            request(&socket, link, Ipv4Addr::UNSPECIFIED, *address);
+            broadcast_request(&socket, link, Ipv4Addr::UNSPECIFIED, *address);
         }
     }
 
-    std::thread::sleep(TIMEOUT);
+    std::thread::sleep(PROBE_TIMEOUT);
 
     // Two interfaces of this machine may receive each other's frames.
     let own_macs: Vec<[u8; 6]> =
@@ -157,15 +158,16 @@ pub fn claimed(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>>
 }
 
 /// Opens a packet socket that receives ARP on all interfaces.
-fn open() -> io::Result<Socket> {
+fn open_arp_socket() -> io::Result<Socket> {
     let arp = i32::from((libc::ETH_P_ARP as u16).to_be());
     Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(arp.into()))
 }
 
 /// Broadcasts an ARP request if `link` is an interface's link-layer entry. An interface that is down is skipped.
-fn request(socket: &Socket, link: &InterfaceAddress, sender: Ipv4Addr, target: Ipv4Addr) {
+fn broadcast_request(socket: &Socket, link: &InterfaceAddress, sender: Ipv4Addr, target: Ipv4Addr) {
     let Some(link_address) = link.address.as_ref().and_then(|address| address.as_link_addr()) else { return };
     let Some(mac) = link_address.addr() else { return };
-    let frame = [&[0xff; 6][..], &mac, &REQUEST, &mac, &sender.octets(), &[0; 6], &target.octets()].concat();
-    send(socket, &frame, link_address);
+    let frame =
+        [&[0xff; 6][..], &mac, &REQUEST_HEADER, &mac, &sender.octets(), &[0; 6], &target.octets()].concat();
+    send_frame(socket, &frame, link_address);
 }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::firewall::iptables::words;
+use crate::firewall::iptables::split_words;
 
 /// Our chain in iptables' `filter` table.
 pub const CHAIN: &str = "SKEIN-FORWARD";
@@ -51,7 +51,7 @@ pub struct FilterTable {
     /// The rules of our chain, if it exists.
     own_rules: Option<Vec<String>>,
     /// The number of jumps from FORWARD to our chain.
-    jumps: usize,
+    jump_count: usize,
     ends_with_jump: bool,
 }
 
@@ -60,7 +60,7 @@ pub struct FilterTable {
 pub struct ChainUpdate {
     /// `None` removes the chain.
     pub rules: Option<Vec<String>>,
-    old_jumps: usize,
+    old_jump_count: usize,
 }
 
 impl FilterTable {
@@ -68,7 +68,7 @@ impl FilterTable {
     pub fn parse(saved: &str) -> Self {
         let mut table = Self::default();
         for line in saved.lines() {
-            match words(line).as_slice() {
+            match split_words(line).as_slice() {
                 ["-A", chain, rule @ ..] => table.read_rule(chain, rule),
                 [first, policy, ..] => {
                     if let Some(chain) = first.strip_prefix(':') {
@@ -95,7 +95,7 @@ impl FilterTable {
     }
 
     fn read_rule(&mut self, chain: &str, rule: &[&str]) {
-        let target = value_of("-j", rule).unwrap_or_default();
+        let target = option_value("-j", rule).unwrap_or_default();
 
         if chain == CHAIN {
             self.own_rules.get_or_insert_default().push(rule.join(" "));
@@ -103,14 +103,14 @@ impl FilterTable {
 
         if chain == "FORWARD" {
             self.ends_with_jump = rule == ["-j", CHAIN];
-            self.jumps += usize::from(self.ends_with_jump);
+            self.jump_count += usize::from(self.ends_with_jump);
             self.has_firewall |= target.starts_with("ufw-") || target.ends_with("_ZONES");
         }
 
         // DOCKER-USER holds the administrator's rules, which may name any interface.
         let is_dockers = |name: &str| name.starts_with("DOCKER") && name != "DOCKER-USER";
         if is_dockers(chain) || is_dockers(target) {
-            self.docker_bridges.extend(value_of("-o", rule).map(String::from));
+            self.docker_bridges.extend(option_value("-o", rule).map(String::from));
         }
     }
 
@@ -125,14 +125,14 @@ impl FilterTable {
     }
 
     /// The change that the table needs, if any.
-    pub fn update(&self, forwarding: Forwarding) -> Option<ChainUpdate> {
+    pub fn needed_update(&self, forwarding: Forwarding) -> Option<ChainUpdate> {
         let rules = self.wanted_rules(forwarding);
-        let has_right_jump = rules.is_none() || (self.jumps == 1 && self.ends_with_jump);
+        let has_right_jump = rules.is_none() || (self.jump_count == 1 && self.ends_with_jump);
 
         if rules == self.own_rules && has_right_jump {
             return None;
         }
-        Some(ChainUpdate { rules, old_jumps: self.jumps })
+        Some(ChainUpdate { rules, old_jump_count: self.jump_count })
     }
 
     /// The rules of our chain as `iptables-save` prints them, or `None` if the chain is not needed.
@@ -161,7 +161,7 @@ impl FilterTable {
     /// Applies the effect of a successful update.
     pub fn absorb(&mut self, update: ChainUpdate) {
         self.ends_with_jump = update.rules.is_some();
-        self.jumps = usize::from(self.ends_with_jump);
+        self.jump_count = usize::from(self.ends_with_jump);
         self.own_rules = update.rules;
     }
 }
@@ -171,7 +171,7 @@ impl ChainUpdate {
     pub fn script(&self) -> String {
         // Declaring the chain creates or empties it.
         let mut lines = vec!["*filter".to_owned(), format!(":{CHAIN} - [0:0]")];
-        lines.extend(std::iter::repeat_n(format!("-D FORWARD -j {CHAIN}"), self.old_jumps));
+        lines.extend(std::iter::repeat_n(format!("-D FORWARD -j {CHAIN}"), self.old_jump_count));
 
         match &self.rules {
             Some(rules) => {
@@ -187,7 +187,7 @@ impl ChainUpdate {
 }
 
 /// The value of an option, unless the option is negated.
-fn value_of<'a>(option: &str, rule: &[&'a str]) -> Option<&'a str> {
+fn option_value<'a>(option: &str, rule: &[&'a str]) -> Option<&'a str> {
     let position = rule.iter().position(|word| *word == option)?;
     if rule[..position].ends_with(&["!"]) {
         return None;
@@ -213,7 +213,7 @@ mod tests {
             (":FORWARD DROP [0:0]".to_owned(), false),
         ] {
             assert_eq!(
-                FilterTable::parse(&saved).update(Forwarding::EnabledByOthers).is_some(),
+                FilterTable::parse(&saved).needed_update(Forwarding::EnabledByOthers).is_some(),
                 is_needed,
                 "{saved}"
             );
@@ -248,9 +248,9 @@ mod tests {
     fn second_update_is_empty() {
         let mut table = FilterTable::parse(DOCKER);
         for forwarding in [Forwarding::EnabledByOthers, Forwarding::Unused] {
-            let update = table.update(forwarding).unwrap();
+            let update = table.needed_update(forwarding).unwrap();
             table.absorb(update);
-            assert_eq!(table.update(forwarding), None);
+            assert_eq!(table.needed_update(forwarding), None);
         }
     }
 

@@ -16,7 +16,7 @@ use crate::kernel::nft;
 use crate::table::{self, read};
 pub use sockets::listeners;
 
-/// The name of the tables, in the families `inet` and `arp`.
+/// The name of the tables, in the families `inet` and `arp_script`.
 pub const TABLE: &str = "skein_drill";
 
 /// A UDP datagram to the mesh port that starts with these bytes ends the isolation.
@@ -38,18 +38,18 @@ pub struct Isolation {
 
 /// Loads the tables, replacing those of an earlier drill.
 pub fn isolate(isolation: &Isolation) -> io::Result<()> {
-    let listing = nft::list(&["table", "inet", table::NAME]).map_err(io::Error::other)?;
+    let listing = nft::list(&["table", "inet", table::TABLE_NAME]).map_err(io::Error::other)?;
     let fabric_table = listing.and_then(|text| read::parse(&read::items(&text)?)).unwrap_or_default();
-    let published = rules::Published::of(&fabric_table.elements, &isolation.nodes);
+    let published = rules::Published::from_elements(&fabric_table.elements, &isolation.nodes);
 
-    if let Some(script) = rules::arp(isolation, &published)
+    if let Some(script) = rules::arp_script(isolation, &published)
         && let Err(error) = nft::run_once(&script, |_| ())
     {
         tracing::warn!(%error, "cannot load ARP rules: this node still answers for its load balancer addresses");
     }
 
     // Load this table last, because the delay starts when it is loaded.
-    nft::run_once(&rules::inet(isolation, &published), |_| ()).map_err(io::Error::other)
+    nft::run_once(&rules::inet_script(isolation, &published), |_| ()).map_err(io::Error::other)
 }
 
 /// Removes the tables, if they exist.

@@ -13,9 +13,9 @@ use crate::desired::NodeName;
 use crate::net::{Ipv4Net, LinkName, TUNNEL_LINK_PREFIX};
 
 /// The addresses inside both devices. The range is reserved (RFC 1112), so no cluster network overlaps it.
-pub(crate) const RANGE: Ipv4Net = Ipv4Net::around(Ipv4Addr::new(247, 114, 0, 0), 15);
+pub(crate) const TUNNEL_RANGE: Ipv4Net = Ipv4Net::around(Ipv4Addr::new(247, 114, 0, 0), 15);
 /// The bytes that WireGuard adds to a packet over IPv4.
-pub(crate) const OVERHEAD: u32 = 60;
+pub(crate) const WIREGUARD_OVERHEAD: u32 = 60;
 
 /// How the overlay travels between nodes. By default, in clear text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl Slot {
 
     /// The tunnel address of the node with this number.
     pub fn address(self, number: u16) -> Ipv4Addr {
-        (RANGE.address().to_bits() | ((self as u32) << 16) | u32::from(number)).into()
+        (TUNNEL_RANGE.address().to_bits() | ((self as u32) << 16) | u32::from(number)).into()
     }
 }
 
@@ -75,7 +75,7 @@ impl Encryption {
 
     /// The MTU overhead of encryption. It applies as soon as a device exists, even before it is used for sending.
     pub(crate) fn overhead(&self) -> u32 {
-        if self.tunnels.is_empty() { 0 } else { OVERHEAD }
+        if self.tunnels.is_empty() { 0 } else { WIREGUARD_OVERHEAD }
     }
 }
 

@@ -35,7 +35,7 @@ const MAX_DRIFT_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(30);
 
 /// The notifications of one external change arrive within this time.
-const BURST: Duration = Duration::from_millis(10);
+const BURST_WINDOW: Duration = Duration::from_millis(10);
 
 /// The fabric's static configuration.
 #[derive(Clone, Debug, Default)]
@@ -91,7 +91,7 @@ impl Fabric {
         let (commands, inbox) = unbounded_channel();
         let (ready_sender, open_result) = oneshot::channel();
         let drift = Arc::new(Notify::new());
-        start(config, inbox, drift.clone(), ready_sender);
+        spawn_worker(config, inbox, drift.clone(), ready_sender);
         open_result.await.map_err(|_| OpenError::Ended)??;
         Ok(Self { commands, drift })
     }
@@ -104,18 +104,18 @@ impl Fabric {
 
     /// Reconciles the kernel with `desired`, using the cached kernel state.
     pub async fn reconcile(&mut self, desired: Arc<Desired>) -> Report {
-        self.pass(desired, false).await
+        self.request_pass(desired, false).await
     }
 
     /// Rereads the kernel's state, then reconciles it with `desired`.
     pub async fn reconcile_full(&mut self, desired: Arc<Desired>) -> Report {
-        self.pass(desired, true).await
+        self.request_pass(desired, true).await
     }
 
-    async fn pass(&mut self, desired: Arc<Desired>, full: bool) -> Report {
+    async fn request_pass(&mut self, desired: Arc<Desired>, full: bool) -> Report {
         let (reply, response) = oneshot::channel();
         let _ = self.commands.send(Command::Reconcile { desired, full, reply });
-        response.await.unwrap_or_else(|_| pass::thread_ended())
+        response.await.unwrap_or_else(|_| pass::thread_ended_report())
     }
 
     /// Rereads the kernel's state and reports each difference from `desired`, without changing anything.
@@ -136,7 +136,7 @@ impl Fabric {
 }
 
 #[expect(clippy::disallowed_methods, reason = "driver: ends when the handle is dropped")]
-fn start(
+fn spawn_worker(
     config: FabricConfig,
     inbox: UnboundedReceiver<Command>,
     drift: Arc<Notify>,
@@ -159,7 +159,7 @@ fn start(
 
 /// The state of the fabric's thread.
 struct Worker {
-    route: Routing,
+    routing: Routing,
     netfilter: Requester,
     monitor: Monitor,
     nft: Session,
@@ -169,11 +169,11 @@ struct Worker {
     /// Replaced whenever the kernel is reread.
     planner: Planner,
     /// The cache may be outdated, so the kernel must be reread.
-    stale: bool,
+    is_stale: bool,
     has_socket_match: bool,
     conditions: Vec<crate::action::Condition>,
     /// External changes to skein's configuration since the last pass.
-    drifted: Vec<String>,
+    external_changes: Vec<String>,
     drift_backoff: Backoff,
     retry_backoff: Backoff,
 }
@@ -203,16 +203,16 @@ impl Worker {
         let route = Routing::open().map_err(OpenError::Netlink)?;
         Ok(Self {
             netfilter: Requester::open(NETLINK_NETFILTER).map_err(OpenError::Netlink)?,
-            monitor: route.wait(async { Monitor::open() }).map_err(OpenError::Netlink)?,
-            route,
+            monitor: route.block_on(async { Monitor::open() }).map_err(OpenError::Netlink)?,
+            routing: route,
             nft: Session::default(),
             indexes: Indexes::new(),
             observed: None,
             planner: Planner::default(),
-            stale: true,
+            is_stale: true,
             has_socket_match,
             conditions: Vec::new(),
-            drifted: Vec::new(),
+            external_changes: Vec::new(),
             drift_backoff: Backoff::new(MAX_DRIFT_BACKOFF),
             retry_backoff: Backoff::new(MAX_RETRY_BACKOFF),
         })
@@ -222,7 +222,7 @@ impl Worker {
         // Request a pass only once, until it happens.
         let mut pass_requested = false;
         loop {
-            let due = if pass_requested { None } else { self.due() };
+            let due = if pass_requested { None } else { self.next_pass_due() };
             let backoff = async {
                 match due {
                     Some(due) => tokio::time::sleep_until(due).await,
@@ -231,10 +231,10 @@ impl Worker {
             };
             let notification = async {
                 self.monitor.notified().await;
-                tokio::time::sleep(BURST).await;
+                tokio::time::sleep(BURST_WINDOW).await;
             };
 
-            let command = self.route.wait(async {
+            let command = self.routing.block_on(async {
                 tokio::select! {
                     command = inbox.recv() => Some(command),
                     () = notification => None,
@@ -259,7 +259,7 @@ impl Worker {
                 None => self.process_notifications(),
             }
 
-            if !pass_requested && self.due().is_some_and(|due| due <= now()) {
+            if !pass_requested && self.next_pass_due().is_some_and(|due| due <= now()) {
                 pass_requested = true;
                 drift.notify_one();
             }
@@ -267,7 +267,7 @@ impl Worker {
     }
 
     /// When the next pass is due because of external changes or failed actions.
-    fn due(&self) -> Option<Instant> {
+    fn next_pass_due(&self) -> Option<Instant> {
         let now = now();
         self.drift_backoff.due(now).into_iter().chain(self.retry_backoff.due(now)).min()
     }

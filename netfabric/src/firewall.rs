@@ -38,7 +38,7 @@ struct ForeignChain<'a> {
 }
 
 /// One condition that names every blocking chain, or none.
-pub fn blocked(items: &[Value], desired: &Desired) -> Option<Condition> {
+pub fn blocked_condition(items: &[Value], desired: &Desired) -> Option<Condition> {
     let tunnels = desired.encryption.tunnels.iter().map(|tunnel| tunnel.port);
     let ports: Vec<_> = [desired.vxlan_port].into_iter().chain(tunnels).map(|port| (port, "udp")).collect();
     describe_blocking(items, desired.networks.len(), &ports).map(Condition::NetworkBlocked)
@@ -67,13 +67,13 @@ pub fn ignore_dockers_policy(items: &mut [Value], tables: &BTreeMap<Iptables, Fi
 /// program restarts.
 pub fn describe_blocking(items: &[Value], network_count: usize, ports: &[(u16, &str)]) -> Option<String> {
     let chains = items.iter().filter_map(|item| foreign_chain(item.get("chain")?));
-    let blocking: Vec<_> = chains.filter(|chain| drops(chain, items, network_count)).collect();
+    let blocking: Vec<_> = chains.filter(|chain| blocks_our_traffic(chain, items, network_count)).collect();
     let verb = if blocking.len() == 1 { "drops" } else { "drop" };
     advice(&blocking, items, ports, verb)
 }
 
 /// Describes the chains at this hook that drop some packets, for when pod traffic fails without a certain cause.
-pub fn suspects(items: &[Value], hook: Hook) -> Option<String> {
+pub fn describe_suspects(items: &[Value], hook: Hook) -> Option<String> {
     let hook = if hook == Hook::Input { "input" } else { "forward" };
     let chains = items.iter().filter_map(|item| foreign_chain(item.get("chain")?));
     let may_drop =
@@ -93,7 +93,7 @@ fn advice(
         ports.iter().map(|(port, protocol)| format!("{before} {port}/{protocol}")).collect()
     };
 
-    let is_ufws = |chain| rules_of(chain, items).filter_map(target).any(|name| name.starts_with("ufw-"));
+    let is_ufws = |chain| rules_of(chain, items).filter_map(jump_target).any(|name| name.starts_with("ufw-"));
     if blocking.iter().any(is_ufws) {
         let links = "for on in skp+ skx+; do ufw allow in on $on; ufw route allow in on $on; ufw route allow out on $on; done";
         return Some(format!(
@@ -105,7 +105,7 @@ fn advice(
     // With its iptables backend, firewalld has no table of its own.
     let is_firewallds = |chain: &ForeignChain<'_>| {
         chain.table == "firewalld"
-            || rules_of(chain, items).filter_map(target).any(|name| name.ends_with("_ZONES"))
+            || rules_of(chain, items).filter_map(jump_target).any(|name| name.ends_with("_ZONES"))
     };
 
     if blocking.iter().any(is_firewallds) {
@@ -153,7 +153,9 @@ fn iptables_program(chain: &ForeignChain<'_>, items: &[Value]) -> Option<&'stati
 
     let rules = items.iter().filter_map(|item| item.get("rule"));
     let mut table_rules = rules.filter(|rule| rule["family"] == chain.family && rule["table"] == chain.table);
-    table_rules.any(|rule| parts(rule).any(|part| part.get("xt").is_some())).then_some("iptables-nft")
+    table_rules
+        .any(|rule| rule_expressions(rule).any(|part| part.get("xt").is_some()))
+        .then_some("iptables-nft")
 }
 
 fn foreign_chain(chain: &Value) -> Option<ForeignChain<'_>> {
@@ -168,12 +170,12 @@ fn foreign_chain(chain: &Value) -> Option<ForeignChain<'_>> {
 
     let is_relevant =
         matches!(foreign.family, "ip" | "inet" | LEGACY) && matches!(foreign.hook, "forward" | "input");
-    let is_ours = foreign.family == "inet" && [table::NAME, drill::TABLE].contains(&foreign.table);
+    let is_ours = foreign.family == "inet" && [table::TABLE_NAME, drill::TABLE].contains(&foreign.table);
 
     (is_relevant && !is_ours).then_some(foreign)
 }
 
-fn drops(chain: &ForeignChain<'_>, items: &[Value], network_count: usize) -> bool {
+fn blocks_our_traffic(chain: &ForeignChain<'_>, items: &[Value], network_count: usize) -> bool {
     let rules: Vec<&Value> = rules_of(chain, items).collect();
     let mut visited = BTreeSet::new();
     let is_ours =
@@ -199,8 +201,8 @@ fn has_drop<'a>(chain: &ForeignChain<'_>, items: &'a [Value], visited: &mut BTre
     // Before 1.0.6, nft lists no names of iptables targets.
     let drops = |part: &Value| verdict(part) == Some("drop") || part.get("xt").is_some_and(Value::is_null);
     rules_of(chain, items).any(|rule| {
-        parts(rule).any(drops)
-            || target(rule).is_some_and(|name| {
+        rule_expressions(rule).any(drops)
+            || jump_target(rule).is_some_and(|name| {
                 visited.insert(name) && has_drop(&ForeignChain { name, ..*chain }, items, visited)
             })
     })
@@ -213,31 +215,31 @@ fn accepts_pods<'a>(
     items: &'a [Value],
     visited: &mut BTreeSet<&'a str>,
 ) -> bool {
-    if parts(rule).any(|part| part["match"]["right"] == "skp*" && part["match"]["op"] == "==") {
-        return parts(rule).any(|part| part.get("accept").is_some())
-            || target(rule).is_some_and(|zone| zone.ends_with("_trusted"));
+    if rule_expressions(rule).any(|part| part["match"]["right"] == "skp*" && part["match"]["op"] == "==") {
+        return rule_expressions(rule).any(|part| part.get("accept").is_some())
+            || jump_target(rule).is_some_and(|zone| zone.ends_with("_trusted"));
     }
 
-    target(rule).filter(|name| visited.insert(name)).is_some_and(|name| {
+    jump_target(rule).filter(|name| visited.insert(name)).is_some_and(|name| {
         let next = ForeignChain { name, ..*chain };
         rules_of(&next, items).any(|rule| accepts_pods(rule, &next, items, visited))
     })
 }
 
-fn parts(rule: &Value) -> impl Iterator<Item = &Value> {
+fn rule_expressions(rule: &Value) -> impl Iterator<Item = &Value> {
     rule["expr"].as_array().into_iter().flatten()
 }
 
 /// The chain that a rule jumps or goes to.
-fn target(rule: &Value) -> Option<&str> {
-    parts(rule).find_map(|part| part.get("jump").or(part.get("goto"))?["target"].as_str())
+fn jump_target(rule: &Value) -> Option<&str> {
+    rule_expressions(rule).find_map(|part| part.get("jump").or(part.get("goto"))?["target"].as_str())
 }
 
 fn rules_of<'a>(chain: &ForeignChain<'_>, items: &'a [Value]) -> impl Iterator<Item = &'a Value> {
-    items.iter().filter_map(|item| item.get("rule")).filter(|rule| belongs(rule, chain))
+    items.iter().filter_map(|item| item.get("rule")).filter(|rule| belongs_to_chain(rule, chain))
 }
 
-fn belongs(rule: &Value, chain: &ForeignChain<'_>) -> bool {
+fn belongs_to_chain(rule: &Value, chain: &ForeignChain<'_>) -> bool {
     let field_equals = |field: &str, value: &str| rule.get(field).and_then(Value::as_str) == Some(value);
     field_equals("family", chain.family)
         && field_equals("table", chain.table)
@@ -260,13 +262,13 @@ fn unconditional_verdict<'a>(
 ) -> Option<&'static str> {
     let is_neutral =
         |part: &Value| part.get("counter").or(part.get("log")).is_some() || part["xt"]["name"] == "comment";
-    let first = parts(rule).find(|part| !is_neutral(part))?;
+    let first = rule_expressions(rule).find(|part| !is_neutral(part))?;
     let Some(jump) = first.get("jump").or(first.get("goto")) else { return verdict(first) };
 
     let next = ForeignChain { name: jump["target"].as_str().filter(|name| visited.insert(name))?, ..*chain };
 
     // A rule before the verdict may let our traffic leave that chain, as in a rate limit or an allow list.
-    let returns = |rule: &Value| parts(rule).any(|part| verdict(part) == Some("return"));
+    let returns = |rule: &Value| rule_expressions(rule).any(|part| verdict(part) == Some("return"));
     rules_of(&next, items)
         .take_while(|rule| !returns(rule))
         .find_map(|rule| unconditional_verdict(rule, &next, items, visited))
@@ -320,12 +322,12 @@ mod tests {
     }
 
     fn is_blocked(policy: &str, rule: &str) -> bool {
-        blocked(&ruleset(policy, rule), &samples::desired()).is_some()
+        blocked_condition(&ruleset(policy, rule), &samples::desired()).is_some()
     }
 
     #[test]
     fn drop_policy_is_reported_with_a_fix() {
-        let condition = blocked(&ruleset("drop", r#""expr": []"#), &samples::desired());
+        let condition = blocked_condition(&ruleset("drop", r#""expr": []"#), &samples::desired());
         let Some(Condition::NetworkBlocked(text)) = condition else { panic!("not found") };
         assert!(text.contains("chain ip filter FORWARD drops"), "{text}");
         assert!(text.contains("insert rule ip filter FORWARD iifname \"skp*\" accept"), "{text}");
@@ -354,7 +356,7 @@ mod tests {
     }
 
     fn legacy(rules: &str) -> Vec<Value> {
-        iptables::items(&format!("*filter\n:INPUT ACCEPT [0:0]\n:OWN - [0:0]\n{rules}\nCOMMIT\n"))
+        iptables::to_nft_items(&format!("*filter\n:INPUT ACCEPT [0:0]\n:OWN - [0:0]\n{rules}\nCOMMIT\n"))
     }
 
     #[test]
@@ -373,8 +375,10 @@ mod tests {
             ("-A INPUT -j OWN\n-A OWN -j OWN\n-A INPUT -j LOG", false, false),
         ] {
             let items = legacy(rules);
-            let verdicts =
-                (describe_blocking(&items, 1, &[]).is_some(), suspects(&items, Hook::Input).is_some());
+            let verdicts = (
+                describe_blocking(&items, 1, &[]).is_some(),
+                describe_suspects(&items, Hook::Input).is_some(),
+            );
             assert_eq!(verdicts, (is_certain, is_suspected), "{rules}");
         }
     }
@@ -391,7 +395,9 @@ mod tests {
     fn unnamed_iptables_target_is_only_suspected() {
         let items = ruleset("accept", r#""expr": [{"counter": {}}, {"xt": null}]"#);
         assert_eq!(describe_blocking(&items, 1, &[]), None);
-        assert!(suspects(&items, Hook::Forward).unwrap().contains("iptables-nft -I FORWARD -i skp+"));
+        assert!(
+            describe_suspects(&items, Hook::Forward).unwrap().contains("iptables-nft -I FORWARD -i skp+")
+        );
     }
 
     #[test]

@@ -55,11 +55,11 @@ pub const OVERLAY_LINK_PREFIX: &str = "skx";
 /// The name prefix of WireGuard devices. Firewall rules for the VXLAN devices match them too.
 pub const TUNNEL_LINK_PREFIX: &str = "skxwg";
 /// The label suffix of addresses that skein adds to the host's own interfaces.
-pub const HELD_LABEL: &str = ":sk";
+pub const HELD_LABEL_SUFFIX: &str = ":sk";
 
 /// Whether an interface of this name, or an address with this label, is ours.
 pub fn is_our_link(name: &str) -> bool {
-    let is_label = name.ends_with(HELD_LABEL) || name == LOOPBACK_LABEL;
+    let is_label = name.ends_with(HELD_LABEL_SUFFIX) || name == LOOPBACK_LABEL;
     is_label || name.starts_with(POD_LINK_PREFIX) || name.starts_with(OVERLAY_LINK_PREFIX)
 }
 

@@ -54,9 +54,9 @@ pub struct Observed {
     /// Tracked connections that were translated to an endpoint and have not been answered (or are UDP).
     pub flows: BTreeSet<Flow>,
     /// UDP frontends with endpoints that a tracked flow bypasses.
-    pub bypassed: BTreeSet<Frontend>,
+    pub bypassed_frontends: BTreeSet<Frontend>,
     /// The blocks of dead nodes whose connections have been dropped.
-    pub cut_blocks: BTreeSet<Ipv4Net>,
+    pub disconnected_blocks: BTreeSet<Ipv4Net>,
     /// Whether rules can match on a listening socket (the nft_socket module).
     pub has_socket_match: bool,
 }
@@ -67,7 +67,7 @@ pub struct Underlay {
     pub link: LinkName,
     pub mtu: u32,
     /// The prefix length of the address.
-    pub length: u8,
+    pub prefix_length: u8,
 }
 
 /// One of our interfaces.
@@ -159,7 +159,7 @@ impl PodEnd {
         format!("eth{}", self.number)
     }
 
-    pub fn of(pod: &LocalPod, network: &Network, mtu: u32) -> Self {
+    pub fn for_pod(pod: &LocalPod, network: &Network, mtu: u32) -> Self {
         // The default route of an internal network is the last resort. It leads to DNS and Services.
         let metric = u32::from(pod.interface.number) + (u32::from(network.options.is_internal) << u16::BITS);
         Self {
@@ -329,10 +329,10 @@ impl Observed {
                 for flow in &flows {
                     self.flows.remove(flow);
                 }
-                self.cut_blocks.extend(dead);
+                self.disconnected_blocks.extend(dead);
             }
             Action::DeleteBypassingFlows { frontends } => {
-                self.bypassed.retain(|frontend| !frontends.contains(frontend))
+                self.bypassed_frontends.retain(|frontend| !frontends.contains(frontend))
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::net::Ipv4Net;
 
 /// The ranges that proposals are taken from, in order. Docker's default networks and home routers' subnets
 /// come last.
-const PRIVATE: [([u8; 4], [u8; 4]); 5] = [
+const PRIVATE_RANGES: [([u8; 4], [u8; 4]); 5] = [
     ([10, 42, 0, 0], [10, 255, 255, 255]),
     ([172, 24, 0, 0], [172, 31, 255, 255]),
     ([10, 0, 0, 0], [10, 255, 255, 255]),
@@ -70,7 +70,7 @@ impl HostNetwork {
     /// A private range with this prefix length that overlaps neither `taken` nor a subnet, and if possible no route.
     pub fn free_range(&self, length: u8, taken: Ipv4Net) -> Option<Ipv4Net> {
         let size = 1u32.checked_shl(32 - u32::from(length))?;
-        let candidates = PRIVATE.into_iter().flat_map(|(first, last)| {
+        let candidates = PRIVATE_RANGES.into_iter().flat_map(|(first, last)| {
             let first = u32::from_be_bytes(first);
             let last = u32::from_be_bytes(last);
             let starts = (first.next_multiple_of(size)..=last).step_by(size as usize);

@@ -41,17 +41,17 @@ impl Planner {
         let frontends = services::frontends(desired, &pods, observed, &scope, &mut self.history.refused);
         draft.plan.refused.extend(self.history.refused.values().flatten().cloned());
 
-        let desired_links = links::DesiredLinks::of(desired, &peers, &pods, observed, &mut draft);
+        let desired_links = links::DesiredLinks::build(desired, &peers, &pods, observed, &mut draft);
         desired_links.remove_links(&mut draft);
 
         let mut table = rules::DesiredTable::new(&scope, observed);
         table.add_node(desired, &peers, &pods);
-        table.add_services(desired, &frontends, &mut self.history.counts);
+        table.add_services(desired, &frontends, &mut self.history.frontend_counts);
         table.add_chains(desired, &mut self.history);
 
         let changes = table.changes();
-        let bypassed = services::bypassed(&frontends, &changes.first, observed);
-        draft.table(changes.first);
+        let bypassed = services::bypassed_frontends(&frontends, &changes.update, observed);
+        draft.push_transaction(changes.update);
         services::delete_stale_connections(desired, &frontends, table.flows(), observed, &mut draft);
 
         if !bypassed.is_empty() {
@@ -62,7 +62,7 @@ impl Planner {
         desired_links.reconcile(&mut draft);
         routing_rules::reconcile(desired, observed, &mut draft);
         forwarding::reconcile_chains(desired, observed, &mut draft);
-        draft.table(changes.cleanup);
+        draft.push_transaction(changes.cleanup);
 
         draft.plan
     }
@@ -100,7 +100,7 @@ impl Draft {
         self.plan.steps.push(Step { subject, action });
     }
 
-    fn table(&mut self, transaction: crate::action::Transaction) {
+    fn push_transaction(&mut self, transaction: crate::action::Transaction) {
         if !transaction.is_empty() {
             self.plan.steps.push(Step { subject: Subject::Rules, action: Action::Table(transaction) });
         }

@@ -12,14 +12,14 @@ use nix::sys::signal::Signal;
 use tokio::io::unix::AsyncFd;
 
 /// A netlink socket whose readiness the caller's runtime watches.
-pub fn watched(socket: Socket) -> io::Result<AsyncFd<Socket>> {
+pub fn async_socket(socket: Socket) -> io::Result<AsyncFd<Socket>> {
     // SAFETY: a `Socket` owns one open descriptor, always returns that one, and closes it only when it is
     // dropped.
     Ok(unsafe { AsyncFd::register(socket) }?)
 }
 
-/// Like `watched`, for any descriptor.
-pub fn watched_descriptor(descriptor: std::os::fd::OwnedFd) -> io::Result<AsyncFd<std::os::fd::OwnedFd>> {
+/// Like `async_socket`, for any descriptor.
+pub fn async_descriptor(descriptor: std::os::fd::OwnedFd) -> io::Result<AsyncFd<std::os::fd::OwnedFd>> {
     // SAFETY: an `OwnedFd` refers to the same open file until it is dropped.
     Ok(unsafe { AsyncFd::register(descriptor) }?)
 }

@@ -13,7 +13,7 @@ use crate::net::{LinkName, fnv64};
 use crate::observed::Frontend;
 
 /// The table's name, in family `inet`.
-pub const NAME: &str = "skein";
+pub const TABLE_NAME: &str = "skein";
 /// An empty chain that names the version of the sets, maps and hooks. A table with another version is
 /// recreated. (nft 1.0.6 does not list a table's comment in its JSON.)
 pub const VERSION: &str = "version_2";
@@ -35,7 +35,7 @@ pub struct RuleId(pub String);
 
 impl RuleId {
     /// The ID of the rule with this text.
-    pub fn of(rule: &str) -> Self {
+    pub fn from_text(rule: &str) -> Self {
         Self(format!("{:016x}", fnv64(&[rule.as_bytes()])))
     }
 }
@@ -59,7 +59,7 @@ pub struct Chain {
 impl Chain {
     /// The rule IDs expected when the chain is read back.
     pub fn rule_ids(&self) -> Vec<RuleId> {
-        self.rules.iter().map(|rule| RuleId::of(rule)).collect()
+        self.rules.iter().map(|rule| RuleId::from_text(rule)).collect()
     }
 }
 
@@ -103,7 +103,7 @@ impl Element {
     }
 
     /// The set or map it belongs to.
-    pub const fn set(&self) -> &'static str {
+    pub const fn set_name(&self) -> &'static str {
         match self {
             Self::Peer(_) => "peers",
             Self::NodeAddress(_) => "node_addresses",
@@ -144,10 +144,10 @@ impl Element {
     pub fn value(&self) -> Option<String> {
         match self {
             Self::Hairpin(_, source) => Some(source.to_string()),
-            Self::EndpointCount(_, count) => Some(format!("jump {}", draw_chain(*count))),
+            Self::EndpointCount(_, count) => Some(format!("jump {}", draw_chain_name(*count))),
             Self::Slot(_, _, endpoint) => Some(format!("{} . {}", endpoint.address, endpoint.port)),
-            Self::Sticky(frontend) => Some(format!("jump {}", sticky_chain(*frontend))),
-            Self::ServiceNetwork(_, network) => Some(format!("goto {}", home_chain(*network))),
+            Self::Sticky(frontend) => Some(format!("jump {}", sticky_chain_name(*frontend))),
+            Self::ServiceNetwork(_, network) => Some(format!("goto {}", home_chain_name(*network))),
             Self::Peer(_)
             | Self::NodeAddress(_)
             | Self::LoadBalancer(_)
@@ -165,21 +165,21 @@ fn frontend_key(frontend: Frontend) -> String {
 }
 
 /// The chain that implements session affinity for a frontend.
-pub fn sticky_chain(frontend: Frontend) -> String {
+pub fn sticky_chain_name(frontend: Frontend) -> String {
     format!("{STICKY_PREFIX}{}", frontend_key(frontend).replace(" . ", "_"))
 }
 
 /// The chain that lets only this network's pods through to a service.
-pub fn home_chain(network: Option<NetworkId>) -> String {
+pub fn home_chain_name(network: Option<NetworkId>) -> String {
     network.map_or("home_all".into(), |network| format!("home_{}", network.0))
 }
 
 /// The chain that randomly selects one of `count` slots.
-pub fn draw_chain(count: u16) -> String {
+pub fn draw_chain_name(count: u16) -> String {
     format!("draw_{count}")
 }
 
 /// The chain that translates to the endpoint in this slot.
-pub fn slot_chain(slot: u16) -> String {
+pub fn slot_chain_name(slot: u16) -> String {
     format!("slot_{slot}")
 }

@@ -44,7 +44,7 @@ impl Marks {
         }
     }
 
-    fn all(&self) -> impl Iterator<Item = (u64, [u8; 32])> + '_ {
+    fn recorded_hashes(&self) -> impl Iterator<Item = (u64, [u8; 32])> + '_ {
         let newest = Some(self.newest).filter(|newest| self.every.last() != Some(newest));
         self.every.iter().copied().chain(newest)
     }
@@ -55,7 +55,7 @@ impl Marks {
 pub fn compare(replicas: &BTreeMap<NodeId, Marks>) -> Vec<Difference> {
     let mut by_index: BTreeMap<u64, BTreeMap<[u8; 32], BTreeSet<NodeId>>> = BTreeMap::new();
     for (node, marks) in replicas {
-        for (index, hash) in marks.all().filter(|(index, _)| *index > 0) {
+        for (index, hash) in marks.recorded_hashes().filter(|(index, _)| *index > 0) {
             by_index.entry(index).or_default().entry(hash).or_default().insert(*node);
         }
     }
@@ -88,7 +88,7 @@ mod tests {
         marks
     }
 
-    fn compared(replicas: &[Marks]) -> Vec<Difference> {
+    fn compare_marks(replicas: &[Marks]) -> Vec<Difference> {
         compare(&(1..).map(NodeId).zip(replicas.iter().cloned()).collect())
     }
 
@@ -103,19 +103,22 @@ mod tests {
     #[test]
     fn equal_replicas_agree_at_different_indexes() {
         let never = u64::MAX;
-        assert_eq!(compared(&[marks(5_000, never), marks(4_097, never), marks(3, never)]), []);
-        assert_eq!(compared(&[]), []);
-        assert_eq!(compared(&[Marks::default(), Marks::default(), marks(9, never)]), []);
+        assert_eq!(compare_marks(&[marks(5_000, never), marks(4_097, never), marks(3, never)]), []);
+        assert_eq!(compare_marks(&[]), []);
+        assert_eq!(compare_marks(&[Marks::default(), Marks::default(), marks(9, never)]), []);
     }
 
     #[test]
     fn divergence_reports_the_minority_or_all_in_a_tie() {
         let never = u64::MAX;
         let minority = Difference { node: NodeId(2), index: 2_048 };
-        assert_eq!(compared(&[marks(9_000, never), marks(8_500, 1_500), marks(9_100, never)]), [minority]);
-        assert_eq!(compared(&[marks(40, never), marks(40, 40), marks(40, never)])[0].node, NodeId(2));
+        assert_eq!(
+            compare_marks(&[marks(9_000, never), marks(8_500, 1_500), marks(9_100, never)]),
+            [minority]
+        );
+        assert_eq!(compare_marks(&[marks(40, never), marks(40, 40), marks(40, never)])[0].node, NodeId(2));
 
-        let differences = compared(&[marks(40, never), marks(40, 40)]);
+        let differences = compare_marks(&[marks(40, never), marks(40, 40)]);
         assert_eq!(
             differences.iter().map(|difference| difference.node).collect::<Vec<_>>(),
             [NodeId(1), NodeId(2)]

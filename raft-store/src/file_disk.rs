@@ -15,7 +15,7 @@ use rustix::fs::Advice;
 use crate::disk::{Disk, DiskError};
 use durable_writer::DurableWriter;
 
-const LOCK: &str = "lock";
+const LOCK_FILE: &str = "lock";
 static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
 
 /// A directory on a real filesystem, locked for as long as this value lives.
@@ -23,7 +23,7 @@ static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
 pub struct FileDisk {
     directory: PathBuf,
     open: BTreeMap<String, Arc<File>>,
-    writes: DurableWriter,
+    writer: DurableWriter,
     lock: File,
 }
 
@@ -54,12 +54,13 @@ impl FileDisk {
         let to_error = |source| FileDiskError::Directory { directory: directory.to_owned(), source };
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(to_error)?;
 
-        let lock = options().create(true).truncate(false).open(directory.join(LOCK)).map_err(to_error)?;
+        let lock =
+            open_options().create(true).truncate(false).open(directory.join(LOCK_FILE)).map_err(to_error)?;
         match lock.try_lock() {
             Ok(()) => Ok(FileDisk {
                 directory: directory.to_owned(),
                 open: BTreeMap::new(),
-                writes: DurableWriter::default(),
+                writer: DurableWriter::default(),
                 lock,
             }),
             Err(TryLockError::WouldBlock) => Err(FileDiskError::InUse { directory: directory.to_owned() }),
@@ -73,7 +74,8 @@ impl FileDisk {
 
     fn file(&mut self, operation: &'static str, name: &str) -> Result<&Arc<File>, DiskError> {
         if !self.open.contains_key(name) {
-            let file = options().open(self.path(name)).map_err(|e| DiskError::new(operation, name, e))?;
+            let file =
+                open_options().open(self.path(name)).map_err(|e| DiskError::new(operation, name, e))?;
             self.open.insert(name.to_owned(), Arc::new(file));
         }
         Ok(&self.open[name])
@@ -82,19 +84,19 @@ impl FileDisk {
     /// Closes the cached descriptors, because the name is about to stop referring to this file.
     fn close(&mut self, name: &str) {
         self.open.remove(name);
-        self.writes.close(name);
+        self.writer.close(name);
     }
 
     fn select_write_target(&mut self, name: &str) -> Result<(), DiskError> {
-        if !self.writes.is_target(name) {
+        if !self.writer.is_target(name) {
             let file = self.file("writing", name)?.clone();
-            self.writes.set_target(name, &self.path(name), file);
+            self.writer.set_target(name, &self.path(name), file);
         }
         Ok(())
     }
 }
 
-fn options() -> OpenOptions {
+fn open_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).mode(0o600);
     options
@@ -123,13 +125,13 @@ impl Disk for FileDisk {
             }
         }
 
-        names.retain(|name| name != LOCK);
+        names.retain(|name| name != LOCK_FILE);
         Ok(names)
     }
 
     fn create(&mut self, name: &str, zeros: u64) -> Result<(), DiskError> {
         let to_error = |e| DiskError::new("creation", name, e);
-        let file = options().create_new(true).open(self.path(name)).map_err(to_error)?;
+        let file = open_options().create_new(true).open(self.path(name)).map_err(to_error)?;
         if let Err(error) = write_zeros(&file, zeros) {
             // Best effort: free the space that the partial file takes, because the disk may be full.
             let _ = fs::remove_file(self.path(name));
@@ -194,7 +196,7 @@ impl Disk for FileDisk {
 
     fn write_through(&mut self, name: &str, offset: u64, sectors: &[u8]) -> Result<(), DiskError> {
         self.select_write_target(name)?;
-        self.writes.write(offset, sectors)
+        self.writer.write(offset, sectors)
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {

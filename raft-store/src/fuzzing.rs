@@ -36,14 +36,14 @@ pub type Target = (&'static str, fn() -> Vec<Vec<u8>>, fn(&[u8]) -> Result<bool,
 
 /// All decoders of this crate.
 pub const TARGETS: &[Target] = &[
-    ("command", commands, check_command),
-    ("batch", batches, check_batch),
-    ("segment", segments, check_segment),
-    ("snapshot", snapshots, check_snapshot),
-    ("backup", backups, check_backup),
-    ("raft-message", messages, check_message),
-    ("feed-message", feeds, check_feed),
-    ("read-context", contexts, check_context),
+    ("command", command_seeds, check_command),
+    ("batch", batch_seeds, check_batch),
+    ("segment", segment_seeds, check_segment),
+    ("snapshot", snapshot_seeds, check_snapshot),
+    ("backup", backup_seeds, check_backup),
+    ("raft-message", message_seeds, check_message),
+    ("feed-message", feed_seeds, check_feed),
+    ("read-context", context_seeds, check_context),
 ];
 
 const OWNER: Identity = Identity { cluster: ClusterId([7; 16]), node: NodeId(3) };
@@ -71,7 +71,7 @@ fn sample_commands() -> Vec<Command> {
     ]
 }
 
-fn commands() -> Vec<Vec<u8>> {
+fn command_seeds() -> Vec<Vec<u8>> {
     sample_commands().iter().map(codec::encode_command).collect()
 }
 
@@ -81,7 +81,7 @@ fn check_command(bytes: &[u8]) -> Result<bool, String> {
     check_round_trip(round_trip.as_ref() == Ok(&command), "a command")
 }
 
-fn contexts() -> Vec<Vec<u8>> {
+fn context_seeds() -> Vec<Vec<u8>> {
     vec![ReadContext { requester: NodeId(2), boot: 7, counter: 70_000 }.encode()]
 }
 
@@ -119,7 +119,7 @@ fn sample_batches() -> Vec<Batch> {
     ]
 }
 
-fn batches() -> Vec<Vec<u8>> {
+fn batch_seeds() -> Vec<Vec<u8>> {
     sample_batches().iter().map(|batch| batch.encode(1, &Chain::default(), SALT).0).collect()
 }
 
@@ -146,7 +146,7 @@ fn check_whole_batch(bytes: &[u8]) -> Result<bool, String> {
 }
 
 /// A whole log file.
-fn segments() -> Vec<Vec<u8>> {
+fn segment_seeds() -> Vec<Vec<u8>> {
     let header = |base| Segment {
         ordinal: 1,
         first_sequence: 1,
@@ -217,7 +217,7 @@ fn check_log(bytes: &[u8]) -> Result<bool, String> {
     check_round_trip(summary(&first) == summary(&second) && first.entries == second.entries, "a log")
 }
 
-fn states() -> Vec<State> {
+fn sample_states() -> Vec<State> {
     let mut state = State::first(NodeId(3));
     let first = state.clone();
 
@@ -228,8 +228,8 @@ fn states() -> Vec<State> {
     vec![State::default(), first, state]
 }
 
-fn snapshots() -> Vec<Vec<u8>> {
-    states().iter().map(snapshot::encode).collect()
+fn snapshot_seeds() -> Vec<Vec<u8>> {
+    sample_states().iter().map(snapshot::encode).collect()
 }
 
 fn with_checksum(bytes: &[u8]) -> Vec<u8> {
@@ -245,8 +245,8 @@ fn check_snapshot(bytes: &[u8]) -> Result<bool, String> {
     check_round_trip(snapshot::encode(&round_trip) == new_bytes, "a snapshot")
 }
 
-fn backups() -> Vec<Vec<u8>> {
-    states().iter().map(|state| rescue::backup(&View::new(state), OWNER.cluster)).collect()
+fn backup_seeds() -> Vec<Vec<u8>> {
+    sample_states().iter().map(|state| rescue::backup(&View::new(state), OWNER.cluster)).collect()
 }
 
 fn check_backup(bytes: &[u8]) -> Result<bool, String> {
@@ -267,7 +267,7 @@ fn check_backup(bytes: &[u8]) -> Result<bool, String> {
     Ok(accepted)
 }
 
-fn messages() -> Vec<Vec<u8>> {
+fn message_seeds() -> Vec<Vec<u8>> {
     let kinds = [
         MessageType::MsgAppend,
         MessageType::MsgAppendResponse,
@@ -302,7 +302,7 @@ fn check_message(bytes: &[u8]) -> Result<bool, String> {
     check_round_trip(round_trip.as_ref() == Ok(&Payload::Raft(message)) && is_bounded, "a message")
 }
 
-fn feeds() -> Vec<Vec<u8>> {
+fn feed_seeds() -> Vec<Vec<u8>> {
     let status = FeederStatus { term: 9, leader: 3, commit: 900, hops: 1 };
     let position = LogPosition { index: 7, term: 2, hash: [5; 32] };
     let entries: Vec<FeedEntry> = log_entries().into_iter().map(FeedEntry::from_raft).collect();

@@ -13,7 +13,7 @@ use crate::state::State;
 use crate::storage::MemoryStorage;
 
 /// The context that raft-rs sets on the vote request of a leadership transfer.
-const TRANSFER: &[u8] = b"CampaignTransfer";
+const TRANSFER_CONTEXT: &[u8] = b"CampaignTransfer";
 /// Larger terms and indexes are invalid and could overflow.
 const TERM_INDEX_LIMIT: u64 = u64::MAX / 4;
 
@@ -81,28 +81,28 @@ impl Gate<'_> {
         match kind {
             MessageType::MsgPropose if planted!(ForeignProposals) => Verdict::Step,
             MessageType::MsgReadIndex => {
-                allow(self.is_read_index_allowed(), "read index request not allowed")
+                step_if(self.is_read_index_allowed(), "read index request not allowed")
             }
             _ if !has_term => Verdict::Reject("missing term"),
             MessageType::MsgHeartbeat => self.check_heartbeat(),
-            MessageType::MsgAppend => allow(self.is_valid_append(), "inconsistent append"),
+            MessageType::MsgAppend => step_if(self.is_valid_append(), "inconsistent append"),
             MessageType::MsgSnapshot => self.check_snapshot(),
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
-                allow(self.is_vote_allowed(), "vote request from a non-member")
+                step_if(self.is_vote_allowed(), "vote request from a non-member")
             }
             MessageType::MsgAppendResponse => {
-                allow(self.is_valid_append_response(), "invalid append response")
+                step_if(self.is_valid_append_response(), "invalid append response")
             }
             MessageType::MsgHeartbeatResponse
             | MessageType::MsgRequestVoteResponse
             | MessageType::MsgRequestPreVoteResponse => {
-                allow(self.is_member() && message.entries.is_empty(), "response from a non-member")
+                step_if(self.is_member() && message.entries.is_empty(), "response from a non-member")
             }
             MessageType::MsgTimeoutNow => {
-                allow(self.is_from_leader(), "leadership transfer not sent by the leader")
+                step_if(self.is_from_leader(), "leadership transfer not sent by the leader")
             }
             MessageType::MsgReadIndexResp => {
-                allow(self.is_read_index_expected(), "unsolicited read index response")
+                step_if(self.is_read_index_expected(), "unsolicited read index response")
             }
             MessageType::MsgHup
             | MessageType::MsgBeat
@@ -171,7 +171,7 @@ impl Gate<'_> {
     /// challenge a leader, or use the transfer context, which overrides the leader's lease.
     fn is_vote_allowed(&self) -> bool {
         let message = self.message;
-        let is_disruptive = self.node.raft.state == StateRole::Leader || message.context == TRANSFER;
+        let is_disruptive = self.node.raft.state == StateRole::Leader || message.context == TRANSFER_CONTEXT;
         message.entries.is_empty() && (self.is_member() || !is_disruptive)
     }
 
@@ -251,7 +251,7 @@ impl Gate<'_> {
     }
 }
 
-fn allow(is_allowed: bool, reason: &'static str) -> Verdict {
+fn step_if(is_allowed: bool, reason: &'static str) -> Verdict {
     if is_allowed { Verdict::Step } else { Verdict::Reject(reason) }
 }
 

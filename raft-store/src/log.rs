@@ -48,12 +48,12 @@ pub(crate) struct Log<D> {
     /// The file name of the last segment.
     current_name: String,
     /// The offset of the next batch in the last segment.
-    end: u64,
+    write_offset: u64,
     next_sequence: u64,
     chain: Chain,
     boot: u64,
     /// The index and term of the last entry.
-    last: (u64, u64),
+    last_entry: (u64, u64),
     hard_state: HardState,
     snapshot_index: u64,
     /// The size of the latest snapshot on disk.
@@ -66,14 +66,14 @@ pub(crate) struct Log<D> {
     /// The size that the last snapshot from a feed had reached when the disk filled up.
     failed_transfer_bytes: u64,
     /// After a snapshot failed for lack of space, the next attempt waits for this many bytes of log.
-    snapshot_after: u64,
+    snapshot_retry_bytes: u64,
     /// The disk is full: the reserve was released or could not be created.
     disk_full: bool,
     rng: SmallRng,
 }
 
 /// A file that reserves one segment of space, so that votes and commit indexes can still be written on a full disk.
-const RESERVE: &str = "reserve";
+const RESERVE_FILE: &str = "reserve";
 
 impl<D: Disk> Log<D> {
     /// Makes the recovered log durable and continues it in a new segment, so that existing data is never overwritten.
@@ -89,11 +89,11 @@ impl<D: Disk> Log<D> {
             identity,
             segment_bytes,
             current_name: String::new(),
-            end: 0,
+            write_offset: 0,
             next_sequence: recovered.next_sequence,
             chain: recovered.chain,
             boot: recovered.boot + 1,
-            last: recovered.last,
+            last_entry: recovered.last,
             hard_state: recovered.hard_state,
             snapshot_index: recovered.snapshot_index,
             snapshot_bytes: recovered.snapshot_bytes,
@@ -102,7 +102,7 @@ impl<D: Disk> Log<D> {
             obsolete_files: recovered.obsolete_files,
             feed_snapshot: None,
             failed_transfer_bytes: 0,
-            snapshot_after: 0,
+            snapshot_retry_bytes: 0,
             segments: recovered.segments,
             disk_full: false,
             rng: SmallRng::seed_from_u64(seed ^ recovered.next_sequence),
@@ -122,10 +122,10 @@ impl<D: Disk> Log<D> {
 
     /// Recreates the reserve file if it is missing and there is enough space.
     pub(crate) fn restore_reserve(&mut self) -> Result<(), LogError> {
-        let exists = self.disk.list()?.iter().any(|name| name == RESERVE);
-        if exists && self.disk.length(RESERVE)? < self.segment_bytes {
+        let exists = self.disk.list()?.iter().any(|name| name == RESERVE_FILE);
+        if exists && self.disk.length(RESERVE_FILE)? < self.segment_bytes {
             // A power loss or a kill truncated the file, so it reserves nothing.
-            self.disk.remove(RESERVE)?;
+            self.disk.remove(RESERVE_FILE)?;
         } else if exists {
             self.disk_full = false;
             return Ok(());
@@ -135,13 +135,16 @@ impl<D: Disk> Log<D> {
         self.disk_full = self.disk.room().is_ok_and(|free_bytes| free_bytes < self.segment_bytes);
 
         if !self.disk_full {
-            let result = self.disk.create(RESERVE, self.segment_bytes).and_then(|()| self.disk.sync(RESERVE));
+            let result = self
+                .disk
+                .create(RESERVE_FILE, self.segment_bytes)
+                .and_then(|()| self.disk.sync(RESERVE_FILE));
             match result.and_then(|()| self.disk.sync_dir()) {
                 Err(error) if error.is_full() => {
                     self.disk_full = true;
                     // Some filesystems report a full disk only on write, and the file then reserves nothing.
-                    if self.disk.list()?.iter().any(|name| name == RESERVE) {
-                        self.disk.remove(RESERVE)?;
+                    if self.disk.list()?.iter().any(|name| name == RESERVE_FILE) {
+                        self.disk.remove(RESERVE_FILE)?;
                     }
                 }
                 result => result?,
@@ -154,10 +157,10 @@ impl<D: Disk> Log<D> {
     /// Runs an operation that needs disk space. If the disk is full, it releases the reserve and retries.
     fn with_reserve(&mut self, operation: impl Fn(&mut D) -> Result<(), DiskError>) -> Result<(), LogError> {
         match operation(&mut self.disk) {
-            Err(error) if error.is_full() && self.disk.list()?.iter().any(|name| name == RESERVE) => {
+            Err(error) if error.is_full() && self.disk.list()?.iter().any(|name| name == RESERVE_FILE) => {
                 tracing::error!("the disk is full: the store rejects writes until space is freed");
                 self.disk_full = true;
-                self.disk.remove(RESERVE)?;
+                self.disk.remove(RESERVE_FILE)?;
                 self.disk.sync_dir()?;
                 Ok(operation(&mut self.disk)?)
             }
@@ -254,7 +257,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// The total number of batches written.
-    pub(crate) fn batches(&self) -> u64 {
+    pub(crate) fn batch_count(&self) -> u64 {
         self.next_sequence
     }
 
@@ -265,7 +268,7 @@ impl<D: Disk> Log<D> {
 
     /// Whether the log has grown enough to justify another snapshot. The threshold grows with the snapshot's size.
     pub(crate) fn wants_snapshot(&self, every_bytes: u64, applied: u64) -> bool {
-        let threshold_bytes = every_bytes.max(self.snapshot_bytes / 8).max(self.snapshot_after);
+        let threshold_bytes = every_bytes.max(self.snapshot_bytes / 8).max(self.snapshot_retry_bytes);
         // A node that has received no entries has only terms and votes, and nothing to snapshot.
         self.snapshot_writer.is_none()
             && applied > self.snapshot_index
@@ -315,7 +318,7 @@ impl<D: Disk> Log<D> {
         self.persist_commit(commit)?;
         if planted!(SegmentsDroppedEarly) {
             self.snapshot_index = state.applied_index;
-            self.drop_covered()?;
+            self.drop_covered_segments()?;
         }
 
         let sequence = self.next_sequence - 1;
@@ -342,7 +345,7 @@ impl<D: Disk> Log<D> {
             return Ok(());
         };
 
-        let paced_bytes = writer.pace(bytes, self.bytes_since_snapshot);
+        let paced_bytes = writer.next_step_bytes(bytes, self.bytes_since_snapshot);
         let bytes = if long_steps { paced_bytes } else { bytes };
         match writer.step(&mut self.disk, bytes) {
             Ok(None) => {
@@ -352,7 +355,7 @@ impl<D: Disk> Log<D> {
             Ok(Some(length)) => {
                 self.replace_snapshot(writer.index, length);
                 self.bytes_since_snapshot -= writer.log_bytes.min(self.bytes_since_snapshot);
-                self.snapshot_after = 0;
+                self.snapshot_retry_bytes = 0;
                 Ok(())
             }
             Err(error) => self.abandon_snapshot(error),
@@ -374,7 +377,7 @@ impl<D: Disk> Log<D> {
                 let _ = self.disk.remove(snapfile::TEMPORARY);
                 // Log writes need less space and continue. Each attempt briefly fills the disk for everyone,
                 // so larger snapshots wait longer.
-                self.snapshot_after =
+                self.snapshot_retry_bytes =
                     self.bytes_since_snapshot + self.segment_bytes.max(self.snapshot_bytes / 8);
                 Ok(())
             }
@@ -424,12 +427,12 @@ impl<D: Disk> Log<D> {
         };
 
         self.replace_snapshot(state.applied_index, length);
-        self.last = (state.applied_index, state.applied_term);
+        self.last_entry = (state.applied_index, state.applied_term);
         self.new_segment(0)?;
 
         self.append(Batch { hard_state, entries })?;
         self.bytes_since_snapshot = 0;
-        self.drop_covered()
+        self.drop_covered_segments()
     }
 
     fn has_covered_segment(&self) -> bool {
@@ -438,7 +441,7 @@ impl<D: Disk> Log<D> {
 
     /// Removes the segments that precede one whose base the snapshot covers. They are removed oldest first,
     /// with a directory sync after each, so the remaining log never has a gap.
-    fn drop_covered(&mut self) -> Result<(), LogError> {
+    fn drop_covered_segments(&mut self) -> Result<(), LogError> {
         while self.drop_oldest_covered()? {}
         Ok(())
     }
@@ -449,7 +452,7 @@ impl<D: Disk> Log<D> {
             return Ok(false);
         }
 
-        if self.next_sequence == self.current().first_sequence {
+        if self.next_sequence == self.current_segment().first_sequence {
             // The term and vote are stored only in batches, so one batch must remain.
             self.append(Batch { hard_state: self.hard_state.clone(), entries: Vec::new() })?;
         }
@@ -466,42 +469,42 @@ impl<D: Disk> Log<D> {
             self.new_segment(batch.encoded_length() as u64)?;
         }
 
-        let (bytes, chain) = batch.encode(self.next_sequence, &self.chain, self.current().salt);
+        let (bytes, chain) = batch.encode(self.next_sequence, &self.chain, self.current_segment().salt);
         let result = if planted!(BatchNotSynced) {
-            self.disk.write_at(&self.current_name, self.end, &bytes)
+            self.disk.write_at(&self.current_name, self.write_offset, &bytes)
         } else {
-            self.disk.write_through(&self.current_name, self.end, &bytes)
+            self.disk.write_through(&self.current_name, self.write_offset, &bytes)
         };
         if !planted!(SyncErrorIgnored) {
             result?;
         }
 
-        self.end += bytes.len() as u64;
+        self.write_offset += bytes.len() as u64;
         self.bytes_since_snapshot += bytes.len() as u64;
         self.next_sequence += 1;
         self.chain = chain;
-        self.last = batch.last().unwrap_or(self.last);
+        self.last_entry = batch.last().unwrap_or(self.last_entry);
         self.hard_state = batch.hard_state;
         Ok(())
     }
 
     /// Whether the current segment, which is preallocated, has space for twice this many bytes.
     pub(crate) fn has_headroom(&self, bytes: usize) -> bool {
-        self.end + 2 * bytes as u64 <= self.current().length
+        self.write_offset + 2 * bytes as u64 <= self.current_segment().length
     }
 
     fn fits(&self, batch: &Batch) -> bool {
-        self.end + batch.encoded_length() as u64 <= self.current().length
+        self.write_offset + batch.encoded_length() as u64 <= self.current_segment().length
     }
 
-    fn current(&self) -> &Segment {
+    fn current_segment(&self) -> &Segment {
         self.segments.last().expect("start creates a segment, and the last one is never dropped")
     }
 
     /// Seals the current segment, if any, at its exact length and starts a new one.
     fn new_segment(&mut self, min_batch_bytes: u64) -> Result<(), LogError> {
-        if self.end > 0 {
-            self.disk.truncate(&self.current_name, self.end)?;
+        if self.write_offset > 0 {
+            self.disk.truncate(&self.current_name, self.write_offset)?;
             self.disk.sync(&self.current_name)?;
         }
 
@@ -512,7 +515,7 @@ impl<D: Disk> Log<D> {
             ordinal: self.segments.last().map_or(0, |last| last.ordinal + 1),
             first_sequence: self.next_sequence,
             boot: self.boot,
-            base: self.last,
+            base: self.last_entry,
             chain: self.chain,
             salt: self.rng.random(),
             length: self.segment_bytes.max(segment::HEADER_BYTES as u64 + min_batch_bytes),
@@ -540,7 +543,7 @@ impl<D: Disk> Log<D> {
 
         self.segments.push(segment);
         self.current_name = name;
-        self.end = segment::HEADER_BYTES as u64;
+        self.write_offset = segment::HEADER_BYTES as u64;
 
         Ok(())
     }
@@ -562,7 +565,7 @@ fn write_snapshot<D: Disk>(
 }
 
 /// The index and term of the last entry.
-fn last_of(entries: &[Entry]) -> Option<(u64, u64)> {
+fn last_index_and_term(entries: &[Entry]) -> Option<(u64, u64)> {
     entries.last().map(|entry| (entry.index, entry.term))
 }
 

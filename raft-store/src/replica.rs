@@ -94,20 +94,20 @@ pub struct Replica<D: Disk> {
     elections: Elections,
     rejected_messages: u64,
     /// Whether the log was written between the last two calls of `advance`.
-    wrote: bool,
+    wrote_last_round: bool,
     /// The log's batch count after the last call of `advance`.
-    batches: u64,
+    batch_count: u64,
     /// Set if the leader relies on this index, but the local log no longer has it.
-    rolled_back: Option<u64>,
-    stopped: bool,
-    started: bool,
+    lost_promised_index: Option<u64>,
+    is_stopped: bool,
+    has_started: bool,
 }
 
 impl<D: Disk> Replica<D> {
     /// Handles one input. Its effects are returned later in the round. No input can cause a panic.
     pub fn handle(&mut self, now: Millis, input: Input) {
         self.now = self.now.max(now);
-        if !self.stopped {
+        if !self.is_stopped {
             self.dispatch(input);
         }
     }
@@ -168,8 +168,8 @@ impl<D: Disk> Replica<D> {
         self.now = self.now.max(now);
         let result = self.blocking_round();
 
-        let batches = self.log.idle().map_or(self.batches, Log::batches);
-        self.wrote = std::mem::replace(&mut self.batches, batches) != batches;
+        let batches = self.log.if_idle().map_or(self.batch_count, Log::batch_count);
+        self.wrote_last_round = std::mem::replace(&mut self.batch_count, batches) != batches;
         self.take_effects(result)
     }
 
@@ -182,11 +182,11 @@ impl<D: Disk> Replica<D> {
 
     /// False while the end of the round has to report an error or install a snapshot first.
     fn may_continue(&self) -> bool {
-        !self.stopped && self.rolled_back.is_none() && self.node.snap().is_none()
+        !self.is_stopped && self.lost_promised_index.is_none() && self.node.snap().is_none()
     }
 
     fn take_effects(&mut self, result: Result<(), Fatal>) -> Result<Vec<Effect>, Fatal> {
-        self.stopped |= result.is_err();
+        self.is_stopped |= result.is_err();
         result.map(|()| std::mem::take(&mut self.effects))
     }
 
@@ -197,7 +197,7 @@ impl<D: Disk> Replica<D> {
 
     /// The replica's term, role, membership and replication progress.
     pub fn status(&self) -> Status {
-        status::of(self)
+        status::collect(self)
     }
 
     /// The current term, if this replica is the leader and its epoch has been applied. A cheap form of
@@ -210,14 +210,14 @@ impl<D: Disk> Replica<D> {
         match input {
             Input::Tick => self.tick(),
             Input::Message { from, bytes } => self.receive(from, &bytes),
-            Input::Propose { id, command } => self.request(id, Request::Propose(command)),
+            Input::Propose { id, command } => self.enqueue_request(id, Request::Propose(command)),
             Input::Read { id } => self.reads.enqueue(id, self.now),
-            Input::ChangeMembers { id, changes } => self.request(id, Request::ChangeMembers(changes)),
+            Input::ChangeMembers { id, changes } => self.enqueue_request(id, Request::ChangeMembers(changes)),
             Input::Unreachable { peer } => self.node.report_unreachable(peer.0),
             Input::SnapshotSent { peer, ok } => self.report_snapshot(peer, ok),
             Input::TransferLeadership { to } => self.transfer_leadership(to),
             Input::Peers { answering, suspected } => self.follower.set_peers(&answering, &suspected),
-            Input::Synced { took_ms } if self.wrote => self.slow_disk.record_sync(took_ms),
+            Input::Synced { took_ms } if self.wrote_last_round => self.slow_disk.record_sync(took_ms),
             Input::Synced { .. } => {}
         }
 
@@ -230,7 +230,7 @@ impl<D: Disk> Replica<D> {
         self.drop_appends_of_lost_leader();
         self.reads.tick(self.now, self.timeout_factor, &mut self.effects);
 
-        for peer in self.housekeeping.overdue_snapshots(self.now) {
+        for peer in self.housekeeping.take_overdue_snapshots(self.now) {
             if planted!(SnapshotNeverReported) {
                 continue;
             }
@@ -269,14 +269,14 @@ impl<D: Disk> Replica<D> {
         match gate::validate(&self.node, from, &message) {
             Verdict::Step => {}
             Verdict::StepSnapshot(_)
-                if !self.log.blocking().has_free_space(prost::Message::encoded_len(&message) as u64) =>
+                if !self.log.expect_idle().has_free_space(prost::Message::encoded_len(&message) as u64) =>
             {
                 return self.reject(from, "not enough disk space for the snapshot");
             }
             Verdict::StepSnapshot(state) => self.incoming_state = Some(state),
             Verdict::Reject(reason) => return self.reject(from, reason),
             Verdict::RolledBack { promised } => {
-                self.rolled_back = Some(promised);
+                self.lost_promised_index = Some(promised);
                 return;
             }
         }
@@ -302,7 +302,7 @@ impl<D: Disk> Replica<D> {
             return;
         }
 
-        self.housekeeping.snapshot_reported(peer);
+        self.housekeeping.record_snapshot_report(peer);
         let status = if was_delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.node.report_snapshot(peer.0, status);
     }
@@ -335,7 +335,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn begin_round(&mut self) -> Result<(), Fatal> {
-        if self.stopped {
+        if self.is_stopped {
             return Err(Fatal::Stopped);
         }
 
@@ -344,8 +344,8 @@ impl<D: Disk> Replica<D> {
         self.broadcast_commit_if_due();
         self.run_raft()?;
 
-        if !self.started && self.is_disk_idle() {
-            self.started = true;
+        if !self.has_started && self.is_disk_idle() {
+            self.has_started = true;
             self.campaign_if_sole_voter()?;
             self.run_raft()?;
         }
@@ -359,7 +359,7 @@ impl<D: Disk> Replica<D> {
         }
         self.run_raft()?;
 
-        self.housekeeping.log_ends_at(self.node.raft.raft_log.last_index());
+        self.housekeeping.record_log_end(self.node.raft.raft_log.last_index());
         self.send_snapshot_notices();
         self.serve_subscribers();
         self.compact_memory_log();
@@ -368,7 +368,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn stop_if_rolled_back(&self) -> Result<(), Fatal> {
-        match self.rolled_back {
+        match self.lost_promised_index {
             Some(promised) => Err(Fatal::RolledBack { last: self.node.raft.raft_log.last_index(), promised }),
             None => Ok(()),
         }
@@ -440,7 +440,7 @@ impl<D: Disk> Replica<D> {
 
         let effect = wire::send(&self.config.cluster, message);
         if let Effect::Send { to, bulk: true, .. } = &effect {
-            self.housekeeping.snapshot_sent(*to, self.now);
+            self.housekeeping.record_snapshot_sent(*to, self.now);
         }
 
         self.effects.push(effect);
@@ -488,7 +488,7 @@ impl<D: Disk> Replica<D> {
 }
 
 /// Mixes the bits of a number (the splitmix64 finalizer).
-pub(crate) fn mix(number: u64) -> u64 {
+pub(crate) fn mix_bits(number: u64) -> u64 {
     let mut z = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

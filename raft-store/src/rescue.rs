@@ -18,7 +18,7 @@ use crate::command::{Outcome, Transaction};
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::ids::{ClusterId, Revision};
-use crate::log::identity::{Identity, array};
+use crate::log::identity::{Identity, to_array};
 use crate::log::recover::{self, OpenError};
 use crate::members::Members;
 use crate::replica::Replica;
@@ -104,7 +104,7 @@ impl Rescued {
     /// Like `from_backup`, but streams `length` bytes from a reader, so the file is never fully in memory.
     pub fn read_backup(reader: impl Read + Send, length: u64) -> Result<(Rescued, ClusterId), RescueError> {
         let damage_error = |what: &str| RescueError::Damaged(what.to_owned());
-        let mut reader = ChecksumReader { from: reader, checksum: 0 };
+        let mut reader = ChecksumReader { inner: reader, checksum: 0 };
         let mut header = [0; HEADER_BYTES];
         let (magic, rest) = header.split_at_mut(MAGIC.len());
         reader.read_exact(magic).map_err(|_| RescueError::NotABackup)?;
@@ -113,7 +113,7 @@ impl Rescued {
         }
 
         reader.read_exact(rest).map_err(|_| damage_error("no header"))?;
-        let snapshot_bytes = u64::from_le_bytes(array(&header[24..]));
+        let snapshot_bytes = u64::from_le_bytes(to_array(&header[24..]));
         if snapshot_bytes.checked_add((HEADER_BYTES + CHECKSUM_BYTES) as u64) != Some(length) {
             return Err(damage_error("wrong length"));
         }
@@ -128,7 +128,7 @@ impl Rescued {
         }
 
         let committed = state.applied_index;
-        Ok((Rescued { state, committed }, ClusterId(array(&header[8..24]))))
+        Ok((Rescued { state, committed }, ClusterId(to_array(&header[8..24]))))
     }
 
     /// A view of the state.
@@ -183,7 +183,7 @@ impl Rescued {
 /// Encodes a backup of a view in chunks, so that the state is not in memory twice. The store keeps running meanwhile.
 pub struct Backup {
     encoder: Encoder,
-    header: Vec<u8>,
+    header_bytes: Vec<u8>,
     length: u64,
     checksum: u32,
     next: Part,
@@ -212,7 +212,7 @@ impl Backup {
         let header = [&MAGIC[..], &cluster.0, &snapshot_bytes.to_le_bytes()].concat();
         let length = snapshot_bytes + (HEADER_BYTES + CHECKSUM_BYTES) as u64;
 
-        Backup { encoder: Encoder::new(state), header, length, checksum: 0, next: Part::Header }
+        Backup { encoder: Encoder::new(state), header_bytes: header, length, checksum: 0, next: Part::Header }
     }
 
     /// The total size in bytes.
@@ -228,7 +228,7 @@ impl Iterator for Backup {
         let chunk = match self.next {
             Part::Header => {
                 self.next = Part::State;
-                std::mem::take(&mut self.header)
+                std::mem::take(&mut self.header_bytes)
             }
             Part::State => {
                 let chunk = self.encoder.next_chunk(CHUNK_BYTES);
@@ -257,13 +257,13 @@ pub fn backup(view: &View, cluster: ClusterId) -> Vec<u8> {
 
 /// A reader that computes the checksum of the data read.
 struct ChecksumReader<R> {
-    from: R,
+    inner: R,
     checksum: u32,
 }
 
 impl<R: Read> Read for ChecksumReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let count = self.from.read(into)?;
+        let count = self.inner.read(into)?;
         self.checksum = crc32c::crc32c_append(self.checksum, &into[..count]);
         Ok(count)
     }
@@ -297,5 +297,5 @@ pub fn epoch_id(cluster: ClusterId, epoch: u64) -> ClusterId {
     hasher.update(cluster.0);
     hasher.update(epoch.to_le_bytes());
 
-    ClusterId(array(&hasher.finalize()))
+    ClusterId(to_array(&hasher.finalize()))
 }

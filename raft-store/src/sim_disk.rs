@@ -42,11 +42,11 @@ struct DiskState {
 struct Inode {
     durable: Vec<u8>,
     current: Vec<u8>,
-    pending: Vec<Pending>,
+    pending: Vec<PendingChange>,
 }
 
 #[derive(Clone)]
-enum Pending {
+enum PendingChange {
     Write { offset: usize, bytes: Vec<u8> },
     Length(usize),
 }
@@ -116,7 +116,7 @@ impl MemDisk {
 
     /// Flips bits of one byte at rest. False if there is no such byte.
     pub fn flip(&self, name: &str, offset: usize, mask: u8) -> bool {
-        self.change(name, offset, 1, |_, byte| byte ^ mask)
+        self.modify_bytes(name, offset, 1, |_, byte| byte ^ mask)
     }
 
     /// Overwrites one stored sector with zeros (a lost write), or with the contents of sector `from` (a
@@ -126,11 +126,17 @@ impl MemDisk {
             return false;
         };
         let source = |at: usize| from.and_then(|from| bytes.get(from * SECTOR + at)).copied().unwrap_or(0);
-        self.change(name, sector * SECTOR, SECTOR, |at, _| source(at))
+        self.modify_bytes(name, sector * SECTOR, SECTOR, |at, _| source(at))
     }
 
     /// Modifies stored bytes, and returns whether any of them changed.
-    fn change(&self, name: &str, offset: usize, count: usize, new_byte: impl Fn(usize, u8) -> u8) -> bool {
+    fn modify_bytes(
+        &self,
+        name: &str,
+        offset: usize,
+        count: usize,
+        new_byte: impl Fn(usize, u8) -> u8,
+    ) -> bool {
         let mut state = self.state();
         let Ok(inode) = state.inode("changing", name) else { return false };
 
@@ -215,7 +221,7 @@ impl DiskState {
         self.capacity.is_none_or(|capacity| self.used() + extra_bytes <= capacity)
     }
 
-    fn step(&mut self, operation: &'static str, name: &str) -> Result<(), DiskError> {
+    fn count_step(&mut self, operation: &'static str, name: &str) -> Result<(), DiskError> {
         match &mut self.steps_until_failure {
             Some(0) => return Err(self.fail(operation, name)),
             Some(remaining) => *remaining -= 1,
@@ -231,7 +237,7 @@ impl DiskState {
     }
 
     /// The file's contents as a read sees them, unless a read fault is due.
-    fn readable(&mut self, name: &str) -> Result<&[u8], DiskError> {
+    fn read_contents(&mut self, name: &str) -> Result<&[u8], DiskError> {
         match &mut self.reads_until_failure {
             Some(0) => return Err(self.fail("reading", name)),
             Some(remaining) => *remaining -= 1,
@@ -285,11 +291,11 @@ impl Inode {
     }
 }
 
-impl Pending {
+impl PendingChange {
     /// Tears a write at a random sector: earlier sectors are intact, its part of that sector is garbage, and
     /// the rest is dropped. Bytes outside the write are unaffected.
-    fn torn(mut self, rng: &mut SmallRng) -> Pending {
-        if let Pending::Write { offset, bytes } = &mut self
+    fn torn(mut self, rng: &mut SmallRng) -> PendingChange {
+        if let PendingChange::Write { offset, bytes } = &mut self
             && !bytes.is_empty()
         {
             let at = rng.random_range(0..bytes.len());
@@ -304,14 +310,14 @@ impl Pending {
     /// Applies the change to `target`, in the sectors for which `keep` returns true.
     fn apply(&self, target: &mut Vec<u8>, mut keep: impl FnMut(usize) -> bool) {
         match self {
-            Pending::Length(length) if keep(0) => target.resize(*length, 0),
-            Pending::Length(_) => {}
-            Pending::Write { offset, bytes } => {
+            PendingChange::Length(length) if keep(0) => target.resize(*length, 0),
+            PendingChange::Length(_) => {}
+            PendingChange::Write { offset, bytes } => {
                 let mut at = 0;
                 while at < bytes.len() {
                     let end = bytes.len().min(at + SECTOR - (offset + at) % SECTOR);
                     if keep(offset + at) {
-                        put(target, offset + at, &bytes[at..end]);
+                        write_extending(target, offset + at, &bytes[at..end]);
                     }
                     at = end;
                 }
@@ -320,7 +326,7 @@ impl Pending {
     }
 }
 
-fn put(target: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+fn write_extending(target: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     let end = offset + bytes.len();
     if target.len() < end {
         target.resize(end, 0);
@@ -335,7 +341,7 @@ impl Disk for MemDisk {
 
     fn create(&mut self, name: &str, zeros: u64) -> Result<(), DiskError> {
         let mut state = self.state();
-        state.step("creation", name)?;
+        state.count_step("creation", name)?;
 
         if state.names.contains_key(name) {
             return Err(DiskError::new("creation", name, io::ErrorKind::AlreadyExists.into()));
@@ -350,7 +356,7 @@ impl Disk for MemDisk {
         let inode = Inode {
             durable: Vec::new(),
             current: vec![0; zeros as usize],
-            pending: vec![Pending::Length(zeros as usize)],
+            pending: vec![PendingChange::Length(zeros as usize)],
         };
 
         state.files.insert(id, inode);
@@ -362,12 +368,12 @@ impl Disk for MemDisk {
     }
 
     fn read(&self, name: &str) -> Result<Vec<u8>, DiskError> {
-        self.state().readable(name).map(<[u8]>::to_vec)
+        self.state().read_contents(name).map(<[u8]>::to_vec)
     }
 
     fn read_back(&self, name: &str) -> Result<Vec<u8>, DiskError> {
         let mut state = self.state();
-        state.readable(name)?;
+        state.read_contents(name)?;
         state.inode("reading back", name).map(|inode| inode.durable.clone())
     }
 
@@ -377,7 +383,7 @@ impl Disk for MemDisk {
 
     fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> Result<usize, DiskError> {
         let mut state = self.state();
-        let bytes = state.readable(name)?;
+        let bytes = state.read_contents(name)?;
         let from = usize::try_from(offset).map_or(bytes.len(), |offset| offset.min(bytes.len()));
         let count = into.len().min(bytes.len() - from);
         into[..count].copy_from_slice(&bytes[from..from + count]);
@@ -386,7 +392,7 @@ impl Disk for MemDisk {
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let mut state = self.state();
-        state.step("writing", name)?;
+        state.count_step("writing", name)?;
 
         if state.capacity.is_some() {
             let length = state.inode("writing", name)?.current.len() as u64;
@@ -396,15 +402,15 @@ impl Disk for MemDisk {
         }
 
         let inode = state.inode("writing", name)?;
-        put(&mut inode.current, offset as usize, bytes);
-        inode.pending.push(Pending::Write { offset: offset as usize, bytes: bytes.to_vec() });
+        write_extending(&mut inode.current, offset as usize, bytes);
+        inode.pending.push(PendingChange::Write { offset: offset as usize, bytes: bytes.to_vec() });
 
         Ok(())
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
         let mut state = self.state();
-        let result = state.step("sync", name).and_then(|()| state.count_sync(name));
+        let result = state.count_step("sync", name).and_then(|()| state.count_sync(name));
 
         let inode = state.inode("sync", name)?;
         match &result {
@@ -417,16 +423,16 @@ impl Disk for MemDisk {
 
     fn truncate(&mut self, name: &str, length: u64) -> Result<(), DiskError> {
         let mut state = self.state();
-        state.step("truncation", name)?;
+        state.count_step("truncation", name)?;
         let inode = state.inode("truncation", name)?;
         inode.current.resize(length as usize, 0);
-        inode.pending.push(Pending::Length(length as usize));
+        inode.pending.push(PendingChange::Length(length as usize));
         Ok(())
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         let mut state = self.state();
-        state.step("renaming", from)?;
+        state.count_step("renaming", from)?;
 
         let not_found = || DiskError::new("renaming", from, io::ErrorKind::NotFound.into());
         let id = state.names.remove(from).ok_or_else(not_found)?;
@@ -439,7 +445,7 @@ impl Disk for MemDisk {
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         let mut state = self.state();
-        state.step("removal", name)?;
+        state.count_step("removal", name)?;
 
         let not_found = || DiskError::new("removal", name, io::ErrorKind::NotFound.into());
         state.names.remove(name).ok_or_else(not_found)?;
@@ -456,7 +462,7 @@ impl Disk for MemDisk {
 
     fn sync_dir(&mut self) -> Result<(), DiskError> {
         let mut state = self.state();
-        state.step("sync", "directory")?;
+        state.count_step("sync", "directory")?;
         state.count_sync("the directory")?;
         state.sync_names();
         Ok(())

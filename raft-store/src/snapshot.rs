@@ -79,13 +79,13 @@ enum Position {
 pub(crate) struct Encoder {
     state: State,
     position: Position,
-    ended: bool,
+    has_ended: bool,
     checksum: u32,
 }
 
 impl Encoder {
     pub(crate) fn new(state: State) -> Encoder {
-        Encoder { state, position: Position::Head, ended: false, checksum: 0 }
+        Encoder { state, position: Position::Head, has_ended: false, checksum: 0 }
     }
 
     /// The next chunk, of roughly `target_bytes` bytes. An empty chunk marks the end.
@@ -93,14 +93,14 @@ impl Encoder {
         let mut bytes = Vec::new();
         while bytes.len() < target_bytes {
             self.position = match std::mem::replace(&mut self.position, Position::End) {
-                Position::Head => self.head(&mut bytes),
-                Position::Objects(after) => self.objects(after, target_bytes, &mut bytes),
-                Position::History(after) => self.history(after, target_bytes, &mut bytes),
-                Position::Sessions(after) => self.sessions(after, target_bytes, &mut bytes),
-                Position::Ttls(after) => self.ttls(after, target_bytes, &mut bytes),
-                Position::End if self.ended => return bytes,
+                Position::Head => self.encode_head(&mut bytes),
+                Position::Objects(after) => self.encode_objects(after, target_bytes, &mut bytes),
+                Position::History(after) => self.encode_history(after, target_bytes, &mut bytes),
+                Position::Sessions(after) => self.encode_sessions(after, target_bytes, &mut bytes),
+                Position::Ttls(after) => self.encode_ttls(after, target_bytes, &mut bytes),
+                Position::End if self.has_ended => return bytes,
                 Position::End => {
-                    self.ended = true;
+                    self.has_ended = true;
                     self.checksum = crc32c::crc32c_append(self.checksum, &bytes);
                     bytes.extend_from_slice(&self.checksum.to_le_bytes());
                     return bytes;
@@ -112,7 +112,7 @@ impl Encoder {
         bytes
     }
 
-    fn head(&self, bytes: &mut Vec<u8>) -> Position {
+    fn encode_head(&self, bytes: &mut Vec<u8>) -> Position {
         let state = &self.state;
         bytes.push(FORMAT_VERSION);
         codec::encode_into(&state.version, bytes);
@@ -132,7 +132,7 @@ impl Encoder {
         Position::Objects(None)
     }
 
-    fn objects(&self, after: Option<Entry>, target_bytes: usize, bytes: &mut Vec<u8>) -> Position {
+    fn encode_objects(&self, after: Option<Entry>, target_bytes: usize, bytes: &mut Vec<u8>) -> Position {
         let objects = &self.state.objects;
         let remaining = after.as_ref().map_or(objects.iter(), |entry| objects.after(entry.key()));
         for entry in remaining {
@@ -150,7 +150,7 @@ impl Encoder {
         if planted!(SnapshotWithoutHistory) { 0 } else { self.state.history.len() }
     }
 
-    fn history(&self, after: usize, target_bytes: usize, bytes: &mut Vec<u8>) -> Position {
+    fn encode_history(&self, after: usize, target_bytes: usize, bytes: &mut Vec<u8>) -> Position {
         let remaining = self.state.history.all_from(after).take(self.change_count() - after);
         for (encoded_count, change) in (after + 1..).zip(remaining) {
             codec::encode_into(change, bytes);
@@ -167,7 +167,12 @@ impl Encoder {
         if planted!(SnapshotWithoutSessions) { 0 } else { self.state.sessions.len() }
     }
 
-    fn sessions(&self, after: Option<SessionId>, target_bytes: usize, bytes: &mut Vec<u8>) -> Position {
+    fn encode_sessions(
+        &self,
+        after: Option<SessionId>,
+        target_bytes: usize,
+        bytes: &mut Vec<u8>,
+    ) -> Position {
         let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let remaining = self.state.sessions.range::<_, SessionId>((start, Bound::Unbounded));
         for (id, session) in remaining.take(self.session_count()) {
@@ -186,7 +191,7 @@ impl Encoder {
         if planted!(SnapshotWithoutTtls) { 0 } else { self.state.ttls.len() }
     }
 
-    fn ttls(&self, after: Option<Key>, target_bytes: usize, bytes: &mut Vec<u8>) -> Position {
+    fn encode_ttls(&self, after: Option<Key>, target_bytes: usize, bytes: &mut Vec<u8>) -> Position {
         let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let remaining = self.state.ttls.range::<_, Key>((start, Bound::Unbounded));
         for (key, seconds) in remaining.take(self.ttl_count()) {
@@ -222,11 +227,11 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
 /// Reads a state whose bytes, checksum included, are `length` long.
 pub(crate) fn read(reader: impl Read + Send, length: u64) -> Result<State, SnapshotError> {
     if length >= PARALLEL_READ_BYTES {
-        return read_parallel(ChunkReader { from: reader, remaining: length });
+        return read_parallel(ChunkReader { reader, remaining: length });
     }
 
     let mut decoder = Decoder::new();
-    let mut chunks = ChunkReader { from: reader, remaining: length };
+    let mut chunks = ChunkReader { reader, remaining: length };
     let mut chunk = Vec::new();
     while chunks.read(&mut chunk)? {
         decoder.push(&chunk);
@@ -287,7 +292,7 @@ fn read_parallel(mut chunks: ChunkReader<impl Read + Send>) -> Result<State, Sna
 
 /// Reads the remaining bytes of a snapshot in chunks.
 struct ChunkReader<R> {
-    from: R,
+    reader: R,
     remaining: u64,
 }
 
@@ -296,7 +301,7 @@ impl<R: Read> ChunkReader<R> {
     fn read(&mut self, chunk: &mut Vec<u8>) -> Result<bool, SnapshotError> {
         let count = usize::try_from(self.remaining).map_or(READ_BYTES, |remaining| remaining.min(READ_BYTES));
         chunk.resize(count, 0);
-        self.from.read_exact(chunk).map_err(|error| SnapshotError::Read(error.to_string()))?;
+        self.reader.read_exact(chunk).map_err(|error| SnapshotError::Read(error.to_string()))?;
         self.remaining -= count as u64;
         Ok(count > 0)
     }
@@ -347,8 +352,8 @@ mod tests {
         }
 
         let decoded = decode(&whole).unwrap();
-        assert_eq!(decoded.content, state.content);
-        assert_eq!(decoded.content, ContentChecksum::of(state.objects.iter()));
+        assert_eq!(decoded.content_checksum, state.content_checksum);
+        assert_eq!(decoded.content_checksum, ContentChecksum::of(state.objects.iter()));
     }
 
     #[test]
@@ -436,7 +441,7 @@ mod tests {
 
         let sequential = decoder.finish().unwrap();
         assert_eq!(parallel.objects.len(), 20_007);
-        assert_eq!(parallel.content, sequential.content);
+        assert_eq!(parallel.content_checksum, sequential.content_checksum);
         assert_eq!(encode(&parallel), bytes);
 
         let short = read(&bytes[..bytes.len() - 9], length);

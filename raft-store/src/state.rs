@@ -39,7 +39,7 @@ pub(crate) struct State {
     /// The cluster version, which determines the features that may be used.
     pub(crate) version: Version,
     /// The checksum of `objects`.
-    pub(crate) content: ContentChecksum,
+    pub(crate) content_checksum: ContentChecksum,
     pub(crate) revision: Revision,
     pub(crate) epoch: Epoch,
     pub(crate) applied_index: u64,
@@ -97,7 +97,7 @@ impl State {
         }
 
         fields.extend_from_slice(&self.version.0.to_le_bytes());
-        fields.extend_from_slice(&self.content.to_bytes());
+        fields.extend_from_slice(&self.content_checksum.to_bytes());
         self.hash = checksum::compute(fields, data);
     }
 }

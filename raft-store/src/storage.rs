@@ -29,7 +29,7 @@ pub(crate) struct MemoryStorage {
     /// The latest applied state. It is empty while entries are being applied.
     view: View,
     /// The last encoded snapshot, with its index.
-    encoded: RefCell<Option<(u64, Vec<u8>)>>,
+    snapshot_cache: RefCell<Option<(u64, Vec<u8>)>>,
     /// The largest state that is sent in a single snapshot message.
     max_snapshot_bytes: u64,
     /// The peers for which Raft requested a snapshot that is too large for a message.
@@ -43,7 +43,7 @@ impl MemoryStorage {
             entries,
             hard_state,
             view: state.into(),
-            encoded: RefCell::default(),
+            snapshot_cache: RefCell::default(),
             max_snapshot_bytes: u64::MAX,
             snapshot_requests: RefCell::default(),
         }
@@ -141,7 +141,7 @@ impl MemoryStorage {
         self.drop_oldest(index, unapplied_bytes + retained_bytes);
 
         if self.base != old_base {
-            self.encoded.replace(None);
+            self.snapshot_cache.replace(None);
         }
     }
 
@@ -174,7 +174,7 @@ impl MemoryStorage {
     }
 
     /// The last index in the log, committed or not.
-    pub(crate) fn last_index_held(&self) -> u64 {
+    pub(crate) fn last_stored_index(&self) -> u64 {
         self.last()
     }
 
@@ -183,7 +183,7 @@ impl MemoryStorage {
     }
 
     fn snapshot_data(&self, state: &State) -> Vec<u8> {
-        let mut cached = self.encoded.borrow_mut();
+        let mut cached = self.snapshot_cache.borrow_mut();
         match &*cached {
             Some((index, data)) if *index == state.applied_index || planted!(SnapshotFromOldBytes) => {
                 data.clone()

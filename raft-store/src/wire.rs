@@ -9,11 +9,11 @@ use crate::effect::Effect;
 use crate::feed::{self, FeedMessage};
 use crate::ids::{ClusterId, NodeId};
 use crate::limits;
-use crate::log::identity::array;
+use crate::log::identity::to_array;
 use crate::log::outbound::Cleared;
 
-const RAFT: u8 = 1;
-const FEED: u8 = 2;
+const RAFT_VERSION: u8 = 1;
+const FEED_VERSION: u8 = 2;
 const HEADER_BYTES: usize = 1 + 16;
 const STREAM_BYTES: usize = 8;
 /// The capacity reserved for a message's numeric fields, and below for each entry's. Both are generous, so
@@ -59,7 +59,7 @@ pub(crate) fn send(cluster: &ClusterId, cleared: Cleared) -> Effect {
 fn envelope(cluster: &ClusterId, message: &Message) -> Vec<u8> {
     let entries_bytes: usize = message.entries.iter().map(|entry| entry.data.len() + ENTRY_BYTES).sum();
     let snapshot_bytes = message.snapshot.as_ref().map_or(0, |snapshot_bytes| snapshot_bytes.data.len());
-    let mut bytes = header(RAFT, cluster, NUMBERS_BYTES + entries_bytes + snapshot_bytes);
+    let mut bytes = header(RAFT_VERSION, cluster, NUMBERS_BYTES + entries_bytes + snapshot_bytes);
     message.encode(&mut bytes).expect("a vector grows to fit the message");
     bytes
 }
@@ -71,7 +71,7 @@ pub(crate) fn send_feed(cluster: &ClusterId, (to, stream): (NodeId, u64), body: 
 
 /// A feed's encoded message in its envelope.
 pub(crate) fn feed_envelope(cluster: &ClusterId, stream: u64, body: &[u8]) -> Vec<u8> {
-    let mut bytes = header(FEED, cluster, STREAM_BYTES + body.len());
+    let mut bytes = header(FEED_VERSION, cluster, STREAM_BYTES + body.len());
     bytes.extend_from_slice(&stream.to_le_bytes());
     bytes.extend_from_slice(body);
     bytes
@@ -94,15 +94,17 @@ pub(crate) fn decode(cluster: &ClusterId, bytes: &[u8]) -> Result<Payload, WireE
     }
 
     let (prefix, body) = bytes.split_at(HEADER_BYTES);
-    let sender_cluster = ClusterId(array(&prefix[1..]));
+    let sender_cluster = ClusterId(to_array(&prefix[1..]));
     match prefix[0] {
-        RAFT | FEED if sender_cluster != *cluster => Err(WireError::OtherCluster(sender_cluster)),
-        RAFT => Message::decode(body).map(Payload::Raft).map_err(|_| WireError::Malformed),
-        FEED if body.len() < STREAM_BYTES => Err(WireError::Malformed),
-        FEED => {
+        RAFT_VERSION | FEED_VERSION if sender_cluster != *cluster => {
+            Err(WireError::OtherCluster(sender_cluster))
+        }
+        RAFT_VERSION => Message::decode(body).map(Payload::Raft).map_err(|_| WireError::Malformed),
+        FEED_VERSION if body.len() < STREAM_BYTES => Err(WireError::Malformed),
+        FEED_VERSION => {
             let (stream, body) = body.split_at(STREAM_BYTES);
             let feed = feed::decode(body).map_err(|_| WireError::Malformed)?;
-            Ok(Payload::Feed(u64::from_le_bytes(array(stream)), feed))
+            Ok(Payload::Feed(u64::from_le_bytes(to_array(stream)), feed))
         }
         version => Err(WireError::Version(version)),
     }

@@ -18,7 +18,7 @@ fn config(id: u64) -> Config {
     }
 }
 
-fn run(replica: &mut Replica<FileDisk>, inputs: impl IntoIterator<Item = Input>) -> Vec<Outcome> {
+fn run_round(replica: &mut Replica<FileDisk>, inputs: impl IntoIterator<Item = Input>) -> Vec<Outcome> {
     for input in inputs {
         replica.handle(Millis(1), input);
     }
@@ -42,8 +42,8 @@ fn put(sequence: u64, size: usize) -> Input {
 
 fn create_first(directory: &std::path::Path) -> Replica<FileDisk> {
     let mut replica = Replica::create_first(FileDisk::open(directory).unwrap(), config(1)).unwrap();
-    run(&mut replica, []);
-    run(
+    run_round(&mut replica, []);
+    run_round(
         &mut replica,
         [Input::Propose { id: ProposalId(0), command: Command::OpenSession { session: SESSION } }],
     );
@@ -58,14 +58,14 @@ fn store_survives_restarts_snapshots_and_segments() {
     let mut old_view = replica.view();
     for round in 0..3 {
         for sequence in 1..=600 {
-            let outcomes = run(&mut replica, [put(round * 600 + sequence, 700)]);
+            let outcomes = run_round(&mut replica, [put(round * 600 + sequence, 700)]);
             assert!(matches!(outcomes[..], [Outcome::Applied { .. }]), "{outcomes:?}");
         }
 
         old_view = replica.view();
         drop(replica);
         replica = Replica::open(FileDisk::open(directory.path()).unwrap(), config(1)).unwrap();
-        run(&mut replica, []);
+        run_round(&mut replica, []);
         assert_eq!(replica.view().revision(), old_view.revision());
         assert!(old_view.prefix(b"key/", None).eq(replica.view().prefix(b"key/", None)));
     }
@@ -124,8 +124,8 @@ fn measure_writes() {
         let directory = tempfile::tempdir_in("/var/tmp").unwrap();
         let settings = Config::new(NodeId(1), CLUSTER, 1);
         let mut replica = Replica::create_first(FileDisk::open(directory.path()).unwrap(), settings).unwrap();
-        run(&mut replica, []);
-        run(
+        run_round(&mut replica, []);
+        run_round(
             &mut replica,
             [Input::Propose { id: ProposalId(0), command: Command::OpenSession { session: SESSION } }],
         );
@@ -134,7 +134,7 @@ fn measure_writes() {
         let mut sequence = 0;
         let mut rounds = 0;
         while begin.elapsed().unwrap().as_secs() < 3 {
-            run(&mut replica, (1..=batch).map(|n| put(sequence + n, 256)));
+            run_round(&mut replica, (1..=batch).map(|n| put(sequence + n, 256)));
             sequence += batch;
             rounds += 1;
         }

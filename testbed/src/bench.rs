@@ -209,12 +209,12 @@ impl Cluster {
         self.host(0)
             .command(["skein", "image", "load", "/srv/image.tar"])
             .timeout(Duration::from_secs(120))
-            .ok()?;
+            .run_ok()?;
         std::fs::remove_file(&archive_copy)?;
 
         let warm_up_deployment = start::deployment(&self.image, "warm", 6);
         self.api(0).post(start::DEPLOYMENTS, &warm_up_deployment)?;
-        self.wait("six warm pods", || Ok(self.running_pods("warm")? == 6))?;
+        self.wait_until("six warm pods", || Ok(self.running_pod_count("warm")? == 6))?;
 
         self.delete_deployment("warm")
     }
@@ -234,14 +234,14 @@ impl Cluster {
     }
 
     /// The index of the leader's host.
-    pub fn leader(&self) -> Result<usize, BenchError> {
+    pub fn leader_index(&self) -> Result<usize, BenchError> {
         let status = self.status(0)?;
         let name = status["leader"].as_str().unwrap_or("");
         Ok(self.testbed.hosts().iter().position(|host| host.name() == name).unwrap_or(0))
     }
 
     /// The number of an application's running pods.
-    pub fn running_pods(&self, app: &str) -> Result<usize, BenchError> {
+    pub fn running_pod_count(&self, app: &str) -> Result<usize, BenchError> {
         let list = self.api(0).get(&format!("/api/v1/namespaces/default/pods?labelSelector=app%3D{app}"))?;
         let items = list["items"].as_array().into_iter().flatten();
         Ok(items
@@ -254,7 +254,7 @@ impl Cluster {
     /// Deletes a deployment and waits until its pods are gone.
     pub fn delete_deployment(&self, app: &str) -> Result<(), BenchError> {
         self.api(0).delete(&format!("{}/{app}", start::DEPLOYMENTS))?;
-        self.wait("the pods to be deleted", || {
+        self.wait_until("the pods to be deleted", || {
             let list =
                 self.api(0).get(&format!("/api/v1/namespaces/default/pods?labelSelector=app%3D{app}"))?;
             Ok(list["items"].as_array().is_some_and(Vec::is_empty))
@@ -262,7 +262,7 @@ impl Cluster {
     }
 
     /// Polls until `condition` returns true. Errors count as "not yet".
-    pub fn wait(
+    pub fn wait_until(
         &self,
         what: &str,
         condition: impl Fn() -> Result<bool, BenchError>,
@@ -282,7 +282,7 @@ impl Formation for Cluster {
     type Error = BenchError;
 
     fn retry(&self, what: &str, attempt: impl Fn() -> Result<(), String>) -> Result<(), BenchError> {
-        self.wait(what, || Ok(attempt().is_ok()))
+        self.wait_until(what, || Ok(attempt().is_ok()))
     }
 
     fn status_on(&self, host: &Host) -> Option<Value> {
@@ -362,9 +362,9 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
             "registry" => registry::compare_with_docker_registry(&cluster)?,
             "idle" => idle::measure_idle(&cluster)?,
             "busy" => idle::measure_busy(&cluster)?,
-            "follower" => failover::follower(&cluster)?,
+            "follower" => failover::measure_follower_failover(&cluster)?,
             "network" => network::run(&cluster)?,
-            _ => failover::leader(&cluster)?,
+            _ => failover::measure_leader_failover(&cluster)?,
         }
     }
 

@@ -20,7 +20,7 @@ pub use faults::AppliedVoterChanges;
 use faults::FaultInjector;
 use history::History;
 
-const CLIENTS: u64 = 8;
+const CLIENT_COUNT: u64 = 8;
 
 /// A run could not be completed, or found a violation.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +69,7 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
     );
 
     let injection_result = clock::threads(|scope| {
-        for number in 0..CLIENTS {
+        for number in 0..CLIENT_COUNT {
             let clients = &clients;
             scope.spawn(move || clients.send_requests(number));
         }
@@ -109,7 +109,7 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
     let text = format!(
         "seed {}: {} hosts, {} voters in {voter_sets} sets, {} s, {fault_count} faults; \
          Obeyed {{ drained: {drained}, pinned: {pinned} }}; {counts:?}: no violations",
-        config.seed, config.hosts, cluster.voters, config.seconds
+        config.seed, config.hosts, cluster.voter_count, config.seconds
     );
 
     Ok(Report { text, voter_sets, voter_changes })
@@ -140,10 +140,11 @@ fn inject_faults(
     cluster.testbed.heal()?;
     injector.restore_voters()?;
     clients.stop_requests.store(true, Ordering::Relaxed);
-    cluster.wait("with everything healed, writes succeed everywhere and all agents list the same", || {
-        clients.has_recovered()
-    })?;
-    cluster.wait("with everything healed, the original number of voters is restored", || {
+    cluster.wait_until(
+        "with everything healed, writes succeed everywhere and all agents list the same",
+        || clients.has_recovered(),
+    )?;
+    cluster.wait_until("with everything healed, the original number of voters is restored", || {
         cluster.has_all_voters()
     })?;
 

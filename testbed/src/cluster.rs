@@ -101,7 +101,7 @@ impl Cluster {
             std::path::absolute(&config.directory).map_err(error::file_error(&config.directory))?;
         // Every possible node has its name and address from the start, and costs nothing until it boots.
         let mut testbed = TestbedConfig::new("cluster", MAX_HOSTS.into(), &directory);
-        testbed.binds.push(namespaces::settings(&directory));
+        testbed.binds.push(namespaces::settings_bind(&directory));
 
         let testbed = Arc::new(Testbed::powered_off(testbed)?);
         if testbed.skein().is_none() && !is_bare {
@@ -127,7 +127,7 @@ impl Cluster {
             driver,
             testbed,
             records: nodes.into(),
-            injecting: Mutex::new(()),
+            injection_lock: Mutex::new(()),
             has_ballast: Mutex::new(false),
             is_bare,
         };
@@ -228,7 +228,7 @@ impl Cluster {
 
     fn load_archive(&self, archive: &[u8]) -> Result<(), ClusterError> {
         let host = *self.inner.serving_hosts().first().ok_or(ClusterError::NoAgent)?;
-        self.inner.driver.ok(host, &["skein", "image", "load"], archive, LOAD_TIMEOUT).map(drop)
+        self.inner.driver.run_ok(host, &["skein", "image", "load"], archive, LOAD_TIMEOUT).map(drop)
     }
 
     /// The leader, according to the best-connected nodes.

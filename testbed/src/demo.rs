@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::{ClusterConfig, DriverKind, Machines};
 use crate::images::{self, Images};
-use crate::scenario::session::{INTERRUPTED, OnNodes, RunError as DemoError, Session, on_interrupt};
+use crate::scenario::session::{EXIT_INTERRUPTED, OnNodes, RunError as DemoError, Session, on_interrupt};
 use cluster::Cluster;
 use console::Console;
 use transcript::Transcript;
 
-const HOSTS: usize = 3;
+const HOST_COUNT: usize = 3;
 const LOG_LINES: usize = 12;
 const EVENT_LINES: usize = 20;
 
@@ -47,7 +47,7 @@ pub fn run(config: &DemoConfig) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(DemoError::Interrupted) => {
             transcript.note("interrupted; the cluster has been shut down");
-            ExitCode::from(INTERRUPTED)
+            ExitCode::from(EXIT_INTERRUPTED)
         }
         Err(_) => ExitCode::FAILURE,
     }
@@ -114,7 +114,7 @@ fn prepare(config: &DemoConfig, transcript: &Transcript) -> Result<(Session, Ima
         let directory = config.directory.clone();
         let driver = DriverKind::Namespaces;
         let config = ClusterConfig {
-            nodes: HOSTS,
+            nodes: HOST_COUNT,
             directory,
             driver,
             allow_pulls: false,
@@ -155,14 +155,15 @@ fn print_logs(cluster: &Cluster<'_>, directory: &Path) {
         &["skein", "cluster", "status"],
         &["skein", "events"],
     ] {
-        let output = cluster.names().iter().find_map(|host| cluster.ok(host, argv).ok()).unwrap_or_default();
+        let output =
+            cluster.node_names().iter().find_map(|host| cluster.ok(host, argv).ok()).unwrap_or_default();
         let lines: Vec<&str> = output.lines().collect();
         cluster
             .transcript
             .log(&argv.join(" "), lines.get(lines.len().saturating_sub(EVENT_LINES)..).unwrap_or_default());
     }
 
-    for host in cluster.names() {
+    for host in cluster.node_names() {
         let log = cluster.cluster.log(&host).unwrap_or_default();
         let mut tail: Vec<&str> = log.lines().rev().take(LOG_LINES).collect();
         tail.reverse();

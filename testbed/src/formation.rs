@@ -38,7 +38,7 @@ pub trait Formation {
 
     /// The standard output of a command that must succeed.
     fn run_on(&self, host: &Host, argv: &[&str]) -> Result<String, Self::Error> {
-        Ok(host.ok(argv)?)
+        Ok(host.run_ok(argv)?)
     }
 
     /// Called after a host has joined.

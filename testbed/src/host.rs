@@ -36,7 +36,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The path of the agent's data inside a host.
 const DATA_DIRECTORY: &str = "/var/lib/skein";
 /// The path of the skein binary inside a host.
-const SKEIN: &str = "/usr/local/bin/skein";
+const SKEIN_PATH: &str = "/usr/local/bin/skein";
 
 /// An operation on a host failed.
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +88,7 @@ pub struct Host {
 struct Running {
     init: Child,
     network: Arc<OwnedFd>,
-    link: Arc<InitConnection>,
+    connection: Arc<InitConnection>,
 }
 
 /// The `kubectl` on this process's `PATH`, if it is outside the directories that a node searches.
@@ -166,9 +166,9 @@ impl Host {
         self.shared.state_file.add_init(&self.name, new_instance.init.id().cast_signed())?;
 
         let running = running.insert(new_instance);
-        self.plug(&running.network)?;
+        self.connect_to_switch(&running.network)?;
         running
-            .link
+            .connection
             .wait_until_ready(BOOT_TIMEOUT)
             .map_err(|reason| HostError::Boot { host: self.name.clone(), reason })?;
 
@@ -205,8 +205,8 @@ impl Host {
     }
 
     /// Standard output of a command that must succeed.
-    pub fn ok<S: AsRef<str>>(&self, argv: impl IntoIterator<Item = S>) -> Result<String, HostError> {
-        self.command(argv).ok()
+    pub fn run_ok<S: AsRef<str>>(&self, argv: impl IntoIterator<Item = S>) -> Result<String, HostError> {
+        self.command(argv).run_ok()
     }
 
     /// Starts a command that is killed when its handle is dropped.
@@ -260,7 +260,7 @@ impl Host {
 
         let (init, network) = spawn_result.and_then(|result| result).map_err(TestbedError::Namespace)?;
         let link = InitConnection::new(testbed_end).map_err(start_error)?;
-        Ok(Running { init, network: Arc::new(network), link })
+        Ok(Running { init, network: Arc::new(network), connection: link })
     }
 
     fn setup(&self) -> HostSetup {
@@ -272,7 +272,7 @@ impl Host {
             bind(self.shared.program.clone(), "/usr/local/bin/testbed", false),
         ];
 
-        binds.extend(skein.map(|binary| bind(binary, SKEIN, false)));
+        binds.extend(skein.map(|binary| bind(binary, SKEIN_PATH, false)));
         binds.extend(unlisted_kubectl().map(|binary| bind(binary, "/usr/local/bin/kubectl", false)));
         binds.extend(self.shared.config.binds.iter().cloned());
 
@@ -287,7 +287,7 @@ impl Host {
         }
     }
 
-    fn plug(&self, network: &OwnedFd) -> Result<(), ToolError> {
+    fn connect_to_switch(&self, network: &OwnedFd) -> Result<(), ToolError> {
         self.shared.switch.plug(&self.port, network)?;
         let address = self.address;
         let outside = OUTSIDE_ADDRESS;
@@ -348,8 +348,8 @@ impl Host {
         HostError::Io { host: self.name.clone(), what, source }
     }
 
-    fn link(&self) -> Result<Arc<InitConnection>, HostError> {
-        self.with_running(|running| Arc::clone(&running.link))
+    fn init_connection(&self) -> Result<Arc<InitConnection>, HostError> {
+        self.with_running(|running| Arc::clone(&running.connection))
     }
 
     fn with_running<T>(&self, action: impl FnOnce(&Running) -> T) -> Result<T, HostError> {

@@ -31,7 +31,7 @@ pub use postgres::{postgres, postgres_with_python};
 const SUITE: &str = "bookworm";
 const PACKAGES: &str = "nginx-light,redis-server";
 /// Increment this when the build procedure changes.
-const RECIPE: u32 = 1;
+const RECIPE_VERSION: u32 = 1;
 
 /// Responds with the pod's name, which is its host name.
 const NGINX_CONF: &str = "\
@@ -93,7 +93,7 @@ pub fn cache() -> PathBuf {
 /// Returns the archives, building them if they are not cached. Several processes may call this concurrently.
 pub fn ensure(cache: &Path) -> Result<Images, ImageError> {
     let directory = cache.join("images").join(recipe_hash());
-    let _lock = lock(&directory)?;
+    let _lock = lock_directory(&directory)?;
     let directory = directory.canonicalize().map_err(|error| file_error(&directory, error))?;
     let [web, redis] = ["web.tar", "redis.tar"].map(|name| directory.join(name));
     let started_at = clock::now();
@@ -124,7 +124,7 @@ pub fn ensure_or_busybox(cache: &Path) -> Result<(Images, Option<ImageError>), I
 }
 
 /// Creates the directory of an image, and waits until no other process builds there.
-fn lock(directory: &Path) -> Result<Flock<File>, ImageError> {
+fn lock_directory(directory: &Path) -> Result<Flock<File>, ImageError> {
     fs::create_dir_all(directory).map_err(|error| file_error(directory, error))?;
     let path = directory.join("lock");
     let file = File::create(&path).map_err(|error| file_error(&path, error))?;
@@ -132,7 +132,7 @@ fn lock(directory: &Path) -> Result<Flock<File>, ImageError> {
 }
 
 fn recipe_hash() -> String {
-    let recipe = format!("{RECIPE} {SUITE} {PACKAGES} {NGINX_CONF}");
+    let recipe = format!("{RECIPE_VERSION} {SUITE} {PACKAGES} {NGINX_CONF}");
     hex::encode(Sha256::digest(recipe)).chars().take(12).collect()
 }
 

@@ -89,7 +89,7 @@ fn serve(control: BorrowedFd<'_>, child_signals: &SignalFd) -> io::Result<()> {
     loop {
         let mut fds =
             [PollFd::new(control, PollFlags::POLLIN), PollFd::new(child_signals.as_fd(), PollFlags::POLLIN)];
-        match poll(&mut fds, init.timeout()) {
+        match poll(&mut fds, init.poll_timeout()) {
             Ok(_) | Err(nix::errno::Errno::EINTR) => {}
             Err(error) => return Err(error.into()),
         }
@@ -97,7 +97,7 @@ fn serve(control: BorrowedFd<'_>, child_signals: &SignalFd) -> io::Result<()> {
         let has_request = fds[0].any().unwrap_or(true);
         while let Ok(Some(_)) = child_signals.read_signal() {}
 
-        for report in init.reap().into_iter().chain(init.restart_agent()) {
+        for report in init.reap().into_iter().chain(init.restart_agent_if_due()) {
             wire::send(control, &report, &[])?;
         }
 
@@ -113,7 +113,7 @@ fn serve(control: BorrowedFd<'_>, child_signals: &SignalFd) -> io::Result<()> {
 }
 
 impl Init {
-    fn timeout(&self) -> PollTimeout {
+    fn poll_timeout(&self) -> PollTimeout {
         let Some(restart_at) = self.agent.as_ref().and_then(|agent| agent.restart_at) else {
             return PollTimeout::NONE;
         };
@@ -192,7 +192,7 @@ impl Init {
         Some(Report::Exited { id, end })
     }
 
-    fn restart_agent(&mut self) -> Option<Report> {
+    fn restart_agent_if_due(&mut self) -> Option<Report> {
         let agent = self.agent.as_mut()?;
         let is_due = agent.restart_at.is_some_and(|at| at <= clock::now());
         is_due.then(|| agent.start())

@@ -92,7 +92,7 @@ pub struct ClusterDirectory {
 }
 
 /// The name that this program was called by.
-pub fn program() -> String {
+pub fn program_name() -> String {
     let argv0 = std::env::args_os().next().map(PathBuf::from);
     let name = argv0.as_deref().and_then(Path::file_name);
     name.map_or("testbed".to_owned(), |name| name.to_string_lossy().into_owned())
@@ -158,7 +158,7 @@ pub fn inject(fault: Fault, location: &ClusterDirectory) -> io::Result<()> {
 impl ClusterDirectory {
     fn path(&self) -> io::Result<PathBuf> {
         if !nix::unistd::geteuid().is_root() {
-            return Err(io::Error::other(format!("{} requires root: run it with sudo", program())));
+            return Err(io::Error::other(format!("{} requires root: run it with sudo", program_name())));
         }
 
         let directory = self.directory.clone().unwrap_or_else(|| images::cache().join("cluster"));
@@ -170,7 +170,7 @@ impl ClusterDirectory {
     fn hint(&self, words: &str) -> String {
         let (command, rest) = words.split_once(' ').unwrap_or((words, ""));
         let flag = self.directory.as_ref().map(|path| format!(" --directory {}", path.display()));
-        format!("{} {command}{} {rest}", program(), flag.unwrap_or_default()).trim_end().to_owned()
+        format!("{} {command}{} {rest}", program_name(), flag.unwrap_or_default()).trim_end().to_owned()
     }
 
     fn is_running(&self) -> io::Result<bool> {

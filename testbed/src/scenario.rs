@@ -20,8 +20,8 @@ use std::{fs, io};
 use scenario::checks::Budget;
 use scenario::document;
 use scenario::file::{MAX_NODES, Scenario, Site, Step};
-use scenario::play::{Outcome, RESULTS, report};
-use scenario::session::INVALID;
+use scenario::play::{Outcome, RESULT_FILES, report};
+use scenario::session::EXIT_INVALID;
 use scenario::step::Action;
 
 use crate::cluster::{Cluster, ClusterConfig, ClusterError, DriverKind, Machines};
@@ -30,9 +30,9 @@ use crate::testbed;
 use crate::testbed::TestbedError;
 use play::Chaos;
 use sabotage::Sabotage;
-use session::{INTERRUPTED, OnNodes, RunError, Session};
+use session::{EXIT_INTERRUPTED, OnNodes, RunError, Session};
 
-const WEB: &str = include_str!("../../examples/scenarios/apps/web.yaml");
+const WEB_MANIFEST: &str = include_str!("../../examples/scenarios/apps/web.yaml");
 const DEFAULT_SCENARIO: &str = "probes: [{name: web, http: 'http://any-node:30080/'}]";
 
 #[derive(Debug, clap::Args)]
@@ -104,7 +104,7 @@ fn parse_minutes(text: &str) -> Result<Duration, String> {
 
 fn exit_invalid(error: impl std::fmt::Display) -> ExitCode {
     eprintln!("error: {error}");
-    ExitCode::from(INVALID)
+    ExitCode::from(EXIT_INVALID)
 }
 
 /// Plays a scenario. Exits with 0 if it passed, 1 if it failed, and 2 if it could not start.
@@ -132,7 +132,8 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
         Some(path) => Scenario::read(path, &site).map_err(exit_invalid),
         None => Scenario::parse(DEFAULT_SCENARIO, "web", Path::new("/"), &site).map_err(exit_invalid).map(
             |scenario| {
-                let action = Action::Apply { name: "the built-in web application".into(), text: WEB.into() };
+                let action =
+                    Action::Apply { name: "the built-in web application".into(), text: WEB_MANIFEST.into() };
                 Scenario { setup: vec![Step { line: 1, at: Duration::ZERO, action }], ..scenario }
             },
         ),
@@ -203,7 +204,7 @@ fn run_on_new_cluster(
         Err(error) => return exit_invalid(error),
     };
     if session.is_interrupted() {
-        return ExitCode::from(INTERRUPTED);
+        return ExitCode::from(EXIT_INTERRUPTED);
     }
 
     let directory = directory.canonicalize().unwrap_or(directory);
@@ -211,7 +212,7 @@ fn run_on_new_cluster(
         .and_then(|outcome| Ok(report(&session, &scenario.name, seed, outcome, &directory)?));
 
     if session.is_interrupted() {
-        return ExitCode::from(INTERRUPTED);
+        return ExitCode::from(EXIT_INTERRUPTED);
     }
 
     if !matches!(passed, Ok(true)) {
@@ -231,7 +232,7 @@ fn start(args: &CommonArgs, directory: &Path, nodes: usize) -> Result<Session, R
         return Err(ClusterError::from(TestbedError::InUse(directory.to_owned(), pid)).into());
     }
 
-    let results = RESULTS.map(|name| directory.join(name));
+    let results = RESULT_FILES.map(|name| directory.join(name));
     if !testbed::is_testbed(&cluster_directory) && results.iter().any(|path| path.exists()) {
         return Err(ClusterError::from(TestbedError::ForeignDirectory(directory.to_owned())).into());
     }

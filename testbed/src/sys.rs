@@ -71,12 +71,12 @@ pub fn deny_sockets(family: i32, protocol: i32) -> io::Result<()> {
     let argument = |number: u32| 16 + 8 * number; // struct seccomp_data: nr, arch, instruction pointer, arguments
     let refusal = libc::SECCOMP_RET_ERRNO | libc::EPROTONOSUPPORT.cast_unsigned();
     let filter = [
-        instruction(LOAD, 0, 0, 0),
-        instruction(EQUAL, 0, 5, libc::SYS_socket as u32),
-        instruction(LOAD, 0, 0, argument(0)),
-        instruction(EQUAL, 0, 3, family.cast_unsigned()),
-        instruction(LOAD, 0, 0, argument(2)),
-        instruction(EQUAL, 0, 1, protocol.cast_unsigned()),
+        instruction(LOAD_WORD, 0, 0, 0),
+        instruction(JUMP_IF_EQUAL, 0, 5, libc::SYS_socket as u32),
+        instruction(LOAD_WORD, 0, 0, argument(0)),
+        instruction(JUMP_IF_EQUAL, 0, 3, family.cast_unsigned()),
+        instruction(LOAD_WORD, 0, 0, argument(2)),
+        instruction(JUMP_IF_EQUAL, 0, 1, protocol.cast_unsigned()),
         instruction(RETURN, 0, 0, refusal),
         instruction(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
     ];
@@ -87,15 +87,15 @@ pub fn deny_sockets(family: i32, protocol: i32) -> io::Result<()> {
 /// Makes this system call fail with this error, in this process and its descendants.
 pub fn fail_calls(number: libc::c_long, error: i32) -> io::Result<()> {
     install_filter([
-        instruction(LOAD, 0, 0, 0),
-        instruction(EQUAL, 0, 1, number as u32),
+        instruction(LOAD_WORD, 0, 0, 0),
+        instruction(JUMP_IF_EQUAL, 0, 1, number as u32),
         instruction(RETURN, 0, 0, libc::SECCOMP_RET_ERRNO | error.cast_unsigned()),
         instruction(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
     ])
 }
 
-const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
-const EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
+const LOAD_WORD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
+const JUMP_IF_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
 const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
 
 fn instruction(code: u16, jt: u8, jf: u8, k: u32) -> libc::sock_filter {
@@ -141,10 +141,10 @@ pub fn fork_child() -> io::Result<bool> {
 /// Intercepts these system calls in this process and the programs that it executes. Each call blocks until the holder
 /// of the returned listener responds (seccomp_unotify(2)).
 pub fn intercept_calls(numbers: &[libc::c_long]) -> io::Result<OwnedFd> {
-    let mut filter = vec![instruction(LOAD, 0, 0, 0)];
+    let mut filter = vec![instruction(LOAD_WORD, 0, 0, 0)];
     for number in numbers {
         filter.extend([
-            instruction(EQUAL, 0, 1, *number as u32),
+            instruction(JUMP_IF_EQUAL, 0, 1, *number as u32),
             instruction(RETURN, 0, 0, libc::SECCOMP_RET_USER_NOTIF),
         ]);
     }

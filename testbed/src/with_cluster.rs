@@ -11,7 +11,7 @@ use crate::small_image;
 pub fn run(directory: &Path, command: &[String]) -> Result<ExitStatus, BenchError> {
     let cluster = Cluster::start(&BenchConfig::with_small_image(directory)?)?;
     let kubeconfig = cluster.testbed.directory().join("kubeconfig");
-    std::fs::write(&kubeconfig, cluster.host(0).ok(["skein", "kubeconfig"])?)?;
+    std::fs::write(&kubeconfig, cluster.host(0).run_ok(["skein", "kubeconfig"])?)?;
     let mut child = Command::new("env");
     child.args(command).env("KUBECONFIG", kubeconfig).env("IMAGE", small_image::NAME);
     Ok(cluster.testbed.outside().within(|| child.status())??)

@@ -46,21 +46,21 @@ impl Playground {
         command
     }
 
-    fn ok(&self, line: &str) -> String {
+    fn run_ok(&self, line: &str) -> String {
         ok(&mut self.command(line))
     }
 
-    fn refuses(&self, line: &str, expected: &str) {
+    fn assert_refused(&self, line: &str, expected: &str) {
         let output = self.command(line).output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && error.contains(expected), "{line}: {error}");
     }
 
-    fn try_on(&self, node: &str, script: &str) -> Output {
+    fn try_run_on(&self, node: &str, script: &str) -> Output {
         self.command(&format!("shell {node} bash -c")).arg(script).output().unwrap()
     }
 
-    fn on(&self, node: &str, script: &str) -> String {
+    fn run_on(&self, node: &str, script: &str) -> String {
         ok(self.command(&format!("shell {node} bash -c")).arg(script))
     }
 
@@ -71,15 +71,15 @@ impl Playground {
     }
 
     fn status(&self) -> Value {
-        serde_json::from_str(&self.ok("status -o json")).unwrap()
+        serde_json::from_str(&self.run_ok("status -o json")).unwrap()
     }
 
     fn state(&self, node: &str) -> Value {
-        named(&self.status()["nodes"], node).unwrap()["state"].clone()
+        find_by_name(&self.status()["nodes"], node).unwrap()["state"].clone()
     }
 
     fn forward(&self, name: &str) -> Option<String> {
-        Some(named(&self.status()["forwards"], name)?["local"].as_str()?.to_owned())
+        Some(find_by_name(&self.status()["forwards"], name)?["local"].as_str()?.to_owned())
     }
 
     fn leader(&self) -> String {
@@ -88,11 +88,11 @@ impl Playground {
 
     /// Applies a fault and returns the last node that it names.
     fn inject(&self, fault: &str) -> String {
-        self.ok(fault).split_whitespace().last().unwrap().to_owned()
+        self.run_ok(fault).split_whitespace().last().unwrap().to_owned()
     }
 
     fn pings(&self, from: &str, to: &str) -> bool {
-        self.try_on(from, &format!("ping -c1 -W0.5 {to}")).status.success()
+        self.try_run_on(from, &format!("ping -c1 -W0.5 {to}")).status.success()
     }
 
     fn wait_ready(&self, count: usize) {
@@ -113,7 +113,7 @@ impl Drop for Playground {
     }
 }
 
-fn named(list: &Value, name: &str) -> Option<Value> {
+fn find_by_name(list: &Value, name: &str) -> Option<Value> {
     list.as_array()?.iter().find(|item| item["name"] == name).cloned()
 }
 
@@ -162,44 +162,44 @@ spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
 #[test]
 fn every_fault_command_has_its_effect() {
     let play = Playground::new();
-    assert!(play.ok("up --nodes 3").contains("skein-testbed kill"));
+    assert!(play.run_ok("up --nodes 3").contains("skein-testbed kill"));
 
-    play.refuses("up", "already running");
-    play.refuses("kill host9", "the nodes are host1, host2, host3");
-    play.refuses("start host1", "already running");
+    play.assert_refused("up", "already running");
+    play.assert_refused("kill host9", "the nodes are host1, host2, host3");
+    play.assert_refused("start host1", "already running");
 
     for step in [clients_use_forwards, partitions, bad_links, bad_disks, stops, power_cuts, membership] {
         step(&play);
     }
 
     let api = play.forward("api").unwrap();
-    play.ok("down");
+    play.run_ok("down");
     assert!(TcpStream::connect(api).is_err());
     assert!(!play.path("cluster/host1/disk").exists() && play.path("cluster/host1/agent.log").exists());
 
-    play.refuses("status", "no cluster is running");
+    play.assert_refused("status", "no cluster is running");
 }
 
 fn clients_use_forwards(play: &Playground) {
     assert_eq!(ok(&mut play.skein("run --rm testbed-busybox:1 echo preloaded")), "preloaded");
-    play.refuses("forward 0", "0 is not in 1..");
+    play.assert_refused("forward 0", "0 is not in 1..");
     small_image::write(&play.path("small.tar")).unwrap();
     ok(&mut play.skein("image load small.tar"));
     std::fs::write(play.path("web.yaml"), WEB).unwrap();
-    std::fs::write(play.path("kubeconfig"), play.ok("kubeconfig")).unwrap();
+    std::fs::write(play.path("kubeconfig"), play.run_ok("kubeconfig")).unwrap();
     ok(play.program("kubectl").args(["--kubeconfig", "kubeconfig", "apply", "-f", "web.yaml"]));
 
     for name in ["service default/web:80", "ingress http"] {
         until(name, || (play.get(&play.forward(name)?) == "hello").then_some(()));
     }
 
-    assert_eq!(play.get(&play.ok("forward 80 --address 10.77.0.12 --local 0")), "hello");
-    assert_eq!(play.on("outside", "kubectl get nodes -o name | wc -l"), "3");
-    assert_eq!(play.on("host2", "hostname"), "host2");
+    assert_eq!(play.get(&play.run_ok("forward 80 --address 10.77.0.12 --local 0")), "hello");
+    assert_eq!(play.run_on("outside", "kubectl get nodes -o name | wc -l"), "3");
+    assert_eq!(play.run_on("host2", "hostname"), "host2");
 }
 
 fn partitions(play: &Playground) {
-    play.refuses("partition host1,host2,host3", "separate groups with spaces");
+    play.assert_refused("partition host1,host2,host3", "separate groups with spaces");
     let links =
         || [("host1", "host2"), ("host1", "host3"), ("host2", "host3")].map(|(a, b)| play.pings(a, b));
     for (fault, expected) in [
@@ -207,12 +207,12 @@ fn partitions(play: &Playground) {
         ("partition host3", [true, false, false]),
         ("partition --pair host1 host2", [false, true, true]),
     ] {
-        play.ok(fault);
+        play.run_ok(fault);
         assert_eq!(links(), expected, "{fault}");
         assert_eq!(play.status()["faults"][0], fault);
         assert!(play.pings("outside", "10.77.0.11"));
 
-        play.ok("heal");
+        play.run_ok("heal");
         until("the links", || (links() == [true; 3]).then_some(()));
     }
 
@@ -220,52 +220,52 @@ fn partitions(play: &Playground) {
     let counter = "nft 'add table inet pings; add chain inet pings input { type filter hook input priority 0; }; \
                    add rule inet pings input iifname eth0 icmp type echo-request counter'";
     for node in ["host1", "host2"] {
-        play.on(node, counter);
+        play.run_on(node, counter);
     }
 
-    let requests = |node| play.on(node, "nft list table inet pings | grep counter");
+    let requests = |node| play.run_on(node, "nft list table inet pings | grep counter");
     let before = (requests("host1"), requests("host2"));
-    play.ok("partition --one-way host1 host2");
+    play.run_ok("partition --one-way host1 host2");
     assert!(!play.pings("host1", "host2") && !play.pings("host2", "host1"));
     assert!(requests("host1") != before.0 && requests("host2") == before.1);
 
-    play.ok("heal");
+    play.run_ok("heal");
 
     let connects = |port| {
-        play.try_on("host1", &format!("timeout 1 bash -c ': </dev/tcp/host2/{port}'")).status.success()
+        play.try_run_on("host1", &format!("timeout 1 bash -c ': </dev/tcp/host2/{port}'")).status.success()
     };
-    play.ok("partition --port 6443/udp host2");
+    play.run_ok("partition --port 6443/udp host2");
     until("TCP to pass", || connects(6443).then_some(()));
-    play.ok("partition --port 6443/tcp host2");
+    play.run_ok("partition --port 6443/tcp host2");
     assert!(!connects(6443) && connects(80));
 
-    play.ok("heal");
+    play.run_ok("heal");
 }
 
 fn bad_links(play: &Playground) {
-    let reply_count = || play.on("outside", "ping -c200 -i0.002 -W1 10.77.0.12 | grep -c 'bytes from'");
-    play.ok("loss host2 30%");
+    let reply_count = || play.run_on("outside", "ping -c200 -i0.002 -W1 10.77.0.12 | grep -c 'bytes from'");
+    play.run_ok("loss host2 30%");
 
     // 49% of the round trips survive; these bounds are seven standard deviations away.
     assert!((48..148).contains(&reply_count().parse::<u32>().unwrap()));
 
-    play.ok("heal");
+    play.run_ok("heal");
     assert_eq!(reply_count(), "200");
 
     let fastest_ms = || {
-        let summary = play.on("outside", "ping -c3 -i0.05 10.77.0.12 | awk -F'[ /]' '/^rtt/ {print $7}'");
+        let summary = play.run_on("outside", "ping -c3 -i0.05 10.77.0.12 | awk -F'[ /]' '/^rtt/ {print $7}'");
         summary.parse::<f64>().unwrap()
     };
-    play.ok("delay host2 200ms");
+    play.run_ok("delay host2 200ms");
     assert!((200.0..400.0).contains(&fastest_ms()));
 
-    play.ok("reboot host2");
+    play.run_ok("reboot host2");
     assert!(fastest_ms() >= 200.0, "the delay outlasts a reboot");
 
     until("TCP over the delayed link", || {
-        (text(play.try_on("outside", "curl -s -m 5 10.77.0.12")) == "hello").then_some(())
+        (text(play.try_run_on("outside", "curl -s -m 5 10.77.0.12")) == "hello").then_some(())
     });
-    play.ok("heal");
+    play.run_ok("heal");
     assert!(fastest_ms() < 100.0);
 
     play.wait_ready(3);
@@ -279,31 +279,31 @@ fn bad_disks(play: &Playground) {
         synced.status.success().then(|| started.elapsed())
     };
     until("a container on host3", sync);
-    play.ok("slow-disk host3 2s");
+    play.run_ok("slow-disk host3 2s");
     assert!(until("a slow sync", sync) >= Duration::from_secs(2));
-    play.ok("heal");
+    play.run_ok("heal");
     until("a fast sync", || sync().filter(|took| *took < Duration::from_secs(2)));
 
-    let write = || play.try_on("host3", "head -c 20M /dev/zero >/var/lib/skein/probe");
-    let is_store_full = || text(play.try_on("host3", "skein node ls")).contains("disk full");
-    play.ok("fill-disk host3");
+    let write = || play.try_run_on("host3", "head -c 20M /dev/zero >/var/lib/skein/probe");
+    let is_store_full = || text(play.try_run_on("host3", "skein node ls")).contains("disk full");
+    play.run_ok("fill-disk host3");
     assert!(is_store_full());
-    assert!(!play.on("host1", "skein get configmaps -A").contains("ballast"));
+    assert!(!play.run_on("host1", "skein get configmaps -A").contains("ballast"));
     assert!(String::from_utf8_lossy(&write().stderr).contains("No space left"));
     let image = std::fs::metadata(play.path("cluster/host3/disk")).unwrap();
     assert!(std::os::unix::fs::MetadataExt::blocks(&image) * 512 < 1 << 30, "the machine's disk is spared");
-    play.ok("heal");
+    play.run_ok("heal");
     until("the store to recover", || {
-        (!play.on("host3", "skein node ls").contains("disk full")).then_some(())
+        (!play.run_on("host3", "skein node ls").contains("disk full")).then_some(())
     });
 
-    play.ok("fill-disk host3");
-    play.ok("reboot host3");
+    play.run_ok("fill-disk host3");
+    play.run_ok("reboot host3");
     until("a full store after the reboot", || is_store_full().then_some(()));
 
     // A node that is down during `heal` gets its space back when it starts.
-    play.ok("kill host3");
-    play.ok("heal --all");
+    play.run_ok("kill host3");
+    play.run_ok("heal --all");
     assert!(write().status.success());
     play.wait_ready(3);
 }
@@ -324,40 +324,40 @@ fn stops(play: &Playground) {
     assert!(successor != leader && !play.pings(&successor, &leader));
     assert_eq!((ticks(&leader), play.state(&leader)), (before, "paused".into()));
 
-    play.refuses(&format!("shell {leader} true"), "is paused");
+    play.assert_refused(&format!("shell {leader} true"), "is paused");
     assert_eq!(play.inject("resume"), leader);
 
     progresses(&leader);
     play.wait_ready(3);
 
     let follower = play.inject("stop-agent follower");
-    assert!(!play.try_on(&follower, "skein get nodes").status.success());
+    assert!(!play.try_run_on(&follower, "skein get nodes").status.success());
     assert_eq!(play.state(&follower), "agent-stopped");
 
     progresses(&follower);
-    play.ok(&format!("start {follower}"));
-    until("the agent", || play.try_on(&follower, "skein get nodes").status.success().then_some(()));
+    play.run_ok(&format!("start {follower}"));
+    until("the agent", || play.try_run_on(&follower, "skein get nodes").status.success().then_some(()));
     play.wait_ready(3);
 }
 
 /// Writes two files on host1, and syncs one. The kernel would write the other back after 30 seconds.
 fn write_before_power_cut(play: &Playground, name: &str) {
     // An agent that unpacks an image syncs the whole file system.
-    play.ok("stop-agent host1");
-    play.on(
+    play.run_ok("stop-agent host1");
+    play.run_on(
         "host1",
         &format!("cd /var/lib/skein && echo unsynced >{name}.1 && echo synced >{name}.2 && sync {name}.2 ."),
     );
 }
 
 fn assert_only_synced_data_is_kept(play: &Playground, name: &str) {
-    assert_eq!(play.on("host1", &format!("cat /var/lib/skein/{name}.*")), "synced");
+    assert_eq!(play.run_on("host1", &format!("cat /var/lib/skein/{name}.*")), "synced");
 }
 
 fn power_cuts(play: &Playground) {
-    play.on("host1", "touch /run/volatile");
+    play.run_on("host1", "touch /run/volatile");
     write_before_power_cut(play, "killed");
-    play.ok("kill host1");
+    play.run_ok("kill host1");
     assert!(!play.pings("outside", "10.77.0.11"));
     assert_eq!(play.state("host1"), "down");
     assert_ne!(play.leader(), "host1");
@@ -366,18 +366,18 @@ fn power_cuts(play: &Playground) {
     assert_eq!(play.inject("start random"), "host1");
     assert_only_synced_data_is_kept(play, "killed");
 
-    play.on("host1", "test ! -e /run/volatile && touch /run/volatile");
+    play.run_on("host1", "test ! -e /run/volatile && touch /run/volatile");
     write_before_power_cut(play, "rebooted");
-    play.ok("reboot host1");
-    play.on("host1", "test ! -e /run/volatile");
+    play.run_ok("reboot host1");
+    play.run_on("host1", "test ! -e /run/volatile");
     assert_only_synced_data_is_kept(play, "rebooted");
     play.wait_ready(3);
 
     // Power returns to all nodes at once.
     for node in ["host1", "host2", "host3"] {
-        play.ok(&format!("kill {node}"));
+        play.run_ok(&format!("kill {node}"));
     }
-    assert_eq!(play.ok("start"), "start host1 host2 host3");
+    assert_eq!(play.run_ok("start"), "start host1 host2 host3");
     play.wait_ready(3);
     until("the last write", || {
         play.skein("get configmap written").output().unwrap().status.success().then_some(())
@@ -391,15 +391,15 @@ fn membership(play: &Playground) {
     play.wait_ready(3);
     assert!(!ok(&mut play.skein("get nodes")).contains(&removed_node));
     assert!(!play.pings("host4", &removed_node));
-    play.refuses(&format!("start {removed_node}"), "was removed");
+    play.assert_refused(&format!("start {removed_node}"), "was removed");
 
     // A node that the user has already taken off the member list is only powered off.
-    play.ok("kill host4");
+    play.run_ok("kill host4");
     until("the removal", || {
         play.skein("node rm host4 --force").output().unwrap().status.success().then_some(())
     });
-    play.ok("start host4");
-    play.ok("remove host4");
+    play.run_ok("start host4");
+    play.run_ok("remove host4");
     assert_eq!(play.state("host4"), "removed");
 }
 
@@ -407,7 +407,7 @@ fn membership(play: &Playground) {
 fn clock_fault_offsets_only_skein_across_reboots() {
     const DAY_S: i64 = 86_400;
     let play = Playground::new();
-    play.ok("up --nodes 1");
+    play.run_ok("up --nodes 1");
 
     // The agent stamps a new object, and its log, with its own time.
     let agent_time = || {
@@ -420,21 +420,21 @@ fn clock_fault_offsets_only_skein_across_reboots() {
     let days_from_now =
         |seconds: i64| (seconds - agent::clock::wall().as_second() + DAY_S / 2).div_euclid(DAY_S);
 
-    assert_eq!(play.ok("clock leader +400d"), "clock host1 +400d");
+    assert_eq!(play.run_ok("clock leader +400d"), "clock host1 +400d");
     assert_eq!(days_from_now(agent_time().as_second()), 400);
-    assert_eq!(days_from_now(play.on("host1", "date +%s").parse().unwrap()), 0);
+    assert_eq!(days_from_now(play.run_on("host1", "date +%s").parse().unwrap()), 0);
 
-    play.ok("clock host1 -2d");
+    play.run_ok("clock host1 -2d");
     assert_eq!(days_from_now(agent_time().as_second()), -2);
 
-    play.ok("clock host1 1970");
-    play.ok("reboot host1");
+    play.run_ok("clock host1 1970");
+    play.run_ok("reboot host1");
     assert_eq!(play.status()["faults"][0], "clock host1 1970");
     assert!(agent_time().as_second() < DAY_S);
     let log = std::fs::read_to_string(play.path("cluster/host1/agent.log")).unwrap();
     assert!(log.contains("1970-01-01T"), "libraries read the same clock: {log}");
 
-    play.ok("heal");
+    play.run_ok("heal");
     assert_eq!(days_from_now(agent_time().as_second()), 0);
     assert_eq!(play.status()["faults"], serde_json::json!([]));
 }
@@ -442,12 +442,12 @@ fn clock_fault_offsets_only_skein_across_reboots() {
 #[test]
 fn killed_owner_leaks_nothing_and_down_cleans_up() {
     let play = Playground::new();
-    play.refuses("up --nodes 0", "1 to 80");
-    play.ok("up --nodes 1");
-    play.refuses("remove host1", "no other node");
+    play.assert_refused("up --nodes 0", "1 to 80");
+    play.run_ok("up --nodes 1");
+    play.assert_refused("remove host1", "no other node");
 
     let init = testbed::init_of(&play.path("cluster"), "host1").unwrap();
-    play.ok("pause host1");
+    play.run_ok("pause host1");
 
     let disk = play.path("cluster/host1/disk");
     let devices = || ok(Command::new("losetup").arg("--associated").arg(&disk));
@@ -457,16 +457,16 @@ fn killed_owner_leaks_nothing_and_down_cleans_up() {
     until("the node to end", || {
         (testbed::process_start(init).is_none() && devices().is_empty()).then_some(())
     });
-    play.refuses("status", "has died");
-    play.ok("down");
+    play.assert_refused("status", "has died");
+    play.run_ok("down");
     assert!(!disk.exists());
 
-    play.refuses("status", "no cluster is running");
+    play.assert_refused("status", "no cluster is running");
 }
 
 /// Serves the small image on loopback under any name, also when it is asked as a proxy. It answers a
 /// CONNECT itself, and sends the head of every request to the channel.
-fn registry() -> (u16, std::sync::mpsc::Receiver<String>) {
+fn start_mock_registry() -> (u16, std::sync::mpsc::Receiver<String>) {
     let digest = |bytes: &[u8]| format!("sha256:{}", hex::encode(Sha256::digest(bytes)));
     let layer = small_image::layer().unwrap();
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
@@ -511,13 +511,13 @@ fn registry() -> (u16, std::sync::mpsc::Receiver<String>) {
 #[test]
 fn allow_pulls_works_directly_and_through_a_proxy() {
     let play = Playground::new();
-    let (port, heads) = registry();
+    let (port, heads) = start_mock_registry();
     let proxy = format!("http://me:secret@127.0.0.1:{port}");
     ok(play.command("up --nodes 1 --allow-pulls").env("HTTPS_PROXY", &proxy).env("HTTP_PROXY", &proxy));
     let take_requests = || heads.try_iter().collect::<Vec<_>>().join("\n");
     let local = format!("host.skein.internal:{port}");
     let directory = format!("/etc/skein/certs.d/{local}");
-    play.on(
+    play.run_on(
         "host1",
         &format!("mkdir {directory}; echo 'server = \"http://{local}\"' >{directory}/hosts.toml"),
     );
@@ -528,7 +528,8 @@ fn allow_pulls_works_directly_and_through_a_proxy() {
         "{direct_requests}"
     );
 
-    let tunnel_response = play.on("host1", &format!("curl -sS -p -x 10.77.0.100:3128 http://{local}/v2/"));
+    let tunnel_response =
+        play.run_on("host1", &format!("curl -sS -p -x 10.77.0.100:3128 http://{local}/v2/"));
     assert!(tunnel_response.contains("schemaVersion"));
 
     assert!(!play.skein("pull registry.invalid/small:1").output().unwrap().status.success());

@@ -15,7 +15,7 @@ use crate::events::Report;
 use crate::store::{self, TransactionBuilder, read_json};
 
 /// The store key of the [`AccessStatus`] at the time of the upgrade, in JSON.
-const KEY: &str = "access/activated";
+const STATUS_KEY: &str = "access/activated";
 /// How long `cluster status` shows it.
 const NOTICE_DURATION_S: i64 = 7 * 86_400;
 /// The number of names in each list.
@@ -37,7 +37,7 @@ fn survey(view: &View) -> AccessStatus {
 
     let namespaces = store::list(view, Namespace::KIND, None);
     let roles = store::list(view, ClusterRole::KIND, None);
-    let defaults = default_roles::all();
+    let defaults = default_roles::default_objects();
     let shadows_default = |role: &&Object| {
         !is_default(role) && defaults.iter().any(|(_, default_role)| default_role.name() == role.name())
     };
@@ -67,7 +67,7 @@ fn names<'a>(objects: impl Iterator<Item = &'a Object>) -> Vec<String> {
 
 /// What will take effect when the upgrade completes, or did so recently.
 pub fn status(view: &View, now: Timestamp) -> Option<AccessStatus> {
-    let status = match view.get(KEY.as_bytes()) {
+    let status = match view.get(STATUS_KEY.as_bytes()) {
         Some(entry) => read_json(entry)?,
         None if view.version() < features::ACCESS_CONTROL => survey(view),
         None => return None,
@@ -79,14 +79,16 @@ pub fn status(view: &View, now: Timestamp) -> Option<AccessStatus> {
 
 /// On the leader: records the upgrade once, with an event for each note. Returns whether it is recorded.
 pub async fn record(cluster: &Cluster, view: &View) -> bool {
-    if view.get(KEY.as_bytes()).is_some() {
+    if view.get(STATUS_KEY.as_bytes()).is_some() {
         return true;
     }
 
     let status =
         AccessStatus { since: Timestamp::from_second(clock::agreed().as_second()).ok(), ..survey(view) };
 
-    let plan = TransactionBuilder::new().expect_absent(KEY).put(KEY, serde_json::json!(status).to_string());
+    let plan = TransactionBuilder::new()
+        .expect_absent(STATUS_KEY)
+        .put(STATUS_KEY, serde_json::json!(status).to_string());
     if cluster.store.transact(plan.build(), None).await.is_err() {
         return false;
     }
@@ -94,7 +96,8 @@ pub async fn record(cluster: &Cluster, view: &View) -> bool {
     let namespaces = store::list(view, Namespace::KIND, None);
     if let Some(system) = namespaces.iter().find(|namespace| namespace.name() == "kube-system") {
         for note in status.notes() {
-            Report::warning(Namespace::KIND, system, "AccessControlEnabled", &note).send_later(cluster);
+            Report::warning(Namespace::KIND, system, "AccessControlEnabled", &note)
+                .send_in_background(cluster);
         }
     }
 
@@ -111,7 +114,8 @@ mod tests {
     #[test]
     fn the_survey_names_what_users_have_stored() {
         let labels = json!({"metadata": {"labels": {"pod-security.kubernetes.io/warn": "baseline"}}});
-        let mut objects: Vec<Object> = default_roles::all().into_iter().map(|(_, object)| object).collect();
+        let mut objects: Vec<Object> =
+            default_roles::default_objects().into_iter().map(|(_, object)| object).collect();
         objects.retain(|object| object.name() != "view");
 
         objects.extend([

@@ -59,7 +59,7 @@ impl Record {
     }
 
     /// Stores it, and deletes the records of removed users and those that expired first.
-    pub fn store(&self, view: &View) -> TransactionBuilder {
+    pub fn plan_write(&self, view: &View) -> TransactionBuilder {
         let (mut expired_records, orphaned_records): (Vec<_>, Vec<_>) =
             records(view).partition(|record| record.has_user(view));
         expired_records.retain(|record| record.info.expires < self.info.created);
@@ -89,7 +89,7 @@ pub fn uid_of(view: &View, name: &str) -> Option<String> {
 }
 
 /// The credentials that authenticate at this time, oldest first.
-pub fn live(view: &View, now_s: i64) -> Vec<CredentialInfo> {
+pub fn live_credentials(view: &View, now_s: i64) -> Vec<CredentialInfo> {
     let is_live = |record: &Record| now_s <= record.info.expires && record.has_user(view);
     let mut live_records: Vec<Record> = records(view).filter(is_live).collect();
     live_records.sort_by_key(|record| record.info.created);
@@ -166,7 +166,7 @@ impl Certificate {
     pub async fn confirmed_user(&self, store: &Store) -> Option<User> {
         let is_known = self.user(&store.view()).is_some();
         let timeout = if is_known { CONFIRMATION_TIMEOUT } else { timing::REQUEST_DEADLINE.get() };
-        let _ = tokio::time::timeout(timeout, store.linearizable()).await;
+        let _ = tokio::time::timeout(timeout, store.linearizable_view()).await;
         self.user(&store.view())
     }
 
@@ -196,7 +196,7 @@ mod tests {
         Record { info, user_uid: user_uid.into() }
     }
 
-    fn stored(record: &Record) -> (String, Vec<u8>) {
+    fn record_entry_of(record: &Record) -> (String, Vec<u8>) {
         (key(&record.info.id), json!(record).to_string().into())
     }
 
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn certificate_needs_its_record_and_original_user() {
-        let record_entry = stored(&record("a", "1", 100));
+        let record_entry = record_entry_of(&record("a", "1", 100));
         let user_entry = ann(json!({"uid": "1"}));
         let complete_view = view(&[record_entry.clone(), user_entry.clone()]);
         assert_eq!(certificate("a", "ann", false).user(&complete_view).unwrap().groups, ["staff"]);
@@ -225,7 +225,7 @@ mod tests {
             vec![record_entry, terminating],
         ] {
             assert_eq!(certificate("a", "ann", false).user(&view(&entries)), None);
-            assert_eq!(live(&view(&entries), 0), []);
+            assert_eq!(live_credentials(&view(&entries), 0), []);
         }
     }
 
@@ -235,7 +235,7 @@ mod tests {
         let unrelated_entry = ann(json!({}));
         assert!(admin.user(&view(&[unrelated_entry])).unwrap().is_admin());
         let revoked_view = view(&[(key(LEGACY_CREDENTIALS), b"{}".into())]);
-        assert_eq!((admin.user(&revoked_view), live(&revoked_view, 0)), (None, vec![]));
+        assert_eq!((admin.user(&revoked_view), live_credentials(&revoked_view, 0)), (None, vec![]));
     }
 
     #[test]
@@ -243,10 +243,10 @@ mod tests {
         let mut old = vec![record("live", "1", 50), record("expired", "1", 48), record("orphan", "0", 100)];
         old.extend((0..RETAINED_EXPIRED).map(|number| record(&format!("kept{number}"), "1", 49)));
 
-        let mut entries: Vec<_> = old.iter().map(stored).collect();
+        let mut entries: Vec<_> = old.iter().map(record_entry_of).collect();
         entries.extend([ann(json!({"uid": "1"})), (key(LEGACY_CREDENTIALS), b"{}".into())]);
 
-        let ops = record("new", "1", 100).store(&view(&entries)).build().ops;
+        let ops = record("new", "1", 100).plan_write(&view(&entries)).build().ops;
         let deleted: Vec<&Op> = ops.iter().filter(|op| matches!(op, Op::Delete { .. })).collect();
         assert_eq!(
             deleted,

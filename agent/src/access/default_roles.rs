@@ -17,7 +17,7 @@ const RBAC: &str = ClusterRole::ID.group;
 
 const READ: &str = "get list watch";
 const WRITE: &str = "create delete deletecollection patch update";
-const ALL: &str = "create delete deletecollection get list patch update watch";
+const READ_WRITE: &str = "create delete deletecollection get list patch update watch";
 
 /// Verbs, API group and resources. The group `/` stands for URL paths.
 type Row = (&'static str, &'static str, &'static str);
@@ -70,11 +70,13 @@ const EDIT: &[Row] = &[
     (WRITE, "batch", "cronjobs jobs"),
     (WRITE, "policy", "poddisruptionbudgets"),
     (WRITE, "networking.k8s.io", "ingresses networkpolicies"),
-    (ALL, "coordination.k8s.io", "leases"),
+    (READ_WRITE, "coordination.k8s.io", "leases"),
 ];
 
-const ADMIN: &[Row] =
-    &[("create", "authorization.k8s.io", "localsubjectaccessreviews"), (ALL, RBAC, "rolebindings roles")];
+const ADMIN: &[Row] = &[
+    ("create", "authorization.k8s.io", "localsubjectaccessreviews"),
+    (READ_WRITE, RBAC, "rolebindings roles"),
+];
 const EVERYTHING: &[Row] = &[("*", "*", "*"), ("*", "/", "*")];
 
 /// The other cluster roles: name, the groups that it is bound to, and rules.
@@ -173,7 +175,7 @@ fn object(kind: &'static Kind, name: &str, fields: Value) -> (&'static Kind, Obj
 }
 
 /// All default objects, each role before its binding.
-pub fn all() -> Vec<(&'static Kind, Object)> {
+pub fn default_objects() -> Vec<(&'static Kind, Object)> {
     let mut objects = Vec::new();
     let aggregate_to = |role: &str| json!({format!("{RBAC}/aggregate-to-{role}"): "true"});
     for (name, rows, part_of) in

@@ -20,12 +20,12 @@ const MAX_LISTED_PERMISSIONS: usize = 10;
 
 /// What a write would grant, and what its user holds. Compared without locking the policy.
 pub struct Grant {
-    granted: Arc<[Rule]>,
-    held: Vec<Arc<[Rule]>>,
+    granted_rules: Arc<[Rule]>,
+    held_rules: Vec<Arc<[Rule]>>,
 }
 
 /// `None` if the write needs no comparison.
-pub fn grant(
+pub fn grant_of(
     policy: &Policy,
     user: &User,
     kind: &Kind,
@@ -63,7 +63,7 @@ pub fn grant(
         _ => return Ok(None),
     };
 
-    Ok(Some(Grant { granted, held: policy.rules_of(user, new.namespace()) }))
+    Ok(Some(Grant { granted_rules: granted, held_rules: policy.rules_of(user, new.namespace()) }))
 }
 
 /// Finalizers and owners grant nothing, and controllers without other rights must be able to remove them.
@@ -85,9 +85,9 @@ impl Grant {
                 why,
             })
         };
-        let held_rules: Vec<&Rule> = self.held.iter().flat_map(|rules| rules.iter()).collect();
+        let held_rules: Vec<&Rule> = self.held_rules.iter().flat_map(|rules| rules.iter()).collect();
 
-        let size = self.granted.iter().map(Rule::size).fold(0, usize::saturating_add);
+        let size = self.granted_rules.iter().map(Rule::size).fold(0, usize::saturating_add);
         if size.saturating_mul(held_rules.len()) > MAX_COMPARISONS {
             let why = format!("the role has too many permissions ({size}) to compare with yours");
             return denied(format!(
@@ -95,7 +95,7 @@ impl Grant {
             ));
         }
 
-        let permissions = self.granted.iter().flat_map(Rule::permissions);
+        let permissions = self.granted_rules.iter().flat_map(Rule::permissions);
         let missing_permissions =
             permissions.filter(|permission| !held_rules.iter().any(|rule| rule.allows(permission)));
         let mut missing_permissions: Vec<String> =
@@ -142,7 +142,7 @@ mod tests {
 
         let user = User::remote("ann", false);
         let kind = Kind::by_name(new.kind()).unwrap();
-        let grant = grant(&policy, &user, kind, old, new);
+        let grant = grant_of(&policy, &user, kind, old, new);
         let result =
             grant.and_then(|grant| grant.map_or(Ok(()), |grant| grant.check(&user, kind, new.name())));
 

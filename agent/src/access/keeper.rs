@@ -72,7 +72,7 @@ fn plan(view: &View) -> BTreeMap<String, Object> {
     let mut desired_objects: BTreeMap<String, Object> = stored_roles
         .map(|role| (key_of(ClusterRole::KIND, &role), role.without_resource_version()))
         .collect();
-    for (kind, default) in default_roles::all() {
+    for (kind, default) in default_roles::default_objects() {
         let role = keys::object(ClusterRole::KIND, "", RoleBinding::of(&default).role_ref().name());
         // A user's role of the same name must not be bound to everyone.
         if kind.id() == ClusterRoleBinding::ID && !desired_objects.get(&role).is_some_and(is_default) {
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     /// All objects after one pass. A second pass must change nothing.
-    fn settled(mut objects: Vec<Object>) -> Vec<Object> {
+    fn after_reconciling(mut objects: Vec<Object>) -> Vec<Object> {
         for new in plan(&view(&objects)).into_values() {
             objects.retain(|old| (old.kind(), old.name()) != (new.kind(), new.name()));
             objects.push(new);
@@ -183,7 +183,7 @@ mod tests {
         let mut extension = role("", "widgets", &["get"], "a.example", "widgets");
         extension.set_label("rbac.authorization.k8s.io/aggregate-to-edit", "true");
 
-        let objects = settled(vec![extension]);
+        let objects = after_reconciling(vec![extension]);
         for (verb, group, resource, expected) in [
             ("list", "", "pods", [true, true, true]),
             ("get", "", "secrets", [false, true, true]),
@@ -197,7 +197,7 @@ mod tests {
             assert_eq!(decisions, expected, "{verb} {resource}");
         }
 
-        for (kind, object) in default_roles::all() {
+        for (kind, object) in default_roles::default_objects() {
             assert_eq!(api::validate::create(kind, &object), Ok(()));
         }
     }
@@ -210,7 +210,7 @@ mod tests {
             role.0["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {"ring": "1"}}]});
             role
         });
-        assert!(!allows(&settled(cyclic.into()), "a", "get", "", "secrets"));
+        assert!(!allows(&after_reconciling(cyclic.into()), "a", "get", "", "secrets"));
     }
 
     #[test]
@@ -223,7 +223,7 @@ mod tests {
             role
         });
 
-        let objects = settled([&emptied[..], std::slice::from_ref(&custom)].concat());
+        let objects = after_reconciling([&emptied[..], std::slice::from_ref(&custom)].concat());
         assert!(
             allows(&objects, "cluster-admin", "get", "", "pods")
                 && !allows(&objects, "view", "get", "", "pods")

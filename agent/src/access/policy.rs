@@ -135,11 +135,11 @@ impl Policy {
         }
 
         for roles in &mut self.roles {
-            roles.follow(view, |_, _, _| {});
+            roles.advance_to(view, |_, _, _| {});
         }
 
         for bindings in &mut self.bindings {
-            bindings.follow(view, |_, old, new| {
+            bindings.advance_to(view, |_, old, new| {
                 if let Some(old) = old {
                     self.users.remove(&old.users, old);
                     self.groups.remove(&old.groups, old);

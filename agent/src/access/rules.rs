@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::User;
 
-const ALL: &str = "*";
+const WILDCARD: &str = "*";
 
 /// One permission: a verb on a resource, or on a URL path if `path` is set. An empty namespace or name means all.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct Attributes<'a> {
 impl<'a> Attributes<'a> {
     /// Every verb on every resource.
     pub fn everything() -> Attributes<'a> {
-        Attributes::resource(ALL, ALL, ALL)
+        Attributes::resource(WILDCARD, WILDCARD, WILDCARD)
     }
 
     /// `resource` may include a subresource, as in `pods/exec`.
@@ -95,7 +95,7 @@ pub struct Rule {
 }
 
 fn includes(list: &[String], value: &str) -> bool {
-    list.iter().any(|item| item == ALL || item == value)
+    list.iter().any(|item| item == WILDCARD || item == value)
 }
 
 impl Rule {
@@ -118,19 +118,20 @@ impl Rule {
     }
 
     fn has_url(&self, path: &str) -> bool {
-        let matches =
-            |url: &String| url == path || (url.ends_with(ALL) && path.starts_with(url.trim_end_matches('*')));
+        let matches = |url: &String| {
+            url == path || (url.ends_with(WILDCARD) && path.starts_with(url.trim_end_matches('*')))
+        };
         self.urls.iter().any(matches)
     }
 
     /// `*/scale` matches that subresource of every resource. `pods/*` is not a wildcard.
     fn has_resource(&self, resource: &str, subresource: &str) -> bool {
         self.resources.iter().any(|rule_resource| match rule_resource.split_once('/') {
-            None => rule_resource == ALL || (rule_resource == resource && subresource.is_empty()),
+            None => rule_resource == WILDCARD || (rule_resource == resource && subresource.is_empty()),
             Some((rule_resource, rule_subresource)) => {
                 !rule_subresource.is_empty()
                     && rule_subresource == subresource
-                    && (rule_resource == ALL || rule_resource == resource)
+                    && (rule_resource == WILDCARD || rule_resource == resource)
             }
         })
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use crate::clock;
 use crate::store::Store;
-use verify::{Rejection, Verified, Verifier};
+use verify::{Rejection, VerifiedToken, Verifier};
 
 /// Authenticates tokens.
 pub struct Tokens {
@@ -25,11 +25,11 @@ impl Tokens {
     }
 
     /// Checks everything but the audience.
-    pub async fn verify(&self, token: &str) -> Result<Arc<Verified>, Rejection> {
+    pub async fn verify(&self, token: &str) -> Result<Arc<VerifiedToken>, Rejection> {
         match self.verifier.verify(token, &self.store.view(), clock::agreed()) {
             // The token may be newer than this node's state.
             Err(Rejection::NoKey | Rejection::Gone(_)) => {
-                let view = self.store.linearizable().await.ok_or(Rejection::Unconfirmed)?;
+                let view = self.store.linearizable_view().await.ok_or(Rejection::Unconfirmed)?;
                 self.verifier.verify(token, &view, clock::agreed())
             }
             result => result,

@@ -16,12 +16,12 @@ use super::BackupError;
 /// The tag of every snapshot that skein writes.
 pub const SKEIN_TAG: &str = "skein";
 /// The kinds of snapshots. The first two are also the names of their only files.
-pub const MANIFEST: &str = "manifest";
-pub const STATE: &str = "state";
-pub const VOLUME: &str = "volume";
-pub const IMAGES: &str = "images";
+pub const MANIFEST_KIND: &str = "manifest";
+pub const STATE_KIND: &str = "state";
+pub const VOLUME_KIND: &str = "volume";
+pub const IMAGES_KIND: &str = "images";
 /// The version of the manifest's format.
-pub const FORMAT: u32 = 1;
+pub const MANIFEST_FORMAT: u32 = 1;
 
 /// An item of `restic snapshots --json`.
 #[derive(Debug, Clone, Deserialize)]
@@ -37,12 +37,12 @@ impl Snapshot {
         self.tags.iter().any(|tag| tag == SKEIN_TAG)
     }
 
-    fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+    fn tag_values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.tags.iter().filter_map(move |tag| tag.strip_prefix(name)?.strip_prefix('='))
     }
 
     pub fn tag<'a>(&'a self, name: &'a str) -> &'a str {
-        self.values(name).next().unwrap_or("")
+        self.tag_values(name).next().unwrap_or("")
     }
 
     /// The cluster and the backup that wrote it.
@@ -114,7 +114,7 @@ impl Manifest {
     pub fn tags(&self, bytes: u64) -> Vec<String> {
         let copies = self.contents.volumes.iter().filter_map(|volume| Some(&volume.copy.as_ref()?.snapshot));
         let used_snapshots = copies.chain(self.blobs.keys()).chain([&self.state]);
-        let mut tags = tags(&self.contents.cluster, &self.contents.id, MANIFEST);
+        let mut tags = tags(&self.contents.cluster, &self.contents.id, MANIFEST_KIND);
         tags.extend([format!("result={}", self.result().as_str()), format!("bytes={bytes}")]);
         tags.extend(used_snapshots.map(|snapshot| format!("uses={}", short_id(snapshot))));
         tags
@@ -129,7 +129,7 @@ fn short_id(id: &str) -> &str {
 /// The snapshots of all manifests, oldest first.
 pub fn backups(snapshots: &[Snapshot]) -> Vec<&Snapshot> {
     let mut manifests: Vec<_> =
-        snapshots.iter().filter(|snapshot| snapshot.tag("kind") == MANIFEST).collect();
+        snapshots.iter().filter(|snapshot| snapshot.tag("kind") == MANIFEST_KIND).collect();
     manifests.sort_by_key(|snapshot| snapshot.time);
     manifests
 }
@@ -159,7 +159,11 @@ pub fn newest_of_only_cluster(snapshots: &[Snapshot]) -> Result<&Snapshot, Backu
 }
 
 /// The newest backup of these clusters that has a copy of the claim (`NAMESPACE/NAME`).
-pub fn newest_with<'a>(snapshots: &'a [Snapshot], clusters: &[String], claim: &str) -> Option<&'a Snapshot> {
+pub fn newest_with_claim<'a>(
+    snapshots: &'a [Snapshot],
+    clusters: &[String],
+    claim: &str,
+) -> Option<&'a Snapshot> {
     let copies: BTreeSet<&str> = snapshots
         .iter()
         .filter(|snapshot| snapshot.tag("claim") == claim)
@@ -168,7 +172,7 @@ pub fn newest_with<'a>(snapshots: &'a [Snapshot], clusters: &[String], claim: &s
 
     backups(snapshots).into_iter().rfind(|backup| {
         clusters.iter().any(|cluster| cluster == backup.tag("cluster"))
-            && backup.values("uses").any(|used| copies.contains(used))
+            && backup.tag_values("uses").any(|used| copies.contains(used))
     })
 }
 
@@ -189,10 +193,11 @@ fn removal(
     let manifests: Vec<String> = backups_to_remove.iter().map(|backup| backup.id.clone()).collect();
     let kept_backups = backups(snapshots).into_iter().filter(|backup| !manifests.contains(&backup.id));
     let used_ids: BTreeSet<&str> = kept_backups
-        .flat_map(|backup| backup.values("uses"))
+        .flat_map(|backup| backup.tag_values("uses"))
         .chain(in_use.iter().map(|id| short_id(id)))
         .collect();
-    let is_data = |snapshot: &Snapshot| [STATE, VOLUME, IMAGES].contains(&snapshot.tag("kind"));
+    let is_data =
+        |snapshot: &Snapshot| [STATE_KIND, VOLUME_KIND, IMAGES_KIND].contains(&snapshot.tag("kind"));
     let data = snapshots.iter().filter(|snapshot| {
         is_data(snapshot) && is_removable(snapshot) && !used_ids.contains(short_id(&snapshot.id))
     });
@@ -224,7 +229,8 @@ pub fn retention(
 /// Removes one backup of any cluster.
 pub fn removal_of(snapshots: &[Snapshot], backup: &Snapshot, in_use: &[String]) -> Removal {
     let is_part = |snapshot: &Snapshot| {
-        snapshot.owner() == backup.owner() || backup.values("uses").any(|used| used == short_id(&snapshot.id))
+        snapshot.owner() == backup.owner()
+            || backup.tag_values("uses").any(|used| used == short_id(&snapshot.id))
     };
     removal(snapshots, &[backup], in_use, is_part)
 }
@@ -252,8 +258,9 @@ mod tests {
 
         fn back_up(&mut self, cluster: &str, number: u32, has_volume: bool) -> BackupResult {
             let id = number.to_string();
-            let state = self.add(format!("s{number}"), tags(cluster, &id, STATE));
-            let snapshot = has_volume.then(|| self.add(format!("v{number}"), tags(cluster, &id, VOLUME)));
+            let state = self.add(format!("s{number}"), tags(cluster, &id, STATE_KIND));
+            let snapshot =
+                has_volume.then(|| self.add(format!("v{number}"), tags(cluster, &id, VOLUME_KIND)));
             let volume = BackupVolume {
                 copy: snapshot.map(|snapshot| VolumeCopy { snapshot, ..VolumeCopy::default() }),
                 problem: (!has_volume).then(|| "its node is down".into()),
@@ -293,7 +300,7 @@ mod tests {
             assert_eq!(repository.retain("", 1, &[]), format!("v1 s{number} m{number}"));
         }
 
-        assert_eq!(newest_with(&repository.snapshots, &["a".into()], "default/db").unwrap().id, "m8");
+        assert_eq!(newest_with_claim(&repository.snapshots, &["a".into()], "default/db").unwrap().id, "m8");
         repository.back_up("a", 9, true);
         assert_eq!(repository.retain("9", 1, &[]), "s9 v9 m9");
     }
@@ -311,9 +318,9 @@ mod tests {
     fn an_unfinished_backup_is_not_offered_and_is_removed() {
         let mut repository = Repository::default();
         repository.back_up("a", 1, true);
-        repository.add("v2".into(), tags("a", "2", VOLUME));
+        repository.add("v2".into(), tags("a", "2", VOLUME_KIND));
         assert!(find(&repository.snapshots, "2").is_err());
-        assert_eq!(newest_with(&repository.snapshots, &["a".into()], "default/db").unwrap().id, "m1");
+        assert_eq!(newest_with_claim(&repository.snapshots, &["a".into()], "default/db").unwrap().id, "m1");
         assert_eq!(repository.retain("2", 5, &[]), "s1 v1 m1");
     }
 
@@ -322,7 +329,7 @@ mod tests {
         let mut repository = Repository::default();
         repository.back_up("a", 1, true);
         repository.back_up("b", 2, false);
-        repository.add("v3".into(), tags("b", "3", VOLUME));
+        repository.add("v3".into(), tags("b", "3", VOLUME_KIND));
         repository.add("x4".into(), tags("a", "4", "future"));
         repository.back_up("a", 5, true);
         repository.back_up("a", 6, true);
@@ -335,7 +342,7 @@ mod tests {
                 .contains("6 (cluster a), 2 (cluster b)")
         );
 
-        assert!(newest_with(&repository.snapshots, &["c".into()], "default/db").is_none());
+        assert!(newest_with_claim(&repository.snapshots, &["c".into()], "default/db").is_none());
     }
 
     #[test]
@@ -362,7 +369,7 @@ mod tests {
     fn missing_blobs_come_from_existing_snapshots() {
         let [a, b, c] = [b"a", b"b", b"c"].map(|bytes| Digest::of(bytes));
         let mut repository = Repository::default();
-        repository.add("i1".into(), tags("a", "1", IMAGES));
+        repository.add("i1".into(), tags("a", "1", IMAGES_KIND));
         repository.previous.blobs = BTreeMap::from([("i1".into(), [a, b].into()), ("i2".into(), [c].into())]);
 
         let mut manifest = Manifest::default();

@@ -28,7 +28,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::mesh::{Class, wire};
 
-const KINDS: [&str; 5] = ["data", "index", "keys", "locks", "snapshots"];
+const FILE_KINDS: [&str; 5] = ["data", "index", "keys", "locks", "snapshots"];
 /// How long a connection may take to present the tunnel's token.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest start of a request up to the end of the token: `DELETE /` and a UUID.
@@ -102,13 +102,13 @@ pub async fn serve(root: &Path, connection: impl AsyncRead + AsyncWrite + Unpin)
     let service = hyper::service::service_fn(|request| async {
         Ok::<_, Infallible>(handle(root, request).await.unwrap_or_else(|error| {
             let code = match error.kind() {
-                io::ErrorKind::NotFound => return empty(StatusCode::NOT_FOUND),
+                io::ErrorKind::NotFound => return status_response(StatusCode::NOT_FOUND),
                 io::ErrorKind::StorageFull => StatusCode::INSUFFICIENT_STORAGE,
                 _ => StatusCode::INTERNAL_SERVER_ERROR,
             };
 
             warn!(%error, root = %root.display(), "a request to the backup repository failed");
-            empty(code)
+            status_response(code)
         }))
     });
 
@@ -116,12 +116,12 @@ pub async fn serve(root: &Path, connection: impl AsyncRead + AsyncWrite + Unpin)
         hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(connection), service).await;
 }
 
-fn full(bytes: Vec<u8>) -> HttpResponse {
+fn bytes_response(bytes: Vec<u8>) -> HttpResponse {
     Response::new(Full::from(bytes).map_err(|never| match never {}).boxed_unsync())
 }
 
-fn empty(code: StatusCode) -> HttpResponse {
-    let mut response = full(Vec::new());
+fn status_response(code: StatusCode) -> HttpResponse {
+    let mut response = bytes_response(Vec::new());
     *response.status_mut() = code;
     response
 }
@@ -139,10 +139,10 @@ fn parse_target(root: &Path, path: &str) -> Option<Target> {
     // Skips the empty segment before the leading slash, and the token.
     Some(match *path.split('/').skip(2).collect::<Vec<_>>() {
         ["config"] => Target::Config,
-        [kind, ""] if KINDS.contains(&kind) => Target::List(root.join(kind)),
+        [kind, ""] if FILE_KINDS.contains(&kind) => Target::List(root.join(kind)),
         // restic keeps data files in subdirectories named after their first two digits.
         ["data", name] if is_id(name) => Target::File(root.join("data").join(&name[..2]).join(name)),
-        [kind, name] if KINDS.contains(&kind) && is_id(name) => Target::File(root.join(kind).join(name)),
+        [kind, name] if FILE_KINDS.contains(&kind) && is_id(name) => Target::File(root.join(kind).join(name)),
         _ => return None,
     })
 }
@@ -157,21 +157,21 @@ async fn handle(root: &Path, request: Request<Incoming>) -> io::Result<HttpRespo
         (Method::GET | Method::HEAD, Some(Target::File(path))) => download(&path, request).await,
         (Method::POST, Some(Target::File(path))) => upload(path, request.into_body()).await,
         (Method::DELETE, Some(Target::File(path))) => {
-            tokio::fs::remove_file(path).await.map(|()| empty(StatusCode::OK))
+            tokio::fs::remove_file(path).await.map(|()| status_response(StatusCode::OK))
         }
         (Method::GET, Some(Target::List(path))) => {
-            let mut response = full(clock::blocking(move || list(&path)).await??);
+            let mut response = bytes_response(clock::blocking(move || list_as_json(&path)).await??);
             let version = hyper::header::HeaderValue::from_static("application/vnd.x.restic.rest.v2");
             response.headers_mut().insert(CONTENT_TYPE, version);
             Ok(response)
         }
-        _ => Ok(empty(StatusCode::BAD_REQUEST)),
+        _ => Ok(status_response(StatusCode::BAD_REQUEST)),
     }
 }
 
 /// Lists the files in a directory and below it. An error must never look like a shorter list, because restic
 /// deletes data that no listed file refers to.
-fn list(directory: &Path) -> io::Result<Vec<u8>> {
+fn list_as_json(directory: &Path) -> io::Result<Vec<u8>> {
     let mut directories = vec![directory.to_path_buf()];
     let mut json = b"[".to_vec();
     while let Some(directory) = directories.pop() {
@@ -213,7 +213,7 @@ async fn download(path: &Path, request: Request<Incoming>) -> io::Result<HttpRes
     let size = file.metadata().await?.len();
     let range_header = request.headers().get(RANGE).and_then(|header| header.to_str().ok());
     let Some((first, end)) = range_header.map_or(Some((0, size)), |header| parse_range(header, size)) else {
-        return Ok(empty(StatusCode::RANGE_NOT_SATISFIABLE));
+        return Ok(status_response(StatusCode::RANGE_NOT_SATISFIABLE));
     };
 
     file.seek(SeekFrom::Start(first)).await?;
@@ -256,7 +256,7 @@ async fn upload(path: PathBuf, mut body: Incoming) -> io::Result<HttpResponse> {
         std::fs::File::open(parent)?.sync_all()
     };
 
-    clock::blocking(publish).await?.map(|()| empty(StatusCode::OK))
+    clock::blocking(publish).await?.map(|()| status_response(StatusCode::OK))
 }
 
 #[cfg(test)]

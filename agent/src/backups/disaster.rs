@@ -61,14 +61,15 @@ pub async fn fetch(
     let manifest = super::read_manifest(&restic, backup).await?;
     on_disk(state.parent().unwrap_or(state), files::create_private_dir).await?;
 
-    let keys = from_json(&Zeroizing::new(restic.split_file(&manifest.state, catalog::STATE, state).await?))?;
+    let keys =
+        from_json(&Zeroizing::new(restic.split_file(&manifest.state, catalog::STATE_KIND, state).await?))?;
     Ok(FetchedBackup { restic, repository: request.repository, manifest, keys })
 }
 
 impl FetchedBackup {
     /// Adds the blobs to the image store in `data`, which nothing else may have open. Returns warnings.
     pub async fn restore_images(&self, data: &Path) -> Result<Vec<String>, BackupError> {
-        let staging = data.join(restic::DIRECTORY).join("images");
+        let staging = data.join(restic::RESTIC_DIRECTORY).join("images");
         let mut warnings = Vec::new();
         for (snapshot, blobs) in &self.manifest.blobs {
             on_disk(&staging, |staging| {
@@ -123,7 +124,7 @@ impl FetchedBackup {
         }
 
         let BackupRepository { location, credentials } = &self.repository;
-        let schedule = Settings::of(view).map_or(settings::DEFAULT_SCHEDULE, |old| old.schedule);
+        let schedule = Settings::from_view(view).map_or(settings::DEFAULT_SCHEDULE, |old| old.schedule);
         let new_settings = Settings {
             location: location.clone(),
             node: settings::is_directory(location).then(|| node.into()),

@@ -50,7 +50,7 @@ pub fn has_any(pod: &Object) -> bool {
 }
 
 /// The pod's hook, or what is wrong with its annotations.
-pub fn of(pod: &Object, phase: Phase) -> Result<Option<Hook>, String> {
+pub fn hook_of(pod: &Object, phase: Phase) -> Result<Option<Hook>, String> {
     let [skein, velero] = phase.annotations().map(|name| pod.annotation(&name));
     let Some(text) = skein.or(velero) else { return Ok(None) };
 
@@ -94,7 +94,7 @@ mod tests {
 
     fn pre(annotations: Value) -> Result<Option<Hook>, String> {
         let containers = json!([{"name": "first"}, {"name": "db"}]);
-        of(
+        hook_of(
             &Object(json!({"metadata": {"annotations": annotations}, "spec": {"containers": containers}})),
             Phase::Pre,
         )

@@ -39,9 +39,9 @@ use crate::store::{self, read_object};
 const SUSPICION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The directory of hard links to the blobs that are being saved, below the data directory. The links keep them from
 /// garbage collection, and give restic the same path each time, by which it finds the previous snapshot.
-const LINKS: &str = "blobs/backup";
+const BLOB_LINKS_DIRECTORY: &str = "blobs/backup";
 /// The file that lists the pods whose post-backup hook is still to run, below the data directory.
-const PENDING_HOOKS: &str = "restic/hooks.json";
+const PENDING_HOOKS_FILE: &str = "restic/hooks.json";
 
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Job {
@@ -106,7 +106,7 @@ pub fn queue() -> (Queue, JobReceiver) {
 /// Performs each job in a task of its own, which outlives whoever waits for it.
 pub async fn run(backups: Arc<Backups>, mut jobs: JobReceiver) {
     let recovering = backups.clone();
-    clock::spawn(async move { recovering.recover().await });
+    clock::spawn(async move { recovering.clean_up_interrupted().await });
 
     while let Some((job, mut reply)) = jobs.0.recv().await {
         let backups = backups.clone();
@@ -212,31 +212,31 @@ impl Backups {
         Ok(match job {
             Job::FindRestic => json!(restic::version(self.cluster.name()).await.map(drop)?),
             Job::FindRepository => json!(self.find_repository().await?),
-            Job::Prepare(repository) => json!(self.prepare(repository).await?),
+            Job::Prepare(repository) => json!(self.prepare_repository(repository).await?),
             Job::Volumes { backup, revision, group } => {
                 let _saving = self.saving.lock().await;
-                let restic = self.open(&self.view_at_least(revision).await?).await?;
+                let restic = self.open_repository(&self.view_at_least(revision).await?).await?;
                 json!(self.save_group(&restic, &backup, &group, reply).await?)
             }
             Job::Blobs { backup, revision, blobs } => {
                 let _saving = self.saving.lock().await;
                 let saved = unless_cancelled(reply, self.save_blobs(&backup, revision, blobs)).await;
-                on_disk(&self.path(LINKS), files::remove_tree).await?;
+                on_disk(&self.data_path(BLOB_LINKS_DIRECTORY), files::remove_tree).await?;
                 json!(saved?)
             }
         })
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    fn data_path(&self, name: &str) -> PathBuf {
         self.cluster.config.data.join(name)
     }
 
     async fn view_at_least(&self, revision: u64) -> Result<View, BackupError> {
-        let view = self.cluster.store.at_least(Revision(revision)).await;
+        let view = self.cluster.store.view_at_least(Revision(revision)).await;
         view.ok_or_else(|| BackupError::Invalid(format!("{} is behind the leader", self.cluster.name())))
     }
 
-    async fn prepare(&self, repository: BackupRepository) -> Result<(), BackupError> {
+    async fn prepare_repository(&self, repository: BackupRepository) -> Result<(), BackupError> {
         let data = &self.cluster.config.data;
         if Path::new(&repository.location).starts_with(data) {
             let why =
@@ -255,11 +255,11 @@ impl Backups {
             )));
         }
 
-        self.restic(repository, None).await?.open_or_create().await
+        self.new_restic(repository, None).await?.open_or_create().await
     }
 
     async fn find_repository(&self) -> Result<(), BackupError> {
-        let Settings { location, .. } = Settings::of(&self.view().await?)?;
+        let Settings { location, .. } = Settings::from_view(&self.linearizable_view().await?)?;
         tokio::fs::metadata(Path::new(&location).join("config")).await.map(drop).map_err(|error| {
             let node = self.cluster.name();
             BackupError::Invalid(format!(
@@ -269,13 +269,13 @@ impl Backups {
     }
 
     /// Cleans up after an agent that was stopped during a backup.
-    async fn recover(&self) {
+    async fn clean_up_interrupted(&self) {
         let _saving = self.saving.lock().await;
-        if let Err(error) = on_disk(&self.path(LINKS), files::remove_tree).await {
+        if let Err(error) = on_disk(&self.data_path(BLOB_LINKS_DIRECTORY), files::remove_tree).await {
             debug!(%error, "cannot remove the links of an interrupted backup");
         }
 
-        if let Ok(Some(pods)) = files::read_json::<Vec<Value>>(&self.path(PENDING_HOOKS)) {
+        if let Ok(Some(pods)) = files::read_json::<Vec<Value>>(&self.data_path(PENDING_HOOKS_FILE)) {
             self.run_post_hooks(&pods.into_iter().map(Object).collect::<Vec<_>>()).await;
         }
     }
@@ -287,7 +287,7 @@ impl Backups {
         mut blobs: BTreeSet<Digest>,
     ) -> Result<SavedBlobs, BackupError> {
         let store = self.images.store.clone();
-        let links = self.path(LINKS);
+        let links = self.data_path(BLOB_LINKS_DIRECTORY);
         let link = move |links: &Path| {
             files::remove_tree(links)?;
             files::create_private_dir(links)?;
@@ -300,8 +300,8 @@ impl Backups {
             return Ok(None);
         }
 
-        let restic = self.open(&self.view_at_least(revision).await?).await?;
-        let tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::IMAGES);
+        let restic = self.open_repository(&self.view_at_least(revision).await?).await?;
+        let tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::IMAGES_KIND);
 
         // A new link changes the file's ctime.
         Ok(Some((restic.save(&links, &tags, &["--ignore-ctime"]).await?, blobs)))
@@ -322,8 +322,10 @@ impl Backups {
         // Recorded first, so that the post-backup hooks run even after a restart.
         if !pods.is_empty() {
             let pending: Value = pods.iter().map(|pod| pod.0.clone()).collect();
-            on_disk(&self.path(PENDING_HOOKS), move |path| images::durable::write_json(path, &pending))
-                .await?;
+            on_disk(&self.data_path(PENDING_HOOKS_FILE), move |path| {
+                images::durable::write_json(path, &pending)
+            })
+            .await?;
         }
 
         for pod in &pods {
@@ -363,13 +365,13 @@ impl Backups {
 
             let path = provisioned_path(&volume)?;
             let is_removable = volume.is_deleting() && volume.finalizers().len() <= 1;
-            (!is_removable).then(|| (PathBuf::from(path), selection::label(&volume)))
+            (!is_removable).then(|| (PathBuf::from(path), selection::claim_label(&volume)))
         };
 
         let gone_error = || BackupError::Invalid("it was moved or deleted during the backup".into());
         let (path, claim) = locate().ok_or_else(gone_error)?;
         let time = clock::agreed();
-        let mut tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::VOLUME);
+        let mut tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::VOLUME_KIND);
         tags.push(format!("claim={claim}"));
 
         let Saved { snapshot, bytes } = restic.save(&path, &tags, &[]).await?;
@@ -389,7 +391,7 @@ impl Backups {
             }
         }
 
-        let _ = files::remove_file(&self.path(PENDING_HOOKS));
+        let _ = files::remove_file(&self.data_path(PENDING_HOOKS_FILE));
         failures
     }
 
@@ -402,11 +404,11 @@ impl Backups {
             let what =
                 format!("the {}-backup command of pod {}/{}", phase.as_str(), pod.namespace(), pod.name());
             let message = format!("{what} failed: {why:.300}");
-            Report::warning(Pod::KIND, pod, "FailedBackupHook", &message).send_later(&self.cluster);
+            Report::warning(Pod::KIND, pod, "FailedBackupHook", &message).send_in_background(&self.cluster);
             HookFailure { message, is_tolerated: may_fail }
         };
 
-        let Some(hook) = hooks::of(pod, phase).map_err(|why| report_failure(why, false))? else {
+        let Some(hook) = hooks::hook_of(pod, phase).map_err(|why| report_failure(why, false))? else {
             return Ok(());
         };
         let running_container = state.containers.iter().find(|container| {
@@ -415,7 +417,7 @@ impl Backups {
         });
         let Some(container) = running_container else { return Ok(()) };
 
-        let command = probing::command(&self.runtime, &uid, &container.name, hook.command);
+        let command = probing::run_command(&self.runtime, &uid, &container.name, hook.command);
         let why = match tokio::time::timeout(hook.timeout, command).await {
             Ok(Ok((0, _))) => return Ok(()),
             Ok(Ok((code, output))) => {

@@ -37,14 +37,14 @@ struct Pending {
 }
 
 /// The copy that a volume waits for.
-pub fn of(volume: &Object) -> Option<VolumeCopy> {
+pub fn awaited_copy(volume: &Object) -> Option<VolumeCopy> {
     let Pending { path, copy } = serde_json::from_str(volume.annotation(RESTORE_ANNOTATION)?).ok()?;
     (provisioned_path(volume) == Some(path.as_str())).then_some(copy)
 }
 
 /// Makes a volume wait for a copy, at a new path in `parent`. `unique` must not have been used for this volume before.
 pub fn mark(volume: &mut Object, parent: &str, unique: &str, copy: VolumeCopy) {
-    let name = format!("{}_{}", volume.name(), selection::label(volume).replace('/', "_"));
+    let name = format!("{}_{}", volume.name(), selection::claim_label(volume).replace('/', "_"));
     let path = format!("{}/{name:.MAX_NAME_LEN$}_{unique:.8}", parent.trim_end_matches('/'));
     PersistentVolume::edit(volume).spec().local().path().set(&path);
     volume.set_annotation(RESTORE_ANNOTATION, &json!(Pending { path, copy }).to_string());
@@ -57,7 +57,7 @@ pub async fn run(backups: Arc<Backups>) {
         let mut has_failed = false;
         let volumes = marked_volumes(&changes.view(), backups.cluster.name());
         for volume in volumes {
-            let span = debug_span!("restore", volume = %selection::label(&volume));
+            let span = debug_span!("restore", volume = %selection::claim_label(&volume));
             has_failed |= !restore_and_unmark(&backups, volume.name()).instrument(span).await;
         }
 
@@ -70,7 +70,7 @@ pub async fn run(backups: Arc<Backups>) {
 }
 
 fn marked_volumes(view: &View, node: &str) -> Vec<Arc<Object>> {
-    let mut volumes = store::all(view, PersistentVolume::KIND, None);
+    let mut volumes = store::list_shared(view, PersistentVolume::KIND, None);
     volumes.retain(|volume| {
         volume.annotation(RESTORE_ANNOTATION).is_some() && volume_node(volume) == Some(node)
     });
@@ -80,7 +80,7 @@ fn marked_volumes(view: &View, node: &str) -> Vec<Arc<Object>> {
 /// Restores a volume if it waits, and removes its annotation. Returns whether that succeeded.
 async fn restore_and_unmark(backups: &Backups, name: &str) -> bool {
     let cluster = &backups.cluster;
-    let Ok(view) = backups.view().await else { return false };
+    let Ok(view) = backups.linearizable_view().await else { return false };
     let volume = store::get(&view, PersistentVolume::KIND, "", name);
     let Some(volume) = volume.filter(|volume| volume_node(volume) == Some(cluster.name())) else {
         return true;
@@ -89,7 +89,7 @@ async fn restore_and_unmark(backups: &Backups, name: &str) -> bool {
     let claim = selection::claim_of(&view, &volume);
     drop(view);
 
-    if let Some((copy, path)) = of(&volume).zip(provisioned_path(&volume)) {
+    if let Some((copy, path)) = awaited_copy(&volume).zip(provisioned_path(&volume)) {
         let restore_result = restore(backups, name, &copy, Path::new(path)).await;
         let kind = PersistentVolumeClaim::KIND;
         let report = match &restore_result {
@@ -136,7 +136,7 @@ async fn restore(backups: &Backups, name: &str, copy: &VolumeCopy, path: &Path) 
     let staging = with_suffix(path, ".restoring");
     let work = async {
         run_job(CreateStaging(staging.clone())).await.map_err(file_error(&staging))?;
-        let restic = backups.open(&backups.cluster.store.view()).await?;
+        let restic = backups.open_repository(&backups.cluster.store.view()).await?;
         restic.restore(&copy.snapshot, &staging).await?;
         run_job(Publish { staging: staging.clone(), volume: path.into() }).await.map_err(file_error(path))
     };
@@ -168,13 +168,13 @@ mod tests {
             "metadata": {"name": "pvc-1", "annotations": {"pv.kubernetes.io/provisioned-by": "skein.dev/local-path"}},
             "spec": {"local": {"path": "/v/pvc-1_x_db"}, "claimRef": {"namespace": "x", "name": "db"}},
         }));
-        assert_eq!(of(&volume), None);
+        assert_eq!(awaited_copy(&volume), None);
 
         mark(&mut volume, "/v/", "0123456789", VolumeCopy::default());
         assert_eq!(provisioned_path(&volume), Some("/v/pvc-1_x_db_01234567"));
-        assert_eq!(of(&volume), Some(VolumeCopy::default()));
+        assert_eq!(awaited_copy(&volume), Some(VolumeCopy::default()));
 
         volume.0["spec"]["local"]["path"] = json!("/v/pvc-1_moved");
-        assert_eq!(of(&volume), None);
+        assert_eq!(awaited_copy(&volume), None);
     }
 }

@@ -26,7 +26,7 @@ use crate::volumes;
 use crate::volumes::jobs::Resolve;
 
 /// The directory of restic's cache and temporary files, below the data directory.
-pub const DIRECTORY: &str = "restic";
+pub const RESTIC_DIRECTORY: &str = "restic";
 const MIN_VERSION: (u32, u32) = (0, 14);
 /// The first version that restores sparse files.
 const MIN_SPARSE_VERSION: (u32, u32) = (0, 15);
@@ -110,7 +110,7 @@ impl Restic {
         tunnel: Option<Tunnel>,
     ) -> Result<Restic, BackupError> {
         let version = version(node).await?;
-        let directory = data.join(DIRECTORY);
+        let directory = data.join(RESTIC_DIRECTORY);
 
         let temporary = directory.join("tmp");
         for path in [&directory, &temporary] {
@@ -214,7 +214,7 @@ impl Restic {
         debug!(pid, ?status, "restic has exited");
 
         let status = status.map_err(|error| failed(error.to_string()))?;
-        let only_files_vanished = status.code() == Some(EXIT_INCOMPLETE) && !error_output.has_unreadable;
+        let only_files_vanished = status.code() == Some(EXIT_INCOMPLETE) && !error_output.has_unreadable_file;
         let is_done = status.success() || (accept == Accept::VanishedFiles && only_files_vanished);
         match exchange_result {
             Ok(value) if is_done => Ok(value),
@@ -433,7 +433,7 @@ async fn wait_until_stalled(pid: u32, period: Duration) {
 struct ErrorOutput {
     lines: VecDeque<String>,
     /// Whether a file that still exists could not be read.
-    has_unreadable: bool,
+    has_unreadable_file: bool,
 }
 
 impl ErrorOutput {
@@ -460,7 +460,7 @@ impl ErrorOutput {
                 return;
             }
 
-            self.has_unreadable = true;
+            self.has_unreadable_file = true;
             format!("cannot read {}: {why}", text(&json["item"]).unwrap_or_default())
         } else {
             text(&json["message"]).unwrap_or_else(|| line.into())
@@ -494,7 +494,7 @@ mod tests {
             messages.add(&format!(
                 r#"{{"message_type":"error","error":{error},"during":"archival","item":"v/a"}}"#
             ));
-            (messages.has_unreadable, messages.text())
+            (messages.has_unreadable_file, messages.text())
         };
         assert_eq!(report(r#"{"Op":"lstat","Path":"v/a","Err":2}"#), (false, String::new()));
         assert_eq!(report(r#"{"message":"lstat v/a: no such file or directory"}"#), (false, String::new()));

@@ -22,7 +22,7 @@ use super::{BackupError, Backups, file_error, pending};
 use crate::clock;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Target, WriteOptions};
-use crate::recovery::AUDIT;
+use crate::recovery::RECOVERY_AUDIT_PREFIX;
 use crate::store::{self, read_json};
 use crate::volume_moves::{Fill, FillRequest, Mover};
 use crate::volumes;
@@ -52,7 +52,7 @@ impl Backups {
         &self,
         FillRequest { origin, claim, directory, .. }: FillRequest,
     ) -> Result<(), BackupError> {
-        let restic = self.open(&self.view().await?).await?;
+        let restic = self.open_repository(&self.linearizable_view().await?).await?;
         restic.restore(origin[&claim].as_str().unwrap_or(""), &directory).await?;
 
         let publish = Publish { staging: directory.clone(), volume: directory.clone() };
@@ -69,8 +69,8 @@ impl Backups {
             return Err(BackupError::Invalid("name one volume with --from, and at least one without".into()));
         }
 
-        let view = self.view().await?;
-        let restic = self.open(&view).await?;
+        let view = self.linearizable_view().await?;
+        let restic = self.open_repository(&view).await?;
         let snapshots = restic.snapshots().await?;
 
         let mut result = VolumeRestoring::default();
@@ -85,7 +85,7 @@ impl Backups {
             };
             let manifest_snapshot = match &backup {
                 Some(id) => Some(catalog::find(&snapshots, id)?),
-                None => catalog::newest_with(&snapshots, &self.lineage(&view), &label),
+                None => catalog::newest_with_claim(&snapshots, &self.lineage(&view), &label),
             };
             let source = find_source(&restic, manifest_snapshot, &label).await?;
 
@@ -114,7 +114,7 @@ impl Backups {
 
         if !dry_run {
             for (objects, has_claim) in to_create {
-                self.create(objects, has_claim).await?;
+                self.create_volume_and_claim(objects, has_claim).await?;
             }
         }
 
@@ -123,13 +123,17 @@ impl Backups {
 
     /// This cluster, and the one that it was restored from.
     fn lineage(&self, view: &View) -> Vec<String> {
-        let audits = view.prefix(AUDIT.as_bytes(), None).filter_map(read_json::<Value>);
+        let audits = view.prefix(RECOVERY_AUDIT_PREFIX.as_bytes(), None).filter_map(read_json::<Value>);
         let earlier = audits.filter_map(|audit| Some(audit["cluster"].as_str()?.to_string()));
         earlier.chain([self.cluster.identity.cluster.clone()]).collect()
     }
 
     /// The volume comes first, so that the claim never gets an empty one.
-    async fn create(&self, [volume, claim]: [Object; 2], has_claim: bool) -> Result<(), BackupError> {
+    async fn create_volume_and_claim(
+        &self,
+        [volume, claim]: [Object; 2],
+        has_claim: bool,
+    ) -> Result<(), BackupError> {
         let objects = &self.objects;
         let options = WriteOptions::default;
         let name = volume.name().to_string();

@@ -21,7 +21,7 @@ use super::catalog::{self, Manifest};
 use super::jobs::{Job, SavedBlobs, SavedVolumes};
 use super::restic::Restic;
 use super::selection::{self, Group};
-use super::settings::{HISTORY, History, REQUEST, SETTINGS, Settings};
+use super::settings::{HISTORY_KEY, History, REQUEST_KEY, SETTINGS, Settings};
 use super::{BackupError, Backups};
 use crate::clock;
 use crate::images::digests;
@@ -42,10 +42,10 @@ const MAX_STORED_LINES: usize = 20;
 /// Runs while this node leads.
 pub async fn lead(backups: &Backups, epoch: Epoch) {
     let store = &backups.cluster.store;
-    let mut changes = store.subscribe().key(SETTINGS).key(REQUEST).key(HISTORY);
+    let mut changes = store.subscribe().key(SETTINGS).key(REQUEST_KEY).key(HISTORY_KEY);
     loop {
         let view = changes.view();
-        let Ok(settings) = Settings::of(&view) else {
+        let Ok(settings) = Settings::from_view(&view) else {
             drop(view);
             if changes.changed().await.is_err() {
                 return;
@@ -53,24 +53,29 @@ pub async fn lead(backups: &Backups, epoch: Epoch) {
             continue;
         };
 
-        let history = History::of(&view);
+        let history = History::from_view(&view);
         let now = clock::agreed();
-        let id_if_due = || settings.is_due(&history, now.as_second()).then(super::new_id);
+        let id_if_due = || settings.is_due(&history, now.as_second()).then(super::new_backup_id);
         if let Some((id, started)) = history.running.clone() {
             let why = "it was interrupted, because the leader changed".into();
-            write_history(backups, epoch, &view, history.after(finished_run(id, started, Err(why)), true))
-                .await;
-        } else if let Some(id) = store::get_json(&view, REQUEST).or_else(id_if_due) {
+            write_history(
+                backups,
+                epoch,
+                &view,
+                history.after_run(finished_run(id, started, Err(why)), true),
+            )
+            .await;
+        } else if let Some(id) = store::get_json(&view, REQUEST_KEY).or_else(id_if_due) {
             let running = History { running: Some((id.clone(), now)), ..history.clone() };
             let is_started = write_history(backups, epoch, &view, running).await;
             drop(view);
 
             if is_started {
                 let is_over =
-                    |view: &View| History::of(view).running.is_none_or(|(running, _)| running != id);
+                    |view: &View| History::from_view(view).running.is_none_or(|(running, _)| running != id);
                 let backup = run_backup(backups, &id, now).instrument(debug_span!("backup", %id));
                 tokio::select! {
-                    run = backup => finish(backups, epoch, run).await,
+                    run = backup => record_finished_run(backups, epoch, run).await,
                     _ = changes.wait_for(is_over) => {}
                 }
             }
@@ -83,25 +88,25 @@ pub async fn lead(backups: &Backups, epoch: Epoch) {
 
 /// Writes the history, unless the records have changed since `view`. A backup that starts takes the request.
 async fn write_history(backups: &Backups, epoch: Epoch, view: &View, history: History) -> bool {
-    let mut plan = TransactionBuilder::new().put(HISTORY, json!(history).to_string());
-    for key in [SETTINGS, HISTORY, REQUEST] {
+    let mut plan = TransactionBuilder::new().put(HISTORY_KEY, json!(history).to_string());
+    for key in [SETTINGS, HISTORY_KEY, REQUEST_KEY] {
         plan = plan.expect_unchanged(key, view.get(key.as_bytes()));
     }
 
     if history.running.is_some() {
-        plan = plan.delete(REQUEST);
+        plan = plan.delete(REQUEST_KEY);
     }
 
     let store = &backups.cluster.store;
     if let Ok(revision) = store.transact(plan.build(), Some(epoch)).await {
-        return store.at_least(revision).await.is_some();
+        return store.view_at_least(revision).await.is_some();
     }
 
     tokio::time::sleep(timing::RETRY_PAUSE).await;
     false
 }
 
-async fn finish(backups: &Backups, epoch: Epoch, run: BackupRun) {
+async fn record_finished_run(backups: &Backups, epoch: Epoch, run: BackupRun) {
     match run.result {
         BackupResult::Complete => info!(id = run.id, warnings = ?run.warnings, "backup complete"),
         result => warn!(id = run.id, problems = ?run.problems, "backup {}", result.as_str()),
@@ -110,9 +115,9 @@ async fn finish(backups: &Backups, epoch: Epoch, run: BackupRun) {
     let has_abandoned = backups.has_abandoned.swap(false, Ordering::Relaxed);
     loop {
         let view = backups.cluster.store.view();
-        let history = History::of(&view);
+        let history = History::from_view(&view);
         if history.running.is_none()
-            || write_history(backups, epoch, &view, history.after(run.clone(), has_abandoned)).await
+            || write_history(backups, epoch, &view, history.after_run(run.clone(), has_abandoned)).await
         {
             return;
         }
@@ -137,7 +142,7 @@ fn finished_run(id: String, started: Timestamp, saved: Result<Manifest, String>)
 
 async fn run_backup(backups: &Backups, id: &str, started: Timestamp) -> BackupRun {
     let opened = async {
-        let restic = backups.open(&backups.view().await?).await?;
+        let restic = backups.open_repository(&backups.linearizable_view().await?).await?;
         restic.unlock().await.map(|()| restic)
     };
     let restic = match opened.await {
@@ -147,7 +152,7 @@ async fn run_backup(backups: &Backups, id: &str, started: Timestamp) -> BackupRu
     let save_result = save(backups, &restic, id).await.map_err(|error| error.to_string());
 
     // Also after a failure, whose leftovers may be what fills the repository.
-    let retention_result = expire(backups, &restic, id).await;
+    let retention_result = apply_retention(backups, &restic, id).await;
     let mut run = finished_run(id.into(), started, save_result);
     if let Err(error) = retention_result {
         run.warnings.push(format!("old backups were not removed: {error}"));
@@ -157,7 +162,7 @@ async fn run_backup(backups: &Backups, id: &str, started: Timestamp) -> BackupRu
 }
 
 async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, BackupError> {
-    let view = backups.view().await?;
+    let view = backups.linearizable_view().await?;
     let cluster = &backups.cluster.identity.cluster;
     let time = clock::agreed();
 
@@ -168,15 +173,18 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
     // Select the contents.
     let snapshot_view = view.clone();
     let task_failed = |error: tokio::task::JoinError| BackupError::Invalid(error.to_string());
-    let planned = clock::blocking(move || (selection::select(&snapshot_view), images(&snapshot_view))).await;
+    let planned =
+        clock::blocking(move || (selection::select(&snapshot_view), blobs_by_image(&snapshot_view))).await;
     let (selection::Selection { volumes, objects, groups, left_out, warnings }, images) =
         planned.map_err(task_failed)?;
     debug!(volumes = volumes.len(), images = images.len(), ?left_out, "selected the contents");
 
     // Save the state, preceded by a line with the data keys.
-    let state = backup::make(&backups.cluster, view).await.map_err(task_failed)?;
+    let state = backup::create_backup(&backups.cluster, view).await.map_err(task_failed)?;
     let chunks = std::iter::once(format!("{}\n", json!(*keys)).into_bytes()).chain(state);
-    let state = restic.save_file(catalog::STATE, chunks, &catalog::tags(cluster, id, catalog::STATE)).await?;
+    let state = restic
+        .save_file(catalog::STATE_KIND, chunks, &catalog::tags(cluster, id, catalog::STATE_KIND))
+        .await?;
 
     let contents = BackupContents {
         id: id.into(),
@@ -188,8 +196,13 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
         ..Default::default()
     };
 
-    let mut manifest =
-        Manifest { format: catalog::FORMAT, contents, state: state.snapshot, objects, ..Default::default() };
+    let mut manifest = Manifest {
+        format: catalog::MANIFEST_FORMAT,
+        contents,
+        state: state.snapshot,
+        objects,
+        ..Default::default()
+    };
     save_volumes(backups, revision, groups, &mut manifest.contents).await;
 
     let mut missing_blobs = images.values().flatten().copied().collect();
@@ -224,12 +237,12 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
 
     // The manifest is saved last, because it is what makes the snapshots a backup.
     let text = std::iter::once(json!(manifest).to_string().into_bytes());
-    restic.save_file(catalog::MANIFEST, text, &manifest.tags(bytes)).await?;
+    restic.save_file(catalog::MANIFEST_KIND, text, &manifest.tags(bytes)).await?;
     Ok(manifest)
 }
 
 /// The blobs of each image. An image that only containers still use goes by its digest.
-fn images(view: &View) -> BTreeMap<String, Vec<Digest>> {
+fn blobs_by_image(view: &View) -> BTreeMap<String, Vec<Digest>> {
     let mut images = BTreeMap::new();
     let mut tagged_digests = BTreeSet::new();
     for image in store::list(view, Image::KIND, None) {
@@ -240,7 +253,7 @@ fn images(view: &View) -> BTreeMap<String, Vec<Digest>> {
         }
     }
 
-    for image in holds::all(view) {
+    for image in holds::held_records(view) {
         let digest = Image::of(&image).spec().digest();
         if !tagged_digests.contains(digest)
             && let Some(blobs) = digests(&image)
@@ -352,20 +365,21 @@ async fn save_blobs(
 }
 
 /// Removes the backups beyond the number to keep, and what unfinished ones left.
-async fn expire(backups: &Backups, restic: &Restic, current: &str) -> Result<(), BackupError> {
+async fn apply_retention(backups: &Backups, restic: &Restic, current: &str) -> Result<(), BackupError> {
     let snapshots = restic.snapshots_for_removal().await?;
-    let view = backups.view().await?;
+    let view = backups.linearizable_view().await?;
     let Some(in_use) = super::snapshots_in_use(&view) else { return Ok(()) };
 
     let cluster = backups.cluster.identity.cluster.as_str();
-    let keep = Settings::of(&view)?.schedule.keep;
-    let may_prune = History::of(&view).may_prune(clock::agreed().as_second())
+    let keep = Settings::from_view(&view)?.schedule.keep;
+    let may_prune = History::from_view(&view).may_prune(clock::agreed().as_second())
         && !backups.has_abandoned.load(Ordering::Relaxed);
     drop(view);
 
     // A node that was lost during this backup has left its lock.
     restic.unlock().await?;
-    super::forget(restic, &catalog::retention(&snapshots, (cluster, current), keep, &in_use)).await?;
+    super::forget_snapshots(restic, &catalog::retention(&snapshots, (cluster, current), keep, &in_use))
+        .await?;
     if may_prune {
         restic.prune().await?;
     }

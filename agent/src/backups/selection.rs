@@ -35,7 +35,7 @@ pub struct Selection {
 }
 
 /// `NAMESPACE/NAME` of the claim that a volume has or had, or else the volume's name.
-pub fn label(volume: &Object) -> String {
+pub fn claim_label(volume: &Object) -> String {
     let claim = PersistentVolume::of(volume).spec().claim_ref();
     if claim.exists() { format!("{}/{}", claim.namespace(), claim.name()) } else { volume.name().into() }
 }
@@ -92,7 +92,7 @@ pub fn select(view: &View) -> Selection {
         };
 
         let claim = claim_of(view, &volume);
-        let label = label(&volume);
+        let label = claim_label(&volume);
         let options = claim.as_ref().and_then(|_| options_by_claim.remove(&label)).unwrap_or_default();
         let Some(node) = provisioned_path(&volume).and(volume_node(&volume)) else {
             selection.left_out.push(format!("{label}: it is not a directory that skein provisioned"));
@@ -110,7 +110,7 @@ pub fn select(view: &View) -> Selection {
         }
 
         let name = volume.name().to_string();
-        let copy = pending::of(&volume);
+        let copy = pending::awaited_copy(&volume);
         if copy.is_none() {
             let groups = selection.groups.entry(node.into()).or_default();
             let mut group = Group { volumes: [name.clone()].into(), pods: options.pods.clone() };

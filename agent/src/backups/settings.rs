@@ -11,14 +11,14 @@ use zeroize::Zeroizing;
 
 use super::{BackupError, from_json};
 use crate::keyring::Secrets;
-pub use crate::keyring::data_keys::BACKUP_SETTINGS as SETTINGS;
+pub use crate::keyring::data_keys::BACKUP_SETTINGS_KEY as SETTINGS;
 use crate::recovery::backup::Schedule;
 use crate::store;
 
-/// The key of [`History`]. Like [`REQUEST`], it is not restored with the cluster state.
-pub const HISTORY: &str = "c/backup/history";
+/// The key of [`History`]. Like [`REQUEST_KEY`], it is not restored with the cluster state.
+pub const HISTORY_KEY: &str = "c/backup/history";
 /// The key of the ID of a backup that an operator has asked for.
-pub const REQUEST: &str = "c/backup/request";
+pub const REQUEST_KEY: &str = "c/backup/request";
 pub const DEFAULT_SCHEDULE: Schedule = Schedule { every_s: 86_400, keep: 7 };
 /// A scheduled backup is retried this long after a failure.
 const RETRY_S: i64 = 600;
@@ -93,11 +93,11 @@ pub fn seal(credentials: &BackupCredentials, keys: &Secrets, nonce: [u8; 12]) ->
 }
 
 impl Settings {
-    pub fn of(view: &View) -> Result<Settings, BackupError> {
+    pub fn from_view(view: &View) -> Result<Settings, BackupError> {
         store::get_json(view, SETTINGS).ok_or(BackupError::NotConfigured)
     }
 
-    pub fn open(&self, keys: &Secrets) -> Result<BackupRepository, BackupError> {
+    pub fn decrypt_repository(&self, keys: &Secrets) -> Result<BackupRepository, BackupError> {
         let sealed = STANDARD.decode(&self.sealed).unwrap_or_default();
         let plaintext =
             keys.open_secret(SETTINGS.as_bytes(), &sealed).map_err(|_| BackupError::LostCredentials)?;
@@ -163,8 +163,8 @@ impl Settings {
 }
 
 impl History {
-    pub fn of(view: &View) -> History {
-        store::get_json(view, HISTORY).unwrap_or_default()
+    pub fn from_view(view: &View) -> History {
+        store::get_json(view, HISTORY_KEY).unwrap_or_default()
     }
 
     /// A restic that was abandoned may still be writing without its lock. Pruning would delete the data that
@@ -174,7 +174,7 @@ impl History {
     }
 
     /// The history after the running backup has ended.
-    pub fn after(&self, run: BackupRun, has_abandoned: bool) -> History {
+    pub fn after_run(&self, run: BackupRun, has_abandoned: bool) -> History {
         let abandoned = has_abandoned.then_some(run.ended).or(self.abandoned);
         let success = (run.result != BackupResult::Failed).then_some(run.started);
         let is_partial = |run: &BackupRun| run.result == BackupResult::Partial;
@@ -200,7 +200,7 @@ mod tests {
 
     fn run(history: &History, started: i64, result: BackupResult) -> History {
         let [started, ended] = [started, started + 50].map(|at| Timestamp::from_second(at).unwrap());
-        history.after(
+        history.after_run(
             BackupRun { id: "x".into(), started, ended, result, problems: vec![], warnings: vec![] },
             result == BackupResult::Partial,
         )
@@ -258,9 +258,9 @@ mod tests {
         let keys = Secrets::new(String::new(), [1; 32]);
         let credentials = BackupCredentials { password: "hunter2".into(), ..Default::default() };
         let settings = Settings { sealed: seal(&credentials, &keys, [2; 12]), ..settings(0) };
-        assert_eq!(settings.open(&keys).unwrap().credentials.password, "hunter2");
+        assert_eq!(settings.decrypt_repository(&keys).unwrap().credentials.password, "hunter2");
         assert!(matches!(
-            settings.open(&Secrets::new(String::new(), [3; 32])),
+            settings.decrypt_repository(&Secrets::new(String::new(), [3; 32])),
             Err(BackupError::LostCredentials)
         ));
 

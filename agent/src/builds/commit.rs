@@ -63,7 +63,7 @@ async fn create_image(
     images: &Images,
     PodCommit { pod, request }: PodCommit,
 ) -> io::Result<Digest> {
-    let _building = images.building.read().await;
+    let _building = images.build_lock.read().await;
     let pod = Object(pod);
     let store = images.store.clone();
     let (uid, name) = parse_ids(pod.uid(), &request.container)?;
@@ -83,10 +83,10 @@ async fn create_image(
             .push(history, Some(StepResult { layer: store.put_changes(changes)?, created: clock::wall() }))
             .map_err(io::Error::other)?;
 
-        draft.seal(&store)
+        draft.write_to_store(&store)
     });
 
-    super::record(images, &new_image.await?, request.tag.as_slice()).await.map_err(io::Error::other)
+    super::record_image(images, &new_image.await?, request.tag.as_slice()).await.map_err(io::Error::other)
 }
 
 fn apply_settings(draft: &mut Draft, pod: &Object, name: &str) {

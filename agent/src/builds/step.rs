@@ -25,7 +25,7 @@ use crate::images::build_cache;
 use crate::network::{self, networks};
 use crate::pods::spec;
 
-const NAME: &str = "build";
+const STEP_NAME: &str = "build";
 
 /// Runs a step to completion and removes everything but its layer. May block its thread.
 pub(super) async fn run(host: &Host, run: Run) -> io::Result<Option<Layer>> {
@@ -43,7 +43,7 @@ pub(super) async fn run(host: &Host, run: Run) -> io::Result<Option<Layer>> {
 
 async fn run_in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>> {
     let runtime = &host.builder.runtime;
-    let name = ContainerName::new(NAME).map_err(io::Error::other)?;
+    let name = ContainerName::new(STEP_NAME).map_err(io::Error::other)?;
     create_sandbox(host, uid, if run.has_network { host.network.as_deref() } else { Some("none") }).await?;
 
     let mut spec = ContainerSpec::new(name.clone(), run.image);
@@ -99,8 +99,8 @@ async fn create_sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io:
     let aliases: Vec<_> =
         fixed_hosts.iter().map(|(name, address)| json!({"ip": address, "hostnames": [name]})).collect();
     let mut pod = Object(json!({
-        "metadata": {"name": NAME, "namespace": "default", "uid": uid.as_str(), "annotations": {NETWORK: network.filter(|_| !is_isolated)}},
-        "spec": {"hostNetwork": network == Some("host"), "dnsPolicy": "ClusterFirst", "hostAliases": aliases, "containers": [{"name": NAME}]},
+        "metadata": {"name": STEP_NAME, "namespace": "default", "uid": uid.as_str(), "annotations": {NETWORK: network.filter(|_| !is_isolated)}},
+        "spec": {"hostNetwork": network == Some("host"), "dnsPolicy": "ClusterFirst", "hostAliases": aliases, "containers": [{"name": STEP_NAME}]},
     }));
     Sandbox {
         gateway_names: gateway_hosts.iter().map(|(name, _)| name.clone()).collect(),
@@ -111,8 +111,8 @@ async fn create_sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io:
     let block = networks::block_for(&cluster.store.view(), &pod, cluster.identity.member.block)
         .map_err(io::Error::other)?;
     let address = addresses.allocate(uid.as_str(), block).map_err(io::Error::other)?;
-    let spec =
-        spec::sandbox(&pod, &address.to_string(), NAME, "", cluster.network()).map_err(io::Error::other)?;
+    let spec = spec::sandbox(&pod, &address.to_string(), STEP_NAME, "", cluster.network())
+        .map_err(io::Error::other)?;
 
     match runtime.create_pod(spec.clone()).await.map_err(io::Error::other)?.network_namespace {
         Some(netns) if !is_isolated => {
@@ -134,7 +134,7 @@ fn mount_source(host: &Host, uid: &PodUid, number: usize, source: Source) -> io:
             chown(&path, Some(owner.0), Some(owner.1))?;
             path
         }
-        Source::Memory { parse_size: size } => {
+        Source::Memory { size } => {
             let name = VolumeName::new(format!("v{number}")).map_err(io::Error::other)?;
             return Ok(MountSource::EmptyDir { name, memory: true, size_bytes: size });
         }
@@ -145,7 +145,7 @@ fn mount_source(host: &Host, uid: &PodUid, number: usize, source: Source) -> io:
 
 fn cache_directory(data: &Path, id: &str, mode: u32, owner: (u32, u32)) -> io::Result<PathBuf> {
     let path = data
-        .join(build_cache::DIRECTORIES)
+        .join(build_cache::MOUNTS_DIRECTORY)
         .join(Digest::of(format!("{id} {mode} {owner:?}").as_bytes()).hex());
     if !path.is_dir() {
         files::create_private_dir(&path)?;

@@ -63,7 +63,7 @@ struct Reading {
 #[derive(Debug, Default)]
 pub struct Comparison {
     /// No correct clock shows an earlier time.
-    built_ms: i64,
+    build_time_ms: i64,
     me: Option<NodeId>,
     /// Empty while clocks are not compared.
     voters: Vec<NodeId>,
@@ -74,7 +74,7 @@ pub struct Comparison {
 impl Comparison {
     pub fn new(me: NodeId, built: Option<Timestamp>) -> Comparison {
         let built_ms = built.map_or(0, Timestamp::as_millisecond);
-        Comparison { built_ms, me: Some(me), ..Comparison::default() }
+        Comparison { build_time_ms: built_ms, me: Some(me), ..Comparison::default() }
     }
 
     pub fn set_voters(&mut self, voters: Vec<NodeId>) {
@@ -138,7 +138,7 @@ impl Comparison {
 
     /// The suspicion to report after a round of readings. It stays the same while the offset merely drifts, so that
     /// an idle cluster writes nothing.
-    pub fn conclude(&mut self, now: Now) -> Option<Suspicion> {
+    pub fn update_suspicion(&mut self, now: Now) -> Option<Suspicion> {
         match self.judge(now).verdict {
             Verdict::Trusted => self.suspicion = None,
             Verdict::Undecided if self.suspicion == Some(Suspicion::BeforeBuild) => self.suspicion = None,
@@ -153,7 +153,7 @@ impl Comparison {
     /// Clocks that precede the build are known to be wrong, so they have no say.
     fn median(&self, now: Now) -> Option<Median> {
         let times = self.voter_times(now).into_iter().map(|(_, wall_ms)| wall_ms);
-        let mut times: Vec<i64> = times.filter(|wall_ms| *wall_ms >= self.built_ms).collect();
+        let mut times: Vec<i64> = times.filter(|wall_ms| *wall_ms >= self.build_time_ms).collect();
         times.sort_unstable();
 
         let last = times.len().checked_sub(1)?;
@@ -161,7 +161,7 @@ impl Comparison {
     }
 
     fn verdict_on(&self, wall_ms: i64, median: Option<Median>, tolerance_ms: i64) -> Verdict {
-        if wall_ms < self.built_ms {
+        if wall_ms < self.build_time_ms {
             return Verdict::Suspect(Suspicion::BeforeBuild);
         }
         let Some(Median { earlier_ms, later_ms }) = median else { return Verdict::Trusted };

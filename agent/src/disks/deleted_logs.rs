@@ -41,7 +41,7 @@ pub async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>) {
 
         // A replica that is catching up may not have the namespace yet.
         if !deleted_uids.is_empty() {
-            let view = cluster.store.linearizable().await;
+            let view = cluster.store.linearizable_view().await;
             deleted_uids = view.map(|view| deleted_namespaces(&view, &pods)).unwrap_or_default();
         }
 

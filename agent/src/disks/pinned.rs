@@ -16,9 +16,9 @@ use serde_json::json;
 use tracing::warn;
 
 use crate::clock;
-use crate::images::{Images, copies, images, object_names};
+use crate::images::{Images, copies, image_kind, object_names};
 use crate::objects::holds;
-use crate::objects::image_records::{PULLED_BY, UNTAGGED};
+use crate::objects::image_records::{PULLED_BY, UNTAGGED_PREFIX};
 use crate::store::{TransactionBuilder, read_unversioned};
 
 /// Interval between two passes while no image changes.
@@ -32,11 +32,11 @@ const RETRY_DELAY: Duration = Duration::from_secs(3);
 pub async fn run(node_images: Arc<Images>) {
     let cluster = &node_images.cluster;
     let mut leadership = cluster.store.leadership();
-    let mut changes = cluster.store.subscribe().kinds(&[images()]);
+    let mut changes = cluster.store.subscribe().kinds(&[image_kind()]);
     loop {
         let epoch = leadership.borrow_and_update().epoch;
         let mut is_done = false;
-        if cluster.store.local().await.is_some() {
+        if cluster.store.local_view().await.is_some() {
             let view = changes.view();
             is_done = true;
 
@@ -65,7 +65,7 @@ fn plan(view: &View, new_uid: &dyn Fn() -> String) -> Vec<Transaction> {
         |key: &str| TransactionBuilder::new().expect_unchanged(key, view.get(key.as_bytes()));
     let mut transactions = Vec::new();
     let mut pinned_digests = BTreeSet::new();
-    for pod in holds::containers(view) {
+    for pod in holds::container_pods(view) {
         let Some(digest) = containers::image(&pod) else { continue };
         pinned_digests.insert(digest.to_string());
 
@@ -82,7 +82,7 @@ fn plan(view: &View, new_uid: &dyn Fn() -> String) -> Vec<Transaction> {
 
     // Release the holds that no container needs.
     let by_digest = |image: Object| (Image::of(&image).spec().digest().to_string(), image);
-    let holds_by_digest: BTreeMap<String, Object> = holds::all(view).map(by_digest).collect();
+    let holds_by_digest: BTreeMap<String, Object> = holds::held_records(view).map(by_digest).collect();
     for key in holds_by_digest
         .keys()
         .filter(|digest| !pinned_digests.contains(*digest))
@@ -92,7 +92,7 @@ fn plan(view: &View, new_uid: &dyn Fn() -> String) -> Vec<Transaction> {
     }
 
     // Refresh the hold of an image that has a record, and give a record to one that has only a hold.
-    let prefix = keys::prefix(images(), None);
+    let prefix = keys::prefix(image_kind(), None);
     let images_by_digest: BTreeMap<String, Object> = if pinned_digests.is_empty() {
         BTreeMap::new()
     } else {
@@ -111,7 +111,7 @@ fn plan(view: &View, new_uid: &dyn Fn() -> String) -> Vec<Transaction> {
                 transactions.push(expect_unchanged(&key).put(&key, image.to_vec()));
             }
             (None, Some(hold)) => {
-                let (record_key, image) = untagged(hold, &new_uid());
+                let (record_key, image) = untagged_record(hold, &new_uid());
                 transactions
                     .push(expect_unchanged(&key).expect_absent(&record_key).put(&record_key, image.to_vec()));
             }
@@ -128,12 +128,12 @@ pub fn digest_reference(name: &str, digest: &str) -> String {
         Ok(name) if name.registry() != OWN_REGISTRY => {
             format!("{}/{}@{digest}", name.registry(), name.path())
         }
-        _ => format!("{UNTAGGED}{digest}"),
+        _ => format!("{UNTAGGED_PREFIX}{digest}"),
     }
 }
 
 /// The key and the record of the same image without its tag.
-pub fn untagged(image: &Object, uid: &str) -> (String, Object) {
+pub fn untagged_record(image: &Object, uid: &str) -> (String, Object) {
     let reference = digest_reference(Image::of(image).spec().reference(), Image::of(image).spec().digest());
     let [name, _] = object_names(&reference);
     let mut record = image.clone();
@@ -142,12 +142,12 @@ pub fn untagged(image: &Object, uid: &str) -> (String, Object) {
     record.edit_meta().annotations().key(PULLED_BY).set_if_present(image.annotation(PULLED_BY));
     Image::edit(&mut record).spec().reference().set(&reference);
 
-    (keys::object(images(), "", &name), record)
+    (keys::object(image_kind(), "", &name), record)
 }
 
 /// Records the pinned images that only this node still has, because their tags were removed before a hold existed.
 async fn record_local_images(images: &Images, view: &View) {
-    let local_pods = holds::containers(view)
+    let local_pods = holds::container_pods(view)
         .into_iter()
         .filter(|pod| Pod::of(pod).spec().node_name() == images.cluster.name());
     let names = local_pods.filter_map(|pod| {
@@ -206,7 +206,7 @@ mod tests {
         let view = bed.view();
         assert!(plan(&view, &uid).is_empty(), "the second pass");
 
-        let prefix = keys::prefix(images(), None);
+        let prefix = keys::prefix(image_kind(), None);
         let records =
             view.prefix(prefix.as_bytes(), None).map(|entry| Object::from_slice(entry.value()).unwrap());
 
@@ -221,14 +221,14 @@ mod tests {
         let mut pod = container(&mut bed);
         containers::pin(&mut pod, &digest(1));
         bed.change("Pod", "a", |stored| *stored = pod.clone());
-        bed.write(holds::take(&pod, &bed.view()).build().ops);
+        bed.write(holds::hold_image(&pod, &bed.view()).build().ops);
         tag(&mut bed, 2);
         let both = ["docker.io/library/app:1".to_string(), format!("docker.io/library/app@{}", digest(1))];
         assert_eq!(settle(&mut bed), both);
 
         bed.remove(&pod);
         assert_eq!(settle(&mut bed), both, "it stays until it is pruned");
-        assert_eq!(holds::all(&bed.view()).count(), 0);
+        assert_eq!(holds::held_records(&bed.view()).count(), 0);
     }
 
     #[test]

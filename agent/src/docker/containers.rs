@@ -15,10 +15,10 @@ use super::{Context, Pruned, Scope, volumes};
 use crate::clock;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Target, state_conflict};
-use crate::store::all;
+use crate::store::list_shared;
 
 pub fn list(cx: Context<'_>, view: &View) -> Vec<Arc<Object>> {
-    let mut pods = all(view, Pod::KIND, Some(cx.namespace));
+    let mut pods = list_shared(view, Pod::KIND, Some(cx.namespace));
     pods.retain(|pod| pod.annotation_is_true(CONTAINER));
 
     if let Scope::Node(node) = cx.scope {
@@ -29,7 +29,7 @@ pub fn list(cx: Context<'_>, view: &View) -> Vec<Arc<Object>> {
 
 /// Returns the IDs of the removed containers.
 pub async fn prune(cx: Context<'_>, filters: &Filters) -> Result<Pruned<String>, ApiError> {
-    let mut candidates = list(cx, &cx.newest().await?);
+    let mut candidates = list(cx, &cx.linearizable_view().await?);
     candidates
         .retain(|pod| is_stopped(pod) && filters.allow_pruning(&labels::of(&pod.0), &pod.0, clock::agreed()));
 
@@ -58,7 +58,7 @@ async fn remove_stopped(cx: Context<'_>, pod: &Object) -> Result<(), ApiError> {
     };
 
     let target = Target::of(Pod::KIND, pod);
-    let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::exactly(pod) };
+    let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::with_uid_of(pod) };
     cx.authorized_deletion(target, cx.writer(Pod::KIND).delete_if(target, &options, check_stopped)).await?;
 
     if pod.annotation_is_true(REMOVE) {

@@ -30,7 +30,7 @@ pub async fn connect(
 
     let (endpoint, warnings) =
         docker_compat::network::endpoint(&network, settings).map_err(ApiError::BadRequest)?;
-    let changed_pod = change(objects, pod, |object| {
+    let changed_pod = edit_pod(objects, pod, |object| {
         // The write is repeated if the network is removed before it commits.
         network_name(&objects.store.view(), &network).map_err(|error| error.to_string())?;
 
@@ -54,9 +54,10 @@ pub async fn connect(
     };
 
     // The node could not connect the container, so the change is reverted.
-    let reverted_pod =
-        change(objects, pod, |object| docker_compat::network::disconnect(object, &default_network, &network))
-            .await?;
+    let reverted_pod = edit_pod(objects, pod, |object| {
+        docker_compat::network::disconnect(object, &default_network, &network)
+    })
+    .await?;
     wait_for_report(objects, pod, &reverted_pod, |report| report.failure.as_ref() != Some(&why)).await?;
 
     Err(ApiError::BadRequest(why))
@@ -67,9 +68,10 @@ pub async fn disconnect(objects: &Objects, pod: Target<'_>, name_or_id: &str) ->
     // A pod can name a network that does not exist.
     let network = network_name(&view, name_or_id).unwrap_or_else(|_| name_or_id.into());
     let default_network = networks::of_namespace(&view, pod.namespace);
-    let changed_pod =
-        change(objects, pod, |object| docker_compat::network::disconnect(object, &default_network, &network))
-            .await?;
+    let changed_pod = edit_pod(objects, pod, |object| {
+        docker_compat::network::disconnect(object, &default_network, &network)
+    })
+    .await?;
 
     wait_for_report(objects, pod, &changed_pod, |report| report.in_network(&network).is_none())
         .await
@@ -85,7 +87,7 @@ fn network_name(view: &View, name_or_id: &str) -> Result<String, ApiError> {
     super::networks::find(view, name_or_id).map(|network| network.name().into())
 }
 
-async fn change(
+async fn edit_pod(
     objects: &Objects,
     pod: Target<'_>,
     edit: impl Fn(&mut Object) -> Result<(), String>,

@@ -1,4 +1,4 @@
-//! Describes, tags, removes and prunes the cluster's images. Transfers are in [`crate::images`].
+//! Describes, tags, removes and prunes the cluster's images. Transfers are in [`crate::image_kind`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,14 +14,14 @@ use raft_store::View;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{Context, Pruned, stored};
+use super::{Context, Pruned, stored_object};
 use crate::clock;
 use crate::disks::pinned;
 use crate::images;
 use crate::images::{ImageError, Images};
 use crate::objects::references::{self, Reference};
 use crate::objects::{Freshness, Objects, Target, holds, state_conflict, write_error};
-use crate::store::{Attempts, TransactError, TransactionBuilder, all};
+use crate::store::{Attempts, TransactError, TransactionBuilder, list_shared};
 
 /// How long to wait for an image's configuration, which another node may hold.
 const CONFIG_TIMEOUT: Duration = Duration::from_secs(2);
@@ -74,9 +74,9 @@ async fn config(images: &Images, view: &View, digest: &str) -> Value {
 }
 
 /// The records of each image's names.
-pub fn by_id(view: &View) -> BTreeMap<String, Vec<Value>> {
+pub fn records_by_id(view: &View) -> BTreeMap<String, Vec<Value>> {
     let mut records: BTreeMap<String, Vec<Value>> = BTreeMap::new();
-    for record in all(view, Image::KIND, None) {
+    for record in list_shared(view, Image::KIND, None) {
         records.entry(digest_of(&record).into()).or_default().push(record.0.clone());
     }
     records
@@ -84,7 +84,7 @@ pub fn by_id(view: &View) -> BTreeMap<String, Vec<Value>> {
 
 /// Docker's list of images, the newest first.
 pub async fn summaries(images: &Images, view: &View) -> Vec<Value> {
-    let rows = by_id(view)
+    let rows = records_by_id(view)
         .into_iter()
         .map(|(digest, names)| async move { image::summary(&names, &config(images, view, &digest).await) });
 
@@ -136,7 +136,7 @@ fn plan_removal(
     }
 
     let digest = digest_of(&records[0]);
-    let mut all_names = all(view, Image::KIND, None);
+    let mut all_names = list_shared(view, Image::KIND, None);
     all_names.retain(|record| digest_of(record) == digest);
 
     let mut plan =
@@ -155,22 +155,22 @@ fn plan_removal(
     }
 
     // This removes the image's last name.
-    match holds::containers(view).iter().find(|pod| containers::image(pod) == Some(digest)) {
+    match holds::container_pods(view).iter().find(|pod| containers::image(pod) == Some(digest)) {
         None => removal.deleted = Some(digest.into()),
         Some(user) => {
             let has_tag = removal.untagged.iter().any(|name| !name.contains('@'));
             if !force || !has_tag {
-                return Err(in_use(name, user, has_tag));
+                return Err(in_use_message(name, user, has_tag));
             }
 
-            let (key, record) = pinned::untagged(&records[0], &clock::uuid());
+            let (key, record) = pinned::untagged_record(&records[0], &clock::uuid());
             plan = plan.put(&key, record.to_vec());
         }
     }
     Ok((plan, removal))
 }
 
-fn in_use(image: &str, pod: &Object, has_tag: bool) -> String {
+fn in_use_message(image: &str, pod: &Object, has_tag: bool) -> String {
     let name = containers::names::display_name(&pod.0);
     let flag = if pod.namespace() == "default" { String::new() } else { format!("-n {} ", pod.namespace()) };
     let or_untag = if has_tag { ", or use --force to remove only the tag" } else { "" };
@@ -181,20 +181,20 @@ fn in_use(image: &str, pod: &Object, has_tag: bool) -> String {
 
 /// The records that no pod or workload uses in one view. Finding them decodes every pod, so a prune does that again
 /// only after a conflict.
-struct Unused {
+struct UnusedImages {
     view: View,
     records: Vec<Object>,
 }
 
-impl Unused {
-    fn in_view(view: &View) -> Unused {
+impl UnusedImages {
+    fn find_in(view: &View) -> UnusedImages {
         let mut used_images = BTreeSet::new();
         for user in references::possible_users(view, None) {
             image::add_used(&user, &mut used_images);
         }
 
         let records = image::unused(&records(view), &used_images).into_iter().cloned().map(Object).collect();
-        Unused { view: view.clone(), records }
+        UnusedImages { view: view.clone(), records }
     }
 
     /// Plans to remove a record, provided that it is still unused and still names the same image. `view` may be newer
@@ -211,7 +211,7 @@ impl Unused {
                 && digest_of(record) == digest_of(candidate)
         };
         let is_stored =
-            stored(view, Image::KIND, "", candidate.name()).is_some_and(|record| is_same(&record));
+            stored_object(view, Image::KIND, "", candidate.name()).is_some_and(|record| is_same(&record));
         if !is_stored || !self.records.iter().any(is_same) {
             return Err(state_conflict(format!("image {name} was replaced or taken into use")));
         }
@@ -225,7 +225,7 @@ impl Unused {
         let mut is_retry = false;
         transact(objects, |view| {
             if is_retry {
-                *self = Unused::in_view(view);
+                *self = UnusedImages::find_in(view);
             }
 
             is_retry = true;
@@ -243,8 +243,8 @@ pub async fn prune(
     filters: &Filters,
     include_tagged: bool,
 ) -> Result<PrunedImages, ApiError> {
-    let view = cx.newest().await?;
-    let mut unused_images = Unused::in_view(&view);
+    let view = cx.linearizable_view().await?;
+    let mut unused_images = UnusedImages::find_in(&view);
     let mut candidates = unused_images.records.clone();
     candidates.retain(|record| include_tagged || image::is_dangling(&record.0));
 
@@ -279,7 +279,7 @@ async fn matches_filters(images: &Images, view: &View, record: &Object, filters:
 }
 
 fn records(view: &View) -> Vec<Value> {
-    all(view, Image::KIND, None).iter().map(|record| record.0.clone()).collect()
+    list_shared(view, Image::KIND, None).iter().map(|record| record.0.clone()).collect()
 }
 
 fn digest_of(record: &Object) -> &str {
@@ -321,7 +321,9 @@ pub fn image_error(error: ImageError) -> ApiError {
         | ImageError::Ambiguous { .. }
         | ImageError::NotPushed(_)
         | ImageError::NotPulled { .. } => ApiError::BadRequest(error.to_string()),
-        ImageError::NotFound { name } => ApiError::NotFound { resource: images::images().resource(), name },
+        ImageError::NotFound { name } => {
+            ApiError::NotFound { resource: images::image_kind().resource(), name }
+        }
         ImageError::Write(error) => write_error(error),
         error => ApiError::Internal(error.to_string()),
     }

@@ -15,13 +15,13 @@ use crate::clock;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::references::{self, USER_KINDS};
 use crate::objects::{Target, WriteOptions, Written, network};
-use crate::store::all;
+use crate::store::list_shared;
 
 /// The fields by which a list of networks can be filtered.
 pub const FILTERS: [&str; 5] = ["name", "label", "id", "driver", "type"];
 
 fn all_cloned(view: &View, kind: &Kind) -> Vec<Object> {
-    all(view, kind, None).into_iter().map(std::sync::Arc::unwrap_or_clone).collect()
+    list_shared(view, kind, None).into_iter().map(std::sync::Arc::unwrap_or_clone).collect()
 }
 
 /// The network with this name or ID.
@@ -47,7 +47,7 @@ fn describe(scope: Scope<'_>, network: &Object, pods: &[Object]) -> Value {
 
 /// The networks that match, without their containers.
 pub fn list(scope: Scope<'_>, view: &View, filters: &Filters) -> Vec<Value> {
-    let mut networks = all(view, Network::KIND, None);
+    let mut networks = list_shared(view, Network::KIND, None);
     networks.retain(|network| {
         filters.matches(|field, value| match field {
             "name" => is_named(shown_name(scope, network), value),
@@ -70,7 +70,7 @@ pub fn inspect(scope: Scope<'_>, view: &View, name_or_id: &str) -> Result<Value,
 pub async fn create(cx: Context<'_>, request: Value) -> Result<Written, ApiError> {
     let (mut network, warnings) = docker_compat::network::create(request).map_err(ApiError::BadRequest)?;
     if !warnings.is_empty() {
-        network.set_annotation(docker_compat::network::WARNINGS, &warnings.join("; "));
+        network.set_annotation(docker_compat::network::WARNINGS_ANNOTATION, &warnings.join("; "));
     }
 
     let objects = cx.writer(Network::KIND);
@@ -80,13 +80,13 @@ pub async fn create(cx: Context<'_>, request: Value) -> Result<Written, ApiError
 
 /// Removes a network that nothing uses, and returns its name.
 pub async fn remove(cx: Context<'_>, name_or_id: &str) -> Result<String, ApiError> {
-    let network = find(&cx.newest().await?, name_or_id)?;
+    let network = find(&cx.linearizable_view().await?, name_or_id)?;
     remove_network(cx, &network).await
 }
 
 /// Removes the unused networks that match and that the caller may delete.
 pub async fn prune(cx: Context<'_>, filters: &Filters) -> Result<Pruned<String>, ApiError> {
-    let mut candidates = all(&cx.newest().await?, Network::KIND, None);
+    let mut candidates = list_shared(&cx.linearizable_view().await?, Network::KIND, None);
     candidates.retain(|network| {
         network.name() != DEFAULT
             && filters.allow_pruning(&labels::of(&network.0), &network.0, clock::agreed())
@@ -113,7 +113,7 @@ pub async fn prune(cx: Context<'_>, filters: &Filters) -> Result<Pruned<String>,
 
 async fn remove_network(cx: Context<'_>, network: &Object) -> Result<String, ApiError> {
     let target = Target::of(Network::KIND, network);
-    let options = DeleteOptions::exactly(network);
+    let options = DeleteOptions::with_uid_of(network);
     let objects = cx.writer(Network::KIND);
 
     cx.authorized_deletion(target, objects.delete_if(target, &options, check_no_workload)).await?;
@@ -123,7 +123,7 @@ async fn remove_network(cx: Context<'_>, network: &Object) -> Result<String, Api
 /// Every deletion of a network checks for pods. A workload that has none can create one at any moment.
 fn check_no_workload(network: &Object, view: &View) -> Result<(), ApiError> {
     for kind in USER_KINDS.into_iter().filter(|kind| *kind != Pod::KIND) {
-        for workload in all(view, kind, None) {
+        for workload in list_shared(view, kind, None) {
             let is_old_revision = workload.controller_uid().is_some() && workload.0["spec"]["replicas"] == 0;
             if !is_old_revision
                 && references::networks(kind, &workload).iter().any(|name| name == network.name())
@@ -131,7 +131,7 @@ fn check_no_workload(network: &Object, view: &View) -> Result<(), ApiError> {
                 return Err(ApiError::Forbidden(format!(
                     "network {} is in use by {}: delete the objects that use it first",
                     network.name(),
-                    network::title(&workload)
+                    network::user_title(&workload)
                 )));
             }
         }

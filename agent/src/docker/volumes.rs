@@ -19,11 +19,11 @@ use raft_store::View;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Context, Pruned, Scope, is_gone_or_needed, stored};
+use super::{Context, Pruned, Scope, is_gone_or_needed, stored_object};
 use crate::clock;
 use crate::objects::unused_claims::ClaimUsers;
 use crate::objects::{Target, WriteOptions, state_conflict};
-use crate::store::all;
+use crate::store::list_shared;
 
 /// The fields by which volumes can be filtered.
 pub const FILTERS: [&str; 5] = ["name", "label", "label!", "dangling", "driver"];
@@ -52,14 +52,19 @@ pub struct PrunedVolumes {
 
 /// The claim of the volume with this name.
 pub fn find(cx: Context<'_>, view: &View, name: &str) -> Result<Arc<Object>, ApiError> {
-    let claim = names::of_object(name).ok().and_then(|claim| stored(view, CLAIM, cx.namespace, &claim));
+    let claim =
+        names::of_object(name).ok().and_then(|claim| stored_object(view, CLAIM, cx.namespace, &claim));
     claim.ok_or_else(|| ApiError::NotFound { resource: CLAIM.resource(), name: name.into() })
 }
 
 /// A claim in Docker's form. Its node and path are shown only to those who may read its PersistentVolume.
 fn describe(cx: Context<'_>, view: &View, claim: &Object) -> Value {
-    let bound_volume =
-        stored(view, PersistentVolume::KIND, "", PersistentVolumeClaim::of(claim).spec().volume_name());
+    let bound_volume = stored_object(
+        view,
+        PersistentVolume::KIND,
+        "",
+        PersistentVolumeClaim::of(claim).spec().volume_name(),
+    );
     let Some(bound_volume) =
         bound_volume.filter(|bound_volume| cx.may("get", PersistentVolume::KIND, bound_volume.name()))
     else {
@@ -104,7 +109,7 @@ fn select(cx: Context<'_>, view: &View, users: &ClaimUsers, filters: &Filters) -
         })
     };
 
-    let mut claims = all(view, CLAIM, Some(cx.namespace));
+    let mut claims = list_shared(view, CLAIM, Some(cx.namespace));
     claims.retain(|claim| is_in_scope(cx, view, claim) && matches(claim));
     claims
 }
@@ -136,11 +141,11 @@ pub async fn create(cx: Context<'_>, request: Value) -> Result<String, ApiError>
     let volume = VolumeRequest {
         is_anonymous: name.is_none(),
         name: name.unwrap_or_else(|| containers::anonymous_name(clock::random_u64)),
-        labels: pairs(request.labels).map(|(key, value)| format!("{key}={value}")).collect(),
-        options: DriverOptions::from_iter(pairs(request.driver_opts)),
+        labels: string_pairs(request.labels).map(|(key, value)| format!("{key}={value}")).collect(),
+        options: DriverOptions::from_iter(string_pairs(request.driver_opts)),
     };
 
-    let view = cx.newest().await?;
+    let view = cx.linearizable_view().await?;
     // The response tells whether the existing volume has these options.
     if let Ok(existing_claim) = find(cx, &view, &volume.name)
         && !volume.options.is_empty()
@@ -152,7 +157,7 @@ pub async fn create(cx: Context<'_>, request: Value) -> Result<String, ApiError>
     Ok(volume.name)
 }
 
-fn pairs(map: Option<serde_json::Map<String, Value>>) -> impl Iterator<Item = (String, String)> {
+fn string_pairs(map: Option<serde_json::Map<String, Value>>) -> impl Iterator<Item = (String, String)> {
     map.into_iter().flatten().map(|(key, value)| (key, value.as_str().unwrap_or("").into()))
 }
 
@@ -169,7 +174,7 @@ pub async fn ensure(cx: Context<'_>, view: &View, volume: &VolumeRequest) -> Res
     cx.require("create", Target { kind: CLAIM, namespace: cx.namespace, name: "" }).await?;
     match cx.writer(CLAIM).create(CLAIM, cx.namespace, claim.0.into(), WriteOptions::default()).await {
         Err(ApiError::AlreadyExists { .. }) => {
-            let view = cx.newest().await?;
+            let view = cx.linearizable_view().await?;
             let existing_claim = find(cx, &view, &volume.name)?;
             check_usable(cx, &view, &existing_claim, volume)
         }
@@ -212,7 +217,7 @@ fn check_usable(
 
 /// Removes a volume that nothing uses, with its data.
 pub async fn remove(cx: Context<'_>, name: &str) -> Result<(), ApiError> {
-    let view = cx.newest().await?;
+    let view = cx.linearizable_view().await?;
     let claim = find(cx, &view, name)?;
     if !is_in_scope(cx, &view, &claim) {
         return Err(state_conflict(format!(
@@ -241,7 +246,7 @@ pub async fn prune(
     filters: &Filters,
     include_named: bool,
 ) -> Result<PrunedVolumes, ApiError> {
-    let view = cx.newest().await?;
+    let view = cx.linearizable_view().await?;
     let users = ClaimUsers::in_namespace(&view, cx.namespace);
     let mut candidates = select(cx, &view, &users, filters);
     candidates.retain(|claim| is_dangling(claim, &users));
@@ -273,7 +278,7 @@ async fn remove_claim(cx: Context<'_>, claim: &Object) -> Result<(), ApiError> {
 /// Returns whether a terminating claim has disappeared in time.
 async fn wait_until_gone(cx: Context<'_>, claim: &Object) -> bool {
     let is_gone = |view: &View| {
-        stored(view, CLAIM, claim.namespace(), claim.name())
+        stored_object(view, CLAIM, claim.namespace(), claim.name())
             .is_none_or(|current| current.uid() != claim.uid())
     };
 

@@ -14,7 +14,7 @@ pub fn ports(cluster: &Cluster) -> Vec<u16> {
 
 /// Waits until a new member has published its key, if it needs one.
 pub async fn wait_for_key(cluster: &Cluster) {
-    while cluster.store.linearizable().await.is_none() {
+    while cluster.store.linearizable_view().await.is_none() {
         tokio::time::sleep(crate::timing::RETRY_PAUSE).await;
     }
     wait_for_key_of(cluster, cluster.name()).await;
@@ -22,7 +22,8 @@ pub async fn wait_for_key(cluster: &Cluster) {
 
 /// Waits until this node knows a member's key, if that member needs one.
 pub async fn wait_for_key_of(cluster: &Cluster, member: &str) {
-    let mut changes = cluster.store.subscribe().key(encryption::SETTING).key(encryption::report_key(member));
+    let mut changes =
+        cluster.store.subscribe().key(encryption::SETTING_KEY).key(encryption::report_key(member));
     let is_ready = |view: &raft_store::View| {
         encryption::setting(view).ports().is_empty() || encryption::report(view, member).is_some()
     };

@@ -13,7 +13,7 @@ const ECHO_PORT: u16 = 7;
 
 pub struct Layout {
     /// The default network.
-    pods: Network,
+    pod_network: Network,
     dns: DnsAddresses,
     pub vxlan_port: u16,
 }
@@ -35,7 +35,7 @@ impl Layout {
     fn new(network: &ClusterNetwork) -> Layout {
         let [local, fallback] = network.dns_addresses();
         Layout {
-            pods: network.default_network(),
+            pod_network: network.default_network(),
             dns: DnsAddresses { local, fallback },
             vxlan_port: network.vxlan_port,
         }
@@ -45,12 +45,12 @@ impl Layout {
         Layout::new(cluster.network())
     }
 
-    pub fn overlay(&self, member: &Member) -> Option<Ipv4Addr> {
-        self.pods.block(member.block).map(node_address)
+    pub fn overlay_address(&self, member: &Member) -> Option<Ipv4Addr> {
+        self.pod_network.block(member.block).map(node_address)
     }
 
     pub fn test_addresses(&self, member: &Member) -> Option<TestAddresses> {
-        let block = self.pods.block(member.block)?;
+        let block = self.pod_network.block(member.block)?;
         Some(TestAddresses { client: block.address(), server: SocketAddrV4::new(block.last(), ECHO_PORT) })
     }
 

@@ -16,7 +16,7 @@ use super::Finding;
 use crate::clock::{self, blocking};
 use crate::config::Config;
 use crate::disks;
-use crate::objects::guards::all;
+use crate::objects::guards::list_shared;
 
 /// The OCI runtime calls mount_setattr(2).
 const OLDEST_KERNEL: [u32; 2] = [5, 12];
@@ -36,7 +36,7 @@ pub async fn examine(config: &Config, overlay_ports: &[u16]) -> Vec<Finding> {
     let data = config.data.ancestors().find(|path| path.exists()).unwrap_or(Path::new(".")).to_owned();
     let disk = check_disk_with_timeout(&data).await;
     let checks = blocking(move || {
-        let release = read("/proc/sys/kernel/osrelease");
+        let release = read_or_empty("/proc/sys/kernel/osrelease");
         [
             ("kernel", check_kernel(release.trim(), CgroupVersion::of_host() == Some(CgroupVersion::V2))),
             ("modules", network.and_then(|()| check_overlay_module())),
@@ -47,14 +47,14 @@ pub async fn examine(config: &Config, overlay_ports: &[u16]) -> Vec<Finding> {
     });
 
     let results = checks.await.into_iter().flatten();
-    let mut findings = Vec::from_iter(user_namespace());
+    let mut findings = Vec::from_iter(user_namespace_fault());
     findings.extend(results.map(|(topic, result)| Finding::of(topic, result)));
     findings.push(firewall(config, overlay_ports).await);
     findings.extend(unreadable_tables().await);
     findings
 }
 
-fn user_namespace() -> Option<Finding> {
+fn user_namespace_fault() -> Option<Finding> {
     let error = runtime::check_user_namespace().err()?;
     Some(Finding::of("privileges", Err(error.to_string())))
 }
@@ -108,7 +108,7 @@ pub(super) fn check_ports(config: &Config, vxlan_port: u16) -> Finding {
     Finding::of("ports", result)
 }
 
-fn read(path: &str) -> String {
+fn read_or_empty(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
@@ -124,7 +124,7 @@ fn check_kernel(release: &str, has_cgroup_v2: bool) -> CheckResult {
 }
 
 fn has_file_system(name: &str) -> bool {
-    read("/proc/filesystems").contains(&format!("\t{name}\n"))
+    read_or_empty("/proc/filesystems").contains(&format!("\t{name}\n"))
         || std::process::Command::new("modprobe")
             .args(["-nq", name])
             .status()
@@ -134,8 +134,10 @@ fn has_file_system(name: &str) -> bool {
 /// Checks for the NFS client, if a PersistentVolume or a pod uses an export.
 pub(super) async fn nfs_client(view: &raft_store::View) -> Option<Finding> {
     let is_nfs = |source: &serde_json::Value| source["nfs"].is_object();
-    let is_used = all(view, PersistentVolume::KIND, None).iter().any(|volume| is_nfs(&volume.0["spec"]))
-        || all(view, Pod::KIND, None).iter().any(|pod| pod.list("/spec/volumes").iter().any(is_nfs));
+    let is_used = list_shared(view, PersistentVolume::KIND, None)
+        .iter()
+        .any(|volume| is_nfs(&volume.0["spec"]))
+        || list_shared(view, Pod::KIND, None).iter().any(|pod| pod.list("/spec/volumes").iter().any(is_nfs));
     if !is_used {
         return None;
     }
@@ -212,7 +214,7 @@ fn check_disk(data: &Path) -> CheckResult {
         return Err(with_remedy("is in memory, on an overlay or on NFS".into()));
     }
 
-    let time = sync_time(data).map_err(|error| with_remedy(format!("is not writable ({error})")))?;
+    let time = median_sync_time(data).map_err(|error| with_remedy(format!("is not writable ({error})")))?;
     // A missing module and a user namespace are reported separately.
     if check_overlay_module().is_ok() && runtime::check_user_namespace().is_ok() {
         runtime::check_overlay(data).map_err(|error| {
@@ -229,7 +231,7 @@ fn check_disk(data: &Path) -> CheckResult {
 }
 
 /// The median of seven syncs, measured on an unnamed temporary file.
-fn sync_time(directory: &Path) -> io::Result<Duration> {
+fn median_sync_time(directory: &Path) -> io::Result<Duration> {
     let mut file = File::options().write(true).custom_flags(nix::libc::O_TMPFILE).open(directory)?;
     let mut times = [Duration::ZERO; 7];
     for time in &mut times {

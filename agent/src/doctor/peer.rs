@@ -70,7 +70,7 @@ impl Peer {
         match (mtu, &api) {
             (None, None) => faults.push(("ports", format!("{name} does not respond on {api_port}/tcp or {0}/udp. If it is up and has joined a cluster, \
              open both ports there, for example with 'ufw allow {api_port}/tcp; ufw allow {0}/udp'", mesh.port()))),
-            (None, _) if mesh.port() == *api_port => faults.push(("ports", crate::mesh::join::advice(*mesh))),
+            (None, _) if mesh.port() == *api_port => faults.push(("ports", crate::mesh::join::unreachable_advice(*mesh))),
             (None, _) => faults.push(("ports", closed_port_message(mesh.port(), "udp"))),
             (_, None) => faults.push(("ports", closed_port_message(*api_port, "tcp"))),
             _ => {}
@@ -97,7 +97,7 @@ impl Peer {
                     faults.push(("clock", text));
                 }
                 Some(remote_time) => {
-                    if let Some(seconds) = skew(sent_at, remote_time, clock::wall()) {
+                    if let Some(seconds) = clock_skew_seconds(sent_at, remote_time, clock::wall()) {
                         let text = format!(
                             "the clock of {name} differs by {seconds:+} s; on both nodes, run 'timedatectl set-ntp true || apt install systemd-timesyncd'"
                         );
@@ -149,7 +149,7 @@ pub(super) fn offload_advice(vxlan_port: u16) -> String {
 /// Whether the address replies to a ping that `echo` has sent.
 pub(super) async fn has_replied(echo: Option<Echo>, address: Ipv4Addr) -> bool {
     tokio::time::sleep(PING_TIMEOUT).await;
-    echo.is_some_and(|echo| echo.answered().contains(&address))
+    echo.is_some_and(|echo| echo.responders().contains(&address))
 }
 
 fn overlay_not_ready(name: &str) -> (&'static str, String) {
@@ -256,7 +256,7 @@ async fn peer_time(api: TcpStream) -> Option<Timestamp> {
 }
 
 /// How far the peer's time lies outside the duration of the request, if that exceeds the tolerance.
-fn skew(sent: Timestamp, peer_time: Timestamp, received: Timestamp) -> Option<i64> {
+fn clock_skew_seconds(sent: Timestamp, peer_time: Timestamp, received: Timestamp) -> Option<i64> {
     Some(peer_time.as_second() - peer_time.max(sent).min(received).as_second())
         .filter(|seconds| seconds.abs() > MAX_SKEW_S)
 }
@@ -267,7 +267,7 @@ mod tests {
     fn a_slow_response_is_not_clock_skew() {
         let at = |second| jiff::Timestamp::from_second(second).unwrap();
         assert_eq!(
-            [90, 99, 104, 165].map(|theirs| super::skew(at(100), at(theirs), at(105))),
+            [90, 99, 104, 165].map(|theirs| super::clock_skew_seconds(at(100), at(theirs), at(105))),
             [Some(-10), None, None, Some(60)]
         );
     }

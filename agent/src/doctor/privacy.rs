@@ -9,7 +9,7 @@ use crate::clock::blocking;
 use crate::cluster::Cluster;
 use crate::volumes::privacy::jobs::{CountExposed, is_exposed};
 use crate::volumes::privacy::{DATA_DIRECTORIES, Volumes};
-use crate::volumes::{by_parent, query};
+use crate::volumes::{group_by_parent, run_query_job};
 
 pub(super) async fn examine(cluster: &Cluster) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -22,14 +22,14 @@ pub(super) async fn examine(cluster: &Cluster) -> Vec<Finding> {
         directories
     });
     for directory in exposed_directories.await.unwrap_or_default() {
-        findings.push(Finding::of("data", Err(exposure("files", &directory))));
+        findings.push(Finding::of("data", Err(exposure_message("files", &directory))));
     }
 
-    let groups = by_parent(Volumes::of(&cluster.store.view(), cluster.name()).private);
+    let groups = group_by_parent(Volumes::of(&cluster.store.view(), cluster.name()).private);
     let checks = groups.into_iter().map(|(parent, volumes)| async move {
-        let result = match query(CountExposed { parent: parent.clone(), volumes }).await {
+        let result = match run_query_job(CountExposed { parent: parent.clone(), volumes }).await {
             Ok(0) => Ok(format!("those in {} are private", parent.display())),
-            Ok(_) => Err(exposure("volumes", &parent)),
+            Ok(_) => Err(exposure_message("volumes", &parent)),
             Err(error) => Err(error.to_string()),
         };
         Finding::of("volumes", result)
@@ -38,7 +38,7 @@ pub(super) async fn examine(cluster: &Cluster) -> Vec<Finding> {
     findings
 }
 
-fn exposure(what: &str, directory: &Path) -> String {
+fn exposure_message(what: &str, directory: &Path) -> String {
     let directory = directory.display();
     format!("every local account can reach the {what} in {directory}: run 'chmod o-rwx' on that directory")
 }

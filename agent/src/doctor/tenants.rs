@@ -28,7 +28,7 @@ struct Grant {
     subject: String,
     runs_pods: bool,
     /// The rules that allow updates of Namespace objects.
-    relabels: Vec<Rule>,
+    relabel_rules: Vec<Rule>,
 }
 
 pub fn examine(view: &View) -> Vec<Finding> {
@@ -51,7 +51,11 @@ fn findings(view: &View) -> Vec<Finding> {
             |rule: &Rule| allows_any_verb(rule, &["update", "patch"], "", "namespaces", name);
         let grant_index = grants.iter().position(|grant| {
             ["", name].contains(&grant.binding.namespace.as_str())
-                && if is_enforced { grant.relabels.iter().any(allows_relabeling) } else { grant.runs_pods }
+                && if is_enforced {
+                    grant.relabel_rules.iter().any(allows_relabeling)
+                } else {
+                    grant.runs_pods
+                }
         });
 
         if let Some(index) = grant_index {
@@ -102,7 +106,7 @@ fn grants(view: &View) -> Vec<Grant> {
                 .any(|resource| rules.iter().any(|rule| allows_writing(rule, group, resource)))
         });
 
-        Some(Grant { binding, subject, runs_pods, relabels: relabel_rules })
+        Some(Grant { binding, subject, runs_pods, relabel_rules })
     };
 
     [store::list(view, RoleBinding::KIND, None), store::list(view, ClusterRoleBinding::KIND, None)]

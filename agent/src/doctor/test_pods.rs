@@ -30,7 +30,7 @@ use crate::network::{BUILD_STEP_PREFIX, FabricError, FabricHandle};
 /// How long to wait until the pods are attached.
 pub const START_TIMEOUT: Duration = Duration::from_secs(8);
 /// The longest time for which another node keeps the pods running, and a client keeps a connection.
-const MAX_USE: Duration = Duration::from_secs(30);
+const MAX_USE_TIME: Duration = Duration::from_secs(30);
 const MAX_CONNECTIONS: usize = 1024;
 
 /// The pods have fixed addresses, so concurrent checks share them.
@@ -187,7 +187,7 @@ async fn echo_all(listener: TcpListener) {
     loop {
         tokio::select! {
             accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                Ok((stream, _)) => connections.push(timeout(MAX_USE, echo(stream))),
+                Ok((stream, _)) => connections.push(timeout(MAX_USE_TIME, echo(stream))),
                 Err(_) => tokio::time::sleep(crate::timing::RETRY_PAUSE).await,
             },
             Some(_) = connections.next() => {}
@@ -206,6 +206,6 @@ pub async fn serve(cluster: &Cluster, fabric: &FabricHandle, mut send: SendStrea
     let response =
         pods.as_ref().map_or_else(|error| Response::Refused(error.to_string()), |_| Response::Done);
     if wire::write_frame(&mut send, &response).await.is_ok() {
-        let _ = timeout(MAX_USE, send.stopped()).await;
+        let _ = timeout(MAX_USE_TIME, send.stopped()).await;
     }
 }

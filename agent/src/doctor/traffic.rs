@@ -29,7 +29,7 @@ use diagnosis::{DnsFailure, Failure, Measurements, Remote};
 pub use diagnosis::{KnownFaults, diagnose};
 
 /// The cluster version that added `Request::RunTestPods`.
-const TEST_PODS: Version = Version(5);
+const TEST_PODS_VERSION: Version = Version(5);
 /// Several full packets, even with jumbo frames.
 const PAYLOAD_BYTES: usize = 32 << 10;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
@@ -55,7 +55,7 @@ pub async fn measure(
 }
 
 async fn test_remote_node(cluster: &Cluster, pods: &TestPods, layout: &Layout, member: &Member) -> Remote {
-    if member.supported().newest < TEST_PODS {
+    if member.version_range().newest < TEST_PODS_VERSION {
         return Remote::TooOld;
     }
 
@@ -126,7 +126,7 @@ async fn resolve(pods: &TestPods, server: Ipv4Addr) -> Result<(), DnsFailure> {
 
         let socket = UdpSocket::from_std(socket)?;
         socket.connect((server, 53)).await?;
-        socket.send(&query(id, netfabric::dns::SERVER)).await?;
+        socket.send(&dns_query(id, netfabric::dns::SERVER)).await?;
 
         let mut response = [0; 512];
         socket.recv(&mut response).await?;
@@ -148,7 +148,7 @@ async fn resolve(pods: &TestPods, server: Ipv4Addr) -> Result<(), DnsFailure> {
 }
 
 /// A recursive query for the name's IPv4 addresses.
-fn query(id: [u8; 2], name: &str) -> Vec<u8> {
+fn dns_query(id: [u8; 2], name: &str) -> Vec<u8> {
     let labels = name.split('.').flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
     // The header has the flag for recursion and one question. The name's final zero is followed by type A and
     // class IN.

@@ -78,7 +78,7 @@ pub fn check(view: &View, request: &DrillRequest) -> Result<Member, DrillError> 
         return Err(DrillError::Running { node });
     }
 
-    let member = roster::in_view(view).into_iter().find(|member| member.name == node);
+    let member = roster::read_members(view).into_iter().find(|member| member.name == node);
     member.ok_or(DrillError::UnknownNode { node })
 }
 
@@ -215,7 +215,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_old_cluster_and_an_unbounded_duration_are_refused() {
-        let old = testing::joining("drills");
+        let old = testing::joining_store("drills");
         let mut request = request(DrillKind::Isolate, "a", true);
         assert_eq!(check(&old.store.view(), &request), Err(DrillError::OldCluster));
 

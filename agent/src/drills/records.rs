@@ -90,7 +90,7 @@ pub async fn set_enabled(store: &Store, enabled: bool, user: &str) -> Result<(),
     loop {
         attempts.next().await;
 
-        let view = store.linearizable().await.ok_or_else(DrillError::no_leader)?;
+        let view = store.linearizable_view().await.ok_or_else(DrillError::no_leader)?;
         if is_enabled(&view) == enabled {
             return Ok(());
         }
@@ -112,7 +112,7 @@ pub async fn create(cluster: &Cluster, view: &View, record: &Record) -> Result<(
     let force = if *forced { ", forced to lose the quorum" } else { "" };
     let detail = format!("{kind} for {seconds}s, by {user}{force}");
     let transaction = change_setting(view, &Setting { enabled: true, last_drill: id.clone() });
-    let transaction = transaction.put_for(
+    let transaction = transaction.put_with_ttl(
         &key(node),
         json!(record).to_string(),
         record.duration() + timing::DRILL_RECORD_GRACE,
@@ -131,7 +131,7 @@ pub async fn finish(cluster: &Cluster, drill: &Drill) {
     let key = key(&drill.node);
     let mut attempts = Attempts::default();
     while attempts.next().await.is_some() {
-        let Some(view) = cluster.store.linearizable().await else { return };
+        let Some(view) = cluster.store.linearizable_view().await else { return };
         let Some(record) = of_node(&view, &drill.node).filter(|record| record.drill.id == drill.id) else {
             return;
         };

@@ -56,7 +56,7 @@ impl Drills {
     ) -> Result<DrillResponse, DrillError> {
         let drills = self.clone();
         let task = clock::spawn(async move {
-            let _change_guard = drills.changing.lock().await;
+            let _change_guard = drills.change_lock.lock().await;
             let (record, effects) = drills.admit(&start_request).await?;
             let drill = record.current();
 
@@ -89,7 +89,7 @@ impl Drills {
         loop {
             attempts.next().await;
 
-            let view = self.cluster.store.linearizable().await.ok_or_else(DrillError::no_leader)?;
+            let view = self.cluster.store.linearizable_view().await.ok_or_else(DrillError::no_leader)?;
             admission::check(&view, request)?;
 
             let verdict = admission::admit(request, &self.cluster_state(&view).await)?;
@@ -120,7 +120,8 @@ impl Drills {
         let me = self.cluster.me();
 
         let voters = &view.members().voters;
-        let is_silent = async |id: &NodeId| (*id != me && !self.pings.reach(mesh, *id).await).then_some(*id);
+        let is_silent =
+            async |id: &NodeId| (*id != me && !self.pings.agent_responds(mesh, *id).await).then_some(*id);
         let silent_voters = join_all(voters.iter().map(is_silent)).await.into_iter().flatten();
         let down_nodes = silent_voters.chain(unable_to_write(store, view)).map(|id| mesh.name_of(id));
         ClusterState {
@@ -191,7 +192,7 @@ impl Drills {
 
     /// Ends this node's drill if it has this ID.
     pub(super) async fn end_local(&self, id: &str) -> Result<(), DrillError> {
-        let _change_guard = self.changing.lock().await;
+        let _change_guard = self.change_lock.lock().await;
         let run = &self.cluster.config.run;
         if local::running(run).is_some_and(|local_drill| local_drill.record.drill.id == id) {
             info!("ending the drill early");
@@ -203,7 +204,7 @@ impl Drills {
 
     /// This node's running drill. Without one, removes any leftovers.
     async fn running_or_clean_up(&self) -> Option<Drill> {
-        let _change_guard = self.changing.lock().await;
+        let _change_guard = self.change_lock.lock().await;
         let run = &self.cluster.config.run;
         let running = local::running(run);
         if running.is_none()
@@ -230,7 +231,7 @@ pub async fn run(drills: Arc<Drills>) {
             (Some(record), None) => records::finish(cluster, record).await,
             // The local state may be older than the drill.
             (None, Some(running_drill)) => {
-                let linearizable_view = cluster.store.linearizable().await;
+                let linearizable_view = cluster.store.linearizable_view().await;
                 if linearizable_view.is_some_and(|view| recorded_drill(&view).is_none())
                     && let Err(error) = drills.end_local(&running_drill.id).await
                 {

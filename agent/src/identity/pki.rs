@@ -223,11 +223,11 @@ pub fn covers_address(certificate: &CertificateDer<'_>, address: IpAddr) -> bool
 
 /// Whether a certificate covers the cluster's registry. Those of older releases do not.
 pub fn covers_registry(certificate: &CertificateDer<'_>) -> bool {
-    names(certificate, REGISTRY_NAME)
+    covers_name(certificate, REGISTRY_NAME)
 }
 
 /// Whether a certificate lists this DNS name or IP address.
-pub fn names(certificate: &CertificateDer<'_>, wanted: &str) -> bool {
+pub fn covers_name(certificate: &CertificateDer<'_>, wanted: &str) -> bool {
     match wanted.parse() {
         Ok(address) => covers_address(certificate, address),
         Err(_) => {

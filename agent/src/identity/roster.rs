@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 /// Prefix of member records in the store; the name follows.
-pub const PREFIX: &str = "m/";
+pub const MEMBER_PREFIX: &str = "m/";
 /// Prefix of join tokens; the hash of the secret follows.
-pub const TOKENS: &str = "t/";
+pub const JOIN_TOKEN_PREFIX: &str = "t/";
 
 /// One member, as stored at `m/NAME` in JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,7 +56,7 @@ impl Member {
     }
 
     /// The cluster versions that its binary supports.
-    pub fn supported(&self) -> Supported {
+    pub fn version_range(&self) -> Supported {
         self.versions.map_or(Supported::UNDECLARED, |(oldest, newest)| Supported {
             oldest: Version(oldest),
             newest: Version(newest),
@@ -83,12 +83,12 @@ pub fn id_of_key(hash: &[u8; 32]) -> u64 {
 
 /// The key of a member's record.
 pub fn key(name: &str) -> String {
-    format!("{PREFIX}{name}")
+    format!("{MEMBER_PREFIX}{name}")
 }
 
 /// All members in the store, by name. An undecodable record is logged and skipped.
-pub fn in_view(view: &View) -> Vec<Member> {
-    view.prefix(PREFIX.as_bytes(), None).filter_map(read_member).collect()
+pub fn read_members(view: &View) -> Vec<Member> {
+    view.prefix(MEMBER_PREFIX.as_bytes(), None).filter_map(read_member).collect()
 }
 
 fn read_member(entry: &Entry) -> Option<Member> {

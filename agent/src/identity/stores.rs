@@ -31,33 +31,33 @@ impl Stores {
     }
 
     /// The active store.
-    pub fn log(&self) -> PathBuf {
+    pub fn log_dir(&self) -> PathBuf {
         self.0.join("log")
     }
 
     /// The store of a new cluster epoch, until it replaces the active one.
-    pub fn next(&self) -> PathBuf {
+    pub fn next_log_dir(&self) -> PathBuf {
         self.0.join("log.new-epoch")
     }
 
     /// The file with the session ID of the last boot.
-    pub fn session(&self) -> PathBuf {
-        self.log().join("session")
+    pub fn session_file(&self) -> PathBuf {
+        self.log_dir().join("session")
     }
 
     /// The file with the last boot that opened the store, used to detect a rollback.
-    pub fn boot(&self) -> PathBuf {
-        self.log().join("boot")
+    pub fn boot_file(&self) -> PathBuf {
+        self.log_dir().join("boot")
     }
 
     /// The file with the reason why the store must not be opened again.
-    pub fn untrusted(&self) -> PathBuf {
-        self.log().join("untrusted")
+    pub fn untrusted_file(&self) -> PathBuf {
+        self.log_dir().join("untrusted")
     }
 
     /// The device and inode of the log directory, which change when another disk is mounted.
     pub fn directory_id(&self) -> Option<(u64, u64)> {
-        fs::metadata(self.log()).ok().map(|metadata| (metadata.dev(), metadata.ino()))
+        fs::metadata(self.log_dir()).ok().map(|metadata| (metadata.dev(), metadata.ino()))
     }
 
     /// Creates the directory.
@@ -67,7 +67,7 @@ impl Stores {
 
     /// Renames the log to `log.NAME` and returns its new path. `None` if there is no log.
     pub fn move_aside(&self, name: &str) -> Result<Option<PathBuf>, IdentityError> {
-        let log = self.log();
+        let log = self.log_dir();
         // An empty directory counts as no log.
         match fs::read_dir(&log).map(|mut files| files.next().is_none()) {
             Ok(false) => {}
@@ -84,7 +84,7 @@ impl Stores {
     /// Fails unless the disk has space for a second store of the same size.
     pub fn check_space_for_another(&self) -> Result<(), SpaceError> {
         let mut needed = 0;
-        for file in fs::read_dir(self.log())? {
+        for file in fs::read_dir(self.log_dir())? {
             let file = file?;
             // The reserve for a full disk is not needed twice.
             if file.file_name() != "reserve" {
@@ -100,13 +100,13 @@ impl Stores {
 
     /// Activates the new cluster epoch's store, after the old one was moved aside.
     pub fn activate_next(&self) -> Result<(), IdentityError> {
-        self.rename(&self.next(), &self.log())
+        self.rename(&self.next_log_dir(), &self.log_dir())
     }
 
     /// Removes the active and the next store. Those that were moved aside are kept.
-    pub fn forget(&self) {
-        let _ = fs::remove_dir_all(self.next());
-        let _ = fs::remove_dir_all(self.log());
+    pub fn remove_active_and_next(&self) {
+        let _ = fs::remove_dir_all(self.next_log_dir());
+        let _ = fs::remove_dir_all(self.log_dir());
         // Succeeds only if the directory is empty and not a mount point.
         let _ = fs::remove_dir(&self.0);
     }
@@ -151,16 +151,16 @@ mod tests {
         assert_eq!(stores.move_aside("epoch-0").unwrap(), None, "there is no store");
 
         for name in ["log.epoch-0", "log.epoch-0.2"] {
-            fs::create_dir_all(stores.log()).unwrap();
-            fs::write(stores.untrusted(), name).unwrap();
+            fs::create_dir_all(stores.log_dir()).unwrap();
+            fs::write(stores.untrusted_file(), name).unwrap();
             let moved = stores.move_aside("epoch-0").unwrap().unwrap();
             assert_eq!(moved, data.join("store").join(name));
             assert_eq!(fs::read_to_string(moved.join("untrusted")).unwrap(), name);
-            assert!(!stores.log().exists());
+            assert!(!stores.log_dir().exists());
         }
 
-        fs::create_dir_all(stores.log()).unwrap();
-        stores.forget();
+        fs::create_dir_all(stores.log_dir()).unwrap();
+        stores.remove_active_and_next();
         assert_eq!(
             fs::read_dir(data.join("store")).unwrap().count(),
             2,

@@ -16,9 +16,9 @@ use crate::images::Images;
 use crate::store::{Store, TransactError, TransactionBuilder, read_json};
 
 /// Below the data directory: the directories of `RUN --mount=type=cache`.
-pub const DIRECTORIES: &str = "build-cache";
+pub const MOUNTS_DIRECTORY: &str = "build-cache";
 /// Prefix of the records; a step's key follows.
-const PREFIX: &str = "build/";
+const RECORD_PREFIX: &str = "build/";
 const DAY_SECONDS: i64 = 86_400;
 /// Counted from a record's last use.
 const LIFETIME: Duration = Duration::from_secs(14 * DAY_SECONDS as u64);
@@ -32,7 +32,7 @@ struct Record {
 pub async fn get(images: &Images, key: &Digest) -> Option<StepResult> {
     let view = images.cluster.store.view();
     let Record { made: step_result, used_seconds } =
-        read_json(view.get(format!("{PREFIX}{key}").as_bytes())?)?;
+        read_json(view.get(format!("{RECORD_PREFIX}{key}").as_bytes())?)?;
     if let Some(layer) = step_result.layer
         && !images.fetch_from_any_node(&layer.blob, layer.size).await
     {
@@ -49,21 +49,22 @@ pub async fn get(images: &Images, key: &Digest) -> Option<StepResult> {
 pub async fn put(store: &Store, key: &Digest, step_result: StepResult) {
     let record = serde_json::to_vec(&Record { made: step_result, used_seconds: clock::agreed().as_second() })
         .unwrap_or_default();
-    let transaction = TransactionBuilder::new().put_for(&format!("{PREFIX}{key}"), record, LIFETIME);
+    let transaction =
+        TransactionBuilder::new().put_with_ttl(&format!("{RECORD_PREFIX}{key}"), record, LIFETIME);
     if let Err(error) = store.transact(transaction.build(), None).await {
         debug!(%error, "cannot record a step in the build cache");
     }
 }
 
 pub fn blobs(view: &View) -> Vec<Digest> {
-    let records = view.prefix(PREFIX.as_bytes(), None).filter_map(read_json::<Record>);
+    let records = view.prefix(RECORD_PREFIX.as_bytes(), None).filter_map(read_json::<Record>);
     records.filter_map(|record| Some(record.made.layer?.blob)).collect()
 }
 
 /// Removes all records and returns their number.
 pub async fn clear(store: &Store, view: &View) -> Result<usize, TransactError> {
     let keys: Vec<String> = view
-        .prefix(PREFIX.as_bytes(), None)
+        .prefix(RECORD_PREFIX.as_bytes(), None)
         .map(|entry| String::from_utf8_lossy(entry.key()).into())
         .collect();
     for batch in keys.chunks(1_000) {

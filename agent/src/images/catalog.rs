@@ -44,7 +44,7 @@ impl Catalog {
         let CatalogState { records, index, revision } = &mut *state;
         if view.revision() > *revision {
             *revision = view.revision();
-            records.follow(view, |key, before, after| index.change(key, before, after));
+            records.advance_to(view, |key, before, after| index.change(key, before, after));
         }
 
         query(index)

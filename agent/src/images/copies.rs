@@ -28,7 +28,8 @@ use tokio::task::JoinHandle;
 use tracing::warn;
 
 use super::{
-    ImageError, Images, blobs_of, images, object_names, parse_digest, parse_name, platforms, primary_blobs,
+    ImageError, Images, blobs_of, image_kind, object_names, parse_digest, parse_name, platforms,
+    primary_blobs,
 };
 use crate::clock;
 use crate::cluster::Cluster;
@@ -36,7 +37,7 @@ use crate::mesh::wire::{self, Request, Response};
 use crate::mesh::{Class, MeshError};
 use crate::objects::image_records::PULLED_BY;
 use crate::store::{Store, TransactionBuilder};
-use repair::{is_placed, place};
+use repair::{are_holders_sufficient, place_copies};
 
 /// Blobs of one image that are fetched concurrently.
 pub(super) const CONCURRENT_BLOBS: usize = 4;
@@ -131,7 +132,7 @@ impl Images {
         let holders = holders(image);
         let failed_nodes = Mutex::new(self.cluster.suspects());
         let fetch = async |(digest, size): &(Digest, u64)| {
-            let lock = self.lock_of(digest);
+            let lock = self.blob_lock(digest);
             let _guard = lock.lock().await;
 
             if self.store.has(digest) || self.fetch_from_any(&holders, &failed_nodes, digest, *size).await {
@@ -155,14 +156,14 @@ impl Images {
 
     /// Fetches a blob that this node lacks from any other node.
     pub async fn fetch_from_any_node(&self, digest: &Digest, size: u64) -> bool {
-        let lock = self.lock_of(digest);
+        let lock = self.blob_lock(digest);
         let _guard = lock.lock().await;
         self.store.has(digest)
             || self.fetch_from_any(&[], &Mutex::new(self.cluster.suspects()), digest, size).await
     }
 
-    fn lock_of(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = self.fetching.lock();
+    fn blob_lock(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
+        let mut locks = self.fetch_locks.lock();
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         locks.entry(*digest).or_default().clone()
     }
@@ -203,7 +204,7 @@ impl Images {
 
     /// Fetches one blob from one member, unless this node has it or receives it meanwhile.
     pub async fn fetch(&self, from: NodeId, digest: &Digest, size: u64) -> Result<(), ImageError> {
-        let lock = self.lock_of(digest);
+        let lock = self.blob_lock(digest);
         let _guard = lock.lock().await;
         if self.store.renew(digest) { Ok(()) } else { self.download(from, digest, size).await }
     }
@@ -230,7 +231,7 @@ impl Images {
             Err(error) => return Err(fetch_error(error.to_string())),
         }
 
-        let (sender, writer) = self.writer(*digest, size);
+        let (sender, writer) = self.start_blob_writer(*digest, size);
         // The writer detects a truncated stream, whatever the cause.
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES);
@@ -249,7 +250,7 @@ impl Images {
     }
 
     /// Stores a blob from the chunks that are sent to it, once it is complete.
-    pub(super) fn writer(&self, digest: Digest, size: u64) -> (mpsc::Sender<Bytes>, Writer) {
+    pub(super) fn start_blob_writer(&self, digest: Digest, size: u64) -> (mpsc::Sender<Bytes>, Writer) {
         let (sender, mut chunks) = mpsc::channel::<Bytes>(8);
         let store = self.store.clone();
         let writer = clock::blocking(move || {
@@ -264,7 +265,7 @@ impl Images {
     }
 
     /// Sends a blob. One that turns out to be corrupt no longer counts as a copy.
-    pub async fn send(&self, digest: &Digest, file: std::fs::File, to: &mut (impl AsyncWrite + Unpin)) {
+    pub async fn send_blob(&self, digest: &Digest, file: std::fs::File, to: &mut (impl AsyncWrite + Unpin)) {
         let mut file = tokio::fs::File::from_std(file);
         let mut hasher = Sha256::new();
         let mut buffer = vec![0; CHUNK_BYTES];
@@ -359,16 +360,17 @@ pub(super) async fn replicate_and_record_with(
     entries.extend(
         searched_architectures.iter().filter(is_absent).map(|architecture| (architecture.clone(), None)),
     );
-    platforms::record(&mut spec, &images.cluster.store.view(), entries);
+    platforms::record_in_spec(&mut spec, &images.cluster.store.view(), entries);
 
     // Repeat if a drain has made the holders insufficient meanwhile.
     let mut holders = Vec::new();
     loop {
-        let placement = place(images, &blobs, holders).await;
+        let placement = place_copies(images, &blobs, holders).await;
         holders = placement.map_err(|why| ImageError::TooFewCopies { reference: reference.into(), why })?;
 
-        let (object, revision) = record(&images.cluster.store, reference, &spec, &holders, pulled_by).await?;
-        if is_placed(&images.cluster, &holders, revision).await {
+        let (object, revision) =
+            write_image_record(&images.cluster.store, reference, &spec, &holders, pulled_by).await?;
+        if are_holders_sufficient(&images.cluster, &holders, revision).await {
             return Ok(object);
         }
     }
@@ -380,8 +382,8 @@ pub fn is_lost(image: &Object) -> bool {
 }
 
 /// Whether a listed holder of the image is up.
-pub(super) fn is_held(cluster: &Cluster, image: &Object) -> bool {
-    let nodes = survey::nodes_now(cluster);
+pub(super) fn has_reachable_holder(cluster: &Cluster, image: &Object) -> bool {
+    let nodes = survey::current_nodes(cluster);
     holders(image).iter().any(|name| nodes.is_up(name))
 }
 
@@ -416,7 +418,7 @@ fn spec_of(reference: &str, image: &Loaded, is_built: bool) -> (Value, Vec<(Dige
     (spec, blobs)
 }
 
-async fn record(
+async fn write_image_record(
     store: &Store,
     reference: &str,
     spec: &Value,
@@ -424,9 +426,9 @@ async fn record(
     pulled_by: Option<&str>,
 ) -> Result<(Object, Revision), ImageError> {
     let [name, _] = object_names(reference);
-    let key = keys::object(images(), "", &name);
+    let key = keys::object(image_kind(), "", &name);
     let mut object = Object(json!({
-        "apiVersion": images().api_version(), "kind": "Image",
+        "apiVersion": image_kind().api_version(), "kind": "Image",
         "metadata": {"name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed())},
         "spec": spec, "status": {"holders": holders},
     }));
@@ -448,7 +450,7 @@ pub async fn tag(store: &Store, image: &Object, reference: &str) -> Result<Objec
 /// The key and the record of another name for an image.
 pub fn with_name(image: &Object, reference: &str) -> (String, Object) {
     let [name, _] = object_names(reference);
-    let key = keys::object(images(), "", &name);
+    let key = keys::object(image_kind(), "", &name);
     let mut new_record = image.clone().without_resource_version();
     new_record.edit_meta().set_json(json!({
         "name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed()),

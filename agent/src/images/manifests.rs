@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 
 use super::catalog::record;
 use super::copies::is_lost;
-use super::copies::repair::{is_placed, place};
-use super::{Images, images, object_names, platforms};
+use super::copies::repair::{are_holders_sufficient, place_copies};
+use super::{Images, image_kind, object_names, platforms};
 use crate::clock;
 use crate::mesh::wire::{Request, Response};
 use crate::objects::Freshness;
@@ -28,19 +28,19 @@ use crate::store::{Attempts, TransactError, TransactionBuilder};
 const MAX_MANIFESTS: usize = 1_000;
 /// Attempts to write a record while others push the same name.
 const MAX_ATTEMPTS: usize = 20;
-const CONTENDED: &str = "too many concurrent pushes to the same name: try again";
+const CONTENTION_MESSAGE: &str = "too many concurrent pushes to the same name: try again";
 
 /// The blobs that a manifest needs, starting with itself.
 #[derive(Default)]
 struct NeededBlobs {
     blobs: Vec<Value>,
-    seen: BTreeMap<Digest, u64>,
+    sizes: BTreeMap<Digest, u64>,
 }
 
 impl NeededBlobs {
     /// Returns whether the blob is new.
     fn add(&mut self, digest: Digest, size: u64, is_manifest: bool, is_elsewhere: bool) -> bool {
-        if self.seen.insert(digest, size).is_some() {
+        if self.sizes.insert(digest, size).is_some() {
             return false;
         }
 
@@ -82,7 +82,7 @@ impl Images {
             clock::blocking(move || store.put(&digest, copy.len() as u64, copy.as_slice())).await;
         put_result.map_err(|error| unavailable(&error))?.map_err(|error| unavailable(&error))?;
 
-        for (blob, size) in &needed.seen {
+        for (blob, size) in &needed.sizes {
             if !self.store.renew(blob) && !self.fetch_from_any_node(blob, *size).await {
                 self.catalog.uploads.unlink_blob(repository, blob);
                 return Err(DistributionError::MissingManifestBlob(*blob, repository.into()));
@@ -90,7 +90,7 @@ impl Images {
         }
 
         let mut blobs: Vec<(Digest, u64)> =
-            needed.seen.iter().map(|(digest, size)| (*digest, *size)).collect();
+            needed.sizes.iter().map(|(digest, size)| (*digest, *size)).collect();
         // The largest blob selects the second node, which may already have that layer from another image.
         blobs.sort_by_key(|(_, size)| Reverse(*size));
 
@@ -110,19 +110,19 @@ impl Images {
         }
 
         entries.extend(self.architecture(digest).await.map(|architecture| (architecture, Some(digest))));
-        platforms::record(&mut spec, &view, entries);
+        platforms::record_in_spec(&mut spec, &view, entries);
 
         // Replicate and record, again if a drain has made the holders insufficient meanwhile.
         let mut holders = Vec::new();
         loop {
-            holders = place(self, &blobs, holders).await.map_err(|why| {
+            holders = place_copies(self, &blobs, holders).await.map_err(|why| {
                 DistributionError::Unavailable(format!(
                     "the push failed because {why}: check 'skein cluster status' and push again"
                 ))
             })?;
 
             let revision = self.write_record(repository, name, &spec, &json!({"holders": holders})).await?;
-            if is_placed(&self.cluster, &holders, revision).await {
+            if are_holders_sufficient(&self.cluster, &holders, revision).await {
                 return Ok((digest, document.subject()));
             }
         }
@@ -174,7 +174,7 @@ impl Images {
 
             let document = Document::parse(&bytes, "")?;
             for blob in document.blobs() {
-                let known_size = self.size_in(view, repository, &blob.digest);
+                let known_size = self.blob_size_in(view, repository, &blob.digest);
                 let size = known_size
                     .ok_or_else(|| DistributionError::MissingManifestBlob(blob.digest, repository.into()))?;
                 if size != blob.size {
@@ -204,7 +204,7 @@ impl Images {
     }
 
     /// The size of a blob that the repository has, or that was just uploaded to it.
-    pub fn size_in(&self, view: &View, repository: &str, digest: &Digest) -> Option<u64> {
+    pub fn blob_size_in(&self, view: &View, repository: &str, digest: &Digest) -> Option<u64> {
         let uploaded = self.catalog.uploads.linked_blob_size(repository, digest, clock::millis());
         uploaded.or_else(|| {
             self.catalog.query(view, |index| index.blob(repository, digest).map(|(_, size)| size))
@@ -212,7 +212,7 @@ impl Images {
     }
 
     /// The same for any repository that the user may read.
-    pub fn size_anywhere(
+    pub fn readable_blob_size(
         &self,
         view: &View,
         digest: &Digest,
@@ -223,7 +223,7 @@ impl Images {
     }
 
     /// Whether a reachable node has a blob. One that was lost with its holders must be pushed again.
-    pub async fn is_held(&self, digest: &Digest) -> bool {
+    pub async fn is_blob_available(&self, digest: &Digest) -> bool {
         let cluster = &self.cluster;
         if self.store.has(digest) {
             return true;
@@ -292,7 +292,7 @@ impl Images {
                 self.objects.view(Freshness::Linearizable).await.map_err(|error| unavailable(&error))?;
             let reference = reference(repository, name);
             let image = image_object(&reference, spec, status);
-            let key = keys::object(images(), "", image.name());
+            let key = keys::object(image_kind(), "", image.name());
             let mut transaction = TransactionBuilder::new().put(&key, image.to_vec());
             let stored_entry = view.get(key.as_bytes());
             transaction = transaction.expect_unchanged(&key, stored_entry);
@@ -317,7 +317,7 @@ impl Images {
             }
         }
 
-        Err(DistributionError::Unavailable(CONTENDED.into()))
+        Err(DistributionError::Unavailable(CONTENTION_MESSAGE.into()))
     }
 
     /// The record that keeps the image at `key` available by digest. `None` if another record, or the replacing one, includes it.
@@ -344,7 +344,7 @@ impl Images {
 
         let reference = reference(repository, &ManifestName::Digest(digest));
         let object = image_object(&reference, Image::of(&old).spec().json(), Image::of(&old).status().json());
-        Some((keys::object(images(), "", object.name()), object))
+        Some((keys::object(image_kind(), "", object.name()), object))
     }
 
     /// Deletes a tag, or a manifest with all its names.
@@ -364,7 +364,7 @@ impl Images {
             }
         }
 
-        Err(DistributionError::Unavailable(CONTENDED.into()))
+        Err(DistributionError::Unavailable(CONTENTION_MESSAGE.into()))
     }
 
     fn plan_deletion(
@@ -414,7 +414,7 @@ impl Images {
 fn image_object(reference: &str, spec: &Value, status: &Value) -> Object {
     let [name, _] = object_names(reference);
     let mut image = Object(json!({
-        "apiVersion": images().api_version(), "kind": "Image",
+        "apiVersion": image_kind().api_version(), "kind": "Image",
         "metadata": {"name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed())},
         "spec": spec, "status": status,
     }));

@@ -32,7 +32,7 @@ pub fn cluster_architectures(view: &View) -> Vec<String> {
 }
 
 /// Records architectures and their manifests in an image's spec, if the cluster's version allows it.
-pub fn record(spec: &mut Value, view: &View, entries: Vec<(String, Option<images::Digest>)>) {
+pub fn record_in_spec(spec: &mut Value, view: &View, entries: Vec<(String, Option<images::Digest>)>) {
     if view.version() >= features::PLATFORMS && !entries.is_empty() {
         let entry = |(architecture, digest)| match digest {
             Some(digest) => json!({"architecture": architecture, "digest": digest}),

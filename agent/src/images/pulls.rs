@@ -23,8 +23,8 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use tracing::{debug, info};
 
-use super::copies::survey::nodes_now;
-use super::copies::{CONCURRENT_BLOBS, finish_write, is_held, replicate_and_record_with};
+use super::copies::survey::current_nodes;
+use super::copies::{CONCURRENT_BLOBS, finish_write, has_reachable_holder, replicate_and_record_with};
 use super::progress::{Progress, Stage};
 use super::{ImageError, Images, find, has_digest, parse_name, platforms, podman_name_hint};
 use crate::clock;
@@ -70,7 +70,7 @@ type Outcome = Option<Result<Object, PullFailure>>;
 /// A pull in flight, which other requests may join.
 #[derive(Clone)]
 struct RunningPull {
-    ended: watch::Receiver<Outcome>,
+    outcome: watch::Receiver<Outcome>,
     progress: Arc<Progress>,
 }
 
@@ -81,12 +81,12 @@ pub(super) struct Pulls {
     /// Registries that did not respond, and until when they are skipped.
     unresponsive: Mutex<BTreeMap<String, u64>>,
     /// Requests that a registry has rate-limited: until when, and its message.
-    paused: Mutex<BTreeMap<Vec<u8>, (u64, String)>>,
+    rate_limited: Mutex<BTreeMap<Vec<u8>, (u64, String)>>,
 }
 
 impl Pulls {
-    fn paused(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, (u64, String)>> {
-        let mut paused = self.paused.lock();
+    fn rate_limited(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, (u64, String)>> {
+        let mut paused = self.rate_limited.lock();
         paused.retain(|_, (until, _)| clock::millis() < *until);
         paused
     }
@@ -116,7 +116,7 @@ impl Images {
             return existing.ok_or_else(|| not_pulled("the image is not in the cluster's registry".into()));
         }
 
-        let chosen_node = puller(cluster, &pull_request.reference);
+        let chosen_node = pulling_node(cluster, &pull_request.reference);
         // A registry on the loopback interface is this node's own.
         let host = reference.registry().rsplit_once(':').map_or(reference.registry(), |(host, _)| host);
         let is_local = host == "localhost"
@@ -160,7 +160,7 @@ impl Images {
 
         let pull_request = PullRequest { reference, ..pull_request.clone() };
         let key = pull_request.key();
-        let chosen_node = puller(cluster, &pull_request.reference);
+        let chosen_node = pulling_node(cluster, &pull_request.reference);
 
         let local_progress = self.progress_of(&key);
         if !local_progress.is_null()
@@ -201,13 +201,13 @@ impl Images {
         let key = pull_request.key();
         let mut outcome_receiver = {
             let mut running = self.pulls.running.lock();
-            let existing_receiver = running.get(&key).map(|running| running.ended.clone());
+            let existing_receiver = running.get(&key).map(|running| running.outcome.clone());
             existing_receiver.filter(|receiver| receiver.has_changed().is_ok()).unwrap_or_else(|| {
                 let (sender, outcome_receiver) = watch::channel(None);
                 let progress = Arc::<Progress>::default();
                 running.insert(
                     key.clone(),
-                    RunningPull { ended: outcome_receiver.clone(), progress: progress.clone() },
+                    RunningPull { outcome: outcome_receiver.clone(), progress: progress.clone() },
                 );
 
                 let images = self.clone();
@@ -262,14 +262,17 @@ impl Images {
             });
         }
 
-        if let Some((_, why)) = self.pulls.paused().get(&pull_request.key()).filter(|_| !pull_request.typed) {
+        if let Some((_, why)) =
+            self.pulls.rate_limited().get(&pull_request.key()).filter(|_| !pull_request.typed)
+        {
             return Err(PullFailure { message: why.clone(), is_permanent: true });
         }
 
         let download = async {
             let registry = Registry::new(&source, Path::new(CONFIG_DIRECTORY), &pull_request.keys)?;
             // An image without a reachable copy is downloaded again, even if its tag has not moved.
-            if let Some(existing) = existing.filter(|existing| is_complete && is_held(cluster, existing))
+            if let Some(existing) =
+                existing.filter(|existing| is_complete && has_reachable_holder(cluster, existing))
                 && has_digest(&existing, &registry.digest().await?.to_string())
             {
                 return Ok(existing);
@@ -313,7 +316,7 @@ impl Images {
                 && let Some(pause) = error.retry_after()
             {
                 let until = clock::millis() + pause.as_secs() * 1000;
-                self.pulls.paused().insert(pull_request.key(), (until, error.to_string()));
+                self.pulls.rate_limited().insert(pull_request.key(), (until, error.to_string()));
             }
 
             if !is_permanent {
@@ -359,7 +362,7 @@ impl Images {
         (digest, size): (Digest, u64),
         progress: &Progress,
     ) -> Result<(), PullError> {
-        let (sender, writer) = self.writer(digest, size);
+        let (sender, writer) = self.start_blob_writer(digest, size);
         progress.set_stage(&digest, Stage::Transferring);
 
         let download_result =
@@ -415,8 +418,8 @@ fn permanent_failure(error: ImageError) -> PullFailure {
 }
 
 /// The node that pulls an image. All callers choose the same one among those that take new copies.
-fn puller(cluster: &Cluster, reference: &str) -> NodeId {
-    let nodes = nodes_now(cluster);
+fn pulling_node(cluster: &Cluster, reference: &str) -> NodeId {
+    let nodes = current_nodes(cluster);
     let eligible_nodes = nodes.0.iter().filter(|(name, _)| nodes.accepts_copies(name));
     let best_node =
         eligible_nodes.min_by_key(|(name, _)| Sha256::digest(format!("{name}{reference}")).to_vec());

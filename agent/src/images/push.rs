@@ -16,7 +16,7 @@ use images::registry::{Blob, CONFIG_DIRECTORY, Credential, PushOutcome, Registry
 use raft_store::View;
 
 use super::progress::{Progress, Stage};
-use super::{ImageError, Images, blobs_of, images, parse_digest};
+use super::{ImageError, Images, blobs_of, image_kind, parse_digest};
 use crate::store::read_object;
 
 /// Blobs that are uploaded concurrently.
@@ -92,17 +92,17 @@ impl Images {
         let native_manifest = parse_digest(super::platforms::manifest(image))?;
 
         if let Some(index) = index_of(image, &blobs)
-            && let Some(payload) = self.gather(image, index, &blobs).await?
+            && let Some(payload) = self.collect_payload(image, index, &blobs).await?
         {
             return Ok(payload);
         }
 
-        let native_payload = self.gather(image, native_manifest, &blobs).await?;
+        let native_payload = self.collect_payload(image, native_manifest, &blobs).await?;
         native_payload.ok_or_else(|| ImageError::Corrupted("the image's manifest is missing".into()))
     }
 
     /// A manifest and everything that it references, if all of that is among the image's blobs.
-    async fn gather(
+    async fn collect_payload(
         &self,
         image: &Object,
         root: Digest,
@@ -164,7 +164,7 @@ fn index_of(image: &Object, blobs: &[(Digest, u64)]) -> Option<Digest> {
 /// The other images of the same registry from which a blob may be mounted.
 fn mount_sources(view: &View, reference: &Reference) -> BTreeMap<Digest, String> {
     let mut sources = BTreeMap::new();
-    for entry in view.prefix(keys::prefix(images(), None).as_bytes(), None) {
+    for entry in view.prefix(keys::prefix(image_kind(), None).as_bytes(), None) {
         let Some(image) = read_object(entry) else { continue };
         let Ok(other_reference) = Reference::parse(Image::of(&image).spec().reference()) else { continue };
 

@@ -25,11 +25,11 @@ use certificate::{CHALLENGE_PREFIX, DesiredCertificate, IssuerSettings, Leader};
 
 const ISSUERS: [&Kind; 2] = [Issuer::KIND, ClusterIssuer::KIND];
 
-pub fn proofs(store: Store) -> Challenges {
+pub fn challenge_lookup(store: Store) -> Challenges {
     Box::new(move |token| {
         let store = store.clone();
         let key = format!("{CHALLENGE_PREFIX}{token}");
-        Box::pin(async move { Some(store.linearizable().await?.get(key.as_bytes())?.value().to_vec()) })
+        Box::pin(async move { Some(store.linearizable_view().await?.get(key.as_bytes())?.value().to_vec()) })
     })
 }
 
@@ -135,7 +135,7 @@ pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
             let signed_certificates = signed::desired(&ingresses.all_served(), &view);
             drop(view);
 
-            for secret in signed_certificates.values().filter_map(signed::Desired::claim) {
+            for secret in signed_certificates.values().filter_map(signed::Desired::written_secret) {
                 acme_certificates.remove(&secret);
             }
 

@@ -22,7 +22,7 @@ pub struct Backends {
     services: ObjectCache<(Vec<Value>, String)>,
     slices: ObjectCache<Slice>,
     /// The keys of Services and their slices.
-    slices_of: BTreeSet<(Key, Key)>,
+    slices_by_service: BTreeSet<(Key, Key)>,
     unhealthy: ObjectCache<(String, Health)>,
     suspected: BTreeSet<String>,
 }
@@ -35,7 +35,7 @@ impl Default for Backends {
                 Some((spec.ports().map(Value::from).collect(), spec.external_name().into()))
             }),
             slices: ObjectCache::of(EndpointSlice::KIND, slice),
-            slices_of: BTreeSet::new(),
+            slices_by_service: BTreeSet::new(),
             unhealthy: ObjectCache::of(Node::KIND, |node| {
                 Some((node.name().into(), Health::of(node))).filter(|(_, health)| *health != Health::Healthy)
             }),
@@ -49,13 +49,13 @@ impl Backends {
     pub fn follow(&mut self, view: &View, suspected: BTreeSet<String>) -> Option<BTreeSet<Key>> {
         let mut affects_all = std::mem::replace(&mut self.suspected, suspected) != self.suspected;
         let mut changed_services = BTreeSet::new();
-        self.unhealthy.follow(view, |_, _, _| affects_all = true);
-        self.services.follow(view, |key, _, _| changed_services.extend([key.clone()]));
-        self.slices.follow(view, |key, old, new| {
+        self.unhealthy.advance_to(view, |_, _, _| affects_all = true);
+        self.services.advance_to(view, |key, _, _| changed_services.extend([key.clone()]));
+        self.slices.advance_to(view, |key, old, new| {
             if let Some(old) = old {
-                self.slices_of.remove(&(old.service.clone(), key.clone()));
+                self.slices_by_service.remove(&(old.service.clone(), key.clone()));
             }
-            self.slices_of.extend(new.map(|new| (new.service.clone(), key.clone())));
+            self.slices_by_service.extend(new.map(|new| (new.service.clone(), key.clone())));
             changed_services.extend(old.iter().chain(&new).map(|slice| slice.service.clone()));
         });
 
@@ -63,10 +63,10 @@ impl Backends {
     }
 
     /// The address blocks of dead nodes.
-    pub fn dead(&self, view: &View) -> Vec<api::prefix::Ipv4Net> {
+    pub fn dead_blocks(&self, view: &View) -> Vec<api::prefix::Ipv4Net> {
         let dead_nodes: Vec<_> = self
             .unhealthy
-            .all()
+            .values()
             .filter(|(_, health)| *health == Health::Dead)
             .map(|(name, _)| name)
             .collect();
@@ -74,8 +74,8 @@ impl Backends {
             return Vec::new();
         }
 
-        let networks = Networks::in_view(view);
-        let members = roster::in_view(view);
+        let networks = Networks::from_view(view);
+        let members = roster::read_members(view);
         let members = members.iter().filter(|member| dead_nodes.contains(&&member.name));
 
         members.flat_map(|member| networks.all().filter_map(|network| network.block(member.block))).collect()
@@ -84,8 +84,9 @@ impl Backends {
     /// The backend's endpoints, or why it can have none. Adds the keys of the Services that it reads to `read_keys`.
     pub fn endpoints(&self, backend: &Backend, read_keys: &mut BTreeSet<Key>) -> Result<Endpoints, String> {
         let (mut key, mut port, external_name) =
-            self.port(&backend.namespace, &backend.service, &backend.port, read_keys)?;
-        let protocol = backend.protocol.or_else(|| Protocol::named(port.app_protocol()?)).unwrap_or_default();
+            self.service_port(&backend.namespace, &backend.service, &backend.port, read_keys)?;
+        let protocol =
+            backend.protocol.or_else(|| Protocol::from_name(port.app_protocol()?)).unwrap_or_default();
         // An external name is either another Service of the cluster, or is dialed as it is.
         if !external_name.is_empty() {
             let number = if port.exists() { port.port().to_string() } else { backend.port.clone() };
@@ -97,21 +98,23 @@ impl Backends {
                 return Ok(Endpoints { protocol, ready, lost: Vec::new() });
             };
 
-            (key, port, _) = self.port(namespace, name, &number, read_keys)?;
+            (key, port, _) = self.service_port(namespace, name, &number, read_keys)?;
         }
 
         let mut tiers: BTreeMap<Tier, Vec<(String, u16)>> = BTreeMap::new();
         let mut lost = Vec::new();
-        let slices =
-            self.slices_of.range((key.clone(), Key::new())..).take_while(|(service, _)| *service == key);
+        let slices = self
+            .slices_by_service
+            .range((key.clone(), Key::new())..)
+            .take_while(|(service, _)| *service == key);
         for slice in slices.filter_map(|(_, key)| self.slices.get(key)) {
             let Some((_, number)) = slice.ports.iter().find(|(name, _)| name == port.name()) else {
                 continue;
             };
 
             for candidate in &slice.endpoints {
-                let address = (candidate.address.to_string(), *number);
-                let node_health = self.unhealthy.all().find(|(name, _)| *name == candidate.node);
+                let address = (candidate.endpoint_address.to_string(), *number);
+                let node_health = self.unhealthy.values().find(|(name, _)| *name == candidate.node);
                 if let Some((_, Health::Dead)) = node_health {
                     lost.push(address);
                     continue;
@@ -131,7 +134,7 @@ impl Backends {
     }
 
     /// The Service's key, the port and the external name. A Service with an external name need not list the port.
-    fn port(
+    fn service_port(
         &self,
         namespace: &str,
         name: &str,

@@ -52,7 +52,7 @@ pub struct Groups {
     locked: BTreeSet<GroupId>,
     /// The faults of Ingresses that no controller serves.
     unserved: BTreeMap<Key, Fault>,
-    seen: Option<Revision>,
+    seen_revision: Option<Revision>,
     /// What the next [`Update`] has to remove, and to add.
     removed: Vec<Arc<Routes>>,
     unpublished: BTreeSet<GroupId>,
@@ -75,7 +75,7 @@ impl Groups {
             readers: BTreeSet::new(),
             locked: BTreeSet::new(),
             unserved: BTreeMap::new(),
-            seen: None,
+            seen_revision: None,
             removed: Vec::new(),
             unpublished: BTreeSet::new(),
             has_new_health: false,
@@ -86,7 +86,7 @@ impl Groups {
         self.groups.is_empty()
     }
 
-    pub fn is_locked(&self) -> bool {
+    pub fn has_undecrypted_secrets(&self) -> bool {
         !self.locked.is_empty()
     }
 
@@ -108,7 +108,7 @@ impl Groups {
     /// Advances the routes to this view. Returns whether any were rebuilt.
     pub fn follow(&mut self, view: &View, cipher: &Cipher) -> bool {
         let mut changed_keys = self.ingresses.follow(view);
-        let mut stale_groups = self.with_changed_secrets(view);
+        let mut stale_groups = self.groups_with_changed_secrets(view);
         stale_groups.extend(changed_keys.iter().flat_map(|key| self.readers_of(key)));
 
         changed_keys.retain(|key| {
@@ -128,13 +128,13 @@ impl Groups {
     }
 
     /// Rebuilds the groups whose Secrets could not be decrypted.
-    pub fn unlock(&mut self, view: &View, cipher: &Cipher) {
+    pub fn retry_decryption(&mut self, view: &View, cipher: &Cipher) {
         self.rebuild(self.locked.clone(), BTreeSet::new(), view, cipher);
     }
 
-    fn with_changed_secrets(&mut self, view: &View) -> BTreeSet<GroupId> {
+    fn groups_with_changed_secrets(&mut self, view: &View) -> BTreeSet<GroupId> {
         let previous_revision = self
-            .seen
+            .seen_revision
             .replace(view.revision())
             .filter(|previous_revision| *previous_revision <= view.revision());
         let Some(Ok(changes)) = previous_revision.map(|previous_revision| view.changes(previous_revision))
@@ -309,7 +309,7 @@ fn shared_hosts(ingresses: &[(&Object, Key)]) -> Vec<Fault> {
             let (foreign_ingress, _) = users
                 .iter()
                 .find(|(foreign_ingress, _)| foreign_ingress.namespace() != member.namespace())?;
-            Some((key.clone(), "SharedHost", ingress::shared_host(host, foreign_ingress)))
+            Some((key.clone(), "SharedHost", ingress::shared_host_warning(host, foreign_ingress)))
         })
     });
 

@@ -40,7 +40,7 @@ pub struct Ports {
     restricted_to: Option<Vec<Ipv4Net>>,
     /// Started for the first Ingress, on a separate runtime so that its load cannot delay the agent.
     running: Option<(Arc<Proxy>, &'static Runtime)>,
-    served: [Option<JoinHandle<io::Result<()>>>; 2],
+    listener_tasks: [Option<JoinHandle<io::Result<()>>>; 2],
 }
 
 impl Ports {
@@ -50,7 +50,7 @@ impl Ports {
         self.is_wanted = has_ingresses && cluster.config.is_ingress && !lifecycle.is_removed();
 
         if self.is_wanted && self.running.is_none() {
-            self.restricted_to = restriction(cluster);
+            self.restricted_to = allowed_ranges(cluster);
             self.running = start(cluster)
                 .inspect_err(|error| tracing::error!(%error, "the Ingress proxy cannot start"))
                 .ok();
@@ -64,9 +64,9 @@ impl Ports {
     }
 
     /// Opens or closes the ports to match the desired state.
-    pub fn open(&mut self, view: &View, node_name: &str) -> Listening {
+    pub fn open_or_close(&mut self, view: &View, node_name: &str) -> Listening {
         let (true, Some((proxy, runtime))) = (self.is_wanted, &self.running) else {
-            for listener_task in self.served.iter_mut().filter_map(Option::take) {
+            for listener_task in self.listener_tasks.iter_mut().filter_map(Option::take) {
                 listener_task.abort();
             }
             return Listening::Unwanted;
@@ -76,7 +76,7 @@ impl Ports {
         let _runtime_guard = runtime.enter();
 
         let mut state = Listening::Open;
-        for (listener_task, port) in self.served.iter_mut().zip(PORTS) {
+        for (listener_task, port) in self.listener_tasks.iter_mut().zip(PORTS) {
             if listener_task.as_ref().is_some_and(|task| !task.is_finished()) {
                 continue;
             }
@@ -106,7 +106,7 @@ impl Ports {
 
 /// Only the agent's flag restricts the ports: earlier releases, too, served Ingresses on all addresses. The
 /// node's primary address always answers, because the proxy's Service and the Ingress status lead there.
-fn restriction(cluster: &Cluster) -> Option<Vec<Ipv4Net>> {
+fn allowed_ranges(cluster: &Cluster) -> Option<Vec<Ipv4Net>> {
     let mut ranges = match cluster.config.publish_addresses.clone()? {
         PublishAddresses::All => return None,
         PublishAddresses::Primary => Vec::new(),
@@ -153,7 +153,7 @@ fn start(cluster: &Cluster) -> io::Result<(Arc<Proxy>, &'static Runtime)> {
     let max_connections = (getrlimit(Resource::RLIMIT_NOFILE)?.0 / 4).min(MAX_CLIENTS) as usize;
     let dialer = Dialer::new(&tls::without_verification().map_err(io::Error::other)?, max_connections);
     let runtime = tokio::runtime::Builder::new_multi_thread().thread_name("ingress").enable_all().build()?;
-    let proxy = Arc::new(Proxy::new(dialer, acme::proofs(cluster.store.clone()), max_connections));
+    let proxy = Arc::new(Proxy::new(dialer, acme::challenge_lookup(cluster.store.clone()), max_connections));
     spawn(write_access_log(proxy.clone(), cluster.config.data.join(ACCESS_LOG)));
     Ok((proxy, Box::leak(Box::new(runtime))))
 }

@@ -39,7 +39,7 @@ impl DataKeys {
 
     /// Whether the keyring has a newer generation.
     pub fn are_outdated(&self, view: &View) -> bool {
-        Ring::in_view(view).is_some_and(|ring| ring.generation > self.generation())
+        Ring::from_view(view).is_some_and(|ring| ring.generation > self.generation())
     }
 }
 
@@ -74,7 +74,7 @@ impl KeyAccess {
             return Err(DataKeyError::ClusterTooOld);
         }
 
-        let ring = Ring::in_view(&view).ok_or(OpenError::Absent)?;
+        let ring = Ring::from_view(&view).ok_or(OpenError::Absent)?;
         match self.local_data_keys(&ring) {
             Err(OpenError::NotAHolder) => self.fetch(&ring).await,
             keys => Ok(keys?),
@@ -104,7 +104,7 @@ impl KeyAccess {
 
     /// Handles another member's request for the data keys.
     pub fn handle_request(&self) -> Response {
-        let ring = Ring::in_view(&self.cluster.store.view()).ok_or(OpenError::Absent);
+        let ring = Ring::from_view(&self.cluster.store.view()).ok_or(OpenError::Absent);
         match ring.and_then(|ring| self.local_data_keys(&ring)) {
             Ok(keys) => Response::DataKeys(serde_json::to_vec(&*keys.0).unwrap_or_default()),
             Err(error) => Response::Refused(error.to_string()),
@@ -113,10 +113,10 @@ impl KeyAccess {
 }
 
 /// The field of a stored object that holds its encrypted part, in base64.
-pub const SEALED: &str = "sealed";
+pub const SEALED_FIELD: &str = "sealed";
 
 /// The key of the backup settings, whose credentials are encrypted like a Secret.
-pub const BACKUP_SETTINGS: &str = "s/backup-repository";
+pub const BACKUP_SETTINGS_KEY: &str = "s/backup-repository";
 
 /// Whether objects of this kind are stored encrypted.
 pub fn is_encrypted(kind: &Kind) -> bool {
@@ -128,9 +128,9 @@ pub fn generations_in_use(view: &View) -> BTreeSet<u64> {
     let encrypted_kinds = api::KINDS.iter().filter(|kind| is_encrypted(kind));
     let prefixes: Vec<String> = encrypted_kinds.map(|kind| keys::prefix(kind, None)).collect();
     let entries = prefixes.iter().flat_map(|prefix| view.prefix(prefix.as_bytes(), None));
-    let settings = store::get_json(view, BACKUP_SETTINGS);
+    let settings = store::get_json(view, BACKUP_SETTINGS_KEY);
     let objects = entries.filter_map(|entry| Some(read_object(entry)?.0));
     let generation =
-        |value: serde_json::Value| generation_of(&STANDARD.decode(value[SEALED].as_str()?).ok()?);
+        |value: serde_json::Value| generation_of(&STANDARD.decode(value[SEALED_FIELD].as_str()?).ok()?);
     objects.chain(settings).filter_map(generation).collect()
 }

@@ -21,9 +21,9 @@ pub struct Inputs<'a> {
     /// The nodes that are about to be promoted.
     pub promoting: &'a BTreeSet<NodeId>,
     /// The sealing keys on the member list.
-    pub keys: &'a SealKeys,
+    pub published_keys: &'a SealKeys,
     /// The nodes that the keyring is currently sealed to.
-    pub held: &'a SealKeys,
+    pub current_holders: &'a SealKeys,
 }
 
 /// What to do with the keyring.
@@ -48,23 +48,27 @@ impl Holders {
         let needs_wrap = |id: &NodeId| inputs.voters.contains(id) || inputs.promoting.contains(id);
 
         // A briefly postponed promotion is not a demotion, so no wrap is removed immediately.
-        self.surplus_since.retain(|id, _| inputs.held.contains_key(id) && !needs_wrap(id));
-        for id in inputs.held.keys().filter(|id| !needs_wrap(id)) {
+        self.surplus_since.retain(|id, _| inputs.current_holders.contains_key(id) && !needs_wrap(id));
+        for id in inputs.current_holders.keys().filter(|id| !needs_wrap(id)) {
             self.surplus_since.entry(*id).or_insert(now);
         }
 
         let grace = timing::KEYRING_GRACE.as_millis() as u64;
         let is_expired =
             |id: &NodeId| self.surplus_since.get(id).is_some_and(|since| now.since(*since) >= grace);
-        let mut to: SealKeys =
-            inputs.held.iter().filter(|(id, _)| !is_expired(id)).map(|(id, key)| (*id, *key)).collect();
+        let mut to: SealKeys = inputs
+            .current_holders
+            .iter()
+            .filter(|(id, _)| !is_expired(id))
+            .map(|(id, key)| (*id, *key))
+            .collect();
 
         // A voter that was removed from the member list has no key there. It keeps its wrap until it stops
         // being a voter.
-        to.extend(inputs.keys.iter().filter(|(id, _)| needs_wrap(id)).map(|(id, key)| (*id, *key)));
+        to.extend(inputs.published_keys.iter().filter(|(id, _)| needs_wrap(id)).map(|(id, key)| (*id, *key)));
 
-        let new_data_key = inputs.held.keys().any(is_expired);
-        if to == *inputs.held { Step::Nothing } else { Step::Seal { to, new_data_key } }
+        let new_data_key = inputs.current_holders.keys().any(is_expired);
+        if to == *inputs.current_holders { Step::Nothing } else { Step::Seal { to, new_data_key } }
     }
 }
 
@@ -90,7 +94,10 @@ mod tests {
         let promoting = ids(promoting);
         let all = keys(&[1, 2, 3, 4]);
         let held = keys(held);
-        core.next(Millis(at), &Inputs { voters: &voters, promoting: &promoting, keys: &all, held: &held })
+        core.next(
+            Millis(at),
+            &Inputs { voters: &voters, promoting: &promoting, published_keys: &all, current_holders: &held },
+        )
     }
 
     fn seal(list: &[u64], new_data_key: bool) -> Step {
@@ -141,7 +148,12 @@ mod tests {
         let voters = ids(&[1, 2]);
         let held = keys(&[1, 2]);
         let listed = keys(&[1]);
-        let inputs = Inputs { voters: &voters, promoting: &BTreeSet::new(), keys: &listed, held: &held };
+        let inputs = Inputs {
+            voters: &voters,
+            promoting: &BTreeSet::new(),
+            published_keys: &listed,
+            current_holders: &held,
+        };
         assert_eq!(core.next(Millis(0), &inputs), Step::Nothing);
         assert_eq!(core.next(Millis(60_000), &inputs), Step::Nothing);
     }
@@ -152,8 +164,12 @@ mod tests {
         let voters = ids(&[1, 2]);
         let mut held = keys(&[1, 2]);
         held.insert(NodeId(2), [99; 32]);
-        let inputs =
-            Inputs { voters: &voters, promoting: &BTreeSet::new(), keys: &keys(&[1, 2]), held: &held };
+        let inputs = Inputs {
+            voters: &voters,
+            promoting: &BTreeSet::new(),
+            published_keys: &keys(&[1, 2]),
+            current_holders: &held,
+        };
         assert_eq!(core.next(Millis(0), &inputs), seal(&[1, 2], false));
     }
 }

@@ -14,11 +14,11 @@ use tracing::{info, warn};
 
 use super::holders::{Holders, Inputs, SealKeys, Step, may_vote};
 use super::seal::{self, SealKey, SealPublic};
-use super::{KEY, OpenError, Ring, SealError, Secrets, fresh, public_key_from_hex};
+use super::{KEYRING_KEY, OpenError, Ring, SealError, Secrets, public_key_from_hex, random_key_bytes};
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::identity::roster::{Member, in_view};
-use crate::identity::{FIRST_KEYRING, pki, roster};
+use crate::identity::roster::{Member, read_members};
+use crate::identity::{FIRST_KEYRING_FILE, pki, roster};
 use crate::keyring::data_keys::{KeyAccess, generations_in_use};
 use crate::store::{PrefixChanges, Store, TransactError, TransactionBuilder, read_json};
 use crate::timing;
@@ -52,16 +52,20 @@ struct Cache {
     /// The members' sealing keys.
     published_keys: Arc<SealKeys>,
     /// Whether the members changed.
-    members: Option<PrefixChanges>,
+    member_changes: Option<PrefixChanges>,
 }
 
 impl Cache {
     fn refresh(&mut self, view: &View) {
-        let revision = view.get(KEY.as_bytes()).map(|entry| entry.mod_revision().0);
+        let revision = view.get(KEYRING_KEY.as_bytes()).map(|entry| entry.mod_revision().0);
         if self.ring.as_ref().map(|(at, _)| *at) != revision {
-            self.ring = revision.and_then(|at| Some((at, Arc::new(Ring::in_view(view)?))));
+            self.ring = revision.and_then(|at| Some((at, Arc::new(Ring::from_view(view)?))));
         }
-        if self.members.get_or_insert_with(|| PrefixChanges::below([roster::PREFIX])).has_changed(view) {
+        if self
+            .member_changes
+            .get_or_insert_with(|| PrefixChanges::watching([roster::MEMBER_PREFIX]))
+            .poll_changed(view)
+        {
             self.published_keys = Arc::new(published_keys(view));
         }
     }
@@ -109,12 +113,12 @@ impl Keeper {
 
         let keys = self.cache.published_keys.clone();
         let held = ring.holders();
-        let inputs = Inputs { voters: &voters, promoting, keys: &keys, held: &held };
+        let inputs = Inputs { voters: &voters, promoting, published_keys: &keys, current_holders: &held };
         let Step::Seal { to, new_data_key } = self.core.next(Millis(clock::millis()), &inputs) else {
             if view.version() >= features::ACCESS_CONTROL && ring.token_key().is_none() {
                 let mut secrets = keyring.open(ring)?;
                 secrets.ensure_token_key();
-                write(&keyring.cluster, epoch, Some(view), &secrets, &held, ring.recovery()).await?;
+                seal_and_store(&keyring.cluster, epoch, Some(view), &secrets, &held, ring.recovery()).await?;
                 info!("added the key for service account tokens to the keyring");
             }
 
@@ -123,10 +127,10 @@ impl Keeper {
 
         let mut secrets = keyring.open(ring)?;
         if new_data_key {
-            secrets.rotate(fresh(), &generations_in_use(view));
+            secrets.rotate(random_key_bytes(), &generations_in_use(view));
         }
 
-        write(&keyring.cluster, epoch, Some(view), &secrets, &to, ring.recovery()).await?;
+        seal_and_store(&keyring.cluster, epoch, Some(view), &secrets, &to, ring.recovery()).await?;
         info!(holders = to.len(), new_data_key, generation = secrets.generation(), "keyring resealed");
 
         // The result is checked in the next view.
@@ -136,7 +140,7 @@ impl Keeper {
 
 /// The sealing keys that members have published.
 fn published_keys(view: &View) -> SealKeys {
-    let members = in_view(view);
+    let members = read_members(view);
     members.iter().filter_map(|member| Some((member.node_id(), seal_key_of(member)?))).collect()
 }
 
@@ -146,11 +150,11 @@ pub fn seal_key_of(member: &Member) -> Option<SealPublic> {
 }
 
 /// Derives the secrets of the mesh's packets from this node's sealing key.
-pub fn agreement(seal_key: seal::SealKey) -> crate::mesh::packets::Agreement {
+pub fn key_agreement(seal_key: seal::SealKey) -> crate::mesh::packets::Agreement {
     Box::new(move |member| Some(seal_key.shared_with(&seal_key_of(member)?)))
 }
 
-async fn write(
+async fn seal_and_store(
     cluster: &Cluster,
     epoch: Epoch,
     view: Option<&View>,
@@ -158,16 +162,21 @@ async fn write(
     holders: &SealKeys,
     recovery: Option<SealPublic>,
 ) -> Result<(), KeeperError> {
-    let ring = Ring::seal(&cluster.identity.cluster, secrets, holders, recovery, fresh)?;
-    put(&cluster.store, epoch, view, &ring).await
+    let ring = Ring::seal(&cluster.identity.cluster, secrets, holders, recovery, random_key_bytes)?;
+    store_ring(&cluster.store, epoch, view, &ring).await
 }
 
-async fn put(store: &Store, epoch: Epoch, view: Option<&View>, ring: &Ring) -> Result<(), KeeperError> {
-    let entry = view.and_then(|view| view.get(KEY.as_bytes()));
-    let plan = TransactionBuilder::new().expect_unchanged(KEY, entry);
-    let plan = plan.put(KEY, serde_json::to_vec(ring).unwrap_or_default());
+async fn store_ring(
+    store: &Store,
+    epoch: Epoch,
+    view: Option<&View>,
+    ring: &Ring,
+) -> Result<(), KeeperError> {
+    let entry = view.and_then(|view| view.get(KEYRING_KEY.as_bytes()));
+    let plan = TransactionBuilder::new().expect_unchanged(KEYRING_KEY, entry);
+    let plan = plan.put(KEYRING_KEY, serde_json::to_vec(ring).unwrap_or_default());
     let revision = store.transact(plan.build(), Some(epoch)).await?;
-    let _ = store.at_least(revision).await;
+    let _ = store.view_at_least(revision).await;
 
     Ok(())
 }
@@ -177,30 +186,30 @@ async fn store_first_keyring(keyring: &KeyAccess, epoch: Epoch) -> Result<(), Ke
     let cluster = &keyring.cluster;
     let directory = cluster.config.data.join("member");
 
-    let saved_keyring = std::fs::read(directory.join(FIRST_KEYRING)).ok();
+    let saved_keyring = std::fs::read(directory.join(FIRST_KEYRING_FILE)).ok();
     if let Some(ring) = saved_keyring.and_then(|text| serde_json::from_slice::<Ring>(&text).ok()) {
-        put(&cluster.store, epoch, None, &ring).await?;
+        store_ring(&cluster.store, epoch, None, &ring).await?;
         info!("keyring written to the store");
         return Ok(());
     }
 
-    let Ok(ca_key) = std::fs::read_to_string(directory.join(OLD_CA_KEY)) else {
+    let Ok(ca_key) = std::fs::read_to_string(directory.join(OLD_CA_KEY_FILE)) else {
         return Err(KeeperError::NoKeyring);
     };
 
     let to = SealKeys::from([(cluster.me(), keyring.seal_key.public())]);
-    write(cluster, epoch, None, &Secrets::new(ca_key, fresh()), &to, None).await?;
+    seal_and_store(cluster, epoch, None, &Secrets::new(ca_key, random_key_bytes()), &to, None).await?;
     info!("moved the CA key from its file into the keyring");
 
     Ok(())
 }
 
 /// The CA key file of releases without a keyring, in `DATA/member`.
-const OLD_CA_KEY: &str = "ca.key";
+const OLD_CA_KEY_FILE: &str = "ca.key";
 
 /// Removes the key files whose content is now in the store.
 fn remove_obsolete_key_files(directory: &Path) {
-    for name in [FIRST_KEYRING, OLD_CA_KEY] {
+    for name in [FIRST_KEYRING_FILE, OLD_CA_KEY_FILE] {
         let _ = std::fs::remove_file(directory.join(name));
     }
 }
@@ -211,18 +220,18 @@ pub async fn publish(keyring: KeyAccess) {
     let directory = cluster.config.data.join("member");
     let member_key = roster::key(cluster.name());
 
-    let mut changes = cluster.store.subscribe().prefix(KEY).prefix(member_key.as_str());
-    let mut prefix_changes = PrefixChanges::below([KEY, member_key.as_str()]);
+    let mut changes = cluster.store.subscribe().prefix(KEYRING_KEY).prefix(member_key.as_str());
+    let mut prefix_changes = PrefixChanges::watching([KEYRING_KEY, member_key.as_str()]);
     let mut is_cleaned_up = false;
     let mut is_published = false;
     loop {
         let view = changes.view();
-        if !is_cleaned_up && view.get(KEY.as_bytes()).is_some() {
+        if !is_cleaned_up && view.get(KEYRING_KEY.as_bytes()).is_some() {
             remove_obsolete_key_files(&directory);
             is_cleaned_up = true;
         }
 
-        if prefix_changes.has_changed(&view) || !is_published {
+        if prefix_changes.poll_changed(&view) || !is_published {
             let outcome = publish_key(&keyring, &view).await;
             is_published = outcome.is_ok();
             if let Err(error) = outcome {
@@ -231,7 +240,7 @@ pub async fn publish(keyring: KeyAccess) {
         }
 
         // Retries after the timeout even if nothing changes.
-        if let Ok(Err(_)) = tokio::time::timeout(timing::LEADER_REQUEST, changes.changed()).await {
+        if let Ok(Err(_)) = tokio::time::timeout(timing::LEADER_REQUEST_TIMEOUT, changes.changed()).await {
             return;
         }
     }
@@ -264,24 +273,24 @@ async fn publish_key(keyring: &KeyAccess, view: &View) -> Result<(), TransactErr
 
 /// Seals the keyring to a new recovery key, which invalidates the previous one.
 pub async fn set_recovery(keyring: &KeyAccess, epoch: Epoch, public: SealPublic) -> Result<(), KeeperError> {
-    let view = keyring.cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
-    let ring = Ring::in_view(&view).ok_or(OpenError::Absent)?;
+    let view = keyring.cluster.store.linearizable_view().await.ok_or(TransactError::NoLeader)?;
+    let ring = Ring::from_view(&view).ok_or(OpenError::Absent)?;
     let secrets = keyring.open(&ring)?;
-    write(&keyring.cluster, epoch, Some(&view), &secrets, &ring.holders(), Some(public)).await
+    seal_and_store(&keyring.cluster, epoch, Some(&view), &secrets, &ring.holders(), Some(public)).await
 }
 
 /// Opens the keyring with the recovery key when no remaining voter can, and seals it to this leader.
 pub async fn unlock(keyring: &KeyAccess, epoch: Epoch, key: &SealKey) -> Result<(), KeeperError> {
     let cluster = &keyring.cluster;
-    let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
-    let ring = Ring::in_view(&view).ok_or(OpenError::Absent)?;
+    let view = cluster.store.linearizable_view().await.ok_or(TransactError::NoLeader)?;
+    let ring = Ring::from_view(&view).ok_or(OpenError::Absent)?;
     let mut secrets = ring.open_by_recovery(&cluster.identity.cluster, key)?;
 
     // The previous holders are no longer voters.
-    secrets.rotate(fresh(), &generations_in_use(&view));
+    secrets.rotate(random_key_bytes(), &generations_in_use(&view));
 
     let to = SealKeys::from([(cluster.me(), keyring.seal_key.public())]);
-    write(cluster, epoch, Some(&view), &secrets, &to, ring.recovery()).await?;
+    seal_and_store(cluster, epoch, Some(&view), &secrets, &to, ring.recovery()).await?;
     info!("keyring opened with the recovery key");
 
     Ok(())
@@ -289,8 +298,12 @@ pub async fn unlock(keyring: &KeyAccess, epoch: Epoch, key: &SealKey) -> Result<
 
 /// A warning for `cluster status` if the keyring's holders are not the voters. `name` returns a member's
 /// name.
-pub fn note(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String) -> Option<String> {
-    let Some(ring) = Ring::in_view(view) else {
+pub fn status_warning(
+    view: &View,
+    leader: Option<NodeId>,
+    name: impl Fn(NodeId) -> String,
+) -> Option<String> {
+    let Some(ring) = Ring::from_view(view) else {
         return Some("there is no keyring: nodes cannot join and certificates cannot be renewed".into());
     };
 

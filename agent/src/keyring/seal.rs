@@ -64,7 +64,7 @@ pub fn seal(to: &SealPublic, ephemeral: [u8; KEY_LEN], context: &[u8], plaintext
         return None;
     }
 
-    let key = derive(shared_secret.as_bytes(), &sender, to, context)?;
+    let key = derive_key(shared_secret.as_bytes(), &sender, to, context)?;
     let mut sealed = Vec::with_capacity(HEADER_LEN + plaintext.len() + CHACHA20_POLY1305.tag_len());
     sealed.push(VERSION);
     sealed.extend_from_slice(&sender);
@@ -90,7 +90,7 @@ pub fn open(recipient: &SealKey, context: &[u8], sealed: &[u8]) -> Option<Zeroiz
         return None;
     }
 
-    let key = derive(shared_secret.as_bytes(), &sender, &recipient.public(), context)?;
+    let key = derive_key(shared_secret.as_bytes(), &sender, &recipient.public(), context)?;
     let mut body = Zeroizing::new(body.to_vec());
     let length = key.open_in_place(fixed_nonce(), Aad::from(header), &mut body).ok()?.len();
     body.truncate(length);
@@ -98,7 +98,12 @@ pub fn open(recipient: &SealKey, context: &[u8], sealed: &[u8]) -> Option<Zeroiz
     Some(body)
 }
 
-fn derive(shared_secret: &[u8], sender: &SealPublic, to: &SealPublic, context: &[u8]) -> Option<LessSafeKey> {
+fn derive_key(
+    shared_secret: &[u8],
+    sender: &SealPublic,
+    to: &SealPublic,
+    context: &[u8],
+) -> Option<LessSafeKey> {
     let info = [sender.as_slice(), to.as_slice(), context];
     let extracted = Salt::new(HKDF_SHA256, SALT).extract(shared_secret);
     let expanded = extracted.expand(&info, &CHACHA20_POLY1305).ok()?;

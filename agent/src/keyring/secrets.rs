@@ -107,7 +107,7 @@ impl Secrets {
     /// Encrypts a Secret. `nonce` must be random and unused. `context` identifies the object, and decryption
     /// requires the same one.
     pub fn seal_secret(&self, nonce: [u8; NONCE_LEN], context: &[u8], plaintext: &[u8]) -> Option<Vec<u8>> {
-        let key = self.key(self.generation)?;
+        let key = self.cipher(self.generation)?;
         let mut sealed = Vec::with_capacity(HEADER_LEN + plaintext.len() + CHACHA20_POLY1305.tag_len());
         sealed.extend_from_slice(MAGIC);
         sealed.extend_from_slice(&self.generation.to_be_bytes());
@@ -128,7 +128,7 @@ impl Secrets {
         let generation_bytes = magic_and_generation.strip_prefix(MAGIC).ok_or(SecretError::Format)?;
         let generation = u64::from_be_bytes(generation_bytes.try_into().map_err(|_| SecretError::Format)?);
         let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| SecretError::Format)?;
-        let key = self.key(generation).ok_or(SecretError::Generation(generation))?;
+        let key = self.cipher(generation).ok_or(SecretError::Generation(generation))?;
 
         let mut body = Zeroizing::new(body.to_vec());
         let aad = Aad::from([magic_and_generation, context].concat());
@@ -138,7 +138,7 @@ impl Secrets {
         Ok(body)
     }
 
-    fn key(&self, generation: u64) -> Option<LessSafeKey> {
+    fn cipher(&self, generation: u64) -> Option<LessSafeKey> {
         let bytes = self.data_keys.get(&generation)?;
         Some(LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, bytes).ok()?))
     }

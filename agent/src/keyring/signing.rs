@@ -10,7 +10,7 @@ use std::time::Duration;
 use api::network::ClusterNetwork;
 use raft_store::NodeId;
 
-use super::{KEY, OpenError, Ring};
+use super::{KEYRING_KEY, OpenError, Ring};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity::pki::{self, Authority};
@@ -41,7 +41,7 @@ pub enum SignError {
 /// The CA with its key, on the leader.
 pub fn authority(keyring: &KeyAccess) -> Result<Authority, SignError> {
     let view = keyring.cluster.store.view();
-    let ring = Ring::in_view(&view).ok_or(OpenError::Absent)?;
+    let ring = Ring::from_view(&view).ok_or(OpenError::Absent)?;
     let secrets = keyring.open(&ring)?;
     let authority = Authority {
         certificate: keyring.cluster.identity.ca_certificate.clone(),
@@ -53,19 +53,19 @@ pub fn authority(keyring: &KeyAccess) -> Result<Authority, SignError> {
 /// Waits briefly for the first keyring to be stored.
 pub async fn wait_for_keyring(store: &Store) -> bool {
     let mut views = store.views();
-    let stored = views.wait_for(|view| view.get(KEY.as_bytes()).is_some());
+    let stored = views.wait_for(|view| view.get(KEYRING_KEY.as_bytes()).is_some());
     matches!(tokio::time::timeout(timing::REQUEST_DEADLINE.get(), stored).await, Ok(Ok(_)))
 }
 
 /// Signs a certificate that authenticates only together with its record.
-pub fn credential(keyring: &KeyAccess, user: &str, lifetime_s: u64) -> Result<Response, SignError> {
+pub fn sign_recorded_client(keyring: &KeyAccess, user: &str, lifetime_s: u64) -> Result<Response, SignError> {
     let lifetime_s = u32::try_from(lifetime_s).unwrap_or(u32::MAX).into();
     let credential = authority(keyring)?.sign_client_for(user, &[], clock::agreed(), lifetime_s)?;
     Ok(Response::Signed { certificate: credential.certificate, key: credential.key })
 }
 
 /// Signs an administrator's certificate without a record, as before cluster version 5.
-pub fn client(keyring: &KeyAccess, user: &str, groups: &[String]) -> Result<Response, SignError> {
+pub fn sign_legacy_admin(keyring: &KeyAccess, user: &str, groups: &[String]) -> Result<Response, SignError> {
     if user != ADMIN || groups != [ADMINS] {
         return Err(SignError::NotTheAdmin);
     }
@@ -75,7 +75,7 @@ pub fn client(keyring: &KeyAccess, user: &str, groups: &[String]) -> Result<Resp
 }
 
 /// Renews a member's certificate. The key, name and address must match the member list.
-pub fn renew(
+pub fn renew_member(
     keyring: &KeyAccess,
     from: NodeId,
     signing_request: String,

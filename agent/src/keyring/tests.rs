@@ -71,8 +71,8 @@ fn the_sealing_key_persists_and_only_root_can_read_it() {
     use std::os::unix::fs::PermissionsExt;
 
     let directory = std::env::temp_dir().join(format!("skein-seal-{}", std::process::id()));
-    let first = own_key(&directory).unwrap().public();
-    assert_eq!(own_key(&directory).unwrap().public(), first);
+    let first = load_or_create_seal_key(&directory).unwrap().public();
+    assert_eq!(load_or_create_seal_key(&directory).unwrap().public(), first);
 
     let mode = std::fs::metadata(directory.join("member").join(SEAL_KEY_FILE)).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);

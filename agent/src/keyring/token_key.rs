@@ -55,7 +55,7 @@ impl PublicKey {
         URL_SAFE_NO_PAD.encode(Sha256::digest(&self.0))
     }
 
-    pub fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
+    pub fn is_valid_signature(&self, message: &[u8], signature: &[u8]) -> bool {
         UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, &self.0).verify(message, signature).is_ok()
     }
 

@@ -34,7 +34,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(3);
 #[derive(Debug, thiserror::Error)]
 enum MoveError {
     #[error("another machine on the network also has {0}")]
-    Taken(IpAddr),
+    AddressInUse(IpAddr),
     #[error("this node is not on the member list")]
     Unlisted,
     #[error(transparent)]
@@ -68,7 +68,7 @@ impl Addresses {
     }
 
     /// The addresses after a move to `local`, given the agent's flag and the machine's addresses.
-    fn moved(
+    fn after_move(
         self,
         local: IpAddr,
         advertise: Option<IpAddr>,
@@ -134,7 +134,7 @@ pub async fn run(cluster: Arc<Cluster>, credential: Credential) {
 /// The addresses that this node should have, if it has others.
 pub fn new_address(cluster: &Cluster) -> Option<Addresses> {
     let peers = cluster.roster.all().into_iter().filter(|member| member.node_id() != cluster.me());
-    let peers = peers.map(|member| cluster.mesh.hint(member.node_id()).unwrap_or(member.address));
+    let peers = peers.map(|member| cluster.mesh.address_hint(member.node_id()).unwrap_or(member.address));
     let old = Addresses::of(&cluster.identity);
     let machine_addresses = local_addresses();
     let local = choose_address(
@@ -144,7 +144,8 @@ pub fn new_address(cluster: &Cluster) -> Option<Addresses> {
         peers.chain([DEFAULT_ROUTE_PROBE]),
     );
 
-    let new = old.moved(local.unwrap_or(old.local), cluster.config.advertise_address, &machine_addresses);
+    let new =
+        old.after_move(local.unwrap_or(old.local), cluster.config.advertise_address, &machine_addresses);
     (new != old).then_some(new)
 }
 
@@ -198,11 +199,11 @@ async fn switch_address(cluster: &Cluster, credential: &Credential, new: Address
         && let Ok(Ok(claimed)) = clock::blocking(move || netfabric::arp::claimed(&[address].into())).await
         && !claimed.is_empty()
     {
-        return Err(MoveError::Taken(new.local));
+        return Err(MoveError::AddressInUse(new.local));
     }
 
     let view = cluster.store.view();
-    let members = roster::in_view(&view);
+    let members = roster::read_members(&view);
     let key = roster::key(cluster.name());
     let member = members.iter().find(|member| member.node_id() == cluster.me()).ok_or(MoveError::Unlisted)?;
     let revision = view.get(key.as_bytes()).ok_or(MoveError::Unlisted)?.mod_revision();
@@ -235,11 +236,11 @@ mod tests {
         let [old, new, public, other] = [1, 2, 3, 4].map(|last| IpAddr::from([192, 0, 2, last]));
         let at = |listed, local| Addresses { listed, local };
         let available = BTreeSet::from([new]);
-        assert_eq!(at(old, old).moved(new, None, &available), at(new, new));
-        assert_eq!(at(public, old).moved(new, None, &available), at(public, new));
-        assert_eq!(at(public, new).moved(new, Some(other), &available), at(other, new));
-        assert_eq!(at(new, new).moved(new, Some(public), &available), at(public, new));
-        assert_eq!(at(public, new).moved(new, Some(new), &available), at(new, new));
+        assert_eq!(at(old, old).after_move(new, None, &available), at(new, new));
+        assert_eq!(at(public, old).after_move(new, None, &available), at(public, new));
+        assert_eq!(at(public, new).after_move(new, Some(other), &available), at(other, new));
+        assert_eq!(at(new, new).after_move(new, Some(public), &available), at(public, new));
+        assert_eq!(at(public, new).after_move(new, Some(new), &available), at(new, new));
     }
 
     #[test]

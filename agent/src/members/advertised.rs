@@ -67,7 +67,11 @@ fn is_local(address: IpAddr) -> bool {
 
 /// Whether a node that is seen as `seen` may be listed as `advertised`. Without NAT, a machine with several
 /// addresses may be seen with any of them.
-fn compare(seen: IpAddr, advertised: IpAddr, is_local: impl Fn(IpAddr) -> bool) -> Result<(), AddressError> {
+fn check_seen_address(
+    seen: IpAddr,
+    advertised: IpAddr,
+    is_local: impl Fn(IpAddr) -> bool,
+) -> Result<(), AddressError> {
     if seen == advertised || is_local(seen) && is_local(advertised) {
         Ok(())
     } else {
@@ -82,8 +86,9 @@ pub async fn check_join(
     token: &Token,
     advertised: IpAddr,
 ) -> Result<(), AddressError> {
-    let check =
-        |greeting: &Greeting| greeting.seen_as.map_or(Ok(()), |seen| compare(seen, advertised, is_local));
+    let check = |greeting: &Greeting| {
+        greeting.seen_as.map_or(Ok(()), |seen| check_seen_address(seen, advertised, is_local))
+    };
     match greeting.listed_as {
         // Only the path to the listed address is used after the join.
         Some(listed) if listed != dialled && (greeting.is_behind_nat || check(greeting).is_err()) => {
@@ -104,7 +109,7 @@ pub async fn check_member(cluster: &Cluster, advertised: IpAddr) -> Result<(), A
 
     let verdicts = join_all(witnesses.iter().take(MAX_WITNESSES).map(async |member| {
         let seen = join::connect(member.address, &token, Supported::OURS).await.ok()?.greeting.seen_as?;
-        Some(compare(seen, advertised, is_local))
+        Some(check_seen_address(seen, advertised, is_local))
     }));
 
     verdicts.await.into_iter().flatten().reduce(Result::or).unwrap_or(Ok(()))
@@ -117,7 +122,8 @@ mod tests {
     #[test]
     fn behind_nat_only_the_address_that_others_see_may_be_advertised() {
         let [first, second, public, wrong] = [1, 2, 3, 4].map(|last| IpAddr::from([192, 0, 2, last]));
-        let fits = |seen, advertised| compare(seen, advertised, |ip| ip == first || ip == second).is_ok();
+        let fits =
+            |seen, advertised| check_seen_address(seen, advertised, |ip| ip == first || ip == second).is_ok();
         assert!(fits(first, first) && fits(second, first) && fits(public, public));
         assert!(!fits(public, first), "NAT without the flag");
         assert!(!fits(public, wrong));

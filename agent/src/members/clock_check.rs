@@ -40,10 +40,10 @@ pub async fn run(cluster: Arc<Cluster>) {
         update_voters(&cluster);
 
         let has_changed = !is_same_kind(clock::verdict(), last_verdict);
-        let lacks_readings = clock::compare(|comparison, now| comparison.lacks_readings(now));
+        let lacks_readings = clock::with_comparison(|comparison, now| comparison.lacks_readings(now));
         if has_changed || lacks_readings || clock::millis() >= next_round_ms {
             read_clocks(&cluster).await;
-            publish(&cluster);
+            publish_suspicion(&cluster);
             next_round_ms = clock::millis() + ROUND_MS;
             last_verdict = clock::verdict();
         }
@@ -56,7 +56,7 @@ pub async fn run(cluster: Arc<Cluster>) {
 pub async fn prepare_to_lead(cluster: &Cluster) {
     update_voters(cluster);
 
-    if clock::compare(|comparison, now| comparison.lacks_readings(now)) {
+    if clock::with_comparison(|comparison, now| comparison.lacks_readings(now)) {
         let _ = tokio::time::timeout(LEADER_WAIT, read_clocks(cluster)).await;
     }
 }
@@ -70,14 +70,14 @@ pub async fn lead(cluster: &Cluster) {
             && let Some(to) = better_leader(cluster).await
         {
             warn!(to = %cluster.mesh.name_of(to), "transferring leadership: this node's clock is suspect");
-            cluster.store.input(Input::TransferLeadership { to });
+            cluster.store.send_input(Input::TransferLeadership { to });
         }
     }
 }
 
 /// Handles another node's request.
-pub fn answer() -> Response {
-    let times = clock::compare(|comparison, now| comparison.voter_times(now));
+pub fn handle_request() -> Response {
+    let times = clock::with_comparison(|comparison, now| comparison.voter_times(now));
     Response::Clocks(times.into_iter().map(|(voter, wall_ms)| (voter.0, wall_ms)).collect())
 }
 
@@ -90,7 +90,7 @@ fn update_voters(cluster: &Cluster) {
     let is_supported = view.version() >= features::CLOCK_CHECKS;
     let voters = if is_supported { view.members().voters.clone() } else { Vec::new() };
 
-    clock::compare(|comparison, _| comparison.set_voters(voters));
+    clock::with_comparison(|comparison, _| comparison.set_voters(voters));
 }
 
 async fn read_clocks(cluster: &Cluster) {
@@ -116,13 +116,13 @@ async fn read_from(cluster: &Cluster, voter: NodeId, is_wanted: impl Fn(NodeId) 
 
     for (owner, wall_ms) in times {
         if is_wanted(NodeId(owner)) {
-            clock::compare(|comparison, now| comparison.record(NodeId(owner), wall_ms, now));
+            clock::with_comparison(|comparison, now| comparison.record(NodeId(owner), wall_ms, now));
         }
     }
 }
 
-fn publish(cluster: &Cluster) {
-    let suspicion = clock::compare(|comparison, now| comparison.conclude(now));
+fn publish_suspicion(cluster: &Cluster) {
+    let suspicion = clock::with_comparison(|comparison, now| comparison.update_suspicion(now));
     if suspicion == *cluster.clock_suspicion.borrow() {
         return;
     }
@@ -137,9 +137,9 @@ fn publish(cluster: &Cluster) {
 /// A responsive voter with a trusted clock, which has no other reason to transfer leadership back.
 async fn better_leader(cluster: &Cluster) -> Option<NodeId> {
     let status = cluster.store.status().await?;
-    let trusted_voters = clock::compare(|comparison, now| comparison.trusted_voters(now));
+    let trusted_voters = clock::with_comparison(|comparison, now| comparison.trusted_voters(now));
     let view = cluster.store.view();
-    let holders = Ring::in_view(&view)?.holders();
+    let holders = Ring::from_view(&view)?.holders();
     let full_disks = cluster.store.full_disks();
 
     let is_responsive = |id: NodeId| status.peers.iter().any(|peer| peer.id == id && peer.recent_active);

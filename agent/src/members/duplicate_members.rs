@@ -21,7 +21,7 @@ use crate::store::TransactionBuilder;
 use crate::timing;
 
 /// Handles a member's announcement of its incarnation.
-pub fn handle(
+pub fn handle_announcement(
     cluster: &Cluster,
     incarnations: &Mutex<Incarnations>,
     from: NodeId,
@@ -59,7 +59,7 @@ pub fn key(name: &str) -> String {
 }
 
 /// The locations of the duplicates, if the store records any for this member.
-fn recorded_duplicate(cluster: &Cluster) -> Option<String> {
+fn recorded_in_store(cluster: &Cluster) -> Option<String> {
     let view = cluster.store.view();
     let entry = view.get(key(cluster.name()).as_bytes())?;
     Some(String::from_utf8_lossy(entry.value()).into_owned())
@@ -70,15 +70,17 @@ fn recorded_duplicate(cluster: &Cluster) -> Option<String> {
 pub async fn run(cluster: Arc<Cluster>) {
     let number = clock::random_u64();
     loop {
-        if let Some(locations) = recorded_duplicate(&cluster) {
+        if let Some(locations) = recorded_in_store(&cluster) {
             stop(&cluster, &locations);
         }
 
         for to in recipients(&cluster) {
             let request = Request::Incarnation { number, place: location([&to]) };
             // The detection counts on regular announcements, so this timeout is not stretched.
-            let response =
-                cluster.mesh.request_with_timeout(to.node_id(), request, timing::MESH_REQUEST.base()).await;
+            let response = cluster
+                .mesh
+                .request_with_timeout(to.node_id(), request, timing::MESH_REQUEST_TIMEOUT.base())
+                .await;
             if let Ok(Response::DuplicateIdentity(locations)) = response {
                 stop(&cluster, &locations);
             }

@@ -19,9 +19,9 @@ use crate::timing;
 use phases::{Phase, Setting, Transport};
 
 /// The key of the [`Setting`].
-pub const SETTING: &str = "s/encryption";
+pub const SETTING_KEY: &str = "s/encryption";
 /// The prefix of the nodes' [`Report`]s; the name follows. A restored cluster does not inherit them.
-pub const REPORTS: &str = "c/encryption/";
+pub const REPORT_PREFIX: &str = "c/encryption/";
 
 /// What a node has done about the setting. It is deleted with the node's membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub struct Report {
 }
 
 pub fn report_key(node: &str) -> String {
-    format!("{REPORTS}{node}")
+    format!("{REPORT_PREFIX}{node}")
 }
 
 pub fn report(view: &View, node: &str) -> Option<Report> {
@@ -48,13 +48,13 @@ pub fn report(view: &View, node: &str) -> Option<Report> {
 }
 
 pub fn setting(view: &View) -> Setting {
-    store::get_json(view, SETTING).unwrap_or_default()
+    store::get_json(view, SETTING_KEY).unwrap_or_default()
 }
 
 /// Replaces the setting, unless it has changed since `view`.
 pub fn replace_setting(view: &View, new: &Setting) -> raft_store::Transaction {
-    let builder = TransactionBuilder::new().expect_unchanged(SETTING, view.get(SETTING.as_bytes()));
-    builder.put(SETTING, serde_json::to_vec(new).unwrap_or_default()).build()
+    let builder = TransactionBuilder::new().expect_unchanged(SETTING_KEY, view.get(SETTING_KEY.as_bytes()));
+    builder.put(SETTING_KEY, serde_json::to_vec(new).unwrap_or_default()).build()
 }
 
 fn port_of(transport: Transport, network: &ClusterNetwork) -> u16 {
@@ -63,19 +63,19 @@ fn port_of(transport: Transport, network: &ClusterNetwork) -> u16 {
 
 /// The UDP port on which pod traffic crosses the network.
 pub fn overlay_port(view: &View, network: &ClusterNetwork) -> u16 {
-    port_of(setting(view).sends(), network)
+    port_of(setting(view).sending_transport(), network)
 }
 
 pub fn status(view: &View, network: &ClusterNetwork) -> EncryptionStatus {
     let setting = setting(view);
-    let members = if setting.serial == 0 { Vec::new() } else { roster::in_view(view) };
+    let members = if setting.serial == 0 { Vec::new() } else { roster::read_members(view) };
     let reports = members
         .into_iter()
         .map(|member| (member.name.clone(), report(view, &member.name).unwrap_or_default()));
     let waits_for = pending_nodes(&setting, &reports.collect(), port_of(setting.target(), network));
 
     // A transport of `None` is clear text. During a change, the old transport comes first.
-    let state = match setting.accepts().as_slice() {
+    let state = match setting.accepted_transports().as_slice() {
         [None] => "off",
         [_] => "on",
         [None, _] => "turning on",
@@ -124,7 +124,7 @@ fn pending_nodes(setting: &Setting, reports: &BTreeMap<String, Report>, port: u1
 
 /// Begins the next phase whenever every node has confirmed the current one. Runs while this node is the leader.
 pub async fn lead(store: &Store, network: &ClusterNetwork, epoch: Epoch) {
-    let mut changes = store.subscribe().key(SETTING).prefix(REPORTS).prefix(roster::PREFIX);
+    let mut changes = store.subscribe().key(SETTING_KEY).prefix(REPORT_PREFIX).prefix(roster::MEMBER_PREFIX);
     loop {
         let view = changes.view();
         if let Some(next) = setting(&view).next()

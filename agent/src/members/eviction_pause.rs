@@ -20,13 +20,13 @@ pub struct EvictionPause {
 }
 
 /// The stored record. `None` if evictions were never paused.
-pub fn in_view(view: &View) -> Option<EvictionPause> {
+pub fn read_pause(view: &View) -> Option<EvictionPause> {
     store::get_json(view, KEY)
 }
 
 /// Whether the replacement of pods on dead nodes is paused.
 pub fn is_on(view: &View) -> bool {
-    in_view(view).is_some_and(|pause| pause.on)
+    read_pause(view).is_some_and(|pause| pause.on)
 }
 
 /// The stored form of a decision that is made now.
@@ -35,6 +35,6 @@ pub fn record(on: bool) -> Vec<u8> {
 }
 
 /// The transaction that stores the leader's decision.
-pub fn decided(on: bool) -> Transaction {
+pub fn decision_transaction(on: bool) -> Transaction {
     TransactionBuilder::new().put(KEY, record(on)).build()
 }

@@ -19,7 +19,7 @@ use tracing::{info, warn};
 use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
 use crate::events::Report;
-use crate::identity::roster::{Member, PREFIX, in_view};
+use crate::identity::roster::{MEMBER_PREFIX, Member, read_members};
 use crate::members::liveness;
 use crate::members::probe::Pings;
 use crate::members::{eviction_pause, upgrading};
@@ -34,8 +34,13 @@ pub async fn lead(cluster: &Arc<Cluster>, pings: &Arc<Pings>, epoch: Epoch) {
     let mut core = Detector::default();
     let (reports, mut report_receiver) = mpsc::unbounded_channel();
     let mut suspects = cluster.suspects.clone();
-    let mut changes =
-        cluster.store.subscribe().prefix(PREFIX).kinds(&[Node::KIND]).key(eviction_pause::KEY).membership();
+    let mut changes = cluster
+        .store
+        .subscribe()
+        .prefix(MEMBER_PREFIX)
+        .kinds(&[Node::KIND])
+        .key(eviction_pause::KEY)
+        .membership();
     let mut voters = Vec::new();
 
     // Created outside the loop, so that frequent changes cannot postpone the tick.
@@ -98,7 +103,7 @@ async fn perform_write(cluster: &Cluster, epoch: Epoch, write: Write) -> bool {
 
 fn members_input(store: &Store) -> liveness::Input {
     let view = store.view();
-    let members = in_view(&view);
+    let members = read_members(&view);
 
     let monotonic_ms = clock::millis();
     let now = clock::agreed();
@@ -114,7 +119,7 @@ fn members_input(store: &Store) -> liveness::Input {
     let time_of_death = |node: &Object| {
         to_monotonic(health::unreachable_since(node).map_or(wall_ms, |time| time.as_millisecond()))
     };
-    let pause = eviction_pause::in_view(&view);
+    let pause = eviction_pause::read_pause(&view);
 
     liveness::Input::Members {
         dead: with_health(Health::Dead).map(|(id, node)| (*id, time_of_death(node))).collect(),
@@ -137,7 +142,7 @@ async fn write_pause(store: &Store, epoch: Epoch, on: bool) -> bool {
         on,
         "eviction pause changed; it applies when many nodes fail at once, and 'skein node confirm-dead' ends it"
     );
-    let result = store.transact(eviction_pause::decided(on), Some(epoch)).await;
+    let result = store.transact(eviction_pause::decision_transaction(on), Some(epoch)).await;
     result.inspect_err(|error| warn!(%error, "cannot write the eviction pause to the store")).is_ok()
 }
 
@@ -166,7 +171,7 @@ async fn probe(cluster: &Cluster, pings: &Pings, voter: NodeId, node: NodeId) ->
     let probes_kernels = cluster.store.view().version() >= features::KERNEL_PROBES;
 
     if voter == cluster.me() {
-        let found = pings.find(&cluster.mesh, &cluster.roster.get(node)?).await;
+        let found = pings.probe(&cluster.mesh, &cluster.roster.get(node)?).await;
         return Some(if probes_kernels { found } else { alive_or_dead(found != ProbeResult::Nothing) });
     }
 

@@ -18,7 +18,7 @@ use tracing::{debug, info};
 
 use crate::cluster::Cluster;
 use crate::events::Report;
-use crate::identity::roster::{Member, in_view};
+use crate::identity::roster::{Member, read_members};
 use crate::store::object_cache::ObjectCache;
 use crate::store::{Store, TransactionBuilder, read_object};
 use crate::{clock, timing};
@@ -30,7 +30,7 @@ const TEST_KEY: &str = "c/fitness-test";
 
 /// What a Node object says about the node's fitness.
 #[derive(PartialEq)]
-struct Reported {
+struct NodeReport {
     verdict: Option<Cause>,
     is_exempt: bool,
     has_failing_rules: bool,
@@ -38,9 +38,9 @@ struct Reported {
     unreachable_peers: BTreeSet<String>,
 }
 
-impl Reported {
+impl NodeReport {
     /// `None` for a node that is joining, shutting down or unreachable. Such a node is not judged.
-    fn of(node: &Object) -> Option<Reported> {
+    fn of(node: &Object) -> Option<NodeReport> {
         if !health::is_in_service(node) {
             return None;
         }
@@ -53,7 +53,7 @@ impl Reported {
         };
         let peers = node.annotation(health::UNREACHABLE_PEERS).unwrap_or_default();
 
-        Some(Reported {
+        Some(NodeReport {
             verdict: Cause::of(node),
             is_exempt: node.annotation(fitness::ANNOTATION) == Some("false"),
             has_failing_rules: reason_of("NetworkUnavailable") == Some(Cause::RulesNotApplied.reason()),
@@ -66,7 +66,7 @@ impl Reported {
 /// The members that cannot store a write, and so do not count towards a quorum: stale, or with a disk that has just filled up.
 pub fn unable_to_write(store: &Store, view: &View) -> BTreeSet<NodeId> {
     let stale = nodes_with_health(view, |health| health == Health::Stale);
-    let members = in_view(view).into_iter().filter(|member| stale.contains(&member.name));
+    let members = read_members(view).into_iter().filter(|member| stale.contains(&member.name));
 
     members.map(|member| member.node_id()).chain(store.full_disks()).collect()
 }
@@ -74,7 +74,7 @@ pub fn unable_to_write(store: &Store, view: &View) -> BTreeSet<NodeId> {
 /// Runs while this node is the leader.
 pub async fn lead(cluster: &Cluster, epoch: Epoch) {
     let mut core = Fitness::default();
-    let mut nodes = ObjectCache::of(Node::KIND, Reported::of);
+    let mut nodes = ObjectCache::of(Node::KIND, NodeReport::of);
 
     loop {
         tokio::time::sleep(timing::FITNESS_ROUND).await;
@@ -87,7 +87,7 @@ pub async fn lead(cluster: &Cluster, epoch: Epoch) {
         let progress = progress::collect(cluster, &view, core.nodes_to_ask()).await;
 
         // The responses can take seconds, in which a node may have been declared dead.
-        nodes.follow(&cluster.store.view(), |_, _, _| {});
+        nodes.advance_to(&cluster.store.view(), |_, _, _| {});
         let round =
             Round { applied, timeout_factor: timing::factor(), nodes: observe(cluster, &nodes), progress };
 
@@ -100,7 +100,7 @@ pub async fn lead(cluster: &Cluster, epoch: Epoch) {
     }
 }
 
-fn observe(cluster: &Cluster, nodes: &ObjectCache<Reported>) -> BTreeMap<NodeId, Observation> {
+fn observe(cluster: &Cluster, nodes: &ObjectCache<NodeReport>) -> BTreeMap<NodeId, Observation> {
     let members = cluster.roster.all();
     let full_disks = cluster.store.full_disks();
     let id_of = |name: &String| members.iter().find(|member| member.name == *name).map(Member::node_id);
@@ -149,7 +149,7 @@ async fn store_verdict(cluster: &Cluster, epoch: Epoch, id: NodeId, verdict: Opt
         }
         None => Report::normal(Node::KIND, &node, "NodeFit", &format!("{name} is fit again")),
     };
-    report.send_later(cluster);
+    report.send_in_background(cluster);
 }
 
 async fn write_test_key(store: &Store, epoch: Epoch) {

@@ -51,7 +51,7 @@ pub fn start(
                     None => return,
                 },
                 () = &mut members_timer => {
-                    members_timer.set_after(timing::GOSSIP_MEMBERS);
+                    members_timer.set_after(timing::GOSSIP_MEMBERS_INTERVAL);
                     Input::Members(roster.all().iter().map(|member| member.id).collect())
                 }
                 () = &mut exchange_timer => {
@@ -69,7 +69,7 @@ pub fn start(
                         mesh.send_to_suspect(to, &Datagram::Gossip(bytes))
                     }
                     Effect::Send { to, bytes } => mesh.send_datagram(to, &Datagram::Gossip(bytes)),
-                    Effect::Wake { after, timer } => wake(mesh.timers().after(after), feedback.clone(), timer),
+                    Effect::Wake { after, timer } => schedule_timer(mesh.timers().after(after), feedback.clone(), timer),
                     Effect::Suspects(set) => {
                         tracing::info!(suspects = ?set.iter().map(ToString::to_string).collect::<Vec<_>>(), "the set of suspected nodes changed");
                         suspects.send_replace(set);
@@ -82,7 +82,7 @@ pub fn start(
     (requests, suspects_receiver)
 }
 
-fn wake(
+fn schedule_timer(
     due: Timer,
     feedback: mpsc::UnboundedSender<GossipRequest>,
     timer: crate::members::membership::Timer,

@@ -10,7 +10,7 @@ use raft_store::NodeId;
 use crate::timing;
 
 /// Announcements from a superseded incarnation may still be in flight for this long.
-const LATE_MS: u64 = 2_500;
+const MAX_IN_FLIGHT_MS: u64 = 2_500;
 
 /// An agent process and its reported location.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +23,7 @@ struct Incarnation {
 struct History {
     current: Incarnation,
     /// The superseded incarnations by number, with the time at which each was superseded.
-    past: BTreeMap<u64, u64>,
+    superseded_at: BTreeMap<u64, u64>,
     /// Two incarnations that ran at the same time.
     duplicates: Vec<Incarnation>,
 }
@@ -77,20 +77,20 @@ impl Incarnations {
         let Some(history) = self.histories.get_mut(&node) else {
             self.histories.insert(
                 node,
-                History { current: incarnation, past: BTreeMap::new(), duplicates: Vec::new() },
+                History { current: incarnation, superseded_at: BTreeMap::new(), duplicates: Vec::new() },
             );
             return None;
         };
 
         if !history.duplicates.contains(&incarnation) {
-            match history.past.get(&number) {
+            match history.superseded_at.get(&number) {
                 _ if history.current.number == number => return None,
                 None => {
                     let superseded = std::mem::replace(&mut history.current, incarnation);
-                    history.past.insert(superseded.number, now);
+                    history.superseded_at.insert(superseded.number, now);
                     return None;
                 }
-                Some(since) if now.saturating_sub(*since) < LATE_MS => return None,
+                Some(since) if now.saturating_sub(*since) < MAX_IN_FLIGHT_MS => return None,
                 Some(_) => history.duplicates = vec![history.current.clone(), incarnation],
             }
         }

@@ -15,7 +15,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity::pki::{self, Token};
 use crate::identity::roster;
-use crate::identity::roster::{Member, TOKENS, TokenRecord, in_view};
+use crate::identity::roster::{JOIN_TOKEN_PREFIX, Member, TokenRecord, read_members};
 use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::signing::{self, SignError};
 use crate::members::node_settings::{self, NodeSettings};
@@ -79,9 +79,9 @@ pub async fn create_token(cluster: &Cluster, no_voter: bool) -> Result<Token, Jo
         expires: clock::agreed().as_second() + timing::TOKEN_LIFETIME.as_secs() as i64,
         no_voter,
     };
-    let key = format!("{TOKENS}{}", token.secret_hash());
+    let key = format!("{JOIN_TOKEN_PREFIX}{}", token.secret_hash());
     let value = serde_json::to_vec(&record).unwrap_or_default();
-    let plan = TransactionBuilder::new().put_for(&key, value, timing::TOKEN_LIFETIME);
+    let plan = TransactionBuilder::new().put_with_ttl(&key, value, timing::TOKEN_LIFETIME);
     cluster.store.transact(plan.build(), None).await?;
 
     Ok(token)
@@ -97,8 +97,8 @@ pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinResp
     let cluster = &keyring.cluster;
     // Only the secret's hash is needed here.
     let token = Token { ca_hash: [0; 32], secret: request.secret.clone() };
-    let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
-    let token_key = format!("{TOKENS}{}", token.secret_hash());
+    let view = cluster.store.linearizable_view().await.ok_or(TransactError::NoLeader)?;
+    let token_key = format!("{JOIN_TOKEN_PREFIX}{}", token.secret_hash());
     let record = token_record(&view, &token_key).ok_or(JoinError::Token)?;
 
     if api::names::problem(api::names::NameForm::Subdomain, &request.name).is_some() {
@@ -108,10 +108,11 @@ pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinResp
     let authority = signing::authority(keyring)?;
     let certificate = signing::sign_for_cluster(&authority, request, cluster)?;
     let hash = pki::key_hash(&pki::certificate_der(&certificate)?)?;
-    let member = add(&cluster.store, cluster.network(), request, hash, (&token_key, record.no_voter)).await?;
+    let member =
+        add_member(&cluster.store, cluster.network(), request, hash, (&token_key, record.no_voter)).await?;
 
     let view = cluster.store.view();
-    let mut members = in_view(&view);
+    let mut members = read_members(&view);
     if members.iter().all(|other| other.id != member.id) {
         members.push(member.clone());
     }
@@ -137,7 +138,7 @@ fn token_record(view: &View, key: &str) -> Option<TokenRecord> {
 }
 
 /// Writes the member's record, its block and its Node object in one transaction.
-async fn add(
+async fn add_member(
     store: &Store,
     network: &ClusterNetwork,
     request: &JoinRequest,
@@ -146,8 +147,8 @@ async fn add(
 ) -> Result<Member, JoinError> {
     let mut attempts = Attempts::default();
     while attempts.next().await.is_some() {
-        let view = store.linearizable().await.ok_or(TransactError::NoLeader)?;
-        let members = in_view(&view);
+        let view = store.linearizable_view().await.ok_or(TransactError::NoLeader)?;
+        let members = read_members(&view);
 
         // A retry by the same node, after a lost response, returns the existing record.
         if let Some(existing) = members.iter().find(|member| member.key == pki::hex(&hash)) {
@@ -182,14 +183,14 @@ async fn add(
 
         // The token may have been revoked in the meantime.
         let token_revision = view.get(token.as_bytes()).ok_or(JoinError::Token)?.mod_revision();
-        let mut transaction = joining(&member, network, &view);
+        let mut transaction = join_transaction(&member, network, &view);
         transaction
             .compares
             .extend(TransactionBuilder::new().expect_revision(token, token_revision.0).build().compares);
 
         match store.transact(transaction, None).await {
             Ok(revision) => {
-                let _ = store.at_least(revision).await;
+                let _ = store.view_at_least(revision).await;
                 return Ok(member);
             }
             Err(TransactError::CompareFailed { .. }) => {}
@@ -234,8 +235,8 @@ pub enum RemoveError {
 pub async fn remove(cluster: &Cluster, name: &str, force: bool) -> Result<(), RemoveError> {
     let mut attempts = Attempts::default();
     while attempts.next().await.is_some() {
-        let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
-        let members = in_view(&view);
+        let view = cluster.store.linearizable_view().await.ok_or(TransactError::NoLeader)?;
+        let members = read_members(&view);
         let member = members.iter().find(|member| member.name == name);
         let member = member.ok_or_else(|| RemoveError::Unknown(name.into()))?;
 
@@ -248,7 +249,7 @@ pub async fn remove(cluster: &Cluster, name: &str, force: bool) -> Result<(), Re
 
         match cluster.store.transact(removal_transaction(&view, member, voters), None).await {
             Ok(revision) => {
-                let _ = cluster.store.at_least(revision).await;
+                let _ = cluster.store.view_at_least(revision).await;
                 tracing::info!(name, "removed from the cluster");
                 return Ok(());
             }
@@ -264,7 +265,7 @@ pub async fn remove(cluster: &Cluster, name: &str, force: bool) -> Result<(), Re
 /// are safe one by one may be unsafe together. It also deletes all join tokens, which anyone with access to
 /// that node may know.
 fn removal_transaction(view: &View, member: &Member, voters: &[NodeId]) -> Transaction {
-    let members = in_view(view);
+    let members = read_members(view);
     let guarded_members =
         members.iter().filter(|other| other.id == member.id || voters.contains(&other.node_id()));
     let plan = guarded_members.fold(TransactionBuilder::new(), |plan, other| {
@@ -273,9 +274,10 @@ fn removal_transaction(view: &View, member: &Member, voters: &[NodeId]) -> Trans
         plan.expect_revision(&key, revision)
     });
 
-    let tokens =
-        view.prefix(TOKENS.as_bytes(), None).filter_map(|entry| String::from_utf8(entry.key().to_vec()).ok());
-    let keys = keys_of(&member.name, member.block)
+    let tokens = view
+        .prefix(JOIN_TOKEN_PREFIX.as_bytes(), None)
+        .filter_map(|entry| String::from_utf8(entry.key().to_vec()).ok());
+    let keys = member_keys(&member.name, member.block)
         .into_iter()
         .chain([super::duplicate_members::key(&member.name), super::encryption::report_key(&member.name)])
         .chain(tokens);
@@ -319,13 +321,13 @@ fn check_removable(
 }
 
 /// Keys of a member's record, its block and its Node object.
-pub fn keys_of(name: &str, block: u16) -> [String; 3] {
+pub fn member_keys(name: &str, block: u16) -> [String; 3] {
     [roster::key(name), format!("a/block/{block}"), keys::object(Node::KIND, "", name)]
 }
 
 /// The transaction that adds a member, including the first one. An existing Node object of that name in `view` is kept.
-pub fn joining(member: &Member, network: &ClusterNetwork, view: &View) -> Transaction {
-    let [_, _, node_key] = keys_of(&member.name, member.block);
+pub fn join_transaction(member: &Member, network: &ClusterNetwork, view: &View) -> Transaction {
+    let [_, _, node_key] = member_keys(&member.name, member.block);
     let existing_node =
         view.get(node_key.as_bytes()).and_then(read_object).map(Object::without_resource_version);
 
@@ -345,12 +347,12 @@ pub fn joining(member: &Member, network: &ClusterNetwork, view: &View) -> Transa
         node
     };
 
-    joining_of(member, &existing_node.unwrap_or_else(create_node))
+    join_transaction_with_node(member, &existing_node.unwrap_or_else(create_node))
 }
 
-/// Like [`joining`], with the given Node object.
-pub fn joining_of(member: &Member, node: &Object) -> Transaction {
-    let [member_key, block_key, node_key] = keys_of(&member.name, member.block);
+/// Like [`join_transaction`], with the given Node object.
+pub fn join_transaction_with_node(member: &Member, node: &Object) -> Transaction {
+    let [member_key, block_key, node_key] = member_keys(&member.name, member.block);
     TransactionBuilder::new()
         .expect_absent(&member_key)
         .expect_absent(&block_key)
@@ -439,17 +441,17 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn two_voters_cannot_be_removed_based_on_the_same_view() {
-        let alone = crate::store::testing::alone("enrol-leaving").await;
+        let alone = crate::store::testing::single_node_store("enrol-leaving").await;
         let store = &alone.store;
 
         for n in 1..=4 {
             store
-                .transact(joining(&member(n), &ClusterNetwork::default(), &store.view()), None)
+                .transact(join_transaction(&member(n), &ClusterNetwork::default(), &store.view()), None)
                 .await
                 .unwrap();
         }
 
-        let view = store.linearizable().await.unwrap();
+        let view = store.linearizable_view().await.unwrap();
         let leave = |n: u8| store.transact(removal_transaction(&view, &member(n), &VOTERS), None);
         leave(4).await.expect("it is not a voter");
         leave(3).await.unwrap();
@@ -458,7 +460,7 @@ mod tests {
             "the removal must be checked again"
         );
 
-        let names: Vec<String> = in_view(&store.view()).into_iter().map(|member| member.name).collect();
+        let names: Vec<String> = read_members(&store.view()).into_iter().map(|member| member.name).collect();
         assert_eq!(names, ["host1", "host2"]);
     }
 }

@@ -8,7 +8,7 @@ use crate::identity::pki::Credential;
 use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::keeper::{self, KeeperError};
 use crate::keyring::signing;
-use crate::keyring::{KEY, public_key_from_hex};
+use crate::keyring::{KEYRING_KEY, public_key_from_hex};
 use crate::mesh::wire::{JoinRequest, JoinResponse, Request, Response};
 use crate::timing;
 
@@ -21,7 +21,7 @@ pub async fn send(keyring: &KeyAccess, request: Request) -> Response {
         _ => "timed out waiting for a leader: see 'skein cluster status'",
     };
 
-    tokio::time::timeout(timing::LEADER_REQUEST, retry_until_answered(keyring, &request))
+    tokio::time::timeout(timing::LEADER_REQUEST_TIMEOUT, retry_until_answered(keyring, &request))
         .await
         .unwrap_or_else(|_| Response::Refused(timeout_message.into()))
 }
@@ -53,16 +53,18 @@ pub async fn handle(keyring: &KeyAccess, from: NodeId, request: Request) -> Resp
     let Some(epoch) = cluster.store.leadership().borrow().epoch else { return Response::NotLeader };
 
     // A new cluster's keyring may not be in the store yet.
-    if cluster.store.view().get(KEY.as_bytes()).is_none() {
+    if cluster.store.view().get(KEYRING_KEY.as_bytes()).is_none() {
         signing::wait_for_keyring(&cluster.store).await;
     }
 
     let result = match request {
         Request::Enrol(request) => return handle_join(keyring, &request).await,
-        Request::SignClient { user, groups } => signing::client(keyring, &user, &groups),
-        Request::SignCredential { user, lifetime_s } => signing::credential(keyring, &user, lifetime_s),
+        Request::SignClient { user, groups } => signing::sign_legacy_admin(keyring, &user, &groups),
+        Request::SignCredential { user, lifetime_s } => {
+            signing::sign_recorded_client(keyring, &user, lifetime_s)
+        }
         Request::SignMember { signing_request, name, address } => {
-            signing::renew(keyring, from, signing_request, &name, &address)
+            signing::renew_member(keyring, from, signing_request, &name, &address)
         }
         Request::SetRecovery { public } => return set_recovery(keyring, epoch, &public).await,
         _ => return Response::Refused("the leader does not handle this type of request".into()),

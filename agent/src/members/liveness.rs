@@ -56,8 +56,8 @@ pub enum Effect {
 
 struct Inquiry {
     number: u64,
-    waiting: BTreeSet<NodeId>,
-    unreached: BTreeSet<NodeId>,
+    pending_voters: BTreeSet<NodeId>,
+    failed_voters: BTreeSet<NodeId>,
     /// The node's kernel responded to some voter's connection.
     has_kernel_responded: bool,
 }
@@ -80,7 +80,7 @@ pub struct Liveness {
     inquiries: BTreeMap<NodeId, Inquiry>,
     /// When a node, or only its kernel, was last reached. It is not probed again immediately, even if gossip
     /// still suspects it.
-    cleared: BTreeMap<NodeId, u64>,
+    last_reached: BTreeMap<NodeId, u64>,
     paused_since: Option<u64>,
     /// When the last pause ended. Earlier failures no longer count towards a pause.
     released: Option<u64>,
@@ -98,7 +98,7 @@ impl Liveness {
             silent_since: BTreeMap::new(),
             suspects: BTreeSet::new(),
             inquiries: BTreeMap::new(),
-            cleared: BTreeMap::new(),
+            last_reached: BTreeMap::new(),
             paused_since: None,
             released: None,
             next_inquiry: 1,
@@ -121,7 +121,7 @@ impl Liveness {
             Input::Report { inquiry, voter, found } => {
                 self.handle_report(now, inquiry, voter, found, &mut effects)
             }
-            Input::Tick => self.check_release(now, &mut effects),
+            Input::Tick => self.end_pause_if_due(now, &mut effects),
         }
 
         self.silent_since.retain(|node, _| self.suspects.contains(node));
@@ -139,7 +139,7 @@ impl Liveness {
         self.inquiries.retain(|node, _| self.members.contains(node) && !self.dead.contains_key(node));
 
         if self.is_paused() && self.dead.len() < self.max_failures() {
-            self.release(now, effects);
+            self.end_pause(now, effects);
         } else if self.is_paused() && has_node_returned {
             self.pause(now, effects);
         }
@@ -159,7 +159,7 @@ impl Liveness {
         };
 
         let node = *node;
-        if !inquiry.waiting.remove(&voter) {
+        if !inquiry.pending_voters.remove(&voter) {
             return;
         }
         if matches!(found, Some(ProbeResult::Agent | ProbeResult::Kernel)) {
@@ -169,22 +169,22 @@ impl Liveness {
         match found {
             Some(ProbeResult::Agent) => {
                 self.inquiries.remove(&node);
-                self.cleared.insert(node, now);
+                self.last_reached.insert(node, now);
                 return;
             }
             Some(found) => {
-                inquiry.unreached.insert(voter);
+                inquiry.failed_voters.insert(voter);
                 inquiry.has_kernel_responded |= found == ProbeResult::Kernel;
             }
             None => {}
         }
 
         // Wait until every voter has reported.
-        if !inquiry.waiting.iter().all(|waiting| *waiting == node) {
+        if !inquiry.pending_voters.iter().all(|waiting| *waiting == node) {
             return;
         }
 
-        let failed_probes = inquiry.unreached.len();
+        let failed_probes = inquiry.failed_voters.len();
         let has_kernel_responded = inquiry.has_kernel_responded;
         self.inquiries.remove(&node);
 
@@ -194,7 +194,7 @@ impl Liveness {
         }
 
         if has_kernel_responded {
-            self.cleared.insert(node, now);
+            self.last_reached.insert(node, now);
             if self.away.insert(node) {
                 effects.push(Effect::Away(node));
             }
@@ -248,14 +248,14 @@ impl Liveness {
         (self.members.len() / 3).max(2)
     }
 
-    fn check_release(&mut self, now: u64, effects: &mut Vec<Effect>) {
+    fn end_pause_if_due(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let quiet_period_ms = timing::EVICTION_PAUSE_RELEASE.as_millis() as u64;
         if self.paused_since.is_some_and(|since| now.saturating_sub(since) >= quiet_period_ms) {
-            self.release(now, effects);
+            self.end_pause(now, effects);
         }
     }
 
-    fn release(&mut self, now: u64, effects: &mut Vec<Effect>) {
+    fn end_pause(&mut self, now: u64, effects: &mut Vec<Effect>) {
         if self.paused_since.take().is_some() {
             self.released = Some(now);
             effects.push(Effect::EvictionPause(false));
@@ -265,7 +265,7 @@ impl Liveness {
     /// Opens an inquiry for every suspect that has none.
     fn open_inquiries(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let cooldown = timing::DEATH_SILENCE.base().as_millis() as u64;
-        self.cleared.retain(|_, at| now.saturating_sub(*at) < cooldown);
+        self.last_reached.retain(|_, at| now.saturating_sub(*at) < cooldown);
 
         let unprobed: Vec<NodeId> = self
             .suspects
@@ -274,7 +274,7 @@ impl Liveness {
                 self.members.contains(node)
                     && !self.dead.contains_key(node)
                     && !self.inquiries.contains_key(node)
-                    && !self.cleared.contains_key(node)
+                    && !self.last_reached.contains_key(node)
             })
             .copied()
             .collect();
@@ -293,7 +293,12 @@ impl Liveness {
 
             self.inquiries.insert(
                 node,
-                Inquiry { number, waiting, unreached: BTreeSet::new(), has_kernel_responded: false },
+                Inquiry {
+                    number,
+                    pending_voters: waiting,
+                    failed_voters: BTreeSet::new(),
+                    has_kernel_responded: false,
+                },
             );
         }
     }
@@ -315,11 +320,11 @@ mod tests {
 
     fn cluster(members: u64, voters: u64) -> Liveness {
         let mut core = Liveness::new();
-        core.handle(0, stored(members, voters, &[], None, None));
+        core.handle(0, stored_state(members, voters, &[], None, None));
         core
     }
 
-    fn stored(
+    fn stored_state(
         members: u64,
         voters: u64,
         dead: &[(u64, u64)],
@@ -336,7 +341,7 @@ mod tests {
 
     /// Five members and three voters. Node 5 is being upgraded until the given time.
     fn upgrading_until(until: u64) -> Input {
-        let mut input = stored(5, 3, &[], None, None);
+        let mut input = stored_state(5, 3, &[], None, None);
         if let Input::Members { upgrading, .. } = &mut input {
             upgrading.insert(NodeId(5), until);
         }
@@ -403,7 +408,7 @@ mod tests {
         let mut core = suspected_during_upgrade(0, 300_000);
         assert_eq!(probe(&mut core, 1_000, ProbeResult::Nothing), DEFERRED);
 
-        core.handle(1_500, stored(5, 3, &[], None, None));
+        core.handle(1_500, stored_state(5, 3, &[], None, None));
         assert_eq!(probe(&mut core, 2_000, ProbeResult::Nothing), DEAD);
     }
 
@@ -529,14 +534,14 @@ mod tests {
         );
         assert!(core.is_paused() && effects.contains(&Effect::EvictionPause(true)));
 
-        let three = stored(9, 3, &[(6, 2_000), (7, 2_000), (8, 2_000)], Some(2_000), None);
+        let three = stored_state(9, 3, &[(6, 2_000), (7, 2_000), (8, 2_000)], Some(2_000), None);
         assert_eq!(
             core.handle(2_500, three),
             [Effect::EvictionPause(true)],
             "a return restarts the quiet period"
         );
 
-        let two = stored(9, 3, &[(7, 2_000), (8, 2_000)], Some(2_500), None);
+        let two = stored_state(9, 3, &[(7, 2_000), (8, 2_000)], Some(2_500), None);
         assert_eq!(core.handle(3_000, two), [Effect::EvictionPause(false)]);
     }
 
@@ -555,7 +560,7 @@ mod tests {
     fn a_new_leader_keeps_the_eviction_pause_and_its_start_time() {
         let dead = [(5, 2_000), (6, 2_000), (7, 2_000), (8, 2_000)];
         let mut core = Liveness::new();
-        assert_eq!(core.handle(100_000, stored(9, 3, &dead, Some(2_000), None)), []);
+        assert_eq!(core.handle(100_000, stored_state(9, 3, &dead, Some(2_000), None)), []);
         assert!(core.is_paused());
         assert_eq!(core.handle(301_000, Input::Tick), []);
         assert_eq!(core.handle(302_000, Input::Tick), [Effect::EvictionPause(false)]);
@@ -564,11 +569,11 @@ mod tests {
     #[test]
     fn a_new_leader_counts_the_failures_that_its_predecessor_recorded() {
         let mut core = Liveness::new();
-        core.handle(10_000, stored(7, 3, &[(5, 9_000), (6, 9_000)], None, None));
+        core.handle(10_000, stored_state(7, 3, &[(5, 9_000), (6, 9_000)], None, None));
         assert_eq!(kill(&mut core, 11_000, 7), [Effect::EvictionPause(true), Effect::Dead(NodeId(7))]);
 
         let mut later = Liveness::new();
-        later.handle(80_000, stored(7, 3, &[(5, 9_000), (6, 9_000)], None, None));
+        later.handle(80_000, stored_state(7, 3, &[(5, 9_000), (6, 9_000)], None, None));
         assert_eq!(
             kill(&mut later, 80_000, 7),
             [Effect::Dead(NodeId(7))],
@@ -580,7 +585,7 @@ mod tests {
     fn failures_that_an_operator_confirmed_do_not_pause_evictions_again() {
         let dead = [(4, 9_000), (5, 9_000), (6, 9_000)];
         let mut core = Liveness::new();
-        assert_eq!(core.handle(10_000, stored(7, 3, &dead, None, Some(9_500))), []);
+        assert_eq!(core.handle(10_000, stored_state(7, 3, &dead, None, Some(9_500))), []);
         assert_eq!(kill(&mut core, 11_000, 7), [Effect::Dead(NodeId(7))]);
         assert!(!core.is_paused());
     }

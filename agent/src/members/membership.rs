@@ -44,10 +44,10 @@ impl foca::Identity for Gossiper {
 
 /// A timer that the driver passes back when it expires. Opaque to the driver.
 #[derive(Debug, PartialEq)]
-pub struct Timer(Due);
+pub struct Timer(TimerKind);
 
 #[derive(Debug, PartialEq)]
-enum Due {
+enum TimerKind {
     Foca(foca::Timer<Gossiper>),
     /// Send a probe again.
     Repeat {
@@ -88,7 +88,7 @@ pub struct Membership {
     suspects: BTreeSet<NodeId>,
     /// The listed members that gossip has not met yet, and the number of announcements sent to each. They may
     /// have died before this boot or before their first message, which gossip alone would never notice.
-    unmet: BTreeMap<u64, u32>,
+    unanswered_announcements: BTreeMap<u64, u32>,
 }
 
 impl Membership {
@@ -97,7 +97,13 @@ impl Membership {
         // Leaves a gap between two boots for the numbers that `renew` uses.
         let identity = Gossiper { id: me.0, boot: boot << 20 };
         let foca = Foca::new(identity, config(), StdRng::seed_from_u64(seed), PostcardCodec);
-        Membership { foca, me: me.0, timeout_factor: 1, suspects: BTreeSet::new(), unmet: BTreeMap::new() }
+        Membership {
+            foca,
+            me: me.0,
+            timeout_factor: 1,
+            suspects: BTreeSet::new(),
+            unanswered_announcements: BTreeMap::new(),
+        }
     }
 
     /// For simulations: a core that has known these members for long, and its first timers.
@@ -106,7 +112,7 @@ impl Membership {
         let mut runtime = AccumulatingRuntime::new();
         let others = ids.iter().filter(|id| **id != me.0).map(|id| Gossiper { id: *id, boot: 1 << 20 });
         let _ = core.foca.apply_many(others.map(Known::alive), false, &mut runtime);
-        let effects = core.effects(runtime, false);
+        let effects = core.drain_effects(runtime, false);
         (core, effects)
     }
 
@@ -118,24 +124,25 @@ impl Membership {
     /// Handles one input. Malformed packets are ignored.
     pub fn handle(&mut self, input: Input) -> Vec<Effect> {
         let mut runtime = AccumulatingRuntime::new();
-        let is_probe = matches!(input, Input::Timer(Timer(Due::Foca(foca::Timer::ProbeRandomMember(_)))));
+        let is_probe =
+            matches!(input, Input::Timer(Timer(TimerKind::Foca(foca::Timer::ProbeRandomMember(_)))));
 
         match input {
             Input::Datagram(bytes) => {
                 let _ = self.foca.handle_data(&bytes, &mut runtime);
             }
-            Input::Timer(Timer(Due::Repeat { to, bytes })) => return vec![Effect::Send { to, bytes }],
-            Input::Timer(Timer(Due::Foca(timer))) => {
+            Input::Timer(Timer(TimerKind::Repeat { to, bytes })) => return vec![Effect::Send { to, bytes }],
+            Input::Timer(Timer(TimerKind::Foca(timer))) => {
                 let _ = self.foca.handle_timer(timer, &mut runtime);
             }
-            Input::Members(ids) => self.announce(&ids, &mut runtime),
+            Input::Members(ids) => self.announce_to_members(&ids, &mut runtime),
             Input::Exchange(bytes) => {
                 let peer_state: Vec<Known<Gossiper>> = serde_json::from_slice(&bytes).unwrap_or_default();
                 let _ = self.foca.apply_many(peer_state.into_iter(), true, &mut runtime);
             }
         }
 
-        self.effects(runtime, is_probe)
+        self.drain_effects(runtime, is_probe)
     }
 
     /// The full gossip state, for the exchange over a stream.
@@ -144,12 +151,12 @@ impl Membership {
         serde_json::to_vec(&members).unwrap_or_default()
     }
 
-    fn announce(&mut self, ids: &[u64], runtime: &mut AccumulatingRuntime<Gossiper>) {
+    fn announce_to_members(&mut self, ids: &[u64], runtime: &mut AccumulatingRuntime<Gossiper>) {
         let known: BTreeSet<u64> = self.foca.iter_membership_state().map(|known| known.id().id).collect();
-        self.unmet.retain(|id, _| ids.contains(id) && !known.contains(id));
+        self.unanswered_announcements.retain(|id, _| ids.contains(id) && !known.contains(id));
 
         for id in ids.iter().filter(|id| **id != self.me && !known.contains(id)) {
-            *self.unmet.entry(*id).or_default() += 1;
+            *self.unanswered_announcements.entry(*id).or_default() += 1;
             let _ = self.foca.announce(Gossiper { id: *id, boot: 0 }, &mut *runtime);
         }
 
@@ -165,12 +172,13 @@ impl Membership {
     /// The members that have not responded to several announcements since this node started.
     fn never_answered(&self) -> impl Iterator<Item = NodeId> {
         let is_unknown = |id: &u64| self.foca.iter_membership_state().all(|known| known.id().id != *id);
-        let max_unanswered = timing::GOSSIP_UNANSWERED * self.timeout_factor;
-        let silent_members = self.unmet.iter().filter(move |(_, count)| **count > max_unanswered);
+        let max_unanswered = timing::GOSSIP_MAX_UNANSWERED * self.timeout_factor;
+        let silent_members =
+            self.unanswered_announcements.iter().filter(move |(_, count)| **count > max_unanswered);
         silent_members.map(|(id, _)| *id).filter(is_unknown).map(NodeId)
     }
 
-    fn effects(&mut self, mut runtime: AccumulatingRuntime<Gossiper>, is_probe: bool) -> Vec<Effect> {
+    fn drain_effects(&mut self, mut runtime: AccumulatingRuntime<Gossiper>, is_probe: bool) -> Vec<Effect> {
         let mut effects = Vec::new();
         let copies = if is_probe { self.timeout_factor.min(timing::GOSSIP_PROBE_COPIES) } else { 1 };
         while let Some((to, bytes)) = runtime.to_send() {
@@ -178,12 +186,15 @@ impl Membership {
             effects.push(Effect::Send { to, bytes: bytes.to_vec() });
             effects.extend((1..copies).map(|copy| Effect::Wake {
                 after: timing::GOSSIP_PROBE_RTT * copy,
-                timer: Timer(Due::Repeat { to, bytes: bytes.to_vec() }),
+                timer: Timer(TimerKind::Repeat { to, bytes: bytes.to_vec() }),
             }));
         }
 
         while let Some((after, timer)) = runtime.to_schedule() {
-            effects.push(Effect::Wake { after: after * self.timeout_factor, timer: Timer(Due::Foca(timer)) });
+            effects.push(Effect::Wake {
+                after: after * self.timeout_factor,
+                timer: Timer(TimerKind::Foca(timer)),
+            });
         }
 
         // Notifications are discarded: the suspects are computed from the state instead.

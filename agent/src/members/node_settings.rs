@@ -18,9 +18,9 @@ pub const MEASURED_RESOURCES: [&str; 4] = ["cpu", "memory", "pods", "ephemeral-s
 const MACHINE_LABELS: [&str; 4] =
     ["kubernetes.io/arch", "kubernetes.io/os", "beta.kubernetes.io/arch", "beta.kubernetes.io/os"];
 /// The annotations in skein's domain that administrators set. The agents write the others.
-const OPT_OUTS: [&str; 2] = [api::fitness::ANNOTATION, START_WITHOUT_QUORUM];
+const OPT_OUT_ANNOTATIONS: [&str; 2] = [api::fitness::ANNOTATION, START_WITHOUT_QUORUM];
 /// The prefix of the taints that follow a node's condition.
-const CONDITION_TAINTS: &str = "node.kubernetes.io/";
+const CONDITION_TAINT_PREFIX: &str = "node.kubernetes.io/";
 
 pub fn key(node: &str) -> String {
     format!("s/restored-nodes/{node}")
@@ -42,9 +42,9 @@ impl NodeSettings {
             .meta()
             .annotations()
             .iter()
-            .filter(|(name, _)| !name.starts_with("skein.dev/") || OPT_OUTS.contains(name));
+            .filter(|(name, _)| !name.starts_with("skein.dev/") || OPT_OUT_ANNOTATIONS.contains(name));
         let taints =
-            Node::of(node).spec().taints().filter(|taint| !taint.key().starts_with(CONDITION_TAINTS));
+            Node::of(node).spec().taints().filter(|taint| !taint.key().starts_with(CONDITION_TAINT_PREFIX));
         let resources =
             Node::of(node).status().capacity().iter().filter(|(name, _)| !MEASURED_RESOURCES.contains(name));
 

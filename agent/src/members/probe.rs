@@ -44,9 +44,9 @@ impl Pings {
     }
 
     /// Probes a member's agent and kernel for the full probe duration.
-    pub async fn find(&self, mesh: &Mesh, member: &Member) -> ProbeResult {
+    pub async fn probe(&self, mesh: &Mesh, member: &Member) -> ProbeResult {
         let api_address = SocketAddr::new(member.address.ip(), member.api_port);
-        match tokio::join!(self.reach(mesh, member.node_id()), kernel_responds(api_address)) {
+        match tokio::join!(self.agent_responds(mesh, member.node_id()), kernel_responds(api_address)) {
             (true, _) => ProbeResult::Agent,
             (false, true) if !self.is_another_machine(mesh, member).await => ProbeResult::Kernel,
             (false, _) => ProbeResult::Nothing,
@@ -77,7 +77,7 @@ impl Pings {
     }
 
     /// Whether `node` answered at least one of the pings of a whole probe.
-    pub async fn reach(&self, mesh: &Mesh, node: NodeId) -> bool {
+    pub async fn agent_responds(&self, mesh: &Mesh, node: NodeId) -> bool {
         let number = clock::random_u64();
         let (reply, mut pong) = oneshot::channel();
         self.waiting.lock().insert(number, (node, reply));

@@ -34,7 +34,7 @@ pub async fn run(cluster: &Cluster, pings: &Pings) {
         }
 
         let silent = join_all(silent.iter().map(async |member| {
-            (!pings.reach(&cluster.mesh, member.node_id()).await).then_some(member.node_id())
+            (!pings.agent_responds(&cluster.mesh, member.node_id()).await).then_some(member.node_id())
         }));
         let silent: BTreeSet<NodeId> = silent.await.into_iter().flatten().collect();
         silent_rounds = if silent.is_disjoint(&previously_silent) { 1 } else { silent_rounds + 1 };
@@ -49,7 +49,7 @@ pub async fn run(cluster: &Cluster, pings: &Pings) {
             let unreachable: Vec<String> =
                 previously_silent.iter().map(|id| cluster.mesh.name_of(*id)).collect();
             warn!(?unreachable, to = %cluster.mesh.name_of(to), "transferring leadership to a voter that reaches every node");
-            cluster.store.input(raft_store::Input::TransferLeadership { to });
+            cluster.store.send_input(raft_store::Input::TransferLeadership { to });
         }
     }
 }

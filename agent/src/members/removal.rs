@@ -13,7 +13,7 @@ use crate::members::lifecycle::{Lifecycle, Stage};
 use crate::timing;
 
 /// The error for remote clients.
-pub const MESSAGE: &str = "this node has been removed from the cluster: use another node";
+pub const REMOTE_ERROR: &str = "this node has been removed from the cluster: use another node";
 /// The error for local commands.
 pub const ADVICE: &str = "this node has been removed from the cluster: stop its agent and run 'skein node reset' before you join again";
 

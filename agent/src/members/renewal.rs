@@ -40,9 +40,9 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
     let mut signed_setting = setting(&keyring.cluster.store.startup_view().await);
     loop {
         let wanted_setting = setting(&changes.view());
-        let is_current = wanted_setting == signed_setting && covers(&credential, &wanted_setting);
+        let is_current = wanted_setting == signed_setting && covers_extra_names(&credential, &wanted_setting);
 
-        let wait = if is_current { due_in(&keyring.cluster, &credential) } else { Duration::ZERO };
+        let wait = if is_current { renewal_due_in(&keyring.cluster, &credential) } else { Duration::ZERO };
         if !wait.is_zero() {
             backoff = RETRY_DELAY;
             if let Ok(Err(_)) = tokio::time::timeout(wait.min(MAX_SLEEP), changes.changed()).await {
@@ -53,10 +53,10 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
 
         match renew(&keyring, &credential, is_current).await {
             // This node or the leader has not applied the newest setting yet.
-            Ok(()) if !covers(&credential, &wanted_setting) => {
+            Ok(()) if !covers_extra_names(&credential, &wanted_setting) => {
                 let _ = tokio::time::timeout(RETRY_DELAY, changes.changed()).await;
             }
-            Ok(()) if due_in(&keyring.cluster, &credential).is_zero() => {
+            Ok(()) if renewal_due_in(&keyring.cluster, &credential).is_zero() => {
                 signed_setting = wanted_setting;
                 warn!(
                     "the leader's clock differs from this node's, so the new certificate is already due for renewal: synchronize the clocks"
@@ -76,7 +76,7 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
     }
 }
 
-fn due_in(cluster: &Cluster, credential: &Credential) -> Duration {
+fn renewal_due_in(cluster: &Cluster, credential: &Credential) -> Duration {
     if !covers_this_node(cluster, credential) {
         return Duration::ZERO;
     }
@@ -90,9 +90,9 @@ fn due_in(cluster: &Cluster, credential: &Credential) -> Duration {
     signing::renew_in(validity, now)
 }
 
-fn covers(credential: &Credential, setting: &Setting) -> bool {
+fn covers_extra_names(credential: &Credential, setting: &Setting) -> bool {
     let der = pki::certificate_der(&credential.certificate());
-    der.is_ok_and(|der| setting.certificate_names().iter().all(|name| pki::names(&der, name)))
+    der.is_ok_and(|der| setting.certificate_names().iter().all(|name| pki::covers_name(&der, name)))
 }
 
 fn covers_this_node(cluster: &Cluster, credential: &Credential) -> bool {

@@ -32,7 +32,7 @@ pub fn recommended(round_trip: Duration) -> u32 {
     first_fit.map_or(MAX_FACTOR, |(factor, _)| factor)
 }
 
-pub fn in_view(view: &View) -> u32 {
+pub fn read_factor(view: &View) -> u32 {
     view.get(KEY.as_bytes()).map_or(1, |entry| parse(entry.value()))
 }
 
@@ -40,13 +40,13 @@ fn parse(text: &[u8]) -> u32 {
     String::from_utf8_lossy(text).trim().parse().unwrap_or(1)
 }
 
-fn file(data: &Path) -> PathBuf {
+fn factor_path(data: &Path) -> PathBuf {
     data.join("member").join("timeout-factor")
 }
 
 /// The factor that this node last knew.
-pub fn saved(data: &Path) -> u32 {
-    std::fs::read(file(data)).map_or(1, |text| parse(&text))
+pub fn saved_factor(data: &Path) -> u32 {
+    std::fs::read(factor_path(data)).map_or(1, |text| parse(&text))
 }
 
 /// Applies a factor to this process and saves it.
@@ -56,8 +56,8 @@ pub fn apply(data: &Path, factor: u32) {
         timing::set_factor(factor);
     }
 
-    if factor != saved(data)
-        && let Err(error) = identity::write_durably(&file(data), factor.to_string().as_bytes())
+    if factor != saved_factor(data)
+        && let Err(error) = identity::write_durably(&factor_path(data), factor.to_string().as_bytes())
     {
         warn!(%error, "cannot save the timeout factor: the next start uses the old one at first");
     }
@@ -65,15 +65,15 @@ pub fn apply(data: &Path, factor: u32) {
 
 /// Applies the stored factor, for as long as the process runs.
 pub async fn follow(store: Store, data: PathBuf) {
-    let mut changes = store.subscribe().key(KEY).prefix(roster::PREFIX);
+    let mut changes = store.subscribe().key(KEY).prefix(roster::MEMBER_PREFIX);
     // Until the log on disk has been applied, the saved factor is newer.
     let _ = store.startup_view().await;
 
     loop {
         let view = changes.view();
         // The store of a node that is joining is empty.
-        if view.prefix(roster::PREFIX.as_bytes(), None).next().is_some() {
-            apply(&data, in_view(&view));
+        if view.prefix(roster::MEMBER_PREFIX.as_bytes(), None).next().is_some() {
+            apply(&data, read_factor(&view));
         }
 
         drop(view);

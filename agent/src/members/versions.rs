@@ -8,18 +8,18 @@ use raft_store::version::raise;
 use raft_store::{Command, Epoch, Outcome, Supported, Version, View};
 use tracing::{info, warn};
 
-use crate::identity::roster::{Member, PREFIX, in_view};
+use crate::identity::roster::{MEMBER_PREFIX, Member, read_members};
 use crate::store::{PrefixChanges, Store};
 use crate::timing;
 
 /// Raises the version whenever possible. Runs while this node is the leader.
 pub async fn run(store: &Store, epoch: Epoch) {
     let mut views = store.objects();
-    let mut prefix_changes = PrefixChanges::below([PREFIX]);
+    let mut prefix_changes = PrefixChanges::watching([MEMBER_PREFIX]);
     let mut is_due = true;
     loop {
         let view = views.borrow_and_update().clone();
-        is_due |= prefix_changes.has_changed(&view);
+        is_due |= prefix_changes.poll_changed(&view);
 
         if is_due {
             is_due = !try_raise(store, epoch, &view).await;
@@ -40,11 +40,11 @@ pub async fn run(store: &Store, epoch: Epoch) {
 
 /// Raises the version if possible. Returns whether nothing is left to do.
 async fn try_raise(store: &Store, epoch: Epoch, view: &View) -> bool {
-    let Some(version) = raise(view.version(), in_view(view).iter().map(Member::supported)) else {
+    let Some(version) = raise(view.version(), read_members(view).iter().map(Member::version_range)) else {
         return true;
     };
 
-    match store.propose_here(Command::SetVersion { version, epoch }).await {
+    match store.propose_locally(Command::SetVersion { version, epoch }).await {
         Some(Outcome::Applied { .. }) => {
             info!(%version, "raised the cluster version: every node supports it");
             true
@@ -74,8 +74,8 @@ pub fn incompatibility(cluster: Version, binary: Supported) -> Option<String> {
 
 /// For `cluster status`.
 pub fn status(view: &View) -> VersionStatus {
-    let mut members = in_view(view);
-    members.retain(|member| member.supported().newest <= view.version());
+    let mut members = read_members(view);
+    members.retain(|member| member.version_range().newest <= view.version());
 
     let lagging_members: Vec<String> = members.into_iter().map(|member| member.name).collect();
     let ours = Supported::OURS;

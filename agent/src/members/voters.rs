@@ -18,7 +18,7 @@ use tracing::info;
 
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::identity::roster::{Member, PREFIX, Roster, in_view};
+use crate::identity::roster::{MEMBER_PREFIX, Member, Roster, read_members};
 use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::holders::SealKeys;
 use crate::keyring::keeper::{Keeper, seal_key_of};
@@ -28,11 +28,11 @@ use control::health::{Health, nodes_with_health};
 use planner::{Planner, Situation};
 
 /// The key of the operator's fixed number of voters. If it is absent, the number is chosen automatically.
-pub const PINNED: &str = "s/voters";
+pub const PINNED_COUNT_KEY: &str = "s/voters";
 /// Kubernetes' label of a node's failure zone.
-pub const ZONE: &str = "topology.kubernetes.io/zone";
+pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Set on a Node by `skein node drain`. The node then also stops being a voter.
-pub const DRAIN: &str = "skein.dev/drain";
+pub const DRAIN_ANNOTATION: &str = "skein.dev/drain";
 
 /// Limits how often a constantly changing state is checked.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
@@ -46,23 +46,24 @@ pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
     let mut changes = cluster
         .store
         .subscribe()
-        .prefix(PREFIX)
-        .prefix(keyring::KEY)
+        .prefix(MEMBER_PREFIX)
+        .prefix(keyring::KEYRING_KEY)
         .kinds(&[Node::KIND])
-        .key(PINNED)
+        .key(PINNED_COUNT_KEY)
         .membership();
 
     let mut previous_step = Next::Nothing;
     let node_prefix = keys::prefix(Node::KIND, None);
-    let mut prefix_changes = PrefixChanges::below([PREFIX, keyring::KEY, node_prefix.as_str()]);
+    let mut prefix_changes =
+        PrefixChanges::watching([MEMBER_PREFIX, keyring::KEYRING_KEY, node_prefix.as_str()]);
     let mut members: Vec<Candidate> = Vec::new();
     let mut holders = SealKeys::new();
 
     loop {
         let view = changes.view();
-        if prefix_changes.has_changed(&view) {
+        if prefix_changes.poll_changed(&view) {
             members = candidates(&view);
-            holders = Ring::in_view(&view).map(|ring| ring.holders()).unwrap_or_default();
+            holders = Ring::from_view(&view).map(|ring| ring.holders()).unwrap_or_default();
         }
 
         let mut interval = planner::INTERVAL;
@@ -72,7 +73,7 @@ pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
                 members: &members,
                 holders: &holders,
                 full_disks: &cluster.store.full_disks(),
-                pinned: pinned(&view),
+                pinned: pinned_count(&view),
                 timeout_factor: crate::timing::factor(),
             };
             let proposal = planner.propose(clock::millis(), &situation);
@@ -94,8 +95,8 @@ async fn perform(cluster: &Cluster, next: &Next, is_repeated: bool) {
     match next {
         Next::Nothing => {}
         Next::HandOver(to) => {
-            info!(to = %name(&cluster.roster, *to), "transferring leadership: this node is drained, has a full disk, or is about to stop being a voter");
-            cluster.store.input(raft_store::Input::TransferLeadership { to: *to });
+            info!(to = %member_name(&cluster.roster, *to), "transferring leadership: this node is drained, has a full disk, or is about to stop being a voter");
+            cluster.store.send_input(raft_store::Input::TransferLeadership { to: *to });
         }
         Next::Change(changes) => {
             let outcome = cluster.store.change_members(changes.clone()).await;
@@ -106,31 +107,31 @@ async fn perform(cluster: &Cluster, next: &Next, is_repeated: bool) {
     }
 }
 
-fn name(roster: &Roster, id: NodeId) -> String {
+fn member_name(roster: &Roster, id: NodeId) -> String {
     roster.get(id).map_or_else(|| id.to_string(), |member| member.name)
 }
 
 /// The operator's fixed number of voters.
-pub fn pinned(view: &View) -> Option<usize> {
-    let entry = view.get(PINNED.as_bytes())?;
+pub fn pinned_count(view: &View) -> Option<usize> {
+    let entry = view.get(PINNED_COUNT_KEY.as_bytes())?;
     std::str::from_utf8(entry.value()).ok()?.parse().ok()
 }
 
 /// How many members may vote.
-pub fn eligible(view: &View) -> usize {
-    in_view(view).iter().filter(|member| !member.no_voter).count()
+pub fn eligible_count(view: &View) -> usize {
+    read_members(view).iter().filter(|member| !member.no_voter).count()
 }
 
 /// The members as the core sees them. A stale node stores nothing, so it is replaced like a dead one.
 pub fn candidates(view: &View) -> Vec<Candidate> {
     let dead = nodes_with_health(view, |health| health != Health::Healthy);
-    in_view(view).iter().map(|member| candidate(view, member, &dead)).collect()
+    read_members(view).iter().map(|member| candidate(view, member, &dead)).collect()
 }
 
 fn candidate(view: &View, member: &Member, dead: &BTreeSet<String>) -> Candidate {
     let node = store::get(view, Node::KIND, "", &member.name);
-    let zone = node.as_ref().and_then(|node| node.label(ZONE));
-    let drain = node.as_ref().and_then(|node| node.annotation(DRAIN));
+    let zone = node.as_ref().and_then(|node| node.label(ZONE_LABEL));
+    let drain = node.as_ref().and_then(|node| node.annotation(DRAIN_ANNOTATION));
 
     // A new voter must be able to open the keyring. An existing one is not demoted for lacking a key.
     let can_hold_keyring = seal_key_of(member).is_some() || view.members().is_voter(member.node_id());
@@ -186,11 +187,11 @@ mod tests {
                 member("host2", 2),
                 member("host3", 3),
                 node("host1", host1_metadata, "True"),
-                node("host2", json!({"labels": {ZONE: "attic"}}), "Unknown"),
+                node("host2", json!({"labels": {ZONE_LABEL: "attic"}}), "Unknown"),
             ]))
         };
 
-        let plain = candidates_with(json!({"labels": {ZONE: "cellar", "zone": "garden"}}));
+        let plain = candidates_with(json!({"labels": {ZONE_LABEL: "cellar", "zone": "garden"}}));
         let zones: Vec<(u64, &str)> =
             plain.iter().map(|candidate| (candidate.id.0, candidate.zone.as_str())).collect();
         assert_eq!(zones, [(1, "cellar"), (2, "attic"), (3, "")]);
@@ -205,7 +206,7 @@ mod tests {
             [false, true, true]
         );
 
-        let drained = candidates_with(json!({"annotations": {DRAIN: "now"}}));
+        let drained = candidates_with(json!({"annotations": {DRAIN_ANNOTATION: "now"}}));
         assert!(drained[0].avoid_as_voter && drained[0].zone.is_empty());
     }
 }

@@ -16,7 +16,7 @@ use super::address_limits::{AddressLimiter, AddressPermit};
 use super::idleness::{Idleness, Verdict};
 use super::links::{Link, Pair};
 use super::port::Half;
-use super::refusals::NOT_A_MEMBER;
+use super::refusals::NOT_A_MEMBER_REASON;
 use super::wire::{self, Datagram};
 use super::{Class, Incoming, Mesh, tls};
 use crate::clock;
@@ -86,9 +86,11 @@ async fn accept(
     };
 
     let class = match protocol(&connection).as_deref() {
-        Some(tls::JOIN | tls::OLD_JOIN) => return super::join::serve(mesh, connection, permit).await,
-        Some(tls::CONTROL) => Class::Control,
-        Some(tls::BULK) => Class::Bulk,
+        Some(tls::JOIN_ALPN | tls::OLD_JOIN_ALPN) => {
+            return super::join::serve(mesh, connection, permit).await;
+        }
+        Some(tls::CONTROL_ALPN) => Class::Control,
+        Some(tls::BULK_ALPN) => Class::Bulk,
         Some(protocol) if *protocol == mesh.0.raft_protocol => Class::Raft,
         _ => return connection.close(VarInt::from_u32(2), b"unknown protocol"),
     };
@@ -104,7 +106,7 @@ async fn accept(
             let link = mesh.0.links.add((id, class), id, connection, clock::millis());
             serve(mesh, link, (id, class)).await;
         }
-        None => connection.close(VarInt::from_u32(1), NOT_A_MEMBER),
+        None => connection.close(VarInt::from_u32(1), NOT_A_MEMBER_REASON),
     }
 }
 
@@ -112,7 +114,7 @@ async fn accept(
 pub async fn dial(mesh: &Mesh, to: NodeId, class: Class) -> Result<Connection, String> {
     let member = mesh.0.roster.get(to).ok_or("the peer is not a member of this cluster")?;
     let mut last_error = String::new();
-    for address in [member.address].into_iter().chain(mesh.hint(to)) {
+    for address in [member.address].into_iter().chain(mesh.address_hint(to)) {
         match dial_address(mesh, Some(to), address, class).await {
             Ok((_, connection)) => return Ok(connection),
             Err(why) => last_error = why,
@@ -270,7 +272,7 @@ pub async fn send_raft(mesh: Mesh, to: NodeId, class: Class, mut queue: mpsc::Re
         let result = match class {
             Class::Bulk => send_bulk(&mesh, to, &bytes).await,
             Class::Control | Class::Raft => {
-                send_next(&mesh, to, frame_burst(bytes, &mut queue), &mut open_stream).await
+                send_on_raft_stream(&mesh, to, frame_burst(bytes, &mut queue), &mut open_stream).await
             }
         };
         if let Err(error) = &result {
@@ -301,7 +303,7 @@ fn frame_burst(first: Vec<u8>, queue: &mut mpsc::Receiver<Vec<u8>>) -> Vec<u8> {
 }
 
 /// Sends messages on a stream that stays open.
-async fn send_next(
+async fn send_on_raft_stream(
     mesh: &Mesh,
     to: NodeId,
     frames: Vec<u8>,

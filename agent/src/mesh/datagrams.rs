@@ -84,7 +84,7 @@ impl Mesh {
         clock::fill_random(&mut nonce);
 
         let contents = &self.packets()?.seal(&member, nonce, &wire::encode(datagram))?;
-        for destination in [member.address].into_iter().chain(self.hint(to)) {
+        for destination in [member.address].into_iter().chain(self.address_hint(to)) {
             let _ = socket.try_send(&Transmit {
                 destination,
                 ecn: None,

@@ -39,7 +39,7 @@ impl Mesh {
     }
 
     /// Where a member was last found, if not at its listed address.
-    pub fn hint(&self, id: NodeId) -> Option<SocketAddr> {
+    pub fn address_hint(&self, id: NodeId) -> Option<SocketAddr> {
         let listed = self.0.roster.get(id)?.address;
         self.0.hints.lock().get(&id).copied().filter(|hint| *hint != listed)
     }
@@ -48,14 +48,14 @@ impl Mesh {
     pub fn is_address_reused(&self, id: NodeId) -> bool {
         let Some(listed) = self.0.roster.get(id).map(|member| member.address) else { return false };
         let mut others = self.0.roster.all().into_iter().filter(|member| member.node_id() != id);
-        others.any(|member| member.address == listed || self.hint(member.node_id()) == Some(listed))
+        others.any(|member| member.address == listed || self.address_hint(member.node_id()) == Some(listed))
     }
 
     /// Tells all members about those that are connected from an unlisted address.
     pub fn share_hints(&self) {
         let ids: Vec<NodeId> = self.0.hints.lock().keys().copied().collect();
         let connected = ids.into_iter().filter(|id| self.is_connected(*id));
-        let hints: Vec<_> = connected.filter_map(|id| Some((id.0, self.hint(id)?))).collect();
+        let hints: Vec<_> = connected.filter_map(|id| Some((id.0, self.address_hint(id)?))).collect();
         for hints in hints.chunks(MAX_HINTS_PER_DATAGRAM) {
             self.broadcast(&Datagram::Hints(hints.to_vec()));
         }

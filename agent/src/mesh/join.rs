@@ -31,7 +31,7 @@ pub enum JoinError {
 }
 
 /// Advice for when this address does not respond.
-pub(crate) fn advice(address: SocketAddr) -> String {
+pub(crate) fn unreachable_advice(address: SocketAddr) -> String {
     match address.port() {
         port @ crate::config::API_PORT => {
             format!("{port} is the API port: use {} without a port", address.ip())
@@ -71,7 +71,7 @@ pub struct Joining {
 
 /// Connects to the member at `address`, and learns the cluster's network settings.
 pub async fn connect(address: SocketAddr, token: &Token, supported: Supported) -> Result<Joining, JoinError> {
-    connect_with(address, token, supported, &[tls::JOIN, tls::OLD_JOIN]).await
+    connect_with(address, token, supported, &[tls::JOIN_ALPN, tls::OLD_JOIN_ALPN]).await
 }
 
 pub(super) async fn connect_with(
@@ -80,27 +80,27 @@ pub(super) async fn connect_with(
     supported: Supported,
     protocols: &[&[u8]],
 ) -> Result<Joining, JoinError> {
-    let config = tls::joining(token.ca_hash, protocols).map_err(broken(address))?;
+    let config = tls::joining_client_config(token.ca_hash, protocols).map_err(broken_error(address))?;
     let local_address = SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), 0);
-    let endpoint = Endpoint::client(local_address).map_err(broken(address))?;
-    let dialling = endpoint.connect_with(config, address, pki::SERVER_NAME).map_err(broken(address))?;
+    let endpoint = Endpoint::client(local_address).map_err(broken_error(address))?;
+    let dialling = endpoint.connect_with(config, address, pki::SERVER_NAME).map_err(broken_error(address))?;
     let connection = match tokio::time::timeout(std::time::Duration::from_secs(5), dialling).await {
         Err(_) | Ok(Err(quinn::ConnectionError::TimedOut)) => return Err(JoinError::Unreachable { address }),
         Ok(Err(error)) => return Err(JoinError::Untrusted { address, why: error.to_string() }),
         Ok(Ok(connection)) => connection,
     };
 
-    let (mut send, mut receive) = connection.open_bi().await.map_err(broken(address))?;
+    let (mut send, mut receive) = connection.open_bi().await.map_err(broken_error(address))?;
     let versions = SupportedVersions { oldest: supported.oldest.0, newest: supported.newest.0 };
-    wire::write_frame(&mut send, &versions).await.map_err(broken(address))?;
+    wire::write_frame(&mut send, &versions).await.map_err(broken_error(address))?;
 
     // An older member can only be in a cluster with the default ranges and port.
     let greeting = if uses_old_protocol(&connection) {
         Greeting::default()
     } else {
         match read_response(&mut receive, address).await? {
-            JoinResponse::Network(text) => serde_json::from_str(&text).map_err(broken(address))?,
-            _ => return Err(broken(address)("the network settings are missing")),
+            JoinResponse::Network(text) => serde_json::from_str(&text).map_err(broken_error(address))?,
+            _ => return Err(broken_error(address)("the network settings are missing")),
         }
     };
 
@@ -110,7 +110,7 @@ pub(super) async fn connect_with(
 impl Joining {
     /// Sends the join request.
     pub async fn send_request(mut self, request: &JoinRequest) -> Result<JoinResponse, JoinError> {
-        wire::write_frame(&mut self.send, request).await.map_err(broken(self.address))?;
+        wire::write_frame(&mut self.send, request).await.map_err(broken_error(self.address))?;
         let response = read_response(&mut self.receive, self.address).await;
         self.connection.close(0u32.into(), b"done");
         self.endpoint.wait_idle().await;
@@ -119,19 +119,19 @@ impl Joining {
 }
 
 async fn read_response(receive: &mut RecvStream, address: SocketAddr) -> Result<JoinResponse, JoinError> {
-    let read = tokio::time::timeout(timing::JOIN_REQUEST, wire::read_frame(receive)).await;
-    match read.map_err(|_| broken(address)("request timed out"))?.map_err(broken(address))? {
+    let read = tokio::time::timeout(timing::JOIN_REQUEST_TIMEOUT, wire::read_frame(receive)).await;
+    match read.map_err(|_| broken_error(address)("request timed out"))?.map_err(broken_error(address))? {
         JoinResponse::Refused(why) => Err(JoinError::Refused(why)),
         response => Ok(response),
     }
 }
 
-fn broken<E: ToString>(address: SocketAddr) -> impl Fn(E) -> JoinError {
+fn broken_error<E: ToString>(address: SocketAddr) -> impl Fn(E) -> JoinError {
     move |error| JoinError::Broken { address, why: error.to_string() }
 }
 
 fn uses_old_protocol(connection: &Connection) -> bool {
-    super::connection::protocol(connection).as_deref() == Some(tls::OLD_JOIN)
+    super::connection::protocol(connection).as_deref() == Some(tls::OLD_JOIN_ALPN)
 }
 
 impl Mesh {
@@ -195,7 +195,7 @@ pub async fn serve(mesh: Mesh, connection: Connection, permit: OwnedSemaphorePer
     }
 
     // Wait until the connection ends, or the peer has taken too long to read it.
-    let _ = tokio::time::timeout(timing::JOIN_REQUEST, connection.read_datagram()).await;
+    let _ = tokio::time::timeout(timing::JOIN_REQUEST_TIMEOUT, connection.read_datagram()).await;
     connection.close(0u32.into(), b"answered");
     drop(permit);
 }

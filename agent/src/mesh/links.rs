@@ -28,7 +28,7 @@ pub struct Link {
     pub redundant: watch::Receiver<bool>,
 }
 
-struct Active {
+struct ActiveConnection {
     connection: Connection,
     dialler: NodeId,
     since: u64,
@@ -37,11 +37,11 @@ struct Active {
 
 #[derive(Default)]
 struct Table {
-    active: HashMap<Pair, Active>,
+    active: HashMap<Pair, ActiveConnection>,
     /// All connections that are being read, including redundant ones, by quinn's stable ID.
     open: HashMap<usize, (NodeId, Connection)>,
     dial_locks: HashMap<Pair, Arc<AsyncMutex<LastFailure>>>,
-    opened: u64,
+    total_opened: u64,
 }
 
 /// The table of open connections.
@@ -81,7 +81,7 @@ impl Links {
     /// Adds a connection that `dialler` opened. If the pair already has one, marks one of the two as redundant.
     pub fn add(&self, pair: Pair, dialler: NodeId, connection: Connection, now: u64) -> Link {
         let mut table = self.table();
-        table.opened += 1;
+        table.total_opened += 1;
         table.open.insert(connection.stable_id(), (pair.0, connection.clone()));
 
         let (sender, receiver) = watch::channel(false);
@@ -90,14 +90,15 @@ impl Links {
         {
             sender.send_replace(true);
         } else {
-            let new = Active { connection: connection.clone(), dialler, since: now, redundant: sender };
+            let new =
+                ActiveConnection { connection: connection.clone(), dialler, since: now, redundant: sender };
             if let Some(old) = table.active.insert(pair, new) {
                 old.redundant.send_replace(true);
             }
 
             // The peer may have restarted. The rarely used bulk connection would find out only by failing a request.
             let bulk = (pair.0, Class::Bulk);
-            let is_old = |active: &Active| {
+            let is_old = |active: &ActiveConnection| {
                 now.saturating_sub(active.since) >= timing::SIMULTANEOUS_DIALS.as_millis() as u64
             };
 
@@ -113,7 +114,7 @@ impl Links {
     /// The number of connections that are being read, and of those that were ever added.
     pub fn counts(&self) -> (usize, u64) {
         let table = self.table();
-        (table.open.len(), table.opened)
+        (table.open.len(), table.total_opened)
     }
 
     /// Forgets a connection that is no longer read.
@@ -135,7 +136,7 @@ impl Links {
     pub fn close_non_members(&self, is_listed: impl Fn(NodeId) -> bool) {
         let mut table = self.table();
         for (_, connection) in table.open.values().filter(|(id, _)| !is_listed(*id)) {
-            connection.close(1u32.into(), refusals::REMOVED);
+            connection.close(1u32.into(), refusals::REMOVED_REASON);
         }
 
         table.open.retain(|_, (id, _)| is_listed(*id));

@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 use crate::identity::roster::Member;
 
 /// The start of every packet. In QUIC it would be a connection ID that the mesh never issues.
-pub const MARKER: [u8; 2] = [0, 0];
+pub const PACKET_MARKER: [u8; 2] = [0, 0];
 const SALT: &[u8] = b"skein packet 1";
 
 /// Computes the secret that this node shares with a member. `None` if the member has no valid sealing key.
@@ -46,10 +46,10 @@ impl ReplayWindow {
 struct Peer {
     /// The member's sealing key, from which the other two were derived.
     seal_key: String,
-    sending: LessSafeKey,
-    receiving: LessSafeKey,
-    received: ReplayWindow,
-    sent: u64,
+    sending_key: LessSafeKey,
+    receiving_key: LessSafeKey,
+    replay_window: ReplayWindow,
+    last_sent_number: u64,
     is_heard: bool,
 }
 
@@ -63,7 +63,7 @@ pub struct Packets {
 
 /// The member that a packet claims to come from.
 pub fn sender(packet: &[u8]) -> Option<NodeId> {
-    Some(NodeId(u64::from_be_bytes(*packet.strip_prefix(&MARKER)?.first_chunk()?)))
+    Some(NodeId(u64::from_be_bytes(*packet.strip_prefix(&PACKET_MARKER)?.first_chunk()?)))
 }
 
 impl Packets {
@@ -72,7 +72,7 @@ impl Packets {
         Packets { me, agreement, first_number, peers: HashMap::new() }
     }
 
-    fn peer(&mut self, member: &Member) -> Option<&mut Peer> {
+    fn peer_or_insert(&mut self, member: &Member) -> Option<&mut Peer> {
         let id = member.node_id();
         if self.peers.get(&id).is_none_or(|peer| peer.seal_key != member.seal_key) {
             let secret = Salt::new(HKDF_SHA256, SALT).extract(&*(self.agreement)(member)?);
@@ -83,10 +83,10 @@ impl Packets {
 
             let peer = Peer {
                 seal_key: member.seal_key.clone(),
-                sending: key(self.me, id)?,
-                receiving: key(id, self.me)?,
-                received: ReplayWindow::default(),
-                sent: self.first_number,
+                sending_key: key(self.me, id)?,
+                receiving_key: key(id, self.me)?,
+                replay_window: ReplayWindow::default(),
+                last_sent_number: self.first_number,
                 is_heard: false,
             };
 
@@ -99,28 +99,28 @@ impl Packets {
     /// Encrypts a message. The nonce must be random, because keys outlive the process and disks can be cloned.
     pub fn seal(&mut self, to: &Member, nonce: [u8; NONCE_LEN], message: &[u8]) -> Option<Vec<u8>> {
         let me = self.me;
-        let peer = self.peer(to)?;
-        peer.sent += 1;
+        let peer = self.peer_or_insert(to)?;
+        peer.last_sent_number += 1;
 
-        let mut body = [&peer.sent.to_be_bytes(), message].concat();
+        let mut body = [&peer.last_sent_number.to_be_bytes(), message].concat();
         let unique = Nonce::assume_unique_for_key(nonce);
-        peer.sending.seal_in_place_append_tag(unique, Aad::empty(), &mut body).ok()?;
+        peer.sending_key.seal_in_place_append_tag(unique, Aad::empty(), &mut body).ok()?;
 
-        Some([&MARKER[..], &me.0.to_be_bytes(), &nonce, &body].concat())
+        Some([&PACKET_MARKER[..], &me.0.to_be_bytes(), &nonce, &body].concat())
     }
 
     /// Decrypts a packet of this member. `None` if it is forged, damaged or a duplicate.
     pub fn open(&mut self, from: &Member, packet: &[u8]) -> Option<Vec<u8>> {
         // Skips the marker and the sender's ID.
-        let (nonce, body) = packet.get(MARKER.len() + size_of::<u64>()..)?.split_first_chunk()?;
-        let peer = self.peer(from)?;
+        let (nonce, body) = packet.get(PACKET_MARKER.len() + size_of::<u64>()..)?.split_first_chunk()?;
+        let peer = self.peer_or_insert(from)?;
         let mut body = body.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
-        let plaintext = peer.receiving.open_in_place(nonce, Aad::empty(), &mut body).ok()?;
+        let plaintext = peer.receiving_key.open_in_place(nonce, Aad::empty(), &mut body).ok()?;
         let (number, message) = plaintext.split_first_chunk()?;
         peer.is_heard = true;
 
-        peer.received.admit(u64::from_be_bytes(*number)).then(|| message.to_vec())
+        peer.replay_window.admit(u64::from_be_bytes(*number)).then(|| message.to_vec())
     }
 
     /// Whether this member has sent a valid packet, which proves that it can also read this node's.
@@ -131,7 +131,7 @@ impl Packets {
     /// Accepts lower numbers again, from a member that may have restarted with an earlier clock.
     pub fn reset_replay_window(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.get_mut(&id) {
-            peer.received = ReplayWindow::default();
+            peer.replay_window = ReplayWindow::default();
         }
     }
 

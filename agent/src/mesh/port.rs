@@ -1,7 +1,7 @@
 //! Shares one UDP port between the two QUIC threads, each with its own socket and endpoint.
 //!
 //! A classic BPF program on the port's `SO_REUSEPORT` group (socket(7)) reads the first two bytes of the
-//! connection ID: packets with `RAFT` go to the replica thread, all others to the mesh thread. A packet with
+//! connection ID: packets with `RAFT_ID_PREFIX` go to the replica thread, all others to the mesh thread. A packet with
 //! a forged prefix only reaches an endpoint that does not know its connection. Packets must not be coalesced
 //! on receipt (`udp`).
 
@@ -37,18 +37,18 @@ pub enum Half {
 
 /// The prefix of the replica's connection IDs. A client that picks a random ID reaches the mesh endpoint,
 /// except once in 65,536 times.
-const RAFT: [u8; 2] = [0xda, 0x7a];
+const RAFT_ID_PREFIX: [u8; 2] = [0xda, 0x7a];
 
 impl Half {
     /// A connection ID that is routed to this half: for a connection's first packet, or issued by the half itself.
-    pub fn id(self) -> ConnectionId {
+    pub fn new_connection_id(self) -> ConnectionId {
         let mut bytes = [0; ID_BYTES];
         clock::fill_random(&mut bytes);
 
         match self {
-            Half::Raft => bytes[..2].copy_from_slice(&RAFT),
+            Half::Raft => bytes[..2].copy_from_slice(&RAFT_ID_PREFIX),
             // Zero marks the packets that are not QUIC (`packets::MARKER`).
-            Half::Mesh if bytes[..2] == RAFT || bytes[0] == 0 => bytes[0] ^= 1,
+            Half::Mesh if bytes[..2] == RAFT_ID_PREFIX || bytes[0] == 0 => bytes[0] ^= 1,
             Half::Mesh => {}
         }
 
@@ -61,7 +61,7 @@ pub struct IdGenerator(pub Half);
 
 impl ConnectionIdGenerator for IdGenerator {
     fn generate_cid(&mut self) -> ConnectionId {
-        self.0.id()
+        self.0.new_connection_id()
     }
 
     fn cid_len(&self) -> usize {
@@ -76,22 +76,22 @@ impl ConnectionIdGenerator for IdGenerator {
 /// Binds the port for both halves. Fails with `AddrInUse` if any other process has it, including another agent.
 pub fn bind_both(address: SocketAddr) -> io::Result<(UdpSocket, UdpSocket)> {
     // The first socket is bound exclusively, to detect a port that is in use. Only then does it allow the second.
-    let mesh = open()?;
+    let mesh = open_socket()?;
     bind(as_raw(&mesh), &SockaddrStorage::from(address))?;
     setsockopt(&mesh, sockopt::ReusePort, &true)?;
 
-    let raft = open()?;
+    let raft = open_socket()?;
     setsockopt(&raft, sockopt::ReusePort, &true)?;
     bind(as_raw(&raft), &SockaddrStorage::from(mesh.local_addr()?))?;
 
-    let mut instructions = program();
+    let mut instructions = routing_program();
     let program = sock_fprog { len: instructions.len() as u16, filter: instructions.as_mut_ptr() };
     setsockopt(&mesh, sockopt::AttachReusePortCbpf, &program)?;
 
     Ok((mesh, raft))
 }
 
-fn open() -> io::Result<UdpSocket> {
+fn open_socket() -> io::Result<UdpSocket> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = UdpSocket::from(socket(AddressFamily::Inet, SockType::Datagram, flags, None)?);
 
@@ -108,7 +108,7 @@ fn as_raw(socket: &UdpSocket) -> std::os::fd::RawFd {
 }
 
 /// Returns the index in the group of a packet's socket. A packet too short to have an ID goes to the first.
-fn program() -> [sock_filter; 8] {
+fn routing_program() -> [sock_filter; 8] {
     let instruction = |code: u32, jt: u8, jf: u8, k: u32| sock_filter { code: code as u16, jt, jf, k };
     [
         // The top bit of the first byte marks a long header.
@@ -119,7 +119,7 @@ fn program() -> [sock_filter; 8] {
         instruction(BPF_JMP, 0, 0, 1),
         instruction(BPF_LD | BPF_H | BPF_ABS, 0, 0, SHORT_HEADER_ID_OFFSET),
         // The Raft socket has index 1, and the mesh socket index 0.
-        instruction(BPF_JMP | BPF_JEQ | BPF_K, 0, 1, u32::from(u16::from_be_bytes(RAFT))),
+        instruction(BPF_JMP | BPF_JEQ | BPF_K, 0, 1, u32::from(u16::from_be_bytes(RAFT_ID_PREFIX))),
         instruction(BPF_RET | BPF_K, 0, 0, 1),
         instruction(BPF_RET | BPF_K, 0, 0, 0),
     ]
@@ -144,8 +144,8 @@ mod tests {
         let (mesh, raft) = bind_both("127.0.0.1:0".parse().unwrap()).unwrap();
         let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
 
-        let short = |half: Half| [&[0x40u8], &half.id()[..], &[1, 2, 3]].concat();
-        let long = |half: Half| [&[0xc0u8, 0, 0, 0, 1, 8], &half.id()[..], &[4, 5]].concat();
+        let short = |half: Half| [&[0x40u8], &half.new_connection_id()[..], &[1, 2, 3]].concat();
+        let long = |half: Half| [&[0xc0u8, 0, 0, 0, 1, 8], &half.new_connection_id()[..], &[4, 5]].concat();
         for _ in 0..50 {
             for (half, socket) in [(Half::Mesh, &mesh), (Half::Raft, &raft)] {
                 for packet in [short(half), long(half)] {

@@ -9,13 +9,13 @@ use parking_lot::Mutex;
 use quinn::ConnectionError;
 use raft_store::NodeId;
 
-use super::tls::UNKNOWN_KEY;
+use super::tls::UNKNOWN_KEY_MESSAGE;
 use crate::timing;
 
 /// The close reason for connections to a node that was removed from the member list.
-pub const REMOVED: &[u8] = b"removed from the cluster";
+pub const REMOVED_REASON: &[u8] = b"removed from the cluster";
 /// The close reason for a non-member's resumed session, for which TLS does not check the certificate again.
-pub const NOT_A_MEMBER: &[u8] = b"not a member";
+pub const NOT_A_MEMBER_REASON: &[u8] = b"not a member";
 
 #[derive(Default)]
 struct State {
@@ -25,7 +25,7 @@ struct State {
     /// The times of each peer's first and latest refusal since it last accepted this node.
     by_peer: BTreeMap<NodeId, (u64, u64)>,
     /// The peers that have accepted this node since the agent started.
-    accepted: BTreeSet<NodeId>,
+    accepting_peers: BTreeSet<NodeId>,
 }
 
 /// The peers' refusals of this node's key.
@@ -45,7 +45,7 @@ impl Refusals {
         state.by_peer.entry(peer).or_insert((now, now)).1 = now;
 
         let duration_ms = now.saturating_sub(*state.since.get_or_insert(now));
-        duration_ms >= timing::REFUSED.get().as_millis() as u64
+        duration_ms >= timing::KEY_REFUSAL_GRACE.get().as_millis() as u64
             && !std::mem::replace(&mut state.reported, true)
     }
 
@@ -60,7 +60,7 @@ impl Refusals {
         state.since = None;
         state.reported = false;
         state.by_peer.remove(&peer);
-        state.accepted.insert(peer);
+        state.accepting_peers.insert(peer);
     }
 
     /// Whether the refusals cannot come from nodes that were merely down when this one joined. That is so if a peer refuses that
@@ -68,12 +68,12 @@ impl Refusals {
     pub fn is_removal_proven(&self, voters: &[NodeId], is_unlisted: bool) -> bool {
         let state = self.0.lock();
         let is_persistent = |(first, latest): &(u64, u64)| {
-            latest.saturating_sub(*first) >= timing::REFUSED.get().as_millis() as u64
+            latest.saturating_sub(*first) >= timing::KEY_REFUSAL_GRACE.get().as_millis() as u64
         };
         let refusing_peers: Vec<&NodeId> =
             state.by_peer.iter().filter(|(_, times)| is_persistent(times)).map(|(peer, _)| peer).collect();
 
-        refusing_peers.iter().any(|peer| is_unlisted || state.accepted.contains(peer))
+        refusing_peers.iter().any(|peer| is_unlisted || state.accepting_peers.contains(peer))
             || voters.iter().filter(|voter| refusing_peers.contains(voter)).count() * 2 > voters.len()
     }
 }
@@ -81,13 +81,13 @@ impl Refusals {
 pub(super) fn is_refusal(why: &ConnectionError) -> bool {
     let reason = match why {
         ConnectionError::ApplicationClosed(close) => {
-            return [REMOVED, NOT_A_MEMBER].contains(&&close.reason[..]);
+            return [REMOVED_REASON, NOT_A_MEMBER_REASON].contains(&&close.reason[..]);
         }
         ConnectionError::ConnectionClosed(close) => &close.reason,
         _ => return false,
     };
 
-    reason.windows(UNKNOWN_KEY.len()).any(|part| part == UNKNOWN_KEY.as_bytes())
+    reason.windows(UNKNOWN_KEY_MESSAGE.len()).any(|part| part == UNKNOWN_KEY_MESSAGE.as_bytes())
 }
 
 #[cfg(test)]
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn refusals_are_reported_once_until_accepted() {
-        let close = ApplicationClose { error_code: VarInt::from_u32(1), reason: REMOVED.into() };
+        let close = ApplicationClose { error_code: VarInt::from_u32(1), reason: REMOVED_REASON.into() };
         let refusal = ConnectionError::ApplicationClosed(close);
         let refusals = Refusals::default();
         assert!(
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn stale_voter_does_not_prove_removal() {
-        let close = ApplicationClose { error_code: VarInt::from_u32(1), reason: NOT_A_MEMBER.into() };
+        let close = ApplicationClose { error_code: VarInt::from_u32(1), reason: NOT_A_MEMBER_REASON.into() };
         let refusal = ConnectionError::ApplicationClosed(close);
         let voters = [1, 2, 3].map(NodeId);
 

@@ -32,8 +32,13 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
     roster.replace(identity.known.clone());
 
     let unknown_nodes = UnknownNodes::new(&identity.ca_certificate).into();
-    let config =
-        tls::client(&Credential::new(&identity)?, roster, unknown_nodes, Class::Control, identity.epoch)?;
+    let config = tls::client_config(
+        &Credential::new(&identity)?,
+        roster,
+        unknown_nodes,
+        Class::Control,
+        identity.epoch,
+    )?;
     endpoint.set_default_client_config(config);
 
     let agent_down = watch::Sender::new(false);
@@ -51,7 +56,7 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
     }
 
     endpoint.close(0u32.into(), b"closing");
-    let _ = timeout(timing::MESH_CLOSE, endpoint.wait_idle()).await;
+    let _ = timeout(timing::MESH_CLOSE_TIMEOUT, endpoint.wait_idle()).await;
     Ok(())
 }
 

@@ -85,7 +85,7 @@ async fn round_trip(from: &TestNode, to: &mut TestNode, class: Class) -> Result<
     let requester = async {
         let (_send, mut receive) = from.mesh.open(id, class, &Request::Exchange(Vec::new())).await?;
         let response = wire::read_frame(&mut receive).await;
-        response.map_err(|why| from.mesh.broken(id, why.to_string()))
+        response.map_err(|why| from.mesh.broken_error(id, why.to_string()))
     };
 
     tokio::select! {
@@ -124,7 +124,7 @@ async fn removed_member_is_disconnected_and_refused() {
 
     for connection in connections {
         let ConnectionError::ApplicationClosed(close) = close_reason(&connection).await else { panic!() };
-        assert_eq!(&close.reason[..], refusals::REMOVED);
+        assert_eq!(&close.reason[..], refusals::REMOVED_REASON);
     }
 
     for class in classes {
@@ -227,7 +227,9 @@ async fn unauthenticated_peer_is_limited_to_one_stream() {
     let within = |millis| Duration::from_millis(millis);
 
     let authority = pki::certificate_der(&here.authority).unwrap();
-    let config = tls::joining(<Sha256 as sha2::Digest>::digest(&authority).into(), &[tls::JOIN]).unwrap();
+    let config =
+        tls::joining_client_config(<Sha256 as sha2::Digest>::digest(&authority).into(), &[tls::JOIN_ALPN])
+            .unwrap();
     let endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
     let dialling = endpoint.connect_with(config, here.member.address, pki::SERVER_NAME).unwrap();
     let joiner = dialling.await.unwrap();
@@ -253,9 +255,9 @@ async fn old_join_protocol_needs_default_network_settings() {
     let custom = ClusterNetwork { vxlan_port: 8472, ..ClusterNetwork::default() };
     let default_addressing = ClusterNetwork { publish_on_all_addresses: true, ..ClusterNetwork::default() };
     for (network, protocol, expected) in [
-        (custom, tls::JOIN, "passed on"),
-        (default_addressing, tls::OLD_JOIN, "passed on"),
-        (custom, tls::OLD_JOIN, "upgrade skein"),
+        (custom, tls::JOIN_ALPN, "passed on"),
+        (default_addressing, tls::OLD_JOIN_ALPN, "passed on"),
+        (custom, tls::OLD_JOIN_ALPN, "upgrade skein"),
     ] {
         let mut here = start_node_with("here", 0, network);
         let ca_hash = <Sha256 as sha2::Digest>::digest(pki::certificate_der(&here.authority).unwrap()).into();
@@ -263,7 +265,7 @@ async fn old_join_protocol_needs_default_network_settings() {
         let token = pki::Token { ca_hash, secret: String::new() };
         let joining =
             join::connect_with(address, &token, raft_store::Supported::OURS, &[protocol]).await.unwrap();
-        assert!(protocol == tls::OLD_JOIN || joining.greeting.network == network);
+        assert!(protocol == tls::OLD_JOIN_ALPN || joining.greeting.network == network);
 
         let [secret, name, signing_request] = Default::default();
         let request = wire::JoinRequest { secret, name, address, api_port: 0, signing_request };

@@ -80,7 +80,7 @@ pub fn start(
 
         runtime.block_on(async {
             stop_signal.notified().await;
-            let _ = tokio::time::timeout(timing::MESH_CLOSE, thread_endpoint.wait_idle()).await;
+            let _ = tokio::time::timeout(timing::MESH_CLOSE_TIMEOUT, thread_endpoint.wait_idle()).await;
         });
     })?;
 

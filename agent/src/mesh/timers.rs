@@ -40,12 +40,12 @@ struct Shared {
 struct Queue {
     waiting: BTreeMap<(Tick, u64), Waker>,
     /// The alarm's deadline, which is never later than the earliest pending timer.
-    armed: Option<Tick>,
+    armed_for: Option<Tick>,
     next_id: u64,
 }
 
 impl Queue {
-    fn first(&self) -> Option<Tick> {
+    fn earliest_tick(&self) -> Option<Tick> {
         self.waiting.first_key_value().map(|((tick, _), _)| *tick)
     }
 }
@@ -72,7 +72,7 @@ impl Timers {
     fn fire(&self) {
         let now = self.current_tick();
         let mut queue = self.lock();
-        queue.armed = None;
+        queue.armed_for = None;
 
         let pending_timers = queue.waiting.split_off(&(now + 1, 0));
         let due_timers = std::mem::replace(&mut queue.waiting, pending_timers);
@@ -87,14 +87,14 @@ impl Timers {
     /// Call before the thread sleeps. Postpones the alarm if its timer was cancelled.
     pub fn before_sleep(&self) {
         let mut queue = self.lock();
-        if queue.armed != queue.first() {
+        if queue.armed_for != queue.earliest_tick() {
             self.arm(&mut queue);
         }
     }
 
     /// Sets the alarm to the earliest pending deadline.
     fn arm(&self, queue: &mut Queue) {
-        let first = queue.first();
+        let first = queue.earliest_tick();
         let outcome = match first {
             Some(tick) => {
                 let elapsed = clock::monotonic().saturating_duration_since(self.0.started);
@@ -109,12 +109,12 @@ impl Timers {
 
         // timerfd_settime(2) fails only for an invalid descriptor or time.
         outcome.expect("an open timerfd can be set");
-        queue.armed = first;
+        queue.armed_for = first;
     }
 
     /// A timer that fires at this time.
     pub fn at(&self, at: Instant) -> Timer {
-        Timer { timers: self.clone(), at: self.tick(at), registration: None }
+        Timer { timers: self.clone(), at: self.tick_at(at), registration: None }
     }
 
     /// A timer that fires after this delay.
@@ -122,7 +122,7 @@ impl Timers {
         self.at(clock::monotonic() + wait)
     }
 
-    fn tick(&self, at: Instant) -> Tick {
+    fn tick_at(&self, at: Instant) -> Tick {
         let elapsed = at.saturating_duration_since(self.0.started).as_nanos();
         Tick::try_from(elapsed.div_ceil(1_000_000)).unwrap_or(Tick::MAX)
     }
@@ -151,7 +151,7 @@ pub struct Timer {
 impl Timer {
     /// Changes the deadline.
     pub fn set(&mut self, at: Instant) {
-        self.at = self.timers.tick(at);
+        self.at = self.timers.tick_at(at);
     }
 
     /// Sets the deadline to this long from now.
@@ -181,7 +181,7 @@ impl Timer {
         if let Some(old_key) = registration.replace(key) {
             queue.waiting.remove(&old_key);
         }
-        if queue.armed.is_none_or(|armed| *at < armed) {
+        if queue.armed_for.is_none_or(|armed| *at < armed) {
             timers.arm(&mut queue);
         }
 
@@ -335,13 +335,13 @@ mod tests {
             assert_eq!(timers.lock().waiting.len(), 1);
 
             timers.before_sleep();
-            let armed = timers.lock().armed;
+            let armed = timers.lock().armed_for;
             assert_eq!(armed, Some(second.at));
 
             second.set_after(SHORT);
             (&mut second).await;
             timers.before_sleep();
-            assert_eq!(timers.lock().armed, None);
+            assert_eq!(timers.lock().armed_for, None);
         })
         .await;
     }
@@ -370,7 +370,7 @@ mod tests {
         let mut timer = timers.after(HOUR);
         thread.spawn(async move {
             assert!(poll_once(&mut timer).await.is_pending());
-            let armed = timer.timers.lock().armed;
+            let armed = timer.timers.lock().armed_for;
             drop(timer);
             sender.send(armed).unwrap();
         });
@@ -378,7 +378,7 @@ mod tests {
         assert!(waits.recv().unwrap().is_some());
 
         // The thread parks right after that, or already has.
-        while timers.lock().armed.is_some() {
+        while timers.lock().armed_for.is_some() {
             std::thread::yield_now();
         }
 

@@ -24,21 +24,21 @@ use crate::identity::roster::Roster;
 use crate::{clock, timing};
 
 /// ALPN of the control connection, which includes the protocol version.
-pub const CONTROL: &[u8] = b"skein-control/1";
-pub const BULK: &[u8] = b"skein-bulk/1";
-const RAFT: &[u8] = b"skein-raft/1";
+pub const CONTROL_ALPN: &[u8] = b"skein-control/1";
+pub const BULK_ALPN: &[u8] = b"skein-bulk/1";
+const RAFT_ALPN: &[u8] = b"skein-raft/1";
 /// The member sends the cluster's network settings before it reads the join request.
-pub const JOIN: &[u8] = b"skein-join/3";
+pub const JOIN_ALPN: &[u8] = b"skein-join/3";
 /// The join protocol before 0.2.0, whose nodes assume the default network settings.
-pub const OLD_JOIN: &[u8] = b"skein-join/2";
+pub const OLD_JOIN_ALPN: &[u8] = b"skein-join/2";
 
 /// ALPN of the connection between replicas. After the first recovery it includes the cluster epoch, so
 /// replicas of different epochs cannot exchange messages. The other connections work across epochs, because
 /// they announce a new one.
-pub fn raft(epoch: u64) -> Vec<u8> {
+pub fn raft_alpn(epoch: u64) -> Vec<u8> {
     match epoch {
-        0 => RAFT.to_vec(),
-        epoch => [RAFT, format!(" epoch {epoch:016x}").as_bytes()].concat(),
+        0 => RAFT_ALPN.to_vec(),
+        epoch => [RAFT_ALPN, format!(" epoch {epoch:016x}").as_bytes()].concat(),
     }
 }
 
@@ -48,7 +48,7 @@ pub fn no_such_protocol() -> quinn::TransportErrorCode {
 }
 
 /// The error for a peer whose key is not on the member list.
-pub const UNKNOWN_KEY: &str = "this key does not belong to any node of the cluster";
+pub const UNKNOWN_KEY_MESSAGE: &str = "this key does not belong to any node of the cluster";
 
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
@@ -59,7 +59,7 @@ fn tls_error(error: impl std::fmt::Display) -> MeshError {
 }
 
 /// The server configuration. Accepts members by their key and, on the mesh half, joining nodes without one.
-pub fn server(
+pub fn server_config(
     credential: &Credential,
     roster: Roster,
     unknown_nodes: Arc<UnknownNodes>,
@@ -71,14 +71,16 @@ pub fn server(
         .map_err(tls_error)?
         .with_client_cert_verifier(Arc::new(MemberVerifier {
             roster,
-            unknown: unknown_nodes,
+            unknown_nodes,
             members_only: half == Half::Raft,
         }))
         .with_cert_resolver(Arc::new(credential.clone()));
 
     config.alpn_protocols = match half {
-        Half::Mesh => vec![CONTROL.to_vec(), BULK.to_vec(), JOIN.to_vec(), OLD_JOIN.to_vec()],
-        Half::Raft => vec![raft(epoch)],
+        Half::Mesh => {
+            vec![CONTROL_ALPN.to_vec(), BULK_ALPN.to_vec(), JOIN_ALPN.to_vec(), OLD_JOIN_ALPN.to_vec()]
+        }
+        Half::Raft => vec![raft_alpn(epoch)],
     };
 
     let quic = QuicServerConfig::try_from(config).map_err(tls_error)?;
@@ -96,7 +98,7 @@ pub fn server(
 }
 
 /// The client configuration for connections to members.
-pub fn client(
+pub fn client_config(
     credential: &Credential,
     roster: Roster,
     unknown_nodes: Arc<UnknownNodes>,
@@ -109,15 +111,15 @@ pub fn client(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(MemberVerifier {
             roster,
-            unknown: unknown_nodes,
+            unknown_nodes,
             members_only: true,
         }))
         .with_client_cert_resolver(Arc::new(credential.clone()));
 
     let protocol = match class {
-        Class::Control => CONTROL.to_vec(),
-        Class::Bulk => BULK.to_vec(),
-        Class::Raft => raft(epoch),
+        Class::Control => CONTROL_ALPN.to_vec(),
+        Class::Bulk => BULK_ALPN.to_vec(),
+        Class::Raft => raft_alpn(epoch),
     };
 
     config.alpn_protocols = vec![protocol];
@@ -125,7 +127,10 @@ pub fn client(
 }
 
 /// The client configuration of a joining node, which trusts only the CA with this hash.
-pub fn joining(ca_hash: [u8; 32], protocols: &[&[u8]]) -> Result<quinn::ClientConfig, MeshError> {
+pub fn joining_client_config(
+    ca_hash: [u8; 32],
+    protocols: &[&[u8]],
+) -> Result<quinn::ClientConfig, MeshError> {
     let mut config = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(tls_error)?
@@ -143,7 +148,7 @@ fn quic_client_config(config: rustls::ClientConfig, half: Half) -> Result<quinn:
     client.transport_config(Arc::new(transport()));
 
     // Until the server has chosen an ID, this one selects the half.
-    client.initial_dst_cid_provider(Arc::new(move || half.id()));
+    client.initial_dst_cid_provider(Arc::new(move || half.new_connection_id()));
     Ok(client)
 }
 
@@ -167,7 +172,7 @@ pub fn lift_limits(connection: &quinn::Connection) {
 
 fn transport() -> quinn::TransportConfig {
     let mut transport = quinn::TransportConfig::default();
-    transport.max_idle_timeout(timing::MESH_IDLE.try_into().ok());
+    transport.max_idle_timeout(timing::MESH_IDLE_TIMEOUT.try_into().ok());
 
     // A lost handshake packet is repeated after three times this, which must be within the dial timeout.
     transport.initial_rtt(timing::MESH_INITIAL_RTT);
@@ -206,7 +211,7 @@ pub fn certified_node(ca_certificate: &str, certificate: &CertificateDer<'_>) ->
 #[derive(Clone)]
 struct MemberVerifier {
     roster: Roster,
-    unknown: Arc<UnknownNodes>,
+    unknown_nodes: Arc<UnknownNodes>,
     /// Whether a client certificate is required.
     members_only: bool,
 }
@@ -224,8 +229,8 @@ impl MemberVerifier {
         match self.roster.by_key(&hash) {
             Some(_) => Ok(()),
             None => {
-                self.unknown.record(certificate, clock::millis());
-                Err(rustls::Error::General(UNKNOWN_KEY.into()))
+                self.unknown_nodes.record(certificate, clock::millis());
+                Err(rustls::Error::General(UNKNOWN_KEY_MESSAGE.into()))
             }
         }
     }

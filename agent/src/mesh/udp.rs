@@ -19,7 +19,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::mpsc;
 
-use super::packets::MARKER;
+use super::packets::PACKET_MARKER;
 use super::sys;
 
 /// The socket, polled for incoming packets.
@@ -77,7 +77,8 @@ impl AsyncUdpSocket for MeshSocket {
                 // Diverts the packets that are not QUIC. A length of zero hides them from quinn.
                 let count = *received.as_ref().unwrap_or(&0);
                 for (buffer, meta) in buffers.iter().zip(meta.iter_mut()).take(count) {
-                    if let Some(packet) = buffer.get(..meta.len).filter(|packet| packet.starts_with(&MARKER))
+                    if let Some(packet) =
+                        buffer.get(..meta.len).filter(|packet| packet.starts_with(&PACKET_MARKER))
                     {
                         let _ = self.diverted.try_send(packet.to_vec());
                         meta.len = 0;

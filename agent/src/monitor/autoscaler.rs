@@ -7,7 +7,7 @@ use api::errors::ApiError;
 use api::selector::LabelSelector;
 use api::typed::{HorizontalPodAutoscaler, Pod, Workload};
 use api::{Kind, Object, keys};
-use control::autoscaler::{Autoscaler, Measured, target_kind};
+use control::autoscaler::{Autoscaler, MeasuredPod, target_kind};
 use control::features;
 use raft_store::View;
 use tracing::debug;
@@ -65,7 +65,7 @@ async fn workload(
 ) -> Option<(Object, &'static Kind, Vec<Object>)> {
     // Lazy, so that the catalog is read only if the search reaches it.
     let custom_kinds = std::iter::once(())
-        .flat_map(|()| objects.catalog.all(view))
+        .flat_map(|()| objects.catalog.definitions(view))
         .flat_map(|definition| definition.kinds.clone());
     let model = objects.model(target_kind(autoscaler, custom_kinds)?).await.ok()?;
     let name = HorizontalPodAutoscaler::of(autoscaler).spec().scale_target_ref().name();
@@ -88,7 +88,7 @@ async fn workload(
     Some((scale, model.kind, pods))
 }
 
-fn measured<'a>(pod: &'a Object, nodes: &BTreeMap<String, NodeUsage>) -> Measured<'a> {
+fn pod_measurement<'a>(pod: &'a Object, nodes: &BTreeMap<String, NodeUsage>) -> MeasuredPod<'a> {
     let node = nodes.get(Pod::of(pod).spec().node_name());
     let containers =
         node.and_then(|node| node.pods.get(pod.uid())).into_iter().flat_map(|pod| &pod.containers);
@@ -101,7 +101,7 @@ fn measured<'a>(pod: &'a Object, nodes: &BTreeMap<String, NodeUsage>) -> Measure
     });
 
     let window = |node: &NodeUsage| node.time.checked_sub(Duration::from_millis(node.window_ms)).ok();
-    Measured { pod, usage: usage.collect(), since: node.and_then(window).unwrap_or_default() }
+    MeasuredPod { pod, usage: usage.collect(), since: node.and_then(window).unwrap_or_default() }
 }
 
 async fn reconcile_all(
@@ -124,8 +124,11 @@ async fn reconcile_all(
     let nodes = monitor.usage_of(nodes).await;
     for (resolved_target, autoscaler) in &targets {
         let state = states.entry(autoscaler.uid().into()).or_default();
-        let pods: Vec<Measured> =
-            resolved_target.iter().flat_map(|(.., pods)| pods).map(|pod| measured(pod, &nodes)).collect();
+        let pods: Vec<MeasuredPod> = resolved_target
+            .iter()
+            .flat_map(|(.., pods)| pods)
+            .map(|pod| pod_measurement(pod, &nodes))
+            .collect();
         let workload = resolved_target.as_ref().map(|(workload, ..)| workload);
         let now = control::Now { millis: clock::millis(), wall: clock::agreed() };
         let decision = state.decide(autoscaler, workload, &pods, now);
@@ -136,13 +139,14 @@ async fn reconcile_all(
             let kind = HorizontalPodAutoscaler::KIND;
             if let Err(error) = scale(objects, scaled_kind, workload, *replicas).await {
                 Report::warning(kind, autoscaler, "FailedRescale", &error.to_string())
-                    .send_later(&monitor.cluster);
+                    .send_in_background(&monitor.cluster);
                 continue;
             }
 
             state.record_scaling(replicas - Workload::of(workload).spec().replicas(), now);
             let message = format!("New size: {replicas}; reason: {reason}");
-            Report::normal(kind, autoscaler, "SuccessfulRescale", &message).send_later(&monitor.cluster);
+            Report::normal(kind, autoscaler, "SuccessfulRescale", &message)
+                .send_in_background(&monitor.cluster);
         }
 
         if decision.updated != *autoscaler {

@@ -23,17 +23,17 @@ use crate::members::eviction_pause;
 use crate::members::fitness::unable_to_write;
 
 /// A check takes a core and a copy of the state.
-static RUNNING: Semaphore = Semaphore::const_new(1);
+static CHECK_SLOT: Semaphore = Semaphore::const_new(1);
 
 /// Checks the named nodes, or all if there are none. Uses the local state if there is no quorum.
 pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCheck, ApiError> {
     let cluster = &images.cluster;
-    let permit = RUNNING.acquire().await;
-    let view = if cluster.store.leader().is_some() { cluster.store.linearizable().await } else { None };
+    let permit = CHECK_SLOT.acquire().await;
+    let view = if cluster.store.leader().is_some() { cluster.store.linearizable_view().await } else { None };
     let is_current = view.is_some();
     let view = view.unwrap_or_else(|| cluster.store.view());
 
-    let mut members = roster::in_view(&view);
+    let mut members = roster::read_members(&view);
     if let Some(name) = names.iter().find(|name| members.iter().all(|member| member.name != **name)) {
         let why = format!("\"{name}\" is not a node of this cluster: list the nodes with 'skein node ls'");
         return Err(ApiError::BadRequest(why));
@@ -43,7 +43,7 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
     let unavailable = &cluster.suspects() | &unable_to_write(&cluster.store, &view);
     let up_nodes = members.iter().filter(|member| !down_nodes.contains(&member.name)).map(Member::node_id);
     let up_nodes: BTreeSet<NodeId> = up_nodes.filter(|id| !unavailable.contains(id)).collect();
-    let backups = Settings::of(&view).ok();
+    let backups = Settings::from_view(&view).ok();
 
     members.retain(|member| names.is_empty() || names.contains(member.name.as_str()));
     let survey = Survey::of(images, view.clone()).await;

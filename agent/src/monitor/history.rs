@@ -132,13 +132,14 @@ pub fn append(
     let mut summary: Summary = summary_entry.and_then(read_json).unwrap_or_default();
     let time = api::duration::rfc3339(clock::agreed());
     let entry = HistoryEntry { time, event: event.into(), node: node.into(), detail: detail.into() };
-    let transaction = push(transaction.expect_unchanged(SUMMARY_KEY, summary_entry), &mut summary, &entry);
+    let transaction =
+        push_entry(transaction.expect_unchanged(SUMMARY_KEY, summary_entry), &mut summary, &entry);
 
     transaction.put(SUMMARY_KEY, json!(summary).to_string())
 }
 
 /// Stores the next entry in place of the oldest.
-fn push(
+fn push_entry(
     mut transaction: TransactionBuilder,
     summary: &mut Summary,
     entry: &HistoryEntry,
@@ -156,8 +157,13 @@ fn push(
 
 /// Runs on the leader until the store stops.
 pub async fn run(cluster: &Cluster, epoch: Epoch) {
-    let mut updates =
-        cluster.store.subscribe().kinds(&[Node::KIND]).prefix(roster::PREFIX).key(SUMMARY_KEY).membership();
+    let mut updates = cluster
+        .store
+        .subscribe()
+        .kinds(&[Node::KIND])
+        .prefix(roster::MEMBER_PREFIX)
+        .key(SUMMARY_KEY)
+        .membership();
 
     let mut nodes = ObjectCache::of(Node::KIND, |node| {
         let problem = match Health::of(node) {
@@ -173,7 +179,7 @@ pub async fn run(cluster: &Cluster, epoch: Epoch) {
 
     loop {
         let view = updates.view();
-        nodes.follow(&view, |_, _, _| {});
+        nodes.advance_to(&view, |_, _, _| {});
 
         if view.version() >= features::MONITORING && !record(cluster, epoch, &view, &nodes).await {
             // After a conflict with `append`, the retry must not miss a short-lived state.
@@ -221,7 +227,7 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
             format!("no leader for {seconds} s from {since}; this node could not reach {missing_voters}");
         for _ in 0..5 {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            let Some(view) = cluster.store.linearizable().await else { continue };
+            let Some(view) = cluster.store.linearizable_view().await else { continue };
 
             if view.version() >= features::MONITORING && is_unreported(&entries(&view), ended_at) {
                 let transaction =
@@ -249,7 +255,7 @@ async fn record(cluster: &Cluster, epoch: Epoch, view: &View, nodes: &ObjectCach
     let summary_entry = view.get(SUMMARY_KEY.as_bytes());
     let old: Summary = summary_entry.and_then(read_json).unwrap_or_default();
 
-    let members = roster::in_view(view);
+    let members = roster::read_members(view);
     let state =
         |name: &str| nodes.get(&keys::object(Node::KIND, "", name).into_bytes()).cloned().unwrap_or_default();
     let voters = members.iter().filter(|member| view.members().voters.contains(&member.node_id()));
@@ -270,7 +276,7 @@ async fn record(cluster: &Cluster, epoch: Epoch, view: &View, nodes: &ObjectCach
     let mut transaction = TransactionBuilder::new().expect_unchanged(SUMMARY_KEY, summary_entry);
     for (event, node, detail) in changes(&old, &new) {
         let entry = HistoryEntry { time: time.clone(), event: event.into(), node, detail };
-        transaction = push(transaction, &mut new, &entry);
+        transaction = push_entry(transaction, &mut new, &entry);
     }
 
     cluster

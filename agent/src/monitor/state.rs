@@ -149,7 +149,7 @@ fn add_nodes(page: &mut Page, cluster: &Cluster, view: &View) {
     let count = |wanted| nodes_with_health(view, |health| health == wanted).len();
     let dead = count(Health::Dead);
     let agent_down = count(Health::AgentDown);
-    let alive = view.prefix(roster::PREFIX.as_bytes(), None).count().saturating_sub(dead + agent_down);
+    let alive = view.prefix(roster::MEMBER_PREFIX.as_bytes(), None).count().saturating_sub(dead + agent_down);
     page.add(
         "skein_nodes",
         "Nodes by state",
@@ -191,14 +191,14 @@ fn add_traffic(page: &mut Page) {
 
 fn add_objects(page: &mut Page, monitor: &Monitor, view: &View) {
     let Counts { pods, claims } = &mut *monitor.counts.lock();
-    pods.follow(view, |_, _, _| {});
-    claims.follow(view, |_, _, _| {});
+    pods.advance_to(view, |_, _, _| {});
+    claims.advance_to(view, |_, _, _| {});
 
-    let pods = POD_STATES.map(|state| (state, pods.all().filter(|value| **value == state).count()));
+    let pods = POD_STATES.map(|state| (state, pods.values().filter(|value| **value == state).count()));
     page.add("skein_pods", "Pods by state. Reported by the leader", rows_by("state", pods));
 
     let claims = ["pending", "bound", "lost"]
-        .map(|phase| (phase, claims.all().filter(|value| *value == phase).count()));
+        .map(|phase| (phase, claims.values().filter(|value| *value == phase).count()));
     page.add(
         "skein_volume_claims",
         "PersistentVolumeClaims by phase. Reported by the leader",
@@ -258,8 +258,8 @@ async fn add_disks(page: &mut Page, cluster: &Cluster, view: &View) {
     }
 
     // The volumes on a disk that does not respond are left out.
-    let groups = volumes::by_parent(claims.keys().cloned()).into_iter();
-    let queries = groups.map(|(parent, volumes)| volumes::query(MeasureSpace { parent, volumes }));
+    let groups = volumes::group_by_parent(claims.keys().cloned()).into_iter();
+    let queries = groups.map(|(parent, volumes)| volumes::run_query_job(MeasureSpace { parent, volumes }));
     let spaces = join_all(queries).await.into_iter().flat_map(Result::unwrap_or_default);
 
     let rows: Vec<_> = spaces.filter_map(|(path, space)| Some((claims.remove(&path)?, space))).collect();

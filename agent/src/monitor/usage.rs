@@ -16,8 +16,8 @@ const TICK_NS: u64 = 10_000_000;
 /// Columns of /proc/stat's first line: user, nice, system, irq, softirq.
 const BUSY_COLUMNS: [usize; 5] = [1, 2, 3, 6, 7];
 /// A sample is reused for this long, and is the start of the next one's window for that long.
-const FRESH_MS: u64 = 5_000;
-const USABLE_MS: u64 = 60_000;
+const REUSE_MS: u64 = 5_000;
+const MAX_WINDOW_MS: u64 = 60_000;
 /// The window of a sample that has no usable predecessor.
 const FIRST_WINDOW: Duration = Duration::from_secs(1);
 
@@ -137,7 +137,7 @@ pub async fn read(runtime: &Runtime) -> NodeUsage {
 
 impl NodeUsage {
     /// Adds the CPU rates since an earlier reading. A container that has started since then is averaged over its life.
-    fn since(mut self, earlier_reading: &NodeUsage, window_ms: u64) -> NodeUsage {
+    fn with_rates_since(mut self, earlier_reading: &NodeUsage, window_ms: u64) -> NodeUsage {
         let rate = |ns: u64, ms: u64| (u128::from(ns) * 1000 / u128::from(ms.max(1))) as u64;
         self.used.nanocores = rate(self.used.cpu_ns.saturating_sub(earlier_reading.used.cpu_ns), window_ms);
 
@@ -183,8 +183,8 @@ impl Sampler {
     pub async fn sample(&self, runtime: &Runtime) -> Arc<NodeUsage> {
         let mut last_sample = self.0.lock().await;
         let (window_start_ms, earlier_reading) = match last_sample.clone() {
-            Some((taken_ms, sample)) if clock::millis() - taken_ms < FRESH_MS => return sample,
-            Some((taken_ms, sample)) if clock::millis() - taken_ms < USABLE_MS => (taken_ms, sample),
+            Some((taken_ms, sample)) if clock::millis() - taken_ms < REUSE_MS => return sample,
+            Some((taken_ms, sample)) if clock::millis() - taken_ms < MAX_WINDOW_MS => (taken_ms, sample),
             _ => {
                 let first_reading = Arc::new(read(runtime).await);
                 let taken_ms = clock::millis();
@@ -195,7 +195,7 @@ impl Sampler {
 
         let reading = read(runtime).await;
         let now = clock::millis();
-        let sample = Arc::new(reading.since(&earlier_reading, now - window_start_ms));
+        let sample = Arc::new(reading.with_rates_since(&earlier_reading, now - window_start_ms));
         *last_sample = Some((now, sample.clone()));
         sample
     }
@@ -222,7 +222,8 @@ mod tests {
             NodeUsage { time: at(time), pods: [("u".into(), pod)].into(), ..NodeUsage::default() }
         };
 
-        let rate = |now: NodeUsage| now.since(&reading(100, 0, 50), 10_000).pods["u"].total().nanocores;
+        let rate =
+            |now: NodeUsage| now.with_rates_since(&reading(100, 0, 50), 10_000).pods["u"].total().nanocores;
         assert_eq!([rate(reading(110, 0, 55)), rate(reading(110, 106, 1))], [500_000_000, 250_000_000]);
     }
 }

@@ -24,7 +24,7 @@ use tracing::warn;
 
 use crate::cluster::Cluster;
 use crate::network::networks::{NetworkChoice, Networks};
-use crate::network::services::{address, is_ready, port_number, service_key, unready};
+use crate::network::services::{endpoint_address, is_ready, port_number, service_key, unready};
 use crate::network::{FabricHandle, resolv_conf};
 use crate::store::object_cache::{Key, ObjectCache};
 
@@ -128,17 +128,17 @@ struct Names {
     services: ObjectCache<(NamedService, NetworkChoice)>,
     slices: ObjectCache<Slice>,
     /// The keys of Services and their slices.
-    slices_of: BTreeSet<(Key, Key)>,
+    slices_by_service: BTreeSet<(Key, Key)>,
     /// The Services as they are in the records, with an address in each of their networks.
     published: BTreeMap<Key, (NamedService, Vec<Ipv4Addr>)>,
     pods: ObjectCache<Arc<pods::Pod>>,
     /// The namespace of each NetworkPolicy.
     policies: ObjectCache<String>,
     /// The namespaces that have one.
-    restricted: BTreeSet<String>,
+    restricted_namespaces: BTreeSet<String>,
     nodes: ObjectCache<(String, Ipv4Addr)>,
     /// At most one.
-    custom: ObjectCache<api::dns::Settings>,
+    custom_settings: ObjectCache<api::dns::Settings>,
     /// This node's name and run directory.
     node: String,
     run_dir: PathBuf,
@@ -164,17 +164,17 @@ impl Names {
                 Some((named_service(service)?, NetworkChoice::of(service)))
             }),
             slices: ObjectCache::of(typed::EndpointSlice::KIND, named_slice),
-            slices_of: BTreeSet::new(),
+            slices_by_service: BTreeSet::new(),
             published: BTreeMap::new(),
             pods: ObjectCache::of(typed::Pod::KIND, move |pod| pods::of(pod, &settings).map(Arc::new)),
-            restricted: BTreeSet::new(),
+            restricted_namespaces: BTreeSet::new(),
             policies: ObjectCache::of(typed::NetworkPolicy::KIND, |policy| Some(policy.namespace().into())),
             nodes: ObjectCache::of(typed::Node::KIND, |node| {
                 let address =
                     typed::Node::of(node).status().addresses().find_map(|entry| entry.address().parse().ok());
                 Some((node.name().into(), address?))
             }),
-            custom: ObjectCache::of(typed::Namespace::KIND, |namespace| {
+            custom_settings: ObjectCache::of(typed::Namespace::KIND, |namespace| {
                 (namespace.name() == network::SETTINGS_NAMESPACE).then(|| api::dns::Settings::of(namespace).0)
             }),
             node: String::new(),
@@ -187,7 +187,7 @@ impl Names {
 
     /// Advances to this view and updates the records. Returns whether they were rebuilt, because networks changed.
     fn follow(&mut self, view: &View, records: &watch::Sender<Records>) -> bool {
-        let mut changes = self.changes(view);
+        let mut changes = self.collect_changes(view);
         let have_networks_changed = self.networks.follow(view);
         let needs_rebuild = have_networks_changed || !self.is_built;
         self.is_built = true;
@@ -195,7 +195,7 @@ impl Names {
         if needs_rebuild {
             self.published.clear();
             changes.services = self.services.entries().map(|(key, _)| key.clone()).collect();
-            changes.pods = self.pods.all().map(|pod| (pod.clone(), true)).collect();
+            changes.pods = self.pods.values().map(|pod| (pod.clone(), true)).collect();
             changes.has_custom_changed = true;
 
             // Queries are answered from the old records meanwhile.
@@ -209,40 +209,41 @@ impl Names {
         needs_rebuild
     }
 
-    fn changes(&mut self, view: &View) -> Changes {
+    fn collect_changes(&mut self, view: &View) -> Changes {
         let mut changes = Changes::default();
         let mut have_policies_changed = false;
         self.revision = view.revision();
-        self.services.follow(view, |key, _, _| changes.services.extend([key.clone()]));
-        self.slices.follow(view, |key, old, new| {
+        self.services.advance_to(view, |key, _, _| changes.services.extend([key.clone()]));
+        self.slices.advance_to(view, |key, old, new| {
             if let Some(old) = old {
-                self.slices_of.remove(&(old.service.clone(), key.clone()));
+                self.slices_by_service.remove(&(old.service.clone(), key.clone()));
             }
-            self.slices_of.extend(new.map(|new| (new.service.clone(), key.clone())));
+            self.slices_by_service.extend(new.map(|new| (new.service.clone(), key.clone())));
             changes.services.extend(old.iter().chain(&new).map(|slice| slice.service.clone()));
         });
 
-        self.pods.follow(view, |_, old, new| {
+        self.pods.advance_to(view, |_, old, new| {
             changes.pods.extend(old.map(|old| (old.clone(), false)));
             changes.pods.extend(new.map(|new| (new.clone(), true)));
         });
 
-        self.policies.follow(view, |_, _, _| have_policies_changed = true);
+        self.policies.advance_to(view, |_, _, _| have_policies_changed = true);
         if have_policies_changed {
-            let namespaces: BTreeSet<&String> = self.policies.all().collect();
-            changes.have_restrictions_changed = !self.restricted.iter().eq(namespaces.iter().copied());
-            self.restricted = namespaces.into_iter().cloned().collect();
+            let namespaces: BTreeSet<&String> = self.policies.values().collect();
+            changes.have_restrictions_changed =
+                !self.restricted_namespaces.iter().eq(namespaces.iter().copied());
+            self.restricted_namespaces = namespaces.into_iter().cloned().collect();
         }
 
-        self.nodes.follow(view, |_, _, _| changes.has_custom_changed = true);
-        self.custom.follow(view, |_, _, _| changes.has_custom_changed = true);
+        self.nodes.advance_to(view, |_, _, _| changes.has_custom_changed = true);
+        self.custom_settings.advance_to(view, |_, _, _| changes.has_custom_changed = true);
         changes
     }
 
     fn apply(&mut self, changes: Changes, records: &mut Records) {
         for key in changes.services {
             let old = self.published.remove(&key);
-            let new = self.service(&key);
+            let new = self.service_with_endpoints(&key);
             if old != new {
                 for (version, is_present) in [(&old, false), (&new, true)] {
                     let Some((service, networks)) = version else { continue };
@@ -255,7 +256,7 @@ impl Names {
             self.published.extend(new.map(|new| (key, new)));
         }
 
-        let has_policies = &|namespace: &str| self.restricted.contains(namespace);
+        let has_policies = &|namespace: &str| self.restricted_namespaces.contains(namespace);
         let Names { node, run_dir: run, settings, networks, .. } = &*self;
         let server = pods::Server { node, run, settings, networks, has_policies };
 
@@ -265,19 +266,20 @@ impl Names {
         }
 
         if changes.have_restrictions_changed {
-            for pod in self.pods.all() {
+            for pod in self.pods.values() {
                 pod.set_client(records, &server, true);
             }
         }
 
         if changes.has_custom_changed {
-            let custom = self.custom.all().flat_map(|settings| settings.records.clone()).collect();
-            records.set_custom(CustomRecords::new(&custom, self.nodes.all()));
+            let custom =
+                self.custom_settings.values().flat_map(|settings| settings.records.clone()).collect();
+            records.set_custom(CustomRecords::new(&custom, self.nodes.values()));
         }
     }
 
     fn forwarders(&self) -> BTreeMap<String, Vec<SocketAddr>> {
-        self.custom.all().flat_map(|settings| settings.forwarders.clone()).collect()
+        self.custom_settings.values().flat_map(|settings| settings.forwarders.clone()).collect()
     }
 
     /// The records of all networks, without Services and pods.
@@ -307,10 +309,12 @@ impl Names {
     }
 
     /// A Service with its endpoints, and an address in each of its networks.
-    fn service(&self, key: &Key) -> Option<(NamedService, Vec<Ipv4Addr>)> {
+    fn service_with_endpoints(&self, key: &Key) -> Option<(NamedService, Vec<Ipv4Addr>)> {
         let (service, choice) = self.services.get(key)?;
-        let keys =
-            self.slices_of.range((key.clone(), Key::new())..).take_while(|(service, _)| service == key);
+        let keys = self
+            .slices_by_service
+            .range((key.clone(), Key::new())..)
+            .take_while(|(service, _)| service == key);
         let slices = keys.filter_map(|(_, slice)| self.slices.get(slice));
         let ready_endpoints = slices.clone().flat_map(|slice| &slice.endpoints);
         let unready_addresses = slices.flat_map(|slice| &slice.unready).copied();
@@ -383,7 +387,7 @@ fn named_slice(object: &Object) -> Option<Slice> {
         .collect();
     let endpoints = slice.endpoints().filter(is_ready).filter_map(|endpoint| {
         let hostname = endpoint.hostname().map(String::from);
-        Some(NamedEndpoint { address: address(endpoint)?, hostname, ports: ports.clone() })
+        Some(NamedEndpoint { address: endpoint_address(endpoint)?, hostname, ports: ports.clone() })
     });
 
     Some(Slice { service: service_key(object)?, endpoints: endpoints.collect(), unready: unready(object) })

@@ -29,7 +29,8 @@ pub async fn wait_until_drained(cluster: &Cluster, fabric: &FabricHandle, pod: &
 async fn wait_until_removed_everywhere(cluster: &Cluster, fabric: &FabricHandle, pod: &Object) {
     // Not a subscription: its view may end in a stream write, which older nodes never confirm.
     let mut views = cluster.store.objects();
-    let Ok(view) = views.wait_for(|view| !is_listed(view, pod)).await.map(|view| view.clone()) else {
+    let Ok(view) = views.wait_for(|view| !is_active_endpoint(view, pod)).await.map(|view| view.clone())
+    else {
         return;
     };
     if view.version() < KERNEL_PROBES {
@@ -38,15 +39,24 @@ async fn wait_until_removed_everywhere(cluster: &Cluster, fabric: &FabricHandle,
 
     let dead_nodes = nodes_with_health(&view, |health| health == Health::Dead);
     let members = cluster.roster.all().into_iter().filter(|member| !dead_nodes.contains(&member.name));
-    join_all(members.map(|member| applied_or_suspected(cluster, fabric, member.node_id(), view.revision())))
-        .await;
+    join_all(
+        members.map(|member| {
+            wait_until_applied_or_suspected(cluster, fabric, member.node_id(), view.revision())
+        }),
+    )
+    .await;
 
     // Lets the pod answer the connections that are already in flight.
     tokio::time::sleep(timing::LEAVE_DRAIN.get()).await;
 }
 
 /// Like [`wait_for_revision`], but waits only a fixed time for a suspected member, which may just be slow.
-async fn applied_or_suspected(cluster: &Cluster, fabric: &FabricHandle, member: NodeId, revision: Revision) {
+async fn wait_until_applied_or_suspected(
+    cluster: &Cluster,
+    fabric: &FabricHandle,
+    member: NodeId,
+    revision: Revision,
+) {
     let suspicion_timeout = async {
         let _ = cluster.suspects.clone().wait_for(|suspects| suspects.contains(&member)).await;
         tokio::time::sleep(timing::LEAVE_FALLBACK.get()).await;
@@ -93,7 +103,7 @@ fn is_selected_by_service(view: &View, pod: &Object) -> bool {
 
 /// Whether an EndpointSlice has yet to show that the pod is leaving. A terminating endpoint may get connections
 /// until its pod ends, if it is the last one or its Service publishes unready addresses, so waiting longer is useless.
-fn is_listed(view: &View, pod: &Object) -> bool {
+fn is_active_endpoint(view: &View, pod: &Object) -> bool {
     let uid = pod.uid();
     any_object(view, EndpointSlice::KIND, pod.namespace(), &[uid.to_string()], |slice| {
         let mut endpoints =
@@ -142,14 +152,14 @@ mod tests {
         let slice =
             json!({"metadata": {"name": "web-1"}, "addressType": "IPv4", "endpoints": endpoint(true)});
         bed.create("EndpointSlice", slice);
-        assert!(is_listed(&bed.view(), &web) && !is_listed(&bed.view(), &other));
+        assert!(is_active_endpoint(&bed.view(), &web) && !is_active_endpoint(&bed.view(), &other));
 
         bed.change("EndpointSlice", "web-1", |slice| slice.0["endpoints"] = endpoint(false));
-        assert!(!is_listed(&bed.view(), &web));
+        assert!(!is_active_endpoint(&bed.view(), &web));
 
         bed.change("EndpointSlice", "web-1", |slice| {
             slice.0["endpoints"][0]["conditions"] = json!({"ready": true, "terminating": true});
         });
-        assert!(!is_listed(&bed.view(), &web), "it stays ready until it has stopped");
+        assert!(!is_active_endpoint(&bed.view(), &web), "it stays ready until it has stopped");
     }
 }

@@ -27,7 +27,7 @@ use crate::identity::roster::{self, Member, Roster};
 use crate::keyring::public_key_from_hex;
 use crate::members::address::source_address;
 use crate::members::encryption::phases::{Generation, Phase, Setting};
-use crate::members::encryption::{self, REPORTS, Report, SETTING};
+use crate::members::encryption::{self, REPORT_PREFIX, Report, SETTING_KEY};
 use crate::store::{PrefixChanges, TransactionBuilder};
 use crate::timing;
 use saved::Saved;
@@ -75,7 +75,7 @@ pub fn start(cluster: &Arc<Cluster>) -> Tunnels {
     let (sender, saved) = watch::channel(Saved::default());
     let (applied, results) = watch::channel(None);
     spawn(run(cluster.clone(), sender, results));
-    let reports = PrefixChanges::below([REPORTS]);
+    let reports = PrefixChanges::watching([REPORT_PREFIX]);
     Tunnels { saved, applied, reports, keys: BTreeMap::new(), setting: Setting::default() }
 }
 
@@ -95,12 +95,12 @@ impl Tunnels {
 
     /// Reads the members' keys. Returns whether they may have changed.
     pub fn follow(&mut self, view: &View) -> bool {
-        if !self.reports.has_changed(view) {
+        if !self.reports.poll_changed(view) {
             return false;
         }
 
         self.keys.clear();
-        for member in roster::in_view(view) {
+        for member in roster::read_members(view) {
             for (generation, key) in encryption::report(view, &member.name).unwrap_or_default().keys {
                 let key = public_key_from_hex(&key).map(|key| (member.name.as_str().into(), PublicKey(key)));
                 self.keys.entry(generation).or_default().extend(key);
@@ -127,22 +127,22 @@ impl Tunnels {
         };
 
         // No key generation is accepted, only clear text: encryption is off.
-        if self.setting.accepts() == [None] {
+        if self.setting.accepted_transports() == [None] {
             return Encryption::default();
         }
 
         let members = if members.is_empty() { &roster.all() } else { members };
         Encryption {
             tunnels: self.setting.generations().filter_map(tunnel).collect(),
-            sends_through: self.setting.sends().map(Generation::slot),
-            refuses_clear_text: !self.setting.accepts().contains(&None),
+            sends_through: self.setting.sending_transport().map(Generation::slot),
+            refuses_clear_text: !self.setting.accepted_transports().contains(&None),
             numbers: members.iter().map(|member| (member.name.as_str().into(), member.block)).collect(),
         }
     }
 
     /// Records the outcome of the last desired state. The device that a change abandons may fail, so that a
     /// node that has lost WireGuard does not prevent turning it off.
-    pub fn record(&self, failures: &[Failure]) {
+    pub fn record_outcome(&self, failures: &[Failure]) {
         let is_preparing = matches!(self.setting.phase, Phase::Prepare { .. });
         let problem = failures.iter().find(|failure| match failure.subject {
             Subject::Tunnel => !is_preparing,
@@ -165,7 +165,7 @@ async fn run(
     let store = &cluster.store;
     let data = &cluster.config.data;
     let mut saved_on_disk = Saved::load(data);
-    let mut changes = store.subscribe().key(SETTING).key(encryption::report_key(cluster.name()));
+    let mut changes = store.subscribe().key(SETTING_KEY).key(encryption::report_key(cluster.name()));
 
     // Without a quorum, the node starts from what it has saved.
     saved_sender.send_replace(saved_on_disk.clone());
@@ -181,10 +181,10 @@ async fn run(
         let setting = if is_confirmed {
             Some(stored_setting)
         } else {
-            Setting::unconfirmed(stored_setting, saved.setting)
+            Setting::while_unconfirmed(stored_setting, saved.setting)
         };
         if let Some(setting) = setting {
-            let new_saved = saved.with(setting);
+            let new_saved = saved.for_setting(setting);
             let save_error = save(&new_saved, &mut saved_on_disk, data).await.err();
             saved_sender.send_if_modified(|old| std::mem::replace(old, new_saved.clone()) != new_saved);
             cluster.mesh.set_wireguard_ports(setting.ports());
@@ -204,12 +204,12 @@ async fn run(
                     problem,
                     unheard: unheard_peers.unwrap_or_default(),
                 };
-                is_done &= publish(&cluster, &view, report).await;
+                is_done &= publish_report(&cluster, &view, report).await;
             }
         }
 
-        if !is_confirmed && let Some(view) = store.linearizable().await {
-            is_confirmed = store.at_least(view.revision()).await.is_some();
+        if !is_confirmed && let Some(view) = store.linearizable_view().await {
+            is_confirmed = store.view_at_least(view.revision()).await.is_some();
             continue;
         }
 
@@ -234,9 +234,10 @@ async fn save(new: &Saved, on_disk: &mut Saved, data: &Path) -> Result<(), Strin
 }
 
 /// Writes the report while this node is a member. Returns false if that must be retried.
-async fn publish(cluster: &Cluster, view: &View, report: Report) -> bool {
+async fn publish_report(cluster: &Cluster, view: &View, report: Report) -> bool {
     let member_key = roster::key(cluster.name());
-    let is_listed = || roster::in_view(view).iter().any(|member_key| member_key.node_id() == cluster.me());
+    let is_listed =
+        || roster::read_members(view).iter().any(|member_key| member_key.node_id() == cluster.me());
     if encryption::report(view, cluster.name()).as_ref() == Some(&report) || !is_listed() {
         return true;
     }
@@ -252,7 +253,7 @@ async fn publish(cluster: &Cluster, view: &View, report: Report) -> bool {
 struct Probes {
     serial: u64,
     prober: Arc<Prober>,
-    heard: BTreeSet<Ipv4Addr>,
+    heard_from: BTreeSet<Ipv4Addr>,
 }
 
 /// In the first phase, sends a probe to every peer, and returns those from which none has arrived yet.
@@ -270,7 +271,7 @@ async fn probe(
         Some(probes) => probes,
         None => {
             let prober = Arc::new(Prober::open(setting.serial).map_err(describe_error)?);
-            probes.insert(Probes { serial: setting.serial, prober, heard: BTreeSet::new() })
+            probes.insert(Probes { serial: setting.serial, prober, heard_from: BTreeSet::new() })
         }
     };
 
@@ -294,12 +295,12 @@ async fn probe(
         vxlan_port: cluster.network().vxlan_port,
     };
 
-    let members = roster::in_view(view);
+    let members = roster::read_members(view);
     let peers: Vec<Target> =
         members.iter().filter(|member| member.name != cluster.name()).filter_map(target).collect();
-    probes.heard.extend(probes.prober.received());
+    probes.heard_from.extend(probes.prober.received());
 
-    let unheard_peers = peers.iter().filter(|peer| !probes.heard.contains(&peer.overlay));
+    let unheard_peers = peers.iter().filter(|peer| !probes.heard_from.contains(&peer.overlay));
     let unheard_peers = unheard_peers.map(|peer| peer.name.to_string()).collect();
     let prober = probes.prober.clone();
     blocking(move || prober.send(&origin, &peers))

@@ -17,7 +17,7 @@ use raft_store::{Entry, NodeId, View};
 use crate::store::{Attempts, Store, TransactError, TransactionBuilder, shared_object};
 
 /// The address follows. The value is `NODE UID KEY`, of the pod.
-pub const PREFIX: &str = "a/fixed-addresses/";
+pub const CLAIMS_PREFIX: &str = "a/fixed-addresses/";
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 struct Claim<'a> {
@@ -29,7 +29,7 @@ struct Claim<'a> {
 
 impl<'a> Claim<'a> {
     fn of(entry: &'a Entry) -> Option<Claim<'a>> {
-        let address = str::from_utf8(entry.key()).ok()?.strip_prefix(PREFIX)?.parse().ok()?;
+        let address = str::from_utf8(entry.key()).ok()?.strip_prefix(CLAIMS_PREFIX)?.parse().ok()?;
         let mut words = str::from_utf8(entry.value()).ok()?.splitn(3, ' ');
         Some(Claim { address, node: words.next()?, uid: words.next()?, pod_key: words.next()? })
     }
@@ -43,12 +43,12 @@ impl<'a> Claim<'a> {
 }
 
 pub fn key(address: Ipv4Addr) -> String {
-    format!("{PREFIX}{address}")
+    format!("{CLAIMS_PREFIX}{address}")
 }
 
 /// The claimed addresses and their nodes.
-pub fn all(view: &View) -> BTreeMap<Ipv4Addr, String> {
-    let claims = view.prefix(PREFIX.as_bytes(), None).filter_map(Claim::of);
+pub fn claimed_addresses(view: &View) -> BTreeMap<Ipv4Addr, String> {
+    let claims = view.prefix(CLAIMS_PREFIX.as_bytes(), None).filter_map(Claim::of);
     claims.map(|claim| (claim.address, claim.node.into())).collect()
 }
 
@@ -90,7 +90,7 @@ pub async fn claim(store: &Store, node: &str, pod: &Object, address: Ipv4Addr) -
             return Ok(());
         }
 
-        view = store.linearizable().await.ok_or_else(|| unavailable(&"the cluster has no leader"))?;
+        view = store.linearizable_view().await.ok_or_else(|| unavailable(&"the cluster has no leader"))?;
         check_free(&view, pod, address)?;
 
         let entry = view.get(key.as_bytes());
@@ -101,7 +101,7 @@ pub async fn claim(store: &Store, node: &str, pod: &Object, address: Ipv4Addr) -
         }
 
         match store.transact(transaction.put(&key, value.clone()).build(), None).await {
-            Ok(revision) => view = store.at_least(revision).await.unwrap_or(view),
+            Ok(revision) => view = store.view_at_least(revision).await.unwrap_or(view),
             Err(TransactError::CompareFailed { .. }) => {}
             Err(error) => return Err(unavailable(&error)),
         }
@@ -112,13 +112,16 @@ pub async fn claim(store: &Store, node: &str, pod: &Object, address: Ipv4Addr) -
 
 /// On the leader, deletes the claims that their pods no longer need. Runs until the process ends.
 pub async fn release_unused(store: Store, me: NodeId) {
-    let mut changes = store.subscribe().prefix(PREFIX);
+    let mut changes = store.subscribe().prefix(CLAIMS_PREFIX);
     let mut leadership = store.leadership();
     loop {
         let view = changes.view();
         let is_leader = leadership.borrow_and_update().leader == Some(me);
-        let entries: Vec<Entry> =
-            if is_leader { view.prefix(PREFIX.as_bytes(), None).cloned().collect() } else { Vec::new() };
+        let entries: Vec<Entry> = if is_leader {
+            view.prefix(CLAIMS_PREFIX.as_bytes(), None).cloned().collect()
+        } else {
+            Vec::new()
+        };
         changes.set_keys(entries.iter().filter_map(Claim::of).map(|claim| claim.pod_key.into()));
 
         let mut has_failed = false;

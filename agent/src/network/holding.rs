@@ -39,7 +39,7 @@ struct Holder {
     /// Released until a quorum is reachable again.
     yielded: Addresses,
     /// Confirmed rounds since the neighbours' ARP caches may have become stale.
-    rounds: u32,
+    confirmed_rounds: u32,
 }
 
 impl Holder {
@@ -48,16 +48,16 @@ impl Holder {
         match round {
             RoundResult::NoQuorum(claimed) => {
                 self.yielded.extend(claimed);
-                self.rounds = 0;
+                self.confirmed_rounds = 0;
                 (assigned - &self.yielded, false)
             }
             RoundResult::Confirmed => {
                 self.yielded.clear();
-                self.rounds = if has_changed { 1 } else { self.rounds.wrapping_add(1) };
+                self.confirmed_rounds = if has_changed { 1 } else { self.confirmed_rounds.wrapping_add(1) };
                 (
                     assigned.clone(),
-                    self.rounds <= INITIAL_ANNOUNCE_ROUNDS
-                        || self.rounds.is_multiple_of(ANNOUNCE_INTERVAL_ROUNDS),
+                    self.confirmed_rounds <= INITIAL_ANNOUNCE_ROUNDS
+                        || self.confirmed_rounds.is_multiple_of(ANNOUNCE_INTERVAL_ROUNDS),
                 )
             }
         }
@@ -77,10 +77,10 @@ pub async fn run(store: Store, node_name: String, held: watch::Sender<Option<Add
     let mut read_assigned = || {
         let view = store.view();
         let mut has_new_changes = false;
-        services.follow(&view, |_, _, _| has_new_changes = true);
-        nodes.follow(&view, |_, _, _| has_new_changes = true);
+        services.advance_to(&view, |_, _, _| has_new_changes = true);
+        nodes.advance_to(&view, |_, _, _| has_new_changes = true);
 
-        let own_assignments = services.all().filter(|(_, holder)| *holder == node_name);
+        let own_assignments = services.values().filter(|(_, holder)| *holder == node_name);
         (own_assignments.map(|(ip, _)| *ip).collect::<Addresses>(), has_new_changes)
     };
 
@@ -100,9 +100,9 @@ pub async fn run(store: Store, node_name: String, held: watch::Sender<Option<Add
         let agent_addresses = responder.respond(&store.view(), &to_hold, has_quorum);
         // The previous holder's last announcement may have arrived after the first round.
         let is_rewrite_due =
-            !to_hold.is_empty() && holder.rounds % RESTORE_TABLE_ROUNDS == INITIAL_ANNOUNCE_ROUNDS;
+            !to_hold.is_empty() && holder.confirmed_rounds % RESTORE_TABLE_ROUNDS == INITIAL_ANNOUNCE_ROUNDS;
         if addresses_in_table.replace(to_hold.clone()).as_ref() != Some(&to_hold) || is_rewrite_due {
-            write_table(to_hold.clone()).await;
+            write_arp_rules(to_hold.clone()).await;
         }
 
         if should_announce && !to_hold.is_empty() {
@@ -127,7 +127,7 @@ pub async fn run(store: Store, node_name: String, held: watch::Sender<Option<Add
     }
 }
 
-async fn write_table(held: Addresses) {
+async fn write_arp_rules(held: Addresses) {
     let is_needed = !held.is_empty();
     if let Ok(Err(error)) = blocking(move || arp::yield_when_announced(&held)).await
         && is_needed
@@ -158,8 +158,9 @@ impl ArpResponder {
 
     /// Answers for those that are held and that this node can serve, and returns them.
     fn respond(&mut self, view: &raft_store::View, held: &Addresses, has_quorum: bool) -> Addresses {
-        self.addresses.follow(view, |_, _, _| {});
-        let servable_addresses = self.addresses.all().filter(|(_, needs_quorum)| has_quorum || !needs_quorum);
+        self.addresses.advance_to(view, |_, _, _| {});
+        let servable_addresses =
+            self.addresses.values().filter(|(_, needs_quorum)| has_quorum || !needs_quorum);
         let addresses_to_answer: Addresses = servable_addresses
             .map(|(address, _)| *address)
             .filter(|address| held.contains(address))
@@ -181,7 +182,7 @@ impl ArpResponder {
 
 async fn probe(store: &Store, assigned: &Addresses) -> RoundResult {
     if assigned.is_empty()
-        || matches!(tokio::time::timeout(HOLDER_CHECK.get(), store.linearizable()).await, Ok(Some(_)))
+        || matches!(tokio::time::timeout(HOLDER_CHECK.get(), store.linearizable_view()).await, Ok(Some(_)))
     {
         return RoundResult::Confirmed;
     }

@@ -55,7 +55,7 @@ impl NetworkChoice {
 }
 
 impl Networks {
-    /// What [`Networks::follow`] reads.
+    /// What [`Networks::advance_to`] reads.
     pub const KINDS: [&'static Kind; 2] = [typed::Network::KIND, typed::Namespace::KIND];
 
     pub fn new(settings: &ClusterNetwork) -> Networks {
@@ -74,7 +74,7 @@ impl Networks {
         }
     }
 
-    pub fn in_view(view: &View) -> Networks {
+    pub fn from_view(view: &View) -> Networks {
         let mut networks = Networks::new(&stored_network(view));
         networks.follow(view);
         networks
@@ -83,20 +83,20 @@ impl Networks {
     /// Advances to this view. Returns whether anything has changed.
     pub fn follow(&mut self, view: &View) -> bool {
         let mut has_changed = false;
-        self.custom.follow(view, |_, _, _| has_changed = true);
-        self.namespaces.follow(view, |_, _, _| has_changed = true);
-        self.allowed_sources.follow(view, |_, _, _| has_changed = true);
+        self.custom.advance_to(view, |_, _, _| has_changed = true);
+        self.namespaces.advance_to(view, |_, _, _| has_changed = true);
+        self.allowed_sources.advance_to(view, |_, _, _| has_changed = true);
         has_changed
     }
 
     /// The sources outside the cluster that may reach pods and ClusterIPs directly.
     pub fn allowed_sources(&self) -> Vec<Ipv4Net> {
-        self.allowed_sources.all().flatten().copied().collect()
+        self.allowed_sources.values().flatten().copied().collect()
     }
 
     /// The default one first.
     pub fn all(&self) -> impl Iterator<Item = &Network> {
-        std::iter::once(&self.default).chain(self.custom.all())
+        std::iter::once(&self.default).chain(self.custom.values())
     }
 
     pub fn of_address(&self, address: Ipv4Addr) -> Option<&Network> {
@@ -159,7 +159,7 @@ pub fn of_namespace(view: &View, namespace: &str) -> String {
     namespace.as_deref().and_then(network::named_by).unwrap_or(DEFAULT).into()
 }
 
-pub fn named(view: &View, name: &str) -> Result<Network, String> {
+pub fn find_by_name(view: &View, name: &str) -> Result<Network, String> {
     if name == DEFAULT {
         return Ok(stored_network(view).default_network());
     }
@@ -178,7 +178,8 @@ let max_nodes = network.node_capacity();
     })?;
 
     // The default network has no fixed addresses.
-    let fixed = if network.name == DEFAULT { Default::default() } else { super::fixed::all(view) };
+    let fixed =
+        if network.name == DEFAULT { Default::default() } else { super::fixed::claimed_addresses(view) };
     Ok(Block { range, reserved: fixed.into_keys().chain(network.gateway).collect() })
 }
 
@@ -187,7 +188,7 @@ pub fn block_for(view: &View, pod: &Object, block_number: u16) -> Result<Block, 
     let namespace_network = of_namespace(view, pod.namespace());
     let is_host_network = typed::Pod::of(pod).spec().host_network();
     let name = if is_host_network { DEFAULT } else { network::named_by(pod).unwrap_or(&namespace_network) };
-    block(view, &named(view, name)?, block_number)
+    block(view, &find_by_name(view, name)?, block_number)
 }
 
 fn key(kind: &Kind, name: &str) -> Key {

@@ -31,9 +31,9 @@ use tracker::{BrokenPaths, Cause, Probe, Tracker};
 #[derive(Clone)]
 pub struct Paths {
     /// The nodes whose endpoints are used only if no others are left: suspected, or behind a broken path.
-    pub avoided: watch::Receiver<BTreeSet<NodeId>>,
+    pub avoided_nodes: watch::Receiver<BTreeSet<NodeId>>,
     /// The healthy nodes to which the path has been broken for a while.
-    pub broken: watch::Receiver<BrokenPaths>,
+    pub broken_paths: watch::Receiver<BrokenPaths>,
 }
 
 struct Prober {
@@ -46,7 +46,7 @@ pub fn start(cluster: &Arc<Cluster>, pings: &Arc<Pings>) -> Paths {
     let unreachable = watch::Sender::default();
     let avoided = watch::Sender::default();
     let broken = watch::Sender::default();
-    let paths = Paths { avoided: avoided.subscribe(), broken: broken.subscribe() };
+    let paths = Paths { avoided_nodes: avoided.subscribe(), broken_paths: broken.subscribe() };
     spawn(publish_union([cluster.suspects.clone(), unreachable.subscribe()], avoided));
     spawn(Prober { cluster: cluster.clone(), pings: pings.clone() }.run(unreachable, broken));
 
@@ -92,22 +92,22 @@ impl Prober {
             let echo = Echo::send(peers.iter().map(|(with_overlay_address, _)| *with_overlay_address));
             tokio::time::sleep(round_duration).await;
 
-            let responders = echo.map(Echo::answered).unwrap_or_default();
+            let responders = echo.map(Echo::responders).unwrap_or_default();
             // A firewall may drop ICMP and nothing else, so silence is confirmed with TCP.
             let faults = join_all(peers.iter().map(async |(with_overlay_address, member)| {
                 if responders.contains(with_overlay_address) {
                     None
                 } else {
-                    confirm(*with_overlay_address, member).await
+                    diagnose_with_tcp(*with_overlay_address, member).await
                 }
             }))
             .await;
-            unhealthy_nodes.follow(&cluster.store.view(), |_, _, _| {});
+            unhealthy_nodes.advance_to(&cluster.store.view(), |_, _, _| {});
 
             let suspects = cluster.suspects();
             let probes = peers.into_iter().zip(faults).map(|((_, member), fault)| Probe {
                 node: member.node_id(),
-                is_healthy: unhealthy_nodes.all().all(|name| *name != member.name),
+                is_healthy: unhealthy_nodes.values().all(|name| *name != member.name),
                 is_suspected: suspects.contains(&member.node_id()),
                 name: member.name,
                 fault,
@@ -129,7 +129,7 @@ impl Prober {
 }
 
 /// What is wrong with the path, if the API port does not answer through the overlay either.
-async fn confirm(overlay: Ipv4Addr, member: &Member) -> Option<Cause> {
+async fn diagnose_with_tcp(overlay: Ipv4Addr, member: &Member) -> Option<Cause> {
     let responds = |ip| kernel_responds(SocketAddr::new(ip, member.api_port));
     if responds(overlay.into()).await {
         return None;

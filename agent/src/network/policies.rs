@@ -21,7 +21,7 @@ use crate::store::object_cache::{Key, ObjectCache};
 use rules::{Peers, Policy, Ports, Rules};
 
 /// The labels of the namespace `ingress-nginx` while it does not exist.
-static NGINX: LazyLock<Value> = LazyLock::new(
+static NGINX_NAMESPACE_LABELS: LazyLock<Value> = LazyLock::new(
     || json!({"kubernetes.io/metadata.name": "ingress-nginx", "name": "ingress-nginx", "app.kubernetes.io/name": "ingress-nginx"}),
 );
 
@@ -42,7 +42,7 @@ struct Namespaces(ObjectCache<Value>);
 impl Namespaces {
     fn labels(&self, name: &str) -> &Value {
         let labels = self.0.get(&keys::object(typed::Namespace::KIND, "", name).into_bytes());
-        labels.unwrap_or(if name == "ingress-nginx" { &NGINX } else { &Value::Null })
+        labels.unwrap_or(if name == "ingress-nginx" { &NGINX_NAMESPACE_LABELS } else { &Value::Null })
     }
 }
 
@@ -131,13 +131,13 @@ impl Policies {
     /// Advances to this view. Returns whether the last filters may be outdated. Without policies, pods are not read.
     pub fn follow(&mut self, view: &View) -> bool {
         let Policies { policies, pods, namespaces, traefik, by_uid, rules, members, filters } = self;
-        let was_empty = policies.all().next().is_none();
+        let was_empty = policies.values().next().is_none();
         let mut changed_namespaces = BTreeSet::new();
-        policies.follow(view, |_, old, new| {
+        policies.advance_to(view, |_, old, new| {
             changed_namespaces.extend(old.or(new).map(|policy| policy.namespace.clone()))
         });
 
-        if policies.all().next().is_none() {
+        if policies.values().next().is_none() {
             rules.clear();
             members.clear();
             *filters = None;
@@ -155,21 +155,23 @@ impl Policies {
             });
         }
 
-        traefik.follow(view, |_, _, _| has_changed = true);
+        traefik.advance_to(view, |_, _, _| has_changed = true);
 
-        namespaces.0.follow(view, |_, old, new| {
+        namespaces.0.advance_to(view, |_, old, new| {
             members.retain(|peers, _| {
                 // An absent namespace may have other labels than none, or hold pods that are about to go.
                 let is_outdated = peers
                     .distinguishes(old.unwrap_or(&Value::Null), new.unwrap_or(&Value::Null))
-                    || old.xor(new).is_some_and(|labels| peers.distinguishes(labels, &NGINX));
+                    || old
+                        .xor(new)
+                        .is_some_and(|labels| peers.distinguishes(labels, &NGINX_NAMESPACE_LABELS));
                 has_changed |= is_outdated;
                 !is_outdated
             });
         });
 
         // A changed pod loses its rules, and is matched against each tracked set of peers again.
-        pods.follow(view, |key, old, new| {
+        pods.advance_to(view, |key, old, new| {
             if let Some(old) = old {
                 by_uid.remove(&old.uid);
             }
@@ -196,7 +198,7 @@ impl Policies {
     }
 
     pub fn filters(&mut self, local_pods: &[LocalPod], dns: Ipv4Addr) -> Vec<Filter> {
-        if self.policies.all().next().is_none() {
+        if self.policies.values().next().is_none() {
             return Vec::new();
         }
 
@@ -216,12 +218,12 @@ impl Policies {
             }
         }
 
-        let built_in = built_in(dns, self.traefik.all().next().is_none());
+        let built_in = built_in(dns, self.traefik.values().next().is_none());
         let resolved = self.resolve(&built_in);
         let filters = local_pods.iter().flat_map(|(uid, address)| {
             let directions = self.rules[uid].iter().zip([Direction::Ingress, Direction::Egress]);
             directions.filter_map(|(rules, direction)| {
-                Some(Filter { pod: *address, direction, allowed: allowed(rules.as_ref()?, &resolved) })
+                Some(Filter { pod: *address, direction, allowed: merge_by_ports(rules.as_ref()?, &resolved) })
             })
         });
 
@@ -233,7 +235,7 @@ impl Policies {
     /// For each direction, `None` if no policy selects the pod.
     fn rules_of(&self, uid: &str) -> [Option<Rules>; 2] {
         match self.by_uid.get(uid).and_then(|key| self.pods.get(key)) {
-            Some(pod) => rules::of_pod(pod, self.policies.all()),
+            Some(pod) => rules::of_pod(pod, self.policies.values()),
             // A force-deleted pod is about to stop, and stays restricted until then.
             None => [Some(Rules::new()), Some(Rules::new())],
         }
@@ -270,7 +272,7 @@ impl Policies {
 type Resolved = BTreeMap<Arc<Peers>, Vec<Allowed>>;
 
 /// Rules with the same peers have been merged, and now those with the same ports are. The kernel is slow to load many.
-fn allowed(rules: &Rules, resolved: &Resolved) -> Vec<Allowed> {
+fn merge_by_ports(rules: &Rules, resolved: &Resolved) -> Vec<Allowed> {
     let mut by_ports = BTreeMap::<&Ports, Allowed>::new();
     let mut named_port_entries = Vec::new();
     for (peers, ports) in rules {

@@ -59,7 +59,7 @@ pub struct Slice {
 /// An endpoint that can take connections.
 #[derive(PartialEq)]
 pub struct Candidate {
-    pub address: Ipv4Addr,
+    pub endpoint_address: Ipv4Addr,
     pub node: String,
     /// Otherwise it is terminating, and still serving.
     is_ready: bool,
@@ -94,14 +94,14 @@ pub struct Services {
     specs: ObjectCache<ServiceSpec>,
     slices: ObjectCache<Slice>,
     /// The keys of services and their slices.
-    slices_of: BTreeSet<(Key, Key)>,
+    slices_by_service: BTreeSet<(Key, Key)>,
     /// The names of nodes, and the keys of the slices that have candidates on them.
-    slices_on: BTreeSet<(String, Key)>,
-    built: netfabric::Services,
+    slices_by_node: BTreeSet<(String, Key)>,
+    table: netfabric::Services,
     /// The keys of the Services that must be rebuilt.
     stale: BTreeSet<Key>,
     excluded: Excluded,
-    held: BTreeSet<Ipv4Addr>,
+    held_addresses: BTreeSet<Ipv4Addr>,
 }
 
 impl Services {
@@ -115,26 +115,26 @@ impl Services {
                 service_spec(service).filter(|spec| spec.vip != dns)
             }),
             slices: ObjectCache::of(typed::EndpointSlice::KIND, routed_slice),
-            slices_of: BTreeSet::new(),
-            slices_on: BTreeSet::new(),
-            built: Default::default(),
+            slices_by_service: BTreeSet::new(),
+            slices_by_node: BTreeSet::new(),
+            table: Default::default(),
             stale: BTreeSet::new(),
             excluded: Excluded::default(),
-            held: BTreeSet::new(),
+            held_addresses: BTreeSet::new(),
         }
     }
 
     /// Advances to this view. Returns whether any Service has changed.
     pub fn follow(&mut self, view: &View) -> bool {
-        let Services { stale, slices_of, slices_on, built: table, .. } = self;
-        self.specs.follow(view, |key, before, after| {
+        let Services { stale, slices_by_service: slices_of, slices_by_node: slices_on, table, .. } = self;
+        self.specs.advance_to(view, |key, before, after| {
             if let (Some(before), None) = (before, after) {
                 table.remove(&before.id);
             }
             stale.insert(key.clone());
         });
 
-        self.slices.follow(view, |key, before, after| {
+        self.slices.advance_to(view, |key, before, after| {
             if let Some(slice) = before {
                 slices_of.remove(&(slice.service.clone(), key.clone()));
                 for endpoint in &slice.endpoints {
@@ -159,11 +159,11 @@ impl Services {
     }
 
     /// Sets the nodes whose endpoints are excluded.
-    pub fn exclude(&mut self, excluded: Excluded) {
+    pub fn set_excluded(&mut self, excluded: Excluded) {
         let changed_suspects = self.excluded.suspected.symmetric_difference(&excluded.suspected);
         for node in changed_suspects.chain(self.excluded.dead.symmetric_difference(&excluded.dead)) {
             let slices = self
-                .slices_on
+                .slices_by_node
                 .range((node.clone(), Key::new())..)
                 .take_while(|(slice_node, _)| slice_node == node);
             self.stale.extend(slices.filter_map(|(_, key)| Some(self.slices.get(key)?.service.clone())));
@@ -172,21 +172,21 @@ impl Services {
     }
 
     /// Sets the load balancer addresses that this node holds.
-    pub fn hold(&mut self, held: BTreeSet<Ipv4Addr>) {
-        if held == self.held {
+    pub fn set_held_addresses(&mut self, held: BTreeSet<Ipv4Addr>) {
+        if held == self.held_addresses {
             return;
         }
 
         let is_outdated = |balancer: &Balancer| balancer.held != held.contains(&balancer.address);
         let outdated_services = self
-            .built
+            .table
             .balanced()
             .filter(|service| service.traffic.balancer.as_ref().is_some_and(is_outdated));
         let names = outdated_services.filter_map(|service| service.id.0.split_once('/'));
         self.stale.extend(
             names.map(|(namespace, name)| keys::object(typed::Service::KIND, namespace, name).into_bytes()),
         );
-        self.held = held;
+        self.held_addresses = held;
     }
 
     /// The Services as this node sees them.
@@ -194,12 +194,12 @@ impl Services {
         for key in std::mem::take(&mut self.stale) {
             let Some(spec) = self.specs.get(&key) else { continue };
             match self.build(&key, spec, node_name) {
-                Some(service) => self.built.insert(service),
-                None => self.built.remove(&spec.id),
+                Some(service) => self.table.insert(service),
+                None => self.table.remove(&spec.id),
             }
         }
 
-        self.built.clone()
+        self.table.clone()
     }
 
     #[cfg(test)]
@@ -208,18 +208,20 @@ impl Services {
     }
 
     fn build(&self, key: &Key, spec: &ServiceSpec, node_name: &str) -> Option<Service> {
-        let slices =
-            self.slices_of.range((key.clone(), Key::new())..).take_while(|(service, _)| service == key);
+        let slices = self
+            .slices_by_service
+            .range((key.clone(), Key::new())..)
+            .take_while(|(service, _)| service == key);
         let slices: Vec<&Slice> = slices.filter_map(|(_, slice)| self.slices.get(slice)).collect();
         let candidates = slices.iter().flat_map(|slice| &slice.endpoints);
-        let ready = candidates.filter(|endpoint| endpoint.is_ready).map(|endpoint| endpoint.address);
+        let ready = candidates.filter(|endpoint| endpoint.is_ready).map(|endpoint| endpoint.endpoint_address);
         let unready = slices.iter().flat_map(|slice| &slice.unready).copied();
         let network = self.networks.of_service(&spec.network, ready, unready)?;
 
         let network_id = (spec.network != NetworkChoice::All).then(|| networks::id(network));
         let mut traffic = Traffic { network: network_id, ..spec.traffic.clone() };
         if let Some(balancer) = &mut traffic.balancer {
-            balancer.held = self.held.contains(&balancer.address);
+            balancer.held = self.held_addresses.contains(&balancer.address);
         }
 
         let ports = spec.ports.iter().map(|port| ServicePort {
@@ -247,14 +249,14 @@ impl Services {
 
             for candidate in &slice.endpoints {
                 if !is_eligible(&candidate.node)
-                    || self.networks.is_in_other_network(candidate.address, network)
+                    || self.networks.is_in_other_network(candidate.endpoint_address, network)
                 {
                     continue;
                 }
 
                 let address = match self.own_address {
-                    Some((listed, local)) if listed == candidate.address => local,
-                    _ => candidate.address,
+                    Some((listed, local)) if listed == candidate.endpoint_address => local,
+                    _ => candidate.endpoint_address,
                 };
                 let tier = candidate.tier(self.excluded.suspected.contains(&candidate.node));
                 tiers.entry(tier).or_default().insert(Endpoint { address, port: *port });
@@ -321,7 +323,7 @@ pub fn unready(slice: &Object) -> Vec<Ipv4Addr> {
     typed::EndpointSlice::of(slice)
         .endpoints()
         .filter(|endpoint| !is_ready(endpoint))
-        .filter_map(address)
+        .filter_map(endpoint_address)
         .collect()
 }
 
@@ -342,7 +344,7 @@ pub fn slice(object: &Object) -> Option<Slice> {
         slice.endpoints().filter(|endpoint| is_ready(endpoint) || endpoint.serves_while_terminating());
     let endpoints = usable_endpoints.filter_map(|endpoint| {
         let node = endpoint.node_name().unwrap_or("").to_string();
-        Some(Candidate { address: address(endpoint)?, node, is_ready: is_ready(&endpoint) })
+        Some(Candidate { endpoint_address: endpoint_address(endpoint)?, node, is_ready: is_ready(&endpoint) })
     });
 
     Some(Slice {
@@ -364,7 +366,7 @@ pub fn is_ready(endpoint: &typed::Endpoint<'_>) -> bool {
     endpoint.conditions().ready() != Some(false)
 }
 
-pub fn address(endpoint: typed::Endpoint<'_>) -> Option<Ipv4Addr> {
+pub fn endpoint_address(endpoint: typed::Endpoint<'_>) -> Option<Ipv4Addr> {
     endpoint.addresses().next()?.parse().ok()
 }
 

@@ -44,9 +44,9 @@ async fn substitute(cluster: &Cluster, ingress: &IngressState) {
     let mut silent_rounds = 0;
     loop {
         tokio::time::sleep(HOLDER_ROUND).await;
-        assignments.follow(&cluster.store.view(), |_, _, _| {});
+        assignments.advance_to(&cluster.store.view(), |_, _, _| {});
 
-        let Some((address, holder)) = assignments.all().next().cloned() else { continue };
+        let Some((address, holder)) = assignments.values().next().cloned() else { continue };
         silent_rounds =
             if is_abandoned(cluster, ingress, address, &holder).await { silent_rounds + 1 } else { 0 };
 

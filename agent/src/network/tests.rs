@@ -58,9 +58,10 @@ impl Cluster {
     }
 
     /// The numbers of the hosts whose pods get new connections, and the peers that serve DNS, as `host1` sees them.
-    fn used(&self, suspects: &[u64]) -> (Vec<u8>, Vec<String>) {
+    fn endpoint_hosts_and_dns_peers(&self, suspects: &[u64]) -> (Vec<u8>, Vec<String>) {
         let suspects: BTreeSet<NodeId> = suspects.iter().map(|id| NodeId(*id)).collect();
-        let desired = fresh(&self.bed.view()).desired(&member(1), &self.roster, &suspects, Vec::new());
+        let desired =
+            rebuilt_state(&self.bed.view()).desired(&member(1), &self.roster, &suspects, Vec::new());
 
         let service = desired.services.get(&"default/web".into()).unwrap();
         let hosts: Vec<u8> =
@@ -86,10 +87,10 @@ fn names(hosts: &[&str]) -> Vec<String> {
 #[test]
 fn endpoints_are_excluded_only_while_their_node_is_suspected() {
     let cluster = Cluster::new();
-    assert_eq!(cluster.used(&[]), (vec![1, 2, 3], names(&["host2", "host3"])));
-    assert_eq!(cluster.used(&[2]), (vec![1, 3], names(&["host3"])));
-    assert_eq!(cluster.used(&[2, 3]), (vec![1], names(&[])));
-    assert_eq!(cluster.used(&[]), (vec![1, 2, 3], names(&["host2", "host3"])));
+    assert_eq!(cluster.endpoint_hosts_and_dns_peers(&[]), (vec![1, 2, 3], names(&["host2", "host3"])));
+    assert_eq!(cluster.endpoint_hosts_and_dns_peers(&[2]), (vec![1, 3], names(&["host3"])));
+    assert_eq!(cluster.endpoint_hosts_and_dns_peers(&[2, 3]), (vec![1], names(&[])));
+    assert_eq!(cluster.endpoint_hosts_and_dns_peers(&[]), (vec![1, 2, 3], names(&["host2", "host3"])));
 }
 
 #[test]
@@ -98,19 +99,27 @@ fn suspected_endpoints_are_a_last_resort() {
     cluster.bed.change("EndpointSlice", "web", |slice| {
         slice.0["endpoints"][0]["conditions"]["ready"] = json!(false);
     });
-    assert_eq!(cluster.used(&[]).0, [2, 3]);
-    assert_eq!(cluster.used(&[2, 3]).0, [2, 3], "suspicion alone never empties a Service");
-    assert_eq!(cluster.used(&[3]).0, [2]);
+    assert_eq!(cluster.endpoint_hosts_and_dns_peers(&[]).0, [2, 3]);
+    assert_eq!(
+        cluster.endpoint_hosts_and_dns_peers(&[2, 3]).0,
+        [2, 3],
+        "suspicion alone never empties a Service"
+    );
+    assert_eq!(cluster.endpoint_hosts_and_dns_peers(&[3]).0, [2]);
 
     cluster.bed.change("Node", "host2", |node| {
         node.set(&["status", "conditions"], json!([{"type": "Ready", "status": "Unknown"}]))
     });
-    assert_eq!(cluster.used(&[3]).0, [3], "a suspected node is preferred to a dead one");
+    assert_eq!(
+        cluster.endpoint_hosts_and_dns_peers(&[3]).0,
+        [3],
+        "a suspected node is preferred to a dead one"
+    );
 
     cluster.bed.change("Node", "host3", |node| {
         node.set(&["status", "conditions"], json!([{"type": "Ready", "status": "Unknown"}]))
     });
-    assert_eq!(cluster.used(&[2, 3]).0, [0u8; 0]);
+    assert_eq!(cluster.endpoint_hosts_and_dns_peers(&[2, 3]).0, [0u8; 0]);
 }
 
 #[test]
@@ -124,27 +133,27 @@ fn terminating_endpoints_serve_only_where_no_ready_one_does() {
     };
 
     terminate(&mut cluster, 0, true);
-    assert_eq!(cluster.used(&[]).0, [2, 3]);
-    assert_eq!(cluster.used(&[2, 3]).0, [2, 3]);
+    assert_eq!(cluster.endpoint_hosts_and_dns_peers(&[]).0, [2, 3]);
+    assert_eq!(cluster.endpoint_hosts_and_dns_peers(&[2, 3]).0, [2, 3]);
 
-    let services = fresh(&cluster.bed.view()).services.desired("host1");
+    let services = rebuilt_state(&cluster.bed.view()).services.desired("host1");
     let local = &services.get(&"default/web".into()).unwrap().ports[0].local;
     assert_eq!(*local, [Endpoint { address: Ipv4Addr::new(10, 42, 1, 2), port: 8080 }]);
 
     terminate(&mut cluster, 1, true);
     terminate(&mut cluster, 2, false);
-    assert_eq!(cluster.used(&[]).0, [1, 2]);
-    assert_eq!(cluster.used(&[2]).0, [1]);
+    assert_eq!(cluster.endpoint_hosts_and_dns_peers(&[]).0, [1, 2]);
+    assert_eq!(cluster.endpoint_hosts_and_dns_peers(&[2]).0, [1]);
 }
 
 #[test]
 fn labels_exclude_a_slice_or_a_service_from_routing() {
     let mut cluster = Cluster::new();
-    let mut state = fresh(&cluster.bed.view());
+    let mut state = rebuilt_state(&cluster.bed.view());
     assert_eq!(state.services.desired("host1").count(), 1);
 
     cluster.bed.change("EndpointSlice", "web", |slice| slice.set_label("service.kubernetes.io/headless", ""));
-    assert!(cluster.used(&[]).0.is_empty());
+    assert!(cluster.endpoint_hosts_and_dns_peers(&[]).0.is_empty());
 
     cluster
         .bed
@@ -171,7 +180,7 @@ fn recurring_failure_is_logged_once_per_cause() {
     assert_eq!(logged(&first, &other), other);
 }
 
-fn fresh(view: &View) -> NetworkState {
+fn rebuilt_state(view: &View) -> NetworkState {
     let mut state = NetworkState::new(Settings {
         network: Default::default(),
         local_address: member(1).address.ip(),
@@ -247,7 +256,7 @@ fn incremental_state_equals_a_full_rebuild_after_any_changes() {
     for seed in 0..8 {
         let mut bed = Bed::new(&["host1", "host2", "host3"]);
         let mut rng = Rng(seed);
-        let mut state = fresh(&bed.view());
+        let mut state = rebuilt_state(&bed.view());
         for round in 0..60 {
             for _ in 0..=rng.below(3) {
                 random_change(&mut bed, &mut rng);
@@ -261,7 +270,11 @@ fn incremental_state_equals_a_full_rebuild_after_any_changes() {
             let suspects = (1..=3).filter(|_| rng.below(4) == 0).map(NodeId).collect();
             let desired =
                 |state: &mut NetworkState| state.desired(&member(1), &roster, &suspects, Vec::new());
-            assert_eq!(desired(&mut state), desired(&mut fresh(&bed.view())), "seed {seed}, round {round}");
+            assert_eq!(
+                desired(&mut state),
+                desired(&mut rebuilt_state(&bed.view())),
+                "seed {seed}, round {round}"
+            );
         }
     }
 }
@@ -273,7 +286,7 @@ fn change_rebuilds_only_the_affected_services() {
     let put = Op::Put { key: Key::from("m/host1"), value: member_record.into() };
     cluster.bed.write(vec![put]);
 
-    let mut state = fresh(&cluster.bed.view());
+    let mut state = rebuilt_state(&cluster.bed.view());
     state.desired(&member(1), &cluster.roster, &BTreeSet::new(), Vec::new());
     cluster.bed.create("ConfigMap", json!({"metadata": {"name": "other"}}));
     assert!(!state.follow(&cluster.bed.view()), "a ConfigMap does not affect the network");
@@ -283,6 +296,6 @@ fn change_rebuilds_only_the_affected_services() {
     assert_eq!(state.services.stale(), ["o/core/services/default/new"]);
 
     state.desired(&member(1), &cluster.roster, &BTreeSet::new(), Vec::new());
-    state.services.exclude(Excluded { suspected: ["host2".into()].into(), ..Excluded::default() });
+    state.services.set_excluded(Excluded { suspected: ["host2".into()].into(), ..Excluded::default() });
     assert_eq!(state.services.stale(), ["o/core/services/default/web"]);
 }

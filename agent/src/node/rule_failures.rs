@@ -30,17 +30,17 @@ pub fn watch(
 ) -> watch::Receiver<Option<String>> {
     let (sender, receiver) = watch::channel(None);
     spawn(async move {
-        while conditions.wait_for(|current| failure(current).is_some()).await.is_ok() {
+        while conditions.wait_for(|current| failure_message(current).is_some()).await.is_ok() {
             if tokio::time::timeout(GRACE, wait_for_recovery(&mut conditions)).await.is_ok() {
                 continue;
             }
 
-            let Some(cause) = failure(&conditions.borrow()) else { continue };
+            let Some(cause) = failure_message(&conditions.borrow()) else { continue };
             let message = format!("new pods and Service changes do not work on this node: {cause}");
 
             let key = keys::object(Node::KIND, "", cluster.name());
             if let Some(node) = cluster.store.view().get(key.as_bytes()).and_then(shared_object) {
-                Report::warning(Node::KIND, &node, REASON, &message).send_later(&cluster);
+                Report::warning(Node::KIND, &node, REASON, &message).send_in_background(&cluster);
             }
 
             sender.send_replace(Some(message));
@@ -54,12 +54,12 @@ pub fn watch(
 
 /// Waits until the rules are applied again.
 async fn wait_for_recovery(conditions: &mut watch::Receiver<Vec<Condition>>) {
-    if conditions.wait_for(|current| failure(current).is_none()).await.is_err() {
+    if conditions.wait_for(|current| failure_message(current).is_none()).await.is_err() {
         std::future::pending().await
     }
 }
 
-fn failure(conditions: &[Condition]) -> Option<String> {
+fn failure_message(conditions: &[Condition]) -> Option<String> {
     let rules_failure = conditions.iter().find(|condition| matches!(condition, Condition::RulesFailed(_)));
     rules_failure.map(|condition| condition.message().into())
 }

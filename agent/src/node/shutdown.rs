@@ -24,7 +24,7 @@ use tracing::{info, warn};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::members::lifecycle::Stage;
-use crate::node::is_true;
+use crate::node::is_condition_true;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Objects, Target};
 use crate::pods::{PodHost, fencing};
@@ -72,7 +72,7 @@ async fn stop_pods(host: &PodHost) {
         .iter()
         .any(|node| node.name() != cluster.name() && is_schedulable(node));
     let leaving_uids =
-        if has_other_nodes { replaceable(host, &view, &local_pods).await } else { BTreeSet::new() };
+        if has_other_nodes { replaceable_uids(host, &view, &local_pods).await } else { BTreeSet::new() };
     hand_over(host, &ordinary_pods, &leaving_uids).await;
 
     if !critical_pods.is_empty() {
@@ -102,7 +102,7 @@ fn longest_grace(pods: &[&Object]) -> Duration {
 }
 
 /// The UIDs of the pods that are better off on another node than waiting for this one.
-async fn replaceable<'a>(host: &PodHost, view: &View, pods: &[&'a Object]) -> BTreeSet<&'a str> {
+async fn replaceable_uids<'a>(host: &PodHost, view: &View, pods: &[&'a Object]) -> BTreeSet<&'a str> {
     let owned_pods: Vec<Object> = pods.iter().copied().cloned().collect();
     let result =
         host.objects.replacement_obstacles(view, *host.cluster.network(), &owned_pods, NOTIFY_TIMEOUT).await;
@@ -112,7 +112,9 @@ async fn replaceable<'a>(host: &PodHost, view: &View, pods: &[&'a Object]) -> BT
     });
 
     let mut uids = BTreeSet::new();
-    for pod in pods.iter().copied().filter(|pod| is_replaced(pod) && !stays_during_shutdown(view, pod)) {
+    for pod in
+        pods.iter().copied().filter(|pod| has_replacing_controller(pod) && !stays_during_shutdown(view, pod))
+    {
         if let Some(obstacle) = obstacles.get(pod.uid()) {
             info!(pod = pod.name(), %obstacle, "keeping the pod: its replacement cannot be created");
         } else {
@@ -136,7 +138,7 @@ async fn notify(cluster: &Cluster, objects: &Objects, leaving_pods: impl Iterato
     wait_until(&cluster.store, Node::KIND, |view| {
         !store::list(view, Node::KIND, None)
             .iter()
-            .any(|node| node.name() == cluster.name() && is_true(node, "Ready"))
+            .any(|node| node.name() == cluster.name() && is_condition_true(node, "Ready"))
     })
     .await;
 
@@ -171,7 +173,7 @@ fn runs_on(pod: &Object, node: &str) -> bool {
 }
 
 /// Whether a controller replaces the pod. All other pods restart with the node.
-fn is_replaced(pod: &Object) -> bool {
+fn has_replacing_controller(pod: &Object) -> bool {
     let mut owners = pod.meta().owner_references();
     owners.any(|owner| {
         owner.is_controller()
@@ -182,7 +184,7 @@ fn is_replaced(pod: &Object) -> bool {
 }
 
 fn is_schedulable(node: &Object) -> bool {
-    is_true(node, "Ready") && !Node::of(node).spec().unschedulable()
+    is_condition_true(node, "Ready") && !Node::of(node).spec().unschedulable()
 }
 
 /// Extends systemd's stop timeout, after which it would kill the service.

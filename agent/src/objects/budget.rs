@@ -12,7 +12,7 @@ use raft_store::View;
 use crate::store::{TransactionBuilder, decode_object};
 
 /// The pod's budget after this eviction. `None` if no budget has to change.
-pub fn spend(view: &View, pod: &Object) -> Result<Option<Object>, ApiError> {
+pub fn budget_after_eviction(view: &View, pod: &Object) -> Result<Option<Object>, ApiError> {
     let prefix = keys::prefix(PodDisruptionBudget::KIND, Some(pod.namespace()));
     let budgets =
         view.prefix(prefix.as_bytes(), None).map(decode_object).collect::<Result<Vec<Object>, ApiError>>()?;
@@ -76,7 +76,7 @@ fn check_eviction(mut budgets: Vec<Object>, pod: &Object) -> Result<Option<Objec
 }
 
 /// The error after repeated conflicts on the pod or its budget.
-pub fn contended() -> ApiError {
+pub fn contention_error() -> ApiError {
     ApiError::Disruption("The eviction conflicted with other evictions.".into())
 }
 

@@ -48,26 +48,28 @@ impl Catalog {
     pub fn get(&self, view: &View, group: &str, plural: &str) -> Option<Arc<Definition>> {
         let entry = view.get(definitions::key(group, plural).as_bytes())?;
         // `a.b` in the group `c` has the same key as `a` in `b.c`.
-        self.of(view, entry)
+        self.get_or_parse(view, entry)
             .filter(|definition| CustomResourceDefinition::of(&definition.summary).spec().group() == group)
     }
 
-    pub fn all(&self, view: &View) -> Vec<Arc<Definition>> {
+    pub fn definitions(&self, view: &View) -> Vec<Arc<Definition>> {
         let prefix = keys::prefix(CustomResourceDefinition::KIND, None);
-        view.prefix(prefix.as_bytes(), None).filter_map(|entry| self.of(view, entry)).collect()
+        view.prefix(prefix.as_bytes(), None).filter_map(|entry| self.get_or_parse(view, entry)).collect()
     }
 
     /// The kind that a path names. An established definition replaces the built-in kind with the same resource.
     pub fn resolve(&self, view: &View, group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
         let definition =
             definitions::may_define(group, plural).then(|| self.get(view, group, plural)).flatten();
-        match definition.filter(|definition| status::is_true(&definition.summary, status::ESTABLISHED)) {
+        match definition
+            .filter(|definition| status::is_condition_true(&definition.summary, status::ESTABLISHED))
+        {
             Some(definition) => definition.kinds.iter().copied().find(|kind| kind.version == version),
             None => Kind::by_path(group, version, plural),
         }
     }
 
-    fn of(&self, view: &View, entry: &Entry) -> Option<Arc<Definition>> {
+    fn get_or_parse(&self, view: &View, entry: &Entry) -> Option<Arc<Definition>> {
         let lock = || self.0.lock();
         if let Some(cached_definition) = lock()
             .get(entry.key())
@@ -77,7 +79,7 @@ impl Catalog {
         }
 
         let summary = summary::of_definition(entry.value())?;
-        let kinds = definitions::served(&summary);
+        let kinds = definitions::served_kinds(&summary);
         let new_definition =
             Arc::new(Definition { entry: entry.clone(), summary, kinds, compiled: OnceCell::new() });
         let mut cache = lock();
@@ -109,12 +111,12 @@ impl Definition {
         };
 
         let entry = self.entry.clone();
-        self.compiled.get_or_try_init(|| compute(move || compile(entry))).await.cloned()
+        self.compiled.get_or_try_init(|| run_cpu_bound(move || compile(entry))).await.cloned()
     }
 }
 
 /// Runs CPU-bound work away from the threads that serve requests.
-pub async fn compute<T: Send + 'static>(
+pub async fn run_cpu_bound<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {
     static JOBS: Semaphore = Semaphore::const_new(CONCURRENT_JOBS);

@@ -6,7 +6,7 @@ use api::patch::PatchFormat;
 use api::webhooks::Operation;
 use api::{Object, managed, patch, unsupported_fields};
 
-use super::guards::Write;
+use super::guards::WriteAttempt;
 use super::rules::Rules;
 use super::{Objects, Part, Target, WriteOptions, Written};
 use super::{admission, check_identity, commit, delete, write_error};
@@ -141,7 +141,7 @@ impl Objects {
 
             // Admission: mutate, restore the server's fields, allocate and validate.
             let mut new = requested_object;
-            self.track(&model, options, Some(&old), &mut new);
+            self.track_managed_fields(&model, options, Some(&old), &mut new);
             webhooks.mutate(&view, Some(&old), &mut new).await?;
 
             let owners = managed::replace(&mut new.0, None);
@@ -149,8 +149,13 @@ impl Objects {
             managed::replace(&mut new.0, owners);
 
             let allocation = (rules.allocate)(Some(&old), &mut new, &view, &clock::random_u64);
-            let write =
-                Write { view: &view, kind: target.kind, part: options.part, old: Some(&old), new: &new };
+            let write = WriteAttempt {
+                view: &view,
+                kind: target.kind,
+                part: options.part,
+                old: Some(&old),
+                new: &new,
+            };
             let admission_result = async {
                 let checked_plan = allocation?;
                 model.validate(Some(&old), &new, options.part).await?;
@@ -164,7 +169,7 @@ impl Objects {
             managed::discard_time_changes(&old, &mut new);
 
             let new = new.without_resource_version();
-            let stored_form = model.stored(&new).await?;
+            let stored_form = model.in_storage_version(&new).await?;
 
             // An unchanged custom object is rewritten if it lacks a default or is in an earlier storage version.
             let is_unchanged = if target.kind.is_custom() {
@@ -186,7 +191,7 @@ impl Objects {
                 new.is_deleting() && new.finalizers().is_empty() && !(rules.outlives_finalizers)(&new);
             let plan = checked_plan.expect_revision(&target.key(), entry.mod_revision().0);
             let plan = if is_finished {
-                delete::release(target, &new, plan)
+                delete::remove_with_allocations(target, &new, plan)
             } else {
                 plan.put(&target.key(), commit::encode(&cipher, &stored_form, options)?)
             };

@@ -29,7 +29,7 @@ impl Objects {
 
     /// For a dry run: checks a transaction's conditions against the newest state.
     pub(super) async fn check_conditions(&self, transaction: Transaction) -> Result<(), TransactError> {
-        let view = self.store.linearizable().await.ok_or(TransactError::NoLeader)?;
+        let view = self.store.linearizable_view().await.ok_or(TransactError::NoLeader)?;
         for (index, Compare { key, expect }) in (0..).zip(transaction.compares) {
             let entry = view.get(&key.0);
             let actual = entry.map(|entry| entry.mod_revision());

@@ -14,10 +14,10 @@ use control::features;
 use docker_compat::ports::{self, OpenPorts};
 use raft_store::View;
 
-use super::guards::all;
+use super::guards::list_shared;
 use crate::store::TransactionBuilder;
 
-const LOCKS: u16 = 64;
+const LOCK_COUNT: u16 = 64;
 
 /// The numbers of the lock keys that a write takes.
 #[derive(Debug, Default)]
@@ -26,11 +26,12 @@ pub struct Locks(BTreeSet<u16>);
 impl Locks {
     fn add_name(&mut self, pod: &Object, namespace: &str) {
         let bytes = namespace.bytes().chain(names::display_name(&pod.0).bytes());
-        self.0
-            .insert(bytes.fold(0, |hash: u16, byte| hash.wrapping_mul(31).wrapping_add(byte.into())) % LOCKS);
+        self.0.insert(
+            bytes.fold(0, |hash: u16, byte| hash.wrapping_mul(31).wrapping_add(byte.into())) % LOCK_COUNT,
+        );
     }
 
-    pub(super) fn take(self, view: &View, plan: TransactionBuilder) -> TransactionBuilder {
+    pub(super) fn add_to_plan(self, view: &View, plan: TransactionBuilder) -> TransactionBuilder {
         let numbers = self.0.into_iter().filter(|_| view.version() >= features::CONTAINERS);
         numbers.fold(plan, |plan, number| {
             let key = format!("a/containers/{number}");
@@ -55,7 +56,7 @@ pub fn claim_name(view: &View, namespace: &str, pod: &Object) -> Result<Locks, A
     let is_rival =
         |other_pod: &Object| names::display_name(&other_pod.0) == name && other_pod.uid() != pod.uid();
     if let Some(other_pod) =
-        all(view, Pod::KIND, Some(namespace)).iter().find(|other_pod| is_rival(other_pod))
+        list_shared(view, Pod::KIND, Some(namespace)).iter().find(|other_pod| is_rival(other_pod))
     {
         let nodes = [other_pod, pod].map(|pod| Pod::of(pod).spec().node_name());
         if !nodes.contains(&"") && nodes[0] != nodes[1] {
@@ -79,11 +80,11 @@ pub(super) fn check_rename(old: &Object, new: &Object, view: &View) -> Result<Tr
     if !new.annotation_is_true(CONTAINER) || names::display_name(&old.0) == names::display_name(&new.0) {
         return Ok(plan);
     }
-    Ok(claim_name(view, new.namespace(), new)?.take(view, plan))
+    Ok(claim_name(view, new.namespace(), new)?.add_to_plan(view, plan))
 }
 
 /// Completes the pod of a new container.
-pub fn claim(
+pub fn claim_name_and_ports(
     view: &View,
     namespace: &str,
     pod: &mut Object,
@@ -105,12 +106,12 @@ pub fn claim(
 
     if !open_ports.is_empty() {
         let node = Pod::of(pod).spec().node_name();
-        let pods = all(view, Pod::KIND, None);
+        let pods = list_shared(view, Pod::KIND, None);
         let may_share_node = |other: &str| node.is_empty() || other.is_empty() || other == node;
         let neighbours = pods.iter().filter(|other| may_share_node(Pod::of(other).spec().node_name()));
-        let used_ports = neighbours.flat_map(|other| ports::of_host(other)).collect();
+        let used_ports = neighbours.flat_map(|other| ports::host_ports(other)).collect();
         let chosen_ports = open_ports.allocate(pod, used_ports, random).map_err(ApiError::BadRequest)?;
-        locks.0.extend(chosen_ports.into_iter().map(|port| port % LOCKS));
+        locks.0.extend(chosen_ports.into_iter().map(|port| port % LOCK_COUNT));
     }
 
     Ok(locks)

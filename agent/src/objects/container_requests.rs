@@ -41,7 +41,7 @@ pub enum Action {
 
 /// Returns the pod as stored, so a watch from its version misses no change. `uid` guards against another container
 /// of the same name.
-pub async fn submit(
+pub async fn submit_request(
     objects: &Objects,
     target: Target<'_>,
     uid: Option<&str>,
@@ -165,12 +165,13 @@ fn begin_run(pod: &mut Object, seconds: Option<u64>) {
 
 /// The signal that an event names for a stop. Only the node knows that of the image.
 fn stop_signal(pod: &Object) -> i32 {
-    let configured_signal = Process::of(pod).ok().and_then(|process| signal(&process.stop_signal?).ok());
+    let configured_signal =
+        Process::of(pod).ok().and_then(|process| parse_signal(&process.stop_signal?).ok());
     configured_signal.unwrap_or(Signal::SIGTERM as i32)
 }
 
 /// `HUP`, `SIGHUP` or `1`.
-pub fn signal(text: &str) -> Result<i32, ApiError> {
+pub fn parse_signal(text: &str) -> Result<i32, ApiError> {
     let name = text.to_uppercase();
     let name = if name.starts_with("SIG") { name } else { format!("SIG{name}") };
     let signal_number = text.parse().ok().filter(|number| (1..=64).contains(number));
@@ -236,7 +237,7 @@ mod tests {
 
     #[test]
     fn signals_have_names_and_numbers() {
-        assert_eq!(["hup", "SIGTERM", "9"].map(|text| signal(text).ok()), [Some(1), Some(15), Some(9)]);
-        assert!(["", "SIG", "0", "65", "x"].iter().all(|bad| signal(bad).is_err()));
+        assert_eq!(["hup", "SIGTERM", "9"].map(|text| parse_signal(text).ok()), [Some(1), Some(15), Some(9)]);
+        assert!(["", "SIG", "0", "65", "x"].iter().all(|bad| parse_signal(bad).is_err()));
     }
 }

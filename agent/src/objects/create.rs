@@ -8,7 +8,7 @@ use api::{Object, keys, unsupported_fields};
 use raft_store::View;
 
 use super::container_claims::Locks;
-use super::guards::Write;
+use super::guards::WriteAttempt;
 use super::rules::Rules;
 use super::{Freshness, Objects, Part, WriteOptions, Written};
 use super::{admission, check_identity, commit, namespace, write_error};
@@ -40,7 +40,7 @@ impl Objects {
         warnings.extend(unsupported_fields::of_new(kind, &object.0));
         warnings.extend((Rules::of(kind).warnings)(&object, namespace, &self.store.view()));
         check_identity(kind, namespace, None, &object)?;
-        self.track(&model, options, None, &mut object);
+        self.track_managed_fields(&model, options, None, &mut object);
 
         // If both are set, the name takes precedence.
         let name_prefix = match object.name() {
@@ -75,10 +75,10 @@ impl Objects {
 
             model.validate(None, &new, Part::Main).await?;
             if let Some(caller) = &self.caller {
-                caller.notes().created = Some(new.name().into());
+                caller.notes().created_name = Some(new.name().into());
             }
 
-            let write = Write { view: &view, kind, part: Part::Main, old: None, new: &new };
+            let write = WriteAttempt { view: &view, kind, part: Part::Main, old: None, new: &new };
             let checked_plan = match self.check(&webhooks, write, allocations).await {
                 // A rejection must not rest on a stale view.
                 Err(_) if attempt == 0 => {
@@ -89,8 +89,8 @@ impl Objects {
             };
 
             // Build the transaction.
-            let locked_plan = model.expect_open(&view, locks.take(&view, checked_plan))?;
-            let stored_bytes = commit::encode(&cipher, &*model.stored(&new).await?, options)?;
+            let locked_plan = model.expect_open(&view, locks.add_to_plan(&view, checked_plan))?;
+            let stored_bytes = commit::encode(&cipher, &*model.in_storage_version(&new).await?, options)?;
             let key = keys::object(kind, namespace, new.name());
 
             let mut plan = locked_plan.expect_absent(&key).put(&key, stored_bytes);

@@ -31,7 +31,7 @@ pub struct DeleteOptions {
 
 impl DeleteOptions {
     /// Spares a newer object with the same name.
-    pub fn exactly(object: &Object) -> DeleteOptions {
+    pub fn with_uid_of(object: &Object) -> DeleteOptions {
         DeleteOptions { uid: Some(object.uid().into()), ..DeleteOptions::default() }
     }
 
@@ -101,7 +101,11 @@ pub fn decide(kind: &Kind, object: &Object, options: &DeleteOptions, now: Timest
 }
 
 /// Adds the operations that remove an object and its allocations.
-pub fn release(target: Target<'_>, object: &Object, plan: TransactionBuilder) -> TransactionBuilder {
+pub fn remove_with_allocations(
+    target: Target<'_>,
+    object: &Object,
+    plan: TransactionBuilder,
+) -> TransactionBuilder {
     let allocation_keys = (Rules::of(target.kind).allocations)(object);
     allocation_keys.iter().fold(plan.delete(&target.key()), |plan, key| plan.delete(key))
 }
@@ -150,7 +154,8 @@ impl Objects {
                 webhooks.check_deletion(&view, &object).await?;
             }
 
-            let spent_budget = if options.evicts { budget::spend(&view, &object) } else { Ok(None) };
+            let spent_budget =
+                if options.evicts { budget::budget_after_eviction(&view, &object) } else { Ok(None) };
             let spent_budget = match spent_budget {
                 Err(_) if attempt == 0 => continue,
                 spent_budget => spent_budget?,
@@ -171,7 +176,7 @@ impl Objects {
             let (plan, remaining_object) = match verdict {
                 Verdict::Remove => {
                     let plan = (Rules::of(target.kind).on_removal)(&object, &view, plan)?;
-                    (release(target, &object, plan), None)
+                    (remove_with_allocations(target, &object, plan), None)
                 }
                 Verdict::Keep(terminating_object) => {
                     (plan.put(&target.key(), terminating_object.to_vec()), Some(terminating_object))
@@ -197,7 +202,7 @@ impl Objects {
             }
         }
 
-        Err(if options.evicts { budget::contended() } else { target.conflict() })
+        Err(if options.evicts { budget::contention_error() } else { target.conflict() })
     }
 
     async fn decrypted(&self, target: Target<'_>, stored_object: Object) -> Result<Object, ApiError> {

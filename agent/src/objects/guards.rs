@@ -24,13 +24,13 @@ use raft_store::View;
 use super::webhooks::Admission;
 use super::{Objects, Part, namespace, references, volume_writers};
 use crate::access::{Attributes, Caller, escalation, policy};
-pub(crate) use crate::store::all;
+pub(crate) use crate::store::list_shared;
 use crate::store::{TransactionBuilder, shared_object};
 pub use images::Repositories;
 
 /// One attempt to store an object.
 #[derive(Clone, Copy)]
-pub(super) struct Write<'a> {
+pub(super) struct WriteAttempt<'a> {
     pub view: &'a View,
     pub kind: &'static Kind,
     pub part: Part,
@@ -38,7 +38,7 @@ pub(super) struct Write<'a> {
     pub new: &'a Object,
 }
 
-impl<'a> Write<'a> {
+impl<'a> WriteAttempt<'a> {
     fn denied(self, why: String) -> ApiError {
         ApiError::Denied { resource: self.kind.resource(), name: self.new.name().into(), why }
     }
@@ -64,15 +64,15 @@ impl Objects {
     pub(super) async fn check(
         &self,
         admission: &Admission<'_>,
-        write: Write<'_>,
+        write: WriteAttempt<'_>,
         plan: TransactionBuilder,
     ) -> Result<TransactionBuilder, ApiError> {
         let mut plan = self.guard(write, plan).await?;
 
-        let Write { view, kind, part, old, new } = write;
+        let WriteAttempt { view, kind, part, old, new } = write;
         if part != Part::Status {
             plan = volume_writers::admit(plan, view, kind, old, new)?;
-            plan = references::record(plan, view, kind, old, new);
+            plan = references::mark_added(plan, view, kind, old, new);
         }
 
         admission.validate(view, old, new).await.map(|()| plan)
@@ -82,7 +82,7 @@ impl Objects {
     /// agent's own writes have no caller.
     async fn guard(
         &self,
-        write: Write<'_>,
+        write: WriteAttempt<'_>,
         mut plan: TransactionBuilder,
     ) -> Result<TransactionBuilder, ApiError> {
         let Some(caller) = &self.caller else { return Ok(plan) };
@@ -118,12 +118,15 @@ impl Objects {
     }
 }
 
-fn check_escalation(caller: &Caller, Write { kind, old, new, .. }: Write<'_>) -> Result<(), ApiError> {
+fn check_escalation(
+    caller: &Caller,
+    WriteAttempt { kind, old, new, .. }: WriteAttempt<'_>,
+) -> Result<(), ApiError> {
     if !policy::KINDS.contains(&kind) {
         return Ok(());
     }
 
-    let grant = escalation::grant(&caller.authorizer.policy(), &caller.user, kind, old, new)?;
+    let grant = escalation::grant_of(&caller.authorizer.policy(), &caller.user, kind, old, new)?;
     grant.map_or(Ok(()), |grant| grant.check(&caller.user, kind, new.name()))
 }
 

@@ -18,12 +18,12 @@ pub fn key(digest: &str) -> String {
 }
 
 /// The image records that are held.
-pub fn all(view: &View) -> impl Iterator<Item = Object> {
+pub fn held_records(view: &View) -> impl Iterator<Item = Object> {
     view.prefix(PREFIX.as_bytes(), None).filter_map(read_unversioned)
 }
 
 /// The objects of a kind whose stored form contains `text`. The others are not decoded.
-fn mentioning(view: &View, kind: &Kind, text: &str) -> Vec<Object> {
+fn objects_mentioning(view: &View, kind: &Kind, text: &str) -> Vec<Object> {
     let prefix = keys::prefix(kind, None);
     let entries = view.prefix(prefix.as_bytes(), None);
     let entries = entries
@@ -32,15 +32,15 @@ fn mentioning(view: &View, kind: &Kind, text: &str) -> Vec<Object> {
 }
 
 /// The pods of all namespaces that are containers.
-pub fn containers(view: &View) -> Vec<Object> {
-    let mut pods = mentioning(view, Pod::KIND, containers::CONTAINER);
+pub fn container_pods(view: &View) -> Vec<Object> {
+    let mut pods = objects_mentioning(view, Pod::KIND, containers::CONTAINER);
     pods.retain(|pod| pod.annotation_is_true(containers::CONTAINER));
     pods
 }
 
 /// The record of the image with this manifest digest, under any name; its hold if no name is left.
 pub fn record(view: &View, digest: &str) -> Option<Object> {
-    let named_record = mentioning(view, Image::KIND, digest).into_iter().find(|image| {
+    let named_record = objects_mentioning(view, Image::KIND, digest).into_iter().find(|image| {
         let spec = Image::of(image).spec();
         spec.digest() == digest || spec.platforms().any(|platform| platform.digest() == digest)
     });
@@ -48,7 +48,7 @@ pub fn record(view: &View, digest: &str) -> Option<Object> {
 }
 
 /// Holds the image of a new container. An existing hold is written again, which makes a concurrent release fail.
-pub fn take(pod: &Object, view: &View) -> TransactionBuilder {
+pub fn hold_image(pod: &Object, view: &View) -> TransactionBuilder {
     match containers::image(pod).and_then(|digest| record(view, digest)) {
         Some(image) => TransactionBuilder::new().put(&key(Image::of(&image).spec().digest()), image.to_vec()),
         None => TransactionBuilder::new(),

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use crate::store::read_object;
 
 /// Followed by a digest, the name of an image that was deleted from the cluster's registry but is still in use.
-pub const UNTAGGED: &str = "localhost/untagged@";
+pub const UNTAGGED_PREFIX: &str = "localhost/untagged@";
 
 /// The annotation of an image that was pulled with a pull secret: the comma-separated namespaces that its registry
 /// has served it to.
@@ -25,13 +25,13 @@ pub fn is_open_to(image: &Object, namespace: &str) -> bool {
 }
 
 /// The record that is stored under this name.
-pub fn by_name(view: &View, reference: &str) -> Option<Object> {
+pub fn record_by_name(view: &View, reference: &str) -> Option<Object> {
     let keys = object_names(reference).map(|name| keys::object(Image::KIND, "", &name));
     let record = read_object(keys.iter().find_map(|key| view.get(key.as_bytes()))?)?;
 
     // The hash in a name is short enough for someone to craft a reference with the same name.
-    let recorded_forms = forms(Image::of(&record).spec().reference());
-    let requested_forms = forms(reference);
+    let recorded_forms = reference_forms(Image::of(&record).spec().reference());
+    let requested_forms = reference_forms(reference);
 
     recorded_forms.iter().any(|form| requested_forms.contains(form)).then_some(record)
 }
@@ -39,10 +39,10 @@ pub fn by_name(view: &View, reference: &str) -> Option<Object> {
 /// The possible names of a reference's Image object, best first. Each is readable and ends in a hash of the
 /// reference. The second is for records created before references were validated.
 pub fn object_names(reference: &str) -> [String; 2] {
-    forms(reference).map(|form| object_name(&form))
+    reference_forms(reference).map(|form| object_name(&form))
 }
 
-fn forms(reference: &str) -> [String; 2] {
+fn reference_forms(reference: &str) -> [String; 2] {
     let lenient_name = lenient_form(reference);
     let full_name =
         Reference::parse(reference).map_or_else(|_| lenient_name.clone(), |reference| reference.to_string());
@@ -89,7 +89,7 @@ pub fn has_digest(image: &Object, digest: &str) -> bool {
 }
 
 /// The registry credentials in a Secret, in either of the two formats.
-pub fn keys_of(secret: &Object) -> Option<Vec<Credential>> {
+pub fn credentials_of_secret(secret: &Object) -> Option<Vec<Credential>> {
     let read = |name: &str| STANDARD.decode(Secret::of(secret).data().get(name)?).ok();
     match read(".dockerconfigjson") {
         Some(config) => Credential::from_docker_config(&config).ok(),
@@ -106,7 +106,7 @@ mod tests {
         let key = keys::object(Image::KIND, "", &object_names("app:1")[0]);
         let is_found = ["docker.io/library/app:1", "docker.io/eve/app:1"].map(|reference| {
             let record = serde_json::json!({"spec": {"reference": reference}}).to_string();
-            by_name(&crate::testing::view(&[(key.clone(), record.into_bytes())]), "app:1").is_some()
+            record_by_name(&crate::testing::view(&[(key.clone(), record.into_bytes())]), "app:1").is_some()
         });
         assert_eq!(is_found, [true, false]);
     }

@@ -10,7 +10,7 @@ use control::features;
 use control::ingress_hosts::{self, LOCK};
 use raft_store::View;
 
-use crate::store::{TransactionBuilder, all, shared_object};
+use crate::store::{TransactionBuilder, list_shared, shared_object};
 
 /// What fits into the transaction of a class, in Ingresses and in their bytes.
 const MAX_WITHHELD: usize = 1_000;
@@ -18,7 +18,7 @@ const MAX_WITHHELD_BYTES: usize = 2 << 20;
 /// The number of withheld Ingresses that a response names.
 const MAX_WARNINGS: usize = 10;
 
-pub(super) fn borrowed(objects: &[Arc<Object>]) -> Vec<&Object> {
+pub(super) fn as_object_refs(objects: &[Arc<Object>]) -> Vec<&Object> {
     objects.iter().map(|object| &**object).collect()
 }
 
@@ -48,7 +48,7 @@ pub fn change_class(
         plan.expect_unchanged(LOCK, view.get(LOCK.as_bytes())).put(LOCK, view.revision().0.to_string());
     let mut bytes = 0;
 
-    for (index, ingress) in to_withhold(name, new, view).into_iter().enumerate() {
+    for (index, ingress) in ingresses_to_withhold(name, new, view).into_iter().enumerate() {
         let ingress = ingress.without_resource_version();
         let value = ingress.to_vec();
         bytes += value.len();
@@ -68,15 +68,15 @@ pub fn change_class(
     Ok(plan)
 }
 
-fn to_withhold(class: &str, new: Option<&Object>, view: &View) -> Vec<Object> {
-    let classes = all(view, IngressClass::KIND, None);
-    let old_classes = borrowed(&classes);
+fn ingresses_to_withhold(class: &str, new: Option<&Object>, view: &View) -> Vec<Object> {
+    let classes = list_shared(view, IngressClass::KIND, None);
+    let old_classes = as_object_refs(&classes);
     let mut new_classes: Vec<&Object> =
         old_classes.iter().copied().filter(|other| other.name() != class).chain(new).collect();
     new_classes.sort_by_key(|other| other.name());
 
-    let ingresses = all(view, Ingress::KIND, None);
-    ingress_hosts::withhold(&borrowed(&ingresses), &old_classes, &new_classes, |namespace, name| {
+    let ingresses = list_shared(view, Ingress::KIND, None);
+    ingress_hosts::withhold(&as_object_refs(&ingresses), &old_classes, &new_classes, |namespace, name| {
         let service =
             view.get(keys::object(Service::KIND, namespace, name).as_bytes()).and_then(shared_object);
         service.is_some_and(|service| ingress_hosts::leaves_namespace(&service))
@@ -85,9 +85,9 @@ fn to_withhold(class: &str, new: Option<&Object>, view: &View) -> Vec<Object> {
 
 /// Warns about the Ingresses that are not served with this class, whether or not it is stored yet.
 pub fn class_warnings(class: &Object, view: &View) -> Vec<String> {
-    let stored_ingresses = all(view, Ingress::KIND, None);
-    let newly_withheld = to_withhold(class.name(), Some(class), view);
-    let served_ingresses = borrowed(&stored_ingresses)
+    let stored_ingresses = list_shared(view, Ingress::KIND, None);
+    let newly_withheld = ingresses_to_withhold(class.name(), Some(class), view);
+    let served_ingresses = as_object_refs(&stored_ingresses)
         .into_iter()
         .filter(|candidate| ingress::is_ours(candidate, std::iter::once(class)));
 
@@ -103,7 +103,7 @@ fn mark_traefik(old: Option<&Object>, new: &mut Object, view: &View) {
 
     let is_replaced = || {
         view.version() >= features::K3S_COMPATIBILITY
-            && !all(view, IngressClass::KIND, None).iter().any(|class| ingress::is_traefik(class))
+            && !list_shared(view, IngressClass::KIND, None).iter().any(|class| ingress::is_traefik(class))
     };
     let mark = match old.filter(|old| ingress::class(old) == TRAEFIK) {
         Some(old) => old.annotation(REPLACES_TRAEFIK),
@@ -117,14 +117,14 @@ fn mark_traefik(old: Option<&Object>, new: &mut Object, view: &View) {
 
 /// Warns about the Ingresses that a class takes away from the built-in proxy.
 fn takeover_warnings(class: &Object, view: &View) -> Vec<String> {
-    let stored_classes = all(view, IngressClass::KIND, None);
+    let stored_classes = list_shared(view, IngressClass::KIND, None);
     // The change may already be stored.
     let other_classes =
         stored_classes.iter().map(|other| &**other).filter(|other| other.name() != class.name());
     let mut new_classes: Vec<&Object> = other_classes.clone().chain([class]).collect();
     new_classes.sort_by_key(|other| other.name());
 
-    let mut lost_ingresses = all(view, Ingress::KIND, None);
+    let mut lost_ingresses = list_shared(view, Ingress::KIND, None);
     lost_ingresses.retain(|candidate| {
         ingress::is_ours(candidate, other_classes.clone())
             && !ingress::is_ours(candidate, new_classes.iter().copied())

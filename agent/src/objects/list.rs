@@ -20,13 +20,13 @@ pub struct Selection {
     pub namespace: Option<String>,
     pub labels: LabelSelector,
     pub fields: FieldSelector,
-    pub opener: Cipher,
+    pub cipher: Cipher,
 }
 
 impl Selection {
     /// The object of an entry, if it is selected. Its fields are not compared yet if it still needs [`Model::convert`].
     pub fn read(&self, entry: &Entry) -> Result<Option<Object>, ApiError> {
-        Ok(Some(self.model.read(self.opener.show(entry)?)).filter(|object| self.matches(object)))
+        Ok(Some(self.model.read(self.cipher.read_for_list(entry)?)).filter(|object| self.matches(object)))
     }
 
     pub fn matches(&self, object: &Object) -> bool {
@@ -63,7 +63,7 @@ pub struct PageReader {
     /// The revision that the list shows.
     revision: u64,
     /// The key at which the next chunk starts. `None` at the end of the list.
-    from: Option<Vec<u8>>,
+    next_key: Option<Vec<u8>>,
     /// The number of objects that the page may still return.
     remaining: usize,
 }
@@ -95,7 +95,7 @@ impl PageReader {
         let from = start.unwrap_or_else(|| prefix.clone()).into_bytes();
         let max_objects = if limit == 0 { usize::MAX } else { limit };
         let reader =
-            PageReader { view, selection, prefix, revision, from: Some(from), remaining: max_objects };
+            PageReader { view, selection, prefix, revision, next_key: Some(from), remaining: max_objects };
         // Only checks that the revision is still in the history.
         drop(reader.entries(b"")?);
         Ok(reader)
@@ -125,7 +125,7 @@ impl PageReader {
         }
 
         self.remaining -= objects.len();
-        Ok((objects, self.remaining > 0 && self.from.is_some()))
+        Ok((objects, self.remaining > 0 && self.next_key.is_some()))
     }
 
     /// Like [`PageReader::next`], but appends each object as a list item after a comma, without decoding it.
@@ -154,12 +154,12 @@ impl PageReader {
 
         self.selection.is_verbatim().then(|| {
             self.remaining -= self.scan(copy)?;
-            Ok(self.remaining > 0 && self.from.is_some())
+            Ok(self.remaining > 0 && self.next_key.is_some())
         })
     }
 
     /// The whole page.
-    pub async fn rest(&mut self) -> Result<Vec<Object>, ApiError> {
+    pub async fn read_remaining(&mut self) -> Result<Vec<Object>, ApiError> {
         let mut page = Vec::new();
         loop {
             let (objects, has_more) = self.next().await?;
@@ -177,7 +177,7 @@ impl PageReader {
         &mut self,
         mut take: impl FnMut(&Selection, &Entry) -> Result<bool, ApiError>,
     ) -> Result<usize, ApiError> {
-        let Some(from) = self.from.take() else { return Ok(0) };
+        let Some(from) = self.next_key.take() else { return Ok(0) };
         let mut count = 0;
         let mut bytes = 0;
         let mut next_start = None;
@@ -193,14 +193,14 @@ impl PageReader {
             }
         }
 
-        self.from = next_start;
+        self.next_key = next_start;
         Ok(count)
     }
 
     /// The list's metadata, available once the page is complete.
     pub fn metadata(&self) -> Result<Value, ApiError> {
         let mut metadata = json!({"resourceVersion": self.revision.to_string()});
-        if let Some(from) = &self.from {
+        if let Some(from) = &self.next_key {
             metadata["continue"] = json!(write_token(self.revision, &String::from_utf8_lossy(from)));
             if self.selection.labels.is_empty() && self.selection.fields.is_empty() {
                 metadata["remainingItemCount"] = json!(self.entries(from)?.count());

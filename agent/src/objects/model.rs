@@ -99,7 +99,7 @@ impl Model {
         let Some(version) = self.version() else { return decoded(self.kind, document, validation) };
         decode_with(self.kind, document, validation, |object| {
             let prune_report = version.schema.prune(&mut object.0);
-            Decoded { unknown: prune_report.unknown, mistyped: prune_report.mistyped }
+            Decoded { unknown: prune_report.unknown, report_mistyped: prune_report.mistyped }
         })
     }
 
@@ -164,7 +164,7 @@ impl Model {
                 None => Ok(custom_resources::definition::check(old.as_ref(), &new)),
             };
 
-            causes.extend(catalog::compute(check).await?);
+            causes.extend(catalog::run_cpu_bound(check).await?);
         }
 
         if causes.is_empty() { Ok(()) } else { Err(self.invalid(new, causes)) }
@@ -308,8 +308,8 @@ fn decode_with(
     let subject =
         || format!("{} in version \"{}\" cannot be handled as a {}", kind.kind, kind.version, kind.kind);
 
-    if !findings.mistyped.is_empty() {
-        return Err(ApiError::BadRequest(format!("{}: {}", subject(), findings.mistyped.join(", "))));
+    if !findings.report_mistyped.is_empty() {
+        return Err(ApiError::BadRequest(format!("{}: {}", subject(), findings.report_mistyped.join(", "))));
     }
 
     let problems = document.field_problems(&findings.unknown);

@@ -18,7 +18,7 @@ use crate::identity::{roster, stored_network};
 use crate::store::{TransactionBuilder, read_unversioned, shared_object};
 
 /// Every allocation of a range writes this key, so that two cannot allocate the same range concurrently.
-const RANGES: &str = "a/ranges";
+const RANGES_LOCK_KEY: &str = "a/ranges";
 const MAX_NETWORKS: usize = 200;
 
 /// Fields that an update omits keep their allocated values.
@@ -75,7 +75,7 @@ pub fn allocate(
     }
 
     // Choose a free range, unless one is given.
-    let mut occupied_ranges = taken(view, "");
+    let mut occupied_ranges = used_ranges(view, "");
     occupied_ranges.extend(
         subnets
             .iter()
@@ -120,7 +120,7 @@ pub fn allocate(
 
     // The range must have a block for every node.
     let node_count =
-        roster::in_view(view).iter().map(|member| u32::from(member.block) + 1).max().unwrap_or(1);
+        roster::read_members(view).iter().map(|member| u32::from(member.block) + 1).max().unwrap_or(1);
     if spec(object).block_size_json().is_null() {
         typed::Network::edit(object).spec().block_size().set(network::block_size(cidr, node_count).into());
     }
@@ -142,7 +142,7 @@ pub fn allocate_pool(
     view: &View,
     reserved_addresses: &[Ipv4Addr],
 ) -> Result<TransactionBuilder, ApiError> {
-    let mut occupied_ranges = taken(view, pool.name());
+    let mut occupied_ranges = used_ranges(view, pool.name());
     let old_ranges = old.into_iter().flat_map(balancer::ranges).collect::<Vec<_>>();
     occupied_ranges.extend(
         reserved_addresses
@@ -185,7 +185,7 @@ pub fn local_servers() -> Vec<Ipv4Addr> {
 pub fn users(object: &Object, view: &View) -> Vec<String> {
     let Some(network) = Network::of(object) else { return Vec::new() };
     let names_network = |object: &Object| network::named_by(object) == Some(&network.name);
-    let pods = all(view, typed::Pod::KIND).filter(|pod| {
+    let pods = all_unversioned(view, typed::Pod::KIND).filter(|pod| {
         let has_address = sandbox::addresses(pod).into_iter().any(|address| network.cidr.contains(address));
         // The status of a stopped container still shows the networks that it has left since.
         let is_up = !typed::Pod::of(pod).has_ended();
@@ -197,7 +197,9 @@ pub fn users(object: &Object, view: &View) -> Vec<String> {
         }
     });
 
-    pods.chain(all(view, typed::Namespace::KIND).filter(names_network)).map(|user| title(&user)).collect()
+    pods.chain(all_unversioned(view, typed::Namespace::KIND).filter(names_network))
+        .map(|user| user_title(&user))
+        .collect()
 }
 
 /// The pods in its namespace whose network, PID or IPC namespaces a pod joins, directly or through others.
@@ -224,9 +226,9 @@ pub fn neighbours(view: &View, pod: &Object) -> Vec<Arc<Object>> {
 /// The services that have addresses of a pool.
 pub fn users_of_pool(pool: &Object, view: &View) -> Vec<String> {
     let is_in_pool = |address: Ipv4Addr| balancer::ranges(pool).any(|range| range.contains(&address));
-    all(view, typed::Service::KIND)
+    all_unversioned(view, typed::Service::KIND)
         .filter(|service| balancer::assigned_address(service).is_some_and(|(ip, _)| is_in_pool(ip)))
-        .map(|user| title(&user))
+        .map(|user| user_title(&user))
         .collect()
 }
 
@@ -246,7 +248,7 @@ pub fn shared_hosts(ingress: &Object, namespace: &str, view: &View) -> Vec<Strin
         let other = other_ingresses
             .iter()
             .find(|other| api::ingress::hosts(other).any(|other_host| other_host == host))?;
-        Some(api::ingress::shared_host(host, other))
+        Some(api::ingress::shared_host_warning(host, other))
     });
 
     warnings.collect()
@@ -274,25 +276,25 @@ fn lock_ranges(view: &View) -> Result<TransactionBuilder, ApiError> {
     }
 
     Ok(TransactionBuilder::new()
-        .expect_unchanged(RANGES, view.get(RANGES.as_bytes()))
-        .put(RANGES, view.revision().0.to_string()))
+        .expect_unchanged(RANGES_LOCK_KEY, view.get(RANGES_LOCK_KEY.as_bytes()))
+        .put(RANGES_LOCK_KEY, view.revision().0.to_string()))
 }
 
 /// All addresses in use in the cluster, except those of one pool, each with a description of its use.
-fn taken(view: &View, except_pool: &str) -> Vec<(Range, String)> {
+fn used_ranges(view: &View, except_pool: &str) -> Vec<(Range, String)> {
     let services = stored_network(view).service_cidr;
     let mut ranges = vec![(range_of(services), format!("the Service range ({services})"))];
     for Network { name, cidr, .. } in networks(view) {
         ranges.push((range_of(cidr), format!("network {name} ({cidr})")));
     }
 
-    for member in roster::in_view(view) {
+    for member in roster::read_members(view) {
         if let IpAddr::V4(address) = member.address.ip() {
             ranges.push((address..=address, format!("the address of node {} ({address})", member.name)));
         }
     }
 
-    for pool in all(view, typed::AddressPool::KIND).filter(|pool| pool.name() != except_pool) {
+    for pool in all_unversioned(view, typed::AddressPool::KIND).filter(|pool| pool.name() != except_pool) {
         ranges.extend(balancer::ranges(&pool).map(|range| (range, format!("address pool {}", pool.name()))));
     }
 
@@ -300,21 +302,22 @@ fn taken(view: &View, except_pool: &str) -> Vec<(Range, String)> {
 }
 
 fn networks(view: &View) -> Vec<Network> {
-    let stored_networks = all(view, typed::Network::KIND).filter_map(|object| Network::of(&object));
+    let stored_networks =
+        all_unversioned(view, typed::Network::KIND).filter_map(|object| Network::of(&object));
     stored_networks
         .filter(|network| network.name != DEFAULT)
         .chain([stored_network(view).default_network()])
         .collect()
 }
 
-fn all(view: &View, kind: &Kind) -> impl Iterator<Item = Object> {
+fn all_unversioned(view: &View, kind: &Kind) -> impl Iterator<Item = Object> {
     let prefix = keys::prefix(kind, None);
     let entries: Vec<_> = view.prefix(prefix.as_bytes(), None).cloned().collect();
     entries.into_iter().filter_map(|entry| read_unversioned(&entry))
 }
 
 /// How an error names the user of something.
-pub fn title(object: &Object) -> String {
+pub fn user_title(object: &Object) -> String {
     let namespace_prefix = if matches!(object.namespace(), "" | "default") {
         String::new()
     } else {

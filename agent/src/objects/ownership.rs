@@ -66,14 +66,21 @@ impl Objects {
     }
 
     /// Sets the managed fields of a requested object. What admission adds later has no owner, as in Kubernetes.
-    pub(super) fn track(&self, model: &Model, options: WriteOptions, old: Option<&Object>, new: &mut Object) {
+    pub(super) fn track_managed_fields(
+        &self,
+        model: &Model,
+        options: WriteOptions,
+        old: Option<&Object>,
+        new: &mut Object,
+    ) {
         // These have set the managed fields already.
         if options.is_apply || options.part == Part::Scale {
             return;
         }
 
         let requested_entries = managed::replace(&mut new.0, None);
-        let is_tracked = requested_entries.is_some() || old.is_none_or(|old| !managed::of(old).is_empty());
+        let is_tracked =
+            requested_entries.is_some() || old.is_none_or(|old| !managed::encoded_entries(old).is_empty());
         if !(is_tracked && self.is_tracking()) {
             return;
         }

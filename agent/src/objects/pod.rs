@@ -35,7 +35,7 @@ pub fn admit_account(
 }
 
 /// Warns about a manifest whose account does not exist. Kubernetes rejects it, but earlier releases did not.
-pub fn missing_account(pod: &Object, namespace: &str, view: &View) -> Vec<String> {
+pub fn missing_account_warnings(pod: &Object, namespace: &str, view: &View) -> Vec<String> {
     let name = service_accounts::requested_by(pod);
     let exists = || view.get(keys::object(ServiceAccount::KIND, namespace, name).as_bytes()).is_some();
     if !pod.uid().is_empty() || name == service_accounts::DEFAULT || exists() {
@@ -81,7 +81,7 @@ pub fn grace(pod: &Object, options: &DeleteOptions) -> i64 {
 
 /// Records that an unfinished pod was interrupted, and whether by an eviction: its Job counts it accordingly.
 pub fn mark_interrupted(pod: &mut Object, options: &DeleteOptions, now: Timestamp) {
-    const NAME: &str = "DisruptionTarget";
+    const CONDITION_TYPE: &str = "DisruptionTarget";
 
     if Pod::of(pod).has_ended() {
         return;
@@ -89,15 +89,19 @@ pub fn mark_interrupted(pod: &mut Object, options: &DeleteOptions, now: Timestam
 
     control::job_tracking::mark_interrupted(pod, !options.evicts && options.grace_period_seconds == Some(0));
     let mut conditions = Pod::of(pod).status().conditions();
-    let is_marked =
-        conditions.any(|condition| condition.type_() == NAME && condition.status() == ConditionStatus::True);
+    let is_marked = conditions
+        .any(|condition| condition.type_() == CONDITION_TYPE && condition.status() == ConditionStatus::True);
     if !options.evicts || is_marked {
         return;
     }
 
     let condition = json!({
-        "type": NAME, "status": "True", "lastTransitionTime": duration::rfc3339(now),
+        "type": CONDITION_TYPE, "status": "True", "lastTransitionTime": duration::rfc3339(now),
         "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
     });
-    Pod::edit(pod).status().conditions().retain(|condition| condition.type_() != NAME).push(condition);
+    Pod::edit(pod)
+        .status()
+        .conditions()
+        .retain(|condition| condition.type_() != CONDITION_TYPE)
+        .push(condition);
 }

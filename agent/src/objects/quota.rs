@@ -18,7 +18,7 @@ use crate::store::{Attempts, TransactError, TransactionBuilder, decode_object};
 
 pub const KINDS: [&Kind; 2] = [ResourceQuota::KIND, LimitRange::KIND];
 /// Each node has one charge of a namespace in flight, so few writers compete.
-const MAX_CHARGES: usize = 48;
+const MAX_CHARGE_ATTEMPTS: usize = 48;
 /// Short, because the other writers of the namespace on this node wait meanwhile.
 const MAX_BACKOFF: Duration = Duration::from_millis(32);
 
@@ -61,11 +61,11 @@ fn charges(view: &View, write: Transition<'_>) -> Result<Vec<Charge>, ApiError> 
     Ok(charges)
 }
 
-fn turn_of(namespace: &str) -> &'static Mutex<()> {
-    static TURNS: [Mutex<()>; 64] = [const { Mutex::const_new(()) }; 64];
+fn namespace_lock(namespace: &str) -> &'static Mutex<()> {
+    static NAMESPACE_LOCKS: [Mutex<()>; 64] = [const { Mutex::const_new(()) }; 64];
     let mut hasher = DefaultHasher::new();
     namespace.hash(&mut hasher);
-    &TURNS[hasher.finish() as usize % TURNS.len()]
+    &NAMESPACE_LOCKS[hasher.finish() as usize % NAMESPACE_LOCKS.len()]
 }
 
 /// Fails if the write would exceed a quota.
@@ -85,12 +85,12 @@ impl Objects {
             return Ok(self.store.transact(plan.build(), None).await);
         }
 
-        let lock = turn_of(write.new.map_or("", Object::namespace)).lock();
+        let lock = namespace_lock(write.new.map_or("", Object::namespace)).lock();
         let Ok(_guard) = tokio::time::timeout(Duration::from_secs(10), lock).await else {
-            return Err(contended());
+            return Err(contention_error());
         };
 
-        let mut attempts = Attempts::up_to(MAX_CHARGES).with_max_backoff(MAX_BACKOFF);
+        let mut attempts = Attempts::up_to(MAX_CHARGE_ATTEMPTS).with_max_backoff(MAX_BACKOFF);
         while let Some(attempt) = attempts.next().await {
             let view = self.view_for_attempt(attempt).await?;
             let charges = match charges(&view, write) {
@@ -108,10 +108,10 @@ impl Objects {
             }
         }
 
-        Err(contended())
+        Err(contention_error())
     }
 }
 
-fn contended() -> ApiError {
+fn contention_error() -> ApiError {
     ApiError::Unavailable("too many writes compete for the namespace's quota; try again".into())
 }

@@ -22,7 +22,7 @@ use raft_store::{Version, View};
 use sha2::{Digest, Sha256};
 
 use crate::clock;
-use crate::store::{TransactionBuilder, all};
+use crate::store::{TransactionBuilder, list_shared};
 
 /// The cluster version from which every node writes markers.
 const MARKERS_SINCE: Version = Version(6);
@@ -80,7 +80,7 @@ impl Reference {
 
 /// The pods and workloads of one namespace or of all, pods first.
 pub fn possible_users(view: &View, namespace: Option<&str>) -> Vec<Arc<Object>> {
-    USER_KINDS.iter().flat_map(|kind| all(view, kind, namespace)).collect()
+    USER_KINDS.iter().flat_map(|kind| list_shared(view, kind, namespace)).collect()
 }
 
 pub fn claim_key(namespace: &str, name: &str) -> String {
@@ -115,7 +115,7 @@ pub fn networks(kind: &Kind, object: &Object) -> Vec<String> {
     endpoints.into_iter().map(|endpoint| endpoint.network).filter(|name| name != network::DEFAULT).collect()
 }
 
-fn held_by(kind: &Kind, object: &Object) -> BTreeSet<Reference> {
+fn references_of(kind: &Kind, object: &Object) -> BTreeSet<Reference> {
     let mut references: BTreeSet<_> = networks(kind, object).into_iter().map(Reference::Network).collect();
     let Some(template) = template(kind, object) else { return references };
 
@@ -136,16 +136,16 @@ fn held_by(kind: &Kind, object: &Object) -> BTreeSet<Reference> {
 }
 
 /// Adds the markers of the references that a write adds to its transaction.
-pub fn record(
+pub fn mark_added(
     mut plan: TransactionBuilder,
     view: &View,
     kind: &Kind,
     old: Option<&Object>,
     new: &Object,
 ) -> TransactionBuilder {
-    let old_references = old.map(|old| held_by(kind, old)).unwrap_or_default();
+    let old_references = old.map(|old| references_of(kind, old)).unwrap_or_default();
     let mut added_references: Vec<Reference> =
-        held_by(kind, new).difference(&old_references).cloned().collect();
+        references_of(kind, new).difference(&old_references).cloned().collect();
     if kind == StatefulSet::KIND {
         added_references.push(Reference::TemplatedClaims(new.namespace().into()));
     }
@@ -217,7 +217,7 @@ mod tests {
             for old in [None, Some(&user)] {
                 let mut bed = Bed::upgraded();
                 let view = bed.view();
-                assert!(bed.commit(record(TransactionBuilder::new(), &view, kind, old, &user).build()));
+                assert!(bed.commit(mark_added(TransactionBuilder::new(), &view, kind, old, &user).build()));
 
                 for target in &targets {
                     let deletion = expect_no_new_users(TransactionBuilder::new(), &view, target);

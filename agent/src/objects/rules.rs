@@ -90,7 +90,8 @@ static RULES: [Rules; 34] = [
         kind: typed::CustomResourceDefinition::ID,
         prepare: definition::prepare,
         allocate: |old, new, view, random| {
-            after_upgrade(old, new, view, random).inspect(|_| definition::establish(old, new, view))
+            require_upgraded_cluster(old, new, view, random)
+                .inspect(|_| definition::establish(old, new, view))
         },
         warnings: |object, _, view| definition::warnings(object, view),
         on_terminating: |object, _, now| api::definitions::mark_terminating(object, &duration::rfc3339(now)),
@@ -118,7 +119,7 @@ static RULES: [Rules; 34] = [
     Rules { kind: typed::ClusterIssuer::ID, ..ISSUER },
     Rules {
         kind: typed::Certificate::ID,
-        allocate: after_upgrade,
+        allocate: require_upgraded_cluster,
         warnings: |object, _, view| certificate_warnings(object, view),
         ..ISSUER
     },
@@ -175,13 +176,13 @@ static RULES: [Rules; 34] = [
         },
         allocate: |old, new, view, random| match old {
             None => priority::admit_pod(
-                pod::admit_account(holds::take(new, view), new, view, random()),
+                pod::admit_account(holds::hold_image(new, view), new, view, random()),
                 new,
                 view,
             ),
             Some(old) => super::container_claims::check_rename(old, new, view),
         },
-        warnings: pod::missing_account,
+        warnings: pod::missing_account_warnings,
         grace: pod::grace,
         on_terminating: pod::mark_interrupted,
         outlives_finalizers: pod::outlives_finalizers,
@@ -216,12 +217,12 @@ static RULES: [Rules; 34] = [
     Rules {
         kind: typed::ReplicationController::ID,
         prepare: |object| set_status(object, json!({"replicas": 0})),
-        allocate: after_upgrade,
+        allocate: require_upgraded_cluster,
         propagation: "Orphan",
         ..BASE
     },
-    Rules { kind: typed::PodTemplate::ID, allocate: after_upgrade, ..BASE },
-    Rules { kind: typed::CSIDriver::ID, allocate: after_upgrade, ..BASE },
+    Rules { kind: typed::PodTemplate::ID, allocate: require_upgraded_cluster, ..BASE },
+    Rules { kind: typed::CSIDriver::ID, allocate: require_upgraded_cluster, ..BASE },
     Rules {
         kind: typed::StatefulSet::ID,
         prepare: |object| set_status(object, json!({"availableReplicas": 0, "replicas": 0})),
@@ -247,7 +248,7 @@ static RULES: [Rules; 34] = [
     Rules {
         kind: typed::Job::ID,
         prepare: |object| {
-            defaults::select_pods(object);
+            defaults::default_job_selector(object);
             set_status(object, json!({}));
         },
         ..BASE
@@ -270,13 +271,13 @@ static RULES: [Rules; 34] = [
         is_deletable: |name| api::priority::system_value(name).is_none(),
         ..BASE
     },
-    Rules { kind: typed::MutatingWebhookConfiguration::ID, allocate: after_upgrade, ..BASE },
-    Rules { kind: typed::ValidatingWebhookConfiguration::ID, allocate: after_upgrade, ..BASE },
+    Rules { kind: typed::MutatingWebhookConfiguration::ID, allocate: require_upgraded_cluster, ..BASE },
+    Rules { kind: typed::ValidatingWebhookConfiguration::ID, allocate: require_upgraded_cluster, ..BASE },
     Rules {
         kind: typed::APIService::ID,
         prepare: |object| set_status(object, json!({})),
-        allocate: after_upgrade,
-        warnings: |object, _, _| built_in_api(object),
+        allocate: require_upgraded_cluster,
+        warnings: |object, _, _| builtin_api_warnings(object),
         ..BASE
     },
     Rules {
@@ -293,7 +294,7 @@ fn set_status(object: &mut Object, status: Value) {
     typed::AnyObject::edit(object).status().set_json(status);
 }
 
-fn built_in_api(service: &Object) -> Vec<String> {
+fn builtin_api_warnings(service: &Object) -> Vec<String> {
     let spec = typed::APIService::of(service).spec();
     if !spec.service().exists() {
         return Vec::new();
@@ -321,7 +322,7 @@ pub fn take_annotations(kind: &Kind, old: &Object, requested: &Object, new: &mut
 }
 
 /// For kinds that earlier releases do not know: their leaders would neither act on the objects nor delete them.
-fn after_upgrade(
+fn require_upgraded_cluster(
     _: Option<&Object>,
     new: &mut Object,
     view: &View,

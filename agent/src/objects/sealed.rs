@@ -15,11 +15,11 @@ use serde_json::{Map, Value, json};
 use super::{Objects, secret};
 use crate::access::tokens::claims::{self, Claims, DIGEST_FIELD};
 use crate::clock;
-use crate::keyring::data_keys::{DataKeys, SEALED, is_encrypted};
+use crate::keyring::data_keys::{DataKeys, SEALED_FIELD, is_encrypted};
 use crate::store::decode_object;
 
 /// The annotation that marks, in lists, an object that cannot be decrypted.
-const UNREADABLE: &str = "skein.dev/unreadable";
+const UNREADABLE_ANNOTATION: &str = "skein.dev/unreadable";
 
 /// Decrypts and encrypts the stored objects of a kind. Most kinds are not encrypted and need no keys.
 #[derive(Clone, Debug, Default)]
@@ -43,23 +43,23 @@ impl Cipher {
     }
 
     /// For lists: an object that cannot be decrypted is annotated instead of failing the whole list.
-    pub fn show(&self, entry: &Entry) -> Result<Object, ApiError> {
+    pub fn read_for_list(&self, entry: &Entry) -> Result<Object, ApiError> {
         let object = decode_object(entry)?;
         Ok(self.open(object.clone()).unwrap_or_else(|error| {
             let mut redacted_object = object;
-            redacted_object.0.as_object_mut().map(|map| (map.remove(SEALED), map.remove(DIGEST_FIELD)));
-            redacted_object.set_annotation(UNREADABLE, &error.to_string());
+            redacted_object.0.as_object_mut().map(|map| (map.remove(SEALED_FIELD), map.remove(DIGEST_FIELD)));
+            redacted_object.set_annotation(UNREADABLE_ANNOTATION, &error.to_string());
             redacted_object
         }))
     }
 
     pub fn open(&self, mut object: Object) -> Result<Object, ApiError> {
         let (Some(keys), Some(map)) = (&self.0, object.0.as_object_mut()) else { return Ok(object) };
-        let Some(ciphertext) = map.remove(SEALED) else { return Ok(object) };
+        let Some(ciphertext) = map.remove(SEALED_FIELD) else { return Ok(object) };
 
         map.remove(DIGEST_FIELD);
         let ciphertext = STANDARD.decode(ciphertext.as_str().unwrap_or("")).unwrap_or_default();
-        let plaintext = keys.open_secret(context(&object).as_bytes(), &ciphertext);
+        let plaintext = keys.open_secret(associated_data(&object).as_bytes(), &ciphertext);
         let plaintext = plaintext.map_err(|error| {
             let name = format!("{}/{}", object.namespace(), object.name());
             ApiError::Internal(format!(
@@ -95,8 +95,8 @@ impl Cipher {
         clock::fill_random(&mut nonce);
 
         // Fails only if the current generation's key is missing, and a keyring always has it.
-        let ciphertext = keys.seal_secret(nonce, context(object).as_bytes(), plaintext.as_bytes());
-        stored_object.0[SEALED] = json!(STANDARD.encode(ciphertext.unwrap_or_default()));
+        let ciphertext = keys.seal_secret(nonce, associated_data(object).as_bytes(), plaintext.as_bytes());
+        stored_object.0[SEALED_FIELD] = json!(STANDARD.encode(ciphertext.unwrap_or_default()));
 
         if let Some(token) = secret::token(object).filter(|token| Claims::unverified(token).is_some()) {
             stored_object.0[DIGEST_FIELD] = claims::digest(&token).into();
@@ -115,7 +115,7 @@ impl Cipher {
 }
 
 /// The object's key in the store, which binds the ciphertext to this object.
-fn context(object: &Object) -> String {
+fn associated_data(object: &Object) -> String {
     let kind = Kind::of(object.api_version(), object.kind());
     kind.map(|kind| keys::object(kind, object.namespace(), object.name())).unwrap_or_default()
 }
@@ -128,7 +128,7 @@ mod tests {
     use crate::keyring::Secrets;
     use crate::keyring::data_keys::generations_in_use;
 
-    fn opener(byte: u8) -> Cipher {
+    fn test_cipher(byte: u8) -> Cipher {
         Cipher(Some(DataKeys::new(&Secrets::new("ca".into(), [byte; 32]))))
     }
 
@@ -142,29 +142,36 @@ mod tests {
 
     #[test]
     fn a_stored_secret_reveals_only_its_identifying_metadata() {
-        let stored = opener(1).seal(&secret("s"));
+        let stored = test_cipher(1).seal(&secret("s"));
         let text = String::from_utf8(stored.clone()).unwrap();
         assert!(text.contains("\"labels\":{\"a\":\"b\"}") && text.contains("Opaque"), "{text}");
         assert!(!text.contains("aHVudGVyMg") && !text.contains("hunter2") && !text.contains("last"));
 
         let entry = Object::from_slice(&stored).unwrap();
-        assert_eq!(opener(1).open(entry.clone()).unwrap(), secret("s"));
+        assert_eq!(test_cipher(1).open(entry.clone()).unwrap(), secret("s"));
         assert!(
-            opener(2).open(entry.clone()).unwrap_err().to_string().contains("Delete it and create it again")
+            test_cipher(2)
+                .open(entry.clone())
+                .unwrap_err()
+                .to_string()
+                .contains("Delete it and create it again")
         );
 
         let mut renamed_secret = entry;
         renamed_secret.set(&["metadata", "name"], json!("t"));
-        assert!(opener(1).open(renamed_secret).is_err(), "it does not decrypt as another object");
+        assert!(test_cipher(1).open(renamed_secret).is_err(), "it does not decrypt as another object");
     }
 
     #[test]
     fn a_list_shows_an_undecryptable_secret_without_its_content() {
-        let stored = opener(1).seal(&secret("s"));
+        let stored = test_cipher(1).seal(&secret("s"));
         let view = crate::testing::view(&[("o/core/secrets/n/s".into(), stored)]);
         let entry = view.get(b"o/core/secrets/n/s").unwrap();
-        let listed_secret = opener(2).show(entry).unwrap();
-        assert!(listed_secret.annotation(UNREADABLE).is_some() && listed_secret.0.get("data").is_none());
+        let listed_secret = test_cipher(2).read_for_list(entry).unwrap();
+        assert!(
+            listed_secret.annotation(UNREADABLE_ANNOTATION).is_some()
+                && listed_secret.0.get("data").is_none()
+        );
         assert_eq!(generations_in_use(&view), BTreeSet::from([1]));
     }
 }

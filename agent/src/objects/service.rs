@@ -3,7 +3,7 @@
 //! Each allocation is a record in the store, created by a transaction that requires it to be absent.
 
 use api::Object;
-use api::balancer::HOLDER;
+use api::balancer::HOLDER_ANNOTATION;
 use api::balancer::request::{self, Request};
 use api::errors::{ApiError, Cause};
 use api::typed::{Service, ServicePort, ServiceSpec, ServiceType};
@@ -16,9 +16,9 @@ use crate::identity::stored_network;
 use crate::store::TransactionBuilder;
 
 /// The prefix of the records that prevent a cluster IP from being allocated twice.
-const ADDRESSES: &str = "a/ip/";
+const ADDRESS_KEY_PREFIX: &str = "a/ip/";
 /// The prefix of the records that prevent a node port from being allocated twice.
-const PORTS: &str = "a/port/";
+const PORT_KEY_PREFIX: &str = "a/port/";
 const SERVERS_SCHEME: &str = "traefik.ingress.kubernetes.io/service.serversscheme";
 
 fn spec(service: &Object) -> ServiceSpec<'_> {
@@ -27,8 +27,8 @@ fn spec(service: &Object) -> ServiceSpec<'_> {
 
 /// An update that omits a Service's addresses keeps the existing ones.
 pub fn keep_addresses(old: &Object, new: &mut Object) {
-    if let Some(holder) = old.annotation(HOLDER) {
-        new.set_annotation(HOLDER, holder);
+    if let Some(holder) = old.annotation(HOLDER_ANNOTATION) {
+        new.set_annotation(HOLDER_ANNOTATION, holder);
     }
 
     request::mark_movable(old, new);
@@ -182,7 +182,7 @@ pub fn allocate(
     if wants_address && old.is_none_or(|old| spec(old).cluster_ip().is_empty()) {
         let address = choose_address(object, view, random)?;
         Service::edit(object).spec().cluster_ip().set(&address);
-        let key = format!("{ADDRESSES}{address}");
+        let key = format!("{ADDRESS_KEY_PREFIX}{address}");
         plan = plan.expect_absent(&key).put(&key, &owner);
     }
 
@@ -202,7 +202,7 @@ pub fn allocate(
 
     let new_ports = node_ports(object);
     for released_port in old_ports.iter().filter(|port| !new_ports.contains(port)) {
-        plan = plan.delete(&format!("{PORTS}{released_port}"));
+        plan = plan.delete(&format!("{PORT_KEY_PREFIX}{released_port}"));
     }
 
     Ok(plan)
@@ -210,7 +210,7 @@ pub fn allocate(
 
 /// The keys of its allocation records.
 pub fn allocations(service: &Object) -> Vec<String> {
-    let ports = node_ports(service).into_iter().map(|port| format!("{PORTS}{port}"));
+    let ports = node_ports(service).into_iter().map(|port| format!("{PORT_KEY_PREFIX}{port}"));
     address_key(service).into_iter().chain(ports).collect()
 }
 
@@ -218,7 +218,7 @@ pub fn allocations(service: &Object) -> Vec<String> {
 fn address_key(service: &Object) -> Option<String> {
     match spec(service).cluster_ip() {
         "" | "None" => None,
-        address => Some(format!("{ADDRESSES}{address}")),
+        address => Some(format!("{ADDRESS_KEY_PREFIX}{address}")),
     }
 }
 
@@ -238,7 +238,7 @@ fn invalid(object: &Object, cause: Cause) -> ApiError {
 }
 
 fn choose_address(object: &Object, view: &View, random: &dyn Fn() -> u64) -> Result<String, ApiError> {
-    let is_free = |address: &str| view.get(format!("{ADDRESSES}{address}").as_bytes()).is_none();
+    let is_free = |address: &str| view.get(format!("{ADDRESS_KEY_PREFIX}{address}").as_bytes()).is_none();
     let network = stored_network(view);
     let requested_address = spec(object).cluster_ip();
     let range = network.service_cidr;
@@ -290,7 +290,7 @@ fn choose_ports(
     let mut ports: Vec<_> = spec.ports().map(|port| port.json().clone()).collect();
     for (index, port) in spec.ports().enumerate() {
         let requested_port = Some(port.node_port()).filter(|number| *number > 0);
-        let is_free = |number: i64| view.get(format!("{PORTS}{number}").as_bytes()).is_none();
+        let is_free = |number: i64| view.get(format!("{PORT_KEY_PREFIX}{number}").as_bytes()).is_none();
         let node_port = match requested_port {
             Some(number) if old_ports.contains(&number) => continue,
             // A TCP and a UDP port may share one.
@@ -328,7 +328,7 @@ fn choose_ports(
         used_ports.push(node_port);
         ServicePort::edit_json(&mut ports[index]).node_port().set(node_port);
 
-        let key = format!("{PORTS}{node_port}");
+        let key = format!("{PORT_KEY_PREFIX}{node_port}");
         plan = plan.expect_absent(&key).put(&key, owner);
     }
 

@@ -100,7 +100,7 @@ struct Reconciled {
 
 async fn lead(objects: &Objects) {
     let kinds = [Secret::KIND, ServiceAccount::KIND];
-    let mut changes = objects.store.subscribe().kinds(&kinds).key(keyring::KEY).membership();
+    let mut changes = objects.store.subscribe().kinds(&kinds).key(keyring::KEYRING_KEY).membership();
     let mut secrets = ObjectCache::of(Secret::KIND, |secret| {
         secret.resource_version().filter(|_| is_token_secret(secret)).map(String::from)
     });
@@ -109,7 +109,7 @@ async fn lead(objects: &Objects) {
     loop {
         let view = changes.view();
         let mut has_failed = false;
-        secrets.follow(&view, |key, _, _| {
+        secrets.advance_to(&view, |key, _, _| {
             reconciled_secrets.remove(key);
         });
         reconciled_secrets
@@ -144,7 +144,7 @@ fn revision(view: &View, key: &str) -> Option<Revision> {
 
 async fn reconcile(objects: &Objects, view: &View, entry: &Entry) -> Result<Reconciled, ApiError> {
     let no_key = || ApiError::Unavailable("the keyring has no signing key yet".into());
-    let ring = Ring::in_view(view).ok_or_else(no_key)?;
+    let ring = Ring::from_view(view).ok_or_else(no_key)?;
     let cipher = objects.cipher(Secret::KIND).await?;
     let secret = cipher.read(entry)?;
     let target = Target { kind: Secret::KIND, namespace: secret.namespace(), name: secret.name() };

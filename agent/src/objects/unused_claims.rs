@@ -63,12 +63,12 @@ impl Objects {
             Err(state_conflict(format!(
                 "cannot remove {}: volume is in use by {}: remove that before the volume",
                 names::display_name(&claim.0),
-                network::title(user)
+                network::user_title(user)
             )))
         };
 
         let target = Target::of(PersistentVolumeClaim::KIND, claim);
-        self.delete_if(target, &DeleteOptions::exactly(claim), check_unused).await.map(drop)
+        self.delete_if(target, &DeleteOptions::with_uid_of(claim), check_unused).await.map(drop)
     }
 }
 

@@ -6,9 +6,9 @@ use api::kinds::Kind;
 use serde_json::{Map, Value};
 
 const METADATA: &[u8] = b"\"metadata\":";
-const VERSION: &[u8] = b"\"resourceVersion\":";
+const RESOURCE_VERSION: &[u8] = b"\"resourceVersion\":";
 const LABELS: &[u8] = b"\"labels\":";
-const TYPE: [&[u8]; 2] = [b"\"apiVersion\":", b"\"kind\":"];
+const TYPE_KEYS: [&[u8]; 2] = [b"\"apiVersion\":", b"\"kind\":"];
 
 /// Whether clients see the objects of this kind as they are stored.
 pub fn is_stored_form(kind: &Kind) -> bool {
@@ -39,43 +39,43 @@ impl<'a> Verbatim<'a> {
         for member in &self.top {
             if member.starts_with(METADATA) {
                 self.write_metadata(revision, out);
-            } else if !(is_item && TYPE.iter().any(|key| member.starts_with(key))) {
-                append(member, out);
+            } else if !(is_item && TYPE_KEYS.iter().any(|key| member.starts_with(key))) {
+                append_member(member, out);
             }
         }
 
-        close(out);
+        close_object(out);
     }
 
     fn write_metadata(&self, revision: u64, out: &mut Vec<u8>) {
         let (before, after) =
-            self.metadata.split_at(self.metadata.partition_point(|member| *member < VERSION));
+            self.metadata.split_at(self.metadata.partition_point(|member| *member < RESOURCE_VERSION));
         out.extend_from_slice(METADATA);
         out.push(b'{');
 
         for member in before.iter() {
-            append(member, out);
+            append_member(member, out);
         }
 
-        out.extend_from_slice(VERSION);
-        append(format!("\"{revision}\"").as_bytes(), out);
+        out.extend_from_slice(RESOURCE_VERSION);
+        append_member(format!("\"{revision}\"").as_bytes(), out);
 
-        for member in after.iter().filter(|member| !member.starts_with(VERSION)) {
-            append(member, out);
+        for member in after.iter().filter(|member| !member.starts_with(RESOURCE_VERSION)) {
+            append_member(member, out);
         }
 
-        close(out);
+        close_object(out);
         out.push(b',');
     }
 }
 
-fn append(member: &[u8], out: &mut Vec<u8>) {
+fn append_member(member: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(member);
     out.push(b',');
 }
 
 /// Replaces the last member's comma.
-fn close(out: &mut Vec<u8>) {
+fn close_object(out: &mut Vec<u8>) {
     out.pop();
     out.push(b'}');
 }
@@ -140,15 +140,15 @@ mod tests {
         "",
     ];
 
-    fn map(random: &mut StdRng, depth: u32) -> Value {
+    fn random_object(random: &mut StdRng, depth: u32) -> Value {
         let word = |random: &mut StdRng| WORDS[random.random_range(0..WORDS.len())];
         let member = |_| {
             let value = match random.random_range(0..3 + depth.min(2)) {
                 0 => Value::from(random.random_range(-9..9)),
                 1 => word(random).into(),
                 2 => Value::Null,
-                3 => map(random, depth - 1),
-                _ => vec![map(random, depth - 1), word(random).into()].into(),
+                3 => random_object(random, depth - 1),
+                _ => vec![random_object(random, depth - 1), word(random).into()].into(),
             };
 
             (word(random), value)
@@ -162,8 +162,8 @@ mod tests {
         let mut random = StdRng::seed_from_u64(1);
         let kind = Kind::by_name("ConfigMap").unwrap();
         for revision in 0..2_000 {
-            let mut object = Object(map(&mut random, 3));
-            object.0["metadata"] = map(&mut random, revision as u32 % 4);
+            let mut object = Object(random_object(&mut random, 3));
+            object.0["metadata"] = random_object(&mut random, revision as u32 % 4);
 
             let stored = object.to_vec();
             let verbatim = Verbatim::split(&stored).unwrap();

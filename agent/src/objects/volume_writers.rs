@@ -16,12 +16,12 @@ use docker_compat::stack::STACK;
 use raft_store::View;
 
 use super::references::{self, Reference, USER_KINDS};
-use crate::store::{TransactionBuilder, all, shared_object};
+use crate::store::{TransactionBuilder, list_shared, shared_object};
 
 /// The label that Compose puts on its containers and volumes.
-const PROJECT: &str = "com.docker.compose.project";
+const PROJECT_LABEL: &str = "com.docker.compose.project";
 /// The annotation of a claim that a Compose project and a stack share on purpose.
-const SHARED: &str = "skein.dev/shared-writers";
+const SHARED_WRITERS_ANNOTATION: &str = "skein.dev/shared-writers";
 
 #[derive(Clone, Copy, PartialEq)]
 enum Tool {
@@ -85,7 +85,7 @@ impl<'a> Writer<'a> {
 
         ApiError::Forbidden(format!(
             "volume {} would have two writers, because {reason}. To share it on purpose, run 'skein annotate pvc {} \
-             {SHARED}=true'",
+             {SHARED_WRITERS_ANNOTATION}=true'",
             names::display_name(&claim.0),
             claim.name()
         ))
@@ -94,7 +94,7 @@ impl<'a> Writer<'a> {
 
 /// A name that is not a valid label value is stored as an annotation.
 fn project_of(object: &Object) -> Option<&str> {
-    object.label(PROJECT).or(object.annotation(PROJECT))
+    object.label(PROJECT_LABEL).or(object.annotation(PROJECT_LABEL))
 }
 
 /// Whether nothing runs for this object, and nothing will until it is changed.
@@ -142,11 +142,11 @@ pub fn admit(
     for name in writer.claims.difference(&old_claims) {
         let key = references::claim_key(new.namespace(), name);
         match view.get(key.as_bytes()).and_then(shared_object) {
-            Some(claim) => check_alone(view, &writer, &claim)?,
+            Some(claim) => check_sole_writer(view, &writer, &claim)?,
             // The writer that waits for this claim would start as soon as it exists.
             None => {
                 let metadata = serde_json::json!({"name": name, "namespace": new.namespace()});
-                check_alone(view, &writer, &Object(serde_json::json!({"metadata": metadata})))?;
+                check_sole_writer(view, &writer, &Object(serde_json::json!({"metadata": metadata})))?;
             }
         }
 
@@ -161,13 +161,13 @@ pub fn admit(
     Ok(plan)
 }
 
-fn check_alone(view: &View, writer: &Writer<'_>, claim: &Object) -> Result<(), ApiError> {
-    if claim.annotation_is_true(SHARED) {
+fn check_sole_writer(view: &View, writer: &Writer<'_>, claim: &Object) -> Result<(), ApiError> {
+    if claim.annotation_is_true(SHARED_WRITERS_ANNOTATION) {
         return Ok(());
     }
 
     for kind in USER_KINDS {
-        for object in all(view, kind, Some(claim.namespace())) {
+        for object in list_shared(view, kind, Some(claim.namespace())) {
             if let Some(other) = Writer::of(kind, &object)
                 && writer.excludes(&other, claim)
             {

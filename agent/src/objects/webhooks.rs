@@ -52,7 +52,7 @@ pub(crate) struct Admission<'a> {
     operation: Operation,
     namespace: &'a str,
     /// The version in the request's path, and the other versions of the kind.
-    requested: &'static Kind,
+    requested_kind: &'static Kind,
     equivalents: Vec<&'static Kind>,
     subresource: String,
     payload: Payload,
@@ -77,7 +77,7 @@ impl Objects {
             user: self.caller.as_ref().map(|caller| &caller.user),
             operation,
             namespace,
-            requested,
+            requested_kind: requested,
             equivalents,
             subresource,
             payload: if options.part == Part::Scale { Payload::Scale } else { Payload::Object },
@@ -90,7 +90,7 @@ impl Admission<'_> {
     fn action(&self) -> Action<'_> {
         Action {
             operation: self.operation,
-            kind: self.requested,
+            kind: self.requested_kind,
             subresource: &self.subresource,
             equivalents: &self.equivalents,
         }
@@ -98,7 +98,8 @@ impl Admission<'_> {
 
     /// The configurations of one kind whose rules match, in the order of their names.
     fn configurations(&self, view: &View, kind: &Kind) -> Vec<Arc<Object>> {
-        let mut matching = if self.user.is_some() { guards::all(view, kind, None) } else { Vec::new() };
+        let mut matching =
+            if self.user.is_some() { guards::list_shared(view, kind, None) } else { Vec::new() };
         matching.retain(|configuration| {
             webhooks::of(configuration).any(|webhook| self.action().version_for(webhook).is_some())
         });
@@ -106,14 +107,14 @@ impl Admission<'_> {
     }
 
     /// Whether the rules of any webhook match.
-    fn is_watched(&self, view: &View) -> bool {
+    fn has_matching_webhooks(&self, view: &View) -> bool {
         webhooks::KINDS.iter().any(|kind| !self.configurations(view, kind).is_empty())
     }
 
     /// The number of a write's first attempt. Attempt 0 rests on this node's state and is repeated if it fails. It is
     /// skipped if that would call a webhook twice, and for a dry run, which no transaction checks.
     pub async fn first_attempt(&self) -> Result<usize, ApiError> {
-        if !self.dry_run && !self.is_watched(&self.objects.store.view()) {
+        if !self.dry_run && !self.has_matching_webhooks(&self.objects.store.view()) {
             return Ok(0);
         }
         self.objects.view(Freshness::Linearizable).await.map(|_| 1)
@@ -173,7 +174,7 @@ impl Admission<'_> {
 
     /// Asks both kinds of webhooks whether an object may be deleted.
     pub async fn check_deletion(&self, view: &View, stored_object: &Object) -> Result<(), ApiError> {
-        if !self.is_watched(view) {
+        if !self.has_matching_webhooks(view) {
             return Ok(());
         }
 
@@ -232,7 +233,7 @@ impl Admission<'_> {
         if view.version() < features::EXTENSIONS {
             return Vec::new();
         }
-        guards::all(view, LimitRange::KIND, Some(self.namespace))
+        guards::list_shared(view, LimitRange::KIND, Some(self.namespace))
     }
 
     fn creates_pod(&self) -> bool {
@@ -276,7 +277,7 @@ impl Admission<'_> {
         mut new: Option<&mut Object>,
     ) -> Result<(), ApiError> {
         let mut pending: Vec<(Webhook<'_>, Option<Object>)> =
-            all_of(configurations).into_iter().map(|webhook| (webhook, None)).collect();
+            webhooks_of(configurations).into_iter().map(|webhook| (webhook, None)).collect();
         for is_reinvocation in [false, true] {
             for (webhook, last_seen_object) in std::mem::take(&mut pending) {
                 if is_reinvocation && last_seen_object.as_ref() == new.as_deref() {
@@ -289,18 +290,21 @@ impl Admission<'_> {
                     continue;
                 };
 
-                match (review.patched(webhook)?, new.as_deref_mut()) {
+                match (review.patched_object(webhook)?, new.as_deref_mut()) {
                     (None, _) => {}
                     (Some(patched_object), Some(new)) if self.payload != Payload::Options => {
-                        *new = self.accept(version, patched_object, new).await.map_err(|error| {
-                            review::internal(
+                        *new = self.accept_patched(version, patched_object, new).await.map_err(|error| {
+                            review::call_failed_error(
                                 webhook,
                                 &format!("its patch leads to an invalid object: {error}"),
                             )
                         })?;
                     }
                     (Some(_), _) => {
-                        return Err(review::internal(webhook, "this request has no object to change"));
+                        return Err(review::call_failed_error(
+                            webhook,
+                            "this request has no object to change",
+                        ));
                     }
                 }
 
@@ -327,7 +331,7 @@ impl Admission<'_> {
     ) -> Result<(), ApiError> {
         let configurations = self.configurations(view, ValidatingWebhookConfiguration::KIND);
         let mut calls = Vec::new();
-        for webhook in all_of(&configurations) {
+        for webhook in webhooks_of(&configurations) {
             calls.push(self.call_webhook(view, (webhook, false), name, old, new));
         }
         futures_util::future::join_all(calls).await.into_iter().try_for_each(|answer| answer.map(drop))
@@ -400,6 +404,6 @@ impl Admission<'_> {
     }
 }
 
-fn all_of(configurations: &[Arc<Object>]) -> Vec<Webhook<'_>> {
+fn webhooks_of(configurations: &[Arc<Object>]) -> Vec<Webhook<'_>> {
     configurations.iter().flat_map(|configuration| webhooks::of(configuration)).collect()
 }

@@ -28,7 +28,7 @@ struct State {
     /// In the order of their default routes.
     allocated: BTreeMap<String, Vec<Lease>>,
     /// The last address allocated in each block.
-    last: BTreeMap<Ipv4Net, Ipv4Addr>,
+    last_allocated: BTreeMap<Ipv4Net, Ipv4Addr>,
     /// What each pod's status reports about its leases.
     reports: BTreeMap<String, Report>,
 }
@@ -96,7 +96,7 @@ impl Addresses {
     /// Reserves the address that a pod had before this boot, if it is free.
     pub fn restore(&self, uid: &str, address: Ipv4Addr, block: Ipv4Net) {
         let mut state = self.state();
-        let is_free = !state.allocated.contains_key(uid) && !state.taken(block).contains(&address);
+        let is_free = !state.allocated.contains_key(uid) && !state.allocated_in(block).contains(&address);
         if pod_range(block).contains(&address)
             && is_free
             && let Err(error) =
@@ -126,7 +126,8 @@ impl Addresses {
 
         for request in requests {
             let existing_lease = old_leases.iter().find(|lease| request.cidr.contains(lease.address));
-            let Some(address) = request.fixed.or_else(|| state.choose(request, existing_lease)) else {
+            let Some(address) = request.fixed.or_else(|| state.choose_address(request, existing_lease))
+            else {
                 result = Err(AddressError::Exhausted(request.block.range));
                 continue;
             };
@@ -191,19 +192,19 @@ impl Addresses {
 }
 
 impl State {
-    fn taken(&self, block: Ipv4Net) -> BTreeSet<Ipv4Addr> {
+    fn allocated_in(&self, block: Ipv4Net) -> BTreeSet<Ipv4Addr> {
         let addresses = self.allocated.values().flatten().map(|lease| lease.address);
         addresses.filter(|address| block.contains(*address)).collect()
     }
 
-    fn choose(&mut self, request: &Request, existing: Option<&Lease>) -> Option<Ipv4Addr> {
+    fn choose_address(&mut self, request: &Request, existing: Option<&Lease>) -> Option<Ipv4Addr> {
         let Block { range, reserved } = &request.block;
         let is_allowed = |address: &Ipv4Addr| range.contains(*address) && !reserved.contains(address);
         if let Some(address) = existing.map(|lease| lease.address).filter(is_allowed) {
             return Some(address);
         }
 
-        let taken = self.taken(*range);
+        let taken = self.allocated_in(*range);
         let is_free = |address: &Ipv4Addr| is_allowed(address) && !taken.contains(address);
         if let Some(address) =
             request.previous.filter(|address| pod_range(*range).contains(address)).filter(is_free)
@@ -211,12 +212,12 @@ impl State {
             return Some(address);
         }
 
-        let last = self.last.get(range).or(taken.last()).copied();
+        let last = self.last_allocated.get(range).or(taken.last()).copied();
         let address = pod_range(*range)
             .skip_while(|address| Some(*address) <= last)
             .chain(pod_range(*range))
             .find(is_free)?;
-        self.last.insert(*range, address);
+        self.last_allocated.insert(*range, address);
 
         Some(address)
     }

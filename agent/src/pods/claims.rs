@@ -57,7 +57,7 @@ pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
         }
 
         let persistent_volume = bound_volume(&view, pod.namespace(), &claim)?;
-        check_present(&persistent_volume, &claim, Pod::of(pod).spec().node_name())?;
+        check_volume_is_local(&persistent_volume, &claim, Pod::of(pod).spec().node_name())?;
         if is_first_start {
             check_not_deleting(&view, pod, &claim)?;
         }
@@ -75,7 +75,7 @@ pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
         let group = if assigns_group { volume_group(pod) } else { None };
         let source = match super::volumes::of_nfs_volume(volume.name(), &persistent_volume) {
             Some(source) => source,
-            None => prepare(objects, &persistent_volume, group.map(|group| (group, scope)))
+            None => prepare_host_path(objects, &persistent_volume, group.map(|group| (group, scope)))
                 .await
                 .map(|path| json!({"name": volume.name(), "hostPath": path}))
                 .map_err(|error| format!("the volume of persistentvolumeclaim \"{claim}\": {error}"))?,
@@ -136,7 +136,7 @@ fn bound_volume(view: &View, namespace: &str, claim: &str) -> Result<Object, Str
 }
 
 /// Fails if a move has taken the volume from this node, or is about to.
-fn check_present(volume: &Object, claim: &str, node: &str) -> Result<(), String> {
+fn check_volume_is_local(volume: &Object, claim: &str, node: &str) -> Result<(), String> {
     if let Some(target) = directory::held_for(volume) {
         return Err(format!("persistentvolumeclaim \"{claim}\" is being moved to node {target}"));
     }
@@ -154,7 +154,7 @@ fn check_present(volume: &Object, claim: &str, node: &str) -> Result<(), String>
 pub fn may_use(runtime: &Runtime, state: &PodState, namespace: &str, claim: &str) -> bool {
     let mounts_claim = |pod: Object| claim_names(&pod).iter().any(|name| name == claim);
     state.spec.namespace == namespace
-        && super::replaced::saved(runtime, &state.spec.uid).is_none_or(mounts_claim)
+        && super::replaced::load_saved_pod(runtime, &state.spec.uid).is_none_or(mounts_claim)
 }
 
 /// Whether a pod still runs on this node although its object is gone.
@@ -186,7 +186,11 @@ fn mount_read_only(pod: &mut Object, volume: &str) {
 }
 
 /// A volume's location, as a pod's `hostPath`. Its directory is created on first use.
-async fn prepare(objects: &Objects, volume: &Object, group: Option<(u32, Scope)>) -> Result<Value, String> {
+async fn prepare_host_path(
+    objects: &Objects,
+    volume: &Object,
+    group: Option<(u32, Scope)>,
+) -> Result<Value, String> {
     let spec = PersistentVolume::of(volume).spec();
     if spec.csi().exists() {
         return Err(

@@ -37,7 +37,7 @@ pub fn of(pod: &Object, view: &View, obstacles: Obstacles) -> Dependencies {
     }
 
     let mut store_keys: BTreeSet<String> = account_key(pod).into_iter().collect();
-    for reference in references::all(pod) {
+    for reference in references::of_pod(pod) {
         let kind = if reference.kind == DataKind::Secret { Secret::KIND } else { ConfigMap::KIND };
         store_keys.insert(keys::object(kind, pod.namespace(), reference.name));
     }

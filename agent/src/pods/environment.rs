@@ -13,7 +13,7 @@ use api::{Object, containers};
 use super::fields::non_empty;
 use super::references::{self, DataKind, Reference};
 use super::spec::{PodContext, SpecError};
-use super::volumes::{or_missing, secret_data, text_data};
+use super::volumes::{empty_if_optional, secret_data, text_data};
 
 /// All variables; a later source wins over an earlier one.
 pub fn environment(
@@ -48,7 +48,7 @@ pub fn environment(
             return Err(SpecError::Unsupported { what });
         };
 
-        for (key, value) in entries(reference, context)? {
+        for (key, value) in referenced_entries(reference, context)? {
             if let Ok(value) = String::from_utf8(value) {
                 set_variable(&mut env, format!("{}{key}", source.prefix()), value);
             }
@@ -110,7 +110,7 @@ fn service_variables(service: &Object) -> Vec<(String, String)> {
 }
 
 /// The entries of a ConfigMap or Secret that can be variables. A missing optional object has none.
-fn entries(
+fn referenced_entries(
     reference: Reference<'_>,
     context: &PodContext<'_>,
 ) -> Result<BTreeMap<String, Vec<u8>>, SpecError> {
@@ -118,7 +118,7 @@ fn entries(
         DataKind::Secret => (context.secret)(reference.name).map(|source| secret_data(&source)),
         DataKind::ConfigMap => (context.config_map)(reference.name).map(|source| text_data(&source)),
     };
-    or_missing(source, reference)
+    empty_if_optional(source, reference)
 }
 
 fn value_from(
@@ -130,7 +130,7 @@ fn value_from(
     if let Some((reference, key)) = references::of_variable(source) {
         let kind = reference.kind.as_str();
         let name = reference.name;
-        return match entries(reference, context)?.remove(key).map(String::from_utf8) {
+        return match referenced_entries(reference, context)?.remove(key).map(String::from_utf8) {
             Some(Ok(value)) => Ok(Some(value)),
             Some(Err(_)) => Err(SpecError::Invalid(format!(
                 "key {key} of {kind} {name} is not text: mount it as a file instead of using it as an environment variable"
@@ -161,7 +161,7 @@ pub fn downward_api_value(
 ) -> Result<Option<String>, SpecError> {
     if field_ref.exists() {
         let path = field_ref.field_path();
-        let value = field(pod, path, context);
+        let value = pod_field_value(pod, path, context);
         return value.map(Some).ok_or_else(|| SpecError::Unsupported { what: format!("fieldRef {path}") });
     }
 
@@ -210,7 +210,7 @@ fn resource_amount(container: Container<'_>, resource: &str, context: &PodContex
     }
 }
 
-fn field(pod: &Object, path: &str, context: &PodContext<'_>) -> Option<String> {
+fn pod_field_value(pod: &Object, path: &str, context: &PodContext<'_>) -> Option<String> {
     let key_after = |prefix: &str| path.strip_prefix(prefix).and_then(|rest| rest.strip_suffix("']"));
     if let Some(key) = key_after("metadata.labels['") {
         return Some(pod.label(key).unwrap_or("").into());

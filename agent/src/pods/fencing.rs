@@ -49,7 +49,7 @@ pub struct FencingState {
 pub async fn disarm(fencing: &Fencing) {
     fencing.is_stopping.send_replace(true);
     let mut state = fencing.state.subscribe();
-    if timeout(timing::DISARM, state.wait_for(|state| state.is_disarmed)).await.is_err() {
+    if timeout(timing::DISARM_TIMEOUT, state.wait_for(|state| state.is_disarmed)).await.is_err() {
         warn!(
             "could not disarm fencing: fenced pods will be frozen until the agent is back and reaches a quorum"
         );
@@ -81,7 +81,7 @@ pub async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, fencing: Arc<Fenc
             driver.renew(can_guard).await;
         }
 
-        driver.announce(is_stopping);
+        driver.publish_state(is_stopping);
 
         // A slow renewal has used up the interval before the next one.
         let has_leases = !driver.leases.deadlines().is_empty();
@@ -119,14 +119,14 @@ impl Driver {
     async fn renew(&mut self, can_guard: bool) {
         let started_ms = clock::millis();
         let store = self.cluster.store.clone();
-        let mut own_read = pin!(timeout(timing::LEASE_OWN_READ, store.linearizable()));
+        let mut own_read = pin!(timeout(timing::LEASE_OWN_READ, store.linearizable_view()));
         let mut relay_due_ms = started_ms + timing::LEASE_RELAY_DELAY.as_millis() as u64;
 
         let view = loop {
             let relayed_read = async {
                 sleep_until(relay_due_ms).await;
                 let relay_started_ms = clock::millis();
-                (relay_started_ms, self.relay().await)
+                (relay_started_ms, self.read_through_relays().await)
             };
             let (relay_started_ms, record) = tokio::select! {
                 biased;
@@ -172,7 +172,7 @@ impl Driver {
     }
 
     /// Asks other members to do the read, for a node that has lost its link to the leader, or whose disk is behind.
-    async fn relay(&mut self) -> Option<Record> {
+    async fn read_through_relays(&mut self) -> Option<Record> {
         let cluster = &self.cluster;
         let mut members: Vec<NodeId> = cluster.roster.all().iter().map(|member| member.node_id()).collect();
         members.retain(|member| *member != cluster.me());
@@ -240,7 +240,7 @@ impl Driver {
         result
     }
 
-    fn announce(&self, is_stopping: bool) {
+    fn publish_state(&self, is_stopping: bool) {
         self.fencing.state.send_if_modified(|state| {
             let is_disarmed = is_stopping && !self.leases.is_armed();
             let is_changed = state.admitted != *self.leases.admitted() || state.is_disarmed != is_disarmed;
@@ -252,8 +252,8 @@ impl Driver {
 }
 
 /// Does the linearizable read for another member.
-pub async fn confirm(cluster: &Cluster, from: NodeId) -> Response {
-    match (cluster.roster.get(from), cluster.store.linearizable().await) {
+pub async fn confirm_leases(cluster: &Cluster, from: NodeId) -> Response {
+    match (cluster.roster.get(from), cluster.store.linearizable_view().await) {
         (Some(member), Some(view)) => {
             Response::Leases(fencing::confirmed_record(&view, &member.name).to_json())
         }

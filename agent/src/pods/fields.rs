@@ -35,11 +35,11 @@ pub fn is_sidecar(container: Container<'_>) -> bool {
     container.restart_policy() == RestartPolicy::Always
 }
 
-pub fn termination_grace(pod: &Object) -> i64 {
+pub fn termination_grace_seconds(pod: &Object) -> i64 {
     Pod::of(pod).spec().termination_grace_period_seconds().unwrap_or(0)
 }
 
-pub fn deletion_grace(pod: &Object) -> i64 {
+pub fn deletion_grace_seconds(pod: &Object) -> i64 {
     pod.meta().deletion_grace_period_seconds().unwrap_or(0)
 }
 

@@ -91,16 +91,16 @@ mod tests {
 
     use super::*;
 
-    const OWN: AgentPorts = AgentPorts { api: 6443, mesh: 7443, vxlan: 4789 };
+    const AGENT_PORTS: AgentPorts = AgentPorts { api: 6443, mesh: 7443, vxlan: 4789 };
 
-    fn of(ports: Value) -> Result<Vec<PortMapping>, String> {
+    fn mappings_of(ports: Value) -> Result<Vec<PortMapping>, String> {
         let pod = Object(json!({"spec": {"containers": [{"name": "c", "ports": ports}]}}));
-        mappings(&pod, OWN).map_err(|error| error.to_string())
+        mappings(&pod, AGENT_PORTS).map_err(|error| error.to_string())
     }
 
     #[test]
     fn host_ports_of_both_protocols_are_mapped() {
-        let port_mappings = of(json!([
+        let port_mappings = mappings_of(json!([
             {"containerPort": 80, "hostPort": 8080},
             {"containerPort": 53, "hostPort": 6443, "protocol": "UDP", "hostIP": "0.0.0.0"},
             {"containerPort": 81, "hostPort": 8081, "hostIP": "127.0.0.1"},
@@ -148,7 +148,7 @@ mod tests {
             (json!({"containerPort": 1, "hostPort": -1}), "hostPort -1 is not a valid port"),
             (json!({"containerPort": 70_000, "hostPort": 2}), "containerPort 70000 is not a valid port"),
         ] {
-            let message = of(json!([port])).unwrap_err();
+            let message = mappings_of(json!([port])).unwrap_err();
             assert!(message.contains(expected_message), "{message}");
         }
     }
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn host_port_of_an_init_container_is_rejected() {
         let init = |port: Value| json!({"name": "first", "ports": [port]});
-        let of = |port| mappings(&Object(json!({"spec": {"initContainers": [init(port)]}})), OWN);
+        let of = |port| mappings(&Object(json!({"spec": {"initContainers": [init(port)]}})), AGENT_PORTS);
         assert_eq!(of(json!({"containerPort": 1, "hostPort": 0})).ok(), Some(Vec::new()));
         let message = of(json!({"containerPort": 1, "hostPort": 8080})).unwrap_err().to_string();
         assert!(message.starts_with("hostPort 8080 of init container first is not supported"), "{message}");

@@ -14,7 +14,7 @@ use super::spec::SpecError;
 const MAX_DEFAULT_PIDS: u64 = 32_768;
 
 /// The pod's annotation, else the agent's setting, else a quarter of what the kernel allows. None is unlimited.
-pub fn pids(pod: &Object, agent_limit: Option<i64>) -> Result<Option<u64>, SpecError> {
+pub fn pids_limit(pod: &Object, agent_limit: Option<i64>) -> Result<Option<u64>, SpecError> {
     let invalid = |text| {
         SpecError::Invalid(format!(
             "invalid {} {text:?}: use a number, or -1 for no limit",
@@ -51,16 +51,16 @@ pub fn disk_volumes(pod: &Object) -> Vec<VolumeName> {
     volumes.filter_map(|volume| VolumeName::new(volume.name()).ok()).collect()
 }
 
-fn storage(amounts: Map<'_, Amount<'_>>) -> u64 {
+fn ephemeral_storage_bytes(amounts: Map<'_, Amount<'_>>) -> u64 {
     amounts.quantity("ephemeral-storage").and_then(|amount| u64::try_from(amount.units()).ok()).unwrap_or(0)
 }
 
 pub fn storage_limit(pod: &Object) -> u64 {
-    pod_total(pod, |resources| storage(resources.limits()))
+    pod_total(pod, |resources| ephemeral_storage_bytes(resources.limits()))
 }
 
 pub fn storage_request(pod: &Object) -> u64 {
-    pod_total(pod, |resources| storage(resources.requests()))
+    pod_total(pod, |resources| ephemeral_storage_bytes(resources.requests()))
 }
 
 /// The sum over containers and sidecars, or the amount of the largest init container if that is more.
@@ -86,7 +86,7 @@ pub fn eviction_message(pod: &Object, usage: &StorageUsage) -> Option<String> {
 
         let name = &entry.name;
         let used_bytes = entry.layer + entry.logs;
-        let limit = storage(container.resources().limits());
+        let limit = ephemeral_storage_bytes(container.resources().limits());
         if limit > 0 && used_bytes > limit {
             return Some(format!(
                 "Container {name} uses {used_bytes} bytes, more than its ephemeral-storage limit of {limit}."

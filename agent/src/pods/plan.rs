@@ -9,7 +9,9 @@ use api::{Object, containers};
 use control::wrong_clock;
 use jiff::Timestamp;
 
-use super::fields::{deletion_grace, first_container, is_sidecar, reported_status, termination_grace};
+use super::fields::{
+    deletion_grace_seconds, first_container, is_sidecar, reported_status, termination_grace_seconds,
+};
 
 /// First wait of the back-off; it doubles with each restart.
 pub const INITIAL_BACK_OFF_MS: i64 = 10_000;
@@ -29,16 +31,16 @@ pub struct ObservedContainer {
     pub restart_streak: u32,
     pub state: ContainerState,
     /// It runs, and its startup probe has succeeded.
-    pub started: bool,
+    pub is_started: bool,
     /// The pod's spec now names another image, so it restarts regardless of the restart policy.
-    pub replaced: bool,
+    pub needs_replacement: bool,
 }
 
 impl ObservedContainer {
     /// Its exit code, if it will not be restarted.
     fn final_exit_code(&self, policy: RestartPolicy<'_>) -> Option<i32> {
         let ContainerState::Exited { code, .. } = self.state else { return None };
-        (!self.replaced && !should_restart(policy, code)).then_some(code)
+        (!self.needs_replacement && !should_restart(policy, code)).then_some(code)
     }
 }
 
@@ -74,7 +76,7 @@ pub struct ObservedPod {
     /// The sandbox is attached to the network.
     pub attached: bool,
     /// The runtime knows the pod, with or without a sandbox.
-    pub known: bool,
+    pub exists_in_runtime: bool,
     /// Everything but its logs and exit records has been released.
     pub released: bool,
     /// The node is shutting down.
@@ -305,14 +307,14 @@ fn next_stop(pod: Option<&Object>, facts: &ObservedPod, grace_seconds: i64) -> O
 /// Whether a stop with this grace period must be cut short.
 pub fn shortens_grace(pod: Option<&Object>, grace_seconds: i64) -> bool {
     let Some(pod) = pod else { return grace_seconds > 0 };
-    pod.is_deleting() && deletion_grace(pod) < grace_seconds
+    pod.is_deleting() && deletion_grace_seconds(pod) < grace_seconds
         || containers::stop_grace_seconds(pod)
             .is_some_and(|seconds| seconds < grace_seconds && !is_terminal(pod))
 }
 
 /// The remaining grace period, but at least [`LAST_GRACE_SECONDS`].
 fn remaining_grace(pod: &Object, facts: &ObservedPod) -> i64 {
-    let grace = deletion_grace(pod);
+    let grace = deletion_grace_seconds(pod);
     let end = pod.meta().deletion_timestamp().timestamp();
     let remaining = end.map_or(grace, |end| end.as_second() - facts.now.div_euclid(1_000));
     remaining.clamp(grace.min(LAST_GRACE_SECONDS), grace)
@@ -321,7 +323,7 @@ fn remaining_grace(pod: &Object, facts: &ObservedPod) -> i64 {
 fn plan_removal(pod: Option<&Object>, facts: &ObservedPod, grace_seconds: i64, deletes_object: bool) -> Step {
     if let Some(stop) = next_stop(pod, facts, grace_seconds) {
         stop
-    } else if facts.known {
+    } else if facts.exists_in_runtime {
         Step::Remove
     } else if deletes_object {
         Step::Forget
@@ -346,20 +348,20 @@ fn plan_stopped(pod: &Object, facts: &ObservedPod, grace_seconds: i64) -> Step {
 
 /// Stops the running containers and keeps the pod.
 fn plan_halt(pod: &Object, facts: &ObservedPod) -> Step {
-    next_stop(Some(pod), facts, termination_grace(pod)).unwrap_or(Step::Wait { until: None })
+    next_stop(Some(pod), facts, termination_grace_seconds(pod)).unwrap_or(Step::Wait { until: None })
 }
 
 /// Stops what still runs in a pod that has ended, as after an eviction, and then releases its resources.
 fn plan_ended(pod: &Object, facts: &ObservedPod) -> Step {
     let is_container = pod.annotation_is_true(containers::CONTAINER);
-    if let Some(stop) = next_stop(Some(pod), facts, termination_grace(pod)) {
+    if let Some(stop) = next_stop(Some(pod), facts, termination_grace_seconds(pod)) {
         stop
     } else if is_container && facts.attached {
         // A Docker-style container keeps its files, because it may be started again.
         Step::Detach
     } else if is_container {
         Step::Wait { until: None }
-    } else if facts.known && !facts.released {
+    } else if facts.exists_in_runtime && !facts.released {
         Step::Release
     } else {
         Step::Wait { until: None }
@@ -450,7 +452,7 @@ pub fn backing_off<'a>(pod: &'a Object, facts: &'a ObservedPod) -> impl Iterator
 }
 
 fn has_started(name: &str, facts: &ObservedPod) -> bool {
-    facts.containers.iter().any(|container| container.name == name && container.started)
+    facts.containers.iter().any(|container| container.name == name && container.is_started)
 }
 
 enum ContainerPlan {
@@ -483,12 +485,12 @@ fn plan_container(pod: &Object, name: &str, policy: RestartPolicy<'_>, facts: &O
         // A start replaces the partial attempt too, and keeps the container's files.
         ContainerState::Stale if pod.annotation_is_true(containers::CONTAINER) => start(observed.attempt),
         ContainerState::Stale => ContainerPlan::Do(Step::Discard { container: name.into() }),
-        ContainerState::Running { .. } if observed.replaced => ContainerPlan::Do(Step::Stop {
+        ContainerState::Running { .. } if observed.needs_replacement => ContainerPlan::Do(Step::Stop {
             containers: vec![name.into()],
             grace_seconds: containers::restart_grace_seconds(pod),
         }),
         ContainerState::Running { .. } => ContainerPlan::Later(None),
-        ContainerState::Exited { .. } if observed.replaced => start(observed.attempt + 1),
+        ContainerState::Exited { .. } if observed.needs_replacement => start(observed.attempt + 1),
         ContainerState::Exited { .. } if containers::is_last_attempt(pod, observed.attempt) => {
             ContainerPlan::Done
         }

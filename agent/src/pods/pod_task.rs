@@ -31,7 +31,7 @@ use runtime::state::{ContainerStatus, Exit, PodState};
 use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tracing::{Span, debug, info};
 
-use super::fields::{self, termination_grace};
+use super::fields::{self, termination_grace_seconds};
 use super::lost;
 use super::plan::{self, ObservedPod, Step, StopReason};
 use super::probes::{Effect, Input, ProbeId, Probes};
@@ -47,7 +47,7 @@ use crate::pods::PodHost;
 use crate::store::{Subscription, TransactionBuilder, decode_object};
 use error::{ActionError, failed};
 use lookups::Lookups;
-use observing::{is_already_attached, observe, running, running_states};
+use observing::{is_already_attached, observe, running_for_probes, running_states};
 use starting::{Starts, Work};
 use stopping::{Stops, Turn};
 
@@ -74,9 +74,9 @@ pub struct PodTask {
     /// The runtime has a copy of the pod's object.
     is_saved: bool,
     /// When this task first saw that the pod is being deleted.
-    deletion_seen: Option<jiff::Timestamp>,
+    deletion_seen_at: Option<jiff::Timestamp>,
     /// How often the pod has been thawed.
-    thaws: u32,
+    thaw_count: u32,
     /// The failure that was logged last, for each container and for the whole pod. It is not logged again.
     logged_failures: BTreeMap<Option<String>, String>,
     /// The last object seen: a pod whose object is gone still has a name for messages.
@@ -102,16 +102,16 @@ pub struct PodTask {
     health_checker: Option<health::HealthChecker>,
     /// The UID of the pod that `probes` was built from.
     probed_uid: Option<String>,
-    ended_probes: mpsc::UnboundedReceiver<Input>,
-    probe_ended: mpsc::UnboundedSender<Input>,
+    probe_result_receiver: mpsc::UnboundedReceiver<Input>,
+    probe_result_sender: mpsc::UnboundedSender<Input>,
     probe_results: Vec<Input>,
     /// A hash of the files in each container's generated volumes.
     file_hashes: BTreeMap<ContainerName, u64>,
     /// Held by the task that updates those files.
-    updating_files: Arc<Mutex<()>>,
+    file_update_lock: Arc<Mutex<()>>,
     starts: Starts,
-    ended_starts: mpsc::UnboundedReceiver<Box<starting::StartResult>>,
-    start_ended: mpsc::UnboundedSender<Box<starting::StartResult>>,
+    start_result_receiver: mpsc::UnboundedReceiver<Box<starting::StartResult>>,
+    start_result_sender: mpsc::UnboundedSender<Box<starting::StartResult>>,
     stops: Stops,
     lookups: Lookups,
     tokens: PodTokens,
@@ -144,8 +144,8 @@ impl PodTask {
             wake,
             shared,
             is_saved: false,
-            deletion_seen: None,
-            thaws: 0,
+            deletion_seen_at: None,
+            thaw_count: 0,
             logged_failures: BTreeMap::new(),
             last_pod: None,
             waiting: BTreeMap::new(),
@@ -161,14 +161,14 @@ impl PodTask {
             probes: Probes::default(),
             health_checker: None,
             probed_uid: None,
-            ended_probes,
-            probe_ended,
+            probe_result_receiver: ended_probes,
+            probe_result_sender: probe_ended,
             probe_results: Vec::new(),
             file_hashes: BTreeMap::new(),
-            updating_files: Arc::default(),
+            file_update_lock: Arc::default(),
             starts: Starts::default(),
-            ended_starts,
-            start_ended,
+            start_result_receiver: ended_starts,
+            start_result_sender: start_ended,
             stops: Stops::default(),
         }
     }
@@ -185,12 +185,12 @@ impl PodTask {
         }
         self.subscribe();
 
-        while self.pass().await.is_continue() {}
+        while self.sync_once().await.is_continue() {}
     }
 
     /// Observes the pod, reports its status, and takes one step or waits. Breaks once the pod is gone.
-    async fn pass(&mut self) -> ControlFlow<()> {
-        while let Ok(start_result) = self.ended_starts.try_recv() {
+    async fn sync_once(&mut self) -> ControlFlow<()> {
+        while let Ok(start_result) = self.start_result_receiver.try_recv() {
             self.finish_start(*start_result).await;
         }
 
@@ -206,7 +206,7 @@ impl PodTask {
         let pod = pod.as_ref();
 
         self.starts.follow(state, clock::millis());
-        self.stops.follow(state);
+        self.stops.remove_exited(state);
         if let Some(pod) = pod {
             if self.last_pod.replace(pod.clone()).is_none() {
                 Span::current().record("name", tracing::field::display(self.display_name()));
@@ -216,12 +216,12 @@ impl PodTask {
         }
 
         if state.is_some() && self.host.runtime.is_frozen(&self.uid) {
-            self.while_frozen(pod).await;
+            self.sync_frozen_pod(pod).await;
             return ControlFlow::Continue(());
         }
-        self.follow_thaws(pod);
+        self.reset_probes_after_thaw(pod);
 
-        let mut facts = self.facts(pod, state);
+        let mut facts = self.observe_pod(pod, state);
         let deadline = pod.and_then(|pod| local_deadline(pod, facts.now));
         let is_past_deadline = deadline.is_some_and(|at| at <= facts.now);
         if self.fail_if_due(pod, state, is_past_deadline).await {
@@ -231,10 +231,10 @@ impl PodTask {
             self.starts.cancel_all();
         }
 
-        let visible_state = state.map(|state| self.starts.visible(state));
+        let visible_state = state.map(|state| self.starts.visible_state(state));
         self.check_health(pod, visible_state.as_ref());
         let probed_pod = if facts.paused { None } else { pod };
-        self.probe(probed_pod, visible_state.as_ref());
+        self.run_due_probes(probed_pod, visible_state.as_ref());
 
         let step = self.next_step(pod, &mut facts);
         // Before the status is written, which takes long without a quorum.
@@ -244,7 +244,7 @@ impl PodTask {
         }
 
         match step {
-            Step::Wait { .. } if pod.is_none() && !facts.known && self.starts.is_idle() => {
+            Step::Wait { .. } if pod.is_none() && !facts.exists_in_runtime && self.starts.is_idle() => {
                 return ControlFlow::Break(());
             }
             Step::Wait { until } => self.wait_until(until.into_iter().chain(deadline).min()).await,
@@ -257,8 +257,8 @@ impl PodTask {
         ControlFlow::Continue(())
     }
 
-    fn facts(&self, pod: Option<&Object>, state: Option<&PodState>) -> ObservedPod {
-        let first_container = pod.and_then(|pod| status::first(pod, state));
+    fn observe_pod(&self, pod: Option<&Object>, state: Option<&PodState>) -> ObservedPod {
+        let first_container = pod.and_then(|pod| status::first_container_state(pod, state));
 
         let mut facts = observe(pod, state, &self.restart_streaks, clock::wall().as_millisecond());
         facts.sandboxed &= self.attached;
@@ -288,7 +288,7 @@ impl PodTask {
             return false;
         };
 
-        self.fail(pod, reason, message).await;
+        self.mark_failed(pod, reason, message).await;
         true
     }
 
@@ -297,7 +297,7 @@ impl PodTask {
         facts.activities = self.stops.activities().chain(self.starts.activities()).collect();
         for container in &mut facts.containers {
             let is_running = matches!(container.state, plan::ContainerState::Running { .. });
-            container.started = is_running && self.probes.is_started(&container.name);
+            container.is_started = is_running && self.probes.is_started(&container.name);
         }
 
         match plan::next(pod, facts) {
@@ -331,10 +331,10 @@ impl PodTask {
 
     /// Updates the pod's status, networks and generated files.
     async fn maintain(&mut self, pod: &Object, state: Option<&PodState>, facts: &ObservedPod) {
-        self.report(pod, state).await;
+        self.report_status(pod, state).await;
         self.report_back_off(pod, facts);
-        self.follow_networks(pod, state).await;
-        self.follow_files(pod, state).await;
+        self.sync_networks(pod, state).await;
+        self.update_generated_files(pod, state).await;
 
         if docker_style::is_due_for_removal(pod) {
             self.remove_object(pod).await;
@@ -343,7 +343,7 @@ impl PodTask {
 
     async fn take_step(&mut self, step: &Step, pod: Option<&Object>, state: Option<&PodState>) {
         let started_ms = clock::millis();
-        let result = self.act(step, pod).await;
+        let result = self.execute_step(step, pod).await;
         let took_ms = clock::millis().saturating_sub(started_ms);
         debug!(?step, took_ms, done = result.is_ok(), "step");
 
@@ -357,12 +357,12 @@ impl PodTask {
                 if let Some(pod) = pod
                     && let Some((reason, message)) = self.rejection(pod, &error) =>
             {
-                self.fail(pod, reason, &message).await;
+                self.mark_failed(pod, reason, &message).await;
             }
             Err(error) => {
                 self.record_failure(None, &error).await;
                 if let (ActionError::Container { .. }, Some(pod)) = (&error, pod) {
-                    self.report(pod, state).await;
+                    self.report_status(pod, state).await;
                 }
                 self.back_off().await;
             }
@@ -370,7 +370,7 @@ impl PodTask {
     }
 
     /// A frozen pod is neither probed nor restarted. Once it is replaced, it is killed without running again.
-    async fn while_frozen(&mut self, pod: Option<&Object>) {
+    async fn sync_frozen_pod(&mut self, pod: Option<&Object>) {
         if pod.is_some_and(|pod| !control::fencing::is_force_deleted(pod)) {
             return self.wait_for_change(MAX_RETRY_DELAY).await;
         }
@@ -378,14 +378,14 @@ impl PodTask {
         info!(pod = %self.display_name(), "killing a frozen pod that has been replaced");
         self.starts.cancel_all();
 
-        if let Err(error) = self.act(&Step::Remove, pod).await {
+        if let Err(error) = self.execute_step(&Step::Remove, pod).await {
             self.record_failure(None, &error).await;
             self.back_off().await;
         }
     }
 
     /// Runs the probes that are due, and stops the containers that have failed one.
-    fn probe(&mut self, pod: Option<&Object>, state: Option<&PodState>) {
+    fn run_due_probes(&mut self, pod: Option<&Object>, state: Option<&PodState>) {
         let Some(pod) = pod.filter(|pod| !Pod::of(pod).has_ended()) else {
             // The probes of a pod that has ended must not wake this task.
             self.probes = Probes::default();
@@ -398,10 +398,10 @@ impl PodTask {
             self.probed_uid = Some(pod.uid().to_string());
         }
 
-        let mut inputs = vec![Input::Running(running(pod, state))];
+        let mut inputs = vec![Input::Running(running_for_probes(pod, state))];
         inputs.extend(self.stops.probe_inputs());
         inputs.append(&mut self.probe_results);
-        while let Ok(probe_result) = self.ended_probes.try_recv() {
+        while let Ok(probe_result) = self.probe_result_receiver.try_recv() {
             inputs.push(probe_result);
         }
 
@@ -417,11 +417,13 @@ impl PodTask {
                             "probe failed"
                         );
                         let message = format!("{} probe failed: {message}", probe_id.kind.as_str());
-                        Report::warning(Pod::KIND, pod, "Unhealthy", &message).send_later(&self.cluster);
+                        Report::warning(Pod::KIND, pod, "Unhealthy", &message)
+                            .send_in_background(&self.cluster);
                     }
                     Effect::Warning { which: probe_id, message } => {
                         let message = format!("{} probe warning: {message}", probe_id.kind.as_str());
-                        Report::warning(Pod::KIND, pod, "ProbeWarning", &message).send_later(&self.cluster);
+                        Report::warning(Pod::KIND, pod, "ProbeWarning", &message)
+                            .send_in_background(&self.cluster);
                     }
                     Effect::Restart { which: probe_id } => self.stop_unhealthy(pod, state, &probe_id),
                 }
@@ -437,7 +439,8 @@ impl PodTask {
         }
 
         let probe = probe_id.kind.of(fields::container(pod, &probe_id.container));
-        let grace_seconds = probe.termination_grace_period_seconds().unwrap_or(termination_grace(pod));
+        let grace_seconds =
+            probe.termination_grace_period_seconds().unwrap_or(termination_grace_seconds(pod));
         if let Some(container) =
             running_states(state).find(|container| container.name.as_str() == probe_id.container)
         {
@@ -447,9 +450,9 @@ impl PodTask {
 
     fn begin_probe(&self, pod: &Object, probe_id: ProbeId) {
         let container = fields::container(pod, &probe_id.container);
-        let target = self.target(pod, container, probe_id.kind.of(container).into());
+        let target = self.probe_target(pod, container, probe_id.kind.of(container).into());
         let runtime = self.host.runtime.clone();
-        let result_sender = self.probe_ended.clone();
+        let result_sender = self.probe_result_sender.clone();
         clock::spawn_in_span(async move {
             let outcome = probing::run_probe(&runtime, &target).await;
             // The pod's task may have ended meanwhile.
@@ -486,8 +489,8 @@ impl PodTask {
             Ok(()) = self.changes.changed() => self.starts.retry_now(),
             Some(message) = self.limit_violations.recv() => self.pending_eviction = Some(message),
             () = self.wake.notified() => self.starts.retry_now(),
-            Some(result) = self.ended_starts.recv() => self.finish_start(*result).await,
-            Some(result) = self.ended_probes.recv() => self.probe_results.push(result),
+            Some(result) = self.start_result_receiver.recv() => self.finish_start(*result).await,
+            Some(result) = self.probe_result_receiver.recv() => self.probe_results.push(result),
             () = tokio::time::sleep(timeout) => {}
         }
     }
@@ -503,7 +506,7 @@ impl PodTask {
         self.wait_for_change(retry_delay(self.failures)).await;
     }
 
-    async fn act(&mut self, step: &Step, pod: Option<&Object>) -> Result<(), ActionError> {
+    async fn execute_step(&mut self, step: &Step, pod: Option<&Object>) -> Result<(), ActionError> {
         let runtime = &self.host.runtime;
         let require_pod = || pod.ok_or_else(|| failed("the pod was removed"));
 
@@ -541,13 +544,13 @@ impl PodTask {
                 self.host.addresses.release(self.uid.as_str());
                 Ok(())
             }
-            Step::Forget => self.forget().await,
+            Step::Forget => self.delete_object().await,
             Step::Stop { .. } | Step::Wait { .. } => Ok(()),
         }
     }
 
     /// Deletes the object of a pod that has gone from this node, if it is still the same pod.
-    async fn forget(&self) -> Result<(), ActionError> {
+    async fn delete_object(&self) -> Result<(), ActionError> {
         let Some(pod) = &self.last_pod else { return Ok(()) };
         let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
         let view = self.cluster.store.view();
@@ -597,7 +600,7 @@ fn log_restart(step: &Step, state: Option<&PodState>, facts: &ObservedPod) {
         exit_code = exit.code,
         exit_reason = ?exit.reason,
         oom_killed = exit.oom_killed,
-        image_changed = facts.containers.iter().any(|fact| fact.name == *name && fact.replaced),
+        image_changed = facts.containers.iter().any(|fact| fact.name == *name && fact.needs_replacement),
         "restarting a container"
     );
 }

@@ -27,8 +27,8 @@ const SIGNIFICANT_BYTES: u64 = 1 << 20;
 struct Candidate {
     uid: PodUid,
     priority: i64,
-    used: u64,
-    requested: u64,
+    used_bytes: u64,
+    requested_bytes: u64,
     is_growing: bool,
     is_evictable: bool,
     /// A Docker-style container: it is only stopped, which frees nothing.
@@ -53,11 +53,16 @@ pub(super) async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, shared: Ar
 
         let pods = candidates(&cluster.store, &runtime, previous_usage.as_ref()).await;
         // The first check only records the usage, from which growth is measured.
-        if previous_usage.replace(pods.iter().map(|pod| (pod.uid.clone(), pod.used)).collect()).is_none() {
+        if previous_usage
+            .replace(pods.iter().map(|pod| (pod.uid.clone(), pod.used_bytes)).collect())
+            .is_none()
+        {
             continue;
         }
 
-        if let Some(Candidate { uid, used, requested, .. }) = victim(pods, reserve, free) {
+        if let Some(Candidate { uid, used_bytes: used, requested_bytes: requested, .. }) =
+            choose_victim(pods, reserve, free)
+        {
             let message = format!(
                 "The node's disk is almost full. The pod uses {used} bytes of ephemeral-storage, and requests {requested}."
             );
@@ -88,8 +93,8 @@ async fn candidates(
         let keeps_files = pod.annotation_is_true(containers::CONTAINER);
         candidate_pods.push(Candidate {
             priority,
-            used,
-            requested: limits::storage_request(&pod),
+            used_bytes: used,
+            requested_bytes: limits::storage_request(&pod),
             is_growing: previous_bytes
                 .is_some_and(|previous_bytes| used >= previous_bytes + SIGNIFICANT_BYTES),
             is_evictable: !api::priority::is_critical(&pod) && limits::is_evictable(&state, &pod),
@@ -104,22 +109,22 @@ async fn candidates(
 
 /// The next pod to evict, in the kubelet's order, among those that are to blame. None if evicting them all would
 /// not restore the `reserve` of free bytes.
-fn victim(mut pods: Vec<Candidate>, reserve: u64, free: u64) -> Option<Candidate> {
-    pods.retain(|pod| pod.used >= (reserve / 10).max(SIGNIFICANT_BYTES));
+fn choose_victim(mut pods: Vec<Candidate>, reserve: u64, free: u64) -> Option<Candidate> {
+    pods.retain(|pod| pod.used_bytes >= (reserve / 10).max(SIGNIFICANT_BYTES));
     if pods.iter().any(|pod| pod.is_leaving) {
         return None;
     }
 
     // An idle pod is not evicted because of a larger one whose files cannot be freed.
     let largest_unfreeable =
-        pods.iter().filter(|pod| !pod.is_evictable || pod.keeps_files).map(|pod| pod.used).max();
-    pods.retain(|pod| pod.is_evictable && (pod.is_growing || Some(pod.used) > largest_unfreeable));
+        pods.iter().filter(|pod| !pod.is_evictable || pod.keeps_files).map(|pod| pod.used_bytes).max();
+    pods.retain(|pod| pod.is_evictable && (pod.is_growing || Some(pod.used_bytes) > largest_unfreeable));
 
-    if pods.iter().map(|pod| pod.used).sum::<u64>() + free < reserve {
+    if pods.iter().map(|pod| pod.used_bytes).sum::<u64>() + free < reserve {
         return None;
     }
 
-    let excess = |pod: &Candidate| i128::from(pod.used) - i128::from(pod.requested);
+    let excess = |pod: &Candidate| i128::from(pod.used_bytes) - i128::from(pod.requested_bytes);
     // Pods above their request come first, then those of lower priority, then the larger excess.
     pods.into_iter().min_by_key(|pod| (excess(pod) <= 0, pod.priority, Reverse(excess(pod))))
 }
@@ -133,8 +138,8 @@ mod tests {
         Candidate {
             uid: PodUid::new(name).unwrap(),
             priority,
-            used: used << 20,
-            requested: requested << 20,
+            used_bytes: used << 20,
+            requested_bytes: requested << 20,
             is_growing: name.contains("growing"),
             is_evictable: name != "exempt",
             keeps_files: name.contains("container"),
@@ -143,17 +148,20 @@ mod tests {
     }
 
     /// The victim when 100 of 400 MiB are missing.
-    fn first(pods: Vec<Candidate>) -> String {
-        victim(pods, 400 << 20, 300 << 20).map(|pod| pod.uid.to_string()).unwrap_or_default()
+    fn victim_name(pods: Vec<Candidate>) -> String {
+        choose_victim(pods, 400 << 20, 300 << 20).map(|pod| pod.uid.to_string()).unwrap_or_default()
     }
 
     #[test]
     fn pods_are_evicted_in_order_and_only_if_that_relieves_the_disk() {
-        assert_eq!(first(vec![pod("within", 0, 500, 600), pod("above", 9, 50, 0)]), "above");
-        assert_eq!(first(vec![pod("high", 9, 500, 0), pod("low", 0, 50, 0), pod("tiny", -1, 39, 0)]), "low");
-        assert_eq!(first(vec![pod("small", 0, 50, 0), pod("large", 0, 500, 0)]), "large");
-        assert_eq!(first(vec![pod("small", 0, 50, 0)]), "");
-        assert_eq!(first(vec![pod("leaving", 0, 500, 0), pod("next", 0, 500, 0)]), "");
+        assert_eq!(victim_name(vec![pod("within", 0, 500, 600), pod("above", 9, 50, 0)]), "above");
+        assert_eq!(
+            victim_name(vec![pod("high", 9, 500, 0), pod("low", 0, 50, 0), pod("tiny", -1, 39, 0)]),
+            "low"
+        );
+        assert_eq!(victim_name(vec![pod("small", 0, 50, 0), pod("large", 0, 500, 0)]), "large");
+        assert_eq!(victim_name(vec![pod("small", 0, 50, 0)]), "");
+        assert_eq!(victim_name(vec![pod("leaving", 0, 500, 0), pod("next", 0, 500, 0)]), "");
     }
 
     #[test]
@@ -161,10 +169,10 @@ mod tests {
         for (largest, evicted) in
             [("exempt", ""), ("container", ""), ("growing-container", "growing-container")]
         {
-            assert_eq!(first(vec![pod(largest, 0, 500, 0), pod("quiet", -1, 200, 0)]), evicted);
+            assert_eq!(victim_name(vec![pod(largest, 0, 500, 0), pod("quiet", -1, 200, 0)]), evicted);
         }
 
-        assert_eq!(first(vec![pod("container", 0, 500, 0), pod("growing", 0, 200, 0)]), "growing");
-        assert_eq!(first(vec![pod("container", 0, 100, 0), pod("larger", 0, 200, 0)]), "larger");
+        assert_eq!(victim_name(vec![pod("container", 0, 500, 0), pod("growing", 0, 200, 0)]), "growing");
+        assert_eq!(victim_name(vec![pod("container", 0, 100, 0), pod("larger", 0, 200, 0)]), "larger");
     }
 }

@@ -101,16 +101,16 @@ pub enum Effect {
 struct Timing {
     delay_ms: u64,
     period_ms: u64,
-    successes: u32,
-    failures: u32,
+    success_threshold: u32,
+    failure_threshold: u32,
 }
 
 #[derive(Debug, Default)]
 struct ProbeState {
     /// When the next probe is due; `None` while one is in flight.
     due: Option<u64>,
-    succeeded: u32,
-    failed: u32,
+    success_streak: u32,
+    failure_streak: u32,
     /// The message of its last failure or warning.
     last_message: String,
 }
@@ -120,7 +120,7 @@ struct ContainerProbes {
     attempt: u32,
     started: bool,
     ready: bool,
-    tracks: BTreeMap<Kind, ProbeState>,
+    by_kind: BTreeMap<Kind, ProbeState>,
 }
 
 /// All probes of a pod.
@@ -158,7 +158,7 @@ impl Probes {
         self.containers
             .values()
             .flat_map(|container_probes| {
-                container_probes.tracks.values().filter_map(|probe_state| probe_state.due)
+                container_probes.by_kind.values().filter_map(|probe_state| probe_state.due)
             })
             .min()
     }
@@ -166,19 +166,19 @@ impl Probes {
     pub fn handle(&mut self, now: u64, input: Input) -> Vec<Effect> {
         let mut effects = match input {
             Input::Running(running) => {
-                self.follow(now, running);
+                self.track_running(now, running);
                 Vec::new()
             }
             Input::Stopping(container) => {
                 if let Some(container_probes) = self.containers.get_mut(&container) {
-                    container_probes.tracks.retain(|kind, _| *kind == Kind::Readiness);
+                    container_probes.by_kind.retain(|kind, _| *kind == Kind::Readiness);
                 }
                 Vec::new()
             }
             Input::Abandoned(container) => {
                 if let Some(container_probes) = self.containers.get_mut(&container) {
                     container_probes.started = false;
-                    container_probes.tracks.clear();
+                    container_probes.by_kind.clear();
                 }
                 Vec::new()
             }
@@ -189,7 +189,7 @@ impl Probes {
         effects
     }
 
-    fn follow(&mut self, now: u64, running: Vec<Running>) {
+    fn track_running(&mut self, now: u64, running: Vec<Running>) {
         self.containers.retain(|name, container_probes| {
             running
                 .iter()
@@ -206,7 +206,7 @@ impl Probes {
                 attempt,
                 started: was_started || !has_probe(Kind::Startup),
                 ready: was_ready || !has_probe(Kind::Readiness),
-                tracks: BTreeMap::new(),
+                by_kind: BTreeMap::new(),
             };
 
             for kind in KINDS {
@@ -217,7 +217,7 @@ impl Probes {
                 // A previous agent's result is valid for one period: this one may still be setting up its network.
                 let first_delay_ms = if was_ready { timing.period_ms } else { timing.delay_ms };
                 let due = (!is_inactive).then_some(now + first_delay_ms);
-                container_probes.tracks.insert(kind, ProbeState { due, ..ProbeState::default() });
+                container_probes.by_kind.insert(kind, ProbeState { due, ..ProbeState::default() });
             }
 
             self.containers.insert(container, container_probes);
@@ -240,7 +240,7 @@ impl Probes {
             return Vec::new();
         }
 
-        let Some(probe_state) = container_probes.tracks.get_mut(&probe_id.kind) else { return Vec::new() };
+        let Some(probe_state) = container_probes.by_kind.get_mut(&probe_id.kind) else { return Vec::new() };
         probe_state.due = Some(now + timing.period_ms);
 
         match outcome {
@@ -253,19 +253,19 @@ impl Probes {
                     effects.push(Effect::Warning { which: probe_id.clone(), message });
                 }
 
-                probe_state.succeeded = probe_state.succeeded.saturating_add(1);
-                probe_state.failed = 0;
-                if probe_state.succeeded >= timing.successes {
+                probe_state.success_streak = probe_state.success_streak.saturating_add(1);
+                probe_state.failure_streak = 0;
+                if probe_state.success_streak >= timing.success_threshold {
                     container_probes.record_success(now, probe_id.kind);
                 }
                 effects
             }
             Err(message) => {
-                probe_state.failed = probe_state.failed.saturating_add(1);
-                probe_state.succeeded = 0;
+                probe_state.failure_streak = probe_state.failure_streak.saturating_add(1);
+                probe_state.success_streak = 0;
 
-                let failure_streak = probe_state.failed;
-                let has_reached_threshold = probe_state.failed >= timing.failures;
+                let failure_streak = probe_state.failure_streak;
+                let has_reached_threshold = probe_state.failure_streak >= timing.failure_threshold;
 
                 let mut effects = Vec::new();
                 if failure_streak == 1 || probe_state.last_message != message {
@@ -276,7 +276,7 @@ impl Probes {
                 if has_reached_threshold && probe_id.kind == Kind::Readiness {
                     container_probes.ready = false;
                 } else if has_reached_threshold {
-                    probe_state.failed = 0;
+                    probe_state.failure_streak = 0;
                     effects.push(Effect::Restart { which: probe_id });
                 }
 
@@ -287,7 +287,7 @@ impl Probes {
 
     fn begin_due(&mut self, now: u64, effects: &mut Vec<Effect>) {
         for (name, container_probes) in &mut self.containers {
-            for (kind, probe_state) in &mut container_probes.tracks {
+            for (kind, probe_state) in &mut container_probes.by_kind {
                 if probe_state.due.is_some_and(|due| due <= now) {
                     probe_state.due = None;
                     let container = name.clone();
@@ -304,7 +304,7 @@ impl ContainerProbes {
         match kind {
             Kind::Startup => {
                 self.started = true;
-                for (kind, probe_state) in &mut self.tracks {
+                for (kind, probe_state) in &mut self.by_kind {
                     probe_state.due = (*kind != Kind::Startup).then_some(now);
                 }
             }
@@ -321,8 +321,8 @@ fn timing(probe: Probe<'_>) -> Timing {
     Timing {
         delay_ms: number(Some(probe.initial_delay_seconds()), 0).saturating_mul(1000),
         period_ms: number(probe.period_seconds(), 10).max(1).saturating_mul(1000),
-        successes: count(Some(probe.success_threshold()), 1),
-        failures: count(probe.failure_threshold(), 3),
+        success_threshold: count(Some(probe.success_threshold()), 1),
+        failure_threshold: count(probe.failure_threshold(), 3),
     }
 }
 
@@ -345,7 +345,7 @@ mod tests {
         probe
     }
 
-    fn up(attempt: u32, was_ready: bool) -> Input {
+    fn running_input(attempt: u32, was_ready: bool) -> Input {
         Input::Running(vec![Running { container: "a".into(), attempt, was_started: was_ready, was_ready }])
     }
 
@@ -367,7 +367,7 @@ mod tests {
     #[test]
     fn container_without_probes_is_ready() {
         let mut probes = probes(json!({}));
-        assert_eq!(probes.handle(0, up(0, false)), []);
+        assert_eq!(probes.handle(0, running_input(0, false)), []);
         assert!(probes.is_ready("a") && probes.is_started("a"));
         assert_eq!(probes.next_due(), None);
     }
@@ -377,15 +377,15 @@ mod tests {
         let mut probes = probes(
             json!({"readinessProbe": probe(json!({"initialDelaySeconds": 5, "successThreshold": 2}))}),
         );
-        assert_eq!(probes.handle(1_000, up(0, false)), []);
+        assert_eq!(probes.handle(1_000, running_input(0, false)), []);
         assert!(!probes.is_ready("a") && probes.is_started("a"));
         assert_eq!(probes.next_due(), Some(6_000));
-        assert_eq!(probes.handle(6_000, up(0, false)), begins(Kind::Readiness));
+        assert_eq!(probes.handle(6_000, running_input(0, false)), begins(Kind::Readiness));
         assert_eq!(probes.next_due(), None, "one at a time");
 
         probes.handle(6_100, ended(Kind::Readiness, true));
         assert!(!probes.is_ready("a"));
-        assert_eq!(probes.handle(16_100, up(0, false)), begins(Kind::Readiness));
+        assert_eq!(probes.handle(16_100, running_input(0, false)), begins(Kind::Readiness));
 
         probes.handle(16_200, ended(Kind::Readiness, true));
         assert!(probes.is_ready("a"));
@@ -404,7 +404,7 @@ mod tests {
     #[test]
     fn liveness_restarts_after_enough_failures_in_a_row() {
         let mut probes = probes(json!({"livenessProbe": probe(json!({}))}));
-        assert_eq!(probes.handle(0, up(0, false)), begins(Kind::Liveness));
+        assert_eq!(probes.handle(0, running_input(0, false)), begins(Kind::Liveness));
         assert!(probes.is_ready("a"));
 
         probes.handle(1, ended(Kind::Liveness, false));
@@ -422,7 +422,7 @@ mod tests {
         let mut probes = probes(json!({"readinessProbe": probe(json!({}))}));
         let warned =
             Input::Ended { which: which(Kind::Readiness), outcome: Ok(Success::Warning("why".into())) };
-        probes.handle(0, up(0, false));
+        probes.handle(0, running_input(0, false));
 
         assert!(matches!(probes.handle(1, warned.clone())[..], [Effect::Warning { .. }]));
         assert!(probes.is_ready("a"));
@@ -433,7 +433,7 @@ mod tests {
     fn only_the_readiness_of_a_stopping_container_is_probed() {
         let mut probes =
             probes(json!({"readinessProbe": probe(json!({})), "livenessProbe": probe(json!({}))}));
-        probes.handle(0, up(0, true));
+        probes.handle(0, running_input(0, true));
 
         assert_eq!(probes.handle(10_000, Input::Stopping("a".into())), begins(Kind::Readiness));
         assert!(probes.is_ready("a"));
@@ -448,7 +448,7 @@ mod tests {
     #[test]
     fn abandoned_attempt_never_becomes_ready() {
         let mut probes = probes(json!({"startupProbe": probe(json!({}))}));
-        probes.handle(0, up(0, false));
+        probes.handle(0, running_input(0, false));
         probes.handle(0, Input::Abandoned("a".into()));
 
         probes.handle(1, ended(Kind::Startup, true));
@@ -459,7 +459,7 @@ mod tests {
     fn other_probes_wait_for_the_startup_probe() {
         let container_spec = json!({"startupProbe": probe(json!({})), "readinessProbe": probe(json!({})), "livenessProbe": probe(json!({}))});
         let mut probes = probes(container_spec);
-        assert_eq!(probes.handle(0, up(0, false)), begins(Kind::Startup));
+        assert_eq!(probes.handle(0, running_input(0, false)), begins(Kind::Startup));
         assert!(!probes.is_started("a"));
 
         probes.handle(1, ended(Kind::Startup, false));
@@ -470,7 +470,7 @@ mod tests {
         probes.handle(3, ended(Kind::Readiness, true));
         assert!(probes.is_ready("a"));
         assert_eq!(
-            probes.handle(100_000, up(0, false)),
+            probes.handle(100_000, running_input(0, false)),
             begins(Kind::Readiness),
             "the start is not probed again"
         );
@@ -479,7 +479,7 @@ mod tests {
     #[test]
     fn failing_startup_probe_restarts_the_container() {
         let mut probes = probes(json!({"startupProbe": probe(json!({}))}));
-        probes.handle(0, up(0, false));
+        probes.handle(0, running_input(0, false));
         probes.handle(1, ended(Kind::Startup, false));
         let effects = probes.handle(2, ended(Kind::Startup, false));
         assert_eq!(effects, [Effect::Restart { which: which(Kind::Startup) }]);
@@ -488,9 +488,9 @@ mod tests {
     #[test]
     fn results_of_an_earlier_attempt_are_ignored() {
         let mut probes = probes(json!({"readinessProbe": probe(json!({}))}));
-        probes.handle(0, up(0, false));
+        probes.handle(0, running_input(0, false));
         let new = ProbeId { attempt: 1, ..which(Kind::Readiness) };
-        assert_eq!(probes.handle(1, up(1, false)), [Effect::Probe(new)]);
+        assert_eq!(probes.handle(1, running_input(1, false)), [Effect::Probe(new)]);
 
         probes.handle(2, ended(Kind::Readiness, true));
         assert!(!probes.is_ready("a"));
@@ -501,8 +501,8 @@ mod tests {
     fn readiness_survives_an_agent_restart() {
         let container_spec = json!({"startupProbe": probe(json!({})), "readinessProbe": probe(json!({}))});
         let mut probes = probes(container_spec);
-        assert_eq!(probes.handle(0, up(0, true)), []);
+        assert_eq!(probes.handle(0, running_input(0, true)), []);
         assert!(probes.is_ready("a") && probes.is_started("a"));
-        assert_eq!(probes.handle(10_000, up(0, true)), begins(Kind::Readiness), "after a period");
+        assert_eq!(probes.handle(10_000, running_input(0, true)), begins(Kind::Readiness), "after a period");
     }
 }

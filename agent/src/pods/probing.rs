@@ -64,13 +64,13 @@ pub async fn run_action(runtime: &Runtime, target: &Target) -> Result<Success, S
 
 async fn connect(target: &Target, host: &str, port_spec: IntOrString<'_>) -> Result<TcpStream, String> {
     let host = non_empty(host).unwrap_or(&target.address);
-    let port = port(Container::new(&target.container), port_spec);
+    let port = resolve_port(Container::new(&target.container), port_spec);
     let port = port.ok_or_else(|| format!("port {} not found", port_spec.json()))?;
     TcpStream::connect((host, port)).await.map_err(|error| format!("{host}:{port}: {error}"))
 }
 
 /// A number, or the name of one of the container's ports.
-fn port(container: Container<'_>, port: IntOrString<'_>) -> Option<u16> {
+fn resolve_port(container: Container<'_>, port: IntOrString<'_>) -> Option<u16> {
     let Some(text) = port.as_str() else { return u16::try_from(port.as_int()?).ok() };
     let named_port = container.ports().find(|port| non_empty(port.name()) == Some(text));
     named_port.and_then(|port| u16::try_from(port.container_port()).ok()).or_else(|| text.parse().ok())
@@ -79,7 +79,7 @@ fn port(container: Container<'_>, port: IntOrString<'_>) -> Option<u16> {
 async fn exec(runtime: &Runtime, target: &Target) -> Result<(), String> {
     let args = Probe::new(&target.probe).exec().command().map(String::from).collect();
     let name = ContainerName::new(Container::new(&target.container).name()).map_err(|e| e.to_string())?;
-    let (code, output) = command(runtime, &target.uid, &name, args).await?;
+    let (code, output) = run_command(runtime, &target.uid, &name, args).await?;
     if code == 0 {
         return Ok(());
     }
@@ -92,7 +92,7 @@ async fn exec(runtime: &Runtime, target: &Target) -> Result<(), String> {
 }
 
 /// Runs a command in a container. Returns its exit code, and then the beginnings of both outputs.
-pub async fn command(
+pub async fn run_command(
     runtime: &Runtime,
     uid: &PodUid,
     name: &ContainerName,
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn ports_are_numbers_or_names() {
         let container = json!({"ports": [{"name": "web", "containerPort": 8080}]});
-        let port = |wanted: Value| port(Container::new(&container), IntOrString::new(&wanted));
+        let port = |wanted: Value| resolve_port(Container::new(&container), IntOrString::new(&wanted));
         assert_eq!(port(json!(80)), Some(80));
         assert_eq!(port(json!("web")), Some(8080));
         assert_eq!(port(json!("81")), Some(81));

@@ -28,13 +28,14 @@ pub fn other_directories(data: &Path, run: &Path) -> Option<Directories> {
             data: data_directory(&pod).unwrap_or_else(|| data.into()),
             run: pod.parent()?.parent()?.into(),
         };
-        (!is_same(&directories.data, data) || !is_same(&directories.run, run)).then_some(directories)
+        (!is_same_path(&directories.data, data) || !is_same_path(&directories.run, run))
+            .then_some(directories)
     })
 }
 
 /// The uids of the pods that have files in either directory.
 pub fn pod_uids(data: &Path, run: &Path) -> BTreeSet<String> {
-    let pods = [data, run].into_iter().flat_map(|directory| children(&directory.join("pods")));
+    let pods = [data, run].into_iter().flat_map(|directory| directory_entries(&directory.join("pods")));
     pods.filter_map(|pod| Some(pod.file_name()?.to_str()?.to_string())).collect()
 }
 
@@ -57,7 +58,7 @@ impl PodProcess {
 pub fn of_pods(uids: &BTreeSet<String>) -> Vec<PodProcess> {
     let pod_processes = processes().filter_map(|process| {
         let cgroups = fs::read_to_string(process.path.join("cgroup")).ok()?;
-        cgroups.lines().find_map(|line| in_pod(process.pid, line, uids))
+        cgroups.lines().find_map(|line| pod_process_of_cgroup(process.pid, line, uids))
     });
     pod_processes.collect()
 }
@@ -68,7 +69,7 @@ pub fn cgroup_parent(uids: &BTreeSet<String>) -> Option<String> {
 }
 
 /// Parses a line of `/proc/PID/cgroup` that ends in `PARENT/podUID/CONTAINER` or `PARENT/shimUID`.
-fn in_pod(pid: i32, line: &str, uids: &BTreeSet<String>) -> Option<PodProcess> {
+fn pod_process_of_cgroup(pid: i32, line: &str, uids: &BTreeSet<String>) -> Option<PodProcess> {
     // A line is `ID:CONTROLLERS:PATH`.
     let path = line.splitn(3, ':').nth(2)?;
     path.match_indices('/').find_map(|(slash_index, _)| {
@@ -101,13 +102,13 @@ struct Root {
 /// A container's root is below `DATA/pods/UID`.
 fn data_directory(pod: &Path) -> Option<PathBuf> {
     let marker = format!("/pods/{}/", pod.file_name()?.to_str()?);
-    children(&pod.join("bundles")).find_map(|bundle| {
+    directory_entries(&pod.join("bundles")).find_map(|bundle| {
         let config: Bundle = serde_json::from_slice(&fs::read(bundle.join("config.json")).ok()?).ok()?;
         Some(config.root.path.split_once(&marker)?.0.into())
     })
 }
 
-fn is_same(first: &Path, second: &Path) -> bool {
+fn is_same_path(first: &Path, second: &Path) -> bool {
     let resolved = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.into());
     resolved(first) == resolved(second)
 }
@@ -120,14 +121,14 @@ struct Process {
 
 /// The running user processes: zombies and kernel threads have no command line.
 fn processes() -> impl Iterator<Item = Process> {
-    children(Path::new("/proc")).filter_map(|path| {
+    directory_entries(Path::new("/proc")).filter_map(|path| {
         let pid = path.file_name()?.to_str()?.parse().ok()?;
         let command = fs::read(path.join("cmdline")).ok().filter(|command| !command.is_empty())?;
         Some(Process { pid, path, command: String::from_utf8_lossy(&command).into_owned() })
     })
 }
 
-fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+fn directory_entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
@@ -138,7 +139,9 @@ mod tests {
     #[test]
     fn cgroup_parent_comes_from_known_pods_only() {
         let uids = BTreeSet::from(["1-a".to_string()]);
-        let parent = |line| in_pod(7, line, &uids).map(|process| (process.cgroup_parent, process.is_shim));
+        let parent = |line| {
+            pod_process_of_cgroup(7, line, &uids).map(|process| (process.cgroup_parent, process.is_shim))
+        };
         assert_eq!(parent("4:cpu,cpuacct:/pods/skein/pod1-a/web"), Some(("/pods/skein".into(), false)));
         assert_eq!(parent("0::/skein/shim1-a"), Some(("/skein".into(), true)));
         assert_eq!(parent("0::/kubepods/pod1-ab/web"), None);

@@ -6,7 +6,7 @@ use api::typed::{Pod, PodCondition};
 use serde_json::{Value, json};
 
 /// Why the gates keep the pod from being ready, given its conditions.
-pub fn unmet(pod: &Object, conditions: &[Value]) -> Option<String> {
+pub fn unmet_message(pod: &Object, conditions: &[Value]) -> Option<String> {
     let is_met = |gate: &&str| {
         conditions
             .iter()
@@ -27,7 +27,7 @@ pub fn mark_applied(pod: &Object, ready: &mut Value) {
 }
 
 /// The conditions that keep a pod ready if an earlier release, which ignored its gates, reported it as ready.
-pub fn inherited(pod: &Object) -> impl Iterator<Item = Value> {
+pub fn inherited_conditions(pod: &Object) -> impl Iterator<Item = Value> {
     let find = |name: &str| Pod::of(pod).status().conditions().find(|condition| condition.type_() == name);
     let ready = find("Ready").filter(|ready| ready.status() == True && ready.observed_generation() == 0);
     let gates = Pod::of(pod).spec().readiness_gates().map(|gate| gate.condition_type());

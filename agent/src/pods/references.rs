@@ -22,7 +22,7 @@ impl DataKind {
         }
     }
 
-    fn named(self, name: &str, optional: Option<bool>) -> Reference<'_> {
+    fn reference(self, name: &str, optional: Option<bool>) -> Reference<'_> {
         Reference { kind: self, name, is_optional: optional == Some(true) }
     }
 }
@@ -36,7 +36,7 @@ pub struct Reference<'a> {
 }
 
 /// The references of all volumes and variables, without image pull secrets.
-pub fn all(pod: &Object) -> impl Iterator<Item = Reference<'_>> {
+pub fn of_pod(pod: &Object) -> impl Iterator<Item = Reference<'_>> {
     let volume_references =
         Pod::of(pod).spec().volumes().flat_map(sources).filter_map(of_files).map(|(reference, _)| reference);
     volume_references.chain(all_containers(pod).flat_map(|container| {
@@ -49,9 +49,9 @@ pub fn all(pod: &Object) -> impl Iterator<Item = Reference<'_>> {
 pub fn of_env_from(source: EnvFromSource<'_>) -> Option<Reference<'_>> {
     match (source.config_map_ref(), source.secret_ref()) {
         (config_map, _) if config_map.exists() => {
-            Some(DataKind::ConfigMap.named(config_map.name(), config_map.optional()))
+            Some(DataKind::ConfigMap.reference(config_map.name(), config_map.optional()))
         }
-        (_, secret) => secret.exists().then(|| DataKind::Secret.named(secret.name(), secret.optional())),
+        (_, secret) => secret.exists().then(|| DataKind::Secret.reference(secret.name(), secret.optional())),
     }
 }
 
@@ -61,9 +61,12 @@ pub fn of_variable(source: EnvVarSource<'_>) -> Option<(Reference<'_>, &str)> {
     let secret = source.secret_key_ref();
 
     if config_map.exists() {
-        return Some((DataKind::ConfigMap.named(config_map.name(), config_map.optional()), config_map.key()));
+        return Some((
+            DataKind::ConfigMap.reference(config_map.name(), config_map.optional()),
+            config_map.key(),
+        ));
     }
-    secret.exists().then(|| (DataKind::Secret.named(secret.name(), secret.optional()), secret.key()))
+    secret.exists().then(|| (DataKind::Secret.reference(secret.name(), secret.optional()), secret.key()))
 }
 
 /// The volume itself, which has the fields of a projection, and then its projected sources.
@@ -78,12 +81,12 @@ pub fn of_files(source: VolumeProjection<'_>) -> Option<(Reference<'_>, List<'_,
 
     if config_map.exists() {
         return Some((
-            DataKind::ConfigMap.named(config_map.name(), config_map.optional()),
+            DataKind::ConfigMap.reference(config_map.name(), config_map.optional()),
             config_map.items(),
         ));
     }
 
     // A volume has `secretName` where a projection has `name`.
     let name = non_empty(SecretVolumeSource::new(secret.json()).secret_name()).unwrap_or(secret.name());
-    secret.exists().then(|| (DataKind::Secret.named(name, secret.optional()), secret.items()))
+    secret.exists().then(|| (DataKind::Secret.reference(name, secret.optional()), secret.items()))
 }

@@ -12,10 +12,10 @@ use parking_lot::{Mutex, MutexGuard};
 use runtime::Runtime;
 use runtime::ids::PodUid;
 
-use super::fields::{claim_names, termination_grace};
+use super::fields::{claim_names, termination_grace_seconds};
 
 /// The copy of a pod's object that its task saved on this node.
-pub fn saved(runtime: &Runtime, uid: &PodUid) -> Option<Object> {
+pub fn load_saved_pod(runtime: &Runtime, uid: &PodUid) -> Option<Object> {
     Object::from_slice(&std::fs::read(runtime.document_path(uid)).ok()?).ok()
 }
 
@@ -30,7 +30,7 @@ impl Replaced {
     /// Keeps the pod's last known object. Its grace period starts now, unless it was already terminating.
     pub fn add(&self, uid: &PodUid, mut pod: Object, now: Timestamp) {
         if !pod.is_deleting() {
-            let grace = termination_grace(&pod);
+            let grace = termination_grace_seconds(&pod);
             let end = now.checked_add(SignedDuration::from_secs(grace)).unwrap_or(Timestamp::MAX);
             pod.edit_meta().deletion_timestamp().set(&duration::rfc3339(end));
             pod.edit_meta().deletion_grace_period_seconds().set(grace);

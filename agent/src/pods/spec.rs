@@ -200,7 +200,7 @@ fn oom_score_adj(class: QosClass<'_>, resources: ResourceRequirements<'_>, memor
 }
 
 /// The CPU shares of each main container.
-pub fn weights(pod: &Object) -> Vec<(ContainerName, u64)> {
+pub fn cpu_shares_by_container(pod: &Object) -> Vec<(ContainerName, u64)> {
     let weights = Pod::of(pod).spec().containers().filter_map(|container| {
         let annotation_shares = process::of(pod, container).ok().and_then(|process| process.cpu_shares);
         let shares = annotation_shares.or(resources(container.resources()).cpu_shares)?;

@@ -69,7 +69,8 @@ pub fn of(pod: &Object, observed: &Observed<'_>) -> Value {
 
     let policy = spec.restart_policy();
     let init_statuses = spec.init_containers().map(|spec| {
-        let mut status = container(pod, spec, init_policy(policy, spec), Reason::PodInitializing, observed);
+        let mut status =
+            container_status(pod, spec, init_policy(policy, spec), Reason::PodInitializing, observed);
         if !is_sidecar(spec) {
             // An init container is ready only once it has succeeded.
             let ready = has_succeeded(&status);
@@ -80,8 +81,9 @@ pub fn of(pod: &Object, observed: &Observed<'_>) -> Value {
     });
     let init_statuses: Vec<Value> = init_statuses.collect();
 
-    let main_statuses =
-        spec.containers().map(|spec| container(pod, spec, policy, Reason::ContainerCreating, observed));
+    let main_statuses = spec
+        .containers()
+        .map(|spec| container_status(pod, spec, policy, Reason::ContainerCreating, observed));
     let mut main_statuses: Vec<Value> = main_statuses.collect();
 
     let has_started = main_statuses.iter().any(|status| !Reported::new(status).container_id().is_empty());
@@ -105,7 +107,8 @@ pub fn of(pod: &Object, observed: &Observed<'_>) -> Value {
 
     let ephemeral_statuses = spec.ephemeral_containers().map(|spec| {
         let spec = Container::new(spec.json());
-        let mut status = container(pod, spec, RestartPolicy::Never, Reason::ContainerCreating, observed);
+        let mut status =
+            container_status(pod, spec, RestartPolicy::Never, Reason::ContainerCreating, observed);
         Reported::edit_json(&mut status).ready().set(false);
         status
     });
@@ -167,7 +170,7 @@ pub fn shows_all_terminated(pod: &Object, containers: &[ContainerState]) -> bool
 }
 
 /// The runtime's state of the pod's first container.
-pub fn first<'a>(pod: &Object, state: Option<&'a PodState>) -> Option<&'a ContainerState> {
+pub fn first_container_state<'a>(pod: &Object, state: Option<&'a PodState>) -> Option<&'a ContainerState> {
     state?.containers.iter().find(|container| container.name.as_str() == first_container(pod).name())
 }
 
@@ -178,7 +181,7 @@ pub fn of_attempt<'a>(pod: &'a Object, state: &ContainerState) -> Option<Reporte
 }
 
 /// The name of a container's image. If an older agent started the container, only the pod's status has it.
-pub fn image<'a>(pod: &'a Object, state: &'a ContainerState) -> Option<&'a str> {
+pub fn running_image_name<'a>(pod: &'a Object, state: &'a ContainerState) -> Option<&'a str> {
     state.image_name.as_deref().or_else(|| non_empty(of_attempt(pod, state)?.image()))
 }
 
@@ -195,13 +198,13 @@ pub fn is_replaced(pod: &Object, state: &ContainerState) -> bool {
 
     let has_failed = matches!(&state.status, ContainerStatus::Exited(exit) if exit.code != 0);
     let has_terminated = of_attempt(pod, state).is_some_and(|status| status.state().terminated().exists());
-    image(pod, state).is_some_and(|image| spec.image() != image)
+    running_image_name(pod, state).is_some_and(|image| spec.image() != image)
         && !has_terminated
         && (has_failed || init.is_none_or(is_sidecar))
 }
 
 /// A container's status. `default_reason` is the reason for waiting if no failure is known.
-fn container(
+fn container_status(
     pod: &Object,
     spec: Container<'_>,
     policy: RestartPolicy<'_>,
@@ -227,7 +230,7 @@ fn container(
 
     let mut edit = Reported::edit_json(&mut status);
     if let Some(previous_exit) = observed.previous_exits.get(name) {
-        edit.last_state().set_json(terminated(previous_exit));
+        edit.last_state().set_json(terminated_state(previous_exit));
     } else if old_status.restart_count() == restart_count {
         // A previous agent may have reported how the previous attempt ended.
         edit.last_state().set_if_present(old_status.last_state());
@@ -239,7 +242,7 @@ fn container(
         edit.container_id().set_or_omit(old_status.container_id());
 
         if failure_reason(pod) == Some(lost::REASON)
-            && let Some(state) = without_record(old_status, observed.now)
+            && let Some(state) = state_without_record(old_status, observed.now)
         {
             edit.state().set_json(state);
         }
@@ -249,7 +252,7 @@ fn container(
 
     edit.image_id().set(&state.image.to_string());
     edit.container_id().set(&container_id(pod, state));
-    edit.image().set_if_present(image(pod, state));
+    edit.image().set_if_present(running_image_name(pod, state));
 
     let needs_replacement = is_replaced(pod, state);
     match &state.status {
@@ -265,13 +268,13 @@ fn container(
                 && !is_terminal(pod)
                 && containers::stop_grace_seconds(pod).is_none() =>
         {
-            edit.last_state().set_json(terminated(exit));
+            edit.last_state().set_json(terminated_state(exit));
             // A container that was lost with its shim or node restarts without a back-off.
             if !needs_replacement && exit.reason != ExitReason::ShimLost {
                 edit.state().set_json(waiting(Reason::CrashLoopBackOff));
             }
         }
-        ContainerStatus::Exited(exit) => edit.state().set_json(terminated(exit)),
+        ContainerStatus::Exited(exit) => edit.state().set_json(terminated_state(exit)),
     }
 
     status
@@ -286,7 +289,7 @@ fn format_time(time: runtime::clock::Timestamp) -> String {
 }
 
 /// The state of a container that has exited.
-fn terminated(exit: &Exit) -> Value {
+fn terminated_state(exit: &Exit) -> Value {
     let mut state = json!({"terminated": {
         "exitCode": exit.code, "reason": exit.reason.as_str(),
         "startedAt": exit.started_at.map(format_time), "finishedAt": format_time(exit.finished_at),
@@ -299,7 +302,7 @@ fn terminated(exit: &Exit) -> Value {
 }
 
 /// The final state of a container that this node has no record of. `None` if it had not started.
-fn without_record(reported: Reported<'_>, now: Timestamp) -> Option<Value> {
+fn state_without_record(reported: Reported<'_>, now: Timestamp) -> Option<Value> {
     let state = reported.state();
     if state.terminated().exists() {
         return Some(state.json().clone());
@@ -393,8 +396,8 @@ fn conditions(
         list.push(condition(old, "PodScheduled", true, "", observed.now));
     }
 
-    list.extend(readiness_gates::inherited(pod));
-    let unmet_message = if ready && initialized { readiness_gates::unmet(pod, &list) } else { None };
+    list.extend(readiness_gates::inherited_conditions(pod));
+    let unmet_message = if ready && initialized { readiness_gates::unmet_message(pod, &list) } else { None };
     if let Some(entry) = list.iter_mut().find(|entry| PodCondition::new(entry).type_() == "Ready") {
         if let Some(message) = unmet_message {
             *entry = condition(old, "Ready", false, "ReadinessGatesNotReady", observed.now);

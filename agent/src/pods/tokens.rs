@@ -82,7 +82,7 @@ impl IssuedToken {
 
 #[derive(Clone, Default, PartialEq, Eq)]
 struct State {
-    held: Vec<IssuedToken>,
+    tokens: Vec<IssuedToken>,
     /// Why a token could not be issued.
     failure: Option<String>,
     /// Containers need not wait any longer.
@@ -110,7 +110,7 @@ impl PodTokens {
             .ok()
             .and_then(|bytes| serde_json::from_slice(&bytes).ok())
             .unwrap_or_default();
-        let (sender, state) = watch::channel(State { held: saved.clone(), ..State::default() });
+        let (sender, state) = watch::channel(State { tokens: saved.clone(), ..State::default() });
         let task = clock::spawn_in_span(keep_fresh(host.objects.keys.clone(), pod, sender, wake));
 
         PodTokens { state, path, saved, task }
@@ -123,8 +123,8 @@ impl PodTokens {
     /// Call it once the pod has a sandbox. After a failure, the next agent requests new tokens.
     pub fn save(&mut self) {
         let state = self.state.borrow();
-        if state.held != self.saved && files::write_json(&self.path, &state.held).is_ok() {
-            self.saved.clone_from(&state.held);
+        if state.tokens != self.saved && files::write_json(&self.path, &state.tokens).is_ok() {
+            self.saved.clone_from(&state.tokens);
         }
     }
 }
@@ -151,7 +151,7 @@ impl TokenReader {
         let state = self.state.borrow();
         let params = TokenParams::of(projection);
         let token = state
-            .held
+            .tokens
             .iter()
             .find(|issued_token| issued_token.wanted == params)
             .map(|issued_token| issued_token.token.clone());
@@ -217,7 +217,8 @@ async fn keep_fresh(
             reported_failure.clone_from(&state.failure);
             if let Some(failure) = &reported_failure {
                 let message = format!("Cannot get a service account token: {failure}");
-                Report::warning(Pod::KIND, &pod, "TokenUnavailable", &message).send_later(&keyring.cluster);
+                Report::warning(Pod::KIND, &pod, "TokenUnavailable", &message)
+                    .send_in_background(&keyring.cluster);
             }
         }
 
@@ -229,11 +230,11 @@ async fn keep_fresh(
         let now_s = clock::agreed().as_second();
         let wait = match state.failure {
             Some(_) => delay,
-            None if state.held.iter().all(|issued_token| issued_token.has_fresh_claims(now_s)) => MAX_DELAY,
+            None if state.tokens.iter().all(|issued_token| issued_token.has_fresh_claims(now_s)) => MAX_DELAY,
             None => WRONG_CLOCK_DELAY,
         };
 
-        if sender.send_replace(state).held != sender.borrow().held {
+        if sender.send_replace(state).tokens != sender.borrow().tokens {
             wake.notify_one();
         }
         if let Ok(Err(_)) = tokio::time::timeout(wait, changes.changed()).await {
@@ -256,7 +257,7 @@ async fn refresh(
 
     // A token that the pod already has is kept fresh in any case.
     let all_params: BTreeSet<TokenParams> = state
-        .held
+        .tokens
         .iter()
         .map(|issued_token| issued_token.wanted.clone())
         .chain(required_params.clone())
@@ -264,7 +265,7 @@ async fn refresh(
     for params in all_params {
         let now_s = clock::agreed().as_second();
         if state
-            .held
+            .tokens
             .iter()
             .any(|issued_token| issued_token.wanted == params && issued_token.is_fresh(account_uid, now_s))
         {
@@ -281,8 +282,8 @@ async fn refresh(
 
         match issue::issue(keyring, view, &spec).await {
             Ok(token) => {
-                state.held.retain(|issued_token| issued_token.wanted != params);
-                state.held.push(IssuedToken {
+                state.tokens.retain(|issued_token| issued_token.wanted != params);
+                state.tokens.push(IssuedToken {
                     wanted: params,
                     token,
                     account_uid: account_uid.into(),
@@ -296,7 +297,9 @@ async fn refresh(
         }
     }
 
-    required_params.iter().all(|params| state.held.iter().any(|issued_token| issued_token.wanted == *params))
+    required_params
+        .iter()
+        .all(|params| state.tokens.iter().any(|issued_token| issued_token.wanted == *params))
 }
 
 #[cfg(test)]

@@ -36,7 +36,8 @@ pub fn mounts(
     let is_privileged = container.security_context().privileged() == Some(true);
     let mounts = container.volume_mounts().map(|mount| {
         let name = mount.name();
-        let volume = find(pod, name).ok_or_else(|| SpecError::Invalid(format!("volume {name} not found")))?;
+        let volume =
+            find_volume(pod, name).ok_or_else(|| SpecError::Invalid(format!("volume {name} not found")))?;
 
         let sub_path = non_empty(mount.sub_path_expr()).map(|path| expand_variables(path, env));
         if let Some(path) =
@@ -49,10 +50,10 @@ pub fn mounts(
         }
 
         let root = if mount.mount_path().starts_with('/') { "" } else { "/" };
-        let source = source(volume, pod, context)?;
+        let source = mount_source(volume, pod, context)?;
         Ok(Mount {
             read_only: mount.read_only()
-                || matches!(&source, MountSource::Nfs { export, .. } if export.has("ro")),
+                || matches!(&source, MountSource::Nfs { export, .. } if export.has_option("ro")),
             source,
             target: format!("{root}{}", mount.mount_path()),
             sub_path: sub_path.or_else(|| non_empty(mount.sub_path()).map(String::from)),
@@ -68,11 +69,15 @@ pub fn mounts(
     mounts.collect()
 }
 
-fn find<'a>(pod: &'a Object, name: &str) -> Option<Volume<'a>> {
+fn find_volume<'a>(pod: &'a Object, name: &str) -> Option<Volume<'a>> {
     Pod::of(pod).spec().volumes().find(|volume| volume.name() == name)
 }
 
-fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<MountSource, SpecError> {
+fn mount_source(
+    volume: Volume<'_>,
+    pod: &Object,
+    context: &PodContext<'_>,
+) -> Result<MountSource, SpecError> {
     let name = VolumeName::new(volume.name()).map_err(|error| SpecError::Invalid(error.to_string()))?;
     let empty_dir = volume.empty_dir();
     let host_path = volume.host_path();
@@ -109,7 +114,7 @@ fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<
     }
 
     if volume.nfs().exists() {
-        return Ok(MountSource::Nfs { name, export: export(volume.json()).map_err(SpecError::Invalid)? });
+        return Ok(MountSource::Nfs { name, export: nfs_export(volume.json()).map_err(SpecError::Invalid)? });
     }
 
     let files = match files(volume, pod, context) {
@@ -133,7 +138,7 @@ pub fn of_nfs_volume(name: &str, volume: &Object) -> Option<Value> {
 }
 
 /// This validates again, because older releases stored pods with any `nfs` source.
-fn export(volume: &Value) -> Result<NfsExport, String> {
+fn nfs_export(volume: &Value) -> Result<NfsExport, String> {
     let volume = PersistentVolumeSpec::new(volume);
     let server = volume.nfs().server();
     let path = volume.nfs().path();
@@ -164,7 +169,7 @@ pub fn files(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Resu
         let mode = mode(volume.projected().default_mode(), DEFAULT_MODE);
         let mut projected_files = Files::new();
         for source in volume.projected().sources() {
-            let files = project(source, mode, pod, context)?;
+            let files = project_source(source, mode, pod, context)?;
             projected_files.extend(files.ok_or_else(|| unsupported("a projected", source.json()))?);
         }
 
@@ -173,14 +178,14 @@ pub fn files(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Resu
 
     let source_mode = volume.config_map().default_mode().or(volume.secret().default_mode());
     let mode = mode(source_mode.or(volume.downward_api().default_mode()), DEFAULT_MODE);
-    project(VolumeProjection::new(volume.json()), mode, pod, context)
+    project_source(VolumeProjection::new(volume.json()), mode, pod, context)
 }
 
 fn mode(mode: Option<i64>, default: u32) -> u32 {
     mode.and_then(|mode| u32::try_from(mode).ok()).unwrap_or(default)
 }
 
-fn project(
+fn project_source(
     source: VolumeProjection<'_>,
     default_mode: u32,
     pod: &Object,
@@ -194,7 +199,7 @@ fn project(
             DataKind::Secret => (context.secret)(reference.name).map(|data_object| secret_data(&data_object)),
         };
 
-        return select(reference, or_missing(data, reference)?, items, default_mode).map(Some);
+        return select_files(reference, empty_if_optional(data, reference)?, items, default_mode).map(Some);
     }
 
     let projection = source.service_account_token();
@@ -225,7 +230,7 @@ fn project(
 }
 
 /// A missing object is empty if the reference is optional, and an error otherwise.
-pub fn or_missing(data: Option<Data>, reference: Reference<'_>) -> Result<Data, SpecError> {
+pub fn empty_if_optional(data: Option<Data>, reference: Reference<'_>) -> Result<Data, SpecError> {
     let missing = || SpecError::Missing { kind: reference.kind.as_str(), name: reference.name.into() };
     data.or_else(|| reference.is_optional.then(Data::new)).ok_or_else(missing)
 }
@@ -251,7 +256,7 @@ pub fn secret_data(secret: &Object) -> Data {
 }
 
 /// The files for an object's entries: those in `items`, or all if it is empty.
-fn select(
+fn select_files(
     reference: Reference<'_>,
     data: Data,
     items: List<'_, KeyToPath<'_>>,
@@ -286,7 +291,7 @@ pub fn generated_files(
 ) -> Vec<(VolumeName, Files)> {
     let names: BTreeSet<&str> = container.volume_mounts().map(|mount| mount.name()).collect();
     let volumes = names.into_iter().filter_map(|name| {
-        let files = files(find(pod, name)?, pod, context).ok()??;
+        let files = files(find_volume(pod, name)?, pod, context).ok()??;
         Some((VolumeName::new(name).ok()?, files))
     });
     volumes.collect()
@@ -377,7 +382,7 @@ mod tests {
         let sources = json!([{"serviceAccountToken": {"path": "token"}}, {"configMap": {"name": "c"}}]);
         let source_of = |name: &str| {
             let volume = json!({"name": name, "projected": {"sources": sources}});
-            context(|context| source(Volume::new(&volume), &Object(json!({})), context))
+            context(|context| mount_source(Volume::new(&volume), &Object(json!({})), context))
         };
         assert_eq!(source_of("own"), Err(SpecError::Token("no voter".into())));
 

@@ -12,9 +12,9 @@ use raft_store::NodeId;
 use tracing::{info, warn};
 
 use super::order::{self, Order};
-use super::{FollowDecision, Survivor, decide_follow, number, survey};
+use super::{FollowDecision, Survivor, decide_follow, epoch_number, survey};
 use crate::cluster::Cluster;
-use crate::identity::roster::{Member, in_view};
+use crate::identity::roster::{Member, read_members};
 use crate::identity::stores::Stores;
 use crate::mesh::wire::{Request, Response};
 use crate::recovery::Recovery;
@@ -32,7 +32,7 @@ pub async fn announce(cluster: &Cluster) {
     let epoch = cluster.identity.epoch;
     let mut confirmed_nodes = BTreeSet::from([cluster.me()]);
     loop {
-        let members = in_view(&cluster.store.view());
+        let members = read_members(&cluster.store.view());
         let members_json = serde_json::to_string(&members).unwrap_or_default();
         let unconfirmed_nodes: Vec<NodeId> =
             members.iter().map(Member::node_id).filter(|id| !confirmed_nodes.contains(id)).collect();
@@ -52,9 +52,9 @@ pub async fn announce(cluster: &Cluster) {
 /// Handles a member's announcement of a newer epoch.
 pub async fn on_announcement(recovery: &Arc<Recovery>, from: NodeId, epoch: u64, members: &str) -> Response {
     let current = recovery.cluster.identity.epoch;
-    if epoch != current && number(epoch) == number(current) {
+    if epoch != current && epoch_number(epoch) == epoch_number(current) {
         warn!(
-            epoch = number(epoch),
+            epoch = epoch_number(epoch),
             "a different recovery created an epoch with the same number without this node: ignoring it"
         );
 
@@ -72,7 +72,7 @@ pub async fn on_announcement(recovery: &Arc<Recovery>, from: NodeId, epoch: u64,
     };
     if members.iter().all(|member| member.node_id() != recovery.cluster.me()) {
         warn!(
-            epoch = number(epoch),
+            epoch = epoch_number(epoch),
             "the recovered cluster does not include this node: run 'skein node reset' and join again"
         );
         return Response::Refused("this node is not on the new epoch's member list".into());
@@ -98,14 +98,17 @@ pub async fn on_announcement(recovery: &Arc<Recovery>, from: NodeId, epoch: u64,
 async fn prepare_to_follow(recovery: &Recovery, from: NodeId, epoch: u64, members: Vec<Member>) -> bool {
     // Checked concurrently, because the new epoch soon declares a missing node dead.
     let (confirmed_view, decision) =
-        tokio::join!(recovery.cluster.store.linearizable(), check_epoch_is_over(recovery, from));
+        tokio::join!(recovery.cluster.store.linearizable_view(), check_epoch_is_over(recovery, from));
     if confirmed_view.is_some() {
-        warn!(epoch = number(epoch), "rejected a newer cluster epoch because the current one has a leader");
+        warn!(
+            epoch = epoch_number(epoch),
+            "rejected a newer cluster epoch because the current one has a leader"
+        );
         return false;
     }
 
     if let Err(why) = decision {
-        warn!(epoch = number(epoch), "not joining the new cluster epoch: {why}");
+        warn!(epoch = epoch_number(epoch), "not joining the new cluster epoch: {why}");
         *recovery.refused_epoch.lock() = Some(why);
         return false;
     }
@@ -117,7 +120,7 @@ async fn prepare_to_follow(recovery: &Recovery, from: NodeId, epoch: u64, member
         return false;
     }
 
-    info!(epoch = number(epoch), "joining the new cluster epoch");
+    info!(epoch = epoch_number(epoch), "joining the new cluster epoch");
     if let Err(error) = order::save(data, &Order::Follow { epoch, members }) {
         warn!(%error, "cannot save the new cluster epoch; retrying on its next announcement");
         return false;
@@ -137,7 +140,7 @@ async fn check_epoch_is_over(recovery: &Recovery, from: NodeId) -> Result<(), St
 
     let remote: Survivor = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
     let local = survey::own_report_with(recovery, false).await.ok_or("the store has stopped")?;
-    match decide_follow(&local, &survey::voters(&recovery.cluster.store.view()), &remote.recoveries) {
+    match decide_follow(&local, &survey::voter_names(&recovery.cluster.store.view()), &remote.recoveries) {
         FollowDecision::Join => Ok(()),
         FollowDecision::JoinLosingChanges => {
             warn!(

@@ -23,7 +23,7 @@ use crate::identity::stores::free_bytes;
 use crate::store;
 
 /// The key of the backup schedule.
-pub const SETTING: &str = "s/backups";
+pub const SCHEDULE_KEY: &str = "s/backups";
 /// Interval between checks of whether a backup is due under the current schedule.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay after a failed backup.
@@ -46,7 +46,7 @@ impl Default for Schedule {
 
 impl Schedule {
     /// Applies a change by an operator. `every` may be `off`, and omitted fields keep their value.
-    pub fn changed(self, change: &ScheduleChange) -> Result<Schedule, String> {
+    pub fn with_change(self, change: &ScheduleChange) -> Result<Schedule, String> {
         let mut new = self;
         if let Some(text) = change.every.as_deref() {
             new.every_s = if text == "off" { 0 } else { parse_interval(text)? };
@@ -62,8 +62,8 @@ impl Schedule {
     }
 
     /// The stored schedule, or the default.
-    pub fn of(view: &View) -> Schedule {
-        store::get_json(view, SETTING).unwrap_or_default()
+    pub fn from_view(view: &View) -> Schedule {
+        store::get_json(view, SCHEDULE_KEY).unwrap_or_default()
     }
 }
 
@@ -81,7 +81,7 @@ fn parse_interval(text: &str) -> Result<u64, String> {
 }
 
 /// Creates a backup of `view` on a blocking thread, because a large state takes a while. The store keeps running.
-pub async fn make(cluster: &Cluster, view: View) -> Result<Backup, tokio::task::JoinError> {
+pub async fn create_backup(cluster: &Cluster, view: View) -> Result<Backup, tokio::task::JoinError> {
     let id = cluster.identity.cluster_id();
     clock::blocking(move || Backup::new(&view, id)).await
 }
@@ -93,14 +93,14 @@ pub async fn run(cluster: Arc<Cluster>) {
 
     loop {
         let view = cluster.store.view();
-        let schedule = Schedule::of(&view);
+        let schedule = Schedule::from_view(&view);
         let now = clock::agreed().as_second();
         let initialized = is_initialized(&view);
         let is_responsible = initialized && view.members().is_voter(cluster.me());
 
         // A linearizable read, so that a node that was off for days does not save stale state under today's
         // date. Without a quorum, nothing has changed.
-        let linearizable_view = cluster.store.linearizable();
+        let linearizable_view = cluster.store.linearizable_view();
         let has_failed = is_responsible
             && !backups.create_if_due(schedule, cluster.identity.cluster_id(), linearizable_view, now).await;
         let pause = match (initialized, has_failed) {
@@ -138,7 +138,7 @@ impl BackupDirectory {
     }
 
     /// The creation times, oldest first.
-    fn list(&self) -> Vec<i64> {
+    fn creation_times(&self) -> Vec<i64> {
         let names = std::fs::read_dir(&self.directory).into_iter().flatten().flatten();
         let time = |name: std::ffi::OsString| name.to_str()?.strip_suffix(&self.suffix)?.parse().ok();
         let mut times: Vec<i64> = names.filter_map(|entry| time(entry.file_name())).collect();
@@ -154,7 +154,7 @@ impl BackupDirectory {
         linearizable_view: impl Future<Output = Option<View>>,
         now: i64,
     ) -> bool {
-        if schedule.every_s == 0 || !is_due(&self.list(), schedule, now) {
+        if schedule.every_s == 0 || !is_due(&self.creation_times(), schedule, now) {
             return true;
         }
 
@@ -165,13 +165,13 @@ impl BackupDirectory {
             return false;
         };
 
-        let result = self.add(id, view, now).await;
+        let result = self.write_backup(id, view, now).await;
         match &result {
             Ok(path) => info!(path = %path.display(), "snapshot saved"),
             Err(error) => warn!(%error, "cannot save the scheduled snapshot"),
         }
 
-        for created_at in surplus(self.list(), schedule.keep, now) {
+        for created_at in backups_to_prune(self.creation_times(), schedule.keep, now) {
             if let Err(error) = std::fs::remove_file(self.path(created_at)) {
                 debug!(%error, "cannot remove an old snapshot");
             }
@@ -190,13 +190,14 @@ impl BackupDirectory {
     }
 
     /// Encodes, checks the free space, writes and syncs, all on a blocking thread.
-    async fn add(&self, id: raft_store::ClusterId, view: View, now: i64) -> Result<PathBuf, String> {
+    async fn write_backup(&self, id: raft_store::ClusterId, view: View, now: i64) -> Result<PathBuf, String> {
         let backups = self.clone();
         let work = move || {
             identity::create_private_directory(&backups.directory).map_err(|error| error.to_string())?;
 
             // Skips the encoding if the disk lacks space even for a backup the size of the last one.
-            let last = backups.list().last().and_then(|at| std::fs::metadata(backups.path(*at)).ok());
+            let last =
+                backups.creation_times().last().and_then(|at| std::fs::metadata(backups.path(*at)).ok());
             check_space(&backups.directory, last.map_or(0, |last| last.len()))?;
 
             let backup = Backup::new(&view, id);
@@ -232,7 +233,7 @@ fn is_due(created: &[i64], schedule: Schedule, now: i64) -> bool {
 }
 
 /// The oldest backups beyond `keep`. Those dated in the future are kept in addition, until their time has passed.
-fn surplus(mut created: Vec<i64>, keep: usize, now: i64) -> Vec<i64> {
+fn backups_to_prune(mut created: Vec<i64>, keep: usize, now: i64) -> Vec<i64> {
     created.retain(|at| *at <= now);
     created.truncate(created.len().saturating_sub(keep));
     created
@@ -250,8 +251,8 @@ mod tests {
         assert!(is_due(&[], schedule, 1_000));
         assert!(!is_due(&[800, 950], schedule, 1_000));
         assert!(is_due(&[800, 900], schedule, 1_000));
-        assert_eq!(surplus(vec![1, 2, 3, 4], 2, 10), [1, 2]);
-        assert_eq!(surplus(vec![1], 2, 10), Vec::<i64>::new());
+        assert_eq!(backups_to_prune(vec![1, 2, 3, 4], 2, 10), [1, 2]);
+        assert_eq!(backups_to_prune(vec![1], 2, 10), Vec::<i64>::new());
     }
 
     #[tokio::test]
@@ -281,7 +282,7 @@ mod tests {
             (1_450, vec![1_200, 1_450]),
         ] {
             assert!(backups.create_if_due(schedule, id, async { Some(view.clone()) }, now).await);
-            assert_eq!(backups.list(), kept, "at {now}");
+            assert_eq!(backups.creation_times(), kept, "at {now}");
             for name in others.iter() {
                 std::fs::write(directory.join(name), "x").unwrap();
             }
@@ -299,13 +300,13 @@ mod tests {
         let schedule = Schedule { every_s: 100, keep: 2 };
         assert!(is_due(&[800, 5_000], schedule, 1_000), "due according to the other backups");
         assert!(!is_due(&[950, 5_000], schedule, 1_000), "not due according to the other backups");
-        assert_eq!(surplus(vec![700, 800, 950, 5_000], 2, 1_000), [700]);
+        assert_eq!(backups_to_prune(vec![700, 800, 950, 5_000], 2, 1_000), [700]);
     }
 
     #[test]
     fn a_schedule_is_parsed_from_human_readable_values() {
         let before = Schedule { every_s: 60, keep: 30 };
-        let changed = |body| before.changed(&serde_json::from_value(body).unwrap());
+        let changed = |body| before.with_change(&serde_json::from_value(body).unwrap());
         let read = |every: &str| changed(json!({"every": every, "keep": 3}));
         assert_eq!(changed(json!({"every": "1h"})), Ok(Schedule { every_s: 3_600, keep: 30 }));
         assert_eq!(changed(json!({"keep": 2})), Ok(Schedule { every_s: 60, keep: 2 }));

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use super::number;
+use super::epoch_number;
 use crate::identity;
 
 /// The node that was told to start the new epoch.
@@ -39,7 +39,7 @@ impl RecoveryClaim {
         let path = data.join("member").join("awaited.json");
         let claimant = fs::read(&path).ok().and_then(|text| serde_json::from_slice::<Claimant>(&text).ok());
         let is_pending =
-            |claimant: &Claimant| claimant.name != name && number(claimant.epoch) > number(epoch);
+            |claimant: &Claimant| claimant.name != name && epoch_number(claimant.epoch) > epoch_number(epoch);
         RecoveryClaim { path, claimant: Mutex::new(claimant.filter(is_pending)) }
     }
 
@@ -48,7 +48,7 @@ impl RecoveryClaim {
     }
 
     /// Accepts the claim of `next`, unless there is already one for an epoch that `instead_of` does not supersede.
-    pub fn take(&self, next: &Claimant, instead_of: &[u64]) -> Result<(), AlreadyClaimed> {
+    pub fn accept(&self, next: &Claimant, instead_of: &[u64]) -> Result<(), AlreadyClaimed> {
         let mut claimant = self.claimant.lock();
         if let Some(current) = claimant.as_ref().filter(|current| !instead_of.contains(&current.epoch)) {
             return Err(AlreadyClaimed(current.name.clone()));
@@ -83,7 +83,7 @@ impl<'a> ClaimGuard<'a> {
         claimant: &Claimant,
         instead_of: &[u64],
     ) -> Result<ClaimGuard<'a>, AlreadyClaimed> {
-        claim.take(claimant, instead_of)?;
+        claim.accept(claimant, instead_of)?;
         Ok(ClaimGuard(Some(claim)))
     }
 
@@ -113,13 +113,13 @@ mod tests {
         let load = |name: &str, epoch: u64| RecoveryClaim::load(&data, name, epoch);
         let claimant = |name: &str, epoch: u64| Claimant { name: name.into(), epoch: epoch << 32 };
         let claim = load("c", 0);
-        claim.take(&claimant("a", 1), &[]).unwrap();
-        assert!(matches!(claim.take(&claimant("b", 1), &[]), Err(AlreadyClaimed(name)) if name == "a"));
+        claim.accept(&claimant("a", 1), &[]).unwrap();
+        assert!(matches!(claim.accept(&claimant("b", 1), &[]), Err(AlreadyClaimed(name)) if name == "a"));
 
         let claim = load("c", 0);
         assert_eq!(claim.claimant(), Some(claimant("a", 1)));
 
-        claim.take(&claimant("b", 1), &[1 << 32]).unwrap();
+        claim.accept(&claimant("b", 1), &[1 << 32]).unwrap();
         assert_eq!(load("b", 0).claimant(), None, "the claimant has restarted, so its attempt is over");
         assert_eq!(load("c", 1 << 32).claimant(), None, "the claimed epoch has started");
 

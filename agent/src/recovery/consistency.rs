@@ -21,7 +21,7 @@ pub async fn run(cluster: &Cluster) {
     let mut reported = BTreeSet::new();
     loop {
         tokio::time::sleep(cluster.config.compare_states).await;
-        for difference in compare(&gather(cluster).await) {
+        for difference in compare(&gather_checksums(cluster).await) {
             if reported.insert(difference) {
                 report(cluster, difference).await;
             }
@@ -30,7 +30,7 @@ pub async fn run(cluster: &Cluster) {
 }
 
 /// The checksums of all members that respond.
-async fn gather(cluster: &Cluster) -> BTreeMap<NodeId, Marks> {
+async fn gather_checksums(cluster: &Cluster) -> BTreeMap<NodeId, Marks> {
     let member_ids = cluster.roster.all().into_iter().map(|member| member.node_id());
     let mut checksums = BTreeMap::new();
     for id in member_ids.filter(|id| *id != cluster.me()) {
@@ -49,7 +49,7 @@ async fn gather(cluster: &Cluster) -> BTreeMap<NodeId, Marks> {
 }
 
 /// This node's checksums, for the leader.
-pub async fn own(store: &Store) -> Response {
+pub async fn checksums_response(store: &Store) -> Response {
     match store.status().await {
         Some(status) => Response::Checksums(wire::encode(&status.marks)),
         None => Response::Refused("the store has stopped".into()),

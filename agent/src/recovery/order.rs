@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tracing::{error, info};
 
-use super::{AUDIT, number};
+use super::{RECOVERY_AUDIT_PREFIX, epoch_number};
 use crate::clock;
-use crate::identity::roster::{Member, TOKENS, in_view};
+use crate::identity::roster::{JOIN_TOKEN_PREFIX, Member, read_members};
 use crate::identity::stores::Stores;
 use crate::identity::{self, Identity, IdentityError};
 use crate::store::TransactionBuilder;
@@ -71,7 +71,7 @@ fn failed_path(data: &Path) -> PathBuf {
 }
 
 /// When and why the last order failed, for the operator.
-pub fn failed(data: &Path) -> Option<String> {
+pub fn last_failure(data: &Path) -> Option<String> {
     std::fs::read_to_string(failed_path(data)).ok()
 }
 
@@ -101,14 +101,14 @@ pub fn execute(data: &Path, identity: &mut Identity) -> Result<(), OrderError> {
             let _ = std::fs::remove_file(&path);
             let _ = std::fs::remove_file(failed_path(data));
         }
-        Err(cause) if is_parsed && !stores.log().exists() => {
+        Err(cause) if is_parsed && !stores.log_dir().exists() => {
             return Err(OrderError::Incomplete(Box::new(cause)));
         }
         Err(cause) => {
             error!(%cause, "cannot start the new cluster epoch; this node stays in the old one");
 
             // Removed first, to free space on a full disk.
-            let _ = std::fs::remove_dir_all(stores.next());
+            let _ = std::fs::remove_dir_all(stores.next_log_dir());
             let failure = format!("{}: {cause}", api::duration::rfc3339(clock::wall()));
             if let Err(error) = identity::write_durably(&failed_path(data), failure.as_bytes()) {
                 error!(%error, "cannot save the failure: 'skein cluster recover' will not report it");
@@ -131,24 +131,28 @@ fn apply_order(
     if identity.epoch != order.epoch() {
         // The old store is renamed only after its replacement is complete.
         if let Order::Lead { epoch, lost, .. } = order
-            && (stores.log().exists() || !stores.next().exists())
+            && (stores.log_dir().exists() || !stores.next_log_dir().exists())
         {
             build_next_store(stores, identity, order, *epoch, lost)?;
         }
 
-        let kept = stores.move_aside(&format!("epoch-{}", number(identity.epoch)))?;
+        let kept = stores.move_aside(&format!("epoch-{}", epoch_number(identity.epoch)))?;
         if let Order::Follow { members, .. } = order {
             identity.known = members.clone();
             // The node starts with an empty store and waits for a snapshot.
-            remove(&data.join("member").join(identity::STORE_SEEN))?;
+            remove_if_exists(&data.join("member").join(identity::STORE_SEEN_FILE))?;
         }
 
         Identity { epoch: order.epoch(), ..identity.clone() }.save(data)?;
         identity.epoch = order.epoch();
-        info!(epoch = number(order.epoch()), ?kept, "entered a new cluster epoch; the old store is kept");
+        info!(
+            epoch = epoch_number(order.epoch()),
+            ?kept,
+            "entered a new cluster epoch; the old store is kept"
+        );
     }
 
-    if leads && !stores.log().exists() {
+    if leads && !stores.log_dir().exists() {
         stores.activate_next()?;
     }
 
@@ -163,33 +167,34 @@ fn build_next_store(
     epoch: u64,
     lost: &[String],
 ) -> Result<(), OrderError> {
-    let next = stores.next();
-    remove(&next)?;
+    let next = stores.next_log_dir();
+    remove_if_exists(&next)?;
 
-    let old_store = Rescued::read(&mut FileDisk::open(&stores.log())?, &config(identity, identity.epoch))?;
-    let changes = changes(&old_store.view(), identity, order, lost);
+    let old_store =
+        Rescued::read(&mut FileDisk::open(&stores.log_dir())?, &replica_config(identity, identity.epoch))?;
+    let changes = recovery_transaction(&old_store.view(), identity, order, lost);
     identity::create_private_directory(&next)?;
-    old_store.bootstrap_new_epoch(FileDisk::open(&next)?, config(identity, epoch), &changes)?;
+    old_store.bootstrap_new_epoch(FileDisk::open(&next)?, replica_config(identity, epoch), &changes)?;
 
     Ok(())
 }
 
-fn config(identity: &Identity, epoch: u64) -> ReplicaConfig {
+fn replica_config(identity: &Identity, epoch: u64) -> ReplicaConfig {
     let cluster: ClusterId = identity.store_id(epoch);
     ReplicaConfig::new(identity.member.node_id(), cluster, clock::random_u64())
 }
 
 /// Removes the lost members and all join tokens, and adds an audit record.
-fn changes(view: &View, identity: &Identity, order: &Order, lost: &[String]) -> Transaction {
+fn recovery_transaction(view: &View, identity: &Identity, order: &Order, lost: &[String]) -> Transaction {
     let mut plan = TransactionBuilder::new();
-    for member in in_view(view).iter().filter(|member| lost.contains(&member.name)) {
-        for key in crate::members::join::keys_of(&member.name, member.block) {
+    for member in read_members(view).iter().filter(|member| lost.contains(&member.name)) {
+        for key in crate::members::join::member_keys(&member.name, member.block) {
             plan = plan.delete(&key);
         }
         plan = plan.delete(&crate::members::duplicate_members::key(&member.name));
     }
 
-    for entry in view.prefix(TOKENS.as_bytes(), None) {
+    for entry in view.prefix(JOIN_TOKEN_PREFIX.as_bytes(), None) {
         plan = plan.delete(&String::from_utf8_lossy(entry.key()));
     }
 
@@ -200,10 +205,10 @@ fn changes(view: &View, identity: &Identity, order: &Order, lost: &[String]) -> 
         Order::Follow { .. } => json!({}),
     };
 
-    plan.put(&format!("{AUDIT}{}", number(order.epoch())), audit.to_string()).build()
+    plan.put(&format!("{RECOVERY_AUDIT_PREFIX}{}", epoch_number(order.epoch())), audit.to_string()).build()
 }
 
-fn remove(path: &Path) -> Result<(), OrderError> {
+fn remove_if_exists(path: &Path) -> Result<(), OrderError> {
     let result = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
     match result {
         Err(cause) if cause.kind() != std::io::ErrorKind::NotFound => {

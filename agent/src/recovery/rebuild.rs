@@ -25,7 +25,7 @@ use crate::mesh::MeshError;
 use crate::store::StoreError;
 
 /// In `DATA`: the complete new identity, until it has replaced the old one.
-const NEXT_IDENTITY: &str = "member.next";
+const NEXT_IDENTITY_DIRECTORY: &str = "member.next";
 /// In `DATA/member`: the new key that this node is requesting.
 const NEW_KEY_FILE: &str = "replacing.key";
 
@@ -64,14 +64,14 @@ pub fn untrusted_reason(error: &StoreError) -> Option<String> {
 
 /// Records that this store must not be opened again.
 pub fn mark_untrusted(stores: &Stores, why: &str) {
-    if let Err(error) = identity::write_durably(&stores.untrusted(), why.as_bytes()) {
+    if let Err(error) = identity::write_durably(&stores.untrusted_file(), why.as_bytes()) {
         error!(%error, "cannot mark the store as untrusted: the next start will detect the problem again");
     }
 }
 
 /// Why an earlier run of the agent marked the store as untrusted.
 pub fn marked_untrusted(stores: &Stores) -> Option<String> {
-    fs::read_to_string(stores.untrusted()).ok()
+    fs::read_to_string(stores.untrusted_file()).ok()
 }
 
 /// Rejoins the cluster under a new key, and moves the old store aside.
@@ -83,7 +83,7 @@ pub async fn rebuild(config: &Config, identity: &Identity, why: &str) -> Result<
     }
 
     warn!(why, "this node's store cannot be trusted: asking to rejoin under a new identity");
-    let key = new_key(&config.data)?;
+    let key = load_or_create_new_key(&config.data)?;
     let stores = Stores::in_data_dir(&config.data);
 
     let directory_id = stores.directory_id();
@@ -95,20 +95,20 @@ pub async fn rebuild(config: &Config, identity: &Identity, why: &str) -> Result<
         answer => answer?,
     };
 
-    let next_directory = config.data.join(NEXT_IDENTITY);
+    let next_directory = config.data.join(NEXT_IDENTITY_DIRECTORY);
     let _ = fs::remove_dir_all(&next_directory);
     new_identity.save_in(&next_directory)?;
 
     // The mark is moved aside with the store.
     mark_untrusted(&stores, why);
-    finish(&config.data)?;
+    install_next_identity(&config.data)?;
     info!(old = %me.node_id(), new = %new_identity.member.node_id(), "rejoined the cluster under a new identity");
 
     Ok(new_identity)
 }
 
 /// The key to rejoin with. It is saved before its first use, so that a retry after a lost response uses the same key.
-fn new_key(data: &Path) -> Result<String, RebuildError> {
+fn load_or_create_new_key(data: &Path) -> Result<String, RebuildError> {
     let path = data.join("member").join(NEW_KEY_FILE);
     if let Ok(key) = fs::read_to_string(&path) {
         return Ok(key);
@@ -121,11 +121,11 @@ fn new_key(data: &Path) -> Result<String, RebuildError> {
 
 /// Replaces the identity with the prepared one, if there is one, and moves the old store aside. Safe to
 /// repeat after a power failure at any point.
-pub fn finish(data: &Path) -> Result<(), RebuildError> {
-    let next_directory = data.join(NEXT_IDENTITY);
+pub fn install_next_identity(data: &Path) -> Result<(), RebuildError> {
+    let next_directory = data.join(NEXT_IDENTITY_DIRECTORY);
     let member_directory = data.join("member");
 
-    if !next_directory.join(identity::RECORD).exists() {
+    if !next_directory.join(identity::IDENTITY_FILE).exists() {
         let _ = fs::remove_dir_all(&next_directory);
         return Ok(());
     }
@@ -135,18 +135,18 @@ pub fn finish(data: &Path) -> Result<(), RebuildError> {
         info!(kept = %kept.display(), "moved the old store aside");
     }
 
-    for name in [identity::STORE_SEEN, identity::MEMBERS, NEW_KEY_FILE] {
+    for name in [identity::STORE_SEEN_FILE, identity::MEMBERS_FILE, NEW_KEY_FILE] {
         let _ = fs::remove_file(member_directory.join(name));
     }
 
     // The record is written last. Until then, the next start repeats these steps.
-    for name in identity::CREDENTIAL_FILES.into_iter().chain([identity::RECORD]) {
+    for name in identity::CREDENTIAL_FILES.into_iter().chain([identity::IDENTITY_FILE]) {
         if let Ok(bytes) = fs::read(next_directory.join(name)) {
             identity::write_durably(&member_directory.join(name), &bytes)?;
         }
     }
 
-    fs::remove_file(next_directory.join(identity::RECORD))
+    fs::remove_file(next_directory.join(identity::IDENTITY_FILE))
         .map_err(|cause| IdentityError::File { path: next_directory.clone(), cause })?;
 
     // Without this sync, a power failure could restore the record, and the new store would be moved aside

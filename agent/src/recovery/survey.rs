@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use super::claim::{AlreadyClaimed, ClaimGuard, Claimant};
 use super::order::{self, Order};
-use super::{AUDIT, RecoverError, RecoveryRecord, Survivor, Verdict, plan};
+use super::{RECOVERY_AUDIT_PREFIX, RecoverError, RecoveryRecord, Survivor, Verdict, plan};
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::identity::roster::in_view;
+use crate::identity::roster::read_members;
 use crate::identity::stores::{SpaceError, Stores};
 use crate::mesh::wire::{Request, Response};
 use crate::recovery::Recovery;
@@ -26,21 +26,21 @@ use crate::timing;
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The advice for when there is no leader and other nodes reject this node's key.
-pub const REMOVED: &str = "other nodes are reachable but reject this node's key. Run 'skein cluster status' on one of them. If it \
+pub const REMOVED_ADVICE: &str = "other nodes are reachable but reject this node's key. Run 'skein cluster status' on one of them. If it \
  shows a leader, this node was removed from the cluster while it was unreachable: do not recover here, but \
  run 'skein node reset' and join again. If it shows none, they may have been down when this node joined, \
  and this node has the newer state: do not reset it, but start the remaining nodes";
 
 /// This node's report on its own store.
-pub async fn own(recovery: &Recovery) -> Option<Survivor> {
+pub async fn own_report(recovery: &Recovery) -> Option<Survivor> {
     let has_leader = matches!(
-        tokio::time::timeout(LEADER_TIMEOUT, recovery.cluster.store.linearizable()).await,
+        tokio::time::timeout(LEADER_TIMEOUT, recovery.cluster.store.linearizable_view()).await,
         Ok(Some(_))
     );
     own_report_with(recovery, has_leader).await
 }
 
-/// Like [`own`], when it is already known whether there is a leader.
+/// Like [`own_report`], when it is already known whether there is a leader.
 pub async fn own_report_with(recovery: &Recovery, has_leader: bool) -> Option<Survivor> {
     let cluster = &recovery.cluster;
     let status = cluster.store.status().await?;
@@ -57,7 +57,7 @@ pub async fn own_report_with(recovery: &Recovery, has_leader: bool) -> Option<Su
         last: (status.last_term, status.last_index),
         commit: status.commit,
         awaits,
-        failed: order::failed(&cluster.config.data),
+        failed: order::last_failure(&cluster.config.data),
         recoveries: recoveries(&cluster.store.view()),
     })
 }
@@ -65,7 +65,8 @@ pub async fn own_report_with(recovery: &Recovery, has_leader: bool) -> Option<Su
 /// The past recoveries, from their audit records.
 fn recoveries(view: &View) -> Vec<RecoveryRecord> {
     let read = |entry: &raft_store::Entry| {
-        let number = std::str::from_utf8(entry.key()).ok()?.strip_prefix(AUDIT)?.parse().ok()?;
+        let number =
+            std::str::from_utf8(entry.key()).ok()?.strip_prefix(RECOVERY_AUDIT_PREFIX)?.parse().ok()?;
         let audit: Value = read_json(entry)?;
         Some(RecoveryRecord {
             number,
@@ -75,12 +76,12 @@ fn recoveries(view: &View) -> Vec<RecoveryRecord> {
         })
     };
 
-    view.prefix(AUDIT.as_bytes(), None).filter_map(read).collect()
+    view.prefix(RECOVERY_AUDIT_PREFIX.as_bytes(), None).filter_map(read).collect()
 }
 
 /// The voters' names, in two sets during a membership change. A voter that is no longer a member is named by its ID.
-pub fn voters(view: &View) -> Vec<Vec<String>> {
-    let records = in_view(view);
+pub fn voter_names(view: &View) -> Vec<Vec<String>> {
+    let records = read_members(view);
     let name = |id: &NodeId| {
         let record = records.iter().find(|member| member.node_id() == *id);
         record.map_or_else(|| id.to_string(), |member| member.name.clone())
@@ -115,7 +116,7 @@ pub enum SurveyError {
     Order(#[from] order::OrderError),
     #[error("{0} is in cluster epoch {1}, which this node is not joining: {2}")]
     NotJoining(String, u64, String),
-    #[error("{REMOVED}. If those are lost: {0}")]
+    #[error("{REMOVED_ADVICE}. If those are lost: {0}")]
     Refused(RecoverError),
     #[error("{advice}. If the quorum is permanently lost: {unreached}")]
     UnknownNodes { advice: String, unreached: RecoverError },
@@ -129,7 +130,7 @@ pub enum SurveyError {
 pub async fn survey(recovery: &Recovery, lost: &[String]) -> Result<Verdict, SurveyError> {
     let cluster = &recovery.cluster;
     let view = cluster.store.view();
-    let records = in_view(&view);
+    let records = read_members(&view);
     let members: Vec<String> = records.iter().map(|member| member.name.clone()).collect();
 
     let peer_ids = records.iter().map(|member| member.node_id()).filter(|id| *id != cluster.me());
@@ -140,7 +141,7 @@ pub async fn survey(recovery: &Recovery, lost: &[String]) -> Result<Verdict, Sur
         })
         .collect();
 
-    let mut survivors = vec![own(recovery).await.ok_or(SurveyError::Stopped)?];
+    let mut survivors = vec![own_report(recovery).await.ok_or(SurveyError::Stopped)?];
     for request in requests {
         if let Ok(Ok(Response::Survey(text))) = request.await
             && let Ok(survivor) = serde_json::from_slice(&text)
@@ -150,11 +151,11 @@ pub async fn survey(recovery: &Recovery, lost: &[String]) -> Result<Verdict, Sur
     }
 
     let refusal = recovery.refused_epoch.lock().clone();
-    match (plan(cluster.identity.epoch, &voters(&view), &members, &survivors, lost), refusal) {
+    match (plan(cluster.identity.epoch, &voter_names(&view), &members, &survivors, lost), refusal) {
         (Err(RecoverError::NewerEpoch(node, epoch)), Some(why)) => {
             Err(SurveyError::NotJoining(node, epoch, why))
         }
-        (Err(unreached @ RecoverError::Unreached(..)), _) if cluster.mesh.is_refused() => {
+        (Err(unreached @ RecoverError::Unreached(..)), _) if cluster.mesh.is_key_refused() => {
             Err(SurveyError::Refused(unreached))
         }
         (Err(unreached @ RecoverError::Unreached(..)), _)
@@ -178,7 +179,7 @@ pub async fn recover(recovery: &Recovery, lost: &[String], execute: bool) -> Res
     }
 
     if verdict.best.name == cluster.name() {
-        begin(recovery, &verdict).await?;
+        begin_recovery(recovery, &verdict).await?;
         return Ok(result);
     }
 
@@ -203,7 +204,7 @@ pub async fn recover(recovery: &Recovery, lost: &[String], execute: bool) -> Res
 pub async fn handle_order(recovery: &Recovery, lost: &[String]) -> Response {
     match survey(recovery, lost).await {
         Ok(verdict) if verdict.best.name == recovery.cluster.name() => {
-            match begin(recovery, &verdict).await {
+            match begin_recovery(recovery, &verdict).await {
                 Ok(()) => Response::Done,
                 Err(error) => Response::Refused(error.to_string()),
             }
@@ -214,7 +215,7 @@ pub async fn handle_order(recovery: &Recovery, lost: &[String]) -> Response {
 }
 
 /// Claims the recovery on every survivor, saves the order, and restarts the agent to execute it.
-async fn begin(recovery: &Recovery, verdict: &Verdict) -> Result<(), SurveyError> {
+async fn begin_recovery(recovery: &Recovery, verdict: &Verdict) -> Result<(), SurveyError> {
     let cluster = &recovery.cluster;
     let epoch = super::next_epoch(cluster.identity.epoch, clock::random_u64());
     Stores::in_data_dir(&cluster.config.data).check_space_for_another()?;
@@ -296,14 +297,14 @@ pub fn accept_claim(recovery: &Recovery, from: NodeId, epoch: u64, instead_of: &
     let Some(member) = recovery.cluster.roster.get(from) else {
         return Response::Refused("the node is not a cluster member".into());
     };
-    if super::number(epoch) <= super::number(recovery.cluster.identity.epoch) {
+    if super::epoch_number(epoch) <= super::epoch_number(recovery.cluster.identity.epoch) {
         return Response::Refused("the node is already in that cluster epoch or a newer one".into());
     }
     if recovery.leaving_epoch.load(Ordering::SeqCst) {
         return Response::Refused("the node is about to join a different new cluster epoch".into());
     }
 
-    match recovery.claim.take(&Claimant { name: member.name, epoch }, instead_of) {
+    match recovery.claim.accept(&Claimant { name: member.name, epoch }, instead_of) {
         Ok(()) => Response::Done,
         Err(error) => Response::Refused(error.to_string()),
     }

@@ -108,7 +108,7 @@ fn is_forwarded(objects: &Objects, view: &View, service: &Object) -> bool {
         && !api::kinds::builtin().any(has_same_version)
         && !objects
             .catalog
-            .all(view)
+            .definitions(view)
             .iter()
             .any(|definition| definition.kinds.iter().copied().any(has_same_version))
 }
@@ -116,7 +116,11 @@ fn is_forwarded(objects: &Objects, view: &View, service: &Object) -> bool {
 fn peer(service: &Object, credential: &Credential) -> Peer {
     let spec = APIService::of(service).spec();
     Peer {
-        place: Destination::service(spec.service().namespace(), spec.service().name(), spec.service().port()),
+        destination: Destination::service(
+            spec.service().namespace(),
+            spec.service().name(),
+            spec.service().port(),
+        ),
         trust: if spec.insecure_skip_tlsverify() { Trust::Any } else { Trust::of(spec.ca_bundle()) },
         credential: Some(credential.clone()),
     }
@@ -148,7 +152,7 @@ pub async fn handle(
     *request.uri_mut() = request.uri().path_and_query().cloned().map(Into::into).unwrap_or_default();
     *request.version_mut() = Version::HTTP_11;
     set_user(request.headers_mut(), user)?;
-    let host = HeaderValue::try_from(peer.place.authority()).map_err(|error| unavailable(&error))?;
+    let host = HeaderValue::try_from(peer.destination.authority()).map_err(|error| unavailable(&error))?;
     request.headers_mut().insert(HOST, host);
 
     let response = relay(stream, request).await.map_err(|error| unavailable(&error))?;

@@ -42,14 +42,14 @@ pub fn is_notable(attributes: &Attributes<'_>) -> bool {
 /// One request's entry. It is written when dropped, so a client cannot avoid it by disconnecting.
 pub struct Entry {
     log: AuditLog,
-    received: jiff::Timestamp,
+    received_at: jiff::Timestamp,
     method: hyper::Method,
     uri: hyper::Uri,
     connection: Option<Connection>,
     user_agent: Option<hyper::header::HeaderValue>,
     has_credentials: bool,
     /// The verb and the object, once the request is known to be notable or denied.
-    described: Option<(String, Value)>,
+    verb_and_object: Option<(String, Value)>,
     /// Who authenticated, or whose login failed.
     pub user: Option<User>,
     pub impersonated: Option<User>,
@@ -62,10 +62,10 @@ impl Entry {
     pub fn begin<B>(log: &AuditLog, request: &Request<B>) -> Entry {
         let connection = request.extensions().get::<Connection>().cloned();
         let has_certificate = connection.as_ref().is_some_and(|connection| connection.has_certificate);
-        let user = connection.as_ref().and_then(|connection| connection.rejected.as_deref().cloned());
+        let user = connection.as_ref().and_then(|connection| connection.rejected_subject.as_deref().cloned());
         Entry {
             log: log.clone(),
-            received: clock::wall(),
+            received_at: clock::wall(),
             method: request.method().clone(),
             uri: request.uri().clone(),
             connection,
@@ -73,7 +73,7 @@ impl Entry {
             has_credentials: has_certificate
                 || request.headers().contains_key(AUTHORIZATION)
                 || super::tokens::is_in_subprotocol(request.headers()),
-            described: None,
+            verb_and_object: None,
             user,
             impersonated: None,
             caller: None,
@@ -93,7 +93,7 @@ impl Entry {
         ];
 
         let fields = fields.into_iter().filter(|(_, value)| !value.is_empty());
-        self.described =
+        self.verb_and_object =
             Some((truncate(verb).into(), fields.map(|(key, value)| (key, truncate(value))).collect()));
     }
 
@@ -118,7 +118,7 @@ impl Entry {
 
     fn build_event(&mut self) -> Value {
         let (verb, mut object) = self
-            .described
+            .verb_and_object
             .take()
             .unwrap_or_else(|| (truncate(self.method.as_str()).to_lowercase(), json!({})));
 
@@ -128,12 +128,12 @@ impl Entry {
             "stage": if self.code.is_some() { "ResponseComplete" } else { "RequestReceived" },
             "requestURI": truncate(&self.request_uri(is_proxy)), "verb": verb,
             "user": self.user.as_ref().map_or(json!({}), User::info),
-            "requestReceivedTimestamp": format!("{:.6}", self.received), "stageTimestamp": format!("{:.6}", clock::wall()),
+            "requestReceivedTimestamp": format!("{:.6}", self.received_at), "stageTimestamp": format!("{:.6}", clock::wall()),
         });
 
         let mut annotations = None;
         if let Some(notes) = self.caller.as_ref().map(|caller| caller.notes()) {
-            if let Some(name) = &notes.created {
+            if let Some(name) = &notes.created_name {
                 object["name"] = json!(name);
             }
             annotations = (!notes.annotations.is_empty()).then(|| json!(notes.annotations));
@@ -168,7 +168,7 @@ impl Drop for Entry {
         // A client without credentials has not tried to log in: registry clients always start that way.
         let is_failed_login = self.code == Some(401) && self.has_credentials;
         let is_denied = is_failed_login || (self.code == Some(403) && self.caller.is_none());
-        if is_denied || (self.described.is_some() && self.code != Some(401)) {
+        if is_denied || (self.verb_and_object.is_some() && self.code != Some(401)) {
             let event = self.build_event();
             self.log.write(is_denied, event);
         }

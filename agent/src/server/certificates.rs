@@ -30,7 +30,7 @@ pub struct Certificates(Arc<dyn ClientCertVerifier>);
 
 /// The user that a certificate identifies.
 #[derive(Debug, Clone)]
-pub struct Authenticated {
+pub struct CertificateUser {
     pub user: User,
     /// The certificate's last second, Unix time.
     pub not_after_s: i64,
@@ -38,17 +38,17 @@ pub struct Authenticated {
     is_revoked: Arc<AtomicBool>,
 }
 
-impl Authenticated {
+impl CertificateUser {
     pub fn subject(&self) -> User {
         self.certificate.identified_subject()
     }
 
     /// Completes the user from the credential's record. `None` if the credential is revoked.
-    pub async fn confirm(self, store: &Store) -> Option<Authenticated> {
-        Some(Authenticated { user: self.certificate.confirmed_user(store).await?, ..self })
+    pub async fn confirm(self, store: &Store) -> Option<CertificateUser> {
+        Some(CertificateUser { user: self.certificate.confirmed_user(store).await?, ..self })
     }
 
-    /// The user, unless the certificate has expired or [`Authenticated::until_invalid`] has returned.
+    /// The user, unless the certificate has expired or [`CertificateUser::until_invalid`] has returned.
     pub fn current_user(&self) -> Option<User> {
         let is_valid = !self.is_revoked.load(Relaxed) && clock::agreed().as_second() <= self.not_after_s;
         is_valid.then(|| self.user.clone())
@@ -74,7 +74,7 @@ impl Authenticated {
 
 impl Certificates {
     /// Accepts the certificates that this CA (PEM) has signed.
-    pub fn of(ca_certificate: &str) -> Result<Certificates, PkiError> {
+    pub fn trusting_ca(ca_certificate: &str) -> Result<Certificates, PkiError> {
         let read_error = |error: &dyn std::fmt::Display| PkiError::Parse(error.to_string());
         let mut roots = RootCertStore::empty();
         roots.add(pki::certificate_der(ca_certificate)?).map_err(|error| read_error(&error))?;
@@ -89,7 +89,11 @@ impl Certificates {
     }
 
     /// The subject of a chain whose key the peer proved in its handshake. Also checks resumed sessions, which no verifier sees.
-    pub fn authenticate(&self, chain: &[CertificateDer<'_>], now: jiff::Timestamp) -> Option<Authenticated> {
+    pub fn authenticate(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now: jiff::Timestamp,
+    ) -> Option<CertificateUser> {
         let (leaf, intermediates) = chain.split_first()?;
         let unix_seconds = u64::try_from(now.as_second()).ok()?;
         let now = UnixTime::since_unix_epoch(Duration::from_secs(unix_seconds));
@@ -100,7 +104,7 @@ impl Certificates {
         let user = User { name, groups, ..User::default() };
         let certificate = Certificate { fingerprint: pki::fingerprint(leaf), subject: user.clone() };
 
-        Some(Authenticated { user, not_after_s: valid_until_s, certificate, is_revoked: Arc::default() })
+        Some(CertificateUser { user, not_after_s: valid_until_s, certificate, is_revoked: Arc::default() })
     }
 }
 

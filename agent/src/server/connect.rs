@@ -11,13 +11,13 @@ use crate::objects::{Objects, WriteOptions};
 
 /// Does nothing for other subresources.
 pub async fn admit(objects: &Objects, resource: &Resource, uri: &Uri) -> Result<(), ApiError> {
-    match options(resource, uri) {
-        Some(options) => check(objects, resource, Operation::Connect, options, false).await,
+    match connect_options(resource, uri) {
+        Some(options) => run_webhooks(objects, resource, Operation::Connect, options, false).await,
         None => Ok(()),
     }
 }
 
-pub async fn check(
+pub async fn run_webhooks(
     objects: &Objects,
     resource: &Resource,
     operation: Operation,
@@ -42,7 +42,7 @@ pub async fn check(
         .await
 }
 
-fn options(resource: &Resource, uri: &Uri) -> Option<Value> {
+fn connect_options(resource: &Resource, uri: &Uri) -> Option<Value> {
     let subresource = resource.subresource.as_deref()?;
     let query = Query::parse(uri.query());
     let (name, mut options) = match subresource {

@@ -11,7 +11,7 @@ use hyper::{Method, Request};
 use super::http::{self, Accept, Reply};
 use super::path::{Query, Resource};
 use super::resources::{self, freshness, target};
-use super::write_options::{self, Write};
+use super::write_options::{self, WriteRequest};
 use crate::objects::ownership::check_type;
 use crate::objects::{Objects, Written, decoded};
 
@@ -32,7 +32,7 @@ pub async fn handle(
     }
 
     let requested_kind = resource.kind;
-    let write = Write::of(objects, &resource, &request);
+    let write = WriteRequest::from_request(objects, &resource, &request);
 
     let resource = Resource { kind: storage_kind, ..resource };
     let name = resource.name.as_deref();
@@ -63,7 +63,7 @@ pub async fn handle(
 }
 
 async fn create(
-    Write { objects, options, .. }: Write,
+    WriteRequest { objects, options, .. }: WriteRequest,
     requested_kind: &'static Kind,
     resource: &Resource,
     request: Request<Incoming>,
@@ -76,7 +76,7 @@ async fn create(
 }
 
 async fn apply(
-    Write { objects, options, force }: Write,
+    WriteRequest { objects, options, force }: WriteRequest,
     requested_kind: &'static Kind,
     resource: &Resource,
     name: &str,
@@ -90,7 +90,7 @@ async fn apply(
 }
 
 async fn update(
-    Write { objects, options, .. }: Write,
+    WriteRequest { objects, options, .. }: WriteRequest,
     requested_kind: &'static Kind,
     resource: &Resource,
     name: &str,

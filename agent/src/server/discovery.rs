@@ -60,7 +60,8 @@ async fn newest_view(objects: &Objects) -> View {
 pub async fn handle(objects: &Objects, credential: &Credential, route: Route, accept: Accept) -> Reply {
     let is_core =
         matches!(&route, Route::Core) || matches!(&route, Route::GroupVersion(group, _) if group.is_empty());
-    let definitions = if is_core { Vec::new() } else { objects.catalog.all(&newest_view(objects).await) };
+    let definitions =
+        if is_core { Vec::new() } else { objects.catalog.definitions(&newest_view(objects).await) };
     let discovery =
         Discovery::with(definitions.iter().flat_map(|definition| definition.kinds.iter().copied()));
 
@@ -101,7 +102,7 @@ async fn open_api(path: String, definitions: Vec<Arc<Definition>>) -> Reply {
         return openapi::v3(&path).map(|document| http::json(200, document)).ok_or(ApiError::NoSuchPath);
     }
 
-    catalog::compute(move || {
+    catalog::run_cpu_bound(move || {
         let custom_definitions =
             custom_kinds.iter().filter_map(|(kind, entry)| Some((*kind, read_object(entry)?)));
         Ok(http::text(200, "application/json", openapi::v3_with(&path, custom_definitions)))

@@ -37,8 +37,8 @@ use crate::objects::{Freshness, Objects, Target};
 
 const NAMESPACE: &str = "default";
 /// The minor API versions that are accepted. All get the responses of the newest.
-const VERSIONS: std::ops::RangeInclusive<u32> = 24..=44;
-const VERSION: &str = "1.44";
+const MINOR_VERSIONS: std::ops::RangeInclusive<u32> = 24..=44;
+const API_VERSION: &str = "1.44";
 /// The first path segments of Docker's features that skein lacks.
 const UNSUPPORTED_PREFIXES: [&str; 10] = [
     "swarm",
@@ -76,16 +76,16 @@ fn unsupported(what: &str) -> Failure {
     Failure(501, format!("skein does not support {what}: see docs/run/compose.md"))
 }
 
-fn ok(body: &Value) -> Outcome {
+fn json_ok(body: &Value) -> Outcome {
     Ok(http::json(200, body))
 }
 
-fn empty(code: u16) -> Outcome {
+fn empty_response(code: u16) -> Outcome {
     Ok(http::plain(code, ""))
 }
 
 /// What a prune has removed. Docker's responses have no place for a partial result.
-fn completed<T>(pruned: Pruned<T>) -> Outcome<Vec<T>> {
+fn removed_or_failure<T>(pruned: Pruned<T>) -> Outcome<Vec<T>> {
     match pruned.failure {
         Some(failure) => Err(Failure(failure.code, failure.message)),
         None => Ok(pruned.removed),
@@ -142,7 +142,7 @@ impl Call {
         self.query.get(name).filter(|text| !text.is_empty())
     }
 
-    fn is_set(&self, name: &str) -> bool {
+    fn is_flag_set(&self, name: &str) -> bool {
         self.parameter(name)
             .is_some_and(|text| !matches!(text.to_lowercase().as_str(), "0" | "no" | "false" | "none"))
     }
@@ -162,7 +162,7 @@ impl Call {
     /// A parameter in Unix seconds, with an optional fraction. Zero is none.
     fn time_parameter(&self, name: &str) -> Outcome<Option<jiff::Timestamp>> {
         let parse = |text| {
-            docker_compat::filters::time(text, crate::clock::wall())
+            docker_compat::filters::parse_time(text, crate::clock::wall())
                 .ok_or_else(|| invalid(format!("invalid {name} {text:?}: use Unix seconds")))
         };
         Ok(self.parameter(name).map(parse).transpose()?.filter(|time| time.as_second() != 0))
@@ -230,7 +230,8 @@ pub(crate) async fn handle(
 
     let mut response =
         outcome.unwrap_or_else(|Failure(code, message)| http::json(code, &json!({"message": message})));
-    for (name, value) in [("api-version", VERSION), ("ostype", "linux"), ("docker-experimental", "false")] {
+    for (name, value) in [("api-version", API_VERSION), ("ostype", "linux"), ("docker-experimental", "false")]
+    {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
 
@@ -238,7 +239,7 @@ pub(crate) async fn handle(
 }
 
 /// The segments of a path after its version.
-fn segments(path: &str) -> Outcome<Vec<String>> {
+fn path_segments(path: &str) -> Outcome<Vec<String>> {
     let mut parts: Vec<String> = path.split('/').filter(|part| !part.is_empty()).map(unescape).collect();
     let Some(version) =
         parts.first().and_then(|first| first.strip_prefix('v')).filter(|rest| rest.contains('.'))
@@ -247,24 +248,24 @@ fn segments(path: &str) -> Outcome<Vec<String>> {
     };
 
     match version.strip_prefix("1.").and_then(|minor| minor.parse().ok()) {
-        Some(minor) if VERSIONS.contains(&minor) => Ok(parts.split_off(1)),
-        Some(minor) if minor < *VERSIONS.start() => Err(invalid(format!(
+        Some(minor) if MINOR_VERSIONS.contains(&minor) => Ok(parts.split_off(1)),
+        Some(minor) if minor < *MINOR_VERSIONS.start() => Err(invalid(format!(
             "client version {version} is too old. Minimum supported API version is 1.{}",
-            VERSIONS.start()
+            MINOR_VERSIONS.start()
         ))),
         _ => Err(invalid(format!(
-            "client version {version} is too new. Maximum supported API version is {VERSION}"
+            "client version {version} is too new. Maximum supported API version is {API_VERSION}"
         ))),
     }
 }
 
 async fn route(call: &Call, path: &str, request: Request<Incoming>) -> Outcome {
-    let parts = segments(path)?;
+    let parts = path_segments(path)?;
     let method = request.method().clone();
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     match (method.as_str(), parts.as_slice()) {
         ("GET" | "HEAD", ["_ping"]) => Ok(system::ping()),
-        ("GET", ["version"]) => ok(&system::version()),
+        ("GET", ["version"]) => json_ok(&system::version()),
         ("GET", ["info"]) => system::info(call).await,
         ("GET", ["events"]) => system::events(call),
         ("GET", ["system", "df"]) => system::disk_usage(call).await,
@@ -272,7 +273,7 @@ async fn route(call: &Call, path: &str, request: Request<Incoming>) -> Outcome {
         ("POST", ["build"]) => build::run(call, request).await,
         ("POST", ["build", "prune"]) => build::prune(call).await,
         ("POST", ["commit"]) => build::commit(call, read_json(request).await?).await,
-        ("GET", ["containers", "json"]) => ok(&json!(containers::list(call).await?)),
+        ("GET", ["containers", "json"]) => json_ok(&json!(containers::list(call).await?)),
         ("POST", ["containers", "create"]) => lifecycle::create(call, read_json(request).await?).await,
         ("POST", ["containers", "prune"]) => lifecycle::prune(call).await,
         (method, ["containers", name_or_id, verb @ ..]) => {
@@ -301,7 +302,9 @@ async fn route_container(
     request: Request<Incoming>,
 ) -> Outcome {
     match (method, verb) {
-        ("GET", ["json"]) => ok(&containers::inspect(call, &call.server.cluster.store.view(), pod).await),
+        ("GET", ["json"]) => {
+            json_ok(&containers::inspect(call, &call.server.cluster.store.view(), pod).await)
+        }
         ("GET", ["top"]) => containers::top(call, pod).await,
         ("GET", ["stats"]) => containers::stats(call, pod),
         ("GET", ["changes"]) => build::changes(call, pod).await,
@@ -314,15 +317,15 @@ async fn route_container(
         ("POST", ["wait"]) => lifecycle::wait(call, pod),
         ("POST", ["rename"]) => {
             call.container_api().rename(pod.name(), call.parameter("name").unwrap_or("")).await?;
-            empty(204)
+            empty_response(204)
         }
         ("POST", [verb @ ("start" | "stop" | "restart" | "kill" | "pause" | "unpause")]) => {
-            lifecycle::act(call, pod, verb).await
+            lifecycle::perform_action(call, pod, verb).await
         }
-        ("DELETE", []) if call.is_set("link") => Err(unsupported("removing links")),
-        ("DELETE", []) => {
-            lifecycle::remove(call, pod, call.is_set("force"), call.is_set("v")).await.and(empty(204))
-        }
+        ("DELETE", []) if call.is_flag_set("link") => Err(unsupported("removing links")),
+        ("DELETE", []) => lifecycle::remove(call, pod, call.is_flag_set("force"), call.is_flag_set("v"))
+            .await
+            .and(empty_response(204)),
         (_, [verb @ ("update" | "export" | "checkpoints"), ..]) => {
             Err(unsupported(&format!("'{verb}' of a container")))
         }

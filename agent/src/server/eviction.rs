@@ -40,7 +40,7 @@ pub async fn handle(objects: &Objects, resource: &Resource, request: Request<Inc
     body.edit_meta().name().set(name);
     body.edit_meta().namespace().set(target(resource, name).namespace);
 
-    connect::check(objects, resource, Operation::Create, body.0, options.dry_run).await?;
+    connect::run_webhooks(objects, resource, Operation::Create, body.0, options.dry_run).await?;
     objects.delete(target(resource, name), &options).await?;
 
     let status =

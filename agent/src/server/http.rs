@@ -27,7 +27,7 @@ pub type Reply = Result<HttpResponse, ApiError>;
 /// Longest body of a write. Kubernetes' own limit is 3 MiB.
 pub const MAX_BODY_BYTES: usize = 3 << 20;
 /// Idle timeout of a request body.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a rejected body is drained, so that its sender receives the response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the response waits for the drain, and the drain's idle timeout after that.
@@ -48,7 +48,7 @@ pub struct Accept {
 }
 
 impl Accept {
-    pub fn of<B>(request: &Request<B>) -> Accept {
+    pub fn from_request<B>(request: &Request<B>) -> Accept {
         let text = request.headers().get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or("*/*");
         Accept::parse(text)
     }
@@ -83,7 +83,7 @@ impl Accept {
     }
 }
 
-pub fn full(bytes: impl Into<Bytes>) -> BoxBody<Bytes, io::Error> {
+pub fn full_body(bytes: impl Into<Bytes>) -> BoxBody<Bytes, io::Error> {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }
 
@@ -101,7 +101,7 @@ pub fn json(code: u16, value: &Value) -> HttpResponse {
     // A `Value` has string keys only, so serialising it cannot fail.
     let _ = serde_json::to_writer(&mut text, value);
     text.push(b'\n');
-    with_content_type(code, "application/json", full(text))
+    with_content_type(code, "application/json", full_body(text))
 }
 
 /// A struct as a JSON document. Its keys are sorted, as in every other response.
@@ -113,7 +113,7 @@ pub fn reply(code: u16, body: &impl serde::Serialize) -> Reply {
 /// The OpenAPI document of version 2 as kubectl reads it.
 pub fn openapi_v2(bytes: &'static [u8]) -> HttpResponse {
     // As in Kubernetes: with the '@' of the requested type, the media type would be invalid.
-    with_content_type(200, "application/com.github.proto-openapi.spec.v2.v1.0+protobuf", full(bytes))
+    with_content_type(200, "application/com.github.proto-openapi.spec.v2.v1.0+protobuf", full_body(bytes))
 }
 
 /// An aggregated discovery document, whose content type says so.
@@ -121,13 +121,13 @@ pub fn discovery(value: &Value) -> HttpResponse {
     with_content_type(
         200,
         "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
-        full(value.to_string()),
+        full_body(value.to_string()),
     )
 }
 
 /// Plain text.
 pub fn plain(code: u16, text: &str) -> HttpResponse {
-    with_content_type(code, "text/plain; charset=utf-8", full(text.to_string()))
+    with_content_type(code, "text/plain; charset=utf-8", full_body(text.to_string()))
 }
 
 /// The `Status` document of an error.
@@ -150,7 +150,7 @@ pub fn set_reason(response: &mut HttpResponse, reason: Reason) {
 
 /// A response with a complete body.
 pub fn text(code: u16, content_type: &'static str, text: Vec<u8>) -> HttpResponse {
-    with_content_type(code, content_type, full(text))
+    with_content_type(code, content_type, full_body(text))
 }
 
 /// A response with a streamed body.
@@ -207,7 +207,7 @@ pub fn with_warnings(mut response: HttpResponse, warnings: &[String]) -> HttpRes
 
 /// Reads the whole body. Fails if it exceeds the limit or stalls.
 pub async fn body(request: Request<Incoming>) -> Result<Bytes, ApiError> {
-    body_with_idle_timeout(IDLE_TIMEOUT, request).await
+    body_with_idle_timeout(BODY_IDLE_TIMEOUT, request).await
 }
 
 pub(super) async fn body_with_idle_timeout(

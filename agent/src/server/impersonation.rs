@@ -6,13 +6,14 @@ use hyper::header::HeaderMap;
 use super::path::unescape;
 use crate::access::{AUTHENTICATED, Attributes, User};
 
-const PREFIX: &str = "impersonate-";
-const AUTHENTICATION: &str = "authentication.k8s.io";
+const HEADER_PREFIX: &str = "impersonate-";
+const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
 const UNAUTHENTICATED: &str = "system:unauthenticated";
 
 /// Removes the headers, so that no proxied server sees them, and returns the identity that they name.
-pub fn take(headers: &mut HeaderMap) -> Result<Option<User>, ApiError> {
-    let names: Vec<_> = headers.keys().filter(|name| name.as_str().starts_with(PREFIX)).cloned().collect();
+pub fn take_from_headers(headers: &mut HeaderMap) -> Result<Option<User>, ApiError> {
+    let names: Vec<_> =
+        headers.keys().filter(|name| name.as_str().starts_with(HEADER_PREFIX)).cloned().collect();
     let mut user = User::default();
     for name in &names {
         let values =
@@ -20,7 +21,7 @@ pub fn take(headers: &mut HeaderMap) -> Result<Option<User>, ApiError> {
         let values: Vec<String> = values.collect();
         headers.remove(name);
 
-        match (&name.as_str()[PREFIX.len()..], values.as_slice()) {
+        match (&name.as_str()[HEADER_PREFIX.len()..], values.as_slice()) {
             ("user", [name]) => user.name.clone_from(name),
             ("uid", [uid]) => user.uid.clone_from(uid),
             ("group", _) => user.groups = values,
@@ -53,13 +54,15 @@ pub fn permissions(user: &User) -> Vec<Attributes<'_>> {
     }];
     permissions.extend(user.groups.iter().map(|group| impersonate("", "groups", group)));
     if !user.uid.is_empty() {
-        permissions.push(impersonate(AUTHENTICATION, "uids", &user.uid));
+        permissions.push(impersonate(AUTHENTICATION_GROUP, "uids", &user.uid));
     }
 
     for (key, values) in &user.extra {
         for value in values {
-            permissions
-                .push(Attributes { subresource: key, ..impersonate(AUTHENTICATION, "userextras", value) });
+            permissions.push(Attributes {
+                subresource: key,
+                ..impersonate(AUTHENTICATION_GROUP, "userextras", value)
+            });
         }
     }
 
@@ -85,7 +88,7 @@ mod tests {
     fn take_from(headers: &[(&str, &str)]) -> Result<Option<User>, ApiError> {
         let pairs = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
         let mut headers: HeaderMap = pairs.collect();
-        take(&mut headers).inspect(|_| assert!(headers.is_empty()))
+        take_from_headers(&mut headers).inspect(|_| assert!(headers.is_empty()))
     }
 
     #[test]

@@ -26,7 +26,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tracing::{debug, info};
 
-use super::certificates::{Authenticated, Certificates};
+use super::certificates::{CertificateUser, Certificates};
 use super::http::HttpResponse;
 use super::store_stream::protocol;
 use super::{ApiServer, User, request_span, serve_store_stream};
@@ -69,7 +69,7 @@ pub enum ListenError {
         "another agent is running on this machine and listening on {0}: query it with 'skein cluster \
          status', or stop it before you start a new one ('systemctl stop skein' under systemd)"
     )]
-    Another(String),
+    AnotherAgent(String),
     #[error("setting up TLS failed: {0}")]
     Tls(String),
 }
@@ -84,7 +84,7 @@ pub type PendingResponse = std::pin::Pin<Box<dyn Future<Output = HttpResponse> +
 pub struct ListenerOptions {
     handler: Handler,
     /// Holds the records of client certificates.
-    credentials: Store,
+    credential_store: Store,
     /// If set, store streams are served too.
     store_server: Option<Arc<ApiServer>>,
     /// The number and the lifetime of connections without a client certificate.
@@ -93,10 +93,10 @@ pub struct ListenerOptions {
 }
 
 impl ListenerOptions {
-    pub fn of_api(handler: Handler, server: Arc<ApiServer>) -> ListenerOptions {
+    pub fn for_api(handler: Handler, server: Arc<ApiServer>) -> ListenerOptions {
         ListenerOptions {
             handler,
-            credentials: server.cluster.store.clone(),
+            credential_store: server.cluster.store.clone(),
             store_server: Some(server),
             max_unauthenticated: MAX_UNAUTHENTICATED,
             unauthenticated_lifetime: UNAUTHENTICATED_LIFETIME,
@@ -104,10 +104,10 @@ impl ListenerOptions {
     }
 
     /// Registry users authenticate in each request, and large images take long to transfer.
-    pub fn of_registry(handler: Handler, credentials: Store) -> ListenerOptions {
+    pub fn for_registry(handler: Handler, credentials: Store) -> ListenerOptions {
         ListenerOptions {
             handler,
-            credentials,
+            credential_store: credentials,
             store_server: None,
             max_unauthenticated: MAX_REGISTRY_CLIENTS,
             unauthenticated_lifetime: MAX_TRANSFER_TIME,
@@ -116,7 +116,7 @@ impl ListenerOptions {
 }
 
 /// The error for a certificate on a connection that [`Connection::is_unconfirmed`].
-pub const UNCONFIRMED: &str =
+pub const UNCONFIRMED_MESSAGE: &str =
     "this node does not know the credential, and has no leader to ask: use another node";
 
 /// The connection of a request, which is among the request's extensions.
@@ -127,16 +127,16 @@ pub struct Connection {
     /// Whether the client presented a certificate, valid or not.
     pub has_certificate: bool,
     /// The subject of a certificate from the cluster's CA that has no live record.
-    pub rejected: Option<Arc<User>>,
+    pub rejected_subject: Option<Arc<User>>,
     /// Its record may only be newer than the state of this node, which has no leader.
     pub is_unconfirmed: bool,
-    authenticated: Arc<Notify>,
+    on_authenticated: Arc<Notify>,
 }
 
 impl Connection {
     /// Lifts the limits on connections without a certificate, which would cut off a token's watches.
     pub fn mark_authenticated(&self) {
-        self.authenticated.notify_one();
+        self.on_authenticated.notify_one();
     }
 }
 
@@ -171,14 +171,14 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, ListenError> {
 }
 
 /// Serves HTTPS and store streams until the process ends.
-pub fn https(
+pub fn serve_https(
     listener: TcpListener,
     ca_certificate: &str,
     credential: &Credential,
     options: ListenerOptions,
 ) -> Result<(), ListenError> {
     let to_error = |error: &dyn std::fmt::Display| ListenError::Tls(error.to_string());
-    let certificates = Certificates::of(ca_certificate).map_err(|error| to_error(&error))?;
+    let certificates = Certificates::trusting_ca(ca_certificate).map_err(|error| to_error(&error))?;
     let acceptor = TlsAcceptor::from(Arc::new(
         tls_config(&certificates, credential, options.store_server.is_some())
             .map_err(|error| to_error(&error))?,
@@ -204,7 +204,7 @@ pub fn https(
             }
 
             // Without shedding, a wait for a slot here would hold up clients that have a certificate.
-            let slot = if are_limited() { clients.slot(&slots, peer.ip()).await } else { None };
+            let slot = if are_limited() { clients.acquire_slot(&slots, peer.ip()).await } else { None };
             if are_limited() && slot.is_none() {
                 debug!(%peer, "too many unauthenticated connections");
                 continue;
@@ -226,11 +226,11 @@ pub fn https(
                         let mut identity = authenticate_peer(&stream, &certificates);
                         if let Some(unconfirmed_identity) = identity.take() {
                             let subject = unconfirmed_identity.subject();
-                            identity = unconfirmed_identity.confirm(&options.credentials).await;
+                            identity = unconfirmed_identity.confirm(&options.credential_store).await;
                             let connection = &mut session.connection;
-                            connection.rejected = identity.is_none().then(|| Arc::new(subject));
+                            connection.rejected_subject = identity.is_none().then(|| Arc::new(subject));
                             connection.is_unconfirmed =
-                                identity.is_none() && options.credentials.leader().is_none();
+                                identity.is_none() && options.credential_store.leader().is_none();
                         }
 
                         let slot = slot.or_else(|| slots.try_acquire_owned().ok());
@@ -249,7 +249,7 @@ pub fn https(
                         let is_store_stream = tls.alpn_protocol() == Some(protocol::ALPN);
                         let stream = Closable::until(
                             stream,
-                            until_credential_lapses(identity.clone(), options.credentials),
+                            until_credential_lapses(identity.clone(), options.credential_store),
                         );
                         match options.store_server {
                             Some(server) if is_store_stream => {
@@ -287,13 +287,13 @@ fn enable_keep_alive(stream: &TcpStream) {
     let _ = setsockopt(stream, sockopt::TcpKeepCount, &4);
 }
 
-fn authenticate_peer<S>(stream: &TlsStream<S>, certificates: &Certificates) -> Option<Authenticated> {
+fn authenticate_peer<S>(stream: &TlsStream<S>, certificates: &Certificates) -> Option<CertificateUser> {
     let chain = stream.get_ref().1.peer_certificates()?;
     certificates.authenticate(chain, clock::agreed())
 }
 
 /// Returns when a connection must end, with all its watches and streams, because its certificate is no longer valid.
-async fn until_credential_lapses(identity: Option<Authenticated>, credentials: Store) {
+async fn until_credential_lapses(identity: Option<CertificateUser>, credentials: Store) {
     let Some(identity) = identity else { return std::future::pending().await };
     identity.until_invalid(&credentials).await;
     tokio::time::sleep(REVOCATION_GRACE).await;
@@ -331,11 +331,11 @@ pub async fn claim(socket: &Path) -> Result<File, ListenError> {
         }
     }
 
-    Err(ListenError::Another(socket.display().to_string()))
+    Err(ListenError::AnotherAgent(socket.display().to_string()))
 }
 
 /// Serves the unix socket (mode 0600, so that only root gets in) until the process ends.
-pub fn unix(path: &Path, handler: Handler) -> Result<(), ListenError> {
+pub fn serve_unix(path: &Path, handler: Handler) -> Result<(), ListenError> {
     let to_error = |cause| ListenError::Socket { path: path.display().to_string(), cause };
     let _ = std::fs::remove_file(path);
     let listener = UnixListener::bind(path).map_err(to_error)?;
@@ -359,7 +359,7 @@ pub fn unix(path: &Path, handler: Handler) -> Result<(), ListenError> {
 /// Serves authenticated clients without a time limit, and others for a limited time.
 async fn serve_tls<S>(
     stream: S,
-    identity: Option<Authenticated>,
+    identity: Option<CertificateUser>,
     handler: Handler,
     lifetime: Duration,
     mut session: Session,
@@ -368,7 +368,7 @@ async fn serve_tls<S>(
 {
     let is_unauthenticated = identity.is_none();
     let slot = session.slot.take();
-    let on_authenticated = session.connection.authenticated.clone();
+    let on_authenticated = session.connection.on_authenticated.clone();
     let lifetime_expiry = async move {
         if !is_unauthenticated || tokio::time::timeout(lifetime, on_authenticated.notified()).await.is_ok() {
             drop(slot);

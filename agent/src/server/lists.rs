@@ -115,14 +115,14 @@ impl Form {
     fn render(&self, model: &Model, object: Object) -> Value {
         match self {
             Form::Whole => list::item(model.kind, api::conversion::in_version_of(model.kind, object)),
-            Form::Metadata => partial(&object),
+            Form::Metadata => partial_metadata(&object),
             Form::Table { now, include } => model.row(&object, *now, *include),
         }
     }
 }
 
 /// An object of which only the metadata is wanted.
-pub fn partial(object: &Object) -> Value {
+pub fn partial_metadata(object: &Object) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object.0["metadata"]})
 }
 
@@ -157,7 +157,7 @@ mod tests {
             namespace: None,
             labels: LabelSelector::parse(labels).unwrap(),
             fields: FieldSelector::parse(kind, "").unwrap(),
-            opener: Default::default(),
+            cipher: Default::default(),
         };
 
         let reader = PageReader::begin(crate::testing::view(&entries), selection, limit, token).unwrap();

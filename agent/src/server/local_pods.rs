@@ -15,7 +15,7 @@ use crate::objects::Freshness;
 use crate::objects::list::PageReader;
 use crate::pods::status::unreported;
 
-const PARAMETER: &str = "local";
+const LOCAL_PARAMETER: &str = "local";
 
 /// A watch is authorized by another verb, so it is never answered here.
 pub fn is_requested(resource: &Resource, query: Option<&str>) -> bool {
@@ -24,12 +24,12 @@ pub fn is_requested(resource: &Resource, query: Option<&str>) -> bool {
     }
 
     let query = Query::parse(query);
-    query.is_true(PARAMETER) && !query.is_true("watch")
+    query.is_true(LOCAL_PARAMETER) && !query.is_true("watch")
 }
 
 /// The state in which a request for a log looks up its pod.
 pub fn freshness(query: &Query) -> Freshness {
-    if query.is_true(PARAMETER) { Freshness::Any } else { Freshness::Linearizable }
+    if query.is_true(LOCAL_PARAMETER) { Freshness::Any } else { Freshness::Linearizable }
 }
 
 pub async fn handle(access: &PodAccess, resource: &Resource, query: Query) -> Reply {
@@ -42,7 +42,7 @@ pub async fn handle(access: &PodAccess, resource: &Resource, query: Query) -> Re
     let selection = resources::selection(objects, resource, &query).await?;
     let view = objects.view(Freshness::Any).await?;
     // A limit of 0 is none.
-    let pods = PageReader::begin(view, selection, 0, None)?.rest().await?;
+    let pods = PageReader::begin(view, selection, 0, None)?.read_remaining().await?;
 
     let mut items = Vec::new();
     for pod in pods {

@@ -52,14 +52,15 @@ pub async fn handle(
         vec![objects.get(resources::target(&source, name), Freshness::Any).await?]
     } else {
         let selection = resources::selection(objects, &source, &query).await?;
-        PageReader::begin(objects.view(Freshness::Any).await?, selection, 0, None)?.rest().await?
+        PageReader::begin(objects.view(Freshness::Any).await?, selection, 0, None)?.read_remaining().await?
     };
 
     let node_of = |object: &Object| {
         if kind.namespaced { Pod::of(object).spec().node_name().into() } else { object.name().into() }
     };
     let nodes = monitor.usage_of(sources.iter().map(node_of).collect::<Vec<String>>()).await;
-    let mut items = sources.iter().filter_map(|object| item(kind, object, nodes.get(&node_of(object))?));
+    let mut items =
+        sources.iter().filter_map(|object| metrics_item(kind, object, nodes.get(&node_of(object))?));
 
     let body = match source.name {
         Some(name) => items.next().ok_or(ApiError::NotFound { resource: kind.resource(), name })?.0,
@@ -72,7 +73,7 @@ pub async fn handle(
     Ok(http::json(200, &body))
 }
 
-fn item(kind: &api::Kind, source: &Object, node: &NodeUsage) -> Option<Object> {
+fn metrics_item(kind: &api::Kind, source: &Object, node: &NodeUsage) -> Option<Object> {
     let usage = |resources: ResourceUsage| json!({"cpu": format!("{}n", resources.nanocores), "memory": format!("{}Ki", resources.memory_bytes >> 10)});
     let time = duration::rfc3339(node.time);
     let mut item = Object(json!({

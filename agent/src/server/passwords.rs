@@ -38,12 +38,12 @@ static DUMMY_HASH: LazyLock<String> = LazyLock::new(|| hash("").unwrap_or_defaul
 pub struct Passwords {
     check_slots: Semaphore,
     /// When each entry expires, by a hash of name, password and stored hash. A changed password thus has no entry.
-    verified: Mutex<BTreeMap<[u8; 32], u64>>,
+    cache: Mutex<BTreeMap<[u8; 32], u64>>,
 }
 
 impl Default for Passwords {
     fn default() -> Passwords {
-        Passwords { check_slots: Semaphore::new(MAX_CONCURRENT_CHECKS), verified: Mutex::default() }
+        Passwords { check_slots: Semaphore::new(MAX_CONCURRENT_CHECKS), cache: Mutex::default() }
     }
 }
 
@@ -108,7 +108,7 @@ impl Passwords {
                 return Err(BadCredentials);
             }
 
-            let mut cache = self.verified.lock();
+            let mut cache = self.cache.lock();
             cache.retain(|_, expires_ms| *expires_ms > clock::millis());
             cache.insert(key, clock::millis() + CACHE_TTL_MS);
         }
@@ -117,7 +117,7 @@ impl Passwords {
     }
 
     fn is_cached(&self, key: &[u8; 32]) -> bool {
-        let cache = self.verified.lock();
+        let cache = self.cache.lock();
         cache.get(key).is_some_and(|expires_ms| *expires_ms > clock::millis())
     }
 }
@@ -159,7 +159,7 @@ pub fn record_name(repository: &str) -> String {
 }
 
 /// Whether it belongs to this user: `jane/app` is jane's.
-pub fn owns(user: &User, repository: &str) -> bool {
+pub fn owns_repository(user: &User, repository: &str) -> bool {
     is_registry_admin(user) || repository.split_once('/').is_some_and(|(owner, _)| owner == user.name)
 }
 
@@ -176,7 +176,7 @@ fn is_allowed(
     };
     let is_public = record.is_some_and(|record| record.0["spec"]["public"] == true);
 
-    user.is_some_and(|user| owns(user, repository))
+    user.is_some_and(|user| owns_repository(user, repository))
         || is_listed("/spec/writers")
         || (permission == Permission::Read && (is_public || is_listed("/spec/readers")))
 }
@@ -214,7 +214,7 @@ mod tests {
         };
 
         let user = log_in(&hash("secret").unwrap(), "secret").await.unwrap().unwrap();
-        assert!(owns(&user, "nginx") && !user.is_admin());
+        assert!(owns_repository(&user, "nginx") && !user.is_admin());
         assert_eq!(
             (log_in("", "").await, log_in(NO_PASSWORD, "").await),
             (Err(BadCredentials), Err(BadCredentials))

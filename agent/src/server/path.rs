@@ -43,10 +43,10 @@ pub struct Resource {
 }
 
 /// Finds a kind by group, version and plural.
-type Kinds<'a> = &'a dyn Fn(&str, &str, &str) -> Option<&'static Kind>;
+type KindLookup<'a> = &'a dyn Fn(&str, &str, &str) -> Option<&'static Kind>;
 
 /// Parses a path without its trailing slash.
-pub fn parse(path: &str, find_kind: Kinds<'_>) -> Result<Route, ApiError> {
+pub fn parse(path: &str, find_kind: KindLookup<'_>) -> Result<Route, ApiError> {
     // The leading slash yields an empty first segment.
     let parts: Vec<String> = path.split('/').skip(1).map(unescape).collect();
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
@@ -76,7 +76,7 @@ fn parse_resource(
     group: &str,
     version: &str,
     rest: &[&str],
-    find_kind: Kinds<'_>,
+    find_kind: KindLookup<'_>,
 ) -> Result<Route, ApiError> {
     let mut reviews = REVIEWS.iter().filter(|kind| (kind.group, kind.version) == (group, version));
     let (review_namespace, plural) = match rest {

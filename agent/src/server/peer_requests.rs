@@ -54,15 +54,15 @@ pub struct PeerServer {
 pub async fn dispatch(peers: Arc<PeerServer>, mut incoming: mpsc::Receiver<Incoming>) {
     while let Some(incoming) = incoming.recv().await {
         match incoming {
-            Incoming::Raft { from, bytes } => peers.cluster.store.input(Input::Message { from, bytes }),
+            Incoming::Raft { from, bytes } => peers.cluster.store.send_input(Input::Message { from, bytes }),
             Incoming::RaftSent { to, class, delivered } => {
-                peers.cluster.store.input(delivery_input(to, class, delivered))
+                peers.cluster.store.send_input(delivery_input(to, class, delivered))
             }
             Incoming::Pong { from, number } => peers.pings.handle_pong(from, number),
             Incoming::DiskFull { from, full } => peers.cluster.store.set_peer_disk_full(from, full),
             Incoming::Request { from, request, send, receive, serving } => {
                 let peers = peers.clone();
-                let span = debug_span!("peer_request", %from, kind = kind_of(&request));
+                let span = debug_span!("peer_request", %from, kind = variant_name(&request));
                 let handler = async move {
                     let start_time = clock::monotonic();
                     handle(peers, from, request, send, receive).await;
@@ -86,7 +86,7 @@ pub async fn dispatch(peers: Arc<PeerServer>, mut incoming: mpsc::Receiver<Incom
 }
 
 /// The name of a request's variant, without its fields, which may hold secrets.
-fn kind_of(request: &Request) -> String {
+fn variant_name(request: &Request) -> String {
     format!("{request:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
@@ -110,17 +110,17 @@ async fn handle(
     let response = match request {
         Request::Propose(bytes) => propose(cluster, from, &bytes).await,
         Request::Forward => return serve_forwarded(cluster, from, send, receive).await,
-        Request::Exchange(state) => exchange(&peers.gossip, state).await,
+        Request::Exchange(state) => exchange_gossip(&peers.gossip, state).await,
         // The sender distinguishes only alive and dead. A node whose agent is stopped, as during an upgrade,
         // counts as alive.
         Request::Probe { node } => match cluster.roster.get(NodeId(node)) {
             Some(member) => {
-                Response::Reached(peers.pings.find(&cluster.mesh, &member).await != ProbeResult::Nothing)
+                Response::Reached(peers.pings.probe(&cluster.mesh, &member).await != ProbeResult::Nothing)
             }
             None => Response::Refused("the node is not a cluster member".into()),
         },
         Request::Find { node } => match cluster.roster.get(NodeId(node)) {
-            Some(member) => Response::ProbeResult(peers.pings.find(&cluster.mesh, &member).await),
+            Some(member) => Response::ProbeResult(peers.pings.probe(&cluster.mesh, &member).await),
             None => Response::Refused("the node is not a cluster member".into()),
         },
         Request::Progress { node } => crate::members::fitness::answer(cluster, NodeId(node)).await,
@@ -137,7 +137,7 @@ async fn handle(
         | Request::SignMember { .. }
         | Request::Enrol(_)
         | Request::SetRecovery { .. }) => leader_requests::handle(&peers.keyring, from, request).await,
-        Request::Survey => match recovery::survey::own(&peers.recovery).await {
+        Request::Survey => match recovery::survey::own_report(&peers.recovery).await {
             Some(report) => Response::Survey(serde_json::to_vec(&report).unwrap_or_default()),
             None => Response::Refused("the store has stopped".into()),
         },
@@ -149,7 +149,7 @@ async fn handle(
             recovery::announcement::on_announcement(&peers.recovery, from, epoch, &members).await
         }
         Request::Incarnation { number, place } => {
-            duplicate_members::handle(cluster, &peers.incarnations, from, number, &place)
+            duplicate_members::handle_announcement(cluster, &peers.incarnations, from, number, &place)
         }
         Request::DataKeys => peers.keyring.handle_request(),
         Request::SignToken(bytes) => issue::handle_request(&peers.keyring, from, &bytes).await,
@@ -175,7 +175,7 @@ async fn handle(
                 .unwrap_or_default(),
         ),
         Request::RunTestPods => return crate::doctor::serve_test_pods(cluster, &peers.fabric, send).await,
-        Request::ConfirmLeases => crate::pods::fencing::confirm(cluster, from).await,
+        Request::ConfirmLeases => crate::pods::fencing::confirm_leases(cluster, from).await,
         Request::StartDrill(bytes) => peers.drills.handle_start(&bytes).await,
         Request::StopDrill { id } => peers.drills.handle_stop(&id).await,
         Request::CopyVolume { id, volume } => {
@@ -184,8 +184,8 @@ async fn handle(
         Request::MoveProgress { id } => peers.mover.progress(&id),
         Request::Backup(job) => return peers.backups.serve_job(&job, send).await,
         Request::BackupDirectory => return peers.backups.serve_directory(send, receive).await,
-        Request::Clocks => crate::members::clock_check::answer(),
-        Request::Checksums => consistency::own(&cluster.store).await,
+        Request::Clocks => crate::members::clock_check::handle_request(),
+        Request::Checksums => consistency::checksums_response(&cluster.store).await,
         Request::WaitForNetwork { revision } => draining::respond_when_applied(&peers.fabric, revision).await,
         Request::Replace { signing_request, life, place, why } => {
             let rejoin = RejoinRequest { signing_request, life, place, why };
@@ -245,7 +245,7 @@ async fn propose(cluster: &Cluster, from: NodeId, bytes: &[u8]) -> Response {
         return Response::Refused("other nodes may not write this key".into());
     }
 
-    let outcome = cluster.store.propose_here(command).await.unwrap_or(Outcome::Lost);
+    let outcome = cluster.store.propose_locally(command).await.unwrap_or(Outcome::Lost);
     Response::Outcome(wire::encode(&outcome))
 }
 
@@ -291,7 +291,7 @@ async fn serve_forwarded(
     reader_task.abort();
 }
 
-async fn exchange(gossip: &mpsc::UnboundedSender<GossipRequest>, peer_state: Vec<u8>) -> Response {
+async fn exchange_gossip(gossip: &mpsc::UnboundedSender<GossipRequest>, peer_state: Vec<u8>) -> Response {
     let (reply, local_state) = oneshot::channel();
     let _ = gossip.send(GossipRequest::State(reply));
     let _ = gossip.send(GossipRequest::Input(membership::Input::Exchange(peer_state)));
@@ -308,7 +308,7 @@ async fn send_blob(images: &Images, digest: &str, mut send: SendStream) {
     };
 
     if wire::write_frame(&mut send, &Response::Blob { size }).await.is_ok() {
-        images.send(&digest, file, &mut send).await;
+        images.send_blob(&digest, file, &mut send).await;
         let _ = send.finish();
         let _ = send.stopped().await;
     }
@@ -334,16 +334,16 @@ fn may_forward(sender: Option<&Member>, transaction: &Transaction) -> bool {
             Op::Put { key, value } | Op::PutFor { key, value, .. } => (key, Some(value)),
             Op::Delete { key } => (key, None),
         };
-        if key.0.starts_with(keyring::PREFIX.as_bytes()) {
+        if key.0.starts_with(keyring::LEADER_ONLY_PREFIX.as_bytes()) {
             return false;
         }
 
         // Every join token must expire.
-        if key.0.starts_with(roster::TOKENS.as_bytes()) && value.is_some() {
+        if key.0.starts_with(roster::JOIN_TOKEN_PREFIX.as_bytes()) && value.is_some() {
             return matches!(op, Op::PutFor { seconds, .. } if u64::from(*seconds) <= timing::TOKEN_LIFETIME.as_secs());
         }
 
-        if !key.0.starts_with(roster::PREFIX.as_bytes()) {
+        if !key.0.starts_with(roster::MEMBER_PREFIX.as_bytes()) {
             return true;
         }
         let Some(value) = value else { return true };
@@ -417,11 +417,11 @@ mod tests {
     #[test]
     fn the_keyring_is_written_by_the_leader_only() {
         let a = member("a", 1);
-        assert!(!may_forward(Some(&a), &TransactionBuilder::new().put(keyring::KEY, b"{}").build()));
-        assert!(!may_forward(Some(&a), &TransactionBuilder::new().delete(keyring::KEY).build()));
+        assert!(!may_forward(Some(&a), &TransactionBuilder::new().put(keyring::KEYRING_KEY, b"{}").build()));
+        assert!(!may_forward(Some(&a), &TransactionBuilder::new().delete(keyring::KEYRING_KEY).build()));
         assert!(may_forward(Some(&a), &TransactionBuilder::new().put("o/x", b"{}").build()));
 
-        let token = |time| TransactionBuilder::new().put_for("t/x", b"{}", time).build();
+        let token = |time| TransactionBuilder::new().put_with_ttl("t/x", b"{}", time).build();
         assert!(may_forward(Some(&a), &token(timing::TOKEN_LIFETIME)));
         assert!(!may_forward(Some(&a), &token(2 * timing::TOKEN_LIFETIME)));
         assert!(!may_forward(Some(&a), &TransactionBuilder::new().put("t/x", b"{}").build()));

@@ -26,7 +26,7 @@ pub fn credential_group(group: &str) -> Attributes<'_> {
 }
 
 /// Adds what a route needs if its result tells whether pods and workloads use something. An empty namespace is all.
-fn with_users<'a>(permissions: &[Attributes<'a>], namespace: &'a str) -> Vec<Attributes<'a>> {
+fn with_workload_lists<'a>(permissions: &[Attributes<'a>], namespace: &'a str) -> Vec<Attributes<'a>> {
     let lists = USER_KINDS.map(|kind| Attributes::kind("list", kind).named(namespace, ""));
     [permissions, &lists].concat()
 }
@@ -68,7 +68,9 @@ impl RequestInfo {
     /// All of these are required. The first describes the request. An unknown path has no route.
     pub fn permissions<'a>(&'a self, route: Option<&'a Route>) -> Vec<Attributes<'a>> {
         match route {
-            Some(Route::Resource(resource) | Route::Metrics(resource)) => vec![self.of_resource(resource)],
+            Some(Route::Resource(resource) | Route::Metrics(resource)) => {
+                vec![self.resource_permission(resource)]
+            }
             // As the kubelet authorizes them.
             Some(Route::Report(Report::Containers | Report::Resources)) => {
                 vec![Attributes::resource(self.verb(), "", "nodes/metrics")]
@@ -79,8 +81,10 @@ impl RequestInfo {
             Some(Route::Review(kind, namespace)) => {
                 vec![Attributes::kind(self.verb(), kind).named(namespace, "")]
             }
-            Some(Route::Skein(rest)) => self.of_skein_route(rest),
-            Some(Route::Aggregated(remote)) if !remote.resource.is_empty() => vec![self.of_remote(remote)],
+            Some(Route::Skein(rest)) => self.skein_route_permissions(rest),
+            Some(Route::Aggregated(remote)) if !remote.resource.is_empty() => {
+                vec![self.aggregated_permission(remote)]
+            }
             None
             | Some(
                 Route::Version
@@ -122,7 +126,7 @@ impl RequestInfo {
         }
     }
 
-    fn of_resource<'a>(&'a self, resource: &'a Resource) -> Attributes<'a> {
+    fn resource_permission<'a>(&'a self, resource: &'a Resource) -> Attributes<'a> {
         let subresource = resource.subresource.as_deref().unwrap_or("");
         let (verb, name) = match (self.verb(), resource.name.as_deref(), subresource) {
             // A WebSocket starts with GET, which must not let a reader run commands.
@@ -143,7 +147,7 @@ impl RequestInfo {
         Attributes { subresource, ..Attributes::kind(verb, resource.kind).named(namespace, name) }
     }
 
-    fn of_remote<'a>(&'a self, remote: &'a AggregatedPath) -> Attributes<'a> {
+    fn aggregated_permission<'a>(&'a self, remote: &'a AggregatedPath) -> Attributes<'a> {
         let verb = match (self.verb(), remote.name.is_empty()) {
             ("get", is_collection) if remote.is_watch || (is_collection && self.is_remote_watch) => "watch",
             ("get", true) => "list",
@@ -157,17 +161,17 @@ impl RequestInfo {
     }
 
     /// A request that matches no endpoint requires every permission.
-    fn of_skein_route<'a>(&self, route: &'a str) -> Vec<Attributes<'a>> {
+    fn skein_route_permissions<'a>(&self, route: &'a str) -> Vec<Attributes<'a>> {
         // HEAD is authorized as GET, although no endpoint serves it.
         let method = if self.method == Method::HEAD { Method::GET } else { self.method.clone() };
         match Endpoint::parse(&method, route) {
-            Some(endpoint) => of_endpoint(endpoint),
+            Some(endpoint) => endpoint_permissions(endpoint),
             None => vec![Attributes::everything()],
         }
     }
 }
 
-fn of_endpoint<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
+fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
     let skein = |verb, resource| Attributes::resource(verb, SKEIN_GROUP, resource);
     let core =
         |verb, resource, namespace, name| Attributes::resource(verb, "", resource).named(namespace, name);
@@ -291,7 +295,7 @@ fn of_endpoint<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::DeletedPods(namespace) => core("get", "pods/log", namespace, ""),
 
         Endpoint::ListVolumes(namespace) => {
-            return with_users(&[core("list", CLAIMS, namespace, "")], namespace);
+            return with_workload_lists(&[core("list", CLAIMS, namespace, "")], namespace);
         }
         Endpoint::CreateVolume(namespace) => core("create", CLAIMS, namespace, ""),
         Endpoint::InspectVolume(namespace, claim) => core("get", CLAIMS, namespace, claim),
@@ -306,15 +310,15 @@ fn of_endpoint<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
 
         // The handlers of these removals and prunes also require `delete` on each object.
         Endpoint::RemoveVolume(namespace, claim) => {
-            return with_users(&[core("get", CLAIMS, namespace, claim)], namespace);
+            return with_workload_lists(&[core("get", CLAIMS, namespace, claim)], namespace);
         }
         Endpoint::PruneVolumes(namespace) => {
-            return with_users(&[core("list", CLAIMS, namespace, "")], namespace);
+            return with_workload_lists(&[core("list", CLAIMS, namespace, "")], namespace);
         }
         Endpoint::RemoveNetwork | Endpoint::PruneNetworks => skein("list", "networks"),
         Endpoint::PruneContainers(namespace) => core("list", "pods", namespace, ""),
         Endpoint::PruneImages => {
-            return with_users(&[skein("list", "images"), skein("delete", "images")], "");
+            return with_workload_lists(&[skein("list", "images"), skein("delete", "images")], "");
         }
     }]
 }

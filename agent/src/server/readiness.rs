@@ -16,7 +16,8 @@ pub async fn handle(
     query: Option<&str>,
 ) -> HttpResponse {
     let checks_clock = !query.is_some_and(|query| query.split('&').any(|pair| pair == "exclude=clock"));
-    let problem = if path == "/readyz" { problem(cluster, lifecycle, checks_clock).await } else { None };
+    let problem =
+        if path == "/readyz" { readiness_problem(cluster, lifecycle, checks_clock).await } else { None };
     let mut response = match problem {
         None => http::plain(200, "ok"),
         Some(problem) => http::plain(503, &format!("not ready: {problem}\n")),
@@ -35,7 +36,7 @@ pub async fn handle(
     response
 }
 
-async fn problem(cluster: &Cluster, lifecycle: &Lifecycle, checks_clock: bool) -> Option<String> {
+async fn readiness_problem(cluster: &Cluster, lifecycle: &Lifecycle, checks_clock: bool) -> Option<String> {
     if lifecycle.is_removed() {
         return Some("this node has been removed from the cluster".into());
     }
@@ -46,7 +47,8 @@ async fn problem(cluster: &Cluster, lifecycle: &Lifecycle, checks_clock: bool) -
         return Some(suspicion.to_string());
     }
 
-    let quorum_read = tokio::time::timeout(timing::READINESS.get(), cluster.store.linearizable()).await;
+    let quorum_read =
+        tokio::time::timeout(timing::READINESS_TIMEOUT.get(), cluster.store.linearizable_view()).await;
     match quorum_read {
         Ok(Some(_)) => None,
         _ => Some("this node cannot reach a quorum".into()),

@@ -46,8 +46,8 @@ const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
 const MAX_MANIFEST_BYTES: usize = 4 << 20;
 /// How long a client may take to send a manifest.
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(120);
-const DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
-const VERSION: HeaderName = HeaderName::from_static("docker-distribution-api-version");
+const DIGEST_HEADER: HeaderName = HeaderName::from_static("docker-content-digest");
+const API_VERSION_HEADER: HeaderName = HeaderName::from_static("docker-distribution-api-version");
 
 type Outcome = Result<HttpResponse, DistributionError>;
 
@@ -86,8 +86,8 @@ pub async fn run(registry: Arc<Registry>, credential: Credential) {
     let handler: Handler =
         Arc::new(move |user, request| Box::pin(handle(handler_registry.clone(), user, request)));
     let ca = &registry.images.cluster.identity.ca_certificate;
-    let options = ListenerOptions::of_registry(handler, registry.images.cluster.store.clone());
-    if let Err(error) = listen::https(listener, ca, &credential, options) {
+    let options = ListenerOptions::for_registry(handler, registry.images.cluster.store.clone());
+    if let Err(error) = listen::serve_https(listener, ca, &credential, options) {
         warn!(%error, "cannot serve the registry on this node");
     }
 }
@@ -100,13 +100,16 @@ pub async fn handle(
 ) -> HttpResponse {
     if registry.lifecycle.is_removed() {
         drain(request).await;
-        return error_response("", &DistributionError::Unavailable(crate::members::removal::MESSAGE.into()));
+        return error_response(
+            "",
+            &DistributionError::Unavailable(crate::members::removal::REMOTE_ERROR.into()),
+        );
     }
 
     let is_unconfirmed =
         request.extensions().get().is_some_and(|connection: &listen::Connection| connection.is_unconfirmed);
     let mut entry = Entry::begin(&registry.audit, &request);
-    let view = newest_view(&registry.images).await;
+    let view = newest_or_local_view(&registry.images).await;
     let user = match certificate_user {
         Some(user) => Ok(Some(passwords::with_registry_role(&view, user))),
         None => registry.passwords.authenticate(&view, request.headers()).await,
@@ -133,7 +136,7 @@ pub async fn handle(
 
     let result = match result {
         Err(DistributionError::Unauthorized) if is_unconfirmed => {
-            Err(DistributionError::Unavailable(listen::UNCONFIRMED.into()))
+            Err(DistributionError::Unavailable(listen::UNCONFIRMED_MESSAGE.into()))
         }
         result => result,
     };
@@ -148,15 +151,15 @@ pub async fn handle(
 
     if is_head {
         // Over HTTP/2 a body would break the stream.
-        *response.body_mut() = http::full("");
+        *response.body_mut() = http::full_body("");
     }
 
-    response.headers_mut().insert(VERSION, HeaderValue::from_static("registry/2.0"));
+    response.headers_mut().insert(API_VERSION_HEADER, HeaderValue::from_static("registry/2.0"));
     response
 }
 
 /// Without a quorum the registry serves its local state. It waits for a quorum once, not for each blob.
-async fn newest_view(images: &Images) -> View {
+async fn newest_or_local_view(images: &Images) -> View {
     let cluster = &images.cluster;
     let has_no_quorum = &images.catalog.has_no_quorum;
     if has_no_quorum.load(Relaxed) && cluster.store.leader().is_none() {
@@ -180,8 +183,8 @@ fn error_response(path: &str, error: &DistributionError) -> HttpResponse {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"skein\""));
         }
         DistributionError::WrongOffset(size) => {
-            headers.insert(LOCATION, header(path));
-            blobs::put_range(headers, *size);
+            headers.insert(LOCATION, header_value(path));
+            blobs::set_range_header(headers, *size);
         }
         _ => {}
     }
@@ -216,7 +219,7 @@ async fn route(context: &RegistryRequest<'_>, entry: &mut Entry, request: Reques
         entry.describe(&Attributes::resource(verb, "skein.dev", "repositories").named("", repository));
     }
 
-    if let Err(error) = context.authorize_call(&operation) {
+    if let Err(error) = context.authorize_operation(&operation) {
         drain(request).await;
         return Err(error);
     }
@@ -233,7 +236,7 @@ async fn route(context: &RegistryRequest<'_>, entry: &mut Entry, request: Reques
         }
         Operation::Manifest { verb: Verb::Delete, repository, name } => {
             context.images.delete_manifest(&repository, &name).await?;
-            Ok(empty(StatusCode::ACCEPTED))
+            Ok(empty_response(StatusCode::ACCEPTED))
         }
         Operation::Manifest { verb, repository, name } => {
             context.get_manifest(verb, &repository, &name).await
@@ -242,19 +245,19 @@ async fn route(context: &RegistryRequest<'_>, entry: &mut Entry, request: Reques
     }
 }
 
-fn empty(status: StatusCode) -> HttpResponse {
-    let mut response = Response::new(http::full(""));
+fn empty_response(status: StatusCode) -> HttpResponse {
+    let mut response = Response::new(http::full_body(""));
     *response.status_mut() = status;
     response
 }
 
 /// A header value from our own text, which is always valid.
-fn header(text: &str) -> HeaderValue {
+fn header_value(text: &str) -> HeaderValue {
     HeaderValue::from_str(text).unwrap_or(HeaderValue::from_static(""))
 }
 
 impl RegistryRequest<'_> {
-    fn authorize_call(&self, operation: &Operation) -> Result<(), DistributionError> {
+    fn authorize_operation(&self, operation: &Operation) -> Result<(), DistributionError> {
         let (repository, permission) = match operation {
             Operation::Ping | Operation::Repositories(_) => {
                 return if self.user.is_some() { Ok(()) } else { Err(DistributionError::Unauthorized) };
@@ -316,7 +319,7 @@ impl RegistryRequest<'_> {
         let (names, has_more) =
             self.images.catalog.query(&self.view, |index| index.repositories(page, may_read));
         let next = next_page("/v2/_catalog", page, &names, has_more);
-        paged(&json!({"repositories": names}), next)
+        page_response(&json!({"repositories": names}), next)
     }
 
     fn tags(&self, repository: &str, page: &Page) -> Outcome {
@@ -326,7 +329,7 @@ impl RegistryRequest<'_> {
         let (tags, has_more) = tag_page.ok_or_else(|| DistributionError::NoRepository(repository.into()))?;
         let next = next_page(&format!("/v2/{repository}/tags/list"), page, &tags, has_more);
 
-        Ok(paged(&json!({"name": repository, "tags": tags}), next))
+        Ok(page_response(&json!({"name": repository, "tags": tags}), next))
     }
 
     async fn get_manifest(&self, verb: Verb, repository: &str, name: &ManifestName) -> Outcome {
@@ -343,13 +346,13 @@ impl RegistryRequest<'_> {
         let size = bytes.len();
 
         let mut response = match verb {
-            Verb::Head => empty(StatusCode::OK),
+            Verb::Head => empty_response(StatusCode::OK),
             _ => http::text(200, "", bytes),
         };
         let headers = response.headers_mut();
-        headers.insert(CONTENT_TYPE, header(&document.media_type));
+        headers.insert(CONTENT_TYPE, header_value(&document.media_type));
         headers.insert(CONTENT_LENGTH, size.into());
-        headers.insert(DIGEST, header(&digest.to_string()));
+        headers.insert(DIGEST_HEADER, header_value(&digest.to_string()));
 
         Ok(response)
     }
@@ -368,13 +371,13 @@ impl RegistryRequest<'_> {
             body.map_err(|_| DistributionError::ManifestTooLarge(MAX_MANIFEST_BYTES as u64))?.to_bytes();
         let (digest, subject) = self.images.put_manifest(repository, name, &media_type, &bytes).await?;
 
-        let mut response = empty(StatusCode::CREATED);
+        let mut response = empty_response(StatusCode::CREATED);
         let headers = response.headers_mut();
-        headers.insert(LOCATION, header(&format!("/v2/{repository}/manifests/{digest}")));
-        headers.insert(DIGEST, header(&digest.to_string()));
+        headers.insert(LOCATION, header_value(&format!("/v2/{repository}/manifests/{digest}")));
+        headers.insert(DIGEST_HEADER, header_value(&digest.to_string()));
 
         if let Some(subject) = subject {
-            headers.insert(HeaderName::from_static("oci-subject"), header(&subject.to_string()));
+            headers.insert(HeaderName::from_static("oci-subject"), header_value(&subject.to_string()));
         }
 
         Ok(response)
@@ -404,10 +407,10 @@ impl RegistryRequest<'_> {
     }
 }
 
-fn paged(body: &Value, next: Option<String>) -> HttpResponse {
+fn page_response(body: &Value, next: Option<String>) -> HttpResponse {
     let mut response = http::json(200, body);
     if let Some(next) = next {
-        response.headers_mut().insert(LINK, header(&format!("<{next}>; rel=\"next\"")));
+        response.headers_mut().insert(LINK, header_value(&format!("<{next}>; rel=\"next\"")));
     }
     response
 }

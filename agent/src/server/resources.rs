@@ -11,9 +11,9 @@ use hyper::{Method, Request};
 use serde_json::{Value, json};
 
 use super::http::{self, Accept, HttpResponse, Reply};
-use super::lists::{self, Form, partial};
+use super::lists::{self, Form, partial_metadata};
 use super::path::{Query, Resource};
-use super::write_options::{self, Write};
+use super::write_options::{self, WriteRequest};
 use super::{parse_include_object, watch};
 use crate::clock;
 use crate::objects::delete::DeleteOptions;
@@ -132,7 +132,7 @@ pub(super) async fn selection(
     let fields = field_selector(resource, query.get("fieldSelector").unwrap_or(""))?;
     let model = objects.model(resource.kind).await?;
     let opener = objects.cipher(resource.kind).await?;
-    Ok(Selection { model, namespace: resource.namespace.clone(), labels, fields, opener })
+    Ok(Selection { model, namespace: resource.namespace.clone(), labels, fields, cipher: opener })
 }
 
 async fn list_collection(objects: &Objects, resource: &Resource, accept: Accept, query: &Query) -> Reply {
@@ -144,7 +144,7 @@ async fn list_collection(objects: &Objects, resource: &Resource, accept: Accept,
         .and_then(list::revision_of)
         .filter(|token_revision| *token_revision > view.revision())
     {
-        let caught_up_view = objects.store.at_least(revision).await;
+        let caught_up_view = objects.store.view_at_least(revision).await;
         view = caught_up_view
             .ok_or_else(|| ApiError::Unavailable("this node has not caught up yet; try again".into()))?;
     }
@@ -193,15 +193,15 @@ async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept,
         return Ok(http::json(200, &tables::table(model.columns(), vec![row], metadata)));
     }
 
-    Ok(http::json(200, &if accept.metadata_only { partial(&object) } else { object.0 }))
+    Ok(http::json(200, &if accept.metadata_only { partial_metadata(&object) } else { object.0 }))
 }
 
 async fn create(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
     let kind = resource.kind;
-    let write = Write::of(objects, resource, &request);
+    let write = WriteRequest::from_request(objects, resource, &request);
     let media_type = http::content_type(&request);
     let body = Document::from_body(&media_type, &http::body(request).await?)?;
-    let Write { objects, options, .. } = write?;
+    let WriteRequest { objects, options, .. } = write?;
 
     let namespace = match (&resource.namespace, kind.namespaced) {
         (Some(namespace), true) => namespace.clone(),
@@ -223,7 +223,7 @@ fn written_response(code: u16, written: Written) -> HttpResponse {
 
 async fn update(objects: &Objects, resource: &Resource, name: &str, request: Request<Incoming>) -> Reply {
     let media_type = http::content_type(&request);
-    let write = Write::of(objects, resource, &request);
+    let write = WriteRequest::from_request(objects, resource, &request);
     let body = Document::from_body(&media_type, &http::body(request).await?)?;
     let write = write?;
     if write.options.part == Part::Scale {
@@ -234,7 +234,7 @@ async fn update(objects: &Objects, resource: &Resource, name: &str, request: Req
 }
 
 async fn patch(objects: &Objects, resource: &Resource, name: &str, request: Request<Incoming>) -> Reply {
-    let write = match Write::of(objects, resource, &request) {
+    let write = match WriteRequest::from_request(objects, resource, &request) {
         Ok(write) if write.options.is_apply => return apply(&write, resource, name, request).await,
         Ok(write) => write,
         Err(error) => return http::refuse(request, error).await,
@@ -260,7 +260,7 @@ async fn patch(objects: &Objects, resource: &Resource, name: &str, request: Requ
     ))
 }
 
-async fn apply(write: &Write, resource: &Resource, name: &str, request: Request<Incoming>) -> Reply {
+async fn apply(write: &WriteRequest, resource: &Resource, name: &str, request: Request<Incoming>) -> Reply {
     let config = write_options::read_apply_body(request).await?;
     if write.options.part == Part::Scale {
         check_type("autoscaling/v1", "Scale", &config.value)?;
@@ -275,7 +275,7 @@ async fn apply(write: &Write, resource: &Resource, name: &str, request: Request<
 }
 
 async fn scale(
-    Write { objects, options, force }: &Write,
+    WriteRequest { objects, options, force }: &WriteRequest,
     resource: &Resource,
     name: &str,
     mut build_scale: impl FnMut(&Value) -> Result<Value, ApiError>,
@@ -284,10 +284,10 @@ async fn scale(
     let write = objects.change(target(resource, name), *options, |current| {
         let mut desired_scale = build_scale(&model.scale_of(current))?;
         let findings = decode::decode("autoscaling.v1.Scale", &mut desired_scale);
-        if !findings.mistyped.is_empty() {
+        if !findings.report_mistyped.is_empty() {
             return Err(ApiError::BadRequest(format!(
                 "invalid Scale object: {}",
-                findings.mistyped.join(", ")
+                findings.report_mistyped.join(", ")
             )));
         }
 
@@ -375,7 +375,7 @@ async fn delete_collection(
     let view = objects.view(Freshness::Linearizable).await?;
     let mut reader = PageReader::begin(view, selection, 0, None)?;
 
-    let selected_objects = reader.rest().await?;
+    let selected_objects = reader.read_remaining().await?;
     for object in &selected_objects {
         let target = Target { kind: resource.kind, namespace: object.namespace(), name: object.name() };
         match objects.delete(target, &options).await {

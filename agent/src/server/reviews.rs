@@ -14,14 +14,14 @@ use crate::access::rules::Rule;
 use crate::access::{Attributes, Caller, User, default_roles};
 use crate::objects::{self, FieldValidation};
 
-const fn authorization(kind: &'static str) -> GroupKind<'static> {
+const fn authorization_kind(kind: &'static str) -> GroupKind<'static> {
     GroupKind { group: "authorization.k8s.io", kind }
 }
 
 const SELF_REVIEW: GroupKind<'static> =
     GroupKind { group: "authentication.k8s.io", kind: "SelfSubjectReview" };
-const RULES_REVIEW: GroupKind<'static> = authorization("SelfSubjectRulesReview");
-const SELF_ACCESS_REVIEW: GroupKind<'static> = authorization("SelfSubjectAccessReview");
+const RULES_REVIEW: GroupKind<'static> = authorization_kind("SelfSubjectRulesReview");
+const SELF_ACCESS_REVIEW: GroupKind<'static> = authorization_kind("SelfSubjectAccessReview");
 
 /// Answers a review with its status. `namespace` is that of the path.
 pub async fn handle(
@@ -47,7 +47,7 @@ pub async fn handle(
     // A status that is sent along is overwritten.
     let (mut review, _) = objects::decoded(kind, body, FieldValidation::Ignore)?;
 
-    let decide = || status(kind, namespace, &caller.authorizer.policy(), &caller.user, &review);
+    let decide = || review_status(kind, namespace, &caller.authorizer.policy(), &caller.user, &review);
     let mut status = decide()?;
     // This node may not have the newest grant yet, so a denial or a list of rules is checked again.
     if status["allowed"] == false || kind.id() == RULES_REVIEW {
@@ -63,7 +63,7 @@ pub async fn handle(
     Ok(http::json(201, &review.0))
 }
 
-fn status(
+fn review_status(
     kind: &Kind,
     namespace: &str,
     policy: &Policy,
@@ -172,7 +172,8 @@ mod tests {
 
     fn review(kind: &str, spec: Value) -> Result<Value, u16> {
         let kind = REVIEWS.iter().find(|row| row.kind == kind).unwrap();
-        let status = status(kind, "a", &Policy::default(), &User::root(), &Object(json!({"spec": spec})));
+        let status =
+            review_status(kind, "a", &Policy::default(), &User::root(), &Object(json!({"spec": spec})));
         status.map_err(|error| error.code_and_reason().0)
     }
 

@@ -50,9 +50,9 @@ pub async fn handle(
     request: Request<Incoming>,
 ) -> Reply {
     match Endpoint::parse(request.method(), route) {
-        Some(endpoint) if is_root_only(endpoint) && !caller.user.local => Err(root_only()),
+        Some(endpoint) if is_root_only(endpoint) && !caller.user.is_local => Err(root_only_error()),
         Some(endpoint) => dispatch(server, caller, endpoint, request).await,
-        None if is_root_only_route(route) => Err(root_only()),
+        None if is_root_only_route(route) => Err(root_only_error()),
         None => Err(ApiError::NoSuchPath),
     }
 }
@@ -79,13 +79,13 @@ fn is_root_only_route(route: &str) -> bool {
     !endpoints.is_empty() && endpoints.into_iter().all(is_root_only)
 }
 
-fn root_only() -> ApiError {
+fn root_only_error() -> ApiError {
     ApiError::BadRequest(
         "this request is allowed only for root on the agent's socket: run 'skein' as root on a node".into(),
     )
 }
 
-fn already_member(cluster: &Cluster) -> ApiError {
+fn already_member_error(cluster: &Cluster) -> ApiError {
     ApiError::BadRequest(format!(
         "this machine is already a member of a cluster, as \"{}\". To leave it, run 'skein node \
          reset', which deletes this node's copy of the cluster state (save it first with 'skein \
@@ -108,7 +108,7 @@ async fn dispatch(
     match endpoint {
         Endpoint::CheckUnjoined => Err(ApiError::NoSuchPath),
         Endpoint::Init | Endpoint::Join | Endpoint::RestoreSnapshot | Endpoint::RestoreBackup => {
-            http::refuse(request, already_member(cluster)).await
+            http::refuse(request, already_member_error(cluster)).await
         }
 
         Endpoint::ClusterStatus => status::handle(cluster, &server.lifecycle).await,
@@ -135,7 +135,7 @@ async fn dispatch(
         Endpoint::SetRebalancing => rebalancing::configure(cluster, request).await,
         Endpoint::PreviewRebalance => rebalancing::preview(cluster).await,
         Endpoint::Rebalance => rebalancing::request(cluster).await,
-        Endpoint::CreateRecoveryKey => maintenance::recovery_key(&server.keyring).await,
+        Endpoint::CreateRecoveryKey => maintenance::replace_recovery_key(&server.keyring).await,
         Endpoint::Unlock => maintenance::unlock(&server.keyring, request).await,
         Endpoint::Recover => maintenance::recover(&server.recovery, request).await,
 
@@ -156,7 +156,7 @@ async fn dispatch(
         Endpoint::StopDrill(node) => drills::stop(&server.drills, caller, Some(node)).await,
         Endpoint::SetDrillSettings => drills::configure(&server.drills, caller, request).await,
 
-        Endpoint::DownloadSnapshot => maintenance::download(cluster).await,
+        Endpoint::DownloadSnapshot => maintenance::download_snapshot(cluster).await,
         Endpoint::GetSnapshotSchedule => maintenance::schedule(objects).await,
         Endpoint::SetSnapshotSchedule => maintenance::set_schedule(objects, request).await,
         Endpoint::BackupStatus => http::reply(200, &server.backups.status().await?),
@@ -169,7 +169,7 @@ async fn dispatch(
         Endpoint::SearchBackups => backups::search(&cluster.config, request).await,
         Endpoint::RestoreVolumes => backups::restore_volumes(server, caller, request).await,
 
-        Endpoint::Kubeconfig => credentials::for_root(server, caller).await,
+        Endpoint::Kubeconfig => credentials::kubeconfig_for_root(server, caller).await,
         Endpoint::CreateAdminCredential => credentials::create(server, caller, None, request).await,
         Endpoint::CreateUserCredential(user) => {
             credentials::create(server, caller, Some(user), request).await
@@ -192,15 +192,15 @@ async fn dispatch(
         Endpoint::Mirrors => images::mirrors(name_parameter),
         Endpoint::SaveImages => images::save(&server.images, query.get("names").unwrap_or("")).await,
         Endpoint::Login => {
-            let credentials = images::read_keys(request).await?;
+            let credentials = images::read_credentials(request).await?;
             images::login(&server.images.objects, &server.passwords, name_parameter, credentials).await
         }
         Endpoint::PullImage => {
-            let credentials = images::read_keys(request).await?;
+            let credentials = images::read_credentials(request).await?;
             images::pull(&server.images, name_parameter, query.is_true("progress"), credentials).await
         }
         Endpoint::PushImage => {
-            images::push(&server.images, name_parameter, images::read_keys(request).await?).await
+            images::push(&server.images, name_parameter, images::read_credentials(request).await?).await
         }
         Endpoint::TagImage => {
             images::tag(&server.images, query.get("from").unwrap_or(""), name_parameter).await
@@ -212,7 +212,7 @@ async fn dispatch(
 
         Endpoint::CreateContainer(namespace) => {
             let containers = ContainerApi { server, caller, namespace };
-            let written = containers.create(read_json(request).await?, &Options::of(&query)).await?;
+            let written = containers.create(read_json(request).await?, &Options::from_query(&query)).await?;
             Ok(http::with_warnings(http::json(201, &written.object.0), &written.warnings))
         }
         Endpoint::InspectContainer(namespace, pod) => {
@@ -232,22 +232,35 @@ async fn dispatch(
             Ok(http::json(200, &containers.rename(pod, name_parameter).await?.object.0))
         }
         Endpoint::StartContainer(namespace, pod) => {
-            containers::act(access, namespace, pod, Action::Start { attached: query.is_true("attach") }).await
+            containers::request_action(
+                access,
+                namespace,
+                pod,
+                Action::Start { attached: query.is_true("attach") },
+            )
+            .await
         }
         Endpoint::StopContainer(namespace, pod) => {
-            containers::act(access, namespace, pod, Action::Stop { seconds: query.number("t")? }).await
+            containers::request_action(access, namespace, pod, Action::Stop { seconds: query.number("t")? })
+                .await
         }
         Endpoint::RestartContainer(namespace, pod) => {
-            containers::act(access, namespace, pod, Action::Restart { seconds: query.number("t")? }).await
+            containers::request_action(
+                access,
+                namespace,
+                pod,
+                Action::Restart { seconds: query.number("t")? },
+            )
+            .await
         }
         Endpoint::KillContainer(namespace, pod) => {
             containers::kill(access, namespace, pod, query.get("signal")).await
         }
         Endpoint::PauseContainer(namespace, pod) => {
-            containers::act(access, namespace, pod, Action::Pause).await
+            containers::request_action(access, namespace, pod, Action::Pause).await
         }
         Endpoint::UnpauseContainer(namespace, pod) => {
-            containers::act(access, namespace, pod, Action::Unpause).await
+            containers::request_action(access, namespace, pod, Action::Unpause).await
         }
         Endpoint::ConnectContainer(namespace, pod) => {
             docker::connect(context(namespace), pod, read_json(request).await?).await
@@ -322,7 +335,7 @@ impl Drop for Upload {
 }
 
 /// Streams a request body to a file.
-pub async fn receive(path: &std::path::Path, request: Request<Incoming>) -> Result<(), ApiError> {
+pub async fn receive_upload(path: &std::path::Path, request: Request<Incoming>) -> Result<(), ApiError> {
     let to_error = |error: std::io::Error| ApiError::Internal(format!("{}: {error}", path.display()));
     let directory = path.parent().unwrap_or(path);
     tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).await.map_err(to_error)?;

@@ -19,7 +19,7 @@ use tracing::debug;
 use crate::mesh::wire::FrameError;
 use crate::store::{Store, TransactError};
 use crate::timing;
-use protocol::{Answer, ENTRIES, KEYS, KeylessEntry, Operation, Read, Reply, StoreRequest};
+use protocol::{Answer, KEY_PREFIX, KeylessEntry, MAX_ENTRIES, Operation, Read, Reply, StoreRequest};
 
 /// Requests in flight on one connection. No more are read until some have completed.
 const MAX_IN_FLIGHT: usize = 1024;
@@ -44,11 +44,11 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(stream: S, store: Store) {
 }
 
 /// A request in flight. It runs in the connection's task, because a task for each would wake a second thread.
-type InFlight = Pin<Box<dyn Future<Output = Ready> + Send>>;
+type InFlight = Pin<Box<dyn Future<Output = CompletedRequest> + Send>>;
 
 /// A completed request. A large response is encoded from the newest state once there is capacity, so a slow
 /// client pins no old state.
-struct Ready {
+struct CompletedRequest {
     id: u64,
     /// The size of the request.
     request_bytes: usize,
@@ -65,7 +65,7 @@ struct Connection<S> {
     stream: S,
     in_flight: FuturesUnordered<InFlight>,
     /// Not encoded yet.
-    ready: VecDeque<Ready>,
+    ready: VecDeque<CompletedRequest>,
     /// The total size of the requests in both queues.
     request_bytes: usize,
     input: Vec<u8>,
@@ -87,11 +87,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         loop {
             // Flush before starting more requests, or the output would grow.
             if self.has_output() {
-                self.send().await.map_err(ended)?;
+                self.send().await.map_err(stream_ended)?;
                 continue;
             }
 
-            if self.encode() {
+            if self.encode_responses() {
                 continue;
             }
             if self.has_input_ended && self.in_flight.is_empty() && !has_buffered_requests {
@@ -103,7 +103,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 () = std::future::ready(()), if has_buffered_requests && self.may_begin() => {}
                 Some(ready) = next_completed(&mut self.in_flight) => self.ready.extend(ready),
                 read = self.stream.read_buf(&mut self.input), if !self.has_input_ended && self.may_begin() => {
-                    self.has_input_ended = read.map_err(ended)? == 0;
+                    self.has_input_ended = read.map_err(stream_ended)? == 0;
                 }
             }
 
@@ -181,9 +181,9 @@ impl<S> Connection<S> {
     }
 
     /// Encodes as many ready responses as fit. Returns whether there were any.
-    fn encode(&mut self) -> bool {
+    fn encode_responses(&mut self) -> bool {
         while self.output.len() < MAX_OUTPUT_BYTES
-            && let Some(Ready { id, request_bytes, completion }) = self.ready.pop_front()
+            && let Some(CompletedRequest { id, request_bytes, completion }) = self.ready.pop_front()
         {
             self.request_bytes -= request_bytes;
             let answer = match completion {
@@ -211,7 +211,7 @@ impl<S> Connection<S> {
             };
 
             consumed_bytes += length;
-            self.begin(request, length);
+            self.start_request(request, length);
         };
 
         self.input.drain(..consumed_bytes);
@@ -222,15 +222,15 @@ impl<S> Connection<S> {
         Ok(has_more && !self.input.is_empty())
     }
 
-    fn begin(&mut self, StoreRequest { id, operation }: StoreRequest, request_bytes: usize) {
+    fn start_request(&mut self, StoreRequest { id, operation }: StoreRequest, request_bytes: usize) {
         if !uses_only_stream_keys(&operation) {
             let text =
-                format!("keys on a store stream must start with \"{}\"", String::from_utf8_lossy(KEYS));
+                format!("keys on a store stream must start with \"{}\"", String::from_utf8_lossy(KEY_PREFIX));
             return protocol::put_frame(&Reply { id, answer: Answer::Refused(text) }, &mut self.output);
         }
 
         // Local reads are answered at once.
-        if let (Some(Read::Local), Some(view)) = (read_of(&operation), self.store.local_now()) {
+        if let (Some(Read::Local), Some(view)) = (freshness_of(&operation), self.store.try_local_view()) {
             return protocol::put_frame(
                 &Reply { id, answer: read_from_view(&view, &operation) },
                 &mut self.output,
@@ -245,23 +245,23 @@ impl<S> Connection<S> {
                 Operation::Transact(transaction) => Completion::Answer(transact(&store, transaction).await),
                 operation => read(&store, operation).await,
             };
-            Ready { id, request_bytes, completion }
+            CompletedRequest { id, request_bytes, completion }
         }));
     }
 }
 
-fn ended(error: io::Error) -> FrameError {
+fn stream_ended(error: io::Error) -> FrameError {
     FrameError::Ended(error.to_string())
 }
 
 /// Waits for one response and returns all that are ready; `None` if nothing is in flight.
-async fn next_completed(in_flight: &mut FuturesUnordered<InFlight>) -> Option<Vec<Ready>> {
+async fn next_completed(in_flight: &mut FuturesUnordered<InFlight>) -> Option<Vec<CompletedRequest>> {
     let batch_size = in_flight.len().max(1);
     in_flight.ready_chunks(batch_size).next().await
 }
 
 fn uses_only_stream_keys(operation: &Operation) -> bool {
-    let is_allowed = |key: &Key| key.0.starts_with(KEYS);
+    let is_allowed = |key: &Key| key.0.starts_with(KEY_PREFIX);
     match operation {
         Operation::Transact(Transaction { compares, ops }) => {
             compares.iter().all(|compare| is_allowed(&compare.key))
@@ -272,7 +272,7 @@ fn uses_only_stream_keys(operation: &Operation) -> bool {
     }
 }
 
-fn read_of(operation: &Operation) -> Option<Read> {
+fn freshness_of(operation: &Operation) -> Option<Read> {
     match operation {
         Operation::Transact(_) => None,
         Operation::Get { read, .. } | Operation::Range { read, .. } => Some(*read),
@@ -294,10 +294,10 @@ async fn transact(store: &Store, transaction: Transaction) -> Answer {
 }
 
 async fn read(store: &Store, operation: Operation) -> Completion {
-    let view = match read_of(&operation) {
-        Some(Read::AtLeast(revision)) => store.at_least(revision).await,
-        Some(Read::Local) => store.local().await,
-        _ => store.linearizable().await,
+    let view = match freshness_of(&operation) {
+        Some(Read::AtLeast(revision)) => store.view_at_least(revision).await,
+        Some(Read::Local) => store.local_view().await,
+        _ => store.linearizable_view().await,
     };
 
     match view {
@@ -308,7 +308,7 @@ async fn read(store: &Store, operation: Operation) -> Completion {
     }
 }
 
-fn size(entry: &Entry) -> usize {
+fn entry_size(entry: &Entry) -> usize {
     entry.key().len() + entry.value().len()
 }
 
@@ -316,7 +316,7 @@ fn read_from_view(view: &View, operation: &Operation) -> Answer {
     let revision = view.revision();
     match operation {
         Operation::Range { start, end, limit, .. } => {
-            let max_entries = ENTRIES.min(*limit as usize);
+            let max_entries = MAX_ENTRIES.min(*limit as usize);
             let mut range_entries = view.range(&start.0, &end.0).peekable();
             let mut entries = Vec::new();
             let mut bytes = 0;
@@ -324,9 +324,9 @@ fn read_from_view(view: &View, operation: &Operation) -> Answer {
             // At least one entry, or a paging client would never finish.
             while entries.len() < max_entries
                 && let Some(entry) = range_entries
-                    .next_if(|entry| entries.is_empty() || bytes + size(entry) <= MAX_RESPONSE_BYTES)
+                    .next_if(|entry| entries.is_empty() || bytes + entry_size(entry) <= MAX_RESPONSE_BYTES)
             {
-                bytes += size(entry);
+                bytes += entry_size(entry);
                 entries.push(entry.clone());
             }
 

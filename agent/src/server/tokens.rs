@@ -28,7 +28,7 @@ use crate::keyring::token_key::ALGORITHM;
 use crate::objects::{self, FieldValidation, Freshness, Objects};
 
 /// Browsers cannot set headers on a WebSocket, so they append the token to this subprotocol, in base64.
-const SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
+const TOKEN_SUBPROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// The user of the connection if there is one, and otherwise that of the bearer token. Removes the token from the
 /// request, so that a proxy does not pass it on.
@@ -44,7 +44,8 @@ pub async fn authenticate(
         return Ok(user);
     }
 
-    let token = header.as_ref().and_then(bearer).or(subprotocol.as_deref()).ok_or(ApiError::Unauthorized)?;
+    let token =
+        header.as_ref().and_then(bearer_token).or(subprotocol.as_deref()).ok_or(ApiError::Unauthorized)?;
     match tokens.verify(token).await {
         Ok(verified_token) if verified_token.is_for(ISSUER) => Ok(verified_token.user.clone()),
         Err(error @ Rejection::Unconfirmed) => Err(ApiError::Unavailable(error.to_string())),
@@ -52,7 +53,7 @@ pub async fn authenticate(
     }
 }
 
-fn bearer(header: &HeaderValue) -> Option<&str> {
+fn bearer_token(header: &HeaderValue) -> Option<&str> {
     let (scheme, token) = str::from_utf8(header.as_bytes()).ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
@@ -64,15 +65,15 @@ fn subprotocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 
 /// Whether a WebSocket request carries a token, valid or not.
 pub fn is_in_subprotocol(headers: &HeaderMap) -> bool {
-    subprotocols(headers).any(|name| name.starts_with(SUBPROTOCOL))
+    subprotocols(headers).any(|name| name.starts_with(TOKEN_SUBPROTOCOL_PREFIX))
 }
 
 fn take_subprotocol(headers: &mut HeaderMap) -> Option<String> {
-    let encoded_token = subprotocols(headers).find_map(|name| name.strip_prefix(SUBPROTOCOL))?;
+    let encoded_token = subprotocols(headers).find_map(|name| name.strip_prefix(TOKEN_SUBPROTOCOL_PREFIX))?;
     let token = URL_SAFE_NO_PAD.decode(encoded_token).ok().and_then(|bytes| String::from_utf8(bytes).ok());
 
     let other_protocols: Vec<&str> =
-        subprotocols(headers).filter(|name| !name.starts_with(SUBPROTOCOL)).collect();
+        subprotocols(headers).filter(|name| !name.starts_with(TOKEN_SUBPROTOCOL_PREFIX)).collect();
     match HeaderValue::from_str(&other_protocols.join(", "))
         .ok()
         .filter(|other_protocols| !other_protocols.is_empty())
@@ -94,12 +95,12 @@ async fn read_object(
 
 /// Handles a TokenRequest, the `token` subresource of a service account.
 pub async fn request(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
-    let options = super::write_options::Write::of(objects, resource, &request)?.options;
+    let options = super::write_options::WriteRequest::from_request(objects, resource, &request)?.options;
     let (mut body, warnings) = read_object(&TOKEN_REQUEST, options.field_validation, request).await?;
     let spec = token_spec(resource, &body)?;
 
     let operation = api::webhooks::Operation::Create;
-    super::connect::check(objects, resource, operation, body.0.clone(), options.dry_run).await?;
+    super::connect::run_webhooks(objects, resource, operation, body.0.clone(), options.dry_run).await?;
 
     let view = objects.view(Freshness::Linearizable).await?;
     let now = clock::agreed();
@@ -206,7 +207,7 @@ pub fn issuer() -> HttpResponse {
 
 /// `/openid/v1/jwks`.
 pub async fn keys(objects: &Objects) -> Reply {
-    let key = Ring::in_view(&objects.view(Freshness::Any).await?).and_then(|ring| ring.token_key());
+    let key = Ring::from_view(&objects.view(Freshness::Any).await?).and_then(|ring| ring.token_key());
     let keys: Vec<_> = key.iter().map(|key| key.jwk()).collect();
     Ok(http::text(200, "application/jwk-set+json", json!({"keys": keys}).to_string().into_bytes()))
 }
@@ -218,7 +219,9 @@ mod tests {
     #[test]
     fn a_token_is_taken_out_of_the_subprotocols() {
         let mut headers = HeaderMap::new();
-        for value in [format!("v5.channel.k8s.io, {SUBPROTOCOL}YS5i"), "v4.channel.k8s.io".into()] {
+        for value in
+            [format!("v5.channel.k8s.io, {TOKEN_SUBPROTOCOL_PREFIX}YS5i"), "v4.channel.k8s.io".into()]
+        {
             headers.append(SEC_WEBSOCKET_PROTOCOL, value.parse().unwrap());
         }
 

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use super::http::{self, Accept, Reply};
-use super::lists::partial;
+use super::lists::partial_metadata;
 use super::parse_include_object;
 use super::path::Query;
 use crate::clock::{self, spawn};
@@ -39,7 +39,7 @@ struct Watch {
     accept: Accept,
     include: tables::Include,
     needs_column_definitions: bool,
-    bookmarks: bool,
+    sends_bookmarks: bool,
     /// Provides newer keys for sealed objects, and newer definitions of custom ones.
     objects: Option<Objects>,
 }
@@ -65,7 +65,7 @@ pub async fn handle(objects: &Objects, selection: Selection, accept: Accept, que
         accept,
         include: parse_include_object(query.get("includeObject")),
         needs_column_definitions: true,
-        bookmarks: query.is_true("allowWatchBookmarks"),
+        sends_bookmarks: query.is_true("allowWatchBookmarks"),
         objects: Some(objects.clone()),
     };
 
@@ -130,7 +130,7 @@ async fn run(
     };
 
     if let Err(WatchEnd::Compacted(floor)) = watch_result {
-        let mut final_events = if watch.bookmarks && is_list_complete {
+        let mut final_events = if watch.sends_bookmarks && is_list_complete {
             watch.bookmark(seen_revision, false)
         } else {
             Vec::new()
@@ -171,7 +171,7 @@ enum WatchEnd {
 }
 
 /// The type and object of the event for a change: entering the selection is ADDED, and leaving it is DELETED.
-fn event<T>(selected: [Option<T>; 2]) -> Option<(&'static str, T)> {
+fn event_for<T>(selected: [Option<T>; 2]) -> Option<(&'static str, T)> {
     match selected {
         [None, None] => None,
         [None, Some(object)] => Some(("ADDED", object)),
@@ -180,7 +180,7 @@ fn event<T>(selected: [Option<T>; 2]) -> Option<(&'static str, T)> {
     }
 }
 
-fn size(change: &Change) -> usize {
+fn change_size(change: &Change) -> usize {
     change.before.iter().chain(&change.after).map(|entry| entry.value().len()).sum()
 }
 
@@ -226,12 +226,12 @@ impl Watch {
         out: &mut EventSender,
     ) -> Result<(), WatchEnd> {
         // Bookmarks are sent on their own schedule, even if changes never stop.
-        let mut bookmark = deadline(timing::BOOKMARK);
+        let mut bookmark = deadline(timing::BOOKMARK_INTERVAL);
         loop {
             let view = subscription.view();
-            self.renew_keys(&view).await;
+            self.refresh_keys(&view).await;
 
-            let is_served = self.renew_model(&view).await;
+            let is_served = self.refresh_model(&view).await;
             let (changes, last_revision) = self.changes_after(&view, *seen_revision)?;
             let is_caught_up = last_revision >= view.revision();
 
@@ -249,14 +249,14 @@ impl Watch {
 
             // The next bookmark is due, or the watch has timed out.
             if deadline(Duration::ZERO) >= bookmark.min(out.deadline) {
-                if self.bookmarks {
+                if self.sends_bookmarks {
                     out.send(self.bookmark(*seen_revision, false)).await?;
                 }
                 if bookmark >= out.deadline {
                     return Ok(());
                 }
 
-                bookmark = deadline(timing::BOOKMARK);
+                bookmark = deadline(timing::BOOKMARK_INTERVAL);
             }
 
             if !is_caught_up {
@@ -265,7 +265,7 @@ impl Watch {
 
             static PACING: Mutex<Pacing> = Mutex::new(Pacing::new());
             if has_events {
-                let pause = PACING.lock().sent(clock::millis());
+                let pause = PACING.lock().record_chunk(clock::millis());
                 if pause > 0 {
                     tokio::time::sleep(Duration::from_millis(pause)).await;
                 }
@@ -280,17 +280,17 @@ impl Watch {
         }
     }
 
-    async fn renew_keys(&mut self, view: &View) {
-        if self.selection.opener.is_outdated(view)
+    async fn refresh_keys(&mut self, view: &View) {
+        if self.selection.cipher.is_outdated(view)
             && let Some(objects) = &self.objects
             && let Ok(cipher) = objects.cipher(self.selection.model.kind).await
         {
-            self.selection.opener = cipher;
+            self.selection.cipher = cipher;
         }
     }
 
     /// Follows a changed definition. Returns whether the kind is still served.
-    async fn renew_model(&mut self, view: &View) -> bool {
+    async fn refresh_model(&mut self, view: &View) -> bool {
         let Some(objects) = &self.objects else { return true };
         if !self.selection.model.is_outdated(view) {
             return true;
@@ -342,7 +342,7 @@ impl Watch {
 
             last_revision = change.revision;
             if change.key().starts_with(prefix.as_bytes()) {
-                bytes += size(change);
+                bytes += change_size(change);
                 changes.push(change.clone());
             }
         }
@@ -369,7 +369,7 @@ impl Watch {
         let mut chunk = Vec::new();
         for change in changes {
             let selected = change.map(|object| object.filter(|object| self.selection.matches(object)));
-            if let Some((name, object)) = event(selected) {
+            if let Some((name, object)) = event_for(selected) {
                 chunk.extend(event_line(name, self.render(object)));
             }
         }
@@ -383,13 +383,13 @@ impl Watch {
             return None;
         }
 
-        let mut chunk = Vec::with_capacity(changes.iter().map(|change| size(change) + 64).sum());
+        let mut chunk = Vec::with_capacity(changes.iter().map(|change| change_size(change) + 64).sum());
         for change in changes {
             // The outer `None` means that this entry must be decoded, and the inner one that it is absent or
             // not selected.
             let [before, after] = [&change.before, &change.after]
                 .map(|entry| entry.as_ref().map_or(Some(None), |entry| self.selection.verbatim(entry)));
-            if let Some((name, object)) = event([before?, after?]) {
+            if let Some((name, object)) = event_for([before?, after?]) {
                 chunk.extend_from_slice(b"{\"object\":");
                 object.write(change.revision.0, false, &mut chunk);
                 for part in [",\"type\":\"", name, "\"}\n"] {
@@ -404,7 +404,7 @@ impl Watch {
     fn render(&mut self, object: Object) -> Value {
         let model = &self.selection.model;
         if self.accept.metadata_only {
-            return partial(&object);
+            return partial_metadata(&object);
         }
         if !self.accept.table {
             return api::conversion::in_version_of(model.kind, object).0;
@@ -429,7 +429,7 @@ impl Watch {
 
         let object =
             Object(json!({"kind": kind.kind, "apiVersion": kind.api_version(), "metadata": metadata}));
-        event_line("BOOKMARK", if self.accept.metadata_only { partial(&object) } else { object.0 })
+        event_line("BOOKMARK", if self.accept.metadata_only { partial_metadata(&object) } else { object.0 })
     }
 }
 

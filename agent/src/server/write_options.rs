@@ -13,7 +13,7 @@ use super::path::{Query, Resource};
 use crate::objects::{FieldValidation, Objects, Part, WriteOptions};
 
 /// What a POST, PUT or PATCH asks for besides its body.
-pub struct Write {
+pub struct WriteRequest {
     /// On behalf of the field manager.
     pub objects: Objects,
     pub options: WriteOptions,
@@ -21,9 +21,13 @@ pub struct Write {
     pub force: bool,
 }
 
-impl Write {
+impl WriteRequest {
     /// `resource` is in the version of the request.
-    pub fn of<B>(objects: &Objects, resource: &Resource, request: &Request<B>) -> Result<Write, ApiError> {
+    pub fn from_request<B>(
+        objects: &Objects,
+        resource: &Resource,
+        request: &Request<B>,
+    ) -> Result<WriteRequest, ApiError> {
         let query = Query::parse(request.uri().query());
         let is_patch = request.method() == Method::PATCH;
         let is_apply = is_patch && http::content_type(request) == managed::MEDIA_TYPE;
@@ -69,7 +73,7 @@ impl Write {
         let user_agent = request.headers().get(USER_AGENT).map_or(&[][..], |value| value.as_bytes());
         let manager =
             named_manager.map_or_else(|| manager_of(&String::from_utf8_lossy(user_agent)), String::from);
-        Ok(Write {
+        Ok(WriteRequest {
             objects: objects.managed_by(&manager, resource.kind),
             options: WriteOptions { dry_run, field_validation, part, is_apply },
             force: force.is_some_and(|value| value != "0" && !value.eq_ignore_ascii_case("false")),

@@ -47,20 +47,30 @@ impl NewCluster {
     fn seal(&self, config: &Config) -> Result<(), RunError> {
         let recipients = holders::SealKeys::from([(self.identity.member.node_id(), self.seal_key.public())]);
         let recovery = Some(self.recovery_key.public());
-        let ring = Ring::seal(&self.identity.cluster, &self.secrets, &recipients, recovery, keyring::fresh)?;
-        Ok(keyring::write_first(&config.data, &ring)?)
+        let ring = Ring::seal(
+            &self.identity.cluster,
+            &self.secrets,
+            &recipients,
+            recovery,
+            keyring::random_key_bytes,
+        )?;
+        Ok(keyring::save_first_keyring(&config.data, &ring)?)
     }
 }
 
 /// Generates a new cluster with a new CA, without saving it.
-fn generate(config: &Config, name: Option<String>, network: ClusterNetwork) -> Result<NewCluster, RunError> {
+fn generate_cluster(
+    config: &Config,
+    name: Option<String>,
+    network: ClusterNetwork,
+) -> Result<NewCluster, RunError> {
     let name = node_name(config, name)?;
     let (address, local_address) = members::advertised::addresses(config, config.own_address()?);
     let mut id = [0u8; 16];
     clock::fill_random(&mut id);
 
     let cluster_id = pki::hex(&id);
-    let seal_key = keyring::own_key(&config.data)?;
+    let seal_key = keyring::load_or_create_seal_key(&config.data)?;
     let authority = Authority::create(&cluster_id[..8])?;
     let key = pki::new_key()?;
 
@@ -101,9 +111,14 @@ fn generate(config: &Config, name: Option<String>, network: ClusterNetwork) -> R
         known: vec![member],
     };
 
-    let mut secrets = Secrets::new(authority.key.clone(), keyring::fresh());
+    let mut secrets = Secrets::new(authority.key.clone(), keyring::random_key_bytes());
     secrets.ensure_token_key();
-    Ok(NewCluster { identity, secrets, seal_key, recovery_key: SealKey::from_bytes(keyring::fresh()) })
+    Ok(NewCluster {
+        identity,
+        secrets,
+        seal_key,
+        recovery_key: SealKey::from_bytes(keyring::random_key_bytes()),
+    })
 }
 
 pub(super) async fn init(
@@ -117,7 +132,7 @@ pub(super) async fn init(
     }
 
     let warnings = host_network::check(network, Origin::Flags).await?;
-    let new_cluster = generate(config, name, network)?;
+    let new_cluster = generate_cluster(config, name, network)?;
     identity::begin_creation(&config.data, &new_cluster.identity.cluster)?;
     new_cluster.identity.save(&config.data)?;
     new_cluster.seal(config)?;
@@ -156,7 +171,9 @@ async fn write_encryption(cluster: &Cluster) -> Result<(), RunError> {
     let version_raised = async {
         let _ = views.wait_for(|view| view.version() >= control::features::ENCRYPTION).await;
     };
-    tokio::time::timeout(timing::LEADER_REQUEST, version_raised).await.map_err(|_| RunError::NoLeader)?;
+    tokio::time::timeout(timing::LEADER_REQUEST_TIMEOUT, version_raised)
+        .await
+        .map_err(|_| RunError::NoLeader)?;
 
     let transaction = encryption::replace_setting(&cluster.store.view(), &Setting::encrypted());
     cluster.store.transact(transaction, None).await.map(drop).map_err(RunError::InitialObjects)
@@ -200,12 +217,12 @@ pub(super) async fn restore_cluster(
         ));
     }
 
-    let mut new_cluster = generate(config, name, backup.network())?;
+    let mut new_cluster = generate_cluster(config, name, backup.network())?;
     let mut changes = TransactionBuilder::new();
     if let KeySource::Repository(fetched_backup) = keys {
         warnings.extend(fetched_backup.restore_images(&config.data).await?);
         warnings.extend(fetched_backup.warnings());
-        new_cluster.secrets.import_data_keys(&fetched_backup.keys, keyring::fresh());
+        new_cluster.secrets.import_data_keys(&fetched_backup.keys, keyring::random_key_bytes());
         changes = fetched_backup.changes(
             &backup.view(),
             &new_cluster.secrets,
@@ -218,7 +235,7 @@ pub(super) async fn restore_cluster(
     if let KeySource::Recovery(Some(key)) = keys {
         let ring = restored_state.ring.as_ref().ok_or(keyring::OpenError::Absent)?;
         let old_secrets = ring.open_by_recovery(&restored_state.cluster, key)?;
-        new_cluster.secrets.import_data_keys(&old_secrets, keyring::fresh());
+        new_cluster.secrets.import_data_keys(&old_secrets, keyring::random_key_bytes());
     }
 
     new_cluster.seal(config)?;
@@ -277,7 +294,7 @@ async fn write_first_objects(cluster: &Cluster) -> Result<(), RunError> {
     }
 
     let mut transaction =
-        members::join::joining(&cluster.identity.member, cluster.network(), &cluster.store.view());
+        members::join::join_transaction(&cluster.identity.member, cluster.network(), &cluster.store.view());
     let settings = TransactionBuilder::new()
         .put(SETTINGS_KEY, json!(cluster.network()).to_string())
         .put(members::timeout_factor::KEY, timing::factor().to_string())

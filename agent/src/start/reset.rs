@@ -78,20 +78,20 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
     let directories = [
         "member",
         "member.next",
-        identity::JOINING,
+        identity::JOINING_DIRECTORY,
         "store",
         "blobs",
         "layers",
         "staging",
-        crate::images::build_cache::DIRECTORIES,
+        crate::images::build_cache::MOUNTS_DIRECTORY,
         "pods",
         "uploads",
-        crate::backups::restic::DIRECTORY,
+        crate::backups::restic::RESTIC_DIRECTORY,
         "audit",
     ];
 
     for directory in directories {
-        remove(&config.data.join(directory))?;
+        remove_directory(&config.data.join(directory))?;
     }
 
     for log in ["access.log", "access.log.1"] {
@@ -99,7 +99,7 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
     }
 
     // A link that cannot be removed leads nowhere.
-    let _ = crate::server::docker_api::socket::link(config, false);
+    let _ = crate::server::docker_api::socket::update_link(config, false);
 
     // The removal must not descend into an NFS server's files.
     let nfs = config.run.join("nfs");
@@ -109,13 +109,13 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
         return Err(ResetError::Mounted { path });
     }
 
-    remove(&config.run)?;
+    remove_directory(&config.run)?;
     Ok(())
 }
 
 /// Refuses directories that are not those of the running containers, or that an agent with another run directory uses.
 fn check_directories(config: &Config) -> Result<(), ResetError> {
-    let log = Stores::in_data_dir(&config.data).log();
+    let log = Stores::in_data_dir(&config.data).log_dir();
     if log.is_dir() && matches!(FileDisk::open(&log), Err(FileDiskError::InUse { .. })) {
         return Err(ResetError::AgentRunning);
     }
@@ -191,13 +191,13 @@ async fn lock_out_agent(config: &Config) -> Result<Option<File>, ResetError> {
 
     match listen::claim(&config.socket()).await {
         Ok(claim) => Ok(Some(claim)),
-        Err(ListenError::Another(_)) => Err(ResetError::AgentRunning),
+        Err(ListenError::AnotherAgent(_)) => Err(ResetError::AgentRunning),
         Err(error) => Err(ResetError::Claim(error)),
     }
 }
 
 /// Removes a directory or, if it is a mount point, its contents.
-fn remove(path: &Path) -> Result<(), ResetError> {
+fn remove_directory(path: &Path) -> Result<(), ResetError> {
     let is_empty = || std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
     match std::fs::remove_dir_all(path) {
         Err(cause) if cause.kind() == ErrorKind::ResourceBusy && is_empty() => Ok(()),

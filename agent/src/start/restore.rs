@@ -15,13 +15,13 @@ use serde_json::json;
 use crate::access::credentials;
 use crate::backups::disaster;
 use crate::clock;
-use crate::identity::roster::{Member, PREFIX, TOKENS};
+use crate::identity::roster::{JOIN_TOKEN_PREFIX, MEMBER_PREFIX, Member};
 use crate::identity::stores::Stores;
 use crate::identity::{self, Identity, IdentityError};
 use crate::keyring::{self, Ring};
 use crate::members::join;
 use crate::members::node_settings::{self, NodeSettings};
-use crate::recovery::AUDIT;
+use crate::recovery::RECOVERY_AUDIT_PREFIX;
 use crate::store::{TransactionBuilder, read_object};
 
 /// A backup cannot be restored. Nothing was changed.
@@ -80,26 +80,34 @@ impl Backup {
         extra_changes: Transaction,
     ) -> Result<Restored, RestoreError> {
         let view = self.state.view();
-        let mut changes = changes(&view, &identity.member, &self.cluster);
+        let mut changes = restore_changes(&view, &identity.member, &self.cluster);
         changes.ops.extend(extra_changes.ops);
 
         let config = ReplicaConfig::new(identity.member.node_id(), identity.store_id(0), clock::random_u64());
         let stores = Stores::in_data_dir(data);
         stores.create()?;
-        self.state.bootstrap_new_epoch(FileDisk::open(&stores.log())?, config, &changes)?;
-        identity::write_durably(&data.join("member").join(identity::STORE_SEEN), b"")?;
+        self.state.bootstrap_new_epoch(FileDisk::open(&stores.log_dir())?, config, &changes)?;
+        identity::write_durably(&data.join("member").join(identity::STORE_SEEN_FILE), b"")?;
 
         // API objects have the key prefix `o/`.
         let objects = view.prefix(b"o/", None).count();
-        Ok(Restored { cluster: self.cluster, objects, ring: Ring::in_view(&view) })
+        Ok(Restored { cluster: self.cluster, objects, ring: Ring::from_view(&view) })
     }
 }
 
-fn changes(view: &View, member: &Member, source_cluster: &str) -> Transaction {
+fn restore_changes(view: &View, member: &Member, source_cluster: &str) -> Transaction {
     let nodes = keys::prefix(Node::KIND, None);
     let mut plan = disaster::end_moves(view, TransactionBuilder::new());
     // `c/` holds the old cluster's transient state: its eviction pause and duplicate members.
-    for prefix in [PREFIX, "a/block/", "c/", TOKENS, credentials::PREFIX, keyring::PREFIX, nodes.as_str()] {
+    for prefix in [
+        MEMBER_PREFIX,
+        "a/block/",
+        "c/",
+        JOIN_TOKEN_PREFIX,
+        credentials::PREFIX,
+        keyring::LEADER_ONLY_PREFIX,
+        nodes.as_str(),
+    ] {
         for entry in view.prefix(prefix.as_bytes(), None) {
             plan = plan.delete(&String::from_utf8_lossy(entry.key()));
         }
@@ -121,10 +129,10 @@ fn changes(view: &View, member: &Member, source_cluster: &str) -> Transaction {
 
     let audit =
         json!({"from": "backup", "cluster": source_cluster, "at": api::duration::rfc3339(clock::wall())});
-    let mut transaction = plan.put(&format!("{AUDIT}0"), audit.to_string()).build();
+    let mut transaction = plan.put(&format!("{RECOVERY_AUDIT_PREFIX}0"), audit.to_string()).build();
     // The last operation on a key wins. A node of this name in the backup had a different pod address range,
     // and may have been drained.
-    transaction.ops.extend(join::joining_of(member, &member_node).ops);
+    transaction.ops.extend(join::join_transaction_with_node(member, &member_node).ops);
     transaction
 }
 
@@ -143,9 +151,9 @@ mod tests {
         let mut old_node = join::new_node(&member(3), &ClusterNetwork::default());
         old_node.0["spec"]["unschedulable"] = true.into();
 
-        let [_, _, key] = join::keys_of("host1", 3);
+        let [_, _, key] = join::member_keys("host1", 3);
         let view = crate::testing::view(&[(key.clone(), old_node.to_vec()), ("a/block/3".into(), vec![])]);
-        let ops = changes(&view, &member(0), "x").ops;
+        let ops = restore_changes(&view, &member(0), "x").ops;
         let last_op_on = |key: &str| ops.iter().rfind(|op| &*op.key().0 == key.as_bytes()).unwrap();
         let Op::Put { value, .. } = last_op_on(&key) else { panic!("its Node was deleted") };
 

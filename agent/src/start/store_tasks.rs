@@ -5,7 +5,7 @@ use control::features;
 use tracing::error;
 
 use crate::clock::{blocking, spawn};
-use crate::identity::roster::{Member, Roster, in_view};
+use crate::identity::roster::{Member, Roster, read_members};
 use crate::identity::{self, roster};
 use crate::mesh::{Class, Mesh};
 use crate::store::{self, Store};
@@ -89,14 +89,14 @@ pub(super) fn raft_sender(mesh: Mesh) -> store::RaftSender {
 
 /// Keeps the roster up to date, and disconnects nodes that were removed.
 pub(super) fn follow_members(store: Store, roster: Roster, mesh: Mesh, data: std::path::PathBuf) {
-    let mut changes = store.subscribe().prefix(roster::PREFIX);
+    let mut changes = store.subscribe().prefix(roster::MEMBER_PREFIX);
     spawn(async move {
         // Until the log on disk has been applied, the saved member list is newer.
         let _ = store.startup_view().await;
 
         let mut previous_members: Vec<Member> = Vec::new();
         loop {
-            let members = in_view(&changes.view());
+            let members = read_members(&changes.view());
             if !members.is_empty() && members != previous_members {
                 let was_member = previous_members.iter().any(|member| member.node_id() == mesh.me());
                 if was_member && members.iter().all(|member| member.node_id() != mesh.me()) {

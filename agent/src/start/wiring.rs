@@ -73,10 +73,10 @@ pub(super) async fn start(
 
     // The mesh and the store.
     let (incoming_sender, incoming) = mpsc::channel(4096);
-    let seal_key = keyring::own_key(&config.data)?;
+    let seal_key = keyring::load_or_create_seal_key(&config.data)?;
     let credential = Credential::new(&identity)?;
     let mesh = Mesh::start(&identity, &credential, roster.clone(), incoming_sender)?;
-    mesh.set_agreement(keyring::keeper::agreement(seal_key.clone()));
+    mesh.set_agreement(keyring::keeper::key_agreement(seal_key.clone()));
 
     let store = match open_store(config, &identity, open_mode, &mesh, boot) {
         Ok(store) => store,
@@ -86,7 +86,7 @@ pub(super) async fn start(
         }
     };
 
-    spawn(open_session(store.clone(), Stores::in_data_dir(&config.data).session()));
+    spawn(open_session(store.clone(), Stores::in_data_dir(&config.data).session_file()));
     follow_members(store.clone(), roster.clone(), mesh.clone(), config.data.clone());
     spawn(keep_connections(store.clone(), mesh.clone()));
     spawn(members::timeout_factor::follow(store.clone(), config.data.clone()));
@@ -94,7 +94,7 @@ pub(super) async fn start(
     // Gossip, and the handle that all subsystems share.
     let membership = Membership::new(me.node_id(), boot, clock::random_u64());
     let (gossip, suspects) = gossip::start(membership, mesh.clone(), roster.clone());
-    clock::compare(|comparison, _| *comparison = Comparison::new(me.node_id(), config.built));
+    clock::with_comparison(|comparison, _| *comparison = Comparison::new(me.node_id(), config.built));
 
     let clock_suspicion = watch::Sender::new(None);
     let cluster = Arc::new(Cluster {
@@ -113,7 +113,7 @@ pub(super) async fn start(
     let pings = Arc::new(Pings::new(*cluster.network()));
     let lifecycle = Lifecycle::default();
     let paths = network::paths::start(&cluster, &pings);
-    crate::webhooks::avoid_nodes(roster.clone(), paths.avoided.clone());
+    crate::webhooks::avoid_nodes(roster.clone(), paths.avoided_nodes.clone());
 
     let sources = Sources {
         me,
@@ -125,8 +125,8 @@ pub(super) async fn start(
         },
         roster: roster.clone(),
         store: store.clone(),
-        avoided: paths.avoided.clone(),
-        removed: lifecycle.removed.subscribe(),
+        avoided_nodes: paths.avoided_nodes.clone(),
+        is_removed: lifecycle.removed.subscribe(),
         tunnels: network::encryption::start(&cluster),
         pods: attached_pods(&runtime, &addresses, config).await,
     };
@@ -294,8 +294,8 @@ fn serve_clients(
     let server = server.clone();
     let handler: Handler =
         Arc::new(move |user, request| Box::pin(server::handle(server.clone(), user, request)));
-    let options = ListenerOptions::of_api(handler, store_stream_server);
-    listen::https(listener, &cluster.identity.ca_certificate, credential, options)?;
+    let options = ListenerOptions::for_api(handler, store_stream_server);
+    listen::serve_https(listener, &cluster.identity.ca_certificate, credential, options)?;
 
     if cluster.config.is_registry {
         let registry = Registry {
@@ -331,10 +331,10 @@ fn open_store(
     if let Some((there, last)) = identity::detect_store_rollback(&config.data)
         && !is_alone
     {
-        return Err(store::StoreError::Older { there, last, mark: stores.boot() }.into());
+        return Err(store::StoreError::Older { there, last, mark: stores.boot_file() }.into());
     }
 
-    let log = stores.log();
+    let log = stores.log_dir();
     let on_untrusted = Box::new(move |why: &str| rebuild::mark_untrusted(&stores, why));
     let running_replica =
         store::start(&log, replica, open_mode, raft_sender(mesh.clone()), on_untrusted, mesh)?;
@@ -344,7 +344,7 @@ fn open_store(
 
     let store = Store::new(me, running_replica, mesh.clone());
     let sink = store.clone();
-    mesh.set_raft_sink(Box::new(move |from, bytes| sink.input(Input::Message { from, bytes })));
+    mesh.set_raft_sink(Box::new(move |from, bytes| sink.send_input(Input::Message { from, bytes })));
     spawn(connect_to_peers(store.clone(), mesh.clone(), identity.known.clone()));
 
     Ok(store)

@@ -18,12 +18,12 @@ impl Deadline {
     }
 
     /// When the request ends at the latest.
-    pub(super) fn extended(self) -> u64 {
+    pub(super) fn extended_millis(self) -> u64 {
         self.0 + timing::SLOW_DISK_GRACE.as_millis() as u64
     }
 
     pub(super) fn has_passed(self, may_extend: bool) -> bool {
-        clock::millis() >= if may_extend { self.extended() } else { self.0 }
+        clock::millis() >= if may_extend { self.extended_millis() } else { self.0 }
     }
 }
 

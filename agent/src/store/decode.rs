@@ -64,7 +64,7 @@ pub fn shared_object(entry: &Entry) -> Option<Arc<Object>> {
 }
 
 /// Like [`list`], but shared with other readers.
-pub fn all(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Arc<Object>> {
+pub fn list_shared(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Arc<Object>> {
     view.prefix(keys::prefix(kind, namespace).as_bytes(), None).filter_map(shared_object).collect()
 }
 
@@ -123,7 +123,7 @@ impl DecodeCache {
     fn get(&self, entry: &Entry, decode: impl FnOnce() -> Option<Arc<Object>>) -> Option<Arc<Object>> {
         static SECRETS: LazyLock<String> = LazyLock::new(|| keys::prefix(Secret::KIND, None));
 
-        if size(entry) > CACHE_BYTES / 2 || entry.key().starts_with(SECRETS.as_bytes()) {
+        if entry_size(entry) > CACHE_BYTES / 2 || entry.key().starts_with(SECRETS.as_bytes()) {
             return decode();
         }
 
@@ -141,11 +141,11 @@ impl Slots {
             return if cached.value() == entry.value() { slot.clone() } else { Slot::default() };
         }
 
-        self.bytes += size(entry);
+        self.bytes += entry_size(entry);
         while self.bytes > CACHE_BYTES
             && let Some(oldest) = self.oldest_first.pop_front()
         {
-            self.bytes -= self.by_id.remove(&oldest).map_or(0, |(entry, _)| size(&entry));
+            self.bytes -= self.by_id.remove(&oldest).map_or(0, |(entry, _)| entry_size(&entry));
         }
 
         self.oldest_first.push_back(id.clone());
@@ -153,7 +153,7 @@ impl Slots {
     }
 }
 
-fn size(entry: &Entry) -> usize {
+fn entry_size(entry: &Entry) -> usize {
     entry.key().len() + entry.value().len()
 }
 
@@ -167,7 +167,7 @@ mod tests {
     }
 
     /// Reads the entries in order, checks each result, and counts the decodes.
-    fn decodes(cache: &DecodeCache, entries: &[&Entry]) -> usize {
+    fn count_decodes(cache: &DecodeCache, entries: &[&Entry]) -> usize {
         let mut count = 0;
         for entry in entries {
             let object = cache.get(entry, || {
@@ -200,8 +200,8 @@ mod tests {
         let old = entry("o/core/pods/a/b", 1, "old");
         let new = entry("o/core/pods/a/b", 2, "new");
         let cache = DecodeCache::default();
-        assert_eq!(decodes(&cache, &[&old, &old, &new, &old, &new]), 2);
-        assert_eq!(decodes(&cache, &[&entry("o/core/pods/a/b", 2, "same revision")]), 1);
+        assert_eq!(count_decodes(&cache, &[&old, &old, &new, &old, &new]), 2);
+        assert_eq!(count_decodes(&cache, &[&entry("o/core/pods/a/b", 2, "same revision")]), 1);
     }
 
     #[test]
@@ -209,7 +209,7 @@ mod tests {
         let secret = entry(&keys::object(Secret::KIND, "a", "b"), 1, "b");
         let large = entry("o/core/configmaps/a/b", 1, &"b".repeat(CACHE_BYTES));
         let cache = DecodeCache::default();
-        assert_eq!(decodes(&cache, &[&secret, &secret, &large, &large]), 4);
+        assert_eq!(count_decodes(&cache, &[&secret, &secret, &large, &large]), 4);
         assert!(cache.0.lock().by_id.is_empty());
     }
 
@@ -219,8 +219,8 @@ mod tests {
         let entries: Vec<Entry> =
             (1..=30).map(|revision| entry("o/core/pods/a/b", revision, &name)).collect();
         let cache = DecodeCache::default();
-        assert_eq!(decodes(&cache, &entries.iter().collect::<Vec<_>>()), 30);
+        assert_eq!(count_decodes(&cache, &entries.iter().collect::<Vec<_>>()), 30);
         assert_eq!(cache.0.lock().by_id.len(), 9);
-        assert_eq!((decodes(&cache, &[&entries[29]]), decodes(&cache, &[&entries[0]])), (0, 1));
+        assert_eq!((count_decodes(&cache, &[&entries[29]]), count_decodes(&cache, &[&entries[0]])), (0, 1));
     }
 }

@@ -9,15 +9,15 @@ use tokio::sync::mpsc::WeakUnboundedSender;
 use super::ReplicaRequest;
 use crate::mesh::priority::raise_priority;
 
-const NAME: &str = "sync";
+const THREAD_NAME: &str = "sync";
 
 /// Returns where to send the jobs. Each result goes to `replica`.
 #[expect(clippy::disallowed_methods, reason = "driver: the thread exits when the replica drops its sender")]
 pub fn start(replica: WeakUnboundedSender<ReplicaRequest>) -> io::Result<Sender<DiskJob<FileDisk>>> {
     let (sender, jobs) = channel::<DiskJob<FileDisk>>();
 
-    std::thread::Builder::new().name(NAME.into()).spawn(move || {
-        raise_priority(NAME);
+    std::thread::Builder::new().name(THREAD_NAME.into()).spawn(move || {
+        raise_priority(THREAD_NAME);
 
         for job in jobs {
             let finished = job.run();

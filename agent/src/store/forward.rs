@@ -19,7 +19,7 @@ use crate::mesh::{Class, Mesh};
 /// The maximum number of commands in one write.
 const MAX_BURST: usize = 256;
 
-type Queued = (Vec<u8>, oneshot::Sender<Attempt>);
+type QueuedCommand = (Vec<u8>, oneshot::Sender<Attempt>);
 
 /// The leader and its term.
 pub type Leader = (NodeId, u64);
@@ -29,7 +29,7 @@ pub struct Forwarder {
     mesh: Mesh,
     /// The runtime that serves the streams, whichever runtime sent the first command.
     workers: Handle,
-    stream: Mutex<Option<(Leader, mpsc::UnboundedSender<Queued>)>>,
+    stream: Mutex<Option<(Leader, mpsc::UnboundedSender<QueuedCommand>)>>,
 }
 
 impl Forwarder {
@@ -46,7 +46,7 @@ impl Forwarder {
         attempt.await.unwrap_or(Attempt::NoAnswer)
     }
 
-    fn enqueue(&self, leader: Leader, queued: Queued) {
+    fn enqueue(&self, leader: Leader, queued: QueuedCommand) {
         let mut stream = self.stream.lock();
         let queued = match stream.as_ref() {
             Some((stream_leader, sender)) if *stream_leader == leader => match sender.send(queued) {
@@ -61,12 +61,12 @@ impl Forwarder {
         *stream = Some((leader, sender));
 
         let _guard = self.workers.enter();
-        spawn(run(self.mesh.clone(), leader.0, receiver));
+        spawn(run_stream(self.mesh.clone(), leader.0, receiver));
     }
 }
 
 /// Runs until its stream ends. Commands that are still pending then get no response.
-async fn run(mesh: Mesh, leader: NodeId, mut queued: mpsc::UnboundedReceiver<Queued>) {
+async fn run_stream(mesh: Mesh, leader: NodeId, mut queued: mpsc::UnboundedReceiver<QueuedCommand>) {
     match mesh.open(leader, Class::Control, &Request::Forward).await {
         Ok((send, receive)) => relay(send, receive, queued).await,
         Err(_) => {
@@ -78,9 +78,13 @@ async fn run(mesh: Mesh, leader: NodeId, mut queued: mpsc::UnboundedReceiver<Que
     }
 }
 
-async fn relay(mut send: SendStream, receive: RecvStream, mut queued: mpsc::UnboundedReceiver<Queued>) {
+async fn relay(
+    mut send: SendStream,
+    receive: RecvStream,
+    mut queued: mpsc::UnboundedReceiver<QueuedCommand>,
+) {
     let (outcome_sender, mut outcomes) = mpsc::unbounded_channel();
-    let reader = spawn(read(receive, outcome_sender));
+    let reader = spawn(read_outcomes(receive, outcome_sender));
 
     let mut pending_replies: HashMap<u64, oneshot::Sender<Attempt>> = HashMap::new();
     let mut last_id = 0;
@@ -116,7 +120,7 @@ async fn relay(mut send: SendStream, receive: RecvStream, mut queued: mpsc::Unbo
     reader.abort();
 }
 
-async fn read(mut receive: RecvStream, outcomes: mpsc::UnboundedSender<ForwardOutcome>) {
+async fn read_outcomes(mut receive: RecvStream, outcomes: mpsc::UnboundedSender<ForwardOutcome>) {
     while let Ok(outcome) = wire::read_frame::<ForwardOutcome>(&mut receive).await {
         if outcomes.send(outcome).is_err() {
             return;

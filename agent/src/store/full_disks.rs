@@ -30,7 +30,7 @@ impl FullDisks {
     }
 
     /// The nodes whose notice has not expired.
-    pub fn full(&self, now: u64) -> BTreeSet<NodeId> {
+    pub fn full_nodes(&self, now: u64) -> BTreeSet<NodeId> {
         let mut notices = self.0.lock();
         let lifetime = timing::DISK_FULL_LIFETIME.as_millis() as u64;
         notices.retain(|_, at| now.saturating_sub(*at) < lifetime);
@@ -79,14 +79,14 @@ pub fn error_message(names: &[String]) -> String {
 /// The Node condition that reports a disk with too little free space.
 pub const DISK_PRESSURE: &str = "DiskPressure";
 /// The reason of that condition if the disk holds the store.
-pub const STORE_FULL: &str = "StoreDiskFull";
+pub const STORE_FULL_REASON: &str = "StoreDiskFull";
 
 /// Whether a Node reports that its store accepts no new entries.
 pub fn has_full_disk(node: &api::Object) -> bool {
     let mut conditions = Node::of(node).status().conditions();
     let pressure = conditions
         .find(|condition| condition.type_() == DISK_PRESSURE && condition.status() == ConditionStatus::True);
-    pressure.is_some_and(|condition| condition.reason() == STORE_FULL)
+    pressure.is_some_and(|condition| condition.reason() == STORE_FULL_REASON)
 }
 
 #[cfg(test)]
@@ -100,8 +100,8 @@ mod tests {
         disks.record(10, NodeId(1), true);
         disks.record(10, NodeId(2), true);
         disks.record(20, NodeId(2), false);
-        assert_eq!(disks.full(30), [NodeId(1)].into());
-        assert_eq!(disks.full(10 + lifetime), BTreeSet::new());
+        assert_eq!(disks.full_nodes(30), [NodeId(1)].into());
+        assert_eq!(disks.full_nodes(10 + lifetime), BTreeSet::new());
     }
 
     #[test]

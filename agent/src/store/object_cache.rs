@@ -20,7 +20,7 @@ pub struct ObjectCache<T> {
     prefix: String,
     read: Box<Read<T>>,
     values: BTreeMap<Key, T>,
-    seen: Option<Revision>,
+    last_revision: Option<Revision>,
 }
 
 impl<T: PartialEq> ObjectCache<T> {
@@ -29,7 +29,7 @@ impl<T: PartialEq> ObjectCache<T> {
             prefix: keys::prefix(kind, None),
             read: Box::new(read),
             values: BTreeMap::new(),
-            seen: None,
+            last_revision: None,
         }
     }
 
@@ -42,13 +42,13 @@ impl<T: PartialEq> ObjectCache<T> {
         self.values.iter()
     }
 
-    pub fn all(&self) -> impl Iterator<Item = &T> {
+    pub fn values(&self) -> impl Iterator<Item = &T> {
         self.values.values()
     }
 
     /// Advances to this view. Calls `on_change` with the old and new value of each changed object.
-    pub fn follow(&mut self, view: &View, mut on_change: impl FnMut(&Key, Option<&T>, Option<&T>)) {
-        for key in self.changed_keys(view) {
+    pub fn advance_to(&mut self, view: &View, mut on_change: impl FnMut(&Key, Option<&T>, Option<&T>)) {
+        for key in self.take_changed_keys(view) {
             let current = view.get(&key).and_then(shared_object).as_deref().and_then(&self.read);
             if self.values.get(&key) == current.as_ref() {
                 continue;
@@ -63,9 +63,9 @@ impl<T: PartialEq> ObjectCache<T> {
     }
 
     /// The keys that may have changed since the last view.
-    fn changed_keys(&mut self, view: &View) -> BTreeSet<Key> {
+    fn take_changed_keys(&mut self, view: &View) -> BTreeSet<Key> {
         let prefix = self.prefix.as_bytes();
-        let seen = self.seen.replace(view.revision()).filter(|seen| *seen <= view.revision());
+        let seen = self.last_revision.replace(view.revision()).filter(|seen| *seen <= view.revision());
         match seen.map(|seen| view.changes(seen)) {
             Some(Ok(changes)) => {
                 let matching_keys = changes.map(|change| change.key()).filter(|key| key.starts_with(prefix));

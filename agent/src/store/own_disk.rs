@@ -3,7 +3,7 @@
 use super::Store;
 
 /// A disk job that takes this long hangs. Starting a log segment takes five syncs.
-const HANG_MS: u64 = 15_000;
+const HANG_THRESHOLD_MS: u64 = 15_000;
 
 /// Why this node does not follow the cluster state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -20,7 +20,7 @@ pub enum OwnDiskFault {
 #[derive(Default)]
 pub(super) struct JobTimer {
     started: Option<u64>,
-    last_took_ms: u64,
+    last_duration_ms: u64,
 }
 
 impl JobTimer {
@@ -29,12 +29,14 @@ impl JobTimer {
     }
 
     pub(super) fn finish(&mut self, now: u64) {
-        self.last_took_ms = self.started.take().map_or(0, |started| now.saturating_sub(started));
+        self.last_duration_ms = self.started.take().map_or(0, |started| now.saturating_sub(started));
     }
 
     /// The job after one that hung is expected to hang too.
-    pub(super) fn hangs(&self, now: u64) -> bool {
-        self.started.is_some_and(|started| now.saturating_sub(started).max(self.last_took_ms) >= HANG_MS)
+    pub(super) fn is_hanging(&self, now: u64) -> bool {
+        self.started.is_some_and(|started| {
+            now.saturating_sub(started).max(self.last_duration_ms) >= HANG_THRESHOLD_MS
+        })
     }
 }
 
@@ -65,16 +67,16 @@ mod tests {
     fn a_disk_hangs_until_a_job_ends_in_time_or_none_is_left() {
         let mut timer = JobTimer::default();
         timer.start(0);
-        assert!(!timer.hangs(HANG_MS - 1));
-        assert!(timer.hangs(HANG_MS));
+        assert!(!timer.is_hanging(HANG_THRESHOLD_MS - 1));
+        assert!(timer.is_hanging(HANG_THRESHOLD_MS));
 
         timer.finish(60_000);
-        assert!(!timer.hangs(60_000));
+        assert!(!timer.is_hanging(60_000));
         timer.start(60_000);
-        assert!(timer.hangs(60_000));
+        assert!(timer.is_hanging(60_000));
 
         timer.finish(60_010);
         timer.start(60_010);
-        assert!(!timer.hangs(60_020));
+        assert!(!timer.is_hanging(60_020));
     }
 }

@@ -9,18 +9,21 @@ use raft_store::{Revision, View};
 #[derive(Debug, Clone)]
 pub struct PrefixChanges {
     prefixes: Vec<String>,
-    seen: Option<Revision>,
+    last_revision: Option<Revision>,
 }
 
 impl PrefixChanges {
-    pub fn below<const N: usize>(prefixes: [&str; N]) -> PrefixChanges {
-        PrefixChanges { prefixes: prefixes.iter().map(|prefix| (*prefix).to_string()).collect(), seen: None }
+    pub fn watching<const N: usize>(prefixes: [&str; N]) -> PrefixChanges {
+        PrefixChanges {
+            prefixes: prefixes.iter().map(|prefix| (*prefix).to_string()).collect(),
+            last_revision: None,
+        }
     }
 
     /// True on the first call, and whenever a key with one of the prefixes has changed since the last call.
-    pub fn has_changed(&mut self, view: &View) -> bool {
+    pub fn poll_changed(&mut self, view: &View) -> bool {
         let is_watched = |key: &[u8]| self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
-        let has_changed = match self.seen {
+        let has_changed = match self.last_revision {
             Some(seen) if seen == view.revision() => false,
             Some(seen) => {
                 view.changes(seen).map_or(true, |mut changes| changes.any(|change| is_watched(change.key())))
@@ -28,7 +31,7 @@ impl PrefixChanges {
             None => true,
         };
 
-        self.seen = Some(view.revision());
+        self.last_revision = Some(view.revision());
         has_changed
     }
 }

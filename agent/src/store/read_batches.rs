@@ -58,7 +58,7 @@ impl ReadBatches {
     }
 
     /// Takes all waiting reads. If there are none, the serving task stops.
-    fn take(&self) -> Vec<oneshot::Sender<View>> {
+    fn take_waiting_reads(&self) -> Vec<oneshot::Sender<View>> {
         let mut waiting = self.waiting.lock();
         let mut reads = std::mem::take(&mut waiting.reads);
 
@@ -72,7 +72,7 @@ impl ReadBatches {
 
 async fn serve<F: Future<Output = Option<View>>>(rounds: Arc<ReadBatches>, request: impl Fn() -> F) {
     loop {
-        let reads = rounds.take();
+        let reads = rounds.take_waiting_reads();
         if reads.is_empty() {
             return;
         }

@@ -129,7 +129,7 @@ pub fn start(
         objects: object_sender,
         dispatcher,
         serving: serving_sender,
-        started: clock::millis(),
+        started_at: clock::millis(),
         leadership: leader_sender,
         disk_full: full_sender,
         disk_hangs: hang_sender,
@@ -189,7 +189,7 @@ struct ReplicaDriver {
     dispatcher: Dispatcher,
     serving: watch::Sender<Serving>,
     /// When the replica started, in milliseconds of the clock.
-    started: u64,
+    started_at: u64,
     leadership: watch::Sender<Leadership>,
     disk_full: watch::Sender<bool>,
     disk_hangs: watch::Sender<bool>,
@@ -221,11 +221,11 @@ impl ReplicaDriver {
     async fn run(mut self, mut requests: UnboundedReceiver<ReplicaRequest>, timers: Timers) {
         let mut alarm = timers.after(Duration::ZERO);
         // A sole voter elects itself in its first round.
-        self.round().await;
+        self.run_round().await;
 
         loop {
             let now = clock::millis();
-            let wait = Duration::from_millis(self.ticks.wait(now));
+            let wait = Duration::from_millis(self.ticks.millis_until_due(now));
             let due = self.replica.due().map(|due| Duration::from_millis(due.0.saturating_sub(now)));
             let wait = due.map_or(wait, |due| wait.min(due));
             self.ticks.start_waiting(now, wait.as_millis() as u64);
@@ -249,7 +249,7 @@ impl ReplicaDriver {
                             yield_twice().await;
                         }
 
-                        self.count_silence();
+                        self.apply_silent_ticks();
                         self.handle_request(request);
                     }
                     None => self.poll_connections(&requests).await,
@@ -269,7 +269,7 @@ impl ReplicaDriver {
             let received_message = std::mem::take(&mut self.received_message);
             let elapsed_ticks = self.ticks.after_input(now, received_message, self.is_leader);
             self.tick(now, elapsed_ticks);
-            self.round().await;
+            self.run_round().await;
 
             // Send outgoing messages and read incoming ones before the next round.
             if !requests.is_empty() {
@@ -283,12 +283,12 @@ impl ReplicaDriver {
         self.ticks.stop_waiting(clock::millis());
         yield_twice().await;
         if !requests.is_empty() {
-            self.count_silence();
+            self.apply_silent_ticks();
         }
     }
 
     /// Applies the ticks of the silence that preceded a new input.
-    fn count_silence(&mut self) {
+    fn apply_silent_ticks(&mut self) {
         let now = clock::millis();
         let silent_ticks = self.ticks.before_input(now);
         self.tick(now, silent_ticks);
@@ -307,7 +307,7 @@ impl ReplicaDriver {
         }
     }
 
-    async fn round(&mut self) {
+    async fn run_round(&mut self) {
         // Peers and the disk start their work before this thread applies entries.
         let messages = self.replica.outbox(Millis(clock::millis()));
         self.start_disk_job();
@@ -318,7 +318,8 @@ impl ReplicaDriver {
             tokio::task::yield_now().await;
         }
 
-        let effects = self.replica.poll(Millis(clock::millis())).unwrap_or_else(|fatal| self.fail(&fatal));
+        let effects =
+            self.replica.poll(Millis(clock::millis())).unwrap_or_else(|fatal| self.exit_with(&fatal));
         self.start_disk_job();
         for effect in effects {
             self.perform(effect);
@@ -337,12 +338,12 @@ impl ReplicaDriver {
 
         self.job_timer.start(clock::millis());
         if self.disk_jobs.send(job).is_err() {
-            self.fail(&Fatal::Stopped);
+            self.exit_with(&Fatal::Stopped);
         }
     }
 
     fn report_hanging_disk(&self, now: u64) {
-        let hangs = self.job_timer.hangs(now);
+        let hangs = self.job_timer.is_hanging(now);
         if hangs == *self.disk_hangs.borrow() {
             return;
         }
@@ -366,11 +367,11 @@ impl ReplicaDriver {
         let commit = status.commit;
         let progress =
             Progress { caught_up: status.caught_up, applied, commit, has_leader: status.leader.is_some() };
-        let next = serving::next(current, now.saturating_sub(self.started), progress);
+        let next = serving::next_level(current, now.saturating_sub(self.started_at), progress);
         self.serving.send_if_modified(|serving| std::mem::replace(serving, next) != next);
     }
 
-    fn fail(&self, fatal: &Fatal) -> ! {
+    fn exit_with(&self, fatal: &Fatal) -> ! {
         error!(%fatal, "the store has failed; the agent is exiting to avoid serving wrong data");
         if let Fatal::RolledBack { .. } = fatal {
             (self.on_untrusted)(&fatal.to_string());
@@ -393,11 +394,11 @@ impl ReplicaDriver {
                 self.proposals.insert(id, (deadline, reply));
                 self.replica.handle(now, Input::Propose { id: ProposalId(id), command });
             }
-            ReplicaRequest::Change(changes, reply) => {
+            ReplicaRequest::ChangeMembers(changes, reply) => {
                 self.proposals.insert(id, (u64::MAX, reply));
                 self.replica.handle(now, Input::ChangeMembers { id: ProposalId(id), changes });
             }
-            ReplicaRequest::Read(reply) => {
+            ReplicaRequest::ReadIndex(reply) => {
                 self.reads.insert(id, reply);
                 self.replica.handle(now, Input::Read { id: ReadId(id) });
             }
@@ -410,7 +411,7 @@ impl ReplicaDriver {
             ReplicaRequest::JobFinished(finished) => {
                 self.job_timer.finish(now.0);
                 if let Err(fatal) = self.replica.finish_job(now, finished) {
-                    self.fail(&fatal);
+                    self.exit_with(&fatal);
                 }
             }
             ReplicaRequest::Stop => {}
@@ -425,13 +426,13 @@ impl ReplicaDriver {
             Effect::Answer { id, outcome } => {
                 if let Some((_, reply)) = self.proposals.remove(&id.0) {
                     // The view is published before the response, so that the caller reads its own write.
-                    self.publish();
+                    self.publish_if_newer();
                     let _ = reply.send(outcome);
                 }
             }
             Effect::ReadReady { id, .. } => {
                 if let Some(reply) = self.reads.remove(&id.0) {
-                    self.publish();
+                    self.publish_if_newer();
                     let _ = reply.send(Ok(()));
                 }
             }
@@ -488,13 +489,13 @@ impl ReplicaDriver {
     fn notify_overdue_drivers(&mut self, now: u64) {
         self.dispatcher.tick(now);
         if self.driver_backlog.is_overdue(now) {
-            self.publish();
+            self.publish_if_newer();
             self.driver_backlog = DriverBacklog::default();
             self.objects.send_replace(self.replica.view());
         }
     }
 
-    fn publish(&mut self) {
+    fn publish_if_newer(&mut self) {
         let view = self.replica.view();
         if view.applied() > self.views.borrow().applied() {
             self.publish_view(view);

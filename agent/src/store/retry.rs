@@ -18,28 +18,28 @@ pub enum Attempt {
 /// The state of one command's attempts.
 #[derive(Default)]
 pub struct Retry {
-    uncertain: bool,
+    may_have_applied: bool,
 }
 
 impl Retry {
     /// The command's outcome, if this attempt is final. `None` means retry.
-    pub fn settle(&mut self, attempt: Attempt) -> Option<Outcome> {
+    pub fn record_attempt(&mut self, attempt: Attempt) -> Option<Outcome> {
         match attempt {
             Attempt::Answered(Outcome::NotLeader { .. } | Outcome::Refused(Refusal::HandingOver))
             | Attempt::NotSent => None,
             Attempt::Answered(Outcome::Lost) | Attempt::NoAnswer => {
-                self.uncertain = true;
+                self.may_have_applied = true;
                 None
             }
             // This attempt was refused, but an earlier one may still reach the log.
-            Attempt::Answered(Outcome::Refused(_)) if self.uncertain => None,
+            Attempt::Answered(Outcome::Refused(_)) if self.may_have_applied => None,
             Attempt::Answered(outcome) => Some(outcome),
         }
     }
 
     /// Whether an attempt without a final outcome may have been applied.
-    pub fn uncertain(&self) -> bool {
-        self.uncertain
+    pub fn may_have_applied(&self) -> bool {
+        self.may_have_applied
     }
 }
 
@@ -61,9 +61,9 @@ mod tests {
         for why in REFUSED {
             for lost in [Attempt::NoAnswer, Attempt::Answered(Outcome::Lost)] {
                 let mut retry = Retry::default();
-                assert_eq!(retry.settle(lost), None);
-                assert_eq!(retry.settle(refused(why)), None, "{why}");
-                assert!(retry.uncertain());
+                assert_eq!(retry.record_attempt(lost), None);
+                assert_eq!(retry.record_attempt(refused(why)), None, "{why}");
+                assert!(retry.may_have_applied());
             }
         }
     }
@@ -71,17 +71,17 @@ mod tests {
     #[test]
     fn a_leadership_transfer_is_retried_and_other_refusals_are_final() {
         let mut retry = Retry::default();
-        assert_eq!(retry.settle(refused(Refusal::HandingOver)), None);
-        assert_eq!(retry.settle(Attempt::NotSent), None);
-        assert!(!retry.uncertain());
-        assert_eq!(retry.settle(refused(Refusal::Busy)), Some(Outcome::Refused(Refusal::Busy)));
+        assert_eq!(retry.record_attempt(refused(Refusal::HandingOver)), None);
+        assert_eq!(retry.record_attempt(Attempt::NotSent), None);
+        assert!(!retry.may_have_applied());
+        assert_eq!(retry.record_attempt(refused(Refusal::Busy)), Some(Outcome::Refused(Refusal::Busy)));
     }
 
     #[test]
     fn an_applied_outcome_is_final_even_after_an_uncertain_attempt() {
         let applied = Outcome::Applied { revision: Revision(7), changed: true };
         let mut retry = Retry::default();
-        assert_eq!(retry.settle(Attempt::NoAnswer), None);
-        assert_eq!(retry.settle(Attempt::Answered(applied.clone())), Some(applied));
+        assert_eq!(retry.record_attempt(Attempt::NoAnswer), None);
+        assert_eq!(retry.record_attempt(Attempt::Answered(applied.clone())), Some(applied));
     }
 }

@@ -27,7 +27,7 @@ pub struct Progress {
 }
 
 /// Advances `current`, given how long the replica has run. The level never decreases.
-pub fn next(current: Serving, uptime_ms: u64, replica: Progress) -> Serving {
+pub fn next_level(current: Serving, uptime_ms: u64, replica: Progress) -> Serving {
     let has_applied_commits = replica.applied > 0 && replica.applied >= replica.commit;
     let has_waited_for_leader =
         !replica.has_leader && uptime_ms >= timing::LEADERLESS_START.get().as_millis() as u64;
@@ -44,25 +44,35 @@ pub fn next(current: Serving, uptime_ms: u64, replica: Progress) -> Serving {
 mod tests {
     use super::*;
 
-    const TAIL: Progress = Progress { caught_up: false, applied: 70, commit: 70, has_leader: false };
+    const UNCOMMITTED_TAIL: Progress =
+        Progress { caught_up: false, applied: 70, commit: 70, has_leader: false };
 
     #[test]
     fn an_uncommitted_tail_delays_serving_while_a_leader_may_still_appear() {
-        assert_eq!(next(Serving::No, 0, TAIL), Serving::No);
-        assert_eq!(next(Serving::No, 2_500, TAIL), Serving::Confirmed);
-        assert_eq!(next(Serving::No, 2_500, Progress { has_leader: true, ..TAIL }), Serving::No);
-        assert_eq!(next(Serving::No, 0, Progress { caught_up: true, ..TAIL }), Serving::All);
+        assert_eq!(next_level(Serving::No, 0, UNCOMMITTED_TAIL), Serving::No);
+        assert_eq!(next_level(Serving::No, 2_500, UNCOMMITTED_TAIL), Serving::Confirmed);
+        assert_eq!(
+            next_level(Serving::No, 2_500, Progress { has_leader: true, ..UNCOMMITTED_TAIL }),
+            Serving::No
+        );
+        assert_eq!(
+            next_level(Serving::No, 0, Progress { caught_up: true, ..UNCOMMITTED_TAIL }),
+            Serving::All
+        );
     }
 
     #[test]
     fn committed_entries_are_applied_first_and_an_empty_store_is_never_served() {
-        assert_eq!(next(Serving::No, 9_000, Progress { applied: 69, ..TAIL }), Serving::No);
-        assert_eq!(next(Serving::No, 9_000, Progress { applied: 0, commit: 0, ..TAIL }), Serving::No);
+        assert_eq!(next_level(Serving::No, 9_000, Progress { applied: 69, ..UNCOMMITTED_TAIL }), Serving::No);
+        assert_eq!(
+            next_level(Serving::No, 9_000, Progress { applied: 0, commit: 0, ..UNCOMMITTED_TAIL }),
+            Serving::No
+        );
     }
 
     #[test]
     fn serving_continues_when_a_leader_appears() {
-        let with_leader = Progress { has_leader: true, commit: 80, ..TAIL };
-        assert_eq!(next(Serving::Confirmed, 9_000, with_leader), Serving::Confirmed);
+        let with_leader = Progress { has_leader: true, commit: 80, ..UNCOMMITTED_TAIL };
+        assert_eq!(next_level(Serving::Confirmed, 9_000, with_leader), Serving::Confirmed);
     }
 }

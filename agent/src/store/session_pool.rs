@@ -20,14 +20,14 @@ const LANES: usize = 4;
 /// The maximum number of requests in flight per session.
 const MAX_IN_FLIGHT: usize = 64;
 /// The number of responses that the store keeps per session. A retried request must be within this window.
-const WINDOW: u64 = 256;
+const RESPONSE_WINDOW: u64 = 256;
 
 /// The upper 16 bits of a session ID that identifies its node. The IDs of earlier builds are entirely random.
 const FORMAT_MARKER: u64 = 0x5e55 << 48;
 
 pub struct SessionPool {
     first: SessionId,
-    next: AtomicUsize,
+    next_lane: AtomicUsize,
     lanes: [Lane; LANES],
 }
 
@@ -35,7 +35,7 @@ struct Lane {
     session: OnceCell<SessionId>,
     sequences: Mutex<Sequences>,
     /// Notified when a request finishes.
-    ended: Notify,
+    request_ended: Notify,
     in_flight: Semaphore,
 }
 
@@ -48,9 +48,9 @@ struct Sequences {
 
 impl Lane {
     /// The next sequence number, unless it would push a long-running request out of the window.
-    fn begin(&self) -> Option<u64> {
+    fn try_begin_request(&self) -> Option<u64> {
         let mut sequences = self.sequences.lock();
-        if sequences.in_flight.first().is_some_and(|oldest| sequences.last + 1 >= oldest + WINDOW) {
+        if sequences.in_flight.first().is_some_and(|oldest| sequences.last + 1 >= oldest + RESPONSE_WINDOW) {
             return None;
         }
 
@@ -61,9 +61,9 @@ impl Lane {
         Some(sequence)
     }
 
-    fn end(&self, sequence: u64) {
+    fn end_request(&self, sequence: u64) {
         self.sequences.lock().in_flight.remove(&sequence);
-        self.ended.notify_waiters();
+        self.request_ended.notify_waiters();
     }
 }
 
@@ -76,7 +76,7 @@ pub struct Slot<'l> {
 }
 
 /// All sessions of a boot, given its first.
-pub fn sessions(first: SessionId) -> impl Iterator<Item = SessionId> {
+pub fn sessions_of_boot(first: SessionId) -> impl Iterator<Item = SessionId> {
     (0..LANES as u64).map(move |lane| SessionId(first.0.wrapping_add(lane)))
 }
 
@@ -98,37 +98,37 @@ impl SessionPool {
         let lane = || Lane {
             session: OnceCell::new(),
             sequences: Mutex::default(),
-            ended: Notify::new(),
+            request_ended: Notify::new(),
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
         };
 
         // The lowest two bits are left for the lane.
         let random = clock::random_u64() & 0xffff_fffc;
         let first = SessionId(id_prefix(me) | random);
-        SessionPool { first, next: AtomicUsize::new(0), lanes: std::array::from_fn(|_| lane()) }
+        SessionPool { first, next_lane: AtomicUsize::new(0), lanes: std::array::from_fn(|_| lane()) }
     }
 
     /// Waits for a free slot, and uses the first session that has one.
     pub async fn acquire(&self) -> Option<Slot<'_>> {
         for (index, lane) in self.lanes.iter().enumerate() {
             if let Ok(permit) = lane.in_flight.try_acquire()
-                && let Some(sequence) = lane.begin()
+                && let Some(sequence) = lane.try_begin_request()
             {
-                return Some(Slot { sequence, lane, id: self.id(index), _permit: permit });
+                return Some(Slot { sequence, lane, id: self.session_id(index), _permit: permit });
             }
         }
 
         // No lane can take the request now, so wait for one.
         let free_lane = self.lanes.iter().position(|lane| lane.in_flight.available_permits() > 0);
-        let index = free_lane.unwrap_or_else(|| self.next.fetch_add(1, Ordering::Relaxed) % LANES);
+        let index = free_lane.unwrap_or_else(|| self.next_lane.fetch_add(1, Ordering::Relaxed) % LANES);
         let lane = &self.lanes[index];
         let permit = lane.in_flight.acquire().await.ok()?;
         loop {
-            let mut ended = std::pin::pin!(lane.ended.notified());
+            let mut ended = std::pin::pin!(lane.request_ended.notified());
             ended.as_mut().enable();
 
-            if let Some(sequence) = lane.begin() {
-                return Some(Slot { sequence, lane, id: self.id(index), _permit: permit });
+            if let Some(sequence) = lane.try_begin_request() {
+                return Some(Slot { sequence, lane, id: self.session_id(index), _permit: permit });
             }
             ended.await;
         }
@@ -141,14 +141,14 @@ impl SessionPool {
         self.lanes[0].session.get_or_try_init(|| open(self.first)).await.copied()
     }
 
-    fn id(&self, lane: usize) -> SessionId {
+    fn session_id(&self, lane: usize) -> SessionId {
         SessionId(self.first.0.wrapping_add(lane as u64))
     }
 }
 
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
-        self.lane.end(self.sequence);
+        self.lane.end_request(self.sequence);
     }
 }
 
@@ -174,7 +174,7 @@ mod tests {
             slots.push(pool.acquire().await.unwrap());
         }
 
-        for id in sessions(pool.first) {
+        for id in sessions_of_boot(pool.first) {
             let sequences: Vec<u64> =
                 slots.iter().filter(|slot| slot.id == id).map(|slot| slot.sequence).collect();
             assert_eq!(sequences, (1..=MAX_IN_FLIGHT as u64).collect::<Vec<_>>());
@@ -199,7 +199,7 @@ mod tests {
         // The first request of each session stays in flight while the others finish.
         slow.retain(|slot| slot.sequence == 1);
 
-        for _ in 0..LANES as u64 * (WINDOW - MAX_IN_FLIGHT as u64) {
+        for _ in 0..LANES as u64 * (RESPONSE_WINDOW - MAX_IN_FLIGHT as u64) {
             drop(pool.acquire().await.unwrap());
         }
 
@@ -207,13 +207,13 @@ mod tests {
         assert!(is_still_pending(&mut next).await, "the slow request's response would be evicted");
 
         drop(slow);
-        assert_eq!(next.await.unwrap().sequence, WINDOW + 1);
+        assert_eq!(next.await.unwrap().sequence, RESPONSE_WINDOW + 1);
     }
 
     #[test]
     fn a_session_id_identifies_its_node_and_legacy_ids_are_left_open() {
         let [a, b, c] = [0xaaaa, 0xbbbb, 0xcccc].map(|top: u64| NodeId(top << 48 | 7));
-        for session in sessions(SessionPool::new(a).first) {
+        for session in sessions_of_boot(SessionPool::new(a).first) {
             assert!(!belongs_to_non_member(session, &[b, a]));
             assert!(belongs_to_non_member(session, &[b, c]));
         }

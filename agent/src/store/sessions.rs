@@ -2,7 +2,7 @@
 //!
 //! A session's ID identifies its node (`crate::store`).
 
-use crate::identity::roster::{Member, in_view};
+use crate::identity::roster::{Member, read_members};
 use crate::store::Store;
 use crate::timing;
 
@@ -11,7 +11,7 @@ pub async fn run(store: &Store) {
     loop {
         tokio::time::sleep(timing::SESSION_CLEANUP_INTERVAL).await;
         let view = store.view();
-        let members: Vec<_> = in_view(&view).iter().map(Member::node_id).collect();
+        let members: Vec<_> = read_members(&view).iter().map(Member::node_id).collect();
         let ended = store.close_sessions_of_non_members(&view, &members).await;
         if ended > 0 {
             tracing::info!(ended, "closed the store sessions of removed nodes");

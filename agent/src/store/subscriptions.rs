@@ -14,25 +14,25 @@ use tokio::sync::watch;
 
 use super::driver_backlog::DriverBacklog;
 
-type Id = u64;
+type SubscriptionId = u64;
 
 #[derive(Default)]
 struct Registry {
-    next_id: Id,
-    wakers: HashMap<Id, watch::Sender<()>>,
-    prefixes: Vec<(String, Id)>,
-    keys: HashMap<Vec<u8>, BTreeSet<Id>>,
-    membership: BTreeSet<Id>,
+    next_id: SubscriptionId,
+    wakers: HashMap<SubscriptionId, watch::Sender<()>>,
+    prefixes: Vec<(String, SubscriptionId)>,
+    keys: HashMap<Vec<u8>, BTreeSet<SubscriptionId>>,
+    membership: BTreeSet<SubscriptionId>,
 }
 
 impl Registry {
-    fn wake<'a>(&self, ids: impl IntoIterator<Item = &'a Id>) {
+    fn wake<'a>(&self, ids: impl IntoIterator<Item = &'a SubscriptionId>) {
         for waker in ids.into_iter().filter_map(|id| self.wakers.get(id)) {
             waker.send_replace(());
         }
     }
 
-    fn remove_key(&mut self, key: &str, id: Id) {
+    fn remove_key(&mut self, key: &str, id: SubscriptionId) {
         if self.keys.get_mut(key.as_bytes()).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
             self.keys.remove(key.as_bytes());
         }
@@ -140,7 +140,7 @@ pub struct Stopped;
 /// subscribes.
 pub struct Subscription {
     source: Subscriptions,
-    id: Id,
+    id: SubscriptionId,
     keys: BTreeSet<String>,
     woken: watch::Receiver<()>,
 }

@@ -9,7 +9,7 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn sessions_of_removed_members_are_closed() {
-    let fixture = testing::alone("store-sessions").await;
+    let fixture = testing::single_node_store("store-sessions").await;
     let store = &fixture.store;
     let me = store.0.me;
 
@@ -34,10 +34,10 @@ async fn sessions_of_removed_members_are_closed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_startup_view_waits_for_the_first_state() {
-    let fixture = testing::alone("store-set-up").await;
+    let fixture = testing::single_node_store("store-set-up").await;
     assert!(fixture.store.startup_view().await.applied().0 > 0);
 
-    let joining = testing::joining("store-set-up-joining");
+    let joining = testing::joining_store("store-set-up-joining");
     let startup = joining.store.startup_view();
     let waited =
         tokio::time::timeout(timing::REQUEST_DEADLINE.get() + Duration::from_millis(200), startup).await;
@@ -45,26 +45,26 @@ async fn the_startup_view_waits_for_the_first_state() {
 }
 
 /// Records, at the moment of each wake-up, whether the state that caused it is already visible.
-struct Woken {
+struct WakeRecorder {
     objects: watch::Receiver<View>,
     views: watch::Receiver<View>,
-    found: Mutex<Vec<bool>>,
+    was_visible: Mutex<Vec<bool>>,
 }
 
-impl Wake for Woken {
+impl Wake for WakeRecorder {
     fn wake(self: Arc<Self>) {
         let woken_by = self.objects.borrow().revision();
-        self.found.lock().push(self.views.borrow().revision() >= woken_by);
+        self.was_visible.lock().push(self.views.borrow().revision() >= woken_by);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_woken_driver_sees_the_state_that_woke_it() {
-    let fixture = testing::alone("store-woken").await;
+    let fixture = testing::single_node_store("store-woken").await;
     let store = &fixture.store;
     let objects = store.objects();
     let views = store.views();
-    let recorder = Arc::new(Woken { objects, views, found: Mutex::default() });
+    let recorder = Arc::new(WakeRecorder { objects, views, was_visible: Mutex::default() });
 
     let waker = Waker::from(recorder.clone());
     let mut objects = store.objects();
@@ -75,13 +75,13 @@ async fn a_woken_driver_sees_the_state_that_woke_it() {
         store.transact(TransactionBuilder::new().put("c/x", index.to_string()).build(), None).await.unwrap();
     }
 
-    let found = recorder.found.lock().clone();
+    let found = recorder.was_visible.lock().clone();
     assert!(found.len() >= 20 && !found.contains(&false), "{found:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn drivers_keep_up_with_large_stream_values() {
-    let fixture = testing::alone("store-drivers-behind").await;
+    let fixture = testing::single_node_store("store-drivers-behind").await;
     // The history does not shrink gradually: one large value displaces all the small ones.
     for index in 0..200 {
         fixture
@@ -93,7 +93,7 @@ async fn drivers_keep_up_with_large_stream_values() {
 
     let small_revision =
         fixture.store.transact(TransactionBuilder::new().put("c/x", "1").build(), None).await.unwrap();
-    fixture.store.at_least(small_revision).await.unwrap();
+    fixture.store.view_at_least(small_revision).await.unwrap();
 
     let mut objects = fixture.store.objects();
     let mut drivers_revision = objects.borrow_and_update().revision();
@@ -108,7 +108,7 @@ async fn drivers_keep_up_with_large_stream_values() {
             .await
             .unwrap();
 
-        fixture.store.at_least(revision).await.unwrap();
+        fixture.store.view_at_least(revision).await.unwrap();
         if objects.has_changed().unwrap() {
             let view = objects.borrow_and_update().clone();
             assert!(

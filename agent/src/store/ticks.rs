@@ -15,7 +15,7 @@ const QUIET_MS: u64 = 300;
 
 /// Times are milliseconds of [`crate::clock::millis`].
 pub struct Ticks {
-    last: u64,
+    last_tick: u64,
     last_message: u64,
     /// When the thread last stopped waiting for input, and when its current wait is due to end.
     last_woke: u64,
@@ -25,14 +25,14 @@ pub struct Ticks {
 
 impl Ticks {
     pub fn new(now: u64) -> Ticks {
-        Ticks { last: now, last_message: 0, last_woke: now, wait_ends: now, stalled: false }
+        Ticks { last_tick: now, last_message: 0, last_woke: now, wait_ends: now, stalled: false }
     }
 
     /// Milliseconds until the next ticks are due.
-    pub fn wait(&self, now: u64) -> u64 {
+    pub fn millis_until_due(&self, now: u64) -> u64 {
         let quiet = now.saturating_sub(self.last_message) > QUIET_MS;
         let interval = if quiet { TICK_MS } else { TICK_MS * BATCH_TICKS };
-        (self.last + interval).saturating_sub(now)
+        (self.last_tick + interval).saturating_sub(now)
     }
 
     /// The thread starts waiting for input, for at most `timeout_ms`.
@@ -61,7 +61,7 @@ impl Ticks {
             self.last_message = now;
         }
         if self.stalled && received && !is_leader {
-            self.last = now;
+            self.last_tick = now;
         }
 
         self.take_elapsed(now)
@@ -69,8 +69,9 @@ impl Ticks {
 
     /// The ticks since the last call, up to `MAX_TICKS`. The excess is dropped.
     fn take_elapsed(&mut self, now: u64) -> u64 {
-        let elapsed_ticks = now.saturating_sub(self.last) / TICK_MS;
-        self.last = if elapsed_ticks > MAX_TICKS { now } else { self.last + elapsed_ticks * TICK_MS };
+        let elapsed_ticks = now.saturating_sub(self.last_tick) / TICK_MS;
+        self.last_tick =
+            if elapsed_ticks > MAX_TICKS { now } else { self.last_tick + elapsed_ticks * TICK_MS };
         elapsed_ticks.min(MAX_TICKS)
     }
 }
@@ -88,7 +89,7 @@ mod tests {
         ticks
     }
 
-    fn listened(ticks: &mut Ticks, from: u64, wait: u64, to: u64) -> bool {
+    fn wait_was_stalled(ticks: &mut Ticks, from: u64, wait: u64, to: u64) -> bool {
         ticks.start_waiting(from, wait);
         ticks.stop_waiting(to)
     }
@@ -96,9 +97,9 @@ mod tests {
     #[test]
     fn silence_counts_before_the_message_that_ends_it() {
         let mut ticks = idle_follower();
-        let wait = ticks.wait(0);
+        let wait = ticks.millis_until_due(0);
         assert_eq!(wait, HEARTBEAT_MS);
-        assert!(!listened(&mut ticks, 0, wait, 174));
+        assert!(!wait_was_stalled(&mut ticks, 0, wait, 174));
         assert_eq!(ticks.before_input(174), 6);
         assert_eq!(ticks.after_input(174, true, false), 0, "no tick brings the election forward");
     }
@@ -106,28 +107,28 @@ mod tests {
     #[test]
     fn an_alarm_that_is_a_little_late_loses_no_time() {
         let mut ticks = idle_follower();
-        assert!(!listened(&mut ticks, 0, 175, 190));
+        assert!(!wait_was_stalled(&mut ticks, 0, 175, 190));
         assert_eq!(ticks.after_input(190, false, false), 7);
 
-        let wait = ticks.wait(190);
-        assert!(!listened(&mut ticks, 190, wait, 201));
+        let wait = ticks.millis_until_due(190);
+        assert!(!wait_was_stalled(&mut ticks, 190, wait, 201));
         assert_eq!(ticks.after_input(201, false, false), 1);
     }
 
     #[test]
     fn a_stall_is_not_silence_if_a_message_arrived_meanwhile() {
         let mut ticks = idle_follower();
-        assert!(listened(&mut ticks, 0, 175, 2_000));
+        assert!(wait_was_stalled(&mut ticks, 0, 175, 2_000));
         assert_eq!(ticks.before_input(2_000), 0);
         assert_eq!(ticks.after_input(2_000, true, false), 0);
-        assert!(!listened(&mut ticks, 2_000, 175, 2_050));
+        assert!(!wait_was_stalled(&mut ticks, 2_000, 175, 2_050));
         assert_eq!(ticks.before_input(2_050), 2, "ticks count again after the stall");
     }
 
     #[test]
     fn a_stall_without_messages_counts_only_a_few_ticks() {
         let mut ticks = idle_follower();
-        assert!(listened(&mut ticks, 0, 175, 2_000));
+        assert!(wait_was_stalled(&mut ticks, 0, 175, 2_000));
         assert_eq!(ticks.after_input(2_000, false, false), MAX_TICKS);
     }
 
@@ -135,10 +136,10 @@ mod tests {
     fn a_slow_disk_is_not_silence_if_a_message_arrived_meanwhile() {
         for received in [true, false] {
             let mut ticks = idle_follower();
-            assert!(!listened(&mut ticks, 0, 175, 10));
+            assert!(!wait_was_stalled(&mut ticks, 0, 175, 10));
 
             // The next round takes 150 ms, and a local request is pending when it ends.
-            assert!(listened(&mut ticks, 160, 15, 160));
+            assert!(wait_was_stalled(&mut ticks, 160, 15, 160));
             assert_eq!(ticks.before_input(160), 0);
             assert_eq!(ticks.after_input(160, received, false), if received { 0 } else { 6 });
         }
@@ -147,7 +148,7 @@ mod tests {
     #[test]
     fn a_leader_that_was_late_sends_its_heartbeat() {
         let mut ticks = idle_follower();
-        assert!(listened(&mut ticks, 0, 100, 400));
+        assert!(wait_was_stalled(&mut ticks, 0, 100, 400));
         assert_eq!(ticks.before_input(400), 0);
         assert_eq!(ticks.after_input(400, true, true), MAX_TICKS);
     }
@@ -156,11 +157,11 @@ mod tests {
     fn near_an_election_ticks_are_delivered_one_by_one() {
         let mut ticks = idle_follower();
         for now in [175, 350] {
-            assert_eq!(ticks.wait(now - 175), 175);
-            assert!(!listened(&mut ticks, now - 175, 175, now));
+            assert_eq!(ticks.millis_until_due(now - 175), 175);
+            assert!(!wait_was_stalled(&mut ticks, now - 175, 175, now));
             assert_eq!(ticks.after_input(now, false, false), BATCH_TICKS);
         }
 
-        assert_eq!(ticks.wait(350), TICK_MS);
+        assert_eq!(ticks.millis_until_due(350), TICK_MS);
     }
 }

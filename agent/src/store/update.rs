@@ -17,7 +17,7 @@ const MAX_BACKOFF: Duration = Duration::from_millis(1024);
 
 /// Counts the attempts at a write, and spreads out competing writers with a random back-off.
 ///
-/// After a conflict, the caller must plan on a newer view, normally [`Store::linearizable`].
+/// After a conflict, the caller must plan on a newer view, normally [`Store::linearizable_view`].
 #[derive(Debug)]
 pub struct Attempts {
     next: usize,
@@ -108,9 +108,9 @@ impl Store {
     /// Waits until the local view has the write that won a conflict. A timeout merely wastes an attempt.
     async fn catch_up(&self, winner: Option<Revision>) {
         match winner {
-            Some(revision) => self.at_least(revision).await,
+            Some(revision) => self.view_at_least(revision).await,
             // The key was deleted, at an unknown revision.
-            None => self.linearizable().await,
+            None => self.linearizable_view().await,
         };
     }
 }
@@ -128,8 +128,8 @@ mod tests {
         tokio::task::block_in_place(|| runtime.block_on(store.transact(write.build(), None))).unwrap();
     }
 
-    async fn stored(store: &Store) -> Option<Vec<u8>> {
-        store.linearizable().await.unwrap().get(KEY.as_bytes()).map(|entry| entry.value().to_vec())
+    async fn stored_value(store: &Store) -> Option<Vec<u8>> {
+        store.linearizable_view().await.unwrap().get(KEY.as_bytes()).map(|entry| entry.value().to_vec())
     }
 
     #[test]
@@ -152,7 +152,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn update_builds_on_a_concurrent_write() {
-        let fixture = testing::alone("update-conflict").await;
+        let fixture = testing::single_node_store("update-conflict").await;
         let store = &fixture.store;
 
         let append = |entry: Option<&Entry>| {
@@ -164,12 +164,12 @@ mod tests {
         };
 
         assert!(store.update(KEY, None, append).await.unwrap().is_some());
-        assert_eq!(stored(store).await.unwrap(), b"ab");
+        assert_eq!(stored_value(store).await.unwrap(), b"ab");
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn update_gives_up_after_the_last_attempt() {
-        let fixture = testing::alone("update-contended").await;
+        let fixture = testing::single_node_store("update-contended").await;
         let store = &fixture.store;
 
         let mut calls = 0;
@@ -185,13 +185,13 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn update_needs_a_change_and_the_current_epoch() {
-        let fixture = testing::alone("update-epoch").await;
+        let fixture = testing::single_node_store("update-epoch").await;
         let store = &fixture.store;
 
         assert_eq!(store.update(KEY, None, |_| None).await, Ok(None));
 
         let result = store.update(KEY, Some(Epoch(u64::MAX)), |_| Some(b"a".to_vec())).await;
         assert!(matches!(result, Err(TransactError::StaleEpoch(_))));
-        assert_eq!(stored(store).await, None);
+        assert_eq!(stored_value(store).await, None);
     }
 }

@@ -39,7 +39,7 @@ impl Job for SendVolume {
     fn run(self) -> io::Result<()> {
         let (_, free) = disks::reserve_and_free(&self.data);
         let scratch = if free >= MIN_SCRATCH_BYTES { &self.data } else { &self.run };
-        let root = File::open(&self.path).map_err(|error| unreadable(&self.path, &error));
+        let root = File::open(&self.path).map_err(|error| unreadable_message(&self.path, &error));
 
         child::with_long_timeout(|| {
             tree::serve(Channel::new(Stream, Stream), root, scratch, tree::SETTLE_TIME)
@@ -48,7 +48,7 @@ impl Job for SendVolume {
     }
 }
 
-pub(super) fn unreadable(path: &Path, error: &io::Error) -> String {
+pub(super) fn unreadable_message(path: &Path, error: &io::Error) -> String {
     format!("cannot read {} on the source: {error}", path.display())
 }
 
@@ -126,7 +126,7 @@ fn serve_commands(path: &Path, root: File) -> io::Result<()> {
             Command::CheckSpace { bytes } => respond(receiver.check_space(bytes))?,
             Command::Pass { is_final } => {
                 let result = pass(&mut receiver, is_final);
-                report(&progress)?;
+                report_progress(&progress)?;
                 respond(result)?;
             }
         }
@@ -162,7 +162,7 @@ fn respond(result: Result<impl Serialize, CopyError>) -> io::Result<()> {
     })
 }
 
-fn report(progress: &Progress) -> io::Result<()> {
+fn report_progress(progress: &Progress) -> io::Result<()> {
     let bytes = progress.bytes.swap(0, Relaxed);
     let files = progress.files.swap(0, Relaxed);
     child::send(&Event::<()>::Progress { bytes, files })
@@ -179,7 +179,7 @@ impl Read for ReportingStream {
         let now = clock::millis();
         if now - self.reported_ms >= PROGRESS_INTERVAL_MS {
             self.reported_ms = now;
-            report(&self.progress)?;
+            report_progress(&self.progress)?;
         }
         Stream.read(buffer)
     }

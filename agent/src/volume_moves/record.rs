@@ -22,11 +22,11 @@ use crate::store::{TransactError, TransactionBuilder, shared_object};
 const RESULT_TTL: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-pub fn object(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>> {
+pub fn get_object(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>> {
     shared_object(view.get(keys::object(kind, namespace, name).as_bytes())?)
 }
 
-pub fn contended() -> ApiError {
+pub fn contention_error() -> ApiError {
     ApiError::Unavailable("the volume kept changing during the request: try again".into())
 }
 
@@ -36,7 +36,7 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
     let value = serde_json::to_vec(record).unwrap_or_default();
     let mut transaction = TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes()));
     transaction = if record.is_closed {
-        transaction.put_for(&key, value, RESULT_TTL)
+        transaction.put_with_ttl(&key, value, RESULT_TTL)
     } else {
         transaction.put(&key, value)
     };
@@ -50,13 +50,13 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
         let key = keys::object(PersistentVolume::KIND, "", &moved_volume.volume);
         transaction = transaction.expect_unchanged(&key, view.get(key.as_bytes()));
 
-        if let Some(old) = object(view, PersistentVolume::KIND, "", &moved_volume.volume) {
+        if let Some(old) = get_object(view, PersistentVolume::KIND, "", &moved_volume.volume) {
             let mut new = moves::apply(record, moved_volume, &old).without_resource_version();
             api::managed::system::record(PersistentVolume::KIND, &old, &mut new, clock::agreed());
             transaction = transaction.put(&key, new.to_vec());
         }
 
-        let claim = object(view, PersistentVolumeClaim::KIND, &record.namespace, &moved_volume.claim);
+        let claim = get_object(view, PersistentVolumeClaim::KIND, &record.namespace, &moved_volume.claim);
         reports.extend(claim.and_then(|claim| phase_event(view, record, &claim)));
     }
 
@@ -71,7 +71,7 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
         }
 
         for report in reports {
-            report.send_later(&cluster);
+            report.send_in_background(&cluster);
         }
 
         Ok(())
@@ -87,7 +87,7 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
 /// Replaces `before` with `after`, retrying until the outcome is known. Returns whether `after` is stored.
 pub async fn advance(cluster: &Arc<Cluster>, before: &VolumeMove, mut after: VolumeMove) -> bool {
     loop {
-        if let Some(view) = cluster.store.linearizable().await {
+        if let Some(view) = cluster.store.linearizable_view().await {
             match moves::get(&view, &before.id) {
                 Some(stored_record) if stored_record == *before => {}
                 stored_record => return stored_record == Some(after),
@@ -117,7 +117,7 @@ fn phase_event(view: &View, record: &VolumeMove, claim: &Object) -> Option<Repor
         (MovePhase::Moved, false) => normal("Moved", format!("Moved the volume from {from} to {to}")),
         (MovePhase::Moved, true) => normal("Restored", format!("Restored the volume on {to}")),
         (MovePhase::Failed, is_restore) => {
-            let node = object(view, Node::KIND, "", from);
+            let node = get_object(view, Node::KIND, "", from);
             let hint = if node.is_some_and(|node| Node::of(&node).spec().unschedulable()) {
                 ", which is cordoned: stopped pods start again once it is uncordoned"
             } else {

@@ -16,7 +16,7 @@ const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Whether the move's pods could be recreated if they were stopped now.
 pub async fn check(mover: &Mover, view: &View, record: &VolumeMove) -> Result<Readiness, ApiError> {
-    let pods = moves::to_recreate(view, record);
+    let pods = moves::pods_to_recreate(view, record);
     let obstacles =
         mover.objects.replacement_obstacles(view, *mover.cluster.network(), &pods, WEBHOOK_TIMEOUT).await?;
 

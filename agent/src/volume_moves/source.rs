@@ -13,8 +13,8 @@ use quinn::{RecvStream, SendStream};
 use raft_store::{NodeId, View};
 use runtime::state::ContainerStatus;
 
-use super::jobs::{SendVolume, unreadable};
-use super::record::object;
+use super::jobs::{SendVolume, unreadable_message};
+use super::record::get_object;
 use super::{Mover, replacements, stream, tree};
 use crate::clock;
 use crate::mesh::wire;
@@ -37,14 +37,14 @@ pub async fn serve(
     receive: RecvStream,
 ) {
     // The target tries again if the stream just ends.
-    let Some(view) = mover.cluster.store.linearizable().await else { return };
+    let Some(view) = mover.cluster.store.linearizable_view().await else { return };
     let location = locate(mover, &view, peer, id, volume);
     drop(view);
 
     let result = match location {
         Ok((path, is_new)) => {
             let result = serve_directory(mover, Path::new(&path), is_new, &mut send, receive).await;
-            result.map_err(|error| unreadable(Path::new(&path), &error))
+            result.map_err(|error| unreadable_message(Path::new(&path), &error))
         }
         Err(refusal) => Err(refusal),
     };
@@ -90,7 +90,7 @@ fn locate(
     });
     let moved_volume =
         record.ok_or(refusal)?.volumes.into_iter().find(|moved_volume| moved_volume.volume == volume);
-    let persistent_volume = object(view, PersistentVolume::KIND, "", volume).ok_or(refusal)?;
+    let persistent_volume = get_object(view, PersistentVolume::KIND, "", volume).ok_or(refusal)?;
 
     Ok((
         moved_volume.ok_or(refusal)?.from_path,
@@ -137,7 +137,7 @@ pub async fn delete_users(
     record: &VolumeMove,
     dry_run: bool,
 ) -> Result<usize, String> {
-    let pods = moves::to_stop(view, record);
+    let pods = moves::pods_to_stop(view, record);
     for pod in &pods {
         let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
         let uid = Some(pod.uid().into());
@@ -160,7 +160,7 @@ async fn is_in_use(mover: &Mover, record: &VolumeMove) -> bool {
     let local_pods = mover.runtime.pods().await;
     let view = mover.cluster.store.view();
     local_pods.iter().any(|state| {
-        let stored_pod = object(&view, Pod::KIND, &state.spec.namespace, &state.spec.name);
+        let stored_pod = get_object(&view, Pod::KIND, &state.spec.namespace, &state.spec.name);
         let stored_pod = stored_pod.filter(|pod| pod.uid() == state.spec.uid.as_str());
         let has_ended = stored_pod.as_ref().is_some_and(|pod| !pod.is_deleting() && plan::is_terminal(pod));
         let is_active =

@@ -39,7 +39,7 @@ pub struct Target {
     downloads: Mutex<Vec<Download>>,
     progress: Progress,
     passes: AtomicU32,
-    waiting: Mutex<String>,
+    waiting_reason: Mutex<String>,
 }
 
 /// Whether another pass would not shorten the pods' downtime by much.
@@ -55,12 +55,12 @@ impl Target {
             total_bytes: self.progress.total_bytes.load(Relaxed),
             total_files: self.progress.total_files.load(Relaxed),
             passes: self.passes.load(Relaxed),
-            waiting: self.waiting.lock().clone(),
+            waiting: self.waiting_reason.lock().clone(),
         }
     }
 
     fn set_waiting_reason(&self, reason: &str) {
-        *self.waiting.lock() = reason.into();
+        *self.waiting_reason.lock() = reason.into();
     }
 
     fn downloads(&self) -> MutexGuard<'_, Vec<Download>> {
@@ -73,7 +73,7 @@ impl Target {
     }
 
     /// Does the work of `Copying` or `Finishing`, and enters the next phase.
-    pub async fn work(&self, mover: &Mover, observed_record: &VolumeMove) {
+    pub async fn run_phase(&self, mover: &Mover, observed_record: &VolumeMove) {
         // A switch that an earlier attempt or agent has proposed must not be applied while this one writes.
         let attempt_record = VolumeMove { attempt: observed_record.attempt + 1, ..observed_record.clone() };
         if !record::advance(&mover.cluster, observed_record, attempt_record.clone()).await {
@@ -144,7 +144,7 @@ impl Target {
             let view = mover.cluster.store.view();
 
             // Without pods, nothing changes and nobody waits.
-            if has_converged(passes, previous_ms, took_ms) || moves::to_stop(&view, record).is_empty() {
+            if has_converged(passes, previous_ms, took_ms) || moves::pods_to_stop(&view, record).is_empty() {
                 // A dry run, which shows whether the pods may be stopped.
                 let Err(reason) = source::delete_users(mover, &view, record, true).await else { break };
                 self.set_waiting_reason(&reason);
@@ -258,7 +258,7 @@ async fn for_each_directory<J: Job<Output = ()>>(
 /// Unpacks the pods' images, so that this is not part of their downtime. The pods report any failure later.
 async fn fetch_images(mover: &Mover, record: &VolumeMove) {
     let view = mover.cluster.store.view();
-    for pod in moves::to_stop(&view, record) {
+    for pod in moves::pods_to_stop(&view, record) {
         let spec = Pod::of(&pod).spec();
         let containers = spec.containers().chain(spec.init_containers());
         for image in containers.filter_map(|container| images::find(&view, container.image())) {

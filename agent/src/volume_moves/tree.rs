@@ -136,7 +136,7 @@ impl From<Errno> for CopyError {
 
 impl CopyError {
     /// Names the entry, whose path has NUL between its components.
-    fn at(self, path: &[u8]) -> CopyError {
+    fn with_path(self, path: &[u8]) -> CopyError {
         let CopyError::Io(error) = self else { return self };
         let path = format!("/{}", String::from_utf8_lossy(path).replace('\0', "/"));
         CopyError::Failed(match error.raw_os_error().map(Errno::from_raw) {
@@ -210,7 +210,7 @@ fn stat_at(directory: &File, name: &[u8]) -> nix::Result<FileStat> {
 }
 
 /// Opens an entry without following a symlink or entering another file system.
-fn open(directory: &File, name: &[u8], flags: OFlag) -> nix::Result<File> {
+fn open_entry(directory: &File, name: &[u8], flags: OFlag) -> nix::Result<File> {
     let resolve = ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_NO_XDEV;
     let how = OpenHow::new().flags(flags | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC).resolve(resolve);
     openat2(directory, name, how).map(File::from)
@@ -263,7 +263,7 @@ fn check_depth(depth: usize) -> Result<(), CopyError> {
     }
 }
 
-fn is_copied(xattr: &OsString) -> bool {
+fn is_copied_xattr(xattr: &OsString) -> bool {
     xattr != SELINUX_LABEL
 }
 
@@ -271,7 +271,7 @@ fn is_copied(xattr: &OsString) -> bool {
 fn xattr_names(listing: io::Result<xattr::XAttrs>) -> io::Result<Vec<OsString>> {
     match listing {
         Err(error) if error.raw_os_error() == Some(Errno::EOPNOTSUPP as i32) => Ok(Vec::new()),
-        listing => Ok(listing?.filter(is_copied).collect()),
+        listing => Ok(listing?.filter(is_copied_xattr).collect()),
     }
 }
 
@@ -328,7 +328,7 @@ fn survey_below(directory: &File, path: &[u8], depth: usize, summary: &mut Summa
             summary.add(&path, &stat);
 
             if file_type(stat.st_mode) == SFlag::S_IFDIR
-                && let Some(child) = if_present(open(directory, &name, OFlag::O_DIRECTORY))?
+                && let Some(child) = if_present(open_entry(directory, &name, OFlag::O_DIRECTORY))?
             {
                 survey_below(&child, &path, depth + 1, summary)?;
             }
@@ -336,7 +336,7 @@ fn survey_below(directory: &File, path: &[u8], depth: usize, summary: &mut Summa
             Ok(())
         };
 
-        visit().map_err(|error: CopyError| error.at(&path))?;
+        visit().map_err(|error: CopyError| error.with_path(&path))?;
     }
 
     Ok(())

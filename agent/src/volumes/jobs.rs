@@ -45,7 +45,7 @@ impl Job for Prepare {
         }
 
         match self.group {
-            Some((group, scope)) => ownership::assign(&self.path, group, scope),
+            Some((group, scope)) => ownership::assign_to_group(&self.path, group, scope),
             None => fs::metadata(&self.path).map(drop),
         }
     }

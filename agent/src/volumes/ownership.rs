@@ -40,7 +40,7 @@ impl From<GroupChangePolicy<'_>> for Scope {
 }
 
 /// Makes the files readable and writable for the group. The root comes last, so an interrupted run is repeated.
-pub fn assign(path: &Path, group: u32, scope: Scope) -> io::Result<()> {
+pub fn assign_to_group(path: &Path, group: u32, scope: Scope) -> io::Result<()> {
     let root = File::open(path)?;
     let metadata = root.metadata()?;
     let scope = if is_assigned(&metadata, group) { scope } else { Scope::All };
@@ -146,7 +146,7 @@ mod tests {
             (Scope::All, 0o660),
         ] {
             restrict(&file);
-            assign(&volume, group, scope).unwrap();
+            assign_to_group(&volume, group, scope).unwrap();
             assert_eq!(mode(&file), expected, "{scope:?}");
         }
 

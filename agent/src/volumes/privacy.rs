@@ -53,7 +53,7 @@ pub fn restrict_data_directories(data: &Path) {
 /// Protects each volume once, until the process ends.
 pub(super) async fn run(cluster: &Cluster) {
     // A replica that is catching up may lack an opt-out.
-    while cluster.store.linearizable().await.is_none() {
+    while cluster.store.linearizable_view().await.is_none() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 
@@ -69,7 +69,7 @@ pub(super) async fn run(cluster: &Cluster) {
         drop(view);
 
         protected_paths.retain(|path| volumes.private.contains(path) || *path == default_parent);
-        let mut groups = super::by_parent(volumes.private.difference(&protected_paths).cloned());
+        let mut groups = super::group_by_parent(volumes.private.difference(&protected_paths).cloned());
         // It may still hold the files of retained volumes whose objects are gone.
         if protected_paths.insert(default_parent.clone()) {
             groups.entry(default_parent.clone()).or_default();

@@ -34,7 +34,7 @@ pub(super) async fn run(cluster: &Cluster, objects: &Objects) {
         for volume in pending_removal(&changes.view(), cluster.name()) {
             if in_progress.insert(volume.name().to_owned()) {
                 removals.push(async move {
-                    if !remove(cluster, objects, helper_slots, volume.name()).await {
+                    if !remove_directory(cluster, objects, helper_slots, volume.name()).await {
                         tokio::time::sleep(RETRY_DELAY).await;
                     }
                     volume
@@ -66,7 +66,12 @@ pub(super) fn awaits_removal(volume: &Object, node: &str) -> bool {
 }
 
 /// Returns whether nothing is left to do.
-async fn remove(cluster: &Cluster, objects: &Objects, helper_slots: &Semaphore, name: &str) -> bool {
+async fn remove_directory(
+    cluster: &Cluster,
+    objects: &Objects,
+    helper_slots: &Semaphore,
+    name: &str,
+) -> bool {
     let _permit = helper_slots.acquire().await;
 
     // Removal is irreversible, so it is decided from a linearizable read.

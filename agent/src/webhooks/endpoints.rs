@@ -16,15 +16,15 @@ use crate::store::shared_object;
 pub type Address = (String, u16);
 
 /// The nodes that this node suspects or cannot reach. Like the connection pool, they are global to the process.
-static AVOIDED: OnceLock<(Roster, watch::Receiver<BTreeSet<NodeId>>)> = OnceLock::new();
+static AVOIDED_NODES: OnceLock<(Roster, watch::Receiver<BTreeSet<NodeId>>)> = OnceLock::new();
 
 /// From now on, endpoints on these nodes are used only if the others fail, as by Services.
 pub fn avoid_nodes(roster: Roster, nodes: watch::Receiver<BTreeSet<NodeId>>) {
-    let _ = AVOIDED.set((roster, nodes));
+    let _ = AVOIDED_NODES.set((roster, nodes));
 }
 
 fn avoided_nodes() -> BTreeSet<String> {
-    let Some((roster, nodes)) = AVOIDED.get() else { return BTreeSet::new() };
+    let Some((roster, nodes)) = AVOIDED_NODES.get() else { return BTreeSet::new() };
     let nodes = nodes.borrow().clone();
 
     nodes.into_iter().filter_map(|id| Some(roster.get(id)?.name)).collect()

@@ -30,7 +30,7 @@ struct IdleConnection {
 }
 
 /// The idle connections that are still usable, oldest first.
-fn idle() -> MutexGuard<'static, Vec<IdleConnection>> {
+fn lock_idle_connections() -> MutexGuard<'static, Vec<IdleConnection>> {
     static IDLE: Mutex<Vec<IdleConnection>> = Mutex::new(Vec::new());
 
     let mut connections = IDLE.lock();
@@ -41,13 +41,13 @@ fn idle() -> MutexGuard<'static, Vec<IdleConnection>> {
 }
 
 pub fn take(key: &Key) -> Option<Sender> {
-    let mut connections = idle();
+    let mut connections = lock_idle_connections();
     let newest_index = connections.iter().rposition(|connection| connection.key == *key)?;
     Some(connections.remove(newest_index).sender)
 }
 
 pub fn put(key: Key, sender: Sender) {
-    let mut connections = idle();
+    let mut connections = lock_idle_connections();
     if connections.len() >= MAX_IDLE {
         connections.remove(0);
     }

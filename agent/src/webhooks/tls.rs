@@ -56,7 +56,7 @@ impl Trust {
 
 pub async fn handshake(peer: &Peer, stream: TcpStream) -> Result<TlsStream<TcpStream>, String> {
     let describe_error =
-        |error: &dyn std::fmt::Display| format!("TLS with {} failed: {error}", peer.place.authority());
+        |error: &dyn std::fmt::Display| format!("TLS with {} failed: {error}", peer.destination.authority());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = Verifier {
         trusted: peer.trust.certificates()?,
@@ -73,7 +73,8 @@ pub async fn handshake(peer: &Peer, stream: TcpStream) -> Result<TlsStream<TcpSt
         None => builder.with_no_client_auth(),
     };
 
-    let name = ServerName::try_from(peer.place.server_name()).map_err(|error| describe_error(&error))?;
+    let name =
+        ServerName::try_from(peer.destination.server_name()).map_err(|error| describe_error(&error))?;
     stream.set_nodelay(true).map_err(|error| describe_error(&error))?;
 
     TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| describe_error(&error))

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 const REMEDY: &str = "create a kubeconfig with 'skein kubeconfig' on a node";
 /// Settings that only kubectl implements. Ignoring one would change the identity or the route.
-const UNSUPPORTED: [&str; 10] = [
+const UNSUPPORTED_FIELDS: [&str; 10] = [
     "insecure-skip-tls-verify",
     "proxy-url",
     "exec",
@@ -94,7 +94,7 @@ impl<'a> Entry<'a> {
             !(value.is_null() || *value == false || *value == "")
         };
 
-        match UNSUPPORTED.iter().find(is_set) {
+        match UNSUPPORTED_FIELDS.iter().find(is_set) {
             Some(field) => Err(format!("skein does not support '{field}': remove it, or use kubectl")),
             None => Ok(()),
         }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{Client, ClientError};
 use crate::output;
 
-const WARNING: &str = "the node cannot reach a quorum: health checks and the containers of other nodes are shown \
+const NO_QUORUM_WARNING: &str = "the node cannot reach a quorum: health checks and the containers of other nodes are shown \
     as last known; see 'skein cluster status'";
 
 /// Whether a command has switched to local reads. It then waits for no quorum again.
@@ -43,7 +43,7 @@ impl Client {
         }
 
         reads.0.store(true, Ordering::Relaxed);
-        output::warn(WARNING);
+        output::warn(NO_QUORUM_WARNING);
         response
     }
 }

@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::kubeconfig::Context;
-use super::{Body, ClientError, full, reasons, request_builder, spawn};
+use super::{Body, ClientError, full_body, reasons, request_builder, spawn};
 
 /// How long one node is tried alone before the next one is tried as well.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -37,7 +37,7 @@ const WRITE_SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The seconds before the first TCP keep-alive, and the number of probes, a second apart, that end a silent stream.
 const KEEP_ALIVE: u32 = 5;
 const READ_ATTEMPTS: usize = 3;
-const MAX_IDLE: usize = 8;
+const MAX_IDLE_CONNECTIONS: usize = 8;
 
 /// A connection to the server with this index.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ enum Health {
 impl Connection {
     /// Requests a health endpoint.
     async fn health(&mut self, path: &str) -> Result<Health, String> {
-        let request = request_builder(Method::GET, path).body(full("")).map_err(error_text)?;
+        let request = request_builder(Method::GET, path).body(full_body("")).map_err(error_text)?;
         let (head, body) = self.sender.send_request(request).await.map_err(error_text)?.into_parts();
         let body = Limited::new(body, 1 << 16).collect().await.map_err(error_text)?.to_bytes();
         self.sender.ready().await.map_err(error_text)?;
@@ -83,19 +83,19 @@ fn error_text(error: impl ToString) -> String {
 pub struct Remote {
     pub context: Context,
     /// The server that is tried first.
-    current: AtomicUsize,
+    current_server: AtomicUsize,
     /// Whether it has served the last request.
     is_working: AtomicBool,
-    idle: Arc<Mutex<Vec<Connection>>>,
+    idle_connections: Arc<Mutex<Vec<Connection>>>,
 }
 
 impl Remote {
     pub fn new(context: Context) -> Remote {
         Remote {
             context,
-            current: AtomicUsize::new(0),
+            current_server: AtomicUsize::new(0),
             is_working: AtomicBool::new(false),
-            idle: Arc::default(),
+            idle_connections: Arc::default(),
         }
     }
 
@@ -109,14 +109,14 @@ impl Remote {
             && !request.headers().contains_key(UPGRADE)
             && request.body().size_hint().exact() == Some(0);
         if !is_read {
-            return self.exchange(self.select().await?, request, WRITE_SILENCE_TIMEOUT).await;
+            return self.exchange(self.select_node().await?, request, WRITE_SILENCE_TIMEOUT).await;
         }
 
         let head = request.into_parts().0;
         let read = |connection| {
-            self.exchange(connection, Request::from_parts(head.clone(), full("")), READ_SILENCE_TIMEOUT)
+            self.exchange(connection, Request::from_parts(head.clone(), full_body("")), READ_SILENCE_TIMEOUT)
         };
-        if let Some(connection) = self.reuse().await
+        if let Some(connection) = self.reuse_connection().await
             && let Ok(response) = read(connection).await
             && response.status() != StatusCode::SERVICE_UNAVAILABLE
         {
@@ -124,21 +124,21 @@ impl Remote {
         }
 
         for _ in 1..READ_ATTEMPTS {
-            if let Ok(response) = read(self.select().await?).await {
+            if let Ok(response) = read(self.select_node().await?).await {
                 return Ok(response);
             }
         }
 
-        read(self.select().await?).await
+        read(self.select_node().await?).await
     }
 
     /// A connection to the current server without a readiness check, if that server is working.
-    async fn reuse(&self) -> Option<Connection> {
+    async fn reuse_connection(&self) -> Option<Connection> {
         if !self.is_working.load(Relaxed) {
             return None;
         }
 
-        let server = self.current.load(Relaxed);
+        let server = self.current_server.load(Relaxed);
         match self.take_idle(server) {
             Some(connection) => Some(connection),
             None => timeout(CHECK_INTERVAL, self.connect(server)).await.ok()?.ok(),
@@ -146,15 +146,15 @@ impl Remote {
     }
 
     fn take_idle(&self, server: usize) -> Option<Connection> {
-        let mut idle = self.idle.lock();
+        let mut idle = self.idle_connections.lock();
         idle.retain(|connection| connection.server == server && connection.sender.is_ready());
         idle.pop()
     }
 
     /// The first node that is ready. Failing that, a member that is not: some requests need no quorum.
-    async fn select(&self) -> Result<Connection, ClientError> {
+    async fn select_node(&self) -> Result<Connection, ClientError> {
         let servers = &self.context.servers;
-        let first_server = self.current.load(Relaxed);
+        let first_server = self.current_server.load(Relaxed);
 
         let mut untried_servers = (0..servers.len()).map(|offset| (first_server + offset) % servers.len());
         let mut probes = FuturesUnordered::new();
@@ -187,13 +187,13 @@ impl Remote {
             ))
         })?;
 
-        self.current.store(connection.server, Relaxed);
+        self.current_server.store(connection.server, Relaxed);
         Ok(connection)
     }
 
     async fn probe(&self, server: usize) -> Result<(Connection, Health), String> {
         // An idle connection may have been closed, or dropped by a NAT gateway.
-        if server == self.current.load(Relaxed)
+        if server == self.current_server.load(Relaxed)
             && let Some(mut connection) = self.take_idle(server)
             && let Ok(Ok(readiness)) = timeout(CHECK_INTERVAL, connection.health("/readyz")).await
         {
@@ -241,7 +241,7 @@ impl Remote {
         self.is_working.store(response.is_ok(), Relaxed);
 
         let response = response.map_err(|reason| {
-            self.current.store((server + 1) % self.context.servers.len(), Relaxed);
+            self.current_server.store((server + 1) % self.context.servers.len(), Relaxed);
             ClientError::Broken(format!("{}: {reason}", self.context.servers[server]))
         })?;
 
@@ -255,11 +255,11 @@ impl Remote {
 
     /// Keeps a connection for reuse once its response has been read.
     fn return_to_pool(&self, mut connection: Connection) {
-        let idle = self.idle.clone();
+        let idle = self.idle_connections.clone();
         spawn(async move {
             if connection.sender.ready().await.is_ok() {
                 let mut idle = idle.lock();
-                idle.truncate(MAX_IDLE - 1);
+                idle.truncate(MAX_IDLE_CONNECTIONS - 1);
                 idle.push(connection);
             }
         });

@@ -86,7 +86,7 @@ pub struct Agent {
     #[arg(long, hide = true, default_value_t = ::agent::timing::CERTIFICATE_LIFETIME.as_secs())]
     certificate_lifetime_s: u64,
     /// Interval, in seconds, between replica consistency checks while this node is the leader.
-    #[arg(long, hide = true, default_value_t = ::agent::timing::COMPARE_STATES.as_secs())]
+    #[arg(long, hide = true, default_value_t = ::agent::timing::COMPARE_STATES_INTERVAL.as_secs())]
     compare_states_s: u64,
     /// Only answer liveness probes while the agent with the same flags restarts (used by 'skein upgrade').
     #[arg(long, hide = true)]

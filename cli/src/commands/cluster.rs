@@ -95,7 +95,7 @@ impl Init {
         };
         print_created(&client.post(&Endpoint::Init.path(), &request).await?);
 
-        doctor::after_joining(client).await;
+        doctor::warn_after_joining(client).await;
         println!("{NEXT_STEPS}");
         Ok(())
     }
@@ -176,7 +176,7 @@ impl Join {
         }
 
         println!("Joined cluster {cluster} as \"{name}\".");
-        doctor::after_joining(client).await;
+        doctor::warn_after_joining(client).await;
         println!("\n{NEXT_STEPS}");
 
         Ok(())

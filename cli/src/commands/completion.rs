@@ -26,11 +26,11 @@ use crate::client::{self, Client};
 use crate::output;
 
 /// Names the shell that requests completions.
-const VARIABLE: &str = "SKEIN_COMPLETE";
+const COMPLETION_VARIABLE: &str = "SKEIN_COMPLETE";
 const JSON: &str = "application/json";
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// bash splits words at `:` and `=`, which occur in images and flags. This passes whole words and trims the results.
-const WHOLE_WORDS: &str = r#"_skein() {
+const BASH_WHOLE_WORDS_SCRIPT: &str = r#"_skein() {
     local line=${COMP_LINE:0:COMP_POINT} COMP_WORDS
     IFS=' ' read -ra COMP_WORDS <<<"$line"
     [[ $line == *' ' ]] && COMP_WORDS+=('')
@@ -57,11 +57,11 @@ impl Completion {
         let unsupported_shell =
             || CommandError::Failed(format!("completion is not supported for {}", self.shell));
         let shell = shells.completer(&self.shell.to_string()).ok_or_else(unsupported_shell)?;
-        shell.write_registration(VARIABLE, "skein", "skein", "skein", &mut script)?;
+        shell.write_registration(COMPLETION_VARIABLE, "skein", "skein", "skein", &mut script)?;
         output::write(&script);
 
         if self.shell == Shell::Bash {
-            output::print(WHOLE_WORDS);
+            output::print(BASH_WHOLE_WORDS_SCRIPT);
         }
 
         Ok(())
@@ -76,7 +76,7 @@ pub fn complete_if_requested() {
         let namespace_flag = Arg::new("namespace").short('n').long("namespace");
         with_completers(Skein::command().arg(namespace_flag).disable_help_flag(!wants_flags), "", wants_flags)
     };
-    CompleteEnv::with_factory(command).var(VARIABLE).complete();
+    CompleteEnv::with_factory(command).var(COMPLETION_VARIABLE).complete();
 }
 
 /// The completion candidates for an argument.
@@ -151,7 +151,7 @@ struct PartialLine {
     client: Client,
     namespace: String,
     /// The word before the one being completed, which may be a kind.
-    first: Option<String>,
+    first_word: Option<String>,
     discovered: OnceCell<Discovered>,
 }
 
@@ -183,7 +183,7 @@ impl PartialLine {
         let namespace =
             client::escape(typed_namespace.map(String::as_str).or(client.namespace()).unwrap_or("default"));
 
-        Some(PartialLine { client, namespace, first, discovered: OnceCell::new() })
+        Some(PartialLine { client, namespace, first_word: first, discovered: OnceCell::new() })
     }
 
     fn complete(&self, candidates: Candidates, prefix: &str) -> Vec<String> {
@@ -194,7 +194,7 @@ impl PartialLine {
         };
         let before_slash = prefix.split_once('/').map(|(word, _)| word).filter(is_kind);
 
-        match (candidates, before_slash, self.first.as_deref().filter(is_kind)) {
+        match (candidates, before_slash, self.first_word.as_deref().filter(is_kind)) {
             (Candidates::Fields, ..) => {
                 let fields = prefix.rsplit_once('.').map(|(path, _)| self.fields(path));
                 fields
@@ -252,7 +252,7 @@ impl PartialLine {
     fn get(&self, path: &str, accept: &str) -> Option<Value> {
         let request = client::request_builder(Method::GET, path)
             .header("accept", accept)
-            .body(client::full(""))
+            .body(client::full_body(""))
             .ok()?;
         let body = async { self.client.send(request).await.ok()?.into_body().collect().await.ok() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;

@@ -34,7 +34,7 @@ pub struct Console {
 
 impl Console {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        if let Some(cause) = assets::MISSING {
+        if let Some(cause) = assets::MISSING_REASON {
             return Err(CommandError::Failed(format!(
                 "this binary was built without the web console: {cause}\n  install Node.js 18 or newer and npm, \
                  then build skein again with SKEIN_CONSOLE=required in the environment"

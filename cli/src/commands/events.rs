@@ -7,7 +7,7 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use super::docker::containers::needs_new_agent;
+use super::docker::containers::explain_unknown_route;
 use super::docker::template::Template;
 use super::kubernetes::get::with_rows;
 use super::kubernetes::resources;
@@ -73,7 +73,7 @@ impl Events {
         }
 
         let separator = if path.contains('?') { '&' } else { '?' };
-        let mut table = client.table(&format!("{path}{separator}includeObject=Object")).await?;
+        let mut table = client.get_table(&format!("{path}{separator}includeObject=Object")).await?;
         if let (Some(kind), Some(rows)) = (subject, table.get_mut("rows").and_then(Value::as_array_mut)) {
             // The selector also matches a kind of the same name in another group.
             rows.retain(|row| OwnerReference::new(&row["object"]["involvedObject"]).is(kind));
@@ -111,7 +111,8 @@ impl Docker {
             parameters.map(|(name, value)| format!("{name}={}", escape(&value))).collect();
         let endpoint = namespace.map_or(Endpoint::AllContainerEvents, Endpoint::ContainerEvents);
         let path = endpoint.with_query(&query.join("&"));
-        let mut events = Lines::new(client.stream(&path, "application/json").await.map_err(needs_new_agent)?);
+        let mut events =
+            Lines::new(client.stream(&path, "application/json").await.map_err(explain_unknown_route)?);
         while let Some(event) = events.next().await {
             let text = match &template {
                 None => line(&event),

@@ -32,7 +32,7 @@ const UNCHANGED: Hint = Instead(
 );
 
 /// The longest matching row applies.
-const TABLE: &[(&str, Hint)] = &[
+const HINTS: &[(&str, Hint)] = &[
     // docker
     ("import", IMPORT),
     ("image import", IMPORT),
@@ -222,7 +222,7 @@ pub fn find(typed: &[String]) -> Option<String> {
         let mut typed = typed.iter();
         row.0.split(' ').all(|word| typed.next().is_some_and(|other| other == word))
     };
-    let (words, hint) = TABLE.iter().filter(is_prefix).max_by_key(|(words, _)| words.split(' ').count())?;
+    let (words, hint) = HINTS.iter().filter(is_prefix).max_by_key(|(words, _)| words.split(' ').count())?;
 
     Some(match hint {
         Instead(text) => format!("skein has no '{words}': {text}"),
@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn hints_name_only_real_commands() {
-        for (words, _) in TABLE {
+        for (words, _) in HINTS {
             for more in ["", " web", " --all web"] {
                 let message = match parsed(&format!("skein {words}{more}")) {
                     Err(parser::ParseError::Hint(message)) => message,
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn rows_are_unique() {
-        let mut words: Vec<&str> = TABLE.iter().map(|(words, _)| *words).collect();
+        let mut words: Vec<&str> = HINTS.iter().map(|(words, _)| *words).collect();
         words.sort_unstable();
         let count = words.len();
         words.dedup();

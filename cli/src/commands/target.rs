@@ -9,7 +9,7 @@ use super::CommandError;
 use crate::client::{Client, kubeconfig};
 
 /// The commands that act on the machine they run on, or that the API accepts only from root on a node.
-const NODE_ONLY: [&str; 15] = [
+const NODE_ONLY_COMMANDS: [&str; 15] = [
     "agent",
     "init",
     "join",
@@ -83,7 +83,7 @@ impl Target {
 
     fn choose(&self, is_root: bool, is_root_on_node: bool, has_kubeconfig: bool) -> Result<Choice, String> {
         let is_requested = self.kubeconfig.is_some() || self.context.is_some();
-        let is_node_only = NODE_ONLY.contains(&self.command.as_str());
+        let is_node_only = NODE_ONLY_COMMANDS.contains(&self.command.as_str());
         let is_default = self.socket_source.is_none_or(|source| source == ValueSource::DefaultValue)
             && has_kubeconfig
             && !is_root_on_node
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn every_node_only_command_exists() {
         let root = help::command();
-        for path in NODE_ONLY {
+        for path in NODE_ONLY_COMMANDS {
             assert!(
                 path.split(' ').try_fold(&root, |parent, name| parent.find_subcommand(name)).is_some(),
                 "{path}"

@@ -9,7 +9,7 @@ use crate::Object;
 use crate::prefix::Ipv4Net;
 
 /// The annotation that records which node holds a Service's address.
-pub const HOLDER: &str = "skein.dev/holder";
+pub const HOLDER_ANNOTATION: &str = "skein.dev/holder";
 
 pub type Range = RangeInclusive<Ipv4Addr>;
 
@@ -38,7 +38,7 @@ pub fn ranges(pool: &Object) -> impl Iterator<Item = Range> {
 
 /// The address assigned to a Service, and the node that holds it.
 pub fn assigned_address(service: &Object) -> Option<(Ipv4Addr, &str)> {
-    let holder = service.annotation(HOLDER)?;
+    let holder = service.annotation(HOLDER_ANNOTATION)?;
     Some((service.text("/status/loadBalancer/ingress/0/ip").parse().ok()?, holder))
 }
 

@@ -154,7 +154,8 @@ pub fn check(certificate: &Object) -> Vec<Cause> {
         causes.push(Cause::required("spec.dnsNames", "or commonName, ipAddresses, uris or emailAddresses"));
     }
 
-    causes.extend(crate::validate::labels("spec.secretTemplate.labels", spec.secret_template().labels()));
+    causes
+        .extend(crate::validate::check_labels("spec.secretTemplate.labels", spec.secret_template().labels()));
 
     causes
 }

@@ -50,7 +50,11 @@ pub fn to_storage_version(
 
     let new = Object(document);
     let old = before.map(|before| Object(event::from_storage_version(before.clone())));
-    crate::validate::refuse(requested, &new, crate::validate::event::check_structured(old.as_ref(), &new))?;
+    crate::validate::reject_if_any(
+        requested,
+        &new,
+        crate::validate::event::check_structured(old.as_ref(), &new),
+    )?;
 
     Ok(event::to_storage_version(new.0))
 }

@@ -41,7 +41,7 @@ const FIELDS: [Field; 5] = [
     },
 ];
 
-const NAMED: [(&str, &str); 7] = [
+const NAMED_SCHEDULES: [(&str, &str); 7] = [
     ("@yearly", "0 0 1 1 *"),
     ("@annually", "0 0 1 1 *"),
     ("@monthly", "0 0 1 * *"),
@@ -98,7 +98,7 @@ impl Schedule {
             return Ok(Schedule::Every(interval.as_secs().max(60)));
         }
 
-        let named_schedule = NAMED.iter().find(|(name, _)| *name == text);
+        let named_schedule = NAMED_SCHEDULES.iter().find(|(name, _)| *name == text);
         match named_schedule {
             Some((_, fields)) => Calendar::parse(fields),
             None if text.starts_with('@') => Err(ParseScheduleError::Name(text.into())),
@@ -175,9 +175,9 @@ impl Calendar {
             // Skip to the next day, hour or minute, whichever is the first that does not match.
             second = if !self.has_day(local.date()) {
                 midnight_after(local, zone)?.max(second + 60)
-            } else if !has(self.hours, local.hour()) {
+            } else if !contains_bit(self.hours, local.hour()) {
                 second + (60 - minute) * 60
-            } else if !has(self.minutes, local.minute()) {
+            } else if !contains_bit(self.minutes, local.minute()) {
                 second + 60
             } else {
                 return Some(at);
@@ -188,9 +188,10 @@ impl Calendar {
     }
 
     fn has_day(&self, date: Date) -> bool {
-        let day = has(self.days, date.day());
-        let weekday = has(self.weekdays, date.weekday().to_sunday_zero_offset());
-        has(self.months, date.month()) && if self.either_day { day || weekday } else { day && weekday }
+        let day = contains_bit(self.days, date.day());
+        let weekday = contains_bit(self.weekdays, date.weekday().to_sunday_zero_offset());
+        contains_bit(self.months, date.month())
+            && if self.either_day { day || weekday } else { day && weekday }
     }
 }
 
@@ -199,7 +200,7 @@ fn midnight_after(local: DateTime, zone: &TimeZone) -> Option<i64> {
     Some(zone.to_timestamp(midnight).ok()?.as_second())
 }
 
-fn has(set: u64, value: i8) -> bool {
+fn contains_bit(set: u64, value: i8) -> bool {
     set & (1 << value) != 0
 }
 

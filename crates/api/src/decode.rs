@@ -14,7 +14,7 @@ pub struct Decoded {
     /// Paths of fields that the schema does not have; they are removed from the document.
     pub unknown: Vec<String>,
     /// Values that do not match their schema type.
-    pub mistyped: Vec<String>,
+    pub report_mistyped: Vec<String>,
 }
 
 /// Checks `value` against the named type, removing unknown fields and explicit nulls (an absent field and a null one are the same).
@@ -22,14 +22,14 @@ pub fn decode(type_name: &str, value: &mut Value) -> Decoded {
     let mut problems = Decoded::default();
     match Schema::get().lookup(type_name) {
         Some(kind) => check_map(kind, value, "", &mut problems),
-        None => problems.mistyped.push(format!("no type {type_name} in the schema")),
+        None => problems.report_mistyped.push(format!("no type {type_name} in the schema")),
     }
     problems
 }
 
 fn check_map(kind: &Type, value: &mut Value, path: &str, problems: &mut Decoded) {
     let Value::Object(map) = value else {
-        return mistyped(problems, path, "an object", value);
+        return report_mistyped(problems, path, "an object", value);
     };
 
     map.retain(|_, item| !item.is_null());
@@ -72,7 +72,7 @@ fn check(shape: &Shape, value: &mut Value, path: &str, problems: &mut Decoded) {
     };
 
     if !is_valid {
-        mistyped(problems, path, describe(shape), value);
+        report_mistyped(problems, path, describe(shape), value);
     }
 }
 
@@ -115,7 +115,7 @@ fn fill_nested(shape: &Shape, value: &mut Value) {
 
 fn check_list(item: &Shape, value: &mut Value, path: &str, problems: &mut Decoded) {
     let Value::Array(items) = value else {
-        return mistyped(problems, path, "a list", value);
+        return report_mistyped(problems, path, "a list", value);
     };
 
     for (index, element) in items.iter_mut().enumerate() {
@@ -132,7 +132,7 @@ fn check_list(item: &Shape, value: &mut Value, path: &str, problems: &mut Decode
 
 fn check_entries(item: &Shape, value: &mut Value, path: &str, problems: &mut Decoded) {
     let Value::Object(map) = value else {
-        return mistyped(problems, path, "a map", value);
+        return report_mistyped(problems, path, "a map", value);
     };
 
     fill_null_entries(item, map);
@@ -145,7 +145,7 @@ fn check_entries(item: &Shape, value: &mut Value, path: &str, problems: &mut Dec
 
 /// Base64 may contain line breaks, which are stripped. The value may be secret, so errors do not include it.
 fn check_bytes(value: &mut Value, path: &str, problems: &mut Decoded) {
-    let Some(text) = value.as_str() else { return mistyped(problems, path, "base64 text", value) };
+    let Some(text) = value.as_str() else { return report_mistyped(problems, path, "base64 text", value) };
     let plain: String = text.chars().filter(|letter| !matches!(letter, '\n' | '\r')).collect();
     match STANDARD.decode(&plain) {
         Ok(_) => *value = plain.into(),
@@ -154,7 +154,7 @@ fn check_bytes(value: &mut Value, path: &str, problems: &mut Decoded) {
                 DecodeError::InvalidByte(offset, _) | DecodeError::InvalidLastSymbol(offset, _) => offset,
                 _ => plain.len(),
             };
-            problems.mistyped.push(format!("{path}: illegal base64 data at input byte {offset}"));
+            problems.report_mistyped.push(format!("{path}: illegal base64 data at input byte {offset}"));
         }
     }
 }
@@ -167,7 +167,7 @@ fn check_quantity(value: &mut Value, path: &str, problems: &mut Decoded) {
 
     match value.as_str().map(quantity::Quantity::parse) {
         Some(Ok(_)) => {}
-        _ => mistyped(problems, path, "a quantity such as 500m or 64Mi", value),
+        _ => report_mistyped(problems, path, "a quantity such as 500m or 64Mi", value),
     }
 }
 
@@ -178,8 +178,8 @@ fn check_integer(value: &mut Value, min: i64, max: i64, path: &str, problems: &m
     let float = value.as_f64().filter(|float| is_whole && value.is_f64() && float.abs() < 9e15);
     match value.as_i64().or(float.map(|float| float as i64)) {
         Some(number) if (min..=max).contains(&number) => *value = number.into(),
-        _ if is_whole => mistyped(problems, path, &format!("an integer from {min} to {max}"), value),
-        _ => mistyped(problems, path, "an integer", value),
+        _ if is_whole => report_mistyped(problems, path, &format!("an integer from {min} to {max}"), value),
+        _ => report_mistyped(problems, path, "an integer", value),
     }
 }
 
@@ -204,7 +204,7 @@ fn describe(shape: &Shape) -> &'static str {
     }
 }
 
-pub(crate) fn mistyped(problems: &mut Decoded, path: &str, expected: &str, value: &Value) {
+pub(crate) fn report_mistyped(problems: &mut Decoded, path: &str, expected: &str, value: &Value) {
     let actual = match value {
         Value::Null => "null".to_string(),
         Value::Bool(_) => "a boolean".to_string(),
@@ -215,7 +215,7 @@ pub(crate) fn mistyped(problems: &mut Decoded, path: &str, expected: &str, value
     };
 
     let path = if path.is_empty() { "the document" } else { path };
-    problems.mistyped.push(format!("{path}: expected {expected}, got {actual}"));
+    problems.report_mistyped.push(format!("{path}: expected {expected}, got {actual}"));
 }
 
 fn join(path: &str, key: &str) -> String {
@@ -249,7 +249,7 @@ mod tests {
         let mut value = pod(json!({"containers": [{"name": 7, "ports": [{"containerPort": "80"}]}]}));
         let problems = decode("core.v1.Pod", &mut value);
         assert_eq!(
-            problems.mistyped,
+            problems.report_mistyped,
             [
                 "spec.containers[0].name: expected a string, got the number 7",
                 "spec.containers[0].ports[0].containerPort: expected an integer, got the string \"80\"",
@@ -261,12 +261,12 @@ mod tests {
     fn out_of_range_integers_are_rejected_with_field_and_bound() {
         let decoded = |value: &Value| decode("apps.v1.Deployment", &mut json!({"spec": {"replicas": value}}));
         assert_eq!(
-            decoded(&json!(99_999_999_999_i64)).mistyped,
+            decoded(&json!(99_999_999_999_i64)).report_mistyped,
             ["spec.replicas: expected an integer from -2147483648 to 2147483647, got the number 99999999999"]
         );
 
         for bad in [json!(-2_147_483_649_i64), json!(1e10), json!(u64::MAX), json!(1e300), json!(0.5)] {
-            assert_eq!(decoded(&bad).mistyped.len(), 1, "{bad}");
+            assert_eq!(decoded(&bad).report_mistyped.len(), 1, "{bad}");
         }
 
         for good in [json!(2_147_483_647), json!(3.0)] {
@@ -279,7 +279,7 @@ mod tests {
                 "readinessProbe": {"httpGet": {"port": 4_294_967_376_i64}}}],
         }));
 
-        let fields = decode("core.v1.Pod", &mut value).mistyped;
+        let fields = decode("core.v1.Pod", &mut value).report_mistyped;
         let fields: Vec<_> = fields.iter().map(|text| text.split(':').next().unwrap()).collect();
         let probe = "spec.containers[0].readinessProbe.httpGet.port";
         assert_eq!(fields, ["spec.containers[0].ports[0].hostPort", probe, "spec.priority"]);
@@ -319,7 +319,7 @@ mod tests {
         let decoded = |text: &str| {
             let mut object = json!({"data": {"a": text}});
             let problems = decode("core.v1.Secret", &mut object);
-            (object["data"]["a"].clone(), problems.mistyped)
+            (object["data"]["a"].clone(), problems.report_mistyped)
         };
         assert_eq!(decoded("aHVu\ndGVyMg==\n"), (json!("aHVudGVyMg=="), vec![]));
 

@@ -24,7 +24,7 @@ struct Context {
 }
 
 /// By default, a Job selects its pods by its own UID.
-pub fn select_pods(job: &mut Object) {
+pub fn default_job_selector(job: &mut Object) {
     if job.0.pointer("/spec/manualSelector") == Some(&json!(true))
         || job.0.pointer("/spec/selector").is_some_and(|selector| *selector != json!({}))
     {
@@ -102,7 +102,7 @@ fn descend(shape: &Shape, value: &mut Value, context: Context) {
 fn fill_computed(type_name: &str, map: &mut Map<String, Value>) {
     match type_name {
         "apiextensions.v1.CustomResourceDefinitionSpec" => crate::definitions::default_names(map),
-        "core.v1.Container" => pull_policy(map),
+        "core.v1.Container" => default_pull_policy(map),
         // `emptyDir:` without a value is null, which leaves the volume without a source.
         "core.v1.Volume" if map.iter().all(|(field, value)| field == "name" || value.is_null()) => {
             map.retain(|_, value| !value.is_null());
@@ -207,7 +207,7 @@ fn default_job(map: &mut Map<String, Value>) {
     }
 }
 
-pub(crate) fn pull_policy(map: &mut Map<String, Value>) {
+pub(crate) fn default_pull_policy(map: &mut Map<String, Value>) {
     let image = map.get("image").and_then(Value::as_str).unwrap_or("");
     let name = image.rsplit('/').next().unwrap_or("");
     let tag = name.split_once('@').map(|_| "digest").or_else(|| name.split_once(':').map(|(_, tag)| tag));

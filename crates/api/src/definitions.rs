@@ -18,7 +18,7 @@ use crate::typed::{
 use crate::{Kind, Object, keys};
 
 /// Keeps a deleted definition until its objects are gone. If a user removes it, their finalizers are not awaited.
-pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
+pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 /// The group whose built-in kinds a definition may replace.
 pub const CERT_MANAGER: &str = "cert-manager.io";
@@ -43,20 +43,20 @@ pub fn storage_version(definition: &Object) -> Option<CustomResourceDefinitionVe
 }
 
 /// The kind of each served version, with the accepted names. Empty until the definition is established.
-pub fn served(definition: &Object) -> Vec<&'static Kind> {
+pub fn served_kinds(definition: &Object) -> Vec<&'static Kind> {
     let view = CustomResourceDefinition::of(definition);
     let names = view.status().accepted_names();
 
     // A user can write the status, but must not redirect a definition to another resource with it.
-    let is_served =
-        status::is_true(definition, status::ESTABLISHED) && names.plural() == view.spec().names().plural();
+    let is_served = status::is_condition_true(definition, status::ESTABLISHED)
+        && names.plural() == view.spec().names().plural();
     let versions = view.spec().versions().filter(|version| is_served && version.served());
 
     versions.map(|version| kind(view.spec(), names, version)).collect()
 }
 
 /// The kind of the storage version.
-pub fn stored(definition: &Object) -> Option<&'static Kind> {
+pub fn stored_kind(definition: &Object) -> Option<&'static Kind> {
     let spec = CustomResourceDefinition::of(definition).spec();
     Some(kind(spec, spec.names(), storage_version(definition)?))
 }
@@ -124,15 +124,15 @@ pub(crate) fn default_names(spec: &mut Map<String, Value>) {
 
 /// Starts the deletion. Has no effect if it has started already.
 pub fn mark_terminating(definition: &mut Object, time: &str) {
-    if status::is_true(definition, status::TERMINATING) {
+    if status::is_condition_true(definition, status::TERMINATING) {
         return;
     }
-    if !definition.finalizers().contains(&CLEANUP) {
-        definition.edit_meta().finalizers().push(CLEANUP);
+    if !definition.finalizers().contains(&CLEANUP_FINALIZER) {
+        definition.edit_meta().finalizers().push(CLEANUP_FINALIZER);
     }
 
     let message = "its custom resources are being deleted";
-    status::set(definition, (status::TERMINATING, true, "InstanceDeletionPending", message), time);
+    status::set_condition(definition, (status::TERMINATING, true, "InstanceDeletionPending", message), time);
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use crate::protobuf;
 pub struct Document {
     pub value: Value,
     /// Paths of duplicate fields. The last occurrence wins.
-    pub repeated: Vec<String>,
+    pub duplicate_fields: Vec<String>,
     /// The JSON that it was read from, if any.
     pub source: Vec<u8>,
 }
@@ -32,7 +32,7 @@ impl Document {
     pub fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Document, D::Error> {
         let mut duplicate_fields = Vec::new();
         let value = Reader(&mut duplicate_fields).deserialize(source)?;
-        Ok(Document { value, repeated: duplicate_fields, source: Vec::new() })
+        Ok(Document { value, duplicate_fields, source: Vec::new() })
     }
 
     pub fn from_json(bytes: &[u8]) -> Result<Document, serde_json::Error> {
@@ -43,7 +43,7 @@ impl Document {
 
     /// Another value that was derived from this document, such as the result of a patch.
     pub fn with_value(&self, value: Value) -> Document {
-        Document { value, repeated: self.repeated.clone(), source: self.source.clone() }
+        Document { value, duplicate_fields: self.duplicate_fields.clone(), source: self.source.clone() }
     }
 
     /// The messages about the duplicate and the `unknown` fields, in the order of the source.
@@ -51,7 +51,7 @@ impl Document {
         /// Each search reads the whole source.
         const MAX_SORTED: usize = 32;
 
-        let duplicates = self.repeated.iter().map(|path| ("duplicate", path));
+        let duplicates = self.duplicate_fields.iter().map(|path| ("duplicate", path));
         let mut problems: Vec<_> = duplicates.chain(unknown.iter().map(|path| ("unknown", path))).collect();
         if (2..=MAX_SORTED).contains(&problems.len()) {
             let source = String::from_utf8_lossy(&self.source);
@@ -215,11 +215,11 @@ mod tests {
             r#"{"a": 1, "spec": {"list": [0, {"b": 1, "c": 2, "b": 3}], "x": 1, "x": 2, "x": 3}, "a": 4}"#;
         let document = Document::from_json(text.as_bytes()).unwrap();
         assert_eq!(document.value, json!({"a": 4, "spec": {"list": [0, {"b": 3, "c": 2}], "x": 3}}));
-        assert_eq!(document.repeated, ["spec.list[1].b", "spec.x", "a"]);
+        assert_eq!(document.duplicate_fields, ["spec.list[1].b", "spec.x", "a"]);
 
         let yaml = Document::from_body("application/yaml", b"spec:\n  replicas: 1\n  replicas: 2\n").unwrap();
         assert_eq!(
-            (yaml.value, yaml.repeated),
+            (yaml.value, yaml.duplicate_fields),
             (json!({"spec": {"replicas": 2}}), vec!["spec.replicas".into()])
         );
     }

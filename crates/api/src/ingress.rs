@@ -18,7 +18,7 @@ pub const READY: &str = "IngressReady";
 /// The TTL of the proxy's packets. No forwarded packet can have it (RFC 5082), so policies use it to identify
 /// the proxy.
 pub const PROXY_TTL: u32 = 255;
-pub const NGINX: &str = "nginx.ingress.kubernetes.io/";
+pub const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// On an Ingress or its issuer, "false" orders certificates without checking the challenge URL first.
 pub const ACME_SELF_CHECK: &str = "skein.dev/acme-self-check";
 /// On an Ingress, any new value ends the back-off after failed orders.
@@ -84,7 +84,7 @@ pub fn unknown_class<'a>(ingress: &Object, classes: impl Iterator<Item = &'a Obj
 
 /// Whether this is a canary Ingress, which asks for a share of another's requests. It receives none.
 pub fn is_canary(ingress: &Object) -> bool {
-    ingress.annotation(&format!("{NGINX}canary")) == Some("true")
+    ingress.annotation(&format!("{NGINX_PREFIX}canary")) == Some("true")
 }
 
 pub fn is_service(service: &Object) -> bool {
@@ -115,9 +115,9 @@ pub fn flag(object: &Object, name: &str) -> Result<Option<bool>, Cause> {
 fn ignored_annotations(ingress: &Object) -> impl Iterator<Item = (&str, &str)> {
     let annotations = ingress.0["metadata"]["annotations"].as_object().into_iter().flatten();
     annotations.filter_map(|(name, text)| Some((name.as_str(), text.as_str()?))).filter(
-        |(name, _)| match name.strip_prefix(NGINX) {
+        |(name, _)| match name.strip_prefix(NGINX_PREFIX) {
             Some(short_name) => !is_supported(short_name),
-            None if proxies::misplaced(name).is_some() => true,
+            None if proxies::misplaced_warning(name).is_some() => true,
             None if ISSUERS.iter().any(|(_, annotation)| annotation == name) => false,
             None => ["ingress.kubernetes.io/", "nginx.org/", "cert-manager.io/", "kubernetes.io/tls-acme"]
                 .iter()
@@ -136,7 +136,7 @@ pub fn warnings(ingress: &Object) -> Vec<String> {
         .filter(|(name, _)| access::restrictions(ingress).all(|(other, ..)| other != *name));
     let ignored_warning = |name| format!("{name} has no effect: this release ignores it");
     non_restricting
-        .map(|(name, _)| proxies::misplaced(name).unwrap_or_else(|| ignored_warning(name)))
+        .map(|(name, _)| proxies::misplaced_warning(name).unwrap_or_else(|| ignored_warning(name)))
         .collect()
 }
 
@@ -150,7 +150,7 @@ pub fn hosts(ingress: &Object) -> impl Iterator<Item = &str> {
 }
 
 /// The warning for an Ingress whose host is also used by `other`, in another namespace.
-pub fn shared_host(host: &str, other: &Object) -> String {
+pub fn shared_host_warning(host: &str, other: &Object) -> String {
     format!(
         "Host {host} is also used by Ingress {}/{} in another namespace: each request goes to the most specific path of either",
         other.namespace(),

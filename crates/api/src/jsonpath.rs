@@ -6,7 +6,7 @@ pub fn query(text: &str) -> Option<String> {
     let mut rest = text.trim().trim_start_matches(['$', '@']);
     while !rest.is_empty() {
         if rest.starts_with('[') {
-            let end = closing(rest, '[', ']')?;
+            let end = closing_bracket_end(rest, '[', ']')?;
             query.push_str(&rest[..end]);
             rest = &rest[end..];
             continue;
@@ -40,7 +40,7 @@ pub fn query(text: &str) -> Option<String> {
 }
 
 /// The offset after the bracket that closes the text's opening one. Quoted brackets are ignored.
-pub fn closing(text: &str, open: char, close: char) -> Option<usize> {
+pub fn closing_bracket_end(text: &str, open: char, close: char) -> Option<usize> {
     let mut depth = 0;
     let mut quote = None;
     let mut escaped = false;

@@ -32,7 +32,7 @@ pub const MAX_MANAGER_BYTES: usize = 128;
 const MAX_DEPTH: usize = 100;
 
 /// The metadata that the server sets, or that identifies the object.
-const UNOWNED: [&str; 8] = [
+const UNOWNED_METADATA: [&str; 8] = [
     "name",
     "namespace",
     "uid",
@@ -72,7 +72,7 @@ impl Writer<'_> {
             new.0["metadata"]["managedFields"].as_array().filter(|_| self.scope == Scope::Main);
         let mut entries = self.decode(requested_entries.map_or(&[], Vec::as_slice));
         if entries.0.is_empty() && !requested_entries.is_some_and(|list| is_reset(list)) {
-            entries = self.decode(old.map_or(&[], of));
+            entries = self.decode(old.map_or(&[], encoded_entries));
         }
         if entries.0.is_empty() && old.is_some() {
             return None;
@@ -137,7 +137,7 @@ impl Writer<'_> {
             Scope::EphemeralContainers => take_subtree(&["spec", "ephemeralContainers"]),
             Scope::Main | Scope::Scale => {
                 let mut metadata = fields.take(&["metadata"]);
-                metadata.strip(&UNOWNED);
+                metadata.strip(&UNOWNED_METADATA);
                 // Without a status subresource, the status is owned here, and naming `kind` twice strips
                 // nothing more.
                 fields.strip(&["apiVersion", "kind", if self.kind.has_status() { "status" } else { "kind" }]);
@@ -154,7 +154,7 @@ fn is_reset(list: &[Value]) -> bool {
 }
 
 /// The encoded entries of an object.
-pub fn of(object: &Object) -> &[Value] {
+pub fn encoded_entries(object: &Object) -> &[Value] {
     object.0["metadata"]["managedFields"].as_array().map_or(&[], Vec::as_slice)
 }
 
@@ -169,16 +169,19 @@ pub fn replace(document: &mut Value, entries: Option<Value>) -> Option<Value> {
 
 /// Restores the entries of `old` if a write would change nothing but their times, which makes it a no-op.
 pub fn discard_time_changes(old: &Object, new: &mut Object) {
-    let metadata = |object| except(Object::meta(object).json(), &["managedFields", "resourceVersion"]);
-    if of(old) != of(new)
-        && except(&old.0, &["metadata"]).eq(except(&new.0, &["metadata"]))
+    let metadata = |object| fields_except(Object::meta(object).json(), &["managedFields", "resourceVersion"]);
+    if encoded_entries(old) != encoded_entries(new)
+        && fields_except(&old.0, &["metadata"]).eq(fields_except(&new.0, &["metadata"]))
         && metadata(old).eq(metadata(new))
-        && entries::are_equivalent(of(old), of(new))
+        && entries::are_equivalent(encoded_entries(old), encoded_entries(new))
     {
-        replace(&mut new.0, Some(of(old).into()));
+        replace(&mut new.0, Some(encoded_entries(old).into()));
     }
 }
 
-fn except<'a>(map: &'a Value, names: &'static [&str]) -> impl Iterator<Item = (&'a String, &'a Value)> {
+fn fields_except<'a>(
+    map: &'a Value,
+    names: &'static [&str],
+) -> impl Iterator<Item = (&'a String, &'a Value)> {
     map.as_object().into_iter().flatten().filter(|(name, _)| !names.contains(&name.as_str()))
 }

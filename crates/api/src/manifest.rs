@@ -32,7 +32,7 @@ pub struct Manifest {
     pub position: Position,
     pub value: Value,
     /// Paths of duplicate fields in its document. The last occurrence wins.
-    pub repeated: Vec<String>,
+    pub duplicate_fields: Vec<String>,
 }
 
 /// Why a file, or one of its documents, is not a valid manifest.
@@ -62,13 +62,13 @@ pub fn parse(bytes: &[u8]) -> Vec<Result<Manifest, ManifestError>> {
             Err(cause) => manifests.push(Err(ManifestError::Syntax { document: index + 1, cause })),
             Ok((line, document)) => {
                 let position = Position { document: index + 1, line, item: None };
-                let mut duplicate_fields = document.repeated;
+                let mut duplicate_fields = document.duplicate_fields;
                 for (position, value) in expand_lists(position, document.value) {
                     let duplicate_fields = std::mem::take(&mut duplicate_fields);
                     manifests.push(check(position, &value).map(|()| Manifest {
                         position,
                         value,
-                        repeated: duplicate_fields,
+                        duplicate_fields,
                     }));
                 }
             }

@@ -21,7 +21,7 @@ pub enum PatchFormat {
 }
 
 /// The media types that PATCH accepts, as listed in the error message.
-pub const ACCEPTED: &str = "application/json-patch+json, application/merge-patch+json, \
+pub const ACCEPTED_MEDIA_TYPES: &str = "application/json-patch+json, application/merge-patch+json, \
     application/strategic-merge-patch+json, application/apply-patch+yaml";
 
 impl PatchFormat {
@@ -30,7 +30,7 @@ impl PatchFormat {
             "application/json-patch+json" => Ok(PatchFormat::Json),
             "application/merge-patch+json" => Ok(PatchFormat::Merge),
             "application/strategic-merge-patch+json" => Ok(PatchFormat::Strategic),
-            _ => Err(ApiError::UnsupportedMediaType { accepted: ACCEPTED.into() }),
+            _ => Err(ApiError::UnsupportedMediaType { accepted: ACCEPTED_MEDIA_TYPES.into() }),
         }
     }
 }

@@ -9,11 +9,11 @@ use crate::typed::{Pod, PreemptionPolicy, PriorityClass};
 pub const MAX_USER_VALUE: i64 = 1_000_000_000;
 /// Class names with this prefix are reserved.
 pub const SYSTEM_PREFIX: &str = "system-";
-const CRITICAL: i64 = 2_000_000_000;
+const CRITICAL_PRIORITY: i64 = 2_000_000_000;
 /// The name, value and description of the classes that always exist.
 pub const SYSTEM_CLASSES: [(&str, i64, &str); 2] = [
-    ("system-cluster-critical", CRITICAL, "For pods that the cluster needs, on any node."),
-    ("system-node-critical", CRITICAL + 1_000, "For pods that their node needs."),
+    ("system-cluster-critical", CRITICAL_PRIORITY, "For pods that the cluster needs, on any node."),
+    ("system-node-critical", CRITICAL_PRIORITY + 1_000, "For pods that their node needs."),
 ];
 
 /// The value of a system class.
@@ -23,7 +23,7 @@ pub fn system_value(name: &str) -> Option<i64> {
 
 /// Whether the pod has the priority of a system class.
 pub fn is_critical(pod: &Object) -> bool {
-    Pod::of(pod).spec().priority() >= Some(CRITICAL)
+    Pod::of(pod).spec().priority() >= Some(CRITICAL_PRIORITY)
 }
 
 /// The class of pods that name none. If several are marked as the default, the lowest applies.

@@ -35,7 +35,7 @@ impl Quantity {
     /// Parses the text form; parts below a thousandth are rounded up, as Kubernetes does.
     pub fn parse(text: &str) -> Result<Quantity, QuantityError> {
         let invalid = || QuantityError(text.chars().take(64).collect());
-        let (number, multiplier, divisor) = split(text).ok_or_else(invalid)?;
+        let (number, multiplier, divisor) = split_suffix(text).ok_or_else(invalid)?;
         let (mantissa, exponent) = match number.split_once(['e', 'E']) {
             Some((head, tail)) => (head, tail.parse::<i32>().map_err(|_| invalid())?),
             None => (number, 0),
@@ -69,7 +69,8 @@ impl Quantity {
     /// Whether the text has both an exponent and a suffix (`1e2m`). This parser accepts that, but Kubernetes
     /// clients do not.
     pub fn is_scaled_twice(text: &str) -> bool {
-        split(text).is_some_and(|(number, ..)| number.len() < text.len() && number.contains(['e', 'E']))
+        split_suffix(text)
+            .is_some_and(|(number, ..)| number.len() < text.len() && number.contains(['e', 'E']))
     }
 
     /// The shortest spelling without a fraction, in the notation of `text`: binary, decimal or with an exponent.
@@ -81,7 +82,7 @@ impl Quantity {
             (millis / 1000, 1024, ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"].as_slice())
         } else if millis == 0 {
             return Some("0".into());
-        } else if split(text)?.0.contains(['e', 'E']) {
+        } else if split_suffix(text)?.0.contains(['e', 'E']) {
             (millis, 1000, ["e-3", "", "e3", "e6", "e9", "e12", "e15", "e18"].as_slice())
         } else {
             (millis, 1000, ["m", "", "k", "M", "G", "T", "P", "E"].as_slice())
@@ -123,7 +124,7 @@ fn round_up(value: i128, divisor: i128) -> i128 {
     if remainder > 0 { quotient + 1 } else { quotient }
 }
 
-fn split(text: &str) -> Option<(&str, i128, i128)> {
+fn split_suffix(text: &str) -> Option<(&str, i128, i128)> {
     for (suffix, multiplier, divisor) in SUFFIXES {
         let Some(number) = text.strip_suffix(suffix) else { continue };
         let is_numeric =

@@ -20,8 +20,8 @@ pub const SCOPES: [&str; 7] = [
     "VolumeAttributesClass",
 ];
 /// Separates the StorageClass name from the resource in a quota's resource name.
-const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
-const COUNTED: [&str; 7] = [
+const CLASS_SEPARATOR: &str = ".storageclass.storage.k8s.io/";
+const COUNTED_RESOURCES: [&str; 7] = [
     "configmaps",
     "persistentvolumeclaims",
     "pods",
@@ -40,9 +40,9 @@ pub fn resource_of(name: &str) -> Option<(&str, &str)> {
         return (plural != "events" || !matches!(group, "" | "events.k8s.io")).then_some((group, plural));
     }
 
-    let plural = match name.split_once(OF_CLASS) {
+    let plural = match name.split_once(CLASS_SEPARATOR) {
         Some((_, "requests.storage" | "persistentvolumeclaims")) => "persistentvolumeclaims",
-        _ if COUNTED.contains(&name) => name,
+        _ if COUNTED_RESOURCES.contains(&name) => name,
         _ if matches!(name, "services.loadbalancers" | "services.nodeports") => "services",
         _ if name == "requests.storage" => "persistentvolumeclaims",
         _ => compute_resource(name).map(|_| "pods")?,
@@ -53,7 +53,7 @@ pub fn resource_of(name: &str) -> Option<(&str, &str)> {
 
 /// Whether a quota's resource is a number of objects or ports.
 pub fn is_count(name: &str) -> bool {
-    name.starts_with("count/") || name.starts_with("services.") || COUNTED.contains(&name)
+    name.starts_with("count/") || name.starts_with("services.") || COUNTED_RESOURCES.contains(&name)
 }
 
 /// Whether a quota's resource is about limits rather than requests, and the name that containers have for it.
@@ -88,10 +88,10 @@ impl Meter {
             _ if name.starts_with("count/") => ONE,
             Pod::ID if !self.is_running(object) => Quantity(0),
             Pod::ID => {
-                compute_resource(name).map_or(ONE, |resource| of_pod(Pod::of(object).spec(), resource))
+                compute_resource(name).map_or(ONE, |resource| pod_usage(Pod::of(object).spec(), resource))
             }
-            Service::ID => of_service(name, object),
-            PersistentVolumeClaim::ID => self.of_claim(name, object),
+            Service::ID => service_usage(name, object),
+            PersistentVolumeClaim::ID => self.claim_usage(name, object),
             _ => ONE,
         }
     }
@@ -101,11 +101,11 @@ impl Meter {
             && released_at(pod).is_none_or(|at| at > self.now)
     }
 
-    fn of_claim(&self, name: &str, claim: &Object) -> Quantity {
+    fn claim_usage(&self, name: &str, claim: &Object) -> Quantity {
         let spec = PersistentVolumeClaim::of(claim).spec();
         let class = claim.annotation("volume.beta.kubernetes.io/storage-class");
         let class = class.or(spec.storage_class_name()).or(self.default_class.as_deref());
-        match name.split_once(OF_CLASS) {
+        match name.split_once(CLASS_SEPARATOR) {
             Some((quota_class, _)) if Some(quota_class) != class => Quantity(0),
             _ if name.ends_with("requests.storage") => {
                 spec.resources().requests().quantity("storage").unwrap_or_default()
@@ -125,11 +125,11 @@ pub fn released_at(pod: &Object) -> Option<Timestamp> {
     }
 }
 
-fn of_pod(spec: PodSpec<'_>, (is_limit, name): (bool, &str)) -> Quantity {
+fn pod_usage(spec: PodSpec<'_>, (is_limit, name): (bool, &str)) -> Quantity {
     if is_limit { resources::limit(spec, name) } else { resources::request(spec, name) }
 }
 
-fn of_service(name: &str, service: &Object) -> Quantity {
+fn service_usage(name: &str, service: &Object) -> Quantity {
     let spec = Service::of(service).spec();
     let count = match name {
         "services.loadbalancers" => usize::from(spec.type_() == ServiceType::LoadBalancer),
@@ -178,7 +178,7 @@ pub fn is_in_scope(quota: &Object, kind: &Kind, object: &Object) -> bool {
 
 fn is_best_effort(spec: PodSpec<'_>) -> bool {
     let resources = [(false, "cpu"), (true, "cpu"), (false, "memory"), (true, "memory")];
-    resources.into_iter().all(|resource| of_pod(spec, resource).0 == 0)
+    resources.into_iter().all(|resource| pod_usage(spec, resource).0 == 0)
 }
 
 fn crosses_namespaces(spec: PodSpec<'_>) -> bool {
@@ -265,7 +265,11 @@ mod tests {
         let meter = Meter { now: Timestamp::UNIX_EPOCH, default_class: Some("a".into()) };
         let claim = Object(json!({"spec": {"resources": {"requests": {"storage": "5"}}}}));
         let usage = |class| {
-            meter.usage(&format!("{class}{OF_CLASS}requests.storage"), PersistentVolumeClaim::KIND, &claim)
+            meter.usage(
+                &format!("{class}{CLASS_SEPARATOR}requests.storage"),
+                PersistentVolumeClaim::KIND,
+                &claim,
+            )
         };
         assert_eq!([usage("a").units(), usage("b").units()], [5, 0]);
     }

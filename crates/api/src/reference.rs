@@ -69,7 +69,7 @@ impl Reference {
 
         if name.is_empty() {
             return Err(ReferenceError::Empty);
-        } else if is_hex(name) {
+        } else if is_sha256_hex(name) {
             return Err(ReferenceError::Id);
         } else if path.len().max(registry.len()) > MAX_NAME_LENGTH {
             return Err(ReferenceError::Long(path.len().max(registry.len())));
@@ -83,7 +83,9 @@ impl Reference {
         if let Some(tag) = tag.filter(|tag| !is_tag(tag)) {
             return Err(ReferenceError::Tag(quoted(tag)));
         }
-        if let Some(digest) = digest.filter(|digest| !digest.strip_prefix("sha256:").is_some_and(is_hex)) {
+        if let Some(digest) =
+            digest.filter(|digest| !digest.strip_prefix("sha256:").is_some_and(is_sha256_hex))
+        {
             return Err(ReferenceError::Digest(quoted(digest)));
         }
 
@@ -139,7 +141,7 @@ fn quoted(text: &str) -> String {
     }
 }
 
-fn is_hex(text: &str) -> bool {
+fn is_sha256_hex(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
 }
 

@@ -266,10 +266,10 @@ mod tests {
     use super::*;
     use crate::kinds::KINDS;
 
-    fn named<'a>(shape: &'a Shape, names: &mut Vec<&'a str>) {
+    fn collect_type_names<'a>(shape: &'a Shape, names: &mut Vec<&'a str>) {
         match shape {
             Shape::Type(name) => names.push(name),
-            Shape::List(item) | Shape::Map(item) => named(item, names),
+            Shape::List(item) | Shape::Map(item) => collect_type_names(item, names),
             _ => {}
         }
     }
@@ -279,7 +279,7 @@ mod tests {
         for (owner, schema_type) in Schema::get().types() {
             for field in schema_type.fields.values() {
                 let mut names = Vec::new();
-                named(&field.shape, &mut names);
+                collect_type_names(&field.shape, &mut names);
                 for name in names {
                     assert!(Schema::get().lookup(name).is_some(), "{owner}.{}: no type {name}", field.name);
                 }
@@ -328,7 +328,7 @@ mod tests {
             let fields = &Schema::get().lookup(name).unwrap().fields;
             let mut numbers = BTreeSet::new();
             for field in fields.values() {
-                named(&field.shape, &mut names);
+                collect_type_names(&field.shape, &mut names);
                 if top_level_types.contains(&name) && ["apiVersion", "kind"].contains(&field.name.as_str()) {
                     continue;
                 }

@@ -289,7 +289,7 @@ fn stored_name(kind: &Kind, field: &str) -> String {
         (crate::typed::Job::ID, "status.successful") => "status.succeeded".into(),
         (Event::ID, "source") => "source.component".into(),
         (event::ID, _) => {
-            let renaming = event::RENAMED.iter().find(|(_, name)| field.starts_with(name));
+            let renaming = event::RENAMED_FIELDS.iter().find(|(_, name)| field.starts_with(name));
             renaming.map_or(field.into(), |(stored_field, name)| field.replacen(name, stored_field, 1))
         }
         _ => field.into(),

@@ -253,7 +253,7 @@ pub fn table(definitions: Value, rows: Vec<Value>, metadata: Value) -> Value {
     json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": metadata, "columnDefinitions": definitions, "rows": rows})
 }
 
-pub(crate) fn created(object: &Object, now: Timestamp) -> Value {
+pub(crate) fn age_cell(object: &Object, now: Timestamp) -> Value {
     json!(age(object.0.pointer("/metadata/creationTimestamp").and_then(Value::as_str), now))
 }
 
@@ -267,12 +267,12 @@ pub(crate) fn join(items: impl Iterator<Item = String>) -> String {
 
 /// Cells for kinds that have only the name and age columns.
 pub fn name_and_age(object: &Object, now: Timestamp) -> Vec<Value> {
-    vec![json!(object.name()), created(object, now)]
+    vec![json!(object.name()), age_cell(object, now)]
 }
 
 pub fn namespace(object: &Object, now: Timestamp) -> Vec<Value> {
     let phase = object.text("/status/phase");
-    vec![json!(object.name()), json!(if phase.is_empty() { "Active" } else { phase }), created(object, now)]
+    vec![json!(object.name()), json!(if phase.is_empty() { "Active" } else { phase }), age_cell(object, now)]
 }
 
 pub fn node(object: &Object, now: Timestamp) -> Vec<Value> {
@@ -307,7 +307,7 @@ pub fn node(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(object.name()),
         json!(status),
         or_none(roles),
-        created(object, now),
+        age_cell(object, now),
         info("kubeletVersion"),
         address("InternalIP"),
         address("ExternalIP"),
@@ -347,7 +347,7 @@ pub fn service(object: &Object, now: Timestamp) -> Vec<Value> {
         or_none(object.text("/spec/clusterIP").to_string()),
         or_none(external_address),
         or_none(join(ports)),
-        created(object, now),
+        age_cell(object, now),
         selector(object.0.pointer("/spec/selector")),
     ]
 }
@@ -359,7 +359,7 @@ pub(crate) fn selector(labels: Option<&Value>) -> Value {
 
 pub fn config_map(object: &Object, now: Timestamp) -> Vec<Value> {
     let count = |field: &str| object.0.get(field).and_then(Value::as_object).map_or(0, |map| map.len());
-    vec![json!(object.name()), json!(count("data") + count("binaryData")), created(object, now)]
+    vec![json!(object.name()), json!(count("data") + count("binaryData")), age_cell(object, now)]
 }
 
 /// Events that were written through events.k8s.io have other fields for their times, count and source.
@@ -407,7 +407,7 @@ pub fn endpoint_slice(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(object.text("/addressType")),
         or_unset(join(ports)),
         or_unset(text),
-        created(object, now),
+        age_cell(object, now),
     ]
 }
 
@@ -422,7 +422,7 @@ pub fn image(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(digest.chars().take(19).collect::<String>()),
         json!(bytes(object.int("/spec/size"))),
         json!(holders.len()),
-        created(object, now),
+        age_cell(object, now),
         or_none(hosts),
     ]
 }
@@ -432,30 +432,30 @@ pub fn network(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(object.name()),
         json!(object.text("/spec/cidr")),
         json!(object.int("/spec/vni")),
-        created(object, now),
+        age_cell(object, now),
     ]
 }
 
 pub fn address_pool(object: &Object, now: Timestamp) -> Vec<Value> {
     let addresses = object.list("/spec/addresses").iter().filter_map(|text| text.as_str().map(String::from));
-    vec![json!(object.name()), or_none(join(addresses)), created(object, now)]
+    vec![json!(object.name()), or_none(join(addresses)), age_cell(object, now)]
 }
 
 pub fn issuer(object: &Object, now: Timestamp) -> Vec<Value> {
     let ready = json!(object.text("/status/conditions/0/status"));
-    vec![json!(object.name()), json!(object.text("/spec/acme/server")), created(object, now), ready]
+    vec![json!(object.name()), json!(object.text("/spec/acme/server")), age_cell(object, now), ready]
 }
 
 pub fn certificate(object: &Object, now: Timestamp) -> Vec<Value> {
     let [ready, secret, status] =
         ["/status/conditions/0/status", "/spec/secretName", "/status/conditions/0/message"]
             .map(|path| json!(object.text(path)));
-    vec![json!(object.name()), ready, secret, created(object, now), status]
+    vec![json!(object.name()), ready, secret, age_cell(object, now), status]
 }
 
 pub fn user(object: &Object, now: Timestamp) -> Vec<Value> {
     let role = if object.0["spec"]["administrator"] == true { "administrator" } else { "user" };
-    vec![json!(object.name()), json!(role), created(object, now)]
+    vec![json!(object.name()), json!(role), age_cell(object, now)]
 }
 
 /// Shows who can read and write the repository in addition to its owner.
@@ -463,7 +463,7 @@ pub fn repository(object: &Object, now: Timestamp) -> Vec<Value> {
     let names = |list| join(object.list(list).iter().filter_map(|name| name.as_str().map(String::from)));
     let readers =
         if object.0["spec"]["public"] == true { "everybody".into() } else { names("/spec/readers") };
-    vec![json!(object.name()), or_none(readers), or_none(names("/spec/writers")), created(object, now)]
+    vec![json!(object.name()), or_none(readers), or_none(names("/spec/writers")), age_cell(object, now)]
 }
 
 /// A human-readable size, in powers of 1000: `82.4MB`.
@@ -480,7 +480,7 @@ pub fn bytes(count: i64) -> String {
 }
 
 /// The human-readable duration between two RFC 3339 times; empty if one is missing.
-pub(crate) fn span(from: &str, to: &str, now: Timestamp) -> String {
+pub(crate) fn format_span(from: &str, to: &str, now: Timestamp) -> String {
     let Ok(from) = from.parse::<Timestamp>() else { return String::new() };
     let to = to.parse::<Timestamp>().unwrap_or(now);
     human(to.as_second() - from.as_second())

@@ -35,21 +35,21 @@ use crate::object::Object;
 use crate::reference::Reference;
 use crate::typed::{Image, Map, ObjectMeta, Pod};
 use crate::{containers, names};
-use values::immutable;
+use values::check_immutable;
 pub use values::immutable_fields;
 
 /// For kinds without specific validation rules.
-pub fn nothing(_object: &Object) -> Vec<Cause> {
+pub fn no_checks(_object: &Object) -> Vec<Cause> {
     Vec::new()
 }
 
 /// For kinds without immutable fields.
-pub fn nothing_changed(_old: &Object, _new: &Object) -> Vec<Cause> {
+pub fn no_update_checks(_old: &Object, _new: &Object) -> Vec<Cause> {
     Vec::new()
 }
 
 /// Validates an Image's reference.
-pub fn image(object: &Object) -> Vec<Cause> {
+pub fn check_image(object: &Object) -> Vec<Cause> {
     let name = Image::of(object).spec().reference();
     match Reference::parse(name) {
         Ok(_) => Vec::new(),
@@ -59,19 +59,19 @@ pub fn image(object: &Object) -> Vec<Cause> {
 
 /// Validates a new object.
 pub fn create(kind: &Kind, object: &Object) -> Result<(), ApiError> {
-    let mut causes = metadata(kind, object);
-    add_for_other_fields(&mut causes, content(kind, object));
-    refuse(kind, object, causes)
+    let mut causes = check_metadata(kind, object);
+    add_for_other_fields(&mut causes, check_content(kind, object));
+    reject_if_any(kind, object, causes)
 }
 
 /// Validates an update.
 pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
-    let mut causes = metadata(kind, new);
-    let mut content_causes = content(kind, new);
+    let mut causes = check_metadata(kind, new);
+    let mut content_causes = check_content(kind, new);
 
     // A value that was accepted before a rule existed stays valid, even if it moves within its list.
     if !content_causes.is_empty() {
-        let mut old_causes: Vec<_> = content(kind, old).iter().map(without_indexes).collect();
+        let mut old_causes: Vec<_> = check_content(kind, old).iter().map(without_indexes).collect();
         content_causes.retain(|cause| {
             let known = old_causes.iter().position(|known| *known == without_indexes(cause));
             known.map(|at| old_causes.swap_remove(at)).is_none()
@@ -82,10 +82,10 @@ pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
 
     let before = old.meta();
     let after = new.meta();
-    causes.extend(immutable("metadata.name", before.name_json(), after.name_json()));
-    causes.extend(immutable("metadata.namespace", before.namespace_json(), after.namespace_json()));
-    causes.extend(immutable("metadata.uid", before.uid_json(), after.uid_json()));
-    causes.extend(immutable(
+    causes.extend(check_immutable("metadata.name", before.name_json(), after.name_json()));
+    causes.extend(check_immutable("metadata.namespace", before.namespace_json(), after.namespace_json()));
+    causes.extend(check_immutable("metadata.uid", before.uid_json(), after.uid_json()));
+    causes.extend(check_immutable(
         "metadata.creationTimestamp",
         before.creation_timestamp().json(),
         after.creation_timestamp().json(),
@@ -104,12 +104,12 @@ pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
         causes.extend((kind.validate_update)(old, new));
     }
 
-    refuse(kind, new, causes)
+    reject_if_any(kind, new, causes)
 }
 
 /// Checks the required fields, the rules of the kind, and the rules of single fields.
-fn content(kind: &Kind, object: &Object) -> Vec<Cause> {
-    let fields::Found { basic: mut causes, invalid } = fields::check(kind.type_name, &object.0);
+fn check_content(kind: &Kind, object: &Object) -> Vec<Cause> {
+    let fields::FieldCauses { basic: mut causes, invalid } = fields::check(kind.type_name, &object.0);
     add_for_other_fields(&mut causes, (kind.validate)(object));
 
     // `skein run` accepts what Docker does, such as host names with capital letters.
@@ -130,7 +130,7 @@ fn without_indexes(cause: &Cause) -> (String, String) {
     (cause.field.replace(|letter: char| letter.is_ascii_digit(), ""), cause.message.clone())
 }
 
-pub(crate) fn refuse(kind: &Kind, object: &Object, causes: Vec<Cause>) -> Result<(), ApiError> {
+pub(crate) fn reject_if_any(kind: &Kind, object: &Object, causes: Vec<Cause>) -> Result<(), ApiError> {
     if causes.is_empty() {
         return Ok(());
     }
@@ -143,7 +143,7 @@ pub(crate) fn refuse(kind: &Kind, object: &Object, causes: Vec<Cause>) -> Result
     })
 }
 
-fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
+fn check_metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
     let mut causes = Vec::new();
     match object.name() {
         "" => causes.push(Cause::required("metadata.name", "name or generateName is required")),
@@ -154,7 +154,7 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
         }
     }
 
-    causes.extend(labels("metadata.labels", object.meta().labels()));
+    causes.extend(check_labels("metadata.labels", object.meta().labels()));
 
     for (key, _) in object.meta().annotations().iter() {
         if !names::is_label_key(&key.to_ascii_lowercase()) {
@@ -166,7 +166,7 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
         }
     }
 
-    causes.extend(failover_settings("metadata", object.meta()));
+    causes.extend(check_failover_settings("metadata", object.meta()));
 
     for owner in object.meta().owner_references() {
         for (field, value) in [
@@ -185,7 +185,7 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
     causes
 }
 
-fn failover_settings(field: &str, metadata: ObjectMeta<'_>) -> Vec<Cause> {
+fn check_failover_settings(field: &str, metadata: ObjectMeta<'_>) -> Vec<Cause> {
     let mut causes = Vec::new();
 
     for name in [crate::FENCING, crate::annotations::FAILOVER_DELAY] {
@@ -200,7 +200,7 @@ fn failover_settings(field: &str, metadata: ObjectMeta<'_>) -> Vec<Cause> {
     causes
 }
 
-pub(crate) fn labels<'a>(field: &str, labels: Map<'a, &'a str>) -> Vec<Cause> {
+pub(crate) fn check_labels<'a>(field: &str, labels: Map<'a, &'a str>) -> Vec<Cause> {
     let mut causes = Vec::new();
     for (key, value) in labels.iter() {
         if !names::is_label_key(key) {

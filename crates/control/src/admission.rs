@@ -69,7 +69,7 @@ fn review(cx: &Context<'_>, owner: &Cached, mut new: NewObject, step: &mut Step)
     }
 
     let mut ticket = None;
-    if is_matched(cx, &webhooks::KINDS, namespace, new.kind, &new.object) {
+    if has_matching_webhook(cx, &webhooks::KINDS, namespace, new.kind, &new.object) {
         if !cx.is_simulation {
             let (id, admitted) = cx.tickets.redeem(cx, owner, &new, step)?;
             ticket = Some(id);
@@ -106,10 +106,10 @@ fn review(cx: &Context<'_>, owner: &Cached, mut new: NewObject, step: &mut Step)
 pub(crate) fn may_mutate(cx: &Context<'_>, namespace: &str, template: PodTemplateSpec<'_>) -> bool {
     let configurations = [MutatingWebhookConfiguration::KIND];
     cx.cache.of_kind(configurations[0]).next().is_some()
-        && is_matched(cx, &configurations, namespace, Pod::KIND, &Object(template.json().clone()))
+        && has_matching_webhook(cx, &configurations, namespace, Pod::KIND, &Object(template.json().clone()))
 }
 
-fn is_matched(
+fn has_matching_webhook(
     cx: &Context<'_>,
     configurations: &[&Kind],
     namespace: &str,
@@ -205,7 +205,7 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
 }
 
 /// Reports the step's refusal with an event, for an owner that has no condition for it.
-pub(crate) fn report(owner: &Cached, reason: &'static str, step: &mut Step) {
+pub(crate) fn report_refusal(owner: &Cached, reason: &'static str, step: &mut Step) {
     if let Some(message) = step.admission.refusal.clone() {
         step.warn((owner.kind, &owner.object), reason, message);
         step.admission.event = step.events.pop();

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::endpoints::{SERVICE, with_endpoints};
-use super::key::{MEMBERS, ObjectKey};
+use super::key::{MEMBER_PREFIX, ObjectKey};
 use super::step::{Context, Step};
 use super::{nodes, removal, template};
 
@@ -57,7 +57,7 @@ pub(crate) fn reconcile(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
     match cx.cached(key) {
         // A user created a Service with this name before it was reserved.
         Some(cached) if Service::of(&cached.object).spec().cluster_ip() != address => {
-            removal::finish(key, cached, &mut step);
+            removal::delete_now(key, cached, &mut step);
         }
         Some(_) => {}
         None => create(cx, Service::KIND, NAMESPACE, new_service(&address, port), &mut step),
@@ -68,7 +68,7 @@ pub(crate) fn reconcile(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
 }
 
 /// Whether this is the Service of the stable API address. While none is set, a user's Service may have its name.
-pub(crate) fn is_stable(cx: &Context<'_>, key: &ObjectKey) -> bool {
+pub(crate) fn is_stable_service(cx: &Context<'_>, key: &ObjectKey) -> bool {
     *key == stable_key()
         && (setting(cx.view).address.is_some()
             || cx.cached(key).is_some_and(|cached| has_reserved_ip(cx, &cached.object)))
@@ -94,7 +94,7 @@ pub(crate) fn reconcile_stable(cx: &Context<'_>, key: &ObjectKey) -> Step {
         Object(json!({"metadata": {"name": name}, "spec": spec, "status": {"loadBalancer": {}}}));
     match cx.cached(key) {
         Some(cached) if address.is_none() || !has_reserved_ip(cx, &cached.object) => {
-            removal::finish(key, cached, &mut step)
+            removal::delete_now(key, cached, &mut step)
         }
         Some(cached) => {
             api::defaults::apply(Service::KIND.type_name, &mut desired_service.0);
@@ -170,7 +170,7 @@ fn slice_port(port: i64) -> Value {
 /// The reachable nodes as endpoints, by API port.
 fn endpoints_by_port(cx: &Context<'_>, view: &View) -> BTreeMap<i64, Vec<Value>> {
     let mut by_port: BTreeMap<i64, Vec<Value>> = BTreeMap::new();
-    for entry in view.prefix(MEMBERS.as_bytes(), None) {
+    for entry in view.prefix(MEMBER_PREFIX.as_bytes(), None) {
         let Ok(Member { name, address, api_port: port }) = serde_json::from_slice(entry.value()) else {
             continue;
         };

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::Now;
 use crate::conditions::{self, Condition};
-pub use proposal::Measured;
+pub use proposal::MeasuredPod;
 
 /// The longest stabilization window and policy period that an autoscaler may have.
 const MAX_HISTORY_MS: u64 = 3_600_000;
@@ -61,7 +61,7 @@ impl Autoscaler {
         &mut self,
         autoscaler: &Object,
         workload: Option<&Object>,
-        pods: &[Measured<'_>],
+        pods: &[MeasuredPod<'_>],
         now: Now,
     ) -> Decision {
         let mut updated = autoscaler.clone();
@@ -123,7 +123,7 @@ impl Autoscaler {
                         "ValidMetricFound",
                         &format!("the replicas follow {metric}"),
                     );
-                    let stabilized_replicas = self.stabilized(autoscaler, current, replicas, now);
+                    let stabilized_replicas = self.stabilize(autoscaler, current, replicas, now);
                     if stabilized_replicas != replicas {
                         let reason = if replicas < stabilized_replicas {
                             "ScaleDownStabilized"
@@ -133,8 +133,7 @@ impl Autoscaler {
                         set_condition("AbleToScale", true, reason, "recent usage asked for another size");
                     }
 
-                    desired =
-                        self.rate_limited(autoscaler, current, stabilized_replicas.clamp(min, max), now);
+                    desired = self.limit_rate(autoscaler, current, stabilized_replicas.clamp(min, max), now);
 
                     let (limit, message) = match desired {
                         _ if desired == stabilized_replicas => {
@@ -172,7 +171,7 @@ impl Autoscaler {
     }
 
     /// Limits the change to what all proposals in the direction's stabilization window support.
-    fn stabilized(&mut self, autoscaler: &Object, current: i64, proposed: i64, now: Now) -> i64 {
+    fn stabilize(&mut self, autoscaler: &Object, current: i64, proposed: i64, now: Now) -> i64 {
         let behavior = HorizontalPodAutoscaler::of(autoscaler).spec().behavior();
         // What an earlier leader proposed is unknown, so a full window must pass first.
         if self.proposals.is_empty() {
@@ -196,7 +195,7 @@ impl Autoscaler {
     }
 
     /// Limits the change to what the direction's scaling policies allow.
-    fn rate_limited(&mut self, autoscaler: &Object, current: i64, desired: i64, now: Now) -> i64 {
+    fn limit_rate(&mut self, autoscaler: &Object, current: i64, desired: i64, now: Now) -> i64 {
         self.scalings.retain(|(at, _)| now.millis - at < MAX_HISTORY_MS);
         let autoscaler = HorizontalPodAutoscaler::of(autoscaler);
         let behavior = autoscaler.spec().behavior();

@@ -8,7 +8,7 @@ mod addresses;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use api::balancer::{self, HOLDER, request};
+use api::balancer::{self, HOLDER_ANNOTATION, request};
 use api::fitness::Cause;
 use api::typed::ConditionStatus::{False, True};
 use api::typed::{Endpoint, EndpointSlice, Node, Service, TrafficPolicy};
@@ -72,7 +72,7 @@ pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
             let current = current_holders.get(&allocation.address).copied();
             let holder = holders
                 .entry(allocation.address)
-                .or_insert_with(|| holder(cx, services, current, &mut loads, &mut step));
+                .or_insert_with(|| choose_holder(cx, services, current, &mut loads, &mut step));
 
             Ok((allocation, holder.clone()?))
         });
@@ -93,7 +93,7 @@ fn with_status(
     step: &mut Step,
 ) -> Object {
     let mut service = cached.object.clone();
-    if service.edit_meta().annotations().key(HOLDER).remove() {
+    if service.edit_meta().annotations().key(HOLDER_ANNOTATION).remove() {
         Service::edit(&mut service).status().load_balancer().set_json(json!({}));
     }
 
@@ -103,7 +103,7 @@ fn with_status(
             return service;
         }
         Some(Ok((Allocation { address, is_kept }, holder))) => {
-            service.set_annotation(HOLDER, holder);
+            service.set_annotation(HOLDER_ANNOTATION, holder);
             Service::edit(&mut service)
                 .status()
                 .load_balancer()
@@ -130,7 +130,7 @@ fn with_status(
 }
 
 /// The node that holds the address of these Services. `loads` counts the addresses of each node.
-fn holder<'a>(
+fn choose_holder<'a>(
     cx: &Context<'a>,
     services: &[(&'a ObjectKey, &'a Cached)],
     current: Option<&'a str>,

@@ -70,7 +70,7 @@ impl Load {
         self.scored_memory_bytes += sign * pod.requests.scored_memory_bytes;
         self.pods += sign;
 
-        for (name, amount) in &pod.extended {
+        for (name, amount) in &pod.extended_requests {
             *self.extended.entry(name.clone()).or_default() += sign * amount;
         }
     }
@@ -112,7 +112,7 @@ pub struct Cache {
     services_by_label: BTreeMap<String, Keys>,
     slices_by_service: BTreeMap<ObjectKey, Keys>,
     /// The Services that need or have a load balancer address.
-    balanced: Keys,
+    balanced_service_keys: Keys,
     /// Pods without a controller.
     orphans: Keys,
     /// Unscheduled pods, by scheduling class.
@@ -127,7 +127,7 @@ pub struct Cache {
     /// The number of pods that occupy a node, by priority.
     priorities: BTreeMap<Option<i64>, i64>,
     /// The controllers whose pod creation is delayed, with the priority of those pods.
-    awaited: BTreeMap<ObjectKey, i64>,
+    awaited_priorities: BTreeMap<ObjectKey, i64>,
 }
 
 impl Cache {
@@ -159,7 +159,7 @@ impl Cache {
         self.objects.get(key)
     }
 
-    pub fn all(&self) -> impl Iterator<Item = (&ObjectKey, &Cached)> {
+    pub fn all_objects(&self) -> impl Iterator<Item = (&ObjectKey, &Cached)> {
         self.objects.iter()
     }
 
@@ -274,7 +274,7 @@ impl Cache {
 
     /// The Services that need or have a load balancer address.
     pub fn balanced_services(&self) -> impl Iterator<Item = (&ObjectKey, &Cached)> {
-        self.resolve(Some(&self.balanced))
+        self.resolve(Some(&self.balanced_service_keys))
     }
 
     /// The unscheduled pods, grouped by scheduling class, each group with its size.
@@ -316,13 +316,13 @@ impl Cache {
 
     /// The highest priority of the pods that controllers are about to create.
     pub fn awaited_priority(&self) -> Option<i64> {
-        self.awaited.values().copied().max()
+        self.awaited_priorities.values().copied().max()
     }
 
     pub fn set_awaited(&mut self, owner: &ObjectKey, priority: Option<i64>) {
         match priority {
-            Some(priority) => self.awaited.insert(owner.clone(), priority),
-            None => self.awaited.remove(owner),
+            Some(priority) => self.awaited_priorities.insert(owner.clone(), priority),
+            None => self.awaited_priorities.remove(owner),
         };
     }
 
@@ -333,7 +333,7 @@ impl Cache {
     fn add_to_indexes(&mut self, key: &ObjectKey, cached: &Cached) {
         self.by_uid.insert(Uid::new(cached.object.uid()), key.clone());
         if cached.kind == CustomResourceDefinition::KIND
-            && let Some(kind) = definitions::stored(&cached.object)
+            && let Some(kind) = definitions::stored_kind(&cached.object)
         {
             self.custom_kinds.insert(key.clone(), kind);
         }
@@ -350,8 +350,8 @@ impl Cache {
         if let Some(service) = service_of_slice(cached) {
             self.slices_by_service.entry(service).or_default().insert(key.clone());
         }
-        if cached.kind == Service::KIND && service::is_balanced(&cached.object) {
-            self.balanced.insert(key.clone());
+        if cached.kind == Service::KIND && service::uses_load_balancer(&cached.object) {
+            self.balanced_service_keys.insert(key.clone());
         }
 
         let Some(pod) = &cached.pod else { return };
@@ -367,7 +367,7 @@ impl Cache {
             self.orphans.insert(key.clone());
         }
 
-        self.count(pod, 1);
+        self.count_in_group(pod, 1);
         if let Some(scheduling_class) = &pod.scheduling_class {
             self.unscheduled.entry(scheduling_class.clone()).or_default().insert(key.clone());
             self.dependent_pods += usize::from(pod.depends_on_pods);
@@ -404,7 +404,7 @@ impl Cache {
             remove_from_index(&mut self.slices_by_service, &service, key);
         }
 
-        self.balanced.remove(key);
+        self.balanced_service_keys.remove(key);
 
         let Some(pod) = &cached.pod else { return };
         for label in label_keys(&cached.object) {
@@ -416,7 +416,7 @@ impl Cache {
         }
 
         self.orphans.remove(key);
-        self.count(pod, -1);
+        self.count_in_group(pod, -1);
 
         if let Some(scheduling_class) = &pod.scheduling_class {
             remove_from_index(&mut self.unscheduled, scheduling_class, key);
@@ -456,7 +456,7 @@ impl Cache {
         }
     }
 
-    fn count(&mut self, pod: &PodInfo, sign: i64) {
+    fn count_in_group(&mut self, pod: &PodInfo, sign: i64) {
         let nodes = self.counts.entry(pod.group.clone()).or_default();
         let count = nodes.entry(pod.node.clone()).or_default();
         count.change(pod, sign);

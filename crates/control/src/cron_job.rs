@@ -46,11 +46,11 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         None
     } else {
         prune_history(cx, cron, &jobs, &mut step);
-        start(cx, cron, &mut running, &mut object, &mut step)
+        start_due_run(cx, cron, &mut running, &mut object, &mut step)
     };
 
     let running = running.iter().map(|(_, job)| &job.object).chain(&run);
-    let active: Vec<Value> = running.map(reference).collect();
+    let active: Vec<Value> = running.map(job_reference).collect();
     let mut edit = CronJob::edit(&mut object);
     if active.is_empty() {
         _ = CronJobStatus::edit_json(edit.status().json_mut()).active().remove();
@@ -66,7 +66,7 @@ fn is_finished(job: &Cached) -> bool {
     ["Complete", "Failed"].iter().any(|condition| conditions::is_true(&job.object, condition))
 }
 
-fn reference(job: &Object) -> Value {
+fn job_reference(job: &Object) -> Value {
     json!({
         "apiVersion": "batch/v1", "kind": "Job", "namespace": job.namespace(), "name": job.name(), "uid": job.uid(),
     })
@@ -148,12 +148,12 @@ fn prune_history(cx: &Context<'_>, cron: &Cached, jobs: &[JobRef<'_>], step: &mu
 
         let surplus = finished.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
         for job in finished.into_iter().take(surplus).filter(|(_, job)| !job.object.is_deleting()) {
-            remove(cx, cron, *job, step);
+            remove_job(cx, cron, *job, step);
         }
     }
 }
 
-fn remove(cx: &Context<'_>, cron: &Cached, (key, job): JobRef<'_>, step: &mut Step) {
+fn remove_job(cx: &Context<'_>, cron: &Cached, (key, job): JobRef<'_>, step: &mut Step) {
     if step.has_capacity() {
         removal::remove(cx, key, job, step);
         let message = format!("Deleted job {}", job.object.name());
@@ -162,7 +162,7 @@ fn remove(cx: &Context<'_>, cron: &Cached, (key, job): JobRef<'_>, step: &mut St
 }
 
 /// Creates the Job for the latest due run, if there is one and it may start.
-fn start(
+fn start_due_run(
     cx: &Context<'_>,
     cron: &Cached,
     running: &mut Vec<JobRef<'_>>,
@@ -198,7 +198,7 @@ fn start(
         ConcurrencyPolicy::Forbid if !running.is_empty() => return None,
         ConcurrencyPolicy::Replace => {
             for job in running.drain(..) {
-                remove(cx, cron, job, step);
+                remove_job(cx, cron, job, step);
             }
         }
         _ => {}
@@ -209,13 +209,13 @@ fn start(
     let missed_times: Vec<Timestamp> = times.take_while(|time| *time < due).take(MAX_MISSED + 1).collect();
     record_missed(cron, &missed_times, step);
 
-    let job = create(cx, cron, due, &zone, step);
+    let job = create_job(cx, cron, due, &zone, step);
     // The run stays due, and replaces nothing yet.
-    if step.admission.is_held() {
+    if step.admission.is_held_back() {
         *running = running_before;
         step.writes.truncate(write_count);
         step.events.truncate(event_count);
-        admission::report(cron, "FailedCreate", step);
+        admission::report_refusal(cron, "FailedCreate", step);
         return None;
     }
 
@@ -260,7 +260,7 @@ fn record_missed(cron: &Cached, missed: &[Timestamp], step: &mut Step) {
 }
 
 /// Creates the Job for a run. Its name contains the scheduled time.
-fn create(
+fn create_job(
     cx: &Context<'_>,
     cron: &Cached,
     due: Timestamp,
@@ -276,7 +276,7 @@ fn create(
     job.set_annotation(SCHEDULED_TIMESTAMP, &time.replace("+00:00", "Z"));
 
     let mut new = template::complete(cx, Job::KIND, cron.object.namespace(), job);
-    api::defaults::select_pods(&mut new.object);
+    api::defaults::default_job_selector(&mut new.object);
     Job::edit(&mut new.object).status().set_json(json!({}));
 
     if cx.cached(&new.key).is_some() {

@@ -47,12 +47,12 @@ struct NodePods<'a> {
 
 struct Reconciler<'a> {
     cx: &'a Context<'a>,
-    set: &'a Cached,
+    daemon_set: &'a Cached,
     history: History<'a>,
     template: Value,
     targets: Vec<NodePods<'a>>,
     /// Pods whose nodes no longer exist.
-    without_node: Vec<PodRef<'a>>,
+    pods_without_node: Vec<PodRef<'a>>,
 }
 
 /// Reconciles a DaemonSet's pods and status with its spec and the nodes.
@@ -77,7 +77,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         reconciler.delete_unwanted(&mut step);
         if rejection.is_none() {
             reconciler.create_missing(&mut step);
-            reconciler.update(&mut step);
+            reconciler.roll_out(&mut step);
         }
     }
 
@@ -140,51 +140,52 @@ impl<'a> Reconciler<'a> {
 
         let targets = nodes.collect();
         let without_node = by_node.into_values().flatten().collect();
-        Reconciler { cx, set, history, template, targets, without_node }
+        Reconciler { cx, daemon_set: set, history, template, targets, pods_without_node: without_node }
     }
 
     fn pods(&self) -> impl Iterator<Item = &PodRef<'a>> {
         self.targets.iter().flat_map(|target| &target.pods)
     }
 
-    fn is_new(&self, pod: &PodRef<'_>) -> bool {
+    fn has_current_revision(&self, pod: &PodRef<'_>) -> bool {
         revision(pod.1) == self.history.current()
     }
 
     /// Whether an eligible node has no active pod of the current template.
     fn lacks_pods(&self) -> bool {
-        let is_current = |pod: &PodRef<'_>| pod.2.is_active() && self.is_new(pod);
+        let is_current = |pod: &PodRef<'_>| pod.2.is_active() && self.has_current_revision(pod);
         self.targets.iter().any(|target| target.is_eligible && !target.pods.iter().any(is_current))
     }
 
     /// Adopts matching pods that have no controller.
     fn adopt(&self, step: &mut Step) {
-        for (key, pod) in self.cx.cache.orphan_pods(self.set.object.namespace()) {
+        for (key, pod) in self.cx.cache.orphan_pods(self.daemon_set.object.namespace()) {
             let is_active = pod.pod.as_ref().is_some_and(PodInfo::is_active);
-            if is_active && queue::selects(self.set, &pod.object) && step.has_capacity() {
-                step.put(key.clone(), pod.kind, template::adopted(&pod.object, self.set));
+            if is_active && queue::selects(self.daemon_set, &pod.object) && step.has_capacity() {
+                step.put(key.clone(), pod.kind, template::adopted(&pod.object, self.daemon_set));
             }
         }
     }
 
     /// Deletes terminated pods, duplicates, and pods on nodes that are no longer eligible.
     fn delete_unwanted(&self, step: &mut Step) {
-        for pod in self.without_node.iter() {
-            self.remove(pod, DeletionCause::NodeIneligible, step);
+        for pod in self.pods_without_node.iter() {
+            self.remove_pod(pod, DeletionCause::NodeIneligible, step);
         }
 
         for target in &self.targets {
             let mut has_new = false;
             let mut has_old = false;
             for pod in target.pods.iter().filter(|(_, _, pod)| !pod.deleting) {
-                let has_same_generation = if self.is_new(pod) { &mut has_new } else { &mut has_old };
+                let has_same_generation =
+                    if self.has_current_revision(pod) { &mut has_new } else { &mut has_old };
                 if pod.2.is_terminated() {
                     self.replace_terminated(target, pod, step);
                 } else if !target.may_stay {
-                    self.remove(pod, DeletionCause::NodeIneligible, step);
+                    self.remove_pod(pod, DeletionCause::NodeIneligible, step);
                 // The oldest pod of the current revision stays, and so does the oldest outdated one.
                 } else if std::mem::replace(has_same_generation, true) {
-                    self.remove(pod, DeletionCause::Duplicate, step);
+                    self.remove_pod(pod, DeletionCause::Duplicate, step);
                 }
             }
         }
@@ -198,16 +199,21 @@ impl<'a> Reconciler<'a> {
             None => {
                 let name = pod.1.object.name();
                 let text = format!("Found failed daemon pod {name} on node {}: recreating it", target.name);
-                step.warn((self.set.kind, &self.set.object), "FailedDaemonPod", text);
-                self.remove(pod, DeletionCause::Terminated, step);
+                step.warn((self.daemon_set.kind, &self.daemon_set.object), "FailedDaemonPod", text);
+                self.remove_pod(pod, DeletionCause::Terminated, step);
             }
         }
     }
 
-    fn remove(&self, (key, pod, _): &PodRef<'_>, cause: DeletionCause, step: &mut Step) {
+    fn remove_pod(&self, (key, pod, _): &PodRef<'_>, cause: DeletionCause, step: &mut Step) {
         if step.has_capacity() {
             removal::remove_because(self.cx, key, pod, cause, step);
-            step.record_pod((self.set.kind, &self.set.object), "SuccessfulDelete", "Deleted", &pod.object);
+            step.record_pod_event(
+                (self.daemon_set.kind, &self.daemon_set.object),
+                "SuccessfulDelete",
+                "Deleted",
+                &pod.object,
+            );
         }
     }
 
@@ -215,12 +221,12 @@ impl<'a> Reconciler<'a> {
     fn create_missing(&self, step: &mut Step) {
         let empty_nodes = self.targets.iter().filter(|target| target.is_eligible && target.pods.is_empty());
         for target in empty_nodes {
-            self.create(target, step);
+            self.create_pod(target, step);
         }
     }
 
-    fn create(&self, target: &NodePods<'_>, step: &mut Step) {
-        let namespace = self.set.object.namespace();
+    fn create_pod(&self, target: &NodePods<'_>, step: &mut Step) {
+        let namespace = self.daemon_set.object.namespace();
         if !step.has_capacity() || step.admission.is_stalled || !self.cx.is_namespace_active(namespace) {
             return;
         }
@@ -238,18 +244,23 @@ impl<'a> Reconciler<'a> {
             .required_during_scheduling_ignored_during_execution()
             .set_json(selector);
 
-        let prefix = format!("{}-", self.set.object.name());
-        let new = template::generated_pod(self.cx, self.set, edit.view(), &prefix);
-        let Some(new) = crate::admission::admit(self.cx, self.set, new, step) else { return };
+        let prefix = format!("{}-", self.daemon_set.object.name());
+        let new = template::generated_pod(self.cx, self.daemon_set, edit.view(), &prefix);
+        let Some(new) = crate::admission::admit(self.cx, self.daemon_set, new, step) else { return };
 
-        step.record_pod((self.set.kind, &self.set.object), "SuccessfulCreate", "Created", &new.object);
+        step.record_pod_event(
+            (self.daemon_set.kind, &self.daemon_set.object),
+            "SuccessfulCreate",
+            "Created",
+            &new.object,
+        );
         step.read_namespace(namespace);
         step.put(new.key, new.kind, new.object);
     }
 
     /// Replaces pods of older revisions. Nodes that currently accept no new pod are skipped.
-    fn update(&self, step: &mut Step) {
-        let strategy = DaemonSet::of(&self.set.object).spec().update_strategy();
+    fn roll_out(&self, step: &mut Step) {
+        let strategy = DaemonSet::of(&self.daemon_set.object).spec().update_strategy();
         if strategy.type_() == StrategyType::OnDelete {
             return;
         }
@@ -268,7 +279,7 @@ impl<'a> Reconciler<'a> {
 
         let active_pod = |target: &NodePods<'a>, is_new: bool| {
             let mut pods = target.pods.iter().filter(|pod| pod.2.is_active());
-            pods.find(|pod| self.is_new(pod) == is_new).copied()
+            pods.find(|pod| self.has_current_revision(pod) == is_new).copied()
         };
         let states: Vec<NodeState> = eligible
             .iter()
@@ -278,10 +289,10 @@ impl<'a> Reconciler<'a> {
             })
             .collect();
 
-        for (index, action) in rolling::next(&states, bounds) {
+        for (index, action) in rolling::next_actions(&states, bounds) {
             match (action, active_pod(eligible[index], false)) {
-                (Action::CreateNew, _) => self.create(eligible[index], step),
-                (Action::DeleteOld, Some(old)) => self.remove(&old, DeletionCause::Rollout, step),
+                (Action::CreateNew, _) => self.create_pod(eligible[index], step),
+                (Action::DeleteOld, Some(old)) => self.remove_pod(&old, DeletionCause::Rollout, step),
                 (Action::DeleteOld, None) => {}
             }
         }
@@ -293,9 +304,10 @@ impl<'a> Reconciler<'a> {
 
     /// The effective `minReadySeconds`, which has a lower bound for new pods during an update.
     fn min_ready_seconds(&self, pod: &PodRef<'_>) -> i64 {
-        let is_updating = self.is_new(pod) && self.pods().any(|pod| !self.is_new(pod));
+        let is_updating =
+            self.has_current_revision(pod) && self.pods().any(|pod| !self.has_current_revision(pod));
         let floor = if is_updating { MIN_READY_SECONDS } else { 0 };
-        DaemonSet::of(&self.set.object).spec().min_ready_seconds().max(floor)
+        DaemonSet::of(&self.daemon_set.object).spec().min_ready_seconds().max(floor)
     }
 
     fn available_from(&self, pod: &PodRef<'_>) -> Option<Timestamp> {
@@ -331,9 +343,9 @@ impl<'a> Reconciler<'a> {
         status.number_ready().set(count(&eligible, &|pod| self.is_ready(pod)));
         status
             .updated_number_scheduled()
-            .set_or_omit(count(&eligible, &|pod| pod.2.is_active() && self.is_new(pod)));
+            .set_or_omit(count(&eligible, &|pod| pod.2.is_active() && self.has_current_revision(pod)));
         status.number_available().set_or_omit(available);
         status.number_unavailable().set_or_omit(eligible.len() as i64 - available);
-        status.observed_generation().set(self.set.object.generation());
+        status.observed_generation().set(self.daemon_set.object.generation());
     }
 }

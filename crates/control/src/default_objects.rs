@@ -22,7 +22,7 @@ pub fn is_default_object(kind: &Kind, name: &str) -> bool {
 }
 
 /// Creates the missing default objects of an active namespace.
-pub fn of_namespace(cx: &Context<'_>, namespace: &str) -> Step {
+pub fn create_in_namespace(cx: &Context<'_>, namespace: &str) -> Step {
     let mut step = Step::default();
     let data = json!({"ca.crt": cx.ca_certificate});
     for (kind, name) in NAMESPACE_OBJECTS {
@@ -71,7 +71,7 @@ fn dns_service(cx: &Context<'_>) -> Value {
 }
 
 /// Creates the missing priority classes.
-pub fn classes(cx: &Context<'_>) -> Step {
+pub fn create_priority_classes(cx: &Context<'_>) -> Step {
     let mut step = Step::default();
     for (name, value, description) in api::priority::SYSTEM_CLASSES {
         if cx.cached(&ObjectKey::new(PriorityClass::KIND, "", name)).is_none() {
@@ -84,7 +84,7 @@ pub fn classes(cx: &Context<'_>) -> Step {
 }
 
 /// Creates the object for the default network.
-pub fn network(cx: &Context<'_>) -> Step {
+pub fn create_default_network(cx: &Context<'_>) -> Step {
     let mut step = Step::default();
     let Network { name, cidr, vni, block_size, .. } = cx.network.default_network();
     if cx.cached(&ObjectKey::new(typed::Network::KIND, "", &name)).is_none() {

@@ -1,9 +1,9 @@
 //! CustomResourceDefinitions: accepts names that have become free, and deletes a terminating definition after its objects.
 //!
-//! The cache holds only summaries of definitions and custom objects. [`complete`] turns a write to one into a write of
+//! The cache holds only summaries of definitions and custom objects. [`expand_summaries`] turns a write to one into a write of
 //! the whole object.
 
-use api::definitions::{self, CLEANUP, status, summary};
+use api::definitions::{self, CLEANUP_FINALIZER, status, summary};
 use api::kinds::Kind;
 use api::typed::CustomResourceDefinition;
 use api::{Object, keys};
@@ -37,7 +37,7 @@ pub fn read(kind: &Kind, stored: &[u8]) -> Option<Object> {
 
 /// Replaces the summaries that a step writes with whole objects. If they outgrow the step, its remaining writes are
 /// planned again: a step with several summaries only removes owner references, each independently.
-pub fn complete(step: &mut Step, view: &View) {
+pub fn expand_summaries(step: &mut Step, view: &View) {
     let is_partial = |(kind, object): &(&Kind, Object)| is_summarized(kind) && summary::is_summary(object);
     if !step.writes.iter().any(|(_, write)| write.object.as_ref().is_some_and(is_partial)) {
         return;
@@ -74,11 +74,11 @@ pub fn parse_key(cache: &Cache, bytes: &[u8]) -> Option<(ObjectKey, &'static Kin
         let text = std::str::from_utf8(bytes).ok()?;
         let (group, plural) = keys::resource(text)?;
         let kind = cache.custom_kind(&definitions::key(group, plural))?;
-        Some((ObjectKey::stored(text), kind))
+        Some((ObjectKey::from_store_key(text), kind))
     })
 }
 
-fn group_of<'a>(
+fn definitions_in_group<'a>(
     cache: &'a Cache,
     definition: &'a Object,
 ) -> impl Iterator<Item = (&'a ObjectKey, &'a Cached)> {
@@ -91,9 +91,11 @@ fn group_of<'a>(
 /// Queues the definitions that a change of this object affects.
 pub fn on_change(cache: &Cache, changed: &Cached, queue: &mut Queue) {
     if changed.kind == CustomResourceDefinition::KIND {
-        queue.extend(group_of(cache, &changed.object).map(|(key, _)| Work::Definition(key.clone())));
+        queue.extend(
+            definitions_in_group(cache, &changed.object).map(|(key, _)| Work::Definition(key.clone())),
+        );
     } else if changed.kind.is_custom() || changed.kind.group == definitions::CERT_MANAGER {
-        let key = ObjectKey::stored(&definitions::key(changed.kind.group, changed.kind.plural));
+        let key = ObjectKey::from_store_key(&definitions::key(changed.kind.group, changed.kind.plural));
         if cache.get(&key).is_some_and(|definition| definition.object.is_deleting()) {
             queue.extend([Work::Definition(key)]);
         }
@@ -105,7 +107,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
     let mut step = Step::default();
     if !cached.object.is_deleting() {
         let group: Vec<&Object> =
-            group_of(cx.cache, &cached.object).map(|(_, other)| &other.object).collect();
+            definitions_in_group(cx.cache, &cached.object).map(|(_, other)| &other.object).collect();
         let mut object = cached.object.clone();
         status::accept_names(&mut object, &group, &cx.time());
         step.put_changed(key, cached, object);
@@ -113,13 +115,13 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
     }
 
     // A definition that was never established has not taken over the built-in kind's objects.
-    let is_established = status::is_true(&cached.object, status::ESTABLISHED);
+    let is_established = status::is_condition_true(&cached.object, status::ESTABLISHED);
     let kind = cx
         .cache
         .custom_kind(key.as_str())
         .filter(|kind| is_established || kind.group != definitions::CERT_MANAGER);
 
-    let waits_for_finalizers = cached.object.finalizers().contains(&CLEANUP);
+    let waits_for_finalizers = cached.object.finalizers().contains(&CLEANUP_FINALIZER);
     let mut objects = kind.into_iter().flat_map(|kind| cx.cache.of_kind(kind)).peekable();
     if objects.peek().is_some() {
         let objects_to_delete =
@@ -129,7 +131,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
             if waits_for_finalizers {
                 removal::remove(cx, key, instance, &mut step)
             } else {
-                removal::finish(key, instance, &mut step)
+                removal::delete_now(key, instance, &mut step)
             }
 
             step
@@ -140,10 +142,10 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
 
     if kind.is_some_and(|kind| has_garbage(cx, kind)) {
         step.wake = cx.now.wall.checked_add(SignedDuration::from_secs(1)).ok();
-    } else if cached.object.finalizers().iter().all(|name| *name == CLEANUP) {
+    } else if cached.object.finalizers().iter().all(|name| *name == CLEANUP_FINALIZER) {
         step.delete(key.clone());
     } else {
-        step.put_changed(key, cached, garbage::without_finalizer(&cached.object, CLEANUP));
+        step.put_changed(key, cached, garbage::without_finalizer(&cached.object, CLEANUP_FINALIZER));
     }
 
     vec![step]
@@ -152,7 +154,8 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
 /// Whether dependents of this kind are still to be collected. Without the definition, their owners would not count as gone.
 fn has_garbage(cx: &Context<'_>, kind: &Kind) -> bool {
     let names_kind =
-        |object: &Object| object.meta().owner_references().any(|owner| garbage::is_of(owner, kind));
-    let mut dependents = cx.cache.all().map(|(_, cached)| &cached.object).filter(|object| names_kind(object));
+        |object: &Object| object.meta().owner_references().any(|owner| garbage::refers_to_kind(owner, kind));
+    let mut dependents =
+        cx.cache.all_objects().map(|(_, cached)| &cached.object).filter(|object| names_kind(object));
     dependents.any(|object| !object.is_deleting() && garbage::is_collectable(cx, object))
 }

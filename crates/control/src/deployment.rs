@@ -18,7 +18,7 @@ use super::step::{Context, Step};
 use super::{queue, removal, template};
 pub use rolling::Bounds;
 
-const HASH: &str = "pod-template-hash";
+const HASH_LABEL: &str = "pod-template-hash";
 const REVISION: &str = "deployment.kubernetes.io/revision";
 /// The prefix of annotations that are not copied from a Deployment to its ReplicaSets.
 const CONTROLLER_PREFIX: &str = "deployment.kubernetes.io/";
@@ -27,7 +27,7 @@ const CONTROLLER_PREFIX: &str = "deployment.kubernetes.io/";
 struct Set {
     key: ObjectKey,
     /// `None` for a new one.
-    before: Option<Object>,
+    stored_object: Option<Object>,
     object: Object,
     pod_counts: PodCounts,
     is_pruned: bool,
@@ -46,7 +46,7 @@ impl Set {
 
     fn change_spec(&mut self, change: impl FnOnce(Edit<'_, ReplicaSetSpec<'_>>)) {
         change(ReplicaSet::edit(&mut self.object).spec());
-        let generation = self.before.as_ref().map(|old| old.generation() + 1);
+        let generation = self.stored_object.as_ref().map(|old| old.generation() + 1);
         self.object.edit_meta().generation().set_if_present(generation);
     }
 
@@ -64,7 +64,7 @@ struct Rollout<'a> {
     sets: Vec<Set>,
     /// The index of the set with the current template.
     current: Option<usize>,
-    created: bool,
+    has_created_set: bool,
     /// The minimum seconds that new pods must be ready during an update.
     min_ready_floor: i64,
 }
@@ -76,13 +76,13 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     if !cached.object.is_deleting() {
         rollout.choose_current(&mut step);
-        rollback::track(&mut rollout);
+        rollback::mark_target(&mut rollout);
         rolling::scale(&mut rollout);
         rollout.prune_history();
     }
 
     status::write(&mut rollout, &mut step);
-    rollback::act(&mut rollout, &mut step);
+    rollback::roll_back_if_failed(&mut rollout, &mut step);
     rollout.into_step(key, step)
 }
 
@@ -94,7 +94,7 @@ impl<'a> Rollout<'a> {
             object: cached.object.clone(),
             sets: Vec::new(),
             current: None,
-            created: false,
+            has_created_set: false,
             min_ready_floor: 0,
         };
 
@@ -130,7 +130,13 @@ impl<'a> Rollout<'a> {
         };
 
         let pod_counts = count_pods(self.cx, set.object.uid(), seconds);
-        Set { key: key.clone(), before: Some(set.object.clone()), object, pod_counts, is_pruned: false }
+        Set {
+            key: key.clone(),
+            stored_object: Some(set.object.clone()),
+            object,
+            pod_counts,
+            is_pruned: false,
+        }
     }
 
     /// Adopts matching ReplicaSets that have no controller.
@@ -192,26 +198,26 @@ impl<'a> Rollout<'a> {
 
         let mut edit = ReplicaSet::edit(&mut set);
         edit.spec().min_ready_seconds().set_if_present(spec.min_ready_seconds());
-        edit.spec().selector().match_labels().key(HASH).set(&hash);
-        edit.spec().template().metadata().labels().key(HASH).set(&hash);
+        edit.spec().selector().match_labels().key(HASH_LABEL).set(&hash);
+        edit.spec().template().metadata().labels().key(HASH_LABEL).set(&hash);
         edit.metadata().labels().set(spec.template().metadata().labels());
-        set.set_label(HASH, &hash);
+        set.set_label(HASH_LABEL, &hash);
 
         let new_set = template::complete(self.cx, ReplicaSet::KIND, self.object.namespace(), set);
         if !crate::admission::charge(self.cx, new_set.kind, &new_set.object, step) {
-            return crate::admission::report(self.cached, "FailedCreate", step);
+            return crate::admission::report_refusal(self.cached, "FailedCreate", step);
         }
 
         self.sets.push(Set {
             key: new_set.key,
-            before: None,
+            stored_object: None,
             object: new_set.object,
             pod_counts: PodCounts::default(),
             is_pruned: false,
         });
 
         self.current = Some(self.sets.len() - 1);
-        self.created = true;
+        self.has_created_set = true;
     }
 
     /// The name and hash for a new set. The collision count is raised until the name is unused.
@@ -273,7 +279,7 @@ impl<'a> Rollout<'a> {
         }
 
         for set in self.sets {
-            match &set.before {
+            match &set.stored_object {
                 Some(_) if !step.has_capacity() => step.read(set.key),
                 Some(before) if set.is_pruned => {
                     let revision = self.cx.cached(&set.key).map(|cached| cached.revision).unwrap_or_default();
@@ -296,7 +302,7 @@ impl<'a> Rollout<'a> {
             }
         }
 
-        if self.created {
+        if self.has_created_set {
             step.read_namespace(self.cached.object.namespace());
         }
         if self.object == self.cached.object && !step.writes.is_empty() {
@@ -328,6 +334,6 @@ pub fn has_template_of(set: &Object, deployment: &Object) -> bool {
 /// The template without the hash label that a ReplicaSet adds.
 fn template_without_hash(object: &Object) -> Value {
     let mut template = Workload::of(object).spec().template().json().clone();
-    PodTemplateSpec::edit_json(&mut template).metadata().labels().key(HASH).remove();
+    PodTemplateSpec::edit_json(&mut template).metadata().labels().key(HASH_LABEL).remove();
     template
 }

@@ -23,7 +23,7 @@ struct Counts {
     healthy: i64,
     expected: Result<Expected, String>,
     /// The number of disruptions that the budget allows.
-    allowed: i64,
+    allowed_disruptions: i64,
 }
 
 /// Reconciles a budget's status with its pods.
@@ -32,7 +32,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let Some(budget) = cx.cached(key).filter(|budget| !budget.object.is_deleting()) else { return step };
 
     let pods = pods(cx, budget);
-    let Counts { healthy, expected, allowed } = count(cx, budget, &pods);
+    let Counts { healthy, expected, allowed_disruptions: allowed } = count(cx, budget, &pods);
 
     let mut object = budget.object.clone();
     let mut edit = PodDisruptionBudget::edit(&mut object);
@@ -64,8 +64,8 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 }
 
 /// The disruptions that a budget allows now. Its status may lag behind.
-pub fn allowed(cx: &Context<'_>, budget: &Cached) -> i64 {
-    count(cx, budget, &pods(cx, budget)).allowed
+pub fn allowed_disruptions(cx: &Context<'_>, budget: &Cached) -> i64 {
+    count(cx, budget, &pods(cx, budget)).allowed_disruptions
 }
 
 fn count(cx: &Context<'_>, budget: &Cached, pods: &[&Cached]) -> Counts {
@@ -77,7 +77,7 @@ fn count(cx: &Context<'_>, budget: &Cached, pods: &[&Cached]) -> Counts {
         _ => 0,
     };
 
-    Counts { healthy, expected, allowed }
+    Counts { healthy, expected, allowed_disruptions: allowed }
 }
 
 fn pods<'a>(cx: &Context<'a>, budget: &Cached) -> Vec<&'a Cached> {

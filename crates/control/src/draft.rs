@@ -14,13 +14,13 @@ use super::step::{EventRecord, MIN_OP_SIZE, Step};
 
 /// The maximum size of a transaction, unless a single group is larger. All sizes are bytes of a command, as [`super::step`]
 /// estimates them.
-const MAX_BATCH: usize = 512 << 10;
+const MAX_BATCH_BYTES: usize = 512 << 10;
 /// A planning round stops at this size, and continues when some of it has been applied.
-const MAX_ROUND: usize = 512 << 10;
+const MAX_ROUND_BYTES: usize = 512 << 10;
 /// The maximum size in flight, over all rounds.
-const MAX_IN_FLIGHT: usize = 2 * MAX_ROUND;
+const MAX_IN_FLIGHT_BYTES: usize = 2 * MAX_ROUND_BYTES;
 /// The maximum size of a store command, without its frame.
-const MAX_COMMAND: usize = (4 << 20) - (4 << 10);
+const MAX_COMMAND_BYTES: usize = (4 << 20) - (4 << 10);
 
 /// A transaction to propose, and the events to record once it has been applied.
 #[derive(Debug)]
@@ -118,13 +118,13 @@ impl Draft {
     }
 
     pub fn is_full(&self) -> bool {
-        self.size >= MAX_ROUND || self.size + self.in_flight_size >= MAX_IN_FLIGHT
+        self.size >= MAX_ROUND_BYTES || self.size + self.in_flight_size >= MAX_IN_FLIGHT_BYTES
     }
 
     /// Whether the draft still fits into one store command with this step. A step that is too large by itself is left for the
     /// store to reject.
     pub fn has_capacity(&self, step: &Step) -> bool {
-        self.size == 0 || self.size + step.size() <= MAX_COMMAND
+        self.size == 0 || self.size + step.size() <= MAX_COMMAND_BYTES
     }
 
     /// Whether a step creates an object that this draft deletes. It must wait: in one transaction, the two writes would look like
@@ -137,7 +137,7 @@ impl Draft {
     }
 
     /// Whether a step deletes a Job that this draft updates. It must wait, or watchers would never see the Job's result.
-    pub fn hides_result(&self, step: &Step, cache: &Cache) -> bool {
+    pub fn hides_job_result(&self, step: &Step, cache: &Cache) -> bool {
         let mut deletions = step.writes.iter().filter(|(_, write)| write.object.is_none());
         deletions.any(|(key, _)| {
             self.group_by_key.contains_key(key)
@@ -147,7 +147,7 @@ impl Draft {
 
     /// Adds a step, before it is applied to the cache. It joins the groups that wrote the keys that it writes or reads.
     pub fn add(&mut self, step: &mut Step, cache: &Cache) {
-        let id = self.join(step);
+        let id = self.merge_groups_for(step);
         let group = self.groups.entry(id).or_default();
 
         for (key, write) in &step.writes {
@@ -172,7 +172,7 @@ impl Draft {
     }
 
     /// The group for a step. All groups that the step touches are merged into the largest one.
-    fn join(&mut self, step: &Step) -> usize {
+    fn merge_groups_for(&mut self, step: &Step) -> usize {
         let touched_keys = step.writes.iter().map(|(key, _)| key).chain(&step.reads);
         let mut group_ids: BTreeSet<usize> =
             touched_keys.filter_map(|key| self.group_by_key.get(key).copied()).collect();
@@ -204,7 +204,7 @@ impl Draft {
 
             size += group.size();
             match batches.last_mut() {
-                Some(last) if !isolate && size <= MAX_BATCH => last.merge(group),
+                Some(last) if !isolate && size <= MAX_BATCH_BYTES => last.merge(group),
                 _ => {
                     size = group.size();
                     batches.push(group);
@@ -248,7 +248,7 @@ impl InFlight {
     }
 
     /// The ID of the most recent batch.
-    pub fn newest(&self) -> u64 {
+    pub fn last_batch_id(&self) -> u64 {
         self.last_id
     }
 

@@ -79,7 +79,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
                 object.set_label(SERVICE, service.object.name());
                 step.put_changed(key, slice, object)
             }
-            None => create(cx, service, ports, endpoints, &mut step),
+            None => create_slice(cx, service, ports, endpoints, &mut step),
         }
     }
 
@@ -164,7 +164,7 @@ fn assign_slices(
         desired_slices.push(DesiredSlice { slice: Some(slice), ports: group.ports.clone(), endpoints });
     }
 
-    merge(&mut desired_slices);
+    merge_small_slices(&mut desired_slices);
 
     // Fill the existing slices with new endpoints.
     for desired in &mut desired_slices {
@@ -201,7 +201,7 @@ fn assign_slices(
 }
 
 /// Merges slices as long as the result is at most half full.
-fn merge(desired_slices: &mut [DesiredSlice<'_>]) {
+fn merge_small_slices(desired_slices: &mut [DesiredSlice<'_>]) {
     desired_slices.sort_by_key(|desired| std::cmp::Reverse(desired.endpoints.len()));
 
     for last in (1..desired_slices.len()).rev() {
@@ -278,7 +278,13 @@ pub fn with_endpoints(slice: &Cached, ports: Vec<Value>, endpoints: Vec<Value>) 
     object
 }
 
-fn create(cx: &Context<'_>, service: &Cached, ports: Vec<Value>, endpoints: Vec<Value>, step: &mut Step) {
+fn create_slice(
+    cx: &Context<'_>,
+    service: &Cached,
+    ports: Vec<Value>,
+    endpoints: Vec<Value>,
+    step: &mut Step,
+) {
     let kind = EndpointSlice::KIND;
     let name = service.object.name();
     let namespace = service.object.namespace();

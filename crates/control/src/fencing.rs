@@ -52,16 +52,16 @@ impl Record {
         serde_json::to_string(&self.0).unwrap_or_default()
     }
 
-    fn entry(pod: &Object) -> String {
+    fn entry_key(pod: &Object) -> String {
         format!("{}/{}/{}", pod.namespace(), pod.name(), pod.uid())
     }
 
     pub(crate) fn contains(&self, pod: &Object) -> bool {
-        self.0.contains_key(&Record::entry(pod))
+        self.0.contains_key(&Record::entry_key(pod))
     }
 
     pub(crate) fn lease(&self, pod: &Object) -> Option<u64> {
-        self.0.get(&Record::entry(pod)).copied().flatten()
+        self.0.get(&Record::entry_key(pod)).copied().flatten()
     }
 
     /// The UID and the lease of each pod.

@@ -36,8 +36,8 @@ pub struct Forecaster {
     view: View,
     now: Now,
     /// The number of ready replicas.
-    ready: BTreeMap<Workload, usize>,
-    terminating: Vec<ObjectKey>,
+    ready_replicas: BTreeMap<Workload, usize>,
+    terminating_pods: Vec<ObjectKey>,
 }
 
 impl Forecaster {
@@ -74,7 +74,7 @@ impl Forecaster {
             }
         }
 
-        Forecaster { control, view, now, ready, terminating }
+        Forecaster { control, view, now, ready_replicas: ready, terminating_pods: terminating }
     }
 
     /// Completes a forecast that has its node, its quorum and its data.
@@ -89,7 +89,7 @@ impl Forecaster {
         }
 
         let outcome = if partial.quorum.holds {
-            simulation::run(&mut self.control, &self.view, self.now, &partial.node, &self.terminating)
+            simulation::run(&mut self.control, &self.view, self.now, &partial.node, &self.terminating_pods)
         } else {
             self.without_quorum(&partial.node)
         };
@@ -137,7 +137,7 @@ impl Forecaster {
         let mut affected_workloads: BTreeMap<Workload, WorkloadForecast> = BTreeMap::new();
         for pod in on_node.map(|(_, pod, _)| &pod.object).chain(displaced.map(|(pod, _)| pod)) {
             let forecast = affected_workloads.entry(workload(cache, pod)).or_insert_with_key(|workload| {
-                let ready = self.ready.get(workload).copied().unwrap_or(0);
+                let ready = self.ready_replicas.get(workload).copied().unwrap_or(0);
                 let Workload { namespace, kind, name } = workload.clone();
                 WorkloadForecast { kind, namespace, name, ready, surviving: ready, ..Default::default() }
             });

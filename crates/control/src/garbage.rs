@@ -68,7 +68,7 @@ fn forget_absent_owners(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step
         released_object.edit_meta().owner_references().retain(|reference| reference.uid() != owner.uid());
 
         // The owner's deletion may only be planned so far.
-        if let Some(kind) = cx.cache.kinds().find(|kind| is_of(owner, kind))
+        if let Some(kind) = cx.cache.kinds().find(|kind| refers_to_kind(owner, kind))
             && owner.name().len() <= MAX_NAME_BYTES
         {
             step.read(ObjectKey::new(kind, object.namespace(), owner.name()));
@@ -138,7 +138,9 @@ fn is_deadlocked(cx: &Context<'_>, start: &Cached) -> bool {
     let mut visited_uids = BTreeSet::new();
     let mut stack = vec![start.object.uid()];
     while let Some(uid) = stack.pop() {
-        for (_, dependent) in cx.cache.dependents(uid).filter(|(_, cached)| blocks(&cached.object, uid)) {
+        for (_, dependent) in
+            cx.cache.dependents(uid).filter(|(_, cached)| blocks_deletion_of(&cached.object, uid))
+        {
             if !is_deleting_dependents(&dependent.object) {
                 return false;
             }
@@ -153,7 +155,7 @@ fn is_deadlocked(cx: &Context<'_>, start: &Cached) -> bool {
 
 fn is_blocked(cx: &Context<'_>, owner: &Cached) -> bool {
     let uid = owner.object.uid();
-    cx.cache.dependents(uid).any(|(_, dependent)| blocks(&dependent.object, uid))
+    cx.cache.dependents(uid).any(|(_, dependent)| blocks_deletion_of(&dependent.object, uid))
 }
 
 /// Whether every owner is gone or is being deleted in the foreground.
@@ -165,12 +167,12 @@ pub fn is_collectable(cx: &Context<'_>, object: &Object) -> bool {
 fn is_live_owner(cx: &Context<'_>, owner: OwnerReference<'_>) -> bool {
     match cx.cache.by_uid(&Uid::new(owner.uid())) {
         Some((_, cached)) => !is_deleting_dependents(&cached.object),
-        None => !cx.cache.kinds().any(|kind| is_of(owner, kind) && queue::is_cached(kind)),
+        None => !cx.cache.kinds().any(|kind| refers_to_kind(owner, kind) && queue::is_cached(kind)),
     }
 }
 
 /// Whether a reference names this kind, in any version.
-pub fn is_of(owner: OwnerReference<'_>, kind: &Kind) -> bool {
+pub fn refers_to_kind(owner: OwnerReference<'_>, kind: &Kind) -> bool {
     owner.is(kind) && !owner.api_version().is_empty()
 }
 
@@ -189,7 +191,7 @@ fn release_dependents(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: 
     }
 }
 
-fn blocks(dependent: &Object, owner: &str) -> bool {
+fn blocks_deletion_of(dependent: &Object, owner: &str) -> bool {
     dependent
         .meta()
         .owner_references()
@@ -215,7 +217,7 @@ pub fn remove_finalizer(key: &ObjectKey, cached: &Cached, finalizer: &str, step:
     let is_deleted_elsewhere =
         removal::has_content(cached.kind) || cached.pod.as_ref().is_some_and(|pod| !pod.node.is_empty());
     if object.finalizers().is_empty() && !is_deleted_elsewhere {
-        return removal::finish(key, cached, step);
+        return removal::delete_now(key, cached, step);
     }
 
     step.put(key.clone(), cached.kind, object);

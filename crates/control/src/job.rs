@@ -58,9 +58,9 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         delete_active(cx, &mut pods, usize::MAX, CountAs::Uncounted, DeletionCause::JobEnded, &mut step);
         delete_after_ttl(cx, key, job, &mut step);
     } else if is_live {
-        tracking::start(cx, &mut object);
+        tracking::enable_incremental_counts(cx, &mut object);
         update_start_time(cx, &mut object);
-        rejection = advance(cx, job, &mut object, &mut pods, &mut step);
+        rejection = reconcile_pods(cx, job, &mut object, &mut pods, &mut step);
     }
 
     if step.writes.iter().any(|(written, _)| written == key) {
@@ -124,7 +124,7 @@ fn is_suspended(job: &Object) -> bool {
 }
 
 /// Creates and deletes pods. Returns why Pod Security rejects those that are missing.
-fn advance(
+fn reconcile_pods(
     cx: &Context<'_>,
     job: &Cached,
     object: &mut Object,
@@ -162,7 +162,7 @@ fn advance(
     };
     match missing_count {
         1.. if let Some(rejection) = template_rejection(cx, job) => return Some(rejection),
-        1.. => create(cx, job, pods, missing_count, step),
+        1.. => create_pods(cx, job, pods, missing_count, step),
         0 => {}
         _ => {
             pods.active.sort_by_key(|(key, _, pod)| (pod.is_ready(), (*key).clone()));
@@ -184,8 +184,9 @@ fn desired_active(job: &Object, pods: &Pods<'_>) -> i64 {
     }
 }
 
-fn create(cx: &Context<'_>, job: &Cached, pods: &Pods<'_>, missing: i64, step: &mut Step) {
-    let is_per_index = pods.progress.as_ref().is_some_and(|progress| progress.limit.is_some());
+fn create_pods(cx: &Context<'_>, job: &Cached, pods: &Pods<'_>, missing: i64, step: &mut Step) {
+    let is_per_index =
+        pods.progress.as_ref().is_some_and(|progress| progress.backoff_limit_per_index.is_some());
     if !is_per_index && !is_backoff_over(cx, pods.last_failure, pods.consecutive_failures, step) {
         return;
     }
@@ -197,7 +198,7 @@ fn create(cx: &Context<'_>, job: &Cached, pods: &Pods<'_>, missing: i64, step: &
     let allowance = unscheduled_allowance(cx, job.object.uid());
 
     let limit = usize::try_from(missing.min(allowance)).unwrap_or(0);
-    for index in pods.next(limit) {
+    for index in pods.pods_to_create(limit) {
         if !index.is_none_or(|index| is_index_backoff_over(cx, pods, index, step)) {
             continue;
         }
@@ -207,10 +208,10 @@ fn create(cx: &Context<'_>, job: &Cached, pods: &Pods<'_>, missing: i64, step: &
             return;
         }
 
-        tracking::track(cx, &mut pod.object);
+        tracking::add_finalizer(cx, &mut pod.object);
         let Some(pod) = admission::admit(cx, job, pod, step) else { continue };
 
-        step.record_pod((job.kind, &job.object), "SuccessfulCreate", "Created", &pod.object);
+        step.record_pod_event((job.kind, &job.object), "SuccessfulCreate", "Created", &pod.object);
         step.put(pod.key, pod.kind, pod.object);
     }
 
@@ -228,7 +229,7 @@ fn new_pod(cx: &Context<'_>, job: &Cached, pods: &Pods<'_>, index: Option<i64>) 
 
 /// With `backoffLimitPerIndex`, each index has its own backoff.
 fn is_index_backoff_over(cx: &Context<'_>, pods: &Pods<'_>, index: i64, step: &mut Step) -> bool {
-    let progress = pods.progress.as_ref().filter(|progress| progress.limit.is_some());
+    let progress = pods.progress.as_ref().filter(|progress| progress.backoff_limit_per_index.is_some());
     let failures = progress.and_then(|progress| progress.failures.get(&index));
     failures.is_none_or(|failures| {
         let count = u32::try_from(failures.counted + failures.ignored).unwrap_or(u32::MAX);

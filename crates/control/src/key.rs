@@ -8,7 +8,7 @@ use api::keys;
 use api::kinds::Kind;
 
 /// The prefix of the member records. A node's name follows it.
-pub const MEMBERS: &str = "m/";
+pub const MEMBER_PREFIX: &str = "m/";
 
 /// The store's key of one object. Cheap to clone; ordered like the store.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,7 +23,7 @@ impl ObjectKey {
         ObjectKey(keys::object(kind, namespace, name).into())
     }
 
-    pub fn stored(key: &str) -> ObjectKey {
+    pub fn from_store_key(key: &str) -> ObjectKey {
         ObjectKey(key.into())
     }
 

@@ -100,7 +100,7 @@ pub struct Control {
     cache: Cache,
     work_queue: WorkQueue,
     /// Work that waits for a write in flight.
-    blocked: Queue,
+    blocked_work: Queue,
     /// Deadlines in monotonic milliseconds.
     timers: BTreeSet<(u64, Work)>,
     /// The offset of the wall clock from the monotonic clock when the timers were set.
@@ -139,7 +139,7 @@ impl Control {
         let mut control = Control {
             cache: Cache::default(),
             work_queue: WorkQueue::default(),
-            blocked: Queue::new(),
+            blocked_work: Queue::new(),
             timers: BTreeSet::new(),
             clock_offset: 0,
             pending_writes: InFlight::default(),
@@ -176,7 +176,7 @@ impl Control {
 
     fn queue_all(&mut self) {
         self.work_queue.queue.insert(Work::Rebalance);
-        for (key, cached) in self.cache.all() {
+        for (key, cached) in self.cache.all_objects() {
             queue::on_change(&self.cache, key, None, Some(cached), &mut self.work_queue.queue);
             definitions::on_change(&self.cache, cached, &mut self.work_queue.queue);
         }
@@ -190,8 +190,8 @@ impl Control {
         }
         self.work_queue.queue.extend(quota::affected_by(&self.cache, change).map(Work::Quota));
 
-        if change.key().starts_with(key::MEMBERS.as_bytes()) {
-            self.work_queue.queue.extend(queue::on_member(&self.cache));
+        if change.key().starts_with(key::MEMBER_PREFIX.as_bytes()) {
+            self.work_queue.queue.extend(queue::on_membership_change(&self.cache));
             queue::on_unreachable_nodes(&self.cache, &mut self.work_queue.queue);
         }
 
@@ -238,7 +238,7 @@ impl Control {
             *write_count += u32::from(steps.iter().any(|step| step.requeue || !step.writes.is_empty()));
 
             for mut step in steps {
-                definitions::complete(&mut step, view);
+                definitions::expand_summaries(&mut step, view);
                 if draft.is_full() || !draft.has_capacity(&step) {
                     self.work_queue.queue.insert(work);
                     break 'round;
@@ -249,7 +249,7 @@ impl Control {
 
         let batches = self.pending_writes.submit(draft);
         if has_run_throttled {
-            self.work_queue.submitted(now.millis, self.pending_writes.newest());
+            self.work_queue.record_submission(now.millis, self.pending_writes.last_batch_id());
         }
 
         batches
@@ -309,7 +309,7 @@ impl Control {
     }
 
     fn reconcile(&self, view: &View, now: Now, work: &Work) -> Vec<Step> {
-        let cx = Context { tickets: self.admissions.of(work), ..self.context(view, now) };
+        let cx = Context { tickets: self.admissions.tickets_of(work), ..self.context(view, now) };
         match work {
             Work::Quota(namespace) => quota::reconcile(&cx, namespace),
             Work::Node(name) => nodes::reconcile(&cx, name, replacement::permits_eviction),
@@ -321,8 +321,8 @@ impl Control {
             Work::Job(key) => vec![job::reconcile(&cx, key)],
             Work::Classes => vec![
                 volumes::class::reconcile(&cx),
-                default_objects::classes(&cx),
-                default_objects::network(&cx),
+                default_objects::create_priority_classes(&cx),
+                default_objects::create_default_network(&cx),
             ],
             Work::Ingresses => ingresses::reconcile(&cx, None),
             Work::Ingress(key) => ingresses::reconcile(&cx, Some(key)),
@@ -334,7 +334,7 @@ impl Control {
             Work::Collect(key) => {
                 let mut step = garbage::reconcile(&cx, key);
                 if let Some(cached) = cx.cached(key) {
-                    self.releases.guard(key, cached, &mut step);
+                    self.releases.guard_owner_write(key, cached, &mut step);
                     ingresses::guard_class_removal(&cx, key, cached, &mut step);
                 }
                 vec![step]
@@ -342,7 +342,7 @@ impl Control {
             Work::Endpoints(key) if *key == api_service::key() => {
                 vec![api_service::reconcile(&cx, view, key), endpoints::legacy::reconcile(&cx, key)]
             }
-            Work::Endpoints(key) if api_service::is_stable(&cx, key) => {
+            Work::Endpoints(key) if api_service::is_stable_service(&cx, key) => {
                 vec![api_service::reconcile_stable(&cx, key)]
             }
             Work::Endpoints(key) => vec![
@@ -352,7 +352,7 @@ impl Control {
             ],
             Work::DisruptionBudget(key) => vec![disruption_budget::reconcile(&cx, key)],
             Work::Namespace(name) if cx.is_namespace_active(name) => {
-                vec![default_objects::of_namespace(&cx, name)]
+                vec![default_objects::create_in_namespace(&cx, name)]
             }
             Work::Namespace(name) => namespace::reconcile(&cx, view, name),
             Work::Definition(key) => definitions::reconcile(&cx, key),
@@ -364,7 +364,7 @@ impl Control {
     /// Applies a step to the cache, or defers its work item. Returns whether it was applied.
     fn apply_step(&mut self, mut step: Step, work: &Work, now: Now, draft: &mut Draft) -> bool {
         if let Some(at) = step.wake {
-            self.timers.insert((monotonic(now, at), work.clone()));
+            self.timers.insert((to_monotonic_millis(now, at), work.clone()));
         }
 
         self.work_queue.set_throttled(work, !step.has_capacity());
@@ -372,12 +372,12 @@ impl Control {
             self.work_queue.queue.insert(work.clone());
         }
 
-        ownership::record(&mut step, &self.cache, now.wall);
+        ownership::update_managed_fields(&mut step, &self.cache, now.wall);
         self.admissions.collect_notes(work, &mut step.admission);
 
         let is_blocked = self.pending_writes.conflicts_with(&step)
             || draft.recreates(&step)
-            || draft.hides_result(&step, &self.cache);
+            || draft.hides_job_result(&step, &self.cache);
         queue::delays::track(&mut self.cache, &mut self.work_queue.queue, work, &step, is_blocked);
 
         if step.writes.is_empty() && step.raw_deletes.is_empty() {
@@ -385,7 +385,7 @@ impl Control {
         }
 
         if is_blocked {
-            self.blocked.insert(work.clone());
+            self.blocked_work.insert(work.clone());
             return false;
         }
 
@@ -449,7 +449,7 @@ impl Control {
     fn reload_completed(&mut self, view: &View) {
         let keys = self.pending_writes.take_completed(view.revision());
         if !keys.is_empty() {
-            self.work_queue.queue.append(&mut self.blocked);
+            self.work_queue.queue.append(&mut self.blocked_work);
         }
 
         for (key, planned) in keys {
@@ -511,7 +511,7 @@ impl Control {
 }
 
 /// Converts a wall-clock time to the monotonic clock. The result is always in the future.
-fn monotonic(now: Now, at: Timestamp) -> u64 {
+fn to_monotonic_millis(now: Now, at: Timestamp) -> u64 {
     let delay_ms = at.as_millisecond() - now.wall.as_millisecond();
     now.millis + u64::try_from(delay_ms).unwrap_or(0).max(1)
 }

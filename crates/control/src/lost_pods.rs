@@ -15,7 +15,7 @@ pub fn may_return(cx: &Context<'_>, pod: &PodInfo) -> bool {
 }
 
 /// Reports on the pod, and for a refusal also on its owner, why the pod is kept.
-pub fn keep(cx: &Context<'_>, pod: PodRef<'_>, obstacle: Obstacle, step: &mut Step) {
+pub fn report_kept(cx: &Context<'_>, pod: PodRef<'_>, obstacle: Obstacle, step: &mut Step) {
     let why = match &obstacle {
         Obstacle::Undecided => return,
         Obstacle::Starting(why) | Obstacle::Blocked(why) => why,

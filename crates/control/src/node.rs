@@ -14,10 +14,10 @@ use crate::health::Health;
 pub struct NodeSummary {
     pub cpu_millis: i64,
     pub memory_bytes: i64,
-    pub pods: i64,
+    pub max_pods: i64,
     pub pod_cidr: Option<Ipv4Net>,
     pub health: Health,
-    pub unfit: Option<Cause>,
+    pub unfit_cause: Option<Cause>,
     has_taints: bool,
     pub is_cordoned: bool,
     pub is_deleting: bool,
@@ -31,10 +31,10 @@ impl NodeSummary {
         NodeSummary {
             cpu_millis: allocatable.quantity("cpu").map_or(0, Quantity::millis),
             memory_bytes: allocatable.quantity("memory").map_or(0, Quantity::units),
-            pods: allocatable.quantity("pods").map_or(0, Quantity::units),
+            max_pods: allocatable.quantity("pods").map_or(0, Quantity::units),
             pod_cidr: spec.pod_cidr().parse().ok(),
             health: Health::of(node),
-            unfit: Cause::of(node),
+            unfit_cause: Cause::of(node),
             has_taints: !spec.taints().is_empty(),
             is_cordoned: spec.unschedulable(),
             is_deleting: node.is_deleting(),
@@ -43,7 +43,7 @@ impl NodeSummary {
     }
 
     /// Whether it accepts, without any preference, every pod that has no node selector or affinity.
-    pub fn is_open(&self) -> bool {
+    pub fn accepts_any_pod(&self) -> bool {
         self.ready && !(self.has_taints || self.is_cordoned || self.is_deleting)
     }
 }

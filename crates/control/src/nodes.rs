@@ -20,7 +20,7 @@ use serde_json::json;
 use super::cache::{Cache, Cached, PodRef};
 use super::conditions::{self, Condition};
 use super::explanation::DeletionCause;
-use super::key::{MEMBERS, ObjectKey};
+use super::key::{MEMBER_PREFIX, ObjectKey};
 use super::pod::{PodInfo, Tolerance};
 use super::step::{Context, Step};
 use super::taints;
@@ -60,7 +60,7 @@ pub fn is_serving(cx: &Context<'_>, pod: &PodInfo) -> bool {
 
 /// Why the leader has found the node unfit, if it has.
 pub fn unfit_cause(cache: &Cache, node: &str) -> Option<Cause> {
-    cache.get(&key(node))?.node?.unfit
+    cache.get(&key(node))?.node?.unfit_cause
 }
 
 /// Whether changes do not reach the node's agent, for whatever reason.
@@ -190,7 +190,7 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
         let evictions = node.map_or_else(Vec::new, |cached| taints::evict(cx, &key(name), cached));
         // One pass must not write a pod twice. An evicted pod's change queues the node again.
         let is_evicting = evictions.iter().any(|step| !step.writes.is_empty());
-        let clearing_steps = if is_evicting { Vec::new() } else { unfit::clear(cx, name) };
+        let clearing_steps = if is_evicting { Vec::new() } else { unfit::clear_pod_conditions(cx, name) };
         return evictions.into_iter().chain(clearing_steps).collect();
     }
 
@@ -275,7 +275,7 @@ pub fn mark_unready(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, message: S
     }
 
     // A removed node's address block is reassigned, and NetworkPolicies would mistake another pod for this one.
-    if cx.view.get(format!("{MEMBERS}{}", pod.node).as_bytes()).is_none() {
+    if cx.view.get(format!("{MEMBER_PREFIX}{}", pod.node).as_bytes()).is_none() {
         Pod::edit(&mut updated).status().pod_ip().remove();
         Pod::edit(&mut updated).status().pod_ips().remove();
     }

@@ -28,7 +28,7 @@ impl Outages {
     }
 
     /// How long a node has been unreachable. The first call starts the timer.
-    pub fn millis(&self, node: &str, now: u64) -> u64 {
+    pub fn elapsed_millis(&self, node: &str, now: u64) -> u64 {
         now.saturating_sub(*self.0.borrow_mut().entry(node.into()).or_insert(now))
     }
 }

@@ -9,7 +9,7 @@ use super::definitions;
 use super::step::Step;
 
 /// Updates the writes of a step, before it is applied to the cache.
-pub fn record(step: &mut Step, cache: &Cache, now: Timestamp) {
+pub fn update_managed_fields(step: &mut Step, cache: &Cache, now: Timestamp) {
     for (key, mut write) in std::mem::take(&mut step.writes) {
         let old = cache.get(&key).map(|cached| &cached.object);
         let is_outdated = write.object.as_mut().is_some_and(|(kind, new)| match old {

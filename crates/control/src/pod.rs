@@ -62,7 +62,7 @@ pub struct PodInfo {
     pub requests: Requests,
     pub host_ports: Vec<HostPort>,
     /// Requests other than CPU and memory, such as `nvidia.com/gpu`, in whole units.
-    pub extended: Vec<(String, i64)>,
+    pub extended_requests: Vec<(String, i64)>,
     /// Its PersistentVolumeClaims, each once.
     pub claims: Vec<ObjectKey>,
     /// Pods of one group are spread over the nodes. A group is the pods of one controller, or else those with equal labels.
@@ -100,7 +100,7 @@ impl PodInfo {
             controller: pod.controller_uid().map(Uid::new),
             requests: requests(spec),
             host_ports: host_ports(spec),
-            extended: extended(spec),
+            extended_requests: extended_requests(spec),
             claims: claims(pod),
             group: group(pod),
             scheduling_class: None,
@@ -135,7 +135,7 @@ impl PodInfo {
         let rules = [spec.node_selector().json(), spec.affinity().json(), spread, spec.tolerations().json()];
         let claims: Vec<&str> = self.claims.iter().map(ObjectKey::as_str).collect();
         let network = json!([pod.namespace(), api::network::named_by(pod), spec.host_network()]);
-        let parts = json!([rules, self.host_ports, self.extended, claims, network]);
+        let parts = json!([rules, self.host_ports, self.extended_requests, claims, network]);
         let is_container = pod.annotation_is_true(api::containers::CONTAINER);
         let priority = (self.priority, spec.priority_class_name(), spec.preemption_policy(), is_container);
 
@@ -208,7 +208,7 @@ fn claims(pod: &Object) -> Vec<ObjectKey> {
     claims
 }
 
-fn extended(spec: PodSpec<'_>) -> Vec<(String, i64)> {
+fn extended_requests(spec: PodSpec<'_>) -> Vec<(String, i64)> {
     let containers = spec.containers().chain(spec.init_containers());
     let names =
         containers.flat_map(|container| container.resources().requests().iter().map(|(name, _)| name));

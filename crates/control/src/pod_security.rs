@@ -22,6 +22,10 @@ pub fn rejection(cx: &Context<'_>, namespace: &str, pod: PodTemplateSpec<'_>) ->
 }
 
 /// Like [`rejection`], before the pod exists. A pod that a webhook may change is checked later, by [`admission`].
-pub fn of_template(cx: &Context<'_>, namespace: &str, template: PodTemplateSpec<'_>) -> Option<String> {
+pub fn rejection_of_template(
+    cx: &Context<'_>,
+    namespace: &str,
+    template: PodTemplateSpec<'_>,
+) -> Option<String> {
     rejection(cx, namespace, template).filter(|_| !admission::may_mutate(cx, namespace, template))
 }

@@ -24,7 +24,7 @@ fn class_of<'a>(cache: &'a Cache, pod: &Object) -> Option<&'a Object> {
 }
 
 /// The priority by which a pod is scheduled and preempted.
-pub fn of(cx: &Context<'_>, pod: &Cached) -> i64 {
+pub fn of_pod(cx: &Context<'_>, pod: &Cached) -> i64 {
     let priority_from_class =
         || priority::value(class_of(cx.cache, &pod.object).or_else(|| default_class(cx.cache)));
     let stored_priority = pod.pod.as_ref().and_then(|pod| pod.priority);

@@ -121,7 +121,7 @@ impl WorkQueue {
     }
 
     /// Records that throttled work is in flight, in this batch or an earlier one.
-    pub fn submitted(&mut self, since: u64, batch: u64) {
+    pub fn record_submission(&mut self, since: u64, batch: u64) {
         self.throttle = Throttle::InProgress { since, batch };
     }
 
@@ -159,8 +159,8 @@ pub fn on_api_address() -> [Work; 2] {
 }
 
 /// The work after a node has joined or left the cluster.
-pub fn on_member(cache: &Cache) -> impl Iterator<Item = Work> {
-    volumes::terminating(cache).chain(api_services())
+pub fn on_membership_change(cache: &Cache) -> impl Iterator<Item = Work> {
+    volumes::terminating_volumes(cache).chain(api_services())
 }
 
 /// Queues the work for a change of `key` from `before` to `after`. The cache already holds `after`.
@@ -173,7 +173,7 @@ pub fn on_change(
 ) {
     let Some(cached) = after.or(before) else { return };
     for version in versions_of(before, after) {
-        on_version(cache, key, version, queue);
+        on_object_version(cache, key, version, queue);
     }
 
     match cached.kind.id() {
@@ -199,7 +199,7 @@ pub fn on_change(
             if enforced_standard(before) != enforced_standard(after) {
                 let pod_owners =
                     POD_OWNERS.iter().flat_map(|kind| cache.in_namespace(kind, cached.object.name()));
-                queue.extend(pod_owners.filter_map(|(key, cached)| controller(key, cached)));
+                queue.extend(pod_owners.filter_map(|(key, cached)| work_for(key, cached)));
                 on_unreachable_nodes(cache, queue);
             }
         }
@@ -211,7 +211,7 @@ pub fn on_change(
             let owners = POD_OWNERS.iter().flat_map(|kind| cache.of_kind(kind));
             let failing_owners =
                 owners.filter(|(_, owner)| conditions::is_true(&owner.object, REPLICA_FAILURE));
-            queue.extend(failing_owners.filter_map(|(key, cached)| controller(key, cached)));
+            queue.extend(failing_owners.filter_map(|(key, cached)| work_for(key, cached)));
         }
         // Its settings decide whether, and for how long, its pods wait for their nodes.
         CronJob::ID | Deployment::ID if failover_settings(before) != failover_settings(after) => {
@@ -252,7 +252,7 @@ fn failover_settings(workload: Option<&Cached>) -> Option<(i64, [Option<&str>; 2
 
 /// Queues the work that one version of a changed object calls for. It runs for the old version and for the new
 /// one.
-fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue) {
+fn on_object_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue) {
     let object = &cached.object;
     let has_owners = !object.meta().owner_references().is_empty();
     if has_owners || markers::is_tracked(object) || (object.is_deleting() && !object.finalizers().is_empty())
@@ -262,14 +262,14 @@ fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue
 
     for owner in owner_uids(object) {
         if let Some((owner, cached)) = cache.by_uid(&owner) {
-            queue.extend(controller(owner, cached));
+            queue.extend(work_for(owner, cached));
             if cached.object.is_deleting() {
                 queue.insert(Work::Collect(owner.clone()));
             }
         }
     }
 
-    queue.extend(controller(key, cached));
+    queue.extend(work_for(key, cached));
     volumes::on_version(cache, key, cached, queue);
 
     if matches!(cached.kind.id(), Node::ID | AddressPool::ID | IngressClass::ID)
@@ -283,7 +283,7 @@ fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue
             queue.insert(Work::Balancers);
         }
         Service::ID => {
-            if super::service::is_balanced(object) {
+            if super::service::uses_load_balancer(object) {
                 queue.insert(Work::Balancers);
             }
             queue.insert(Work::Endpoints(key.clone()));
@@ -291,7 +291,7 @@ fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue
         EndpointSlice::ID => {
             let service = service_of_slice(cached);
             let cached = service.as_ref().and_then(|key| cache.get(key));
-            if cached.is_some_and(|cached| super::service::is_balanced(&cached.object)) {
+            if cached.is_some_and(|cached| super::service::uses_load_balancer(&cached.object)) {
                 queue.insert(Work::Balancers);
             }
             queue.extend(service.map(Work::Endpoints));
@@ -324,7 +324,7 @@ fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue
 }
 
 /// The work item that reconciles this object.
-fn controller(key: &ObjectKey, cached: &Cached) -> Option<Work> {
+fn work_for(key: &ObjectKey, cached: &Cached) -> Option<Work> {
     match cached.kind.id() {
         Deployment::ID => Some(Work::Deployment(key.clone())),
         ReplicaSet::ID | ReplicationController::ID => Some(Work::ReplicaSet(key.clone())),
@@ -350,7 +350,7 @@ fn queue_adopters(cache: &Cache, kinds: &[&Kind], object: &Object, queue: &mut Q
     if object.controller_uid().is_none() {
         let workloads = kinds.iter().flat_map(|kind| cache.in_namespace(kind, object.namespace()));
         let adopters = workloads.filter(|(_, cached)| selects(cached, object));
-        queue.extend(adopters.filter_map(|(key, cached)| controller(key, cached)));
+        queue.extend(adopters.filter_map(|(key, cached)| work_for(key, cached)));
     }
 }
 
@@ -413,7 +413,7 @@ fn versions_of<'a>(
 fn queue_top_owner(cache: &Cache, pod: &Cached, queue: &mut Queue) {
     let owner = pod.object.controller_uid().and_then(|uid| cache.by_uid(&Uid::new(uid)));
     let top_owner = owner.and_then(|(_, owner)| cache.by_uid(&Uid::new(owner.object.controller_uid()?)));
-    queue.extend(top_owner.and_then(|(key, cached)| controller(key, cached)));
+    queue.extend(top_owner.and_then(|(key, cached)| work_for(key, cached)));
 }
 
 /// Queues the Services and disruption budgets that select a pod, or did before the change.
@@ -442,7 +442,7 @@ pub fn on_node(cache: &Cache, node: &str, queue: &mut Queue) {
     queue.insert(Work::Node(node.to_string()));
     for (_, cached, pod) in cache.pods_on(node) {
         let owner = pod.controller.as_ref().and_then(|uid: &Uid| cache.by_uid(uid));
-        queue.extend(owner.and_then(|(key, cached)| controller(key, cached)));
+        queue.extend(owner.and_then(|(key, cached)| work_for(key, cached)));
         queue_selecting_objects(cache, Some(cached), None, queue);
     }
 }

@@ -121,7 +121,7 @@ pub fn charge(
 pub struct Census<'a> {
     view: &'a View,
     /// In a simulation, the objects are in the cache only.
-    simulated: Option<&'a Cache>,
+    simulated_cache: Option<&'a Cache>,
     meter: &'a Meter,
     namespace: &'a str,
     objects: BTreeMap<&'static str, Vec<Cow<'a, Object>>>,
@@ -129,7 +129,7 @@ pub struct Census<'a> {
 
 impl<'a> Census<'a> {
     pub fn new(view: &'a View, meter: &'a Meter, namespace: &'a str) -> Census<'a> {
-        Census { view, simulated: None, meter, namespace, objects: BTreeMap::new() }
+        Census { view, simulated_cache: None, meter, namespace, objects: BTreeMap::new() }
     }
 
     pub fn usage(&mut self, quota: &Object, name: &str) -> Quantity {
@@ -143,7 +143,7 @@ impl<'a> Census<'a> {
             return Quantity(if quota::is_unscoped(quota) { count as i128 * 1000 } else { 0 });
         };
 
-        let objects = self.objects.entry(kind.plural).or_insert_with(|| match self.simulated {
+        let objects = self.objects.entry(kind.plural).or_insert_with(|| match self.simulated_cache {
             Some(cache) => cache
                 .in_namespace(kind, self.namespace)
                 .map(|(_, cached)| Cow::Borrowed(&cached.object))
@@ -200,7 +200,7 @@ pub(crate) fn reconcile(cx: &Context<'_>, namespace: &str) -> Vec<Step> {
 
     let meter = meter(cx.view, cx.now.wall);
     let simulated = cx.is_simulation.then_some(cx.cache);
-    let mut census = Census { simulated, ..Census::new(cx.view, &meter, namespace) };
+    let mut census = Census { simulated_cache: simulated, ..Census::new(cx.view, &meter, namespace) };
 
     // A planned charge is for objects that the store does not have yet. The count is repeated once it has.
     let is_stored = |key: &ObjectKey, quota: &Object| {

@@ -27,7 +27,7 @@ use crate::key::ObjectKey;
 use crate::step::{Context, Now, Step};
 use choice::{Balance, Choice, Goal};
 use eligibility::{Purpose, Skipped};
-use moving::{Move, Progress, Watched};
+use moving::{Move, Progress, WatchedMove};
 use settling::Settling;
 
 /// The store key of the [`RebalancingSetting`], in JSON. Upgraded clusters lack it.
@@ -62,11 +62,11 @@ pub(crate) struct Rebalancer {
     /// No move starts earlier, in monotonic milliseconds.
     not_before: u64,
     /// The move that was in progress at the last reconciliation.
-    watched: Option<Watched>,
+    watched_move: Option<WatchedMove>,
     /// When to search for capacity again. Set while pods are stranded.
     next_search: Option<u64>,
     /// The nodes on which the last search found capacity being freed.
-    reserved: Vec<String>,
+    reserved_nodes: Vec<String>,
 }
 
 impl Rebalancer {
@@ -94,14 +94,14 @@ impl Rebalancer {
 
         self.settling.update(cx);
 
-        let next_check_at = match (Move::in_progress(cx), self.watched.take()) {
-            (Some(current_move), _) => self.advance(cx, &current_move, &mut step),
+        let next_check_at = match (Move::in_progress(cx), self.watched_move.take()) {
+            (Some(current_move), _) => self.advance_move(cx, &current_move, &mut step),
             (None, Some(watched)) => {
                 watched.report_loss(cx, &mut step);
                 self.pause(cx, MOVE_INTERVAL_MS)
             }
             (None, None) if cx.now.millis < self.not_before => Some(self.not_before),
-            (None, None) => self.start(cx, &mut step),
+            (None, None) => self.start_next_move(cx, &mut step),
         };
 
         let delay = next_check_at
@@ -112,10 +112,10 @@ impl Rebalancer {
     }
 
     /// Continues a move. Returns when to reconcile again.
-    fn advance(&mut self, cx: &Context<'_>, current: &Move<'_>, step: &mut Step) -> Option<u64> {
+    fn advance_move(&mut self, cx: &Context<'_>, current: &Move<'_>, step: &mut Step) -> Option<u64> {
         let set = current.set.object.uid();
         match current.advance(cx, step) {
-            Progress::Waiting => self.watched = Some(current.watch()),
+            Progress::Waiting => self.watched_move = Some(current.watch()),
             Progress::Released => {}
             Progress::Finished => {
                 self.attempts.remove(set);
@@ -129,7 +129,7 @@ impl Rebalancer {
     }
 
     /// Starts the next move, if there is one. Returns when to reconcile again.
-    fn start(&mut self, cx: &Context<'_>, step: &mut Step) -> Option<u64> {
+    fn start_next_move(&mut self, cx: &Context<'_>, step: &mut Step) -> Option<u64> {
         let setting = setting(cx.view);
         let is_requested = cx.view.get(REQUEST.as_bytes()).is_some();
         let delay_ms = setting.after_seconds.saturating_mul(1_000);
@@ -138,13 +138,13 @@ impl Rebalancer {
             return None;
         }
         if let Some(choice) = self.search_capacity(cx, is_requested, delay_ms) {
-            return self.begin(cx, &choice, step);
+            return self.start_move(cx, &choice, step);
         }
 
         let targets =
             if is_requested { all_targets(cx) } else { self.settling.targets(cx.now.millis, delay_ms) };
         let mut receivers = targets.clone();
-        receivers.retain(|node| !self.reserved.contains(node));
+        receivers.retain(|node| !self.reserved_nodes.contains(node));
 
         let mut is_deferred = cx.eviction_paused || receivers.len() < targets.len();
         if !receivers.is_empty() && !cx.eviction_paused {
@@ -154,7 +154,7 @@ impl Rebalancer {
             let mut options =
                 Goal::ALL.iter().flat_map(|goal| movable_sets.iter().map(move |set| (*goal, *set)));
             if let Some(choice) = options.find_map(|(goal, set)| balance.choose(cx, set, goal)) {
-                return self.begin(cx, &choice, step);
+                return self.start_move(cx, &choice, step);
             }
 
             is_deferred |=
@@ -174,7 +174,7 @@ impl Rebalancer {
             self.attempts.clear();
         }
 
-        self.settling.next_settled(delay_ms).into_iter().chain(self.next_search).min()
+        self.settling.next_settled_at(delay_ms).into_iter().chain(self.next_search).min()
     }
 
     /// The next move that frees capacity for a stranded pod.
@@ -185,10 +185,10 @@ impl Rebalancer {
         delay_ms: u64,
     ) -> Option<Choice<'a>> {
         let now = cx.now.millis;
-        let stranded_pods = capacity::stranded(cx);
+        let stranded_pods = capacity::stranded_pods(cx);
         if stranded_pods.is_empty() {
             self.next_search = None;
-            self.reserved.clear();
+            self.reserved_nodes.clear();
             return None;
         }
         if !is_requested && self.next_search.is_some_and(|at| at > now) {
@@ -203,12 +203,12 @@ impl Rebalancer {
         let receivers = if is_requested {
             all_targets(cx)
         } else {
-            self.settling.settled(now, delay_ms.min(CAPACITY_SEARCH_INTERVAL_MS))
+            self.settling.settled_nodes(now, delay_ms.min(CAPACITY_SEARCH_INTERVAL_MS))
         };
         let (movable_sets, _) = self.classify(cx, Purpose::Capacity);
         let search_result = capacity::search(cx, &stranded_pods, &movable_sets, receivers);
 
-        self.reserved = search_result.reserved;
+        self.reserved_nodes = search_result.reserved_nodes;
         if search_result.next_move.is_some() {
             self.next_search = Some(now);
         }
@@ -224,7 +224,7 @@ impl Rebalancer {
     }
 
     /// Starts a move. Returns when to reconcile again.
-    fn begin(&mut self, cx: &Context<'_>, choice: &Choice<'_>, step: &mut Step) -> Option<u64> {
+    fn start_move(&mut self, cx: &Context<'_>, choice: &Choice<'_>, step: &mut Step) -> Option<u64> {
         moving::start(cx, choice, step);
 
         let attempts = self.attempts.entry(choice.set.object.uid().into()).or_default();
@@ -275,7 +275,7 @@ pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
             let Some(choice) = cx.cached(set).and_then(|set| balance.choose(&cx, set, goal)) else { break };
 
             let (key, cached, pod) = choice.pod;
-            balance.record(pod, &choice.target);
+            balance.record_move(pod, &choice.target);
 
             let key = key.clone();
             let mut moved_pod = cached.object.clone();

@@ -23,9 +23,9 @@ pub fn remove(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Ste
     let grace = if is_lost { 0 } else { grace_seconds(cx, cached) };
     let is_final = grace == 0 && cached.object.finalizers().is_empty() && !has_content(cached.kind);
     if is_final {
-        finish(key, cached, step);
+        delete_now(key, cached, step);
     } else if !cached.object.is_deleting() || (is_lost && !fencing::is_force_deleted(&cached.object)) {
-        step.put(key.clone(), cached.kind, terminating(cached, grace, cx.now.wall));
+        step.put(key.clone(), cached.kind, marked_terminating(cached, grace, cx.now.wall));
     } else {
         return;
     }
@@ -61,7 +61,7 @@ pub fn has_content(kind: &Kind) -> bool {
 }
 
 /// Deletes an object and releases its allocations.
-pub fn finish(key: &ObjectKey, cached: &Cached, step: &mut Step) {
+pub fn delete_now(key: &ObjectKey, cached: &Cached, step: &mut Step) {
     step.delete(key.clone());
     if cached.kind != Service::KIND {
         return;
@@ -77,7 +77,7 @@ pub fn finish(key: &ObjectKey, cached: &Cached, step: &mut Step) {
     step.raw_deletes.extend(ports.filter(|port| *port > 0).map(|port| format!("{NODE_PORT_PREFIX}{port}")));
 }
 
-fn terminating(cached: &Cached, grace: i64, now: Timestamp) -> Object {
+fn marked_terminating(cached: &Cached, grace: i64, now: Timestamp) -> Object {
     let mut object = cached.object.clone();
     if cached.kind.counts_generation {
         object.edit_meta().generation().set(cached.object.generation() + 1);

@@ -42,7 +42,7 @@ pub struct PodCounts {
     /// Being deleted, but not terminated yet.
     pub terminating: i64,
     /// When the next pod becomes available.
-    pub next: Option<Timestamp>,
+    pub next_available_at: Option<Timestamp>,
 }
 
 /// Counts an owner's pods. Pods on lost nodes are not ready, regardless of their status.
@@ -63,7 +63,9 @@ pub fn count_pods(cx: &Context<'_>, uid: &str, min_ready_seconds: i64) -> PodCou
 
     for (_, _, pod) in cx.cache.pods_of(uid).filter(|(_, _, pod)| is_serving(cx, pod)) {
         match pod.available_from(min_ready_seconds, cx.now.wall) {
-            Some(at) if at > cx.now.wall => counts.next = Some(counts.next.map_or(at, |next| next.min(at))),
+            Some(at) if at > cx.now.wall => {
+                counts.next_available_at = Some(counts.next_available_at.map_or(at, |next| next.min(at)))
+            }
             _ => counts.available += 1,
         }
     }
@@ -89,7 +91,11 @@ pub fn unscheduled_limit_message() -> String {
 
 /// Why Pod Security rejects the pods of an owner's template.
 pub fn template_rejection(cx: &Context<'_>, owner: &Cached) -> Option<String> {
-    pod_security::of_template(cx, owner.object.namespace(), Workload::of(&owner.object).spec().template())
+    pod_security::rejection_of_template(
+        cx,
+        owner.object.namespace(),
+        Workload::of(&owner.object).spec().template(),
+    )
 }
 
 /// Sets or clears the `ReplicaFailure` condition, and records an event when it changes.
@@ -125,7 +131,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let created_count = if is_live { manage_replicas(cx, set, &mut step) } else { 0 };
 
     let counts = counts_after(cx, set, &step, created_count);
-    if let Some(at) = counts.next {
+    if let Some(at) = counts.next_available_at {
         step.wake_at(at);
     }
 
@@ -168,9 +174,9 @@ fn manage_replicas(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
             nodes::abandon(cx, pod, step);
             missing_count += i64::from(info.is_active());
         } else if created_count < allowance {
-            match replace(cx, set, pod, step) {
+            match replace_lost_pod(cx, set, pod, step) {
                 Ok(()) => created_count += 1,
-                Err(obstacle) => lost_pods::keep(cx, pod, obstacle, step),
+                Err(obstacle) => lost_pods::report_kept(cx, pod, obstacle, step),
             }
         }
     }
@@ -178,7 +184,7 @@ fn manage_replicas(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
     match missing_count {
         1.. => {
             let needed_count = missing_count - stopping_fenced_pods(cx, uid);
-            created_count += create(cx, set, needed_count.min(allowance - created_count), step);
+            created_count += create_pods(cx, set, needed_count.min(allowance - created_count), step);
         }
         0 => {}
         // The additional pod belongs to a rebalancing move.
@@ -193,7 +199,12 @@ fn manage_replicas(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
 }
 
 /// Abandons a lost pod and creates its replacement, or does neither.
-fn replace(cx: &Context<'_>, set: &Cached, pod: PodRef<'_>, step: &mut Step) -> Result<(), Obstacle> {
+fn replace_lost_pod(
+    cx: &Context<'_>,
+    set: &Cached,
+    pod: PodRef<'_>,
+    step: &mut Step,
+) -> Result<(), Obstacle> {
     if let Some(rejection) = template_rejection(cx, set) {
         return Err(Obstacle::Refused(rejection));
     }
@@ -243,7 +254,7 @@ fn adopt(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
     adopted_count
 }
 
-fn create(cx: &Context<'_>, set: &Cached, count: i64, step: &mut Step) -> i64 {
+fn create_pods(cx: &Context<'_>, set: &Cached, count: i64, step: &mut Step) -> i64 {
     if !cx.is_namespace_active(set.object.namespace()) || template_rejection(cx, set).is_some() {
         return 0;
     }
@@ -262,7 +273,7 @@ fn create(cx: &Context<'_>, set: &Cached, count: i64, step: &mut Step) -> i64 {
 fn create_pod(cx: &Context<'_>, set: &Cached, step: &mut Step) -> bool {
     let Some(pod) = admission::admit(cx, set, template::pod(cx, set), step) else { return false };
 
-    step.record_pod((set.kind, &set.object), "SuccessfulCreate", "Created", &pod.object);
+    step.record_pod_event((set.kind, &set.object), "SuccessfulCreate", "Created", &pod.object);
     step.put(pod.key, pod.kind, pod.object);
     true
 }
@@ -283,7 +294,7 @@ fn delete_surplus(cx: &Context<'_>, set: &Cached, surplus: usize, step: &mut Ste
         }
 
         removal::remove_because(cx, key, cached, cause, step);
-        step.record_pod((set.kind, &set.object), "SuccessfulDelete", "Deleted", &cached.object);
+        step.record_pod_event((set.kind, &set.object), "SuccessfulDelete", "Deleted", &cached.object);
     }
 }
 

@@ -15,7 +15,7 @@ use super::{queue, removal, template};
 /// The label with a pod's revision: the revision's name for a StatefulSet, and its hash for a DaemonSet.
 pub const LABEL: &str = "controller-revision-hash";
 /// The hash on the revisions of a StatefulSet.
-const HASH: &str = "controller.kubernetes.io/hash";
+const STATEFUL_SET_HASH_LABEL: &str = "controller.kubernetes.io/hash";
 /// The maximum length of the owner's name in a revision's name, which must be a valid label value.
 const MAX_PREFIX_LENGTH: usize = 52;
 
@@ -52,14 +52,14 @@ impl<'a> History<'a> {
             object,
         });
         let mut history = History { owner, revisions: revisions.collect(), current: 0 };
-        history.revisions.sort_by_key(|revision| (number(&revision.object), revision.key.clone()));
+        history.revisions.sort_by_key(|revision| (revision_number(&revision.object), revision.key.clone()));
         history.choose_current(cx, status);
 
         history
     }
 
     fn choose_current(&mut self, cx: &Context<'_>, status: &mut Object) {
-        let desired_patch = data(Workload::of(&self.owner.object).spec().template());
+        let desired_patch = restore_patch(Workload::of(&self.owner.object).spec().template());
         let stored_patches =
             self.revisions.iter().map(|revision| ControllerRevision::of(&revision.object).data().json());
         let is_same = |data: &Value| {
@@ -78,11 +78,12 @@ impl<'a> History<'a> {
         });
 
         let other_revisions = self.revisions.iter().enumerate().filter(|(index, _)| *index != self.current);
-        let highest_number = other_revisions.map(|(_, revision)| number(&revision.object)).max().unwrap_or(0);
+        let highest_number =
+            other_revisions.map(|(_, revision)| revision_number(&revision.object)).max().unwrap_or(0);
 
         // A revision that is rolled back to becomes the newest.
         let current = &mut self.revisions[self.current].object;
-        if number(current) <= highest_number {
+        if revision_number(current) <= highest_number {
             ControllerRevision::edit(current).revision().set(highest_number + 1);
         }
     }
@@ -118,7 +119,7 @@ impl<'a> History<'a> {
     }
 
     fn hash_label(&self) -> &'static str {
-        if self.owner.kind == DaemonSet::KIND { LABEL } else { HASH }
+        if self.owner.kind == DaemonSet::KIND { LABEL } else { STATEFUL_SET_HASH_LABEL }
     }
 
     /// The value of [`LABEL`] on the pods of this revision.
@@ -168,12 +169,12 @@ impl<'a> History<'a> {
     }
 }
 
-fn number(revision: &Object) -> i64 {
+fn revision_number(revision: &Object) -> i64 {
     ControllerRevision::of(revision).revision()
 }
 
 /// The strategic merge patch that restores this template.
-fn data(template: PodTemplateSpec<'_>) -> Value {
+fn restore_patch(template: PodTemplateSpec<'_>) -> Value {
     let mut template = template.json().as_object().cloned().unwrap_or_default();
     template.insert("$patch".into(), json!("replace"));
     json!({"spec": {"template": template}})

@@ -53,15 +53,15 @@ struct Pass<'a> {
     cx: &'a Context<'a>,
     nodes: Vec<NodeInfo<'a>>,
     loads: Vec<Load>,
-    by_name: BTreeMap<&'a str, usize>,
+    index_by_name: BTreeMap<&'a str, usize>,
     /// The affinity rules of scheduled pods.
     placed_rules: BTreeMap<&'a str, PlacedRules>,
     /// The claims bound in this pass.
     bindings: BTreeMap<ObjectKey, Binding>,
     /// The pods scheduled in this pass and those that wait for a nominated node, with the indexes of their nodes.
-    assumed: Vec<(&'a Cached, usize)>,
-    placed: Vec<Step>,
-    unschedulable: Vec<Step>,
+    assumed_pods: Vec<(&'a Cached, usize)>,
+    placement_steps: Vec<Step>,
+    unschedulable_steps: Vec<Step>,
     preemptions: Preemptions<'a>,
     /// The nodes that pods were nominated for before this pass.
     nominated_nodes: BTreeSet<&'a str>,
@@ -75,25 +75,29 @@ struct FeasibleNode {
     /// The index in [`Pass::nodes`].
     index: usize,
     /// The number of soft taints that the pod does not tolerate.
-    taints: i64,
+    soft_taints: i64,
     /// The weight of the pod's node affinity preferences that the node matches.
-    preferred: i64,
+    preferred_weight: i64,
 }
 
 impl FeasibleNode {
     fn new(index: usize, node: &NodeInfo<'_>, pod: &api::Object) -> FeasibleNode {
-        FeasibleNode { index, taints: node.soft_taints(pod), preferred: node.preferred(pod) }
+        FeasibleNode {
+            index,
+            soft_taints: node.soft_taints(pod),
+            preferred_weight: node.preference_weight(pod),
+        }
     }
 }
 
 /// What the pods of one scheduling class share.
 struct Group<'a> {
-    first: PodRef<'a>,
+    first_pod: PodRef<'a>,
     priority: i64,
     claims: Claims<'a>,
     pod_rules: PodRules,
     network: Option<api::network::Network>,
-    feasible: Vec<FeasibleNode>,
+    feasible_nodes: Vec<FeasibleNode>,
     /// The number of related pods on each node.
     spread: BTreeMap<String, i64>,
 }
@@ -102,7 +106,7 @@ struct Group<'a> {
 pub fn run(cx: &Context<'_>) -> Vec<Step> {
     let classes = cx.cache.unscheduled().filter_map(|(size, mut pods)| {
         let first = pods.next()?;
-        Some((priority::of(cx, first.1), size, first, pods))
+        Some((priority::of_pod(cx, first.1), size, first, pods))
     });
 
     let awaited_priority = cx.cache.awaited_priority();
@@ -138,15 +142,15 @@ pub fn run(cx: &Context<'_>) -> Vec<Step> {
         }
     }
 
-    let has_more = pass.unschedulable.len() >= MAX_UNSCHEDULABLE || !pass.preemptions.steps.is_empty();
+    let has_more = pass.unschedulable_steps.len() >= MAX_UNSCHEDULABLE || !pass.preemptions.steps.is_empty();
     let retry_at = cx.now.wall.checked_add(SignedDuration::from_secs(1)).ok().filter(|_| has_more);
     let wake = retry_at.into_iter().chain(pass.wake).min();
-    let follow_up = Step { requeue: pass.placed.len() >= MAX_PLACED, wake, ..Step::default() };
+    let follow_up = Step { requeue: pass.placement_steps.len() >= MAX_PLACED, wake, ..Step::default() };
 
-    pass.placed
+    pass.placement_steps
         .into_iter()
         .chain(pass.preemptions.steps)
-        .chain(pass.unschedulable)
+        .chain(pass.unschedulable_steps)
         .chain([follow_up])
         .collect()
 }
@@ -161,7 +165,7 @@ impl<'a> Group<'a> {
         let mut spread: BTreeMap<String, i64> = pass.cx.cache.counts(&info.group).map(active_count).collect();
 
         // Pods of the same group may have been scheduled earlier in this pass.
-        for (cached, index) in &pass.assumed {
+        for (cached, index) in &pass.assumed_pods {
             if cached.pod.as_ref().is_some_and(|pod| pod.group == info.group) {
                 *spread.entry(pass.nodes[*index].name.to_string()).or_default() += 1;
             }
@@ -169,7 +173,7 @@ impl<'a> Group<'a> {
 
         let candidates = match pinned_node(pod) {
             None => 0..pass.nodes.len(),
-            Some(name) => pass.by_name.get(name).map_or(0..0, |index| *index..index + 1),
+            Some(name) => pass.index_by_name.get(name).map_or(0..0, |index| *index..index + 1),
         };
         let spec = Pod::of(pod).spec();
         let is_plain = info.claims.is_empty()
@@ -177,8 +181,8 @@ impl<'a> Group<'a> {
             && !spec.affinity().node_affinity().exists();
 
         let feasible = candidates.map(|index| (index, &pass.nodes[index])).filter_map(|(index, node)| {
-            if is_plain && node.is_open() {
-                return Some(FeasibleNode { index, taints: 0, preferred: 0 });
+            if is_plain && node.accepts_any_pod() {
+                return Some(FeasibleNode { index, soft_taints: 0, preferred_weight: 0 });
             }
 
             let is_accepted = node.rejection_reason(pod).is_none() && claims.rejection_reason(node).is_none();
@@ -189,12 +193,12 @@ impl<'a> Group<'a> {
         let pod_rules = PodRules::read(pass, pod, info);
         let network = addresses::network_of(pass.cx, pod);
         Ok(Group {
-            first,
-            priority: priority::of(pass.cx, first.1),
+            first_pod: first,
+            priority: priority::of_pod(pass.cx, first.1),
             claims,
             pod_rules,
             network,
-            feasible,
+            feasible_nodes: feasible,
             spread,
         })
     }
@@ -208,7 +212,8 @@ impl<'a> Group<'a> {
 
 impl<'a> Pass<'a> {
     fn new(cx: &'a Context<'a>) -> Pass<'a> {
-        let nodes: Vec<NodeInfo<'a>> = cx.cache.of_kind(Node::KIND).filter_map(NodeInfo::cached).collect();
+        let nodes: Vec<NodeInfo<'a>> =
+            cx.cache.of_kind(Node::KIND).filter_map(NodeInfo::from_cached).collect();
         let loads =
             nodes.iter().map(|node| cx.cache.loads().get(node.name).cloned().unwrap_or_default()).collect();
         let by_name = nodes.iter().enumerate().map(|(index, node)| (node.name, index)).collect();
@@ -216,12 +221,12 @@ impl<'a> Pass<'a> {
             cx,
             nodes,
             loads,
-            by_name,
+            index_by_name: by_name,
             placed_rules: BTreeMap::new(),
             bindings: BTreeMap::new(),
-            assumed: Vec::new(),
-            placed: Vec::new(),
-            unschedulable: Vec::new(),
+            assumed_pods: Vec::new(),
+            placement_steps: Vec::new(),
+            unschedulable_steps: Vec::new(),
             preemptions: Preemptions::default(),
             nominated_nodes: BTreeSet::new(),
             wake: None,
@@ -235,21 +240,22 @@ impl<'a> Pass<'a> {
     }
 
     fn node(&self, name: &str) -> Option<&NodeInfo<'a>> {
-        self.by_name.get(name).and_then(|index| self.nodes.get(*index))
+        self.index_by_name.get(name).and_then(|index| self.nodes.get(*index))
     }
 
     /// The pods that a term selects, with their nodes, including those scheduled in this pass.
     fn matching_pods<'b>(&'b self, term: &'b Term) -> impl Iterator<Item = (&'b Cached, &'b NodeInfo<'a>)> {
-        let existing_pods = term.selected(self.cx.cache).filter(|(_, pod)| !pod.is_terminated());
+        let existing_pods = term.selected_pods(self.cx.cache).filter(|(_, pod)| !pod.is_terminated());
         let existing_pods = existing_pods.filter_map(|(cached, pod)| Some((cached, self.node(&pod.node)?)));
-        let assumed = self.assumed.iter().filter(|(cached, _)| term.selects(self.cx.cache, &cached.object));
+        let assumed =
+            self.assumed_pods.iter().filter(|(cached, _)| term.selects(self.cx.cache, &cached.object));
         existing_pods.chain(assumed.map(|(cached, index)| (*cached, &self.nodes[*index])))
     }
 
     /// Whether another scheduled pod uses a claim.
     fn is_claim_in_use(&self, claim: &ObjectKey, except: &ObjectKey) -> bool {
         let mut existing = self.cx.cache.pods_claiming(claim).filter(|(_, _, pod)| !pod.is_terminated());
-        let mut assumed = self.assumed.iter().filter_map(|(cached, _)| cached.pod.as_ref());
+        let mut assumed = self.assumed_pods.iter().filter_map(|(cached, _)| cached.pod.as_ref());
         existing.any(|(key, _, pod)| key != except && !pod.node.is_empty())
             || assumed.any(|pod| pod.claims.contains(claim))
     }
@@ -276,7 +282,7 @@ impl<'a> Pass<'a> {
 
     /// Whether the remaining pods must wait for the next pass.
     fn is_full(&self) -> bool {
-        self.placed.len() >= MAX_PLACED || self.preemptions.steps.len() >= MAX_PREEMPTIONS
+        self.placement_steps.len() >= MAX_PLACED || self.preemptions.steps.len() >= MAX_PREEMPTIONS
     }
 
     fn place_group(&mut self, pods: &[PodRef<'a>]) {
@@ -319,13 +325,20 @@ impl<'a> Pass<'a> {
     /// Schedules pods until one does not fit. Returns their number.
     fn place(&mut self, pods: &[PodRef<'a>], group: &mut Group<'a>) -> usize {
         let score = |pass: &Self, group: &Group<'a>, node| {
-            pass.score_inputs(node, group.first.2, group.network.as_ref(), &group.pod_rules, &group.spread)
+            pass.score_inputs(
+                node,
+                group.first_pod.2,
+                group.network.as_ref(),
+                &group.pod_rules,
+                &group.spread,
+            )
         };
         let mut ranking = Ranking::default();
         for (position, pod) in pods.iter().enumerate() {
             // With affinity rules, each placement can change the score of every node.
             if position == 0 || !group.pod_rules.is_empty() {
-                ranking = Ranking::new(group.feasible.iter().map(|node| score(self, group, *node)).collect());
+                ranking =
+                    Ranking::new(group.feasible_nodes.iter().map(|node| score(self, group, *node)).collect());
             }
 
             let Some(best) = ranking.best() else { return position };
@@ -333,15 +346,15 @@ impl<'a> Pass<'a> {
                 return position;
             }
 
-            let index = group.feasible[best].index;
+            let index = group.feasible_nodes[best].index;
             let explanation = self.cx.is_explaining.then(|| self.explain(pod, index, group));
             let mut step = self.assign(pod.0, pod.1, index, &group.claims);
             step.explanations.extend(explanation);
-            self.placed.push(step);
+            self.placement_steps.push(step);
 
             self.assume(*pod, index);
             group.add(&self.nodes[index]);
-            ranking.update_best(score(self, group, group.feasible[best]));
+            ranking.update_best(score(self, group, group.feasible_nodes[best]));
         }
 
         pods.len()
@@ -350,7 +363,7 @@ impl<'a> Pass<'a> {
     /// Counts a pod on a node for the rest of the pass.
     fn assume(&mut self, (_, cached, pod): PodRef<'a>, index: usize) {
         self.loads[index].add(pod);
-        self.assumed.push((cached, index));
+        self.assumed_pods.push((cached, index));
 
         if let Some(text) = &pod.affinity_rules {
             let rules =
@@ -362,7 +375,7 @@ impl<'a> Pass<'a> {
     /// Reverts [`Pass::assume`].
     fn forget(&mut self, (_, cached, pod): PodRef<'a>, index: usize) {
         self.loads[index].subtract(pod);
-        self.assumed.retain(|(other, _)| !std::ptr::eq(*other, cached));
+        self.assumed_pods.retain(|(other, _)| !std::ptr::eq(*other, cached));
         if let Some(rules) = pod.affinity_rules.as_deref().and_then(|text| self.placed_rules.get_mut(text)) {
             rules.remove(self.nodes[index].name);
         }
@@ -371,7 +384,7 @@ impl<'a> Pass<'a> {
     /// A node's score inputs; `None` if the pod does not fit there.
     fn score_inputs(
         &self,
-        FeasibleNode { index, taints, preferred }: FeasibleNode,
+        FeasibleNode { index, soft_taints: taints, preferred_weight: preferred }: FeasibleNode,
         pod: &PodInfo,
         network: Option<&api::network::Network>,
         pod_rules: &PodRules,
@@ -397,8 +410,8 @@ impl<'a> Pass<'a> {
         let tie_breaker = score::tie_breaker(&pod.group, node.name);
 
         Some(ScoreInputs {
-            taints,
-            preferred,
+            soft_taints: taints,
+            preferred_weight: preferred,
             pod_affinity: pod_rules.preference_weight(node),
             spread_count,
             resources,
@@ -439,7 +452,8 @@ impl<'a> Pass<'a> {
         let outdated_pods = pods.iter().filter(|(_, cached, pod)| {
             !pod.nominated_node.is_empty() || !conditions::is_current(&cached.object, &condition)
         });
-        for (key, cached, _) in outdated_pods.take(MAX_UNSCHEDULABLE.saturating_sub(self.unschedulable.len()))
+        for (key, cached, _) in
+            outdated_pods.take(MAX_UNSCHEDULABLE.saturating_sub(self.unschedulable_steps.len()))
         {
             let mut pending_pod = cached.object.clone();
             Pod::edit(&mut pending_pod).status().nominated_node_name().remove();
@@ -448,7 +462,7 @@ impl<'a> Pass<'a> {
             let mut step = Step::default();
             step.warn((cached.kind, &cached.object), "FailedScheduling", message.into());
             step.put((*key).clone(), cached.kind, pending_pod);
-            self.unschedulable.push(step);
+            self.unschedulable_steps.push(step);
         }
     }
 

@@ -1,7 +1,7 @@
 //! What the cache's indexes and the controllers both need to know about Services.
 
 use api::Object;
-use api::balancer::HOLDER;
+use api::balancer::HOLDER_ANNOTATION;
 use api::typed::{Service, ServiceType};
 
 use crate::conditions;
@@ -11,9 +11,9 @@ pub const NAME_LABEL: &str = "kubernetes.io/service-name";
 pub const READY: &str = "LoadBalancerReady";
 
 /// Whether a Service needs an address from the load balancer controller, or has one.
-pub fn is_balanced(service: &Object) -> bool {
+pub fn uses_load_balancer(service: &Object) -> bool {
     needs_address(service)
-        || service.annotation(HOLDER).is_some()
+        || service.annotation(HOLDER_ANNOTATION).is_some()
         || conditions::get(service, READY).is_some()
 }
 
@@ -21,7 +21,7 @@ pub fn needs_address(service: &Object) -> bool {
     let spec = Service::of(service).spec();
     let status = Service::of(service).status();
     let is_externally_assigned =
-        service.annotation(HOLDER).is_none() && !status.load_balancer().ingress().is_empty();
+        service.annotation(HOLDER_ANNOTATION).is_none() && !status.load_balancer().ingress().is_empty();
 
     spec.type_() == ServiceType::LoadBalancer
         && spec.load_balancer_class().is_none_or(str::is_empty)

@@ -51,8 +51,8 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 
     let mut object = set.object.clone();
     let reconciler = Reconciler::new(cx, set, &mut object);
-    let failure = reconciler.advance(&mut step);
-    reconciler.history.write(cx, |label| reconciler.uses(label), &mut step);
+    let failure = reconciler.reconcile_pods(&mut step);
+    reconciler.history.write(cx, |label| reconciler.uses_revision(label), &mut step);
     reconciler.write_status(&mut object, &mut step);
     set_replica_failure(cx, set, &mut object, failure.as_deref(), &mut step);
 
@@ -126,12 +126,12 @@ impl<'a> Reconciler<'a> {
         StatefulSet::of(&self.set.object).status().current_revision()
     }
 
-    fn start(&self) -> i64 {
+    fn first_ordinal(&self) -> i64 {
         self.spec().ordinals().start()
     }
 
     fn is_desired(&self, ordinal: i64) -> bool {
-        (self.start()..self.start() + self.replicas()).contains(&ordinal)
+        (self.first_ordinal()..self.first_ordinal() + self.replicas()).contains(&ordinal)
     }
 
     /// The effective `minReadySeconds`, which has a lower bound for new pods during an update.
@@ -142,7 +142,7 @@ impl<'a> Reconciler<'a> {
     }
 
     /// Creates and deletes pods. Returns why a pod cannot be created, unless it only has to wait.
-    fn advance(&self, step: &mut Step) -> Option<String> {
+    fn reconcile_pods(&self, step: &mut Step) -> Option<String> {
         self.abandon_lost_pods(step);
         self.adopt(step);
 
@@ -164,16 +164,16 @@ impl<'a> Reconciler<'a> {
 
         let mut failure = None;
         let mut allowance = unscheduled_allowance(self.cx, self.set.object.uid());
-        for action in order::next(&self.slots(step), self.rules()) {
+        for action in order::next_actions(&self.slots(step), self.rules()) {
             match action {
                 _ if !step.has_capacity() => break,
                 Action::Delete(ordinal) => match self.rejected_replacement(ordinal) {
-                    None => self.remove(ordinal, step),
+                    None => self.remove_pod(ordinal, step),
                     rejection => failure = rejection,
                 },
                 Action::Create(_) if step.admission.is_stalled => {}
                 Action::Create(_) if allowance == 0 => failure = Some(unscheduled_limit_message()),
-                Action::Create(ordinal) => match self.create(ordinal, step) {
+                Action::Create(ordinal) => match self.create_pod(ordinal, step) {
                     Ok(()) => allowance -= 1,
                     Err(reason) => failure = reason.or(failure),
                 },
@@ -207,30 +207,31 @@ impl<'a> Reconciler<'a> {
     }
 
     /// The revision for the pod of this ordinal. Below the update's partition, that is the previous revision.
-    fn target(&self, ordinal: i64) -> &str {
+    fn target_revision(&self, ordinal: i64) -> &str {
         let partition = self.spec().update_strategy().rolling_update().partition().unwrap_or(0);
         let previous_revision = self.stable_revision();
         let is_below_partition =
-            ordinal - self.start() < partition && self.history.template(previous_revision).is_some();
+            ordinal - self.first_ordinal() < partition && self.history.template(previous_revision).is_some();
         if is_below_partition { previous_revision } else { self.history.current() }
     }
 
     fn slots(&self, step: &mut Step) -> Vec<Slot> {
         let is_rolling = self.spec().update_strategy().type_() != StrategyType::OnDelete;
-        let desired = self.start()..self.start() + self.replicas();
+        let desired = self.first_ordinal()..self.first_ordinal() + self.replicas();
         let mut ordinals: Vec<i64> = self.pods.keys().copied().chain(desired).collect();
         ordinals.sort_unstable();
         ordinals.dedup();
 
         let mut slot = |ordinal| {
             let pod = self.pods.get(&ordinal);
-            let is_stale = is_rolling && pod.is_some_and(|pod| revision(pod.1) != self.target(ordinal));
+            let is_stale =
+                is_rolling && pod.is_some_and(|pod| revision(pod.1) != self.target_revision(ordinal));
             Slot {
                 ordinal,
                 state: pod.map_or(State::Absent, |pod| self.order_state(pod, step)),
                 is_desired: self.is_desired(ordinal),
                 is_stale,
-                may_update: is_stale && self.target(ordinal) == self.history.current(),
+                may_update: is_stale && self.target_revision(ordinal) == self.history.current(),
                 is_established: is_stale
                     && pod.is_some_and(|pod| {
                         revision(pod.1) == self.stable_revision() && has_been_ready(&pod.1.object)
@@ -265,7 +266,7 @@ impl<'a> Reconciler<'a> {
         }
     }
 
-    fn remove(&self, ordinal: i64, step: &mut Step) {
+    fn remove_pod(&self, ordinal: i64, step: &mut Step) {
         let Some((key, pod, info)) = self.pods.get(&ordinal) else { return };
         let cause = if !self.is_desired(ordinal) {
             DeletionCause::ScaleDown
@@ -287,7 +288,7 @@ impl<'a> Reconciler<'a> {
     /// The template of the pod with this ordinal, with its identity and claims.
     fn pod_template(&self, ordinal: i64) -> Option<Value> {
         let name = format!("{}-{ordinal}", self.set.object.name());
-        let target = self.target(ordinal);
+        let target = self.target_revision(ordinal);
         let mut template = self.history.template(target)?;
 
         let mut edit = PodTemplateSpec::edit_json(&mut template);
@@ -314,11 +315,15 @@ impl<'a> Reconciler<'a> {
         }
 
         let template = self.pod_template(ordinal)?;
-        pod_security::of_template(self.cx, self.set.object.namespace(), PodTemplateSpec::new(&template))
+        pod_security::rejection_of_template(
+            self.cx,
+            self.set.object.namespace(),
+            PodTemplateSpec::new(&template),
+        )
     }
 
     /// Creates a pod with its claims. The error is the reason why it cannot be created, or `None` if it only has to wait.
-    fn create(&self, ordinal: i64, step: &mut Step) -> Result<(), Option<String>> {
+    fn create_pod(&self, ordinal: i64, step: &mut Step) -> Result<(), Option<String>> {
         let name = format!("{}-{ordinal}", self.set.object.name());
         let namespace = self.set.object.namespace();
         if self.cx.cached(&ObjectKey::new(Pod::KIND, namespace, &name)).is_some() {
@@ -329,7 +334,7 @@ impl<'a> Reconciler<'a> {
 
         let template = self.pod_template(ordinal).ok_or(None)?;
         if let Some(rejection) =
-            pod_security::of_template(self.cx, namespace, PodTemplateSpec::new(&template))
+            pod_security::rejection_of_template(self.cx, namespace, PodTemplateSpec::new(&template))
         {
             return Err(Some(rejection));
         }
@@ -353,7 +358,7 @@ impl<'a> Reconciler<'a> {
     }
 
     /// Whether a revision has pods, or is the one before an update.
-    fn uses(&self, label: &str) -> bool {
+    fn uses_revision(&self, label: &str) -> bool {
         label == self.stable_revision() || self.pods.values().any(|pod| revision(pod.1) == label)
     }
 

@@ -246,11 +246,11 @@ impl Step {
     }
 
     pub fn record_event(&mut self, subject: (&'static Kind, &Object), reason: &'static str, message: String) {
-        self.events.push(record(subject, false, reason, message));
+        self.events.push(new_event(subject, false, reason, message));
     }
 
     /// Records an event about one of many pods. The first few are named, and the rest share one event.
-    pub fn record_pod(
+    pub fn record_pod_event(
         &mut self,
         subject: (&'static Kind, &Object),
         reason: &'static str,
@@ -265,12 +265,12 @@ impl Step {
     }
 
     pub fn warn(&mut self, subject: (&'static Kind, &Object), reason: &'static str, message: String) {
-        self.events.push(record(subject, true, reason, message));
+        self.events.push(new_event(subject, true, reason, message));
     }
 }
 
 /// Keeps only the object's metadata, which is all that an event needs.
-fn record(
+fn new_event(
     (kind, object): (&'static Kind, &Object),
     warning: bool,
     reason: &'static str,

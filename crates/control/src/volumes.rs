@@ -18,7 +18,7 @@ use api::typed::{ClaimPhase, PersistentVolume, PersistentVolumeClaim, ReclaimPol
 use raft_store::View;
 
 use super::cache::Cached;
-use super::key::MEMBERS;
+use super::key::MEMBER_PREFIX;
 use super::key::ObjectKey;
 use super::step::{Context, Step};
 use super::{garbage, removal};
@@ -62,7 +62,7 @@ pub fn reconcile_claim(cx: &Context<'_>, key: &ObjectKey) -> Step {
             return step;
         }
         BindingState::Bound(key, volume) => {
-            let volume = expanded(cx, &claim, key, volume, &mut step);
+            let volume = expand_volume(cx, &claim, key, volume, &mut step);
             PersistentVolumeClaim::edit(&mut claim).status().set_json(binding::status(&volume));
         }
         BindingState::Lost(_) if PersistentVolumeClaim::of(&claim).status().phase() == ClaimPhase::Lost => {}
@@ -153,7 +153,13 @@ fn named_volume_state<'a>(
 }
 
 /// The claim's volume, expanded to the requested size. Sizes are not enforced.
-fn expanded(cx: &Context<'_>, claim: &Object, key: ObjectKey, volume: &Cached, step: &mut Step) -> Object {
+fn expand_volume(
+    cx: &Context<'_>,
+    claim: &Object,
+    key: ObjectKey,
+    volume: &Cached,
+    step: &mut Step,
+) -> Object {
     let mut expanded_volume = volume.object.clone();
     let requests = PersistentVolumeClaim::of(claim).spec().resources().requests();
     let is_larger = requests.quantity("storage").is_some_and(|size| size > matching::size(&expanded_volume));
@@ -216,14 +222,14 @@ pub fn reconcile_volume(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
 
     // The directories of a node that was removed from the cluster can no longer be deleted.
     let is_node_member = directory::volume_node(&volume)
-        .is_some_and(|name| view.get(format!("{MEMBERS}{name}").as_bytes()).is_some());
+        .is_some_and(|name| view.get(format!("{MEMBER_PREFIX}{name}").as_bytes()).is_some());
     volume.edit_meta().finalizers().retain(|name| {
         name != VOLUME_PROTECTION
             && (name != DIRECTORY_FINALIZER || (is_provisioned && has_delete_policy && is_node_member))
     });
 
     if volume.finalizers().is_empty() {
-        removal::finish(key, cached, &mut step);
+        removal::delete_now(key, cached, &mut step);
     } else {
         step.put_changed(key, cached, volume);
     }

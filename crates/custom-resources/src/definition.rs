@@ -43,7 +43,7 @@ pub fn check(old: Option<&Object>, new: &Object) -> Vec<Cause> {
     }
 
     if let Some(old) = old {
-        let is_established = status::is_true(old, status::ESTABLISHED);
+        let is_established = status::is_condition_true(old, status::ESTABLISHED);
         let immutable_fields =
             [("scope", true), ("names.kind", is_established), ("group", true), ("names.plural", true)];
         for (field, _) in immutable_fields.into_iter().filter(|(_, is_fixed)| *is_fixed) {

@@ -66,7 +66,7 @@ impl Schema {
             let root = Path::Root("");
             let mut causes = Causes::default();
             validate::Validator::default().validate(&self.root, old, new, &root, &mut causes);
-            validate::embedded_resources(&self.root, new, &root, &mut causes);
+            validate::check_embedded_resources(&self.root, new, &root, &mut causes);
             unique::check(&self.root, old, new, &mut causes);
 
             if self.root.has_rules && causes.prevent_rules() {

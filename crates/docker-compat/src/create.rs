@@ -29,9 +29,9 @@ pub struct Context<'a> {
     /// The container is recreated on another node if its node fails.
     pub reschedule: bool,
     /// Finds another container of the namespace by name or ID.
-    pub container: &'a dyn Fn(&str) -> Result<Object, String>,
+    pub find_container: &'a dyn Fn(&str) -> Result<Object, String>,
     /// The name of a network, given its name or ID. The empty string stands for the namespace's network.
-    pub network: &'a dyn Fn(&str) -> Result<String, String>,
+    pub resolve_network: &'a dyn Fn(&str) -> Result<String, String>,
     /// Whether a path is known to be missing on the container's node.
     pub is_missing: &'a dyn Fn(&str) -> bool,
     /// Whether a volume exists and every node can mount it.
@@ -71,7 +71,7 @@ pub(crate) fn translate_body(
     context: &Context<'_>,
 ) -> Result<Translation, String> {
     let name = names::of_object(context.name)?;
-    let image = set(&mut config.image).ok_or("the request names no image")?;
+    let image = take_if_set(&mut config.image).ok_or("the request names no image")?;
 
     // The name of a pod's container must be a DNS label.
     let container_name =
@@ -135,8 +135,8 @@ impl Draft<'_> {
     }
 
     /// Finds a container with which the new one shares something, and pins the new one to its node.
-    fn neighbour(&mut self, flag: &str, reference: &str) -> Result<Object, String> {
-        let container = (self.context.container)(reference).map_err(|why| format!("{flag}: {why}"))?;
+    fn colocate_with(&mut self, flag: &str, reference: &str) -> Result<Object, String> {
+        let container = (self.context.find_container)(reference).map_err(|why| format!("{flag}: {why}"))?;
         if self.context.reschedule {
             return Err(format!("{flag} ties the container to the node of {reference}: omit --reschedule"));
         }
@@ -155,21 +155,21 @@ impl Draft<'_> {
 }
 
 /// Takes a field. Docker's clients send empty and zero values for the fields that they do not set.
-fn set<T: Default + PartialEq>(field: &mut Option<T>) -> Option<T> {
+fn take_if_set<T: Default + PartialEq>(field: &mut Option<T>) -> Option<T> {
     field.take().filter(|value| *value != T::default())
 }
 
-fn switch(field: &mut Option<bool>) -> bool {
-    set(field).is_some()
+fn take_flag(field: &mut Option<bool>) -> bool {
+    take_if_set(field).is_some()
 }
 
-fn list<T>(field: &mut Option<Vec<T>>) -> Vec<T> {
+fn take_list<T>(field: &mut Option<Vec<T>>) -> Vec<T> {
     field.take().unwrap_or_default()
 }
 
 /// Takes a number: zero counts as not set, and a negative one is an error.
-fn positive(field: &mut Option<i64>, flag: &str) -> Result<Option<u64>, String> {
-    set(field)
+fn take_positive(field: &mut Option<i64>, flag: &str) -> Result<Option<u64>, String> {
+    take_if_set(field)
         .map(|value| u64::try_from(value).map_err(|_| format!("{flag} must not be negative")))
         .transpose()
 }

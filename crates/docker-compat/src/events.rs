@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::labels;
 
 /// The exit code after SIGKILL.
-const KILLED: i64 = 137;
+const KILLED_EXIT_CODE: i64 = 137;
 /// The most starts and exits that are inferred from one change.
 const MAX_STEPS: i64 = 4;
 const FILTERS: [&str; 7] = ["container", "event", "image", "label", "node", "scope", "type"];
@@ -32,11 +32,11 @@ pub struct Event {
 /// An action with at most one detail.
 type Action = (String, Option<(&'static str, String)>);
 
-fn plain(name: &str) -> Action {
+fn plain_action(name: &str) -> Action {
     (name.into(), None)
 }
 
-fn detailed(name: &str, key: &'static str, value: impl ToString) -> Action {
+fn action_with_detail(name: &str, key: &'static str, value: impl ToString) -> Action {
     (name.into(), Some((key, value.to_string())))
 }
 
@@ -52,11 +52,11 @@ pub fn between(before: Option<&Object>, after: Option<&Object>, time: Timestamp)
     }
 
     let removal_events = before.into_iter().flat_map(|pod| {
-        let die_action = is_running(pod).then(|| detailed("die", "exitCode", KILLED));
-        events(pod, die_action.into_iter().chain([plain("destroy")]).collect())
+        let die_action = is_running(pod).then(|| action_with_detail("die", "exitCode", KILLED_EXIT_CODE));
+        events(pod, die_action.into_iter().chain([plain_action("destroy")]).collect())
     });
 
-    removal_events.chain(after.map(|pod| event(pod, plain("create"), time))).collect()
+    removal_events.chain(after.map(|pod| event(pod, plain_action("create"), time))).collect()
 }
 
 fn event(pod: &Object, (action, detail): Action, time: Timestamp) -> Event {
@@ -83,7 +83,7 @@ fn last_exit(pod: &Object) -> ContainerStateTerminated<'_> {
 }
 
 /// Counts starts and exits: `2n + 1` while attempt `n` runs, and `2n + 2` after it.
-fn progress(pod: &Object) -> i64 {
+fn run_step(pod: &Object) -> i64 {
     let status = lifecycle::status(pod);
     let has_exited = !is_running(pod) && last_exit(pod).exists();
     let attempt = status.restart_count().clamp(0, u32::MAX.into());
@@ -95,17 +95,17 @@ fn actions_between(before: &Object, after: &Object) -> Vec<Action> {
     let request = Request::of(after);
 
     if names::display_name(&before.0) != names::display_name(&after.0) {
-        actions.push(detailed("rename", "oldName", format!("/{}", names::display_name(&before.0))));
+        actions.push(action_with_detail("rename", "oldName", format!("/{}", names::display_name(&before.0))));
     }
     if request != Request::of(before) && request.signal != 0 && is_running(before) {
-        actions.push(detailed("kill", "signal", request.signal));
+        actions.push(action_with_detail("kill", "signal", request.signal));
     }
 
     add_run_actions(before, after, &request.verb, &mut actions);
     let was_paused = lifecycle::is_paused(before);
     let is_paused = lifecycle::is_paused(after);
-    if was_paused != is_paused && is_running(after) && progress(before) == progress(after) {
-        actions.push(plain(if is_paused { "pause" } else { "unpause" }));
+    if was_paused != is_paused && is_running(after) && run_step(before) == run_step(after) {
+        actions.push(plain_action(if is_paused { "pause" } else { "unpause" }));
     }
 
     let [old, new] = [before, after].map(|pod| lifecycle::health(pod).map(|health| health.status));
@@ -113,7 +113,7 @@ fn actions_between(before: &Object, after: &Object) -> Vec<Action> {
         && is_running(after)
         && !is_paused
     {
-        actions.push(plain(&format!("health_status: {status}")));
+        actions.push(plain_action(&format!("health_status: {status}")));
     }
 
     actions
@@ -121,8 +121,8 @@ fn actions_between(before: &Object, after: &Object) -> Vec<Action> {
 
 /// Adds the starts and exits, including those of a run that was too short to be reported.
 fn add_run_actions(before: &Object, after: &Object, verb: &str, actions: &mut Vec<Action>) {
-    let first_step = progress(before);
-    let last_step = progress(after);
+    let first_step = run_step(before);
+    let last_step = run_step(after);
     let requested_run = i64::from(containers::current_run(after));
 
     // A rescheduled container begins with the number of its predecessor's run.
@@ -136,20 +136,20 @@ fn add_run_actions(before: &Object, after: &Object, verb: &str, actions: &mut Ve
         // An odd step is a start, and an even one an exit.
         if step % 2 == 1 {
             if step == last_step || exit.reason() != "ContainerCannotRun" {
-                actions.push(plain("start"));
+                actions.push(plain_action("start"));
                 if verb == "restart" && attempt == requested_run {
-                    actions.push(plain("restart"));
+                    actions.push(plain_action("restart"));
                 }
             }
             continue;
         }
 
         if exit.reason() == "OOMKilled" {
-            actions.push(plain("oom"));
+            actions.push(plain_action("oom"));
         }
-        actions.push(detailed("die", "exitCode", exit.exit_code()));
+        actions.push(action_with_detail("die", "exitCode", exit.exit_code()));
         if verb == "stop" || verb == "restart" && attempt < requested_run {
-            actions.push(plain("stop"));
+            actions.push(plain_action("stop"));
         }
     }
 }
@@ -240,7 +240,7 @@ mod tests {
     }
 
     /// Changes the pod, and lists the resulting actions with their details.
-    fn after(pod: &mut Object, change: impl FnOnce(&mut Object)) -> String {
+    fn actions_after(pod: &mut Object, change: impl FnOnce(&mut Object)) -> String {
         let before = pod.clone();
         change(pod);
         let words = actions_between(&before, pod)
@@ -252,24 +252,36 @@ mod tests {
     #[test]
     fn restart_and_stop_emit_dockers_events() {
         let pod = &mut created();
-        assert_eq!(after(pod, |pod| report(pod, 0, running(), json!({}))), "start");
+        assert_eq!(actions_after(pod, |pod| report(pod, 0, running(), json!({}))), "start");
 
         pod.set_annotation(containers::RUN, "1");
-        assert_eq!(after(pod, |pod| Request::record(pod, "restart", 15)), "kill 15");
-        assert_eq!(after(pod, |pod| report(pod, 1, running(), exited(0, ""))), "die 0 stop start restart");
-        assert_eq!(after(pod, |pod| Request::record(pod, "stop", 15)), "kill 15");
-        assert_eq!(after(pod, |pod| report(pod, 1, exited(143, ""), exited(0, ""))), "die 143 stop");
-        assert_eq!(after(pod, |pod| Request::record(pod, "stop", 15)), "");
-        assert_eq!(after(pod, |pod| pod.set_annotation(containers::NAME, "Old")), "rename /web");
+        assert_eq!(actions_after(pod, |pod| Request::record(pod, "restart", 15)), "kill 15");
+        assert_eq!(
+            actions_after(pod, |pod| report(pod, 1, running(), exited(0, ""))),
+            "die 0 stop start restart"
+        );
+        assert_eq!(actions_after(pod, |pod| Request::record(pod, "stop", 15)), "kill 15");
+        assert_eq!(actions_after(pod, |pod| report(pod, 1, exited(143, ""), exited(0, ""))), "die 143 stop");
+        assert_eq!(actions_after(pod, |pod| Request::record(pod, "stop", 15)), "");
+        assert_eq!(actions_after(pod, |pod| pod.set_annotation(containers::NAME, "Old")), "rename /web");
     }
 
     #[test]
     fn unreported_runs_emit_events() {
         let pod = &mut created();
         let waiting = json!({"waiting": {"reason": "CrashLoopBackOff"}});
-        assert_eq!(after(pod, |pod| report(pod, 0, waiting, exited(137, "OOMKilled"))), "start oom die 137");
-        assert_eq!(after(pod, |pod| report(pod, 1, exited(127, "ContainerCannotRun"), json!({}))), "die 127");
-        assert_eq!(after(pod, |pod| report(pod, u32::MAX, running(), json!({}))).matches("start").count(), 2);
+        assert_eq!(
+            actions_after(pod, |pod| report(pod, 0, waiting, exited(137, "OOMKilled"))),
+            "start oom die 137"
+        );
+        assert_eq!(
+            actions_after(pod, |pod| report(pod, 1, exited(127, "ContainerCannotRun"), json!({}))),
+            "die 127"
+        );
+        assert_eq!(
+            actions_after(pod, |pod| report(pod, u32::MAX, running(), json!({}))).matches("start").count(),
+            2
+        );
     }
 
     #[test]
@@ -291,7 +303,7 @@ mod tests {
 
     #[test]
     fn filters_need_one_value_of_each_key_and_all_labels() {
-        let event = event(&created(), plain("health_status: healthy"), Timestamp::UNIX_EPOCH);
+        let event = event(&created(), plain_action("health_status: healthy"), Timestamp::UNIX_EPOCH);
         let matches = |texts: &str| Filter::parse(texts.split(' ')).map(|filter| filter.matches(&event));
 
         for texts in [

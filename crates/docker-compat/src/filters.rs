@@ -17,7 +17,7 @@ impl Filters {
         let pairs = texts.iter().map(|text| {
             let is_valid = |(field, value): &(&str, &str)| {
                 known_fields.contains(field)
-                    && (*field != "until" || time(value, Timestamp::UNIX_EPOCH).is_some())
+                    && (*field != "until" || parse_time(value, Timestamp::UNIX_EPOCH).is_some())
             };
             let pair =
                 text.split_once('=').filter(is_valid).map(|(field, value)| (field.into(), value.into()));
@@ -79,14 +79,14 @@ impl Filters {
         self.matches(|field, wanted| match field {
             "label" => has_label(labels, wanted),
             "label!" => !has_label(labels, wanted),
-            "until" => created.zip(time(wanted, now)).is_some_and(|(created, limit)| created < limit),
+            "until" => created.zip(parse_time(wanted, now)).is_some_and(|(created, limit)| created < limit),
             _ => true,
         })
     }
 }
 
 /// Unix seconds with an optional fraction, an RFC 3339 time, or a duration before `now`.
-pub fn time(text: &str, now: Timestamp) -> Option<Timestamp> {
+pub fn parse_time(text: &str, now: Timestamp) -> Option<Timestamp> {
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     // The fraction is padded or cut to nine digits, which makes it nanoseconds.
     let unix = || Timestamp::new(seconds.parse().ok()?, format!("{fraction:0<9.9}").parse().ok()?).ok();

@@ -16,7 +16,7 @@ fn text<'a>(image: &'a Value, pointer: &str) -> &'a str {
 }
 
 /// The repository and tag in familiar form: `docker.io/library/nginx:1` is `nginx` and `1`.
-pub fn familiar(reference: &str) -> (String, String) {
+pub fn familiar_parts(reference: &str) -> (String, String) {
     let short = reference.strip_prefix("docker.io/library/").or(reference.strip_prefix("docker.io/"));
     let short = short.unwrap_or(reference);
     let name = short.split_once('@').map_or(short, |(name, _)| name);
@@ -34,7 +34,7 @@ pub fn short_name(name: &str) -> &str {
 
 /// The familiar repository and tag as one string.
 pub fn familiar_name(reference: &str) -> String {
-    let (repository, tag) = familiar(reference);
+    let (repository, tag) = familiar_parts(reference);
     match reference.split_once('@') {
         Some((_, digest)) if tag == "<none>" => format!("{repository}@{digest}"),
         _ => format!("{repository}:{tag}"),
@@ -43,7 +43,7 @@ pub fn familiar_name(reference: &str) -> String {
 
 /// Whether it has a digest only, and no tag.
 pub fn is_dangling(image: &Value) -> bool {
-    familiar(text(image, "/spec/reference")).1 == "<none>"
+    familiar_parts(text(image, "/spec/reference")).1 == "<none>"
 }
 
 /// Glob matching in which `*` and `?` do not match `/`.
@@ -70,7 +70,7 @@ pub fn registry_digest(image: &Value) -> &str {
 
 /// A name that stands for exactly this image.
 pub fn pinned_name(image: &Value) -> String {
-    format!("{}@{}", familiar(text(image, "/spec/reference")).0, text(image, "/spec/digest"))
+    format!("{}@{}", familiar_parts(text(image, "/spec/reference")).0, text(image, "/spec/digest"))
 }
 
 /// Docker's inspect response.
@@ -81,8 +81,9 @@ pub fn inspect(ImageDetails { image, names, config, .. }: &ImageDetails) -> Valu
         .map(|name| familiar_name(text(name, "/spec/reference")))
         .collect();
 
-    let digest =
-        |name: &Value| format!("{}@{}", familiar(text(name, "/spec/reference")).0, registry_digest(name));
+    let digest = |name: &Value| {
+        format!("{}@{}", familiar_parts(text(name, "/spec/reference")).0, registry_digest(name))
+    };
     let digests: std::collections::BTreeSet<String> = names.iter().map(digest).collect();
     json!({
         "Id": image["spec"]["digest"], "RepoTags": tags, "RepoDigests": digests,
@@ -120,7 +121,8 @@ pub fn matches(summary: &Value, field: &str, wanted: &str) -> bool {
         "dangling" => tags.next().is_none() == matches!(wanted, "true" | "1"),
         "label" => summary["Labels"].as_object().is_some_and(|labels| has_label(labels, wanted)),
         _ => tags.any(|name| {
-            matches_glob(short_name(wanted), name) || matches_glob(short_name(wanted), &familiar(name).0)
+            matches_glob(short_name(wanted), name)
+                || matches_glob(short_name(wanted), &familiar_parts(name).0)
         }),
     }
 }

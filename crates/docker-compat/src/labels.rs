@@ -9,7 +9,7 @@ use api::names::{is_label_key, is_label_value};
 use serde_json::{Map, Value, json};
 
 /// A JSON object of the labels whose key is not even valid for an annotation.
-const OTHERS: &str = "skein.dev/labels";
+const EXTRA_LABELS_ANNOTATION: &str = "skein.dev/labels";
 
 /// Parses `KEY=VALUE` or `KEY`.
 pub fn parse(texts: &[String]) -> BTreeMap<String, String> {
@@ -28,7 +28,7 @@ pub fn store(object: &mut Object, labels: impl IntoIterator<Item = (String, Stri
     }
 
     if !extra_labels.is_empty() {
-        object.set_annotation(OTHERS, &json!(extra_labels).to_string());
+        object.set_annotation(EXTRA_LABELS_ANNOTATION, &json!(extra_labels).to_string());
     }
 }
 
@@ -36,8 +36,10 @@ pub fn store(object: &mut Object, labels: impl IntoIterator<Item = (String, Stri
 pub fn of(object: &Value) -> Map<String, Value> {
     let metadata_map = |field: &str| object["metadata"][field].as_object().cloned().unwrap_or_default();
     let mut labels = metadata_map("annotations");
-    let extra_labels =
-        labels.get(OTHERS).and_then(Value::as_str).and_then(|text| serde_json::from_str(text).ok());
+    let extra_labels = labels
+        .get(EXTRA_LABELS_ANNOTATION)
+        .and_then(Value::as_str)
+        .and_then(|text| serde_json::from_str(text).ok());
     labels.retain(|key, _| !key.contains("skein.dev/") && !key.contains("kubernetes.io/"));
     labels.extend::<Map<String, Value>>(extra_labels.unwrap_or_default());
     labels.extend(metadata_map("labels"));

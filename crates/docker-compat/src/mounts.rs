@@ -32,7 +32,7 @@ pub struct Mount {
     /// The driver's options, for a volume that is created.
     pub options: api::nfs::DriverOptions,
     /// The size of a tmpfs in bytes.
-    pub size: Option<u64>,
+    pub tmpfs_size: Option<u64>,
     /// The other options of a tmpfs, as in [`api::containers::TMPFS`].
     pub tmpfs: Vec<String>,
     /// Its `mountPropagation`.
@@ -58,7 +58,7 @@ impl Mount {
             sub_path: None,
             labels: Vec::new(),
             options: Default::default(),
-            size: None,
+            tmpfs_size: None,
             tmpfs: Vec::new(),
             propagation: None,
             warning: None,
@@ -66,7 +66,7 @@ impl Mount {
     }
 
     /// Takes one of [`PROPAGATIONS`]. Each applies to submounts too.
-    fn propagate(&mut self, mode: &str) {
+    fn set_propagation(&mut self, mode: &str) {
         self.propagation = Some(match mode.trim_start_matches('r') {
             "shared" => BIDIRECTIONAL,
             "private" => "None",
@@ -75,7 +75,7 @@ impl Mount {
     }
 
     /// Applies one option of `--mount`, other than type, source and target.
-    fn set(&mut self, kind: &str, key: &str, value: Option<&str>) -> Result<(), String> {
+    fn apply_option(&mut self, kind: &str, key: &str, value: Option<&str>) -> Result<(), String> {
         if let Some((required_type @ ("bind" | "volume" | "tmpfs"), _)) = key.split_once('-')
             && required_type != kind
         {
@@ -98,7 +98,7 @@ impl Mount {
             "readonly" | "ro" => self.read_only = boolean()?,
             // A hint for Docker Desktop; on Linux every mount is consistent.
             "consistency" => _ = one_of(&["default", "consistent", "cached", "delegated"])?,
-            "bind-propagation" => self.propagate(one_of(&PROPAGATIONS)?),
+            "bind-propagation" => self.set_propagation(one_of(&PROPAGATIONS)?),
             "bind-recursive" => _ = one_of(&["enabled"])?,
             "bind-nonrecursive" if !boolean()? => {}
             "bind-nonrecursive" => {
@@ -123,10 +123,10 @@ impl Mount {
                 self.sub_path = Some(parts.collect::<PathBuf>().to_string_lossy().into_owned());
             }
             "volume-opt" => self.options.extend(api::nfs::driver_options(&[text()?.into()])),
-            "tmpfs-size" => self.size = size(text()?)?,
-            "tmpfs-mode" => {
-                self.tmpfs.push(mode(text()?).ok_or_else(|| invalid("an octal mode such as 1770"))?)
-            }
+            "tmpfs-size" => self.tmpfs_size = tmpfs_size(text()?)?,
+            "tmpfs-mode" => self
+                .tmpfs
+                .push(tmpfs_mode_option(text()?).ok_or_else(|| invalid("an octal mode such as 1770"))?),
             _ => {
                 return Err(format!(
                     "unknown option {key:?}: use type, source, target, readonly, bind-propagation, bind-create-src, volume-subpath, volume-nocopy, volume-label, volume-opt, tmpfs-size or tmpfs-mode"
@@ -161,7 +161,7 @@ pub fn volume(text: &str, directory: &str) -> Result<Mount, String> {
         match option {
             "ro" => mount.read_only = true,
             "nocopy" => mount.no_copy = true,
-            _ if PROPAGATIONS.contains(&option) => mount.propagate(option),
+            _ if PROPAGATIONS.contains(&option) => mount.set_propagation(option),
             // Containers have no SELinux label, and every mount is consistent.
             "" | "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
             _ => {
@@ -186,7 +186,7 @@ fn of_fields(text: &str, directory: &str) -> Result<Mount, String> {
     let mut target = None;
 
     let mut options = Vec::new();
-    let fields = fields(text)?;
+    let fields = split_fields(text)?;
     for field in fields.iter().map(|field| field.trim()).filter(|field| !field.is_empty()) {
         let (key, value) =
             field.split_once('=').map_or((field, None), |(key, value)| (key, Some(value.trim())));
@@ -223,7 +223,7 @@ fn of_parts(
 
     let mut mount = Mount::new(source, target.ok_or("target=/PATH is missing")?)?;
     for (key, value) in options {
-        mount.set(kind, key, *value)?;
+        mount.apply_option(kind, key, *value)?;
     }
 
     if !mount.options.is_empty() {
@@ -237,7 +237,7 @@ fn of_parts(
 pub(crate) fn of_request(mount: &models::Mount) -> Result<Mount, String> {
     let fields = json!(mount);
     let mut options = Vec::new();
-    for (pointer, key) in FIELDS {
+    for (pointer, key) in REQUEST_FIELD_OPTIONS {
         let text = |value: &Value| value.as_str().map_or(value.to_string(), String::from);
         let values = match fields.pointer(pointer) {
             None => Vec::new(),
@@ -266,7 +266,7 @@ pub(crate) fn of_request(mount: &models::Mount) -> Result<Mount, String> {
 }
 
 /// The fields of a mount in a request, each with its option of `--mount`.
-const FIELDS: [(&str, &str); 15] = [
+const REQUEST_FIELD_OPTIONS: [(&str, &str); 15] = [
     ("/ReadOnly", "readonly"),
     ("/Consistency", "consistency"),
     ("/BindOptions/Propagation", "bind-propagation"),
@@ -307,7 +307,7 @@ impl Mount {
                 let mut options = self.tmpfs.iter().rev();
                 mount.typ = Some(models::MountType::TMPFS);
                 mount.tmpfs_options = Some(models::MountTmpfsOptions {
-                    size_bytes: self.size.map(u64::cast_signed),
+                    size_bytes: self.tmpfs_size.map(u64::cast_signed),
                     mode: options
                         .find_map(|option| i64::from_str_radix(option.strip_prefix("mode=")?, 8).ok()),
                     options: None,
@@ -357,7 +357,7 @@ pub(crate) fn propagation_name(mode: &str) -> &'static str {
 }
 
 /// Splits at commas, except between double quotes.
-fn fields(text: &str) -> Result<Vec<String>, String> {
+fn split_fields(text: &str) -> Result<Vec<String>, String> {
     let mut fields = Vec::new();
     let mut field = String::new();
     let mut is_quoted = false;
@@ -380,8 +380,8 @@ pub fn tmpfs(text: &str) -> Result<Mount, String> {
     for option in options.split(',') {
         match option.split_once('=').unwrap_or((option, "")) {
             ("ro", "") => mount.read_only = true,
-            ("size", value) => mount.size = size(value)?,
-            ("mode", value) if let Some(mode) = mode(value) => mount.tmpfs.push(mode),
+            ("size", value) => mount.tmpfs_size = tmpfs_size(value)?,
+            ("mode", value) if let Some(mode) = tmpfs_mode_option(value) => mount.tmpfs.push(mode),
             ("uid" | "gid", value) if value.parse::<u32>().is_ok() => mount.tmpfs.push(option.into()),
             ("noexec" | "noatime" | "nodiratime" | "strictatime", "") => mount.tmpfs.push(option.into()),
             ("" | "rw" | "exec" | "nosuid" | "nodev" | "relatime" | "defaults", "") => {}
@@ -400,11 +400,11 @@ pub fn tmpfs(text: &str) -> Result<Mount, String> {
 }
 
 /// Zero is the kernel's default size.
-fn size(text: &str) -> Result<Option<u64>, String> {
+fn tmpfs_size(text: &str) -> Result<Option<u64>, String> {
     (text != "0").then(|| bytes(text)).transpose()
 }
 
-fn mode(text: &str) -> Option<String> {
+fn tmpfs_mode_option(text: &str) -> Option<String> {
     u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777).map(|mode| format!("mode={mode:o}"))
 }
 
@@ -483,7 +483,7 @@ mod tests {
         assert_eq!(parsed(r#"type=bind,"src=/a,b",bind-create-src"#).source, bind(false));
 
         let memory = parsed("type=tmpfs,tmpfs-size=1m,tmpfs-mode=0700");
-        assert_eq!((memory.size, &memory.tmpfs), (Some(1 << 20), &vec!["mode=700".to_string()]));
+        assert_eq!((memory.tmpfs_size, &memory.tmpfs), (Some(1 << 20), &vec!["mode=700".to_string()]));
         assert_eq!(tmpfs("/b:size=1m,mode=700,nosuid"), Ok(memory));
     }
 

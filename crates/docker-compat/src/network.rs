@@ -13,8 +13,8 @@ use crate::create::leftovers::is_set;
 use crate::labels;
 
 /// The annotation with the warnings about a network's creation. Compose hides those, so each new container repeats them.
-pub const WARNINGS: &str = "skein.dev/warnings";
-const BRIDGE: &str = "com.docker.network.bridge.";
+pub const WARNINGS_ANNOTATION: &str = "skein.dev/warnings";
+const BRIDGE_OPTION_PREFIX: &str = "com.docker.network.bridge.";
 
 /// The network with this name, or else the one whose ID starts with it.
 pub fn find<'a>(networks: &'a [Object], reference: &str) -> Result<&'a Object, String> {
@@ -106,9 +106,12 @@ fn refuse_restrictions(options: &Value) -> Result<(), String> {
     ];
 
     for (name, default, remedy) in restrictions {
-        if options[format!("{BRIDGE}{name}")].as_str().is_some_and(|value| value != default && value != "1") {
+        if options[format!("{BRIDGE_OPTION_PREFIX}{name}")]
+            .as_str()
+            .is_some_and(|value| value != default && value != "1")
+        {
             return Err(format!(
-                "the network option {BRIDGE}{name} is not supported: remove it, and {remedy}"
+                "the network option {BRIDGE_OPTION_PREFIX}{name} is not supported: remove it, and {remedy}"
             ));
         }
     }
@@ -154,7 +157,7 @@ pub fn endpoint(network: &str, settings: Value) -> Result<(Endpoint, Vec<String>
 
 /// Adds a network to a pod. `default_network` is the network of its namespace.
 pub fn connect(pod: &mut Object, default_network: &str, endpoint: Endpoint) -> Result<(), String> {
-    change(pod, default_network, |endpoints, name| {
+    edit_endpoints(pod, default_network, |endpoints, name| {
         if endpoints.iter().any(|existing| existing.network == endpoint.network) {
             return Err(format!("container {name} is already connected to network {}", endpoint.network));
         }
@@ -165,7 +168,7 @@ pub fn connect(pod: &mut Object, default_network: &str, endpoint: Endpoint) -> R
 }
 
 pub fn disconnect(pod: &mut Object, default_network: &str, network: &str) -> Result<(), String> {
-    change(pod, default_network, |endpoints, name| {
+    edit_endpoints(pod, default_network, |endpoints, name| {
         let index = endpoints.iter().position(|existing| existing.network == network);
         endpoints
             .remove(index.ok_or_else(|| format!("container {name} is not connected to network {network}"))?);
@@ -173,7 +176,7 @@ pub fn disconnect(pod: &mut Object, default_network: &str, network: &str) -> Res
     })
 }
 
-fn change(
+fn edit_endpoints(
     pod: &mut Object,
     default_network: &str,
     edit: impl FnOnce(&mut Vec<Endpoint>, &str) -> Result<(), String>,

@@ -88,7 +88,7 @@ pub(crate) fn is_supported(text: &str) -> bool {
 }
 
 /// The host ports of a pod's containers.
-pub fn of_host(pod: &Object) -> impl Iterator<Item = u16> {
+pub fn host_ports(pod: &Object) -> impl Iterator<Item = u16> {
     let ports = Pod::of(pod).spec().ports();
     ports.filter_map(|port| u16::try_from(port.host_port()).ok()).filter(|number| *number > 0)
 }
@@ -105,7 +105,7 @@ impl OpenPorts {
         mut taken: BTreeSet<u16>,
         random: u64,
     ) -> Result<Vec<u16>, String> {
-        taken.extend(of_host(pod));
+        taken.extend(host_ports(pod));
         let mut chosen_ports = Vec::new();
         for (index, range) in &self.0 {
             // A user's range is filled from its start, as in Docker.
@@ -154,7 +154,7 @@ mod tests {
         let allocated = |taken: &[u16]| {
             let mut pod = pod.clone();
             open.allocate(&mut pod, taken.iter().copied().collect(), 0)
-                .map(|_| of_host(&pod).collect::<Vec<_>>())
+                .map(|_| host_ports(&pod).collect::<Vec<_>>())
         };
         assert_eq!(allocated(&[8000, 61_001]), Ok(vec![8002, 8001, 61_002]));
 

@@ -37,11 +37,11 @@ pub fn cannot_run(pod: &Object) -> Option<(u8, String)> {
         .get("terminated")
         .filter(|termination| termination["startedAt"].is_null() && is_current(pod))?;
     // As in a shell, 126 is a command that cannot be executed, and 127 one that was not found.
-    let code = code(termination).filter(|code| matches!(code, 126 | 127)).unwrap_or(NOTHING_RAN);
+    let code = exit_code(termination).filter(|code| matches!(code, 126 | 127)).unwrap_or(NOTHING_RAN);
     Some((code, termination["message"].as_str()?.into()))
 }
 
-fn code(termination: &Value) -> Option<u8> {
+fn exit_code(termination: &Value) -> Option<u8> {
     termination["exitCode"].as_i64().map(|code| u8::try_from(code).unwrap_or(255))
 }
 
@@ -65,7 +65,7 @@ pub fn status_of(pod: &Value) -> Status {
             pod["spec"]["nodeName"].as_str().unwrap_or("")
         )),
         _ if state["running"].is_object() => Status::Running,
-        _ if let Some(code) = code(&state["terminated"]) => Status::Ended(code),
+        _ if let Some(code) = exit_code(&state["terminated"]) => Status::Ended(code),
         _ if let Some(unschedulable) = condition(pod, "Unschedulable") => {
             blocked(&unschedulable["message"], "no node can run the container")
         }
@@ -73,7 +73,7 @@ pub fn status_of(pod: &Value) -> Status {
             blocked(&pod["status"]["message"], "the node rejected the container")
         }
         "CrashLoopBackOff" => {
-            code(&status["lastState"]["terminated"]).map_or(Status::Waiting, Status::Restarting)
+            exit_code(&status["lastState"]["terminated"]).map_or(Status::Waiting, Status::Restarting)
         }
         "" | "ContainerCreating" if is_stopped && status["containerID"].is_null() => Status::Created,
         "" | "ContainerCreating" | "PodInitializing" => Status::Waiting,

@@ -64,7 +64,7 @@ pub struct Service {
     pub build: Option<Build>,
     /// `always`, `missing` or `never`.
     pub pull: &'static str,
-    pub dependencies: Vec<Dependency>,
+    pub take_dependencies: Vec<Dependency>,
     /// A Deployment, DaemonSet or Job.
     pub workload: Object,
     /// The Service that publishes its ports on all nodes.
@@ -147,19 +147,19 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
     let resources = resources::translate(&mut project, context, &mut stack.shared)?;
     let files = files::translate(&mut project, context, &mut stack.files)?;
 
-    let mut entries = project.entries("services");
+    let mut entries = project.take_entries("services");
     if entries.is_empty() {
         return Err("the file has no services: if they all have profiles, add --profile".into());
     }
 
-    let dependencies: Vec<_> = entries.iter_mut().map(|(_, keys)| dependencies(keys)).collect();
+    let dependencies: Vec<_> = entries.iter_mut().map(|(_, keys)| take_dependencies(keys)).collect();
     let awaited_services =
         dependencies.iter().flatten().filter(|dependency| dependency.condition == Condition::Completed);
     let awaited_services: BTreeSet<String> =
         awaited_services.map(|dependency| dependency.service.clone()).collect();
     let mut services: Vec<Service> = Vec::new();
     for ((name, mut keys), dependencies) in entries.into_iter().zip(dependencies) {
-        let deploy = keys.section("deploy");
+        let deploy = keys.take_section("deploy");
         let draft = Draft {
             context,
             resources: &resources,
@@ -198,7 +198,7 @@ impl Draft<'_> {
 
         let image = self
             .keys
-            .text("image")
+            .take_text("image")
             .unwrap_or_else(|| format!("{}-{}", self.context.name, object_name(self.name)));
         let build = build::translate(&mut self, &image);
         let pull = match self.keys.peek("pull_policy").as_str() {
@@ -207,7 +207,7 @@ impl Draft<'_> {
             _ => "missing",
         };
 
-        self.keys.accept("pull_policy", &["always", "never", "missing", "if_not_present", "build"]);
+        self.keys.take_if_one_of("pull_policy", &["always", "never", "missing", "if_not_present", "build"]);
         let ports = ports::translate(&mut self)?;
         let mut pod = request::pod(&mut self, &image, ports.on_host)?;
         health::translate(&mut pod);
@@ -215,7 +215,15 @@ impl Draft<'_> {
 
         let workload = workload::translate(&mut self, pod, is_awaited)?;
         let published = ports::service(&self, ports.on_all_nodes, &workload);
-        Ok(Service { name: self.name.into(), image, build, pull, dependencies, workload, published })
+        Ok(Service {
+            name: self.name.into(),
+            image,
+            build,
+            pull,
+            take_dependencies: dependencies,
+            workload,
+            published,
+        })
     }
 
     /// The labels that select its pods.
@@ -233,10 +241,10 @@ fn object_name(name: &str) -> String {
     name.to_lowercase().replace(['_', '.'], "-")
 }
 
-fn dependencies(service: &mut Keys) -> Vec<Dependency> {
+fn take_dependencies(service: &mut Keys) -> Vec<Dependency> {
     let links = service.peek("links").as_array().cloned().unwrap_or_default();
-    let dependencies = service.entries("depends_on").into_iter().map(|(name, mut keys)| {
-        let condition = match keys.text("condition").as_deref() {
+    let dependencies = service.take_entries("depends_on").into_iter().map(|(name, mut keys)| {
+        let condition = match keys.take_text("condition").as_deref() {
             Some("service_healthy") => Condition::Healthy,
             Some("service_completed_successfully") => Condition::Completed,
             _ => Condition::Started,
@@ -259,7 +267,7 @@ fn sort_by_dependencies(mut remaining: Vec<Service>) -> Result<Vec<Service>, Str
         let remaining_names: BTreeSet<String> =
             remaining.iter().map(|service| service.name.clone()).collect();
         let is_ready = |service: &mut Service| {
-            service.dependencies.iter().all(|dependency| !remaining_names.contains(&dependency.service))
+            service.take_dependencies.iter().all(|dependency| !remaining_names.contains(&dependency.service))
         };
         ordered.extend(remaining.extract_if(.., is_ready));
 

@@ -93,17 +93,25 @@ pub fn build(
 
     let context = Node::root(&[options.context.as_str().into()], ignore).map_err(without_line)?;
     let empty = store.scratch().map_err(without_line)?;
-    let mut build =
-        Build { options, recipe: plan, store, digests, host, context, empty, built: BTreeMap::new() };
+    let mut build = Build {
+        options,
+        plan,
+        store,
+        digests,
+        host,
+        context,
+        empty_directory: empty,
+        built_stages: BTreeMap::new(),
+    };
 
     let mut draft = Draft::default();
     for index in &plan.order {
         draft = build.build_stage(*index)?;
-        build.built.insert(*index, draft.clone());
+        build.built_stages.insert(*index, draft.clone());
     }
 
     for (name, value) in &options.labels {
-        draft.insert("Labels", name, json!(value));
+        draft.insert_into_map("Labels", name, json!(value));
     }
 
     if let Some(path) = &options.export {
@@ -112,27 +120,27 @@ pub fn build(
             .map_err(|error| LineError { line: 0, message: format!("--output: {error}") })?;
     }
 
-    draft.seal(store).map_err(without_line)
+    draft.write_to_store(store).map_err(without_line)
 }
 
 struct Build<'a> {
     options: &'a BuildOptions,
-    recipe: &'a StagePlan,
+    plan: &'a StagePlan,
     store: &'a ImageStore,
     digests: &'a DigestCache,
     host: &'a dyn BuildHost,
     context: Node,
     /// The empty filesystem of `scratch`.
-    empty: StagedTree,
-    built: BTreeMap<usize, Draft>,
+    empty_directory: StagedTree,
+    built_stages: BTreeMap<usize, Draft>,
 }
 
 impl Build<'_> {
     fn build_stage(&self, index: usize) -> Result<Draft, LineError> {
-        let stage = &self.recipe.stages[index];
+        let stage = &self.plan.stages[index];
         let report_step = |number: usize, step: &Instruction| {
             let words: Vec<&str> = step.text.split_whitespace().collect();
-            let prefix = self.recipe.title(index);
+            let prefix = self.plan.step_prefix(index);
             let total = stage.steps.len() + 1;
             let title = format!("[{prefix}{number}/{total}] {}", words.join(" "));
 
@@ -167,12 +175,13 @@ impl Build<'_> {
             "RUN" => Some(self.run(draft, step, &scope)?),
             "COPY" | "ADD" => Some(self.copy(draft, step, &scope)?),
             "ARG" => {
-                let declared_args = stages::declare(step, &scope, &self.options.args, &self.recipe.globals)?;
+                let declared_args =
+                    stages::declared_args(step, &scope, &self.options.args, &self.plan.globals)?;
                 draft.args.extend(declared_args);
                 None
             }
             keyword => {
-                draft.set(step)?;
+                draft.apply_instruction(step)?;
                 if keyword == "WORKDIR" { Some(self.make_workdir(draft)?) } else { None }
             }
         };
@@ -185,18 +194,20 @@ impl Build<'_> {
             Base::Scratch => Ok(Draft::default()),
             Base::Image(name) => Draft::from_image(self.store, &self.host.fetch_image(name)?),
             Base::Directory(path) => self.draft_of_directory(path),
-            Base::Stage(index) => {
-                Ok(self.built.get(index).ok_or("that stage has not been built yet".to_string())?.clone())
-            }
+            Base::Stage(index) => Ok(self
+                .built_stages
+                .get(index)
+                .ok_or("that stage has not been built yet".to_string())?
+                .clone()),
         }
     }
 
     /// The root of an image's filesystem.
-    fn files(&self, draft: &Draft) -> Result<Node, StepError> {
-        let image = draft.seal(self.store)?;
+    fn root_of(&self, draft: &Draft) -> Result<Node, StepError> {
+        let image = draft.write_to_store(self.store)?;
         let (mut layers, _) = self.store.unpacked(&image.manifest)?;
         if layers.is_empty() {
-            layers.push(self.empty.0.clone());
+            layers.push(self.empty_directory.0.clone());
         }
 
         Ok(Node::root(&layers, Ignore::default())?)
@@ -204,21 +215,21 @@ impl Build<'_> {
 
     /// The files that `--from` refers to, or the build context without it.
     fn files_from(&self, from: Option<&str>) -> Result<Node, StepError> {
-        match from.map(|from| self.recipe.resolve(from)) {
+        match from.map(|from| self.plan.resolve(from)) {
             None => Ok(self.context.clone()),
             Some(Base::Directory(path)) => contexts::root(&path),
-            Some(base) => self.files(&self.draft_of(&base)?),
+            Some(base) => self.root_of(&self.draft_of(&base)?),
         }
     }
 
     /// Files from an image or a stage keep their owners, and those from a context become root's.
     fn keeps_owners(&self, from: Option<&str>) -> bool {
-        from.is_some_and(|from| !matches!(self.recipe.resolve(from), Base::Directory(_)))
+        from.is_some_and(|from| !matches!(self.plan.resolve(from), Base::Directory(_)))
     }
 
     /// Runs a step or takes its result from the cache. The key covers the layers so far and `inputs`, which
     /// must include everything else that the step depends on.
-    fn cached(
+    fn cached_or_run(
         &self,
         draft: &Draft,
         inputs: Value,
@@ -239,7 +250,7 @@ impl Build<'_> {
 }
 
 /// The last value of a flag.
-fn flag(step: &Instruction, scope: &Scope, name: &str) -> Result<Option<String>, String> {
+fn expanded_flag(step: &Instruction, scope: &Scope, name: &str) -> Result<Option<String>, String> {
     step.flag(name).last().map(|value| scope.expand_word(value)).transpose()
 }
 

@@ -30,7 +30,8 @@ const KEYWORDS: [(&str, &[&str]); 18] = [
 ];
 
 /// Unsupported Docker flags. They are rejected only in stages that are actually built.
-const UNSUPPORTED: [(&str, &str); 3] = [("ADD", "keep-git-dir"), ("RUN", "security"), ("RUN", "device")];
+const UNSUPPORTED_FLAGS: [(&str, &str); 3] =
+    [("ADD", "keep-git-dir"), ("RUN", "security"), ("RUN", "device")];
 
 /// An error with its Dockerfile line number, or 0 if it is not specific to a line.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -123,7 +124,7 @@ impl Instruction {
         while !supported_flags.is_empty() && rest.starts_with("--") {
             let (flag, after) = words::split_first(&rest[2..], escape);
             let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
-            if !supported_flags.contains(&name) && !UNSUPPORTED.contains(&(keyword, name)) {
+            if !supported_flags.contains(&name) && !UNSUPPORTED_FLAGS.contains(&(keyword, name)) {
                 return Err(format!(
                     "{keyword} does not support --{name}; supported flags: --{}",
                     supported_flags.join(", --")
@@ -149,7 +150,7 @@ impl Instruction {
     }
 
     pub fn check_supported(&self) -> Result<(), String> {
-        match self.flags.iter().find(|(name, _)| UNSUPPORTED.contains(&(self.keyword, name))) {
+        match self.flags.iter().find(|(name, _)| UNSUPPORTED_FLAGS.contains(&(self.keyword, name))) {
             Some((name, _)) => Err(format!("{} does not support --{name}: remove the flag", self.keyword)),
             None => Ok(()),
         }

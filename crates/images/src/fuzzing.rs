@@ -195,7 +195,7 @@ pub(crate) fn layers() -> Vec<Vec<u8>> {
 }
 
 /// The limit on bytes that a layer may write here, because a small sparse file can expand greatly.
-const LAYER_BYTES: u64 = 1 << 20;
+const MAX_UNPACKED_BYTES: u64 = 1 << 20;
 
 pub(crate) fn check_layer(bytes: &[u8]) -> Result<bool, String> {
     let thread = format!("{:?}", std::thread::current().id()).replace(['(', ')'], "-");
@@ -204,7 +204,8 @@ pub(crate) fn check_layer(bytes: &[u8]) -> Result<bool, String> {
     let to_message = |error: std::io::Error| error.to_string();
     std::fs::create_dir_all(&root).map_err(to_message)?;
 
-    let is_accepted = decompress(bytes).is_ok_and(|tar| unpack_at_most(tar, &root, &[], LAYER_BYTES).is_ok());
+    let is_accepted =
+        decompress(bytes).is_ok_and(|tar| unpack_at_most(tar, &root, &[], MAX_UNPACKED_BYTES).is_ok());
     let top_level_entries = std::fs::read_dir(&directory).map_err(to_message)?.count();
     std::fs::remove_dir_all(&directory).map_err(to_message)?;
 

@@ -106,7 +106,7 @@ pub(crate) fn unpack_at_most(
 ) -> Result<bool, LayerError> {
     let tree = Tree::new(root, lower_layers);
     let tree = tree.map_err(|source| LayerError::Write { path: PathBuf::from("/"), source })?;
-    let mut unpacker = Unpacker { tree, remaining_bytes: max_bytes, devices: Default::default() };
+    let mut unpacker = Unpacker { tree, remaining_bytes: max_bytes, skipped_devices: Default::default() };
 
     let mut count = 0;
     for_each_entry(tar, &mut |path, records, header, target, mut data| {
@@ -114,7 +114,7 @@ pub(crate) fn unpack_at_most(
         if count > MAX_ENTRIES {
             return Err(LayerError::TooLarge);
         }
-        unpacker.entry(path, records, header, target, &mut data)
+        unpacker.unpack_entry(path, records, header, target, &mut data)
     })?;
 
     unpacker.tree.finish().map_err(|(path, source)| LayerError::Write { path, source })
@@ -176,11 +176,11 @@ struct Unpacker<'a> {
     /// Bytes that may still be written.
     remaining_bytes: u64,
     /// The device nodes that were skipped. Hard links to them are skipped too.
-    devices: std::collections::BTreeSet<PathBuf>,
+    skipped_devices: std::collections::BTreeSet<PathBuf>,
 }
 
 impl Unpacker<'_> {
-    fn entry(
+    fn unpack_entry(
         &mut self,
         path: &Path,
         records: &Records<'_>,
@@ -199,7 +199,7 @@ impl Unpacker<'_> {
         }
 
         let meta = Meta::from_entry(header, records).map_err(LayerError::Corrupted)?;
-        let Some(name) = relative_path.file_name() else { return self.root_entry(kind, meta) };
+        let Some(name) = relative_path.file_name() else { return self.unpack_root_entry(kind, meta) };
 
         let write_error = |source: io::Error| LayerError::Write { path: path.to_owned(), source };
         let refusal = |what| LayerError::Refused { path: path.to_owned(), what };
@@ -212,7 +212,7 @@ impl Unpacker<'_> {
         let location = self.tree.ensure_directory(parent).map_err(write_error)?;
         let parent = &location.directory;
         let mut directory = None;
-        self.devices.remove(&relative_path);
+        self.skipped_devices.remove(&relative_path);
 
         match kind {
             EntryType::Directory => {
@@ -243,8 +243,8 @@ impl Unpacker<'_> {
                     link_target(target, records).ok_or_else(|| refusal("is a link without a target"))?;
 
                 let target = normalize(Path::new(&target))?;
-                if self.devices.contains(&target) {
-                    self.devices.insert(relative_path);
+                if self.skipped_devices.contains(&target) {
+                    self.skipped_devices.insert(relative_path);
                     return Ok(());
                 }
 
@@ -257,7 +257,7 @@ impl Unpacker<'_> {
             }
             EntryType::Fifo => make::fifo(parent, name, &meta).map_err(write_error)?,
             EntryType::Char | EntryType::Block => {
-                self.devices.insert(relative_path);
+                self.skipped_devices.insert(relative_path);
                 return Ok(());
             }
             _ => return Err(refusal("has an unknown type")),
@@ -268,7 +268,7 @@ impl Unpacker<'_> {
     }
 
     /// Handles the entry for `.`, which must be a directory and sets the root's mode and owner.
-    fn root_entry(&mut self, kind: EntryType, meta: Meta) -> Result<(), LayerError> {
+    fn unpack_root_entry(&mut self, kind: EntryType, meta: Meta) -> Result<(), LayerError> {
         if kind != EntryType::Directory {
             let what = "replaces the root but is not a directory";
             return Err(LayerError::Refused { path: PathBuf::from("/"), what });

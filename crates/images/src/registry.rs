@@ -284,13 +284,13 @@ impl Registry {
 
         match digest_header.and_then(|digest| digest.to_str().ok()?.parse().ok()) {
             Some(digest) => Ok(digest),
-            None => Ok(self.document(&self.tag_or_digest).await?.digest),
+            None => Ok(self.fetch_document(&self.tag_or_digest).await?.digest),
         }
     }
 
     /// The manifests for those of the architectures that the image's index offers, or its only manifest. Never empty.
     pub async fn find(&self, architectures: &[String]) -> Result<Vec<ResolvedImage>, RegistryError> {
-        let root = self.document(&self.tag_or_digest).await?;
+        let root = self.fetch_document(&self.tag_or_digest).await?;
         if self.digest.as_ref().is_some_and(|digest| *digest != root.digest.to_string()) {
             return Err(self.invalid_response("the manifest does not match the requested digest"));
         }
@@ -335,7 +335,7 @@ impl Registry {
 
             let Some(&next) = platform::candidates(&manifests, architecture).first() else { return Ok(None) };
             index = index.or(Some(document.digest));
-            document = self.document(&next.digest.to_string()).await?;
+            document = self.fetch_document(&next.digest.to_string()).await?;
 
             if document.digest != next.digest {
                 return Err(self.invalid_response("the manifest does not match the digest in the index"));
@@ -414,7 +414,7 @@ impl Registry {
         Ok(())
     }
 
-    async fn document(&self, tag_or_digest: &str) -> Result<Document, RegistryError> {
+    async fn fetch_document(&self, tag_or_digest: &str) -> Result<Document, RegistryError> {
         let response =
             self.request(&Method::GET, &format!("manifests/{tag_or_digest}"), &accept_header(), true).await?;
         let media_type = response.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
@@ -537,7 +537,7 @@ impl Registry {
             }
         }
 
-        Err(denial.unwrap_or_else(|| self.denied(server)))
+        Err(denial.unwrap_or_else(|| self.denial_error(server)))
     }
 
     /// Turns an unsuccessful response into an error.

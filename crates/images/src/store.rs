@@ -133,7 +133,7 @@ impl ImageStore {
     }
 
     /// The manifest, both raw and parsed.
-    pub fn with_manifest(&self, digest: &Digest) -> Result<(Vec<u8>, Manifest), ManifestError> {
+    pub fn raw_and_parsed_manifest(&self, digest: &Digest) -> Result<(Vec<u8>, Manifest), ManifestError> {
         let document = self.document(digest)?;
         let manifest = Manifest::parse(digest, &document)?;
         Ok((document, manifest))

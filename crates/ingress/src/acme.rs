@@ -31,11 +31,11 @@ use crate::certificates::secret_value;
 use crate::clock;
 pub use history::{History, self_check_delay_s};
 pub use http::{Failure, Http, Proxies};
-pub use renewal::{Certificate, RenewalInfo, SERVER, Window};
-pub use self_check::{CHALLENGES, SelfCheckError, self_check};
+pub use renewal::{Certificate, RenewalInfo, SERVER_ANNOTATION, Window};
+pub use self_check::{CHALLENGE_PATH, SelfCheckError, self_check};
 
 const ACCOUNT_KEY: &str = "account.json";
-const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
+const POLL_POLICY: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
 
 /// The requests of one attempt to obtain a certificate. Once the CA rate-limits it, no further requests are made.
 #[derive(Clone)]
@@ -121,7 +121,8 @@ impl Account {
         secret: Option<&Object>,
     ) -> Result<(Account, Option<Value>), Failure> {
         let builder = instant_acme::Account::builder_with_http(Box::new(session.clone()));
-        let matching_secret = secret.filter(|secret| secret.annotation(SERVER) == Some(issuer.server()));
+        let matching_secret =
+            secret.filter(|secret| secret.annotation(SERVER_ANNOTATION) == Some(issuer.server()));
         let credentials = matching_secret
             .and_then(|secret| serde_json::from_slice(&secret_value(secret, ACCOUNT_KEY).ok()?).ok());
         if let Some(credentials) = credentials {
@@ -165,7 +166,7 @@ impl Account {
             }
         }
 
-        let status = order.poll_ready(&POLLING).await;
+        let status = order.poll_ready(&POLL_POLICY).await;
         if !matches!(status, Ok(OrderStatus::Ready)) {
             if !self.session.is_throttled() {
                 check_authorizations(&mut order).await?;
@@ -174,7 +175,7 @@ impl Account {
         }
 
         let key = order.finalize().await?;
-        let chain = order.poll_certificate(&POLLING).await?;
+        let chain = order.poll_certificate(&POLL_POLICY).await?;
         Ok(json!({"tls.crt": STANDARD.encode(chain), "tls.key": STANDARD.encode(key)}))
     }
 

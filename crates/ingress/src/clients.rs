@@ -59,15 +59,15 @@ struct Table {
 
 struct Socket {
     stream: TcpStream,
-    opened: Instant,
-    /// The time of the last read or write, in milliseconds since `opened`.
+    opened_at: Instant,
+    /// The time of the last read or write, in milliseconds since `opened_at`.
     active_ms: AtomicU64,
     requests: Requests,
 }
 
 impl Socket {
     fn age_ms(&self) -> u64 {
-        clock::now().duration_since(self.opened).as_millis() as u64
+        clock::now().duration_since(self.opened_at).as_millis() as u64
     }
 
     fn idle_time(&self) -> Duration {
@@ -77,7 +77,7 @@ impl Socket {
 
 impl Table {
     /// Stores the socket, or removes it with `None`, and keeps the counts in step.
-    fn set(&mut self, address: IpAddr, id: u64, socket: Option<Arc<Socket>>) {
+    fn set_socket(&mut self, address: IpAddr, id: u64, socket: Option<Arc<Socket>>) {
         let sockets = self.by_address.entry(address).or_default();
         self.by_count.remove(&(sockets.len(), address));
         self.total -= sockets.len();
@@ -98,7 +98,7 @@ impl Table {
 
     /// The longest-idle of an address's oldest connections. `is_busy` selects those with or without a request
     /// in flight.
-    fn idlest(&self, address: IpAddr, is_busy: bool) -> Option<(IpAddr, u64, &Socket)> {
+    fn idlest_connection(&self, address: IpAddr, is_busy: bool) -> Option<(IpAddr, u64, &Socket)> {
         let sockets = self.by_address.get(&address)?.iter();
         let oldest =
             sockets.filter(|(_, socket)| socket.requests.is_busy() == is_busy).take(MAX_CONNECTIONS_SEARCHED);
@@ -114,17 +114,17 @@ impl Table {
         let is_heavier = count > self.by_address.get(&newcomer).map_or(0, BTreeMap::len) + 1;
         let heaviest_addresses = self.by_count.iter().rev().take(MAX_ADDRESSES_SEARCHED);
         let idle_connection =
-            heaviest_addresses.filter_map(|(_, address)| self.idlest(*address, false)).find(
+            heaviest_addresses.filter_map(|(_, address)| self.idlest_connection(*address, false)).find(
                 |(address, _, socket)| is_heavier && *address == heaviest || socket.idle_time() >= MIN_IDLE,
             );
         let (address, id, socket) = match idle_connection {
             Some(idle_connection) => idle_connection,
-            None if is_heavier && count > self.total / 4 => self.idlest(heaviest, true)?,
+            None if is_heavier && count > self.total / 4 => self.idlest_connection(heaviest, true)?,
             None => return None,
         };
 
         let _ = SockRef::from(&socket.stream).shutdown(Shutdown::Both);
-        self.set(address, id, None);
+        self.set_socket(address, id, None);
 
         Some(())
     }
@@ -137,7 +137,11 @@ impl Clients {
 
     /// Takes one of `slots` for a new connection from `address`. Returns `None` if no slot can fairly be
     /// freed, because waiting would block the other clients in the accept queue.
-    pub async fn slot(&self, slots: &Arc<Semaphore>, address: IpAddr) -> Option<OwnedSemaphorePermit> {
+    pub async fn acquire_slot(
+        &self,
+        slots: &Arc<Semaphore>,
+        address: IpAddr,
+    ) -> Option<OwnedSemaphorePermit> {
         loop {
             if slots.available_permits() == 0 && are_limited() {
                 self.table().shed(address)?;
@@ -152,7 +156,7 @@ impl Clients {
     pub fn track(&self, stream: TcpStream, address: IpAddr) -> (Connection, Entry) {
         let socket = Arc::new(Socket {
             stream,
-            opened: clock::now(),
+            opened_at: clock::now(),
             active_ms: AtomicU64::new(0),
             requests: Requests::default(),
         });
@@ -160,7 +164,7 @@ impl Clients {
         let mut table = self.table();
         table.next_id += 1;
         let id = table.next_id;
-        table.set(address, id, Some(socket.clone()));
+        table.set_socket(address, id, Some(socket.clone()));
 
         (Connection(socket), Entry { clients: self.clone(), address, id })
     }
@@ -183,15 +187,15 @@ impl Entry {
         let mut table = self.clients.table();
         let socket = table.by_address.get(&self.address).and_then(|sockets| sockets.get(&self.id)).cloned();
 
-        table.set(self.address, self.id, None);
-        table.set(address, self.id, socket);
+        table.set_socket(self.address, self.id, None);
+        table.set_socket(address, self.id, socket);
         self.address = address;
     }
 }
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        self.clients.table().set(self.address, self.id, None);
+        self.clients.table().set_socket(self.address, self.id, None);
     }
 }
 
@@ -292,7 +296,7 @@ mod tests {
         let mut peers = Vec::new();
         for address in [light, heavy, heavy, heavy] {
             peers.push(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
-            let slot = clients.slot(&slots, address).await;
+            let slot = clients.acquire_slot(&slots, address).await;
             let (mut connection, entry) = clients.track(listener.accept().await.unwrap().0, address);
             clock::spawn(async move {
                 let _held = (slot, entry);
@@ -301,7 +305,7 @@ mod tests {
         }
 
         assert_eq!(clients.table().shed(heavy), None, "its own connections were just used");
-        assert!(timeout(MIN_IDLE / 2, clients.slot(&slots, newcomer)).await.unwrap().is_some());
+        assert!(timeout(MIN_IDLE / 2, clients.acquire_slot(&slots, newcomer)).await.unwrap().is_some());
         assert_eq!(peers[1].read(&mut [0]).await.unwrap(), 0);
         assert!(clients.table().by_count.contains(&(1, light)));
     }

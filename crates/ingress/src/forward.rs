@@ -61,7 +61,8 @@ impl Pool {
 
             // The failure of a reused connection does not mean that the endpoint is down, so retry once on a
             // new one.
-            let mut pooled_lease = endpoint.reuse(if may_retry { IDLE_TIMEOUT } else { SAFE_IDLE_TIME });
+            let mut pooled_lease =
+                endpoint.take_pooled(if may_retry { IDLE_TIMEOUT } else { SAFE_IDLE_TIME });
             for _ in 0..=usize::from(pooled_lease.is_some()) {
                 let mut lease = match pooled_lease.take() {
                     Some(lease) => lease,

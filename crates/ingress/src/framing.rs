@@ -67,7 +67,7 @@ impl Framing {
                     if self.line.len() > MAX_HEAD_BYTES {
                         self.state = State::Invalid;
                     } else if line_end.is_some() {
-                        self.state = self.after_line().unwrap_or(State::Invalid);
+                        self.state = self.state_after_line().unwrap_or(State::Invalid);
                         self.line.clear();
                         offset += usize::from(self.state != State::Invalid);
                     }
@@ -84,7 +84,7 @@ impl Framing {
         offset
     }
 
-    fn after_line(&self) -> Option<State> {
+    fn state_after_line(&self) -> Option<State> {
         let line = self.line.strip_suffix(b"\r").filter(|line| !line.contains(&b'\r'))?;
         Some(match (self.state, line.is_empty()) {
             (State::BetweenRequests | State::Head(None) | State::Trailers, true) => State::BetweenRequests,

@@ -7,9 +7,9 @@ use crate::framing::{Framing, MAX_HEAD_BYTES};
 use crate::proxy_protocol::{Parsed, V2_SIGNATURE, parse};
 
 pub const TARGETS: &[Target] =
-    &[("proxy-protocol", headers, check), ("http-framing", requests, check_framing)];
+    &[("proxy-protocol", header_seeds, check_header), ("http-framing", request_seeds, check_framing)];
 
-fn requests() -> Vec<Vec<u8>> {
+fn request_seeds() -> Vec<Vec<u8>> {
     vec![
         b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc\r\nGET / HTTP/1.1\r\n\r\n".into(),
         b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\na;x=y\r\n0123456789\r\n0\r\nA: b\r\n\r\n"
@@ -32,7 +32,7 @@ fn check_framing(bytes: &[u8]) -> Result<bool, String> {
     Ok(valid_length == bytes.len())
 }
 
-fn headers() -> Vec<Vec<u8>> {
+fn header_seeds() -> Vec<Vec<u8>> {
     vec![
         b"PROXY TCP4 192.0.2.1 192.0.2.2 1 443\r\nGET".into(),
         b"PROXY TCP6 2001:db8::1 ::1 1 80\r\n".into(),
@@ -43,7 +43,7 @@ fn headers() -> Vec<Vec<u8>> {
     ]
 }
 
-fn check(bytes: &[u8]) -> Result<bool, String> {
+fn check_header(bytes: &[u8]) -> Result<bool, String> {
     let Ok(Parsed::Complete(header, length)) = parse(bytes) else { return Ok(false) };
     let is_consistent = parse(&bytes[..length]) == Ok(Parsed::Complete(header, length))
         && (0..length).all(|end| parse(&bytes[..end]) == Ok(Parsed::Incomplete));

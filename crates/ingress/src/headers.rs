@@ -59,7 +59,7 @@ fn is_reserved(name: &str) -> bool {
 }
 
 /// Joins the values of a repeated header. `None` if it is not repeated.
-fn joined(headers: &HeaderMap, name: &HeaderName, separator: &[u8]) -> Option<HeaderValue> {
+fn join_repeated(headers: &HeaderMap, name: &HeaderName, separator: &[u8]) -> Option<HeaderValue> {
     let lines: Vec<&[u8]> = headers.get_all(name).iter().map(HeaderValue::as_bytes).collect();
     if lines.len() < 2 {
         return None;
@@ -80,9 +80,9 @@ pub fn rewrite_for_backend(head: &mut Parts, authority: HeaderValue, origin: &Or
         headers.get(UPGRADE).filter(is_harmless).filter(|_| head.version == Version::HTTP_11).cloned();
     let trailers = headers.get(TE).filter(|te| *te == "trailers").cloned();
     let claimed_addresses =
-        joined(headers, &FORWARDED_FOR, b", ").or_else(|| headers.get(&FORWARDED_FOR).cloned());
+        join_repeated(headers, &FORWARDED_FOR, b", ").or_else(|| headers.get(&FORWARDED_FOR).cloned());
     // HTTP/2 may split `Cookie` into several fields, but HTTP/1 requires one.
-    let cookie = joined(headers, &COOKIE, b"; ");
+    let cookie = join_repeated(headers, &COOKIE, b"; ");
 
     remove_hop_by_hop(headers, is_reserved);
     headers.reserve(6);

@@ -57,7 +57,7 @@ pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, has_tls: 
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
-        let Some(_slot) = CLIENTS.slot(&proxy.slots, peer.ip()).await else { continue };
+        let Some(_slot) = CLIENTS.acquire_slot(&proxy.slots, peer.ip()).await else { continue };
 
         let (mut stream, mut entry) = CLIENTS.track(stream, peer.ip());
         let proxy = proxy.clone();

@@ -20,7 +20,7 @@ const CLIENT_CLOSED_REQUEST: u16 = 499;
 #[derive(Default)]
 pub struct Log {
     pending: Mutex<Pending>,
-    written: Notify,
+    has_lines: Notify,
 }
 
 #[derive(Default)]
@@ -33,7 +33,7 @@ struct Pending {
 impl Log {
     /// Waits for new lines, and returns all those since the last call.
     pub async fn take(&self) -> Vec<u8> {
-        self.written.notified().await;
+        self.has_lines.notified().await;
         std::mem::take(&mut self.pending().lines)
     }
 
@@ -95,7 +95,7 @@ impl Drop for Entry {
         let path = uri.path_and_query().map_or("-", |path| path.as_str()).as_bytes().escape_ascii();
 
         let elapsed = self.started.elapsed();
-        crate::totals::count(self.owner.as_deref().unwrap_or(""), *status, elapsed);
+        crate::totals::count_request(self.owner.as_deref().unwrap_or(""), *status, elapsed);
 
         let mut line_tail = Vec::with_capacity(256);
         let millis = elapsed.as_millis() as u64;
@@ -109,7 +109,7 @@ impl Drop for Entry {
         let Pending { lines, time } = &mut *self.log.pending();
         if lines.is_empty() {
             *time = clock::wall().strftime(" - - [%d/%b/%Y:%T +0000] ").to_string();
-            self.log.written.notify_one();
+            self.log.has_lines.notify_one();
         }
 
         if lines.len() < MAX_PENDING_BYTES {

@@ -19,7 +19,7 @@ use crate::clock;
 const MAX_PASSWORD_BYTES: usize = 255;
 const MAX_BCRYPT_COST: u32 = 17;
 
-static HASHING: Semaphore = Semaphore::const_new(1);
+static HASHING_PERMIT: Semaphore = Semaphore::const_new(1);
 
 pub struct Users {
     /// By username: the password hash, and a fast digest of the password once it has been verified.
@@ -85,7 +85,7 @@ Ok((name.into(), (hash.into(), OnceLock::new())))
             return Some(());
         }
 
-        let permit = HASHING.acquire().await;
+        let permit = HASHING_PERMIT.acquire().await;
         let hash = hash.clone();
         let password = rest[1..].to_vec();
         let (is_valid, _) = clock::blocking(move || (matches_hash(&password, &hash), permit)).await?;

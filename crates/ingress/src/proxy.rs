@@ -22,7 +22,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio::sync::Semaphore;
 
-use crate::acme::CHALLENGES;
+use crate::acme::CHALLENGE_PATH;
 use crate::body::Upload;
 use crate::headers::{self, Client};
 use crate::log::{Entry, Log};
@@ -66,7 +66,7 @@ impl Proxy {
         self.table_mut().update(removed, added);
     }
 
-    pub fn trust(&self, proxies: TrustedProxies) {
+    pub fn set_trusted_proxies(&self, proxies: TrustedProxies) {
         self.table_mut().proxies = proxies;
     }
 
@@ -86,8 +86,8 @@ impl Proxy {
     }
 
     /// Sets the pod address blocks of dead nodes. Requests waiting for a response from them are aborted.
-    pub fn set_dead(&self, blocks: Vec<api::prefix::Ipv4Net>) {
-        self.dialer.dead.send_replace(blocks);
+    pub fn set_dead_blocks(&self, blocks: Vec<api::prefix::Ipv4Net>) {
+        self.dialer.dead_blocks.send_replace(blocks);
     }
 
     /// Waits for new access log lines, and returns all those since the last call.
@@ -162,7 +162,7 @@ impl Proxy {
         let host = target::host(&authority);
         let path = target::canonical(head.uri.path()).ok_or(BAD_REQUEST)?;
 
-        if let Some(token) = path.strip_prefix(CHALLENGES)
+        if let Some(token) = path.strip_prefix(CHALLENGE_PATH)
             && let Some(key_authorization) = (self.challenges)(token).await
         {
             return Ok(Response::new(Source::Local(key_authorization.into())));

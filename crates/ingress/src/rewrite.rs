@@ -54,7 +54,7 @@ pub fn apply(target: &str, pattern: Option<&Regex>, request: &Request<'_>) -> Op
     // A final question mark discards the request's query.
     let mut keeps_query = !target.ends_with('?');
     let mut result = String::new();
-    for (text, name) in parts(target.strip_suffix('?').unwrap_or(target)) {
+    for (text, name) in split_target(target.strip_suffix('?').unwrap_or(target)) {
         match name {
             None => result += text,
             Some(name) if is_group(name, pattern) => result += &expand_group(name, result.contains('?')),
@@ -92,7 +92,7 @@ pub fn apply(target: &str, pattern: Option<&Regex>, request: &Request<'_>) -> Op
 /// The first variable that [`apply`] cannot expand, and leaves as it is.
 pub fn unknown_variable<'a>(target: &'a str, pattern: Option<&Regex>) -> Option<&'a str> {
     let is_unknown = |name: &str| !is_group(name, pattern) && !VARIABLES.contains(&name);
-    parts(target).find(|(_, name)| name.is_some_and(is_unknown)).map(|(text, _)| text)
+    split_target(target).find(|(_, name)| name.is_some_and(is_unknown)).map(|(text, _)| text)
 }
 
 fn is_group(name: &str, pattern: Option<&Regex>) -> bool {
@@ -101,7 +101,7 @@ fn is_group(name: &str, pattern: Option<&Regex>) -> bool {
 }
 
 /// Splits a target into literal text, and variables with their names: `$1`, `$name` or `${name}`.
-fn parts(mut rest: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
+fn split_target(mut rest: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
     std::iter::from_fn(move || {
         let (length, name) = match rest.as_bytes() {
             [] => return None,

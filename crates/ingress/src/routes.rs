@@ -97,7 +97,7 @@ impl Routes {
     /// Adds an Ingress and returns messages about its problems. Ingresses must be added oldest first.
     pub fn add(&mut self, ingress: &Object, secrets: &mut Secrets<'_>) -> Vec<String> {
         let mut problems = self.add_certificates(ingress, secrets);
-        let settings = match Settings::of(ingress, secrets) {
+        let settings = match Settings::from_ingress(ingress, secrets) {
             Ok(settings) => Some(Arc::new(settings)),
             Err(reason) => {
                 problems.push(format!("The Ingress returns 503: {reason}"));
@@ -109,10 +109,10 @@ impl Routes {
         let is_for_traefik = restrictions(ingress).any(|(name, ..)| name.starts_with("traefik."));
         for rule in ingress.list("/spec/rules") {
             for path in rule["http"]["paths"].as_array().into_iter().flatten() {
-                let destination = self.backend(ingress, &settings, &path["backend"], &mut problems);
+                let destination = self.add_backend(ingress, &settings, &path["backend"], &mut problems);
                 let host = host_key(&rule["host"]);
                 let is_pattern = is_pattern(ingress, path_text(path));
-                let mut route = Route::of(path, is_pattern, owner.clone(), destination, &mut problems);
+                let mut route = Route::from_spec(path, is_pattern, owner.clone(), destination, &mut problems);
 
                 // Traefik matches prefixes of characters, or patterns. None of those requests may reach an open route.
                 if is_for_traefik && settings.is_none() && !is_pattern {
@@ -148,10 +148,11 @@ impl Routes {
         }
 
         if let Some(backend) = ingress.0["spec"].get("defaultBackend") {
-            let destination = self.backend(ingress, &settings, backend, &mut problems);
+            let destination = self.add_backend(ingress, &settings, backend, &mut problems);
             for host in hosts(ingress).chain(ingress.list("/spec/rules").is_empty().then(String::new)) {
                 let root = serde_json::json!({"path": "/", "pathType": "Prefix"});
-                let mut route = Route::of(&root, false, owner.clone(), destination.clone(), &mut problems);
+                let mut route =
+                    Route::from_spec(&root, false, owner.clone(), destination.clone(), &mut problems);
                 // ingress-nginx does not rewrite for an Ingress without rules.
                 if ingress.list("/spec/rules").is_empty() {
                     route.rewrite = None;
@@ -166,7 +167,7 @@ impl Routes {
     /// The problems of an Ingress that do not depend on other objects.
     pub fn problems_of(mut ingress: Object) -> Vec<String> {
         ingress.set(&["spec", "tls"], Value::Null);
-        ingress.set_annotation(&format!("{}auth-secret-type", api::ingress::NGINX), "");
+        ingress.set_annotation(&format!("{}auth-secret-type", api::ingress::NGINX_PREFIX), "");
         Routes::default().add(&ingress, &mut |_, _| Ok(Object(serde_json::json!({"data": {"auth": ""}}))))
     }
 
@@ -205,7 +206,7 @@ impl Routes {
         problems
     }
 
-    fn backend(
+    fn add_backend(
         &mut self,
         ingress: &Object,
         settings: &Option<Arc<Settings>>,
@@ -235,7 +236,7 @@ impl Routes {
     }
 
     /// The first route under a host's key that matches a normalized path.
-    pub(crate) fn by_path(&self, key: &str, path: &str) -> Option<&Route> {
+    pub(crate) fn route_for_path(&self, key: &str, path: &str) -> Option<&Route> {
         self.paths.get(key)?.iter().find(|route| route.matches(path))
     }
 
@@ -243,7 +244,7 @@ impl Routes {
     pub(crate) fn find(&self, host: &str, path: &str) -> Option<&Route> {
         let keys = crate::target::host_keys(host).into_iter().flatten();
         keys.clone()
-            .find_map(|key| self.by_path(key, path))
+            .find_map(|key| self.route_for_path(key, path))
             .or_else(|| keys.into_iter().find_map(|key| self.defaults.get(key)))
     }
 }
@@ -265,7 +266,7 @@ fn compile(text: &str) -> Result<Regex, regex::Error> {
 }
 
 impl Route {
-    fn of(
+    fn from_spec(
         spec: &Value,
         is_pattern: bool,
         owner: Arc<str>,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use api::Object;
-use api::ingress::NGINX;
+use api::ingress::NGINX_PREFIX;
 use api::ingress::access::{IGNORE, Restriction, restrictions};
 use api::ingress::proxies::Ranges;
 use hyper::header::HeaderValue;
@@ -33,7 +33,7 @@ pub struct Protocol {
 
 impl Protocol {
     /// Parses the `backend-protocol` annotation or a Service's `appProtocol`.
-    pub fn named(name: &str) -> Option<Protocol> {
+    pub fn from_name(name: &str) -> Option<Protocol> {
         let (tls, http2) = match name.to_ascii_lowercase().trim_start_matches("kubernetes.io/") {
             "http" | "ws" => (false, false),
             "https" | "wss" => (true, false),
@@ -62,13 +62,13 @@ pub struct Settings {
     /// The timeout between two chunks of the backend's response.
     pub idle_timeout: Option<Duration>,
     /// A client must be in each of these lists.
-    allowed: Vec<Ranges>,
-    denied: Vec<Ranges>,
+    allowed_ranges: Vec<Ranges>,
+    denied_ranges: Vec<Ranges>,
     pub users: Option<Users>,
 }
 
 impl Settings {
-    pub fn of(ingress: &Object, secrets: &mut Secrets<'_>) -> Result<Settings, String> {
+    pub fn from_ingress(ingress: &Object, secrets: &mut Secrets<'_>) -> Result<Settings, String> {
         let annotations = Annotations(ingress);
         let mut allowed = Vec::from_iter(
             annotations.ranges("allowlist-source-range")?.or(annotations.ranges("whitelist-source-range")?),
@@ -104,7 +104,11 @@ impl Settings {
 
         Ok(Settings {
             rewrite: annotations.read("rewrite-target", "a path such as /$2", parse_path)?,
-            protocol: annotations.read("backend-protocol", "HTTP, HTTPS, GRPC or GRPCS", Protocol::named)?,
+            protocol: annotations.read(
+                "backend-protocol",
+                "HTTP, HTTPS, GRPC or GRPCS",
+                Protocol::from_name,
+            )?,
             ssl_redirect: forced_redirect.or(annotations.flag("ssl-redirect")?.filter(|on| !on)),
             app_root: annotations.header("app-root")?,
             permanent_redirect: annotations.read(
@@ -121,15 +125,15 @@ impl Settings {
             connect_timeout: annotations.seconds("proxy-connect-timeout")?.unwrap_or(CONNECT_TIMEOUT),
             response_timeout: read_timeout.unwrap_or(RESPONSE_TIMEOUT).max(send_timeout.unwrap_or_default()),
             idle_timeout: read_timeout,
-            allowed,
-            denied,
+            allowed_ranges: allowed,
+            denied_ranges: denied,
             users: annotations.users(secrets)?,
         })
     }
 
     pub fn admits(&self, client: IpAddr) -> bool {
         let contains_client = |ranges: &Ranges| ranges.contains(client);
-        self.allowed.iter().all(contains_client) && !self.denied.iter().any(contains_client)
+        self.allowed_ranges.iter().all(contains_client) && !self.denied_ranges.iter().any(contains_client)
     }
 }
 
@@ -144,7 +148,7 @@ struct Annotations<'a>(&'a Object);
 
 impl Annotations<'_> {
     fn text(&self, name: &str) -> Option<&str> {
-        self.0.annotation(&format!("{NGINX}{name}")).map(str::trim).filter(|text| !text.is_empty())
+        self.0.annotation(&format!("{NGINX_PREFIX}{name}")).map(str::trim).filter(|text| !text.is_empty())
     }
 
     fn read<T>(
@@ -154,8 +158,9 @@ impl Annotations<'_> {
         parse: impl Fn(&str) -> Option<T>,
     ) -> Result<Option<T>, String> {
         let read = |text| {
-            parse(text)
-                .ok_or_else(|| format!("{NGINX}{name} has the invalid value {text:?}: expected {expected}"))
+            parse(text).ok_or_else(|| {
+                format!("{NGINX_PREFIX}{name} has the invalid value {text:?}: expected {expected}")
+            })
         };
         self.text(name).map(read).transpose()
     }
@@ -186,7 +191,7 @@ impl Annotations<'_> {
             (None, None) => return Ok(None),
             (_, None) => {
                 return Err(format!(
-                    "{NGINX}auth-secret is missing: set it to a Secret that lists the users"
+                    "{NGINX_PREFIX}auth-secret is missing: set it to a Secret that lists the users"
                 ));
             }
             (_, Some(name)) => name.trim_start_matches(&format!("{}/", self.0.namespace())),

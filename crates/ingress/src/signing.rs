@@ -29,7 +29,7 @@ use crate::acme::Failure;
 use crate::certificates::{self, secret_value};
 
 /// The annotation of a Secret with the [`spec_digest`] that its certificate was issued for.
-pub const SPEC_DIGEST: &str = "skein.dev/certificate-spec";
+pub const SPEC_DIGEST_ANNOTATION: &str = "skein.dev/certificate-spec";
 /// Certificates are backdated by this much, so that clients with slow clocks accept them.
 const BACKDATED_S: i64 = 300;
 const ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
@@ -68,7 +68,7 @@ impl rcgen::SigningKey for Credential {
 }
 
 impl Credential {
-    fn of(secret: &Object) -> Result<Credential, Failure> {
+    fn from_secret(secret: &Object) -> Result<Credential, Failure> {
         let pair = certificates::from_secret(secret)?;
         let mut usable_signers = ALGORITHMS
             .iter()
@@ -88,7 +88,7 @@ impl Credential {
 
     /// The CA in a Secret, and the time of its expiry.
     pub fn authority(secret: &Object, now: i64) -> Result<(Credential, i64), Failure> {
-        let authority = Credential::of(secret)?;
+        let authority = Credential::from_secret(secret)?;
         let certificate = parse(&authority.chain[0])?;
         let not_after = certificate.validity().not_after.timestamp();
         let may_sign = certificate.key_usage()?.is_none_or(|usage| usage.value.key_cert_sign());
@@ -131,12 +131,12 @@ pub fn spec_digest(spec: CertificateSpec<'_>) -> String {
 
 /// The validity of the Secret's certificate, if it matches the spec and comes from this CA, or is self-signed.
 /// It need not be from skein, so a root that was copied from another cluster is kept.
-pub fn current(
+pub fn current_validity(
     spec: CertificateSpec<'_>,
     authority: Option<&Credential>,
     secret: &Object,
 ) -> Option<Validity> {
-    let credential = Credential::of(secret).ok()?;
+    let credential = Credential::from_secret(secret).ok()?;
     let certificate = parse(&credential.chain[0]).ok()?;
     let signer = parse(&authority.unwrap_or(&credential).chain[0]).ok()?;
 
@@ -155,15 +155,16 @@ pub fn current(
 
     let wanted_names = spec.dns_names().chain(spec.uris()).chain(spec.email_addresses()).map(String::from);
     let wanted_names: BTreeSet<String> =
-        wanted_names.chain(addresses(spec).map(|address| address.to_string())).collect();
+        wanted_names.chain(ip_addresses(spec).map(|address| address.to_string())).collect();
     let mut common_names = certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok());
-    let is_current = secret.annotation(SPEC_DIGEST).is_none_or(|digest| digest == spec_digest(spec))
-        && names.collect::<BTreeSet<_>>() == wanted_names
-        && (spec.common_name().is_empty() || common_names.any(|name| name == spec.common_name()))
-        && certificate.is_ca() == spec.is_ca()
-        && certificate.issuer().as_raw() == signer.subject().as_raw()
-        && certificate.verify_signature(Some(signer.public_key())).is_ok()
-        && authority.is_none_or(|authority| authority.root_pem == credential.root_pem);
+    let is_current =
+        secret.annotation(SPEC_DIGEST_ANNOTATION).is_none_or(|digest| digest == spec_digest(spec))
+            && names.collect::<BTreeSet<_>>() == wanted_names
+            && (spec.common_name().is_empty() || common_names.any(|name| name == spec.common_name()))
+            && certificate.is_ca() == spec.is_ca()
+            && certificate.issuer().as_raw() == signer.subject().as_raw()
+            && certificate.verify_signature(Some(signer.public_key())).is_ok()
+            && authority.is_none_or(|authority| authority.root_pem == credential.root_pem);
 
     let not_before = certificate.validity().not_before.timestamp();
     let not_after = certificate.validity().not_after.timestamp();
@@ -172,7 +173,7 @@ pub fn current(
     is_current.then_some(Validity { not_before, not_after, renews_at })
 }
 
-fn addresses(spec: CertificateSpec<'_>) -> impl Iterator<Item = IpAddr> {
+fn ip_addresses(spec: CertificateSpec<'_>) -> impl Iterator<Item = IpAddr> {
     spec.ip_addresses().filter_map(|text| text.parse().ok())
 }
 
@@ -194,7 +195,7 @@ pub fn issue(
     let keeps_key = key.rotation_policy() == "Never" || key.rotation_policy().is_empty() && spec.is_ca();
     let has_right_algorithm =
         |old: &Credential| matches!(key.algorithm(), "" | "RSA") || old.algorithm == algorithm;
-    let old = if keeps_key { old.and_then(|old| Credential::of(old).ok()) } else { None };
+    let old = if keeps_key { old.and_then(|old| Credential::from_secret(old).ok()) } else { None };
     let (certificate, key_pem) = match old.filter(has_right_algorithm) {
         Some(old) => (sign(&params, &old, authority)?, old.key_pem),
         None => {
@@ -213,7 +214,7 @@ pub fn issue(
     let [chain, key_pem, root] = [chain.as_bytes(), &key_pem, root].map(|bytes| STANDARD.encode(bytes));
     let data = json!({"tls.crt": chain, "tls.key": key_pem, "ca.crt": root});
 
-    match current(spec, authority, &Object(json!({"data": data}))) {
+    match current_validity(spec, authority, &Object(json!({"data": data}))) {
         Some(validity) if now < validity.renews_at => Ok(data),
         Some(_) => Err("the new certificate would already be due for renewal: renew it later".into()),
         None => {
@@ -269,7 +270,7 @@ fn params(spec: CertificateSpec<'_>, now: i64) -> Result<CertificateParams, Fail
         }
     }
 
-    params.subject_alt_names.extend(addresses(spec).map(SanType::IpAddress));
+    params.subject_alt_names.extend(ip_addresses(spec).map(SanType::IpAddress));
     params.is_ca = if spec.is_ca() { IsCa::Ca(BasicConstraints::Unconstrained) } else { IsCa::ExplicitNoCa };
 
     let default_usage = spec.usages().is_empty().then_some("signing");

@@ -84,32 +84,34 @@ impl Table {
         self.endpoints.values().filter_map(Weak::upgrade).collect()
     }
 
-    pub fn select<'a>(&self, host: &'a str) -> Selected<'a> {
-        Selected(host_keys(host).map(|key| Some((key?, self.groups.get(key?)?.clone()))))
+    pub fn select<'a>(&self, host: &'a str) -> HostGroups<'a> {
+        HostGroups(host_keys(host).map(|key| Some((key?, self.groups.get(key?)?.clone()))))
     }
 }
 
 /// The groups for a host's name, for its wildcard and for all hosts, each with that key.
-pub struct Selected<'a>([Option<(&'a str, Arc<Group>)>; 3]);
+pub struct HostGroups<'a>([Option<(&'a str, Arc<Group>)>; 3]);
 
-impl Selected<'_> {
-    fn all(&self) -> impl Iterator<Item = (&str, &Group)> {
+impl HostGroups<'_> {
+    fn groups(&self) -> impl Iterator<Item = (&str, &Group)> {
         self.0.iter().flatten().map(|(key, group)| (*key, &**group))
     }
 
     /// The route for a normalized path.
     pub fn find(&self, path: &str) -> Option<(&Route, &Group)> {
-        let route = self.all().find_map(|(key, group)| Some((group.routes.by_path(key, path)?, group)));
-        route.or_else(|| self.all().find_map(|(key, group)| Some((group.routes.defaults.get(key)?, group))))
+        let route =
+            self.groups().find_map(|(key, group)| Some((group.routes.route_for_path(key, path)?, group)));
+        route
+            .or_else(|| self.groups().find_map(|(key, group)| Some((group.routes.defaults.get(key)?, group))))
     }
 
     /// Whether an Ingress lists the host under `tls`.
     pub fn has_tls(&self) -> bool {
-        self.all().any(|(key, group)| !key.is_empty() && group.routes.certificates.contains_key(key))
+        self.groups().any(|(key, group)| !key.is_empty() && group.routes.certificates.contains_key(key))
     }
 
     pub fn certificate(&self) -> Option<Arc<CertifiedKey>> {
-        let certificate = self.all().find_map(|(key, group)| group.routes.certificates.get(key)?.clone());
+        let certificate = self.groups().find_map(|(key, group)| group.routes.certificates.get(key)?.clone());
         certificate.or_else(|| certificates::FALLBACK.clone())
     }
 }

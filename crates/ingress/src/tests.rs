@@ -33,15 +33,17 @@ fn ingress(annotations: &[(&str, &str)], rules: &[&str]) -> Object {
         let [host, kind, path] = rule.split(' ').collect::<Vec<_>>()[..] else { panic!("{rule}") };
         json!({"host": host, "http": {"paths": [{"path": path, "pathType": kind, "backend": {"service": {"name": rule, "port": {"number": 80}}}}]}})
     });
-    let annotations: Value =
-        annotations.iter().map(|(name, text)| (format!("{}{name}", api::ingress::NGINX), *text)).collect();
+    let annotations: Value = annotations
+        .iter()
+        .map(|(name, text)| (format!("{}{name}", api::ingress::NGINX_PREFIX), *text))
+        .collect();
 
     Object(
         json!({"metadata": {"name": "web", "namespace": "shop", "annotations": annotations}, "spec": {"rules": rules.collect::<Value>()}}),
     )
 }
 
-fn add(routes: &mut Routes, ingress: &Object) -> String {
+fn add_ingress(routes: &mut Routes, ingress: &Object) -> String {
     routes.add(ingress, &mut |_, _| Ok(Object(json!({"data": {"auth": STANDARD.encode(USERS)}})))).concat()
 }
 
@@ -56,9 +58,9 @@ fn routing_prefers_nearest_host_then_longest_path() {
     ];
 
     let mut routes = Routes::default();
-    assert_eq!(add(&mut routes, &ingress(&[], &rules)), "");
+    assert_eq!(add_ingress(&mut routes, &ingress(&[], &rules)), "");
     assert!(
-        add(&mut routes, &ingress(&[], &["a.test Prefix /x"]))
+        add_ingress(&mut routes, &ingress(&[], &["a.test Prefix /x"]))
             .contains("already belongs to Ingress shop/web")
     );
 
@@ -83,7 +85,7 @@ fn routing_prefers_nearest_host_then_longest_path() {
         }
     }
 
-    add(&mut routes, &Object(json!({"spec": {"defaultBackend": {"service": {"name": "rest"}}}})));
+    add_ingress(&mut routes, &Object(json!({"spec": {"defaultBackend": {"service": {"name": "rest"}}}})));
     assert_eq!(routes.backends[find(&routes, "test/y").unwrap()].service, "rest");
 }
 
@@ -98,8 +100,8 @@ fn invalid_annotations_are_reported_and_fail_closed() {
         ("use-regex", "true", "/x((a{999}){999}){999}", "size limit"),
     ] {
         let mut routes = Routes::default();
-        add(&mut routes, &ingress(&[], &[" Prefix /"]));
-        let problems = add(&mut routes, &ingress(&[(name, text)], &[&format!(" Prefix {path}")]));
+        add_ingress(&mut routes, &ingress(&[], &[" Prefix /"]));
+        let problems = add_ingress(&mut routes, &ingress(&[(name, text)], &[&format!(" Prefix {path}")]));
         assert!(
             problems.contains(expected) && routes.find("", "/x").unwrap().destination.is_none(),
             "{problems}"
@@ -109,7 +111,7 @@ fn invalid_annotations_are_reported_and_fail_closed() {
 
 /// Echoes the data sent to `/echo` or after an upgrade, never responds to `/silent`, and describes any other
 /// request in its response.
-async fn backend() -> Address {
+async fn start_backend() -> Address {
     async fn answer(
         mut request: Request<Incoming>,
     ) -> hyper::Result<Response<Either<Incoming, Full<Bytes>>>> {
@@ -175,9 +177,9 @@ impl TestProxy {
             .with_no_client_auth();
         let proxy = Arc::new(Proxy::new(Dialer::new(&tls, 16), Box::new(|_| Box::pin(async { None })), 16));
         let mut routes = Routes::default();
-        assert_eq!(add(&mut routes, &ingress(annotations, &[&format!(" Prefix {path}")])), "");
+        assert_eq!(add_ingress(&mut routes, &ingress(annotations, &[&format!(" Prefix {path}")])), "");
 
-        proxy.trust(proxies);
+        proxy.set_trusted_proxies(proxies);
         let listener = crate::bind(([127, 0, 0, 1], 0).into()).unwrap();
         let test_proxy = TestProxy {
             proxy: proxy.clone(),
@@ -185,7 +187,7 @@ impl TestProxy {
             address: listener.local_addr().unwrap(),
         };
         clock::spawn(crate::serve(proxy, listener, false));
-        test_proxy.set_endpoints(vec![backend().await], Vec::new());
+        test_proxy.set_endpoints(vec![start_backend().await], Vec::new());
 
         test_proxy
     }
@@ -203,7 +205,7 @@ impl TestProxy {
     }
 
     /// Sends `text`, and reads until the proxy closes the connection.
-    async fn raw(&self, text: &str) -> String {
+    async fn exchange_raw(&self, text: &str) -> String {
         let mut response = String::new();
         self.send(text).await.read_to_string(&mut response).await.unwrap();
         response
@@ -211,8 +213,9 @@ impl TestProxy {
 
     /// Sends the request `line` with `rest` after the first headers, and asserts that the response contains
     /// `part`.
-    async fn expect(&self, line: &str, rest: &str, part: &str) -> String {
-        let response = self.raw(&format!("{line} HTTP/1.1|Host: a.test|Connection: close|{rest}")).await;
+    async fn assert_response(&self, line: &str, rest: &str, part: &str) -> String {
+        let response =
+            self.exchange_raw(&format!("{line} HTTP/1.1|Host: a.test|Connection: close|{rest}")).await;
         assert!(response.contains(part), "{line} {rest:.200}: {response}");
         response
     }
@@ -255,8 +258,9 @@ async fn malformed_requests_get_400_and_a_close() {
         .into_iter()
         .chain(heads.map(String::from))
     {
-        let response =
-            test_proxy.raw(&format!("{request}GET /smuggled HTTP/1.1|Host: a|Connection: close||")).await;
+        let response = test_proxy
+            .exchange_raw(&format!("{request}GET /smuggled HTTP/1.1|Host: a|Connection: close||"))
+            .await;
         assert!(
             response.starts_with("HTTP/1.1 400") && !response.contains("smuggled"),
             "{request:?}: {response}"
@@ -289,7 +293,7 @@ async fn client_address_reaches_backend_and_access_log() {
     let test_proxy = TestProxy::start(&[], "/").await;
     let forged_headers = "X-Forwarded-For: 192.0.2.1|X_Real_IP: lie|Connection: x-forwarded-for, own|Own: lie|Upgrade: h2c|User-Agent: \"a\"||";
     let response =
-        test_proxy.expect("GET /a%2Fb?c", forged_headers, r#""x-forwarded-for": "127.0.0.1""#).await;
+        test_proxy.assert_response("GET /a%2Fb?c", forged_headers, r#""x-forwarded-for": "127.0.0.1""#).await;
     assert!(
         response.contains("</a%2Fb?c>")
             && response.contains(r#""host": "a.test""#)
@@ -308,16 +312,16 @@ async fn client_address_reaches_backend_and_access_log() {
 async fn annotations_behave_as_in_nginx() {
     let test_proxy =
         TestProxy::start(&[("rewrite-target", "/v1/$2"), ("proxy-body-size", "1k")], "/api(/|$|-)(.*)").await;
-    test_proxy.expect("GET /API/a%2Fb?c=$1", "|", "</v1/a%2Fb?c=$1>").await;
-    test_proxy.expect("GET /%61pi/a%20b", "|", "</v1/a%20b>").await;
-    test_proxy.expect("GET /api-../secret", "|", "400 Bad").await;
-    test_proxy.expect("GET /apis", "|", "404 Not").await;
+    test_proxy.assert_response("GET /API/a%2Fb?c=$1", "|", "</v1/a%2Fb?c=$1>").await;
+    test_proxy.assert_response("GET /%61pi/a%20b", "|", "</v1/a%20b>").await;
+    test_proxy.assert_response("GET /api-../secret", "|", "400 Bad").await;
+    test_proxy.assert_response("GET /apis", "|", "404 Not").await;
 
     for (size, status) in [(1024, "200 OK"), (1025, "413 "), (8 << 20, "413 ")] {
         let body = "x".repeat(size);
-        test_proxy.expect("PUT /api", &format!("Content-Length: {size}||{body}"), status).await;
+        test_proxy.assert_response("PUT /api", &format!("Content-Length: {size}||{body}"), status).await;
         test_proxy
-            .expect("PUT /api", &format!("Transfer-Encoding: chunked||{size:x}|{body}|0||"), status)
+            .assert_response("PUT /api", &format!("Transfer-Encoding: chunked||{size:x}|{body}|0||"), status)
             .await;
     }
 
@@ -332,20 +336,20 @@ async fn annotations_behave_as_in_nginx() {
         ("upstream-vhost", "inner", "GET /", r#""host": "inner""#),
         ("proxy-read-timeout", "1", "GET /silent", "504 "),
     ] {
-        TestProxy::start(&[(name, text)], "/").await.expect(line, "|", part).await;
+        TestProxy::start(&[(name, text)], "/").await.assert_response(line, "|", part).await;
     }
 
     let test_proxy =
         TestProxy::start(&[("auth-type", "basic"), ("auth-secret", "users"), ("auth-realm", "a \"b\"")], "/")
             .await;
-    test_proxy.expect("GET /", "|", r#"Basic realm="a \"b\"""#).await;
+    test_proxy.assert_response("GET /", "|", r#"Basic realm="a \"b\"""#).await;
 
     for name in ["apr", "bcrypt", "sha"] {
         for (password, status) in
             [("", "401 "), ("open sesame", "200 OK"), ("open", "401 "), ("open sesame", "200 OK")]
         {
             test_proxy
-                .expect(
+                .assert_response(
                     "GET /",
                     &format!("Authorization: Basic {}||", STANDARD.encode(format!("{name}:{password}"))),
                     status,
@@ -358,7 +362,7 @@ async fn annotations_behave_as_in_nginx() {
 #[tokio::test]
 async fn unsent_or_idempotent_requests_are_retried() {
     let closed_socket = TcpSocket::new_v4().unwrap();
-    let healthy_address = backend().await;
+    let healthy_address = start_backend().await;
 
     closed_socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let refusing_address = ("127.0.0.1".to_string(), closed_socket.local_addr().unwrap().port());
@@ -369,7 +373,10 @@ async fn unsent_or_idempotent_requests_are_retried() {
     };
 
     // A request that was never sent is retried, whatever its method.
-    proxy_trying_first(&refusing_address).await.expect("POST /", "Content-Length: 5||whole", "whole").await;
+    proxy_trying_first(&refusing_address)
+        .await
+        .assert_response("POST /", "Content-Length: 5||whole", "whole")
+        .await;
 
     let (listener, failing_address) = listen().await;
     let accept_request = async || {
@@ -381,21 +388,23 @@ async fn unsent_or_idempotent_requests_are_retried() {
     // After a closed connection, only an idempotent request is retried.
     for (line, status) in [("GET /", "200 OK"), ("POST /", "502 ")] {
         let test_proxy = proxy_trying_first(&failing_address).await;
-        tokio::join!(test_proxy.expect(line, "|", status), async { drop(accept_request().await) });
+        tokio::join!(test_proxy.assert_response(line, "|", status), async { drop(accept_request().await) });
     }
 
     // A request is retried when its endpoint is lost while it waits.
     let test_proxy = proxy_trying_first(&failing_address).await;
-    let _ = tokio::join!(test_proxy.expect("GET /", "|", "200 OK"), async {
+    let _ = tokio::join!(test_proxy.assert_response("GET /", "|", "200 OK"), async {
         let silent_stream = accept_request().await;
         test_proxy.set_endpoints(vec![healthy_address.clone()], vec![failing_address.clone()]);
         silent_stream
     });
 
     let test_proxy = proxy_trying_first(&failing_address).await;
-    let response =
-        tokio::time::timeout(crate::upstream::IDLE_TIMEOUT / 2, test_proxy.expect("POST /", "|", "504 "));
-    test_proxy.proxy.set_dead(vec!["127.0.0.0/8".parse().unwrap()]);
+    let response = tokio::time::timeout(
+        crate::upstream::IDLE_TIMEOUT / 2,
+        test_proxy.assert_response("POST /", "|", "504 "),
+    );
+    test_proxy.proxy.set_dead_blocks(vec!["127.0.0.0/8".parse().unwrap()]);
     assert!(response.await.is_ok(), "no request waits for a dead node");
 }
 
@@ -410,7 +419,7 @@ async fn upgraded_connection_survives_a_route_change() {
 
     assert!(head.starts_with(b"HTTP/1.1 101"));
     test_proxy.set_endpoints(Vec::new(), Vec::new());
-    test_proxy.expect("GET /", "|", "503 ").await;
+    test_proxy.assert_response("GET /", "|", "503 ").await;
     stream.write_u32(0x810a_0aff).await.unwrap();
     assert_eq!(stream.read_u32().await.unwrap(), 0x810a_0aff);
 }

@@ -23,7 +23,7 @@ pub fn totals() -> BTreeMap<String, Totals> {
     TOTALS.lock().clone()
 }
 
-pub(crate) fn count(ingress: &str, status: u16, time: Duration) {
+pub(crate) fn count_request(ingress: &str, status: u16, time: Duration) {
     let mut by_ingress = TOTALS.lock();
     let new_name = if by_ingress.len() < MAX_NAMES { ingress } else { "" };
     let totals = match by_ingress.get_mut(ingress) {

@@ -51,7 +51,7 @@ pub struct Dialer {
     tls: [tokio_rustls::TlsConnector; 2],
     slots: Arc<Semaphore>,
     /// The pod address blocks of dead nodes.
-    pub(crate) dead: tokio::sync::watch::Sender<Vec<api::prefix::Ipv4Net>>,
+    pub(crate) dead_blocks: tokio::sync::watch::Sender<Vec<api::prefix::Ipv4Net>>,
 }
 
 impl Dialer {
@@ -66,7 +66,7 @@ impl Dialer {
         Dialer {
             tls: ["http/1.1", "h2"].map(connector_for),
             slots: Arc::new(Semaphore::new(connections)),
-            dead: Default::default(),
+            dead_blocks: Default::default(),
         }
     }
 }
@@ -106,7 +106,7 @@ impl Endpoint {
         self.address
             .0
             .parse()
-            .is_ok_and(|address| dialer.dead.borrow().iter().any(|block| block.contains(address)))
+            .is_ok_and(|address| dialer.dead_blocks.borrow().iter().any(|block| block.contains(address)))
     }
 
     /// Closes the connections that have been idle for `IDLE_TIMEOUT`.
@@ -115,7 +115,7 @@ impl Endpoint {
     }
 
     /// Takes a pooled connection. An HTTP/1 connection must have been idle for less than `max_idle`.
-    pub fn reuse(self: &Arc<Self>, max_idle: Duration) -> Option<Lease> {
+    pub fn take_pooled(self: &Arc<Self>, max_idle: Duration) -> Option<Lease> {
         let mut pooled = self.pooled();
         let now = clock::now();
         for index in (0..pooled.len()).rev() {

@@ -16,11 +16,11 @@ use crate::thread::on_own_thread;
 
 pub const DEFAULT_PROFILE: &str = "skein-default";
 
-const RULES: &str = include_str!("apparmor.profile");
+const DEFAULT_RULES: &str = include_str!("apparmor.profile");
 /// Pinning the policy's ABI keeps newer kernels from denying operations that the rules cannot name yet.
-const ABI: &str = "/etc/apparmor.d/abi/3.0";
+const ABI_PATH: &str = "/etc/apparmor.d/abi/3.0";
 /// The agent's PATH may lack the directories of system programs.
-const PARSERS: [&str; 3] = ["apparmor_parser", "/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"];
+const PARSER_PATHS: [&str; 3] = ["apparmor_parser", "/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum AppArmorError {
@@ -114,10 +114,10 @@ fn load_default() -> Result<(), AppArmorError> {
         return Err(AppArmorError::NoInterface);
     }
 
-    let abi = if Path::new(ABI).exists() { format!("abi \"{ABI}\",\n") } else { String::new() };
-    let policy = abi + RULES;
+    let abi = if Path::new(ABI_PATH).exists() { format!("abi \"{ABI_PATH}\",\n") } else { String::new() };
+    let policy = abi + DEFAULT_RULES;
 
-    for parser in PARSERS {
+    for parser in PARSER_PATHS {
         match run_parser(parser, &policy) {
             Ok(output) if output.status.success() => return Ok(()),
             Ok(output) => {

@@ -67,7 +67,7 @@ pub enum BundleError {
 /// The host's features and limits, which are the same for all containers.
 #[derive(Clone, Debug)]
 pub(crate) struct HostFacts {
-    pub unified_cgroups: bool,
+    pub has_cgroup_v2: bool,
     /// Whether cgroups prevent an unprivileged container from opening the host's devices.
     pub filters_devices: bool,
     pub swap_accounting: bool,
@@ -106,8 +106,8 @@ pub(crate) struct BundleInput<'a> {
     /// Parent paths first.
     pub binds: &'a [BindMount],
     /// The host's devices, for a privileged container.
-    pub devices: &'a [LinuxDevice],
-    pub granted: &'a [GrantedDevice],
+    pub host_devices: &'a [LinuxDevice],
+    pub granted_devices: &'a [GrantedDevice],
     /// On cgroup v1, the directories that the container sees, by their names in /sys/fs/cgroup.
     pub v1_cgroups: &'a [(&'a str, PathBuf)],
     /// A profile that is loaded, or `None` to run unconfined.
@@ -139,8 +139,8 @@ fn linux(input: &BundleInput) -> Result<Linux, BundleError> {
 
     let is_confined = !security.privileged;
     linux.set_devices(Some(devices(input)).filter(|devices| !devices.is_empty()));
-    linux.set_masked_paths(is_confined.then(|| strings(MASKED_PATHS)));
-    linux.set_readonly_paths(is_confined.then(|| strings(READ_ONLY_PATHS)));
+    linux.set_masked_paths(is_confined.then(|| to_strings(MASKED_PATHS)));
+    linux.set_readonly_paths(is_confined.then(|| to_strings(READ_ONLY_PATHS)));
 
     if is_confined && !security.seccomp_unconfined {
         linux.set_seccomp(Some(seccomp::profile(&capabilities::capabilities(security, input.host)?)?));
@@ -153,12 +153,13 @@ fn linux(input: &BundleInput) -> Result<Linux, BundleError> {
 fn devices(input: &BundleInput) -> Vec<LinuxDevice> {
     let is_in_volume =
         |device: &LinuxDevice| input.binds.iter().any(|bind| device.path().starts_with(&bind.target));
-    let all_devices = input.devices.iter().chain(input.granted.iter().map(|granted| &granted.device));
+    let all_devices =
+        input.host_devices.iter().chain(input.granted_devices.iter().map(|granted| &granted.device));
     let by_path: BTreeMap<_, _> = all_devices.map(|device| (device.path(), device)).collect();
     by_path.into_values().filter(|device| !is_in_volume(device)).cloned().collect()
 }
 
-fn strings(texts: &[&str]) -> Vec<String> {
+fn to_strings(texts: &[&str]) -> Vec<String> {
     texts.iter().copied().map(String::from).collect()
 }
 

@@ -62,7 +62,7 @@ pub enum CgroupError {
 pub(crate) struct Cgroups {
     /// Mount points: one for v2, one per controller for v1.
     hierarchies: Vec<Hierarchy>,
-    pub unified: bool,
+    pub is_v2: bool,
     parent: String,
 }
 
@@ -98,80 +98,80 @@ impl Cgroups {
             CgroupVersion::V1 => v1_hierarchies(table)?,
             CgroupVersion::V2 => {
                 vec![Hierarchy {
-                    mount: version::ROOT.into(),
+                    mount: version::CGROUP_ROOT.into(),
                     controllers: Vec::new(),
                     tracks_processes: true,
                 }]
             }
         };
 
-        Ok(Self { hierarchies, unified: version == CgroupVersion::V2, parent: parent.to_owned() })
+        Ok(Self { hierarchies, is_v2: version == CgroupVersion::V2, parent: parent.to_owned() })
     }
 
     /// The hierarchy that provides a controller. On v2 there is only one.
     fn hierarchy(&self, controller: &str) -> Option<&Hierarchy> {
-        self.hierarchies.iter().find(|hierarchy| self.unified || hierarchy.has_controller(controller))
+        self.hierarchies.iter().find(|hierarchy| self.is_v2 || hierarchy.has_controller(controller))
     }
 
-    fn pod(&self, uid: &PodUid) -> String {
+    fn pod_path(&self, uid: &PodUid) -> String {
         format!("{}/pod{uid}", self.parent)
     }
 
     /// A container's cgroup path, in the form of `linux.cgroupsPath`.
-    pub fn container(&self, uid: &PodUid, name: &ContainerName) -> String {
-        format!("{}/{name}", self.pod(uid))
+    pub fn container_path(&self, uid: &PodUid, name: &ContainerName) -> String {
+        format!("{}/{name}", self.pod_path(uid))
     }
 
     /// The file that counts a container's OOM kills.
     pub fn oom_file(&self, uid: &PodUid, name: &ContainerName) -> Option<PathBuf> {
-        let file = if self.unified { "memory.events" } else { "memory.oom_control" };
+        let file = if self.is_v2 { "memory.events" } else { "memory.oom_control" };
         let mount = &self.hierarchy("memory")?.mount;
-        Some(below(mount, &self.container(uid, name)).join(file))
+        Some(directory_in(mount, &self.container_path(uid, name)).join(file))
     }
 
     /// Whether swap can be limited together with memory.
-    pub fn swap_accounting(&self) -> bool {
+    pub fn has_swap_accounting(&self) -> bool {
         let memory = self.hierarchy("memory");
-        self.unified
+        self.is_v2
             || memory.is_some_and(|hierarchy| hierarchy.mount.join("memory.memsw.limit_in_bytes").exists())
     }
 
     /// Limits the swap of a container with a memory limit on v2. libcgroups does not write a zero, and the
     /// file does not exist on a kernel without swap.
     pub fn limit_swap(&self, uid: &PodUid, name: &ContainerName, bytes: u64) -> Result<(), CgroupError> {
-        if !self.unified {
+        if !self.is_v2 {
             return Ok(());
         }
 
         let limit = if bytes == u64::MAX { "max".into() } else { bytes.to_string() };
-        for directory in self.directories(&self.container(uid, name)) {
-            write(&directory.join("memory.swap.max"), &limit)?;
+        for directory in self.existing_directories(&self.container_path(uid, name)) {
+            write_control_file(&directory.join("memory.swap.max"), &limit)?;
         }
         Ok(())
     }
 
     /// Makes the kernel kill all of a container's processes when it OOM-kills one. Cgroup v1 has no such setting.
     pub fn kill_together_on_oom(&self, uid: &PodUid, name: &ContainerName) -> Result<(), CgroupError> {
-        if !self.unified {
+        if !self.is_v2 {
             return Ok(());
         }
 
-        let directory = below(Path::new(version::ROOT), &self.container(uid, name));
-        write(&directory.join("memory.oom.group"), "1")
+        let directory = directory_in(Path::new(version::CGROUP_ROOT), &self.container_path(uid, name));
+        write_control_file(&directory.join("memory.oom.group"), "1")
     }
 
     /// Sets a pod's CPU weight relative to other pods. Its cgroup exists once its first container has been
     /// created.
     pub fn set_pod_weight(&self, uid: &PodUid, shares: u64) -> Result<(), CgroupError> {
-        self.set_cpu_weight(&self.pod(uid), CpuWeight::of_pod(shares))
+        self.set_cpu_weight(&self.pod_path(uid), CpuWeight::of_pod(shares))
     }
 
     /// Limits the processes and threads of a pod. It has no effect without the `pids` controller.
     pub fn limit_pids(&self, uid: &PodUid, limit: u64) -> Result<(), CgroupError> {
-        for directory in self.directories(&self.pod(uid)) {
+        for directory in self.existing_directories(&self.pod_path(uid)) {
             let file = directory.join("pids.max");
             if file.exists() {
-                write(&file, &limit.to_string())?;
+                write_control_file(&file, &limit.to_string())?;
             }
         }
         Ok(())
@@ -187,17 +187,18 @@ impl Cgroups {
     ) -> Vec<(&'static str, PathBuf)> {
         let directory = |controller: &str, path: &str| {
             let hierarchy = self.hierarchies.iter().find(|hierarchy| hierarchy.has_controller(controller))?;
-            Some(below(&hierarchy.mount, path))
+            Some(directory_in(&hierarchy.mount, path))
         };
 
-        let container = self.container(uid, name);
+        let container = self.container_path(uid, name);
         let other_controllers = if privileged { &OTHER_CONTROLLERS[..] } else { &[] };
         let controllers = LIMIT_CONTROLLERS.iter().chain(other_controllers).copied();
         let directories =
             controllers.filter_map(|controller| Some((controller, directory(controller, &container)?)));
 
         // In systemd's hierarchy, libcontainer leaves a container in the cgroup of its shim.
-        let systemd = directory("name=systemd", &self.shim(uid)).filter(|path| privileged && path.exists());
+        let systemd =
+            directory("name=systemd", &self.shim_path(uid)).filter(|path| privileged && path.exists());
         directories.chain(systemd.map(|path| ("systemd", path))).collect()
     }
 
@@ -208,24 +209,21 @@ impl Cgroups {
         name: &ContainerName,
         shares: u64,
     ) -> Result<(), CgroupError> {
-        self.set_cpu_weight(&self.container(uid, name), CpuWeight::of_container(shares))
+        self.set_cpu_weight(&self.container_path(uid, name), CpuWeight::of_container(shares))
     }
 
     fn set_cpu_weight(&self, path: &str, weight: CpuWeight) -> Result<(), CgroupError> {
         for hierarchy in
-            self.hierarchies.iter().filter(|hierarchy| self.unified || hierarchy.has_controller("cpu"))
+            self.hierarchies.iter().filter(|hierarchy| self.is_v2 || hierarchy.has_controller("cpu"))
         {
-            let directory = below(&hierarchy.mount, path);
-            let (file, value) = if self.unified {
-                ("cpu.weight", weight.v2_weight)
-            } else {
-                ("cpu.shares", weight.v1_shares)
-            };
+            let directory = directory_in(&hierarchy.mount, path);
+            let (file, value) =
+                if self.is_v2 { ("cpu.weight", weight.v2_weight) } else { ("cpu.shares", weight.v1_shares) };
 
             // There is nothing to set if the CPU controller is disabled.
             let file = directory.join(file);
             if file.exists() {
-                write(&file, &value.to_string())?;
+                write_control_file(&file, &value.to_string())?;
             }
         }
 
@@ -234,55 +232,55 @@ impl Cgroups {
 
     /// Moves a pod's shim out of the agent's cgroup, so that stopping the agent's unit does not reach it. Blocks.
     pub fn move_shim(&self, uid: &PodUid, pid: Pid) -> Result<(), CgroupError> {
-        self.move_process(&self.shim(uid), pid)
+        self.move_process(&self.shim_path(uid), pid)
     }
 
     /// Moves the guard out of the agent's cgroup, like `move_shim`.
     pub fn move_guard(&self, pid: Pid) -> Result<(), CgroupError> {
-        self.move_process(&self.guard(), pid)
+        self.move_process(&self.guard_path(), pid)
     }
 
     fn move_process(&self, cgroup: &str, pid: Pid) -> Result<(), CgroupError> {
         for hierarchy in self.hierarchies.iter().filter(|hierarchy| hierarchy.tracks_processes) {
-            let path = below(&hierarchy.mount, cgroup);
+            let path = directory_in(&hierarchy.mount, cgroup);
             fs::create_dir_all(&path).map_err(|source| CgroupError::Io { path: path.clone(), source })?;
-            write(&path.join("cgroup.procs"), &pid.to_string())?;
+            write_control_file(&path.join("cgroup.procs"), &pid.to_string())?;
         }
         Ok(())
     }
 
-    fn guard(&self) -> String {
+    fn guard_path(&self) -> String {
         format!("{}/guard", self.parent)
     }
 
     /// The shim's cgroup is a sibling of the pod's, so that killing the containers spares the shim.
-    fn shim(&self, uid: &PodUid) -> String {
+    fn shim_path(&self, uid: &PodUid) -> String {
         format!("{}/shim{uid}", self.parent)
     }
 
     /// Kills every process of the pod and returns when none is left. Blocks.
     pub fn kill_pod(&self, uid: &PodUid) -> Result<(), CgroupError> {
-        self.kill(&self.pod(uid))
+        self.kill(&self.pod_path(uid))
     }
 
     /// Kills every process of one container. Blocks.
     pub fn kill_container(&self, uid: &PodUid, name: &ContainerName) -> Result<(), CgroupError> {
-        self.kill(&self.container(uid, name))
+        self.kill(&self.container_path(uid, name))
     }
 
     /// Removes the empty cgroups of a pod whose shim has exited. Blocks.
     pub fn remove_pod(&self, uid: &PodUid) -> Result<(), CgroupError> {
-        self.remove(&self.pod(uid))?;
-        self.remove(&self.shim(uid))
+        self.remove(&self.pod_path(uid))?;
+        self.remove(&self.shim_path(uid))
     }
 
     pub fn remove_container(&self, uid: &PodUid, name: &ContainerName) -> Result<(), CgroupError> {
-        self.remove(&self.container(uid, name))
+        self.remove(&self.container_path(uid, name))
     }
 
     /// Removes the empty nested cgroups that a container has created, which would make libcontainer's delete fail.
     pub fn remove_nested(&self, uid: &PodUid, name: &ContainerName) {
-        for directory in self.directories(&self.container(uid, name)) {
+        for directory in self.existing_directories(&self.container_path(uid, name)) {
             // `remove_container` handles those that are still in use.
             for nested in descendants(&directory).iter().rev() {
                 let _ = fs::remove_dir(nested);
@@ -292,20 +290,20 @@ impl Cgroups {
 
     /// Removes the parent cgroup if it is empty. It is kept if it is in use or managed by another program.
     pub fn remove_parent(&self) {
-        let _ = self.kill(&self.guard()).and_then(|()| self.remove(&self.guard()));
-        for directory in self.directories(&self.parent) {
+        let _ = self.kill(&self.guard_path()).and_then(|()| self.remove(&self.guard_path()));
+        for directory in self.existing_directories(&self.parent) {
             let _ = fs::remove_dir(directory);
         }
     }
 
     pub fn can_freeze(&self) -> bool {
-        self.unified || self.hierarchy("freezer").is_some()
+        self.is_v2 || self.hierarchy("freezer").is_some()
     }
 
     /// Freezes or thaws all containers of a pod, without waiting for the effect. It is independent of [`Cgroups::freeze`]: a
     /// container runs only if neither it nor its pod is frozen.
     pub fn freeze_pod(&self, uid: &PodUid, frozen: bool) -> Result<(), CgroupError> {
-        self.set_frozen(&self.pod(uid), frozen).map(drop)
+        self.set_frozen(&self.pod_path(uid), frozen).map(drop)
     }
 
     /// Freezes a container. It succeeds only once the kernel reports that all its processes have stopped.
@@ -314,9 +312,9 @@ impl Cgroups {
             return Err(CgroupError::NoFreezer);
         }
 
-        let path = self.container(uid, name);
+        let path = self.container_path(uid, name);
         let (state_file, frozen_state) =
-            if self.unified { ("cgroup.events", "frozen 1") } else { ("freezer.state", "FROZEN") };
+            if self.is_v2 { ("cgroup.events", "frozen 1") } else { ("freezer.state", "FROZEN") };
         for _ in 0..MAX_POLLS {
             let Some(directory) = self.set_frozen(&path, true)? else {
                 return Err(CgroupError::NoCgroup(path));
@@ -334,20 +332,21 @@ impl Cgroups {
 
     /// Thaws a container. It is not an error if it has no cgroup.
     pub fn thaw(&self, uid: &PodUid, name: &ContainerName) -> Result<(), CgroupError> {
-        self.set_frozen(&self.container(uid, name), false).map(drop)
+        self.set_frozen(&self.container_path(uid, name), false).map(drop)
     }
 
     /// Returns the cgroup's directory in the freezer hierarchy, if it exists.
     fn set_frozen(&self, path: &str, frozen: bool) -> Result<Option<PathBuf>, CgroupError> {
-        let (file, value) = if self.unified {
+        let (file, value) = if self.is_v2 {
             ("cgroup.freeze", if frozen { "1" } else { "0" })
         } else {
             ("freezer.state", if frozen { "FROZEN" } else { "THAWED" })
         };
 
-        let freezer_directory = self.directories(path).find(|directory| directory.join(file).exists());
+        let freezer_directory =
+            self.existing_directories(path).find(|directory| directory.join(file).exists());
         if let Some(directory) = &freezer_directory {
-            write(&directory.join(file), value)?;
+            write_control_file(&directory.join(file), value)?;
         }
         Ok(freezer_directory)
     }
@@ -369,19 +368,19 @@ impl Cgroups {
     /// On v2 this is one write. On v1 the processes are frozen so that they cannot fork, then signalled, and
     /// they die when thawed.
     fn kill_round(&self, path: &str) -> Result<(), CgroupError> {
-        if self.unified {
-            for directory in self.directories(path) {
-                write(&directory.join("cgroup.kill"), "1")?;
+        if self.is_v2 {
+            for directory in self.existing_directories(path) {
+                write_control_file(&directory.join("cgroup.kill"), "1")?;
             }
             return Ok(());
         }
 
         let freezer = self.hierarchy("freezer");
         let state_file = freezer
-            .map(|hierarchy| below(&hierarchy.mount, path).join("freezer.state"))
+            .map(|hierarchy| directory_in(&hierarchy.mount, path).join("freezer.state"))
             .filter(|file| file.exists());
         if let Some(state_file) = &state_file {
-            write(state_file, "FROZEN")?;
+            write_control_file(state_file, "FROZEN")?;
         }
 
         for pid in self.pids(path)? {
@@ -392,36 +391,36 @@ impl Cgroups {
         let Some(state_file) = state_file else { return Ok(()) };
         // A cgroup that the container has frozen itself is not thawed with its parent.
         for nested in state_file.parent().map(descendants).unwrap_or_default() {
-            write(&nested.join("freezer.state"), "THAWED")?;
+            write_control_file(&nested.join("freezer.state"), "THAWED")?;
         }
 
-        write(&state_file, "THAWED")
+        write_control_file(&state_file, "THAWED")
     }
 
     fn remove(&self, path: &str) -> Result<(), CgroupError> {
-        for directory in self.directories(path) {
+        for directory in self.existing_directories(path) {
             remove_recursively(&directory)?;
         }
         Ok(())
     }
 
-    fn directories(&self, path: &str) -> impl Iterator<Item = PathBuf> {
+    fn existing_directories(&self, path: &str) -> impl Iterator<Item = PathBuf> {
         self.hierarchies
             .iter()
-            .map(move |hierarchy| below(&hierarchy.mount, path))
+            .map(move |hierarchy| directory_in(&hierarchy.mount, path))
             .filter(|directory| directory.exists())
     }
 
     fn pids(&self, path: &str) -> Result<BTreeSet<i32>, CgroupError> {
         let mut pids = BTreeSet::new();
-        for directory in self.directories(path) {
+        for directory in self.existing_directories(path) {
             collect_pids(&directory, &mut pids)?;
         }
         Ok(pids)
     }
 }
 
-fn below(mount: &Path, path: &str) -> PathBuf {
+fn directory_in(mount: &Path, path: &str) -> PathBuf {
     mount.join(path.trim_start_matches('/'))
 }
 
@@ -451,7 +450,7 @@ fn parse_mount(line: &str) -> Option<(String, Hierarchy)> {
 }
 
 fn collect_pids(directory: &Path, pids: &mut BTreeSet<i32>) -> Result<(), CgroupError> {
-    for child in children(directory)? {
+    for child in child_cgroups(directory)? {
         collect_pids(&child, pids)?;
     }
 
@@ -471,7 +470,7 @@ fn collect_pids(directory: &Path, pids: &mut BTreeSet<i32>) -> Result<(), Cgroup
 }
 
 fn remove_recursively(directory: &Path) -> Result<(), CgroupError> {
-    for child in children(directory)? {
+    for child in child_cgroups(directory)? {
         remove_recursively(&child)?;
     }
 
@@ -492,11 +491,11 @@ fn remove_recursively(directory: &Path) -> Result<(), CgroupError> {
 
 /// The readable cgroups below a directory, parents first.
 fn descendants(directory: &Path) -> Vec<PathBuf> {
-    let children = children(directory).unwrap_or_default().into_iter();
+    let children = child_cgroups(directory).unwrap_or_default().into_iter();
     children.flat_map(|child| [vec![child.clone()], descendants(&child)].concat()).collect()
 }
 
-fn children(directory: &Path) -> Result<Vec<PathBuf>, CgroupError> {
+fn child_cgroups(directory: &Path) -> Result<Vec<PathBuf>, CgroupError> {
     let io_error = |source| CgroupError::Io { path: directory.to_owned(), source };
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
@@ -516,7 +515,7 @@ fn children(directory: &Path) -> Result<Vec<PathBuf>, CgroupError> {
 }
 
 /// Does nothing if the cgroup is gone, or if the kernel has no such file.
-fn write(path: &Path, text: &str) -> Result<(), CgroupError> {
+fn write_control_file(path: &Path, text: &str) -> Result<(), CgroupError> {
     // With O_CREAT, a missing file would be reported as EACCES.
     let file = fs::File::options().write(true).open(path);
 

@@ -11,11 +11,13 @@ use crate::shim::protocol::{Answer, Call, Create, Message, Refusal, Request};
 pub type Target = (&'static str, fn() -> Vec<Vec<u8>>, fn(&[u8]) -> Result<bool, String>);
 
 /// All decoders.
-pub const TARGETS: &[Target] =
-    &[("shim-request", requests, check::<Request>), ("shim-message", messages, check::<Message>)];
+pub const TARGETS: &[Target] = &[
+    ("shim-request", request_seeds, check_round_trip::<Request>),
+    ("shim-message", message_seeds, check_round_trip::<Message>),
+];
 
 /// Checks the round trip by comparing the encoded bytes, because not all types implement `PartialEq`.
-fn check<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<bool, String> {
+fn check_round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<bool, String> {
     let Ok(value) = serde_json::from_slice::<T>(bytes) else { return Ok(false) };
     let describe =
         |error: serde_json::Error| format!("a decoded message cannot be encoded and decoded again: {error}");
@@ -38,7 +40,7 @@ fn name() -> Option<ContainerName> {
     serde_json::from_str("\"web\"").ok()
 }
 
-fn requests() -> Vec<Vec<u8>> {
+fn request_seeds() -> Vec<Vec<u8>> {
     let Some(name) = name() else { return Vec::new() };
     let create = Create {
         name: name.clone(),
@@ -74,7 +76,7 @@ fn requests() -> Vec<Vec<u8>> {
     encode_all(&(1..).zip(calls).map(|(id, call)| Request { id, call }).collect::<Vec<_>>())
 }
 
-fn messages() -> Vec<Vec<u8>> {
+fn message_seeds() -> Vec<Vec<u8>> {
     let Some(name) = name() else { return Vec::new() };
     let report = crate::shim::protocol::ContainerReport { name, attempt: 1, started: None, exit: None };
     encode_all(&[

@@ -25,10 +25,10 @@ use tokio::sync::watch;
 /// The subcommand of `skein`.
 pub const COMMAND: &str = "volume-helper";
 /// How long a job waits for a killed helper with the same subject to exit.
-const EXIT_WAIT: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The process IDs and subjects of the helpers that were killed, but have not exited.
-static ABANDONED: LazyLock<watch::Sender<Vec<(u32, String)>>> = LazyLock::new(watch::Sender::default);
+static ABANDONED_HELPERS: LazyLock<watch::Sender<Vec<(u32, String)>>> = LazyLock::new(watch::Sender::default);
 
 /// An operation that runs in a helper. It may be killed at any point, so it must be safe to repeat.
 pub trait Job: Serialize + DeserializeOwned {
@@ -127,11 +127,12 @@ impl Drop for Helper {
         let pid = process.id();
         let _ = process.kill();
         if !self.has_finished {
-            ABANDONED.send_modify(|helpers| helpers.push((pid, self.subject.clone())));
+            ABANDONED_HELPERS.send_modify(|helpers| helpers.push((pid, self.subject.clone())));
         }
 
-        let forget =
-            move || ABANDONED.send_modify(|helpers| helpers.retain(|(other_pid, _)| *other_pid != pid));
+        let forget = move || {
+            ABANDONED_HELPERS.send_modify(|helpers| helpers.retain(|(other_pid, _)| *other_pid != pid))
+        };
         let reaper = std::thread::Builder::new().name("helper-reaper".into()).spawn(move || {
             let _ = process.wait();
             forget();
@@ -143,10 +144,10 @@ impl Drop for Helper {
 }
 
 async fn wait_for_abandoned(subject: &str) -> io::Result<()> {
-    let mut abandoned = ABANDONED.subscribe();
+    let mut abandoned = ABANDONED_HELPERS.subscribe();
     let exit =
         abandoned.wait_for(|helpers| helpers.iter().all(|(_, other_subject)| other_subject != subject));
-    tokio::time::timeout(EXIT_WAIT, exit).await.map(drop).map_err(|_| stalled(subject))
+    tokio::time::timeout(EXIT_TIMEOUT, exit).await.map(drop).map_err(|_| stalled(subject))
 }
 
 /// The error for a file system that does not respond.

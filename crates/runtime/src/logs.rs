@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use crate::clock::Timestamp;
-use crate::shim::numbered;
+use crate::shim::numbered_path;
 
 pub(crate) use attempts::{attempts, prune};
 pub use line::{LogLine, LogStream};
@@ -70,8 +70,14 @@ pub(crate) fn read(
     let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
     if let Some(path) = paths.pop() {
         let files = LogFiles::open(&path).map_err(|source| LogError::Io { path, source })?;
-        let reader =
-            LogReader { latest: files, earlier: paths.into(), current: None, options, sender, sent_bytes: 0 };
+        let reader = LogReader {
+            latest: files,
+            earlier_paths: paths.into(),
+            current: None,
+            options,
+            sender,
+            sent_bytes: 0,
+        };
         spawn_reader(reader.run(is_finished));
     }
 
@@ -110,7 +116,7 @@ struct LogReader {
     /// The latest attempt.
     latest: LogFiles,
     /// The earlier attempts that are still to be read, and the one being read. They are opened one at a time.
-    earlier: VecDeque<PathBuf>,
+    earlier_paths: VecDeque<PathBuf>,
     current: Option<LogFiles>,
     options: LogOptions,
     sender: mpsc::Sender<LogLine>,
@@ -118,15 +124,15 @@ struct LogReader {
 }
 
 impl LogReader {
-    fn next(&mut self) -> Option<Vec<LogLine>> {
+    fn next_lines(&mut self) -> Option<Vec<LogLine>> {
         loop {
-            if let Some(lines) = self.current.as_mut().and_then(LogFiles::next) {
+            if let Some(lines) = self.current.as_mut().and_then(LogFiles::next_lines) {
                 return Some(lines);
             }
 
-            let Some(path) = self.earlier.pop_front() else {
+            let Some(path) = self.earlier_paths.pop_front() else {
                 self.current = None;
-                return self.latest.next();
+                return self.latest.next_lines();
             };
 
             self.current = LogFiles::open(&path).ok();
@@ -135,7 +141,7 @@ impl LogReader {
 
     async fn run(mut self, is_finished: impl Fn() -> bool) {
         let mut tail = VecDeque::new();
-        while let Some(lines) = self.next() {
+        while let Some(lines) = self.next_lines() {
             // Yield, so that skipping most of a long log does not block the thread.
             tokio::task::yield_now().await;
 
@@ -169,9 +175,9 @@ impl LogReader {
             // Check before reading, so that everything written before the exit is still read.
             let is_past_until = self.options.until.is_some_and(|until| crate::clock::wall() > until);
             let is_last_round = is_finished() || self.sender.is_closed() || is_past_until;
-            self.latest.catch_up();
+            self.latest.open_newer_files();
 
-            while let Some(lines) = self.latest.next() {
+            while let Some(lines) = self.latest.next_lines() {
                 for line in lines {
                     if !self.send(line).await {
                         return;
@@ -238,7 +244,7 @@ impl LogFiles {
     }
 
     /// The next complete lines, or `None` at the current end of the newest file.
-    fn next(&mut self) -> Option<Vec<LogLine>> {
+    fn next_lines(&mut self) -> Option<Vec<LogLine>> {
         loop {
             let file = self.files.front_mut()?;
             let mut chunk = vec![0; CHUNK_BYTES];
@@ -264,7 +270,7 @@ impl LogFiles {
     }
 
     /// Adds the files that rotation has created since the newest open one.
-    fn catch_up(&mut self) {
+    fn open_newer_files(&mut self) {
         let Some(current) = self.files.back().and_then(|file| file.metadata().ok()) else {
             if let Ok(file) = open_no_follow(&self.path) {
                 self.files.push_back(file);
@@ -286,7 +292,7 @@ impl LogFiles {
 }
 
 fn rotated_path(path: &Path, number: u32) -> PathBuf {
-    if number == 0 { path.to_owned() } else { numbered(path, number) }
+    if number == 0 { path.to_owned() } else { numbered_path(path, number) }
 }
 
 fn open_no_follow(path: &Path) -> io::Result<File> {

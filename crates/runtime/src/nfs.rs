@@ -24,13 +24,13 @@ use crate::spec::NfsExport;
 
 /// When a pod is removed, a server that takes longer than this to respond is considered down.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-const HEARTBEAT: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A process that exits sends several requests, one after the other, and each must be aborted.
 const ABORT_ROUNDS: u32 = 40;
 const ABORT_INTERVAL: Duration = Duration::from_millis(50);
 /// The versions that are tried if the options name none.
-const VERSIONS: [&str; 4] = ["4.2", "4.1", "4.0", "3"];
-const RPCBIND: &str = "/run/rpcbind.sock";
+const DEFAULT_VERSIONS: [&str; 4] = ["4.2", "4.1", "4.0", "3"];
+const RPCBIND_SOCKET: &str = "/run/rpcbind.sock";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Job {
@@ -81,10 +81,10 @@ fn run(job: Job) -> Result<(), String> {
         }
         Job::Fill(fill) => {
             let volume = fill.volume.clone();
-            spawn(move || {
+            spawn_detached(move || {
                 while statfs(&volume).is_ok() {
                     report("");
-                    std::thread::sleep(HEARTBEAT);
+                    std::thread::sleep(HEARTBEAT_INTERVAL);
                 }
             });
 
@@ -104,7 +104,7 @@ fn run(job: Job) -> Result<(), String> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the thread may block forever, and ends with this process")]
-fn spawn(work: impl FnOnce() + Send + 'static) {
+fn spawn_detached(work: impl FnOnce() + Send + 'static) {
     std::thread::spawn(work);
 }
 
@@ -129,19 +129,20 @@ fn ensure_mounted(export: &NfsExport, point: &Path) -> Result<(), String> {
     )?;
 
     let source = export.to_string();
-    let flags = flags(&export.options);
+    let flags = mount_flags(&export.options);
     let mut first_error = None;
 
-    for version in versions(&export.options) {
+    for version in versions_to_try(&export.options) {
         let data = mount_data(&export.options, version, address);
         let Err(errno) = mount(Some(source.as_str()), point, Some("nfs"), flags, Some(data.as_str())) else {
             return Ok(());
         };
 
         if errno != Errno::EPROTONOSUPPORT && first_error.is_none() {
-            let needs_rpcbind = version == "3" && !export.has("nolock") && !Path::new(RPCBIND).exists();
+            let needs_rpcbind =
+                version == "3" && !export.has_option("nolock") && !Path::new(RPCBIND_SOCKET).exists();
             // Report it now, because the attempt with the next version may hang.
-            report(&format!("!{}", first_error.insert(explain(errno, needs_rpcbind))));
+            report(&format!("!{}", first_error.insert(explain_mount_error(errno, needs_rpcbind))));
         }
 
         // A server may offer an export only with version 3.
@@ -150,22 +151,22 @@ fn ensure_mounted(export: &NfsExport, point: &Path) -> Result<(), String> {
         }
     }
 
-    Err(first_error.unwrap_or_else(|| explain(Errno::EPROTONOSUPPORT, false)))
+    Err(first_error.unwrap_or_else(|| explain_mount_error(Errno::EPROTONOSUPPORT, false)))
 }
 
-fn versions(options: &[String]) -> Vec<&str> {
+fn versions_to_try(options: &[String]) -> Vec<&str> {
     let has_minor = options.iter().any(|option| option.starts_with("minorversion="));
     match options.iter().rev().find_map(|option| option.strip_prefix("vers=")) {
         None | Some("4") if has_minor => vec!["4"],
-        None => VERSIONS.into(),
+        None => DEFAULT_VERSIONS.into(),
         // All minor versions of 4.
-        Some("4") => VERSIONS[..3].into(),
+        Some("4") => DEFAULT_VERSIONS[..3].into(),
         Some(version) => vec![version],
     }
 }
 
 /// The mount flag for an option, or `None` if the option is passed as text.
-fn flag(option: &str) -> Option<MsFlags> {
+fn mount_flag(option: &str) -> Option<MsFlags> {
     Some(match option {
         "ro" => MsFlags::MS_RDONLY,
         "noexec" => MsFlags::MS_NOEXEC,
@@ -178,18 +179,23 @@ fn flag(option: &str) -> Option<MsFlags> {
     })
 }
 
-fn flags(options: &[String]) -> MsFlags {
-    options.iter().filter_map(|option| flag(option)).chain([MsFlags::MS_NOSUID, MsFlags::MS_NODEV]).collect()
+fn mount_flags(options: &[String]) -> MsFlags {
+    options
+        .iter()
+        .filter_map(|option| mount_flag(option))
+        .chain([MsFlags::MS_NOSUID, MsFlags::MS_NODEV])
+        .collect()
 }
 
 /// `nosharecache` gives the mount its own request queue, so that aborting its requests affects no other pod.
 fn mount_data(options: &[String], version: &str, address: IpAddr) -> String {
-    let text_options = options.iter().filter(|option| flag(option).is_none() && !option.starts_with("vers="));
+    let text_options =
+        options.iter().filter(|option| mount_flag(option).is_none() && !option.starts_with("vers="));
     let text_options: String = text_options.flat_map(|option| [",", option]).collect();
     format!("vers={version},addr={address},nosharecache{text_options}")
 }
 
-fn explain(errno: Errno, needs_rpcbind: bool) -> String {
+fn explain_mount_error(errno: Errno, needs_rpcbind: bool) -> String {
     let advice = match errno {
         Errno::ENODEV => {
             return "this node's kernel has no NFS client: install the kernel's full module package, then run 'modprobe nfs'".into();
@@ -217,7 +223,7 @@ fn abort(points: &[PathBuf], unmount: bool) -> io::Result<()> {
         let point = point.clone();
         let sender = sender.clone();
         // The timeout of a soft mount is not a response.
-        spawn(move || {
+        spawn_detached(move || {
             if !matches!(statfs(&point), Err(Errno::EIO | Errno::ETIMEDOUT)) {
                 let _ = sender.send(point);
             }
@@ -265,7 +271,7 @@ mod tests {
             ("vers=4,minorversion=1", "4"),
             ("vers=4.1,vers=3", "3"),
         ] {
-            assert_eq!(versions(&options(text)).join(" "), expected, "{text}");
+            assert_eq!(versions_to_try(&options(text)).join(" "), expected, "{text}");
         }
     }
 
@@ -273,7 +279,7 @@ mod tests {
     fn options_are_split_into_flags_and_text() {
         let mount_options = options("ro,vers=4,soft,noatime,timeo=50,rw");
         let expected = MsFlags::MS_RDONLY | MsFlags::MS_NOATIME | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        assert_eq!(flags(&mount_options), expected);
+        assert_eq!(mount_flags(&mount_options), expected);
         assert_eq!(
             mount_data(&mount_options, "4.1", [10, 0, 0, 1].into()),
             "vers=4.1,addr=10.0.0.1,nosharecache,soft,timeo=50"

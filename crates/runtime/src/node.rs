@@ -183,7 +183,7 @@ impl Runtime {
     }
 
     pub async fn pod(&self, uid: &PodUid) -> Option<PodState> {
-        self.inner.find(uid).map(|pod| pod.state())
+        self.inner.find_pod(uid).map(|pod| pod.state())
     }
 
     /// Where the agent may keep a copy of a pod's object. It is removed with the sandbox.
@@ -205,7 +205,7 @@ impl Runtime {
         options: LogOptions,
     ) -> Result<LogReceiver, LogError> {
         let paths = self.inner.paths.pod(uid);
-        let pod = self.inner.find(uid);
+        let pod = self.inner.find_pod(uid);
         let directory = paths.logs(container);
         let kept_attempts =
             if options.all_attempts { crate::logs::attempts(&directory) } else { Ok(Vec::new()) };
@@ -276,8 +276,8 @@ impl Inner {
         let host = host_facts(&cgroups, &device_filter);
         let pods = Mutex::default();
 
-        let guard_paths = GuardPaths::below(&config.run);
-        let deadlines = guard::read(&guard_paths)
+        let guard_paths = GuardPaths::in_run_directory(&config.run);
+        let deadlines = guard::read_deadlines(&guard_paths)
             .map_err(|source| OpenError::Io { path: guard_paths.deadlines, source })?;
         let deadlines = Mutex::new(deadlines);
         let deleted = deleted::Index::load(&paths, config.log_retention);
@@ -307,7 +307,7 @@ impl Inner {
         tokio::runtime::Handle::current().block_on(self.run_job(job))
     }
 
-    pub fn find(&self, uid: &PodUid) -> Option<Arc<Pod>> {
+    pub fn find_pod(&self, uid: &PodUid) -> Option<Arc<Pod>> {
         self.pods.lock().get(uid).cloned()
     }
 
@@ -316,12 +316,12 @@ impl Inner {
     }
 
     /// Returns the pod with this UID, creating it with `make` if needed.
-    pub fn find_or_insert(&self, uid: &PodUid, make: impl FnOnce() -> Pod) -> Arc<Pod> {
+    pub fn find_or_insert_pod(&self, uid: &PodUid, make: impl FnOnce() -> Pod) -> Arc<Pod> {
         let mut pods = self.pods.lock();
         Arc::clone(pods.entry(uid.clone()).or_insert_with(|| Arc::new(make())))
     }
 
-    pub fn forget(&self, uid: &PodUid) {
+    pub fn forget_pod(&self, uid: &PodUid) {
         self.pods.lock().remove(uid);
     }
 
@@ -355,9 +355,9 @@ fn host_facts(cgroups: &Cgroups, device_filter: &DeviceFilter) -> HostFacts {
     let has_sys_resource = capabilities >> CAP_SYS_RESOURCE & 1 == 1;
     let online_cpus = std::fs::read_to_string("/sys/devices/system/cpu/online").unwrap_or_default();
     HostFacts {
-        unified_cgroups: cgroups.unified,
+        has_cgroup_v2: cgroups.is_v2,
         filters_devices: !matches!(device_filter, DeviceFilter::Unavailable),
-        swap_accounting: cgroups.swap_accounting(),
+        swap_accounting: cgroups.has_swap_accounting(),
         max_rlimits: crate::bundle::max_rlimits(has_sys_resource),
         online_cpus: online_cpus.trim().into(),
         capabilities,

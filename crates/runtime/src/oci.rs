@@ -30,15 +30,15 @@ use executor::ContainerExecutor;
 
 /// The exit code for a command that is not found. It is 126 if the command is not executable, and 1 for other
 /// errors.
-pub(crate) const NOT_FOUND: u8 = 127;
-pub(crate) const NOT_EXECUTABLE: u8 = 126;
+pub(crate) const EXIT_NOT_FOUND: u8 = 127;
+pub(crate) const EXIT_NOT_EXECUTABLE: u8 = 126;
 
 #[derive(Debug, thiserror::Error)]
 enum OciError {
     #[error("container {0:?} does not exist")]
-    Absent(String),
+    NoSuchContainer(String),
     #[error("this process is multithreaded; run `skein oci` as a separate process")]
-    Threads,
+    Multithreaded,
     #[error(transparent)]
     Container(#[from] libcontainer::error::LibcontainerError),
     #[error("invalid signal {0:?}")]
@@ -62,7 +62,7 @@ pub fn main(args: impl IntoIterator<Item = String>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let message = format_error(&error);
-            report(invocation.log.as_deref(), &message);
+            log_error(invocation.log.as_deref(), &message);
             ExitCode::from(exit_code(&message))
         }
     }
@@ -70,7 +70,7 @@ pub fn main(args: impl IntoIterator<Item = String>) -> ExitCode {
 
 fn run(invocation: &Invocation) -> Result<(), OciError> {
     if std::fs::read_dir("/proc/self/task")?.count() != 1 {
-        return Err(OciError::Threads);
+        return Err(OciError::Multithreaded);
     }
 
     match &invocation.command {
@@ -79,7 +79,7 @@ fn run(invocation: &Invocation) -> Result<(), OciError> {
         Command::Exec { id, process, files } => exec(&invocation.root, id, process, files),
         Command::Kill { id, signal } => kill(&invocation.root, id, signal),
         Command::Delete { id, force } => delete(&invocation.root, id, *force),
-        Command::State { id } => state(&invocation.root, id),
+        Command::State { id } => print_state(&invocation.root, id),
     }
 }
 
@@ -120,14 +120,14 @@ fn chown_output_pipes(uid: Option<u32>) -> Result<(), OciError> {
 }
 
 /// Marks a configuration whose masked seccomp conditions are already in libcontainer's order.
-const REORDERED: &str = "dev.skein.seccomp-reordered";
+const REORDERED_ANNOTATION: &str = "dev.skein.seccomp-reordered";
 
 /// libcontainer 0.7 reads `valueTwo` of a masked comparison as the mask and `value` as the datum, the reverse
 /// of the OCI specification, runc and crun. This swaps them once per configuration, even if `create` is
 /// repeated.
 fn swap_masked_conditions(config: &Path) -> Result<(), OciError> {
     let Some(mut document) = files::read_json::<Value>(config)? else { return Ok(()) };
-    if document["annotations"][REORDERED] == "true" {
+    if document["annotations"][REORDERED_ANNOTATION] == "true" {
         return Ok(());
     }
 
@@ -144,7 +144,7 @@ fn swap_masked_conditions(config: &Path) -> Result<(), OciError> {
         }
     }
 
-    document["annotations"][REORDERED] = json!("true");
+    document["annotations"][REORDERED_ANNOTATION] = json!("true");
     Ok(files::write_json(config, &document)?)
 }
 
@@ -196,14 +196,14 @@ fn kill(root: &Path, id: &str, signal: &str) -> Result<(), OciError> {
 fn delete(root: &Path, id: &str, force: bool) -> Result<(), OciError> {
     match load(root, id) {
         Ok(mut container) => Ok(container.delete(force)?),
-        Err(OciError::Absent(_)) if force => Ok(()),
+        Err(OciError::NoSuchContainer(_)) if force => Ok(()),
         // An interrupted create leaves a directory without a readable state.
         Err(_) if force => Ok(std::fs::remove_dir_all(root.join(id))?),
         Err(error) => Err(error),
     }
 }
 
-fn state(root: &Path, id: &str) -> Result<(), OciError> {
+fn print_state(root: &Path, id: &str) -> Result<(), OciError> {
     let mut container = load(root, id)?;
     container.refresh_status()?;
 
@@ -230,7 +230,7 @@ fn builder(root: &Path, id: &str, files: &RuntimeFiles) -> Result<ContainerBuild
 fn load(root: &Path, id: &str) -> Result<Container, OciError> {
     let directory = root.join(id);
     if !directory.is_dir() {
-        return Err(OciError::Absent(id.to_owned()));
+        return Err(OciError::NoSuchContainer(id.to_owned()));
     }
     Ok(Container::load(directory)?)
 }
@@ -257,16 +257,16 @@ fn format_error(error: &dyn Error) -> String {
 /// The executor fails in the container's process, and libcontainer passes its error on only as text.
 fn exit_code(message: &str) -> u8 {
     if message.contains(executor::NOT_FOUND_TEXT) {
-        NOT_FOUND
+        EXIT_NOT_FOUND
     } else if message.contains(executor::NOT_EXECUTABLE_TEXT) {
-        NOT_EXECUTABLE
+        EXIT_NOT_EXECUTABLE
     } else {
         1
     }
 }
 
 /// Logs an error in the JSON format of crun and runc: one object with `msg` per line.
-fn report(log: Option<&Path>, message: &str) {
+fn log_error(log: Option<&Path>, message: &str) {
     let line = json!({ "level": "error", "msg": message });
     let write_result = log.map(|log| {
         let file = std::fs::OpenOptions::new().append(true).create(true).open(log);
@@ -287,7 +287,7 @@ mod tests {
         let message = format!("\"nosuch\" {}", executor::NOT_FOUND_TEXT);
         let wrapped_message = format!("exec process failed with error {EXECUTOR_PREFIX}{message}");
         assert_eq!(format_error(&std::io::Error::other(wrapped_message)), message);
-        assert_eq!(format_error(&OciError::Threads), OciError::Threads.to_string());
+        assert_eq!(format_error(&OciError::Multithreaded), OciError::Multithreaded.to_string());
     }
 
     #[test]

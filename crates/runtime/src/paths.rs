@@ -60,7 +60,7 @@ pub(crate) struct GuardPaths {
 }
 
 impl GuardPaths {
-    pub fn below(run: &Path) -> GuardPaths {
+    pub fn in_run_directory(run: &Path) -> GuardPaths {
         GuardPaths {
             lock: run.join("guard.lock"),
             deadlines: run.join("leases.json"),
@@ -81,7 +81,7 @@ impl PodPaths {
     }
 
     /// A marker that exists once the pod has terminated and the release of its resources has begun.
-    pub fn released(&self) -> PathBuf {
+    pub fn released_marker(&self) -> PathBuf {
         self.data.join("released")
     }
 
@@ -129,7 +129,7 @@ impl PodPaths {
     }
 
     pub fn shared_pid(&self) -> PathBuf {
-        self.run.join(SHARED_PID)
+        self.run.join(SHARED_PID_LINK)
     }
 
     pub fn oci_root(&self) -> PathBuf {
@@ -143,16 +143,16 @@ pub(crate) fn oci_root(run: &Path) -> PathBuf {
 }
 
 /// The termination message file, next to the container's exit file.
-pub(crate) const MESSAGE: &str = "message";
+pub(crate) const MESSAGE_FILE: &str = "message";
 
 /// A symlink to the PID namespace that the pod's containers share.
-pub(crate) const SHARED_PID: &str = "pidns";
+pub(crate) const SHARED_PID_LINK: &str = "pidns";
 
 /// Describes a removed pod, next to its logs.
 pub(crate) const DELETED_RECORD: &str = "pod.json";
 
 /// The directory of an attempt's pinned subPaths.
-pub(crate) const SUB_PATHS: &str = "subpaths";
+pub(crate) const SUB_PATHS_DIRECTORY: &str = "subpaths";
 
 pub(crate) const SHIM_SOCKET: &str = "shim.sock";
 
@@ -165,7 +165,7 @@ pub(crate) struct ContainerPaths {
 
 impl ContainerPaths {
     /// The writable layer that is preserved between attempts.
-    pub fn kept(&self) -> PathBuf {
+    pub fn kept_layer(&self) -> PathBuf {
         self.data.with_extension("kept")
     }
 
@@ -175,7 +175,7 @@ impl ContainerPaths {
     }
 
     /// A marker that exists until a new container's volumes have been populated from its image.
-    pub fn unfilled(&self) -> PathBuf {
+    pub fn unfilled_marker(&self) -> PathBuf {
         self.data.with_extension("unfilled")
     }
 
@@ -183,12 +183,12 @@ impl ContainerPaths {
         self.data.join("container.json")
     }
 
-    pub fn exit(&self) -> PathBuf {
+    pub fn exit_file(&self) -> PathBuf {
         self.attempt.join("exit.json")
     }
 
     pub fn message(&self) -> PathBuf {
-        self.attempt.join(MESSAGE)
+        self.attempt.join(MESSAGE_FILE)
     }
 
     pub fn upper(&self) -> PathBuf {

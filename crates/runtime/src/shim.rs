@@ -14,7 +14,7 @@ pub(crate) mod protocol;
 mod server;
 mod viewers;
 
-pub(crate) use log::numbered;
+pub(crate) use log::numbered_path;
 
 use std::ffi::CStr;
 use std::fs::{self, OpenOptions};

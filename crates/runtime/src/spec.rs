@@ -187,7 +187,7 @@ pub struct NfsExport {
 }
 
 impl NfsExport {
-    pub fn has(&self, option: &str) -> bool {
+    pub fn has_option(&self, option: &str) -> bool {
         self.options.iter().any(|candidate| candidate == option)
     }
 }

@@ -119,7 +119,7 @@ pub fn send_signal(pid: Pid, signal: i32) -> io::Result<()> {
 }
 
 /// Registers a descriptor with the tokio runtime of the caller.
-pub fn register(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+pub fn register_async_fd(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an OwnedFd names the same open file for as long as the AsyncFd owns it, whatever is done
     // through shared references.
     Ok(unsafe { AsyncFd::register(fd) }?)
@@ -247,10 +247,10 @@ pub fn trim_heap() {
 pub fn release_memory() {
     trim_heap();
     // SAFETY: the callback has the required signature, and retains none of its arguments.
-    unsafe { libc::dl_iterate_phdr(Some(forget_read_only), std::ptr::null_mut()) };
+    unsafe { libc::dl_iterate_phdr(Some(drop_read_only_pages), std::ptr::null_mut()) };
 }
 
-unsafe extern "C" fn forget_read_only(
+unsafe extern "C" fn drop_read_only_pages(
     object: *mut libc::dl_phdr_info,
     _size: libc::size_t,
     _data: *mut libc::c_void,

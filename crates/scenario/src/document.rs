@@ -112,7 +112,7 @@ impl<'d> Field<'d> {
     }
 
     /// Requires a mapping that has no other keys than these.
-    pub fn only(&self, keys: &[&str]) -> Result<(), YamlError> {
+    pub fn allow_only_keys(&self, keys: &[&str]) -> Result<(), YamlError> {
         let key_list = keys.join(", ");
         let map = self
             .value

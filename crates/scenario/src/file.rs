@@ -17,8 +17,8 @@ use crate::step::Action;
 
 pub const MAX_NODES: usize = 50;
 /// How long probing continues after the last step, unless the file has a `duration`.
-const TAIL: Duration = Duration::from_secs(10);
-const KEYS: [&str; 9] =
+const DEFAULT_TAIL: Duration = Duration::from_secs(10);
+const SCENARIO_KEYS: [&str; 9] =
     ["name", "nodes", "images", "setup", "manifests", "probes", "timeline", "duration", "budget"];
 const PROBE_KEYS: [&str; 11] =
     ["name", "http", "tcp", "dns", "command", "host", "expect", "from", "every", "timeout", "budget"];
@@ -89,7 +89,7 @@ impl Scenario {
     pub fn parse(text: &str, default_name: &str, base: &Path, site: &Site) -> Result<Scenario, YamlError> {
         let document = Document::parse(text)?;
         let root = document.root();
-        root.only(&KEYS)?;
+        root.allow_only_keys(&SCENARIO_KEYS)?;
 
         let nodes = node_count(&root, site)?;
         let setup_step = |field: &Field<'_>, action| Step { line: field.line(), at: Duration::ZERO, action };
@@ -103,7 +103,7 @@ impl Scenario {
         }
 
         for field in root.list("manifests") {
-            setup.push(setup_step(&field, manifest(&field, base, &field.text()?)?));
+            setup.push(setup_step(&field, read_manifest(&field, base, &field.text()?)?));
         }
 
         let (timeline, max_nodes) = timeline(&root, base, site, nodes)?;
@@ -121,7 +121,7 @@ impl Scenario {
             setup,
             probes: probes(&root, base, site, max_nodes)?,
             timeline,
-            duration: duration.unwrap_or(last_step_at + TAIL),
+            duration: duration.unwrap_or(last_step_at + DEFAULT_TAIL),
         })
     }
 }
@@ -167,7 +167,7 @@ fn image(field: &Field<'_>, base: &Path) -> Result<Image, YamlError> {
         return Ok(Image::Archive(path));
     }
 
-    field.only(&["build", "tag"])?;
+    field.allow_only_keys(&["build", "tag"])?;
     let build = field.required("build")?;
     let directory = base.join(build.text()?);
     if !["Dockerfile", "Containerfile"].iter().any(|name| directory.join(name).is_file()) {
@@ -177,7 +177,7 @@ fn image(field: &Field<'_>, base: &Path) -> Result<Image, YamlError> {
     Ok(Image::Build { directory, tag: field.required("tag")?.text()? })
 }
 
-fn manifest(field: &Field<'_>, base: &Path, name: &str) -> Result<Action, YamlError> {
+fn read_manifest(field: &Field<'_>, base: &Path, name: &str) -> Result<Action, YamlError> {
     let path = base.join(name);
     let text =
         read_text(&path).map_err(|error| field.error(format!("cannot read {}: {error}", path.display())))?;
@@ -196,7 +196,7 @@ fn timeline(
 ) -> Result<(Vec<Step>, usize), YamlError> {
     let mut steps: Vec<Step> = Vec::new();
     for field in root.list("timeline") {
-        field.only(&["at", "do"]).map_err(|mut error| {
+        field.allow_only_keys(&["at", "do"]).map_err(|mut error| {
             error.message += "; inside braces, quote a step that contains a comma";
             error
         })?;
@@ -218,7 +218,7 @@ fn timeline(
 fn action(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<Action, YamlError> {
     let text = field.text()?;
     if let Some(name) = text.strip_prefix("apply ") {
-        return manifest(field, base, name.trim().trim_start_matches("-f ").trim());
+        return read_manifest(field, base, name.trim().trim_start_matches("-f ").trim());
     }
 
     let action = Action::parse(&text, &site.nodes).map_err(|message| field.error(message))?;
@@ -267,7 +267,7 @@ fn budget(field: &Field<'_>) -> Result<Budget, YamlError> {
         return Ok(Budget { total: Some(field.duration()?), longest: None });
     }
 
-    field.only(&["total", "longest"])?;
+    field.allow_only_keys(&["total", "longest"])?;
     match (field.optional("total", Field::duration)?, field.optional("longest", Field::duration)?) {
         (None, None) => Err(field.error("a budget needs 'total' or 'longest'")),
         (total, longest) => Ok(Budget { total, longest }),
@@ -300,7 +300,7 @@ fn probes(
 }
 
 fn probe(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<Probe, YamlError> {
-    field.only(&PROBE_KEYS)?;
+    field.allow_only_keys(&PROBE_KEYS)?;
     let kinds: Vec<&str> =
         ["http", "tcp", "dns", "command"].into_iter().filter(|k| field.get(k).is_some()).collect();
     let [kind] = kinds[..] else {
@@ -309,10 +309,12 @@ fn probe(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<Pr
 
     let target = field.required(kind)?;
     let request = match kind {
-        "http" => http(&target, field.optional("host", Field::text)?)?,
-        "tcp" => address(&target, &target.text()?, None).map(|(host, port)| Request::Tcp { host, port })?,
+        "http" => read_http_request(&target, field.optional("host", Field::text)?)?,
+        "tcp" => {
+            read_address(&target, &target.text()?, None).map(|(host, port)| Request::Tcp { host, port })?
+        }
         // The port is a placeholder, so that the name is validated like a host.
-        "dns" => Request::Dns { name: address(&target, &target.text()?, Some(53))?.0 },
+        "dns" => Request::Dns { name: read_address(&target, &target.text()?, Some(53))?.0 },
         _ => Request::Command { line: target.text()?, directory: base.to_owned() },
     };
 
@@ -333,7 +335,7 @@ fn probe(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<Pr
         duration if duration >= Duration::from_millis(10) => Ok(duration),
         _ => Err(field.error("this must be at least 10ms")),
     };
-    let from = origin(field, &request, site)?;
+    let from = read_origin(field, &request, site)?;
     let default_interval =
         Duration::from_millis(if from == Origin::Outside && kind != "command" { 100 } else { 500 });
 
@@ -347,7 +349,7 @@ fn probe(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<Pr
     })
 }
 
-fn origin(field: &Field<'_>, request: &Request, site: &Site) -> Result<Origin, YamlError> {
+fn read_origin(field: &Field<'_>, request: &Request, site: &Site) -> Result<Origin, YamlError> {
     let is_external = |host: &str| match host.parse::<Ipv4Addr>() {
         Ok(address) => !site.ranges.iter().any(|range| range.contains(address)),
         Err(_) => host == ANY_NODE || site.nodes.contains(host),
@@ -376,7 +378,7 @@ fn origin(field: &Field<'_>, request: &Request, site: &Site) -> Result<Origin, Y
     }
 }
 
-fn http(field: &Field<'_>, header: Option<String>) -> Result<Request, YamlError> {
+fn read_http_request(field: &Field<'_>, header: Option<String>) -> Result<Request, YamlError> {
     let url = field.text()?;
     let Some(rest) = url.strip_prefix("http://").filter(|rest| !rest.contains(char::is_whitespace)) else {
         return Err(field
@@ -384,13 +386,17 @@ fn http(field: &Field<'_>, header: Option<String>) -> Result<Request, YamlError>
     };
 
     let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    let (host, port) = address(field, authority, Some(80))?;
+    let (host, port) = read_address(field, authority, Some(80))?;
     let path = format!("/{}", path.strip_prefix('/').unwrap_or(path));
 
     Ok(Request::Http { header: header.unwrap_or_else(|| authority.to_owned()), host, port, path })
 }
 
-fn address(field: &Field<'_>, text: &str, default_port: Option<u16>) -> Result<(String, u16), YamlError> {
+fn read_address(
+    field: &Field<'_>,
+    text: &str,
+    default_port: Option<u16>,
+) -> Result<(String, u16), YamlError> {
     let (host, port) =
         text.split_once(':').map_or((text, default_port), |(host, port)| (host, port.parse().ok()));
     let is_valid_host = host.starts_with(|c: char| c.is_ascii_alphanumeric())

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::clock;
 use crate::probe::Prober;
 use crate::report::{EventKind, terminal};
-use crate::session::{Session, is_ready, items, repeat, text};
+use crate::session::{Session, is_ready, json_items, repeat_until_stopped, text_at};
 
 const LEADER_INTERVAL: Duration = Duration::from_millis(200);
 const PODS_INTERVAL: Duration = Duration::from_millis(400);
@@ -37,38 +37,38 @@ pub struct Observer {
 
 /// Pairs pods that became ready with the pods that they replace.
 #[derive(Default)]
-struct Moves {
-    seen: BTreeSet<String>,
+struct MoveTracker {
+    seen_uids: BTreeSet<String>,
     /// Pods that were ready once, ordered by when they were last seen ready.
     unreplaced: Vec<Pod>,
 }
 
 impl Pod {
     pub fn list(list: &Value) -> Vec<Pod> {
-        items(&list["items"]).map(Pod::of).collect()
+        json_items(&list["items"]).map(Pod::from_json).collect()
     }
 
-    fn of(pod: &Value) -> Pod {
-        let name = text(pod, "/metadata/name");
-        let owner = text(pod, "/metadata/ownerReferences/0/name");
-        let workload = match text(pod, "/metadata/ownerReferences/0/kind") {
+    fn from_json(pod: &Value) -> Pod {
+        let name = text_at(pod, "/metadata/name");
+        let owner = text_at(pod, "/metadata/ownerReferences/0/name");
+        let workload = match text_at(pod, "/metadata/ownerReferences/0/kind") {
             "ReplicaSet" => owner.rsplit_once('-').map_or(owner, |(deployment, _)| deployment),
             "" | "StatefulSet" | "DaemonSet" => name,
             _ => owner,
         };
 
         Pod {
-            uid: text(pod, "/metadata/uid").to_owned(),
+            uid: text_at(pod, "/metadata/uid").to_owned(),
             name: name.to_owned(),
-            workload: format!("{}/{workload}", text(pod, "/metadata/namespace")),
-            node: text(pod, "/spec/nodeName").to_owned(),
-            address: text(pod, "/status/podIP").to_owned(),
+            workload: format!("{}/{workload}", text_at(pod, "/metadata/namespace")),
+            node: text_at(pod, "/spec/nodeName").to_owned(),
+            address: text_at(pod, "/status/podIP").to_owned(),
             ready: is_ready(pod) && pod["metadata"]["deletionTimestamp"].is_null(),
         }
     }
 }
 
-impl Moves {
+impl MoveTracker {
     /// The replaced pods, each with its replacement.
     fn advance(&mut self, pods: &[Pod]) -> Vec<(Pod, Pod)> {
         let mut moves = Vec::new();
@@ -76,7 +76,7 @@ impl Moves {
         self.unreplaced.sort_by_key(is_serving);
 
         for new in pods {
-            if !new.ready || !self.seen.insert(new.uid.clone()) {
+            if !new.ready || !self.seen_uids.insert(new.uid.clone()) {
                 continue;
             }
 
@@ -111,9 +111,9 @@ impl Observer {
                 scope.spawn(|| print_failures(session, prober, stop));
             }
 
-            scope.spawn(|| repeat(stop, LEADER_INTERVAL, || self.poll_leader(session)));
-            let mut moves = Moves::default();
-            repeat(stop, PODS_INTERVAL, || self.poll_pods(session, &mut moves));
+            scope.spawn(|| repeat_until_stopped(stop, LEADER_INTERVAL, || self.poll_leader(session)));
+            let mut moves = MoveTracker::default();
+            repeat_until_stopped(stop, PODS_INTERVAL, || self.poll_pods(session, &mut moves));
         });
     }
 
@@ -129,7 +129,7 @@ impl Observer {
         }
     }
 
-    fn poll_pods(&self, session: &Session, moves: &mut Moves) {
+    fn poll_pods(&self, session: &Session, moves: &mut MoveTracker) {
         let Some(leader) = self.leader.lock().clone() else { return };
         let Ok(list) = session.cluster.pods(&leader, PODS_TIMEOUT) else { return };
 
@@ -147,7 +147,7 @@ fn print_failures(session: &Session, prober: &Prober, stop: &AtomicBool) {
     let name = &prober.probe.name;
     let mut last_failure_ms = None;
     let mut samples_seen = 0;
-    repeat(stop, Duration::from_millis(100), || {
+    repeat_until_stopped(stop, Duration::from_millis(100), || {
         let now_ms = session.now_ms();
         let error = prober.next_failure(&mut samples_seen);
         if last_failure_ms.is_none()
@@ -156,7 +156,7 @@ fn print_failures(session: &Session, prober: &Prober, stop: &AtomicBool) {
             terminal::progress(now_ms, terminal::RED, "probe", &format!("{name} fails: {error}"));
         }
 
-        if error.is_some() || prober.failing().is_some() {
+        if error.is_some() || prober.current_error().is_some() {
             last_failure_ms = Some(now_ms);
         } else if last_failure_ms.take_if(|failed_ms| now_ms > *failed_ms + RECOVERED_MS).is_some() {
             terminal::progress(now_ms, terminal::GREEN, "probe", &format!("{name} succeeds again"));
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn replacement_is_paired_with_the_lost_pod() {
-        let mut moves = Moves::default();
+        let mut moves = MoveTracker::default();
         assert_eq!(moves.advance(&[pod("a", "host1", true)]), []);
         assert_eq!(moves.advance(&[pod("a", "host1", true), pod("b", "host2", true)]), []);
         assert_eq!(moves.advance(&[pod("b", "host2", true)]), []);

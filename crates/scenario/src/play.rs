@@ -18,7 +18,7 @@ use crate::step::Action;
 use crate::{clock, step};
 
 /// The files that [`report`] writes.
-pub const RESULTS: [&str; 3] = ["report.json", "report.html", "histories.json"];
+pub const RESULT_FILES: [&str; 3] = ["report.json", "report.html", "histories.json"];
 
 pub struct Outcome {
     pub duration_ms: u64,
@@ -66,7 +66,7 @@ pub fn timeline(
             for step in &scenario.timeline {
                 session.sleep(step.at.saturating_sub(Duration::from_millis(session.now_ms())))?;
                 if let Err(error) = execute(&step.action) {
-                    failures.push(step::failed(session, &error));
+                    failures.push(step::record_failure(session, &error));
                 }
                 executed_count += 1;
 
@@ -95,7 +95,7 @@ pub fn timeline(
 fn wait_for_open_outages(session: &Session, scenario: &Scenario, probers: &[Prober]) -> Result<(), RunError> {
     let is_undecided = |(prober, (_, budget)): (&Prober, &(_, Budget))| {
         let partial_result = ProbeResult::of("", &prober.samples(), session.now_ms());
-        prober.failing().is_some() && checks::budget(&partial_result, *budget).details.is_empty()
+        prober.current_error().is_some() && checks::budget(&partial_result, *budget).details.is_empty()
     };
     while probers.iter().zip(&scenario.probes).any(is_undecided) {
         session.sleep(Duration::from_millis(200))?;
@@ -104,7 +104,7 @@ fn wait_for_open_outages(session: &Session, scenario: &Scenario, probers: &[Prob
     Ok(())
 }
 
-/// Prints the summary and writes the [`RESULTS`]. Returns whether the run passed.
+/// Prints the summary and writes the [`RESULT_FILES`]. Returns whether the run passed.
 pub fn report(
     session: &Session,
     name: &str,
@@ -120,7 +120,7 @@ pub fn report(
 
     let json = serde_json::to_string_pretty(&report).map_err(io::Error::other)?;
     let contents = [json + "\n", html::render(&report), histories.to_string()];
-    for (name, content) in RESULTS.iter().zip(contents) {
+    for (name, content) in RESULT_FILES.iter().zip(contents) {
         fs::write(directory.join(name), content)?;
     }
     terminal::print(&format!("report: {}", directory.join("report.html").display()));

@@ -77,11 +77,13 @@ impl Probe {
         let named_node = session.cluster.nodes().into_iter().find(|node| node.name == host);
         let host = named_node.map_or(host.to_owned(), |node| node.address.to_string());
         let response = match self.from {
-            Origin::Outside => self.outside(&session.cluster, &host).map_err(|error| match error.kind() {
-                io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => self.timed_out(),
-                _ => error.to_string(),
-            }),
-            Origin::Cluster => self.inside(&session.cluster, node, &host),
+            Origin::Outside => {
+                self.attempt_outside(&session.cluster, &host).map_err(|error| match error.kind() {
+                    io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => self.timeout_message(),
+                    _ => error.to_string(),
+                })
+            }
+            Origin::Cluster => self.attempt_inside(&session.cluster, node, &host),
         }?;
 
         match &self.expect {
@@ -92,11 +94,11 @@ impl Probe {
         }
     }
 
-    fn timed_out(&self) -> String {
+    fn timeout_message(&self) -> String {
         format!("no response within {:?}", self.timeout)
     }
 
-    fn outside(&self, cluster: &dyn Cluster, host: &str) -> io::Result<String> {
+    fn attempt_outside(&self, cluster: &dyn Cluster, host: &str) -> io::Result<String> {
         let deadline = clock::now() + self.timeout;
         let connect = |port: u16| {
             // Nodes have IPv4 addresses, so a name's IPv4 address comes first.
@@ -105,19 +107,19 @@ impl Probe {
         };
 
         match &self.request {
-            Request::Http { port, path, header, .. } => get(connect(*port)?, header, path, deadline),
+            Request::Http { port, path, header, .. } => http_get(connect(*port)?, header, path, deadline),
             Request::Tcp { port, .. } => connect(*port).map(|_| String::new()),
             Request::Dns { .. } => Err(io::Error::other("cluster DNS is not reachable from outside")),
             Request::Command { line, directory } => {
                 let seconds = self.timeout.as_secs_f64().to_string();
                 let directory = directory.to_string_lossy();
                 let argv = ["env", "-C", &directory, "timeout", "-s", "KILL", &seconds, "sh", "-c", line];
-                self.result(cluster.run_outside(&argv)?).map_err(io::Error::other)
+                self.response_of(cluster.run_outside(&argv)?).map_err(io::Error::other)
             }
         }
     }
 
-    fn inside(&self, cluster: &dyn Cluster, node: &str, host: &str) -> Result<String, String> {
+    fn attempt_inside(&self, cluster: &dyn Cluster, node: &str, host: &str) -> Result<String, String> {
         let run = |argv: &[&str]| cluster.run_inside(node, argv, self.timeout);
         let output = match &self.request {
             Request::Http { port, path, header, .. } => run(&[
@@ -128,24 +130,24 @@ impl Probe {
                 &format!("http://{host}:{port}{path}"),
             ]),
             Request::Tcp { port, .. } => run(&["nc", host, &port.to_string(), "-e", "true"]),
-            Request::Dns { name } => run(&["sh", "-c", LOOKUP, name, cluster.namespace()]),
+            Request::Dns { name } => run(&["sh", "-c", LOOKUP_SCRIPT, name, cluster.namespace()]),
             Request::Command { line, .. } => run(&["sh", "-c", line]),
         };
 
-        self.result(output.map_err(|error| error.to_string())?)
+        self.response_of(output.map_err(|error| error.to_string())?)
     }
 
-    fn result(&self, output: Output) -> Result<String, String> {
+    fn response_of(&self, output: Output) -> Result<String, String> {
         match output {
             output if output.success() => Ok(output.stdout.trim().to_owned()),
-            output if output.took >= self.timeout => Err(self.timed_out()),
+            output if output.took >= self.timeout => Err(self.timeout_message()),
             output => Err(format!("{}: {}", output.end, (output.stderr + &output.stdout).trim())),
         }
     }
 }
 
 /// Prints the addresses of the name `$0`, trying the search domains of a pod in the namespace `$1`.
-const LOOKUP: &str = "for domain in '' .$1.svc.cluster.local .svc.cluster.local; do \
+const LOOKUP_SCRIPT: &str = "for domain in '' .$1.svc.cluster.local .svc.cluster.local; do \
     case $0$domain in *.cluster.local | *.) ;; *) continue ;; esac; \
     nslookup -type=a \"$0$domain\" | sed -n '/^Name:/,$s/^Address: *//p' | grep . && exit; done; echo no address >&2; exit 1";
 
@@ -155,7 +157,7 @@ fn time_until(deadline: Instant) -> io::Result<Duration> {
 }
 
 /// The body of a response with a status below 400. HTTP/1.0 keeps the body free of chunk markers.
-fn get(mut stream: TcpStream, host: &str, path: &str, deadline: Instant) -> io::Result<String> {
+fn http_get(mut stream: TcpStream, host: &str, path: &str, deadline: Instant) -> io::Result<String> {
     stream.set_write_timeout(Some(time_until(deadline)?))?;
     stream
         .write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes())?;
@@ -188,7 +190,7 @@ fn get(mut stream: TcpStream, host: &str, path: &str, deadline: Instant) -> io::
 pub struct Prober {
     pub probe: Probe,
     /// A node that is never chosen.
-    avoided: Option<String>,
+    avoided_node: Option<String>,
     samples: Mutex<Vec<Sample>>,
     /// The nodes that have served this probe since they last booted or joined.
     in_service: Mutex<BTreeSet<String>>,
@@ -200,7 +202,7 @@ impl Prober {
     pub fn new(probe: Probe, avoided: Option<String>) -> Prober {
         Prober {
             probe,
-            avoided,
+            avoided_node: avoided,
             samples: Mutex::default(),
             in_service: Mutex::default(),
             in_flight: AtomicUsize::new(0),
@@ -213,7 +215,7 @@ impl Prober {
     }
 
     /// The error of the newest finished attempt, if it failed.
-    pub fn failing(&self) -> Option<String> {
+    pub fn current_error(&self) -> Option<String> {
         let samples = self.samples.lock();
         let newest = samples.iter().rev().take(MAX_IN_FLIGHT).max_by_key(|sample| sample.at_ms);
         newest.and_then(|sample| sample.result.clone().err())
@@ -284,7 +286,7 @@ impl Prober {
     /// The nodes that are up. The others are no longer in service.
     fn usable_nodes(&self, session: &Session) -> Vec<String> {
         let mut nodes = session.nodes_in(&[NodeState::Running, NodeState::AgentStopped]);
-        nodes.retain(|node| Some(node) != self.avoided.as_ref());
+        nodes.retain(|node| Some(node) != self.avoided_node.as_ref());
         nodes.retain(|node| self.probe.from == Origin::Outside || session.cluster.can_run_inside(node));
         self.in_service.lock().retain(|node| nodes.contains(node));
         nodes

@@ -107,7 +107,7 @@ pub fn run_until(
     drop(command);
 
     if let Some(pipe) = child.stdin.take() {
-        feed(pipe, input.to_vec())?;
+        feed_stdin(pipe, input.to_vec())?;
     }
 
     // `Some(false)` once the command has exited, and `Some(true)` if it is cancelled.
@@ -175,7 +175,7 @@ fn collect(mut stream: File, bytes: &Mutex<Vec<u8>>) {
 }
 
 /// Feeds a command's standard input without waiting for it to read.
-pub fn feed(mut input: impl Write + Send + 'static, bytes: Vec<u8>) -> io::Result<()> {
+pub fn feed_stdin(mut input: impl Write + Send + 'static, bytes: Vec<u8>) -> io::Result<()> {
     clock::thread("input", move || {
         // A command may exit without reading all its input. Its exit code reports any failure.
         let _ = input.write_all(&bytes);

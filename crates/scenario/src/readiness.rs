@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::session::{RunError, Session, is_ready, text};
+use crate::session::{RunError, Session, is_ready, text_at};
 
 pub const READY_LIMIT: Duration = Duration::from_secs(180);
 const PROGRESS_INTERVAL_MS: u64 = 10_000;
@@ -60,7 +60,7 @@ pub fn wait(
 }
 
 /// Why a Node, Pod, Deployment, StatefulSet or DaemonSet is not ready.
-pub fn unready(object: &Value) -> Option<Problem> {
+pub fn problem_of(object: &Value) -> Option<Problem> {
     let number = |pointer: &str| object.pointer(pointer).and_then(Value::as_u64).unwrap_or(0);
     let is_current = number("/status/observedGeneration") >= number("/metadata/generation");
     let replica_problem = |ready: &str, wanted: &str| {
@@ -70,16 +70,16 @@ pub fn unready(object: &Value) -> Option<Problem> {
     };
 
     let waiting_field =
-        |field: &str| text(object, &format!("/status/containerStatuses/0/state/waiting/{field}"));
+        |field: &str| text_at(object, &format!("/status/containerStatuses/0/state/waiting/{field}"));
 
-    let kind = text(object, "/kind");
+    let kind = text_at(object, "/kind");
     let problem = match kind {
         _ if !object["metadata"]["deletionTimestamp"].is_null() => Some("is terminating".to_owned()),
         "Deployment" => replica_problem("/status/updatedReplicas", "/spec/replicas")
             .or(replica_problem("/status/readyReplicas", "/spec/replicas")),
         "StatefulSet" => replica_problem("/status/readyReplicas", "/spec/replicas"),
         "DaemonSet" => replica_problem("/status/numberReady", "/status/desiredNumberScheduled"),
-        "Pod" if matches!(text(object, "/status/phase"), "Succeeded" | "Failed") => None,
+        "Pod" if matches!(text_at(object, "/status/phase"), "Succeeded" | "Failed") => None,
         _ if is_ready(object) => None,
         _ => Some(
             format!("is not ready {} {}", waiting_field("reason"), waiting_field("message"))
@@ -89,7 +89,7 @@ pub fn unready(object: &Value) -> Option<Problem> {
     }?;
 
     Some(Problem {
-        message: format!("{kind} {} {problem}", text(object, "/metadata/name")),
+        message: format!("{kind} {} {problem}", text_at(object, "/metadata/name")),
         is_about_pod: kind == "Pod",
         is_missing_image: matches!(
             waiting_field("reason"),

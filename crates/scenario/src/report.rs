@@ -189,7 +189,7 @@ impl ProbeResult {
 
 impl Percentiles {
     /// Nearest-rank percentiles; none without values.
-    fn of(name: &'static str, mut values: Vec<u64>) -> Option<Percentiles> {
+    fn from_values(name: &'static str, mut values: Vec<u64>) -> Option<Percentiles> {
         values.sort_unstable();
         let max_ms = *values.last()?;
         let rank = |percent: usize| values[(values.len() * percent).div_ceil(100) - 1];
@@ -229,9 +229,9 @@ fn failover(events: &[Event], probes: &[ProbeResult]) -> Vec<Percentiles> {
     let outages = probes.iter().flat_map(|probe| &probe.outages).map(|outage| outage.to_ms - outage.from_ms);
 
     [
-        Percentiles::of("fault to new leader", elections.collect()),
-        Percentiles::of("fault to replacement pod ready", moves.collect()),
-        Percentiles::of("probe outage", outages.collect()),
+        Percentiles::from_values("fault to new leader", elections.collect()),
+        Percentiles::from_values("fault to replacement pod ready", moves.collect()),
+        Percentiles::from_values("probe outage", outages.collect()),
     ]
     .into_iter()
     .flatten()
@@ -290,7 +290,7 @@ mod tests {
 
     #[test]
     fn percentiles_use_the_nearest_rank() {
-        let row = Percentiles::of("x", (1..=200).rev().collect()).unwrap();
+        let row = Percentiles::from_values("x", (1..=200).rev().collect()).unwrap();
         assert_eq!((row.p50_ms, row.p90_ms, row.p99_ms, row.max_ms), (100, 180, 198, 200));
     }
 

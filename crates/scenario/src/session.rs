@@ -14,8 +14,8 @@ use crate::process::CommandFailed;
 use crate::report::{Event, EventKind, terminal};
 
 /// The exit code for an invalid file or a failure before the first fault.
-pub const INVALID: u8 = 2;
-pub const INTERRUPTED: u8 = 130;
+pub const EXIT_INVALID: u8 = 2;
+pub const EXIT_INTERRUPTED: u8 = 130;
 pub const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -50,7 +50,7 @@ impl RunError {
 /// Handles Ctrl-C: the first one sets the flag, and the second ends the process.
 pub fn interrupt(flag: &AtomicBool) {
     if flag.swap(true, Ordering::Relaxed) {
-        std::process::exit(i32::from(INTERRUPTED));
+        std::process::exit(i32::from(EXIT_INTERRUPTED));
     }
 
     // The terminal may be gone.
@@ -58,17 +58,17 @@ pub fn interrupt(flag: &AtomicBool) {
 }
 
 /// The elements of a JSON array; none if it is something else.
-pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub fn json_items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-pub fn text<'v>(object: &'v Value, pointer: &str) -> &'v str {
+pub fn text_at<'v>(object: &'v Value, pointer: &str) -> &'v str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Whether a Pod or Node has the condition `Ready`.
 pub fn is_ready(object: &Value) -> bool {
-    items(&object["status"]["conditions"]).any(|c| c["type"] == "Ready" && c["status"] == "True")
+    json_items(&object["status"]["conditions"]).any(|c| c["type"] == "Ready" && c["status"] == "True")
 }
 
 /// Tells background threads to end when it is dropped, so that no early return leaves them running.
@@ -81,7 +81,7 @@ impl Drop for StopOnDrop<'_> {
 }
 
 /// Calls `work`, with `interval` between the calls, until `stop` is set.
-pub fn repeat(stop: &AtomicBool, interval: Duration, mut work: impl FnMut()) {
+pub fn repeat_until_stopped(stop: &AtomicBool, interval: Duration, mut work: impl FnMut()) {
     while !stop.load(Ordering::Relaxed) {
         work();
         clock::poll(interval, POLL_INTERVAL, || stop.load(Ordering::Relaxed).then_some(()));

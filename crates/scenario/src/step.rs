@@ -41,7 +41,7 @@ impl FromStr for Action {
 
 impl Action {
     pub fn parse(text: &str, nodes: &NodeNames) -> Result<Action, String> {
-        let words = split(text)?;
+        let words = split_words(text)?;
         let (verb, rest) = words.split_first().ok_or("the step is empty")?;
         let is_target = |word: &str| nodes.contains(word) || word.starts_with(char::is_alphabetic);
         match (verb.as_str(), rest) {
@@ -74,7 +74,7 @@ impl Action {
 }
 
 /// Splits at white space outside single or double quotes.
-fn split(text: &str) -> Result<Vec<String>, String> {
+fn split_words(text: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut word = None::<String>;
     let mut quote = None;
@@ -128,7 +128,7 @@ impl Action {
                 Ok(applied.nodes)
             }
             Action::Drain(target) => {
-                let node = resolve(session, target, rng)?;
+                let node = resolve_target(session, target, rng)?;
                 let args = ["node", "drain", &node, "--timeout", DRAIN_LIMIT];
                 run_maintenance(format!("drain {node}"), vec![node.clone()], &args)
             }
@@ -157,13 +157,13 @@ impl Action {
 }
 
 /// Records that a step failed, and returns the line for the report.
-pub fn failed(session: &Session, error: &RunError) -> String {
+pub fn record_failure(session: &Session, error: &RunError) -> String {
     let message = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
     session.note(format!("step failed: {message}"));
     format!("at {}: {message}", timestamp(session.now_ms()))
 }
 
-fn resolve(session: &Session, target: &str, rng: &mut StdRng) -> Result<String, RunError> {
+fn resolve_target(session: &Session, target: &str, rng: &mut StdRng) -> Result<String, RunError> {
     let mut nodes = session.nodes_in(&[NodeState::Running]);
     let leader = session.cluster.leader();
     match target {
@@ -183,7 +183,7 @@ fn resolve(session: &Session, target: &str, rng: &mut StdRng) -> Result<String, 
 mod tests {
     #[test]
     fn quotes_keep_words_together() {
-        assert_eq!(super::split(r#"a  'b "c"' d="e f" ''"#).unwrap(), ["a", "b \"c\"", "d=e f", ""]);
-        assert!(super::split("a 'b").is_err());
+        assert_eq!(super::split_words(r#"a  'b "c"' d="e f" ''"#).unwrap(), ["a", "b \"c\"", "d=e f", ""]);
+        assert!(super::split_words("a 'b").is_err());
     }
 }

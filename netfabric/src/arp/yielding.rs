@@ -11,7 +11,7 @@ use nix::ifaddrs::getifaddrs;
 
 use crate::kernel::nft;
 use crate::net::{POD_LINK_PREFIX, is_our_link};
-use crate::table::NAME;
+use crate::table::TABLE_NAME;
 
 /// How long ARP stays suppressed: three times the interval of a holder's announcements.
 const SILENCE_SECONDS: u32 = 30;
@@ -25,7 +25,7 @@ pub fn yield_when_announced(held: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
 
 /// `own_macs` is a list, because two of this node's interfaces may receive each other's frames.
 fn script(held: &BTreeSet<Ipv4Addr>, own_macs: &BTreeSet<[u8; 6]>) -> String {
-    let removal = format!("add table arp {NAME}\ndelete table arp {NAME}\n");
+    let removal = format!("add table arp {TABLE_NAME}\ndelete table arp {TABLE_NAME}\n");
     if held.is_empty() {
         return removal;
     }
@@ -37,7 +37,7 @@ fn script(held: &BTreeSet<Ipv4Addr>, own_macs: &BTreeSet<[u8; 6]>) -> String {
     let own_macs = own_macs.join(", ");
 
     format!(
-        "{removal}table arp {NAME} {{
+        "{removal}table arp {TABLE_NAME} {{
     set yielded {{ type ipv4_addr; flags dynamic, timeout; timeout {SILENCE_SECONDS}s; size 65535; }}
     chain announced {{
         type filter hook input priority 0;

@@ -10,7 +10,7 @@ use super::{Service, ServiceId};
 /// Services in the order of their IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Services {
-    all: OrdMap<ServiceId, Arc<Service>>,
+    by_id: OrdMap<ServiceId, Arc<Service>>,
     /// The Services that have a load balancer address.
     balanced: OrdMap<ServiceId, Arc<Service>>,
 }
@@ -27,20 +27,20 @@ impl Services {
             Some(_) => self.balanced.insert(service.id.clone(), service.clone()),
             None => self.balanced.remove(&service.id),
         };
-        self.all.insert(service.id.clone(), service);
+        self.by_id.insert(service.id.clone(), service);
     }
 
     pub fn remove(&mut self, id: &ServiceId) {
-        self.all.remove(id);
+        self.by_id.remove(id);
         self.balanced.remove(id);
     }
 
     pub fn get(&self, id: &ServiceId) -> Option<&Service> {
-        self.all.get(id).map(Arc::as_ref)
+        self.by_id.get(id).map(Arc::as_ref)
     }
 
     pub fn count(&self) -> usize {
-        self.all.len()
+        self.by_id.len()
     }
 
     /// The Services that have a load balancer address.
@@ -53,7 +53,7 @@ impl Services {
         &'a self,
         old: &'a Services,
     ) -> impl Iterator<Item = (Option<&'a Service>, Option<&'a Service>)> {
-        old.all.diff(&self.all).map(|item| match item {
+        old.by_id.diff(&self.by_id).map(|item| match item {
             DiffItem::Add(_, new) => (None, Some(&**new)),
             DiffItem::Update { old, new } => (Some(&**old.1), Some(&**new.1)),
             DiffItem::Remove(_, old) => (Some(&**old), None),

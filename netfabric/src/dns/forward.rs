@@ -27,20 +27,20 @@ static IN_FLIGHT: Quota = Quota::new(512, 2048);
 
 /// An upstream server's response.
 #[derive(Clone, Debug)]
-pub struct Forwarded {
+pub struct UpstreamResponse {
     pub code: ResponseCode,
     pub answers: Vec<Record>,
     pub authorities: Vec<Record>,
 }
 
 /// A name and a record type.
-type Key = (String, u16);
+type CacheKey = (String, u16);
 
 #[derive(Debug)]
 struct CacheEntry {
-    since: Instant,
-    until: Instant,
-    reply: Forwarded,
+    stored_at: Instant,
+    expires_at: Instant,
+    reply: UpstreamResponse,
 }
 
 /// Queries the upstream servers in order. One that does not respond moves to the end.
@@ -52,7 +52,7 @@ struct State {
     upstreams: Vec<SocketAddr>,
     /// The servers for particular domains.
     domains: BTreeMap<String, Vec<SocketAddr>>,
-    cache: BTreeMap<Key, CacheEntry>,
+    cache: BTreeMap<CacheKey, CacheEntry>,
 }
 
 impl Forwarder {
@@ -71,7 +71,7 @@ impl Forwarder {
     }
 
     /// The cached response, or that of the first server that responds; `None` if none does.
-    pub async fn resolve(&self, client: IpAddr, name: &str, query: &Query) -> Option<Forwarded> {
+    pub async fn resolve(&self, client: IpAddr, name: &str, query: &Query) -> Option<UpstreamResponse> {
         let key = (name.to_owned(), u16::from(query.query_type()));
         if let Some(reply) = self.state().cached(&key, now()) {
             return Some(reply);
@@ -111,7 +111,7 @@ pub async fn resolve_with(
     servers: &[SocketAddr],
     netns: Option<&Path>,
     query: &Query,
-) -> Option<Forwarded> {
+) -> Option<UpstreamResponse> {
     let _permit = IN_FLIGHT.acquire(client)?;
     for server in servers {
         match exchange(*server, netns, query).await {
@@ -131,7 +131,7 @@ pub async fn resolve_with(
 }
 
 /// Creates a socket, which stays in the network namespace that it was created in.
-async fn open<T: Send + 'static>(
+async fn create_socket_in<T: Send + 'static>(
     netns: Option<&Path>,
     create: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -148,9 +148,9 @@ impl State {
         domain.and_then(|domain| self.domains.get_mut(domain)).unwrap_or(&mut self.upstreams)
     }
 
-    fn cached(&self, key: &Key, now: Instant) -> Option<Forwarded> {
-        let entry = self.cache.get(key).filter(|entry| entry.until > now)?;
-        let age = now.duration_since(entry.since).as_secs() as u32;
+    fn cached(&self, key: &CacheKey, now: Instant) -> Option<UpstreamResponse> {
+        let entry = self.cache.get(key).filter(|entry| entry.expires_at > now)?;
+        let age = now.duration_since(entry.stored_at).as_secs() as u32;
         let mut reply = entry.reply.clone();
         for record in reply.answers.iter_mut().chain(&mut reply.authorities) {
             record.ttl = record.ttl.saturating_sub(age);
@@ -160,7 +160,7 @@ impl State {
     }
 
     /// A negative response is cached for as long as the zone specifies (RFC 2308).
-    fn store(&mut self, key: Key, reply: Forwarded, now: Instant) {
+    fn store(&mut self, key: CacheKey, reply: UpstreamResponse, now: Instant) {
         let negative_ttls = reply.authorities.iter().filter_map(|record| match &record.data {
             RData::SOA(zone) => Some(record.ttl.min(zone.minimum).min(MAX_NEGATIVE_CACHE_SECONDS)),
             _ => None,
@@ -171,13 +171,13 @@ impl State {
 
         if self.cache.len() >= MAX_CACHE_ENTRIES {
             // Evicts the half that expires first.
-            let mut expiries: Vec<Instant> = self.cache.values().map(|entry| entry.until).collect();
+            let mut expiries: Vec<Instant> = self.cache.values().map(|entry| entry.expires_at).collect();
             let median_expiry = *expiries.select_nth_unstable(MAX_CACHE_ENTRIES / 2).1;
-            self.cache.retain(|_, entry| entry.until > median_expiry);
+            self.cache.retain(|_, entry| entry.expires_at > median_expiry);
         }
 
         let until = now + Duration::from_secs(u64::from(seconds.min(MAX_CACHE_SECONDS)));
-        self.cache.insert(key, CacheEntry { since: now, until, reply });
+        self.cache.insert(key, CacheEntry { stored_at: now, expires_at: until, reply });
     }
 }
 
@@ -187,7 +187,7 @@ fn now() -> Instant {
 }
 
 /// One query to one server: over UDP, and over TCP if the response is truncated.
-async fn exchange(upstream: SocketAddr, netns: Option<&Path>, query: &Query) -> io::Result<Forwarded> {
+async fn exchange(upstream: SocketAddr, netns: Option<&Path>, query: &Query) -> io::Result<UpstreamResponse> {
     let mut request = Message::query();
     request.metadata.recursion_desired = true;
     request.add_query(query.clone());
@@ -215,7 +215,7 @@ async fn exchange(upstream: SocketAddr, netns: Option<&Path>, query: &Query) -> 
             .map_err(timed_out)??;
     }
 
-    Ok(Forwarded {
+    Ok(UpstreamResponse {
         code: reply.metadata.response_code,
         answers: reply.answers,
         authorities: reply.authorities,
@@ -233,7 +233,7 @@ async fn query_udp(
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (std::net::Ipv6Addr::UNSPECIFIED, 0).into(),
     };
-    let socket = open(netns, move || std::net::UdpSocket::bind(wildcard_address)).await?;
+    let socket = create_socket_in(netns, move || std::net::UdpSocket::bind(wildcard_address)).await?;
     socket.set_nonblocking(true)?;
     let socket = UdpSocket::from_std(socket)?;
 
@@ -266,7 +266,7 @@ fn parse_datagram(bytes: &[u8]) -> Option<Message> {
 
 async fn query_tcp(upstream: SocketAddr, netns: Option<&Path>, bytes: &[u8]) -> io::Result<Message> {
     let create = if upstream.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
-    let mut stream = open(netns, create).await?.connect(upstream).await?;
+    let mut stream = create_socket_in(netns, create).await?.connect(upstream).await?;
 
     let mut framed = (bytes.len() as u16).to_be_bytes().to_vec();
     framed.extend_from_slice(bytes);

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use parking_lot::Mutex;
 
 pub struct Quota {
-    per_client: usize,
-    total: usize,
-    used: Mutex<Usage>,
+    max_per_client: usize,
+    max_total: usize,
+    usage: Mutex<Usage>,
 }
 
 /// The units in use.
@@ -22,12 +22,16 @@ pub struct Permit(&'static Quota, IpAddr);
 
 impl Quota {
     pub const fn new(per_client: usize, total: usize) -> Self {
-        Self { per_client, total, used: Mutex::new(Usage { total: 0, clients: BTreeMap::new() }) }
+        Self {
+            max_per_client: per_client,
+            max_total: total,
+            usage: Mutex::new(Usage { total: 0, clients: BTreeMap::new() }),
+        }
     }
 
     pub fn acquire(&'static self, client: IpAddr) -> Option<Permit> {
-        let Usage { total, clients } = &mut *self.used.lock();
-        if *total >= self.total || clients.get(&client).is_some_and(|used| *used >= self.per_client) {
+        let Usage { total, clients } = &mut *self.usage.lock();
+        if *total >= self.max_total || clients.get(&client).is_some_and(|used| *used >= self.max_per_client) {
             return None;
         }
 
@@ -39,7 +43,7 @@ impl Quota {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let Usage { total, clients } = &mut *self.0.used.lock();
+        let Usage { total, clients } = &mut *self.0.usage.lock();
         *total -= 1;
         // A client's entry goes away with its last permit.
         if let Some(used @ 2..) = clients.remove(&self.1) {

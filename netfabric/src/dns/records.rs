@@ -12,7 +12,7 @@ use crate::desired::Protocol;
 use crate::net::Ipv4Net;
 
 /// The version of the Kubernetes DNS specification that the names follow.
-const VERSION: &str = "1.1.0";
+const SPEC_VERSION: &str = "1.1.0";
 
 /// The DNS data of a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -147,14 +147,14 @@ impl Records {
         pods: impl IntoIterator<Item = &'a NamedPod>,
     ) -> Self {
         let mut records = Self { network: network.to_lowercase(), ..Self::default() };
-        let version = RecordSet { text: Some(VERSION), ..RecordSet::EMPTY };
-        records.names.set(&format!("dns-version.{DOMAIN}"), (Rank::Cluster, version), true);
+        let version = RecordSet { text: Some(SPEC_VERSION), ..RecordSet::EMPTY };
+        records.names.set_claim(&format!("dns-version.{DOMAIN}"), (Rank::Cluster, version), true);
 
         for zone in ["svc", "pod"] {
             // The zone exists without records. `is_ordered` distinguishes it from a claim that only reserves
             // the name.
             let zone_marker = RecordSet { is_ordered: true, ..RecordSet::EMPTY };
-            records.names.set(&format!("{zone}.{DOMAIN}"), (Rank::Cluster, zone_marker), true);
+            records.names.set_claim(&format!("{zone}.{DOMAIN}"), (Rank::Cluster, zone_marker), true);
         }
 
         for service in services {
@@ -173,13 +173,13 @@ impl Records {
     pub fn set_service(&mut self, service: &NamedService, is_present: bool) {
         let mut claims = Claims::default();
         claims.add_service(service);
-        self.apply(claims, Rank::Service, is_present);
+        self.apply_claims(claims, Rank::Service, is_present);
     }
 
     /// Adds a pod, or removes one that was added with this rank.
     pub fn set_pod(&mut self, pod: &NamedPod, rank: Rank, is_present: bool) {
         let mut claims = Claims::default();
-        let by_address = format!("{}.{}.pod.{DOMAIN}", dashed(pod.address), pod.namespace);
+        let by_address = format!("{}.{}.pod.{DOMAIN}", dashed_address(pod.address), pod.namespace);
         let in_network = |name| format!("{name}.{}", self.network);
 
         for name in &pod.names {
@@ -191,13 +191,13 @@ impl Records {
 
         claims.add_address(&by_address, pod.address);
         claims.add_pointer(&pod.names.first().map_or(by_address, in_network), pod.address);
-        self.apply(claims, rank, is_present);
+        self.apply_claims(claims, rank, is_present);
     }
 
-    fn apply(&mut self, claims: Claims, rank: Rank, is_present: bool) {
+    fn apply_claims(&mut self, claims: Claims, rank: Rank, is_present: bool) {
         for (name, mut record_set) in claims.0 {
             record_set.remove_duplicates();
-            self.names.set(&name, (rank, record_set), is_present);
+            self.names.set_claim(&name, (rank, record_set), is_present);
         }
     }
 
@@ -279,7 +279,7 @@ impl Records {
     /// Adds a name for the cluster itself.
     pub fn with_name(mut self, name: &str, addresses: &[Ipv4Addr]) -> Self {
         let record_set = RecordSet { addresses: addresses.to_vec(), is_ordered: true, ..RecordSet::EMPTY };
-        self.names.set(name, (Rank::Cluster, record_set), true);
+        self.names.set_claim(name, (Rank::Cluster, record_set), true);
         self
     }
 
@@ -337,7 +337,8 @@ impl Claims {
         }
 
         for NamedEndpoint { address, hostname, ports } in &service.endpoints {
-            let endpoint_name = format!("{}.{name}", hostname.clone().unwrap_or_else(|| dashed(*address)));
+            let endpoint_name =
+                format!("{}.{name}", hostname.clone().unwrap_or_else(|| dashed_address(*address)));
             let is_headless = service.addresses == ServiceAddresses::Endpoints;
             self.add_address(&endpoint_name, *address);
 
@@ -375,7 +376,7 @@ fn address_of_reverse_name(name: &str) -> Option<Ipv4Addr> {
     Some(reversed_address.to_bits().swap_bytes().into())
 }
 
-fn dashed(address: Ipv4Addr) -> String {
+fn dashed_address(address: Ipv4Addr) -> String {
     address.to_string().replace('.', "-")
 }
 

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::client::{Scope, Upstream};
-use super::forward::{self, Forwarded, Forwarder};
+use super::forward::{self, Forwarder, UpstreamResponse};
 use super::records::{LookupResult, RecordSet, Records};
 use super::{DOMAIN, SERVER, UDP_PAYLOAD};
 
@@ -31,17 +31,18 @@ const TTL_SECONDS: u32 = 5;
 const MAX_ALIASES: usize = 8;
 
 /// Large enough for a burst from one client, so that other clients' queries are not dropped with it.
-const UDP_BUFFER: usize = 4 << 20;
+const UDP_BUFFER_BYTES: usize = 4 << 20;
 
 /// The response codes that are counted separately. The last counter covers all other codes.
-const COUNTED: [ResponseCode; 3] = [ResponseCode::NoError, ResponseCode::NXDomain, ResponseCode::ServFail];
-static RESPONSES: [AtomicU64; 4] = [const { AtomicU64::new(0) }; 4];
+const COUNTED_CODES: [ResponseCode; 3] =
+    [ResponseCode::NoError, ResponseCode::NXDomain, ResponseCode::ServFail];
+static RESPONSE_COUNTS: [AtomicU64; 4] = [const { AtomicU64::new(0) }; 4];
 
 /// The number of responses by code since the process started.
 pub fn responses() -> impl Iterator<Item = (&'static str, u64)> {
     ["NOERROR", "NXDOMAIN", "SERVFAIL", "other"]
         .into_iter()
-        .zip(RESPONSES.iter().map(|count| count.load(Relaxed)))
+        .zip(RESPONSE_COUNTS.iter().map(|count| count.load(Relaxed)))
 }
 
 /// Why the server failed to start.
@@ -79,7 +80,7 @@ fn bound_socket(address: SocketAddr, kind: SockType) -> io::Result<OwnedFd> {
     if kind == SockType::Stream {
         setsockopt(&socket, sockopt::ReuseAddr, &true)?;
     } else {
-        let _ = setsockopt(&socket, sockopt::RcvBufForce, &UDP_BUFFER);
+        let _ = setsockopt(&socket, sockopt::RcvBufForce, &UDP_BUFFER_BYTES);
     }
 
     setsockopt(&socket, sockopt::IpFreebind, &true)?;
@@ -91,7 +92,7 @@ fn bound_socket(address: SocketAddr, kind: SockType) -> io::Result<OwnedFd> {
 pub struct DnsServer {
     handler: Handler,
     local: Ipv4Addr,
-    listening: BTreeMap<SocketAddr, JoinSet<()>>,
+    listeners: BTreeMap<SocketAddr, JoinSet<()>>,
 }
 
 impl DnsServer {
@@ -101,7 +102,7 @@ impl DnsServer {
         let server = Self {
             handler: Handler { records, forwarder: Arc::default() },
             local,
-            listening: BTreeMap::new(),
+            listeners: BTreeMap::new(),
         };
 
         server.forward_to(upstreams);
@@ -120,10 +121,10 @@ impl DnsServer {
 
     /// Listens on exactly these addresses, over UDP and TCP. A failure to bind one does not affect the others.
     pub fn listen(&mut self, addresses: &[SocketAddr]) -> Result<(), ServeError> {
-        self.listening.retain(|address, _| addresses.contains(address));
+        self.listeners.retain(|address, _| addresses.contains(address));
         let mut result = Ok(());
         for address in addresses {
-            if !self.listening.contains_key(address) {
+            if !self.listeners.contains_key(address) {
                 result = result.and(Sockets::bind(&[*address]).and_then(|sockets| self.listen_on(sockets)));
             }
         }
@@ -136,7 +137,7 @@ impl DnsServer {
         for (address, udp, tcp) in sockets.0 {
             let server = super::listen::start(address, udp, tcp, &self.handler, address.ip() == self.local)
                 .map_err(|error| ServeError::Bind(address, error))?;
-            self.listening.insert(address, server);
+            self.listeners.insert(address, server);
         }
         Ok(())
     }
@@ -184,7 +185,7 @@ pub(super) enum Outcome {
 
 impl Handler {
     /// Answers from the records, without waiting.
-    pub(super) fn begin(&self, bytes: Vec<u8>, client: SocketAddr, protocol: Protocol) -> Outcome {
+    pub(super) fn answer_locally(&self, bytes: Vec<u8>, client: SocketAddr, protocol: Protocol) -> Outcome {
         let header = Header::from_bytes(&bytes).ok().map(|header| header.metadata);
         let Some(metadata) = header.filter(|metadata| metadata.message_type == MessageType::Query) else {
             return Outcome::Done(None);
@@ -198,7 +199,7 @@ impl Handler {
         }
     }
 
-    pub(super) async fn finish(&self, mut external: Box<ExternalQuery>) -> Option<Vec<u8>> {
+    pub(super) async fn answer_from_upstream(&self, mut external: Box<ExternalQuery>) -> Option<Vec<u8>> {
         let mut response = self.forward(&external).await;
         response.answers.splice(0..0, external.aliases.drain(..));
         encode(&external.request, &response)
@@ -230,7 +231,7 @@ impl Handler {
         let mut response = loop {
             match records.find(&name) {
                 LookupResult::Found(RecordSet { alias: Some(alias), .. }) => {
-                    let Some(target) = absolute(alias).filter(|_| aliases.len() < MAX_ALIASES) else {
+                    let Some(target) = absolute_name(alias).filter(|_| aliases.len() < MAX_ALIASES) else {
                         return fail(ResponseCode::ServFail);
                     };
 
@@ -278,9 +279,9 @@ impl Handler {
         };
 
         for expansion in expansions {
-            let Some(target) = absolute(expansion) else { continue };
+            let Some(target) = absolute_name(expansion) else { continue };
             match resolve(expansion, &Query::query(target.clone(), query.query_type())).await {
-                Some(Forwarded { code: ResponseCode::NoError, mut answers, .. }) => {
+                Some(UpstreamResponse { code: ResponseCode::NoError, mut answers, .. }) => {
                     if !answers.is_empty() {
                         answers.insert(0, record(query.name(), RData::CNAME(CNAME(target))));
                     }
@@ -292,7 +293,7 @@ impl Handler {
         }
 
         match resolve(name, query).await {
-            Some(Forwarded { code, answers, authorities }) => {
+            Some(UpstreamResponse { code, answers, authorities }) => {
                 Response { code, answers, authorities, ..Response::default() }
             }
             None => Response::failure(ResponseCode::ServFail),
@@ -310,24 +311,26 @@ fn records_response(
 ) -> Response {
     let data: Vec<RData> = match query.query_type() {
         // One record type is a sufficient response to ANY (RFC 8482).
-        RecordType::A | RecordType::ANY => addresses(record_set).collect(),
+        RecordType::A | RecordType::ANY => address_records(record_set).collect(),
         RecordType::SRV => {
             // All targets have the same priority (0) and an equal share of the weight.
             let weight = (100 / record_set.services.len().max(1)).max(1) as u16;
             let service = |(port, target): &(u16, String)| {
-                Some(RData::SRV(SRV::new(0, weight, *port, absolute(target)?)))
+                Some(RData::SRV(SRV::new(0, weight, *port, absolute_name(target)?)))
             };
             record_set.services.iter().filter_map(service).collect()
         }
         RecordType::TXT => {
             record_set.text.iter().map(|text| RData::TXT(TXT::new(vec![(*text).into()]))).collect()
         }
-        RecordType::PTR => {
-            record_set.pointers.iter().filter_map(|name| Some(RData::PTR(PTR(absolute(name)?)))).collect()
-        }
+        RecordType::PTR => record_set
+            .pointers
+            .iter()
+            .filter_map(|name| Some(RData::PTR(PTR(absolute_name(name)?))))
+            .collect(),
         RecordType::SOA if name == DOMAIN => start_of_authority().into_iter().collect(),
         RecordType::NS if name == DOMAIN => {
-            absolute(SERVER).map(|server| RData::NS(NS(server))).into_iter().collect()
+            absolute_name(SERVER).map(|server| RData::NS(NS(server))).into_iter().collect()
         }
         _ => Vec::new(),
     };
@@ -343,8 +346,10 @@ fn records_response(
     let mut additionals = Vec::new();
     if query.query_type() == RecordType::SRV {
         for target in record_set.services.iter().map(|(_, target)| target).collect::<BTreeSet<_>>() {
-            if let (LookupResult::Found(record_set), Some(name)) = (records.find(target), absolute(target)) {
-                additionals.extend(addresses(record_set).map(|data| record(&name, data)));
+            if let (LookupResult::Found(record_set), Some(name)) =
+                (records.find(target), absolute_name(target))
+            {
+                additionals.extend(address_records(record_set).map(|data| record(&name, data)));
             }
         }
     }
@@ -352,14 +357,14 @@ fn records_response(
     Response { authoritative: true, answers, additionals, ..Response::default() }
 }
 
-fn addresses(record_set: &RecordSet) -> impl Iterator<Item = RData> {
+fn address_records(record_set: &RecordSet) -> impl Iterator<Item = RData> {
     record_set.addresses.iter().map(|address| RData::A(A(*address)))
 }
 
 /// A response without records. Its authority section sets the negative caching time.
 fn empty_response(code: ResponseCode, name: &str) -> Response {
     let zone = [DOMAIN, "in-addr.arpa"].into_iter().find(|zone| name.ends_with(zone)).unwrap_or(name);
-    let authority = absolute(zone).zip(start_of_authority()).map(|(zone, data)| record(&zone, data));
+    let authority = absolute_name(zone).zip(start_of_authority()).map(|(zone, data)| record(&zone, data));
     Response {
         code,
         authoritative: true,
@@ -372,15 +377,15 @@ fn record(name: &Name, data: RData) -> Record {
     Record::from_rdata(name.clone(), TTL_SECONDS, data)
 }
 
-fn absolute(name: &str) -> Option<Name> {
+fn absolute_name(name: &str) -> Option<Name> {
     Name::from_labels(name.split('.').map(str::as_bytes)).ok()
 }
 
 fn start_of_authority() -> Option<RData> {
     static DATA: LazyLock<Option<RData>> = LazyLock::new(|| {
-        let mailbox = absolute(&format!("hostmaster.{DOMAIN}"))?;
+        let mailbox = absolute_name(&format!("hostmaster.{DOMAIN}"))?;
         // The numbers are the serial, then the refresh, retry and expiry times in seconds.
-        Some(RData::SOA(SOA::new(absolute(SERVER)?, mailbox, 1, 7200, 1800, 86400, TTL_SECONDS)))
+        Some(RData::SOA(SOA::new(absolute_name(SERVER)?, mailbox, 1, 7200, 1800, 86400, TTL_SECONDS)))
     });
 
     DATA.clone()
@@ -406,8 +411,9 @@ fn to_lookup_key(name: &Name) -> String {
 }
 
 fn encode(request: &Request, answer: &Response) -> Option<Vec<u8>> {
-    RESPONSES[COUNTED.iter().position(|code| *code == answer.code).unwrap_or(COUNTED.len())]
-        .fetch_add(1, Relaxed);
+    RESPONSE_COUNTS
+        [COUNTED_CODES.iter().position(|code| *code == answer.code).unwrap_or(COUNTED_CODES.len())]
+    .fetch_add(1, Relaxed);
 
     // Operators turn the query log on with this target.
     tracing::info!(

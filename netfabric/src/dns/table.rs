@@ -42,10 +42,10 @@ impl Table {
     }
 
     /// Adds a claim, or removes an equal one.
-    pub fn set(&mut self, name: &str, claim: (Rank, RecordSet), is_present: bool) {
+    pub fn set_claim(&mut self, name: &str, claim: (Rank, RecordSet), is_present: bool) {
         let has_records = claim.1 != EMPTY;
         let mut is_changed = true;
-        self.change(name, |entry| {
+        self.update_entry(name, |entry| {
             match (entry.claims.binary_search(&claim), is_present) {
                 (Ok(index) | Err(index), true) => {
                     // Most names have one claim, so the first allocation holds only one.
@@ -68,13 +68,13 @@ impl Table {
 
         let parents = name.match_indices('.').map(|(dot, _)| &name[dot + 1..]);
         for parent in parents.filter(|parent| parent.len() >= DOMAIN.len()) {
-            self.change(parent, |entry| {
+            self.update_entry(parent, |entry| {
                 entry.descendants = entry.descendants.saturating_add_signed(if is_present { 1 } else { -1 })
             });
         }
     }
 
-    fn change(&mut self, name: &str, change: impl FnOnce(&mut Entry)) {
+    fn update_entry(&mut self, name: &str, change: impl FnOnce(&mut Entry)) {
         let entry = match self.0.get_mut(name) {
             Some(entry) => entry,
             None => self.0.entry(name.into()).or_default(),

@@ -20,7 +20,7 @@ pub struct Published {
 }
 
 impl Published {
-    pub fn of(elements: &BTreeSet<Element>, nodes: &[SocketAddrV4]) -> Published {
+    pub fn from_elements(elements: &BTreeSet<Element>, nodes: &[SocketAddrV4]) -> Published {
         let mut published = Published::default();
         for element in elements {
             match *element {
@@ -43,11 +43,11 @@ impl Published {
     }
 }
 
-fn joined(items: impl IntoIterator<Item = impl ToString>) -> String {
+fn comma_separated(items: impl IntoIterator<Item = impl ToString>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-fn set(name: &str, declaration: &str, elements: String) -> String {
+fn set_declaration(name: &str, declaration: &str, elements: String) -> String {
     if elements.is_empty() {
         format!("set {name} {{ {declaration}; }}")
     } else {
@@ -55,36 +55,41 @@ fn set(name: &str, declaration: &str, elements: String) -> String {
     }
 }
 
-fn replacement(family: &str, items: &[String]) -> String {
+fn replace_table_script(family: &str, items: &[String]) -> String {
     let table = format!("table {family} {TABLE}");
     format!("add {table}\ndelete {table}\n{table} {{\n{}\n}}\n", items.join("\n"))
 }
 
 /// Stops the kernel from claiming load balancer addresses. `None` if there are none.
-pub fn arp(isolation: &Isolation, published: &Published) -> Option<String> {
+pub fn arp_script(isolation: &Isolation, published: &Published) -> Option<String> {
     let end_ms = (isolation.delay + isolation.duration).as_millis();
-    let addresses = joined(published.balancers.iter().map(|address| format!("{address} timeout {end_ms}ms")));
+    let addresses =
+        comma_separated(published.balancers.iter().map(|address| format!("{address} timeout {end_ms}ms")));
     let chain = "chain output { type filter hook output priority 0; arp saddr ip @silenced drop; }".into();
-    (!addresses.is_empty())
-        .then(|| replacement("arp", &[set("silenced", "type ipv4_addr; flags timeout", addresses), chain]))
+    (!addresses.is_empty()).then(|| {
+        replace_table_script(
+            "arp",
+            &[set_declaration("silenced", "type ipv4_addr; flags timeout", addresses), chain],
+        )
+    })
 }
 
-pub fn inet(isolation: &Isolation, published: &Published) -> String {
+pub fn inet_script(isolation: &Isolation, published: &Published) -> String {
     let timer = |name, time: std::time::Duration| {
         // A timeout of zero would never expire.
         let elements =
             ["ipv4", "ipv6"].map(|family| format!("{family} timeout {}ms", time.as_millis().max(1)));
-        set(name, "type nf_proto; flags timeout", joined(elements))
+        set_declaration(name, "type nf_proto; flags timeout", comma_separated(elements))
     };
 
     let apis = isolation.nodes.iter().map(|node| format!("{} . {}", node.ip(), node.port()));
     let mut items = vec![
         timer("pending", isolation.delay),
         timer("running", isolation.delay + isolation.duration),
-        set("stopped", "type nf_proto; flags dynamic; size 2", String::new()),
-        set("apis", "type ipv4_addr . inet_service", joined(apis)),
-        set("balancers", "type ipv4_addr", joined(&published.balancers)),
-        set("node_addresses", "type ipv4_addr", joined(&published.node_addresses)),
+        set_declaration("stopped", "type nf_proto; flags dynamic; size 2", String::new()),
+        set_declaration("apis", "type ipv4_addr . inet_service", comma_separated(apis)),
+        set_declaration("balancers", "type ipv4_addr", comma_separated(&published.balancers)),
+        set_declaration("node_addresses", "type ipv4_addr", comma_separated(&published.node_addresses)),
     ];
 
     for protocol in PROTOCOLS {
@@ -93,7 +98,11 @@ pub fn inet(isolation: &Isolation, published: &Published) -> String {
             .iter()
             .filter(|(port_protocol, _)| *port_protocol == protocol)
             .map(|(_, port)| port);
-        items.push(set(&format!("{}_ports", protocol.name()), "type inet_service", joined(ports)));
+        items.push(set_declaration(
+            &format!("{}_ports", protocol.name()),
+            "type inet_service",
+            comma_separated(ports),
+        ));
     }
 
     // Before address translation, and before the fabric's rules that would answer with a rejection.
@@ -113,7 +122,7 @@ pub fn inet(isolation: &Isolation, published: &Published) -> String {
         ));
     }
 
-    replacement("inet", &items)
+    replace_table_script("inet", &items)
 }
 
 /// The payload follows the 64 bits of the UDP header.
@@ -124,12 +133,12 @@ fn stop_rule(isolation: &Isolation) -> String {
     format!("udp dport {} {matches}add @stopped {{ meta nfproto }}", isolation.mesh_port)
 }
 
-fn local(interface: &str) -> Vec<String> {
+fn accept_local_traffic(interface: &str) -> Vec<String> {
     ["lo", "skp*"].map(|name| format!(r#"{interface} "{name}" accept"#)).into()
 }
 
 fn prerouting() -> Vec<String> {
-    let mut rules = local("iifname");
+    let mut rules = accept_local_traffic("iifname");
     rules.extend([r#"iifname "skx*" drop"#.into(), "ip daddr @balancers drop".into()]);
 
     // An established connection that was not translated belongs to a program on the host.
@@ -141,7 +150,7 @@ fn prerouting() -> Vec<String> {
 }
 
 fn input(isolation: &Isolation) -> Vec<String> {
-    [local("iifname"), sockets(isolation, "daddr", "dport")].concat()
+    [accept_local_traffic("iifname"), drop_socket_traffic(isolation, "daddr", "dport")].concat()
 }
 
 fn forward() -> Vec<String> {
@@ -166,11 +175,11 @@ fn forward() -> Vec<String> {
 
 fn output(isolation: &Isolation) -> Vec<String> {
     let apis = vec!["ip daddr . tcp dport @apis drop".into()];
-    [local("oifname"), apis, sockets(isolation, "saddr", "sport")].concat()
+    [accept_local_traffic("oifname"), apis, drop_socket_traffic(isolation, "saddr", "sport")].concat()
 }
 
 /// Drops the packets of the mesh and the listeners. `address` and `port` name this node's end.
-fn sockets(isolation: &Isolation, address: &str, port: &str) -> Vec<String> {
+fn drop_socket_traffic(isolation: &Isolation, address: &str, port: &str) -> Vec<String> {
     let mesh = (Protocol::Udp, SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), isolation.mesh_port));
     let rules = isolation.listeners.iter().chain([&mesh]).map(|(protocol, socket)| {
         let address_match = match socket.ip().to_canonical() {

@@ -33,7 +33,7 @@ pub fn listeners(pids: impl IntoIterator<Item = u32>) -> BTreeSet<(Protocol, Soc
                     [_, local, _, socket_state, _, _, _, _, _, inode, ..]
                         if socket_state == state && inodes.contains(inode) =>
                     {
-                        address(local)
+                        parse_socket_address(local)
                     }
                     _ => None,
                 });
@@ -48,7 +48,7 @@ pub fn listeners(pids: impl IntoIterator<Item = u32>) -> BTreeSet<(Protocol, Soc
 }
 
 /// The kernel prints an address as 32-bit words in the host's byte order.
-fn address(text: &str) -> Option<SocketAddr> {
+fn parse_socket_address(text: &str) -> Option<SocketAddr> {
     let (words, port) = text.split_once(':')?;
     let word = |at| Some(u32::from_str_radix(words.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
     let ip = match words.len() {
@@ -74,6 +74,6 @@ mod tests {
         assert!(found.contains(&(Protocol::Tcp, server)), "{found:?}");
         assert!(!found.contains(&(Protocol::Tcp, client.local_addr().unwrap())));
         assert_eq!(listeners([]), BTreeSet::new());
-        assert_eq!(address("00000000000000000000000001000000:0050"), "[::1]:80".parse().ok());
+        assert_eq!(parse_socket_address("00000000000000000000000001000000:0050"), "[::1]:80".parse().ok());
     }
 }

@@ -13,12 +13,12 @@ use crate::kernel::rtnl::{Routing, links};
 use crate::net::{LinkName, Mac};
 
 const ECHO_REQUEST: u8 = 8;
-const IP_HEADER: usize = 20;
+const IP_HEADER_BYTES: usize = 20;
 /// The identifier and sequence number of the echo requests.
 const MAGIC: [u8; 4] = *b"skwg";
 /// A raw socket receives all of the machine's ICMP. At most this many packets are read at a time.
 const MAX_PACKETS: usize = 8192;
-const RECEIVE_BUFFER: usize = 4 << 20;
+const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 
 /// This node, and the network in which it probes.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub struct Prober {
 impl Prober {
     pub fn open(tag: u64) -> io::Result<Prober> {
         let icmp = Socket::new(Domain::IPV4, Type::RAW.nonblocking(), Some(Protocol::ICMPV4))?;
-        nix::sys::socket::setsockopt(&icmp, nix::sys::socket::sockopt::RcvBufForce, &RECEIVE_BUFFER)?;
+        nix::sys::socket::setsockopt(&icmp, nix::sys::socket::sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES)?;
         Ok(Prober { icmp: icmp.into(), tag })
     }
 
@@ -84,7 +84,7 @@ impl Prober {
         let mut senders = Vec::new();
         for _ in 0..MAX_PACKETS {
             let Ok((length, SocketAddr::V4(from))) = self.icmp.recv_from(&mut packet) else { break };
-            if let Some([ECHO_REQUEST, _, _, _, rest @ ..]) = packet.get(IP_HEADER..length)
+            if let Some([ECHO_REQUEST, _, _, _, rest @ ..]) = packet.get(IP_HEADER_BYTES..length)
                 && rest.starts_with(&expected)
             {
                 senders.push(*from.ip());
@@ -98,7 +98,7 @@ impl Prober {
 /// An IPv4 packet of `size` bytes.
 fn echo_request(from: Ipv4Addr, to: Ipv4Addr, tag: u64, size: u16) -> Vec<u8> {
     let mut icmp = [&[ECHO_REQUEST, 0, 0, 0][..], &MAGIC, &tag.to_be_bytes()].concat();
-    icmp.resize(usize::from(size).saturating_sub(IP_HEADER).max(icmp.len()), 0);
+    icmp.resize(usize::from(size).saturating_sub(IP_HEADER_BYTES).max(icmp.len()), 0);
     let sum = checksum(&icmp);
     icmp[2..4].copy_from_slice(&sum);
 

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 /// The initial back-off.
 const INITIAL_DELAY: Duration = Duration::from_millis(100);
 /// The pause between repeated passes is at least this many times as long as the last pass.
-const SHARE: u32 = 10;
+const PAUSE_FACTOR: u32 = 10;
 
 /// The back-off for one trigger of passes.
 #[derive(Debug)]
@@ -16,13 +16,13 @@ pub struct Backoff {
     max_delay: Duration,
     delay: Duration,
     /// No pass runs before this time.
-    until: Option<Instant>,
+    not_before: Option<Instant>,
     is_triggered: bool,
 }
 
 impl Backoff {
     pub const fn new(max_delay: Duration) -> Self {
-        Self { max_delay, delay: INITIAL_DELAY, until: None, is_triggered: false }
+        Self { max_delay, delay: INITIAL_DELAY, not_before: None, is_triggered: false }
     }
 
     /// Records that the trigger has fired.
@@ -32,7 +32,7 @@ impl Backoff {
 
     /// When the next pass is due, if the trigger has fired since the last one.
     pub fn due(&self, now: Instant) -> Option<Instant> {
-        self.is_triggered.then(|| self.until.map_or(now, |until| until.max(now)))
+        self.is_triggered.then(|| self.not_before.map_or(now, |until| until.max(now)))
     }
 
     /// Records a full pass and its duration.
@@ -41,11 +41,11 @@ impl Backoff {
             return;
         }
 
-        let is_recurring = self.until.is_some_and(|until| now < until + self.delay);
+        let is_recurring = self.not_before.is_some_and(|until| now < until + self.delay);
         self.delay = if is_recurring { (self.delay * 2).min(self.max_delay) } else { INITIAL_DELAY };
 
-        let min_delay = if is_recurring { duration * SHARE } else { INITIAL_DELAY };
-        self.until = Some(now + self.delay.max(min_delay));
+        let min_delay = if is_recurring { duration * PAUSE_FACTOR } else { INITIAL_DELAY };
+        self.not_before = Some(now + self.delay.max(min_delay));
     }
 }
 

@@ -15,14 +15,14 @@ use crate::plan::{Planner, plan, rules};
 use crate::table::{layout, script};
 
 /// The maximum number of external changes in one log message.
-const MAX_LOGGED: usize = 8;
+const MAX_LOGGED_CHANGES: usize = 8;
 
 impl Worker {
     /// Reconciles the kernel with `desired` and reports the result.
     pub(super) fn reconcile(&mut self, desired: &Desired, full: bool) -> Report {
         self.process_notifications();
         let start = now();
-        self.stale |= full || self.retry_backoff.due(start).is_some_and(|due| due <= start);
+        self.is_stale |= full || self.retry_backoff.due(start).is_some_and(|due| due <= start);
 
         let state = self.current_state(desired);
         let duration = now() - start;
@@ -32,15 +32,15 @@ impl Worker {
             Ok(observed) => observed,
             Err(error) => {
                 self.retry_backoff.trigger();
-                return failed(Subject::Rules, error.to_string());
+                return failure_report(Subject::Rules, error.to_string());
             }
         };
 
-        observed.cut_blocks.retain(|block| desired.dead_blocks.contains(block));
+        observed.disconnected_blocks.retain(|block| desired.dead_blocks.contains(block));
         let plan = self.planner.plan(desired, &observed);
         let mut report = Report { conditions: self.conditions.clone(), ..Report::default() };
         let refused_count = plan.refused.len();
-        self.stale = !self.apply_plan(plan, desired, &mut observed, &mut report);
+        self.is_stale = !self.apply_plan(plan, desired, &mut observed, &mut report);
         self.observed = Some(observed);
 
         // Retrying helps only with actions that failed, not with what the planner refused.
@@ -48,7 +48,7 @@ impl Worker {
             self.retry_backoff.trigger();
         }
 
-        let external_changes = std::mem::take(&mut self.drifted);
+        let external_changes = std::mem::take(&mut self.external_changes);
         if report.changes > 0 && !external_changes.is_empty() {
             let changed = external_changes.join(", ");
             tracing::warn!(
@@ -63,23 +63,23 @@ impl Worker {
     /// Processes the notifications of external changes.
     pub(super) fn process_notifications(&mut self) {
         let Some(observed) = &mut self.observed else { return };
-        let drift = self.monitor.drift(&self.nft.take_ports(), &mut self.indexes, observed);
-        self.stale |= drift.needs_reread;
+        let drift = self.monitor.take_drift(&self.nft.take_ports(), &mut self.indexes, observed);
+        self.is_stale |= drift.needs_reread;
 
-        if drift.needs_reread || !drift.ours.is_empty() {
+        if drift.needs_reread || !drift.changed_objects.is_empty() {
             self.drift_backoff.trigger();
         }
         if drift.foreign_rules_changed {
             self.retry_backoff.trigger();
         }
 
-        let capacity = MAX_LOGGED.saturating_sub(self.drifted.len());
-        self.drifted.extend(drift.ours.into_iter().take(capacity));
+        let capacity = MAX_LOGGED_CHANGES.saturating_sub(self.external_changes.len());
+        self.external_changes.extend(drift.changed_objects.into_iter().take(capacity));
     }
 
     /// The cached kernel state, or else a freshly read one.
     fn current_state(&mut self, desired: &Desired) -> Result<Observed, ObserveError> {
-        if !self.stale
+        if !self.is_stale
             && let Some(observed) = self.observed.take()
         {
             return Ok(observed);
@@ -87,7 +87,7 @@ impl Worker {
 
         self.planner = Planner::default();
         let start = now();
-        let observation = observe(&self.route, &self.netfilter, desired);
+        let observation = observe(&self.routing, &self.netfilter, desired);
         self.retry_backoff.record_pass(start, now() - start);
 
         let observation = observation?;
@@ -107,7 +107,7 @@ impl Worker {
 
     /// What a pass would change or reject, and what other programs block.
     pub(super) fn check(&self, desired: &Desired) -> Vec<String> {
-        let observation = match observe(&self.route, &self.netfilter, desired) {
+        let observation = match observe(&self.routing, &self.netfilter, desired) {
             Ok(observation) => observation,
             Err(error) => return vec![error.to_string()],
         };
@@ -175,7 +175,7 @@ impl Worker {
         node_port_addresses: &BTreeSet<Ipv4Addr>,
     ) -> Result<(), ApplyError> {
         let mut applier = Applier {
-            route: &self.route,
+            routing: &self.routing,
             netfilter: &self.netfilter,
             nft: &mut self.nft,
             indexes: &mut self.indexes,
@@ -187,13 +187,13 @@ impl Worker {
     }
 }
 
-fn failed(subject: Subject, reason: String) -> Report {
+fn failure_report(subject: Subject, reason: String) -> Report {
     Report { failures: vec![Failure { subject, reason: reason.into() }], ..Report::default() }
 }
 
 /// The report for a caller when the thread has exited.
-pub(super) fn thread_ended() -> Report {
-    failed(Subject::Node, "the network thread exited; restart the agent".to_owned())
+pub(super) fn thread_ended_report() -> Report {
+    failure_report(Subject::Node, "the network thread exited; restart the agent".to_owned())
 }
 
 /// A script that uses every nftables feature that our rules need.
@@ -229,8 +229,12 @@ pub(super) fn probe_script(has_socket_match: bool) -> String {
         dns: Some(dns),
     };
 
-    let balancing_chains =
-        vec![layout::slot(0), layout::slot(1), layout::random_slot_chain(1), layout::random_slot_chain(2)];
+    let balancing_chains = vec![
+        layout::slot_translation_chain(0),
+        layout::slot_translation_chain(1),
+        layout::random_slot_chain(1),
+        layout::random_slot_chain(2),
+    ];
     let put_chains = [balancing_chains, rules::common_chains(&desired, has_socket_match)].concat();
     script::render(&Transaction { recreate: true, put_chains, ..Transaction::default() })
 }

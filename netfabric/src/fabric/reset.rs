@@ -9,18 +9,19 @@ use crate::action::{Action, Report};
 use crate::desired::{Desired, LocalNode, NodeName};
 use crate::kernel::observe::{Observation, observe};
 use crate::net::Ipv4Net;
-use crate::table::NAME;
+use crate::table::TABLE_NAME;
 
 impl Worker {
     /// Removes everything, and returns what could not be removed.
     pub(super) fn reset(&mut self) -> Vec<String> {
-        let table_removal = self.nft.run(&format!("add table inet {NAME}; delete table inet {NAME}"));
+        let table_removal =
+            self.nft.run(&format!("add table inet {TABLE_NAME}; delete table inet {TABLE_NAME}"));
         // Fails only on a kernel without ARP tables, which has none to remove.
         let _ = crate::arp::yield_when_announced(&BTreeSet::new());
         let drill_error = crate::drill::remove().err().map(|error| error.to_string());
 
         let empty = empty_desired();
-        let observed = observe(&self.route, &self.netfilter, &empty);
+        let observed = observe(&self.routing, &self.netfilter, &empty);
         let mut report = Report::default();
         match observed {
             Err(error) => return vec![error.to_string()],

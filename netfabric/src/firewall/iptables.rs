@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 /// The family of the translated chains and rules.
 pub const LEGACY: &str = "iptables-legacy";
 
-pub fn items(saved: &str) -> Vec<Value> {
+pub fn to_nft_items(saved: &str) -> Vec<Value> {
     let mut table = "";
     let mut items = Vec::new();
     for line in saved.lines() {
@@ -15,7 +15,7 @@ pub fn items(saved: &str) -> Vec<Value> {
             continue;
         }
 
-        match words(line).as_slice() {
+        match split_words(line).as_slice() {
             [":INPUT" | ":FORWARD", policy, ..] => {
                 // The chain's name follows the colon.
                 let name = line[1..].split(' ').next().unwrap_or_default();
@@ -26,7 +26,8 @@ pub fn items(saved: &str) -> Vec<Value> {
                 items.push(json!({"chain": chain}));
             }
             ["-A", chain, rest @ ..] => {
-                let rule = json!({"family": LEGACY, "table": table, "chain": chain, "expr": parts(rest)});
+                let rule =
+                    json!({"family": LEGACY, "table": table, "chain": chain, "expr": rule_expressions(rest)});
                 items.push(json!({"rule": rule}));
             }
             _ => {}
@@ -37,7 +38,7 @@ pub fn items(saved: &str) -> Vec<Value> {
 }
 
 /// Splits at spaces outside double quotes.
-pub fn words(line: &str) -> Vec<&str> {
+pub fn split_words(line: &str) -> Vec<&str> {
     let mut is_quoted = false;
     let mut is_escaped = false;
     let is_separator = |c: char| {
@@ -49,7 +50,7 @@ pub fn words(line: &str) -> Vec<&str> {
     line.split(is_separator).collect()
 }
 
-fn parts(mut words: &[&str]) -> Vec<Value> {
+fn rule_expressions(mut words: &[&str]) -> Vec<Value> {
     let mut parts = Vec::new();
     loop {
         let word_count = match words {

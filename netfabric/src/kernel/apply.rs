@@ -6,7 +6,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use super::conntrack::{self, FlowFilter, Translated};
+use super::conntrack::{self, FlowFilter, TranslatedConnection};
 use super::ethtool;
 use super::iptables;
 use super::nft::{NftError, Session};
@@ -20,7 +20,7 @@ use super::wireguard;
 use crate::action::Action;
 use crate::desired::{Desired, Protocol};
 use crate::docker;
-use crate::net::{HELD_LABEL, Ipv4Net, LOOPBACK_LABEL, LinkName};
+use crate::net::{HELD_LABEL_SUFFIX, Ipv4Net, LOOPBACK_LABEL, LinkName};
 use crate::observed::{Flow, Frontend, Route};
 use crate::table::script;
 
@@ -76,7 +76,7 @@ fn netlink_advice(source: &io::Error) -> &'static str {
 
 /// The handles needed to apply actions.
 pub struct Applier<'a> {
-    pub route: &'a Routing,
+    pub routing: &'a Routing,
     pub netfilter: &'a Requester,
     pub nft: &'a mut Session,
     pub indexes: &'a mut Indexes,
@@ -89,7 +89,8 @@ impl Applier<'_> {
         match action {
             Action::SetSysctl { path, value } => set_sysctl(path, value),
             Action::CreateOverlay { link, vni, local, port, mac, mtu } => {
-                let result = links::create_vxlan(self.route, link, *vni, (*local, *port).into(), *mac, *mtu);
+                let result =
+                    links::create_vxlan(self.routing, link, *vni, (*local, *port).into(), *mac, *mtu);
                 self.with_context(format!("create {link} (VXLAN {vni})"), result)?;
                 configure_sysctls(link);
                 Ok(())
@@ -99,16 +100,21 @@ impl Applier<'_> {
                 ethtool::set_tx_checksum(link.as_str(), *on),
             ),
             Action::RepairLink { link, mac, mtu } => self.on_link(link, "repair", |applier, index| {
-                links::repair_link(applier.route, index, *mac, *mtu)
+                links::repair_link(applier.routing, index, *mac, *mtu)
             }),
             Action::DeleteLink { link } => {
                 self.indexes.remove(link);
-                let result = ignore_missing(links::delete_link(self.route, link));
+                let result = ignore_missing(links::delete_link(self.routing, link));
                 self.with_context(format!("remove {link}"), result)
             }
             Action::AddAddress { link, address } => {
                 self.on_link(link, &format!("add {address} to"), |applier, index| {
-                    ignore_existing(addresses::add(applier.route, index, *address, label(link).as_deref()))?;
+                    ignore_existing(addresses::add(
+                        applier.routing,
+                        index,
+                        *address,
+                        address_label(link).as_deref(),
+                    ))?;
                     if !link.is_ours() && !link.is_loopback() {
                         crate::arp::announce(&[*address].into());
                     }
@@ -117,13 +123,13 @@ impl Applier<'_> {
             }
             Action::DeleteAddress { link, address } => {
                 self.remove_from_link(link, &format!("remove {address} from"), |applier, index| {
-                    addresses::delete(applier.route, index, *address, label(link).as_deref())
+                    addresses::delete(applier.routing, index, *address, address_label(link).as_deref())
                 })
             }
             Action::AttachPod { link, end } => {
                 self.indexes.remove(link);
                 let netns_name = || end.netns.display().to_string();
-                pod::attach(self.route, link, end)
+                pod::attach(self.routing, link, end)
                     .map_err(|source| ApplyError::Attach { netns: netns_name(), source })?;
                 configure_sysctls(link);
                 Ok(())
@@ -133,7 +139,7 @@ impl Applier<'_> {
                 pod::resize(end.clone()),
             ),
             Action::CreateTunnel { link, mtu } => {
-                links::create_wireguard(self.route, link, *mtu).map_err(ApplyError::Wireguard)?;
+                links::create_wireguard(self.routing, link, *mtu).map_err(ApplyError::Wireguard)?;
                 configure_sysctls(link);
                 Ok(())
             }
@@ -148,7 +154,7 @@ impl Applier<'_> {
                 format!("remove key {key:?} from {link}"),
                 ignore_missing(wireguard::delete_peer(link, *key)),
             ),
-            Action::Table(transaction) => Ok(self.run(&script::render(transaction))?),
+            Action::Table(transaction) => Ok(self.run_nft_script(&script::render(transaction))?),
             Action::DeleteConnections { flows, dead } => {
                 let result = self.delete_connections(flows, dead);
                 self.with_context("delete tracked connections".to_owned(), result)
@@ -158,23 +164,23 @@ impl Applier<'_> {
                 self.with_context("delete tracked UDP flows".to_owned(), result)
             }
             Action::AddRoutingRule(rule) => {
-                let result = ignore_existing(rules::add(self.route, *rule));
+                let result = ignore_existing(rules::add(self.routing, *rule));
                 self.with_context(format!("add the routing rule {rule}"), result)
             }
             Action::DeleteRoutingRule(rule) => {
-                let result = ignore_missing(rules::delete(self.route, *rule));
+                let result = ignore_missing(rules::delete(self.routing, *rule));
                 self.with_context(format!("remove the routing rule {rule}"), result)
             }
             Action::UpdateForwardChain { variant, update } => {
                 iptables::update(*variant, update).map_err(ApplyError::Iptables)
             }
             Action::PutRoute { .. } | Action::DeleteRoute { .. } => self.apply_route(action),
-            _ => self.apply_entry(action),
+            _ => self.apply_neighbour_entry(action),
         }
     }
 
     /// Interactive nft is slow at reading long lines: it takes three times as long for 40,000 elements.
-    fn run(&mut self, script: &str) -> Result<(), NftError> {
+    fn run_nft_script(&mut self, script: &str) -> Result<(), NftError> {
         if script.len() > LONG_SCRIPT_BYTES {
             self.nft.run_in_new_process(script)
         } else {
@@ -190,8 +196,8 @@ impl Applier<'_> {
         let Some(info) = self.route_info(*to, route).transpose() else { return Ok(()) };
 
         let result = info.and_then(|info| match action {
-            Action::PutRoute { replace, .. } => routes::put_route(self.route, &info, *replace),
-            _ => ignore_missing(routes::delete_route(self.route, &info)),
+            Action::PutRoute { replace, .. } => routes::put_route(self.routing, &info, *replace),
+            _ => ignore_missing(routes::delete_route(self.routing, &info)),
         });
 
         self.with_context(format!("change the route to {to}"), result)
@@ -200,10 +206,10 @@ impl Applier<'_> {
     /// `None` if the interface, and therefore the route, no longer exists.
     fn route_info(&mut self, to: Ipv4Net, route: &Route) -> io::Result<Option<RouteInfo>> {
         let Some(link) = route.link() else { return Ok(Some(RouteInfo::unreachable(to))) };
-        let Some(index) = self.index(link)? else { return Ok(None) };
+        let Some(index) = self.link_index(link)? else { return Ok(None) };
 
         Ok(Some(match route {
-            Route::Overlay { via, source, .. } => RouteInfo::through(to, index, *via, Some(*source)),
+            Route::Overlay { via, source, .. } => RouteInfo::via_gateway(to, index, *via, Some(*source)),
             Route::Pod { source, .. } | Route::Source { source, .. } => {
                 RouteInfo::direct(to, index, Some(*source))
             }
@@ -211,19 +217,19 @@ impl Applier<'_> {
         }))
     }
 
-    fn apply_entry(&mut self, action: &Action) -> Result<(), ApplyError> {
+    fn apply_neighbour_entry(&mut self, action: &Action) -> Result<(), ApplyError> {
         match action {
             Action::PutNeighbour { link, address, mac } => {
                 self.on_link(link, &format!("add neighbour {address} to"), |applier, index| {
                     neighbours::put_neighbour(
-                        applier.route,
+                        applier.routing,
                         NeighbourInfo { link: index, address: *address, mac: *mac },
                     )
                 })
             }
             Action::DeleteNeighbour { link, address } => {
                 self.remove_from_link(link, &format!("remove neighbour {address} from"), |applier, index| {
-                    neighbours::delete_neighbour(applier.route, index, *address)
+                    neighbours::delete_neighbour(applier.routing, index, *address)
                 })
             }
             Action::PutForwarding { link, mac, to } => self.on_link(
@@ -231,7 +237,7 @@ impl Applier<'_> {
                 &format!("add the forwarding entry for {mac} to {to} on"),
                 |applier, index| {
                     neighbours::put_forwarding(
-                        applier.route,
+                        applier.routing,
                         NeighbourInfo { link: index, address: *to, mac: *mac },
                     )
                 },
@@ -241,7 +247,7 @@ impl Applier<'_> {
                 &format!("remove the forwarding entry for {mac} to {to} on"),
                 |applier, index| {
                     let entry = NeighbourInfo { link: index, address: *to, mac: *mac };
-                    neighbours::delete_forwarding(applier.route, entry)
+                    neighbours::delete_forwarding(applier.routing, entry)
                 },
             ),
             _ => Ok(()),
@@ -252,7 +258,7 @@ impl Applier<'_> {
         let flows: BTreeSet<&Flow> = flows.iter().collect();
         let protocols: Vec<Protocol> = flows.iter().map(|flow| flow.frontend.protocol()).collect();
 
-        let is_stale = |connection: &Translated| {
+        let is_stale = |connection: &TranslatedConnection| {
             // The desired state no longer knows the address of a removed load balancer or host port.
             let vip_frontend = Frontend::Vip {
                 address: connection.address,
@@ -265,8 +271,9 @@ impl Applier<'_> {
             frontends.any(|frontend| flows.contains(&Flow { frontend, endpoint: connection.endpoint }))
         };
 
-        for connection in
-            conntrack::movable(self.netfilter, &protocols)?.iter().filter(|connection| is_stale(connection))
+        for connection in conntrack::list_movable(self.netfilter, &protocols)?
+            .iter()
+            .filter(|connection| is_stale(connection))
         {
             conntrack::delete(self.netfilter, &connection.key)?;
         }
@@ -275,7 +282,7 @@ impl Applier<'_> {
             return Ok(());
         }
 
-        let is_to_dead_node = |connection: &&Translated| {
+        let is_to_dead_node = |connection: &&TranslatedConnection| {
             dead_blocks.iter().any(|block| block.contains(connection.endpoint.address))
         };
         for connection in
@@ -289,7 +296,7 @@ impl Applier<'_> {
 
     fn delete_bypassing_flows(&self, frontends: &BTreeSet<Frontend>) -> io::Result<()> {
         for flow in conntrack::untranslated(self.netfilter)? {
-            if observe::bypassed_by(&flow, self.desired, self.node_port_addresses)
+            if observe::frontends_bypassed_by(&flow, self.desired, self.node_port_addresses)
                 .any(|frontend| frontends.contains(&frontend))
             {
                 conntrack::delete(self.netfilter, &flow.key)?;
@@ -299,12 +306,12 @@ impl Applier<'_> {
         Ok(())
     }
 
-    fn index(&mut self, link: &LinkName) -> io::Result<Option<u32>> {
+    fn link_index(&mut self, link: &LinkName) -> io::Result<Option<u32>> {
         if let Some(index) = self.indexes.get(link) {
             return Ok(Some(*index));
         }
 
-        let link_index = links::link_by_name(self.route, link.as_str())?.map(|link_index| link_index.index);
+        let link_index = links::link_by_name(self.routing, link.as_str())?.map(|link_index| link_index.index);
         if let Some(index) = link_index {
             self.indexes.insert(link.clone(), index);
         }
@@ -318,7 +325,7 @@ impl Applier<'_> {
         what: &str,
         work: impl FnOnce(&mut Self, u32) -> io::Result<()>,
     ) -> Result<(), ApplyError> {
-        let index = self.index(link).and_then(|index| {
+        let index = self.link_index(link).and_then(|index| {
             index.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the interface does not exist"))
         });
         let result = index.and_then(|index| work(self, index));
@@ -332,7 +339,7 @@ impl Applier<'_> {
         what: &str,
         work: impl FnOnce(&mut Self, u32) -> io::Result<()>,
     ) -> Result<(), ApplyError> {
-        match self.index(link) {
+        match self.link_index(link) {
             Ok(None) => Ok(()),
             Ok(Some(index)) => {
                 let result = ignore_missing(work(self, index));
@@ -348,11 +355,11 @@ impl Applier<'_> {
 }
 
 /// The label that marks an address as ours on a foreign interface. A label has at most 15 characters.
-fn label(link: &LinkName) -> Option<String> {
+fn address_label(link: &LinkName) -> Option<String> {
     match link {
         _ if link.is_loopback() => Some(LOOPBACK_LABEL.into()),
         _ if link.is_ours() => None,
-        _ => Some(format!("{:.12}{HELD_LABEL}", link.as_str())),
+        _ => Some(format!("{:.12}{HELD_LABEL_SUFFIX}", link.as_str())),
     }
 }
 

@@ -12,7 +12,7 @@ use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
 };
 
-use super::socket::{Raw, Requester};
+use super::socket::{RawMessage, Requester};
 use crate::desired::{Endpoint, Protocol};
 
 // Constants that the crate does not define.
@@ -24,7 +24,7 @@ const FILTER_BY_PROTO: u32 = 1 << 3; // CTA_FILTER_F_CTA_PROTO_NUM
 
 /// A connection whose destination was translated.
 #[derive(Debug, Clone)]
-pub struct Translated {
+pub struct TranslatedConnection {
     pub protocol: Protocol,
     /// The original destination address.
     pub address: Ipv4Addr,
@@ -40,7 +40,7 @@ pub struct Translated {
 
 /// A UDP flow whose destination was not translated.
 #[derive(Debug, Clone)]
-pub struct Untranslated {
+pub struct UntranslatedFlow {
     /// The sender of its first packet.
     pub source: Ipv4Addr,
     /// The original destination.
@@ -85,14 +85,14 @@ pub enum FlowFilter {
 }
 
 /// Translated TCP and UDP connections over IPv4. (A kernel before 5.18 ignores the status and lists more.)
-pub fn translated(netfilter: &Requester, filter: FlowFilter) -> io::Result<Vec<Translated>> {
+pub fn translated(netfilter: &Requester, filter: FlowFilter) -> io::Result<Vec<TranslatedConnection>> {
     let only_unanswered = matches!(filter, FlowFilter::Unanswered);
     let mask = if only_unanswered { Status::DstNat | Status::SeenReply } else { Status::DstNat };
     dump(netfilter, (Status::DstNat, mask), matches!(filter, FlowFilter::Udp), Entry::translated)
 }
 
 /// UDP flows over IPv4 whose destination was not translated.
-pub fn untranslated(netfilter: &Requester) -> io::Result<Vec<Untranslated>> {
+pub fn untranslated(netfilter: &Requester) -> io::Result<Vec<UntranslatedFlow>> {
     dump(netfilter, (Status::empty(), Status::DstNat), true, Entry::untranslated)
 }
 
@@ -119,7 +119,7 @@ fn dump<T>(
     let message = ConntrackMessage::Other { message_type: ConntrackMessageType::Get.into(), attributes };
     let mut entries = Vec::new();
     netfilter.exchange(request(message), NLM_F_DUMP, |response| {
-        entries.extend(read(response).and_then(convert))
+        entries.extend(read_entry(response).and_then(convert))
     })?;
 
     Ok(entries)
@@ -141,7 +141,7 @@ fn request(message: ConntrackMessage) -> NetlinkMessage<NetfilterMessage> {
 
 /// The connections that a later endpoint could take over: UDP, and unanswered TCP. Each omitted protocol
 /// saves a walk over the kernel's whole table (9 ms with 262,144 buckets, however few are in use).
-pub fn movable(netfilter: &Requester, protocols: &[Protocol]) -> io::Result<Vec<Translated>> {
+pub fn list_movable(netfilter: &Requester, protocols: &[Protocol]) -> io::Result<Vec<TranslatedConnection>> {
     let mut connections = Vec::new();
     if protocols.contains(&Protocol::Tcp) {
         let unanswered = translated(netfilter, FlowFilter::Unanswered)?.into_iter();
@@ -161,14 +161,14 @@ pub fn movable(netfilter: &Requester, protocols: &[Protocol]) -> io::Result<Vec<
 /// Deletes a connection. It is not an error if it has already ended.
 pub fn delete(netfilter: &Requester, key: &Key) -> io::Result<()> {
     let tuple = vec![ConntrackAttribute::CtaTupleOrig(key.0.clone())];
-    match netfilter.change(request(ConntrackMessage::Delete(tuple))) {
+    match netfilter.execute(request(ConntrackMessage::Delete(tuple))) {
         Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
         result => result,
     }
 }
 
 /// Also returns `None` for an entry that the crate cannot decode, so that connection is left alone.
-fn read(response: Raw<'_>) -> Option<Entry> {
+fn read_entry(response: RawMessage<'_>) -> Option<Entry> {
     let message = NetlinkMessage::<NetfilterMessage>::deserialize(response.into_inner()).ok()?;
     let NetlinkPayload::InnerMessage(message) = message.payload else { return None };
     let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = message.inner else {
@@ -187,11 +187,16 @@ fn read(response: Raw<'_>) -> Option<Entry> {
         }
     }
 
-    Some(Entry { original: direction(&original), reply: direction(&reply), key: Key(original), status })
+    Some(Entry {
+        original: read_direction(&original),
+        reply: read_direction(&reply),
+        key: Key(original),
+        status,
+    })
 }
 
 impl Entry {
-    fn translated(self) -> Option<Translated> {
+    fn translated(self) -> Option<TranslatedConnection> {
         let Entry { key, original, reply, status } = self;
         if !status.contains(Status::DstNat) {
             return None;
@@ -203,7 +208,7 @@ impl Entry {
             _ => return None,
         };
 
-        Some(Translated {
+        Some(TranslatedConnection {
             protocol,
             address: original.destination?,
             port: original.destination_port?,
@@ -213,14 +218,14 @@ impl Entry {
         })
     }
 
-    fn untranslated(self) -> Option<Untranslated> {
+    fn untranslated(self) -> Option<UntranslatedFlow> {
         let Entry { key, original, reply, status } = self;
         if status.contains(Status::DstNat) || original.protocol? != Number::Udp {
             return None;
         }
 
         let replies_to = SocketAddrV4::new(reply.destination?, reply.destination_port?);
-        Some(Untranslated {
+        Some(UntranslatedFlow {
             source: original.source?,
             destination: SocketAddrV4::new(original.destination?, original.destination_port?),
             masqueraded_as: status.contains(Status::SrcNat).then_some(replies_to),
@@ -229,7 +234,7 @@ impl Entry {
     }
 }
 
-fn direction(tuples: &[Tuple]) -> Direction {
+fn read_direction(tuples: &[Tuple]) -> Direction {
     let mut direction = Direction::default();
     for tuple in tuples {
         match tuple {

@@ -6,7 +6,7 @@ use std::io;
 use super::rtnl::links::LinkInfo;
 use crate::sys::{Ethtool, ethtool};
 
-pub fn tx_checksum(link: &str) -> io::Result<bool> {
+pub fn has_tx_checksum(link: &str) -> io::Result<bool> {
     // Word 0 repeats the command, and word 1 is the value.
     Ok(ethtool(link, Ethtool::GetTxChecksum, 0)?[1] != 0)
 }
@@ -23,7 +23,7 @@ pub fn drivers(links: &[LinkInfo], name: &str) -> BTreeSet<String> {
     while let Some(upper) = stack.get(cursor).copied() {
         for link in links {
             let is_below =
-                link.controller == Some(upper.index) || !upper.veth && upper.peer == Some(link.index);
+                link.controller == Some(upper.index) || !upper.is_veth && upper.peer == Some(link.index);
             if is_below && stack.iter().all(|member| member.index != link.index) {
                 stack.push(link);
             }

@@ -23,7 +23,7 @@ pub fn suspected_firewall(hook: Hook) -> Option<String> {
     let mut rules = [nft_rules(), legacy_rules()].concat();
     let tables = filter_tables(&rules);
     firewall::ignore_dockers_policy(&mut rules, &tables);
-    firewall::suspects(&rules, hook)
+    firewall::describe_suspects(&rules, hook)
 }
 
 /// The tables with input or forward chains that this machine's nft cannot list.
@@ -46,5 +46,5 @@ fn legacy_rules() -> Vec<Value> {
     }
 
     let output = Command::new("iptables-legacy-save").stdin(Stdio::null()).output();
-    output.map(|output| iptables::items(&String::from_utf8_lossy(&output.stdout))).unwrap_or_default()
+    output.map(|output| iptables::to_nft_items(&String::from_utf8_lossy(&output.stdout))).unwrap_or_default()
 }

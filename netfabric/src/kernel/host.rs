@@ -15,9 +15,9 @@ impl HostNetwork {
         let link_name = |index| links.iter().find(|link| link.index == index).map(|link| link.name.clone());
         let addresses = addresses::list(&routing)?.into_iter().filter_map(|entry| {
             let IpAddr::V4(address) = entry.address else { return None };
-            let link =
-                link_name(entry.index).filter(|link| !is_our_link(link) && !is_our_link(&entry.label))?;
-            Some(HostAddress { link, address, length: entry.length })
+            let link = link_name(entry.link_index)
+                .filter(|link| !is_our_link(link) && !is_our_link(&entry.label))?;
+            Some(HostAddress { link, address, length: entry.prefix_length })
         });
 
         let routes = routes::list_foreign(&routing)?
@@ -38,7 +38,7 @@ pub fn is_vxlan_port_taken(port: u16) -> io::Result<bool> {
 
     // VXLAN devices share one socket, so if ours is up, a failed bind does not indicate another user of the port.
     let (ours, foreign): (Vec<_>, Vec<_>) =
-        links_on_port.filter(|link| link.up).partition(|link| is_our_link(&link.name));
+        links_on_port.filter(|link| link.is_up).partition(|link| is_our_link(&link.name));
     let is_bound = || {
         UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))
             .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)

@@ -29,7 +29,7 @@ pub fn filter_tables(nft_items: &[Value]) -> BTreeMap<Iptables, FilterTable> {
             continue;
         }
 
-        match save(variant) {
+        match read_filter_table(variant) {
             Ok(table) if table.is_relevant() => {
                 tables.insert(variant, table);
             }
@@ -44,7 +44,7 @@ pub fn filter_tables(nft_items: &[Value]) -> BTreeMap<Iptables, FilterTable> {
     tables
 }
 
-fn save(variant: Iptables) -> io::Result<FilterTable> {
+fn read_filter_table(variant: Iptables) -> io::Result<FilterTable> {
     let output = run(&format!("{}-save", variant.program()), &["-t", "filter"], "")?;
     Ok(FilterTable::parse(&output))
 }

@@ -18,13 +18,13 @@ use super::observe::Indexes;
 use super::rtnl::addresses::read_address;
 use super::rtnl::links::{LinkInfo, read_link};
 use super::rtnl::neighbours::{is_permanent, read_entry};
-use super::rtnl::routes::{read_route, read_target};
+use super::rtnl::routes::{main_table_destination, read_route};
 use super::rtnl::rules::{RuleInfo, read_rule};
-use super::socket::{Listener, Raw};
+use super::socket::{Listener, RawMessage};
 use crate::action::Action;
 use crate::net::{Ipv4Net, LINK_GROUP, LinkName, Mac};
 use crate::observed::{Observed, RoutingRule};
-use crate::table::NAME;
+use crate::table::TABLE_NAME;
 
 // RTMGRP_LINK, _NEIGH, _IPV4_IFADDR, _IPV4_ROUTE and _IPV4_RULE.
 const ROUTE_GROUPS: u32 = 1 | 1 << 2 | 1 << 4 | 1 << 6 | 1 << 7;
@@ -41,7 +41,7 @@ pub struct Monitor {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Drift {
     /// Our objects that differ from the cached state.
-    pub ours: Vec<String>,
+    pub changed_objects: Vec<String>,
     /// Everything except the interfaces must be reread.
     pub needs_reread: bool,
     /// Other programs' rules have changed, and may block our traffic.
@@ -57,11 +57,11 @@ struct Notifications {
     neighbours: BTreeMap<(u32, Ipv4Addr), Option<Mac>>,
     forwarding: BTreeMap<(u32, Mac), Option<Ipv4Addr>>,
     routing_rules: BTreeMap<RoutingRule, bool>,
-    foreign_routing_rules: bool,
-    table: bool,
-    iptables_filter: bool,
-    rules: bool,
-    lost: bool,
+    foreign_routing_rules_changed: bool,
+    our_table_changed: bool,
+    iptables_filter_changed: bool,
+    nft_rules_changed: bool,
+    is_incomplete: bool,
 }
 
 impl Monitor {
@@ -83,21 +83,27 @@ impl Monitor {
 
     /// The external changes since the last call. Removes deleted interfaces from the cached state. `own_ports` are
     /// the ports of our nft processes.
-    pub fn drift(&self, own_ports: &BTreeSet<u32>, indexes: &mut Indexes, observed: &mut Observed) -> Drift {
+    pub fn take_drift(
+        &self,
+        own_ports: &BTreeSet<u32>,
+        indexes: &mut Indexes,
+        observed: &mut Observed,
+    ) -> Drift {
         let mut notifications = Notifications::default();
         let is_complete = self.route.drain(|message| notifications.record(message)).is_ok();
 
-        let is_foreign = |message: &Raw<'_>| !own_ports.contains(&message.port_number());
+        let is_foreign = |message: &RawMessage<'_>| !own_ports.contains(&message.port_number());
         let netfilter_result = self.netfilter.drain(|message| {
             if is_foreign(&message) {
-                notifications.rules = true;
-                notifications.table |= is_about_table(message.payload(), libc::NFPROTO_INET, NAME);
-                notifications.iptables_filter |=
+                notifications.nft_rules_changed = true;
+                notifications.our_table_changed |=
+                    is_about_table(message.payload(), libc::NFPROTO_INET, TABLE_NAME);
+                notifications.iptables_filter_changed |=
                     is_about_table(message.payload(), libc::NFPROTO_IPV4, "filter");
             }
         });
 
-        notifications.lost = !is_complete || netfilter_result.is_err();
+        notifications.is_incomplete = !is_complete || netfilter_result.is_err();
         notifications.compare_with(indexes, observed)
     }
 }
@@ -113,13 +119,13 @@ fn is_about_table(payload: &[u8], family: i32, name: &str) -> bool {
 }
 
 impl Notifications {
-    fn record(&mut self, message: Raw<'_>) {
+    fn record(&mut self, message: RawMessage<'_>) {
         let message = NetlinkMessage::<RouteNetlinkMessage>::deserialize(message.into_inner());
         match message.map(|message| message.payload) {
             Ok(NetlinkPayload::InnerMessage(message)) => self.record_message(message),
             Ok(_) => {}
             // An undecodable message may be about our objects.
-            Err(_) => self.lost = true,
+            Err(_) => self.is_incomplete = true,
         }
     }
 
@@ -135,11 +141,11 @@ impl Notifications {
             RouteNetlinkMessage::DelRule(rule) => self.record_rule(&rule, false),
             RouteNetlinkMessage::NewAddress(address) => {
                 self.addresses
-                    .extend(read_address(address).map(|entry| ((entry.index, entry.address), true)));
+                    .extend(read_address(address).map(|entry| ((entry.link_index, entry.address), true)));
             }
             RouteNetlinkMessage::DelAddress(address) => {
                 self.addresses
-                    .extend(read_address(address).map(|entry| ((entry.index, entry.address), false)));
+                    .extend(read_address(address).map(|entry| ((entry.link_index, entry.address), false)));
             }
             _ => {}
         }
@@ -160,7 +166,7 @@ impl Notifications {
     fn record_route(&mut self, message: &RouteMessage, exists: bool) {
         let is_ours = read_route(message).is_some();
         if (is_ours || exists)
-            && let Some(to) = read_target(message)
+            && let Some(to) = main_table_destination(message)
         {
             self.routes.insert(to, is_ours && exists);
         }
@@ -171,7 +177,7 @@ impl Notifications {
             RuleInfo::Ours(rule) => {
                 self.routing_rules.insert(rule, exists);
             }
-            RuleInfo::Foreign(_) => self.foreign_routing_rules = true,
+            RuleInfo::Foreign(_) => self.foreign_routing_rules_changed = true,
         }
     }
 
@@ -202,20 +208,23 @@ impl Notifications {
 
     /// The differences from the cached state.
     fn compare_with(self, indexes: &mut Indexes, observed: &mut Observed) -> Drift {
-        let mut drift =
-            Drift { foreign_rules_changed: self.rules, needs_reread: self.lost, ..Drift::default() };
+        let mut drift = Drift {
+            foreign_rules_changed: self.nft_rules_changed,
+            needs_reread: self.is_incomplete,
+            ..Drift::default()
+        };
         for (name, link) in self.links {
             match (link, observed.links.get(&name)) {
                 (None, Some(_)) => {
-                    drift.ours.push(format!("interface {name}"));
+                    drift.changed_objects.push(format!("interface {name}"));
                     indexes.remove(&name);
                     observed.absorb(&Action::DeleteLink { link: name });
                 }
                 (Some(link), Some(cached))
-                    if (link.up, link.mtu, link.mac.unwrap_or(Mac::NONE))
+                    if (link.is_up, link.mtu, link.mac.unwrap_or(Mac::NONE))
                         == (cached.up, cached.mtu, cached.mac) => {}
                 (None, None) => {}
-                (Some(_), _) => drift.add(format!("interface {name}")),
+                (Some(_), _) => drift.record_change(format!("interface {name}")),
             }
         }
 
@@ -228,7 +237,7 @@ impl Notifications {
                 _ => false,
             };
             if is_ours {
-                drift.compare("address", address, exists, true);
+                drift.record_if_different("address", address, exists, true);
             } else {
                 // The host's addresses may change freely, but published ports follow them.
                 drift.needs_reread |= exists != observed.underlays.contains_key(&address);
@@ -236,33 +245,43 @@ impl Notifications {
         }
 
         for (to, exists) in self.routes {
-            drift.compare("route to", to, exists, observed.routes.contains_key(&to));
+            drift.record_if_different("route to", to, exists, observed.routes.contains_key(&to));
         }
 
         for ((index, address), mac) in self.neighbours {
             let Some(name) = name_of(index).filter(|name| observed.links.contains_key(name)) else {
                 continue;
             };
-            drift.compare("neighbour", address, mac, observed.neighbours.get(&(name, address)).copied());
+            drift.record_if_different(
+                "neighbour",
+                address,
+                mac,
+                observed.neighbours.get(&(name, address)).copied(),
+            );
         }
 
         for ((index, mac), to) in self.forwarding {
             let Some(name) = name_of(index).filter(|name| observed.links.contains_key(name)) else {
                 continue;
             };
-            drift.compare("forwarding entry", mac, to, observed.forwarding.get(&(name, mac)).copied());
+            drift.record_if_different(
+                "forwarding entry",
+                mac,
+                to,
+                observed.forwarding.get(&(name, mac)).copied(),
+            );
         }
 
         for (rule, exists) in self.routing_rules {
-            drift.compare("routing rule", rule, exists, observed.routing_rules.contains(&rule));
+            drift.record_if_different("routing rule", rule, exists, observed.routing_rules.contains(&rule));
         }
 
         // Our routing rules follow those of other programs, and our iptables chain follows Docker's networks.
-        drift.needs_reread |= self.foreign_routing_rules;
-        drift.needs_reread |= self.iptables_filter && !observed.filter_tables.is_empty();
+        drift.needs_reread |= self.foreign_routing_rules_changed;
+        drift.needs_reread |= self.iptables_filter_changed && !observed.filter_tables.is_empty();
 
-        if self.table {
-            drift.add(format!("nft table inet {NAME}"));
+        if self.our_table_changed {
+            drift.record_change(format!("nft table inet {TABLE_NAME}"));
         }
 
         drift
@@ -270,14 +289,14 @@ impl Notifications {
 }
 
 impl Drift {
-    fn add(&mut self, what: String) {
-        self.ours.push(what);
+    fn record_change(&mut self, what: String) {
+        self.changed_objects.push(what);
         self.needs_reread = true;
     }
 
-    fn compare<T: PartialEq>(&mut self, what: &str, id: impl Display, notified: T, cached: T) {
+    fn record_if_different<T: PartialEq>(&mut self, what: &str, id: impl Display, notified: T, cached: T) {
         if notified != cached {
-            self.add(format!("{what} {id}"));
+            self.record_change(format!("{what} {id}"));
         }
     }
 }
@@ -324,7 +343,7 @@ mod tests {
         for message in messages {
             notifications.record_message(message);
         }
-        notifications.compare_with(&mut indexes, &mut observed).ours
+        notifications.compare_with(&mut indexes, &mut observed).changed_objects
     }
 
     #[test]

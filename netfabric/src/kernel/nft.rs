@@ -15,14 +15,14 @@ use std::process::{Child, ChildStderr, ChildStdin, Command, ExitStatus, Stdio};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde_json::json;
 
-use crate::table::{NAME, read};
+use crate::table::{TABLE_NAME, read};
 pub use isolation::delete_table;
 use isolation::{Isolated, isolate};
 
 /// The timeout for an nft transaction.
 const TIMEOUT_MS: u16 = 30_000;
 /// nft keeps every line in its in-memory history, so the process is replaced after this many bytes.
-const HISTORY_LIMIT: usize = 8 << 20;
+const MAX_HISTORY_BYTES: usize = 8 << 20;
 /// After a crash, this many scripts run in isolation before the faster normal mode is tried again.
 const ISOLATED_SCRIPTS: u64 = 1000;
 
@@ -60,10 +60,10 @@ fn nft() -> Command {
 /// The process, started when first needed.
 #[derive(Debug, Default)]
 pub struct Session {
-    running: Option<Process>,
-    scripts: u64,
+    process: Option<Process>,
+    script_count: u64,
     /// The number of upcoming scripts that are isolated from other programs' tables.
-    isolated: u64,
+    isolated_scripts_left: u64,
     /// The netlink port IDs of the processes that ran scripts. The port ID of nft's only socket is its process ID.
     ports: BTreeSet<u32>,
 }
@@ -73,7 +73,7 @@ struct Process {
     child: Child,
     input: ChildStdin,
     errors: ChildStderr,
-    sent: usize,
+    bytes_sent: usize,
 }
 
 impl Drop for Process {
@@ -86,48 +86,48 @@ impl Drop for Process {
 impl Session {
     /// Runs a script of one line: one transaction.
     pub fn run(&mut self, script: &str) -> Result<(), NftError> {
-        self.isolating(script, Self::run_interactively)
+        self.run_with_crash_fallback(script, Self::run_interactively)
     }
 
     /// Runs the script, in isolation if nft crashes or has crashed recently. It crashes before it changes anything.
-    fn isolating(
+    fn run_with_crash_fallback(
         &mut self,
         script: &str,
         mut run: impl FnMut(&mut Self, &str) -> Result<(), NftError>,
     ) -> Result<(), NftError> {
-        if self.isolated == 0 {
+        if self.isolated_scripts_left == 0 {
             match run(self, script) {
                 Err(NftError::Crashed(signal)) => {
                     tracing::warn!(signal, "nft crashed; retrying without other programs' tables");
-                    self.isolated = ISOLATED_SCRIPTS;
+                    self.isolated_scripts_left = ISOLATED_SCRIPTS;
                 }
                 result => return result,
             }
         }
 
-        self.isolated -= 1;
+        self.isolated_scripts_left -= 1;
         match isolate(script) {
             Isolated::Script(script) => run(self, &script),
             Isolated::Deletion(family) => {
-                delete_table(family, NAME).map_err(|error| NftError::Refused(error.to_string()))
+                delete_table(family, TABLE_NAME).map_err(|error| NftError::Refused(error.to_string()))
             }
         }
     }
 
     fn run_interactively(&mut self, script: &str) -> Result<(), NftError> {
-        if self.running.as_ref().is_some_and(|process| process.sent > HISTORY_LIMIT) {
-            self.running = None;
+        if self.process.as_ref().is_some_and(|process| process.bytes_sent > MAX_HISTORY_BYTES) {
+            self.process = None;
         }
 
-        let mut process = match self.running.take() {
+        let mut process = match self.process.take() {
             Some(process) => process,
             None => Process::start().map_err(NftError::Start)?,
         };
-        self.scripts += 1;
+        self.script_count += 1;
         self.ports.insert(process.child.id());
 
-        let output = process.execute(script, &format!("@done{}", self.scripts))?;
-        self.running = Some(process);
+        let output = process.execute(script, &format!("@done{}", self.script_count))?;
+        self.process = Some(process);
 
         match script_error(&output) {
             None => Ok(()),
@@ -137,7 +137,7 @@ impl Session {
 
     /// Runs a script with any number of lines as one transaction, in a separate process.
     pub fn run_in_new_process(&mut self, script: &str) -> Result<(), NftError> {
-        self.isolating(script, |session, script| {
+        self.run_with_crash_fallback(script, |session, script| {
             run_file(script, |process| {
                 session.ports.insert(process);
             })
@@ -166,13 +166,13 @@ impl Process {
         let input = child.stdin.take().ok_or_else(no_pipes)?;
         let errors = child.stderr.take().ok_or_else(no_pipes)?;
 
-        Ok(Self { child, input, errors, sent: 0 })
+        Ok(Self { child, input, errors, bytes_sent: 0 })
     }
 
     /// Sends the script and the invalid marker line, and reads up to nft's error about the marker.
     fn execute(&mut self, script: &str, marker: &str) -> Result<String, NftError> {
         let line = format!("{script}\n{marker}\n");
-        self.sent += line.len();
+        self.bytes_sent += line.len();
         self.input.write_all(line.as_bytes()).map_err(|error| NftError::Lost(error.to_string()))?;
 
         let end = format!("{marker}\n^\n");
@@ -214,7 +214,7 @@ fn script_error(output: &str) -> Option<String> {
 
 /// Runs nft once on a script with any number of lines. `on_start` receives the process ID.
 pub fn run_once(script: &str, mut on_start: impl FnMut(u32)) -> Result<(), NftError> {
-    Session::default().isolating(script, |_, script| run_file(script, &mut on_start))
+    Session::default().run_with_crash_fallback(script, |_, script| run_file(script, &mut on_start))
 }
 
 fn run_file(script: &str, on_start: impl FnOnce(u32)) -> Result<(), NftError> {
@@ -264,7 +264,7 @@ fn list_foreign(what: &[&str]) -> Result<Option<String>, NftError> {
 }
 
 fn list_by_table() -> Result<String, NftError> {
-    let mut listings = Vec::from_iter(list_once(&["table", "inet", NAME])?);
+    let mut listings = Vec::from_iter(list_once(&["table", "inet", TABLE_NAME])?);
     for (family, name) in filtering_tables()? {
         listings.extend(list_foreign(&["table", &family, &name]).ok().flatten());
     }
@@ -280,7 +280,7 @@ pub fn filtering_tables() -> Result<BTreeSet<(String, String)>, NftError> {
     let tables = chains
         .filter(|chain| matches!(chain["hook"].as_str(), Some("input" | "forward")))
         .filter_map(|chain| Some((chain["family"].as_str()?, chain["table"].as_str()?)))
-        .filter(|table| matches!(table.0, "ip" | "inet") && *table != ("inet", NAME));
+        .filter(|table| matches!(table.0, "ip" | "inet") && *table != ("inet", TABLE_NAME));
 
     Ok(tables.map(|(family, name)| (family.into(), name.into())).collect())
 }

@@ -22,9 +22,9 @@ use super::{conntrack, ethtool, iptables, pod, wireguard};
 use crate::action::Condition;
 use crate::desired::{Desired, Protocol};
 use crate::firewall;
-use crate::net::{FORWARDING_SYSCTL, HELD_LABEL, LINK_GROUP, LOOPBACK_LABEL, LinkName, TAG_SYSCTL};
+use crate::net::{FORWARDING_SYSCTL, HELD_LABEL_SUFFIX, LINK_GROUP, LOOPBACK_LABEL, LinkName, TAG_SYSCTL};
 use crate::observed::{Flow, Frontend, Link, LinkKind, Observed, PodEnd, Route, Underlay};
-use crate::table::{Element, NAME, read};
+use crate::table::{Element, TABLE_NAME, read};
 
 /// The sysctls that are read.
 pub const SYSCTLS: &[&str] = &[FORWARDING_SYSCTL, TAG_SYSCTL];
@@ -73,7 +73,7 @@ pub fn observe(
     observe_offload(&mut observed, &links, desired);
     observe_routes(&mut observed, routing, &names)?;
     observe_routing_rules(&mut observed, routing)?;
-    observe_entries(&mut observed, routing, &names)?;
+    observe_neighbour_entries(&mut observed, routing, &names)?;
     observe_pods(&mut observed, &links, desired);
 
     for (name, _) in observed.links.iter().filter(|(_, link)| link.kind == LinkKind::Wireguard) {
@@ -88,7 +88,7 @@ pub fn observe(
         }
     }
 
-    let mut rules = rules()?;
+    let mut rules = list_nft_items()?;
     observed.table = read::parse(&rules);
     observed.filter_tables = iptables::filter_tables(&rules);
     firewall::ignore_dockers_policy(&mut rules, &observed.filter_tables);
@@ -98,14 +98,14 @@ pub fn observe(
     Ok(Observation {
         observed,
         indexes,
-        conditions: firewall::blocked(&rules, desired).into_iter().collect(),
+        conditions: firewall::blocked_condition(&rules, desired).into_iter().collect(),
     })
 }
 
 /// Finds other programs' chains that drop pod traffic, and a command that allows it and opens `ports`.
 /// Blocks.
 pub fn blocking_firewall(ports: &[(u16, &str)]) -> Option<String> {
-    let mut rules = match rules() {
+    let mut rules = match list_nft_items() {
         Ok(rules) => rules,
         Err(error) => return Some(error.to_string()),
     };
@@ -116,12 +116,12 @@ pub fn blocking_firewall(ports: &[(u16, &str)]) -> Option<String> {
 }
 
 /// All nftables rules on the host, or only skein's if nft cannot print another program's as JSON.
-fn rules() -> Result<Vec<Value>, ObserveError> {
+fn list_nft_items() -> Result<Vec<Value>, ObserveError> {
     if let Some(rules) = nft::list(&["ruleset"]).ok().flatten().and_then(|text| read::items(&text)) {
         return Ok(rules);
     }
 
-    let own_table = nft::list(&["table", "inet", NAME]).map_err(ObserveError::Table)?;
+    let own_table = nft::list(&["table", "inet", TABLE_NAME]).map_err(ObserveError::Table)?;
     Ok(own_table.and_then(|text| read::items(&text)).unwrap_or_default())
 }
 
@@ -140,13 +140,13 @@ fn observe_link(observed: &mut Observed, link: &LinkInfo) {
         Some(vxlan) => {
             LinkKind::Vxlan { vni: vxlan.vni, local: vxlan.local, port: vxlan.port, learning: vxlan.learning }
         }
-        None if link.veth => LinkKind::Veth,
-        None if link.wireguard => LinkKind::Wireguard,
+        None if link.is_veth => LinkKind::Veth,
+        None if link.is_wireguard => LinkKind::Wireguard,
         None => LinkKind::Other,
     };
 
     let mac = link.mac.unwrap_or(crate::net::Mac::NONE);
-    observed.links.insert(name, Link { mac, mtu: link.mtu, up: link.up, kind });
+    observed.links.insert(name, Link { mac, mtu: link.mtu, up: link.is_up, kind });
 }
 
 fn observe_addresses(
@@ -156,18 +156,18 @@ fn observe_addresses(
 ) -> Result<(), ObserveError> {
     let addresses = addresses::list(routing).map_err(|error| ObserveError::Netlink("addresses", error))?;
     for entry in addresses {
-        let Some(link) = links.iter().find(|link| link.index == entry.index) else { continue };
+        let Some(link) = links.iter().find(|link| link.index == entry.link_index) else { continue };
         let name = LinkName::foreign(link.name.clone());
         let is_ours = observed.links.contains_key(&name)
             || entry.label == LOOPBACK_LABEL
-            || entry.label.ends_with(HELD_LABEL);
+            || entry.label.ends_with(HELD_LABEL_SUFFIX);
         match entry.address {
             IpAddr::V4(address) if is_ours => {
                 observed.addresses.insert((name, address));
             }
             _ if is_ours => {}
             address => {
-                let underlay = Underlay { link: name, mtu: link.mtu, length: entry.length };
+                let underlay = Underlay { link: name, mtu: link.mtu, prefix_length: entry.prefix_length };
                 observed.underlays.insert(address, underlay);
             }
         }
@@ -178,8 +178,10 @@ fn observe_addresses(
 
 fn observe_offload(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) {
     let overlays = observed.links.keys().filter(|name| name.is_overlay());
-    observed.without_offload =
-        overlays.filter(|name| ethtool::tx_checksum(name.as_str()).is_ok_and(|on| !on)).cloned().collect();
+    observed.without_offload = overlays
+        .filter(|name| ethtool::has_tx_checksum(name.as_str()).is_ok_and(|on| !on))
+        .cloned()
+        .collect();
 
     if let Some(underlay) = observed.underlays.get(&desired.node.underlay) {
         observed.underlay_drivers = ethtool::drivers(links, underlay.link.as_str());
@@ -228,7 +230,7 @@ fn read_route(info: &RouteInfo, names: &BTreeMap<u32, LinkName>) -> Route {
     }
 }
 
-fn observe_entries(
+fn observe_neighbour_entries(
     observed: &mut Observed,
     routing: &Routing,
     names: &BTreeMap<u32, LinkName>,
@@ -244,7 +246,7 @@ fn observe_entries(
         }
     }
 
-    let forwardings = neighbours::forwardings(routing)
+    let forwardings = neighbours::list_forwarding(routing)
         .map_err(|error| ObserveError::Netlink("forwarding entries", error))?;
     for entry in forwardings {
         if let Some(link) = our_link(entry.link, observed) {
@@ -270,8 +272,8 @@ fn observe_pods(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) 
             continue;
         };
 
-        let end = PodEnd::of(local_pod, network, 0);
-        if let Ok(Some(mtu)) = pod::check(end.clone(), index) {
+        let end = PodEnd::for_pod(local_pod, network, 0);
+        if let Ok(Some(mtu)) = pod::mtu_if_configured(end.clone(), index) {
             observed.pods.insert(name, PodEnd { mtu, ..end });
         }
     }
@@ -283,7 +285,7 @@ fn observe_flows(
     netfilter: &Requester,
     desired: &Desired,
 ) -> Result<(), ObserveError> {
-    let connections = conntrack::movable(netfilter, &[Protocol::Tcp, Protocol::Udp])
+    let connections = conntrack::list_movable(netfilter, &[Protocol::Tcp, Protocol::Udp])
         .map_err(|error| ObserveError::Netlink("tracked connections", error))?;
     let addresses = observed.node_port_addresses(desired);
 
@@ -303,8 +305,9 @@ fn observe_flows(
     if !served_frontends.is_empty() {
         let flows = conntrack::untranslated(netfilter)
             .map_err(|error| ObserveError::Netlink("tracked connections", error))?;
-        let bypassed = flows.iter().flat_map(|flow| bypassed_by(flow, desired, &addresses));
-        observed.bypassed = bypassed.filter(|frontend| served_frontends.contains(frontend)).collect();
+        let bypassed = flows.iter().flat_map(|flow| frontends_bypassed_by(flow, desired, &addresses));
+        observed.bypassed_frontends =
+            bypassed.filter(|frontend| served_frontends.contains(frontend)).collect();
     }
 
     Ok(())
@@ -312,8 +315,8 @@ fn observe_flows(
 
 /// The frontends whose datagrams would match this flow and so never reach the rules: those at its destination and, if it
 /// belongs to a pod that is gone, those at the address and port to which it was masqueraded.
-pub fn bypassed_by(
-    flow: &conntrack::Untranslated,
+pub fn frontends_bypassed_by(
+    flow: &conntrack::UntranslatedFlow,
     desired: &Desired,
     node_port_addresses: &BTreeSet<Ipv4Addr>,
 ) -> impl Iterator<Item = Frontend> {
@@ -335,7 +338,7 @@ pub fn bypassed_by(
 
 /// The Service frontend that a connection was addressed to, or `None` if another program did the NAT.
 pub fn frontend_of(
-    host_port: &conntrack::Translated,
+    host_port: &conntrack::TranslatedConnection,
     desired: &Desired,
     node_port_addresses: &BTreeSet<Ipv4Addr>,
 ) -> Option<Frontend> {

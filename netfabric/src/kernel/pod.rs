@@ -41,7 +41,7 @@ fn configure(routing: &Routing, end: &PodEnd) -> io::Result<()> {
     // Without a MAC or an MTU, this only brings the interface up.
     links::repair_link(routing, link, None, None)?;
     addresses::add(routing, link, end.address, None)?;
-    neighbours::put_neighbour(routing, gateway(link))?;
+    neighbours::put_neighbour(routing, gateway_neighbour(link))?;
 
     routes(link, end).try_for_each(|route| routes::put_route(routing, &route, false))
 }
@@ -55,7 +55,7 @@ pub fn resize(end: PodEnd) -> io::Result<()> {
     })
 }
 
-fn gateway(link: u32) -> NeighbourInfo {
+fn gateway_neighbour(link: u32) -> NeighbourInfo {
     NeighbourInfo { link, address: POD_GATEWAY, mac: Mac::GATEWAY }
 }
 
@@ -63,23 +63,23 @@ fn routes(link: u32, end: &PodEnd) -> impl Iterator<Item = RouteInfo> {
     let source = Some(end.address);
     let metric = end.metric;
     let ranges = end.range.into_iter().chain([DEFAULT_ROUTE]);
-    let gateway_routes = ranges.map(move |to| RouteInfo::through(to, link, POD_GATEWAY, source));
+    let gateway_routes = ranges.map(move |to| RouteInfo::via_gateway(to, link, POD_GATEWAY, source));
     let all_routes =
         [RouteInfo::direct(Ipv4Net::host(POD_GATEWAY), link, source)].into_iter().chain(gateway_routes);
     all_routes.map(move |route| RouteInfo { metric, ..route })
 }
 
 /// The MTU of the inner end of a veth, if that is in the namespace and otherwise configured as `end` says.
-pub fn check(end: PodEnd, index: u32) -> io::Result<Option<u32>> {
+pub fn mtu_if_configured(end: PodEnd, index: u32) -> io::Result<Option<u32>> {
     inside(&end.netns.clone(), move || {
         let routing = Routing::open()?;
         let Some(link) = links::link_by_name(&routing, &end.name())? else { return Ok(None) };
 
-        let is_right_link = link.index == index && link.up && link.mac == Some(end.mac);
+        let is_right_link = link.index == index && link.is_up && link.mac == Some(end.mac);
         let has_address = addresses::list(&routing)?
             .iter()
-            .any(|entry| entry.index == index && entry.address == end.address);
-        let has_gateway = neighbours::list(&routing)?.contains(&gateway(index));
+            .any(|entry| entry.link_index == index && entry.address == end.address);
+        let has_gateway = neighbours::list(&routing)?.contains(&gateway_neighbour(index));
         let present_routes = routes::list(&routing)?;
         let has_routes = routes(index, &end).all(|route| present_routes.contains(&route));
 

@@ -51,7 +51,7 @@ pub fn probe(rules: String) -> Result<(), ProbeError> {
         links::create_vxlan(&routing, &link, 1, local, Mac::of_overlay("probe", 0), 1450)
             .map_err(ProbeError::Vxlan)?;
 
-        nft::run_once(&rules, |_| ()).map_err(|error| blame(error, nft::version()))
+        nft::run_once(&rules, |_| ()).map_err(|error| attribute_error(error, nft::version()))
     });
 
     thread
@@ -60,7 +60,7 @@ pub fn probe(rules: String) -> Result<(), ProbeError> {
 }
 
 /// Decides whether nft or the kernel rejected the rules.
-fn blame(error: NftError, version: Option<String>) -> ProbeError {
+fn attribute_error(error: NftError, version: Option<String>) -> ProbeError {
     let is_old = |version: &str| version.split('.').map_while(|part| part.parse::<u32>().ok()).lt(OLDEST_NFT);
     match (&error, version) {
         (NftError::Start(_) | NftError::Crashed(_), _) => ProbeError::Program(error),
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn kernel_is_blamed_only_for_its_own_errors() {
         let text = |error: &str, version: &str| {
-            blame(NftError::Refused(error.into()), Some(version.into())).to_string()
+            attribute_error(NftError::Refused(error.into()), Some(version.into())).to_string()
         };
 
         let syntax_error = "Error: syntax error";

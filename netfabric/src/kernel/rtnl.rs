@@ -43,7 +43,7 @@ impl Routing {
     }
 
     /// Runs any other future on this connection's runtime.
-    pub fn wait<T>(&self, future: impl Future<Output = T>) -> T {
+    pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         self.runtime.block_on(future)
     }
 

@@ -12,18 +12,18 @@ use netlink_sys::{Socket, SocketAddr};
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::unix::AsyncFd;
 
-use crate::sys::watched;
+use crate::sys::async_socket;
 
-const BUFFER: usize = 256 * 1024;
+const READ_BUFFER_BYTES: usize = 256 * 1024;
 /// Bursts of notifications and dumps of large tables overflow the default size.
-const KERNEL_BUFFER: usize = 4 << 20;
+const KERNEL_BUFFER_BYTES: usize = 4 << 20;
 
 /// An unparsed message.
-pub type Raw<'a> = NetlinkBuffer<&'a [u8]>;
+pub type RawMessage<'a> = NetlinkBuffer<&'a [u8]>;
 
 fn open(protocol: isize, groups: u32) -> io::Result<Socket> {
     let mut socket = Socket::new(protocol)?;
-    let _ = setsockopt(&socket, sockopt::RcvBufForce, &KERNEL_BUFFER);
+    let _ = setsockopt(&socket, sockopt::RcvBufForce, &KERNEL_BUFFER_BYTES);
     socket.bind(&SocketAddr::new(0, groups))?;
     Ok(socket)
 }
@@ -39,7 +39,7 @@ impl Listener {
     pub fn open(protocol: isize, groups: u32) -> io::Result<Self> {
         let socket = open(protocol, groups)?;
         socket.set_non_blocking(true)?;
-        Ok(Self { socket: watched(socket)? })
+        Ok(Self { socket: async_socket(socket)? })
     }
 
     /// Returns when something may have arrived since the last `drain`.
@@ -52,8 +52,8 @@ impl Listener {
     }
 
     /// Reads all pending messages. An error means that some were lost.
-    pub fn drain(&self, mut handle: impl FnMut(Raw<'_>)) -> io::Result<()> {
-        let mut buffer = Vec::with_capacity(BUFFER);
+    pub fn drain(&self, mut handle: impl FnMut(RawMessage<'_>)) -> io::Result<()> {
+        let mut buffer = Vec::with_capacity(READ_BUFFER_BYTES);
         let mut result = Ok(());
         loop {
             buffer.clear();
@@ -85,7 +85,7 @@ impl Requester {
     }
 
     /// Sends a request and waits for its acknowledgement.
-    pub fn change<T: NetlinkSerializable>(&self, request: NetlinkMessage<T>) -> io::Result<()> {
+    pub fn execute<T: NetlinkSerializable>(&self, request: NetlinkMessage<T>) -> io::Result<()> {
         self.exchange(request, NLM_F_ACK, |_| ())
     }
 
@@ -94,7 +94,7 @@ impl Requester {
         &self,
         mut request: NetlinkMessage<T>,
         flags: u16,
-        mut handle: impl FnMut(Raw<'_>),
+        mut handle: impl FnMut(RawMessage<'_>),
     ) -> io::Result<()> {
         let sequence = self.sequence.get();
         self.sequence.set(sequence.wrapping_add(1));
@@ -106,7 +106,7 @@ impl Requester {
         request.serialize(&mut bytes);
         self.socket.send(&bytes, 0)?;
 
-        let mut buffer = Vec::with_capacity(BUFFER);
+        let mut buffer = Vec::with_capacity(READ_BUFFER_BYTES);
         loop {
             buffer.clear();
             self.socket.recv(&mut buffer, 0)?;
@@ -122,7 +122,7 @@ impl Requester {
     }
 }
 
-fn ack_result(response: &Raw<'_>) -> io::Result<()> {
+fn ack_result(response: &RawMessage<'_>) -> io::Result<()> {
     match ErrorBuffer::new_checked(response.payload()) {
         Ok(error) => error.code().map_or(Ok(()), |code| Err(io::Error::from_raw_os_error(code.get().abs()))),
         Err(error) => Err(io::Error::new(io::ErrorKind::InvalidData, error.to_string())),
@@ -130,7 +130,7 @@ fn ack_result(response: &Raw<'_>) -> io::Result<()> {
 }
 
 /// The messages in a datagram. Iteration stops at a truncated message.
-fn messages(bytes: &[u8]) -> impl Iterator<Item = Raw<'_>> {
+fn messages(bytes: &[u8]) -> impl Iterator<Item = RawMessage<'_>> {
     let mut rest = bytes;
     std::iter::from_fn(move || {
         let message = NetlinkBuffer::new_checked(rest).ok()?;
@@ -146,25 +146,25 @@ mod tests {
     use super::*;
 
     /// A message without a payload.
-    fn empty(kind: u8) -> Vec<u8> {
+    fn empty_message(kind: u8) -> Vec<u8> {
         [16, 0, 0, 0, kind, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0].to_vec()
     }
 
     #[test]
     fn datagram_is_split_into_messages() {
-        let datagram = [empty(3), empty(16)].concat();
+        let datagram = [empty_message(3), empty_message(16)].concat();
         let kinds: Vec<u16> = messages(&datagram).map(|message| message.message_type()).collect();
         assert_eq!(kinds, [3, 16]);
     }
 
     #[test]
     fn truncated_message_ends_the_datagram() {
-        let datagram = [empty(16), empty(16)].concat();
+        let datagram = [empty_message(16), empty_message(16)].concat();
         for length in 17..32 {
             assert_eq!(messages(&datagram[..length]).count(), 1, "{length} bytes");
         }
 
-        let mut zero_length_message = empty(16);
+        let mut zero_length_message = empty_message(16);
         zero_length_message[0] = 0;
         assert_eq!(messages(&zero_length_message).count(), 0, "a length of zero");
     }

@@ -136,7 +136,7 @@ fn request(
     attributes.insert(0, WireguardAttribute::IfName(link.to_string()));
 
     let mut message = GenlMessage::from_payload(WireguardMessage { cmd, attributes });
-    message.set_resolved_family_id(family(&socket)?);
+    message.set_resolved_family_id(family_id(&socket)?);
 
     let flags = if cmd == WireguardCmd::GetDevice { NLM_F_DUMP } else { NLM_F_ACK };
     let mut response_attributes = Vec::new();
@@ -160,7 +160,7 @@ fn request(
 }
 
 /// Looks up WireGuard's generic netlink family ID.
-fn family(socket: &Requester) -> io::Result<u16> {
+fn family_id(socket: &Requester) -> io::Result<u16> {
     let nlas = vec![GenlCtrlAttrs::FamilyName("wireguard".into())];
     let message = GenlMessage::from_payload(GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas });
     let mut family = None;

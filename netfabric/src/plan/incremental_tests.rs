@@ -114,7 +114,7 @@ fn apply(state: &mut Desired, change: Change) {
 }
 
 /// Enough Services that copies of the set share most of their tree.
-fn crowded() -> Desired {
+fn crowded_state() -> Desired {
     let bystander = |number: u8| service(&format!("s{number}"), number, &[10]);
     Desired { services: (10..=100).map(bystander).collect(), ..desired() }
 }
@@ -124,7 +124,7 @@ proptest! {
 
     #[test]
     fn every_plan_equals_that_of_a_new_planner(rounds in vec(vec(any_change(), 0..4), 1..24)) {
-        let mut state = crowded();
+        let mut state = crowded_state();
         let mut observed = empty_host();
         let mut planner = Planner::default();
         let frontend = Frontend::NodePort { protocol: Protocol::Tcp, port: 30_040 };
@@ -144,7 +144,7 @@ proptest! {
 
 #[test]
 fn later_pass_skips_unchanged_services() {
-    let mut state = crowded();
+    let mut state = crowded_state();
     let mut observed = empty_host();
     let mut planner = Planner::default();
     for step in &planner.plan(&state, &observed).steps {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::Draft;
-use super::pods::Pod;
+use super::pods::AcceptedPod;
 use super::tunnels;
 use crate::action::{Action, Subject};
 use crate::desired::{ChecksumOffload, Desired, NodeName, Peer};
@@ -47,9 +47,9 @@ pub struct AcceptedPeer<'a> {
 }
 
 /// The host's own subnets and their interfaces.
-fn subnets(observed: &Observed) -> impl Iterator<Item = (Ipv4Net, &LinkName)> {
+fn host_subnets(observed: &Observed) -> impl Iterator<Item = (Ipv4Net, &LinkName)> {
     observed.underlays.iter().filter_map(|(address, underlay)| match address {
-        IpAddr::V4(address) => Some((Ipv4Net::new(*address, underlay.length).ok()?, &underlay.link)),
+        IpAddr::V4(address) => Some((Ipv4Net::new(*address, underlay.prefix_length).ok()?, &underlay.link)),
         IpAddr::V6(_) => None,
     })
 }
@@ -61,7 +61,7 @@ pub fn without_overlapping_networks<'a>(desired: &'a Desired, draft: &mut Draft)
     for network in desired.networks.iter().skip(1) {
         let is_new = !draft.after.links.contains_key(&LinkName::of_overlay(network.id.0));
         let Some((subnet, link)) =
-            subnets(&draft.after).find(|(subnet, _)| is_new && subnet.overlaps(&network.cidr))
+            host_subnets(&draft.after).find(|(subnet, _)| is_new && subnet.overlaps(&network.cidr))
         else {
             continue;
         };
@@ -121,10 +121,10 @@ fn check_peer(desired: &Desired, peer: &Peer, blocks: &Blocks<'_>) -> Result<Ipv
 }
 
 impl DesiredLinks {
-    pub fn of(
+    pub fn build(
         desired: &Desired,
         peers: &[AcceptedPeer<'_>],
-        pods: &[Pod<'_>],
+        pods: &[AcceptedPod<'_>],
         observed: &Observed,
         draft: &mut Draft,
     ) -> Self {
@@ -152,19 +152,19 @@ impl DesiredLinks {
             links.addresses.insert((LinkName::loopback(), dns.local), Subject::Node);
         }
 
-        links.add_held(desired, observed, draft);
+        links.add_held_addresses(desired, observed, draft);
         links
     }
 
     /// Adds each held load balancer address to the interface of its subnet, or else to the underlay
     /// interface.
-    fn add_held(&mut self, desired: &Desired, observed: &Observed, draft: &mut Draft) {
+    fn add_held_addresses(&mut self, desired: &Desired, observed: &Observed, draft: &mut Draft) {
         for (service, balancer) in
             desired.load_balancers().filter(|(_, balancer)| balancer.held && !balancer.by_agent)
         {
             let subject = Subject::Service(service.id.clone());
             let address = balancer.address;
-            let narrowest_subnet = subnets(observed)
+            let narrowest_subnet = host_subnets(observed)
                 .filter(|(subnet, _)| subnet.contains(address))
                 .max_by_key(|(subnet, _)| subnet.length());
             let underlay_link = observed.underlays.get(&desired.node.underlay).map(|underlay| &underlay.link);
@@ -212,7 +212,7 @@ impl DesiredLinks {
 
     fn add_tunnels(&mut self, desired: &Desired, peers: &[AcceptedPeer<'_>], draft: &mut Draft) {
         if !desired.encryption.tunnels.is_empty() {
-            self.routes.insert(encryption::RANGE, (Subject::Node, Route::Unreachable));
+            self.routes.insert(encryption::TUNNEL_RANGE, (Subject::Node, Route::Unreachable));
         }
 
         self.tunnels = tunnels::desired_tunnels(desired, peers, draft);
@@ -251,14 +251,14 @@ impl DesiredLinks {
         }
     }
 
-    fn add_pod(&mut self, pod: &Pod<'_>) {
+    fn add_pod(&mut self, pod: &AcceptedPod<'_>) {
         let subject = Subject::Pod(pod.pod.uid.clone());
         let link = pod.link.clone();
         let address = pod.pod.address;
         let route = Route::Pod { link: link.clone(), source: pod.network.overlay };
         self.routes.insert(Ipv4Net::host(address), (subject.clone(), route));
 
-        let end = PodEnd::of(pod.pod, pod.network, self.mtu);
+        let end = PodEnd::for_pod(pod.pod, pod.network, self.mtu);
         self.neighbours.insert((link.clone(), address), (subject.clone(), end.mac));
         self.pods.insert(link, (subject, end));
     }
@@ -269,12 +269,12 @@ impl DesiredLinks {
             draft.after.links.iter().map(|(name, link)| (name.clone(), link.clone())).collect();
         for (name, link) in links {
             if !self.can_keep(&name, &link, draft) {
-                draft.push(self.owner(&name), Action::DeleteLink { link: name });
+                draft.push(self.subject_of(&name), Action::DeleteLink { link: name });
             }
         }
     }
 
-    fn owner(&self, link: &LinkName) -> Subject {
+    fn subject_of(&self, link: &LinkName) -> Subject {
         let overlay = self.overlays.get(link).map(|(subject, _)| subject);
         overlay.or(self.pods.get(link).map(|(subject, _)| subject)).unwrap_or(&Subject::Node).clone()
     }
@@ -302,7 +302,7 @@ impl DesiredLinks {
     /// Plans everything else, in dependency order.
     pub fn reconcile(&self, draft: &mut Draft) {
         // Before any forwarding entry names a tunnel address, which would otherwise take the default route.
-        self.put_routes(self.routes.get_key_value(&encryption::RANGE), draft);
+        self.put_routes(self.routes.get_key_value(&encryption::TUNNEL_RANGE), draft);
 
         for tunnel in &self.tunnels {
             tunnel.reconcile(self.mtu + VXLAN_OVERHEAD, draft);
@@ -330,7 +330,7 @@ impl DesiredLinks {
                     mac,
                     mtu,
                 },
-                Some(current) => match repair(link, current, mac, mtu) {
+                Some(current) => match repair_action(link, current, mac, mtu) {
                     Some(action) => action,
                     None => continue,
                 },
@@ -354,7 +354,7 @@ impl DesiredLinks {
         let surplus: Vec<_> =
             draft.after.addresses.iter().filter(|key| !self.addresses.contains_key(key)).cloned().collect();
         for (link, address) in surplus {
-            draft.push(self.owner(&link), Action::DeleteAddress { link, address });
+            draft.push(self.subject_of(&link), Action::DeleteAddress { link, address });
         }
 
         for ((link, address), subject) in &self.addresses {
@@ -372,7 +372,7 @@ impl DesiredLinks {
 
             let action = match draft.after.links.get(link) {
                 None => Some(Action::AttachPod { link: link.clone(), end: end.clone() }),
-                Some(current) => repair(link, current, Mac::GATEWAY, self.mtu),
+                Some(current) => repair_action(link, current, Mac::GATEWAY, self.mtu),
             };
             if let Some(action) = action {
                 draft.push(subject.clone(), action);
@@ -384,7 +384,7 @@ impl DesiredLinks {
         let surplus: Vec<_> =
             draft.after.neighbours.keys().filter(|key| !self.neighbours.contains_key(key)).cloned().collect();
         for (link, address) in surplus {
-            draft.push(self.owner(&link), Action::DeleteNeighbour { link, address });
+            draft.push(self.subject_of(&link), Action::DeleteNeighbour { link, address });
         }
 
         for (key, (subject, mac)) in &self.neighbours {
@@ -445,7 +445,7 @@ impl DesiredLinks {
     }
 }
 
-fn repair(link: &LinkName, current: &Link, mac: Mac, mtu: u32) -> Option<Action> {
+fn repair_action(link: &LinkName, current: &Link, mac: Mac, mtu: u32) -> Option<Action> {
     let new_mac = (current.mac != mac).then_some(mac);
     let new_mtu = (current.mtu != mtu).then_some(mtu);
     let needs_repair = new_mac.is_some() || new_mtu.is_some() || !current.up;

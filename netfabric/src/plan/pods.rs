@@ -10,14 +10,14 @@ use crate::desired::{Desired, LocalPod, Network};
 use crate::net::LinkName;
 
 /// A pod that will be attached, with its network and interface name.
-pub struct Pod<'a> {
+pub struct AcceptedPod<'a> {
     pub pod: &'a LocalPod,
     pub network: &'a Network,
     pub link: LinkName,
 }
 
 /// The pods sorted by UID, without those that conflict with another pod or with the networks.
-pub fn accepted<'a>(desired: &'a Desired, draft: &mut Draft) -> Vec<Pod<'a>> {
+pub fn accepted<'a>(desired: &'a Desired, draft: &mut Draft) -> Vec<AcceptedPod<'a>> {
     let mut sorted_pods: Vec<&LocalPod> = desired.pods.iter().collect();
     sorted_pods.sort_by(|a, b| a.uid.cmp(&b.uid));
 
@@ -25,7 +25,7 @@ pub fn accepted<'a>(desired: &'a Desired, draft: &mut Draft) -> Vec<Pod<'a>> {
     let mut links = BTreeSet::new();
     let mut accepted = Vec::new();
     for pod in sorted_pods {
-        match check(desired, pod, &addresses, &links, draft) {
+        match check_pod(desired, pod, &addresses, &links, draft) {
             Ok(accepted_pod) => {
                 addresses.insert(pod.address, pod);
                 links.insert(accepted_pod.link.clone());
@@ -38,13 +38,13 @@ pub fn accepted<'a>(desired: &'a Desired, draft: &mut Draft) -> Vec<Pod<'a>> {
     accepted
 }
 
-fn check<'a>(
+fn check_pod<'a>(
     desired: &'a Desired,
     pod: &'a LocalPod,
     addresses: &BTreeMap<Ipv4Addr, &LocalPod>,
     links: &BTreeSet<LinkName>,
     draft: &Draft,
-) -> Result<Pod<'a>, String> {
+) -> Result<AcceptedPod<'a>, String> {
     let network = desired.networks.iter().find(|network| network.cidr.contains(pod.address));
     let network = network.ok_or_else(|| {
         format!(
@@ -82,5 +82,5 @@ fn check<'a>(
         ));
     }
 
-    Ok(Pod { pod, network, link })
+    Ok(AcceptedPod { pod, network, link })
 }

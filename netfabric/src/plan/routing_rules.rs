@@ -11,8 +11,10 @@ use crate::net::Ipv4Net;
 use crate::observed::{ForeignRule, Observed, RoutingRule, RuleRole};
 
 pub fn reconcile(desired: &Desired, observed: &Observed, draft: &mut Draft) {
-    let desired_rules: BTreeSet<RoutingRule> = match priority(&observed.foreign_rules) {
-        Some(priority) => ranges(desired).into_iter().map(|to| RoutingRule { to, priority }).collect(),
+    let desired_rules: BTreeSet<RoutingRule> = match our_priority(&observed.foreign_rules) {
+        Some(priority) => {
+            cluster_ranges(desired).into_iter().map(|to| RoutingRule { to, priority }).collect()
+        }
         None => BTreeSet::new(),
     };
 
@@ -25,20 +27,20 @@ pub fn reconcile(desired: &Desired, observed: &Observed, draft: &mut Draft) {
     }
 }
 
-fn ranges(desired: &Desired) -> Vec<Ipv4Net> {
+fn cluster_ranges(desired: &Desired) -> Vec<Ipv4Net> {
     let mut ranges: Vec<Ipv4Net> = desired.networks.iter().map(|network| network.cidr).collect();
     if !ranges.is_empty() {
         ranges.push(desired.service_cidr);
     }
     if !desired.encryption.tunnels.is_empty() {
-        ranges.push(encryption::RANGE);
+        ranges.push(encryption::TUNNEL_RANGE);
     }
 
     ranges
 }
 
 /// The priority just before the first rule that can divert packets from the main table, or `None` if there is none.
-fn priority(rules: &[ForeignRule]) -> Option<u32> {
+fn our_priority(rules: &[ForeignRule]) -> Option<u32> {
     // The ranges contain addresses of this node, so the local table must stay ahead of our rules.
     let local_rule = rules.iter().find(|rule| rule.role == RuleRole::LocalTable)?;
 
@@ -71,7 +73,7 @@ mod tests {
         ];
 
         for (list, expected) in cases {
-            assert_eq!(priority(&rules(&list)), expected, "{list:?}");
+            assert_eq!(our_priority(&rules(&list)), expected, "{list:?}");
         }
     }
 
@@ -89,7 +91,7 @@ mod tests {
             peers: Default::default(),
         });
 
-        let ranges: Vec<String> = ranges(&desired).iter().map(ToString::to_string).collect();
+        let ranges: Vec<String> = cluster_ranges(&desired).iter().map(ToString::to_string).collect();
         assert_eq!(ranges, ["10.42.0.0/16", "172.20.0.0/16", "10.43.0.0/16", "247.114.0.0/15"]);
     }
 }

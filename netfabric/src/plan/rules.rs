@@ -7,21 +7,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::links::AcceptedPeer;
-use super::pods::Pod;
+use super::pods::AcceptedPod;
 use super::scope::{History, Scope};
-use super::services::{Frontends, Target, assign};
+use super::services::{Frontends, Target, assign_slots};
 use crate::action::Transaction;
 use crate::desired::{Desired, Endpoint, Service};
 use crate::observed::{Flow, Frontend, Observed};
 use crate::table::layout::services;
-use crate::table::{Chain, Element, VERSION, draw_chain, layout, slot_chain};
+use crate::table::{Chain, Element, VERSION, draw_chain_name, layout, slot_chain_name};
 
 /// The desired contents of the table within a scope.
 pub struct DesiredTable<'a> {
     scope: &'a Scope<'a>,
     observed: &'a Observed,
     /// The elements that the table has within the scope.
-    present: BTreeSet<Element>,
+    present_elements: BTreeSet<Element>,
     chains: Vec<Chain>,
     /// The names of other required chains, which are known to be installed already.
     installed_chains: BTreeSet<String>,
@@ -31,7 +31,7 @@ pub struct DesiredTable<'a> {
 /// The transactions that produce the desired table.
 pub struct Changes {
     /// All changes that affect packets.
-    pub first: Transaction,
+    pub update: Transaction,
     /// Deletes what is no longer referenced after the first transaction.
     pub cleanup: Transaction,
 }
@@ -42,14 +42,14 @@ impl<'a> DesiredTable<'a> {
         Self {
             scope,
             observed,
-            present,
+            present_elements: present,
             chains: Vec::new(),
             installed_chains: BTreeSet::new(),
             elements: BTreeSet::new(),
         }
     }
 
-    pub fn add_node(&mut self, desired: &Desired, peers: &[AcceptedPeer<'_>], pods: &[Pod<'_>]) {
+    pub fn add_node(&mut self, desired: &Desired, peers: &[AcceptedPeer<'_>], pods: &[AcceptedPod<'_>]) {
         let elements = &mut self.elements;
         let observed = self.observed;
         elements.extend(peers.iter().map(|peer| Element::Peer(peer.underlay)));
@@ -76,7 +76,7 @@ impl<'a> DesiredTable<'a> {
         counts: &mut BTreeMap<u16, usize>,
     ) {
         let mut current_slots: BTreeMap<Frontend, BTreeMap<u16, Endpoint>> = BTreeMap::new();
-        for element in &self.present {
+        for element in &self.present_elements {
             match element {
                 Element::Slot(frontend, slot, endpoint) => {
                     current_slots.entry(*frontend).or_default().insert(*slot, *endpoint);
@@ -90,7 +90,7 @@ impl<'a> DesiredTable<'a> {
         }
 
         for (frontend, Target { endpoints, service }) in frontends {
-            let slots = assign(current_slots.get(frontend), endpoints);
+            let slots = assign_slots(current_slots.get(frontend), endpoints);
             *counts.entry(slots.len() as u16).or_default() += 1;
             self.elements.extend(frontend_elements(*frontend, &slots));
 
@@ -108,13 +108,13 @@ impl<'a> DesiredTable<'a> {
 
     /// Adds the chains that belong to no single frontend. Those that an earlier pass has installed are not rendered.
     pub fn add_chains(&mut self, desired: &Desired, history: &mut History) {
-        let max_endpoints = history.counts.keys().next_back().copied().unwrap_or(0);
+        let max_endpoints = history.frontend_counts.keys().next_back().copied().unwrap_or(0);
         for slot in 0..max_endpoints {
-            self.add_once(slot_chain(slot), || layout::slot(slot));
+            self.add_once(slot_chain_name(slot), || layout::slot_translation_chain(slot));
         }
 
-        for count in history.counts.keys() {
-            self.add_once(draw_chain(*count), || layout::random_slot_chain(*count));
+        for count in history.frontend_counts.keys() {
+            self.add_once(draw_chain_name(*count), || layout::random_slot_chain(*count));
         }
 
         if self.scope.has_same_policies {
@@ -140,7 +140,7 @@ impl<'a> DesiredTable<'a> {
 
     /// The translations that tracked connections may carry before the change.
     pub fn flows(&self) -> BTreeSet<Flow> {
-        let slots = self.present.iter().filter_map(|element| match element {
+        let slots = self.present_elements.iter().filter_map(|element| match element {
             Element::Slot(frontend, _, endpoint) => Some(Flow { frontend: *frontend, endpoint: *endpoint }),
             _ => None,
         });
@@ -161,14 +161,14 @@ impl<'a> DesiredTable<'a> {
         let delete_chains =
             self.scope.chains(table).into_iter().filter(|name| !names.contains(name)).collect();
 
-        let add: Vec<Element> = self.elements.difference(&self.present).cloned().collect();
+        let add: Vec<Element> = self.elements.difference(&self.present_elements).cloned().collect();
         let slots: BTreeSet<(Frontend, u16)> = self.elements.iter().filter_map(slot_key).collect();
-        let obsolete = self.present.difference(&self.elements).cloned();
+        let obsolete = self.present_elements.difference(&self.elements).cloned();
         let (surplus, remove): (Vec<Element>, Vec<Element>) =
             obsolete.partition(|element| slot_key(element).is_some_and(|key| !slots.contains(&key)));
 
         Changes {
-            first: Transaction { put_chains, remove, add, ..Transaction::default() },
+            update: Transaction { put_chains, remove, add, ..Transaction::default() },
             cleanup: Transaction { remove: surplus, delete_chains, ..Transaction::default() },
         }
     }
@@ -181,7 +181,7 @@ impl<'a> DesiredTable<'a> {
             ..Transaction::default()
         };
 
-        Changes { first, cleanup: Transaction::default() }
+        Changes { update: first, cleanup: Transaction::default() }
     }
 }
 

@@ -85,7 +85,7 @@ pub fn desired() -> Desired {
 
 /// A host without any skein configuration.
 pub fn empty_host() -> Observed {
-    let underlay = Underlay { link: crate::net::LinkName::foreign("eth0"), mtu: 1500, length: 24 };
+    let underlay = Underlay { link: crate::net::LinkName::foreign("eth0"), mtu: 1500, prefix_length: 24 };
     let mut observed = Observed::default();
     observed.underlays.insert(IpAddr::from([192, 168, 0, 1]), underlay);
     observed.sysctls.insert("net/ipv4/ip_forward".to_owned(), "0".to_owned());

@@ -6,42 +6,42 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use super::pods::Pod;
+use super::pods::AcceptedPod;
 use super::services::{fallback_registry, pod_frontends, service_frontends};
 use crate::action::Failure;
 use crate::desired::{Desired, Endpoint, Service, ServiceId, Services};
 use crate::observed::{Flow, Frontend, Observed, Table};
-use crate::table::{Element, STICKY_PREFIX, sticky_chain};
+use crate::table::{Element, STICKY_PREFIX, sticky_chain_name};
 
-const LOWEST: Endpoint = Endpoint { address: Ipv4Addr::UNSPECIFIED, port: 0 };
-const HIGHEST: Endpoint = Endpoint { address: Ipv4Addr::BROADCAST, port: u16::MAX };
+const MIN_ENDPOINT: Endpoint = Endpoint { address: Ipv4Addr::UNSPECIFIED, port: 0 };
+const MAX_ENDPOINT: Endpoint = Endpoint { address: Ipv4Addr::BROADCAST, port: u16::MAX };
 
 /// What earlier passes have planned.
 #[derive(Default)]
 pub struct History {
     /// The input of the last pass, with its NodePort addresses.
-    last: Option<(Desired, BTreeSet<Ipv4Addr>)>,
+    last_input: Option<(Desired, BTreeSet<Ipv4Addr>)>,
     /// Services indexed by the frontends that they claim, and by their virtual addresses.
-    claims: Index<Frontend>,
-    vips: Index<Ipv4Addr>,
+    claims: ServiceIndex<Frontend>,
+    vips: ServiceIndex<Ipv4Addr>,
     /// The frontends of host ports and of the cluster itself.
-    local: BTreeSet<Frontend>,
+    local_frontends: BTreeSet<Frontend>,
     /// The number of frontends with each number of endpoints.
-    pub counts: BTreeMap<u16, usize>,
+    pub frontend_counts: BTreeMap<u16, usize>,
     pub refused: BTreeMap<Frontend, Vec<Failure>>,
     /// The names of the chains that enforce policies.
     pub policy_chains: BTreeSet<String>,
 }
 
-struct Index<K>(BTreeSet<(K, ServiceId)>);
+struct ServiceIndex<K>(BTreeSet<(K, ServiceId)>);
 
-impl<K> Default for Index<K> {
+impl<K> Default for ServiceIndex<K> {
     fn default() -> Self {
         Self(BTreeSet::new())
     }
 }
 
-impl<K: Ord + Copy> Index<K> {
+impl<K: Ord + Copy> ServiceIndex<K> {
     /// Adds or removes the Service under `key`, and returns the key.
     fn set(&mut self, key: K, service: &Service, is_present: bool) -> K {
         let entry = (key, service.id.clone());
@@ -78,13 +78,18 @@ pub struct Scope<'a> {
 
 impl History {
     /// Advances to `desired`, and returns what that affects.
-    pub fn advance<'a>(&mut self, desired: &'a Desired, pods: &[Pod<'_>], observed: &Observed) -> Scope<'a> {
+    pub fn advance<'a>(
+        &mut self,
+        desired: &'a Desired,
+        pods: &[AcceptedPod<'_>],
+        observed: &Observed,
+    ) -> Scope<'a> {
         let addresses = observed.node_port_addresses(desired);
         let network_ids =
             |desired: &Desired| Vec::from_iter(desired.networks.iter().map(|network| network.id));
 
         // These affect all Services, and rarely change.
-        let previous = self.last.take().filter(|(previous, previous_addresses)| {
+        let previous = self.last_input.take().filter(|(previous, previous_addresses)| {
             network_ids(previous) == network_ids(desired)
                 && previous.dns == desired.dns
                 && *previous_addresses == addresses
@@ -112,15 +117,15 @@ impl History {
         }
 
         vips.extend(desired.dns.iter().flat_map(|dns| [dns.local, dns.fallback]));
-        frontends.append(&mut self.local);
-        self.local = pods
+        frontends.append(&mut self.local_frontends);
+        self.local_frontends = pods
             .iter()
             .flat_map(pod_frontends)
             .chain(fallback_registry(desired))
             .map(|(frontend, _)| frontend)
             .collect();
-        frontends.extend(&self.local);
-        self.last = Some((desired.clone(), addresses));
+        frontends.extend(&self.local_frontends);
+        self.last_input = Some((desired.clone(), addresses));
 
         Scope {
             is_full: previous.is_none(),
@@ -149,8 +154,9 @@ impl Scope<'_> {
         let frontend_elements = self.frontends.iter().flat_map(|&frontend| {
             let counts = elements
                 .range(Element::EndpointCount(frontend, 0)..=Element::EndpointCount(frontend, u16::MAX));
-            let slots = elements
-                .range(Element::Slot(frontend, 0, LOWEST)..=Element::Slot(frontend, u16::MAX, HIGHEST));
+            let slots = elements.range(
+                Element::Slot(frontend, 0, MIN_ENDPOINT)..=Element::Slot(frontend, u16::MAX, MAX_ENDPOINT),
+            );
             counts
                 .chain(slots)
                 .chain(elements.get(&Element::Empty(frontend)))
@@ -176,7 +182,7 @@ impl Scope<'_> {
         // Every chain that is not for session affinity is in scope.
         let before = table.chains.range(..STICKY_PREFIX.to_owned());
         let after = table.chains.range(format!("{STICKY_PREFIX}{}", char::MAX)..);
-        let sticky = self.frontends.iter().map(|frontend| sticky_chain(*frontend));
+        let sticky = self.frontends.iter().map(|frontend| sticky_chain_name(*frontend));
         let sticky = sticky.filter(|name| table.chains.contains_key(name));
 
         before.chain(after).map(|(name, _)| name.clone()).chain(sticky).collect()
@@ -189,7 +195,7 @@ impl Scope<'_> {
         }
 
         let flows_to = |&frontend| {
-            flows.range(Flow { frontend, endpoint: LOWEST }..=Flow { frontend, endpoint: HIGHEST })
+            flows.range(Flow { frontend, endpoint: MIN_ENDPOINT }..=Flow { frontend, endpoint: MAX_ENDPOINT })
         };
         self.frontends.iter().flat_map(flows_to).copied().collect()
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::Draft;
-use super::pods::Pod;
+use super::pods::AcceptedPod;
 use super::scope::Scope;
 use crate::action::{Action, Failure, Reason, Subject, Transaction};
 use crate::desired::{Desired, Endpoint, Protocol, Service};
@@ -29,7 +29,7 @@ pub struct Target<'a> {
 /// because they apply to every node. Of two pods, the one that has the port in the kernel keeps it.
 pub fn frontends<'a>(
     desired: &Desired,
-    pods: &[Pod<'_>],
+    pods: &[AcceptedPod<'_>],
     observed: &Observed,
     scope: &Scope<'a>,
     refused: &mut BTreeMap<Frontend, Vec<Failure>>,
@@ -71,7 +71,7 @@ pub fn frontends<'a>(
 
         // Earlier releases allowed such an overlap, so a pod that already has the port keeps it.
         if matches!(subject, Subject::Pod(_))
-            && let Some((frontend, other)) = overlapping(frontend, &addresses)
+            && let Some((frontend, other)) = overlapping_frontends(frontend, &addresses)
                 .filter_map(|other| Some((other, *owners.get(&other)?)))
                 .find(|(_, other)| *other != owner && pods.iter().any(|pod| pod.pod.uid.0 == *other))
                 .filter(|_| !is_installed(observed, frontend, &endpoints))
@@ -102,7 +102,10 @@ pub fn frontends<'a>(
 
 /// The other frontends that would receive some of this one's connections: a port on all of the node's
 /// `addresses` overlaps the same port on each of them.
-fn overlapping(frontend: Frontend, addresses: &BTreeSet<Ipv4Addr>) -> impl Iterator<Item = Frontend> {
+fn overlapping_frontends(
+    frontend: Frontend,
+    addresses: &BTreeSet<Ipv4Addr>,
+) -> impl Iterator<Item = Frontend> {
     addresses.iter().filter_map(move |node_address| match frontend {
         Frontend::NodePort { protocol, port } => {
             Some(Frontend::Vip { address: *node_address, protocol, port })
@@ -113,7 +116,7 @@ fn overlapping(frontend: Frontend, addresses: &BTreeSet<Ipv4Addr>) -> impl Itera
     })
 }
 
-pub fn pod_frontends(pod: &Pod<'_>) -> impl Iterator<Item = (Frontend, BTreeSet<Endpoint>)> {
+pub fn pod_frontends(pod: &AcceptedPod<'_>) -> impl Iterator<Item = (Frontend, BTreeSet<Endpoint>)> {
     let address = pod.pod.address;
     let is_open = !pod.network.options.is_internal;
     pod.pod.host_ports.iter().filter(move |_| is_open).map(move |host_port| {
@@ -169,7 +172,7 @@ pub fn fallback_registry(desired: &Desired) -> Option<(Frontend, BTreeSet<Endpoi
 }
 
 /// Assigns slots: endpoints below the new count keep theirs, and the others fill the gaps.
-pub fn assign(current: Option<&BTreeMap<u16, Endpoint>>, wanted: &BTreeSet<Endpoint>) -> Vec<Endpoint> {
+pub fn assign_slots(current: Option<&BTreeMap<u16, Endpoint>>, wanted: &BTreeSet<Endpoint>) -> Vec<Endpoint> {
     let no_slots = BTreeMap::new();
     let current = current.unwrap_or(&no_slots);
     let mut unassigned = wanted.clone();
@@ -198,7 +201,7 @@ pub fn delete_stale_connections(
         frontends.get(&flow.frontend).is_none_or(|target| !target.endpoints.contains(&flow.endpoint))
     });
 
-    let dead: Vec<_> = desired.dead_blocks.difference(&observed.cut_blocks).copied().collect();
+    let dead: Vec<_> = desired.dead_blocks.difference(&observed.disconnected_blocks).copied().collect();
     if !flows.is_empty() || !dead.is_empty() {
         draft.push(Subject::Rules, Action::DeleteConnections { flows: flows.into_iter().collect(), dead });
     }
@@ -206,7 +209,11 @@ pub fn delete_stale_connections(
 
 /// The UDP frontends that tracked flows may bypass once `change` is applied. Only the first datagram of a flow is matched
 /// against the rules, and a sender that keeps sending keeps its flow from expiring.
-pub fn bypassed(frontends: &Frontends<'_>, change: &Transaction, observed: &Observed) -> BTreeSet<Frontend> {
+pub fn bypassed_frontends(
+    frontends: &Frontends<'_>,
+    change: &Transaction,
+    observed: &Observed,
+) -> BTreeSet<Frontend> {
     let has_new_address = change.add.iter().any(|element| matches!(element, Element::NodeAddress(_)));
     let served_frontends = |elements: &[Element]| -> BTreeSet<Frontend> {
         let frontends = elements.iter().filter_map(|element| match element {
@@ -223,7 +230,7 @@ pub fn bypassed(frontends: &Frontends<'_>, change: &Transaction, observed: &Obse
         .filter(|(frontend, target)| frontend.protocol() == Protocol::Udp && !target.endpoints.is_empty());
     let is_affected = |frontend: &Frontend| {
         new_frontends.contains(frontend)
-            || observed.bypassed.contains(frontend)
+            || observed.bypassed_frontends.contains(frontend)
             || has_new_address && matches!(frontend, Frontend::NodePort { .. })
     };
 
@@ -248,19 +255,19 @@ mod tests {
 
     #[test]
     fn last_endpoint_fills_a_freed_slot() {
-        let after = assign(Some(&slots(&[1, 2, 3, 4])), &set(&[1, 3, 4]));
+        let after = assign_slots(Some(&slots(&[1, 2, 3, 4])), &set(&[1, 3, 4]));
         assert_eq!(after, [endpoint(1), endpoint(4), endpoint(3)]);
     }
 
     #[test]
     fn new_endpoint_is_appended() {
-        let after = assign(Some(&slots(&[5, 2])), &set(&[1, 2, 5]));
+        let after = assign_slots(Some(&slots(&[5, 2])), &set(&[1, 2, 5]));
         assert_eq!(after, [endpoint(5), endpoint(2), endpoint(1)]);
     }
 
     #[test]
     fn duplicate_slots_are_repaired() {
-        let after = assign(Some(&slots(&[1, 1, 2])), &set(&[1, 2, 3]));
+        let after = assign_slots(Some(&slots(&[1, 1, 2])), &set(&[1, 2, 3]));
         assert_eq!(after, [endpoint(1), endpoint(3), endpoint(2)]);
     }
 }

@@ -16,7 +16,7 @@ use crate::net::{LinkName, Mac};
 use crate::observed::{Frontend, Observed};
 use crate::table::Element;
 
-fn settle(desired: &Desired, observed: &mut Observed) -> Vec<Action> {
+fn plan_and_apply(desired: &Desired, observed: &mut Observed) -> Vec<Action> {
     let plan = plan(desired, observed);
     let actions: Vec<Action> = plan.steps.into_iter().map(|step| step.action).collect();
     for action in &actions {
@@ -33,7 +33,7 @@ fn assert_settled(desired: &Desired, observed: &Observed) {
 #[test]
 fn second_plan_is_empty() {
     let mut observed = empty_host();
-    assert!(!settle(&desired(), &mut observed).is_empty());
+    assert!(!plan_and_apply(&desired(), &mut observed).is_empty());
     assert_settled(&desired(), &observed);
 }
 
@@ -56,7 +56,7 @@ fn node_port_wins_over_a_host_port() {
     );
 
     let mut observed = empty_host();
-    settle(&state, &mut observed);
+    plan_and_apply(&state, &mut observed);
     assert_settled(&state, &observed);
 
     let elements = observed.table.unwrap().elements;
@@ -84,7 +84,7 @@ fn pod_keeps_its_host_port_against_a_later_pod() {
 
         state.pods[holder].host_ports = vec![host_port(8080)];
         let mut observed = empty_host();
-        settle(&state, &mut observed);
+        plan_and_apply(&state, &mut observed);
         state.pods[1 - holder].host_ports = vec![host_port(8080)];
 
         let refused = plan(&state, &observed).refused;
@@ -94,7 +94,7 @@ fn pod_keeps_its_host_port_against_a_later_pod() {
             matches!(&refused[0].reason, Reason::PortTaken { owner, .. } if *owner == state.pods[holder].uid.0)
         );
 
-        settle(&state, &mut observed);
+        plan_and_apply(&state, &mut observed);
         let endpoint = Endpoint { address: state.pods[holder].address, port: 80 };
         let elements = observed.table.unwrap().elements;
         assert!(elements.contains(&Element::Slot(node_port, 0, endpoint)), "{elements:?}");
@@ -119,10 +119,10 @@ fn surplus_slots_are_removed_in_a_second_transaction() {
     let mut observed = empty_host();
     let mut state = desired();
     state.services.insert(service("web", 1, &[10, 11, 12]));
-    settle(&state, &mut observed);
+    plan_and_apply(&state, &mut observed);
     state.services.insert(service("web", 1, &[11, 12]));
 
-    let tables: Vec<_> = settle(&state, &mut observed)
+    let tables: Vec<_> = plan_and_apply(&state, &mut observed)
         .into_iter()
         .filter_map(|action| if let Action::Table(transaction) = action { Some(transaction) } else { None })
         .collect();
@@ -137,12 +137,12 @@ fn surplus_slots_are_removed_in_a_second_transaction() {
 #[test]
 fn connections_to_removed_endpoints_are_deleted() {
     let mut observed = empty_host();
-    settle(&desired(), &mut observed);
+    plan_and_apply(&desired(), &mut observed);
 
     let mut state = desired();
     state.services.insert(service("web", 1, &[11]));
 
-    let deleted_flows = settle(&state, &mut observed).into_iter().find_map(|action| match action {
+    let deleted_flows = plan_and_apply(&state, &mut observed).into_iter().find_map(|action| match action {
         Action::DeleteConnections { flows, .. } => Some(flows),
         _ => None,
     });
@@ -154,8 +154,8 @@ fn connections_to_removed_endpoints_are_deleted() {
 
 #[test]
 fn udp_flows_that_bypass_a_frontend_are_deleted() {
-    fn forgotten(state: &Desired, observed: &mut Observed) -> Vec<String> {
-        let actions = settle(state, observed);
+    fn deleted_frontends(state: &Desired, observed: &mut Observed) -> Vec<String> {
+        let actions = plan_and_apply(state, observed);
         assert_settled(state, observed);
 
         let frontends = actions.into_iter().flat_map(|action| match action {
@@ -174,35 +174,35 @@ fn udp_flows_that_bypass_a_frontend_are_deleted() {
 
     let mut state = desired();
     let mut observed = empty_host();
-    assert_eq!(forgotten(&state, &mut observed), [""; 0], "TCP clients reconnect");
+    assert_eq!(deleted_frontends(&state, &mut observed), [""; 0], "TCP clients reconnect");
 
     state.services = udp(&[]);
-    assert_eq!(forgotten(&state, &mut observed), [""; 0], "no endpoints yet");
+    assert_eq!(deleted_frontends(&state, &mut observed), [""; 0], "no endpoints yet");
 
     state.services = udp(&[10]);
-    assert_eq!(forgotten(&state, &mut observed), ["10.43.1.3:80/udp", "node port 30003/udp"]);
+    assert_eq!(deleted_frontends(&state, &mut observed), ["10.43.1.3:80/udp", "node port 30003/udp"]);
 
     state.services = udp(&[10, 11]);
-    assert_eq!(forgotten(&state, &mut observed), [""; 0], "scaling does not list the kernel's flows");
+    assert_eq!(deleted_frontends(&state, &mut observed), [""; 0], "scaling does not list the kernel's flows");
 
     state.pods[0].host_ports = vec![HostPort { protocol: Protocol::Udp, ..host_port(514) }];
-    assert_eq!(forgotten(&state, &mut observed), ["node port 514/udp"]);
+    assert_eq!(deleted_frontends(&state, &mut observed), ["node port 514/udp"]);
 
     state.node_port_addresses.insert(Ipv4Addr::new(192, 168, 0, 9));
-    assert_eq!(forgotten(&state, &mut observed), ["node port 514/udp", "node port 30003/udp"]);
+    assert_eq!(deleted_frontends(&state, &mut observed), ["node port 514/udp", "node port 30003/udp"]);
 
     // The state after an agent was killed between updating the rules and deleting the flows.
-    observed.bypassed.insert(Frontend::NodePort { protocol: Protocol::Udp, port: 514 });
-    assert_eq!(forgotten(&state, &mut observed), ["node port 514/udp"]);
+    observed.bypassed_frontends.insert(Frontend::NodePort { protocol: Protocol::Udp, port: 514 });
+    assert_eq!(deleted_frontends(&state, &mut observed), ["node port 514/udp"]);
 }
 
 #[test]
 fn dead_nodes_connections_are_dropped_once() {
     let mut observed = empty_host();
     let mut state = desired();
-    settle(&state, &mut observed);
+    plan_and_apply(&state, &mut observed);
     state.dead_blocks = BTreeSet::from(["10.42.3.0/24".parse().unwrap()]);
-    assert!(matches!(settle(&state, &mut observed).as_slice(), [Action::DeleteConnections { .. }]));
+    assert!(matches!(plan_and_apply(&state, &mut observed).as_slice(), [Action::DeleteConnections { .. }]));
     assert_settled(&state, &observed);
 }
 
@@ -240,7 +240,7 @@ fn fallback_dns_uses_the_next_nodes_that_serve_dns() {
 fn network_overlapping_a_host_subnet_is_skipped() {
     let mut state = desired();
     let mut observed = empty_host();
-    settle(&state, &mut observed);
+    plan_and_apply(&state, &mut observed);
 
     let id = crate::NetworkId(7);
     let cidr = "192.168.0.0/16".parse().unwrap();
@@ -264,14 +264,14 @@ fn wildcard_host_port_conflicts_with_a_bound_one() {
         let mut state = desired();
         let mut observed = empty_host();
         state.pods[1].host_ports = vec![first];
-        settle(&state, &mut observed);
+        plan_and_apply(&state, &mut observed);
         state.pods[0].host_ports = vec![second];
         let refused = plan(&state, &observed).refused;
         assert_eq!(refused.len(), conflicts, "{refused:?}");
         assert!(refused.iter().all(|failure| failure.subject == Subject::Pod("pod-10".into())));
 
         // Ports that an earlier release has opened stay open.
-        settle(&Desired { node_port_addresses: BTreeSet::new(), ..state.clone() }, &mut observed);
+        plan_and_apply(&Desired { node_port_addresses: BTreeSet::new(), ..state.clone() }, &mut observed);
         assert_eq!(plan(&state, &observed).refused, []);
     }
 }
@@ -289,7 +289,7 @@ fn checksum_offload_defaults_to_off_on_vmxnet3() {
         let state = Desired { checksum_offload, ..desired() };
         let mut observed = empty_host();
         observed.underlay_drivers.insert(driver.into());
-        settle(&state, &mut observed);
+        plan_and_apply(&state, &mut observed);
         assert_settled(&state, &observed);
         assert_eq!(observed.without_offload.contains(&LinkName::of_overlay(0)), is_off, "{driver}");
     }
@@ -380,11 +380,11 @@ proptest! {
                 observed.absorb(&step.action);
             }
             damage(&mut observed, damaged);
-            settle(&state, &mut observed);
+            plan_and_apply(&state, &mut observed);
             prop_assert_eq!(&plan(&state, &observed).steps, &[]);
 
             let mut fresh = empty_host();
-            settle(&state, &mut fresh);
+            plan_and_apply(&state, &mut fresh);
             prop_assert_eq!(&observed.links, &fresh.links);
             prop_assert_eq!(&observed.routes, &fresh.routes);
             prop_assert_eq!(&observed.neighbours, &fresh.neighbours);
@@ -398,7 +398,7 @@ proptest! {
     #[test]
     fn every_slot_below_the_count_is_filled_at_every_step(before in any_desired(), after in any_desired()) {
         let mut observed = empty_host();
-        settle(&before, &mut observed);
+        plan_and_apply(&before, &mut observed);
         for step in plan(&after, &observed).steps {
             observed.absorb(&step.action);
             let elements = observed.table.clone().unwrap_or_default().elements;
@@ -417,7 +417,7 @@ proptest! {
     #[test]
     fn plans_reference_only_our_interfaces(before in any_desired(), after in any_desired()) {
         let mut observed = empty_host();
-        settle(&before, &mut observed);
+        plan_and_apply(&before, &mut observed);
         for step in plan(&after, &observed).steps {
             let text = format!("{:?}", step.action);
             let is_held = text.contains("Address { link: eth0, address: 192.168.0.10");
@@ -430,7 +430,7 @@ proptest! {
 fn second_pod_interface_leaves_the_first_alone() {
     let mut state = desired();
     let mut observed = empty_host();
-    settle(&state, &mut observed);
+    plan_and_apply(&state, &mut observed);
 
     let address = [10, 50, 9, 9].into();
     let options =

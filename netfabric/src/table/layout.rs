@@ -10,7 +10,7 @@ mod tunnels;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::{Chain, SLOT_SHIFT, draw_chain, home_chain, slot_chain};
+use super::{Chain, SLOT_SHIFT, draw_chain_name, home_chain_name, slot_chain_name};
 use crate::desired::{Desired, Network, NodeName};
 use crate::net::{Ipv4Net, LinkName};
 
@@ -70,7 +70,8 @@ pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
         base_chain(
             "guard",
             "type filter hook prerouting priority raw; policy accept;",
-            [guard(desired), untracked(local_dns, &format!("{heartbeat_match}{socket_match}"))].concat(),
+            [guard(desired), untracked_dns_rules(local_dns, &format!("{heartbeat_match}{socket_match}"))]
+                .concat(),
         ),
         base_chain(
             "enter",
@@ -80,7 +81,7 @@ pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
         base_chain(
             "guard_out",
             "type filter hook output priority raw; policy accept;",
-            [heartbeat(local_dns), untracked(local_dns, heartbeat_match)].concat(),
+            [heartbeat(local_dns), untracked_dns_rules(local_dns, heartbeat_match)].concat(),
         ),
         base_chain(
             "translate",
@@ -123,7 +124,7 @@ fn own_address(desired: &Desired) -> Option<Ipv4Addr> {
     }
 }
 
-fn cidrs(networks: &[Network]) -> String {
+fn cidr_set(networks: &[Network]) -> String {
     set_literal(networks.iter().map(|network| network.cidr))
 }
 
@@ -131,7 +132,7 @@ fn cidrs(networks: &[Network]) -> String {
 /// networks.
 fn isolation_chains(networks: &[Network]) -> Vec<Chain> {
     let [default_network, _, ..] = networks else { return Vec::new() };
-    let all_ranges = cidrs(networks);
+    let all_ranges = cidr_set(networks);
     let mut chains = vec![
         // Published ports are open to all networks, and a Service's address is translated only for its own.
         regular_chain(
@@ -142,9 +143,12 @@ fn isolation_chains(networks: &[Network]) -> Vec<Chain> {
         regular_chain("guest", vec![format!("ip saddr {all_ranges} counter name crossed accept")]),
         regular_chain(
             "admit",
-            vec!["ip daddr vmap @homes".into(), format!("goto {}", home_chain(Some(default_network.id)))],
+            vec![
+                "ip daddr vmap @homes".into(),
+                format!("goto {}", home_chain_name(Some(default_network.id))),
+            ],
         ),
-        regular_chain(&home_chain(None), Vec::new()),
+        regular_chain(&home_chain_name(None), Vec::new()),
     ];
 
     for Network { id, cidr, .. } in networks {
@@ -152,7 +156,8 @@ fn isolation_chains(networks: &[Network]) -> Vec<Chain> {
             &format!("apart_{}", id.0),
             vec![format!("ip daddr != {cidr} goto crossing")],
         ));
-        chains.push(regular_chain(&home_chain(Some(*id)), vec![format!("ip saddr != {cidr} goto guest")]));
+        chains
+            .push(regular_chain(&home_chain_name(Some(*id)), vec![format!("ip saddr != {cidr} goto guest")]));
     }
 
     chains
@@ -167,20 +172,20 @@ fn translate(desired: &Desired) -> Vec<String> {
 /// The chain that randomly selects one of `count` slots.
 pub fn random_slot_chain(count: u16) -> Chain {
     let rule = if count == 1 {
-        format!("goto {}", slot_chain(0))
+        format!("goto {}", slot_chain_name(0))
     } else {
         let arms: Vec<String> =
-            (0..count).map(|slot| format!("{slot} : goto {}", slot_chain(slot))).collect();
+            (0..count).map(|slot| format!("{slot} : goto {}", slot_chain_name(slot))).collect();
         format!("numgen random mod {count} vmap {{ {} }}", arms.join(", "))
     };
 
-    regular_chain(&draw_chain(count), vec![rule])
+    regular_chain(&draw_chain_name(count), vec![rule])
 }
 
 /// The chain that translates a connection to the endpoint in this slot of its frontend, or else in the first
 /// slot. The fallback is needed because a packet can be delayed after its slot is selected, for example on a
 /// preempted virtual CPU, until that slot has been deleted.
-pub fn slot(slot: u16) -> Chain {
+pub fn slot_translation_chain(slot: u16) -> Chain {
     let rules = std::iter::once(slot).chain((slot > 0).then_some(0)).flat_map(|slot| {
         // A key cannot hold a constant, but a masked field can be one. The packet's mark is neither used nor changed.
         let key =
@@ -192,7 +197,7 @@ pub fn slot(slot: u16) -> Chain {
         ]
     });
 
-    regular_chain(&slot_chain(slot), rules.collect())
+    regular_chain(&slot_chain_name(slot), rules.collect())
 }
 
 fn regular_chain(name: &str, rules: Vec<String>) -> Chain {
@@ -251,7 +256,7 @@ fn guard(desired: &Desired) -> Vec<String> {
         rules.push(format!("iifname vmap {}", set_literal(desired.networks.iter().map(arm))));
         rules.push(format!(
             r#"iifname != "skx*" iifname != "skp*" iifname != "lo" ip saddr {} counter name spoofed drop"#,
-            cidrs(&desired.networks)
+            cidr_set(&desired.networks)
         ));
     }
 
@@ -262,7 +267,7 @@ fn guard(desired: &Desired) -> Vec<String> {
 /// have a node's or load balancer's address. Other nodes arrive through the overlay.
 fn enter(desired: &Desired) -> Vec<String> {
     let internal_links = ["skp*", "skx*", "lo"].map(|link| format!(r#"iifname "{link}" accept"#));
-    let pod_ranges = (!desired.networks.is_empty()).then(|| cidrs(&desired.networks));
+    let pod_ranges = (!desired.networks.is_empty()).then(|| cidr_set(&desired.networks));
     let closed_ranges =
         pod_ranges.into_iter().chain([desired.service_cidr.to_string(), "127.0.0.0/8".into()]);
     internal_links
@@ -316,7 +321,7 @@ fn from_overlay(desired: &Desired, network: &Network) -> Chain {
 }
 
 /// Queries to the local DNS address are not tracked. While the server is down they are, and so go to a fallback server.
-fn untracked(local_dns: Option<Ipv4Addr>, condition: &str) -> Vec<String> {
+fn untracked_dns_rules(local_dns: Option<Ipv4Addr>, condition: &str) -> Vec<String> {
     let Some(address) = local_dns else { return Vec::new() };
     vec![
         format!("ip daddr {address} meta l4proto {{ tcp, udp }} th dport 53 {condition}notrack"),
@@ -334,13 +339,13 @@ fn arrive(desired: &Desired, local_dns: Option<Ipv4Addr>) -> Vec<String> {
         format!("udp dport {port} meta nfproto ipv6 counter name strangers drop"),
     ];
 
-    rules.extend(between_networks(&desired.networks));
-    rules.push(to_services(desired.service_cidr, local_dns));
+    rules.extend(isolation_jump(&desired.networks));
+    rules.push(unserved_jump(desired.service_cidr, local_dns));
     rules.extend(policy::jump(desired, r#"iifname "skp*" "#));
 
     if local_dns.is_some() && !desired.networks.is_empty() {
         // A resolver retries after a timeout, but gives up after a rejection.
-        rules.push(format!("udp dport 53 ip daddr {} jump unheard", cidrs(&desired.networks)));
+        rules.push(format!("udp dport 53 ip daddr {} jump unheard", cidr_set(&desired.networks)));
     }
 
     // Programs on the host must not be reachable at a Service's address.
@@ -363,8 +368,8 @@ fn pass(desired: &Desired) -> Vec<String> {
     let mut rules =
         vec![format!(r#"iifname "skp*" ip daddr @peers udp dport {port} counter name spoofed drop"#)];
 
-    rules.extend(between_networks(&desired.networks));
-    rules.push(to_services(desired.service_cidr, None));
+    rules.extend(isolation_jump(&desired.networks));
+    rules.push(unserved_jump(desired.service_cidr, None));
     rules.extend(
         internal_ranges(desired).map(|cidr| format!("ip saddr {cidr} ip daddr != {cidr} jump confined")),
     );
@@ -376,17 +381,17 @@ fn pass(desired: &Desired) -> Vec<String> {
 fn leave(desired: &Desired, local_dns: Option<Ipv4Addr>) -> Vec<String> {
     // A node can reach its own pods, for probes. Its proxy is subject to policies, like those of other nodes.
     let proxy = policy::jump(desired, &format!("ip ttl {} ", api::ingress::PROXY_TTL));
-    [to_services(desired.service_cidr, local_dns)].into_iter().chain(proxy).collect()
+    [unserved_jump(desired.service_cidr, local_dns)].into_iter().chain(proxy).collect()
 }
 
-fn to_services(cidr: Ipv4Net, local_dns: Option<Ipv4Addr>) -> String {
+fn unserved_jump(cidr: Ipv4Net, local_dns: Option<Ipv4Addr>) -> String {
     match local_dns {
         Some(address) => format!("ip daddr {cidr} ip daddr != {address} jump unserved"),
         None => format!("ip daddr {cidr} jump unserved"),
     }
 }
 
-fn between_networks(networks: &[Network]) -> Option<String> {
+fn isolation_jump(networks: &[Network]) -> Option<String> {
     let arms = networks.iter().map(|network| format!("{} : jump apart_{}", network.cidr, network.id.0));
     (networks.len() > 1).then(|| format!("ip saddr vmap {}", set_literal(arms)))
 }
@@ -399,7 +404,7 @@ fn source(desired: &Desired) -> Vec<String> {
         return rules;
     }
 
-    let cidrs = cidrs(&desired.networks);
+    let cidrs = cidr_set(&desired.networks);
     let own_addresses =
         set_literal(own_address(desired).into_iter().chain([Ipv4Addr::LOCALHOST]).collect::<BTreeSet<_>>());
 

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
-use super::{Element, NAME, RuleId, SLOT_MASK, SLOT_SHIFT, VERSION_PREFIX};
+use super::{Element, RuleId, SLOT_MASK, SLOT_SHIFT, TABLE_NAME, VERSION_PREFIX};
 use crate::desired::{Endpoint, NetworkId, Protocol};
 use crate::net::LinkName;
 use crate::observed::{Frontend, Table};
@@ -30,13 +30,14 @@ pub fn parse(items: &[Value]) -> Option<Table> {
     for item in items {
         let Some((kind, body)) = item.as_object().and_then(|object| object.iter().next()) else { continue };
         let table_field = if kind == "table" { "name" } else { "table" };
-        if text(body, "family") != Some("inet") || text(body, table_field) != Some(NAME) {
+        if string_field(body, "family") != Some("inet") || string_field(body, table_field) != Some(TABLE_NAME)
+        {
             continue;
         }
 
         is_present = true;
         match kind.as_str() {
-            "chain" => read_chain(&mut table, text(body, "name").unwrap_or_default()),
+            "chain" => read_chain(&mut table, string_field(body, "name").unwrap_or_default()),
             "rule" => read_rule(&mut table, body),
             "set" | "map" => read_elements(&mut table, body),
             _ => {}
@@ -46,7 +47,7 @@ pub fn parse(items: &[Value]) -> Option<Table> {
     is_present.then_some(table)
 }
 
-fn text<'a>(body: &'a Value, field: &str) -> Option<&'a str> {
+fn string_field<'a>(body: &'a Value, field: &str) -> Option<&'a str> {
     body.get(field)?.as_str()
 }
 
@@ -59,13 +60,13 @@ fn read_chain(table: &mut Table, name: &str) {
 }
 
 fn read_rule(table: &mut Table, body: &Value) {
-    let chain = text(body, "chain").unwrap_or_default().to_owned();
-    let id = text(body, "comment").unwrap_or(UNREADABLE).to_owned();
+    let chain = string_field(body, "chain").unwrap_or_default().to_owned();
+    let id = string_field(body, "comment").unwrap_or(UNREADABLE).to_owned();
     table.chains.entry(chain).or_default().push(RuleId(id));
 }
 
 fn read_elements(table: &mut Table, body: &Value) {
-    let set = text(body, "name").unwrap_or_default();
+    let set = string_field(body, "name").unwrap_or_default();
     // These sets are filled by packets, not by plans.
     if matches!(set, "clients" | "dns_alive") {
         return;
@@ -88,7 +89,7 @@ fn read_element(set: &str, element: &Value) -> Option<Element> {
         Some([key, value]) => (key, Some(value)),
         _ => (element, None),
     };
-    let parts = concat(key);
+    let parts = concat_parts(key);
 
     Some(match set {
         "peers" => Element::Peer(address(parts.first()?)?),
@@ -113,7 +114,7 @@ fn read_element(set: &str, element: &Value) -> Option<Element> {
     })
 }
 
-fn concat(key: &Value) -> Vec<Value> {
+fn concat_parts(key: &Value) -> Vec<Value> {
     match key.get("concat").and_then(Value::as_array) {
         Some(parts) => parts.clone(),
         None => vec![key.clone()],
@@ -156,6 +157,6 @@ fn slot(value: &Value) -> Option<u16> {
 }
 
 fn endpoint(value: &Value) -> Option<Endpoint> {
-    let parts = concat(value);
+    let parts = concat_parts(value);
     Some(Endpoint { address: address(parts.first()?)?, port: port(parts.get(1)?)? })
 }

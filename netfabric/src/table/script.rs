@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{Chain, Element, NAME, RuleId, VERSION, layout};
+use super::{Chain, Element, RuleId, TABLE_NAME, VERSION, layout};
 use crate::action::Transaction;
 
 /// The commands that carry out `transaction`, separated by semicolons; nft applies all of them or none.
 pub fn render(transaction: &Transaction) -> String {
     let mut commands = Vec::new();
     if transaction.recreate {
-        commands.extend(recreate());
+        commands.extend(recreate_commands());
     }
 
     let (regular_chains, base_chains): (Vec<_>, Vec<_>) =
@@ -19,29 +19,29 @@ pub fn render(transaction: &Transaction) -> String {
     }
 
     // All chains exist before any rule is written, so that rules may jump to any of them.
-    commands.extend(regular_chains.iter().chain(&base_chains).map(|chain| declare(chain)));
-    commands.extend(regular_chains.iter().chain(&base_chains).flat_map(|chain| fill(chain)));
-    commands.extend(elements("delete", &transaction.remove, false));
-    commands.extend(elements("add", &transaction.add, true));
+    commands.extend(regular_chains.iter().chain(&base_chains).map(|chain| declare_chain(chain)));
+    commands.extend(regular_chains.iter().chain(&base_chains).flat_map(|chain| fill_chain(chain)));
+    commands.extend(element_commands("delete", &transaction.remove, false));
+    commands.extend(element_commands("add", &transaction.add, true));
 
     for name in &transaction.delete_chains {
-        commands.push(format!("flush chain inet {NAME} {name}"));
+        commands.push(format!("flush chain inet {TABLE_NAME} {name}"));
     }
 
     for name in &transaction.delete_chains {
-        commands.push(format!("delete chain inet {NAME} {name}"));
+        commands.push(format!("delete chain inet {TABLE_NAME} {name}"));
     }
 
     commands.join("; ")
 }
 
 /// `add` before `delete` makes the deletion succeed even if the table does not exist.
-fn recreate() -> impl Iterator<Item = String> {
+fn recreate_commands() -> impl Iterator<Item = String> {
     let table_commands = [
-        format!("add table inet {NAME}"),
-        format!("delete table inet {NAME}"),
-        format!("add table inet {NAME}"),
-        format!("add chain inet {NAME} {VERSION}"),
+        format!("add table inet {TABLE_NAME}"),
+        format!("delete table inet {TABLE_NAME}"),
+        format!("add table inet {TABLE_NAME}"),
+        format!("add chain inet {TABLE_NAME} {VERSION}"),
     ];
 
     table_commands.into_iter().chain(layout::SETS.iter().copied().map(declare_set))
@@ -49,38 +49,38 @@ fn recreate() -> impl Iterator<Item = String> {
 
 fn declare_set(declaration: &str) -> String {
     let (kind, rest) = declaration.split_once(' ').unwrap_or((declaration, ""));
-    format!("add {kind} inet {NAME} {rest}")
+    format!("add {kind} inet {TABLE_NAME} {rest}")
 }
 
-fn declare(chain: &Chain) -> String {
+fn declare_chain(chain: &Chain) -> String {
     match chain.hook {
-        Some(hook) => format!("add chain inet {NAME} {} {{ {hook} }}", chain.name),
-        None => format!("add chain inet {NAME} {}", chain.name),
+        Some(hook) => format!("add chain inet {TABLE_NAME} {} {{ {hook} }}", chain.name),
+        None => format!("add chain inet {TABLE_NAME} {}", chain.name),
     }
 }
 
-fn fill(chain: &Chain) -> Vec<String> {
-    let flush = format!("flush chain inet {NAME} {}", chain.name);
+fn fill_chain(chain: &Chain) -> Vec<String> {
+    let flush = format!("flush chain inet {TABLE_NAME} {}", chain.name);
     let rule = |text: &String| {
-        format!(r#"add rule inet {NAME} {} {text} comment "{}""#, chain.name, RuleId::of(text).0)
+        format!(r#"add rule inet {TABLE_NAME} {} {text} comment "{}""#, chain.name, RuleId::from_text(text).0)
     };
     std::iter::once(flush).chain(chain.rules.iter().map(rule)).collect()
 }
 
 /// One command per set: nft is far quicker with many elements in one command than with many commands.
-fn elements(verb: &str, elements: &[Element], with_values: bool) -> Vec<String> {
+fn element_commands(verb: &str, elements: &[Element], with_values: bool) -> Vec<String> {
     let mut by_set: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for element in elements {
         let text = match element.value() {
             Some(value) if with_values => format!("{} : {value}", element.key()),
             _ => element.key(),
         };
-        by_set.entry(element.set()).or_default().push(text);
+        by_set.entry(element.set_name()).or_default().push(text);
     }
 
     by_set
         .into_iter()
-        .map(|(set, texts)| format!("{verb} element inet {NAME} {set} {{ {} }}", texts.join(", ")))
+        .map(|(set, texts)| format!("{verb} element inet {TABLE_NAME} {set} {{ {} }}", texts.join(", ")))
         .collect()
 }
 

@@ -9,11 +9,11 @@ use netfabric::dns::{
 };
 use tokio::sync::watch;
 
-use crate::harness::{Netns, OUTSIDE, VIP, World};
+use crate::harness::{Netns, OUTSIDE_ADDRESS, VIP, World};
 use crate::slowdown::stretch;
 
-const LOCAL: &str = "10.43.0.10";
-const FALLBACK: &str = "10.43.0.11";
+const LOCAL_DNS: &str = "10.43.0.10";
+const FALLBACK_DNS: &str = "10.43.0.11";
 
 fn records(count: u8) -> Records {
     let service = |name: String, vip| NamedService {
@@ -42,7 +42,7 @@ fn records(count: u8) -> Records {
 }
 
 /// Starts a server on these addresses in a namespace. Also returns the sender that updates its records.
-fn serve(
+fn start_server(
     netns: &Netns,
     addresses: Vec<SocketAddr>,
     upstream: Vec<SocketAddr>,
@@ -62,17 +62,17 @@ async fn dig(netns: &Netns, arguments: &str) -> String {
 }
 
 fn listen_addresses(world: &World, index: usize) -> Vec<SocketAddr> {
-    vec![format!("{LOCAL}:53").parse().unwrap(), (world.nodes[index].overlay(), 53).into()]
+    vec![format!("{LOCAL_DNS}:53").parse().unwrap(), (world.nodes[index].overlay(), 53).into()]
 }
 
 #[tokio::test]
 async fn pods_find_services_and_pods_by_name() {
     let world = World::running(1, 1).await;
-    let (_server, _sender) = serve(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
+    let (_server, _sender) = start_server(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
 
     let pod = &world.nodes[0].pods[0].netns;
     let dig_short =
-        async |arguments: &str| dig(pod, &format!("@{LOCAL} +short {arguments}")).await.trim().to_owned();
+        async |arguments: &str| dig(pod, &format!("@{LOCAL_DNS} +short {arguments}")).await.trim().to_owned();
     assert_eq!(dig_short("web.default.svc.cluster.local").await, "10.43.1.1");
     assert_eq!(dig_short("+tcp WEB.default.SVC.cluster.local").await, "10.43.1.1");
     assert_eq!(
@@ -93,20 +93,20 @@ async fn pods_find_services_and_pods_by_name() {
 #[tokio::test]
 async fn missing_names_and_missing_types_are_distinguished() {
     let world = World::running(1, 1).await;
-    let (_server, _sender) = serve(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
+    let (_server, _sender) = start_server(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
     let pod = &world.nodes[0].pods[0].netns;
-    let missing_name = dig(pod, &format!("@{LOCAL} nope.default.svc.cluster.local")).await;
+    let missing_name = dig(pod, &format!("@{LOCAL_DNS} nope.default.svc.cluster.local")).await;
     assert!(missing_name.contains("status: NXDOMAIN") && missing_name.contains("SOA"), "{missing_name}");
 
-    let no_v6 = dig(pod, &format!("@{LOCAL} AAAA web.default.svc.cluster.local")).await;
+    let no_v6 = dig(pod, &format!("@{LOCAL_DNS} AAAA web.default.svc.cluster.local")).await;
     assert!(no_v6.contains("status: NOERROR") && no_v6.contains("ANSWER: 0"), "{no_v6}");
     assert!(no_v6.contains("SOA"), "clients may remember it: {no_v6}");
 
-    let ancestor = dig(pod, &format!("@{LOCAL} default.svc.cluster.local")).await;
+    let ancestor = dig(pod, &format!("@{LOCAL_DNS} default.svc.cluster.local")).await;
     assert!(ancestor.contains("status: NOERROR") && ancestor.contains("ANSWER: 0"), "{ancestor}");
 
     let start = Instant::now();
-    let external = dig(pod, &format!("@{LOCAL} example.com")).await;
+    let external = dig(pod, &format!("@{LOCAL_DNS} example.com")).await;
     assert!(external.contains("status: SERVFAIL"), "{external}");
     assert!(start.elapsed() < stretch(Duration::from_secs(1)));
 }
@@ -114,9 +114,9 @@ async fn missing_names_and_missing_types_are_distinguished() {
 #[tokio::test]
 async fn record_changes_take_effect_immediately() {
     let world = World::running(1, 1).await;
-    let (_server, sender) = serve(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
+    let (_server, sender) = start_server(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
     let pod = &world.nodes[0].pods[0].netns;
-    let query = format!("@{LOCAL} +short s7.default.svc.cluster.local");
+    let query = format!("@{LOCAL_DNS} +short s7.default.svc.cluster.local");
     assert_eq!(dig(pod, &query).await, "");
 
     sender.send(records(8)).unwrap();
@@ -128,8 +128,8 @@ async fn other_names_are_forwarded_and_cached() {
     let world = World::running(1, 1).await;
     // A second skein server acts as the upstream and has the names that the node forwards: in-addr.arpa is
     // outside the cluster domain.
-    let outside: SocketAddr = format!("{OUTSIDE}:53").parse().unwrap();
-    let (server, _outside_sender) = serve(&world.outside, vec![outside], Vec::new());
+    let outside: SocketAddr = format!("{OUTSIDE_ADDRESS}:53").parse().unwrap();
+    let (server, _outside_sender) = start_server(&world.outside, vec![outside], Vec::new());
     let dead_upstream: SocketAddr = "192.168.77.254:5353".parse().unwrap();
     let sockets = world.nodes[0].netns.run(|| Sockets::bind(&["10.42.1.0:53".parse().unwrap()]).unwrap());
     let (_sender, receiver) = watch::channel(Records::default());
@@ -165,13 +165,13 @@ async fn other_names_are_forwarded_and_cached() {
 async fn other_nodes_answer_while_the_local_server_is_down() {
     let world = World::running(3, 1).await;
     let mut servers: Vec<_> = (0..3)
-        .map(|index| serve(&world.nodes[index].netns, listen_addresses(&world, index), Vec::new()))
+        .map(|index| start_server(&world.nodes[index].netns, listen_addresses(&world, index), Vec::new()))
         .collect();
     let pod = &world.nodes[0].pods[0].netns;
     let query_to = |server: &str| format!("@{server} +short web.default.svc.cluster.local");
 
     for _ in 0..6 {
-        assert_eq!(dig(pod, &query_to(FALLBACK)).await.trim(), "10.43.1.1");
+        assert_eq!(dig(pod, &query_to(FALLBACK_DNS)).await.trim(), "10.43.1.1");
     }
 
     let connections = world.nodes[0].netns.sh("conntrack -L -p udp 2>/dev/null");
@@ -184,23 +184,23 @@ async fn other_nodes_answer_while_the_local_server_is_down() {
     tokio::task::yield_now().await;
 
     for options in ["+notcp", "+tcp"] {
-        assert_eq!(dig(pod, &format!("{options} {}", query_to(LOCAL))).await.trim(), "10.43.1.1");
+        assert_eq!(dig(pod, &format!("{options} {}", query_to(LOCAL_DNS))).await.trim(), "10.43.1.1");
     }
 
-    assert_eq!(dig(pod, &query_to(FALLBACK)).await.trim(), "10.43.1.1");
+    assert_eq!(dig(pod, &query_to(FALLBACK_DNS)).await.trim(), "10.43.1.1");
 }
 
 #[tokio::test]
 async fn query_is_dropped_without_a_server() {
     let world = World::running(1, 1).await;
-    let error = world.nodes[0].pods[0].netns.udp(&format!("{LOCAL}:53")).unwrap_err();
+    let error = world.nodes[0].pods[0].netns.udp_greeting(&format!("{LOCAL_DNS}:53")).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
 }
 
 #[tokio::test]
 async fn responses_respect_the_clients_size_limit() {
     let world = World::running(1, 1).await;
-    let (_server, _sender) = serve(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
+    let (_server, _sender) = start_server(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
 
     for (options, expected) in [
         ("+ignore +noedns many.default.svc", " tc "),
@@ -209,7 +209,8 @@ async fn responses_respect_the_clients_size_limit() {
         ("SRV many.default.svc", "ANSWER: 50, AUTHORITY: 0, ADDITIONAL: 51"),
         ("+edns=1 +noednsnegotiation web.default.svc", "status: BADVERS"),
     ] {
-        let answer = dig(&world.nodes[0].pods[0].netns, &format!("@{LOCAL} {options}.cluster.local")).await;
+        let answer =
+            dig(&world.nodes[0].pods[0].netns, &format!("@{LOCAL_DNS} {options}.cluster.local")).await;
         assert!(answer.contains(expected), "{options}: {answer}");
     }
 }
@@ -218,7 +219,7 @@ async fn responses_respect_the_clients_size_limit() {
 async fn another_node_answers_for_a_frozen_server() {
     let world = World::running(2, 1).await;
     let node = &world.nodes[0];
-    let (_other, _records) = serve(&world.nodes[1].netns, listen_addresses(&world, 1), Vec::new());
+    let (_other, _records) = start_server(&world.nodes[1].netns, listen_addresses(&world, 1), Vec::new());
 
     // The server runs only while this runtime is driven.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -227,14 +228,14 @@ async fn another_node_answers_for_a_frozen_server() {
     let addresses = listen_addresses(&world, 0);
     let (runtime, _frozen) = node.netns.run(move || {
         let server = runtime.block_on(async {
-            let server = serve(&netns, addresses, Vec::new());
-            while !netns.sh("nft list set inet skein dns_alive").contains(LOCAL) {
+            let server = start_server(&netns, addresses, Vec::new());
+            while !netns.sh("nft list set inet skein dns_alive").contains(LOCAL_DNS) {
                 tokio::task::yield_now().await;
             }
             server
         });
 
-        while netns.sh("nft list set inet skein dns_alive").contains(LOCAL) {
+        while netns.sh("nft list set inet skein dns_alive").contains(LOCAL_DNS) {
             std::thread::sleep(Duration::from_millis(100));
         }
 
@@ -244,7 +245,7 @@ async fn another_node_answers_for_a_frozen_server() {
     for client in [&node.pods[0].netns, &node.netns] {
         for options in ["+notcp", "+tcp"] {
             let answer =
-                dig(client, &format!("{options} @{LOCAL} +short web.default.svc.cluster.local")).await;
+                dig(client, &format!("{options} @{LOCAL_DNS} +short web.default.svc.cluster.local")).await;
             assert_eq!(answer.trim(), "10.43.1.1");
         }
     }
@@ -257,18 +258,18 @@ async fn one_pod_cannot_take_all_tcp_connections() {
     use tokio::io::AsyncReadExt;
 
     let world = World::running(1, 2).await;
-    let (_server, _sender) = serve(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
+    let (_server, _sender) = start_server(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
     let [greedy_pod, other_pod] = [0, 1].map(|index| &world.nodes[0].pods[index].netns);
     // One more than the limit for a client.
     let mut streams: Vec<_> =
-        greedy_pod.run(|| (0..257).map(|_| std::net::TcpStream::connect((LOCAL, 53)).unwrap()).collect());
+        greedy_pod.run(|| (0..257).map(|_| std::net::TcpStream::connect((LOCAL_DNS, 53)).unwrap()).collect());
     let surplus = streams.pop().unwrap();
     surplus.set_nonblocking(true).unwrap();
 
     let mut surplus = tokio::net::TcpStream::from_std(surplus).unwrap();
     assert!(tokio::time::timeout(Duration::from_secs(5), surplus.read_u8()).await.unwrap().is_err());
 
-    let query = format!("@{LOCAL} +short web.default.svc.cluster.local");
+    let query = format!("@{LOCAL_DNS} +short web.default.svc.cluster.local");
     assert_eq!(dig(other_pod, &format!("+tcp {query}")).await.trim(), "10.43.1.1");
     assert_eq!(dig(greedy_pod, &query).await.trim(), "10.43.1.1");
 }

@@ -2,11 +2,11 @@
 
 use netfabric::{Condition, Fabric, FabricConfig};
 
-use crate::harness::{Netns, OUTSIDE, VIP, World};
+use crate::harness::{Netns, OUTSIDE_ADDRESS, VIP, World};
 use crate::recovery::pass_after_drift;
 
-const UNPUBLISHED: &str = "172.17.0.2:81";
-const PUBLISHED: &str = "192.168.77.1:8000";
+const UNPUBLISHED_PORT: &str = "172.17.0.2:81";
+const PUBLISHED_PORT: &str = "192.168.77.1:8000";
 
 /// Sets up the default network as the daemon does. Returns a container with ports 80, which is published, and 81.
 fn start_docker(node: &Netns, iptables: &str) -> Netns {
@@ -62,40 +62,40 @@ fn bare_nodes() -> World {
     for node in &mut world.nodes {
         // A new namespace inherits this setting from the machine.
         node.netns.sh("echo 0 >/proc/sys/net/ipv4/ip_forward");
-        node.serving_pod();
+        node.add_serving_pod();
     }
-    world.web(&[world.nodes[0].pods[0].address, world.nodes[1].pods[0].address]);
+    world.set_web_endpoints(&[world.nodes[0].pods[0].address, world.nodes[1].pods[0].address]);
     world
 }
 
 async fn start_skein(world: &mut World) {
     for node in &mut world.nodes {
-        node.open().await;
+        node.open_fabric().await;
     }
-    assert_eq!(world.settle().await[0].conditions, []);
+    assert_eq!(world.reconcile_all().await[0].conditions, []);
 }
 
 fn pods_connect(world: &World) -> bool {
-    world.nodes[0].pods[0].netns.udp(&format!("{}:8080", world.nodes[1].pods[0].address)).is_ok()
+    world.nodes[0].pods[0].netns.udp_greeting(&format!("{}:8080", world.nodes[1].pods[0].address)).is_ok()
 }
 
-fn assert_both_work(world: &World, container: &Netns) {
+fn assert_pods_and_docker_work(world: &World, container: &Netns) {
     let pod = &world.nodes[0].pods[0].netns;
-    let outside = format!("{OUTSIDE}:80");
+    let outside = format!("{OUTSIDE_ADDRESS}:80");
 
     assert!(pods_connect(world));
-    pod.tcp(&format!("{VIP}:80")).expect("pod to Service");
-    pod.tcp(&outside).expect("pod to outside");
-    pod.tcp(PUBLISHED).expect("pod to Docker's published port");
-    world.outside.tcp("192.168.77.1:30080").expect("NodePort");
+    pod.tcp_greeting(&format!("{VIP}:80")).expect("pod to Service");
+    pod.tcp_greeting(&outside).expect("pod to outside");
+    pod.tcp_greeting(PUBLISHED_PORT).expect("pod to Docker's published port");
+    world.outside.tcp_greeting("192.168.77.1:30080").expect("NodePort");
 
-    container.tcp(&outside).expect("container to outside");
-    container.tcp("192.168.77.1:30080").expect("container to NodePort");
-    world.outside.tcp(PUBLISHED).expect("Docker's published port");
+    container.tcp_greeting(&outside).expect("container to outside");
+    container.tcp_greeting("192.168.77.1:30080").expect("container to NodePort");
+    world.outside.tcp_greeting(PUBLISHED_PORT).expect("Docker's published port");
 
-    world.nodes[0].netns.udp(UNPUBLISHED).expect("node to the unpublished port");
-    pod.udp(UNPUBLISHED).expect_err("pod to the unpublished port");
-    world.outside.udp(UNPUBLISHED).expect_err("outside to the unpublished port");
+    world.nodes[0].netns.udp_greeting(UNPUBLISHED_PORT).expect("node to the unpublished port");
+    pod.udp_greeting(UNPUBLISHED_PORT).expect_err("pod to the unpublished port");
+    world.outside.udp_greeting(UNPUBLISHED_PORT).expect_err("outside to the unpublished port");
 }
 
 async fn docker_starts_first(iptables: &str) {
@@ -105,14 +105,14 @@ async fn docker_starts_first(iptables: &str) {
     let rules_before = netns.sh(&format!("{iptables} -S"));
 
     start_skein(&mut world).await;
-    assert_both_work(&world, &container);
+    assert_pods_and_docker_work(&world, &container);
     assert!(world.full_pass(0).await.is_quiet());
 
     // Such traffic enters and leaves through the node's own interface.
     world.nodes[1].netns.serve("host network", 8080);
-    world.web(&[world.nodes[1].underlay()]);
-    world.settle().await;
-    world.outside.tcp("192.168.77.1:30080").expect("NodePort to an endpoint outside the overlay");
+    world.set_web_endpoints(&[world.nodes[1].underlay()]);
+    world.reconcile_all().await;
+    world.outside.tcp_greeting("192.168.77.1:30080").expect("NodePort to an endpoint outside the overlay");
 
     world.nodes[0].fabric = None;
     Fabric::reset(FabricConfig { netns: Some(netns.path()) }).await.unwrap();
@@ -140,16 +140,16 @@ async fn dockers_networks_stay_closed_if_skein_starts_first() {
 
     let container = start_docker(&netns, "iptables-nft");
     pass_after_drift(&mut world, "Docker's start").await;
-    assert_both_work(&world, &container);
+    assert_pods_and_docker_work(&world, &container);
 
     let _second = add_network(&netns, "iptables-nft", "shop", "172.18.0");
     pass_after_drift(&mut world, "a new network").await;
-    netns.udp("172.18.0.2:81").expect("node to the new network");
-    world.nodes[0].pods[0].netns.udp("172.18.0.2:81").expect_err("pod to the new network");
+    netns.udp_greeting("172.18.0.2:81").expect("node to the new network");
+    world.nodes[0].pods[0].netns.udp_greeting("172.18.0.2:81").expect_err("pod to the new network");
 
     netns.sh("iptables-nft -A FORWARD -i u0 -o docker0 -j ACCEPT");
     pass_after_drift(&mut world, "an appended rule").await;
-    world.outside.udp(UNPUBLISHED).expect("the administrator's rule applies");
+    world.outside.udp_greeting(UNPUBLISHED_PORT).expect("the administrator's rule applies");
 }
 
 #[tokio::test]
@@ -179,7 +179,7 @@ async fn chain_is_repaired_and_yields_to_a_firewall() {
             panic!("{add}: {report:?}")
         };
         assert!(text.contains("ip filter FORWARD"), "{text}");
-        world.nodes[0].pods[0].netns.udp(&format!("{OUTSIDE}:80")).expect_err(add);
+        world.nodes[0].pods[0].netns.udp_greeting(&format!("{OUTSIDE_ADDRESS}:80")).expect_err(add);
 
         netns.sh(&format!("iptables-nft {remove}"));
         assert_eq!(world.full_pass(0).await.conditions, [], "{remove}");

@@ -25,7 +25,7 @@ const KEYS: [[&str; 2]; 2] = [
 ];
 
 /// Applies a phase to one of two nodes, and checks that the kernel then matches it.
-async fn apply(
+async fn apply_phase(
     world: &mut World,
     index: usize,
     (slots, sends_through, refuses_clear_text): (&[Slot], Option<Slot>, bool),
@@ -121,7 +121,7 @@ async fn connection_survives_every_encryption_phase() {
     for (phase, probe_path) in phases {
         world.nodes[1].netns.sh("nft reset counter netdev wire clear");
         for index in 0..2 {
-            apply(&mut world, index, phase).await;
+            apply_phase(&mut world, index, phase).await;
             stream.write_all(&[7; 50_000]).unwrap();
             stream
                 .read_exact(&mut [0; 50_000])
@@ -138,7 +138,7 @@ async fn connection_survives_every_encryption_phase() {
         if let Some(slot) = phase.1 {
             let spoofed_counter = || world.nodes[0].netns.sh("nft list counter inet skein spoofed");
             let count_before = spoofed_counter();
-            assert!(client.netns.udp(&format!("{}:4789", slot.address(2))).is_err());
+            assert!(client.netns.udp_greeting(&format!("{}:4789", slot.address(2))).is_err());
             assert_ne!(spoofed_counter(), count_before);
         }
 

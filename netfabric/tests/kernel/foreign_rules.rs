@@ -20,12 +20,12 @@ fn reject_all_but_ssh(netns: &Netns, iptables: &str) {
     netns.sh(&rules.map(|rule| format!("{iptables} -A {rule}")).join("; "));
 }
 
-fn command(advice: &str) -> &str {
+fn suggested_command(advice: &str) -> &str {
     advice.split_once(" with: ").unwrap().1
 }
 
 fn pods_connect(world: &World) -> bool {
-    world.nodes[1].pods[0].netns.tcp(&format!("{}:8080", world.nodes[0].pods[0].address)).is_ok()
+    world.nodes[1].pods[0].netns.tcp_greeting(&format!("{}:8080", world.nodes[0].pods[0].address)).is_ok()
 }
 
 #[tokio::test]
@@ -38,7 +38,7 @@ async fn iptables_nft_rejects_are_reported_with_a_fix() {
     let [Condition::NetworkBlocked(text)] = report.conditions.as_slice() else { panic!("{report:?}") };
 
     assert!(text.contains("ip filter INPUT and chain ip filter FORWARD drop"), "{text}");
-    netns.sh(command(text));
+    netns.sh(suggested_command(text));
     assert!(pods_connect(&world), "{text}");
     assert_eq!(world.full_pass(0).await.conditions, []);
     assert!(netns.sh("iptables-nft-save").contains("-A FORWARD -i skp+ -j ACCEPT"), "the fix can be saved");
@@ -52,7 +52,7 @@ async fn iptables_legacy_rejects_are_reported_with_a_fix() {
     assert_eq!(find_advice(), None);
 
     reject_all_but_ssh(netns, "iptables-legacy");
-    netns.sh(command(&find_advice().unwrap()));
+    netns.sh(suggested_command(&find_advice().unwrap()));
     assert!(pods_connect(&world));
     assert_eq!(find_advice(), None);
 }
@@ -66,7 +66,7 @@ async fn conditional_reject_is_only_suspected() {
     assert!(!pods_connect(&world));
     assert_eq!(netns.run(|| netfabric::suspected_firewall(Hook::Input)), None);
 
-    netns.sh(command(&netns.run(|| netfabric::suspected_firewall(Hook::Forward)).unwrap()));
+    netns.sh(suggested_command(&netns.run(|| netfabric::suspected_firewall(Hook::Forward)).unwrap()));
     assert!(pods_connect(&world));
 }
 
@@ -118,11 +118,11 @@ async fn set_of_a_newer_nft_does_not_stop_rule_changes() {
     let mut world = World::running(1, 1).await;
     let netns = world.nodes[0].netns.clone();
     add_set_of_newer_nft(&netns);
-    let is_served = |world: &World| world.nodes[0].pods[0].netns.tcp(&format!("{VIP}:80")).is_ok();
+    let is_served = |world: &World| world.nodes[0].pods[0].netns.tcp_greeting(&format!("{VIP}:80")).is_ok();
 
-    let pod = world.nodes[0].serving_pod();
-    world.web(&[pod.address]);
-    world.settle().await;
+    let pod = world.nodes[0].add_serving_pod();
+    world.set_web_endpoints(&[pod.address]);
+    world.reconcile_all().await;
     assert!(is_served(&world));
     assert!(world.full_pass(0).await.is_quiet());
 
@@ -137,8 +137,8 @@ async fn set_of_a_newer_nft_does_not_stop_rule_changes() {
     Fabric::reset(FabricConfig { netns: Some(netns.path()) }).await.unwrap();
     assert!(!netns.sh("nft list chains").contains("skein"));
 
-    world.nodes[0].open().await;
-    world.settle().await;
+    world.nodes[0].open_fabric().await;
+    world.reconcile_all().await;
     assert!(is_served(&world), "the table is created next to the set");
 
     netns.sh("nft 'add table inet filter; add chain inet filter forward { type filter hook forward priority 0; policy drop; }'");

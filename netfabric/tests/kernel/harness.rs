@@ -66,12 +66,12 @@ impl Netns {
     }
 
     /// Connects and reads the server's greeting.
-    pub fn tcp(&self, to: &str) -> io::Result<String> {
+    pub fn tcp_greeting(&self, to: &str) -> io::Result<String> {
         let to: SocketAddr = to.parse().unwrap();
         self.run(move || tcp(to, stretch(Duration::from_secs(2))))
     }
 
-    pub fn udp(&self, to: &str) -> io::Result<String> {
+    pub fn udp_greeting(&self, to: &str) -> io::Result<String> {
         let to: SocketAddr = to.parse().unwrap();
         self.run(move || {
             let socket = UdpSocket::bind("0.0.0.0:0")?;
@@ -81,7 +81,7 @@ impl Netns {
         })
     }
 
-    pub fn pings(&self, to: Ipv4Addr, payload: usize) -> bool {
+    pub fn can_ping(&self, to: Ipv4Addr, payload: usize) -> bool {
         self.try_sh(&format!("ping -n -c1 -W1 -M do -s {payload} {to}")).status.success()
     }
 
@@ -171,7 +171,7 @@ impl Node {
     }
 
     /// A new pod; it is attached at the next pass.
-    pub fn pod(&mut self) -> Pod {
+    pub fn add_pod(&mut self) -> Pod {
         let last_octet = self.pods.len() as u8 + 10;
         let pod = Pod {
             uid: format!("{}-{last_octet}", self.name),
@@ -185,13 +185,13 @@ impl Node {
     }
 
     /// Like `pod`, with a server on port 8080 that responds with the pod's UID.
-    pub fn serving_pod(&mut self) -> Pod {
-        let pod = self.pod();
+    pub fn add_serving_pod(&mut self) -> Pod {
+        let pod = self.add_pod();
         pod.netns.serve(&pod.uid, 8080);
         pod
     }
 
-    pub async fn open(&mut self) {
+    pub async fn open_fabric(&mut self) {
         let config = FabricConfig { netns: Some(self.netns.path()) };
         self.fabric = Some(Fabric::open(config).await.unwrap());
     }
@@ -203,10 +203,10 @@ pub struct World {
     pub outside: Netns,
     pub nodes: Vec<Node>,
     pub services: Vec<Service>,
-    pub dead: Vec<u8>,
+    pub dead_nodes: Vec<u8>,
 }
 
-pub const OUTSIDE: &str = "203.0.113.9";
+pub const OUTSIDE_ADDRESS: &str = "203.0.113.9";
 pub const VIP: Ipv4Addr = Ipv4Addr::new(10, 43, 1, 1);
 
 impl World {
@@ -216,18 +216,18 @@ impl World {
         bridge.sh("ip link add br0 type bridge; ip link set br0 up");
 
         let outside = Netns::new();
-        plug(&bridge, &outside, 254);
-        outside.sh(&format!("ip addr add {OUTSIDE}/32 dev lo"));
+        connect_to_bridge(&bridge, &outside, 254);
+        outside.sh(&format!("ip addr add {OUTSIDE_ADDRESS}/32 dev lo"));
 
         let nodes = (1..=count).map(|number| {
             let netns = Netns::new();
-            plug(&bridge, &netns, number);
+            connect_to_bridge(&bridge, &netns, number);
             netns.sh("ip route add default via 192.168.77.254");
             Node { name: format!("n{number}"), number, netns, pods: Vec::new(), fabric: None }
         });
 
         let nodes = nodes.collect();
-        Self { bridge, outside, nodes, services: Vec::new(), dead: Vec::new() }
+        Self { bridge, outside, nodes, services: Vec::new(), dead_nodes: Vec::new() }
     }
 
     /// With a fabric on every node, and `pods` serving pods on each.
@@ -235,17 +235,17 @@ impl World {
         let mut world = Self::bare(count);
         for node in &mut world.nodes {
             for _ in 0..pods {
-                node.serving_pod();
+                node.add_serving_pod();
             }
-            node.open().await;
+            node.open_fabric().await;
         }
 
-        world.settle().await;
+        world.reconcile_all().await;
         world
     }
 
     /// One pass on every node; none may fail.
-    pub async fn settle(&mut self) -> Vec<Report> {
+    pub async fn reconcile_all(&mut self) -> Vec<Report> {
         let mut reports = Vec::new();
         for index in 0..self.nodes.len() {
             let report = self.pass(index).await;
@@ -268,7 +268,8 @@ impl World {
 
     pub fn desired(&self, index: usize) -> Desired {
         let node = &self.nodes[index];
-        let is_live_peer = |other: &&Node| other.number != node.number && !self.dead.contains(&other.number);
+        let is_live_peer =
+            |other: &&Node| other.number != node.number && !self.dead_nodes.contains(&other.number);
         Desired {
             node: LocalNode { name: node.name.as_str().into(), underlay: node.underlay().into() },
             networks: vec![Network {
@@ -292,7 +293,7 @@ impl World {
             filters: Vec::new(),
             allowed_sources: Vec::new(),
             dead_blocks: self
-                .dead
+                .dead_nodes
                 .iter()
                 .map(|n| Ipv4Net::new([10, 42, *n, 0].into(), 24).unwrap())
                 .collect(),
@@ -301,7 +302,7 @@ impl World {
     }
 
     /// Sets the endpoints of the Service `web` at `VIP`, with port 80 over TCP and UDP and NodePort 30080.
-    pub fn web(&mut self, endpoints: &[Ipv4Addr]) {
+    pub fn set_web_endpoints(&mut self, endpoints: &[Ipv4Addr]) {
         self.services.retain(|service| service.vip != VIP);
         let endpoints: Vec<Endpoint> =
             endpoints.iter().map(|address| Endpoint { address: *address, port: 8080 }).collect();
@@ -344,7 +345,7 @@ fn local_pod(pod: &Pod) -> LocalPod {
 }
 
 /// Connects a namespace to the bridge as 192.168.77.`number`.
-pub fn plug(bridge: &Netns, to: &Netns, number: u8) {
+pub fn connect_to_bridge(bridge: &Netns, to: &Netns, number: u8) {
     bridge.sh(&format!("ip link add p{number} type veth peer name u0; ip link set p{number} master br0 up"));
     bridge.sh(&format!("ip link set u0 netns {}", to.path().display()));
     to.sh(&format!("ip addr add 192.168.77.{number}/24 dev u0; ip link set u0 up"));

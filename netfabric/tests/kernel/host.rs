@@ -11,7 +11,7 @@ use netfabric::{ChecksumOffload, Desired, HostPort, Protocol, Report};
 use crate::harness::{Netns, VIP, World};
 use crate::slowdown::stretch;
 
-async fn pass(world: &mut World, index: usize, change: impl FnOnce(&mut Desired)) -> Report {
+async fn full_pass_with(world: &mut World, index: usize, change: impl FnOnce(&mut Desired)) -> Report {
     let mut desired = world.desired(index);
     change(&mut desired);
     let report = world.nodes[index].fabric.as_mut().unwrap().reconcile_full(Arc::new(desired)).await;
@@ -23,14 +23,14 @@ async fn pass(world: &mut World, index: usize, change: impl FnOnce(&mut Desired)
 async fn foreign_packet_marks_survive() {
     let mut world = World::running(1, 3).await;
     let endpoints: Vec<Ipv4Addr> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
-    world.web(&endpoints);
+    world.set_web_endpoints(&endpoints);
 
     // A chain of an earlier release, which an upgrade must remove.
     world.nodes[0]
         .netns
         .sh("nft 'add chain inet skein settle { type filter hook prerouting priority -99; }; \
          add rule inet skein settle meta mark set meta mark & 0xf000ffff'");
-    pass(&mut world, 0, |_| {}).await;
+    full_pass_with(&mut world, 0, |_| {}).await;
 
     let node = &world.nodes[0];
     // All bits are set before skein's chains, and a packet that has lost one is dropped after them.
@@ -42,15 +42,16 @@ async fn foreign_packet_marks_survive() {
 
     node.netns.serve("host", 7000);
     world.outside.serve("outside", 7000);
-    assert!(world.outside.tcp("192.168.77.1:7000").unwrap().starts_with("host "));
-    assert!(node.netns.udp("192.168.77.254:7000").unwrap().starts_with("outside "));
+    assert!(world.outside.tcp_greeting("192.168.77.1:7000").unwrap().starts_with("host "));
+    assert!(node.netns.udp_greeting("192.168.77.254:7000").unwrap().starts_with("outside "));
 
     let vip = format!("{VIP}:80");
     for (client, to) in
         [(&node.netns, &*vip), (&node.pods[0].netns, &vip), (&world.outside, "192.168.77.1:30080")]
     {
         // A greeting begins with the pod's UID, which has five characters.
-        let mut backends: Vec<String> = (0..60).map(|_| client.tcp(to).unwrap()[..5].to_owned()).collect();
+        let mut backends: Vec<String> =
+            (0..60).map(|_| client.tcp_greeting(to).unwrap()[..5].to_owned()).collect();
         backends.sort();
         backends.dedup();
         assert_eq!(backends, ["n1-10", "n1-11", "n1-12"], "{to}");
@@ -65,20 +66,23 @@ async fn published_ports_follow_the_hosts_addresses_in_the_ranges() {
 
     let set_ranges =
         |desired: &mut Desired| desired.node_port_ranges = vec!["192.168.77.64/26".parse().unwrap()];
-    pass(&mut world, 0, set_ranges).await;
+    full_pass_with(&mut world, 0, set_ranges).await;
     world.nodes[0].netns.sh("ip addr add 192.168.77.70/24 dev u0; ip addr add 192.168.77.200/24 dev u0");
 
     let drift = world.nodes[0].fabric.as_ref().unwrap().wait_for_drift();
     tokio::time::timeout(stretch(Duration::from_secs(10)), drift).await.unwrap();
 
-    let report = pass(&mut world, 0, set_ranges).await;
+    let report = full_pass_with(&mut world, 0, set_ranges).await;
     assert_eq!(
         Vec::from_iter(report.node_port_addresses),
         [1, 70].map(|last| Ipv4Addr::new(192, 168, 77, last))
     );
-    assert_eq!(world.outside.tcp("192.168.77.70:8081").unwrap(), "n1-10 192.168.77.254");
-    assert_eq!(world.outside.tcp("192.168.77.200:8081").unwrap_err().kind(), ErrorKind::ConnectionRefused);
-    assert!(pass(&mut world, 0, set_ranges).await.is_quiet());
+    assert_eq!(world.outside.tcp_greeting("192.168.77.70:8081").unwrap(), "n1-10 192.168.77.254");
+    assert_eq!(
+        world.outside.tcp_greeting("192.168.77.200:8081").unwrap_err().kind(),
+        ErrorKind::ConnectionRefused
+    );
+    assert!(full_pass_with(&mut world, 0, set_ranges).await.is_quiet());
 }
 
 #[tokio::test]
@@ -92,18 +96,22 @@ async fn overlay_works_without_offload_on_another_port() {
     };
 
     for index in 0..2 {
-        pass(&mut world, index, with_offload(ChecksumOffload::Off)).await;
+        full_pass_with(&mut world, index, with_offload(ChecksumOffload::Off)).await;
     }
 
     assert!(world.nodes[0].netns.sh("ip -d link show skx0").contains("dstport 8472"));
     let to = format!("{}:8080", world.nodes[1].pods[0].address);
-    assert!(world.nodes[0].pods[0].netns.tcp(&to).unwrap().starts_with("n2-10 "));
+    assert!(world.nodes[0].pods[0].netns.tcp_greeting(&to).unwrap().starts_with("n2-10 "));
 
     // Each pass reads the setting back from the kernel.
     use ChecksumOffload::{Auto, Off, On};
 
     for (offload, changes) in [(Off, 0), (Auto, 0), (On, 1), (On, 0), (Auto, 0), (Off, 1)] {
-        assert_eq!(pass(&mut world, 0, with_offload(offload)).await.changes, changes, "{offload:?}");
+        assert_eq!(
+            full_pass_with(&mut world, 0, with_offload(offload)).await.changes,
+            changes,
+            "{offload:?}"
+        );
     }
 }
 

@@ -2,13 +2,13 @@
 
 use netfabric::{Ipv4Net, LocalPod, Network, NetworkId};
 
-use crate::harness::{Netns, World, plug};
+use crate::harness::{Netns, World, connect_to_bridge};
 
 #[tokio::test]
 async fn vxlan_from_an_unknown_host_is_dropped() {
     let world = World::running(2, 1).await;
     let outsider = Netns::new();
-    plug(&world.bridge, &outsider, 66);
+    connect_to_bridge(&world.bridge, &outsider, 66);
 
     let victim = &world.nodes[0];
     let mac = victim.netns.sh("cat /sys/class/net/skx0/address 2>/dev/null || ip -o link show skx0 | grep -o 'ether [^ ]*' | cut -c7-");
@@ -56,7 +56,7 @@ async fn pod_cannot_spoof_its_source() {
 
     let count_before = world.nodes[0].netns.sh("nft list counter inet skein spoofed");
     assert!(!count_before.contains("packets 0"), "{count_before}");
-    assert!(spoofer.netns.pings(remote_address, 56), "its own address works");
+    assert!(spoofer.netns.can_ping(remote_address, 56), "its own address works");
 
     // After masquerading, the pod's VXLAN packets would appear to come from a node.
     let peer = world.nodes[1].underlay();
@@ -96,12 +96,12 @@ async fn networks_do_not_reach_each_other() {
 
     let fabric = world.nodes[0].fabric.as_mut().unwrap();
     assert_eq!(fabric.reconcile(desired.clone().into()).await.failures, []);
-    assert!(other_pods[0].pings([10, 50, 1, 11].into(), 56), "inside of the network");
+    assert!(other_pods[0].can_ping([10, 50, 1, 11].into(), 56), "inside of the network");
 
     let pod = &world.nodes[0].pods[0];
-    assert!(!other_pods[0].pings(pod.address, 56));
-    assert!(!pod.netns.pings([10, 50, 1, 10].into(), 56));
-    assert!(!pod.netns.pings(block.address(), 56), "nor the node's address in the other network");
+    assert!(!other_pods[0].can_ping(pod.address, 56));
+    assert!(!pod.netns.can_ping([10, 50, 1, 10].into(), 56));
+    assert!(!pod.netns.can_ping(block.address(), 56), "nor the node's address in the other network");
 
     let crossed_counter = world.nodes[0].netns.sh("nft list counter inet skein crossed");
     assert!(crossed_counter.contains("packets 3"), "{crossed_counter}");
@@ -114,10 +114,10 @@ async fn networks_do_not_reach_each_other() {
 async fn lan_host_reaches_only_published_ports() {
     let mut world = World::running(2, 1).await;
     let pod = world.nodes[1].pods[0].address;
-    world.web(&[pod]);
-    world.settle().await;
+    world.set_web_endpoints(&[pod]);
+    world.reconcile_all().await;
     world.outside.serve("outside", 9000);
-    assert!(world.nodes[1].pods[0].netns.tcp("192.168.77.254:9000").is_ok());
+    assert!(world.nodes[1].pods[0].netns.tcp_greeting("192.168.77.254:9000").is_ok());
 
     for index in 0..2 {
         let node = world.nodes[index].underlay();
@@ -132,10 +132,14 @@ async fn lan_host_reaches_only_published_ports() {
             assert_eq!(fabric.reconcile(desired.into()).await.failures, []);
 
             for to in [format!("{pod}:8080"), format!("{}:80", crate::harness::VIP)] {
-                assert_eq!(world.outside.udp(&to).is_ok(), is_open, "{to} via {node} with {allowed:?}");
+                assert_eq!(
+                    world.outside.udp_greeting(&to).is_ok(),
+                    is_open,
+                    "{to} via {node} with {allowed:?}"
+                );
             }
 
-            assert!(world.outside.tcp(&format!("{node}:30080")).is_ok());
+            assert!(world.outside.tcp_greeting(&format!("{node}:30080")).is_ok());
         }
     }
 }

@@ -1,17 +1,17 @@
 //! Tests of connectivity from pods to other pods, the node and external hosts.
 
-use crate::harness::{OUTSIDE, World};
+use crate::harness::{OUTSIDE_ADDRESS, World};
 
 #[tokio::test]
 async fn pods_reach_each_other_on_one_node_and_across() {
     let world = World::running(2, 2).await;
     let [a, b] = [&world.nodes[0], &world.nodes[1]];
     for (from, to) in [(&a.pods[0], &a.pods[1]), (&a.pods[0], &b.pods[0]), (&b.pods[1], &a.pods[1])] {
-        assert!(from.netns.pings(to.address, 56), "{} to {}", from.uid, to.uid);
+        assert!(from.netns.can_ping(to.address, 56), "{} to {}", from.uid, to.uid);
         // The IP and ICMP headers take 28 bytes of the overlay's MTU.
-        assert!(from.netns.pings(to.address, 1450 - 28), "{} to {} at the MTU", from.uid, to.uid);
-        assert!(!from.netns.pings(to.address, 1450 - 27), "one byte more cannot be sent unfragmented");
-        let greeting = from.netns.tcp(&format!("{}:8080", to.address)).unwrap();
+        assert!(from.netns.can_ping(to.address, 1450 - 28), "{} to {} at the MTU", from.uid, to.uid);
+        assert!(!from.netns.can_ping(to.address, 1450 - 27), "one byte more cannot be sent unfragmented");
+        let greeting = from.netns.tcp_greeting(&format!("{}:8080", to.address)).unwrap();
         assert_eq!(greeting, format!("{} {}", to.uid, from.address), "the source is the pod's own");
     }
 }
@@ -21,7 +21,7 @@ async fn attach_cost_is_independent_of_the_pod_count() {
     let mut changes = Vec::new();
     for pod_count in [1, 30] {
         let mut world = World::running(1, pod_count).await;
-        world.nodes[0].pod();
+        world.nodes[0].add_pod();
         let report = world.pass(0).await;
         assert!(report.failures.is_empty());
         changes.push(report.changes);
@@ -35,6 +35,6 @@ async fn outbound_traffic_is_masqueraded() {
     let world = World::running(1, 1).await;
     world.outside.serve("outside", 9000);
     let node = &world.nodes[0];
-    let greeting = node.pods[0].netns.tcp(&format!("{OUTSIDE}:9000")).unwrap();
+    let greeting = node.pods[0].netns.tcp_greeting(&format!("{OUTSIDE_ADDRESS}:9000")).unwrap();
     assert_eq!(greeting, format!("outside {}", node.underlay()));
 }

@@ -14,17 +14,17 @@ use crate::slowdown::stretch;
 
 const VXLAN_PORT: u16 = 4789;
 const PORT: u16 = 9000;
-const IPV4: &[u8] = &[8, 0];
+const ETHERTYPE_IPV4: &[u8] = &[8, 0];
 const MORE_FRAGMENTS: u16 = 0x2000;
 const BROADCAST: Mac = Mac([0xff; 6]);
 
-fn udp(from: u16, to: u16, payload: &[u8]) -> Vec<u8> {
+fn udp_segment(from: u16, to: u16, payload: &[u8]) -> Vec<u8> {
     let header = [from, to, 8 + payload.len() as u16, 0].map(u16::to_be_bytes);
     [header.as_flattened(), payload].concat()
 }
 
 /// A UDP packet with the highest TTL, as the Ingress proxy sends them.
-fn ip(from: Ipv4Addr, to: Ipv4Addr, fragment: u16, options: &[u8], payload: &[u8]) -> Vec<u8> {
+fn ip_packet(from: Ipv4Addr, to: Ipv4Addr, fragment: u16, options: &[u8], payload: &[u8]) -> Vec<u8> {
     let length = 20 + options.len() as u16;
     // Version and header length, total length, ID, fragment offset, TTL and protocol, and space for the
     // checksum.
@@ -38,7 +38,7 @@ fn ip(from: Ipv4Addr, to: Ipv4Addr, fragment: u16, options: &[u8], payload: &[u8
 }
 
 fn datagram(from: Ipv4Addr, to: Ipv4Addr, text: &str) -> Vec<u8> {
-    ip(from, to, 0, &[], &udp(PORT, PORT, text.as_bytes()))
+    ip_packet(from, to, 0, &[], &udp_segment(PORT, PORT, text.as_bytes()))
 }
 
 /// `kind` is the EtherType, after any VLAN tags.
@@ -53,7 +53,7 @@ fn send_frame(pod: &Pod, to: Mac, from: Mac, kind: &[u8], payload: &[u8]) {
 }
 
 fn send(pod: &Pod, packet: &[u8]) {
-    send_frame(pod, Mac::GATEWAY, Mac::of_pod(pod.address), IPV4, packet);
+    send_frame(pod, Mac::GATEWAY, Mac::of_pod(pod.address), ETHERTYPE_IPV4, packet);
 }
 
 /// Sends one datagram by each method, with the method's name as its payload.
@@ -66,10 +66,10 @@ fn send_by_all_methods(pod: &Pod, from: Ipv4Addr, to: Ipv4Addr) {
 
     let own_mac = Mac::of_pod(pod.address);
     for (method, to_mac, from_mac, kind) in [
-        ("frame", Mac::GATEWAY, own_mac, IPV4),
-        ("forged MAC", Mac::GATEWAY, Mac::of_pod(to), IPV4),
-        ("direct MAC", Mac::of_pod(to), own_mac, IPV4),
-        ("broadcast", BROADCAST, own_mac, IPV4),
+        ("frame", Mac::GATEWAY, own_mac, ETHERTYPE_IPV4),
+        ("forged MAC", Mac::GATEWAY, Mac::of_pod(to), ETHERTYPE_IPV4),
+        ("direct MAC", Mac::of_pod(to), own_mac, ETHERTYPE_IPV4),
+        ("broadcast", BROADCAST, own_mac, ETHERTYPE_IPV4),
         ("VLAN 0", Mac::GATEWAY, own_mac, &[0x81, 0, 0, 0, 8, 0]),
         ("VLAN 5", Mac::GATEWAY, own_mac, &[0x81, 0, 0, 5, 8, 0]),
         ("two tags", Mac::GATEWAY, own_mac, &[0x88, 0xa8, 0, 0, 0x81, 0, 0, 0, 8, 0]),
@@ -85,7 +85,7 @@ fn bind(netns: &Netns, port: u16) -> UdpSocket {
 }
 
 /// The datagrams that `socket` receives before an end marker, which `witness` sends to it at `address`.
-fn received(socket: &UdpSocket, witness: &Netns, address: Ipv4Addr) -> Vec<String> {
+fn datagrams_received(socket: &UdpSocket, witness: &Netns, address: Ipv4Addr) -> Vec<String> {
     bind(witness, 0).send_to(b"end", (address, socket.local_addr().unwrap().port())).unwrap();
     let next = || {
         let mut buffer = [0; 200];
@@ -111,7 +111,7 @@ async fn forged_source_is_dropped_however_it_is_sent() {
     ] {
         let socket = bind(netns, PORT);
         send_by_all_methods(sender, sender.address, to);
-        let honest_datagrams = received(&socket, &sender.netns, to);
+        let honest_datagrams = datagrams_received(&socket, &sender.netns, to);
         assert!(
             ["raw IP", "frame", "VLAN 0"].iter().all(|method| honest_datagrams.contains(&method.to_string())),
             "{honest_datagrams:?}"
@@ -119,7 +119,7 @@ async fn forged_source_is_dropped_however_it_is_sent() {
 
         for from in [neighbour.address, node.overlay(), world.nodes[1].underlay(), [10, 43, 0, 10].into()] {
             send_by_all_methods(sender, from, to);
-            assert_eq!(received(&socket, &sender.netns, to), NOTHING, "from {from} to {to}");
+            assert_eq!(datagrams_received(&socket, &sender.netns, to), NOTHING, "from {from} to {to}");
         }
     }
 }
@@ -129,11 +129,12 @@ async fn forged_fragment_is_not_reassembled() {
     let world = World::running(1, 3).await;
     let [sender, neighbour, target] = [0, 1, 2].map(|index| &world.nodes[0].pods[index]);
     let socket = bind(&target.netns, PORT);
-    let fragment = |offset, payload: &[u8]| ip(neighbour.address, target.address, offset, &[], payload);
-    send(sender, &fragment(MORE_FRAGMENTS, &udp(PORT, PORT, b"forged, rest")[..16]));
+    let fragment =
+        |offset, payload: &[u8]| ip_packet(neighbour.address, target.address, offset, &[], payload);
+    send(sender, &fragment(MORE_FRAGMENTS, &udp_segment(PORT, PORT, b"forged, rest")[..16]));
     send(neighbour, &fragment(2, b"rest"));
-    send(neighbour, &fragment(MORE_FRAGMENTS, &udp(PORT, PORT, b"honest, rest")[..16]));
-    assert_eq!(received(&socket, &neighbour.netns, target.address), ["honest, rest"]);
+    send(neighbour, &fragment(MORE_FRAGMENTS, &udp_segment(PORT, PORT, b"honest, rest")[..16]));
+    assert_eq!(datagrams_received(&socket, &neighbour.netns, target.address), ["honest, rest"]);
 }
 
 #[tokio::test]
@@ -172,7 +173,7 @@ async fn networks_and_policies_hold_for_crafted_packets() {
     assert_eq!(fabric.reconcile(desired.into()).await.failures, []);
 
     let node = &world.nodes[0].netns;
-    assert!(remote_pod.netns.pings(friend.address, 56));
+    assert!(remote_pod.netns.can_ping(friend.address, 56));
 
     for (netns, to, witness) in
         [(&protected.netns, protected.address, &friend.netns), (&isolated, isolated_address, node)]
@@ -188,10 +189,10 @@ async fn networks_and_policies_hold_for_crafted_packets() {
             send_by_all_methods(pod, friend.address, to);
             // IP option 131 is a loose source route.
             let route = [&[131, 7, 4][..], &to.octets(), &[0]].concat();
-            send(pod, &ip(pod.address, overlay, 0, &route, &udp(PORT, PORT, b"source route")));
+            send(pod, &ip_packet(pod.address, overlay, 0, &route, &udp_segment(PORT, PORT, b"source route")));
         }
 
-        assert_eq!(received(&socket, witness, to), NOTHING, "to {to}");
+        assert_eq!(datagrams_received(&socket, witness, to), NOTHING, "to {to}");
     }
 }
 
@@ -267,7 +268,7 @@ async fn vxlan_from_a_pod_reaches_no_overlay() {
     let sender = &world.nodes[0].pods[0];
     let second_address = Ipv4Addr::new(192, 168, 77, 102);
     peer.netns.sh(&format!("ip addr add {second_address}/24 dev u0"));
-    assert!(sender.netns.pings(second_address, 56) && sender.netns.pings(peer.underlay(), 56));
+    assert!(sender.netns.can_ping(second_address, 56) && sender.netns.can_ping(peer.underlay(), 56));
 
     for (node, other_node, extra_address) in
         [(own_node, peer, Ipv4Addr::BROADCAST), (peer, own_node, second_address)]
@@ -277,18 +278,19 @@ async fn vxlan_from_a_pod_reaches_no_overlay() {
         let socket = bind(&target.netns, PORT);
         let vxlan = |text: &str| {
             let inner = datagram(other_node.pods[1].address, target.address, text);
-            [&[8, 0, 0, 0][..], &(4200_u32 << 8).to_be_bytes(), &mac.0, &[2; 6], IPV4, &inner].concat()
+            [&[8, 0, 0, 0][..], &(4200_u32 << 8).to_be_bytes(), &mac.0, &[2; 6], ETHERTYPE_IPV4, &inner]
+                .concat()
         };
         bind(&other_node.netns, 0).send_to(&vxlan("from a node"), (node.underlay(), VXLAN_PORT)).unwrap();
 
         for to in [node.underlay(), node.overlay(), extra_address] {
             for from in [sender.address, other_node.underlay()] {
-                let packet = udp(PORT, VXLAN_PORT, &vxlan(&format!("from {from} to {to}")));
-                send(sender, &ip(from, to, 0, &[], &packet));
+                let packet = udp_segment(PORT, VXLAN_PORT, &vxlan(&format!("from {from} to {to}")));
+                send(sender, &ip_packet(from, to, 0, &[], &packet));
             }
         }
 
-        assert_eq!(received(&socket, &sender.netns, target.address), ["from a node"]);
+        assert_eq!(datagrams_received(&socket, &sender.netns, target.address), ["from a node"]);
     }
 }
 
@@ -298,10 +300,10 @@ async fn pod_cannot_divert_a_peers_vxlan() {
     let own_node = &world.nodes[0];
     let peer = &world.nodes[1];
     let pod = &world.nodes[0].pods[0];
-    assert!(pod.netns.pings(peer.underlay(), 56));
+    assert!(pod.netns.can_ping(peer.underlay(), 56));
 
     let socket = bind(&pod.netns, VXLAN_PORT);
     socket.send_to(b"opens a flow", (peer.underlay(), PORT)).unwrap();
     bind(&peer.netns, PORT).send_to(b"overlay traffic", (own_node.underlay(), VXLAN_PORT)).unwrap();
-    assert_eq!(received(&socket, &pod.netns, pod.address), NOTHING);
+    assert_eq!(datagrams_received(&socket, &pod.netns, pod.address), NOTHING);
 }

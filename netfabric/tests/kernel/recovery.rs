@@ -13,8 +13,8 @@ use crate::slowdown::stretch;
 async fn second_pass_changes_nothing() {
     let mut world = World::running(2, 2).await;
     let addresses: Vec<_> = world.nodes[1].pods.iter().map(|pod| pod.address).collect();
-    world.web(&addresses);
-    world.settle().await;
+    world.set_web_endpoints(&addresses);
+    world.reconcile_all().await;
 
     for index in 0..2 {
         assert_eq!(world.pass(index).await.changes, 0);
@@ -27,8 +27,8 @@ async fn second_pass_changes_nothing() {
 async fn restart_adopts_state_and_keeps_connections() {
     let mut world = World::running(2, 1).await;
     let remote_address = world.nodes[1].pods[0].address;
-    world.web(&[remote_address]);
-    world.settle().await;
+    world.set_web_endpoints(&[remote_address]);
+    world.reconcile_all().await;
 
     let mut stream = world.nodes[0].pods[0].netns.run(|| TcpStream::connect((VIP, 80)).unwrap());
     stream.set_read_timeout(Some(stretch(Duration::from_secs(2)))).unwrap();
@@ -46,7 +46,7 @@ async fn restart_adopts_state_and_keeps_connections() {
 
     assert_eq!(echo_length(&mut stream), 12, "with no fabric at all");
     for index in 0..2 {
-        world.nodes[index].open().await;
+        world.nodes[index].open_fabric().await;
         let report = world.pass(index).await;
         assert_eq!((report.changes, report.failures), (0, vec![]), "everything is as it should be");
     }
@@ -59,8 +59,8 @@ async fn external_damage_is_repaired() {
     let mut world = World::running(2, 2).await;
     let endpoints: Vec<_> =
         world.nodes.iter().flat_map(|node| node.pods.iter().map(|pod| pod.address)).collect();
-    world.web(&endpoints);
-    world.settle().await;
+    world.set_web_endpoints(&endpoints);
+    world.reconcile_all().await;
 
     let breakages = [
         "nft flush ruleset",
@@ -90,7 +90,7 @@ async fn external_damage_is_repaired() {
 
             world.nodes[0].netns.sh(breakage);
             if is_stopped {
-                world.nodes[0].open().await;
+                world.nodes[0].open_fabric().await;
                 let report = world.pass(0).await;
                 assert!(report.changes > 0 && report.failures.is_empty(), "{breakage}: {report:?}");
             } else {
@@ -100,10 +100,13 @@ async fn external_damage_is_repaired() {
             let pod = &world.nodes[0].pods[0];
             let remote_address = world.nodes[1].pods[0].address;
             assert!(
-                pod.netns.tcp(&format!("{remote_address}:8080")).is_ok(),
+                pod.netns.tcp_greeting(&format!("{remote_address}:8080")).is_ok(),
                 "{breakage}: the other node is unreachable"
             );
-            assert!(pod.netns.tcp(&format!("{VIP}:80")).is_ok(), "{breakage}: the service does not answer");
+            assert!(
+                pod.netns.tcp_greeting(&format!("{VIP}:80")).is_ok(),
+                "{breakage}: the service does not answer"
+            );
             assert_eq!(world.full_pass(0).await.changes, 0, "{breakage}");
         }
     }
@@ -135,17 +138,17 @@ async fn own_and_unrelated_changes_trigger_no_pass() {
     let mut world = World::running(2, 2).await;
     let endpoints: Vec<_> =
         world.nodes.iter().flat_map(|node| node.pods.iter().map(|pod| pod.address)).collect();
-    world.web(&endpoints);
-    world.settle().await;
+    world.set_web_endpoints(&endpoints);
+    world.reconcile_all().await;
     assert_no_drift(&world, "its start").await;
 
     world.nodes[0].netns.sh("ip link del skx0");
     assert_repaired(&mut world, "the overlay's device").await;
     assert_no_drift(&world, "its own repair").await;
 
-    world.web(&endpoints[1..]);
-    world.nodes[0].serving_pod();
-    world.settle().await;
+    world.set_web_endpoints(&endpoints[1..]);
+    world.nodes[0].add_serving_pod();
+    world.reconcile_all().await;
     assert_no_drift(&world, "a requested change").await;
 
     world.nodes[0].netns.sh("ip link add theirs type bridge; ip link set theirs up; ip route add 10.98.0.0/16 dev theirs; ip link del theirs");
@@ -194,16 +197,16 @@ async fn foreign_objects_are_not_touched() {
     let state_before = world.nodes[0].netns.sh(list_state);
 
     for node in &mut world.nodes {
-        node.serving_pod();
-        node.open().await;
+        node.add_serving_pod();
+        node.open_fabric().await;
     }
 
-    world.settle().await;
-    assert!(world.nodes[0].pods[0].netns.pings(world.nodes[1].pods[0].address, 56));
+    world.reconcile_all().await;
+    assert!(world.nodes[0].pods[0].netns.can_ping(world.nodes[1].pods[0].address, 56));
     assert_eq!(world.nodes[0].netns.sh(list_state), state_before);
 
     world.nodes[0].pods.clear();
-    world.settle().await;
+    world.reconcile_all().await;
     world.nodes[0].fabric = None;
     Fabric::reset(FabricConfig { netns: Some(world.nodes[0].netns.path()) }).await.unwrap();
     assert_eq!(world.nodes[0].netns.sh(list_state), state_before);
@@ -217,13 +220,13 @@ async fn reset_leaves_nothing() {
     let state_before = world.nodes[0].netns.sh(list_state);
 
     for node in &mut world.nodes {
-        node.serving_pod();
-        node.open().await;
+        node.add_serving_pod();
+        node.open_fabric().await;
     }
 
     let pod = world.nodes[0].pods[0].address;
-    world.web(&[pod]);
-    world.settle().await;
+    world.set_web_endpoints(&[pod]);
+    world.reconcile_all().await;
     assert_ne!(world.nodes[0].netns.sh(list_state), state_before);
 
     world.nodes[0].fabric = None;
@@ -234,7 +237,7 @@ async fn reset_leaves_nothing() {
 #[tokio::test]
 async fn missing_namespace_fails_only_its_pod() {
     let mut world = World::running(1, 1).await;
-    world.nodes[0].pod();
+    world.nodes[0].add_pod();
 
     let mut desired = world.desired(0);
     desired.pods[1].netns = "/proc/self/fd/99999".into();
@@ -243,9 +246,9 @@ async fn missing_namespace_fails_only_its_pod() {
     let report = fabric.reconcile(desired.into()).await;
     assert_eq!(report.failures.len(), 1, "{report:?}");
     assert!(report.pod_failure(&"n1-11".into()).unwrap().to_string().contains("99999"), "{report:?}");
-    assert!(world.nodes[0].netns.pings(world.nodes[0].pods[0].address, 56));
+    assert!(world.nodes[0].netns.can_ping(world.nodes[0].pods[0].address, 56));
     assert_eq!(world.pass(0).await.failures, [], "and is attached once the namespace is there");
-    assert!(world.nodes[0].netns.pings(world.nodes[0].pods[1].address, 56));
+    assert!(world.nodes[0].netns.can_ping(world.nodes[0].pods[1].address, 56));
 }
 
 #[tokio::test]
@@ -257,7 +260,7 @@ async fn pod_restart_under_the_same_name_is_detected() {
     assert_eq!(world.pass(0).await.failures, []);
 
     let node = &world.nodes[0];
-    assert!(node.netns.tcp(&format!("{}:8080", node.pods[0].address)).unwrap().starts_with("again"));
+    assert!(node.netns.tcp_greeting(&format!("{}:8080", node.pods[0].address)).unwrap().starts_with("again"));
 }
 
 #[tokio::test]
@@ -267,14 +270,14 @@ async fn foreign_firewall_is_reported_with_a_fix() {
     let remote_address = world.nodes[1].pods[0].address;
     netns.sh("nft add table ip filter; nft add chain ip filter FORWARD '{ type filter hook forward priority 0; policy drop; }'");
     let report = pass_after_drift(&mut world, "a chain that drops").await;
-    assert!(!world.nodes[0].pods[0].netns.pings(remote_address, 56), "the drop beats our accept");
+    assert!(!world.nodes[0].pods[0].netns.can_ping(remote_address, 56), "the drop beats our accept");
 
     let [Condition::NetworkBlocked(text)] = report.conditions.as_slice() else { panic!("{report:?}") };
     assert!(text.contains("ip filter FORWARD"), "{text}");
 
     let fix_command = text.split_once("with: ").unwrap().1;
     netns.sh(fix_command);
-    assert!(world.nodes[0].pods[0].netns.pings(remote_address, 56), "{fix_command}");
+    assert!(world.nodes[0].pods[0].netns.can_ping(remote_address, 56), "{fix_command}");
     assert_eq!(pass_after_drift(&mut world, "the suggested command").await.conditions, []);
 
     netns.sh("nft add chain ip filter INPUT '{ type filter hook input priority 0; policy drop; }'");
@@ -282,7 +285,7 @@ async fn foreign_firewall_is_reported_with_a_fix() {
     let [Condition::NetworkBlocked(text)] = report.conditions.as_slice() else { panic!("{report:?}") };
 
     netns.sh(text.split_once("with: ").unwrap().1);
-    assert!(world.nodes[0].pods[0].netns.pings(remote_address, 56), "{text}");
+    assert!(world.nodes[0].pods[0].netns.can_ping(remote_address, 56), "{text}");
 }
 
 #[tokio::test]
@@ -299,8 +302,8 @@ async fn close_wait_timeout_is_only_raised() {
 #[tokio::test]
 async fn firewall_reload_keeps_connections() {
     let mut world = World::running(2, 1).await;
-    world.web(&[world.nodes[1].pods[0].address]);
-    world.settle().await;
+    world.set_web_endpoints(&[world.nodes[1].pods[0].address]);
+    world.reconcile_all().await;
 
     let node = &world.nodes[0];
     let address = node.underlay();

@@ -21,48 +21,52 @@ fn vip() -> String {
 async fn service_is_reachable_from_pods_and_hosts() {
     let mut world = World::running(2, 1).await;
     let remote = world.nodes[1].pods[0].address;
-    world.web(&[remote]);
-    world.settle().await;
+    world.set_web_endpoints(&[remote]);
+    world.reconcile_all().await;
 
     let [a, b] = [&world.nodes[0], &world.nodes[1]];
-    assert_eq!(a.pods[0].netns.tcp(&vip()).unwrap(), format!("n2-10 {}", a.pods[0].address));
-    assert_eq!(a.pods[0].netns.udp(&vip()).unwrap(), format!("n2-10 {}", a.pods[0].address));
-    assert_eq!(a.netns.tcp(&vip()).unwrap(), format!("n2-10 {}", a.overlay()));
-    assert_eq!(b.netns.tcp(&vip()).unwrap(), format!("n2-10 {}", b.overlay()));
+    assert_eq!(a.pods[0].netns.tcp_greeting(&vip()).unwrap(), format!("n2-10 {}", a.pods[0].address));
+    assert_eq!(a.pods[0].netns.udp_greeting(&vip()).unwrap(), format!("n2-10 {}", a.pods[0].address));
+    assert_eq!(a.netns.tcp_greeting(&vip()).unwrap(), format!("n2-10 {}", a.overlay()));
+    assert_eq!(b.netns.tcp_greeting(&vip()).unwrap(), format!("n2-10 {}", b.overlay()));
 }
 
 #[tokio::test]
 async fn service_is_reachable_from_its_own_endpoint() {
     let mut world = World::running(1, 2).await;
     let endpoint_pod = world.nodes[0].pods[0].clone();
-    world.web(&[endpoint_pod.address]);
-    world.settle().await;
+    world.set_web_endpoints(&[endpoint_pod.address]);
+    world.reconcile_all().await;
 
     let node = &world.nodes[0];
     let neighbour = &node.pods[1];
-    assert_eq!(neighbour.netns.tcp(&vip()).unwrap(), format!("n1-10 {}", neighbour.address));
+    assert_eq!(neighbour.netns.tcp_greeting(&vip()).unwrap(), format!("n1-10 {}", neighbour.address));
 
     // A pod that reaches itself sees the node as the source. Otherwise its reply would never leave the pod.
-    assert_eq!(endpoint_pod.netns.tcp(&vip()).unwrap(), format!("n1-10 {}", node.overlay()));
-    assert_eq!(endpoint_pod.netns.udp(&vip()).unwrap(), format!("n1-10 {}", node.overlay()));
+    assert_eq!(endpoint_pod.netns.tcp_greeting(&vip()).unwrap(), format!("n1-10 {}", node.overlay()));
+    assert_eq!(endpoint_pod.netns.udp_greeting(&vip()).unwrap(), format!("n1-10 {}", node.overlay()));
 }
 
 #[tokio::test]
 async fn node_ports_are_reachable_on_every_node() {
     let mut world = World::running(3, 1).await;
     let endpoint = world.nodes[1].pods[0].address;
-    world.web(&[endpoint]);
-    world.settle().await;
+    world.set_web_endpoints(&[endpoint]);
+    world.reconcile_all().await;
 
     for node in &world.nodes {
         let address = format!("{}:30080", node.underlay());
         let source: Ipv4Addr = if node.number == 2 { [192, 168, 77, 254].into() } else { node.overlay() };
-        assert_eq!(world.outside.tcp(&address).unwrap(), format!("n2-10 {source}"), "{address}");
-        assert_eq!(world.outside.udp(&address).unwrap(), format!("n2-10 {source}"), "{address}");
+        assert_eq!(world.outside.tcp_greeting(&address).unwrap(), format!("n2-10 {source}"), "{address}");
+        assert_eq!(world.outside.udp_greeting(&address).unwrap(), format!("n2-10 {source}"), "{address}");
 
         for client in &world.nodes {
-            assert!(client.netns.tcp(&address).is_ok(), "{} at {address}", client.name);
-            assert!(client.pods[0].netns.tcp(&address).is_ok(), "{} at {address}", client.pods[0].uid);
+            assert!(client.netns.tcp_greeting(&address).is_ok(), "{} at {address}", client.name);
+            assert!(
+                client.pods[0].netns.tcp_greeting(&address).is_ok(),
+                "{} at {address}",
+                client.pods[0].uid
+            );
         }
     }
 }
@@ -78,16 +82,16 @@ async fn host_port_forwards_until_its_pod_is_removed() {
     });
 
     world.nodes[0].pods[1].host_ports = ports.to_vec();
-    world.settle().await;
+    world.reconcile_all().await;
 
     let [own_node, other_node] = [&world.nodes[0], &world.nodes[1]];
     let address = format!("{}:8081", own_node.underlay());
     assert_eq!(
-        world.outside.tcp(&address).unwrap(),
+        world.outside.tcp_greeting(&address).unwrap(),
         "n1-11 192.168.77.254",
         "the client's own address is seen"
     );
-    assert_eq!(world.outside.udp(&address).unwrap(), "n1-11 192.168.77.254");
+    assert_eq!(world.outside.udp_greeting(&address).unwrap(), "n1-11 192.168.77.254");
 
     for client in [
         &own_node.netns,
@@ -96,30 +100,31 @@ async fn host_port_forwards_until_its_pod_is_removed() {
         &own_node.pods[1].netns,
         &other_node.pods[0].netns,
     ] {
-        assert!(client.tcp(&address).unwrap().starts_with("n1-11 "));
-        assert!(client.udp(&address).unwrap().starts_with("n1-11 "));
+        assert!(client.tcp_greeting(&address).unwrap().starts_with("n1-11 "));
+        assert!(client.udp_greeting(&address).unwrap().starts_with("n1-11 "));
     }
 
-    let other_node_error = world.outside.tcp(&format!("{}:8081", other_node.underlay())).unwrap_err();
+    let other_node_error =
+        world.outside.tcp_greeting(&format!("{}:8081", other_node.underlay())).unwrap_err();
     assert_eq!(other_node_error.kind(), ErrorKind::ConnectionRefused, "no other node has it");
     assert_eq!(world.full_pass(0).await.changes, 0, "a second pass has nothing to do");
 
     world.nodes[0].pods.pop();
-    world.settle().await;
-    let removed_error = world.outside.tcp(&address).unwrap_err();
+    world.reconcile_all().await;
+    let removed_error = world.outside.tcp_greeting(&address).unwrap_err();
     assert_eq!(removed_error.kind(), ErrorKind::ConnectionRefused);
 }
 
 #[tokio::test]
 async fn without_endpoints_connections_are_refused_at_once() {
     let mut world = World::running(1, 1).await;
-    world.web(&[]);
-    world.settle().await;
+    world.set_web_endpoints(&[]);
+    world.reconcile_all().await;
 
     let node = &world.nodes[0];
     let assert_refused = |from: &Netns, to: String| {
         let started = Instant::now();
-        let error = from.tcp(&to).unwrap_err();
+        let error = from.tcp_greeting(&to).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{to}: {error}");
         assert!(started.elapsed() < stretch(Duration::from_millis(300)), "{to} took {:?}", started.elapsed());
     };
@@ -128,7 +133,7 @@ async fn without_endpoints_connections_are_refused_at_once() {
     assert_refused(&node.netns, vip());
     assert_refused(&world.outside, format!("{}:30080", node.underlay()));
     assert_refused(&node.pods[0].netns, "10.43.9.9:1234".to_owned());
-    assert_eq!(node.pods[0].netns.udp(&vip()).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    assert_eq!(node.pods[0].netns.udp_greeting(&vip()).unwrap_err().kind(), ErrorKind::ConnectionRefused);
 
     let counters = node.netns.sh("nft list counters table inet skein");
     assert!(!counters.contains("counter untranslated {\n\t\tpackets 0"), "{counters}");
@@ -196,8 +201,8 @@ async fn scaling_up_and_down_loses_no_connection() {
     let local: Vec<_> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
     let remote: Vec<_> = world.nodes[1].pods.iter().map(|pod| pod.address).collect();
     let endpoints = [remote[0], local[0], remote[1], local[1], remote[2]];
-    world.web(&endpoints[..1]);
-    world.settle().await;
+    world.set_web_endpoints(&endpoints[..1]);
+    world.reconcile_all().await;
 
     let clients = [world.nodes[0].pods[4].netns.clone(), world.nodes[1].netns.clone()];
     let load = Load::start(&[&clients[0], &clients[1]], &vip());
@@ -207,8 +212,8 @@ async fn scaling_up_and_down_loses_no_connection() {
             // From the front, so that slots in the middle have to move.
             let subset: Vec<_> =
                 if count % 2 == 0 { endpoints[5 - count..].to_vec() } else { endpoints[..count].to_vec() };
-            world.web(&subset);
-            world.settle().await;
+            world.set_web_endpoints(&subset);
+            world.reconcile_all().await;
             load.wait_for_progress().await;
         }
     }
@@ -222,15 +227,15 @@ async fn scaling_up_and_down_loses_no_connection() {
 async fn deleted_slot_falls_back_to_the_first_endpoint() {
     let mut world = World::running(1, 2).await;
     let endpoints: Vec<_> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
-    world.web(&endpoints);
-    world.settle().await;
+    world.set_web_endpoints(&endpoints);
+    world.reconcile_all().await;
     world.nodes[0].fabric = None;
 
     let netns = &world.nodes[0].netns;
     netns.sh(&format!("nft delete element inet skein vip_slots {{ {VIP} . tcp . 80 . 0x10000 }}"));
 
     for _ in 0..40 {
-        assert!(netns.tcp(&vip()).unwrap().starts_with(&world.nodes[0].pods[0].uid));
+        assert!(netns.tcp_greeting(&vip()).unwrap().starts_with(&world.nodes[0].pods[0].uid));
     }
 }
 
@@ -238,8 +243,8 @@ async fn deleted_slot_falls_back_to_the_first_endpoint() {
 async fn every_endpoint_gets_its_share() {
     let mut world = World::running(1, 4).await;
     let endpoints: Vec<_> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
-    world.web(&endpoints);
-    world.settle().await;
+    world.set_web_endpoints(&endpoints);
+    world.reconcile_all().await;
 
     let greetings: Vec<String> = world.nodes[0].netns.run(|| {
         let to = (VIP, 80).into();
@@ -255,8 +260,8 @@ async fn every_endpoint_gets_its_share() {
 async fn udp_clients_of_a_removed_endpoint_move_to_another() {
     let mut world = World::running(2, 1).await;
     let [local, remote] = [world.nodes[0].pods[0].address, world.nodes[1].pods[0].address];
-    world.web(&[remote]);
-    world.settle().await;
+    world.set_web_endpoints(&[remote]);
+    world.reconcile_all().await;
 
     // A single socket, so the kernel always sees the same flow.
     let socket = world.nodes[0].netns.run(|| {
@@ -267,8 +272,8 @@ async fn udp_clients_of_a_removed_endpoint_move_to_another() {
     });
     assert!(udp(&socket).unwrap().starts_with("n2-10"));
 
-    world.web(&[local]);
-    world.settle().await;
+    world.set_web_endpoints(&[local]);
+    world.reconcile_all().await;
     assert!(udp(&socket).unwrap().starts_with("n1-10"));
 }
 
@@ -276,11 +281,11 @@ async fn udp_clients_of_a_removed_endpoint_move_to_another() {
 async fn unanswered_syn_is_retried_at_another_endpoint() {
     let mut world = World::running(2, 1).await;
     let [local, remote] = [world.nodes[0].pods[0].address, world.nodes[1].pods[0].address];
-    world.web(&[remote]);
-    world.settle().await;
+    world.set_web_endpoints(&[remote]);
+    world.reconcile_all().await;
 
     // Populate the ARP cache, as gossip between nodes would. Otherwise the SYN waits for ARP.
-    assert!(world.nodes[0].netns.pings(world.nodes[1].underlay(), 56));
+    assert!(world.nodes[0].netns.can_ping(world.nodes[1].underlay(), 56));
 
     world.bridge.sh("ip link set p2 down");
     let client = world.nodes[0].netns.spawn(|| {
@@ -299,7 +304,7 @@ async fn unanswered_syn_is_retried_at_another_endpoint() {
     };
 
     tokio::time::timeout(stretch(Duration::from_secs(5)), in_flight).await.expect("the SYN is in flight");
-    world.web(&[local]);
+    world.set_web_endpoints(&[local]);
     let report = world.pass(0).await;
     assert_eq!(report.failures, []);
 
@@ -314,19 +319,19 @@ async fn unanswered_syn_is_retried_at_another_endpoint() {
 async fn established_connections_persist_until_the_node_is_dead() {
     let mut world = World::running(2, 1).await;
     let [local, remote] = [world.nodes[0].pods[0].address, world.nodes[1].pods[0].address];
-    world.web(&[remote]);
-    world.settle().await;
+    world.set_web_endpoints(&[remote]);
+    world.reconcile_all().await;
 
     let stream = world.nodes[0].netns.run(|| std::net::TcpStream::connect((VIP, 80)).unwrap());
     let tracked_count = |world: &World| {
         let table = world.nodes[0].netns.sh("conntrack -L -p tcp 2>/dev/null");
         table.lines().filter(|line| line.contains("dst=10.43.1.1") && line.contains("ESTABLISHED")).count()
     };
-    world.web(&[local]);
-    world.settle().await;
+    world.set_web_endpoints(&[local]);
+    world.reconcile_all().await;
     assert_eq!(tracked_count(&world), 1, "a graceful removal keeps the connection");
 
-    world.dead = vec![2];
+    world.dead_nodes = vec![2];
     assert_eq!(world.pass(0).await.failures, []);
     assert_eq!(tracked_count(&world), 0);
     assert_eq!(world.pass(0).await.changes, 0, "cut once only");
@@ -338,7 +343,7 @@ async fn established_connections_persist_until_the_node_is_dead() {
 async fn two_services_with_one_address_do_not_mix() {
     let mut world = World::running(1, 2).await;
     let [first, second] = [world.nodes[0].pods[0].address, world.nodes[0].pods[1].address];
-    world.web(&[first]);
+    world.set_web_endpoints(&[first]);
 
     let mut duplicate = world.services[0].clone();
     duplicate.id = "default/zz-other".into();
@@ -351,5 +356,5 @@ async fn two_services_with_one_address_do_not_mix() {
     let report = world.pass(0).await;
     assert_eq!(report.failures.len(), 4, "two protocols, address and node port each: {report:?}");
     assert!(report.failures[0].reason.to_string().contains("already belongs to default/web"), "{report:?}");
-    assert!(world.nodes[0].netns.tcp(&vip()).unwrap().starts_with("n1-10"));
+    assert!(world.nodes[0].netns.tcp_greeting(&vip()).unwrap().starts_with("n1-10"));
 }

@@ -2,7 +2,7 @@
 
 use netfabric::{Fabric, FabricConfig};
 
-use crate::harness::{Netns, OUTSIDE, VIP, World};
+use crate::harness::{Netns, OUTSIDE_ADDRESS, VIP, World};
 use crate::recovery::{assert_no_drift, pass_after_drift};
 
 /// What Tailscale sets up for an exit node with access to the LAN. Nothing reads from the tunnel.
@@ -24,8 +24,8 @@ const WG_QUICK: &str = "
 /// Two nodes, and a Service whose only pod is on the first.
 async fn cluster() -> World {
     let mut world = World::running(2, 2).await;
-    world.web(&[world.nodes[0].pods[0].address]);
-    world.settle().await;
+    world.set_web_endpoints(&[world.nodes[0].pods[0].address]);
+    world.reconcile_all().await;
     world
 }
 
@@ -34,11 +34,11 @@ fn assert_traffic_flows(world: &World) {
     let remote_pod = &world.nodes[1].pods[0];
     let service = format!("{VIP}:80");
 
-    node.pods[1].netns.tcp(&format!("{}:8080", remote_pod.address)).expect("pod to remote pod");
-    node.pods[1].netns.udp(&service).expect("local pod to Service");
-    remote_pod.netns.tcp(&service).expect("remote pod to Service");
-    node.netns.tcp(&service).expect("node to Service");
-    world.outside.tcp(&format!("{}:30080", node.underlay())).expect("NodePort");
+    node.pods[1].netns.tcp_greeting(&format!("{}:8080", remote_pod.address)).expect("pod to remote pod");
+    node.pods[1].netns.udp_greeting(&service).expect("local pod to Service");
+    remote_pod.netns.tcp_greeting(&service).expect("remote pod to Service");
+    node.netns.tcp_greeting(&service).expect("node to Service");
+    world.outside.tcp_greeting(&format!("{}:30080", node.underlay())).expect("NodePort");
 }
 
 fn foreign_rules(netns: &Netns) -> String {
@@ -55,7 +55,7 @@ async fn only_cluster_traffic_bypasses_an_exit_node() {
     netns.sh(EXIT_NODE);
     pass_after_drift(&mut world, "the VPN's rule").await;
     assert_traffic_flows(&world);
-    assert!(netns.sh(&format!("ip route get {OUTSIDE}")).contains("tailscale0"));
+    assert!(netns.sh(&format!("ip route get {OUTSIDE_ADDRESS}")).contains("tailscale0"));
     assert_no_drift(&world, "its own rules").await;
     assert!(world.full_pass(0).await.is_quiet());
 
@@ -85,7 +85,7 @@ async fn our_routing_rules_stay_ahead_of_later_ones() {
     // The pod and the Service range each have a rule just before the exit node's, which has priority 5270.
     assert_eq!(netns.sh("ip rule | grep 'proto 83' | cut -d: -f1"), "5269\n5269\n");
 
-    world.nodes[0].open().await;
+    world.nodes[0].open_fabric().await;
     assert!(world.pass(0).await.is_quiet(), "a restart adopts the rules");
 
     world.nodes[0].fabric = None;

@@ -4,9 +4,9 @@ use super::*;
 use crate::effect::{PeerStatus, Role};
 
 /// Nodes 1 to n: voters first, then observers. All nodes are responsive and up to date. Learners catch up
-/// immediately, except those in `slow`.
+/// immediately, except those in `slow_learners`.
 struct Fixture {
-    slow: Vec<u64>,
+    slow_learners: Vec<u64>,
     members: Vec<Candidate>,
     status: Status,
     autopilot: Autopilot,
@@ -51,7 +51,14 @@ impl Fixture {
         };
 
         let members = (1..=nodes).map(candidate).collect();
-        Fixture { slow: Vec::new(), members, status, autopilot: Autopilot::new(), now: 1_000, pinned: None }
+        Fixture {
+            slow_learners: Vec::new(),
+            members,
+            status,
+            autopilot: Autopilot::new(),
+            now: 1_000,
+            pinned: None,
+        }
     }
 
     fn member(&mut self, id: u64) -> &mut Candidate {
@@ -68,7 +75,7 @@ impl Fixture {
     /// Makes these nodes learners.
     fn with_learners(mut self, ids: &[u64]) -> Fixture {
         for id in ids.iter() {
-            self.apply(&[learn(*id)]);
+            self.apply(&[add_learner(*id)]);
         }
         self
     }
@@ -82,7 +89,7 @@ impl Fixture {
     }
 
     /// Runs the autopilot every 250 ms for this long, and returns its first step.
-    fn within(&mut self, milliseconds: u64) -> Next {
+    fn first_step_within(&mut self, milliseconds: u64) -> Next {
         let end = self.now + milliseconds;
         while self.now <= end {
             let next = self.evaluate();
@@ -98,7 +105,7 @@ impl Fixture {
     /// Applies steps until none is left, and returns the voters.
     fn settle(&mut self) -> Vec<u64> {
         for _ in 0..50 {
-            match self.within(4_000) {
+            match self.first_step_within(4_000) {
                 Next::Nothing => return self.status.voters.iter().map(|id| id.0).collect(),
                 Next::HandOver(to) => self.transfer_leadership(to),
                 Next::Change(changes) => self.apply(&changes),
@@ -135,7 +142,7 @@ impl Fixture {
                 }
                 MemberChange::AddLearner(_) => {
                     self.status.learners.push(id);
-                    let matched = if self.slow.contains(&id.0) { 0 } else { 100 };
+                    let matched = if self.slow_learners.contains(&id.0) { 0 } else { 100 };
                     let peer = PeerStatus { id, matched, recent_active: true, in_snapshot: false };
                     self.status.peers.push(peer);
                 }
@@ -149,11 +156,11 @@ impl Fixture {
     }
 }
 
-fn add(id: u64) -> MemberChange {
+fn add_voter(id: u64) -> MemberChange {
     MemberChange::AddVoter(NodeId(id))
 }
 
-fn learn(id: u64) -> MemberChange {
+fn add_learner(id: u64) -> MemberChange {
     MemberChange::AddLearner(NodeId(id))
 }
 
@@ -171,18 +178,18 @@ fn voter_count_follows_the_eligible_nodes() {
 #[test]
 fn learners_are_promoted_together() {
     let mut fixture = Fixture::new(3, 1);
-    assert_eq!(fixture.evaluate(), Next::Change(vec![learn(2)]));
+    assert_eq!(fixture.evaluate(), Next::Change(vec![add_learner(2)]));
 
     let mut fixture = Fixture::new(3, 1).with_learners(&[2, 3]);
     fixture.peer(3).matched = 0;
     assert_eq!(
-        fixture.within(2_000),
+        fixture.first_step_within(2_000),
         Next::Nothing,
         "an empty learner is not ready, and two voters are no gain"
     );
 
     fixture.peer(3).matched = 100;
-    assert_eq!(fixture.within(2_000), Next::Change(vec![add(2), add(3)]));
+    assert_eq!(fixture.first_step_within(2_000), Next::Change(vec![add_voter(2), add_voter(3)]));
 }
 
 #[test]
@@ -202,52 +209,56 @@ fn lagging_learner_is_not_promoted() {
     fixture.status.commit += 5_000;
     fixture.peer(2).matched += 5_000;
     fixture.peer(3).matched += 5_000;
-    assert_eq!(fixture.within(250), Next::Change(vec![add(2), add(3)]), "behind by a moment is caught up");
+    assert_eq!(
+        fixture.first_step_within(250),
+        Next::Change(vec![add_voter(2), add_voter(3)]),
+        "behind by a moment is caught up"
+    );
 }
 
 #[test]
 fn dead_voter_is_replaced_in_one_change() {
     let mut fixture = Fixture::new(4, 3);
     fixture.kill(2);
-    assert_eq!(fixture.within(2_900), Next::Nothing);
-    assert_eq!(fixture.within(500), Next::Change(vec![learn(4)]));
+    assert_eq!(fixture.first_step_within(2_900), Next::Nothing);
+    assert_eq!(fixture.first_step_within(500), Next::Change(vec![add_learner(4)]));
 
-    fixture.apply(&[learn(4)]);
-    assert_eq!(fixture.within(500), Next::Change(vec![remove(2), add(4)]));
+    fixture.apply(&[add_learner(4)]);
+    assert_eq!(fixture.first_step_within(500), Next::Change(vec![remove(2), add_voter(4)]));
 }
 
 #[test]
 fn slow_learner_is_replaced_after_a_timeout() {
     let mut fixture = Fixture::new(5, 3);
     fixture.pinned = Some(3);
-    fixture.slow.push(4);
+    fixture.slow_learners.push(4);
     fixture.kill(2);
-    assert_eq!(fixture.within(4_000), Next::Change(vec![learn(4)]));
+    assert_eq!(fixture.first_step_within(4_000), Next::Change(vec![add_learner(4)]));
 
-    fixture.apply(&[learn(4)]);
-    assert_eq!(fixture.within(4_500), Next::Nothing, "the timeout has not passed");
-    assert_eq!(fixture.within(1_000), Next::Change(vec![learn(5)]));
+    fixture.apply(&[add_learner(4)]);
+    assert_eq!(fixture.first_step_within(4_500), Next::Nothing, "the timeout has not passed");
+    assert_eq!(fixture.first_step_within(1_000), Next::Change(vec![add_learner(5)]));
 
-    fixture.apply(&[learn(5)]);
+    fixture.apply(&[add_learner(5)]);
     assert_eq!(fixture.settle(), [1, 3, 5]);
     assert_eq!(fixture.status.learners, []);
-    assert_eq!(fixture.within(30_000), Next::Nothing, "no needless learner is added");
+    assert_eq!(fixture.first_step_within(30_000), Next::Nothing, "no needless learner is added");
 }
 
 #[test]
 fn snapshot_extends_the_promotion_timeout() {
     let mut fixture = Fixture::new(4, 3);
-    fixture.slow.push(4);
+    fixture.slow_learners.push(4);
     fixture.kill(2);
-    assert_eq!(fixture.within(4_000), Next::Change(vec![learn(4)]));
+    assert_eq!(fixture.first_step_within(4_000), Next::Change(vec![add_learner(4)]));
 
-    fixture.apply(&[learn(4)]);
+    fixture.apply(&[add_learner(4)]);
     fixture.peer(4).in_snapshot = true;
-    assert_eq!(fixture.within(25_000), Next::Nothing);
+    assert_eq!(fixture.first_step_within(25_000), Next::Nothing);
 
     fixture.peer(4).in_snapshot = false;
     fixture.peer(4).matched = 100;
-    assert_eq!(fixture.within(500), Next::Change(vec![remove(2), add(4)]));
+    assert_eq!(fixture.first_step_within(500), Next::Change(vec![remove(2), add_voter(4)]));
 }
 
 #[test]
@@ -289,11 +300,11 @@ fn quorum_survives_successive_failures() {
 fn voter_reboot_changes_nothing() {
     let mut fixture = Fixture::new(3, 3);
     fixture.kill(2);
-    assert_eq!(fixture.within(20_000), Next::Nothing);
+    assert_eq!(fixture.first_step_within(20_000), Next::Nothing);
 
     fixture.member(2).dead = false;
     fixture.peer(2).recent_active = true;
-    assert_eq!(fixture.within(20_000), Next::Nothing);
+    assert_eq!(fixture.first_step_within(20_000), Next::Nothing);
 }
 
 #[test]
@@ -301,11 +312,11 @@ fn changes_need_a_responsive_majority() {
     let mut fixture = Fixture::new(4, 3);
     fixture.kill(2);
     fixture.peer(3).recent_active = false;
-    assert_eq!(fixture.within(10_000), Next::Nothing, "only the leader of three answers");
+    assert_eq!(fixture.first_step_within(10_000), Next::Nothing, "only the leader of three answers");
 
     fixture.status.joint = true;
     fixture.peer(3).recent_active = true;
-    assert_eq!(fixture.within(10_000), Next::Nothing, "one change at a time");
+    assert_eq!(fixture.first_step_within(10_000), Next::Nothing, "one change at a time");
 }
 
 #[test]
@@ -343,12 +354,16 @@ fn pinned_count_is_limited_by_the_node_count() {
 fn ineligible_leader_transfers_leadership_first() {
     let mut fixture = Fixture::new(4, 3);
     fixture.member(1).may_vote = false;
-    assert_eq!(fixture.within(1_000), Next::HandOver(NodeId(3)));
+    assert_eq!(fixture.first_step_within(1_000), Next::HandOver(NodeId(3)));
     assert_eq!(fixture.settle(), [2, 3, 4]);
 
     let mut fixture = Fixture::new(2, 1).with_learners(&[2]);
     fixture.member(1).may_vote = false;
-    assert_eq!(fixture.within(1_000), Next::Change(vec![add(2)]), "the successor becomes a voter first");
+    assert_eq!(
+        fixture.first_step_within(1_000),
+        Next::Change(vec![add_voter(2)]),
+        "the successor becomes a voter first"
+    );
     assert_eq!(fixture.settle(), [2]);
 }
 
@@ -363,7 +378,7 @@ fn drained_voter_is_replaced_only_by_a_spare() {
     assert_eq!(fixture.settle(), [1, 2, 3], "a drain does not shrink three voters");
 
     fixture.member(1).avoid_as_voter = true;
-    assert_eq!(fixture.within(1_000), Next::HandOver(NodeId(3)), "but it need not lead");
+    assert_eq!(fixture.first_step_within(1_000), Next::HandOver(NodeId(3)), "but it need not lead");
 
     let mut fixture = Fixture::new(5, 5);
     fixture.member(2).avoid_as_voter = true;
@@ -439,24 +454,24 @@ fn unresponsive_voter_is_replaced_after_a_timeout() {
     }
 
     fixture.peer(3).recent_active = false;
-    assert_eq!(fixture.within(timing::UNRESPONSIVE_VOTER_MS - 1_000), Next::Nothing);
+    assert_eq!(fixture.first_step_within(timing::UNRESPONSIVE_VOTER_MS - 1_000), Next::Nothing);
     assert_eq!(fixture.settle(), [1, 2, 4]);
 
     let mut fixture = Fixture::new(3, 3);
     fixture.peer(3).recent_active = false;
-    assert_eq!(fixture.within(60_000), Next::Nothing, "three stay three");
+    assert_eq!(fixture.first_step_within(60_000), Next::Nothing, "three stay three");
 
     let mut fixture = Fixture::new(5, 5);
     fixture.peer(3).recent_active = false;
-    fixture.slow.push(3);
+    fixture.slow_learners.push(3);
     assert_eq!(
-        fixture.within(timing::UNRESPONSIVE_VOTER_MS + 1_000),
+        fixture.first_step_within(timing::UNRESPONSIVE_VOTER_MS + 1_000),
         Next::Change(vec![remove(3), remove(5)])
     );
 
     fixture.apply(&[remove(3), remove(5)]);
     assert_eq!(
-        fixture.within(timing::PROMOTION_BACKOFF_MS - 5_000),
+        fixture.first_step_within(timing::PROMOTION_BACKOFF_MS - 5_000),
         Next::Nothing,
         "the membership does not flap"
     );
@@ -479,7 +494,7 @@ fn late_learners_get_one_quick_retry() {
             peer.recent_active = false;
         }
 
-        let first_step = fixture.within(timing::PROMOTION_MS + 1_000);
+        let first_step = fixture.first_step_within(timing::PROMOTION_MS + 1_000);
         let Next::Change(first_changes) = first_step else { panic!("{first_step:?}") };
 
         fixture.now += 250;
@@ -487,11 +502,11 @@ fn late_learners_get_one_quick_retry() {
 
         let Next::Change(second_changes) = fixture.evaluate() else { panic!("both go") };
         fixture.apply(&second_changes);
-        let retry_step = fixture.within(timing::PROMOTION_MS + 1_000);
+        let retry_step = fixture.first_step_within(timing::PROMOTION_MS + 1_000);
         assert_eq!(retry_step != Next::Nothing, round == 0, "{retry_step:?}");
 
         if round == 0 {
-            fixture.apply(&[learn(2), learn(3)]);
+            fixture.apply(&[add_learner(2), add_learner(3)]);
         }
     }
 }

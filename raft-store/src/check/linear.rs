@@ -22,7 +22,7 @@ pub struct Operation {
 }
 
 /// The register's value after the operation, or `None` if the operation's result is impossible for this value.
-fn step(value: u64, act: Action) -> Option<u64> {
+fn value_after(value: u64, act: Action) -> Option<u64> {
     match act {
         Action::Write(new) => Some(new),
         Action::Read(seen) => (seen == value).then_some(value),
@@ -47,14 +47,14 @@ pub fn check_with_limit(operations: &[Operation], steps: usize) -> Result<bool, 
     order.sort_by_key(|operation| (operation.returned == u64::MAX, operation.called, operation.returned));
     let completed = order.iter().filter(|operation| operation.returned != u64::MAX).count();
     let done = vec![false; order.len()];
-    Search { operations: order, completed, done, visited: HashSet::new(), steps }.explore()
+    Search { operations: order, completed, done, visited: HashSet::new(), steps_left: steps }.explore()
 }
 
 struct Search {
     operations: Vec<Operation>,
     /// The number of operations that returned. They come first in `operations`.
     completed: usize,
-    steps: usize,
+    steps_left: usize,
     done: Vec<bool>,
     visited: HashSet<(Vec<u64>, u64)>,
 }
@@ -71,7 +71,7 @@ impl Search {
         let is_completed = |operation: &Operation| usize::from(operation.returned != u64::MAX);
         let mut remaining = self.completed;
         loop {
-            self.steps = self.steps.checked_sub(1).ok_or(Undecided)?;
+            self.steps_left = self.steps_left.checked_sub(1).ok_or(Undecided)?;
             while first_pending < self.completed && self.done[first_pending] {
                 first_pending += 1;
             }
@@ -80,7 +80,7 @@ impl Search {
                 return Ok(true);
             }
 
-            match self.next(first_pending, resume_at, value) {
+            match self.next_candidate(first_pending, resume_at, value) {
                 Some((index, after)) => {
                     chosen.push((index, value));
                     self.done[index] = true;
@@ -101,7 +101,7 @@ impl Search {
     }
 
     /// The first operation at or after `from` that may come next: no remaining operation returned before it was called.
-    fn next(&mut self, first_pending: usize, from: usize, value: u64) -> Option<(usize, u64)> {
+    fn next_candidate(&mut self, first_pending: usize, from: usize, value: u64) -> Option<(usize, u64)> {
         let mut earliest_return = u64::MAX;
         for index in first_pending..self.completed {
             let operation = self.operations[index];
@@ -114,8 +114,8 @@ impl Search {
 
             earliest_return = earliest_return.min(operation.returned);
             if index >= from
-                && let Some(after) = step(value, operation.act)
-                && self.is_new(index, after)
+                && let Some(after) = value_after(value, operation.act)
+                && self.visit_if_new(index, after)
             {
                 return Some((index, after));
             }
@@ -125,8 +125,8 @@ impl Search {
             let operation = self.operations[index];
             if !self.done[index]
                 && operation.called <= earliest_return
-                && let Some(after) = step(value, operation.act)
-                && self.is_new(index, after)
+                && let Some(after) = value_after(value, operation.act)
+                && self.visit_if_new(index, after)
             {
                 return Some((index, after));
             }
@@ -136,7 +136,7 @@ impl Search {
     }
 
     /// Records the state that follows this operation as visited. Returns false if it was visited before.
-    fn is_new(&mut self, index: usize, after: u64) -> bool {
+    fn visit_if_new(&mut self, index: usize, after: u64) -> bool {
         self.done[index] = true;
         let mut bits = vec![0u64; self.done.len().div_ceil(64)];
         for (at, done) in self.done.iter().enumerate() {

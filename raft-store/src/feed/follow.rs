@@ -49,7 +49,7 @@ struct Subscription {
 
 /// An observer's feed state.
 pub(crate) struct Follower {
-    me: NodeId,
+    own_id: NodeId,
     pub(crate) timeout_factor: u64,
     seed: u64,
     last_stream: u64,
@@ -57,17 +57,17 @@ pub(crate) struct Follower {
     peers: BTreeMap<NodeId, bool>,
     /// The last known leader. It is remembered during an election, so that observers keep avoiding it as a feeder.
     last_leader: Option<NodeId>,
-    /// The last node that rejected this replica. `suggested` holds the feeders it suggested, either voters or
+    /// The last node that rejected this replica. `suggested_feeders` holds the feeders it suggested, either voters or
     /// its own subscribers, until a feed starts.
     rejected_by: Option<NodeId>,
-    suggested: BTreeSet<NodeId>,
+    suggested_feeders: BTreeSet<NodeId>,
     /// When each feeder may be tried again.
     not_before: BTreeMap<NodeId, Millis>,
     /// Feeders that did not respond or stopped responding, and when each record expires.
-    silent: BTreeMap<NodeId, Millis>,
+    silent_until: BTreeMap<NodeId, Millis>,
     subscription: Option<Subscription>,
     /// The feeder's state hashes at indexes that have not been applied here yet.
-    expected: VecDeque<(u64, [u8; 32])>,
+    expected_hashes: VecDeque<(u64, [u8; 32])>,
     /// The number of rejections since a feeder last sent anything. They delay requests until `paused_until`.
     rejections: u64,
     paused_until: Millis,
@@ -97,18 +97,18 @@ impl Follower {
     /// `first_stream` must never repeat on one disk.
     pub(crate) fn new(me: NodeId, seed: u64, first_stream: u64) -> Follower {
         Follower {
-            me,
+            own_id: me,
             timeout_factor: 1,
             seed,
             last_stream: first_stream,
             peers: BTreeMap::new(),
             last_leader: None,
             rejected_by: None,
-            suggested: BTreeSet::new(),
+            suggested_feeders: BTreeSet::new(),
             not_before: BTreeMap::new(),
-            silent: BTreeMap::new(),
+            silent_until: BTreeMap::new(),
             subscription: None,
-            expected: VecDeque::new(),
+            expected_hashes: VecDeque::new(),
             rejections: 0,
             paused_until: Millis(0),
             needs_snapshot_until: Millis(0),
@@ -122,7 +122,7 @@ impl Follower {
     pub(crate) fn set_peers(&mut self, answering: &[NodeId], suspected: &[NodeId]) {
         let peers =
             suspected.iter().map(|peer| (*peer, true)).chain(answering.iter().map(|peer| (*peer, false)));
-        self.peers = peers.filter(|(peer, _)| *peer != self.me).collect();
+        self.peers = peers.filter(|(peer, _)| *peer != self.own_id).collect();
     }
 
     /// The feeder, its latest status and when that arrived. `None` before its first message.
@@ -233,9 +233,9 @@ impl Follower {
         if let Some(subscription) = self.subscription
             && self.is_silent(now)
         {
-            self.silent.insert(subscription.feeder, Millis(now.0 + timing::FEEDER_PENALTY_MS));
+            self.silent_until.insert(subscription.feeder, Millis(now.0 + timing::FEEDER_PENALTY_MS));
         }
-        self.silent.retain(|_, until| *until > now);
+        self.silent_until.retain(|_, until| *until > now);
     }
 
     /// If the feeder should be left now, returns how long to wait before trying it again.
@@ -262,10 +262,12 @@ impl Follower {
 
         // Add jitter, so that nodes that joined together do not switch together: a node that has left its
         // feeder briefly cannot feed others.
-        let jitter_ms = crate::replica::mix(self.seed ^ self.last_stream) % timing::FEEDER_SWITCH_DELAY_MS;
+        let jitter_ms =
+            crate::replica::mix_bits(self.seed ^ self.last_stream) % timing::FEEDER_SWITCH_DELAY_MS;
         let has_settled = now.since(subscription.started) >= timing::FEEDER_SWITCH_DELAY_MS + jitter_ms
             && now >= self.next_switch;
-        let is_responsive = |peer| self.peers.get(&peer) == Some(&false) && !self.silent.contains_key(&peer);
+        let is_responsive =
+            |peer| self.peers.get(&peer) == Some(&false) && !self.silent_until.contains_key(&peer);
         let is_backing_off = |peer| self.not_before.get(&peer).is_some_and(|until| *until > now);
 
         has_settled
@@ -295,7 +297,7 @@ impl Follower {
 
     fn leave(&mut self, now: Millis, backoff_ms: u64) -> Option<(NodeId, u64)> {
         let subscription = self.subscription.take()?;
-        self.expected.clear();
+        self.expected_hashes.clear();
         self.not_before.insert(subscription.feeder, Millis(now.0 + backoff_ms));
         Some((subscription.feeder, subscription.stream))
     }
@@ -317,15 +319,15 @@ impl Follower {
         let is_voter = |peer: &NodeId| voters.contains(peer);
         let suggested_by_voter = self.rejected_by.as_ref().is_some_and(is_voter);
         let rank = |peer: &NodeId| {
-            if self.peers.get(peer) == Some(&true) || self.silent.contains_key(peer) {
+            if self.peers.get(peer) == Some(&true) || self.silent_until.contains_key(peer) {
                 5
             } else if leader == Some(*peer) {
                 4
-            } else if self.suggested.contains(peer) && suggested_by_voter {
+            } else if self.suggested_feeders.contains(peer) && suggested_by_voter {
                 0
             } else if is_voter(peer) {
                 1
-            } else if self.suggested.contains(peer) {
+            } else if self.suggested_feeders.contains(peer) {
                 2
             } else {
                 3
@@ -336,7 +338,7 @@ impl Follower {
             if is_voter(peer) {
                 0
             } else {
-                crate::replica::mix(self.seed ^ peer.0.rotate_left(17) ^ self.last_stream)
+                crate::replica::mix_bits(self.seed ^ peer.0.rotate_left(17) ^ self.last_stream)
             }
         };
 
@@ -364,8 +366,8 @@ impl Follower {
         subscription.last_received = now;
         self.rejections = 0;
 
-        self.suggested.clear();
-        self.silent.remove(&subscription.feeder);
+        self.suggested_feeders.clear();
+        self.silent_until.remove(&subscription.feeder);
         subscription.status = Some(feeder_status);
         subscription.leaderless_since = match feeder_status.leader {
             0 => subscription.leaderless_since.or(Some(now)),
@@ -410,7 +412,7 @@ impl Follower {
         };
 
         self.rejected_by = self.subscription.map(|subscription| subscription.feeder);
-        self.suggested = others.into_iter().take(limits::SUGGESTED_FEEDERS).collect();
+        self.suggested_feeders = others.into_iter().take(limits::SUGGESTED_FEEDERS).collect();
 
         // Back off, so that nodes do not keep polling each other while no feeder has a free slot or the needed entries.
         self.rejections += 1;
@@ -437,17 +439,17 @@ impl Follower {
 
     /// Records the feeder's state hash at `index`, to compare once that entry is applied.
     pub(crate) fn expect_hash(&mut self, index: u64, hash: [u8; 32]) {
-        if self.expected.len() < MAX_EXPECTED_HASHES {
-            self.expected.push_back((index, hash));
+        if self.expected_hashes.len() < MAX_EXPECTED_HASHES {
+            self.expected_hashes.push_back((index, hash));
         }
     }
 
     /// Whether the state hash at an applied index matches the feeder's. True if the feeder's is unknown.
     pub(crate) fn check_hash(&mut self, index: u64, hash: [u8; 32]) -> bool {
-        while let Some((expected_index, feeder_hash)) = self.expected.front().copied()
+        while let Some((expected_index, feeder_hash)) = self.expected_hashes.front().copied()
             && expected_index <= index
         {
-            self.expected.pop_front();
+            self.expected_hashes.pop_front();
             if expected_index == index && feeder_hash != hash {
                 return false;
             }
@@ -504,17 +506,17 @@ pub(crate) fn check_batch(batch: Batch, me: u64, term: u64, log: &RaftLog<Memory
         return match (index > log.committed, local_term) {
             (true, _) => BatchCheck::Gap,
             // The entry is covered by a snapshot, so it is older than anything that can still differ.
-            (false, 0) => step(append(me, term, (index, anchor_term), commit, Vec::new())),
+            (false, 0) => step_with(append(me, term, (index, anchor_term), commit, Vec::new())),
             (false, _) => BatchCheck::Diverged(index),
         };
     }
 
     let new_entries = batch.entries.into_iter().skip(committed_count).zip(index + 1..);
     let entries = new_entries.map(|(entry, index)| entry.into_entry(index)).collect();
-    step(append(me, term, (index, anchor_term), commit, entries))
+    step_with(append(me, term, (index, anchor_term), commit, entries))
 }
 
-fn step(message: Message) -> BatchCheck {
+fn step_with(message: Message) -> BatchCheck {
     BatchCheck::Step(Box::new(message))
 }
 

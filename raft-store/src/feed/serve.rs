@@ -18,7 +18,7 @@ use crate::{limits, timing};
 /// The replica's log and status, as the feeder needs them.
 pub(crate) struct FeederContext<'a> {
     pub(crate) log: &'a MemoryStorage,
-    pub(crate) recent: &'a RecentHashes,
+    pub(crate) recent_hashes: &'a RecentHashes,
     pub(crate) applied: LogPosition,
     pub(crate) status: FeederStatus,
     pub(crate) is_leader: bool,
@@ -42,7 +42,7 @@ struct Subscriber {
     /// A serial number, in order of subscription.
     number: usize,
     /// The next index to be sent.
-    next: u64,
+    next_index: u64,
     acked: u64,
     /// The last index and size of each unacknowledged batch.
     in_flight: VecDeque<(u64, u64)>,
@@ -228,7 +228,7 @@ impl Feeder {
 
         if subscriber.transfer.as_ref().is_some_and(|transfer| transfer.index() <= index) {
             subscriber.transfer = None;
-            subscriber.next = subscriber.next.max(index + 1);
+            subscriber.next_index = subscriber.next_index.max(index + 1);
         }
 
         if !fits && subscriber.transfer.is_none() {
@@ -312,8 +312,8 @@ impl Feeder {
         for (to, subscriber) in &mut self.subscribers {
             let send_time = send_times[subscriber.number % SEND_GROUPS];
             let mut bodies = Vec::new();
-            if now >= send_time || subscriber.flush_up_to >= subscriber.next {
-                bodies = subscriber.batches(context, &mut cache);
+            if now >= send_time || subscriber.flush_up_to >= subscriber.next_index {
+                bodies = subscriber.take_batches(context, &mut cache);
             } else if subscriber.has_entries_to_send(context) {
                 self.due = Some(self.due.map_or(send_time, |due| due.min(send_time)));
             }
@@ -400,7 +400,7 @@ impl Subscriber {
         Subscriber {
             stream,
             number,
-            next: acked + 1,
+            next_index: acked + 1,
             acked,
             in_flight: VecDeque::new(),
             // Zero, so that the first message is sent immediately.
@@ -455,7 +455,7 @@ impl Subscriber {
         let delay_ms =
             if after == index { (delay_ms * 2).min(timing::MAX_RETRANSMIT_DELAY_MS) } else { delay_ms };
         self.retransmit = Retransmit { after: index, at: now, delay_ms };
-        self.next = index + 1;
+        self.next_index = index + 1;
         self.in_flight.clear();
     }
 
@@ -494,24 +494,25 @@ impl Subscriber {
         self.transfer = None;
         self.catch_up_index = None;
         self.next_transfer = not_before;
-        self.next = self.acked + 1;
+        self.next_index = self.acked + 1;
     }
 
     /// Whether there are entries that could be sent.
     fn has_entries_to_send(&self, context: &FeederContext<'_>) -> bool {
         self.transfer.is_none()
-            && self.next <= last_sendable_index(context)
+            && self.next_index <= last_sendable_index(context)
             && self.has_credit()
             && !self.needs_snapshot(context)
     }
 
     /// Builds the next batches, as far as the log has the entries and flow control allows.
-    fn batches(&mut self, context: &FeederContext<'_>, cache: &mut BatchCache) -> Vec<Body> {
+    fn take_batches(&mut self, context: &FeederContext<'_>, cache: &mut BatchCache) -> Vec<Body> {
         let mut bodies = Vec::new();
-        while self.transfer.is_none() && self.has_credit() && self.next <= last_sendable_index(context) {
-            let Some((end, body)) = batch(context, self.next, cache) else { break };
+        while self.transfer.is_none() && self.has_credit() && self.next_index <= last_sendable_index(context)
+        {
+            let Some((end, body)) = batch(context, self.next_index, cache) else { break };
             self.in_flight.push_back((end, body.len() as u64));
-            self.next = end + 1;
+            self.next_index = end + 1;
             bodies.push(body);
         }
 
@@ -521,13 +522,13 @@ impl Subscriber {
     /// Whether the entries that the subscriber needs next have been compacted away.
     fn needs_snapshot(&self, context: &FeederContext<'_>) -> bool {
         self.transfer.is_none()
-            && self.next <= context.applied.index
-            && context.log.term_of(self.next - 1).is_none()
+            && self.next_index <= context.applied.index
+            && context.log.term_of(self.next_index - 1).is_none()
     }
 
     fn start_transfer(&mut self, now: Millis, context: &FeederContext<'_>) {
         let transfer = SnapshotTransfer::new(now, context.log.state_to_feed());
-        self.next = transfer.index() + 1;
+        self.next_index = transfer.index() + 1;
         self.in_flight.clear();
         // `update_progress` lowers this to the applied index once the transfer has ended.
         self.catch_up_index = Some(u64::MAX);
@@ -536,7 +537,7 @@ impl Subscriber {
 
     /// A heartbeat: an empty batch, which also reveals whether earlier batches were lost.
     fn heartbeat(&self, context: &FeederContext<'_>) -> Body {
-        let last_sent_index = self.next - 1;
+        let last_sent_index = self.next_index - 1;
         let is_applied = self.transfer.is_none() && last_sent_index <= context.applied.index;
         let term = if is_applied { context.log.term_of(last_sent_index) } else { None };
         let after = term.map_or((0, 0), |term| (last_sent_index, term));
@@ -581,13 +582,13 @@ fn has_position(position: &LogPosition, context: &FeederContext<'_>) -> bool {
 fn has_diverged(position: &LogPosition, context: &FeederContext<'_>) -> bool {
     let term = context.log.term_of(position.index);
     let applied_hash = (position.index == context.applied.index).then_some(context.applied.hash);
-    let hash = context.recent.at(position.index).or(applied_hash);
+    let hash = context.recent_hashes.hash_at(position.index).or(applied_hash);
     position.index > 0 && (term.is_some_and(|term| term != position.term) || !position.matches_hash(hash))
 }
 
 /// The last index that may be sent: the applied index.
 fn last_sendable_index(context: &FeederContext<'_>) -> u64 {
-    if planted!(StaleFeedUncommitted) { context.log.last_index_held() } else { context.applied.index }
+    if planted!(StaleFeedUncommitted) { context.log.last_stored_index() } else { context.applied.index }
 }
 
 /// The encoded batch that starts at `next`, and its last index. `None` if the entries have been compacted away.
@@ -611,7 +612,7 @@ fn batch(context: &FeederContext<'_>, next: u64, cache: &mut BatchCache) -> Opti
     }
 
     let end = batch.end();
-    batch.hash = context.recent.at(end);
+    batch.hash = context.recent_hashes.hash_at(end);
 
     let body = Arc::new(encode(&FeedMessage::Batch(batch)));
     *cache = Some((next, end, body.clone()));

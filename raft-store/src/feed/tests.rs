@@ -239,7 +239,7 @@ struct Store {
 
 impl Store {
     /// Entries 11 to 10 + n of term 3, all applied but the last.
-    fn with(n: usize) -> Store {
+    fn with_entries(n: usize) -> Store {
         let log_entries =
             entries(&vec![3; n]).into_iter().zip(11..).map(|(entry, index)| entry.into_entry(index));
         let log =
@@ -250,7 +250,7 @@ impl Store {
     fn context(&self, applied: u64) -> FeederContext<'_> {
         FeederContext {
             log: &self.log,
-            recent: &self.recent,
+            recent_hashes: &self.recent,
             applied: LogPosition { index: applied, term: 3, hash: [0; 32] },
             status: feeder_status(applied),
             is_leader: false,
@@ -263,9 +263,9 @@ impl Store {
     }
 }
 
-const FULL: Scope = Scope::Full;
+const FULL_SCOPE: Scope = Scope::Full;
 
-fn at(index: u64, term: u64) -> LogPosition {
+fn position_at(index: u64, term: u64) -> LogPosition {
     LogPosition { index, term, hash: [0; 32] }
 }
 
@@ -275,55 +275,63 @@ fn poll_messages(feeder: &mut Feeder, now: u64, context: &FeederContext<'_>) -> 
 
 #[test]
 fn feeder_sends_applied_entries_or_a_snapshot() {
-    let store = Store::with(5);
+    let store = Store::with_entries(5);
     let context = store.context(14);
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, at(12, 3)), &context).unwrap();
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL_SCOPE, position_at(12, 3)), &context).unwrap();
     let [FeedMessage::Batch(batch)] = &poll_messages(&mut feeder, 1, &context)[..] else { panic!() };
     assert_eq!((batch.after, batch.end()), ((12, 3), 14));
 
-    feeder.subscribe(Millis(1), (NodeId(9), 2), (FULL, LogPosition::default()), &context).unwrap();
+    feeder.subscribe(Millis(1), (NodeId(9), 2), (FULL_SCOPE, LogPosition::default()), &context).unwrap();
     assert!(matches!(&poll_messages(&mut feeder, 1, &context)[..], [FeedMessage::Chunk(_), ..]));
 }
 
 #[test]
 fn subscriptions_are_rejected_with_a_reason() {
-    let store = Store::with(5);
+    let store = Store::with_entries(5);
     let mut feeder = Feeder::default();
     let mut subscribe = |from: u64, scope, position, context: &FeederContext<'_>| {
         feeder.subscribe(Millis(1), (NodeId(from), 1), (scope, position), context)
     };
 
     let context = store.context(14);
-    assert_eq!(subscribe(9, Scope::Node, at(12, 3), &context), Err(RejectReason::ScopeNotServed));
-    assert_eq!(subscribe(9, FULL, at(16, 3), &context), Err(RejectReason::Behind));
-    assert_eq!(subscribe(9, FULL, at(12, 2), &context), Err(RejectReason::Diverged));
+    assert_eq!(subscribe(9, Scope::Node, position_at(12, 3), &context), Err(RejectReason::ScopeNotServed));
+    assert_eq!(subscribe(9, FULL_SCOPE, position_at(16, 3), &context), Err(RejectReason::Behind));
+    assert_eq!(subscribe(9, FULL_SCOPE, position_at(12, 2), &context), Err(RejectReason::Diverged));
 
     let stale = FeederContext { is_current: false, ..store.context(14) };
-    assert_eq!(subscribe(9, FULL, at(12, 3), &stale), Err(RejectReason::Behind));
+    assert_eq!(subscribe(9, FULL_SCOPE, position_at(12, 3), &stale), Err(RejectReason::Behind));
 
     for from in 0..limits::FEEDS as u64 {
-        assert_eq!(subscribe(100 + from, FULL, at(12, 3), &context), Ok(()));
+        assert_eq!(subscribe(100 + from, FULL_SCOPE, position_at(12, 3), &context), Ok(()));
     }
 
-    assert_eq!(subscribe(9, FULL, at(12, 3), &context), Err(RejectReason::Full));
-    assert_eq!(subscribe(100, FULL, at(12, 3), &context), Ok(()), "a subscriber may repeat its request");
+    assert_eq!(subscribe(9, FULL_SCOPE, position_at(12, 3), &context), Err(RejectReason::Full));
+    assert_eq!(
+        subscribe(100, FULL_SCOPE, position_at(12, 3), &context),
+        Ok(()),
+        "a subscriber may repeat its request"
+    );
 }
 
 #[test]
 fn subscriber_ahead_is_accepted_if_the_log_matches() {
-    let store = Store::with(5);
+    let store = Store::with_entries(5);
     let mut feeder = Feeder::default();
     let mut subscribe = |position, context: &FeederContext<'_>| {
-        feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, position), context)
+        feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL_SCOPE, position), context)
     };
     assert_eq!(
-        subscribe(at(14, 4), &store.context(12)),
+        subscribe(position_at(14, 4), &store.context(12)),
         Err(RejectReason::Behind),
         "the entry has another term"
     );
-    assert_eq!(subscribe(at(16, 3), &store.context(12)), Err(RejectReason::Behind), "not here yet, or lost");
-    assert_eq!(subscribe(at(14, 3), &store.context(12)), Ok(()));
+    assert_eq!(
+        subscribe(position_at(16, 3), &store.context(12)),
+        Err(RejectReason::Behind),
+        "not here yet, or lost"
+    );
+    assert_eq!(subscribe(position_at(14, 3), &store.context(12)), Ok(()));
 
     let sent: Vec<_> = poll_messages(&mut feeder, timing::FEED_HEARTBEAT_MS, &store.context(12));
     assert!(
@@ -418,10 +426,10 @@ fn suggested_feeders_are_tried_first() {
 
 #[test]
 fn rejected_batches_are_resent_with_backoff() {
-    let store = Store::with(5);
+    let store = Store::with_entries(5);
     let context = store.context(14);
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, at(11, 3)), &context).unwrap();
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL_SCOPE, position_at(11, 3)), &context).unwrap();
     assert_eq!(poll_messages(&mut feeder, 1, &context).len(), 1);
 
     feeder.handle_ack(Millis(200), NodeId(9), 1, (11, false));
@@ -462,7 +470,7 @@ fn bytes_in_flight_are_limited() {
     let context = store.context(30);
 
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, at(10, 2)), &context).unwrap();
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL_SCOPE, position_at(10, 2)), &context).unwrap();
 
     let total_bytes =
         |sent: Vec<super::serve::Outgoing>| sent.iter().map(|message| message.body.len() as u64).sum::<u64>();
@@ -479,10 +487,12 @@ fn bytes_in_flight_are_limited() {
 
 #[test]
 fn entries_are_batched_and_sends_are_staggered() {
-    let store = Store::with(9);
+    let store = Store::with_entries(9);
     let mut feeder = Feeder::default();
     for from in 1..=8 {
-        feeder.subscribe(Millis(1_000), (NodeId(from), 1), (FULL, at(11, 3)), &store.context(12)).unwrap();
+        feeder
+            .subscribe(Millis(1_000), (NodeId(from), 1), (FULL_SCOPE, position_at(11, 3)), &store.context(12))
+            .unwrap();
     }
 
     assert_eq!(poll_messages(&mut feeder, 1_000, &store.context(12)).len(), 8, "the first goes at once");
@@ -529,10 +539,10 @@ fn entries_are_batched_and_sends_are_staggered() {
 
 #[test]
 fn snapshot_chunks_in_flight_are_limited() {
-    let store = Store::with(5);
+    let store = Store::with_entries(5);
     let context = store.context(14);
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, LogPosition::default()), &context).unwrap();
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL_SCOPE, LogPosition::default()), &context).unwrap();
 
     let mut partial = super::partial_snapshot::PartialSnapshot::new(NodeId(1), 1, (1, 1), Default::default());
     let mut now = 1;
@@ -567,12 +577,14 @@ fn snapshot_chunks_in_flight_are_limited() {
 
 #[test]
 fn duplicate_subscription_starts_no_second_snapshot() {
-    let store = Store::with(5);
+    let store = Store::with_entries(5);
     let context = store.context(14);
 
     let mut feeder = Feeder::default();
     let subscribe = |feeder: &mut Feeder, stream| {
-        feeder.subscribe(Millis(1), (NodeId(9), stream), (FULL, LogPosition::default()), &context).unwrap();
+        feeder
+            .subscribe(Millis(1), (NodeId(9), stream), (FULL_SCOPE, LogPosition::default()), &context)
+            .unwrap();
         poll_messages(feeder, 1, &context).len()
     };
     assert_eq!(subscribe(&mut feeder, 2), limits::INFLIGHT_CHUNKS);
@@ -583,10 +595,10 @@ fn duplicate_subscription_starts_no_second_snapshot() {
 
 #[test]
 fn snapshot_restarts_if_the_receiver_lost_chunks() {
-    let store = Store::with(5);
+    let store = Store::with_entries(5);
     let context = store.context(14);
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, LogPosition::default()), &context).unwrap();
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL_SCOPE, LogPosition::default()), &context).unwrap();
 
     let first_chunk_number = |feeder: &mut Feeder, now: u64| {
         let number =
@@ -610,10 +622,10 @@ fn snapshot_restarts_if_the_receiver_lost_chunks() {
 
 #[test]
 fn lost_chunks_are_resent_and_stalls_restart() {
-    let store = Store::with(5);
+    let store = Store::with_entries(5);
     let context = store.context(14);
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, LogPosition::default()), &context).unwrap();
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL_SCOPE, LogPosition::default()), &context).unwrap();
 
     let chunk_numbers = |messages: Vec<FeedMessage>| -> Vec<u64> {
         let number =

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use crate::disk::{DiskError, SECTOR};
 
 /// The buffer alignment for direct I/O. No device requires more than a page.
-const PAGE: usize = 4096;
+const PAGE_BYTES: usize = 4096;
 /// The largest buffer that is kept for reuse.
 const MAX_REUSED_BYTES: usize = 1 << 20;
 
@@ -42,7 +42,7 @@ struct Write {
     direct: Option<Arc<File>>,
     offset: u64,
     buffer: Vec<u8>,
-    begin: usize,
+    buffer_start: usize,
     length: usize,
     /// The direct write was rejected, so it went through the page cache.
     is_direct_rejected: bool,
@@ -53,7 +53,7 @@ type Failure = (&'static str, io::Error);
 
 impl Write {
     fn perform(&mut self) -> Result<(), Failure> {
-        let bytes = &self.buffer[self.begin..self.begin + self.length];
+        let bytes = &self.buffer[self.buffer_start..self.buffer_start + self.length];
         let result = match &self.direct {
             Some(direct) => direct.write_all_at(bytes, self.offset),
             None => self.file.write_all_at(bytes, self.offset),
@@ -105,12 +105,12 @@ impl DurableWriter {
         let target = self.target.as_ref().ok_or_else(no_file)?;
 
         let mut buffer = std::mem::take(&mut self.buffer);
-        if buffer.len() < sectors.len() + PAGE {
-            buffer = vec![0; sectors.len() + PAGE];
+        if buffer.len() < sectors.len() + PAGE_BYTES {
+            buffer = vec![0; sectors.len() + PAGE_BYTES];
         }
 
         // If the aligned offset cannot be computed, the kernel rejects the direct write.
-        let begin = buffer.as_ptr().align_offset(PAGE).min(PAGE);
+        let begin = buffer.as_ptr().align_offset(PAGE_BYTES).min(PAGE_BYTES);
         buffer[begin..begin + sectors.len()].copy_from_slice(sectors);
 
         let is_aligned = offset.is_multiple_of(SECTOR as u64) && sectors.len().is_multiple_of(SECTOR);
@@ -119,7 +119,7 @@ impl DurableWriter {
             direct: if is_aligned { target.direct.clone() } else { None },
             offset,
             buffer,
-            begin,
+            buffer_start: begin,
             length: sectors.len(),
             is_direct_rejected: false,
         })
@@ -151,7 +151,7 @@ mod tests {
     struct Fixture {
         path: std::path::PathBuf,
         file: Arc<File>,
-        writes: DurableWriter,
+        writer: DurableWriter,
     }
 
     impl Fixture {
@@ -161,8 +161,8 @@ mod tests {
                 File::options().read(true).write(true).create(true).truncate(true).open(&path).unwrap();
             file.write_all_at(&[0; 8 * SECTOR], 0).unwrap();
 
-            let mut fixture = Fixture { path, file: Arc::new(file), writes: DurableWriter::default() };
-            fixture.writes.set_target("log", &fixture.path, fixture.file.clone());
+            let mut fixture = Fixture { path, file: Arc::new(file), writer: DurableWriter::default() };
+            fixture.writer.set_target("log", &fixture.path, fixture.file.clone());
             fixture
         }
 
@@ -182,13 +182,13 @@ mod tests {
     #[test]
     fn direct_and_buffered_writes_can_be_mixed() {
         let mut fixture = Fixture::new("ways");
-        fixture.writes.write(2 * SECTOR as u64, &[7; 2 * SECTOR]).unwrap();
+        fixture.writer.write(2 * SECTOR as u64, &[7; 2 * SECTOR]).unwrap();
 
         // A partial sector goes through the page cache, on top of data that was written directly.
-        fixture.writes.write(2 * SECTOR as u64 + 100, &[8; 50]).unwrap();
-        fixture.writes.write(3 * SECTOR as u64, &[9; SECTOR]).unwrap();
-        fixture.writes.write(SECTOR as u64, &[6; SECTOR]).unwrap();
-        fixture.writes.write(0, &[5; SECTOR]).unwrap();
+        fixture.writer.write(2 * SECTOR as u64 + 100, &[8; 50]).unwrap();
+        fixture.writer.write(3 * SECTOR as u64, &[9; SECTOR]).unwrap();
+        fixture.writer.write(SECTOR as u64, &[6; SECTOR]).unwrap();
+        fixture.writer.write(0, &[5; SECTOR]).unwrap();
 
         let mut mixed_sector = [7; SECTOR];
         mixed_sector[100..150].fill(8);
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn rejected_direct_write_falls_back_to_the_cache() {
         let mut fixture = Fixture::new("refused");
-        let mut write = fixture.writes.prepare(0, &[4; SECTOR]).unwrap();
+        let mut write = fixture.writer.prepare(0, &[4; SECTOR]).unwrap();
         if write.direct.is_none() {
             // The filesystem does not support `O_DIRECT` (an old tmpfs). The other tests cover the fallback.
             return;
@@ -213,14 +213,14 @@ mod tests {
         let result = write.perform();
         assert!(write.is_direct_rejected);
 
-        fixture.writes.finish(write, result).unwrap();
-        assert!(fixture.writes.is_direct_unsupported);
+        fixture.writer.finish(write, result).unwrap();
+        assert!(fixture.writer.is_direct_unsupported);
 
         let mut expected_sector = [4; SECTOR];
         expected_sector[..8].fill(0);
         assert_eq!(fixture.sector(0), expected_sector);
 
-        let next_write = fixture.writes.prepare(0, &[5; SECTOR]).unwrap();
+        let next_write = fixture.writer.prepare(0, &[5; SECTOR]).unwrap();
         assert!(next_write.direct.is_none());
     }
 

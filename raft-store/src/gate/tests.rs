@@ -29,7 +29,7 @@ fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
 }
 
 /// Node 1 is the leader, and node 2 is a learner.
-fn leader() -> Replica<MemDisk> {
+fn leader_replica() -> Replica<MemDisk> {
     let mut replica = Replica::create_first(MemDisk::new(), config(1)).unwrap();
     replica.advance(Millis(0)).unwrap();
 
@@ -41,7 +41,7 @@ fn leader() -> Replica<MemDisk> {
     replica
 }
 
-fn joining() -> Replica<MemDisk> {
+fn joining_replica() -> Replica<MemDisk> {
     Replica::create_joining(MemDisk::new(), config(2)).unwrap()
 }
 
@@ -54,7 +54,7 @@ fn deliver(replica: &mut Replica<MemDisk>, from: u64, message: &Message) -> u64 
 
 #[test]
 fn local_and_misaddressed_messages_are_rejected() {
-    let mut replica = leader();
+    let mut replica = leader_replica();
     let term = replica.status().term;
 
     let local_kinds = [
@@ -81,7 +81,7 @@ fn local_and_misaddressed_messages_are_rejected() {
 
 #[test]
 fn wrong_cluster_or_version_is_rejected() {
-    let mut replica = leader();
+    let mut replica = leader_replica();
     let valid_bytes = envelope(&message(MessageType::MsgHeartbeatResponse, 2, 1, 2));
     // The envelope starts with a version byte and the 16 bytes of the cluster ID.
     for at in 0..17 {
@@ -95,19 +95,19 @@ fn wrong_cluster_or_version_is_rejected() {
 
 #[test]
 fn non_member_cannot_depose_a_leader() {
-    let mut replica = leader();
+    let mut replica = leader_replica();
     let term = replica.status().term;
     let mut vote = message(MessageType::MsgRequestVote, 99, 1, 1_000);
     assert_eq!(deliver(&mut replica, 99, &vote), 1);
 
-    vote.context = TRANSFER.to_vec();
+    vote.context = TRANSFER_CONTEXT.to_vec();
     assert_eq!(deliver(&mut replica, 99, &vote), 1);
     assert_eq!(replica.status().term, term);
 }
 
 #[test]
 fn invalid_read_index_requests_are_rejected() {
-    let mut replica = leader();
+    let mut replica = leader_replica();
     let mut request = message(MessageType::MsgReadIndex, 2, 1, 0);
     assert_eq!(deliver(&mut replica, 2, &request), 1, "raft would panic");
 
@@ -132,7 +132,7 @@ fn inconsistent_append_is_rejected() {
         ..message(MessageType::MsgAppend, 1, 2, 5)
     };
 
-    let mut replica = joining();
+    let mut replica = joining_replica();
     let invalid_messages = [
         append(7, 0, vec![entry(8, 5)]),
         append(0, 3, vec![entry(1, 5)]),
@@ -157,11 +157,11 @@ fn inconsistent_append_is_rejected() {
 fn heartbeat_beyond_the_log_never_reaches_raft() {
     let heartbeat_beyond_log =
         |from, to| Message { commit: 10, ..message(MessageType::MsgHeartbeat, from, to, 5) };
-    let mut replica = leader();
+    let mut replica = leader_replica();
     assert_eq!(deliver(&mut replica, 2, &heartbeat_beyond_log(2, 1)), 1, "from a learner: refused");
     replica.advance(Millis(3)).unwrap();
 
-    let mut replica = joining();
+    let mut replica = joining_replica();
     deliver(&mut replica, 1, &heartbeat_beyond_log(1, 2));
     let fatal = replica.advance(Millis(4)).unwrap_err();
     assert!(
@@ -185,7 +185,7 @@ fn invalid_snapshots_are_rejected() {
     let mut corrupt_data = data.clone();
     corrupt_data[10] ^= 1;
 
-    let mut replica = joining();
+    let mut replica = joining_replica();
     let invalid_messages = [
         snapshot(corrupt_data, conf(&[2]), 1, 1),
         snapshot(data.clone(), conf(&[2, 3]), 1, 1),
@@ -212,8 +212,8 @@ fn real_messages() -> &'static [Vec<u8>] {
 }
 
 fn record_messages() -> Vec<Vec<u8>> {
-    let mut leader_node = leader();
-    let mut joining_node = joining();
+    let mut leader_node = leader_replica();
+    let mut joining_node = joining_replica();
     let mut messages = Vec::new();
     for step in 10..60 {
         for (from, replica) in [(1, &mut leader_node), (2, &mut joining_node)] {
@@ -246,7 +246,7 @@ proptest! {
         reject: bool,
         leads: bool,
     ) {
-        let (mut replica, to) = if leads { (leader(), 1) } else { (joining(), 2) };
+        let (mut replica, to) = if leads { (leader_replica(), 1) } else { (joining_replica(), 2) };
         let entry = |(index, term, entry_type): (u64, u64, i32)| Entry { index, term, entry_type, ..Entry::default() };
         let message = Message {
             msg_type: kind, from, to, reject,
@@ -268,7 +268,7 @@ proptest! {
 
     #[test]
     fn mutated_messages_cause_no_panic(at in any::<prop::sample::Index>(), mask in 1..=255u8, cut in any::<prop::sample::Index>()) {
-        let (mut one, mut two) = (leader(), joining());
+        let (mut one, mut two) = (leader_replica(), joining_replica());
         for bytes in real_messages() {
             let mut flipped = bytes.clone();
             let place = at.index(bytes.len());

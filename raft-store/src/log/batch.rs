@@ -4,7 +4,7 @@
 use prost::Message as _;
 use raft::eraftpb::{Entry, HardState};
 
-use super::identity::array;
+use super::identity::to_array;
 use crate::checksum;
 use crate::disk::SECTOR;
 
@@ -47,7 +47,7 @@ impl Header {
 
 impl Batch {
     pub(crate) fn last(&self) -> Option<(u64, u64)> {
-        super::last_of(&self.entries)
+        super::last_index_and_term(&self.entries)
     }
 
     pub(crate) fn encoded_length(&self) -> usize {
@@ -94,14 +94,14 @@ impl Batch {
     }
 
     fn decode_body(body: &[u8]) -> Option<Batch> {
-        let nth_u64 = |n: usize| u64::from_le_bytes(array(&body[8 * n..8 * n + 8]));
-        let count = u32::from_le_bytes(array(body.get(HARD_STATE_BYTES..HARD_STATE_BYTES + 4)?));
+        let nth_u64 = |n: usize| u64::from_le_bytes(to_array(&body[8 * n..8 * n + 8]));
+        let count = u32::from_le_bytes(to_array(body.get(HARD_STATE_BYTES..HARD_STATE_BYTES + 4)?));
         let hard_state = HardState { term: nth_u64(0), vote: nth_u64(1), commit: nth_u64(2) };
 
         let mut rest = &body[HARD_STATE_BYTES + 4..];
         let mut entries = Vec::new();
         for _ in 0..count {
-            let length = u32::from_le_bytes(array(rest.get(..4)?)) as usize;
+            let length = u32::from_le_bytes(to_array(rest.get(..4)?)) as usize;
             let end = length.checked_add(4)?;
             entries.push(Entry::decode(rest.get(4..end)?).ok()?);
             rest = &rest[end..];
@@ -123,16 +123,16 @@ impl Chain {
 /// Decodes the header at the start of `bytes`. `None` if it is truncated or invalid.
 pub(crate) fn decode_header(bytes: &[u8], salt: u32) -> Option<Header> {
     let header = bytes.get(..HEADER_BYTES)?;
-    let u32_at = |at: usize| u32::from_le_bytes(array(&header[at..at + 4]));
+    let u32_at = |at: usize| u32::from_le_bytes(to_array(&header[at..at + 4]));
     if u32_at(0) != MAGIC || u32_at(4) != checksum(salt, &header[8..]) {
         return None;
     }
 
     Some(Header {
-        sequence: u64::from_le_bytes(array(&header[8..16])),
+        sequence: u64::from_le_bytes(to_array(&header[8..16])),
         length: u32_at(16) as usize,
         body_checksum: u32_at(20),
-        chain_before: Chain(array(&header[24..56])),
+        chain_before: Chain(to_array(&header[24..56])),
     })
 }
 
@@ -156,7 +156,7 @@ pub(crate) fn with_valid_checksums(bytes: &[u8], salt: u32) -> Vec<u8> {
         return bytes;
     }
 
-    let length = u32::from_le_bytes(array(&bytes[16..20])) as usize;
+    let length = u32::from_le_bytes(to_array(&bytes[16..20])) as usize;
     if let Some(body) = length.checked_add(HEADER_BYTES).and_then(|end| bytes.get(HEADER_BYTES..end)) {
         let body_checksum = checksum(salt, body);
         bytes[20..24].copy_from_slice(&body_checksum.to_le_bytes());

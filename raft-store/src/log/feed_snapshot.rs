@@ -66,7 +66,7 @@ impl<D: Disk> Log<D> {
         }
 
         write_result?;
-        if snapshot.file.length - snapshot.file.verified >= step_bytes {
+        if snapshot.file.length - snapshot.file.verified_bytes >= step_bytes {
             snapshot.file.sync_and_verify(&mut self.disk)?;
         }
 

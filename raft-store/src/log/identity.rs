@@ -44,9 +44,9 @@ impl Identity {
             return HeaderCheck::NotAStoreFile;
         }
 
-        let version = u32::from_le_bytes(array(&bytes[8..12]));
-        let cluster = ClusterId(array(&bytes[12..28]));
-        let node = NodeId(u64::from_le_bytes(array(&bytes[28..36])));
+        let version = u32::from_le_bytes(to_array(&bytes[8..12]));
+        let cluster = ClusterId(to_array(&bytes[12..28]));
+        let node = NodeId(u64::from_le_bytes(to_array(&bytes[28..36])));
         if version != kind.version {
             HeaderCheck::OtherVersion(version)
         } else if cluster != self.cluster {
@@ -60,7 +60,7 @@ impl Identity {
 }
 
 /// Copies a slice into an array, padding with zeros if it is too short.
-pub(crate) fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
+pub(crate) fn to_array<const N: usize>(bytes: &[u8]) -> [u8; N] {
     let mut array = [0; N];
     let length = bytes.len().min(N);
     array[..length].copy_from_slice(&bytes[..length]);

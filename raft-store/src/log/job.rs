@@ -90,7 +90,7 @@ pub(crate) enum LogSlot<D> {
 
 impl<D: Disk> LogSlot<D> {
     /// The log, unless a job has it.
-    pub(crate) fn idle(&self) -> Option<&Log<D>> {
+    pub(crate) fn if_idle(&self) -> Option<&Log<D>> {
         match self {
             LogSlot::Idle(log) => Some(log),
             LogSlot::Lent { .. } => None,
@@ -98,7 +98,7 @@ impl<D: Disk> LogSlot<D> {
     }
 
     /// The log, for an operation that blocks the replica. The caller has checked that no job is running.
-    pub(crate) fn blocking(&mut self) -> &mut Log<D> {
+    pub(crate) fn expect_idle(&mut self) -> &mut Log<D> {
         match self {
             LogSlot::Idle(log) => log,
             LogSlot::Lent { .. } => unreachable!("inputs that need the log are deferred while a job has it"),

@@ -19,7 +19,7 @@ impl Cleared {
 
     /// Whether the message has several entries whose total size exceeds `max_bytes` bytes.
     pub(crate) fn is_longer_than(&self, max_bytes: u64) -> bool {
-        self.0.entries.len() > 1 && self.0.entries.iter().map(length).sum::<u64>() > max_bytes
+        self.0.entries.len() > 1 && self.0.entries.iter().map(data_length).sum::<u64>() > max_bytes
     }
 
     /// Splits an append whose entries exceed `max_bytes` bytes. raft-rs extends an unsent append without a size
@@ -30,13 +30,13 @@ impl Cleared {
         let mut parts = Vec::new();
         let mut bytes = 0;
         for entry in std::mem::take(&mut current_part.entries) {
-            bytes += length(&entry);
+            bytes += data_length(&entry);
             if bytes > max_bytes
                 && let Some(last) = current_part.entries.last()
             {
                 let next_part = part_after(&current_part, last);
                 parts.push(Cleared(std::mem::replace(&mut current_part, next_part)));
-                bytes = length(&entry);
+                bytes = data_length(&entry);
             }
 
             current_part.entries.push(entry);
@@ -47,7 +47,7 @@ impl Cleared {
     }
 }
 
-fn length(entry: &Entry) -> u64 {
+fn data_length(entry: &Entry) -> u64 {
     entry.data.len() as u64
 }
 
@@ -85,7 +85,7 @@ enum Claim {
 }
 
 impl Claim {
-    fn of(message: &Message) -> Claim {
+    fn of_message(message: &Message) -> Claim {
         use MessageType::*;
 
         match MessageType::from_i32(message.msg_type) {
@@ -111,7 +111,7 @@ impl Durable<'_> {
         let has_term = message.term == self.hard_state.term;
         let has_entries = message.index <= self.index;
 
-        match Claim::of(message) {
+        match Claim::of_message(message) {
             Claim::Nothing => true,
             Claim::Term => has_term,
             Claim::Vote => has_term && message.to == self.hard_state.vote,
@@ -134,7 +134,7 @@ impl Outbound {
     /// Removes and returns the messages that may be sent. Claims from before the current `term` are dropped,
     /// because their entries may have been replaced without ever reaching the disk.
     pub(crate) fn release(&mut self, term: u64, durable: &Durable<'_>) -> Vec<Cleared> {
-        self.0.retain(|message| message.term == term || Claim::of(message) == Claim::Nothing);
+        self.0.retain(|message| message.term == term || Claim::of_message(message) == Claim::Nothing);
         self.0.extract_if(.., |message| durable.covers(message)).map(Cleared).collect()
     }
 }

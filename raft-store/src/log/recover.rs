@@ -162,7 +162,7 @@ pub(crate) fn recover<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Reco
 
     let (snapshot, replay) = read_snapshot_and_log(disk, identity, &names, &ordinals)?;
     let mut replay = replay?;
-    let mut stale_files = std::mem::take(&mut replay.stale);
+    let mut stale_files = std::mem::take(&mut replay.stale_files);
     let mut recovered = if replay.log.segments.is_empty() {
         Err(missing_log_error(&snapshot))
     } else {
@@ -198,7 +198,7 @@ fn read_snapshot_and_log<'a, D: Disk>(
 ) -> Result<(Snapshot, Result<Replay<'a>, OpenError>), OpenError> {
     let index = names.iter().filter_map(|name| snapfile::index(name)).max();
     let read_log = || {
-        let covered = index.map(|index| covered(disk, identity, ordinals, index)).transpose()?;
+        let covered = index.map(|index| covered_segments(disk, identity, ordinals, index)).transpose()?;
         replay(disk, identity, ordinals, covered.unwrap_or_default())
     };
 
@@ -219,7 +219,7 @@ fn read_snapshot_and_log<'a, D: Disk>(
 
 /// The oldest segments that the snapshot at `index` makes obsolete, which a running log would drop one by
 /// one. A segment whose own or next header is invalid is left for `Replay` to check.
-fn covered<D: Disk>(
+fn covered_segments<D: Disk>(
     disk: &D,
     identity: &Identity,
     ordinals: &[u64],
@@ -264,7 +264,7 @@ fn replay<'a, D: Disk>(
     mut covered: Vec<Segment>,
 ) -> Result<Replay<'a>, OpenError> {
     loop {
-        let mut replay = Replay { log: RecoveredLog::empty(), identity, stale: Vec::new() };
+        let mut replay = Replay { log: RecoveredLog::empty(), identity, stale_files: Vec::new() };
         let last = ordinals.last().copied();
         for ordinal in ordinals.iter().skip(covered.len()) {
             replay.replay_segment(disk, *ordinal, Some(*ordinal) == last)?;
@@ -282,7 +282,7 @@ fn replay<'a, D: Disk>(
     }
 }
 
-/// Moves files that are too large to delete during startup out of `stale`, and returns them for incremental deletion.
+/// Moves files that are too large to delete during startup out of `stale_files`, and returns them for incremental deletion.
 fn defer_large_deletions<D: Disk>(
     disk: &mut D,
     stale_files: &mut Vec<String>,
@@ -342,7 +342,7 @@ fn is_leftover(name: &str, snapshot_index: u64) -> bool {
 struct Replay<'a> {
     log: RecoveredLog,
     identity: &'a Identity,
-    stale: Vec<String>,
+    stale_files: Vec<String>,
 }
 
 impl Replay<'_> {
@@ -373,7 +373,7 @@ impl Replay<'_> {
             return Err(corrupt(name, 0, "the segment's header is unreadable"));
         }
 
-        self.stale.push(name.to_owned());
+        self.stale_files.push(name.to_owned());
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! The layout of a segment's header sector.
 
 use super::batch::Chain;
-use super::identity::{FileKind, Identity, PREFIX_BYTES, array};
+use super::identity::{FileKind, Identity, PREFIX_BYTES, to_array};
 use crate::disk::SECTOR;
 
 /// Bytes before the first batch: one sector.
@@ -82,20 +82,20 @@ impl Segment {
         let (fields, rest) = header.split_at(FIELDS_BYTES);
         let (checksum, padding) = rest.split_at(4);
 
-        if crc32c::crc32c(fields) != u32::from_le_bytes(array(checksum))
+        if crc32c::crc32c(fields) != u32::from_le_bytes(to_array(checksum))
             || padding.iter().any(|byte| *byte != 0)
         {
             return None;
         }
 
-        let nth_u64 = |n: usize| u64::from_le_bytes(array(&fields[PREFIX_BYTES + 8 * n..]));
+        let nth_u64 = |n: usize| u64::from_le_bytes(to_array(&fields[PREFIX_BYTES + 8 * n..]));
         Some(Segment {
             ordinal: nth_u64(0),
             first_sequence: nth_u64(1),
             boot: nth_u64(2),
             base: (nth_u64(3), nth_u64(4)),
             salt: nth_u64(5) as u32,
-            chain: Chain(array(&fields[PREFIX_BYTES + 48..])),
+            chain: Chain(to_array(&fields[PREFIX_BYTES + 48..])),
             length: bytes.len() as u64,
         })
     }

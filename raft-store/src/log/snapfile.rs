@@ -3,7 +3,7 @@
 //! `crate::snapshot` encodes the state itself.
 
 use super::LogError;
-use super::identity::{FileKind, Identity, PREFIX_BYTES, array};
+use super::identity::{FileKind, Identity, PREFIX_BYTES, to_array};
 use crate::disk::{Disk, DiskError, DiskReader};
 use crate::snapshot::{self, Encoder, SnapshotError};
 use crate::state::State;
@@ -15,7 +15,7 @@ pub(crate) const OLD: &str = "snap.old";
 /// The bytes deleted in one step. Deleting a gigabyte at once would block the replica for most of a second.
 pub(crate) const DELETE_STEP_BYTES: u64 = 16 << 20;
 /// The bytes of snapshot to write for each byte of log written meanwhile.
-const PACE: usize = 16;
+const SNAPSHOT_BYTES_PER_LOG_BYTE: usize = 16;
 /// The maximum size of a step, as a multiple of the normal size.
 const MAX_STEP_FACTOR: usize = 16;
 /// The maximum buffer size. Memory allocated for a whole long step would never be returned to the system.
@@ -37,8 +37,8 @@ pub(super) struct TemporaryFile {
     name: &'static str,
     pub(super) length: u64,
     /// Synced and read back up to here.
-    pub(super) verified: u64,
-    /// The checksum of the data written after `verified`.
+    pub(super) verified_bytes: u64,
+    /// The checksum of the data written after `verified_bytes`.
     checksum: u32,
 }
 
@@ -50,7 +50,7 @@ impl TemporaryFile {
         }
 
         disk.create(name, 0)?;
-        Ok(TemporaryFile { name, length: 0, verified: 0, checksum: 0 })
+        Ok(TemporaryFile { name, length: 0, verified_bytes: 0, checksum: 0 })
     }
 
     pub(super) fn write<D: Disk>(&mut self, disk: &mut D, bytes: &[u8]) -> Result<(), DiskError> {
@@ -68,20 +68,20 @@ impl TemporaryFile {
 
         let mut checksum = 0;
         let mut chunk = Vec::new();
-        while self.verified < self.length {
-            let remaining = usize::try_from(self.length - self.verified).unwrap_or(usize::MAX);
+        while self.verified_bytes < self.length {
+            let remaining = usize::try_from(self.length - self.verified_bytes).unwrap_or(usize::MAX);
             chunk.resize(remaining.min(MAX_BUFFER_BYTES), 0);
 
-            let count = disk.read_at(self.name, self.verified, &mut chunk)?;
+            let count = disk.read_at(self.name, self.verified_bytes, &mut chunk)?;
             if count < chunk.len() {
                 break;
             }
 
             checksum = crc32c::crc32c_append(checksum, &chunk);
-            self.verified += count as u64;
+            self.verified_bytes += count as u64;
         }
 
-        if self.verified < self.length || checksum != self.checksum {
+        if self.verified_bytes < self.length || checksum != self.checksum {
             return Err(LogError::ReadBack { file: self.name.to_owned() });
         }
 
@@ -126,9 +126,10 @@ impl SnapshotWriter {
 
     /// The size of the next step, at least `min_bytes` bytes. It scales with the log's growth, so that the log
     /// that startup must read stays small relative to the snapshot.
-    pub(super) fn pace(&mut self, min_bytes: usize, log_bytes: u64) -> usize {
+    pub(super) fn next_step_bytes(&mut self, min_bytes: usize, log_bytes: u64) -> usize {
         let log_growth = log_bytes.saturating_sub(std::mem::replace(&mut self.last_log_bytes, log_bytes));
-        let step_bytes = usize::try_from(log_growth).unwrap_or(usize::MAX).saturating_mul(PACE);
+        let step_bytes =
+            usize::try_from(log_growth).unwrap_or(usize::MAX).saturating_mul(SNAPSHOT_BYTES_PER_LOG_BYTE);
         step_bytes.clamp(min_bytes, min_bytes.saturating_mul(MAX_STEP_FACTOR))
     }
 
@@ -168,8 +169,8 @@ pub(crate) fn encode(identity: &Identity, state: &State, sequence: u64) -> Vec<u
 /// The batch sequence number in a snapshot file's header. `None` if the header is truncated or invalid.
 pub(super) fn sequence(header: &[u8]) -> Option<u64> {
     let (fields, checksum) = header.get(..HEADER_BYTES)?.split_at(HEADER_BYTES - 4);
-    (crc32c::crc32c(fields) == u32::from_le_bytes(array(checksum)))
-        .then(|| u64::from_le_bytes(array(&fields[PREFIX_BYTES..])))
+    (crc32c::crc32c(fields) == u32::from_le_bytes(to_array(checksum)))
+        .then(|| u64::from_le_bytes(to_array(&fields[PREFIX_BYTES..])))
 }
 
 /// The state in a snapshot file.

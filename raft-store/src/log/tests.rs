@@ -8,8 +8,8 @@ use crate::ids::{ClusterId, NodeId};
 use crate::sim_disk::MemDisk;
 use proptest::prelude::*;
 
-const OURS: Identity = Identity { cluster: ClusterId([1; 16]), node: NodeId(9) };
-const SEGMENT: u64 = 2 << 10;
+const IDENTITY: Identity = Identity { cluster: ClusterId([1; 16]), node: NodeId(9) };
+const SEGMENT_BYTES: u64 = 2 << 10;
 
 fn entry(index: u64, term: u64, size: usize) -> Entry {
     Entry { index, term, data: vec![index as u8; size], ..Entry::default() }
@@ -20,8 +20,9 @@ fn batch(commit: u64, entries: Vec<Entry>) -> Batch {
 }
 
 /// The log of a cluster's first node, with entries 2 to `last` in one batch each.
-fn log_with(disk: &MemDisk, last: u64) -> Log<MemDisk> {
-    let mut log = Log::create(disk.clone(), OURS, SEGMENT, 5, Some(&State::first(NodeId(9)))).unwrap();
+fn log_up_to(disk: &MemDisk, last: u64) -> Log<MemDisk> {
+    let mut log =
+        Log::create(disk.clone(), IDENTITY, SEGMENT_BYTES, 5, Some(&State::first(NodeId(9)))).unwrap();
     for index in 2..=last {
         log.append(batch(index - 1, vec![entry(index, 2, 40)])).unwrap();
     }
@@ -29,7 +30,7 @@ fn log_with(disk: &MemDisk, last: u64) -> Log<MemDisk> {
 }
 
 fn reopen(disk: &MemDisk) -> Result<recover::RecoveredLog, OpenError> {
-    recover(&mut disk.clone(), &OURS)
+    recover(&mut disk.clone(), &IDENTITY)
 }
 
 fn indexes(recovered: &recover::RecoveredLog) -> Vec<u64> {
@@ -43,7 +44,7 @@ fn newest_segment(disk: &MemDisk) -> String {
 #[test]
 fn persisted_entries_are_recovered() {
     let disk = MemDisk::new();
-    drop(log_with(&disk, 60));
+    drop(log_up_to(&disk, 60));
     disk.crash(1);
 
     let recovered = reopen(&disk).unwrap();
@@ -56,7 +57,7 @@ fn persisted_entries_are_recovered() {
 #[test]
 fn replaced_tail_is_recovered() {
     let disk = MemDisk::new();
-    let mut log = log_with(&disk, 10);
+    let mut log = log_up_to(&disk, 10);
     log.append(batch(9, vec![entry(10, 3, 10), entry(11, 3, 10)])).unwrap();
     drop(log);
 
@@ -69,7 +70,7 @@ fn replaced_tail_is_recovered() {
 fn torn_last_batch_is_discarded() {
     for seed in 0..300 {
         let disk = MemDisk::new();
-        let mut log = log_with(&disk, 5);
+        let mut log = log_up_to(&disk, 5);
         disk.fail_sync(Some(0));
         assert!(log.append(batch(5, vec![entry(6, 2, 1_200)])).is_err());
 
@@ -79,8 +80,8 @@ fn torn_last_batch_is_discarded() {
         assert!(recovered.last == (5, 2) || recovered.last == (6, 2), "seed {seed}: {:?}", recovered.last);
 
         // The truncated log can be continued.
-        let mut log = Log::start(disk.clone(), OURS, SEGMENT, 6, recovered).unwrap();
-        let next_index = log.last.0 + 1;
+        let mut log = Log::start(disk.clone(), IDENTITY, SEGMENT_BYTES, 6, recovered).unwrap();
+        let next_index = log.last_entry.0 + 1;
         log.append(batch(5, vec![entry(next_index, 2, 10)])).unwrap();
         drop(log);
         assert_eq!(reopen(&disk).unwrap().last, (next_index, 2), "seed {seed}");
@@ -90,7 +91,7 @@ fn torn_last_batch_is_discarded() {
 #[test]
 fn forged_batch_in_a_value_is_ignored() {
     let disk = MemDisk::new();
-    let mut log = log_with(&disk, 5);
+    let mut log = log_up_to(&disk, 5);
 
     // The best forgery that a client can make: a batch that is valid except for the salt.
     let (forged_batch, _) = batch(5, vec![entry(7, 2, 10)]).encode(99, &log.chain, 0);
@@ -98,14 +99,14 @@ fn forged_batch_in_a_value_is_ignored() {
     let (bytes, _) = batch(5, vec![Entry { data, ..entry(6, 2, 0) }]).encode(
         log.next_sequence,
         &log.chain,
-        log.current().salt,
+        log.current_segment().salt,
     );
 
     let name = newest_segment(&disk);
     // Only the later part of the write reached the disk.
     let mut torn_bytes = bytes;
     torn_bytes[..64].fill(0);
-    log.disk.write_at(&name, log.end, &torn_bytes).unwrap();
+    log.disk.write_at(&name, log.write_offset, &torn_bytes).unwrap();
     drop(log);
     assert_eq!(reopen(&disk).unwrap().last, (5, 2));
 }
@@ -113,7 +114,7 @@ fn forged_batch_in_a_value_is_ignored() {
 #[test]
 fn damage_before_a_valid_batch_is_corruption() {
     let disk = MemDisk::new();
-    drop(log_with(&disk, 8));
+    drop(log_up_to(&disk, 8));
 
     let name = newest_segment(&disk);
     let original_bytes = disk.read(&name).unwrap();
@@ -139,7 +140,7 @@ fn damage_before_a_valid_batch_is_corruption() {
 #[test]
 fn missing_segment_is_corruption() {
     let disk = MemDisk::new();
-    drop(log_with(&disk, 100));
+    drop(log_up_to(&disk, 100));
 
     let mut names: Vec<String> =
         disk.list().unwrap().into_iter().filter(|name| segment::ordinal(name).is_some()).collect();
@@ -163,7 +164,7 @@ fn save_snapshot(log: &mut Log<MemDisk>, state: &State, commit: u64) -> Result<(
 #[test]
 fn corrupted_snapshot_is_never_used() {
     let disk = MemDisk::new();
-    drop(log_with(&disk, 5));
+    drop(log_up_to(&disk, 5));
 
     let name = snapfile::name(1);
     for offset in 0..disk.read(&name).unwrap().len() {
@@ -182,7 +183,7 @@ fn is_read_back_error(result: &Result<(), LogError>, name: &str) -> bool {
 #[test]
 fn snapshot_that_fails_verification_is_not_used() {
     let disk = MemDisk::new();
-    let mut log = log_with(&disk, 5);
+    let mut log = log_up_to(&disk, 5);
     let state = State { applied_index: 5, applied_term: 2, ..State::first(NodeId(9)) };
     log.begin_snapshot(&state, 5).unwrap();
     assert!(disk.flip(snapfile::TEMPORARY, snapfile::HEADER_BYTES - 3, 4));
@@ -196,7 +197,7 @@ fn snapshot_that_fails_verification_is_not_used() {
 fn feed_snapshot_is_verified() {
     for verifies_chunks in [false, true] {
         let disk = MemDisk::new();
-        let mut log = log_with(&disk, 5);
+        let mut log = log_up_to(&disk, 5);
         let step = if verifies_chunks { 100 } else { u64::MAX };
         assert!(log.begin_feed_snapshot(9).unwrap());
         assert!(log.write_feed_snapshot(&[7; 90], u64::MAX).unwrap());
@@ -215,7 +216,7 @@ fn feed_snapshot_is_verified() {
 #[test]
 fn batches_lost_before_a_snapshot_are_corruption() {
     let disk = MemDisk::new();
-    let mut log = log_with(&disk, 5);
+    let mut log = log_up_to(&disk, 5);
     let early_image = disk.image();
     let state = State { applied_index: 5, applied_term: 2, ..State::first(NodeId(9)) };
     log.append(batch(5, vec![entry(6, 2, 40)])).unwrap();
@@ -233,7 +234,7 @@ fn obsolete_snapshot_is_deleted_incrementally() {
     const BIG: u64 = 5 * snapfile::DELETE_STEP_BYTES / 2;
 
     let disk = MemDisk::new();
-    drop(log_with(&disk, 5));
+    drop(log_up_to(&disk, 5));
 
     // Leftovers of an earlier run, and of a crash while writing a snapshot.
     for name in ["snap-0000000000000000", snapfile::TEMPORARY] {
@@ -243,7 +244,7 @@ fn obsolete_snapshot_is_deleted_incrementally() {
     let recovered = reopen(&disk).unwrap();
     assert!(!disk.list().unwrap().iter().any(|name| name == snapfile::TEMPORARY), "its name is free");
 
-    let mut log = Log::start(disk.clone(), OURS, SEGMENT, 6, recovered).unwrap();
+    let mut log = Log::start(disk.clone(), IDENTITY, SEGMENT_BYTES, 6, recovered).unwrap();
     let snapshot_count = || disk.list().unwrap().into_iter().filter(|name| name.starts_with("snap")).count();
     assert_eq!(snapshot_count(), 3);
 
@@ -267,10 +268,10 @@ fn snapshot_steps_grow_with_the_log() {
     let identity = Identity { cluster: ClusterId([1; 16]), node: NodeId(1) };
     let state = State::first(NodeId(1));
     let mut writer = snapfile::SnapshotWriter::begin(&mut disk, &identity, &state, 0, 1_000).unwrap();
-    assert_eq!(writer.pace(100, 1_000), 100, "it progresses while the log is idle");
-    assert_eq!(writer.pace(100, 1_005), 100);
-    assert_eq!(writer.pace(100, 1_055), 800);
-    assert_eq!(writer.pace(100, 9_000), 1_600, "a step's size is limited");
+    assert_eq!(writer.next_step_bytes(100, 1_000), 100, "it progresses while the log is idle");
+    assert_eq!(writer.next_step_bytes(100, 1_005), 100);
+    assert_eq!(writer.next_step_bytes(100, 1_055), 800);
+    assert_eq!(writer.next_step_bytes(100, 9_000), 1_600, "a step's size is limited");
 }
 
 /// A state that is large enough to be read on several threads.
@@ -289,7 +290,7 @@ fn read_error_is_not_corruption() {
     let mut files = std::collections::BTreeSet::new();
     for state in [State { applied_index: 30, applied_term: 2, ..State::first(NodeId(9)) }, large_state(30)] {
         let disk = MemDisk::new();
-        let mut log = log_with(&disk, 40);
+        let mut log = log_up_to(&disk, 40);
         save_snapshot(&mut log, &state, 40).unwrap();
         drop(log);
 
@@ -321,7 +322,7 @@ fn read_error_is_not_corruption() {
 #[test]
 fn snapshot_size_is_known_after_a_restart() {
     let disk = MemDisk::new();
-    let mut log = log_with(&disk, 5);
+    let mut log = log_up_to(&disk, 5);
     let state = large_state(5);
     save_snapshot(&mut log, &state, 5).unwrap();
     let length = log.snapshot_bytes;
@@ -334,14 +335,14 @@ fn snapshot_size_is_known_after_a_restart() {
     let recovered = reopen(&disk).unwrap();
     assert_eq!(recovered.snapshot_bytes, length);
 
-    let log = Log::start(disk.clone(), OURS, SEGMENT, 6, recovered).unwrap();
+    let log = Log::start(disk.clone(), IDENTITY, SEGMENT_BYTES, 6, recovered).unwrap();
     assert!(!log.wants_snapshot(1_000, 6), "and after a start");
 }
 
 #[test]
 fn covered_segments_are_skipped_and_deleted_later() {
     let disk = MemDisk::new();
-    let mut log = log_with(&disk, 60);
+    let mut log = log_up_to(&disk, 60);
     let state = State { applied_index: 55, applied_term: 2, ..State::first(NodeId(9)) };
     save_snapshot(&mut log, &state, 60).unwrap();
     let covered_count =
@@ -358,9 +359,9 @@ fn covered_segments_are_skipped_and_deleted_later() {
     let recovered = reopen(&disk).unwrap();
     assert_eq!(indexes(&recovered), (56..=60).collect::<Vec<_>>());
     assert_eq!(recovered.hard_state, HardState { term: 2, vote: 9, commit: 60 });
-    assert!(recovered.log_bytes < 3 * SEGMENT, "covered segments do not trigger a snapshot");
+    assert!(recovered.log_bytes < 3 * SEGMENT_BYTES, "covered segments do not trigger a snapshot");
 
-    let mut log = Log::start(disk.clone(), OURS, SEGMENT, 6, recovered).unwrap();
+    let mut log = Log::start(disk.clone(), IDENTITY, SEGMENT_BYTES, 6, recovered).unwrap();
     assert_eq!(log.segments.len(), names.len() + 1, "they are still known");
 
     for _ in 0..=covered_count {
@@ -378,7 +379,7 @@ fn covered_segments_are_skipped_and_deleted_later() {
 #[test]
 fn hard_state_is_recovered_from_covered_segments() {
     let disk = MemDisk::new();
-    let mut log = log_with(&disk, 60);
+    let mut log = log_up_to(&disk, 60);
     let state = State { applied_index: 60, applied_term: 2, ..State::first(NodeId(9)) };
     save_snapshot(&mut log, &state, 60).unwrap();
     drop(log);
@@ -387,7 +388,7 @@ fn hard_state_is_recovered_from_covered_segments() {
     for seed in [6, 7] {
         let recovered = reopen(&disk).unwrap();
         assert_eq!((recovered.hard_state.term, recovered.hard_state.vote, recovered.last), (2, 9, (60, 2)));
-        drop(Log::start(disk.clone(), OURS, SEGMENT, seed, recovered).unwrap());
+        drop(Log::start(disk.clone(), IDENTITY, SEGMENT_BYTES, seed, recovered).unwrap());
     }
 
     let recovered = reopen(&disk).unwrap();
@@ -398,13 +399,13 @@ fn hard_state_is_recovered_from_covered_segments() {
 #[test]
 fn foreign_files_are_rejected() {
     let disk = MemDisk::new();
-    drop(log_with(&disk, 5));
+    drop(log_up_to(&disk, 5));
 
     let open_error_as = |identity| recover(&mut disk.clone(), &identity).err().unwrap();
-    let cluster_error = open_error_as(Identity { cluster: ClusterId([2; 16]), ..OURS });
+    let cluster_error = open_error_as(Identity { cluster: ClusterId([2; 16]), ..IDENTITY });
     assert!(matches!(cluster_error, OpenError::OtherCluster { .. }), "{cluster_error}");
 
-    let node_error = open_error_as(Identity { node: NodeId(8), ..OURS });
+    let node_error = open_error_as(Identity { node: NodeId(8), ..IDENTITY });
     assert!(matches!(node_error, OpenError::OtherNode { .. }), "{node_error}");
 
     let name = newest_segment(&disk);
@@ -428,17 +429,17 @@ fn foreign_files_are_rejected() {
 #[test]
 fn failed_sync_makes_nothing_durable() {
     let disk = MemDisk::new();
-    let mut log = log_with(&disk, 5);
+    let mut log = log_up_to(&disk, 5);
     disk.fail_sync(Some(0));
     let error = log.append(batch(5, vec![entry(6, 2, 40)])).unwrap_err();
     assert!(matches!(error, LogError::Disk(_)));
-    assert_eq!((log.last, log.hard_state.commit), ((5, 2), 4), "nothing counts as durable");
+    assert_eq!((log.last_entry, log.hard_state.commit), ((5, 2), 4), "nothing counts as durable");
 }
 
 #[test]
 fn full_disk_error_names_the_remedy() {
     let disk = MemDisk::new();
-    let mut log = log_with(&disk, 5);
+    let mut log = log_up_to(&disk, 5);
     disk.set_capacity(Some(4 << 10));
     let error = (6..200).find_map(|index| log.append(batch(5, vec![entry(index, 2, 40)])).err()).unwrap();
     assert!(error.to_string().contains("free some space"), "{error}");
@@ -493,7 +494,7 @@ proptest! {
     #[test]
     fn damaged_segment_never_yields_wrong_entries(at in 0usize..3_000, mask in 1..=255u8, cut in 0usize..3_000) {
         let disk = MemDisk::new();
-        drop(log_with(&disk, 25));
+        drop(log_up_to(&disk, 25));
         let names: Vec<String> = disk.list().unwrap();
         for name in names.iter().filter(|name| segment::ordinal(name).is_some()) {
             let image = disk.image();

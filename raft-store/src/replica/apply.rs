@@ -69,7 +69,7 @@ impl<D: Disk> Replica<D> {
             }
             Some(EntryType::EntryNormal) if entry.data.is_empty() => {
                 self.state.mark_applied(entry.index, entry.term, &entry.data);
-                self.change_superseded(entry.index, entry.term);
+                self.fail_superseded_change(entry.index, entry.term);
                 Ok(())
             }
             Some(EntryType::EntryNormal) => self.apply_command(entry),
@@ -126,7 +126,7 @@ impl<D: Disk> Replica<D> {
 
         self.node.mut_store().release_state();
         self.state.mark_applied(entry.index, entry.term, &entry.data);
-        self.members_applied(entry.index, entry.term);
+        self.on_members_applied(entry.index, entry.term);
 
         Ok(())
     }

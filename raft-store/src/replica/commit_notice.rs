@@ -13,7 +13,7 @@ const MAX_DELAY_ROUNDS: u32 = 8;
 #[derive(Default)]
 pub(super) struct CommitNotice {
     sent: u64,
-    rounds: u32,
+    rounds_waited: u32,
     /// When the last command arrived.
     last_proposal: Millis,
     /// Whether that command closely followed the previous one.
@@ -30,7 +30,7 @@ impl CommitNotice {
     /// Records that all followers were sent this commit index, with or without entries.
     pub(super) fn sent(&mut self, commit: u64) {
         self.sent = self.sent.max(commit);
-        self.rounds = 0;
+        self.rounds_waited = 0;
     }
 }
 
@@ -53,11 +53,11 @@ impl<D: Disk> Replica<D> {
     /// Sends the commit index if it is overdue. Called in every round, so that a steady trickle of entries
     /// cannot delay it indefinitely.
     pub(super) fn broadcast_commit_if_due(&mut self) {
-        self.commit_notice.rounds += 1;
-        if self.commit_notice.rounds > MAX_DELAY_ROUNDS
+        self.commit_notice.rounds_waited += 1;
+        if self.commit_notice.rounds_waited > MAX_DELAY_ROUNDS
             || self.commit_notice_due().is_some_and(|due| due <= self.now)
         {
-            self.commit_notice.rounds = 0;
+            self.commit_notice.rounds_waited = 0;
             self.broadcast_commit();
         }
     }

@@ -16,7 +16,7 @@ use crate::limits;
 use crate::wire::{self, Payload};
 
 /// The fixed cost of an input, which bounds the number of small ones.
-const INPUT_BYTES: usize = 1 << 10;
+const INPUT_OVERHEAD_BYTES: usize = 1 << 10;
 
 /// A driver's request that a leader appends to its log.
 pub(super) enum Request {
@@ -61,7 +61,7 @@ impl<T> Queue<T> {
     }
 
     fn push(&mut self, input: T, payload_bytes: usize) {
-        let bytes = INPUT_BYTES + payload_bytes;
+        let bytes = INPUT_OVERHEAD_BYTES + payload_bytes;
         self.bytes += bytes;
         self.inputs.push_back((input, bytes));
     }
@@ -90,7 +90,7 @@ fn needs_idle_disk(message: &Payload) -> bool {
 }
 
 impl<D: Disk> Replica<D> {
-    pub(super) fn request(&mut self, id: ProposalId, request: Request) {
+    pub(super) fn enqueue_request(&mut self, id: ProposalId, request: Request) {
         if self.deferred.requests.is_full() {
             return self.respond(Some(id), Outcome::Refused(Refusal::Busy));
         }

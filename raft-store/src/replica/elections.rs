@@ -9,7 +9,7 @@ use std::sync::Arc;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-use super::{Replica, mix};
+use super::{Replica, mix_bits};
 use crate::disk::Disk;
 use crate::ids::{Millis, NodeId};
 use crate::members::Members;
@@ -20,8 +20,8 @@ pub(super) struct Elections {
     /// The attempt counter. It includes the log's start count, so it differs after a restart.
     attempts: u64,
     /// The last known leader.
-    leader: Option<NodeId>,
-    cached: Option<CachedTimeout>,
+    last_leader: Option<NodeId>,
+    cached_timeout: Option<CachedTimeout>,
     ticks: u64,
     /// Until then, the election timer does not run unless a leader is known.
     paused_until: Millis,
@@ -38,7 +38,13 @@ struct CachedTimeout {
 
 impl Elections {
     pub(super) fn new(boot: u64) -> Elections {
-        Elections { attempts: boot << 16, leader: None, cached: None, ticks: 0, paused_until: Millis(0) }
+        Elections {
+            attempts: boot << 16,
+            last_leader: None,
+            cached_timeout: None,
+            ticks: 0,
+            paused_until: Millis(0),
+        }
     }
 
     /// This replica's vote took `took_ms` to sync. Equally slow disks may have had to finish another sync first.
@@ -120,22 +126,24 @@ impl<D: Disk> Replica<D> {
                 && Arc::ptr_eq(&cached.members, &self.state.members)
         };
 
-        if self.elections.cached.as_ref().is_some_and(is_current) {
+        if self.elections.cached_timeout.as_ref().is_some_and(is_current) {
             return;
         }
 
         let term = raft.term;
         let leader = self.leader();
         let elections = &mut self.elections;
-        let was_candidate = elections.cached.as_ref().is_some_and(|cached| is_candidate(cached.raft_state.1));
+        let was_candidate =
+            elections.cached_timeout.as_ref().is_some_and(|cached| is_candidate(cached.raft_state.1));
         elections.attempts += u64::from(is_candidate(raft_state.1) && !was_candidate);
-        elections.leader = leader.or(elections.leader);
+        elections.last_leader = leader.or(elections.last_leader);
 
-        let random = mix(self.config.seed ^ mix(term) ^ mix(elections.attempts << 32));
-        let slot = election_slot(&self.state.members.voters, elections.leader, self.config.id);
+        let random = mix_bits(self.config.seed ^ mix_bits(term) ^ mix_bits(elections.attempts << 32));
+        let slot = election_slot(&self.state.members.voters, elections.last_leader, self.config.id);
         let ticks = ticks(timing::ELECTION_MIN_TICKS, timing::ELECTION_MAX_TICKS, slot, random);
         self.node.raft.set_randomized_election_timeout(ticks);
-        elections.cached = Some(CachedTimeout { ticks, raft_state, members: self.state.members.clone() });
+        elections.cached_timeout =
+            Some(CachedTimeout { ticks, raft_state, members: self.state.members.clone() });
     }
 }
 

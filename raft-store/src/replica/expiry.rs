@@ -16,23 +16,23 @@ use crate::timing;
 #[derive(Default)]
 pub(super) struct Expiry {
     /// The last revision whose changes are tracked. `None` if this replica is not the leader.
-    seen: Option<Revision>,
+    tracked_revision: Option<Revision>,
     last_check: Millis,
-    due: BTreeMap<Key, (Millis, Revision)>,
+    deadlines: BTreeMap<Key, (Millis, Revision)>,
     queue: BTreeSet<(Millis, Key)>,
 }
 
 impl Expiry {
     /// Tracks new changes, and returns the expired keys with their mod revisions.
     fn poll(&mut self, now: Millis, state: &State) -> Vec<(Key, Revision)> {
-        if now.since(self.last_check) < timing::EXPIRY_INTERVAL_MS && self.seen.is_some() {
+        if now.since(self.last_check) < timing::EXPIRY_INTERVAL_MS && self.tracked_revision.is_some() {
             return Vec::new();
         }
 
         self.last_check = now;
-        let changed_keys = self.seen.and_then(|revision| {
+        let changed_keys = self.tracked_revision.and_then(|revision| {
             let changes = state.history.after(revision).ok()?;
-            let has_ttl = |key: &&[u8]| state.ttls.contains_key(*key) || self.due.contains_key(*key);
+            let has_ttl = |key: &&[u8]| state.ttls.contains_key(*key) || self.deadlines.contains_key(*key);
             let keys = changes.map(Change::key).filter(has_ttl);
             Some(keys.map(Key::from).collect::<Vec<Key>>())
         });
@@ -47,7 +47,7 @@ impl Expiry {
             }
         };
 
-        self.seen = Some(state.revision);
+        self.tracked_revision = Some(state.revision);
         for key in keys {
             self.track(now, state, key);
         }
@@ -57,12 +57,12 @@ impl Expiry {
 
     fn track(&mut self, now: Millis, state: &State, key: Key) {
         let entry = state.ttls.get(&key).zip(state.get(&key.0));
-        let deadline = self.due.get(&key);
+        let deadline = self.deadlines.get(&key);
         if deadline.map(|(_, revision)| *revision) == entry.map(|(_, entry)| entry.mod_revision()) {
             return;
         }
 
-        let old_deadline = self.due.remove(&key).map(|(at, _)| at);
+        let old_deadline = self.deadlines.remove(&key).map(|(at, _)| at);
         if let Some(at) = old_deadline {
             self.queue.remove(&(at, key.clone()));
         }
@@ -71,7 +71,7 @@ impl Expiry {
             let new_deadline = Millis(now.0 + u64::from(*seconds) * 1_000);
             let at =
                 if planted!(TtlNotRestarted) { old_deadline.unwrap_or(new_deadline) } else { new_deadline };
-            self.due.insert(key.clone(), (at, entry.mod_revision()));
+            self.deadlines.insert(key.clone(), (at, entry.mod_revision()));
             self.queue.insert((at, key));
         }
     }
@@ -89,7 +89,7 @@ impl Expiry {
 
         let expired = self.queue.iter().take_while(fits);
         expired
-            .filter_map(|(_, key)| self.due.get(key).map(|(_, revision)| (key.clone(), *revision)))
+            .filter_map(|(_, key)| self.deadlines.get(key).map(|(_, revision)| (key.clone(), *revision)))
             .collect()
     }
 }
@@ -98,7 +98,7 @@ impl<D: Disk> Replica<D> {
     /// Proposes deleting the expired keys.
     pub(super) fn expire(&mut self) {
         if !self.is_established() {
-            if self.expiry.seen.is_some() {
+            if self.expiry.tracked_revision.is_some() {
                 self.expiry = Expiry::default();
             }
             return;

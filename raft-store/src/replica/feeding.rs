@@ -379,7 +379,7 @@ impl<D: Disk> Replica<D> {
         let leader = if hops.is_some() { self.leader().map_or(0, |leader| leader.0) } else { 0 };
         let context = FeederContext {
             log: self.node.store(),
-            recent: &self.recent_hashes,
+            recent_hashes: &self.recent_hashes,
             applied: self.applied_position(),
             status: FeederStatus {
                 term: raft.term,

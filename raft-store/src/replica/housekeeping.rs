@@ -19,12 +19,12 @@ const TRAILING_DIVISOR: u64 = 64;
 /// The state of periodic maintenance.
 pub(super) struct Housekeeping {
     /// Whether a tick has passed since the commit index was last considered for storing.
-    ticked: bool,
+    has_ticked: bool,
     /// Whether this round has not taken its snapshot step yet.
     may_step: bool,
     /// Everything applied before the last stop lies at or below this index.
-    applied_before: u64,
-    samples: VecDeque<(Millis, Revision)>,
+    catch_up_index: u64,
+    revision_samples: VecDeque<(Millis, Revision)>,
     snapshots_in_flight: BTreeMap<NodeId, Millis>,
     /// When this leader last notified each peer that it needs a snapshot.
     snapshot_notices: BTreeMap<NodeId, Millis>,
@@ -37,10 +37,10 @@ pub(super) struct Housekeeping {
 impl Housekeeping {
     pub(super) fn new(catch_up_index: u64) -> Housekeeping {
         Housekeeping {
-            ticked: false,
+            has_ticked: false,
             may_step: false,
-            applied_before: catch_up_index,
-            samples: VecDeque::new(),
+            catch_up_index,
+            revision_samples: VecDeque::new(),
             snapshots_in_flight: BTreeMap::new(),
             snapshot_notices: BTreeMap::new(),
             last_response: BTreeMap::new(),
@@ -49,7 +49,7 @@ impl Housekeeping {
     }
 
     pub(super) fn record_tick(&mut self) {
-        self.ticked = true;
+        self.has_ticked = true;
     }
 
     pub(super) fn begin_round(&mut self) {
@@ -57,12 +57,12 @@ impl Housekeeping {
     }
 
     /// If a new leader replaced the log's tail with a shorter one, the removed entries were never applied.
-    pub(super) fn log_ends_at(&mut self, last_index: u64) {
-        self.applied_before = self.applied_before.min(last_index.max(1));
+    pub(super) fn record_log_end(&mut self, last_index: u64) {
+        self.catch_up_index = self.catch_up_index.min(last_index.max(1));
     }
 
     pub(super) fn is_caught_up(&self, applied: u64) -> bool {
-        applied > 0 && (applied >= self.applied_before || planted!(ServedBeforeCaughtUp))
+        applied > 0 && (applied >= self.catch_up_index || planted!(ServedBeforeCaughtUp))
     }
 
     /// Bridges the time from a quorum check to the peer's next heartbeat response.
@@ -70,15 +70,15 @@ impl Housekeeping {
         self.last_response.get(&peer.0).is_some_and(|at| now.since(*at) <= timing::HEARTBEAT_MS)
     }
 
-    pub(super) fn snapshot_sent(&mut self, peer: NodeId, now: Millis) {
+    pub(super) fn record_snapshot_sent(&mut self, peer: NodeId, now: Millis) {
         self.snapshots_in_flight.insert(peer, now);
     }
 
-    pub(super) fn snapshot_reported(&mut self, peer: NodeId) {
+    pub(super) fn record_snapshot_report(&mut self, peer: NodeId) {
         self.snapshots_in_flight.remove(&peer);
     }
 
-    pub(super) fn overdue_snapshots(&mut self, now: Millis) -> Vec<NodeId> {
+    pub(super) fn take_overdue_snapshots(&mut self, now: Millis) -> Vec<NodeId> {
         let is_overdue = |_: &NodeId, sent_at: &mut Millis| now.since(*sent_at) >= timing::SNAPSHOT_REPORT_MS;
         self.snapshots_in_flight.extract_if(.., is_overdue).map(|(peer, _)| peer).collect()
     }
@@ -101,14 +101,14 @@ impl Housekeeping {
 
     /// Samples the current revision, and returns the newest sample that is older than the history's retention.
     fn sample(&mut self, now: Millis, revision: Revision) -> Option<Revision> {
-        if self.samples.back().is_some_and(|(at, _)| now.since(*at) < timing::HISTORY_SAMPLE_MS) {
+        if self.revision_samples.back().is_some_and(|(at, _)| now.since(*at) < timing::HISTORY_SAMPLE_MS) {
             return None;
         }
 
-        self.samples.push_back((now, revision));
+        self.revision_samples.push_back((now, revision));
         let mut floor = None;
-        while self.samples.front().is_some_and(|(at, _)| now.since(*at) >= timing::HISTORY_MS) {
-            floor = self.samples.pop_front().map(|(_, revision)| revision);
+        while self.revision_samples.front().is_some_and(|(at, _)| now.since(*at) >= timing::HISTORY_MS) {
+            floor = self.revision_samples.pop_front().map(|(_, revision)| revision);
         }
 
         floor
@@ -118,7 +118,7 @@ impl Housekeeping {
 impl<D: Disk> Replica<D> {
     /// The disk maintenance that is due, if any. A queued batch stores the commit index anyway.
     pub(super) fn plan_maintenance(&mut self, is_batch_queued: bool) -> Option<Maintenance> {
-        let log = self.log.idle()?;
+        let log = self.log.if_idle()?;
         let would_delay_election = self.writes.is_slow() && self.leader().is_none();
 
         let may_step = self.housekeeping.may_step && !would_delay_election;
@@ -127,7 +127,7 @@ impl<D: Disk> Replica<D> {
             && log.wants_snapshot(self.config.snapshot_every_bytes, self.state.applied_index);
         let takes_step = starts_snapshot || (may_step && log.has_snapshot_work());
 
-        let has_ticked = std::mem::take(&mut self.housekeeping.ticked);
+        let has_ticked = std::mem::take(&mut self.housekeeping.has_ticked);
         let is_commit_due = (has_ticked && self.writes.has_time_to_spare(self.now))
             || self.unapplied.first().is_some_and(|entry| self.awaits_stored_commit(entry));
         let commit = self.durable_commit();
@@ -204,11 +204,11 @@ impl<D: Disk> Replica<D> {
     /// On the leader, proposes compacting the history by age.
     pub(super) fn sample_history(&mut self) {
         if !self.is_established() {
-            return self.housekeeping.samples.clear();
+            return self.housekeeping.revision_samples.clear();
         }
 
         let Some(floor) = self.housekeeping.sample(self.now, self.state.revision) else { return };
-        let drops_changes = self.state.history.oldest().is_some_and(|oldest| oldest <= floor);
+        let drops_changes = self.state.history.oldest_revision().is_some_and(|oldest| oldest <= floor);
         if drops_changes && !self.log.is_disk_full() && !self.has_uncommitted_internal() {
             self.propose_internal(&Command::Compact { floor, epoch: self.state.epoch });
         }

@@ -103,7 +103,7 @@ impl<D: Disk> Replica<D> {
         let Some(mut partial) =
             self.partial_snapshot.take().filter(|partial| current_source == Some(partial.source()))
         else {
-            return Ok(self.log.blocking().discard_feed_snapshot()?);
+            return Ok(self.log.expect_idle().discard_feed_snapshot()?);
         };
 
         if !partial.has_pending() {
@@ -144,13 +144,17 @@ impl<D: Disk> Replica<D> {
     /// Returns false if the disk has no space for the chunks.
     fn write_chunks(&mut self, partial: &mut PartialSnapshot) -> Result<bool, Fatal> {
         if partial.chunks_written() == 0
-            && !self.log.blocking().begin_feed_snapshot(partial.last_entry().0)?
+            && !self.log.expect_idle().begin_feed_snapshot(partial.last_entry().0)?
         {
             return Ok(false);
         }
 
         while let Some(chunk) = partial.next_pending() {
-            if !self.log.blocking().write_feed_snapshot(&chunk, 4 * self.config.snapshot_step_bytes as u64)? {
+            if !self
+                .log
+                .expect_idle()
+                .write_feed_snapshot(&chunk, 4 * self.config.snapshot_step_bytes as u64)?
+            {
                 return Ok(false);
             }
             partial.push_written(&chunk);
@@ -165,7 +169,7 @@ impl<D: Disk> Replica<D> {
         let term = partial.term();
         match partial.finish() {
             Ok(state) if (state.applied_index, state.applied_term) == last_entry => {
-                self.log.blocking().finish_feed_snapshot()?;
+                self.log.expect_idle().finish_feed_snapshot()?;
                 self.received_snapshot = Some(ReceivedSnapshot { state, from, stream, term });
                 Ok(())
             }
@@ -179,7 +183,7 @@ impl<D: Disk> Replica<D> {
         if let Some((feeder, stream)) = self.follower.ban_feeder(self.now) {
             self.send_feed(feeder, stream, &FeedMessage::Leave);
         }
-        Ok(self.log.blocking().discard_feed_snapshot()?)
+        Ok(self.log.expect_idle().discard_feed_snapshot()?)
     }
 
     /// Installs a received snapshot if it is newer. Call this only while the disk is idle, because it
@@ -192,7 +196,7 @@ impl<D: Disk> Replica<D> {
 
         let log = &self.node.raft.raft_log;
         if self.is_leader() || index <= log.committed || log.match_term(index, applied_term) {
-            self.log.blocking().discard_feed_snapshot()?;
+            self.log.expect_idle().discard_feed_snapshot()?;
             return Ok(());
         }
 
@@ -206,7 +210,7 @@ impl<D: Disk> Replica<D> {
         let term = old_hard_state.term.max(term).max(applied_term);
         let vote = if term == old_hard_state.term { old_hard_state.vote } else { raft::INVALID_ID };
         let hard_state = HardState { term, vote, commit: index };
-        self.log.blocking().install(&state, hard_state.clone(), Vec::new())?;
+        self.log.expect_idle().install(&state, hard_state.clone(), Vec::new())?;
 
         let memory = MemoryStorage::new((index, applied_term), Tail::default(), hard_state, state.clone())
             .with_max_snapshot_bytes(self.config.snapshot_message_bytes);

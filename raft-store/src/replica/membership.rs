@@ -22,7 +22,7 @@ struct Change {
     id: ProposalId,
     term: u64,
     index: u64,
-    entered: bool,
+    is_applied: bool,
 }
 
 impl Membership {
@@ -39,7 +39,7 @@ impl<D: Disk> Replica<D> {
                 Ok(()) => return,
                 Err(refusal) => Outcome::Refused(refusal),
             },
-            Ok(false) => self.members_changed(),
+            Ok(false) => self.members_changed_outcome(),
             Err(outcome) => outcome,
         };
 
@@ -94,28 +94,28 @@ impl<D: Disk> Replica<D> {
         self.node.propose_conf_change(Vec::new(), change).map_err(|_| Refusal::HandingOver)?;
         let term = self.node.raft.term;
         let index = self.node.raft.raft_log.last_index();
-        self.membership.change = Some(Change { id, term, index, entered: false });
+        self.membership.change = Some(Change { id, term, index, is_applied: false });
 
         Ok(())
     }
 
     /// Called after a membership entry is applied. The change is complete once the configuration is no longer
     /// joint.
-    pub(super) fn members_applied(&mut self, index: u64, term: u64) {
+    pub(super) fn on_members_applied(&mut self, index: u64, term: u64) {
         let is_joint = self.state.members.is_joint();
         let Some(change) = &mut self.membership.change else { return };
 
-        change.entered |= change.index == index && change.term == term;
-        if change.entered && !is_joint {
+        change.is_applied |= change.index == index && change.term == term;
+        if change.is_applied && !is_joint {
             let id = change.id;
             self.membership.change = None;
-            let outcome = self.members_changed();
+            let outcome = self.members_changed_outcome();
             self.respond(Some(id), outcome);
         }
     }
 
     /// Fails a change that raft-rs silently replaced with an empty entry.
-    pub(super) fn change_superseded(&mut self, index: u64, term: u64) {
+    pub(super) fn fail_superseded_change(&mut self, index: u64, term: u64) {
         let is_replaced = |change: &mut Change| change.index == index && change.term == term;
         if let Some(change) = self.membership.change.take_if(is_replaced) {
             self.respond(Some(change.id), Outcome::Refused(Refusal::Overtaken));
@@ -143,7 +143,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    fn members_changed(&self) -> Outcome {
+    fn members_changed_outcome(&self) -> Outcome {
         let members = &self.state.members;
         Outcome::MembersChanged { voters: members.voters.clone(), learners: members.learners.clone() }
     }

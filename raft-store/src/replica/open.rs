@@ -73,7 +73,7 @@ impl<D: Disk> Replica<D> {
         let last_index = recovered.last.0;
         let log = Log::start(disk, identity, config.segment_bytes, config.seed, recovered)?;
 
-        Self::begin(log, memory, config, last_index)
+        Self::from_parts(log, memory, config, last_index)
     }
 
     fn create(disk: D, config: Config, initial_state: Option<State>) -> Result<Self, OpenError> {
@@ -88,10 +88,15 @@ impl<D: Disk> Replica<D> {
         }
 
         let memory = MemoryStorage::new(recovered.base, recovered.entries, recovered.hard_state, state);
-        Self::begin(log, memory, config, recovered.last.0)
+        Self::from_parts(log, memory, config, recovered.last.0)
     }
 
-    fn begin(log: Log<D>, memory: MemoryStorage, config: Config, last_index: u64) -> Result<Self, OpenError> {
+    fn from_parts(
+        log: Log<D>,
+        memory: MemoryStorage,
+        config: Config,
+        last_index: u64,
+    ) -> Result<Self, OpenError> {
         let memory = memory.with_max_snapshot_bytes(config.snapshot_message_bytes);
         let state = memory.view().state().clone();
 
@@ -126,11 +131,11 @@ impl<D: Disk> Replica<D> {
             reported_role: (0, Role::Follower, None),
             elections: Elections::new(log.boot()),
             rejected_messages: 0,
-            wrote: false,
-            batches: log.batches(),
-            rolled_back: None,
-            stopped: false,
-            started: false,
+            wrote_last_round: false,
+            batch_count: log.batch_count(),
+            lost_promised_index: None,
+            is_stopped: false,
+            has_started: false,
             config,
             timeout_factor: 1,
             log: LogSlot::Idle(Box::new(log)),

@@ -23,7 +23,7 @@ pub(super) struct Proposals {
     /// The last term for which this replica proposed an epoch.
     epoch_term: u64,
     /// The last log index after the replica last proposed an internal command.
-    internal_end: u64,
+    last_internal_index: u64,
 }
 
 impl Proposals {
@@ -126,7 +126,7 @@ impl<D: Disk> Replica<D> {
         self.propose_entries(ids, entries);
 
         if has_internal {
-            self.proposals.internal_end = self.node.raft.raft_log.last_index();
+            self.proposals.last_internal_index = self.node.raft.raft_log.last_index();
         }
     }
 
@@ -134,7 +134,7 @@ impl<D: Disk> Replica<D> {
     /// commit would add another every second or minute, until a disk is full.
     pub(super) fn has_uncommitted_internal(&self) -> bool {
         let log = &self.node.raft.raft_log;
-        log.committed < self.proposals.internal_end.min(log.last_index())
+        log.committed < self.proposals.last_internal_index.min(log.last_index())
     }
 
     fn propose_entries(&mut self, ids: Vec<Option<ProposalId>>, entries: Vec<Entry>) {

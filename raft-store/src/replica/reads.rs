@@ -8,7 +8,7 @@ use raft::{INVALID_ID, RawNode, ReadState, StateRole};
 
 use crate::effect::{Effect, ReadFailure};
 use crate::ids::{Millis, NodeId, ReadId, Revision};
-use crate::log::identity::array;
+use crate::log::identity::to_array;
 use crate::storage::MemoryStorage;
 use crate::timing;
 
@@ -31,7 +31,7 @@ impl ReadContext {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<ReadContext> {
-        let number = |n: usize| u64::from_le_bytes(array(&bytes[8 * n..]));
+        let number = |n: usize| u64::from_le_bytes(to_array(&bytes[8 * n..]));
         (bytes.len() == CONTEXT_BYTES).then(|| ReadContext {
             requester: NodeId(number(0)),
             boot: number(1),
@@ -52,7 +52,7 @@ struct Round {
 
 /// All pending reads.
 pub(super) struct Reads {
-    next: ReadContext,
+    next_context: ReadContext,
     waiting: Vec<(ReadId, Millis)>,
     rounds: Vec<Round>,
     /// Multiplies the retry timeout. A retry discards the request before it, so with a fixed timeout no read would
@@ -64,7 +64,7 @@ pub(super) struct Reads {
 impl Reads {
     pub(super) fn new(requester: NodeId, boot: u64) -> Reads {
         let next_context = ReadContext { requester, boot, counter: 0 };
-        Reads { next: next_context, waiting: Vec::new(), rounds: Vec::new(), backoff: 1, now: Millis(0) }
+        Reads { next_context, waiting: Vec::new(), rounds: Vec::new(), backoff: 1, now: Millis(0) }
     }
 
     pub(super) fn enqueue(&mut self, id: ReadId, now: Millis) {
@@ -83,8 +83,8 @@ impl Reads {
             return None;
         }
 
-        let context = self.next;
-        self.next.counter += u64::from(!planted!(ReadContextReused));
+        let context = self.next_context;
+        self.next_context.counter += u64::from(!planted!(ReadContextReused));
 
         let by_lease = planted!(ReadByLease) && node.raft.state == StateRole::Leader;
         let index = by_lease.then_some(node.raft.raft_log.committed);
@@ -108,7 +108,7 @@ impl Reads {
         let answers: Vec<(ReadContext, u64)> =
             contexts.filter_map(|(context, index)| Some((context?, index))).collect();
         let (own_states, other_states): (Vec<_>, Vec<_>) =
-            answers.into_iter().partition(|(context, _)| context.requester == self.next.requester);
+            answers.into_iter().partition(|(context, _)| context.requester == self.next_context.requester);
 
         for (context, index) in own_states {
             self.confirm(context, index);

@@ -21,7 +21,7 @@ const MAX_BACKOFF_DOUBLINGS: u32 = 7;
 /// Tracks slow syncs, and when the disk last caused a leadership transfer.
 #[derive(Default)]
 pub(super) struct SlowDisk {
-    slow_in_a_row: u32,
+    consecutive_slow_syncs: u32,
     last_transfer: Option<Millis>,
     /// The number of transfers since this disk last had free space. If all disks are full, transfers do not
     /// help, and each election uses some of the remaining space.
@@ -37,7 +37,7 @@ pub(super) struct SlowDisk {
 struct Sample {
     term: u64,
     index: u64,
-    appended: Millis,
+    appended_at: Millis,
     /// How long the entry took to commit.
     commit_ms: Option<u64>,
     /// Whether a leadership transfer was started because of it.
@@ -47,7 +47,7 @@ struct Sample {
 impl Sample {
     /// The entry's age if the quorum was much faster than that, and otherwise zero.
     fn delay_ms(&self, now: Millis) -> u64 {
-        let age_ms = now.since(self.appended);
+        let age_ms = now.since(self.appended_at);
         let is_outrun = |commit_ms: u64| {
             age_ms >= (commit_ms * timing::SLOWER_THAN_QUORUM).min(commit_ms + timing::BEHIND_QUORUM_MS)
         };
@@ -61,16 +61,16 @@ impl SlowDisk {
     /// means little. After two, the next step is short, which shows the disk's speed without them. All slow
     /// rounds count towards a leadership transfer.
     pub(super) fn allows_long_steps(&self) -> bool {
-        self.slow_in_a_row < 2
+        self.consecutive_slow_syncs < 2
     }
 
     /// Records the duration of one round, including its sync.
     pub(super) fn record_sync(&mut self, took_ms: u64) {
-        self.slow_in_a_row = match took_ms {
+        self.consecutive_slow_syncs = match took_ms {
             0..timing::SLOW_SYNC_MS => 0,
             // One stall is as bad as many slow syncs in a row.
             timing::STALLED_SYNC_MS.. => timing::SLOW_SYNCS,
-            _ => self.slow_in_a_row + 1,
+            _ => self.consecutive_slow_syncs + 1,
         };
     }
 }
@@ -98,7 +98,7 @@ impl<D: Disk> Replica<D> {
         };
         entries.truncate(last_internal + 1);
         let bytes = entries.iter().map(prost::Message::encoded_len).sum();
-        entries.iter().all(is_internal_entry) || self.log.idle().is_some_and(|log| log.has_headroom(bytes))
+        entries.iter().all(is_internal_entry) || self.log.if_idle().is_some_and(|log| log.has_headroom(bytes))
     }
 
     /// Measures how long a leader's own disk keeps it from applying an entry, and yields if it has stalled.
@@ -111,7 +111,7 @@ impl<D: Disk> Replica<D> {
         let term = self.node.raft.term;
         if let Some(mut sample) = sample.filter(|sample| sample.term == term) {
             if self.node.raft.raft_log.committed >= sample.index {
-                sample.commit_ms.get_or_insert(self.now.since(sample.appended));
+                sample.commit_ms.get_or_insert(self.now.since(sample.appended_at));
             }
 
             let delay_ms = sample.delay_ms(self.now);
@@ -129,7 +129,7 @@ impl<D: Disk> Replica<D> {
         let index = self.node.raft.raft_log.last_index();
         if index > self.state.applied_index {
             self.slow_disk.sample =
-                Some(Sample { term, index, appended: self.now, commit_ms: None, has_yielded: false });
+                Some(Sample { term, index, appended_at: self.now, commit_ms: None, has_yielded: false });
         }
     }
 
@@ -163,7 +163,7 @@ impl<D: Disk> Replica<D> {
             self.slow_disk.transfers_while_full = 0;
         }
 
-        let is_unfit = self.log.is_disk_full() || self.slow_disk.slow_in_a_row >= timing::SLOW_SYNCS;
+        let is_unfit = self.log.is_disk_full() || self.slow_disk.consecutive_slow_syncs >= timing::SLOW_SYNCS;
         let backoff_ms = timing::LEADER_TRANSFER_BACKOFF_MS
             << self.slow_disk.transfers_while_full.min(MAX_BACKOFF_DOUBLINGS);
         let is_backoff_over = self.slow_disk.last_transfer.is_none_or(|at| self.now.since(at) >= backoff_ms);
@@ -175,7 +175,7 @@ impl<D: Disk> Replica<D> {
         {
             self.slow_disk.last_transfer = Some(self.now);
             self.slow_disk.transfers_while_full += u32::from(self.log.is_disk_full());
-            self.slow_disk.slow_in_a_row = 0;
+            self.slow_disk.consecutive_slow_syncs = 0;
             tracing::warn!(to = %successor, full = self.log.is_disk_full(), "the leader's disk is full or slow; transferring leadership");
             self.node.transfer_leader(successor.0);
         }
@@ -322,12 +322,12 @@ mod tests {
         }
 
         assert!(!slow_disk.allows_long_steps());
-        assert!(slow_disk.slow_in_a_row < timing::SLOW_SYNCS);
+        assert!(slow_disk.consecutive_slow_syncs < timing::SLOW_SYNCS);
 
         slow_disk.record_sync(1);
-        assert_eq!(slow_disk.slow_in_a_row, 0);
+        assert_eq!(slow_disk.consecutive_slow_syncs, 0);
 
         slow_disk.record_sync(1_200);
-        assert!(slow_disk.slow_in_a_row >= timing::SLOW_SYNCS);
+        assert!(slow_disk.consecutive_slow_syncs >= timing::SLOW_SYNCS);
     }
 }

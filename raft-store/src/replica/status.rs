@@ -7,7 +7,7 @@ use crate::disk::Disk;
 use crate::effect::{FedBy, PeerStatus, Status};
 use crate::ids::NodeId;
 
-pub(super) fn of<D: Disk>(replica: &Replica<D>) -> Status {
+pub(super) fn collect<D: Disk>(replica: &Replica<D>) -> Status {
     let raft = &replica.node.raft;
     let members = &replica.state.members;
     Status {
@@ -27,7 +27,7 @@ pub(super) fn of<D: Disk>(replica: &Replica<D>) -> Status {
         marks: replica.marks.clone(),
         disk_full: replica.log.is_disk_full(),
         refused_messages: replica.rejected_messages,
-        peers: if replica.is_leader() { peers(replica) } else { Vec::new() },
+        peers: if replica.is_leader() { peer_statuses(replica) } else { Vec::new() },
         fed_by: replica.follower.feeder_status().map(|(feeder, status, received_at)| FedBy {
             feeder,
             hops: status.hops.saturating_add(1),
@@ -39,7 +39,7 @@ pub(super) fn of<D: Disk>(replica: &Replica<D>) -> Status {
     }
 }
 
-fn peers<D: Disk>(replica: &Replica<D>) -> Vec<PeerStatus> {
+fn peer_statuses<D: Disk>(replica: &Replica<D>) -> Vec<PeerStatus> {
     let base = replica.node.store().base();
     let is_fed = |id: &u64, matched: u64| {
         matched < base && replica.housekeeping.needs_snapshot(NodeId(*id), replica.now)

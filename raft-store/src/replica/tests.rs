@@ -48,7 +48,7 @@ fn deliver(replica: &mut Replica<MemDisk>, kind: MessageType, fields: Message) -
     replica.advance(now).unwrap()
 }
 
-fn sent(effects: &[Effect], kind: MessageType) -> Vec<Message> {
+fn sent_messages(effects: &[Effect], kind: MessageType) -> Vec<Message> {
     let message = |effect: &Effect| match effect {
         // Skip the envelope's version byte and cluster ID.
         Effect::Send { bytes, .. } => Message::decode(&bytes[17..]).ok(),
@@ -57,7 +57,7 @@ fn sent(effects: &[Effect], kind: MessageType) -> Vec<Message> {
     effects.iter().filter_map(message).filter(|message| message.msg_type == kind as i32).collect()
 }
 
-fn refused(effects: &[Effect], refusal: Refusal) -> Vec<u64> {
+fn refused_ids(effects: &[Effect], refusal: Refusal) -> Vec<u64> {
     let refused_id = |effect: &Effect| match effect {
         Effect::Answer { id, outcome } => (*outcome == Outcome::Refused(refusal)).then_some(id.0),
         _ => None,
@@ -85,7 +85,7 @@ fn uncommitted_bytes_are_limited() {
         for id in ids {
             replica.handle(Millis(2), Input::Propose { id: ProposalId(id), command: put("k", length) });
         }
-        refused(&replica.advance(Millis(2)).unwrap(), Refusal::Busy)
+        refused_ids(&replica.advance(Millis(2)).unwrap(), Refusal::Busy)
     };
 
     // Fifteen values fit, including their overhead, even within one round.
@@ -104,7 +104,7 @@ fn uncommitted_bytes_are_limited() {
     assert_eq!(answer_count, capacity + 1, "they are committed");
 
     replica.handle(Millis(3), Input::Propose { id: ProposalId(23), command: put("k", limits::VALUE_BYTES) });
-    assert_eq!(refused(&replica.advance(Millis(3)).unwrap(), Refusal::Busy), [], "there is room again");
+    assert_eq!(refused_ids(&replica.advance(Millis(3)).unwrap(), Refusal::Busy), [], "there is room again");
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn oversized_and_internal_commands_are_rejected() {
 
     for (n, (command, refusal)) in (0..).zip(refusals) {
         replica.handle(Millis(2), Input::Propose { id: ProposalId(n), command });
-        assert_eq!(refused(&replica.advance(Millis(2)).unwrap(), refusal), [n]);
+        assert_eq!(refused_ids(&replica.advance(Millis(2)).unwrap(), refusal), [n]);
     }
 
     assert_eq!(replica.status().last_index, last_index);
@@ -227,7 +227,7 @@ fn waiting_reads_share_one_round() {
             replica.handle(Millis(2), Input::Read { id: ReadId(id) });
         }
 
-        let heartbeats = sent(&replica.advance(Millis(2)).unwrap(), MessageType::MsgHeartbeat);
+        let heartbeats = sent_messages(&replica.advance(Millis(2)).unwrap(), MessageType::MsgHeartbeat);
         heartbeats.into_iter().map(|message| message.context).collect::<Vec<_>>()
     };
 
@@ -251,7 +251,7 @@ fn waiting_reads_share_one_round() {
 fn unreported_snapshot_times_out_and_is_resent() {
     let (mut replica, effects) = leader_with_effects(MemberChange::AddLearner(PEER));
     // The peer has none of the entries before the first append.
-    let rejected_index = sent(&effects, MessageType::MsgAppend)[0].index;
+    let rejected_index = sent_messages(&effects, MessageType::MsgAppend)[0].index;
     let rejection = Message { reject: true, index: rejected_index, ..Message::default() };
 
     let count_snapshots = |effects: &[Effect]| {

@@ -21,8 +21,8 @@ use crate::{snapshot, timing};
 pub(super) struct Writes {
     /// The term and vote that were last queued, or found on disk.
     ballot: (u64, u64),
-    queued: Option<Queued>,
-    running: Option<Running>,
+    queued: Option<QueuedBatch>,
+    running: Option<RunningJob>,
     /// Whether the last job was an append. Maintenance then goes first, so that writes cannot starve it.
     has_appended: bool,
     /// When the last append ended, and how long it took.
@@ -32,15 +32,15 @@ pub(super) struct Writes {
 
 /// The next batch: the data of one or more `Ready`s.
 #[derive(Default)]
-struct Queued {
+struct QueuedBatch {
     /// The number of the last of them.
     ready: u64,
     hard_state: HardState,
     entries: Vec<Entry>,
 }
 
-struct Running {
-    since: Millis,
+struct RunningJob {
+    started_at: Millis,
     /// The last `Ready` that the job makes durable. `None` for maintenance.
     ready: Option<u64>,
 }
@@ -56,7 +56,7 @@ impl Writes {
 
     /// For how long the current job has run, or zero.
     pub(super) fn running_ms(&self, now: Millis) -> u64 {
-        self.running.as_ref().map_or(0, |running| now.since(running.since))
+        self.running.as_ref().map_or(0, |running| now.since(running.started_at))
     }
 
     pub(super) fn is_slow(&self) -> bool {
@@ -101,12 +101,12 @@ impl<D: Disk> Replica<D> {
         let may_maintain =
             self.writes.queued.is_none() || (self.writes.has_appended && self.is_ballot_durable());
         if may_maintain && let Some(maintenance) = self.plan_maintenance(self.writes.queued.is_some()) {
-            self.writes.running = Some(Running { since: self.now, ready: None });
+            self.writes.running = Some(RunningJob { started_at: self.now, ready: None });
             return self.log.lend(Work::Maintain(maintenance));
         }
 
-        let Queued { ready, hard_state, entries } = self.writes.queued.take()?;
-        self.writes.running = Some(Running { since: self.now, ready: Some(ready) });
+        let QueuedBatch { ready, hard_state, entries } = self.writes.queued.take()?;
+        self.writes.running = Some(RunningJob { started_at: self.now, ready: Some(ready) });
         self.log.lend(Work::Append { hard_state, entries })
     }
 
@@ -115,7 +115,7 @@ impl<D: Disk> Replica<D> {
         self.now = self.now.max(now);
         let ballot_before = ballot(self.log.hard_state());
         if let Err(error) = self.log.take_back(finished) {
-            self.stopped = true;
+            self.is_stopped = true;
             return Err(error.into());
         }
 
@@ -176,7 +176,7 @@ impl<D: Disk> Replica<D> {
         let mut ready = self.node.ready();
         let mut state = self.state_of_snapshot(&ready)?;
         let entries = ready.take_entries();
-        self.log.blocking().install(&state, self.node.raft.hard_state(), entries.clone())?;
+        self.log.expect_idle().install(&state, self.node.raft.hard_state(), entries.clone())?;
 
         if planted!(SnapshotKeepsMembers) {
             state.members = self.state.members.clone();

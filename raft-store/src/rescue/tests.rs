@@ -6,7 +6,7 @@ use crate::effect::{Effect, Input};
 use crate::ids::{Millis, NodeId, ProposalId, SessionId};
 use crate::sim_disk::MemDisk;
 
-const OLD: ClusterId = ClusterId([1; 16]);
+const OLD_CLUSTER: ClusterId = ClusterId([1; 16]);
 
 fn config(id: u64, cluster: ClusterId) -> Config {
     let mut config = Config::new(NodeId(id), cluster, id);
@@ -29,9 +29,9 @@ fn propose(replica: &mut Replica<MemDisk>, now: u64, command: Command) -> Vec<Ef
 }
 
 /// A sole voter that has written a few keys.
-fn store() -> (MemDisk, View) {
+fn populated_store() -> (MemDisk, View) {
     let disk = MemDisk::new();
-    let mut replica = Replica::create_first(disk.clone(), config(1, OLD)).unwrap();
+    let mut replica = Replica::create_first(disk.clone(), config(1, OLD_CLUSTER)).unwrap();
     replica.advance(Millis(1)).unwrap();
     propose(&mut replica, 2, Command::OpenSession { session: SessionId(9) });
 
@@ -44,13 +44,13 @@ fn store() -> (MemDisk, View) {
 
 #[test]
 fn recovered_store_keeps_only_the_objects() {
-    let (mut disk, old_view) = store();
-    let rescued = Rescued::read(&mut disk, &config(1, OLD)).unwrap();
+    let (mut disk, old_view) = populated_store();
+    let rescued = Rescued::read(&mut disk, &config(1, OLD_CLUSTER)).unwrap();
     let (committed, (last_index, _)) = rescued.extent();
     assert!(committed <= last_index);
 
-    let new_cluster = epoch_id(OLD, 1);
-    assert_ne!(new_cluster, OLD);
+    let new_cluster = epoch_id(OLD_CLUSTER, 1);
+    assert_ne!(new_cluster, OLD_CLUSTER);
 
     let mut replica = rescued
         .bootstrap_new_epoch(MemDisk::new(), config(1, new_cluster), &put("s/recovered", "by test"))
@@ -81,7 +81,7 @@ fn recovered_store_keeps_only_the_objects() {
 fn uncommitted_tail_is_kept() {
     // A voter with an uncommitted entry that reached only its own disk.
     let mut disk = MemDisk::new();
-    let mut replica = Replica::create_first(disk.clone(), config(1, OLD)).unwrap();
+    let mut replica = Replica::create_first(disk.clone(), config(1, OLD_CLUSTER)).unwrap();
     replica.advance(Millis(1)).unwrap();
     propose(&mut replica, 2, Command::OpenSession { session: SessionId(9) });
 
@@ -92,7 +92,7 @@ fn uncommitted_tail_is_kept() {
     assert!(replica.view().get(b"tail").is_none(), "it is not committed");
 
     drop(replica);
-    let rescued = Rescued::read(&mut disk, &config(1, OLD)).unwrap();
+    let rescued = Rescued::read(&mut disk, &config(1, OLD_CLUSTER)).unwrap();
     let (committed, (last_index, _)) = rescued.extent();
     assert!(committed < last_index, "{committed} {last_index}");
     assert!(rescued.view().get(b"tail").is_some());
@@ -100,24 +100,24 @@ fn uncommitted_tail_is_kept() {
 
 #[test]
 fn epochs_reject_each_others_files() {
-    let (disk, _) = store();
-    let new_config = config(1, epoch_id(OLD, 1));
+    let (disk, _) = populated_store();
+    let new_config = config(1, epoch_id(OLD_CLUSTER, 1));
     assert!(matches!(Replica::open(disk.clone(), new_config.clone()), Err(OpenError::OtherCluster { .. })));
 
-    let rescued = Rescued::read(&mut disk.clone(), &config(1, OLD)).unwrap();
+    let rescued = Rescued::read(&mut disk.clone(), &config(1, OLD_CLUSTER)).unwrap();
     let new_disk = MemDisk::new();
     rescued.bootstrap_new_epoch(new_disk.clone(), new_config, &Transaction::default()).unwrap();
-    assert!(matches!(Replica::open(new_disk, config(1, OLD)), Err(OpenError::OtherCluster { .. })));
+    assert!(matches!(Replica::open(new_disk, config(1, OLD_CLUSTER)), Err(OpenError::OtherCluster { .. })));
 }
 
 #[test]
 fn backup_round_trips_and_detects_damage() {
-    let (_, view) = store();
-    let bytes = backup(&view, OLD);
-    assert_eq!(Backup::new(&view, OLD).length(), bytes.len() as u64);
+    let (_, view) = populated_store();
+    let bytes = backup(&view, OLD_CLUSTER);
+    assert_eq!(Backup::new(&view, OLD_CLUSTER).length(), bytes.len() as u64);
 
     let (rescued, cluster) = Rescued::from_backup(&bytes).unwrap();
-    assert_eq!(cluster, OLD);
+    assert_eq!(cluster, OLD_CLUSTER);
     assert!(rescued.view().prefix(b"", None).eq(view.prefix(b"", None)));
 
     for length in 0..bytes.len() {
@@ -138,23 +138,23 @@ fn backup_round_trips_and_detects_damage() {
 #[test]
 fn recovery_fails_without_state_or_on_a_conflict() {
     let mut disk = MemDisk::new();
-    Replica::create_joining(disk.clone(), config(2, OLD)).unwrap();
-    assert!(matches!(Rescued::read(&mut disk, &config(2, OLD)), Err(RescueError::Nothing)));
+    Replica::create_joining(disk.clone(), config(2, OLD_CLUSTER)).unwrap();
+    assert!(matches!(Rescued::read(&mut disk, &config(2, OLD_CLUSTER)), Err(RescueError::Nothing)));
 
-    let (mut disk, _) = store();
-    let rescued = Rescued::read(&mut disk, &config(1, OLD)).unwrap();
+    let (mut disk, _) = populated_store();
+    let rescued = Rescued::read(&mut disk, &config(1, OLD_CLUSTER)).unwrap();
     let mut changes = put("x", "y");
     changes.compares.push(Compare { key: "k1".into(), expect: Expect::Absent });
-    let result = rescued.bootstrap_new_epoch(MemDisk::new(), config(1, epoch_id(OLD, 1)), &changes);
+    let result = rescued.bootstrap_new_epoch(MemDisk::new(), config(1, epoch_id(OLD_CLUSTER, 1)), &changes);
     assert!(matches!(result, Err(RescueError::Changes(_))));
 }
 
 #[test]
 fn backup_holds_no_overwritten_value() {
-    let mut state = store().1.state().clone();
+    let mut state = populated_store().1.state().clone();
     state.transact(&put("k1", "outdated"));
     state.transact(&put("k1", "current"));
-    let bytes: Vec<u8> = Backup::new(&View::new(&state), OLD).flatten().collect();
+    let bytes: Vec<u8> = Backup::new(&View::new(&state), OLD_CLUSTER).flatten().collect();
     assert!(!bytes.windows(8).any(|window| window == b"outdated"));
 
     let restored = Rescued::from_backup(&bytes).unwrap().0.view();

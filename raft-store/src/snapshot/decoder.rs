@@ -54,13 +54,13 @@ pub(super) struct ObjectsBuilder {
     ordered: Objects,
     content: ContentChecksum,
     /// The objects of another state. Entries that are equal in both share memory.
-    others: Objects,
+    shared_objects: Objects,
 }
 
 impl ObjectsBuilder {
     pub(super) fn add(&mut self, entries: impl IntoIterator<Item = Entry>) {
         for entry in entries {
-            let equal_entry = self.others.get(entry.key()).filter(|other| **other == entry);
+            let equal_entry = self.shared_objects.get(entry.key()).filter(|other| **other == entry);
             let entry = equal_entry.cloned().unwrap_or(entry);
             self.content.insert(&entry);
 
@@ -75,24 +75,24 @@ impl ObjectsBuilder {
 #[derive(Default)]
 pub(super) struct TrailingChecksum {
     checksum: u32,
-    last: Vec<u8>,
+    last_bytes: Vec<u8>,
 }
 
 impl TrailingChecksum {
     /// Adds the next bytes.
     pub(super) fn add(&mut self, bytes: &[u8]) {
-        let covered_length = (self.last.len() + bytes.len()).saturating_sub(CHECKSUM_BYTES);
-        let released_length = covered_length.min(self.last.len());
-        self.checksum = crc32c::crc32c_append(self.checksum, &self.last[..released_length]);
-        self.last.drain(..released_length);
+        let covered_length = (self.last_bytes.len() + bytes.len()).saturating_sub(CHECKSUM_BYTES);
+        let released_length = covered_length.min(self.last_bytes.len());
+        self.checksum = crc32c::crc32c_append(self.checksum, &self.last_bytes[..released_length]);
+        self.last_bytes.drain(..released_length);
 
         let (covered_bytes, last) = bytes.split_at(covered_length - released_length);
         self.checksum = crc32c::crc32c_append(self.checksum, covered_bytes);
-        self.last.extend_from_slice(last);
+        self.last_bytes.extend_from_slice(last);
     }
 
     fn is_valid(&self) -> bool {
-        self.last == self.checksum.to_le_bytes()
+        self.last_bytes == self.checksum.to_le_bytes()
     }
 }
 
@@ -106,9 +106,9 @@ pub(crate) struct Decoder {
     /// Undecoded bytes: the start of an incomplete item, and the last bytes, which may be the checksum.
     buffer: Vec<u8>,
     /// The buffer length at which decoding is worth trying again.
-    wanted: usize,
+    retry_at_length: usize,
     checksum: TrailingChecksum,
-    trailing: usize,
+    trailing_bytes: usize,
     error: Option<CodecError>,
 }
 
@@ -120,16 +120,19 @@ impl Decoder {
             new_entries: Vec::new(),
             position: Position::FormatVersion,
             buffer: Vec::new(),
-            wanted: 0,
+            retry_at_length: 0,
             checksum: TrailingChecksum::default(),
-            trailing: 0,
+            trailing_bytes: 0,
             error: None,
         }
     }
 
     /// Like `new`, but shares memory with `others`, which probably contains much of the state already.
     pub(crate) fn sharing_with(others: Objects) -> Decoder {
-        Decoder { objects: ObjectsBuilder { others, ..ObjectsBuilder::default() }, ..Decoder::new() }
+        Decoder {
+            objects: ObjectsBuilder { shared_objects: others, ..ObjectsBuilder::default() },
+            ..Decoder::new()
+        }
     }
 
     /// Decodes the next bytes.
@@ -152,7 +155,8 @@ impl Decoder {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(bytes);
         let end = buffer.len().saturating_sub(CHECKSUM_BYTES);
-        let consumed = if buffer.len() < self.wanted { 0 } else { self.consume_items(&buffer[..end]) };
+        let consumed =
+            if buffer.len() < self.retry_at_length { 0 } else { self.consume_items(&buffer[..end]) };
         buffer.drain(..consumed);
         self.buffer = buffer;
     }
@@ -182,10 +186,12 @@ impl Decoder {
         }
 
         match self.position {
-            Position::End if self.trailing > 0 => Err(CodecError::Trailing(self.trailing).into()),
-            Position::End if self.state.members.is_valid() => {
-                Ok(State { objects: self.objects.ordered, content: self.objects.content, ..self.state })
-            }
+            Position::End if self.trailing_bytes > 0 => Err(CodecError::Trailing(self.trailing_bytes).into()),
+            Position::End if self.state.members.is_valid() => Ok(State {
+                objects: self.objects.ordered,
+                content_checksum: self.objects.content,
+                ..self.state
+            }),
             Position::End => Err(SnapshotError::Members),
             _ => Err(CodecError::Malformed("UnexpectedEnd: the snapshot is truncated".into()).into()),
         }
@@ -194,19 +200,19 @@ impl Decoder {
     /// Decodes all complete items, and returns the number of bytes consumed.
     fn consume_items(&mut self, bytes: &[u8]) -> usize {
         // Reset the threshold, so that even a few trailing bytes are detected.
-        self.wanted = 0;
+        self.retry_at_length = 0;
 
         let mut offset = 0;
         while self.error.is_none() {
             match self.consume_item(&bytes[offset..]) {
                 Ok(Decoded::Complete((), consumed)) if consumed > 0 => offset += consumed,
                 Ok(Decoded::Complete((), _)) if matches!(self.position, Position::End) => {
-                    self.trailing += bytes.len() - offset;
+                    self.trailing_bytes += bytes.len() - offset;
                     return bytes.len();
                 }
                 Ok(Decoded::Complete((), _)) => {}
                 Ok(Decoded::Incomplete(missing)) => {
-                    self.wanted = bytes.len() - offset + missing + CHECKSUM_BYTES;
+                    self.retry_at_length = bytes.len() - offset + missing + CHECKSUM_BYTES;
                     return offset;
                 }
                 Err(error) => self.error = Some(error),
@@ -226,7 +232,7 @@ impl Decoder {
                 self.state.version = version;
                 self.position = Position::Head;
             }),
-            Position::Head => codec::next_item::<Head>(bytes)?.map(|head| self.head(head)),
+            Position::Head => codec::next_item::<Head>(bytes)?.map(|head| self.apply_head(head)),
             Position::Length(list) => {
                 codec::next_item::<usize>(bytes)?.map(|length| self.position = Position::Items(list, length))
             }
@@ -235,7 +241,7 @@ impl Decoder {
                 Decoded::Complete((), 0)
             }
             Position::Items(list, remaining) => {
-                let part = self.item(list, bytes)?;
+                let part = self.consume_list_item(list, bytes)?;
                 if let Decoded::Complete(..) = part {
                     self.position = Position::Items(list, remaining - 1);
                 }
@@ -253,7 +259,7 @@ impl Decoder {
         Ok(())
     }
 
-    fn head(&mut self, head: Head) {
+    fn apply_head(&mut self, head: Head) {
         let version = self.state.version;
         self.state = State {
             members: Arc::new(head.members),
@@ -270,7 +276,7 @@ impl Decoder {
         self.position = Position::Length(List::Objects);
     }
 
-    fn item(&mut self, list: List, bytes: &[u8]) -> Result<Decoded<()>, CodecError> {
+    fn consume_list_item(&mut self, list: List, bytes: &[u8]) -> Result<Decoded<()>, CodecError> {
         let state = &mut self.state;
         Ok(match list {
             List::Objects => codec::next_item::<Entry>(bytes)?.map(|entry| self.new_entries.push(entry)),

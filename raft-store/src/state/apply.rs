@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::sessions::{Seen, Session};
+use super::sessions::{RequestStatus, Session};
 use super::{Change, Entry, State};
 use crate::command::{Command, Compare, Expect, Key, Op, Outcome, Transaction, Value};
 use crate::ids::{Epoch, Revision, SessionId};
@@ -31,21 +31,21 @@ impl State {
 
     fn begin_epoch(&mut self, term: u64) -> Outcome {
         self.epoch = self.epoch.max(Epoch(term));
-        self.unchanged()
+        self.unchanged_outcome()
     }
 
     fn open_session(&mut self, session: SessionId) -> Outcome {
         if !self.sessions.contains_key(&session) {
             self.sessions.insert(session, Session::default());
         }
-        self.unchanged()
+        self.unchanged_outcome()
     }
 
     fn close_session(&mut self, session: SessionId) -> Outcome {
         if !planted!(ClosedSessionStaysOpen) {
             self.sessions.remove(&session);
         }
-        self.unchanged()
+        self.unchanged_outcome()
     }
 
     fn compact(&mut self, floor: Revision, epoch: Epoch) -> Outcome {
@@ -54,7 +54,7 @@ impl State {
         }
 
         self.history.compact(floor.min(self.revision));
-        self.unchanged()
+        self.unchanged_outcome()
     }
 
     fn expire(&mut self, keys: &[(Key, Revision)], epoch: Epoch) -> Outcome {
@@ -78,7 +78,7 @@ impl State {
         }
 
         self.version = self.version.max(version);
-        self.unchanged()
+        self.unchanged_outcome()
     }
 
     fn transact_once(
@@ -89,14 +89,14 @@ impl State {
         transaction: &Transaction,
     ) -> Outcome {
         let seen = match self.sessions.get(&session) {
-            Some(open_session) => open_session.seen(sequence),
+            Some(open_session) => open_session.lookup(sequence),
             None => return Outcome::UnknownSession,
         };
         match seen {
-            Seen::Answered(_) if planted!(AppliedTwice) => {}
-            Seen::Answered(outcome) => return outcome,
-            Seen::Forgotten => return Outcome::SequenceBelowWindow,
-            Seen::Never => {}
+            RequestStatus::Answered(_) if planted!(AppliedTwice) => {}
+            RequestStatus::Answered(outcome) => return outcome,
+            RequestStatus::Forgotten => return Outcome::SequenceBelowWindow,
+            RequestStatus::Never => {}
         }
 
         let outcome = match epoch {
@@ -114,7 +114,7 @@ impl State {
     }
 
     pub(crate) fn transact(&mut self, transaction: &Transaction) -> Outcome {
-        let fails = |compare: &Compare| !self.holds(compare) && !planted!(ComparesIgnored);
+        let fails = |compare: &Compare| !self.compare_holds(compare) && !planted!(ComparesIgnored);
         if let Some(failed_index) = transaction.compares.iter().position(fails) {
             let key = transaction.compares[failed_index].key.clone();
             let actual = self.get(&key.0).map(Entry::mod_revision);
@@ -129,7 +129,7 @@ impl State {
         }
 
         if self.history.len() == history_length {
-            return self.unchanged();
+            return self.unchanged_outcome();
         }
 
         self.revision = revision;
@@ -137,7 +137,7 @@ impl State {
         Outcome::Applied { revision, changed: true }
     }
 
-    fn holds(&self, compare: &Compare) -> bool {
+    fn compare_holds(&self, compare: &Compare) -> bool {
         match (&compare.expect, self.get(&compare.key.0)) {
             (Expect::Absent, current) => current.is_none(),
             (Expect::Present, current) => current.is_some(),
@@ -183,10 +183,10 @@ impl State {
 
         let after = Entry::new(&key.0, &value.0, create_revision, revision);
         if let Some(before) = &before {
-            self.content.remove(before);
+            self.content_checksum.remove(before);
         }
 
-        self.content.insert(&after);
+        self.content_checksum.insert(&after);
         self.objects.insert(after.clone());
         self.history.push(Change { revision, before, after: Some(after) });
     }
@@ -194,7 +194,7 @@ impl State {
     fn delete(&mut self, key: &Key, revision: Revision) {
         self.ttls.remove(key);
         if let Some(before) = self.objects.remove(&key.0) {
-            self.content.remove(&before);
+            self.content_checksum.remove(&before);
             if planted!(DeleteNotWatched) {
                 return;
             }
@@ -202,7 +202,7 @@ impl State {
         }
     }
 
-    fn unchanged(&self) -> Outcome {
+    fn unchanged_outcome(&self) -> Outcome {
         Outcome::Applied { revision: self.revision, changed: false }
     }
 }

@@ -61,28 +61,28 @@ impl Entry {
 
     /// The revision that created the key, or recreated it after a deletion.
     pub fn create_revision(&self) -> Revision {
-        Revision(if self.is_long() { self.number::<8>(6) } else { self.number::<6>(2) })
+        Revision(if self.is_long() { self.read_number::<8>(6) } else { self.read_number::<6>(2) })
     }
 
     /// The revision that changed it last.
     pub fn mod_revision(&self) -> Revision {
-        Revision(if self.is_long() { self.number::<8>(14) } else { self.number::<6>(8) })
+        Revision(if self.is_long() { self.read_number::<8>(14) } else { self.read_number::<6>(8) })
     }
 
     /// The lengths of the header and the key.
     fn lengths(&self) -> (usize, usize) {
-        match self.number::<2>(0) {
-            long if long == u64::from(LONG_MARKER) => (LONG_HEADER_BYTES, self.number::<4>(2) as usize),
+        match self.read_number::<2>(0) {
+            long if long == u64::from(LONG_MARKER) => (LONG_HEADER_BYTES, self.read_number::<4>(2) as usize),
             short => (SHORT_HEADER_BYTES, short as usize),
         }
     }
 
     fn is_long(&self) -> bool {
-        self.number::<2>(0) == u64::from(LONG_MARKER)
+        self.read_number::<2>(0) == u64::from(LONG_MARKER)
     }
 
     /// Reads a little-endian number of `BYTES` bytes at offset `at`.
-    fn number<const BYTES: usize>(&self, at: usize) -> u64 {
+    fn read_number<const BYTES: usize>(&self, at: usize) -> u64 {
         let mut bytes = [0; 8];
         bytes[..BYTES].copy_from_slice(&self.0[at..at + BYTES]);
         u64::from_le_bytes(bytes)

@@ -44,7 +44,7 @@ impl History {
     }
 
     /// The revision of the oldest change still held.
-    pub(crate) fn oldest(&self) -> Option<Revision> {
+    pub(crate) fn oldest_revision(&self) -> Option<Revision> {
         self.changes.front().map(|change| change.revision)
     }
 
@@ -76,7 +76,7 @@ impl History {
     /// Drops whole revisions from the old end until the window is within its bounds.
     pub(crate) fn trim(&mut self) {
         while self.changes.len() > limits::HISTORY_CHANGES || self.bytes > limits::HISTORY_BYTES {
-            match self.oldest() {
+            match self.oldest_revision() {
                 Some(oldest) => self.compact(oldest),
                 None => return,
             }
@@ -85,7 +85,7 @@ impl History {
 
     /// Drops everything at and below `floor`. Never moves backwards.
     pub(crate) fn compact(&mut self, floor: Revision) {
-        while self.oldest().is_some_and(|oldest| oldest <= floor) {
+        while self.oldest_revision().is_some_and(|oldest| oldest <= floor) {
             if let Some(change) = self.changes.pop_front() {
                 self.bytes -= weight(&change);
             }
@@ -128,18 +128,18 @@ mod tests {
         History::from_parts(revisions.iter().map(change).collect(), Revision(0))
     }
 
-    fn seen(history: &History, after: u64) -> Vec<u64> {
+    fn revisions_after(history: &History, after: u64) -> Vec<u64> {
         history.after(Revision(after)).unwrap().map(|change| change.revision.0).collect()
     }
 
     #[test]
     fn changes_start_after_the_given_revision() {
         let history = history(&[1, 2, 2, 2, 5, 6]);
-        assert_eq!(seen(&history, 0), [1, 2, 2, 2, 5, 6]);
-        assert_eq!(seen(&history, 1), [2, 2, 2, 5, 6]);
-        assert_eq!(seen(&history, 4), [5, 6]);
-        assert_eq!(seen(&history, 6), Vec::<u64>::new());
-        assert_eq!(seen(&history, 99), Vec::<u64>::new());
+        assert_eq!(revisions_after(&history, 0), [1, 2, 2, 2, 5, 6]);
+        assert_eq!(revisions_after(&history, 1), [2, 2, 2, 5, 6]);
+        assert_eq!(revisions_after(&history, 4), [5, 6]);
+        assert_eq!(revisions_after(&history, 6), Vec::<u64>::new());
+        assert_eq!(revisions_after(&history, 99), Vec::<u64>::new());
     }
 
     #[test]
@@ -148,7 +148,7 @@ mod tests {
         history.compact(Revision(2));
         history.compact(Revision(1));
         assert_eq!(history.after(Revision(1)).err(), Some(Compacted { floor: Revision(2) }));
-        assert_eq!(seen(&history, 2), [3]);
+        assert_eq!(revisions_after(&history, 2), [3]);
     }
 
     #[test]
@@ -157,7 +157,7 @@ mod tests {
         let mut history = history(&revisions);
         history.trim();
         assert_eq!(history.floor(), Revision(1));
-        assert_eq!(history.oldest(), Some(Revision(2)));
+        assert_eq!(history.oldest_revision(), Some(Revision(2)));
         assert_eq!(history.len(), limits::HISTORY_CHANGES + 1 - 10);
     }
 
@@ -180,7 +180,7 @@ mod tests {
 
         history.push(change(capacity));
         history.trim();
-        assert_eq!((history.floor(), history.oldest()), (Revision(1), Some(Revision(2))));
+        assert_eq!((history.floor(), history.oldest_revision()), (Revision(1), Some(Revision(2))));
         assert_eq!(history.bytes, (capacity + 1 - 3) * change_bytes);
     }
 }

@@ -73,7 +73,7 @@ impl Objects {
         loop {
             match node {
                 Node::Leaf(leaf) => return position(leaf, key).ok().map(|at| &leaf[at]),
-                Node::Branch(branch) => node = &branch.children[branch.child_of(key)],
+                Node::Branch(branch) => node = &branch.children[branch.child_index(key)],
             }
         }
     }
@@ -142,7 +142,7 @@ impl Objects {
 
     /// Starts in the leaf for `key`, after the entries for which `is_before` is true.
     fn range(&self, key: &[u8], is_before: impl Fn(&Entry) -> bool) -> Range<'_> {
-        let mut range = Range { right: Vec::new(), leaf: [].iter() };
+        let mut range = Range { right_siblings: Vec::new(), leaf: [].iter() };
         let mut next = self.root.as_ref();
         while let Some(node) = next {
             next = match node {
@@ -151,9 +151,9 @@ impl Objects {
                     None
                 }
                 Node::Branch(branch) => {
-                    let mut children = branch.children[branch.child_of(key)..].iter();
+                    let mut children = branch.children[branch.child_index(key)..].iter();
                     let child = children.next();
-                    range.right.push(children);
+                    range.right_siblings.push(children);
                     child
                 }
             };
@@ -177,7 +177,7 @@ impl FromIterator<Entry> for Objects {
 /// Entries in order.
 pub(crate) struct Range<'a> {
     /// The unvisited siblings to the right of the current position, for each level from the root down.
-    right: Vec<slice::Iter<'a, Node>>,
+    right_siblings: Vec<slice::Iter<'a, Node>>,
     leaf: slice::Iter<'a, Entry>,
 }
 
@@ -190,11 +190,11 @@ impl<'a> Iterator for Range<'a> {
                 return Some(entry);
             }
 
-            match self.right.last_mut()?.next() {
+            match self.right_siblings.last_mut()?.next() {
                 Some(Node::Leaf(leaf)) => self.leaf = leaf.iter(),
-                Some(Node::Branch(branch)) => self.right.push(branch.children.iter()),
+                Some(Node::Branch(branch)) => self.right_siblings.push(branch.children.iter()),
                 None => {
-                    self.right.pop();
+                    self.right_siblings.pop();
                 }
             }
         }
@@ -256,7 +256,7 @@ impl Node {
             }
             Node::Branch(branch) => {
                 let branch = Arc::make_mut(branch);
-                let at = branch.child_of(key);
+                let at = branch.child_index(key);
                 let removed = branch.children[at].remove(key);
                 branch.merge_if_sparse(at);
                 removed
@@ -281,7 +281,7 @@ impl Node {
 
 impl Branch {
     /// The index of the child that `key` belongs to.
-    fn child_of(&self, key: &[u8]) -> usize {
+    fn child_index(&self, key: &[u8]) -> usize {
         match self.lower_bounds.last() {
             // Check the last child first: ascending inserts, such as loading a snapshot, go there, and each
             // comparison reads a separate allocation.
@@ -291,15 +291,15 @@ impl Branch {
     }
 
     fn insert(&mut self, entry: Entry) -> Inserted {
-        let at = self.child_of(entry.key());
+        let at = self.child_index(entry.key());
         match self.children[at].insert(entry) {
-            Inserted::Split(lower_bound, right) => self.add(at + 1, lower_bound, right),
+            Inserted::Split(lower_bound, right) => self.insert_child(at + 1, lower_bound, right),
             other => other,
         }
     }
 
     /// Inserts a child at `at`, which must not be zero.
-    fn add(&mut self, at: usize, lower_bound: Shared, child: Node) -> Inserted {
+    fn insert_child(&mut self, at: usize, lower_bound: Shared, child: Node) -> Inserted {
         if self.children.len() < BRANCH_CAPACITY {
             self.lower_bounds.insert(at - 1, lower_bound);
             self.children.insert(at, child);
@@ -319,7 +319,7 @@ impl Branch {
         let separator = self.lower_bounds.pop_back();
 
         if at <= middle {
-            self.add(at, lower_bound, child);
+            self.insert_child(at, lower_bound, child);
         } else {
             right.add(at - middle, lower_bound, child);
         }

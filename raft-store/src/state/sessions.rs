@@ -18,7 +18,7 @@ pub(crate) const RECORD_BYTES: u64 = 24 * limits::SESSION_WINDOW as u64;
 pub(crate) struct Session {
     answers: OrdMap<u64, Answer>,
     /// Sequence numbers up to this one are too old for the window, so their outcome is unknown.
-    forgotten: u64,
+    forgotten_up_to: u64,
 }
 
 /// A compact `Outcome`, a third of the size, because recording a result copies a whole tree leaf of them.
@@ -57,18 +57,20 @@ pub(crate) struct SessionRecord {
 }
 
 /// What is known about a request.
-pub(crate) enum Seen {
+pub(crate) enum RequestStatus {
     Never,
     Answered(Outcome),
     Forgotten,
 }
 
 impl Session {
-    pub(crate) fn seen(&self, sequence: u64) -> Seen {
+    pub(crate) fn lookup(&self, sequence: u64) -> RequestStatus {
         match self.answers.get(&sequence) {
-            Some(answer) => Seen::Answered(answer.outcome()),
-            None if sequence <= self.forgotten && !planted!(ResultDroppedEarly) => Seen::Forgotten,
-            None => Seen::Never,
+            Some(answer) => RequestStatus::Answered(answer.outcome()),
+            None if sequence <= self.forgotten_up_to && !planted!(ResultDroppedEarly) => {
+                RequestStatus::Forgotten
+            }
+            None => RequestStatus::Never,
         }
     }
 
@@ -78,20 +80,20 @@ impl Session {
         while self.answers.len() > window {
             if let Some(&(oldest, _)) = self.answers.get_min() {
                 self.answers.remove(&oldest);
-                self.forgotten = self.forgotten.max(oldest);
+                self.forgotten_up_to = self.forgotten_up_to.max(oldest);
             }
         }
     }
 
     pub(crate) fn to_record(&self) -> SessionRecord {
         SessionRecord {
-            forgotten: self.forgotten,
+            forgotten: self.forgotten_up_to,
             answers: self.answers.iter().map(|(sequence, answer)| (*sequence, answer.outcome())).collect(),
         }
     }
 
     pub(crate) fn from_record(record: SessionRecord) -> Session {
         let answers = record.answers.into_iter().map(|(sequence, outcome)| (sequence, Answer::from(outcome)));
-        Session { answers: answers.collect(), forgotten: record.forgotten }
+        Session { answers: answers.collect(), forgotten_up_to: record.forgotten }
     }
 }

@@ -32,18 +32,18 @@ pub(crate) struct Shared(NonNull<Head>);
 #[repr(transparent)]
 struct Head(AtomicU32);
 
-const HEAD: usize = size_of::<Head>();
+const HEAD_BYTES: usize = size_of::<Head>();
 /// The mask of the header's length bits. All are set if the bytes have their own allocation, and the length
 /// then follows the header in four bytes.
 const LENGTH_MASK: u32 = (1 << 10) - 1;
-const LONG_HEAD: usize = HEAD + size_of::<u32>();
+const LONG_HEAD_BYTES: usize = HEAD_BYTES + size_of::<u32>();
 /// One reference in the header's count.
-const OWNER: u32 = LENGTH_MASK + 1;
+const ONE_OWNER: u32 = LENGTH_MASK + 1;
 /// A header above this value, about two million owners, accepts no more. The count therefore cannot overflow
 /// unless that many threads clone at once.
 const MAX_SHARED_HEAD: u32 = u32::MAX / 2;
 
-const _: () = assert!(MAX_SLOT_BYTES - HEAD < LENGTH_MASK as usize, "lengths of slots fit into a head");
+const _: () = assert!(MAX_SLOT_BYTES - HEAD_BYTES < LENGTH_MASK as usize, "lengths of slots fit into a head");
 const _: () =
     assert!(STEP >= align_of::<Head>() && STEP >= size_of::<u16>() && MAX_SLOT_BYTES.is_multiple_of(STEP));
 const _: () = assert!(PAGE_BYTES / STEP <= u16::MAX as usize, "a page's offsets have two bytes");
@@ -59,18 +59,18 @@ impl Shared {
     pub(crate) fn concat<const PARTS: usize>(parts: [&[u8]; PARTS]) -> Shared {
         let length: usize = parts.iter().map(|part| part.len()).sum();
         let length_u32 = u32::try_from(length).expect("a key and its value are far shorter than 4 GiB");
-        let in_slot = HEAD + length <= MAX_SLOT_BYTES;
-        let data_offset = if in_slot { HEAD } else { LONG_HEAD };
+        let in_slot = HEAD_BYTES + length <= MAX_SLOT_BYTES;
+        let data_offset = if in_slot { HEAD_BYTES } else { LONG_HEAD_BYTES };
         let memory = POOL.allocate(data_offset + length);
 
         // SAFETY: `memory` is exclusively ours, aligned to at least four, and large enough for the header and
         // `length` bytes. All of them are initialized here, and the parts cannot overlap a new allocation.
         unsafe {
             let head = memory.cast::<Head>();
-            head.write(Head(AtomicU32::new(OWNER | if in_slot { length_u32 } else { LENGTH_MASK })));
+            head.write(Head(AtomicU32::new(ONE_OWNER | if in_slot { length_u32 } else { LENGTH_MASK })));
 
             if !in_slot {
-                memory.add(HEAD).cast::<u32>().write(length_u32);
+                memory.add(HEAD_BYTES).cast::<u32>().write(length_u32);
             }
 
             let mut cursor = memory.add(data_offset);
@@ -85,7 +85,7 @@ impl Shared {
 
     #[cfg(test)]
     pub(crate) fn owners(&self) -> u32 {
-        self.head().0.load(Ordering::Relaxed) / OWNER
+        self.head().0.load(Ordering::Relaxed) / ONE_OWNER
     }
 
     fn head(&self) -> &Head {
@@ -98,9 +98,10 @@ impl Shared {
         match self.head().0.load(Ordering::Relaxed) & LENGTH_MASK {
             // SAFETY: `concat` wrote the length there, and it is never written again.
             LENGTH_MASK => {
-                (LONG_HEAD, unsafe { self.0.cast::<u8>().add(HEAD).cast::<u32>().read() } as usize)
+                (LONG_HEAD_BYTES, unsafe { self.0.cast::<u8>().add(HEAD_BYTES).cast::<u32>().read() }
+                    as usize)
             }
-            length => (HEAD, length as usize),
+            length => (HEAD_BYTES, length as usize),
         }
     }
 }
@@ -119,8 +120,8 @@ impl Deref for Shared {
 impl Clone for Shared {
     fn clone(&self) -> Shared {
         // `Relaxed` is enough, as in `Arc`: the caller is an owner, so the memory cannot be freed meanwhile.
-        if self.head().0.fetch_add(OWNER, Ordering::Relaxed) > MAX_SHARED_HEAD {
-            self.head().0.fetch_sub(OWNER, Ordering::Relaxed);
+        if self.head().0.fetch_add(ONE_OWNER, Ordering::Relaxed) > MAX_SHARED_HEAD {
+            self.head().0.fetch_sub(ONE_OWNER, Ordering::Relaxed);
             return Shared::concat([self]);
         }
         Shared(self.0)
@@ -130,7 +131,7 @@ impl Clone for Shared {
 impl Drop for Shared {
     fn drop(&mut self) {
         let (begin, length) = self.span();
-        if self.head().0.fetch_sub(OWNER, Ordering::Release) / OWNER == 1 {
+        if self.head().0.fetch_sub(ONE_OWNER, Ordering::Release) / ONE_OWNER == 1 {
             // All reads by other owners must happen before the memory is reused.
             fence(Ordering::Acquire);
             // SAFETY: the memory came from `allocate` with the same size, and no other pointer to it remains.
@@ -170,9 +171,9 @@ unsafe impl Send for Class {}
 struct Page {
     /// The head of the free list, or 0 if it is empty. Each free slot holds the offset of the next in its
     /// first two bytes.
-    free: u16,
+    free_list: u16,
     /// The offset of the first slot that has never been allocated.
-    fresh: u16,
+    first_unused: u16,
     /// The number of allocated slots.
     allocated: u16,
     /// Its number within its extent.
@@ -185,7 +186,7 @@ struct Page {
 
 const FULL: u32 = u32::MAX;
 /// The first slot's offset.
-const FIRST: u16 = size_of::<Page>().div_ceil(STEP) as u16;
+const FIRST_SLOT_OFFSET: u16 = size_of::<Page>().div_ceil(STEP) as u16;
 
 const EXTENT_BYTES: usize = PAGES_PER_EXTENT * PAGE_BYTES;
 
@@ -206,7 +207,7 @@ struct Extents {
 struct Extent {
     begin: NonNull<u8>,
     /// A bit for each page that is empty.
-    empty: u128,
+    empty_pages: u128,
     /// The extent's index in `Extents::available`, or `FULL` if it has no empty page.
     available_index: u32,
 }
@@ -216,7 +217,7 @@ struct Extent {
 unsafe impl Send for Extents {}
 
 /// The slot size, in steps, for `size` bytes, which must be at least a header. `None` if it is too large for a slot.
-fn steps(size: usize) -> Option<usize> {
+fn slot_steps(size: usize) -> Option<usize> {
     (size <= MAX_SLOT_BYTES).then(|| size.div_ceil(STEP))
 }
 
@@ -301,7 +302,7 @@ impl Pool {
 
     /// Allocates `size` uninitialized bytes, aligned to four.
     fn allocate(&self, size: usize) -> NonNull<u8> {
-        match steps(size) {
+        match slot_steps(size) {
             Some(steps) => locked(&self.classes[steps - 1]).allocate(steps, &self.extents),
             None => allocate_large(large_layout(size)),
         }
@@ -312,7 +313,7 @@ impl Pool {
     /// `memory` must come from this pool's `allocate` with the same size, must not have been freed, and must not
     /// be used again.
     unsafe fn free(&self, memory: NonNull<u8>, size: usize) {
-        match steps(size) {
+        match slot_steps(size) {
             // SAFETY: guaranteed by the caller.
             Some(steps) => unsafe { locked(&self.classes[steps - 1]).free(memory, &self.extents) },
             // SAFETY: it was allocated with this layout in `allocate`.
@@ -333,21 +334,21 @@ impl Class {
         };
 
         // SAFETY: the page belongs to this class, whose lock is held, and has space: either `free` is a freed slot, or
-        // a whole slot starts at `fresh`. Both lie within the page, and `page` is valid for all of it.
+        // a whole slot starts at `first_unused`. Both lie within the page, and `page` is valid for all of it.
         unsafe {
             let fields = &mut *page.as_ptr();
-            let slot = if fields.free == 0 {
-                let slot = page.cast::<u8>().add(STEP * usize::from(fields.fresh));
-                fields.fresh += steps as u16;
+            let slot = if fields.free_list == 0 {
+                let slot = page.cast::<u8>().add(STEP * usize::from(fields.first_unused));
+                fields.first_unused += steps as u16;
                 slot
             } else {
-                let slot = page.cast::<u8>().add(STEP * usize::from(fields.free));
-                fields.free = slot.cast::<u16>().read();
+                let slot = page.cast::<u8>().add(STEP * usize::from(fields.free_list));
+                fields.free_list = slot.cast::<u16>().read();
                 slot
             };
 
             fields.allocated += 1;
-            if fields.free == 0 && STEP * (usize::from(fields.fresh) + steps) > PAGE_BYTES {
+            if fields.free_list == 0 && STEP * (usize::from(fields.first_unused) + steps) > PAGE_BYTES {
                 fields.available_index = FULL;
                 self.available.pop();
             }
@@ -366,8 +367,8 @@ impl Class {
         unsafe {
             let page = slot.sub(page_offset).cast::<Page>();
             let fields = &mut *page.as_ptr();
-            slot.cast::<u16>().write(fields.free);
-            fields.free = (page_offset / STEP) as u16;
+            slot.cast::<u16>().write(fields.free_list);
+            fields.free_list = (page_offset / STEP) as u16;
             fields.allocated -= 1;
 
             if fields.available_index == FULL {
@@ -393,19 +394,25 @@ impl Extents {
     fn allocate(&mut self) -> NonNull<Page> {
         let number = self.available.last().copied().unwrap_or_else(|| self.add_extent());
         let extent = &mut self.all[number as usize];
-        let page = extent.empty.trailing_zeros() as u16;
-        extent.empty &= extent.empty - 1;
+        let page = extent.empty_pages.trailing_zeros() as u16;
+        extent.empty_pages &= extent.empty_pages - 1;
 
         // SAFETY: the offset is that of an unused page within the extent.
         let begin = unsafe { extent.begin.add(PAGE_BYTES * usize::from(page)).cast::<Page>() };
 
-        if extent.empty == 0 {
+        if extent.empty_pages == 0 {
             extent.available_index = FULL;
             self.available.pop();
         }
 
-        let fields =
-            Page { free: 0, fresh: FIRST, allocated: 0, number: page, extent: number, available_index: 0 };
+        let fields = Page {
+            free_list: 0,
+            first_unused: FIRST_SLOT_OFFSET,
+            allocated: 0,
+            number: page,
+            extent: number,
+            available_index: 0,
+        };
         // SAFETY: as above. The start of a page is aligned for its header.
         unsafe { begin.write(fields) };
 
@@ -413,8 +420,11 @@ impl Extents {
     }
 
     fn add_extent(&mut self) -> u32 {
-        let extent =
-            Extent { begin: map_extent(), empty: u128::MAX, available_index: self.available.len() as u32 };
+        let extent = Extent {
+            begin: map_extent(),
+            empty_pages: u128::MAX,
+            available_index: self.available.len() as u32,
+        };
         let number = match self.unused.pop() {
             Some(number) => {
                 self.all[number as usize] = extent;
@@ -437,7 +447,7 @@ impl Extents {
         // SAFETY: guaranteed by the caller. These fields still hold what `allocate` wrote.
         let (number, page) = unsafe { (page.as_ref().extent, page.as_ref().number) };
         let extent = &mut self.all[number as usize];
-        extent.empty |= 1 << page;
+        extent.empty_pages |= 1 << page;
 
         if extent.available_index == FULL {
             extent.available_index = self.available.len() as u32;
@@ -445,7 +455,7 @@ impl Extents {
         }
 
         // Unmap an empty extent, unless no other extent has an empty page.
-        if extent.empty == u128::MAX && self.available.len() > 1 {
+        if extent.empty_pages == u128::MAX && self.available.len() > 1 {
             let begin = extent.begin;
             let index = extent.available_index;
             self.available.swap_remove(index as usize);
@@ -525,7 +535,7 @@ mod tests {
             let before = shared.head().0.fetch_or(1 << 31, Ordering::Relaxed);
             let copy = shared.clone();
             assert_ne!(copy.as_ptr(), shared.as_ptr());
-            assert_eq!(shared.owners(), (1 << 31) / OWNER + 1, "the copy is no owner of it");
+            assert_eq!(shared.owners(), (1 << 31) / ONE_OWNER + 1, "the copy is no owner of it");
 
             shared.head().0.store(before, Ordering::Relaxed);
             drop(shared);
@@ -548,7 +558,7 @@ mod tests {
         let extents = locked(&pool.extents);
         let count = extents.all.len() - extents.unused.len();
         let live = (0..).zip(&extents.all).filter(|(number, _)| !extents.unused.contains(number));
-        let empty: u32 = live.map(|(_, extent)| extent.empty.count_ones()).sum();
+        let empty: u32 = live.map(|(_, extent)| extent.empty_pages.count_ones()).sum();
         (count * PAGES_PER_EXTENT - empty as usize, count)
     }
 
@@ -571,7 +581,7 @@ mod tests {
         let pool = &OWN;
         let size = 320;
         let other_size = 100;
-        let per_page = (PAGE_BYTES - STEP * usize::from(FIRST)) / size;
+        let per_page = (PAGE_BYTES - STEP * usize::from(FIRST_SLOT_OFFSET)) / size;
         let page_count = 2 * PAGES_PER_EXTENT;
         let mut slots = allocate_many(pool, page_count * per_page, size);
         assert_eq!(usage(pool), (page_count, 2), "so many pages are full");
@@ -595,7 +605,7 @@ mod tests {
         // Another size class reuses the empty pages, and the first one refills its remaining pages.
         let other_slots = allocate_many(
             pool,
-            page_count / 2 * ((PAGE_BYTES - STEP * usize::from(FIRST)) / other_size),
+            page_count / 2 * ((PAGE_BYTES - STEP * usize::from(FIRST_SLOT_OFFSET)) / other_size),
             other_size,
         );
         let refill_slots = allocate_many(pool, page_count / 2 * (per_page - 1), size);
@@ -609,7 +619,7 @@ mod tests {
 
     #[test]
     fn boundary_lengths_round_trip() {
-        for length in [0, 1, 7, 8, 9, MAX_SLOT_BYTES - HEAD, MAX_SLOT_BYTES - HEAD + 1, 100_000] {
+        for length in [0, 1, 7, 8, 9, MAX_SLOT_BYTES - HEAD_BYTES, MAX_SLOT_BYTES - HEAD_BYTES + 1, 100_000] {
             let shared = patterned(length, 3);
             assert_eq!(shared.as_ptr().addr() % align_of::<u32>(), 0);
             assert!(has_pattern(&shared, length, 3) && shared == shared.clone());

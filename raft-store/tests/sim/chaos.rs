@@ -252,10 +252,10 @@ impl Report {
         self.deletes += world.clients.deletes;
         self.expired += world.ttls.expired;
 
-        self.closed += world.clients.closed();
+        self.closed += world.clients.closed_count();
         self.reads += world.clients.reads_served;
         self.leaders += world.checks.leaders();
-        self.snapshots += world.bulk_sent;
+        self.snapshots += world.snapshots_sent;
         self.watches += world.watchers.resumed;
         self.longest_joint_ms = self.longest_joint_ms.max(world.checks.membership.longest_joint_ms);
 
@@ -433,28 +433,28 @@ fn cores() -> usize {
 }
 
 /// Seeds per test. `.ci/run long` runs fresh seeds, and fifteen times as many.
-const QUARTER: u64 = 25;
+const SEEDS_PER_TEST: u64 = 25;
 /// Every tenth seed is run twice.
 const REPEAT_EVERY: u64 = 10;
 
 #[test]
 fn safety_and_progress_hold_under_chaos_first_quarter() {
-    sweep(0..QUARTER, CHAOS_MS, REPEAT_EVERY, 1);
+    sweep(0..SEEDS_PER_TEST, CHAOS_MS, REPEAT_EVERY, 1);
 }
 
 #[test]
 fn safety_and_progress_hold_under_chaos_second_quarter() {
-    sweep(QUARTER..2 * QUARTER, CHAOS_MS, REPEAT_EVERY, 1);
+    sweep(SEEDS_PER_TEST..2 * SEEDS_PER_TEST, CHAOS_MS, REPEAT_EVERY, 1);
 }
 
 #[test]
 fn safety_and_progress_hold_under_chaos_third_quarter() {
-    sweep(2 * QUARTER..3 * QUARTER, CHAOS_MS, REPEAT_EVERY, 1);
+    sweep(2 * SEEDS_PER_TEST..3 * SEEDS_PER_TEST, CHAOS_MS, REPEAT_EVERY, 1);
 }
 
 #[test]
 fn safety_and_progress_hold_under_chaos_fourth_quarter() {
-    sweep(3 * QUARTER..4 * QUARTER, CHAOS_MS, REPEAT_EVERY, 1);
+    sweep(3 * SEEDS_PER_TEST..4 * SEEDS_PER_TEST, CHAOS_MS, REPEAT_EVERY, 1);
 }
 
 #[test]

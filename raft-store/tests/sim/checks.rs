@@ -18,7 +18,7 @@ pub struct Checks {
     votes: BTreeMap<(NodeId, u64), NodeId>,
     hashes: BTreeMap<u64, [u8; 32]>,
     changes: BTreeMap<Revision, Vec<(Key, Option<Entry>)>>,
-    watched: BTreeMap<NodeId, Revision>,
+    watched_revisions: BTreeMap<NodeId, Revision>,
     last_served: BTreeMap<NodeId, Revision>,
     leading_without_vote_since: BTreeMap<NodeId, u64>,
     last_checked: BTreeMap<NodeId, u64>,
@@ -50,7 +50,7 @@ impl Checks {
     }
 
     /// Whether to check a node's status: it applied entries, its role changed, or enough time has passed.
-    pub fn is_due(&mut self, node: NodeId, effects: &[Effect], now: u64) -> bool {
+    pub fn claim_status_check(&mut self, node: NodeId, effects: &[Effect], now: u64) -> bool {
         let last_checked = self.last_checked.entry(node).or_default();
         let changes_status =
             |effect: &Effect| matches!(effect, Effect::Applied { .. } | Effect::RoleChanged { .. });
@@ -119,12 +119,12 @@ impl Checks {
     }
 
     fn check_watch(&mut self, node: NodeId, view: &View) {
-        let last_revision = self.watched.get(&node).copied().unwrap_or_default();
+        let last_revision = self.watched_revisions.get(&node).copied().unwrap_or_default();
         if view.revision() <= last_revision {
             return;
         }
 
-        self.watched.insert(node, view.revision());
+        self.watched_revisions.insert(node, view.revision());
         let Ok(changes) = view.changes(last_revision) else {
             // The history was compacted, so a watcher on this node would list again.
             return assert!(
@@ -191,7 +191,7 @@ impl Checks {
     }
 
     /// Counts the changes of every key, for many lookups.
-    pub fn counts(&self) -> BTreeMap<&Key, usize> {
+    pub fn change_counts(&self) -> BTreeMap<&Key, usize> {
         let mut counts = BTreeMap::new();
         for (key, _) in self.changes.values().flatten() {
             *counts.entry(key).or_default() += 1;

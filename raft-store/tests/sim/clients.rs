@@ -47,11 +47,11 @@ struct Request {
     attempt: u64,
     node: u64,
     sent_at: u64,
-    called: u64,
+    called_at: u64,
     floor: Revision,
     /// The session was closed before this request started, but the client does not know that.
     is_after_close: bool,
-    waiting: Option<ProposalId>,
+    proposal_id: Option<ProposalId>,
 }
 
 #[derive(Clone, Copy)]
@@ -97,9 +97,9 @@ pub struct Clients {
     acked: Vec<Acked>,
     /// The last acknowledged write of each TTL key: its revision, a lower bound on the key's mod revision, and the TTL.
     expiring: BTreeMap<u64, (Revision, Revision, u32)>,
-    newest: Revision,
+    newest_revision: Revision,
     reads: BTreeMap<ReadId, PendingRead>,
-    hot: BTreeMap<u64, Vec<Operation>>,
+    hot_histories: BTreeMap<u64, Vec<Operation>>,
     epochs: Vec<Epoch>,
     pub reads_served: u64,
     pub swaps: u64,
@@ -132,7 +132,7 @@ impl Clients {
     }
 
     /// The number of closed sessions.
-    pub fn closed(&self) -> usize {
+    pub fn closed_count(&self) -> usize {
         self.closed_at_revision.len()
     }
 
@@ -150,12 +150,12 @@ impl Clients {
 
         match (self.open[at].intent, outcome) {
             (_, Outcome::NotLeader { .. } | Outcome::Lost | Outcome::Refused(_)) => {
-                self.open[at].waiting = None
+                self.open[at].proposal_id = None
             }
             (intent, outcome) => {
                 let request = self.open.remove(at);
                 match outcome {
-                    Outcome::UnknownSession => self.unknown_session(request),
+                    Outcome::UnknownSession => self.handle_unknown_session(request),
                     outcome => self.complete(&request, intent, outcome, now),
                 }
             }
@@ -170,7 +170,7 @@ impl Clients {
 
         let value = request.value();
         let (hot, act) = match (intent, outcome) {
-            (Intent::Open, Outcome::Applied { .. }) => return self.opened(request.session),
+            (Intent::Open, Outcome::Applied { .. }) => return self.handle_opened(request.session),
             (Intent::Close, Outcome::Applied { revision, .. }) => {
                 return self.handle_closed(request, *revision, now);
             }
@@ -213,11 +213,11 @@ impl Clients {
             }
         };
 
-        let operation = Operation { act, called: request.called, returned: now };
-        self.hot.entry(hot).or_default().push(operation);
+        let operation = Operation { act, called: request.called_at, returned: now };
+        self.hot_histories.entry(hot).or_default().push(operation);
     }
 
-    fn opened(&mut self, id: SessionId) {
+    fn handle_opened(&mut self, id: SessionId) {
         let opened_session = self.sessions.iter_mut().find(|session| session.id == id);
         opened_session.unwrap().phase = Phase::Open;
     }
@@ -233,11 +233,11 @@ impl Clients {
         let late_request = Request {
             sequence: request.sequence + 1,
             intent: Intent::Unique,
-            called: now,
-            floor: self.newest,
+            called_at: now,
+            floor: self.newest_revision,
             is_after_close: true,
             attempt: 0,
-            waiting: None,
+            proposal_id: None,
             ..*request
         };
 
@@ -250,7 +250,7 @@ impl Clients {
     }
 
     /// Checks that a session reported as unknown was really closed. The outcome of earlier attempts remains unknown.
-    fn unknown_session(&mut self, request: Request) {
+    fn handle_unknown_session(&mut self, request: Request) {
         let is_open = self
             .sessions
             .iter()
@@ -269,7 +269,7 @@ impl Clients {
             request.floor
         );
 
-        self.newest = self.newest.max(revision);
+        self.newest_revision = self.newest_revision.max(revision);
     }
 
     /// Checks that a read sees at least `floor`, the latest revision acknowledged when it started.
@@ -283,7 +283,7 @@ impl Clients {
         );
 
         // Once one client has seen a revision, later requests must see it too.
-        self.newest = self.newest.max(view.revision());
+        self.newest_revision = self.newest_revision.max(view.revision());
         self.reads_served += 1;
 
         if now > pending.called + LATE_READ_MS {
@@ -295,12 +295,12 @@ impl Clients {
             called: pending.called,
             returned: now,
         };
-        self.hot.entry(pending.hot).or_default().push(operation);
+        self.hot_histories.entry(pending.hot).or_default().push(operation);
     }
 
     pub fn node_died(&mut self, node: u64) {
         for request in self.open.iter_mut().filter(|request| request.node == node) {
-            if let Some(id) = request.waiting.take() {
+            if let Some(id) = request.proposal_id.take() {
                 self.by_proposal.remove(&id);
             }
         }
@@ -347,7 +347,7 @@ impl Request {
             Intent::Swap { expected, .. } => Action::Swap(expected, self.value(), true),
             _ => return None,
         };
-        Some(Operation { act, called: self.called, returned: u64::MAX })
+        Some(Operation { act, called: self.called_at, returned: u64::MAX })
     }
 
     fn command(&self) -> Command {
@@ -445,10 +445,10 @@ fn start_request(world: &mut World) {
         attempt: 0,
         node: 0,
         sent_at: 0,
-        called: world.now,
-        floor: world.clients.newest,
+        called_at: world.now,
+        floor: world.clients.newest_revision,
         is_after_close: false,
-        waiting: None,
+        proposal_id: None,
     };
     world.clients.open.push(request);
 }
@@ -474,12 +474,12 @@ fn intent(world: &mut World) -> Intent {
             let seconds = if is_permanent { 0 } else { world.rng.random_range(1..=MAX_TTL_SECONDS) };
             Intent::Expiring { number, seconds }
         }
-        _ => swap(world, hot, deletes),
+        _ => swap_intent(world, hot, deletes),
     }
 }
 
 /// A compare-and-swap on the value at a random node.
-fn swap(world: &mut World, hot: u64, deletes: bool) -> Intent {
+fn swap_intent(world: &mut World, hot: u64, deletes: bool) -> Intent {
     let awake: Vec<u64> = world.nodes.keys().copied().filter(|id| world.is_awake(*id)).collect();
     if awake.is_empty() {
         return Intent::Write { hot, deletes };
@@ -499,7 +499,7 @@ fn send_pending(world: &mut World) {
     for at in 0..world.clients.open.len() {
         let request = &world.clients.open[at];
         // A request without a response is sent again after 700 ms.
-        if request.waiting.is_some() && world.now < request.sent_at + 700 {
+        if request.proposal_id.is_some() && world.now < request.sent_at + 700 {
             continue;
         }
 
@@ -512,7 +512,7 @@ fn send_pending(world: &mut World) {
         let id = world.clients.next_proposal_id();
         let now = world.now;
         let request = &mut world.clients.open[at];
-        let old_proposal = request.waiting.replace(id);
+        let old_proposal = request.proposal_id.replace(id);
         request.node = node;
         request.sent_at = now;
         request.attempt += 1;
@@ -539,7 +539,7 @@ fn read(world: &mut World) {
     world.clients.next_id += 1;
     let id = ReadId(world.clients.next_id);
     let hot = world.rng.random_range(0..HOT_KEYS);
-    let pending = PendingRead { node, floor: world.clients.newest, hot, called: world.now };
+    let pending = PendingRead { node, floor: world.clients.newest_revision, hot, called: world.now };
     world.clients.reads.insert(id, pending);
     world.input(node, Input::Read { id });
 }

@@ -3,12 +3,12 @@
 use raft_store::consistency::compare;
 use raft_store::*;
 
-use crate::scenarios::{SESSION, grown, settle};
+use crate::scenarios::{SESSION, grow_and_open_session, settle};
 use crate::world::World;
 
 const OBSERVER: u64 = 4;
 /// More entries than a feeder keeps hashes for.
-const MANY: u64 = 1_200;
+const MANY_ENTRIES: u64 = 1_200;
 
 /// Three voters and an observer that have all applied one write of this value. Two such worlds differ only in
 /// that value.
@@ -21,7 +21,7 @@ fn world_with_value(value: &str) -> World {
         world.add(id);
     }
 
-    let mut world = grown(world, &[2, 3], &[]);
+    let mut world = grow_and_open_session(world, &[2, 3], &[]);
     write(&mut world, 1..=1, value);
     settle(&mut world);
     world.run_for(1_000);
@@ -95,7 +95,7 @@ fn assert_stays_detached(world: &mut World) {
         world.reads.iter().filter(|(node, ..)| *node == OBSERVER).map(|read| read.2).collect();
     assert_eq!(results, [Err(ReadFailure::Timeout)]);
 
-    write(world, MANY + 1..=MANY + 3, "more");
+    write(world, MANY_ENTRIES + 1..=MANY_ENTRIES + 3, "more");
     assert_eq!(world.view(OBSERVER).applied().0, index, "nothing more comes to it");
     assert!(world.view(1).revision() > world.view(OBSERVER).revision());
 }
@@ -119,9 +119,9 @@ fn divergence_is_detected_at_the_first_batch() {
 /// A world in which a diverged observer has received its missing entries and detected the divergence.
 pub fn with_detected_divergence() -> World {
     let mut world = with_diverged_observer();
-    write(&mut world, 2..=MANY, "later");
+    write(&mut world, 2..=MANY_ENTRIES, "later");
     let (applied_index, _) = world.view(1).applied();
-    assert!(applied_index > MANY);
+    assert!(applied_index > MANY_ENTRIES);
 
     let batches = world.feed_messages["batch"];
     let chunks = world.feed_messages.get("chunk").copied();

@@ -13,7 +13,7 @@ use crate::world::{Event, Faults, World};
 pub const NODES: u64 = 7;
 
 /// The range of clock rates, in thousandths of true time.
-const RATES: std::ops::RangeInclusive<u64> = 950..=1_050;
+const CLOCK_RATES: std::ops::RangeInclusive<u64> = 950..=1_050;
 /// The longest time for which a clock stops or a process is starved of CPU.
 const STALL_MS: u64 = 5_000;
 
@@ -97,9 +97,9 @@ impl FaultMix {
         for id in 1..=NODES {
             // One clock in four runs at an extreme of the allowed drift.
             let rate = match world.rng.random_range(0..8) {
-                0 => *RATES.start(),
-                1 => *RATES.end(),
-                _ => world.rng.random_range(RATES),
+                0 => *CLOCK_RATES.start(),
+                1 => *CLOCK_RATES.end(),
+                _ => world.rng.random_range(CLOCK_RATES),
             };
 
             let now = world.now;
@@ -321,7 +321,7 @@ fn corrupt_disk(world: &mut World, id: u64) -> bool {
     let name = names[world.rng.random_range(0..names.len())].clone();
     let bytes = disk.read(&name).unwrap_or_default();
     let length =
-        if Some(&name) == last_segment.as_ref() { before_the_last_batches(&bytes) } else { bytes.len() };
+        if Some(&name) == last_segment.as_ref() { length_before_last_batches(&bytes) } else { bytes.len() };
     let offset = world.rng.random_range(0..length.max(1));
 
     let sector = offset / SECTOR;
@@ -358,7 +358,7 @@ fn corrupt_disk(world: &mut World, id: u64) -> bool {
 
 const SECTOR: usize = 512;
 /// The offset of the base index in a segment's header (docs/formats).
-const BASE: usize = 60;
+const BASE_INDEX_OFFSET: usize = 60;
 
 /// The segments that the snapshot covers, because the next one starts at or before its index. They are never
 /// read again, only deleted.
@@ -368,7 +368,7 @@ fn covered(disk: &sim_disk::MemDisk, names: &[String], snapshot: Option<&str>) -
     let segments: Vec<&String> = names.iter().filter(|name| name.starts_with("log-")).collect();
     let base_index = |name: &String| {
         let header = disk.read(name).ok()?;
-        Some(u64::from_le_bytes(header.get(BASE..BASE + 8)?.try_into().ok()?))
+        Some(u64::from_le_bytes(header.get(BASE_INDEX_OFFSET..BASE_INDEX_OFFSET + 8)?.try_into().ok()?))
     };
     let pairs = segments.windows(2).take_while(|pair| base_index(pair[1]).is_some_and(|base| base <= index));
 
@@ -376,7 +376,7 @@ fn covered(disk: &sim_disk::MemDisk, names: &[String], snapshot: Option<&str>) -
 }
 
 /// The length of a segment before its last three batches, one of which may be torn.
-fn before_the_last_batches(segment: &[u8]) -> usize {
+fn length_before_last_batches(segment: &[u8]) -> usize {
     let batch_offsets: Vec<usize> =
         (512..segment.len()).step_by(8).filter(|at| segment[*at..].starts_with(b"BAT1")).collect();
     batch_offsets.len().checked_sub(3).map_or(0, |third_last| batch_offsets[third_last])

@@ -52,7 +52,7 @@ fn observer_resumes_after_its_feeder_dies() {
     settle(&mut world);
 
     let crashed_node = feeder_of(&world, 4).unwrap();
-    let snapshots_before = world.bulk_sent;
+    let snapshots_before = world.snapshots_sent;
     let chunks = *world.feed_messages.get("chunk").unwrap_or(&0);
     world.crash(crashed_node);
     assert!(world.run_until(2_000, |w| feeder_of(w, 4).is_some_and(|feeder| feeder != crashed_node)));
@@ -61,7 +61,7 @@ fn observer_resumes_after_its_feeder_dies() {
     let revision = world.view(world.leader().unwrap()).revision();
     assert!(world.run_until(2_000, |w| w.view(4).revision() == revision));
     assert_eq!(
-        (world.bulk_sent, *world.feed_messages.get("chunk").unwrap_or(&0)),
+        (world.snapshots_sent, *world.feed_messages.get("chunk").unwrap_or(&0)),
         (snapshots_before, chunks),
         "no snapshot was sent"
     );
@@ -128,11 +128,11 @@ fn promotion_and_demotion_need_no_snapshot() {
     write(&mut world, 1, 300);
     settle(&mut world);
 
-    let snapshots_before = world.bulk_sent;
+    let snapshots_before = world.snapshots_sent;
     let leader = world.leader().unwrap();
     let removed_voter = (1..=3).find(|id| *id != leader).unwrap();
 
-    world.change(vec![MemberChange::AddLearner(NodeId(4))], |s| s.learners == [NodeId(4)]);
+    world.change_members_until(vec![MemberChange::AddLearner(NodeId(4))], |s| s.learners == [NodeId(4)]);
     let has_caught_up = |w: &World| {
         let status = w.leader().and_then(|leader| w.status(leader));
         status.is_some_and(|s| s.peers.iter().any(|p| p.id.0 == 4 && p.matched == s.last_index))
@@ -140,7 +140,9 @@ fn promotion_and_demotion_need_no_snapshot() {
     assert!(world.run_until(500, has_caught_up), "its log ends where the leader's does");
 
     let swap = vec![MemberChange::Remove(NodeId(removed_voter)), MemberChange::AddVoter(NodeId(4))];
-    world.change(swap, |s| s.voters.contains(&NodeId(4)) && !s.voters.contains(&NodeId(removed_voter)));
+    world.change_members_until(swap, |s| {
+        s.voters.contains(&NodeId(4)) && !s.voters.contains(&NodeId(removed_voter))
+    });
     assert!(
         world.run_until(500, |w| feeder_of(w, removed_voter).is_some()),
         "it asks for a feed as soon as it knows"
@@ -148,7 +150,7 @@ fn promotion_and_demotion_need_no_snapshot() {
 
     write(&mut world, 301, 310);
     settle(&mut world);
-    assert_eq!(world.bulk_sent, snapshots_before, "no snapshot was sent");
+    assert_eq!(world.snapshots_sent, snapshots_before, "no snapshot was sent");
 
     let members = |id: u64| world.status(id).unwrap().voters;
     assert_eq!(members(removed_voter), members(leader));
@@ -163,7 +165,7 @@ fn voter_removed_while_down_returns_as_an_observer() {
     let leader = world.leader().unwrap();
     let crashed_node = (1..=4).find(|id| *id != leader).unwrap();
     world.crash(crashed_node);
-    world.change(vec![MemberChange::Remove(NodeId(crashed_node))], |s| s.voters.len() == 3);
+    world.change_members_until(vec![MemberChange::Remove(NodeId(crashed_node))], |s| s.voters.len() == 3);
 
     write(&mut world, 6, 9);
     world.restart(crashed_node);

@@ -37,7 +37,7 @@ fn leader_with_a_full_disk_transfers_leadership() {
 }
 
 /// Takes away the node's free space, and writes until it reports a full disk.
-fn fill(world: &mut World, node: u64) {
+fn fill_disk(world: &mut World, node: u64) {
     let used = world.nodes[&node].disk.used();
     world.nodes[&node].disk.set_capacity(Some(used));
 
@@ -84,8 +84,8 @@ fn reads_and_elections_survive_two_full_disks() {
 
     // The order matters: client entries that the third node accepted now would keep it from establishing
     // itself as leader.
-    fill(&mut world, follower);
-    fill(&mut world, leader);
+    fill_disk(&mut world, follower);
+    fill_disk(&mut world, leader);
 
     for _ in 0..3 {
         world.run_for(10_000);
@@ -130,7 +130,7 @@ fn membership_changes_despite_two_full_disks() {
     let leader = world.leader().unwrap();
     let full_nodes: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     for id in &full_nodes {
-        fill(&mut world, *id);
+        fill_disk(&mut world, *id);
     }
 
     world.run_for(1_000);
@@ -156,7 +156,7 @@ fn membership_changes_despite_two_full_disks() {
 fn sole_voter_with_a_full_disk_keeps_feeding() {
     let mut world = world(2, &[], &[]);
     settle(&mut world);
-    fill(&mut world, 1);
+    fill_disk(&mut world, 1);
     world.run_for(20_000);
     assert!(can_read_at(&mut world, 2));
 

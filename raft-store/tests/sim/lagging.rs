@@ -2,7 +2,7 @@
 
 use raft_store::*;
 
-use crate::scenarios::{grown, propose, put, settle};
+use crate::scenarios::{grow_and_open_session, propose, put, settle};
 use crate::world::World;
 
 /// How many bytes the follower misses. All of them are kept in memory for a responsive peer.
@@ -17,7 +17,7 @@ fn large_backlog_is_sent_as_several_appends() {
         world.add(id);
     }
 
-    let mut world = grown(world, &[2, 3], &[]);
+    let mut world = grow_and_open_session(world, &[2, 3], &[]);
     settle(&mut world);
 
     let leader = world.leader().unwrap();
@@ -26,7 +26,7 @@ fn large_backlog_is_sent_as_several_appends() {
     // Messages between two nodes use one stream, so they stay in order.
     world.faults.max_delay_ms = 1;
 
-    let snapshots_before = world.bulk_sent;
+    let snapshots_before = world.snapshots_sent;
     world.nodes.get_mut(&follower).unwrap().paused_until = world.now + 3_000;
 
     let value = "x".repeat(limits::VALUE_BYTES - 100);
@@ -38,15 +38,15 @@ fn large_backlog_is_sent_as_several_appends() {
     world.run_for(3_000);
     settle(&mut world);
     assert_eq!(world.status(follower).unwrap().refused_messages, 0, "messages that are too long");
-    assert_eq!(world.bulk_sent, snapshots_before, "no snapshot");
+    assert_eq!(world.snapshots_sent, snapshots_before, "no snapshot");
 }
 
 #[test]
 fn voter_gets_a_large_snapshot_over_a_feed() {
-    let mut world = grown(World::new(45, 3), &[2, 3], &[]);
+    let mut world = grow_and_open_session(World::new(45, 3), &[2, 3], &[]);
     settle(&mut world);
 
-    let snapshots_before = world.bulk_sent;
+    let snapshots_before = world.snapshots_sent;
     let (leader, term) = leader_and_term(&world);
     let follower = (1..=3).find(|id| *id != leader).unwrap();
 
@@ -85,7 +85,7 @@ fn voter_gets_a_large_snapshot_over_a_feed() {
     assert_eq!(world.status(follower).unwrap().fed_by, None);
     assert_eq!(world.view(follower).hash(), world.view(leader).hash());
     assert_eq!(
-        (leader_and_term(&world), world.bulk_sent),
+        (leader_and_term(&world), world.snapshots_sent),
         ((leader, term), snapshots_before),
         "nobody else led, and no snapshot was sent"
     );

@@ -16,7 +16,7 @@ const JOINT_MS: u64 = 3_000;
 /// Fewer voters than this cannot tolerate a failure.
 const MIN_SAFE_VOTERS: usize = 3;
 /// The first bytes of an encoded append: the tag of the message type field, and its value.
-const APPEND: [u8; 2] = [0x08, MessageType::MsgAppend as u8];
+const APPEND_PREFIX: [u8; 2] = [0x08, MessageType::MsgAppend as u8];
 
 #[derive(Default)]
 pub struct MembershipChecker {
@@ -25,7 +25,7 @@ pub struct MembershipChecker {
     /// The indexes of membership changes that are not known to be committed, by the leader's term.
     uncommitted: BTreeMap<u64, BTreeSet<u64>>,
     /// The voters whose removal or demotion was explicitly requested.
-    requested: BTreeSet<NodeId>,
+    requested_removals: BTreeSet<NodeId>,
     /// The highest index that any node has applied, and the voters at that index.
     voters: (u64, Vec<NodeId>),
     /// The leader and term that could end the current joint configuration, and since when.
@@ -38,13 +38,13 @@ impl MembershipChecker {
     /// Records changes that were requested explicitly, not by the autopilot.
     pub fn record_request(&mut self, changes: &[MemberChange]) {
         let removes_vote = |change: &&MemberChange| !matches!(change, MemberChange::AddVoter(_));
-        self.requested.extend(changes.iter().filter(removes_vote).map(MemberChange::node));
+        self.requested_removals.extend(changes.iter().filter(removes_vote).map(MemberChange::node));
     }
 
     /// Checks that each leader's log has at most one uncommitted membership change.
     pub fn check_message(&mut self, bytes: &[u8]) {
         // Envelope version 1 holds a Raft message.
-        if bytes[0] != 1 || !bytes[ENVELOPE_BYTES..].starts_with(&APPEND) {
+        if bytes[0] != 1 || !bytes[ENVELOPE_BYTES..].starts_with(&APPEND_PREFIX) {
             return;
         }
 
@@ -75,7 +75,7 @@ impl MembershipChecker {
 
         let removed_voters: Vec<NodeId> =
             old_voters.iter().copied().filter(|id| !members.voters.contains(id)).collect();
-        let is_requested = removed_voters.iter().all(|id| self.requested.contains(id));
+        let is_requested = removed_voters.iter().all(|id| self.requested_removals.contains(id));
         let shrinks = old_voters.len() >= MIN_SAFE_VOTERS && members.voters.len() < MIN_SAFE_VOTERS;
         assert!(
             !shrinks || is_requested || nodes < MIN_SAFE_VOTERS,
@@ -83,7 +83,7 @@ impl MembershipChecker {
             members.voters
         );
 
-        self.requested.retain(|id| old_voters.contains(id) || !members.voters.contains(id));
+        self.requested_removals.retain(|id| old_voters.contains(id) || !members.voters.contains(id));
         self.voters = (index, members.voters.clone());
     }
 }

@@ -104,7 +104,7 @@ fn assert_finds_all(bugs: &[Bug]) {
 }
 
 /// Tests every fourth bug, so that each quarter takes about the same time.
-fn quarter(first: usize) {
+fn assert_finds_quarter(first: usize) {
     let bugs: Vec<Bug> = Bug::ALL.iter().copied().skip(first).step_by(4).collect();
     assert_finds_all(&bugs);
 }
@@ -145,20 +145,20 @@ fn runs_pass_without_a_planted_bug() {
 
 #[test]
 fn the_simulator_finds_every_planted_bug_first_quarter() {
-    quarter(0);
+    assert_finds_quarter(0);
 }
 
 #[test]
 fn the_simulator_finds_every_planted_bug_second_quarter() {
-    quarter(1);
+    assert_finds_quarter(1);
 }
 
 #[test]
 fn the_simulator_finds_every_planted_bug_third_quarter() {
-    quarter(2);
+    assert_finds_quarter(2);
 }
 
 #[test]
 fn the_simulator_finds_every_planted_bug_fourth_quarter() {
-    quarter(3);
+    assert_finds_quarter(3);
 }

@@ -113,17 +113,17 @@ pub fn snapshot_is_resent_after_its_receiver_crashes() {
     // Keep the snapshot in flight long enough to be lost.
     world.faults.max_delay_ms = 100;
 
-    let mut snapshots_before = world.bulk_sent;
+    let mut snapshots_before = world.snapshots_sent;
     world.cut_links.clear();
 
     let mut lost_snapshots = 0;
     while lost_snapshots < 3 {
         world.run_for(1);
-        if world.bulk_sent > snapshots_before {
+        if world.snapshots_sent > snapshots_before {
             world.crash(follower);
             world.run_for(200);
             world.restart(follower);
-            snapshots_before = world.bulk_sent;
+            snapshots_before = world.snapshots_sent;
             lost_snapshots += 1;
         }
 

@@ -7,7 +7,9 @@ use crate::world::World;
 
 /// Takes the leader's and a follower's replica from an idle three-node cluster, and returns them with the
 /// follower's ID.
-fn pair(world: &mut World) -> (Replica<sim_disk::MemDisk>, Replica<sim_disk::MemDisk>, u64) {
+fn take_leader_and_follower(
+    world: &mut World,
+) -> (Replica<sim_disk::MemDisk>, Replica<sim_disk::MemDisk>, u64) {
     settle(world);
     world.run_for(500);
     let leader = world.leader().unwrap();
@@ -25,7 +27,7 @@ fn messages_to(effects: &[Effect], member: u64) -> Vec<Vec<u8>> {
     effects.iter().filter_map(bytes).collect()
 }
 
-fn answers(effects: &[Effect]) -> Vec<u64> {
+fn answered_ids(effects: &[Effect]) -> Vec<u64> {
     let id = |effect: &Effect| match effect {
         Effect::Answer { id, .. } => Some(id.0),
         _ => None,
@@ -44,7 +46,7 @@ fn deliver(replica: &mut Replica<sim_disk::MemDisk>, now: Millis, from: u64, mes
 fn follower_acknowledges_between_sync_and_apply() {
     let mut world = world(3, &[2, 3], &[]);
     let leader_id = world.leader().unwrap();
-    let (mut leader, mut follower, follower_id) = pair(&mut world);
+    let (mut leader, mut follower, follower_id) = take_leader_and_follower(&mut world);
     let now = Millis(world.now + 1);
 
     // Consecutive writes: each append carries the commit index of the previous write.
@@ -54,7 +56,7 @@ fn follower_acknowledges_between_sync_and_apply() {
         assert_eq!(appends.len(), 1, "entries leave before the leader's own disk has them");
 
         let effects = leader.persist(now).unwrap();
-        assert_eq!(answers(&effects), [], "nobody else has it");
+        assert_eq!(answered_ids(&effects), [], "nobody else has it");
 
         leader.advance(now).unwrap();
 
@@ -84,7 +86,7 @@ fn follower_acknowledges_between_sync_and_apply() {
         deliver(&mut leader, now, follower_id, acknowledgements);
         leader.outbox(now);
         let effects = leader.persist(now).unwrap();
-        assert_eq!(answers(&effects), [n]);
+        assert_eq!(answered_ids(&effects), [n]);
 
         let view = leader.view();
         assert_eq!(
@@ -101,7 +103,7 @@ fn follower_acknowledges_between_sync_and_apply() {
 fn acknowledged_entries_survive_a_power_cut() {
     let mut world = world(3, &[2, 3], &[]);
     let leader_id = world.leader().unwrap();
-    let (mut leader, mut follower, follower_id) = pair(&mut world);
+    let (mut leader, mut follower, follower_id) = take_leader_and_follower(&mut world);
     let now = Millis(world.now + 1);
     leader.handle(now, Input::Propose { id: ProposalId(1), command: put(1, "k", "v", None) });
 
@@ -123,7 +125,7 @@ fn acknowledged_entries_survive_a_power_cut() {
 fn failed_replica_acknowledges_nothing() {
     let mut world = world(3, &[2, 3], &[]);
     let leader_id = world.leader().unwrap();
-    let (mut leader, mut follower, follower_id) = pair(&mut world);
+    let (mut leader, mut follower, follower_id) = take_leader_and_follower(&mut world);
     let now = Millis(world.now + 1);
     leader.handle(now, Input::Propose { id: ProposalId(1), command: put(1, "k", "v", None) });
 

@@ -8,10 +8,10 @@ pub const SESSION: SessionId = SessionId(1);
 
 /// A cluster of `size` nodes with an open session. Node 1 and `voters` vote, and unlisted nodes are observers.
 pub fn world(size: u64, voters: &[u64], learners: &[u64]) -> World {
-    grown(World::new(42, size), voters, learners)
+    grow_and_open_session(World::new(42, size), voters, learners)
 }
 
-pub fn grown(mut world: World, voters: &[u64], learners: &[u64]) -> World {
+pub fn grow_and_open_session(mut world: World, voters: &[u64], learners: &[u64]) -> World {
     assert!(world.run_until(2_000, |w| w.leader().is_some()));
     world.grow(voters, learners);
     let outcome = propose(&mut world, Command::OpenSession { session: SESSION });
@@ -121,10 +121,10 @@ fn new_learner_gets_a_snapshot_and_is_promoted() {
         propose(&mut world, put(n, &format!("k{}", n % 20), &format!("{n} {}", "x".repeat(200)), None));
     }
 
-    let snapshots_before = world.bulk_sent;
+    let snapshots_before = world.snapshots_sent;
     world.cut_links.clear();
     world.grow(&[4], &[]);
-    assert!(world.bulk_sent > snapshots_before, "by snapshot");
+    assert!(world.snapshots_sent > snapshots_before, "by snapshot");
 
     settle(&mut world);
     assert_eq!(world.status(4).unwrap().voters, [1, 2, 3, 4].map(NodeId));
@@ -149,10 +149,10 @@ fn follower_snapshot_leaves_no_gap_in_its_watch() {
     world.run_for(timing::PEER_RETENTION_MS);
     propose(&mut world, put(401, "k", "401", None));
 
-    let snapshots_before = world.bulk_sent;
+    let snapshots_before = world.snapshots_sent;
     world.cut_links.clear();
     settle(&mut world);
-    assert!(world.bulk_sent > snapshots_before, "by snapshot");
+    assert!(world.snapshots_sent > snapshots_before, "by snapshot");
 
     let revisions: Vec<u64> =
         world.view(follower).changes(old_revision).unwrap().map(|change| change.revision.0).collect();
@@ -527,7 +527,7 @@ fn responsive_lagging_follower_needs_no_snapshot() {
 
     let leader = world.leader().unwrap();
     let lagging = (1..=3).find(|id| *id != leader).unwrap();
-    let snapshots_before = world.bulk_sent;
+    let snapshots_before = world.snapshots_sent;
 
     for burst in 0..5 {
         // Pause the follower for many writes, but briefly enough that it still counts as responsive.
@@ -545,11 +545,11 @@ fn responsive_lagging_follower_needs_no_snapshot() {
         settle(&mut world);
     }
 
-    assert_eq!(world.bulk_sent, snapshots_before);
+    assert_eq!(world.snapshots_sent, snapshots_before);
 }
 
 /// Writes more than a replica with these settings keeps in memory when no peer needs it.
-fn write_much(world: &mut World, from: u64) {
+fn write_beyond_retention(world: &mut World, from: u64) {
     for n in from..from + 70 {
         let value = format!("{n} {}", "x".repeat(300));
         assert!(is_applied(&propose(world, put(n, &format!("k{}", n % 20), &value, None))));
@@ -562,22 +562,22 @@ fn restarted_leader_needs_no_snapshot() {
     settle(&mut world);
 
     let old_leader = world.leader().unwrap();
-    let snapshots_before = world.bulk_sent;
+    let snapshots_before = world.snapshots_sent;
     world.crash(old_leader);
     assert!(world.run_until(3_000, |w| w.leader().is_some_and(|leader| leader != old_leader)));
 
     // Let the new leader check its peers' activity once.
     world.run_for(100);
-    write_much(&mut world, 1);
+    write_beyond_retention(&mut world, 1);
     world.restart(old_leader);
     settle(&mut world);
-    assert_eq!(world.bulk_sent, snapshots_before);
+    assert_eq!(world.snapshots_sent, snapshots_before);
 }
 
 #[test]
 fn lagging_observer_needs_no_snapshot() {
     // With this seed the observer keeps its feeder. Another feeder would not have kept the entries for it.
-    let mut world = grown(World::new(2, 4), &[2, 3], &[]);
+    let mut world = grow_and_open_session(World::new(2, 4), &[2, 3], &[]);
     let chunks = |world: &World| world.feed_messages.get("chunk").copied().unwrap_or(0);
     assert!(world.run_until(5_000, |w| w.status(4).is_some_and(|status| status.fed_by.is_some())));
 
@@ -588,7 +588,7 @@ fn lagging_observer_needs_no_snapshot() {
 
     // Shorter than the feeder timeout.
     world.nodes.get_mut(&4).unwrap().paused_until = world.now + 500;
-    write_much(&mut world, 1);
+    write_beyond_retention(&mut world, 1);
     assert!(world.view(1).revision().0 - world.view(4).revision().0 > 60);
 
     settle(&mut world);

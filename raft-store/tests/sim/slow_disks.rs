@@ -3,7 +3,7 @@
 use raft_store::*;
 use rand::Rng;
 
-use crate::scenarios::{grown, is_applied, put, settle};
+use crate::scenarios::{grow_and_open_session, is_applied, put, settle};
 use crate::world::{Event, World};
 
 const SYNC_MS: u64 = 2_000;
@@ -22,7 +22,7 @@ struct Load {
 
 /// What the requests saw during some time.
 #[derive(Debug)]
-struct Service {
+struct ServiceReport {
     writes: usize,
     /// The longest time without a read that any node could serve. A lease must outlast it.
     read_gap_ms: u64,
@@ -37,7 +37,7 @@ impl Load {
             world.add(id);
         }
 
-        let mut world = grown(world, &Vec::from_iter(2..=voters), &[]);
+        let mut world = grow_and_open_session(world, &Vec::from_iter(2..=voters), &[]);
         settle(&mut world);
         Load { world, writes: 0, reads: Vec::new() }
     }
@@ -63,7 +63,7 @@ impl Load {
         self.run(warm_up_ms);
     }
 
-    fn run(&mut self, duration_ms: u64) -> Service {
+    fn run(&mut self, duration_ms: u64) -> ServiceReport {
         let end = self.world.now + duration_ms;
         let mut last_confirmed_at = self.world.now;
         let mut read_gap_ms = 0;
@@ -82,7 +82,7 @@ impl Load {
         }
 
         let writes = self.world.outcomes.iter().filter(|(_, _, outcome)| is_applied(outcome)).count();
-        Service { writes, read_gap_ms }
+        ServiceReport { writes, read_gap_ms }
     }
 
     fn send_requests(&mut self) {

@@ -33,7 +33,7 @@ fn snapshot_survives_broken_and_repeated_transfers() {
     let mut sequence = 0;
     for round in 0..8 {
         fall_behind(&mut world, follower, &mut sequence);
-        let snapshots_before = world.bulk_sent;
+        let snapshots_before = world.snapshots_sent;
         world.faults = Faults { snapshot_failure: 1.0, max_delay_ms: 50, ..NO_FAULTS };
         world.cut_links.clear();
 
@@ -48,7 +48,7 @@ fn snapshot_survives_broken_and_repeated_transfers() {
         );
 
         assert!(
-            world.bulk_sent > snapshots_before,
+            world.snapshots_sent > snapshots_before,
             "by snapshot, in round {round}: {:?} {:?}",
             world.counters,
             world.status(leader)

@@ -2,19 +2,19 @@
 
 use raft_store::*;
 
-use crate::scenarios::{await_outcome, grown, propose, put, settle};
+use crate::scenarios::{await_outcome, grow_and_open_session, propose, put, settle};
 use crate::world::World;
 
 /// Three voters in sync, with a `stream_ms` of 40.
 fn streaming() -> World {
-    let mut world = grown(World::new(2, 3), &[2, 3], &[]);
+    let mut world = grow_and_open_session(World::new(2, 3), &[2, 3], &[]);
     settle(&mut world);
     world.run_for(200);
     world
 }
 
 /// Makes these writes sequentially, each after the response to the previous one.
-fn stream(world: &mut World, leader: u64, numbers: std::ops::RangeInclusive<u64>) {
+fn write_sequentially(world: &mut World, leader: u64, numbers: std::ops::RangeInclusive<u64>) {
     for n in numbers {
         let id = world.clients.next_proposal_id();
         world.input(leader, Input::Propose { id, command: put(n, "k", "v", None) });
@@ -22,7 +22,7 @@ fn stream(world: &mut World, leader: u64, numbers: std::ops::RangeInclusive<u64>
     }
 }
 
-fn behind(world: &World) -> Vec<u64> {
+fn lagging_nodes(world: &World) -> Vec<u64> {
     let leader = world.leader().unwrap();
     (1..=3).filter(|id| world.view(*id).revision() < world.view(leader).revision()).collect()
 }
@@ -34,7 +34,7 @@ fn isolated_write_broadcasts_its_commit_at_once() {
     let leader = world.leader().unwrap();
     propose(&mut world, put(1, "k", "v", None));
     world.run_for(5);
-    assert_eq!(behind(&world), Vec::<u64>::new(), "before the next tick");
+    assert_eq!(lagging_nodes(&world), Vec::<u64>::new(), "before the next tick");
     assert_eq!(world.appends - appends_before, 4, "{leader}: two with the entry, two with the commit");
 }
 
@@ -42,10 +42,10 @@ fn isolated_write_broadcasts_its_commit_at_once() {
 fn consecutive_writes_carry_the_commit_index() {
     let mut world = streaming();
     let leader = world.leader().unwrap();
-    stream(&mut world, leader, 1..=2);
+    write_sequentially(&mut world, leader, 1..=2);
 
     let appends_before = world.appends;
-    stream(&mut world, leader, 3..=62);
+    write_sequentially(&mut world, leader, 3..=62);
     let append_count = world.appends - appends_before;
 
     // Separate commit notifications would take 120 more messages.
@@ -55,18 +55,18 @@ fn consecutive_writes_carry_the_commit_index() {
     );
 
     world.run_for(50);
-    assert_eq!(behind(&world), Vec::<u64>::new());
+    assert_eq!(lagging_nodes(&world), Vec::<u64>::new());
 }
 
 #[test]
 fn follower_read_does_not_wait_for_a_delayed_commit() {
     let mut world = streaming();
     let leader = world.leader().unwrap();
-    stream(&mut world, leader, 1..=5);
+    write_sequentially(&mut world, leader, 1..=5);
 
     for follower in (1..=3).filter(|id| *id != leader) {
         let number = world.view(leader).revision().0;
-        stream(&mut world, leader, number + 1..=number + 5);
+        write_sequentially(&mut world, leader, number + 1..=number + 5);
 
         let id = ReadId(1_000 + follower);
         let started_at = world.now;

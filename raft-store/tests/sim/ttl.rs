@@ -12,7 +12,7 @@ use raft_store::*;
 use crate::scenarios;
 use crate::world::World;
 
-const PREFIX: &[u8] = b"brief/";
+const TTL_KEY_PREFIX: &[u8] = b"brief/";
 
 #[derive(Default)]
 pub struct TtlChecker {
@@ -21,7 +21,7 @@ pub struct TtlChecker {
     first_visible: BTreeMap<Revision, BTreeMap<u64, Millis>>,
     /// The leader of each term, and its clock when it was elected.
     elected: BTreeMap<u64, (u64, Millis)>,
-    seen: Revision,
+    checked_revision: Revision,
     epoch: Epoch,
     /// The number of expired keys.
     pub expired: u64,
@@ -48,7 +48,7 @@ fn seconds(entry: &Entry) -> u64 {
 
 /// The keys with a TTL that have not expired yet.
 pub fn unexpired(view: &View) -> Vec<Key> {
-    let with_ttl = view.prefix(PREFIX, None).filter(|entry| seconds(entry) > 0);
+    let with_ttl = view.prefix(TTL_KEY_PREFIX, None).filter(|entry| seconds(entry) > 0);
     with_ttl.map(|entry| Key::from(entry.key())).collect()
 }
 
@@ -64,19 +64,20 @@ pub fn check_view(world: &mut World, view: &View) {
     let epochs = world.ttls.epoch..=view.epoch();
     world.ttls.epoch = world.ttls.epoch.max(view.epoch());
 
-    let checked_revision = world.ttls.seen;
+    let checked_revision = world.ttls.checked_revision;
     if view.revision() <= checked_revision {
         return;
     }
 
-    world.ttls.seen = view.revision();
+    world.ttls.checked_revision = view.revision();
     let clocks: BTreeMap<u64, Millis> = world.nodes.keys().map(|id| (*id, world.clock(*id))).collect();
     world.ttls.first_visible.insert(view.revision(), clocks);
 
     // Changes that were compacted in the meantime cannot be checked.
     let Ok(changes) = view.changes(checked_revision.max(view.floor())) else { return };
 
-    for change in changes.filter(|change| change.after.is_none() && change.key().starts_with(PREFIX)) {
+    for change in changes.filter(|change| change.after.is_none() && change.key().starts_with(TTL_KEY_PREFIX))
+    {
         let old_entry = change.before.as_ref().unwrap();
         let key = Key::from(change.key());
         let seconds = seconds(old_entry);

@@ -8,11 +8,11 @@ use raft_store::*;
 use crate::world::{Event, World};
 
 /// Three nodes with the oldest binary, whose leaders raise the cluster version as the agent does.
-fn three_old() -> World {
-    three_of(version::OLDEST)
+fn three_old_nodes() -> World {
+    three_nodes_supporting(version::OLDEST)
 }
 
-fn three_of(newest: Version) -> World {
+fn three_nodes_supporting(newest: Version) -> World {
     let binaries = (1..=3).map(|id| (id, newest)).collect::<BTreeMap<u64, Version>>();
     let mut world = World::with_binaries(11, 3, binaries);
     assert!(world.run_until(2_000, |w| w.leader().is_some()));
@@ -41,7 +41,7 @@ fn versions(world: &World) -> Vec<u32> {
 
 #[test]
 fn version_is_raised_after_the_last_upgrade() {
-    let mut world = three_old();
+    let mut world = three_old_nodes();
     world.run_for(3_000);
     assert_eq!(versions(&world), [3, 3, 3]);
 
@@ -63,7 +63,7 @@ fn version_is_raised_after_the_last_upgrade() {
 
 #[test]
 fn old_leader_rejects_a_newer_version() {
-    let mut world = three_old();
+    let mut world = three_old_nodes();
     world.uses_autopilot = false;
 
     let leader = world.leader().unwrap();
@@ -82,7 +82,7 @@ fn old_leader_rejects_a_newer_version() {
 fn old_binary_stops_at_a_newer_version() {
     let old_version = version::OLDEST;
     let new_version = raft_store::Version(4);
-    let mut world = three_of(old_version);
+    let mut world = three_nodes_supporting(old_version);
     world.uses_autopilot = false;
 
     // Force a version raise while one node still has the old binary.

@@ -5,7 +5,7 @@ use raft_store::*;
 use crate::scenarios::{await_outcome, world};
 use crate::world::{Event, World};
 
-fn change(world: &mut World, changes: Vec<MemberChange>) -> ProposalId {
+fn request_change(world: &mut World, changes: Vec<MemberChange>) -> ProposalId {
     let id = world.clients.next_proposal_id();
     let leader = world.leader().unwrap();
     world.input(leader, Input::ChangeMembers { id, changes });
@@ -16,8 +16,8 @@ fn change(world: &mut World, changes: Vec<MemberChange>) -> ProposalId {
 pub fn concurrent_membership_change_is_rejected() {
     let mut world = world(5, &[2, 3], &[]);
     let add_learner = |id: u64| vec![MemberChange::AddLearner(NodeId(id))];
-    let first_id = change(&mut world, add_learner(4));
-    let second_id = change(&mut world, add_learner(5));
+    let first_id = request_change(&mut world, add_learner(4));
+    let second_id = request_change(&mut world, add_learner(5));
     assert_eq!(await_outcome(&mut world, second_id), Outcome::Refused(Refusal::ChangeInProgress));
 
     let voters: Vec<NodeId> = (1..=3).map(NodeId).collect();
@@ -27,7 +27,7 @@ pub fn concurrent_membership_change_is_rejected() {
     };
     assert_eq!(await_outcome(&mut world, first_id), success_with(&[4]));
 
-    let retry_id = change(&mut world, add_learner(5));
+    let retry_id = request_change(&mut world, add_learner(5));
     assert_eq!(await_outcome(&mut world, retry_id), success_with(&[4, 5]));
 }
 
@@ -38,7 +38,7 @@ fn change_is_rejected_in_a_joint_configuration() {
     let removed_voter = (1..=3).find(|id| *id != leader).unwrap();
     // The three IDs add up to 6.
     let remaining_follower = 6 - leader - removed_voter;
-    let first_id = change(
+    let first_id = request_change(
         &mut world,
         vec![MemberChange::Remove(NodeId(removed_voter)), MemberChange::AddVoter(NodeId(4))],
     );
@@ -50,7 +50,7 @@ fn change_is_rejected_in_a_joint_configuration() {
     };
     assert!((0..1_000).any(|_| is_joint(&mut world)));
 
-    let second_id = change(&mut world, vec![MemberChange::AddLearner(NodeId(remaining_follower))]);
+    let second_id = request_change(&mut world, vec![MemberChange::AddLearner(NodeId(remaining_follower))]);
     assert_eq!(await_outcome(&mut world, second_id), Outcome::Refused(Refusal::ChangeInProgress));
     assert!(matches!(await_outcome(&mut world, first_id), Outcome::MembersChanged { .. }));
 }

@@ -53,7 +53,7 @@ impl Watcher {
         }
 
         let Ok(changes) = view.changes(watched_revision) else {
-            self.state = WatcherState { at: view.revision().0, entries: listed(view) };
+            self.state = WatcherState { at: view.revision().0, entries: list_entries(view) };
             return true;
         };
 
@@ -77,13 +77,13 @@ impl Watcher {
     }
 }
 
-fn listed(view: &View) -> BTreeMap<Key, Entry> {
+fn list_entries(view: &View) -> BTreeMap<Key, Entry> {
     view.prefix(b"", None).map(|entry| (Key::from(entry.key()), entry.clone())).collect()
 }
 
 /// A5: at the end, every watcher's state matches the list.
 pub fn verify(world: &mut World, view: &View) {
-    let listed = listed(view);
+    let listed = list_entries(view);
     for watcher in &mut world.watchers.all {
         watcher.resume(view);
         assert_eq!(watcher.state.entries, listed, "A5: the watcher's state differs from a new list");

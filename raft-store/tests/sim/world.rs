@@ -34,7 +34,7 @@ pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 /// The size of the version and cluster ID that precede a message (docs/formats/raft-store.md).
 pub const ENVELOPE_BYTES: usize = 17;
 /// The envelope version of feed messages. Their names follow, by variant number.
-const FEED: u8 = 2;
+const FEED_VERSION: u8 = 2;
 const FEED_KINDS: [&str; 12] = [
     "subscribe",
     "batch",
@@ -131,7 +131,7 @@ pub struct Node {
     /// The time of the next `advance` that the replica requested, or `u64::MAX` if there is none.
     pub due: u64,
     /// The number of consecutive rounds, with no input in between, after which the replica was due again immediately.
-    pub overdue: u32,
+    pub overdue_rounds: u32,
 }
 
 pub struct World {
@@ -163,7 +163,7 @@ pub struct World {
     pub outcomes: Vec<(u64, ProposalId, Outcome)>,
     pub reads: Vec<(u64, ReadId, Result<Revision, ReadFailure>)>,
     pub epochs: Vec<(u64, Epoch)>,
-    pub bulk_sent: u64,
+    pub snapshots_sent: u64,
     /// The number of appends sent, with entries or only a commit index.
     pub appends: u64,
     /// The number of feed messages, by kind.
@@ -208,7 +208,7 @@ impl World {
             outcomes: Vec::new(),
             reads: Vec::new(),
             epochs: Vec::new(),
-            bulk_sent: 0,
+            snapshots_sent: 0,
             appends: 0,
             feed_messages: BTreeMap::new(),
             autopilots: BTreeMap::new(),
@@ -251,7 +251,7 @@ impl World {
             clock: Clock::accurate(),
             peer_report: None,
             due: u64::MAX,
-            overdue: 0,
+            overdue_rounds: 0,
         };
 
         self.nodes.insert(id, node);
@@ -401,7 +401,7 @@ impl World {
         }
 
         let node = self.nodes.get_mut(&id).unwrap();
-        node.overdue = 0;
+        node.overdue_rounds = 0;
 
         if let Some(replica) = &mut node.replica {
             replica.handle(node.clock.read(self.now), input);

@@ -54,7 +54,7 @@ impl<S: System + Sync> Server<'_, S> {
         load::run_outside(self.store, async move || requests(&self.endpoint).await.map_err(to_bench_error))
     }
 
-    fn round(
+    fn measure_round(
         &self,
         operation: Operation,
         clients: usize,
@@ -89,10 +89,10 @@ pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchErr
     }
 
     if is_definitions {
-        let memory_before = cluster.memory("VmRSS:");
+        let memory_before = cluster.memory_megabytes("VmRSS:");
         let megabytes = skein.request(definitions::populate)? as f64 / 1e6;
         let added_megabytes: Vec<f64> = cluster
-            .memory("VmRSS:")
+            .memory_megabytes("VmRSS:")
             .iter()
             .zip(memory_before)
             .map(|(memory_after, memory_before)| memory_after - memory_before)
@@ -129,14 +129,14 @@ fn compare(
 
     for (name, operation) in operations {
         for &clients in &client_counts {
-            skein.round(operation, clients, WARM_UP)?;
-            peer.round(operation, clients, WARM_UP)?;
+            skein.measure_round(operation, clients, WARM_UP)?;
+            peer.measure_round(operation, clients, WARM_UP)?;
 
             let disk = operation.is_write().then_some(directory);
             table::Row { name, clients, rounds, disk }.compare(
-                &|| skein.round(operation, clients, length),
+                &|| skein.measure_round(operation, clients, length),
                 peer.name,
-                Some(&|| peer.round(operation, clients, length)),
+                Some(&|| peer.measure_round(operation, clients, length)),
             )?;
         }
     }

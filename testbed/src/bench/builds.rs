@@ -8,8 +8,8 @@ use super::{BenchError, Cluster, summarize};
 const ROUNDS: usize = 5;
 const BUILDAH: &str = "buildah --root /srv/buildah --runroot /run/buildah";
 /// A thousand small files and 20 MB of incompressible data.
-const CONTEXT: &str = "mkdir -p /srv/app/src && cd /srv/app && seq 500000 | split -l 500 - src/ && head -c 20M /dev/urandom > vendor";
-const STEPS: &str = "
+const CREATE_CONTEXT_SCRIPT: &str = "mkdir -p /srv/app/src && cd /srv/app && seq 500000 | split -l 500 - src/ && head -c 20M /dev/urandom > vendor";
+const DOCKERFILE_STEPS: &str = "
 WORKDIR /app
 COPY vendor .
 RUN cp vendor installed
@@ -21,8 +21,8 @@ CMD [\"cat\", \"bundle\"]
 
 pub fn compare_with_buildah(cluster: &Cluster, archive: &Path) -> Result<(), BenchError> {
     let srv = cluster.host(0).srv_path();
-    time_shell(cluster, CONTEXT)?;
-    std::fs::write(srv.join("app/Dockerfile"), format!("FROM {}{STEPS}", cluster.image))?;
+    time_shell(cluster, CREATE_CONTEXT_SCRIPT)?;
+    std::fs::write(srv.join("app/Dockerfile"), format!("FROM {}{DOCKERFILE_STEPS}", cluster.image))?;
     std::fs::copy(archive, srv.join("image.tar"))?;
     time_shell(cluster, &format!("{BUILDAH} pull -q oci-archive:/srv/image.tar"))?;
 

@@ -19,11 +19,11 @@ type Row = fn(&Cluster, usize) -> Result<(), BenchError>;
 const ROWS: [(&str, Row); 4] =
     [("endpoints", endpoints), ("ingresses", ingresses), ("policies", policies), ("memory", memory)];
 
-const SERVICES: &str = "/api/v1/namespaces/default/services";
-const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
-const NETWORKING: &str = "/apis/networking.k8s.io/v1/namespaces/default";
-const CHANGES: usize = 21;
-const CLIENTS: usize = 8;
+const SERVICES_PATH: &str = "/api/v1/namespaces/default/services";
+const SLICES_PATH: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+const NETWORKING_PATH: &str = "/apis/networking.k8s.io/v1/namespaces/default";
+const CHANGE_COUNT: usize = 21;
+const CLIENT_COUNT: usize = 8;
 /// Agents are idle when none uses more than a tenth of this time.
 const IDLE_WINDOW: Duration = Duration::from_millis(300);
 
@@ -60,11 +60,11 @@ fn endpoints(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
     for size in [100, (10_000 / divisor).max(100)] {
         in_parallel(cluster, created_count..size, |api, index| {
             let name = format!("s{index}");
-            api.post(SERVICES, &json!({"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}}))?;
+            api.post(SERVICES_PATH, &json!({"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}}))?;
             let metadata = json!({"name": name, "labels": {"kubernetes.io/service-name": name}});
             let ports = json!([{"name": "", "port": 8080}]);
             let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints(1), "ports": ports});
-            Ok(api.post(SLICES, &slice)?)
+            Ok(api.post(SLICES_PATH, &slice)?)
         })?;
 
         for (what, keeps_old) in [("added", true), ("replaced", false)] {
@@ -73,8 +73,8 @@ fn endpoints(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
                 let old_endpoints = endpoints(1).into_iter().take(usize::from(keeps_old));
                 // Each of the four measurements changes slices that no other has changed.
                 let slice = format!(
-                    "{SLICES}/s{}",
-                    index + CHANGES * (2 * usize::from(created_count > 0) + usize::from(keeps_old))
+                    "{SLICES_PATH}/s{}",
+                    index + CHANGE_COUNT * (2 * usize::from(created_count > 0) + usize::from(keeps_old))
                 );
 
                 Ok(api
@@ -87,7 +87,7 @@ fn endpoints(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
         }
 
         created_count = size;
-        cluster.host(0).command(["skein", "net", "check"]).timeout(Duration::from_secs(120)).ok()?;
+        cluster.host(0).command(["skein", "net", "check"]).timeout(Duration::from_secs(120)).run_ok()?;
     }
 
     Ok(())
@@ -100,16 +100,16 @@ fn ingresses(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
         let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
         let rules = json!([{"host": format!("h{index}.example.com"), "http": {"paths": paths}}]);
         let ingress = json!({"metadata": {"name": format!("i{index}")}, "spec": {"rules": rules}});
-        Ok(api.post(&format!("{NETWORKING}/ingresses"), &ingress)?)
+        Ok(api.post(&format!("{NETWORKING_PATH}/ingresses"), &ingress)?)
     };
 
     let mut created_count = 0;
-    for size in [50, (500 / divisor).max(50 + CHANGES)] {
+    for size in [50, (500 / divisor).max(50 + CHANGE_COUNT)] {
         in_parallel(cluster, created_count..size, create)?;
         measure(cluster, &format!("one more Ingress among {size}"), |api, index| {
             create(api, size + index).map(drop)
         })?;
-        created_count = size + CHANGES;
+        created_count = size + CHANGE_COUNT;
     }
 
     Ok(())
@@ -124,12 +124,12 @@ fn policies(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
             let rule = json!({"from": [{"podSelector": pods}], "ports": [{"port": 1000 + 2 * index}]});
             let spec = json!({"podSelector": pods, "ingress": [rule]});
             let policy = json!({"metadata": {"name": format!("p{index}")}, "spec": spec});
-            Ok(api.post(&format!("{NETWORKING}/networkpolicies"), &policy)?)
+            Ok(api.post(&format!("{NETWORKING_PATH}/networkpolicies"), &policy)?)
         })?;
 
         created_count = size;
         cluster.api(0).post(start::DEPLOYMENTS, &start::deployment(&cluster.image, "guarded", 3))?;
-        cluster.wait("three pods", || Ok(cluster.running_pods("guarded")? == 3))?;
+        cluster.wait_until("three pods", || Ok(cluster.running_pod_count("guarded")? == 3))?;
 
         measure(cluster, &format!("one more pod under {size} policies"), |api, index| {
             let mut pod = start::deployment(&cluster.image, "guarded", 1)["spec"]["template"].take();
@@ -157,7 +157,7 @@ fn policies(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
 }
 
 fn memory(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
-    const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+    const CONFIG_MAPS_PATH: &str = "/api/v1/namespaces/default/configmaps";
 
     let count = 20_000 / divisor;
     let settle_time = Duration::from_secs(300 / divisor as u64);
@@ -168,13 +168,13 @@ fn memory(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
     let idle_megabytes = resident_megabytes();
     in_parallel(cluster, 0..count, |api, index| {
         Ok(api.post(
-            MAPS,
+            CONFIG_MAPS_PATH,
             &json!({"metadata": {"name": format!("m{index}")}, "data": {"text": "x".repeat(1000)}}),
         )?)
     })?;
 
     let full_megabytes = resident_megabytes();
-    in_parallel(cluster, 0..count, |api, index| Ok(api.delete(&format!("{MAPS}/m{index}"))?))?;
+    in_parallel(cluster, 0..count, |api, index| Ok(api.delete(&format!("{CONFIG_MAPS_PATH}/m{index}"))?))?;
     std::thread::sleep(settle_time);
 
     let final_megabytes = resident_megabytes();
@@ -193,18 +193,18 @@ fn in_parallel(
     indexes: std::ops::Range<usize>,
     request: impl Fn(&Api, usize) -> Result<Value, BenchError> + Sync,
 ) -> Result<(), BenchError> {
-    let leader = cluster.leader()?;
+    let leader = cluster.leader_index()?;
     clock::threads(|scope| {
         let client = |first| {
             let api = cluster.api(leader);
             let client_indexes = indexes.clone().skip(first);
             let request = &request;
             scope.spawn(move || {
-                client_indexes.step_by(CLIENTS).try_for_each(|index| request(&api, index).map(drop))
+                client_indexes.step_by(CLIENT_COUNT).try_for_each(|index| request(&api, index).map(drop))
             })
         };
 
-        let clients: Vec<_> = (0..CLIENTS).map(client).collect();
+        let clients: Vec<_> = (0..CLIENT_COUNT).map(client).collect();
         clients
             .into_iter()
             .try_for_each(|client| client.join().map_err(|_| std::io::Error::other("a client panicked"))?)
@@ -217,13 +217,13 @@ fn measure(
     what: &str,
     change: impl Fn(&Api, usize) -> Result<(), BenchError>,
 ) -> Result<(), BenchError> {
-    let api = cluster.api(cluster.leader()?);
+    let api = cluster.api(cluster.leader_index()?);
     let pids = pids(cluster)?;
     let cpu_times = || pids.iter().map(|pid| cpu_ms(*pid)).collect::<Vec<_>>();
     let mut means = Vec::new();
     let mut leaders = Vec::new();
     let mut followers = Vec::new();
-    for index in 0..CHANGES {
+    for index in 0..CHANGE_COUNT {
         wait_until_idle(&pids);
         let before = cpu_times();
         let started_at = clock::now();
@@ -248,12 +248,12 @@ fn measure(
         followers.push((cost[1] + cost[2]) / 2.0);
     }
 
-    let median = |mut costs: Vec<f64>| *costs.select_nth_unstable_by(CHANGES / 2, f64::total_cmp).1;
+    let median = |mut costs: Vec<f64>| *costs.select_nth_unstable_by(CHANGE_COUNT / 2, f64::total_cmp).1;
     let mean = median(means);
     let leader = median(leaders);
     let follower = median(followers);
     println!(
-        "{what}: {mean:.1} ms of CPU per agent (leader {leader:.1}, followers {follower:.1}, n {CHANGES})"
+        "{what}: {mean:.1} ms of CPU per agent (leader {leader:.1}, followers {follower:.1}, n {CHANGE_COUNT})"
     );
 
     Ok(())
@@ -261,7 +261,7 @@ fn measure(
 
 /// The agents' processes, the leader's first.
 fn pids(cluster: &Cluster) -> Result<Vec<i32>, BenchError> {
-    let leader = cluster.leader()?;
+    let leader = cluster.leader_index()?;
     let agent_pids: Option<_> =
         (0..3).map(|offset| agent_pid_on_machine(cluster, (leader + offset) % 3)).collect();
     Ok(agent_pids.ok_or_else(|| std::io::Error::other("an agent is not running"))?)

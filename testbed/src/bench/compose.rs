@@ -11,7 +11,7 @@ use crate::{Host, TestbedConfig, clock, images};
 const ROUNDS: usize = 7;
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Where the hosts see the clients.
-const PREFIX: &str = "/opt/compose";
+const INSTALL_DIRECTORY: &str = "/opt/compose";
 
 struct Engine<'a> {
     name: &'static str,
@@ -23,15 +23,15 @@ struct Engine<'a> {
 
 impl Engine<'_> {
     /// Runs a client and returns its duration in milliseconds.
-    fn timed(&self, client: &str, arguments: &[&str]) -> Result<f64, BenchError> {
-        let program = format!("{PREFIX}/bin/{client}");
+    fn time_client(&self, client: &str, arguments: &[&str]) -> Result<f64, BenchError> {
+        let program = format!("{INSTALL_DIRECTORY}/bin/{client}");
         let started_at = clock::now();
         let command = self.host.command(std::iter::once(program.as_str()).chain(arguments.iter().copied()));
         command
             .env("DOCKER_HOST", self.socket)
             .env("COMPOSE_FILE", "/srv/compose.yaml")
             .timeout(TIMEOUT)
-            .ok()?;
+            .run_ok()?;
         Ok(started_at.elapsed().as_secs_f64() * 1000.0)
     }
 }
@@ -42,7 +42,7 @@ pub fn compare_with_docker(config: &BenchConfig) -> Result<(), BenchError> {
         return Err(io::Error::other("Compose is not installed: run scripts/setup.sh bench-compose").into());
     }
 
-    let binds = vec![Bind { source, target: PREFIX.into(), writable: false }];
+    let binds = vec![Bind { source, target: INSTALL_DIRECTORY.into(), writable: false }];
     let settings =
         TestbedConfig { binds, ..TestbedConfig::new("bench-compose", 4, config.directory.join("compose")) };
     let cluster = Cluster::form_untraced(settings, |_| Ok(()))?;
@@ -64,29 +64,29 @@ pub fn compare_with_docker(config: &BenchConfig) -> Result<(), BenchError> {
     for engine in &engines {
         std::fs::copy(&config.archive, engine.host.srv_path().join("image.tar"))?;
         std::fs::write(engine.host.srv_path().join("compose.yaml"), include_str!("compose.yaml"))?;
-        cluster.wait(engine.name, || engine.timed("docker", &["version"]).map(|_| true))?;
+        cluster.wait_until(engine.name, || engine.time_client("docker", &["version"]).map(|_| true))?;
     }
 
     // Docker 20 does not read OCI archives, and skein saves in both formats.
-    engines[0].timed("docker", &["load", "-i", "/srv/image.tar"])?;
-    engines[0].timed("docker", &["save", "-o", "/srv/saved.tar", &config.image])?;
+    engines[0].time_client("docker", &["load", "-i", "/srv/image.tar"])?;
+    engines[0].time_client("docker", &["save", "-o", "/srv/saved.tar", &config.image])?;
     std::fs::copy(
         cluster.host(0).srv_path().join("saved.tar"),
         cluster.host(3).srv_path().join("saved.tar"),
     )?;
-    engines[1].timed("docker", &["load", "-i", "/srv/saved.tar"])?;
+    engines[1].time_client("docker", &["load", "-i", "/srv/saved.tar"])?;
 
     // The first round warms up.
     for round in 0..=ROUNDS {
         for engine in &mut engines {
-            let up_ms = engine.timed("docker-compose", &["up", "-d"])?;
+            let up_ms = engine.time_client("docker-compose", &["up", "-d"])?;
             let fetch = ["curl", "-fsm1", &format!("{}:8080", engine.host.address())];
-            cluster.wait("the published port", || Ok(engine.host.run(fetch)?.success()))?;
+            cluster.wait_until("the published port", || Ok(engine.host.run(fetch)?.success()))?;
 
-            let down_ms = engine.timed("docker-compose", &["down"])?;
+            let down_ms = engine.time_client("docker-compose", &["down"])?;
             // skein deletes files in the background, which must not slow the other engine.
             let pods = cluster.host(0).data_path().join("pods");
-            cluster.wait("the containers' files to be deleted", || {
+            cluster.wait_until("the containers' files to be deleted", || {
                 Ok(std::fs::read_dir(&pods)?.next().is_none())
             })?;
 

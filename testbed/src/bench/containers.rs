@@ -11,7 +11,7 @@ const BATCH_ROUNDS: usize = 3;
 const BATCH_SIZE: usize = 50;
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// A host has no systemd, and may not raise its limits.
-const SETTINGS: &str = r#"
+const PODMAN_SETTINGS: &str = r#"
 [containers]
 default_ulimits = []
 log_driver = "k8s-file"
@@ -53,7 +53,7 @@ pub fn compare_with_podman(cluster: &Cluster, archive: &Path) -> Result<(), Benc
             )?);
             time_shell(cluster, &format!("{for_each_name} {remove} NAME"))?;
             let pods = cluster.host(0).data_path().join("pods");
-            cluster.wait("the containers' files to be deleted", || {
+            cluster.wait_until("the containers' files to be deleted", || {
                 Ok(std::fs::read_dir(&pods)?.next().is_none())
             })?;
         }
@@ -68,7 +68,7 @@ pub fn compare_with_podman(cluster: &Cluster, archive: &Path) -> Result<(), Benc
 fn set_up_podman(cluster: &Cluster, archive: &Path) -> Result<Tool, BenchError> {
     let host = cluster.host(0);
     std::fs::copy(archive, host.srv_path().join("image.tar"))?;
-    std::fs::write(host.srv_path().join("podman.conf"), SETTINGS)?;
+    std::fs::write(host.srv_path().join("podman.conf"), PODMAN_SETTINGS)?;
     let run = format!("{PODMAN} run --pull never --cgroup-parent {}/podman", host.cgroup_parent());
     time_shell(cluster, &format!("{PODMAN} load -i /srv/image.tar && {run} --rm {} true", cluster.image))?;
     Ok(Tool { name: "podman", run, remove: format!("{PODMAN} rm -f -t 0") })
@@ -77,6 +77,6 @@ fn set_up_podman(cluster: &Cluster, archive: &Path) -> Result<Tool, BenchError> 
 /// Runs a shell command on the first host and returns its duration in milliseconds.
 pub fn time_shell(cluster: &Cluster, line: &str) -> Result<f64, BenchError> {
     let started_at = clock::now();
-    cluster.host(0).command(["sh", "-c", line]).timeout(TIMEOUT).ok()?;
+    cluster.host(0).command(["sh", "-c", line]).timeout(TIMEOUT).run_ok()?;
     Ok(started_at.elapsed().as_secs_f64() * 1000.0)
 }

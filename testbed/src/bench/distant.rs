@@ -10,12 +10,12 @@ use crate::cluster::Distance;
 
 const DURATION: Duration = Duration::from_secs(600);
 const TIMEOUT_FACTOR: &str = "4";
-const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+const SLICES_PATH: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
 const APP: &str = "distant";
 
 pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     let cluster = Cluster::start(config)?;
-    cluster.host(0).ok(["skein", "cluster", "timeout-factor", TIMEOUT_FACTOR])?;
+    cluster.host(0).run_ok(["skein", "cluster", "timeout-factor", TIMEOUT_FACTOR])?;
     cluster.api(0).post(start::DEPLOYMENTS, &start::deployment(&cluster.image, APP, 6))?;
 
     let spec = json!({"selector": {"app": APP}, "ports": [{"port": 80}]});
@@ -24,9 +24,10 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     start::wait_until_running(&cluster, 0, APP, 6)?;
 
     for host in cluster.testbed.hosts() {
-        cluster.wait("all endpoints", || {
-            let slices =
-                cluster.api(0).get(&format!("{SLICES}?labelSelector=kubernetes.io/service-name%3D{APP}"))?;
+        cluster.wait_until("all endpoints", || {
+            let slices = cluster
+                .api(0)
+                .get(&format!("{SLICES_PATH}?labelSelector=kubernetes.io/service-name%3D{APP}"))?;
             let endpoints = slices["items"][0]["endpoints"].as_array().into_iter().flatten();
             Ok(endpoints.filter(|endpoint| endpoint["conditions"]["ready"] == true).count() == 6
                 && host.run(["skein", "net", "check"])?.success())
@@ -47,7 +48,7 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
         let mut pod_times = Vec::new();
         let mut write_times = Vec::new();
         for _ in 0..3 {
-            let victim = (cluster.leader()? + usize::from(!is_leader)) % 3;
+            let victim = (cluster.leader_index()? + usize::from(!is_leader)) % 3;
             let failover =
                 failover::measure_failover(&cluster, victim, usize::from(victim == 0), Some(&distance))?;
             pod_times.push(failover.pods_running_ms);
@@ -125,7 +126,7 @@ fn count_false_failures(cluster: &Cluster) -> Result<(), BenchError> {
 
     // Shows that the monitors work.
     cluster.api(0).delete(&format!("/api/v1/namespaces/default/services/{APP}"))?;
-    cluster.wait("the deleted Service to change the rules", || {
+    cluster.wait_until("the deleted Service to change the rules", || {
         Ok(counts()?.rule_changes >= after.rule_changes + hosts.len())
     })
 }

@@ -19,10 +19,10 @@ pub struct Failover {
 }
 
 /// Measures failover after killing a follower's host.
-pub fn follower(cluster: &Cluster) -> Result<(), BenchError> {
+pub fn measure_follower_failover(cluster: &Cluster) -> Result<(), BenchError> {
     let mut times = Vec::new();
     for _ in 0..ROUNDS {
-        let leader = cluster.leader()?;
+        let leader = cluster.leader_index()?;
         let victim = (0..3).find(|index| *index != leader && *index != 0).unwrap_or(2);
         times.push(measure_failover(cluster, victim, 0, None)?.pods_running_ms);
     }
@@ -32,11 +32,11 @@ pub fn follower(cluster: &Cluster) -> Result<(), BenchError> {
 }
 
 /// Measures failover after killing the leader's host.
-pub fn leader(cluster: &Cluster) -> Result<(), BenchError> {
+pub fn measure_leader_failover(cluster: &Cluster) -> Result<(), BenchError> {
     let mut pod_times = Vec::new();
     let mut write_times = Vec::new();
     for _ in 0..ROUNDS {
-        let victim = cluster.leader()?;
+        let victim = cluster.leader_index()?;
         let witness = usize::from(victim == 0);
         let failover = measure_failover(cluster, victim, witness, None)?;
         pod_times.push(failover.pods_running_ms);
@@ -77,16 +77,16 @@ pub fn measure_failover(
         distance.reapply(&cluster.testbed).map_err(std::io::Error::other)?;
     }
     cluster.host(victim).start_agent()?;
-    cluster.wait("the host to be back", || {
+    cluster.wait_until("the host to be back", || {
         let status = cluster.status(witness)?;
         let members = status["members"].as_array().cloned().unwrap_or_default();
         Ok(members.iter().all(|member| member["state"] == "alive") && status["leader"].is_string())
     })?;
 
-    cluster.wait("its agent to respond", || Ok(cluster.status(victim).is_ok()))?;
+    cluster.wait_until("its agent to respond", || Ok(cluster.status(victim).is_ok()))?;
 
     api.delete(&format!("{}/{APP}", start::DEPLOYMENTS))?;
-    cluster.wait("the pods to be deleted", || {
+    cluster.wait_until("the pods to be deleted", || {
         let list = cluster
             .api(witness)
             .get(&format!("/api/v1/namespaces/default/pods?labelSelector=app%3D{APP}"))?;

@@ -38,7 +38,7 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
     let testbed = Testbed::create(TestbedConfig::new("bench-fifty", count, &directory))?;
     let cluster = Cluster { testbed, image: String::new(), directory };
     pin_neighbours(cluster.testbed.hosts())?;
-    form(&cluster)?;
+    measure_formation(&cluster)?;
     std::thread::sleep(SETTLE_TIME);
     measure_idle(&cluster)?;
     measure_failover(&cluster, "observer")?;
@@ -48,20 +48,20 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
 /// All namespaces share one ARP table, which holds 1,024 entries by default. Permanent ones do not count.
 fn pin_neighbours(hosts: &[Host]) -> Result<(), BenchError> {
     let entry = |host: &Host| {
-        let link = host.ok(["ip", "-brief", "link", "show", "eth0"])?;
+        let link = host.run_ok(["ip", "-brief", "link", "show", "eth0"])?;
         let mac = link.split_whitespace().nth(2).unwrap_or_default();
         Ok(format!("neigh replace {} lladdr {mac} dev eth0 nud permanent\n", host.address()))
     };
 
     let entries = hosts.iter().map(entry).collect::<Result<String, BenchError>>()?;
     for host in hosts {
-        host.command(["ip", "-batch", "-"]).stdin(entries.clone()).ok()?;
+        host.command(["ip", "-batch", "-"]).stdin(entries.clone()).run_ok()?;
     }
 
     Ok(())
 }
 
-fn form(cluster: &Cluster) -> Result<(), BenchError> {
+fn measure_formation(cluster: &Cluster) -> Result<(), BenchError> {
     let hosts = cluster.testbed.hosts();
     for host in hosts {
         host.start_agent()?;
@@ -72,13 +72,13 @@ fn form(cluster: &Cluster) -> Result<(), BenchError> {
     cluster.init_and_join(hosts, DEFAULT_INIT)?;
 
     for index in 0..hosts.len() {
-        cluster.wait("every node to see all others alive", || {
+        cluster.wait_until("every node to see all others alive", || {
             let status = cluster.status(index)?;
             let members = status["members"].as_array().into_iter().flatten();
             Ok(members.filter(|member| member["state"] == "alive").count() == hosts.len()
                 && status["voters"].as_array().map_or(0, Vec::len) == 5)
         })?;
-        cluster.wait("every node to be Ready", || {
+        cluster.wait_until("every node to be Ready", || {
             Ok(ready_status(cluster, 0, hosts[index].name())? == "True")
         })?;
     }
@@ -108,7 +108,7 @@ fn sample(cluster: &Cluster, index: usize) -> Result<Sample, BenchError> {
     let pid =
         agent_pid_on_machine(cluster, index).ok_or_else(|| std::io::Error::other("an agent has stopped"))?;
     let curl = ["curl", "-sS", "--unix-socket", "/run/skein/agent.sock", "http://localhost/metrics"];
-    let metrics = cluster.host(index).ok(curl)?.replace("{}", "");
+    let metrics = cluster.host(index).run_ok(curl)?.replace("{}", "");
     let links = fs::read_to_string(format!("/proc/{pid}/net/dev"))?;
 
     Ok(Sample {
@@ -181,10 +181,10 @@ fn measure_failover(cluster: &Cluster, role: &str) -> Result<(), BenchError> {
 
     let body = json!({"metadata": {"generateName": "write-"}});
     let write = || Ok(cluster.api(witness).post("/api/v1/namespaces/default/configmaps", &body).is_ok());
-    cluster.wait("a write", write)?;
+    cluster.wait_until("a write", write)?;
 
     let first_write_ms = started_at.elapsed().as_millis();
-    cluster.wait("the node's death", || {
+    cluster.wait_until("the node's death", || {
         Ok(ready_status(cluster, witness, cluster.host(victim).name())? == "Unknown")
     })?;
     println!(

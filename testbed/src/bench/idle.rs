@@ -52,7 +52,7 @@ fn measure_shims(cluster: &Cluster, pods: u32) -> Result<(), BenchError> {
     // A shim releases memory after it has been idle briefly.
     std::thread::sleep(Duration::from_secs(1));
 
-    let shim_kilobytes: Vec<f64> = processes()
+    let shim_kilobytes: Vec<f64> = all_pids()
         .into_iter()
         .filter(|pid| is_shim(*pid) && is_in_testbed(cluster, *pid))
         .map(|pid| proc_kilobytes(&format!("/proc/{pid}/smaps_rollup"), "Pss:"))
@@ -138,7 +138,7 @@ pub(super) fn cpu_seconds(pid: i32) -> f64 {
     (ticks(11) + ticks(12)) / TICKS_PER_SECOND
 }
 
-fn processes() -> Vec<i32> {
+fn all_pids() -> Vec<i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }

@@ -6,10 +6,10 @@ use serde_json::json;
 use super::network::{compare_rates, expose};
 use super::{BenchError, Cluster};
 
-const COMMON: &str = "daemon off; user root root; pid /tmp/bench.pid; events { worker_connections 4096; }
+const NGINX_COMMON_CONFIG: &str = "daemon off; user root root; pid /tmp/bench.pid; events { worker_connections 4096; }
 http { client_body_temp_path /tmp; proxy_temp_path /tmp; fastcgi_temp_path /tmp; uwsgi_temp_path /tmp; scgi_temp_path /tmp;
 keepalive_requests 1000000;";
-const PROXY: &str = "access_log /srv/nginx.log combined buffer=64k;
+const NGINX_PROXY_CONFIG: &str = "access_log /srv/nginx.log combined buffer=64k;
 server { listen 8080 reuseport; listen 8443 ssl reuseport; ssl_protocols TLSv1.3; ssl_certificate /srv/web.crt; ssl_certificate_key /srv/web.key;
 location / { proxy_pass http://pod; proxy_http_version 1.1; proxy_set_header Connection ''; proxy_set_header Host $host;
 proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Real-IP $remote_addr; proxy_set_header X-Forwarded-Host $host;
@@ -17,13 +17,16 @@ proxy_set_header X-Forwarded-Proto $scheme; proxy_set_header X-Forwarded-Port $s
 
 pub fn compare_with_nginx(cluster: &Cluster) -> Result<(), BenchError> {
     let host = cluster.host(0);
-    let shell = |line: &str| host.ok(["sh", "-ec", line]);
+    let shell = |line: &str| host.run_ok(["sh", "-ec", line]);
     let write = |name: &str, text: String| std::fs::write(host.srv_path().join(name), text);
 
     // The backend: an nginx pod behind a Service and an Ingress.
     write(
         "pod.conf",
-        format!("{COMMON} access_log off; server {{ listen 80; return 200 {}; }} }}", "x".repeat(1000)),
+        format!(
+            "{NGINX_COMMON_CONFIG} access_log off; server {{ listen 80; return 200 {}; }} }}",
+            "x".repeat(1000)
+        ),
     )?;
 
     let mounts = ["/usr", "/lib", "/lib64", "/srv", "/etc/passwd", "/etc/group"]
@@ -50,12 +53,16 @@ pub fn compare_with_nginx(cluster: &Cluster) -> Result<(), BenchError> {
     let upstream = format!("upstream pod {{ server {pod_ip}; keepalive 64; keepalive_requests 1000000; }}");
     write(
         "nginx.conf",
-        format!("worker_processes auto; {} {upstream} {PROXY} }}", COMMON.replace("/tmp", "/srv")),
+        format!(
+            "worker_processes auto; {} {upstream} {NGINX_PROXY_CONFIG} }}",
+            NGINX_COMMON_CONFIG.replace("/tmp", "/srv")
+        ),
     )?;
 
     let _nginx = host.spawn(["nginx", "-e", "stderr", "-c", "/srv/nginx.conf"])?;
-    cluster
-        .wait("both proxies to respond", || Ok(shell("curl -f 127.0.0.1; curl -f 127.0.0.1:8080").is_ok()))?;
+    cluster.wait_until("both proxies to respond", || {
+        Ok(shell("curl -f 127.0.0.1; curl -f 127.0.0.1:8080").is_ok())
+    })?;
 
     for (case, flags, scheme, port) in [
         ("keep-alive", "", "http", 80),

@@ -17,10 +17,10 @@ use super::{BenchError, Cluster, summarize};
 use crate::{Host, clock, namespace};
 
 const ROUNDS: usize = 5;
-const OBJECTS: &str = "/api/v1/namespaces/default";
-const NAME: &str = "kubernetes.default.svc.cluster.local";
+const NAMESPACE_PATH: &str = "/api/v1/namespaces/default";
+const QUERY_NAME: &str = "kubernetes.default.svc.cluster.local";
 /// An unused address in the testbed's subnet.
-const BALANCER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 200);
+const BALANCER_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 200);
 
 pub fn run(cluster: &Cluster) -> Result<(), BenchError> {
     measure_throughput(cluster)?;
@@ -32,7 +32,7 @@ pub fn run(cluster: &Cluster) -> Result<(), BenchError> {
 
 /// Measures throughput between pods on different hosts. Both run this machine's iperf3.
 fn measure_throughput(cluster: &Cluster) -> Result<(), BenchError> {
-    let shell = |line: &str| cluster.host(0).ok(["sh", "-ec", line]);
+    let shell = |line: &str| cluster.host(0).run_ok(["sh", "-ec", line]);
     let mounts = "-v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro";
     for (name, node) in [("source", "host1"), ("sink", "host2")] {
         shell(&format!(
@@ -42,11 +42,11 @@ fn measure_throughput(cluster: &Cluster) -> Result<(), BenchError> {
     }
 
     let vip = expose(cluster, "sink", "ClusterIP", 5201)?["spec"]["clusterIP"].take();
-    let pod_ip = cluster.api(0).get(&format!("{OBJECTS}/pods/sink"))?["status"]["podIP"].take();
+    let pod_ip = cluster.api(0).get(&format!("{NAMESPACE_PATH}/pods/sink"))?["status"]["podIP"].take();
     let iperf_command = |address: &Value| {
         format!("skein exec source /usr/bin/iperf3 -c {address} -t 2 -f m | awk '/receiver/ {{print $7}}'")
     };
-    cluster.wait("the service to respond", || {
+    cluster.wait_until("the service to respond", || {
         Ok(run_for_number(cluster.host(0), &iperf_command(&vip))? > 0.0)
     })?;
     compare_rates(
@@ -64,16 +64,16 @@ fn measure_dns(cluster: &Cluster) -> Result<(), BenchError> {
     let threads = std::thread::available_parallelism()?;
     let settings = format!(
         "server:\ninterface: 127.0.0.1\nnum-threads: {threads}\nusername: \"\"\nchroot: \"\"\npidfile: \"\"\nuse-syslog: no\n\
-         local-data: \"{NAME}. 5 A 10.43.0.1\"\n"
+         local-data: \"{QUERY_NAME}. 5 A 10.43.0.1\"\n"
     );
     std::fs::write(host.srv_path().join("unbound.conf"), settings)?;
-    std::fs::write(host.srv_path().join("questions"), format!("{NAME} A\n"))?;
+    std::fs::write(host.srv_path().join("questions"), format!("{QUERY_NAME} A\n"))?;
 
     let _unbound = host.spawn(["unbound", "-d", "-c", "/srv/unbound.conf"])?;
     let servers = [("ours", "10.43.0.10"), ("unbound", "127.0.0.1")];
     for (name, address) in servers {
-        cluster.wait(&format!("a response from {name}"), || {
-            Ok(host.ok(["dig", "+short", &format!("@{address}"), NAME])?.trim() == "10.43.0.1")
+        cluster.wait_until(&format!("a response from {name}"), || {
+            Ok(host.run_ok(["dig", "+short", &format!("@{address}"), QUERY_NAME])?.trim() == "10.43.0.1")
         })?;
     }
 
@@ -90,24 +90,30 @@ fn measure_dns(cluster: &Cluster) -> Result<(), BenchError> {
 fn measure_balancer_failover(cluster: &Cluster) -> Result<(), BenchError> {
     let hosts = cluster.testbed.hosts();
     let first_host = cluster.host(0);
-    first_host.ok(["skein", "address-pool", "add", &format!("{BALANCER}-{BALANCER}")])?;
+    first_host.run_ok(["skein", "address-pool", "add", &format!("{BALANCER_ADDRESS}-{BALANCER_ADDRESS}")])?;
 
     let mut web = super::start::deployment(&cluster.image, "web", 3);
     web["spec"]["template"]["spec"]["containers"][0]["command"] = json!(["httpd", "-f"]);
     cluster.api(0).post(super::start::DEPLOYMENTS, &web)?;
     expose(cluster, "web", "LoadBalancer", 80)?;
 
-    let responds =
-        || Ok(cluster.testbed.outside().connect((BALANCER, 80).into(), Duration::from_millis(20)).is_ok());
+    let responds = || {
+        Ok(cluster
+            .testbed
+            .outside()
+            .connect((BALANCER_ADDRESS, 80).into(), Duration::from_millis(20))
+            .is_ok())
+    };
     let holds_address = |host: &&Host| {
-        host.ok(["ip", "address", "show", "to", &BALANCER.to_string()]).is_ok_and(|output| !output.is_empty())
+        host.run_ok(["ip", "address", "show", "to", &BALANCER_ADDRESS.to_string()])
+            .is_ok_and(|output| !output.is_empty())
     };
 
     let mut times = Vec::new();
     for _ in 0..ROUNDS {
-        cluster.wait("one node to hold the address and respond", || {
+        cluster.wait_until("one node to hold the address and respond", || {
             Ok(hosts.iter().filter(holds_address).count() == 1
-                && cluster.running_pods("web")? == 3
+                && cluster.running_pod_count("web")? == 3
                 && responds()?)
         })?;
 
@@ -117,7 +123,7 @@ fn measure_balancer_failover(cluster: &Cluster) -> Result<(), BenchError> {
         cluster.testbed.partition(&[&[holder], &others])?;
 
         let started_at = clock::now();
-        cluster.wait("a response from the next address holder", responds)?;
+        cluster.wait_until("a response from the next address holder", responds)?;
         times.push(started_at.elapsed().as_secs_f64() * 1000.0);
         cluster.testbed.heal()?;
 
@@ -126,7 +132,7 @@ fn measure_balancer_failover(cluster: &Cluster) -> Result<(), BenchError> {
     }
 
     println!("load balancer failover, from partition to first response: {}", summarize(times));
-    first_host.ok(["sh", "-ec", "skein delete service web; skein delete addresspools --all"])?;
+    first_host.run_ok(["sh", "-ec", "skein delete service web; skein delete addresspools --all"])?;
     cluster.delete_deployment("web")
 }
 
@@ -218,7 +224,7 @@ fn services(count: u16, first_octet: u8) -> Option<Desired> {
 pub fn expose(cluster: &Cluster, app: &str, kind: &str, port: u16) -> Result<Value, BenchError> {
     let spec = json!({"type": kind, "selector": {"app": app}, "ports": [{"port": port}]});
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": app}, "spec": spec});
-    Ok(cluster.api(0).post(&format!("{OBJECTS}/services"), &service)?)
+    Ok(cluster.api(0).post(&format!("{NAMESPACE_PATH}/services"), &service)?)
 }
 
 /// Prints the medians of the rates that two named commands print, and their ratio.

@@ -16,9 +16,9 @@ const ROUNDS: usize = 5;
 const COPY_ROUNDS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// The port of docker-registry.
-const PORT: u16 = 5002;
+const DOCKER_REGISTRY_PORT: u16 = 5002;
 /// Creates an image in skopeo's directory format, with four new, unique compressed layers of 50 MB.
-const CREATE_IMAGE: &str = r#"
+const CREATE_IMAGE_SCRIPT: &str = r#"
 rm -rf /srv/image && mkdir /srv/image && cd /srv/image
 printf 'Directory Transport Version: 1.1\n' > version
 part() {
@@ -37,10 +37,10 @@ printf '{"schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1
 
 pub fn compare_with_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
     let host = cluster.host(0);
-    let shell = |line: &str| host.command(["sh", "-c", line]).timeout(TIMEOUT).ok();
+    let shell = |line: &str| host.command(["sh", "-c", line]).timeout(TIMEOUT).run_ok();
     shell("echo secret | skein user add bench --password-stdin --admin && skein registry trust")?;
 
-    let docker_registry = format!("{}:{PORT}", host.address());
+    let docker_registry = format!("{}:{DOCKER_REGISTRY_PORT}", host.address());
     shell(&format!(
         "openssl req -x509 -newkey rsa:2048 -nodes -keyout /srv/key -out /srv/crt -days 9 -subj /CN=other -addext subjectAltName=IP:{} 2>/dev/null
         mkdir -p /etc/docker/certs.d/{docker_registry} && cp /srv/crt /etc/docker/certs.d/{docker_registry}/ca.crt
@@ -49,7 +49,7 @@ pub fn compare_with_docker_registry(cluster: &Cluster) -> Result<(), BenchError>
     ))?;
 
     let _registry = host.spawn(["docker-registry", "serve", "/srv/registry.yml"])?;
-    cluster.wait("docker-registry to respond", || {
+    cluster.wait_until("docker-registry to respond", || {
         Ok(host.run(["curl", "-sk", &format!("https://{docker_registry}/v2/")])?.success())
     })?;
 
@@ -57,13 +57,13 @@ pub fn compare_with_docker_registry(cluster: &Cluster) -> Result<(), BenchError>
     let mut pushes = [Vec::new(), Vec::new()];
     let mut pulls = [Vec::new(), Vec::new()];
     for round in 0..ROUNDS {
-        shell(CREATE_IMAGE)?;
+        shell(CREATE_IMAGE_SCRIPT)?;
 
         // Alternate the order, because the first to run has a colder disk cache.
         for index in [round % 2, 1 - round % 2] {
             let image = format!("docker://{}/bench:{round}", registries[index].1);
-            pushes[index].push(copy(host, "dir:/srv/image", &image)?);
-            pulls[index].push(copy(host, &image, "dir:/srv/pulled")?);
+            pushes[index].push(time_copy(host, "dir:/srv/image", &image)?);
+            pulls[index].push(time_copy(host, &image, "dir:/srv/pulled")?);
             shell("rm -rf /srv/pulled")?;
         }
     }
@@ -78,7 +78,7 @@ pub fn compare_with_docker_registry(cluster: &Cluster) -> Result<(), BenchError>
 }
 
 /// Copies an image with skopeo and returns the duration in milliseconds.
-fn copy(host: &Host, from: &str, to: &str) -> Result<f64, BenchError> {
+fn time_copy(host: &Host, from: &str, to: &str) -> Result<f64, BenchError> {
     let credentials = |location: &str, side: &str| {
         if location.contains("registry.skein") {
             vec![format!("--{side}-creds"), "bench:secret".into()]
@@ -92,7 +92,7 @@ fn copy(host: &Host, from: &str, to: &str) -> Result<f64, BenchError> {
     argv.extend([from.into(), to.into()]);
 
     let started_at = crate::clock::now();
-    host.command(&argv).timeout(TIMEOUT).ok()?;
+    host.command(&argv).timeout(TIMEOUT).run_ok()?;
     Ok(started_at.elapsed().as_secs_f64() * 1000.0)
 }
 
@@ -107,10 +107,10 @@ fn measure_node_copies(directory: &Path) -> Result<(), BenchError> {
     }
 
     for host in hosts {
-        host.ok(["skein", "registry", "trust"])?;
+        host.run_ok(["skein", "registry", "trust"])?;
     }
 
-    let shell = |line: &str| first_host.command(["sh", "-c", line]).timeout(TIMEOUT).ok();
+    let shell = |line: &str| first_host.command(["sh", "-c", line]).timeout(TIMEOUT).run_ok();
     shell(
         "echo secret | skein user add bench --password-stdin && skein repository share bench/app --public",
     )?;
@@ -118,8 +118,8 @@ fn measure_node_copies(directory: &Path) -> Result<(), BenchError> {
     let mut times = [(1, Vec::new()), (4, Vec::new())];
     for _ in 0..COPY_ROUNDS {
         for (count, times) in &mut times {
-            shell(CREATE_IMAGE)?;
-            copy(first_host, "dir:/srv/image", "docker://registry.skein:5000/bench/app:1")?;
+            shell(CREATE_IMAGE_SCRIPT)?;
+            time_copy(first_host, "dir:/srv/image", "docker://registry.skein:5000/bench/app:1")?;
 
             let layers = shell("find /srv/image -size +1M -printf '%f '")?;
             let layers: Vec<&str> = layers.split_whitespace().collect();
@@ -130,7 +130,7 @@ fn measure_node_copies(directory: &Path) -> Result<(), BenchError> {
 
             // Skip the round if a third copy was made because a holder seemed dead.
             if receivers.len() == *count {
-                times.push(fetch(&receivers, &layers)?);
+                times.push(time_fetch(&receivers, &layers)?);
             }
 
             shell("skein rmi registry.skein:5000/bench/app:1")?;
@@ -145,7 +145,7 @@ fn measure_node_copies(directory: &Path) -> Result<(), BenchError> {
 }
 
 /// Milliseconds until all hosts have the layers. A node serves a blob's first byte only after it has stored all of it.
-fn fetch(hosts: &[&Host], layers: &[&str]) -> Result<f64, BenchError> {
+fn time_fetch(hosts: &[&Host], layers: &[&str]) -> Result<f64, BenchError> {
     let line = format!(
         "curl -sSf --fail-early -Z --parallel-immediate -r 0-0 --cacert /etc/docker/certs.d/registry.skein:5000/ca.crt \
          'https://registry.skein:5000/v2/bench/app/blobs/sha256:{{{}}}' >/dev/null",
@@ -156,7 +156,7 @@ fn fetch(hosts: &[&Host], layers: &[&str]) -> Result<f64, BenchError> {
     crate::clock::threads(|scope| {
         let fetches: Vec<_> = hosts
             .iter()
-            .map(|host| scope.spawn(|| host.command(["sh", "-c", &line]).timeout(TIMEOUT).ok()))
+            .map(|host| scope.spawn(|| host.command(["sh", "-c", &line]).timeout(TIMEOUT).run_ok()))
             .collect();
 
         fetches

@@ -6,12 +6,12 @@ mod leader;
 
 use super::{BenchError, proc_kilobytes};
 
-const NODES: usize = 5_000;
+const DEFAULT_NODE_COUNT: usize = 5_000;
 const PODS_PER_NODE: usize = 30;
 
 /// Measures the named parts, or both. A number replaces the default node count.
 pub(super) fn run(arguments: &[String]) -> Result<(), BenchError> {
-    let mut nodes = NODES;
+    let mut nodes = DEFAULT_NODE_COUNT;
     let mut parts = Vec::new();
     for argument in arguments {
         match (argument.parse(), argument.as_str()) {

@@ -28,7 +28,7 @@ use load::{Client, Workload};
 pub(super) const ARGUMENTS: [&str; 8] =
     ["writes", "reads", "local", "memory", "kills", "restart", "observers", "ours"];
 /// The default numbers of concurrent clients.
-const CLIENTS: [usize; 4] = [1, 16, 64, 256];
+const DEFAULT_CLIENT_COUNTS: [usize; 4] = [1, 16, 64, 256];
 /// Length of one round.
 const ROUND_LENGTH: Duration = Duration::from_secs(4);
 /// Rounds per result, of which the median is reported. A single client's writes mostly wait for the disk, whose speed
@@ -72,7 +72,7 @@ pub(super) trait System {
     }
 
     /// A memory field of each member's proc_pid_status(5), in megabytes.
-    fn memory(&self, field: &str) -> Vec<f64> {
+    fn memory_megabytes(&self, field: &str) -> Vec<f64> {
         let megabytes = |pid| proc_kilobytes(&format!("/proc/{pid}/status"), field) / 1000.0;
         self.pids().into_iter().map(megabytes).collect()
     }
@@ -84,7 +84,7 @@ pub(super) trait System {
 pub fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchError> {
     let parse_count = |name: &String| name.parse::<NonZeroUsize>().ok();
     let counts: Vec<usize> = arguments.iter().filter_map(parse_count).map(NonZeroUsize::get).collect();
-    let clients = if counts.is_empty() { CLIENTS.to_vec() } else { counts.clone() };
+    let clients = if counts.is_empty() { DEFAULT_CLIENT_COUNTS.to_vec() } else { counts.clone() };
 
     let arguments: Vec<&String> = arguments.iter().filter(|name| parse_count(name).is_none()).collect();
     if let Some(unknown) = arguments.iter().find(|name| !ARGUMENTS.contains(&name.as_str())) {
@@ -150,8 +150,8 @@ pub fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchError> {
 
 fn print_memory<S: System>(when: &str, system: &S) {
     let keys = system.written_keys().load(Ordering::Relaxed);
-    let resident = system.memory("VmRSS:");
-    let anonymous = system.memory("RssAnon:");
+    let resident = system.memory_megabytes("VmRSS:");
+    let anonymous = system.memory_megabytes("RssAnon:");
     println!(
         "resident MB {when}: {} {resident:.0?} (without files {anonymous:.0?}), {keys} keys",
         system.name()
@@ -163,7 +163,12 @@ fn match_key_count<A: System + Sync, B: System>(system: &A, other: &B) -> Result
     let keys = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     while keys(system.written_keys()) < keys(other.written_keys()) {
         let before = keys(system.written_keys());
-        load::round(system, Workload::Put, *CLIENTS.iter().max().unwrap_or(&1), Duration::from_secs(1))?;
+        load::round(
+            system,
+            Workload::Put,
+            *DEFAULT_CLIENT_COUNTS.iter().max().unwrap_or(&1),
+            Duration::from_secs(1),
+        )?;
 
         if keys(system.written_keys()) == before {
             let message = format!("{} stopped accepting writes at {before} keys", system.name());

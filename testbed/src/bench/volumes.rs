@@ -8,14 +8,14 @@ use super::idle::agent_pid_on_machine;
 use super::{BenchConfig, BenchError, Cluster, proc_kilobytes, start};
 use crate::clock;
 
-const BYTES: u64 = 5_000_000_000;
-const FILES: u64 = 100_000;
+const LARGE_FILE_BYTES: u64 = 5_000_000_000;
+const SMALL_FILE_COUNT: u64 = 100_000;
 const ROUNDS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(1800);
 /// Beside the volumes, so that rsync writes to the same file system.
 const RSYNC_TARGET: &str = "/var/lib/skein/rsync";
 /// Logs the node's uptime, which all nodes share, twenty times a second.
-const HEARTBEAT: &str =
+const HEARTBEAT_SCRIPT: &str =
     "trap exit TERM; while read now idle < /proc/uptime; do echo $now >> /data/beats; sleep 0.05; done";
 
 /// The argument, if any, divides both sizes.
@@ -27,8 +27,8 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
     };
     let divisor: u64 = divisor.ok_or_else(|| BenchError::Unknown(arguments.join(" ")))?;
 
-    let bytes = BYTES / divisor;
-    let files = FILES / divisor;
+    let bytes = LARGE_FILE_BYTES / divisor;
+    let files = SMALL_FILE_COUNT / divisor;
     let create_small_files = format!(
         "for d in $(seq 100); do mkdir $d; head -c {} /dev/urandom | split -b 4096 -a 4 - $d/; done",
         files / 100 * 4096
@@ -46,7 +46,7 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
 }
 
 fn shell(cluster: &Cluster, index: usize, line: &str) -> Result<String, BenchError> {
-    Ok(cluster.host(index).command(["sh", "-ec", line]).timeout(TIMEOUT).ok()?)
+    Ok(cluster.host(index).command(["sh", "-ec", line]).timeout(TIMEOUT).run_ok()?)
 }
 
 /// The index of the volume's node, and its directory.
@@ -73,9 +73,9 @@ fn measure(cluster: &Cluster, case: &str, fill_script: &str) -> Result<(), Bench
     spec["terminationGracePeriodSeconds"] = json!(30);
     spec["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
     spec["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
-    spec["containers"][0]["command"] = json!(["sh", "-c", HEARTBEAT]);
+    spec["containers"][0]["command"] = json!(["sh", "-c", HEARTBEAT_SCRIPT]);
     cluster.api(0).post(start::DEPLOYMENTS, &writer)?;
-    cluster.wait("the writer", || Ok(cluster.running_pods("writer")? == 1))?;
+    cluster.wait_until("the writer", || Ok(cluster.running_pod_count("writer")? == 1))?;
 
     let (first_node, path) = locate_volume(cluster)?;
     let nodes = [first_node, (first_node + 1) % 3];
@@ -88,8 +88,8 @@ fn measure(cluster: &Cluster, case: &str, fill_script: &str) -> Result<(), Bench
     for round in 0..ROUNDS {
         let from = nodes[round % 2];
         let to = nodes[1 - round % 2];
-        rsync.push(with_rsync(cluster, from, to)?);
-        let (seconds, downtime) = with_skein(cluster, from, to)?;
+        rsync.push(time_rsync(cluster, from, to)?);
+        let (seconds, downtime) = time_volume_move(cluster, from, to)?;
         move_times.push(seconds);
         downtimes.push(downtime);
     }
@@ -119,7 +119,7 @@ fn warm_page_cache(cluster: &Cluster, from: usize) -> Result<String, BenchError>
 }
 
 /// Seconds to pull the volume from an rsync daemon, without encryption, and to sync the copy.
-fn with_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchError> {
+fn time_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchError> {
     let host = cluster.host(from);
     let path = warm_page_cache(cluster, from)?;
     let settings = format!("uid = 0\ngid = 0\nlog file = /dev/null\n[data]\npath = {path}\n");
@@ -127,7 +127,7 @@ fn with_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchErr
 
     let _daemon = host.spawn(["rsync", "--daemon", "--no-detach", "--config=/srv/rsyncd.conf"])?;
     let url = format!("rsync://{}/", host.address());
-    cluster.wait("the rsync daemon", || Ok(cluster.host(to).run(["rsync", &url])?.success()))?;
+    cluster.wait_until("the rsync daemon", || Ok(cluster.host(to).run(["rsync", &url])?.success()))?;
 
     let started_at = clock::now();
     shell(
@@ -142,7 +142,7 @@ fn with_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchErr
 }
 
 /// Seconds that the command took, and the longest gap between two of the pod's heartbeats.
-fn with_skein(cluster: &Cluster, from: usize, to: usize) -> Result<(f64, f64), BenchError> {
+fn time_volume_move(cluster: &Cluster, from: usize, to: usize) -> Result<(f64, f64), BenchError> {
     let old_path = warm_page_cache(cluster, from)?;
     shell(cluster, from, &format!(": > {old_path}/beats"))?;
 
@@ -153,10 +153,10 @@ fn with_skein(cluster: &Cluster, from: usize, to: usize) -> Result<(f64, f64), B
     let path = locate_volume(cluster)?.1;
     let beats = || shell(cluster, to, &format!("cat {path}/beats"));
     let copied_length = beats()?.len();
-    cluster.wait("the pod's next heartbeat", || Ok(beats()?.len() > copied_length))?;
+    cluster.wait_until("the pod's next heartbeat", || Ok(beats()?.len() > copied_length))?;
 
     let times: Vec<f64> = beats()?.lines().filter_map(|line| line.parse().ok()).collect();
-    cluster.wait("the old copy's removal", || {
+    cluster.wait_until("the old copy's removal", || {
         Ok(!cluster.host(from).run(["test", "-e", &old_path])?.success())
     })?;
 

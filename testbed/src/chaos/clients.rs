@@ -15,7 +15,7 @@ use super::history::{Call, Event, History, List, Outcome, Request, Watch};
 use crate::clock;
 use crate::http::{Api, HttpError};
 
-const KEYS: u64 = 6;
+const KEY_COUNT: u64 = 6;
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// The request timeout. It exceeds the agent's own deadline, so that the agent's error arrives first.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -98,22 +98,37 @@ impl<'a> Clients<'a> {
         let mut seen_revision = self.start_revision();
         while !self.is_stopped() && !self.stop_requests.load(Ordering::Relaxed) {
             let host = rng.random_range(0..self.cluster.len());
-            let key = rng.random_range(0..KEYS);
+            let key = rng.random_range(0..KEY_COUNT);
             match rng.random_range(0..100) {
-                0..30 => seen_revision = seen_revision.max(self.call(host, key, Request::Read, None)),
+                0..30 => {
+                    seen_revision = seen_revision.max(self.send_and_record(host, key, Request::Read, None))
+                }
                 30..48 => {
-                    seen_revision =
-                        seen_revision.max(self.call(host, key, Request::Write(self.unique_value()), None))
+                    seen_revision = seen_revision.max(self.send_and_record(
+                        host,
+                        key,
+                        Request::Write(self.unique_value()),
+                        None,
+                    ))
                 }
                 48..54 => {
-                    seen_revision =
-                        seen_revision.max(self.call(host, key, Request::Create(self.unique_value()), None))
+                    seen_revision = seen_revision.max(self.send_and_record(
+                        host,
+                        key,
+                        Request::Create(self.unique_value()),
+                        None,
+                    ))
                 }
-                54..57 => seen_revision = seen_revision.max(self.call(host, key, Request::Delete, None)),
+                54..57 => {
+                    seen_revision = seen_revision.max(self.send_and_record(host, key, Request::Delete, None))
+                }
                 57..80 => self.swap(host, rng.random_range(0..self.cluster.len()), key),
-                80..85 => seen_revision = seen_revision.max(self.list(host, Freshness::Latest)),
-                85..92 => seen_revision = seen_revision.max(self.list(host, Freshness::Any)),
-                _ => seen_revision = seen_revision.max(self.list(host, Freshness::AtLeast(seen_revision))),
+                80..85 => seen_revision = seen_revision.max(self.list_and_record(host, Freshness::Latest)),
+                85..92 => seen_revision = seen_revision.max(self.list_and_record(host, Freshness::Any)),
+                _ => {
+                    seen_revision =
+                        seen_revision.max(self.list_and_record(host, Freshness::AtLeast(seen_revision)))
+                }
             }
 
             std::thread::sleep(REQUEST_INTERVAL);
@@ -135,11 +150,16 @@ impl<'a> Clients<'a> {
         let (Some(expected), Some(revision)) = (value_of(&config_map), revision_of(&config_map)) else {
             return;
         };
-        self.call(writer, key, Request::Swap { expected, new: self.unique_value() }, Some(revision));
+        self.send_and_record(
+            writer,
+            key,
+            Request::Swap { expected, new: self.unique_value() },
+            Some(revision),
+        );
     }
 
     /// Sends and records one request. Returns the revision in the response, or 0.
-    fn call(&self, host: usize, key: u64, request: Request, revision: Option<u64>) -> u64 {
+    fn send_and_record(&self, host: usize, key: u64, request: Request, revision: Option<u64>) -> u64 {
         let Some(api) = self.api(host) else { return 0 };
         let called = self.elapsed_micros();
         let response = send(&api, key, request, revision);
@@ -153,7 +173,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Sends and records one list request. Returns the list's revision, or 0.
-    fn list(&self, host: usize, freshness: Freshness) -> u64 {
+    fn list_and_record(&self, host: usize, freshness: Freshness) -> u64 {
         let Some(api) = self.api(host) else { return 0 };
         let called = self.elapsed_micros();
         let (query, stale, at_least) = match freshness {
@@ -257,8 +277,8 @@ impl<'a> Clients<'a> {
         let mut states: Vec<BTreeMap<u64, u64>> = Vec::new();
         for host in 0..self.cluster.len() {
             let earlier_count = self.call_count();
-            self.call(host, 0, Request::Write(self.unique_value()), None);
-            self.call(host, 0, Request::Create(self.unique_value()), None);
+            self.send_and_record(host, 0, Request::Write(self.unique_value()), None);
+            self.send_and_record(host, 0, Request::Create(self.unique_value()), None);
 
             let history = self.history.lock();
             let new_calls = &history.calls[earlier_count.min(history.calls.len())..];
@@ -269,7 +289,7 @@ impl<'a> Clients<'a> {
 
         for host in 0..self.cluster.len() {
             let earlier_count = self.list_count();
-            self.list(host, Freshness::Latest);
+            self.list_and_record(host, Freshness::Latest);
             let history = self.history.lock();
             let Some(list) = history.lists.get(earlier_count) else { return false };
             states.push(list.items.iter().map(|(key, value, _)| (*key, *value)).collect());

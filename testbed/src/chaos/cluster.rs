@@ -16,22 +16,22 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct Cluster {
     pub testbed: Testbed,
     /// The number of voters in the healthy cluster.
-    pub voters: usize,
+    pub voter_count: usize,
 }
 
 impl Cluster {
     /// Forms a cluster of `hosts` nodes, with `pinned` voters or else the automatic count.
     pub fn start(hosts: usize, pinned: Option<usize>, directory: &Path) -> Result<Cluster, ChaosError> {
         let testbed = Testbed::create(TestbedConfig::new("chaos", hosts, directory))?;
-        let cluster = Cluster { testbed, voters: raft_store::autopilot::wanted_voters(hosts, pinned) };
+        let cluster = Cluster { testbed, voter_count: raft_store::autopilot::wanted_voters(hosts, pinned) };
         cluster.start_agents(cluster.testbed.hosts())?;
         cluster.init_and_join(cluster.testbed.hosts(), DEFAULT_INIT)?;
 
         if let Some(count) = pinned {
-            cluster.host(0).ok(["skein", "cluster", "voters", &count.to_string()])?;
+            cluster.host(0).run_ok(["skein", "cluster", "voters", &count.to_string()])?;
         }
 
-        cluster.wait("all voters are promoted", || cluster.has_all_voters())?;
+        cluster.wait_until("all voters are promoted", || cluster.has_all_voters())?;
         Ok(cluster)
     }
 
@@ -39,7 +39,8 @@ impl Cluster {
     pub fn has_all_voters(&self) -> bool {
         (0..self.len()).all(|index| {
             self.status(index).is_some_and(|status| {
-                status["voters"].as_array().map_or(0, Vec::len) == self.voters && status["leader"].is_string()
+                status["voters"].as_array().map_or(0, Vec::len) == self.voter_count
+                    && status["leader"].is_string()
             })
         })
     }
@@ -53,7 +54,7 @@ impl Cluster {
 
     /// Retries a command on each host in turn until it succeeds.
     pub fn run_on_any_host(&self, argv: &[&str]) -> Result<(), ChaosError> {
-        self.wait(&argv.join(" "), || {
+        self.wait_until(&argv.join(" "), || {
             (0..self.len()).any(|index| {
                 let output = self.host(index).command(argv.iter().copied()).timeout(COMMAND_TIMEOUT).run();
                 output.is_ok_and(|output| output.success())
@@ -79,7 +80,7 @@ impl Cluster {
     }
 
     /// The index of the leader's host, according to the first host that reports one.
-    pub fn leader(&self) -> Option<usize> {
+    pub fn leader_index(&self) -> Option<usize> {
         let name = (0..self.len()).find_map(|index| {
             let status = self.status(index)?;
             Some(status["leader"].as_str()?.to_owned())
@@ -87,7 +88,7 @@ impl Cluster {
         self.testbed.hosts().iter().position(|host| host.name() == name)
     }
 
-    pub fn wait(&self, what: &str, condition: impl Fn() -> bool) -> Result<(), ChaosError> {
+    pub fn wait_until(&self, what: &str, condition: impl Fn() -> bool) -> Result<(), ChaosError> {
         let outcome = clock::poll(TIMEOUT, Duration::from_millis(50), || condition().then_some(()));
         outcome.ok_or_else(|| ChaosError::Timeout { what: what.to_owned(), timeout: TIMEOUT })
     }
@@ -97,7 +98,7 @@ impl Formation for Cluster {
     type Error = ChaosError;
 
     fn retry(&self, what: &str, attempt: impl Fn() -> Result<(), String>) -> Result<(), ChaosError> {
-        self.wait(what, || attempt().is_ok())
+        self.wait_until(what, || attempt().is_ok())
     }
 
     /// The timeout is short, because the agent may be paused.

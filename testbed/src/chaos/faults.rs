@@ -22,7 +22,7 @@ pub struct FaultInjector<'a> {
     cluster: &'a Cluster,
     clients: &'a Clients<'a>,
     rng: SmallRng,
-    drained: Option<usize>,
+    drained_host: Option<usize>,
     /// The voter count currently differs from the initial one.
     is_pinned: bool,
     /// The distinct voter sets, sampled before each fault.
@@ -46,7 +46,7 @@ impl<'a> FaultInjector<'a> {
             cluster,
             clients,
             rng,
-            drained: None,
+            drained_host: None,
             is_pinned: false,
             voter_sets: BTreeSet::new(),
             voter_changes: AppliedVoterChanges::default(),
@@ -59,14 +59,14 @@ impl<'a> FaultInjector<'a> {
         // The list is empty if no host responded.
         if !voters.is_empty() {
             self.voter_sets.insert(voters.clone());
-            self.voter_changes.drained |= self.drained.is_some_and(|host| !voters.contains(&host));
-            self.voter_changes.pinned |= self.is_pinned && voters.len() != self.cluster.voters;
+            self.voter_changes.drained |= self.drained_host.is_some_and(|host| !voters.contains(&host));
+            self.voter_changes.pinned |= self.is_pinned && voters.len() != self.cluster.voter_count;
         }
 
         let victim = self.choose_victim();
         let name = self.cluster.host(victim).name().to_owned();
         // The last three kinds change the voters, which needs a host that is not one.
-        let kind_count = if self.cluster.len() > self.cluster.voters { 13 } else { 10 };
+        let kind_count = if self.cluster.len() > self.cluster.voter_count { 13 } else { 10 };
         match self.rng.random_range(0..kind_count) {
             0..2 => {
                 self.record(format!("kill -9 of {name}'s agent"));
@@ -132,13 +132,13 @@ impl<'a> FaultInjector<'a> {
         let name = self.cluster.host(voter).name();
         self.record(format!("{name} drained"));
         self.cluster.run_on_any_host(&["skein", "node", "drain", name])?;
-        self.drained = Some(voter);
+        self.drained_host = Some(voter);
 
         Ok(())
     }
 
     fn undrain(&mut self) -> Result<(), ChaosError> {
-        let Some(index) = self.drained.take() else { return Ok(()) };
+        let Some(index) = self.drained_host.take() else { return Ok(()) };
         let name = self.cluster.host(index).name();
         self.record(format!("{name} no longer drained"));
         self.cluster.run_on_any_host(&["skein", "node", "undrain", name])
@@ -146,7 +146,7 @@ impl<'a> FaultInjector<'a> {
 
     /// Toggles the voter count between one and several.
     fn toggle_voter_count(&mut self) -> Result<(), ChaosError> {
-        let initial_count = self.cluster.voters;
+        let initial_count = self.cluster.voter_count;
         let count = match (self.is_pinned, initial_count) {
             (true, _) => initial_count,
             (false, 1) => 3.min(self.cluster.len()),
@@ -160,7 +160,7 @@ impl<'a> FaultInjector<'a> {
 
     /// Picks the leader half of the time, and otherwise a random host.
     fn choose_victim(&mut self) -> usize {
-        let leader = if self.rng.random_bool(0.5) { self.cluster.leader() } else { None };
+        let leader = if self.rng.random_bool(0.5) { self.cluster.leader_index() } else { None };
         let random_host = self.rng.random_range(0..self.cluster.len());
         leader.unwrap_or(random_host)
     }

@@ -39,12 +39,12 @@ impl DelayLine {
         let switch = switch.try_clone().map_err(&tap_error)?;
         let line = DelayLine { switch, port: port.to_owned(), tap, latency: Arc::default() };
         namespace::ip(&line.switch, &format!("link set {} txqueuelen {QUEUE_FRAMES} up\n", line.tap))?;
-        start(file, Arc::clone(&line.latency)).map_err(tap_error)?;
+        start_threads(file, Arc::clone(&line.latency)).map_err(tap_error)?;
 
         Ok(line)
     }
 
-    pub fn set(&self, delay: Duration) {
+    pub fn set_delay(&self, delay: Duration) {
         self.latency.delay_ms.store(delay.as_millis() as u64, Ordering::Relaxed);
     }
 
@@ -72,7 +72,7 @@ impl Drop for DelayLine {
     }
 }
 
-fn start(mut tap: File, latency: Arc<Latency>) -> io::Result<()> {
+fn start_threads(mut tap: File, latency: Arc<Latency>) -> io::Result<()> {
     let (queue, delayed_frames) = mpsc::sync_channel::<(Instant, Vec<u8>)>(QUEUE_FRAMES);
     let mut writer = tap.try_clone()?;
     clock::thread("testbed-release", move || {

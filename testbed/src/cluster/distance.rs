@@ -9,7 +9,7 @@ use crate::{Testbed, namespace};
 
 const DELAY: Duration = Duration::from_millis(30);
 const JITTER: Duration = Duration::from_millis(20);
-const LOSS: &str = "table bridge faults {
+const LOSS_RULES: &str = "table bridge faults {
   chain forward { type filter hook forward priority 0; numgen random mod 100 == 0 drop; }
 }
 ";
@@ -21,7 +21,7 @@ impl Distance {
     pub fn between_hosts(testbed: &Testbed) -> Result<Distance, ClusterError> {
         let lines = testbed.hosts().iter().map(|host| {
             let line = DelayLine::create(testbed.switch().namespace(), &host.port())?;
-            line.set(DELAY);
+            line.set_delay(DELAY);
             line.set_jitter(JITTER);
             Ok(line)
         });
@@ -34,7 +34,7 @@ impl Distance {
     /// Replaces the shortest delay in each direction.
     pub fn set_delay(&self, delay: Duration) {
         for line in &self.0 {
-            line.set(delay);
+            line.set_delay(delay);
         }
     }
 
@@ -42,7 +42,7 @@ impl Distance {
     pub fn reapply(&self, testbed: &Testbed) -> Result<(), ClusterError> {
         let flush = |family| format!("add table {family} faults\ndelete table {family} faults\n");
         let rules: String = self.0.iter().map(DelayLine::rules).collect();
-        let script = [flush("bridge"), flush("netdev"), LOSS.into(), rules].concat();
+        let script = [flush("bridge"), flush("netdev"), LOSS_RULES.into(), rules].concat();
         namespace::run_tool(testbed.switch().namespace().as_fd(), "nft", &["-f", "-"], &script)?;
         Ok(())
     }

@@ -51,7 +51,7 @@ pub trait Driver: Send + Sync {
     fn report(&self, _host: &Host, _progress: &str) {}
 
     /// The standard output of a command that must succeed.
-    fn ok(
+    fn run_ok(
         &self,
         host: &Host,
         argv: &[&str],

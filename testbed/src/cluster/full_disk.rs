@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use scenario::cluster::NodeState;
-use scenario::session::items;
+use scenario::session::json_items;
 use serde_json::json;
 
 use super::driver::TIMEOUT;
@@ -15,7 +15,7 @@ use super::nodes::Nodes;
 use crate::clock;
 use crate::host::Host;
 
-const FILLER: &str = "/var/lib/skein/testbed-filler";
+const FILLER_PATH: &str = "/var/lib/skein/testbed-filler";
 /// Allocates ever smaller chunks until not even one block is left.
 const FILL_SCRIPT: &str = r#"touch "$0" && sync -f "$0" && for size in 1G 32M 1M 4K; do
     while fallocate -o "$(stat -c %s "$0")" -l $size "$0" 2>/dev/null; do :; done
@@ -24,7 +24,7 @@ done; sync "$0" && [ "$(stat -f -c %a "$0")" -lt 256 ]"#;
 const FREE_SCRIPT: &str = r#"rm -f "$0" && sync "${0%/*}""#;
 
 /// The ConfigMap that is rewritten to use up the log.
-const BALLAST: &str = "testbed-ballast";
+const BALLAST_NAME: &str = "testbed-ballast";
 const BALLAST_NAMESPACE: &str = "kube-system";
 const BALLAST_BYTES: usize = 800_000;
 /// Enough for several segments of the log.
@@ -35,20 +35,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How far a `fill-disk` got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Filled {
+pub enum FillOutcome {
     Completely,
     /// The cluster's writes do not reach the node, so its store will be full only after later ones.
     OnlyDisk,
 }
 
 impl Nodes {
-    pub fn fill_disk(&self, host: &Host) -> Result<Filled, ClusterError> {
+    pub fn fill_disk(&self, host: &Host) -> Result<FillOutcome, ClusterError> {
         self.with_record(host, |node| node.full_disk = true);
         self.take_free_space(host)?;
 
         // A stopped agent needs a new segment as soon as it starts.
         if self.is_bare || self.find(host.name())?.1 != NodeState::Running {
-            return Ok(Filled::Completely);
+            return Ok(FillOutcome::Completely);
         }
 
         let outcome = self.exhaust_store(host);
@@ -61,11 +61,11 @@ impl Nodes {
 
     pub fn take_free_space(&self, host: &Host) -> Result<(), ClusterError> {
         self.with_record(host, |node| node.has_filler = true);
-        self.driver.ok(host, &["sh", "-c", FILL_SCRIPT, FILLER], &[], self.scaled(TIMEOUT)).map(drop)
+        self.driver.run_ok(host, &["sh", "-c", FILL_SCRIPT, FILLER_PATH], &[], self.scaled(TIMEOUT)).map(drop)
     }
 
     pub fn return_free_space(&self, host: &Host) -> Result<(), ClusterError> {
-        self.driver.ok(host, &["sh", "-c", FREE_SCRIPT, FILLER], &[], self.scaled(TIMEOUT))?;
+        self.driver.run_ok(host, &["sh", "-c", FREE_SCRIPT, FILLER_PATH], &[], self.scaled(TIMEOUT))?;
         self.with_record(host, |node| node.has_filler = false);
         Ok(())
     }
@@ -77,9 +77,9 @@ impl Nodes {
         }
     }
 
-    fn exhaust_store(&self, host: &Host) -> Filled {
+    fn exhaust_store(&self, host: &Host) -> FillOutcome {
         for round in 0..MAX_BALLAST_WRITES {
-            let is_full = self.wait("a write", || {
+            let is_full = self.retry_until_ok("a write", || {
                 if self.is_store_full(host) {
                     return Ok(true);
                 }
@@ -87,37 +87,39 @@ impl Nodes {
             });
 
             match is_full {
-                Ok(true) => return Filled::Completely,
+                Ok(true) => return FillOutcome::Completely,
                 Ok(false) => {}
                 // There is no quorum.
                 Err(_) => break,
             }
         }
 
-        Filled::OnlyDisk
+        FillOutcome::OnlyDisk
     }
 
     fn is_store_full(&self, host: &Host) -> bool {
-        let Ok(status) = self.json(host, &["cluster", "status"]) else { return false };
-        items(&status["members"]).any(|member| member["name"] == host.name() && member["diskFull"] == true)
+        let Ok(status) = self.query_json(host, &["cluster", "status"]) else { return false };
+        json_items(&status["members"])
+            .any(|member| member["name"] == host.name() && member["diskFull"] == true)
     }
 
     fn write_ballast(&self, round: usize) -> Result<(), ClusterError> {
         let ballast = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",
-            "metadata": {"name": BALLAST, "namespace": BALLAST_NAMESPACE},
+            "metadata": {"name": BALLAST_NAME, "namespace": BALLAST_NAMESPACE},
             "data": {"round": round.to_string(), "padding": "x".repeat(BALLAST_BYTES)},
         });
         let writer = *self.serving_hosts().first().ok_or(ClusterError::NoAgent)?;
         let apply = ["skein", "apply", "--server-side", "-f", "-"];
 
         *self.has_ballast.lock() = true;
-        self.driver.ok(writer, &apply, ballast.to_string().as_bytes(), self.scaled(TIMEOUT)).map(drop)
+        self.driver.run_ok(writer, &apply, ballast.to_string().as_bytes(), self.scaled(TIMEOUT)).map(drop)
     }
 
     fn delete_ballast(&self, timeout: Duration) {
-        let delete = ["skein", "delete", "configmap", BALLAST, "-n", BALLAST_NAMESPACE, "--ignore-not-found"];
+        let delete =
+            ["skein", "delete", "configmap", BALLAST_NAME, "-n", BALLAST_NAMESPACE, "--ignore-not-found"];
         let delete_output =
             clock::poll(self.scaled(timeout), POLL_INTERVAL, || self.run_on_any(&delete).ok());
         *self.has_ballast.lock() = delete_output.is_none();

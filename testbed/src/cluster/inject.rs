@@ -10,28 +10,29 @@ use scenario::fault::{Fault, Group, Target};
 
 use super::driver::TIMEOUT;
 use super::error::ClusterError;
-use super::full_disk::Filled;
+use super::full_disk::FillOutcome;
 use super::network::Partition;
 use super::nodes::{Node, Nodes, in_parallel};
 use crate::host::Host;
 
-const AWAKE: &[NodeState] = &[Running, AgentStopped];
-const POWERED: &[NodeState] = &[Running, AgentStopped, Paused];
-const STOPPED: &[NodeState] = &[Down, AgentStopped];
-const PRESENT: &[NodeState] = &[Running, AgentStopped, Paused, Down];
+const AWAKE_STATES: &[NodeState] = &[Running, AgentStopped];
+const POWERED_STATES: &[NodeState] = &[Running, AgentStopped, Paused];
+const STOPPED_STATES: &[NodeState] = &[Down, AgentStopped];
+const PRESENT_STATES: &[NodeState] = &[Running, AgentStopped, Paused, Down];
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Nodes {
     pub fn inject(&self, fault: &Fault, rng: &mut impl Rng) -> Result<Applied, ClusterError> {
         fault.validate().map_err(ClusterError::InvalidFault)?;
-        let injection_guard = self.injecting.lock();
+        let injection_guard = self.injection_lock.lock();
 
         let mut fault = fault.clone();
-        let mut hosts = self.resolve(&mut fault, rng)?;
+        let mut hosts = self.resolve_targets(&mut fault, rng)?;
         let mut description = fault.to_string();
         match &fault {
             Fault::Partition { groups, one_way, port, .. } => {
-                let present_nodes = self.nodes().into_iter().filter(|node| PRESENT.contains(&node.state));
+                let present_nodes =
+                    self.nodes().into_iter().filter(|node| PRESENT_STATES.contains(&node.state));
                 if groups.len() == 1 && hosts.len() == present_nodes.count() {
                     let message = "a group of all nodes is cut off from none: separate groups with spaces";
                     return Err(ClusterError::InvalidFault(message.into()));
@@ -55,16 +56,16 @@ impl Nodes {
             }
             Fault::FillDisk { .. } => {
                 for host in &hosts {
-                    if self.fill_disk(host)? == Filled::OnlyDisk {
+                    if self.fill_disk(host)? == FillOutcome::OnlyDisk {
                         description += " (its store is not full yet: the cluster's writes do not reach it)";
                     }
                 }
             }
             Fault::Add => {
-                let host = self.boot_new()?;
+                let host = self.boot_new_node()?;
                 // Other faults, above all `heal`, must not wait for a join or a drain.
                 drop(injection_guard);
-                self.join_new(host)?;
+                self.join_new_node(host)?;
                 description = format!("add {}", host.name());
                 hosts.push(host);
             }
@@ -85,24 +86,24 @@ impl Nodes {
     }
 
     /// Replaces each target by a node's name, and returns those nodes.
-    fn resolve(&self, fault: &mut Fault, rng: &mut impl Rng) -> Result<Vec<&Host>, ClusterError> {
+    fn resolve_targets(&self, fault: &mut Fault, rng: &mut impl Rng) -> Result<Vec<&Host>, ClusterError> {
         let (mut targets, states): (Vec<&mut Target>, _) = match fault {
-            Fault::Start { target: None } => return Ok(self.hosts_in(STOPPED)),
+            Fault::Start { target: None } => return Ok(self.hosts_in(STOPPED_STATES)),
             Fault::Resume { target: None } => return Ok(self.hosts_in(&[Paused])),
             Fault::Heal { .. } | Fault::Add => return Ok(Vec::new()),
-            Fault::Start { target: Some(target) } => (vec![target], STOPPED),
+            Fault::Start { target: Some(target) } => (vec![target], STOPPED_STATES),
             Fault::Resume { target: Some(target) } => (vec![target], &[Paused][..]),
-            Fault::Kill { target } | Fault::Reboot { target } => (vec![target], POWERED),
+            Fault::Kill { target } | Fault::Reboot { target } => (vec![target], POWERED_STATES),
             Fault::StopAgent { target } => (vec![target], &[Running][..]),
             Fault::Pause { target }
             | Fault::SlowDisk { target, .. }
             | Fault::FillDisk { target }
-            | Fault::Clock { target, .. } => (vec![target], AWAKE),
+            | Fault::Clock { target, .. } => (vec![target], AWAKE_STATES),
             Fault::Loss { target, .. } | Fault::Delay { target, .. } | Fault::Remove { target } => {
-                (vec![target], PRESENT)
+                (vec![target], PRESENT_STATES)
             }
             Fault::Partition { groups, .. } => {
-                (groups.iter_mut().flat_map(|group| &mut group.0).collect(), PRESENT)
+                (groups.iter_mut().flat_map(|group| &mut group.0).collect(), PRESENT_STATES)
             }
         };
 
@@ -111,7 +112,7 @@ impl Nodes {
 
         let mut hosts: Vec<&Host> = Vec::new();
         for target in targets {
-            let name = self.choose(target, states, &hosts, rng)?;
+            let name = self.choose_node(target, states, &hosts, rng)?;
             let (host, state) = self.find(&name)?;
             if !states.contains(&state) {
                 return Err(ClusterError::State { node: name, state });
@@ -130,7 +131,7 @@ impl Nodes {
         Ok(hosts)
     }
 
-    fn choose(
+    fn choose_node(
         &self,
         target: &Target,
         states: &[NodeState],
@@ -149,7 +150,7 @@ impl Nodes {
 
             let no_leader =
                 || ClusterError::Unexpected("name a node instead, or run 'heal --all'".to_owned());
-            self.wait("a leader", || self.leader_and_voters().ok_or_else(no_leader))
+            self.retry_until_ok("a leader", || self.leader_and_voters().ok_or_else(no_leader))
         };
 
         let candidates = match target {
@@ -163,7 +164,7 @@ impl Nodes {
                 if voter_names.is_empty() { observer_names } else { voter_names }
             }
             // A network fault on a powered-off node would have no effect.
-            Target::Random => available_names(if states == PRESENT { AWAKE } else { states }),
+            Target::Random => available_names(if states == PRESENT_STATES { AWAKE_STATES } else { states }),
         };
 
         candidates.choose(rng).cloned().ok_or_else(|| ClusterError::NoTarget(target.to_string()))
@@ -227,7 +228,7 @@ impl Nodes {
             node.full_disk = false;
             node.clock = None;
         }
-        for host in self.hosts_in(AWAKE) {
+        for host in self.hosts_in(AWAKE_STATES) {
             self.apply_disk_faults(host)?;
             self.apply_clock_fault(host)?;
         }
@@ -240,11 +241,11 @@ impl Nodes {
         for host in self.hosts_in(&[Paused]) {
             self.resume(host)?;
         }
-        in_parallel(self.hosts_in(STOPPED), |host| self.start(host))?;
+        in_parallel(self.hosts_in(STOPPED_STATES), |host| self.start(host))?;
         Ok(stopped_hosts)
     }
 
-    fn boot_new(&self) -> Result<&Host, ClusterError> {
+    fn boot_new_node(&self) -> Result<&Host, ClusterError> {
         let hosts = self.testbed.hosts();
         let count = self.records.lock().len();
         let no_name_left =
@@ -258,7 +259,7 @@ impl Nodes {
         Ok(host)
     }
 
-    fn join_new(&self, host: &Host) -> Result<(), ClusterError> {
+    fn join_new_node(&self, host: &Host) -> Result<(), ClusterError> {
         if !self.is_bare {
             self.join(host).inspect_err(|_| drop(self.discard(host)))?;
         }
@@ -276,7 +277,7 @@ impl Nodes {
         };
         let member = other()?;
         let is_member = || {
-            let status = self.json(other()?, &["cluster", "status"])?;
+            let status = self.query_json(other()?, &["cluster", "status"])?;
             let members = status["members"].as_array();
             Ok::<_, ClusterError>(
                 members.is_none_or(|members| members.iter().any(|member| member["name"] == name)),
@@ -287,13 +288,13 @@ impl Nodes {
             let timeout = self.scaled(DRAIN_TIMEOUT);
             let seconds = format!("{}s", timeout.as_secs());
             let drain = ["skein", "node", "drain", name, "--force", "--timeout", &seconds];
-            self.driver.ok(member, &drain, &[], timeout + TIMEOUT).inspect_err(|_| {
+            self.driver.run_ok(member, &drain, &[], timeout + TIMEOUT).inspect_err(|_| {
                 let _ = self.driver.run(member, &["skein", "uncordon", name], &[], self.scaled(TIMEOUT));
             })?;
         }
 
-        self.wait(&format!("the removal of {name}"), || {
-            let removal_result = self.driver.ok(
+        self.retry_until_ok(&format!("the removal of {name}"), || {
+            let removal_result = self.driver.run_ok(
                 other()?,
                 &["skein", "node", "rm", name, "--force"],
                 &[],
@@ -304,7 +305,7 @@ impl Nodes {
             removal_result.map(drop).or_else(|error| if is_member()? { Err(error) } else { Ok(()) })
         })?;
 
-        let _injecting = self.injecting.lock();
+        let _injecting = self.injection_lock.lock();
         self.discard(host)
     }
 

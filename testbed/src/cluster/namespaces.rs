@@ -18,17 +18,17 @@ use crate::wire::Bind;
 /// The file is sparse, and `fill-disk` allocates blocks without writing them.
 const DISK_BYTES: u64 = 16 << 30;
 /// Where a node sees its sync delay, in a file named after it.
-const SETTINGS: &str = "/run/testbed";
+const SETTINGS_DIRECTORY: &str = "/run/testbed";
 
 pub struct Namespaces {
     testbed: Arc<Testbed>,
     /// The agents' proxy variables. Empty if pulls are not allowed.
-    proxy: Vec<String>,
+    proxy_environment: Vec<String>,
 }
 
 /// The directory of settings that all nodes can read.
-pub fn settings(directory: &Path) -> Bind {
-    Bind { source: directory.join("settings"), target: SETTINGS.into(), writable: false }
+pub fn settings_bind(directory: &Path) -> Bind {
+    Bind { source: directory.join("settings"), target: SETTINGS_DIRECTORY.into(), writable: false }
 }
 
 /// The command line that enters all namespaces of a host, without the capabilities that reach beyond it.
@@ -46,9 +46,9 @@ pub fn shell_command(init: i32, name: &str, command: &[String]) -> Vec<String> {
 
 impl Namespaces {
     pub fn new(testbed: Arc<Testbed>, proxy: Vec<String>) -> Result<Namespaces, ClusterError> {
-        let directory = settings(testbed.directory()).source;
+        let directory = settings_bind(testbed.directory()).source;
         fs::create_dir(&directory).map_err(file_error(&directory))?;
-        Ok(Namespaces { testbed, proxy })
+        Ok(Namespaces { testbed, proxy_environment: proxy })
     }
 }
 
@@ -64,10 +64,10 @@ impl Driver for Namespaces {
 
         host.wait_for_disk_release()?;
         host.boot()?;
-        host.ok(["ip", "link", "set", "eth0", "address", &driver::hardware_address(host)])?;
+        host.run_ok(["ip", "link", "set", "eth0", "address", &driver::hardware_address(host)])?;
 
-        if !self.proxy.is_empty() {
-            host.ok(["rm", "/etc/skein/certs.d/_default/hosts.toml"])?;
+        if !self.proxy_environment.is_empty() {
+            host.run_ok(["rm", "/etc/skein/certs.d/_default/hosts.toml"])?;
         }
 
         Ok(())
@@ -89,13 +89,13 @@ impl Driver for Namespaces {
     }
 
     fn start_agent(&self, host: &Host) -> Result<(), ClusterError> {
-        let delay_path = format!("{SETTINGS}/{}", host.name());
+        let delay_path = format!("{SETTINGS_DIRECTORY}/{}", host.name());
         let cgroup_parent = host.cgroup_parent();
         let mut argv = vec!["env"];
-        argv.extend(self.proxy.iter().map(String::as_str));
+        argv.extend(self.proxy_environment.iter().map(String::as_str));
         argv.extend(["/usr/local/bin/testbed", "delay-syncs", &delay_path]);
         argv.extend(["/usr/local/bin/skein", "agent", "--cgroup-parent", &cgroup_parent]);
-        host.ok(["rm", "-f", AGENT_SOCKET])?;
+        host.run_ok(["rm", "-f", AGENT_SOCKET])?;
         host.start_program_as_agent(argv.into_iter().map(str::to_owned).collect(), true)?;
 
         Ok(())
@@ -107,7 +107,7 @@ impl Driver for Namespaces {
     }
 
     fn slow_disk(&self, host: &Host, delay: Duration) -> Result<(), ClusterError> {
-        let path = settings(self.testbed.directory()).source.join(host.name());
+        let path = settings_bind(self.testbed.directory()).source.join(host.name());
         fs::write(&path, delay.as_millis().to_string()).map_err(file_error(&path))
     }
 

@@ -24,7 +24,7 @@ pub struct Partition {
 }
 
 impl Partition {
-    fn drops(&self, from: &str, to: &str) -> bool {
+    fn drops_packets(&self, from: &str, to: &str) -> bool {
         let side = |name: &str| {
             let group_index = self.groups.iter().position(|group| group.iter().any(|node| node == name));
             // With a single group, all unlisted nodes form the second.
@@ -40,7 +40,7 @@ struct Faults {
     loss: BTreeMap<String, Percent>,
     delays: BTreeMap<String, Span>,
     /// Paused nodes: their kernel must not answer for them.
-    silent: BTreeSet<String>,
+    silent_nodes: BTreeSet<String>,
 }
 
 pub struct Network {
@@ -79,9 +79,9 @@ impl Network {
     pub fn set_silent(&self, node: &str, silent: bool) -> Result<(), ClusterError> {
         self.update(|faults| {
             if silent {
-                faults.silent.insert(node.to_owned());
+                faults.silent_nodes.insert(node.to_owned());
             } else {
-                faults.silent.remove(node);
+                faults.silent_nodes.remove(node);
             }
         })
     }
@@ -95,7 +95,9 @@ impl Network {
     }
 
     pub fn heal(&self) -> Result<(), ClusterError> {
-        self.update(|faults| *faults = Faults { silent: faults.silent.clone(), ..Faults::default() })
+        self.update(|faults| {
+            *faults = Faults { silent_nodes: faults.silent_nodes.clone(), ..Faults::default() }
+        })
     }
 
     /// Must follow a boot: a delay is bound to the node's port, which is new.
@@ -118,7 +120,7 @@ impl Network {
             faults
                 .partitions
                 .iter()
-                .any(|partition| partition.drops(node, peer) || partition.drops(peer, node))
+                .any(|partition| partition.drops_packets(node, peer) || partition.drops_packets(peer, node))
         };
         let is_bad = faults.loss.contains_key(node) || faults.delays.contains_key(node);
         (peers.iter().filter(|peer| is_cut(peer)).count(), is_bad)
@@ -146,7 +148,7 @@ impl Network {
 
             let has_port = namespace::ip(switch, &format!("link show {port}\n")).is_ok();
             if has_port && let Some(line) = lines.get(node) {
-                line.set(time.0);
+                line.set_delay(time.0);
                 script += &line.rules();
             }
         }
@@ -160,14 +162,14 @@ impl Network {
 
     fn drop_rules(&self, faults: &Faults) -> String {
         let mut rules = Vec::new();
-        for port in faults.silent.iter().map(|node| self.port(node)) {
+        for port in faults.silent_nodes.iter().map(|node| self.port(node)) {
             rules.extend(["iifname", "oifname"].map(|side| format!("{side} {port} drop")));
         }
 
         for partition in &faults.partitions {
             let hosts = self.testbed.hosts();
             let pairs = hosts.iter().flat_map(|from| hosts.iter().map(move |to| (from, to)));
-            let pairs = pairs.filter(|(from, to)| partition.drops(from.name(), to.name()));
+            let pairs = pairs.filter(|(from, to)| partition.drops_packets(from.name(), to.name()));
             let pairs: Vec<String> =
                 pairs.map(|(from, to)| format!("{} . {}", from.port(), to.port())).collect();
             let links = format!("iifname . oifname {{ {} }}", pairs.join(", "));

@@ -40,7 +40,7 @@ pub struct Nodes {
     /// In the order of `testbed.hosts()`. Never locked while waiting for a node.
     pub records: Mutex<Vec<Node>>,
     /// Held while a fault is applied.
-    pub injecting: Mutex<()>,
+    pub injection_lock: Mutex<()>,
     /// The object that `fill-disk` writes could not be deleted yet.
     pub has_ballast: Mutex<bool>,
     pub is_bare: bool,
@@ -64,12 +64,12 @@ impl Formation for Nodes {
     type Error = ClusterError;
 
     fn retry(&self, what: &str, attempt: impl Fn() -> Result<(), String>) -> Result<(), ClusterError> {
-        self.wait(what, || attempt().map_err(ClusterError::Unexpected))
+        self.retry_until_ok(what, || attempt().map_err(ClusterError::Unexpected))
     }
 
     /// A status without a leader does not count, because a fault may target the leader right after the start.
     fn status_on(&self, host: &Host) -> Option<Value> {
-        self.json(host, &["cluster", "status"]).ok().filter(|status| status["leader"].is_string())
+        self.query_json(host, &["cluster", "status"]).ok().filter(|status| status["leader"].is_string())
     }
 
     fn unexpected_output(message: String) -> ClusterError {
@@ -77,7 +77,7 @@ impl Formation for Nodes {
     }
 
     fn run_on(&self, host: &Host, argv: &[&str]) -> Result<String, ClusterError> {
-        self.driver.ok(host, argv, &[], self.scaled(TIMEOUT))
+        self.driver.run_ok(host, argv, &[], self.scaled(TIMEOUT))
     }
 
     fn report_joined(&self, host: &Host) {
@@ -131,8 +131,8 @@ impl Nodes {
     }
 
     pub fn wait_ready(&self, host: &Host) -> Result<(), ClusterError> {
-        self.wait(&format!("{} to be Ready", host.name()), || {
-            let node = self.json(host, &["get", "node", host.name()])?;
+        self.retry_until_ok(&format!("{} to be Ready", host.name()), || {
+            let node = self.query_json(host, &["get", "node", host.name()])?;
             let conditions = &node["status"]["conditions"];
             let mut entries = conditions.as_array().into_iter().flatten();
             let is_ready =
@@ -145,7 +145,7 @@ impl Nodes {
     }
 
     /// Retries until `attempt` succeeds. A timeout reports its last error.
-    pub fn wait<T>(
+    pub fn retry_until_ok<T>(
         &self,
         what: &str,
         mut attempt: impl FnMut() -> Result<T, ClusterError>,
@@ -168,7 +168,7 @@ impl Nodes {
     pub fn leader_and_voters(&self) -> Option<(String, Vec<String>)> {
         let serving_hosts = self.serving_hosts();
         serving_hosts.iter().find_map(|host| {
-            let status = self.json(host, &["cluster", "status"]).ok()?;
+            let status = self.query_json(host, &["cluster", "status"]).ok()?;
             let leader = status["leader"]
                 .as_str()
                 .filter(|name| serving_hosts.iter().any(|candidate| candidate.name() == *name))?;
@@ -177,22 +177,25 @@ impl Nodes {
         })
     }
 
-    pub fn json(&self, host: &Host, args: &[&str]) -> Result<Value, ClusterError> {
+    pub fn query_json(&self, host: &Host, args: &[&str]) -> Result<Value, ClusterError> {
         let argv = [&["skein"], args, &["-o", "json"]].concat();
-        let text = self.driver.ok(host, &argv, &[], self.scaled(QUERY_TIMEOUT))?;
+        let text = self.driver.run_ok(host, &argv, &[], self.scaled(QUERY_TIMEOUT))?;
         serde_json::from_str(&text)
             .map_err(|error| ClusterError::Unexpected(format!("invalid JSON: {error}")))
     }
 
     pub fn query(&self, args: &[&str]) -> Result<Value, ClusterError> {
-        self.on_any(|host| self.json(host, args))
+        self.try_each_serving_host(|host| self.query_json(host, args))
     }
 
     pub fn run_on_any(&self, argv: &[&str]) -> Result<String, ClusterError> {
-        self.on_any(|host| self.driver.ok(host, argv, &[], self.scaled(QUERY_TIMEOUT)))
+        self.try_each_serving_host(|host| self.driver.run_ok(host, argv, &[], self.scaled(QUERY_TIMEOUT)))
     }
 
-    pub fn on_any<T>(&self, action: impl Fn(&Host) -> Result<T, ClusterError>) -> Result<T, ClusterError> {
+    pub fn try_each_serving_host<T>(
+        &self,
+        action: impl Fn(&Host) -> Result<T, ClusterError>,
+    ) -> Result<T, ClusterError> {
         let mut result = Err(ClusterError::NoAgent);
         for host in self.serving_hosts() {
             result = action(host);

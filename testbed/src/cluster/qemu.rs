@@ -37,11 +37,11 @@ pub struct Qemu {
     config: Machines,
     has_kvm: bool,
     /// The agents' proxy variables.
-    proxy: Vec<String>,
+    proxy_environment: Vec<String>,
     /// skein is not installed.
     is_bare: bool,
     /// Progress messages count from here.
-    created: Instant,
+    created_at: Instant,
     machines: Mutex<BTreeMap<String, Machine>>,
 }
 
@@ -80,7 +80,16 @@ impl Qemu {
         }
 
         let created = clock::now();
-        Ok(Qemu { testbed, cache, config, has_kvm, proxy, is_bare, created, machines: Mutex::default() })
+        Ok(Qemu {
+            testbed,
+            cache,
+            config,
+            has_kvm,
+            proxy_environment: proxy,
+            is_bare,
+            created_at: created,
+            machines: Mutex::default(),
+        })
     }
 
     fn system(&self, host: &Host) -> System {
@@ -89,7 +98,7 @@ impl Qemu {
     }
 
     fn supervisor(&self, host: &Host) -> Supervisor {
-        Supervisor::of(self.system(host))
+        Supervisor::for_system(self.system(host))
     }
 
     /// Starts QEMU. The guest sees the file `payload` as the read-only disk /dev/vdb.
@@ -112,7 +121,7 @@ impl Qemu {
 
         let mut qemu = OwnedChild::command(system.emulator().0);
         qemu.current_dir(host.directory());
-        qemu.args(system.machine(&self.cache, self.config.size, &parameters));
+        qemu.args(system.machine_arguments(&self.cache, self.config.size, &parameters));
         qemu.args(["-accel", accelerator]);
         qemu.args(["-device", "virtio-rng-pci", "-qmp", "unix:qmp.sock,server=on,wait=off"]);
 
@@ -206,11 +215,15 @@ impl Qemu {
         self.run_script(host, "cat >>/etc/hosts", &names.collect::<String>())?;
 
         let supervisor = self.supervisor(host);
-        self.run_script(host, &supervisor.enable_script(), &supervisor.service(&self.proxy))
+        self.run_script(
+            host,
+            &supervisor.enable_script(),
+            &supervisor.service_definition(&self.proxy_environment),
+        )
     }
 
     fn run_script(&self, host: &Host, script: &str, stdin: &str) -> Result<(), ClusterError> {
-        self.ok(host, &["sh", "-c", script], stdin.as_bytes(), BOOT_TIMEOUT).map(drop)
+        self.run_ok(host, &["sh", "-c", script], stdin.as_bytes(), BOOT_TIMEOUT).map(drop)
     }
 
     /// For an ssh that runs in the node's directory and in the outside namespace.
@@ -284,11 +297,11 @@ impl Driver for Qemu {
     }
 
     fn start_agent(&self, host: &Host) -> Result<(), ClusterError> {
-        self.ok(host, self.supervisor(host).start_command(), &[], BOOT_TIMEOUT).map(drop)
+        self.run_ok(host, self.supervisor(host).start_command(), &[], BOOT_TIMEOUT).map(drop)
     }
 
     fn stop_agent(&self, host: &Host) -> Result<(), ClusterError> {
-        self.ok(host, self.supervisor(host).stop_command(), &[], BOOT_TIMEOUT).map(drop)
+        self.run_ok(host, self.supervisor(host).stop_command(), &[], BOOT_TIMEOUT).map(drop)
     }
 
     /// Limits the disk to one write per `delay`. QEMU counts whole operations per second, so a longer delay
@@ -329,7 +342,7 @@ impl Driver for Qemu {
         let seconds = (timeout.as_secs() + 1).to_string();
         let mut ssh = Command::new("ssh");
         ssh.current_dir(host.directory()).args(self.ssh_arguments(host));
-        ssh.arg(quote(&[&["timeout", "-s", "KILL", &seconds], argv].concat()));
+        ssh.arg(quote_for_shell(&[&["timeout", "-s", "KILL", &seconds], argv].concat()));
         self.testbed.outside().enter(&mut ssh).map_err(&ssh_error)?;
         process::run(ssh, argv.join(" "), stdin, timeout).map_err(ssh_error)
     }
@@ -337,7 +350,7 @@ impl Driver for Qemu {
     fn shell(&self, host: &Host, command: &[String]) -> Result<Vec<String>, ClusterError> {
         let enter = ["nsenter".to_owned(), format!("--net={}", self.testbed.outside().path())];
         let ssh = [format!("--wd={}", host.directory().display()), "ssh".to_owned()];
-        let remote = (!command.is_empty()).then(|| quote(command));
+        let remote = (!command.is_empty()).then(|| quote_for_shell(command));
         Ok(enter.into_iter().chain(ssh).chain(self.ssh_arguments(host)).chain(remote).collect())
     }
 
@@ -350,7 +363,7 @@ impl Driver for Qemu {
     }
 
     fn report(&self, host: &Host, progress: &str) {
-        let seconds = self.created.elapsed().as_secs();
+        let seconds = self.created_at.elapsed().as_secs();
         print_progress(&format!("{seconds:>4} s  {}: {progress}", host.name()));
     }
 }
@@ -370,7 +383,7 @@ fn print_progress(text: &str) {
 }
 
 /// One line for the remote shell.
-fn quote(argv: &[impl AsRef<str>]) -> String {
+fn quote_for_shell(argv: &[impl AsRef<str>]) -> String {
     let words = argv.iter().map(|word| format!("'{}'", word.as_ref().replace('\'', r"'\''")));
     words.collect::<Vec<_>>().join(" ")
 }

@@ -139,7 +139,7 @@ impl System {
     }
 
     /// QEMU's arguments for a machine that boots with these kernel parameters.
-    pub fn machine(self, cache: &Path, size: MachineSize, parameters: &str) -> Vec<OsString> {
+    pub fn machine_arguments(self, cache: &Path, size: MachineSize, parameters: &str) -> Vec<OsString> {
         let model = if self.is_arm() { ARM_CPU } else { X86_CPU };
         let cpus = size.cpus.unwrap_or(1);
         let memory_mib = size.memory_mib.unwrap_or(1024);

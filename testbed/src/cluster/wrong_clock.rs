@@ -13,7 +13,7 @@ use crate::host::Host;
 
 /// `ln` replaces the link atomically, and needs no free block. A virtual machine starts its agent by itself, so
 /// the link must survive a power cut.
-const SET_LINK: &str = r#"ln -sfn -- "$1" "$0" && sync "${0%/*}""#;
+const SET_LINK_SCRIPT: &str = r#"ln -sfn -- "$1" "$0" && sync "${0%/*}""#;
 
 /// An active `clock` fault.
 #[derive(Debug, Clone, Copy)]
@@ -39,8 +39,8 @@ impl Nodes {
         }
 
         let seconds = self.with_record(host, |node| node.clock.map_or(0, |clock| clock.seconds));
-        let argv = ["sh", "-c", SET_LINK, &OFFSET_LINK.to_string_lossy(), &seconds.to_string()];
-        self.driver.ok(host, &argv, &[], self.scaled(TIMEOUT)).map(drop)
+        let argv = ["sh", "-c", SET_LINK_SCRIPT, &OFFSET_LINK.to_string_lossy(), &seconds.to_string()];
+        self.driver.run_ok(host, &argv, &[], self.scaled(TIMEOUT)).map(drop)
     }
 
     /// An older skein would ignore the fault. One that reads the link contains its path.

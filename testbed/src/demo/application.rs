@@ -9,7 +9,7 @@ use scenario::probe::{ANY_NODE, Probe};
 
 use super::DemoError;
 use super::cluster::{Cluster, Pod};
-use super::manifests::{self, KEYS, NODE_PORT, STORE_HOST, WEB_REPLICAS};
+use super::manifests::{self, KEY_COUNT, NODE_PORT, STORE_HOST, WEB_REPLICAS};
 use crate::images::Flavor;
 use crate::scenario::session::OnNodes;
 
@@ -89,7 +89,7 @@ fn check_node_ports(cluster: &Cluster<'_>, web: &[Pod]) -> Result<(), DemoError>
         // Without a readiness probe, a pod is ready once its process runs, shortly before the process listens.
         let responder_count = cluster.wait("responses from all pods on all hosts", SETTLE_TIMEOUT, || {
             let mut names = BTreeSet::new();
-            for host in cluster.names() {
+            for host in cluster.node_names() {
                 names.extend(responding_pods(cluster, &host, web)?);
             }
             Ok(if names.len() == web.len() {
@@ -102,7 +102,7 @@ fn check_node_ports(cluster: &Cluster<'_>, web: &[Pod]) -> Result<(), DemoError>
         Ok((
             format!(
                 "{} requests, {responder_count} pods responded",
-                REQUESTS_PER_HOST * cluster.names().len()
+                REQUESTS_PER_HOST * cluster.node_names().len()
             ),
             (),
         ))
@@ -145,7 +145,7 @@ fn fill_store(cluster: &Cluster<'_>) -> Result<(), DemoError> {
         })?;
 
         let log = cluster.ok("host3", &["skein", "logs", "job/fill"])?;
-        let expected = format!("{store_name} holds {KEYS} keys");
+        let expected = format!("{store_name} holds {KEY_COUNT} keys");
         if log.lines().any(|line| line == expected) {
             return Ok((format!("its log: {}", log.trim()), ()));
         }

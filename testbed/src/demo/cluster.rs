@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::DemoError;
 use super::transcript::Transcript;
 use crate::images::{Flavor, Images};
-use crate::scenario::session::{COMMAND_LIMIT, OnNodes, Session, items};
+use crate::scenario::session::{COMMAND_LIMIT, OnNodes, Session, json_items};
 
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -44,7 +44,7 @@ impl Cluster<'_> {
         self.transcript.step("skein image load, on host1 only", || Ok((self.load_images(images)?, ())))
     }
 
-    pub fn names(&self) -> Vec<String> {
+    pub fn node_names(&self) -> Vec<String> {
         self.cluster.nodes().into_iter().map(|node| node.name).collect()
     }
 
@@ -69,12 +69,12 @@ impl Cluster<'_> {
     }
 
     fn wait_for_three_voters(&self) -> Result<String, DemoError> {
-        let hosts = self.names();
+        let hosts = self.node_names();
         let leaders = hosts.iter().map(|host| {
             self.wait(&format!("three nodes alive and three voters, seen by {host}"), JOIN_TIMEOUT, || {
                 let status = self.json(host, &["cluster", "status"])?;
                 let voter_count = status["voters"].as_array().map_or(0, Vec::len);
-                let members = items(&status["members"]);
+                let members = json_items(&status["members"]);
                 let alive_count = members.filter(|member| member["state"] == "alive").count();
                 let leader = status["leader"].as_str().unwrap_or("").to_owned();
                 let is_formed =

@@ -12,7 +12,7 @@ use scenario::probe::Prober;
 use super::DemoError;
 use super::application::{Applications, print_pods, responding_pods, stored_keys, web_probe};
 use super::cluster::{Cluster, Pod};
-use super::manifests::{KEYS, STORE_HOST, WEB_REPLICAS};
+use super::manifests::{KEY_COUNT, STORE_HOST, WEB_REPLICAS};
 use super::timeline::{self, Milestone, Timeline, Victim};
 use crate::clock;
 use crate::cluster::{Fault, Target};
@@ -27,10 +27,10 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_MARGIN: Duration = Duration::from_secs(1);
 const MAX_LATENCY: Duration = Duration::from_millis(1500);
 /// Prints the pid of the agent, which is the only process named skein with the argument "agent".
-const FIND_AGENT: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" = skein ] && \
+const FIND_AGENT_SCRIPT: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" = skein ] && \
                      grep -qzx agent $p/cmdline && echo ${p#/proc/}; done 2>/dev/null; true";
 /// Prints pid and start time of each process of a name.
-const FIND_PROCESSES: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" = \"$0\" ] && \
+const FIND_PROCESSES_SCRIPT: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" = \"$0\" ] && \
                          echo ${p#/proc/} $(cut -d' ' -f22 $p/stat); done 2>/dev/null; true";
 
 /// Kills the agent on the store's node, and checks that the store is unaffected.
@@ -44,7 +44,7 @@ pub fn crash_agent(cluster: &Cluster<'_>, applications: &Applications) -> Result
             // The init restarts the agent only after a delay, so no agent is running now.
             expect_keys(cluster, STORE_HOST, applications)?;
             expect_keys(cluster, "host1", applications)?;
-            Ok((format!("{store} still responds: {KEYS} keys"), old_pid))
+            Ok((format!("{store} still responds: {KEY_COUNT} keys"), old_pid))
         })?;
 
     cluster.transcript.step("the agent restarts automatically", || {
@@ -78,14 +78,14 @@ pub fn crash_agent(cluster: &Cluster<'_>, applications: &Applications) -> Result
 
 /// Kills the agent on the store's node, and returns its pid.
 fn kill_agent(cluster: &Cluster<'_>) -> Result<String, DemoError> {
-    let pid = cluster.ok(STORE_HOST, &["sh", "-c", FIND_AGENT])?;
+    let pid = cluster.ok(STORE_HOST, &["sh", "-c", FIND_AGENT_SCRIPT])?;
     cluster.ok(STORE_HOST, &["sh", "-c", "kill -9 $0", &pid])?;
     Ok(pid)
 }
 
 fn wait_for_new_agent(cluster: &Cluster<'_>, old_pid: &str) -> Result<(), DemoError> {
     cluster.wait("a new agent that responds", AGENT_RESTART_TIMEOUT, || {
-        let pid = cluster.ok(STORE_HOST, &["sh", "-c", FIND_AGENT])?;
+        let pid = cluster.ok(STORE_HOST, &["sh", "-c", FIND_AGENT_SCRIPT])?;
         cluster.leader(STORE_HOST)?;
         Ok(if pid.is_empty() || pid == old_pid { Err(format!("pid {pid:?}")) } else { Ok(()) })
     })
@@ -98,17 +98,17 @@ fn inject(cluster: &Cluster<'_>, fault: &Fault) -> Result<(), DemoError> {
 }
 
 /// A node that was killed.
-pub struct Killed {
+pub struct KilledNode {
     pub name: String,
 }
 
 /// Powers off the leader's node without notice, while requests are sent to the other nodes.
-pub fn kill_leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Killed, DemoError> {
+pub fn kill_leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<KilledNode, DemoError> {
     let name = cluster.transcript.step(&format!("{STORE_HOST} is not the leader"), || {
         let name = move_leader_off_store_host(cluster)?;
         Ok((format!("{name} is the leader"), name))
     })?;
-    let names = cluster.names();
+    let names = cluster.node_names();
     let survivors: Vec<&str> = names.iter().map(String::as_str).filter(|host| *host != name).collect();
     let prober = Prober::new(web_probe(cluster), Some(name.clone()));
     let stop = AtomicBool::new(false);
@@ -146,17 +146,17 @@ pub fn kill_leader(cluster: &Cluster<'_>, applications: &Applications) -> Result
     print_pods(cluster, web.iter());
     cluster.transcript.step(&format!("{} was not affected", cluster.flavor.store_name()), || {
         survivors.iter().try_for_each(|host| expect_keys(cluster, host, applications))?;
-        Ok((format!("{KEYS} keys"), ()))
+        Ok((format!("{KEY_COUNT} keys"), ()))
     })?;
 
-    Ok(Killed { name })
+    Ok(KilledNode { name })
 }
 
 /// Boots the node again. It must rejoin automatically, and must not run stale pods.
 pub fn restart_node(
     cluster: &Cluster<'_>,
     applications: &Applications,
-    killed: &Killed,
+    killed: &KilledNode,
 ) -> Result<(), DemoError> {
     let name = killed.name.as_str();
     cluster.transcript.step(&format!("{name} is powered on, its agent started"), || {
@@ -169,7 +169,7 @@ pub fn restart_node(
             &format!("{name} alive, a voter and Ready, as seen by all nodes"),
             REJOIN_TIMEOUT,
             || {
-                for from in cluster.names() {
+                for from in cluster.node_names() {
                     if let Err(observation) = check_membership(cluster, &from, name)? {
                         return Ok(Err(format!("{from}: {observation}")));
                     }
@@ -232,19 +232,19 @@ fn check_membership(cluster: &Cluster<'_>, from: &str, name: &str) -> Result<Res
 
 fn expect_keys(cluster: &Cluster<'_>, from: &str, applications: &Applications) -> Result<(), DemoError> {
     let found = stored_keys(cluster, from, applications.store_service)?;
-    if found == KEYS {
+    if found == KEY_COUNT {
         return Ok(());
     }
 
     Err(DemoError::Expected {
-        expected: format!("{KEYS} keys in the store, queried from {from}"),
+        expected: format!("{KEY_COUNT} keys in the store, queried from {from}"),
         found: found.to_string(),
     })
 }
 
 /// The PID and start time of each process with this name on a host.
 fn processes(cluster: &Cluster<'_>, host: &str, name: &str) -> Result<BTreeSet<String>, DemoError> {
-    Ok(cluster.ok(host, &["sh", "-c", FIND_PROCESSES, name])?.lines().map(str::to_owned).collect())
+    Ok(cluster.ok(host, &["sh", "-c", FIND_PROCESSES_SCRIPT, name])?.lines().map(str::to_owned).collect())
 }
 
 /// The PID and start time of the store's oldest process. Its children handle single requests.
@@ -284,7 +284,7 @@ fn kill_and_watch(
         prober.wait_for_gap(&cluster.session);
         let killed_ms = cluster.now_ms();
 
-        let victim = Victim { name, pods, killed: clock::now() };
+        let victim = Victim { name, pod_milestones: pods, killed_at: clock::now() };
         let milestones = clock::threads(|scope| {
             let watch = scope.spawn(|| timeline::watch(cluster, &victim, survivors, REPLACEMENT_TIMEOUT));
             let kill_result = inject(cluster, &Fault::Kill { target: Target::Name(name.to_owned()) });

@@ -6,7 +6,7 @@ pub const NODE_PORT: u16 = 30080;
 pub const WEB_REPLICAS: usize = 3;
 /// The host that the store keeps its data on.
 pub const STORE_HOST: &str = "host2";
-pub const KEYS: usize = 100;
+pub const KEY_COUNT: usize = 100;
 
 pub fn web(flavor: Flavor) -> String {
     let image = flavor.web_image();
@@ -110,7 +110,7 @@ spec:
         - -ec
         - |
           host={name}.default.svc.cluster.local
-          commands=$(for i in $(seq 1 {KEYS}); do echo \"SET key:$i value-$i\"; done)
+          commands=$(for i in $(seq 1 {KEY_COUNT}); do echo \"SET key:$i value-$i\"; done)
           {send} >/dev/null
           echo \"{name} holds $({count}) keys\"
 "

@@ -49,8 +49,8 @@ pub type Timeline = BTreeMap<Milestone, Duration>;
 /// The killed node and its pods.
 pub struct Victim<'v> {
     pub name: &'v str,
-    pub pods: Vec<&'v Pod>,
-    pub killed: Instant,
+    pub pod_milestones: Vec<&'v Pod>,
+    pub killed_at: Instant,
 }
 
 /// Polls until all milestones but the last are reached, the timeout expires, or the demo is interrupted.
@@ -109,13 +109,13 @@ fn poll_host(
     clock::poll(timeout, POLL_INTERVAL, || {
         // A query that fails temporarily counts as no progress.
         let milestones = match query {
-            Query::Status => status(cluster, victim.name, host),
-            Query::Endpoints => endpoints(cluster, victim, host),
-            Query::Pods => pods(cluster, victim.name, host),
+            Query::Status => status_milestones(cluster, victim.name, host),
+            Query::Endpoints => endpoint_milestones(cluster, victim, host),
+            Query::Pods => pod_milestones(cluster, victim.name, host),
         };
 
         for milestone in milestones.unwrap_or_default() {
-            timeline.entry(milestone).or_insert_with(|| victim.killed.elapsed());
+            timeline.entry(milestone).or_insert_with(|| victim.killed_at.elapsed());
         }
 
         let is_complete = query.milestones().iter().all(|milestone| timeline.contains_key(milestone));
@@ -125,7 +125,7 @@ fn poll_host(
     timeline
 }
 
-fn status(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Milestone>, DemoError> {
+fn status_milestones(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Milestone>, DemoError> {
     let status = cluster.json(host, &["cluster", "status"])?;
     let members = status["members"].as_array().into_iter().flatten();
     let state = members
@@ -148,14 +148,18 @@ fn status(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Milesto
 }
 
 /// Checks whether the victim's pods have left the kernel's map of node port endpoints.
-fn endpoints(cluster: &Cluster<'_>, victim: &Victim<'_>, host: &str) -> Result<Vec<Milestone>, DemoError> {
+fn endpoint_milestones(
+    cluster: &Cluster<'_>,
+    victim: &Victim<'_>,
+    host: &str,
+) -> Result<Vec<Milestone>, DemoError> {
     let table = cluster.ok(host, &["nft", "list", "map", "inet", "skein", "port_slots"])?;
     let addresses: BTreeSet<&str> = table.split(|c: char| !c.is_ascii_digit() && c != '.').collect();
-    let are_removed = !victim.pods.iter().any(|pod| addresses.contains(pod.address.as_str()));
+    let are_removed = !victim.pod_milestones.iter().any(|pod| addresses.contains(pod.address.as_str()));
     Ok(if are_removed { vec![Milestone::EndpointsRemoved] } else { Vec::new() })
 }
 
-fn pods(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Milestone>, DemoError> {
+fn pod_milestones(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Milestone>, DemoError> {
     let pods = cluster.pods(host, "web")?;
     let ready_elsewhere = pods.iter().filter(|pod| pod.ready && pod.node != victim).count();
     Ok(if ready_elsewhere >= WEB_REPLICAS { vec![Milestone::Replaced] } else { Vec::new() })

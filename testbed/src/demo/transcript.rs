@@ -7,7 +7,7 @@ use crate::clock;
 use crate::report::span;
 use crate::report::terminal::{BOLD, DIM, GREEN, RED, paint, print};
 
-const WIDTH: usize = 46;
+const STEP_WIDTH: usize = 46;
 
 /// Prints to standard output.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl Transcript {
         })?;
 
         let time = paint(DIM, &format!("{:>7}", format_duration(started_at.elapsed())));
-        print(&format!("  {} {what:WIDTH$} {time}  {outcome}", paint(GREEN, "✓")));
+        print(&format!("  {} {what:STEP_WIDTH$} {time}  {outcome}", paint(GREEN, "✓")));
         Ok(value)
     }
 

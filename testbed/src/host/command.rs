@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use super::init_connection::InitConnection;
 use super::{Host, HostError};
 use crate::clock;
-use crate::process::{Collector, Output, feed};
+use crate::process::{Collector, Output, feed_stdin};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,7 +54,7 @@ impl<'h> Command<'h> {
     }
 
     /// Standard output of a command that must succeed.
-    pub fn ok(self) -> Result<String, HostError> {
+    pub fn run_ok(self) -> Result<String, HostError> {
         let host = self.host.name().to_owned();
         self.run()?.ok().map_err(|failed| HostError::Command { host, failed })
     }
@@ -66,7 +66,7 @@ impl<'h> Command<'h> {
         let (stdout_writer, stdout) = Collector::pipe().map_err(pipe_error)?;
         let (stderr_writer, stderr) = Collector::pipe().map_err(pipe_error)?;
 
-        let link = host.link()?;
+        let link = host.init_connection()?;
         let command = self.argv.join(" ");
         let started_at = clock::now();
         let start_result = link.start(
@@ -82,10 +82,10 @@ impl<'h> Command<'h> {
         Ok(Process {
             host: host.name().to_owned(),
             command,
-            link,
+            connection: link,
             id,
             pid,
-            begun: started_at,
+            started_at,
             stdout,
             stderr,
         })
@@ -95,7 +95,7 @@ impl<'h> Command<'h> {
 fn input(bytes: Option<Vec<u8>>) -> io::Result<OwnedFd> {
     let Some(bytes) = bytes else { return Ok(std::fs::File::open("/dev/null")?.into()) };
     let (reader, writer) = io::pipe()?;
-    feed(writer, bytes)?;
+    feed_stdin(writer, bytes)?;
     Ok(reader.into())
 }
 
@@ -104,10 +104,10 @@ fn input(bytes: Option<Vec<u8>>) -> io::Result<OwnedFd> {
 pub struct Process {
     host: String,
     command: String,
-    link: Arc<InitConnection>,
+    connection: Arc<InitConnection>,
     id: u64,
     pid: i32,
-    begun: Instant,
+    started_at: Instant,
     stdout: Collector,
     stderr: Collector,
 }
@@ -132,12 +132,12 @@ impl Process {
     pub fn signal(&self, signal: Signal) -> Result<(), HostError> {
         let signal_error =
             |source| HostError::Io { host: self.host.clone(), what: "signalling a command", source };
-        self.link.signal(self.id, signal).map_err(signal_error)
+        self.connection.signal(self.id, signal).map_err(signal_error)
     }
 
     /// Waits for the command to exit, and kills it on timeout.
     pub fn wait(self, timeout: Duration) -> Result<Output, HostError> {
-        let end_in_time = self.link.wait_for_exit(self.id, timeout);
+        let end_in_time = self.connection.wait_for_exit(self.id, timeout);
         let timed_out = end_in_time.is_none();
         if timed_out {
             self.signal(Signal::SIGKILL)?;
@@ -148,9 +148,10 @@ impl Process {
             what: "reap a killed command",
             timeout: KILL_TIMEOUT,
         };
-        let end =
-            end_in_time.or_else(|| self.link.wait_for_exit(self.id, KILL_TIMEOUT)).ok_or_else(not_reaped)?;
-        let took = self.begun.elapsed();
+        let end = end_in_time
+            .or_else(|| self.connection.wait_for_exit(self.id, KILL_TIMEOUT))
+            .ok_or_else(not_reaped)?;
+        let took = self.started_at.elapsed();
         let stdout = self.stdout.finish();
         let stderr = self.stderr.finish();
 
@@ -160,9 +161,9 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if self.link.wait_for_exit(self.id, Duration::ZERO).is_none() {
-            let _ = self.link.signal(self.id, Signal::SIGKILL);
+        if self.connection.wait_for_exit(self.id, Duration::ZERO).is_none() {
+            let _ = self.connection.signal(self.id, Signal::SIGKILL);
         }
-        self.link.forget(self.id);
+        self.connection.forget(self.id);
     }
 }

@@ -10,11 +10,11 @@ use tar::{Builder, EntryType, Header};
 
 use super::layer::{Entry, Layer};
 
-const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
-const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
-const LAYER: &str = "application/vnd.oci.image.layer.v1.tar+zstd";
+const MANIFEST_MEDIA_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+const CONFIG_MEDIA_TYPE: &str = "application/vnd.oci.image.config.v1+json";
+const LAYER_MEDIA_TYPE: &str = "application/vnd.oci.image.layer.v1.tar+zstd";
 /// A fixed time, so that the same content has the same digest.
-const CREATED: &str = "2023-06-10T00:00:00Z";
+const CREATION_TIME: &str = "2023-06-10T00:00:00Z";
 
 /// What an image adds to its base layer.
 pub struct Image {
@@ -29,21 +29,21 @@ pub fn write(archive: &Path, image: &Image, layers: &[&Layer]) -> io::Result<()>
     let configuration = json!({
         "architecture": api::ARCHITECTURE,
         "os": "linux",
-        "created": CREATED,
+        "created": CREATION_TIME,
         "config": image.config,
         "rootfs": { "type": "layers", "diff_ids": diff_ids },
     });
 
     let config = serde_json::to_vec(&configuration)?;
-    let layer_descriptor = |layer: &&Layer| descriptor(LAYER, &layer.digest, layer.size);
+    let layer_descriptor = |layer: &&Layer| descriptor(LAYER_MEDIA_TYPE, &layer.digest, layer.size);
     let manifest = serde_json::to_vec(&json!({
         "schemaVersion": 2,
-        "mediaType": MANIFEST,
-        "config": descriptor(CONFIG, &digest(&config), config.len() as u64),
+        "mediaType": MANIFEST_MEDIA_TYPE,
+        "config": descriptor(CONFIG_MEDIA_TYPE, &digest(&config), config.len() as u64),
         "layers": layers.iter().map(layer_descriptor).collect::<Vec<_>>(),
     }))?;
 
-    let mut entry = descriptor(MANIFEST, &digest(&manifest), manifest.len() as u64);
+    let mut entry = descriptor(MANIFEST_MEDIA_TYPE, &digest(&manifest), manifest.len() as u64);
     entry["annotations"] = json!({ "org.opencontainers.image.ref.name": image.name });
 
     let index = serde_json::to_vec(&json!({ "schemaVersion": 2, "manifests": [entry] }))?;

@@ -5,13 +5,13 @@ use std::{env, fs, io};
 
 use super::archive::{self, Image};
 use super::layer::{Entry, Layer};
-use super::{Flavor, ImageError, Images, cache, config, file_error, lock};
+use super::{Flavor, ImageError, Images, cache, config, file_error, lock_directory};
 use crate::clock;
 
 const APPLETS: [&str; 8] = ["sh", "cat", "echo", "hostname", "ls", "seq", "wc", "wget"];
 
 /// A CGI script that replaces the keys on POST, one per line, and always responds with their number.
-const STORE: &str = "#!/bin/sh
+const STORE_SCRIPT: &str = "#!/bin/sh
 if [ \"$REQUEST_METHOD\" = POST ]; then cat >/data/keys; fi
 printf 'Content-Type: text/plain\\r\\n\\r\\n'
 wc -l </data/keys
@@ -54,7 +54,7 @@ pub fn build(cache: &Path) -> Result<Images, ImageError> {
     let started_at = clock::now();
     let flavor = Flavor::BusyBox;
     let directory = cache.join("images/busybox");
-    let _lock = lock(&directory)?;
+    let _lock = lock_directory(&directory)?;
 
     let busybox = static_busybox().map_err(|error| file_error(Path::new("/bin/busybox"), error))?;
     let mut base_entries = vec![Entry::directory("bin"), Entry::program("bin/busybox", busybox)];
@@ -63,7 +63,7 @@ pub fn build(cache: &Path) -> Result<Images, ImageError> {
         base_entries.push(Entry::symlink(&format!("bin/{name}"), "busybox"));
     }
     base_entries.extend(["data", "www", "www/cgi-bin"].map(Entry::directory));
-    base_entries.push(Entry::program("www/cgi-bin/keys", STORE.into()));
+    base_entries.push(Entry::program("www/cgi-bin/keys", STORE_SCRIPT.into()));
 
     let layer_file = directory.join("base.layer");
     let layer = Layer::write(&layer_file, &base_entries).map_err(|error| file_error(&layer_file, error))?;

@@ -11,9 +11,9 @@ use sha2::{Digest, Sha256};
 use tar::{Builder, EntryType, Header};
 
 /// Omitted from images: documentation, files that only apt and dpkg need, and what the container runtime provides. The
-/// `EMPTY` directories are kept without their content.
-const EMPTY: [&str; 6] = ["dev", "proc", "sys", "tmp", "var/cache/apt", "var/lib/apt/lists"];
-const EXCLUDED: [&str; 14] = [
+/// `EMPTIED_DIRECTORIES` directories are kept without their content.
+const EMPTIED_DIRECTORIES: [&str; 6] = ["dev", "proc", "sys", "tmp", "var/cache/apt", "var/lib/apt/lists"];
+const EXCLUDED_PATHS: [&str; 14] = [
     "usr/share/doc",
     "usr/share/man",
     "usr/share/info",
@@ -118,7 +118,7 @@ fn walk(
     names.sort();
 
     for path in names.iter().map(|name| relative.join(name)) {
-        if EXCLUDED.iter().any(|excluded| path == Path::new(excluded)) {
+        if EXCLUDED_PATHS.iter().any(|excluded| path == Path::new(excluded)) {
             continue;
         }
 
@@ -136,8 +136,8 @@ fn walk(
             continue;
         };
 
-        let should_descend =
-            matches!(content, Content::Directory) && !EMPTY.iter().any(|empty| path == Path::new(empty));
+        let should_descend = matches!(content, Content::Directory)
+            && !EMPTIED_DIRECTORIES.iter().any(|empty| path == Path::new(empty));
         let owner = (u64::from(meta.uid()), u64::from(meta.gid()));
         entries.push(Entry { path: path.clone(), mode: meta.mode() & 0o7777, owner, content });
 

@@ -37,7 +37,7 @@ struct Source {
 
 /// The first mirror that responds and has this suite.
 pub fn of_this_machine(suite: &str) -> Result<Mirror, MirrorError> {
-    let urls = candidates(Path::new("/etc/apt"));
+    let urls = candidate_urls(Path::new("/etc/apt"));
     let url = choose(&urls, suite, |url| release_file(url, suite))?;
 
     Ok(Mirror { proxy: proxy(&url), url })
@@ -71,7 +71,7 @@ fn without_password(url: &str) -> String {
 }
 
 /// The URLs in apt's configuration directory that may be Debian mirrors. A mirror of one release has them all.
-fn candidates(directory: &Path) -> Vec<String> {
+fn candidate_urls(directory: &Path) -> Vec<String> {
     let mut urls = Vec::new();
     for source in files(directory).iter().flat_map(|path| sources(path)) {
         let has_main = source.components.iter().any(|component| component == "main");
@@ -209,7 +209,7 @@ mod tests {
             fs::write(directory.path().join(name), text).unwrap();
         }
 
-        candidates(directory.path())
+        candidate_urls(directory.path())
     }
 
     #[test]

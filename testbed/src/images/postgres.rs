@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::archive::{self, Image};
 use super::layer::{self, Layer};
-use super::{ImageError, SUITE, file_error, lock, mirror, root};
+use super::{ImageError, SUITE, file_error, lock_directory, mirror, root};
 
 /// The image's archive in the cache, which is built first if it is missing.
 pub fn postgres(cache: &Path) -> Result<PathBuf, ImageError> {
@@ -25,7 +25,7 @@ fn build(cache: &Path, folder: &str, name: &'static str, packages: &str) -> Resu
     let directory = cache.join("images").join(format!("{folder}-{SUITE}"));
     let file = directory.join("postgres.tar");
     let layer_file = directory.join("root.layer");
-    let _lock = lock(&directory)?;
+    let _lock = lock_directory(&directory)?;
 
     if file.exists() {
         return Ok(file);

@@ -23,7 +23,7 @@ pub fn with_debian<T: Send>(
     fs::create_dir_all(directory).map_err(|error| file_error(directory, error))?;
     let log = directory.with_extension("log");
     let result = on_new_thread(|| {
-        private_tmpfs(directory).map_err(|error| file_error(directory, error.into()))?;
+        mount_private_tmpfs(directory).map_err(|error| file_error(directory, error.into()))?;
         debootstrap(directory, suite, packages, mirror, &log)?;
         action(directory)
     });
@@ -32,7 +32,7 @@ pub fn with_debian<T: Send>(
     result.map_err(|error| file_error(directory, error))?
 }
 
-fn private_tmpfs(directory: &Path) -> nix::Result<()> {
+fn mount_private_tmpfs(directory: &Path) -> nix::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let nothing = None::<&str>;
     mount(nothing, "/", nothing, MsFlags::MS_REC | MsFlags::MS_PRIVATE, nothing)?;

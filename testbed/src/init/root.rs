@@ -42,7 +42,7 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
 pub fn build(setup: &HostSetup) -> Result<(), RootError> {
     let none = None::<&str>;
     let flags = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-    step("making mounts private", "/", mount(none, "/", none, flags, none))?;
+    with_context("making mounts private", "/", mount(none, "/", none, flags, none))?;
 
     let root = mount_overlay(&setup.stage)?;
     mount_pseudo_filesystems(&root)?;
@@ -53,11 +53,11 @@ pub fn build(setup: &HostSetup) -> Result<(), RootError> {
     }
 
     if let Some(disk) = &setup.disk {
-        step("mounting", disk, mount_image(disk, &root.join("var/lib/skein")))?;
+        with_context("mounting", disk, mount_image(disk, &root.join("var/lib/skein")))?;
     }
 
     write_etc_files(&root, setup)?;
-    step("setting the hostname", &setup.hostname, sethostname(&setup.hostname))?;
+    with_context("setting the hostname", &setup.hostname, sethostname(&setup.hostname))?;
     enter(&root)
 }
 
@@ -65,12 +65,12 @@ fn mount_overlay(stage: &Path) -> Result<PathBuf, RootError> {
     mount_tmpfs(stage, "mode=755")?;
     let [upper, work, root] = ["upper", "work", "root"].map(|name| stage.join(name));
     for directory in [&upper, &work, &root] {
-        step("creating", directory, fs::create_dir(directory))?;
+        with_context("creating", directory, fs::create_dir(directory))?;
     }
 
     let options = format!("lowerdir=/,upperdir={},workdir={}", upper.display(), work.display());
     let result = mount(Some("overlay"), &root, Some("overlay"), MsFlags::empty(), Some(options.as_str()));
-    step("mounting an overlay at", &root, result)?;
+    with_context("mounting an overlay at", &root, result)?;
 
     Ok(root)
 }
@@ -80,7 +80,11 @@ fn mount_pseudo_filesystems(root: &Path) -> Result<(), RootError> {
     let restricted_flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     for kind in ["proc", "sysfs"] {
         let target = root.join(if kind == "proc" { "proc" } else { "sys" });
-        step("mounting", &target, mount(Some(kind), &target, Some(kind), restricted_flags, None::<&str>))?;
+        with_context(
+            "mounting",
+            &target,
+            mount(Some(kind), &target, Some(kind), restricted_flags, None::<&str>),
+        )?;
     }
 
     let cgroups = root.join("sys/fs/cgroup");
@@ -91,29 +95,33 @@ fn mount_pseudo_filesystems(root: &Path) -> Result<(), RootError> {
     }
 
     let run = root.join("run/skein");
-    step("creating", &run, fs::create_dir(&run))
+    with_context("creating", &run, fs::create_dir(&run))
 }
 
 fn create_devices(dev: &Path) -> Result<(), RootError> {
     for directory in ["net", "pts", "shm"].map(|name| dev.join(name)) {
-        step("creating", &directory, fs::create_dir(&directory))?;
+        with_context("creating", &directory, fs::create_dir(&directory))?;
     }
 
     let mode = Mode::from_bits_truncate(0o666);
     let previous_mask = nix::sys::stat::umask(Mode::empty());
     for (name, major, minor) in DEVICES {
         let path = dev.join(name);
-        step("creating the device", &path, mknod(&path, SFlag::S_IFCHR, mode, makedev(major, minor)))?;
+        with_context(
+            "creating the device",
+            &path,
+            mknod(&path, SFlag::S_IFCHR, mode, makedev(major, minor)),
+        )?;
     }
     nix::sys::stat::umask(previous_mask);
 
     for (target, name) in DEVICE_LINKS {
-        step("linking", name, symlink(target, dev.join(name)))?;
+        with_context("linking", name, symlink(target, dev.join(name)))?;
     }
 
     let pts = dev.join("pts");
     let options = Some("newinstance,ptmxmode=0666,mode=620,gid=5");
-    step("mounting", &pts, mount(Some("devpts"), &pts, Some("devpts"), MsFlags::empty(), options))?;
+    with_context("mounting", &pts, mount(Some("devpts"), &pts, Some("devpts"), MsFlags::empty(), options))?;
 
     mount_tmpfs(&dev.join("shm"), "mode=1777")
 }
@@ -123,16 +131,16 @@ fn attach_bind(root: &Path, request: &Bind) -> Result<(), RootError> {
     let (directory, file) =
         if request.source.is_dir() { (Some(&*target), None) } else { (target.parent(), Some(&target)) };
     if let Some(directory) = directory {
-        step("creating", directory, fs::create_dir_all(directory))?;
+        with_context("creating", directory, fs::create_dir_all(directory))?;
     }
 
     if let Some(link) = file.filter(|file| file.is_symlink()) {
         // A mount would follow the link out of the root.
-        step("removing", link, fs::remove_file(link))?;
+        with_context("removing", link, fs::remove_file(link))?;
     }
 
     if let Some(file) = file.filter(|file| !file.exists()) {
-        step("creating", file, fs::write(file, ""))?;
+        with_context("creating", file, fs::write(file, ""))?;
     }
 
     bind(&request.source, &target, MsFlags::empty())?;
@@ -141,7 +149,7 @@ fn attach_bind(root: &Path, request: &Bind) -> Result<(), RootError> {
     }
 
     let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
-    step("making read-only", &target, mount(None::<&str>, &target, None::<&str>, flags, None::<&str>))
+    with_context("making read-only", &target, mount(None::<&str>, &target, None::<&str>, flags, None::<&str>))
 }
 
 /// The kernel releases the loop device when the host's mount namespace ends.
@@ -173,26 +181,26 @@ fn write_etc_files(root: &Path, setup: &HostSetup) -> Result<(), RootError> {
     for (name, content) in contents {
         let path = root.join(name);
         if let Some(directory) = path.parent() {
-            step("creating", directory, fs::create_dir_all(directory))?;
+            with_context("creating", directory, fs::create_dir_all(directory))?;
         }
 
         // It may be a link out of the root: replace it rather than write through it.
         let _ = fs::remove_file(&path);
-        step("writing", &path, fs::write(&path, content))?;
+        with_context("writing", &path, fs::write(&path, content))?;
     }
 
     Ok(())
 }
 
 fn enter(root: &Path) -> Result<(), RootError> {
-    step("entering", root, chdir(root))?;
-    step("pivoting into", root, pivot_root(".", "."))?;
-    step("detaching the machine's root under", root, umount2(".", MntFlags::MNT_DETACH))?;
-    step("entering", "/", chdir("/"))
+    with_context("entering", root, chdir(root))?;
+    with_context("pivoting into", root, pivot_root(".", "."))?;
+    with_context("detaching the machine's root under", root, umount2(".", MntFlags::MNT_DETACH))?;
+    with_context("entering", "/", chdir("/"))
 }
 
 fn mount_tmpfs(target: &Path, options: &str) -> Result<(), RootError> {
-    step(
+    with_context(
         "mounting a tmpfs at",
         target,
         mount(Some("tmpfs"), target, Some("tmpfs"), MsFlags::empty(), Some(options)),
@@ -200,14 +208,14 @@ fn mount_tmpfs(target: &Path, options: &str) -> Result<(), RootError> {
 }
 
 fn bind(source: &Path, target: &Path, extra_flags: MsFlags) -> Result<(), RootError> {
-    step(
+    with_context(
         "binding",
         source,
         mount(Some(source), target, None::<&str>, MsFlags::MS_BIND | extra_flags, None::<&str>),
     )
 }
 
-fn step<T, E: Into<io::Error>>(
+fn with_context<T, E: Into<io::Error>>(
     what: &'static str,
     path: impl AsRef<Path>,
     result: Result<T, E>,

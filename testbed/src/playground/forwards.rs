@@ -60,7 +60,8 @@ impl Forwards {
 
     /// Opens and closes forwards to match a list of Services.
     pub fn sync_with_services(&mut self, cluster: &Cluster, services: &Value) {
-        let mut missing_specs: Vec<ForwardSpec> = items(&services["items"]).flat_map(of_service).collect();
+        let mut missing_specs: Vec<ForwardSpec> =
+            items(&services["items"]).flat_map(forwards_for_service).collect();
         self.0.retain(|(endpoint, _)| {
             let is_same = |spec: &ForwardSpec| {
                 (&spec.name, spec.address, spec.port) == (&endpoint.name, endpoint.address, endpoint.port)
@@ -90,7 +91,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// One forward for each TCP port: to the load balancer's address if there is one, otherwise to the NodePort.
-fn of_service(service: &Value) -> impl Iterator<Item = ForwardSpec> {
+fn forwards_for_service(service: &Value) -> impl Iterator<Item = ForwardSpec> {
     let text = |pointer| service.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
     let address: Option<Ipv4Addr> = text("/status/loadBalancer/ingress/0/ip").parse().ok();
     let tcp_ports =

@@ -102,7 +102,7 @@ pub struct ConvergenceWait {
 }
 
 /// `skew_ms` is how far the nodes' clocks may differ.
-pub fn all(histories: &Histories, end_ms: u64, skew_ms: u64) -> Vec<Check> {
+pub fn check_all(histories: &Histories, end_ms: u64, skew_ms: u64) -> Vec<Check> {
     vec![
         durability("writes", &histories.writes, MIN_WRITES),
         durability("images", &histories.pushes, MIN_PUSHES),
@@ -252,7 +252,7 @@ fn agents(alarms: &BTreeMap<String, BTreeSet<String>>) -> Check {
 }
 
 /// The resources of a node that no node had before any pod ran.
-pub fn leaked<'r>(
+pub fn leaked_resources<'r>(
     before: &BTreeMap<String, BTreeSet<String>>,
     current_resources: &'r BTreeSet<String>,
 ) -> Vec<&'r String> {
@@ -269,7 +269,9 @@ fn leaks(
     let inspected_nodes =
         || after.iter().filter_map(|(node, resources)| Some((node, resources.as_ref().ok()?)));
     let leftovers = inspected_nodes().flat_map(|(node, current_resources)| {
-        leaked(before, current_resources).into_iter().map(move |resource| format!("{node}: {resource}"))
+        leaked_resources(before, current_resources)
+            .into_iter()
+            .map(move |resource| format!("{node}: {resource}"))
     });
     let leftovers: Vec<String> = leftovers.collect();
     let count = inspected_nodes().count();

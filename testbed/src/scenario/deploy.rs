@@ -5,14 +5,14 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use scenario::file::{Image, Scenario};
 use scenario::probe::Prober;
-use scenario::readiness::{self, Problem, READY_LIMIT, unready};
+use scenario::readiness::{self, Problem, READY_LIMIT, problem_of};
 use serde_json::Value;
 
-use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, items, text};
+use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, json_items, text_at};
 use crate::cluster::NodeState;
 
-const PROBER: &str = include_str!("prober.yaml");
-const BUILD: &str =
+const PROBER_MANIFEST: &str = include_str!("prober.yaml");
+const BUILD_SCRIPT: &str =
     "dir=$(mktemp -d) && tar -xC $dir && skein build -t \"$0\" $dir; code=$?; rm -rf $dir; exit $code";
 const BUILD_TIMEOUT: Duration = Duration::from_secs(1800);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ pub fn install(
                 context.follow_symlinks(false);
                 context.append_dir_all(".", directory)?;
 
-                let argv = ["sh", "-c", BUILD, tag];
+                let argv = ["sh", "-c", BUILD_SCRIPT, tag];
                 session
                     .cluster
                     .run(&session.api_node()?, &argv, &context.into_inner()?, BUILD_TIMEOUT)?
@@ -47,7 +47,7 @@ pub fn install(
     }
 
     if with_prober {
-        session.skein(&["apply", "-f", "-"], PROBER.as_bytes(), COMMAND_LIMIT)?;
+        session.skein(&["apply", "-f", "-"], PROBER_MANIFEST.as_bytes(), COMMAND_LIMIT)?;
     }
 
     for step in &scenario.setup {
@@ -78,8 +78,9 @@ pub fn problems(session: &Session, probers: &[Prober]) -> Result<Vec<Problem>, R
     let node = session.api_node()?;
     if problems.is_empty() {
         let args = ["get", "nodes,deployments,statefulsets,daemonsets,pods", "-A"];
-        problems
-            .extend(items(&session.json_within(&node, &args, QUERY_TIMEOUT)?["items"]).filter_map(unready));
+        problems.extend(
+            json_items(&session.json_within(&node, &args, QUERY_TIMEOUT)?["items"]).filter_map(problem_of),
+        );
     }
 
     if problems.is_empty() {
@@ -95,20 +96,20 @@ pub fn problems(session: &Session, probers: &[Prober]) -> Result<Vec<Problem>, R
 }
 
 fn membership_problems(status: &Value, nodes: &[String]) -> Vec<String> {
-    let members = || items(&status["members"]);
+    let members = || json_items(&status["members"]);
     let unhealthy_members = members().filter(|member| member["state"] != "alive");
     let mut problems: Vec<String> = unhealthy_members
-        .map(|member| format!("{} as {}", text(member, "/name"), text(member, "/state")))
+        .map(|member| format!("{} as {}", text_at(member, "/name"), text_at(member, "/state")))
         .collect();
 
     let missing_nodes = nodes.iter().filter(|node| !members().any(|member| member["name"] == **node));
     problems.extend(missing_nodes.map(|node| format!("no member {node}")));
 
-    if text(status, "/leader").is_empty() {
+    if text_at(status, "/leader").is_empty() {
         problems.push("no leader".to_owned());
     }
 
-    let voter_count = items(&status["voters"]).count();
+    let voter_count = json_items(&status["voters"]).count();
     if nodes.len() >= 3 && voter_count < 3 {
         problems.push(format!("only {voter_count} voters"));
     }

@@ -12,17 +12,17 @@ use scenario::session::is_ready;
 use serde_json::{Value, json};
 
 use super::checks::Change;
-use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, items, text};
+use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, json_items, text_at};
 use crate::clock;
 
-const WITNESS: &str = include_str!("freshness.yaml");
+const WITNESS_MANIFEST: &str = include_str!("freshness.yaml");
 const NAMESPACE: &str = "testbed-freshness";
 /// The settings rotate. With only two, a node that has missed two changes would look current.
-const SETTINGS: u16 = 3;
+const SETTING_COUNT: u16 = 3;
 /// The first of the witness's ports that the Service's `endpoint` port leads to in turn.
-const FIRST_TARGET: u16 = 8080;
+const FIRST_TARGET_PORT: u16 = 8080;
 /// The first of the witness's ports that the policy allows in turn. Each has a fixed node port.
-const FIRST_GATE: u16 = 9080;
+const FIRST_GATE_PORT: u16 = 9080;
 /// How long a node may be both Ready and out of date.
 const STALE_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -36,25 +36,25 @@ pub struct Freshness {
 
 impl Freshness {
     pub fn install(session: &Session) -> Result<Freshness, RunError> {
-        session.skein(&["apply", "-f", "-"], WITNESS.as_bytes(), COMMAND_LIMIT)?;
-        apply(session, &[service(0), policy("witness", [FIRST_GATE])])?;
+        session.skein(&["apply", "-f", "-"], WITNESS_MANIFEST.as_bytes(), COMMAND_LIMIT)?;
+        apply(session, &[service(0), policy("witness", [FIRST_GATE_PORT])])?;
 
         let service = session.json(&session.api_node()?, &["get", "service", "witness", "-n", NAMESPACE])?;
         let node_port = |port: &Value| {
             let number = u16::try_from(port["nodePort"].as_u64()?).ok()?;
-            Some((text(port, "/name").to_owned(), number))
+            Some((text_at(port, "/name").to_owned(), number))
         };
-        let node_ports = items(&service["spec"]["ports"]).filter_map(node_port).collect();
+        let node_ports = json_items(&service["spec"]["ports"]).filter_map(node_port).collect();
 
         Ok(Freshness { node_ports, setting: AtomicU16::new(0) })
     }
 
     /// Makes the next change, and waits until each node either serves it or is not Ready.
-    pub fn change(&self, session: &Session) -> Result<Change, RunError> {
-        let setting = (self.setting.load(Ordering::Relaxed) + 1) % SETTINGS;
+    pub fn make_change(&self, session: &Session) -> Result<Change, RunError> {
+        let setting = (self.setting.load(Ordering::Relaxed) + 1) % SETTING_COUNT;
         self.setting.store(setting, Ordering::Relaxed);
 
-        let objects = [service(setting), policy("witness", [FIRST_GATE + setting])];
+        let objects = [service(setting), policy("witness", [FIRST_GATE_PORT + setting])];
         session
             .wait("a change of endpoints and policy", COMMAND_LIMIT, || apply(session, &objects).map(Ok))?;
 
@@ -77,9 +77,9 @@ impl Freshness {
     /// Sends requests through the Ready nodes that have not served the change yet.
     fn observe(&self, session: &Session, setting: u16, change: &mut Change) -> Result<(), RunError> {
         let nodes = session.json(&session.api_node()?, &["get", "nodes"])?;
-        let ready_nodes = items(&nodes["items"]).filter(|node| is_ready(node));
+        let ready_nodes = json_items(&nodes["items"]).filter(|node| is_ready(node));
         let ready_nodes: BTreeSet<String> =
-            ready_nodes.map(|node| text(node, "/metadata/name").to_owned()).collect();
+            ready_nodes.map(|node| text_at(node, "/metadata/name").to_owned()).collect();
 
         let results: Vec<(String, Vec<String>)> = clock::threads(|scope| {
             let threads: Vec<_> = ready_nodes
@@ -110,7 +110,7 @@ impl Freshness {
         };
         let mut problems = Vec::new();
 
-        let target = (FIRST_TARGET + setting).to_string();
+        let target = (FIRST_TARGET_PORT + setting).to_string();
         match get("endpoint", REQUEST_TIMEOUT) {
             Ok(reached_port) if reached_port.trim() == target => {}
             Ok(reached_port) => problems
@@ -125,7 +125,7 @@ impl Freshness {
 
         // A denial is a timeout, which means something only if an allowed request is much faster.
         let denial_timeout = (started_at.elapsed() * 3).clamp(MIN_DENIAL_TIMEOUT, REQUEST_TIMEOUT);
-        let previous_setting = (setting + SETTINGS - 1) % SETTINGS;
+        let previous_setting = (setting + SETTING_COUNT - 1) % SETTING_COUNT;
         if get(&gate(previous_setting), denial_timeout).is_ok() {
             problems.push("a request that the policy denies gets through".to_owned());
         }
@@ -135,7 +135,7 @@ impl Freshness {
 
 /// Adds a second policy, so that every node keeps allowing what the next change denies.
 pub fn open_all_gates(session: &Session) -> Result<(), RunError> {
-    apply(session, &[policy("sabotage", FIRST_GATE..FIRST_GATE + SETTINGS)])
+    apply(session, &[policy("sabotage", FIRST_GATE_PORT..FIRST_GATE_PORT + SETTING_COUNT)])
 }
 
 fn apply(session: &Session, objects: &[Value]) -> Result<(), RunError> {
@@ -148,8 +148,8 @@ fn gate(setting: u16) -> String {
 }
 
 fn service(setting: u16) -> Value {
-    let mut ports = vec![json!({"name": "endpoint", "port": 80, "targetPort": FIRST_TARGET + setting})];
-    ports.extend((0..SETTINGS).map(|each| json!({"name": gate(each), "port": FIRST_GATE + each})));
+    let mut ports = vec![json!({"name": "endpoint", "port": 80, "targetPort": FIRST_TARGET_PORT + setting})];
+    ports.extend((0..SETTING_COUNT).map(|each| json!({"name": gate(each), "port": FIRST_GATE_PORT + each})));
 
     json!({
         "apiVersion": "v1",
@@ -161,7 +161,7 @@ fn service(setting: u16) -> Value {
 
 /// Allows these gates and all targets, so that old endpoints and an old policy show separately.
 fn policy(name: &str, gates: impl IntoIterator<Item = u16>) -> Value {
-    let allowed_ports = (FIRST_TARGET..FIRST_TARGET + SETTINGS).chain(gates);
+    let allowed_ports = (FIRST_TARGET_PORT..FIRST_TARGET_PORT + SETTING_COUNT).chain(gates);
     let ports: Vec<Value> = allowed_ports.map(|port| json!({"port": port})).collect();
 
     json!({

@@ -10,7 +10,7 @@ use scenario::step::{self, Action};
 use super::checks::ConvergenceWait;
 use super::deploy;
 use super::plan::{self, Episode, Step, Victim};
-use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, items, text};
+use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, json_items, text_at};
 use super::workloads::Workloads;
 use crate::cluster::NodeState;
 use crate::testbed::MAX_HOSTS;
@@ -25,7 +25,7 @@ pub struct Nemesis<'r> {
     pub workloads: &'r Workloads,
     pub probers: &'r [Prober],
     pub rng: StdRng,
-    pub executed: usize,
+    pub executed_steps: usize,
     pub failures: Vec<String>,
 }
 
@@ -50,7 +50,7 @@ impl Nemesis<'_> {
     pub fn tolerate(&mut self, result: Result<(), RunError>) -> Result<(), RunError> {
         match result {
             Err(RunError::Interrupted) => return Err(RunError::Interrupted),
-            Err(error) => self.failures.push(step::failed(self.session, &error)),
+            Err(error) => self.failures.push(step::record_failure(self.session, &error)),
             Ok(()) => {}
         }
         Ok(())
@@ -77,7 +77,7 @@ impl Nemesis<'_> {
     }
 
     fn execute(&mut self, text: &str) -> Result<Vec<String>, RunError> {
-        self.executed += 1;
+        self.executed_steps += 1;
         let action: Action =
             text.parse().map_err(|error: String| RunError::expected("a valid step", error))?;
         action.execute(self.session, &mut self.rng)
@@ -85,7 +85,7 @@ impl Nemesis<'_> {
 
     fn step(&mut self, step: &Step, nodes: &[String]) -> Result<(), RunError> {
         match step {
-            Step::Do(text) => self.execute(&plan::bind(text, nodes)).map(drop),
+            Step::Do(text) => self.execute(&plan::bind_roles(text, nodes)).map(drop),
             Step::Wait(duration) => self.session.sleep(*duration),
             Step::AwaitFencing => {
                 self.session.wait("the fenced pods to be replaced", FENCING_TIMEOUT, || {
@@ -99,9 +99,9 @@ impl Nemesis<'_> {
             Step::Rollout(choice) => {
                 let args = ["get", "deployments,statefulsets", "-A"];
                 let list = self.session.json(&self.session.api_node()?, &args)?;
-                let count = items(&list["items"]).count().max(1);
+                let count = json_items(&list["items"]).count().max(1);
                 let [kind, name, namespace] = ["/kind", "/metadata/name", "/metadata/namespace"]
-                    .map(|pointer| text(&list["items"][choice % count], pointer).to_lowercase());
+                    .map(|pointer| text_at(&list["items"][choice % count], pointer).to_lowercase());
                 self.execute(&format!("rollout {kind}/{name} -n {namespace}")).map(drop)
             }
             Step::CheckFreshness => self.workloads.record_change(self.session),
@@ -115,11 +115,11 @@ impl Nemesis<'_> {
         Ok(move |node: &String| {
             let mentions_node =
                 |value: &serde_json::Value| value.to_string().contains(&format!("\"{node}\""));
-            items(&list["items"]).any(|object| {
+            json_items(&list["items"]).any(|object| {
                 let spec = &object["spec"];
-                let owner = text(object, "/metadata/ownerReferences/0/kind");
-                let has_data = items(&spec["volumes"]).any(|volume| volume["hostPath"].is_object())
-                    && text(object, "/metadata/namespace") != "chaos";
+                let owner = text_at(object, "/metadata/ownerReferences/0/kind");
+                let has_data = json_items(&spec["volumes"]).any(|volume| volume["hostPath"].is_object())
+                    && text_at(object, "/metadata/namespace") != "chaos";
                 let is_pinned = owner.is_empty()
                     || has_data
                     || mentions_node(&spec["nodeSelector"])
@@ -145,7 +145,7 @@ impl Nemesis<'_> {
 
         self.execute("add")?;
         self.execute(&format!("drain {old_node}"))?;
-        self.workloads.collect(self.session)?;
+        self.workloads.record_progress_and_alarms(self.session)?;
 
         self.execute(&format!("remove {old_node}")).map(drop)
     }
@@ -163,8 +163,8 @@ impl Nemesis<'_> {
         let session = self.session;
         session.wait("the nodes to be uncordoned", COMMAND_LIMIT * 2, || {
             let nodes = session.json(&session.api_node()?, &["get", "nodes"])?;
-            for node in items(&nodes["items"]).filter(|node| node["spec"]["unschedulable"] == true) {
-                self.execute(&format!("undrain {}", text(node, "/metadata/name")))?;
+            for node in json_items(&nodes["items"]).filter(|node| node["spec"]["unschedulable"] == true) {
+                self.execute(&format!("undrain {}", text_at(node, "/metadata/name")))?;
             }
             Ok(Ok(()))
         })
@@ -196,7 +196,7 @@ impl Nemesis<'_> {
         });
 
         self.workloads.histories.lock().settlings.push(ConvergenceWait { at_ms, took_ms, problems });
-        self.tolerate(self.workloads.collect(session))?;
+        self.tolerate(self.workloads.record_progress_and_alarms(session))?;
         self.tolerate(self.workloads.record_holders(session))?;
         self.tolerate(self.workloads.record_change(session))?;
 

@@ -95,7 +95,7 @@ impl Plan {
         }
     }
 
-    fn theme(&mut self) -> Theme {
+    fn next_theme(&mut self) -> Theme {
         use Theme::{Change, Drain, Overlap, Pause, QuorumLoss, Replace, Rollout, Single};
 
         if self.themes.is_empty() {
@@ -115,7 +115,7 @@ impl Plan {
     }
 
     /// A fault of the node with this role.
-    fn fault(&mut self, role: usize) -> Step {
+    fn next_fault(&mut self, role: usize) -> Step {
         if self.faults.is_empty() {
             // A stands for this role, B for the next one, and OTHERS for all but this one.
             self.faults = vec![
@@ -154,7 +154,7 @@ impl Plan {
     }
 
     /// A disk or clock fault of the first node.
-    fn local_fault(&mut self) -> Step {
+    fn next_local_fault(&mut self) -> Step {
         if self.local_faults.is_empty() {
             self.local_faults = self.local_faults();
             self.local_faults.shuffle(&mut self.rng);
@@ -162,53 +162,64 @@ impl Plan {
         Step::Do(self.local_faults.pop().unwrap_or_default().replace('A', "{0}"))
     }
 
-    fn overlap(&mut self) -> Vec<Step> {
-        let mut first = self.fault(0);
-        let mut second = self.fault(1);
+    fn overlapping_faults(&mut self) -> Vec<Step> {
+        let mut first = self.next_fault(0);
+        let mut second = self.next_fault(1);
 
         // Filling a store takes writes, which the other fault might keep from it.
         if second.fills_disk() {
             std::mem::swap(&mut first, &mut second);
         }
 
-        vec![first, self.wait(0, 4000), second, self.wait(3000, 16_000)]
+        vec![first, self.random_wait(0, 4000), second, self.random_wait(3000, 16_000)]
     }
 
-    fn wait(&mut self, min_ms: u64, max_ms: u64) -> Step {
+    fn random_wait(&mut self, min_ms: u64, max_ms: u64) -> Step {
         Step::Wait(Duration::from_millis(self.rng.random_range(min_ms / 100..=max_ms / 100) * 100))
     }
 
     fn steps(&mut self) -> Vec<Step> {
         let step = |text: &str| Step::Do(text.to_owned());
         let rollout = Step::Rollout(self.rng.random_range(0..1000));
-        match self.theme() {
-            Theme::Single => vec![self.fault(0), self.wait(3000, 18_000)],
-            Theme::Overlap => self.overlap(),
-            Theme::Change => vec![self.local_fault(), self.wait(1000, 6000), Step::CheckFreshness],
+        match self.next_theme() {
+            Theme::Single => vec![self.next_fault(0), self.random_wait(3000, 18_000)],
+            Theme::Overlap => self.overlapping_faults(),
+            Theme::Change => {
+                vec![self.next_local_fault(), self.random_wait(1000, 6000), Step::CheckFreshness]
+            }
             Theme::LocalFaultAndKill => {
                 let power_cut = ["kill {0}", "reboot {0}", "kill {1}"][self.rng.random_range(0..3)];
-                vec![self.local_fault(), self.wait(0, 4000), step(power_cut), self.wait(3000, 16_000)]
+                vec![
+                    self.next_local_fault(),
+                    self.random_wait(0, 4000),
+                    step(power_cut),
+                    self.random_wait(3000, 16_000),
+                ]
             }
             Theme::SlowDisksAndKill => {
                 let sync_ms = self.rng.random_range(700..=2000);
                 let slow_disks =
                     (0..self.nodes).map(|role| Step::Do(format!("slow-disk {{{role}}} {sync_ms}ms")));
-                slow_disks.chain([self.wait(0, 6000), step("kill {0}"), self.wait(10_000, 25_000)]).collect()
+                slow_disks
+                    .chain([self.random_wait(0, 6000), step("kill {0}"), self.random_wait(10_000, 25_000)])
+                    .collect()
             }
             Theme::QuorumLoss => {
                 let verb = if self.rng.random() { "kill" } else { "stop-agent" };
                 let count = self.rng.random_range(self.nodes / 2 + 1..=self.nodes);
                 let stops = (0..count).map(|role| Step::Do(format!("{verb} {{{role}}}")));
-                stops.chain([self.wait(3000, 16_000)]).collect()
+                stops.chain([self.random_wait(3000, 16_000)]).collect()
             }
-            Theme::Pause => vec![step("pause {0}"), self.wait(1000, MAX_PAUSE_MS), step("resume")],
-            Theme::Drain => vec![step("drain {0}"), step("reboot {0}"), self.wait(1000, 4000)],
-            Theme::Rollout => vec![rollout, self.wait(0, 1500), self.fault(0), self.wait(3000, 10_000)],
+            Theme::Pause => vec![step("pause {0}"), self.random_wait(1000, MAX_PAUSE_MS), step("resume")],
+            Theme::Drain => vec![step("drain {0}"), step("reboot {0}"), self.random_wait(1000, 4000)],
+            Theme::Rollout => {
+                vec![rollout, self.random_wait(0, 1500), self.next_fault(0), self.random_wait(3000, 10_000)]
+            }
             Theme::Replace => vec![Step::Replace],
         }
     }
 
-    fn episode(&mut self) -> Episode {
+    fn next_episode(&mut self) -> Episode {
         let mut order: Vec<usize> = (0..self.nodes).collect();
         order.shuffle(&mut self.rng);
 
@@ -216,7 +227,8 @@ impl Plan {
         if !self.has_started {
             self.has_started = true;
             let isolate = Step::Do("partition {0} {rest}".to_owned());
-            let steps = vec![self.wait(2000, 2000), isolate, Step::AwaitFencing, self.wait(2000, 2000)];
+            let steps =
+                vec![self.random_wait(2000, 2000), isolate, Step::AwaitFencing, self.random_wait(2000, 2000)];
             return Episode { victim: Victim::Fenced, order, steps };
         }
 
@@ -229,12 +241,12 @@ impl Iterator for Plan {
     type Item = Episode;
 
     fn next(&mut self) -> Option<Episode> {
-        Some(self.episode())
+        Some(self.next_episode())
     }
 }
 
 /// Replaces the roles in a step with the episode's nodes.
-pub fn bind(step: &str, nodes: &[String]) -> String {
+pub fn bind_roles(step: &str, nodes: &[String]) -> String {
     let step = step.replace("{rest}", &nodes.get(1..).unwrap_or_default().join(","));
     nodes.iter().enumerate().fold(step, |step, (role, node)| step.replace(&format!("{{{role}}}"), node))
 }
@@ -285,7 +297,7 @@ mod tests {
 
                 for step in &episode.steps {
                     let Step::Do(text) = step else { continue };
-                    bind(text, &nodes).parse::<Action>().unwrap();
+                    bind_roles(text, &nodes).parse::<Action>().unwrap();
                     verbs.insert(text.split(" {").next().unwrap().to_owned());
 
                     if text.starts_with("pause") {

@@ -49,7 +49,7 @@ pub fn scenario(session: &mut Session, scenario: &Scenario, seed: u64) -> Result
     let mut outcome =
         timeline(session, scenario, &probers, OnFailure::Continue, |action| match (action, &freshness) {
             (Action::CheckFreshness, Some(freshness)) => {
-                changes.push(freshness.change(session)?);
+                changes.push(freshness.make_change(session)?);
                 Ok(())
             }
             _ => action.execute(session, &mut rng).map(drop),
@@ -84,17 +84,17 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
     let probers = &probers[..];
 
     let mut nemesis =
-        Nemesis { session, observer, workloads, probers, rng, executed: 0, failures: Vec::new() };
+        Nemesis { session, observer, workloads, probers, rng, executed_steps: 0, failures: Vec::new() };
     let (play_result, duration_ms) = clock::threads(|scope| {
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| observer.run(session, probers, &stop));
         scope.spawn(|| workloads.run(session, observer, &stop));
-        (episodes(&mut nemesis, scenario.nodes, chaos), session.now_ms())
+        (play_episodes(&mut nemesis, scenario.nodes, chaos), session.now_ms())
     });
 
     let probes = results(probers, duration_ms);
     let run_checks = || {
-        let mut checks = checks::all(&workloads.histories.lock(), duration_ms, chaos.skew_ms);
+        let mut checks = checks::check_all(&workloads.histories.lock(), duration_ms, chaos.skew_ms);
         if chaos.budget.total.or(chaos.budget.longest).is_some() {
             checks.extend(probes.iter().map(|probe| budget(probe, chaos.budget)));
         }
@@ -112,17 +112,17 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
 
         session.note("deleting all pods to look for leaks".to_owned());
         nemesis.tolerate(workloads.record_leftovers(session))?;
-        nemesis.tolerate(workloads.collect(session))
+        nemesis.tolerate(workloads.record_progress_and_alarms(session))
     });
 
     let mut checks = run_checks();
-    checks.push(steps(nemesis.executed, nemesis.failures, final_result.is_err()));
+    checks.push(steps(nemesis.executed_steps, nemesis.failures, final_result.is_err()));
 
     let histories = json!({"probes": samples(probers), "workloads": &*workloads.histories.lock()});
     Ok(Outcome { duration_ms, probes, checks, histories })
 }
 
-fn episodes(nemesis: &mut Nemesis<'_>, nodes: usize, chaos: &Chaos<'_>) -> Result<(), RunError> {
+fn play_episodes(nemesis: &mut Nemesis<'_>, nodes: usize, chaos: &Chaos<'_>) -> Result<(), RunError> {
     let session = nemesis.session;
     let workloads = nemesis.workloads;
     let sabotage = |is_before_episodes: bool| {

@@ -11,7 +11,9 @@ use nix::sys::signal::{SigSet, Signal};
 use rand::rngs::StdRng;
 use scenario::cluster::Failure;
 use scenario::session::interrupt;
-pub use scenario::session::{COMMAND_LIMIT, INTERRUPTED, RunError, StopOnDrop, items, repeat, text};
+pub use scenario::session::{
+    COMMAND_LIMIT, EXIT_INTERRUPTED, RunError, StopOnDrop, json_items, repeat_until_stopped, text_at,
+};
 use serde_json::Value;
 
 use crate::clock;
@@ -20,7 +22,7 @@ use crate::process::Output;
 
 /// Sets `$pid` to a process of the node's prober pod, or exits with [`NO_PROBER`]. The pod is entered with
 /// nsenter, because `skein exec` needs the agent, which a fault may have stopped.
-pub const FIND_PROBER: &str = "pid=; for p in /proc/[0-9]*; do if [ -e $p/root/testbed-prober ] && \
+pub const FIND_PROBER_SCRIPT: &str = "pid=; for p in /proc/[0-9]*; do if [ -e $p/root/testbed-prober ] && \
     read -r name <$p/comm && [ \"$name\" = httpd ]; then pid=${p#/proc/}; break; fi; done; [ -n \"$pid\" ] || exit 77";
 const NO_PROBER: i32 = 77;
 
@@ -88,7 +90,7 @@ impl scenario::cluster::Cluster for Cluster {
     fn run_inside(&self, node: &str, argv: &[&str], timeout: Duration) -> Result<Output, Failure> {
         let seconds = timeout.as_secs_f64();
         let script = format!(
-            "{FIND_PROBER}; exec timeout -s KILL {seconds} nsenter -t $pid -m -n -p -r -w /bin/busybox \"$@\""
+            "{FIND_PROBER_SCRIPT}; exec timeout -s KILL {seconds} nsenter -t $pid -m -n -p -r -w /bin/busybox \"$@\""
         );
         let argv = [&["sh", "-c", &script, "probe"], argv].concat();
 
@@ -163,7 +165,7 @@ impl OnNodes for Session {
     }
 
     fn save_diagnostics(&self, directory: &Path) -> io::Result<()> {
-        const EVIDENCE: [&str; 9] = [
+        const DIAGNOSTIC_COMMANDS: [&str; 9] = [
             "skein cluster status",
             "skein get pods -A -o wide",
             "skein events -A",
@@ -184,7 +186,7 @@ impl OnNodes for Session {
                 continue;
             }
 
-            let state = EVIDENCE.map(|line| {
+            let state = DIAGNOSTIC_COMMANDS.map(|line| {
                 let output = self.cluster.run(&node.name, &["sh", "-c", line], b"", Duration::from_secs(5));
                 format!(
                     "--- {line}\n{}\n",

@@ -11,13 +11,15 @@ use scenario::probe::Probe;
 use super::checks::{self, AddressHolders, Barrier, Histories, Instance, IsolationAttempt};
 use super::freshness::Freshness;
 use super::pushes::Registry;
-use super::session::{COMMAND_LIMIT, FIND_PROBER, OnNodes, RunError, Session, items, repeat, text};
+use super::session::{
+    COMMAND_LIMIT, FIND_PROBER_SCRIPT, OnNodes, RunError, Session, json_items, repeat_until_stopped, text_at,
+};
 use crate::clock;
 use crate::cluster::NodeState;
 
 const MANIFESTS: &str = include_str!("workloads.yaml");
-const POOL: &str = "10.77.0.240-10.77.0.249";
-pub const PROGRESS: &str = "/srv/chaos/log";
+const ADDRESS_POOL: &str = "10.77.0.240-10.77.0.249";
+pub const PROGRESS_LOG: &str = "/srv/chaos/log";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a second holder, or none, may remain after everything else has converged.
@@ -30,9 +32,10 @@ get() { name=$1 body=$2 url=$3; shift 3; [ "$("$@" curl -s --noproxy '*' -m 1 $u
 pod="nsenter -t $pid -n"
 get allowed guarded $0:8080 $pod & get policy guarded $0:8081 $pod &
 get up private $1:8081 env & get network private $1:8081 $pod & wait"#;
-const ARP: &str = r#"busybox arping -b -w 1 -I "$(ip -o route get $0 | sed 's/.* dev \([^ ]*\).*/\1/')" $0"#;
+const ARP_SCRIPT: &str =
+    r#"busybox arping -b -w 1 -I "$(ip -o route get $0 | sed 's/.* dev \([^ ]*\).*/\1/')" $0"#;
 /// `skein net check` covers bridges and VXLAN interfaces.
-const RESOURCES: &str = r#"
+const RESOURCES_SCRIPT: &str = r#"
 for p in /proc/[0-9]*; do
     read -r name <$p/comm && case $name in skein-shim | httpd) echo "process $name ${p#/proc/}" ;; esac
 done 2>/dev/null
@@ -49,14 +52,14 @@ pub struct Workloads {
 
 /// The resources of a node that pods can leak.
 pub fn resources(session: &Session, node: &str) -> Result<BTreeSet<String>, RunError> {
-    Ok(session.ok(node, &["sh", "-c", RESOURCES])?.lines().map(str::to_owned).collect())
+    Ok(session.ok(node, &["sh", "-c", RESOURCES_SCRIPT])?.lines().map(str::to_owned).collect())
 }
 
 /// The addresses of all LoadBalancer Services, including that of the Ingress proxy.
 fn balancer_addresses(session: &Session) -> Result<Vec<String>, RunError> {
     let services = session.json(&session.api_node()?, &["get", "services", "-A"])?;
     let addresses =
-        items(&services["items"]).map(|service| text(service, "/status/loadBalancer/ingress/0/ip"));
+        json_items(&services["items"]).map(|service| text_at(service, "/status/loadBalancer/ingress/0/ip"));
     Ok(addresses.filter(|address| !address.is_empty()).map(str::to_owned).collect())
 }
 
@@ -65,8 +68,8 @@ impl Workloads {
         session.note("starting the built-in workloads".to_owned());
         let pools = session.json(&session.api_node()?, &["get", "addresspools"])?;
         // The scenario's own pool may overlap this one, and then serves these workloads too.
-        match session.skein(&["address-pool", "add", POOL], b"", COMMAND_LIMIT) {
-            Err(error) if items(&pools["items"]).count() == 0 => return Err(error),
+        match session.skein(&["address-pool", "add", ADDRESS_POOL], b"", COMMAND_LIMIT) {
+            Err(error) if json_items(&pools["items"]).count() == 0 => return Err(error),
             _ => {}
         }
 
@@ -74,7 +77,7 @@ impl Workloads {
         let database = session.wait("an address for the database", COMMAND_LIMIT, || {
             let service =
                 session.json(&session.api_node()?, &["get", "service", "database", "-n", "chaos"])?;
-            let address = text(&service, "/status/loadBalancer/ingress/0/ip");
+            let address = text_at(&service, "/status/loadBalancer/ingress/0/ip");
             Ok(if address.is_empty() { Err("it is pending".to_owned()) } else { Ok(address.to_owned()) })
         })?;
 
@@ -91,7 +94,7 @@ impl Workloads {
     pub fn run(&self, session: &Session, observer: &Observer, stop: &AtomicBool) {
         let repeat_numbered = |pause_ms, work: &dyn Fn(u64)| {
             let mut numbers = 0..;
-            repeat(stop, Duration::from_millis(pause_ms), || work(numbers.next().unwrap_or(0)));
+            repeat_until_stopped(stop, Duration::from_millis(pause_ms), || work(numbers.next().unwrap_or(0)));
         };
         clock::threads(|scope| {
             scope.spawn(|| repeat_numbered(200, &|number| self.write(session, number)));
@@ -140,7 +143,7 @@ impl Workloads {
         };
 
         let at_ms = session.now_ms();
-        let script = format!("{FIND_PROBER}{ISOLATION_SCRIPT}");
+        let script = format!("{FIND_PROBER_SCRIPT}{ISOLATION_SCRIPT}");
         let Ok(output) =
             session.cluster.run(node, &["sh", "-c", &script, guarded, private], b"", REQUEST_TIMEOUT * 2)
         else {
@@ -169,10 +172,10 @@ impl Workloads {
     }
 
     /// Records the fenced pods' progress and the agents' alarms. Call it before a node is removed.
-    pub fn collect(&self, session: &Session) -> Result<(), RunError> {
+    pub fn record_progress_and_alarms(&self, session: &Session) -> Result<(), RunError> {
         for node in session.nodes_in(&[NodeState::Running]) {
             let log = session.cluster.log(&node)?;
-            let progress = session.ok(&node, &["sh", "-c", "[ ! -e $0 ] || cat $0", PROGRESS])?;
+            let progress = session.ok(&node, &["sh", "-c", "[ ! -e $0 ] || cat $0", PROGRESS_LOG])?;
 
             let mut histories = self.histories.lock();
             if !log.is_empty() {
@@ -193,7 +196,7 @@ impl Workloads {
 
     /// Changes endpoints and a policy, and records which Ready nodes follow.
     pub fn record_change(&self, session: &Session) -> Result<(), RunError> {
-        let change = self.freshness.change(session)?;
+        let change = self.freshness.make_change(session)?;
         self.histories.lock().changes.push(change);
         Ok(())
     }
@@ -203,7 +206,7 @@ impl Workloads {
         let query_holders = |address: &String| -> Result<AddressHolders, RunError> {
             let started_at = clock::now();
             loop {
-                let output = session.cluster.outside().run(["sh", "-c", ARP, address])?;
+                let output = session.cluster.outside().run(["sh", "-c", ARP_SCRIPT, address])?;
                 if !output.stderr.trim().is_empty() {
                     return Err(RunError::expected("a working arping", output.stderr));
                 }
@@ -254,8 +257,8 @@ impl Workloads {
         let node = session.api_node()?;
         session.wait("all pods to be deleted", COMMAND_LIMIT * 2, || {
             let remaining_objects = session.json(&node, &["get", kinds, "-A"])?;
-            let namespaces: BTreeSet<&str> = items(&remaining_objects["items"])
-                .map(|object| text(object, "/metadata/namespace"))
+            let namespaces: BTreeSet<&str> = json_items(&remaining_objects["items"])
+                .map(|object| text_at(object, "/metadata/namespace"))
                 .collect();
             for namespace in &namespaces {
                 session.ok(&node, &["skein", "delete", kinds, "--all", "-n", namespace, "--no-wait"])?;
@@ -269,7 +272,7 @@ impl Workloads {
             let listing = loop {
                 let listing = resources(session, &node).map_err(|error| error.to_string());
                 let is_clean = listing.as_ref().is_ok_and(|current_resources| {
-                    checks::leaked(&self.histories.lock().before, current_resources).is_empty()
+                    checks::leaked_resources(&self.histories.lock().before, current_resources).is_empty()
                 });
                 if is_clean || started_at.elapsed() > LEAKS_TIMEOUT {
                     break listing;

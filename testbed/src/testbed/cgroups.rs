@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 
 use crate::clock;
 
-const PARENT: &str = "skein-test";
+const PARENT_CGROUP: &str = "skein-test";
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An error in creating or removing a host's cgroups.
@@ -31,7 +31,7 @@ struct Hierarchy {
 
 /// The path that an agent is given as `--cgroup-parent`.
 pub fn parent_of(run_id: &str, host: &str) -> String {
-    format!("/{PARENT}/{run_id}/{host}")
+    format!("/{PARENT_CGROUP}/{run_id}/{host}")
 }
 
 /// Creates the cgroups of one host.
@@ -54,13 +54,13 @@ pub fn create(run_id: &str, host: &str) -> Result<(), CgroupError> {
 pub fn remove_host(run_id: &str, host: &str) -> Result<(), CgroupError> {
     hierarchies()
         .iter()
-        .try_for_each(|hierarchy| remove(&hierarchy.mount.join(PARENT).join(run_id).join(host)))
+        .try_for_each(|hierarchy| remove(&hierarchy.mount.join(PARENT_CGROUP).join(run_id).join(host)))
 }
 
 /// Removes all cgroups of a testbed.
 pub fn remove_run(run_id: &str) -> Result<(), CgroupError> {
     for hierarchy in hierarchies() {
-        let parent = hierarchy.mount.join(PARENT);
+        let parent = hierarchy.mount.join(PARENT_CGROUP);
         remove(&parent.join(run_id))?;
         // This fails harmlessly while another testbed has a directory in it.
         let _ = fs::remove_dir(parent);
@@ -72,7 +72,7 @@ pub fn remove_run(run_id: &str) -> Result<(), CgroupError> {
 /// Removes the cgroups of testbeds whose process has exited.
 pub fn remove_abandoned(is_owner_alive: impl Fn(&str) -> bool) {
     for hierarchy in hierarchies() {
-        let parent = hierarchy.mount.join(PARENT);
+        let parent = hierarchy.mount.join(PARENT_CGROUP);
         for name in subdirectories(&parent).iter().filter_map(|d| d.file_name()?.to_str()) {
             if !is_owner_alive(name)
                 && let Err(error) = remove(&parent.join(name))
@@ -89,14 +89,14 @@ pub fn remove_abandoned(is_owner_alive: impl Fn(&str) -> bool) {
 pub fn directories_of_run(run_id: &str) -> Vec<PathBuf> {
     hierarchies()
         .iter()
-        .map(|hierarchy| hierarchy.mount.join(PARENT).join(run_id))
+        .map(|hierarchy| hierarchy.mount.join(PARENT_CGROUP).join(run_id))
         .filter(|p| p.exists())
         .collect()
 }
 
 fn create_in(hierarchy: &Hierarchy, run_id: &str, host: &str) -> io::Result<()> {
     let mut directory = hierarchy.mount.clone();
-    for name in [PARENT, run_id, host] {
+    for name in [PARENT_CGROUP, run_id, host] {
         if hierarchy.is_v2 {
             enable_controllers(&directory);
         }
@@ -181,7 +181,7 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
 /// Thaws a host's frozen processes, so that they can be killed.
 pub fn thaw(run_id: &str, host: &str) {
     for hierarchy in hierarchies().iter() {
-        thaw_tree(&hierarchy.mount.join(PARENT).join(run_id).join(host));
+        thaw_tree(&hierarchy.mount.join(PARENT_CGROUP).join(run_id).join(host));
     }
 }
 

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use testbed::{KillMode, images};
 
 use crate::support::shell::srv_file;
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 use crate::workloads::postgres::INSERT_LOOP;
 
 /// Copies an installed program to a node's /srv.
@@ -30,7 +30,7 @@ fn load_python(world: &World, index: usize) {
     let archive = images::postgres_with_python(&images::cache()).unwrap();
     std::fs::copy(archive, world.host(index).srv_path().join("python.tar")).unwrap();
     let load = world.host(index).command(["skein", "load", "/srv/python.tar"]);
-    load.timeout(std::time::Duration::from_secs(180)).ok().unwrap();
+    load.timeout(std::time::Duration::from_secs(180)).run_ok().unwrap();
 }
 
 fn curl(world: &World, words: &[&str]) -> String {
@@ -50,7 +50,12 @@ fn install(world: &World) {
     }
 
     load_python(world, 0);
-    world.host(0).command(["skein", "apply", "-f", "-"]).stdin(include_str!("programs.yaml")).ok().unwrap();
+    world
+        .host(0)
+        .command(["skein", "apply", "-f", "-"])
+        .stdin(include_str!("programs.yaml"))
+        .run_ok()
+        .unwrap();
 }
 
 #[test]
@@ -72,7 +77,7 @@ fn programs_with_tokens_survive_a_killed_node() {
     };
 
     let traefik_routes = |name: &str| {
-        world.apply(0, &app(name, 1));
+        world.apply(0, &web_deployment(name, 1));
         world.run(0, &["skein", "expose", &format!("deployment/{name}"), "--port=8080"]);
 
         let backend = json!({"service": {"name": name, "port": {"number": 8080}}});

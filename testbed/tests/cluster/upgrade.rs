@@ -20,14 +20,14 @@ use testbed::wire::Bind;
 use crate::api::server_side_apply;
 use crate::operations::released::is_superset;
 use crate::support::leaks::resources_of;
-use crate::support::world::{World, app, pod};
-use release::{FIRST, Release, SECOND, THIRD};
+use crate::support::world::{World, pod, web_deployment};
+use release::{FIRST_RELEASE, Release, SECOND_RELEASE, THIRD_RELEASE};
 
 /// Each host's own file, which an upgrade replaces.
-const INSTALLED: &str = "/srv/bin/skein";
+const INSTALLED_BINARY: &str = "/srv/bin/skein";
 /// Where hosts see the two binaries that can be installed.
-const OLD: &str = "/usr/local/bin/skein-released";
-const NEW: &str = "/usr/local/bin/skein";
+const OLD_BINARY: &str = "/usr/local/bin/skein-released";
+const NEW_BINARY: &str = "/usr/local/bin/skein";
 const HOSTS: usize = 3;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -38,14 +38,14 @@ fn cluster_of_release(release: Release) -> World {
     assert!(source.exists(), "there is no binary of the release: run scripts/released.sh {commit}");
 
     let mut config = World::config(HOSTS, "upgrade");
-    config.binds.push(Bind { source, target: OLD.into(), writable: false });
+    config.binds.push(Bind { source, target: OLD_BINARY.into(), writable: false });
 
     // Commands also use the installed binary.
     config.env.push(("PATH".into(), "/srv/bin:/usr/sbin:/usr/bin:/sbin:/bin".into()));
 
     let world = World::with_config(config);
     for index in 0..HOSTS {
-        install(&world, index, OLD);
+        install(&world, index, OLD_BINARY);
         start_installed_agent(&world, index);
     }
 
@@ -61,19 +61,21 @@ fn cluster_of_release(release: Release) -> World {
 
 /// Like `scripts/install.sh`, writes beside the old file and then renames.
 fn install(world: &World, index: usize, binary: &str) {
-    let line = format!("install -D -m 0755 {binary} {INSTALLED}.new && mv {INSTALLED}.new {INSTALLED}");
+    let line = format!(
+        "install -D -m 0755 {binary} {INSTALLED_BINARY}.new && mv {INSTALLED_BINARY}.new {INSTALLED_BINARY}"
+    );
     world.run(index, &["sh", "-c", &line]);
 }
 
 pub fn start_installed_agent(world: &World, index: usize) {
     let host = world.host(index);
-    let words = [INSTALLED, "agent", "--cgroup-parent", &host.cgroup_parent()];
+    let words = [INSTALLED_BINARY, "agent", "--cgroup-parent", &host.cgroup_parent()];
     host.start_program_as_agent(words.map(String::from).to_vec(), true).unwrap();
 }
 
 /// With `slow`, the agent stays down for longer than it takes to declare a node dead.
 fn upgrade(world: &World, index: usize, slow: bool) {
-    install(world, index, NEW);
+    install(world, index, NEW_BINARY);
     world.host(index).stop_agent(Signal::SIGTERM).unwrap();
 
     if slow {
@@ -99,9 +101,9 @@ fn until_version_is_raised(world: &World) {
 }
 
 fn upgrade_by_own_command(world: &World) {
-    world.run(0, &["strip", "-o", "/srv/new", NEW]);
-    let upgrade = world.host(0).command([INSTALLED, "upgrade", "/srv/new"]);
-    let output = upgrade.timeout(Duration::from_secs(400)).ok().unwrap();
+    world.run(0, &["strip", "-o", "/srv/new", NEW_BINARY]);
+    let upgrade = world.host(0).command([INSTALLED_BINARY, "upgrade", "/srv/new"]);
+    let output = upgrade.timeout(Duration::from_secs(400)).run_ok().unwrap();
     assert_eq!(output.matches(": upgraded\n").count(), HOSTS, "{output}");
 }
 
@@ -200,12 +202,12 @@ fn client_log(world: &World, through: usize, index: usize) -> Vec<String> {
 
 /// Six pods behind a Service, and a client pod on each node.
 fn start_pods(world: &World) {
-    world.apply(0, &app("web", 6));
+    world.apply(0, &web_deployment("web", 6));
     world.apply(0, &json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"},
         "spec": {"type": "NodePort", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080, "nodePort": 30080}]},
     }));
-    world.until("six pods run", || world.running(0, "web").len() == 6);
+    world.until("six pods run", || world.running_pod_nodes(0, "web").len() == 6);
 
     for index in 0..HOSTS {
         world.until("the node port answers", || serves(world, index));
@@ -219,7 +221,7 @@ fn start_pods(world: &World) {
 }
 
 /// The objects that users created, without the fields that change by themselves.
-fn objects(world: &World, through: usize) -> Vec<Value> {
+fn user_objects(world: &World, through: usize) -> Vec<Value> {
     let paths = ["api/v1/namespaces", "api/v1/nodes", "api/v1/pods", "api/v1/services", "api/v1/configmaps"]
         .into_iter()
         .chain(["apis/apps/v1/deployments", "apis/apps/v1/replicasets", "apis/skein.dev/v1/images"]);
@@ -235,7 +237,7 @@ fn objects(world: &World, through: usize) -> Vec<Value> {
 }
 
 /// The pids of each node's containers, as the node sees them: the processes that are the first in a nested pid namespace.
-fn pids(world: &World) -> Vec<String> {
+fn container_pids(world: &World) -> Vec<String> {
     let line = r"grep -lsP '^NSpid:.*\d\t1$' /proc/[0-9]*/status | sort";
     let pids: Vec<String> = (0..HOSTS).map(|index| world.run(index, &["sh", "-c", line])).collect();
     assert!(pids.iter().all(|pids| !pids.is_empty()), "{pids:?}");
@@ -243,7 +245,7 @@ fn pids(world: &World) -> Vec<String> {
 }
 
 /// What an upgrade must not change about each running pod, including the start time of its first process.
-fn pods(world: &World, through: usize) -> Vec<Value> {
+fn pod_snapshots(world: &World, through: usize) -> Vec<Value> {
     let list = world.api(through).get("/api/v1/namespaces/default/pods").unwrap();
     // Field 22 of `/proc/1/stat` is the process's start time.
     let stable_fields = |pod: &Value| {
@@ -293,7 +295,7 @@ fn write_through_all(world: &World, round: usize) {
 
 /// Upgrades all nodes, the leader first, and checks the workloads after each.
 fn upgrade_all(world: &World, release: Release, pods_before: &[Value]) {
-    let pids_before = pids(world);
+    let pids_before = container_pids(world);
     let version = |index: usize| world.status(index).map(|status| status["version"]["cluster"].clone());
     let old_version = version(0);
     let newest = Some(json!(raft_store::Supported::OURS.newest.0));
@@ -306,20 +308,25 @@ fn upgrade_all(world: &World, release: Release, pods_before: &[Value]) {
             (0..HOSTS).map(|client| client_log(world, index, client).len()).collect();
 
         // Until one voter is upgraded, the first release takes a slow restart for a death.
-        upgrade(world, index, round > 0 || release != FIRST);
+        upgrade(world, index, round > 0 || release != FIRST_RELEASE);
         write_through_all(world, round);
-        assert_eq!(pids(world), pids_before, "round {round}");
+        assert_eq!(container_pids(world), pids_before, "round {round}");
 
         world.until("each node shows its own build", || {
             builds(world, index).iter().filter(|build| release.is_build(build)).count() == HOSTS - round - 1
         });
 
-        if release != FIRST {
+        if release != FIRST_RELEASE {
             stateful::assert_job_is_unchanged(world);
         }
 
         for through in 0..HOSTS {
-            assert_eq!(pods(world, through), pods_before, "round {round}, by {}", world.host(through).name());
+            assert_eq!(
+                pod_snapshots(world, through),
+                pods_before,
+                "round {round}, by {}",
+                world.host(through).name()
+            );
             for (client, before) in log_lengths.iter().enumerate() {
                 world.until("its client continues", || client_log(world, through, client).len() > *before);
             }
@@ -349,7 +356,7 @@ fn store_a_binding_and_a_label(world: &World) {
     assert!(world.run(0, &["skein", "get", "namespaces", "--show-labels"]).contains("pod-security"));
 }
 
-fn assert_the_upgrade_reports_them(world: &World) {
+fn assert_binding_and_label_are_reported(world: &World) {
     for words in [["cluster", "status"], ["get", "events"]] {
         world.until("the upgrade reports them", || {
             let text = world.run(0, &["skein", words[0], words[1]]);
@@ -360,7 +367,7 @@ fn assert_the_upgrade_reports_them(world: &World) {
     }
 }
 
-fn assert_they_are_enforced(world: &World) {
+fn assert_binding_and_label_are_enforced(world: &World) {
     let spec = json!({"user": "ann", "resourceAttributes": {"verb": "list", "resource": "pods", "namespace": "strict"}});
     let review =
         || world.api(1).post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &json!({"spec": spec}));
@@ -376,14 +383,14 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
     start_pods(&world);
 
     // The first release could not store bindings.
-    if release != FIRST {
+    if release != FIRST_RELEASE {
         store_a_binding_and_a_label(&world);
     }
 
-    let stateful_pods = if release == FIRST { 0 } else { stateful::start(&world) };
-    let pods_before = pods(&world, 0);
-    let pids_before = pids(&world);
-    let objects_before = objects(&world, 0);
+    let stateful_pods = if release == FIRST_RELEASE { 0 } else { stateful::start(&world) };
+    let pods_before = pod_snapshots(&world, 0);
+    let pids_before = container_pids(&world);
+    let objects_before = user_objects(&world, 0);
     assert_eq!(pods_before.len(), 6 + HOSTS + stateful_pods, "{pods_before:?}");
 
     let (successes, failures) = testbed::clock::threads(|scope| {
@@ -397,7 +404,7 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
         requests.join().unwrap()
     });
 
-    assert_eq!((pods(&world, 0), pids(&world)), (pods_before.clone(), pids_before));
+    assert_eq!((pod_snapshots(&world, 0), container_pids(&world)), (pods_before.clone(), pids_before));
 
     // The kernel forwards the traffic, so a stopped agent delays none of it.
     assert!(successes > 0 && failures.is_empty(), "{successes} answered, but not {failures:#?}");
@@ -411,13 +418,13 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
     world.run(0, &["sh", "-c", "ip addr add 10.77.0.111/24 dev eth0 && skein net check"]);
     assert!(serves(&world, 0));
 
-    if release < THIRD {
+    if release < THIRD_RELEASE {
         assert!(world.http("10.77.0.111:30080").is_none());
     } else {
         world.until("the further address answers", || world.http("10.77.0.111:30080").is_some());
     }
 
-    let objects_after = objects(&world, 0);
+    let objects_after = user_objects(&world, 0);
     for object in objects_before {
         assert!(
             objects_after.iter().any(|candidate| is_superset(candidate, &object)),
@@ -429,13 +436,13 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
         old_pod_ends_and_new_one_starts(&world, index, &pods_before);
     }
 
-    if release != FIRST {
+    if release != FIRST_RELEASE {
         stateful::assert_nothing_is_lost(&world);
-        assert_they_are_enforced(&world);
+        assert_binding_and_label_are_enforced(&world);
     }
 
-    if release == SECOND {
-        assert_the_upgrade_reports_them(&world);
+    if release == SECOND_RELEASE {
+        assert_binding_and_label_are_reported(&world);
     } else {
         let status = world.run(0, &["skein", "cluster", "status"]);
         assert!(!status.contains("took effect"), "{status}");
@@ -444,12 +451,12 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
 
 #[test]
 fn from_1b41fc6_rolling_upgrade_disturbs_no_pod() {
-    keeps_workloads(FIRST, |world, pods| upgrade_all(world, FIRST, pods));
+    keeps_workloads(FIRST_RELEASE, |world, pods| upgrade_all(world, FIRST_RELEASE, pods));
 }
 
 #[test]
 fn from_1b41fc6_doctor_reports_older_nodes_as_not_checked() {
-    let world = cluster_of_release(FIRST);
+    let world = cluster_of_release(FIRST_RELEASE);
     upgrade(&world, 0, false);
     let report = world.run(0, &["sh", "-c", "skein doctor | grep -v 'to sync a write'"]);
     let skipped = report.matches("not checked: it runs an older version").count();
@@ -458,22 +465,22 @@ fn from_1b41fc6_doctor_reports_older_nodes_as_not_checked() {
 
 #[test]
 fn from_ab0409d_rolling_upgrade_disturbs_no_pod() {
-    keeps_workloads(SECOND, |world, pods| upgrade_all(world, SECOND, pods));
+    keeps_workloads(SECOND_RELEASE, |world, pods| upgrade_all(world, SECOND_RELEASE, pods));
 }
 
 #[test]
 fn from_1b41fc6_kubeconfigs_work_until_revoked() {
-    credentials::kubeconfigs_work_until_revoked(FIRST);
+    credentials::kubeconfigs_work_until_revoked(FIRST_RELEASE);
 }
 
 #[test]
 fn from_ab0409d_kubeconfigs_work_until_revoked() {
-    credentials::kubeconfigs_work_until_revoked(SECOND);
+    credentials::kubeconfigs_work_until_revoked(SECOND_RELEASE);
 }
 
 #[test]
 fn from_ab0409d_logs_and_cp_work_with_older_nodes() {
-    let world = &cluster_of_release(SECOND);
+    let world = &cluster_of_release(SECOND_RELEASE);
     let sh = |line: &str| world.run(0, &["sh", "-ec", &format!("cd /srv; {line}")]);
     let run = "skein run -d --name old -v data:/data small:1 sh -c 'echo out; echo err >&2; sleep 1000'";
     world.run(2, &["sh", "-ec", &format!("{run}; skein run --name ended -v data:/data small:1 touch /own")]);
@@ -502,7 +509,7 @@ fn from_ab0409d_logs_and_cp_work_with_older_nodes() {
 
 #[test]
 fn from_ab0409d_server_side_apply_works_afterwards() {
-    let world = cluster_of_release(SECOND);
+    let world = cluster_of_release(SECOND_RELEASE);
     for name in ["by-kubectl", "by-skein"] {
         server_side_apply::apply_client_side(&world, name, "skein");
     }
@@ -538,38 +545,38 @@ fn from_ab0409d_server_side_apply_works_afterwards() {
 
 #[test]
 fn from_ab0409d_upgrade_command_installs_this_build() {
-    keeps_workloads(SECOND, |world, _| upgrade_by_own_command(world));
+    keeps_workloads(SECOND_RELEASE, |world, _| upgrade_by_own_command(world));
 }
 
 #[test]
 fn from_1b41fc6_stand_in_covers_upgrade_and_rollback() {
-    upgrades_one_node_and_rolls_back(FIRST);
+    upgrades_one_node_and_rolls_back(FIRST_RELEASE);
 }
 
 #[test]
 fn from_ab0409d_node_is_upgraded_and_rolled_back() {
-    upgrades_one_node_and_rolls_back(SECOND);
+    upgrades_one_node_and_rolls_back(SECOND_RELEASE);
 }
 
 fn upgrades_one_node_and_rolls_back(release: Release) {
     let world = cluster_of_release(release);
     start_pods(&world);
 
-    let pods_before = pods(&world, 0);
+    let pods_before = pod_snapshots(&world, 0);
     let index = (world.leader(0).unwrap() + 1) % HOSTS;
-    let _stand_in =
-        (release == FIRST).then(|| world.host(index).spawn([NEW, "agent", "--stand-in"]).unwrap());
+    let _stand_in = (release == FIRST_RELEASE)
+        .then(|| world.host(index).spawn([NEW_BINARY, "agent", "--stand-in"]).unwrap());
     upgrade(&world, index, true);
     write_through_all(&world, 0);
 
     // Roll the node back.
-    install(&world, index, OLD);
+    install(&world, index, OLD_BINARY);
     world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     until_vouched_for(&world, index);
     start_installed_agent(&world, index);
     world.until("the old agent is back", || world.status(index).as_ref().is_some_and(is_healthy));
     write_through_all(&world, 1);
-    assert_eq!(pods(&world, index), pods_before);
+    assert_eq!(pod_snapshots(&world, index), pods_before);
 
     world.until("its node port answers", || serves(&world, index));
     let name = format!("on-{}", world.host(index).name());
@@ -580,12 +587,12 @@ fn upgrades_one_node_and_rolls_back(release: Release) {
     world.until("it ends a pod", || world.get(index, "pod", &name).is_null());
 
     // The first release does not know the cgroups into which later agents move shims, and cannot remove them.
-    if release != FIRST {
+    if release != FIRST_RELEASE {
         world.until("the pod's cgroups are removed", || !has_cgroups(&world, pod));
     }
 
     world.apply(index, &pod_on(&world, index, "sleep 1000"));
-    world.until("and starts one", || world.phase(index, &name) == "Running");
+    world.until("and starts one", || world.pod_phase(index, &name) == "Running");
 }
 
 /// Whether the pod or its shim has a cgroup in any hierarchy.
@@ -599,7 +606,8 @@ fn has_cgroups(world: &World, pod: &Value) -> bool {
 
 fn old_pod_ends_and_new_one_starts(world: &World, index: usize, pods_before: &[Value]) {
     let host = world.host(index);
-    let old_binaries = host.ok(["sh", "-c", "readlink /proc/[0-9]*/exe | grep 'skein (deleted)'"]).unwrap();
+    let old_binaries =
+        host.run_ok(["sh", "-c", "readlink /proc/[0-9]*/exe | grep 'skein (deleted)'"]).unwrap();
     assert!(!old_binaries.is_empty(), "its pods' shims are of the old binary");
 
     let new_pod = pod_on(world, index, "sleep 1000");
@@ -617,5 +625,5 @@ fn old_pod_ends_and_new_one_starts(world: &World, index: usize, pods_before: &[V
     assert_eq!(std::fs::read_to_string(host.srv_path().join("end")).unwrap(), "told to end\n");
 
     world.apply(index, &new_pod);
-    world.until("a new pod runs", || world.phase(index, name) == "Running");
+    world.until("a new pod runs", || world.pod_phase(index, name) == "Running");
 }

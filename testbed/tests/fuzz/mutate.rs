@@ -4,7 +4,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 /// Boundary values.
-const EDGES: &[u64] = &[
+const BOUNDARY_VALUES: &[u64] = &[
     0,
     1,
     2,
@@ -70,17 +70,17 @@ pub fn mutate(bytes: &[u8], donor: &[u8], rng: &mut SmallRng) -> Vec<u8> {
     mutant
 }
 
-fn edge(rng: &mut SmallRng, length: usize) -> u64 {
+fn boundary_value(rng: &mut SmallRng, length: usize) -> u64 {
     match rng.random_range(0..4) {
         0 => length as u64 + rng.random_range(0..3) - 1,
         1 => u64::from(rng.random::<u32>()) << rng.random_range(0..24),
-        _ => EDGES[rng.random_range(0..EDGES.len())],
+        _ => BOUNDARY_VALUES[rng.random_range(0..BOUNDARY_VALUES.len())],
     }
 }
 
 /// Writes an integer of fixed width, in either byte order.
 fn write_fixed_width(bytes: &mut [u8], offset: usize, rng: &mut SmallRng) {
-    let number = edge(rng, bytes.len());
+    let number = boundary_value(rng, bytes.len());
     let width = [2, 4, 8][rng.random_range(0..3)];
     let raw =
         if rng.random_bool(0.7) { number.to_le_bytes() } else { (number << (64 - 8 * width)).to_be_bytes() };
@@ -90,7 +90,7 @@ fn write_fixed_width(bytes: &mut [u8], offset: usize, rng: &mut SmallRng) {
 
 /// Writes a bincode or protobuf varint.
 fn write_varint(bytes: &mut Vec<u8>, offset: usize, rng: &mut SmallRng) {
-    let mut number = edge(rng, bytes.len());
+    let mut number = boundary_value(rng, bytes.len());
     let mut raw = Vec::new();
     if rng.random_bool(0.5) {
         match number {
@@ -115,7 +115,7 @@ fn write_text_token(bytes: &mut Vec<u8>, offset: usize, rng: &mut SmallRng) {
     let text = match rng.random_range(0..4) {
         0 => ["null", "[", "]", "{", "}", "\"", "-", "1e999", "\\u0000", "[[[[[[[["][rng.random_range(0..10)]
             .to_string(),
-        _ => edge(rng, bytes.len()).to_string(),
+        _ => boundary_value(rng, bytes.len()).to_string(),
     };
 
     let end = bytes[offset..]

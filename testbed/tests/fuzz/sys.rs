@@ -25,7 +25,7 @@ pub fn peak_since(mark: usize) -> usize {
     PEAK.with(Cell::get).saturating_sub(mark)
 }
 
-fn grew(bytes: usize) {
+fn record_allocation(bytes: usize) {
     // Allocations during a thread's destruction are not counted, because its cells are gone.
     let _ = CURRENT.try_with(|current| {
         current.set(current.get().wrapping_add(bytes));
@@ -33,7 +33,7 @@ fn grew(bytes: usize) {
     });
 }
 
-fn shrank(bytes: usize) {
+fn record_deallocation(bytes: usize) {
     let _ = CURRENT.try_with(|current| current.set(current.get().saturating_sub(bytes)));
 }
 
@@ -41,13 +41,13 @@ fn shrank(bytes: usize) {
 #[allow(unsafe_code, reason = "`GlobalAlloc` is an unsafe trait")]
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        grew(layout.size());
+        record_allocation(layout.size());
         // SAFETY: the caller keeps `GlobalAlloc::alloc`'s contract, which is `System`'s.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        shrank(layout.size());
+        record_deallocation(layout.size());
         // SAFETY: `pointer` came from `System` with this layout, by `alloc` above.
         unsafe { System.dealloc(pointer, layout) }
     }

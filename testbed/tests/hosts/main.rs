@@ -19,7 +19,7 @@ fn pings(from: &Host, to: &str) -> bool {
     from.run(["ping", "-c", "1", "-W", "1", to]).unwrap().success()
 }
 
-fn echo(host: &Host, port: u16) -> (testbed::host::Process, SocketAddr) {
+fn start_echo_server(host: &Host, port: u16) -> (testbed::host::Process, SocketAddr) {
     let server = host.spawn(["testbed", "echo", &format!("0.0.0.0:{port}")]).unwrap();
     common::eventually(|| server.stdout().contains("listening"));
     (server, SocketAddr::from((host.address(), port)))
@@ -31,16 +31,16 @@ fn hosts_reach_each_other_by_address_and_name() {
     let [one, two, three] = bed.hosts() else { panic!("three hosts") };
 
     assert!(pings(one, "10.77.0.12") && pings(two, "host3") && pings(three, "10.77.0.100"));
-    assert_eq!(one.ok(["hostname"]).unwrap().trim(), "host1");
+    assert_eq!(one.run_ok(["hostname"]).unwrap().trim(), "host1");
     assert!(bed.outside().run(["ping", "-c", "1", "-W", "1", "10.77.0.13"]).unwrap().success());
 
     // A host sees only its own processes and interfaces, and the cgroups.
-    assert_eq!(two.ok(["cat", "/proc/1/comm"]).unwrap().trim(), "testbed");
+    assert_eq!(two.run_ok(["cat", "/proc/1/comm"]).unwrap().trim(), "testbed");
 
-    let links = two.ok(["ls", "/sys/class/net"]).unwrap();
+    let links = two.run_ok(["ls", "/sys/class/net"]).unwrap();
     assert_eq!(links.split_whitespace().filter(|link| ["lo", "eth0"].contains(link)).count(), 2, "{links}");
 
-    let mounts = two.ok(["cat", "/proc/self/mountinfo"]).unwrap();
+    let mounts = two.run_ok(["cat", "/proc/self/mountinfo"]).unwrap();
     assert!(mounts.contains("/sys/fs/cgroup") && mounts.contains(" /var/lib/skein "), "{mounts}");
     assert!(!mounts.contains(" shared:"), "mounts are private: {mounts}");
 }
@@ -53,7 +53,7 @@ fn commands_return_code_and_output_and_take_input() {
     assert_eq!((output.code(), output.stdout.as_str(), output.stderr.as_str()), (Some(7), "out\n", "err\n"));
 
     let large_input = "x".repeat(3_000_000);
-    assert_eq!(host.command(["cat"]).stdin(large_input.clone()).ok().unwrap(), large_input);
+    assert_eq!(host.command(["cat"]).stdin(large_input.clone()).run_ok().unwrap(), large_input);
 
     let slow_output = host.command(["sleep", "60"]).timeout(SECOND / 10).run().unwrap();
     assert!(slow_output.timed_out && slow_output.end == End::Signal(9) && slow_output.took < stretch(SECOND));
@@ -61,11 +61,11 @@ fn commands_return_code_and_output_and_take_input() {
     let start_error = host.run(["/no/such/program"]).unwrap_err().to_string();
     assert!(start_error.contains("host1: cannot start `/no/such/program`: No such file"), "{start_error}");
 
-    let exit_error = host.ok(["sh", "-c", "echo why >&2; exit 3"]).unwrap_err().to_string();
+    let exit_error = host.run_ok(["sh", "-c", "echo why >&2; exit 3"]).unwrap_err().to_string();
     assert_eq!(exit_error, "host1: `sh -c echo why >&2; exit 3` exited with code 3:\nwhy");
     assert!(matches!(bed.host("host9"), Err(TestbedError::NoHost(_))));
 
-    let signal_mask = host.ok(["sh", "-c", "grep SigBlk /proc/self/status"]).unwrap();
+    let signal_mask = host.run_ok(["sh", "-c", "grep SigBlk /proc/self/status"]).unwrap();
     assert!(
         signal_mask.trim().ends_with("0000000000000000"),
         "init's signal mask is not inherited: {signal_mask}"
@@ -79,7 +79,7 @@ fn commands_return_code_and_output_and_take_input() {
 fn kill_keeps_data_and_loses_runtime_state() {
     let bed = common::bed(2);
     let host = bed.host("host1").unwrap();
-    host.ok([
+    host.run_ok([
         "sh",
         "-c",
         "echo kept > /var/lib/skein/file; echo lost > /run/skein/file; echo lost > /etc/mark",
@@ -90,12 +90,12 @@ fn kill_keeps_data_and_loses_runtime_state() {
     assert!(matches!(host.run(["true"]), Err(HostError::Down(_))));
 
     host.boot().unwrap();
-    assert_eq!(host.ok(["cat", "/var/lib/skein/file"]).unwrap(), "kept\n");
-    assert_eq!(host.ok(["ls", "-A", "/run/skein"]).unwrap(), "");
+    assert_eq!(host.run_ok(["cat", "/var/lib/skein/file"]).unwrap(), "kept\n");
+    assert_eq!(host.run_ok(["ls", "-A", "/run/skein"]).unwrap(), "");
     assert!(!host.run(["test", "-e", "/etc/mark"]).unwrap().success());
     assert!(pings(host, "host2") && pings(bed.host("host2").unwrap(), "host1"));
 
-    let kind = host.ok(["stat", "-f", "-c", "%T", "/var/lib/skein"]).unwrap();
+    let kind = host.run_ok(["stat", "-f", "-c", "%T", "/var/lib/skein"]).unwrap();
     assert!(!["overlayfs", "tmpfs"].contains(&kind.trim()), "data is on {kind}");
     assert!(!Path::new("/etc/mark").exists());
 }
@@ -105,7 +105,7 @@ fn silent_kill_sends_nothing_to_peers() {
     let bed = common::bed(2);
     let [one, two] = bed.hosts() else { panic!("two hosts") };
 
-    let (_server, address) = echo(two, 7000);
+    let (_server, address) = start_echo_server(two, 7000);
     let mut stream = one.connect(address, SECOND).unwrap().unwrap();
     stream.set_read_timeout(Some(SECOND / 2)).unwrap();
     stream.write_all(b"hello").unwrap();
@@ -124,7 +124,7 @@ fn silent_kill_sends_nothing_to_peers() {
 fn kill_with_link_up_closes_connections() {
     let bed = common::bed(2);
     let [one, two] = bed.hosts() else { panic!("two hosts") };
-    let (_server, address) = echo(two, 7000);
+    let (_server, address) = start_echo_server(two, 7000);
     let mut stream = one.connect(address, SECOND).unwrap().unwrap();
     stream.set_read_timeout(Some(SECOND)).unwrap();
     two.kill(KillMode::LinkUp).unwrap();
@@ -144,9 +144,9 @@ fn partitions_cut_and_heal_in_both_or_one_direction() {
     // A failed ARP lookup is retried within a second.
     common::eventually(|| pings(one, "host2"));
 
-    let (_server, address) = echo(three, 7000);
+    let (_server, address) = start_echo_server(three, 7000);
     let received = |host: &Host| -> u64 {
-        host.ok(["cat", "/sys/class/net/eth0/statistics/rx_packets"]).unwrap().trim().parse().unwrap()
+        host.run_ok(["cat", "/sys/class/net/eth0/statistics/rx_packets"]).unwrap().trim().parse().unwrap()
     };
     bed.cut("host3", "host1").unwrap();
     let before = received(three);
@@ -204,9 +204,9 @@ fn killed_host_leaves_no_process_zombie_or_cgroup() {
          sleep 1003 & cd {cgroup} && echo $! >cgroup.procs && {freeze}"
     );
 
-    host.ok(["sh", "-c", &script]).unwrap();
-    host.ok(["sh", "-c", "for i in 1 2 3 4 5; do (setsid true &); done"]).unwrap();
-    common::eventually(|| !host.ok(["ps", "axo", "stat"]).unwrap().contains('Z'));
+    host.run_ok(["sh", "-c", &script]).unwrap();
+    host.run_ok(["sh", "-c", "for i in 1 2 3 4 5; do (setsid true &); done"]).unwrap();
+    common::eventually(|| !host.run_ok(["ps", "axo", "stat"]).unwrap().contains('Z'));
     let pids: Vec<i32> = common::pids_inside(host);
     assert!(pids.len() >= 4, "{pids:?}");
 
@@ -223,7 +223,7 @@ fn concurrent_beds_are_isolated() {
     assert_ne!(bed.run_id(), other_bed.run_id());
 
     let host = bed.host("host1").unwrap();
-    let (_server, address) = echo(host, 7000);
+    let (_server, address) = start_echo_server(host, 7000);
     assert!(bed.hosts()[1].connect(address, SECOND).unwrap().is_ok());
 
     let connect_error = other_bed.hosts()[1].connect(address, SECOND).unwrap().unwrap_err();

@@ -37,7 +37,7 @@ fn directory(name: &str) -> PathBuf {
     directory
 }
 
-fn testbed(name: &str, args: &[&str]) -> Run {
+fn run_testbed(name: &str, args: &[&str]) -> Run {
     let directory = directory(name);
     let output = Command::new(env!("CARGO_BIN_EXE_testbed"))
         .args(args)
@@ -53,11 +53,11 @@ fn testbed(name: &str, args: &[&str]) -> Run {
     Run { code: output.status.code(), output: text, report, directory }
 }
 
-fn scenario(name: &str, text: &str) -> Run {
+fn run_scenario(name: &str, text: &str) -> Run {
     let web = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/scenarios/apps/web.yaml");
     let file = directory(name).join("scenario.yaml");
     fs::write(&file, format!("manifests: ['{}']\n{text}", web.display())).unwrap();
-    testbed(name, &["run", file.to_str().unwrap()])
+    run_testbed(name, &["run", file.to_str().unwrap()])
 }
 
 impl Run {
@@ -69,14 +69,14 @@ impl Run {
             .collect()
     }
 
-    fn events(&self, kind: &str) -> usize {
+    fn event_count(&self, kind: &str) -> usize {
         self.report["events"].as_array().unwrap().iter().filter(|event| event["kind"] == kind).count()
     }
 }
 
 #[test]
 fn chaos_for_a_minute_breaks_no_guarantee() {
-    let run = testbed("chaos", &["chaos", "--minutes", "1", "--seed", "3"]);
+    let run = run_testbed("chaos", &["chaos", "--minutes", "1", "--seed", "3"]);
     assert_eq!((run.code, run.checks("passed")), (Some(0), CHECKERS.to_vec()), "{}", run.output);
 }
 
@@ -94,14 +94,16 @@ fn sabotage_fails_every_targeted_checker() {
         "leaks",
     ];
 
-    let run =
-        testbed("sabotage", &["chaos", "--minutes", "0.01", "--seed", "1", "--sabotage", &targets.join(",")]);
+    let run = run_testbed(
+        "sabotage",
+        &["chaos", "--minutes", "0.01", "--seed", "1", "--sabotage", &targets.join(",")],
+    );
     assert_eq!((run.code, run.checks("failed")), (Some(1), targets.to_vec()), "{}", run.output);
 }
 
 #[test]
 fn scenario_passes_with_every_kind_of_probe() {
-    let run = scenario(
+    let run = run_scenario(
         "holds",
         "probes:
   - {http: 'http://any-node:30080/', expect: hello from web}
@@ -121,21 +123,21 @@ budget: 60s",
     );
 
     assert_eq!((run.code, run.checks("passed").len()), (Some(0), 10), "{}", run.output);
-    assert_eq!((&run.report["version"], run.events("fault")), (&Value::from(1), 1));
-    assert!(run.events("leader") >= 2, "{}", run.output);
+    assert_eq!((&run.report["version"], run.event_count("fault")), (&Value::from(1), 1));
+    assert!(run.event_count("leader") >= 2, "{}", run.output);
     assert!(fs::read_to_string(run.directory.join("report.html")).unwrap().contains("<svg"));
 }
 
 #[test]
 fn full_store_node_follows_changes_or_is_not_ready() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios/full-store.yaml");
-    let run = testbed("full-store", &["run", file.to_str().unwrap()]);
+    let run = run_testbed("full-store", &["run", file.to_str().unwrap()]);
     assert_eq!(run.code, Some(0), "{}", run.output);
 }
 
 #[test]
 fn scenario_over_budget_fails_and_keeps_logs() {
-    let run = scenario(
+    let run = run_scenario(
         "exceeds",
         "nodes: 1
 probes: [{name: web, http: 'http://host1:30080/', timeout: 500ms}]
@@ -150,12 +152,12 @@ budget: 2s",
 
 #[test]
 fn invalid_file_is_rejected_before_a_cluster_starts() {
-    let run = scenario("invalid", "probes: [{dns: web}]\ntimeline:\n  - {at: 1s, do: kill host7}\n");
+    let run = run_scenario("invalid", "probes: [{dns: web}]\ntimeline:\n  - {at: 1s, do: kill host7}\n");
     assert_eq!(run.code, Some(2));
     assert!(run.output.contains("scenario.yaml:4: unknown node 'host7'"), "{}", run.output);
     assert!(!run.directory.join("cluster").exists());
 
-    let run = scenario("invalid", "probes: [{dns: web}]\nsetup: [skein get nodes, skein scael]\n");
+    let run = run_scenario("invalid", "probes: [{dns: web}]\nsetup: [skein get nodes, skein scael]\n");
     assert!(run.output.contains("scenario.yaml:3: unknown command 'skein scael'"), "{}", run.output);
 }
 
@@ -171,7 +173,7 @@ fn interrupted_run_reports_and_locks_its_directory() {
     let mut first = command.spawn().unwrap();
     let mut lines = BufReader::new(first.stdout.take().unwrap()).lines().map(Result::unwrap);
     let has_started = lines.any(|line| line == "The timeline starts.");
-    let second = testbed("interrupted", &["run", file.to_str().unwrap()]);
+    let second = run_testbed("interrupted", &["run", file.to_str().unwrap()]);
 
     kill(Pid::from_raw(first.id().cast_signed()), Signal::SIGINT).unwrap();
     let output = lines.collect::<Vec<_>>().join("\n");
@@ -179,7 +181,7 @@ fn interrupted_run_reports_and_locks_its_directory() {
     assert!(output.contains("was interrupted"), "{output}");
     assert!(fs::read_to_string(directory.join("report.html")).unwrap().contains(">interrupted<"));
 
-    let down = testbed("interrupted", &["down"]);
+    let down = run_testbed("interrupted", &["down"]);
     assert!(down.output.contains("The cluster is down"), "{}", down.output);
     assert!(second.code == Some(2) && second.output.contains(&first.id().to_string()), "{}", second.output);
 }
@@ -187,6 +189,6 @@ fn interrupted_run_reports_and_locks_its_directory() {
 #[test]
 fn foreign_report_is_kept() {
     fs::write(directory("foreign").join("report.json"), "7").unwrap();
-    let run = scenario("foreign", "probes: [{dns: web}]");
+    let run = run_scenario("foreign", "probes: [{dns: web}]");
     assert_eq!((run.code, run.report), (Some(2), Value::from(7)), "{}", run.output);
 }

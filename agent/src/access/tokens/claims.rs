@@ -97,7 +97,7 @@ impl Claims {
     /// The claims of a token that this key has signed. The token's header has no say in how it is verified.
     pub fn verified(token: &str, key: &PublicKey) -> Option<Claims> {
         let (message, signature) = token.rsplit_once('.')?;
-        let is_signed = key.verifies(message.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?);
+        let is_signed = key.is_valid_signature(message.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?);
         if is_signed { Claims::unverified(token) } else { None }
     }
 

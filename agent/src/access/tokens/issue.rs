@@ -165,7 +165,7 @@ pub async fn issue(keyring: &KeyAccess, view: &View, spec: &TokenSpec) -> Result
     }
 
     let claims = spec.claims(view, clock::agreed(), clock::uuid())?;
-    let ring = Ring::in_view(view).ok_or_else(|| unavailable(&OpenError::Absent))?;
+    let ring = Ring::from_view(view).ok_or_else(|| unavailable(&OpenError::Absent))?;
     if ring.holders().contains_key(&keyring.cluster.me()) {
         return sign(keyring, &ring, &claims);
     }
@@ -209,11 +209,11 @@ pub async fn handle_request(keyring: &KeyAccess, from: NodeId, bytes: &[u8]) -> 
         cluster.roster.get(from).ok_or_else(|| unavailable(&"the node is not a cluster member"))?;
 
         let request: SignRequest = serde_json::from_slice(bytes).map_err(|error| unavailable(&error))?;
-        let view = cluster.store.at_least(Revision(request.revision)).await;
+        let view = cluster.store.view_at_least(Revision(request.revision)).await;
         let view = view.ok_or_else(|| unavailable(&"the voter has not caught up"))?;
         let claims = request.spec.claims(&view, clock::agreed(), clock::uuid())?;
 
-        sign(keyring, &Ring::in_view(&view).ok_or_else(|| unavailable(&OpenError::Absent))?, &claims)
+        sign(keyring, &Ring::from_view(&view).ok_or_else(|| unavailable(&OpenError::Absent))?, &claims)
     };
 
     signing.await.map_or_else(|error| Response::Refused(error.to_string()), Response::Token)

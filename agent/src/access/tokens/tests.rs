@@ -27,7 +27,7 @@ struct Fixture {
 fn new_key() -> (TokenKey, Vec<u8>) {
     let mut secrets = Secrets::new(String::new(), [1; 32]);
     secrets.ensure_token_key();
-    let ring = Ring::seal("c", &secrets, &SealKeys::new(), None, keyring::fresh).unwrap();
+    let ring = Ring::seal("c", &secrets, &SealKeys::new(), None, keyring::random_key_bytes).unwrap();
     let key = TokenKey::from_pem(secrets.service_account_key.as_ref().unwrap()).unwrap();
     (key, serde_json::to_vec(&ring).unwrap())
 }
@@ -46,7 +46,7 @@ impl Fixture {
     fn new() -> Fixture {
         let (key, ring) = new_key();
         let mut fixture = Fixture { bed: Bed::new(&["a"]), key, verifier: Verifier::default() };
-        fixture.bed.write(vec![Op::Put { key: keyring::KEY.into(), value: ring.into() }]);
+        fixture.bed.write(vec![Op::Put { key: keyring::KEYRING_KEY.into(), value: ring.into() }]);
 
         for kind in ["ServiceAccount", "Secret", "Pod"] {
             fixture.create(kind);
@@ -144,7 +144,7 @@ fn truncated_modified_unsigned_and_foreign_tokens_are_rejected() {
         assert_eq!(fixture.check(&token, 0), Err(Rejection::Signature), "{token}");
     }
 
-    fixture.bed.write(vec![Op::Put { key: keyring::KEY.into(), value: new_key().1.into() }]);
+    fixture.bed.write(vec![Op::Put { key: keyring::KEYRING_KEY.into(), value: new_key().1.into() }]);
     assert_eq!(fixture.check(&token, 0), Err(Rejection::Signature));
 }
 
@@ -173,13 +173,13 @@ fn a_request_must_match_its_objects() {
 async fn a_node_that_may_lag_does_not_call_a_token_invalid() {
     let fixture = Fixture::new();
     let token = fixture.token(&spec(Some(BoundKind::Pod), 1 << 32));
-    let lagging_node = crate::store::testing::joining("tokens-lagging");
+    let lagging_node = crate::store::testing::joining_store("tokens-lagging");
     assert_eq!(
         Tokens::new(lagging_node.store.clone()).verify(&token).await.err(),
         Some(Rejection::Unconfirmed)
     );
 
-    let current_node = crate::store::testing::alone("tokens-current").await;
+    let current_node = crate::store::testing::single_node_store("tokens-current").await;
     let tokens = Tokens::new(current_node.store.clone());
     let view = fixture.bed.view();
     assert_eq!(tokens.verify(&token).await.err(), Some(Rejection::NoKey));

@@ -47,7 +47,7 @@ pub enum Rejection {
 
 /// A token with a valid signature.
 #[derive(Debug)]
-pub struct Verified {
+pub struct VerifiedToken {
     pub user: User,
     pub audiences: Vec<String>,
     /// `nbf` is not checked: it is always the time of issue, so it could only reject tokens because of a wrong clock.
@@ -75,7 +75,7 @@ enum Identity {
 /// The only fields of a stored object that are decoded.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Stored {
+struct StoredObject {
     metadata: Metadata,
     token_digest: Option<String>,
 }
@@ -111,7 +111,7 @@ impl Binding {
 
     /// `None` if this is another object. A finalizer does not keep a token valid past the grace period.
     fn valid_until_s(&self, entry: &Entry) -> Option<i64> {
-        let stored: Stored = read_json(entry)?;
+        let stored: StoredObject = read_json(entry)?;
         let is_same = match &self.identity {
             Identity::Uid(uid) => stored.metadata.uid == *uid,
             Identity::Digest(digest) => stored.token_digest.as_ref() == Some(digest),
@@ -122,8 +122,8 @@ impl Binding {
     }
 }
 
-impl Verified {
-    fn new(token: &str, claims: Claims) -> Verified {
+impl VerifiedToken {
+    fn new(token: &str, claims: Claims) -> VerifiedToken {
         let user = claims.user();
         match claims {
             Claims::Bound(claims) => {
@@ -142,7 +142,12 @@ impl Verified {
                     Some(Binding::new(kind, &subject.namespace, &name, Identity::Uid(uid)))
                 });
 
-                Verified { user, audiences: claims.aud, expires_s: claims.exp, bindings: bindings.collect() }
+                VerifiedToken {
+                    user,
+                    audiences: claims.aud,
+                    expires_s: claims.exp,
+                    bindings: bindings.collect(),
+                }
             }
             Claims::Secret(secret_claims) => {
                 let digest = Identity::Digest(claims::digest(token));
@@ -156,7 +161,7 @@ impl Verified {
                     Binding::new(Secret::KIND, &secret_claims.namespace, &secret_claims.secret, digest),
                 ];
 
-                Verified { user, audiences: vec![ISSUER.into()], expires_s: i64::MAX, bindings }
+                VerifiedToken { user, audiences: vec![ISSUER.into()], expires_s: i64::MAX, bindings }
             }
         }
     }
@@ -176,22 +181,22 @@ struct Cache {
     revision: Option<Revision>,
     key: Option<PublicKey>,
     /// When `recent` is full, it replaces `older`. A token that is used moves back to `recent`.
-    recent: HashMap<String, Arc<Verified>>,
-    older: HashMap<String, Arc<Verified>>,
+    recent: HashMap<String, Arc<VerifiedToken>>,
+    older: HashMap<String, Arc<VerifiedToken>>,
 }
 
 impl Cache {
     fn follow(&mut self, view: &View) {
-        let revision = view.get(keyring::KEY.as_bytes()).map(Entry::mod_revision);
+        let revision = view.get(keyring::KEYRING_KEY.as_bytes()).map(Entry::mod_revision);
         if std::mem::replace(&mut self.revision, revision) != revision {
-            let key = Ring::in_view(view).and_then(|ring| ring.token_key());
+            let key = Ring::from_view(view).and_then(|ring| ring.token_key());
             if key != self.key {
                 *self = Cache { revision, key, ..Cache::default() };
             }
         }
     }
 
-    fn get(&mut self, token: &str) -> Option<Arc<Verified>> {
+    fn get(&mut self, token: &str) -> Option<Arc<VerifiedToken>> {
         self.recent.get(token).cloned().or_else(|| {
             let verified_token = self.older.remove(token)?;
             self.insert(token, &verified_token);
@@ -199,7 +204,7 @@ impl Cache {
         })
     }
 
-    fn insert(&mut self, token: &str, verified_token: &Arc<Verified>) {
+    fn insert(&mut self, token: &str, verified_token: &Arc<VerifiedToken>) {
         if self.recent.len() >= MAX_CACHED_TOKENS {
             self.older = std::mem::take(&mut self.recent);
         }
@@ -208,7 +213,7 @@ impl Cache {
 }
 
 impl Verifier {
-    pub fn verify(&self, token: &str, view: &View, now: Timestamp) -> Result<Arc<Verified>, Rejection> {
+    pub fn verify(&self, token: &str, view: &View, now: Timestamp) -> Result<Arc<VerifiedToken>, Rejection> {
         let verified_token = self.verify_signature(token, view)?;
         let now_s = now.as_second();
         if now_s - LEEWAY_S > verified_token.expires_s {
@@ -221,7 +226,7 @@ impl Verifier {
         }
     }
 
-    fn verify_signature(&self, token: &str, view: &View) -> Result<Arc<Verified>, Rejection> {
+    fn verify_signature(&self, token: &str, view: &View) -> Result<Arc<VerifiedToken>, Rejection> {
         let mut cache = self.cache();
         cache.follow(view);
 
@@ -234,7 +239,7 @@ impl Verifier {
         drop(cache);
 
         let claims = Claims::verified(token, &key).ok_or(Rejection::Signature)?;
-        let verified_token = Arc::new(Verified::new(token, claims));
+        let verified_token = Arc::new(VerifiedToken::new(token, claims));
 
         let mut cache = self.cache();
         if token.len() <= MAX_CACHED_LENGTH && cache.key == Some(key) {
@@ -258,7 +263,7 @@ mod tests {
         let user = User::default();
         let mut cache = Cache::default();
         let verified_token =
-            Arc::new(Verified { user, audiences: Vec::new(), expires_s: 0, bindings: Vec::new() });
+            Arc::new(VerifiedToken { user, audiences: Vec::new(), expires_s: 0, bindings: Vec::new() });
         cache.insert("used", &verified_token);
 
         for number in 0..5 * MAX_CACHED_TOKENS {

@@ -106,10 +106,10 @@ fn a_reading_advances_with_the_monotonic_clock_for_a_day() {
 fn a_suspicion_neither_flaps_nor_follows_drift() {
     let mut comparison = comparison(1, &[None, Some(0), Some(0)]);
 
-    assert_eq!(comparison.conclude(at(59_000)), None);
+    assert_eq!(comparison.update_suspicion(at(59_000)), None);
     for offset_ms in [61_000, 59_000, 90_000, 31_000] {
-        assert_eq!(comparison.conclude(at(offset_ms)), Some(off_by(61_000)));
+        assert_eq!(comparison.update_suspicion(at(offset_ms)), Some(off_by(61_000)));
     }
-    assert_eq!(comparison.conclude(at(DAY_MS)), Some(off_by(DAY_MS)));
-    assert_eq!(comparison.conclude(at(29_000)), None);
+    assert_eq!(comparison.update_suspicion(at(DAY_MS)), Some(off_by(DAY_MS)));
+    assert_eq!(comparison.update_suspicion(at(29_000)), None);
 }

@@ -19,7 +19,7 @@ fn add_image(bed: &mut Bed, name: &str, digit: &str) -> Object {
 fn add_pod(bed: &mut Bed, image: &str, annotations: Value) {
     let metadata = json!({"name": "user", "annotations": annotations});
     let pod = bed.create("Pod", json!({"metadata": metadata, "spec": {"containers": [{"image": image}]}}));
-    let markers = references::record(TransactionBuilder::new(), &bed.view(), Pod::KIND, None, &pod);
+    let markers = references::mark_added(TransactionBuilder::new(), &bed.view(), Pod::KIND, None, &pod);
     assert!(bed.commit(markers.build()));
 }
 
@@ -38,7 +38,7 @@ fn a_prune_spares_an_image_that_is_used_or_rebuilt_meanwhile() {
     for (index, write) in writes.into_iter().enumerate() {
         let mut bed = Bed::upgraded();
         let record = add_image(&mut bed, "app:1", "1");
-        let unused = Unused::in_view(&bed.view());
+        let unused = UnusedImages::find_in(&bed.view());
         let (planned_before, _) = unused.plan_removal(&bed.view(), &record).unwrap();
 
         write(&mut bed);
@@ -46,7 +46,7 @@ fn a_prune_spares_an_image_that_is_used_or_rebuilt_meanwhile() {
         assert!(!bed.commit(planned_before.build()), "{index}");
         let planned_after = unused.plan_removal(&bed.view(), &record);
         assert!(!planned_after.is_ok_and(|(plan, _)| bed.commit(plan.build())), "{index}");
-        assert!(Unused::in_view(&bed.view()).plan_removal(&bed.view(), &record).is_err(), "{index}");
+        assert!(UnusedImages::find_in(&bed.view()).plan_removal(&bed.view(), &record).is_err(), "{index}");
     }
 }
 

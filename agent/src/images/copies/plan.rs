@@ -131,7 +131,7 @@ impl Nodes {
     }
 
     /// The holders of a new image. The cordoned node that it came through is listed only while its copy is needed.
-    pub fn to_record(&self, mut holders: Vec<String>) -> Vec<String> {
+    pub fn holders_to_record(&self, mut holders: Vec<String>) -> Vec<String> {
         if self.safe_copies(&holders) >= TARGET_COPIES {
             holders.retain(|name| {
                 self.0.get(name).is_some_and(|node| !node.is_cordoned || self.are_all_cordoned())
@@ -177,7 +177,7 @@ impl Inventory {
     }
 
     /// Those of `names` that are known to have all these blobs.
-    pub fn confirmed(&self, names: &[String], blobs: &[Blob]) -> Vec<String> {
+    pub fn confirmed_holders(&self, names: &[String], blobs: &[Blob]) -> Vec<String> {
         names.iter().filter(|name| self.has(name, blobs) == Some(true)).cloned().collect()
     }
 }
@@ -197,14 +197,14 @@ pub fn plan(nodes: &Nodes, inventory: &Inventory, record: &Record) -> Plan {
     let blobs = &record.blobs;
     let may_hold = |name: &&String| nodes.0.contains_key(*name) && inventory.has(name, blobs) != Some(false);
     let mut holders: Vec<String> = record.holders.iter().filter(may_hold).cloned().collect();
-    if !nodes.is_settled(&inventory.confirmed(&holders, blobs)) {
+    if !nodes.is_settled(&inventory.confirmed_holders(&holders, blobs)) {
         // A node that fetched the image to run it, or that came back with its disk, has a copy too.
         let unlisted_nodes: Vec<String> =
             nodes.0.keys().filter(|name| !holders.contains(name)).cloned().collect();
-        holders.extend(inventory.confirmed(&unlisted_nodes, blobs));
+        holders.extend(inventory.confirmed_holders(&unlisted_nodes, blobs));
     }
 
-    let confirmed = inventory.confirmed(&holders, blobs);
+    let confirmed = inventory.confirmed_holders(&holders, blobs);
     let has_sources = blobs.iter().all(|(digest, _)| inventory.sources(digest).next().is_some());
     let targets = if has_sources && nodes.missing_copies(&confirmed) > 0 {
         nodes.candidates(&confirmed, blobs)

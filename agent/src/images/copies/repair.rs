@@ -15,13 +15,13 @@ use tracing::warn;
 
 use super::plan::{Blob, Nodes, Plan, Record, State, plan};
 use super::report::{CopyFailure, DrainProgress, LastCopies, describe_problem};
-use super::survey::{RESET_PREFIX, Survey, nodes, nodes_now};
+use super::survey::{RESET_PREFIX, Survey, current_nodes, nodes};
 use super::{CONCURRENT_BLOBS, IDLE_TIMEOUT};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::identity::roster;
-use crate::images::{Images, images};
+use crate::images::{Images, image_kind};
 use crate::mesh::wire::{Request, Response};
 use crate::store::object_cache::ObjectCache;
 use crate::store::{PrefixChanges, TransactionBuilder, read_unversioned};
@@ -51,7 +51,7 @@ pub enum PlaceError {
 }
 
 /// Copies a new image from this node to nodes that stay, and returns its holders. `holders` are those of an earlier call.
-pub async fn place(
+pub async fn place_copies(
     images: &Images,
     blobs: &[Blob],
     mut holders: Vec<String>,
@@ -63,21 +63,21 @@ pub async fn place(
 
     // A node that has just joined knows no members before its state arrives.
     let view = cluster.store.view();
-    let view = if view.is_empty() { cluster.store.linearizable().await.unwrap_or(view) } else { view };
+    let view = if view.is_empty() { cluster.store.linearizable_view().await.unwrap_or(view) } else { view };
     let nodes = nodes(&view, &cluster.suspects());
 
     let blobs_with_sources: Vec<_> = blobs.iter().map(|blob| (*blob, vec![cluster.me()])).collect();
     for target in nodes.candidates(&holders, blobs) {
         if nodes.missing_copies(&holders) > 0
-            && copy(images, nodes.id(&target), &blobs_with_sources).await.is_ok()
+            && copy_blobs(images, nodes.id(&target), &blobs_with_sources).await.is_ok()
         {
             holders.push(target);
         }
     }
 
-    let nodes = nodes_now(cluster);
+    let nodes = current_nodes(cluster);
     if nodes.may_acknowledge(&holders) {
-        Ok(nodes.to_record(holders))
+        Ok(nodes.holders_to_record(holders))
     } else if nodes.is_up(cluster.name()) && nodes.safe_copies(&holders) == 0 {
         Err(PlaceError::OnlyCordoned)
     } else {
@@ -87,13 +87,13 @@ pub async fn place(
 
 /// Whether the holders of an image that was recorded at this revision still suffice. A drain that began earlier may have missed
 /// the record, so the image is placed again if not; a later drain sees it.
-pub async fn is_placed(cluster: &Cluster, holders: &[String], revision: Revision) -> bool {
-    cluster.store.at_least(revision).await;
-    nodes_now(cluster).may_acknowledge(holders)
+pub async fn are_holders_sufficient(cluster: &Cluster, holders: &[String], revision: Revision) -> bool {
+    cluster.store.view_at_least(revision).await;
+    current_nodes(cluster).may_acknowledge(holders)
 }
 
 /// Has `target` fetch each blob from the first of its sources that works.
-async fn copy(images: &Images, target: NodeId, blobs: &[(Blob, Vec<NodeId>)]) -> Result<(), String> {
+async fn copy_blobs(images: &Images, target: NodeId, blobs: &[(Blob, Vec<NodeId>)]) -> Result<(), String> {
     let copy_one = async |(blob, sources): &(Blob, Vec<NodeId>)| {
         let mut result = Err("no reachable node has it".to_string());
         for source in sources {
@@ -130,7 +130,7 @@ async fn copy_blob(images: &Images, target: NodeId, source: NodeId, blob: Blob) 
 /// Makes the copies that an image is missing. Returns the plan with the new holders, and why copies failed.
 async fn replicate(images: &Images, survey: &Survey, record: &Record) -> (Plan, Vec<String>) {
     // Copying takes long: a node may have been cordoned since the survey.
-    let nodes = nodes_now(&images.cluster);
+    let nodes = current_nodes(&images.cluster);
     let mut plan = plan(&nodes, &survey.inventory, record);
     let mut failures = Vec::new();
 
@@ -148,7 +148,7 @@ async fn replicate(images: &Images, survey: &Survey, record: &Record) -> (Plan, 
         let id = nodes.id(&target);
         let mut suspects = images.cluster.suspects.clone();
         let result = tokio::select! {
-            result = copy(images, id, &blobs_with_sources) => result,
+            result = copy_blobs(images, id, &blobs_with_sources) => result,
             _ = suspects.wait_for(|suspects| suspects.contains(&id)) => Err("it is unreachable".into()),
         };
 
@@ -198,13 +198,13 @@ async fn write_holders(
         TransactionBuilder::new().expect_revision(key, entry.mod_revision().0).put(key, new.to_vec());
     let Ok(revision) = cluster.store.transact(change.build(), None).await else { return false };
 
-    cluster.store.at_least(revision).await;
+    cluster.store.view_at_least(revision).await;
     let reference = [Image::of(&old).spec().reference().to_string()];
     if let Some(state) = state
         && new.annotation(REPORTED_ANNOTATION) != old.annotation(REPORTED_ANNOTATION)
         && let Some(message) = describe_problem(&reference, state)
     {
-        Report::warning(images(), &new, &format!("Image{state:?}"), &message).send(cluster).await;
+        Report::warning(image_kind(), &new, &format!("Image{state:?}"), &message).send(cluster).await;
     }
 
     true
@@ -212,7 +212,7 @@ async fn write_holders(
 
 /// Corrects every holder list without copying anything. False if a write failed.
 pub async fn correct_holders(images: &Images) -> bool {
-    let Some(view) = images.cluster.store.linearizable().await else { return false };
+    let Some(view) = images.cluster.store.linearizable_view().await else { return false };
     write_corrections(&images.cluster, &Survey::of(images, view).await).await
 }
 
@@ -249,7 +249,7 @@ async fn repair(images: &Images) -> bool {
     for (key, record) in &survey.records {
         if !plan(&survey.nodes, &survey.inventory, record).targets.is_empty() {
             let (plan, _) = replicate(images, &survey, record).await;
-            let nodes = nodes_now(cluster);
+            let nodes = current_nodes(cluster);
             is_done &=
                 write_holders(cluster, &survey.view, key, &plan.holders, Some(nodes.state(&plan.holders)))
                     .await;
@@ -270,10 +270,10 @@ pub async fn run_on_leader(images: &Images) {
         .store
         .subscribe()
         .kinds(&[Node::KIND, Image::KIND])
-        .prefix(roster::PREFIX)
+        .prefix(roster::MEMBER_PREFIX)
         .prefix(RESET_PREFIX);
 
-    let mut node_changes = PrefixChanges::below([roster::PREFIX, &node_prefix, RESET_PREFIX]);
+    let mut node_changes = PrefixChanges::watching([roster::MEMBER_PREFIX, &node_prefix, RESET_PREFIX]);
     let mut records = ObjectCache::of(Image::KIND, |image| Record::deserialize(&image.0).ok());
     let mut failures = 0;
     let mut delay = SUSPICION_DELAY;
@@ -282,13 +282,13 @@ pub async fn run_on_leader(images: &Images) {
         let view = cluster.store.view();
         let suspected_nodes = suspects.borrow_and_update().clone();
         let nodes_at_pass = nodes(&view, &suspected_nodes);
-        records.follow(&view, |_, _, _| {});
+        records.advance_to(&view, |_, _, _| {});
         failures = if repair(images).await { 0 } else { failures + 1 };
 
         let mut retry = std::pin::pin!(tokio::time::sleep(until_next_pass(failures)));
         delay = loop {
             let view = changes.view();
-            if node_changes.has_changed(&view) && nodes(&view, &suspected_nodes) != nodes_at_pass {
+            if node_changes.poll_changed(&view) && nodes(&view, &suspected_nodes) != nodes_at_pass {
                 break Duration::ZERO;
             }
             if images_need_pass(&mut records, &view, &nodes_at_pass) {
@@ -308,12 +308,12 @@ pub async fn run_on_leader(images: &Images) {
 fn images_need_pass(records: &mut ObjectCache<Record>, view: &View, nodes: &Nodes) -> bool {
     let mut is_written = false;
     let mut lacks_copies = false;
-    records.follow(view, |_, _, record| {
+    records.advance_to(view, |_, _, record| {
         is_written |= record.is_some();
         lacks_copies |= record.is_some_and(|record| nodes.missing_copies(&record.holders) > 0);
     });
 
-    lacks_copies || is_written && records.all().any(|record| nodes.safe_copies(&record.holders) == 0)
+    lacks_copies || is_written && records.values().any(|record| nodes.safe_copies(&record.holders) == 0)
 }
 
 /// The longest wait for the next pass after so many consecutive failures.
@@ -339,7 +339,10 @@ pub async fn drain(images: &Images, view: View, node: &str) -> DrainProgress {
     for (key, record) in &survey.records {
         let is_here = plan(&survey.nodes, &survey.inventory, record).holders.iter().any(|name| name == node);
         if !is_here
-            || survey.nodes.missing_copies(&survey.inventory.confirmed(&record.holders, &record.blobs)) == 0
+            || survey
+                .nodes
+                .missing_copies(&survey.inventory.confirmed_holders(&record.holders, &record.blobs))
+                == 0
         {
             continue;
         }
@@ -371,7 +374,7 @@ async fn drain_image(
 ) -> Result<bool, CopyFailure> {
     let (plan, failures) = replicate(images, survey, record).await;
     let is_written = write_holders(&images.cluster, &survey.view, key, &plan.holders, None).await;
-    let nodes = nodes_now(&images.cluster);
+    let nodes = current_nodes(&images.cluster);
     if nodes.missing_copies(&plan.confirmed) == 0 {
         return Ok(is_written);
     }

@@ -13,7 +13,7 @@ use raft_store::{NodeId, View};
 use super::plan::{Inventory, Node, Nodes, Record};
 use crate::cluster::Cluster;
 use crate::identity::roster;
-use crate::images::{Images, images};
+use crate::images::{Images, image_kind};
 use crate::mesh::Mesh;
 use crate::mesh::wire::{Request, Response};
 use crate::store::{read_json, shared_object};
@@ -31,7 +31,7 @@ pub fn nodes(view: &View, suspects: &BTreeSet<NodeId>) -> Nodes {
         let entry = view.get(keys::object(typed::Node::KIND, "", name).as_bytes());
         entry.and_then(shared_object).is_some_and(|node| typed::Node::of(&node).spec().unschedulable())
     };
-    let nodes = roster::in_view(view).into_iter().filter_map(|member| {
+    let nodes = roster::read_members(view).into_iter().filter_map(|member| {
         let id = member.node_id();
         let node = Node { id, is_up: !suspects.contains(&id), is_cordoned: is_cordoned(&member.name) };
         (node.is_up || view.get(reset_key(id).as_bytes()).is_none()).then_some((member.name, node))
@@ -41,7 +41,7 @@ pub fn nodes(view: &View, suspects: &BTreeSet<NodeId>) -> Nodes {
 }
 
 /// The members as this node sees them now.
-pub fn nodes_now(cluster: &Cluster) -> Nodes {
+pub fn current_nodes(cluster: &Cluster) -> Nodes {
     nodes(&cluster.store.view(), &cluster.suspects())
 }
 
@@ -51,7 +51,7 @@ pub fn reset_key(member: NodeId) -> String {
 
 /// Every valid image record, with its key.
 pub fn records(view: &View) -> Vec<(String, Record)> {
-    let prefix = keys::prefix(images(), None);
+    let prefix = keys::prefix(image_kind(), None);
     let valid_records = view.prefix(prefix.as_bytes(), None).filter_map(|entry| {
         let record: Record = read_json(entry)?;
         (!record.blobs.is_empty()).then(|| (String::from_utf8_lossy(entry.key()).into_owned(), record))
@@ -97,7 +97,7 @@ impl Survey {
 
         let mut unsettled_digests = BTreeSet::new();
         for (_, record) in &survey.records {
-            if !survey.nodes.is_settled(&survey.inventory.confirmed(&record.holders, &record.blobs)) {
+            if !survey.nodes.is_settled(&survey.inventory.confirmed_holders(&record.holders, &record.blobs)) {
                 unsettled_digests.extend(record.blobs.iter().map(|blob| blob.0));
             }
         }
@@ -121,7 +121,9 @@ impl Survey {
         let mut requests = Vec::new();
         for (name, digests) in queries {
             if let Some(node) = self.nodes.0.get(&name).filter(|node| node.is_up).copied() {
-                requests.push(async move { (name, stores.has(node.id, Vec::from_iter(digests)).await) });
+                requests.push(async move {
+                    (name, stores.query_presence(node.id, Vec::from_iter(digests)).await)
+                });
             }
         }
 
@@ -138,7 +140,7 @@ impl Survey {
 }
 
 impl Stores<'_> {
-    async fn has(&self, node: NodeId, digests: Vec<Digest>) -> Option<Vec<(Digest, bool)>> {
+    async fn query_presence(&self, node: NodeId, digests: Vec<Digest>) -> Option<Vec<(Digest, bool)>> {
         if node == self.me {
             return Some(digests.into_iter().map(|digest| (digest, self.local.has(&digest))).collect());
         }

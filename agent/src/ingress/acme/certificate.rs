@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;
 
-use super::secrets::{read, secret, write_acme};
+use super::secrets::{read_secret, secret_target, write_acme};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::Report;
@@ -65,7 +65,7 @@ pub struct Leader {
     pub objects: Objects,
     epoch: Epoch,
     /// Orders run one at a time, so that an issuer gets only one account.
-    ordering: Mutex<()>,
+    order_lock: Mutex<()>,
     /// Limits concurrent self-checks and requests for renewal information.
     lookups: Semaphore,
     self_check_token: String,
@@ -78,7 +78,7 @@ impl Leader {
             cluster,
             objects,
             epoch,
-            ordering: Mutex::default(),
+            order_lock: Mutex::default(),
             lookups: Semaphore::new(MAX_CONCURRENT_LOOKUPS),
             self_check_token: format!("self-check-{}", clock::uuid()),
             self_check_proof: clock::uuid(),
@@ -86,7 +86,7 @@ impl Leader {
     }
 
     async fn put(&self, key: &str, value: impl AsRef<[u8]>, lifetime: Duration) -> Result<(), Failure> {
-        let transaction = TransactionBuilder::new().put_for(key, value, lifetime).build();
+        let transaction = TransactionBuilder::new().put_with_ttl(key, value, lifetime).build();
         Ok(self.cluster.store.transact(transaction, Some(self.epoch)).await.map(drop)?)
     }
 
@@ -120,7 +120,7 @@ struct Task<'a> {
     renewal: (String, RenewalInfo),
     self_check_failing_since: Option<i64>,
     /// The last warning and its time.
-    reported: (String, i64),
+    last_warning: (String, i64),
 }
 
 /// Runs until it is aborted.
@@ -128,10 +128,10 @@ pub async fn maintain(leader: Arc<Leader>, desired: DesiredCertificate) {
     let mut task = Task {
         leader: &leader,
         desired: &desired,
-        secret_target: secret(desired.ingress.namespace(), &desired.secret),
+        secret_target: secret_target(desired.ingress.namespace(), &desired.secret),
         renewal: Default::default(),
         self_check_failing_since: None,
-        reported: Default::default(),
+        last_warning: Default::default(),
     };
 
     let mut changes = leader.cluster.store.subscribe().key(task.secret_key());
@@ -142,7 +142,7 @@ pub async fn maintain(leader: Arc<Leader>, desired: DesiredCertificate) {
                 "OrderFailed",
                 format!("Failed to obtain a certificate for Secret {:?}: {error}", desired.secret),
             );
-            now() + RETRY_S
+            unix_seconds() + RETRY_S
         });
 
         tokio::select! {
@@ -164,10 +164,10 @@ impl Task<'_> {
         let issuer = desired.issuer.as_ref().map_err(String::clone)?;
         let server = Acme::new(&issuer.acme).server();
         let revision = self.secret_revision();
-        let current = read(&leader.objects, self.secret_target).await?;
-        let current = current.and_then(|secret| Certificate::of(&secret, &desired.names, server));
+        let current = read_secret(&leader.objects, self.secret_target).await?;
+        let current = current.and_then(|secret| Certificate::from_secret(&secret, &desired.names, server));
         if let Some(current) = &current
-            && let Some(next_step_at) = self.wait_for_renewal(issuer, current).await
+            && let Some(next_step_at) = self.next_renewal_check(issuer, current).await
         {
             return Ok(next_step_at);
         }
@@ -179,47 +179,52 @@ impl Task<'_> {
         }
 
         let mut history = self.history(issuer);
-        if now() < history.next_order_at() {
+        if unix_seconds() < history.next_order_at() {
             self.report_back_off(&history)?;
-            return Ok(history.next_order_at().min(now() + REPORT_INTERVAL_S));
+            return Ok(history.next_order_at().min(unix_seconds() + REPORT_INTERVAL_S));
         }
 
         if issuer.has_self_check
             && let Err(error) = leader.self_check(&desired.names).await?
             && let next_step_at = self.self_check_failed(&error)
-            && !history.may_order_unchecked(current.as_ref(), now())
+            && !history.may_order_unchecked(current.as_ref(), unix_seconds())
         {
             return Ok(next_step_at);
         }
 
         self.self_check_failing_since = None;
-        let _order_guard = leader.ordering.lock().await;
+        let _order_guard = leader.order_lock.lock().await;
 
         // If the Secret changed during the wait, the next step looks at it again.
         if self.secret_revision() == revision {
             self.attempt(issuer, current.as_ref(), &mut history).await?;
         }
 
-        Ok(now())
+        Ok(unix_seconds())
     }
 
     /// The time of the next step, unless the certificate is due.
-    async fn wait_for_renewal(&mut self, issuer: &IssuerSettings, current: &Certificate) -> Option<i64> {
-        let Some(id) = &current.id else { return Some(current.renews_at(None)).filter(|due| now() < *due) };
+    async fn next_renewal_check(&mut self, issuer: &IssuerSettings, current: &Certificate) -> Option<i64> {
+        let Some(id) = &current.id else {
+            return Some(current.renews_at(None)).filter(|due| unix_seconds() < *due);
+        };
         if self.renewal.0 != *id {
             self.renewal = (id.clone(), RenewalInfo::default());
         }
 
-        if now() >= self.renewal.1.refresh_at {
+        if unix_seconds() >= self.renewal.1.refresh_at {
             let _permit = self.leader.lookups.acquire().await;
-            let new_info = match client(issuer).await {
-                Ok(http) => RenewalInfo::fetch(&http, Acme::new(&issuer.acme).server(), id, now()).await,
+            let new_info = match issuer_http_client(issuer).await {
+                Ok(http) => {
+                    RenewalInfo::fetch(&http, Acme::new(&issuer.acme).server(), id, unix_seconds()).await
+                }
                 // The order will report it.
-                Err(_) => RenewalInfo { window: None, refresh_at: now() + REPORT_INTERVAL_S },
+                Err(_) => RenewalInfo { window: None, refresh_at: unix_seconds() + REPORT_INTERVAL_S },
             };
 
-            let is_urgent = new_info.window.as_ref().is_some_and(|window| window.end.as_second() <= now());
-            if is_urgent && now() < current.renews_at(None) {
+            let is_urgent =
+                new_info.window.as_ref().is_some_and(|window| window.end.as_second() <= unix_seconds());
+            if is_urgent && unix_seconds() < current.renews_at(None) {
                 let secret = self.secret_target.name;
                 let message =
                     format!("The CA asks to renew Secret {secret} now; its certificate may be revoked");
@@ -231,7 +236,7 @@ impl Task<'_> {
         }
 
         let due = current.renews_at(self.renewal.1.window.as_ref());
-        (now() < due).then_some(due.min(self.renewal.1.refresh_at))
+        (unix_seconds() < due).then_some(due.min(self.renewal.1.refresh_at))
     }
 
     /// Makes one attempt, and records its outcome in the history.
@@ -252,23 +257,23 @@ impl Task<'_> {
         )
         .await?;
 
-        let session = Session::new(client(issuer).await?);
+        let session = Session::new(issuer_http_client(issuer).await?);
         let outcome = match self.account(issuer, session.clone()).await {
             Ok(account) => {
-                history.order_started(current, now());
+                history.record_order_start(current, unix_seconds());
                 self.save(history, current).await?;
                 let outcome = timeout(ORDER_TIMEOUT, self.order(issuer, &account, current)).await;
                 outcome.unwrap_or_else(|_| Err("the certificate authority timed out".into()))
             }
             Err(error) => {
-                history.setup_failed(now());
+                history.record_setup_failure(unix_seconds());
                 Err(error)
             }
         };
 
         match outcome {
-            Ok(certificate) => history.issued(&certificate, now()),
-            Err(error) => history.record_failure(error.to_string(), session.retry_after(), now()),
+            Ok(certificate) => history.record_issuance(&certificate, unix_seconds()),
+            Err(error) => history.record_failure(error.to_string(), session.retry_after(), unix_seconds()),
         }
 
         self.save(history, current).await
@@ -277,9 +282,9 @@ impl Task<'_> {
     async fn account(&self, issuer: &IssuerSettings, session: Session) -> Result<Account, Failure> {
         let objects = &self.leader.objects;
         let acme = Acme::new(&issuer.acme);
-        let target = secret(&issuer.namespace, acme.private_key_secret_ref().name());
+        let target = secret_target(&issuer.namespace, acme.private_key_secret_ref().name());
         let (account, new_account_data) =
-            Account::open(session, acme, read(objects, target).await?.as_ref()).await?;
+            Account::open(session, acme, read_secret(objects, target).await?.as_ref()).await?;
         if let Some(data) = new_account_data {
             write_acme(objects, target, acme.server(), &data, false).await?;
         }
@@ -302,8 +307,8 @@ impl Task<'_> {
         };
 
         let data = account.order(names, current.and_then(|current| current.id.as_deref()), publish).await?;
-        let certificate = Certificate::of(&Object(json!({"data": data})), names, server);
-        let certificate = certificate.filter(|certificate| now() < certificate.renews_at(None)).ok_or(
+        let certificate = Certificate::from_secret(&Object(json!({"data": data})), names, server);
+        let certificate = certificate.filter(|certificate| unix_seconds() < certificate.renews_at(None)).ok_or(
             "the new certificate is for other names or is already due for renewal: check this node's clock",
         )?;
         write_acme(&leader.objects, self.secret_target, server, &data, false).await?;
@@ -339,11 +344,11 @@ impl Task<'_> {
         let subject = digest(json!([Acme::new(&issuer.acme).server(), self.desired.names]));
         let settings = digest(json!([issuer.acme, issuer.has_self_check, self.desired.retry]));
 
-        stored_history.unwrap_or_default().continued(subject, settings, now())
+        stored_history.unwrap_or_default().continued(subject, settings, unix_seconds())
     }
 
     async fn save(&self, history: &History, current: Option<&Certificate>) -> Result<(), Failure> {
-        let retention = Duration::from_secs(history.retention_s(current, now()));
+        let retention = Duration::from_secs(history.retention_s(current, unix_seconds()));
         self.leader.put(&self.history_key(), serde_json::to_vec(history)?, retention).await
     }
 
@@ -374,29 +379,32 @@ impl Task<'_> {
         );
 
         self.warn("SelfCheckFailed", message);
-        now() + acme::self_check_delay_s(now() - *self.self_check_failing_since.get_or_insert(now()))
+        unix_seconds()
+            + acme::self_check_delay_s(
+                unix_seconds() - *self.self_check_failing_since.get_or_insert(unix_seconds()),
+            )
     }
 
     fn warn(&mut self, reason: &str, message: String) {
-        if self.reported.0 != message || now() >= self.reported.1 + REPORT_INTERVAL_S {
+        if self.last_warning.0 != message || unix_seconds() >= self.last_warning.1 + REPORT_INTERVAL_S {
             Report::warning(Ingress::KIND, &self.desired.ingress, reason, &message)
-                .send_later(&self.leader.cluster);
-            self.reported = (message, now());
+                .send_in_background(&self.leader.cluster);
+            self.last_warning = (message, unix_seconds());
         }
     }
 }
 
-async fn client(issuer: &IssuerSettings) -> Result<Http, Failure> {
+async fn issuer_http_client(issuer: &IssuerSettings) -> Result<Http, Failure> {
     Http::trusting(Proxies::from_environment()?, Acme::new(&issuer.acme).ca_bundle()).await
 }
 
 /// Short sleeps notice a change of the wall clock.
 pub async fn sleep_until(time: i64) {
-    while now() < time {
-        tokio::time::sleep(Duration::from_secs((time - now()).clamp(1, 60).unsigned_abs())).await;
+    while unix_seconds() < time {
+        tokio::time::sleep(Duration::from_secs((time - unix_seconds()).clamp(1, 60).unsigned_abs())).await;
     }
 }
 
-pub fn now() -> i64 {
+pub fn unix_seconds() -> i64 {
     clock::agreed().as_second()
 }

@@ -4,17 +4,17 @@ use api::Object;
 use api::document::Document;
 use api::errors::ApiError;
 use api::typed::{Map, Opaque, Read, Secret};
-use ingress::acme::SERVER;
-use ingress::signing::SPEC_DIGEST;
+use ingress::acme::SERVER_ANNOTATION;
+use ingress::signing::SPEC_DIGEST_ANNOTATION;
 use serde_json::{Value, json};
 
 use crate::objects::{Freshness, Objects, Target, WriteOptions};
 
-pub fn secret<'a>(namespace: &'a str, name: &'a str) -> Target<'a> {
+pub fn secret_target<'a>(namespace: &'a str, name: &'a str) -> Target<'a> {
     Target { kind: Secret::KIND, namespace, name }
 }
 
-pub async fn read(objects: &Objects, target: Target<'_>) -> Result<Option<Object>, ApiError> {
+pub async fn read_secret(objects: &Objects, target: Target<'_>) -> Result<Option<Object>, ApiError> {
     match objects.get(target, Freshness::Linearizable).await {
         Err(ApiError::NotFound { .. }) => Ok(None),
         result => result.map(Some),
@@ -30,17 +30,17 @@ pub async fn write_acme(
     dry_run: bool,
 ) -> Result<(), ApiError> {
     let set_metadata = |secret: &mut Object| {
-        secret.set_annotation(SERVER, server);
-        if secret.edit_meta().annotations().key(SPEC_DIGEST).remove() {
+        secret.set_annotation(SERVER_ANNOTATION, server);
+        if secret.edit_meta().annotations().key(SPEC_DIGEST_ANNOTATION).remove() {
             Secret::edit(secret).data().key("ca.crt").remove();
         }
     };
 
-    write(objects, target, data, dry_run, set_metadata).await.map(drop)
+    write_secret(objects, target, data, dry_run, set_metadata).await.map(drop)
 }
 
 /// Other keys of the Secret are kept. `set_metadata` is applied to it first.
-pub async fn write(
+pub async fn write_secret(
     objects: &Objects,
     target: Target<'_>,
     data: &Value,

@@ -9,14 +9,14 @@ use api::network::SETTINGS_NAMESPACE;
 use api::typed::{AnyObject, Certificate, CertificateSpec, Ingress, Issuer, Secret};
 use api::{Kind, Object, keys};
 use ingress::acme::Failure;
-use ingress::signing::{self, Credential, SPEC_DIGEST, Validity};
+use ingress::signing::{self, Credential, SPEC_DIGEST_ANNOTATION, Validity};
 use raft_store::View;
 use serde_json::{Value, json};
 
-use super::certificate::{Leader, now, sleep_until};
-use super::secrets::{read, secret, write};
+use super::certificate::{Leader, sleep_until, unix_seconds};
+use super::secrets::{read_secret, secret_target, write_secret};
 use crate::events::Report;
-use crate::objects::guards::all;
+use crate::objects::guards::list_shared;
 use crate::objects::ingress::is_taken_over;
 use crate::objects::{Part, Target, WriteOptions};
 use crate::store::shared_object;
@@ -57,7 +57,7 @@ impl Desired {
     }
 
     /// The Secret that the task writes.
-    pub fn claim(&self) -> Option<SecretName> {
+    pub fn written_secret(&self) -> Option<SecretName> {
         if self.authority.is_ok() { self.secret_name() } else { None }
     }
 
@@ -85,7 +85,7 @@ fn issuer_in(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Ar
 /// By the UID of the subject and the name of the Secret. Certificates precede Ingresses, and the oldest gets a Secret.
 pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String), Desired> {
     let list_unless_taken_over =
-        |kind| if is_taken_over(kind, view) { Vec::new() } else { all(view, kind, None) };
+        |kind| if is_taken_over(kind, view) { Vec::new() } else { list_shared(view, kind, None) };
     let mut tasks = Vec::new();
     let mut owners = BTreeMap::<SecretName, usize>::new();
 
@@ -190,15 +190,16 @@ pub async fn maintain(leader: Arc<Leader>, desired: Desired) {
         let is_published = write_status(&leader, &desired, &outcome).await.is_ok();
 
         if let Err(error) = &outcome
-            && (last_warning.0 != *error || now() >= last_warning.1 + REPORT_INTERVAL_S)
+            && (last_warning.0 != *error || unix_seconds() >= last_warning.1 + REPORT_INTERVAL_S)
         {
-            Report::warning(desired.kind, &desired.subject, "IssueFailed", error).send_later(&leader.cluster);
-            last_warning = (error.clone(), now());
+            Report::warning(desired.kind, &desired.subject, "IssueFailed", error)
+                .send_in_background(&leader.cluster);
+            last_warning = (error.clone(), unix_seconds());
         }
 
         let next_step_at = match outcome {
             Ok((_, next_step_at)) if is_published => next_step_at,
-            _ => now() + RETRY_S,
+            _ => unix_seconds() + RETRY_S,
         };
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
@@ -215,10 +216,10 @@ async fn step(
 ) -> Result<(Option<Validity>, i64), Failure> {
     let (authority, expiry) = match desired.authority.clone()? {
         Some((namespace, name)) => {
-            let ca_secret = read(&leader.objects, secret(&namespace, &name)).await?;
+            let ca_secret = read_secret(&leader.objects, secret_target(&namespace, &name)).await?;
             let ca_secret =
                 ca_secret.ok_or_else(|| format!("the CA's Secret {name} is not in namespace {namespace}: create it, or its Certificate, there"))?;
-            let (authority, expiry) = Credential::authority(&ca_secret, now())
+            let (authority, expiry) = Credential::authority(&ca_secret, unix_seconds())
                 .map_err(|error| format!("the CA's Secret {name}: {error}"))?;
             (Some(authority), expiry)
         }
@@ -226,24 +227,26 @@ async fn step(
     };
 
     let Some(spec) = desired.spec.as_ref().map(CertificateSpec::new) else { return Ok((None, expiry)) };
-    let target = secret(desired.subject.namespace(), spec.secret_name());
+    let target = secret_target(desired.subject.namespace(), spec.secret_name());
 
-    let old_secret = read(&leader.objects, target).await?;
-    let current =
-        old_secret.as_ref().and_then(|old_secret| signing::current(spec, authority.as_ref(), old_secret));
-    let is_due = current.is_none_or(|current| current.renews_at <= now());
+    let old_secret = read_secret(&leader.objects, target).await?;
+    let current = old_secret
+        .as_ref()
+        .and_then(|old_secret| signing::current_validity(spec, authority.as_ref(), old_secret));
+    let is_due = current.is_none_or(|current| current.renews_at <= unix_seconds());
     let data = if is_due {
         sleep_until(*issued_at + MIN_INTERVAL_S).await;
-        *issued_at = now();
-        signing::issue(spec, authority.as_ref(), old_secret.as_ref(), now())?
+        *issued_at = unix_seconds();
+        signing::issue(spec, authority.as_ref(), old_secret.as_ref(), unix_seconds())?
     } else {
         json!({})
     };
 
-    let written_secret =
-        write(&leader.objects, target, &data, false, |secret| set_secret_metadata(secret, spec, desired))
-            .await?;
-    let validity = signing::current(spec, authority.as_ref(), &written_secret)
+    let written_secret = write_secret(&leader.objects, target, &data, false, |secret| {
+        set_secret_metadata(secret, spec, desired)
+    })
+    .await?;
+    let validity = signing::current_validity(spec, authority.as_ref(), &written_secret)
         .ok_or("the Secret was changed meanwhile")?;
 
     if is_due {
@@ -272,7 +275,7 @@ fn set_secret_metadata(secret: &mut Object, spec: CertificateSpec<'_>, desired: 
     secret.set_annotation("cert-manager.io/certificate-name", name);
     secret.set_annotation("cert-manager.io/issuer-name", spec.issuer_ref().name());
     secret.set_annotation("cert-manager.io/issuer-kind", issuer_kind(spec.issuer_ref().kind()).kind);
-    secret.set_annotation(SPEC_DIGEST, &signing::spec_digest(spec));
+    secret.set_annotation(SPEC_DIGEST_ANNOTATION, &signing::spec_digest(spec));
 }
 
 fn format_time(seconds: i64) -> String {
@@ -298,8 +301,10 @@ async fn write_status(
     let with_status = |old: &Object| {
         let unchanged_condition =
             AnyObject::of(old).status().conditions().find(|condition| condition.status().as_str() == state);
-        let since = unchanged_condition
-            .map_or_else(|| format_time(now()), |condition| condition.last_transition_time().as_str().into());
+        let since = unchanged_condition.map_or_else(
+            || format_time(unix_seconds()),
+            |condition| condition.last_transition_time().as_str().into(),
+        );
         let mut status = json!({"conditions": [{
             "type": "Ready", "status": state, "reason": reason, "message": message,
             "lastTransitionTime": since, "observedGeneration": desired.subject.generation(),

@@ -75,7 +75,7 @@ fn advance(groups: &mut Groups, view: &View, suspected: &BTreeSet<String>) -> Up
     groups.update(view, suspected.clone())
 }
 
-fn whole(groups: &Groups, view: &View) -> Proxy {
+fn single_table_proxy(groups: &Groups, view: &View) -> Proxy {
     let members = groups.ingresses.all_served().into_iter().map(|object| (object, Key::new())).collect();
     let (Group { routes, .. }, _) = Group::of(members, view, &Cipher::default());
     let endpoints = routes
@@ -121,7 +121,7 @@ fn incremental_routes_equal_a_full_rebuild_after_any_changes() {
             assert_eq!(faults(&groups), faults(&rebuilt_groups), "seed {seed}, round {round}");
             assert_eq!(groups.readers.len(), rebuilt_groups.readers.len(), "seed {seed}, round {round}");
 
-            let whole = whole(&rebuilt_groups, &view);
+            let whole = single_table_proxy(&rebuilt_groups, &view);
             for host in ["a.test", "b.test", "c.test", "d.other", "e.test", "e.other"] {
                 for path in ["/", "/x", "/x/y/z"] {
                     assert_eq!(

@@ -84,11 +84,11 @@ impl Setting {
         to
     }
 
-    pub fn sends(&self) -> Transport {
+    pub fn sending_transport(&self) -> Transport {
         if let Phase::Prepare { from, .. } = self.phase { from } else { self.target() }
     }
 
-    pub fn accepts(&self) -> Vec<Transport> {
+    pub fn accepted_transports(&self) -> Vec<Transport> {
         match self.phase {
             Phase::Prepare { from, to } | Phase::Switch { from, to } => vec![from, to],
             Phase::Only { to } => vec![to],
@@ -97,7 +97,7 @@ impl Setting {
 
     /// The generations for which every node has a device.
     pub fn generations(&self) -> impl Iterator<Item = Generation> + use<> {
-        self.accepts().into_iter().flatten()
+        self.accepted_transports().into_iter().flatten()
     }
 
     /// Both of WireGuard's ports, if it is in use.
@@ -133,7 +133,7 @@ impl Setting {
         let id = self.serial + 1;
         let begin = |to| Ok(self.with_next_phase(Phase::Prepare { from: self.target(), to }));
         // The accepted transports are `[current]`, or `[old, new]` during a change. `None` is clear text.
-        match (action, self.accepts().as_slice()) {
+        match (action, self.accepted_transports().as_slice()) {
             (On | Rotate, [Some(_), Some(_)]) | (On, [.., Some(_)]) | (Off, [.., None]) => Ok(*self),
             (On, [None]) => {
                 begin(Some(Generation { id, first_port: port.unwrap_or(DEFAULT_PORT), is_second: false }))
@@ -158,7 +158,7 @@ impl Setting {
 
     /// The setting that a node applies while its copy of the store may be old, as after a restart or a join.
     /// `None` if it must wait.
-    pub fn unconfirmed(stored: Setting, saved: Option<Setting>) -> Option<Setting> {
+    pub fn while_unconfirmed(stored: Setting, saved: Option<Setting>) -> Option<Setting> {
         saved.map(|saved| if saved.serial > stored.serial { saved } else { stored })
     }
 }
@@ -223,7 +223,7 @@ mod tests {
                 node.applied = if is_current {
                     Some(current)
                 } else {
-                    Setting::unconfirmed(log[node.copy], node.applied)
+                    Setting::while_unconfirmed(log[node.copy], node.applied)
                 };
             }
             Event::Confirm(node) => {
@@ -232,7 +232,7 @@ mod tests {
             Event::Restart(node, lost) => {
                 let node = &mut nodes[node % count];
                 node.copy = node.copy.saturating_sub(lost);
-                node.applied = Setting::unconfirmed(log[node.copy], node.applied);
+                node.applied = Setting::while_unconfirmed(log[node.copy], node.applied);
             }
             Event::Join if count < 5 => nodes.push(Node::default()),
             Event::Remove(node) if count > 1 => drop(nodes.remove(node % count)),
@@ -253,13 +253,13 @@ mod tests {
                 let now = log[log.len() - 1];
                 let applied: Vec<Setting> = nodes.iter().filter_map(|node| node.applied).collect();
                 for (sender, receiver) in applied.iter().flat_map(|a| applied.iter().map(move |b| (a, b))) {
-                    prop_assert!(receiver.accepts().contains(&sender.sends()), "{sender:?} to {receiver:?}");
+                    prop_assert!(receiver.accepted_transports().contains(&sender.sending_transport()), "{sender:?} to {receiver:?}");
                 }
                 let slots: Vec<Slot> = now.generations().map(Generation::slot).collect();
                 prop_assert!(slots.len() < 2 || slots[0] != slots[1]);
                 let is_confirmed = nodes.iter().all(|node| node.confirmed == Some(now.serial));
-                is_enforced = !now.accepts().contains(&None) && (is_enforced || is_confirmed);
-                prop_assert!(!is_enforced || applied.iter().all(|own| !own.accepts().contains(&None)));
+                is_enforced = !now.accepted_transports().contains(&None) && (is_enforced || is_confirmed);
+                prop_assert!(!is_enforced || applied.iter().all(|own| !own.accepted_transports().contains(&None)));
             }
             // Without further faults, the change completes.
             let target = log[log.len() - 1].target();
@@ -270,7 +270,7 @@ mod tests {
                 }
                 play(&Event::Lead, &mut log, &mut nodes);
             }
-            prop_assert!(nodes.iter().all(|node| node.applied.is_some_and(|own| own.accepts() == [target])));
+            prop_assert!(nodes.iter().all(|node| node.applied.is_some_and(|own| own.accepted_transports() == [target])));
         }
     }
 

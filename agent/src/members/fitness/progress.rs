@@ -49,7 +49,7 @@ async fn query(cluster: &Cluster, node: NodeId) -> Option<Progress> {
     if node == cluster.me() {
         return Some(local_progress(&cluster.store).await);
     }
-    request(cluster, node, node, timing::PROGRESS_REQUEST.get()).await
+    request(cluster, node, node, timing::PROGRESS_REQUEST_TIMEOUT.get()).await
 }
 
 async fn query_through_voters(cluster: &Cluster, view: &View, node: NodeId) -> Option<Progress> {
@@ -57,7 +57,7 @@ async fn query_through_voters(cluster: &Cluster, view: &View, node: NodeId) -> O
     let voters = view.members().voters.iter().copied();
     let relays = voters.filter(|voter| *voter != node && *voter != cluster.me() && !suspects.contains(voter));
 
-    let limit = 2 * timing::PROGRESS_REQUEST.get();
+    let limit = 2 * timing::PROGRESS_REQUEST_TIMEOUT.get();
     let request_through =
         |relay| Box::pin(async move { request(cluster, relay, node, limit).await.ok_or(()) });
     let requests: Vec<_> = relays.take(MAX_RELAYS).map(request_through).collect();
@@ -78,7 +78,7 @@ async fn request(cluster: &Cluster, to: NodeId, node: NodeId, limit: Duration) -
 
 async fn local_progress(store: &Store) -> Progress {
     // A stalled disk can block the replica's thread during a snapshot, and the response must not depend on it.
-    let limit = timing::PROGRESS_REQUEST.get() / 4;
+    let limit = timing::PROGRESS_REQUEST_TIMEOUT.get() / 4;
     let is_loading_snapshot = timeout(limit, store.is_loading_snapshot()).await.unwrap_or(false);
     let is_starting = store.staleness_warning().is_some();
     let (applied, _) = store.view().applied();

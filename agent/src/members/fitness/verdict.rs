@@ -14,13 +14,13 @@ use crate::mesh::wire::Progress;
 // The cluster's timeout factor multiplies all of these durations.
 
 /// How long a store must be full. A snapshot may free space in the meantime.
-const FULL_MS: u64 = 3_000;
+const STORE_FULL_MS: u64 = 3_000;
 /// How long a node must apply nothing although it is behind. It covers ten syncs of two seconds.
 const STALL_MS: u64 = 20_000;
 /// Replaces `STALL_MS` for a node that is starting, is loading a snapshot, or does not answer.
 const LOADING_MS: u64 = 180_000;
 /// How long a network fault must last.
-const NETWORK_MS: u64 = 5_000;
+const NETWORK_FAULT_MS: u64 = 5_000;
 /// How long an unfit node must work before it is fit again.
 const RECOVERY_MS: u64 = 10_000;
 /// A node is asked for its progress once it has not confirmed an entry for this long.
@@ -169,7 +169,7 @@ impl Timers {
             self.stall = None;
             self.trial = None;
             let since = *self.full_since.get_or_insert(now);
-            return if now - since >= FULL_MS { Some(Cause::StoreFull) } else { verdict };
+            return if now - since >= STORE_FULL_MS { Some(Cause::StoreFull) } else { verdict };
         }
         self.full_since = None;
 
@@ -184,7 +184,7 @@ impl Timers {
             return None;
         }
         let is_working = has_advanced || self.applied >= evidence.leader_applied;
-        if self.passes_trial(now, is_working, evidence.leader_applied) { None } else { verdict }
+        if self.advance_trial(now, is_working, evidence.leader_applied) { None } else { verdict }
     }
 
     /// Returns whether the node has applied anything since its last response.
@@ -211,7 +211,7 @@ impl Timers {
     }
 
     /// Returns whether the trial is passed. A passed trial stays, so that the verdict is repeated until it is stored.
-    fn passes_trial(&mut self, now: u64, is_working: bool, leader_applied: u64) -> bool {
+    fn advance_trial(&mut self, now: u64, is_working: bool, leader_applied: u64) -> bool {
         match &self.trial {
             Some(trial) if now - trial.since < RECOVERY_MS => {}
             Some(trial) if self.applied > trial.index => return true,
@@ -231,7 +231,7 @@ impl Timers {
         };
         self.network = Some((fault, since));
 
-        let limit = if fault.is_some() { NETWORK_MS } else { RECOVERY_MS };
+        let limit = if fault.is_some() { NETWORK_FAULT_MS } else { RECOVERY_MS };
         if now - since >= limit { fault } else { verdict.filter(|cause| !cause.is_stale()) }
     }
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use raft_store::{NodeId, View};
 
-use super::eligible;
-use crate::identity::roster::in_view;
+use super::eligible_count;
+use crate::identity::roster::read_members;
 
 /// The advice, if any. `alive` holds the members that are neither suspected nor dead.
 pub fn advice(view: &View, alive: &BTreeSet<NodeId>, has_leader: bool) -> Option<String> {
-    let records = in_view(view);
+    let records = read_members(view);
     let name = |id: NodeId| {
         let record = records.iter().find(|member| member.node_id() == id);
         record.map_or_else(|| id.to_string(), |member| member.name.clone())
@@ -18,7 +18,7 @@ pub fn advice(view: &View, alive: &BTreeSet<NodeId>, has_leader: bool) -> Option
     let members = view.members();
 
     VoterSets { voters: &members.voters, outgoing: &members.voters_outgoing, alive }.advice(
-        eligible(view),
+        eligible_count(view),
         has_leader,
         name,
     )

@@ -14,7 +14,7 @@ use crate::network::resolv_conf;
 #[derive(PartialEq)]
 pub struct Pod {
     /// One for each address.
-    named: Vec<NamedPod>,
+    named_addresses: Vec<NamedPod>,
     /// `None` if its address says everything about its queries.
     resolver: Option<Box<Resolver>>,
     /// Of the pods that share an alias, only those with the best rank have it.
@@ -105,29 +105,29 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
             })
         });
 
-    Some(Pod { named: named_addresses.collect(), resolver, rank: rank(pod) })
+    Some(Pod { named_addresses: named_addresses.collect(), resolver, rank: rank(pod) })
 }
 
 impl Pod {
     /// Adds or removes its names. Pods on the host's network belong to the default network.
     pub fn set_names(&self, records: &mut Records, is_present: bool) {
-        for named_pod in self.named.iter() {
+        for named_pod in self.named_addresses.iter() {
             records.of_address(named_pod.address).set_pod(named_pod, self.rank, is_present);
         }
     }
 
     /// Adds or removes the pod as a client, under each of its addresses.
     pub fn set_client(&self, records: &mut Records, server: &Server<'_>, is_present: bool) {
-        let (Some(resolver), Some(primary)) = (&self.resolver, self.named.first()) else { return };
+        let (Some(resolver), Some(primary)) = (&self.resolver, self.named_addresses.first()) else { return };
         let networks = self
-            .named
+            .named_addresses
             .iter()
             .filter_map(|named_pod| Some(server.networks.of_address(named_pod.address)?.cidr));
         let upstream = resolver.upstream(server, &primary.namespace);
         let client =
             is_present.then(|| Client { networks: networks.collect(), upstream, ..resolver.client.clone() });
 
-        for named_pod in self.named.iter() {
+        for named_pod in self.named_addresses.iter() {
             records.set_client(named_pod.address, &resolver.uid, client.clone());
         }
     }

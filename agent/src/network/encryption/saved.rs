@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::identity::{self, IdentityError};
 use crate::keyring::seal::SealKey;
-use crate::keyring::{fresh, public_key_from_hex};
+use crate::keyring::{public_key_from_hex, random_key_bytes};
 use crate::members::encryption::phases::Setting;
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub struct Saved {
 }
 
 fn path(data: &Path) -> PathBuf {
-    data.join("member").join(identity::ENCRYPTION)
+    data.join("member").join(identity::ENCRYPTION_FILE)
 }
 
 impl Saved {
@@ -27,7 +27,7 @@ impl Saved {
     pub fn load(data: &Path) -> Saved {
         match std::fs::read(path(data)) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                Saved::default().with(Setting::default())
+                Saved::default().for_setting(Setting::default())
             }
             result => result.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default(),
         }
@@ -39,8 +39,8 @@ impl Saved {
     }
 
     /// The state for this setting: with keys for its generations, and no others.
-    pub fn with(&self, setting: Setting) -> Saved {
-        let key = |id| self.key(id).map_or_else(fresh, |key| *key.to_bytes());
+    pub fn for_setting(&self, setting: Setting) -> Saved {
+        let key = |id| self.key(id).map_or_else(random_key_bytes, |key| *key.to_bytes());
         let keys = setting.generations().map(|generation| (generation.id, hex::encode(key(generation.id))));
         Saved { setting: Some(setting), keys: keys.collect() }
     }

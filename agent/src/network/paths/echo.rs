@@ -7,8 +7,8 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
 use crate::clock;
 
-const REQUEST: u8 = 8;
-const REPLY: u8 = 0;
+const ECHO_REQUEST: u8 = 8;
+const ECHO_REPLY: u8 = 0;
 /// A raw socket receives all of the host's ICMP. At most this many packets are read.
 const MAX_PACKETS: usize = 4096;
 
@@ -36,14 +36,14 @@ impl Echo {
     }
 
     /// The addresses that have replied so far.
-    pub fn answered(self) -> BTreeSet<Ipv4Addr> {
+    pub fn responders(self) -> BTreeSet<Ipv4Addr> {
         let mut packet = [0; 128];
         let mut addresses = BTreeSet::new();
         for _ in 0..MAX_PACKETS {
             let Ok((length, from)) = self.socket.recv_from(&mut packet) else { break };
             // The IP header's length, in units of four bytes, is in the low bits of its first byte.
             let ip_header_length = usize::from(packet[0] & 0x0f) * 4;
-            if let (Some([REPLY, _, _, _, id @ ..]), IpAddr::V4(from)) =
+            if let (Some([ECHO_REPLY, _, _, _, id @ ..]), IpAddr::V4(from)) =
                 (packet.get(ip_header_length..length), from.ip())
                 && id == self.id
             {
@@ -57,14 +57,14 @@ impl Echo {
 
 fn request(id: [u8; 4]) -> [u8; 8] {
     // The Internet checksum: the complement of the one's complement sum of all words.
-    let words = [[REQUEST, 0], [id[0], id[1]], [id[2], id[3]]].map(u16::from_be_bytes);
+    let words = [[ECHO_REQUEST, 0], [id[0], id[1]], [id[2], id[3]]].map(u16::from_be_bytes);
     let sum = words.into_iter().fold(0u16, |sum, word| {
         let (sum, carry) = sum.overflowing_add(word);
         sum + u16::from(carry)
     });
     let [high, low] = (!sum).to_be_bytes();
 
-    [REQUEST, 0, high, low, id[0], id[1], id[2], id[3]]
+    [ECHO_REQUEST, 0, high, low, id[0], id[1], id[2], id[3]]
 }
 
 #[cfg(test)]
@@ -77,7 +77,7 @@ mod tests {
             let echo = Echo::send([Ipv4Addr::LOCALHOST].into_iter()).unwrap();
             echo.socket.set_nonblocking(false).unwrap();
             echo.socket.set_read_timeout(Some(std::time::Duration::from_millis(20))).unwrap();
-            assert_eq!(echo.answered(), [Ipv4Addr::LOCALHOST].into());
+            assert_eq!(echo.responders(), [Ipv4Addr::LOCALHOST].into());
         }
     }
 }

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_store::NodeId;
 
 /// Consecutive failed rounds after which a path is avoided.
-const AVOID_AFTER: u32 = 2;
+const AVOID_AFTER_ROUNDS: u32 = 2;
 /// Consecutive rounds after which a report starts, or ends.
-const REPORT_AFTER: u32 = 3;
+const REPORT_AFTER_ROUNDS: u32 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
@@ -41,9 +41,9 @@ struct Path {
     was_blocked: bool,
     failures: u32,
     /// The failures during which the node looked healthy.
-    unexplained: u32,
+    unexplained_failures: u32,
     successes: u32,
-    reported: Option<Cause>,
+    reported_cause: Option<Cause>,
 }
 
 #[derive(Default)]
@@ -58,19 +58,20 @@ impl Tracker {
             if probe.fault.is_some() {
                 path.failures = path.failures.saturating_add(1);
                 path.successes = 0;
-                path.unexplained = path.unexplained.saturating_add((!probe.is_suspected).into());
+                path.unexplained_failures =
+                    path.unexplained_failures.saturating_add((!probe.is_suspected).into());
             } else {
                 path.failures = 0;
-                path.unexplained = 0;
+                path.unexplained_failures = 0;
                 path.has_worked = true;
                 path.successes = path.successes.saturating_add(1);
             }
 
-            if !probe.is_healthy || path.successes >= REPORT_AFTER {
-                path.reported = None;
-                path.unexplained = 0;
-            } else if path.unexplained >= REPORT_AFTER {
-                path.reported = probe.fault;
+            if !probe.is_healthy || path.successes >= REPORT_AFTER_ROUNDS {
+                path.reported_cause = None;
+                path.unexplained_failures = 0;
+            } else if path.unexplained_failures >= REPORT_AFTER_ROUNDS {
+                path.reported_cause = probe.fault;
                 path.was_blocked |= probe.fault == Some(Cause::Overlay);
             }
 
@@ -79,7 +80,7 @@ impl Tracker {
     }
 
     pub fn unreachable(&self) -> BTreeSet<NodeId> {
-        self.0.iter().filter(|(_, path)| path.failures >= AVOID_AFTER).map(|(node, _)| *node).collect()
+        self.0.iter().filter(|(_, path)| path.failures >= AVOID_AFTER_ROUNDS).map(|(node, _)| *node).collect()
     }
 
     /// The unreachable nodes whose silence is not explained by a firewall that drops only the probes.
@@ -92,7 +93,7 @@ impl Tracker {
     }
 
     pub fn broken(&self) -> BrokenPaths {
-        self.0.values().filter_map(|path| Some((path.name.clone(), path.reported?))).collect()
+        self.0.values().filter_map(|path| Some((path.name.clone(), path.reported_cause?))).collect()
     }
 }
 

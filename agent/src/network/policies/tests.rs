@@ -7,7 +7,7 @@ use raft_store::Op;
 
 use super::*;
 use crate::network::tests::Rng;
-use crate::objects::guards::all;
+use crate::objects::guards::list_shared;
 use crate::testing::Bed;
 
 const DNS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 10);
@@ -16,7 +16,7 @@ fn pick(rng: &mut Rng, values: Value) -> Value {
     values[rng.below(values.as_array().unwrap().len() as u64) as usize].clone()
 }
 
-fn selector(rng: &mut Rng) -> Value {
+fn random_selector(rng: &mut Rng) -> Value {
     let not_b = json!([{"key": "k", "operator": "NotIn", "values": ["b"]}]);
     pick(
         rng,
@@ -24,10 +24,10 @@ fn selector(rng: &mut Rng) -> Value {
     )
 }
 
-fn rules(rng: &mut Rng, side: &str) -> Value {
+fn random_rules(rng: &mut Rng, side: &str) -> Value {
     let peer = |rng: &mut Rng| {
-        let pods = selector(rng);
-        let namespaces = selector(rng);
+        let pods = random_selector(rng);
+        let namespaces = random_selector(rng);
         let both = json!({"podSelector": pods, "namespaceSelector": namespaces});
 
         pick(
@@ -57,7 +57,7 @@ fn random_change(bed: &mut Bed, rng: &mut Rng) {
         0 => (typed::Namespace::KIND, namespace.clone(), json!({})),
         1 | 2 => {
             let types = pick(rng, json!([["Ingress"], ["Egress"], ["Ingress", "Egress"]]));
-            let spec = json!({"podSelector": selector(rng), "policyTypes": types, "ingress": rules(rng, "from"), "egress": rules(rng, "to")});
+            let spec = json!({"podSelector": random_selector(rng), "policyTypes": types, "ingress": random_rules(rng, "from"), "egress": random_rules(rng, "to")});
             (NetworkPolicy::KIND, format!("p{}", index % 2), json!({"spec": spec}))
         }
         _ => {
@@ -96,7 +96,7 @@ fn is_allowed(view: &View, pod: &Object, direction: Direction, peer: &Object, po
         Direction::Egress => ("Egress", "egress", "to", peer),
     };
 
-    let namespace = crate::objects::guards::all(view, typed::Namespace::KIND, None)
+    let namespace = crate::objects::guards::list_shared(view, typed::Namespace::KIND, None)
         .into_iter()
         .find(|item| item.name() == peer.namespace());
     let is_peer = |item: &Value| match (item.get("ipBlock"), item.get("namespaceSelector")) {
@@ -118,7 +118,7 @@ fn is_allowed(view: &View, pod: &Object, direction: Direction, peer: &Object, po
     let is_empty_or_any = |list: &Value, test: &dyn Fn(&Value) -> bool| {
         list[0].is_null() || list.as_array().unwrap().iter().any(test)
     };
-    let mut specs: Vec<Value> = all(view, NetworkPolicy::KIND, Some(pod.namespace()))
+    let mut specs: Vec<Value> = list_shared(view, NetworkPolicy::KIND, Some(pod.namespace()))
         .iter()
         .map(|item| item.0["spec"].clone())
         .collect();
@@ -132,7 +132,7 @@ fn is_allowed(view: &View, pod: &Object, direction: Direction, peer: &Object, po
             .any(|rule| is_empty_or_any(&rule[side], &is_peer) && is_empty_or_any(&rule["ports"], &is_port))
 }
 
-fn local(uid: String, address: Ipv4Addr) -> LocalPod {
+fn local_pod(uid: String, address: Ipv4Addr) -> LocalPod {
     LocalPod {
         uid: PodUid(uid),
         address,
@@ -165,7 +165,10 @@ fn incremental_filters_equal_a_full_rebuild() {
                 let indexes = [(0, 0), (0, 1), (1, 0), (1, 2)].into_iter().filter(|_| rng.below(3) > 0);
                 pods = indexes
                     .map(|(namespace_index, index)| {
-                        local(format!("{namespace_index}-{index}-0"), [10, 42, namespace_index, index].into())
+                        local_pod(
+                            format!("{namespace_index}-{index}-0"),
+                            [10, 42, namespace_index, index].into(),
+                        )
                     })
                     .collect();
             }
@@ -187,7 +190,7 @@ fn incremental_filters_equal_a_full_rebuild() {
 
 fn assert_matches_policies(view: &View, local: &[LocalPod], filters: &[Filter]) {
     let address = |pod: &Object| Pod::of(pod).status().pod_ip().parse::<Ipv4Addr>().unwrap();
-    let mut pods = all(view, Pod::KIND, None);
+    let mut pods = list_shared(view, Pod::KIND, None);
     pods.retain(|pod| !Pod::of(pod).has_ended());
 
     for pod in pods.iter().filter(|pod| local.iter().any(|entry| entry.uid.0 == pod.uid())) {
@@ -217,7 +220,7 @@ fn assert_matches_policies(view: &View, local: &[LocalPod], filters: &[Filter]) 
 fn policies_merge_and_ignore_unrelated_pods() {
     let mut bed = Bed::new(&[]);
     let pod = |name: &str, app: &str| json!({"metadata": {"name": name, "labels": {"app": app}}, "spec": {}, "status": {"podIP": "10.42.0.2"}});
-    let local_pods = [local(bed.create("Pod", pod("own", "a")).uid().into(), [10, 42, 0, 2].into())];
+    let local_pods = [local_pod(bed.create("Pod", pod("own", "a")).uid().into(), [10, 42, 0, 2].into())];
 
     for port in 1..50 {
         let rule =

@@ -14,10 +14,12 @@ use futures_util::future::BoxFuture;
 use images::registry::Credential;
 use raft_store::View;
 
-use super::{Write, all, may_use};
+use super::{WriteAttempt, list_shared, may_use};
 use crate::access::{Caller, User};
 use crate::objects::Objects;
-use crate::objects::image_records::{UNTAGGED, by_name, has_digest, is_open_to, keys_of};
+use crate::objects::image_records::{
+    UNTAGGED_PREFIX, credentials_of_secret, has_digest, is_open_to, record_by_name,
+};
 
 /// The number of passwords that one request may have verified, because each takes tens of milliseconds.
 const MAX_PASSWORDS: usize = 8;
@@ -37,11 +39,15 @@ enum ImageUse<'a> {
 }
 
 impl Objects {
-    pub(super) async fn check_images(&self, caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
+    pub(super) async fn check_images(
+        &self,
+        caller: &Caller,
+        write: WriteAttempt<'_>,
+    ) -> Result<(), ApiError> {
         let Some((old, new)) = write.templates() else { return Ok(()) };
         // Only the images that this write adds are checked.
-        let mut new_images = wanted(new);
-        let mut old_images = old.map(wanted).unwrap_or_default();
+        let mut new_images = image_uses(new);
+        let mut old_images = old.map(image_uses).unwrap_or_default();
         if write.kind == Pod::KIND {
             new_images.extend(pins(write.new).map(ImageUse::Pin));
             old_images.extend(write.old.into_iter().flat_map(pins).map(ImageUse::Pin));
@@ -93,7 +99,7 @@ impl Objects {
     /// The credentials in the pod's pull secrets, or in its ServiceAccount's if it has none.
     async fn pull_keys(
         &self,
-        write: Write<'_>,
+        write: WriteAttempt<'_>,
         pod: PodTemplateSpec<'_>,
     ) -> Result<Vec<Credential>, ApiError> {
         let spec = pod.spec();
@@ -113,11 +119,11 @@ impl Objects {
 
         let cipher = self.cipher(Secret::KIND).await?;
         let secrets = names.iter().filter_map(|key| cipher.read(write.view.get(key.as_bytes())?).ok());
-        Ok(secrets.filter_map(|secret| keys_of(&secret)).flatten().collect())
+        Ok(secrets.filter_map(|secret| credentials_of_secret(&secret)).flatten().collect())
     }
 }
 
-fn wanted(pod: PodTemplateSpec<'_>) -> BTreeSet<ImageUse<'_>> {
+fn image_uses(pod: PodTemplateSpec<'_>) -> BTreeSet<ImageUse<'_>> {
     let names = all_containers(pod).map(|container| ImageUse::Name(container.image()));
     names.chain(annotated_pin(pod).map(ImageUse::Pin)).collect()
 }
@@ -125,7 +131,8 @@ fn wanted(pod: PodTemplateSpec<'_>) -> BTreeSet<ImageUse<'_>> {
 /// The repositories that hold an image, of which the user must be able to read one. `None` if anyone may run it.
 fn repositories(view: &View, namespace: &str, image: ImageUse<'_>) -> Option<Vec<String>> {
     let names_with_digest = |digest: &str| {
-        let records = all(view, Image::KIND, None).into_iter().filter(|record| has_digest(record, digest));
+        let records =
+            list_shared(view, Image::KIND, None).into_iter().filter(|record| has_digest(record, digest));
         // The node may use any of the records, so another tenant's copy must not stand in for a private one.
         let (open_records, private_records): (Vec<_>, Vec<_>) =
             records.partition(|record| is_open_to(record, namespace));
@@ -138,12 +145,13 @@ fn repositories(view: &View, namespace: &str, image: ImageUse<'_>) -> Option<Vec
         ImageUse::Pin(digest) => names_with_digest(digest),
         ImageUse::Name(name) => {
             let reference = Reference::parse(name).ok();
-            let record_names = match (by_name(view, name), reference.as_ref().and_then(Reference::digest)) {
-                (_, Some(digest)) if name.starts_with(UNTAGGED) => names_with_digest(digest),
-                (Some(record), _) => vec![reference_of(&record).into()],
-                (None, Some(digest)) => names_with_digest(digest),
-                (None, None) => Vec::new(),
-            };
+            let record_names =
+                match (record_by_name(view, name), reference.as_ref().and_then(Reference::digest)) {
+                    (_, Some(digest)) if name.starts_with(UNTAGGED_PREFIX) => names_with_digest(digest),
+                    (Some(record), _) => vec![reference_of(&record).into()],
+                    (None, Some(digest)) => names_with_digest(digest),
+                    (None, None) => Vec::new(),
+                };
 
             // The image may be pushed later.
             if record_names.is_empty() { vec![name.into()] } else { record_names }
@@ -158,7 +166,7 @@ fn repositories(view: &View, namespace: &str, image: ImageUse<'_>) -> Option<Vec
             .map(|name| name.path().into())
     };
 
-    names.iter().filter(|name| !name.starts_with(UNTAGGED)).map(repository).collect()
+    names.iter().filter(|name| !name.starts_with(UNTAGGED_PREFIX)).map(repository).collect()
 }
 
 fn reference_of(record: &Object) -> &str {
@@ -183,7 +191,7 @@ mod tests {
             record(format!("{OWN_REGISTRY}/jane/app:1"), "1"),
             record(format!("{OWN_REGISTRY}/jane/nginx:1"), "2"),
             record("docker.io/library/nginx:1".into(), "2"),
-            record(format!("{UNTAGGED}{}", digest("3")), "3"),
+            record(format!("{UNTAGGED_PREFIX}{}", digest("3")), "3"),
         ]);
 
         let paths = |image: ImageUse<'_>| repositories(&view, "n", image).map(|paths| paths.join(" "));
@@ -194,7 +202,7 @@ mod tests {
             (format!("nginx@{}", digest("1")), Some("jane/app")),
             (format!("nginx@{}", digest("2")), None),
             (format!("nginx@{}", digest("3")), Some("")),
-            (format!("{UNTAGGED}{}", digest("3")), Some("")),
+            (format!("{UNTAGGED_PREFIX}{}", digest("3")), Some("")),
             (format!("nginx@{}", digest("4")), None),
             ("nginx:1".into(), None),
         ] {

@@ -7,14 +7,14 @@ use api::errors::{ApiError, Reason};
 use api::typed::{Endpoints, Ingress, IngressClass, Service};
 use control::ingress_hosts::{self, Conflict, Hosts, LOCK, backends, external_name, hosts};
 
-use super::{Write, all};
+use super::{WriteAttempt, list_shared};
 use crate::access::{Attributes, Caller};
-use crate::objects::ingress::borrowed;
+use crate::objects::ingress::as_object_refs;
 use crate::store::TransactionBuilder;
 
 pub(super) fn check(
     caller: &Caller,
-    write: Write<'_>,
+    write: WriteAttempt<'_>,
     plan: TransactionBuilder,
 ) -> Result<TransactionBuilder, ApiError> {
     let view = write.view;
@@ -32,13 +32,13 @@ pub(super) fn check(
 }
 
 /// Whether the built-in proxy serves an Ingress.
-fn is_served(write: Write<'_>) -> impl Fn(&Object) -> bool {
-    let classes = all(write.view, IngressClass::KIND, None);
+fn is_served(write: WriteAttempt<'_>) -> impl Fn(&Object) -> bool {
+    let classes = list_shared(write.view, IngressClass::KIND, None);
     move |ingress| ingress_hosts::is_served(ingress, classes.iter().map(|class| &**class))
 }
 
 /// Checks the hosts and backends that the write adds, or that become served through it.
-fn check_ingress(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
+fn check_ingress(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiError> {
     let is_served = is_served(write);
     let may_update_in =
         |namespace: &str| caller.may(&Attributes::kind("update", Ingress::KIND).named(namespace, ""));
@@ -65,9 +65,10 @@ fn check_ingress(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     // An Ingress that is not served is checked too. Otherwise it could wait for a host, and take it while its owner
     // recreates an Ingress.
     let new_hosts = &hosts(write.new) - &accepted_ingress.map(hosts).unwrap_or_default();
-    let ingresses = all(write.view, Ingress::KIND, None);
-    let classes = all(write.view, IngressClass::KIND, None);
-    let conflicts = Hosts::new(&borrowed(&ingresses), &borrowed(&classes)).conflicts(write.new, new_hosts);
+    let ingresses = list_shared(write.view, Ingress::KIND, None);
+    let classes = list_shared(write.view, IngressClass::KIND, None);
+    let conflicts =
+        Hosts::new(&as_object_refs(&ingresses), &as_object_refs(&classes)).conflicts(write.new, new_hosts);
     match conflicts.iter().find(|conflict| !may_update_in(conflict.other.namespace())) {
         None => Ok(()),
         Some(Conflict { host, .. }) => Err(write.denied(format!(
@@ -78,14 +79,14 @@ fn check_ingress(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 }
 
 /// Returns whether the write sets an external name.
-fn check_service(caller: &Caller, write: Write<'_>) -> Result<bool, ApiError> {
+fn check_service(caller: &Caller, write: WriteAttempt<'_>) -> Result<bool, ApiError> {
     let name = external_name(write.new);
     if name.is_empty() || write.old.map(external_name) == Some(name) {
         return Ok(false);
     }
 
     let is_served = is_served(write);
-    let ingresses = all(write.view, Ingress::KIND, Some(write.new.namespace()));
+    let ingresses = list_shared(write.view, Ingress::KIND, Some(write.new.namespace()));
     if ingresses.iter().any(|ingress| is_served(ingress) && backends(ingress).contains(write.new.name())) {
         check_backend(caller, write, write.new)?;
     }
@@ -94,7 +95,7 @@ fn check_service(caller: &Caller, write: Write<'_>) -> Result<bool, ApiError> {
 }
 
 /// Directing traffic to any address takes the same permission as it does with an Endpoints object.
-fn check_backend(caller: &Caller, write: Write<'_>, service: &Object) -> Result<(), ApiError> {
+fn check_backend(caller: &Caller, write: WriteAttempt<'_>, service: &Object) -> Result<(), ApiError> {
     let name = external_name(service);
     let namespace = service.namespace();
     if !ingress_hosts::leaves_namespace(service)

@@ -6,13 +6,13 @@ use api::typed::{Certificate, ClusterIssuer, Ingress};
 use api::{Object, keys};
 use serde_json::Value;
 
-use super::{Write, may_use};
+use super::{WriteAttempt, may_use};
 use crate::access::Caller;
 use crate::objects::ingress::is_taken_over;
 use crate::store::shared_object;
 
 /// The ClusterIssuer that an object names, and what it asks of it.
-fn request<'a>(write: Write<'_>, object: &'a Object) -> Option<(&'a str, &'a Value)> {
+fn issuer_request<'a>(write: WriteAttempt<'_>, object: &'a Object) -> Option<(&'a str, &'a Value)> {
     let (kind, name, requested_spec) = match write.kind.id() {
         Ingress::ID => {
             let (kind, name) = api::ingress::issuer(object)?;
@@ -28,9 +28,9 @@ fn request<'a>(write: Write<'_>, object: &'a Object) -> Option<(&'a str, &'a Val
     (issuer_kind(kind) == ClusterIssuer::KIND).then_some((name, requested_spec))
 }
 
-pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
-    let old = write.old.and_then(|old| request(write, old));
-    let new = request(write, write.new);
+pub(super) fn check(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiError> {
+    let old = write.old.and_then(|old| issuer_request(write, old));
+    let new = issuer_request(write, write.new);
     let Some((name, _)) = new.filter(|new| Some(new) != old.as_ref()) else { return Ok(()) };
 
     let issuer =

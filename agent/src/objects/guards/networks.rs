@@ -9,12 +9,12 @@ use api::errors::{ApiError, Reason};
 use api::network::{self, DEFAULT, FOUND_IN, NETWORK};
 use api::typed::{Namespace, Network, ObjectMeta, Pod, PodTemplateSpec, Service};
 
-use super::{Write, may_use, namespace_in};
+use super::{WriteAttempt, may_use, namespace_in};
 use crate::access::Caller;
 use crate::identity::stored_network;
 use crate::objects::network::neighbours;
 
-pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
+pub(super) fn check(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiError> {
     let templates = write.templates();
     if templates.is_none() && !matches!(write.kind.id(), Namespace::ID | Service::ID) {
         return Ok(());
@@ -50,8 +50,9 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 
     // A Service without endpoints is in the network that its pods were last seen in.
     for key in [NETWORK, FOUND_IN] {
-        let added_network = named(new, key)
-            .filter(|name| *name != home_network && old.and_then(|old| named(old, key)) != Some(name));
+        let added_network = non_empty_annotation(new, key).filter(|name| {
+            *name != home_network && old.and_then(|old| non_empty_annotation(old, key)) != Some(name)
+        });
         added_network.map_or(Ok(()), |name| require(name, ""))?;
     }
 
@@ -91,12 +92,12 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     }
 }
 
-fn named<'a>(metadata: ObjectMeta<'a>, key: &str) -> Option<&'a str> {
+fn non_empty_annotation<'a>(metadata: ObjectMeta<'a>, key: &str) -> Option<&'a str> {
     metadata.annotations().get(key).filter(|name| !name.is_empty())
 }
 
 /// The networks that a pod asks for, and those that it is in: it stays there even if its namespace moves to another.
-fn networks(write: Write<'_>, pod: &Object, home_network: &str) -> BTreeSet<String> {
+fn networks(write: WriteAttempt<'_>, pod: &Object, home_network: &str) -> BTreeSet<String> {
     let requested_networks = Sandbox::of(pod)
         .unwrap_or_default()
         .endpoints(pod, home_network)
@@ -113,9 +114,11 @@ fn networks(write: Write<'_>, pod: &Object, home_network: &str) -> BTreeSet<Stri
 fn dns_names(pod: &Object, networks: &BTreeSet<String>) -> BTreeSet<(String, String)> {
     let metadata = pod.meta();
     let sandbox = Sandbox::of(pod).unwrap_or_default();
-    let container_name = (named(metadata, CONTAINER) == Some("true")).then(|| metadata.name());
+    let container_name = (non_empty_annotation(metadata, CONTAINER) == Some("true")).then(|| metadata.name());
     let common_names =
-        [named(metadata, NAME).or(container_name), named(metadata, HOSTNAME)].into_iter().flatten();
+        [non_empty_annotation(metadata, NAME).or(container_name), non_empty_annotation(metadata, HOSTNAME)]
+            .into_iter()
+            .flatten();
     let pairs = networks.iter().flat_map(|network| {
         let names =
             sandbox.aliases_in(pod, network).into_iter().chain(common_names.clone().map(String::from));

@@ -10,10 +10,10 @@ use api::{Object, nfs};
 use control::features;
 use serde_json::Value;
 
-use super::{Write, pod_security};
+use super::{WriteAttempt, pod_security};
 use crate::access::{Attributes, Caller};
 
-pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
+pub(super) fn check(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiError> {
     let old_exports = write.old.map(|old_exports| exports(write, old_exports)).unwrap_or_default();
     let mut added_exports = exports(write, write.new);
     added_exports.retain(|export| !old_exports.contains(export));
@@ -40,7 +40,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 }
 
 /// The `nfs` sources in an object, and the options of the claims that it is or has templates for.
-fn exports<'a>(write: Write<'_>, object: &'a Object) -> Vec<&'a Value> {
+fn exports<'a>(write: WriteAttempt<'_>, object: &'a Object) -> Vec<&'a Value> {
     let options = |claim: ObjectMeta<'a>| &claim.annotations().json()[nfs::ANNOTATION];
     let mut sources = match write.kind.id() {
         PersistentVolume::ID => vec![PersistentVolume::of(object).spec().nfs().json()],

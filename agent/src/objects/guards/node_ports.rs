@@ -9,11 +9,11 @@ use api::network::NODE_PORTS;
 use api::typed::{Pod, Protocol, Service};
 use control::features;
 
-use super::{Write, all};
+use super::{WriteAttempt, list_shared};
 use crate::access::Caller;
 
 /// Each port outside the range, and whether it is for UDP.
-fn unusual(service: &Object) -> Vec<(u16, bool)> {
+fn ports_outside_range(service: &Object) -> Vec<(u16, bool)> {
     let ports = Service::of(service)
         .spec()
         .ports()
@@ -24,13 +24,15 @@ fn unusual(service: &Object) -> Vec<(u16, bool)> {
         .collect()
 }
 
-pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
+pub(super) fn check(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiError> {
     if write.kind != Service::KIND {
         return Ok(());
     }
 
-    let old_ports = write.old.map(unusual).unwrap_or_default();
-    for (number, is_udp) in unusual(write.new).into_iter().filter(|port| !old_ports.contains(port)) {
+    let old_ports = write.old.map(ports_outside_range).unwrap_or_default();
+    for (number, is_udp) in
+        ports_outside_range(write.new).into_iter().filter(|port| !old_ports.contains(port))
+    {
         let why = if !caller.user.is_admin() {
             format!(
                 "only an administrator may choose a port outside {}-{}",
@@ -39,7 +41,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
             )
         } else if write.view.version() < features::CONTAINERS {
             "that requires all nodes to be upgraded".into()
-        } else if let Some(user) = user(write, number, is_udp) {
+        } else if let Some(user) = port_user(write, number, is_udp) {
             format!("{user} uses it; choose another port")
         } else {
             continue;
@@ -52,7 +54,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 }
 
 /// What uses a port already. This node stands for all: each has the agent's ports, and probably the same programs.
-fn user(write: Write<'_>, number: u16, is_udp: bool) -> Option<String> {
+fn port_user(write: WriteAttempt<'_>, number: u16, is_udp: bool) -> Option<String> {
     // Cluster DNS and systemd-resolved listen on addresses where nothing is published.
     let address = (if number == 53 { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED }, number);
     let error = if is_udp { UdpSocket::bind(address).err() } else { TcpListener::bind(address).err() };
@@ -60,7 +62,7 @@ fn user(write: Write<'_>, number: u16, is_udp: bool) -> Option<String> {
         return Some("skein or another program on the node".into());
     }
 
-    let pod = all(write.view, Pod::KIND, None).into_iter().find(|pod| {
+    let pod = list_shared(write.view, Pod::KIND, None).into_iter().find(|pod| {
         let mut ports = Pod::of(pod).spec().ports();
         ports
             .any(|port| port.host_port() == i64::from(number) && (port.protocol() == Protocol::UDP) == is_udp)

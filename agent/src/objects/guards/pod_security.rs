@@ -7,7 +7,7 @@ use api::{Object, containers, keys};
 use control::features;
 use raft_store::View;
 
-use super::{Part, Write, namespace_in};
+use super::{Part, WriteAttempt, namespace_in};
 use crate::access::Caller;
 use crate::store::read_object;
 
@@ -45,7 +45,7 @@ fn denied(pod: &str, why: String) -> ApiError {
     ApiError::DeniedFor { reason: Reason::PodSecurity, resource: Pod::KIND.resource(), name: pod.into(), why }
 }
 
-pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
+pub(super) fn check(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiError> {
     let keeps_annotations =
         write.old.is_some_and(|old| old.meta().annotations().json() == write.new.meta().annotations().json());
     match (write.kind.id(), write.templates()) {
@@ -57,7 +57,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 }
 
 /// A workload is only warned about and audited. Its controller enforces the policy.
-fn check_pod(caller: &Caller, write: Write<'_>, pod: PodTemplateSpec<'_>) -> Result<(), ApiError> {
+fn check_pod(caller: &Caller, write: WriteAttempt<'_>, pod: PodTemplateSpec<'_>) -> Result<(), ApiError> {
     let policy = policy(write.view, write.new.namespace());
     let is_pod = write.kind == Pod::KIND;
 
@@ -86,7 +86,10 @@ fn check_pod(caller: &Caller, write: Write<'_>, pod: PodTemplateSpec<'_>) -> Res
     Ok(())
 }
 
-fn check_namespace(caller: &Caller, Write { view, kind, old, new, .. }: Write<'_>) -> Result<(), ApiError> {
+fn check_namespace(
+    caller: &Caller,
+    WriteAttempt { view, kind, old, new, .. }: WriteAttempt<'_>,
+) -> Result<(), ApiError> {
     let is_changed =
         |key: &&str| key.starts_with(PREFIX) && old.and_then(|old| old.label(key)) != new.label(key);
     let changed_labels = new.meta().labels().iter().map(|(key, _)| key).filter(is_changed);
@@ -114,13 +117,13 @@ fn check_namespace(caller: &Caller, Write { view, kind, old, new, .. }: Write<'_
     }
 
     if old.is_some_and(|old| Policy::of(new).enforce.may_be_stricter_than(Policy::of(old).enforce)) {
-        warn(caller, existing_pods(view, new));
+        warn(caller, existing_pod_warnings(view, new));
     }
 
     Ok(())
 }
 
-fn existing_pods(view: &View, namespace: &Object) -> Vec<String> {
+fn existing_pod_warnings(view: &View, namespace: &Object) -> Vec<String> {
     let prefix = keys::prefix(Pod::KIND, Some(namespace.name()));
     let mut entries = view.prefix(prefix.as_bytes(), None);
     let pods = entries.by_ref().take(MAX_CHECKED_PODS).filter_map(read_object);

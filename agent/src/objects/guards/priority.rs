@@ -5,18 +5,18 @@ use api::priority::{MAX_USER_VALUE, SYSTEM_PREFIX};
 use api::typed::{Pod, PodTemplateSpec, PriorityClass};
 use control::features;
 
-use super::{Write, may_use, pod_security};
+use super::{WriteAttempt, may_use, pod_security};
 use crate::access::Caller;
 use crate::objects::priority::class;
 
 /// The class that a write adds to a pod or template.
-fn added_class(write: Write<'_>) -> Option<&str> {
+fn added_class(write: WriteAttempt<'_>) -> Option<&str> {
     let (old, new) = write.templates()?;
     let name = new.spec().priority_class_name();
     (!name.is_empty() && old.is_none_or(|old| old.spec().priority_class_name() != name)).then_some(name)
 }
 
-pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
+pub(super) fn check(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiError> {
     let Some(name) = added_class(write) else { return Ok(()) };
     // Earlier releases stored classes with any value.
     let is_reserved = name.starts_with(SYSTEM_PREFIX)
@@ -35,7 +35,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     ))
 }
 
-pub(super) fn warn(caller: &Caller, write: Write<'_>) {
+pub(super) fn warn(caller: &Caller, write: WriteAttempt<'_>) {
     let Some((old, new)) = write.templates() else { return };
     let priority = |template: PodTemplateSpec<'_>| template.spec().priority().filter(|value| *value != 0);
     let adds_value = priority(new).is_some() && old.and_then(priority) != priority(new);

@@ -8,18 +8,18 @@ use api::network::Network;
 use api::typed::{self, Pod, PodTemplateSpec};
 use control::features;
 
-use super::{Write, pod_security};
+use super::{WriteAttempt, pod_security};
 use crate::access::Caller;
 use crate::identity::stored_network;
 use crate::store::shared_object;
 
-pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
+pub(super) fn check(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiError> {
     let Some((old, new)) = write.templates() else { return Ok(()) };
     let annotation_of =
         |pod: PodTemplateSpec<'_>| pod.metadata().annotations().get(SANDBOX).map(String::from);
 
     if old.is_none() && write.kind == Pod::KIND {
-        pod_security::warn(caller, unpublished(write));
+        pod_security::warn(caller, unpublished_ports_warning(write));
     }
     if old.and_then(annotation_of) == annotation_of(new) {
         return Ok(());
@@ -36,7 +36,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 }
 
 fn check_change(
-    write: Write<'_>,
+    write: WriteAttempt<'_>,
     old: Option<Sandbox>,
     new: &Sandbox,
     pod: PodTemplateSpec<'_>,
@@ -69,7 +69,7 @@ fn check_change(
     Ok(())
 }
 
-fn network(write: Write<'_>, name: &str) -> Option<Network> {
+fn network(write: WriteAttempt<'_>, name: &str) -> Option<Network> {
     if name == api::network::DEFAULT {
         return Some(stored_network(write.view).default_network());
     }
@@ -77,7 +77,7 @@ fn network(write: Write<'_>, name: &str) -> Option<Network> {
 }
 
 /// A warning about host ports that will not be opened.
-fn unpublished(write: Write<'_>) -> Option<String> {
+fn unpublished_ports_warning(write: WriteAttempt<'_>) -> Option<String> {
     let mut ports = Pod::of(write.new).spec().ports();
     ports.find(|port| port.host_port() != 0)?;
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::Model;
 
 /// The value at a path such as `.spec.replicas`, whose first segment is empty.
-fn at<'a>(object: &'a Object, path: &str) -> &'a Value {
+fn value_at<'a>(object: &'a Object, path: &str) -> &'a Value {
     path.split('.').skip(1).fold(&object.0, |value, name| &value[name])
 }
 
@@ -27,7 +27,7 @@ impl Model {
 
     /// The `Scale` document (autoscaling/v1) of an object.
     pub fn scale_of(&self, object: &Object) -> Value {
-        let [desired, current, selector] = self.scale_paths().map(|path| at(object, path));
+        let [desired, current, selector] = self.scale_paths().map(|path| value_at(object, path));
         let fields = ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"];
         let metadata: Value = fields
             .into_iter()
@@ -63,10 +63,10 @@ impl Model {
             value.is_null() || value.as_u64().is_some_and(|count| i32::try_from(count).is_ok())
         };
         let paths = [desired, current].into_iter().filter(|_| self.kind.subresources.contains(&"scale"));
-        let invalid_paths = paths.filter(|path| !is_count(at(object, path)));
+        let invalid_paths = paths.filter(|path| !is_count(value_at(object, path)));
 
         invalid_paths
-            .map(|path| Cause::invalid(path, at(object, path), "should be a non-negative integer"))
+            .map(|path| Cause::invalid(path, value_at(object, path), "should be a non-negative integer"))
             .collect()
     }
 }

@@ -37,7 +37,7 @@ impl Model {
     pub async fn convert(&self, mut objects: Vec<&mut Object>) -> Result<(), ApiError> {
         let Some(custom) = &self.custom else { return Ok(()) };
         objects.retain(|object| self.is_unconverted(object));
-        custom.call(objects, &self.kind.api_version()).await
+        custom.call_webhook(objects, &self.kind.api_version()).await
     }
 
     /// A stored object as a client of this version sees it.
@@ -48,7 +48,7 @@ impl Model {
     }
 
     /// The object in the storage version.
-    pub async fn stored<'a>(&self, object: &'a Object) -> Result<Cow<'a, Object>, ApiError> {
+    pub async fn in_storage_version<'a>(&self, object: &'a Object) -> Result<Cow<'a, Object>, ApiError> {
         let Some(custom) = &self.custom else { return Ok(Cow::Borrowed(object)) };
         let version =
             definitions::storage_version(&custom.definition.summary).map_or("", |version| version.name());
@@ -59,7 +59,7 @@ impl Model {
         let mut object = object.clone();
         let target_version = format!("{}/{version}", self.kind.group);
         match custom.webhook() {
-            Some(_) => custom.call(vec![&mut object], &target_version).await?,
+            Some(_) => custom.call_webhook(vec![&mut object], &target_version).await?,
             None => custom.relabel(&mut object, &target_version),
         }
 
@@ -93,7 +93,11 @@ impl Custom {
         }
     }
 
-    async fn call(&self, mut objects: Vec<&mut Object>, target_version: &str) -> Result<(), ApiError> {
+    async fn call_webhook(
+        &self,
+        mut objects: Vec<&mut Object>,
+        target_version: &str,
+    ) -> Result<(), ApiError> {
         let Some(webhook) = self.webhook().filter(|_| !objects.is_empty()) else { return Ok(()) };
         let version =
             webhook.conversion_review_versions().find(|version| ["v1", "v1beta1"].contains(version));

@@ -16,7 +16,7 @@ fn pod(labels: Value, read_only: bool) -> Object {
 }
 
 fn compose(read_only: bool) -> Object {
-    let mut pod = pod(json!({PROJECT: "shop"}), read_only);
+    let mut pod = pod(json!({PROJECT_LABEL: "shop"}), read_only);
     pod.set_annotation(CONTAINER, "true");
     pod
 }
@@ -44,12 +44,18 @@ fn the_second_writer_is_refused_in_either_order() {
             "the project's volume",
             compose(false),
             stack("new", 1),
-            json!({"labels": {PROJECT: "shop"}}),
+            json!({"labels": {PROJECT_LABEL: "shop"}}),
             false,
         ),
         ("the stack's volume", compose(false), stack("new", 1), json!({"labels": {STACK: "new"}}), false),
         ("external to both", compose(false), stack("new", 1), json!({}), true),
-        ("shared", compose(false), stack("shop", 1), json!({"annotations": {SHARED: "true"}}), true),
+        (
+            "shared",
+            compose(false),
+            stack("shop", 1),
+            json!({"annotations": {SHARED_WRITERS_ANNOTATION: "true"}}),
+            true,
+        ),
         ("reader", compose(true), stack("shop", 1), json!({}), true),
         ("no replicas", compose(false), stack("shop", 0), json!({}), true),
         ("exited", exited, stack("shop", 1), json!({}), true),

@@ -6,7 +6,7 @@ use api::kinds::Kind;
 use api::webhooks::{self, Webhook};
 use serde_json::Value;
 
-use crate::objects::catalog::compute;
+use crate::objects::catalog::run_cpu_bound;
 
 /// Rejects a webhook configuration with a condition that cannot be evaluated.
 pub async fn check(kind: &Kind, configuration: &Object) -> Result<(), ApiError> {
@@ -18,7 +18,7 @@ pub async fn check(kind: &Kind, configuration: &Object) -> Result<(), ApiError> 
         }
     }
 
-    let causes = compute(move || Ok(custom_resources::conditions::check(&expressions))).await?;
+    let causes = run_cpu_bound(move || Ok(custom_resources::conditions::check(&expressions))).await?;
     if causes.is_empty() {
         return Ok(());
     }
@@ -39,7 +39,7 @@ pub async fn evaluate(webhook: Webhook<'_>, request: &Value) -> Result<bool, Str
     }
 
     let request = request.clone();
-    compute(move || Ok(custom_resources::conditions::hold(&expressions, &request)))
+    run_cpu_bound(move || Ok(custom_resources::conditions::hold(&expressions, &request)))
         .await
         .map_err(|error| error.to_string())?
 }

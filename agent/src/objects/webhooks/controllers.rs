@@ -24,14 +24,14 @@ impl Objects {
         let model = Model::builtin(kind);
         let view = self.store.view();
 
-        let user = user_of(owner.kind);
+        let user = controller_user(owner.kind);
         let admission = self.admission(&model, Operation::Create, original.namespace(), options);
         let admission = Admission { user: Some(&user), ..admission };
         let mut new = original.clone();
         let admission_steps = async {
             admission.mutate(&view, None, &mut new).await?;
             if new != original {
-                restore(&view, &original, &mut new)?;
+                restore_server_fields(&view, &original, &mut new)?;
                 // A template that an earlier release accepted keeps its pods.
                 if model.validate(None, &original, Part::Main).await.is_ok() {
                     model.validate(None, &new, Part::Main).await?;
@@ -47,7 +47,7 @@ impl Objects {
 }
 
 /// The service account that Kubernetes' controller of this kind has. Policies name these.
-fn user_of(owner: &str) -> User {
+fn controller_user(owner: &str) -> User {
     let name = match owner {
         "DaemonSet" => "daemon-set".into(),
         "ReplicationController" => "replication".into(),
@@ -59,7 +59,7 @@ fn user_of(owner: &str) -> User {
 }
 
 /// Undoes changes to the fields that only the server sets, and fails if the controller would not recognize the object.
-fn restore(view: &View, original: &Object, new: &mut Object) -> Result<(), ApiError> {
+fn restore_server_fields(view: &View, original: &Object, new: &mut Object) -> Result<(), ApiError> {
     if (new.name(), new.controller_uid()) != (original.name(), original.controller_uid()) {
         let why = "a mutating webhook changed the name or the controller of the object: exclude these fields from its patch";
         return Err(ApiError::Forbidden(why.into()));

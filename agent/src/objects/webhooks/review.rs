@@ -26,7 +26,7 @@ pub enum Failure {
 impl Failure {
     pub fn error(&self, webhook: Webhook<'_>, kind: &Kind, name: &str) -> ApiError {
         match self {
-            Failure::Call(why) => internal(webhook, why),
+            Failure::Call(why) => call_failed_error(webhook, why),
             Failure::Condition(why) => {
                 let why = format!("a match condition of webhook {:?} failed: {why}", webhook.name());
                 ApiError::Denied { resource: kind.resource(), name: name.into(), why }
@@ -36,7 +36,7 @@ impl Failure {
 }
 
 /// Installers retry when they see "failed calling webhook".
-pub fn internal(webhook: Webhook<'_>, why: &str) -> ApiError {
+pub fn call_failed_error(webhook: Webhook<'_>, why: &str) -> ApiError {
     ApiError::Internal(format!("Internal error occurred: failed calling webhook {:?}: {why}", webhook.name()))
 }
 
@@ -70,7 +70,7 @@ impl Review {
         let mut request = json!({
             "uid": clock::uuid(), "operation": admission.operation.as_str(), "dryRun": admission.dry_run,
             "kind": kind_of(kind), "resource": resource_of(kind),
-            "requestKind": kind_of(admission.requested), "requestResource": resource_of(admission.requested),
+            "requestKind": kind_of(admission.requested_kind), "requestResource": resource_of(admission.requested_kind),
             "userInfo": admission.user.map(|user| user.info()), "options": options(admission),
         });
 
@@ -138,12 +138,14 @@ impl Review {
 
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let entries = self.response["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        entries.take(MAX_NOTES).map(note)
+        entries.take(MAX_NOTES).map(sanitize_note)
     }
 
     pub fn annotations(&self) -> impl Iterator<Item = (String, String)> {
         let entries = self.response["auditAnnotations"].as_object().into_iter().flatten();
-        entries.take(MAX_NOTES).filter_map(|(key, value)| Some((note(key), note(value.as_str()?))))
+        entries
+            .take(MAX_NOTES)
+            .filter_map(|(key, value)| Some((sanitize_note(key), sanitize_note(value.as_str()?))))
     }
 
     pub fn verdict(&self, webhook: Webhook<'_>) -> Result<(), ApiError> {
@@ -168,8 +170,9 @@ impl Review {
     }
 
     /// The object after the response's patch; `None` if there is nothing to change.
-    pub fn patched(&self, webhook: Webhook<'_>) -> Result<Option<Object>, ApiError> {
-        let invalid = |error: &dyn std::fmt::Display| internal(webhook, &format!("invalid patch: {error}"));
+    pub fn patched_object(&self, webhook: Webhook<'_>) -> Result<Option<Object>, ApiError> {
+        let invalid =
+            |error: &dyn std::fmt::Display| call_failed_error(webhook, &format!("invalid patch: {error}"));
         let bytes = STANDARD
             .decode(self.response["patch"].as_str().unwrap_or(""))
             .map_err(|error| invalid(&error))?;
@@ -213,6 +216,6 @@ fn options(admission: &Admission<'_>) -> Value {
     options
 }
 
-fn note(text: &str) -> String {
+fn sanitize_note(text: &str) -> String {
     text.chars().filter(|letter| !letter.is_control()).take(MAX_NOTE_CHARS).collect()
 }

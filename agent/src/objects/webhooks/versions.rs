@@ -40,7 +40,7 @@ impl Admission<'_> {
     }
 
     /// Decodes what a webhook made of `current`.
-    pub(super) async fn accept(
+    pub(super) async fn accept_patched(
         &self,
         version: &'static Kind,
         patched_object: Object,

@@ -49,8 +49,8 @@ impl PodTask {
     /// The grace period counts from when this node learns of the deletion, which a partition can delay.
     fn with_full_grace(&mut self, mut pod: Object) -> Object {
         let Some(end) = pod.meta().deletion_timestamp().timestamp() else { return pod };
-        let seen_at = *self.deletion_seen.get_or_insert_with(clock::wall);
-        let grace = SignedDuration::from_secs(fields::deletion_grace(&pod));
+        let seen_at = *self.deletion_seen_at.get_or_insert_with(clock::wall);
+        let grace = SignedDuration::from_secs(fields::deletion_grace_seconds(&pod));
         let end = seen_at.checked_add(grace).map_or(end, |local_end| local_end.max(end));
         pod.edit_meta().deletion_timestamp().set(&duration::rfc3339(end));
         pod
@@ -64,20 +64,20 @@ impl PodTask {
     }
 
     /// After a thaw, the probes start over and results from before it are dropped.
-    pub(super) fn follow_thaws(&mut self, pod: Option<&Object>) {
+    pub(super) fn reset_probes_after_thaw(&mut self, pod: Option<&Object>) {
         let thaws = self.host.fencing.state.borrow().thaws.get(self.uid.as_str()).copied().unwrap_or(0);
-        if std::mem::replace(&mut self.thaws, thaws) >= thaws {
+        if std::mem::replace(&mut self.thaw_count, thaws) >= thaws {
             return;
         }
 
-        (self.probe_ended, self.ended_probes) = mpsc::unbounded_channel();
+        (self.probe_result_sender, self.probe_result_receiver) = mpsc::unbounded_channel();
         self.probe_results.clear();
         self.probed_uid = None;
 
         if let Some(pod) = pod {
             let message =
                 "The pod was frozen because its node could not renew its lease. It is running again";
-            Report::warning(Pod::KIND, pod, "Thawed", message).send_later(&self.cluster);
+            Report::warning(Pod::KIND, pod, "Thawed", message).send_in_background(&self.cluster);
         }
     }
 

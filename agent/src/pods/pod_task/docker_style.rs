@@ -76,10 +76,11 @@ impl PodTask {
         // A stop that was requested while the node was down has not been reported yet, and remains in effect.
         let was_stopped =
             containers::stop_grace_seconds(pod).is_some() && Pod::of(pod).has_ended() && !pod.is_deleting();
-        if was_stopped && !runtime_state.sandboxed && status::first(pod, state).is_some() {
+        if was_stopped && !runtime_state.sandboxed && status::first_container_state(pod, state).is_some() {
             let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
             let start = Action::Start { attached: false };
-            match container_requests::submit(&self.host.objects, target, Some(pod.uid()), start).await {
+            match container_requests::submit_request(&self.host.objects, target, Some(pod.uid()), start).await
+            {
                 Ok(_) => {}
                 Err(error) if error.code_and_reason().0 >= 500 => {
                     self.needs_retry = true;
@@ -87,7 +88,7 @@ impl PodTask {
                 }
                 Err(error) => {
                     let message = format!("Cannot start the container after the node's boot: {error}");
-                    Report::warning(Pod::KIND, pod, "Failed", &message).send_later(&self.cluster);
+                    Report::warning(Pod::KIND, pod, "Failed", &message).send_in_background(&self.cluster);
                 }
             }
         }

@@ -81,7 +81,7 @@ impl PodTask {
             spec.has_limits = existing.spec.has_limits;
             spec.pids_limit = existing.spec.pids_limit;
         } else {
-            spec.pids_limit = limits::pids(pod, self.cluster.config.pod_max_pids)?;
+            spec.pids_limit = limits::pids_limit(pod, self.cluster.config.pod_max_pids)?;
             spec.has_limits = true;
         }
 
@@ -109,7 +109,9 @@ impl PodTask {
         };
 
         match self.cluster.store.update(&key, None, mark_stopped).await {
-            Ok(Some(_)) => Report::warning(Pod::KIND, pod, "Stopped", &message).send_later(&self.cluster),
+            Ok(Some(_)) => {
+                Report::warning(Pod::KIND, pod, "Stopped", &message).send_in_background(&self.cluster)
+            }
             Ok(None) => {}
             Err(error) => {
                 warn!(pod = pod.name(), %error, "cannot stop a container that uses too much disk space")

@@ -11,7 +11,7 @@ use runtime::state::{ContainerState, ContainerStatus, PodState};
 use tokio::sync::oneshot;
 
 use super::PodTask;
-use super::observing::millis;
+use super::observing::unix_millis;
 use crate::clock;
 use crate::pods::probes::health::Monitor;
 use crate::pods::{probing, status};
@@ -19,7 +19,7 @@ use crate::pods::{probing, status};
 /// The checks of one run. Dropping it ends the one in flight.
 pub(super) struct HealthChecker {
     /// The container's attempt, and how often fencing has thawed the pod.
-    key: (u32, u32),
+    attempt_and_thaws: (u32, u32),
     monitor: Monitor,
     result: Option<oneshot::Receiver<HealthResult>>,
 }
@@ -30,7 +30,7 @@ impl HealthChecker {
     }
 
     pub(super) fn health_of(&self, container: &ContainerState) -> Option<&Health> {
-        (self.key.0 == container.attempt).then(|| self.monitor.health())
+        (self.attempt_and_thaws.0 == container.attempt).then(|| self.monitor.health())
     }
 }
 
@@ -41,25 +41,28 @@ impl PodTask {
         let is_checked =
             |pod: &&Object| pod.annotation_is_true(CONTAINER) && pod.annotation(HEALTH_CHECK).is_some();
         let Some(pod) = pod.filter(is_checked) else { return };
-        let Some(container) = status::first(pod, state).filter(|container| !self.is_paused(container)) else {
+        let Some(container) =
+            status::first_container_state(pod, state).filter(|container| !self.is_paused(container))
+        else {
             return;
         };
         let ContainerStatus::Running(started) = container.status else { return };
 
-        let attempt_and_thaws = (container.attempt, self.thaws);
+        let attempt_and_thaws = (container.attempt, self.thaw_count);
         let now = clock::millis();
         let mut checker = previous_checker
-            .filter(|previous_checker| previous_checker.key == attempt_and_thaws)
+            .filter(|previous_checker| previous_checker.attempt_and_thaws == attempt_and_thaws)
             .unwrap_or_else(|| {
                 let reported_health = status::of_attempt(pod, container).and_then(|_| lifecycle::health(pod));
-                let ran_for_ms = u64::try_from(clock::wall().as_millisecond() - millis(started.started_at));
+                let ran_for_ms =
+                    u64::try_from(clock::wall().as_millisecond() - unix_millis(started.started_at));
                 let monitor = Monitor::new(
                     HealthCheck::of(pod).unwrap_or_default(),
                     reported_health,
                     ran_for_ms.unwrap_or(0),
                     now,
                 );
-                HealthChecker { key: attempt_and_thaws, monitor, result: None }
+                HealthChecker { attempt_and_thaws, monitor, result: None }
             });
 
         if let Some(Ok(result)) = checker.result.as_mut().map(oneshot::Receiver::try_recv) {
@@ -117,7 +120,7 @@ async fn run(
     args: Result<Vec<String>, String>,
     timeout: Duration,
 ) -> Result<(i32, String), String> {
-    let result = tokio::time::timeout(timeout, probing::command(runtime, uid, name, args?)).await;
+    let result = tokio::time::timeout(timeout, probing::run_command(runtime, uid, name, args?)).await;
     let (code, output) = result.map_err(|_| format!("the health check timed out after {timeout:?}"))??;
     Ok((code, output.await.concat()))
 }

@@ -33,7 +33,7 @@ impl Hook {
         };
         let name = Container::new(&self.target.container).name();
         let message = format!("{field} hook of container {name} failed: {cause}");
-        Report::warning(Pod::KIND, pod, reason, &message).send_later(&host.cluster);
+        Report::warning(Pod::KIND, pod, reason, &message).send_in_background(&host.cluster);
 
         false
     }
@@ -41,7 +41,12 @@ impl Hook {
 
 impl PodTask {
     /// The target of a probe, or of a hook's handler.
-    pub(super) fn target(&self, pod: &Object, container: Container<'_>, probe: Value) -> probing::Target {
+    pub(super) fn probe_target(
+        &self,
+        pod: &Object,
+        container: Container<'_>,
+        probe: Value,
+    ) -> probing::Target {
         probing::Target {
             uid: self.uid.clone(),
             probe,
@@ -58,6 +63,6 @@ impl PodTask {
             HookKind::PreStop => container.lifecycle().pre_stop(),
         };
 
-        handler.exists().then(|| Hook { kind, target: self.target(pod, container, handler.into()) })
+        handler.exists().then(|| Hook { kind, target: self.probe_target(pod, container, handler.into()) })
     }
 }

@@ -119,7 +119,7 @@ impl Launch {
             spec.resources.oom_kills_all = false;
         }
         for message in runtime.unmet_limits(&spec) {
-            Report::warning(Pod::KIND, &self.pod, "LimitNotApplied", &message).send_later(cluster);
+            Report::warning(Pod::KIND, &self.pod, "LimitNotApplied", &message).send_in_background(cluster);
         }
 
         let held_output = spec.awaits_viewer.then(|| (spec.name.clone(), spec.attempt));
@@ -129,7 +129,7 @@ impl Launch {
         }
 
         let message = format!("Started container {}", self.name);
-        Report::normal(Pod::KIND, &self.pod, "Started", &message).send_later(cluster);
+        Report::normal(Pod::KIND, &self.pod, "Started", &message).send_in_background(cluster);
         Ok(())
     }
 
@@ -139,7 +139,8 @@ impl Launch {
             StartError::CannotRun(exit) => {
                 info!(pod = self.pod.name(), container = self.name, message = %exit.message, "container cannot run");
                 let message = format!("Error: container {} cannot run: {}", self.name, exit.message);
-                Report::warning(Pod::KIND, &self.pod, "Failed", &message).send_later(&self.host.cluster);
+                Report::warning(Pod::KIND, &self.pod, "Failed", &message)
+                    .send_in_background(&self.host.cluster);
                 Outcome::Started
             }
             StartError::Prepare(PrepareError::Bundle(error)) => {

@@ -29,13 +29,13 @@ use crate::{clock, hardware};
 pub(super) struct Lookups {
     host: Arc<PodHost>,
     /// Reads the Secrets that the pod names.
-    opener: watch::Sender<Cipher>,
+    cipher: watch::Sender<Cipher>,
     pub(super) tokens: TokenReader,
 }
 
 impl Lookups {
     pub(super) fn new(host: Arc<PodHost>, tokens: TokenReader) -> Lookups {
-        Lookups { host, opener: watch::Sender::new(Cipher::default()), tokens }
+        Lookups { host, cipher: watch::Sender::new(Cipher::default()), tokens }
     }
 
     /// Calls `read` with the pod's context, from the newest local state.
@@ -50,7 +50,7 @@ impl Lookups {
             stored_entry => read_object(stored_entry?),
         };
 
-        let secret = |name: &str| self.opener.borrow().read(entry(Secret::KIND, name)?).ok();
+        let secret = |name: &str| self.cipher.borrow().read(entry(Secret::KIND, name)?).ok();
         let services = |namespace: &str| store::list(&view, Service::KIND, Some(namespace));
         let host_ip = self.host.cluster.host_ip();
         let pod_address = self.host.addresses.get(pod.uid()).map(|address| address.to_string());
@@ -72,13 +72,13 @@ impl Lookups {
     /// Loads the data keys if the pod refers to Secrets.
     pub(super) async fn load_data_keys(&self, pod: &Object) -> Result<(), ApiError> {
         let view = self.host.cluster.store.view();
-        let cipher = self.opener.borrow().clone();
+        let cipher = self.cipher.borrow().clone();
         if view.version() >= features::SECRETS
             && (cipher.is_empty() || cipher.is_outdated(&view))
-            && (references::all(pod).any(|reference| reference.kind == DataKind::Secret)
+            && (references::of_pod(pod).any(|reference| reference.kind == DataKind::Secret)
                 || !dependencies::pull_secrets(pod, &view).is_empty())
         {
-            self.opener.send_replace(self.host.objects.cipher(Secret::KIND).await?);
+            self.cipher.send_replace(self.host.objects.cipher(Secret::KIND).await?);
         }
 
         Ok(())
@@ -111,7 +111,7 @@ impl PodTask {
     /// starve newer pods.
     pub(super) async fn set_cpu_weight(&self) {
         let Some(pod) = self.pod.borrow().clone() else { return };
-        let containers = spec::weights(&pod);
+        let containers = spec::cpu_shares_by_container(&pod);
         let total = containers.iter().map(|(_, shares)| shares).sum();
         if let Err(error) = self.host.runtime.set_cpu_weights(&self.uid, total, containers).await {
             warn!(pod = pod.name(), %error, "cannot update the pod's CPU weight");
@@ -119,7 +119,7 @@ impl PodTask {
     }
 
     /// Updates the files that running containers mount from ConfigMaps, Secrets, tokens and pod fields.
-    pub(super) async fn follow_files(&mut self, pod: &Object, state: Option<&PodState>) {
+    pub(super) async fn update_generated_files(&mut self, pod: &Object, state: Option<&PodState>) {
         let containers = state.map(|state| state.containers.as_slice()).unwrap_or(&[]);
         if containers.is_empty() {
             return;
@@ -131,7 +131,7 @@ impl PodTask {
         }
 
         // The update in flight wakes this task when it ends.
-        let Ok(update_guard) = self.updating_files.clone().try_lock_owned() else { return };
+        let Ok(update_guard) = self.file_update_lock.clone().try_lock_owned() else { return };
 
         let mut updates = Vec::new();
         for container in

@@ -26,7 +26,7 @@ pub(super) fn running_states(state: Option<&PodState>) -> impl Iterator<Item = &
 }
 
 /// The running containers, with the probe results that the pod's status has for the same attempts.
-pub(super) fn running(pod: &Object, state: Option<&PodState>) -> Vec<Running> {
+pub(super) fn running_for_probes(pod: &Object, state: Option<&PodState>) -> Vec<Running> {
     let running = running_states(state).map(|state| {
         let reported = status::of_attempt(pod, state);
         Running {
@@ -40,12 +40,12 @@ pub(super) fn running(pod: &Object, state: Option<&PodState>) -> Vec<Running> {
     running.collect()
 }
 
-pub(super) fn millis(time: runtime::clock::Timestamp) -> i64 {
+pub(super) fn unix_millis(time: runtime::clock::Timestamp) -> i64 {
     time.nanos() / 1_000_000
 }
 
 pub(super) fn run_time_ms(exit: &Exit) -> i64 {
-    exit.started_at.map_or(0, |started| millis(exit.finished_at) - millis(started))
+    exit.started_at.map_or(0, |started| unix_millis(exit.finished_at) - unix_millis(started))
 }
 
 pub(super) fn observe(
@@ -67,15 +67,15 @@ pub(super) fn observe(
         name: container.name.as_str().into(),
         attempt: container.attempt,
         restart_streak: if is_lost(&container.status) { 0 } else { streak(container.name.as_str()) },
-        started: false,
-        replaced: pod.is_some_and(|pod| status::is_replaced(pod, container)),
+        is_started: false,
+        needs_replacement: pod.is_some_and(|pod| status::is_replaced(pod, container)),
         state: match &container.status {
             ContainerStatus::Creating => plan::ContainerState::Stale,
             ContainerStatus::Running(started) => {
-                plan::ContainerState::Running { since: millis(started.started_at) }
+                plan::ContainerState::Running { since: unix_millis(started.started_at) }
             }
             ContainerStatus::Exited(exit) => {
-                let finished = millis(exit.finished_at);
+                let finished = unix_millis(exit.finished_at);
                 plan::ContainerState::Exited {
                     code: exit.code,
                     started: finished - run_time_ms(exit),
@@ -87,7 +87,7 @@ pub(super) fn observe(
 
     ObservedPod {
         sandboxed: state.sandboxed,
-        known: true,
+        exists_in_runtime: true,
         released: state.released,
         prepared: state.containers.iter().any(|container| container.is_unstarted()),
         containers: containers.collect(),

@@ -24,7 +24,7 @@ use crate::images::copies::is_lost;
 use crate::images::pulls::PullRequest;
 use crate::images::{ImageError, find, has_digest, is_built_locally, parse_name, platforms, private};
 use crate::objects::holds;
-use crate::objects::image_records::keys_of;
+use crate::objects::image_records::credentials_of_secret;
 use crate::pods::PodHost;
 use crate::pods::dependencies::pull_secrets;
 use crate::pods::fields::first_container;
@@ -40,17 +40,17 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// One container's pulls, by the image's name.
 #[derive(Default)]
 struct PullState {
-    running: BTreeMap<String, Pull>,
+    in_flight: BTreeMap<String, Pull>,
     failed: BTreeMap<String, Failure>,
     /// Failed proofs of access to the cluster's copy, by the name in its record.
-    denied: BTreeMap<String, Failure>,
+    access_failures: BTreeMap<String, Failure>,
 }
 
 struct Pull {
     request: PullRequest,
     started_ms: u64,
     /// The digest that the name resolved to before the pull.
-    before: Option<String>,
+    previous_digest: Option<String>,
     /// It outlives the pod, because other pods may need the image.
     task: JoinHandle<Result<Object, ImageError>>,
 }
@@ -73,11 +73,11 @@ impl PullState {
     }
 
     fn failed(&mut self, request: PullRequest, why: &str, now: u64) {
-        back_off(&mut self.failed, request, why, now);
+        record_back_off(&mut self.failed, request, why, now);
     }
 }
 
-fn back_off(failures: &mut BTreeMap<String, Failure>, request: PullRequest, why: &str, now: u64) {
+fn record_back_off(failures: &mut BTreeMap<String, Failure>, request: PullRequest, why: &str, now: u64) {
     let previous_failure = failures.get(&request.reference).filter(|failure| failure.request == request);
     let back_off_ms = previous_failure
         .map_or(INITIAL_BACK_OFF_MS, |failure| (failure.back_off_ms * 2).min(MAX_BACK_OFF_MS));
@@ -91,12 +91,12 @@ pub(super) struct Puller {
     host: Arc<PodHost>,
     uid: PodUid,
     lookups: Lookups,
-    pulling: PullState,
+    pull_state: PullState,
 }
 
 impl Puller {
     pub(super) fn new(host: Arc<PodHost>, uid: PodUid, lookups: Lookups) -> Puller {
-        Puller { cluster: host.cluster.clone(), host, uid, lookups, pulling: PullState::default() }
+        Puller { cluster: host.cluster.clone(), host, uid, lookups, pull_state: PullState::default() }
     }
 
     /// `last_reason` is why the container's previous start failed.
@@ -116,21 +116,22 @@ impl Puller {
                 // The container has files here, and its image is gone from this disk and from every reachable node.
                 // An image that is loaded under the same name is the only way to start it with those files.
                 Err(ImageError::NoHolder { .. }) if self.last_image(pod, name, reference).await.is_some() => {
-                    let result = self.choose(pod, name, reference, policy).await;
+                    let result = self.choose_by_policy(pod, name, reference, policy).await;
                     if let Some(replacement) =
                         result.as_ref().ok().filter(|replacement| **replacement != digest)
                     {
                         let message = format!(
                             "No reachable node has the container's image {digest}: starting it from {replacement}, the current {reference}"
                         );
-                        Report::warning(Pod::KIND, pod, "ImageReplaced", &message).send_later(&self.cluster);
+                        Report::warning(Pod::KIND, pod, "ImageReplaced", &message)
+                            .send_in_background(&self.cluster);
                     }
 
                     result
                 }
                 pinned => pinned,
             },
-            None => self.choose(pod, name, reference, policy).await,
+            None => self.choose_by_policy(pod, name, reference, policy).await,
         };
 
         result.map_err(|error| {
@@ -171,10 +172,10 @@ impl Puller {
             None => self.pull(pod, &by_digest, None).await?,
         };
 
-        self.ensure(pod, &image, policy).await
+        self.unpack(pod, &image, policy).await
     }
 
-    async fn choose(
+    async fn choose_by_policy(
         &mut self,
         pod: &Object,
         name: &str,
@@ -193,13 +194,13 @@ impl Puller {
             // The state may show the image before its pull has ended.
             if !platforms::is_pending(cluster_image, api::ARCHITECTURE) {
                 for name in [reference, Image::of(cluster_image).spec().reference()] {
-                    if let Some(pull) = self.pulling.running.remove(name) {
+                    if let Some(pull) = self.pull_state.in_flight.remove(name) {
                         self.report_pulled(pod, &pull, cluster_image);
                     }
                 }
             }
 
-            return self.ensure(pod, cluster_image, policy).await;
+            return self.unpack(pod, cluster_image, policy).await;
         }
 
         // A container restarts from this node's copy if its image was removed from the cluster.
@@ -220,7 +221,7 @@ impl Puller {
                     let message = format!(
                         "Using the cluster's copy of image \"{reference}\", which may be outdated: {why}"
                     );
-                    Report::normal(Pod::KIND, pod, "Pulled", &message).send_later(&self.cluster);
+                    Report::normal(Pod::KIND, pod, "Pulled", &message).send_in_background(&self.cluster);
                 }
 
                 cluster_image
@@ -228,11 +229,11 @@ impl Puller {
             (Ok(image), _) => image,
         };
 
-        self.ensure(pod, &image, policy).await
+        self.unpack(pod, &image, policy).await
     }
 
     /// Unpacks an image. Pulls this node's architecture first if the cluster had no such node when it got the image.
-    async fn ensure(
+    async fn unpack(
         &mut self,
         pod: &Object,
         image: &Object,
@@ -258,7 +259,7 @@ impl Puller {
 
         if let Some(mismatch) = platforms::mismatch(image) {
             Report::warning(Pod::KIND, pod, "ImagePlatformMismatch", &mismatch.to_string())
-                .send_later(&self.cluster);
+                .send_in_background(&self.cluster);
         }
 
         Ok(digest)
@@ -283,11 +284,11 @@ impl Puller {
         let private_error = |why| ImageError::Private { reference: reference.into(), why };
         let request = PullRequest {
             reference: reference.into(),
-            keys: self.pull_keys(pod).await.0,
+            keys: self.pull_credentials(pod).await.0,
             ..Default::default()
         };
 
-        let last_failure = self.pulling.denied.get(reference);
+        let last_failure = self.pull_state.access_failures.get(reference);
         if let Some(last_failure) = last_failure
             .filter(|last_failure| last_failure.request == request && clock::millis() < last_failure.until_ms)
         {
@@ -296,7 +297,9 @@ impl Puller {
 
         let proof = self.host.images.prove_access(image, pod.namespace(), &request.keys).await;
         proof
-            .inspect_err(|why| back_off(&mut self.pulling.denied, request, why, clock::millis()))
+            .inspect_err(|why| {
+                record_back_off(&mut self.pull_state.access_failures, request, why, clock::millis())
+            })
             .map_err(private_error)
     }
 
@@ -307,12 +310,12 @@ impl Puller {
         reference: &str,
         cluster_image: Option<&Object>,
     ) -> Result<Object, ImageError> {
-        let mut pull = match self.pulling.running.remove(reference) {
+        let mut pull = match self.pull_state.in_flight.remove(reference) {
             Some(pull) => pull,
-            None => self.begin(pod, reference, cluster_image).await?,
+            None => self.begin_pull(pod, reference, cluster_image).await?,
         };
         let Ok(result) = tokio::time::timeout(POLL_INTERVAL, &mut pull.task).await else {
-            self.pulling.running.insert(reference.into(), pull);
+            self.pull_state.in_flight.insert(reference.into(), pull);
             return Err(ImageError::Pulling { reference: reference.into() });
         };
 
@@ -321,21 +324,23 @@ impl Puller {
         let result = result.map_err(join_error).flatten();
         match &result {
             Ok(image) => self.report_pulled(pod, &pull, image),
-            Err(ImageError::NotPulled { why, .. }) => self.pulling.failed(pull.request, why, clock::millis()),
+            Err(ImageError::NotPulled { why, .. }) => {
+                self.pull_state.failed(pull.request, why, clock::millis())
+            }
             _ => {}
         }
         result
     }
 
     fn report_pulled(&self, pod: &Object, pull: &Pull, image: &Object) {
-        if pull.before.as_deref() != Some(Image::of(image).spec().digest()) {
+        if pull.previous_digest.as_deref() != Some(Image::of(image).spec().digest()) {
             let took = Duration::from_millis(clock::millis().saturating_sub(pull.started_ms));
             let message = format!("Successfully pulled image \"{}\" in {took:.1?}", pull.request.reference);
-            Report::normal(Pod::KIND, pod, "Pulled", &message).send_later(&self.cluster);
+            Report::normal(Pod::KIND, pod, "Pulled", &message).send_in_background(&self.cluster);
         }
     }
 
-    async fn begin(
+    async fn begin_pull(
         &mut self,
         pod: &Object,
         reference: &str,
@@ -345,32 +350,32 @@ impl Puller {
         let before = cluster_image.map(|cluster_image| Image::of(cluster_image).spec().digest().to_string());
         parse_name(reference)?;
 
-        let (keys, warnings) = self.pull_keys(pod).await;
+        let (keys, warnings) = self.pull_credentials(pod).await;
         let namespace = (!keys.is_empty()).then(|| pod.namespace().into());
         let request = PullRequest { reference: reference.into(), keys, refresh, typed: false, namespace };
-        if let Some(error) = self.pulling.back_off_error(&request, clock::millis()) {
+        if let Some(error) = self.pull_state.back_off_error(&request, clock::millis()) {
             return Err(error);
         }
 
         for message in warnings {
             Report::warning(Pod::KIND, pod, "FailedToRetrieveImagePullSecret", &message)
-                .send_later(&self.cluster);
+                .send_in_background(&self.cluster);
         }
 
         if !refresh {
             let message = format!("Pulling image \"{reference}\"");
-            Report::normal(Pod::KIND, pod, "Pulling", &message).send_later(&self.cluster);
+            Report::normal(Pod::KIND, pod, "Pulling", &message).send_in_background(&self.cluster);
         }
 
         let images = self.host.images.clone();
         let task_request = request.clone();
         let task = clock::spawn_in_span(async move { images.pull(&task_request).await });
 
-        Ok(Pull { request, started_ms: clock::millis(), before, task })
+        Ok(Pull { request, started_ms: clock::millis(), previous_digest: before, task })
     }
 
     /// The credentials in the pod's pull secrets, and a warning for each unusable secret.
-    async fn pull_keys(&mut self, pod: &Object) -> (Vec<Credential>, Vec<String>) {
+    async fn pull_credentials(&mut self, pod: &Object) -> (Vec<Credential>, Vec<String>) {
         let mut keys = Vec::new();
         let mut warnings = Vec::new();
         let secrets = pull_secrets(pod, &self.cluster.store.view());
@@ -381,7 +386,7 @@ impl Puller {
         let load_result = self.lookups.load_data_keys(pod).await;
         for name in &secrets {
             let secret = self.lookups.with_context(pod, |context| (context.secret)(name));
-            if let Some(credentials) = secret.as_ref().and_then(keys_of) {
+            if let Some(credentials) = secret.as_ref().and_then(credentials_of_secret) {
                 keys.extend(credentials);
                 continue;
             }
@@ -408,7 +413,9 @@ impl Puller {
     async fn last_image(&self, pod: &Object, name: &str, reference: &str) -> Option<Digest> {
         let state = self.host.runtime.pod(&self.uid).await?;
         let last_attempt = state.containers.iter().find(|state| state.name.as_str() == name)?;
-        status::image(pod, last_attempt).is_none_or(|image| image == reference).then_some(last_attempt.image)
+        status::running_image_name(pod, last_attempt)
+            .is_none_or(|image| image == reference)
+            .then_some(last_attempt.image)
     }
 
     async fn is_local(&self, image: Digest) -> bool {

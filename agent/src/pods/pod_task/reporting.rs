@@ -71,13 +71,13 @@ impl PodTask {
 
                 let pod_id = format!("{}_{}({})", pod.name(), pod.namespace(), pod.uid());
                 let message = format!("Back-off restarting failed container {name} in pod {pod_id}");
-                Report::warning(Pod::KIND, pod, "BackOff", &message).send_later(&self.cluster);
+                Report::warning(Pod::KIND, pod, "BackOff", &message).send_in_background(&self.cluster);
             }
         }
     }
 
     /// Writes the status if it has changed.
-    pub(super) async fn report(&mut self, pod: &Object, state: Option<&PodState>) {
+    pub(super) async fn report_status(&mut self, pod: &Object, state: Option<&PodState>) {
         // Each write would hold up the next step until it times out. The worker wakes this task when it has a quorum.
         if !self.shared.is_confirmed() {
             return;
@@ -106,7 +106,7 @@ impl PodTask {
         let address = self.host.addresses.get(pod.uid()).map(|address| address.to_string());
         let sandboxed = state.is_some_and(|state| state.sandboxed);
         let pod_ip = if host_network { Some(host_ip.clone()) } else { address.filter(|_| sandboxed) };
-        let first_container = status::first(pod, state);
+        let first_container = status::first_container_state(pod, state);
         let observed = Observed {
             containers: state.map(|state| state.containers.as_slice()).unwrap_or(&[]),
             waiting: &self.waiting,
@@ -125,7 +125,7 @@ impl PodTask {
     }
 
     /// Marks the pod as failed. Its containers are stopped next.
-    pub(super) async fn fail(&self, pod: &Object, reason: &str, message: &str) {
+    pub(super) async fn mark_failed(&self, pod: &Object, reason: &str, message: &str) {
         debug!(reason, "marking the pod as failed: {message}");
 
         let mut failed_pod = pod.clone();
@@ -136,7 +136,7 @@ impl PodTask {
 
         let state = self.host.runtime.pod(&self.uid).await;
         match self.write_status(&failed_pod, state.as_ref()).await {
-            Ok(()) => Report::warning(Pod::KIND, pod, reason, message).send_later(&self.cluster),
+            Ok(()) => Report::warning(Pod::KIND, pod, reason, message).send_in_background(&self.cluster),
             Err(error) => warn!(pod = pod.name(), %error, "cannot write the pod's final status"),
         }
 
@@ -169,7 +169,7 @@ impl PodTask {
 
         match self.cluster.store.update(&key, None, with_status).await {
             Ok(Some(revision)) => {
-                let _ = self.cluster.store.at_least(revision).await;
+                let _ = self.cluster.store.view_at_least(revision).await;
                 Ok(())
             }
             Ok(None) => Ok(()),

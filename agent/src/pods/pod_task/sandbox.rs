@@ -117,12 +117,14 @@ impl PodTask {
     fn host_port_error(&self, port: ContainerPort<'_>) -> Option<String> {
         // A program on another address, such as cluster DNS or systemd-resolved, is not in the way.
         let mut addresses = match port.host_ip().parse() {
-            Ok(Ipv4Addr::UNSPECIFIED) | Err(_) => self.host.fabric.published.borrow().clone(),
-            Ok(address) => return refusal(port, address, self.cluster.config.is_registry),
+            Ok(Ipv4Addr::UNSPECIFIED) | Err(_) => self.host.fabric.published_addresses.borrow().clone(),
+            Ok(address) => return bind_error_message(port, address, self.cluster.config.is_registry),
         };
         addresses.insert(Ipv4Addr::LOCALHOST);
 
-        addresses.into_iter().find_map(|address| refusal(port, address, self.cluster.config.is_registry))
+        addresses
+            .into_iter()
+            .find_map(|address| bind_error_message(port, address, self.cluster.config.is_registry))
     }
 
     /// Creates the sandbox. A rejected sandbox holds no ports.
@@ -164,7 +166,7 @@ fn sandbox_error(error: runtime::SandboxError) -> ActionError {
     ActionError::Rejected(Rejection::Sysctl(format!("the kernel refuses the {cause}: correct or remove it")))
 }
 
-fn refusal(port: ContainerPort<'_>, address: Ipv4Addr, is_registry: bool) -> Option<String> {
+fn bind_error_message(port: ContainerPort<'_>, address: Ipv4Addr, is_registry: bool) -> Option<String> {
     let number = u16::try_from(port.host_port()).ok().filter(|number| *number > 0)?;
     let is_udp = port.protocol() == Protocol::UDP;
     let error = if is_udp {

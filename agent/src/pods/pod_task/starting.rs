@@ -31,7 +31,7 @@ pub(super) struct StartResult {
 struct InFlight {
     work: Work,
     /// The container's state when the start began.
-    before: Option<ContainerState>,
+    previous_state: Option<ContainerState>,
     cancel: watch::Sender<bool>,
     /// The pod or one of its dependencies has changed since then.
     is_outdated: bool,
@@ -89,7 +89,7 @@ impl Starts {
         for container in state.iter().flat_map(|state| &state.containers) {
             if let Some(start) = self.in_flight.get(container.name.as_str())
                 && matches!(container.status, ContainerStatus::Exited(_))
-                && start.before.as_ref() != Some(container)
+                && start.previous_state.as_ref() != Some(container)
             {
                 start.cancel.send_replace(true);
             }
@@ -97,12 +97,12 @@ impl Starts {
     }
 
     /// The state to probe and report, in which an attempt appears only once its start has ended.
-    pub(super) fn visible(&self, state: &PodState) -> PodState {
+    pub(super) fn visible_state(&self, state: &PodState) -> PodState {
         let mut visible = state.clone();
         visible.containers.retain(|container| !self.in_flight.contains_key(container.name.as_str()));
 
         for start in self.in_flight.values() {
-            let Some(mut previous_state) = start.before.clone() else { continue };
+            let Some(mut previous_state) = start.previous_state.clone() else { continue };
             // The previous exit would be reported as final, although the new attempt may be running.
             if *start.cancel.borrow() && !previous_state.is_unstarted() {
                 previous_state.status = ContainerStatus::Creating;
@@ -122,11 +122,11 @@ impl PodTask {
         let (cancel, cancelled) = watch::channel(false);
         self.starts
             .in_flight
-            .insert(name.into(), InFlight { work, before: previous_state, cancel, is_outdated: false });
+            .insert(name.into(), InFlight { work, previous_state, cancel, is_outdated: false });
 
         let failures = self.starts.failures.get(name).copied().unwrap_or(0);
-        let mut launch = self.launch(pod, name, failures);
-        let result_sender = self.start_ended.clone();
+        let mut launch = self.new_launch(pod, name, failures);
+        let result_sender = self.start_result_sender.clone();
 
         clock::spawn_in_span(async move {
             let started_ms = clock::millis();
@@ -148,14 +148,14 @@ impl PodTask {
         pod: &Object,
         name: &str,
     ) -> Result<ContainerSpec, ActionError> {
-        let mut launch = self.launch(pod, name, self.failures);
+        let mut launch = self.new_launch(pod, name, self.failures);
         let spec = launch.container_spec(0).await;
 
         self.starts.pullers.insert(launch.name, launch.puller);
         spec
     }
 
-    fn launch(&mut self, pod: &Object, name: &str, failures: u32) -> Launch {
+    fn new_launch(&mut self, pod: &Object, name: &str, failures: u32) -> Launch {
         let puller = self.starts.pullers.remove(name);
 
         Launch {
@@ -210,7 +210,7 @@ impl PodTask {
 
     /// Remembers how the replaced attempt ended, for the status and the back-off.
     fn count_restart(&mut self, pod: &Object, start: &InFlight) {
-        let Some(previous_state) = &start.before else { return };
+        let Some(previous_state) = &start.previous_state else { return };
         let ContainerStatus::Exited(exit) = &previous_state.status else { return };
         // The record of a created container has the number of its first attempt.
         if start.work == (Work::Start { attempt: previous_state.attempt }) {

@@ -78,7 +78,7 @@ impl StopTerms {
 /// Dropping it ends its task.
 struct Stop {
     attempt: u32,
-    order: watch::Sender<StopTerms>,
+    terms: watch::Sender<StopTerms>,
     /// The container's `postStart` hook did not succeed.
     is_abandoned: bool,
 }
@@ -93,7 +93,7 @@ pub(super) struct Stops {
 
 impl Stops {
     /// Ends the stops of the containers that have exited.
-    pub(super) fn follow(&mut self, state: Option<&PodState>) {
+    pub(super) fn remove_exited(&mut self, state: Option<&PodState>) {
         self.by_name.retain(|name, stop| {
             running_states(state)
                 .any(|container| container.name.as_str() == name && container.attempt == stop.attempt)
@@ -128,14 +128,14 @@ impl PodTask {
         let name = container.name.as_str();
         let terms = StopTerms::new(turn, grace_seconds, clock::millis());
         if let Some(stop) = self.stops.by_name.get(name) {
-            stop.order.send_modify(|current| current.update(pod, terms));
+            stop.terms.send_modify(|current| current.update(pod, terms));
             return;
         }
 
         debug!(container = name, ?reason, grace_seconds, "stopping a container");
         if let Some(pod) = pod {
             let message = format!("Stopping container {name}");
-            Report::normal(Pod::KIND, pod, "Killing", &message).send_later(&self.cluster);
+            Report::normal(Pod::KIND, pod, "Killing", &message).send_in_background(&self.cluster);
         }
 
         let terms = watch::Sender::new(terms);
@@ -144,16 +144,16 @@ impl PodTask {
             uid: self.uid.clone(),
             name: container.name.clone(),
             pod: pod.cloned(),
-            stored: self.pod.clone(),
+            pod_updates: self.pod.clone(),
             hook: pod.and_then(|pod| self.hook(pod, name, HookKind::PreStop)),
             drained: self.stops.drained.clone(),
-            order: terms.subscribe(),
+            terms: terms.subscribe(),
         };
         clock::spawn_in_span(task.run());
 
         self.stops
             .by_name
-            .insert(name.into(), Stop { attempt: container.attempt, order: terms, is_abandoned: false });
+            .insert(name.into(), Stop { attempt: container.attempt, terms, is_abandoned: false });
         // The plan can now continue with the other containers.
         self.wake.notify_one();
     }
@@ -166,7 +166,7 @@ impl PodTask {
             self.stop(
                 Some(pod),
                 container,
-                fields::termination_grace(pod),
+                fields::termination_grace_seconds(pod),
                 Turn::Now,
                 StopReason::PostStartHookFailed,
             );
@@ -184,10 +184,10 @@ struct StopTask {
     name: ContainerName,
     /// The pod when the stop began.
     pod: Option<Object>,
-    stored: watch::Receiver<Option<Object>>,
+    pod_updates: watch::Receiver<Option<Object>>,
     hook: Option<Hook>,
     drained: Arc<OnceCell<()>>,
-    order: watch::Receiver<StopTerms>,
+    terms: watch::Receiver<StopTerms>,
 }
 
 impl StopTask {
@@ -204,7 +204,7 @@ impl StopTask {
             self.signal_until_exit().await;
         };
 
-        let mut terms = self.order.clone();
+        let mut terms = self.terms.clone();
         // The pod's task drops the sender when the container has exited.
         let exited = async { while terms.changed().await.is_ok() {} };
         // The exit comes first, so that no signal reaches the container's next attempt.
@@ -215,12 +215,12 @@ impl StopTask {
         }
     }
 
-    fn order(&self) -> StopTerms {
-        *self.order.borrow()
+    fn terms(&self) -> StopTerms {
+        *self.terms.borrow()
     }
 
-    async fn until_order(&self, is_met: impl FnMut(&StopTerms) -> bool) {
-        let is_closed = self.order.clone().wait_for(is_met).await.is_err();
+    async fn wait_for_terms(&self, is_met: impl FnMut(&StopTerms) -> bool) {
+        let is_closed = self.terms.clone().wait_for(is_met).await.is_err();
         if is_closed {
             std::future::pending().await
         }
@@ -228,13 +228,13 @@ impl StopTask {
 
     async fn grace_expired(&self) {
         loop {
-            let terms = self.order();
+            let terms = self.terms();
             let remaining = terms.remaining(clock::millis());
             if remaining.is_zero() {
                 return;
             }
 
-            let shortened = self.until_order(|new_terms| new_terms.deadline_ms < terms.deadline_ms);
+            let shortened = self.wait_for_terms(|new_terms| new_terms.deadline_ms < terms.deadline_ms);
             let _ = tokio::time::timeout(remaining, shortened).await;
         }
     }
@@ -250,7 +250,7 @@ impl StopTask {
                         &self.host.cluster,
                         &self.host.fabric,
                         pod,
-                        self.order().grace(),
+                        self.terms().grace(),
                     )
                 };
                 self.drained.get_or_init(wait_until_drained).await;
@@ -262,16 +262,16 @@ impl StopTask {
             }
         };
 
-        tokio::join!(drain, hook, self.until_order(|terms| terms.turn == Turn::Now));
+        tokio::join!(drain, hook, self.wait_for_terms(|terms| terms.turn == Turn::Now));
     }
 
     async fn signal_until_exit(&self) {
         let mut failures = 0;
         loop {
-            let terms = self.order();
+            let terms = self.terms();
             let result = tokio::select! {
                 result = self.signal(terms) => result,
-                () = self.until_order(|new_terms| new_terms.deadline_ms < terms.deadline_ms) => continue,
+                () = self.wait_for_terms(|new_terms| new_terms.deadline_ms < terms.deadline_ms) => continue,
             };
             let Err(error) = result else { return };
 
@@ -281,7 +281,7 @@ impl StopTask {
             }
 
             // Until the pod is deleted, its unsent writes wait for the server to return.
-            let is_deleted = self.stored.borrow().as_ref().is_none_or(Object::is_deleting);
+            let is_deleted = self.pod_updates.borrow().as_ref().is_none_or(Object::is_deleting);
             if is_deleted {
                 self.host.runtime.abort_nfs_requests(&self.uid).await;
             }
@@ -304,7 +304,7 @@ impl StopTask {
             return Ok(());
         }
 
-        if self.order().grace().is_zero() {
+        if self.terms().grace().is_zero() {
             // It must not run again before it is killed. A failure is handled by the stop.
             let _ = runtime.signal(&self.uid, &self.name, Signal::SIGKILL as i32).await;
         }

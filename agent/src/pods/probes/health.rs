@@ -29,7 +29,7 @@ pub struct Monitor {
     reported: Health,
 }
 
-fn millis(nanos: u64, default: u64) -> u64 {
+fn millis_or_default(nanos: u64, default: u64) -> u64 {
     if nanos == 0 { default } else { nanos / 1_000_000 }
 }
 
@@ -38,7 +38,7 @@ impl Monitor {
     pub fn new(check: HealthCheck, reported_health: Option<Health>, ran_for_ms: u64, now: u64) -> Monitor {
         let current =
             reported_health.unwrap_or_else(|| Health { status: STARTING.into(), ..Health::default() });
-        let start_period_end = now + millis(check.start_period, 0).saturating_sub(ran_for_ms);
+        let start_period_end = now + millis_or_default(check.start_period, 0).saturating_sub(ran_for_ms);
         let mut monitor = Monitor {
             check,
             start_period_end,
@@ -63,7 +63,7 @@ impl Monitor {
     pub fn begin(&mut self, now: u64) -> Option<u64> {
         self.due.take_if(|due| *due <= now)?;
         self.last_start_ms = now;
-        Some(millis(self.check.timeout, DEFAULT_TIMEOUT_MS))
+        Some(millis_or_default(self.check.timeout, DEFAULT_TIMEOUT_MS))
     }
 
     pub fn record_result(&mut self, now: u64, result: HealthResult) {
@@ -95,9 +95,9 @@ impl Monitor {
 
     fn schedule(&mut self, now: u64) {
         let interval = if self.is_in_start_period(now) {
-            millis(self.check.start_interval, DEFAULT_START_INTERVAL_MS)
+            millis_or_default(self.check.start_interval, DEFAULT_START_INTERVAL_MS)
         } else {
-            millis(self.check.interval, DEFAULT_INTERVAL_MS)
+            millis_or_default(self.check.interval, DEFAULT_INTERVAL_MS)
         };
         self.due = Some(now + interval.max(MIN_INTERVAL_MS));
     }
@@ -110,7 +110,7 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     /// Runs a check with each exit code. Returns when it ran, in seconds, and the status after it.
-    fn play(monitor: &mut Monitor, codes: &[i32]) -> String {
+    fn run_checks(monitor: &mut Monitor, codes: &[i32]) -> String {
         let steps = codes.iter().map(|&exit_code| {
             let now = monitor.due().unwrap();
             assert_eq!(monitor.begin(now - 1), None);
@@ -125,9 +125,12 @@ mod tests {
     #[test]
     fn health_follows_three_failures_or_one_success() {
         let mut monitor = Monitor::new(HealthCheck::default(), None, 0, 0);
-        assert_eq!(play(&mut monitor, &[1, 0, 1, 1]), "30 starting, 60 healthy, 90 healthy, 120 healthy");
+        assert_eq!(
+            run_checks(&mut monitor, &[1, 0, 1, 1]),
+            "30 starting, 60 healthy, 90 healthy, 120 healthy"
+        );
         assert_eq!(monitor.health().log.len(), 2, "the report changes only with the status");
-        assert_eq!(play(&mut monitor, &[1, 0]), "150 unhealthy, 180 healthy");
+        assert_eq!(run_checks(&mut monitor, &[1, 0]), "150 unhealthy, 180 healthy");
         assert_eq!((monitor.health().log.len(), monitor.health().failing_streak), (5, 0));
     }
 
@@ -135,16 +138,16 @@ mod tests {
     fn start_period_ignores_failures_until_a_success() {
         let check = HealthCheck { start_period: 12 * SECOND, retries: 1, ..HealthCheck::default() };
         let monitor = |ran_for_ms| Monitor::new(check.clone(), None, ran_for_ms, 0);
-        assert_eq!(play(&mut monitor(0), &[1, 1, 1]), "5 starting, 10 starting, 15 unhealthy");
-        assert_eq!(play(&mut monitor(0), &[0, 1]), "5 healthy, 35 unhealthy");
-        assert_eq!(play(&mut monitor(9_000), &[1]), "5 unhealthy", "a new agent does not extend it");
+        assert_eq!(run_checks(&mut monitor(0), &[1, 1, 1]), "5 starting, 10 starting, 15 unhealthy");
+        assert_eq!(run_checks(&mut monitor(0), &[0, 1]), "5 healthy, 35 unhealthy");
+        assert_eq!(run_checks(&mut monitor(9_000), &[1]), "5 unhealthy", "a new agent does not extend it");
     }
 
     #[test]
     fn health_survives_an_agent_restart() {
         let reported_health = Health { status: HEALTHY.into(), ..Health::default() };
         let mut monitor = Monitor::new(HealthCheck::default(), Some(reported_health.clone()), 0, 0);
-        play(&mut monitor, &[0, 1, 0]);
+        run_checks(&mut monitor, &[0, 1, 0]);
         assert_eq!(monitor.health(), &reported_health);
     }
 }

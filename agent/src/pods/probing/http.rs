@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use url::{Position, Url};
 
-use super::{Target, port, tls};
+use super::{Target, resolve_port, tls};
 use crate::pods::fields::non_empty;
 use crate::pods::probes::Success;
 
@@ -24,7 +24,7 @@ pub(super) async fn check(target: &Target) -> Result<Success, String> {
 
     for _ in 0..=MAX_REDIRECTS {
         let response = get(&url, &headers).await?;
-        let location = if target.follows_redirects { redirect(&response) } else { None };
+        let location = if target.follows_redirects { redirect_location(&response) } else { None };
         let Some(location) = location else {
             return match response.status().as_u16() {
                 200..400 => Ok(Success::Plain),
@@ -58,7 +58,7 @@ fn first_url(target: &Target) -> Result<Url, String> {
     let host = non_empty(action.host()).unwrap_or(&target.address);
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_string() };
 
-    let port = port(Container::new(&target.container), action.port())
+    let port = resolve_port(Container::new(&target.container), action.port())
         .ok_or_else(|| format!("port {} not found", action.port().json()))?;
 
     let path = action.path().unwrap_or_default();
@@ -81,7 +81,7 @@ fn headers(target: &Target) -> Result<HeaderMap, String> {
 }
 
 /// Where the response redirects to.
-fn redirect(response: &Response<()>) -> Option<String> {
+fn redirect_location(response: &Response<()>) -> Option<String> {
     if !matches!(response.status().as_u16(), 301..=303 | 307 | 308) {
         return None;
     }

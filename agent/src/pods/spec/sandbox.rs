@@ -9,7 +9,7 @@ use api::{Object, containers};
 use runtime::ids::PodUid;
 use runtime::spec::{DnsConfig, PodSpec};
 
-use super::{SpecError, strings, weights};
+use super::{SpecError, cpu_shares_by_container, strings};
 use crate::network::resolv_conf;
 use crate::pods::fields::non_empty;
 
@@ -33,7 +33,7 @@ pub fn sandbox(
     spec.host_ipc = pod_spec.host_ipc();
     spec.shared_pid = pod_spec.share_process_namespace() == Some(true);
     spec.sysctls = sysctls(pod)?;
-    spec.cpu_shares = Some(weights(pod).iter().map(|(_, shares)| shares).sum());
+    spec.cpu_shares = Some(cpu_shares_by_container(pod).iter().map(|(_, shares)| shares).sum());
 
     let mut names = vec![spec.hostname.clone()];
     if let Some(subdomain) = non_empty(pod_spec.subdomain()) {
@@ -123,14 +123,14 @@ fn dns(pod: &Object, host_network: bool, node_resolv_conf: &str, network: &Clust
         }
     };
 
-    add_new(&mut config.servers, pod_config.nameservers().filter_map(|text| text.parse().ok()));
-    add_new(&mut config.search, strings(pod_config.searches()));
+    extend_unique(&mut config.servers, pod_config.nameservers().filter_map(|text| text.parse().ok()));
+    extend_unique(&mut config.search, strings(pod_config.searches()));
     resolv_conf::set_options(&mut config, pod_config);
 
     config
 }
 
-fn add_new<T: PartialEq>(list: &mut Vec<T>, more: impl IntoIterator<Item = T>) {
+fn extend_unique<T: PartialEq>(list: &mut Vec<T>, more: impl IntoIterator<Item = T>) {
     for item in more {
         if !list.contains(&item) {
             list.push(item);

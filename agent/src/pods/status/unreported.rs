@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use runtime::state::{ContainerState, ContainerStatus};
 use serde_json::json;
 
-use super::{container_id, format_time, has_not_run, terminated, without_record};
+use super::{container_id, format_time, has_not_run, state_without_record, terminated_state};
 
 /// The pod with the states of its main containers taken from the runtime's `records`.
 pub fn corrected(pod: &Object, records: &[ContainerState], now: Timestamp) -> Object {
@@ -15,7 +15,7 @@ pub fn corrected(pod: &Object, records: &[ContainerState], now: Timestamp) -> Ob
     for mut status in Pod::edit(&mut corrected_pod).status().container_statuses().items() {
         let record = records.iter().find(|record| record.name.as_str() == status.view().name());
         let Some(record) = record else {
-            if let Some(state) = without_record(status.view(), now) {
+            if let Some(state) = state_without_record(status.view(), now) {
                 status.state().set_json(state);
             }
             continue;
@@ -25,7 +25,7 @@ pub fn corrected(pod: &Object, records: &[ContainerState], now: Timestamp) -> Ob
             ContainerStatus::Running(started) => {
                 json!({"running": {"startedAt": format_time(started.started_at)}})
             }
-            ContainerStatus::Exited(exit) if !has_not_run(pod, record) => terminated(exit),
+            ContainerStatus::Exited(exit) if !has_not_run(pod, record) => terminated_state(exit),
             _ => json!({"waiting": {"reason": super::Reason::ContainerCreating}}),
         };
         status.state().set_json(state);

@@ -38,7 +38,7 @@ fn identity(data: &Path) -> Identity {
 /// A store with two members and one object.
 fn create_store(data: &Path, identity: &Identity) {
     let disk = FileDisk::open(&data.join("store").join("log")).unwrap();
-    let mut replica = Replica::create_first(disk, config(identity, 0)).unwrap();
+    let mut replica = Replica::create_first(disk, replica_config(identity, 0)).unwrap();
     replica.advance(Millis(1)).unwrap();
 
     let mut propose = |n: u64, command| {
@@ -71,7 +71,7 @@ fn lead() -> Order {
 
 fn open_view(data: &Path, identity: &Identity) -> View {
     let disk = FileDisk::open(&data.join("store").join("log")).unwrap();
-    Replica::open(disk, config(identity, identity.epoch)).unwrap().view()
+    Replica::open(disk, replica_config(identity, identity.epoch)).unwrap().view()
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn new_epoch_drops_lost_nodes_and_keeps_the_store() {
     assert_eq!(Identity::load(&data).unwrap().unwrap().epoch, 1 << 32);
 
     let view = open_view(&data, &identity);
-    assert_eq!(in_view(&view), [member("a", 1)]);
+    assert_eq!(read_members(&view), [member("a", 1)]);
     assert!(view.get(b"o/thing").is_some() && view.get(b"t/token").is_none());
     assert!(view.get(b"s/recovered/1").is_some());
     assert!(data.join("store/log.epoch-0").exists() && !data.join("store/log.new-epoch").exists());
@@ -107,7 +107,7 @@ fn an_order_is_completed_after_a_power_failure_between_any_two_steps() {
 
         // Undo the last steps, to simulate an interrupted attempt.
         if cut < 4 {
-            std::fs::rename(stores.log(), stores.next()).unwrap();
+            std::fs::rename(stores.log_dir(), stores.next_log_dir()).unwrap();
         }
 
         if cut < 3 {
@@ -116,12 +116,12 @@ fn an_order_is_completed_after_a_power_failure_between_any_two_steps() {
         }
 
         if cut < 2 {
-            std::fs::rename(data.join("store/log.epoch-0"), stores.log()).unwrap();
+            std::fs::rename(data.join("store/log.epoch-0"), stores.log_dir()).unwrap();
         }
 
         if cut < 1 {
-            std::fs::remove_dir_all(stores.next()).unwrap();
-            std::fs::create_dir(stores.next()).unwrap();
+            std::fs::remove_dir_all(stores.next_log_dir()).unwrap();
+            std::fs::create_dir(stores.next_log_dir()).unwrap();
         }
 
         execute(&data, &mut identity).unwrap();
@@ -162,7 +162,7 @@ fn a_failed_order_changes_nothing() {
     assert_eq!(identity.epoch, 0);
     assert!(data.join("store/log").exists() && !order_path(&data).exists());
     assert!(!data.join("store/log.new-epoch").exists(), "no partial store is left");
-    assert!(failed(&data).is_some_and(|why| why.contains("no store")), "{:?}", failed(&data));
+    assert!(last_failure(&data).is_some_and(|why| why.contains("no store")), "{:?}", last_failure(&data));
 
     std::fs::remove_dir_all(&data).unwrap();
 }

@@ -16,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::identity::pki::{self, PkiError};
 use crate::identity::roster;
-use crate::identity::roster::{Member, id_of_key, in_view};
+use crate::identity::roster::{Member, id_of_key, read_members};
 use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::signing::{self, SignError};
 use crate::members::duplicate_members;
@@ -70,7 +70,7 @@ pub async fn handle(
         MayReplace::Yes => {}
     }
 
-    match replace(keyring, epoch, from, &rejoin).await {
+    match replace_key(keyring, epoch, from, &rejoin).await {
         Ok(answer) => Response::Admitted(answer),
         Err(ReplaceError::Write(error)) if error.is_leadership_error() => Response::NotLeader,
         Err(error) => {
@@ -80,7 +80,7 @@ pub async fn handle(
     }
 }
 
-async fn replace(
+async fn replace_key(
     keyring: &KeyAccess,
     epoch: Epoch,
     from: NodeId,
@@ -89,8 +89,8 @@ async fn replace(
     let cluster = &keyring.cluster;
     let mut attempts = Attempts::default();
     while attempts.next().await.is_some() {
-        let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
-        let mut members = in_view(&view);
+        let view = cluster.store.linearizable_view().await.ok_or(TransactError::NoLeader)?;
+        let mut members = read_members(&view);
         let index =
             members.iter().position(|member| member.node_id() == from).ok_or(ReplaceError::NotListed)?;
 

@@ -45,7 +45,7 @@ enum Next {
 }
 
 /// Decides the next step. `waited_ms` is the time since the last response that indicated progress.
-fn next(waited_ms: u64, replies: &[Reply]) -> Next {
+fn next_step(waited_ms: u64, replies: &[Reply]) -> Next {
     for reply in replies {
         match reply {
             Reply::Duplicate(locations) => return Next::Duplicate(locations.clone()),
@@ -96,7 +96,7 @@ pub(super) async fn request_rejoin(
                 last_progress = clock::millis();
             }
 
-            match next(clock::millis().saturating_sub(last_progress), &replies) {
+            match next_step(clock::millis().saturating_sub(last_progress), &replies) {
                 Next::Retry => tokio::time::sleep(Duration::from_secs(1)).await,
                 Next::SwitchKey => break,
                 next => {
@@ -179,8 +179,9 @@ async fn request_from_all(mesh: &Mesh, peers: &[Member], request: &Request) -> V
         let mesh = mesh.clone();
         let to = other.node_id();
         let request = request.clone();
-        tasks
-            .spawn(async move { (to, mesh.request_with_timeout(to, request, timing::LEADER_REQUEST).await) });
+        tasks.spawn(async move {
+            (to, mesh.request_with_timeout(to, request, timing::LEADER_REQUEST_TIMEOUT).await)
+        });
     }
 
     let mut replies = Vec::new();
@@ -212,27 +213,27 @@ mod tests {
     #[test]
     fn the_leaders_response_takes_precedence() {
         let refused = Reply::Refused("no".into());
-        assert_eq!(next(SOON, &[Reply::NotLeader, refused.clone()]), Next::Refused("no".into()));
-        assert_eq!(next(LATE, &[Reply::Unreachable, refused]), Next::Refused("no".into()));
+        assert_eq!(next_step(SOON, &[Reply::NotLeader, refused.clone()]), Next::Refused("no".into()));
+        assert_eq!(next_step(LATE, &[Reply::Unreachable, refused]), Next::Refused("no".into()));
 
         let welcome = JoinResponse::Refused("stands for any".into());
         let replies = [Reply::NotLeader, Reply::Welcome(welcome.clone())];
-        assert_eq!(next(SOON, &replies), Next::Welcome(welcome));
+        assert_eq!(next_step(SOON, &replies), Next::Welcome(welcome));
 
         let duplicate = [Reply::NotYet, Reply::Duplicate("a and b".into())];
-        assert_ne!(next(SOON, &duplicate), Next::GiveUp);
+        assert_ne!(next_step(SOON, &duplicate), Next::GiveUp);
     }
 
     #[test]
     fn the_node_waits_when_asked_to_and_gives_up_without_a_leader() {
-        assert_eq!(next(SOON, &[Reply::NotLeader, Reply::NotYet]), Next::Retry);
-        assert_eq!(next(SOON, &[Reply::NotLeader, Reply::Unreachable]), Next::Retry);
-        assert_eq!(next(LATE, &[Reply::NotLeader, Reply::Unreachable]), Next::GiveUp);
+        assert_eq!(next_step(SOON, &[Reply::NotLeader, Reply::NotYet]), Next::Retry);
+        assert_eq!(next_step(SOON, &[Reply::NotLeader, Reply::Unreachable]), Next::Retry);
+        assert_eq!(next_step(LATE, &[Reply::NotLeader, Reply::Unreachable]), Next::GiveUp);
     }
 
     #[test]
     fn the_other_key_is_tried_if_no_member_knows_this_one() {
-        assert_eq!(next(SOON, &[Reply::Unreachable, Reply::Unreachable]), Next::SwitchKey);
-        assert_eq!(next(LATE, &[Reply::Unreachable, Reply::Unreachable]), Next::GiveUp);
+        assert_eq!(next_step(SOON, &[Reply::Unreachable, Reply::Unreachable]), Next::SwitchKey);
+        assert_eq!(next_step(LATE, &[Reply::Unreachable, Reply::Unreachable]), Next::GiveUp);
     }
 }

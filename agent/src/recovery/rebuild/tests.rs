@@ -52,18 +52,18 @@ fn set_aside_stores(data: &Path) -> Vec<PathBuf> {
 #[test]
 fn a_new_identity_replaces_the_old_one_and_the_old_store_is_kept() {
     let data = data_directory("whole");
-    finish(&data).unwrap();
+    install_next_identity(&data).unwrap();
     assert_eq!(Identity::load(&data).unwrap().unwrap().member.id, 1, "no new identity is prepared");
 
-    identity(2).save_in(&data.join(NEXT_IDENTITY)).unwrap();
-    finish(&data).unwrap();
+    identity(2).save_in(&data.join(NEXT_IDENTITY_DIRECTORY)).unwrap();
+    install_next_identity(&data).unwrap();
     let loaded = Identity::load(&data).unwrap().unwrap();
     assert_eq!((loaded.member.id, loaded.key.as_str()), (2, "key 2"));
     assert!(!data.join("store/log").exists() && !data.join("member/store-seen").exists());
     assert!(data.join("member/seal.key").exists(), "the node's sealing key is kept");
     assert_eq!(fs::read_to_string(set_aside_stores(&data)[0].join("log-0")).unwrap(), "store/log/log-0");
 
-    finish(&data).unwrap();
+    install_next_identity(&data).unwrap();
     assert_eq!(set_aside_stores(&data).len(), 1);
 
     fs::remove_dir_all(&data).unwrap();
@@ -72,10 +72,10 @@ fn a_new_identity_replaces_the_old_one_and_the_old_store_is_kept() {
 #[test]
 fn replacement_survives_power_failures() {
     let data = data_directory("half");
-    let next = data.join(NEXT_IDENTITY);
+    let next = data.join(NEXT_IDENTITY_DIRECTORY);
     identity(2).save_in(&next).unwrap();
-    fs::remove_file(next.join(identity::RECORD)).unwrap();
-    finish(&data).unwrap();
+    fs::remove_file(next.join(identity::IDENTITY_FILE)).unwrap();
+    install_next_identity(&data).unwrap();
     assert_eq!(Identity::load(&data).unwrap().unwrap().key, "key 1");
     assert!(data.join("store/log").exists() && !next.exists());
 
@@ -83,7 +83,7 @@ fn replacement_survives_power_failures() {
     identity(2).save_in(&next).unwrap();
     fs::rename(data.join("store/log"), data.join("store/log.set-aside-7")).unwrap();
     fs::write(data.join("member/node.key"), "key 2").unwrap();
-    finish(&data).unwrap();
+    install_next_identity(&data).unwrap();
     let loaded = Identity::load(&data).unwrap().unwrap();
     assert_eq!((loaded.member.id, loaded.certificate.as_str()), (2, "certificate 2"));
     assert_eq!(set_aside_stores(&data).len(), 1);

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::{discovery, is_forwarded, peer};
 use crate::clock;
 use crate::identity::credential::Credential;
-use crate::identity::roster::PREFIX as MEMBERS;
+use crate::identity::roster::MEMBER_PREFIX as MEMBERS;
 use crate::objects::Objects;
 use crate::store::{TransactionBuilder, read_object};
 use crate::webhooks::Unreachable;
@@ -105,7 +105,7 @@ async fn check_availability(
     view: &View,
     mut service: Object,
 ) -> Option<Duration> {
-    let (reason, message) = match peer(&service, credential).place.addresses(view) {
+    let (reason, message) = match peer(&service, credential).destination.addresses(view) {
         _ if !is_forwarded(objects, view, &service) => ("Local", "skein serves this API itself".into()),
         Err(why @ Unreachable::Service(_)) => ("ServiceNotFound", why.to_string()),
         Err(why @ Unreachable::Port(..)) => ("ServicePortError", why.to_string()),

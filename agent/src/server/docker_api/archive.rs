@@ -10,14 +10,14 @@ use hyper::header::HeaderValue;
 use nix::libc::{S_IFDIR, S_IFLNK, S_IFMT, S_ISGID, S_ISUID, S_ISVTX};
 use serde_json::json;
 
-use super::{Call, Failure, NAMESPACE, Outcome, empty, invalid};
+use super::{Call, Failure, NAMESPACE, Outcome, empty_response, invalid};
 use crate::clock;
 use crate::mesh::wire::{ExecFrame, FileAction, FileStat};
 use crate::server::http;
 use crate::server::pod_streams::files;
 use crate::server::pod_streams::sessions::Session;
 
-fn path(call: &Call) -> Outcome<String> {
+fn path_parameter(call: &Call) -> Outcome<String> {
     let path = call.parameter("path").ok_or_else(|| invalid("the parameter path is missing"))?;
     Ok(format!("/{}", path.trim_start_matches('/')))
 }
@@ -53,7 +53,7 @@ fn go_mode(mode: u32) -> u32 {
 }
 
 pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outcome {
-    let path = path(call)?;
+    let path = path_parameter(call)?;
     let name = path.rsplit('/').find(|name| !name.is_empty()).unwrap_or(".").to_string();
     let action = if with_content { FileAction::Read { name: name.clone() } } else { FileAction::Stat };
     let (mut session, stat) = open_session(call, pod, &path, action).await?;
@@ -101,9 +101,9 @@ pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outco
 
 pub(super) async fn write(call: &Call, pod: &Object, request: Request<Incoming>) -> Outcome {
     // As in Docker, a container without a user keeps the archive's owners. Compose relies on it for a secret's `uid`.
-    let keeps_owners = !call.is_set("copyUIDGID") || api::containers::user(pod).is_none();
+    let keeps_owners = !call.is_flag_set("copyUIDGID") || api::containers::user(pod).is_none();
     let action = FileAction::Write { keeps_owners, allows_tmpfs: true };
-    let (Session { input, mut output }, _) = open_session(call, pod, &path(call)?, action).await?;
+    let (Session { input, mut output }, _) = open_session(call, pod, &path_parameter(call)?, action).await?;
 
     let mut body = request.into_body();
     while let Some(frame) = body.frame().await {
@@ -115,7 +115,7 @@ pub(super) async fn write(call: &Call, pod: &Object, request: Request<Incoming>)
 
     let _ = input.send(ExecFrame::StdinEnd).await;
     match output.recv().await {
-        Some(ExecFrame::Exit(_)) => empty(200),
+        Some(ExecFrame::Exit(_)) => empty_response(200),
         Some(ExecFrame::Failed(why)) => Err(invalid(why)),
         _ => Err(Failure(500, "the copy was interrupted".into())),
     }

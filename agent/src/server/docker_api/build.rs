@@ -13,12 +13,12 @@ use hyper::Request;
 use hyper::body::Incoming;
 use serde_json::{Value, json};
 
-use super::{Call, Failure, NAMESPACE, Outcome, images, invalid, ok, unsupported};
+use super::{Call, Failure, NAMESPACE, Outcome, images, invalid, json_ok, unsupported};
 use crate::clock;
 use crate::images::find;
 use crate::images::pulls::PullRequest;
 use crate::server::http;
-use crate::server::skein_api::{Upload, build as builds, receive};
+use crate::server::skein_api::{Upload, build as builds, receive_upload};
 
 /// The size limit of a Dockerfile or `.dockerignore`.
 const MAX_FILE_BYTES: u64 = 500 << 10;
@@ -60,7 +60,7 @@ fn read_context_file(context: &Path, name: &str) -> io::Result<String> {
 async fn unpack_context(call: &Call, request: Request<Incoming>) -> Outcome<tempfile::TempDir> {
     let uploads = call.server.cluster.config.data.join("uploads");
     let upload = Upload(uploads.join(clock::uuid()));
-    receive(&upload.0, request).await?;
+    receive_upload(&upload.0, request).await?;
 
     let unpack_task = clock::blocking(move || {
         let directory = tempfile::tempdir_in(uploads)?;
@@ -86,7 +86,7 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
     }
 
     images::check_platform(call)?;
-    let credentials = images::keys(&images::json_header(&request, "x-registry-config"));
+    let credentials = images::registry_credentials(&images::json_header(&request, "x-registry-config"));
     let directory = unpack_context(call, request).await?;
 
     let name = call.parameter("dockerfile").unwrap_or("Dockerfile");
@@ -98,7 +98,7 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
         args: string_map(&call.json_parameter("buildargs")?),
         labels: string_map(&call.json_parameter("labels")?),
         target: call.parameter("target").map(String::from),
-        no_cache: call.is_set("nocache"),
+        no_cache: call.is_flag_set("nocache"),
         ..BuildOptions::default()
     };
 
@@ -111,7 +111,7 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
     let plan = StagePlan::of(&options)
         .map_err(|LineError { line, message: why }| invalid(format!("{name}:{line}: {why}")))?;
     for (reference, _) in plan.images {
-        if call.is_set("pull") || find(&call.view().await?, &reference).is_none() {
+        if call.is_flag_set("pull") || find(&call.view().await?, &reference).is_none() {
             let request = PullRequest {
                 reference,
                 keys: credentials.clone(),
@@ -130,11 +130,11 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
 
     let ignored_parameters = IGNORED_PARAMETERS
         .into_iter()
-        .filter(|name| call.is_set(name) && !matches!(call.parameter(name), Some("null" | "[]" | "-1")));
+        .filter(|name| call.is_flag_set(name) && !matches!(call.parameter(name), Some("null" | "[]" | "-1")));
     let mut warnings: Vec<Value> = ignored_parameters
         .map(|name| json!({"stream": format!("Warning: {name} is not supported and has no effect\n")}))
         .collect();
-    let is_quiet = call.is_set("q");
+    let is_quiet = call.is_flag_set("q");
     let name = name.to_string();
 
     let request = BuildRequest { options, tags: tags.clone(), network, hosts };
@@ -151,7 +151,7 @@ pub(super) async fn prune(call: &Call) -> Outcome {
     // No filter is supported: this only rejects them.
     call.filters(&[])?;
     builds::prune(&call.server.builder).await?;
-    ok(&json!({"CachesDeleted": [], "SpaceReclaimed": 0}))
+    json_ok(&json!({"CachesDeleted": [], "SpaceReclaimed": 0}))
 }
 
 pub(super) async fn commit(call: &Call, config: Value) -> Outcome {
@@ -166,7 +166,7 @@ pub(super) async fn commit(call: &Call, config: Value) -> Outcome {
         author: call.parameter("author").map(String::from),
         message: call.parameter("comment").unwrap_or("").into(),
         changes: call.query.all("changes").flat_map(str::lines).map(String::from).collect(),
-        pause: call.parameter("pause").is_none() || call.is_set("pause"),
+        pause: call.parameter("pause").is_none() || call.is_flag_set("pause"),
     };
 
     let reply = builds::commit(&call.server.builder, NAMESPACE, pod.name(), request).await;
@@ -180,5 +180,5 @@ pub(super) async fn changes(call: &Call, pod: &Object) -> Outcome {
     let lines = response.list("/changes").iter().filter_map(|line| line.as_str()?.split_once(' '));
 
     // Docker numbers the kinds: 0 is changed, 1 added and 2 deleted.
-    ok(&lines.map(|(kind, path)| json!({"Path": path, "Kind": "CAD".find(kind)})).collect())
+    json_ok(&lines.map(|(kind, path)| json!({"Path": path, "Kind": "CAD".find(kind)})).collect())
 }

@@ -11,7 +11,7 @@ use runtime::Runtime;
 use runtime::ids::{ContainerName, PodUid};
 use serde_json::{Value, json};
 
-use super::{Call, Failure, Outcome, invalid, ok, system};
+use super::{Call, Failure, Outcome, invalid, json_ok, system};
 use crate::clock;
 use crate::server::http;
 
@@ -39,7 +39,7 @@ pub(super) async fn summaries(call: &Call, view: &View) -> Vec<(Value, Value)> {
 pub(super) async fn list(call: &Call) -> Outcome<Vec<Value>> {
     let filters = call.filters(&engine::FILTERS)?;
     let limit = call.parameter("limit").and_then(|text| text.parse().ok()).filter(|limit| *limit > 0);
-    let include_stopped = call.is_set("all") || limit.is_some() || filters.has("status");
+    let include_stopped = call.is_flag_set("all") || limit.is_some() || filters.has("status");
 
     let all_rows = summaries(call, &call.view().await?).await.into_iter();
     let matching_rows = all_rows.filter(|(row, details)| {
@@ -78,13 +78,13 @@ pub(super) async fn top(call: &Call, pod: &Object) -> Outcome {
         [process.uid.to_string(), process.pid.to_string(), process.parent.to_string(), time, process.command]
     });
 
-    ok(&json!({"Titles": ["UID", "PID", "PPID", "TIME", "CMD"], "Processes": rows.collect::<Vec<_>>()}))
+    json_ok(&json!({"Titles": ["UID", "PID", "PPID", "TIME", "CMD"], "Processes": rows.collect::<Vec<_>>()}))
 }
 
 /// CPU, memory and the number of processes. A single sample takes a second, so that it has a predecessor.
 pub(super) fn stats(call: &Call, pod: &Object) -> Outcome {
-    let is_stream = call.parameter("stream").is_none() || call.is_set("stream");
-    let mut skip_next = !is_stream && !call.is_set("one-shot");
+    let is_stream = call.parameter("stream").is_none() || call.is_flag_set("stream");
+    let mut skip_next = !is_stream && !call.is_flag_set("one-shot");
     let (sender, body) = http::chunks(1);
 
     let call = call.clone();

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::streams::{self, End, OnDisconnect, Streams};
-use super::{Call, Failure, NAMESPACE, Outcome, empty, invalid, lifecycle, ok, read_json};
+use super::streams::{self, OnDisconnect, SessionEnd, Streams};
+use super::{Call, Failure, NAMESPACE, Outcome, empty_response, invalid, json_ok, lifecycle, read_json};
 use crate::clock;
 use crate::mesh::wire::{ExecFrame, SessionMode};
 use crate::server::http;
@@ -21,10 +21,10 @@ use crate::server::pod_streams::{locate_container, sessions};
 /// The number of commands that are remembered while they do not run.
 const MAX_FINISHED_EXECS: usize = 1024;
 /// The exit code of a command whose terminal was hung up because its client disconnected.
-const HUNG_UP: i32 = 129;
+const EXIT_HUNG_UP: i32 = 129;
 /// The exit code of a command that was lost with its container.
-const KILLED: i32 = 137;
-const CANNOT_RUN: i32 = 126;
+const EXIT_KILLED: i32 = 137;
+const EXIT_CANNOT_RUN: i32 = 126;
 
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -78,7 +78,7 @@ impl Execs {
 }
 
 fn check_running(pod: &Object) -> Outcome<()> {
-    let problem = if !lifecycle::is_up(pod) {
+    let problem = if !lifecycle::is_running_or_restarting(pod) {
         "is not running"
     } else if containers::lifecycle::is_paused(pod) {
         "is paused: unpause it first"
@@ -158,12 +158,12 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
         let why = match sessions::begin(access, location, mode).await {
             Ok(mut session) => match session.output.recv().await {
                 Some(ExecFrame::Stderr(why)) => String::from_utf8_lossy(&why).trim_end().to_string(),
-                _ => return execs.update_state(id, |_| State::Detached).and(empty(200)),
+                _ => return execs.update_state(id, |_| State::Detached).and(empty_response(200)),
             },
             Err(error) => error.to_string(),
         };
 
-        execs.update_state(id, |_| State::Exited(CANNOT_RUN))?;
+        execs.update_state(id, |_| State::Exited(EXIT_CANNOT_RUN))?;
         return Err(invalid(why));
     }
 
@@ -186,13 +186,13 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
         // As in Docker, the headers come first. Python's SDK loses output that arrives together with them.
         let code = match sessions::begin(&call.server.access, location, mode).await {
             Ok(session) => match client.relay(session, &terminal, on_disconnect).await {
-                End::Exited(code) => code,
-                End::Disconnected => HUNG_UP,
-                End::Failed => KILLED,
+                SessionEnd::Exited(code) => code,
+                SessionEnd::Disconnected => EXIT_HUNG_UP,
+                SessionEnd::Failed => EXIT_KILLED,
             },
             Err(error) => {
                 client.fail(error.to_string()).await;
-                CANNOT_RUN
+                EXIT_CANNOT_RUN
             }
         };
 
@@ -206,7 +206,7 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
 pub(super) fn inspect(call: &Call, id: &str) -> Outcome {
     let Exec { container, config, state, .. } = call.sessions.execs.update_state(id, |state| state)?;
     let command = config.cmd.unwrap_or_default();
-    ok(&json!({
+    json_ok(&json!({
         "ID": id, "ContainerID": container, "Running": state == State::Running, "Pid": 0,
         "ExitCode": if let State::Exited(code) = state { Some(code) } else { None },
         "OpenStdin": config.attach_stdin, "OpenStdout": config.attach_stdout, "OpenStderr": config.attach_stderr,

@@ -13,13 +13,15 @@ use hyper::body::{Frame, Incoming};
 use raft_store::View;
 use serde_json::{Value, json};
 
-use super::{Call, Failure, Outcome, completed, empty, invalid, no_route, ok, unsupported};
+use super::{
+    Call, Failure, Outcome, empty_response, invalid, json_ok, no_route, removed_or_failure, unsupported,
+};
 use crate::docker;
 use crate::server::http::{self, HttpResponse, Reply};
 use crate::server::skein_api::images as transfers;
 
 /// Clients recognize a missing image by these words.
-fn failure(error: ApiError) -> Failure {
+fn to_failure(error: ApiError) -> Failure {
     match error {
         ApiError::NotFound { name, .. } => Failure(404, format!("No such image: {name}")),
         error => error.into(),
@@ -27,7 +29,7 @@ fn failure(error: ApiError) -> Failure {
 }
 
 pub(super) fn find_one(view: &View, name: &str) -> Outcome<Object> {
-    docker::images::find_one(view, name).map_err(failure)
+    docker::images::find_one(view, name).map_err(to_failure)
 }
 
 fn json_or_null(bytes: &[u8]) -> Value {
@@ -36,8 +38,8 @@ fn json_or_null(bytes: &[u8]) -> Value {
 
 /// The document in a response of skein's own API.
 pub(super) async fn response_json(reply: Reply) -> Outcome<Value> {
-    let body = reply.map_err(failure)?.into_body().collect().await;
-    let body = body.map_err(|error| failure(ApiError::Internal(error.to_string())))?;
+    let body = reply.map_err(to_failure)?.into_body().collect().await;
+    let body = body.map_err(|error| to_failure(ApiError::Internal(error.to_string())))?;
     Ok(json_or_null(&body.to_bytes()))
 }
 
@@ -62,13 +64,13 @@ pub(super) fn json_header(request: &Request<Incoming>, name: &str) -> Value {
 }
 
 /// Converts Docker's credentials, by registry.
-pub(super) fn keys(auths: &Value) -> Vec<Credential> {
+pub(super) fn registry_credentials(auths: &Value) -> Vec<Credential> {
     Credential::from_docker_config(json!({"auths": auths}).to_string().as_bytes()).unwrap_or_default()
 }
 
-fn keys_for(request: &Request<Incoming>, image: &str) -> Vec<Credential> {
+fn request_credentials(request: &Request<Incoming>, image: &str) -> Vec<Credential> {
     let registry = api::reference::Reference::parse(image).map(|reference| reference.registry().to_string());
-    keys(&json!({registry.unwrap_or_default(): json_header(request, "x-registry-auth")}))
+    registry_credentials(&json!({registry.unwrap_or_default(): json_header(request, "x-registry-auth")}))
 }
 
 /// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`, from two parameters.
@@ -83,7 +85,7 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
     let images = &call.server.images;
     let objects = &call.server.images.objects;
     let details = async |name: &[&str]| {
-        docker::images::details(images, &call.view().await?, &name.join("/")).await.map_err(failure)
+        docker::images::details(images, &call.view().await?, &name.join("/")).await.map_err(to_failure)
     };
 
     match (method, rest) {
@@ -91,10 +93,10 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
         ("GET", ["search"]) => Err(unsupported("searching registries")),
         ("GET", ["get"]) => transfers::save(images, &call.query.all("names").collect::<Vec<_>>().join(","))
             .await
-            .map_err(failure),
-        ("GET", [name @ .., "get"]) => transfers::save(images, &name.join("/")).await.map_err(failure),
-        ("GET", [name @ .., "json"]) => ok(&image::inspect(&details(name).await?)),
-        ("GET", [name @ .., "history"]) => ok(&json!(image::history(&details(name).await?))),
+            .map_err(to_failure),
+        ("GET", [name @ .., "get"]) => transfers::save(images, &name.join("/")).await.map_err(to_failure),
+        ("GET", [name @ .., "json"]) => json_ok(&image::inspect(&details(name).await?)),
+        ("GET", [name @ .., "history"]) => json_ok(&json!(image::history(&details(name).await?))),
         ("POST", ["create"]) => pull(call, &request).await,
         ("POST", ["prune"]) => prune(call).await,
         ("POST", ["load"]) => {
@@ -110,20 +112,21 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
         }
         ("POST", [name @ .., "tag"]) => {
             let target = with_tag(call, call.parameter("repo").unwrap_or(""));
-            docker::images::tag(objects, &name.join("/"), &target).await.map_err(failure)?;
-            empty(201)
+            docker::images::tag(objects, &name.join("/"), &target).await.map_err(to_failure)?;
+            empty_response(201)
         }
         ("POST", [name @ .., "push"]) => {
             let name = with_tag(call, &name.join("/"));
-            let progress =
-                transfers::push(images, &name, keys_for(&request, &name)).await.map_err(failure)?;
+            let progress = transfers::push(images, &name, request_credentials(&request, &name))
+                .await
+                .map_err(to_failure)?;
             Ok(translate_lines(progress, |line| image::transfer_messages(&line, "Pushing")))
         }
         ("DELETE", [_, ..]) => {
-            match docker::images::remove(objects, &rest.join("/"), call.is_set("force")).await {
-                Ok(removed_image) => ok(&removal_steps(&removed_image).into()),
+            match docker::images::remove(objects, &rest.join("/"), call.is_flag_set("force")).await {
+                Ok(removed_image) => json_ok(&removal_steps(&removed_image).into()),
                 Err(ApiError::BadRequest(why)) => Err(Failure(409, why)),
-                Err(error) => Err(failure(error)),
+                Err(error) => Err(to_failure(error)),
             }
         }
         _ => Err(no_route()),
@@ -136,8 +139,9 @@ async fn pull(call: &Call, request: &Request<Incoming>) -> Outcome {
     let name = with_tag(call, repository);
     check_platform(call)?;
 
-    let progress =
-        transfers::pull(&call.server.images, &name, true, keys_for(request, &name)).await.map_err(failure)?;
+    let progress = transfers::pull(&call.server.images, &name, true, request_credentials(request, &name))
+        .await
+        .map_err(to_failure)?;
     Ok(translate_lines(progress, |line| image::transfer_messages(&line, "Downloading")))
 }
 
@@ -163,10 +167,10 @@ pub(super) async fn login(call: &Call, credentials: Value) -> Outcome {
         &call.server.objects,
         &call.server.passwords,
         registry,
-        keys(&json!({registry: credentials})),
+        registry_credentials(&json!({registry: credentials})),
     );
     login_check.await.map_err(|error| Failure(401, error.to_string()))?;
-    ok(&json!({"Status": "Login Succeeded", "IdentityToken": ""}))
+    json_ok(&json!({"Status": "Login Succeeded", "IdentityToken": ""}))
 }
 
 /// Docker's report of a removal.
@@ -198,7 +202,7 @@ async fn list(call: &Call) -> Outcome {
     }
 
     rows.retain(|row| filters.matches(|field, value| image::matches(row, field, value)));
-    ok(&json!(rows))
+    json_ok(&json!(rows))
 }
 
 async fn prune(call: &Call) -> Outcome {
@@ -206,6 +210,6 @@ async fn prune(call: &Call) -> Outcome {
     let include_tagged = filters.values("dangling").any(|value| matches!(value, "false" | "0"));
 
     let pruned = docker::images::prune(call.context(), &call.server.images, &filters, include_tagged).await?;
-    let steps: Vec<Value> = completed(pruned.images)?.iter().flat_map(removal_steps).collect();
-    ok(&json!({"ImagesDeleted": steps, "SpaceReclaimed": pruned.reclaimed_bytes}))
+    let steps: Vec<Value> = removed_or_failure(pruned.images)?.iter().flat_map(removal_steps).collect();
+    json_ok(&json!({"ImagesDeleted": steps, "SpaceReclaimed": pruned.reclaimed_bytes}))
 }

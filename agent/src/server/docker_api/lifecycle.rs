@@ -11,9 +11,12 @@ use docker_compat::progress::{Status, cannot_run, is_current, status_of};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use super::{Call, Failure, NAMESPACE, Outcome, completed, empty, images, invalid, networks, ok, target};
+use super::{
+    Call, Failure, NAMESPACE, Outcome, empty_response, images, invalid, json_ok, networks,
+    removed_or_failure, target,
+};
 use crate::images::find;
-use crate::objects::container_requests::{Action, signal, submit};
+use crate::objects::container_requests::{Action, parse_signal, submit_request};
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Freshness, WriteOptions};
 use crate::server::http;
@@ -55,7 +58,7 @@ pub(super) async fn wait_until<T>(
     }
 }
 
-pub(super) fn is_up(pod: &Object) -> bool {
+pub(super) fn is_running_or_restarting(pod: &Object) -> bool {
     matches!(status_of(&pod.0), Status::Running | Status::Restarting(_))
 }
 
@@ -94,21 +97,27 @@ pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
 }
 
 async fn submit_action(call: &Call, pod: &Object, action: Action) -> Outcome<Object> {
-    Ok(submit(&call.server.objects, target(Pod::KIND, pod), Some(pod.uid()), action).await?)
+    Ok(submit_request(&call.server.objects, target(Pod::KIND, pod), Some(pod.uid()), action).await?)
 }
 
-pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
+pub(super) async fn perform_action(call: &Call, pod: &Object, verb: &str) -> Outcome {
     let seconds = call
         .parameter("t")
         .map(|text| text.parse::<i64>().map_err(|_| invalid(format!("invalid timeout {text:?}"))));
     let seconds = seconds.transpose()?.map(|seconds| u64::try_from(seconds).unwrap_or(NO_TIMEOUT_S));
 
-    match (verb, call.parameter("signal").map(signal).transpose()?) {
-        ("start", _) if is_up(pod) && containers::stop_grace_seconds(pod).is_none() && !is_paused(pod) => {
-            return empty(304);
+    match (verb, call.parameter("signal").map(parse_signal).transpose()?) {
+        ("start", _)
+            if is_running_or_restarting(pod)
+                && containers::stop_grace_seconds(pod).is_none()
+                && !is_paused(pod) =>
+        {
+            return empty_response(304);
         }
-        ("stop", _) if matches!(status_of(&pod.0), Status::Ended(_) | Status::Created) => return empty(304),
-        ("kill", _) if !is_up(pod) => {
+        ("stop", _) if matches!(status_of(&pod.0), Status::Ended(_) | Status::Created) => {
+            return empty_response(304);
+        }
+        ("kill", _) if !is_running_or_restarting(pod) => {
             return Err(Failure(409, format!("container {} is not running", containers::id(&pod.0))));
         }
         ("kill", None | Some(nix::libc::SIGKILL)) => stop(call, pod, Action::Kill).await?,
@@ -129,19 +138,21 @@ pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
             let pod =
                 submit_action(call, pod, if should_pause { Action::Pause } else { Action::Unpause }).await?;
             wait_until(call, &pod, |current, _| {
-                (is_paused(current) == should_pause || !is_up(current)).then_some(())
+                (is_paused(current) == should_pause || !is_running_or_restarting(current)).then_some(())
             })
             .await?;
         }
     }
 
-    empty(204)
+    empty_response(204)
 }
 
 /// A container that cannot start stays stopped, or is removed if it has `AutoRemove`.
 async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
     let pod = match submit_action(call, pod, action).await {
-        Err(refusal @ Failure(403, _)) if pod.annotation_is_true(REMOVE) && !is_up(pod) => {
+        Err(refusal @ Failure(403, _))
+            if pod.annotation_is_true(REMOVE) && !is_running_or_restarting(pod) =>
+        {
             let _ = remove(call, pod, false, true).await;
             return Err(refusal);
         }
@@ -175,12 +186,12 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
 
 async fn stop(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
     let pod = submit_action(call, pod, action).await?;
-    wait_until(call, &pod, |current, _| (!is_up(current)).then_some(())).await?;
+    wait_until(call, &pod, |current, _| (!is_running_or_restarting(current)).then_some(())).await?;
     Ok(())
 }
 
 /// Ends a client's hold on a container's output. Its node then removes a container with `AutoRemove`.
-pub(super) async fn release(call: &Call, pod: &Object) {
+pub(super) async fn release_output_hold(call: &Call, pod: &Object) {
     let detach = |old: &Object| {
         let mut new = old.clone();
         if let Some(annotations) = new.0["metadata"]["annotations"].as_object_mut() {
@@ -194,7 +205,7 @@ pub(super) async fn release(call: &Call, pod: &Object) {
 }
 
 pub(super) async fn remove(call: &Call, pod: &Object, force: bool, with_volumes: bool) -> Outcome<()> {
-    match (is_up(pod), force) {
+    match (is_running_or_restarting(pod), force) {
         (true, false) => {
             let name = names::display_name(&pod.0);
             return Err(Failure(
@@ -231,7 +242,7 @@ pub(super) async fn remove(call: &Call, pod: &Object, force: bool, with_volumes:
 
 pub(super) async fn prune(call: &Call) -> Outcome {
     let pruned = docker::containers::prune(call.context(), &call.filters(&filters::PRUNE_FIELDS)?).await?;
-    ok(&json!({"ContainersDeleted": completed(pruned)?, "SpaceReclaimed": 0}))
+    json_ok(&json!({"ContainersDeleted": removed_or_failure(pruned)?, "SpaceReclaimed": 0}))
 }
 
 /// Sends the headers at once: clients wait for them before they start the container.

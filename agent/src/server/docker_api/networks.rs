@@ -9,13 +9,15 @@ use hyper::body::Incoming;
 use raft_store::View;
 use serde_json::{Value, json};
 
-use super::{Call, Failure, Outcome, completed, empty, invalid, no_route, ok, read_json, target};
-use crate::docker::{endpoints, networks, stored};
+use super::{
+    Call, Failure, Outcome, empty_response, invalid, json_ok, no_route, read_json, removed_or_failure, target,
+};
+use crate::docker::{endpoints, networks, stored_object};
 use crate::objects::references;
 use crate::server::http;
 
 /// Clients recognize a missing network by these words.
-fn failure(error: ApiError) -> Failure {
+fn to_failure(error: ApiError) -> Failure {
     match error {
         ApiError::NotFound { name, .. } => Failure(404, format!("network {name} not found")),
         error => error.into(),
@@ -25,8 +27,8 @@ fn failure(error: ApiError) -> Failure {
 /// The warnings about the networks of a new container.
 pub(super) fn warnings(view: &View, pod: &Object) -> Vec<String> {
     let warning = |name: &String| {
-        let network = stored(view, Network::KIND, "", name)?;
-        Some(format!("network {name}: {}", network.annotation(network::WARNINGS)?))
+        let network = stored_object(view, Network::KIND, "", name)?;
+        Some(format!("network {name}: {}", network.annotation(network::WARNINGS_ANNOTATION)?))
     };
     references::networks(Pod::KIND, pod).iter().filter_map(warning).collect()
 }
@@ -36,10 +38,10 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
     match (method, rest) {
         ("GET", []) => {
             let filters = call.filters(&networks::FILTERS)?;
-            ok(&networks::list(cx.scope, &call.view().await?, &filters).into())
+            json_ok(&networks::list(cx.scope, &call.view().await?, &filters).into())
         }
         ("GET", [name_or_id]) => {
-            ok(&networks::inspect(cx.scope, &call.view().await?, name_or_id).map_err(failure)?)
+            json_ok(&networks::inspect(cx.scope, &call.view().await?, name_or_id).map_err(to_failure)?)
         }
         ("POST", ["create"]) => {
             let created = networks::create(cx, read_json(request).await?).await?;
@@ -48,11 +50,11 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
         }
         ("POST", ["prune"]) => {
             let pruned = networks::prune(cx, &call.filters(&filters::PRUNE_FIELDS)?).await?;
-            ok(&json!({"NetworksDeleted": completed(pruned)?}))
+            json_ok(&json!({"NetworksDeleted": removed_or_failure(pruned)?}))
         }
         ("DELETE", [name_or_id]) => {
-            networks::remove(cx, name_or_id).await.map_err(failure)?;
-            empty(204)
+            networks::remove(cx, name_or_id).await.map_err(to_failure)?;
+            empty_response(204)
         }
         ("POST", [name_or_id, verb @ ("connect" | "disconnect")]) => {
             change_endpoint(call, name_or_id, verb, read_json(request).await?).await
@@ -62,14 +64,14 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
 }
 
 async fn change_endpoint(call: &Call, name_or_id: &str, verb: &str, request: Value) -> Outcome {
-    let network = networks::find(&call.view().await?, name_or_id).map_err(failure)?;
+    let network = networks::find(&call.view().await?, name_or_id).map_err(to_failure)?;
     let container = call.container(request["Container"].as_str().unwrap_or("")).await?;
     let pod = target(Pod::KIND, &container);
     let objects = call.writer(Pod::KIND);
 
     if verb == "disconnect" {
         endpoints::disconnect(&objects, pod, network.name()).await?;
-        return empty(200);
+        return empty_response(200);
     }
 
     // The response has no place for warnings.
@@ -80,5 +82,5 @@ async fn change_endpoint(call: &Call, name_or_id: &str, verb: &str, request: Val
     }
 
     endpoints::connect(&objects, pod, network.name(), settings.clone()).await?;
-    empty(200)
+    empty_response(200)
 }

@@ -14,11 +14,11 @@ use crate::objects::guards;
 use crate::server::ApiServer;
 
 /// `/var/run` is a link to `/run`.
-pub const DOCKERS: [&str; 2] = ["/run/docker.sock", "/var/run/docker.sock"];
+pub const DOCKER_SOCKET_PATHS: [&str; 2] = ["/run/docker.sock", "/var/run/docker.sock"];
 
 /// Links Docker's path to skein's socket, or removes that link. A daemon that listens there is left alone.
-pub fn link(config: &Config, is_wanted: bool) -> io::Result<()> {
-    let path = Path::new(DOCKERS[0]);
+pub fn update_link(config: &Config, is_wanted: bool) -> io::Result<()> {
+    let path = Path::new(DOCKER_SOCKET_PATHS[0]);
     let socket_path = config.docker_socket();
     match (path.read_link().is_ok_and(|target| target == socket_path), is_wanted) {
         (true, false) => std::fs::remove_file(path),
@@ -39,7 +39,7 @@ pub async fn remount(server: Arc<ApiServer>) {
     let cluster = &server.cluster;
     let socket = server.cluster.config.docker_socket();
     let view = loop {
-        if let Some(view) = cluster.store.local().await {
+        if let Some(view) = cluster.store.local_view().await {
             break view;
         }
     };
@@ -50,7 +50,7 @@ pub async fn remount(server: Arc<ApiServer>) {
         path.ends_with("/docker.sock") && Path::new(path).canonicalize().is_ok_and(|path| path == socket_path)
     };
 
-    let pods = guards::all(&view, Pod::KIND, None);
+    let pods = guards::list_shared(&view, Pod::KIND, None);
     for object in pods.iter().filter(|pod| Pod::of(pod).spec().node_name() == cluster.name()) {
         let socket_volumes = object
             .list("/spec/volumes")

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 
-use super::{Call, Failure, NAMESPACE, Outcome, empty, invalid, lifecycle};
+use super::{Call, Failure, NAMESPACE, Outcome, empty_response, invalid, lifecycle};
 use crate::clock;
 use crate::mesh::wire::{ExecFrame, LogSelection, SessionMode};
 use crate::objects::Freshness;
@@ -32,12 +32,12 @@ const QUEUE_LENGTH: usize = 16;
 /// Interval at which a connection without output is checked for a disconnect.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The requested width and height of a terminal.
-type Size = watch::Sender<Option<(u16, u16)>>;
-pub(super) type Terminal = Arc<Size>;
+type SizeSender = watch::Sender<Option<(u16, u16)>>;
+pub(super) type Terminal = Arc<SizeSender>;
 
 /// The containers and execs that clients are attached to, by ID.
 #[derive(Default)]
-pub(super) struct Terminals(Mutex<BTreeMap<String, Weak<Size>>>);
+pub(super) struct Terminals(Mutex<BTreeMap<String, Weak<SizeSender>>>);
 
 impl Terminals {
     /// The entry lasts as long as any client holds the result.
@@ -63,7 +63,7 @@ pub(super) fn resize(call: &Call, id: &str) -> Outcome {
     }
 
     call.sessions.terminals.open(id).send_replace(Some(size));
-    empty(200)
+    empty_response(200)
 }
 
 /// Which streams a client wants, and in which form.
@@ -171,7 +171,7 @@ pub(super) enum OnDisconnect {
 }
 
 /// How a session has ended.
-pub(super) enum End {
+pub(super) enum SessionEnd {
     Exited(i32),
     Failed,
     Disconnected,
@@ -199,15 +199,15 @@ impl Streams {
         mut output: mpsc::Receiver<ExecFrame>,
         sink: &mpsc::Sender<Bytes>,
         on_disconnect: OnDisconnect,
-    ) -> End {
+    ) -> SessionEnd {
         loop {
             let frame = tokio::select! {
                 frame = output.recv() => frame,
-                () = sink.closed(), if on_disconnect == OnDisconnect::Close => return End::Disconnected,
+                () = sink.closed(), if on_disconnect == OnDisconnect::Close => return SessionEnd::Disconnected,
             };
             let bytes = match frame {
-                None => return End::Failed,
-                Some(ExecFrame::Exit(code)) => return End::Exited(code),
+                None => return SessionEnd::Failed,
+                Some(ExecFrame::Exit(code)) => return SessionEnd::Exited(code),
                 Some(frame) => self.encode(frame),
             };
 
@@ -229,7 +229,7 @@ impl Client {
     }
 
     /// Completes if the client disconnects and leaves no input to deliver.
-    async fn abandoned(&self) {
+    async fn until_abandoned(&self) {
         self.output.closed().await;
         if self.requested_streams.stdin && !self.input.is_empty() {
             std::future::pending().await
@@ -242,7 +242,12 @@ impl Client {
     }
 
     /// Relays input, output and the terminal's size.
-    pub async fn relay(&mut self, session: Session, terminal: &Terminal, on_disconnect: OnDisconnect) -> End {
+    pub async fn relay(
+        &mut self,
+        session: Session,
+        terminal: &Terminal,
+        on_disconnect: OnDisconnect,
+    ) -> SessionEnd {
         let Session { input, output } = session;
         let Client { requested_streams: streams, input: client_input, output: sink } = self;
 
@@ -259,10 +264,10 @@ impl Client {
         }));
         let end = tokio::select! {
             end = streams.send(output, sink, on_disconnect) => end,
-            _ = async { tokio::join!(follow_size(terminal, &input), &mut forward_input) } => End::Failed,
+            _ = async { tokio::join!(follow_size(terminal, &input), &mut forward_input) } => SessionEnd::Failed,
         };
 
-        if let End::Disconnected = end {
+        if let SessionEnd::Disconnected = end {
             forward_input.await;
         }
         end
@@ -284,8 +289,13 @@ async fn follow_size(terminal: &Terminal, input: &mpsc::Sender<ExecFrame>) {
 
 fn requested_streams(call: &Call, pod: &Object) -> Streams {
     let spec = &pod.0["spec"]["containers"][0];
-    let stdin = call.is_set("stdin") && spec["stdin"] == true;
-    Streams { stdin, stdout: call.is_set("stdout"), stderr: call.is_set("stderr"), tty: spec["tty"] == true }
+    let stdin = call.is_flag_set("stdin") && spec["stdin"] == true;
+    Streams {
+        stdin,
+        stdout: call.is_flag_set("stdout"),
+        stderr: call.is_flag_set("stderr"),
+        tty: spec["tty"] == true,
+    }
 }
 
 fn log_selection(since: Option<jiff::Timestamp>) -> LogSelection {
@@ -301,8 +311,8 @@ pub(super) async fn logs(call: &Call, pod: &Object) -> Outcome {
 
     let tail = call.parameter("tail").and_then(|text| text.parse().ok());
     let selection = LogSelection {
-        follow: call.is_set("follow"),
-        timestamps: call.is_set("timestamps"),
+        follow: call.is_flag_set("follow"),
+        timestamps: call.is_flag_set("timestamps"),
         tail,
         ..log_selection(call.time_parameter("since")?)
     };
@@ -357,14 +367,14 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
             )
             .await
         };
-        if call.is_set("logs")
+        if call.is_flag_set("logs")
             && let Ok(session) = log(None).await
         {
             client.send_log(session).await;
         }
 
         // Without `stream`, the client wants only the log.
-        if !call.is_set("stream") {
+        if !call.is_flag_set("stream") {
             return;
         }
 
@@ -380,7 +390,7 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
 
         let start_outcome = tokio::select! {
             start_outcome = start_outcome => Some(start_outcome),
-            () = client.abandoned() => None,
+            () = client.until_abandoned() => None,
         };
 
         if let Some(Ok(Some(true))) = start_outcome {
@@ -412,7 +422,7 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
         let is_superseded =
             start_outcome.is_none() && call.sessions.terminals.is_attached(&containers::id(&pod.0));
         if was_idle && !is_superseded {
-            lifecycle::release(&call, &pod).await;
+            lifecycle::release_output_hold(&call, &pod).await;
         }
     });
 

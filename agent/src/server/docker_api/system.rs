@@ -4,7 +4,7 @@ use docker_compat::filters::Filters;
 use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 
-use super::{Call, NAMESPACE, Outcome, VERSION, VERSIONS, containers, invalid, ok};
+use super::{API_VERSION, Call, MINOR_VERSIONS, NAMESPACE, Outcome, containers, invalid, json_ok};
 use crate::docker::{images, volumes};
 use crate::server::http::{self, HttpResponse};
 use crate::server::skein_api::containers::events::{self, Selection};
@@ -32,8 +32,8 @@ pub(super) fn capacity() -> (u64, u64) {
 }
 
 pub(super) fn version() -> Value {
-    let oldest_version = format!("1.{}", VERSIONS.start());
-    let mut version = json!({"ApiVersion": VERSION, "MinAPIVersion": oldest_version, "Os": "linux", "Arch": api::ARCHITECTURE, "KernelVersion": kernel_release()});
+    let oldest_version = format!("1.{}", MINOR_VERSIONS.start());
+    let mut version = json!({"ApiVersion": API_VERSION, "MinAPIVersion": oldest_version, "Os": "linux", "Arch": api::ARCHITECTURE, "KernelVersion": kernel_release()});
     version["Components"] = json!([{"Name": "Engine", "Version": RELEASE, "Details": version}]);
     version["Version"] = json!(RELEASE);
     version["Platform"] = json!({"Name": "skein"});
@@ -57,10 +57,10 @@ pub(super) async fn info(call: &Call) -> Outcome {
         security_options.insert(0, "name=apparmor");
     }
 
-    ok(&json!({
+    json_ok(&json!({
         "ID": format!("{}:{}", cluster.identity.cluster, call.node()), "Name": call.node(), "ServerVersion": RELEASE,
         "Containers": pods.len(), "ContainersRunning": count(&["running", "restarting"]), "ContainersPaused": count(&["paused"]),
-        "ContainersStopped": count(&["exited", "created"]), "Images": images::by_id(&view).len(),
+        "ContainersStopped": count(&["exited", "created"]), "Images": images::records_by_id(&view).len(),
         "OSType": "linux", "OperatingSystem": "skein", "Architecture": std::env::consts::ARCH, "KernelVersion": kernel_release(),
         "NCPU": cpus, "MemTotal": memory, "DockerRootDir": cluster.config.data, "SystemTime": crate::clock::wall().to_string(),
         "Driver": "overlay2", "LoggingDriver": "json-file", "CgroupDriver": "cgroupfs", "CgroupVersion": cgroup_version,
@@ -97,7 +97,7 @@ pub(super) async fn disk_usage(call: &Call) -> Outcome {
     });
     let size: i64 = images.iter().filter_map(|image| image["Size"].as_i64()).sum();
 
-    ok(
+    json_ok(
         &json!({"LayersSize": size, "Images": images, "Containers": containers, "Volumes": volumes.collect::<Value>(), "BuildCache": []}),
     )
 }

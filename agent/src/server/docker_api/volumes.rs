@@ -5,12 +5,12 @@ use hyper::Request;
 use hyper::body::Incoming;
 use serde_json::json;
 
-use super::{Call, Failure, Outcome, completed, empty, no_route, ok, read_json};
+use super::{Call, Failure, Outcome, empty_response, json_ok, no_route, read_json, removed_or_failure};
 use crate::docker::volumes;
 use crate::server::http;
 
 /// Clients recognize a missing volume by these words.
-fn failure(error: ApiError) -> Failure {
+fn to_failure(error: ApiError) -> Failure {
     match error {
         ApiError::NotFound { name, .. } => Failure(404, format!("get {name}: no such volume")),
         error => error.into(),
@@ -22,24 +22,24 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
     match (method, rest) {
         ("GET", []) => {
             let volumes = volumes::list(cx, &call.view().await?, &call.filters(&volumes::FILTERS)?);
-            ok(&json!({"Volumes": volumes, "Warnings": []}))
+            json_ok(&json!({"Volumes": volumes, "Warnings": []}))
         }
-        ("GET", [name]) => ok(&volumes::inspect(cx, &call.view().await?, name).map_err(failure)?),
+        ("GET", [name]) => json_ok(&volumes::inspect(cx, &call.view().await?, name).map_err(to_failure)?),
         ("POST", ["create"]) => {
             let name = volumes::create(cx, read_json(request).await?).await?;
-            Ok(http::json(201, &volumes::inspect(cx, &call.view().await?, &name).map_err(failure)?))
+            Ok(http::json(201, &volumes::inspect(cx, &call.view().await?, &name).map_err(to_failure)?))
         }
         ("POST", ["prune"]) => {
             let filters = call.filters(&["all", "label", "label!"])?;
             let include_named = filters.values("all").any(|value| matches!(value, "true" | "1"));
 
             let pruned = volumes::prune(cx, &filters, include_named).await?;
-            ok(&json!({"VolumesDeleted": completed(pruned.volumes)?, "SpaceReclaimed": 0}))
+            json_ok(&json!({"VolumesDeleted": removed_or_failure(pruned.volumes)?, "SpaceReclaimed": 0}))
         }
         ("DELETE", [name]) => match volumes::remove(cx, name).await {
-            Ok(()) => empty(204),
-            Err(ApiError::NotFound { .. }) if call.is_set("force") => empty(204),
-            Err(error) => Err(failure(error)),
+            Ok(()) => empty_response(204),
+            Err(ApiError::NotFound { .. }) if call.is_flag_set("force") => empty_response(204),
+            Err(error) => Err(to_failure(error)),
         },
         _ => Err(no_route()),
     }

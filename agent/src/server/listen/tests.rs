@@ -22,7 +22,7 @@ fn days_ago(days: i64) -> Timestamp {
 }
 
 /// A CA, and a member's certificate that it has signed.
-fn member() -> (Authority, Credential) {
+fn authority_and_member() -> (Authority, Credential) {
     let authority = Authority::create("test").unwrap();
     let key = pki::new_key().unwrap();
     let request = pki::signing_request(&key).unwrap();
@@ -58,7 +58,7 @@ fn member() -> (Authority, Credential) {
     (authority, credential)
 }
 
-fn administrator(authority: &Authority, signed_at: Timestamp) -> pki::Credential {
+fn admin_credential(authority: &Authority, signed_at: Timestamp) -> pki::Credential {
     authority.sign_client("skein-admin", &["system:masters"], signed_at).unwrap()
 }
 
@@ -122,14 +122,14 @@ async fn response_to(
 
 #[tokio::test]
 async fn only_valid_cluster_certificates_authenticate() {
-    let (authority, credential) = member();
-    let certificates = Certificates::of(&authority.certificate).unwrap();
+    let (authority, credential) = authority_and_member();
+    let certificates = Certificates::trusting_ca(&authority.certificate).unwrap();
     let acceptor = TlsAcceptor::from(Arc::new(tls_config(&certificates, &credential, true).unwrap()));
 
-    let valid = administrator(&authority, days_ago(1));
-    let expired = administrator(&authority, days_ago(500));
-    let early = administrator(&authority, days_ago(-2));
-    let foreign = administrator(&Authority::create("other").unwrap(), days_ago(1));
+    let valid = admin_credential(&authority, days_ago(1));
+    let expired = admin_credential(&authority, days_ago(500));
+    let early = admin_credential(&authority, days_ago(-2));
+    let foreign = admin_credential(&Authority::create("other").unwrap(), days_ago(1));
     let cases = [
         (Some(&valid), true),
         (Some(&expired), false),
@@ -155,9 +155,9 @@ async fn only_valid_cluster_certificates_authenticate() {
 
 #[test]
 fn expired_certificate_stops_authenticating() {
-    let (authority, _) = member();
-    let certificates = Certificates::of(&authority.certificate).unwrap();
-    let client_credential = administrator(&authority, days_ago(500));
+    let (authority, _) = authority_and_member();
+    let certificates = Certificates::trusting_ca(&authority.certificate).unwrap();
+    let client_credential = admin_credential(&authority, days_ago(500));
     let chain = [pki::certificate_der(&client_credential.certificate).unwrap()];
     let identity = certificates.authenticate(&chain, days_ago(200));
     assert_eq!(identity.as_ref().map(|identity| identity.user.name.as_str()), Some("skein-admin"));
@@ -166,11 +166,11 @@ fn expired_certificate_stops_authenticating() {
 
 #[tokio::test]
 async fn connection_ends_on_expiry_or_revocation() {
-    let (authority, _) = member();
-    let single_node = crate::store::testing::alone("lapse").await;
+    let (authority, _) = authority_and_member();
+    let single_node = crate::store::testing::single_node_store("lapse").await;
 
-    let certificates = Certificates::of(&authority.certificate).unwrap();
-    let chain = [pki::certificate_der(&administrator(&authority, days_ago(1)).certificate).unwrap()];
+    let certificates = Certificates::trusting_ca(&authority.certificate).unwrap();
+    let chain = [pki::certificate_der(&admin_credential(&authority, days_ago(1)).certificate).unwrap()];
     let connect = || certificates.authenticate(&chain, clock::wall()).unwrap().confirm(&single_node.store);
     let valid_identity = connect().await.unwrap();
     let mut expiring_identity = connect().await.unwrap();
@@ -197,9 +197,9 @@ async fn connection_ends_on_expiry_or_revocation() {
 
 #[tokio::test]
 async fn an_idle_unauthenticated_connection_is_closed() {
-    let (authority, _) = member();
-    let certificates = Certificates::of(&authority.certificate).unwrap();
-    let chain = [pki::certificate_der(&administrator(&authority, days_ago(1)).certificate).unwrap()];
+    let (authority, _) = authority_and_member();
+    let certificates = Certificates::trusting_ca(&authority.certificate).unwrap();
+    let chain = [pki::certificate_der(&admin_credential(&authority, days_ago(1)).certificate).unwrap()];
     let admin_identity = certificates.authenticate(&chain, clock::wall());
     assert!(admin_identity.is_some());
 

@@ -23,7 +23,7 @@ pub(super) enum Channel {
 
 impl Channel {
     /// By the `streamtype` of a SPDY stream.
-    fn named(name: &str) -> Option<Channel> {
+    fn from_stream_type(name: &str) -> Option<Channel> {
         match name {
             "stdin" => Some(Channel::Stdin),
             "stdout" => Some(Channel::Stdout),
@@ -38,7 +38,7 @@ impl Channel {
 /// A terminal's size as clients send it.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Size {
+struct TerminalSize {
     width: u16,
     height: u16,
 }
@@ -83,7 +83,7 @@ impl Channels {
     pub fn input_for(&mut self, event: Event) -> Option<ExecFrame> {
         match event {
             Event::Opened { stream, headers } => {
-                let channel = Channel::named(headers.get("streamtype")?)?;
+                let channel = Channel::from_stream_type(headers.get("streamtype")?)?;
                 self.awaited.retain(|awaited| *awaited != channel);
                 self.streams.insert(stream, channel);
                 None
@@ -91,7 +91,7 @@ impl Channels {
             Event::Data { stream, bytes } => match self.streams.get(&stream)? {
                 Channel::Stdin => Some(ExecFrame::Stdin(bytes.into())),
                 Channel::Resize => {
-                    let Size { width, height } = serde_json::from_slice(&bytes).ok()?;
+                    let TerminalSize { width, height } = serde_json::from_slice(&bytes).ok()?;
                     Some(ExecFrame::Resize { width, height })
                 }
                 _ => None,
@@ -108,8 +108,8 @@ impl Channels {
         let (channel, bytes) = match frame {
             ExecFrame::Stdout(bytes) => (Channel::Stdout, bytes),
             ExecFrame::Stderr(bytes) => (Channel::Stderr, bytes),
-            ExecFrame::Exit(code) => (Channel::Error, self.exit(code)),
-            ExecFrame::Failed(why) => (Channel::Error, self.failed(why)),
+            ExecFrame::Exit(code) => (Channel::Error, self.exit_message(code)),
+            ExecFrame::Failed(why) => (Channel::Error, self.failure_message(why)),
             ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } | ExecFrame::Stat(_) => {
                 return None;
             }
@@ -119,7 +119,7 @@ impl Channels {
         Some((*stream, bytes.into()))
     }
 
-    fn exit(&self, code: i32) -> Vec<u8> {
+    fn exit_message(&self, code: i32) -> Vec<u8> {
         let message = format!("command terminated with exit code {code}");
         let document = match code {
             0 => json!({"metadata": {}, "status": "Success"}),
@@ -136,7 +136,7 @@ impl Channels {
         }
     }
 
-    fn failed(&self, why: String) -> Vec<u8> {
+    fn failure_message(&self, why: String) -> Vec<u8> {
         let error = ApiError::Internal(why);
         if self.exit_as_status { error.to_status().to_string().into() } else { error.to_string().into() }
     }
@@ -146,7 +146,7 @@ impl Channels {
 mod tests {
     use super::*;
 
-    const ALL: [Channel; 5] =
+    const ALL_CHANNELS: [Channel; 5] =
         [Channel::Stdin, Channel::Stdout, Channel::Stderr, Channel::Error, Channel::Resize];
 
     fn data(stream: u32, bytes: &'static str) -> Event {
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_client_sends_input_its_end_and_the_terminals_size() {
-        let mut channels = Channels::numbered(ALL.into(), true);
+        let mut channels = Channels::numbered(ALL_CHANNELS.into(), true);
         assert_eq!(channels.input_for(data(0, "in")), Some(ExecFrame::Stdin(b"in".into())));
 
         let resize = data(4, "{\"Width\":80,\"Height\":24}\n");
@@ -170,7 +170,8 @@ mod tests {
     #[test]
     fn exit_is_a_status_from_version_four_on() {
         let final_message = |exit_as_status, frame| {
-            let (stream, bytes) = Channels::numbered(ALL.into(), exit_as_status).output_for(frame).unwrap();
+            let (stream, bytes) =
+                Channels::numbered(ALL_CHANNELS.into(), exit_as_status).output_for(frame).unwrap();
             assert_eq!(stream, 3);
             String::from_utf8(bytes.into()).unwrap()
         };

@@ -62,7 +62,7 @@ pub(super) struct Negotiated {
 
 impl Negotiated {
     /// The first protocol that the client names and that is known.
-    pub fn of(
+    pub fn from_request(
         request: &Request<Incoming>,
         websocket: &[&'static str],
         spdy: &[&'static str],
@@ -115,7 +115,7 @@ impl Negotiated {
         let upgrade = hyper::upgrade::on(request);
         let (from_client, incoming) = mpsc::channel(QUEUE_LENGTH);
         let (out, to_client) = mpsc::channel(QUEUE_LENGTH);
-        let sender = ClientSender { out, framing: self.framing() };
+        let sender = ClientSender { outgoing: out, framing: self.framing() };
         let decoder = match sender.framing {
             Framing::Channels => Decoder::Channels { closes: self.protocol.starts_with("v5.") },
             Framing::Spdy => Decoder::Spdy(Box::new(spdy::Decoder::new())),
@@ -222,7 +222,7 @@ enum Outgoing {
 /// Where bytes for the client go.
 #[derive(Clone)]
 pub(super) struct ClientSender {
-    out: mpsc::Sender<Outgoing>,
+    outgoing: mpsc::Sender<Outgoing>,
     framing: Framing,
 }
 
@@ -233,12 +233,12 @@ impl ClientSender {
             Framing::Channels => channel_data(stream, bytes),
             Framing::Spdy => spdy::data(stream, bytes),
         };
-        self.out.send(Outgoing::Message(framed)).await.is_ok()
+        self.outgoing.send(Outgoing::Message(framed)).await.is_ok()
     }
 
     /// Sends bytes as they are, for a protocol without streams.
     pub async fn send_message(&self, bytes: Bytes) {
-        let _ = self.out.send(Outgoing::Message(bytes)).await;
+        let _ = self.outgoing.send(Outgoing::Message(bytes)).await;
     }
 
     /// Ends this stream.
@@ -250,12 +250,12 @@ impl ClientSender {
 
     /// Asks a WebSocket client to close the connection. What it sends until then still arrives.
     pub async fn close(&self) {
-        let _ = self.out.send(Outgoing::Close).await;
+        let _ = self.outgoing.send(Outgoing::Close).await;
     }
 
     /// Waits until the client takes no more output.
     pub async fn closed(&self) {
-        self.out.closed().await;
+        self.outgoing.closed().await;
     }
 
     /// Rejects a stream that the client has opened.
@@ -315,7 +315,7 @@ async fn pump_websocket(
         end
     };
 
-    ending::exchange(reading, writing).await;
+    ending::run_both_directions(reading, writing).await;
 }
 
 /// Carries bytes until the client has closed, or the session is over.
@@ -345,5 +345,5 @@ async fn pump_bytes(
         OutputEnd::SessionOver
     };
 
-    ending::exchange(reading, writing).await;
+    ending::run_both_directions(reading, writing).await;
 }

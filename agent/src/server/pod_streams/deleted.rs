@@ -21,7 +21,7 @@ use crate::server::http::{self, Reply};
 use crate::server::path::Query;
 
 /// How long a node may take to list its pods.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `GET /skein/v1/deleted-pods/NS[/NAME]`. An empty `name` selects all pods.
 pub async fn list(access: &PodAccess, namespace: &str, name: &str) -> Reply {
@@ -63,13 +63,13 @@ pub async fn log(access: &PodAccess, namespace: &str, name: &str, query: &Query)
 
 /// Uses the local state if there is no quorum.
 async fn namespace_uid(cluster: &Cluster, name: &str) -> Result<String, ApiError> {
-    let view = if cluster.store.leader().is_some() { cluster.store.linearizable().await } else { None };
+    let view = if cluster.store.leader().is_some() { cluster.store.linearizable_view().await } else { None };
     deleted_logs::namespace_uid(&view.unwrap_or_else(|| cluster.store.view()), name)
         .ok_or_else(|| ApiError::NotFound { resource: "namespaces".into(), name: name.into() })
 }
 
 fn keeps_logs(cluster: &Cluster, member: &Member) -> bool {
-    member.node_id() == cluster.me() || member.supported().newest >= features::HEALING
+    member.node_id() == cluster.me() || member.version_range().newest >= features::HEALING
 }
 
 /// `None` if the node does not respond.
@@ -92,7 +92,7 @@ async fn list_on_node(
     }
 
     let request = Request::DeletedPods { namespace_uid: namespace_uid.into(), name: name.into() };
-    match tokio::time::timeout(TIMEOUT, cluster.mesh.request(id, request)).await {
+    match tokio::time::timeout(LIST_TIMEOUT, cluster.mesh.request(id, request)).await {
         Ok(Ok(Response::Usage(json))) => serde_json::from_slice(&json).ok(),
         _ => None,
     }

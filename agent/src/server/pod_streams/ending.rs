@@ -32,7 +32,10 @@ pub(super) enum OutputEnd {
 }
 
 /// Runs both directions until the client's input has been passed on to its end, or the session is over.
-pub(super) async fn exchange(input: impl Future<Output = ()>, output: impl Future<Output = OutputEnd>) {
+pub(super) async fn run_both_directions(
+    input: impl Future<Output = ()>,
+    output: impl Future<Output = OutputEnd>,
+) {
     let mut input = pin!(input);
     let end = tokio::select! {
         () = &mut input => return,

@@ -63,7 +63,7 @@ pub(crate) async fn exec_or_attach(
     let namespace = resource.namespace.as_deref().unwrap_or("");
     let name = resource.name.as_deref().unwrap_or("");
     let location = locate_container(&access.objects, namespace, name, query.get("container")).await?;
-    let negotiated = Negotiated::of(&request, &WEBSOCKET_PROTOCOLS, &SPDY_PROTOCOLS)?;
+    let negotiated = Negotiated::from_request(&request, &WEBSOCKET_PROTOCOLS, &SPDY_PROTOCOLS)?;
     let session = sessions::begin(access, location, mode).await?;
 
     // What is left is a prefix such as `v4.`, or nothing for version 1. Resizing came with version 3.
@@ -110,7 +110,7 @@ async fn relay(mut client: Client, mut channels: Channels, session: Session, is_
         }
     };
 
-    ending::exchange(receiving, sending).await;
+    ending::run_both_directions(receiving, sending).await;
 }
 
 async fn send_output(

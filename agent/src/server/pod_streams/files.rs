@@ -31,7 +31,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the helper of a failed copy may take to remove its incomplete file.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Each copy has a process.
-static SLOTS: Semaphore = Semaphore::const_new(64);
+static COPY_SLOTS: Semaphore = Semaphore::const_new(64);
 
 /// Starts an action on a path; see [`FileAction`] for the frames. Fails with `NoSuchPath` if the pod is not a
 /// Docker-style container, its namespace is `restricted`, or its node cannot do this yet.
@@ -94,11 +94,11 @@ impl Transfer {
         path: String,
         action: FileAction,
     ) -> Result<Transfer, String> {
-        let _slot = SLOTS
+        let _slot = COPY_SLOTS
             .try_acquire()
             .map_err(|_| "too many copies are in progress on the container's node: try again")?;
         let files = match access.runtime.running_files(uid, name).await {
-            Err(FileSystemError::NotRunning) => stopped_files(access, uid).await?,
+            Err(FileSystemError::NotRunning) => stopped_container_files(access, uid).await?,
             open_result => open_result.map_err(|error| error.to_string())?,
         };
 
@@ -166,7 +166,7 @@ impl Transfer {
     }
 }
 
-async fn stopped_files(access: &PodAccess, uid: &PodUid) -> Result<FileSystem, String> {
+async fn stopped_container_files(access: &PodAccess, uid: &PodUid) -> Result<FileSystem, String> {
     let no_files = || FileSystemError::NoFiles.to_string();
     let pod_spec = access.runtime.pod(uid).await.ok_or_else(no_files)?.spec;
     let key = keys::object(Pod::KIND, &pod_spec.namespace, &pod_spec.name);
@@ -184,14 +184,14 @@ async fn with_idle_timeout<T>(step: impl Future<Output = T>) -> io::Result<T> {
     result.map_err(|_| io::Error::other("the copy made no progress for 5 minutes"))
 }
 
-fn disconnected() -> io::Error {
+fn disconnected_error() -> io::Error {
     io::Error::other("the client has disconnected")
 }
 
 /// Passes the client's archive to the helper.
 async fn upload(input: &mut mpsc::Receiver<ExecFrame>, mut archive: UnixStream) -> io::Result<()> {
     loop {
-        let bytes = match with_idle_timeout(input.recv()).await?.ok_or_else(disconnected)? {
+        let bytes = match with_idle_timeout(input.recv()).await?.ok_or_else(disconnected_error)? {
             ExecFrame::Stdin(bytes) => bytes,
             ExecFrame::StdinEnd => return Ok(()),
             _ => continue,
@@ -211,6 +211,6 @@ async fn download(mut archive: UnixStream, output: &mpsc::Sender<ExecFrame>) -> 
         if archive.read_buf(&mut bytes).await? == 0 {
             return Ok(());
         }
-        with_idle_timeout(output.send(ExecFrame::Stdout(bytes))).await?.map_err(|_| disconnected())?;
+        with_idle_timeout(output.send(ExecFrame::Stdout(bytes))).await?.map_err(|_| disconnected_error())?;
     }
 }

@@ -37,7 +37,7 @@ pub(crate) async fn forward(
     let namespace = resource.namespace.as_deref().unwrap_or("");
     let name = resource.name.as_deref().unwrap_or("");
     let (_, location) = locate_pod(&access.objects, namespace, name).await?;
-    let negotiated = Negotiated::of(
+    let negotiated = Negotiated::from_request(
         &request,
         &["SPDY/3.1+portforward.k8s.io", "v4.channel.k8s.io"],
         &["portforward.k8s.io"],
@@ -47,7 +47,7 @@ pub(crate) async fn forward(
         Framing::Channels => requested_ports(&Query::parse(request.uri().query()))?,
         Framing::Spdy => Vec::new(),
     };
-    let pod = Arc::new(Pod { access: access.clone(), location, name: name.into() });
+    let pod = Arc::new(TargetPod { access: access.clone(), location, name: name.into() });
 
     Ok(negotiated.upgrade(request, |client| relay(client, pod, ports)))
 }
@@ -63,7 +63,7 @@ fn requested_ports(query: &Query) -> Result<Vec<u16>, ApiError> {
     })
 }
 
-struct Pod {
+struct TargetPod {
     access: Arc<PodAccess>,
     location: ContainerLocation,
     name: String,
@@ -92,7 +92,7 @@ struct UnpairedStreams(BTreeMap<String, u32>);
 
 impl UnpairedStreams {
     /// Clients open the error stream first.
-    fn opened(&mut self, stream: u32, headers: &BTreeMap<String, String>) -> NewStream {
+    fn register_stream(&mut self, stream: u32, headers: &BTreeMap<String, String>) -> NewStream {
         let header = |name| headers.get(name).map_or("", String::as_str);
         let id = header("requestid");
         let port = header("port").parse().unwrap_or(0);
@@ -124,27 +124,27 @@ async fn wait_until(progress: &watch::Sender<Progress>, is_reached: fn(&Progress
 }
 
 /// The client's end of a connection. Data that it has queued is delivered even after it is dropped.
-struct Handle {
+struct ConnectionHandle {
     /// `None` after a half-close.
     input: Option<mpsc::Sender<Bytes>>,
     progress: watch::Sender<Progress>,
 }
 
-impl Handle {
+impl ConnectionHandle {
     fn is_open(&self) -> bool {
         let progress = self.progress.borrow();
         !(progress.has_input_ended && progress.has_output_ended)
     }
 }
 
-impl Drop for Handle {
+impl Drop for ConnectionHandle {
     fn drop(&mut self) {
         self.progress.send_modify(|progress| progress.is_abandoned = true);
     }
 }
 
 /// Runs until the client disconnects, which it is asked to do once the pod has ended all connections to `ports`.
-async fn relay(client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
+async fn relay(client: Client, pod: Arc<TargetPod>, ports: Vec<u16>) {
     let sender = client.sender();
     let mut connections = BTreeMap::new();
     // Over WebSocket, each port has a data channel and an error channel. Both begin with the port's number.
@@ -171,11 +171,11 @@ async fn relay(client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
         OutputEnd::Closed
     };
 
-    ending::exchange(dispatch(client, pod, connections), closing).await;
+    ending::run_both_directions(dispatch(client, pod, connections), closing).await;
 }
 
 /// Passes the client's events to its connections, which are indexed by their data streams.
-async fn dispatch(mut client: Client, pod: Arc<Pod>, mut connections: BTreeMap<u32, Handle>) {
+async fn dispatch(mut client: Client, pod: Arc<TargetPod>, mut connections: BTreeMap<u32, ConnectionHandle>) {
     let sender = client.sender();
     let mut unpaired = UnpairedStreams::default();
 
@@ -183,7 +183,7 @@ async fn dispatch(mut client: Client, pod: Arc<Pod>, mut connections: BTreeMap<u
         match event {
             Event::Opened { stream, headers } => {
                 connections.retain(|_, handle| handle.is_open());
-                match unpaired.opened(stream, &headers) {
+                match unpaired.register_stream(stream, &headers) {
                     NewStream::Connection(pair) if connections.len() < MAX_CONNECTIONS => {
                         connections.insert(pair.data, connect(pod.clone(), pair, sender.clone()));
                     }
@@ -192,7 +192,7 @@ async fn dispatch(mut client: Client, pod: Arc<Pod>, mut connections: BTreeMap<u
                 }
             }
             Event::Data { stream, bytes } => {
-                if let Some(Handle { input: Some(input), .. }) = connections.get(&stream) {
+                if let Some(ConnectionHandle { input: Some(input), .. }) = connections.get(&stream) {
                     // A pod that has stopped reading may still send data.
                     let _ = input.send(bytes).await;
                 }
@@ -210,10 +210,10 @@ async fn dispatch(mut client: Client, pod: Arc<Pod>, mut connections: BTreeMap<u
     }
 }
 
-fn connect(pod: Arc<Pod>, pair: StreamPair, sender: ClientSender) -> Handle {
+fn connect(pod: Arc<TargetPod>, pair: StreamPair, sender: ClientSender) -> ConnectionHandle {
     let (to_pod, input) = mpsc::channel(QUEUE_LENGTH);
     let progress = watch::Sender::new(Progress::default());
-    let handle = Handle { input: Some(to_pod), progress: progress.clone() };
+    let handle = ConnectionHandle { input: Some(to_pod), progress: progress.clone() };
 
     spawn(async move {
         let Connection { read, write } = match ports::dial(&pod.access, &pod.location, pair.port).await {
@@ -308,7 +308,7 @@ mod tests {
         let mut open_stream = |stream, kind: &str, port: &str, id: &str| {
             let headers = [("streamtype", kind), ("port", port), ("requestid", id)];
             let headers = headers.map(|(name, value)| (name.to_string(), value.to_string())).into();
-            unpaired.opened(stream, &headers)
+            unpaired.register_stream(stream, &headers)
         };
         assert_eq!(open_stream(1, "error", "80", "0"), NewStream::Errors);
         assert_eq!(open_stream(3, "error", "81", "1"), NewStream::Errors);

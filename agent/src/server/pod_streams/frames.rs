@@ -157,8 +157,11 @@ fn upgrade<F: Future<Output = ()> + Send>(
 /// Relays between a connection and its session. A client that has no more input sends `StdinEnd` and stays connected.
 async fn relay<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(stream: S, session: Session) {
     let (mut reader, mut writer) = tokio::io::split(stream);
-    ending::exchange(receive_input(&mut reader, session.input), send_output(session.output, &mut writer))
-        .await;
+    ending::run_both_directions(
+        receive_input(&mut reader, session.input),
+        send_output(session.output, &mut writer),
+    )
+    .await;
     ending::close(reader, writer).await;
 }
 

@@ -49,7 +49,8 @@ pub async fn log(access: &PodAccess, resource: &Resource, request: Request<Incom
         .headers()
         .get(UPGRADE)
         .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"));
-    let negotiated = is_websocket.then(|| Negotiated::of(&request, &["binary.k8s.io"], &[])).transpose()?;
+    let negotiated =
+        is_websocket.then(|| Negotiated::from_request(&request, &["binary.k8s.io"], &[])).transpose()?;
     let response = stream(access, location, Source::Live, &query).await?;
 
     Ok(match negotiated {
@@ -124,18 +125,18 @@ pub(crate) async fn begin(
 }
 
 /// The open log of a container on this node.
-pub(super) struct Lines {
+pub(super) struct OpenLog {
     lines: LogReceiver,
     timestamps: bool,
 }
 
-impl Lines {
+impl OpenLog {
     pub fn open(
         runtime: &Runtime,
         uid: &PodUid,
         name: &ContainerName,
         request: LogRequest,
-    ) -> Result<Lines, String> {
+    ) -> Result<OpenLog, String> {
         let LogRequest { selection, until, all_runs } = request;
         let options = LogOptions {
             until: parse_time(until.as_deref()),
@@ -144,7 +145,7 @@ impl Lines {
         };
         let lines = runtime.logs(uid, name, options);
         let lines = lines.map_err(|error| format!("cannot read the log of container \"{name}\": {error}"))?;
-        Ok(Lines { lines, timestamps: selection.timestamps })
+        Ok(OpenLog { lines, timestamps: selection.timestamps })
     }
 
     /// Consecutive lines of one stream share a frame.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 /// The largest chunk of a message that is passed on at once.
 const CHUNK_BYTES: usize = 256 << 10;
 /// In `v5.channel.k8s.io`, the channel whose messages name another one that the client closes.
-const CLOSE: u8 = 255;
+const CLOSE_CHANNEL: u8 = 255;
 
 /// An event decoded from a client's bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub enum Event {
 
 /// A message of `channel.k8s.io`: its first byte is the channel's number.
 pub fn channel_data(channel: u32, bytes: &[u8]) -> Bytes {
-    [&[u8::try_from(channel).unwrap_or(CLOSE)], bytes].concat().into()
+    [&[u8::try_from(channel).unwrap_or(CLOSE_CHANNEL)], bytes].concat().into()
 }
 
 /// Decodes a message of `channel.k8s.io`. From version 5 on, clients can close channels.
@@ -40,7 +40,7 @@ pub fn channel_message(mut message: Bytes, can_close_channels: bool) -> Vec<Even
     }
 
     let mut rest = message.split_off(1);
-    if can_close_channels && message[0] == CLOSE {
+    if can_close_channels && message[0] == CLOSE_CHANNEL {
         return rest
             .first()
             .map(|closed_channel| Event::Ended((*closed_channel).into()))

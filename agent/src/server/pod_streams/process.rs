@@ -105,14 +105,14 @@ impl Process {
 
         let sending = async {
             tokio::join!(
-                pump(stdout, &output, ExecFrame::Stdout, origin, exit.clone()),
-                pump(stderr, &output, ExecFrame::Stderr, origin, exit.clone()),
+                forward_output(stdout, &output, ExecFrame::Stdout, origin, exit.clone()),
+                forward_output(stderr, &output, ExecFrame::Stderr, origin, exit.clone()),
             );
             let _ = output.send(exit.clone().await).await;
         };
 
         let client_departure = async {
-            feed(input, stdin, terminal.as_ref(), &output).await;
+            forward_input(input, stdin, terminal.as_ref(), &output).await;
             output.closed().await;
 
             match origin {
@@ -137,7 +137,7 @@ impl Process {
 }
 
 /// Passes on the client's input to its end, and then closes the standard input.
-async fn feed(
+async fn forward_input(
     mut input: mpsc::Receiver<ExecFrame>,
     mut stdin: Option<Input>,
     terminal: Option<&Terminal>,
@@ -188,7 +188,7 @@ async fn write_to_terminal(
 }
 
 /// Sends one output stream to the client, however slowly that reads.
-async fn pump(
+async fn forward_output(
     mut pipe: impl AsyncRead + Unpin,
     output: &mpsc::Sender<ExecFrame>,
     frame: fn(Vec<u8>) -> ExecFrame,
@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     async fn pump_after_exit(pipe: impl AsyncRead + Unpin, output: mpsc::Sender<ExecFrame>, origin: Origin) {
-        pump(pipe, &output, ExecFrame::Stdout, origin, async { ExecFrame::Exit(0) }).await;
+        forward_output(pipe, &output, ExecFrame::Stdout, origin, async { ExecFrame::Exit(0) }).await;
     }
 
     async fn count_bytes(mut frames: mpsc::Receiver<ExecFrame>) -> usize {

@@ -11,7 +11,7 @@ use runtime::spec::ExecSpec;
 use tokio::sync::mpsc;
 
 use super::files::Transfer;
-use super::logs::Lines;
+use super::logs::OpenLog;
 use super::process::Process;
 use super::{ContainerLocation, node_of, read_acceptance};
 use crate::clock::spawn;
@@ -99,15 +99,20 @@ pub(crate) async fn begin(
 }
 
 /// A started process, or the failure to start it, which is reported like an exit.
-enum Started {
+enum LocalSession {
     Process(Process),
     Detached,
-    Log(Lines),
+    Log(OpenLog),
     Files(Transfer),
     CannotRun { code: i32, message: String },
 }
 
-async fn start(access: &PodAccess, uid: &str, container: &str, mode: SessionMode) -> Result<Started, String> {
+async fn start(
+    access: &PodAccess,
+    uid: &str,
+    container: &str,
+    mode: SessionMode,
+) -> Result<LocalSession, String> {
     let runtime = &access.runtime;
     let uid = PodUid::new(uid).map_err(|error| error.to_string())?;
     let container = ContainerName::new(container).map_err(|error| error.to_string())?;
@@ -123,38 +128,38 @@ async fn start(access: &PodAccess, uid: &str, container: &str, mode: SessionMode
         SessionMode::ExecDetached { args, env, cwd, user } => {
             let spec = ExecSpec { args, env, cwd, user, ..ExecSpec::default() };
             match runtime.exec_detached(&uid, &container, spec).await {
-                Ok(()) => return Ok(Started::Detached),
+                Ok(()) => return Ok(LocalSession::Detached),
                 Err(error) => Err(error),
             }
         }
         SessionMode::Log(request) => {
-            return Lines::open(runtime, &uid, &container, request).map(Started::Log);
+            return OpenLog::open(runtime, &uid, &container, request).map(LocalSession::Log);
         }
         SessionMode::Files { path, action } => {
-            return Transfer::open(access, &uid, &container, path, action).await.map(Started::Files);
+            return Transfer::open(access, &uid, &container, path, action).await.map(LocalSession::Files);
         }
         SessionMode::Attach { stdin } => runtime.attach(&uid, &container, stdin).await.map(Process::from),
     };
 
     match start_result {
-        Ok(process) => Ok(Started::Process(process)),
-        Err(ExecError::CannotRun { code, message }) => Ok(Started::CannotRun { code, message }),
+        Ok(process) => Ok(LocalSession::Process(process)),
+        Err(ExecError::CannotRun { code, message }) => Ok(LocalSession::CannotRun { code, message }),
         Err(error) => Err(error.to_string()),
     }
 }
 
-impl Started {
+impl LocalSession {
     /// Runs until the process has exited and its output is sent.
     async fn run(self, process_ends: ProcessEnds) {
         let ProcessEnds { input, output } = process_ends;
         match self {
-            Started::Process(process) => process.run(input, output).await,
-            Started::Log(lines) => lines.send(output).await,
-            Started::Files(transfer) => transfer.run(ProcessEnds { input, output }).await,
-            Started::Detached => {
+            LocalSession::Process(process) => process.run(input, output).await,
+            LocalSession::Log(lines) => lines.send(output).await,
+            LocalSession::Files(transfer) => transfer.run(ProcessEnds { input, output }).await,
+            LocalSession::Detached => {
                 let _ = output.send(ExecFrame::Exit(0)).await;
             }
-            Started::CannotRun { code, message } => {
+            LocalSession::CannotRun { code, message } => {
                 let _ = output.send(ExecFrame::Stderr(format!("{message}\n").into())).await;
                 let _ = output.send(ExecFrame::Exit(code)).await;
             }

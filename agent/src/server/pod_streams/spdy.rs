@@ -39,21 +39,21 @@ pub enum ProtocolError {
 pub struct Decoder {
     unread: BytesMut,
     /// The data frame that is being read: its stream, how much is left of it, and whether it is the last.
-    data: Option<(u32, usize, bool)>,
+    partial_data_frame: Option<(u32, usize, bool)>,
     headers: Headers,
     last_stream: u32,
 }
 
 impl Decoder {
     pub fn new() -> Decoder {
-        Decoder { unread: BytesMut::new(), data: None, headers: Headers::new(), last_stream: 0 }
+        Decoder { unread: BytesMut::new(), partial_data_frame: None, headers: Headers::new(), last_stream: 0 }
     }
 
     pub fn feed(&mut self, bytes: &[u8]) -> Result<Vec<Event>, ProtocolError> {
         self.unread.extend_from_slice(bytes);
         let mut events = Vec::new();
         loop {
-            if let Some((stream, remaining, is_last)) = self.data {
+            if let Some((stream, remaining, is_last)) = self.partial_data_frame {
                 let bytes = self.unread.split_to(remaining.min(self.unread.len())).freeze();
                 let remaining = remaining - bytes.len();
 
@@ -61,7 +61,7 @@ impl Decoder {
                     events.push(Event::Data { stream, bytes });
                 }
 
-                self.data = (remaining > 0).then_some((stream, remaining, is_last));
+                self.partial_data_frame = (remaining > 0).then_some((stream, remaining, is_last));
                 if remaining > 0 {
                     return Ok(events);
                 }
@@ -79,7 +79,7 @@ impl Decoder {
             // The top bit is clear in a data frame, and the rest is the stream's ID.
             if first_word >> 31 == 0 {
                 self.unread.advance(8);
-                self.data = Some((first_word, length, flags & FIN != 0));
+                self.partial_data_frame = Some((first_word, length, flags & FIN != 0));
                 continue;
             }
 
@@ -137,7 +137,7 @@ impl Decoder {
             }
             RST_STREAM => events.push(Event::Reset(id)),
             // A ping with an odd ID is the client's, and is echoed.
-            _ if id % 2 == 1 => events.push(Event::Reply(control(PING, &id.to_be_bytes()))),
+            _ if id % 2 == 1 => events.push(Event::Reply(control_frame(PING, &id.to_be_bytes()))),
             _ => {}
         }
 
@@ -145,12 +145,12 @@ impl Decoder {
     }
 
     fn reply(&self, stream: u32) -> Bytes {
-        let start: &[u8] = if self.last_stream == 0 { &headers::START } else { &[] };
-        control(SYN_REPLY, &[&stream.to_be_bytes(), start, &headers::NONE].concat())
+        let start: &[u8] = if self.last_stream == 0 { &headers::ZLIB_HEADER } else { &[] };
+        control_frame(SYN_REPLY, &[&stream.to_be_bytes(), start, &headers::EMPTY_BLOCK].concat())
     }
 }
 
-fn control(kind: u16, body: &[u8]) -> Bytes {
+fn control_frame(kind: u16, body: &[u8]) -> Bytes {
     let length = u32::try_from(body.len()).unwrap_or(0);
     [&VERSION.to_be_bytes()[..], &kind.to_be_bytes(), &length.to_be_bytes(), body].concat().into()
 }
@@ -173,13 +173,13 @@ pub fn end(stream: u32) -> Bytes {
 /// Rejects a stream.
 pub fn refuse(stream: u32) -> Bytes {
     const REFUSED_STREAM: u32 = 3;
-    control(RST_STREAM, &[stream.to_be_bytes(), REFUSED_STREAM.to_be_bytes()].concat())
+    control_frame(RST_STREAM, &[stream.to_be_bytes(), REFUSED_STREAM.to_be_bytes()].concat())
 }
 
 /// The client has broken the protocol, and the connection ends.
 pub fn go_away() -> Bytes {
     const PROTOCOL_ERROR: u32 = 1;
-    control(GOAWAY, &[0u32.to_be_bytes(), PROTOCOL_ERROR.to_be_bytes()].concat())
+    control_frame(GOAWAY, &[0u32.to_be_bytes(), PROTOCOL_ERROR.to_be_bytes()].concat())
 }
 
 /// For tests and fuzzing: the first bytes that a Go client sends to forward port 8080. They open its error
@@ -218,11 +218,14 @@ mod tests {
     #[test]
     fn pings_are_answered_and_irrelevant_frames_are_skipped() {
         let mut decoder = Decoder::new();
-        let ping = control(PING, &[0, 0, 0, 1]);
+        let ping = control_frame(PING, &[0, 0, 0, 1]);
         assert_eq!(decoder.feed(&ping), Ok(vec![Event::Reply(ping)]));
 
-        let window_update = control(9, &[0; 8]);
-        assert_eq!(decoder.feed(&[&window_update[..], &control(PING, &[0, 0, 0, 2])].concat()), Ok(vec![]));
+        let window_update = control_frame(9, &[0; 8]);
+        assert_eq!(
+            decoder.feed(&[&window_update[..], &control_frame(PING, &[0, 0, 0, 2])].concat()),
+            Ok(vec![])
+        );
         assert_eq!(decoder.feed(&refuse(5)), Ok(vec![Event::Reset(5)]));
     }
 
@@ -231,13 +234,13 @@ mod tests {
         let error_for = |bytes: &[u8]| Decoder::new().feed(bytes).unwrap_err();
         assert_eq!(error_for(b"\x80\x02\0\x06\0\0\0\x04"), ProtocolError::Version);
         assert_eq!(error_for(b"\x80\x03\0\x01\0\xff\xff\xff"), ProtocolError::TooLong);
-        assert_eq!(error_for(&control(SYN_STREAM, &[0; 5])), ProtocolError::TooShort);
-        assert_eq!(error_for(&control(SYN_STREAM, &[0; 30])), ProtocolError::Headers);
+        assert_eq!(error_for(&control_frame(SYN_STREAM, &[0; 5])), ProtocolError::TooShort);
+        assert_eq!(error_for(&control_frame(SYN_STREAM, &[0; 30])), ProtocolError::Headers);
 
         let mut decoder = Decoder::new();
         decoder.feed(SAMPLE_CLIENT).unwrap();
         let reused_stream_id =
-            control(SYN_STREAM, &[&[0, 0, 0, 3, 0, 0, 0, 0, 0, 0][..], &headers::NONE].concat());
+            control_frame(SYN_STREAM, &[&[0, 0, 0, 3, 0, 0, 0, 0, 0, 0][..], &headers::EMPTY_BLOCK].concat());
         assert_eq!(decoder.feed(&reused_stream_id), Err(ProtocolError::Stream));
     }
 }

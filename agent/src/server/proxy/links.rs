@@ -3,7 +3,8 @@
 
 /// A longer tag, such as an image with inline data, passes unchanged.
 const MAX_TAG_BYTES: usize = 8 << 10;
-const ATTRIBUTES: [&str; 8] = ["action", "background", "cite", "data", "formaction", "href", "poster", "src"];
+const LINK_ATTRIBUTES: [&str; 8] =
+    ["action", "background", "cite", "data", "formaction", "href", "poster", "src"];
 
 pub struct LinkRewriter {
     prefix: String,
@@ -85,7 +86,7 @@ fn starts_link(preceding_text: &[u8]) -> bool {
         preceding_text.strip_suffix(b"\"").or(preceding_text.strip_suffix(b"'")).unwrap_or(preceding_text);
     let Some(preceding_text) = preceding_text.trim_ascii_end().strip_suffix(b"=") else { return false };
     let name = preceding_text.trim_ascii_end().rsplit(u8::is_ascii_whitespace).next().unwrap_or_default();
-    ATTRIBUTES.iter().any(|attribute| name.eq_ignore_ascii_case(attribute.as_bytes()))
+    LINK_ATTRIBUTES.iter().any(|attribute| name.eq_ignore_ascii_case(attribute.as_bytes()))
 }
 
 #[cfg(test)]

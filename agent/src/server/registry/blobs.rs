@@ -22,7 +22,7 @@ use images::{Digest, PutError};
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 
-use super::{DIGEST, Outcome, Permission, RegistryRequest, empty, header};
+use super::{DIGEST_HEADER, Outcome, Permission, RegistryRequest, empty_response, header_value};
 use crate::clock;
 use crate::images::manifests::disk_fault;
 use crate::server::http;
@@ -33,8 +33,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const CHUNK_BYTES: usize = 128 << 10;
 
 /// The range that an upload has received. An empty one is `0-0`, as in Docker's registry.
-pub(super) fn put_range(headers: &mut HeaderMap, size: u64) {
-    headers.insert(RANGE, header(&format!("0-{}", size.saturating_sub(1))));
+pub(super) fn set_range_header(headers: &mut HeaderMap, size: u64) {
+    headers.insert(RANGE, header_value(&format!("0-{}", size.saturating_sub(1))));
 }
 
 fn upload_status(
@@ -43,19 +43,19 @@ fn upload_status(
     id: &str,
     size: u64,
 ) -> crate::server::http::HttpResponse {
-    let mut response = empty(status);
+    let mut response = empty_response(status);
     let headers = response.headers_mut();
-    headers.insert(LOCATION, header(&format!("/v2/{repository}/blobs/uploads/{id}")));
-    headers.insert(HeaderName::from_static("docker-upload-uuid"), header(id));
-    put_range(headers, size);
+    headers.insert(LOCATION, header_value(&format!("/v2/{repository}/blobs/uploads/{id}")));
+    headers.insert(HeaderName::from_static("docker-upload-uuid"), header_value(id));
+    set_range_header(headers, size);
     response
 }
 
-fn created(repository: &str, digest: &Digest) -> crate::server::http::HttpResponse {
-    let mut response = empty(StatusCode::CREATED);
+fn created_response(repository: &str, digest: &Digest) -> crate::server::http::HttpResponse {
+    let mut response = empty_response(StatusCode::CREATED);
     let headers = response.headers_mut();
-    headers.insert(LOCATION, header(&format!("/v2/{repository}/blobs/{digest}")));
-    headers.insert(DIGEST, header(&digest.to_string()));
+    headers.insert(LOCATION, header_value(&format!("/v2/{repository}/blobs/{digest}")));
+    headers.insert(DIGEST_HEADER, header_value(&digest.to_string()));
     response
 }
 
@@ -72,7 +72,7 @@ impl RegistryRequest<'_> {
                 if let Some(mount) = mount
                     && self.mount(&repository, &mount).await
                 {
-                    return Ok(created(&repository, &mount.digest));
+                    return Ok(created_response(&repository, &mount.digest));
                 }
 
                 let id = clock::uuid();
@@ -99,7 +99,7 @@ impl RegistryRequest<'_> {
             Operation::Cancel { repository, id } => {
                 uploads.size(&repository, &id)?;
                 uploads.forget(&id);
-                Ok(empty(StatusCode::NO_CONTENT))
+                Ok(empty_response(StatusCode::NO_CONTENT))
             }
             _ => Err(DistributionError::Unsupported("this method is not supported for blobs".into())),
         }
@@ -111,12 +111,12 @@ impl RegistryRequest<'_> {
         let digest = &mount.digest;
         let may_read = |from: &str| self.authorize(from, Permission::Read).is_ok();
         let size = match &mount.from {
-            Some(from) => images.size_in(&self.view, from, digest).filter(|_| may_read(from)),
-            None => images.size_anywhere(&self.view, digest, may_read),
+            Some(from) => images.blob_size_in(&self.view, from, digest).filter(|_| may_read(from)),
+            None => images.readable_blob_size(&self.view, digest, may_read),
         };
         let Some(size) = size else { return false };
 
-        let is_held = images.is_held(digest).await;
+        let is_held = images.is_blob_available(digest).await;
         if is_held {
             images.catalog.uploads.link_blob(repository, *digest, size, clock::millis());
         }
@@ -132,7 +132,7 @@ impl RegistryRequest<'_> {
         }
 
         if images.catalog.uploads.unlink_blob(repository, digest) {
-            Ok(empty(StatusCode::ACCEPTED))
+            Ok(empty_response(StatusCode::ACCEPTED))
         } else {
             Err(DistributionError::NoBlob(*digest, repository.into()))
         }
@@ -147,16 +147,16 @@ impl RegistryRequest<'_> {
     ) -> Outcome {
         let images = self.images;
         let not_found = || DistributionError::NoBlob(*digest, repository.into());
-        let size = images.size_in(&self.view, repository, digest).ok_or_else(not_found)?;
+        let size = images.blob_size_in(&self.view, repository, digest).ok_or_else(not_found)?;
         let range = range.map(|range| byte_range(range, size)).transpose()?.flatten();
         let (first, last) = range.unwrap_or((0, size.saturating_sub(1)));
 
         let length = if size == 0 { 0 } else { last - first + 1 };
         let mut response = if verb == Verb::Head {
-            if !images.is_held(digest).await {
+            if !images.is_blob_available(digest).await {
                 return Err(not_found());
             }
-            empty(StatusCode::OK)
+            empty_response(StatusCode::OK)
         } else {
             if !images.fetch_from_any_node(digest, size).await {
                 return Err(DistributionError::Unavailable(format!("no reachable node has {digest}")));
@@ -193,10 +193,10 @@ impl RegistryRequest<'_> {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         headers.insert(CONTENT_LENGTH, length.into());
         headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-        headers.insert(DIGEST, header(&digest.to_string()));
+        headers.insert(DIGEST_HEADER, header_value(&digest.to_string()));
 
         if range.is_some() {
-            headers.insert(CONTENT_RANGE, header(&format!("bytes {first}-{last}/{size}")));
+            headers.insert(CONTENT_RANGE, header_value(&format!("bytes {first}-{last}/{size}")));
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
 
@@ -228,7 +228,7 @@ impl RegistryRequest<'_> {
         })?;
 
         uploads.link_blob(repository, *digest, size, clock::millis());
-        Ok(created(repository, digest))
+        Ok(created_response(repository, digest))
     }
 }
 

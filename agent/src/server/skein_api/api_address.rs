@@ -15,7 +15,7 @@ use hyper::body::Incoming;
 use raft_store::View;
 
 use crate::cluster::Cluster;
-use crate::objects::guards::all;
+use crate::objects::guards::list_shared;
 use crate::objects::{no_leader, write_error};
 use crate::server::http::{self, Reply};
 use crate::store::{TransactionBuilder, shared_object};
@@ -37,13 +37,13 @@ pub fn status(view: &View) -> ApiAddress {
 }
 
 pub async fn get(cluster: &Cluster) -> Reply {
-    http::reply(200, &status(&cluster.store.linearizable().await.ok_or_else(no_leader)?))
+    http::reply(200, &status(&cluster.store.linearizable_view().await.ok_or_else(no_leader)?))
 }
 
 /// Changes the setting, and waits briefly until the address has a holder.
 pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
     let change: ApiAddressChange = super::read_json(request).await?;
-    let view = cluster.store.linearizable().await.ok_or_else(no_leader)?;
+    let view = cluster.store.linearizable_view().await.ok_or_else(no_leader)?;
     if view.version() < features::API_ADDRESS {
         return Err(ApiError::BadRequest(
             "an API address and extra certificate names are available once all nodes are upgraded: see 'skein cluster status'".into(),
@@ -74,7 +74,7 @@ fn apply_change(cluster: &Cluster, view: &View, change: ApiAddressChange) -> Res
             let address = text.parse().map_err(|_| {
                 format!("{text:?} is not an IPv4 address or \"off\": add DNS names with 'skein cluster tls-san add'")
             })?;
-            check_free(cluster, view, address)?;
+            check_address_free(cluster, view, address)?;
             new_setting.address = Some(address);
         }
     }
@@ -103,8 +103,8 @@ fn apply_change(cluster: &Cluster, view: &View, change: ApiAddressChange) -> Res
     Ok(new_setting)
 }
 
-fn check_free(cluster: &Cluster, view: &View, address: Ipv4Addr) -> Result<(), String> {
-    let pools = all(view, AddressPool::KIND, None);
+fn check_address_free(cluster: &Cluster, view: &View, address: Ipv4Addr) -> Result<(), String> {
+    let pools = list_shared(view, AddressPool::KIND, None);
     if !pools.iter().flat_map(|pool| balancer::ranges(pool)).any(|range| range.contains(&address)) {
         return Err(format!(
             "{address} is not in any address pool: if no machine has this address, add it with 'skein address-pool add {address}'"

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::mesh::wire::{Request, Response};
 use crate::objects::Target;
-use crate::objects::container_requests::{Action, signal, submit};
+use crate::objects::container_requests::{Action, parse_signal, submit_request};
 use crate::pods::pods;
 use crate::server::http::{self, Reply};
 use crate::server::pod_streams::{PodAccess, locate_container, node_of};
@@ -18,15 +18,15 @@ use crate::server::pod_streams::{PodAccess, locate_container, node_of};
 const KILL: i32 = nix::sys::signal::Signal::SIGKILL as i32;
 
 /// Records an action for the container's node, and responds with the pod.
-pub async fn act(access: &PodAccess, namespace: &str, name: &str, action: Action) -> Reply {
-    let pod = submit(&access.objects, Target { kind: pods(), namespace, name }, None, action).await?;
+pub async fn request_action(access: &PodAccess, namespace: &str, name: &str, action: Action) -> Reply {
+    let pod = submit_request(&access.objects, Target { kind: pods(), namespace, name }, None, action).await?;
     Ok(http::json(200, &pod.0))
 }
 
 /// SIGKILL, the default, is recorded like a stop. Any other signal is sent at once.
 pub async fn kill(access: &PodAccess, namespace: &str, name: &str, signal_name: Option<&str>) -> Reply {
-    match signal_name.map(signal).transpose()? {
-        None | Some(KILL) => act(access, namespace, name, Action::Kill).await,
+    match signal_name.map(parse_signal).transpose()? {
+        None | Some(KILL) => request_action(access, namespace, name, Action::Kill).await,
         Some(signal) => {
             send_signal(access, namespace, name, signal).await?;
             Ok(http::json(200, &json!({"signalled": name})))
@@ -48,9 +48,13 @@ pub async fn send_signal(
     let container = location.container;
 
     // Other pods, and a container whose start has not been reported yet, get the signal without an event.
-    let _ =
-        submit(&access.objects, Target { kind: pods(), namespace, name }, Some(&uid), Action::Signal(signal))
-            .await;
+    let _ = submit_request(
+        &access.objects,
+        Target { kind: pods(), namespace, name },
+        Some(&uid),
+        Action::Signal(signal),
+    )
+    .await;
 
     let response = if node == cluster.me() {
         signal_local(&access.runtime, &uid, &container, signal).await

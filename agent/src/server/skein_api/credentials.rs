@@ -46,7 +46,7 @@ async fn upgraded_view(objects: &Objects) -> Result<View, ApiError> {
 }
 
 /// An administrator's kubeconfig. Its certificate is a legacy one while older nodes remain.
-pub async fn for_root(server: &ApiServer, caller: &Caller) -> Reply {
+pub async fn kubeconfig_for_root(server: &ApiServer, caller: &Caller) -> Reply {
     let view = server.objects.view(Freshness::Linearizable).await?;
     if view.version() >= features::ACCESS_CONTROL {
         return issue(server, caller, None, NewCredential::default()).await;
@@ -132,7 +132,7 @@ async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, credenti
     let audit_details = json!({"id": info.id, "groups": info.groups, "expires": expires});
     caller.notes().annotations.insert("skein.dev/credential".into(), audit_details.to_string());
 
-    let plan = Record { info, user_uid }.store(&view);
+    let plan = Record { info, user_uid }.plan_write(&view);
     server.cluster.store.transact(plan.build(), None).await.map_err(write_error)?;
     Ok(http::json(200, &kubeconfig(&server.cluster, &view, name, &signed_credential)))
 }
@@ -145,7 +145,7 @@ fn kubeconfig(cluster: &Cluster, view: &View, user: &str, signed_credential: &Cr
 
     let stable_url = control::api_service::setting(view).address;
     let stable_url = stable_url.map(|address| format!("https://{address}:{}", api::api_address::PORT));
-    let mut fallback_members = roster::in_view(view);
+    let mut fallback_members = roster::read_members(view);
     fallback_members.retain(|member| stable_url.is_some() || member.name != cluster.name());
     // Voters come first.
     fallback_members.sort_by_key(|member| !view.members().voters.contains(&member.node_id()));
@@ -170,7 +170,7 @@ pub async fn list(objects: &Objects, query: Option<&str>) -> Reply {
     let includes_expired = query.is_some_and(|query| query.split('&').any(|pair| pair == "expired=true"));
     let valid_at = if includes_expired { i64::MIN } else { clock::agreed().as_second() };
 
-    let items = credentials::live(&view, valid_at);
+    let items = credentials::live_credentials(&view, valid_at);
     http::reply(200, &CredentialList { items, accepts_legacy: credentials::accepts_legacy(&view) })
 }
 

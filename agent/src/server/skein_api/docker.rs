@@ -19,11 +19,11 @@ fn filters(query: &Query, supported: &[&str]) -> Result<Filters, ApiError> {
 
 pub async fn list_volumes(cx: Context<'_>, query: &Query) -> Reply {
     let filters = filters(query, &volumes::FILTERS)?;
-    http::reply(200, &volumes::list(cx, &cx.newest().await?, &filters))
+    http::reply(200, &volumes::list(cx, &cx.linearizable_view().await?, &filters))
 }
 
 pub async fn inspect_volume(cx: Context<'_>, name: &str) -> Reply {
-    http::reply(200, &volumes::inspect(cx, &cx.newest().await?, name)?)
+    http::reply(200, &volumes::inspect(cx, &cx.linearizable_view().await?, name)?)
 }
 
 pub async fn create_volume(cx: Context<'_>, request: Value) -> Reply {
@@ -43,11 +43,14 @@ pub async fn prune_volumes(cx: Context<'_>, query: &Query) -> Reply {
 
 pub async fn list_networks(cx: Context<'_>, query: &Query) -> Reply {
     let filters = filters(query, &networks::FILTERS)?;
-    http::reply(200, &networks::list(cx.scope, &cx.newest().await?, &filters))
+    http::reply(200, &networks::list(cx.scope, &cx.linearizable_view().await?, &filters))
 }
 
 pub async fn inspect_network(cx: Context<'_>, query: &Query) -> Reply {
-    http::reply(200, &networks::inspect(cx.scope, &cx.newest().await?, query.get("name").unwrap_or(""))?)
+    http::reply(
+        200,
+        &networks::inspect(cx.scope, &cx.linearizable_view().await?, query.get("name").unwrap_or(""))?,
+    )
 }
 
 pub async fn create_network(cx: Context<'_>, request: Value) -> Reply {

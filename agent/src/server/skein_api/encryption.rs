@@ -8,7 +8,7 @@ use hyper::Request;
 use hyper::body::Incoming;
 
 use crate::cluster::Cluster;
-use crate::identity::roster::{Member, in_view};
+use crate::identity::roster::{Member, read_members};
 use crate::members::encryption::{self, phases};
 use crate::network::{FabricHandle, draining};
 use crate::objects::{no_leader, write_error};
@@ -17,7 +17,7 @@ use crate::store::{Attempts, TransactError};
 use crate::timing;
 
 pub async fn status(cluster: &Cluster) -> Reply {
-    let view = cluster.store.linearizable().await.ok_or_else(no_leader)?;
+    let view = cluster.store.linearizable_view().await.ok_or_else(no_leader)?;
     http::reply(200, &encryption::status(&view, cluster.network()))
 }
 
@@ -29,7 +29,7 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
 
     let mut attempts = Attempts::default();
     while attempts.next().await.is_some() {
-        let view = cluster.store.linearizable().await.ok_or_else(no_leader)?;
+        let view = cluster.store.linearizable_view().await.ok_or_else(no_leader)?;
         if view.version() < features::ENCRYPTION {
             return Err(ApiError::BadRequest(
                 "encryption is available once all nodes are upgraded: see 'skein cluster status'".into(),
@@ -43,7 +43,11 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
             return status(cluster).await;
         }
         if old_setting.ports().is_empty() {
-            check_port(port.unwrap_or(phases::DEFAULT_PORT), cluster.network().vxlan_port, &in_view(&view))?;
+            check_port(
+                port.unwrap_or(phases::DEFAULT_PORT),
+                cluster.network().vxlan_port,
+                &read_members(&view),
+            )?;
         }
 
         match cluster.store.transact(encryption::replace_setting(&view, &new_setting), None).await {
@@ -70,13 +74,13 @@ fn check_port(first_port: u16, vxlan_port: u16, members: &[Member]) -> Result<()
 }
 
 /// After a node's removal, the members that do not confirm in time that they have deleted its key.
-pub async fn still_trusting(cluster: &Cluster, fabric: &FabricHandle) -> Vec<String> {
+pub async fn members_still_trusting(cluster: &Cluster, fabric: &FabricHandle) -> Vec<String> {
     let view = cluster.store.view();
     if encryption::setting(&view).ports().is_empty() {
         return Vec::new();
     }
 
-    let checks = in_view(&view).into_iter().map(async |member| {
+    let checks = read_members(&view).into_iter().map(async |member| {
         let confirmation = draining::wait_for_revision(cluster, fabric, member.node_id(), view.revision());
         tokio::time::timeout(timing::REQUEST_DEADLINE.get(), confirmation)
             .await

@@ -106,7 +106,7 @@ impl std::io::Read for ChunkReader {
 }
 
 /// Reads credentials from a body that is Docker's `config.json` or empty.
-pub async fn read_keys(request: Request<Incoming>) -> Result<Vec<Credential>, ApiError> {
+pub async fn read_credentials(request: Request<Incoming>) -> Result<Vec<Credential>, ApiError> {
     let body = http::body(request).await?;
     if body.is_empty() {
         return Ok(Vec::new());

@@ -43,8 +43,8 @@ async fn read_lenient<T: DeserializeOwned + Default>(request: Request<Incoming>)
 pub async fn pin_voters(store: &Store, request: Request<Incoming>) -> Reply {
     let VoterCount { count } = read_lenient(request).await?;
     let plan = match voters::parse_pinned(&count).map_err(ApiError::BadRequest)? {
-        Some(count) => TransactionBuilder::new().put(voters::PINNED, count.to_string()),
-        None => TransactionBuilder::new().delete(voters::PINNED),
+        Some(count) => TransactionBuilder::new().put(voters::PINNED_COUNT_KEY, count.to_string()),
+        None => TransactionBuilder::new().delete(voters::PINNED_COUNT_KEY),
     };
     store.transact(plan.build(), None).await.map_err(write_error)?;
 
@@ -57,7 +57,7 @@ pub async fn set_timeout_factor(store: &Store, request: Request<Incoming>) -> Re
     let factor =
         timeout_factor::check(setting.factor).map_err(|error| ApiError::BadRequest(error.to_string()))?;
 
-    let view = store.linearizable().await.ok_or_else(crate::objects::no_leader)?;
+    let view = store.linearizable_view().await.ok_or_else(crate::objects::no_leader)?;
     if view.version() < control::features::TIMEOUT_FACTOR {
         return Err(ApiError::BadRequest(
             "the timeout factor is available once all nodes are upgraded: see 'skein cluster status'".into(),
@@ -77,11 +77,12 @@ pub async fn recover(recovery: &Recovery, request: Request<Incoming>) -> Reply {
 }
 
 /// Streams a backup of the cluster state.
-pub async fn download(cluster: &Cluster) -> Reply {
-    let view = cluster.store.linearizable().await.ok_or_else(|| {
+pub async fn download_snapshot(cluster: &Cluster) -> Reply {
+    let view = cluster.store.linearizable_view().await.ok_or_else(|| {
         ApiError::Unavailable("timed out waiting for a leader to confirm that this node's state is current: try again, or see 'skein cluster status'".into())
     })?;
-    let backup = backup::make(cluster, view).await.map_err(|error| ApiError::Internal(error.to_string()))?;
+    let backup =
+        backup::create_backup(cluster, view).await.map_err(|error| ApiError::Internal(error.to_string()))?;
     let length = backup.length();
 
     let (sender, body) = http::chunks(BUFFERED_CHUNKS);
@@ -105,24 +106,24 @@ pub async fn download(cluster: &Cluster) -> Reply {
 /// How often backups are made and how many are kept.
 pub async fn schedule(objects: &Objects) -> Reply {
     let view = objects.view(Freshness::Linearizable).await?;
-    http::reply(200, &Schedule::of(&view))
+    http::reply(200, &Schedule::from_view(&view))
 }
 
 /// Changes the backup schedule.
 pub async fn set_schedule(objects: &Objects, request: Request<Incoming>) -> Reply {
     let change = read_lenient(request).await?;
     let view = objects.view(Freshness::Linearizable).await?;
-    let schedule = Schedule::of(&view).changed(&change).map_err(ApiError::BadRequest)?;
-    let plan =
-        TransactionBuilder::new().put(backup::SETTING, serde_json::to_vec(&schedule).unwrap_or_default());
+    let schedule = Schedule::from_view(&view).with_change(&change).map_err(ApiError::BadRequest)?;
+    let plan = TransactionBuilder::new()
+        .put(backup::SCHEDULE_KEY, serde_json::to_vec(&schedule).unwrap_or_default());
     objects.store.transact(plan.build(), None).await.map_err(write_error)?;
 
     http::reply(200, &schedule)
 }
 
 /// Replaces the recovery key. The key is only in the response; the leader receives its public half.
-pub async fn recovery_key(keyring: &KeyAccess) -> Reply {
-    let key = SealKey::from_bytes(keyring::fresh());
+pub async fn replace_recovery_key(keyring: &KeyAccess) -> Reply {
+    let key = SealKey::from_bytes(keyring::random_key_bytes());
     let peer_request = PeerRequest::SetRecovery { public: pki::hex(&key.public()) };
     match leader_requests::send(keyring, peer_request).await {
         Response::Done => {
@@ -136,8 +137,8 @@ pub async fn recovery_key(keyring: &KeyAccess) -> Reply {
 /// Opens the keyring with the recovery key, on the leader.
 pub async fn unlock(keyring: &KeyAccess, request: Request<Incoming>) -> Reply {
     let RecoveryKey { recovery_key } = read_lenient(request).await?;
-    let key =
-        keyring::recovery_key(&recovery_key).ok_or_else(|| ApiError::BadRequest(NO_RECOVERY_KEY.into()))?;
+    let key = keyring::recovery_key(&recovery_key)
+        .ok_or_else(|| ApiError::BadRequest(INVALID_RECOVERY_KEY_MESSAGE.into()))?;
 
     let Some(epoch) = keyring.cluster.store.leadership().borrow().epoch else {
         return Err(ApiError::BadRequest(
@@ -152,4 +153,4 @@ pub async fn unlock(keyring: &KeyAccess, request: Request<Incoming>) -> Reply {
 }
 
 /// The error message for a malformed recovery key.
-pub const NO_RECOVERY_KEY: &str = "invalid recovery key: expected the line skein-recovery1.<64 hex digits> that 'skein init' or 'skein cluster recovery-key' printed";
+pub const INVALID_RECOVERY_KEY_MESSAGE: &str = "invalid recovery key: expected the line skein-recovery1.<64 hex digits> that 'skein init' or 'skein cluster recovery-key' printed";

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use raft_store::Revision;
 
 use crate::cluster::Cluster;
-use crate::identity::roster::in_view;
+use crate::identity::roster::read_members;
 use crate::mesh::wire::{Request, Response};
 use crate::network::FabricHandle;
 use crate::objects::network::local_subnets;
@@ -21,9 +21,9 @@ const MAX_DIFFERENCES: usize = 1_000;
 
 /// Asks every member where its kernel differs from the state.
 pub async fn check(cluster: &Cluster, fabric: &FabricHandle) -> Reply {
-    let view = cluster.store.linearizable().await.unwrap_or_else(|| cluster.store.view());
+    let view = cluster.store.linearizable_view().await.unwrap_or_else(|| cluster.store.view());
     let revision = view.revision().0;
-    let nodes = in_view(&view).into_iter().map(async |member| {
+    let nodes = read_members(&view).into_iter().map(async |member| {
         let differences = if member.node_id() == cluster.me() {
             local_differences(&cluster.store, fabric, revision).await
         } else {
@@ -42,7 +42,7 @@ pub async fn check(cluster: &Cluster, fabric: &FabricHandle) -> Reply {
 
 /// This node's differences, once it has applied `revision`.
 pub async fn local_differences(store: &Store, fabric: &FabricHandle, revision: u64) -> Vec<String> {
-    if store.at_least(Revision(revision)).await.is_none() {
+    if store.view_at_least(Revision(revision)).await.is_none() {
         return vec![
             "its copy of the cluster state is out of date (run 'skein cluster status' on that node)".into(),
         ];

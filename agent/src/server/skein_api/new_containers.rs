@@ -22,16 +22,16 @@ use serde_json::{Value, json};
 use crate::access::{Attributes, Caller};
 use crate::clock;
 use crate::docker::images::details;
-use crate::docker::{Context, Scope, stored, volumes};
-use crate::objects::guards::all;
+use crate::docker::{Context, Scope, stored_object, volumes};
+use crate::objects::guards::list_shared;
 use crate::objects::{
     Freshness, Target, WriteOptions, Written, container_claims, holds, references, state_conflict,
 };
 use crate::server::ApiServer;
-use crate::server::docker_api::socket::DOCKERS;
+use crate::server::docker_api::socket::DOCKER_SOCKET_PATHS;
 use crate::server::path::Query;
 use crate::volumes::jobs::Resolve;
-use crate::volumes::query;
+use crate::volumes::run_query_job;
 
 const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
 /// How long an inspect response waits for the image's configuration, which another node may hold.
@@ -57,7 +57,7 @@ pub struct Options<'a> {
 }
 
 impl Options<'_> {
-    pub fn of(query: &Query) -> Options<'_> {
+    pub fn from_query(query: &Query) -> Options<'_> {
         let text = |name| query.get(name).filter(|text| !text.is_empty());
         Options {
             name: text("name"),
@@ -116,7 +116,7 @@ impl ContainerApi<'_> {
         // Before any volume is created.
         container_claims::claim_name(&view, self.namespace, &translation.pod)?;
 
-        let written = self.store(&view, &translation).await;
+        let written = self.store_volumes_and_pod(&view, &translation).await;
         if written.as_ref().is_err_and(|error| !matches!(error, ApiError::OutcomeUnknown(_))) {
             self.discard_anonymous_volumes(&translation.pod).await;
         }
@@ -141,7 +141,7 @@ impl ContainerApi<'_> {
         })?;
 
         for path in required_paths.into_inner() {
-            let lookup_result = query(Resolve(path.clone().into())).await;
+            let lookup_result = run_query_job(Resolve(path.clone().into())).await;
             if lookup_result
                 .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
             {
@@ -162,26 +162,27 @@ impl ContainerApi<'_> {
     ) -> Result<Translation, String> {
         let generated_name =
             create::generated_name(request["Image"].as_str().unwrap_or(""), clock::random_u64());
-        let is_local = self.caller.user.local && options.node == Some(self.server.cluster.name());
+        let is_local = self.caller.user.is_local && options.node == Some(self.server.cluster.name());
 
         let context = create::Context {
             name: options.name.map_or(generated_name.as_str(), |name| name.strip_prefix('/').unwrap_or(name)),
             node: options.node,
             image,
             reschedule: options.reschedule,
-            container: &|name_or_id| self.find_container(view, name_or_id),
-            network: &|name_or_id| self.network_name(view, name_or_id),
-            is_missing: &|path| is_local && !DOCKERS.contains(&path) && is_missing(path),
+            find_container: &|name_or_id| self.find_container(view, name_or_id),
+            resolve_network: &|name_or_id| self.network_name(view, name_or_id),
+            is_missing: &|path| is_local && !DOCKER_SOCKET_PATHS.contains(&path) && is_missing(path),
             is_shared_volume: &|name| self.volume(view, name)["Options"].is_object(),
             new_volume_name: &|| containers::anonymous_name(clock::random_u64),
         };
         let mut translation = create::translate(request, &context)?;
 
         // A container that mounts Docker's socket gets skein's, unless a `skein` command finds another daemon there.
-        let has_daemon = || Path::new(DOCKERS[0]).metadata().is_ok_and(|file| file.file_type().is_socket());
+        let has_daemon =
+            || Path::new(DOCKER_SOCKET_PATHS[0]).metadata().is_ok_and(|file| file.file_type().is_socket());
         let volumes = translation.pod.0["spec"]["volumes"].as_array_mut().into_iter().flatten();
         for path in volumes.filter_map(|volume| volume.pointer_mut("/hostPath/path")) {
-            if DOCKERS.iter().any(|socket_path| path == socket_path)
+            if DOCKER_SOCKET_PATHS.iter().any(|socket_path| path == socket_path)
                 && is_local
                 && (options.is_from_socket || !has_daemon())
             {
@@ -216,7 +217,7 @@ impl ContainerApi<'_> {
     }
 
     fn find_container(&self, view: &View, name_or_id: &str) -> Result<Object, String> {
-        let pods = all(view, Pod::KIND, Some(self.namespace));
+        let pods = list_shared(view, Pod::KIND, Some(self.namespace));
         let matching_pod =
             lookup::find(pods.iter().map(|pod| &pod.0), name_or_id)?.map(|pod| Object(pod.clone()));
         let matching_pod = matching_pod.filter(|pod| self.context().may("get", Pod::KIND, pod.name()));
@@ -226,7 +227,7 @@ impl ContainerApi<'_> {
     /// The name of the network with this name or ID. A caller who may not list networks learns of none.
     fn network_name(&self, view: &View, name_or_id: &str) -> Result<String, String> {
         if name_or_id.is_empty() {
-            let namespace = stored(view, Namespace::KIND, "", self.namespace);
+            let namespace = stored_object(view, Namespace::KIND, "", self.namespace);
             return Ok(namespace.as_deref().and_then(network::named_by).unwrap_or(network::DEFAULT).into());
         }
 
@@ -234,13 +235,19 @@ impl ContainerApi<'_> {
             return Ok(name_or_id.into());
         }
 
-        let networks: Vec<Object> =
-            all(view, Network::KIND, None).iter().map(|network_object| (**network_object).clone()).collect();
+        let networks: Vec<Object> = list_shared(view, Network::KIND, None)
+            .iter()
+            .map(|network_object| (**network_object).clone())
+            .collect();
         docker_compat::network::find(&networks, name_or_id)
             .map(|matching_network| matching_network.name().into())
     }
 
-    async fn store(&self, view: &View, translation: &Translation) -> Result<Written, ApiError> {
+    async fn store_volumes_and_pod(
+        &self,
+        view: &View,
+        translation: &Translation,
+    ) -> Result<Written, ApiError> {
         let scope = match Pod::of(&translation.pod).spec().node_name() {
             "" => Scope::Cluster,
             node => Scope::Node(node),
@@ -251,7 +258,7 @@ impl ContainerApi<'_> {
 
         if !translation.volumes.is_empty() {
             // The check below reads this node's state, which must include the new claims.
-            self.context().newest().await?;
+            self.context().linearizable_view().await?;
         }
 
         let translation_view = view;
@@ -261,7 +268,13 @@ impl ContainerApi<'_> {
                     "{dependency} was removed while the container was being created: try again"
                 )));
             }
-            container_claims::claim(view, self.namespace, pod, &translation.open_ports, clock::random_u64())
+            container_claims::claim_name_and_ports(
+                view,
+                self.namespace,
+                pod,
+                &translation.open_ports,
+                clock::random_u64(),
+            )
         };
 
         let objects = self.context().writer(Pod::KIND);
@@ -290,8 +303,8 @@ impl ContainerApi<'_> {
         }
 
         for name in references::networks(Pod::KIND, &translation.pod) {
-            if stored(old_view, Network::KIND, "", &name).is_some()
-                && stored(new_view, Network::KIND, "", &name).is_none()
+            if stored_object(old_view, Network::KIND, "", &name).is_some()
+                && stored_object(new_view, Network::KIND, "", &name).is_none()
             {
                 return Some(format!("network {name}"));
             }
@@ -322,7 +335,7 @@ impl ContainerApi<'_> {
     pub async fn inspect(&self, name: &str) -> Result<Value, ApiError> {
         let target = Target { kind: Pod::KIND, namespace: self.namespace, name };
         let view = self.server.objects.view(Freshness::Linearizable).await?;
-        let pod = stored(&view, Pod::KIND, self.namespace, name).ok_or_else(|| target.not_found())?;
+        let pod = stored_object(&view, Pod::KIND, self.namespace, name).ok_or_else(|| target.not_found())?;
         Ok(self.describe(&view, &pod).await)
     }
 
@@ -339,7 +352,7 @@ impl ContainerApi<'_> {
             image: image.as_ref().map_or(&Value::Null, |image| &image.config["config"]),
             volume: &|claim| self.volume(view, claim),
             network_id: &|name| {
-                stored(view, Network::KIND, "", name)
+                stored_object(view, Network::KIND, "", name)
                     .map_or(String::new(), |network_object| containers::id(&network_object.0))
             },
             now: clock::wall(),
@@ -387,7 +400,7 @@ fn require_platform(view: &View, pod: &mut Object, platform: &str) -> Result<(),
         _ => return Err(format!("--platform {platform} is not supported: use linux/amd64 or linux/arm64")),
     };
 
-    let node = stored(view, Node::KIND, "", Pod::of(pod).spec().node_name());
+    let node = stored_object(view, Node::KIND, "", Pod::of(pod).spec().node_name());
     match node.as_ref().and_then(|node| node.label(ARCHITECTURE_LABEL)) {
         Some(node_architecture) if node_architecture != architecture => Err(format!(
             "--platform {platform}: the node is linux/{node_architecture}, and skein does not emulate; choose another with '--node any'"

@@ -22,7 +22,7 @@ use crate::store::{Attempts, Store, TransactError, TransactionBuilder};
 pub async fn last_copies(images: &Images, name: &str) -> Reply {
     let cluster = &images.cluster;
     let has_leader = cluster.store.leader().is_some();
-    let view = if has_leader { cluster.store.linearizable().await } else { None };
+    let view = if has_leader { cluster.store.linearizable_view().await } else { None };
     let is_current = view.is_some();
     let view = view.unwrap_or_else(|| cluster.store.view());
     check_member(&view, name)?;
@@ -77,7 +77,7 @@ pub async fn remove(images: &Images, fabric: &FabricHandle, name: &str, force: b
             .await;
     }
 
-    let still_trusted_by = super::encryption::still_trusting(&images.cluster, fabric).await;
+    let still_trusted_by = super::encryption::members_still_trusting(&images.cluster, fabric).await;
     http::reply(200, &RemovedNode { removed: name.into(), still_trusted_by })
 }
 
@@ -92,7 +92,7 @@ fn check_member(view: &View, name: &str) -> Result<(), ApiError> {
 pub async fn confirm_dead(store: &Store) -> Result<bool, ApiError> {
     let mut attempts = Attempts::default();
     while attempts.next().await.is_some() {
-        let view = store.linearizable().await.ok_or_else(no_leader)?;
+        let view = store.linearizable_view().await.ok_or_else(no_leader)?;
         let Some(entry) = view.get(eviction_pause::KEY.as_bytes()).filter(|_| eviction_pause::is_on(&view))
         else {
             return Ok(false);

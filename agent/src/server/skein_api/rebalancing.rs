@@ -15,10 +15,10 @@ use crate::objects::{no_leader, write_error};
 use crate::server::http::{self, Reply};
 use crate::store::TransactionBuilder;
 
-const AFTER_SECONDS: std::ops::RangeInclusive<u64> = 1..=86_400;
+const VALID_DELAY_SECONDS: std::ops::RangeInclusive<u64> = 1..=86_400;
 
 async fn upgraded_view(cluster: &Cluster) -> Result<View, ApiError> {
-    let view = cluster.store.linearizable().await.ok_or_else(no_leader)?;
+    let view = cluster.store.linearizable_view().await.ok_or_else(no_leader)?;
     if view.version() < features::HEALING {
         return Err(ApiError::BadRequest(
             "rebalancing is available once all nodes are upgraded: see 'skein cluster status'".into(),
@@ -37,7 +37,7 @@ pub async fn status(cluster: &Cluster) -> Reply {
 /// Changes the setting. Turning rebalancing off also withdraws a request.
 pub async fn configure(cluster: &Cluster, request: Request<Incoming>) -> Reply {
     let setting: RebalancingSetting = super::read_json(request).await?;
-    if !AFTER_SECONDS.contains(&setting.after_seconds) {
+    if !VALID_DELAY_SECONDS.contains(&setting.after_seconds) {
         return Err(ApiError::BadRequest("the waiting time must be between 1s and 24h".into()));
     }
 

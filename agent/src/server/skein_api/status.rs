@@ -13,7 +13,7 @@ use raft_store::{NodeId, View};
 
 use crate::cluster::Cluster;
 use crate::identity::pki;
-use crate::identity::roster::{Member, in_view};
+use crate::identity::roster::{Member, read_members};
 use crate::images::copies::report::ImageHealth;
 use crate::keyring::{Ring, keeper};
 use crate::members::lifecycle::Lifecycle;
@@ -32,7 +32,7 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
     let dead_nodes = nodes_in_state(Health::Dead);
     let agent_down_nodes = nodes_in_state(Health::AgentDown);
 
-    let roster = in_view(&view);
+    let roster = read_members(&view);
     let full_disk_nodes = cluster.store.full_disks();
     let name_of = |id: NodeId| {
         let member = roster.iter().find(|member| member.node_id() == id);
@@ -75,7 +75,7 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
             no_voter: member.no_voter,
             versions: member.versions,
             disk_full: full_disk_nodes.contains(&id) || node.as_ref().is_some_and(full_disks::has_full_disk),
-            network_blocked: node.as_ref().is_some_and(crate::node::is_blocked),
+            network_blocked: node.as_ref().is_some_and(crate::node::is_network_blocked),
             peers_unreachable: node.as_ref().is_some_and(crate::node::has_unreachable_peers),
             clock_problem: node.as_ref().and_then(crate::node::clock_problem),
             unfit: node.as_ref().and_then(api::fitness::Cause::of).map(|cause| cause.reason().into()),
@@ -91,7 +91,7 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
     let lost_voters = voters.filter(|id| suspects.contains(id) || !is_listed(*id)).collect();
     let advice = match replica.leader {
         None if lifecycle.is_removed() => Some(removal::ADVICE.to_string()),
-        None if cluster.mesh.is_refused() => Some(survey::REMOVED.to_string()),
+        None if cluster.mesh.is_key_refused() => Some(survey::REMOVED_ADVICE.to_string()),
         None if let Some(advice) = cluster.outdated_members_advice() => Some(advice),
         Some(_) if let Some(fault @ OwnDiskFault::Hangs) = cluster.store.own_disk_fault() => {
             Some(fault.to_string())
@@ -103,15 +103,15 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
     };
 
     let (applied_index, term) = view.applied();
-    let voters_pinned = voters::pinned(&view);
-    let recoveries = view.prefix(recovery::AUDIT.as_bytes(), None);
+    let voters_pinned = voters::pinned_count(&view);
+    let recoveries = view.prefix(recovery::RECOVERY_AUDIT_PREFIX.as_bytes(), None);
     let status = ClusterStatus {
         cluster: cluster.identity.cluster.clone(),
         node: cluster.name().into(),
         leader: replica.leader.map(name_of),
         voters: view.members().voters.iter().map(|id| name_of(*id)).collect(),
         voters_pinned,
-        voters_wanted: raft_store::autopilot::wanted_voters(voters::eligible(&view), voters_pinned),
+        voters_wanted: raft_store::autopilot::wanted_voters(voters::eligible_count(&view), voters_pinned),
         members: members.collect(),
         feed: replica.fed_by.map(|feed| FeedStatus {
             from: name_of(feed.feeder),
@@ -132,12 +132,12 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
             .filter(|status| status.phase.is_some() || !status.ports.is_empty()),
         version: versions::status(&view),
         network: *cluster.network(),
-        timeout_factor: crate::members::timeout_factor::in_view(&view),
+        timeout_factor: crate::members::timeout_factor::read_factor(&view),
         advice,
         images: ImageHealth::of(&view, &suspects),
         keyring: keyring_status(&view, replica.leader, name_of),
         eviction_paused: eviction_pause::is_on(&view),
-        epoch: recovery::number(cluster.identity.epoch),
+        epoch: recovery::epoch_number(cluster.identity.epoch),
         recoveries: recoveries.filter_map(read_json).collect(),
         backups: crate::backups::health(&view),
         api_address: Some(super::api_address::status(&view)).filter(|api| *api != Default::default()),
@@ -148,11 +148,11 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
 }
 
 fn keyring_status(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String) -> KeyringStatus {
-    let ring = Ring::in_view(view);
+    let ring = Ring::from_view(view);
     KeyringStatus {
         holders: ring.iter().flat_map(|ring| ring.holders().into_keys()).map(&name).collect(),
         generation: ring.as_ref().map(|ring| ring.generation),
         recovery_key: ring.as_ref().is_some_and(|ring| ring.recovery().is_some()),
-        note: keeper::note(view, leader, name),
+        note: keeper::status_warning(view, leader, name),
     }
 }

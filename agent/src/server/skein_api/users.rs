@@ -16,7 +16,7 @@ use crate::clock;
 use crate::objects::{Freshness, Objects, write_error};
 use crate::server::User;
 use crate::server::http::{self, Reply};
-use crate::server::passwords::{NO_PASSWORD, hash, owns, record_name};
+use crate::server::passwords::{NO_PASSWORD, hash, owns_repository, record_name};
 use crate::store::{TransactionBuilder, decode_object};
 
 fn new_object(kind: &Kind, name: &str, spec: &Value) -> Object {
@@ -123,7 +123,7 @@ pub async fn share(
     request: Request<Incoming>,
 ) -> Reply {
     let sharing: Sharing = read_json(request).await?;
-    if let Some(user) = owner.filter(|user| !owns(user, repository)) {
+    if let Some(user) = owner.filter(|user| !owns_repository(user, repository)) {
         let why = format!("cannot share {repository}: {} owns only the repositories under {0}/", user.name);
         return Err(ApiError::Forbidden(why));
     }

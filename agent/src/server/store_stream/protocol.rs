@@ -14,9 +14,9 @@ use crate::mesh::wire::{self, FrameError};
 /// The protocol's name in the TLS handshake.
 pub const ALPN: &[u8] = b"skein-store/1";
 /// The prefix of the keys that a stream may use.
-pub const KEYS: &[u8] = crate::store::STREAM_KEYS;
+pub const KEY_PREFIX: &[u8] = crate::store::STREAM_KEYS;
 /// The maximum number of entries in one response.
-pub const ENTRIES: usize = 10_000;
+pub const MAX_ENTRIES: usize = 10_000;
 
 /// A request with an ID chosen by the client. Responses carry the ID and arrive in any order.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

@@ -5,7 +5,7 @@ use tokio::io::DuplexStream;
 
 use super::*;
 use crate::clock;
-use crate::store::testing::alone;
+use crate::store::testing::single_node_store;
 
 /// The client's end.
 struct Client {
@@ -61,13 +61,13 @@ fn put(key: &str, bytes: usize) -> Operation {
 }
 
 /// A connection that is never polled, on a single node.
-fn idle(store: &Store) -> Connection<()> {
+fn idle_connection(store: &Store) -> Connection<()> {
     Connection::new((), store.clone())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn responses_are_encoded_only_when_there_is_capacity() {
-    let alone = alone("stream-room").await;
+    let alone = single_node_store("stream-room").await;
     let mut client = client(&alone.store);
     for n in 0..4 {
         assert!(matches!(client.call(put(&format!("stream/{n}"), 1_000_000)).await, Answer::Done { .. }));
@@ -79,15 +79,15 @@ async fn responses_are_encoded_only_when_there_is_capacity() {
         Operation::Range { start, end, limit: u32::MAX, read: Read::Linearizable }
     };
 
-    let mut connection = idle(&alone.store);
+    let mut connection = idle_connection(&alone.store);
     for id in 0..100 {
         let completion = Completion::DeferredRead(range());
         connection.request_bytes += 10;
-        connection.ready.push_back(Ready { id, request_bytes: 10, completion });
+        connection.ready.push_back(CompletedRequest { id, request_bytes: 10, completion });
     }
 
     let mut response_count = 0;
-    while connection.encode() {
+    while connection.encode_responses() {
         let bytes = std::mem::take(&mut connection.output);
         assert!(
             bytes.len() < MAX_OUTPUT_BYTES + MAX_RESPONSE_BYTES + (64 << 10),
@@ -116,8 +116,8 @@ async fn responses_are_encoded_only_when_there_is_capacity() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn requests_in_flight_are_bounded_by_their_size() {
-    let alone = alone("stream-weight").await;
-    let mut connection = idle(&alone.store);
+    let alone = single_node_store("stream-weight").await;
+    let mut connection = idle_connection(&alone.store);
     connection.input = frames(&vec![put("stream/a", 6 << 20); 5]);
     assert!(connection.start_requests().unwrap());
     assert_eq!(connection.in_flight.len(), 3, "the third exceeds the limit");
@@ -130,7 +130,7 @@ async fn requests_in_flight_are_bounded_by_their_size() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn requests_before_a_half_close_are_answered() {
-    let alone = alone("stream-goodbye").await;
+    let alone = single_node_store("stream-goodbye").await;
     let mut client = client(&alone.store);
     let mut bytes = frames(&[put("stream/a", 1), get("stream/a"), get("stream/b")]);
 
@@ -149,7 +149,7 @@ async fn requests_before_a_half_close_are_answered() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_client_that_reads_nothing_is_disconnected() {
-    let alone = alone("stream-stall").await;
+    let alone = single_node_store("stream-stall").await;
     let (mut client_end, server_end) = tokio::io::duplex(1 << 10);
     let mut connection = Connection::new(server_end, alone.store.clone());
     connection.stall_timeout = Duration::from_millis(50);
@@ -169,7 +169,7 @@ async fn a_client_that_reads_nothing_is_disconnected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_client_that_reads_too_slowly_is_disconnected() {
-    let alone = alone("stream-trickle").await;
+    let alone = single_node_store("stream-trickle").await;
     let (mut client_end, server_end) = tokio::io::duplex(16);
     let mut connection = Connection::new(server_end, alone.store.clone());
     connection.stall_timeout = Duration::from_millis(300);
@@ -192,14 +192,14 @@ async fn a_client_that_reads_too_slowly_is_disconnected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_queued_response_pins_no_old_state() {
-    let alone = alone("stream-newest").await;
-    let mut connection = idle(&alone.store);
+    let alone = single_node_store("stream-newest").await;
+    let mut connection = idle_connection(&alone.store);
     let completion = read(&alone.store, get("stream/a")).await;
     let mut client = client(&alone.store);
     assert!(matches!(client.call(put("stream/a", 1)).await, Answer::Done { .. }));
 
-    connection.ready.push_back(Ready { id: 1, request_bytes: 0, completion });
-    assert!(connection.encode());
+    connection.ready.push_back(CompletedRequest { id: 1, request_bytes: 0, completion });
+    assert!(connection.encode_responses());
 
     let (reply, _) = protocol::take_frame::<Reply>(&connection.output).unwrap().unwrap();
     assert!(

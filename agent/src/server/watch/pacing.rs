@@ -9,25 +9,25 @@ const UNPACED_CHUNKS: u32 = 32;
 
 /// Counts the chunks of the current window.
 pub struct Pacing {
-    end: u64,
+    window_end_ms: u64,
     chunks: u32,
-    were_paced: bool,
+    was_last_window_busy: bool,
 }
 
 impl Pacing {
     pub const fn new() -> Pacing {
-        Pacing { end: 0, chunks: 0, were_paced: false }
+        Pacing { window_end_ms: 0, chunks: 0, was_last_window_busy: false }
     }
 
     /// Records a chunk. Returns the milliseconds that its watch waits before it looks for more changes.
-    pub fn sent(&mut self, now: u64) -> u64 {
-        if now >= self.end {
-            let were_paced = self.chunks > UNPACED_CHUNKS && now < self.end + WINDOW_MS;
-            *self = Pacing { end: now + WINDOW_MS, chunks: 0, were_paced };
+    pub fn record_chunk(&mut self, now: u64) -> u64 {
+        if now >= self.window_end_ms {
+            let were_paced = self.chunks > UNPACED_CHUNKS && now < self.window_end_ms + WINDOW_MS;
+            *self = Pacing { window_end_ms: now + WINDOW_MS, chunks: 0, was_last_window_busy: were_paced };
         }
 
         self.chunks = self.chunks.saturating_add(1);
-        if self.were_paced || self.chunks > UNPACED_CHUNKS { self.end - now } else { 0 }
+        if self.was_last_window_busy || self.chunks > UNPACED_CHUNKS { self.window_end_ms - now } else { 0 }
     }
 }
 
@@ -38,9 +38,9 @@ mod tests {
     #[test]
     fn only_many_chunks_are_delayed_and_only_while_they_last() {
         let mut pacing = Pacing::new();
-        assert!((0..1_000).all(|now| pacing.sent(now) == 0));
-        let delays: Vec<u64> = (0..100).map(|_| pacing.sent(2_000)).collect();
-        assert_eq!((delays[31], delays[32], pacing.sent(2_015)), (0, 20, 5));
-        assert_eq!((pacing.sent(2_020), pacing.sent(2_040)), (20, 0));
+        assert!((0..1_000).all(|now| pacing.record_chunk(now) == 0));
+        let delays: Vec<u64> = (0..100).map(|_| pacing.record_chunk(2_000)).collect();
+        assert_eq!((delays[31], delays[32], pacing.record_chunk(2_015)), (0, 20, 5));
+        assert_eq!((pacing.record_chunk(2_020), pacing.record_chunk(2_040)), (20, 0));
     }
 }

@@ -26,7 +26,7 @@ fn watch_all(kind: &'static Kind) -> Watch {
         namespace: None,
         labels: LabelSelector::parse("").unwrap(),
         fields: FieldSelector::parse(kind, "").unwrap(),
-        opener: Default::default(),
+        cipher: Default::default(),
     };
 
     let include = tables::Include::Metadata;
@@ -35,7 +35,7 @@ fn watch_all(kind: &'static Kind) -> Watch {
         accept: Accept::default(),
         include,
         needs_column_definitions: true,
-        bookmarks: true,
+        sends_bookmarks: true,
         objects: None,
     }
 }

@@ -43,10 +43,11 @@ pub async fn check(data: &Path, is_final: bool) -> Vec<String> {
     };
 
     let mesh = connect(data, &identity);
-    let mut warnings =
-        last_copies(data, &identity, mesh.as_ref()).await.unwrap_or_else(|why| vec![unchecked_warning(&why)]);
+    let mut warnings = last_copy_warnings(data, &identity, mesh.as_ref())
+        .await
+        .unwrap_or_else(|why| vec![unchecked_warning(&why)]);
     if let Some(mesh) = mesh {
-        if is_final && !announce(&mesh, &identity).await {
+        if is_final && !announce_reset(&mesh, &identity).await {
             let name = &identity.member.name;
             warnings.push(format!(
                 "the cluster could not be notified of this reset: if \"{name}\" is still a member, it is listed as a holder of images until 'skein node rm {name}'"
@@ -85,7 +86,11 @@ fn other_members(identity: &Identity) -> impl Iterator<Item = NodeId> {
     identity.known.iter().map(|member| member.node_id()).filter(|id| *id != identity.member.node_id())
 }
 
-async fn last_copies(data: &Path, identity: &Identity, mesh: Option<&Mesh>) -> Result<Vec<String>, String> {
+async fn last_copy_warnings(
+    data: &Path,
+    identity: &Identity,
+    mesh: Option<&Mesh>,
+) -> Result<Vec<String>, String> {
     let view = local_state(data, identity)?;
     let image_store = ImageStore::open(data).map_err(|error| error.to_string())?;
     let name = &identity.member.name;
@@ -108,7 +113,7 @@ async fn last_copies(data: &Path, identity: &Identity, mesh: Option<&Mesh>) -> R
 
 /// The cluster state as it was when the agent stopped.
 fn local_state(data: &Path, identity: &Identity) -> Result<View, String> {
-    let log = stores::Stores::in_data_dir(data).log();
+    let log = stores::Stores::in_data_dir(data).log_dir();
     if !log.is_dir() {
         return Err("it has no copy of the cluster state".into());
     }
@@ -119,9 +124,10 @@ fn local_state(data: &Path, identity: &Identity) -> Result<View, String> {
 }
 
 /// Writes the reset marker through whichever member is the leader. False if none accepted it.
-async fn announce(mesh: &Mesh, identity: &Identity) -> bool {
+async fn announce_reset(mesh: &Mesh, identity: &Identity) -> bool {
     let key = survey::reset_key(identity.member.node_id());
-    let transaction = TransactionBuilder::new().put_for(&key, &identity.member.name, MARKER_LIFETIME).build();
+    let transaction =
+        TransactionBuilder::new().put_with_ttl(&key, &identity.member.name, MARKER_LIFETIME).build();
     let session = SessionId(clock::random_u64());
     let write = Command::Transact { session, sequence: 1, epoch: None, transaction };
     let write_through = async |member: NodeId| {

@@ -37,12 +37,12 @@ impl Fixture {
     fn subscribers(&self) -> [Subscription; 3] {
         let mut subscribers =
             [self.subscribe().kinds(&[Pod::KIND]), self.subscribe().key("a"), self.subscribe().membership()];
-        assert_eq!(woken(&mut subscribers), [true; 3], "subscribing counts as a change");
+        assert_eq!(take_wakeups(&mut subscribers), [true; 3], "subscribing counts as a change");
         subscribers
     }
 }
 
-fn woken<const N: usize>(subscriptions: &mut [Subscription; N]) -> [bool; N] {
+fn take_wakeups<const N: usize>(subscriptions: &mut [Subscription; N]) -> [bool; N] {
     subscriptions.each_mut().map(|subscription| subscription.changed().now_or_never().is_some())
 }
 
@@ -58,7 +58,7 @@ fn a_write_wakes_only_the_subscribers_of_its_key() {
     ] {
         fixture.write(key);
         fixture.publish();
-        assert_eq!(woken(&mut subscribers), expected, "{key}");
+        assert_eq!(take_wakeups(&mut subscribers), expected, "{key}");
     }
 }
 
@@ -70,12 +70,12 @@ fn replaced_keys_stop_waking_and_added_keys_miss_no_write() {
     fixture.write("b");
     fixture.publish();
     subscriber[0].set_keys(["b".to_string()]);
-    assert_eq!(woken(&mut subscriber), [true]);
+    assert_eq!(take_wakeups(&mut subscriber), [true]);
 
     subscriber[0].set_keys(["b".to_string()]);
     fixture.write("a");
     fixture.publish();
-    assert_eq!(woken(&mut subscriber), [false]);
+    assert_eq!(take_wakeups(&mut subscriber), [false]);
 
     drop(subscriber);
     let registry = fixture.dispatcher.registry.lock();
@@ -89,7 +89,7 @@ fn a_gap_in_the_history_wakes_all_subscribers() {
     fixture.write("other");
     fixture.bed.forget_history();
     fixture.publish();
-    assert_eq!(woken(&mut subscribers), [true; 3]);
+    assert_eq!(take_wakeups(&mut subscribers), [true; 3]);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_new_cluster_version_wakes_the_membership_subscribers() {
     // Makes the dispatcher remember another cluster version than the view has.
     fixture.dispatcher.membership.2 = Version(0);
     fixture.publish();
-    assert_eq!(woken(&mut subscribers), [false, false, true]);
+    assert_eq!(take_wakeups(&mut subscribers), [false, false, true]);
 }
 
 #[test]
@@ -109,10 +109,10 @@ fn prefix_subscribers_are_woken_before_they_fall_behind_the_history() {
     fixture.write("other");
     fixture.publish();
     fixture.dispatcher.tick(HISTORY_MS / 2);
-    assert_eq!(woken(&mut subscribers), [true, false, false]);
+    assert_eq!(take_wakeups(&mut subscribers), [true, false, false]);
 
     fixture.dispatcher.tick(HISTORY_MS * 2);
-    assert_eq!(woken(&mut subscribers), [false; 3], "an idle store wakes nobody");
+    assert_eq!(take_wakeups(&mut subscribers), [false; 3], "an idle store wakes nobody");
 
     drop(fixture);
     assert_eq!(subscribers[0].changed().now_or_never(), Some(Err(Stopped)));

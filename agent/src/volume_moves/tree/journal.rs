@@ -9,21 +9,23 @@ use std::path::Path;
 
 #[derive(Default)]
 pub struct Journal {
-    previous: Option<BufReader<File>>,
+    previous_pass: Option<BufReader<File>>,
     /// The last entry that was read.
     path: Vec<u8>,
     stamp: u128,
-    next: Option<BufWriter<File>>,
+    current_pass: Option<BufWriter<File>>,
 }
 
 impl Journal {
     /// The journal of the following pass, which is written to `directory` if there is one.
     pub fn rotate(self, directory: Option<&Path>) -> Journal {
-        let file_of_last_pass = self.next.and_then(|writer| writer.into_inner().ok());
+        let file_of_last_pass = self.current_pass.and_then(|writer| writer.into_inner().ok());
         Journal {
-            previous: file_of_last_pass
+            previous_pass: file_of_last_pass
                 .and_then(|mut file| file.rewind().is_ok().then(|| BufReader::new(file))),
-            next: directory.and_then(|directory| tempfile::tempfile_in(directory).ok()).map(BufWriter::new),
+            current_pass: directory
+                .and_then(|directory| tempfile::tempfile_in(directory).ok())
+                .map(BufWriter::new),
             ..Journal::default()
         }
     }
@@ -32,7 +34,7 @@ impl Journal {
     pub fn contains(&mut self, path: &[u8], stamp: u128) -> bool {
         while self.path.as_slice() < path {
             if self.read().is_err() {
-                self.previous = None;
+                self.previous_pass = None;
                 return false;
             }
         }
@@ -41,7 +43,7 @@ impl Journal {
     }
 
     fn read(&mut self) -> io::Result<()> {
-        let reader = self.previous.as_mut().ok_or(io::ErrorKind::UnexpectedEof)?;
+        let reader = self.previous_pass.as_mut().ok_or(io::ErrorKind::UnexpectedEof)?;
         let mut length = [0; 4];
         let mut stamp = [0; 16];
         reader.read_exact(&mut length)?;
@@ -57,8 +59,8 @@ impl Journal {
 
     pub fn record(&mut self, path: &[u8], stamp: u128) {
         let entry = [&(path.len() as u32).to_le_bytes()[..], &stamp.to_le_bytes(), path].concat();
-        if self.next.as_mut().is_some_and(|writer| writer.write_all(&entry).is_err()) {
-            self.next = None;
+        if self.current_pass.as_mut().is_some_and(|writer| writer.write_all(&entry).is_err()) {
+            self.current_pass = None;
         }
     }
 }

@@ -25,7 +25,7 @@ use xattr::FileExt;
 
 use super::{
     CHUNK_BYTES, Channel, CopyError, Message, Meta, Summary, WINDOW_BYTES, block_hashes, check_depth,
-    file_type, invalid_message, join_path, link_count, list_names, open, path_in, stat_at, stream_lost,
+    file_type, invalid_message, join_path, link_count, list_names, open_entry, path_in, stat_at, stream_lost,
     survey, xattr_names,
 };
 
@@ -102,11 +102,11 @@ impl Receiver {
     pub fn pass(&mut self, is_final: bool) -> Result<(), CopyError> {
         self.channel.send_now(&Message::Pass { is_final })?;
         let root = self.root.try_clone()?;
-        self.receive_directory(&root, b"", 0).map_err(|error| error.at(b""))?;
+        self.receive_directory(&root, b"", 0).map_err(|error| error.with_path(b""))?;
         Ok(nix::unistd::syncfs(&root)?)
     }
 
-    fn account(&mut self, bytes: u64) -> Result<(), CopyError> {
+    fn count_written_bytes(&mut self, bytes: u64) -> Result<(), CopyError> {
         self.unchecked_bytes += bytes;
         if self.unchecked_bytes < BATCH_BYTES {
             return Ok(());
@@ -146,7 +146,8 @@ impl Receiver {
 
             let exists = existing_names.next_if(|existing| **existing == *last_name).is_some();
             let path = join_path(path, name);
-            self.receive_entry(directory, message, exists, &path, depth).map_err(|error| error.at(&path))?;
+            self.receive_entry(directory, message, exists, &path, depth)
+                .map_err(|error| error.with_path(&path))?;
         }
     }
 
@@ -160,7 +161,7 @@ impl Receiver {
     ) -> Result<(), CopyError> {
         let old = |name: &[u8]| exists.then(|| stat_at(parent, name)).transpose();
         let remove_existing = |name: &[u8]| if exists { remove(parent, name) } else { Ok(()) };
-        self.account(ENTRY_BYTES)?;
+        self.count_written_bytes(ENTRY_BYTES)?;
 
         match message {
             Message::Keep(_) if exists => {}
@@ -170,7 +171,11 @@ impl Receiver {
                     remove_existing(&name)?;
                     mkdirat(parent, &*name, Mode::S_IRWXU)?;
                 }
-                return self.receive_directory(&open(parent, &name, OFlag::O_DIRECTORY)?, path, depth + 1);
+                return self.receive_directory(
+                    &open_entry(parent, &name, OFlag::O_DIRECTORY)?,
+                    path,
+                    depth + 1,
+                );
             }
             Message::File { name, size, is_delta } => {
                 // The file's other names may no longer share its content at the source.
@@ -182,7 +187,7 @@ impl Receiver {
                     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
                     File::from(openat(parent, &*name, flags, Mode::S_IRUSR | Mode::S_IWUSR)?)
                 } else {
-                    let file = open(parent, &name, OFlag::O_RDWR)?;
+                    let file = open_entry(parent, &name, OFlag::O_RDWR)?;
                     file.set_len(size)?;
                     file
                 };
@@ -220,7 +225,7 @@ impl Receiver {
         }
 
         let name = parts.next_back().unwrap_or_default();
-        let enter = |parent: File, name| open(&parent, name, OFlag::O_DIRECTORY);
+        let enter = |parent: File, name| open_entry(&parent, name, OFlag::O_DIRECTORY);
         Ok((parts.try_fold(self.root.try_clone()?, enter)?, name))
     }
 
@@ -232,7 +237,7 @@ impl Receiver {
             match self.channel.receive()? {
                 Message::Data { offset, length } => {
                     written_end = end_of(offset, length.into()).ok_or_else(invalid_message)?;
-                    self.account(length.into())?;
+                    self.count_written_bytes(length.into())?;
 
                     let bytes = self.buffer.get_mut(..length as usize).ok_or_else(invalid_message)?;
                     self.channel.input.read_exact(bytes).map_err(stream_lost)?;

@@ -25,8 +25,8 @@ use xattr::FileExt;
 use super::journal::Journal;
 use super::{
     BLOCK_BYTES, CHUNK_BYTES, Channel, CopyError, Message, Meta, WINDOW_BYTES, block_hashes, check_depth,
-    file_type, if_present, invalid_message, join_path, link_count, list_names, next_data, open, path_in,
-    read_at, stat_at, stream_lost, survey, xattr_names,
+    file_type, if_present, invalid_message, join_path, link_count, list_names, next_data, open_entry,
+    path_in, read_at, stat_at, stream_lost, survey, xattr_names,
 };
 use crate::clock;
 use crate::mesh::wire;
@@ -42,7 +42,7 @@ struct Sender {
     /// Unix nanoseconds. Only older change times are recorded.
     settled_before: i128,
     /// For each device and inode with more names to come: the first path, and their number.
-    linked: HashMap<(u64, u64), (Vec<u8>, u64)>,
+    hard_links: HashMap<(u64, u64), (Vec<u8>, u64)>,
     buffer: Vec<u8>,
 }
 
@@ -52,12 +52,12 @@ pub fn serve(channel: Channel, root: Result<File, String>, scratch: &Path, settl
         channel,
         journal: Journal::default(),
         settled_before: 0,
-        linked: HashMap::new(),
+        hard_links: HashMap::new(),
         buffer: vec![0; CHUNK_BYTES],
     };
     let result =
         root.map_err(CopyError::Failed).and_then(|root| sender.serve_requests(&root, scratch, settle));
-    if let Err(CopyError::Failed(reason)) = result.map_err(|error| error.at(b"")) {
+    if let Err(CopyError::Failed(reason)) = result.map_err(|error| error.with_path(b"")) {
         let _ = sender.channel.send_now(&Message::Failed(reason));
     }
 }
@@ -70,7 +70,7 @@ pub(super) fn reports_mapped_writes(root: &File) -> bool {
     fstatfs(root).is_ok_and(|file_system| reliable_types.contains(&file_system.filesystem_type()))
 }
 
-fn stamp(stat: &FileStat) -> u128 {
+fn version_stamp(stat: &FileStat) -> u128 {
     let times = (stat.st_ctime, stat.st_ctime_nsec, stat.st_mtime, stat.st_mtime_nsec);
     XxHash3_128::oneshot(&wire::encode(&(stat.st_dev, stat.st_ino, stat.st_size, times)))
 }
@@ -111,7 +111,7 @@ impl Sender {
                     }
 
                     self.journal = std::mem::take(&mut self.journal).rotate(keeps_journal.then_some(scratch));
-                    self.linked = HashMap::new();
+                    self.hard_links = HashMap::new();
                     self.send_directory(root, b"", 0)?;
                 }
                 _ => return Err(invalid_message()),
@@ -127,7 +127,7 @@ impl Sender {
 
         for name in list_names(directory)? {
             let path = join_path(path, &name);
-            self.send_entry(directory, &name, &path, depth).map_err(|error| error.at(&path))?;
+            self.send_entry(directory, &name, &path, depth).map_err(|error| error.with_path(&path))?;
         }
 
         self.channel.send(&Message::Leave(meta))
@@ -137,25 +137,27 @@ impl Sender {
     fn send_entry(&mut self, parent: &File, name: &[u8], path: &[u8], depth: usize) -> Result<(), CopyError> {
         let Some(mut stat) = if_present(stat_at(parent, name))? else { return Ok(()) };
         if file_type(stat.st_mode) == SFlag::S_IFDIR {
-            let Some(child) = if_present(open(parent, name, OFlag::O_DIRECTORY))? else { return Ok(()) };
+            let Some(child) = if_present(open_entry(parent, name, OFlag::O_DIRECTORY))? else {
+                return Ok(());
+            };
             self.channel.send(&Message::Enter(name.into()))?;
             return self.send_directory(&child, path, depth + 1);
         }
 
         let inode = (stat.st_dev, stat.st_ino);
-        if let Some((first_path, remaining_links)) = self.linked.remove(&inode) {
+        if let Some((first_path, remaining_links)) = self.hard_links.remove(&inode) {
             self.channel.send(&Message::Link { name: name.into(), first: first_path.clone() })?;
             if remaining_links > 1 {
-                self.linked.insert(inode, (first_path, remaining_links - 1));
+                self.hard_links.insert(inode, (first_path, remaining_links - 1));
             }
             return Ok(());
         }
 
-        if self.journal.contains(path, stamp(&stat)) {
+        if self.journal.contains(path, version_stamp(&stat)) {
             self.channel.send(&Message::Keep(name.into()))?;
         } else {
             // Opening it for reading could open a device that has just taken its place.
-            let Some(handle) = if_present(open(parent, name, OFlag::O_PATH))? else { return Ok(()) };
+            let Some(handle) = if_present(open_entry(parent, name, OFlag::O_PATH))? else { return Ok(()) };
             stat = fstat(&handle)?;
             match file_type(stat.st_mode) {
                 SFlag::S_IFDIR => return Ok(()),
@@ -168,10 +170,10 @@ impl Sender {
         }
 
         if i128::from(stat.st_ctime) * 1_000_000_000 + i128::from(stat.st_ctime_nsec) < self.settled_before {
-            self.journal.record(path, stamp(&stat));
+            self.journal.record(path, version_stamp(&stat));
         }
         if link_count(&stat) > 1 {
-            self.linked.insert((stat.st_dev, stat.st_ino), (path.into(), link_count(&stat) - 1));
+            self.hard_links.insert((stat.st_dev, stat.st_ino), (path.into(), link_count(&stat) - 1));
         }
 
         Ok(())

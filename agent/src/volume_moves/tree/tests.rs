@@ -28,7 +28,7 @@ fn channels() -> [Channel; 2] {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the thread ends with its stream, or is joined")]
-fn thread(work: impl FnOnce() + Send + 'static) -> std::thread::JoinHandle<()> {
+fn spawn_thread(work: impl FnOnce() + Send + 'static) -> std::thread::JoinHandle<()> {
     std::thread::spawn(work)
 }
 
@@ -55,7 +55,7 @@ impl Pair {
         let [receiver_end, sender_end] = channels();
         let root = File::open(self.path("from")).unwrap();
         let scratch = self.path("");
-        thread(move || serve(sender_end, Ok(root), &scratch, TICK));
+        spawn_thread(move || serve(sender_end, Ok(root), &scratch, TICK));
         self.receiver(receiver_end, 0)
     }
 
@@ -237,7 +237,7 @@ fn concurrent_changes_arrive_with_the_next_pass() {
 
     let root = pair.path("from");
     let done = is_done.clone();
-    let writer = thread(move || {
+    let writer = spawn_thread(move || {
         let mut random = StdRng::seed_from_u64(1);
         for _ in 0..1500 {
             let _ = mutate(&root, &mut random);
@@ -343,7 +343,7 @@ fn copy_stops_at_the_reserve_and_the_depth_limit() {
 
     let [receiver_end, sender_end] = channels();
     let root = File::open(pair.path("from")).unwrap();
-    thread(move || serve(sender_end, Ok(root), Path::new("/nonexistent"), TICK));
+    spawn_thread(move || serve(sender_end, Ok(root), Path::new("/nonexistent"), TICK));
     let error = pair.receiver(receiver_end, u64::MAX).pass(false).unwrap_err();
     assert!(error.to_string().contains("not enough disk space"), "{error}");
 

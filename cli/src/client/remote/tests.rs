@@ -46,7 +46,7 @@ async fn respond(
         _ => (200, "ok"),
     };
 
-    Ok(Response::builder().status(code).body(full(body)).unwrap())
+    Ok(Response::builder().status(code).body(full_body(body)).unwrap())
 }
 
 async fn cluster(nodes: &[Node]) -> (Remote, Log) {
@@ -117,7 +117,8 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
 /// Sends one request. Returns the error, if any, and what the nodes received.
 async fn send(nodes: &[Node], request: hyper::http::request::Builder) -> (String, Vec<String>) {
     let (remote, log) = cluster(nodes).await;
-    let error = remote.send(request.body(full("")).unwrap()).await.err().map(error_text).unwrap_or_default();
+    let error =
+        remote.send(request.body(full_body("")).unwrap()).await.err().map(error_text).unwrap_or_default();
     (error, log.lock().clone())
 }
 

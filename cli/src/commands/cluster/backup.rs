@@ -123,7 +123,7 @@ impl Backup {
                 println!("Backups are disabled. The repository is unchanged.");
             }
             Backup::Status { output } => {
-                show(&client.fetch(&Endpoint::BackupStatus.path()).await?, &output, print_status)
+                print_in_format(&client.fetch(&Endpoint::BackupStatus.path()).await?, &output, print_status)
             }
             Backup::Create { detach } => return create(client, detach).await,
             Backup::Ls { repository, output } => {
@@ -131,11 +131,13 @@ impl Backup {
                     Some(repository) => client.post(&Endpoint::SearchBackups.path(), &repository).await?,
                     None => client.fetch(&Endpoint::ListBackups.path()).await?,
                 };
-                show(&backups, &output, |backups| print_list(backups));
+                print_in_format(&backups, &output, |backups| print_list(backups));
             }
-            Backup::Inspect { id, output } => {
-                show(&client.fetch(&Endpoint::InspectBackup(&id).path()).await?, &output, print_contents)
-            }
+            Backup::Inspect { id, output } => print_in_format(
+                &client.fetch(&Endpoint::InspectBackup(&id).path()).await?,
+                &output,
+                print_contents,
+            ),
             Backup::Rm { ids } => {
                 for id in ids {
                     client.delete::<Value>(&Endpoint::RemoveBackup(&id).path()).await?;
@@ -159,7 +161,7 @@ impl Backup {
     }
 }
 
-fn show<T: Serialize>(value: &T, output: &Output, print: impl Fn(&T)) {
+fn print_in_format<T: Serialize>(value: &T, output: &Output, print: impl Fn(&T)) {
     match output.format {
         Some(output::Format::Yaml) => output::raw(&output::yaml(&json!(value))),
         Some(output::Format::Json) => output::raw(&output::json(&json!(value))),
@@ -167,7 +169,7 @@ fn show<T: Serialize>(value: &T, output: &Output, print: impl Fn(&T)) {
     }
 }
 
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     api::tables::bytes(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
@@ -218,7 +220,13 @@ fn print_status(status: &BackupStatus) {
 
 fn print_list(backups: &[BackupSummary]) {
     let row = |BackupSummary { id, cluster, time, result, bytes }: &BackupSummary| {
-        vec![id.clone(), format!("{time:.0}"), result.as_str().into(), size(*bytes), format!("{cluster:.8}")]
+        vec![
+            id.clone(),
+            format!("{time:.0}"),
+            result.as_str().into(),
+            format_size(*bytes),
+            format!("{cluster:.8}"),
+        ]
     };
     let headers = ["ID", "FINISHED", "RESULT", "SIZE", "CLUSTER"].map(String::from);
     output::print(&output::layout(&headers, &backups.iter().map(row).collect::<Vec<_>>()));
@@ -236,8 +244,9 @@ fn print_contents(contents: &BackupContents) {
 
     let rows = contents.volumes.iter().map(|volume| {
         let copy = volume.copy.as_ref();
-        let copy =
-            copy.map(|copy| [format!("{:.0}", copy.time), size(copy.bytes), format!("{:.8}", copy.snapshot)]);
+        let copy = copy.map(|copy| {
+            [format!("{:.0}", copy.time), format_size(copy.bytes), format!("{:.8}", copy.snapshot)]
+        });
 
         [
             vec![volume.claim.clone(), volume.node.clone()],

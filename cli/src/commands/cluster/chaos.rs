@@ -130,7 +130,11 @@ impl Start {
 /// Checks a request as [`start`] would, and returns its effects, one sentence each.
 pub async fn preview(client: &Client, request: &DrillRequest) -> Result<Vec<String>, CommandError> {
     let request = DrillRequest { dry_run: true, ..request.clone() };
-    Ok(client.post::<DrillResponse>(&Endpoint::StartDrill.path(), &request).await.map_err(explain)?.effects)
+    Ok(client
+        .post::<DrillResponse>(&Endpoint::StartDrill.path(), &request)
+        .await
+        .map_err(explain_missing_route)?
+        .effects)
 }
 
 /// Prints what will happen. Fails unless `yes` is set or the user agrees on a terminal.
@@ -154,7 +158,7 @@ pub fn confirm(title: &str, effects: &[String], yes: bool) -> Result<(), Command
 /// Starts a drill, and returns when it takes effect.
 pub async fn start(client: &Client, request: &DrillRequest) -> Result<Drill, CommandError> {
     let DrillResponse { drill, .. } =
-        client.post(&Endpoint::StartDrill.path(), request).await.map_err(explain)?;
+        client.post(&Endpoint::StartDrill.path(), request).await.map_err(explain_missing_route)?;
     tokio::time::sleep(DRILL_DELAY).await;
     Ok(drill)
 }
@@ -165,7 +169,7 @@ pub async fn list(client: &Client) -> Result<DrillStatus, CommandError> {
         output::warn("the agent on this node is not running, so only this node's drill is listed");
         return Ok(DrillStatus { enabled: true, drills: vec![drill] });
     }
-    client.fetch(&Endpoint::ListDrills.path()).await.map_err(explain)
+    client.fetch(&Endpoint::ListDrills.path()).await.map_err(explain_missing_route)
 }
 
 /// This machine's run directory and drill, if the client's agent does not respond.
@@ -180,7 +184,7 @@ async fn drill_without_agent(client: &Client) -> Option<(&Path, Drill)> {
 }
 
 /// An older agent does not have the routes.
-fn explain(error: ClientError) -> CommandError {
+fn explain_missing_route(error: ClientError) -> CommandError {
     match error.code() {
         Some(404) => CommandError::Failed(
             "drills need cluster version 5: upgrade every node with 'skein upgrade'".into(),
@@ -222,13 +226,15 @@ fn is_locked(socket: &Path) -> bool {
 
 async fn stop_through_agent(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, CommandError> {
     let path = node.map_or(Endpoint::StopAllDrills, Endpoint::StopDrill).path();
-    let StoppedDrills { stopped, failures } = client.delete(&path).await.map_err(explain)?;
+    let StoppedDrills { stopped, failures } = client.delete(&path).await.map_err(explain_missing_route)?;
     if failures.is_empty() { Ok(stopped) } else { Err(CommandError::Failed(failures.join("\n"))) }
 }
 
 async fn set_enabled(client: &Client, enabled: bool) -> Result<(), CommandError> {
-    let _: DrillSettings =
-        client.put(&Endpoint::SetDrillSettings.path(), &DrillSettings { enabled }).await.map_err(explain)?;
+    let _: DrillSettings = client
+        .put(&Endpoint::SetDrillSettings.path(), &DrillSettings { enabled })
+        .await
+        .map_err(explain_missing_route)?;
     println!("Drills are {}.", if enabled { "enabled" } else { "disabled" });
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::commands::docker::containers;
 use crate::output;
 
 /// The user of an administrator's credential.
-const ADMIN: &str = "skein-admin";
+const ADMIN_USER: &str = "skein-admin";
 
 #[derive(Debug, Subcommand)]
 pub enum Credential {
@@ -99,7 +99,7 @@ pub fn explain_old_agent(error: ClientError) -> CommandError {
 async fn list(client: &Client, path: &str, user: Option<&str>) -> Result<CredentialList, CommandError> {
     let mut list: CredentialList = client.fetch(path).await.map_err(explain_old_agent)?;
     list.items.retain(|credential| user.is_none_or(|user| credential.user == user));
-    list.accepts_legacy &= user.is_none_or(|user| user == ADMIN);
+    list.accepts_legacy &= user.is_none_or(|user| user == ADMIN_USER);
     Ok(list)
 }
 
@@ -112,7 +112,7 @@ fn table(list: &CredentialList) -> String {
 
     let mut rows: Vec<Vec<String>> = Vec::new();
     if list.accepts_legacy {
-        let legacy = [LEGACY_CREDENTIALS, ADMIN, "system:masters", "root", "<unknown>", "<unknown>"];
+        let legacy = [LEGACY_CREDENTIALS, ADMIN_USER, "system:masters", "root", "<unknown>", "<unknown>"];
         rows.push(legacy.map(String::from).into());
     }
     rows.extend(list.items.iter().map(row));

@@ -108,7 +108,7 @@ fn report(nodes: &[(String, Vec<Finding>)]) -> String {
 }
 
 /// Warns about problems between a newly joined node and the others.
-pub async fn after_joining(client: &Client) {
+pub async fn warn_after_joining(client: &Client) {
     for (name, findings) in check_members(client, true).await.unwrap_or_default() {
         let is_urgent =
             |finding: &&Finding| finding.is_fault || (finding.is_note && finding.topic == "latency");

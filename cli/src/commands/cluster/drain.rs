@@ -50,7 +50,7 @@ impl NodeNames {
 }
 
 #[derive(Debug, Args)]
-pub struct Options {
+pub struct DrainOptions {
     /// Also delete pods that have no controller to recreate them.
     #[arg(long)]
     force: bool,
@@ -70,7 +70,7 @@ pub struct Drain {
     #[command(flatten)]
     machines: NodeNames,
     #[command(flatten)]
-    options: Options,
+    options: DrainOptions,
     /// Accepted for kubectl compatibility; always enabled.
     #[arg(long, hide = true)]
     ignore_daemonsets: bool,
@@ -127,7 +127,7 @@ const COPY_RETRY_MS: u64 = 10_000;
 /// Pause before failed copies are retried.
 const COPY_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Result<(), CommandError> {
+pub(super) async fn drain(client: &Client, name: &str, options: &DrainOptions) -> Result<(), CommandError> {
     let started_ms = clock::millis();
     let timeout_error = |seconds: u64, what: &str| {
         CommandError::Timeout(format!(

@@ -14,7 +14,7 @@ use crate::client::{Client, kubeconfig};
 use crate::commands::{CommandError, durations};
 use crate::output;
 
-const CERTIFICATE: &str = "certificate-authority-data";
+const CA_DATA_FIELD: &str = "certificate-authority-data";
 
 #[derive(Debug, Args)]
 pub struct Kubeconfig {
@@ -138,7 +138,7 @@ fn merge(old_config: Value, new_config: Value) -> Result<Value, String> {
     let new_cluster = &new_config["clusters"][0];
     let mut clusters = fields.get("clusters").and_then(Value::as_array).into_iter().flatten();
     if let Some(existing_cluster) = clusters.find(|cluster| cluster["name"] == new_cluster["name"])
-        && existing_cluster["cluster"][CERTIFICATE] != new_cluster["cluster"][CERTIFICATE]
+        && existing_cluster["cluster"][CA_DATA_FIELD] != new_cluster["cluster"][CA_DATA_FIELD]
     {
         let name = new_cluster["name"].as_str().unwrap_or("");
         return Err(format!(
@@ -195,7 +195,7 @@ mod tests {
     fn skein_config(certificate: &str) -> Value {
         json!({
             "apiVersion": "v1", "kind": "Config", "current-context": "skein",
-            "clusters": [{"name": "skein", "cluster": {"server": "s", CERTIFICATE: certificate}}],
+            "clusters": [{"name": "skein", "cluster": {"server": "s", CA_DATA_FIELD: certificate}}],
             "users": [{"name": "skein-admin", "user": {"client-key-data": certificate}}],
             "contexts": [{"name": "skein", "context": {"cluster": "skein", "user": "skein-admin"}}],
         })

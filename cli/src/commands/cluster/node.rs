@@ -10,7 +10,7 @@ use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::drain::{Options, drain, pods_of, set_drained};
+use super::drain::{DrainOptions, drain, pods_of, set_drained};
 use super::{ClusterStatus, member_table};
 use crate::client::{Client, ClientError, escape};
 use crate::commands::CommandError;
@@ -43,7 +43,7 @@ pub enum Node {
         /// Node name.
         name: String,
         #[command(flatten)]
-        options: Options,
+        options: DrainOptions,
     },
     /// Make a drained node schedulable again.
     Undrain {

@@ -37,7 +37,7 @@ impl Rebalance {
         let should_wait = !self.dry_run && !self.detach;
         let mut seen_events = BTreeSet::new();
         if should_wait {
-            new_events(client, &mut seen_events).await?;
+            take_new_events(client, &mut seen_events).await?;
         }
 
         let plan: RebalancePlan = if self.dry_run {
@@ -61,7 +61,7 @@ impl Rebalance {
             let status: RebalancingStatus =
                 fetch_with_retries(client, &Endpoint::GetRebalancing.path()).await?;
 
-            for (is_failure, text) in new_events(client, &mut seen_events).await? {
+            for (is_failure, text) in take_new_events(client, &mut seen_events).await? {
                 failures += usize::from(is_failure);
                 if is_failure {
                     output::warn(&text);
@@ -116,7 +116,7 @@ async fn fetch_with_retries<T: DeserializeOwned>(client: &Client, path: &str) ->
 }
 
 /// The results of moves that are not in `seen` yet, each with whether it is a failure.
-async fn new_events(
+async fn take_new_events(
     client: &Client,
     seen: &mut BTreeSet<String>,
 ) -> Result<Vec<(bool, String)>, ClientError> {

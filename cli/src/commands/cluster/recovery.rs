@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 use hyper::Method;
 use serde_json::Value;
 
-use crate::client::{self, Client, full};
+use crate::client::{self, Client, full_body};
 use crate::commands::CommandError;
 use crate::output;
 
@@ -211,7 +211,7 @@ pub async fn restore(
         if let Some(key) = &key {
             request = request.header(agent::start::RECOVERY_KEY_HEADER, key);
         }
-        request.body(full(bytes.clone()))
+        request.body(full_body(bytes.clone()))
     };
 
     let body = client.send_with_retries(make_request).await?.into_body();

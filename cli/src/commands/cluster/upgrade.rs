@@ -22,9 +22,9 @@ use super::{ClusterStatus, recovery};
 use crate::client::{Client, decode, escape};
 use crate::commands::{CommandError, pods};
 
-const PODS: &str = "/api/v1/namespaces/kube-system/pods";
+const PODS_PATH: &str = "/api/v1/namespaces/kube-system/pods";
 /// All steps use the same pod name, so two upgrades cannot work on two nodes at once.
-const POD: &str = "skein-upgrade";
+const POD_NAME: &str = "skein-upgrade";
 /// From this cluster version on, a node whose agent is down does not count as dead. Older clusters need a stand-in.
 const AGENT_AWAY_VERSION: u32 = 4;
 /// Seconds allowed for pulling the image and for a rollback.
@@ -72,8 +72,8 @@ impl Upgrade {
         let local_node = &status.node;
         let mut images = BTreeMap::new();
         for (architecture, (id, archive)) in archives {
-            let image = format!("localhost/{POD}:{id:.12}");
-            self.mark(client, local_node).await.map_err(refusal)?;
+            let image = format!("localhost/{POD_NAME}:{id:.12}");
+            self.mark_upgrading(client, local_node).await.map_err(refusal)?;
             let load_result = client
                 .request_json(
                     Method::POST,
@@ -82,7 +82,7 @@ impl Upgrade {
                     archive,
                 )
                 .await;
-            unmark(client, local_node).await;
+            unmark_upgrading(client, local_node).await;
             load_result?;
             images.insert(architecture, image);
         }
@@ -177,14 +177,14 @@ impl Upgrade {
 
             eprintln!("Node {} of {}, {name}…", upgraded_count + 1, names.len());
             let pod = pod(name);
-            self.mark(client, name).await.map_err(stop_error)?;
+            self.mark_upgrading(client, name).await.map_err(stop_error)?;
 
             let upgrade = async {
                 println!("{name}: {}", self.run_step(client, &pod).await?);
                 retry_for(self.recovery_timeout(), async || healthy_status(client).await).await
             };
             let upgrade = upgrade.await;
-            unmark(client, name).await;
+            unmark_upgrading(client, name).await;
             upgrade.map_err(stop_error)?;
         }
 
@@ -207,7 +207,7 @@ impl Upgrade {
 
     /// Gives a node more time before it counts as dead. The mark outlasts the longest step, which continues if this command is
     /// interrupted, and then expires.
-    async fn mark(&self, client: &Client, node: &str) -> Result<(), String> {
+    async fn mark_upgrading(&self, client: &Client, node: &str) -> Result<(), String> {
         let until = clock::wall() + Duration::from_secs(self.step_timeout() + self.recovery_timeout());
         let result = annotate(client, node, json!(format!("{until:.0}"))).await;
         result.map_err(|error| format!("could not mark {node} as being upgraded: {error}"))
@@ -215,10 +215,10 @@ impl Upgrade {
 
     /// Runs a node's upgrade pod and returns its output.
     async fn run_step(&self, client: &Client, pod: &Value) -> Result<String, String> {
-        let path = &format!("{PODS}/{POD}");
+        let path = &format!("{PODS_PATH}/{POD_NAME}");
         remove_finished_pod(client).await?;
 
-        let created_pod: Value = match client.post(PODS, pod).await {
+        let created_pod: Value = match client.post(PODS_PATH, pod).await {
             Ok(created_pod) => created_pod,
             Err(error) => return remove_finished_pod(client).await.and(Err(error.to_string())),
         };
@@ -235,7 +235,7 @@ impl Upgrade {
             "the upgrade pod was deleted, manually or by another upgrade: check the node with 'skein node ls'",
         )?;
         let log = retry_for(10, async || {
-            client.bytes(&format!("{path}/log")).await.map_err(|error| error.to_string())
+            client.get_bytes(&format!("{path}/log")).await.map_err(|error| error.to_string())
         })
         .await;
         let log = log.map_or_else(|reason| reason, |log| String::from_utf8_lossy(&log).trim().into());
@@ -273,7 +273,7 @@ impl Upgrade {
             "containers": [container], "volumes": volumes,
         });
 
-        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": POD}, "spec": spec})
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": POD_NAME}, "spec": spec})
     }
 }
 
@@ -297,7 +297,7 @@ async fn architectures(
 }
 
 /// Removes the mark, unless an upgrade pod is still running and may need it.
-async fn unmark(client: &Client, node: &str) {
+async fn unmark_upgrading(client: &Client, node: &str) {
     if remove_finished_pod(client).await.is_ok() {
         // If this fails, the mark expires.
         let _ = annotate(client, node, Value::Null).await;
@@ -306,7 +306,7 @@ async fn unmark(client: &Client, node: &str) {
 
 async fn annotate(client: &Client, node: &str, until: Value) -> Result<(), String> {
     let path = format!("/api/v1/nodes/{}", escape(node));
-    let patch = json!({"metadata": {"annotations": {upgrading::UNTIL: until}}}).to_string();
+    let patch = json!({"metadata": {"annotations": {upgrading::UNTIL_ANNOTATION: until}}}).to_string();
     retry_for(10, async || {
         let request =
             client.request_json(Method::PATCH, &path, "application/merge-patch+json", patch.clone().into());
@@ -328,7 +328,7 @@ async fn remove_images(client: &Client) {
         .flatten()
         .filter_map(|image| image["spec"]["reference"].as_str());
 
-    for name in names.filter(|name| name.starts_with(&format!("localhost/{POD}:"))) {
+    for name in names.filter(|name| name.starts_with(&format!("localhost/{POD_NAME}:"))) {
         let _ = client
             .request_json(
                 Method::DELETE,
@@ -346,15 +346,15 @@ fn has_ended(pod: &Value) -> bool {
 
 /// Removes the pod of a finished step. Fails if a step is still running.
 async fn remove_finished_pod(client: &Client) -> Result<(), String> {
-    let Ok(pod) = client.poll(&format!("{PODS}/{POD}")).await else { return Ok(()) };
+    let Ok(pod) = client.poll(&format!("{PODS_PATH}/{POD_NAME}")).await else { return Ok(()) };
     if !has_ended(&pod) {
         return Err(format!(
-            "{} is being upgraded: try again when that has finished. If it is stuck, run 'skein delete pod -n kube-system {POD}'",
+            "{} is being upgraded: try again when that has finished. If it is stuck, run 'skein delete pod -n kube-system {POD_NAME}'",
             pod["spec"]["nodeName"].as_str().unwrap_or("a node")
         ));
     }
 
-    let path = format!("{PODS}/{POD}?gracePeriodSeconds=0");
+    let path = format!("{PODS_PATH}/{POD_NAME}?gracePeriodSeconds=0");
     let _ = client.request_json(Method::DELETE, &path, "application/json", Vec::new()).await;
     Ok(())
 }

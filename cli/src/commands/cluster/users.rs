@@ -18,7 +18,7 @@ use crate::{output, terminal};
 
 /// The certificate directories of Podman, skopeo and Buildah, and of Docker.
 const CERTIFICATE_DIRECTORIES: [&str; 2] = ["/etc/containers/certs.d", "/etc/docker/certs.d"];
-const HOSTS: &str = "/etc/hosts";
+const HOSTS_FILE: &str = "/etc/hosts";
 
 #[derive(Debug, Subcommand)]
 pub enum User {
@@ -122,7 +122,7 @@ fn read_password(from_stdin: bool) -> Result<String, CommandError> {
 }
 
 async fn list(client: &Client, kind: &str) -> Result<(), CommandError> {
-    let mut table = client.table(&resources::kind(kind)?.path(None)).await?;
+    let mut table = client.get_table(&resources::kind(kind)?.path(None)).await?;
 
     // A Repository's object name has `:` in place of `/`.
     if kind == "repositories" {
@@ -234,12 +234,12 @@ impl Registry {
         }
 
         let host = OWN_REGISTRY.split(':').next().unwrap_or(OWN_REGISTRY);
-        let path = Path::new(HOSTS);
+        let path = Path::new(HOSTS_FILE);
         let file_error = |cause| CommandError::File { path: path.into(), cause };
         let old_hosts = std::fs::read_to_string(path).map_err(file_error)?;
         if let Some(new_hosts) = with_host(&old_hosts, host, &addresses) {
             std::fs::write(path, new_hosts).map_err(file_error)?;
-            println!("wrote {HOSTS}: {host} is {}", addresses.join(" and "));
+            println!("wrote {HOSTS_FILE}: {host} is {}", addresses.join(" and "));
         }
 
         println!(

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 /// Why the files are empty, if they could not be built.
-pub const MISSING: Option<&str> = option_env!("SKEIN_CONSOLE_MISSING");
+pub const MISSING_REASON: Option<&str> = option_env!("SKEIN_CONSOLE_MISSING");
 
 macro_rules! asset {
     ($name:literal, $media:literal) => {

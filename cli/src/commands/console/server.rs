@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 use super::guard::{self, Sessions};
 use super::routes::{self, Transport};
 use super::{assets, stream};
-use crate::client::{self, Body, Client, ClientError, full, spawn};
+use crate::client::{self, Body, Client, ClientError, full_body, spawn};
 
 const JSON: &str = "application/json";
 /// The API's own limit.
@@ -29,7 +29,7 @@ const MAX_BODY_BYTES: usize = 3 << 20;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Sent with every response.
-const HEADERS: [(&str, &str); 6] = [
+const SECURITY_HEADERS: [(&str, &str); 6] = [
     (
         "content-security-policy",
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -75,7 +75,7 @@ impl Server {
                 let server = Arc::clone(&server);
                 async move {
                     let mut response = server.respond(request).await;
-                    for (name, value) in HEADERS {
+                    for (name, value) in SECURITY_HEADERS {
                         response.headers_mut().insert(name, HeaderValue::from_static(value));
                     }
                     Ok::<_, Infallible>(response)
@@ -148,7 +148,7 @@ impl Server {
         let request = client::request_builder(head.method, target).header(ACCEPT, routes::accept(target));
         let request = request.header(CONTENT_TYPE, media);
 
-        let request = request.body(full(body.to_bytes()));
+        let request = request.body(full_body(body.to_bytes()));
         let request = request.map_err(|error| ClientError::Broken(error.to_string()))?;
         let (head, body) = self.client.send(request).await?.into_parts();
         let mut response =
@@ -169,7 +169,7 @@ fn random_token() -> String {
 }
 
 fn response(status: StatusCode, media: &'static str, content: impl Into<Bytes>) -> Response<Body> {
-    let mut response = Response::new(full(content));
+    let mut response = Response::new(full_body(content));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media));
     response

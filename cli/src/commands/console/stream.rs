@@ -23,7 +23,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::{Message, Role};
 
 use super::routes::{self, Transport};
-use crate::client::{self, Body, Client, ClientError, full, spawn};
+use crate::client::{self, Body, Client, ClientError, full_body, spawn};
 
 /// RFC 6455, section 1.3.
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -81,19 +81,19 @@ pub fn accept(
     response
         .header(SEC_WEBSOCKET_PROTOCOL, "skein")
         .header(SEC_WEBSOCKET_ACCEPT, accept_key)
-        .body(full(""))
+        .body(full_body(""))
         .ok()
 }
 
 async fn relay_body(client: &Client, target: &str, output: &mut Output) -> Result<i32, ClientError> {
     let request = client::request_builder(Method::GET, target).header(ACCEPT, routes::accept(target));
-    let request = request.body(full("")).map_err(broken)?;
+    let request = request.body(full_body("")).map_err(connection_error)?;
     let mut body = client.send(request).await?.into_body();
     send_json(output, json!({"open": true})).await?;
 
     while let Some(frame) = body.frame().await {
-        if let Ok(bytes) = frame.map_err(broken)?.into_data() {
-            output.send(Message::Binary(bytes)).await.map_err(broken)?;
+        if let Ok(bytes) = frame.map_err(connection_error)?.into_data() {
+            output.send(Message::Binary(bytes)).await.map_err(connection_error)?;
         }
     }
 
@@ -122,7 +122,7 @@ async fn relay_terminal(
         loop {
             match read_frame(&mut reader).await {
                 Some(ExecFrame::Stdout(bytes) | ExecFrame::Stderr(bytes)) => {
-                    output.send(Message::binary(bytes)).await.map_err(broken)?;
+                    output.send(Message::binary(bytes)).await.map_err(connection_error)?;
                 }
                 Some(ExecFrame::Exit(code)) => return Ok(code),
                 Some(ExecFrame::Failed(reason)) => {
@@ -131,7 +131,11 @@ async fn relay_terminal(
                 Some(
                     ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } | ExecFrame::Stat(_),
                 ) => {}
-                None => return Err(broken("the agent or the container's node stopped or is unreachable")),
+                None => {
+                    return Err(connection_error(
+                        "the agent or the container's node stopped or is unreachable",
+                    ));
+                }
             }
         }
     };
@@ -156,9 +160,9 @@ fn frames(message: &Message) -> Vec<ExecFrame> {
 }
 
 async fn send_json(output: &mut Output, message: Value) -> Result<(), ClientError> {
-    output.send(Message::text(message.to_string())).await.map_err(broken)
+    output.send(Message::text(message.to_string())).await.map_err(connection_error)
 }
 
-fn broken(error: impl ToString) -> ClientError {
+fn connection_error(error: impl ToString) -> ClientError {
     ClientError::Broken(error.to_string())
 }

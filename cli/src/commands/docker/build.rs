@@ -187,7 +187,7 @@ impl Build {
         }
 
         let style = if self.quiet { Style::Quiet } else { self.progress };
-        let ImageId { id } = dockerfile.check(follow(client, &request, style).await?)?;
+        let ImageId { id } = dockerfile.check(follow_build(client, &request, style).await?)?;
         if let Some(file) = files {
             kind.deliver(file.into_file())?;
         }
@@ -209,7 +209,7 @@ impl Build {
 
         if self.push || push {
             for tag in self.tag {
-                images::Push::of(tag, self.quiet).run(client).await?;
+                images::Push::new(tag, self.quiet).run(client).await?;
             }
         }
 
@@ -350,14 +350,14 @@ impl Build {
 }
 
 /// Runs the build and shows its progress.
-async fn follow(
+async fn follow_build(
     client: &Client,
     request: &BuildRequest,
     style: Style,
 ) -> Result<BuildOutcome<ImageId>, CommandError> {
     let make_request = || {
         client::request_builder(Method::POST, &Endpoint::Build.path())
-            .body(client::full(json!(request).to_string()))
+            .body(client::full_body(json!(request).to_string()))
     };
     let mut lines = Lines::new(client.send_with_retries(make_request).await?.into_body());
     let mut progress = Progress::new(style);

@@ -23,7 +23,7 @@ use futures_util::{StreamExt, stream};
 use hyper::Method;
 use serde_json::{Value, json};
 
-pub use super::operations::needs_new_agent;
+pub use super::operations::explain_unknown_route;
 use super::run::{Run, Status, StatusWatch, is_lost, select_node, status_of};
 use super::{cp, volume};
 use crate::client::{Client, ClientError, escape};
@@ -43,7 +43,7 @@ const SHORT_ID_LENGTH: usize = 12;
 /// The number of containers that are stopped concurrently.
 const MAX_CONCURRENT_STOPS: usize = 50;
 /// The timeout for a node's response when the command can proceed without it.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const OPTIONAL_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A process that is blocked in the kernel cannot be frozen.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -171,13 +171,13 @@ pub async fn request(client: &Client, pod: &Value, action: Action<'_>) -> Result
         Err(ClientError::Api { code: 409, message, .. }) => Err(CommandError::Failed(
             message.split_once("\": ").map_or(&*message, |(_, reason)| reason).into(),
         )),
-        response => Ok(response.map_err(needs_new_agent)?.value),
+        response => Ok(response.map_err(explain_unknown_route)?.value),
     }
 }
 
 /// Requests a stop and waits for it.
 async fn stop_and_wait(client: &Client, pod: &Value, action: Action<'_>) -> Result<(), CommandError> {
-    StatusWatch::of(client, &request(client, pod, action).await?).await?.stopped().await
+    StatusWatch::open(client, &request(client, pod, action).await?).await?.wait_until_stopped().await
 }
 
 /// Requests a start and waits for it. A container that cannot start stays stopped, or with `--rm` is removed.
@@ -196,14 +196,14 @@ async fn start_and_wait<'a>(
         )));
     }
 
-    let mut watch = StatusWatch::of(client, &request(client, pod, action).await?).await?;
-    if let Err(error) = watch.started().await {
+    let mut watch = StatusWatch::open(client, &request(client, pod, action).await?).await?;
+    if let Err(error) = watch.wait_until_started().await {
         // The start error matters more than a failure to remove or stop.
         if Object(pod.clone()).annotation_is_true(REMOVE) {
             let _ = delete(client, pod, true).await;
         } else if request(client, pod, Action::Stop { seconds: None }).await.is_ok() {
             let wait_until_unblocked = async { while let Ok(Status::Blocked(_)) = watch.next().await {} };
-            let _ = tokio::time::timeout(TIMEOUT, wait_until_unblocked).await;
+            let _ = tokio::time::timeout(OPTIONAL_RESPONSE_TIMEOUT, wait_until_unblocked).await;
         }
 
         return Err(error);
@@ -287,8 +287,8 @@ impl Named {
     pub async fn pause(self, client: &Client, paused: bool) -> Result<(), CommandError> {
         let pause = async |pod| {
             let pod = request(client, &pod, if paused { Action::Pause } else { Action::Unpause }).await?;
-            let mut watch = StatusWatch::of(client, &pod).await?;
-            tokio::time::timeout(PAUSE_TIMEOUT, watch.paused(paused)).await.unwrap_or_else(|_| {
+            let mut watch = StatusWatch::open(client, &pod).await?;
+            tokio::time::timeout(PAUSE_TIMEOUT, watch.wait_until_paused(paused)).await.unwrap_or_else(|_| {
                 Err(CommandError::Failed(format!(
                     "the node has not carried out the request for {} yet, and keeps trying: check its log with 'journalctl -u skein'",
                     names::display_name(&pod)
@@ -303,7 +303,7 @@ impl Named {
     pub async fn wait(self, client: &Client) -> Result<(), CommandError> {
         for name_or_id in &self.containers {
             let pod = pods::find_pod(client, &self.namespace, name_or_id).await?;
-            let mut watch = StatusWatch::of(client, &pod).await?;
+            let mut watch = StatusWatch::open(client, &pod).await?;
             let code = loop {
                 match watch.next().await? {
                     Status::Ended(code) => break code,
@@ -328,7 +328,7 @@ impl Named {
         let requested_port = self.containers.get(1);
         let pod = pods::find_pod(client, &self.namespace, name_or_id).await?;
         let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
-        let nodes = ports::NodeAddresses::of(client, &[&pod]).await;
+        let nodes = ports::NodeAddresses::fetch(client, &[&pod]).await;
         let mappings = containers.flat_map(|container| ports::mappings(container, nodes.for_pod(&pod)));
         let lines = mappings.filter_map(|line| {
             let (host_side, container_side) = line.split_once("->")?;

@@ -43,7 +43,7 @@ pub struct Cp {
 }
 
 /// A path in a container.
-struct Remote<'a> {
+struct ContainerPath<'a> {
     client: &'a Client,
     namespace: &'a str,
     pod: String,
@@ -89,14 +89,14 @@ impl Cp {
     }
 
     /// Parses a container path. `./a:b` is a local file.
-    fn remote<'a>(&'a self, client: &'a Client, text: &'a str) -> Option<Remote<'a>> {
+    fn remote<'a>(&'a self, client: &'a Client, text: &'a str) -> Option<ContainerPath<'a>> {
         let (pod, path) = text.split_once(':').filter(|(pod, _)| !pod.starts_with(['.', '/']))?;
         let (namespace, pod) = pod.split_once('/').unwrap_or((&self.scope.namespace, pod));
-        Some(Remote { client, namespace, pod: pod.into(), container: self.container.clone(), path })
+        Some(ContainerPath { client, namespace, pod: pod.into(), container: self.container.clone(), path })
     }
 }
 
-impl Remote<'_> {
+impl ContainerPath<'_> {
     /// Resolves the pod and the container.
     async fn resolve(mut self) -> Result<Self, CommandError> {
         self.pod = pods::resolve_name(self.client, self.namespace, &self.pod).await?;

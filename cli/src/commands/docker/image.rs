@@ -62,7 +62,9 @@ impl Image {
                     Some(Format::Json) => output::json(&client.get(&path).await?),
                     Some(Format::Yaml) => output::yaml(&client.get(&path).await?),
                     Some(Format::Name) => names(&client.get(&path).await?),
-                    format => output::table(&client.table(&path).await?, format == Some(Format::Wide), false),
+                    format => {
+                        output::table(&client.get_table(&path).await?, format == Some(Format::Wide), false)
+                    }
                 };
 
                 output::raw(&text);

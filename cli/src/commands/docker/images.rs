@@ -20,7 +20,7 @@ use crate::commands::CommandError;
 use crate::commands::kubernetes::resources;
 use crate::output;
 pub use docker_compat::image::short_name;
-use docker_compat::image::{familiar, familiar_name};
+use docker_compat::image::{familiar_name, familiar_parts};
 pub use inspect::{History, Inspect, inspect_image};
 pub use list::{Images, format_rows_with_titles};
 pub use load::Load;
@@ -212,7 +212,7 @@ mod tests {
             ("localhost:5000/app:2", "localhost:5000/app", "2"),
             ("localhost:5000/app@sha256:aa", "localhost:5000/app", "<none>"),
         ] {
-            assert_eq!(familiar(reference), (repository.into(), tag.into()));
+            assert_eq!(familiar_parts(reference), (repository.into(), tag.into()));
         }
     }
 

@@ -12,7 +12,7 @@ use docker_compat::labels;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::operations::{call, filter_query, report};
+use super::operations::{call_endpoint, filter_query, report_pruned};
 use super::template::Template;
 use crate::client::{Client, escape};
 use crate::commands::{CommandError, pods};
@@ -166,8 +166,8 @@ impl Network {
             }
             Network::Prune { force } => {
                 if force || output::is_confirmed("This will remove all unused networks.")? {
-                    let pruned = call(client, Endpoint::PruneNetworks, "", None).await?;
-                    report(pruned, None, |name: &String| println!("{name}"))?;
+                    let pruned = call_endpoint(client, Endpoint::PruneNetworks, "", None).await?;
+                    report_pruned(pruned, None, |name: &String| println!("{name}"))?;
                 }
             }
             Network::Check => return check(client).await,
@@ -184,7 +184,7 @@ impl Create {
             "Name": self.name, "Driver": self.driver, "Internal": self.internal, "EnableIPv6": self.ipv6, "VNI": self.vni,
             "IPAM": {"Config": [config]}, "Labels": labels::parse(&self.label), "Options": labels::parse(&self.opt),
         });
-        let created = Object(call(client, Endpoint::CreateNetwork, "", Some(request)).await?);
+        let created = Object(call_endpoint(client, Endpoint::CreateNetwork, "", Some(request)).await?);
 
         if let Some(range) = Range::of(&created).filter(|range| range.block_size > 24) {
             let nodes = range.node_capacity();
@@ -202,7 +202,7 @@ impl Create {
 
 /// Sends a request about the network with this name or ID.
 async fn request(client: &Client, endpoint: Endpoint<'_>, name_or_id: &str) -> Result<Value, CommandError> {
-    match call(client, endpoint, &format!("name={}", escape(name_or_id)), None).await {
+    match call_endpoint(client, endpoint, &format!("name={}", escape(name_or_id)), None).await {
         Err(CommandError::Client(error)) if error.code() == Some(404) => {
             Err(CommandError::NotFound(docker_compat::network::not_found(name_or_id)))
         }
@@ -233,7 +233,8 @@ async fn connect_or_disconnect(
 }
 
 async fn list(client: &Client, filters: &[String], format: Option<String>) -> Result<(), CommandError> {
-    let networks: Vec<Value> = call(client, Endpoint::ListNetworks, &filter_query(filters), None).await?;
+    let networks: Vec<Value> =
+        call_endpoint(client, Endpoint::ListNetworks, &filter_query(filters), None).await?;
 
     let rows = networks.into_iter().map(Object).map(|network| {
         let mut row = vec![format!("{:.12}", network.text("/Id"))];

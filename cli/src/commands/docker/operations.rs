@@ -11,7 +11,7 @@ use crate::commands::CommandError;
 use crate::output;
 
 /// Sends a request to an endpoint, and prints its warnings.
-pub async fn call<T: DeserializeOwned>(
+pub async fn call_endpoint<T: DeserializeOwned>(
     client: &Client,
     endpoint: Endpoint<'_>,
     query: &str,
@@ -22,7 +22,7 @@ pub async fn call<T: DeserializeOwned>(
     let response = client
         .request_json(endpoint.method(), &path, "application/json", body)
         .await
-        .map_err(needs_new_agent)?;
+        .map_err(explain_unknown_route)?;
 
     for warning in &response.warnings {
         output::warn(warning);
@@ -37,7 +37,11 @@ pub fn filter_query(filters: &[String]) -> String {
 }
 
 /// Prints what a prune has removed, then returns the error that ended it, if any.
-pub fn report<T>(pruned: Pruned<T>, heading: Option<&str>, print: impl Fn(&T)) -> Result<(), CommandError> {
+pub fn report_pruned<T>(
+    pruned: Pruned<T>,
+    heading: Option<&str>,
+    print: impl Fn(&T),
+) -> Result<(), CommandError> {
     if let Some(heading) = heading
         && !pruned.removed.is_empty()
     {
@@ -54,6 +58,6 @@ pub fn report<T>(pruned: Pruned<T>, heading: Option<&str>, print: impl Fn(&T)) -
 }
 
 /// Explains the response of an agent that lacks the route.
-pub fn needs_new_agent(error: ClientError) -> CommandError {
+pub fn explain_unknown_route(error: ClientError) -> CommandError {
     if error.reason() == Some(Reason::UnknownRoute) { CommandError::OlderAgent } else { error.into() }
 }

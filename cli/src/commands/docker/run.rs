@@ -63,8 +63,8 @@ impl Run {
             .create(client, self.detach, if self.detach { "start=true" } else { "start=true&attach=true" })
             .await?;
 
-        let mut watch = StatusWatch::of(client, &pod).await?;
-        if let Err(error) = watch.started().await {
+        let mut watch = StatusWatch::open(client, &pod).await?;
+        if let Err(error) = watch.wait_until_started().await {
             flags.discard(client, &pod).await;
             let Some(code) = watch.cannot_run().map(|(code, _)| code) else { return Err(error) };
             output::error(&error);
@@ -88,7 +88,7 @@ impl Flags {
     pub async fn run(self, client: &Client) -> ExitCode {
         let creation = async {
             let pod = self.create(client, false, "start=false").await?;
-            if let Err(error) = StatusWatch::of(client, &pod).await?.created().await {
+            if let Err(error) = StatusWatch::open(client, &pod).await?.wait_until_created().await {
                 self.discard(client, &pod).await;
                 return Err(error);
             }
@@ -140,7 +140,7 @@ impl Flags {
         let response = client.request_json(Method::POST, &path, "application/json", body).await;
         let response = response.inspect_err(|_| drop(self.cidfile.as_ref().map(std::fs::remove_file)));
 
-        let response = response.map_err(containers::needs_new_agent)?;
+        let response = response.map_err(containers::explain_unknown_route)?;
         for warning in response.warnings.iter() {
             output::warn(warning);
         }
@@ -173,7 +173,7 @@ impl Flags {
             directory: &directory.to_string_lossy(),
         };
 
-        let request = request::of(self, is_detached, &environment)?;
+        let request = request::from_flags(self, is_detached, &environment)?;
         match request::host_path(&request).filter(|_| client.is_remote() && self.node.is_none()) {
             Some(path) => Err(format!(
                 "{path} would be mounted from a node, not from this machine: choose the node with --node, or use a named volume and 'skein cp'"

@@ -23,10 +23,10 @@ use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, Scope, if_allowed, pods};
 use crate::output;
 
-const WORKLOADS: [&Kind; 3] = [Deployment::KIND, DaemonSet::KIND, Job::KIND];
-const FILES: [&Kind; 2] = [Secret::KIND, ConfigMap::KIND];
+const WORKLOAD_KINDS: [&Kind; 3] = [Deployment::KIND, DaemonSet::KIND, Job::KIND];
+const FILE_KINDS: [&Kind; 2] = [Secret::KIND, ConfigMap::KIND];
 /// The label of a network with the namespace of its stack.
-const NAMESPACE: &str = "skein.dev/stack-namespace";
+const NAMESPACE_LABEL: &str = "skein.dev/stack-namespace";
 
 #[derive(Debug, Subcommand)]
 pub enum Stack {
@@ -65,11 +65,11 @@ impl Stack {
         match self {
             Stack::Deploy(deploy) => deploy.run(client).await,
             Stack::Ls(scope) => ls(client, &scope.namespace).await,
-            Stack::Services(named) => named.of(client).services().await,
-            Stack::Ps(named) => named.of(client).ps().await,
+            Stack::Services(named) => named.in_cluster(client).services().await,
+            Stack::Ps(named) => named.in_cluster(client).ps().await,
             Stack::Rm { stacks, scope } => {
                 for name in &stacks {
-                    Deployed { client, namespace: &scope.namespace, name }.rm().await?;
+                    DeployedStack { client, namespace: &scope.namespace, name }.rm().await?;
                 }
                 Ok(())
             }
@@ -78,14 +78,14 @@ impl Stack {
 }
 
 impl Named {
-    fn of<'a>(&'a self, client: &'a Client) -> Deployed<'a> {
-        Deployed { client, namespace: &self.scope.namespace, name: &self.stack }
+    fn in_cluster<'a>(&'a self, client: &'a Client) -> DeployedStack<'a> {
+        DeployedStack { client, namespace: &self.scope.namespace, name: &self.stack }
     }
 }
 
 /// A stack in the cluster.
 #[derive(Clone, Copy)]
-struct Deployed<'a> {
+struct DeployedStack<'a> {
     client: &'a Client,
     namespace: &'a str,
     name: &'a str,
@@ -121,7 +121,7 @@ fn print_table(headers: &[&str], mut rows: Vec<Vec<String>>) {
 }
 
 /// How many of its pods are ready or have completed, and how many it should have.
-fn counts(workload: &Object) -> (i64, i64) {
+fn pod_counts(workload: &Object) -> (i64, i64) {
     let (ready_path, desired_path) = match workload.kind() {
         "Job" => ("/status/succeeded", "/spec/completions"),
         "DaemonSet" => ("/status/numberReady", "/status/desiredNumberScheduled"),
@@ -132,9 +132,9 @@ fn counts(workload: &Object) -> (i64, i64) {
 
 async fn ls(client: &Client, namespace: &str) -> Result<(), CommandError> {
     let mut stacks: BTreeMap<String, (usize, usize)> = BTreeMap::new();
-    for workload in list(client, &WORKLOADS, namespace, Some(STACK)).await? {
+    for workload in list(client, &WORKLOAD_KINDS, namespace, Some(STACK)).await? {
         let (total, ready) = stacks.entry(workload.label(STACK).unwrap_or("").into()).or_default();
-        let (running, desired) = counts(&workload);
+        let (running, desired) = pod_counts(&workload);
         *total += 1;
         *ready += usize::from(running >= desired);
     }
@@ -145,7 +145,7 @@ async fn ls(client: &Client, namespace: &str) -> Result<(), CommandError> {
     Ok(())
 }
 
-impl Deployed<'_> {
+impl DeployedStack<'_> {
     async fn list_owned(self, kinds: &[&Kind]) -> Result<Vec<Object>, ClientError> {
         list(self.client, kinds, self.namespace, Some(&format!("{STACK}={}", self.name))).await
     }
@@ -153,8 +153,9 @@ impl Deployed<'_> {
     /// The networks that it created, if the user may list networks.
     async fn networks(self) -> Result<Vec<Object>, CommandError> {
         let mut networks = if_allowed(self.list_owned(&[Network::KIND]).await)?.unwrap_or_default();
-        networks
-            .retain(|network| network.label(NAMESPACE).is_none_or(|namespace| namespace == self.namespace));
+        networks.retain(|network| {
+            network.label(NAMESPACE_LABEL).is_none_or(|namespace| namespace == self.namespace)
+        });
         Ok(networks)
     }
 
@@ -163,7 +164,9 @@ impl Deployed<'_> {
     }
 
     async fn workloads(self) -> Result<Vec<Object>, CommandError> {
-        Some(self.list_owned(&WORKLOADS).await?).filter(|all| !all.is_empty()).ok_or_else(|| self.not_found())
+        Some(self.list_owned(&WORKLOAD_KINDS).await?)
+            .filter(|all| !all.is_empty())
+            .ok_or_else(|| self.not_found())
     }
 
     async fn services(self) -> Result<(), CommandError> {
@@ -186,7 +189,7 @@ impl Deployed<'_> {
                 },
             );
 
-            let (running, desired) = counts(&workload);
+            let (running, desired) = pod_counts(&workload);
             vec![
                 workload.label(SERVICE).unwrap_or("").into(),
                 format!("{}/{}", workload.kind().to_lowercase(), workload.name()),
@@ -258,7 +261,7 @@ impl Deployed<'_> {
     async fn delete_network(self, network: &Object) -> Result<(), CommandError> {
         // By its ID, which spares a newer network with the same name.
         let query = format!("name={}", pods::id(&network.0));
-        match operations::call::<Value>(self.client, Endpoint::RemoveNetwork, &query, None).await {
+        match operations::call_endpoint::<Value>(self.client, Endpoint::RemoveNetwork, &query, None).await {
             Ok(_) | Err(CommandError::Client(ClientError::Api { code: 404, .. })) => {
                 println!("{} deleted", resources::title(Network::KIND, network.name()));
                 Ok(())
@@ -269,7 +272,7 @@ impl Deployed<'_> {
     }
 
     async fn rm(self) -> Result<(), CommandError> {
-        let objects = self.list_owned(&[&[Service::KIND], &WORKLOADS[..], &FILES].concat()).await?;
+        let objects = self.list_owned(&[&[Service::KIND], &WORKLOAD_KINDS[..], &FILE_KINDS].concat()).await?;
         let networks = self.networks().await?;
         if objects.is_empty() && networks.is_empty() {
             return Err(self.not_found());

@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 
 use super::containers::{names, report_failures, show};
 use super::images;
-use super::operations::{call, filter_query, report};
+use super::operations::{call_endpoint, filter_query, report_pruned};
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::output;
 
-const TABLE: &str = r"table {{.Driver}}\t{{.Name}}\t{{.Node}}";
+const DEFAULT_TABLE_FORMAT: &str = r"table {{.Driver}}\t{{.Name}}\t{{.Node}}";
 
 #[derive(Debug, Subcommand)]
 pub enum Volume {
@@ -108,7 +108,7 @@ async fn request(
     name: &str,
 ) -> Result<Value, CommandError> {
     let claim = names::of_object(name).map_err(CommandError::Failed)?;
-    match call(client, endpoint(namespace, &claim), "", None).await {
+    match call_endpoint(client, endpoint(namespace, &claim), "", None).await {
         Err(CommandError::Client(error)) if error.code() == Some(404) => Err(CommandError::NotFound(
             format!("no such volume: {name}; list volumes with 'skein volume ls'"),
         )),
@@ -147,9 +147,10 @@ pub async fn prune(
     filters: &[String],
 ) -> Result<(), CommandError> {
     let query = format!("all={all}&{}", filter_query(filters));
-    let pruned: PrunedVolumes = call(client, Endpoint::PruneVolumes(namespace), &query, None).await?;
+    let pruned: PrunedVolumes =
+        call_endpoint(client, Endpoint::PruneVolumes(namespace), &query, None).await?;
 
-    report(pruned.volumes, Some("Deleted Volumes:"), |name| println!("{name}"))?;
+    report_pruned(pruned.volumes, Some("Deleted Volumes:"), |name| println!("{name}"))?;
     if pruned.kept_named > 0 {
         eprintln!("Unused named volumes were kept: remove them with 'skein volume prune --all'");
     }
@@ -169,13 +170,14 @@ impl Volume {
                 let body =
                     json!({"Name": name, "Labels": labels, "DriverOpts": api::nfs::driver_options(&opt)});
 
-                let volume: Value = call(client, Endpoint::CreateVolume(&namespace), "", Some(body)).await?;
+                let volume: Value =
+                    call_endpoint(client, Endpoint::CreateVolume(&namespace), "", Some(body)).await?;
                 println!("{}", volume["Name"].as_str().unwrap_or(""));
             }
             Volume::Ls { quiet, filter, format, namespace } => {
                 let query = filter_query(&filter);
                 let mut rows: Vec<Value> =
-                    call(client, Endpoint::ListVolumes(&namespace), &query, None).await?;
+                    call_endpoint(client, Endpoint::ListVolumes(&namespace), &query, None).await?;
 
                 for row in &mut rows {
                     if let (None, Some(target)) = (&format, row["Status"]["MovingTo"].as_str()) {
@@ -184,10 +186,11 @@ impl Volume {
                     }
                 }
 
-                let format = if quiet { "{{.Name}}" } else { format.as_deref().unwrap_or(TABLE) };
+                let format =
+                    if quiet { "{{.Name}}" } else { format.as_deref().unwrap_or(DEFAULT_TABLE_FORMAT) };
                 output::print(&images::format_rows_with_titles(
                     format,
-                    TABLE,
+                    DEFAULT_TABLE_FORMAT,
                     &rows,
                     &[("NAME", "VOLUME NAME")],
                 )?);

@@ -6,8 +6,8 @@ use clap::{Arg, Command};
 
 use super::GROUPS;
 
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/cli.md");
-const REGENERATE: &str = "SKEIN_UPDATE_DOCS=1 make test ARGS=cli_reference";
+const REFERENCE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/cli.md");
+const REGENERATE_COMMAND: &str = "SKEIN_UPDATE_DOCS=1 make test ARGS=cli_reference";
 /// A table with more rows is printed once; other commands that have the same one link to it.
 const REPEATED_ROWS: usize = 3;
 
@@ -106,7 +106,7 @@ fn generate() -> String {
     root.build();
 
     let mut page = Page { text: "# CLI reference\n".into(), ..Page::default() };
-    page.paragraph(&format!("<!-- Generated file. To update it, run: {REGENERATE} -->"));
+    page.paragraph(&format!("<!-- Generated file. To update it, run: {REGENERATE_COMMAND} -->"));
     page.paragraph("`skein COMMAND --help` shows the same information. Every command accepts:");
     page.table(arguments(&root).filter(|arg| arg.is_global_set()).map(row).collect(), "skein");
 
@@ -127,9 +127,9 @@ fn generate() -> String {
 fn cli_reference_is_current() {
     let generated = generate();
     if std::env::var_os("SKEIN_UPDATE_DOCS").is_some() {
-        std::fs::write(FILE, &generated).unwrap();
+        std::fs::write(REFERENCE_PATH, &generated).unwrap();
     }
 
-    let is_current = std::fs::read_to_string(FILE).unwrap() == generated;
-    assert!(is_current, "docs/reference/cli.md is out of date; regenerate it with: {REGENERATE}");
+    let is_current = std::fs::read_to_string(REFERENCE_PATH).unwrap() == generated;
+    assert!(is_current, "docs/reference/cli.md is out of date; regenerate it with: {REGENERATE_COMMAND}");
 }

@@ -49,7 +49,7 @@ impl Auth {
                 let user =
                     &review(client, "authentication", "SelfSubjectReview", Value::Null).await?["userInfo"];
                 println!("Username:  {}", user["username"].as_str().unwrap_or(""));
-                println!("Groups:    {}", joined(&user["groups"]));
+                println!("Groups:    {}", join_strings(&user["groups"]));
             }
             Auth::CanI(can_i) if can_i.list => {
                 let spec = json!({"namespace": can_i.scope.namespace});
@@ -59,8 +59,10 @@ impl Auth {
                     .filter_map(|list| status[list].as_array());
 
                 let fields = ["resources", "apiGroups", "resourceNames", "nonResourceURLs", "verbs"];
-                let rows: Vec<Vec<String>> =
-                    rules.flatten().map(|rule| fields.map(|field| joined(&rule[field])).into()).collect();
+                let rows: Vec<Vec<String>> = rules
+                    .flatten()
+                    .map(|rule| fields.map(|field| join_strings(&rule[field])).into())
+                    .collect();
                 let headers = ["RESOURCES", "GROUPS", "NAMES", "PATHS", "VERBS"].map(String::from);
                 output::print(&output::layout(&headers, &rows));
             }
@@ -114,6 +116,6 @@ async fn review(client: &Client, group: &str, kind: &str, spec: Value) -> Result
     Ok(client.post::<Value>(&path, &review).await?["status"].take())
 }
 
-fn joined(list: &Value) -> String {
+fn join_strings(list: &Value) -> String {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).collect::<Vec<_>>().join(", ")
 }

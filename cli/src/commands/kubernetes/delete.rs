@@ -154,7 +154,7 @@ impl Delete {
         let namespace = &self.scope.namespace;
         for (kind, name) in lookup::resolve(client, namespace, &self.words, |kind| kind.namespaced).await? {
             match name {
-                Some(_) if self.selector.is_some() => return Err(resources::name_with_selector()),
+                Some(_) if self.selector.is_some() => return Err(resources::name_with_selector_error()),
                 Some(_) if self.field_selector.is_some() => {
                     let text = "--field-selector cannot be combined with a name: specify only the kind";
                     return Err(CommandError::Failed(text.into()));

@@ -37,7 +37,7 @@ impl Describe {
         let is_candidate = |kind: &api::Kind| kind.namespaced || kind.kind == "Node";
         for (kind, name) in lookup::resolve(client, &self.scope.namespace, &self.words, is_candidate).await? {
             let names = match name {
-                Some(_) if self.selector.is_some() => return Err(resources::name_with_selector()),
+                Some(_) if self.selector.is_some() => return Err(resources::name_with_selector_error()),
                 Some(name) => vec![name],
                 None => {
                     let path = resources::list_path(kind, &self.scope.namespace, self.selector.as_deref());
@@ -138,7 +138,7 @@ impl Describe {
             escape(&selector)
         );
 
-        output::print(&events_table(&client.table(&path).await?, &object["metadata"]["uid"]));
+        output::print(&events_table(&client.get_table(&path).await?, &object["metadata"]["uid"]));
         Ok(())
     }
 }

@@ -190,7 +190,7 @@ fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static
         return Err(unknown_kind(file, manifest, similar_kind));
     };
 
-    let Manifest { position: place, value, repeated } = manifest;
+    let Manifest { position: place, value, duplicate_fields: repeated } = manifest;
     let manifest_error =
         |message: String| ManifestError { source_name: named(file, place), message, unknown_kind: None };
     let text = |pointer: &str| value.pointer(pointer).and_then(Value::as_str).unwrap_or("");

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::jsonpath::Path;
 use super::resources;
-use crate::client::{Client, ClientError, Lines, across_restart, escape};
+use crate::client::{Client, ClientError, Lines, escape, retry_across_restart};
 use crate::commands::{CommandError, Scope};
 use crate::output::{self, Format};
 use shape::Shape;
@@ -115,7 +115,7 @@ impl Get {
                     path.push_str("includeObject=Object");
                 }
 
-                match client.table(&path).await {
+                match client.get_table(&path).await {
                     Ok(next_table) => append(&mut table, next_table),
                     // An agent of an earlier release lacks some of the kinds of `all`.
                     Err(ClientError::Api { code: 404, .. }) if queries.len() > 1 && query.1.is_empty() => {}
@@ -278,7 +278,8 @@ impl Get {
             }
         };
 
-        let table = client.table(&format!("{}{}", kind.path(namespace), self.query(&name_selector))).await?;
+        let table =
+            client.get_table(&format!("{}{}", kind.path(namespace), self.query(&name_selector))).await?;
         if let Some(name) = name
             && table["rows"].as_array().is_none_or(Vec::is_empty)
         {
@@ -317,7 +318,7 @@ impl Get {
             let Some(event) = lines.next().await else {
                 // The agent may have restarted.
                 let path = path(&since);
-                lines = Lines::new(across_restart(|| client.stream(&path, accept)).await?);
+                lines = Lines::new(retry_across_restart(|| client.stream(&path, accept)).await?);
                 continue;
             };
 

@@ -1,6 +1,6 @@
 //! kubectl's JSONPath templates: text with `{.path}`, `{"literal"}` and `{range .items[*]}…{end}`.
 
-use api::jsonpath::{closing, query};
+use api::jsonpath::{closing_bracket_end, query};
 use serde_json::Value;
 use serde_json_path::JsonPath;
 
@@ -59,7 +59,7 @@ impl Template {
         let mut ranges = Vec::new();
         let mut rest = text;
         while let Some((before, _)) = rest.split_once('{') {
-            let end = closing(&rest[before.len()..], '{', '}');
+            let end = closing_bracket_end(&rest[before.len()..], '{', '}');
             let end = before.len() + end.ok_or_else(|| format!("{text:?}: unclosed '{{'"))?;
             let action = rest[before.len() + 1..end - 1].trim();
             rest = &rest[end..];

@@ -11,7 +11,7 @@ use crate::client::{Client, escape};
 use crate::commands::CommandError;
 
 /// Kinds that controllers create, usually with their owner's name.
-const DERIVED: [&str; 5] = ["Endpoints", "EndpointSlice", "Event", "ReplicaSet", "ControllerRevision"];
+const DERIVED_KINDS: [&str; 5] = ["Endpoints", "EndpointSlice", "Event", "ReplicaSet", "ControllerRevision"];
 
 /// An error message lists at most this many kinds.
 const MAX_LISTED_KINDS: usize = 5;
@@ -29,7 +29,7 @@ pub async fn resolve(
         (resolved, _) => return resolved,
     };
     let kinds: Vec<&'static Kind> =
-        KINDS.iter().filter(|kind| !DERIVED.contains(&kind.kind) && is_candidate(kind)).collect();
+        KINDS.iter().filter(|kind| !DERIVED_KINDS.contains(&kind.kind) && is_candidate(kind)).collect();
     let mut targets = Vec::new();
 
     for name in arguments {

@@ -143,7 +143,7 @@ pub fn list_path(kind: &Kind, namespace: &str, selector: Option<&str>) -> String
     kind.path(Some(namespace)) + &query.unwrap_or_default()
 }
 
-pub fn name_with_selector() -> CommandError {
+pub fn name_with_selector_error() -> CommandError {
     CommandError::Failed("-l cannot be combined with a name: specify only the kind".into())
 }
 

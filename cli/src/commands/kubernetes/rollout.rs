@@ -15,7 +15,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::{lookup, resources};
-use crate::client::{Client, Lines, across_restart, escape};
+use crate::client::{Client, Lines, escape, retry_across_restart};
 use crate::commands::durations::seconds;
 use crate::commands::{CommandError, Scope, pods};
 use crate::output;
@@ -248,7 +248,7 @@ impl Workload {
             };
             let Some(event) = next.filter(|event| event["type"] != "ERROR") else {
                 // The agent may have restarted.
-                lines = Lines::new(across_restart(|| client.stream(&path, "application/json")).await?);
+                lines = Lines::new(retry_across_restart(|| client.stream(&path, "application/json")).await?);
                 continue;
             };
 

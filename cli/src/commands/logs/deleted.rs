@@ -11,7 +11,7 @@ use crate::commands::CommandError;
 use crate::output;
 
 /// The length of an ID in listings, as in `skein ps`.
-const SHORT_ID: usize = 12;
+const SHORT_ID_LENGTH: usize = 12;
 /// How long the search for a hint may delay an error.
 const HINT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -147,7 +147,7 @@ fn table(pods: &[DeletedPod]) -> String {
     let row = |pod: &DeletedPod| {
         vec![
             pod.name.clone(),
-            id(pod).chars().take(SHORT_ID).collect(),
+            id(pod).chars().take(SHORT_ID_LENGTH).collect(),
             pod.node.clone(),
             format!("{} ago", age(Some(&pod.removed), now)),
             format!("{} KiB", pod.bytes.div_ceil(1024)),

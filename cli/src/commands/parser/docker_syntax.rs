@@ -7,14 +7,14 @@ use clap::{ArgAction, Command};
 use super::{hints, nearest};
 
 /// The flags that may precede a command or follow `create`, and take a value.
-const GLOBAL: [&str; 5] = ["-n", "--namespace", "--socket", "--kubeconfig", "--context"];
+const GLOBAL_VALUE_FLAGS: [&str; 5] = ["-n", "--namespace", "--socket", "--kubeconfig", "--context"];
 
 /// Expands `-v` to `--version`, and Docker's `create` to `container create`.
 pub fn expand(mut arguments: Vec<OsString>, skein: &Command) -> Vec<OsString> {
     let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let next = |mut index: usize| {
         while let Some(flag) =
-            words.get(index).and_then(|word| GLOBAL.iter().find(|flag| word.starts_with(**flag)))
+            words.get(index).and_then(|word| GLOBAL_VALUE_FLAGS.iter().find(|flag| word.starts_with(**flag)))
         {
             index += if words[index] == *flag { 2 } else { 1 };
         }

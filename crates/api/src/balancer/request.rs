@@ -12,11 +12,12 @@ pub const MOVABLE: &str = "skein.dev/apply-address-annotations";
 /// On an AddressPool: the namespaces whose Services may share its addresses with each other, or `*` for all.
 pub const SHARED_BY: &str = "skein.dev/shared-by";
 
-const METALLB: [&str; 2] = ["metallb.io/", "metallb.universe.tf/"];
-const ADDRESS: &[&str] =
+const METALLB_PREFIXES: [&str; 2] = ["metallb.io/", "metallb.universe.tf/"];
+const ADDRESS_ANNOTATIONS: &[&str] =
     &["metallb.io/loadBalancerIPs", "metallb.universe.tf/loadBalancerIPs", "kube-vip.io/loadbalancerIPs"];
-const POOL: &[&str] = &["metallb.io/address-pool", "metallb.universe.tf/address-pool"];
-const SHARING_KEY: &[&str] = &["metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"];
+const POOL_ANNOTATIONS: &[&str] = &["metallb.io/address-pool", "metallb.universe.tf/address-pool"];
+const SHARING_KEY_ANNOTATIONS: &[&str] =
+    &["metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"];
 
 /// What a Service asks for. Empty fields leave the choice to the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -52,11 +53,11 @@ impl<'a> Request<'a> {
 
     pub fn of(service: &'a Object) -> Request<'a> {
         let first = |names| annotations(service, names).next();
-        let annotated_address = first(ADDRESS).map(|(name, list)| (name, effective_entry(list)));
+        let annotated_address = first(ADDRESS_ANNOTATIONS).map(|(name, list)| (name, effective_entry(list)));
         Request {
             address: Request::of_spec(service).address.or(annotated_address),
-            pool: first(POOL).map(|(_, pool)| pool),
-            sharing_key: first(SHARING_KEY).map(|(_, key)| key),
+            pool: first(POOL_ANNOTATIONS).map(|(_, pool)| pool),
+            sharing_key: first(SHARING_KEY_ANNOTATIONS).map(|(_, key)| key),
         }
     }
 }
@@ -72,7 +73,8 @@ pub fn mark_movable(old: &Object, new: &mut Object) {
     let after = Request::of(new);
     let has_changed = (before.address.map(|(_, text)| text), before.pool)
         != (after.address.map(|(_, text)| text), after.pool);
-    let is_annotated = annotations(new, ADDRESS).chain(annotations(new, POOL)).next().is_some();
+    let is_annotated =
+        annotations(new, ADDRESS_ANNOTATIONS).chain(annotations(new, POOL_ANNOTATIONS)).next().is_some();
 
     if is_annotated && (has_changed || is_movable(old)) {
         new.set_annotation(MOVABLE, "true");
@@ -84,7 +86,10 @@ pub fn mark_movable(old: &Object, new: &mut Object) {
 pub fn sharing_conflict(service: &Object, other: &Object, pool: Option<&Object>) -> Option<String> {
     let key = |service| Request::of(service).sharing_key;
     if key(service).is_none() || key(service) != key(other) {
-        return Some(format!("choose another address, or give both the same {} annotation", SHARING_KEY[0]));
+        return Some(format!(
+            "choose another address, or give both the same {} annotation",
+            SHARING_KEY_ANNOTATIONS[0]
+        ));
     }
 
     let is_allowed = |service: &Object| {
@@ -132,10 +137,13 @@ pub fn warnings(service: &Object) -> Vec<String> {
     }
 
     let is_foreign =
-        |name: &str| METALLB.iter().chain(&["kube-vip.io/"]).any(|prefix| name.starts_with(prefix));
+        |name: &str| METALLB_PREFIXES.iter().chain(&["kube-vip.io/"]).any(|prefix| name.starts_with(prefix));
 
     let warning = |(name, text): (&str, &str)| {
-        let Some(names) = [ADDRESS, POOL, SHARING_KEY].into_iter().find(|names| names.contains(&name)) else {
+        let Some(names) = [ADDRESS_ANNOTATIONS, POOL_ANNOTATIONS, SHARING_KEY_ANNOTATIONS]
+            .into_iter()
+            .find(|names| names.contains(&name))
+        else {
             return Some(format!("{name} has no effect: skein's load balancer ignores it"));
         };
         if spec.type_() != ServiceType::LoadBalancer {
@@ -143,7 +151,7 @@ pub fn warnings(service: &Object) -> Vec<String> {
         }
 
         let (winner, value) = annotations(service, names).next()?;
-        let address = request.address.filter(|_| names == ADDRESS);
+        let address = request.address.filter(|_| names == ADDRESS_ANNOTATIONS);
         match address {
             Some((source, address)) if address != effective_entry(text.trim()) => {
                 Some(format!("{name} has no effect: {source} takes precedence"))
@@ -185,13 +193,16 @@ mod tests {
     fn annotations_without_full_effect_cause_a_warning() {
         for (annotations, expected) in [
             (
-                json!({ADDRESS[0]: " 192.0.2.1", ADDRESS[1]: "192.0.2.1", POOL[1]: "a", SHARING_KEY[0]: "k"}),
+                json!({ADDRESS_ANNOTATIONS[0]: " 192.0.2.1", ADDRESS_ANNOTATIONS[1]: "192.0.2.1", POOL_ANNOTATIONS[1]: "a", SHARING_KEY_ANNOTATIONS[0]: "k"}),
                 "",
             ),
-            (json!({ADDRESS[0]: "2001:db8::1, 192.0.2.1"}), "only 192.0.2.1 is used"),
-            (json!({ADDRESS[2]: "soon"}), "must be an IPv4 address"),
-            (json!({ADDRESS[0]: "192.0.2.1", ADDRESS[2]: "192.0.2.2"}), "takes precedence"),
-            (json!({POOL[0]: "a", POOL[1]: "b"}), "takes precedence"),
+            (json!({ADDRESS_ANNOTATIONS[0]: "2001:db8::1, 192.0.2.1"}), "only 192.0.2.1 is used"),
+            (json!({ADDRESS_ANNOTATIONS[2]: "soon"}), "must be an IPv4 address"),
+            (
+                json!({ADDRESS_ANNOTATIONS[0]: "192.0.2.1", ADDRESS_ANNOTATIONS[2]: "192.0.2.2"}),
+                "takes precedence",
+            ),
+            (json!({POOL_ANNOTATIONS[0]: "a", POOL_ANNOTATIONS[1]: "b"}), "takes precedence"),
             (json!({"metallb.io/ip-allocated-from-pool": "a"}), "ignores it"),
         ] {
             let messages = warnings(&service(annotations));
@@ -208,11 +219,14 @@ mod tests {
             new
         };
 
-        let old = service(json!({ADDRESS[1]: "192.0.2.1"}));
-        assert!(!is_movable(&update(&old, json!({ADDRESS[0]: "192.0.2.1"}))));
+        let old = service(json!({ADDRESS_ANNOTATIONS[1]: "192.0.2.1"}));
+        assert!(!is_movable(&update(&old, json!({ADDRESS_ANNOTATIONS[0]: "192.0.2.1"}))));
 
-        let changed = update(&old, json!({ADDRESS[1]: "192.0.2.2"}));
-        assert!(is_movable(&changed) && is_movable(&update(&changed, json!({ADDRESS[1]: "192.0.2.2"}))));
+        let changed = update(&old, json!({ADDRESS_ANNOTATIONS[1]: "192.0.2.2"}));
+        assert!(
+            is_movable(&changed)
+                && is_movable(&update(&changed, json!({ADDRESS_ANNOTATIONS[1]: "192.0.2.2"})))
+        );
         assert!(!is_movable(&update(&changed, json!({}))));
     }
 }

@@ -4,7 +4,7 @@
 use serde_json::{Map, Value, json};
 
 use crate::decode::ensure_map;
-use crate::defaults::pull_policy;
+use crate::defaults::default_pull_policy;
 use crate::service_accounts::DEFAULT_LIFETIME_S;
 
 type Fields = Map<String, Value>;
@@ -14,7 +14,7 @@ pub fn fill(type_name: &str, map: &mut Fields) {
     match type_name {
         "core.v1.Pod" => default_host_ports(map),
         "core.v1.EphemeralContainer" => {
-            pull_policy(map);
+            default_pull_policy(map);
             set_default(map, "terminationMessagePath", "/dev/termination-log");
             set_default(map, "terminationMessagePolicy", "File");
         }

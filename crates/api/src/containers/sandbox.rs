@@ -296,7 +296,7 @@ mod tests {
         Endpoint { network: network.into(), ..Endpoint::default() }
     }
 
-    fn shown(pod: &Object) -> Vec<String> {
+    fn describe_networks(pod: &Object) -> Vec<String> {
         attached(pod)
             .iter()
             .map(|attachment| format!("{} {}", attachment.endpoint.network, attachment.address))
@@ -306,7 +306,7 @@ mod tests {
     #[test]
     fn every_kind_of_pod_has_its_networks() {
         let mut pod = Object(json!({"metadata": {}, "spec": {}, "status": {"podIP": "10.42.3.2"}}));
-        assert_eq!(shown(&pod), ["default 10.42.3.2"]);
+        assert_eq!(describe_networks(&pod), ["default 10.42.3.2"]);
 
         let address = [10, 44, 0, 2].into();
         let gateway = [10, 44, 0, 1].into();
@@ -314,19 +314,19 @@ mod tests {
         let report = Report { interfaces, failure: Some("no; really, none".into()) };
         pod.0["status"]["conditions"] = json!([{"type": NETWORKS_ATTACHED, "message": report.message()}]);
         assert_eq!(Report::of(&pod), Some(report));
-        assert_eq!(shown(&pod), ["front 10.44.0.2"], "the namespace's network");
+        assert_eq!(describe_networks(&pod), ["front 10.44.0.2"], "the namespace's network");
 
         Sandbox::default().store_with(&mut pod, Some(vec![endpoint("back"), endpoint("front")]));
-        assert_eq!(shown(&pod), ["back ", "front 10.44.0.2"]);
+        assert_eq!(describe_networks(&pod), ["back ", "front 10.44.0.2"]);
 
         Sandbox::default().store_with(&mut pod, Some(Vec::new()));
-        assert_eq!(shown(&pod), ["none "]);
+        assert_eq!(describe_networks(&pod), ["none "]);
 
         Sandbox { network_of: Some("u".into()), ..Sandbox::default() }.store(&mut pod);
-        assert_eq!(shown(&pod), [""; 0]);
+        assert_eq!(describe_networks(&pod), [""; 0]);
 
         pod.0["spec"]["hostNetwork"] = json!(true);
-        assert_eq!(shown(&pod), ["host "]);
+        assert_eq!(describe_networks(&pod), ["host "]);
     }
 
     #[test]

@@ -3,9 +3,9 @@
 
 use serde_json::{Map, Value, json};
 
-const PERCENT: &str = "targetCPUUtilizationPercentage";
+const CPU_TARGET_FIELD: &str = "targetCPUUtilizationPercentage";
 /// Status fields that autoscaling/v1 lacks.
-const STATUS: [&str; 2] = ["conditions", "currentMetrics"];
+const V2_STATUS_FIELDS: [&str; 2] = ["conditions", "currentMetrics"];
 
 /// Converts a document from autoscaling/v1 to v2. `before` is the v2 object that it updates.
 pub fn to_storage_version(mut document: Value, before: Option<&Value>) -> Value {
@@ -14,7 +14,7 @@ pub fn to_storage_version(mut document: Value, before: Option<&Value>) -> Value 
 
     let old = before.and_then(|before| before["spec"].as_object());
     let mut metrics: Vec<Value> = old.map(|old| non_cpu_metrics(old).cloned().collect()).unwrap_or_default();
-    if let Some(percent) = spec.remove(PERCENT).filter(|percent| !percent.is_null()) {
+    if let Some(percent) = spec.remove(CPU_TARGET_FIELD).filter(|percent| !percent.is_null()) {
         let target = json!({"type": "Utilization", "averageUtilization": percent});
         metrics.insert(0, json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}));
     }
@@ -36,7 +36,7 @@ pub fn from_storage_version(mut document: Value) -> Value {
     if let Some(spec) = document.get_mut("spec").and_then(Value::as_object_mut) {
         let percent = metrics(spec).find_map(cpu_utilization);
         if let Some(percent) = percent {
-            spec.insert(PERCENT.into(), percent);
+            spec.insert(CPU_TARGET_FIELD.into(), percent);
         }
 
         for field in ["metrics", "behavior"].iter() {
@@ -51,7 +51,7 @@ pub fn from_storage_version(mut document: Value) -> Value {
             status.insert("currentCPUUtilizationPercentage".into(), percent);
         }
 
-        for field in STATUS.iter() {
+        for field in V2_STATUS_FIELDS.iter() {
             status.remove(*field);
         }
     }
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn conversion_between_versions_loses_nothing() {
-        let old = json!({"apiVersion": "autoscaling/v1", "spec": {"maxReplicas": 3, PERCENT: 80}});
+        let old = json!({"apiVersion": "autoscaling/v1", "spec": {"maxReplicas": 3, CPU_TARGET_FIELD: 80}});
         let mut new = to_storage_version(old.clone(), None);
         assert_eq!(new["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 80);
         assert_eq!(from_storage_version(new.clone()), old);

@@ -8,7 +8,7 @@ pub const ID: GroupKind<'static> = GroupKind { group: "events.k8s.io", kind: "Ev
 const API_VERSION: &str = "events.k8s.io/v1";
 
 /// The names in the core version and in events.k8s.io.
-pub const RENAMED: [(&str, &str); 7] = [
+pub const RENAMED_FIELDS: [(&str, &str); 7] = [
     ("involvedObject", "regarding"),
     ("message", "note"),
     ("reportingComponent", "reportingController"),
@@ -50,7 +50,7 @@ pub fn to_storage_version(document: Value) -> Value {
 /// A field that has the other version's name stays unknown.
 fn swap_names(mut document: Value) -> Value {
     let Some(fields) = document.as_object_mut() else { return document };
-    for (core, structured) in RENAMED {
+    for (core, structured) in RENAMED_FIELDS {
         let swapped_fields = [(structured, fields.remove(core)), (core, fields.remove(structured))];
         fields
             .extend(swapped_fields.into_iter().filter_map(|(name, value)| Some((name.to_string(), value?))));

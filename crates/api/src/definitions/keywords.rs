@@ -157,7 +157,7 @@ fn check(form: Form, value: &mut Value, path: &mut String, problems: &mut Decode
                 _ => "an object",
             };
 
-            crate::decode::mistyped(problems, path, expected, value);
+            crate::decode::report_mistyped(problems, path, expected, value);
         }
     }
 }

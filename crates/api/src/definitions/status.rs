@@ -13,7 +13,7 @@ const NAMES_ACCEPTED: &str = "NamesAccepted";
 pub const APPROVAL: &str = "api-approved.kubernetes.io";
 
 /// The names that must be unique in a group. Those with `true` share the namespace of kinds, and the others that of resources.
-const UNIQUE: [(&str, bool, &str); 5] = [
+const UNIQUE_NAMES: [(&str, bool, &str); 5] = [
     ("plural", false, "PluralConflict"),
     ("singular", false, "SingularConflict"),
     ("shortNames", false, "ShortNamesConflict"),
@@ -21,7 +21,7 @@ const UNIQUE: [(&str, bool, &str); 5] = [
     ("listKind", true, "ListKindConflict"),
 ];
 
-pub fn is_true(definition: &Object, name: &str) -> bool {
+pub fn is_condition_true(definition: &Object, name: &str) -> bool {
     let mut conditions = CustomResourceDefinition::of(definition).status().conditions();
     conditions.any(|condition| condition.type_() == name && condition.status() == "True")
 }
@@ -33,7 +33,7 @@ pub fn is_protected(group: &str) -> bool {
 }
 
 /// Sets a condition, given as type, status, reason and message.
-pub(super) fn set(
+pub(super) fn set_condition(
     definition: &mut Object,
     (name, is_true, reason, message): (&str, bool, &str, &str),
     time: &str,
@@ -69,7 +69,7 @@ pub fn accept_names(definition: &mut Object, group: &[&Object], time: &str) {
     let requested_names = &definition.0["spec"]["names"];
     let mut accepted_names = json!({"kind": "", "plural": ""});
     let mut conflict = None;
-    for (field, is_kind, reason) in UNIQUE {
+    for (field, is_kind, reason) in UNIQUE_NAMES {
         let previous_value = &definition.0["status"]["acceptedNames"][field];
         let is_taken = |name: &&str| {
             // Definitions that were created at the same moment can both hold a name. The later one reports it.
@@ -97,16 +97,16 @@ pub fn accept_names(definition: &mut Object, group: &[&Object], time: &str) {
     report_approval(definition, time);
 
     let (reason, message) = conflict.clone().unwrap_or(("NoConflicts", "no conflicts found".into()));
-    set(definition, (NAMES_ACCEPTED, conflict.is_none(), reason, &message), time);
+    set_condition(definition, (NAMES_ACCEPTED, conflict.is_none(), reason, &message), time);
 
     if conflict.is_none() {
-        set(
+        set_condition(
             definition,
             (ESTABLISHED, true, "InitialNamesAccepted", "the initial names have been accepted"),
             time,
         );
-    } else if !is_true(definition, ESTABLISHED) {
-        set(definition, (ESTABLISHED, false, "NotAccepted", "not all names are accepted"), time);
+    } else if !is_condition_true(definition, ESTABLISHED) {
+        set_condition(definition, (ESTABLISHED, false, "NotAccepted", "not all names are accepted"), time);
     }
 }
 
@@ -120,7 +120,7 @@ fn report_approval(definition: &mut Object, time: &str) {
         (true, "ApprovedAnnotation", format!("approved in {approval}"))
     };
 
-    set(definition, ("KubernetesAPIApprovalPolicyConformant", is_approved, reason, &message), time);
+    set_condition(definition, ("KubernetesAPIApprovalPolicyConformant", is_approved, reason, &message), time);
 }
 
 fn creation_order(definition: &Object) -> (&str, &str) {
@@ -129,7 +129,7 @@ fn creation_order(definition: &Object) -> (&str, &str) {
 
 fn has_accepted_name(definition: &Object, is_kind: bool, name: &str) -> bool {
     let accepted_names = &definition.0["status"]["acceptedNames"];
-    let fields = UNIQUE.iter().filter(|(_, of_kind, _)| *of_kind == is_kind);
+    let fields = UNIQUE_NAMES.iter().filter(|(_, of_kind, _)| *of_kind == is_kind);
     fields.flat_map(|(field, ..)| names_in(&accepted_names[field])).any(|held_name| held_name == name)
 }
 

@@ -9,7 +9,7 @@ use super::status::APPROVAL;
 use crate::Object;
 
 /// The metadata that a controller may change.
-const WRITABLE: [&str; 5] =
+const WRITABLE_METADATA: [&str; 5] =
     ["deletionGracePeriodSeconds", "deletionTimestamp", "finalizers", "generation", "ownerReferences"];
 
 #[derive(Deserialize, Serialize)]
@@ -75,7 +75,7 @@ pub fn is_summary(object: &Object) -> bool {
 /// The stored object with the changes that a controller made to its summary.
 pub fn complete(summary: &Object, stored: &[u8]) -> Option<Object> {
     let mut object = Object::from_slice(stored).ok()?;
-    for field in WRITABLE {
+    for field in WRITABLE_METADATA {
         match summary.0["metadata"].get(field) {
             Some(value) => object.metadata_mut().insert(field.into(), value.clone()),
             None => object.metadata_mut().remove(field),

@@ -24,13 +24,13 @@ fn a_definition_is_served_once_its_names_are_free() {
     let mut second = definition("gadgets", "Widget");
     status::accept_names(&mut first, &[], "now");
     status::accept_names(&mut second, &[&first], "now");
-    let [kind] = served(&first)[..] else { unreachable!() };
+    let [kind] = served_kinds(&first)[..] else { unreachable!() };
     assert_eq!((kind.version, kind.singular, kind.subresources), ("v1", "widget", &["status"][..]));
-    assert!(served(&second).is_empty());
+    assert!(served_kinds(&second).is_empty());
     assert_eq!(second.text("/status/conditions/0/reason"), "ListKindConflict");
 
     status::accept_names(&mut second, &[], "later");
-    assert_eq!(served(&second).len(), 1);
+    assert_eq!(served_kinds(&second).len(), 1);
 
     // Both now hold the kind, as after concurrent creations. Only the later one reports it, and both stay served.
     let first_before = first.clone();
@@ -38,7 +38,7 @@ fn a_definition_is_served_once_its_names_are_free() {
     status::accept_names(&mut first, &[&second_before], "last");
     status::accept_names(&mut second, &[&first_before], "last");
     assert_eq!((second, first.text("/status/conditions/0/status")), (second_before, "False"));
-    assert_eq!(served(&first), [kind]);
+    assert_eq!(served_kinds(&first), [kind]);
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn a_change_to_a_summary_keeps_the_rest_of_the_object() {
     let bytes = object.to_vec();
     let mut object_summary = summary::of_definition(&bytes).unwrap();
     assert!(summary::is_summary(&object_summary) && !object_summary.0.to_string().contains("long"));
-    assert_eq!(served(&object_summary), served(&object));
+    assert_eq!(served_kinds(&object_summary), served_kinds(&object));
 
     mark_terminating(&mut object_summary, "now");
     mark_terminating(&mut object, "now");
@@ -80,7 +80,10 @@ fn unknown_and_empty_keywords_are_removed_and_wrong_types_reported() {
 
     let path = "spec.versions[0].schema.openAPIV3Schema.additionalProperties";
     assert_eq!(problems.unknown, [format!("{path}.readOnly")]);
-    assert_eq!(problems.mistyped, [format!("{path}.maxLength: expected an integer, got the string \"3\"")]);
+    assert_eq!(
+        problems.report_mistyped,
+        [format!("{path}.maxLength: expected an integer, got the string \"3\"")]
+    );
 
     let expected = json!({"additionalProperties": {"type": "string", "maxLength": "3"}});
     assert_eq!(object.0["spec"]["versions"][0]["schema"]["openAPIV3Schema"], expected);

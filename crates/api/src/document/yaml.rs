@@ -29,15 +29,21 @@ pub struct YamlError {
 /// Parses the documents in a text, each with its starting line. Parsing stops at the first error.
 pub fn read(text: &str) -> Vec<Result<(usize, Document), YamlError>> {
     if text.trim_start().starts_with('{')
-        && let Some(documents) = json(text)
+        && let Some(documents) = read_json(text)
     {
         return documents.into_iter().map(Ok).collect();
     }
 
     let options = granit_parser::options! { emit_unresolved_aliases: false };
     let parser = Parser::new_from_str_with_options(text, options);
-    let mut reader =
-        Reader { text, parser, anchors: HashMap::new(), path: Vec::new(), repeated: Vec::new(), copied: 0 };
+    let mut reader = Reader {
+        text,
+        parser,
+        anchors: HashMap::new(),
+        path: Vec::new(),
+        duplicate_fields: Vec::new(),
+        alias_bytes: 0,
+    };
 
     let mut documents = Vec::new();
     while let Some(document) = reader.document().transpose() {
@@ -52,7 +58,7 @@ pub fn read(text: &str) -> Vec<Result<(usize, Document), YamlError>> {
 }
 
 /// Parses concatenated JSON documents. Returns `None` if the text contains anything else.
-fn json(text: &str) -> Option<Vec<(usize, Document)>> {
+fn read_json(text: &str) -> Option<Vec<(usize, Document)>> {
     let mut documents = serde_json::Deserializer::from_str(text).into_iter::<Document>();
     let mut parsed_documents = Vec::new();
     let mut line = 1;
@@ -66,7 +72,7 @@ fn json(text: &str) -> Option<Vec<(usize, Document)>> {
         match documents.next() {
             Some(document) => {
                 let mut document = document.ok()?;
-                scalar::make_whole(&mut document.value);
+                scalar::convert_whole_floats(&mut document.value);
                 parsed_documents.push((line, document));
             }
             None => return Some(parsed_documents),
@@ -85,8 +91,8 @@ struct Reader<'a> {
     parser: Parser<'a, StrInput<'a>>,
     anchors: HashMap<usize, Value>,
     path: Vec<Step>,
-    repeated: Vec<String>,
-    copied: usize,
+    duplicate_fields: Vec<String>,
+    alias_bytes: usize,
 }
 
 type Next<'a> = (Event<'a>, Span);
@@ -109,12 +115,9 @@ impl<'a> Reader<'a> {
 
                     // Reading the next event detects invalid trailing content.
                     self.next()?;
-                    let duplicate_fields = std::mem::take(&mut self.repeated);
+                    let duplicate_fields = std::mem::take(&mut self.duplicate_fields);
 
-                    return Ok(Some((
-                        line,
-                        Document { value, repeated: duplicate_fields, source: Vec::new() },
-                    )));
+                    return Ok(Some((line, Document { value, duplicate_fields, source: Vec::new() })));
                 }
             }
         }
@@ -162,9 +165,9 @@ impl<'a> Reader<'a> {
             .get(&anchor)
             .ok_or_else(|| error_at(span, "this alias refers to a value that contains it"))?;
         let (bytes, depth) = measure(value);
-        self.copied += bytes;
+        self.alias_bytes += bytes;
 
-        if self.copied > MAX_ALIAS_BYTES || self.path.len() + depth > MAX_DEPTH {
+        if self.alias_bytes > MAX_ALIAS_BYTES || self.path.len() + depth > MAX_DEPTH {
             return Err(error_at(span, "the document contains excessive aliasing"));
         }
 
@@ -210,8 +213,8 @@ impl<'a> Reader<'a> {
             } else {
                 if !explicit_keys.insert(key.clone()) {
                     let path = format_path(&self.path);
-                    if !self.repeated.contains(&path) {
-                        self.repeated.push(path);
+                    if !self.duplicate_fields.contains(&path) {
+                        self.duplicate_fields.push(path);
                     }
                 }
 
@@ -318,10 +321,10 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
 
 /// A value's approximate size in bytes, and its nesting depth.
 fn measure(value: &Value) -> (usize, usize) {
-    const NODE: usize = 100;
+    const BYTES_PER_NODE: usize = 100;
 
     let collection_size = |sizes: &mut dyn Iterator<Item = (usize, usize)>| {
-        sizes.fold((NODE, 0), |(bytes, depth), (item_bytes, item_depth)| {
+        sizes.fold((BYTES_PER_NODE, 0), |(bytes, depth), (item_bytes, item_depth)| {
             (bytes + item_bytes, depth.max(item_depth + 1))
         })
     };
@@ -331,8 +334,8 @@ fn measure(value: &Value) -> (usize, usize) {
             let (bytes, depth) = measure(value);
             (bytes + key.len(), depth)
         })),
-        Value::String(text) => (NODE + text.len(), 0),
-        _ => (NODE, 0),
+        Value::String(text) => (BYTES_PER_NODE + text.len(), 0),
+        _ => (BYTES_PER_NODE, 0),
     }
 }
 

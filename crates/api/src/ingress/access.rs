@@ -1,7 +1,7 @@
 //! Interprets the access-control annotations of other Ingress controllers. Each is either enforced or makes the
 //! Ingress fail closed. Controllers share many short names, so one table serves all their prefixes.
 
-use super::{NGINX, is_supported};
+use super::{NGINX_PREFIX, is_supported};
 use crate::Object;
 
 /// Comma-separated names of annotations that this module must skip.
@@ -10,14 +10,15 @@ pub const IGNORE: &str = "skein.dev/ignore-annotations";
 /// Annotation prefixes, including their subdomains.
 const DOMAINS: &str = "ingress.kubernetes.io nginx.org nginx.com f5.com haproxy.org haproxy.com haproxy-ingress.github.io \
     konghq.com projectcontour.io apisix.apache.org";
-const ALLOW: &str = "allowlist-source-range whitelist-source-range allow-list whitelist inbound-cidrs";
-const DENY: &str = "denylist-source-range blocklist-source-range deny-list blacklist";
-const UNSUPPORTED: &str = "auth-url auth-uri auth-type auth-secret auth-tls-secret oauth client-ca basic-auth-secret jwt-key \
+const ALLOW_LIST_NAMES: &str =
+    "allowlist-source-range whitelist-source-range allow-list whitelist inbound-cidrs";
+const DENY_LIST_NAMES: &str = "denylist-source-range blocklist-source-range deny-list blacklist";
+const UNSUPPORTED_NAMES: &str = "auth-url auth-uri auth-type auth-secret auth-tls-secret oauth client-ca basic-auth-secret jwt-key \
     policies app-protect-policy router.middlewares router.tls.options plugins methods plugin-config-name http-allow-methods \
     http-block-methods security-groups security-group-prefix-lists mutual-authentication jwt-validation waf-acl-id \
     wafv2-acl-arn use-private-ip waf-policy-for-path appgw-ssl-profile";
 /// Words that restrict access in a configuration snippet.
-const DENYING: &str = "deny internal auth auth_basic auth_request auth_jwt ssl_verify_client reject tarpit silent-drop 401 403 404 444";
+const DENYING_WORDS: &str = "deny internal auth auth_basic auth_request auth_jwt ssl_verify_client reject tarpit silent-drop 401 403 404 444";
 
 /// What an annotation asks for.
 #[derive(Clone, Copy, PartialEq)]
@@ -53,7 +54,7 @@ fn restriction(name: &str, value: &str) -> Option<Restriction> {
     let (domain, short_name) = name.split_once('/')?;
     let is_known =
         DOMAINS.split_whitespace().any(|suffix| domain == suffix || domain.ends_with(&format!(".{suffix}")));
-    let is_native = name.starts_with(NGINX) && is_supported(short_name);
+    let is_native = name.starts_with(NGINX_PREFIX) && is_supported(short_name);
     if !is_known || is_native || matches!(value.as_str(), "" | "false" | "off" | "none") {
         return None;
     }
@@ -64,8 +65,8 @@ fn restriction(name: &str, value: &str) -> Option<Restriction> {
             .any(|word| contains_word(list, word))
     };
     match short_name {
-        _ if contains_word(ALLOW, short_name) => Some(Restriction::AllowSources),
-        _ if contains_word(DENY, short_name) => Some(Restriction::DenySources),
+        _ if contains_word(ALLOW_LIST_NAMES, short_name) => Some(Restriction::AllowSources),
+        _ if contains_word(DENY_LIST_NAMES, short_name) => Some(Restriction::DenySources),
         "router.tls" | "force-ssl-redirect" => Some(Restriction::HttpsOnly),
         "router.entrypoints" | "frontend-entry-points" | "protocols" if mentions("web http grpc ws") => None,
         "router.entrypoints" | "frontend-entry-points" | "protocols" => {
@@ -79,9 +80,9 @@ fn restriction(name: &str, value: &str) -> Option<Restriction> {
         "listen-ports" if domain.starts_with("alb.") => (!mentions("http")).then_some(Restriction::HttpsOnly),
         "scheme" => (value == "internal").then_some(Restriction::Unsupported),
         _ if short_name.contains("snippet") || short_name.starts_with("config-") => {
-            mentions(DENYING).then_some(Restriction::Unsupported)
+            mentions(DENYING_WORDS).then_some(Restriction::Unsupported)
         }
-        _ => (contains_word(UNSUPPORTED, short_name) || short_name.starts_with("conditions."))
+        _ => (contains_word(UNSUPPORTED_NAMES, short_name) || short_name.starts_with("conditions."))
             .then_some(Restriction::Unsupported),
     }
 }

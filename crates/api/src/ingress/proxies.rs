@@ -86,7 +86,7 @@ pub fn check(namespace: &Object) -> Vec<Cause> {
 }
 
 /// The warning for a key that has the name of a setting, with any prefix, in a place where it has no effect.
-pub(super) fn misplaced(key: &str) -> Option<String> {
+pub(super) fn misplaced_warning(key: &str) -> Option<String> {
     let setting = SETTINGS.iter().find(|setting| setting.rsplit('/').next() == key.rsplit('/').next())?;
     Some(format!(
         "{key} has no effect on skein's Ingress controller here: annotate namespace {SETTINGS_NAMESPACE} with {setting}"
@@ -97,7 +97,7 @@ pub(super) fn misplaced(key: &str) -> Option<String> {
 pub fn namespace_warnings(namespace: &Object) -> Vec<String> {
     let keys = namespace.meta().annotations().iter().map(|(key, _)| key);
     let mut warnings: Vec<String> =
-        keys.filter(|key| !SETTINGS.contains(key)).filter_map(misplaced).collect();
+        keys.filter(|key| !SETTINGS.contains(key)).filter_map(misplaced_warning).collect();
     if TrustedProxies::of(namespace)
         .is_ok_and(|proxies| !proxies.is_enabled() && !proxies.ranges.0.is_empty())
     {
@@ -112,7 +112,7 @@ pub fn namespace_warnings(namespace: &Object) -> Vec<String> {
 /// Warnings for ingress-nginx's own ConfigMap, which skein does not read.
 pub fn config_map_warnings(config_map: &Object) -> Vec<String> {
     let data = ConfigMap::of(config_map).data().iter().filter(|_| config_map.name().contains("nginx"));
-    data.filter_map(|(key, _)| misplaced(key)).collect()
+    data.filter_map(|(key, _)| misplaced_warning(key)).collect()
 }
 
 #[cfg(test)]

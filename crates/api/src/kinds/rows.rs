@@ -32,8 +32,8 @@ pub(super) const BASE: Kind = Kind {
     is_inert: false,
     columns: &[],
     cells: tables::name_and_age,
-    validate: validate::nothing,
-    validate_update: validate::nothing_changed,
+    validate: validate::no_checks,
+    validate_update: validate::no_update_checks,
 };
 
 /// All kinds of stored objects, core group first.

@@ -25,7 +25,7 @@ impl Writer<'_> {
             return Err(ApiError::BadRequest("metadata.managedFields must be nil".into()));
         }
 
-        let mut entries = self.decode(live.map_or(&[], super::of));
+        let mut entries = self.decode(live.map_or(&[], super::encoded_entries));
         if let Some(live) = live.filter(|_| entries.0.is_empty()) {
             if self.scope == Scope::Status {
                 self.adopt(&mut entries, &live.0);

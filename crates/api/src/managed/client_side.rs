@@ -15,7 +15,7 @@ pub const KUBECTL: &str = "kubectl";
 /// Owns the annotation after a migration, so that applies do not remove it.
 const LAST_APPLIED_MANAGER: &str = "kubectl-last-applied";
 
-const PATH: &[&str] = &["metadata", "annotations", LAST_APPLIED];
+const LAST_APPLIED_PATH: &[&str] = &["metadata", "annotations", LAST_APPLIED];
 const MAX_ANNOTATION_BYTES: usize = 256 << 10;
 
 /// The fields of the last client-side apply that still have the applied value.
@@ -59,12 +59,13 @@ pub(super) fn refresh_annotation(object: &mut Object, config: &Value) {
 /// The managed fields with which `manager`, which has just applied `object`, also owns the fields of earlier
 /// client-side applies. `None` if there were none.
 pub fn migrate(kind: &Kind, object: &Object, manager: &str) -> Option<Value> {
-    let mut entries = Entries::decode(super::of(object), &Topology::of(kind).0);
+    let mut entries = Entries::decode(super::encoded_entries(object), &Topology::of(kind).0);
     let applier = Owner { manager: manager.into(), operation: Operation::Apply, subresource: String::new() };
 
     let mut inherited_fields = FieldSet::default();
     entries.0.retain(|owner, entry| {
-        let is_client_side = owner.operation != Operation::Apply && entry.fields.at(PATH).is_some();
+        let is_client_side =
+            owner.operation != Operation::Apply && entry.fields.at(LAST_APPLIED_PATH).is_some();
         if is_client_side {
             inherited_fields.add(std::mem::take(&mut entry.fields));
         }
@@ -81,7 +82,7 @@ pub fn migrate(kind: &Kind, object: &Object, manager: &str) -> Option<Value> {
             .0
             .entry(Owner { manager: LAST_APPLIED_MANAGER.into(), ..applier.clone() })
             .or_insert_with(entry);
-        annotation_owner.fields.add(inherited_fields.take(PATH).prefixed(PATH));
+        annotation_owner.fields.add(inherited_fields.take(LAST_APPLIED_PATH).prefixed(LAST_APPLIED_PATH));
     }
 
     entries.0.entry(applier).or_insert_with(entry).fields.add(inherited_fields);

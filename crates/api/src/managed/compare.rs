@@ -34,11 +34,16 @@ pub(super) fn compare(node: &Node, old: Option<&Value>, new: Option<&Value>, zer
 
     let is_container: fn(&Value) -> bool = match (node, node.fields()) {
         (Node::List(items), _) => {
-            changes.of_items(items, old, new, zero);
+            changes.compare_items(items, old, new, zero);
             Value::is_array
         }
         (_, Some(fields)) => {
-            changes.of_fields(fields, old.and_then(Value::as_object), new.and_then(Value::as_object), zero);
+            changes.compare_fields(
+                fields,
+                old.and_then(Value::as_object),
+                new.and_then(Value::as_object),
+                zero,
+            );
             Value::is_object
         }
         _ => |_| false,
@@ -69,7 +74,7 @@ impl Changes {
         }
     }
 
-    fn of_fields(
+    fn compare_fields(
         &mut self,
         fields: &Fields,
         old: Option<&Map<String, Value>>,
@@ -95,7 +100,7 @@ impl Changes {
         }
     }
 
-    fn of_items(&mut self, items: &Items, old: Option<&Value>, new: Option<&Value>, zero: Zero) {
+    fn compare_items(&mut self, items: &Items, old: Option<&Value>, new: Option<&Value>, zero: Zero) {
         let mut by_element: BTreeMap<String, [Vec<&Value>; 2]> = BTreeMap::new();
         for (side, list) in [old, new].into_iter().enumerate() {
             for item in list.and_then(Value::as_array).into_iter().flatten() {

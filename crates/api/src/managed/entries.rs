@@ -13,19 +13,19 @@ use crate::conversion::event;
 use crate::duration::rfc3339;
 
 /// Older updates are merged into one entry of this manager.
-const ANCIENT: &str = "ancient-changes";
+const ANCIENT_MANAGER: &str = "ancient-changes";
 const MAX_UPDATES: usize = 10;
 
 /// The fields that another version of a built-in kind names differently, as their stored path and their path in
 /// that version. All versions of a custom kind have the same paths.
-fn renamed(api_version: &str) -> Vec<[Vec<&'static str>; 2]> {
+fn renamed_paths(api_version: &str) -> Vec<[Vec<&'static str>; 2]> {
     match api_version {
         "autoscaling/v1" => vec![
             [vec!["spec", "metrics"], vec!["spec", "targetCPUUtilizationPercentage"]],
             [vec!["status", "currentMetrics"], vec!["status", "currentCPUUtilizationPercentage"]],
         ],
         "events.k8s.io/v1" => {
-            event::RENAMED.map(|(stored, versioned)| [vec![stored], vec![versioned]]).into()
+            event::RENAMED_FIELDS.map(|(stored, versioned)| [vec![stored], vec![versioned]]).into()
         }
         _ => Vec::new(),
     }
@@ -76,7 +76,7 @@ impl fmt::Display for Owner {
 impl Entry {
     /// The fields with the paths of the entry's own version.
     pub fn into_versioned_fields(mut self) -> FieldSet {
-        for [stored_path, versioned_path] in &renamed(&self.api_version) {
+        for [stored_path, versioned_path] in &renamed_paths(&self.api_version) {
             let subtree = self.fields.take(stored_path);
             self.fields.add(subtree.prefixed(versioned_path));
         }
@@ -122,7 +122,7 @@ impl Entries {
         let mut waiting: BTreeMap<Owner, Owner> = BTreeMap::new();
         for (_, owner) in oldest_first {
             let ancient_owner =
-                Owner { manager: ANCIENT.into(), subresource: String::new(), ..owner.clone() };
+                Owner { manager: ANCIENT_MANAGER.into(), subresource: String::new(), ..owner.clone() };
             if excess == 0 || owner == ancient_owner {
                 continue;
             }
@@ -163,7 +163,7 @@ fn decode(value: &Value, root: &Node) -> Option<(Owner, Entry)> {
     };
 
     let mut fields = value.get("fieldsV1").map_or(Some(FieldSet::default()), FieldSet::decode)?;
-    for [stored_path, versioned_path] in &renamed(api_version) {
+    for [stored_path, versioned_path] in &renamed_paths(api_version) {
         let subtree = fields.take(versioned_path);
         fields.add(subtree.prefixed(stored_path));
     }

@@ -39,7 +39,7 @@ impl Writer<'_> {
             writer.record(&mut owners, writer.compare(&before, &document(replicas), Zero::Unset));
         }
 
-        scaled(object, path, replicas, entries, owners)
+        with_replicas(object, path, replicas, entries, owners)
     }
 
     /// `object` after applying a Scale that has this count, or none.
@@ -67,12 +67,12 @@ impl Writer<'_> {
         let overrides = if force { Overrides::All } else { Overrides::Only(FieldSet::default()) };
         let merged = writer.merge(&mut owners, &live, &config, &overrides)?;
 
-        Ok(scaled(object, path, replicas_at(&merged, REPLICAS), entries, owners))
+        Ok(with_replicas(object, path, replicas_at(&merged, REPLICAS), entries, owners))
     }
 
     /// All entries, and those of the Scale.
     fn replica_owners(&self, object: &Object, path: &[&str]) -> (Entries, Entries) {
-        let entries = self.decode(super::of(object));
+        let entries = self.decode(super::encoded_entries(object));
         let owners =
             entries.0.iter().filter(|(_, entry)| entry.fields.at(path).is_some()).map(|(owner, entry)| {
                 let api_version = entry.api_version.clone();
@@ -85,7 +85,13 @@ impl Writer<'_> {
     }
 }
 
-fn scaled(object: &Object, path: &[&str], replicas: i64, mut entries: Entries, owners: Entries) -> Object {
+fn with_replicas(
+    object: &Object,
+    path: &[&str],
+    replicas: i64,
+    mut entries: Entries,
+    owners: Entries,
+) -> Object {
     // As in Kubernetes, entries keep their times, and new ones have none.
     for entry in entries.0.values_mut() {
         entry.fields.take(path);

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use super::compare::Zero;
 use super::entries::{Entries, Operation};
 use super::set::FieldSet;
-use super::{MAX_MANAGER_BYTES, Scope, Topology, Writer, except};
+use super::{MAX_MANAGER_BYTES, Scope, Topology, Writer, fields_except};
 use crate::kinds::Kind;
 use crate::object::Object;
 
@@ -24,7 +24,7 @@ pub fn record(kind: &Kind, old: &Object, new: &mut Object, now: Timestamp) -> bo
 /// Like [`record`], for an automatic rollback of a pod template. The restored fields are held for the manager
 /// that last applied the template, so that its next apply can change or remove them without a conflict.
 pub fn record_rollback(kind: &Kind, old: &Object, new: &mut Object, now: Timestamp) -> bool {
-    let entries = Entries::decode(super::of(old), &Topology::of(kind).0);
+    let entries = Entries::decode(super::encoded_entries(old), &Topology::of(kind).0);
     let appliers = entries.0.iter().filter(|(owner, entry)| {
         owner.operation == Operation::Apply && entry.fields.at(&["spec", "template"]).is_some()
     });
@@ -33,13 +33,13 @@ pub fn record_rollback(kind: &Kind, old: &Object, new: &mut Object, now: Timesta
 }
 
 fn record_as(manager: &str, kind: &Kind, old: &Object, new: &mut Object, now: Timestamp) -> bool {
-    let stored_entries = super::of(old);
+    let stored_entries = super::encoded_entries(old);
     if stored_entries.is_empty() {
         return super::replace(&mut new.0, None).is_some();
     }
 
     let is_status_owned = stored_entries.iter().any(|entry| entry["fieldsV1"].get("f:status").is_some());
-    if !is_status_owned && except(&old.0, &["status"]).eq(except(&new.0, &["status"])) {
+    if !is_status_owned && fields_except(&old.0, &["status"]).eq(fields_except(&new.0, &["status"])) {
         return false;
     }
 

@@ -56,7 +56,7 @@ impl Tracked {
     }
 
     fn managers(&self) -> Vec<&str> {
-        of(self.get()).iter().map(|entry| entry["manager"].as_str().unwrap()).collect()
+        encoded_entries(self.get()).iter().map(|entry| entry["manager"].as_str().unwrap()).collect()
     }
 }
 
@@ -65,7 +65,7 @@ fn widget(version: &str) -> &'static Kind {
         .intern()
 }
 
-fn with(field: &str, value: Value) -> Value {
+fn object_with(field: &str, value: Value) -> Value {
     json!({"metadata": {"name": "a"}, field: value})
 }
 
@@ -76,9 +76,12 @@ fn entries_are_ordered_and_old_updates_merged() {
         map.update(&name, json!({"data": {&name: "1"}}));
     }
 
-    map.apply("z", with("data", json!({"z": "1"}))).unwrap();
+    map.apply("z", object_with("data", json!({"z": "1"}))).unwrap();
     assert_eq!(map.managers(), ["z", "ancient-changes", "m", "l", "k", "j", "i", "h", "g", "f", "e"]);
-    assert_eq!(of(map.get())[1]["fieldsV1"], json!({"f:data": {".": {}, "f:n": {}, "f:o": {}, "f:p": {}}}));
+    assert_eq!(
+        encoded_entries(map.get())[1]["fieldsV1"],
+        json!({"f:data": {".": {}, "f:n": {}, "f:o": {}, "f:p": {}}})
+    );
 }
 
 #[test]
@@ -100,7 +103,7 @@ fn an_apply_that_changes_only_its_time_is_a_no_op() {
 
     discard_time_changes(&old, &mut new);
     discard_time_changes(&old, &mut changed);
-    assert!(new == old && of(&changed) != of(&old));
+    assert!(new == old && encoded_entries(&changed) != encoded_entries(&old));
 }
 
 #[test]
@@ -119,16 +122,17 @@ fn a_custom_schema_decides_what_is_merged() {
         "ports": [{"port": 1}], "tags": ["a"], "selector": {"a": "b"}, "free": {"a": {"b": [1]}},
         "inner": {"metadata": {"finalizers": ["a"]}}, "limit": null,
     });
-    widget.apply("a", with("spec", spec)).unwrap();
+    widget.apply("a", object_with("spec", spec)).unwrap();
     let expected = json!({
         "f:ports": {r#"k:{"port":1,"protocol":"TCP"}"#: {".": {}, "f:port": {}}}, "f:tags": {r#"v:"a""#: {}},
         "f:selector": {}, "f:free": {"f:a": {".": {}, "f:b": {}}},
         "f:inner": {"f:metadata": {"f:finalizers": {r#"v:"a""#: {}}}}, "f:limit": {},
     });
-    assert_eq!(of(widget.get())[0]["fieldsV1"], json!({"f:spec": expected}));
+    assert_eq!(encoded_entries(widget.get())[0]["fieldsV1"], json!({"f:spec": expected}));
     assert_eq!(widget.get().0["spec"].get("limit"), Some(&Value::Null));
 
-    let error = widget.apply("b", with("spec", json!({"limit": 1, "selector": {"c": "d"}, "tags": ["b"]})));
+    let error =
+        widget.apply("b", object_with("spec", json!({"limit": 1, "selector": {"c": "d"}, "tags": ["b"]})));
     let message = "Apply failed with 2 conflicts: conflicts with \"a\":\n- .spec.limit\n- .spec.selector";
     assert_eq!(error.unwrap_err().to_string(), message);
 }
@@ -136,20 +140,31 @@ fn a_custom_schema_decides_what_is_merged() {
 #[test]
 fn ownership_survives_a_map_becoming_atomic() {
     let mut tracked = Tracked::custom(json!({"type": "object"}));
-    tracked.apply("a", with("spec", json!({"a": 1}))).unwrap();
+    tracked.apply("a", object_with("spec", json!({"a": 1}))).unwrap();
     tracked.topology = Tracked::custom(json!({"type": "object", "x-kubernetes-map-type": "atomic"})).topology;
     tracked.kind = widget("v2");
-    assert!(tracked.apply("b", with("spec", json!({"b": 1}))).unwrap_err().to_string().ends_with(": .spec"));
+    assert!(
+        tracked
+            .apply("b", object_with("spec", json!({"b": 1})))
+            .unwrap_err()
+            .to_string()
+            .ends_with(": .spec")
+    );
 
-    tracked.apply("a", with("spec", json!({"b": 1}))).unwrap();
-    assert_eq!((tracked.managers(), &of(tracked.get())[0]["apiVersion"]), (vec!["a"], &json!("a.test/v2")));
+    tracked.apply("a", object_with("spec", json!({"b": 1}))).unwrap();
+    assert_eq!(
+        (tracked.managers(), &encoded_entries(tracked.get())[0]["apiVersion"]),
+        (vec!["a"], &json!("a.test/v2"))
+    );
 }
 
 #[test]
 fn managed_fields_never_nest_deeper_than_stored_objects_can() {
     let deep = (0..125).fold(json!(1), |value, _| json!({"a": value}));
     let mut widget = Tracked::custom(json!({"type": "object"}));
-    assert!(widget.apply("a", with("spec", deep.clone())).unwrap_err().to_string().contains("100 levels"));
+    assert!(
+        widget.apply("a", object_with("spec", deep.clone())).unwrap_err().to_string().contains("100 levels")
+    );
     widget.update("a", json!({"spec": deep}));
     assert!(Object::from_slice(&widget.get().to_vec()).is_ok());
 }
@@ -159,14 +174,14 @@ fn after_a_rollback_only_the_applier_has_no_conflict() {
     let template = |container: Value| json!({"template": {"spec": {"containers": [container]}}});
     let good = json!({"name": "c", "image": "good", "workingDir": "/"});
     let mut web = Tracked::of(Deployment::KIND);
-    web.apply("helm", with("spec", template(json!({"name": "c", "image": "bad"})))).unwrap();
+    web.apply("helm", object_with("spec", template(json!({"name": "c", "image": "bad"})))).unwrap();
     let mut restored = web.patched(json!({"spec": template(good)}));
     assert!(system::record_rollback(web.kind, web.get(), &mut restored, Timestamp::UNIX_EPOCH));
 
     web.object = Some(restored);
     assert_eq!(web.managers(), ["helm", "skein-rollback:helm"]);
 
-    let fixed = with("spec", template(json!({"name": "c", "image": "fixed"})));
+    let fixed = object_with("spec", template(json!({"name": "c", "image": "fixed"})));
     assert!(web.apply("other", fixed.clone()).unwrap_err().to_string().contains("skein-rollback:helm"));
 
     web.apply("helm", fixed.clone()).unwrap();
@@ -178,7 +193,7 @@ fn status_apply_leaves_agent_writes_alone() {
     let mut pod = Tracked::of(Pod::KIND);
     pod.update("creator", json!({"spec": {"nodeName": "a"}, "status": {"phase": "Running"}}));
     pod.scope = Scope::Status;
-    pod.apply("gate", with("status", json!({"message": "a", "reason": "b"}))).unwrap();
+    pod.apply("gate", object_with("status", json!({"message": "a", "reason": "b"}))).unwrap();
     let mut reported = pod.patched(json!({"status": {"reason": "Evicted"}}));
     assert!(system::record(pod.kind, pod.get(), &mut reported, Timestamp::UNIX_EPOCH));
 
@@ -190,11 +205,11 @@ fn status_apply_leaves_agent_writes_alone() {
 
 #[test]
 fn migration_takes_over_client_side_fields() {
-    let last = with("data", json!({"a": "1", "b": "1"}));
+    let last = object_with("data", json!({"a": "1", "b": "1"}));
     let mut map = Tracked::of(ConfigMap::KIND);
     map.object = Some(Object(last.clone()));
     map.object.as_mut().unwrap().set_annotation(client_side::LAST_APPLIED, &last.to_string());
-    let config = with("data", json!({"a": "2"}));
+    let config = object_with("data", json!({"a": "2"}));
     assert!(map.apply("other", config.clone()).unwrap_err().to_string().contains("before-first-apply"));
 
     map.apply("kubectl", config.clone()).unwrap();

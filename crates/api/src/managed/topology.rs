@@ -150,7 +150,7 @@ fn map_of(values: Node) -> Node {
     Node::Map(Arc::new(Fields { declared: Box::default(), others: Some(values) }))
 }
 
-fn set() -> Node {
+fn set_node() -> Node {
     Node::List(Arc::new(Items { item: Node::Atomic, keys: Box::default() }))
 }
 
@@ -173,7 +173,7 @@ fn built_in_struct(name: &'static str, nodes: &mut BTreeMap<&'static str, Node>)
 
 fn built_in_field(field: &'static schema::Field, nodes: &mut BTreeMap<&'static str, Node>) -> Field {
     let node = match (&field.shape, field.list_type) {
-        (Shape::List(_), ListType::Set) => set(),
+        (Shape::List(_), ListType::Set) => set_node(),
         (Shape::List(item), ListType::Map) => {
             let default = |key: &str| Schema::get().of(item)?.fields.get(key)?.default.clone();
             let keys = field.list_keys.iter().map(|key| (key.as_str().into(), default(key))).collect();
@@ -215,7 +215,7 @@ fn open_api_value(schema: &Value) -> Node {
         _ if schema["x-kubernetes-map-type"] == "atomic" => Node::Atomic,
         "" if schema["x-kubernetes-int-or-string"] == true => Node::Atomic,
         "" | "object" => open_api_object(schema, is_resource),
-        "array" if schema["x-kubernetes-list-type"] == "set" => set(),
+        "array" if schema["x-kubernetes-list-type"] == "set" => set_node(),
         "array" if schema["x-kubernetes-list-type"] == "map" => {
             let names = schema["x-kubernetes-list-map-keys"].as_array().into_iter().flatten();
             let default = |name: &str| schema["items"]["properties"][name].get("default").cloned();

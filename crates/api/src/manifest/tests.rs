@@ -2,7 +2,7 @@
 
 use super::*;
 
-const MAP: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: a\ndata:\n  k: é\n";
+const CONFIG_MAP: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: a\ndata:\n  k: é\n";
 
 fn names(bytes: impl AsRef<[u8]>) -> Vec<String> {
     let name = |result: Result<Manifest, ManifestError>| match result {
@@ -22,17 +22,17 @@ fn error(text: &str) -> String {
 fn files_saved_by_various_editors_are_parsed() {
     let utf16 =
         |bytes: fn(u16) -> [u8; 2], text: &str| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
-    let text_with_bom = format!("\u{feff}{}", MAP.replace('\n', "\r\n"));
+    let text_with_bom = format!("\u{feff}{}", CONFIG_MAP.replace('\n', "\r\n"));
     let files = [
-        MAP.into(),
-        MAP.trim_end().into(),
+        CONFIG_MAP.into(),
+        CONFIG_MAP.trim_end().into(),
         text_with_bom.clone().into_bytes(),
         utf16(u16::to_le_bytes, &text_with_bom),
         utf16(u16::to_be_bytes, &text_with_bom),
-        utf16(u16::to_le_bytes, MAP),
-        utf16(u16::to_be_bytes, MAP),
-        MAP.replace('\n', "\r").into_bytes(),
-        format!("\n# first\n--- # second\n{MAP}...\n").into_bytes(),
+        utf16(u16::to_le_bytes, CONFIG_MAP),
+        utf16(u16::to_be_bytes, CONFIG_MAP),
+        CONFIG_MAP.replace('\n', "\r").into_bytes(),
+        format!("\n# first\n--- # second\n{CONFIG_MAP}...\n").into_bytes(),
     ];
 
     for bytes in files {
@@ -41,18 +41,18 @@ fn files_saved_by_various_editors_are_parsed() {
         assert_eq!(manifests[0].as_ref().unwrap().value["data"]["k"], "é", "{bytes:?}");
     }
 
-    let latin: Vec<u8> = MAP.chars().map(|c| c as u8).collect();
+    let latin: Vec<u8> = CONFIG_MAP.chars().map(|c| c as u8).collect();
     assert_eq!(names(latin), ["line 6: invalid UTF-8: save the file as UTF-8"]);
 }
 
 #[test]
 fn empty_documents_are_skipped_and_files_may_be_concatenated() {
-    let other = MAP.replace("name: a", "name: b");
+    let other = CONFIG_MAP.replace("name: a", "name: b");
     assert_eq!(
-        names(format!("---\n---\n{MAP}---\n# only\n---\n\n---\n{other}---\n")),
+        names(format!("---\n---\n{CONFIG_MAP}---\n# only\n---\n\n---\n{other}---\n")),
         ["ConfigMap/a", "ConfigMap/b"]
     );
-    assert_eq!(names(format!("\u{feff}{MAP}---\n\u{feff}{other}")), ["ConfigMap/a", "ConfigMap/b"]);
+    assert_eq!(names(format!("\u{feff}{CONFIG_MAP}---\n\u{feff}{other}")), ["ConfigMap/a", "ConfigMap/b"]);
 
     for empty in ["", "\n", "---\n", "# a\n\n# b\n", "\u{feff}", "---\n---\n"] {
         assert!(names(empty).is_empty(), "{empty:?}");
@@ -73,7 +73,7 @@ fn lists_are_expanded_and_supply_the_kind_of_their_items() {
 
 #[test]
 fn non_objects_are_reported_and_the_others_are_read() {
-    let broken = format!("{MAP}---\nkind: Pod\n---\n{MAP}---\na: [\n---\n{MAP}");
+    let broken = format!("{CONFIG_MAP}---\nkind: Pod\n---\n{CONFIG_MAP}---\na: [\n---\n{CONFIG_MAP}");
     let results = names(broken);
     assert_eq!(results.len(), 4, "{results:?}");
     assert!(results[1].starts_with("document 2, line 8: apiVersion is missing"), "{results:?}");
@@ -88,11 +88,11 @@ fn non_objects_are_reported_and_the_others_are_read() {
         ("name: a", "generateName: a", "generateName would create a new object each time"),
         ("name: a", "{name: a, namespace: 7}", "metadata.namespace is not a string"),
         ("kind: ConfigMap", "kind:", "kind is empty"),
-        (MAP, "[{apiVersion: v1}]", "expected an object, found a list"),
-        (MAP, "hello", "expected an object, found a single value"),
-        (MAP, "{kind: List, items: [~]}", "items[0]: expected an object, found nothing"),
+        (CONFIG_MAP, "[{apiVersion: v1}]", "expected an object, found a list"),
+        (CONFIG_MAP, "hello", "expected an object, found a single value"),
+        (CONFIG_MAP, "{kind: List, items: [~]}", "items[0]: expected an object, found nothing"),
     ] {
-        let message = error(&MAP.replace(from, to));
+        let message = error(&CONFIG_MAP.replace(from, to));
         assert!(message.contains(expected), "{to}: {message}");
     }
 }

@@ -24,9 +24,9 @@ const NEGATIONS: [(&str, &str); 6] = [
     ("nostrictatime", "strictatime"),
     ("nolazytime", "lazytime"),
 ];
-const NUMBERS: &str = "port mountport mountvers minorversion timeo retrans rsize wsize bsize acregmin acregmax \
+const NUMERIC_OPTIONS: &str = "port mountport mountvers minorversion timeo retrans rsize wsize bsize acregmin acregmax \
     acdirmin acdirmax actimeo namlen nconnect max_connect";
-const WORDS: &str =
+const TEXT_OPTIONS: &str =
     "proto mountproto sec lookupcache local_lock clientaddr write xprtsec rdirplus fsc fatal_neterrors";
 const VERSIONS: &str = "3 4 4.0 4.1 4.2";
 /// The kernel reads one page of options.
@@ -114,8 +114,8 @@ fn effect_of_value(key: &str, value: &str) -> Option<Effect> {
         "vers" | "nfsvers" if contains_word(VERSIONS, value) => format!("vers={value}"),
         // The kernel resolves no names, and takes the address from the second option.
         "mounthost" | "mountaddr" if value.parse::<IpAddr>().is_ok() => format!("mountaddr={value}"),
-        _ if contains_word(NUMBERS, key) && is_number => format!("{key}={value}"),
-        _ if contains_word(WORDS, key) && is_word => format!("{key}={value}"),
+        _ if contains_word(NUMERIC_OPTIONS, key) && is_number => format!("{key}={value}"),
+        _ if contains_word(TEXT_OPTIONS, key) && is_word => format!("{key}={value}"),
         _ => return None,
     };
     Some(Effect::Append(text))

@@ -34,10 +34,10 @@ fn replaces_list(patch: &Value) -> bool {
 
 /// The patch from `last` to `new`, both of the named type.
 pub fn create(type_name: &str, last: &Value, new: &Value) -> Value {
-    between(Schema::get().lookup(type_name), last, new)
+    patch_between(Schema::get().lookup(type_name), last, new)
 }
 
-fn between(kind: Option<&Type>, last: &Value, new: &Value) -> Value {
+fn patch_between(kind: Option<&Type>, last: &Value, new: &Value) -> Value {
     let (Some(last), Some(new)) = (last.as_object(), new.as_object()) else { return new.clone() };
     let mut patch = Map::new();
     for key in last.keys().filter(|key| !new.contains_key(*key)) {
@@ -75,9 +75,9 @@ fn field_patch(field: Option<&Field>, last: &Value, new: &Value) -> Value {
             list_patch(field, last, new)
         }
         (Some(field), _, Value::Object(_)) => {
-            with_retain_keys(field, last, new, between(Schema::get().of(&field.shape), last, new))
+            with_retain_keys(field, last, new, patch_between(Schema::get().of(&field.shape), last, new))
         }
-        (None, Value::Object(_), Value::Object(_)) => between(None, last, new),
+        (None, Value::Object(_), Value::Object(_)) => patch_between(None, last, new),
         _ => new.clone(),
     }
 }
@@ -118,7 +118,7 @@ fn list_patch(field: &Field, last: &[Value], new: &[Value]) -> Value {
         .iter()
         .map(|item| match find(last, item) {
             Some(before) => {
-                let mut patch = with_retain_keys(field, &before, item, between(element, &before, item));
+                let mut patch = with_retain_keys(field, &before, item, patch_between(element, &before, item));
                 patch[key.as_str()] = item[key.as_str()].clone();
                 patch
             }

@@ -24,7 +24,7 @@ const MAX_ULIMITS: [(&str, u64); 6] = [
 /// The node's default for all files of one log. The shim rotates them, outside the pod's CPU limit.
 const MAX_LOG_BYTES: u64 = 50 << 20;
 const MIN_LOG_FILE_BYTES: u64 = 64 << 10;
-const CAPABILITIES: &str = "AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE SETFCAP SETGID \
+const BASELINE_CAPABILITIES: &str = "AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE SETFCAP SETGID \
     SETPCAP SETUID SYS_CHROOT";
 const VOLUME_TYPES: &str =
     "configMap csi downwardAPI emptyDir ephemeral image persistentVolumeClaim projected secret";
@@ -100,15 +100,17 @@ impl<'a> Subject<'a> {
     }
 
     /// The containers that fail a test.
-    fn containers(self, fails: impl Fn(Container<'a>) -> bool) -> Vec<String> {
+    fn failing_containers(self, fails: impl Fn(Container<'a>) -> bool) -> Vec<String> {
         let failing = all_containers(self.pod).filter(|container| fails(*container));
         failing.map(|container| format!("container {:?}", container.name())).collect()
     }
 
     /// The pod and the containers whose own security context fails a test.
-    fn contexts(self, fails: impl Fn(SecurityContext<'a>) -> bool) -> Vec<String> {
+    fn failing_contexts(self, fails: impl Fn(SecurityContext<'a>) -> bool) -> Vec<String> {
         let pod = fails(self.context()).then(|| "the pod".to_string());
-        pod.into_iter().chain(self.containers(|container| fails(container.security_context()))).collect()
+        pod.into_iter()
+            .chain(self.failing_containers(|container| fails(container.security_context())))
+            .collect()
     }
 
     /// The node does not start a pod whose annotation is invalid.
@@ -118,7 +120,7 @@ impl<'a> Subject<'a> {
     }
 
     /// The annotations that fail a test of key and value.
-    fn annotations(self, fails: impl Fn(&str, &str) -> bool) -> Vec<String> {
+    fn failing_annotations(self, fails: impl Fn(&str, &str) -> bool) -> Vec<String> {
         let failing = self.pod.metadata().annotations().iter().filter(|(key, value)| fails(key, value));
         failing.map(|(key, value)| format!("annotation {key}={value:?}")).collect()
     }
@@ -130,11 +132,11 @@ fn contains_word(words: &str, value: &str) -> bool {
 
 /// A violation, if there are offenders. The first few are named.
 fn report(reason: &'static str, mut offenders: Vec<String>, remedy: &str) -> Option<Violation> {
-    const NAMED: usize = 10;
+    const MAX_NAMED_OFFENDERS: usize = 10;
 
-    if offenders.len() > NAMED {
-        let more = format!("and {} more", offenders.len() - NAMED);
-        offenders.splice(NAMED.., [more]);
+    if offenders.len() > MAX_NAMED_OFFENDERS {
+        let more = format!("and {} more", offenders.len() - MAX_NAMED_OFFENDERS);
+        offenders.splice(MAX_NAMED_OFFENDERS.., [more]);
     }
 
     (!offenders.is_empty())
@@ -142,11 +144,11 @@ fn report(reason: &'static str, mut offenders: Vec<String>, remedy: &str) -> Opt
 }
 
 fn app_armor(subject: Subject<'_>) -> Option<Violation> {
-    let mut offenders = subject.contexts(|context| {
+    let mut offenders = subject.failing_contexts(|context| {
         let profile = context.app_armor_profile();
         profile.exists() && !matches!(profile.type_(), AppArmorType::RuntimeDefault | AppArmorType::Localhost)
     });
-    offenders.extend(subject.annotations(|key, value| {
+    offenders.extend(subject.failing_annotations(|key, value| {
         key.starts_with("container.apparmor.security.beta.kubernetes.io/")
             && !(matches!(value, "" | "runtime/default") || value.starts_with("localhost/"))
     }));
@@ -159,14 +161,14 @@ fn app_armor(subject: Subject<'_>) -> Option<Violation> {
 fn added_capabilities(subject: Subject<'_>) -> Option<Violation> {
     let extra_capabilities = |container| {
         let additions = Container::security_context(container).capabilities().add();
-        additions.filter(|name| !contains_word(CAPABILITIES, name))
+        additions.filter(|name| !contains_word(BASELINE_CAPABILITIES, name))
     };
     let names: BTreeSet<&str> = all_containers(subject.pod).flat_map(extra_capabilities).collect();
     let remedy = format!("remove {:?} from securityContext.capabilities.add", Vec::from_iter(names));
 
     report(
         "non-default capabilities",
-        subject.containers(|container| extra_capabilities(container).next().is_some()),
+        subject.failing_containers(|container| extra_capabilities(container).next().is_some()),
         &remedy,
     )
 }
@@ -186,12 +188,13 @@ fn host_paths(subject: Subject<'_>) -> Option<Violation> {
 }
 
 fn host_ports(subject: Subject<'_>) -> Option<Violation> {
-    let offenders = subject.containers(|container| container.ports().any(|port| port.host_port() != 0));
+    let offenders =
+        subject.failing_containers(|container| container.ports().any(|port| port.host_port() != 0));
     report("hostPort", offenders, "publish the port with a Service")
 }
 
 fn probe_hosts(subject: Subject<'_>) -> Option<Violation> {
-    let offenders = subject.containers(|container| {
+    let offenders = subject.failing_containers(|container| {
         let probes = [container.liveness_probe(), container.readiness_probe(), container.startup_probe()];
         let hooks = [container.lifecycle().post_start(), container.lifecycle().pre_stop()];
         let probe_hosts = probes.map(|probe| [probe.http_get().host(), probe.tcp_socket().host()]);
@@ -203,19 +206,20 @@ fn probe_hosts(subject: Subject<'_>) -> Option<Violation> {
 }
 
 fn privileged(subject: Subject<'_>) -> Option<Violation> {
-    let offenders = subject.containers(|container| container.security_context().privileged() == Some(true));
+    let offenders =
+        subject.failing_containers(|container| container.security_context().privileged() == Some(true));
     report("privileged", offenders, "remove securityContext.privileged")
 }
 
 fn proc_mount(subject: Subject<'_>) -> Option<Violation> {
-    let offenders = subject.containers(|container| {
+    let offenders = subject.failing_containers(|container| {
         container.security_context().proc_mount().is_some_and(|mode| mode != "Default")
     });
     report("procMount", offenders, "remove securityContext.procMount")
 }
 
 fn se_linux(subject: Subject<'_>) -> Option<Violation> {
-    let offenders = subject.contexts(|context| {
+    let offenders = subject.failing_contexts(|context| {
         let options = context.se_linux_options().json();
         let field = |name: &str| options[name].as_str().filter(|text| !text.is_empty());
         field("user").or(field("role")).is_some()
@@ -226,7 +230,7 @@ fn se_linux(subject: Subject<'_>) -> Option<Violation> {
 }
 
 fn seccomp_annotations(subject: Subject<'_>) -> Option<Violation> {
-    let offenders = subject.annotations(|key, value| {
+    let offenders = subject.failing_annotations(|key, value| {
         let container = key.strip_prefix("container.seccomp.security.alpha.kubernetes.io/");
         let applies = key == "seccomp.security.alpha.kubernetes.io/pod"
             || all_containers(subject.pod).any(|candidate| Some(candidate.name()) == container);
@@ -241,20 +245,21 @@ fn is_unconfined(context: SecurityContext<'_>) -> bool {
     profile.exists() && !matches!(profile.type_(), SeccompType::RuntimeDefault | SeccompType::Localhost)
 }
 
-const SET_SECCOMP: &str = "set securityContext.seccompProfile.type to RuntimeDefault";
+const SECCOMP_REMEDY: &str = "set securityContext.seccompProfile.type to RuntimeDefault";
 
 fn unconfined_seccomp(subject: Subject<'_>) -> Option<Violation> {
-    report("seccompProfile", subject.contexts(is_unconfined), SET_SECCOMP)
+    report("seccompProfile", subject.failing_contexts(is_unconfined), SECCOMP_REMEDY)
 }
 
 fn required_seccomp(subject: Subject<'_>) -> Option<Violation> {
     let is_inherited = subject.context().seccomp_profile().exists();
-    let containers_without_setting = subject
-        .containers(|container| !is_inherited && !container.security_context().seccomp_profile().exists());
+    let containers_without_setting = subject.failing_containers(|container| {
+        !is_inherited && !container.security_context().seccomp_profile().exists()
+    });
     report(
         "seccompProfile",
-        [subject.contexts(is_unconfined), containers_without_setting].concat(),
-        SET_SECCOMP,
+        [subject.failing_contexts(is_unconfined), containers_without_setting].concat(),
+        SECCOMP_REMEDY,
     )
 }
 
@@ -265,20 +270,21 @@ fn sysctls(subject: Subject<'_>) -> Option<Violation> {
 }
 
 fn host_process(subject: Subject<'_>) -> Option<Violation> {
-    let offenders = subject.contexts(|context| context.windows_options().json()["hostProcess"] == true);
+    let offenders =
+        subject.failing_contexts(|context| context.windows_options().json()["hostProcess"] == true);
     report("hostProcess", offenders, "remove securityContext.windowsOptions.hostProcess")
 }
 
 /// In Kubernetes, only a node's operator can raise this limit.
 fn pids_limit(subject: Subject<'_>) -> Option<Violation> {
     let is_low = |value: &str| value.parse().is_ok_and(|limit: i64| (1..=MAX_PIDS).contains(&limit));
-    let offenders = subject.annotations(|key, value| key == PIDS_LIMIT && !is_low(value));
+    let offenders = subject.failing_annotations(|key, value| key == PIDS_LIMIT && !is_low(value));
     report("PID limit", offenders, &format!("remove it, or choose at most {MAX_PIDS}"))
 }
 
 /// An exempt pod could fill the node's disk, and others would be evicted for it.
 fn storage_eviction(subject: Subject<'_>) -> Option<Violation> {
-    let offenders = subject.annotations(|key, value| (key, value) == (STORAGE_EVICTION, "false"));
+    let offenders = subject.failing_annotations(|key, value| (key, value) == (STORAGE_EVICTION, "false"));
     report("storage eviction exemption", offenders, "remove it")
 }
 
@@ -326,8 +332,9 @@ fn root_group(subject: Subject<'_>) -> Option<Violation> {
 }
 
 fn privilege_escalation(subject: Subject<'_>) -> Option<Violation> {
-    let offenders = subject
-        .containers(|container| container.security_context().allow_privilege_escalation() != Some(false));
+    let offenders = subject.failing_containers(|container| {
+        container.security_context().allow_privilege_escalation() != Some(false)
+    });
     report(
         "allowPrivilegeEscalation != false",
         offenders,
@@ -336,7 +343,7 @@ fn privilege_escalation(subject: Subject<'_>) -> Option<Violation> {
 }
 
 fn dropped_capabilities(subject: Subject<'_>) -> Option<Violation> {
-    let offenders = subject.containers(|container| {
+    let offenders = subject.failing_containers(|container| {
         let capabilities = container.security_context().capabilities();
         capabilities.drop().all(|name| name != "ALL")
             || capabilities.add().any(|name| name != "NET_BIND_SERVICE")
@@ -357,11 +364,14 @@ fn volume_types(subject: Subject<'_>) -> Option<Violation> {
 
 fn non_root(subject: Subject<'_>) -> Option<Violation> {
     let is_inherited = subject.context().run_as_non_root().is_some();
-    let containers_without_setting = subject
-        .containers(|container| !is_inherited && container.security_context().run_as_non_root().is_none());
-    let offenders =
-        [subject.contexts(|context| context.run_as_non_root() == Some(false)), containers_without_setting]
-            .concat();
+    let containers_without_setting = subject.failing_containers(|container| {
+        !is_inherited && container.security_context().run_as_non_root().is_none()
+    });
+    let offenders = [
+        subject.failing_contexts(|context| context.run_as_non_root() == Some(false)),
+        containers_without_setting,
+    ]
+    .concat();
     report("runAsNonRoot != true", offenders, "set securityContext.runAsNonRoot to true")
 }
 
@@ -369,7 +379,8 @@ fn non_root(subject: Subject<'_>) -> Option<Violation> {
 fn root_user(subject: Subject<'_>) -> Option<Violation> {
     let is_root = |user: &str| matches!(user, "" | "root") || user.parse() == Ok(0_u32);
     let annotation =
-        subject.annotations(|key, value| key == USER && value.split(':').next().is_some_and(is_root));
-    let offenders = [subject.contexts(|context| context.run_as_user() == Some(0)), annotation].concat();
+        subject.failing_annotations(|key, value| key == USER && value.split(':').next().is_some_and(is_root));
+    let offenders =
+        [subject.failing_contexts(|context| context.run_as_user() == Some(0)), annotation].concat();
     report("runAsUser=0", offenders, "choose a user other than root")
 }

@@ -12,7 +12,7 @@ use crate::manifest::fuzzing::Target;
 pub const TARGETS: &[Target] = &[("protobuf", bodies, check)];
 
 /// What `kubectl` 1.32 sends for `create …`.
-pub const RECORDED: [(&str, &str); 4] = [
+pub const RECORDED_BODIES: [(&str, &str); 4] = [
     (
         "configmap c --from-literal=a=b --from-file=bin.dat --from-file=txt",
         "azhzAAoPCgJ2MRIJQ29uZmlnTWFwEjsKEQoBYxIAGgAiACoAMgA4AEIAEgYKAWESAWISDQoDdHh0EgZoZWxsbwoaDwoHYmluLmRhdBIEYf8AYhoAIgA=",
@@ -32,7 +32,7 @@ pub const RECORDED: [(&str, &str); 4] = [
 ];
 
 fn bodies() -> Vec<Vec<u8>> {
-    RECORDED.iter().filter_map(|(_, text)| STANDARD.decode(text).ok()).collect()
+    RECORDED_BODIES.iter().filter_map(|(_, text)| STANDARD.decode(text).ok()).collect()
 }
 
 /// Checks that the decoded document survives a JSON round trip and has no unknown fields.

@@ -2,11 +2,11 @@
 
 use serde_json::json;
 
-use super::fuzzing::RECORDED;
+use super::fuzzing::RECORDED_BODIES;
 use super::*;
 
 fn recorded(command: &str) -> Vec<u8> {
-    let (_, text) = RECORDED.iter().find(|(arguments, _)| arguments.starts_with(command)).unwrap();
+    let (_, text) = RECORDED_BODIES.iter().find(|(arguments, _)| arguments.starts_with(command)).unwrap();
     STANDARD.decode(text).unwrap()
 }
 

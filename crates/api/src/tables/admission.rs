@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{AGE, NAME, column, created, number};
+use super::{AGE, NAME, age_cell, column, number};
 use crate::kinds::Column;
 use crate::object::Object;
 use crate::typed::{APIService, Amount, MutatingWebhookConfiguration, ResourceQuota};
@@ -25,12 +25,12 @@ pub fn resource_quota(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(cells.collect::<Vec<_>>().join(", "))
     };
 
-    vec![json!(object.name()), cell(false), cell(true), created(object, now)]
+    vec![json!(object.name()), cell(false), cell(true), age_cell(object, now)]
 }
 
 pub fn webhooks(object: &Object, now: Timestamp) -> Vec<Value> {
     let count = MutatingWebhookConfiguration::of(object).webhooks().len();
-    vec![json!(object.name()), json!(count), created(object, now)]
+    vec![json!(object.name()), json!(count), age_cell(object, now)]
 }
 
 pub fn api_service(object: &Object, now: Timestamp) -> Vec<Value> {
@@ -44,5 +44,5 @@ pub fn api_service(object: &Object, now: Timestamp) -> Vec<Value> {
         Some(condition) => format!("{} ({})", condition.status(), condition.reason()),
     };
 
-    vec![json!(object.name()), json!(location), json!(available), created(object, now)]
+    vec![json!(object.name()), json!(location), json!(available), age_cell(object, now)]
 }

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{created, join, or_none, selector};
+use super::{age_cell, join, or_none, selector};
 use crate::object::Object;
 
 pub fn endpoints(object: &Object, now: Timestamp) -> Vec<Value> {
@@ -27,7 +27,7 @@ pub fn endpoints(object: &Object, now: Timestamp) -> Vec<Value> {
         text.push_str(&format!(" + {hidden_count} more..."));
     }
 
-    vec![json!(object.name()), or_none(text), created(object, now)]
+    vec![json!(object.name()), or_none(text), age_cell(object, now)]
 }
 
 fn number_or(value: &Value, none: &str) -> Value {
@@ -44,7 +44,7 @@ pub fn disruption_budget(object: &Object, now: Timestamp) -> Vec<Value> {
         number_or(&object.0["spec"]["minAvailable"], "N/A"),
         number_or(&object.0["spec"]["maxUnavailable"], "N/A"),
         json!(object.int("/status/disruptionsAllowed")),
-        created(object, now),
+        age_cell(object, now),
     ]
 }
 
@@ -70,13 +70,13 @@ pub fn autoscaler(object: &Object, now: Timestamp) -> Vec<Value> {
         number_or(&object.0["spec"]["minReplicas"], "<unset>"),
         number_or(&object.0["spec"]["maxReplicas"], "<unset>"),
         json!(object.int("/status/currentReplicas").to_string()),
-        created(object, now),
+        age_cell(object, now),
     ]
 }
 
 pub fn network_policy(object: &Object, now: Timestamp) -> Vec<Value> {
     let pods = selector(object.0.pointer("/spec/podSelector/matchLabels"));
-    vec![json!(object.name()), pods, created(object, now)]
+    vec![json!(object.name()), pods, age_cell(object, now)]
 }
 
 pub fn ingress(object: &Object, now: Timestamp) -> Vec<Value> {
@@ -90,7 +90,7 @@ pub fn ingress(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(if hosts.is_empty() { "*" } else { &hosts }),
         json!(join(addresses.map(String::from))),
         json!(if object.list("/spec/tls").is_empty() { "80" } else { "80, 443" }),
-        created(object, now),
+        age_cell(object, now),
     ]
 }
 
@@ -103,12 +103,12 @@ pub fn ingress_class(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(object.name()),
         json!(object.text("/spec/controller")),
         or_none(parameters),
-        created(object, now),
+        age_cell(object, now),
     ]
 }
 
 pub fn runtime_class(object: &Object, now: Timestamp) -> Vec<Value> {
-    vec![json!(object.name()), json!(object.text("/handler")), created(object, now)]
+    vec![json!(object.name()), json!(object.text("/handler")), age_cell(object, now)]
 }
 
 pub fn role(object: &Object, _now: Timestamp) -> Vec<Value> {
@@ -128,7 +128,7 @@ pub fn role_binding(object: &Object, now: Timestamp) -> Vec<Value> {
     vec![
         json!(object.name()),
         json!(format!("{}/{}", object.text("/roleRef/kind"), object.text("/roleRef/name"))),
-        created(object, now),
+        age_cell(object, now),
         subjects_of_kind("User"),
         subjects_of_kind("Group"),
         subjects_of_kind("ServiceAccount"),
@@ -140,13 +140,13 @@ pub fn priority_class(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(object.name()),
         json!(object.int("/value")),
         json!(object.0.get("globalDefault") == Some(&json!(true))),
-        created(object, now),
+        age_cell(object, now),
         json!(object.text("/preemptionPolicy")),
     ]
 }
 
 pub fn lease(object: &Object, now: Timestamp) -> Vec<Value> {
-    vec![json!(object.name()), json!(object.text("/spec/holderIdentity")), created(object, now)]
+    vec![json!(object.name()), json!(object.text("/spec/holderIdentity")), age_cell(object, now)]
 }
 
 #[cfg(test)]

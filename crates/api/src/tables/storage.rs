@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{created, join, or_none};
+use super::{age_cell, join, or_none};
 use crate::object::Object;
 
 /// Marks the default class, for claims that name none.
@@ -11,7 +11,7 @@ pub const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 
 pub fn secret(object: &Object, now: Timestamp) -> Vec<Value> {
     let count = object.0.get("data").and_then(Value::as_object).map_or(0, |map| map.len());
-    vec![json!(object.name()), json!(object.text("/type")), json!(count), created(object, now)]
+    vec![json!(object.name()), json!(object.text("/type")), json!(count), age_cell(object, now)]
 }
 
 fn access_modes(modes: &[Value]) -> Value {
@@ -30,7 +30,7 @@ fn phase(object: &Object) -> Value {
     json!(if object.is_deleting() { "Terminating" } else { object.text("/status/phase") })
 }
 
-fn unset(text: &str) -> Value {
+fn or_unset(text: &str) -> Value {
     json!(if text.is_empty() { "<unset>" } else { text })
 }
 
@@ -52,8 +52,8 @@ pub fn claim(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(if is_bound { object.text("/status/capacity/storage") } else { "" }),
         access_modes(modes),
         json!(class_name(object)),
-        unset(object.text("/spec/volumeAttributesClassName")),
-        created(object, now),
+        or_unset(object.text("/spec/volumeAttributesClassName")),
+        age_cell(object, now),
         json!(object.text("/spec/volumeMode")),
     ]
 }
@@ -71,9 +71,9 @@ pub fn volume(object: &Object, now: Timestamp) -> Vec<Value> {
         phase(object),
         json!(claim),
         json!(class_name(object)),
-        unset(object.text("/spec/volumeAttributesClassName")),
+        or_unset(object.text("/spec/volumeAttributesClassName")),
         json!(object.text("/status/reason")),
-        created(object, now),
+        age_cell(object, now),
         json!(object.text("/spec/volumeMode")),
     ]
 }
@@ -87,7 +87,7 @@ pub fn class(object: &Object, now: Timestamp) -> Vec<Value> {
         or_none(object.text("/reclaimPolicy").to_string()),
         or_none(object.text("/volumeBindingMode").to_string()),
         json!((object.0.get("allowVolumeExpansion") == Some(&json!(true))).to_string()),
-        created(object, now),
+        age_cell(object, now),
     ]
 }
 
@@ -103,7 +103,7 @@ pub fn csi_driver(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(if audiences.is_empty() { "<unset>".into() } else { audiences.join(",") }),
         json!(spec.requires_republish() == Some(true)),
         super::or_none(super::join(spec.volume_lifecycle_modes().map(String::from))),
-        super::created(object, now),
+        super::age_cell(object, now),
     ]
 }
 

@@ -4,7 +4,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{created, join, or_none, selector, span};
+use super::{age_cell, format_span, join, or_none, selector};
 use crate::containers::lifecycle;
 use crate::duration::age;
 use crate::object::Object;
@@ -28,7 +28,7 @@ pub fn pod(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(format!("{ready}/{total}")),
         json!(pod_status(object)),
         json!(restarts(&restart_statuses, now)),
-        created(object, now),
+        age_cell(object, now),
         or_none(object.text("/status/podIP").to_string()),
         or_none(object.text("/spec/nodeName").to_string()),
         or_none(object.text("/status/nominatedNodeName").to_string()),
@@ -177,7 +177,7 @@ pub fn deployment(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(format!("{}/{desired}", object.int("/status/readyReplicas"))),
         json!(object.int("/status/updatedReplicas")),
         json!(object.int("/status/availableReplicas")),
-        created(object, now),
+        age_cell(object, now),
         names,
         images,
         selector(object.0.pointer("/spec/selector/matchLabels")),
@@ -191,7 +191,7 @@ pub fn replica_set(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(object.int("/spec/replicas")),
         json!(object.int("/status/replicas")),
         json!(object.int("/status/readyReplicas")),
-        created(object, now),
+        age_cell(object, now),
         names,
         images,
         super::or_none(
@@ -210,7 +210,7 @@ pub fn stateful_set(object: &Object, now: Timestamp) -> Vec<Value> {
     vec![
         json!(object.name()),
         json!(format!("{}/{}", object.int("/status/readyReplicas"), object.int("/spec/replicas"))),
-        created(object, now),
+        age_cell(object, now),
         names,
         images,
     ]
@@ -227,7 +227,7 @@ pub fn daemon_set(object: &Object, now: Timestamp) -> Vec<Value> {
         count("updatedNumberScheduled"),
         count("numberAvailable"),
         selector(object.0.pointer("/spec/template/spec/nodeSelector")),
-        created(object, now),
+        age_cell(object, now),
         names,
         images,
         selector(object.0.pointer("/spec/selector/matchLabels")),
@@ -246,7 +246,7 @@ pub fn controller_revision(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(object.name()),
         or_none(controller.unwrap_or_default()),
         json!(object.int("/revision")),
-        created(object, now),
+        age_cell(object, now),
     ]
 }
 
@@ -264,7 +264,7 @@ pub fn cron_job(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(if object.0.pointer("/spec/suspend") == Some(&json!(true)) { "True" } else { "False" }),
         json!(object.list("/status/active").len()),
         json!(last),
-        created(object, now),
+        age_cell(object, now),
         names,
         images,
         selector(object.0.pointer("/spec/jobTemplate/spec/selector/matchLabels")),
@@ -302,8 +302,8 @@ pub fn job(object: &Object, now: Timestamp) -> Vec<Value> {
         json!(object.name()),
         json!(status),
         json!(format!("{}/{desired_completions}", object.int("/status/succeeded"))),
-        json!(span(object.text("/status/startTime"), object.text("/status/completionTime"), now)),
-        created(object, now),
+        json!(format_span(object.text("/status/startTime"), object.text("/status/completionTime"), now)),
+        age_cell(object, now),
         names,
         images,
         selector(object.0.pointer("/spec/selector/matchLabels")),

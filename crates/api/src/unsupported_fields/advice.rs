@@ -77,12 +77,12 @@ fn unknown_resources(item: LimitRangeItem<'_>) -> Vec<String> {
 }
 
 fn sysctls_of_the_node(spec: PodSpec<'_>) -> Vec<String> {
-    const OF_IPC: [&str; 4] = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
+    const IPC_SYSCTL_PREFIXES: [&str; 4] = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
 
     let warning = |index: usize, name: String| {
         let host_field = if name.starts_with("net.") && spec.host_network() {
             "hostNetwork"
-        } else if spec.host_ipc() && OF_IPC.iter().any(|prefix| name.starts_with(prefix)) {
+        } else if spec.host_ipc() && IPC_SYSCTL_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
             "hostIPC"
         } else {
             return None;

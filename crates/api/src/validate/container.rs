@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::values::{PORT_RULE, is_port, items, not_negative, one_of};
+use super::values::{PORT_RULE, check_not_negative, check_one_of, is_port, items_with_paths};
 use crate::errors::Cause;
 use crate::names;
 use crate::service_accounts::{LIFETIME_RULE, LIFETIMES_S};
@@ -45,11 +45,11 @@ pub fn check_probes_and_hooks(at: &str, container: Container<'_>, causes: &mut V
         let at = format!("{at}.{field}");
         check_handler(&at, probe, causes);
 
-        not_negative(&at, "initialDelaySeconds", probe.initial_delay_seconds(), causes);
-        not_negative(&at, "timeoutSeconds", probe.timeout_seconds(), causes);
-        not_negative(&at, "periodSeconds", probe.period_seconds(), causes);
-        not_negative(&at, "successThreshold", probe.success_threshold(), causes);
-        not_negative(&at, "failureThreshold", probe.failure_threshold(), causes);
+        check_not_negative(&at, "initialDelaySeconds", probe.initial_delay_seconds(), causes);
+        check_not_negative(&at, "timeoutSeconds", probe.timeout_seconds(), causes);
+        check_not_negative(&at, "periodSeconds", probe.period_seconds(), causes);
+        check_not_negative(&at, "successThreshold", probe.success_threshold(), causes);
+        check_not_negative(&at, "failureThreshold", probe.failure_threshold(), causes);
 
         if field != "readinessProbe" && probe.success_threshold() > 1 {
             let field = format!("{at}.successThreshold");
@@ -99,7 +99,7 @@ fn check_handler(at: &str, handler: Probe<'_>, causes: &mut Vec<Cause>) {
         }
     } else if handler.http_get().exists() {
         check_port(&at, handler.http_get().port().as_int(), causes);
-        one_of(&at, "scheme", handler.http_get().scheme(), &["HTTP", "HTTPS"], causes);
+        check_one_of(&at, "scheme", handler.http_get().scheme(), &["HTTP", "HTTPS"], causes);
     } else if handler.tcp_socket().exists() {
         check_port(&at, handler.tcp_socket().port().as_int(), causes);
     } else {
@@ -114,7 +114,7 @@ fn check_port(at: &str, port: Option<i64>, causes: &mut Vec<Cause>) {
 }
 
 pub fn check_env(at: &str, container: Container<'_>, causes: &mut Vec<Cause>) {
-    for (at, variable) in items(at, "env", container.env()) {
+    for (at, variable) in items_with_paths(at, "env", container.env()) {
         let name = variable.name();
         if name.is_empty() || name.contains(['=', '\0']) {
             let why = "an environment variable name must not be empty or contain '='";
@@ -143,7 +143,7 @@ pub fn check_env(at: &str, container: Container<'_>, causes: &mut Vec<Cause>) {
 
 /// Validates the files of a downward API volume, and projected tokens.
 pub fn check_files(at: &str, volume: Volume<'_>, causes: &mut Vec<Cause>) {
-    for (at, source) in items(at, "projected.sources", volume.projected().sources()) {
+    for (at, source) in items_with_paths(at, "projected.sources", volume.projected().sources()) {
         check_downward_api(&at, source.downward_api().items(), causes);
 
         let lifetime = source.service_account_token().expiration_seconds();
@@ -157,7 +157,7 @@ pub fn check_files(at: &str, volume: Volume<'_>, causes: &mut Vec<Cause>) {
 }
 
 fn check_downward_api<'a>(at: &str, files: List<'a, DownwardAPIVolumeFile<'a>>, causes: &mut Vec<Cause>) {
-    for (at, file) in items(at, "downwardAPI.items", files) {
+    for (at, file) in items_with_paths(at, "downwardAPI.items", files) {
         check_field_ref(&at, file.field_ref(), FILE_FIELDS, causes);
     }
 }
@@ -180,7 +180,7 @@ fn check_field_ref(at: &str, selector: ObjectFieldSelector<'_>, allowed: &[&str]
 
 pub fn check_mounts(at: &str, container: Container<'_>, volumes: &[&str], causes: &mut Vec<Cause>) {
     let mut paths = Vec::new();
-    for (at, mount) in items(at, "volumeMounts", container.volume_mounts()) {
+    for (at, mount) in items_with_paths(at, "volumeMounts", container.volume_mounts()) {
         let volume = mount.name();
         if !volumes.contains(&volume) {
             let message = format!("Not found: \"{volume}\"");
@@ -197,7 +197,13 @@ pub fn check_mounts(at: &str, container: Container<'_>, volumes: &[&str], causes
         paths.push(mount.mount_path());
 
         let propagation = mount.mount_propagation();
-        one_of(&at, "mountPropagation", propagation, &["None", "HostToContainer", "Bidirectional"], causes);
+        check_one_of(
+            &at,
+            "mountPropagation",
+            propagation,
+            &["None", "HostToContainer", "Bidirectional"],
+            causes,
+        );
         if propagation == MountPropagation::Bidirectional
             && container.security_context().privileged() != Some(true)
         {
@@ -226,7 +232,7 @@ mod tests {
     use serde_json::Value;
 
     /// The validation errors of a container with these fields.
-    fn wrong(fields: Value) -> String {
+    fn invalid_fields(fields: Value) -> String {
         let mut container = json!({"name": "a", "image": "x"});
         container.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         let volumes = json!([{"name": "a", "emptyDir": {}}, {"name": "b", "emptyDir": {}}]);
@@ -251,7 +257,7 @@ mod tests {
             (json!({"lifecycle": {"preStop": {}}}), "lifecycle.preStop"),
             (json!({"lifecycle": {"postStart": {"exec": {}}}}), "lifecycle.postStart.exec.command"),
         ] {
-            assert_eq!(wrong(fields.clone()), expected, "{fields}");
+            assert_eq!(invalid_fields(fields.clone()), expected, "{fields}");
         }
 
         let init = |policy: Value| {
@@ -277,7 +283,7 @@ mod tests {
             (value_and_source, "env[0].valueFrom"),
             (json!({"name": "A", "valueFrom": {}}), "env[0].valueFrom"),
         ] {
-            assert_eq!(wrong(json!({"env": [variable]})), expected, "{variable}");
+            assert_eq!(invalid_fields(json!({"env": [variable]})), expected, "{variable}");
         }
     }
 
@@ -285,7 +291,7 @@ mod tests {
     fn only_a_privileged_container_propagates_mounts_to_the_node() {
         let errors_for = |mode: &str, privileged: bool| {
             let mount = json!({"name": "a", "mountPath": "/a", "mountPropagation": mode});
-            wrong(json!({"volumeMounts": [mount], "securityContext": {"privileged": privileged}}))
+            invalid_fields(json!({"volumeMounts": [mount], "securityContext": {"privileged": privileged}}))
         };
         assert_eq!(
             [
@@ -305,7 +311,7 @@ mod tests {
     fn mount_paths_are_unique_and_subpaths_stay_within_their_volumes() {
         let errors_for = |sub_path: &str| {
             let first = json!({"name": "a", "mountPath": "/a", "subPath": sub_path});
-            wrong(json!({"volumeMounts": [first, {"name": "b", "mountPath": "/b"}]}))
+            invalid_fields(json!({"volumeMounts": [first, {"name": "b", "mountPath": "/b"}]}))
         };
         assert_eq!((errors_for("x/..y"), errors_for("")), (String::new(), String::new()));
         assert_eq!(
@@ -314,6 +320,6 @@ mod tests {
         );
 
         let mounts_at_one_path = json!([{"name": "a", "mountPath": "/a"}, {"name": "b", "mountPath": "/a"}]);
-        assert_eq!(wrong(json!({"volumeMounts": mounts_at_one_path})), "volumeMounts[1].mountPath");
+        assert_eq!(invalid_fields(json!({"volumeMounts": mounts_at_one_path})), "volumeMounts[1].mountPath");
     }
 }

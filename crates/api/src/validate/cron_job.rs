@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::job;
-use super::values::{not_negative, one_of};
+use super::values::{check_not_negative, check_one_of};
 use crate::cron::{self, Schedule};
 use crate::errors::Cause;
 use crate::object::Object;
@@ -22,16 +22,21 @@ pub fn check(object: &Object) -> Vec<Cause> {
     }
 
     check_schedule(spec, &mut causes);
-    one_of(
+    check_one_of(
         "spec",
         "concurrencyPolicy",
         spec.concurrency_policy(),
         &["Allow", "Forbid", "Replace"],
         &mut causes,
     );
-    not_negative("spec", "startingDeadlineSeconds", spec.starting_deadline_seconds(), &mut causes);
-    not_negative("spec", "successfulJobsHistoryLimit", spec.successful_jobs_history_limit(), &mut causes);
-    not_negative("spec", "failedJobsHistoryLimit", spec.failed_jobs_history_limit(), &mut causes);
+    check_not_negative("spec", "startingDeadlineSeconds", spec.starting_deadline_seconds(), &mut causes);
+    check_not_negative(
+        "spec",
+        "successfulJobsHistoryLimit",
+        spec.successful_jobs_history_limit(),
+        &mut causes,
+    );
+    check_not_negative("spec", "failedJobsHistoryLimit", spec.failed_jobs_history_limit(), &mut causes);
 
     let template = spec.job_template();
     let why = "the selector is generated for each Job";
@@ -42,7 +47,7 @@ pub fn check(object: &Object) -> Vec<Cause> {
         causes.push(Cause::forbidden("spec.jobTemplate.spec.selector", why));
     }
 
-    causes.extend(super::labels("spec.jobTemplate.labels", template.metadata().labels()));
+    causes.extend(super::check_labels("spec.jobTemplate.labels", template.metadata().labels()));
     causes.extend(check_template(object));
     causes
 }

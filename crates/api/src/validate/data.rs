@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::values::immutable;
+use super::values::check_immutable;
 use crate::errors::Cause;
 use crate::object::Object;
 use crate::typed::{ConfigMap, Map, Secret};
@@ -127,7 +127,7 @@ pub fn secret_update(old: &Object, new: &Object) -> Vec<Cause> {
         ]);
     }
     if old.type_() != new.type_() {
-        causes.extend(immutable("type", old.type_json(), new.type_json()));
+        causes.extend(check_immutable("type", old.type_json(), new.type_json()));
     }
 
     causes

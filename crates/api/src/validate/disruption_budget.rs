@@ -1,6 +1,6 @@
 //! Validates PodDisruptionBudgets.
 
-use super::values::one_of;
+use super::values::check_one_of;
 use super::workload::share;
 use crate::errors::Cause;
 use crate::object::Object;
@@ -31,7 +31,13 @@ pub fn check(object: &Object) -> Vec<Cause> {
     }
 
     let policy = spec.unhealthy_pod_eviction_policy();
-    one_of("spec", "unhealthyPodEvictionPolicy", policy, &["IfHealthyBudget", "AlwaysAllow"], &mut causes);
+    check_one_of(
+        "spec",
+        "unhealthyPodEvictionPolicy",
+        policy,
+        &["IfHealthyBudget", "AlwaysAllow"],
+        &mut causes,
+    );
     causes
 }
 

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use super::values::{PORT_RULE, is_port, items, one_of};
+use super::values::{PORT_RULE, check_one_of, is_port, items_with_paths};
 use crate::errors::Cause;
 use crate::object::Object;
 use crate::typed::Endpoints;
@@ -11,15 +11,15 @@ pub fn check(object: &Object) -> Vec<Cause> {
     let mut causes = Vec::new();
     for (index, subset) in Endpoints::of(object).subsets().enumerate() {
         let at = format!("subsets[{index}]");
-        let ready = items(&at, "addresses", subset.addresses());
-        let not_ready = items(&at, "notReadyAddresses", subset.not_ready_addresses());
+        let ready = items_with_paths(&at, "addresses", subset.addresses());
+        let not_ready = items_with_paths(&at, "notReadyAddresses", subset.not_ready_addresses());
         for (at, address) in ready.chain(not_ready) {
             if let Some(why) = address_problem(address.ip()) {
                 causes.push(Cause::invalid(&format!("{at}.ip"), address.ip_json(), why));
             }
         }
 
-        for (at, port) in items(&at, "ports", subset.ports()) {
+        for (at, port) in items_with_paths(&at, "ports", subset.ports()) {
             if !is_port(port.port()) {
                 causes.push(Cause::invalid(&format!("{at}.port"), port.port_json(), PORT_RULE));
             }
@@ -27,7 +27,7 @@ pub fn check(object: &Object) -> Vec<Cause> {
                 causes.push(Cause::required(&format!("{at}.name"), ""));
             }
 
-            one_of(&at, "protocol", port.protocol(), &["SCTP", "TCP", "UDP"], &mut causes);
+            check_one_of(&at, "protocol", port.protocol(), &["SCTP", "TCP", "UDP"], &mut causes);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::values::one_of;
+use super::values::check_one_of;
 use crate::errors::Cause;
 use crate::names;
 use crate::object::Object;
@@ -128,7 +128,7 @@ fn check_new(event: EventsEvent<'_>, causes: &mut Vec<Cause>) {
     }
 
     if !event.type_().is_empty() {
-        one_of("", "type", event.type_(), &["Normal", "Warning"], causes);
+        check_one_of("", "type", event.type_(), &["Normal", "Warning"], causes);
     }
 
     let controller = event.reporting_controller();

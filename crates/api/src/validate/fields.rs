@@ -31,19 +31,19 @@ enum Rule {
 }
 
 #[derive(Default)]
-pub struct Found {
+pub struct FieldCauses {
     /// Missing fields, and quantities that clients cannot parse.
     pub basic: Vec<Cause>,
     pub invalid: Vec<Cause>,
 }
 
-pub fn check(type_name: &str, value: &Value) -> Found {
-    let mut causes = Found::default();
+pub fn check(type_name: &str, value: &Value) -> FieldCauses {
+    let mut causes = FieldCauses::default();
     check_type(type_name, value, "", &mut causes);
     causes
 }
 
-fn check_type(type_name: &str, value: &Value, path: &str, causes: &mut Found) {
+fn check_type(type_name: &str, value: &Value, path: &str, causes: &mut FieldCauses) {
     let (Some(kind), Some(map)) = (Schema::get().lookup(type_name), value.as_object()) else { return };
     // Controllers write the status incrementally.
     let is_status = path.starts_with("status");
@@ -71,7 +71,7 @@ fn check_type(type_name: &str, value: &Value, path: &str, causes: &mut Found) {
     }
 }
 
-fn check_value(shape: &Shape, rule: Option<Rule>, value: &Value, at: &str, causes: &mut Found) {
+fn check_value(shape: &Shape, rule: Option<Rule>, value: &Value, at: &str, causes: &mut FieldCauses) {
     match (shape, value) {
         (Shape::Type(name), _) => check_type(name, value, at, causes),
         (Shape::List(item), Value::Array(items)) => {
@@ -119,7 +119,7 @@ impl Rule {
             Rule::Text(is_valid, why) if !is_valid(text) => why.into(),
             Rule::Port if value.is_number() => return Rule::Between(1, 65_535).check(at, value),
             Rule::Port => return rules::PORT_NAME.check(at, value),
-            Rule::Labels => return super::labels(at, Map::read(value)),
+            Rule::Labels => return super::check_labels(at, Map::read(value)),
             Rule::Keys(is_valid, why) => {
                 let keys = value.as_object().into_iter().flatten().map(|(key, _)| key);
                 return keys

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::values::{is_port, items};
+use super::values::{is_port, items_with_paths};
 use crate::errors::Cause;
 use crate::names::{self, NameForm};
 use crate::object::Object;
@@ -19,10 +19,10 @@ pub fn check(ingress: &Object) -> Vec<Cause> {
         causes.push(Cause::invalid("spec", &Value::Null, "either rules or defaultBackend must be specified"));
     }
 
-    for (at, rule) in items("spec", "rules", spec.rules()) {
+    for (at, rule) in items_with_paths("spec", "rules", spec.rules()) {
         causes.extend(check_host(&format!("{at}.host"), rule.host()));
 
-        for (at, path) in items(&at, "http.paths", rule.http().paths()) {
+        for (at, path) in items_with_paths(&at, "http.paths", rule.http().paths()) {
             let text = path.path();
             let path_type = path.path_type().as_str();
             if !PATH_TYPES.contains(&path_type) {
@@ -36,8 +36,10 @@ pub fn check(ingress: &Object) -> Vec<Cause> {
         }
     }
 
-    for (at, tls) in items("spec", "tls", spec.tls()) {
-        causes.extend(items(&at, "hosts", tls.hosts()).filter_map(|(at, host)| check_host(&at, host)));
+    for (at, tls) in items_with_paths("spec", "tls", spec.tls()) {
+        causes.extend(
+            items_with_paths(&at, "hosts", tls.hosts()).filter_map(|(at, host)| check_host(&at, host)),
+        );
     }
 
     causes
@@ -72,7 +74,7 @@ fn check_backend(at: &str, backend: IngressBackend<'_>) -> Option<Cause> {
 pub fn check_issuer(issuer: &Object) -> Vec<Cause> {
     let acme = Issuer::of(issuer).spec().acme();
     let mut causes = Vec::new();
-    for (at, solver) in items("spec.acme", "solvers", acme.solvers()) {
+    for (at, solver) in items_with_paths("spec.acme", "solvers", acme.solvers()) {
         if !solver.http01().exists() {
             causes.push(Cause::required(
                 &format!("{at}.http01"),

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::values::{immutable, items, not_negative, one_of};
+use super::values::{check_immutable, check_not_negative, check_one_of, items_with_paths};
 use super::workload::{check_selector, check_template};
 use crate::errors::Cause;
 use crate::indexes::Indexes;
@@ -26,12 +26,18 @@ pub fn check(object: &Object) -> Vec<Cause> {
         ("activeDeadlineSeconds", spec.active_deadline_seconds()),
         ("ttlSecondsAfterFinished", spec.ttl_seconds_after_finished()),
     ] {
-        not_negative("spec", field, value, &mut causes);
+        check_not_negative("spec", field, value, &mut causes);
     }
 
-    one_of("spec", "completionMode", spec.completion_mode(), &["NonIndexed", "Indexed"], &mut causes);
+    check_one_of("spec", "completionMode", spec.completion_mode(), &["NonIndexed", "Indexed"], &mut causes);
     let replacement = spec.pod_replacement_policy();
-    one_of("spec", "podReplacementPolicy", replacement, &["TerminatingOrFailed", "Failed"], &mut causes);
+    check_one_of(
+        "spec",
+        "podReplacementPolicy",
+        replacement,
+        &["TerminatingOrFailed", "Failed"],
+        &mut causes,
+    );
     causes.extend(check_template("spec.template", spec.template()));
 
     if spec.manual_selector() == Some(true) {
@@ -75,25 +81,29 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
     let before = Job::of(old).spec();
     let after = Job::of(new).spec();
     let causes = [
-        immutable("spec.completionMode", &before.completion_mode().into(), &after.completion_mode().into()),
-        immutable("spec.selector", before.selector().json(), after.selector().json()),
-        immutable(
+        check_immutable(
+            "spec.completionMode",
+            &before.completion_mode().into(),
+            &after.completion_mode().into(),
+        ),
+        check_immutable("spec.selector", before.selector().json(), after.selector().json()),
+        check_immutable(
             "spec.backoffLimitPerIndex",
             &before.backoff_limit_per_index().into(),
             &after.backoff_limit_per_index().into(),
         ),
-        immutable(
+        check_immutable(
             "spec.podFailurePolicy",
             before.pod_failure_policy().json(),
             after.pod_failure_policy().json(),
         ),
-        immutable("spec.successPolicy", before.success_policy().json(), after.success_policy().json()),
+        check_immutable("spec.successPolicy", before.success_policy().json(), after.success_policy().json()),
     ];
     let mut causes: Vec<Cause> = causes.into_iter().flatten().collect();
 
     // A suspended Job that has not started has no pods yet, so its scheduling constraints may change.
     let is_waiting = before.suspend() == Some(true) && Job::of(old).status().start_time().as_str().is_empty();
-    if let Some(cause) = immutable("spec.template", before.template().json(), after.template().json()) {
+    if let Some(cause) = check_immutable("spec.template", before.template().json(), after.template().json()) {
         if is_waiting && without_scheduling(before.template()) == without_scheduling(after.template()) {
             causes.extend(check_selector(Workload::of(new).spec()));
         } else {
@@ -104,7 +114,7 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
     let is_elastic =
         after.completion_mode() == CompletionMode::Indexed && after.completions() == after.parallelism();
     if !is_elastic {
-        causes.extend(immutable(
+        causes.extend(check_immutable(
             "spec.completions",
             &before.completions().into(),
             &after.completions().into(),
@@ -152,7 +162,7 @@ fn check_indexed(object: &Object, spec: JobSpec<'_>, causes: &mut Vec<Cause>) {
         causes.push(Cause::required("spec.backoffLimitPerIndex", "when maxFailedIndexes is specified"));
     }
 
-    for (at, rule) in items("spec.successPolicy", "rules", spec.success_policy().rules()) {
+    for (at, rule) in items_with_paths("spec.successPolicy", "rules", spec.success_policy().rules()) {
         let indexes = rule.succeeded_indexes();
         let count = rule.succeeded_count();
         if indexes.is_none() && count.is_none() {
@@ -189,8 +199,8 @@ fn check_failure_policy(spec: JobSpec<'_>, causes: &mut Vec<Cause>) {
         &["Count", "FailIndex", "FailJob", "Ignore"]
     };
 
-    for (at, rule) in items("spec.podFailurePolicy", "rules", policy.rules()) {
-        one_of(&at, "action", rule.action(), actions, causes);
+    for (at, rule) in items_with_paths("spec.podFailurePolicy", "rules", policy.rules()) {
+        check_one_of(&at, "action", rule.action(), actions, causes);
 
         let codes = rule.on_exit_codes();
         let has_conditions = !rule.on_pod_conditions().is_empty();
@@ -203,7 +213,7 @@ fn check_failure_policy(spec: JobSpec<'_>, causes: &mut Vec<Cause>) {
             continue;
         }
 
-        one_of(&at, "onExitCodes.operator", codes.operator(), &["In", "NotIn"], causes);
+        check_one_of(&at, "onExitCodes.operator", codes.operator(), &["In", "NotIn"], causes);
         let matches_success = codes.operator() == Operator::In && codes.values().any(|code| code == 0);
         if codes.values().is_empty() || matches_success {
             let why = "must have at least one value, and not 0 for the In operator";

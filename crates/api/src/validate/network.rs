@@ -95,7 +95,7 @@ pub fn check_pool(pool: &Object) -> Vec<Cause> {
 
     let syntax =
         "must be an IPv4 address, a range such as 192.0.2.100-192.0.2.120, or a CIDR such as 192.0.2.96/28";
-    let causes = super::values::items("spec", "addresses", addresses).filter_map(|(at, text)| {
+    let causes = super::values::items_with_paths("spec", "addresses", addresses).filter_map(|(at, text)| {
         let why = match balancer::range(text) {
             Some(range) => overlap_problem(&range)?,
             None => syntax.into(),

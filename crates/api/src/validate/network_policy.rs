@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::values::{items, one_of};
+use super::values::{check_one_of, items_with_paths};
 use crate::errors::Cause;
 use crate::object::Object;
 use crate::prefix::Ipv4Net;
@@ -12,18 +12,20 @@ use crate::typed::{self, IPBlock, List, NetworkPolicy, NetworkPolicyPeer, Networ
 pub fn check(policy: &Object) -> Vec<Cause> {
     let spec = NetworkPolicy::of(policy).spec();
     let mut causes = Vec::from_iter(check_selector("spec", "podSelector", spec.pod_selector()));
-    for (at, policy_type) in items("spec", "policyTypes", spec.policy_types()) {
-        one_of("", &at, policy_type, &["Ingress", "Egress"], &mut causes);
+    for (at, policy_type) in items_with_paths("spec", "policyTypes", spec.policy_types()) {
+        check_one_of("", &at, policy_type, &["Ingress", "Egress"], &mut causes);
     }
 
-    for (at, rule) in items("spec", "ingress", spec.ingress()) {
+    for (at, rule) in items_with_paths("spec", "ingress", spec.ingress()) {
         check_ports(&at, rule.ports(), &mut causes);
-        causes.extend(items(&at, "from", rule.from()).filter_map(|(at, peer)| check_peer(&at, peer)));
+        causes.extend(
+            items_with_paths(&at, "from", rule.from()).filter_map(|(at, peer)| check_peer(&at, peer)),
+        );
     }
 
-    for (at, rule) in items("spec", "egress", spec.egress()) {
+    for (at, rule) in items_with_paths("spec", "egress", spec.egress()) {
         check_ports(&at, rule.ports(), &mut causes);
-        causes.extend(items(&at, "to", rule.to()).filter_map(|(at, peer)| check_peer(&at, peer)));
+        causes.extend(items_with_paths(&at, "to", rule.to()).filter_map(|(at, peer)| check_peer(&at, peer)));
     }
 
     causes
@@ -39,7 +41,7 @@ fn check_selector(at: &str, field: &str, selector: typed::LabelSelector<'_>) -> 
 }
 
 fn check_ports<'a>(at: &str, ports: List<'a, NetworkPolicyPort<'a>>, causes: &mut Vec<Cause>) {
-    for (at, port) in items(at, "ports", ports) {
+    for (at, port) in items_with_paths(at, "ports", ports) {
         let invalid_port = |why| Cause::invalid(&format!("{at}.port"), port.port().json(), why);
         let invalid_end = |why| Cause::invalid(&format!("{at}.endPort"), &json!(port.end_port()), why);
         let is_quoted = port.port().as_str().is_some_and(|name| !name.contains(char::is_alphabetic));
@@ -51,7 +53,7 @@ fn check_ports<'a>(at: &str, ports: List<'a, NetworkPolicyPort<'a>>, causes: &mu
             (Some(first), Some(last)) if !(first..=65535).contains(&last) => {
                 causes.push(invalid_end("must be between port and 65535"))
             }
-            _ => one_of(&at, "protocol", port.protocol(), &["SCTP", "TCP", "UDP"], causes),
+            _ => check_one_of(&at, "protocol", port.protocol(), &["SCTP", "TCP", "UDP"], causes),
         }
     }
 }
@@ -77,6 +79,6 @@ fn check_ip_block(at: &str, block: IPBlock<'_>) -> Option<Cause> {
     let is_within = |text: &str| {
         text.parse::<Ipv4Net>().is_ok_and(|part| part.length() > cidr.length() && cidr.overlaps(&part))
     };
-    let (at, outside) = items(at, "except", block.except()).find(|(_, part)| !is_within(part))?;
+    let (at, outside) = items_with_paths(at, "except", block.except()).find(|(_, part)| !is_within(part))?;
     Some(Cause::invalid(&at, &json!(outside), &format!("must be a range within {cidr}")))
 }

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::values::{items, one_of};
+use super::values::{check_one_of, items_with_paths};
 use crate::errors::Cause;
 use crate::typed::{
     LabelSelector, List, NodeAffinity, NodeSelectorTerm, Operator, PodAffinity, PodAffinityTerm, PodSpec,
@@ -25,7 +25,9 @@ pub fn check(path: &str, spec: PodSpec<'_>, causes: &mut Vec<Cause>) {
     let anti_affinity = PodAffinity::new(affinity.pod_anti_affinity().json());
     check_pod_affinity(&format!("{path}.affinity.podAntiAffinity"), anti_affinity, causes);
 
-    for (at, constraint) in items(path, "topologySpreadConstraints", spec.topology_spread_constraints()) {
+    for (at, constraint) in
+        items_with_paths(path, "topologySpreadConstraints", spec.topology_spread_constraints())
+    {
         check_spread(&at, constraint, causes);
     }
 }
@@ -37,22 +39,28 @@ fn check_node_affinity(at: &str, affinity: NodeAffinity<'_>, causes: &mut Vec<Ca
         causes.push(Cause::required(&format!("{at}.{field}"), "must have at least one node selector term"));
     }
 
-    for (at, term) in items(at, &field, required.node_selector_terms()) {
+    for (at, term) in items_with_paths(at, &field, required.node_selector_terms()) {
         check_node_term(&at, term, causes);
     }
 
-    for (at, term) in items(at, PREFERRED, affinity.preferred_during_scheduling_ignored_during_execution()) {
+    for (at, term) in
+        items_with_paths(at, PREFERRED, affinity.preferred_during_scheduling_ignored_during_execution())
+    {
         check_weight(&at, term.weight_json(), causes);
         check_node_term(&format!("{at}.preference"), term.preference(), causes);
     }
 }
 
 fn check_pod_affinity(at: &str, affinity: PodAffinity<'_>, causes: &mut Vec<Cause>) {
-    for (at, term) in items(at, REQUIRED, affinity.required_during_scheduling_ignored_during_execution()) {
+    for (at, term) in
+        items_with_paths(at, REQUIRED, affinity.required_during_scheduling_ignored_during_execution())
+    {
         check_pod_term(&at, term, causes);
     }
 
-    for (at, term) in items(at, PREFERRED, affinity.preferred_during_scheduling_ignored_during_execution()) {
+    for (at, term) in
+        items_with_paths(at, PREFERRED, affinity.preferred_during_scheduling_ignored_during_execution())
+    {
         check_weight(&at, term.weight_json(), causes);
         check_pod_term(&format!("{at}.podAffinityTerm"), term.pod_affinity_term(), causes);
     }
@@ -65,8 +73,8 @@ fn check_weight(at: &str, weight: &Value, causes: &mut Vec<Cause>) {
 }
 
 fn check_node_term(at: &str, term: NodeSelectorTerm<'_>, causes: &mut Vec<Cause>) {
-    let expressions = items(at, "matchExpressions", term.match_expressions());
-    let fields = items(at, "matchFields", term.match_fields());
+    let expressions = items_with_paths(at, "matchExpressions", term.match_expressions());
+    let fields = items_with_paths(at, "matchFields", term.match_fields());
     for (at, requirement) in expressions.chain(fields) {
         check_requirement(&at, requirement.operator(), requirement.values(), NODE_OPERATORS, causes);
     }
@@ -85,7 +93,7 @@ fn check_topology_key(at: &str, key: &str, causes: &mut Vec<Cause>) {
 }
 
 fn check_selector(at: &str, selector: LabelSelector<'_>, causes: &mut Vec<Cause>) {
-    for (at, requirement) in items(at, "matchExpressions", selector.match_expressions()) {
+    for (at, requirement) in items_with_paths(at, "matchExpressions", selector.match_expressions()) {
         check_requirement(&at, requirement.operator(), requirement.values(), LABEL_OPERATORS, causes);
     }
 }
@@ -97,7 +105,7 @@ fn check_requirement<'a>(
     allowed: &[&str],
     causes: &mut Vec<Cause>,
 ) {
-    one_of(at, "operator", operator, allowed, causes);
+    check_one_of(at, "operator", operator, allowed, causes);
 
     let why = match (operator, values.len()) {
         (Operator::In | Operator::NotIn, 0) => "must be specified when `operator` is 'In' or 'NotIn'",
@@ -115,9 +123,9 @@ fn check_requirement<'a>(
 fn check_spread(at: &str, constraint: TopologySpreadConstraint<'_>, causes: &mut Vec<Cause>) {
     let action = constraint.when_unsatisfiable();
     check_topology_key(at, constraint.topology_key(), causes);
-    one_of(at, "whenUnsatisfiable", action, &["DoNotSchedule", "ScheduleAnyway"], causes);
-    one_of(at, "nodeAffinityPolicy", constraint.node_affinity_policy(), &["Honor", "Ignore"], causes);
-    one_of(at, "nodeTaintsPolicy", constraint.node_taints_policy(), &["Honor", "Ignore"], causes);
+    check_one_of(at, "whenUnsatisfiable", action, &["DoNotSchedule", "ScheduleAnyway"], causes);
+    check_one_of(at, "nodeAffinityPolicy", constraint.node_affinity_policy(), &["Honor", "Ignore"], causes);
+    check_one_of(at, "nodeTaintsPolicy", constraint.node_taints_policy(), &["Honor", "Ignore"], causes);
 
     let min_domains = constraint.min_domains();
     for (field, value) in [("maxSkew", constraint.max_skew_json().as_i64()), ("minDomains", min_domains)] {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::values::{PORT_RULE, is_port, items, not_negative, one_of};
+use super::values::{PORT_RULE, check_not_negative, check_one_of, is_port, items_with_paths};
 use super::{container, placement, scheduling, volume};
 use crate::errors::Cause;
 use crate::names;
@@ -53,7 +53,8 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
 
     let keeps_node = before.node_name().is_empty() || before.node_name() == after.node_name();
     if keeps_node
-        && immutable_part(scheduling::narrowed(old, new).as_ref().unwrap_or(old)) == immutable_part(new)
+        && immutable_part(scheduling::with_narrowed_placement(old, new).as_ref().unwrap_or(old))
+            == immutable_part(new)
     {
         return Vec::new();
     }
@@ -118,7 +119,13 @@ pub fn check_spec(path: &str, spec: PodSpec<'_>) -> Vec<Cause> {
         }
     }
 
-    one_of(path, "restartPolicy", spec.restart_policy(), &["Always", "OnFailure", "Never"], &mut causes);
+    check_one_of(
+        path,
+        "restartPolicy",
+        spec.restart_policy(),
+        &["Always", "OnFailure", "Never"],
+        &mut causes,
+    );
 
     // A pod that requests a sandboxed runtime must not run without one.
     if spec.runtime_class_name().is_some_and(|name| !name.is_empty()) {
@@ -139,15 +146,20 @@ pub fn check_spec(path: &str, spec: PodSpec<'_>) -> Vec<Cause> {
     }
 
     let policies = ["ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"];
-    one_of(path, "dnsPolicy", spec.dns_policy(), &policies, &mut causes);
+    check_one_of(path, "dnsPolicy", spec.dns_policy(), &policies, &mut causes);
     if spec.dns_policy() == DnsPolicy::None && spec.dns_config().nameservers().is_empty() {
         let why = "must provide at least one DNS nameserver when `dnsPolicy` is None";
         causes.push(Cause::required(&format!("{path}.dnsConfig.nameservers"), why));
     }
 
-    not_negative(path, "terminationGracePeriodSeconds", spec.termination_grace_period_seconds(), &mut causes);
+    check_not_negative(
+        path,
+        "terminationGracePeriodSeconds",
+        spec.termination_grace_period_seconds(),
+        &mut causes,
+    );
 
-    causes.extend(super::labels(&format!("{path}.nodeSelector"), spec.node_selector()));
+    causes.extend(super::check_labels(&format!("{path}.nodeSelector"), spec.node_selector()));
     placement::check(path, spec, &mut causes);
     scheduling::check_spec(path, spec, &mut causes);
 
@@ -165,7 +177,7 @@ fn check_id(at: &str, field: &str, id: Option<i64>, causes: &mut Vec<Cause>) {
 /// Validates the volumes and returns their names.
 fn check_volumes<'a>(path: &str, spec: PodSpec<'a>, causes: &mut Vec<Cause>) -> Vec<&'a str> {
     let mut names = Vec::new();
-    for (at, volume) in items(path, "volumes", spec.volumes()) {
+    for (at, volume) in items_with_paths(path, "volumes", spec.volumes()) {
         let name = volume.name();
         if let Some(why) = names::problem(names::NameForm::Label, name) {
             causes.push(Cause::invalid(&format!("{at}.name"), &json!(name), why));
@@ -206,7 +218,7 @@ fn check_containers(path: &str, spec: PodSpec<'_>, volumes: &[&str], causes: &mu
 
     let mut seen = Vec::new();
     for (field, list) in lists {
-        for (at, container) in items(path, field, list) {
+        for (at, container) in items_with_paths(path, field, list) {
             let name = container.name();
             if seen.contains(&name) {
                 causes.push(Cause::duplicate(&format!("{at}.name"), name));
@@ -236,7 +248,7 @@ fn check_container(at: &str, container: Container<'_>, volumes: &[&str], causes:
         causes.push(Cause::required(&format!("{at}.image"), ""));
     }
 
-    one_of(
+    check_one_of(
         at,
         "imagePullPolicy",
         container.image_pull_policy(),
@@ -244,7 +256,7 @@ fn check_container(at: &str, container: Container<'_>, volumes: &[&str], causes:
         causes,
     );
     let policy = container.termination_message_policy();
-    one_of(at, "terminationMessagePolicy", policy, &["File", "FallbackToLogsOnError"], causes);
+    check_one_of(at, "terminationMessagePolicy", policy, &["File", "FallbackToLogsOnError"], causes);
 
     check_ports(at, container, causes);
     container::check_mounts(at, container, volumes, causes);
@@ -254,7 +266,7 @@ fn check_container(at: &str, container: Container<'_>, volumes: &[&str], causes:
 }
 
 fn check_ports(at: &str, container: Container<'_>, causes: &mut Vec<Cause>) {
-    for (at, port) in items(at, "ports", container.ports()) {
+    for (at, port) in items_with_paths(at, "ports", container.ports()) {
         if !is_port(port.container_port()) {
             causes.push(Cause::invalid(
                 &format!("{at}.containerPort"),
@@ -269,7 +281,7 @@ fn check_ports(at: &str, container: Container<'_>, causes: &mut Vec<Cause>) {
             causes.push(Cause::invalid(&format!("{at}.hostPort"), host_port, PORT_RULE));
         }
 
-        one_of(&at, "protocol", port.protocol(), &["TCP", "UDP", "SCTP"], causes);
+        check_one_of(&at, "protocol", port.protocol(), &["TCP", "UDP", "SCTP"], causes);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::values::one_of;
+use super::values::check_one_of;
 use crate::errors::Cause;
 use crate::priority::{self, MAX_USER_VALUE, SYSTEM_PREFIX};
 use crate::resources::is_extended;
@@ -52,7 +52,7 @@ pub(super) fn check_spec(path: &str, spec: PodSpec<'_>, causes: &mut Vec<Cause>)
         causes.push(Cause::invalid(&format!("{path}.priorityClassName"), &json!(class), why));
     }
 
-    one_of(path, "preemptionPolicy", spec.preemption_policy(), POLICIES, causes);
+    check_one_of(path, "preemptionPolicy", spec.preemption_policy(), POLICIES, causes);
     for (index, name) in spec.readiness_gates().map(|gate| gate.condition_type()).enumerate() {
         if !names::is_label_key(name) {
             let field = format!("{path}.readinessGates[{index}].conditionType");
@@ -82,7 +82,7 @@ pub(super) fn check_gated_pod(pod: &Object) -> Option<Cause> {
 
 /// The old pod with the node selector and node affinity of the new one, if the pod is gated and they allow no
 /// additional node.
-pub(super) fn narrowed(old: &Object, new: &Object) -> Option<Object> {
+pub(super) fn with_narrowed_placement(old: &Object, new: &Object) -> Option<Object> {
     let before = Pod::of(old).spec();
     let after = Pod::of(new).spec();
 
@@ -134,7 +134,9 @@ pub(super) fn check_resources(at: &str, resources: ResourceRequirements<'_>, cau
                 let why = "must be cpu, memory, ephemeral-storage, or a name with a domain, such as example.com/gpu";
                 causes.push(Cause::invalid(&field(), &json!(name), why));
             }
-            causes.extend(fraction(name, amount).map(|why| Cause::invalid(&field(), amount.json(), why)));
+            causes.extend(
+                fraction_problem(name, amount).map(|why| Cause::invalid(&field(), amount.json(), why)),
+            );
         }
     }
 
@@ -160,7 +162,9 @@ pub fn check_node(node: &Object) -> Vec<Cause> {
     for (section, amounts) in [("capacity", status.capacity()), ("allocatable", status.allocatable())] {
         for (name, amount) in amounts.iter() {
             let is_negative = amount.quantity().is_some_and(|amount| amount.0 < 0);
-            let why = is_negative.then_some("must be greater than or equal to 0").or(fraction(name, amount));
+            let why = is_negative
+                .then_some("must be greater than or equal to 0")
+                .or(fraction_problem(name, amount));
             causes.extend(
                 why.map(|why| Cause::invalid(&format!("status.{section}.{name}"), amount.json(), why)),
             );
@@ -170,6 +174,6 @@ pub fn check_node(node: &Object) -> Vec<Cause> {
     causes
 }
 
-fn fraction(name: &str, amount: Amount<'_>) -> Option<&'static str> {
+fn fraction_problem(name: &str, amount: Amount<'_>) -> Option<&'static str> {
     (is_extended(name) && amount.quantity()?.0 % 1000 != 0).then_some("must be an integer")
 }

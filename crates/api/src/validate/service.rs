@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use serde_json::json;
 
-use super::values::{PORT_RULE, immutable, is_port, items, one_of};
+use super::values::{PORT_RULE, check_immutable, check_one_of, is_port, items_with_paths};
 use crate::errors::Cause;
 use crate::names;
 use crate::network::ANY_NODE_PORT;
@@ -16,14 +16,14 @@ use crate::typed::{Service, ServicePort, ServiceSpec, ServiceType};
 pub fn check(object: &Object) -> Vec<Cause> {
     let spec = Service::of(object).spec();
     let mut causes = Vec::new();
-    one_of(
+    check_one_of(
         "spec",
         "type",
         spec.type_(),
         &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"],
         &mut causes,
     );
-    one_of("spec", "sessionAffinity", spec.session_affinity(), &["ClientIP", "None"], &mut causes);
+    check_one_of("spec", "sessionAffinity", spec.session_affinity(), &["ClientIP", "None"], &mut causes);
 
     if spec.type_() == ServiceType::ExternalName {
         let name = spec.external_name();
@@ -43,7 +43,7 @@ pub fn check(object: &Object) -> Vec<Cause> {
         check_port(spec, index, port, &node_ports, &mut causes);
     }
 
-    causes.extend(super::labels("spec.selector", spec.selector()));
+    causes.extend(super::check_labels("spec.selector", spec.selector()));
     causes
 }
 
@@ -53,8 +53,20 @@ fn is_headless(spec: ServiceSpec<'_>) -> bool {
 
 /// Validates the allowed clients, the addresses and the traffic policies.
 fn check_traffic(spec: ServiceSpec<'_>, causes: &mut Vec<Cause>) {
-    one_of("spec", "externalTrafficPolicy", spec.external_traffic_policy(), &["Cluster", "Local"], causes);
-    one_of("spec", "internalTrafficPolicy", spec.internal_traffic_policy(), &["Cluster", "Local"], causes);
+    check_one_of(
+        "spec",
+        "externalTrafficPolicy",
+        spec.external_traffic_policy(),
+        &["Cluster", "Local"],
+        causes,
+    );
+    check_one_of(
+        "spec",
+        "internalTrafficPolicy",
+        spec.internal_traffic_policy(),
+        &["Cluster", "Local"],
+        causes,
+    );
 
     let seconds = spec.session_affinity_config().client_ip().timeout_seconds();
     if seconds.is_some_and(|seconds| !(1..=86_400).contains(&seconds)) {
@@ -74,7 +86,9 @@ fn check_traffic(spec: ServiceSpec<'_>, causes: &mut Vec<Cause>) {
         causes.push(Cause::invalid("spec.loadBalancerIP", &json!(address), why));
     }
 
-    for (at, range) in items("spec", "loadBalancerSourceRanges", spec.load_balancer_source_ranges()) {
+    for (at, range) in
+        items_with_paths("spec", "loadBalancerSourceRanges", spec.load_balancer_source_ranges())
+    {
         // An IPv6 range matches no client here.
         if range.trim().parse::<Ipv4Net>().is_err() && !range.contains(':') {
             causes.push(Cause::invalid(&at, &json!(range), "must be a CIDR range such as 192.0.2.0/24"));
@@ -93,7 +107,7 @@ fn check_ip_families(spec: ServiceSpec<'_>, causes: &mut Vec<Cause>) {
         return;
     }
 
-    for (at, family) in items("spec", "ipFamilies", spec.ip_families()) {
+    for (at, family) in items_with_paths("spec", "ipFamilies", spec.ip_families()) {
         if family != "IPv4" {
             causes.push(Cause::invalid(&at, &json!(family), "not configured on this cluster"));
         }
@@ -122,7 +136,7 @@ fn check_port(
         causes.push(Cause::invalid(&format!("{at}.targetPort"), target.json(), PORT_RULE));
     }
 
-    one_of(&at, "protocol", port.protocol(), &["SCTP", "TCP", "UDP"], causes);
+    check_one_of(&at, "protocol", port.protocol(), &["SCTP", "TCP", "UDP"], causes);
     if spec.ports().len() > 1 && port.name().is_empty() {
         causes.push(Cause::required(
             &format!("{at}.name"),
@@ -152,14 +166,15 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
     let new = Service::of(new).spec();
     if !old.cluster_ip().is_empty()
         && new.type_() != ServiceType::ExternalName
-        && let Some(cause) = immutable("spec.clusterIP", &old.cluster_ip().into(), &new.cluster_ip().into())
+        && let Some(cause) =
+            check_immutable("spec.clusterIP", &old.cluster_ip().into(), &new.cluster_ip().into())
     {
         return vec![cause];
     }
 
     let stays_balancer = old.type_() == ServiceType::LoadBalancer && new.type_() == ServiceType::LoadBalancer;
     if stays_balancer && let Some(class) = old.load_balancer_class().filter(|class| !class.is_empty()) {
-        return Vec::from_iter(immutable(
+        return Vec::from_iter(check_immutable(
             "spec.loadBalancerClass",
             &class.into(),
             &new.load_balancer_class().into(),

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::values::{immutable, items, not_negative, one_of};
+use super::values::{check_immutable, check_not_negative, check_one_of, items_with_paths};
 use super::volume::check_claim_spec;
 use super::workload::{check_replicas, share};
 use crate::errors::Cause;
@@ -22,8 +22,8 @@ pub fn stateful_set(object: &Object) -> Vec<Cause> {
 
     // A negative limit keeps all revisions.
     causes.retain(|cause| cause.field != "spec.revisionHistoryLimit");
-    not_negative("spec.ordinals", "start", spec.ordinals().start(), &mut causes);
-    one_of(
+    check_not_negative("spec.ordinals", "start", spec.ordinals().start(), &mut causes);
+    check_one_of(
         "spec",
         "podManagementPolicy",
         spec.pod_management_policy(),
@@ -33,13 +33,13 @@ pub fn stateful_set(object: &Object) -> Vec<Cause> {
 
     let at = "spec.persistentVolumeClaimRetentionPolicy";
     let policy = spec.persistent_volume_claim_retention_policy();
-    one_of(at, "whenDeleted", policy.when_deleted(), &["Retain", "Delete"], &mut causes);
-    one_of(at, "whenScaled", policy.when_scaled(), &["Retain", "Delete"], &mut causes);
+    check_one_of(at, "whenDeleted", policy.when_deleted(), &["Retain", "Delete"], &mut causes);
+    check_one_of(at, "whenScaled", policy.when_scaled(), &["Retain", "Delete"], &mut causes);
 
     let rolling = spec.update_strategy().rolling_update();
     check_strategy(spec.update_strategy().type_(), rolling.json(), &mut causes);
     check_share("maxUnavailable", rolling.max_unavailable(), &mut causes);
-    not_negative(ROLLING_UPDATE, "partition", rolling.partition(), &mut causes);
+    check_not_negative(ROLLING_UPDATE, "partition", rolling.partition(), &mut causes);
 
     let max_unavailable = rolling.max_unavailable().json();
     if share(max_unavailable, 100, true) == Some(0) {
@@ -57,7 +57,7 @@ pub fn stateful_set(object: &Object) -> Vec<Cause> {
         causes.push(Cause::invalid("spec.serviceName", &json!(service), why));
     }
 
-    for (at, claim) in items("spec", "volumeClaimTemplates", spec.volume_claim_templates()) {
+    for (at, claim) in items_with_paths("spec", "volumeClaimTemplates", spec.volume_claim_templates()) {
         causes.extend(check_claim_spec(&format!("{at}.spec"), claim.spec()));
     }
 
@@ -100,14 +100,14 @@ pub fn stateful_set_update(old: &Object, new: &Object) -> Vec<Cause> {
     let old = StatefulSet::of(old).spec();
     let new = StatefulSet::of(new).spec();
     let causes = [
-        immutable("spec.selector", old.selector().json(), new.selector().json()),
-        immutable("spec.serviceName", old.service_name_json(), new.service_name_json()),
-        immutable(
+        check_immutable("spec.selector", old.selector().json(), new.selector().json()),
+        check_immutable("spec.serviceName", old.service_name_json(), new.service_name_json()),
+        check_immutable(
             "spec.podManagementPolicy",
             &old.pod_management_policy().into(),
             &new.pod_management_policy().into(),
         ),
-        immutable(
+        check_immutable(
             "spec.volumeClaimTemplates",
             old.volume_claim_templates().json(),
             new.volume_claim_templates().json(),
@@ -152,7 +152,7 @@ pub fn daemon_set(object: &Object) -> Vec<Cause> {
 }
 
 fn check_strategy(type_: StrategyType<'_>, rolling_update: &Value, causes: &mut Vec<Cause>) {
-    one_of("spec.updateStrategy", "type", type_, &["RollingUpdate", "OnDelete"], causes);
+    check_one_of("spec.updateStrategy", "type", type_, &["RollingUpdate", "OnDelete"], causes);
 
     if type_ == StrategyType::OnDelete && !rolling_update.is_null() {
         let why = "only allowed for updateStrategy 'RollingUpdate'";
@@ -176,14 +176,14 @@ pub fn controller_revision(object: &Object) -> Vec<Cause> {
         causes.push(Cause::required("data", "data is mandatory"));
     }
 
-    not_negative("", "revision", revision.revision(), &mut causes);
+    check_not_negative("", "revision", revision.revision(), &mut causes);
     causes
 }
 
 pub fn controller_revision_update(old: &Object, new: &Object) -> Vec<Cause> {
     let old = ControllerRevision::of(old);
     let new = ControllerRevision::of(new);
-    Vec::from_iter(immutable("data", old.data().json(), new.data().json()))
+    Vec::from_iter(check_immutable("data", old.data().json(), new.data().json()))
 }
 
 #[cfg(test)]
@@ -192,7 +192,7 @@ mod tests {
     use crate::kinds::Kind;
     use crate::validate;
 
-    fn made(kind: &str, name: &str, extra: &Value) -> Object {
+    fn workload(kind: &str, name: &str, extra: &Value) -> Object {
         let container =
             json!({"name": "c", "image": "x:1", "volumeMounts": [{"name": "data", "mountPath": "/d"}]});
         let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [container], "volumes": [{"name": "data", "emptyDir": {}}]}});
@@ -206,7 +206,7 @@ mod tests {
     }
 
     fn fields(kind: &str, name: &str, extra: Value) -> String {
-        let causes = (Kind::by_name(kind).unwrap().validate)(&made(kind, name, &extra));
+        let causes = (Kind::by_name(kind).unwrap().validate)(&workload(kind, name, &extra));
         causes.into_iter().map(|cause| cause.field).collect::<Vec<_>>().join(" ")
     }
 
@@ -268,8 +268,8 @@ mod tests {
     #[test]
     fn fields_that_determine_pod_names_and_claims_are_immutable() {
         let kind = Kind::by_name("StatefulSet").unwrap();
-        let old = made("StatefulSet", "web", &json!({}));
-        let changes = |extra: Value| validate::update(kind, &old, &made("StatefulSet", "web", &extra));
+        let old = workload("StatefulSet", "web", &json!({}));
+        let changes = |extra: Value| validate::update(kind, &old, &workload("StatefulSet", "web", &extra));
         assert_eq!(changes(json!({"replicas": 5, "minReadySeconds": 3, "ordinals": {"start": 1}})), Ok(()));
 
         let message = changes(json!({"serviceName": "other"})).unwrap_err().to_string();

@@ -14,7 +14,7 @@ pub(super) fn is_port(number: i64) -> bool {
 }
 
 /// The items of the list in `field`, with their paths.
-pub(super) fn items<'a, T: Read<'a>>(
+pub(super) fn items_with_paths<'a, T: Read<'a>>(
     at: &str,
     field: &str,
     list: List<'a, T>,
@@ -24,7 +24,7 @@ pub(super) fn items<'a, T: Read<'a>>(
 }
 
 /// An absent value is valid, whereas an empty one must be among `allowed`.
-pub(super) fn one_of(
+pub(super) fn check_one_of(
     at: &str,
     field: &str,
     value: impl Into<Value>,
@@ -38,7 +38,12 @@ pub(super) fn one_of(
     }
 }
 
-pub(super) fn not_negative(at: &str, field: &str, value: impl Into<Option<i64>>, causes: &mut Vec<Cause>) {
+pub(super) fn check_not_negative(
+    at: &str,
+    field: &str,
+    value: impl Into<Option<i64>>,
+    causes: &mut Vec<Cause>,
+) {
     if let Some(number @ ..0) = value.into() {
         let why = "must be greater than or equal to 0";
         causes.push(Cause::invalid(format!("{at}.{field}").trim_start_matches('.'), &json!(number), why));
@@ -46,11 +51,11 @@ pub(super) fn not_negative(at: &str, field: &str, value: impl Into<Option<i64>>,
 }
 
 /// The cause if an update changes the field at `path`.
-pub(super) fn immutable(path: &str, old: &Value, new: &Value) -> Option<Cause> {
+pub(super) fn check_immutable(path: &str, old: &Value, new: &Value) -> Option<Cause> {
     (old != new).then(|| Cause::invalid(path, new, "field is immutable"))
 }
 
 /// The causes for those of these top-level fields that an update changes, for an object of any kind.
 pub fn immutable_fields(old: &Object, new: &Object, fields: &[&str]) -> Vec<Cause> {
-    fields.iter().filter_map(|field| immutable(field, &old.0[*field], &new.0[*field])).collect()
+    fields.iter().filter_map(|field| check_immutable(field, &old.0[*field], &new.0[*field])).collect()
 }

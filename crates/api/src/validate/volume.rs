@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::values::{immutable, one_of};
+use super::values::{check_immutable, check_one_of};
 use crate::errors::Cause;
 use crate::nfs;
 use crate::object::Object;
@@ -104,7 +104,7 @@ pub fn check_volume(object: &Object) -> Vec<Cause> {
     check_size("spec.capacity", spec.capacity(), &mut causes);
 
     let policy = spec.persistent_volume_reclaim_policy();
-    one_of("spec", "persistentVolumeReclaimPolicy", policy, &["Delete", "Retain"], &mut causes);
+    check_one_of("spec", "persistentVolumeReclaimPolicy", policy, &["Delete", "Retain"], &mut causes);
 
     let mut present_sources = sources(spec).into_iter().filter(|(_, source)| !source.is_null());
     match (present_sources.next(), present_sources.next()) {
@@ -163,9 +163,13 @@ pub fn check_volume_update(old: &Object, new: &Object) -> Vec<Cause> {
     }
 
     if old.node_affinity().exists() {
-        causes.extend(immutable("spec.nodeAffinity", old.node_affinity().json(), new.node_affinity().json()));
+        causes.extend(check_immutable(
+            "spec.nodeAffinity",
+            old.node_affinity().json(),
+            new.node_affinity().json(),
+        ));
     }
-    causes.extend(immutable("spec.volumeMode", &old.volume_mode().into(), &new.volume_mode().into()));
+    causes.extend(check_immutable("spec.volumeMode", &old.volume_mode().into(), &new.volume_mode().into()));
 
     causes
 }
@@ -177,9 +181,9 @@ pub fn check_class(object: &Object) -> Vec<Cause> {
         causes.push(Cause::required("provisioner", ""));
     }
 
-    one_of("", "reclaimPolicy", class.reclaim_policy().as_str(), &["Delete", "Retain"], &mut causes);
+    check_one_of("", "reclaimPolicy", class.reclaim_policy().as_str(), &["Delete", "Retain"], &mut causes);
     let mode = class.volume_binding_mode().as_str();
-    one_of("", "volumeBindingMode", mode, &["Immediate", "WaitForFirstConsumer"], &mut causes);
+    check_one_of("", "volumeBindingMode", mode, &["Immediate", "WaitForFirstConsumer"], &mut causes);
 
     if let Some(path) = class.parameters().get("path")
         && !is_absolute_path(path)
@@ -210,8 +214,8 @@ pub fn check_driver_update(old: &Object, new: &Object) -> Vec<Cause> {
     let old = CSIDriver::of(old).spec();
     let new = CSIDriver::of(new).spec();
     let causes = [
-        immutable("spec.attachRequired", &old.attach_required().into(), &new.attach_required().into()),
-        immutable(
+        check_immutable("spec.attachRequired", &old.attach_required().into(), &new.attach_required().into()),
+        check_immutable(
             "spec.volumeLifecycleModes",
             old.volume_lifecycle_modes().json(),
             new.volume_lifecycle_modes().json(),
@@ -233,7 +237,7 @@ fn check_modes<'a>(
     }
 
     for mode in access_modes.clone() {
-        one_of(path, "accessModes", mode, &MODES, causes);
+        check_one_of(path, "accessModes", mode, &MODES, causes);
     }
 
     if access_modes.len() > 1 && access_modes.any(|mode| mode == AccessMode::ReadWriteOncePod) {

@@ -110,7 +110,7 @@ fn check_rule(at: &str, rule: RuleWithOperations<'_>, causes: &mut Vec<Cause>) {
 }
 
 fn check_selector(at: &str, selector: LabelSelector<'_>, causes: &mut Vec<Cause>) {
-    causes.extend(super::labels(&format!("{at}.matchLabels"), selector.match_labels()));
+    causes.extend(super::check_labels(&format!("{at}.matchLabels"), selector.match_labels()));
 
     for (index, expression) in selector.match_expressions().enumerate() {
         let at = format!("{at}.matchExpressions[{index}]");

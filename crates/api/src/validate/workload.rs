@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::pod;
-use super::values::{immutable, not_negative, one_of};
+use super::values::{check_immutable, check_not_negative, check_one_of};
 use crate::errors::Cause;
 use crate::object::Object;
 use crate::selector::LabelSelector;
@@ -15,7 +15,7 @@ use crate::typed::{
 pub fn check_deployment(object: &Object) -> Vec<Cause> {
     let mut causes = check_replica_set(object);
     let strategy = Deployment::of(object).spec().strategy();
-    one_of("spec.strategy", "type", strategy.type_(), &["Recreate", "RollingUpdate"], &mut causes);
+    check_one_of("spec.strategy", "type", strategy.type_(), &["Recreate", "RollingUpdate"], &mut causes);
 
     let rolling = strategy.rolling_update();
     if strategy.type_() == StrategyType::Recreate && rolling.exists() {
@@ -65,9 +65,9 @@ pub fn check_pod_template(object: &Object) -> Vec<Cause> {
 /// The checks shared by all workloads that keep pods running.
 pub(super) fn check_replicas(spec: WorkloadSpec<'_>) -> Vec<Cause> {
     let mut causes = Vec::new();
-    not_negative("spec", "replicas", spec.replicas(), &mut causes);
-    not_negative("spec", "minReadySeconds", spec.min_ready_seconds(), &mut causes);
-    not_negative("spec", "revisionHistoryLimit", spec.revision_history_limit(), &mut causes);
+    check_not_negative("spec", "replicas", spec.replicas(), &mut causes);
+    check_not_negative("spec", "minReadySeconds", spec.min_ready_seconds(), &mut causes);
+    check_not_negative("spec", "revisionHistoryLimit", spec.revision_history_limit(), &mut causes);
 
     causes.extend(check_selector(spec));
     causes.extend(check_template("spec.template", spec.template()));
@@ -89,12 +89,12 @@ pub(super) fn check_replicas(spec: WorkloadSpec<'_>) -> Vec<Cause> {
 pub fn check_selector_update(old: &Object, new: &Object) -> Vec<Cause> {
     let old = Workload::of(old).spec();
     let new = Workload::of(new).spec();
-    Vec::from_iter(immutable("spec.selector", old.selector().json(), new.selector().json()))
+    Vec::from_iter(check_immutable("spec.selector", old.selector().json(), new.selector().json()))
 }
 
 pub(super) fn check_template(path: &str, template: PodTemplateSpec<'_>) -> Vec<Cause> {
-    let mut causes = super::labels(&format!("{path}.labels"), template.metadata().labels());
-    causes.extend(super::failover_settings(&format!("{path}.metadata"), template.metadata()));
+    let mut causes = super::check_labels(&format!("{path}.labels"), template.metadata().labels());
+    causes.extend(super::check_failover_settings(&format!("{path}.metadata"), template.metadata()));
     causes.extend(pod::check_spec(&format!("{path}.spec"), template.spec()));
     causes
 }

@@ -107,22 +107,22 @@ fn fingerprint(new: &NewObject) -> Fingerprint {
 pub struct Admissions {
     by_work: BTreeMap<Work, Tickets>,
     /// The work that waits for a change of a namespace's quotas, LimitRanges or labels.
-    limited: BTreeMap<String, BTreeSet<Work>>,
+    waiting_for_limits: BTreeMap<String, BTreeSet<Work>>,
     last_id: u64,
     pub requests: Vec<Request>,
     pub events: Vec<EventRecord>,
 }
 
 impl Admissions {
-    pub fn of(&self, work: &Work) -> &Tickets {
+    pub fn tickets_of(&self, work: &Work) -> &Tickets {
         self.by_work.get(work).unwrap_or(Tickets::NONE)
     }
 
     /// Collects a step's admission requests, whether or not the step is applied.
     pub fn collect_notes(&mut self, work: &Work, notes: &mut Notes) {
-        if !notes.is_held() {
+        if !notes.is_held_back() {
             if let Some(tickets) = self.by_work.get_mut(work) {
-                tickets.reported = None;
+                tickets.last_event_message = None;
             }
             return;
         }
@@ -134,14 +134,14 @@ impl Admissions {
             self.requests.push(Request { id: self.last_id, ..request });
         }
 
-        let is_new = |event: &EventRecord| tickets.reported.as_ref() != Some(&event.message);
+        let is_new = |event: &EventRecord| tickets.last_event_message.as_ref() != Some(&event.message);
         if let Some(event) = notes.event.take().filter(is_new) {
-            tickets.reported = Some(event.message.clone());
+            tickets.last_event_message = Some(event.message.clone());
             self.events.push(event);
         }
 
         if let Some(namespace) = notes.limited_by.take() {
-            self.limited.entry(namespace).or_default().insert(work.clone());
+            self.waiting_for_limits.entry(namespace).or_default().insert(work.clone());
         }
     }
 
@@ -185,13 +185,13 @@ impl Admissions {
                 .retain(|_, ticket| ticket.admitted.as_ref().is_none_or(|(_, until)| *until > now_ms));
             let is_idle = tickets.by_id.is_empty();
             tickets.refusals.retain(|_, refusal| !is_idle || refusal.retry_at + MAX_BACKOFF_MS >= now_ms);
-            !is_idle || !tickets.refusals.is_empty() || tickets.reported.is_some()
+            !is_idle || !tickets.refusals.is_empty() || tickets.last_event_message.is_some()
         });
     }
 
     /// Queues all work that was refused without calling a webhook.
     pub fn retry_refused(&mut self, queue: &mut Queue) {
-        queue.extend(std::mem::take(&mut self.limited).into_values().flatten());
+        queue.extend(std::mem::take(&mut self.waiting_for_limits).into_values().flatten());
     }
 
     /// Queues the work that may be decided differently after this object has changed.
@@ -206,6 +206,6 @@ impl Admissions {
             _ => return,
         };
 
-        queue.extend(self.limited.remove(namespace).unwrap_or_default());
+        queue.extend(self.waiting_for_limits.remove(namespace).unwrap_or_default());
     }
 }

@@ -16,7 +16,7 @@ use crate::conditions;
 const WARM_UP_S: i64 = 300;
 
 /// A pod and its usage.
-pub struct Measured<'a> {
+pub struct MeasuredPod<'a> {
     pub pod: &'a Object,
     /// Millicores and bytes by container. Empty if unknown.
     pub usage: BTreeMap<String, [i64; 2]>,
@@ -41,7 +41,7 @@ struct Metric<'a> {
 pub fn for_all_metrics(
     spec: HorizontalPodAutoscalerSpec<'_>,
     current: i64,
-    pods: &[Measured<'_>],
+    pods: &[MeasuredPod<'_>],
     tolerated_ratios: &RangeInclusive<f64>,
     now: Timestamp,
 ) -> (Vec<Value>, Result<(i64, String), String>) {
@@ -53,7 +53,7 @@ pub fn for_all_metrics(
     let mut largest_proposal = None;
     let mut failure = None;
     for spec in metrics {
-        let proposed = Metric::of(spec).and_then(|metric| {
+        let proposed = Metric::from_spec(spec).and_then(|metric| {
             let (replicas, value) = metric.propose(current, pods, tolerated_ratios, now)?;
             statuses.push(match metric.container {
                 None => json!({"type": "Resource", "resource": {"name": metric.resource, "current": value}}),
@@ -82,7 +82,7 @@ pub fn for_all_metrics(
 }
 
 impl<'a> Metric<'a> {
-    fn of(spec: MetricSpec<'a>) -> Result<Metric<'a>, String> {
+    fn from_spec(spec: MetricSpec<'a>) -> Result<Metric<'a>, String> {
         let per_pod = spec.resource();
         let per_container = spec.container_resource();
         let metric = match spec.type_() {
@@ -109,7 +109,7 @@ impl<'a> Metric<'a> {
         (if self.is_cpu() { quantity.millis() } else { quantity.units() }) as f64
     }
 
-    fn usage(&self, pod: &Measured<'_>) -> Option<f64> {
+    fn usage(&self, pod: &MeasuredPod<'_>) -> Option<f64> {
         let containers =
             pod.usage.iter().filter(|(name, _)| self.container.is_none_or(|container| container == *name));
         // The usage is `[CPU, memory]`.
@@ -147,7 +147,7 @@ impl<'a> Metric<'a> {
     }
 
     /// Whether the pod is still starting, so that its usage does not reflect the load yet.
-    fn is_starting(&self, measured: &Measured<'_>, now: Timestamp) -> bool {
+    fn is_starting(&self, measured: &MeasuredPod<'_>, now: Timestamp) -> bool {
         let status = Pod::of(measured.pod).status();
         let is_young =
             status.start_time().timestamp().is_none_or(|at| now.as_second() - at.as_second() < WARM_UP_S);
@@ -165,12 +165,12 @@ impl<'a> Metric<'a> {
     fn propose(
         &self,
         current: i64,
-        pods: &[Measured<'_>],
+        pods: &[MeasuredPod<'_>],
         tolerated_ratios: &RangeInclusive<f64>,
         now: Timestamp,
     ) -> Result<(i64, Value), String> {
         let is_active =
-            |measured: &&Measured<'_>| !measured.pod.is_deleting() && !Pod::of(measured.pod).has_ended();
+            |measured: &&MeasuredPod<'_>| !measured.pod.is_deleting() && !Pod::of(measured.pod).has_ended();
 
         let mut reporting = PodGroup::default();
         let mut missing = PodGroup::default();

@@ -16,7 +16,7 @@ fn without_stabilization() -> Object {
 }
 
 /// One pod for each usage in millicores, of a request of 100. -1 is a pod without metrics, and -2 one that is pending.
-fn step(state: &mut Autoscaler, autoscaler: &mut Object, second: i64, usage: &[i64]) -> i64 {
+fn decide_replicas(state: &mut Autoscaler, autoscaler: &mut Object, second: i64, usage: &[i64]) -> i64 {
     let pod = |usage: &i64| {
         let container = json!({"name": "c", "resources": {"requests": {"cpu": "100m"}}});
         let status = json!({"phase": if *usage == -2 { "Pending" } else { "Running" }, "startTime": "2020-01-01T00:00:00Z"});
@@ -27,7 +27,7 @@ fn step(state: &mut Autoscaler, autoscaler: &mut Object, second: i64, usage: &[i
     let now = Now { millis: second as u64 * 1000, wall: Timestamp::from_second(START + second).unwrap() };
     let measure = |(pod, usage): (_, &i64)| {
         let usage = (*usage >= 0).then(|| ("c".to_string(), [*usage, 1 << 20]));
-        Measured { pod, usage: usage.into_iter().collect(), since: now.wall }
+        MeasuredPod { pod, usage: usage.into_iter().collect(), since: now.wall }
     };
     let measured: Vec<_> = pods.iter().zip(usage).map(measure).collect();
 
@@ -61,7 +61,7 @@ fn replicas_follow_usage_damped_by_unknown_pods() {
         (&[], 0),
     ] {
         assert_eq!(
-            step(&mut Autoscaler::default(), &mut without_stabilization(), 0, usage),
+            decide_replicas(&mut Autoscaler::default(), &mut without_stabilization(), 0, usage),
             expected,
             "{usage:?}"
         );
@@ -72,8 +72,11 @@ fn replicas_follow_usage_damped_by_unknown_pods() {
 fn scale_down_window_survives_a_leader_change() {
     let mut state = Autoscaler::default();
     let mut object = autoscaler(Value::Null);
-    assert_eq!([0, 299, 300].map(|second| step(&mut state, &mut object, second, &[25; 8])), [8, 8, 4]);
-    assert_eq!(step(&mut Autoscaler::default(), &mut object, 900, &[0; 4]), 4);
+    assert_eq!(
+        [0, 299, 300].map(|second| decide_replicas(&mut state, &mut object, second, &[25; 8])),
+        [8, 8, 4]
+    );
+    assert_eq!(decide_replicas(&mut Autoscaler::default(), &mut object, 900, &[0; 4]), 4);
     assert_eq!(conditions::get(&object, "AbleToScale").unwrap().reason(), "ScaleDownStabilized");
 }
 
@@ -86,23 +89,31 @@ fn policies_limit_the_change_in_each_period() {
     };
 
     for (select, up, down) in [("Max", 13, 7), ("Min", 11, 9), ("Disabled", 10, 10)] {
-        let sizes =
-            [500, 0].map(|usage| step(&mut Autoscaler::default(), &mut with_policy(select), 0, &[usage; 10]));
+        let sizes = [500, 0].map(|usage| {
+            decide_replicas(&mut Autoscaler::default(), &mut with_policy(select), 0, &[usage; 10])
+        });
         assert_eq!(sizes, [up, down], "{select}");
     }
 
     let mut state = Autoscaler::default();
     let mut object = with_policy("Min");
-    assert_eq!(step(&mut state, &mut object, 0, &[500; 10]), 11);
-    assert_eq!(step(&mut Autoscaler::default(), &mut object.clone(), 30, &[500; 11]), 11, "a new leader");
-    assert_eq!([59, 60].map(|second| step(&mut state, &mut object, second, &[500; 11])), [11, 12]);
+    assert_eq!(decide_replicas(&mut state, &mut object, 0, &[500; 10]), 11);
+    assert_eq!(
+        decide_replicas(&mut Autoscaler::default(), &mut object.clone(), 30, &[500; 11]),
+        11,
+        "a new leader"
+    );
+    assert_eq!([59, 60].map(|second| decide_replicas(&mut state, &mut object, second, &[500; 11])), [11, 12]);
 }
 
 #[test]
 fn failed_metric_prevents_only_scaling_down() {
     let mut object = without_stabilization();
     object.0["spec"]["metrics"].as_array_mut().unwrap().push(json!({"type": "External"}));
-    assert_eq!([100, 0].map(|usage| step(&mut Autoscaler::default(), &mut object, 0, &[usage; 4])), [8, 4]);
+    assert_eq!(
+        [100, 0].map(|usage| decide_replicas(&mut Autoscaler::default(), &mut object, 0, &[usage; 4])),
+        [8, 4]
+    );
     assert!(conditions::get(&object, "ScalingActive").unwrap().message().contains("External"));
 }
 
@@ -111,7 +122,7 @@ fn memory_is_compared_with_an_average_value() {
     let mut object = without_stabilization();
     object.0["spec"]["metrics"][0]["resource"] =
         json!({"name": "memory", "target": {"averageValue": "512Ki"}});
-    assert_eq!(step(&mut Autoscaler::default(), &mut object, 0, &[0; 3]), 6);
+    assert_eq!(decide_replicas(&mut Autoscaler::default(), &mut object, 0, &[0; 3]), 6);
     assert_eq!(
         object.0["status"]["currentMetrics"][0]["resource"]["current"],
         json!({"averageValue": "1048576"})

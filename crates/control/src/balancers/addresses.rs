@@ -25,7 +25,7 @@ pub struct Addresses<'a> {
     /// The node or the Services that have each address.
     owners: BTreeMap<Ipv4Addr, Vec<&'a Object>>,
     /// Reserved, whether or not its Service exists.
-    api: Option<Ipv4Addr>,
+    api_ip: Option<Ipv4Addr>,
     reads_annotations: bool,
 }
 
@@ -36,7 +36,7 @@ impl<'a> Addresses<'a> {
         let mut allocator = Addresses {
             pools: pools.flat_map(|pool| balancer::ranges(pool).map(move |range| (range, pool))).collect(),
             owners: BTreeMap::new(),
-            api: api_service::setting(cx.view).address,
+            api_ip: api_service::setting(cx.view).address,
             reads_annotations: cx.version >= features::SHARED_ADDRESSES,
         };
 
@@ -144,7 +144,7 @@ impl<'a> Addresses<'a> {
 
     /// Why a Service cannot have an address.
     fn conflict(&self, service: &Object, address: Ipv4Addr) -> Option<String> {
-        if Some(address) == self.api && !api_address::is_service(service) {
+        if Some(address) == self.api_ip && !api_address::is_service(service) {
             return Some(format!("{address} is the cluster's API address: choose another address"));
         }
 

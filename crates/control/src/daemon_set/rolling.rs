@@ -23,7 +23,7 @@ pub enum Action {
 }
 
 /// The next actions, each with the index of its node.
-pub fn next(states: &[NodeState], bounds: Bounds) -> Vec<(usize, Action)> {
+pub fn next_actions(states: &[NodeState], bounds: Bounds) -> Vec<(usize, Action)> {
     let uses_surge = bounds.surge > 0;
     let action = if uses_surge { Action::CreateNew } else { Action::DeleteOld };
 
@@ -74,7 +74,7 @@ mod tests {
             .split(' ')
             .map(|word| NodeState { new: availability(word, 'n'), old: availability(word, 'o') })
             .collect();
-        let actions = next(&states, Bounds { surge, unavailable });
+        let actions = next_actions(&states, Bounds { surge, unavailable });
         let word = |index| match actions.iter().find(|(node, _)| *node == index) {
             Some((_, Action::CreateNew)) => "+",
             Some((_, Action::DeleteOld)) => "x",

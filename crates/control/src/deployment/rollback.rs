@@ -23,7 +23,7 @@ const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
 /// A container that exits again after this many restarts is in a crash loop.
 const CRASH_LOOP_RESTARTS: i64 = 3;
 /// How long after a rollout has completed a crash loop still counts as its failure.
-const OBSERVED_SECONDS: i64 = 120;
+const OBSERVATION_SECONDS: i64 = 120;
 /// How long the failure is visible before the rollback.
 const NOTICE_SECONDS: i64 = 2;
 
@@ -32,7 +32,7 @@ pub fn is_target(set: &Set) -> bool {
 }
 
 /// Marks the last good ReplicaSet, or removes the mark when it is no longer needed.
-pub fn track(rollout: &mut Rollout<'_>) {
+pub fn mark_target(rollout: &mut Rollout<'_>) {
     let stored_deployment = &rollout.cached.object;
     let is_enabled =
         stored_deployment.annotation(ROLLBACK) == Some("true") && rollout.cx.version >= features::HEALING;
@@ -106,7 +106,7 @@ fn observed_until(rollout: &Rollout<'_>) -> Option<Timestamp> {
         return None;
     }
 
-    let until = status::after_update(rollout, OBSERVED_SECONDS)?;
+    let until = status::time_after_update(rollout, OBSERVATION_SECONDS)?;
     let now = rollout.cx.now.wall;
     // Otherwise any crash until that date would roll the Deployment back.
     Some(if wrong_clock::is_in_future(until, now) { now } else { until })
@@ -122,7 +122,7 @@ pub fn is_pending(rollout: &Rollout<'_>) -> bool {
 }
 
 /// Reports a failed rollout, and later rolls it back. Runs after the status has been computed.
-pub fn act(rollout: &mut Rollout<'_>, step: &mut Step) {
+pub fn roll_back_if_failed(rollout: &mut Rollout<'_>, step: &mut Step) {
     let (Some(target), Some(current)) = (rollout.sets.iter().position(is_target), rollout.current) else {
         return;
     };
@@ -149,12 +149,12 @@ pub fn act(rollout: &mut Rollout<'_>, step: &mut Step) {
     match wrong_clock::pending_until(since, SignedDuration::from_secs(NOTICE_SECONDS), rollout.cx.now.wall) {
         Some(due) => step.wake_at(due),
         None => {
-            status::set(
+            status::set_condition(
                 rollout,
                 &Condition { name: ROLLED_BACK, status: True, reason: &reason, message: &message },
             );
             step.warn((rollout.cached.kind, &rollout.cached.object), ROLLED_BACK, message);
-            restore(rollout, target);
+            restore_template(rollout, target);
         }
     }
 }
@@ -178,12 +178,12 @@ fn report_failure(rollout: &mut Rollout<'_>, current: usize, target: usize) {
     );
 
     // Clients recognize a failed rollout only by this reason.
-    status::set(
+    status::set_condition(
         rollout,
         &Condition { name: "Progressing", status: False, reason: status::TIMED_OUT, message },
     );
     conditions::remove(&mut rollout.object, ROLLED_BACK);
-    status::set(rollout, &Condition { name: ROLLED_BACK, status: Unknown, reason, message });
+    status::set_condition(rollout, &Condition { name: ROLLED_BACK, status: Unknown, reason, message });
 }
 
 /// Describes a container of the set that keeps crashing.
@@ -215,7 +215,7 @@ fn unready_reason(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
     Some(format!(" (pod {}: {state})", pod.object.name()))
 }
 
-fn restore(rollout: &mut Rollout<'_>, target: usize) {
+fn restore_template(rollout: &mut Rollout<'_>, target: usize) {
     let good_set = &rollout.sets[target].object;
     let generation = rollout.object.generation();
     Deployment::edit(&mut rollout.object).spec().template().set_json(template_without_hash(good_set));

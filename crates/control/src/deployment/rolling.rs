@@ -9,7 +9,7 @@ use api::validate::workload::share;
 use super::{Rollout, Set};
 
 /// Annotation of a ReplicaSet: the Deployment's replicas when the set was last scaled. A difference means that the Deployment was scaled.
-const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
+const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 
 /// `maxSurge` and `maxUnavailable` as pod counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub fn scale(rollout: &mut Rollout<'_>) {
         (Some(current), _) => {
             let active = active_sets(rollout);
             let is_scaled = |index: &usize| {
-                rollout.sets[*index].object.annotation(DESIRED).is_some_and(|old| old != desired)
+                rollout.sets[*index].object.annotation(DESIRED_REPLICAS).is_some_and(|old| old != desired)
             };
             if active.len() > 1 && active.iter().any(is_scaled) {
                 scale_proportionally(rollout, active);
@@ -57,7 +57,7 @@ pub fn scale(rollout: &mut Rollout<'_>) {
     }
 
     for index in active_sets(rollout) {
-        rollout.sets[index].object.set_annotation(DESIRED, &desired);
+        rollout.sets[index].object.set_annotation(DESIRED_REPLICAS, &desired);
     }
 }
 
@@ -166,20 +166,20 @@ fn scale_up(rollout: &mut Rollout<'_>, current: usize) {
 }
 
 /// The ready pods that a set retains at its replica count. It deletes unready pods first.
-fn ready(set: &Set) -> i64 {
+fn retained_ready(set: &Set) -> i64 {
     set.pod_counts.ready.min(set.replicas())
 }
 
 /// The available pods that a set is guaranteed to retain at its replica count: any ready pod that it deletes may be an available one.
-fn available(set: &Set) -> i64 {
-    (set.pod_counts.available - (set.pod_counts.ready - ready(set))).max(0)
+fn retained_available(set: &Set) -> i64 {
+    (set.pod_counts.available - (set.pod_counts.ready - retained_ready(set))).max(0)
 }
 
 /// Scales down the old sets: first all unready replicas, then ready ones while enough others are available.
 fn scale_down(rollout: &mut Rollout<'_>, current: usize) {
     let required_available = min_available(rollout);
     let sets = &mut rollout.sets;
-    let new_available = available(&sets[current]);
+    let new_available = retained_available(&sets[current]);
 
     let mut old_sets: Vec<usize> = (0..sets.len()).filter(|index| *index != current).collect();
     let mut removable = (old_sets.iter().map(|index| sets[*index].replicas()).sum::<i64>() + new_available
@@ -187,21 +187,21 @@ fn scale_down(rollout: &mut Rollout<'_>, current: usize) {
         .max(0);
     for index in &old_sets {
         let set = &mut sets[*index];
-        let unready = (set.replicas() - ready(set)).min(removable);
+        let unready = (set.replicas() - retained_ready(set)).min(removable);
         set.scale(set.replicas() - unready);
         removable -= unready;
     }
 
     // `removable` is now the number of ready pods above the minimum. Sets without available pods are scaled down first.
-    old_sets.sort_by_key(|index| available(&sets[*index]) > 0);
+    old_sets.sort_by_key(|index| retained_available(&sets[*index]) > 0);
 
-    let mut spare = (sets.iter().map(available).sum::<i64>() - required_available).max(0);
+    let mut spare = (sets.iter().map(retained_available).sum::<i64>() - required_available).max(0);
     for index in old_sets {
         let set = &mut sets[index];
-        let available_before = available(set);
+        let available_before = retained_available(set);
         let reduction = if available_before <= spare { set.replicas() } else { spare }.min(removable);
         set.scale(set.replicas() - reduction);
-        spare -= available_before - available(set);
+        spare -= available_before - retained_available(set);
         removable -= reduction;
     }
 }

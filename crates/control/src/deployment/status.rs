@@ -47,7 +47,7 @@ pub fn write(rollout: &mut Rollout<'_>, step: &mut Step) {
 
 fn count(rollout: &Rollout<'_>, step: &mut Step) -> Counts {
     let sum = |count_of: fn(&super::Set) -> i64| rollout.sets.iter().map(count_of).sum::<i64>();
-    let next_available_at = rollout.sets.iter().filter_map(|set| set.pod_counts.next).min();
+    let next_available_at = rollout.sets.iter().filter_map(|set| set.pod_counts.next_available_at).min();
     if let Some(at) = next_available_at {
         step.wake_at(at);
     }
@@ -69,7 +69,7 @@ fn set_available(rollout: &mut Rollout<'_>, counts: &Counts) {
     } else {
         (False, "MinimumReplicasUnavailable", "Deployment does not have minimum availability.")
     };
-    set(rollout, &Condition { name: "Available", status, reason, message });
+    set_condition(rollout, &Condition { name: "Available", status, reason, message });
 }
 
 /// Shows why the newest set that lacks pods cannot create them.
@@ -81,10 +81,13 @@ fn copy_replica_failure(rollout: &mut Rollout<'_>) {
 
     let reason = failure.reason().to_string();
     let message = failure.message().to_string();
-    set(rollout, &Condition { name: REPLICA_FAILURE, status: True, reason: &reason, message: &message });
+    set_condition(
+        rollout,
+        &Condition { name: REPLICA_FAILURE, status: True, reason: &reason, message: &message },
+    );
 }
 
-pub fn set(rollout: &mut Rollout<'_>, condition: &Condition<'_>) {
+pub fn set_condition(rollout: &mut Rollout<'_>, condition: &Condition<'_>) {
     if conditions::set(&mut rollout.object, condition, &rollout.cx.time()) {
         set_update_time(rollout, condition.name);
     }
@@ -109,15 +112,15 @@ fn set_progressing(rollout: &mut Rollout<'_>, counts: &Counts, step: &mut Step) 
         set_update_time(rollout, "Progressing");
         condition(True, "ReplicaSetUpdated", "is progressing")
     } else {
-        match after_update(rollout, deadline) {
+        match time_after_update(rollout, deadline) {
             Some(at) if at > rollout.cx.now.wall => return step.wake_at(at),
             _ => condition(False, TIMED_OUT, "has timed out progressing"),
         }
     };
 
-    set(rollout, &Condition { name: "Progressing", status, reason, message: &message });
+    set_condition(rollout, &Condition { name: "Progressing", status, reason, message: &message });
     if reason == "ReplicaSetUpdated"
-        && let Some(at) = after_update(rollout, deadline)
+        && let Some(at) = time_after_update(rollout, deadline)
     {
         step.wake_at(at);
     }
@@ -125,7 +128,10 @@ fn set_progressing(rollout: &mut Rollout<'_>, counts: &Counts, step: &mut Step) 
 
 fn is_complete(rollout: &Rollout<'_>, counts: &Counts) -> bool {
     let desired = rollout.replicas();
-    !rollout.created && counts.updated == desired && counts.total == desired && counts.available == desired
+    !rollout.has_created_set
+        && counts.updated == desired
+        && counts.total == desired
+        && counts.available == desired
 }
 
 /// A rollout stays complete until the template changes: a lost pod does not start a new one.
@@ -135,7 +141,7 @@ fn was_complete(rollout: &Rollout<'_>, counts: &Counts) -> bool {
     // The set of an earlier template gets a new revision when it becomes the current one again.
     let is_same_revision = rollout.current.is_some_and(|index| {
         let set = &rollout.sets[index];
-        set.before
+        set.stored_object
             .as_ref()
             .is_some_and(|before| before.annotation(REVISION) == set.object.annotation(REVISION))
     });
@@ -145,7 +151,7 @@ fn was_complete(rollout: &Rollout<'_>, counts: &Counts) -> bool {
 fn has_progressed(rollout: &Rollout<'_>, counts: &Counts) -> bool {
     let old_status = Deployment::of(&rollout.object).status();
     let old_condition = conditions::get(&rollout.object, "Progressing");
-    rollout.created
+    rollout.has_created_set
         || old_condition.is_none_or(|condition| condition.reason() == PAUSED)
         || old_status.observed_generation() != rollout.object.generation()
         || counts.updated > old_status.updated_replicas()
@@ -157,7 +163,7 @@ fn has_progressed(rollout: &Rollout<'_>, counts: &Counts) -> bool {
 /// A deadline that counts from a wrong time would fail the rollout at once, or never.
 fn has_wrong_update_time(rollout: &Rollout<'_>) -> bool {
     let is_implausible = |updated| wrong_clock::is_implausible(updated, rollout.cx.now.wall);
-    rollout.cx.is_clock_trusted && after_update(rollout, 0).is_some_and(is_implausible)
+    rollout.cx.is_clock_trusted && time_after_update(rollout, 0).is_some_and(is_implausible)
 }
 
 fn set_update_time(rollout: &mut Rollout<'_>, name: &str) {
@@ -169,7 +175,7 @@ fn set_update_time(rollout: &mut Rollout<'_>, name: &str) {
 }
 
 /// The time that many seconds after the last update of the `Progressing` condition.
-pub fn after_update(rollout: &Rollout<'_>, seconds: i64) -> Option<Timestamp> {
+pub fn time_after_update(rollout: &Rollout<'_>, seconds: i64) -> Option<Timestamp> {
     let condition = Deployment::of(&rollout.object)
         .status()
         .conditions()

@@ -52,13 +52,13 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     } else if !spec.selector().is_empty() {
         slices_of(cx, service)
     } else {
-        mirror(cx, service, endpoints, mirrored_slices, &mut step);
+        mirror_to_slices(cx, service, endpoints, mirrored_slices, &mut step);
         return step;
     };
 
-    publish(cx, service, endpoints, &managed_slices, &mut step);
+    write_endpoints(cx, service, endpoints, &managed_slices, &mut step);
     // Without a source, this deletes the slices that were mirrored earlier.
-    mirror(cx, service, None, mirrored_slices, &mut step);
+    mirror_to_slices(cx, service, None, mirrored_slices, &mut step);
     step
 }
 
@@ -67,7 +67,13 @@ fn slices_of<'a>(cx: &Context<'a>, owner: &'a Cached) -> Vec<Slice<'a>> {
 }
 
 /// Writes the Endpoints of a Service whose slices the controllers manage.
-fn publish(cx: &Context<'_>, service: &Cached, old: Option<&Cached>, slices: &[Slice<'_>], step: &mut Step) {
+fn write_endpoints(
+    cx: &Context<'_>,
+    service: &Cached,
+    old: Option<&Cached>,
+    slices: &[Slice<'_>],
+    step: &mut Step,
+) {
     let (subsets, is_truncated) = subsets(slices);
     let mut labels = service.object.labels().cloned().unwrap_or_default();
     labels.insert(MANAGED_LABEL.0.into(), json!(MANAGED_LABEL.1));
@@ -169,7 +175,7 @@ fn address(endpoint: Endpoint<'_>) -> Value {
 }
 
 /// Mirrors each user-written subset into a slice, and deletes the slices that are left over.
-fn mirror(
+fn mirror_to_slices(
     cx: &Context<'_>,
     service: &Cached,
     source: Option<&Cached>,

@@ -48,7 +48,7 @@ struct LocalPod {
 
 /// The record that the node should publish, and the inputs that it was computed for.
 #[derive(Default)]
-struct Desired {
+struct DesiredRecord {
     record: Record,
     is_armed: bool,
     version: Version,
@@ -56,7 +56,7 @@ struct Desired {
 
 /// Records that were proposed at one revision of the Node. Any of them may still be committed.
 #[derive(Default)]
-struct Proposed {
+struct ProposedRecords {
     revision: Revision,
     records: Vec<Record>,
 }
@@ -67,8 +67,8 @@ pub struct Leases {
     last_revision: Option<Revision>,
     /// By store key.
     pods: BTreeMap<Vec<u8>, LocalPod>,
-    desired: Desired,
-    proposed: Proposed,
+    desired: DesiredRecord,
+    proposed: ProposedRecords,
     deadlines: BTreeMap<String, u64>,
     admitted: BTreeSet<String>,
 }
@@ -80,8 +80,8 @@ impl Leases {
             node: node.into(),
             last_revision: None,
             pods: BTreeMap::new(),
-            desired: Desired::default(),
-            proposed: Proposed::default(),
+            desired: DesiredRecord::default(),
+            proposed: ProposedRecords::default(),
             deadlines,
             admitted: BTreeSet::new(),
         }
@@ -134,11 +134,11 @@ impl Leases {
             if view.version() < features::FENCING { desired_record.clone() } else { Record::of(&node) };
 
         if self.proposed.revision != revision {
-            self.proposed = Proposed { revision, records: Vec::new() };
+            self.proposed = ProposedRecords { revision, records: Vec::new() };
         }
 
         let local_uids: Vec<String> = self.pods.values().map(|pod| pod.uid.clone()).collect();
-        self.extend(started_at, local_uids, &published_record);
+        self.set_deadlines(started_at, local_uids, &published_record);
         self.admitted = published_record.by_uid().map(|(uid, _)| uid.to_string()).collect();
 
         // Even an unchanged record is written after a proposal with an unknown outcome: the new revision rules that proposal out.
@@ -157,11 +157,11 @@ impl Leases {
     /// Renews existing leases from another node's [`confirmed_record`], in response to a request that was sent at `started_at`.
     pub fn renew_relayed(&mut self, started_at: u64, record: &Record) {
         let leased = record.by_uid().filter(|(_, lease)| lease.is_some());
-        self.extend(started_at, leased.map(|(uid, _)| uid.to_string()).collect(), record);
+        self.set_deadlines(started_at, leased.map(|(uid, _)| uid.to_string()).collect(), record);
     }
 
     /// Gives each of these pods the shortest lease that the leader reads now or may read later.
-    fn extend(&mut self, started_at: u64, uids: Vec<String>, published: &Record) {
+    fn set_deadlines(&mut self, started_at: u64, uids: Vec<String>, published: &Record) {
         for uid in uids {
             let records = [published, &self.desired.record].into_iter().chain(&self.proposed.records);
             let entries = records.flat_map(Record::by_uid).filter(|(listed_uid, _)| *listed_uid == uid);
@@ -185,8 +185,8 @@ impl Leases {
         let candidates = self.pods.values().filter_map(|pod| pod.candidate.as_ref());
         let exclusive = candidates.filter(|pod| policy::is_exclusive(view, pod));
         let entries =
-            exclusive.map(|pod| (Record::entry(pod), policy::lease(view, pod).filter(|_| is_armed)));
-        self.desired = Desired { record: Record(entries.collect()), is_armed, version: view.version() };
+            exclusive.map(|pod| (Record::entry_key(pod), policy::lease(view, pod).filter(|_| is_armed)));
+        self.desired = DesiredRecord { record: Record(entries.collect()), is_armed, version: view.version() };
     }
 
     /// Updates the node's pods. Returns whether they, or another input of the policy, have changed.

@@ -59,8 +59,8 @@ impl Objects for View {
     }
 
     fn nodes(&self) -> impl Iterator<Item = Cow<'_, Object>> {
-        static PREFIX: LazyLock<String> = LazyLock::new(|| keys::prefix(Node::KIND, None));
-        let entries = self.prefix(PREFIX.as_bytes(), None);
+        static NODE_PREFIX: LazyLock<String> = LazyLock::new(|| keys::prefix(Node::KIND, None));
+        let entries = self.prefix(NODE_PREFIX.as_bytes(), None);
         entries.filter_map(|entry| Object::from_slice(entry.value()).ok().map(Cow::Owned))
     }
 }
@@ -105,11 +105,11 @@ enum Exclusion {
 pub fn may_be_exclusive(pod: &Object) -> bool {
     belongs_to(pod, StatefulSet::KIND)
         || belongs_to(pod, Job::KIND)
-        || is_marked(pod)
+        || has_fencing_annotation(pod)
         || storage::may_share_volumes(pod)
 }
 
-fn is_marked(pod: &Object) -> bool {
+fn has_fencing_annotation(pod: &Object) -> bool {
     pod.annotation(api::FENCING) == Some("true")
 }
 
@@ -274,8 +274,9 @@ pub fn tolerated_lease(state: &impl State, pod: &Object) -> Option<u64> {
 /// The lease of an exclusive pod. A pod that would not be replaced has none, because freezing it would only cause downtime.
 pub fn lease(state: &impl State, pod: &Object) -> Option<u64> {
     // An orphan is marked. It keeps its lease, because a new owner may adopt it while its node is cut off.
-    let is_replaceable =
-        owners::controller(pod).is_some() || pod.annotation_is_true(containers::RESCHEDULE) || is_marked(pod);
+    let is_replaceable = owners::controller(pod).is_some()
+        || pod.annotation_is_true(containers::RESCHEDULE)
+        || has_fencing_annotation(pod);
     if !is_replaceable || !needs_lease(state, pod) || is_pinned(state, pod) {
         return None;
     }

@@ -18,7 +18,7 @@ use crate::health::{self, Health};
 use crate::key::ObjectKey;
 use crate::queue::Work;
 use crate::step::Step;
-use crate::{Control, Now, monotonic, nodes};
+use crate::{Control, Now, nodes, to_monotonic_millis};
 
 /// The simulation ends this long after the failure. Anything later is treated as never happening.
 const HORIZON_MS: u64 = 3_600_000;
@@ -49,9 +49,9 @@ struct Simulation<'a> {
     pods: BTreeSet<ObjectKey>,
     /// By UID: when a pod was started, the last event about an object, and why a pod stayed on the dead node or its
     /// owner could not replace it.
-    started: BTreeMap<String, u64>,
+    start_seconds: BTreeMap<String, u64>,
     events: BTreeMap<String, String>,
-    waiting: BTreeMap<String, String>,
+    wait_reasons: BTreeMap<String, String>,
     reconciliations: usize,
 }
 
@@ -69,18 +69,18 @@ pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating
         now,
         originals: BTreeMap::new(),
         pods: terminating.iter().cloned().collect(),
-        started: BTreeMap::new(),
+        start_seconds: BTreeMap::new(),
         events: BTreeMap::new(),
-        waiting: BTreeMap::new(),
+        wait_reasons: BTreeMap::new(),
         reconciliations: 0,
     };
 
-    simulation.kill(node);
+    simulation.kill_node(node);
     // Repeat until the controllers fail to converge, or no node has work and no timer is left.
-    while simulation.run_controllers() && (simulation.run_nodes() || simulation.advance()) {}
+    while simulation.run_controllers() && (simulation.run_nodes() || simulation.advance_clock()) {}
 
     let outcome = simulation.outcome(node);
-    simulation.undo();
+    simulation.restore_cache();
 
     outcome
 }
@@ -102,7 +102,7 @@ fn is_simulated(work: &Work) -> bool {
 }
 
 impl Simulation<'_> {
-    fn kill(&mut self, name: &str) {
+    fn kill_node(&mut self, name: &str) {
         let key = nodes::key(name);
         let mut step = Step::default();
         if let Some(node) = self.control.cache.get(&key) {
@@ -127,7 +127,7 @@ impl Simulation<'_> {
             for mut step in self.control.reconcile(self.view, self.now, &work) {
                 self.control.admissions.collect_notes(&work, &mut step.admission);
                 if let Some(at) = step.wake {
-                    self.control.timers.insert((monotonic(self.now, at), work.clone()));
+                    self.control.timers.insert((to_monotonic_millis(self.now, at), work.clone()));
                 }
                 if step.requeue {
                     self.control.work_queue.queue.insert(work.clone());
@@ -142,7 +142,7 @@ impl Simulation<'_> {
     fn apply(&mut self, step: Step) {
         for event in step.events {
             let messages = if matches!(event.reason, "NodeNotReady" | "FailedCreate") {
-                &mut self.waiting
+                &mut self.wait_reasons
             } else {
                 &mut self.events
             };
@@ -165,7 +165,7 @@ impl Simulation<'_> {
     }
 
     /// Whether the simulation created this pod, or gave it its node.
-    fn is_new(&self, key: &ObjectKey, pod: &Object) -> bool {
+    fn is_newly_placed(&self, key: &ObjectKey, pod: &Object) -> bool {
         let placement =
             |pod: &'_ Object| (pod.uid().to_string(), Pod::of(pod).spec().node_name().to_string());
         let original = self.originals.get(key);
@@ -192,7 +192,7 @@ impl Simulation<'_> {
                 Some(_) if !has_ended => {
                     step.put(key.clone(), Pod::KIND, self.in_phase(pod, PodPhase::Failed))
                 }
-                None if !has_ended && phase != PodPhase::Running && self.is_new(key, pod) => {
+                None if !has_ended && phase != PodPhase::Running && self.is_newly_placed(key, pod) => {
                     step.put(key.clone(), Pod::KIND, self.in_phase(pod, PodPhase::Running));
                     let elapsed_seconds = (self.now.millis - self.started_at.millis).div_ceil(1000);
                     started.push((pod.uid().to_string(), elapsed_seconds));
@@ -207,7 +207,7 @@ impl Simulation<'_> {
             self.control.admissions.retry_refused(&mut self.control.work_queue.queue);
         }
 
-        self.started.extend(started);
+        self.start_seconds.extend(started);
         self.apply(step);
         has_acted
     }
@@ -224,10 +224,10 @@ impl Simulation<'_> {
     }
 
     /// Moves the clock to the next timer or end of a grace period. Returns whether there is one.
-    fn advance(&mut self) -> bool {
+    fn advance_clock(&mut self) -> bool {
         let stops = self.managed_pods().filter_map(|(_, pod)| stops_at(pod)).filter(|at| *at > self.now.wall);
         let timer = self.control.timers.first().map(|(at, _)| *at);
-        let next = stops.map(|at| monotonic(self.now, at)).chain(timer).min();
+        let next = stops.map(|at| to_monotonic_millis(self.now, at)).chain(timer).min();
         let Some(millis) = next.filter(|at| at - self.started_at.millis <= HORIZON_MS) else { return false };
 
         let elapsed = SignedDuration::from_millis((millis - self.started_at.millis).cast_signed());
@@ -247,8 +247,8 @@ impl Simulation<'_> {
         for (key, original) in &self.originals {
             let current = cache.get(key).filter(|pod| pod.pod.as_ref().is_some_and(|pod| pod.is_active()));
             let current = current.map(|pod| &pod.object);
-            if let Some(pod) = current.filter(|pod| self.is_new(key, pod)) {
-                if let Some(seconds) = self.started.get(pod.uid()) {
+            if let Some(pod) = current.filter(|pod| self.is_newly_placed(key, pod)) {
+                if let Some(seconds) = self.start_seconds.get(pod.uid()) {
                     outcome.started.push((pod.clone(), *seconds));
                 } else if Pod::of(pod).spec().node_name().is_empty() {
                     let reason = conditions::get(pod, "PodScheduled").map(|condition| condition.message());
@@ -260,7 +260,8 @@ impl Simulation<'_> {
             let Some(Cached { object: old, pod: Some(info), .. }) = original else { continue };
             if info.node == dead_node {
                 let prefix = format!("Node {dead_node} is unreachable. ");
-                let reason = self.waiting.get(old.uid()).or_else(|| self.waiting.get(old.controller_uid()?));
+                let reason =
+                    self.wait_reasons.get(old.uid()).or_else(|| self.wait_reasons.get(old.controller_uid()?));
                 if let Some(reason) = reason {
                     outcome.waiting.push((old.clone(), reason.trim_start_matches(&prefix).into()));
                 }
@@ -276,7 +277,7 @@ impl Simulation<'_> {
         outcome
     }
 
-    fn undo(self) {
+    fn restore_cache(self) {
         for (key, original) in self.originals {
             match original {
                 Some(old) => self.control.cache.put(key, old.kind, old.object, old.revision),

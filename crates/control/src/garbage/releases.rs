@@ -35,7 +35,7 @@ impl Releases {
     }
 
     /// Makes a step that writes a terminating owner share a transaction with these writes, or wait for their result.
-    pub fn guard(&self, key: &ObjectKey, owner: &Cached, step: &mut Step) {
+    pub fn guard_owner_write(&self, key: &ObjectKey, owner: &Cached, step: &mut Step) {
         if owner.object.is_deleting()
             && step.writes.iter().any(|(written, _)| written == key)
             && let Some(dependents) = self.0.get(&Uid::new(owner.object.uid()))

@@ -47,7 +47,7 @@ impl<'a> Pods<'a> {
             for (_, cached, pod) in
                 finished_pods.filter(|(_, cached, _)| !markers::is_tracked(&cached.object))
             {
-                pods.count(&job.object, &cached.object, pod.phase == PodPhase::Succeeded);
+                pods.count_finished(&job.object, &cached.object, pod.phase == PodPhase::Succeeded);
             }
         }
 
@@ -101,16 +101,16 @@ impl<'a> Pods<'a> {
             step.put_changed(key, cached, tracking::with_interruption(cx, cached, pod).object);
         } else if is_lost || markers::is_interrupted(&cached.object, pod) {
             let cached = tracking::with_interruption(cx, cached, pod);
-            self.count(job, &cached.object, false);
+            self.count_finished(job, &cached.object, false);
             tracking::release(cx, key, &cached, step);
         } else {
-            self.count(job, &cached.object, pod.phase == PodPhase::Succeeded);
+            self.count_finished(job, &cached.object, pod.phase == PodPhase::Succeeded);
             tracking::release(cx, key, cached, step);
         }
     }
 
     /// Counts one pod, and applies the pod failure policy to a failed one.
-    fn count(&mut self, job: &Object, pod: &Object, has_succeeded: bool) {
+    fn count_finished(&mut self, job: &Object, pod: &Object, has_succeeded: bool) {
         if has_succeeded {
             self.succeeded += 1;
             if let Some(progress) = &mut self.progress {
@@ -167,8 +167,8 @@ impl<'a> Pods<'a> {
     }
 
     /// One entry for each pod to create, with its index if the Job is indexed.
-    pub fn next(&self, limit: usize) -> Vec<Option<i64>> {
-        let indexes = self.progress.as_ref().map(|progress| progress.next(limit));
+    pub fn pods_to_create(&self, limit: usize) -> Vec<Option<i64>> {
+        let indexes = self.progress.as_ref().map(|progress| progress.next_indexes(limit));
         indexes.map_or_else(|| vec![None; limit], |indexes| indexes.into_iter().map(Some).collect())
     }
 }

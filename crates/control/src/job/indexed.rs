@@ -12,10 +12,10 @@ use super::markers;
 use super::policy::Verdict;
 
 const INDEX: &str = "batch.kubernetes.io/job-completion-index";
-const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
-const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
+const FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-count";
+const IGNORED_FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 /// Annotation of a Job with `backoffLimitPerIndex`: counted and ignored failures of each unfinished index. They outlive the pods.
-const HISTORY: &str = "skein.dev/index-failures";
+const FAILURE_HISTORY: &str = "skein.dev/index-failures";
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 /// The maximum length of a pod's name before its random suffix.
 const MAX_PREFIX_LENGTH: usize = 58;
@@ -39,7 +39,7 @@ pub struct Progress {
     reserved: Indexes,
     pub failures: BTreeMap<i64, Failures>,
     /// `backoffLimitPerIndex`. With it, indexes fail individually.
-    pub limit: Option<i64>,
+    pub backoff_limit_per_index: Option<i64>,
 }
 
 impl Progress {
@@ -54,8 +54,10 @@ impl Progress {
 
         let completions = spec.completions().unwrap_or(0);
         let indexes = |text| Indexes::parse(text, i64::from(i32::MAX)).unwrap_or_default().below(completions);
-        let history: BTreeMap<i64, (i64, i64)> =
-            job.annotation(HISTORY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+        let history: BTreeMap<i64, (i64, i64)> = job
+            .annotation(FAILURE_HISTORY)
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default();
 
         // The annotation may have been copied from another Job, whose status was not.
         let history = history.into_iter().filter(|_| markers::is_incremental(job));
@@ -66,21 +68,23 @@ impl Progress {
             failures: failures.collect(),
             succeeded: indexes(status.completed_indexes()),
             failed: indexes(status.failed_indexes().unwrap_or("")),
-            limit: spec.backoff_limit_per_index(),
+            backoff_limit_per_index: spec.backoff_limit_per_index(),
             ..Progress::default()
         })
     }
 
     /// Stores the failures of unfinished indexes in the Job.
     pub fn save(&self, job: &mut Object) {
-        let unfinished =
-            self.failures.iter().filter(|(index, _)| self.limit.is_some() && !self.is_finished(**index));
+        let unfinished = self
+            .failures
+            .iter()
+            .filter(|(index, _)| self.backoff_limit_per_index.is_some() && !self.is_finished(**index));
         let history: BTreeMap<i64, (i64, i64)> =
             unfinished.map(|(index, failures)| (*index, (failures.counted, failures.ignored))).collect();
         if !history.is_empty() && markers::is_incremental(job) {
-            job.set_annotation(HISTORY, &json!(history).to_string());
+            job.set_annotation(FAILURE_HISTORY, &json!(history).to_string());
         } else {
-            job.edit_meta().annotations().key(HISTORY).remove();
+            job.edit_meta().annotations().key(FAILURE_HISTORY).remove();
         }
     }
 
@@ -105,11 +109,12 @@ impl Progress {
         let earlier_count = |name: &str| pod.annotation(name).and_then(|text| text.parse().ok()).unwrap_or(0);
         let is_ignored = *verdict == Verdict::Ignore;
         let failures = self.failures.entry(index).or_default();
-        failures.counted = failures.counted.max(earlier_count(FAILURES) + i64::from(!is_ignored));
-        failures.ignored = failures.ignored.max(earlier_count(IGNORED) + i64::from(is_ignored));
+        failures.counted = failures.counted.max(earlier_count(FAILURE_COUNT) + i64::from(!is_ignored));
+        failures.ignored = failures.ignored.max(earlier_count(IGNORED_FAILURE_COUNT) + i64::from(is_ignored));
 
-        let is_finished =
-            self.limit.is_some_and(|limit| failures.counted > limit || *verdict == Verdict::FailIndex);
+        let is_finished = self
+            .backoff_limit_per_index
+            .is_some_and(|limit| failures.counted > limit || *verdict == Verdict::FailIndex);
         if is_finished {
             self.failed.insert(index, index);
         }
@@ -138,7 +143,7 @@ impl Progress {
     }
 
     /// Unfinished indexes that have no pod, lowest first.
-    pub fn next(&self, limit: usize) -> Vec<i64> {
+    pub fn next_indexes(&self, limit: usize) -> Vec<i64> {
         let mut taken_indexes = self.active.clone();
         taken_indexes.insert_all(&self.reserved);
         taken_indexes.insert_all(&self.succeeded);
@@ -153,11 +158,11 @@ impl Progress {
         template.set_annotation(INDEX, &text);
         template.set_label(INDEX, &text);
 
-        if self.limit.is_some() {
+        if self.backoff_limit_per_index.is_some() {
             let failures = self.failures.get(&index).copied().unwrap_or_default();
-            template.set_annotation(FAILURES, &failures.counted.to_string());
+            template.set_annotation(FAILURE_COUNT, &failures.counted.to_string());
             if failures.ignored > 0 {
-                template.set_annotation(IGNORED, &failures.ignored.to_string());
+                template.set_annotation(IGNORED_FAILURE_COUNT, &failures.ignored.to_string());
             }
         }
 

@@ -21,7 +21,7 @@ pub enum Verdict {
 
 pub fn evaluate(job: &Object, pod: &Object) -> Verdict {
     for (index, rule) in Job::of(job).spec().pod_failure_policy().rules().enumerate() {
-        let Some(message) = reason(rule, pod) else { continue };
+        let Some(message) = match_reason(rule, pod) else { continue };
         return match rule.action() {
             FailureAction::Ignore => Verdict::Ignore,
             FailureAction::FailIndex => Verdict::FailIndex,
@@ -36,7 +36,7 @@ pub fn evaluate(job: &Object, pod: &Object) -> Verdict {
 }
 
 /// Describes why a rule matches a pod; `None` if it does not.
-fn reason(rule: PodFailurePolicyRule<'_>, pod: &Object) -> Option<String> {
+fn match_reason(rule: PodFailurePolicyRule<'_>, pod: &Object) -> Option<String> {
     let namespace = pod.namespace();
     let name = pod.name();
 

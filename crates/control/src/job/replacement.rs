@@ -28,7 +28,7 @@ pub(super) fn should_abandon(cx: &Context<'_>, job: &Cached, pod: PodRef<'_>, st
     match check(cx, job, &cached.object, Timing::WithDeletion, step) {
         Ok(()) => true,
         Err(obstacle) => {
-            lost_pods::keep(cx, pod, obstacle, step);
+            lost_pods::report_kept(cx, pod, obstacle, step);
             false
         }
     }
@@ -51,7 +51,7 @@ pub fn check(
     }
 
     let mut new = next_attempt_of_index(cx, job, pod).unwrap_or_else(|| template::pod(cx, job));
-    tracking::track(cx, &mut new.object);
+    tracking::add_finalizer(cx, &mut new.object);
     trial::check(cx, job, pod, new, timing, step)
 }
 

@@ -16,7 +16,7 @@ use crate::step::{Context, Step};
 use crate::{fencing, garbage, nodes, queue, removal, template};
 
 /// An older leader would never remove the finalizer.
-const TRACKING: Version = Version(5);
+const TRACKING_VERSION: Version = Version(5);
 
 /// The pod marked as interrupted, and also as disrupted if its node is lost, unreachable or shutting down.
 pub(super) fn with_interruption(cx: &Context<'_>, cached: &Cached, info: &PodInfo) -> Cached {
@@ -33,15 +33,15 @@ pub(super) fn with_interruption(cx: &Context<'_>, cached: &Cached, info: &PodInf
 }
 
 /// Switches a Job to incremental counts. All its active pods must have the finalizer.
-pub(super) fn start(cx: &Context<'_>, job: &mut Object) {
-    if cx.version >= TRACKING {
+pub(super) fn enable_incremental_counts(cx: &Context<'_>, job: &mut Object) {
+    if cx.version >= TRACKING_VERSION {
         Job::edit(job).status().uncounted_terminated_pods().set_json(json!({}));
     }
 }
 
 /// Adds the finalizer, where the cluster version allows it.
-pub(super) fn track(cx: &Context<'_>, pod: &mut Object) {
-    if cx.version >= TRACKING && !is_tracked(pod) {
+pub(super) fn add_finalizer(cx: &Context<'_>, pod: &mut Object) {
+    if cx.version >= TRACKING_VERSION && !is_tracked(pod) {
         pod.edit_meta().finalizers().push(FINALIZER);
     }
 }
@@ -54,10 +54,9 @@ pub(super) fn claim_pods(cx: &Context<'_>, job: &Cached, step: &mut Step) {
             && (is_tracked(&pod.object) || !pod.object.is_deleting())
     });
     let orphans = orphans.map(|(key, pod)| (key, pod, template::adopted(&pod.object, job)));
-    let untracked = cx
-        .cache
-        .pods_of(job.object.uid())
-        .filter(|(_, pod, info)| cx.version >= TRACKING && info.is_active() && !is_tracked(&pod.object));
+    let untracked = cx.cache.pods_of(job.object.uid()).filter(|(_, pod, info)| {
+        cx.version >= TRACKING_VERSION && info.is_active() && !is_tracked(&pod.object)
+    });
     let untracked = untracked.map(|(key, pod, _)| (key, pod, pod.object.clone()));
 
     for (key, pod, mut object) in orphans.chain(untracked) {
@@ -65,7 +64,7 @@ pub(super) fn claim_pods(cx: &Context<'_>, job: &Cached, step: &mut Step) {
             return;
         }
         if pod.pod.as_ref().is_some_and(PodInfo::is_active) {
-            track(cx, &mut object);
+            add_finalizer(cx, &mut object);
         }
 
         step.put(key.clone(), pod.kind, object);
@@ -87,7 +86,7 @@ pub(crate) fn release(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: 
         nodes::abandon(cx, (key, &cached, info), step);
     } else if fencing::is_force_deleted(&cached.object) {
         if cached.object.finalizers().is_empty() && has_stopped(&cached.object, info) {
-            removal::finish(key, &cached, step)
+            removal::delete_now(key, &cached, step)
         } else {
             removal::remove(cx, key, &cached, step)
         }

@@ -13,7 +13,7 @@ use crate::cache::Cached;
 use crate::features;
 use crate::fencing::{self, LEASE_SECONDS, Record, policy};
 use crate::health::{self, Health};
-use crate::key::{MEMBERS, ObjectKey};
+use crate::key::{MEMBER_PREFIX, ObjectKey};
 use crate::pod::{PodInfo, Tolerance};
 use crate::step::Context;
 
@@ -69,14 +69,14 @@ fn decide_ignoring_pause(
 
     let Some(node) = node else {
         // The record was deleted with the Node. A member recreates its Node; a node that was removed is presumed to be powered off.
-        let is_member = cx.view.get(format!("{MEMBERS}{}", info.node).as_bytes()).is_some();
+        let is_member = cx.view.get(format!("{MEMBER_PREFIX}{}", info.node).as_bytes()).is_some();
         if is_member && (is_exclusive || is_pinned) {
             return Decision::Stay(Reason::NodeDeleted);
         }
 
         let lease = policy::tolerated_lease(cx, pod).filter(|_| is_exclusive).unwrap_or(LEASE_SECONDS);
         return if is_exclusive || is_pinned {
-            after_lease(cx, &info.node, lease)
+            abandon_after_lease(cx, &info.node, lease)
         } else {
             Decision::Abandon
         };
@@ -93,7 +93,7 @@ fn decide_ignoring_pause(
             cx.version >= features::FENCING && !grace::has_started(pod, info) && !record.contains(pod);
 
         return match record.lease(pod).or(never_started.then_some(LEASE_SECONDS)) {
-            Some(lease) => after_lease(cx, &info.node, lease),
+            Some(lease) => abandon_after_lease(cx, &info.node, lease),
             None if policy::toleration(pod) == Tolerance::Forever => Decision::Stay(Reason::Toleration),
             None => Decision::Stay(Reason::NotFenced),
         };
@@ -110,9 +110,9 @@ fn decide_ignoring_pause(
 }
 
 /// Waits for the lease to expire on the monotonic clock; the wall-clock time only determines when to check again.
-fn after_lease(cx: &Context<'_>, node: &str, lease_seconds: u64) -> Decision {
+fn abandon_after_lease(cx: &Context<'_>, node: &str, lease_seconds: u64) -> Decision {
     let remaining_ms =
-        fencing::expiry_millis(lease_seconds).saturating_sub(cx.outages.millis(node, cx.now.millis));
+        fencing::expiry_millis(lease_seconds).saturating_sub(cx.outages.elapsed_millis(node, cx.now.millis));
     let due = i64::try_from(remaining_ms)
         .ok()
         .and_then(|remaining_ms| cx.now.wall.checked_add(SignedDuration::from_millis(remaining_ms)).ok());

@@ -20,13 +20,13 @@ pub fn decide(cx: &Context<'_>, pod: &Object, info: &PodInfo, node: &Object) -> 
             if let Some(delay) = policy::delay(cx, pod)
                 && has_started(pod, info) =>
         {
-            after(cx, node, DELAY_SECONDS, Reason::Delay(delay))
+            abandon_after(cx, node, DELAY_SECONDS, Reason::Delay(delay))
         }
         Tolerance::None if is_last_attempt(cx, pod, info) => {
-            after(cx, node, LAST_ATTEMPT_SECONDS, Reason::LastAttempt)
+            abandon_after(cx, node, LAST_ATTEMPT_SECONDS, Reason::LastAttempt)
         }
         Tolerance::None => Decision::Abandon,
-        Tolerance::Seconds(seconds) => after(cx, node, seconds.max(0), Reason::Toleration),
+        Tolerance::Seconds(seconds) => abandon_after(cx, node, seconds.max(0), Reason::Toleration),
         Tolerance::Forever => Decision::Stay(Reason::Toleration),
     }
 }
@@ -62,7 +62,7 @@ fn is_last_attempt(cx: &Context<'_>, pod: &Object, info: &PodInfo) -> bool {
     policy::is_last_attempt(cx.cache, pod, lost_pods.max(1))
 }
 
-fn after(cx: &Context<'_>, node: &Object, seconds: i64, reason: Reason) -> Decision {
+fn abandon_after(cx: &Context<'_>, node: &Object, seconds: i64, reason: Reason) -> Decision {
     let since = health::unreachable_since(node).unwrap_or(Timestamp::UNIX_EPOCH);
 
     match since.checked_add(SignedDuration::from_secs(seconds)) {

@@ -44,7 +44,7 @@ pub fn explain(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, decision: Decis
 }
 
 /// Removes the condition from the pods of a node that has recovered.
-pub fn clear(cx: &Context<'_>, node: &str) -> Vec<Step> {
+pub fn clear_pod_conditions(cx: &Context<'_>, node: &str) -> Vec<Step> {
     let mut steps = Vec::new();
 
     for (key, cached, _) in cx.cache.pods_on(node) {

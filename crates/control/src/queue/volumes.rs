@@ -58,7 +58,7 @@ fn queue_unbound_claims(cache: &Cache, queue: &mut Queue) {
 }
 
 /// Volumes that are being deleted, which may be waiting for a node that has left the cluster.
-pub fn terminating(cache: &Cache) -> impl Iterator<Item = Work> {
+pub fn terminating_volumes(cache: &Cache) -> impl Iterator<Item = Work> {
     let volumes = cache.of_kind(PersistentVolume::KIND).filter(|(_, volume)| volume.object.is_deleting());
     volumes.map(|(key, _)| Work::Volume(key.clone()))
 }

@@ -29,18 +29,18 @@ const MAX_STRANDED: usize = 16;
 pub struct SearchResult<'a> {
     pub next_move: Option<Choice<'a>>,
     /// The nodes on which terminating pods are freeing capacity for a stranded pod. No pod may move there.
-    pub reserved: Vec<String>,
+    pub reserved_nodes: Vec<String>,
 }
 
 /// One of each group of equivalent unschedulable pods that are limited to some nodes, the most important first.
-pub fn stranded<'a>(cx: &Context<'a>) -> Vec<PodRef<'a>> {
+pub fn stranded_pods<'a>(cx: &Context<'a>) -> Vec<PodRef<'a>> {
     if cx.version < features::CAUTIOUS_FAILOVER {
         return Vec::new();
     }
 
     let representatives = cx.cache.unscheduled().filter_map(|(_, mut pods)| pods.next());
     let mut stranded: Vec<PodRef<'a>> = representatives.filter(|pod| is_stranded(*pod)).collect();
-    stranded.sort_by_key(|(key, cached, _)| (Reverse(priority::of(cx, cached)), *key));
+    stranded.sort_by_key(|(key, cached, _)| (Reverse(priority::of_pod(cx, cached)), *key));
     stranded.truncate(MAX_STRANDED);
     stranded
 }
@@ -75,7 +75,7 @@ pub fn search<'a>(
             break;
         }
         receivers.retain(|receiver| receiver != node);
-        result.reserved.push(node.into());
+        result.reserved_nodes.push(node.into());
     }
 
     result
@@ -92,7 +92,7 @@ fn set_of<'a>(sets: &BTreeMap<&str, &'a Cached>, (_, _, pod): PodRef<'_>) -> Opt
 /// Adds the moves that free capacity to a plan, and makes them in `control`, which must be a private copy.
 pub fn plan(control: &mut Control, view: &View, now: Now, plan: &mut RebalancePlan) {
     let pending_keys: Vec<ObjectKey> =
-        stranded(&control.context(view, now)).into_iter().map(|(key, ..)| key.clone()).collect();
+        stranded_pods(&control.context(view, now)).into_iter().map(|(key, ..)| key.clone()).collect();
 
     for key in pending_keys {
         let placements = plan_for(&control.context(view, now), &key, plan).unwrap_or_default();

@@ -54,7 +54,7 @@ struct Resources {
 }
 
 impl Usage {
-    fn with(mut self, pod: &PodInfo, sign: i64) -> Usage {
+    fn with_pod(mut self, pod: &PodInfo, sign: i64) -> Usage {
         self.requested.cpu_millis += sign * pod.requests.scored_cpu_millis;
         self.requested.memory_bytes += sign * pod.requests.scored_memory_bytes;
         self
@@ -83,7 +83,7 @@ impl Balance {
             let pods = cx.cache.pods_on(node.name).filter(|(_, _, pod)| pod.is_active());
             usage.insert(
                 node.name.to_string(),
-                pods.fold(empty_usage, |usage, (_, _, pod)| usage.with(pod, 1)),
+                pods.fold(empty_usage, |usage, (_, _, pod)| usage.with_pod(pod, 1)),
             );
         }
 
@@ -91,27 +91,27 @@ impl Balance {
     }
 
     /// Accounts for a move.
-    pub fn record(&mut self, pod: &PodInfo, target: &str) {
+    pub fn record_move(&mut self, pod: &PodInfo, target: &str) {
         for (node, sign) in [(pod.node.as_str(), -1), (target, 1)] {
-            self.usage.entry(node.into()).and_modify(|usage| *usage = usage.with(pod, sign));
+            self.usage.entry(node.into()).and_modify(|usage| *usage = usage.with_pod(pod, sign));
         }
     }
 
     /// Whether some move of this ReplicaSet would be an improvement, if it were allowed.
     pub fn is_uneven<'a>(&self, cx: &Context<'a>, set: &'a Cached) -> bool {
-        Goal::ALL.iter().any(|goal| self.options(cx, set, *goal).next().is_some())
+        Goal::ALL.iter().any(|goal| self.candidate_moves(cx, set, *goal).next().is_some())
     }
 
     /// The best move of one of the ReplicaSet's pods.
     pub fn choose<'a>(&self, cx: &'a Context<'a>, set: &'a Cached, goal: Goal) -> Option<Choice<'a>> {
-        self.options(cx, set, goal).take(MAX_SOURCES).find_map(|(pod, targets)| {
+        self.candidate_moves(cx, set, goal).take(MAX_SOURCES).find_map(|(pod, targets)| {
             let target = scheduler::better_node(cx, pod, &targets)?;
             Some(Choice { set, pod, target: target.into() })
         })
     }
 
     /// One pod of each node, most crowded first, with the targets that select it and would improve the goal.
-    fn options<'a, 'b>(
+    fn candidate_moves<'a, 'b>(
         &'b self,
         cx: &Context<'a>,
         set: &'a Cached,
@@ -158,8 +158,8 @@ impl Balance {
 }
 
 fn relieves(source: Usage, target: Usage, pod: &PodInfo) -> bool {
-    let source_load_after = source.with(pod, -1).load();
+    let source_load_after = source.with_pod(pod, -1).load();
     source_load_after < source.load()
-        && target.with(pod, 1).load() <= source_load_after
+        && target.with_pod(pod, 1).load() <= source_load_after
         && target.load() < MAX_LOAD_RATIO * source.load()
 }

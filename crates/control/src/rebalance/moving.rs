@@ -23,8 +23,8 @@ const MAX_MOVE_SECONDS: i64 = 600;
 
 pub struct Move<'a> {
     pub set: &'a Cached,
-    old: PodRef<'a>,
-    new: PodRef<'a>,
+    old_pod: PodRef<'a>,
+    new_pod: PodRef<'a>,
 }
 
 pub enum Progress {
@@ -36,14 +36,14 @@ pub enum Progress {
 
 /// What is needed to report a move whose new pod has disappeared.
 #[derive(Debug)]
-pub struct Watched {
-    old: Uid,
+pub struct WatchedMove {
+    old_pod_uid: Uid,
     target: String,
 }
 
-impl Watched {
+impl WatchedMove {
     pub fn report_loss(&self, cx: &Context<'_>, step: &mut Step) {
-        let Some((_, old)) = cx.cache.by_uid(&self.old) else { return };
+        let Some((_, old)) = cx.cache.by_uid(&self.old_pod_uid) else { return };
         let Some(info) = old.pod.as_ref().filter(|info| info.is_active()) else { return };
         let set = info.controller.as_ref().and_then(|uid| cx.cache.by_uid(uid));
         let Some(owner) = set.and_then(|(_, set)| eligibility::owner(cx, set)) else { return };
@@ -74,7 +74,11 @@ pub fn start(cx: &Context<'_>, choice: &Choice<'_>, step: &mut Step) {
     conditions::set(&mut new.object, &scheduled, &cx.time());
 
     let Some(new) = admission::admit(cx, set, new, step) else {
-        return admission::report(eligibility::owner(cx, set).unwrap_or(set), "RebalanceFailed", step);
+        return admission::report_refusal(
+            eligibility::owner(cx, set).unwrap_or(set),
+            "RebalanceFailed",
+            step,
+        );
     };
 
     let text = format!(
@@ -102,7 +106,7 @@ impl<'a> Move<'a> {
             let (key, cached) = cx.cache.by_uid(&Uid::new(new.1.object.annotation(REPLACES)?))?;
             let info =
                 cached.pod.as_ref().filter(|old| old.is_active() && old.controller == new.2.controller)?;
-            (key != new.0).then_some(Move { set, old: (key, cached, info), new })
+            (key != new.0).then_some(Move { set, old_pod: (key, cached, info), new_pod: new })
         })
     }
 
@@ -110,14 +114,17 @@ impl<'a> Move<'a> {
         cx.cache.of_kind(ReplicaSet::KIND).find_map(|(_, set)| Move::of(cx, set))
     }
 
-    pub fn watch(&self) -> Watched {
-        Watched { old: Uid::new(self.old.1.object.uid()), target: self.new.2.node.clone() }
+    pub fn watch(&self) -> WatchedMove {
+        WatchedMove {
+            old_pod_uid: Uid::new(self.old_pod.1.object.uid()),
+            target: self.new_pod.2.node.clone(),
+        }
     }
 
     /// Finishes or cancels the move when it is time.
     pub fn advance(&self, cx: &Context<'a>, step: &mut Step) -> Progress {
         let set = self.set;
-        let (new_key, new, info) = self.new;
+        let (new_key, new, info) = self.new_pod;
         let active_count: i64 = cx.cache.counts(set.object.uid()).map(|(_, count)| count.active).sum();
         let owner =
             eligibility::owner(cx, set).filter(|owner| eligibility::spec_obstacle(cx, owner, set).is_none());
@@ -130,16 +137,16 @@ impl<'a> Move<'a> {
 
         let available_from = info.available_from(eligibility::min_ready_seconds(set), cx.now.wall);
         let is_available = is_serving(cx, info) && available_from.is_some_and(|at| at <= cx.now.wall);
-        let budgets = || eligibility::budgets(cx, self.old.1);
+        let budgets = || eligibility::budgets(cx, self.old_pod.1);
         let failure = self.failure(cx, owner);
-        let old_name = self.old.1.object.name();
-        let source = &self.old.2.node;
+        let old_name = self.old_pod.1.object.name();
+        let source = &self.old_pod.2.node;
         let target = &info.node;
 
         if let Some(why) = failure {
-            if is_serving(cx, self.old.2) {
+            if is_serving(cx, self.old_pod.2) {
                 removal::remove_because(cx, new_key, new, DeletionCause::RebalancingFailed, step);
-                step.reads.extend([key_of(set), self.old.0.clone()]);
+                step.reads.extend([key_of(set), self.old_pod.0.clone()]);
             } else {
                 self.release(step);
             }
@@ -156,7 +163,7 @@ impl<'a> Move<'a> {
             return Progress::Waiting;
         }
 
-        removal::remove_because(cx, self.old.0, self.old.1, DeletionCause::Rebalancing, step);
+        removal::remove_because(cx, self.old_pod.0, self.old_pod.1, DeletionCause::Rebalancing, step);
         step.reads.extend([key_of(set), new_key.clone(), nodes::key(target)]);
         step.reads.extend(budgets().map(key_of));
 
@@ -167,7 +174,7 @@ impl<'a> Move<'a> {
 
     /// Why the new pod will not replace the old one.
     fn failure(&self, cx: &Context<'_>, owner: &Cached) -> Option<String> {
-        let new = &self.new.1.object;
+        let new = &self.new_pod.1.object;
         for status in container_statuses(new) {
             let reason = status.state().waiting().reason();
             if status.restart_count() > 0 || reason == "CrashLoopBackOff" {
@@ -185,7 +192,7 @@ impl<'a> Move<'a> {
         let is_late = cx.now.wall.duration_since(created_at) > SignedDuration::from_secs(seconds);
 
         is_late.then(|| {
-            if is_serving(cx, self.new.2) {
+            if is_serving(cx, self.new_pod.2) {
                 format!("no disruption was allowed within {seconds} s")
             } else {
                 format!("the new pod was not ready within {seconds} s")
@@ -195,7 +202,7 @@ impl<'a> Move<'a> {
 
     /// Makes the new pod an ordinary replica.
     fn release(&self, step: &mut Step) {
-        let (key, new, _) = self.new;
+        let (key, new, _) = self.new_pod;
         let mut released_pod = new.object.clone();
         released_pod.edit_meta().annotations().key(REPLACES).remove();
         step.put(key.clone(), new.kind, released_pod);

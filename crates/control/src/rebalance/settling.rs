@@ -24,7 +24,7 @@ pub fn is_usable(node: &Object) -> bool {
 #[derive(Debug, Default)]
 struct Record {
     /// Since when the node has been usable without interruption.
-    since: Option<u64>,
+    usable_since: Option<u64>,
     /// The node became unusable after the last update, even if it has recovered since.
     was_interrupted: bool,
     /// The node died after the last update.
@@ -38,13 +38,13 @@ struct Record {
 }
 
 impl Record {
-    fn wait(&self, delay: u64) -> u64 {
+    fn wait_ms(&self, delay: u64) -> u64 {
         delay.saturating_mul(1 << self.deaths.saturating_sub(1).min(MAX_DOUBLINGS))
     }
 
     /// When the node may receive pods, if it is waiting for any.
     fn settled_at(&self, delay: u64) -> Option<u64> {
-        Some(self.since.filter(|_| !self.is_balanced)?.saturating_add(self.wait(delay)))
+        Some(self.usable_since.filter(|_| !self.is_balanced)?.saturating_add(self.wait_ms(delay)))
     }
 }
 
@@ -58,9 +58,9 @@ impl Settling {
         let Some(node) = node else { return true };
         let Some(record) = self.0.get_mut(node.name()) else { return true };
 
-        record.was_interrupted |= !is_usable(&node) && record.since.is_some();
+        record.was_interrupted |= !is_usable(&node) && record.usable_since.is_some();
         record.has_died |= Health::of(&node) == Health::Dead && record.returned_at.is_some();
-        record.was_interrupted || record.has_died || is_usable(&node) != record.since.is_some()
+        record.was_interrupted || record.has_died || is_usable(&node) != record.usable_since.is_some()
     }
 
     /// Starts and stops the nodes' timers.
@@ -73,16 +73,16 @@ impl Settling {
             if std::mem::take(&mut record.has_died) {
                 let uptime = record.returned_at.take().map_or(0, |at| now - at);
                 let stable_uptime =
-                    delay.saturating_mul(STABLE_AFTER_WAITS).max(record.wait(delay).saturating_mul(2));
+                    delay.saturating_mul(STABLE_AFTER_WAITS).max(record.wait_ms(delay).saturating_mul(2));
                 record.deaths = if uptime < stable_uptime { record.deaths.saturating_add(1) } else { 1 };
             }
 
             if std::mem::take(&mut record.was_interrupted) {
-                record.since = None;
+                record.usable_since = None;
             }
 
-            if record.since.is_none() && is_usable(&node.object) {
-                record.since = Some(now);
+            if record.usable_since.is_none() && is_usable(&node.object) {
+                record.usable_since = Some(now);
                 record.is_balanced = false;
                 record.returned_at.get_or_insert(now);
             }
@@ -106,9 +106,9 @@ impl Settling {
     }
 
     /// The nodes that have settled, whether or not they have received their share of pods.
-    pub fn settled(&self, now: u64, delay: u64) -> Vec<String> {
+    pub fn settled_nodes(&self, now: u64, delay: u64) -> Vec<String> {
         let has_settled = |record: &Record| {
-            record.since.is_some_and(|since| since.saturating_add(record.wait(delay)) <= now)
+            record.usable_since.is_some_and(|since| since.saturating_add(record.wait_ms(delay)) <= now)
         };
 
         self.0.iter().filter(|(_, record)| has_settled(record)).map(|(name, _)| name.clone()).collect()
@@ -127,7 +127,7 @@ impl Settling {
     }
 
     /// When the next node becomes a target.
-    pub fn next_settled(&self, delay: u64) -> Option<u64> {
+    pub fn next_settled_at(&self, delay: u64) -> Option<u64> {
         self.0.values().filter_map(|record| record.settled_at(delay)).min()
     }
 }

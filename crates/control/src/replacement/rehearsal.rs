@@ -52,7 +52,7 @@ impl Rehearsal {
         for key in &self.pods {
             let work = Work::Collect(key.clone());
             let mut step = Step::default();
-            let tickets = self.control.admissions.of(&work);
+            let tickets = self.control.admissions.tickets_of(&work);
             let cx = Context { tickets, ..self.control.context(&self.view, self.now) };
 
             obstacles.extend(self.obstacle(&cx, key, &mut step));

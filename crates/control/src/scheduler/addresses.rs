@@ -51,8 +51,11 @@ impl Pass<'_> {
 
         let running_pods =
             cache.pods_on(node.name).filter(|(_, _, pod)| !pod.is_terminated()).map(|(_, cached, _)| cached);
-        let placed_pods =
-            self.assumed.iter().filter(|(_, node_index)| *node_index == index).map(|(cached, _)| *cached);
+        let placed_pods = self
+            .assumed_pods
+            .iter()
+            .filter(|(_, node_index)| *node_index == index)
+            .map(|(cached, _)| *cached);
         let users = running_pods.chain(placed_pods).filter(|cached| {
             match Pod::of(&cached.object).status().pod_ip().parse() {
                 Ok(address) => network.cidr.contains(address),

@@ -36,10 +36,17 @@ impl PlacedRules {
     }
 
     /// Whether moving `pod` would leave one of these pods without the neighbour that its affinity requires.
-    pub fn needs(&self, pass: &Pass<'_>, pod: &Object, from: &NodeInfo<'_>, to: &NodeInfo<'_>) -> bool {
+    pub fn is_broken_by_move(
+        &self,
+        pass: &Pass<'_>,
+        pod: &Object,
+        from: &NodeInfo<'_>,
+        to: &NodeInfo<'_>,
+    ) -> bool {
         let mut terms = self.terms.iter().filter(|term| term.kind == Constraint::Affinity);
         terms.any(|term| {
-            let is_near = |node: &NodeInfo<'_>| node.label(&term.key) == from.label(&term.key);
+            let is_near =
+                |node: &NodeInfo<'_>| node.label(&term.topology_key) == from.label(&term.topology_key);
             let is_other = |other_pod: &Object| other_pod.uid() != pod.uid() && !other_pod.is_deleting();
             term.selects(pass.cx.cache, pod)
                 && !is_near(to)
@@ -109,7 +116,7 @@ impl PodRules {
     }
 
     /// Changes how often the required rules count a pod that is on this node.
-    pub fn count(&mut self, cache: &Cache, other_pod: &Cached, node: &NodeInfo<'_>, change: i64) {
+    pub fn adjust_counts(&mut self, cache: &Cache, other_pod: &Cached, node: &NodeInfo<'_>, change: i64) {
         let is_required = self.requires(cache, &other_pod.object);
         let other_rules = other_pod.pod.as_ref().and_then(|pod| pod.affinity_rules.as_ref());
         for rule in &mut self.0 {
@@ -184,7 +191,7 @@ impl Rule {
     }
 
     fn add(&mut self, node: Option<&NodeInfo<'_>>, count: i64) {
-        if let Some(domain) = node.and_then(|node| node.label(&self.term.key)) {
+        if let Some(domain) = node.and_then(|node| node.label(&self.term.topology_key)) {
             *self.counts.entry(domain.to_string()).or_default() += count;
             self.minimum.take();
         }
@@ -192,7 +199,7 @@ impl Rule {
 
     /// The number of selected pods in the node's domain; `None` if the node has no domain.
     fn count(&self, node: &NodeInfo<'_>) -> Option<i64> {
-        let domain = node.label(&self.term.key)?;
+        let domain = node.label(&self.term.topology_key)?;
         Some(self.counts.get(domain).copied().unwrap_or(0))
     }
 
@@ -280,7 +287,7 @@ fn spread_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
         let is_eligible = |node: &NodeInfo<'_>| {
             (constraint.node_affinity_policy() == InclusionPolicy::Ignore || node.is_selected(pod))
                 && (constraint.node_taints_policy() != InclusionPolicy::Honor
-                    || node.untolerated(pod).is_none())
+                    || node.untolerated_taint(pod).is_none())
                 && (!is_hard(&constraint) || hard_topology_keys.iter().all(|key| node.label(key).is_some()))
         };
 

@@ -47,7 +47,7 @@ impl<'a> Claims<'a> {
 
     /// Why the claims rule out a node.
     pub fn rejection_reason(&self, node: &NodeInfo<'_>) -> Option<String> {
-        if !self.0.is_empty() && node.volumes().is_none() {
+        if !self.0.is_empty() && node.volumes_dir().is_none() {
             return Some("node(s) had an agent that does not support volumes: upgrade it".into());
         }
 
@@ -62,7 +62,7 @@ impl<'a> Claims<'a> {
                     "didn't match PersistentVolume's node affinity",
                 ),
                 ClaimState::Unbound { claim, class, candidates, .. } => {
-                    let is_found = choose(candidates, node, &mut taken_volumes).is_some();
+                    let is_found = take_best_volume(candidates, node, &mut taken_volumes).is_some();
                     (
                         is_found || class.provisioning_error(claim).is_none(),
                         "didn't find available persistent volumes to bind",
@@ -88,13 +88,13 @@ impl<'a> Claims<'a> {
                 }
                 ClaimState::PendingBinding(planned_binding) => (**planned_binding).clone(),
                 ClaimState::Unbound { key, claim, class, candidates } => {
-                    match choose(candidates, node, &mut taken_volumes) {
+                    match take_best_volume(candidates, node, &mut taken_volumes) {
                         Some(volume) => binding::bind_existing(cx, (key, claim), volume),
                         None => binding::provision(
                             cx,
                             (key, claim),
                             *class,
-                            (node.name, node.volumes().unwrap_or_default()),
+                            (node.name, node.volumes_dir().unwrap_or_default()),
                         ),
                     }
                 }
@@ -116,7 +116,7 @@ impl<'a> Claims<'a> {
         });
 
         let hint = |(claim, node_name): (&str, &str)| {
-            let reason = match pass.by_name.get(node_name).map(|index| (&pass.nodes[*index], &pass.loads[*index])) {
+            let reason = match pass.index_by_name.get(node_name).map(|index| (&pass.nodes[*index], &pass.loads[*index])) {
                 None => "which is no longer in the cluster: the pod starts if the node rejoins with the same name and disk; deleting the claim abandons the data".to_string(),
                 Some((node, _)) if !node.ready => {
                     "which is unreachable: the pod starts when the node is back; deleting the claim abandons the data".into()
@@ -138,7 +138,7 @@ impl<'a> Claims<'a> {
 }
 
 /// The best volume for a node that no other claim of the pod has taken.
-fn choose<'a>(
+fn take_best_volume<'a>(
     candidates: &[(&'a ObjectKey, &'a Cached)],
     node: &NodeInfo<'_>,
     taken_volumes: &mut BTreeSet<&'a ObjectKey>,

@@ -35,14 +35,15 @@ pub fn clearance<'a>(
     // Every terminating pod is waited for, whatever its priority. It may be the old pod of the previous move.
     group.priority = i64::MAX;
 
-    let usable_nodes: Vec<&str> = group.feasible.iter().map(|node| pass.nodes[node.index].name).collect();
+    let usable_nodes: Vec<&str> =
+        group.feasible_nodes.iter().map(|node| pass.nodes[node.index].name).collect();
     let receivers: Vec<&str> =
         receivers.iter().map(String::as_str).filter(|name| !usable_nodes.contains(name)).collect();
     if receivers.is_empty() {
         return None;
     }
 
-    let options = group.feasible.iter().take(MAX_NODES).filter_map(|feasible| {
+    let options = group.feasible_nodes.iter().take(MAX_NODES).filter_map(|feasible| {
         let node = pass.nodes[feasible.index].name;
         let mut candidates: Vec<PodRef<'a>> = cx.cache.pods_on(node).collect();
         candidates.retain(|pod| {
@@ -101,7 +102,7 @@ fn destination<'a>(
 ) -> Option<&'a str> {
     let mut pass = Pass::new(cx);
     for (moved_pod, target) in earlier_moves {
-        let index = *pass.by_name.get(target)?;
+        let index = *pass.index_by_name.get(target)?;
         pass.assume(*moved_pod, index);
     }
 

@@ -37,13 +37,13 @@ impl<'a> NodeInfo<'a> {
     }
 
     /// Like [`NodeInfo::read`], without reading the object.
-    pub fn cached((key, node): (&'a ObjectKey, &'a Cached)) -> Option<NodeInfo<'a>> {
+    pub fn from_cached((key, node): (&'a ObjectKey, &'a Cached)) -> Option<NodeInfo<'a>> {
         let (_, name) = key.as_str().rsplit_once('/')?;
         Some(NodeInfo { key: key.clone(), name, object: &node.object, summary: node.node? })
     }
 
     /// The directory of its volumes; `None` if its agent does not support volumes.
-    pub fn volumes(&self) -> Option<&'a str> {
+    pub fn volumes_dir(&self) -> Option<&'a str> {
         self.object.annotation(VOLUMES_DIR_ANNOTATION)
     }
 
@@ -51,7 +51,7 @@ impl<'a> NodeInfo<'a> {
     pub fn rejection_reason(&self, pod: &Object) -> Option<String> {
         if self.is_deleting || (self.is_cordoned && !ignores_cordons(pod)) {
             Some("node(s) were unschedulable".into())
-        } else if let Some(taint) = self.untolerated(pod) {
+        } else if let Some(taint) = self.untolerated_taint(pod) {
             Some(format!("node(s) had untolerated taint {{{}: {}}}", taint.key(), taint.value()))
         } else if !self.ready {
             Some("node(s) were not ready".into())
@@ -64,7 +64,7 @@ impl<'a> NodeInfo<'a> {
 
     /// Whether a pod that already runs here may stay.
     pub fn allows_running_pod(&self, pod: &Object) -> bool {
-        self.is_selected(pod) && self.untolerated_with(pod, &[TaintEffect::NoExecute]).next().is_none()
+        self.is_selected(pod) && self.untolerated_taints(pod, &[TaintEffect::NoExecute]).next().is_none()
     }
 
     /// The resources that the node currently lacks for the pod.
@@ -77,7 +77,7 @@ impl<'a> NodeInfo<'a> {
         let exceeds = |requested: i64, used: i64, capacity: i64| requested > 0 && used + requested > capacity;
 
         let mut reasons = Vec::new();
-        if load.pods >= self.pods {
+        if load.pods >= self.max_pods {
             reasons.push("Too many pods".into());
         }
         if exceeds(requested.cpu_millis, load.cpu_millis, self.cpu_millis) {
@@ -87,7 +87,7 @@ impl<'a> NodeInfo<'a> {
             reasons.push("Insufficient memory".into());
         }
 
-        for (name, requested) in &pod.extended {
+        for (name, requested) in &pod.extended_requests {
             let allocatable = Node::of(self.object).status().allocatable();
             // Older agents, and those with `--no-storage-eviction`, do not report their disk.
             if name == "ephemeral-storage" && allocatable.get(name).is_none() {
@@ -104,11 +104,15 @@ impl<'a> NodeInfo<'a> {
     }
 
     /// The first taint that prevents scheduling the pod.
-    pub fn untolerated(&self, pod: &Object) -> Option<Taint<'a>> {
-        self.untolerated_with(pod, &[TaintEffect::NoSchedule, TaintEffect::NoExecute]).next()
+    pub fn untolerated_taint(&self, pod: &Object) -> Option<Taint<'a>> {
+        self.untolerated_taints(pod, &[TaintEffect::NoSchedule, TaintEffect::NoExecute]).next()
     }
 
-    fn untolerated_with(&self, pod: &Object, effects: &[TaintEffect<'a>]) -> impl Iterator<Item = Taint<'a>> {
+    fn untolerated_taints(
+        &self,
+        pod: &Object,
+        effects: &[TaintEffect<'a>],
+    ) -> impl Iterator<Item = Taint<'a>> {
         Node::of(self.object)
             .spec()
             .taints()
@@ -117,11 +121,11 @@ impl<'a> NodeInfo<'a> {
 
     /// The number of `PreferNoSchedule` taints that the pod does not tolerate.
     pub fn soft_taints(&self, pod: &Object) -> i64 {
-        self.untolerated_with(pod, &[TaintEffect::PreferNoSchedule]).count() as i64
+        self.untolerated_taints(pod, &[TaintEffect::PreferNoSchedule]).count() as i64
     }
 
     /// The total weight of the pod's preferred node affinity terms that the node matches.
-    pub fn preferred(&self, pod: &Object) -> i64 {
+    pub fn preference_weight(&self, pod: &Object) -> i64 {
         let terms = Pod::of(pod)
             .spec()
             .affinity()

@@ -15,8 +15,10 @@ impl<'a> Pass<'a> {
     /// Schedules the nominated pods of one priority, or keeps their nominations. Each is checked with all others in
     /// place, so that the result does not depend on their order.
     pub(super) fn place_nominees(&mut self, pods: &[PodRef<'a>]) {
-        let nodes: Vec<Option<usize>> =
-            pods.iter().map(|(_, _, pod)| self.by_name.get(pod.nominated_node.as_str()).copied()).collect();
+        let nodes: Vec<Option<usize>> = pods
+            .iter()
+            .map(|(_, _, pod)| self.index_by_name.get(pod.nominated_node.as_str()).copied())
+            .collect();
         for (pod, node) in pods.iter().zip(&nodes) {
             if let Some(index) = node {
                 self.assume(*pod, *index);
@@ -42,7 +44,7 @@ impl<'a> Pass<'a> {
     pub(super) fn assume_nominees(&mut self) {
         let cache = self.cx.cache;
         for pod in cache.unscheduled().flat_map(|(_, pods)| pods) {
-            if let Some(index) = self.by_name.get(pod.2.nominated_node.as_str()) {
+            if let Some(index) = self.index_by_name.get(pod.2.nominated_node.as_str()) {
                 self.assume(pod, *index);
             }
         }
@@ -51,7 +53,8 @@ impl<'a> Pass<'a> {
     /// Returns false if the pod would no longer fit its node.
     fn follow_nomination(&mut self, pod: PodRef<'a>, index: usize) -> bool {
         let Ok(mut group) = Group::read(self, pod) else { return false };
-        let Some(nominated_node) = group.feasible.iter().copied().find(|node| node.index == index) else {
+        let Some(nominated_node) = group.feasible_nodes.iter().copied().find(|node| node.index == index)
+        else {
             return false;
         };
 
@@ -60,16 +63,16 @@ impl<'a> Pass<'a> {
             return false;
         }
 
-        let recheck = trial.recheck;
+        let recheck = trial.recheck_at;
         // Try the nominated node first.
-        let mut other_nodes = std::mem::replace(&mut group.feasible, vec![nominated_node]);
+        let mut other_nodes = std::mem::replace(&mut group.feasible_nodes, vec![nominated_node]);
         if self.place(&[pod], &mut group) == 1 {
             return true;
         }
 
         // Capacity that was freed for another pod is left to it, or that pod would need new victims.
         other_nodes.retain(|node| !self.nominated_nodes.contains(self.nodes[node.index].name));
-        group.feasible = other_nodes;
+        group.feasible_nodes = other_nodes;
         if self.place(&[pod], &mut group) == 0 {
             self.assume(pod, index);
             self.wake = self.wake.into_iter().chain(recheck).min();

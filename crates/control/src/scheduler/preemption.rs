@@ -37,7 +37,7 @@ pub(super) struct Preemptions<'a> {
     pub steps: Vec<Step>,
     victims: BTreeSet<&'a ObjectKey>,
     /// The pods that these steps write, by node. A later step on the same node depends on them.
-    written: BTreeMap<usize, Vec<ObjectKey>>,
+    written_pods: BTreeMap<usize, Vec<ObjectKey>>,
     /// Read on first use.
     budgets: Option<Vec<Budget<'a>>>,
 }
@@ -58,7 +58,7 @@ pub(super) struct Trial<'t> {
     rules: PodRules,
     has_address: bool,
     /// When the first terminating pod would count as stuck.
-    pub recheck: Option<Timestamp>,
+    pub recheck_at: Option<Timestamp>,
 }
 
 impl Trial<'_> {
@@ -70,12 +70,12 @@ impl Trial<'_> {
 
     pub fn remove(&mut self, (_, cached, info): PodRef<'_>) {
         self.load.subtract(info);
-        self.rules.count(self.cache, cached, self.node, -1);
+        self.rules.adjust_counts(self.cache, cached, self.node, -1);
     }
 
     pub fn restore(&mut self, (_, cached, info): PodRef<'_>) {
         self.load.add(info);
-        self.rules.count(self.cache, cached, self.node, 1);
+        self.rules.adjust_counts(self.cache, cached, self.node, 1);
     }
 }
 
@@ -93,7 +93,7 @@ impl<'a> Victim<'a> {
     /// The least important pod comes first. Among equals, one large pod goes rather than several small ones.
     fn importance(&self) -> impl Ord + use<'a> {
         let (key, cached, pod) = self.pod;
-        let extended: i64 = pod.extended.iter().map(|(_, amount)| amount).sum();
+        let extended: i64 = pod.extended_requests.iter().map(|(_, amount)| amount).sum();
         let size = (extended, pod.requests.cpu_millis, pod.requests.memory_bytes);
         let created = cached.object.meta().creation_timestamp().as_str();
         (self.priority, self.is_irreplaceable, pod.is_ready(), Reverse(size), Reverse(created), key)
@@ -101,7 +101,7 @@ impl<'a> Victim<'a> {
 }
 
 /// Whether each victim exceeds a budget, if they are deleted in this order.
-fn violations(victims: &[Victim<'_>], budgets: &[Budget<'_>]) -> Vec<bool> {
+fn budget_violations(victims: &[Victim<'_>], budgets: &[Budget<'_>]) -> Vec<bool> {
     let mut disruptions: BTreeMap<usize, i64> = BTreeMap::new();
     let exceeds = |victim: &Victim<'_>| {
         for index in &victim.budgets {
@@ -120,7 +120,7 @@ fn read_budgets<'a>(cx: &Context<'a>) -> Vec<Budget<'a>> {
         Some(Budget {
             namespace: budget.object.namespace(),
             selector,
-            allowed: disruption_budget::allowed(cx, budget),
+            allowed: disruption_budget::allowed_disruptions(cx, budget),
         })
     });
 
@@ -136,15 +136,15 @@ impl<'a> Pass<'a> {
     /// Whether the group's pods may preempt others, and any pod has a lower priority.
     pub(super) fn may_preempt(&self, group: &Group<'a>) -> bool {
         priority::exceeds_any(self.cx, group.priority)
-            && Pod::of(&group.first.1.object).spec().preemption_policy() != PreemptionPolicy::Never
-            && !is_container(group.first)
+            && Pod::of(&group.first_pod.1.object).spec().preemption_policy() != PreemptionPolicy::Never
+            && !is_container(group.first_pod)
     }
 
     /// Nominates the node on which the pod costs the least, and deletes its victims. Returns false if there is none.
     pub(super) fn preempt(&mut self, pod: PodRef<'a>, group: &mut Group<'a>) -> bool {
         let mut budgets = self.preemptions.budgets.take().unwrap_or_else(|| read_budgets(self.cx));
         let options = group
-            .feasible
+            .feasible_nodes
             .iter()
             .filter_map(|node| Some((node.index, self.victims(group, node.index, &budgets)?)));
         let best = options.min_by_key(|(index, victims)| {
@@ -152,7 +152,7 @@ impl<'a> Pass<'a> {
             let priorities = || victims.iter().map(|victim| victim.priority);
             // The criteria, most important first. For each, lower is better.
             (
-                violations(victims, &budgets).into_iter().filter(|exceeds| *exceeds).count(),
+                budget_violations(victims, &budgets).into_iter().filter(|exceeds| *exceeds).count(),
                 priorities().max(),
                 victims.len(),
                 priorities().sum::<i64>(),
@@ -171,13 +171,13 @@ impl<'a> Pass<'a> {
 
         let mut step = Step::default();
         for victim in victims {
-            delete(self.cx, victim.pod, pod, &mut step);
+            delete_victim(self.cx, victim.pod, pod, &mut step);
             self.preemptions.victims.insert(victim.pod.0);
         }
 
         self.nominate(pod, index, &mut step);
 
-        let written = self.preemptions.written.entry(index).or_default();
+        let written = self.preemptions.written_pods.entry(index).or_default();
         step.reads.extend(written.iter().cloned());
         written.extend(step.writes.iter().map(|(key, _)| key.clone()));
         self.preemptions.steps.push(step);
@@ -197,11 +197,11 @@ impl<'a> Pass<'a> {
         let mut trial = Trial {
             cache,
             node,
-            pod: group.first.2,
+            pod: group.first_pod.2,
             load: self.loads[index].clone(),
             rules: group.pod_rules.clone(),
             has_address: !self.lacks_address(index, group.network.as_ref()),
-            recheck: None,
+            recheck_at: None,
         };
 
         for pod @ (key, cached, _) in cache.pods_on(node.name).filter(|(_, _, pod)| !pod.is_terminated()) {
@@ -211,10 +211,10 @@ impl<'a> Pass<'a> {
                 && let Some(stuck_at) =
                     grace_end.checked_add(STUCK_AFTER).ok().filter(|stuck_at| *stuck_at > now)
                 && (grace_end.duration_since(now) <= MAX_WAIT
-                    || priority::of(self.cx, cached) < group.priority)
+                    || priority::of_pod(self.cx, cached) < group.priority)
             {
                 trial.remove(pod);
-                trial.recheck = trial.recheck.into_iter().chain([stuck_at]).min();
+                trial.recheck_at = trial.recheck_at.into_iter().chain([stuck_at]).min();
             }
         }
 
@@ -237,7 +237,7 @@ impl<'a> Pass<'a> {
 
         candidates.sort_by_cached_key(Victim::importance);
         let mut ranked_victims: Vec<(bool, Victim<'a>)> =
-            violations(&candidates, budgets).into_iter().zip(candidates).collect();
+            budget_violations(&candidates, budgets).into_iter().zip(candidates).collect();
         ranked_victims.sort_by_key(|(exceeds_budget, _)| *exceeds_budget);
 
         // Spares as many as possible: first those that a budget protects, then the most important.
@@ -257,7 +257,7 @@ impl<'a> Pass<'a> {
         let cache = self.cx.cache;
         let (key, cached, info) = pod;
 
-        let priority = priority::of(self.cx, cached);
+        let priority = priority::of_pod(self.cx, cached);
         if priority >= group.priority || !info.is_active() || self.preemptions.victims.contains(key) {
             return None;
         }
@@ -285,7 +285,7 @@ impl<'a> Pass<'a> {
     }
 }
 
-fn delete(cx: &Context<'_>, (key, cached, info): PodRef<'_>, preemptor: PodRef<'_>, step: &mut Step) {
+fn delete_victim(cx: &Context<'_>, (key, cached, info): PodRef<'_>, preemptor: PodRef<'_>, step: &mut Step) {
     let preemptor_pod = &preemptor.1.object;
     let mut victim = cached.clone();
 

@@ -26,7 +26,7 @@ pub(super) fn best_node<'a>(
     let object = &cached.object;
     pass.assume_nominees();
 
-    let source = *pass.by_name.get(pod.node.as_str())?;
+    let source = *pass.index_by_name.get(pod.node.as_str())?;
     let rules_during_move = PodRules::read(&pass, object, pod);
     pass.loads[source].subtract(pod);
     if let Some(rules) = pod.affinity_rules.as_deref().and_then(|text| pass.placed_rules.get_mut(text)) {
@@ -43,10 +43,13 @@ pub(super) fn best_node<'a>(
     let is_allowed = |node: &NodeInfo<'_>| {
         node.rejection_reason(object).is_none()
             && rules_during_move.rejection_reason(node).is_none()
-            && !pass.placed_rules.values().any(|rules| rules.needs(&pass, object, &pass.nodes[source], node))
+            && !pass
+                .placed_rules
+                .values()
+                .any(|rules| rules.is_broken_by_move(&pass, object, &pass.nodes[source], node))
     };
 
-    let targets = targets.iter().filter_map(|name| pass.by_name.get(name).copied());
+    let targets = targets.iter().filter_map(|name| pass.index_by_name.get(name).copied());
     let nodes: Vec<usize> =
         targets.filter(|index| is_allowed(&pass.nodes[*index])).chain(may_stay.then_some(source)).collect();
 
@@ -66,7 +69,7 @@ pub(super) fn best_node<'a>(
 /// have moved there.
 pub fn relocation_obstacle<'a>(cx: &'a Context<'a>, pods: &[ObjectKey], target: &str) -> Option<String> {
     let mut pass = Pass::new(cx);
-    let index = *pass.by_name.get(target)?;
+    let index = *pass.index_by_name.get(target)?;
     pods.iter().find_map(|key| {
         let cached = cx.cached(key)?;
         let object = &cached.object;
@@ -74,7 +77,7 @@ pub fn relocation_obstacle<'a>(cx: &'a Context<'a>, pods: &[ObjectKey], target: 
         let node = &pass.nodes[index];
 
         let mut rules = PodRules::read(&pass, object, pod);
-        if let Some(source) = pass.by_name.get(pod.node.as_str()) {
+        if let Some(source) = pass.index_by_name.get(pod.node.as_str()) {
             rules.remove(&pass.nodes[*source]);
         }
 

@@ -19,9 +19,9 @@ const SPREAD_WEIGHT: i64 = 2;
 #[derive(Debug, Clone, Copy)]
 pub struct ScoreInputs {
     /// Soft taints that the pod does not tolerate.
-    pub taints: i64,
+    pub soft_taints: i64,
     /// The weights of the node affinity preferences that the node matches.
-    pub preferred: i64,
+    pub preferred_weight: i64,
     /// The weights of the pod affinity preferences that it matches, minus those for anti-affinity.
     pub pod_affinity: i64,
     /// The number of nearby pods to spread away from; `None` if the node has no topology domain.
@@ -72,7 +72,7 @@ impl Ranking {
         }
 
         ranking.nodes = nodes;
-        ranking.sort();
+        ranking.rebuild_heap();
         ranking
     }
 
@@ -92,14 +92,18 @@ impl Ranking {
         if self.ranges() == ranges {
             self.heap.extend(inputs.map(|inputs| (score(&inputs, &ranges), inputs.tie_breaker, index)));
         } else {
-            self.sort();
+            self.rebuild_heap();
         }
     }
 
     fn count(&mut self, inputs: Option<ScoreInputs>, change: i64) {
         let Some(inputs) = inputs else { return };
-        let values =
-            [Some(inputs.taints), Some(inputs.preferred), Some(inputs.pod_affinity), inputs.spread_count];
+        let values = [
+            Some(inputs.soft_taints),
+            Some(inputs.preferred_weight),
+            Some(inputs.pod_affinity),
+            inputs.spread_count,
+        ];
         for (counts, value) in self.values.iter_mut().zip(values) {
             let Some(value) = value else { continue };
             let count = counts.entry(value).or_default();
@@ -117,7 +121,7 @@ impl Ranking {
             .map(|counts| (or_zero(counts.first_key_value()), or_zero(counts.last_key_value())))
     }
 
-    fn sort(&mut self) {
+    fn rebuild_heap(&mut self) {
         let ranges = self.ranges();
         let feasible =
             self.nodes.iter().enumerate().filter_map(|(index, inputs)| Some((index, inputs.as_ref()?)));
@@ -133,8 +137,8 @@ fn score(inputs: &ScoreInputs, ranges: &Ranges) -> i64 {
         .spread_count
         .map_or(0, |spread_count| normalize(max_spread + min_spread - spread_count, max_spread, MAX_SCORE));
 
-    TAINT_WEIGHT * (MAX_SCORE - normalize(inputs.taints, max_taints, 0))
-        + NODE_AFFINITY_WEIGHT * normalize(inputs.preferred, max_preferred, 0)
+    TAINT_WEIGHT * (MAX_SCORE - normalize(inputs.soft_taints, max_taints, 0))
+        + NODE_AFFINITY_WEIGHT * normalize(inputs.preferred_weight, max_preferred, 0)
         + POD_AFFINITY_WEIGHT * normalize(inputs.pod_affinity - min_affinity, max_affinity - min_affinity, 0)
         + SPREAD_WEIGHT * spread
         + inputs.resources
@@ -150,8 +154,8 @@ mod tests {
     use super::*;
 
     const BASELINE: ScoreInputs = ScoreInputs {
-        taints: 0,
-        preferred: 0,
+        soft_taints: 0,
+        preferred_weight: 0,
         pod_affinity: 0,
         spread_count: Some(0),
         resources: MAX_SCORE,
@@ -168,8 +172,8 @@ mod tests {
         let below = |limit: u64| (random.next() % limit) as i64;
         let inputs = || {
             (below(9) > 0).then(|| ScoreInputs {
-                taints: below(9) / 7,
-                preferred: below(9) / 7 * 10,
+                soft_taints: below(9) / 7,
+                preferred_weight: below(9) / 7 * 10,
                 pod_affinity: below(3) - 1,
                 spread_count: Some(below(5)).filter(|count| *count > 0),
                 resources: below(2_000),
@@ -192,14 +196,14 @@ mod tests {
 
     #[test]
     fn combined_preferences_outweigh_a_single_criterion() {
-        let preferred = ScoreInputs { preferred: 50, ..BASELINE };
-        let tainted = ScoreInputs { taints: 1, ..BASELINE };
+        let preferred = ScoreInputs { preferred_weight: 50, ..BASELINE };
+        let tainted = ScoreInputs { soft_taints: 1, ..BASELINE };
         for (nodes, expected) in [
             ([BASELINE, preferred], 1),
             ([tainted, BASELINE], 1),
             // A taint outweighs a node preference, but not a node preference and a pod preference together.
-            ([ScoreInputs { taints: 1, ..preferred }, BASELINE], 1),
-            ([ScoreInputs { taints: 1, pod_affinity: 1, ..preferred }, BASELINE], 0),
+            ([ScoreInputs { soft_taints: 1, ..preferred }, BASELINE], 1),
+            ([ScoreInputs { soft_taints: 1, pod_affinity: 1, ..preferred }, BASELINE], 0),
             ([ScoreInputs { spread_count: Some(1), ..BASELINE }, BASELINE], 1),
             (
                 [

@@ -30,7 +30,7 @@ pub enum Constraint {
 pub struct Term {
     pub kind: Constraint,
     /// The topology key.
-    pub key: String,
+    pub topology_key: String,
     namespaces: Vec<String>,
     /// Further namespaces, by their labels.
     namespace_selector: Option<LabelSelector>,
@@ -78,7 +78,7 @@ impl Term {
 
         Term {
             kind,
-            key: term.topology_key().to_string(),
+            topology_key: term.topology_key().to_string(),
             namespaces,
             namespace_selector: selector(term.namespace_selector()),
             selector: selector(term.label_selector()).map(|selector| with_label_keys(selector, pod, term)),
@@ -104,7 +104,7 @@ impl Term {
     }
 
     /// The existing pods that the term selects, scheduled or not.
-    pub fn selected<'a>(&'a self, cache: &'a Cache) -> impl Iterator<Item = (&'a Cached, &'a PodInfo)> {
+    pub fn selected_pods<'a>(&'a self, cache: &'a Cache) -> impl Iterator<Item = (&'a Cached, &'a PodInfo)> {
         let namespaces = cache.of_kind(Namespace::KIND).map(|(_, cached)| cached.object.name());
         let included_namespaces =
             namespaces.filter(|name| self.selector.is_some() && self.includes_namespace(cache, name));

@@ -46,7 +46,7 @@ pub enum Action {
 }
 
 /// The next actions. `slots` is sorted by ordinal. Later actions are planned once these are done.
-pub fn next(slots: &[Slot], rules: Rules) -> Vec<Action> {
+pub fn next_actions(slots: &[Slot], rules: Rules) -> Vec<Action> {
     let (desired_slots, surplus_slots): (Vec<Slot>, Vec<Slot>) =
         slots.iter().partition(|slot| slot.is_desired);
     let first_unavailable = desired_slots.iter().position(|slot| slot.state != State::Available);
@@ -145,7 +145,7 @@ mod tests {
             is_established: letter == 'B',
         });
 
-        let actions = next(&slots.collect::<Vec<_>>(), Rules { is_ordered, max_unavailable });
+        let actions = next_actions(&slots.collect::<Vec<_>>(), Rules { is_ordered, max_unavailable });
         let words = actions.iter().map(|action| match action {
             Action::Create(ordinal) => format!("+{ordinal}"),
             Action::Delete(ordinal) => format!("-{ordinal}"),

@@ -27,7 +27,7 @@ impl Reconciler<'_> {
             if lost_pods::may_return(self.cx, info)
                 && let Err(obstacle) = self.check_replacement(&cached.object, step)
             {
-                lost_pods::keep(self.cx, pod, obstacle, step);
+                lost_pods::report_kept(self.cx, pod, obstacle, step);
             } else {
                 nodes::abandon(self.cx, pod, step);
             }
@@ -42,7 +42,7 @@ impl Reconciler<'_> {
 
         let Some(template) = self.pod_template(ordinal) else { return Ok(()) };
         let template = PodTemplateSpec::new(&template);
-        if let Some(rejection) = pod_security::of_template(self.cx, pod.namespace(), template) {
+        if let Some(rejection) = pod_security::rejection_of_template(self.cx, pod.namespace(), template) {
             return Err(Obstacle::Refused(rejection));
         }
 
@@ -59,7 +59,8 @@ impl Reconciler<'_> {
         let mut is_available = |ordinal: &i64| {
             self.pods.get(ordinal).is_some_and(|pod| self.order_state(pod, step) == State::Available)
         };
-        let Some(lower_ordinal) = (self.start()..ordinal).find(|lower_ordinal| !is_available(lower_ordinal))
+        let Some(lower_ordinal) =
+            (self.first_ordinal()..ordinal).find(|lower_ordinal| !is_available(lower_ordinal))
         else {
             return Ok(());
         };

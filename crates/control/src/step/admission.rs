@@ -63,7 +63,7 @@ pub struct Notes {
 }
 
 impl Notes {
-    pub fn is_held(&self) -> bool {
+    pub fn is_held_back(&self) -> bool {
         self.is_waiting || self.refusal.is_some()
     }
 
@@ -111,9 +111,10 @@ pub struct Tickets {
     /// A node's work item admits the pods of several owners.
     pub refusals: BTreeMap<OwnerVersion, Refusal>,
     /// The message of the last event.
-    pub reported: Option<String>,
+    pub last_event_message: Option<String>,
 }
 
 impl Tickets {
-    pub const NONE: &Tickets = &Tickets { by_id: BTreeMap::new(), refusals: BTreeMap::new(), reported: None };
+    pub const NONE: &Tickets =
+        &Tickets { by_id: BTreeMap::new(), refusals: BTreeMap::new(), last_event_message: None };
 }

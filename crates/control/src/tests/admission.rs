@@ -11,7 +11,7 @@ use crate::conditions;
 use crate::conditions::REPLICA_FAILURE;
 use crate::forecast::Forecaster;
 
-const KINDS: [&str; 4] = ["ReplicaSet", "StatefulSet", "DaemonSet", "Job"];
+const WORKLOAD_KINDS: [&str; 4] = ["ReplicaSet", "StatefulSet", "DaemonSet", "Job"];
 
 /// Three pods, on a cluster of three nodes.
 fn workload(kind: &str) -> Value {
@@ -40,11 +40,11 @@ fn add_quota(fixture: &mut Fixture, hard: Value) {
     fixture.create("ResourceQuota", json!({"metadata": {"name": "q"}, "spec": {"hard": hard}}));
 }
 
-fn used(fixture: &Fixture) -> Value {
+fn quota_usage(fixture: &Fixture) -> Value {
     fixture.get("ResourceQuota", "q").unwrap().0["status"]["used"].take()
 }
 
-fn requests(fixture: &mut Fixture) -> Vec<Request> {
+fn converge_and_take_requests(fixture: &mut Fixture) -> Vec<Request> {
     fixture.converge();
     fixture.control.take_admissions().0
 }
@@ -57,7 +57,7 @@ fn admit(fixture: &mut Fixture, requests: Vec<Request>) {
     }
 }
 
-fn failure(fixture: &Fixture, kind: &str) -> String {
+fn replica_failure(fixture: &Fixture, kind: &str) -> String {
     let owner = fixture.get(kind, "w").unwrap();
     conditions::get(&owner, REPLICA_FAILURE).map_or("", |condition| condition.message()).into()
 }
@@ -68,24 +68,28 @@ fn is_admitted(object: &Object) -> bool {
 
 #[test]
 fn pods_wait_for_admission_across_leader_changes() {
-    for kind in KINDS {
+    for kind in WORKLOAD_KINDS {
         let mut fixture = cluster();
         add_webhook(&mut fixture, "pods");
         fixture.create(kind, workload(kind));
-        let mut first_requests = requests(&mut fixture);
+        let mut first_requests = converge_and_take_requests(&mut fixture);
         assert_eq!((first_requests.len(), fixture.list("Pod").len()), (3, 0), "{kind}");
 
         admit(&mut fixture, first_requests.split_off(2));
-        assert_eq!((requests(&mut fixture).len(), fixture.list("Pod").len()), (0, 1), "{kind}");
+        assert_eq!(
+            (converge_and_take_requests(&mut fixture).len(), fixture.list("Pod").len()),
+            (0, 1),
+            "{kind}"
+        );
 
         fixture.new_leader();
-        let second_requests = requests(&mut fixture);
+        let second_requests = converge_and_take_requests(&mut fixture);
         assert_eq!(second_requests.len(), 2, "{kind}");
 
         admit(&mut fixture, second_requests);
         let pods = fixture.list("Pod");
         assert!(
-            pods.len() == 3 && pods.iter().all(is_admitted) && !fixture.spread().contains_key(""),
+            pods.len() == 3 && pods.iter().all(is_admitted) && !fixture.pods_per_node().contains_key(""),
             "{kind}"
         );
     }
@@ -93,14 +97,14 @@ fn pods_wait_for_admission_across_leader_changes() {
 
 #[test]
 fn refusal_is_reported_once_and_backs_off() {
-    for kind in KINDS {
+    for kind in WORKLOAD_KINDS {
         let mut fixture = cluster();
         add_webhook(&mut fixture, "pods");
         fixture.create(kind, workload(kind));
 
         let mut calls = 0;
         for _ in 0..60 {
-            for request in requests(&mut fixture) {
+            for request in converge_and_take_requests(&mut fixture) {
                 calls += 1;
                 fixture.control.record_admission(request.id, Err("no".into()), fixture.millis);
             }
@@ -109,14 +113,18 @@ fn refusal_is_reported_once_and_backs_off() {
 
         assert!((6..=12).contains(&calls), "{kind}: {calls}");
         assert_eq!(
-            (failure(&fixture, kind).as_str(), fixture.event_count("FailedCreate")),
+            (replica_failure(&fixture, kind).as_str(), fixture.event_count("FailedCreate")),
             ("no", 1),
             "{kind}"
         );
 
         fixture.delete("MutatingWebhookConfiguration", "a", None);
         fixture.settle();
-        assert_eq!((fixture.active().len(), failure(&fixture, kind).as_str()), (3, ""), "{kind}");
+        assert_eq!(
+            (fixture.active_pods().len(), replica_failure(&fixture, kind).as_str()),
+            (3, ""),
+            "{kind}"
+        );
     }
 }
 
@@ -124,15 +132,15 @@ fn refusal_is_reported_once_and_backs_off() {
 fn silent_webhook_delays_no_other_pod() {
     let mut fixture = cluster();
     add_webhook(&mut fixture, "pods");
-    fixture.deployment("w", 1_000);
-    assert_eq!(requests(&mut fixture).len(), 16);
+    fixture.create_deployment("w", 1_000);
+    assert_eq!(converge_and_take_requests(&mut fixture).len(), 16);
 
-    fixture.deployment("other", 3);
-    assert_eq!((fixture.settle(), fixture.spread().len()), (1, 3));
+    fixture.create_deployment("other", 3);
+    assert_eq!((fixture.settle(), fixture.pods_per_node().len()), (1, 3));
 
     fixture.converge();
     fixture.kill_node("a");
-    assert_eq!((fixture.settle(), fixture.active().len(), fixture.spread().len()), (1, 3, 2));
+    assert_eq!((fixture.settle(), fixture.active_pods().len(), fixture.pods_per_node().len()), (1, 3, 2));
 }
 
 #[test]
@@ -141,10 +149,10 @@ fn approval_of_an_old_template_creates_nothing() {
     add_webhook(&mut fixture, "pods");
     fixture.create("ReplicaSet", workload("ReplicaSet"));
 
-    let old_requests = requests(&mut fixture);
+    let old_requests = converge_and_take_requests(&mut fixture);
     fixture.change("ReplicaSet", "w", |set| set.set(&["spec", "template", "spec", "hostname"], json!("new")));
     admit(&mut fixture, old_requests);
-    assert_eq!((fixture.list("Pod").len(), requests(&mut fixture).len()), (0, 3));
+    assert_eq!((fixture.list("Pod").len(), converge_and_take_requests(&mut fixture).len()), (0, 3));
 }
 
 #[test]
@@ -159,11 +167,11 @@ fn pod_security_checks_the_mutated_pod() {
         add_webhook(&mut fixture, "pods");
         fixture.create("ReplicaSet", set);
 
-        let mut sent_requests = requests(&mut fixture);
+        let mut sent_requests = converge_and_take_requests(&mut fixture);
         sent_requests[0].object.set(&["spec", "hostPID"], json!(!is_fixed));
         admit(&mut fixture, sent_requests);
-        assert_eq!(fixture.active().len(), usize::from(is_fixed));
-        assert_eq!(failure(&fixture, "ReplicaSet").contains("PodSecurity"), !is_fixed);
+        assert_eq!(fixture.active_pods().len(), usize::from(is_fixed));
+        assert_eq!(replica_failure(&fixture, "ReplicaSet").contains("PodSecurity"), !is_fixed);
     }
 }
 
@@ -179,7 +187,7 @@ fn cron_job_run_stays_due_until_admitted() {
     );
     fixture.advance(61);
 
-    let sent_requests = requests(&mut fixture);
+    let sent_requests = converge_and_take_requests(&mut fixture);
     assert_eq!((sent_requests.len(), fixture.list("Job").len()), (1, 0));
 
     admit(&mut fixture, sent_requests);
@@ -188,23 +196,27 @@ fn cron_job_run_stays_due_until_admitted() {
 
 #[test]
 fn quota_limits_every_controller_until_it_is_raised() {
-    for kind in KINDS {
+    for kind in WORKLOAD_KINDS {
         let mut fixture = cluster();
         add_quota(&mut fixture, json!({"requests.cpu": "250m"}));
         fixture.create(kind, workload(kind));
         fixture.converge();
-        assert!(failure(&fixture, kind).contains("must specify requests.cpu for: c"), "{kind}");
+        assert!(replica_failure(&fixture, kind).contains("must specify requests.cpu for: c"), "{kind}");
 
         let limits = json!([{"type": "Container", "defaultRequest": {"cpu": "100m"}}]);
         fixture.create("LimitRange", json!({"metadata": {"name": "l"}, "spec": {"limits": limits}}));
         fixture.converge();
 
-        assert_eq!((fixture.active().len(), used(&fixture)), (2, json!({"requests.cpu": "200m"})), "{kind}");
-        assert!(
-            failure(&fixture, kind).contains("exceeded quota: q, requested: requests.cpu=100m"),
+        assert_eq!(
+            (fixture.active_pods().len(), quota_usage(&fixture)),
+            (2, json!({"requests.cpu": "200m"})),
             "{kind}"
         );
-        assert_eq!(fixture.active()[0].text("/status/qosClass"), "Burstable");
+        assert!(
+            replica_failure(&fixture, kind).contains("exceeded quota: q, requested: requests.cpu=100m"),
+            "{kind}"
+        );
+        assert_eq!(fixture.active_pods()[0].text("/status/qosClass"), "Burstable");
 
         let revision = fixture.view().revision();
         fixture.new_leader();
@@ -214,7 +226,11 @@ fn quota_limits_every_controller_until_it_is_raised() {
         fixture
             .change("ResourceQuota", "q", |quota| quota.set(&["spec", "hard", "requests.cpu"], json!("1")));
         fixture.converge();
-        assert_eq!((fixture.active().len(), failure(&fixture, kind).as_str()), (3, ""), "{kind}");
+        assert_eq!(
+            (fixture.active_pods().len(), replica_failure(&fixture, kind).as_str()),
+            (3, ""),
+            "{kind}"
+        );
     }
 }
 
@@ -223,7 +239,7 @@ fn plan_fails_if_a_client_used_the_quota_first() {
     let mut fixture = cluster();
     add_quota(&mut fixture, json!({"pods": "3"}));
     fixture.settle();
-    fixture.deployment("w", 3);
+    fixture.create_deployment("w", 3);
 
     let batches = fixture.plan();
     fixture.create(
@@ -234,7 +250,7 @@ fn plan_fails_if_a_client_used_the_quota_first() {
     assert!(batches.into_iter().all(|batch| !fixture.apply(batch)));
 
     fixture.converge();
-    assert_eq!((fixture.active().len(), used(&fixture)), (3, json!({"pods": "3"})));
+    assert_eq!((fixture.active_pods().len(), quota_usage(&fixture)), (3, json!({"pods": "3"})));
 }
 
 #[test]
@@ -248,10 +264,10 @@ fn claims_and_replica_sets_are_charged() {
     add_quota(&mut fixture, json!({storage: "2Gi", "count/replicasets.apps": "0"}));
 
     fixture.create("StatefulSet", set);
-    fixture.deployment("other", 1);
+    fixture.create_deployment("other", 1);
     fixture.converge();
     assert_eq!(
-        (fixture.active().len(), used(&fixture)),
+        (fixture.active_pods().len(), quota_usage(&fixture)),
         (2, json!({storage: "2Gi", "count/replicasets.apps": "0"}))
     );
 
@@ -273,13 +289,13 @@ fn quota_allows_replacing_pods_of_a_dead_node() {
         fixture.kill_node("a");
         fixture.advance(120);
         assert!(
-            fixture.active().len() == 3 && !fixture.spread().contains_key("a"),
+            fixture.active_pods().len() == 3 && !fixture.pods_per_node().contains_key("a"),
             "{kind}: {:?}",
-            fixture.spread()
+            fixture.pods_per_node()
         );
 
         assert_eq!(
-            (fixture.event_count("FailedCreate"), used(&fixture)),
+            (fixture.event_count("FailedCreate"), quota_usage(&fixture)),
             (0, json!({"pods": "3"})),
             "{kind}"
         );
@@ -290,23 +306,27 @@ fn quota_allows_replacing_pods_of_a_dead_node() {
 fn quota_applies_after_upgrade_and_spares_pods() {
     let mut fixture = Fixture::at_version(&["a", "b", "c"], Version(4));
     add_quota(&mut fixture, json!({"pods": "1"}));
-    fixture.deployment("w", 3);
+    fixture.create_deployment("w", 3);
     fixture.converge();
     fixture.propose(Command::SetVersion { version: Version(5), epoch: fixture.epoch() });
     fixture.converge();
-    assert_eq!(used(&fixture), json!({"pods": "3"}));
+    assert_eq!(quota_usage(&fixture), json!({"pods": "3"}));
 
     fixture.kill_node("a");
     fixture.change("Deployment", "w", |workload| workload.set(&["spec", "replicas"], json!(4)));
     fixture.converge();
-    assert!(fixture.active().len() == 3 && !fixture.spread().contains_key("a"), "{:?}", fixture.spread());
+    assert!(
+        fixture.active_pods().len() == 3 && !fixture.pods_per_node().contains_key("a"),
+        "{:?}",
+        fixture.pods_per_node()
+    );
 }
 
 #[test]
 fn forecast_checks_quotas_but_trusts_webhooks() {
     let mut fixture = cluster();
     add_quota(&mut fixture, json!({"pods": "3"}));
-    fixture.deployment("w", 3);
+    fixture.create_deployment("w", 3);
     fixture.converge();
     add_webhook(&mut fixture, "pods");
 
@@ -328,7 +348,7 @@ fn rebalancing_surge_pod_passes_admission() {
     for has_capacity in [true, false] {
         let mut fixture = Fixture::new(&["a"]);
         add_quota(&mut fixture, json!({"pods": if has_capacity { "3" } else { "2" }}));
-        fixture.deployment("w", 2);
+        fixture.create_deployment("w", 2);
         fixture.converge();
         fixture.add_node("b", json!({}));
         add_webhook(&mut fixture, "pods");
@@ -340,7 +360,7 @@ fn rebalancing_surge_pod_passes_admission() {
         // The rebalancer checks every second while it waits, so the cluster never converges.
         fixture.advance(1);
         let sent_requests = fixture.control.take_admissions().0;
-        assert_eq!((sent_requests.len(), fixture.active().len()), (1, 2));
+        assert_eq!((sent_requests.len(), fixture.active_pods().len()), (1, 2));
 
         admit(&mut fixture, sent_requests);
         for _ in 0..10 {
@@ -348,8 +368,8 @@ fn rebalancing_surge_pod_passes_admission() {
             fixture.run_nodes();
         }
 
-        let moved_count = fixture.active().iter().filter(|pod| is_admitted(pod)).count();
-        assert_eq!((fixture.active().len(), moved_count), (2, usize::from(has_capacity)));
+        let moved_count = fixture.active_pods().iter().filter(|pod| is_admitted(pod)).count();
+        assert_eq!((fixture.active_pods().len(), moved_count), (2, usize::from(has_capacity)));
         assert!(fixture.view().get(crate::rebalance::REQUEST.as_bytes()).is_none(), "the request ends");
     }
 }

@@ -17,14 +17,14 @@ fn fixture() -> Fixture {
     fixture
 }
 
-fn pod(fixture: &mut Fixture, name: &str, labels: Value, extra: Value) {
+fn create_pod(fixture: &mut Fixture, name: &str, labels: Value, extra: Value) {
     let mut spec = json!({"containers": [{"name": "c", "image": "x:1"}]});
     spec.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
     fixture.create("Pod", json!({"metadata": {"name": name, "labels": labels}, "spec": spec}));
     fixture.settle();
 }
 
-fn replicas(fixture: &mut Fixture, name: &str, count: i64, extra: Value) {
+fn create_replicas(fixture: &mut Fixture, name: &str, count: i64, extra: Value) {
     let mut body = deployment(name, count);
     body["spec"]["template"]["spec"].as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
     fixture.create("Deployment", body);
@@ -48,7 +48,8 @@ fn node_of(fixture: &Fixture, name: &str) -> String {
 }
 
 fn scheduling_message(fixture: &Fixture) -> String {
-    let pending_pod = fixture.active().into_iter().find(|pod| pod.text("/spec/nodeName").is_empty()).unwrap();
+    let pending_pod =
+        fixture.active_pods().into_iter().find(|pod| pod.text("/spec/nodeName").is_empty()).unwrap();
     pending_pod.list("/status/conditions")[0]["message"].as_str().unwrap().to_string()
 }
 
@@ -59,8 +60,8 @@ fn spread(pairs: &[(&str, usize)]) -> BTreeMap<String, usize> {
 #[test]
 fn required_anti_affinity_allows_one_pod_per_node() {
     let mut fixture = fixture();
-    replicas(&mut fixture, "apart", 5, required("podAntiAffinity", term("apart", HOST)));
-    assert_eq!(fixture.spread(), spread(&[("", 1), ("a", 1), ("b", 1), ("c", 1), ("d", 1)]));
+    create_replicas(&mut fixture, "apart", 5, required("podAntiAffinity", term("apart", HOST)));
+    assert_eq!(fixture.pods_per_node(), spread(&[("", 1), ("a", 1), ("b", 1), ("c", 1), ("d", 1)]));
     assert_eq!(
         scheduling_message(&fixture),
         "0/4 nodes are available: 4 node(s) didn't match pod anti-affinity rules."
@@ -68,22 +69,27 @@ fn required_anti_affinity_allows_one_pod_per_node() {
 
     fixture.add_node("e", json!({HOST: "e", "zone": "3"}));
     fixture.settle();
-    assert_eq!(fixture.spread().get("e"), Some(&1));
+    assert_eq!(fixture.pods_per_node().get("e"), Some(&1));
 }
 
 #[test]
 fn existing_anti_affinity_excludes_new_pods() {
     let mut fixture = fixture();
-    pod(&mut fixture, "loner", json!({"app": "loner"}), required("podAntiAffinity", term("web", "zone")));
+    create_pod(
+        &mut fixture,
+        "loner",
+        json!({"app": "loner"}),
+        required("podAntiAffinity", term("web", "zone")),
+    );
 
     let loner_node = node_of(&fixture, "loner");
-    replicas(&mut fixture, "web", 8, json!({}));
+    create_replicas(&mut fixture, "web", 8, json!({}));
 
     let same_zone: &[&str] =
         if matches!(loner_node.as_str(), "a" | "b") { &["a", "b"] } else { &[&loner_node] };
     let count_in_zone = |fixture: &Fixture| {
         fixture
-            .active()
+            .active_pods()
             .iter()
             .filter(|pod| pod.label("app") == Some("web") && same_zone.contains(&pod.text("/spec/nodeName")))
             .count()
@@ -91,7 +97,7 @@ fn existing_anti_affinity_excludes_new_pods() {
     assert_eq!(count_in_zone(&fixture), 0);
 
     let selector = json!({"nodeSelector": {HOST: loner_node}});
-    pod(&mut fixture, "late", json!({"app": "web"}), selector);
+    create_pod(&mut fixture, "late", json!({"app": "web"}), selector);
     assert!(
         scheduling_message(&fixture).contains("1 node(s) didn't satisfy existing pods anti-affinity rules"),
         "{}",
@@ -107,14 +113,14 @@ fn existing_anti_affinity_excludes_new_pods() {
 #[test]
 fn required_affinity_follows_matching_pods() {
     let mut fixture = fixture();
-    replicas(&mut fixture, "web", 3, required("podAffinity", term("db", "zone")));
+    create_replicas(&mut fixture, "web", 3, required("podAffinity", term("db", "zone")));
     assert_eq!(
         scheduling_message(&fixture),
         "0/4 nodes are available: 4 node(s) didn't match pod affinity rules."
     );
 
-    pod(&mut fixture, "db", json!({"app": "db"}), json!({"nodeSelector": {HOST: "b"}}));
-    let mut nodes = fixture.spread();
+    create_pod(&mut fixture, "db", json!({"app": "db"}), json!({"nodeSelector": {HOST: "b"}}));
+    let mut nodes = fixture.pods_per_node();
     *nodes.get_mut("b").unwrap() -= 1;
     assert_eq!(nodes.get("a").copied().unwrap_or(0) + nodes["b"], 3, "{nodes:?}");
 }
@@ -122,8 +128,8 @@ fn required_affinity_follows_matching_pods() {
 #[test]
 fn self_affinity_allows_the_first_pod() {
     let mut fixture = fixture();
-    replicas(&mut fixture, "pack", 6, required("podAffinity", term("pack", HOST)));
-    assert_eq!(fixture.spread().into_values().collect::<Vec<_>>(), [6]);
+    create_replicas(&mut fixture, "pack", 6, required("podAffinity", term("pack", HOST)));
+    assert_eq!(fixture.pods_per_node().into_values().collect::<Vec<_>>(), [6]);
 }
 
 #[test]
@@ -144,7 +150,7 @@ fn affinity_matches_other_namespaces_only_if_selected() {
         let mut fixture = fixture();
         fixture.create("Namespace", json!({"metadata": {"name": "other", "labels": {"team": "x"}}}));
         fixture.create("Pod", json!({"metadata": {"name": "db", "namespace": "other", "labels": {"app": "db"}}, "spec": {"nodeName": "c", "containers": []}}));
-        pod(&mut fixture, "p", json!({}), affinity_with(extra.clone()));
+        create_pod(&mut fixture, "p", json!({}), affinity_with(extra.clone()));
         assert_eq!(node_of(&fixture, "p"), expected, "{extra}");
     }
 }
@@ -152,17 +158,17 @@ fn affinity_matches_other_namespaces_only_if_selected() {
 #[test]
 fn preferences_rank_feasible_nodes() {
     let mut fixture = fixture();
-    pod(&mut fixture, "db", json!({"app": "db"}), json!({"nodeSelector": {HOST: "c"}}));
-    pod(&mut fixture, "near", json!({}), preferred("podAffinity", term("db", "zone")));
+    create_pod(&mut fixture, "db", json!({"app": "db"}), json!({"nodeSelector": {HOST: "c"}}));
+    create_pod(&mut fixture, "near", json!({}), preferred("podAffinity", term("db", "zone")));
     assert_eq!(node_of(&fixture, "near"), "c");
 
-    replicas(&mut fixture, "far", 12, preferred("podAntiAffinity", term("db", "zone")));
-    let far_pods = fixture.active().into_iter().filter(|pod| pod.label("app") == Some("far"));
+    create_replicas(&mut fixture, "far", 12, preferred("podAntiAffinity", term("db", "zone")));
+    let far_pods = fixture.active_pods().into_iter().filter(|pod| pod.label("app") == Some("far"));
     assert_eq!(far_pods.filter(|pod| pod.text("/spec/nodeName") == "c").count(), 0);
 
     let preference = json!({"weight": 1, "preference": {"matchExpressions": [{"key": "zone", "operator": "In", "values": ["3"]}]}});
     let preference = json!({"affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [preference]}}});
-    pod(&mut fixture, "zone", json!({}), preference);
+    create_pod(&mut fixture, "zone", json!({}), preference);
     assert_eq!(node_of(&fixture, "zone"), "d");
 
     for node in ["a", "b", "d"] {
@@ -171,7 +177,7 @@ fn preferences_rank_feasible_nodes() {
         });
     }
 
-    pod(&mut fixture, "soft", json!({"app": "soft"}), json!({}));
+    create_pod(&mut fixture, "soft", json!({"app": "soft"}), json!({}));
     assert_eq!(node_of(&fixture, "soft"), "c");
 }
 
@@ -181,8 +187,8 @@ fn constraint(app: &str, key: &str, when: &str, extra: Value) -> Value {
     json!({"topologySpreadConstraints": [constraint]})
 }
 
-fn zones(fixture: &Fixture) -> [usize; 3] {
-    let per_node = fixture.spread();
+fn pods_per_zone(fixture: &Fixture) -> [usize; 3] {
+    let per_node = fixture.pods_per_node();
     let count = |node: &str| per_node.get(node).copied().unwrap_or(0);
     [count("a") + count("b"), count("c"), count("d")]
 }
@@ -191,14 +197,14 @@ fn zones(fixture: &Fixture) -> [usize; 3] {
 fn topology_spread_balances_domains() {
     for when in ["DoNotSchedule", "ScheduleAnyway"] {
         let mut fixture = fixture();
-        replicas(&mut fixture, "web", 6, constraint("web", "zone", when, json!({})));
-        assert_eq!(zones(&fixture), [2, 2, 2], "{when}");
+        create_replicas(&mut fixture, "web", 6, constraint("web", "zone", when, json!({})));
+        assert_eq!(pods_per_zone(&fixture), [2, 2, 2], "{when}");
     }
 
     let mut fixture = fixture();
     fixture.change("Node", "d", |node| node.set(&["spec", "unschedulable"], json!(true)));
-    replicas(&mut fixture, "web", 4, constraint("web", "zone", "DoNotSchedule", json!({})));
-    assert_eq!((zones(&fixture), fixture.spread().get("")), ([1, 1, 0], Some(&2)));
+    create_replicas(&mut fixture, "web", 4, constraint("web", "zone", "DoNotSchedule", json!({})));
+    assert_eq!((pods_per_zone(&fixture), fixture.pods_per_node().get("")), ([1, 1, 0], Some(&2)));
 
     let expected = "0/4 nodes are available: 1 node(s) were unschedulable, 3 node(s) didn't match pod topology spread constraints.";
     assert_eq!(scheduling_message(&fixture), expected);
@@ -207,8 +213,13 @@ fn topology_spread_balances_domains() {
 #[test]
 fn min_domains_makes_the_global_minimum_zero() {
     let mut fixture = fixture();
-    replicas(&mut fixture, "web", 8, constraint("web", "zone", "DoNotSchedule", json!({"minDomains": 4})));
-    assert_eq!(zones(&fixture), [1, 1, 1]);
+    create_replicas(
+        &mut fixture,
+        "web",
+        8,
+        constraint("web", "zone", "DoNotSchedule", json!({"minDomains": 4})),
+    );
+    assert_eq!(pods_per_zone(&fixture), [1, 1, 1]);
 }
 
 #[test]
@@ -219,8 +230,8 @@ fn node_affinity_policy_selects_eligible_domains() {
         let mut fixture = fixture();
         let mut extra = constraint("web", "zone", "DoNotSchedule", json!({"nodeAffinityPolicy": policy}));
         extra["affinity"] = affinity.clone();
-        replicas(&mut fixture, "web", 6, extra);
-        assert_eq!(zones(&fixture).iter().sum::<usize>(), placed_count, "{policy}");
+        create_replicas(&mut fixture, "web", 6, extra);
+        assert_eq!(pods_per_zone(&fixture).iter().sum::<usize>(), placed_count, "{policy}");
     }
 }
 
@@ -228,10 +239,10 @@ fn node_affinity_policy_selects_eligible_domains() {
 fn insufficient_extended_resource_is_reported() {
     let mut fixture = fixture();
     let gpu_spec = json!({"containers": [{"name": "c", "image": "x:1", "resources": {"limits": {"nvidia.com/gpu": 1}}}]});
-    pod(&mut fixture, "p", json!({}), gpu_spec.clone());
+    create_pod(&mut fixture, "p", json!({}), gpu_spec.clone());
     assert_eq!(scheduling_message(&fixture), "0/4 nodes are available: 4 Insufficient nvidia.com/gpu.");
 
     fixture.change("Node", "b", |node| node.set(&["status", "allocatable", "nvidia.com/gpu"], json!("1")));
-    pod(&mut fixture, "q", json!({}), gpu_spec);
-    assert_eq!(fixture.spread(), spread(&[("", 1), ("b", 1)]));
+    create_pod(&mut fixture, "q", json!({}), gpu_spec);
+    assert_eq!(fixture.pods_per_node(), spread(&[("", 1), ("b", 1)]));
 }

@@ -27,15 +27,15 @@ fn restore_agent(fixture: &mut Fixture, node: &str) {
 #[test]
 fn pods_stay_ready_for_five_minutes() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    fixture.deployment("web", 4);
+    fixture.create_deployment("web", 4);
     fixture.converge();
     stop_agent(&mut fixture, "b");
     fixture.advance(299);
-    assert_eq!(fixture.spread(), [("a".to_string(), 2), ("b".to_string(), 2)].into());
+    assert_eq!(fixture.pods_per_node(), [("a".to_string(), 2), ("b".to_string(), 2)].into());
     assert_eq!(fixture.get("Deployment", "web").unwrap().int("/status/readyReplicas"), 4);
 
     fixture.advance(2);
-    assert_eq!(fixture.spread(), [("a".to_string(), 4)].into());
+    assert_eq!(fixture.pods_per_node(), [("a".to_string(), 4)].into());
     assert_eq!(
         fixture.list("Pod").len(),
         6,
@@ -50,7 +50,7 @@ fn pods_stay_ready_for_five_minutes() {
 #[test]
 fn agent_recovery_cancels_eviction() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    fixture.deployment("web", 4);
+    fixture.create_deployment("web", 4);
     fixture.converge();
 
     let names =
@@ -77,24 +77,28 @@ fn toleration_seconds_set_the_eviction_delay() {
 
         stop_agent(&mut fixture, "b");
         fixture.advance(elapsed_seconds);
-        assert_eq!(!fixture.spread().contains_key("b"), is_moved, "{seconds} after {elapsed_seconds} s");
+        assert_eq!(
+            !fixture.pods_per_node().contains_key("b"),
+            is_moved,
+            "{seconds} after {elapsed_seconds} s"
+        );
     }
 }
 
 #[test]
 fn pending_pods_are_evicted_immediately() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    fixture.deployment("web", 4);
+    fixture.create_deployment("web", 4);
     fixture.settle();
     stop_agent(&mut fixture, "b");
     fixture.settle();
-    assert_eq!(fixture.spread(), [("a".to_string(), 4)].into());
+    assert_eq!(fixture.pods_per_node(), [("a".to_string(), 4)].into());
 }
 
 #[test]
 fn eviction_pauses_while_most_agents_are_down() {
     let mut fixture = Fixture::new(&["a", "b", "c", "d"]);
-    fixture.deployment("web", 8);
+    fixture.create_deployment("web", 8);
     fixture.converge();
 
     for node in ["b", "c", "d"] {
@@ -102,9 +106,9 @@ fn eviction_pauses_while_most_agents_are_down() {
     }
 
     fixture.advance(400);
-    assert_eq!(fixture.spread().len(), 4);
+    assert_eq!(fixture.pods_per_node().len(), 4);
 
     restore_agent(&mut fixture, "d");
     fixture.advance(31);
-    assert_eq!(fixture.spread().keys().collect::<Vec<_>>(), ["a", "d"]);
+    assert_eq!(fixture.pods_per_node().keys().collect::<Vec<_>>(), ["a", "d"]);
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::fixture::Fixture;
 use crate::health::{self, Health};
 
-fn service(fixture: &mut Fixture, name: &str, mut spec: Value) {
+fn create_service(fixture: &mut Fixture, name: &str, mut spec: Value) {
     spec["type"] = json!("LoadBalancer");
     spec["ports"] = json!([{"port": 80}]);
     spec["selector"] = json!({"app": name});
@@ -15,7 +15,7 @@ fn service(fixture: &mut Fixture, name: &str, mut spec: Value) {
     fixture.settle();
 }
 
-fn pool(fixture: &mut Fixture) {
+fn create_pool(fixture: &mut Fixture) {
     fixture.create(
         "AddressPool",
         json!({"metadata": {"name": "p"}, "spec": {"addresses": ["192.0.2.100-192.0.2.101"]}}),
@@ -32,13 +32,13 @@ fn assignment(fixture: &mut Fixture, name: &str) -> Option<(u8, String)> {
 #[test]
 fn pending_services_get_addresses_that_others_release() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    service(&mut fixture, "any", json!({}));
-    service(&mut fixture, "choosy", json!({"loadBalancerIP": "192.0.2.100"}));
-    service(&mut fixture, "foreign", json!({"loadBalancerClass": "example.com/other"}));
+    create_service(&mut fixture, "any", json!({}));
+    create_service(&mut fixture, "choosy", json!({"loadBalancerIP": "192.0.2.100"}));
+    create_service(&mut fixture, "foreign", json!({"loadBalancerClass": "example.com/other"}));
     assert_eq!((assignment(&mut fixture, "any"), fixture.event_count("AddressPending")), (None, 2));
 
-    pool(&mut fixture);
-    service(&mut fixture, "late", json!({}));
+    create_pool(&mut fixture);
+    create_service(&mut fixture, "late", json!({}));
     let assignments =
         |fixture: &mut Fixture| ["choosy", "any", "late", "foreign"].map(|name| assignment(fixture, name));
     assert_eq!(assignments(&mut fixture), [Some((100, "a".into())), Some((101, "b".into())), None, None]);
@@ -50,10 +50,15 @@ fn pending_services_get_addresses_that_others_release() {
     assert_eq!(fixture.settle(), 0);
 }
 
-const KEY: &str = "metallb.io/allow-shared-ip";
-const ADDRESS: &str = "metallb.universe.tf/loadBalancerIPs";
+const SHARING_KEY: &str = "metallb.io/allow-shared-ip";
+const REQUESTED_ADDRESS: &str = "metallb.universe.tf/loadBalancerIPs";
 
-fn annotated(fixture: &mut Fixture, name: &str, annotations: Value, mut spec: Value) -> Option<(u8, String)> {
+fn create_annotated_service(
+    fixture: &mut Fixture,
+    name: &str,
+    annotations: Value,
+    mut spec: Value,
+) -> Option<(u8, String)> {
     spec["type"] = json!("LoadBalancer");
     fixture.advance(1);
     fixture.create("Service", json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec}));
@@ -67,10 +72,14 @@ fn address_sharing_needs_compatible_services() {
         json!({"ports": ports, "externalTrafficPolicy": policy, "selector": {"app": app}})
     };
     let mut fixture = Fixture::at_version(&["a", "b"], Version(5));
-    pool(&mut fixture);
+    create_pool(&mut fixture);
 
-    let first_assignment =
-        annotated(&mut fixture, "first", json!({KEY: "k"}), spec(53, "TCP", "Cluster", "x"));
+    let first_assignment = create_annotated_service(
+        &mut fixture,
+        "first",
+        json!({SHARING_KEY: "k"}),
+        spec(53, "TCP", "Cluster", "x"),
+    );
     for (name, key, spec, is_shared) in [
         ("keyless", "", spec(54, "TCP", "Cluster", "x"), false),
         ("other-key", "l", spec(54, "TCP", "Cluster", "x"), false),
@@ -79,12 +88,22 @@ fn address_sharing_needs_compatible_services() {
         ("udp", "k", spec(53, "UDP", "Cluster", "x"), true),
         ("same-pods", "k", spec(54, "TCP", "Local", "x"), true),
     ] {
-        let assigned = annotated(&mut fixture, name, json!({KEY: key, ADDRESS: "192.0.2.100"}), spec);
+        let assigned = create_annotated_service(
+            &mut fixture,
+            name,
+            json!({SHARING_KEY: key, REQUESTED_ADDRESS: "192.0.2.100"}),
+            spec,
+        );
         assert_eq!(assigned, first_assignment.clone().filter(|_| is_shared), "{name}");
     }
 
     assert_eq!(
-        annotated(&mut fixture, "any", json!({KEY: "k"}), spec(55, "TCP", "Cluster", "x")),
+        create_annotated_service(
+            &mut fixture,
+            "any",
+            json!({SHARING_KEY: "k"}),
+            spec(55, "TCP", "Cluster", "x")
+        ),
         first_assignment
     );
 
@@ -101,11 +120,11 @@ fn address_sharing_needs_compatible_services() {
 #[test]
 fn service_gets_an_address_from_its_named_pool() {
     let mut fixture = Fixture::at_version(&["a"], Version(5));
-    pool(&mut fixture);
+    create_pool(&mut fixture);
 
     let annotations = json!({"metallb.io/address-pool": "q"});
     let spec = json!({"ports": [{"port": 80}]});
-    assert_eq!(annotated(&mut fixture, "web", annotations, spec), None);
+    assert_eq!(create_annotated_service(&mut fixture, "web", annotations, spec), None);
 
     fixture.create("AddressPool", json!({"metadata": {"name": "q"}, "spec": {"addresses": ["192.0.2.7"]}}));
     assert_eq!(assignment(&mut fixture, "web"), Some((7, "a".into())));
@@ -114,9 +133,13 @@ fn service_gets_an_address_from_its_named_pool() {
 #[test]
 fn pre_upgrade_annotation_needs_confirmation() {
     let mut fixture = Fixture::at_version(&["a"], Version(4));
-    pool(&mut fixture);
-    let assigned =
-        annotated(&mut fixture, "web", json!({ADDRESS: "192.0.2.101"}), json!({"ports": [{"port": 80}]}));
+    create_pool(&mut fixture);
+    let assigned = create_annotated_service(
+        &mut fixture,
+        "web",
+        json!({REQUESTED_ADDRESS: "192.0.2.101"}),
+        json!({"ports": [{"port": 80}]}),
+    );
     assert_eq!(assigned, Some((100, "a".into())));
 
     fixture.propose(Command::SetVersion { version: Version(5), epoch: fixture.epoch() });
@@ -129,8 +152,8 @@ fn pre_upgrade_annotation_needs_confirmation() {
 /// Two nodes and a Service whose address is on `a`.
 fn held_by_a(version: Version) -> Fixture {
     let mut fixture = Fixture::at_version(&["a", "b"], version);
-    pool(&mut fixture);
-    service(&mut fixture, "web", json!({}));
+    create_pool(&mut fixture);
+    create_service(&mut fixture, "web", json!({}));
     assert_eq!(holder(&mut fixture), "a");
     fixture
 }
@@ -179,11 +202,11 @@ fn address_leaves_a_stopped_agent_with_stale_rules() {
 #[test]
 fn local_address_stays_with_its_terminating_pod() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    pool(&mut fixture);
-    service(&mut fixture, "web", json!({"externalTrafficPolicy": "Local"}));
-    fixture.deployment("web", 1);
+    create_pool(&mut fixture);
+    create_service(&mut fixture, "web", json!({"externalTrafficPolicy": "Local"}));
+    fixture.create_deployment("web", 1);
     fixture.converge();
-    let pod = fixture.active()[0].clone();
+    let pod = fixture.active_pods()[0].clone();
     let node = pod.text("/spec/nodeName");
 
     fixture.change("Node", node, |node| node.set(&["spec", "unschedulable"], json!(true)));

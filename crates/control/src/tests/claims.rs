@@ -37,7 +37,7 @@ fn volume(name: &str, size: &str, extra: Value) -> Value {
     json!({"metadata": {"name": name}, "spec": spec})
 }
 
-fn node(fixture: &Fixture, pod: &str) -> String {
+fn node_of(fixture: &Fixture, pod: &str) -> String {
     fixture.get("Pod", pod).unwrap().text("/spec/nodeName").to_string()
 }
 
@@ -54,7 +54,7 @@ fn bound_volume(fixture: &Fixture, claim: &str) -> Object {
     fixture.get("PersistentVolume", &name).unwrap()
 }
 
-fn delete(fixture: &mut Fixture, kind: &str, name: &str) {
+fn start_deletion(fixture: &mut Fixture, kind: &str, name: &str) {
     fixture.change(kind, name, |object| {
         object.set(&["metadata", "deletionTimestamp"], json!("2027-01-01T00:00:00Z"));
     });
@@ -96,9 +96,9 @@ fn claim_binds_on_the_node_of_its_first_consumer() {
     }
 
     fixture.settle();
-    let data_node = node(&fixture, "first");
+    let data_node = node_of(&fixture, "first");
     assert!(
-        !data_node.is_empty() && data_node == node(&fixture, "second"),
+        !data_node.is_empty() && data_node == node_of(&fixture, "second"),
         "both pods are scheduled on the same node in one pass"
     );
 
@@ -131,7 +131,7 @@ fn claim_binds_on_the_node_of_its_first_consumer() {
 
     fixture.create("Pod", pod("third", &["data"]));
     fixture.settle();
-    assert_eq!((node(&fixture, "third"), fixture.list("PersistentVolume").len()), (data_node, 1));
+    assert_eq!((node_of(&fixture, "third"), fixture.list("PersistentVolume").len()), (data_node, 1));
     assert_eq!(fixture.settle(), 0);
 }
 
@@ -147,7 +147,7 @@ fn unavailable_volume_reports_node_and_remedy() {
 
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));
     fixture.settle();
-    let data_node = node(&fixture, "p");
+    let data_node = node_of(&fixture, "p");
     assert!(!data_node.is_empty(), "the pod is scheduled once the claim exists");
 
     let old_pod = fixture.get("Pod", "p").unwrap();
@@ -159,7 +159,7 @@ fn unavailable_volume_reports_node_and_remedy() {
     let expected = format!(
         "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity, 1 node(s) were not ready. The data of persistentvolumeclaim \"data\" is on node {data_node}, which is unreachable: the pod starts when the node is back; deleting the claim abandons the data."
     );
-    assert_eq!((scheduling_message(&fixture, "p"), node(&fixture, "p")), (expected, String::new()));
+    assert_eq!((scheduling_message(&fixture, "p"), node_of(&fixture, "p")), (expected, String::new()));
 
     fixture.change("Node", &data_node, |node| {
         node.set(&["status", "conditions"], json!([{"type": "Ready", "status": "True"}]));
@@ -172,7 +172,7 @@ fn unavailable_volume_reports_node_and_remedy() {
 
     fixture.change("Node", &data_node, |node| node.set(&["spec", "unschedulable"], json!(false)));
     fixture.settle();
-    assert_eq!(node(&fixture, "p"), data_node);
+    assert_eq!(node_of(&fixture, "p"), data_node);
 }
 
 #[test]
@@ -184,8 +184,8 @@ fn claim_is_protected_while_in_use() {
 
     let provisioned_volume = bound_volume(&fixture, "data");
     create_directory(&mut fixture, provisioned_volume.name());
-    delete(&mut fixture, "PersistentVolume", provisioned_volume.name());
-    delete(&mut fixture, "PersistentVolumeClaim", "data");
+    start_deletion(&mut fixture, "PersistentVolume", provisioned_volume.name());
+    start_deletion(&mut fixture, "PersistentVolumeClaim", "data");
     assert_eq!(phase(&fixture, "PersistentVolume", provisioned_volume.name()), "Bound");
 
     fixture.create("Pod", pod("late", &["data"]));
@@ -211,10 +211,10 @@ fn deleting_a_retained_volume_keeps_its_directory() {
 
     let provisioned_volume = bound_volume(&fixture, "data");
     create_directory(&mut fixture, provisioned_volume.name());
-    delete(&mut fixture, "PersistentVolumeClaim", "data");
+    start_deletion(&mut fixture, "PersistentVolumeClaim", "data");
     assert_eq!(phase(&fixture, "PersistentVolume", provisioned_volume.name()), "Released");
 
-    delete(&mut fixture, "PersistentVolume", provisioned_volume.name());
+    start_deletion(&mut fixture, "PersistentVolume", provisioned_volume.name());
     assert!(
         fixture.list("PersistentVolume").is_empty(),
         "the deletion does not wait for the directory to be removed"
@@ -289,7 +289,7 @@ fn released_volume_follows_its_reclaim_policy() {
     for name in ["kept", "lost"] {
         let user = fixture.get("Pod", name).unwrap();
         fixture.remove(&user);
-        delete(&mut fixture, "PersistentVolumeClaim", name);
+        start_deletion(&mut fixture, "PersistentVolumeClaim", name);
     }
 
     assert_eq!(phase(&fixture, "PersistentVolume", retained_volume.name()), "Released");
@@ -349,7 +349,7 @@ fn static_volumes_match_claims_and_keep_data() {
     fixture.create("Pod", pod("p", &["plain"]));
     fixture.create("Pod", pod("q", &["none"]));
     fixture.settle();
-    assert_eq!(node(&fixture, "p"), "b");
+    assert_eq!(node_of(&fixture, "p"), "b");
     assert_eq!(
         scheduling_message(&fixture, "q"),
         "0/2 nodes are available: pod has unbound immediate PersistentVolumeClaims: \"none\" (no persistent volumes available for this claim and no storage class is set)."
@@ -357,7 +357,7 @@ fn static_volumes_match_claims_and_keep_data() {
 
     let user = fixture.get("Pod", "p").unwrap();
     fixture.remove(&user);
-    delete(&mut fixture, "PersistentVolumeClaim", "plain");
+    start_deletion(&mut fixture, "PersistentVolumeClaim", "plain");
     let released_volume = fixture.get("PersistentVolume", "fits").unwrap();
     assert_eq!((released_volume.text("/status/phase"), released_volume.is_deleting()), ("Released", false));
 }
@@ -382,7 +382,7 @@ fn claims_of_a_pod_bind_to_volumes_on_one_node() {
     fixture.create("Pod", pod("two", &["x", "y"]));
     fixture.create("Pod", pod("three", &["x", "y", "z"]));
     fixture.settle();
-    assert_eq!(node(&fixture, "two"), "b");
+    assert_eq!(node_of(&fixture, "two"), "b");
 
     let mut actual =
         [bound_volume(&fixture, "x"), bound_volume(&fixture, "y")].map(|volume| volume.name().to_string());
@@ -407,7 +407,7 @@ fn read_write_once_pod_claim_admits_one_pod() {
     }
 
     fixture.settle();
-    let [first, second] = if node(&fixture, "p").is_empty() { ["q", "p"] } else { ["p", "q"] };
+    let [first, second] = if node_of(&fixture, "p").is_empty() { ["q", "p"] } else { ["p", "q"] };
     assert!(
         scheduling_message(&fixture, second).contains("is ReadWriteOncePod and is in use by another pod")
     );
@@ -415,7 +415,7 @@ fn read_write_once_pod_claim_admits_one_pod() {
     let user = fixture.get("Pod", first).unwrap();
     fixture.remove(&user);
     fixture.settle();
-    assert_eq!(node(&fixture, second), "a");
+    assert_eq!(node_of(&fixture, second), "a");
 }
 
 #[test]
@@ -438,7 +438,7 @@ fn immediate_class_provisions_without_a_pod() {
 
     fixture.create("Pod", pod("p", &["data"]));
     fixture.settle();
-    assert_eq!(node(&fixture, "p"), "b");
+    assert_eq!(node_of(&fixture, "p"), "b");
 
     // Sizes are not enforced.
     fixture.change("StorageClass", "fast", |class| class.0["allowVolumeExpansion"] = json!(true));
@@ -468,7 +468,11 @@ fn ephemeral_claim_is_deleted_with_its_pod() {
 
     let ephemeral_claim = fixture.get("PersistentVolumeClaim", "p-scratch").unwrap();
     assert_eq!(
-        (ephemeral_claim.text("/status/phase"), ephemeral_claim.label("app"), node(&fixture, "p").as_str()),
+        (
+            ephemeral_claim.text("/status/phase"),
+            ephemeral_claim.label("app"),
+            node_of(&fixture, "p").as_str()
+        ),
         ("Bound", Some("x"), "a")
     );
 
@@ -523,7 +527,7 @@ fn replicas_with_claims_are_spread_across_nodes() {
         fixture.create("StatefulSet", json!({"metadata": {"name": name}, "spec": spec(name)}));
         fixture.settle();
         let mut nodes: Vec<String> =
-            (0..3).map(|ordinal| node(&fixture, &format!("{name}-{ordinal}"))).collect();
+            (0..3).map(|ordinal| node_of(&fixture, &format!("{name}-{ordinal}"))).collect();
         nodes.sort();
         assert_eq!(nodes, ["a", "b", "c"], "{name}");
     }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::fixture::{Fixture, kind};
 use crate::health::{self, Health};
 
-fn set(extra: Value) -> Value {
+fn daemon_set(extra: Value) -> Value {
     let spec = json!({"containers": [{"name": "c", "image": "nginx:1"}]});
     let mut set = json!({
         "metadata": {"name": "log"},
@@ -24,7 +24,7 @@ fn set(extra: Value) -> Value {
 
 fn fixture(nodes: &[&str], template: Value) -> Fixture {
     let mut fixture = Fixture::new(nodes);
-    let mut body = set(json!({}));
+    let mut body = daemon_set(json!({}));
     body["spec"]["template"]["spec"].as_object_mut().unwrap().extend(template.as_object().unwrap().clone());
     fixture.create("DaemonSet", body);
     fixture.converge();
@@ -32,11 +32,14 @@ fn fixture(nodes: &[&str], template: Value) -> Fixture {
 }
 
 /// The nodes of the active pods, with their image tags.
-fn pods(fixture: &Fixture) -> String {
+fn pod_summary(fixture: &Fixture) -> String {
     // The tag follows `nginx:`.
     let tag = |pod: &Object| pod.list("/spec/containers")[0]["image"].as_str().unwrap()[6..].to_string();
-    let mut pods: Vec<String> =
-        fixture.active().iter().map(|pod| format!("{}:{}", pod.text("/spec/nodeName"), tag(pod))).collect();
+    let mut pods: Vec<String> = fixture
+        .active_pods()
+        .iter()
+        .map(|pod| format!("{}:{}", pod.text("/spec/nodeName"), tag(pod)))
+        .collect();
     pods.sort();
     pods.join(" ")
 }
@@ -67,9 +70,9 @@ fn all_ready_counts(count: i64) -> BTreeMap<String, i64> {
 #[test]
 fn daemon_set_runs_one_pod_on_every_node() {
     let mut fixture = fixture(&["a", "b"], json!({"hostNetwork": true}));
-    assert_eq!((pods(&fixture).as_str(), counts(&fixture)), ("a:1 b:1", all_ready_counts(2)));
+    assert_eq!((pod_summary(&fixture).as_str(), counts(&fixture)), ("a:1 b:1", all_ready_counts(2)));
 
-    let pod = fixture.active().remove(0);
+    let pod = fixture.active_pods().remove(0);
     assert!(api::validate::create(kind("Pod"), &pod).is_ok());
 
     let required_path = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution";
@@ -86,29 +89,29 @@ fn daemon_set_runs_one_pod_on_every_node() {
 
     fixture.add_node("c", json!({}));
     fixture.converge();
-    assert_eq!((pods(&fixture).as_str(), fixture.settle()), ("a:1 b:1 c:1", 0));
+    assert_eq!((pod_summary(&fixture).as_str(), fixture.settle()), ("a:1 b:1 c:1", 0));
 }
 
 #[test]
 fn pods_run_only_on_eligible_nodes() {
     let mut fixture = fixture(&["a"], json!({"nodeSelector": {"disk": "ssd"}}));
-    assert_eq!(pods(&fixture), "");
+    assert_eq!(pod_summary(&fixture), "");
 
     fixture.change("Node", "a", |node| node.set_label("disk", "ssd"));
     fixture.add_node("b", json!({"disk": "ssd"}));
     fixture.converge();
-    assert_eq!(pods(&fixture), "a:1 b:1");
+    assert_eq!(pod_summary(&fixture), "a:1 b:1");
 
     fixture.change("Node", "a", |node| node.set_label("disk", "slow"));
     let taint = |effect: &str| json!([{"key": "mine", "effect": effect}]);
     fixture.change("Node", "b", |node| node.set(&["spec", "taints"], taint("NoSchedule")));
     fixture.converge();
-    assert_eq!(pods(&fixture), "b:1", "NoSchedule does not evict a running pod");
+    assert_eq!(pod_summary(&fixture), "b:1", "NoSchedule does not evict a running pod");
     assert_eq!((counts(&fixture)["desired Scheduled"], counts(&fixture)["Misscheduled"]), (0, 1));
 
     fixture.change("Node", "b", |node| node.set(&["spec", "taints"], taint("NoExecute")));
     fixture.converge();
-    assert_eq!((pods(&fixture).as_str(), fixture.list("Pod").len()), ("", 0));
+    assert_eq!((pod_summary(&fixture).as_str(), fixture.list("Pod").len()), ("", 0));
 }
 
 #[test]
@@ -116,33 +119,33 @@ fn pods_are_scheduled_on_cordoned_nodes() {
     let mut fixture = fixture(&[], json!({}));
     fixture.add_node("a", json!({}));
     fixture.change("Node", "a", |node| node.set(&["spec", "unschedulable"], json!(true)));
-    fixture.deployment("web", 1);
+    fixture.create_deployment("web", 1);
     fixture.converge();
-    assert_eq!(pods(&fixture), ":1 a:1", "the Deployment's pod stays pending");
+    assert_eq!(pod_summary(&fixture), ":1 a:1", "the Deployment's pod stays pending");
 }
 
 #[test]
 fn pods_stay_until_an_unreachable_node_is_deleted() {
     let mut fixture = fixture(&["a", "b"], json!({}));
-    let uids_before: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
+    let uids_before: Vec<String> = fixture.active_pods().iter().map(|pod| pod.uid().to_string()).collect();
 
     for health in [Health::AgentDown, Health::Dead] {
         let node = health::with_health(&fixture.get("Node", "b").unwrap(), health, fixture.now().wall);
         fixture.store(&node);
         fixture.advance(1_000);
-        assert_eq!((pods(&fixture).as_str(), counts(&fixture)["Ready"]), ("a:1 b:1", 1), "{health:?}");
+        assert_eq!((pod_summary(&fixture).as_str(), counts(&fixture)["Ready"]), ("a:1 b:1", 1), "{health:?}");
     }
 
     let node = health::with_health(&fixture.get("Node", "b").unwrap(), Health::Healthy, fixture.now().wall);
     fixture.store(&node);
     fixture.converge();
-    let uids_after: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
+    let uids_after: Vec<String> = fixture.active_pods().iter().map(|pod| pod.uid().to_string()).collect();
     assert_eq!(uids_before, uids_after);
 
     let node = fixture.get("Node", "b").unwrap();
     fixture.remove(&node);
     fixture.settle();
-    assert_eq!(pods(&fixture), "a:1");
+    assert_eq!(pod_summary(&fixture), "a:1");
 }
 
 #[test]
@@ -150,17 +153,17 @@ fn rolling_update_replaces_one_node_at_a_time() {
     let mut fixture = fixture(&["a", "b", "c"], json!({}));
     set_image(&mut fixture, "2");
     fixture.settle();
-    assert_eq!(pods(&fixture), "b:1 c:1");
+    assert_eq!(pod_summary(&fixture), "b:1 c:1");
 
     for pod in fixture.list("Pod").iter().filter(|pod| pod.is_deleting()) {
         fixture.remove(pod);
     }
 
     fixture.advance(1_000);
-    assert_eq!((pods(&fixture).as_str(), counts(&fixture)["updated Scheduled"]), ("a:2 b:1 c:1", 1));
+    assert_eq!((pod_summary(&fixture).as_str(), counts(&fixture)["updated Scheduled"]), ("a:2 b:1 c:1", 1));
 
     fixture.converge();
-    assert_eq!((pods(&fixture).as_str(), counts(&fixture)), ("a:2 b:2 c:2", all_ready_counts(3)));
+    assert_eq!((pod_summary(&fixture).as_str(), counts(&fixture)), ("a:2 b:2 c:2", all_ready_counts(3)));
     assert_eq!(fixture.list("ControllerRevision").len(), 2);
 }
 
@@ -168,14 +171,14 @@ fn rolling_update_replaces_one_node_at_a_time() {
 fn surge_keeps_the_old_pod_until_it_is_replaced() {
     let mut fixture = Fixture::new(&["a", "b"]);
     let rolling = json!({"maxSurge": 1, "maxUnavailable": 0});
-    fixture.create("DaemonSet", set(json!({"updateStrategy": {"rollingUpdate": rolling}})));
+    fixture.create("DaemonSet", daemon_set(json!({"updateStrategy": {"rollingUpdate": rolling}})));
     fixture.converge();
     set_image(&mut fixture, "2");
     fixture.advance(1_000);
-    assert_eq!(pods(&fixture), "a:1 a:2 b:1");
+    assert_eq!(pod_summary(&fixture), "a:1 a:2 b:1");
 
     fixture.converge();
-    assert_eq!(pods(&fixture), "a:2 b:2");
+    assert_eq!(pod_summary(&fixture), "a:2 b:2");
 }
 
 #[test]
@@ -189,51 +192,51 @@ fn failed_update_recovers_after_a_rollback() {
     }
 
     fixture.settle();
-    assert_eq!(pods(&fixture), "a:bad b:1");
+    assert_eq!(pod_summary(&fixture), "a:bad b:1");
 
     set_image(&mut fixture, "1");
     fixture.converge();
-    assert_eq!((pods(&fixture).as_str(), counts(&fixture)), ("a:1 b:1", all_ready_counts(2)));
+    assert_eq!((pod_summary(&fixture).as_str(), counts(&fixture)), ("a:1 b:1", all_ready_counts(2)));
 }
 
 #[test]
 fn on_delete_updates_only_deleted_pods() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    fixture.create("DaemonSet", set(json!({"updateStrategy": {"type": "OnDelete"}})));
+    fixture.create("DaemonSet", daemon_set(json!({"updateStrategy": {"type": "OnDelete"}})));
     fixture.converge();
     set_image(&mut fixture, "2");
     fixture.converge();
-    assert_eq!(pods(&fixture), "a:1 b:1");
+    assert_eq!(pod_summary(&fixture), "a:1 b:1");
 
-    let pod = fixture.active().remove(0);
+    let pod = fixture.active_pods().remove(0);
     fixture.remove(&pod);
     fixture.converge();
-    assert_eq!(pods(&fixture).matches(":2").count(), 1);
+    assert_eq!(pod_summary(&fixture).matches(":2").count(), 1);
 }
 
 #[test]
 fn failed_pod_is_recreated_after_a_backoff() {
     let mut fixture = fixture(&["a"], json!({}));
-    let failed_pod = fixture.active().remove(0);
-    fixture.set_pod(&failed_pod, "Failed", false);
+    let failed_pod = fixture.active_pods().remove(0);
+    fixture.set_pod_status(&failed_pod, "Failed", false);
     fixture.advance(20);
-    assert_eq!(pods(&fixture), "");
+    assert_eq!(pod_summary(&fixture), "");
 
     fixture.advance(11);
     fixture.converge();
-    assert_eq!((pods(&fixture).as_str(), fixture.event_count("FailedDaemonPod")), ("a:1", 1));
+    assert_eq!((pod_summary(&fixture).as_str(), fixture.event_count("FailedDaemonPod")), ("a:1", 1));
 }
 
 #[test]
 fn failed_pod_from_the_future_is_recreated() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.offset_clock(400);
-    fixture.create("DaemonSet", set(json!({})));
+    fixture.create("DaemonSet", daemon_set(json!({})));
     fixture.converge();
 
     fixture.offset_clock(0);
-    let failed_pod = fixture.active().remove(0);
-    fixture.set_pod(&failed_pod, "Failed", false);
+    let failed_pod = fixture.active_pods().remove(0);
+    fixture.set_pod_status(&failed_pod, "Failed", false);
     fixture.converge();
-    assert_eq!(pods(&fixture), "a:1");
+    assert_eq!(pod_summary(&fixture), "a:1");
 }

@@ -39,11 +39,11 @@ fn token_mount_needs_version_5_and_no_opt_out() {
     let scale_and_count = |fixture: &mut Fixture, replicas: i64| {
         fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(replicas)));
         fixture.converge();
-        let pods = fixture.active();
+        let pods = fixture.active_pods();
         (pods.len(), pods.iter().filter(|pod| !pod.list("/spec/volumes").is_empty()).count())
     };
 
-    fixture.deployment("web", 1);
+    fixture.create_deployment("web", 1);
     assert_eq!(scale_and_count(&mut fixture, 1), (1, 0));
 
     fixture.propose(Command::SetVersion { version: features::ACCESS_CONTROL, epoch: fixture.epoch() });

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::fixture::Fixture;
 
-fn budget(fixture: &mut Fixture, mut spec: Value) {
+fn create_budget(fixture: &mut Fixture, mut spec: Value) {
     spec["selector"] = json!({"matchLabels": {"app": "web"}});
     fixture.create("PodDisruptionBudget", json!({"metadata": {"name": "b"}, "spec": spec}));
     fixture.converge();
@@ -29,8 +29,8 @@ fn budget_accepts_integers_and_percentages() {
         (json!({"minAvailable": 9}), [7, 7, 9, 0], "InsufficientPods"),
     ] {
         let mut fixture = Fixture::new(&["a"]);
-        fixture.deployment("web", 7);
-        budget(&mut fixture, spec.clone());
+        fixture.create_deployment("web", 7);
+        create_budget(&mut fixture, spec.clone());
         assert_eq!(status(&fixture), (counts, reason.into()), "{spec}");
         assert_eq!(fixture.settle(), 0);
     }
@@ -39,11 +39,11 @@ fn budget_accepts_integers_and_percentages() {
 #[test]
 fn unready_and_lost_pods_are_not_healthy() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    fixture.deployment("web", 4);
-    budget(&mut fixture, json!({"maxUnavailable": 2}));
+    fixture.create_deployment("web", 4);
+    create_budget(&mut fixture, json!({"maxUnavailable": 2}));
 
-    let pod = fixture.active()[0].clone();
-    fixture.set_pod(&pod, "Running", false);
+    let pod = fixture.active_pods()[0].clone();
+    fixture.set_pod_status(&pod, "Running", false);
     fixture.settle();
     assert_eq!(status(&fixture).0, [4, 3, 2, 1]);
 
@@ -57,8 +57,8 @@ fn unready_and_lost_pods_are_not_healthy() {
 #[test]
 fn percentage_follows_the_replica_count() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 4);
-    budget(&mut fixture, json!({"minAvailable": "50%"}));
+    fixture.create_deployment("web", 4);
+    create_budget(&mut fixture, json!({"minAvailable": "50%"}));
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(10)));
     fixture.converge();
     assert_eq!(status(&fixture).0, [10, 10, 5, 5]);
@@ -69,7 +69,7 @@ fn unscalable_controller_causes_sync_failed() {
     let mut fixture = Fixture::new(&["a"]);
     let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "x:1"}]}});
     fixture.create("Job", json!({"metadata": {"name": "j"}, "spec": {"template": template}}));
-    budget(&mut fixture, json!({"maxUnavailable": 1}));
+    create_budget(&mut fixture, json!({"maxUnavailable": 1}));
     assert_eq!((status(&fixture).0[3], status(&fixture).1), (0, "SyncFailed".into()));
 
     let condition = fixture.get("PodDisruptionBudget", "b").unwrap().list("/status/conditions")[0].clone();

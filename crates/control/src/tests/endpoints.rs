@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::fixture::{Fixture, deployment};
 
-fn service(fixture: &mut Fixture, port: Value) {
+fn create_service(fixture: &mut Fixture, port: Value) {
     fixture.create(
         "Service",
         json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": [port]}}),
@@ -14,7 +14,7 @@ fn service(fixture: &mut Fixture, port: Value) {
 }
 
 /// The number of ready endpoints.
-fn endpoints(fixture: &Fixture) -> usize {
+fn ready_endpoint_count(fixture: &Fixture) -> usize {
     let ready = |slice: &Object| {
         slice.list("/endpoints").iter().filter(|endpoint| endpoint["conditions"]["ready"] == true).count()
     };
@@ -24,17 +24,17 @@ fn endpoints(fixture: &Fixture) -> usize {
 #[test]
 fn endpoints_follow_readiness() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    service(&mut fixture, json!({"name": "http", "port": 80, "targetPort": 8080}));
-    fixture.deployment("web", 2);
+    create_service(&mut fixture, json!({"name": "http", "port": 80, "targetPort": 8080}));
+    fixture.create_deployment("web", 2);
     fixture.settle();
     let slice = fixture.list("EndpointSlice").pop().unwrap();
-    assert_eq!((slice.label("kubernetes.io/service-name"), endpoints(&fixture)), (Some("web"), 0));
+    assert_eq!((slice.label("kubernetes.io/service-name"), ready_endpoint_count(&fixture)), (Some("web"), 0));
 
     fixture.converge();
     let slice = fixture.list("EndpointSlice").pop().unwrap();
     assert_eq!(slice.0["ports"], json!([{"name": "http", "protocol": "TCP", "port": 8080}]));
 
-    let pod = fixture.active()[0].clone();
+    let pod = fixture.active_pods()[0].clone();
     let endpoint =
         slice.list("/endpoints").iter().find(|endpoint| endpoint["targetRef"]["name"] == pod.name()).unwrap();
     assert_eq!(endpoint["conditions"], json!({"ready": true, "serving": true, "terminating": false}));
@@ -43,19 +43,19 @@ fn endpoints_follow_readiness() {
         (&pod.0["status"]["podIP"], &pod.0["spec"]["nodeName"])
     );
 
-    fixture.set_pod(&pod, "Running", false);
+    fixture.set_pod_status(&pod, "Running", false);
     fixture.settle();
-    assert_eq!(endpoints(&fixture), 1);
+    assert_eq!(ready_endpoint_count(&fixture), 1);
 
-    fixture.kill_node(fixture.active()[1].text("/spec/nodeName").to_string().as_str());
+    fixture.kill_node(fixture.active_pods()[1].text("/spec/nodeName").to_string().as_str());
     fixture.settle();
-    assert_eq!(endpoints(&fixture), 0);
+    assert_eq!(ready_endpoint_count(&fixture), 0);
 }
 
 #[test]
 fn slice_gets_its_service_label_back() {
     let mut fixture = Fixture::new(&["a"]);
-    service(&mut fixture, json!({"port": 80}));
+    create_service(&mut fixture, json!({"port": 80}));
     fixture.settle();
 
     let original_slice = fixture.list("EndpointSlice").pop().unwrap();
@@ -75,12 +75,12 @@ fn slice_gets_its_service_label_back() {
 #[test]
 fn conditions_show_unready_and_terminating_pods() {
     let mut fixture = Fixture::new(&["a"]);
-    service(&mut fixture, json!({"port": 80}));
-    fixture.deployment("web", 3);
+    create_service(&mut fixture, json!({"port": 80}));
+    fixture.create_deployment("web", 3);
     fixture.converge();
 
-    let pods = fixture.active();
-    fixture.set_pod(&pods[0], "Running", false);
+    let pods = fixture.active_pods();
+    fixture.set_pod_status(&pods[0], "Running", false);
     fixture.change("Pod", pods[1].name(), |pod| {
         pod.set(&["metadata", "deletionTimestamp"], json!("2027-01-01T00:00:00Z"))
     });
@@ -96,7 +96,7 @@ fn conditions_show_unready_and_terminating_pods() {
     assert_eq!(conditions(&pods[1]), [false, true, true]);
     assert_eq!(conditions(&pods[2]), [true, true, false]);
 
-    fixture.set_pod(&pods[2], "Succeeded", false);
+    fixture.set_pod_status(&pods[2], "Succeeded", false);
     fixture.settle();
     let names = fixture.list("EndpointSlice")[0].0["endpoints"].to_string();
     assert!(!names.contains(pods[2].name()), "a terminated pod is not an endpoint");
@@ -105,18 +105,18 @@ fn conditions_show_unready_and_terminating_pods() {
 #[test]
 fn terminating_pod_is_not_a_ready_endpoint() {
     let mut fixture = Fixture::new(&["a"]);
-    service(&mut fixture, json!({"port": 80}));
-    fixture.deployment("web", 2);
+    create_service(&mut fixture, json!({"port": 80}));
+    fixture.create_deployment("web", 2);
     fixture.converge();
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(1)));
     fixture.settle();
-    assert_eq!((endpoints(&fixture), fixture.list("Pod").len()), (1, 2));
+    assert_eq!((ready_endpoint_count(&fixture), fixture.list("Pod").len()), (1, 2));
 }
 
 #[test]
 fn named_port_is_looked_up_in_the_pod() {
     let mut fixture = Fixture::new(&["a"]);
-    service(&mut fixture, json!({"port": 80, "targetPort": "web"}));
+    create_service(&mut fixture, json!({"port": 80, "targetPort": "web"}));
 
     let mut body = deployment("web", 1);
     body["spec"]["template"]["spec"]["containers"][0]["ports"] =
@@ -129,8 +129,8 @@ fn named_port_is_looked_up_in_the_pod() {
 #[test]
 fn many_endpoints_are_split_across_slices() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
-    service(&mut fixture, json!({"port": 80}));
-    fixture.deployment("web", 250);
+    create_service(&mut fixture, json!({"port": 80}));
+    fixture.create_deployment("web", 250);
     fixture.converge();
 
     let mut sizes: Vec<usize> =
@@ -139,8 +139,8 @@ fn many_endpoints_are_split_across_slices() {
     assert_eq!(sizes, [50, 100, 100]);
 
     let slices_before = fixture.list("EndpointSlice");
-    let first_pod = fixture.active()[0].clone();
-    fixture.set_pod(&first_pod, "Running", false);
+    let first_pod = fixture.active_pods()[0].clone();
+    fixture.set_pod_status(&first_pod, "Running", false);
     fixture.settle();
 
     let slices_after = fixture.list("EndpointSlice");
@@ -152,13 +152,13 @@ fn many_endpoints_are_split_across_slices() {
 
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(5)));
     fixture.converge();
-    assert_eq!((fixture.list("EndpointSlice").len(), endpoints(&fixture)), (1, 5));
+    assert_eq!((fixture.list("EndpointSlice").len(), ready_endpoint_count(&fixture)), (1, 5));
 }
 
 #[test]
 fn slices_are_deleted_with_their_service() {
     let mut fixture = Fixture::new(&["a"]);
-    service(&mut fixture, json!({"port": 80}));
+    create_service(&mut fixture, json!({"port": 80}));
     fixture.settle();
     fixture.delete("Service", "web", None);
     fixture.settle();
@@ -216,14 +216,14 @@ fn kubernetes_service_tracks_the_cluster_members() {
 #[test]
 fn legacy_endpoints_mirror_the_slices() {
     let mut fixture = Fixture::new(&["a"]);
-    service(&mut fixture, json!({"name": "http", "port": 80, "targetPort": 8080}));
+    create_service(&mut fixture, json!({"name": "http", "port": 80, "targetPort": 8080}));
     fixture.change("Service", "web", |web| web.set(&["metadata", "labels"], json!({"team": "a"})));
-    fixture.deployment("web", 3);
+    fixture.create_deployment("web", 3);
     fixture.converge();
     fixture.advance(1);
 
-    let pod = fixture.active()[0].clone();
-    fixture.set_pod(&pod, "Running", false);
+    let pod = fixture.active_pods()[0].clone();
+    fixture.set_pod_status(&pod, "Running", false);
     fixture.advance(1);
     let endpoints = fixture.get("Endpoints", "web").unwrap();
     assert_eq!((endpoints.list("/subsets").len(), endpoints.label("team")), (1, Some("a")));
@@ -249,7 +249,7 @@ fn selectorless_endpoints_are_mirrored_to_a_slice() {
     let slice = fixture.list("EndpointSlice").pop().unwrap();
     assert_eq!(slice.label("kubernetes.io/service-name"), Some("outside"));
     assert_eq!(slice.0["ports"], json!([{"name": "", "port": 8080, "protocol": "TCP"}]));
-    assert_eq!((slice.list("/endpoints").len(), endpoints(&fixture)), (2, 1));
+    assert_eq!((slice.list("/endpoints").len(), ready_endpoint_count(&fixture)), (2, 1));
 
     fixture.change("Endpoints", "outside", |outside| outside.0["subsets"] = subset("10.1.1.2"));
     fixture.settle();
@@ -268,8 +268,8 @@ fn selectorless_endpoints_are_mirrored_to_a_slice() {
 fn legacy_endpoints_update_after_a_clock_correction() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.offset_clock(400);
-    service(&mut fixture, json!({"port": 80}));
-    fixture.deployment("web", 2);
+    create_service(&mut fixture, json!({"port": 80}));
+    fixture.create_deployment("web", 2);
     fixture.converge();
     fixture.advance(1);
 
@@ -279,13 +279,13 @@ fn legacy_endpoints_update_after_a_clock_correction() {
     fixture.advance(1);
 
     let legacy_endpoints = fixture.get("Endpoints", "web").unwrap();
-    assert_eq!((endpoints(&fixture), legacy_endpoints.list("/subsets/0/addresses").len()), (4, 4));
+    assert_eq!((ready_endpoint_count(&fixture), legacy_endpoints.list("/subsets/0/addresses").len()), (4, 4));
 }
 
 #[test]
 fn named_port_resolves_in_sidecars_not_init() {
     let mut fixture = Fixture::new(&["a"]);
-    service(&mut fixture, json!({"port": 80, "targetPort": "web"}));
+    create_service(&mut fixture, json!({"port": 80, "targetPort": "web"}));
 
     let ports = |number: u16| json!([{"name": "web", "containerPort": number}]);
     let mut body = deployment("web", 1);
@@ -302,13 +302,13 @@ fn named_port_resolves_in_sidecars_not_init() {
 #[test]
 fn published_address_is_ready_until_its_pod_ends() {
     let mut fixture = Fixture::new(&["a"]);
-    service(&mut fixture, json!({"port": 80}));
+    create_service(&mut fixture, json!({"port": 80}));
     fixture.change("Service", "web", |web| web.set(&["spec", "publishNotReadyAddresses"], json!(true)));
-    fixture.deployment("web", 1);
+    fixture.create_deployment("web", 1);
     fixture.converge();
-    let pod = fixture.active()[0].clone();
+    let pod = fixture.active_pods()[0].clone();
 
-    fixture.set_pod(&pod, "Running", false);
+    fixture.set_pod_status(&pod, "Running", false);
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(0)));
     fixture.settle();
     assert_eq!(
@@ -318,5 +318,5 @@ fn published_address_is_ready_until_its_pod_ends() {
 
     fixture.change("Pod", pod.name(), |pod| pod.set(&["status", "phase"], json!("Succeeded")));
     fixture.settle();
-    assert_eq!(endpoints(&fixture), 0);
+    assert_eq!(ready_endpoint_count(&fixture), 0);
 }

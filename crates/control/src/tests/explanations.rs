@@ -5,7 +5,7 @@ use serde_json::json;
 use super::fixture::Fixture;
 use crate::explanation::{DeletionCause, PodAction};
 
-fn explaining(nodes: &[&str]) -> Fixture {
+fn explaining_fixture(nodes: &[&str]) -> Fixture {
     let mut fixture = Fixture::new(nodes);
     fixture.control.set_explaining(true);
     fixture
@@ -22,7 +22,7 @@ fn take_causes(fixture: &mut Fixture) -> Vec<DeletionCause> {
 
 #[test]
 fn placement_names_the_rejected_nodes() {
-    let mut fixture = explaining(&["a"]);
+    let mut fixture = explaining_fixture(&["a"]);
     fixture.add_node("b", json!({"disk": "ssd"}));
 
     let spec = json!({"containers": [{"name": "c", "image": "x:1"}], "nodeSelector": {"disk": "ssd"}});
@@ -39,8 +39,8 @@ fn placement_names_the_rejected_nodes() {
 
 #[test]
 fn scale_down_and_rollout_have_distinct_causes() {
-    let mut fixture = explaining(&["a"]);
-    fixture.deployment("web", 2);
+    let mut fixture = explaining_fixture(&["a"]);
+    fixture.create_deployment("web", 2);
     fixture.converge();
 
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(1)));
@@ -57,7 +57,7 @@ fn scale_down_and_rollout_have_distinct_causes() {
 #[test]
 fn explanations_are_off_by_default() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 2);
+    fixture.create_deployment("web", 2);
     fixture.converge();
 
     assert_eq!(fixture.explanations, []);

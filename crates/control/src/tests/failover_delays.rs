@@ -6,7 +6,7 @@ use raft_store::Version;
 use serde_json::{Value, json};
 
 use super::fixture::{Fixture, deployment};
-use super::single_writers::{claiming, create_claim, mounting};
+use super::single_writers::{create_claim, with_claim, with_volume};
 use super::unreachable::{Case, stateful_set, tolerating};
 use crate::health::Health;
 use crate::replacement::stays_during_shutdown;
@@ -17,14 +17,14 @@ fn job() -> Value {
 }
 
 fn with_host_path(workload: Value, path: &str) -> Value {
-    mounting(workload, json!({"hostPath": {"path": path}}))
+    with_volume(workload, json!({"hostPath": {"path": path}}))
 }
 
-fn with_data() -> Value {
+fn deployment_with_data() -> Value {
     with_host_path(deployment("app", 1), "/srv/data")
 }
 
-fn annotated(mut workload: Value, value: &str) -> Value {
+fn with_delay_annotation(mut workload: Value, value: &str) -> Value {
     workload["metadata"]["annotations"] = json!({FAILOVER_DELAY: value});
     workload
 }
@@ -38,7 +38,7 @@ fn seconds_until_replaced(mut case: Case) -> u64 {
         assert!(case.fixture.millis < 1_000_000, "the pod is never replaced");
         case.fixture.advance(1);
     }
-    assert_eq!(case.fixture.active().len(), 1);
+    assert_eq!(case.fixture.active_pods().len(), 1);
     case.fixture.millis / 1_000
 }
 
@@ -49,7 +49,7 @@ fn delay_of(kind: &str, workload: Value) -> u64 {
 #[test]
 fn delay_protects_work_and_data_for_five_minutes() {
     for (kind, workload, cause) in
-        [("Job", job(), "lose its progress"), ("Deployment", with_data(), "keeps data")]
+        [("Job", job(), "lose its progress"), ("Deployment", deployment_with_data(), "keeps data")]
     {
         assert_eq!(delay_of(kind, workload.clone()), 300, "{kind}");
 
@@ -67,9 +67,9 @@ fn delay_protects_work_and_data_for_five_minutes() {
 fn host_path_behind_a_claim_counts_as_data() {
     let mut fixture = Fixture::new(&["a", "b"]);
     create_claim(&mut fixture, "ReadWriteOnce", json!({"hostPath": {"path": "/srv/data"}}));
-    fixture.create("Deployment", claiming(deployment("app", 1)));
+    fixture.create("Deployment", with_claim(deployment("app", 1)));
 
-    assert_eq!(seconds_until_replaced(Case::of(fixture, true)), 300);
+    assert_eq!(seconds_until_replaced(Case::from_fixture(fixture, true)), 300);
 }
 
 #[test]
@@ -79,25 +79,25 @@ fn anonymous_volume_counts_as_data() {
     fixture.create("PersistentVolumeClaim", claim.0);
 
     let name = format!("{}0", api::containers::ANONYMOUS_PREFIX);
-    let mut spec = claiming(deployment("app", 1))["spec"]["template"]["spec"].take();
+    let mut spec = with_claim(deployment("app", 1))["spec"]["template"]["spec"].take();
     spec["volumes"][0]["name"] = json!(name);
     spec["containers"][0]["volumeMounts"][0]["name"] = json!(name);
     let metadata = json!({"name": "app", "annotations": {CONTAINER: "true", RESCHEDULE: "true"}});
     fixture.create("Pod", json!({"metadata": metadata, "spec": spec}));
 
-    assert_eq!(seconds_until_replaced(Case::of(fixture, true)), 300);
+    assert_eq!(seconds_until_replaced(Case::from_fixture(fixture, true)), 300);
 }
 
 #[test]
 fn stateless_pod_is_replaced_in_one_transaction() {
     let app = || deployment("app", 1);
-    let mut read_only = with_data();
+    let mut read_only = deployment_with_data();
     read_only["spec"]["template"]["spec"]["containers"][0]["volumeMounts"][0]["readOnly"] = json!(true);
 
     for workload in [
         read_only,
-        mounting(app(), json!({"emptyDir": {}})),
-        mounting(app(), json!({"hostPath": {"path": "/opt/app.sock", "type": "Socket"}})),
+        with_volume(app(), json!({"emptyDir": {}})),
+        with_volume(app(), json!({"hostPath": {"path": "/opt/app.sock", "type": "Socket"}})),
         with_host_path(app(), "/var/run/docker.sock"),
         with_host_path(app(), "/etc/localtime"),
         with_host_path(app(), "/dev/dri"),
@@ -107,7 +107,7 @@ fn stateless_pod_is_replaced_in_one_transaction() {
 
         case.set_health(Health::Dead);
         assert_eq!(case.fixture.settle(), 1, "{workload}");
-        assert!(!case.stays_for(0) && !case.fixture.spread().contains_key(""), "{workload}");
+        assert!(!case.stays_for(0) && !case.fixture.pods_per_node().contains_key(""), "{workload}");
     }
     assert_eq!(delay_of("Deployment", with_host_path(app(), "/development")), 300, "it is not below /dev");
 }
@@ -115,12 +115,12 @@ fn stateless_pod_is_replaced_in_one_transaction() {
 #[test]
 fn toleration_or_an_annotation_overrides_the_delay() {
     assert_eq!(delay_of("Job", tolerating(job(), json!(20))), 20);
-    assert_eq!(delay_of("Deployment", tolerating(with_data(), json!(0))), 0);
-    assert_eq!(delay_of("Deployment", tolerating(with_data(), json!(600))), 600);
+    assert_eq!(delay_of("Deployment", tolerating(deployment_with_data(), json!(0))), 0);
+    assert_eq!(delay_of("Deployment", tolerating(deployment_with_data(), json!(600))), 600);
 
-    assert_eq!(delay_of("Job", annotated(job(), "false")), 0);
-    assert_eq!(delay_of("Deployment", annotated(with_data(), "false")), 0);
-    assert_eq!(delay_of("Deployment", annotated(deployment("app", 1), "true")), 300);
+    assert_eq!(delay_of("Job", with_delay_annotation(job(), "false")), 0);
+    assert_eq!(delay_of("Deployment", with_delay_annotation(deployment_with_data(), "false")), 0);
+    assert_eq!(delay_of("Deployment", with_delay_annotation(deployment("app", 1), "true")), 300);
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn delay_needs_cluster_version_6() {
     let mut fixture = Fixture::at_version(&["a", "b"], Version(5));
     fixture.create("Job", job());
 
-    assert_eq!(seconds_until_replaced(Case::of(fixture, true)), 0);
+    assert_eq!(seconds_until_replaced(Case::from_fixture(fixture, true)), 0);
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn shutdown_keeps_pods_with_data_but_not_jobs() {
         stays_during_shutdown(&case.fixture.view(), &case.pod)
     };
 
-    assert!(stays("Deployment", with_data()));
-    assert!(!stays("Deployment", tolerating(with_data(), json!(0))));
+    assert!(stays("Deployment", deployment_with_data()));
+    assert!(!stays("Deployment", tolerating(deployment_with_data(), json!(0))));
     assert!(!stays("Job", job()));
 }

@@ -8,7 +8,7 @@ use crate::{BatchResult, Control};
 #[test]
 fn pods_of_a_dead_node_are_replaced_once() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
-    fixture.deployment("web", 6);
+    fixture.create_deployment("web", 6);
     fixture.converge();
     fixture.kill_node("b");
     let batches = fixture.plan();
@@ -18,27 +18,27 @@ fn pods_of_a_dead_node_are_replaced_once() {
         assert!(fixture.apply(batch));
     }
 
-    assert_eq!(fixture.spread(), [("a".to_string(), 3), ("c".to_string(), 3)].into());
+    assert_eq!(fixture.pods_per_node(), [("a".to_string(), 3), ("c".to_string(), 3)].into());
     assert_eq!((fixture.list("Pod").len(), fixture.event_count("TaintManagerEviction")), (6, 2));
 
     fixture.settle();
-    assert_eq!(fixture.active().len(), 6);
+    assert_eq!(fixture.active_pods().len(), 6);
 }
 
 #[test]
 fn paused_eviction_keeps_pods_in_place_but_not_ready() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    fixture.deployment("web", 2);
+    fixture.create_deployment("web", 2);
     fixture.converge();
     fixture.eviction_paused = true;
     fixture.kill_node("b");
     fixture.settle();
-    assert_eq!(fixture.spread().len(), 2);
+    assert_eq!(fixture.pods_per_node().len(), 2);
     assert_eq!(fixture.get("Deployment", "web").unwrap().int("/status/readyReplicas"), 1);
 
     fixture.eviction_paused = false;
     fixture.settle();
-    assert_eq!(fixture.spread(), [("a".to_string(), 2)].into());
+    assert_eq!(fixture.pods_per_node(), [("a".to_string(), 2)].into());
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn pod_without_an_owner_stays_on_its_dead_node() {
 #[test]
 fn nothing_is_planned_twice_while_writes_are_in_flight() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
-    fixture.deployment("web", 5);
+    fixture.create_deployment("web", 5);
 
     let batches = fixture.plan();
     for _ in 0..10 {
@@ -104,7 +104,7 @@ fn nothing_is_planned_twice_while_writes_are_in_flight() {
 #[test]
 fn unobserved_batch_is_not_planned_again() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 3);
+    fixture.create_deployment("web", 3);
 
     let stale_view = fixture.view();
     let batches = fixture.plan();
@@ -127,7 +127,7 @@ fn unobserved_batch_is_not_planned_again() {
 #[test]
 fn rejected_batch_is_replanned_from_the_new_state() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    fixture.deployment("web", 4);
+    fixture.create_deployment("web", 4);
 
     let batches = fixture.plan();
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(2)));
@@ -143,8 +143,8 @@ fn rejected_batch_is_replanned_from_the_new_state() {
 #[test]
 fn one_conflict_does_not_block_other_writes() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    fixture.deployment("one", 2);
-    fixture.deployment("two", 2);
+    fixture.create_deployment("one", 2);
+    fixture.create_deployment("two", 2);
 
     let batches = fixture.plan();
     fixture.change("Deployment", "one", |one| one.set_annotation("touched", "1"));
@@ -170,7 +170,7 @@ fn one_conflict_does_not_block_other_writes() {
 #[test]
 fn batches_of_a_deposed_leader_are_rejected() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
-    fixture.deployment("web", 3);
+    fixture.create_deployment("web", 3);
     fixture.converge();
     fixture.kill_node("a");
 
@@ -203,7 +203,7 @@ fn reordered_batches_create_no_extra_pods() {
     for seed in 0..30 {
         let random = crate::step::Random::new(seed);
         let mut fixture = Fixture::new(&["a", "b", "c"]);
-        fixture.deployment("web", 4);
+        fixture.create_deployment("web", 4);
 
         let mut in_flight = Vec::new();
         let mut desired_replicas = 4;
@@ -226,7 +226,7 @@ fn reordered_batches_create_no_extra_pods() {
                 _ => fixture.millis += 10,
             }
 
-            assert!(fixture.active().len() <= desired_replicas, "seed {seed}");
+            assert!(fixture.active_pods().len() <= desired_replicas, "seed {seed}");
         }
 
         for batch in in_flight {
@@ -242,9 +242,9 @@ fn remove_finalizers(pod: &mut api::Object) {
     pod.metadata_mut().remove("finalizers");
 }
 
-fn with_finalizer(fixture: &mut Fixture, node: &str) -> String {
+fn add_finalizer_to_pod_on(fixture: &mut Fixture, node: &str) -> String {
     let on_node = |pod: &api::Object| pod.text("/spec/nodeName") == node;
-    let name = fixture.active().iter().find(|pod| on_node(pod)).unwrap().name().to_string();
+    let name = fixture.active_pods().iter().find(|pod| on_node(pod)).unwrap().name().to_string();
     fixture.change("Pod", &name, |pod| pod.set(&["metadata", "finalizers"], json!(["example.com/wait"])));
     name
 }
@@ -252,13 +252,13 @@ fn with_finalizer(fixture: &mut Fixture, node: &str) -> String {
 #[test]
 fn finalizer_keeps_a_replaced_pod_of_a_dead_node() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    fixture.deployment("web", 4);
+    fixture.create_deployment("web", 4);
     fixture.converge();
 
-    let pod_name = with_finalizer(&mut fixture, "b");
+    let pod_name = add_finalizer_to_pod_on(&mut fixture, "b");
     fixture.kill_node("b");
     fixture.settle();
-    assert_eq!(fixture.spread(), [("a".to_string(), 4)].into(), "the pod is replaced immediately");
+    assert_eq!(fixture.pods_per_node(), [("a".to_string(), 4)].into(), "the pod is replaced immediately");
     assert!(fixture.get("Pod", &pod_name).unwrap().is_deleting());
     assert_eq!(fixture.list("Pod").len(), 5);
     assert_eq!(fixture.event_count("TaintManagerEviction"), 2);
@@ -303,10 +303,10 @@ fn finalizer_keeps_a_replaced_job_pod() {
     );
     fixture.converge();
 
-    let pod_name = with_finalizer(&mut fixture, "b");
+    let pod_name = add_finalizer_to_pod_on(&mut fixture, "b");
     fixture.kill_node("b");
     fixture.settle();
-    assert_eq!(fixture.spread(), [("a".to_string(), 2)].into());
+    assert_eq!(fixture.pods_per_node(), [("a".to_string(), 2)].into());
     assert!(fixture.get("Pod", &pod_name).unwrap().is_deleting());
 
     fixture.change("Pod", &pod_name, remove_finalizers);
@@ -314,7 +314,7 @@ fn finalizer_keeps_a_replaced_job_pod() {
     assert_eq!(fixture.list("Pod").len(), 2);
 }
 
-fn bytes(transaction: &raft_store::Transaction) -> usize {
+fn transaction_bytes(transaction: &raft_store::Transaction) -> usize {
     let keys: usize = transaction.compares.iter().map(|compare| compare.key.0.len()).sum();
     let ops = transaction.ops.iter().map(|op| match op {
         raft_store::Op::Put { key, value } | raft_store::Op::PutFor { key, value, .. } => {
@@ -350,13 +350,17 @@ fn batches_are_limited_in_bytes() {
         assert!(rounds < 100);
 
         for batch in batches {
-            assert!(bytes(&batch.transaction) <= 2 << 20, "{}", bytes(&batch.transaction));
+            assert!(
+                transaction_bytes(&batch.transaction) <= 2 << 20,
+                "{}",
+                transaction_bytes(&batch.transaction)
+            );
             assert!(fixture.apply(batch));
         }
     }
 
-    assert_eq!(fixture.spread().values().sum::<usize>(), 60);
-    assert_eq!(fixture.spread().len(), 2, "all pods are scheduled: {:?}", fixture.spread());
+    assert_eq!(fixture.pods_per_node().values().sum::<usize>(), 60);
+    assert_eq!(fixture.pods_per_node().len(), 2, "all pods are scheduled: {:?}", fixture.pods_per_node());
 }
 
 #[test]
@@ -375,12 +379,16 @@ fn large_pods_stay_below_the_command_size_limit() {
     for _ in 0..200 {
         let batches = fixture.plan();
         for batch in batches {
-            assert!(bytes(&batch.transaction) <= 3 << 20, "{}", bytes(&batch.transaction));
+            assert!(
+                transaction_bytes(&batch.transaction) <= 3 << 20,
+                "{}",
+                transaction_bytes(&batch.transaction)
+            );
             assert!(fixture.apply(batch));
         }
     }
 
-    assert_eq!(fixture.active().len(), 80);
+    assert_eq!(fixture.active_pods().len(), 80);
 }
 
 #[test]
@@ -401,7 +409,11 @@ fn large_dependents_are_orphaned_in_steps() {
 
     for _ in 0..100 {
         for batch in fixture.plan() {
-            assert!(bytes(&batch.transaction) <= 2 << 20, "{}", bytes(&batch.transaction));
+            assert!(
+                transaction_bytes(&batch.transaction) <= 2 << 20,
+                "{}",
+                transaction_bytes(&batch.transaction)
+            );
             assert!(fixture.apply(batch));
         }
     }

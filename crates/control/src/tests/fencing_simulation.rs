@@ -36,15 +36,15 @@ struct Node {
     name: &'static str,
     link: Link,
     /// Added to the simulation's time: the nodes' clocks are unrelated.
-    offset: u64,
+    clock_offset: u64,
     agent: Option<Leases>,
     is_stopping: bool,
-    local: View,
+    local_view: View,
     /// A read that was served and whose response is still in flight, with its start time.
-    read: Option<(u64, Reply)>,
+    pending_read: Option<(u64, Reply)>,
     /// Proposals that can be committed at any later time.
     proposals: Vec<RecordUpdate>,
-    guard: BTreeMap<String, u64>,
+    guard_deadlines: BTreeMap<String, u64>,
     /// The identity of each running pod, by UID. At most one instance of an identity may run.
     running: BTreeMap<String, String>,
 }
@@ -78,13 +78,13 @@ impl Simulation {
         let node = |name| Node {
             name,
             link: Link::Up,
-            offset: random.next() % 1_000_000,
+            clock_offset: random.next() % 1_000_000,
             agent: Some(Leases::new(name, BTreeMap::new())),
             is_stopping: false,
-            local: fixture.view(),
-            read: None,
+            local_view: fixture.view(),
+            pending_read: None,
             proposals: Vec::new(),
-            guard: BTreeMap::new(),
+            guard_deadlines: BTreeMap::new(),
             running: BTreeMap::new(),
         };
 
@@ -110,7 +110,7 @@ impl Simulation {
 
     fn inject_fault(&mut self) {
         let index = self.pick(NODES.len());
-        let pods = self.fixture.active();
+        let pods = self.fixture.active_pods();
         let pod = (!pods.is_empty()).then(|| pods[self.pick(pods.len())].name().to_string());
         let choice = self.pick(4);
         match (self.pick(16), pod) {
@@ -119,7 +119,7 @@ impl Simulation {
             (4 | 5, _) => self.repair(index),
             (6, _) => {
                 self.nodes[index].agent = None;
-                self.nodes[index].read = None;
+                self.nodes[index].pending_read = None;
             }
             (7, _) => self.nodes[index].is_stopping = true,
             (8, _) => {
@@ -150,7 +150,7 @@ impl Simulation {
         let node = &mut self.nodes[index];
         node.link = Link::Up;
         node.is_stopping = false;
-        node.agent.get_or_insert_with(|| Leases::new(node.name, node.guard.clone()));
+        node.agent.get_or_insert_with(|| Leases::new(node.name, node.guard_deadlines.clone()));
     }
 
     /// The failure detector is sometimes wrong. A node that reaches the leader reports that it is healthy.
@@ -185,7 +185,7 @@ impl Simulation {
         let commits_proposal = self.one_in(2);
         let node = &mut self.nodes[index];
         let fixture = &mut self.fixture;
-        let now = fixture.millis + node.offset;
+        let now = fixture.millis + node.clock_offset;
 
         if commits_proposal && let Some(RecordUpdate { key, revision, node }) = node.proposals.pop() {
             let compares = vec![Compare { key: Key::from(&key), expect: Expect::ModRevision(revision) }];
@@ -194,7 +194,7 @@ impl Simulation {
         }
 
         let Some(leases) = &mut node.agent else { return };
-        match node.read.take_if(|_| delivers_reply) {
+        match node.pending_read.take_if(|_| delivers_reply) {
             Some((started_at, Reply::Direct(view))) => {
                 node.proposals.extend(leases.renew(started_at, &view, !node.is_stopping))
             }
@@ -203,15 +203,15 @@ impl Simulation {
         }
 
         leases.prune_deadlines(|uid| node.running.contains_key(uid));
-        node.guard = leases.deadlines().clone();
+        node.guard_deadlines = leases.deadlines().clone();
 
-        if node.read.is_none() {
+        if node.pending_read.is_none() {
             if node.link == Link::Up {
-                node.local = fixture.view();
+                node.local_view = fixture.view();
             }
 
-            leases.is_outdated(&node.local, !node.is_stopping);
-            node.read = match node.link {
+            leases.is_outdated(&node.local_view, !node.is_stopping);
+            node.pending_read = match node.link {
                 Link::Up => Some((now, Reply::Direct(fixture.view()))),
                 Link::Relayed | Link::Stale => {
                     Some((now, Reply::Relayed(fencing::confirmed_record(&fixture.view(), node.name))))
@@ -223,7 +223,7 @@ impl Simulation {
         node.run_pods(fixture, now);
         if node.is_stopping && node.agent.as_ref().is_some_and(|leases| !leases.is_armed()) {
             node.agent = None;
-            node.read = None;
+            node.pending_read = None;
         }
     }
 
@@ -255,9 +255,9 @@ impl Simulation {
         let mut unfrozen_nodes = BTreeMap::new();
         let mut frozen_identities = BTreeSet::new();
         for node in &self.nodes {
-            let now = self.fixture.millis + node.offset;
+            let now = self.fixture.millis + node.clock_offset;
             for (uid, identity) in &node.running {
-                if node.guard.get(uid).is_some_and(|deadline| deadline + self.guard_delay <= now) {
+                if node.guard_deadlines.get(uid).is_some_and(|deadline| deadline + self.guard_delay <= now) {
                     self.freezes.insert(uid.clone());
                     frozen_identities.insert(identity);
                 } else if let Some(other_node) = unfrozen_nodes.insert(identity, node.name) {
@@ -293,10 +293,12 @@ impl Simulation {
     }
 
     /// The pods of the StatefulSet that run and are not frozen.
-    fn unfrozen(&self) -> usize {
+    fn unfrozen_count(&self) -> usize {
         let unfrozen = |node: &Node| {
             let is_unfrozen = |uid: &String| {
-                node.guard.get(uid).is_none_or(|deadline| *deadline > self.fixture.millis + node.offset)
+                node.guard_deadlines
+                    .get(uid)
+                    .is_none_or(|deadline| *deadline > self.fixture.millis + node.clock_offset)
             };
 
             node.running
@@ -312,8 +314,10 @@ impl Simulation {
 impl Node {
     /// The pod worker, which acts on the local state however stale that is.
     fn run_pods(&mut self, fixture: &mut Fixture, now: u64) {
-        let pods =
-            self.local.prefix(b"o/core/pods/", None).map(|entry| Object::from_slice(entry.value()).unwrap());
+        let pods = self
+            .local_view
+            .prefix(b"o/core/pods/", None)
+            .map(|entry| Object::from_slice(entry.value()).unwrap());
         let local_pods: Vec<Object> = pods.filter(|pod| pod.text("/spec/nodeName") == self.name).collect();
         self.running.retain(|uid, _| local_pods.iter().any(|pod| pod.uid() == uid && !pod.is_deleting()));
 
@@ -322,7 +326,7 @@ impl Node {
             let is_admitted = self.agent.as_ref().is_some_and(|leases| leases.admitted().contains(pod.uid()));
             if is_admitted
                 && !pod.is_deleting()
-                && self.guard.get(pod.uid()).is_none_or(|deadline| *deadline > now)
+                && self.guard_deadlines.get(pod.uid()).is_none_or(|deadline| *deadline > now)
             {
                 let identity = if pod.name().starts_with("db-") { pod.name() } else { "work" };
                 self.running.insert(pod.uid().into(), identity.into());
@@ -337,10 +341,10 @@ impl Node {
             match (pod.is_deleting(), stored_pod.finalizers().is_empty()) {
                 (true, true) => fixture.remove(pod),
                 (true, false) if stored_pod.text("/status/phase") != "Failed" => {
-                    fixture.set_pod(pod, "Failed", false)
+                    fixture.set_pod_status(pod, "Failed", false)
                 }
                 (false, _) if !is_ready && self.running.contains_key(pod.uid()) => {
-                    fixture.set_pod(pod, "Running", true)
+                    fixture.set_pod_status(pod, "Running", true)
                 }
                 _ => {}
             }
@@ -361,7 +365,7 @@ fn exclusive_pods_never_run_twice_and_recover() {
         assert_eq!(simulation.run(), Ok(()), "seed {seed}");
 
         let replicas = simulation.fixture.get("StatefulSet", "db").unwrap().int("/spec/replicas");
-        assert_eq!(simulation.unfrozen() as i64, replicas, "seed {seed}");
+        assert_eq!(simulation.unfrozen_count() as i64, replicas, "seed {seed}");
 
         freezes += simulation.freezes.len();
         prevented_overlaps += simulation.overlaps_prevented;

@@ -201,14 +201,14 @@ impl Fixture {
     }
 
     /// Pods that are neither terminated nor being deleted.
-    pub fn active(&self) -> Vec<Object> {
+    pub fn active_pods(&self) -> Vec<Object> {
         self.list("Pod").into_iter().filter(|pod| !pod.is_deleting() && !Pod::of(pod).has_ended()).collect()
     }
 
     /// How many active pods each node has.
-    pub fn spread(&self) -> BTreeMap<String, usize> {
+    pub fn pods_per_node(&self) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();
-        for pod in self.active() {
+        for pod in self.active_pods() {
             *counts.entry(pod.text("/spec/nodeName").to_string()).or_default() += 1;
         }
         counts
@@ -288,7 +288,7 @@ impl Fixture {
         self.settle();
     }
 
-    pub fn set_pod(&mut self, pod: &Object, phase: &str, ready: bool) {
+    pub fn set_pod_status(&mut self, pod: &Object, phase: &str, ready: bool) {
         let mut pod = self.get("Pod", pod.name()).unwrap();
         let time = rfc3339(self.now().wall);
         // A stable address from a hash of the name.
@@ -317,7 +317,7 @@ impl Fixture {
             } else if pod.is_deleting() {
                 self.remove(&pod);
             } else if is_pending {
-                self.set_pod(&pod, "Running", true);
+                self.set_pod_status(&pod, "Running", true);
             }
         }
     }
@@ -366,7 +366,7 @@ impl Fixture {
         }
     }
 
-    pub fn deployment(&mut self, name: &str, replicas: i64) -> Object {
+    pub fn create_deployment(&mut self, name: &str, replicas: i64) -> Object {
         self.create("Deployment", deployment(name, replicas))
     }
 
@@ -386,7 +386,7 @@ pub fn deployment(name: &str, replicas: i64) -> Value {
 }
 
 /// Whether a transaction compares every key that it writes.
-pub fn compares_all(transaction: &Transaction) -> bool {
+pub fn compares_all_writes(transaction: &Transaction) -> bool {
     let is_compared = |key: &Key| {
         transaction.compares.iter().any(|compare| compare.key == *key && compare.expect != Expect::Present)
     };

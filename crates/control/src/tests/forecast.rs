@@ -121,7 +121,7 @@ fn forecast_predicts_recovery_of_each_pod_kind() {
     fixture.kill_node("a");
     fixture.advance(61);
     assert_eq!(
-        fixture.spread()["b"],
+        fixture.pods_per_node()["b"],
         1 + forecast.workloads.iter().map(|workload| workload.recovered).sum::<usize>()
     );
     assert!(forecaster(&fixture).predict(partial_forecast("a", true)).is_down);
@@ -132,7 +132,7 @@ fn unschedulable_replacement_has_a_reason() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.create("Deployment", requesting("large", 3, "3"));
     fixture.create("Deployment", requesting("waiting", 1, "9"));
-    fixture.deployment("small", 6);
+    fixture.create_deployment("small", 6);
     fixture.converge();
     let forecast = forecaster(&fixture).predict(partial_forecast("a", true));
     assert_eq!(summary(&forecast), ["Deployment/large 3 2 2 never"]);
@@ -145,7 +145,7 @@ fn unschedulable_replacement_has_a_reason() {
 
     let is_waiting =
         |pod: &api::Object| pod.name().starts_with("large") && pod.text("/spec/nodeName").is_empty();
-    let pod = fixture.active().into_iter().find(is_waiting).unwrap();
+    let pod = fixture.active_pods().into_iter().find(is_waiting).unwrap();
     assert_eq!(forecast.unschedulable[0].reason, pod.list("/status/conditions")[0]["message"]);
 }
 

@@ -7,7 +7,7 @@ use super::fixture::Fixture;
 #[test]
 fn deployment_deletion_cascades_to_sets_and_pods() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 3);
+    fixture.create_deployment("web", 3);
     fixture.converge();
     fixture.delete("Deployment", "web", None);
     fixture.settle();
@@ -26,7 +26,7 @@ fn deployment_deletion_cascades_to_sets_and_pods() {
 #[test]
 fn unscheduled_pods_are_deleted_immediately() {
     let mut fixture = Fixture::new(&[]);
-    fixture.deployment("web", 2);
+    fixture.create_deployment("web", 2);
     fixture.settle();
     fixture.delete("Deployment", "web", None);
     fixture.settle();
@@ -36,7 +36,7 @@ fn unscheduled_pods_are_deleted_immediately() {
 #[test]
 fn foreground_deletion_waits_for_dependents() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 2);
+    fixture.create_deployment("web", 2);
     fixture.converge();
     fixture.delete("Deployment", "web", Some("foregroundDeletion"));
     fixture.settle();
@@ -53,17 +53,17 @@ fn foreground_deletion_waits_for_dependents() {
 #[test]
 fn orphans_stay_and_are_adopted_again() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 2);
+    fixture.create_deployment("web", 2);
     fixture.converge();
     fixture.delete("Deployment", "web", Some("orphan"));
     fixture.converge();
     assert!(fixture.get("Deployment", "web").is_none());
-    assert_eq!((fixture.list("ReplicaSet").len(), fixture.active().len()), (1, 2));
+    assert_eq!((fixture.list("ReplicaSet").len(), fixture.active_pods().len()), (1, 2));
 
-    let web = fixture.deployment("web", 2);
+    let web = fixture.create_deployment("web", 2);
     fixture.converge();
     let sets = fixture.list("ReplicaSet");
-    assert_eq!((sets.len(), sets[0].controller_uid(), fixture.active().len()), (1, Some(web.uid()), 2));
+    assert_eq!((sets.len(), sets[0].controller_uid(), fixture.active_pods().len()), (1, Some(web.uid()), 2));
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn owners_are_matched_by_uid_not_by_name() {
 #[test]
 fn namespace_is_deleted_once_it_is_empty() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 2);
+    fixture.create_deployment("web", 2);
     fixture.create("ConfigMap", json!({"metadata": {"name": "settings"}}));
     fixture.create("Service", json!({"metadata": {"name": "web"}, "spec": {"clusterIP": "10.43.1.1", "selector": {"app": "web"}, "ports": [{"port": 80, "nodePort": 30001}]}}));
     fixture.create("Event", json!({"metadata": {"name": "e"}, "lastTimestamp": "2027-01-15T08:00:00Z"}));
@@ -102,7 +102,7 @@ fn namespace_is_deleted_once_it_is_empty() {
         namespace.set(&["metadata", "deletionTimestamp"], json!("2027-01-15T08:00:00Z"))
     });
     fixture.settle();
-    assert!(fixture.active().is_empty() && fixture.list("Pod").len() == 2);
+    assert!(fixture.active_pods().is_empty() && fixture.list("Pod").len() == 2);
     assert!(
         fixture.get("ConfigMap", "settings").is_some(),
         "other objects are kept until the pods are deleted"

@@ -7,7 +7,7 @@ use super::fixture::Fixture;
 
 const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
-fn job(fixture: &mut Fixture, extra: Value) {
+fn create_job(fixture: &mut Fixture, extra: Value) {
     let containers = json!([{"name": "c", "image": "x:1"}, {"name": "own", "image": "x:1", "env": [{"name": "JOB_COMPLETION_INDEX", "value": "mine"}]}]);
     let template = json!({"spec": {"restartPolicy": "Never", "initContainers": [{"name": "i", "image": "x:1"}], "containers": containers}});
     let mut body = json!({"metadata": {"name": "j"}, "spec": {"template": template}});
@@ -20,21 +20,22 @@ fn indexed(completions: i64, parallelism: i64) -> Value {
     json!({"completionMode": "Indexed", "completions": completions, "parallelism": parallelism})
 }
 
-fn with(mut spec: Value, extra: Value) -> Value {
+fn merged(mut spec: Value, extra: Value) -> Value {
     spec.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
     spec
 }
 
-fn running(fixture: &Fixture) -> Vec<String> {
+fn running_indexes(fixture: &Fixture) -> Vec<String> {
     let mut indexes: Vec<String> =
-        fixture.active().iter().map(|pod| pod.annotation(INDEX).unwrap_or("none").to_string()).collect();
+        fixture.active_pods().iter().map(|pod| pod.annotation(INDEX).unwrap_or("none").to_string()).collect();
     indexes.sort();
     indexes
 }
 
 /// Terminates the pod of an index with this exit code.
 fn finish(fixture: &mut Fixture, index: &str, code: i64) -> Object {
-    let pod = fixture.active().into_iter().find(|pod| pod.annotation(INDEX).unwrap_or("") == index).unwrap();
+    let pod =
+        fixture.active_pods().into_iter().find(|pod| pod.annotation(INDEX).unwrap_or("") == index).unwrap();
     fixture.change("Pod", pod.name(), |pod| {
         pod.set(
             &["status", "containerStatuses"],
@@ -42,7 +43,7 @@ fn finish(fixture: &mut Fixture, index: &str, code: i64) -> Object {
         )
     });
 
-    fixture.set_pod(&pod, if code == 0 { "Succeeded" } else { "Failed" }, false);
+    fixture.set_pod_status(&pod, if code == 0 { "Succeeded" } else { "Failed" }, false);
     fixture.settle();
     pod
 }
@@ -62,18 +63,18 @@ fn final_condition(fixture: &mut Fixture) -> (String, String, String) {
 #[test]
 fn each_index_succeeds_once() {
     let mut fixture = Fixture::new(&["a"]);
-    job(&mut fixture, indexed(4, 2));
-    assert_eq!(running(&fixture), ["0", "1"]);
+    create_job(&mut fixture, indexed(4, 2));
+    assert_eq!(running_indexes(&fixture), ["0", "1"]);
 
     finish(&mut fixture, "1", 0);
     assert_eq!(
-        (running(&fixture), status(&fixture, "completedIndexes")),
+        (running_indexes(&fixture), status(&fixture, "completedIndexes")),
         (vec!["0".into(), "2".into()], "1".into())
     );
 
     finish(&mut fixture, "0", 1);
     fixture.advance(11);
-    assert_eq!(running(&fixture), ["0", "2"], "a failed index is retried");
+    assert_eq!(running_indexes(&fixture), ["0", "2"], "a failed index is retried");
 
     for index in ["2", "0", "3"] {
         finish(&mut fixture, index, 0);
@@ -90,8 +91,8 @@ fn each_index_succeeds_once() {
 #[test]
 fn pod_gets_its_completion_index() {
     let mut fixture = Fixture::new(&["a"]);
-    job(&mut fixture, indexed(1, 1));
-    let pod = fixture.active().remove(0);
+    create_job(&mut fixture, indexed(1, 1));
+    let pod = fixture.active_pods().remove(0);
     assert!(pod.name().starts_with("j-0-") && pod.name().len() == "j-0-".len() + 5, "{}", pod.name());
     assert_eq!(
         (pod.text("/spec/hostname"), pod.label(INDEX), pod.annotation(INDEX)),
@@ -116,7 +117,7 @@ fn pod_gets_its_completion_index() {
 #[test]
 fn backoff_limit_per_index_fails_indexes_separately() {
     let mut fixture = Fixture::new(&["a"]);
-    job(&mut fixture, with(indexed(3, 3), json!({"backoffLimitPerIndex": 1})));
+    create_job(&mut fixture, merged(indexed(3, 3), json!({"backoffLimitPerIndex": 1})));
     finish(&mut fixture, "1", 1);
     fixture.advance(11);
     let second_attempt = finish(&mut fixture, "1", 1);
@@ -124,7 +125,7 @@ fn backoff_limit_per_index_fails_indexes_separately() {
 
     fixture.advance(600);
     assert_eq!(
-        (running(&fixture), status(&fixture, "failedIndexes")),
+        (running_indexes(&fixture), status(&fixture, "failedIndexes")),
         (vec!["0".into(), "2".into()], "1".into())
     );
 
@@ -137,18 +138,21 @@ fn backoff_limit_per_index_fails_indexes_separately() {
 #[test]
 fn exceeding_max_failed_indexes_fails_the_job() {
     let mut fixture = Fixture::new(&["a"]);
-    job(&mut fixture, with(indexed(5, 5), json!({"backoffLimitPerIndex": 0, "maxFailedIndexes": 1})));
+    create_job(
+        &mut fixture,
+        merged(indexed(5, 5), json!({"backoffLimitPerIndex": 0, "maxFailedIndexes": 1})),
+    );
     finish(&mut fixture, "1", 1);
-    assert_eq!(running(&fixture).len(), 4);
+    assert_eq!(running_indexes(&fixture).len(), 4);
 
     finish(&mut fixture, "3", 1);
     assert_eq!(
-        (final_condition(&mut fixture).1.as_str(), running(&fixture).len()),
+        (final_condition(&mut fixture).1.as_str(), running_indexes(&fixture).len()),
         ("MaxFailedIndexesExceeded", 0)
     );
 }
 
-fn on_code(action: &str) -> Value {
+fn policy_for_exit_code(action: &str) -> Value {
     let rule =
         json!({"action": action, "onExitCodes": {"containerName": "c", "operator": "In", "values": [42]}});
     json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}})
@@ -164,7 +168,7 @@ fn pod_failure_policy_matches_exit_codes() {
         ("Count", 42, "BackoffLimitExceeded"),
     ] {
         let mut fixture = Fixture::new(&["a"]);
-        job(&mut fixture, on_code(action));
+        create_job(&mut fixture, policy_for_exit_code(action));
 
         let pod = finish(&mut fixture, "", code);
         let (_, reason, message) = final_condition(&mut fixture);
@@ -179,7 +183,7 @@ fn pod_failure_policy_matches_exit_codes() {
         }
 
         fixture.advance(11);
-        assert_eq!(fixture.active().len(), usize::from(reason.is_empty()), "{action} {code}");
+        assert_eq!(fixture.active_pods().len(), usize::from(reason.is_empty()), "{action} {code}");
     }
 }
 
@@ -188,26 +192,29 @@ fn exit_code_can_fail_an_index() {
     let mut fixture = Fixture::new(&["a"]);
     let rule = json!({"action": "FailIndex", "onExitCodes": {"operator": "NotIn", "values": [1]}});
     let extra = json!({"backoffLimitPerIndex": 5, "podFailurePolicy": {"rules": [rule]}});
-    job(&mut fixture, with(indexed(2, 2), extra));
+    create_job(&mut fixture, merged(indexed(2, 2), extra));
     finish(&mut fixture, "0", 42);
     finish(&mut fixture, "1", 1);
     fixture.advance(11);
-    assert_eq!((running(&fixture), status(&fixture, "failedIndexes")), (vec!["1".into()], "0".into()));
+    assert_eq!(
+        (running_indexes(&fixture), status(&fixture, "failedIndexes")),
+        (vec!["1".into()], "0".into())
+    );
 }
 
 #[test]
 fn pod_failure_policy_can_ignore_disruptions() {
     let mut fixture = Fixture::new(&["a"]);
     let rule = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]});
-    job(&mut fixture, json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}}));
+    create_job(&mut fixture, json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}}));
 
-    let name = fixture.active()[0].name().to_string();
+    let name = fixture.active_pods()[0].name().to_string();
     fixture.change("Pod", &name, |pod| {
         pod.set(&["status", "phase"], json!("Failed"));
         pod.set(&["status", "conditions"], json!([{"type": "DisruptionTarget", "status": "True"}]));
     });
     fixture.advance(11);
-    assert_eq!((final_condition(&mut fixture).0.as_str(), fixture.active().len()), ("", 1));
+    assert_eq!((final_condition(&mut fixture).0.as_str(), fixture.active_pods().len()), ("", 1));
     assert_eq!(fixture.get("Job", "j").unwrap().int("/status/failed"), 0);
 }
 
@@ -220,14 +227,14 @@ fn success_policy_completes_a_job_early() {
         (json!({"succeededCount": 4}), &["0", "1", "2", "3"]),
     ] {
         let mut fixture = Fixture::new(&["a"]);
-        job(&mut fixture, with(indexed(4, 4), json!({"successPolicy": {"rules": [rule]}})));
+        create_job(&mut fixture, merged(indexed(4, 4), json!({"successPolicy": {"rules": [rule]}})));
 
         for (finished_count, index) in needed_indexes.iter().enumerate() {
-            assert_eq!(running(&fixture).len(), 4 - finished_count, "{rule}");
+            assert_eq!(running_indexes(&fixture).len(), 4 - finished_count, "{rule}");
             finish(&mut fixture, index, 0);
         }
 
         let expected = ("Complete".into(), "SuccessPolicy".into(), "Matched rules at index 0".into());
-        assert_eq!((final_condition(&mut fixture), running(&fixture).len()), (expected, 0), "{rule}");
+        assert_eq!((final_condition(&mut fixture), running_indexes(&fixture).len()), (expected, 0), "{rule}");
     }
 }

@@ -17,7 +17,7 @@ const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 /// Long enough for the delay of Jobs and a lease.
 const FAILOVER_SECONDS: u64 = 320;
 
-fn create(fixture: &mut Fixture, mut spec: Value) {
+fn create_job(fixture: &mut Fixture, mut spec: Value) {
     let labels = json!({"job-name": "j"});
     spec["selector"] = json!({"matchLabels": labels});
     spec["template"] = json!({"metadata": {"labels": labels}, "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "x:1"}]}});
@@ -25,9 +25,9 @@ fn create(fixture: &mut Fixture, mut spec: Value) {
     fixture.converge();
 }
 
-fn running(spec: Value) -> Fixture {
+fn with_running_job(spec: Value) -> Fixture {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
-    create(&mut fixture, spec);
+    create_job(&mut fixture, spec);
     fixture
 }
 
@@ -41,7 +41,7 @@ fn job(fixture: &Fixture) -> Object {
 
 /// Succeeded, failed and active pods.
 fn counts(fixture: &Fixture) -> (i64, i64, usize) {
-    (job(fixture).int("/status/succeeded"), job(fixture).int("/status/failed"), fixture.active().len())
+    (job(fixture).int("/status/succeeded"), job(fixture).int("/status/failed"), fixture.active_pods().len())
 }
 
 fn is_terminated(pod: &Object) -> bool {
@@ -56,7 +56,7 @@ enum Deletion {
 }
 
 /// Deletes a pod as the API server does.
-fn delete(fixture: &mut Fixture, name: &str, deletion: Deletion) {
+fn delete_pod(fixture: &mut Fixture, name: &str, deletion: Deletion) {
     let mut pod = fixture.get("Pod", name).unwrap();
     let has_grace = deletion != Deletion::Forced && !pod.text("/spec/nodeName").is_empty();
     if !has_grace && pod.finalizers().is_empty() {
@@ -79,22 +79,22 @@ fn delete(fixture: &mut Fixture, name: &str, deletion: Deletion) {
     fixture.store(&pod);
 }
 
-fn finish(fixture: &mut Fixture, name: &str, phase: &str) {
+fn finish_pod(fixture: &mut Fixture, name: &str, phase: &str) {
     fixture.change("Pod", name, |pod| pod.set(&["status", "phase"], json!(phase)));
 }
 
-fn first(fixture: &Fixture) -> String {
-    fixture.active()[0].name().to_string()
+fn first_pod_name(fixture: &Fixture) -> String {
+    fixture.active_pods()[0].name().to_string()
 }
 
 #[test]
 fn deleted_pod_counts_as_failed_despite_exit_zero() {
     for policy in ["TerminatingOrFailed", "Failed"] {
         for deletion in [Deletion::Plain, Deletion::Forced, Deletion::Eviction] {
-            let mut fixture = running(json!({"podReplacementPolicy": policy}));
-            let pod = first(&fixture);
-            delete(&mut fixture, &pod, deletion);
-            finish(&mut fixture, &pod, "Succeeded");
+            let mut fixture = with_running_job(json!({"podReplacementPolicy": policy}));
+            let pod = first_pod_name(&fixture);
+            delete_pod(&mut fixture, &pod, deletion);
+            finish_pod(&mut fixture, &pod, "Succeeded");
 
             fixture.new_leader();
             fixture.converge();
@@ -110,11 +110,11 @@ fn deleted_pod_counts_as_failed_despite_exit_zero() {
 #[test]
 fn succeeded_pod_is_not_repeated_after_deletion() {
     for deletion in [Deletion::Plain, Deletion::Forced, Deletion::Eviction] {
-        let mut fixture = running(json!({"completions": 3}));
+        let mut fixture = with_running_job(json!({"completions": 3}));
         for completed_count in 1..=3 {
-            let pod = first(&fixture);
-            finish(&mut fixture, &pod, "Succeeded");
-            delete(&mut fixture, &pod, deletion);
+            let pod = first_pod_name(&fixture);
+            finish_pod(&mut fixture, &pod, "Succeeded");
+            delete_pod(&mut fixture, &pod, deletion);
             fixture.converge();
             assert_eq!(
                 counts(&fixture),
@@ -143,8 +143,8 @@ fn would_replace_predicts_the_controller() {
         (per_index(1), 1, true),
         (fails_index, 1, false),
     ] {
-        let mut fixture = running(spec.clone());
-        let pod = fixture.active().remove(0);
+        let mut fixture = with_running_job(spec.clone());
+        let pod = fixture.active_pods().remove(0);
         assert_eq!(would_replace(&job(&fixture), &pod, 1), is_replaced, "{spec}");
 
         fixture.kill_node(pod.text("/spec/nodeName"));
@@ -158,9 +158,9 @@ fn would_replace_predicts_the_controller() {
 #[test]
 fn ignore_rule_covers_evictions_not_deletions() {
     for (deletion, failed) in [(Deletion::Eviction, 0), (Deletion::Plain, 1)] {
-        let mut fixture = running(json!({"podFailurePolicy": on_disruption("Ignore")}));
-        let pod = first(&fixture);
-        delete(&mut fixture, &pod, deletion);
+        let mut fixture = with_running_job(json!({"podFailurePolicy": on_disruption("Ignore")}));
+        let pod = first_pod_name(&fixture);
+        delete_pod(&mut fixture, &pod, deletion);
         fixture.converge();
         assert_eq!(counts(&fixture), (0, failed, 1), "{deletion:?}");
     }
@@ -168,8 +168,8 @@ fn ignore_rule_covers_evictions_not_deletions() {
 
 #[test]
 fn pod_evicted_by_a_taint_is_counted_once() {
-    let mut fixture = running(json!({}));
-    let node = fixture.active()[0].text("/spec/nodeName").to_string();
+    let mut fixture = with_running_job(json!({}));
+    let node = fixture.active_pods()[0].text("/spec/nodeName").to_string();
     fixture.change("Node", &node, |node| {
         node.set(&["spec", "taints"], json!([{"key": "k", "effect": "NoExecute"}]))
     });
@@ -180,13 +180,13 @@ fn pod_evicted_by_a_taint_is_counted_once() {
 #[test]
 fn index_waits_for_its_terminating_pod() {
     let spec = json!({"completionMode": "Indexed", "completions": 3, "parallelism": 2, "podReplacementPolicy": "Failed"});
-    let mut fixture = running(spec);
+    let mut fixture = with_running_job(spec);
     let indexes = |fixture: &Fixture| -> Vec<String> {
-        fixture.active().iter().map(|pod| pod.annotation(INDEX).unwrap().to_string()).collect()
+        fixture.active_pods().iter().map(|pod| pod.annotation(INDEX).unwrap().to_string()).collect()
     };
-    let pods = fixture.active();
-    delete(&mut fixture, pods[0].name(), Deletion::Eviction);
-    finish(&mut fixture, pods[1].name(), "Succeeded");
+    let pods = fixture.active_pods();
+    delete_pod(&mut fixture, pods[0].name(), Deletion::Eviction);
+    finish_pod(&mut fixture, pods[1].name(), "Succeeded");
 
     fixture.advance(600);
     assert_eq!((indexes(&fixture), counts(&fixture)), (vec!["2".to_string()], (1, 0, 1)));
@@ -201,12 +201,12 @@ fn index_waits_for_its_terminating_pod() {
 #[test]
 fn failures_of_an_index_outlive_its_pods() {
     let mut fixture =
-        running(json!({"completionMode": "Indexed", "completions": 1, "backoffLimitPerIndex": 2}));
+        with_running_job(json!({"completionMode": "Indexed", "completions": 1, "backoffLimitPerIndex": 2}));
     for failed in 1..=3 {
-        let pod = first(&fixture);
-        finish(&mut fixture, &pod, "Failed");
+        let pod = first_pod_name(&fixture);
+        finish_pod(&mut fixture, &pod, "Failed");
         fixture.settle();
-        delete(&mut fixture, &pod, Deletion::Forced);
+        delete_pod(&mut fixture, &pod, Deletion::Forced);
         fixture.new_leader();
         fixture.converge();
         assert_eq!(counts(&fixture), (0, failed, usize::from(failed < 3)));
@@ -217,7 +217,7 @@ fn failures_of_an_index_outlive_its_pods() {
 
 #[test]
 fn pods_deleted_by_the_job_count_only_on_failure() {
-    let mut fixture = running(json!({"completions": 3, "parallelism": 3, "backoffLimit": 0}));
+    let mut fixture = with_running_job(json!({"completions": 3, "parallelism": 3, "backoffLimit": 0}));
     for (field, value, expected) in [
         ("parallelism", json!(2), (0, 0, 2)),
         ("suspend", json!(true), (0, 0, 0)),
@@ -238,7 +238,7 @@ fn no_finalizer_outlives_its_job() {
         // Without nodes, nothing but the controllers can remove the pods.
         for nodes in [&["a"][..], &[]] {
             let mut fixture = Fixture::new(nodes);
-            create(&mut fixture, json!({"completions": 50, "parallelism": 50}));
+            create_job(&mut fixture, json!({"completions": 50, "parallelism": 50}));
             fixture.delete("Job", "j", policy);
             fixture.converge();
             let pods = fixture.list("Pod");
@@ -247,7 +247,7 @@ fn no_finalizer_outlives_its_job() {
         }
     }
 
-    let mut fixture = running(json!({"podReplacementPolicy": "Failed"}));
+    let mut fixture = with_running_job(json!({"podReplacementPolicy": "Failed"}));
     fixture.change("Namespace", "default", |namespace| {
         namespace.set(&["metadata", "deletionTimestamp"], json!("2027-01-15T08:00:00Z"));
     });
@@ -257,24 +257,24 @@ fn no_finalizer_outlives_its_job() {
 
 #[test]
 fn job_adopts_and_releases_pods_by_selector() {
-    let mut fixture = running(json!({"completions": 2}));
+    let mut fixture = with_running_job(json!({"completions": 2}));
     let disown = |pod: &mut Object| {
         pod.metadata_mut().remove("ownerReferences");
     };
-    let pod = first(&fixture);
+    let pod = first_pod_name(&fixture);
     fixture.change("Pod", &pod, disown);
     fixture.converge();
     assert_eq!(fixture.get("Pod", &pod).unwrap().controller_uid(), Some(job(&fixture).uid()));
     assert_eq!(fixture.list("Pod").len(), 1);
 
     fixture.change("Pod", &pod, disown);
-    finish(&mut fixture, &pod, "Succeeded");
+    finish_pod(&mut fixture, &pod, "Succeeded");
     fixture.converge();
     fixture.change("Pod", &pod, disown);
     fixture.converge();
     assert_eq!(counts(&fixture), (1, 0, 1), "counted once, although adopted three times");
 
-    let pod = first(&fixture);
+    let pod = first_pod_name(&fixture);
     fixture.change("Pod", &pod, |pod| pod.set_label("job-name", "other"));
     fixture.converge();
     let released_pod = fixture.get("Pod", &pod).unwrap();
@@ -287,11 +287,11 @@ fn job_adopts_and_releases_pods_by_selector() {
 #[test]
 fn counts_survive_a_cluster_version_upgrade() {
     let mut fixture = Fixture::at_version(&["a", "b"], Version(4));
-    create(&mut fixture, json!({"completions": 103, "parallelism": 100}));
+    create_job(&mut fixture, json!({"completions": 103, "parallelism": 100}));
 
-    let pods = fixture.active();
+    let pods = fixture.active_pods();
     for (pod, phase) in pods.iter().zip(["Succeeded", "Succeeded", "Failed"]) {
-        finish(&mut fixture, pod.name(), phase);
+        finish_pod(&mut fixture, pod.name(), phase);
     }
 
     fixture.advance(20);
@@ -302,11 +302,11 @@ fn counts_survive_a_cluster_version_upgrade() {
 
     fixture.propose(Command::SetVersion { version: Version(5), epoch: fixture.epoch() });
     fixture.advance(5);
-    assert!(fixture.active().iter().all(|pod| pod.finalizers() == [FINALIZER]));
+    assert!(fixture.active_pods().iter().all(|pod| pod.finalizers() == [FINALIZER]));
     assert_eq!(counts(&fixture), (2, 1, 100));
 
-    for pod in fixture.active() {
-        finish(&mut fixture, pod.name(), "Succeeded");
+    for pod in fixture.active_pods() {
+        finish_pod(&mut fixture, pod.name(), "Succeeded");
     }
 
     fixture.advance(20);
@@ -357,16 +357,16 @@ fn random_action(fixture: &mut Fixture, random: &Random, outcomes: &mut Outcomes
     match random.next() % 10 {
         0..=3 if is_running => {
             outcomes.succeed(pod);
-            finish(fixture, pod.name(), "Succeeded");
+            finish_pod(fixture, pod.name(), "Succeeded");
         }
         4 if is_running => {
             outcomes.fail(pod, false);
-            finish(fixture, pod.name(), "Failed");
+            finish_pod(fixture, pod.name(), "Failed");
         }
         choice @ 5..=7 if !pod.is_deleting() || choice == 6 => {
             let deletion = [Deletion::Plain, Deletion::Forced, Deletion::Eviction][choice as usize - 5];
             outcomes.fail(pod, deletion == Deletion::Eviction);
-            delete(fixture, pod.name(), deletion);
+            delete_pod(fixture, pod.name(), deletion);
         }
         _ if pod.is_deleting() && pod.finalizers().is_empty() => fixture.remove(pod),
         _ => {}
@@ -395,7 +395,7 @@ fn counts_are_exact_under_random_faults() {
             spec["backoffLimitPerIndex"] = json!(1000);
         }
 
-        let mut fixture = running(spec);
+        let mut fixture = with_running_job(spec);
         for round in 0..80 {
             let batches = fixture.plan();
             for _ in 0..random.next() % 3 {
@@ -419,7 +419,8 @@ fn counts_are_exact_under_random_faults() {
                 // Let deletions in progress finish first: on a dead node they would become disruptions.
                 fixture.converge();
 
-                let lost_pods = fixture.active().into_iter().filter(|pod| pod.text("/spec/nodeName") == "a");
+                let lost_pods =
+                    fixture.active_pods().into_iter().filter(|pod| pod.text("/spec/nodeName") == "a");
                 for pod in lost_pods {
                     outcomes.fail(&pod, true);
                 }
@@ -449,9 +450,9 @@ fn counts_are_exact_under_random_faults() {
             fixture.converge();
             fixture.advance(400);
 
-            for pod in fixture.active() {
+            for pod in fixture.active_pods() {
                 outcomes.succeed(&pod);
-                finish(&mut fixture, pod.name(), "Succeeded");
+                finish_pod(&mut fixture, pod.name(), "Succeeded");
             }
         }
 

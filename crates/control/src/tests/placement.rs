@@ -99,7 +99,7 @@ fn scheduling_gates_hold_a_pod_until_removed() {
     fixture.create("Deployment", gated_deployment);
     fixture.settle();
 
-    let pod = fixture.active().remove(0);
+    let pod = fixture.active_pods().remove(0);
     let scheduled_condition = |pod: &Object| pod.list("/status/conditions")[0].clone();
     assert_eq!(
         (pod.text("/spec/nodeName"), &scheduled_condition(&pod)["reason"]),
@@ -122,7 +122,7 @@ fn scheduling_pass_accounts_for_its_own_placements() {
     }
 
     fixture.settle();
-    assert_eq!(fixture.spread(), [(String::new(), 1), ("a".into(), 2), ("b".into(), 2)].into());
+    assert_eq!(fixture.pods_per_node(), [(String::new(), 1), ("a".into(), 2), ("b".into(), 2)].into());
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn cordoned_tainted_and_dead_nodes_are_filtered_out() {
 
     fixture.create("Deployment", deployment("web", 3));
     fixture.settle();
-    assert_eq!(fixture.spread(), [("d".to_string(), 3)].into());
+    assert_eq!(fixture.pods_per_node(), [("d".to_string(), 3)].into());
 
     fixture.create("Pod", pod("gpu", json!({"tolerations": [{"key": "gpu", "operator": "Exists"}], "nodeName": null, "affinity": {"nodeAffinity": {
         "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["b"]}]}]}}}})));
@@ -175,9 +175,10 @@ fn host_port_is_allocated_once_per_node() {
     }
 
     fixture.settle();
-    assert_eq!(fixture.spread().get("a"), Some(&1));
+    assert_eq!(fixture.pods_per_node().get("a"), Some(&1));
 
-    let pending_pod = fixture.active().into_iter().find(|pod| pod.text("/spec/nodeName").is_empty()).unwrap();
+    let pending_pod =
+        fixture.active_pods().into_iter().find(|pod| pod.text("/spec/nodeName").is_empty()).unwrap();
     let message = pending_pod.list("/status/conditions")[0]["message"].as_str().unwrap().to_string();
     assert_eq!(
         message,

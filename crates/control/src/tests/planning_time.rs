@@ -19,7 +19,7 @@ fn planning_scales_with_the_pods() {
         let names: Vec<String> = (0..nodes).map(|number| format!("node-{number:02}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let mut fixture = Fixture::new(&names);
-        fixture.deployment("web", pods);
+        fixture.create_deployment("web", pods);
         let (batches, first_plan_time) =
             timed(&format!("{pods} pods on {nodes} nodes, first plan"), || fixture.plan());
         assert!(first_plan_time < Duration::from_secs(5));
@@ -31,13 +31,13 @@ fn planning_scales_with_the_pods() {
 
         let (later_transactions, _) = timed("  the rest, with the store", || fixture.settle());
         println!("  {writes} writes in the first round, {later_transactions} transactions more");
-        assert_eq!(fixture.active().len(), pods as usize);
+        assert_eq!(fixture.active_pods().len(), pods as usize);
 
         let is_even = fixture
-            .spread()
+            .pods_per_node()
             .into_values()
             .all(|count| count == (pods as usize).div_ceil(nodes) || pods < nodes as i64);
-        assert!(is_even, "{:?}", fixture.spread());
+        assert!(is_even, "{:?}", fixture.pods_per_node());
 
         fixture.run_nodes();
         timed("  all become ready", || fixture.settle());

@@ -24,7 +24,7 @@ fn set_host_pid(fixture: &mut Fixture, kind: &str, value: bool) {
     fixture.change(kind, "w", |object| object.set(&["spec", "template", "spec", "hostPID"], json!(value)));
 }
 
-fn failure(fixture: &Fixture, kind: &str) -> Option<String> {
+fn replica_failure(fixture: &Fixture, kind: &str) -> Option<String> {
     Some(conditions::get(&fixture.get(kind, "w")?, REPLICA_FAILURE)?.message().into())
 }
 
@@ -36,7 +36,7 @@ fn rejected_pods_are_reported_once_and_retried() {
         fixture.create(kind, workload(true));
         fixture.settle();
 
-        let message = failure(&fixture, kind).unwrap_or_default();
+        let message = replica_failure(&fixture, kind).unwrap_or_default();
         assert!(
             message.contains(r#"violates PodSecurity "baseline:latest": host namespaces"#),
             "{kind}: {message}"
@@ -55,7 +55,11 @@ fn rejected_pods_are_reported_once_and_retried() {
         }
 
         fixture.converge();
-        assert_eq!((fixture.active().len(), failure(&fixture, kind)), (1, None), "{kind} {by_label}");
+        assert_eq!(
+            (fixture.active_pods().len(), replica_failure(&fixture, kind)),
+            (1, None),
+            "{kind} {by_label}"
+        );
     }
 }
 
@@ -68,7 +72,7 @@ fn enforcement_needs_version_5_and_spares_pods() {
         fixture.converge();
         fixture.propose(Command::SetVersion { version: Version(5), epoch: fixture.epoch() });
         fixture.converge();
-        assert_eq!((fixture.active().len(), failure(&fixture, kind)), (1, None), "{kind}");
+        assert_eq!((fixture.active_pods().len(), replica_failure(&fixture, kind)), (1, None), "{kind}");
     }
 }
 
@@ -80,11 +84,13 @@ fn rejected_template_keeps_the_old_pods() {
         fixture.create(kind, workload(false));
         fixture.converge();
 
-        let old_pods = fixture.active();
+        let old_pods = fixture.active_pods();
         set_host_pid(&mut fixture, kind, true);
         fixture.converge();
         assert!(
-            old_pods.len() == 1 && fixture.active() == old_pods && failure(&fixture, kind).is_some(),
+            old_pods.len() == 1
+                && fixture.active_pods() == old_pods
+                && replica_failure(&fixture, kind).is_some(),
             "{kind}"
         );
     }
@@ -103,9 +109,9 @@ fn container_is_rescheduled_only_if_allowed() {
 
     let pod = fixture.get("Pod", "p").unwrap();
     assert!(conditions::get(&pod, "Ready").unwrap().message().contains("violates PodSecurity"));
-    assert_eq!(fixture.spread(), [("a".to_string(), 1)].into());
+    assert_eq!(fixture.pods_per_node(), [("a".to_string(), 1)].into());
 
     enforce(&mut fixture, "privileged");
     fixture.converge();
-    assert_eq!(fixture.spread(), [("b".to_string(), 1)].into());
+    assert_eq!(fixture.pods_per_node(), [("b".to_string(), 1)].into());
 }

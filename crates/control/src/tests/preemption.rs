@@ -5,7 +5,7 @@ use api::typed::Pod;
 use serde_json::{Value, json};
 
 use super::fixture::Fixture;
-use super::priorities::{class, pods, scheduled, workload};
+use super::priorities::{create_class, pods, scheduled_count, workload};
 use crate::conditions;
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -19,7 +19,7 @@ fn pod(name: &str, node: &str, priority: i64, cpu: i64) -> Value {
     })
 }
 
-fn with(mut pod: Value, field: &str, value: Value) -> Value {
+fn with_spec_field(mut pod: Value, field: &str, value: Value) -> Value {
     pod["spec"][field] = value;
     pod
 }
@@ -31,7 +31,7 @@ fn rule(kind: &str, app: &str) -> Value {
 }
 
 /// Nodes with 4 CPUs each, which run these pods.
-fn running(nodes: &[&str], pods: &[Value]) -> Fixture {
+fn with_running_pods(nodes: &[&str], pods: &[Value]) -> Fixture {
     let mut fixture = Fixture::new(nodes);
     for pod in pods {
         fixture.create("Pod", pod.clone());
@@ -42,7 +42,7 @@ fn running(nodes: &[&str], pods: &[Value]) -> Fixture {
 }
 
 /// Adds a pod, and returns the names of the terminating pods.
-fn add(fixture: &mut Fixture, pod: Value) -> String {
+fn add_and_list_victims(fixture: &mut Fixture, pod: Value) -> String {
     fixture.create("Pod", pod);
     fixture.settle();
     victims(fixture)
@@ -69,15 +69,15 @@ fn victims_are_the_least_important_and_the_fewest() {
         (vec![pod("x", "a", 1, 1), pod("y", "a", 2, 3), pod("z", "b", 9, 4)], 3, "y"),
         (vec![pod("x", "a", 1, 2), pod("y", "a", 5, 2), pod("z", "b", 9, 4)], 3, ""),
     ] {
-        let mut fixture = running(&["a", "b"], &existing_pods);
-        assert_eq!(add(&mut fixture, pod("new", "", 5, cpu)), expected, "{existing_pods:?}");
+        let mut fixture = with_running_pods(&["a", "b"], &existing_pods);
+        assert_eq!(add_and_list_victims(&mut fixture, pod("new", "", 5, cpu)), expected, "{existing_pods:?}");
     }
 }
 
 #[test]
 fn nomination_survives_a_leader_change() {
-    let mut fixture = running(&["a"], &[pod("x", "a", 1, 2), pod("y", "a", 1, 2)]);
-    assert_eq!(add(&mut fixture, pod("new", "", 5, 4)), "x y");
+    let mut fixture = with_running_pods(&["a"], &[pod("x", "a", 1, 2), pod("y", "a", 1, 2)]);
+    assert_eq!(add_and_list_victims(&mut fixture, pod("new", "", 5, 4)), "x y");
 
     let victim = fixture.get("Pod", "x").unwrap();
     assert_eq!(victim.meta().deletion_grace_period_seconds(), Some(30));
@@ -96,24 +96,29 @@ fn nomination_survives_a_leader_change() {
 
 #[test]
 fn nomination_ends_with_its_pod_or_node() {
-    let mut fixture = running(&["a"], &[pod("x", "a", 1, 2)]);
-    add(&mut fixture, pod("new", "", 5, 4));
-    add(&mut fixture, pod("low", "", 1, 1));
+    let mut fixture = with_running_pods(&["a"], &[pod("x", "a", 1, 2)]);
+    add_and_list_victims(&mut fixture, pod("new", "", 5, 4));
+    add_and_list_victims(&mut fixture, pod("low", "", 1, 1));
     fixture.delete("Pod", "new", None);
     fixture.settle();
     assert_eq!(nodes_of(&fixture, "low"), ["a", ""]);
 
-    add(&mut fixture, pod("next", "", 5, 3));
+    add_and_list_victims(&mut fixture, pod("next", "", 5, 3));
     assert_eq!((nodes_of(&fixture, "next") == ["", "a"], fixture.event_count("Preempted")), (true, 1));
 
     fixture.kill_node("a");
-    assert_eq!(add(&mut fixture, pod("last", "", 9, 4)), "", "an unreachable node has no victims");
+    assert_eq!(
+        add_and_list_victims(&mut fixture, pod("last", "", 9, 4)),
+        "",
+        "an unreachable node has no victims"
+    );
     assert_eq!(nodes_of(&fixture, "next"), ["", ""]);
 }
 
 #[test]
 fn rebalancing_avoids_nominated_capacity() {
-    let mut fixture = running(&["a", "b"], &[pod("x", "a", 1, 1), pod("y", "b", 9, 1), pod("z", "b", 9, 3)]);
+    let mut fixture =
+        with_running_pods(&["a", "b"], &[pod("x", "a", 1, 1), pod("y", "b", 9, 1), pod("z", "b", 9, 3)]);
     let target = |fixture: &Fixture| {
         let control = &fixture.control;
         let view = fixture.view();
@@ -123,14 +128,14 @@ fn rebalancing_avoids_nominated_capacity() {
     };
     assert_eq!(target(&fixture).as_deref(), Some("a"));
 
-    add(&mut fixture, pod("new", "", 5, 4));
+    add_and_list_victims(&mut fixture, pod("new", "", 5, 4));
     assert_eq!(target(&fixture), None);
 }
 
 #[test]
 fn stuck_victims_cause_a_new_preemption() {
-    let mut fixture = running(&["a", "b"], &[pod("x", "a", 1, 4), pod("y", "b", 2, 4)]);
-    add(&mut fixture, pod("new", "", 5, 4));
+    let mut fixture = with_running_pods(&["a", "b"], &[pod("x", "a", 1, 4), pod("y", "b", 2, 4)]);
+    add_and_list_victims(&mut fixture, pod("new", "", 5, 4));
     fixture.advance(59);
     assert_eq!(victims(&fixture), "x");
 
@@ -144,13 +149,13 @@ fn budget_is_violated_only_as_a_last_resort() {
         [pod("w", "a", 1, 2), pod("x", "a", 2, 2), pod("y", "b", 1, 2), pod("z", "b", 9, 2)];
     existing_pods[2]["metadata"]["labels"]["app"] = json!("w");
 
-    let mut fixture = running(&["a", "b"], &existing_pods);
+    let mut fixture = with_running_pods(&["a", "b"], &existing_pods);
     let spec = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "w"}}});
     fixture.create("PodDisruptionBudget", json!({"metadata": {"name": "b"}, "spec": spec}));
     fixture.create("Pod", pod("first", "", 5, 2));
-    let victim_names = add(&mut fixture, pod("second", "", 5, 2));
+    let victim_names = add_and_list_victims(&mut fixture, pod("second", "", 5, 2));
     assert!(victim_names == "w x" || victim_names == "x y", "{victim_names}");
-    assert_eq!(add(&mut fixture, pod("third", "", 5, 2)), "w x y");
+    assert_eq!(add_and_list_victims(&mut fixture, pod("third", "", 5, 2)), "w x y");
 }
 
 #[test]
@@ -164,12 +169,12 @@ fn preemption_resolves_ports_and_keeps_affinity() {
 
     for (x, new) in [
         (with_host_port(x.clone()), with_host_port(new.clone())),
-        (x.clone(), with(new.clone(), "affinity", rule("podAntiAffinity", "x"))),
-        (with(x.clone(), "affinity", rule("podAntiAffinity", "new")), new),
-        (x, with(pod("new", "", 5, 3), "affinity", rule("podAffinity", "y"))),
+        (x.clone(), with_spec_field(new.clone(), "affinity", rule("podAntiAffinity", "x"))),
+        (with_spec_field(x.clone(), "affinity", rule("podAntiAffinity", "new")), new),
+        (x, with_spec_field(pod("new", "", 5, 3), "affinity", rule("podAffinity", "y"))),
     ] {
-        let mut fixture = running(&["a"], &[x, pod("y", "a", 1, 1)]);
-        assert_eq!(add(&mut fixture, new), "x");
+        let mut fixture = with_running_pods(&["a"], &[x, pod("y", "a", 1, 1)]);
+        assert_eq!(add_and_list_victims(&mut fixture, new), "x");
         assert_eq!(nodes_of(&fixture, "new"), ["", "a"]);
         fixture.converge();
         assert_eq!(nodes_of(&fixture, "new"), ["a", ""]);
@@ -182,25 +187,31 @@ fn containers_and_node_bound_pods_are_not_victims() {
         pod["metadata"]["annotations"] = json!({api::containers::CONTAINER: "true"});
         pod
     };
-    let mut fixture = running(&["a", "b"], &[container(pod("x", "a", 1, 4))]);
+    let mut fixture = with_running_pods(&["a", "b"], &[container(pod("x", "a", 1, 4))]);
     let mut node_bound_workload = workload("fixed", 1, 1, "4");
     node_bound_workload["spec"]["template"]["spec"]["nodeName"] = json!("b");
     fixture.create("Deployment", node_bound_workload);
     fixture.converge();
-    assert_eq!(add(&mut fixture, pod("new", "", 5, 1)), "");
+    assert_eq!(add_and_list_victims(&mut fixture, pod("new", "", 5, 1)), "");
     let pending_pod = fixture.get("Pod", "new").unwrap();
     assert!(conditions::get(&pending_pod, "PodScheduled").unwrap().message().ends_with("would not help."));
 
-    let mut fixture = running(&["a"], &[pod("x", "a", 1, 4)]);
-    assert_eq!(add(&mut fixture, container(pod("run", "", 5, 1))), "");
-    assert_eq!(add(&mut fixture, with(pod("never", "", 5, 1), "preemptionPolicy", json!("Never"))), "");
+    let mut fixture = with_running_pods(&["a"], &[pod("x", "a", 1, 4)]);
+    assert_eq!(add_and_list_victims(&mut fixture, container(pod("run", "", 5, 1))), "");
+    assert_eq!(
+        add_and_list_victims(
+            &mut fixture,
+            with_spec_field(pod("never", "", 5, 1), "preemptionPolicy", json!("Never"))
+        ),
+        ""
+    );
 }
 
 #[test]
 fn daemon_pod_preempts_and_is_spared_among_equals() {
     let mut fixture = Fixture::new(&["a", "b"]);
     for value in [1, 5] {
-        class(&mut fixture, value, "PreemptLowerPriority");
+        create_class(&mut fixture, value, "PreemptLowerPriority");
     }
 
     fixture.create("DaemonSet", workload("logs", 0, 1, "2"));
@@ -208,7 +219,7 @@ fn daemon_pod_preempts_and_is_spared_among_equals() {
     fixture.converge();
     fixture.create("DaemonSet", workload("network", 0, 5, "2"));
     fixture.converge();
-    assert_eq!(["network", "logs", "batch"].map(|app| scheduled(&fixture, app)), [2, 2, 0]);
+    assert_eq!(["network", "logs", "batch"].map(|app| scheduled_count(&fixture, app)), [2, 2, 0]);
 }
 
 #[test]
@@ -218,15 +229,15 @@ fn fenced_victim_is_replaced_only_once_stopped() {
     set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(0);
     fixture.create("StatefulSet", set);
     fixture.converge();
-    assert_eq!(add(&mut fixture, pod("new", "", 5, 1)), "db-0");
+    assert_eq!(add_and_list_victims(&mut fixture, pod("new", "", 5, 1)), "db-0");
     assert!(!crate::fencing::is_force_deleted(&fixture.get("Pod", "db-0").unwrap()));
     assert!(pods(&fixture, "db").is_empty());
 }
 
 #[test]
 fn nominations_under_a_spread_constraint_are_stable() {
-    let mut fixture = running(&["a", "b"], &[pod("x", "a", 1, 4), pod("y", "b", 1, 4)]);
-    class(&mut fixture, 5, "PreemptLowerPriority");
+    let mut fixture = with_running_pods(&["a", "b"], &[pod("x", "a", 1, 4), pod("y", "b", 1, 4)]);
+    create_class(&mut fixture, 5, "PreemptLowerPriority");
 
     let mut web = workload("web", 5, 5, "1");
     web["spec"]["template"]["spec"]["topologySpreadConstraints"] = json!([{
@@ -238,6 +249,6 @@ fn nominations_under_a_spread_constraint_are_stable() {
     assert_eq!(fixture.event_count("Nominated"), 5);
 
     fixture.converge();
-    assert_eq!(fixture.spread().into_values().max(), Some(3));
-    assert_eq!(scheduled(&fixture, "web"), 5);
+    assert_eq!(fixture.pods_per_node().into_values().max(), Some(3));
+    assert_eq!(scheduled_count(&fixture, "web"), 5);
 }

@@ -5,20 +5,20 @@ use api::typed::{Pod, PreemptionPolicy};
 use serde_json::json;
 
 use super::fixture::Fixture;
-use super::priorities::{class, workload};
+use super::priorities::{create_class, workload};
 use crate::pod::PodInfo;
 use crate::step::Random;
 use crate::{Batch, conditions};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
-const NEVER: i64 = 3;
+const NON_PREEMPTING_PRIORITY: i64 = 3;
 
 fn priority(pod: &Object) -> i64 {
     Pod::of(pod).spec().priority().unwrap()
 }
 
 /// Whether these pods can share a node.
-fn fit<'a>(pods: impl Iterator<Item = &'a Object>) -> bool {
+fn fit_on_one_node<'a>(pods: impl Iterator<Item = &'a Object>) -> bool {
     let pods: Vec<PodInfo> = pods.map(PodInfo::read).collect();
     let avoids = |pod: &PodInfo| {
         pod.depends_on_pods && pods.iter().filter(|other| other.group == pod.group).count() > 1
@@ -29,7 +29,7 @@ fn fit<'a>(pods: impl Iterator<Item = &'a Object>) -> bool {
         && !pods.iter().any(avoids)
 }
 
-fn on<'a>(pods: &'a [Object], node: &'a str) -> impl Iterator<Item = &'a Object> + Clone {
+fn pods_on<'a>(pods: &'a [Object], node: &'a str) -> impl Iterator<Item = &'a Object> + Clone {
     pods.iter().filter(move |pod| Pod::of(pod).spec().node_name() == node)
 }
 
@@ -51,13 +51,13 @@ fn add_workload(fixture: &mut Fixture, name: &str, pick: &impl Fn(u64) -> i64) {
 }
 
 /// Applies a batch, and checks that no node is overcommitted and that every new victim frees capacity for a more important pod.
-fn apply(fixture: &mut Fixture, batch: Batch, seed: u64) {
+fn apply_and_check(fixture: &mut Fixture, batch: Batch, seed: u64) {
     let pods_before = fixture.list("Pod");
     fixture.apply(batch);
 
     let pods_after = fixture.list("Pod");
     for node in NODES {
-        assert!(fit(on(&pods_after, node)), "seed {seed}: {node} is overcommitted");
+        assert!(fit_on_one_node(pods_on(&pods_after, node)), "seed {seed}: {node} is overcommitted");
     }
 
     for victim in pods_after.iter().filter(|pod| pod.is_deleting()) {
@@ -72,8 +72,11 @@ fn apply(fixture: &mut Fixture, batch: Batch, seed: u64) {
 
         let node = Pod::of(victim).spec().node_name();
         let remaining_pods =
-            on(&pods_after, node).filter(|pod| !pod.is_deleting() && pod.uid() != preemptor.uid());
-        assert!(fit(remaining_pods.chain([preemptor])), "seed {seed}: no capacity although {message}");
+            pods_on(&pods_after, node).filter(|pod| !pod.is_deleting() && pod.uid() != preemptor.uid());
+        assert!(
+            fit_on_one_node(remaining_pods.chain([preemptor])),
+            "seed {seed}: no capacity although {message}"
+        );
     }
 }
 
@@ -84,7 +87,11 @@ fn simulate(seed: u64) -> usize {
 
     let mut fixture = Fixture::new(&NODES);
     for value in 0..5 {
-        class(&mut fixture, value, if value == NEVER { "Never" } else { "PreemptLowerPriority" });
+        create_class(
+            &mut fixture,
+            value,
+            if value == NON_PREEMPTING_PRIORITY { "Never" } else { "PreemptLowerPriority" },
+        );
     }
 
     let mut in_flight: Vec<Batch> = Vec::new();
@@ -115,12 +122,12 @@ fn simulate(seed: u64) -> usize {
         in_flight.extend(fixture.plan());
         let count = if pick(3) == 0 { 0 } else { in_flight.len() };
         for batch in in_flight.drain(..count) {
-            apply(&mut fixture, batch, seed);
+            apply_and_check(&mut fixture, batch, seed);
         }
     }
 
     for batch in in_flight {
-        apply(&mut fixture, batch, seed);
+        apply_and_check(&mut fixture, batch, seed);
     }
 
     // While the victims terminate, neither time nor a new leader adds any.
@@ -135,12 +142,16 @@ fn simulate(seed: u64) -> usize {
     // In the end, no pending pod could run anywhere, even by preempting.
     fixture.converge();
     let pods = fixture.list("Pod");
-    for pod in on(&pods, "") {
+    for pod in pods_on(&pods, "") {
         assert_eq!(Pod::of(pod).status().nominated_node_name(), "", "seed {seed}");
         for node in live_nodes {
-            let remaining_pods =
-                on(&pods, node).filter(|other| priority(pod) == NEVER || priority(other) >= priority(pod));
-            assert!(!fit(remaining_pods.chain([pod])), "seed {seed}: {} could run on {node}", pod.name());
+            let remaining_pods = pods_on(&pods, node)
+                .filter(|other| priority(pod) == NON_PREEMPTING_PRIORITY || priority(other) >= priority(pod));
+            assert!(
+                !fit_on_one_node(remaining_pods.chain([pod])),
+                "seed {seed}: {} could run on {node}",
+                pod.name()
+            );
         }
     }
 

@@ -9,7 +9,7 @@ use super::fixture::{Fixture, deployment};
 use crate::features;
 
 /// Creates the class `pVALUE`.
-pub fn class(fixture: &mut Fixture, value: i64, policy: &str) {
+pub fn create_class(fixture: &mut Fixture, value: i64, policy: &str) {
     let class =
         json!({"metadata": {"name": format!("p{value}")}, "value": value, "preemptionPolicy": policy});
     fixture.create("PriorityClass", class);
@@ -26,10 +26,10 @@ pub fn workload(name: &str, replicas: i64, value: i64, cpu: &str) -> Value {
 
 /// The active pods of a workload.
 pub fn pods(fixture: &Fixture, app: &str) -> Vec<Object> {
-    fixture.active().into_iter().filter(|pod| pod.label("app") == Some(app)).collect()
+    fixture.active_pods().into_iter().filter(|pod| pod.label("app") == Some(app)).collect()
 }
 
-pub fn scheduled(fixture: &Fixture, app: &str) -> usize {
+pub fn scheduled_count(fixture: &Fixture, app: &str) -> usize {
     pods(fixture, app).iter().filter(|pod| !Pod::of(pod).spec().node_name().is_empty()).count()
 }
 
@@ -40,7 +40,7 @@ fn priority(fixture: &Fixture, app: &str) -> Option<i64> {
 #[test]
 fn priority_comes_from_the_class_not_the_template() {
     let mut fixture = Fixture::new(&["a"]);
-    class(&mut fixture, 7, "Never");
+    create_class(&mut fixture, 7, "Never");
     fixture.create("Deployment", workload("named", 1, 7, "0"));
 
     for (name, class) in [("plain", ""), ("missing", "p9")] {
@@ -53,12 +53,12 @@ fn priority_comes_from_the_class_not_the_template() {
     fixture.converge();
     assert_eq!(Pod::of(&pods(&fixture, "named")[0]).spec().preemption_policy(), PreemptionPolicy::Never);
     assert_eq!(["named", "plain", "missing"].map(|app| priority(&fixture, app)), [Some(7), Some(0), None]);
-    assert_eq!(scheduled(&fixture, "missing"), 1);
+    assert_eq!(scheduled_count(&fixture, "missing"), 1);
 
-    class(&mut fixture, 9, "Never");
+    create_class(&mut fixture, 9, "Never");
     fixture
         .create("PriorityClass", json!({"metadata": {"name": "usual"}, "value": 3, "globalDefault": true}));
-    fixture.deployment("later", 1);
+    fixture.create_deployment("later", 1);
     fixture.converge();
     assert_eq!(["plain", "missing", "later"].map(|app| priority(&fixture, app)), [Some(0), Some(9), Some(3)]);
     assert_eq!(Pod::of(&pods(&fixture, "later")[0]).spec().priority_class_name(), "usual");
@@ -68,7 +68,7 @@ fn priority_comes_from_the_class_not_the_template() {
 fn legacy_pods_get_a_priority_before_preemption() {
     let mut fixture = Fixture::at_version(&["a"], Version(4));
     for value in [5, 9] {
-        class(&mut fixture, value, "PreemptLowerPriority");
+        create_class(&mut fixture, value, "PreemptLowerPriority");
     }
 
     fixture
@@ -89,7 +89,7 @@ fn legacy_pods_get_a_priority_before_preemption() {
     fixture.propose(Command::SetVersion { version: features::HEALING, epoch: fixture.epoch() });
     fixture.converge();
     assert_eq!(apps.map(|app| priority(&fixture, app)), [Some(9), None, Some(5), Some(5)]);
-    assert_eq!((fixture.event_count("Preempted"), scheduled(&fixture, "waiting")), (0, 0));
+    assert_eq!((fixture.event_count("Preempted"), scheduled_count(&fixture, "waiting")), (0, 0));
 }
 
 /// With 100 replicas, the important pods are recreated over several steps.
@@ -100,7 +100,7 @@ fn failover_schedules_high_priority_pods_first() {
         fixture.change("Node", "a", |node| node.set(&["status", "allocatable", "cpu"], json!("6")));
 
         for value in [1, 9] {
-            class(&mut fixture, value, "Never");
+            create_class(&mut fixture, value, "Never");
         }
 
         fixture.create("Deployment", workload("batch", 2, 1, "1"));
@@ -109,7 +109,10 @@ fn failover_schedules_high_priority_pods_first() {
         fixture.add_node("b", json!({}));
         fixture.kill_node("a");
         fixture.converge();
-        assert_eq!((scheduled(&fixture, "web"), scheduled(&fixture, "batch")), (replicas as usize, 0));
+        assert_eq!(
+            (scheduled_count(&fixture, "web"), scheduled_count(&fixture, "batch")),
+            (replicas as usize, 0)
+        );
     }
 }
 
@@ -117,7 +120,7 @@ fn failover_schedules_high_priority_pods_first() {
 fn low_priority_pods_wait_for_writes_in_flight() {
     let mut fixture = Fixture::new(&["a"]);
     for value in [1, 9] {
-        class(&mut fixture, value, "Never");
+        create_class(&mut fixture, value, "Never");
     }
 
     fixture.create("Deployment", workload("batch", 2, 1, "1"));
@@ -126,7 +129,7 @@ fn low_priority_pods_wait_for_writes_in_flight() {
     fixture.add_node("b", json!({}));
     fixture.change("Node", "b", |node| node.set(&["status", "allocatable", "cpu"], json!("3")));
     fixture.settle();
-    fixture.set_pod(&pods(&fixture, "web")[0], "Running", false);
+    fixture.set_pod_status(&pods(&fixture, "web")[0], "Running", false);
 
     let mut batches = fixture.plan();
     fixture.kill_node("a");
@@ -137,5 +140,5 @@ fn low_priority_pods_wait_for_writes_in_flight() {
     }
 
     fixture.converge();
-    assert_eq!((scheduled(&fixture, "web"), scheduled(&fixture, "batch")), (1, 1));
+    assert_eq!((scheduled_count(&fixture, "web"), scheduled_count(&fixture, "batch")), (1, 1));
 }

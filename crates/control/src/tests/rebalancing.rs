@@ -11,16 +11,16 @@ use super::fixture::{Fixture, deployment};
 use crate::rebalance::{self, REQUEST, SETTING};
 use crate::step::Random;
 
-pub fn put(fixture: &mut Fixture, key: &str, value: Value) {
+pub fn put_key(fixture: &mut Fixture, key: &str, value: Value) {
     let op = Op::Put { key: Key::from(key), value: value.to_string().into_bytes().into() };
     fixture.transact(Transaction { compares: vec![], ops: vec![op] }, None);
 }
 
-pub fn enable(fixture: &mut Fixture, after_seconds: u64) {
-    put(fixture, SETTING, json!(RebalancingSetting { enabled: true, after_seconds }));
+pub fn enable_rebalancing(fixture: &mut Fixture, after_seconds: u64) {
+    put_key(fixture, SETTING, json!(RebalancingSetting { enabled: true, after_seconds }));
 }
 
-pub fn revive(fixture: &mut Fixture, node: &str) {
+pub fn revive_node(fixture: &mut Fixture, node: &str) {
     fixture.change("Node", node, |node| {
         node.set(&["status", "conditions"], json!([{"type": "Ready", "status": "True"}]));
     });
@@ -37,14 +37,14 @@ fn after_failure(deployments: impl IntoIterator<Item = Value>) -> Fixture {
 
     fixture.converge();
     fixture.advance(3);
-    revive(&mut fixture, "c");
+    revive_node(&mut fixture, "c");
     fixture.settle();
 
     fixture
 }
 
 /// Runs the cluster, and checks every second that no Deployment lacks a ready pod and that at most one has an extra pod.
-fn run(fixture: &mut Fixture, seconds: u64) {
+fn run_checked(fixture: &mut Fixture, seconds: u64) {
     for _ in 0..seconds {
         fixture.advance(1);
         let mut extra_pods = 0;
@@ -63,7 +63,7 @@ fn run(fixture: &mut Fixture, seconds: u64) {
 }
 
 fn counts(fixture: &Fixture) -> Vec<usize> {
-    let spread = fixture.spread();
+    let spread = fixture.pods_per_node();
     ["a", "b", "c"].map(|node| spread.get(node).copied().unwrap_or(0)).into()
 }
 
@@ -71,31 +71,31 @@ pub fn plan(fixture: &Fixture) -> RebalancePlan {
     rebalance::plan(&fixture.view(), fixture.now(), Default::default())
 }
 
-fn with(name: &str, replicas: i64, path: &[&str], value: Value) -> Value {
+fn deployment_with(name: &str, replicas: i64, path: &[&str], value: Value) -> Value {
     let mut object = Object(deployment(name, replicas));
     object.set(path, value);
     object.0
 }
 
-fn pod_spec(name: &str, field: &str, value: Value) -> Value {
-    with(name, 4, &["spec", "template", "spec", field], value)
+fn deployment_with_pod_field(name: &str, field: &str, value: Value) -> Value {
+    deployment_with(name, 4, &["spec", "template", "spec", field], value)
 }
 
 fn new_pod(fixture: &Fixture) -> Object {
-    fixture.active().into_iter().find(|pod| pod.text("/spec/nodeName") == "c").unwrap()
+    fixture.active_pods().into_iter().find(|pod| pod.text("/spec/nodeName") == "c").unwrap()
 }
 
 #[test]
 fn replicas_spread_once_the_node_has_settled() {
     let mut fixture = after_failure([deployment("web", 6)]);
-    run(&mut fixture, 10);
+    run_checked(&mut fixture, 10);
     assert_eq!(counts(&fixture), [3, 3, 0], "off in an upgraded cluster");
 
-    enable(&mut fixture, 60);
-    run(&mut fixture, 48);
+    enable_rebalancing(&mut fixture, 60);
+    run_checked(&mut fixture, 48);
     assert_eq!(counts(&fixture), [3, 3, 0]);
 
-    run(&mut fixture, 20);
+    run_checked(&mut fixture, 20);
     assert_eq!((counts(&fixture), fixture.event_count("Rebalanced")), (vec![2, 2, 2], 2));
 
     let revision = fixture.view().revision();
@@ -109,8 +109,8 @@ fn plan_predicts_the_moves_of_small_deployments() {
     let planned = plan(&fixture).moves;
     assert_eq!(counts(&fixture), [6, 6, 0]);
 
-    put(&mut fixture, REQUEST, json!({}));
-    run(&mut fixture, 30);
+    put_key(&mut fixture, REQUEST, json!({}));
+    run_checked(&mut fixture, 30);
     assert_eq!(counts(&fixture), [4, 4, 4]);
     assert!(fixture.view().get(REQUEST.as_bytes()).is_none());
 
@@ -127,17 +127,26 @@ fn plan_predicts_the_moves_of_small_deployments() {
 fn immovable_deployments_are_skipped_with_a_reason() {
     let volumes = |volume: Value| json!([volume]);
     let empty_dir = volumes(json!({"name": "v", "emptyDir": {}}));
-    let mut scratch = Object(pod_spec("scratch", "volumes", empty_dir.clone()));
+    let mut scratch = Object(deployment_with_pod_field("scratch", "volumes", empty_dir.clone()));
     scratch.set_annotation("skein.dev/rebalance", "true");
 
     let mut fixture = after_failure([
         deployment("single", 1),
         deployment("budget", 4),
-        with("opted-out", 4, &["metadata", "annotations"], json!({"skein.dev/rebalance": "false"})),
-        with("recreate", 4, &["spec", "strategy"], json!({"type": "Recreate"})),
-        pod_spec("host-path", "volumes", volumes(json!({"name": "v", "hostPath": {"path": "/data"}}))),
-        pod_spec("empty-dir", "volumes", empty_dir),
-        pod_spec("host-network", "hostNetwork", json!(true)),
+        deployment_with(
+            "opted-out",
+            4,
+            &["metadata", "annotations"],
+            json!({"skein.dev/rebalance": "false"}),
+        ),
+        deployment_with("recreate", 4, &["spec", "strategy"], json!({"type": "Recreate"})),
+        deployment_with_pod_field(
+            "host-path",
+            "volumes",
+            volumes(json!({"name": "v", "hostPath": {"path": "/data"}})),
+        ),
+        deployment_with_pod_field("empty-dir", "volumes", empty_dir),
+        deployment_with_pod_field("host-network", "hostNetwork", json!(true)),
         scratch.0,
     ]);
 
@@ -160,15 +169,15 @@ fn immovable_deployments_are_skipped_with_a_reason() {
     }
 
     let moved_apps = |fixture: &Fixture| -> std::collections::BTreeSet<String> {
-        let pods = fixture.active().into_iter().filter(|pod| pod.text("/spec/nodeName") == "c");
+        let pods = fixture.active_pods().into_iter().filter(|pod| pod.text("/spec/nodeName") == "c");
         pods.map(|pod| pod.label("app").unwrap().to_string()).collect()
     };
-    enable(&mut fixture, 5);
-    run(&mut fixture, 30);
+    enable_rebalancing(&mut fixture, 5);
+    run_checked(&mut fixture, 30);
     assert_eq!(moved_apps(&fixture), ["scratch".into()].into());
 
     fixture.change("PodDisruptionBudget", "none", |budget| budget.set(&["spec", "maxUnavailable"], json!(1)));
-    run(&mut fixture, 30);
+    run_checked(&mut fixture, 30);
     assert_eq!(moved_apps(&fixture), ["budget".into(), "scratch".into()].into(), "tried again later");
 }
 
@@ -182,41 +191,41 @@ fn moves_respect_affinity_rules() {
         json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": not_c}]});
     let mut fixture = after_failure([
         deployment("cache", 2),
-        pod_spec("near", "affinity", json!({"podAffinity": {required: term("cache")}})),
-        pod_spec(
+        deployment_with_pod_field("near", "affinity", json!({"podAffinity": {required: term("cache")}})),
+        deployment_with_pod_field(
             "selective",
             "affinity",
             json!({"nodeAffinity": {required: {"nodeSelectorTerms": [not_c]}}}),
         ),
-        pod_spec("preferring", "affinity", json!({"nodeAffinity": preferred})),
+        deployment_with_pod_field("preferring", "affinity", json!({"nodeAffinity": preferred})),
     ]);
 
-    put(&mut fixture, REQUEST, json!({}));
-    run(&mut fixture, 20);
+    put_key(&mut fixture, REQUEST, json!({}));
+    run_checked(&mut fixture, 20);
     assert_eq!(counts(&fixture), [7, 7, 0]);
 
     let apart = json!({"podAntiAffinity": {required: term("apart")}});
     let mut fixture = after_failure([
-        with("apart", 2, &["spec", "template", "spec", "affinity"], apart),
-        pod_spec("fixed", "hostNetwork", json!(true)),
+        deployment_with("apart", 2, &["spec", "template", "spec", "affinity"], apart),
+        deployment_with_pod_field("fixed", "hostNetwork", json!(true)),
     ]);
-    put(&mut fixture, REQUEST, json!({}));
-    run(&mut fixture, 20);
+    put_key(&mut fixture, REQUEST, json!({}));
+    run_checked(&mut fixture, 20);
     assert_eq!(counts(&fixture)[2], 1, "pods that avoid each other can still move");
 }
 
 #[test]
 fn new_leader_finishes_a_move() {
     let mut fixture = after_failure([deployment("web", 3)]);
-    enable(&mut fixture, 100);
+    enable_rebalancing(&mut fixture, 100);
     fixture.advance(101);
-    assert_eq!(fixture.active().len(), 4);
+    assert_eq!(fixture.active_pods().len(), 4);
 
     fixture.new_leader();
     fixture.advance(20);
-    assert_eq!(fixture.active().len(), 4, "the old pod stays until the new one is ready");
+    assert_eq!(fixture.active_pods().len(), 4, "the old pod stays until the new one is ready");
 
-    run(&mut fixture, 5);
+    run_checked(&mut fixture, 5);
     assert_eq!(counts(&fixture), [1, 1, 1]);
 }
 
@@ -226,10 +235,10 @@ fn move_is_abandoned_if_the_new_pod_fails() {
 
     let faults: [(Fault, usize); 3] = [
         (|_, _| {}, 1),
-        (|fixture, pod| fixture.set_pod(pod, "Failed", false), 5),
+        (|fixture, pod| fixture.set_pod_status(pod, "Failed", false), 5),
         (
             |fixture, pod| {
-                fixture.set_pod(pod, "Running", true);
+                fixture.set_pod_status(pod, "Running", true);
                 let statuses = json!([{"name": "c", "restartCount": 1}]);
                 fixture.change("Pod", pod.name(), |pod| pod.set(&["status", "containerStatuses"], statuses));
             },
@@ -239,19 +248,19 @@ fn move_is_abandoned_if_the_new_pod_fails() {
 
     for (fault, attempts) in faults {
         let mut fixture = after_failure([deployment("web", 3)]);
-        let original_pods = fixture.active();
-        enable(&mut fixture, 1);
+        let original_pods = fixture.active_pods();
+        enable_rebalancing(&mut fixture, 1);
 
         for _ in 0..8 {
             fixture.advance(2);
-            if fixture.active().len() > 3 {
+            if fixture.active_pods().len() > 3 {
                 let pod = new_pod(&fixture);
                 fault(&mut fixture, &pod);
             }
         }
 
         fixture.advance(2_000);
-        assert_eq!((fixture.active(), fixture.event_count("Rebalancing")), (original_pods, attempts));
+        assert_eq!((fixture.active_pods(), fixture.event_count("Rebalancing")), (original_pods, attempts));
     }
 }
 
@@ -276,9 +285,9 @@ fn interrupted_move_keeps_the_replica_count() {
 
     for (event, replicas) in events {
         let mut fixture = after_failure([deployment("web", 3)]);
-        enable(&mut fixture, 1);
+        enable_rebalancing(&mut fixture, 1);
         fixture.advance(2);
-        assert_eq!(fixture.active().len(), 4);
+        assert_eq!(fixture.active_pods().len(), 4);
 
         event(&mut fixture);
         for _ in 0..30 {
@@ -288,7 +297,7 @@ fn interrupted_move_keeps_the_replica_count() {
 
         let status = fixture.get("Deployment", "web").unwrap();
         assert_eq!(
-            (fixture.active().len(), status.int("/status/updatedReplicas")),
+            (fixture.active_pods().len(), status.int("/status/updatedReplicas")),
             (replicas, replicas as i64)
         );
     }
@@ -305,13 +314,13 @@ fn flapping_node_causes_a_bounded_number_of_moves() {
         let mut fixture = after_failure(
             sizes.iter().enumerate().map(|(index, size)| deployment(&format!("app{index}"), *size)),
         );
-        enable(&mut fixture, WAIT);
+        enable_rebalancing(&mut fixture, WAIT);
 
         let max_uptime = [WAIT - 1, 2 * WAIT, 5 * WAIT][seed as usize % 3];
         let mut cycles_with_moves = Vec::new();
         for cycle in 0..12 {
             let moves_before = fixture.event_count("Rebalancing");
-            run(&mut fixture, 1 + random.next() % max_uptime);
+            run_checked(&mut fixture, 1 + random.next() % max_uptime);
             if fixture.event_count("Rebalancing") > moves_before {
                 cycles_with_moves.push(cycle);
             }
@@ -319,7 +328,7 @@ fn flapping_node_causes_a_bounded_number_of_moves() {
             fixture.kill_node("c");
             fixture.converge();
             fixture.advance(1 + random.next() % 5);
-            revive(&mut fixture, "c");
+            revive_node(&mut fixture, "c");
         }
 
         // The wait doubles with every death: 10, 10, 20 and 40 seconds are below the longest uptime.
@@ -329,7 +338,7 @@ fn flapping_node_causes_a_bounded_number_of_moves() {
         );
 
         fixture.advance(256 * WAIT - 5);
-        run(&mut fixture, 60);
+        run_checked(&mut fixture, 60);
         let counts = counts(&fixture);
         assert!(counts.iter().max().unwrap() - counts.iter().min().unwrap() <= 1, "seed {seed}: {counts:?}");
         assert_eq!(plan(&fixture).moves, [], "seed {seed}");
@@ -339,7 +348,7 @@ fn flapping_node_causes_a_bounded_number_of_moves() {
 #[test]
 fn move_to_a_node_that_dies_is_reported_as_failed() {
     let mut fixture = after_failure([deployment("web", 3)]);
-    put(&mut fixture, REQUEST, json!({}));
+    put_key(&mut fixture, REQUEST, json!({}));
     fixture.advance(2);
     fixture.kill_node("c");
     fixture.advance(5);

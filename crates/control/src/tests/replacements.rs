@@ -75,7 +75,7 @@ fn set_health(fixture: &mut Fixture, node: &str, health: Health) {
 }
 
 fn uids(fixture: &Fixture) -> BTreeSet<String> {
-    fixture.active().iter().map(|pod| pod.uid().to_string()).collect()
+    fixture.active_pods().iter().map(|pod| pod.uid().to_string()).collect()
 }
 
 fn unready_message(fixture: &Fixture, pod: &str) -> String {
@@ -96,7 +96,12 @@ fn lost_pod_waits_for_webhook_approval() {
 
         assert_eq!(respond(&mut case.fixture, true), 1);
         assert!(!case.stays_for(0));
-        assert_eq!(case.fixture.active().len(), 1, "the approval also creates the pod: {}", case.pod.name());
+        assert_eq!(
+            case.fixture.active_pods().len(),
+            1,
+            "the approval also creates the pod: {}",
+            case.pod.name()
+        );
     }
 }
 
@@ -143,7 +148,7 @@ fn kept_pod_is_replaced_once_the_quota_allows_it() {
         assert!(case.stays_for(FAILOVER_SECONDS));
 
         case.fixture.delete("ResourceQuota", "quota", None);
-        assert!(!case.stays_for(0) && case.fixture.active().len() == 1);
+        assert!(!case.stays_for(0) && case.fixture.active_pods().len() == 1);
     }
 }
 
@@ -172,7 +177,7 @@ fn exceeded_quota_keeps_only_stateful_set_pods() {
         case.set_health(Health::Dead);
 
         assert_eq!(case.stays_for(FAILOVER_SECONDS), case.pod.name() == "app-0", "{}", case.pod.name());
-        assert_eq!(case.fixture.active().len(), 1);
+        assert_eq!(case.fixture.active_pods().len(), 1);
     }
 }
 
@@ -199,7 +204,7 @@ fn each_lost_pod_needs_an_approval_of_its_own() {
         fixture.control.record_admission(approved_request.id, Ok(approved_request.object), fixture.millis);
         fixture.settle();
 
-        assert_eq!(fixture.spread(), [("a".to_string(), 2), ("b".to_string(), 1)].into(), "{kind}");
+        assert_eq!(fixture.pods_per_node(), [("a".to_string(), 2), ("b".to_string(), 1)].into(), "{kind}");
     }
 }
 
@@ -208,24 +213,24 @@ fn lost_ordered_pod_waits_for_lower_ordinals() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.create("StatefulSet", deployment("db", 2));
     fixture.converge();
-    let [first, second] = fixture.active().try_into().unwrap();
+    let [first, second] = fixture.active_pods().try_into().unwrap();
 
-    fixture.set_pod(&first, "Running", false);
+    fixture.set_pod_status(&first, "Running", false);
     fixture.kill_node(second.text("/spec/nodeName"));
     fixture.advance(600);
     assert!(uids(&fixture).contains(second.uid()));
     assert!(unready_message(&fixture, "db-1").contains("db-0 is not available"));
 
-    fixture.set_pod(&first, "Running", true);
+    fixture.set_pod_status(&first, "Running", true);
     fixture.converge();
-    assert!(!uids(&fixture).contains(second.uid()) && fixture.active().len() == 2);
+    assert!(!uids(&fixture).contains(second.uid()) && fixture.active_pods().len() == 2);
 }
 
 #[test]
 fn eviction_waits_for_the_replacements_admission() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("one", 1);
-    fixture.deployment("other", 1);
+    fixture.create_deployment("one", 1);
+    fixture.create_deployment("other", 1);
     fixture.converge();
     fixture.add_node("b", json!({}));
     add_webhook(&mut fixture, "policy", "policy");
@@ -240,14 +245,14 @@ fn eviction_waits_for_the_replacements_admission() {
     fixture.advance(1);
     respond(&mut fixture, true);
     respond(&mut fixture, true);
-    assert_eq!(fixture.spread(), [("b".to_string(), 2)].into());
+    assert_eq!(fixture.pods_per_node(), [("b".to_string(), 2)].into());
 }
 
 /// The Deployments `first`, `second` and `web` on node a. The first two serve webhooks that exempt only themselves.
 fn webhook_pods(webhooks: &[&str]) -> Fixture {
     let mut fixture = Fixture::new(&["a"]);
     for name in ["first", "second", "web"] {
-        fixture.deployment(name, 1);
+        fixture.create_deployment(name, 1);
     }
     fixture.converge();
 
@@ -346,7 +351,7 @@ fn moved_pods(fixture: &Fixture, origin: Option<Value>) -> Vec<Object> {
     let record =
         moves::plan(&fixture.view(), (fixture.now(), Default::default()), &request, blank_record).unwrap();
 
-    moves::to_recreate(&fixture.view(), &record)
+    moves::pods_to_recreate(&fixture.view(), &record)
 }
 
 #[test]
@@ -356,7 +361,7 @@ fn move_waits_for_a_lower_ordinal_or_is_refused() {
     let first = fixture.get("Pod", "db-0").unwrap();
     assert_eq!(readiness(&fixture), Readiness::Ready);
 
-    fixture.set_pod(&first, "Running", false);
+    fixture.set_pod_status(&first, "Running", false);
     assert_eq!(readiness(&fixture), Readiness::Soon);
     fixture.advance(120);
     assert_refused(readiness(&fixture), "db-0 is not available");
@@ -379,7 +384,7 @@ fn move_is_refused_if_its_pod_would_be_rejected() {
     }
 
     let mut fixture = database();
-    fixture.deployment("policy", 1);
+    fixture.create_deployment("policy", 1);
     fixture.converge();
     add_webhook(&mut fixture, "policy", "policy");
     let pods = moved_pods(&fixture, None);
@@ -394,7 +399,7 @@ fn restore_protects_only_pods_that_work() {
     assert_eq!(moved_pods(&fixture, Some(json!(1))).len(), 1);
 
     let pod = fixture.get("Pod", "db-1").unwrap();
-    fixture.set_pod(&pod, "Running", false);
+    fixture.set_pod_status(&pod, "Running", false);
     assert_eq!(moved_pods(&fixture, Some(json!(1))), []);
     assert_eq!(moved_pods(&fixture, None).len(), 1);
 }
@@ -402,7 +407,7 @@ fn restore_protects_only_pods_that_work() {
 #[test]
 fn mutual_webhook_pods_may_stop_only_one_by_one() {
     let fixture = webhook_pods(&["first", "second"]);
-    let pods = fixture.active();
+    let pods = fixture.active_pods();
 
     assert_eq!(rehearse(&fixture, &pods[..1], true), Readiness::Ready);
     assert_refused(rehearse(&fixture, &pods[..2], true), "webhook cycle");

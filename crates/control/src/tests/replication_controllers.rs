@@ -7,7 +7,7 @@ use super::fixture::{Fixture, deployment};
 
 const KIND: &str = "ReplicationController";
 
-fn running(replicas: i64) -> Fixture {
+fn with_running_controller(replicas: i64) -> Fixture {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     let template = deployment("web", replicas)["spec"]["template"].take();
     fixture.create(
@@ -21,22 +21,22 @@ fn running(replicas: i64) -> Fixture {
 
 #[test]
 fn pods_are_created_counted_and_replaced() {
-    let mut fixture = running(3);
+    let mut fixture = with_running_controller(3);
     assert_eq!(fixture.get(KIND, "web").unwrap().int("/status/readyReplicas"), 3);
     assert_eq!(fixture.settle(), 0);
 
     fixture.kill_node("a");
     fixture.converge();
-    assert_eq!((fixture.active().len(), fixture.spread().get("a")), (3, None));
+    assert_eq!((fixture.active_pods().len(), fixture.pods_per_node().get("a")), (3, None));
 
     fixture.delete(KIND, "web", None);
     fixture.converge();
-    assert!(fixture.active().is_empty());
+    assert!(fixture.active_pods().is_empty());
 }
 
 #[test]
 fn only_matching_pods_are_adopted_and_kept() {
-    let mut fixture = running(0);
+    let mut fixture = with_running_controller(0);
     let spec = json!({"containers": [{"name": "c", "image": "nginx:1"}]});
     for app in ["web", "other"] {
         fixture.create("Pod", json!({"metadata": {"name": app, "labels": {"app": app}}, "spec": spec}));
@@ -45,22 +45,22 @@ fn only_matching_pods_are_adopted_and_kept() {
     fixture.change(KIND, "web", |set| set.set(&["spec", "replicas"], json!(1)));
     fixture.converge();
     let owned_pods = |fixture: &Fixture| {
-        let pods = fixture.active().into_iter().filter(|pod| pod.controller_uid().is_some());
+        let pods = fixture.active_pods().into_iter().filter(|pod| pod.controller_uid().is_some());
         pods.map(|pod| pod.name().to_string()).collect::<Vec<_>>()
     };
-    assert_eq!((owned_pods(&fixture), fixture.active().len()), (vec!["web".into()], 2));
+    assert_eq!((owned_pods(&fixture), fixture.active_pods().len()), (vec!["web".into()], 2));
 
     fixture.change(KIND, "web", |set| {
         set.set(&["spec", "selector", "app"], json!("other"));
         set.set(&["spec", "template", "metadata", "labels", "app"], json!("other"));
     });
     fixture.converge();
-    assert_eq!((owned_pods(&fixture), fixture.active().len()), (vec!["other".into()], 2));
+    assert_eq!((owned_pods(&fixture), fixture.active_pods().len()), (vec!["other".into()], 2));
 }
 
 #[test]
 fn disruption_budgets_and_autoscalers_read_its_scale() {
-    let mut fixture = running(3);
+    let mut fixture = with_running_controller(3);
     let spec = json!({"maxUnavailable": 1, "selector": {"matchLabels": {"app": "web"}}});
     fixture.create("PodDisruptionBudget", json!({"metadata": {"name": "b"}, "spec": spec}));
     fixture.converge();

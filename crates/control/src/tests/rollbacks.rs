@@ -8,7 +8,7 @@ use super::fixture::{Fixture, deployment};
 use crate::conditions;
 
 /// A Deployment whose first revision is complete, and that has not opted in.
-fn running(strategy: &str) -> Fixture {
+fn with_running_deployment(strategy: &str) -> Fixture {
     let mut fixture = Fixture::new(&["a", "b"]);
     let mut web = deployment("web", 2);
     web["spec"]["strategy"] = json!({"type": strategy});
@@ -38,15 +38,16 @@ fn image(fixture: &Fixture) -> String {
 }
 
 fn crash(fixture: &mut Fixture, image: &str, restarts: i64) {
-    let pod = fixture.active().into_iter().find(|pod| pod.text("/spec/containers/0/image") == image).unwrap();
-    fixture.set_pod(&pod, "Running", false);
+    let pod =
+        fixture.active_pods().into_iter().find(|pod| pod.text("/spec/containers/0/image") == image).unwrap();
+    fixture.set_pod_status(&pod, "Running", false);
     let status = json!({"name": "c", "restartCount": restarts,
         "state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": {"exitCode": 7}}});
     fixture.change("Pod", pod.name(), |pod| pod.set(&["status", "containerStatuses"], json!([status])));
     fixture.settle();
 }
 
-fn reasons(fixture: &Fixture) -> Vec<&str> {
+fn rollback_messages(fixture: &Fixture) -> Vec<&str> {
     fixture
         .events
         .iter()
@@ -58,7 +59,7 @@ fn reasons(fixture: &Fixture) -> Vec<&str> {
 #[test]
 fn missed_deadline_is_reported_and_rolled_back() {
     for strategy in ["RollingUpdate", "Recreate"] {
-        let mut fixture = running(strategy);
+        let mut fixture = with_running_deployment(strategy);
         deploy(&mut fixture, "bad", true);
         fixture.advance(31);
         assert_eq!(image(&fixture), "bad");
@@ -76,9 +77,9 @@ fn missed_deadline_is_reported_and_rolled_back() {
         fixture.advance(100);
         fixture.converge();
 
-        assert_eq!((image(&fixture).as_str(), reasons(&fixture).len()), ("nginx:1", 1));
+        assert_eq!((image(&fixture).as_str(), rollback_messages(&fixture).len()), ("nginx:1", 1));
         assert!(
-            reasons(&fixture)[0]
+            rollback_messages(&fixture)[0]
                 .contains("to revision 1, because revision 2 failed: it made no progress for 30 s")
         );
         assert_eq!(web(&fixture).int("/status/availableReplicas"), 2);
@@ -92,7 +93,7 @@ fn missed_deadline_is_reported_and_rolled_back() {
 #[test]
 fn crash_loop_counts_until_shortly_after_rollout() {
     for (seconds_after, expected) in [(None, "nginx:1"), (Some(100), "nginx:1"), (Some(125), "bad")] {
-        let mut fixture = running("RollingUpdate");
+        let mut fixture = with_running_deployment("RollingUpdate");
         deploy(&mut fixture, "bad", true);
 
         if let Some(seconds) = seconds_after {
@@ -107,14 +108,16 @@ fn crash_loop_counts_until_shortly_after_rollout() {
         crash(&mut fixture, "bad", 3);
         fixture.advance(3);
         assert_eq!(image(&fixture), expected, "{seconds_after:?}");
-        assert!(reasons(&fixture).iter().all(|text| text.ends_with("keeps crashing (exit code 7)")));
+        assert!(
+            rollback_messages(&fixture).iter().all(|text| text.ends_with("keeps crashing (exit code 7)"))
+        );
     }
 }
 
 #[test]
 fn target_is_the_last_revision_that_succeeded() {
     for opts_in_at_once in [true, false] {
-        let mut fixture = running("RollingUpdate");
+        let mut fixture = with_running_deployment("RollingUpdate");
         deploy(&mut fixture, "good", opts_in_at_once);
         fixture.converge();
         deploy(&mut fixture, "bad", opts_in_at_once);
@@ -129,7 +132,7 @@ fn target_is_the_last_revision_that_succeeded() {
 
 #[test]
 fn rollback_needs_opt_in_and_an_active_rollout() {
-    let mut fixture = running("RollingUpdate");
+    let mut fixture = with_running_deployment("RollingUpdate");
     deploy(&mut fixture, "bad", false);
     crash(&mut fixture, "bad", 5);
     fixture.advance(100);
@@ -138,7 +141,7 @@ fn rollback_needs_opt_in_and_an_active_rollout() {
     fixture.advance(100);
     assert_eq!(image(&fixture), "bad");
 
-    let mut fixture = running("RollingUpdate");
+    let mut fixture = with_running_deployment("RollingUpdate");
     deploy(&mut fixture, "good", true);
     fixture.converge();
     fixture.advance(200);
@@ -151,18 +154,18 @@ fn rollback_needs_opt_in_and_an_active_rollout() {
 
 #[test]
 fn new_revision_cancels_a_pending_rollback() {
-    let mut fixture = running("RollingUpdate");
+    let mut fixture = with_running_deployment("RollingUpdate");
     deploy(&mut fixture, "bad", true);
     crash(&mut fixture, "bad", 3);
     deploy(&mut fixture, "fixed", true);
     fixture.converge();
     fixture.advance(200);
-    assert_eq!((image(&fixture).as_str(), reasons(&fixture).len()), ("fixed", 0));
+    assert_eq!((image(&fixture).as_str(), rollback_messages(&fixture).len()), ("fixed", 0));
 }
 
 #[test]
 fn revision_that_crashed_is_not_a_target() {
-    let mut fixture = running("RollingUpdate");
+    let mut fixture = with_running_deployment("RollingUpdate");
     deploy(&mut fixture, "bad", true);
     fixture.converge();
     crash(&mut fixture, "bad", 1);
@@ -173,7 +176,7 @@ fn revision_that_crashed_is_not_a_target() {
 
 #[test]
 fn rollout_completed_in_the_future_is_not_observed() {
-    let mut fixture = running("RollingUpdate");
+    let mut fixture = with_running_deployment("RollingUpdate");
     fixture.offset_clock(400);
     deploy(&mut fixture, "good", true);
     fixture.converge();
@@ -187,7 +190,7 @@ fn rollout_completed_in_the_future_is_not_observed() {
 
 #[test]
 fn rollback_announced_in_the_future_proceeds() {
-    let mut fixture = running("RollingUpdate");
+    let mut fixture = with_running_deployment("RollingUpdate");
     fixture.offset_clock(400);
     deploy(&mut fixture, "bad", true);
     crash(&mut fixture, "bad", 5);
@@ -200,7 +203,7 @@ fn rollback_announced_in_the_future_proceeds() {
 
 /// Completes a second revision, and then loses all pods while Pod Security rejects their replacements.
 fn completed_without_pods(seconds_later: u64) -> Fixture {
-    let mut fixture = running("RollingUpdate");
+    let mut fixture = with_running_deployment("RollingUpdate");
     deploy(&mut fixture, "good", true);
     fixture.converge();
     fixture.advance(seconds_later);
@@ -208,11 +211,11 @@ fn completed_without_pods(seconds_later: u64) -> Fixture {
     fixture.change("Namespace", "default", |namespace| {
         namespace.set_label("pod-security.kubernetes.io/enforce", "restricted");
     });
-    for pod in fixture.active() {
+    for pod in fixture.active_pods() {
         fixture.remove(&pod);
     }
     fixture.advance(40);
-    assert!(fixture.active().is_empty());
+    assert!(fixture.active_pods().is_empty());
     fixture
 }
 

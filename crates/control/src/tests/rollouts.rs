@@ -13,17 +13,17 @@ fn set_image(fixture: &mut Fixture, image: &str) {
 
 fn images(fixture: &Fixture) -> Vec<String> {
     fixture
-        .active()
+        .active_pods()
         .iter()
         .map(|pod| pod.list("/spec/containers")[0]["image"].as_str().unwrap().to_string())
         .collect()
 }
 
-fn ready(fixture: &Fixture) -> usize {
+fn count_ready(fixture: &Fixture) -> usize {
     let is_ready = |pod: &&api::Object| {
         pod.list("/status/conditions").iter().any(|c| c["type"] == "Ready" && c["status"] == "True")
     };
-    fixture.active().iter().filter(is_ready).count()
+    fixture.active_pods().iter().filter(is_ready).count()
 }
 
 /// Applies one random event: a pod becomes ready, or a terminating pod is removed.
@@ -37,7 +37,7 @@ fn random_event(fixture: &mut Fixture, random: &Random) {
     if pod.is_deleting() {
         fixture.remove(pod);
     } else if !pod.text("/spec/nodeName").is_empty() {
-        fixture.set_pod(pod, "Running", true);
+        fixture.set_pod_status(pod, "Running", true);
     }
 }
 
@@ -62,8 +62,8 @@ fn rolling_update_respects_its_bounds() {
                 fixture.apply(batch);
             }
 
-            let total = fixture.active().len() as i64;
-            let ready_count = ready(&fixture) as i64;
+            let total = fixture.active_pods().len() as i64;
+            let ready_count = count_ready(&fixture) as i64;
             assert!(total <= replicas + surge, "seed {seed} round {round}: {total} pods");
             assert!(ready_count >= replicas - unavailable, "seed {seed} round {round}: {ready_count} ready");
 
@@ -78,7 +78,7 @@ fn rolling_update_respects_its_bounds() {
 #[test]
 fn rollback_reuses_the_old_replica_set() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 2);
+    fixture.create_deployment("web", 2);
     fixture.converge();
 
     let first_set_name = fixture.list("ReplicaSet")[0].name().to_string();
@@ -115,12 +115,12 @@ fn equivalent_template_does_not_roll_out() {
         fixture.create(kind, legacy_manifest);
         fixture.converge();
 
-        let pods = fixture.active();
+        let pods = fixture.active_pods();
         api::canonical::apply(type_name, &mut manifest);
         fixture
             .change(kind, "web", |set| set.set(&["spec", "template"], manifest["spec"]["template"].take()));
         fixture.converge();
-        assert_eq!((fixture.list(history).len(), fixture.active()), (1, pods), "{kind}");
+        assert_eq!((fixture.list(history).len(), fixture.active_pods()), (1, pods), "{kind}");
     }
 }
 
@@ -149,7 +149,7 @@ fn recreate_waits_until_the_old_pods_are_gone() {
     fixture.converge();
     set_image(&mut fixture, "nginx:2");
     fixture.settle();
-    assert_eq!((fixture.active().len(), fixture.list("Pod").len()), (0, 2));
+    assert_eq!((fixture.active_pods().len(), fixture.list("Pod").len()), (0, 2));
 
     fixture.run_nodes();
     fixture.settle();
@@ -159,7 +159,7 @@ fn recreate_waits_until_the_old_pods_are_gone() {
 #[test]
 fn paused_deployment_scales_but_does_not_roll_out() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 2);
+    fixture.create_deployment("web", 2);
     fixture.converge();
     fixture.change("Deployment", "web", |web| web.set(&["spec", "paused"], json!(true)));
     set_image(&mut fixture, "nginx:2");
@@ -175,7 +175,7 @@ fn paused_deployment_scales_but_does_not_roll_out() {
 #[test]
 fn stalled_rollout_reports_its_deadline_once() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 2);
+    fixture.create_deployment("web", 2);
     fixture.converge();
     set_image(&mut fixture, "nginx:2");
     fixture.advance(590);
@@ -226,8 +226,8 @@ fn recreate_is_available_only_with_all_replicas() {
     };
     assert!(!is_available(&fixture));
 
-    let first_pod = fixture.active()[0].clone();
-    fixture.set_pod(&first_pod, "Running", true);
+    let first_pod = fixture.active_pods()[0].clone();
+    fixture.set_pod_status(&first_pod, "Running", true);
     fixture.settle();
     assert!(!is_available(&fixture));
 
@@ -235,7 +235,7 @@ fn recreate_is_available_only_with_all_replicas() {
     assert!(is_available(&fixture));
 }
 
-fn sizes(fixture: &Fixture) -> Vec<i64> {
+fn replica_set_sizes(fixture: &Fixture) -> Vec<i64> {
     let mut sets = fixture.list("ReplicaSet");
     sets.sort_by_key(|set| set.annotation("deployment.kubernetes.io/revision").unwrap().to_string());
     sets.iter().map(|set| set.int("/spec/replicas")).collect()
@@ -252,23 +252,23 @@ fn paused_partial_rollout_is_scaled_proportionally() {
 
     set_image(&mut fixture, "nginx:2");
     fixture.settle();
-    assert_eq!(sizes(&fixture), [8, 5]);
+    assert_eq!(replica_set_sizes(&fixture), [8, 5]);
 
     fixture.change("Deployment", "web", |web| web.set(&["spec", "paused"], json!(true)));
     fixture.settle();
-    assert_eq!(sizes(&fixture), [8, 5]);
+    assert_eq!(replica_set_sizes(&fixture), [8, 5]);
 
     for (replicas, expected) in [(15, [11, 7]), (5, [5, 3]), (0, [0, 0])] {
         fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(replicas)));
         fixture.converge();
-        assert_eq!(sizes(&fixture), expected, "{replicas}");
+        assert_eq!(replica_set_sizes(&fixture), expected, "{replicas}");
     }
 }
 
 #[test]
 fn late_change_cause_is_copied_to_the_replica_set() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 1);
+    fixture.create_deployment("web", 1);
     fixture.converge();
     fixture.change("Deployment", "web", |web| web.set_annotation("kubernetes.io/change-cause", "because"));
     fixture.settle();
@@ -289,14 +289,14 @@ fn briefly_ready_pod_does_not_advance_the_rollout() {
         let has_new_image = |pod: &api::Object| pod.list("/spec/containers")[0]["image"] == "ends-at-once:1";
         let is_scheduled = |pod: &api::Object| !pod.text("/spec/nodeName").is_empty();
         let new_pods: Vec<_> =
-            fixture.active().into_iter().filter(|pod| has_new_image(pod) && is_scheduled(pod)).collect();
+            fixture.active_pods().into_iter().filter(|pod| has_new_image(pod) && is_scheduled(pod)).collect();
         for pod in &new_pods {
-            fixture.set_pod(pod, "Running", true);
+            fixture.set_pod_status(pod, "Running", true);
         }
 
         fixture.settle();
         for pod in &new_pods {
-            fixture.set_pod(pod, "Running", false);
+            fixture.set_pod_status(pod, "Running", false);
         }
 
         for pod in fixture.list("Pod").iter().filter(|pod| pod.is_deleting()) {
@@ -304,11 +304,11 @@ fn briefly_ready_pod_does_not_advance_the_rollout() {
         }
 
         fixture.advance(10);
-        assert!(ready(&fixture) >= 3, "at most one of four pods is unavailable");
+        assert!(count_ready(&fixture) >= 3, "at most one of four pods is unavailable");
     }
 }
 
-fn rolling(replicas: i64, surge: i64, unavailable: i64) -> Fixture {
+fn with_rolling_deployment(replicas: i64, surge: i64, unavailable: i64) -> Fixture {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     let mut body = deployment("web", replicas);
     body["spec"]["strategy"] =
@@ -319,15 +319,15 @@ fn rolling(replicas: i64, surge: i64, unavailable: i64) -> Fixture {
     fixture
 }
 
-fn edit(fixture: &mut Fixture, field: &str, value: serde_json::Value) {
+fn set_spec_field(fixture: &mut Fixture, field: &str, value: serde_json::Value) {
     fixture.change("Deployment", "web", |web| web.set(&["spec", field], value));
 }
 
 #[test]
 fn raising_min_ready_seconds_does_not_delete_serving_pods() {
     for (replicas, is_one_edit) in [(1, true), (1, false), (3, true), (3, false)] {
-        let mut fixture = rolling(replicas, 1, 0);
-        edit(&mut fixture, "minReadySeconds", json!(600));
+        let mut fixture = with_rolling_deployment(replicas, 1, 0);
+        set_spec_field(&mut fixture, "minReadySeconds", json!(600));
 
         if !is_one_edit {
             fixture.settle();
@@ -337,7 +337,7 @@ fn raising_min_ready_seconds_does_not_delete_serving_pods() {
             let image = format!("broken:{version}");
             set_image(&mut fixture, &image);
             fixture.settle();
-            assert_eq!(ready(&fixture) as i64, replicas);
+            assert_eq!(count_ready(&fixture) as i64, replicas);
             assert_eq!(
                 images(&fixture).iter().filter(|pod_image| **pod_image != "nginx:1").collect::<Vec<_>>(),
                 [&image]
@@ -355,14 +355,14 @@ fn raising_min_ready_seconds_does_not_delete_serving_pods() {
 
 #[test]
 fn stuck_rollout_is_scaled_proportionally() {
-    let mut fixture = rolling(10, 3, 2);
+    let mut fixture = with_rolling_deployment(10, 3, 2);
     set_image(&mut fixture, "broken:1");
     fixture.settle();
-    assert_eq!(sizes(&fixture), [8, 5]);
+    assert_eq!(replica_set_sizes(&fixture), [8, 5]);
 
-    edit(&mut fixture, "replicas", json!(30));
+    set_spec_field(&mut fixture, "replicas", json!(30));
     fixture.settle();
-    assert_eq!(sizes(&fixture), [20, 13]);
+    assert_eq!(replica_set_sizes(&fixture), [20, 13]);
     assert_eq!(fixture.settle(), 0);
 }
 
@@ -372,16 +372,16 @@ fn random_edit(fixture: &mut Fixture, random: &Random, may_scale: bool) {
     match pick(8) {
         0 | 1 => set_image(fixture, &format!("nginx:{}", pick(3))),
         2 | 3 => set_image(fixture, &format!("broken:{}", pick(3))),
-        4 => edit(fixture, "minReadySeconds", json!([0, 5, 600][pick(3) as usize])),
-        5 if may_scale => edit(fixture, "replicas", json!(pick(12))),
+        4 => set_spec_field(fixture, "minReadySeconds", json!([0, 5, 600][pick(3) as usize])),
+        5 if may_scale => set_spec_field(fixture, "replicas", json!(pick(12))),
         5 | 6 => {
             let surge = [json!(0), json!(1), json!(4), json!("50%")][pick(4) as usize].clone();
             let unavailable =
                 [json!(0), json!(0), json!(2), json!("25%"), json!("90%")][pick(5) as usize].clone();
             let bounds = json!({"maxSurge": surge, "maxUnavailable": unavailable});
-            edit(fixture, "strategy", json!({"type": "RollingUpdate", "rollingUpdate": bounds}));
+            set_spec_field(fixture, "strategy", json!({"type": "RollingUpdate", "rollingUpdate": bounds}));
         }
-        _ => edit(fixture, "paused", json!(pick(3) == 0)),
+        _ => set_spec_field(fixture, "paused", json!(pick(3) == 0)),
     }
 }
 
@@ -414,7 +414,7 @@ fn available(fixture: &Fixture) -> Vec<String> {
             .is_some_and(|at| at <= fixture.now().wall)
     };
 
-    fixture.active().into_iter().filter(is_available).map(|pod| pod.name().to_string()).collect()
+    fixture.active_pods().into_iter().filter(is_available).map(|pod| pod.name().to_string()).collect()
 }
 
 #[test]
@@ -422,17 +422,17 @@ fn no_sequence_of_edits_violates_max_unavailable() {
     for seed in 0..20 {
         let random = Random::new(seed);
         let may_scale = seed % 3 > 0;
-        let mut fixture = rolling(1 + (seed % 8) as i64, 1, 0);
+        let mut fixture = with_rolling_deployment(1 + (seed % 8) as i64, 1, 0);
         for round in 0..60 {
             for _ in 0..random.next() % 3 {
                 random_edit(&mut fixture, &random, may_scale);
             }
 
-            let ready_before = ready(&fixture);
+            let ready_before = count_ready(&fixture);
             let available_before = available(&fixture);
             for batch in fixture.plan() {
                 fixture.apply(batch);
-                let ready_count = ready(&fixture);
+                let ready_count = count_ready(&fixture);
                 let min_available = min_available(&fixture);
                 assert!(
                     ready_count >= min_available.min(ready_before),
@@ -440,7 +440,7 @@ fn no_sequence_of_edits_violates_max_unavailable() {
                 );
 
                 let still_active = fixture
-                    .active()
+                    .active_pods()
                     .iter()
                     .filter(|pod| available_before.iter().any(|name| name == pod.name()))
                     .count();
@@ -460,7 +460,7 @@ fn no_sequence_of_edits_violates_max_unavailable() {
                 if pod.is_deleting() {
                     fixture.remove(pod);
                 } else if is_starting {
-                    fixture.set_pod(
+                    fixture.set_pod_status(
                         pod,
                         "Running",
                         pod.text("/spec/containers/0/image").starts_with("nginx"),
@@ -476,7 +476,7 @@ fn no_sequence_of_edits_violates_max_unavailable() {
 
         // Whatever the edits were, a last rollout must finish.
         for (field, value) in [("paused", json!(false)), ("minReadySeconds", json!(0))] {
-            edit(&mut fixture, field, value);
+            set_spec_field(&mut fixture, field, value);
         }
 
         set_image(&mut fixture, "nginx:last");
@@ -499,7 +499,7 @@ fn progress_deadline_restarts_after_a_clock_fix() {
     for days in [DAYS_TO_1970, 400] {
         let mut fixture = Fixture::new(&["a"]);
         fixture.offset_clock(days);
-        fixture.deployment("web", 2);
+        fixture.create_deployment("web", 2);
         fixture.settle();
         let reason = |fixture: &Fixture| {
             let web = fixture.get("Deployment", "web").unwrap();

@@ -11,50 +11,50 @@ fn large_template(labels: &Value) -> Value {
     json!({"metadata": {"labels": labels, "finalizers": ["example.com/wait"]}, "spec": {"containers": [container]}})
 }
 
-fn large_deployment(fixture: &mut Fixture, replicas: i64) {
+fn create_large_deployment(fixture: &mut Fixture, replicas: i64) {
     let mut body = deployment("fat", replicas);
     body["spec"]["template"] = large_template(&json!({"app": "fat"}));
     fixture.create("Deployment", body);
     fixture.converge();
-    assert_eq!(fixture.active().len() as i64, replicas);
+    assert_eq!(fixture.active_pods().len() as i64, replicas);
 }
 
 #[test]
 fn many_pods_are_removed_in_steps() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    large_deployment(&mut fixture, 120);
+    create_large_deployment(&mut fixture, 120);
     fixture.change("Deployment", "fat", |object| object.set(&["spec", "replicas"], json!(3)));
     fixture.converge();
-    assert_eq!(fixture.active().len(), 3);
+    assert_eq!(fixture.active_pods().len(), 3);
     assert_eq!(fixture.get("Deployment", "fat").unwrap().int("/status/replicas"), 3);
 }
 
 #[test]
 fn many_pods_of_a_dead_node_are_replaced_in_steps() {
     let mut fixture = Fixture::new(&["a", "b", "c", "d"]);
-    large_deployment(&mut fixture, 120);
+    create_large_deployment(&mut fixture, 120);
     fixture.kill_node("a");
     fixture.kill_node("b");
     fixture.settle();
-    assert_eq!(fixture.spread(), [("c".to_string(), 60), ("d".to_string(), 60)].into());
+    assert_eq!(fixture.pods_per_node(), [("c".to_string(), 60), ("d".to_string(), 60)].into());
 }
 
 #[test]
 fn many_orphans_are_adopted_in_steps() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    large_deployment(&mut fixture, 120);
+    create_large_deployment(&mut fixture, 120);
     fixture.delete("Deployment", "fat", Some("orphan"));
     fixture.settle();
 
     let set = fixture.list("ReplicaSet").pop().unwrap();
     fixture.delete("ReplicaSet", set.name(), Some("orphan"));
     fixture.settle();
-    assert!(fixture.active().iter().all(|pod| pod.controller_uid().is_none()));
+    assert!(fixture.active_pods().iter().all(|pod| pod.controller_uid().is_none()));
 
     let set = fixture.create("ReplicaSet", json!({"metadata": {"name": "new"}, "spec": set.0["spec"]}));
     fixture.settle();
-    assert_eq!(fixture.active().len(), 120);
-    assert!(fixture.active().iter().all(|pod| pod.controller_uid() == Some(set.uid())));
+    assert_eq!(fixture.active_pods().len(), 120);
+    assert!(fixture.active_pods().iter().all(|pod| pod.controller_uid() == Some(set.uid())));
 }
 
 #[test]
@@ -70,22 +70,25 @@ fn many_pods_of_a_job_are_stopped_in_steps() {
 
     fixture.change("Job", "fat", |job| job.set(&["spec", "parallelism"], json!(90)));
     fixture.settle();
-    assert_eq!(fixture.active().len(), 90);
+    assert_eq!(fixture.active_pods().len(), 90);
 
     fixture.change("Job", "fat", |job| job.set(&["spec", "suspend"], json!(true)));
     fixture.settle();
-    assert_eq!((fixture.active().len(), fixture.get("Job", "fat").unwrap().int("/status/active")), (0, 0));
+    assert_eq!(
+        (fixture.active_pods().len(), fixture.get("Job", "fat").unwrap().int("/status/active")),
+        (0, 0)
+    );
 }
 
 #[test]
 fn large_namespace_is_emptied_in_steps() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    large_deployment(&mut fixture, 120);
+    create_large_deployment(&mut fixture, 120);
     fixture.change("Namespace", "default", |namespace| {
         namespace.set(&["metadata", "deletionTimestamp"], json!("2027-01-15T08:00:00Z"));
     });
     fixture.settle();
-    assert!(fixture.active().is_empty());
+    assert!(fixture.active_pods().is_empty());
 
     fixture.converge();
     assert!(fixture.list("ReplicaSet").is_empty());
@@ -107,7 +110,7 @@ fn large_replica_sets_are_written_in_steps() {
 
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(0)));
     fixture.settle();
-    assert!(fixture.active().is_empty());
+    assert!(fixture.active_pods().is_empty());
 }
 
 /// A Deployment with more replicas than any cluster can hold, and a node selector that matches no node.
@@ -117,7 +120,7 @@ fn oversized_deployment(name: &str) -> Value {
     body
 }
 
-fn rounds(fixture: &mut Fixture, count: usize) {
+fn run_rounds(fixture: &mut Fixture, count: usize) {
     for _ in 0..count {
         for batch in fixture.plan() {
             assert!(fixture.apply(batch));
@@ -132,26 +135,26 @@ fn large_deployments_do_not_starve_a_small_one() {
         fixture.create("Deployment", oversized_deployment(name));
     }
 
-    rounds(&mut fixture, 3);
-    fixture.deployment("web", 3);
-    rounds(&mut fixture, 4);
-    assert_eq!(fixture.active().iter().filter(|pod| !pod.text("/spec/nodeName").is_empty()).count(), 3);
+    run_rounds(&mut fixture, 3);
+    fixture.create_deployment("web", 3);
+    run_rounds(&mut fixture, 4);
+    assert_eq!(fixture.active_pods().iter().filter(|pod| !pod.text("/spec/nodeName").is_empty()).count(), 3);
 
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(1)));
-    rounds(&mut fixture, 4);
-    assert_eq!(fixture.active().iter().filter(|pod| !pod.text("/spec/nodeName").is_empty()).count(), 1);
+    run_rounds(&mut fixture, 4);
+    assert_eq!(fixture.active_pods().iter().filter(|pod| !pod.text("/spec/nodeName").is_empty()).count(), 1);
 }
 
 #[test]
 fn deleted_deployment_creates_no_more_pods() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("Deployment", oversized_deployment("a"));
-    rounds(&mut fixture, 3);
+    run_rounds(&mut fixture, 3);
     let created_count = fixture.list("Pod").len();
     assert!(created_count > 0);
 
     fixture.delete("Deployment", "a", None);
-    rounds(&mut fixture, 1);
+    run_rounds(&mut fixture, 1);
     assert!(fixture.list("Pod").len() < created_count, "{} after {created_count}", fixture.list("Pod").len());
 
     fixture.settle();

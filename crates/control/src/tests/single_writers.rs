@@ -24,7 +24,7 @@ pub fn create_claim(fixture: &mut Fixture, mode: &str, mut spec: Value) {
 }
 
 /// The workload with one writable volume.
-pub fn mounting(mut workload: Value, mut volume: Value) -> Value {
+pub fn with_volume(mut workload: Value, mut volume: Value) -> Value {
     volume["name"] = json!("data");
 
     let spec = &mut workload["spec"]["template"]["spec"];
@@ -33,25 +33,25 @@ pub fn mounting(mut workload: Value, mut volume: Value) -> Value {
     workload
 }
 
-pub fn claiming(workload: Value) -> Value {
-    mounting(workload, json!({"persistentVolumeClaim": {"claimName": "data"}}))
+pub fn with_claim(workload: Value) -> Value {
+    with_volume(workload, json!({"persistentVolumeClaim": {"claimName": "data"}}))
 }
 
-fn recreating(replicas: i64) -> Value {
+fn recreate_deployment(replicas: i64) -> Value {
     let mut workload = deployment("app", replicas);
     workload["spec"]["strategy"] = json!({"type": "Recreate"});
     workload
 }
 
-fn with_share(mode: &str, version: u32) -> Fixture {
+fn with_nfs_claim(mode: &str, version: u32) -> Fixture {
     let mut fixture = Fixture::at_version(&NODES, Version(version));
     create_claim(&mut fixture, mode, json!({"nfs": {"server": "192.0.2.1", "path": "/"}}));
     fixture
 }
 
-fn running(mut fixture: Fixture, kind: &str, workload: Value) -> Case {
+fn start_case(mut fixture: Fixture, kind: &str, workload: Value) -> Case {
     fixture.create(kind, workload);
-    Case::of(fixture, true)
+    Case::from_fixture(fixture, true)
 }
 
 /// The first run of a CronJob, without the delay of Jobs. No further run is due for a day.
@@ -64,7 +64,7 @@ fn cron_run(policy: &str, backoff_limit: i64) -> Case {
     let mut fixture = Fixture::new(&NODES);
     fixture.create("CronJob", json!({"metadata": metadata, "spec": spec}));
     fixture.advance(61);
-    Case::of(fixture, true)
+    Case::from_fixture(fixture, true)
 }
 
 #[track_caller]
@@ -87,22 +87,28 @@ fn assert_not_fenced(case: &mut Case) {
 
 #[test]
 fn read_write_once_pod_claim_fences_its_user() {
-    let mut case = running(with_share("ReadWriteOncePod", 6), "Deployment", claiming(deployment("app", 1)));
+    let mut case =
+        start_case(with_nfs_claim("ReadWriteOncePod", 6), "Deployment", with_claim(deployment("app", 1)));
 
     assert_fenced(&mut case);
-    assert!(!["", case.node.as_str()].contains(&case.fixture.active()[0].text("/spec/nodeName")));
+    assert!(!["", case.node.as_str()].contains(&case.fixture.active_pods()[0].text("/spec/nodeName")));
 }
 
 #[test]
 fn recreate_fences_only_a_single_shared_writer() {
-    let start = |workload| running(with_share("ReadWriteOnce", 6), "Deployment", workload);
-    let mut reader = claiming(recreating(1));
+    let start = |workload| start_case(with_nfs_claim("ReadWriteOnce", 6), "Deployment", workload);
+    let mut reader = with_claim(recreate_deployment(1));
     reader["spec"]["template"]["spec"]["containers"][0]["volumeMounts"][0]["readOnly"] = json!(true);
 
-    assert_fenced(&mut start(claiming(recreating(1))));
-    assert_fenced(&mut start(mounting(recreating(1), json!({"nfs": {"server": "192.0.2.1", "path": "/"}}))));
+    assert_fenced(&mut start(with_claim(recreate_deployment(1))));
+    assert_fenced(&mut start(with_volume(
+        recreate_deployment(1),
+        json!({"nfs": {"server": "192.0.2.1", "path": "/"}}),
+    )));
 
-    for workload in [recreating(1), reader, claiming(recreating(2)), claiming(deployment("app", 1))] {
+    for workload in
+        [recreate_deployment(1), reader, with_claim(recreate_deployment(2)), with_claim(deployment("app", 1))]
+    {
         assert_not_fenced(&mut start(workload));
     }
 }
@@ -112,7 +118,7 @@ fn local_volume_pins_its_writer_without_fencing() {
     let mut fixture = Fixture::new(&NODES);
     let spec = json!({"accessModes": ["ReadWriteOncePod"], "resources": {"requests": {"storage": "1Gi"}}});
     fixture.create("PersistentVolumeClaim", json!({"metadata": {"name": "data"}, "spec": spec}));
-    let mut case = running(fixture, "Deployment", claiming(recreating(1)));
+    let mut case = start_case(fixture, "Deployment", with_claim(recreate_deployment(1)));
 
     assert_eq!(Record::of(&case.fixture.get("Node", &case.node).unwrap()), Record::default());
     case.set_health(Health::Dead);
@@ -131,12 +137,13 @@ fn annotation_turns_fencing_on_for_any_pod() {
     let mut workload = deployment("app", 1);
     workload["spec"]["template"]["metadata"]["annotations"] = json!({api::FENCING: "true"});
 
-    assert_fenced(&mut running(Fixture::new(&NODES), "Deployment", workload));
+    assert_fenced(&mut start_case(Fixture::new(&NODES), "Deployment", workload));
 }
 
 #[test]
 fn deployment_annotation_turns_fencing_off() {
-    let mut case = running(with_share("ReadWriteOncePod", 6), "Deployment", claiming(deployment("app", 1)));
+    let mut case =
+        start_case(with_nfs_claim("ReadWriteOncePod", 6), "Deployment", with_claim(deployment("app", 1)));
 
     case.fixture.change("Deployment", "app", |app| app.set_annotation(api::FENCING, "false"));
     case.publish_record(true);
@@ -160,15 +167,16 @@ fn cron_job_annotation_releases_a_waiting_pod() {
 
 #[test]
 fn deleted_fenced_pod_is_replaced_once_stopped() {
-    let single_writer = running(with_share("ReadWriteOnce", 6), "Deployment", claiming(recreating(1)));
+    let single_writer =
+        start_case(with_nfs_claim("ReadWriteOnce", 6), "Deployment", with_claim(recreate_deployment(1)));
 
     for mut case in [single_writer, cron_run("Forbid", 3)] {
         case.delete_pod();
-        assert!(case.stays_for(5) && case.fixture.active().is_empty());
+        assert!(case.stays_for(5) && case.fixture.active_pods().is_empty());
 
         case.set_health(Health::Dead);
-        assert!(case.stays_for(12) && case.fixture.active().is_empty());
-        assert!(!case.stays_for(1) && case.fixture.active().len() == 1);
+        assert!(case.stays_for(12) && case.fixture.active_pods().is_empty());
+        assert!(!case.stays_for(1) && case.fixture.active_pods().len() == 1);
     }
 }
 
@@ -183,7 +191,7 @@ fn orphaned_pod_stays_fenced_until_replaced() {
     case.set_health(Health::Dead);
     case.fixture.create("StatefulSet", stateful_set("db", 1));
     assert!(case.stays_for(12) && !case.stays_for(1));
-    assert_eq!(case.fixture.active().len(), 1);
+    assert_eq!(case.fixture.active_pods().len(), 1);
 }
 
 #[test]
@@ -206,7 +214,8 @@ fn pods_of_orphaned_owners_stay_fenced() {
     run.fixture.change("Job", &name, |job| job.set_annotation(FAILOVER_DELAY, "false"));
     run.fixture.delete("CronJob", "cron", Some("orphan"));
 
-    let mut single_writer = running(with_share("ReadWriteOnce", 6), "Deployment", claiming(recreating(1)));
+    let mut single_writer =
+        start_case(with_nfs_claim("ReadWriteOnce", 6), "Deployment", with_claim(recreate_deployment(1)));
     single_writer.fixture.delete("Deployment", "app", Some("orphan"));
 
     for mut case in [run, single_writer] {
@@ -218,9 +227,9 @@ fn pods_of_orphaned_owners_stay_fenced() {
 
 #[test]
 fn bare_pod_is_never_frozen_and_keeps_its_claim() {
-    let spec = claiming(deployment("app", 1))["spec"]["template"]["spec"].take();
+    let spec = with_claim(deployment("app", 1))["spec"]["template"]["spec"].take();
     let pod = json!({"metadata": {"name": "bare"}, "spec": spec});
-    let mut case = running(with_share("ReadWriteOncePod", 6), "Pod", pod);
+    let mut case = start_case(with_nfs_claim("ReadWriteOncePod", 6), "Pod", pod);
     assert_eq!(case.lease(), None);
 
     case.set_health(Health::Dead);
@@ -234,7 +243,7 @@ fn bare_pod_is_never_frozen_and_keeps_its_claim() {
 #[test]
 fn running_pod_gets_a_lease_after_an_upgrade() {
     let old_cluster =
-        || running(with_share("ReadWriteOncePod", 5), "Deployment", claiming(deployment("app", 1)));
+        || start_case(with_nfs_claim("ReadWriteOncePod", 5), "Deployment", with_claim(deployment("app", 1)));
     let upgrade = |case: &mut Case| {
         case.fixture.propose(Command::SetVersion { version: Version(6), epoch: case.fixture.epoch() });
     };

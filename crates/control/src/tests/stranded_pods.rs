@@ -4,8 +4,8 @@ use api::skein_v1::RebalancePlan;
 use serde_json::{Value, json};
 
 use super::fixture::{Fixture, deployment};
-use super::rebalancing::{enable, plan, put, revive};
-use super::single_writers::mounting;
+use super::rebalancing::{enable_rebalancing, plan, put_key, revive_node};
+use super::single_writers::with_volume;
 use crate::rebalance::REQUEST;
 
 fn requesting(name: &str, replicas: i64, cpu: &str) -> Value {
@@ -45,7 +45,7 @@ fn after_preemption(deployments: impl IntoIterator<Item = Value>) -> Fixture {
     fixture.advance(3);
     assert_eq!(database_node(&fixture), "");
 
-    revive(&mut fixture, "b");
+    revive_node(&mut fixture, "b");
     fixture.settle();
     fixture
 }
@@ -55,7 +55,7 @@ fn database_node(fixture: &Fixture) -> String {
 }
 
 /// Runs the cluster, and checks every second that no Deployment lacks a ready pod.
-fn run(fixture: &mut Fixture, seconds: u64) {
+fn run_checked(fixture: &mut Fixture, seconds: u64) {
     for _ in 0..seconds {
         fixture.advance(1);
         for workload in fixture.list("Deployment") {
@@ -69,7 +69,7 @@ fn run(fixture: &mut Fixture, seconds: u64) {
     }
 }
 
-fn moved(plan: &RebalancePlan) -> Vec<String> {
+fn move_summaries(plan: &RebalancePlan) -> Vec<String> {
     plan.moves
         .iter()
         .map(|planned| format!("{} {} {}", planned.deployment, planned.from, planned.to))
@@ -79,11 +79,11 @@ fn moved(plan: &RebalancePlan) -> Vec<String> {
 #[test]
 fn single_replica_moves_without_the_usual_wait() {
     let mut fixture = after_preemption([important("web", 1, "3")]);
-    run(&mut fixture, 60);
+    run_checked(&mut fixture, 60);
     assert_eq!(database_node(&fixture), "", "automatic rebalancing is off");
 
-    enable(&mut fixture, 300);
-    run(&mut fixture, 10);
+    enable_rebalancing(&mut fixture, 300);
+    run_checked(&mut fixture, 10);
     assert_eq!(database_node(&fixture), "a");
     assert_eq!(fixture.event_count("Rebalanced"), 1);
 
@@ -98,11 +98,11 @@ fn request_moves_only_the_planned_blocking_pods() {
         [important("large", 1, "2"), important("medium", 1, "1500m"), important("small", 1, "100m")];
     let mut fixture = after_preemption(deployments);
     let planned = plan(&fixture);
-    assert_eq!(moved(&planned), ["large a b", "medium a b"]);
+    assert_eq!(move_summaries(&planned), ["large a b", "medium a b"]);
     assert!(planned.skipped.is_empty(), "{planned:?}");
 
-    put(&mut fixture, REQUEST, json!({}));
-    run(&mut fixture, 20);
+    put_key(&mut fixture, REQUEST, json!({}));
+    run_checked(&mut fixture, 20);
 
     assert_eq!(database_node(&fixture), "a");
     assert_eq!(fixture.event_count("Rebalanced"), 2);
@@ -113,7 +113,7 @@ fn request_moves_only_the_planned_blocking_pods() {
 fn pod_stranded_later_also_gets_capacity() {
     let mut fixture = database();
     fixture.add_node("b", json!({}));
-    enable(&mut fixture, 300);
+    enable_rebalancing(&mut fixture, 300);
     fixture.advance(1_000);
 
     let mut web = requesting("web", 1, "1");
@@ -124,20 +124,20 @@ fn pod_stranded_later_also_gets_capacity() {
         json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}});
     fixture.create("Deployment", web);
     fixture.converge();
-    assert_eq!(fixture.spread()["a"], 2);
+    assert_eq!(fixture.pods_per_node()["a"], 2);
 
     let larger_template = requesting("db", 1, "4")["spec"]["template"].take();
     fixture.change("StatefulSet", "db", |db| db.set(&["spec", "template"], larger_template));
-    run(&mut fixture, 20);
-    assert_eq!(fixture.spread(), [("a".to_string(), 1), ("b".to_string(), 1)].into());
+    run_checked(&mut fixture, 20);
+    assert_eq!(fixture.pods_per_node(), [("a".to_string(), 1), ("b".to_string(), 1)].into());
 }
 
 #[test]
 fn nothing_moves_unless_the_stranded_pod_then_fits() {
-    let scratch = mounting(important("scratch", 1, "2"), json!({"emptyDir": {}}));
+    let scratch = with_volume(important("scratch", 1, "2"), json!({"emptyDir": {}}));
     let mut fixture = after_preemption([scratch, important("web", 1, "1500m")]);
-    enable(&mut fixture, 300);
-    run(&mut fixture, 30);
+    enable_rebalancing(&mut fixture, 300);
+    run_checked(&mut fixture, 30);
     assert_eq!(fixture.event_count("Rebalancing"), 0);
 
     let planned = plan(&fixture);
@@ -148,14 +148,14 @@ fn nothing_moves_unless_the_stranded_pod_then_fits() {
 #[test]
 fn move_whose_new_pod_crashes_is_not_repeated() {
     let mut fixture = after_preemption([important("web", 1, "3")]);
-    enable(&mut fixture, 300);
+    enable_rebalancing(&mut fixture, 300);
     fixture.advance(21);
 
-    let new_pod = fixture.active().into_iter().find(|pod| pod.text("/spec/nodeName") == "b").unwrap();
+    let new_pod = fixture.active_pods().into_iter().find(|pod| pod.text("/spec/nodeName") == "b").unwrap();
     fixture.change("Pod", new_pod.name(), |pod| {
         pod.set(&["status", "containerStatuses"], json!([{"name": "c", "restartCount": 1}]));
     });
-    run(&mut fixture, 120);
+    run_checked(&mut fixture, 120);
 
     assert_eq!(fixture.event_count("RebalanceFailed"), 1);
     assert_eq!(fixture.event_count("Rebalancing"), 1);

@@ -4,18 +4,18 @@ use serde_json::{Value, json};
 
 use super::fixture::{Fixture, deployment};
 
-fn taint(fixture: &mut Fixture, node: &str, taints: Value) {
+fn set_taints(fixture: &mut Fixture, node: &str, taints: Value) {
     fixture.change("Node", node, |node| node.set(&["spec", "taints"], taints));
 }
 
-fn pod(fixture: &mut Fixture, name: &str, tolerations: Value) {
+fn create_pod(fixture: &mut Fixture, name: &str, tolerations: Value) {
     let spec =
         json!({"nodeName": "b", "tolerations": tolerations, "containers": [{"name": "c", "image": "x:1"}]});
     fixture.create("Pod", json!({"metadata": {"name": name}, "spec": spec}));
 }
 
 fn names(fixture: &Fixture) -> Vec<String> {
-    fixture.active().iter().map(|pod| pod.name().to_string()).collect()
+    fixture.active_pods().iter().map(|pod| pod.name().to_string()).collect()
 }
 
 #[test]
@@ -23,11 +23,11 @@ fn pods_without_a_toleration_are_evicted() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.create("Deployment", deployment("web", 4));
     fixture.converge();
-    assert_eq!(fixture.spread().len(), 2);
+    assert_eq!(fixture.pods_per_node().len(), 2);
 
-    taint(&mut fixture, "b", json!([{"key": "broken", "effect": "NoExecute"}]));
+    set_taints(&mut fixture, "b", json!([{"key": "broken", "effect": "NoExecute"}]));
     fixture.settle();
-    assert_eq!(fixture.spread(), [("a".to_string(), 4)].into());
+    assert_eq!(fixture.pods_per_node(), [("a".to_string(), 4)].into());
     assert_eq!((fixture.list("Pod").len(), fixture.event_count("TaintManagerEviction")), (6, 2));
 
     let evicted_pod = fixture.list("Pod").into_iter().find(|pod| pod.is_deleting()).unwrap();
@@ -51,16 +51,16 @@ fn toleration_seconds_delay_eviction() {
         json!([toleration])
     };
 
-    pod(&mut fixture, "ever", tolerations(json!({})));
-    pod(&mut fixture, "long", tolerations(json!({"tolerationSeconds": 60})));
-    pod(&mut fixture, "other", json!([{"key": "else", "operator": "Exists"}]));
+    create_pod(&mut fixture, "ever", tolerations(json!({})));
+    create_pod(&mut fixture, "long", tolerations(json!({"tolerationSeconds": 60})));
+    create_pod(&mut fixture, "other", json!([{"key": "else", "operator": "Exists"}]));
     fixture.converge();
-    taint(&mut fixture, "b", json!([{"key": "broken", "effect": "NoExecute"}]));
+    set_taints(&mut fixture, "b", json!([{"key": "broken", "effect": "NoExecute"}]));
     fixture.settle();
     assert_eq!(names(&fixture), ["ever", "long"]);
 
     fixture.advance(30);
-    pod(&mut fixture, "late", tolerations(json!({"tolerationSeconds": 60})));
+    create_pod(&mut fixture, "late", tolerations(json!({"tolerationSeconds": 60})));
     fixture.advance(31);
     assert_eq!(names(&fixture), ["ever", "late"]);
 
@@ -71,11 +71,11 @@ fn toleration_seconds_delay_eviction() {
 #[test]
 fn removing_a_taint_in_time_cancels_eviction() {
     let mut fixture = Fixture::new(&["b"]);
-    pod(&mut fixture, "p", json!([{"operator": "Exists", "tolerationSeconds": 60}]));
+    create_pod(&mut fixture, "p", json!([{"operator": "Exists", "tolerationSeconds": 60}]));
     fixture.converge();
-    taint(&mut fixture, "b", json!([{"key": "broken", "effect": "NoExecute"}]));
+    set_taints(&mut fixture, "b", json!([{"key": "broken", "effect": "NoExecute"}]));
     fixture.advance(50);
-    taint(&mut fixture, "b", json!([]));
+    set_taints(&mut fixture, "b", json!([]));
     fixture.advance(100);
     assert_eq!(names(&fixture), ["p"]);
 }

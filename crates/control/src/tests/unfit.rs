@@ -17,14 +17,14 @@ fn set_verdict(fixture: &mut Fixture, node: &str, verdict: Option<Cause>) {
 }
 
 /// A cluster of three nodes with a Deployment `web` behind a Service with this spec.
-fn serving(replicas: i64, mut spec: Value) -> Fixture {
+fn with_service(replicas: i64, mut spec: Value) -> Fixture {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     spec["selector"] = json!({"app": "web"});
     spec["ports"] = json!([{"port": 80}]);
 
     fixture.create("AddressPool", json!({"metadata": {"name": "p"}, "spec": {"addresses": ["192.0.2.100"]}}));
     fixture.create("Service", json!({"metadata": {"name": "web"}, "spec": spec}));
-    fixture.deployment("web", replicas);
+    fixture.create_deployment("web", replicas);
     fixture.converge();
     fixture
 }
@@ -52,14 +52,14 @@ fn explanation(fixture: &Fixture, pod: &Object) -> Option<String> {
 #[test]
 fn unfit_node_loses_its_address_and_gets_no_pods() {
     for cause in Cause::ALL {
-        let mut fixture = serving(3, json!({"type": "LoadBalancer"}));
+        let mut fixture = with_service(3, json!({"type": "LoadBalancer"}));
         let unfit_node = holder(&fixture);
         set_verdict(&mut fixture, &unfit_node, Some(cause));
         assert_ne!(holder(&fixture), unfit_node, "{cause:?}");
 
         fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(9)));
         fixture.converge();
-        assert_eq!(fixture.spread()[&unfit_node], 1, "{cause:?}");
+        assert_eq!(fixture.pods_per_node()[&unfit_node], 1, "{cause:?}");
 
         fixture.new_leader();
         assert_eq!(fixture.settle(), 0, "{cause:?}");
@@ -68,7 +68,7 @@ fn unfit_node_loses_its_address_and_gets_no_pods() {
 
 #[test]
 fn unfit_node_keeps_an_address_that_only_it_can_serve() {
-    let mut fixture = serving(1, json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"}));
+    let mut fixture = with_service(1, json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"}));
     let unfit_node = holder(&fixture);
 
     set_verdict(&mut fixture, &unfit_node, Some(Cause::StoreFull));
@@ -77,17 +77,18 @@ fn unfit_node_keeps_an_address_that_only_it_can_serve() {
 
 #[test]
 fn endpoints_on_unfit_nodes_are_a_last_resort() {
-    let mut fixture = serving(3, json!({}));
+    let mut fixture = with_service(3, json!({}));
     set_verdict(&mut fixture, "a", Some(Cause::StoreStalled));
     set_verdict(&mut fixture, "b", Some(Cause::NetworkBlocked));
     assert_eq!(ready_endpoints(&fixture), "c");
 
-    let last_fit_pod = fixture.active().into_iter().find(|pod| pod.text("/spec/nodeName") == "c").unwrap();
-    fixture.set_pod(&last_fit_pod, "Running", false);
+    let last_fit_pod =
+        fixture.active_pods().into_iter().find(|pod| pod.text("/spec/nodeName") == "c").unwrap();
+    fixture.set_pod_status(&last_fit_pod, "Running", false);
     fixture.settle();
     assert_eq!(ready_endpoints(&fixture), "ab");
 
-    fixture.set_pod(&last_fit_pod, "Running", true);
+    fixture.set_pod_status(&last_fit_pod, "Running", true);
     set_verdict(&mut fixture, "a", None);
     assert_eq!(ready_endpoints(&fixture), "ac");
 }
@@ -99,7 +100,7 @@ fn endpoints_stay_ready_for_clients_that_have_no_other() {
         (json!({"internalTrafficPolicy": "Local"}), Cause::StoreFull),
         (json!({}), Cause::PeersUnreachable),
     ] {
-        let mut fixture = serving(3, spec);
+        let mut fixture = with_service(3, spec);
         set_verdict(&mut fixture, "a", Some(cause));
         assert_eq!(ready_endpoints(&fixture), "abc");
     }
@@ -126,7 +127,7 @@ fn unfit_node_is_not_an_api_endpoint() {
 #[test]
 fn stale_node_loses_pending_then_running_pods() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    fixture.deployment("web", 2);
+    fixture.create_deployment("web", 2);
     fixture.converge();
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(4)));
     fixture.settle();
@@ -134,14 +135,14 @@ fn stale_node_loses_pending_then_running_pods() {
     // The five minutes do not count the time in which the node still followed the state.
     set_verdict(&mut fixture, "b", Some(Cause::NetworkBlocked));
     fixture.advance(1_000);
-    assert_eq!(fixture.spread()["b"], 2, "a node that manages its pods keeps them");
+    assert_eq!(fixture.pods_per_node()["b"], 2, "a node that manages its pods keeps them");
 
     set_verdict(&mut fixture, "b", Some(Cause::StoreStalled));
-    assert_eq!(fixture.spread(), [("a".to_string(), 3), ("b".to_string(), 1)].into());
+    assert_eq!(fixture.pods_per_node(), [("a".to_string(), 3), ("b".to_string(), 1)].into());
     fixture.advance(299);
-    assert_eq!(fixture.spread()["b"], 1);
+    assert_eq!(fixture.pods_per_node()["b"], 1);
     fixture.advance(2);
-    assert_eq!(fixture.spread(), [("a".to_string(), 4)].into());
+    assert_eq!(fixture.pods_per_node(), [("a".to_string(), 4)].into());
 
     let terminating: Vec<Object> = fixture.list("Pod").into_iter().filter(Object::is_deleting).collect();
     assert_eq!(terminating.len(), 2);
@@ -151,12 +152,12 @@ fn stale_node_loses_pending_then_running_pods() {
 }
 
 /// A StatefulSet's only pod, after its node has published its fencing record.
-fn fenced(is_armed: bool) -> (Fixture, Object, String) {
+fn with_fenced_pod(is_armed: bool) -> (Fixture, Object, String) {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.create("StatefulSet", stateful_set("db", 1));
     fixture.converge();
 
-    let pod = fixture.active().remove(0);
+    let pod = fixture.active_pods().remove(0);
     let node = pod.text("/spec/nodeName").to_string();
     let update = Leases::new(&node, [].into()).renew(0, &fixture.view(), is_armed).unwrap();
     fixture.store(&update.node);
@@ -165,23 +166,23 @@ fn fenced(is_armed: bool) -> (Fixture, Object, String) {
 
 #[test]
 fn fenced_pod_leaves_a_stale_node_after_its_lease() {
-    let (mut fixture, pod, node) = fenced(true);
+    let (mut fixture, pod, node) = with_fenced_pod(true);
     set_verdict(&mut fixture, &node, Some(Cause::StoreFull));
     assert_eq!(fencing::confirmed_record(&fixture.view(), &node), Record::default());
     assert!(explanation(&fixture, &pod).unwrap().contains("after its lease has expired"));
 
     fixture.advance(12);
-    assert_eq!(fixture.active()[0].uid(), pod.uid());
+    assert_eq!(fixture.active_pods()[0].uid(), pod.uid());
     fixture.advance(1);
-    assert_ne!(fixture.active()[0].text("/spec/nodeName"), node);
+    assert_ne!(fixture.active_pods()[0].text("/spec/nodeName"), node);
 }
 
 #[test]
 fn pod_without_a_lease_waits_for_its_stale_node() {
-    let (mut fixture, pod, node) = fenced(false);
+    let (mut fixture, pod, node) = with_fenced_pod(false);
     set_verdict(&mut fixture, &node, Some(Cause::StoreStalled));
     fixture.advance(3_600);
-    assert_eq!(fixture.active()[0].uid(), pod.uid());
+    assert_eq!(fixture.active_pods()[0].uid(), pod.uid());
     assert!(explanation(&fixture, &pod).unwrap().contains("waits for the node to recover"));
     assert_eq!(fixture.event_count("NodeUnfit"), 1);
 
@@ -191,10 +192,10 @@ fn pod_without_a_lease_waits_for_its_stale_node() {
 
 #[test]
 fn node_with_an_unfit_network_keeps_its_leases() {
-    let (mut fixture, pod, node) = fenced(true);
+    let (mut fixture, pod, node) = with_fenced_pod(true);
     set_verdict(&mut fixture, &node, Some(Cause::NetworkBlocked));
     fixture.advance(3_600);
 
     assert!(fencing::confirmed_record(&fixture.view(), &node).lease(&pod).is_some());
-    assert_eq!(fixture.active()[0].uid(), pod.uid());
+    assert_eq!(fixture.active_pods()[0].uid(), pod.uid());
 }

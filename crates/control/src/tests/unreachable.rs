@@ -42,13 +42,13 @@ impl Case {
     pub fn new(kind: &str, workload: Value, is_armed: bool) -> Case {
         let mut fixture = Fixture::new(&["a", "b", "c"]);
         fixture.create(kind, workload);
-        Case::of(fixture, is_armed)
+        Case::from_fixture(fixture, is_armed)
     }
 
     /// Runs the fixture's workloads, and follows their first pod.
-    pub fn of(mut fixture: Fixture, is_armed: bool) -> Case {
+    pub fn from_fixture(mut fixture: Fixture, is_armed: bool) -> Case {
         fixture.converge();
-        let pod = fixture.active().remove(0);
+        let pod = fixture.active_pods().remove(0);
         let node = pod.text("/spec/nodeName").to_string();
 
         let mut case = Case { fixture, pod, node };
@@ -101,7 +101,7 @@ fn fenced_pod_is_replaced_once_its_lease_has_expired() {
             let mut case = Case::new(kind, workload, true);
             case.set_health(health);
             assert!(case.stays_for(12) && !case.stays_for(1), "{kind} on a node that is {health:?}");
-            assert_ne!(case.fixture.active()[0].text("/spec/nodeName"), case.node);
+            assert_ne!(case.fixture.active_pods()[0].text("/spec/nodeName"), case.node);
         }
     }
 }
@@ -227,7 +227,10 @@ fn pinned_pod_is_neither_frozen_nor_replaced() {
 
             for health in [Health::AgentDown, Health::Dead] {
                 case.set_health(health);
-                assert!(case.stays_for(1_000) && case.fixture.active().len() == 1, "{kind} with {field}");
+                assert!(
+                    case.stays_for(1_000) && case.fixture.active_pods().len() == 1,
+                    "{kind} with {field}"
+                );
             }
         }
     }
@@ -254,7 +257,7 @@ fn last_job_attempt_outlives_a_short_partition() {
     case.set_health(Health::Dead);
     assert!(case.stays_for(44) && !case.stays_for(2));
     assert_eq!(case.fixture.get("Job", "once").unwrap().int("/status/failed"), 1);
-    assert!(case.fixture.active().is_empty());
+    assert!(case.fixture.active_pods().is_empty());
 }
 
 #[test]
@@ -264,7 +267,7 @@ fn last_attempts_on_one_node_are_counted_together() {
     work["spec"]["parallelism"] = json!(6);
     work["spec"]["completions"] = json!(6);
     let mut case = Case::new("Job", work, true);
-    assert_eq!(case.fixture.spread()[&case.node], 2);
+    assert_eq!(case.fixture.pods_per_node()[&case.node], 2);
 
     case.set_health(Health::Dead);
     assert!(case.stays_for(44) && !case.stays_for(2));

@@ -44,7 +44,7 @@ fn plan(fixture: &Fixture, node: Option<&str>, origin: Option<Value>) -> Result<
     moves::plan(&fixture.view(), (fixture.now(), Default::default()), &request, record)
 }
 
-fn enter(fixture: &mut Fixture, record: &VolumeMove, phase: MovePhase) {
+fn enter_phase(fixture: &mut Fixture, record: &VolumeMove, phase: MovePhase) {
     let record = VolumeMove { phase, ..record.clone() };
     for moved in &record.volumes {
         fixture.change("PersistentVolume", &moved.volume, |volume| {
@@ -112,19 +112,19 @@ fn replacement_pod_waits_for_the_move_to_end() {
     for (end, node) in [(MovePhase::Moved, "b"), (MovePhase::Failed, "a")] {
         let mut fixture = fixture();
         let record = plan(&fixture, Some("b"), None).unwrap();
-        enter(&mut fixture, &record, MovePhase::Stopping);
+        enter_phase(&mut fixture, &record, MovePhase::Stopping);
         assert_eq!(moves::obstacle(&fixture.view(), &record), None);
         assert!(plan(&fixture, Some("b"), None).unwrap_err().contains("being moved already"));
 
-        let [pod] = moves::to_stop(&fixture.view(), &record).try_into().unwrap();
+        let [pod] = moves::pods_to_stop(&fixture.view(), &record).try_into().unwrap();
         fixture.remove(&pod);
         fixture.settle();
-        let scheduling_message = fixture.active()[0].text("/status/conditions/0/message").to_string();
+        let scheduling_message = fixture.active_pods()[0].text("/status/conditions/0/message").to_string();
         assert!(scheduling_message.contains("is being moved to node b"), "{scheduling_message}");
-        assert!(moves::to_stop(&fixture.view(), &record).is_empty());
+        assert!(moves::pods_to_stop(&fixture.view(), &record).is_empty());
 
-        enter(&mut fixture, &record, end);
-        assert_eq!(fixture.active()[0].text("/spec/nodeName"), node);
+        enter_phase(&mut fixture, &record, end);
+        assert_eq!(fixture.active_pods()[0].text("/spec/nodeName"), node);
         assert!(moves::obstacle(&fixture.view(), &record).is_some(), "it cannot end twice");
 
         let moved_volume = &record.volumes[0];
@@ -132,7 +132,7 @@ fn replacement_pod_waits_for_the_move_to_end() {
         let path = if node == "b" { &moved_volume.to_path } else { &moved_volume.from_path };
         assert_eq!(directory::provisioned_path(&volume), Some(path.as_str()));
         assert_eq!(volume.finalizers().contains(&DIRECTORY_FINALIZER), node == "b");
-        assert!(moves::is_volume(&fixture.view(), node, path) && !directory::is_moving(&volume));
+        assert!(moves::is_volume_directory(&fixture.view(), node, path) && !directory::is_moving(&volume));
     }
 }
 
@@ -143,7 +143,7 @@ fn record(phase: MovePhase) -> VolumeMove {
 
 /// The next actions of the source, the target and a third node.
 fn actions(record: &VolumeMove, facts: Facts) -> [Action; 3] {
-    ["a", "b", "c"].map(|node| moves::next(record, &Facts { node: node.into(), ..facts.clone() }))
+    ["a", "b", "c"].map(|node| moves::next_action(record, &Facts { node: node.into(), ..facts.clone() }))
 }
 
 #[test]

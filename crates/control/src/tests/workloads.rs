@@ -2,31 +2,31 @@
 
 use serde_json::json;
 
-use super::fixture::{Fixture, compares_all};
+use super::fixture::{Fixture, compares_all_writes};
 
 #[test]
 fn deployment_schedules_pods_in_one_transaction() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
-    fixture.deployment("web", 3);
+    fixture.create_deployment("web", 3);
     let batches = fixture.plan();
     assert_eq!(batches.len(), 1);
-    assert!(compares_all(&batches[0].transaction));
+    assert!(compares_all_writes(&batches[0].transaction));
 
     for batch in batches {
         assert!(fixture.apply(batch));
     }
 
-    assert_eq!(fixture.spread().into_values().collect::<Vec<_>>(), [1, 1, 1]);
+    assert_eq!(fixture.pods_per_node().into_values().collect::<Vec<_>>(), [1, 1, 1]);
     assert_eq!(fixture.settle(), 0);
 }
 
 #[test]
 fn created_pods_have_api_server_defaults() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 1);
+    fixture.create_deployment("web", 1);
     fixture.settle();
 
-    let pod = &fixture.active()[0];
+    let pod = &fixture.active_pods()[0];
     let set = &fixture.list("ReplicaSet")[0];
 
     assert_eq!(
@@ -50,61 +50,61 @@ fn created_pods_have_api_server_defaults() {
 #[test]
 fn scaling_up_and_down_keeps_pods_evenly_spread() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
-    fixture.deployment("web", 1);
+    fixture.create_deployment("web", 1);
     fixture.converge();
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(30)));
     assert_eq!(fixture.settle(), 1);
-    assert_eq!(fixture.spread().into_values().collect::<Vec<_>>(), [10, 10, 10]);
+    assert_eq!(fixture.pods_per_node().into_values().collect::<Vec<_>>(), [10, 10, 10]);
 
     fixture.converge();
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(6)));
     fixture.converge();
-    assert_eq!(fixture.spread().into_values().collect::<Vec<_>>(), [2, 2, 2]);
+    assert_eq!(fixture.pods_per_node().into_values().collect::<Vec<_>>(), [2, 2, 2]);
     assert_eq!(fixture.list("Pod").len(), 6);
 }
 
 #[test]
 fn unready_pods_are_deleted_first() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
-    fixture.deployment("web", 3);
+    fixture.create_deployment("web", 3);
     fixture.converge();
 
-    let unready_pod = fixture.active()[1].clone();
-    fixture.set_pod(&unready_pod, "Running", false);
+    let unready_pod = fixture.active_pods()[1].clone();
+    fixture.set_pod_status(&unready_pod, "Running", false);
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(2)));
     fixture.settle();
-    assert!(fixture.active().iter().all(|pod| pod.name() != unready_pod.name()));
+    assert!(fixture.active_pods().iter().all(|pod| pod.name() != unready_pod.name()));
 }
 
 #[test]
 fn deleted_pod_is_replaced() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 2);
+    fixture.create_deployment("web", 2);
     fixture.converge();
 
-    let pod = fixture.active()[0].clone();
+    let pod = fixture.active_pods()[0].clone();
     fixture.remove(&pod);
     fixture.converge();
-    assert_eq!(fixture.active().len(), 2);
+    assert_eq!(fixture.active_pods().len(), 2);
 }
 
 #[test]
 fn orphan_that_matches_is_adopted() {
     let mut fixture = Fixture::new(&["a"]);
-    let web = fixture.deployment("web", 2);
+    let web = fixture.create_deployment("web", 2);
     fixture.settle();
 
     let hash = fixture.list("ReplicaSet")[0].label("pod-template-hash").unwrap().to_string();
     fixture.create("Pod", json!({"metadata": {"name": "stray", "labels": {"app": "web", "pod-template-hash": hash}}, "spec": web.0["spec"]["template"]["spec"]}));
     fixture.converge();
-    assert_eq!(fixture.active().len(), 2);
-    assert!(fixture.active().iter().all(|pod| pod.controller_uid().is_some()));
+    assert_eq!(fixture.active_pods().len(), 2);
+    assert!(fixture.active_pods().iter().all(|pod| pod.controller_uid().is_some()));
 }
 
 #[test]
 fn converged_cluster_plans_nothing() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
-    fixture.deployment("web", 5);
+    fixture.create_deployment("web", 5);
     fixture.create(
         "Service",
         json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}}),
@@ -126,7 +126,7 @@ fn converged_cluster_plans_nothing() {
 #[test]
 fn status_has_the_fields_that_kubectl_reads() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 2);
+    fixture.create_deployment("web", 2);
     fixture.settle();
 
     let web = fixture.get("Deployment", "web").unwrap();
@@ -174,17 +174,17 @@ fn status_has_the_fields_that_kubectl_reads() {
 #[test]
 fn relabeled_pod_is_released_and_replaced() {
     let mut fixture = Fixture::new(&["a"]);
-    fixture.deployment("web", 2);
+    fixture.create_deployment("web", 2);
     fixture.converge();
 
-    let name = fixture.active()[0].name().to_string();
+    let name = fixture.active_pods()[0].name().to_string();
     fixture.change("Pod", &name, |pod| pod.set_label("app", "suspect"));
     fixture.converge();
     let suspect = fixture.get("Pod", &name).unwrap();
     assert!(suspect.controller_uid().is_none() && !suspect.is_deleting());
-    assert_eq!(fixture.active().len(), 3);
+    assert_eq!(fixture.active_pods().len(), 3);
 
     fixture.change("Pod", &name, |pod| pod.set_label("app", "web"));
     fixture.converge();
-    assert_eq!(fixture.active().len(), 2, "the pod is adopted again, and the surplus pod is deleted");
+    assert_eq!(fixture.active_pods().len(), 2, "the pod is adopted again, and the surplus pod is deleted");
 }

@@ -37,7 +37,7 @@ pub fn create(cx: &Context<'_>, key: &ObjectKey) -> Step {
 
     let new = template::complete(cx, PersistentVolumeClaim::KIND, pod.object.namespace(), claim);
     let Some(new) = admission::admit(cx, pod, new, &mut step) else {
-        admission::report(pod, "FailedBinding", &mut step);
+        admission::report_refusal(pod, "FailedBinding", &mut step);
         return step;
     };
 

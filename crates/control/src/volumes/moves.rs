@@ -22,7 +22,7 @@ use crate::step::admission::Obstacle;
 pub use request::plan;
 
 /// The prefix of the records' keys.
-pub const PREFIX: &str = "c/volume-moves/";
+pub const KEY_PREFIX: &str = "c/volume-moves/";
 /// How long a move waits for a node while the pods run.
 pub const NODE_TIMEOUT_MS: u64 = 60_000;
 /// How long a move waits for a node while the pods are stopped.
@@ -31,15 +31,15 @@ pub const STOPPED_NODE_TIMEOUT_MS: u64 = 10_000;
 pub const STOP_MARGIN_MS: u64 = 60_000;
 
 pub fn key(id: &str) -> String {
-    format!("{PREFIX}{id}")
+    format!("{KEY_PREFIX}{id}")
 }
 
 pub fn get(view: &View, id: &str) -> Option<VolumeMove> {
     serde_json::from_slice(view.get(key(id).as_bytes())?.value()).ok()
 }
 
-pub fn all(view: &View) -> impl Iterator<Item = VolumeMove> {
-    view.prefix(PREFIX.as_bytes(), None).filter_map(|entry| serde_json::from_slice(entry.value()).ok())
+pub fn all_records(view: &View) -> impl Iterator<Item = VolumeMove> {
+    view.prefix(KEY_PREFIX.as_bytes(), None).filter_map(|entry| serde_json::from_slice(entry.value()).ok())
 }
 
 /// What one node has observed.
@@ -86,7 +86,7 @@ pub fn failed(record: &VolumeMove, reason: &str) -> VolumeMove {
     VolumeMove { phase: MovePhase::Failed, reason: reason.into(), ..record.clone() }
 }
 
-pub fn next(record: &VolumeMove, facts: &Facts) -> Action {
+pub fn next_action(record: &VolumeMove, facts: &Facts) -> Action {
     let close = |record: VolumeMove| Action::Close(Box::new(VolumeMove { is_closed: true, ..record }));
     let fail_unreachable = |node: &str| Action::Fail(format!("node {node} is unreachable"));
     let stopping_node = if record.abandons_source { &record.to } else { &record.from };
@@ -131,7 +131,7 @@ pub fn next(record: &VolumeMove, facts: &Facts) -> Action {
 
 /// The pods that mount one of the volumes, or will do so when they are started again.
 pub fn users(view: &View, record: &VolumeMove) -> Vec<Object> {
-    let mut pods = request::pods(view, &record.namespace);
+    let mut pods = request::pods_with_claims(view, &record.namespace);
     pods.retain(|pod| mounts(record, pod));
     pods
 }
@@ -142,7 +142,7 @@ pub fn mounts(record: &VolumeMove, pod: &Object) -> bool {
 }
 
 /// The pods that must be deleted before the final pass. The scheduler holds those that have no node.
-pub fn to_stop(view: &View, record: &VolumeMove) -> Vec<Object> {
+pub fn pods_to_stop(view: &View, record: &VolumeMove) -> Vec<Object> {
     let mut pods = users(view, record);
     pods.retain(|pod| {
         !pod.is_deleting() && !Pod::of(pod).has_ended() && !Pod::of(pod).spec().node_name().is_empty()
@@ -151,8 +151,8 @@ pub fn to_stop(view: &View, record: &VolumeMove) -> Vec<Object> {
 }
 
 /// The pods that may be stopped only if they can be recreated. A restore is a repair, so it protects only pods that work.
-pub fn to_recreate(view: &View, record: &VolumeMove) -> Vec<Object> {
-    let mut pods = to_stop(view, record);
+pub fn pods_to_recreate(view: &View, record: &VolumeMove) -> Vec<Object> {
+    let mut pods = pods_to_stop(view, record);
     if record.origin.is_some() {
         pods.retain(|pod| !record.abandons_source && conditions::is_true(pod, "Ready"));
     }
@@ -168,7 +168,7 @@ pub enum Readiness {
     Refused(String),
 }
 
-/// Decides from the result of a [`crate::replacement::Rehearsal`] of [`to_recreate`].
+/// Decides from the result of a [`crate::replacement::Rehearsal`] of [`pods_to_recreate`].
 pub fn readiness(pods: &[Object], obstacles: &BTreeMap<String, Obstacle>) -> Readiness {
     for pod in pods {
         if let Some(obstacle) = obstacles.get(pod.uid())
@@ -225,7 +225,7 @@ pub fn apply(record: &VolumeMove, moved_volume: &MovedVolume, volume: &Object) -
 }
 
 /// Whether a PersistentVolume has this directory. Such a directory is never removed, whatever a record says.
-pub fn is_volume(view: &View, node: &str, path: &str) -> bool {
+pub fn is_volume_directory(view: &View, node: &str, path: &str) -> bool {
     request::objects(view, PersistentVolume::KIND, None).any(|volume| {
         directory::volume_node(&volume) == Some(node)
             && PersistentVolume::of(&volume).spec().local().path() == path

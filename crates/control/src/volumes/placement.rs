@@ -26,7 +26,7 @@ pub fn choose<'a>(cache: &'a Cache, node: Option<&str>) -> Option<(&'a str, &'a 
     let is_eligible = |candidate: &NodeInfo<'_>| {
         node.map_or(candidate.rejection_reason(&empty_pod).is_none(), |name| name == candidate.name)
     };
-    let locations = nodes.filter(is_eligible).filter_map(|node| Some((node.name, node.volumes()?)));
+    let locations = nodes.filter(is_eligible).filter_map(|node| Some((node.name, node.volumes_dir()?)));
 
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for name in cache.of_kind(PersistentVolume::KIND).filter_map(|(_, volume)| volume_node(&volume.object)) {

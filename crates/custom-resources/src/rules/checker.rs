@@ -32,7 +32,7 @@ pub fn check(
 /// Checks a condition whose variables have no schema.
 pub fn check_untyped(program: &Program, variables: usize) -> Result<(), String> {
     let mut checker = Checker { variables: vec![Ty::DYN; variables], sizes: &Sizes::default() };
-    checker.condition(&program.root).map(drop)
+    checker.check_condition(&program.root).map(drop)
 }
 
 type Checked<'a> = Result<(Ty<'a>, u64), String>;
@@ -42,12 +42,12 @@ struct Checker<'a, 'b> {
     sizes: &'b Sizes,
 }
 
-fn sum<const N: usize>(costs: [u64; N]) -> u64 {
+fn total_cost<const N: usize>(costs: [u64; N]) -> u64 {
     costs.into_iter().fold(0, u64::saturating_add)
 }
 
 /// The cost of reading `size` characters.
-fn scan(size: u64) -> u64 {
+fn scan_cost(size: u64) -> u64 {
     size.div_ceil(10)
 }
 
@@ -81,17 +81,17 @@ impl<'a> Checker<'a, '_> {
             Expr::List(items) => {
                 let (item, cost) =
                     self.common_type(items.iter().map(|(item, optional)| (item, *optional)))?;
-                (Ty::list(item, items.len() as u64), sum([cost, 10]))
+                (Ty::list(item, items.len() as u64), total_cost([cost, 10]))
             }
             Expr::Map(entries) => {
                 let (key, key_cost) = self.common_type(entries.iter().map(|(key, ..)| (key, false)))?;
                 let (value, value_cost) =
                     self.common_type(entries.iter().map(|(_, value, optional)| (value, *optional)))?;
-                (Ty::map(key, value, entries.len() as u64), sum([key_cost, value_cost, 30]))
+                (Ty::map(key, value, entries.len() as u64), total_cost([key_cost, value_cost, 30]))
             }
-            Expr::Not(operand) => (Ty::Bool, sum([self.condition(operand)?, 1])),
+            Expr::Not(operand) => (Ty::Bool, total_cost([self.check_condition(operand)?, 1])),
             Expr::Negate(operand) => match self.check(operand)? {
-                (ty @ (Ty::Int | Ty::Double | Ty::Dyn(_)), cost) => (ty, sum([cost, 1])),
+                (ty @ (Ty::Int | Ty::Double | Ty::Dyn(_)), cost) => (ty, total_cost([cost, 1])),
                 (ty, _) => return Err(no_overload("-", &[ty])),
             },
             Expr::Binary(operator, operands) => {
@@ -99,15 +99,15 @@ impl<'a> Checker<'a, '_> {
                 let (right, second_cost) = self.check(&operands[1])?;
                 let result = binary(*operator, &left, &right);
                 let (ty, cost) = result.ok_or_else(|| no_overload(&operator.symbol(), &[left, right]))?;
-                (ty, sum([first_cost, second_cost, cost]))
+                (ty, total_cost([first_cost, second_cost, cost]))
             }
             Expr::Conditional(parts) => {
-                let test = self.condition(&parts[0])?;
+                let test = self.check_condition(&parts[0])?;
                 let (then_type, first_cost) = self.check(&parts[1])?;
                 let (else_type, second_cost) = self.check(&parts[2])?;
                 (
                     then_type.join(&else_type).ok_or_else(|| no_overload("?:", &[then_type, else_type]))?,
-                    sum([test, first_cost.max(second_cost)]),
+                    total_cost([test, first_cost.max(second_cost)]),
                 )
             }
             Expr::Call { name, is_method, args } => self.call(name, *is_method, args)?,
@@ -115,7 +115,7 @@ impl<'a> Checker<'a, '_> {
         })
     }
 
-    fn condition(&mut self, expr: &Expr) -> Result<u64, String> {
+    fn check_condition(&mut self, expr: &Expr) -> Result<u64, String> {
         let (ty, cost) = self.check(expr)?;
         if ty.fits(&Ty::Bool) { Ok(cost) } else { Err(format!("expected bool, found {ty}")) }
     }
@@ -128,7 +128,7 @@ impl<'a> Checker<'a, '_> {
             let (ty, cost) = self.check(item)?;
             let ty = if is_optional { unwrapped(&ty).0 } else { ty };
             common = Some(common.map_or(Some(ty.clone()), |common| common.join(&ty)).unwrap_or(Ty::DYN));
-            total = sum([total, cost]);
+            total = total_cost([total, cost]);
         }
 
         Ok((common.unwrap_or(Ty::DYN), total))
@@ -150,13 +150,13 @@ impl<'a> Checker<'a, '_> {
         let select_cost = u64::from(!operand.is_dyn() && !was_optional);
         Ok(match select.access {
             Access::Presence => (Ty::Bool, cost),
-            Access::Value if !was_optional => (ty, sum([cost, select_cost])),
-            _ => (ty.optional(), sum([cost, select_cost])),
+            Access::Value if !was_optional => (ty, total_cost([cost, select_cost])),
+            _ => (ty.optional(), total_cost([cost, select_cost])),
         })
     }
 
     fn call(&mut self, name: &str, is_method: bool, args: &[Expr]) -> Checked<'a> {
-        let mut overloads = library::named(name).iter().peekable();
+        let mut overloads = library::overloads(name).iter().peekable();
         if overloads.peek().is_none() {
             return Err(format!("the function '{}' is not supported", shorten(name)));
         }
@@ -174,21 +174,22 @@ impl<'a> Checker<'a, '_> {
         let checked_args = args.iter().map(|arg| self.check(arg)).collect::<Result<Vec<_>, _>>()?;
         let (types, costs): (Vec<Ty>, Vec<u64>) = checked_args.into_iter().unzip();
         let overload =
-            overloads.find_map(|function| Some((function.result(is_method, &types)?, function.cost)));
+            overloads.find_map(|function| Some((function.result_type(is_method, &types)?, function.cost)));
         let (ty, cost) = overload.ok_or_else(|| no_overload(name, &types))?;
 
         let size = |index: usize| types.get(index).map_or(0, Ty::size);
         let (ty, call_cost) = match cost {
             Cost::Fixed | Cost::Reads => (ty, 1),
-            Cost::Affix => (ty, scan(size(1))),
-            Cost::Scan => (ty.with_size(size(0)), scan(size(0))),
-            Cost::Split if args.len() == 2 => (ty.with_size(size(0)), scan(size(0).saturating_mul(2))),
-            Cost::Split => (ty, scan(size(0).saturating_mul(2))),
-            Cost::Search => (ty, scan(size(0)).saturating_mul(scan(size(1)))),
-            Cost::Regex => (ty, scan(sum([size(0), 1])).saturating_mul(size(1).div_ceil(4))),
+            Cost::Affix => (ty, scan_cost(size(1))),
+            Cost::Scan => (ty.with_size(size(0)), scan_cost(size(0))),
+            Cost::Split if args.len() == 2 => (ty.with_size(size(0)), scan_cost(size(0).saturating_mul(2))),
+            Cost::Split => (ty, scan_cost(size(0).saturating_mul(2))),
+            Cost::Search => (ty, scan_cost(size(0)).saturating_mul(scan_cost(size(1)))),
+            Cost::Regex => (ty, scan_cost(total_cost([size(0), 1])).saturating_mul(size(1).div_ceil(4))),
             Cost::Items => {
-                let item = if let Some(Ty::List(item, _)) = types.first() { scan(item.size()) } else { 0 };
-                (ty, size(0).saturating_mul(sum([item, 1])))
+                let item =
+                    if let Some(Ty::List(item, _)) = types.first() { scan_cost(item.size()) } else { 0 };
+                (ty, size(0).saturating_mul(total_cost([item, 1])))
             }
             Cost::Pairs => (ty, size(0).saturating_mul(size(types.len().saturating_sub(1)))),
         };
@@ -216,9 +217,9 @@ impl<'a> Checker<'a, '_> {
         });
 
         let filter_cost =
-            loop_expr.filter.as_ref().map_or(Ok(0), |filter_cost| self.condition(filter_cost))?;
+            loop_expr.filter.as_ref().map_or(Ok(0), |filter_cost| self.check_condition(filter_cost))?;
         let (body, body_cost) = match loop_expr.fold {
-            Fold::All | Fold::Exists | Fold::ExistsOne => (Ty::Bool, self.condition(&loop_expr.body)?),
+            Fold::All | Fold::Exists | Fold::ExistsOne => (Ty::Bool, self.check_condition(&loop_expr.body)?),
             _ => self.check(&loop_expr.body)?,
         };
         self.variables.truncate(outer_variable_count);
@@ -233,16 +234,19 @@ impl<'a> Checker<'a, '_> {
             Fold::Map => (Ty::map(key, body, size), 2),
             Fold::Entries => (body, 2),
             Fold::SortBy => (range, 12),
-            Fold::OptMap => return Ok((body.optional(), sum([range_cost, body_cost]))),
-            Fold::OptFlatMap => return Ok((body, sum([range_cost, body_cost]))),
+            Fold::OptMap => return Ok((body.optional(), total_cost([range_cost, body_cost]))),
+            Fold::OptFlatMap => return Ok((body, total_cost([range_cost, body_cost]))),
         };
 
-        Ok((ty, sum([range_cost, size.saturating_mul(sum([filter_cost, body_cost, overhead])), 1])))
+        Ok((
+            ty,
+            total_cost([range_cost, size.saturating_mul(total_cost([filter_cost, body_cost, overhead])), 1]),
+        ))
     }
 }
 
 fn binary<'a>(operator: Operator, left: &Ty<'a>, right: &Ty<'a>) -> Option<(Ty<'a>, u64)> {
-    let compare_cost = scan(left.size().min(right.size()));
+    let compare_cost = scan_cost(left.size().min(right.size()));
     match operator {
         Operator::And | Operator::Or => {
             (left.fits(&Ty::Bool) && right.fits(&Ty::Bool)).then_some((Ty::Bool, 0))
@@ -278,7 +282,7 @@ fn binary<'a>(operator: Operator, left: &Ty<'a>, right: &Ty<'a>) -> Option<(Ty<'
 }
 
 fn arithmetic<'a>(operator: Operator, left: &Ty<'a>, right: &Ty<'a>) -> Option<(Ty<'a>, u64)> {
-    let size = sum([left.size(), right.size()]);
+    let size = total_cost([left.size(), right.size()]);
     let ty = match (operator, left, right) {
         (_, Ty::Dyn(_), ty) | (_, ty, Ty::Dyn(_)) if !matches!(ty, Ty::Duration | Ty::Timestamp) => {
             ty.clone()
@@ -291,7 +295,7 @@ fn arithmetic<'a>(operator: Operator, left: &Ty<'a>, right: &Ty<'a>) -> Option<(
         (Operator::Subtract, Ty::Timestamp, Ty::Timestamp) => Ty::Duration,
         (Operator::Add, Ty::List(..), Ty::List(..)) => left.join(right)?.with_size(size),
         (Operator::Add, Ty::String(_), Ty::String(_)) | (Operator::Add, Ty::Bytes(_), Ty::Bytes(_)) => {
-            return Some((left.clone().with_size(size), scan(size)));
+            return Some((left.clone().with_size(size), scan_cost(size)));
         }
         _ => return None,
     };

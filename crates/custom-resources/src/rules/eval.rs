@@ -39,7 +39,7 @@ struct Evaluator<'a, 'm> {
 }
 
 /// Says which operation had no overload for its operands.
-fn explain(error: Error, name: &str, operands: &[Val]) -> Error {
+fn explain_overload(error: Error, name: &str, operands: &[Val]) -> Error {
     if error != no_overload() {
         return error;
     }
@@ -59,7 +59,9 @@ impl<'a> Evaluator<'a, '_> {
             Expr::Uint(value) => Val::Uint(*value),
             Expr::Double(value) => Val::Double(*value),
             Expr::String(text) => Val::String(Text::Borrowed(text)),
-            Expr::Bytes(bytes) => self.meter.bytes(bytes.len()).map(|()| Val::Bytes((**bytes).into()))?,
+            Expr::Bytes(bytes) => {
+                self.meter.charge_bytes(bytes.len()).map(|()| Val::Bytes((**bytes).into()))?
+            }
             Expr::Pattern(pattern) => Val::Pattern(pattern),
             Expr::Type(name) => Val::Type(name),
             Expr::Variable(slot) => self.variables.get(*slot).cloned().unwrap_or(Val::Null),
@@ -67,36 +69,37 @@ impl<'a> Evaluator<'a, '_> {
             Expr::List(items) => {
                 let meter = self.meter;
                 Val::list(
-                    items.iter().filter_map(|(item, optional)| self.present(item, *optional).transpose()),
+                    items.iter().filter_map(|(item, optional)| self.eval_item(item, *optional).transpose()),
                     meter,
                 )?
             }
             Expr::Map(entry_exprs) => {
                 let mut entries = Entries::new();
                 for (key, value, optional) in entry_exprs {
-                    if let (key, Some(value)) = (self.eval(key)?, self.present(value, *optional)?) {
+                    if let (key, Some(value)) = (self.eval(key)?, self.eval_item(value, *optional)?) {
                         insert(&mut entries, key, value, self.meter)?;
                     }
                 }
 
                 Val::Map(Rc::new(entries))
             }
-            Expr::Not(operand) => Val::Bool(!self.test(operand)?),
+            Expr::Not(operand) => Val::Bool(!self.eval_bool(operand)?),
             Expr::Negate(operand) => match self.eval(operand)? {
                 Val::Int(number) => Val::Int(number.checked_neg().ok_or_else(operators::overflow)?),
                 Val::Double(number) => Val::Double(-number),
-                other => return Err(explain(no_overload(), "-", &[other])),
+                other => return Err(explain_overload(no_overload(), "-", &[other])),
             },
-            Expr::Binary(operator @ (Operator::And | Operator::Or), operands) => {
-                short_circuit(*operator == Operator::Or, operands.iter().map(|operand| self.test(operand)))?
-            }
+            Expr::Binary(operator @ (Operator::And | Operator::Or), operands) => short_circuit(
+                *operator == Operator::Or,
+                operands.iter().map(|operand| self.eval_bool(operand)),
+            )?,
             Expr::Binary(operator, operands) => {
                 let values = [self.eval(&operands[0])?, self.eval(&operands[1])?];
                 let result = operators::apply(*operator, &values[0], &values[1], self.meter);
-                result.map_err(|error| explain(error, &operator.symbol(), &values))?
+                result.map_err(|error| explain_overload(error, &operator.symbol(), &values))?
             }
             Expr::Conditional(parts) => {
-                let branch = if self.test(&parts[0])? { &parts[1] } else { &parts[2] };
+                let branch = if self.eval_bool(&parts[0])? { &parts[1] } else { &parts[2] };
                 self.eval(branch)?
             }
             Expr::Call { name, args, .. } => self.call(name, args)?,
@@ -104,12 +107,12 @@ impl<'a> Evaluator<'a, '_> {
         })
     }
 
-    fn test(&mut self, expr: &'a Expr) -> Result<bool, Error> {
+    fn eval_bool(&mut self, expr: &'a Expr) -> Result<bool, Error> {
         self.eval(expr)?.bool()
     }
 
     /// Evaluates an item of a literal, which is left out if it is marked optional and has no value.
-    fn present(&mut self, expr: &'a Expr, optional: bool) -> Result<Option<Val<'a>>, Error> {
+    fn eval_item(&mut self, expr: &'a Expr, optional: bool) -> Result<Option<Val<'a>>, Error> {
         Ok(match self.eval(expr)? {
             Val::Optional(value) if optional => value.as_deref().cloned(),
             value => Some(value),
@@ -123,7 +126,7 @@ impl<'a> Evaluator<'a, '_> {
         let key = Val::String(Text::Borrowed(if is_object { &select.field } else { &select.key }));
         match operators::index(&operand, &key, select.access != Access::Value, self.meter) {
             Ok(Val::Optional(value)) if select.access == Access::Presence => Ok(Val::Bool(value.is_some())),
-            result => result.map_err(|error| explain(error, ".", &[operand, key])),
+            result => result.map_err(|error| explain_overload(error, ".", &[operand, key])),
         }
     }
 
@@ -137,7 +140,7 @@ impl<'a> Evaluator<'a, '_> {
         }
 
         let args = args.iter().map(|arg| self.eval(arg)).collect::<Result<Vec<_>, _>>()?;
-        for function in library::named(name) {
+        for function in library::overloads(name) {
             // A prefix or suffix test reads only as much as its second argument has.
             let bytes_read = args
                 .iter()
@@ -145,10 +148,14 @@ impl<'a> Evaluator<'a, '_> {
                 .map(Val::bytes_len)
                 .sum::<usize>();
 
-            self.meter.bytes(if function.cost == Cost::Fixed { bytes_read / 100 } else { bytes_read })?;
+            self.meter.charge_bytes(if function.cost == Cost::Fixed {
+                bytes_read / 100
+            } else {
+                bytes_read
+            })?;
 
             // Implementations index their arguments.
-            if function.takes(args.len()) {
+            if function.accepts_arity(args.len()) {
                 match (function.run)(&args, self.meter) {
                     Err(error) if error == no_overload() => {}
                     result => return result,
@@ -156,14 +163,14 @@ impl<'a> Evaluator<'a, '_> {
             }
         }
 
-        Err(explain(no_overload(), name, &args))
+        Err(explain_overload(no_overload(), name, &args))
     }
 
     /// Evaluates the body for one entry. `None` if the filter rejects it.
-    fn step(&mut self, loop_expr: &'a Loop, variables: &[Val<'a>]) -> Result<Option<Val<'a>>, Error> {
+    fn eval_body(&mut self, loop_expr: &'a Loop, variables: &[Val<'a>]) -> Result<Option<Val<'a>>, Error> {
         let outer_variable_count = self.variables.len();
         self.variables.extend_from_slice(variables);
-        let passes = loop_expr.filter.as_ref().map_or(Ok(true), |filter| self.test(filter));
+        let passes = loop_expr.filter.as_ref().map_or(Ok(true), |filter| self.eval_bool(filter));
         let result = passes.and_then(|passes| passes.then(|| self.eval(&loop_expr.body)).transpose());
         self.variables.truncate(outer_variable_count);
         result
@@ -175,7 +182,7 @@ impl<'a> Evaluator<'a, '_> {
 
         if let Val::Optional(value) = &range {
             let Some(value) = value else { return Ok(range) };
-            let mapped = self.step(loop_expr, std::slice::from_ref(value))?;
+            let mapped = self.eval_body(loop_expr, std::slice::from_ref(value))?;
             return Ok(if loop_expr.fold == Fold::OptMap {
                 Val::optional(mapped)
             } else {
@@ -185,11 +192,12 @@ impl<'a> Evaluator<'a, '_> {
 
         // A single variable is bound to the item of a list, but to the key of a map.
         let variable_index = usize::from(range.list_len().is_some());
-        let entries =
-            range.entries(meter).map_err(|error| explain(error, "a macro", std::slice::from_ref(&range)))?;
+        let entries = range
+            .entries(meter)
+            .map_err(|error| explain_overload(error, "a macro", std::slice::from_ref(&range)))?;
         let results = entries.map(|entry| {
             let entry = <[Val; 2]>::from(entry?);
-            let result = self.step(
+            let result = self.eval_body(
                 loop_expr,
                 if loop_expr.has_two_variables { &entry } else { &entry[variable_index..=variable_index] },
             )?;
@@ -216,7 +224,8 @@ fn fold<'a>(
         }
         Fold::List => Val::list(results.map(|result| Ok(result?.1)), meter),
         Fold::SortBy => {
-            let keyed = results.map(|result| meter.items(2).and(result).map(|([_, item], key)| (key, item)));
+            let keyed =
+                results.map(|result| meter.charge_items(2).and(result).map(|([_, item], key)| (key, item)));
             sort(keyed.collect::<Result<_, _>>()?, meter)
         }
         Fold::Map | Fold::Entries => {
@@ -256,7 +265,7 @@ fn short_circuit<'a>(decisive: bool, tests: impl Iterator<Item = Result<bool, Er
 
 fn insert<'a>(entries: &mut Entries<'a>, key: Val<'a>, value: Val<'a>, meter: &Meter) -> Result<(), Error> {
     // The first entry allocates a whole node of the tree.
-    meter.items(if entries.is_empty() { 20 } else { 4 })?;
+    meter.charge_items(if entries.is_empty() { 20 } else { 4 })?;
     if entries.insert(key.key(meter)?, (key, value)).is_some() {
         return Err(failed("duplicate map key"));
     }

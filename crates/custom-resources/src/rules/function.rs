@@ -59,12 +59,12 @@ pub const fn function(name: &'static str, signatures: &'static str, cost: Cost, 
 }
 
 impl Function {
-    pub fn takes(&self, count: usize) -> bool {
+    pub fn accepts_arity(&self, count: usize) -> bool {
         self.arities & 1 << count.min(31) != 0
     }
 
     /// The result of the first signature that accepts the arguments.
-    pub fn result<'a>(&self, is_method: bool, args: &[Ty<'a>]) -> Option<Ty<'a>> {
+    pub fn result_type<'a>(&self, is_method: bool, args: &[Ty<'a>]) -> Option<Ty<'a>> {
         self.signatures.split(" | ").find_map(|signature| {
             let (receiver, rest) = signature.split_once('(')?;
             let (parameters, result) = rest.split_once(") ")?;
@@ -82,7 +82,7 @@ impl Function {
     }
 }
 
-fn inner(outer: &str, type_name: &'static str) -> Option<&'static str> {
+fn type_argument(outer: &str, type_name: &'static str) -> Option<&'static str> {
     type_name.strip_prefix(outer)?.strip_prefix('<')?.strip_suffix('>')
 }
 
@@ -94,20 +94,22 @@ fn accepts<'a>(parameter: &'static str, arg: &Ty<'a>, generic: &mut Option<Ty<'a
             generic.is_some()
         }
         ("dyn", _) | (_, Ty::Dyn(_)) | ("map", Ty::Map(..)) => true,
-        (_, Ty::List(item, _)) => inner("list", parameter).is_some_and(|inner| accepts(inner, item, generic)),
+        (_, Ty::List(item, _)) => {
+            type_argument("list", parameter).is_some_and(|inner| accepts(inner, item, generic))
+        }
         (_, Ty::Optional(value)) => {
-            inner("optional", parameter).is_some_and(|inner| accepts(inner, value, generic))
+            type_argument("optional", parameter).is_some_and(|inner| accepts(inner, value, generic))
         }
         _ => instantiate(parameter, &Ty::DYN).fits(arg),
     }
 }
 
 fn instantiate<'a>(type_name: &'static str, generic: &Ty<'a>) -> Ty<'a> {
-    if let Some(item) = inner("list", type_name) {
+    if let Some(item) = type_argument("list", type_name) {
         return Ty::list(instantiate(item, generic), 0);
-    } else if let Some(value) = inner("map", type_name) {
+    } else if let Some(value) = type_argument("map", type_name) {
         return Ty::map(Ty::String(0), instantiate(value, generic), 0);
-    } else if let Some(value) = inner("optional", type_name) {
+    } else if let Some(value) = type_argument("optional", type_name) {
         return instantiate(value, generic).optional();
     }
 

@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 use super::function::Function;
 
 /// The functions of a name, in the order in which they are tried.
-pub fn named(name: &str) -> &'static [&'static Function] {
+pub fn overloads(name: &str) -> &'static [&'static Function] {
     static BY_NAME: LazyLock<BTreeMap<&str, Vec<&Function>>> = LazyLock::new(|| {
         let libraries = [
             standard::FUNCTIONS,

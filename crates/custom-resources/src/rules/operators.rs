@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use jiff::SignedDuration;
 
 use super::syntax::Operator;
-use super::value::{Error, Evaluated, Meter, Text, Val, every, failed, no_overload};
+use super::value::{Error, Evaluated, Meter, Text, Val, failed, no_overload, try_all};
 use crate::schema::path::shorten;
 
 pub fn apply<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>, meter: &Meter) -> Evaluated<'a> {
@@ -80,7 +80,7 @@ fn has_same_identity<'a>(
     meter: &Meter,
 ) -> Result<bool, Error> {
     let Some(keys) = keys else { return a.equals(b, meter) };
-    every(keys.iter(), |key| {
+    try_all(keys.iter(), |key| {
         let key = Val::String(Text::Borrowed(key));
         Val::optional(a.get(&key, meter)?).equals(&Val::optional(b.get(&key, meter)?), meter)
     })
@@ -98,7 +98,7 @@ pub fn arithmetic<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>, meter
 
     let apply_signed =
         |a: i64, b: i64| i64::try_from(apply_wide(a.into(), b.into())?).map_err(|_| overflow());
-    meter.bytes(left.bytes_len() + right.bytes_len())?;
+    meter.charge_bytes(left.bytes_len() + right.bytes_len())?;
 
     match (operator, left, right) {
         (_, Val::Int(a), Val::Int(b)) => apply_signed(*a, *b).map(Val::Int),

@@ -248,10 +248,10 @@ impl<'a> Lowering<'a> {
 
         let lowered = match &parsed.expr {
             ast::Expr::Literal(literal) => Ok(lower_literal(literal)),
-            ast::Expr::Ident(name) => self.name(name),
+            ast::Expr::Ident(name) => self.resolve_name(name),
             ast::Expr::Select(select) => match &select.operand.expr {
                 ast::Expr::Select(package) if self.free_name(&package.operand) == Some("google") => {
-                    self.name(&format!("google.{}.{}", package.field, select.field))
+                    self.resolve_name(&format!("google.{}.{}", package.field, select.field))
                 }
                 _ => self.select(
                     &select.operand,
@@ -286,7 +286,7 @@ impl<'a> Lowering<'a> {
         lowered
     }
 
-    fn name(&mut self, name: &str) -> Lowered {
+    fn resolve_name(&mut self, name: &str) -> Lowered {
         if let Some(slot) = self.scope.iter().rposition(|candidate| *candidate == name) {
             self.uses_old_self |= slot == OLD_SELF;
             return Ok(Expr::Variable(slot));
@@ -315,7 +315,7 @@ impl<'a> Lowering<'a> {
             if !NAMESPACES.contains(&namespace) {
                 return Err(format!("the function '{name}' is not supported"));
             }
-            return Ok(Expr::Call { name: name.into(), is_method: false, args: self.all(&call.args)? });
+            return Ok(Expr::Call { name: name.into(), is_method: false, args: self.lower_all(&call.args)? });
         }
 
         let (fold, variable_count, accepts_filter) = match name {
@@ -330,7 +330,7 @@ impl<'a> Lowering<'a> {
             "optFlatMap" => (Fold::OptFlatMap, 1, false),
             _ => {
                 let mut args = vec![self.lower(target)?];
-                args.extend(self.all(&call.args)?);
+                args.extend(self.lower_all(&call.args)?);
                 self.mark_pattern(name, &mut args);
                 return Ok(Expr::Call { name: name.into(), is_method: true, args });
             }
@@ -343,7 +343,7 @@ impl<'a> Lowering<'a> {
         };
 
         let names = names.iter().map(identifier).collect::<Result<Vec<_>, _>>()?;
-        self.bind(fold, target, &names, filter, body)
+        self.lower_loop(fold, target, &names, filter, body)
     }
 
     fn global_call(&mut self, name: &str, args: &'a [IdedExpr]) -> Lowered {
@@ -363,14 +363,14 @@ impl<'a> Lowering<'a> {
                 _,
             ) => self.select(operand, key.inner(), Access::Optional)?,
             _ => {
-                let mut args = self.all(args)?;
+                let mut args = self.lower_all(args)?;
                 self.mark_pattern(name, &mut args);
                 Expr::Call { name: name.into(), is_method: false, args }
             }
         })
     }
 
-    fn all(&mut self, args: &'a [IdedExpr]) -> Result<Vec<Expr>, String> {
+    fn lower_all(&mut self, args: &'a [IdedExpr]) -> Result<Vec<Expr>, String> {
         args.iter().map(|arg| self.lower(arg)).collect()
     }
 
@@ -402,7 +402,7 @@ impl<'a> Lowering<'a> {
             _ => (Fold::List, None, appended_item(&comprehension.loop_step)),
         };
 
-        self.bind(
+        self.lower_loop(
             fold,
             &comprehension.iter_range,
             &[&comprehension.iter_var],
@@ -411,7 +411,7 @@ impl<'a> Lowering<'a> {
         )
     }
 
-    fn bind(
+    fn lower_loop(
         &mut self,
         fold: Fold,
         range: &'a IdedExpr,

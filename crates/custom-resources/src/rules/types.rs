@@ -133,7 +133,7 @@ impl Sizes {
         // The 2 bytes are the enclosing brackets or quotes. The overhead is what each item needs besides its
         // value.
         let max_count_in_request = |child, overhead| (REQUEST_BYTES - 2) / (self.min_bytes(child) + overhead);
-        let length = node.at_most(Count::Characters);
+        let length = node.max_count(Count::Characters);
         Some(match (node.of_type, node.format) {
             (Type::Any, _) => return None,
             (Type::IntOrString, _) => Ty::Dyn(length.unwrap_or(REQUEST_BYTES - 2)),
@@ -145,19 +145,19 @@ impl Sizes {
             (Type::String, Some(Format::Date | Format::DateTime)) => Ty::Timestamp,
             (Type::String, _) => {
                 // A character takes up to 4 bytes.
-                Ty::String(length.map_or_else(|| self.longest(node), |max| max.saturating_mul(4)))
+                Ty::String(length.map_or_else(|| self.max_string_bytes(node), |max| max.saturating_mul(4)))
             }
             (Type::Array, _) => {
                 let items = node.items()?;
                 Ty::list(
                     self.type_of(items)?,
-                    node.at_most(Count::Items).unwrap_or_else(|| max_count_in_request(items, 1)),
+                    node.max_count(Count::Items).unwrap_or_else(|| max_count_in_request(items, 1)),
                 )
             }
             (Type::Object, _) => match node.map_values() {
                 Some(values) => {
                     let size =
-                        node.at_most(Count::Properties).unwrap_or_else(|| max_count_in_request(values, 6));
+                        node.max_count(Count::Properties).unwrap_or_else(|| max_count_in_request(values, 6));
                     Ty::map(Ty::String(0), self.type_of(values)?, size)
                 }
                 None => Ty::Object(node),
@@ -165,7 +165,7 @@ impl Sizes {
         })
     }
 
-    fn longest(&self, node: &Node) -> u64 {
+    fn max_string_bytes(&self, node: &Node) -> u64 {
         let Some(choices) = node.allowed_values() else { return REQUEST_BYTES - 2 };
         let longest = || choices.iter().map(|choice| text(choice).len() as u64).max().unwrap_or(0);
         *self.longest_choice.borrow_mut().entry(node).or_insert_with(longest)

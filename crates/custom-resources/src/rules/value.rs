@@ -53,12 +53,12 @@ impl Meter {
         remaining.map(drop).ok_or(Error::TooExpensive)
     }
 
-    pub fn bytes(&self, count: usize) -> Result<(), Error> {
+    pub fn charge_bytes(&self, count: usize) -> Result<(), Error> {
         self.charge(count as u64 / 10)
     }
 
     /// Charges for storing values.
-    pub fn items(&self, count: usize) -> Result<(), Error> {
+    pub fn charge_items(&self, count: usize) -> Result<(), Error> {
         self.charge((count as u64).saturating_mul(3))
     }
 }
@@ -142,7 +142,7 @@ impl<'a> Val<'a> {
                     .filter(|format| node.of_type == Type::String && !matches!(format, Format::Plain(_)));
                 let Some(format) = format else { return Ok(Val::String(Text::Borrowed(text))) };
 
-                meter.bytes(text.len())?;
+                meter.charge_bytes(text.len())?;
                 let typed_value = match format {
                     Format::Byte => formats::bytes(text).map(|bytes| Val::Bytes(bytes.into())),
                     Format::Date => formats::date(text).map(Val::Timestamp),
@@ -156,13 +156,13 @@ impl<'a> Val<'a> {
     }
 
     pub fn string(text: &str, meter: &Meter) -> Evaluated<'a> {
-        meter.bytes(text.len() + 20)?;
+        meter.charge_bytes(text.len() + 20)?;
         Ok(Val::String(Text::Owned(text.into())))
     }
 
     /// Collects a list, and charges for each item as it comes.
     pub fn list(items: impl IntoIterator<Item = Evaluated<'a>>, meter: &Meter) -> Evaluated<'a> {
-        items.into_iter().map(|item| meter.items(1).and(item)).collect::<Result<_, _>>().map(Val::List)
+        items.into_iter().map(|item| meter.charge_items(1).and(item)).collect::<Result<_, _>>().map(Val::List)
     }
 
     pub fn optional(value: Option<Val<'a>>) -> Val<'a> {
@@ -253,7 +253,7 @@ impl<'a> Val<'a> {
     }
 
     pub fn key(&self, meter: &Meter) -> Result<Key, Error> {
-        meter.bytes(self.bytes_len())?;
+        meter.charge_bytes(self.bytes_len())?;
 
         Ok(match self {
             Val::Bool(value) => Key::Bool(*value),
@@ -271,7 +271,7 @@ impl<'a> Val<'a> {
             Val::Map(entries) => Ok(entries.get(&key.key(meter)?).map(|(_, value)| value.clone())),
             Val::JsonObject(fields, node) => {
                 let name = key.text()?;
-                meter.bytes(name.len())?;
+                meter.charge_bytes(name.len())?;
                 let value = fields.get(name).filter(|value| !value.is_null() || node.map_values().is_some());
                 let child = node.rule_field(name).or(node.additional()).unwrap_or(Node::any());
                 value.map(|value| Val::from_json(value, child, meter)).transpose()
@@ -307,7 +307,7 @@ impl<'a> Val<'a> {
 
     /// `None` if one is not a number (NaN).
     pub fn compare(&self, other: &Val, meter: &Meter) -> Result<Option<Ordering>, Error> {
-        meter.bytes(self.bytes_len().min(other.bytes_len()) + 10)?;
+        meter.charge_bytes(self.bytes_len().min(other.bytes_len()) + 10)?;
         let as_integer = |value: &Val| match value {
             Val::Int(number) => Some(i128::from(*number)),
             Val::Uint(number) => Some(i128::from(*number)),
@@ -360,14 +360,14 @@ impl<'a> Val<'a> {
         if let (Some(node), Val::JsonList(..)) = (unordered_schema, other) {
             let own_items = self.by_identity(node, meter)?;
             let other_items = other.by_identity(node, meter)?;
-            return every(own_items.iter().zip(&other_items), |(a, b)| {
+            return try_all(own_items.iter().zip(&other_items), |(a, b)| {
                 self.item(a.1, meter)?.equals(&other.item(b.1, meter)?, meter)
             });
         } else if unordered_schema.is_some() {
-            return every(self.items(meter)?, |item| other.contains(&item?, meter));
+            return try_all(self.items(meter)?, |item| other.contains(&item?, meter));
         }
 
-        every(self.items(meter)?.zip(other.items(meter)?), |(a, b)| a?.equals(&b?, meter))
+        try_all(self.items(meter)?.zip(other.items(meter)?), |(a, b)| a?.equals(&b?, meter))
     }
 
     /// The schema of a list of type `set` or `map`.
@@ -383,7 +383,7 @@ impl<'a> Val<'a> {
         let Val::JsonList(items, _) = self else { return Err(no_overload()) };
         let identities = items.iter().enumerate().map(|(index, item)| {
             let identity = node.identity(item).unwrap_or_default();
-            meter.bytes(identity.len() + 50).map(|()| (identity, index))
+            meter.charge_bytes(identity.len() + 50).map(|()| (identity, index))
         });
         let mut identities = identities.collect::<Result<Vec<_>, _>>()?;
         identities.sort();
@@ -392,7 +392,7 @@ impl<'a> Val<'a> {
     }
 
     fn has_entries_of(&self, other: &Val<'a>, meter: &Meter) -> Result<bool, Error> {
-        every(self.entries(meter)?, |entry| {
+        try_all(self.entries(meter)?, |entry| {
             let (key, own_value) = entry?;
             match other.get(&key, meter)? {
                 Some(other_value) => own_value.equals(&other_value, meter),
@@ -405,14 +405,14 @@ impl<'a> Val<'a> {
 
     /// Whether a list has the item.
     pub fn contains(&self, needle: &Val<'a>, meter: &Meter) -> Result<bool, Error> {
-        Ok(!every(self.items(meter)?, |item| Ok(!needle.equals(&item?, meter)?))?)
+        Ok(!try_all(self.items(meter)?, |item| Ok(!needle.equals(&item?, meter)?))?)
     }
 }
 
 pub type Pairs<'s, 'a> = Box<dyn Iterator<Item = Result<(Val<'a>, Val<'a>), Error>> + 's>;
 
 /// `Iterator::all` for a test that can fail.
-pub fn every<T>(
+pub fn try_all<T>(
     items: impl Iterator<Item = T>,
     mut test: impl FnMut(T) -> Result<bool, Error>,
 ) -> Result<bool, Error> {

@@ -48,11 +48,13 @@ fn check_shape(schema: &Value, path: &Path, depth: usize, count: &mut usize, cau
     *count += 1;
 
     if *count == MAX_SCHEMAS + 1 {
-        let why = format!("the schema has more than {MAX_SCHEMAS} fields; {PRESERVE}");
+        let why = format!("the schema has more than {MAX_SCHEMAS} fields; {SIZE_REMEDY}");
         causes.add(Reason::TooMany, path, &why);
     } else if depth > MAX_DEPTH {
-        causes
-            .forbidden(path, &format!("the schema is nested more than {MAX_DEPTH} levels deep; {PRESERVE}"));
+        causes.forbidden(
+            path,
+            &format!("the schema is nested more than {MAX_DEPTH} levels deep; {SIZE_REMEDY}"),
+        );
     } else if *count <= MAX_SCHEMAS {
         keywords::check_types(schema, path, causes);
         keywords::each_child(schema, path, |_, child, path| {
@@ -61,18 +63,18 @@ fn check_shape(schema: &Value, path: &Path, depth: usize, count: &mut usize, cau
     }
 }
 
-const PRESERVE: &str = "replace parts of it with x-kubernetes-preserve-unknown-fields";
+const SIZE_REMEDY: &str = "replace parts of it with x-kubernetes-preserve-unknown-fields";
 
 /// Compiles each distinct pattern of a schema once, within a memory budget.
 #[derive(Default)]
 struct Patterns {
-    seen: BTreeSet<Arc<str>>,
+    counted_sources: BTreeSet<Arc<str>>,
     bytes: usize,
 }
 
 impl Patterns {
     fn compile(&mut self, pattern: &Pattern) -> Result<(), String> {
-        let is_new = self.seen.insert(pattern.source().clone());
+        let is_new = self.counted_sources.insert(pattern.source().clone());
         if self.bytes > MAX_PATTERN_BYTES {
             return Err("the schema's patterns need too much memory; use fewer or simpler ones".into());
         }
@@ -146,7 +148,7 @@ impl Defaults {
                 default_causes.invalid(&path, default, why);
             }
 
-            validate::embedded_resources(node, default, &path, &mut default_causes);
+            validate::check_embedded_resources(node, default, &path, &mut default_causes);
             self.validator.validate(node, None, default, &path, &mut default_causes);
 
             for old in [Some(default), None] {

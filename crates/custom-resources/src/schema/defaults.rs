@@ -26,7 +26,7 @@ fn walk(node: &Node, value: &mut Value, added_bytes: &mut usize) {
 
     match value {
         Value::Object(fields) => {
-            for (name, child) in node.defaulted() {
+            for (name, child) in node.defaulted_properties() {
                 if !fields.contains_key(&**name)
                     && let Some((default, bytes)) = child.default_value()
                 {

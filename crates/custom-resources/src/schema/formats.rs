@@ -13,14 +13,14 @@ pub enum Format {
     Date,
     DateTime,
     Duration,
-    /// An index into [`PLAIN`].
+    /// An index into [`PLAIN_FORMATS`].
     Plain(u8),
 }
 
 type Accepts = fn(&str) -> bool;
 
 /// The formats that rules see as strings.
-const PLAIN: &[(&str, Accepts)] = &[
+const PLAIN_FORMATS: &[(&str, Accepts)] = &[
     ("bsonobjectid", |text| is_hex(text, 24)),
     ("uri", |text| Url::parse(text).is_some()),
     ("email", is_email),
@@ -47,7 +47,7 @@ const PLAIN: &[(&str, Accepts)] = &[
 impl Format {
     /// `None` for a format that is not validated. Dashes in the name are insignificant.
     pub fn named(name: &str) -> Option<Format> {
-        let plain_formats = (0..PLAIN.len() as u8).map(Format::Plain);
+        let plain_formats = (0..PLAIN_FORMATS.len() as u8).map(Format::Plain);
         let mut formats =
             [Format::Byte, Format::Date, Format::DateTime, Format::Duration].into_iter().chain(plain_formats);
         let letters = |name| str::bytes(name).filter(|byte| *byte != b'-');
@@ -60,7 +60,7 @@ impl Format {
             Format::Date => "date",
             Format::DateTime => "date-time",
             Format::Duration => "duration",
-            Format::Plain(index) => PLAIN[usize::from(index)].0,
+            Format::Plain(index) => PLAIN_FORMATS[usize::from(index)].0,
         }
     }
 
@@ -70,7 +70,7 @@ impl Format {
             Format::Date => date(text).is_some(),
             Format::DateTime => is_date_time(text),
             Format::Duration => duration(text).is_some(),
-            Format::Plain(index) => PLAIN[usize::from(index)].1(text),
+            Format::Plain(index) => PLAIN_FORMATS[usize::from(index)].1(text),
         }
     }
 }

@@ -207,7 +207,7 @@ impl Node {
         find!(self, Keyword::Default(value, bytes) => (&**value, *bytes))
     }
 
-    pub fn defaulted(&self) -> impl Iterator<Item = &(Box<str>, Node)> {
+    pub fn defaulted_properties(&self) -> impl Iterator<Item = &(Box<str>, Node)> {
         let indexes = find!(self, Keyword::Defaulted(indexes) => &**indexes).unwrap_or_default();
         indexes.iter().map(|index| &self.properties[*index])
     }
@@ -220,7 +220,7 @@ impl Node {
         find!(self, Keyword::Enum(values) => &**values)
     }
 
-    pub fn at_most(&self, count: Count) -> Option<u64> {
+    pub fn max_count(&self, count: Count) -> Option<u64> {
         find!(self, Keyword::AtMost(counted, limit) if *counted == count => *limit)
     }
 

@@ -85,7 +85,7 @@ fn positions(hir: &Hir) -> u64 {
 fn translate(source: &str) -> Result<String, String> {
     let mut rest = source;
     let mut out = String::new();
-    while let Some(next) = take(&mut rest) {
+    while let Some(next) = take_char(&mut rest) {
         match next {
             '\\' if rest.starts_with('Q') => {
                 let (quoted, after) = rest[1..].split_once("\\E").unwrap_or((&rest[1..], ""));
@@ -93,8 +93,8 @@ fn translate(source: &str) -> Result<String, String> {
                 rest = after;
             }
             '\\' => out.push_str(&escape(&mut rest)?.0),
-            '[' => class(&mut rest, &mut out)?,
-            '{' => match repetition(rest)? {
+            '[' => translate_class(&mut rest, &mut out)?,
+            '{' => match repetition_length(rest)? {
                 Some(length) => {
                     out.extend(["{", &rest[..length]]);
                     rest = &rest[length..];
@@ -115,14 +115,14 @@ fn translate(source: &str) -> Result<String, String> {
     Ok(out)
 }
 
-fn take(rest: &mut &str) -> Option<char> {
+fn take_char(rest: &mut &str) -> Option<char> {
     let next = rest.chars().next()?;
     *rest = &rest[next.len_utf8()..];
     Some(next)
 }
 
 /// The length of `N}`, `N,}` or `N,M}` at the start of `rest`.
-fn repetition(rest: &str) -> Result<Option<usize>, String> {
+fn repetition_length(rest: &str) -> Result<Option<usize>, String> {
     let length = rest.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b',').count();
     let (min, max) = rest[..length].split_once(',').unwrap_or((&rest[..length], ""));
     if min.is_empty() || max.contains(',') || !rest[length..].starts_with('}') {
@@ -140,7 +140,7 @@ fn repetition(rest: &str) -> Result<Option<usize>, String> {
 
 /// Translates what follows a backslash. The flag is set for a single character.
 fn escape(rest: &mut &str) -> Result<(String, bool), String> {
-    let letter = take(rest).ok_or("trailing backslash")?;
+    let letter = take_char(rest).ok_or("trailing backslash")?;
     let class = match letter {
         'd' => "[0-9]",
         'D' => "[^0-9]",
@@ -173,22 +173,24 @@ fn escape(rest: &mut &str) -> Result<(String, bool), String> {
             return Ok((format!("\\{letter}{digits}"), true));
         }
         'a' | 'f' | 'n' | 'r' | 't' | 'v' => return Ok((format!("\\{letter}"), true)),
-        _ if letter.is_ascii() && !letter.is_ascii_alphanumeric() => return Ok((literal(letter), true)),
+        _ if letter.is_ascii() && !letter.is_ascii_alphanumeric() => {
+            return Ok((escaped_literal(letter), true));
+        }
         _ => return Err(format!("invalid escape \\{letter}")),
     };
 
     Ok((class.into(), false))
 }
 
-fn literal(letter: char) -> String {
+fn escaped_literal(letter: char) -> String {
     format!("\\x{{{:x}}}", u32::from(letter))
 }
 
-fn class(rest: &mut &str, out: &mut String) -> Result<(), String> {
-    let member = |rest: &mut &str| match take(rest) {
+fn translate_class(rest: &mut &str, out: &mut String) -> Result<(), String> {
+    let member = |rest: &mut &str| match take_char(rest) {
         None => Err("unclosed character class".to_string()),
         Some('\\') => escape(rest),
-        Some(letter) => Ok((literal(letter), true)),
+        Some(letter) => Ok((escaped_literal(letter), true)),
     };
 
     out.push('[');

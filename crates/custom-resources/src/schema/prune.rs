@@ -64,7 +64,7 @@ fn decode_metadata(metadata: &mut Value, path: &Path, pruned: &mut Pruned) {
 
     let decoded = api::decode::decode("meta.v1.ObjectMeta", metadata);
     for (entries, report) in
-        [(decoded.unknown, &mut pruned.unknown), (decoded.mistyped, &mut pruned.mistyped)]
+        [(decoded.unknown, &mut pruned.unknown), (decoded.report_mistyped, &mut pruned.mistyped)]
     {
         let capacity = MAX_REPORTED.saturating_sub(report.len());
         report.extend(entries.iter().take(capacity).map(|entry| format!("{path}.{entry}")));

@@ -33,11 +33,11 @@ pub fn check(root: &Node, path: &Path, compile_pattern: CompilePattern, causes: 
         sources: BTreeSet::new(),
         source_bytes: 0,
         total_cost: 0,
-        expensive: Vec::new(),
+        expensive_rules: Vec::new(),
     };
 
     check.walk(root, Context { repeats: Some(1), has_old: true }, path);
-    let Check { mut expensive, total_cost, source_bytes, .. } = check;
+    let Check { expensive_rules: mut expensive, total_cost, source_bytes, .. } = check;
     if source_bytes > MAX_SOURCE_BYTES {
         causes.forbidden(
             path,
@@ -70,7 +70,7 @@ struct Check<'a, 'b> {
     sources: BTreeSet<&'a str>,
     source_bytes: usize,
     total_cost: u64,
-    expensive: Vec<(u64, String)>,
+    expensive_rules: Vec<(u64, String)>,
 }
 
 impl<'a> Check<'a, '_> {
@@ -87,7 +87,7 @@ impl<'a> Check<'a, '_> {
             self.walk(child, context, &path.field("properties").key(name));
         }
 
-        let repeats = |count| Some(context.repeats?.saturating_mul(node.at_most(count)?));
+        let repeats = |count| Some(context.repeats?.saturating_mul(node.max_count(count)?));
         if let Some(child) = node.additional() {
             let context = Context { repeats: repeats(Count::Properties), ..context };
             self.walk(child, context, &path.field("additionalProperties"));
@@ -170,8 +170,8 @@ impl<'a> Check<'a, '_> {
             );
         }
 
-        if cost >= MAX_TOTAL_COST / 100 && self.expensive.len() < 1000 {
-            self.expensive.push((cost, path.to_string()));
+        if cost >= MAX_TOTAL_COST / 100 && self.expensive_rules.len() < 1000 {
+            self.expensive_rules.push((cost, path.to_string()));
         }
 
         self.total_cost = self.total_cost.saturating_add(cost);

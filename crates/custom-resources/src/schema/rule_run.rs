@@ -68,7 +68,12 @@ impl Runner {
         if let Some(child) = node.items().filter(|child| child.has_rules) {
             let old = OldItems::new(node, old);
             for (index, new) in list(new).iter().enumerate() {
-                self.walk(child, Change { old: old.of(new), new, is_unchanged }, &path.index(index), causes);
+                self.walk(
+                    child,
+                    Change { old: old.earlier_version(new), new, is_unchanged },
+                    &path.index(index),
+                    causes,
+                );
             }
         }
     }

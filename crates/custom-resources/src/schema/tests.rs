@@ -8,7 +8,7 @@ fn with_spec(spec: Value) -> Value {
     json!({"type": "object", "properties": {"spec": spec}})
 }
 
-fn compiled(spec: Value) -> Schema {
+fn check_and_compile(spec: Value) -> Schema {
     let schema = with_spec(spec);
     assert_eq!(Schema::check(&schema, "s"), []);
     Schema::compile(&schema)
@@ -21,11 +21,11 @@ fn summary(causes: Vec<api::Cause>) -> String {
     causes.collect::<Vec<_>>().join(", ").replace("s.properties[spec]", "")
 }
 
-fn validated(schema: &Schema, old: Option<Value>, new: Value) -> String {
+fn validation_summary(schema: &Schema, old: Option<Value>, new: Value) -> String {
     summary(schema.validate(old.map(|old| json!({"spec": old})).as_ref(), &json!({"spec": new})))
 }
 
-fn ruled(mut schema: Value, rule: Value) -> Value {
+fn with_rule(mut schema: Value, rule: Value) -> Value {
     schema["x-kubernetes-validations"] = json!([rule]);
     schema
 }
@@ -60,31 +60,31 @@ fn invalid_schemas_are_refused_by_field() {
             "Invalid .items.x-kubernetes-map-type".into(),
         ),
         (
-            ruled(json!({"type": "integer", "default": 0}), json!({"rule": "self > 0"})),
+            with_rule(json!({"type": "integer", "default": 0}), json!({"rule": "self > 0"})),
             "Invalid .default".into(),
         ),
         (
-            list_of(ruled(number.clone(), json!({"rule": "self == oldSelf"}))),
+            list_of(with_rule(number.clone(), json!({"rule": "self == oldSelf"}))),
             format!("Invalid .items{rule}.rule"),
         ),
         (
-            ruled(text.clone(), json!({"rule": "true", "fieldPath": ".a"})),
+            with_rule(text.clone(), json!({"rule": "true", "fieldPath": ".a"})),
             format!("Invalid {rule}.fieldPath"),
         ),
         (
-            ruled(text.clone(), json!({"rule": "true", "reason": "Bad"})),
+            with_rule(text.clone(), json!({"rule": "true", "reason": "Bad"})),
             format!("NotSupported {rule}.reason"),
         ),
         (
-            ruled(text.clone(), json!({"rule": "true", "optionalOldSelf": true})),
+            with_rule(text.clone(), json!({"rule": "true", "optionalOldSelf": true})),
             format!("Invalid {rule}.optionalOldSelf"),
         ),
         (
-            ruled(text, json!({"rule": "true", "messageExpression": "1"})),
+            with_rule(text, json!({"rule": "true", "messageExpression": "1"})),
             format!("Invalid {rule}.messageExpression"),
         ),
         (
-            ruled(list_of(number), json!({"rule": "self.all(a, self.all(b, a <= b))"})),
+            with_rule(list_of(number), json!({"rule": "self.all(a, self.all(b, a <= b))"})),
             format!("Forbidden {rule}.rule, Forbidden {rule}.rule, Forbidden s"),
         ),
     ] {
@@ -108,7 +108,7 @@ fn oversized_schemas_are_refused_with_a_remedy() {
 
 #[test]
 fn pruning_keeps_only_what_is_declared_or_preserved() {
-    let schema = compiled(json!({"type": "object", "properties": {
+    let schema = check_and_compile(json!({"type": "object", "properties": {
         "open": {"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": {"closed": {"type": "object"}}},
         "pod": {"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true},
         "list": list_of(json!({"type": "object"})),
@@ -130,7 +130,7 @@ fn pruning_keeps_only_what_is_declared_or_preserved() {
         "nullable": null, "defaulted": {"inner": 1},
     });
     assert_eq!(object, json!({"kind": "A", "metadata": {"name": "a"}, "spec": spec}));
-    assert!(schema.has_defaults() && !compiled(json!({"type": "string"})).has_defaults());
+    assert!(schema.has_defaults() && !check_and_compile(json!({"type": "string"})).has_defaults());
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn defaults_cannot_multiply_without_bound() {
     let item =
         json!({"type": "object", "properties": {"a": {"type": "string", "default": "x".repeat(1 << 20)}}});
     let mut object = json!({"spec": vec![json!({}); 100_000]});
-    compiled(list_of(item)).default(&mut object);
+    check_and_compile(list_of(item)).default(&mut object);
     assert_eq!(object["spec"][10], json!({}));
 }
 
@@ -184,14 +184,18 @@ fn values_are_validated_with_the_reasons_of_kubernetes() {
             "Required spec.apiVersion, Invalid spec.kind",
         ),
     ] {
-        let schema = compiled(spec.clone());
-        assert_eq!([validated(&schema, None, good), validated(&schema, None, bad)], ["", expected], "{spec}");
+        let schema = check_and_compile(spec.clone());
+        assert_eq!(
+            [validation_summary(&schema, None, good), validation_summary(&schema, None, bad)],
+            ["", expected],
+            "{spec}"
+        );
     }
 }
 
 #[test]
 fn causes_and_work_are_bounded() {
-    let schema = compiled(list_of(json!({"type": "string", "pattern": "(a{1,900}b){2}"})));
+    let schema = check_and_compile(list_of(json!({"type": "string", "pattern": "(a{1,900}b){2}"})));
     assert_eq!(schema.validate(None, &json!({"spec": vec![1; 5000]})).len(), 100);
     let causes = schema.validate(None, &json!({"spec": ["a".repeat(1 << 20)]}));
     assert!(causes[0].message.contains("takes too long"), "{causes:?}");
@@ -199,29 +203,31 @@ fn causes_and_work_are_bounded() {
 
 #[test]
 fn unchanged_invalid_values_are_accepted() {
-    let schema =
-        compiled(map_list(ruled(json!({"type": "integer", "maximum": 5}), json!({"rule": "self % 2 == 0"}))));
+    let schema = check_and_compile(map_list(with_rule(
+        json!({"type": "integer", "maximum": 5}),
+        json!({"rule": "self % 2 == 0"}),
+    )));
     let items = |first: i64| json!([{"name": "b", "value": 2}, {"name": "a", "value": first}]);
     let old = Some(json!([{"name": "a", "value": 7}]));
-    assert_eq!(validated(&schema, old.clone(), items(7)), "");
-    assert_eq!(validated(&schema, old, items(9)), "Invalid spec[1].value, Invalid spec[1].value");
+    assert_eq!(validation_summary(&schema, old.clone(), items(7)), "");
+    assert_eq!(validation_summary(&schema, old, items(9)), "Invalid spec[1].value, Invalid spec[1].value");
 }
 
 #[test]
 fn transition_rules_see_the_item_with_the_same_key() {
     let growing_schema =
-        compiled(map_list(ruled(json!({"type": "integer"}), json!({"rule": "self > oldSelf"}))));
+        check_and_compile(map_list(with_rule(json!({"type": "integer"}), json!({"rule": "self > oldSelf"}))));
     let old = json!([{"name": "a", "value": 2}]);
     let new = json!([{"name": "b", "value": 1}, {"name": "a", "value": 2}]);
-    assert_eq!(validated(&growing_schema, None, new.clone()), "");
-    assert_eq!(validated(&growing_schema, Some(old), new), "Invalid spec[1].value");
+    assert_eq!(validation_summary(&growing_schema, None, new.clone()), "");
+    assert_eq!(validation_summary(&growing_schema, Some(old), new), "Invalid spec[1].value");
 
     let rule = json!({"rule": "oldSelf.hasValue() || self == 0", "optionalOldSelf": true});
-    let zero_start_schema = compiled(ruled(json!({"type": "integer"}), rule));
+    let zero_start_schema = check_and_compile(with_rule(json!({"type": "integer"}), rule));
     assert_eq!(
         [
-            validated(&zero_start_schema, None, json!(1)),
-            validated(&zero_start_schema, Some(json!(0)), json!(1))
+            validation_summary(&zero_start_schema, None, json!(1)),
+            validation_summary(&zero_start_schema, Some(json!(0)), json!(1))
         ],
         ["Invalid spec", ""]
     );
@@ -234,10 +240,14 @@ fn a_rule_chooses_its_field_reason_and_message() {
         "messageExpression": "'over ' + string(self.limits.max)",
     });
     let limits = json!({"type": "object", "additionalProperties": {"type": "integer"}});
-    let schema = compiled(ruled(json!({"type": "object", "properties": {"limits": limits}}), rule));
+    let schema =
+        check_and_compile(with_rule(json!({"type": "object", "properties": {"limits": limits}}), rule));
 
     let cause = |limits: Value| schema.validate(None, &json!({"spec": {"limits": limits}})).remove(0);
     assert_eq!(cause(json!({"max": 3})), api::Cause::forbidden("spec.limits[a.b]", "over 3"));
     assert_eq!(cause(json!({})).message, "Forbidden: fixed");
-    assert_eq!(validated(&schema, None, json!({"limits": 1})), "TypeInvalid spec.limits, Invalid <nil>");
+    assert_eq!(
+        validation_summary(&schema, None, json!({"limits": 1})),
+        "TypeInvalid spec.limits, Invalid <nil>"
+    );
 }

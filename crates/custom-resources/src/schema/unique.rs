@@ -65,7 +65,7 @@ impl<'a> OldItems<'a> {
         OldItems { node, by_identity }
     }
 
-    pub fn of(&self, item: &Value) -> Option<&'a Value> {
+    pub fn earlier_version(&self, item: &Value) -> Option<&'a Value> {
         if self.by_identity.is_empty() {
             return None;
         }

@@ -34,14 +34,14 @@ impl Validator {
         }
     }
 
-    fn spend(&mut self, steps: u64) -> bool {
+    fn try_spend(&mut self, steps: u64) -> bool {
         self.steps = self.steps.saturating_add(steps);
         self.steps <= MAX_STEPS
     }
 
     fn walk(&mut self, node: &Node, old: Option<&Value>, new: &Value, path: &Path, causes: &mut Causes) {
         let length = text(new).len() as u64;
-        if causes.is_full() || !self.spend(STEPS_PER_VALUE + length) || old == Some(new) {
+        if causes.is_full() || !self.try_spend(STEPS_PER_VALUE + length) || old == Some(new) {
             return;
         }
 
@@ -61,7 +61,7 @@ impl Validator {
         }
 
         for (name, value) in new.as_object().into_iter().flatten() {
-            if !self.spend(STEPS_PER_VALUE) {
+            if !self.try_spend(STEPS_PER_VALUE) {
                 return;
             }
             if let Some(child) = node.child(name) {
@@ -72,8 +72,8 @@ impl Validator {
         if let Some(child) = node.items() {
             let old = OldItems::new(node, old);
             for (index, item) in list(new).iter().enumerate() {
-                self.walk(child, old.of(item), item, &path.index(index), causes);
-                if causes.is_full() || !self.spend(0) {
+                self.walk(child, old.earlier_version(item), item, &path.index(index), causes);
+                if causes.is_full() || !self.try_spend(0) {
                     return;
                 }
             }
@@ -97,7 +97,7 @@ impl Validator {
         }
 
         if let (Some(format), Value::String(text)) = (node.format, value)
-            && self.spend(10 * text.len() as u64)
+            && self.try_spend(10 * text.len() as u64)
             && !format.accepts(text)
         {
             causes.with_value(
@@ -118,7 +118,7 @@ impl Validator {
         causes: &mut Causes,
     ) {
         match (keyword, value) {
-            (Keyword::Required(names), Value::Object(fields)) if self.spend(10 * names.len() as u64) => {
+            (Keyword::Required(names), Value::Object(fields)) if self.try_spend(10 * names.len() as u64) => {
                 let missing = names.iter().filter(|name| !fields.contains_key(&***name));
                 for name in missing {
                     causes.required(&path.field(name), "");
@@ -134,13 +134,15 @@ impl Validator {
                     choice == value || choice.is_number() && choice.as_f64() == value.as_f64()
                 };
                 let steps = (allowed.len() as u64).saturating_mul(2 + weight(value));
-                if self.spend(steps) && !allowed.iter().any(is_same) {
+                if self.try_spend(steps) && !allowed.iter().any(is_same) {
                     causes.not_supported(path, value, allowed.iter().map(brief));
                 }
             }
             (Keyword::Pattern(pattern), Value::String(text)) => {
                 let fails = match pattern.matcher() {
-                    Ok(matcher) => self.spend(matcher.steps(text)) && !matcher.regex.is_match(text.as_str()),
+                    Ok(matcher) => {
+                        self.try_spend(matcher.steps(text)) && !matcher.regex.is_match(text.as_str())
+                    }
                     Err(_) => true,
                 };
                 if fails {
@@ -175,7 +177,7 @@ impl Validator {
             let mut branch_causes = Causes::default();
             self.walk(branch, None, value, path, &mut branch_causes);
 
-            if !self.spend(STEPS_PER_CAUSE * branch_causes.len() as u64) {
+            if !self.try_spend(STEPS_PER_CAUSE * branch_causes.len() as u64) {
                 return;
             }
 
@@ -255,28 +257,28 @@ fn number_problem(keyword: &Keyword, number: f64) -> Option<String> {
 }
 
 /// Validates the type and metadata of the resources embedded in `value`.
-pub fn embedded_resources(node: &Node, value: &Value, path: &Path, causes: &mut Causes) {
+pub fn check_embedded_resources(node: &Node, value: &Value, path: &Path, causes: &mut Causes) {
     if node.is_resource && !path.is_empty() && value.is_object() {
-        embedded_type(value, path, causes);
-        embedded_metadata(&value["metadata"], &path.field("metadata"), causes);
+        check_embedded_type(value, path, causes);
+        check_embedded_metadata(&value["metadata"], &path.field("metadata"), causes);
     }
 
     for (name, value) in value.as_object().into_iter().flatten() {
         match (node.property(name), node.additional()) {
-            (Some(child), _) => embedded_resources(child, value, &path.field(name), causes),
-            (_, Some(child)) => embedded_resources(child, value, &path.key(name), causes),
+            (Some(child), _) => check_embedded_resources(child, value, &path.field(name), causes),
+            (_, Some(child)) => check_embedded_resources(child, value, &path.key(name), causes),
             _ => {}
         }
     }
 
     if let Some(child) = node.items() {
         for (index, item) in list(value).iter().enumerate() {
-            embedded_resources(child, item, &path.index(index), causes);
+            check_embedded_resources(child, item, &path.index(index), causes);
         }
     }
 }
 
-fn embedded_type(resource: &Value, path: &Path, causes: &mut Causes) {
+fn check_embedded_type(resource: &Value, path: &Path, causes: &mut Causes) {
     for name in ["apiVersion", "kind"] {
         let path = path.field(name);
         let value = &resource[name];
@@ -299,7 +301,7 @@ fn embedded_type(resource: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-fn embedded_metadata(metadata: &Value, path: &Path, causes: &mut Causes) {
+fn check_embedded_metadata(metadata: &Value, path: &Path, causes: &mut Causes) {
     for (name, form) in [("name", NameForm::PathSegment), ("namespace", NameForm::Label)] {
         let field_text = Some(text(&metadata[name])).filter(|field_text| !field_text.is_empty());
         if let Some(why) = field_text.and_then(|field_text| names::problem(form, field_text)) {

@@ -7,7 +7,7 @@ use super::Draft;
 
 /// Fields without which the container would be less isolated, or would lack what it is run for; with their flag and
 /// the remedy.
-const REFUSED: [(&str, &str, &str); 9] = [
+const REFUSED_FIELDS: [(&str, &str, &str); 9] = [
     ("DeviceRequests", "--gpus", "pass the GPU's devices with --device, such as --device /dev/dri"),
     ("DeviceCgroupRules", "--device-cgroup-rule", "name the devices with --device, or use --privileged"),
     ("Runtime", "--runtime", "skein has one runtime; for a GPU, use --device"),
@@ -20,7 +20,7 @@ const REFUSED: [(&str, &str, &str); 9] = [
 ];
 
 /// The flags of the fields that have no effect.
-const FLAGS: [(&str, &str); 17] = [
+const IGNORED_FIELD_FLAGS: [(&str, &str); 17] = [
     ("Annotations", "--annotation"),
     ("BlkioDeviceReadBps", "--device-read-bps"),
     ("BlkioDeviceReadIOps", "--device-read-iops"),
@@ -41,7 +41,7 @@ const FLAGS: [(&str, &str); 17] = [
 ];
 
 /// Fields that concern only the client, or only images.
-const IRRELEVANT: [&str; 8] = [
+const IRRELEVANT_FIELDS: [&str; 8] = [
     "AttachStdin",
     "AttachStdout",
     "AttachStderr",
@@ -53,7 +53,7 @@ const IRRELEVANT: [&str; 8] = [
 ];
 
 /// Values that ask for what skein does anyway.
-const DEFAULTS: [(&str, &str); 6] = [
+const DEFAULT_VALUES: [(&str, &str); 6] = [
     ("CgroupnsMode", "\"private\""),
     ("Isolation", "\"default\""),
     ("MemorySwappiness", "-1"),
@@ -113,7 +113,8 @@ pub(super) fn report(draft: &mut Draft<'_>) -> Result<(), String> {
 pub(super) fn check_remaining(rest: &Value) -> Result<Vec<String>, String> {
     let mut warnings = Vec::new();
     for (name, value) in rest.as_object().into_iter().flatten().filter(|(_, value)| is_set(value)) {
-        if IRRELEVANT.contains(&name.as_str()) || DEFAULTS.contains(&(name, &value.to_string())) {
+        if IRRELEVANT_FIELDS.contains(&name.as_str()) || DEFAULT_VALUES.contains(&(name, &value.to_string()))
+        {
             continue;
         }
 
@@ -121,11 +122,14 @@ pub(super) fn check_remaining(rest: &Value) -> Result<Vec<String>, String> {
             Some((outer, inner)) => outer == name && is_set(&value[inner]),
             None => path == name,
         };
-        if let Some((_, flag, remedy)) = REFUSED.iter().find(|(path, ..)| is_this_field(path)) {
+        if let Some((_, flag, remedy)) = REFUSED_FIELDS.iter().find(|(path, ..)| is_this_field(path)) {
             return Err(format!("{flag} is not supported: {remedy}"));
         }
 
-        let flag = FLAGS.iter().find(|(field, _)| field == name).map_or(name.as_str(), |(_, flag)| flag);
+        let flag = IGNORED_FIELD_FLAGS
+            .iter()
+            .find(|(field, _)| field == name)
+            .map_or(name.as_str(), |(_, flag)| flag);
         warnings.push(format!("{flag} is not supported and has no effect"));
     }
 

@@ -5,7 +5,7 @@ use api::containers::{REMOVE, RESCHEDULE, RETRIES};
 use bollard_stubs::models::{HealthConfig, RestartPolicyNameEnum as Policy};
 use serde_json::json;
 
-use super::{Draft, list, positive, set, switch};
+use super::{Draft, take_flag, take_if_set, take_list, take_positive};
 
 const DEFAULT_STOP_SECONDS: i64 = 10;
 /// Stands for Docker's timeout of -1, which waits indefinitely.
@@ -14,7 +14,7 @@ const MIN_HEALTH_NANOS: u64 = 1_000_000;
 
 pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     let mut restart = draft.host.restart_policy.take().unwrap_or_default();
-    let retries = positive(&mut restart.maximum_retry_count, "the number of restarts")?;
+    let retries = take_positive(&mut restart.maximum_retry_count, "the number of restarts")?;
     let policy = match restart.name.unwrap_or(Policy::NO) {
         Policy::ON_FAILURE => "OnFailure",
         _ if retries.is_some() => {
@@ -32,7 +32,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         draft.annotate(RETRIES, count);
     }
 
-    if switch(&mut draft.host.auto_remove) {
+    if take_flag(&mut draft.host.auto_remove) {
         if policy != "Never" {
             return Err("--rm and --restart cannot be used together: omit one".into());
         }
@@ -47,26 +47,26 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     draft.spec()["terminationGracePeriodSeconds"] =
         json!(if seconds < 0 { MAX_STOP_SECONDS } else { seconds });
 
-    health_check(draft)
+    translate_health_check(draft)
 }
 
 /// The request's values override the image's one by one.
-fn health_check(draft: &mut Draft<'_>) -> Result<(), String> {
-    let requested = set(&mut draft.config.healthcheck);
+fn translate_health_check(draft: &mut Draft<'_>) -> Result<(), String> {
+    let requested = take_if_set(&mut draft.config.healthcheck);
     let is_requested = requested.is_some();
     let mut requested = requested.unwrap_or_default();
     let mut image: HealthConfig =
         serde_json::from_value(draft.context.image["Healthcheck"].clone()).unwrap_or_default();
-    let nanos = |requested: &mut Option<i64>, image: Option<i64>, flag: &str| match positive(requested, flag)?
-    {
-        Some(..MIN_HEALTH_NANOS) => Err(format!("{flag} must be at least 1ms")),
-        requested => Ok(requested.or(image.and_then(|value| value.try_into().ok())).unwrap_or(0)),
-    };
+    let nanos =
+        |requested: &mut Option<i64>, image: Option<i64>, flag: &str| match take_positive(requested, flag)? {
+            Some(..MIN_HEALTH_NANOS) => Err(format!("{flag} must be at least 1ms")),
+            requested => Ok(requested.or(image.and_then(|value| value.try_into().ok())).unwrap_or(0)),
+        };
     let retries =
-        positive(&mut requested.retries, "--health-retries")?.and_then(|count| count.try_into().ok());
+        take_positive(&mut requested.retries, "--health-retries")?.and_then(|count| count.try_into().ok());
 
     let check = HealthCheck {
-        test: set(&mut requested.test).unwrap_or_else(|| list(&mut image.test)),
+        test: take_if_set(&mut requested.test).unwrap_or_else(|| take_list(&mut image.test)),
         interval: nanos(&mut requested.interval, image.interval, "--health-interval")?,
         timeout: nanos(&mut requested.timeout, image.timeout, "--health-timeout")?,
         start_period: nanos(&mut requested.start_period, image.start_period, "--health-start-period")?,

@@ -5,30 +5,30 @@ use api::containers::{PIDS_LIMIT, USER};
 use bollard_stubs::models::{DeviceMapping, ResourcesUlimits};
 use serde_json::{Value, json};
 
-use super::{Draft, list, positive, set, switch};
+use super::{Draft, take_flag, take_if_set, take_list, take_positive};
 use crate::size;
 
 /// The kernel's default, in microseconds.
-const CPU_PERIOD: u64 = 100_000;
+const DEFAULT_CPU_PERIOD: u64 = 100_000;
 
 pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
-    command(draft);
-    environment(draft)?;
-    security(draft)?;
+    translate_command(draft);
+    translate_environment(draft)?;
+    translate_security(draft)?;
 
     let mut process = Process {
-        ulimits: list(&mut draft.host.ulimits).into_iter().map(ulimit).collect(),
-        groups: list(&mut draft.host.group_add),
-        stop_signal: set(&mut draft.config.stop_signal),
+        ulimits: take_list(&mut draft.host.ulimits).into_iter().map(ulimit).collect(),
+        groups: take_list(&mut draft.host.group_add),
+        stop_signal: take_if_set(&mut draft.config.stop_signal),
         ..Process::default()
     };
 
-    for mapping in list(&mut draft.host.devices) {
-        process.devices.push(device(draft, mapping, process.devices.len())?);
+    for mapping in take_list(&mut draft.host.devices) {
+        process.devices.push(add_device(draft, mapping, process.devices.len())?);
     }
 
-    limits(draft, &mut process)?;
-    logs(draft, &mut process)?;
+    translate_limits(draft, &mut process)?;
+    translate_log_options(draft, &mut process)?;
     process.check()?;
 
     // Docker's default weight is 1024, so the user expects these values to lower the priority.
@@ -44,13 +44,14 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
 }
 
 /// Escapes text so that it stays literal: a pod would reduce `$$` to `$` and expand `$(NAME)`.
-fn literal(text: &str) -> String {
+fn escape_dollars(text: &str) -> String {
     text.replace('$', "$$")
 }
 
-fn command(draft: &mut Draft<'_>) {
-    let escape_all = |words: &[String]| json!(words.iter().map(|word| literal(word)).collect::<Vec<_>>());
-    let arguments = list(&mut draft.config.cmd);
+fn translate_command(draft: &mut Draft<'_>) {
+    let escape_all =
+        |words: &[String]| json!(words.iter().map(|word| escape_dollars(word)).collect::<Vec<_>>());
+    let arguments = take_list(&mut draft.config.cmd);
     let (command, arguments) = match draft.config.entrypoint.take() {
         // An empty entrypoint removes the image's.
         Some(entrypoint) if entrypoint.iter().all(String::is_empty) && arguments.is_empty() => {
@@ -66,13 +67,14 @@ fn command(draft: &mut Draft<'_>) {
         }
     }
 
-    if let Some(directory) = set(&mut draft.config.working_dir) {
+    if let Some(directory) = take_if_set(&mut draft.config.working_dir) {
         draft.container()["workingDir"] = json!(directory);
     }
 
-    let stdin = switch(&mut draft.config.open_stdin);
-    let stdin_once = switch(&mut draft.config.stdin_once) && stdin;
-    for (field, flag) in [("tty", switch(&mut draft.config.tty)), ("stdin", stdin), ("stdinOnce", stdin_once)]
+    let stdin = take_flag(&mut draft.config.open_stdin);
+    let stdin_once = take_flag(&mut draft.config.stdin_once) && stdin;
+    for (field, flag) in
+        [("tty", take_flag(&mut draft.config.tty)), ("stdin", stdin), ("stdinOnce", stdin_once)]
     {
         if flag {
             draft.container()[field] = json!(true);
@@ -81,9 +83,9 @@ fn command(draft: &mut Draft<'_>) {
 }
 
 /// Later values override earlier ones, and a name alone removes them.
-fn environment(draft: &mut Draft<'_>) -> Result<(), String> {
+fn translate_environment(draft: &mut Draft<'_>) -> Result<(), String> {
     let mut variables: Vec<Value> = Vec::new();
-    for line in list(&mut draft.config.env) {
+    for line in take_list(&mut draft.config.env) {
         let (name, value) =
             line.split_once('=').map_or((line.as_str(), None), |(name, value)| (name, Some(value)));
         if name.is_empty() {
@@ -91,7 +93,7 @@ fn environment(draft: &mut Draft<'_>) -> Result<(), String> {
         }
 
         variables.retain(|variable| variable["name"] != name);
-        variables.extend(value.map(|value| json!({"name": name, "value": literal(value)})));
+        variables.extend(value.map(|value| json!({"name": name, "value": escape_dollars(value)})));
     }
 
     draft.container()["env"] = json!(variables);
@@ -106,9 +108,9 @@ fn numeric_ids(user: &str) -> Option<(i64, Option<i64>)> {
     }
 }
 
-fn security(draft: &mut Draft<'_>) -> Result<(), String> {
+fn translate_security(draft: &mut Draft<'_>) -> Result<(), String> {
     let mut context = json!({});
-    match set(&mut draft.config.user).map(|user| numeric_ids(&user).ok_or(user)) {
+    match take_if_set(&mut draft.config.user).map(|user| numeric_ids(&user).ok_or(user)) {
         Some(Ok((user, group))) => {
             context["runAsUser"] = json!(user);
             if let Some(group) = group {
@@ -127,13 +129,13 @@ fn security(draft: &mut Draft<'_>) -> Result<(), String> {
         ("privileged", &mut draft.host.privileged),
         ("readOnlyRootFilesystem", &mut draft.host.readonly_rootfs),
     ] {
-        if switch(flag) {
+        if take_flag(flag) {
             context[field] = json!(true);
         }
     }
 
     let [add, drop] = [&mut draft.host.cap_add, &mut draft.host.cap_drop].map(|names| {
-        list(names)
+        take_list(names)
             .iter()
             .map(|name| name.to_uppercase().trim_start_matches("CAP_").to_string())
             .collect::<Vec<_>>()
@@ -142,7 +144,7 @@ fn security(draft: &mut Draft<'_>) -> Result<(), String> {
         context["capabilities"] = json!({"add": add, "drop": drop});
     }
 
-    for option in list(&mut draft.host.security_opt) {
+    for option in take_list(&mut draft.host.security_opt) {
         match option.split_once(['=', ':']).unwrap_or((&option, "true")) {
             ("no-new-privileges", "true") => context["allowPrivilegeEscalation"] = json!(false),
             ("seccomp", "unconfined") => context["seccompProfile"] = json!({"type": "Unconfined"}),
@@ -180,10 +182,10 @@ fn ulimit(ResourcesUlimits { name, soft, hard }: ResourcesUlimits) -> Ulimit {
     Ulimit { name: name.unwrap_or_default(), soft: soft.unwrap_or(0), hard: hard.unwrap_or(0) }
 }
 
-fn device(draft: &mut Draft<'_>, mut mapping: DeviceMapping, number: usize) -> Result<Device, String> {
+fn add_device(draft: &mut Draft<'_>, mut mapping: DeviceMapping, number: usize) -> Result<Device, String> {
     let path = mapping.path_on_host.unwrap_or_default();
-    let target = set(&mut mapping.path_in_container).unwrap_or_else(|| path.clone());
-    let permissions = set(&mut mapping.cgroup_permissions).unwrap_or_else(|| "rwm".into());
+    let target = take_if_set(&mut mapping.path_in_container).unwrap_or_else(|| path.clone());
+    let permissions = take_if_set(&mut mapping.cgroup_permissions).unwrap_or_else(|| "rwm".into());
 
     if !path.starts_with('/')
         || !target.starts_with('/')
@@ -216,14 +218,14 @@ fn device(draft: &mut Draft<'_>, mut mapping: DeviceMapping, number: usize) -> R
     Ok(Device { volume, permissions })
 }
 
-fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
+fn translate_limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
     let host = &mut draft.host;
     let mut limits = json!({});
-    let period = positive(&mut host.cpu_period, "--cpu-period")?.unwrap_or(CPU_PERIOD);
+    let period = take_positive(&mut host.cpu_period, "--cpu-period")?.unwrap_or(DEFAULT_CPU_PERIOD);
 
     // -1 is no quota.
-    let quota = set(&mut host.cpu_quota).and_then(|quota| u64::try_from(quota).ok());
-    let millis = match (positive(&mut host.nano_cpus, "--cpus")?, quota) {
+    let quota = take_if_set(&mut host.cpu_quota).and_then(|quota| u64::try_from(quota).ok());
+    let millis = match (take_positive(&mut host.nano_cpus, "--cpus")?, quota) {
         (Some(_), Some(_)) => return Err("--cpus and --cpu-quota cannot be used together: omit one".into()),
         (nanos, quota) => {
             nanos.map(|nanos| nanos / 1_000_000).or(quota.map(|quota| quota.saturating_mul(1000) / period))
@@ -233,12 +235,12 @@ fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
         limits["cpu"] = json!(format!("{}m", millis.max(1)));
     }
 
-    let memory = positive(&mut host.memory, "--memory")?;
+    let memory = take_positive(&mut host.memory, "--memory")?;
     if let Some(bytes) = memory {
         limits["memory"] = json!(bytes.to_string());
     }
 
-    process.memory_swap = set(&mut host.memory_swap);
+    process.memory_swap = take_if_set(&mut host.memory_swap);
     // -1 is unlimited swap.
     if process
         .memory_swap
@@ -249,17 +251,17 @@ fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
         );
     }
 
-    process.memory_reservation = positive(&mut host.memory_reservation, "--memory-reservation")?;
+    process.memory_reservation = take_positive(&mut host.memory_reservation, "--memory-reservation")?;
     if process.memory_reservation.zip(memory).is_some_and(|(soft, hard)| soft > hard) {
         return Err("--memory-reservation must not exceed --memory".into());
     }
 
-    process.cpu_shares = positive(&mut host.cpu_shares, "--cpu-shares")?;
-    process.cpuset_cpus = set(&mut host.cpuset_cpus);
+    process.cpu_shares = take_positive(&mut host.cpu_shares, "--cpu-shares")?;
+    process.cpuset_cpus = take_if_set(&mut host.cpuset_cpus);
     process.oom_score_adj =
-        set(&mut host.oom_score_adj).map(|score| i32::try_from(score).unwrap_or(i32::MAX));
+        take_if_set(&mut host.oom_score_adj).map(|score| i32::try_from(score).unwrap_or(i32::MAX));
 
-    if let Some(limit) = set(&mut host.pids_limit) {
+    if let Some(limit) = take_if_set(&mut host.pids_limit) {
         draft.annotate(PIDS_LIMIT, limit);
     }
 
@@ -268,7 +270,7 @@ fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
     Ok(())
 }
 
-fn logs(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
+fn translate_log_options(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
     let config = draft.host.log_config.take().unwrap_or_default();
     if let Some(driver) = config.typ.filter(|driver| !matches!(driver.as_str(), "" | "json-file" | "local")) {
         draft.warn(format!(

@@ -10,14 +10,14 @@ use api::network;
 use bollard_stubs::models::{EndpointSettings, PortBinding};
 use serde_json::{Value, json};
 
-use super::{Draft, leftovers, list, positive, set, switch};
+use super::{Draft, leftovers, take_flag, take_if_set, take_list, take_positive};
 use crate::ports;
 
 pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     let mut sandbox =
-        Sandbox { shm_size: positive(&mut draft.host.shm_size, "--shm-size")?, ..Sandbox::default() };
+        Sandbox { shm_size: take_positive(&mut draft.host.shm_size, "--shm-size")?, ..Sandbox::default() };
     let mode = draft.host.network_mode.take().unwrap_or_default();
-    let mode = if switch(&mut draft.config.network_disabled) { "none".into() } else { mode };
+    let mode = if take_flag(&mut draft.config.network_disabled) { "none".into() } else { mode };
 
     let mut requested_endpoints: BTreeMap<String, EndpointSettings> = draft
         .config
@@ -38,26 +38,26 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         if requested_endpoints.keys().any(|name| ![&mode, "", "default"].contains(&name.as_str())) {
             return Err(format!("--network {mode} cannot be combined with other networks"));
         }
-        if !requested_endpoints.is_empty() || !list(&mut draft.host.links).is_empty() {
+        if !requested_endpoints.is_empty() || !take_list(&mut draft.host.links).is_empty() {
             draft.warn(format!("aliases, addresses and links have no effect with --network {mode}"));
         }
 
         // An empty list means no network; `None` leaves the networks unspecified.
         (mode == "none").then(Vec::new)
     } else {
-        endpoints(draft, &mode, requested_endpoints, &mut sandbox.links)?
+        translate_networks(draft, &mode, requested_endpoints, &mut sandbox.links)?
     };
 
     if mode == "host" {
         draft.spec()["hostNetwork"] = json!(true);
     }
     if let Some(container) = mode.strip_prefix("container:") {
-        sandbox.network_of = Some(draft.neighbour("--network", container)?.uid().into());
+        sandbox.network_of = Some(draft.colocate_with("--network", container)?.uid().into());
     }
 
-    publish(draft, has_no_own_address.then_some(&mode))?;
-    resolver(draft, &mut sandbox)?;
-    namespaces(draft, &mut sandbox)?;
+    publish_ports(draft, has_no_own_address.then_some(&mode))?;
+    translate_name_resolution(draft, &mut sandbox)?;
+    translate_shared_namespaces(draft, &mut sandbox)?;
 
     sandbox.store_with(&mut draft.result.pod, endpoints);
     draft.result.needs_new_nodes |= Sandbox::of(&draft.result.pod)? != Sandbox::default();
@@ -66,13 +66,13 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
 }
 
 /// The network that `mode` names comes first. `None` if the request says nothing about networks.
-fn endpoints(
+fn translate_networks(
     draft: &mut Draft<'_>,
     mode: &str,
     mut requested_endpoints: BTreeMap<String, EndpointSettings>,
     links: &mut Vec<Link>,
 ) -> Result<Option<Vec<Endpoint>>, String> {
-    let mut link_specs = list(&mut draft.host.links);
+    let mut link_specs = take_list(&mut draft.host.links);
     let mode_names_network = !matches!(mode, "" | "default");
     // A mode without settings still gets an endpoint, except "default" beside other networks.
     let primary_endpoint = requested_endpoints.remove_entry(mode);
@@ -83,9 +83,12 @@ fn endpoints(
 
     let mut endpoints: Vec<Endpoint> = Vec::new();
     for (reference, mut settings) in primary_endpoint.into_iter().chain(requested_endpoints) {
-        link_specs.extend(list(&mut settings.links));
-        let network =
-            (draft.context.network)(if reference == "bridge" { network::DEFAULT } else { &reference })?;
+        link_specs.extend(take_list(&mut settings.links));
+        let network = (draft.context.resolve_network)(if reference == "bridge" {
+            network::DEFAULT
+        } else {
+            &reference
+        })?;
         let (endpoint, warnings) = endpoint(network, settings)?;
         draft.result.warnings.extend(warnings);
 
@@ -104,7 +107,7 @@ fn endpoints(
     for text in link_specs {
         let (reference, alias) = text.split_once(':').unwrap_or((&text, &text));
         let linked_container =
-            (draft.context.container)(reference).map_err(|why| format!("--link: {why}"))?;
+            (draft.context.find_container)(reference).map_err(|why| format!("--link: {why}"))?;
         let link = Link {
             container: names::display_name(&linked_container.0).into(),
             // Docker writes a link's alias as `/CONTAINER/ALIAS`.
@@ -127,19 +130,19 @@ pub(crate) fn endpoint(
     network: String,
     mut settings: EndpointSettings,
 ) -> Result<(Endpoint, Vec<String>), String> {
-    let mut aliases = list(&mut settings.aliases);
+    let mut aliases = take_list(&mut settings.aliases);
     aliases.dedup();
 
     if let Some(invalid_alias) = aliases.iter().find(|alias| !network::is_name(alias)) {
         return Err(format!("--network-alias {invalid_alias:?} {}", network::NAME_RULE));
     }
 
-    let address = settings.ipam_config.as_mut().and_then(|config| set(&mut config.ipv4_address));
-    let fallback_address = set(&mut settings.ip_address);
+    let address = settings.ipam_config.as_mut().and_then(|config| take_if_set(&mut config.ipv4_address));
+    let fallback_address = take_if_set(&mut settings.ip_address);
     let address = address
         .or(fallback_address)
         .map(|text| text.parse().map_err(|_| format!("--ip {text:?} is not an IPv4 address")));
-    let mac = set(&mut settings.mac_address).map(|text| text.to_lowercase().replace('-', ":"));
+    let mac = take_if_set(&mut settings.mac_address).map(|text| text.to_lowercase().replace('-', ":"));
 
     // The network is already resolved, so its ID must not be reported as a leftover.
     settings.network_id = None;
@@ -151,10 +154,10 @@ pub(crate) fn endpoint(
 }
 
 /// `addressless_mode` is the network mode of a container that has no address of its own.
-fn publish(draft: &mut Draft<'_>, addressless_mode: Option<&String>) -> Result<(), String> {
+fn publish_ports(draft: &mut Draft<'_>, addressless_mode: Option<&String>) -> Result<(), String> {
     let mut bindings = draft.host.port_bindings.take().unwrap_or_default();
-    let mut exposed = list(&mut draft.config.exposed_ports);
-    let publish_all = switch(&mut draft.host.publish_all_ports);
+    let mut exposed = take_list(&mut draft.config.exposed_ports);
+    let publish_all = take_flag(&mut draft.host.publish_all_ports);
 
     match addressless_mode {
         Some(_) if bindings.is_empty() && !publish_all => return Ok(()),
@@ -213,12 +216,12 @@ fn move_to_ipv4(draft: &mut Draft<'_>, bindings: &mut Vec<PortBinding>) {
 }
 
 /// The host name, `/etc/hosts` and `/etc/resolv.conf`.
-fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> {
-    let hostname = set(&mut draft.config.hostname);
+fn translate_name_resolution(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> {
+    let hostname = take_if_set(&mut draft.config.hostname);
 
     let mut host_aliases = Vec::new();
     let mut dns = json!({});
-    for text in list(&mut draft.host.extra_hosts) {
+    for text in take_list(&mut draft.host.extra_hosts) {
         match text.split_once(['=', ':']).map(|(name, address)| (name, address.trim_matches(['[', ']']))) {
             Some((name, "host-gateway")) if network::is_name(name) => sandbox.gateway_names.push(name.into()),
             Some((name, address)) if address.parse::<IpAddr>().is_ok() => {
@@ -228,16 +231,17 @@ fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> 
         }
     }
 
-    let servers = list(&mut draft.host.dns);
+    let servers = take_list(&mut draft.host.dns);
     if let Some(invalid) = servers.iter().find(|server| server.parse::<IpAddr>().is_err()) {
         return Err(format!("--dns {invalid:?} is not an IP address"));
     }
 
-    let options = list(&mut draft.host.dns_options).into_iter().map(|option| match option.split_once(':') {
-        Some((name, value)) => json!({"name": name, "value": value}),
-        None => json!({"name": option}),
-    });
-    let searches = list(&mut draft.host.dns_search);
+    let options =
+        take_list(&mut draft.host.dns_options).into_iter().map(|option| match option.split_once(':') {
+            Some((name, value)) => json!({"name": name, "value": value}),
+            None => json!({"name": option}),
+        });
+    let searches = take_list(&mut draft.host.dns_search);
 
     for (field, value) in [
         ("nameservers", json!(servers)),
@@ -277,15 +281,15 @@ fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> 
     Ok(())
 }
 
-fn namespaces(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> {
-    let init = switch(&mut draft.host.init);
+fn translate_shared_namespaces(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> {
+    let init = take_flag(&mut draft.host.init);
     match draft.host.pid_mode.take().unwrap_or_default().as_str() {
         "" if init => draft.spec()["shareProcessNamespace"] = json!(true),
         "" => {}
         // A namespace that exists has its own first process, which reaps orphans.
         "host" => draft.spec()["hostPID"] = json!(true),
         mode if let Some(container) = mode.strip_prefix("container:") => {
-            sandbox.pid_of = Some(draft.neighbour("--pid", container)?.uid().into())
+            sandbox.pid_of = Some(draft.colocate_with("--pid", container)?.uid().into())
         }
         mode => return Err(format!("invalid --pid {mode:?}: use host or container:NAME")),
     }
@@ -296,7 +300,7 @@ fn namespaces(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String
         "none" => draft.warn("--ipc none is treated as private: the container has a /dev/shm"),
         "host" => draft.spec()["hostIPC"] = json!(true),
         mode if let Some(container) = mode.strip_prefix("container:") => {
-            sandbox.ipc_of = Some(draft.neighbour("--ipc", container)?.uid().into())
+            sandbox.ipc_of = Some(draft.colocate_with("--ipc", container)?.uid().into())
         }
         mode => {
             return Err(format!("invalid --ipc {mode:?}: use private, shareable, host or container:NAME"));

@@ -9,7 +9,7 @@ use api::containers::process::Process;
 use api::containers::{ANONYMOUS_PREFIX, FILLED, TMPFS, names};
 use serde_json::{Value, json};
 
-use super::{Draft, list};
+use super::{Draft, take_list};
 use crate::mounts::{self, Mount, Source};
 
 /// A volume that a new container mounts.
@@ -27,14 +27,15 @@ pub struct VolumeRequest {
 struct Mounts(Vec<Mount>);
 
 pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
-    let binds = list(&mut draft.host.binds).into_iter().map(|text| {
+    let binds = take_list(&mut draft.host.binds).into_iter().map(|text| {
         if text.starts_with(['.', '~']) {
             Err(format!("invalid bind mount {text:?}: its source must be an absolute path"))
         } else {
             mounts::volume(&text, "/")
         }
     });
-    let long_form_mounts = list(&mut draft.host.mounts).into_iter().map(|mount| mounts::of_request(&mount));
+    let long_form_mounts =
+        take_list(&mut draft.host.mounts).into_iter().map(|mount| mounts::of_request(&mount));
     let mut tmpfs: Vec<_> = draft.host.tmpfs.take().into_iter().flatten().collect();
     tmpfs.sort();
     let tmpfs = tmpfs.into_iter().map(|(path, options)| mounts::tmpfs(&format!("{path}:{options}")));
@@ -44,21 +45,21 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         all_mounts.add(mount?, draft)?;
     }
 
-    for text in list(&mut draft.host.volumes_from) {
+    for text in take_list(&mut draft.host.volumes_from) {
         let (container, mode) = text.split_once(':').unwrap_or((&text, "rw"));
         if !matches!(mode, "ro" | "rw") {
             return Err(format!("invalid --volumes-from {text:?}: use NAME, NAME:ro or NAME:rw"));
         }
 
-        for mut mount in inherited(&draft.neighbour("--volumes-from", container)?) {
+        for mut mount in inheritable_mounts(&draft.colocate_with("--volumes-from", container)?) {
             mount.read_only |= mode == "ro";
-            if !all_mounts.has(&mount.target) {
+            if !all_mounts.has_target(&mount.target) {
                 all_mounts.add(mount, draft)?;
             }
         }
     }
 
-    let mut declared_paths = list(&mut draft.config.volumes);
+    let mut declared_paths = take_list(&mut draft.config.volumes);
     declared_paths.sort();
     declared_paths.extend(
         draft.context.image["Volumes"].as_object().into_iter().flat_map(|paths| paths.keys().cloned()),
@@ -66,13 +67,13 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     all_mounts.add_declared(&declared_paths);
 
     draft.result.warnings.extend(all_mounts.0.iter().filter_map(|mount| mount.warning.clone()));
-    draft.result.volumes = all_mounts.apply(&mut draft.result.pod, draft.context.new_volume_name)?;
+    draft.result.volumes = all_mounts.write_to_pod(&mut draft.result.pod, draft.context.new_volume_name)?;
 
     Ok(())
 }
 
 /// The bind mounts and volumes of another container, without its devices.
-fn inherited(container: &Object) -> Vec<Mount> {
+fn inheritable_mounts(container: &Object) -> Vec<Mount> {
     let devices = Process::of(container).unwrap_or_default().devices;
     let mounts = container.list("/spec/containers/0/volumeMounts").iter().filter_map(|volume_mount| {
         let volume =
@@ -107,7 +108,7 @@ impl Mounts {
         }
 
         match &mount.source {
-            _ if self.has(&mount.target) => {
+            _ if self.has_target(&mount.target) => {
                 Err(format!("duplicate mount point {}: remove one of the mounts", mount.target))
             }
             Source::Host { path, must_exist: true } if (draft.context.is_missing)(path) => Err(format!(
@@ -129,7 +130,7 @@ impl Mounts {
         }
     }
 
-    fn has(&self, target: &str) -> bool {
+    fn has_target(&self, target: &str) -> bool {
         self.0.iter().any(|mount| mount.target == target)
     }
 
@@ -137,7 +138,7 @@ impl Mounts {
     fn add_declared(&mut self, paths: &[String]) {
         for path in paths {
             let Ok(mut mount) = Mount::new(Source::Anonymous, &format!("/{path}")) else { continue };
-            if self.has(&mount.target) {
+            if self.has_target(&mount.target) {
                 continue;
             }
 
@@ -161,7 +162,11 @@ impl Mounts {
     }
 
     /// Writes the mounts into the pod, and returns the volumes that it needs.
-    fn apply(self, pod: &mut Object, new_name: impl Fn() -> String) -> Result<Vec<VolumeRequest>, String> {
+    fn write_to_pod(
+        self,
+        pod: &mut Object,
+        new_name: impl Fn() -> String,
+    ) -> Result<Vec<VolumeRequest>, String> {
         let mut volumes = Vec::new();
         let mut mounts = Vec::new();
         let mut requests = Vec::new();
@@ -194,7 +199,7 @@ impl Mounts {
             };
 
             volume["name"] = json!(id);
-            if let Some(size) = mount.size {
+            if let Some(size) = mount.tmpfs_size {
                 volume["emptyDir"]["sizeLimit"] = json!(size.to_string());
             }
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{familiar_name, registry_digest, text};
 
-fn error(message: &str) -> Vec<Value> {
+fn error_messages(message: &str) -> Vec<Value> {
     vec![json!({"error": message, "errorDetail": {"message": message}})]
 }
 
@@ -15,7 +15,7 @@ fn short_id(digest: &str) -> String {
 /// `verb` describes a layer in transfer: `Downloading` or `Pushing`.
 pub fn transfer_messages(line: &Value, verb: &str) -> Vec<Value> {
     if line["error"].is_object() {
-        return error(text(line, "/error/message"));
+        return error_messages(text(line, "/error/message"));
     }
 
     let layers = line["layers"].as_array().into_iter().flatten().map(|layer| {
@@ -50,8 +50,8 @@ pub fn build_messages(line: &Value, file: &str, tags: &[String], is_quiet: bool)
     let stream = |text: &str| json!({"stream": format!("{}\n", text.trim_end_matches('\n'))});
     let field = |name: &str| line[name].as_str();
     match (field("error"), field("id")) {
-        (Some(why), _) if line["line"] == 0 => error(why),
-        (Some(why), _) => error(&format!("{file}:{}: {why}", line["line"])),
+        (Some(why), _) if line["line"] == 0 => error_messages(why),
+        (Some(why), _) => error_messages(&format!("{file}:{}: {why}", line["line"])),
         (_, Some(id)) if is_quiet => vec![stream(id)],
         (_, Some(id)) => {
             let success_messages =

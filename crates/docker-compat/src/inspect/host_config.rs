@@ -38,7 +38,7 @@ pub(super) fn of(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]
         "LogConfig": {"Type": "json-file", "Config": logs},
     });
 
-    for part in [access(pod, spec, process, mounts), namespaces(pod)] {
+    for part in [access_fields(pod, spec, process, mounts), namespace_fields(pod)] {
         for (name, value) in part.as_object().into_iter().flatten() {
             config[name] = value.clone();
         }
@@ -53,7 +53,7 @@ fn list_or_null<T: Into<Value>>(items: impl Iterator<Item = T>) -> Value {
 }
 
 /// What the container may reach of its node.
-fn access(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]) -> Value {
+fn access_fields(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]) -> Value {
     let security = &spec["securityContext"];
     let options = [
         ("no-new-privileges", security["allowPrivilegeEscalation"] == false),
@@ -90,7 +90,7 @@ fn apparmor_option(profile: &Value) -> Option<String> {
     Some(format!("apparmor={name}"))
 }
 
-fn namespaces(pod: &Object) -> Value {
+fn namespace_fields(pod: &Object) -> Value {
     let spec = &pod.0["spec"];
     let sandbox = Sandbox::of(pod).unwrap_or_default();
     let mode = |field: &str, shared_with: &Option<String>, default: &str| match shared_with {

@@ -12,18 +12,18 @@ pub struct Build {
 }
 
 pub(super) fn translate(draft: &mut Draft<'_>, image: &str) -> Option<Build> {
-    let mut keys = draft.keys.section("build");
-    let context = keys.text("context")?;
+    let mut keys = draft.keys.take_section("build");
+    let context = keys.take_text("context")?;
 
     let mut arguments = vec![format!("--tag={image}")];
-    let dockerfile = keys.text("dockerfile_inline");
-    if let Some(file) = keys.text("dockerfile").filter(|_| dockerfile.is_none()) {
+    let dockerfile = keys.take_text("dockerfile_inline");
+    if let Some(file) = keys.take_text("dockerfile").filter(|_| dockerfile.is_none()) {
         let directory = if context.starts_with('/') { context.as_str() } else { "" };
         arguments.push(format!("--file={}", Path::new(directory).join(file).display()));
     }
 
     for key in ["target", "network"] {
-        arguments.extend(keys.text(key).map(|value| format!("--{key}={value}")));
+        arguments.extend(keys.take_text(key).map(|value| format!("--{key}={value}")));
     }
 
     for (key, flag) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
@@ -33,20 +33,20 @@ pub(super) fn translate(draft: &mut Draft<'_>, image: &str) -> Option<Build> {
     }
 
     for (key, flag) in [("tags", "tag"), ("extra_hosts", "add-host")] {
-        arguments.extend(keys.texts(key).iter().map(|value| format!("--{flag}={value}")));
+        arguments.extend(keys.take_texts(key).iter().map(|value| format!("--{flag}={value}")));
     }
 
     for (key, flag) in [("args", "build-arg"), ("labels", "label"), ("additional_contexts", "build-context")]
     {
-        arguments.extend(keys.pairs(key).iter().map(|(name, value)| format!("--{flag}={name}={value}")));
+        arguments.extend(keys.take_pairs(key).iter().map(|(name, value)| format!("--{flag}={name}={value}")));
     }
 
-    for mut secret in keys.items("secrets") {
-        let source = secret.text("source").unwrap_or_default();
-        let id = secret.text("target").unwrap_or(source.clone());
+    for mut secret in keys.take_items("secrets") {
+        let source = secret.take_text("source").unwrap_or_default();
+        let id = secret.take_text("target").unwrap_or(source.clone());
         match draft.files.for_builds.get(&source) {
             Some(option) => arguments.push(format!("--secret=id={id},{option}")),
-            None => secret.ignored(&source, "a build cannot read an external secret"),
+            None => secret.warn_unsupported(&source, "a build cannot read an external secret"),
         }
     }
 

@@ -12,7 +12,7 @@ use super::{Context, Draft, STACK, find, object_name};
 /// The key of the project and of a service, the kind, and the default directory.
 const SECTIONS: [(&str, &str, &str); 2] =
     [("secrets", "Secret", "/run/secrets"), ("configs", "ConfigMap", "")];
-const KEY: &str = "content";
+const CONTENT_KEY: &str = "content";
 const READABLE_BY_ALL: u32 = 0o444;
 
 /// Where the content of a secret or config comes from.
@@ -41,18 +41,20 @@ pub(super) fn translate(
         let services = services.as_object().into_iter().flat_map(|all| all.values());
         let mounts: Vec<&Value> =
             services.filter_map(|service| service[section].as_array()).flatten().collect();
-        for (key, mut keys) in project.entries(section) {
-            let name = keys.text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
+        for (key, mut keys) in project.take_entries(section) {
+            let name = keys.take_text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
             let in_context = |why| format!("{section}.{key}: {why}");
 
             if keys.take("external") == true {
-                files.stored.insert((kind, key.clone()), external(context, kind, &name).map_err(in_context)?);
+                files
+                    .stored
+                    .insert((kind, key.clone()), find_external(context, kind, &name).map_err(in_context)?);
                 continue;
             }
 
-            let file = keys.text("file");
-            let variable = keys.text("environment");
-            let content = keys.text("content");
+            let file = keys.take_text("file");
+            let variable = keys.take_text("environment");
+            let content = keys.take_text("content");
 
             let source = file.as_deref().map(Source::File).or(variable.as_deref().map(Source::Variable));
             if let Some(source) = source.filter(|_| kind == "Secret") {
@@ -79,14 +81,16 @@ pub(super) fn translate(
             }
 
             match str::from_utf8(&content) {
-                _ if kind == "Secret" => object.set(&["data", KEY], json!(BASE64_STANDARD.encode(&content))),
-                Ok(text) => object.set(&["data", KEY], json!(text)),
-                Err(_) => object.set(&["binaryData", KEY], json!(BASE64_STANDARD.encode(&content))),
+                _ if kind == "Secret" => {
+                    object.set(&["data", CONTENT_KEY], json!(BASE64_STANDARD.encode(&content)))
+                }
+                Ok(text) => object.set(&["data", CONTENT_KEY], json!(text)),
+                Err(_) => object.set(&["binaryData", CONTENT_KEY], json!(BASE64_STANDARD.encode(&content))),
             }
 
-            crate::labels::store(&mut object, keys.pairs("labels"));
+            crate::labels::store(&mut object, keys.take_pairs("labels"));
             object.set_label(STACK, context.name);
-            files.stored.insert((kind, key), (object.name().into(), KEY.into()));
+            files.stored.insert((kind, key), (object.name().into(), CONTENT_KEY.into()));
             objects.push(object);
         }
     }
@@ -95,7 +99,7 @@ pub(super) fn translate(
 }
 
 /// The name and the only key of an existing object.
-fn external(context: &Context<'_>, kind: &str, name: &str) -> Result<(String, String), String> {
+fn find_external(context: &Context<'_>, kind: &str, name: &str) -> Result<(String, String), String> {
     let existing = find(context.existing, kind, name).or(find(context.existing, kind, &object_name(name)));
     let object = existing.ok_or_else(|| {
         let command = if kind == "Secret" { "secret generic" } else { "configmap" };
@@ -114,11 +118,11 @@ fn external(context: &Context<'_>, kind: &str, name: &str) -> Result<(String, St
 
 pub(super) fn mount(draft: &mut Draft<'_>, pod: &mut Object) -> Result<(), String> {
     for (section, kind, directory) in SECTIONS {
-        for (number, mut keys) in draft.keys.items(section).into_iter().enumerate() {
-            let source = keys.text("source").unwrap_or_default();
+        for (number, mut keys) in draft.keys.take_items(section).into_iter().enumerate() {
+            let source = keys.take_text("source").unwrap_or_default();
             let stored = draft.files.stored.get(&(kind, source.clone()));
             let (name, key) = stored.ok_or_else(|| format!("{section}.{source} is not defined"))?;
-            let target = keys.text("target").unwrap_or(source);
+            let target = keys.take_text("target").unwrap_or(source);
             let target = if target.starts_with('/') { target } else { format!("{directory}/{target}") };
 
             let mut mode = match keys.take("mode") {
@@ -126,8 +130,8 @@ pub(super) fn mount(draft: &mut Draft<'_>, pod: &mut Object) -> Result<(), Strin
                 number => number.as_u64().and_then(|mode| mode.try_into().ok()),
             };
             for owner in ["uid", "gid"] {
-                if keys.text(owner).is_some_and(|id| id != "0") {
-                    keys.ignored(
+                if keys.take_text(owner).is_some_and(|id| id != "0") {
+                    keys.warn_unsupported(
                         owner,
                         "the file belongs to root, and all users of the container can read it",
                     );

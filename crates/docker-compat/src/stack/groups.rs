@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use api::Object;
 use serde_json::{Value, json};
 
-use super::placement::{self, HOSTNAME};
+use super::placement::{self, HOSTNAME_LABEL};
 use super::{Context, Service, find};
 use crate::inspect;
 
@@ -73,7 +73,7 @@ pub(super) fn align(
 fn check_one_node(group: &Group, services: &[Service], existing: &[Object]) -> Result<(), String> {
     let pinned_services = group.members.iter().map(|index| &services[*index]).flat_map(|service| {
         let rules = placement::rules(&service.workload).iter();
-        let nodes = rules.filter(|rule| rule["key"] == HOSTNAME && rule["operator"] == "In");
+        let nodes = rules.filter(|rule| rule["key"] == HOSTNAME_LABEL && rule["operator"] == "In");
         nodes.map(|rule| (format!("service {}", service.name), rule["values"][0].clone()))
     });
 

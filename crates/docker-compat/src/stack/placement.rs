@@ -5,18 +5,18 @@ use serde_json::{Value, json};
 
 use super::{Draft, SERVICE};
 
-pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
-const ARCHITECTURE: &str = "kubernetes.io/arch";
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+pub(super) const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
+const REQUIRED_AFFINITY: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 /// The annotation of a pod template with the node that has its files. A deploy from another node keeps it.
-const PINNED: &str = "skein.dev/stack-node";
+const PINNED_NODE_ANNOTATION: &str = "skein.dev/stack-node";
 
 pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool) -> Result<(), String> {
-    let mut keys = draft.deploy.section("placement");
+    let mut keys = draft.deploy.take_section("placement");
     let mut rules = Vec::new();
-    for text in keys.texts("constraints") {
+    for text in keys.take_texts("constraints") {
         if text.trim_start().starts_with("node.role") {
-            keys.ignored(
+            keys.warn_unsupported(
                 &format!("constraints {text:?}"),
                 "nodes have no roles; use node.labels or node.hostname",
             );
@@ -25,18 +25,20 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
         }
     }
 
-    let constrained_node = rules.iter().find(|rule| rule["key"] == HOSTNAME && rule["operator"] == "In");
+    let constrained_node =
+        rules.iter().find(|rule| rule["key"] == HOSTNAME_LABEL && rule["operator"] == "In");
     let constrained_node = constrained_node.and_then(|rule| rule["values"][0].as_str());
 
     let stored = draft.context.existing.iter().filter(|stored| stored.label(SERVICE) == Some(draft.name));
     let mut templates = stored.map(|stored| &stored.0["spec"]["template"]);
-    let previous_node = templates.find_map(|template| template["metadata"]["annotations"][PINNED].as_str());
+    let previous_node =
+        templates.find_map(|template| template["metadata"]["annotations"][PINNED_NODE_ANNOTATION].as_str());
     if let Some(node) = constrained_node
         .or(previous_node)
         .or(draft.context.node)
         .filter(|_| draft.pinned_by.is_some() && !is_global)
     {
-        pod.set_annotation(PINNED, node);
+        pod.set_annotation(PINNED_NODE_ANNOTATION, node);
     }
 
     match (draft.pinned_by, constrained_node, previous_node.or(draft.context.node)) {
@@ -53,7 +55,7 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
                 ));
             }
 
-            rules.push(json!({"key": HOSTNAME, "operator": "In", "values": [node]}));
+            rules.push(json!({"key": HOSTNAME_LABEL, "operator": "In", "values": [node]}));
         }
         (Some(why), None, None) => {
             return Err(format!(
@@ -68,12 +70,12 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
 
     if keys.peek("max_replicas_per_node") == 1 {
         keys.take("max_replicas_per_node");
-        spec["affinity"]["podAntiAffinity"][REQUIRED] =
-            json!([{"labelSelector": selector, "topologyKey": HOSTNAME}]);
+        spec["affinity"]["podAntiAffinity"][REQUIRED_AFFINITY] =
+            json!([{"labelSelector": selector, "topologyKey": HOSTNAME_LABEL}]);
     }
 
-    let spreads = keys.items("preferences").into_iter().map(|mut preference| {
-        let key = label(&preference.text("spread").unwrap_or_default())?;
+    let spreads = keys.take_items("preferences").into_iter().map(|mut preference| {
+        let key = node_label(&preference.take_text("spread").unwrap_or_default())?;
         Ok(json!({"maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector}))
     });
     let spreads = spreads.collect::<Result<Vec<Value>, String>>()?;
@@ -88,7 +90,7 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
 /// Restricts a pod to the nodes that match all of these rules.
 pub(super) fn require(spec: &mut Value, rules: Vec<Value>) {
     if !rules.is_empty() {
-        spec["affinity"]["nodeAffinity"][REQUIRED] =
+        spec["affinity"]["nodeAffinity"][REQUIRED_AFFINITY] =
             json!({"nodeSelectorTerms": [{"matchExpressions": rules}]});
     }
 }
@@ -96,7 +98,7 @@ pub(super) fn require(spec: &mut Value, rules: Vec<Value>) {
 /// The rules that [`require`] has given a workload.
 pub(super) fn rules(workload: &Object) -> &[Value] {
     workload.list(&format!(
-        "/spec/template/spec/affinity/nodeAffinity/{REQUIRED}/nodeSelectorTerms/0/matchExpressions"
+        "/spec/template/spec/affinity/nodeAffinity/{REQUIRED_AFFINITY}/nodeSelectorTerms/0/matchExpressions"
     ))
 }
 
@@ -106,10 +108,10 @@ fn constraint(text: &str) -> Result<Value, String> {
         .filter_map(|(sign, operator)| Some((text.split_once(sign)?, operator)));
     let ((attribute, value), operator) =
         parts.next().ok_or(format!("invalid constraint {text:?}: use == or !="))?;
-    let key = label(attribute.trim())?;
+    let key = node_label(attribute.trim())?;
     let value = match value.trim() {
-        "x86_64" if key == ARCHITECTURE => "amd64",
-        "aarch64" if key == ARCHITECTURE => "arm64",
+        "x86_64" if key == ARCHITECTURE_LABEL => "amd64",
+        "aarch64" if key == ARCHITECTURE_LABEL => "arm64",
         value => value,
     };
 
@@ -117,11 +119,11 @@ fn constraint(text: &str) -> Result<Value, String> {
 }
 
 /// The node label that stands for one of Swarm's attributes.
-fn label(attribute: &str) -> Result<String, String> {
+fn node_label(attribute: &str) -> Result<String, String> {
     match attribute {
-        "node.hostname" => Ok(HOSTNAME.into()),
+        "node.hostname" => Ok(HOSTNAME_LABEL.into()),
         "node.platform.os" => Ok("kubernetes.io/os".into()),
-        "node.platform.arch" => Ok(ARCHITECTURE.into()),
+        "node.platform.arch" => Ok(ARCHITECTURE_LABEL.into()),
         _ => attribute.strip_prefix("node.labels.").map(String::from).ok_or_else(|| {
             format!("placement by {attribute:?} is not supported: use node.hostname, node.labels.NAME or node.platform")
         }),

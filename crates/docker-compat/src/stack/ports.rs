@@ -24,22 +24,25 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
     let mut networks = draft.keys.peek("networks").as_object().into_iter().flat_map(|all| all.keys());
     if !networks.any(|key| draft.resources.networks.get(key).is_some_and(|network| !network.is_internal)) {
         if !draft.keys.take("ports").is_null() {
-            draft.keys.ignored("ports", "the service has no network of its own that is not internal");
+            draft
+                .keys
+                .warn_unsupported("ports", "the service has no network of its own that is not internal");
         }
         return Ok(ports);
     }
 
-    for mut keys in draft.keys.items("ports") {
-        let target: u16 = keys.number("target")?.ok_or("a port has no target")?;
-        let protocol = keys.text("protocol").unwrap_or_else(|| "tcp".into());
-        let published = keys.text("published").filter(|text| text != "0").map(|text| {
+    for mut keys in draft.keys.take_items("ports") {
+        let target: u16 = keys.take_parsed("target")?.ok_or("a port has no target")?;
+        let protocol = keys.take_text("protocol").unwrap_or_else(|| "tcp".into());
+        let published = keys.take_text("published").filter(|text| text != "0").map(|text| {
             crate::ports::range(&text)
                 .map(|range| *range.start())
                 .ok_or(format!("invalid published port {text:?}"))
         });
 
         let published = published.transpose()?;
-        let address = keys.text("host_ip").filter(|address| !["0.0.0.0", "::"].contains(&address.as_str()));
+        let address =
+            keys.take_text("host_ip").filter(|address| !["0.0.0.0", "::"].contains(&address.as_str()));
 
         // These only describe the port.
         for key in ["name", "app_protocol"] {

@@ -18,18 +18,18 @@ const DOCKER_SOCKETS: [&str; 2] = ["/run/docker.sock", "/var/run/docker.sock"];
 
 pub(super) fn pod(draft: &mut Draft<'_>, image: &str, ports: PortMap) -> Result<Object, String> {
     refuse_sharing(&draft.keys)?;
-    if draft.keys.peek("network_mode") == "host" && draft.keys.text("hostname").is_some() {
-        draft.keys.ignored("hostname", "on the host's network, a service has the name of its node");
+    if draft.keys.peek("network_mode") == "host" && draft.keys.take_text("hostname").is_some() {
+        draft.keys.warn_unsupported("hostname", "on the host's network, a service has the name of its node");
     }
 
     if draft.keys.peek("hostname").as_str().is_some_and(|name| name.contains("{{")) {
         draft.keys.take("hostname");
-        draft.keys.ignored("hostname", "Swarm's templates are not supported");
+        draft.keys.warn_unsupported("hostname", "Swarm's templates are not supported");
     }
 
     let mut request = config(&mut draft.keys)?;
     let mut host = host_config(&mut draft.keys)?;
-    let requests = resources(&mut draft.deploy, &mut host)?;
+    let requests = apply_resources(&mut draft.deploy, &mut host)?;
     host.mounts = Some(mounts(draft)?);
     host.port_bindings = Some(ports);
 
@@ -49,8 +49,8 @@ pub(super) fn pod(draft: &mut Draft<'_>, image: &str, ports: PortMap) -> Result<
         node: None,
         image: &config,
         reschedule: false,
-        container: &|name| Err(format!("a service cannot refer to the container {name}")),
-        network: &|name| Ok(name.into()),
+        find_container: &|name| Err(format!("a service cannot refer to the container {name}")),
+        resolve_network: &|name| Ok(name.into()),
         is_missing: &|_| false,
         is_shared_volume: &|_| false,
         new_volume_name: &|| "anonymous".into(),
@@ -79,7 +79,7 @@ pub(super) fn pod(draft: &mut Draft<'_>, image: &str, ports: PortMap) -> Result<
         Sandbox { links: links(&mut draft.keys), ..Sandbox::of(&pod)? }.store_with(&mut pod, Some(endpoints));
     }
 
-    volumes(draft, &mut pod);
+    adapt_volumes(draft, &mut pod);
     Ok(pod)
 }
 
@@ -99,7 +99,7 @@ fn nanos(duration: Option<SignedDuration>) -> Option<i64> {
 }
 
 fn config(keys: &mut Keys) -> Result<ContainerCreateBody, String> {
-    let variables = keys.pairs("environment");
+    let variables = keys.take_pairs("environment");
     for (name, value) in &variables {
         if ["{{.Node.", "{{.Service.", "{{.Task."].iter().any(|template| value.contains(template)) {
             keys.warn(format!(
@@ -109,18 +109,18 @@ fn config(keys: &mut Keys) -> Result<ContainerCreateBody, String> {
     }
 
     Ok(ContainerCreateBody {
-        cmd: keys.arguments("command")?,
-        entrypoint: keys.arguments("entrypoint")?,
+        cmd: keys.take_arguments("command")?,
+        entrypoint: keys.take_arguments("entrypoint")?,
         env: Some(variables.iter().map(|(name, value)| format!("{name}={value}")).collect()),
-        hostname: keys.value("hostname")?,
-        labels: keys.value("labels")?,
-        open_stdin: keys.value("stdin_open")?,
-        stop_signal: keys.value("stop_signal")?,
-        stop_timeout: keys.duration("stop_grace_period")?.map(|period| period.as_secs()),
-        tty: keys.value("tty")?,
-        user: keys.value("user")?,
-        working_dir: keys.value("working_dir")?,
-        healthcheck: Some(health_check(keys.section("healthcheck"))?),
+        hostname: keys.take_value("hostname")?,
+        labels: keys.take_value("labels")?,
+        open_stdin: keys.take_value("stdin_open")?,
+        stop_signal: keys.take_value("stop_signal")?,
+        stop_timeout: keys.take_duration("stop_grace_period")?.map(|period| period.as_secs()),
+        tty: keys.take_value("tty")?,
+        user: keys.take_value("user")?,
+        working_dir: keys.take_value("working_dir")?,
+        healthcheck: Some(health_check(keys.take_section("healthcheck"))?),
         ..Default::default()
     })
 }
@@ -130,16 +130,16 @@ fn health_check(mut keys: Keys) -> Result<HealthConfig, String> {
         keys.take("test");
         Some(vec!["NONE".into()])
     } else {
-        keys.value("test")?
+        keys.take_value("test")?
     };
 
     Ok(HealthConfig {
         test,
-        retries: keys.value("retries")?,
-        interval: nanos(keys.duration("interval")?),
-        timeout: nanos(keys.duration("timeout")?),
-        start_period: nanos(keys.duration("start_period")?),
-        start_interval: nanos(keys.duration("start_interval")?),
+        retries: keys.take_value("retries")?,
+        interval: nanos(keys.take_duration("interval")?),
+        timeout: nanos(keys.take_duration("timeout")?),
+        start_period: nanos(keys.take_duration("start_period")?),
+        start_interval: nanos(keys.take_duration("start_interval")?),
     })
 }
 
@@ -149,41 +149,41 @@ fn nano_cpus(cpus: f64) -> i64 {
 
 fn host_config(keys: &mut Keys) -> Result<HostConfig, String> {
     Ok(HostConfig {
-        cap_add: keys.value("cap_add")?,
-        cap_drop: keys.value("cap_drop")?,
-        cpuset_cpus: keys.value("cpuset")?,
-        device_cgroup_rules: keys.value("device_cgroup_rules")?,
-        dns_options: keys.value("dns_opt")?,
-        dns_search: keys.value("dns_search")?,
-        extra_hosts: keys.value("extra_hosts")?,
-        group_add: keys.value("group_add")?,
-        init: keys.value("init")?,
-        ipc_mode: keys.value("ipc")?,
-        isolation: keys.value("isolation")?,
-        network_mode: keys.value("network_mode")?,
-        oom_score_adj: keys.value("oom_score_adj")?,
-        pid_mode: keys.value("pid")?,
-        privileged: keys.value("privileged")?,
-        readonly_rootfs: keys.value("read_only")?,
-        runtime: keys.value("runtime")?,
-        security_opt: keys.value("security_opt")?,
-        sysctls: keys.value("sysctls")?,
-        userns_mode: keys.value("userns_mode")?,
+        cap_add: keys.take_value("cap_add")?,
+        cap_drop: keys.take_value("cap_drop")?,
+        cpuset_cpus: keys.take_value("cpuset")?,
+        device_cgroup_rules: keys.take_value("device_cgroup_rules")?,
+        dns_options: keys.take_value("dns_opt")?,
+        dns_search: keys.take_value("dns_search")?,
+        extra_hosts: keys.take_value("extra_hosts")?,
+        group_add: keys.take_value("group_add")?,
+        init: keys.take_value("init")?,
+        ipc_mode: keys.take_value("ipc")?,
+        isolation: keys.take_value("isolation")?,
+        network_mode: keys.take_value("network_mode")?,
+        oom_score_adj: keys.take_value("oom_score_adj")?,
+        pid_mode: keys.take_value("pid")?,
+        privileged: keys.take_value("privileged")?,
+        readonly_rootfs: keys.take_value("read_only")?,
+        runtime: keys.take_value("runtime")?,
+        security_opt: keys.take_value("security_opt")?,
+        sysctls: keys.take_value("sysctls")?,
+        userns_mode: keys.take_value("userns_mode")?,
 
-        cpu_period: keys.number("cpu_period")?,
-        cpu_quota: keys.number("cpu_quota")?,
-        cpu_shares: keys.number("cpu_shares")?,
-        memory: keys.number("mem_limit")?,
-        memory_reservation: keys.number("mem_reservation")?,
-        memory_swap: keys.number("memswap_limit")?,
-        pids_limit: keys.number("pids_limit")?,
-        shm_size: keys.number("shm_size")?,
-        nano_cpus: keys.number("cpus")?.map(nano_cpus),
+        cpu_period: keys.take_parsed("cpu_period")?,
+        cpu_quota: keys.take_parsed("cpu_quota")?,
+        cpu_shares: keys.take_parsed("cpu_shares")?,
+        memory: keys.take_parsed("mem_limit")?,
+        memory_reservation: keys.take_parsed("mem_reservation")?,
+        memory_swap: keys.take_parsed("memswap_limit")?,
+        pids_limit: keys.take_parsed("pids_limit")?,
+        shm_size: keys.take_parsed("shm_size")?,
+        nano_cpus: keys.take_parsed("cpus")?.map(nano_cpus),
 
-        tmpfs: Some(keys.texts("tmpfs").iter().map(|text| crate::mounts::split_tmpfs(text)).collect()),
+        tmpfs: Some(keys.take_texts("tmpfs").iter().map(|text| crate::mounts::split_tmpfs(text)).collect()),
         ulimits: Some(ulimits(&keys.take("ulimits"))),
-        devices: Some(keys.items("devices").into_iter().map(device).collect::<Result<_, _>>()?),
-        log_config: Some(log_config(keys.section("logging"))?),
+        devices: Some(keys.take_items("devices").into_iter().map(device).collect::<Result<_, _>>()?),
+        log_config: Some(log_config(keys.take_section("logging"))?),
         ..Default::default()
     })
 }
@@ -200,49 +200,49 @@ fn ulimits(limits: &Value) -> Vec<ResourcesUlimits> {
 
 fn device(mut keys: Keys) -> Result<DeviceMapping, String> {
     Ok(DeviceMapping {
-        path_on_host: keys.value("source")?,
-        path_in_container: keys.value("target")?,
-        cgroup_permissions: keys.value("permissions")?,
+        path_on_host: keys.take_value("source")?,
+        path_in_container: keys.take_value("target")?,
+        cgroup_permissions: keys.take_value("permissions")?,
     })
 }
 
 fn log_config(mut keys: Keys) -> Result<HostConfigLogConfig, String> {
-    Ok(HostConfigLogConfig { typ: keys.value("driver")?, config: keys.value("options")? })
+    Ok(HostConfigLogConfig { typ: keys.take_value("driver")?, config: keys.take_value("options")? })
 }
 
 /// Adds the limits to `host`, and returns the requests.
-fn resources(deploy: &mut Keys, host: &mut HostConfig) -> Result<Vec<(&'static str, String)>, String> {
-    let mut resources = deploy.section("resources");
-    let mut limits = resources.section("limits");
-    let mut reservations = resources.section("reservations");
+fn apply_resources(deploy: &mut Keys, host: &mut HostConfig) -> Result<Vec<(&'static str, String)>, String> {
+    let mut resources = deploy.take_section("resources");
+    let mut limits = resources.take_section("limits");
+    let mut reservations = resources.take_section("reservations");
 
-    host.nano_cpus = limits.number("cpus")?.map(nano_cpus).or(host.nano_cpus);
-    host.memory = limits.number("memory")?.or(host.memory);
-    host.pids_limit = limits.number("pids")?.or(host.pids_limit);
+    host.nano_cpus = limits.take_parsed("cpus")?.map(nano_cpus).or(host.nano_cpus);
+    host.memory = limits.take_parsed("memory")?.or(host.memory);
+    host.pids_limit = limits.take_parsed("pids")?.or(host.pids_limit);
 
     let cpu =
-        reservations.number::<f64>("cpus")?.map(|cpus| ("cpu", format!("{}m", (cpus * 1000.0).round())));
-    Ok(cpu.into_iter().chain(reservations.text("memory").map(|bytes| ("memory", bytes))).collect())
+        reservations.take_parsed::<f64>("cpus")?.map(|cpus| ("cpu", format!("{}m", (cpus * 1000.0).round())));
+    Ok(cpu.into_iter().chain(reservations.take_text("memory").map(|bytes| ("memory", bytes))).collect())
 }
 
 fn mounts(draft: &mut Draft<'_>) -> Result<Vec<Mount>, String> {
-    draft.keys.items("volumes").into_iter().map(|keys| mount(draft, keys)).collect()
+    draft.keys.take_items("volumes").into_iter().map(|keys| mount(draft, keys)).collect()
 }
 
 fn mount(draft: &Draft<'_>, mut keys: Keys) -> Result<Mount, String> {
-    let mut bind = keys.section("bind");
-    let mut volume = keys.section("volume");
-    let mut tmpfs = keys.section("tmpfs");
+    let mut bind = keys.take_section("bind");
+    let mut volume = keys.take_section("volume");
+    let mut tmpfs = keys.take_section("tmpfs");
 
     // Containers have no SELinux label.
     bind.take("selinux");
 
     if bind.take("create_host_path") == false {
-        bind.ignored("create_host_path", "a missing directory is created");
+        bind.warn_unsupported("create_host_path", "a missing directory is created");
     }
 
-    let typ = keys.value("type")?;
-    let mut source: Option<String> = keys.value("source")?;
+    let typ = keys.take_value("type")?;
+    let mut source: Option<String> = keys.take_value("source")?;
     if typ == Some(MountType::VOLUME)
         && let Some(key) = &source
     {
@@ -253,21 +253,21 @@ fn mount(draft: &Draft<'_>, mut keys: Keys) -> Result<Mount, String> {
     Ok(Mount {
         typ,
         source,
-        target: keys.value("target")?,
-        read_only: keys.value("read_only")?,
-        consistency: keys.value("consistency")?,
+        target: keys.take_value("target")?,
+        read_only: keys.take_value("read_only")?,
+        consistency: keys.take_value("consistency")?,
         bind_options: Some(MountBindOptions {
-            propagation: bind.value("propagation")?,
+            propagation: bind.take_value("propagation")?,
             ..Default::default()
         }),
         volume_options: Some(MountVolumeOptions {
-            no_copy: volume.value("nocopy")?,
-            subpath: volume.value("subpath")?,
+            no_copy: volume.take_value("nocopy")?,
+            subpath: volume.take_value("subpath")?,
             ..Default::default()
         }),
         tmpfs_options: Some(MountTmpfsOptions {
-            size_bytes: tmpfs.number("size")?,
-            mode: tmpfs.value("mode")?,
+            size_bytes: tmpfs.take_parsed("size")?,
+            mode: tmpfs.take_value("mode")?,
             options: None,
         }),
         image_options: None,
@@ -275,7 +275,7 @@ fn mount(draft: &Draft<'_>, mut keys: Keys) -> Result<Mount, String> {
 }
 
 /// Gives each pod its own anonymous volumes, and notes what ties it to a node.
-fn volumes(draft: &mut Draft<'_>, pod: &mut Object) {
+fn adapt_volumes(draft: &mut Draft<'_>, pod: &mut Object) {
     let mounts = pod.list("/spec/containers/0/volumeMounts").to_vec();
     for (volume, mount) in pod.0["spec"]["volumes"].as_array_mut().into_iter().flatten().zip(mounts) {
         if anonymous_claim(volume).is_some() {
@@ -301,20 +301,20 @@ fn endpoints(draft: &mut Draft<'_>) -> Result<Vec<Endpoint>, String> {
     let stack = draft.context.name;
     let name = draft.name;
     let mut names = vec![name.into(), format!("{stack}_{name}"), format!("tasks.{name}")];
-    names.extend(draft.keys.text("container_name"));
+    names.extend(draft.keys.take_text("container_name"));
 
-    let mut mac = draft.keys.text("mac_address");
+    let mut mac = draft.keys.take_text("mac_address");
     let mut endpoints = Vec::new();
-    for (key, mut keys) in draft.keys.entries("networks") {
+    for (key, mut keys) in draft.keys.take_entries("networks") {
         let network = draft.resources.networks.get(&key).ok_or(format!("network {key} is not defined"))?;
-        let mut aliases = [names.clone(), keys.texts("aliases")].concat();
+        let mut aliases = [names.clone(), keys.take_texts("aliases")].concat();
         aliases.sort();
         aliases.dedup();
 
-        let priority =
-            [keys.number::<i64>("gw_priority")?, keys.number("priority")?].map(Option::unwrap_or_default);
-        let address = keys.number("ipv4_address")?;
-        let mac = keys.text("mac_address");
+        let priority = [keys.take_parsed::<i64>("gw_priority")?, keys.take_parsed("priority")?]
+            .map(Option::unwrap_or_default);
+        let address = keys.take_parsed("ipv4_address")?;
+        let mac = keys.take_text("mac_address");
         let endpoint = Endpoint { network: network.name.clone(), aliases, address, mac };
         // Networks that are not internal come first, then those with a higher priority.
         endpoints.push(((network.is_internal, std::cmp::Reverse(priority)), endpoint));
@@ -328,7 +328,7 @@ fn endpoints(draft: &mut Draft<'_>) -> Result<Vec<Endpoint>, String> {
 }
 
 fn links(keys: &mut Keys) -> Vec<Link> {
-    let texts = keys.texts("links");
+    let texts = keys.take_texts("links");
     let pairs = texts.iter().filter_map(|text| text.split_once(':'));
     pairs.map(|(service, alias)| Link { container: service.into(), alias: alias.into() }).collect()
 }

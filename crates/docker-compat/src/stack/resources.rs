@@ -30,8 +30,8 @@ pub(super) fn translate(
     objects: &mut Vec<Object>,
 ) -> Result<Resources, String> {
     let mut resources = Resources::default();
-    for (key, mut keys) in project.entries("networks") {
-        let name = keys.text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
+    for (key, mut keys) in project.take_entries("networks") {
+        let name = keys.take_text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
         let existing = find(context.existing, "Network", &name);
         let declared = match keys.take("external") == true {
             true if existing.is_none() && name != api::network::DEFAULT => {
@@ -61,8 +61,8 @@ pub(super) fn translate(
         resources.networks.insert(key, Network { name, is_internal });
     }
 
-    for (key, mut keys) in project.entries("volumes") {
-        let name = keys.text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
+    for (key, mut keys) in project.take_entries("volumes") {
+        let name = keys.take_text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
         let claim = claim(&name, &mut keys).map_err(|why| format!("volume {key}: {why}"))?;
 
         let existing = find(context.existing, claim.kind(), claim.name());
@@ -98,10 +98,10 @@ fn network(name: &str, keys: &mut Keys) -> Result<Object, String> {
     // Containers can join every network.
     keys.take("attachable");
 
-    let mut ipam = keys.section("ipam");
-    ipam.accept("driver", &["default"]);
+    let mut ipam = keys.take_section("ipam");
+    ipam.take_if_one_of("driver", &["default"]);
 
-    let ranges = ipam.items("config").into_iter();
+    let ranges = ipam.take_items("config").into_iter();
     let ranges: Value = ranges
         .map(|mut range| json!({"Subnet": range.take("subnet"), "Gateway": range.take("gateway")}))
         .collect();
@@ -115,13 +115,13 @@ fn network(name: &str, keys: &mut Keys) -> Result<Object, String> {
 
 fn claim(name: &str, keys: &mut Keys) -> Result<Object, String> {
     // The data would be stored elsewhere than the file says.
-    if keys.text("driver").is_some_and(|driver| driver != "local") {
+    if keys.take_text("driver").is_some_and(|driver| driver != "local") {
         return Err("volume drivers are not supported: use the driver local, which can mount NFS".into());
     }
 
     let mut claim = containers::claim(&names::of_object(name)?, NAMED);
-    nfs::request(&mut claim, &keys.pairs("driver_opts").into_iter().collect())?;
-    labels::store(&mut claim, keys.pairs("labels"));
+    nfs::request(&mut claim, &keys.take_pairs("driver_opts").into_iter().collect())?;
+    labels::store(&mut claim, keys.take_pairs("labels"));
 
     if claim.name() != name {
         claim.set_annotation(NAME, name);

@@ -213,7 +213,7 @@ fn ports_are_published_on_all_nodes_unless_they_name_one() {
         Vec::from_iter(service.list("/spec/ports").iter().map(|port| port["nodePort"].as_i64())),
         [Some(8080), None]
     );
-    assert_eq!(Vec::from_iter(crate::ports::of_host(&template(&stack))), [82]);
+    assert_eq!(Vec::from_iter(crate::ports::host_ports(&template(&stack))), [82]);
 }
 
 #[test]

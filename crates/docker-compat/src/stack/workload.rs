@@ -17,7 +17,7 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
     }
 
     let (restart, attempts) = restart(draft)?;
-    let kind = match draft.deploy.text("mode").as_deref() {
+    let kind = match draft.deploy.take_text("mode").as_deref() {
         Some("global") if !is_awaited => "DaemonSet",
         Some("replicated-job") => "Job",
         None | Some("replicated") if is_awaited || restart == "no" => "Job",
@@ -27,8 +27,8 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
         }
     };
 
-    let scale = draft.keys.number::<u32>("scale")?;
-    let replicas = draft.deploy.number("replicas")?;
+    let scale = draft.keys.take_parsed::<u32>("scale")?;
+    let replicas = draft.deploy.take_parsed("replicas")?;
     let replicas = replicas.or(scale).unwrap_or(1);
     let has_volume =
         pod.list("/spec/volumes").iter().any(|volume| volume.get("persistentVolumeClaim").is_some());
@@ -53,10 +53,10 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
     placement::translate(draft, &mut pod, kind == "DaemonSet")?;
 
     // Names resolve to the addresses of the pods.
-    draft.deploy.accept("endpoint_mode", &["dnsrr"]);
+    draft.deploy.take_if_one_of("endpoint_mode", &["dnsrr"]);
 
     let mut workload = Object(json!({"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": name}}));
-    crate::labels::store(&mut workload, draft.deploy.pairs("labels"));
+    crate::labels::store(&mut workload, draft.deploy.take_pairs("labels"));
 
     for object in [&mut workload, &mut pod] {
         object.set_label(STACK, draft.context.name);
@@ -69,7 +69,11 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
     if kind == "Job" {
         workload.0["apiVersion"] = json!("batch/v1");
         let is_retried = !["", "no"].contains(&restart.as_str());
-        job(&mut workload.0["spec"], replicas, attempts.unwrap_or(if is_retried { i32::MAX } else { 0 }));
+        set_job_fields(
+            &mut workload.0["spec"],
+            replicas,
+            attempts.unwrap_or(if is_retried { i32::MAX } else { 0 }),
+        );
         return Ok(workload);
     }
 
@@ -82,21 +86,26 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
         workload.0["spec"]["replicas"] = json!(replicas);
     }
 
-    let needs_node = crate::ports::of_host(&pod).next().is_some() || pod.0["spec"]["hostNetwork"] == true;
-    update(draft, &mut workload, has_address || needs_node, has_volume || has_address || replicas <= 1)?;
+    let needs_node = crate::ports::host_ports(&pod).next().is_some() || pod.0["spec"]["hostNetwork"] == true;
+    set_update_strategy(
+        draft,
+        &mut workload,
+        has_address || needs_node,
+        has_volume || has_address || replicas <= 1,
+    )?;
     Ok(workload)
 }
 
 /// The condition in the words of `restart`, or empty if there is none; and the limit on attempts.
 fn restart(draft: &mut Draft<'_>) -> Result<(String, Option<i32>), String> {
-    let short_form = draft.keys.text("restart").unwrap_or_default();
+    let short_form = draft.keys.take_text("restart").unwrap_or_default();
     let (condition, attempts) = short_form.split_once(':').unwrap_or((&short_form, ""));
-    let mut policy = draft.deploy.section("restart_policy");
-    let condition = policy.text("condition").unwrap_or(condition.into()).replace("none", "no");
-    Ok((condition, policy.number("max_attempts")?.or(attempts.parse().ok())))
+    let mut policy = draft.deploy.take_section("restart_policy");
+    let condition = policy.take_text("condition").unwrap_or(condition.into()).replace("none", "no");
+    Ok((condition, policy.take_parsed("max_attempts")?.or(attempts.parse().ok())))
 }
 
-fn job(spec: &mut Value, replicas: u32, retries: i32) {
+fn set_job_fields(spec: &mut Value, replicas: u32, retries: i32) {
     spec["completions"] = json!(replicas);
     spec["parallelism"] = json!(replicas);
     spec["backoffLimit"] = json!(retries);
@@ -109,22 +118,22 @@ fn job(spec: &mut Value, replicas: u32, retries: i32) {
 
 /// `is_exclusive`: a new pod may be unable to start beside an old one. `is_single`: with `stop-first`, no new pod may
 /// start while an old one is still stopping.
-fn update(
+fn set_update_strategy(
     draft: &mut Draft<'_>,
     workload: &mut Object,
     is_exclusive: bool,
     is_single: bool,
 ) -> Result<(), String> {
-    let mut keys = draft.deploy.section("update_config");
+    let mut keys = draft.deploy.take_section("update_config");
     let is_deployment = workload.kind() == "Deployment";
-    let batch = match keys.number::<u32>("parallelism")? {
+    let batch = match keys.take_parsed::<u32>("parallelism")? {
         Some(0) => json!("100%"),
         count => json!(count.unwrap_or(1)),
     };
 
     let mut starts_first = keys.take("order") == "start-first";
     if starts_first && is_exclusive {
-        keys.ignored(
+        keys.warn_unsupported(
             "order",
             "the old pod has a port or an address that the new one needs, so it stops first",
         );
@@ -144,7 +153,7 @@ fn update(
         spec["strategy"] = rolling;
     }
 
-    if let Some(delay) = keys.duration("delay")? {
+    if let Some(delay) = keys.take_duration("delay")? {
         spec["minReadySeconds"] = json!(delay.as_secs());
     }
 
@@ -153,6 +162,6 @@ fn update(
         workload.set_annotation(ROLLBACK, "true");
     }
 
-    keys.accept("failure_action", &["pause"]);
+    keys.take_if_one_of("failure_action", &["pause"]);
     Ok(())
 }

@@ -37,12 +37,13 @@ impl Build<'_> {
     pub(super) fn draft_of_directory(&self, path: &str) -> Result<Draft, StepError> {
         let mut draft = Draft::default();
         let tree = sources::tree(root(path)?, &Ignore::default())?;
-        let result = self.cached(&draft, json!(["CONTEXT", self.digest_of_tree(&tree, false)?]), || {
-            let entry = |node: Node| Entry::Copy { mode: node.stat.mode() & 0o7777, owner: (0, 0), node };
-            // The first entry is the root, which is not written.
-            let entries = tree.into_iter().skip(1).map(|(path, node)| (path, entry(node))).collect();
-            Ok(self.store.put_layer(&entries)?)
-        })?;
+        let result =
+            self.cached_or_run(&draft, json!(["CONTEXT", self.digest_of_tree(&tree, false)?]), || {
+                let entry = |node: Node| Entry::Copy { mode: node.stat.mode() & 0o7777, owner: (0, 0), node };
+                // The first entry is the root, which is not written.
+                let entries = tree.into_iter().skip(1).map(|(path, node)| (path, entry(node))).collect();
+                Ok(self.store.put_layer(&entries)?)
+            })?;
 
         draft.push(json!({"created_by": "a build context"}), Some(result))?;
         Ok(draft)
@@ -50,7 +51,7 @@ impl Build<'_> {
 
     /// Writes the image's files to an existing file, as a tar archive.
     pub(super) fn export(&self, draft: &Draft, to: &Path) -> Result<(), StepError> {
-        let tree = sources::tree(self.files(draft)?, &Ignore::default())?;
+        let tree = sources::tree(self.root_of(draft)?, &Ignore::default())?;
         // The first entry is the root, which is not written.
         let entries = tree.into_iter().skip(1).map(|(path, node)| (path, Entry::of(node))).collect();
 

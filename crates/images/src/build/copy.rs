@@ -13,8 +13,8 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::sources::{self, Tree};
-use super::{Build, Draft, StepError, StepResult, flag, node_in};
-use crate::dockerfile::ignore::{Ignore, clean};
+use super::{Build, Draft, StepError, StepResult, expanded_flag, node_in};
+use crate::dockerfile::ignore::{Ignore, normalize_path};
 use crate::dockerfile::words::Scope;
 use crate::dockerfile::{Instruction, heredoc_delimiter};
 use crate::layer::pack::{Entries, Entry};
@@ -50,13 +50,15 @@ impl Build<'_> {
         let scratch = self.store.scratch()?;
         let items = self.copy_sources(step, scope, sources, &scratch)?;
 
-        let is_directory =
-            to == "." || to.ends_with('/') || to.ends_with("/.") || flag(step, scope, "parents")?.is_some();
-        let to = draft.path(to);
-        let chown = flag(step, scope, "chown")?;
-        let chmod = flag(step, scope, "chmod")?;
+        let is_directory = to == "."
+            || to.ends_with('/')
+            || to.ends_with("/.")
+            || expanded_flag(step, scope, "parents")?.is_some();
+        let to = draft.absolute_path(to);
+        let chown = expanded_flag(step, scope, "chown")?;
+        let chmod = expanded_flag(step, scope, "chmod")?;
 
-        self.cached(draft, json!(["COPY", items, to, is_directory, chown, chmod]), || {
+        self.cached_or_run(draft, json!(["COPY", items, to, is_directory, chown, chmod]), || {
             let mut builder = self.layer_builder(draft, chown.as_deref(), chmod.as_deref())?;
             let is_directory =
                 is_directory || builder.root.resolve(&to)?.1.is_some_and(|node| node.stat.is_dir());
@@ -93,9 +95,9 @@ impl Build<'_> {
 
     /// Creates the working directory if it is missing, owned by the current `USER`.
     pub(super) fn make_workdir(&self, draft: &Draft) -> Result<StepResult, StepError> {
-        let path = draft.path("");
-        let user = draft.text("User");
-        self.cached(draft, json!(["WORKDIR", path, user]), || {
+        let path = draft.absolute_path("");
+        let user = draft.text_setting("User");
+        self.cached_or_run(draft, json!(["WORKDIR", path, user]), || {
             let mut builder = self.layer_builder(draft, Some(user), None)?;
             builder.ensure_directory(&path)?;
             Ok(self.store.put_layer(&builder.entries)?)
@@ -110,9 +112,9 @@ impl Build<'_> {
         sources: &[String],
         scratch: &StagedTree,
     ) -> Result<Vec<CopySource>, StepError> {
-        let from = flag(step, scope, "from")?;
+        let from = expanded_flag(step, scope, "from")?;
         let is_add = step.keyword == "ADD";
-        let is_set = |name| flag(step, scope, name).map(|value| value.map(|value| value != "false"));
+        let is_set = |name| expanded_flag(step, scope, name).map(|value| value.map(|value| value != "false"));
         let unpacks = is_set("unpack")?;
         let has_parents = is_set("parents")? == Some(true);
 
@@ -124,7 +126,7 @@ impl Build<'_> {
             let tree = sources::tree(node, &exclusions)?;
             let keeps_owners = self.keeps_owners(from.as_deref());
             Ok(CopySource {
-                name: clean(name),
+                name: normalize_path(name),
                 keeps_owners,
                 unpacks,
                 sum: self.digest_of_tree(&tree, keeps_owners)?,
@@ -143,13 +145,17 @@ impl Build<'_> {
                 files::replace(&scratch.0.join(&scratch_name), text.as_bytes(), 0o644)?;
                 items.push(item(heredoc.name.as_ref(), node_in(scratch, &scratch_name)?, false)?);
             } else if is_add && (source.contains("://") || source.starts_with("git@")) {
-                let name =
-                    self.download(source, flag(step, scope, "checksum")?, &scratch.0.join(&scratch_name))?;
+                let name = self.download(
+                    source,
+                    expanded_flag(step, scope, "checksum")?,
+                    &scratch.0.join(&scratch_name),
+                )?;
                 items.push(item(name.as_ref(), node_in(scratch, &scratch_name)?, unpacks == Some(true))?);
             } else {
                 // With `--parents`, the preserved part of the path starts after `/./`.
-                let skipped_components =
-                    source.split_once("/./").map_or(0, |(before, _)| clean(before.as_ref()).iter().count());
+                let skipped_components = source
+                    .split_once("/./")
+                    .map_or(0, |(before, _)| normalize_path(before.as_ref()).iter().count());
                 for (path, node) in sources::find(&root, source, from.as_deref())? {
                     let name: PathBuf = if has_parents {
                         path.iter().skip(skipped_components).collect()
@@ -196,7 +202,7 @@ impl Build<'_> {
         chown: Option<&str>,
         chmod: Option<&'a str>,
     ) -> Result<LayerBuilder<'a>, StepError> {
-        let root = self.files(draft)?;
+        let root = self.root_of(draft)?;
         let owner =
             chown.filter(|owner| !owner.is_empty()).map(|owner| rights::owner(&root, owner)).transpose()?;
         Ok(LayerBuilder {

@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::{StepError, StepResult};
-use crate::dockerfile::ignore::clean;
+use crate::dockerfile::ignore::normalize_path;
 use crate::dockerfile::words::{Scope, Variables};
 use crate::manifest::{MAX_LAYERS, OCI_MANIFEST};
 use crate::{Digest, ImageStore, Loaded};
 
-const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const LAYER_MEDIA_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 #[derive(Clone, Default)]
 pub struct Draft {
@@ -59,7 +59,8 @@ impl Draft {
         let layers = manifest.layers.iter().map(|layer| {
             let compression =
                 ["gzip", "zstd"].iter().find(|compression| layer.media_type.ends_with(*compression));
-            let media_type = compression.map_or(LAYER.into(), |compression| format!("{LAYER}+{compression}"));
+            let media_type = compression
+                .map_or(LAYER_MEDIA_TYPE.into(), |compression| format!("{LAYER_MEDIA_TYPE}+{compression}"));
             Blob { media_type, digest: layer.digest, size: layer.size }
         });
 
@@ -87,11 +88,11 @@ impl Draft {
     /// Starts a stage on this image. Removes and returns its `ONBUILD` triggers.
     pub(super) fn begin_stage(&mut self) -> Vec<String> {
         self.has_own_command = false;
-        if !self.list("Env").iter().any(|line| line.starts_with("PATH=")) {
-            self.set_variable("PATH", PATH);
+        if !self.list_setting("Env").iter().any(|line| line.starts_with("PATH=")) {
+            self.set_variable("PATH", DEFAULT_PATH);
         }
 
-        let triggers = self.list("OnBuild");
+        let triggers = self.list_setting("OnBuild");
         self.settings.remove("OnBuild");
         triggers
     }
@@ -107,7 +108,7 @@ impl Draft {
             }
             Some(layer) => {
                 self.layers.push(Blob {
-                    media_type: format!("{LAYER}+gzip"),
+                    media_type: format!("{LAYER_MEDIA_TYPE}+gzip"),
                     digest: layer.blob,
                     size: layer.size,
                 });
@@ -125,7 +126,7 @@ impl Draft {
     }
 
     /// Writes the image's configuration and manifest to the store.
-    pub fn seal(&self, store: &ImageStore) -> io::Result<Loaded> {
+    pub fn write_to_store(&self, store: &ImageStore) -> io::Result<Loaded> {
         let architecture = if self.architecture.is_empty() { api::ARCHITECTURE } else { &self.architecture };
         let (digest, size) = store.put_document(&json!({
             "architecture": architecture, "os": "linux", "created": self.created(), "author": self.author.as_deref().unwrap_or(""),
@@ -146,16 +147,16 @@ impl Draft {
         &self.diff_ids
     }
 
-    pub(super) fn text(&self, setting: &str) -> &str {
+    pub(super) fn text_setting(&self, setting: &str) -> &str {
         self.settings.get(setting).and_then(Value::as_str).unwrap_or("")
     }
 
-    pub(super) fn list(&self, setting: &str) -> Vec<String> {
+    pub(super) fn list_setting(&self, setting: &str) -> Vec<String> {
         self.settings.get(setting).and_then(|list| Vec::deserialize(list).ok()).unwrap_or_default()
     }
 
     /// Sets one key of a setting that is a map.
-    pub(super) fn insert(&mut self, setting: &str, key: &str, value: Value) {
+    pub(super) fn insert_into_map(&mut self, setting: &str, key: &str, value: Value) {
         let mut map = self.settings.remove(setting).filter(Value::is_object).unwrap_or_default();
         map[key] = value;
         self.settings.insert(setting.into(), map);
@@ -164,7 +165,7 @@ impl Draft {
     pub fn set_variable(&mut self, name: &str, value: &str) {
         self.args.remove(name);
 
-        let mut lines = self.list("Env");
+        let mut lines = self.list_setting("Env");
         let prefix = format!("{name}=");
         match lines.iter_mut().find(|line| line.starts_with(&prefix)) {
             Some(line) => *line = prefix + value,
@@ -177,7 +178,7 @@ impl Draft {
     /// The variables for the next instruction. If `ENV` and `ARG` set the same name, the later wins, as in
     /// BuildKit.
     pub(super) fn scope(&self, escape: char) -> Scope {
-        let lines = self.list("Env");
+        let lines = self.list_setting("Env");
         let from_env = lines
             .iter()
             .filter_map(|line| line.split_once('='))
@@ -186,7 +187,7 @@ impl Draft {
     }
 
     /// Resolves a path against the working directory.
-    pub(super) fn path(&self, path: &str) -> PathBuf {
-        Path::new("/").join(clean(&Path::new(self.text("WorkingDir")).join(path)))
+    pub(super) fn absolute_path(&self, path: &str) -> PathBuf {
+        Path::new("/").join(normalize_path(&Path::new(self.text_setting("WorkingDir")).join(path)))
     }
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::sources::{self, Tree};
-use super::{Build, Draft, StepError, StepResult, flag, stages};
+use super::{Build, Draft, StepError, StepResult, expanded_flag, stages};
 use crate::dockerfile::Instruction;
 use crate::dockerfile::ignore::Ignore;
 use crate::dockerfile::words::{self, Scope, Variables};
@@ -17,7 +17,7 @@ use crate::layer::pack::{self, Entry};
 use crate::{Digest, files, layer};
 
 /// The mount point for a heredoc that starts with a shebang.
-const SCRIPT: &str = "/dev/heredoc";
+const SCRIPT_PATH: &str = "/dev/heredoc";
 
 /// A container to run. The user and working directory come from its image.
 pub struct Run {
@@ -50,7 +50,7 @@ pub enum Source {
         owner: (u32, u32),
     },
     Memory {
-        parse_size: Option<u64>,
+        size: Option<u64>,
     },
 }
 
@@ -85,7 +85,7 @@ impl Build<'_> {
             self.add_mount(draft, &options, scratch.0.join(number.to_string()), &mut mounts)?;
         }
 
-        let has_network = match flag(step, scope, "network")?.as_deref() {
+        let has_network = match expanded_flag(step, scope, "network")?.as_deref() {
             None | Some("default") => true,
             Some("none") => false,
             Some(other) => {
@@ -101,9 +101,13 @@ impl Build<'_> {
             ([script], 1) if script.body.starts_with("#!") => {
                 let path = scratch.0.join("script");
                 files::replace(&path, script.body.as_bytes(), 0o755)?;
-                mounts.all.push(Mount { source: Source::Path(path), target: SCRIPT.into(), read_only: true });
+                mounts.all.push(Mount {
+                    source: Source::Path(path),
+                    target: SCRIPT_PATH.into(),
+                    read_only: true,
+                });
                 mounts.inputs.push(json!(script.body));
-                vec![SCRIPT.into()]
+                vec![SCRIPT_PATH.into()]
             }
             ([script], 1) => draft.command(&script.body),
             _ => draft.command(&step.with_heredocs()),
@@ -113,20 +117,21 @@ impl Build<'_> {
             "RUN",
             command,
             scope.variables,
-            draft.text("User"),
-            draft.path(""),
+            draft.text_setting("User"),
+            draft.absolute_path(""),
             mounts.inputs,
             has_network
         ]);
 
-        self.cached(draft, inputs, || {
+        self.cached_or_run(draft, inputs, || {
             for BindCopy { tree, to, keeps_owners } in mounts.copies {
                 copy(tree, &to, keeps_owners)?;
             }
 
-            let proxies = self.options.args.clone().into_iter().filter(|(name, _)| stages::is_proxy(name));
+            let proxies =
+                self.options.args.clone().into_iter().filter(|(name, _)| stages::is_proxy_variable(name));
             let env = proxies.chain(scope.variables.clone()).chain(mounts.env).collect();
-            let image = draft.seal(self.store)?.manifest;
+            let image = draft.write_to_store(self.store)?.manifest;
 
             Ok(self.host.run(Run { image, command, env, mounts: mounts.all, has_network })?)
         })
@@ -144,7 +149,7 @@ impl Build<'_> {
 
         let kind = options.get("type").unwrap_or("bind");
         let from = options.get("from");
-        let mut target = options.get("target").map(|target| draft.path(target));
+        let mut target = options.get("target").map(|target| draft.absolute_path(target));
         let owner = (options.number("uid", 10, 0)?, options.number("gid", 10, 0)?);
 
         let source = match kind {
@@ -170,7 +175,7 @@ impl Build<'_> {
                 Source::Cache { id, is_shared, mode: options.number("mode", 8, 0o755)?, owner }
             }
             "tmpfs" => Source::Memory {
-                parse_size: options
+                size: options
                     .get("size")
                     .map(|text| {
                         parse_size(text).ok_or(format!("invalid size={text}: use a size such as 64m"))

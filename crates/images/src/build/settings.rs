@@ -10,10 +10,13 @@ use crate::dockerfile::{self, Instruction, words};
 impl Draft {
     /// Applies configuration instructions, as given to `commit --change`.
     pub fn change(&mut self, text: &str) -> Result<(), String> {
-        dockerfile::parse(text).map_err(|error| error.message)?.iter().try_for_each(|step| self.set(step))
+        dockerfile::parse(text)
+            .map_err(|error| error.message)?
+            .iter()
+            .try_for_each(|step| self.apply_instruction(step))
     }
 
-    pub(super) fn set(&mut self, step: &Instruction) -> Result<(), String> {
+    pub(super) fn apply_instruction(&mut self, step: &Instruction) -> Result<(), String> {
         let scope = self.scope(step.escape);
         let arguments = step.arguments.as_str();
         match step.keyword {
@@ -24,12 +27,12 @@ impl Draft {
             }
             "LABEL" => {
                 for (name, value) in &scope.expand_pairs(arguments)? {
-                    self.insert("Labels", name, json!(value));
+                    self.insert_into_map("Labels", name, json!(value));
                 }
             }
             "VOLUME" => {
                 for path in &scope.expand_list(arguments)? {
-                    self.insert("Volumes", path, json!({}));
+                    self.insert_into_map("Volumes", path, json!({}));
                 }
             }
             "EXPOSE" => {
@@ -37,35 +40,40 @@ impl Draft {
                     let ports = expand_ports(word)
                         .ok_or(format!("invalid port {word}: use a form such as 80, 53/udp or 8000-8010"))?;
                     for port in &ports {
-                        self.insert("ExposedPorts", port, json!({}));
+                        self.insert_into_map("ExposedPorts", port, json!({}));
                     }
                 }
             }
             "MAINTAINER" => self.author = Some(arguments.into()),
-            "USER" => self.put("User", json!(scope.expand_word(arguments)?)),
-            "WORKDIR" => self.put("WorkingDir", json!(self.path(&scope.expand_word(arguments)?))),
+            "USER" => self.put_setting("User", json!(scope.expand_word(arguments)?)),
+            "WORKDIR" => {
+                self.put_setting("WorkingDir", json!(self.absolute_path(&scope.expand_word(arguments)?)))
+            }
             "STOPSIGNAL" => {
                 let signal = scope.expand_word(arguments)?;
                 parse_signal(&signal)
                     .ok_or(format!("invalid signal {signal}: use a name such as SIGTERM or SIGQUIT"))?;
-                self.put("StopSignal", json!(signal));
+                self.put_setting("StopSignal", json!(signal));
             }
             "SHELL" => {
                 let shell = words::parse_json_list(arguments).filter(|words| !words.is_empty());
-                self.put("Shell", json!(shell.ok_or(r#"SHELL takes a list such as ["/bin/bash", "-c"]"#)?));
+                self.put_setting(
+                    "Shell",
+                    json!(shell.ok_or(r#"SHELL takes a list such as ["/bin/bash", "-c"]"#)?),
+                );
             }
             "CMD" => {
                 self.has_own_command = true;
-                self.put("Cmd", json!(self.command(arguments)));
+                self.put_setting("Cmd", json!(self.command(arguments)));
             }
             "ENTRYPOINT" => {
                 // An inherited `Cmd` holds arguments for the old entrypoint.
                 if !self.has_own_command {
                     self.settings.remove("Cmd");
                 }
-                self.put("Entrypoint", json!(self.command(arguments)));
+                self.put_setting("Entrypoint", json!(self.command(arguments)));
             }
-            "HEALTHCHECK" => self.put("Healthcheck", health_check(step)?),
+            "HEALTHCHECK" => self.put_setting("Healthcheck", health_check(step)?),
             "ONBUILD" => {
                 let trigger = step.with_heredocs();
                 let instructions = dockerfile::parse(&trigger).map_err(|error| error.message)?;
@@ -76,7 +84,7 @@ impl Draft {
                     return Err(format!("{} cannot follow ONBUILD", forbidden.keyword));
                 }
 
-                self.put("OnBuild", json!([self.list("OnBuild"), vec![trigger]].concat()));
+                self.put_setting("OnBuild", json!([self.list_setting("OnBuild"), vec![trigger]].concat()));
             }
             other => {
                 return Err(format!(
@@ -88,7 +96,7 @@ impl Draft {
         Ok(())
     }
 
-    fn put(&mut self, setting: &str, value: Value) {
+    fn put_setting(&mut self, setting: &str, value: Value) {
         self.settings.insert(setting.into(), value);
     }
 
@@ -98,7 +106,7 @@ impl Draft {
             return words;
         }
 
-        let mut command = self.list("Shell");
+        let mut command = self.list_setting("Shell");
         if command.is_empty() {
             command = vec!["/bin/sh".into(), "-c".into()];
         }

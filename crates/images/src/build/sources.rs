@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Build, StepError};
 use crate::Digest;
-use crate::dockerfile::ignore::{Ignore, clean, parse_pattern};
+use crate::dockerfile::ignore::{Ignore, normalize_path, parse_pattern};
 use crate::layer::pack::xattrs;
 use crate::layer::view::Node;
 
@@ -68,7 +68,7 @@ pub fn tree(top: Node, exclusions: &Ignore) -> io::Result<Tree> {
 
 /// Returns the files that match a path or glob, each with its matched path. Only a glob may match nothing.
 pub fn find(root: &Node, text: &str, from: Option<&str>) -> Result<Vec<(PathBuf, Node)>, StepError> {
-    let path = clean(Path::new(text));
+    let path = normalize_path(Path::new(text));
     if let (_, Some(node)) = root.resolve(&path)? {
         return Ok(vec![(path, node)]);
     }

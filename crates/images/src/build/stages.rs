@@ -49,7 +49,7 @@ impl StagePlan {
         plan.unused_args = options
             .args
             .keys()
-            .filter(|name| !is_proxy(name) && !options.dockerfile.contains(*name))
+            .filter(|name| !is_proxy_variable(name) && !options.dockerfile.contains(*name))
             .cloned()
             .collect();
 
@@ -97,7 +97,9 @@ impl StagePlan {
                 });
             }
             (_, Some(stage)) => stage.steps.push(step.clone()),
-            ("ARG", None) => self.globals.extend(declare(step, &scope, &options.args, &scope.variables)?),
+            ("ARG", None) => {
+                self.globals.extend(declared_args(step, &scope, &options.args, &scope.variables)?)
+            }
             (_, None) => return Err("only ARG is allowed before the first FROM".into()),
         }
 
@@ -135,7 +137,7 @@ impl StagePlan {
     }
 
     /// The prefix of a stage's step numbers.
-    pub(super) fn title(&self, index: usize) -> String {
+    pub(super) fn step_prefix(&self, index: usize) -> String {
         match &self.stages[index].name {
             Some(name) => format!("{name} "),
             None if self.stages.len() == 1 => String::new(),
@@ -173,8 +175,8 @@ impl StagePlan {
     fn dependencies(&self, stage: &Stage, options: &BuildOptions) -> Result<Vec<(usize, Base)>, LineError> {
         let mut scope = Scope { variables: self.globals.clone(), escape: stage.from.escape };
         let native_platform = format!("linux/{}", api::ARCHITECTURE);
-        let requested_platform =
-            super::flag(&stage.from, &scope, "platform").map_err(|message| stage.from.error(message))?;
+        let requested_platform = super::expanded_flag(&stage.from, &scope, "platform")
+            .map_err(|message| stage.from.error(message))?;
         if let Some(platform) = requested_platform.filter(|requested_platform| {
             !native_platform.contains(requested_platform) && !requested_platform.starts_with(&native_platform)
         }) {
@@ -189,7 +191,7 @@ impl StagePlan {
             if step.keyword == "ARG" {
                 scope
                     .variables
-                    .extend(declare(step, &scope, &options.args, &self.globals).unwrap_or_default());
+                    .extend(declared_args(step, &scope, &options.args, &self.globals).unwrap_or_default());
             }
 
             let mount_sources = step
@@ -207,7 +209,7 @@ impl StagePlan {
 
 /// The values that an `ARG` declares: the build argument, else its default, else the value of the same name
 /// before the first `FROM`.
-pub(super) fn declare(
+pub(super) fn declared_args(
     step: &Instruction,
     scope: &Scope,
     build_args: &Variables,
@@ -228,7 +230,7 @@ pub(super) fn declare(
 }
 
 /// Proxy variables are passed to `RUN` without an `ARG`, and do not affect the cache.
-pub(super) fn is_proxy(name: &str) -> bool {
+pub(super) fn is_proxy_variable(name: &str) -> bool {
     ["http_proxy", "https_proxy", "ftp_proxy", "no_proxy", "all_proxy"]
         .contains(&name.to_lowercase().as_str())
 }

@@ -26,9 +26,9 @@ pub struct Uploads {
 #[derive(Debug, Default)]
 struct State {
     /// Uploads in progress, by ID.
-    open: BTreeMap<String, Session>,
+    sessions: BTreeMap<String, Session>,
     /// Uploaded blobs by repository and digest.
-    linked: BTreeMap<(String, Digest), LinkedBlob>,
+    linked_blobs: BTreeMap<(String, Digest), LinkedBlob>,
 }
 
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl Uploads {
 
     /// Expires idle uploads, and the uploaded blobs of repositories with no recent upload activity.
     pub fn expire_idle(&self, now_ms: u64) {
-        let State { open, linked } = &mut *self.state();
+        let State { sessions: open, linked_blobs: linked } = &mut *self.state();
         let is_fresh = |last_active_ms: u64| now_ms.saturating_sub(last_active_ms) < IDLE_TIMEOUT_MS;
 
         // An upload does not expire while a request is writing to it.
@@ -90,7 +90,7 @@ impl Uploads {
     ) -> Result<(), DistributionError> {
         let mut state = self.state();
         if let Some(name) = user
-            && state.open.values().filter(|session| session.user.as_deref() == user).count()
+            && state.sessions.values().filter(|session| session.user.as_deref() == user).count()
                 >= MAX_UPLOADS_PER_USER
         {
             return Err(DistributionError::Unavailable(format!(
@@ -98,7 +98,7 @@ impl Uploads {
             )));
         }
 
-        if state.open.len() >= MAX_UPLOADS {
+        if state.sessions.len() >= MAX_UPLOADS {
             return Err(DistributionError::Unavailable(format!(
                 "{MAX_UPLOADS} uploads are already in progress on this node: try again later"
             )));
@@ -115,7 +115,7 @@ impl Uploads {
             last_active_ms: now_ms,
         };
 
-        state.open.insert(id, session);
+        state.sessions.insert(id, session);
         Ok(())
     }
 
@@ -123,40 +123,42 @@ impl Uploads {
     pub fn size(&self, repository: &str, id: &str) -> Result<u64, DistributionError> {
         let state = self.state();
         let session = state
-            .open
+            .sessions
             .get(id)
             .filter(|session| session.repository == repository)
             .ok_or(DistributionError::NoUpload)?;
-        session.upload.as_ref().map(Upload::size).ok_or_else(busy)
+        session.upload.as_ref().map(Upload::size).ok_or_else(busy_error)
     }
 
     pub fn take(&self, repository: &str, id: &str) -> Result<ActiveUpload, DistributionError> {
         let mut state = self.state();
-        let session = state.open.get_mut(id).filter(|session| session.repository == repository);
-        let upload = session.ok_or(DistributionError::NoUpload)?.upload.take().ok_or_else(busy)?;
+        let session = state.sessions.get_mut(id).filter(|session| session.repository == repository);
+        let upload = session.ok_or(DistributionError::NoUpload)?.upload.take().ok_or_else(busy_error)?;
         Ok(ActiveUpload { id: id.into(), upload })
     }
 
     pub fn put_back(&self, active_upload: ActiveUpload, now_ms: u64) {
-        if let Some(session) = self.state().open.get_mut(&active_upload.id) {
+        if let Some(session) = self.state().sessions.get_mut(&active_upload.id) {
             session.upload = Some(active_upload.upload);
             session.last_active_ms = now_ms;
         }
     }
 
     pub fn forget(&self, id: &str) {
-        self.state().open.remove(id);
+        self.state().sessions.remove(id);
     }
 
     /// Records an uploaded blob, so that a manifest in this repository may reference it.
     pub fn link_blob(&self, repository: &str, digest: Digest, size: u64, now_ms: u64) {
-        self.state().linked.insert((repository.into(), digest), LinkedBlob { size, last_used_ms: now_ms });
+        self.state()
+            .linked_blobs
+            .insert((repository.into(), digest), LinkedBlob { size, last_used_ms: now_ms });
     }
 
     /// The size of a blob that was uploaded to this repository. Resets its idle timer.
     pub fn linked_blob_size(&self, repository: &str, digest: &Digest, now_ms: u64) -> Option<u64> {
         let mut state = self.state();
-        let blob = state.linked.get_mut(&(repository.into(), *digest))?;
+        let blob = state.linked_blobs.get_mut(&(repository.into(), *digest))?;
         blob.last_used_ms = now_ms;
         Some(blob.size)
     }
@@ -164,22 +166,22 @@ impl Uploads {
     /// The size of a blob, if it was uploaded to any repository that the caller may read.
     pub fn readable_blob_size(&self, digest: &Digest, may_read: impl Fn(&str) -> bool) -> Option<u64> {
         let state = self.state();
-        let mut links = state.linked.iter().filter(|((_, linked), _)| linked == digest);
+        let mut links = state.linked_blobs.iter().filter(|((_, linked), _)| linked == digest);
         links.find_map(|((repository, _), blob)| may_read(repository).then_some(blob.size))
     }
 
     /// Forgets an uploaded blob, so that manifests can no longer reference it. Returns `false` if it was unknown.
     pub fn unlink_blob(&self, repository: &str, digest: &Digest) -> bool {
-        self.state().linked.remove(&(repository.into(), *digest)).is_some()
+        self.state().linked_blobs.remove(&(repository.into(), *digest)).is_some()
     }
 
     /// Blobs that must be kept although no image references them yet.
     pub fn linked_blobs(&self) -> Vec<Digest> {
-        self.state().linked.keys().map(|(_, digest)| *digest).collect()
+        self.state().linked_blobs.keys().map(|(_, digest)| *digest).collect()
     }
 }
 
-fn busy() -> DistributionError {
+fn busy_error() -> DistributionError {
     DistributionError::Unavailable("another request is writing to this upload".into())
 }
 

@@ -15,7 +15,7 @@ const MATCH_OPTIONS: MatchOptions = MatchOptions {
 pub struct Ignore(Vec<Rule>);
 
 struct Rule {
-    parse_pattern: Pattern,
+    pattern: Pattern,
     /// Whether the line starts with `!`, and so includes files again.
     is_exception: bool,
 }
@@ -29,9 +29,9 @@ impl Ignore {
             }
 
             let line = line.trim();
-            let path = clean(Path::new(line.strip_prefix('!').unwrap_or(line).trim()));
+            let path = normalize_path(Path::new(line.strip_prefix('!').unwrap_or(line).trim()));
             rules.push(Rule {
-                parse_pattern: parse_pattern(&path.to_string_lossy())?,
+                pattern: parse_pattern(&path.to_string_lossy())?,
                 is_exception: line.starts_with('!'),
             });
         }
@@ -44,19 +44,17 @@ impl Ignore {
         let matches = |pattern: &Pattern| {
             ancestors().any(|path| pattern.matches_with(&path.to_string_lossy(), MATCH_OPTIONS))
         };
-        self.0.iter().rfind(|rule| matches(&rule.parse_pattern)).is_some_and(|rule| !rule.is_exception)
+        self.0.iter().rfind(|rule| matches(&rule.pattern)).is_some_and(|rule| !rule.is_exception)
     }
 
     /// Whether a `!` pattern could re-include something in an excluded directory.
     pub fn may_include_below(&self, directory: &Path) -> bool {
         let may_match =
             |(part, name): (&str, &std::ffi::OsStr)| part.contains(['*', '?', '[']) || name == part;
-        self.0.iter().filter(|rule| rule.is_exception).map(|rule| rule.parse_pattern.as_str()).any(
-            |pattern| {
-                let is_deeper = pattern.split('/').count() > directory.iter().count();
-                pattern.contains("**") || is_deeper && pattern.split('/').zip(directory).all(may_match)
-            },
-        )
+        self.0.iter().filter(|rule| rule.is_exception).map(|rule| rule.pattern.as_str()).any(|pattern| {
+            let is_deeper = pattern.split('/').count() > directory.iter().count();
+            pattern.contains("**") || is_deeper && pattern.split('/').zip(directory).all(may_match)
+        })
     }
 }
 
@@ -87,7 +85,7 @@ pub fn parse_pattern(text: &str) -> Result<Pattern, String> {
 }
 
 /// Normalizes a path to be relative to the root, without `.` and `..`. A `..` at the root is dropped.
-pub fn clean(path: &Path) -> PathBuf {
+pub fn normalize_path(path: &Path) -> PathBuf {
     let mut normalized = PathBuf::new();
     for part in path.components() {
         match part {

@@ -61,12 +61,12 @@ type Text<'a> = Peekable<Chars<'a>>;
 
 impl Scope {
     pub fn expand_word(&self, text: &str) -> Result<String, String> {
-        self.read(&mut text.chars().peekable(), Quoting::Word, 0)
+        self.expand(&mut text.chars().peekable(), Quoting::Word, 0)
     }
 
     /// Expands variables in a heredoc body, where quotes are literal.
     pub fn expand_heredoc(&self, text: &str) -> Result<String, String> {
-        self.read(&mut text.chars().peekable(), Quoting::Heredoc, 0)
+        self.expand(&mut text.chars().peekable(), Quoting::Heredoc, 0)
     }
 
     /// Expands whitespace-separated words or a JSON list.
@@ -94,7 +94,7 @@ impl Scope {
         pairs.collect()
     }
 
-    fn read(&self, text: &mut Text<'_>, quoting: Quoting, depth: usize) -> Result<String, String> {
+    fn expand(&self, text: &mut Text<'_>, quoting: Quoting, depth: usize) -> Result<String, String> {
         let mut out = String::new();
         let is_bare = matches!(quoting, Quoting::Word | Quoting::Braces);
         while let Some(c) = text.next() {
@@ -103,8 +103,8 @@ impl Scope {
                     return Err("the text is too long after variable expansion".into());
                 }
                 ('"', Quoting::Quotes) | ('}', Quoting::Braces) => return Ok(out),
-                ('$', _) => out += &self.variable(text, depth + 1)?,
-                ('"', _) if is_bare => out += &self.read(text, Quoting::Quotes, depth + 1)?,
+                ('$', _) => out += &self.expand_variable(text, depth + 1)?,
+                ('"', _) if is_bare => out += &self.expand(text, Quoting::Quotes, depth + 1)?,
                 ('\'', _) if is_bare && !text.clone().any(|c| c == '\'') => {
                     return Err("unterminated single quote".into());
                 }
@@ -127,7 +127,7 @@ impl Scope {
     }
 
     /// Expands the variable reference that follows a `$`.
-    fn variable(&self, text: &mut Text<'_>, depth: usize) -> Result<String, String> {
+    fn expand_variable(&self, text: &mut Text<'_>, depth: usize) -> Result<String, String> {
         let has_braces = text.next_if_eq(&'{').is_some();
         let name: String =
             std::iter::from_fn(|| text.next_if(|c| c.is_alphanumeric() || *c == '_')).collect();
@@ -142,7 +142,7 @@ impl Scope {
         let is_set = if text.next_if_eq(&':').is_some() { !value.is_empty() } else { definition.is_some() };
         let operator = text.next().unwrap_or('}');
         let is_double = "#%/".contains(operator) && text.next_if_eq(&operator).is_some();
-        let word = self.read(text, Quoting::Braces, depth)?;
+        let word = self.expand(text, Quoting::Braces, depth)?;
         Ok(match (operator, is_set) {
             ('-' | '?', true) => value,
             ('-', false) | ('+', true) => word,

@@ -31,7 +31,7 @@ const MQUEUE_MAGIC: statfs::FsType = statfs::FsType(0x1980_0202);
 /// archive's end marker, so the caller must report the error separately.
 pub fn export(file: OwnedFd, name: &Path, to: impl Write) -> io::Result<()> {
     let mut exporter = Exporter { tar: Builder::new(to), links: BTreeMap::new() };
-    exporter.tree(file, name, 0)?;
+    exporter.write_tree(file, name, 0)?;
     exporter.tar.into_inner()?.flush()
 }
 
@@ -68,7 +68,7 @@ struct Exporter<W: Write> {
 }
 
 impl<W: Write> Exporter<W> {
-    fn tree(&mut self, file: OwnedFd, path: &Path, depth: usize) -> io::Result<()> {
+    fn write_tree(&mut self, file: OwnedFd, path: &Path, depth: usize) -> io::Result<()> {
         let is_kernel_file = is_on_kernel_file_system(&file)?;
         let file = File::from(file);
         let stat = file.metadata().map_err(with_path(path))?;
@@ -84,7 +84,7 @@ impl<W: Write> Exporter<W> {
             return Err(with_path(path)(io::Error::other("it is nested too deeply")));
         }
 
-        self.entry(&file, &stat, path).map_err(with_path(path))?;
+        self.write_entry(&file, &stat, path).map_err(with_path(path))?;
         if !stat.is_dir() || is_kernel_file {
             return Ok(());
         }
@@ -103,13 +103,13 @@ impl<W: Write> Exporter<W> {
                 let path = path.join(&name);
                 match open_no_follow(&file, Path::new(&name), OFlag::O_PATH) {
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
-                    child => self.tree(child.map_err(with_path(&path))?, &path, depth + 1)?,
+                    child => self.write_tree(child.map_err(with_path(&path))?, &path, depth + 1)?,
                 }
             }
         }
     }
 
-    fn entry(&mut self, file: &OwnedFd, stat: &fs::Metadata, path: &Path) -> io::Result<()> {
+    fn write_entry(&mut self, file: &OwnedFd, stat: &fs::Metadata, path: &Path) -> io::Result<()> {
         let header = |kind| {
             header(kind, stat.mode() & 0o7777, (stat.uid(), stat.gid()), stat.mtime().max(0).cast_unsigned())
         };

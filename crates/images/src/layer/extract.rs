@@ -41,10 +41,10 @@ pub fn extract(
     owner: Option<(u32, u32)>,
 ) -> io::Result<Unsynced> {
     let mut extractor =
-        Extractor { into: confinement, owner, open_directories: Vec::new(), unsynced: Unsynced::default() };
+        Extractor { confinement, owner, open_directories: Vec::new(), unsynced: Unsynced::default() };
     let read_result = for_each_entry(decompress(archive)?, &mut |path, records, header, target, data| {
         let write_error = |source| LayerError::Write { path: path.into(), source };
-        extractor.entry(path, records, header, target, data).map_err(write_error)
+        extractor.extract_entry(path, records, header, target, data).map_err(write_error)
     });
     let close_result = extractor.close_directories(None);
 
@@ -61,7 +61,7 @@ pub fn extract(
 }
 
 struct Extractor<'a> {
-    into: &'a Confinement<'a>,
+    confinement: &'a Confinement<'a>,
     owner: Option<(u32, u32)>,
     /// The directories above the current entry. Their modes and times are set when the archive leaves them.
     open_directories: Vec<(PathBuf, File, Meta)>,
@@ -69,7 +69,7 @@ struct Extractor<'a> {
 }
 
 impl Extractor<'_> {
-    fn entry(
+    fn extract_entry(
         &mut self,
         path: &Path,
         records: &Records<'_>,
@@ -88,25 +88,25 @@ impl Extractor<'_> {
         // The destination keeps its own mode and owner.
         let Some(name) = path.file_name() else { return Ok(()) };
 
-        let parent = self.parent(&path)?;
+        let parent = self.ensure_parent(&path)?;
         self.mark_unsynced(&parent)?;
 
         let meta = self.meta(header, records)?;
         let target =
             || link_target(target, records).ok_or_else(|| io::Error::other("the link has no target"));
         match kind {
-            EntryType::Directory => self.directory(&parent, name, &path, meta),
+            EntryType::Directory => self.extract_directory(&parent, name, &path, meta),
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
                 match sparse::size(records) {
                     None if kind != EntryType::GNUSparse => {
                         let size = records.number("size").map_or_else(|| header.entry_size(), Ok)?;
-                        self.file(&parent, name, &meta, data, size)
+                        self.extract_file(&parent, name, &meta, data, size)
                     }
                     None if header.size()? <= MAX_LAYER_BYTES => {
-                        self.file(&parent, name, &meta, data, header.size()?)
+                        self.extract_file(&parent, name, &meta, data, header.size()?)
                     }
                     Some(Some(size @ ..=MAX_LAYER_BYTES)) => {
-                        self.file(&parent, name, &meta, &mut sparse::Expanded::new(data, size)?, size)
+                        self.extract_file(&parent, name, &meta, &mut sparse::Expanded::new(data, size)?, size)
                     }
                     _ => Err(io::Error::other("the sparse file is too large or in an unsupported format")),
                 }
@@ -121,7 +121,7 @@ impl Extractor<'_> {
             }),
             EntryType::Link => {
                 let original = self.checked_path(Path::new(&target()?))?;
-                let original_parent = self.parent(&original)?;
+                let original_parent = self.ensure_parent(&original)?;
                 let original = original.file_name().unwrap_or_default();
                 replace(&parent, name, |temporary| {
                     Ok(linkat(&original_parent, original, &parent, temporary, AtFlags::empty())?)
@@ -132,7 +132,7 @@ impl Extractor<'_> {
     }
 
     fn mark_unsynced(&mut self, file: impl AsFd) -> io::Result<()> {
-        match self.into {
+        match self.confinement {
             Confinement::Container { .. } => self.unsynced.add(file),
             Confinement::Local { .. } => Ok(()),
         }
@@ -140,7 +140,7 @@ impl Extractor<'_> {
 
     /// An entry's path relative to the destination.
     fn checked_path(&self, path: &Path) -> io::Result<PathBuf> {
-        let is_inside = |path: &PathBuf| match self.into {
+        let is_inside = |path: &PathBuf| match self.confinement {
             Confinement::Local { name, .. } => *name == Path::new(".") || path.starts_with(name),
             Confinement::Container { .. } => true,
         };
@@ -149,9 +149,9 @@ impl Extractor<'_> {
     }
 
     /// Opens the directory that contains an entry. Archives need not list directories, so it is created if needed.
-    fn parent(&self, path: &Path) -> io::Result<OwnedFd> {
+    fn ensure_parent(&self, path: &Path) -> io::Result<OwnedFd> {
         let parent = path.parent().unwrap_or(Path::new(""));
-        match *self.into {
+        match *self.confinement {
             Confinement::Container { root, directory, .. } => {
                 let parent = make_dirs_in_root(root, &directory.join(parent))?;
                 self.check_file_system(&parent)?;
@@ -167,7 +167,7 @@ impl Extractor<'_> {
     }
 
     fn check_file_system(&self, file: &OwnedFd) -> io::Result<()> {
-        match self.into {
+        match self.confinement {
             _ if is_on_kernel_file_system(file)? => Err(kernel_error()),
             Confinement::Container { allows_tmpfs: false, .. }
                 if fstatfs(file)?.filesystem_type() == TMPFS_MAGIC =>
@@ -186,7 +186,7 @@ impl Extractor<'_> {
             meta.owner = (Uid::from_raw(uid), Gid::from_raw(gid));
 
             // A container must not be able to hand out programs that run with the client's privileges.
-            if let Confinement::Local { .. } = self.into {
+            if let Confinement::Local { .. } = self.confinement {
                 meta.mode -= Mode::S_ISUID | Mode::S_ISGID;
                 meta.xattrs.clear();
             }
@@ -195,13 +195,19 @@ impl Extractor<'_> {
         Ok(meta)
     }
 
-    fn directory(&mut self, parent: &OwnedFd, name: &OsStr, path: &Path, meta: Meta) -> io::Result<()> {
+    fn extract_directory(
+        &mut self,
+        parent: &OwnedFd,
+        name: &OsStr,
+        path: &Path,
+        meta: Meta,
+    ) -> io::Result<()> {
         match mkdirat(parent, name, Mode::S_IRWXU) {
             Ok(()) | Err(Errno::EEXIST) => {}
             Err(error) => return Err(error.into()),
         }
 
-        let is_link_to_directory = || match *self.into {
+        let is_link_to_directory = || match *self.confinement {
             Confinement::Container { root, directory, .. } => {
                 open_in_root(root, &directory.join(path), OFlag::O_PATH | OFlag::O_DIRECTORY).is_ok()
             }
@@ -220,7 +226,7 @@ impl Extractor<'_> {
         Ok(())
     }
 
-    fn file(
+    fn extract_file(
         &mut self,
         parent: &OwnedFd,
         name: &OsStr,

@@ -27,9 +27,9 @@ use crate::in_root::{open_in_root, open_no_follow};
 const MAX_DEPTH: usize = 128;
 const REMOVAL_ATTEMPTS: usize = 100;
 /// The prefix of an incomplete copy.
-const PARTIAL: &str = ".skein-fill-";
+const PARTIAL_PREFIX: &str = ".skein-fill-";
 /// A complete and synced copy.
-const COMPLETE: &str = ".skein-filled";
+const COMPLETE_NAME: &str = ".skein-filled";
 
 /// Copies the directory `path` of `root` into `volume`, if there is one and the volume is empty. Concurrent calls
 /// need different values of `caller`. `sync` performs the one step that may wait long for a healthy disk.
@@ -49,7 +49,7 @@ pub fn fill_volume(
     }
 
     let volume = File::open(volume)?;
-    let partial_name = format!("{PARTIAL}{caller}");
+    let partial_name = format!("{PARTIAL_PREFIX}{caller}");
 
     if is_empty(&volume)? {
         if is_empty(&source)? {
@@ -86,7 +86,7 @@ fn open_directory(parent: &File, name: impl AsRef<Path>) -> io::Result<File> {
 /// Incomplete copies do not count.
 fn is_empty(directory: &File) -> io::Result<bool> {
     for entry in fs::read_dir(path_of(directory))? {
-        if !entry?.file_name().as_bytes().starts_with(PARTIAL.as_bytes()) {
+        if !entry?.file_name().as_bytes().starts_with(PARTIAL_PREFIX.as_bytes()) {
             return Ok(false);
         }
     }
@@ -104,19 +104,19 @@ fn stage(
     fs::create_dir(&path)?;
 
     let root = open_directory(volume, partial_name)?;
-    let mut copy = TreeCopy { root: &root, linked: BTreeMap::new(), unsynced: Unsynced::default() };
-    copy.directory(source, &root, Path::new(""))?;
+    let mut copy = TreeCopy { root: &root, first_copies: BTreeMap::new(), unsynced: Unsynced::default() };
+    copy.copy_directory(source, &root, Path::new(""))?;
     sync(copy.unsynced)?;
 
     if is_empty(volume)? {
-        fs::rename(path, path_of(volume).join(COMPLETE))?;
+        fs::rename(path, path_of(volume).join(COMPLETE_NAME))?;
     }
     Ok(())
 }
 
 /// Moves the entries of the complete copy into the volume.
 fn publish(source: &File, volume: &File, partial_name: &str) -> io::Result<()> {
-    let complete_copy = open_directory(volume, COMPLETE)?;
+    let complete_copy = open_directory(volume, COMPLETE_NAME)?;
     remove_partial_copies(volume, partial_name)?;
 
     let entries: Vec<_> = fs::read_dir(path_of(&complete_copy))?.collect::<io::Result<_>>()?;
@@ -136,7 +136,7 @@ fn publish(source: &File, volume: &File, partial_name: &str) -> io::Result<()> {
 
     // No later call sets the owner and mode once the directory is gone.
     Meta::from_file(source)?.apply(volume)?;
-    fs::remove_dir(path_of(volume).join(COMPLETE))?;
+    fs::remove_dir(path_of(volume).join(COMPLETE_NAME))?;
     finish(source, volume)
 }
 
@@ -146,7 +146,7 @@ fn remove_partial_copies(volume: &File, own_name: &str) -> io::Result<()> {
 
     for name in files::names(&volume)? {
         // The rename keeps a call that is still running from publishing a half-removed copy.
-        if name.starts_with(PARTIAL) && fs::rename(volume.join(name), &trash).is_ok() {
+        if name.starts_with(PARTIAL_PREFIX) && fs::rename(volume.join(name), &trash).is_ok() {
             // That call can add an entry until it finds its directory removed.
             for _ in 0..REMOVAL_ATTEMPTS {
                 if files::remove_tree(&trash).is_ok() {
@@ -167,13 +167,13 @@ fn finish(source: &File, volume: &File) -> io::Result<()> {
 struct TreeCopy<'a> {
     root: &'a File,
     /// The directory and name of the first copy of each file with several names, by device and inode.
-    linked: BTreeMap<(u64, u64), (PathBuf, PathBuf)>,
+    first_copies: BTreeMap<(u64, u64), (PathBuf, PathBuf)>,
     unsynced: Unsynced,
 }
 
 impl TreeCopy<'_> {
     /// `path` is that of `to`, relative to the root.
-    fn directory(&mut self, from: &File, to: &File, path: &Path) -> io::Result<()> {
+    fn copy_directory(&mut self, from: &File, to: &File, path: &Path) -> io::Result<()> {
         if path.iter().count() >= MAX_DEPTH {
             return Err(io::Error::other("the image's directories are nested too deeply"));
         }
@@ -187,7 +187,7 @@ impl TreeCopy<'_> {
 
             if metadata.is_dir() {
                 fs::create_dir(&destination)?;
-                self.directory(
+                self.copy_directory(
                     &open_directory(from, &name)?,
                     &open_directory(to, &name)?,
                     &path.join(&name),
@@ -197,7 +197,7 @@ impl TreeCopy<'_> {
                 lchown(&destination, Some(metadata.uid()), Some(metadata.gid()))?;
                 let time = TimeSpec::new(metadata.mtime(), metadata.mtime_nsec());
                 utimensat(to, &name, &time, &time, UtimensatFlags::NoFollowSymlink)?;
-            } else if metadata.is_file() && !self.link(inode, &destination) {
+            } else if metadata.is_file() && !self.try_link(inode, &destination) {
                 let mut original = File::from(open_no_follow(from, &name, OFlag::O_RDONLY)?);
                 let mut file = File::create_new(&destination)?;
                 io::copy(&mut original, &mut file)?;
@@ -205,7 +205,7 @@ impl TreeCopy<'_> {
                 self.unsynced.add(file)?;
 
                 if metadata.nlink() > 1 {
-                    self.linked.insert(inode, (path.into(), name));
+                    self.first_copies.insert(inode, (path.into(), name));
                 }
             }
         }
@@ -215,8 +215,8 @@ impl TreeCopy<'_> {
     }
 
     /// Returns whether `new` was linked to an earlier copy. Not every file system has hard links.
-    fn link(&self, inode: (u64, u64), new: &Path) -> bool {
-        let Some((directory, name)) = self.linked.get(&inode) else { return false };
+    fn try_link(&self, inode: (u64, u64), new: &Path) -> bool {
+        let Some((directory, name)) = self.first_copies.get(&inode) else { return false };
         let Ok(directory) = open_directory(self.root, directory) else { return false };
         fs::hard_link(path_of(&directory).join(name), new).is_ok()
     }
@@ -228,7 +228,7 @@ mod tests {
 
     /// Fills a volume that has these files, with the content "old", from an image with `a` and `d/b`. Returns the
     /// volume's top-level names, and the contents of those two files.
-    fn filled(case: &str, existing: &[&str]) -> String {
+    fn fill_and_describe(case: &str, existing: &[&str]) -> String {
         let base = std::env::temp_dir().join(format!("skein-fill-{case}-{}", std::process::id()));
         let volume = base.join("volume");
         let write = |path: PathBuf, text: &str| {
@@ -255,17 +255,23 @@ mod tests {
 
     #[test]
     fn only_an_empty_volume_is_filled() {
-        assert_eq!(filled("empty", &[]), "a d: new new");
-        assert_eq!(filled("used", &["a"]), "a: old -");
+        assert_eq!(fill_and_describe("empty", &[]), "a d: new new");
+        assert_eq!(fill_and_describe("used", &["a"]), "a: old -");
     }
 
     #[test]
     fn an_interrupted_copy_starts_again() {
-        assert_eq!(filled("partial", &[".skein-fill-me/a", ".skein-fill-other/a"]), "a d: new new");
+        assert_eq!(
+            fill_and_describe("partial", &[".skein-fill-me/a", ".skein-fill-other/a"]),
+            "a d: new new"
+        );
     }
 
     #[test]
     fn a_complete_copy_is_published_without_replacing_anything() {
-        assert_eq!(filled("complete", &["a", ".skein-filled/a/x", ".skein-filled/d/b"]), "a d: old old");
+        assert_eq!(
+            fill_and_describe("complete", &["a", ".skein-filled/a/x", ".skein-filled/d/b"]),
+            "a d: old old"
+        );
     }
 }

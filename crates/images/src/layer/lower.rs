@@ -12,7 +12,7 @@ use nix::sys::stat::{FileStat, Mode, fstat};
 use xattr::FileExt;
 
 /// The overlayfs attribute that makes a directory hide its contents in lower layers.
-pub(super) const OPAQUE: &str = "trusted.overlay.opaque";
+pub(super) const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
 
 /// Directories of layers, lowest first.
 pub(super) struct LowerLayers<'a>(pub &'a [PathBuf]);
@@ -37,7 +37,7 @@ impl LowerLayers<'_> {
             let parents = std::mem::take(&mut directories);
             for parent in &parents {
                 if let Some(entry) = open_directory(parent, name)? {
-                    let is_opaque = entry.get_xattr(OPAQUE)?.is_some();
+                    let is_opaque = entry.get_xattr(OPAQUE_XATTR)?.is_some();
                     directories.push(entry);
                     if is_opaque {
                         break;

@@ -16,7 +16,7 @@ use nix::sys::stat::{FileStat, Mode, SFlag, fstat, fstatat, mkdirat, mknodat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use xattr::FileExt;
 
-use super::lower::{LowerEntry, LowerLayers, OPAQUE, reopen};
+use super::lower::{LowerEntry, LowerLayers, OPAQUE_XATTR, reopen};
 use super::make;
 use super::meta::Meta;
 use crate::in_root::open_no_follow;
@@ -169,10 +169,10 @@ impl<'a> Tree<'a> {
     }
 
     fn is_hidden(&self, path: &Path) -> bool {
-        self.hidden.contains(path) || self.is_in_hidden(path)
+        self.hidden.contains(path) || self.has_hidden_ancestor(path)
     }
 
-    fn is_in_hidden(&self, path: &Path) -> bool {
+    fn has_hidden_ancestor(&self, path: &Path) -> bool {
         path.ancestors().skip(1).any(|path| self.hidden.contains(path) || self.opaque.contains(path))
     }
 
@@ -251,7 +251,7 @@ impl<'a> Tree<'a> {
             Ok(unlinkat(&parent, name, UnlinkatFlags::NoRemoveDir)?)
         })?;
 
-        let whiteouts = self.hidden.iter().filter(|path| !self.is_in_hidden(path)).cloned().collect();
+        let whiteouts = self.hidden.iter().filter(|path| !self.has_hidden_ancestor(path)).cloned().collect();
         for_each_path(whiteouts, &mut |path| self.white_out(path))?;
 
         let opaque_directories = self.opaque.iter().filter(|path| !self.is_hidden(path)).cloned().collect();
@@ -288,7 +288,7 @@ fn file_type(stat: &FileStat) -> libc::mode_t {
 }
 
 fn mark_opaque(directory: OwnedFd) -> io::Result<()> {
-    File::from(directory).set_xattr(OPAQUE, b"y")
+    File::from(directory).set_xattr(OPAQUE_XATTR, b"y")
 }
 
 fn is_replaced(error: &io::Error) -> bool {

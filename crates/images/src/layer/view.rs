@@ -15,7 +15,7 @@ use nix::fcntl::{OFlag, readlinkat};
 use xattr::FileExt;
 
 use super::MAX_DEPTH;
-use super::lower::OPAQUE;
+use super::lower::OPAQUE_XATTR;
 use super::tree::MAX_SYMLINKS;
 use crate::dockerfile::ignore::Ignore;
 use crate::in_root::open_no_follow;
@@ -173,5 +173,5 @@ impl Node {
 
 fn is_opaque(layer: &File, path: &Path) -> io::Result<bool> {
     let directory = File::from(open_no_follow(layer, path, OFlag::O_DIRECTORY)?);
-    Ok(directory.get_xattr(OPAQUE)?.is_some())
+    Ok(directory.get_xattr(OPAQUE_XATTR)?.is_some())
 }

@@ -7,7 +7,7 @@ use super::http::{self, Redirected};
 use super::{MAX_RESPONSE_BYTES, Registry, RegistryError, Server, retry_after};
 
 /// Messages that add nothing to the status.
-const GENERIC: [&str; 4] =
+const GENERIC_MESSAGES: [&str; 4] =
     ["authentication required", "unauthorized", "denied", "requested access to the resource is denied"];
 
 impl Registry {
@@ -35,10 +35,13 @@ impl Registry {
                 message: explanation,
             },
             (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _) => match message {
-                Some(message) if !GENERIC.contains(&message.to_lowercase().as_str()) => {
-                    RegistryError::Explained { denial: self.denied(server).into(), message: explanation }
+                Some(message) if !GENERIC_MESSAGES.contains(&message.to_lowercase().as_str()) => {
+                    RegistryError::Explained {
+                        denial: self.denial_error(server).into(),
+                        message: explanation,
+                    }
                 }
-                _ => self.denied(server),
+                _ => self.denial_error(server),
             },
             (StatusCode::NOT_FOUND, _) => {
                 let separator = if self.digest.is_some() { '@' } else { ':' };
@@ -55,7 +58,7 @@ impl Registry {
         }
     }
 
-    pub(super) fn denied(&self, server: &Server) -> RegistryError {
+    pub(super) fn denial_error(&self, server: &Server) -> RegistryError {
         let registry = if server.host.is_mirror { server.host.authority() } else { &self.name };
         let registry = registry.to_string();
         let path = self.path.clone();

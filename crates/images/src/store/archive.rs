@@ -32,7 +32,7 @@ pub(super) const NAME_ANNOTATION: &str = "org.opencontainers.image.ref.name";
 pub(super) const FULL_NAME_ANNOTATION: &str = "io.containerd.image.name";
 
 /// Shortens an error to one line, because the `tar` crate's errors quote the unreadable bytes.
-fn brief(error: &io::Error) -> String {
+fn brief_message(error: &io::Error) -> String {
     let text: String = error.to_string().chars().take_while(|c| matches!(c, ' '..='~')).collect();
     match text.char_indices().nth(120) {
         Some((at, _)) => format!("{}…", &text[..at]),
@@ -130,7 +130,7 @@ impl ImageStore {
         }
 
         let mut loader = Loader { store: self, staged: BTreeMap::new(), files: BTreeMap::new() };
-        loader.read(decompress(reader).map_err(ArchiveError::Corrupted)?)?;
+        loader.stage_entries(decompress(reader).map_err(ArchiveError::Corrupted)?)?;
 
         let mut images = loader.images(architectures)?;
         let is_single_image = images.iter().all(|image| image.blobs[0] == images[0].blobs[0]);
@@ -162,7 +162,7 @@ enum Entry {
 }
 
 impl Loader<'_> {
-    fn read(&mut self, reader: impl Read) -> Result<(), ArchiveError> {
+    fn stage_entries(&mut self, reader: impl Read) -> Result<(), ArchiveError> {
         let header_budget = Cell::new(Some(MAX_HEADER_BYTES));
         let mut archive = tar::Archive::new(LimitedReader { inner: reader, remaining: &header_budget });
         let entries = archive.entries().map_err(ArchiveError::Corrupted)?;
@@ -228,7 +228,7 @@ impl Loader<'_> {
     }
 
     /// The digest of the file at a path in the archive, following links.
-    fn file(&self, path: &str) -> Option<Digest> {
+    fn file_digest(&self, path: &str) -> Option<Digest> {
         let mut path = path.trim_start_matches("./");
         for _ in 0..MAX_LINKS {
             match self.files.get(path)? {
@@ -242,7 +242,7 @@ impl Loader<'_> {
 
     /// Parses a JSON file of the archive, if it is present.
     fn parse_json<T: DeserializeOwned>(&self, file: &'static str) -> Result<Option<T>, ArchiveError> {
-        let Some(digest) = self.file(file) else { return Ok(None) };
+        let Some(digest) = self.file_digest(file) else { return Ok(None) };
         let parsed = serde_json::from_slice(&self.bytes(&digest)?);
         parsed.map(Some).map_err(|source| ArchiveError::BadIndex { file, source })
     }

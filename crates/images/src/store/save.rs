@@ -36,7 +36,7 @@ impl ImageStore {
         let mut docker_manifest = Vec::new();
         let mut blobs = BTreeMap::new();
         for ImageToSave { manifest: digest, names } in images {
-            let (document, manifest) = self.with_manifest(digest)?;
+            let (document, manifest) = self.raw_and_parsed_manifest(digest)?;
             let kind = if manifest.media_type.is_empty() { OCI_MANIFEST } else { &manifest.media_type };
             let descriptor = |name: Option<&String>| {
                 let mut entry = json!({"mediaType": kind, "digest": digest, "size": document.len()});

@@ -60,7 +60,7 @@ impl ImageStore {
 
         let mut directories: Vec<PathBuf> = Vec::new();
         for (layer, ids) in document.layers.iter().zip(layer_ids(&config.diff_ids)) {
-            let directory = match self.known_layer(&ids) {
+            let directory = match self.existing_layer(&ids) {
                 Some(directory) => directory,
                 None => {
                     let result = self.unpack_layer(&layer.digest, &ids, &directories);
@@ -77,7 +77,7 @@ impl ImageStore {
         Ok((directories, config))
     }
 
-    fn known_layer(&self, ids: &LayerIds) -> Option<PathBuf> {
+    fn existing_layer(&self, ids: &LayerIds) -> Option<PathBuf> {
         let [independent, dependent, _] = ids.names().map(|name| self.layers.join(name));
         [independent, dependent].into_iter().find(|directory| directory.is_dir())
     }
@@ -107,7 +107,7 @@ impl ImageStore {
         let _guard = lock.lock();
         let _cleanup = LockCleanup { store: self, diff_id: &diff_id, lock: &lock };
 
-        if let Some(directory) = self.known_layer(ids) {
+        if let Some(directory) = self.existing_layer(ids) {
             return Ok(directory);
         }
 

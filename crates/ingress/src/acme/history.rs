@@ -68,17 +68,20 @@ impl History {
             && current.is_some_and(|current| (current.overdue_at()..current.not_after).contains(&now))
     }
 
-    pub fn setup_failed(&mut self, now: i64) {
-        self.delay(now, SETUP_BACK_OFF[self.failed_setups.min(SETUP_BACK_OFF.len() - 1)]);
+    pub fn record_setup_failure(&mut self, now: i64) {
+        self.schedule_retry(now, SETUP_BACK_OFF[self.failed_setups.min(SETUP_BACK_OFF.len() - 1)]);
         self.failed_setups += 1;
     }
 
-    /// Counts an order as failed until [`History::issued`], in case the leader dies during it.
-    pub fn order_started(&mut self, current: Option<&Certificate>, now: i64) {
+    /// Counts an order as failed until [`History::record_issuance`], in case the leader dies during it.
+    pub fn record_order_start(&mut self, current: Option<&Certificate>, now: i64) {
         let delay = ORDER_BACK_OFF[self.failed_orders.min(ORDER_BACK_OFF.len() - 1)];
         let remaining_s =
             current.map(|current| current.not_after - now).filter(|remaining_s| *remaining_s > 0);
-        self.delay(now, remaining_s.map_or(delay, |remaining_s| delay.min((remaining_s / 2).max(HOUR))));
+        self.schedule_retry(
+            now,
+            remaining_s.map_or(delay, |remaining_s| delay.min((remaining_s / 2).max(HOUR))),
+        );
 
         self.failed_orders += 1;
         self.failed_setups = 0;
@@ -91,11 +94,11 @@ impl History {
         self.retry_after = retry_after.map_or(0, |time| time.min(now + MAX_RETRY_AFTER));
     }
 
-    pub fn issued(&mut self, certificate: &Certificate, now: i64) {
+    pub fn record_issuance(&mut self, certificate: &Certificate, now: i64) {
         let period = (certificate.lifetime() / 2).min(7 * DAY);
         self.issued_at.retain(|time| now < time + period);
         self.issued_at.push(now);
-        self.delay(now, 0);
+        self.schedule_retry(now, 0);
 
         if let Some(oldest) = self.issued_at.iter().nth_back(MAX_DUPLICATES - 1) {
             self.retry_at = oldest + period;
@@ -115,7 +118,7 @@ impl History {
         (until - now).clamp(0, 400 * DAY).unsigned_abs() + 7 * DAY.unsigned_abs()
     }
 
-    fn delay(&mut self, now: i64, delay: i64) {
+    fn schedule_retry(&mut self, now: i64, delay: i64) {
         self.updated_at = now;
         self.retry_at = now + delay;
     }

@@ -14,7 +14,7 @@ use super::http::{Http, retry_after};
 use crate::certificates;
 
 /// The annotation of Secrets that names the CA whose account or certificate they hold.
-pub const SERVER: &str = "skein.dev/acme-server";
+pub const SERVER_ANNOTATION: &str = "skein.dev/acme-server";
 pub(super) const HOUR: i64 = 3600;
 pub(super) const DAY: i64 = 24 * HOUR;
 const SHORT_LIVED: i64 = 10 * DAY;
@@ -29,9 +29,11 @@ pub struct Certificate {
 
 impl Certificate {
     /// The Secret's certificate, unless it lacks one of the names or comes from another ACME server.
-    pub fn of(secret: &Object, names: &BTreeSet<String>, server: &str) -> Option<Certificate> {
+    pub fn from_secret(secret: &Object, names: &BTreeSet<String>, server: &str) -> Option<Certificate> {
         // A certificate from a self-signed or CA issuer is treated as coming from another server.
-        let issuer = secret.annotation(crate::signing::SPEC_DIGEST).or(secret.annotation(SERVER));
+        let issuer = secret
+            .annotation(crate::signing::SPEC_DIGEST_ANNOTATION)
+            .or(secret.annotation(SERVER_ANNOTATION));
         if issuer.is_some_and(|issuer| issuer != server) {
             return None;
         }
@@ -67,17 +69,17 @@ impl Certificate {
         self.not_after - self.not_before
     }
 
-    fn margin(&self) -> i64 {
+    fn renewal_margin(&self) -> i64 {
         self.lifetime() / if self.lifetime() < SHORT_LIVED { 2 } else { 3 }
     }
 
     /// From this time on, renewal is overdue.
     pub fn overdue_at(&self) -> i64 {
-        self.not_after - self.margin() / 2
+        self.not_after - self.renewal_margin() / 2
     }
 
     pub fn renews_at(&self, window: Option<&Window>) -> i64 {
-        let Some(window) = window else { return self.not_after - self.margin() };
+        let Some(window) = window else { return self.not_after - self.renewal_margin() };
         let start = window.start.as_second();
         let end = window.end.as_second();
 

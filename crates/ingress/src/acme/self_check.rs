@@ -8,7 +8,7 @@ use hyper::header::LOCATION;
 use super::http::Http;
 
 /// The path below which every node answers challenges.
-pub const CHALLENGES: &str = "/.well-known/acme-challenge/";
+pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 const MAX_REDIRECTS: usize = 10;
 /// Long enough to tolerate one unresponsive name server.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -23,7 +23,7 @@ pub enum SelfCheckError {
     Unreachable { name: String, why: String },
     #[error(
         "{name} returned status {status} without this cluster's challenge response: check that it resolves to the \
-         Ingress's address, and that load balancers forward {CHALLENGES}"
+         Ingress's address, and that load balancers forward {CHALLENGE_PATH}"
     )]
     WrongResponse { name: String, status: u16 },
 }
@@ -32,7 +32,7 @@ pub enum SelfCheckError {
 pub async fn self_check(http: &Http, name: &str, token: &str, expected: &[u8]) -> Result<(), SelfCheckError> {
     let unreachable = |why: String| SelfCheckError::Unreachable { name: name.into(), why };
     let check = async {
-        let mut url = format!("http://{name}{CHALLENGES}{token}");
+        let mut url = format!("http://{name}{CHALLENGE_PATH}{token}");
         for _ in 0..=MAX_REDIRECTS {
             let response = http.get(&url).await.map_err(|error| match error.to_string() {
                 why if why.starts_with("failed to lookup") && !why.contains("proxy") => {
@@ -75,5 +75,5 @@ fn redirect_target(from: &str, location: &str, token: &str) -> Option<String> {
     let is_standard_port =
         matches!((url.scheme_str()?, url.port_u16()), ("http" | "https", None | Some(80 | 443)));
 
-    (is_standard_port && url.path().strip_suffix(token) == Some(CHALLENGES)).then_some(next_url)
+    (is_standard_port && url.path().strip_suffix(token) == Some(CHALLENGE_PATH)).then_some(next_url)
 }

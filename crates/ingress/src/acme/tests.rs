@@ -26,7 +26,7 @@ struct Mock {
     respond: Respond,
     tls: TlsAcceptor,
     /// The targets of the requests so far, without CONNECT.
-    seen: Arc<Mutex<Vec<String>>>,
+    targets: Arc<Mutex<Vec<String>>>,
 }
 
 impl Mock {
@@ -35,7 +35,7 @@ impl Mock {
         let key = rustls_pki_types::PrivateKeyDer::Pkcs8(pair.signing_key.serialize_der().into());
         let tls = rustls::ServerConfig::builder().with_no_client_auth();
         let tls = Arc::new(tls.with_single_cert(vec![pair.cert.der().clone()], key).unwrap()).into();
-        let mock = Mock { respond, tls, seen: Arc::default() };
+        let mock = Mock { respond, tls, targets: Arc::default() };
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://user:pw@{}", listener.local_addr().unwrap());
@@ -76,7 +76,7 @@ impl Mock {
 
     fn answer(&self, request: &Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
         let target = request.uri().to_string();
-        let mut targets = self.seen.lock();
+        let mut targets = self.targets.lock();
         let (status, headers, body) = (self.respond)(&target, &targets);
         targets.push(target);
 
@@ -87,8 +87,8 @@ impl Mock {
         Ok(response.body(body.into()).unwrap())
     }
 
-    fn count(&self, target: &str) -> usize {
-        self.seen.lock().iter().filter(|seen| *seen == target).count()
+    fn request_count(&self, target: &str) -> usize {
+        self.targets.lock().iter().filter(|seen| *seen == target).count()
     }
 }
 
@@ -120,7 +120,7 @@ fn order_back_off_respects_lets_encrypt_limits() {
     let mut times = Vec::new();
     while history.next_order_at() < 365 * DAY {
         let now = history.next_order_at();
-        history.order_started(None, now);
+        history.record_order_start(None, now);
         // Every order is placed by a new leader.
         history = serde_json::from_str(&json!(history).to_string()).unwrap();
         times.push(now);
@@ -129,14 +129,14 @@ fn order_back_off_respects_lets_encrypt_limits() {
     assert_eq!(times[..4], [0, 60, 660, 6660]);
     assert!(times.len() <= 365 + 4);
 
-    history.order_started(Some(&valid_for_days(1)), DAY / 2);
+    history.record_order_start(Some(&valid_for_days(1)), DAY / 2);
     assert!(history.next_order_at() < DAY, "a short-lived certificate is retried before it expires");
 }
 
 #[test]
 fn new_settings_reset_back_off_but_not_retry_after() {
     let mut history = History::default().continued("names".into(), "a".into(), 0);
-    history.order_started(None, DAY);
+    history.record_order_start(None, DAY);
     let next_order_at = |history: &History, names: &str, settings: &str, now| {
         history.clone().continued(names.into(), settings.into(), now).next_order_at()
     };
@@ -159,8 +159,8 @@ fn duplicates_are_limited_and_regular_renewals_are_not() {
     let mut regular = History::default();
     for count in 0..3 {
         assert!(duplicates.next_order_at() <= count);
-        duplicates.issued(&valid_for_days(90), count);
-        regular.issued(&valid_for_days(6), count * 3 * DAY);
+        duplicates.record_issuance(&valid_for_days(90), count);
+        regular.record_issuance(&valid_for_days(6), count * 3 * DAY);
     }
 
     assert_eq!((duplicates.next_order_at(), regular.next_order_at()), (7 * DAY, 6 * DAY));
@@ -177,7 +177,7 @@ fn unchecked_orders_are_limited_to_overdue_renewals() {
     );
 
     for _ in 0..3 {
-        history.order_started(Some(&current), 75 * DAY);
+        history.record_order_start(Some(&current), 75 * DAY);
     }
 
     assert!(!history.may_order_unchecked(Some(&current), 80 * DAY));
@@ -195,10 +195,11 @@ fn ari_identifier_keeps_the_serial_sign_byte() {
     let [chain, key] =
         [fields.self_signed(&key).unwrap().pem(), key.serialize_pem()].map(|pem| STANDARD.encode(pem));
     let mut secret = Object(json!({"metadata": {}, "data": {"tls.crt": chain, "tls.key": key}}));
-    let id = |secret: &Object| Certificate::of(secret, &["a.test".into()].into(), DIRECTORY).unwrap().id;
+    let id =
+        |secret: &Object| Certificate::from_secret(secret, &["a.test".into()].into(), DIRECTORY).unwrap().id;
     assert_eq!(id(&secret), None, "the CA is not asked about a foreign certificate");
 
-    secret.set_annotation(SERVER, DIRECTORY);
+    secret.set_annotation(SERVER_ANNOTATION, DIRECTORY);
     assert_eq!(id(&secret).unwrap(), "a2V5.AIdlQyE");
 }
 
@@ -273,7 +274,7 @@ async fn order_retries_without_replaces_unless_throttled() {
             account.order(&["a.test".into()].into(), Some("a.b"), async |_, _| Ok(())).await.unwrap_err();
         assert!(error.to_string().contains("rateLimited"), "{error}");
         assert!(session.retry_after().unwrap() > clock::wall().as_second() + HOUR);
-        assert_eq!(mock.count("/order"), expected_orders);
+        assert_eq!(mock.request_count("/order"), expected_orders);
     }
 }
 
@@ -282,10 +283,10 @@ async fn self_check_follows_only_challenge_redirects() {
     let (http, mock) = Mock::start(Arc::new(|target, _| {
         let redirect = |to: String| (301, vec![("location", to)], String::new());
         match target.split('/').nth(2).unwrap() {
-            "secure.test" => redirect(format!("https://ca.test{CHALLENGES}t")),
-            "loop.test" => redirect(format!("{CHALLENGES}t")),
+            "secure.test" => redirect(format!("https://ca.test{CHALLENGE_PATH}t")),
+            "loop.test" => redirect(format!("{CHALLENGE_PATH}t")),
             "path.test" => redirect("http://ca.test/admin".into()),
-            "port.test" => redirect(format!("http://ca.test:8080{CHALLENGES}t")),
+            "port.test" => redirect(format!("http://ca.test:8080{CHALLENGE_PATH}t")),
             "parked.test" => (200, vec![], "for sale".into()),
             "huge.test" => (200, vec![], "x".repeat(2 << 20)),
             _ => (200, vec![], "proof\n".into()),
@@ -308,5 +309,5 @@ async fn self_check_follows_only_challenge_redirects() {
         assert!(error.contains(expected), "{error}");
     }
 
-    assert_eq!(mock.count("http://ca.test/admin"), 0);
+    assert_eq!(mock.request_count("http://ca.test/admin"), 0);
 }

@@ -4,10 +4,10 @@ use super::*;
 
 const NOW: i64 = 1_800_000_000;
 
-fn issued(spec: &Value, authority: Option<&Credential>, old: Option<&Object>, now: i64) -> Object {
+fn issue_secret(spec: &Value, authority: Option<&Credential>, old: Option<&Object>, now: i64) -> Object {
     let spec = CertificateSpec::new(spec);
     let data = issue(spec, authority, old, now).unwrap();
-    Object(json!({"metadata": {"annotations": {SPEC_DIGEST: spec_digest(spec)}}, "data": data}))
+    Object(json!({"metadata": {"annotations": {SPEC_DIGEST_ANNOTATION: spec_digest(spec)}}, "data": data}))
 }
 
 fn authority(secret: &Object) -> Credential {
@@ -17,16 +17,16 @@ fn authority(secret: &Object) -> Credential {
 #[test]
 fn certificate_is_kept_until_spec_or_ca_changes() {
     let root_spec = json!({"isCA": true, "commonName": "root", "privateKey": {"algorithm": "Ed25519"}});
-    let root = issued(&root_spec, None, None, NOW);
+    let root = issue_secret(&root_spec, None, None, NOW);
     let intermediate =
-        issued(&json!({"isCA": true, "commonName": "middle"}), Some(&authority(&root)), None, NOW);
+        issue_secret(&json!({"isCA": true, "commonName": "middle"}), Some(&authority(&root)), None, NOW);
     let spec = json!({"dnsNames": ["*.a.test"], "ipAddresses": ["2001:DB8::1"], "duration": "3h"});
-    let leaf = issued(&spec, Some(&authority(&intermediate)), None, NOW);
-    assert_eq!(Credential::of(&leaf).unwrap().chain.len(), 2, "the root is not sent");
+    let leaf = issue_secret(&spec, Some(&authority(&intermediate)), None, NOW);
+    assert_eq!(Credential::from_secret(&leaf).unwrap().chain.len(), 2, "the root is not sent");
     assert_eq!(leaf.0["data"]["ca.crt"], root.0["data"]["tls.crt"]);
 
     let check = |spec: &Value, ca: Option<&Object>| {
-        current(CertificateSpec::new(spec), ca.map(authority).as_ref(), &leaf)
+        current_validity(CertificateSpec::new(spec), ca.map(authority).as_ref(), &leaf)
     };
     assert_eq!(check(&spec, Some(&intermediate)).unwrap().renews_at, NOW + 7200);
 
@@ -40,7 +40,7 @@ fn certificate_is_kept_until_spec_or_ca_changes() {
     assert_eq!(check_with_field("dnsNames", json!(["b.test"])), None);
 
     let same_name =
-        issued(&json!({"isCA": true, "commonName": "middle"}), Some(&authority(&root)), None, NOW);
+        issue_secret(&json!({"isCA": true, "commonName": "middle"}), Some(&authority(&root)), None, NOW);
     for other in [None, Some(&root), Some(&same_name)] {
         assert_eq!(check(&spec, other), None);
     }
@@ -56,8 +56,8 @@ fn only_a_ca_keeps_its_key_by_default() {
         (json!({"commonName": "a"}), false),
         (json!({"commonName": "a", "privateKey": {"rotationPolicy": "Never"}}), true),
     ] {
-        let old = issued(&spec, None, None, NOW);
-        let new = issued(&spec, None, Some(&old), NOW + 60);
+        let old = issue_secret(&spec, None, None, NOW);
+        let new = issue_secret(&spec, None, Some(&old), NOW + 60);
         assert_eq!(old.0["data"]["tls.key"] == new.0["data"]["tls.key"], is_kept, "{spec}");
     }
 }

@@ -31,7 +31,7 @@ async fn targets_expand_as_in_nginx() {
     ] {
         TestProxy::start(&[("rewrite-target", target)], path)
             .await
-            .expect(&format!("GET {request}"), "|", expected)
+            .assert_response(&format!("GET {request}"), "|", expected)
             .await;
     }
 }
@@ -39,7 +39,7 @@ async fn targets_expand_as_in_nginx() {
 #[test]
 fn an_unknown_variable_is_reported() {
     let problems =
-        add(&mut Routes::default(), &ingress(&[("rewrite-target", "/$geo/$1")], &[" Prefix /(.*)"]));
+        add_ingress(&mut Routes::default(), &ingress(&[("rewrite-target", "/$geo/$1")], &[" Prefix /(.*)"]));
     assert!(problems.starts_with("$geo in rewrite-target"), "{problems}");
 }
 
@@ -50,7 +50,7 @@ fn one_regular_expression_enables_them_for_its_host() {
     for order in [[&plain, &regex], [&regex, &plain]] {
         let mut routes = Routes::default();
         for ingress in order {
-            assert_eq!(add(&mut routes, ingress), "");
+            assert_eq!(add_ingress(&mut routes, ingress), "");
         }
 
         for path in ["/v12", "/a+b", "/X1", "/y"] {
@@ -69,7 +69,7 @@ fn default_backend_is_rewritten_like_the_root_path() {
         let mut routes = Routes::default();
         let mut ingress = ingress(&[("rewrite-target", target)], rules);
         ingress.0["spec"]["defaultBackend"] = json!({"service": {"name": "rest"}});
-        add(&mut routes, &ingress);
+        add_ingress(&mut routes, &ingress);
         assert_eq!(routes.find("", "/x").unwrap().rewrite.as_deref(), expected);
     }
 }

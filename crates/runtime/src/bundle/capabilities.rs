@@ -10,7 +10,7 @@ use super::{BundleError, HostFacts};
 use crate::spec::Security;
 
 /// Docker's default set without MKNOD, which would open the host's disks where devices cannot be filtered.
-const DEFAULT: &[Cap] = &[
+const DEFAULT_CAPABILITIES: &[Cap] = &[
     Cap::AuditWrite,
     Cap::Chown,
     Cap::DacOverride,
@@ -80,7 +80,8 @@ pub(super) fn capabilities(security: &Security, host: &HostFacts) -> Result<Capa
     }
 
     let mknod = (security.may_create_devices && host.filters_devices).then_some(Cap::Mknod);
-    let mut set: Capabilities = DEFAULT.iter().copied().chain(mknod).filter(is_available).collect();
+    let mut set: Capabilities =
+        DEFAULT_CAPABILITIES.iter().copied().chain(mknod).filter(is_available).collect();
     for name in &security.drop_capabilities {
         if name.eq_ignore_ascii_case("ALL") {
             set.clear();
@@ -107,7 +108,7 @@ pub(super) fn capabilities(security: &Security, host: &HostFacts) -> Result<Capa
 
 /// The inheritable and ambient sets are empty, so a non-root program without file capabilities gets none
 /// (CVE-2022-29162).
-pub(super) fn sets(set: &Capabilities) -> Result<LinuxCapabilities, OciSpecError> {
+pub(super) fn process_sets(set: &Capabilities) -> Result<LinuxCapabilities, OciSpecError> {
     LinuxCapabilitiesBuilder::default()
         .bounding(set.clone())
         .effective(set.clone())

@@ -13,7 +13,7 @@ use super::{BundleError, BundleInput, HostFacts};
 use crate::spec::Resources;
 
 const DEFAULT_NOFILE: u64 = 65_536;
-const PERIOD_MICROS: u64 = 100_000;
+const CPU_PERIOD_MICROS: u64 = 100_000;
 
 const RLIMITS: [(&str, Resource, PosixRlimitType); 15] = [
     ("core", Resource::RLIMIT_CORE, PosixRlimitType::RlimitCore),
@@ -68,7 +68,7 @@ impl HostFacts {
         if requested.swap_bytes > 0 && !self.swap_accounting {
             warnings.push("Swap is not limited, because this node's kernel does not account for it".into());
         }
-        if requested.memory_reservation_bytes.is_some() && !self.unified_cgroups {
+        if requested.memory_reservation_bytes.is_some() && !self.has_cgroup_v2 {
             warnings.push(
                 "The memory reservation may have no effect: recent kernels ignore it on cgroup v1".into(),
             );
@@ -101,7 +101,7 @@ pub(super) fn resources(input: &BundleInput) -> Result<LinuxResources, BundleErr
 
     if requested.memory_limit_bytes.or(requested.memory_reservation_bytes).is_some() {
         // On v2 the agent sets the swap limit itself, because its file may be missing.
-        let swap = if host.unified_cgroups { 0 } else { requested.swap_bytes };
+        let swap = if host.has_cgroup_v2 { 0 } else { requested.swap_bytes };
         let memory_and_swap =
             requested.memory_limit_bytes.map(|limit| i64::try_from(limit.saturating_add(swap)).unwrap_or(-1));
 
@@ -115,12 +115,14 @@ pub(super) fn resources(input: &BundleInput) -> Result<LinuxResources, BundleErr
     if requested.cpu_shares.is_some() || requested.cpu_quota_millis.is_some() || requested.cpuset.is_some() {
         // The kernel rejects a quota below one millisecond.
         let quota =
-            requested.cpu_quota_millis.map(|millis| to_i64((millis * PERIOD_MICROS / 1000).max(1000)));
+            requested.cpu_quota_millis.map(|millis| to_i64((millis * CPU_PERIOD_MICROS / 1000).max(1000)));
         let mut cpu = LinuxCpu::default();
         // The range that the kernel accepts.
         cpu.set_shares(requested.cpu_shares.map(|shares| shares.clamp(2, 262_144)));
-        cpu.set_quota(quota).set_period(quota.map(|_| PERIOD_MICROS));
-        cpu.set_cpus(requested.cpuset.as_deref().map(|list| cpuset(list, &host.online_cpus)).transpose()?);
+        cpu.set_quota(quota).set_period(quota.map(|_| CPU_PERIOD_MICROS));
+        cpu.set_cpus(
+            requested.cpuset.as_deref().map(|list| validate_cpuset(list, &host.online_cpus)).transpose()?,
+        );
         resources.set_cpu(Some(cpu));
     }
 
@@ -135,7 +137,7 @@ pub(super) fn resources(input: &BundleInput) -> Result<LinuxResources, BundleErr
 fn device_rules(input: &BundleInput) -> Result<Vec<LinuxDeviceCgroup>, OciSpecError> {
     let default_rule =
         LinuxDeviceCgroupBuilder::default().allow(input.spec.security.privileged).access("rwm").build();
-    let granted_rules = input.granted.iter().map(|granted_rules| {
+    let granted_rules = input.granted_devices.iter().map(|granted_rules| {
         let device = &granted_rules.device;
         let rule = LinuxDeviceCgroupBuilder::default().allow(true);
         rule.typ(device.typ())
@@ -148,7 +150,7 @@ fn device_rules(input: &BundleInput) -> Result<Vec<LinuxDeviceCgroup>, OciSpecEr
     [default_rule].into_iter().chain(granted_rules).collect()
 }
 
-fn cpuset(list: &str, online: &str) -> Result<String, BundleError> {
+fn validate_cpuset(list: &str, online: &str) -> Result<String, BundleError> {
     fn ranges(list: &str) -> impl Iterator<Item = Option<(u32, u32)>> {
         let ends = list.split(',').map(|range| range.split_once('-').unwrap_or((range, range)));
         ends.map(|(first, last)| {

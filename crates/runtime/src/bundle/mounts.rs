@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use libcontainer::oci_spec::runtime::Mount;
 use serde::{Deserialize, Serialize};
 
-use super::{BundleError, BundleInput, strings};
+use super::{BundleError, BundleInput, to_strings};
 use crate::spec::Propagation;
 
-const CGROUPS: &str = "/sys/fs/cgroup";
+const CGROUP_MOUNT_POINT: &str = "/sys/fs/cgroup";
 /// The nodes that libcontainer creates in /dev. It fails if one exists.
 const STANDARD_DEVICES: [&str; 6] =
     ["/dev/null", "/dev/zero", "/dev/full", "/dev/tty", "/dev/random", "/dev/urandom"];
@@ -76,7 +76,7 @@ impl BindMount {
     }
 
     /// Whether libcontainer would write into it, or fail because of it.
-    fn is_withheld(&self) -> bool {
+    fn must_bypass_oci_runtime(&self) -> bool {
         self.is_dev() || STANDARD_DEVICES.iter().any(|path| Path::new(path) == Path::new(&self.target))
     }
 }
@@ -96,16 +96,20 @@ pub(super) fn mounts(input: &BundleInput) -> Result<Vec<Mount>, BundleError> {
         system_mount("/sys", "sysfs", &["nosuid", "noexec", "nodev", mode]),
     ];
 
-    if input.host.unified_cgroups {
-        mounts.push(system_mount(CGROUPS, "cgroup", &["nosuid", "noexec", "nodev", "relatime", mode]));
+    if input.host.has_cgroup_v2 {
+        mounts.push(system_mount(
+            CGROUP_MOUNT_POINT,
+            "cgroup",
+            &["nosuid", "noexec", "nodev", "relatime", mode],
+        ));
     }
 
-    for bind in valid_binds(input)?.into_iter().filter(|bind| !bind.is_withheld()) {
+    for bind in valid_binds(input)?.into_iter().filter(|bind| !bind.must_bypass_oci_runtime()) {
         let mut options = vec!["rbind", "rslave", "nosuid", if bind.read_only { "ro" } else { "rw" }];
         if !allows_devices(input, bind) {
             options.push("rnodev");
         }
-        if input.spec.nfs_at(&bind.target).is_some_and(|nfs| nfs.has("noexec")) {
+        if input.spec.nfs_at(&bind.target).is_some_and(|nfs| nfs.has_option("noexec")) {
             options.push("noexec");
         }
         if let Some(tmpfs) = input.spec.tmpfs.get(&bind.target) {
@@ -124,9 +128,9 @@ pub(crate) fn late_mounts(input: &BundleInput) -> Result<LateMounts, BundleError
     let mut late = LateMounts { has_console: input.spec.tty, ..LateMounts::default() };
     for bind in &binds {
         let is_covered = binds.iter().any(|dev| dev.is_dev() && bind.is_below(dev));
-        if bind.is_withheld() || bind.is_shared() || is_covered {
+        if bind.must_bypass_oci_runtime() || bind.is_shared() || is_covered {
             let allows_devices = allows_devices(input, bind);
-            let replaces = !bind.is_withheld() && !is_covered;
+            let replaces = !bind.must_bypass_oci_runtime() && !is_covered;
             late.binds.push(LateBind { bind: (*bind).clone(), allows_devices, replaces });
         } else if bind.propagation == Propagation::Private {
             let mut nested_binds = binds.iter().filter(|other| other.is_below(bind));
@@ -173,17 +177,19 @@ fn allows_devices(input: &BundleInput, bind: &BindMount) -> bool {
 /// make them writable.
 fn v1_cgroups(input: &BundleInput, mode: &str) -> Vec<Mount> {
     let overlaps = |bind: &BindMount| {
-        Path::new(CGROUPS).starts_with(&bind.target) || Path::new(&bind.target).starts_with(CGROUPS)
+        Path::new(CGROUP_MOUNT_POINT).starts_with(&bind.target)
+            || Path::new(&bind.target).starts_with(CGROUP_MOUNT_POINT)
     };
     if input.v1_cgroups.is_empty() || input.binds.iter().any(overlaps) {
         return Vec::new();
     }
 
-    let root = mount(CGROUPS, "tmpfs", "tmpfs", &["nosuid", "noexec", "nodev", "mode=755", "size=64k"]);
+    let root =
+        mount(CGROUP_MOUNT_POINT, "tmpfs", "tmpfs", &["nosuid", "noexec", "nodev", "mode=755", "size=64k"]);
     let options = ["rbind", "rprivate", "nosuid", "noexec", "nodev", mode];
     let controllers = input.v1_cgroups.iter();
-    let controllers =
-        controllers.map(|(name, source)| mount(&format!("{CGROUPS}/{name}"), "bind", source, &options));
+    let controllers = controllers
+        .map(|(name, source)| mount(&format!("{CGROUP_MOUNT_POINT}/{name}"), "bind", source, &options));
 
     [root].into_iter().chain(controllers).collect()
 }
@@ -191,7 +197,7 @@ fn v1_cgroups(input: &BundleInput, mode: &str) -> Vec<Mount> {
 fn mount(target: &str, kind: &str, source: impl Into<PathBuf>, options: &[&str]) -> Mount {
     let mut mount = Mount::default();
     mount.set_destination(target.into()).set_typ(Some(kind.into()));
-    mount.set_source(Some(source.into())).set_options(Some(strings(options)));
+    mount.set_source(Some(source.into())).set_options(Some(to_strings(options)));
     mount
 }
 

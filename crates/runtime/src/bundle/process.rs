@@ -15,7 +15,7 @@ use images::ImageConfig;
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// A terminal type that every terminal supports.
-const TERM: &str = "TERM=xterm";
+const DEFAULT_TERM: &str = "TERM=xterm";
 
 pub(super) fn process(input: &BundleInput) -> Result<Process, BundleError> {
     let spec = input.spec;
@@ -34,7 +34,7 @@ pub(super) fn process(input: &BundleInput) -> Result<Process, BundleError> {
         .args(command(spec, image)?)
         .env(environment(spec, image, input.hostname, &user.home)?)
         .cwd(working_dir(spec, image))
-        .capabilities(capabilities::sets(&capabilities::capabilities(security, input.host)?)?)
+        .capabilities(capabilities::process_sets(&capabilities::capabilities(security, input.host)?)?)
         .rlimits(limits::rlimits(&spec.resources, input.host)?)
         .build()?;
 
@@ -66,7 +66,7 @@ pub(crate) fn exec_process(mut process: Process, exec: &ExecSpec) -> Result<Proc
     process.set_args(Some(reject_nul_bytes("args", &exec.args)?.to_vec())).set_terminal(Some(exec.tty));
     let env = process.env_mut().get_or_insert_default();
     if exec.tty && !env.iter().any(|line| line.starts_with("TERM=")) {
-        env.push(TERM.to_owned());
+        env.push(DEFAULT_TERM.to_owned());
     }
 
     merge_env(env, &exec.env)?;
@@ -118,7 +118,7 @@ fn environment(
         |line: &String| line.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
 
     if spec.tty {
-        env.push(TERM.to_owned());
+        env.push(DEFAULT_TERM.to_owned());
     }
 
     merge_env(&mut env, &image.env.iter().filter_map(split_variable).collect::<Vec<_>>())?;

@@ -26,13 +26,13 @@ use libcontainer::oci_spec::runtime::{
     LinuxSeccompBuilder, LinuxSeccompOperator, LinuxSyscall, LinuxSyscallBuilder,
 };
 
-use super::strings;
+use super::to_strings;
 
 const EPERM: u32 = 1;
 const ENOSYS: u32 = 38;
 
 /// Denied unless the container has one of the capabilities.
-const DENIED: &[(&[Cap], &[&str])] = &[
+const DENIED_SYSCALLS: &[(&[Cap], &[&str])] = &[
     (
         &[Cap::SysAdmin],
         &[
@@ -102,7 +102,7 @@ const TIOCLINUX: u64 = 0x541c;
 
 pub(super) fn profile(capabilities: &Capabilities) -> Result<LinuxSeccomp, OciSpecError> {
     let mut rules = Vec::new();
-    for (unlocked_by, names) in DENIED {
+    for (unlocked_by, names) in DENIED_SYSCALLS {
         if !unlocked_by.iter().any(|capability| capabilities.contains(capability)) {
             rules.push(deny(names, EPERM).build());
         }
@@ -125,7 +125,7 @@ pub(super) fn profile(capabilities: &Capabilities) -> Result<LinuxSeccomp, OciSp
 
 fn deny(names: &[&str], errno: u32) -> LinuxSyscallBuilder {
     LinuxSyscallBuilder::default()
-        .names(strings(names))
+        .names(to_strings(names))
         .action(LinuxSeccompAction::ScmpActErrno)
         .errno_ret(errno)
 }

@@ -8,22 +8,22 @@ use crate::ids::ContainerName;
 use crate::spec::{ExecSpec, Propagation, Security};
 use images::Digest;
 
-const ALL_HELD: u64 = (1 << 41) - 1;
+const ALL_CAPABILITY_BITS: u64 = (1 << 41) - 1;
 
 fn host() -> HostFacts {
     HostFacts {
-        unified_cgroups: true,
+        has_cgroup_v2: true,
         filters_devices: true,
         swap_accounting: true,
         max_rlimits: [("nofile", 20_000)].into(),
         online_cpus: "0-3,6".into(),
-        capabilities: ALL_HELD,
+        capabilities: ALL_CAPABILITY_BITS,
         oom_score_adj_min: -5,
     }
 }
 
 /// The document for a spec, with an image that sets everything.
-fn config_of(change: impl FnOnce(&mut ContainerSpec, &mut HostFacts)) -> Result<Value, BundleError> {
+fn config_with(change: impl FnOnce(&mut ContainerSpec, &mut HostFacts)) -> Result<Value, BundleError> {
     let mut host = host();
     let mut spec = ContainerSpec::new(ContainerName::new("c").unwrap(), Digest::of(b""));
     change(&mut spec, &mut host);
@@ -53,8 +53,8 @@ fn config_of(change: impl FnOnce(&mut ContainerSpec, &mut HostFacts)) -> Result<
         namespaces: &[(LinuxNamespaceType::Network, "/run/netns/u".into())],
         host_pid: false,
         binds: &binds,
-        devices: &[],
-        granted: &[],
+        host_devices: &[],
+        granted_devices: &[],
         v1_cgroups: &[],
         apparmor_profile: None,
     })?;
@@ -72,27 +72,28 @@ fn command_and_args_follow_kubernetes() {
         (words(&["x"]), words(&["y"]), vec!["x", "y"]),
         (None, words(&[]), vec!["entry"]),
     ] {
-        let config = config_of(|spec, _| {
+        let config = config_with(|spec, _| {
             spec.command = command;
             spec.args = args;
         });
         assert_eq!(config.unwrap()["process"]["args"], json!(expected));
     }
 
-    let without_command = config_of(|spec, _| spec.command = words(&[]));
+    let without_command = config_with(|spec, _| spec.command = words(&[]));
     assert!(matches!(without_command, Err(BundleError::NoCommand)));
 }
 
 #[test]
 fn duplicate_variable_keeps_the_first_position() {
     let config =
-        config_of(|spec, _| spec.env = vec![("A".into(), "pod".into()), ("B".into(), "1=2".into())]).unwrap();
+        config_with(|spec, _| spec.env = vec![("A".into(), "pod".into()), ("B".into(), "1=2".into())])
+            .unwrap();
     assert_eq!(config["process"]["env"], json!(["PATH=/image", "HOSTNAME=h", "HOME=/", "A=pod", "B=1=2"]));
 }
 
 #[test]
 fn requested_limits_are_clamped_to_the_allowed_range() {
-    let config = config_of(|spec, _| {
+    let config = config_with(|spec, _| {
         spec.resources.memory_limit_bytes = Some(1 << 20);
         spec.resources.cpu_quota_millis = Some(1500);
         spec.resources.cpu_shares = Some(1);
@@ -112,8 +113,8 @@ fn requested_limits_are_clamped_to_the_allowed_range() {
 #[test]
 fn swap_ulimits_and_cpus_follow_the_spec_and_the_host() {
     let limited_config = |swap_bytes, cpuset: &str| {
-        config_of(|spec, host| {
-            host.unified_cgroups = false;
+        config_with(|spec, host| {
+            host.has_cgroup_v2 = false;
             let limit = |name: &str| crate::spec::Rlimit { name: name.into(), soft: 5, hard: u64::MAX };
             spec.resources.rlimits = vec![limit("nofile"), limit("core")];
             spec.resources.memory_limit_bytes = Some(100);
@@ -140,7 +141,7 @@ fn swap_ulimits_and_cpus_follow_the_spec_and_the_host() {
 
 #[test]
 fn restrictions_apply_unless_privileged() {
-    let config = config_of(|_, _| {}).unwrap();
+    let config = config_with(|_, _| {}).unwrap();
     let process = &config["process"];
     assert_eq!(process["noNewPrivileges"], true);
     assert_eq!(process["capabilities"]["inheritable"], json!([]));
@@ -150,7 +151,7 @@ fn restrictions_apply_unless_privileged() {
     assert!(config["linux"]["seccomp"]["syscalls"].to_string().contains("\"mount\""));
     assert!(config["linux"]["maskedPaths"].to_string().contains("/proc/kcore"));
 
-    let config = config_of(|spec, _| spec.security.privileged = true).unwrap();
+    let config = config_with(|spec, _| spec.security.privileged = true).unwrap();
     assert!(config["linux"].get("seccomp").is_none() && config["linux"].get("maskedPaths").is_none());
     assert!(config["process"].get("noNewPrivileges").is_none(), "absent, not false");
 }
@@ -160,7 +161,7 @@ fn host_paths_are_nodev_without_a_device_filter() {
     for (privileged, filters_devices, is_nodev) in
         [(false, false, true), (false, true, false), (true, false, false)]
     {
-        let config = config_of(|spec, host| {
+        let config = config_with(|spec, host| {
             spec.security.privileged = privileged;
             host.filters_devices = filters_devices;
         });
@@ -171,7 +172,7 @@ fn host_paths_are_nodev_without_a_device_filter() {
 #[test]
 fn run_as_non_root_rejects_root_ids() {
     for (user, is_refused) in [("0", true), ("4294967295", true), ("1000", false)] {
-        let config = config_of(|spec, _| {
+        let config = config_with(|spec, _| {
             spec.security.user = Some(user.into());
             spec.security.non_root = true;
         });
@@ -183,7 +184,7 @@ fn run_as_non_root_rejects_root_ids() {
 fn a_granted_capability_unlocks_its_calls() {
     let grant = |name: &str| {
         let add_capabilities = vec![name.to_owned()];
-        config_of(|spec, _| spec.security = Security { add_capabilities, ..Security::default() })
+        config_with(|spec, _| spec.security = Security { add_capabilities, ..Security::default() })
     };
     let rules = grant("SYS_ADMIN").unwrap()["linux"]["seccomp"]["syscalls"].to_string();
     assert!(!rules.contains("\"mount\"") && !rules.contains("\"clone3\"") && rules.contains("\"keyctl\""));
@@ -196,13 +197,13 @@ fn a_granted_capability_unlocks_its_calls() {
 #[test]
 fn only_capabilities_that_the_agent_holds_are_granted() {
     let confine = |host: &mut HostFacts| host.capabilities = 1 << 10; // NET_BIND_SERVICE
-    let config = config_of(|spec, host| {
+    let config = config_with(|spec, host| {
         spec.security.privileged = true;
         confine(host);
     });
     assert_eq!(config.unwrap()["process"]["capabilities"]["bounding"], json!(["CAP_NET_BIND_SERVICE"]));
 
-    let result = config_of(|spec, host| {
+    let result = config_with(|spec, host| {
         spec.security.add_capabilities = vec!["NET_ADMIN".into()];
         confine(host);
     });
@@ -213,7 +214,7 @@ fn only_capabilities_that_the_agent_holds_are_granted() {
 #[test]
 fn invalid_mount_targets_and_nul_bytes_are_rejected() {
     assert!(matches!(
-        config_of(|spec, _| spec.command = Some(vec!["a\0b".into()])),
+        config_with(|spec, _| spec.command = Some(vec!["a\0b".into()])),
         Err(BundleError::ZeroByte { .. })
     ));
 
@@ -259,7 +260,7 @@ fn privileged_document() -> Value {
 
 #[test]
 fn builder_defaults_do_not_reach_the_config() {
-    let config = config_of(|spec, host| {
+    let config = config_with(|spec, host| {
         spec.security.privileged = true;
         host.capabilities = 1;
     });

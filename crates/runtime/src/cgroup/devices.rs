@@ -9,13 +9,13 @@ use std::os::fd::OwnedFd;
 
 use libcontainer::oci_spec::runtime::LinuxDeviceType;
 
-use super::{CgroupError, Cgroups, below, write};
+use super::{CgroupError, Cgroups, directory_in, write_control_file};
 use crate::bundle::GrantedDevice;
 use crate::ids::{ContainerName, PodUid};
 use crate::sys;
 
 /// The character devices that may be opened, by major and minor number. `None` matches any.
-const ALLOWED: [(i32, Option<i32>); 9] = [
+const STANDARD_DEVICES: [(i32, Option<i32>); 9] = [
     (1, Some(3)),    // null
     (1, Some(5)),    // zero
     (1, Some(7)),    // full
@@ -36,12 +36,12 @@ pub(crate) enum DeviceFilter {
 
 impl Cgroups {
     pub fn device_filter(&self) -> DeviceFilter {
-        if !self.unified {
+        if !self.is_v2 {
             // libcontainer creates no container without the controller.
             return DeviceFilter::Controller;
         }
 
-        sys::load_device_program(&program(&[])).map(DeviceFilter::Program).unwrap_or_else(|error| {
+        sys::load_device_program(&assemble_program(&[])).map(DeviceFilter::Program).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot load the eBPF device filter: only privileged containers can use device nodes in host paths");
             DeviceFilter::Unavailable
         })
@@ -57,7 +57,7 @@ impl Cgroups {
     ) -> Result<(), CgroupError> {
         let hierarchy = self.hierarchy("devices").ok_or(CgroupError::NotMounted)?;
 
-        let path = below(&hierarchy.mount, &self.container(uid, name));
+        let path = directory_in(&hierarchy.mount, &self.container_path(uid, name));
         let attach = |program: &OwnedFd| sys::attach_device_program(program, File::open(&path)?);
         let filter_error = |source| CgroupError::DeviceFilter { path: path.clone(), source };
         // The console is device 5:1.
@@ -67,11 +67,11 @@ impl Cgroups {
         match filter {
             DeviceFilter::Controller if has_console => Ok(()),
             // libcontainer also allows the host's console.
-            DeviceFilter::Controller => write(&path.join("devices.deny"), "c 5:1 rwm"),
+            DeviceFilter::Controller => write_control_file(&path.join("devices.deny"), "c 5:1 rwm"),
             DeviceFilter::Program(standard_program) if granted.is_empty() => {
                 attach(standard_program).map_err(filter_error)
             }
-            DeviceFilter::Program(_) => sys::load_device_program(&program(granted))
+            DeviceFilter::Program(_) => sys::load_device_program(&assemble_program(granted))
                 .and_then(|custom_program| attach(&custom_program))
                 .map_err(filter_error),
             DeviceFilter::Unavailable => Ok(()),
@@ -81,7 +81,7 @@ impl Cgroups {
 
 /// The program returns 1 to allow an access. Its argument points to three 32-bit words: the access in the upper
 /// half and the device type in the lower half, the major number, and the minor number.
-fn program(granted: &[GrantedDevice]) -> Vec<[u8; 8]> {
+fn assemble_program(granted: &[GrantedDevice]) -> Vec<[u8; 8]> {
     const LOAD_WORD: u8 = 0x61;
     const SET: u8 = 0xb7;
     const AND: u8 = 0x57;
@@ -131,7 +131,7 @@ fn program(granted: &[GrantedDevice]) -> Vec<[u8; 8]> {
     code.push(instruction(SKIP_IF_EQUAL, kind, 2, TYPE_CHARACTER));
     code.extend(exit_with(0));
 
-    for (allowed_major, allowed_minor) in ALLOWED {
+    for (allowed_major, allowed_minor) in STANDARD_DEVICES {
         code.push(instruction(
             SKIP_UNLESS_EQUAL,
             major,

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cgroups, below};
+use super::{Cgroups, directory_in};
 use crate::ids::{ContainerName, PodUid};
 
 /// Values from here up mean "unlimited", which cgroup v1 reports as a huge number.
@@ -51,58 +51,62 @@ pub struct Counters {
 
 impl Cgroups {
     pub fn counters(&self, uid: &PodUid, name: &ContainerName) -> Counters {
-        let path = self.container(uid, name);
+        let path = self.container_path(uid, name);
         let read = |controller: &str, file: &str| {
-            let directory = self.hierarchy(controller).map(|hierarchy| below(&hierarchy.mount, &path));
+            let directory = self.hierarchy(controller).map(|hierarchy| directory_in(&hierarchy.mount, &path));
             directory.and_then(|directory| fs::read_to_string(directory.join(file)).ok()).unwrap_or_default()
         };
 
-        let by_version = |v2, v1| if self.unified { v2 } else { v1 };
+        let by_version = |v2, v1| if self.is_v2 { v2 } else { v1 };
         let cpu = read("cpu", "cpu.stat");
         let memory = read("memory", "memory.stat");
-        let (cpu_ns, throttled_ns) = if self.unified {
-            (field(&cpu, "usage_usec") * 1000, field(&cpu, "throttled_usec") * 1000)
+        let (cpu_ns, throttled_ns) = if self.is_v2 {
+            (stat_field(&cpu, "usage_usec") * 1000, stat_field(&cpu, "throttled_usec") * 1000)
         } else {
-            (number(&read("cpuacct", "cpuacct.usage")), field(&cpu, "throttled_time"))
+            (parse_number(&read("cpuacct", "cpuacct.usage")), stat_field(&cpu, "throttled_time"))
         };
 
-        let memory_bytes = number(&read("memory", by_version("memory.current", "memory.usage_in_bytes")));
-        let limit = number(&read("memory", by_version("memory.max", "memory.limit_in_bytes")));
+        let memory_bytes =
+            parse_number(&read("memory", by_version("memory.current", "memory.usage_in_bytes")));
+        let limit = parse_number(&read("memory", by_version("memory.max", "memory.limit_in_bytes")));
         Counters {
             cpu_ns,
-            periods: field(&cpu, "nr_periods"),
-            throttled_periods: field(&cpu, "nr_throttled"),
+            periods: stat_field(&cpu, "nr_periods"),
+            throttled_periods: stat_field(&cpu, "nr_throttled"),
             throttled_ns,
             memory_bytes,
             working_set_bytes: memory_bytes
-                .saturating_sub(field(&memory, by_version("inactive_file", "total_inactive_file"))),
-            anonymous_bytes: field(&memory, by_version("anon", "total_rss")),
-            cache_bytes: field(&memory, by_version("file", "total_cache")),
+                .saturating_sub(stat_field(&memory, by_version("inactive_file", "total_inactive_file"))),
+            anonymous_bytes: stat_field(&memory, by_version("anon", "total_rss")),
+            cache_bytes: stat_field(&memory, by_version("file", "total_cache")),
             memory_limit_bytes: Some(limit).filter(|limit| (1..NO_LIMIT).contains(limit)),
-            oom_kills: field(&read("memory", by_version("memory.events", "memory.oom_control")), "oom_kill"),
-            threads: number(&read("pids", "pids.current")),
+            oom_kills: stat_field(
+                &read("memory", by_version("memory.events", "memory.oom_control")),
+                "oom_kill",
+            ),
+            threads: parse_number(&read("pids", "pids.current")),
         }
     }
 
     pub fn usage(&self, uid: &PodUid, name: &ContainerName) -> Usage {
         let Counters { cpu_ns, working_set_bytes, memory_limit_bytes, .. } = self.counters(uid, name);
-        let pids = self.pids(&self.container(uid, name)).unwrap_or_default();
-        let processes = pids.into_iter().filter_map(process).collect();
+        let pids = self.pids(&self.container_path(uid, name)).unwrap_or_default();
+        let processes = pids.into_iter().filter_map(read_process).collect();
         Usage { cpu_ns, memory_bytes: working_set_bytes, memory_limit_bytes, processes }
     }
 }
 
 /// Returns zero for anything that is not a number, including `max`.
-fn number(text: &str) -> u64 {
+fn parse_number(text: &str) -> u64 {
     text.trim().parse().unwrap_or(0)
 }
 
-fn field(text: &str, name: &str) -> u64 {
+fn stat_field(text: &str, name: &str) -> u64 {
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|number| number.trim().parse().ok()).unwrap_or(0)
 }
 
-fn process(pid: i32) -> Option<Process> {
+fn read_process(pid: i32) -> Option<Process> {
     let directory = PathBuf::from(format!("/proc/{pid}"));
     let (parent, cpu_seconds, name) = parse_stat(&fs::read_to_string(directory.join("stat")).ok()?)?;
     let cmdline = fs::read(directory.join("cmdline")).ok()?;

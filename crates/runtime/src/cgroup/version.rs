@@ -8,7 +8,7 @@ use std::path::Path;
 
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 
-pub(super) const ROOT: &str = "/sys/fs/cgroup";
+pub(super) const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CgroupVersion {
@@ -20,7 +20,7 @@ pub enum CgroupVersion {
 impl CgroupVersion {
     /// `None` if no cgroups are mounted at /sys/fs/cgroup.
     pub fn of_host() -> Option<Self> {
-        match statfs(ROOT).ok()?.filesystem_type() {
+        match statfs(CGROUP_ROOT).ok()?.filesystem_type() {
             CGROUP2_SUPER_MAGIC => Some(Self::V2),
             TMPFS_MAGIC => Some(Self::V1),
             _ => None,
@@ -36,7 +36,7 @@ impl CgroupVersion {
 
     /// Whether containers can use a controller. One that is bound to the other version does not count.
     pub fn has_controller(self, name: &str) -> bool {
-        let root = Path::new(ROOT);
+        let root = Path::new(CGROUP_ROOT);
         match self {
             Self::V1 => root.join(name).join("tasks").exists(),
             Self::V2 => {

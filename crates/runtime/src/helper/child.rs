@@ -101,11 +101,11 @@ fn reply(reply: &Reply<impl Serialize>) -> io::Result<()> {
 
 #[expect(clippy::disallowed_methods, reason = "the thread ends with this process")]
 fn start_watchdog() -> io::Result<()> {
-    std::thread::Builder::new().name("watchdog".into()).spawn(watch).map(drop)
+    std::thread::Builder::new().name("watchdog".into()).spawn(run_watchdog).map(drop)
 }
 
 /// Counts ticks instead of reading a clock, so that a suspended node does not find a stall when it resumes.
-fn watch() {
+fn run_watchdog() {
     let mut idle = IdleTime::default();
 
     while is_agent_connected_after_tick() {

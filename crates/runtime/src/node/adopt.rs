@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use super::client::{Shim, ShimError, ShimEvent};
 use super::pod::Pod;
-use super::prepare::Record;
+use super::prepare::AttemptRecord;
 use super::{Inner, OpenError, blocking, release, sandbox};
 use crate::clock;
 use crate::ids::{ContainerName, PodUid};
@@ -39,10 +39,10 @@ pub(super) async fn adopt_all(inner: &Arc<Inner>) -> Result<(), OpenError> {
 async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
     let paths = inner.paths.pod(uid);
     let Some(spec) = files::read_json::<PodSpec>(&paths.spec()).unwrap_or_default() else {
-        return clear_unknown(inner, uid, &paths).await;
+        return clean_up_unrecorded_pod(inner, uid, &paths).await;
     };
 
-    let pod = inner.find_or_insert(uid, || Pod::new(spec, paths.clone()));
+    let pod = inner.find_or_insert_pod(uid, || Pod::new(spec, paths.clone()));
     if let Err(error) = read_records(&pod, &paths) {
         tracing::error!(%uid, %error, "cannot read a pod's records");
     }
@@ -63,7 +63,7 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
     let is_connected = connect(inner, &pod, uid).is_ok();
     move_shim_to_own_cgroup(inner, &pod, uid).await;
 
-    if paths.released().exists() {
+    if paths.released_marker().exists() {
         // The release is idempotent, so repeat it whether or not it was interrupted.
         if let Err(error) = release::release(inner, &pod, uid).await {
             tracing::error!(%uid, %error, "cannot release the resources of a terminated pod");
@@ -80,14 +80,14 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
 }
 
 /// Cleans up a pod without a record, whose creation or removal was interrupted.
-async fn clear_unknown(inner: &Arc<Inner>, uid: &PodUid, paths: &PodPaths) {
+async fn clean_up_unrecorded_pod(inner: &Arc<Inner>, uid: &PodUid, paths: &PodPaths) {
     if let Ok(shim) = Shim::connect(&paths.run, |_| {}) {
         shim.kill().await;
     }
 
     let inner = Arc::clone(inner);
     let task_uid = uid.clone();
-    if let Err(error) = blocking(move || sandbox::clear(&inner, &task_uid)).await {
+    if let Err(error) = blocking(move || sandbox::remove_pod_resources(&inner, &task_uid)).await {
         tracing::error!(%uid, %error, "cannot clean up a pod's leftovers");
     }
 }
@@ -97,11 +97,12 @@ fn read_records(pod: &Pod, paths: &PodPaths) -> io::Result<()> {
     for name in files::names(&paths.containers())? {
         let Ok(name) = ContainerName::new(name) else { continue };
         // The record's path is the same for all attempts.
-        let record = files::read_json::<Record>(&paths.container(&name, 0).record()).unwrap_or_default();
-        let Some(Record { attempt, image, image_name, .. }) = record else { continue };
-        let exit = files::read_json::<Exit>(&paths.container(&name, attempt).exit()).unwrap_or_default();
+        let record =
+            files::read_json::<AttemptRecord>(&paths.container(&name, 0).record()).unwrap_or_default();
+        let Some(AttemptRecord { attempt, image, image_name, .. }) = record else { continue };
+        let exit = files::read_json::<Exit>(&paths.container(&name, attempt).exit_file()).unwrap_or_default();
         let status = exit.map_or(ContainerStatus::Creating, ContainerStatus::Exited);
-        pod.put(ContainerState { name, attempt, image, image_name, status });
+        pod.set_container(ContainerState { name, attempt, image, image_name, status });
     }
 
     Ok(())
@@ -122,7 +123,7 @@ fn apply_reports(pod: &Pod, reports: Vec<ContainerReport>) {
             (None, Some(started)) => ContainerStatus::Running(started),
             (None, None) => ContainerStatus::Creating,
         };
-        pod.put(state);
+        pod.set_container(state);
     }
 }
 
@@ -147,7 +148,7 @@ pub(super) async fn move_shim_to_own_cgroup(inner: &Arc<Inner>, pod: &Pod, uid: 
 
 fn handle_shim_event(inner: &Weak<Inner>, uid: &PodUid, event: ShimEvent) {
     let Some(inner) = inner.upgrade() else { return };
-    let Some(pod) = inner.find(uid) else { return };
+    let Some(pod) = inner.find_pod(uid) else { return };
 
     match event {
         ShimEvent::Exited { name, attempt, exit } => {
@@ -188,7 +189,7 @@ async fn kill_remaining(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
 )]
 fn spawn_kill_remaining(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
     tokio::spawn(async move {
-        let _changing = pod.changing.lock().await;
+        let _changing = pod.change_lock.lock().await;
         kill_remaining(&inner, &pod, &uid).await;
     });
 }
@@ -199,7 +200,7 @@ fn spawn_kill_remaining(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
 )]
 fn spawn_recovery(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
     tokio::spawn(async move {
-        let _changing = pod.changing.lock().await;
+        let _changing = pod.change_lock.lock().await;
         // A removal that held the lock has stopped the shim in the meantime.
         if pod.shim().is_none() {
             return;
@@ -262,7 +263,7 @@ pub(super) fn record_missing_exits(inner: &Inner, pod: &Pod, uid: &PodUid) {
             ContainerStatus::Creating => None,
         };
 
-        let file = pod.paths.container(&name, attempt).exit();
+        let file = pod.paths.container(&name, attempt).exit_file();
         // The container may have exited before its shim did.
         let recorded_exit = files::read_json::<Exit>(&file).unwrap_or_default();
         let exit = recorded_exit.unwrap_or_else(|| {

@@ -46,7 +46,7 @@ impl Runtime {
         name: &ContainerName,
         stdin: bool,
     ) -> Result<Attached, ExecError> {
-        let pod = self.inner.find(uid).ok_or(ExecError::Unknown)?;
+        let pod = self.inner.find_pod(uid).ok_or(ExecError::Unknown)?;
         let state = pod.container(name).ok_or(ExecError::Unknown)?;
 
         // An exited container is allowed, because the shim may still hold its unread output.
@@ -59,7 +59,7 @@ impl Runtime {
         let (stderr, their_stderr) = open_pipe()?;
 
         let call = Call::Attach { name: name.clone(), stdin };
-        let fds = match shim.call_with(call, &[their_stdout, their_stderr]).await {
+        let fds = match shim.call_with_fds(call, &[their_stdout, their_stderr]).await {
             Ok((_, fds)) => fds,
             Err(ShimError::Refused(Refusal::NotRunning | Refusal::UnknownContainer)) => {
                 return Err(ExecError::NotRunning);

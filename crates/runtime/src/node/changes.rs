@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use images::{Changes, Digest, files};
 
-use super::prepare::Record;
+use super::prepare::AttemptRecord;
 use super::{Runtime, blocking};
 use crate::ids::{ContainerName, PodUid};
 use crate::state::{ContainerStatus, Exit};
 
 /// The paths that are mounted in every container.
-const MOUNTED: [&str; 6] = ["/dev", "/proc", "/sys", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
+const IMPLICIT_MOUNTS: [&str; 6] =
+    ["/dev", "/proc", "/sys", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
 
 impl Runtime {
     /// Calls `read` with the container's image and its file changes, on a blocking thread.
@@ -28,19 +29,19 @@ impl Runtime {
             io::Error::other("the container has no filesystem: it has not started, or its pod has terminated")
         };
 
-        let pod = self.inner.find(uid).ok_or_else(no_files_error)?;
+        let pod = self.inner.find_pod(uid).ok_or_else(no_files_error)?;
         let inner = Arc::clone(&self.inner);
         let uid = uid.clone();
         let name = name.clone();
         blocking(move || {
-            let _changing = pod.changing.blocking_lock();
+            let _changing = pod.change_lock.blocking_lock();
             let state = pod.container(&name).ok_or_else(no_files_error)?;
             let paths = pod.paths.container(&name, state.attempt);
-            let record = files::read_json::<Record>(&paths.record())?
+            let record = files::read_json::<AttemptRecord>(&paths.record())?
                 .filter(|_| paths.upper().is_dir())
                 .ok_or_else(no_files_error)?;
             let (layers, _) = inner.images.unpacked(&record.image).map_err(io::Error::other)?;
-            let mounts = [record.mounts, MOUNTED.map(String::from).into()].concat();
+            let mounts = [record.mounts, IMPLICIT_MOUNTS.map(String::from).into()].concat();
             let read_changes = || read(record.image, &Changes::between(&layers, &paths.upper(), &mounts)?);
 
             let is_running = matches!(state.status, ContainerStatus::Running(_)) && !pod.is_paused(&name);
@@ -57,7 +58,7 @@ impl Runtime {
 
     /// Waits for a container to exit. Returns `None` if it has been removed.
     pub async fn wait(&self, uid: &PodUid, name: &ContainerName) -> Option<Exit> {
-        self.inner.find(uid)?.wait_for_exit(name).await
+        self.inner.find_pod(uid)?.wait_for_exit(name).await
     }
 
     /// A path on tmpfs that is deleted with the pod.

@@ -24,7 +24,7 @@ use crate::state::Exit;
 use crate::sys;
 
 /// Added to the OCI runtime call's timeout to get the timeout for the shim's response.
-const RESPONSE_MARGIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT_MARGIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ShimError {
@@ -73,8 +73,8 @@ impl Shim {
     pub(super) fn connect(dir: &Path, on_event: impl Fn(ShimEvent) + Send + 'static) -> io::Result<Self> {
         let socket = protocol::dial(dir, SHIM_SOCKET)?;
         let pid = Pid::from_raw(getsockopt(&socket, PeerCredentials)?.pid());
-        let pidfd = Arc::new(sys::register(sys::pidfd_open(pid)?)?);
-        let socket = Arc::new(sys::register(socket)?);
+        let pidfd = Arc::new(sys::register_async_fd(sys::pidfd_open(pid)?)?);
+        let socket = Arc::new(sys::register_async_fd(socket)?);
         let pending = Arc::new(Pending::default());
         let reading = read_messages(Arc::clone(&socket), Arc::clone(&pidfd), Arc::clone(&pending), on_event);
         let reader = spawn_reader(reading);
@@ -83,13 +83,13 @@ impl Shim {
     }
 
     pub async fn call(&self, call: Call) -> Result<Answer, ShimError> {
-        Ok(self.call_with(call, &[]).await?.0)
+        Ok(self.call_with_fds(call, &[]).await?.0)
     }
 
-    pub async fn call_with(&self, call: Call, fds: &[OwnedFd]) -> Result<Response, ShimError> {
+    pub async fn call_with_fds(&self, call: Call, fds: &[OwnedFd]) -> Result<Response, ShimError> {
         let (sender, receiver) = oneshot::channel();
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let timeout = call.timeout() + RESPONSE_MARGIN;
+        let timeout = call.timeout() + RESPONSE_TIMEOUT_MARGIN;
         self.pending.responses.lock().insert(id, sender);
 
         if let Err(error) = self.send(&Request { id, call }, fds).await {

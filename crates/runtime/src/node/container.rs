@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::client::ShimError;
 use super::pod::Pod;
-use super::prepare::{self, PrepareError, Record};
+use super::prepare::{self, AttemptRecord, PrepareError};
 use super::{Inner, Runtime, blocking, late_mounts};
 use crate::cgroup::{CgroupError, Usage};
 use crate::clock;
@@ -19,9 +19,9 @@ use crate::state::{ContainerState, ContainerStatus, Exit, ExitReason, Started};
 use images::{durable, files};
 
 /// How long a killed container may take to be reaped before its cgroup is killed as a whole.
-const KILL_WAIT: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a start waits for copies from or to the container, before it interrupts them.
-const COPY_WAIT: Duration = Duration::from_secs(10);
+const COPY_GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -61,8 +61,8 @@ pub enum StopError {
 impl Runtime {
     /// Starts an attempt. An earlier, exited attempt is removed first, except for its log.
     pub async fn start_container(&self, uid: &PodUid, spec: ContainerSpec) -> Result<Started, StartError> {
-        let pod = self.inner.find(uid).ok_or(StartError::UnknownPod)?;
-        let _changing = pod.changing.lock().await;
+        let pod = self.inner.find_pod(uid).ok_or(StartError::UnknownPod)?;
+        let _changing = pod.change_lock.lock().await;
 
         if pod.shim().is_none() {
             return Err(StartError::NoSandbox);
@@ -76,7 +76,7 @@ impl Runtime {
             // A copy after a failed start leaves a directory without a record.
             None if !pod.paths.container(&spec.name, 0).data.exists() => {}
             _ => {
-                pod.copies.end(COPY_WAIT).await;
+                pod.copies.wait_or_interrupt(COPY_GRACE).await;
                 discard(&self.inner, &pod, &spec.name, spec.keeps_files).await?;
             }
         }
@@ -86,7 +86,7 @@ impl Runtime {
         let image = spec.image;
         let image_name = spec.image_name.clone();
         let status = ContainerStatus::Creating;
-        pod.put(ContainerState { name: name.clone(), attempt, image, image_name, status });
+        pod.set_container(ContainerState { name: name.clone(), attempt, image, image_name, status });
 
         match create_and_start(&self.inner, &pod, uid, &spec).await {
             Ok(started) => {
@@ -137,7 +137,7 @@ impl Runtime {
     }
 
     pub async fn signal(&self, uid: &PodUid, name: &ContainerName, signal: i32) -> Result<(), StopError> {
-        let pod = self.inner.find(uid).ok_or(StopError::Unknown)?;
+        let pod = self.inner.find_pod(uid).ok_or(StopError::Unknown)?;
         let shim = pod.shim().ok_or(StopError::NotRunning)?;
         match shim.call(Call::Signal { name: name.clone(), signal }).await {
             Ok(_) => Ok(()),
@@ -156,7 +156,7 @@ impl Runtime {
         grace: Duration,
     ) -> Result<Exit, StopError> {
         self.stop_containers(uid, std::slice::from_ref(name), grace).await?;
-        let pod = self.inner.find(uid).ok_or(StopError::Unknown)?;
+        let pod = self.inner.find_pod(uid).ok_or(StopError::Unknown)?;
         pod.wait_for_exit(name).await.ok_or(StopError::Unknown)
     }
 
@@ -167,9 +167,9 @@ impl Runtime {
         names: &[ContainerName],
         grace: Duration,
     ) -> Result<(), StopError> {
-        let pod = self.inner.find(uid).ok_or(StopError::Unknown)?;
-        let mut remaining = running(&pod, names)?;
-        for (is_kill, timeout) in [(false, grace), (true, KILL_WAIT)] {
+        let pod = self.inner.find_pod(uid).ok_or(StopError::Unknown)?;
+        let mut remaining = running_containers(&pod, names)?;
+        for (is_kill, timeout) in [(false, grace), (true, KILL_TIMEOUT)] {
             if timeout.is_zero() {
                 continue;
             }
@@ -186,7 +186,7 @@ impl Runtime {
                 return Ok(());
             }
 
-            remaining = running(&pod, names)?;
+            remaining = running_containers(&pod, names)?;
         }
 
         // Some main processes survived SIGKILL. Kill everything else in their cgroups, and wait once more.
@@ -197,37 +197,38 @@ impl Runtime {
             blocking(move || inner.cgroups.kill_container(&uid, &name)).await.map_err(PrepareError::from)?;
         }
 
-        tokio::time::timeout(KILL_WAIT, wait_for_exits(&pod, &remaining))
+        tokio::time::timeout(KILL_TIMEOUT, wait_for_exits(&pod, &remaining))
             .await
             .map_err(|_| StopError::Unkillable)
     }
 
     /// Kills the container if it is running and removes it, except for its logs and kept files. Idempotent.
     pub async fn remove_container(&self, uid: &PodUid, name: &ContainerName) -> Result<(), StopError> {
-        let Some(pod) = self.inner.find(uid) else { return Ok(()) };
+        let Some(pod) = self.inner.find_pod(uid) else { return Ok(()) };
         match self.stop_container(uid, name, Duration::ZERO).await {
             Ok(_) | Err(StopError::Unknown | StopError::NotRunning) => {}
             Err(error) => return Err(error),
         }
 
-        let _changing = pod.changing.lock().await;
-        let record = files::read_json::<Record>(&pod.paths.container(name, 0).record()).unwrap_or_default();
-        pod.copies.end(Duration::ZERO).await;
+        let _changing = pod.change_lock.lock().await;
+        let record =
+            files::read_json::<AttemptRecord>(&pod.paths.container(name, 0).record()).unwrap_or_default();
+        pod.copies.wait_or_interrupt(Duration::ZERO).await;
         discard(&self.inner, &pod, name, record.is_some_and(|record| record.keeps_files)).await?;
-        pod.remove(name);
+        pod.remove_container(name);
 
         Ok(())
     }
 }
 
 /// The containers in `names` that have not exited, with their stop signals.
-fn running(pod: &Pod, names: &[ContainerName]) -> Result<Vec<(ContainerName, i32)>, StopError> {
+fn running_containers(pod: &Pod, names: &[ContainerName]) -> Result<Vec<(ContainerName, i32)>, StopError> {
     let mut containers = Vec::new();
     for name in names {
         let state = pod.container(name).ok_or(StopError::Unknown)?;
         if !matches!(state.status, ContainerStatus::Exited(_)) {
             let record = pod.paths.container(name, state.attempt).record();
-            let record = files::read_json::<Record>(&record).map_err(StopError::Record)?;
+            let record = files::read_json::<AttemptRecord>(&record).map_err(StopError::Record)?;
             containers.push((name.clone(), record.map_or(libc::SIGTERM, |record| record.stop_signal)));
         }
     }
@@ -268,7 +269,7 @@ async fn create_and_start(
     let create = Create {
         name: spec.name.clone(),
         attempt: spec.attempt,
-        exit_file: paths.exit(),
+        exit_file: paths.exit_file(),
         bundle: paths.bundle,
         log: pod.paths.log(&spec.name, spec.attempt),
         log_max_bytes,
@@ -338,13 +339,13 @@ async fn roll_back_start(
                 tracing::warn!(container = %spec.name, error = %cleanup, "cannot clean up after a failed container start");
             }
 
-            pod.remove(&spec.name);
+            pod.remove_container(&spec.name);
             return error;
         }
     };
 
     debug_assert_eq!(exit.reason, ExitReason::CannotRun);
-    let file = pod.paths.container(&spec.name, spec.attempt).exit();
+    let file = pod.paths.container(&spec.name, spec.attempt).exit_file();
     let record = exit.clone();
     if let Err(error) = blocking(move || durable::write_json(&file, &record)).await {
         tracing::warn!(container = %spec.name, %error, "cannot record the container's exit");
@@ -359,11 +360,11 @@ async fn roll_back_start(
 pub(super) fn failure_exit_code(code: i32, message: &str) -> i32 {
     let mentions = |words: &[&str]| words.iter().any(|word| message.contains(word));
     // The first letters are left out, because their case varies.
-    if code == i32::from(oci::NOT_FOUND)
+    if code == i32::from(oci::EXIT_NOT_FOUND)
         || mentions(&["not found in $PATH", "executable file", "o such file or directory"])
     {
         127
-    } else if code == i32::from(oci::NOT_EXECUTABLE) || mentions(&["ermission denied"]) {
+    } else if code == i32::from(oci::EXIT_NOT_EXECUTABLE) || mentions(&["ermission denied"]) {
         126
     } else {
         128

@@ -59,12 +59,12 @@ impl Index {
             let directory = paths.deleted_pods().join(&name);
             match files::read_json::<DeletedPod>(&directory.join(DELETED_RECORD)) {
                 Ok(Some(pod)) if pod.uid.as_str() == name => pods.push(pod),
-                _ => remove(&directory),
+                _ => remove_log_directory(&directory),
             }
         }
 
         let index = Index(Mutex::new(pods));
-        erase(paths, &index.take_excess(limits, |_| true));
+        erase_logs(paths, &index.take_excess(limits, |_| true));
         index
     }
 
@@ -129,7 +129,7 @@ impl Runtime {
         let inner = Arc::clone(&self.inner);
         let count = excess.len();
         if count > 0 {
-            blocking(move || erase(&inner.paths, &excess)).await;
+            blocking(move || erase_logs(&inner.paths, &excess)).await;
         }
 
         count
@@ -145,7 +145,7 @@ pub(super) fn keep(inner: &Inner, state: PodState) {
     }
 
     match move_logs(inner, state) {
-        Ok(()) => erase(&inner.paths, &inner.deleted.take_excess(limits, |_| true)),
+        Ok(()) => erase_logs(&inner.paths, &inner.deleted.take_excess(limits, |_| true)),
         Err(error) => tracing::warn!(%uid, %error, "cannot keep the logs of a deleted pod"),
     }
 }
@@ -154,7 +154,7 @@ fn move_logs(inner: &Inner, PodState { spec, mut containers, .. }: PodState) -> 
     let Some(namespace_uid) = spec.namespace_uid else { return Ok(()) };
     let paths = inner.paths.pod(&spec.uid);
 
-    let sizes = containers.iter().map(|container| trim(&paths.logs(&container.name), container.attempt));
+    let sizes = containers.iter().map(|container| trim_logs(&paths.logs(&container.name), container.attempt));
     let bytes = sizes.sum::<io::Result<u64>>()?;
     if bytes == 0 {
         return Ok(());
@@ -196,7 +196,7 @@ fn started_at(container: &ContainerState) -> Option<Timestamp> {
 
 /// Leaves the two newest files of the last two attempts, so that one pod does not displace all others. Returns their
 /// size.
-fn trim(directory: &Path, last_attempt: u32) -> io::Result<u64> {
+fn trim_logs(directory: &Path, last_attempt: u32) -> io::Result<u64> {
     crate::logs::prune(directory, last_attempt, None)?;
     let mut bytes = 0;
     for name in files::names(directory)? {
@@ -210,14 +210,14 @@ fn trim(directory: &Path, last_attempt: u32) -> io::Result<u64> {
     Ok(bytes)
 }
 
-fn erase(paths: &Paths, pods: &[DeletedPod]) {
+fn erase_logs(paths: &Paths, pods: &[DeletedPod]) {
     for pod in pods {
-        remove(&paths.deleted_pod(&pod.uid));
+        remove_log_directory(&paths.deleted_pod(&pod.uid));
     }
 }
 
 /// A failed removal is retried at the next start.
-fn remove(directory: &Path) {
+fn remove_log_directory(directory: &Path) {
     if let Err(error) = files::remove_tree(directory) {
         tracing::warn!(path = %directory.display(), %error, "cannot erase the logs of a deleted pod");
     }
@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     /// The names of the pods that are retained. Each input is a name, an age in seconds and a size.
-    fn kept(pods: &[(&str, i64, u64)]) -> Vec<String> {
+    fn retained_names(pods: &[(&str, i64, u64)]) -> Vec<String> {
         let pod = |(name, age, bytes): &(&str, i64, u64)| DeletedPod {
             uid: PodUid::new(*name).unwrap(),
             namespace: "default".into(),
@@ -249,8 +249,11 @@ mod tests {
 
     #[test]
     fn retention_limits_age_size_and_count() {
-        assert_eq!(kept(&[("old", 60, 1), ("new", 59, 1), ("future", -60, 1), ("unwanted", 1, 1)]), ["new"]);
-        assert_eq!(kept(&[("d", 4, 1), ("a", 1, 1), ("c", 3, 1), ("b", 2, 1)]), ["a", "b", "c"]);
-        assert_eq!(kept(&[("huge", 1, 101), ("a", 2, 60), ("b", 3, 60), ("c", 4, 40)]), ["a", "c"]);
+        assert_eq!(
+            retained_names(&[("old", 60, 1), ("new", 59, 1), ("future", -60, 1), ("unwanted", 1, 1)]),
+            ["new"]
+        );
+        assert_eq!(retained_names(&[("d", 4, 1), ("a", 1, 1), ("c", 3, 1), ("b", 2, 1)]), ["a", "b", "c"]);
+        assert_eq!(retained_names(&[("huge", 1, 101), ("a", 2, 60), ("b", 3, 60), ("c", 4, 40)]), ["a", "c"]);
     }
 }

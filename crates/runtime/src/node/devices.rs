@@ -11,21 +11,21 @@ use crate::bundle::GrantedDevice;
 use crate::spec::Device;
 
 /// Entries in /dev that each container has its own instance of.
-const PER_CONTAINER: [&str; 5] = ["console", "ptmx", "pts", "shm", "mqueue"];
+const PER_CONTAINER_ENTRIES: [&str; 5] = ["console", "ptmx", "pts", "shm", "mqueue"];
 
-pub(super) fn of_host() -> Vec<LinuxDevice> {
-    below(Path::new("/dev"))
+pub(super) fn all_on_host() -> Vec<LinuxDevice> {
+    devices_below(Path::new("/dev"))
 }
 
 /// The devices at a source, which may be a symlink, with their paths in the container.
-pub(super) fn granted(requested: &Device) -> Result<Vec<GrantedDevice>, PrepareError> {
+pub(super) fn resolve(requested: &Device) -> Result<Vec<GrantedDevice>, PrepareError> {
     let device_error = |what| PrepareError::Device { path: requested.source.clone(), what };
     let metadata = fs::metadata(&requested.source)
         .map_err(|_| device_error("it does not exist on this node; check that its driver is loaded"))?;
     let devices = if metadata.is_dir() {
-        below(&requested.source)
+        devices_below(&requested.source)
     } else {
-        Vec::from_iter(device(requested.source.clone(), &metadata))
+        Vec::from_iter(device_from_metadata(requested.source.clone(), &metadata))
     };
 
     if devices.is_empty() {
@@ -45,7 +45,7 @@ pub(super) fn granted(requested: &Device) -> Result<Vec<GrantedDevice>, PrepareE
 }
 
 /// Symlinks are not followed. A device that cannot be read has just been removed, and is left out.
-fn below(root: &Path) -> Vec<LinuxDevice> {
+fn devices_below(root: &Path) -> Vec<LinuxDevice> {
     let mut devices = Vec::new();
     let mut directories = vec![root.to_owned()];
     while let Some(directory) = directories.pop() {
@@ -53,7 +53,7 @@ fn below(root: &Path) -> Vec<LinuxDevice> {
             let (Ok(name), Ok(file)) = (entry.file_name().into_string(), entry.metadata()) else { continue };
             // Hidden directories belong to udev and to container managers.
             if name.starts_with('.')
-                || directory == Path::new("/dev") && PER_CONTAINER.contains(&name.as_str())
+                || directory == Path::new("/dev") && PER_CONTAINER_ENTRIES.contains(&name.as_str())
             {
                 continue;
             }
@@ -61,14 +61,14 @@ fn below(root: &Path) -> Vec<LinuxDevice> {
                 directories.push(entry.path());
             }
 
-            devices.extend(device(entry.path(), &file));
+            devices.extend(device_from_metadata(entry.path(), &file));
         }
     }
 
     devices
 }
 
-fn device(path: PathBuf, metadata: &fs::Metadata) -> Option<LinuxDevice> {
+fn device_from_metadata(path: PathBuf, metadata: &fs::Metadata) -> Option<LinuxDevice> {
     let kind = match metadata.file_type() {
         kind if kind.is_block_device() => LinuxDeviceType::B,
         kind if kind.is_char_device() => LinuxDeviceType::C,

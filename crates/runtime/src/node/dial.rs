@@ -16,7 +16,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 impl Runtime {
     /// Connects to a port of the pod's loopback.
     pub async fn dial(&self, uid: &PodUid, port: u16) -> io::Result<TcpStream> {
-        let pod = self.inner.find(uid).ok_or_else(|| io::Error::other("no such pod on this node"))?;
+        let pod = self.inner.find_pod(uid).ok_or_else(|| io::Error::other("no such pod on this node"))?;
         let inner = Arc::clone(&self.inner);
         let spec = pod.spec();
         let stream = blocking(move || namespaces::in_network(&inner.paths, &spec, || connect(port))).await?;

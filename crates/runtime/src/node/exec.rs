@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::client::{Shim, ShimError};
 use super::container::failure_exit_code;
-use super::prepare::Record;
+use super::prepare::AttemptRecord;
 use super::terminal::Terminal;
 use super::{Inner, Runtime, blocking};
 use crate::apparmor::{self, AppArmorError};
@@ -93,7 +93,7 @@ impl Inner {
         name: &ContainerName,
         exec: ExecSpec,
     ) -> Result<ExecSession, ExecError> {
-        let pod = self.find(uid).ok_or(ExecError::Unknown)?;
+        let pod = self.find_pod(uid).ok_or(ExecError::Unknown)?;
         let state = pod.container(name).ok_or(ExecError::Unknown)?;
         let ContainerStatus::Running(started) = state.status else { return Err(ExecError::NotRunning) };
 
@@ -112,12 +112,12 @@ impl Inner {
         let wants_input = exec.stdin;
         let destination = process_file.clone();
         let (agent_pipes, process_pipes) = open_pipes(wants_input && !tty)?;
-        blocking(move || write_process(&paths, &destination, &exec)).await?;
+        blocking(move || write_process_file(&paths, &destination, &exec)).await?;
 
         let limit_ms = self.timeout_ms();
         let call = Call::Exec { name: name.clone(), session, process: process_file.clone(), limit_ms, tty };
 
-        let response = shim.call_with(call, &process_pipes).await;
+        let response = shim.call_with_fds(call, &process_pipes).await;
         files::remove_file(&process_file)?;
 
         let fds = match response {
@@ -211,7 +211,7 @@ impl Drop for ExecEnd {
     }
 }
 
-pub(super) fn write_process(
+pub(super) fn write_process_file(
     paths: &ContainerPaths,
     destination: &Path,
     exec: &ExecSpec,
@@ -222,7 +222,7 @@ pub(super) fn write_process(
     };
 
     if let Some(user) = &exec.user {
-        let groups = files::read_json::<Record>(&paths.record())?.map(|record| record.added_groups);
+        let groups = files::read_json::<AttemptRecord>(&paths.record())?.map(|record| record.added_groups);
         let root = std::fs::File::open(root.path())?.into();
         bundle::exec_as(&mut process, &root, user, groups.unwrap_or_default())?;
     }

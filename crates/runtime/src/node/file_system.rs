@@ -17,7 +17,7 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 
 use super::pod::Pod;
-use super::prepare::{self, PrepareError, Record, failed_to};
+use super::prepare::{self, AttemptRecord, PrepareError, failed_to};
 use super::{Inner, Runtime, blocking, executable, mounts, nfs, volumes};
 use crate::bundle;
 use crate::helper::Helper;
@@ -27,7 +27,7 @@ use crate::state::ContainerStatus;
 use jobs::{CopyFiles, FileMetadata, FileOperation, MainProcess, Remount, Root};
 
 /// How long an interrupted copy may take to close its files.
-const CLOSE_WAIT: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum FileSystemError {
@@ -47,10 +47,10 @@ pub(crate) struct Copies(watch::Sender<()>);
 
 impl Copies {
     /// Waits for the copies for at most `grace`, and then interrupts them. The caller holds the pod's lock.
-    pub async fn end(&self, grace: Duration) {
+    pub async fn wait_or_interrupt(&self, grace: Duration) {
         if tokio::time::timeout(grace, self.0.closed()).await.is_err() {
             self.0.send_replace(());
-            let _ = tokio::time::timeout(CLOSE_WAIT, self.0.closed()).await;
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.0.closed()).await;
         }
     }
 }
@@ -103,13 +103,13 @@ impl Runtime {
         uid: &PodUid,
         name: &ContainerName,
     ) -> Result<FileSystem, FileSystemError> {
-        let pod = self.inner.find(uid).ok_or(FileSystemError::NotRunning)?;
+        let pod = self.inner.find_pod(uid).ok_or(FileSystemError::NotRunning)?;
         let inner = Arc::clone(&self.inner);
         let uid = uid.clone();
         let name = name.clone();
 
         blocking(move || {
-            let _changing = pod.changing.blocking_lock();
+            let _changing = pod.change_lock.blocking_lock();
             open_running(&inner, &pod, &uid, &name)
         })
         .await
@@ -123,8 +123,8 @@ impl Runtime {
         source: PathBuf,
         target: PathBuf,
     ) -> io::Result<()> {
-        let Some(pod) = self.inner.find(uid) else { return Ok(()) };
-        let _changing = pod.changing.lock().await;
+        let Some(pod) = self.inner.find_pod(uid) else { return Ok(()) };
+        let _changing = pod.change_lock.lock().await;
         let Ok((process, _)) = main_process(&self.inner, &pod, uid, name) else { return Ok(()) };
 
         self.inner.run_job(&Remount { process, source, target }).await
@@ -132,16 +132,17 @@ impl Runtime {
 
     /// Opens the files of a container in any state. The image is the recorded one, not that of `spec`.
     pub async fn files(&self, uid: &PodUid, spec: ContainerSpec) -> Result<FileSystem, FileSystemError> {
-        let pod = self.inner.find(uid).ok_or(FileSystemError::NoFiles)?;
+        let pod = self.inner.find_pod(uid).ok_or(FileSystemError::NoFiles)?;
         let inner = Arc::clone(&self.inner);
         let uid = uid.clone();
         blocking(move || {
-            let _changing = pod.changing.blocking_lock();
+            let _changing = pod.change_lock.blocking_lock();
             match open_running(&inner, &pod, &uid, &spec.name) {
                 Err(FileSystemError::NotRunning) => {
                     let paths = pod.paths.container(&spec.name, 0);
                     let records = [paths.record(), paths.kept_record()];
-                    let record = records.iter().find_map(|path| files::read_json::<Record>(path).ok()?);
+                    let record =
+                        records.iter().find_map(|path| files::read_json::<AttemptRecord>(path).ok()?);
                     let image = record.ok_or(FileSystemError::NoFiles)?.image;
                     open_stopped(&inner, &pod, &ContainerSpec { image, ..spec })
                 }
@@ -161,7 +162,7 @@ fn main_process(
 ) -> Result<(MainProcess, u32), FileSystemError> {
     let state = pod.container(name).ok_or(FileSystemError::NotRunning)?;
     let ContainerStatus::Running(started) = state.status else { return Err(FileSystemError::NotRunning) };
-    let process = MainProcess { pid: started.pid, cgroup: inner.cgroups.container(uid, name) };
+    let process = MainProcess { pid: started.pid, cgroup: inner.cgroups.container_path(uid, name) };
     Ok((process, state.attempt))
 }
 
@@ -184,7 +185,7 @@ fn open_running(
     let process = process.ok_or(FileSystemError::NotRunning)?;
     let user = (process.user().uid(), process.user().gid());
 
-    open(inner, pod, Root::Running(container_process), process.cwd().clone(), user)
+    open_in_helper(inner, pod, Root::Running(container_process), process.cwd().clone(), user)
 }
 
 fn open_stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSystem, FileSystemError> {
@@ -212,11 +213,11 @@ fn open_stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSy
     let user = bundle::resolve_user(&bare_root, &spec.security, &image.user)
         .map_or((0, 0), |user| (user.uid, user.gid));
 
-    open(inner, pod, root, bundle::working_dir(spec, &image).into(), user)
+    open_in_helper(inner, pod, root, bundle::working_dir(spec, &image).into(), user)
 }
 
 /// Blocks until a helper has opened the files.
-fn open(
+fn open_in_helper(
     inner: &Inner,
     pod: &Pod,
     root: Root,

@@ -51,7 +51,7 @@ impl Inner {
 }
 
 fn publish(inner: &Inner, deadlines: Deadlines) -> io::Result<()> {
-    let paths = GuardPaths::below(&inner.paths.run);
+    let paths = GuardPaths::in_run_directory(&inner.paths.run);
     files::write_json(&paths.deadlines, &deadlines)?;
 
     let previous_deadlines = std::mem::replace(&mut *inner.deadlines(), deadlines.clone());

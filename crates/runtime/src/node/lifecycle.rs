@@ -13,7 +13,7 @@ use images::{durable, files};
 
 use super::client::ShimError;
 use super::container::failure_exit_code;
-use super::exec::write_process;
+use super::exec::write_process_file;
 use super::pod::Pod;
 use super::prepare::{self, PrepareError};
 use super::{ExecError, Inner, Runtime, blocking};
@@ -64,12 +64,12 @@ impl Runtime {
     pub async fn create_container(&self, pod_spec: PodSpec, spec: ContainerSpec) -> Result<(), PrepareError> {
         let inner = Arc::clone(&self.inner);
         let uid = pod_spec.uid.clone();
-        let pod = inner.find_or_insert(&uid, || Pod::new(pod_spec, inner.paths.pod(&uid)));
+        let pod = inner.find_or_insert_pod(&uid, || Pod::new(pod_spec, inner.paths.pod(&uid)));
         blocking(move || {
-            let _changing = pod.changing.blocking_lock();
-            let result = create(&inner, &pod, &spec);
+            let _changing = pod.change_lock.blocking_lock();
+            let result = create_unstarted(&inner, &pod, &spec);
             if result.is_err() {
-                pod.remove(&spec.name);
+                pod.remove_container(&spec.name);
                 prepare::discard(&inner, &pod.spec(), &spec.name, true)?;
             }
 
@@ -79,12 +79,12 @@ impl Runtime {
     }
 
     pub fn is_paused(&self, uid: &PodUid, name: &ContainerName) -> bool {
-        self.inner.find(uid).is_some_and(|pod| pod.is_paused(name))
+        self.inner.find_pod(uid).is_some_and(|pod| pod.is_paused(name))
     }
 
     /// Freezes or thaws a container's processes. The next agent leaves a paused container frozen.
     pub async fn set_paused(&self, uid: &PodUid, name: &ContainerName, paused: bool) -> io::Result<()> {
-        let pod = match self.inner.find(uid) {
+        let pod = match self.inner.find_pod(uid) {
             Some(pod) => pod,
             None if paused => return Err(io::Error::other("cannot pause the container: it is not running")),
             None => return Ok(()),
@@ -93,7 +93,7 @@ impl Runtime {
         let name = name.clone();
 
         blocking(move || {
-            let _changing = pod.changing.blocking_lock();
+            let _changing = pod.change_lock.blocking_lock();
             if paused { pod.pause(&inner.cgroups, &name) } else { pod.resume(&inner.cgroups, &name) }
         })
         .await
@@ -117,7 +117,7 @@ impl Runtime {
         name: &ContainerName,
         exec: ExecSpec,
     ) -> Result<(), ExecError> {
-        let pod = self.inner.find(uid).ok_or(ExecError::Unknown)?;
+        let pod = self.inner.find_pod(uid).ok_or(ExecError::Unknown)?;
         let state = pod.container(name).ok_or(ExecError::Unknown)?;
         if !matches!(state.status, ContainerStatus::Running(_)) {
             return Err(ExecError::NotRunning);
@@ -135,14 +135,14 @@ impl Runtime {
         let paths = pod.paths.container(name, state.attempt);
         let process_file = paths.bundle.join(format!("exec-{file_number}.json"));
         let destination = process_file.clone();
-        blocking(move || write_process(&paths, &destination, &exec)).await?;
+        blocking(move || write_process_file(&paths, &destination, &exec)).await?;
 
         let open_null = || File::options().read(true).write(true).open("/dev/null").map(OwnedFd::from);
         let session = DETACHED_SESSION;
         let limit_ms = self.inner.timeout_ms();
         let call =
             Call::Exec { name: name.clone(), session, process: process_file.clone(), limit_ms, tty: false };
-        let response = shim.call_with(call, &[open_null()?, open_null()?, open_null()?]).await;
+        let response = shim.call_with_fds(call, &[open_null()?, open_null()?, open_null()?]).await;
         files::remove_file(&process_file)?;
 
         response.map(drop).map_err(|error| match error {
@@ -155,7 +155,7 @@ impl Runtime {
     }
 }
 
-fn create(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<(), PrepareError> {
+fn create_unstarted(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<(), PrepareError> {
     let record_error = |source| PrepareError::Io { action: "record the container", source };
     let pod_spec = pod.spec();
     files::create_private_dir(&pod.paths.data).map_err(record_error)?;
@@ -167,10 +167,10 @@ fn create(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<(), PrepareE
 
     let exit =
         Exit { reason: ExitReason::NotStarted, ..Exit::of_process(0, None, false, None, clock::wall()) };
-    durable::write_json(&pod.paths.container(&spec.name, spec.attempt).exit(), &exit)
+    durable::write_json(&pod.paths.container(&spec.name, spec.attempt).exit_file(), &exit)
         .map_err(record_error)?;
 
-    pod.put(ContainerState {
+    pod.set_container(ContainerState {
         name: spec.name.clone(),
         attempt: spec.attempt,
         image: spec.image,

@@ -65,13 +65,13 @@ pub(crate) fn open_path(path: &Path) -> io::Result<OwnedFd> {
 }
 
 /// An entry of the mount table.
-pub(super) struct Entry {
+pub(super) struct MountEntry {
     id: String,
     pub point: PathBuf,
     pub is_shared: bool,
 }
 
-fn table() -> io::Result<Vec<Entry>> {
+fn read_mount_table() -> io::Result<Vec<MountEntry>> {
     // A container can create mount points whose names are not UTF-8.
     let table = fs::read("/proc/thread-self/mountinfo")?;
 
@@ -80,7 +80,7 @@ fn table() -> io::Result<Vec<Entry>> {
     let entry = |line: &[u8]| {
         let fields: Vec<&[u8]> =
             line.split(|byte| *byte == b' ').take_while(|field| *field != b"-").collect();
-        Some(Entry {
+        Some(MountEntry {
             id: String::from_utf8_lossy(fields.first()?).into_owned(),
             point: unescape(fields.get(4)?),
             is_shared: fields.iter().skip(6).any(|field| field.starts_with(b"shared:")),
@@ -91,11 +91,11 @@ fn table() -> io::Result<Vec<Entry>> {
 }
 
 /// The mount that a path is on.
-pub(super) fn containing(path: &Path) -> io::Result<Entry> {
+pub(super) fn mount_containing(path: &Path) -> io::Result<MountEntry> {
     let file = open_path(path)?;
     let info = fs::read_to_string(format!("/proc/thread-self/fdinfo/{}", file.as_raw_fd()))?;
     let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:")).unwrap_or_default().trim();
-    let mount_entry = table()?.into_iter().find(|entry| entry.id == id);
+    let mount_entry = read_mount_table()?.into_iter().find(|entry| entry.id == id);
     mount_entry.ok_or_else(|| io::Error::other("its mount is not in the mount table"))
 }
 
@@ -107,7 +107,7 @@ pub fn mount_points_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
         resolved => resolved.unwrap_or_else(|_| directory.to_owned()),
     };
 
-    let points = table()?.into_iter().map(|entry| entry.point);
+    let points = read_mount_table()?.into_iter().map(|entry| entry.point);
     let mut points: Vec<PathBuf> = points.filter(|point| point.starts_with(&directory)).collect();
     points.sort();
 

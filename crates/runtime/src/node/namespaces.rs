@@ -20,7 +20,7 @@ use crate::thread::on_own_thread;
 use images::files;
 
 /// OCI type and the file's name in /proc/PID/ns (and in our run directory, followed by `ns`).
-const SHARED: [(LinuxNamespaceType, &str); 3] = [(Network, "net"), (Uts, "uts"), (Ipc, "ipc")];
+const POD_NAMESPACES: [(LinuxNamespaceType, &str); 3] = [(Network, "net"), (Uts, "uts"), (Ipc, "ipc")];
 
 #[derive(Debug, thiserror::Error)]
 #[error("sysctl {0}")]
@@ -29,7 +29,7 @@ pub(super) struct SysctlError(String);
 /// The OCI type and path of each of the pod's namespaces, except those shared with the host.
 pub(super) fn of_pod(paths: &Paths, spec: &PodSpec) -> Vec<(LinuxNamespaceType, PathBuf)> {
     let is_hosts = |kind| spec.host_network && kind == Network || spec.host_ipc && kind == Ipc;
-    let namespaces = SHARED.iter().filter(|(kind, _)| !is_hosts(*kind));
+    let namespaces = POD_NAMESPACES.iter().filter(|(kind, _)| !is_hosts(*kind));
     namespaces.map(|(kind, file)| (*kind, paths.namespace(file, &spec.uid))).collect()
 }
 
@@ -54,7 +54,7 @@ pub(super) fn pin(paths: &Paths, spec: &PodSpec) -> io::Result<()> {
 /// The process of another pod whose PID namespace this pod's containers join.
 pub(super) fn joined_process(inner: &Inner, spec: &PodSpec) -> io::Result<Option<i32>> {
     let Some(joined_uid) = &spec.joined.pid else { return Ok(None) };
-    let mut containers = inner.find(joined_uid).into_iter().flat_map(|pod| pod.state().containers);
+    let mut containers = inner.find_pod(joined_uid).into_iter().flat_map(|pod| pod.state().containers);
     let running_pid = containers.find_map(|container| match container.status {
         ContainerStatus::Running(started) => Some(started.pid),
         _ => None,
@@ -82,7 +82,7 @@ pub(super) fn in_network<T: Send>(
 
 /// Succeeds if the namespaces do not exist.
 pub(super) fn unpin(paths: &Paths, uid: &PodUid) -> io::Result<()> {
-    for (_, file) in SHARED {
+    for (_, file) in POD_NAMESPACES {
         let path = paths.namespace(file, uid);
         mounts::unmount(&path)?;
         files::remove_file(&path)?;
@@ -133,7 +133,8 @@ fn create_and_pin(
     }
 
     for (kind, target) in namespaces {
-        let file = SHARED.iter().find(|(candidate, _)| candidate == kind).map_or("", |(_, file)| file);
+        let file =
+            POD_NAMESPACES.iter().find(|(candidate, _)| candidate == kind).map_or("", |(_, file)| file);
         let source = format!("/proc/thread-self/ns/{file}");
         mount(Some(source.as_str()), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     }

@@ -51,22 +51,24 @@ pub(super) fn mount(
     let sub_path = sub_path.map(|path| (path.into(), directory.join(format!("subpath_{container}_{index}"))));
     let source = sub_path.as_ref().map_or(&point, |(_, pin)| pin).clone();
 
-    run(inner, &Job::Mount { export: export.clone(), point, sub_path }).map(|()| source).map_err(nfs_error)
+    run_helper(inner, &Job::Mount { export: export.clone(), point, sub_path })
+        .map(|()| source)
+        .map_err(nfs_error)
 }
 
 /// Copies the image's files into a volume, if that is empty.
 pub(super) fn fill(inner: &Inner, fill: Fill) -> io::Result<()> {
-    run(inner, &Job::Fill(fill)).map_err(io::Error::other)
+    run_helper(inner, &Job::Fill(fill)).map_err(io::Error::other)
 }
 
 /// Fails unless the servers of all of a pod's mounts respond.
 pub(super) fn probe(inner: &Inner, uid: &PodUid) -> io::Result<()> {
-    with_points(inner, uid, |points| Job::Probe { points }).map(drop)
+    run_on_mounts(inner, uid, |points| Job::Probe { points }).map(drop)
 }
 
 /// See [`Runtime::abort_nfs_requests`]. Returns whether the pod has NFS mounts.
 fn abort(inner: &Inner, uid: &PodUid) -> bool {
-    with_points(inner, uid, |points| Job::Abort { points, unmount: false }).unwrap_or_else(|error| {
+    run_on_mounts(inner, uid, |points| Job::Abort { points, unmount: false }).unwrap_or_else(|error| {
         tracing::warn!(%uid, %error, "cannot abort a pod's NFS requests");
         true
     })
@@ -89,7 +91,7 @@ pub(super) fn unmount_all(inner: &Inner, uid: &PodUid) -> io::Result<()> {
         return Ok(());
     }
 
-    with_points(inner, uid, |points| Job::Abort { points, unmount: true })?;
+    run_on_mounts(inner, uid, |points| Job::Abort { points, unmount: true })?;
     for point in files::names(&directory)?.into_iter().map(|name| directory.join(name)) {
         fs::remove_dir(&point).or_else(|error| match error.kind() {
             io::ErrorKind::NotADirectory => fs::remove_file(&point),
@@ -101,7 +103,7 @@ pub(super) fn unmount_all(inner: &Inner, uid: &PodUid) -> io::Result<()> {
 }
 
 /// Runs a job on a pod's mounts, and returns whether it has any.
-fn with_points(inner: &Inner, uid: &PodUid, job: impl FnOnce(Vec<PathBuf>) -> Job) -> io::Result<bool> {
+fn run_on_mounts(inner: &Inner, uid: &PodUid, job: impl FnOnce(Vec<PathBuf>) -> Job) -> io::Result<bool> {
     let mut points = mounts::mount_points_below(&inner.paths.nfs(uid))?;
     // Unmounting a volume also removes the mounts inside it.
     points.dedup_by(|inside, outer| inside != outer && inside.starts_with(outer));
@@ -110,14 +112,14 @@ fn with_points(inner: &Inner, uid: &PodUid, job: impl FnOnce(Vec<PathBuf>) -> Jo
         return Ok(false);
     }
 
-    run(inner, &job(points)).map(|()| true).map_err(io::Error::other)
+    run_helper(inner, &job(points)).map(|()| true).map_err(io::Error::other)
 }
 
 #[expect(
     clippy::disallowed_methods,
     reason = "the thread ends with the helper, which may take minutes to exit"
 )]
-fn run(inner: &Inner, job: &Job) -> Result<(), String> {
+fn run_helper(inner: &Inner, job: &Job) -> Result<(), String> {
     let job = serde_json::to_string(job).map_err(|error| error.to_string())?;
     let mut command = Command::new(executable::path(&inner.executable));
     command.arg0("skein").args(["nfs-helper", &job]).env_clear();

@@ -17,7 +17,7 @@ use crate::state::{ContainerState, ContainerStatus, Exit, PodState, Started};
 pub(crate) struct Pod {
     pub paths: PodPaths,
     /// Held during create, start and remove, but never while waiting for a container to exit.
-    pub changing: tokio::sync::Mutex<()>,
+    pub change_lock: tokio::sync::Mutex<()>,
     pub copies: Copies,
     locked: Mutex<State>,
     /// Incremented on every change, to wake waiters.
@@ -37,7 +37,7 @@ impl Pod {
         let changing = tokio::sync::Mutex::default();
         Self {
             paths,
-            changing,
+            change_lock: changing,
             copies: Copies::default(),
             locked: Mutex::new(initial_state),
             version: watch::Sender::new(0),
@@ -83,12 +83,12 @@ impl Pod {
         self.notify();
     }
 
-    pub fn put(&self, state: ContainerState) {
+    pub fn set_container(&self, state: ContainerState) {
         self.locked().containers.insert(state.name.clone(), state);
         self.notify();
     }
 
-    pub fn remove(&self, name: &ContainerName) {
+    pub fn remove_container(&self, name: &ContainerName) {
         self.locked().containers.remove(name);
         self.notify();
     }

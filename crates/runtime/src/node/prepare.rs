@@ -56,7 +56,7 @@ pub enum PrepareError {
 
 /// The record of a container's latest attempt, stored in its directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct AttemptRecord {
     pub attempt: u32,
     pub image: Digest,
     #[serde(default)]
@@ -89,7 +89,7 @@ pub(super) fn prepare(
     let (layers, image) = inner.images.unpacked(&spec.image)?;
 
     // A container without kept files is new, so its volumes are to be filled from the image.
-    if !paths.kept().is_dir() && !spec.filled.is_empty() {
+    if !paths.kept_layer().is_dir() && !spec.filled.is_empty() {
         mark_unfilled(&paths).map_err(failed_to("record the container"))?;
     }
 
@@ -104,8 +104,15 @@ pub(super) fn prepare(
     let mounts = targets.chain(&spec.message_path).cloned().collect();
     let added_groups = spec.security.added_groups.clone();
     let keeps_files = spec.keeps_files;
-    let record =
-        Record { attempt, image: spec.image, image_name, stop_signal, mounts, added_groups, keeps_files };
+    let record = AttemptRecord {
+        attempt,
+        image: spec.image,
+        image_name,
+        stop_signal,
+        mounts,
+        added_groups,
+        keeps_files,
+    };
     durable::write_json(&paths.record(), &record).map_err(failed_to("record the container"))?;
 
     let logs = pod_paths.logs(&spec.name);
@@ -126,12 +133,12 @@ pub(super) fn prepare(
     let resolved = volumes::resolve(inner, &pod.uid, &paths, spec)?;
     binds.extend(resolved.binds);
 
-    if paths.unfilled().exists() {
+    if paths.unfilled_marker().exists() {
         fill_volumes(inner, pod, &paths, spec, &binds)
             .map_err(failed_to("copy the image's files into a new volume"))?;
     }
 
-    let granted_devices = spec.devices.iter().map(devices::granted).collect::<Result<Vec<_>, _>>()?.concat();
+    let granted_devices = spec.devices.iter().map(devices::resolve).collect::<Result<Vec<_>, _>>()?.concat();
     binds.extend(granted_devices.iter().filter_map(device_bind));
 
     // Mount parent paths first, regardless of their order in the spec.
@@ -158,12 +165,12 @@ pub(super) fn prepare(
         hostname: &pod.hostname,
         rootfs: &paths.rootfs(),
         root: &root,
-        cgroup: inner.cgroups.container(&pod.uid, &spec.name),
+        cgroup: inner.cgroups.container_path(&pod.uid, &spec.name),
         namespaces: &namespaces,
         host_pid: pod.host_pid,
         binds: &binds,
-        devices: &if privileged { devices::of_host() } else { Vec::new() },
-        granted: &granted_devices,
+        host_devices: &if privileged { devices::all_on_host() } else { Vec::new() },
+        granted_devices: &granted_devices,
         v1_cgroups: &inner.cgroups.v1_directories(&pod.uid, &spec.name, privileged),
         apparmor_profile: apparmor::profile_for(&spec.security)?,
     };
@@ -176,8 +183,8 @@ pub(super) fn prepare(
 /// Without the marker, the attempt after an interrupted one would take the container for an old one.
 fn mark_unfilled(paths: &ContainerPaths) -> io::Result<()> {
     files::create_private_dir(&paths.data)?;
-    files::replace(&paths.unfilled(), b"", 0o600)?;
-    durable::sync_parent(&paths.unfilled())
+    files::replace(&paths.unfilled_marker(), b"", 0o600)?;
+    durable::sync_parent(&paths.unfilled_marker())
 }
 
 fn fill_volumes(
@@ -196,13 +203,13 @@ fn fill_volumes(
         };
 
         match spec.nfs_at(&bind.target) {
-            Some(export) if export.has("ro") => {}
+            Some(export) if export.has_option("ro") => {}
             Some(_) => nfs::fill(inner, fill)?,
             None => inner.run_job_blocking(&fill)?,
         }
     }
 
-    files::remove_file(&paths.unfilled())
+    files::remove_file(&paths.unfilled_marker())
 }
 
 /// Explains why a directory cannot be mounted on a file of the image, or the reverse. The OCI runtime does not.
@@ -255,10 +262,10 @@ fn keep_files(container: &ContainerPaths) -> io::Result<()> {
 
     let upper_directory = container.data.join(attempt.to_string()).join("upper");
     if upper_directory.is_dir() {
-        files::remove_tree(&container.kept())?;
-        fs::rename(upper_directory, container.kept())?;
+        files::remove_tree(&container.kept_layer())?;
+        fs::rename(upper_directory, container.kept_layer())?;
         // The directory that it was in is removed next.
-        durable::sync_parent(&container.kept())?;
+        durable::sync_parent(&container.kept_layer())?;
     }
 
     Ok(())
@@ -277,8 +284,8 @@ pub(super) fn make_directories(
         files::create_private_dir(directory)?;
     }
 
-    if spec.keeps_files && paths.kept().is_dir() {
-        fs::rename(paths.kept(), paths.upper())?;
+    if spec.keeps_files && paths.kept_layer().is_dir() {
+        fs::rename(paths.kept_layer(), paths.upper())?;
     }
 
     for directory in [paths.upper(), paths.work(), paths.rootfs()] {
@@ -351,7 +358,7 @@ pub(super) fn discard(
     if keeps_files {
         keep_files(&paths).map_err(failed_to("keep the container's files"))?;
     } else {
-        files::remove_tree(&paths.kept()).map_err(failed_to("remove the container's files"))?;
+        files::remove_tree(&paths.kept_layer()).map_err(failed_to("remove the container's files"))?;
     }
 
     files::remove_tree(&paths.data).map_err(failed_to("remove the container's files"))

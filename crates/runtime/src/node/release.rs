@@ -13,22 +13,23 @@ use crate::paths::PodPaths;
 use images::files;
 
 /// The pod directories that are kept after its release.
-const KEPT: [&str; 2] = ["logs", "containers"];
+const KEPT_DIRECTORIES: [&str; 2] = ["logs", "containers"];
 
 impl Runtime {
     /// Stops the shim and removes processes, cgroups, mounts, namespaces, volumes and the containers' files.
     /// Logs and exit statuses remain until `remove_pod`. Idempotent. For a graceful shutdown, stop the
     /// containers first.
     pub async fn release_pod(&self, uid: &PodUid) -> Result<(), SandboxError> {
-        let Some(pod) = self.inner.find(uid) else { return Ok(()) };
-        let _changing = pod.changing.lock().await;
+        let Some(pod) = self.inner.find_pod(uid) else { return Ok(()) };
+        let _changing = pod.change_lock.lock().await;
         release(&self.inner, &pod, uid).await
     }
 }
 
 /// The caller must hold the pod's lock, or otherwise have exclusive access to the pod.
 pub(super) async fn release(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> Result<(), SandboxError> {
-    files::replace(&pod.paths.released(), b"", 0o600).map_err(failed_to(uid, "mark it as terminated"))?;
+    files::replace(&pod.paths.released_marker(), b"", 0o600)
+        .map_err(failed_to(uid, "mark it as terminated"))?;
     stop_shim(inner, pod, uid).await?;
     adopt::record_missing_exits(inner, pod, uid);
 
@@ -44,7 +45,7 @@ fn free_resources(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     let paths = inner.paths.pod(uid);
     free_kernel_resources(inner, uid)?;
     files::remove_tree(&paths.run).map_err(failed_to(uid, "remove its files"))?;
-    remove_directories(&paths.data, &KEPT).map_err(failed_to(uid, "remove its files"))?;
+    remove_directories(&paths.data, &KEPT_DIRECTORIES).map_err(failed_to(uid, "remove its files"))?;
     strip_containers(&paths).map_err(failed_to(uid, "remove its containers' files"))
 }
 

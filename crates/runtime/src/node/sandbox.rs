@@ -23,7 +23,7 @@ use images::{durable, files};
 /// With `QUIT_RETRY_DELAY`, how long a shim may take to accept `Quit` once its containers are killed.
 const MAX_QUIT_ATTEMPTS: u32 = 100;
 const QUIT_RETRY_DELAY: Duration = Duration::from_millis(10);
-const SHM_BYTES: u64 = 64 << 20;
+const DEFAULT_SHM_BYTES: u64 = 64 << 20;
 
 /// A pod's shared environment, ready for containers and for network setup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,8 +61,8 @@ impl Runtime {
     pub async fn create_pod(&self, spec: PodSpec) -> Result<Sandbox, SandboxError> {
         let inner = &self.inner;
         let paths = inner.paths.pod(&spec.uid);
-        let pod = inner.find_or_insert(&spec.uid, || Pod::new(spec.clone(), paths));
-        let _changing = pod.changing.lock().await;
+        let pod = inner.find_or_insert_pod(&spec.uid, || Pod::new(spec.clone(), paths));
+        let _changing = pod.change_lock.lock().await;
 
         if pod.shim().is_none() {
             let task_spec = spec.clone().with_defaults_of(&pod.spec());
@@ -97,14 +97,14 @@ impl Runtime {
     /// `Config::log_retention` keeps them. Idempotent. For a graceful shutdown, stop the containers first.
     pub async fn remove_pod(&self, uid: &PodUid) -> Result<(), SandboxError> {
         let inner = &self.inner;
-        let pod = inner.find(uid);
+        let pod = inner.find_pod(uid);
         let _changing = match &pod {
-            Some(pod) => Some(pod.changing.lock().await),
+            Some(pod) => Some(pod.change_lock.lock().await),
             None => None,
         };
 
         if let Some(pod) = &pod {
-            pod.copies.end(Duration::ZERO).await;
+            pod.copies.wait_or_interrupt(Duration::ZERO).await;
             stop_shim(inner, pod, uid).await?;
             let inner = Arc::clone(inner);
             let state = pod.state();
@@ -113,8 +113,8 @@ impl Runtime {
 
         let task_inner = Arc::clone(inner);
         let task_uid = uid.clone();
-        blocking(move || clear(&task_inner, &task_uid)).await?;
-        inner.forget(uid);
+        blocking(move || remove_pod_resources(&task_inner, &task_uid)).await?;
+        inner.forget_pod(uid);
 
         Ok(())
     }
@@ -137,7 +137,9 @@ fn create_sandbox(inner: &Inner, spec: &PodSpec) -> Result<(), SandboxError> {
     let result = match &spec.joined.ipc {
         Some(joined_uid) => mounts::open_path(&inner.paths.pod(joined_uid).shm())
             .and_then(|source| mounts::bind(&source, &shm)),
-        None => mounts::tmpfs(&shm, &format!("mode=1777,size={}", spec.shm_size.unwrap_or(SHM_BYTES))),
+        None => {
+            mounts::tmpfs(&shm, &format!("mode=1777,size={}", spec.shm_size.unwrap_or(DEFAULT_SHM_BYTES)))
+        }
     };
     result.map_err(failed_to(uid, "mount /dev/shm"))?;
 
@@ -151,7 +153,7 @@ fn write_files(inner: &Inner, spec: &PodSpec) -> io::Result<()> {
     }
 
     durable::write_json(&paths.spec(), spec)?;
-    files::remove_file(&paths.released())?;
+    files::remove_file(&paths.released_marker())?;
     files::create_public_dir(&paths.data.join("etc"))?;
 
     let node_hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
@@ -269,7 +271,7 @@ pub(super) fn free_kernel_resources(inner: &Inner, uid: &PodUid) -> Result<(), S
 }
 
 /// Removes all resources and files of a pod without a shim. Blocks.
-pub(super) fn clear(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
+pub(super) fn remove_pod_resources(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     let paths = inner.paths.pod(uid);
     free_kernel_resources(inner, uid)?;
 

@@ -12,10 +12,10 @@ use std::path::{Component, Path};
 use crate::spec::VolumeFile;
 use images::files;
 
-const DATA: &str = "..data";
+const DATA_LINK: &str = "..data";
 
 /// The first path that is invalid for a file in a volume.
-pub(super) fn bad_path(contents: &BTreeMap<String, VolumeFile>) -> Option<&String> {
+pub(super) fn first_invalid_path(contents: &BTreeMap<String, VolumeFile>) -> Option<&String> {
     let is_valid = |path: &str| {
         let is_plain = Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
         is_plain && !path.is_empty() && !path.starts_with("..") && !path.contains('\0')
@@ -30,7 +30,7 @@ pub(super) fn write(
     group: Option<u32>,
 ) -> io::Result<()> {
     files::create_public_dir(volume)?;
-    let old_directory = fs::read_link(volume.join(DATA)).ok();
+    let old_directory = fs::read_link(volume.join(DATA_LINK)).ok();
     if old_directory.as_ref().is_some_and(|old_directory| has_contents(&volume.join(old_directory), contents))
     {
         return Ok(());
@@ -61,7 +61,7 @@ pub(super) fn write(
     let new_link = volume.join("..new");
     files::remove_file(&new_link)?;
     symlink(&name, &new_link)?;
-    fs::rename(&new_link, volume.join(DATA))?;
+    fs::rename(&new_link, volume.join(DATA_LINK))?;
     update_links(volume, contents)?;
 
     if let Some(old_directory) = old_directory {
@@ -96,7 +96,7 @@ fn update_links(volume: &Path, contents: &BTreeMap<String, VolumeFile>) -> io::R
     }
 
     for name in top_level_names {
-        match symlink(Path::new(DATA).join(name), volume.join(name)) {
+        match symlink(Path::new(DATA_LINK).join(name), volume.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
@@ -122,9 +122,9 @@ mod tests {
         assert_eq!((read("a").unwrap(), read("conf.d/b").unwrap()), ("one".into(), "two".into()));
         assert_eq!(fs::metadata(volume.join("a")).unwrap().permissions().mode() & 0o777, 0o640);
 
-        let first = fs::read_link(volume.join(DATA)).unwrap();
+        let first = fs::read_link(volume.join(DATA_LINK)).unwrap();
         write(&volume, &files(&[("a", "one"), ("conf.d/b", "two")]), None).unwrap();
-        assert_eq!(fs::read_link(volume.join(DATA)).unwrap(), first, "nothing has changed");
+        assert_eq!(fs::read_link(volume.join(DATA_LINK)).unwrap(), first, "nothing has changed");
 
         write(&volume, &files(&[("a", "new"), ("c", "")]), None).unwrap();
         assert_eq!((read("a").unwrap(), read("c").unwrap()), ("new".into(), String::new()));
@@ -135,9 +135,9 @@ mod tests {
 
     #[test]
     fn a_file_stays_in_its_volume() {
-        assert_eq!(bad_path(&files(&[("a", ""), ("conf.d/b", "")])), None);
+        assert_eq!(first_invalid_path(&files(&[("a", ""), ("conf.d/b", "")])), None);
         for path in ["", "/a", "a/../b", "..data", "..", "./../a"] {
-            assert!(bad_path(&files(&[(path, "")])).is_some(), "{path:?}");
+            assert!(first_invalid_path(&files(&[(path, "")])).is_some(), "{path:?}");
         }
     }
 }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::{Inner, Runtime, blocking, mounts, nfs, volume_files};
 use crate::bundle::{BindMount, Origin};
 use crate::ids::{ContainerName, PodUid, VolumeName};
-use crate::paths::{ContainerPaths, SUB_PATHS};
+use crate::paths::{ContainerPaths, SUB_PATHS_DIRECTORY};
 use crate::spec::{ContainerSpec, Mount, MountSource, Propagation, TmpfsOptions, VolumeFile};
 use crate::state::{ContainerStorage, StorageUsage};
 use images::files;
@@ -43,10 +43,10 @@ pub enum VolumeError {
 impl Runtime {
     /// The disk usage of one of the pod's emptyDir volumes, or 0 if it does not exist.
     pub async fn volume_bytes(&self, uid: &PodUid, name: &VolumeName) -> u64 {
-        self.measure(uid, std::slice::from_ref(name)).await
+        self.measure_volumes(uid, std::slice::from_ref(name)).await
     }
 
-    async fn measure(&self, uid: &PodUid, volumes: &[VolumeName]) -> u64 {
+    async fn measure_volumes(&self, uid: &PodUid, volumes: &[VolumeName]) -> u64 {
         if volumes.is_empty() {
             return 0;
         }
@@ -64,7 +64,7 @@ impl Runtime {
     pub async fn storage_usage(&self, uid: &PodUid, volumes: Vec<VolumeName>) -> StorageUsage {
         let Some(state) = self.pod(uid).await else { return StorageUsage::default() };
         let paths = self.inner.paths.pod(uid);
-        let volumes = self.measure(uid, &volumes).await;
+        let volumes = self.measure_volumes(uid, &volumes).await;
         blocking(move || {
             let containers = state.containers.into_iter().map(|container| ContainerStorage {
                 layer: disk_usage(&paths.container(&container.name, container.attempt).upper()),
@@ -79,7 +79,7 @@ impl Runtime {
 
 /// A container's mounts, with sources that exist.
 #[derive(Default)]
-pub(super) struct Resolved {
+pub(super) struct ResolvedMounts {
     pub binds: Vec<BindMount>,
     /// The sources that are known to be directories, which includes every such host path.
     pub directories: BTreeSet<PathBuf>,
@@ -90,8 +90,8 @@ pub(super) fn resolve(
     uid: &PodUid,
     container: &ContainerPaths,
     spec: &ContainerSpec,
-) -> Result<Resolved, VolumeError> {
-    let mut resolved = Resolved::default();
+) -> Result<ResolvedMounts, VolumeError> {
+    let mut resolved = ResolvedMounts::default();
 
     for (index, mount) in spec.mounts.iter().enumerate() {
         let mut job = PrepareMount {
@@ -100,7 +100,7 @@ pub(super) fn resolve(
             host_path_kind: None,
             must_be_shared: mount.propagation == Propagation::Bidirectional,
             sub_path: sub_path(mount).map(String::from),
-            pin: container.attempt.join(SUB_PATHS).join(index.to_string()),
+            pin: container.attempt.join(SUB_PATHS_DIRECTORY).join(index.to_string()),
         };
         match mount.source {
             MountSource::HostPath { kind, .. } => job.host_path_kind = Some(kind),
@@ -144,7 +144,7 @@ fn split_pins(mut points: Vec<PathBuf>) -> (BTreeSet<PathBuf>, Vec<PathBuf>) {
 
     let parents = outermost.iter().filter_map(|point| point.parent());
     let pins: BTreeSet<PathBuf> =
-        parents.filter(|parent| parent.ends_with(SUB_PATHS)).map(PathBuf::from).collect();
+        parents.filter(|parent| parent.ends_with(SUB_PATHS_DIRECTORY)).map(PathBuf::from).collect();
 
     points.retain(|point| !pins.iter().any(|directory| point.starts_with(directory)));
     (pins, points)
@@ -172,7 +172,7 @@ fn prepare_source(
         }
         MountSource::EmptyDir { name, memory, size_bytes } => {
             let path = inner.paths.pod(uid).volume(name);
-            empty_dir(&path, *memory, *size_bytes, group).map_err(io_error)?;
+            prepare_empty_dir(&path, *memory, *size_bytes, group).map_err(io_error)?;
 
             if let Some(options) = spec.tmpfs.get(&mount.target) {
                 set_access(&path, options).map_err(io_error)?;
@@ -199,7 +199,7 @@ fn write_files(
     contents: &BTreeMap<String, VolumeFile>,
     group: Option<u32>,
 ) -> Result<(), VolumeError> {
-    if let Some(invalid_path) = volume_files::bad_path(contents) {
+    if let Some(invalid_path) = volume_files::first_invalid_path(contents) {
         return Err(VolumeError::FileName(invalid_path.clone()));
     }
 
@@ -218,15 +218,20 @@ impl Runtime {
         files: BTreeMap<String, VolumeFile>,
         group: Option<u32>,
     ) -> Result<(), VolumeError> {
-        let Some(pod) = self.inner.find(uid) else { return Ok(()) };
-        let _changing = pod.changing.lock().await;
+        let Some(pod) = self.inner.find_pod(uid) else { return Ok(()) };
+        let _changing = pod.change_lock.lock().await;
         let Some(state) = pod.container(container) else { return Ok(()) };
         let path = pod.paths.container(container, state.attempt).files(name);
         blocking(move || if path.is_dir() { write_files(&path, &files, group) } else { Ok(()) }).await
     }
 }
 
-fn empty_dir(path: &Path, memory: bool, size_bytes: Option<u64>, group: Option<u32>) -> io::Result<()> {
+fn prepare_empty_dir(
+    path: &Path,
+    memory: bool,
+    size_bytes: Option<u64>,
+    group: Option<u32>,
+) -> io::Result<()> {
     let open_to_all = |directory: &Path| {
         // The setgid bit makes new files inherit the group.
         let mode = if group.is_some() { 0o2777 } else { 0o777 };

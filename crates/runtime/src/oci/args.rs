@@ -37,12 +37,12 @@ struct Options {
     files: RuntimeFiles,
     process: Option<PathBuf>,
     force: bool,
-    words: Vec<String>,
+    positionals: Vec<String>,
 }
 
 pub(super) fn parse(args: impl IntoIterator<Item = String>) -> Result<Invocation, String> {
     let options = read_options(args)?;
-    let mut words = options.words.into_iter();
+    let mut words = options.positionals.into_iter();
     let command = words.next().ok_or("a command is required: create, start, exec, kill, delete or state")?;
     let id = words.next().ok_or_else(|| format!("{command}: a container ID is required"))?;
 
@@ -90,7 +90,7 @@ fn read_options(args: impl IntoIterator<Item = String>) -> Result<Options, Strin
             "--force" | "-f" => options.force = true,
             "--detach" | "-d" => {}
             flag if flag.starts_with('-') => return Err(format!("unknown option {flag}")),
-            _ => options.words.push(name),
+            _ => options.positionals.push(name),
         }
     }
 

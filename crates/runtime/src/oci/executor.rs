@@ -55,20 +55,20 @@ impl ContainerExecutor {
 
     fn confine(&self) -> Result<(), ExecutorError> {
         if let Some(uid) = self.terminal_owner {
-            std::os::unix::fs::fchown(std::io::stdin(), Some(uid), None).map_err(other)?;
+            std::os::unix::fs::fchown(std::io::stdin(), Some(uid), None).map_err(executor_error)?;
         }
         if let Some(seccomp) = &self.seccomp {
-            initialize_seccomp(seccomp).map_err(other)?;
+            initialize_seccomp(seccomp).map_err(executor_error)?;
         }
         if let Some(capabilities) = &self.capabilities {
-            drop_privileges(capabilities, create_syscall().as_ref()).map_err(other)?;
+            drop_privileges(capabilities, create_syscall().as_ref()).map_err(executor_error)?;
         }
 
         Ok(())
     }
 }
 
-fn other(error: impl ToString) -> ExecutorError {
+fn executor_error(error: impl ToString) -> ExecutorError {
     ExecutorError::Other(error.to_string())
 }
 
@@ -84,15 +84,15 @@ impl Executor for ContainerExecutor {
     fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
         let args = args_of(spec).ok_or(ExecutorError::InvalidArg)?;
         self.confine()?;
-        restore_working_dir(spec).map_err(other)?;
+        restore_working_dir(spec).map_err(executor_error)?;
 
-        let program = find_program(spec, args).map_err(other)?;
+        let program = find_program(spec, args).map_err(executor_error)?;
         let c_args: Result<Vec<CString>, NulError> =
             args.iter().map(|arg| CString::new(arg.as_str())).collect();
         let c_args = c_args.map_err(|_| ExecutorError::InvalidArg)?;
 
         // The container would inherit ignored and blocked signals, and a shell cannot trap an ignored one.
-        sys::reset_signals().map_err(other)?;
+        sys::reset_signals().map_err(executor_error)?;
 
         let Err(error) = nix::unistd::execv(&program, &c_args);
         // `create` has already succeeded, so this error goes to the container's own log.
@@ -106,7 +106,11 @@ impl Executor for ContainerExecutor {
         };
 
         eprintln!("skein: {name:?} {NOT_EXECUTABLE_TEXT}: {error}{hint}");
-        let code = if error == nix::errno::Errno::ENOENT { super::NOT_FOUND } else { super::NOT_EXECUTABLE };
+        let code = if error == nix::errno::Errno::ENOENT {
+            super::EXIT_NOT_FOUND
+        } else {
+            super::EXIT_NOT_EXECUTABLE
+        };
         std::process::exit(i32::from(code))
     }
 
@@ -125,7 +129,7 @@ fn find_program(spec: &Spec, args: &[String]) -> Result<CString, ExecutorValidat
     let name = args.first().map(String::as_str).unwrap_or_default();
 
     let mut non_executable = None;
-    for candidate in candidates(spec, name) {
+    for candidate in candidate_paths(spec, name) {
         let path =
             CString::new(candidate.as_str()).map_err(|_| error(format!("{name:?} {NOT_FOUND_TEXT}")))?;
         let is_file = Path::new(&candidate).metadata().map(|metadata| metadata.is_file());
@@ -143,7 +147,7 @@ fn find_program(spec: &Spec, args: &[String]) -> Result<CString, ExecutorValidat
 }
 
 /// A name with a slash is a path; others are looked up in the container's PATH.
-fn candidates(spec: &Spec, name: &str) -> Vec<String> {
+fn candidate_paths(spec: &Spec, name: &str) -> Vec<String> {
     if name.contains('/') {
         return vec![name.to_owned()];
     }

@@ -11,13 +11,13 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::PollFlags;
 use nix::unistd::{Pid, pipe2};
 
-use super::log::{Lines, LogFile, Stream};
+use super::log::{LineBuffer, LogFile, Stream};
 use super::protocol::{ContainerReport, Create};
 use super::viewers::Viewers;
 use crate::cgroup::was_oom_killed;
 use crate::clock::{self, Timestamp};
 use crate::logs;
-use crate::paths::MESSAGE;
+use crate::paths::MESSAGE_FILE;
 use crate::state::{Exit, Started};
 use images::durable;
 
@@ -41,7 +41,7 @@ struct Output {
     file: LogFile,
     /// Both arrays are in the order of `STREAMS`.
     pipes: [Option<File>; 2],
-    lines: [Lines; 2],
+    lines: [LineBuffer; 2],
 }
 
 const STREAMS: [Stream; 2] = [Stream::Stdout, Stream::Stderr];
@@ -132,8 +132,8 @@ impl Container {
         &mut self.viewers
     }
 
-    pub fn viewers_polled(&self) -> impl Iterator<Item = (PollFlags, BorrowedFd<'_>)> {
-        self.viewers.polled()
+    pub fn viewer_poll_fds(&self) -> impl Iterator<Item = (PollFlags, BorrowedFd<'_>)> {
+        self.viewers.poll_fds()
     }
 
     /// The open pipes, to be polled.
@@ -163,7 +163,7 @@ impl Container {
         self.input = None;
         let oom = self.create.oom_file.as_deref().is_some_and(was_oom_killed);
         let mut exit = Exit::of_process(code, signal, oom, self.started_at, clock::wall());
-        exit.message = termination_message(&self.create.exit_file.with_file_name(MESSAGE));
+        exit.message = termination_message(&self.create.exit_file.with_file_name(MESSAGE_FILE));
 
         if exit.message.is_empty() && code != 0 && self.create.message_from_log {
             exit.message = logs::read_tail(&self.create.log).unwrap_or_default();

@@ -21,7 +21,7 @@ use crate::{clock, sys};
 pub(crate) const ARGUMENT: &str = "--guard";
 
 /// The polling interval, which bounds the delay of a freeze or thaw.
-const INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// When each fenced pod's lease expires, in milliseconds of CLOCK_BOOTTIME.
 pub(crate) type Deadlines = BTreeMap<PodUid, u64>;
@@ -33,7 +33,7 @@ pub(crate) fn try_lock(paths: &GuardPaths) -> io::Result<Option<Flock<File>>> {
 
 /// Returns in the caller once a guard holds the lock and has left the caller's cgroup.
 pub(super) fn start(run: &Path, cgroup_parent: &str) -> io::Result<()> {
-    let paths = GuardPaths::below(run);
+    let paths = GuardPaths::in_run_directory(run);
     let cgroups = Cgroups::detect(cgroup_parent).map_err(io::Error::other)?;
     let Some(lock) = try_lock(&paths)? else { return Ok(()) };
 
@@ -52,14 +52,14 @@ pub(super) fn start(run: &Path, cgroup_parent: &str) -> io::Result<()> {
         enforce(&paths, &cgroups);
         // The agent may have added a lease and found the lock still held.
         drop(lock);
-        let is_needed = read(&paths).is_ok_and(|deadlines| !deadlines.is_empty());
+        let is_needed = read_deadlines(&paths).is_ok_and(|deadlines| !deadlines.is_empty());
         lock = if is_needed { try_lock(&paths)? } else { None };
     }
 
     Ok(())
 }
 
-pub(crate) fn read(paths: &GuardPaths) -> io::Result<Deadlines> {
+pub(crate) fn read_deadlines(paths: &GuardPaths) -> io::Result<Deadlines> {
     Ok(files::read_json(&paths.deadlines)?.unwrap_or_default())
 }
 
@@ -71,7 +71,7 @@ fn enforce(paths: &GuardPaths, cgroups: &Cgroups) {
         pod_names.into_iter().filter_map(|name| PodUid::new(name).ok()).collect();
     let mut deadlines = None;
     loop {
-        deadlines = read(paths).ok().or(deadlines);
+        deadlines = read_deadlines(paths).ok().or(deadlines);
 
         if let Some(deadlines) = &deadlines {
             let now = clock::boot_millis();
@@ -90,6 +90,6 @@ fn enforce(paths: &GuardPaths, cgroups: &Cgroups) {
             }
         }
 
-        std::thread::sleep(INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

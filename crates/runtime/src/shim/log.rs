@@ -37,7 +37,7 @@ pub(super) struct LogFile {
 
 /// The unfinished line of one stream.
 #[derive(Default)]
-pub(super) struct Lines {
+pub(super) struct LineBuffer {
     partial: Vec<u8>,
 }
 
@@ -75,7 +75,7 @@ impl LogFile {
     /// `N.log` is the newest, `N.log.1` the one before.
     fn rotate(&mut self) -> io::Result<()> {
         for number in (1..self.max_files - 1).rev() {
-            match fs::rename(numbered(&self.path, number), numbered(&self.path, number + 1)) {
+            match fs::rename(numbered_path(&self.path, number), numbered_path(&self.path, number + 1)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
@@ -83,7 +83,7 @@ impl LogFile {
 
         match self.max_files {
             1 => images::files::remove_file(&self.path)?,
-            _ => fs::rename(&self.path, numbered(&self.path, 1))?,
+            _ => fs::rename(&self.path, numbered_path(&self.path, 1))?,
         }
 
         self.file = open_for_append(&self.path)?;
@@ -96,13 +96,13 @@ fn open_for_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).custom_flags(libc::O_NOFOLLOW).open(path)
 }
 
-pub(crate) fn numbered(path: &Path, number: u32) -> PathBuf {
+pub(crate) fn numbered_path(path: &Path, number: u32) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{number}"));
     PathBuf::from(name)
 }
 
-impl Lines {
+impl LineBuffer {
     /// Converts a chunk of output to log lines, and buffers a trailing incomplete line.
     pub fn feed(&mut self, stream: Stream, now: Timestamp, chunk: &[u8], out: &mut Vec<u8>) {
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     fn lines(chunks: &[&[u8]]) -> String {
-        let mut lines = Lines::default();
+        let mut lines = LineBuffer::default();
         let mut out = Vec::new();
         let now = Timestamp::from_nanos(0);
 
@@ -193,9 +193,9 @@ mod tests {
 
         let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
         assert_eq!(read(&path), "444444\n");
-        assert_eq!(read(&numbered(&path, 1)), "333333\n");
-        assert_eq!(read(&numbered(&path, 2)), "222222\n");
-        assert!(!numbered(&path, 3).exists());
+        assert_eq!(read(&numbered_path(&path, 1)), "333333\n");
+        assert_eq!(read(&numbered_path(&path, 2)), "222222\n");
+        assert!(!numbered_path(&path, 3).exists());
 
         fs::remove_dir_all(&dir).unwrap();
     }

@@ -21,14 +21,14 @@ use images::files;
 const MAX_LOG_BYTES: u64 = 64 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum OperationKind {
     Create { name: ContainerName },
     Start { name: ContainerName },
     Exec { session: u64 },
     Delete { name: ContainerName },
 }
 
-impl Kind {
+impl OperationKind {
     fn verb(&self) -> &'static str {
         match self {
             Self::Create { .. } => "create",
@@ -48,7 +48,7 @@ pub(super) struct Caller {
 
 #[derive(Debug)]
 pub(super) struct Operation {
-    pub kind: Kind,
+    pub kind: OperationKind,
     pub caller: Caller,
     pub deadline: Instant,
     limit_ms: u64,
@@ -60,8 +60,8 @@ pub(super) struct Operation {
 }
 
 /// The parameters of an OCI runtime call.
-pub(super) struct Plan<'a> {
-    pub kind: Kind,
+pub(super) struct OciCall<'a> {
+    pub kind: OperationKind,
     pub id: String,
     /// `--bundle` of create, `--process` of exec.
     pub input: Option<&'a Path>,
@@ -74,7 +74,7 @@ pub(super) struct Plan<'a> {
 pub(super) fn spawn(
     dir: &Path,
     program: Option<&Path>,
-    call: Plan,
+    call: OciCall,
     caller: Caller,
 ) -> io::Result<(Pid, Operation)> {
     let file_stem = format!("{}-{}-{}", call.id, caller.connection, caller.request);
@@ -90,13 +90,13 @@ pub(super) fn spawn(
     command.arg(call.kind.verb());
 
     match (&call.kind, call.input) {
-        (Kind::Create { .. }, Some(bundle)) => {
+        (OperationKind::Create { .. }, Some(bundle)) => {
             command.arg("--bundle").arg(bundle).arg("--pid-file").arg(&pid_file);
         }
-        (Kind::Exec { .. }, Some(process)) => {
+        (OperationKind::Exec { .. }, Some(process)) => {
             command.arg("--detach").arg("--process").arg(process).arg("--pid-file").arg(&pid_file);
         }
-        (Kind::Delete { .. }, _) => {
+        (OperationKind::Delete { .. }, _) => {
             command.arg("--force");
         }
         _ => {}
@@ -105,7 +105,7 @@ pub(super) fn spawn(
     let mut console = None;
     if call.tty {
         let name = format!("oci-{file_stem}.tty");
-        let socket = protocol::console(dir, &name)?;
+        let socket = protocol::listen_console(dir, &name)?;
         let path = dir.join(name);
         command.arg("--console-socket").arg(&path);
         console = Some((path, socket));
@@ -154,7 +154,8 @@ impl Operation {
 
     /// Receives the terminal of the container or exec process. Valid only after the call has succeeded.
     pub fn terminal(&self) -> Result<Option<OwnedFd>, Refusal> {
-        let terminal = self.console.as_ref().map(|(_, socket)| protocol::terminal(socket)).transpose();
+        let terminal =
+            self.console.as_ref().map(|(_, socket)| protocol::receive_terminal(socket)).transpose();
         terminal.map_err(|error| Refusal::Io(format!("no terminal: {error}")))
     }
 
@@ -167,7 +168,7 @@ impl Operation {
         if code != 0 {
             return Err(Refusal::Runtime { code, message: self.message(code) });
         }
-        if !matches!(self.kind, Kind::Create { .. } | Kind::Exec { .. }) {
+        if !matches!(self.kind, OperationKind::Create { .. } | OperationKind::Exec { .. }) {
             return Ok(None);
         }
 

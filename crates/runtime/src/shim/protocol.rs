@@ -162,8 +162,8 @@ pub enum Refusal {
 pub(crate) fn bind_in(dir: &Path, name: &str) -> io::Result<OwnedFd> {
     let directory = File::open(dir)?;
     images::files::remove_file(&dir.join(name))?;
-    let socket = seqpacket(SockFlag::SOCK_NONBLOCK)?;
-    bind(socket.as_raw_fd(), &address(&directory, name)?)?;
+    let socket = seqpacket_socket(SockFlag::SOCK_NONBLOCK)?;
+    bind(socket.as_raw_fd(), &address_in(&directory, name)?)?;
     Ok(socket)
 }
 
@@ -173,23 +173,23 @@ pub(crate) fn listen(socket: &OwnedFd) -> io::Result<()> {
 
 pub(crate) fn dial(dir: &Path, name: &str) -> io::Result<OwnedFd> {
     let directory = File::open(dir)?;
-    let socket = seqpacket(SockFlag::SOCK_NONBLOCK)?;
-    connect(socket.as_raw_fd(), &address(&directory, name)?)?;
+    let socket = seqpacket_socket(SockFlag::SOCK_NONBLOCK)?;
+    connect(socket.as_raw_fd(), &address_in(&directory, name)?)?;
     Ok(socket)
 }
 
 /// Creates the socket on which an OCI runtime passes the terminal that it creates (`--console-socket`).
-pub(crate) fn console(dir: &Path, name: &str) -> io::Result<OwnedFd> {
+pub(crate) fn listen_console(dir: &Path, name: &str) -> io::Result<OwnedFd> {
     let directory = File::open(dir)?;
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
-    bind(socket.as_raw_fd(), &address(&directory, name)?)?;
+    bind(socket.as_raw_fd(), &address_in(&directory, name)?)?;
     listen(&socket)?;
     Ok(socket)
 }
 
 /// Receives the terminal. It is already queued on the socket once the OCI runtime has exited successfully.
-pub(crate) fn terminal(console: &OwnedFd) -> io::Result<OwnedFd> {
+pub(crate) fn receive_terminal(console: &OwnedFd) -> io::Result<OwnedFd> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let connection = crate::sys::adopt_fd(accept4(console.as_raw_fd(), flags)?);
     let mut name = [0; 64];
@@ -201,11 +201,11 @@ pub(crate) fn terminal(console: &OwnedFd) -> io::Result<OwnedFd> {
     Ok(terminal)
 }
 
-fn seqpacket(flags: SockFlag) -> io::Result<OwnedFd> {
+fn seqpacket_socket(flags: SockFlag) -> io::Result<OwnedFd> {
     Ok(socket(AddressFamily::Unix, SockType::SeqPacket, SockFlag::SOCK_CLOEXEC | flags, None)?)
 }
 
-fn address(directory: &File, name: &str) -> io::Result<UnixAddr> {
+fn address_in(directory: &File, name: &str) -> io::Result<UnixAddr> {
     Ok(UnixAddr::new(format!("/proc/self/fd/{}/{name}", directory.as_raw_fd()).as_str())?)
 }
 

@@ -18,21 +18,21 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
 use super::container::Container;
-use super::operation::{self, Caller, Kind, Operation, Plan};
+use super::operation::{self, Caller, OciCall, Operation, OperationKind};
 use super::pause::Pause;
 use super::protocol::{self, Answer, Call, Create, MAX_MESSAGE_BYTES, Message, Refusal, Request};
 use crate::clock;
 use crate::ids::ContainerName;
-use crate::paths::SHARED_PID;
+use crate::paths::SHARED_PID_LINK;
 
 /// After being idle for this long, the shim returns reclaimable memory to the kernel.
 const IDLE_TIME: Duration = Duration::from_millis(100);
 
 pub(super) struct Server {
     dir: PathBuf,
-    program: Option<PathBuf>,
+    oci_runtime: Option<PathBuf>,
     listener: OwnedFd,
-    children: SignalFd,
+    child_signals: SignalFd,
     connections: BTreeMap<u64, OwnedFd>,
     next_connection: u64,
     containers: BTreeMap<ContainerName, Container>,
@@ -44,7 +44,7 @@ pub(super) struct Server {
     /// progress.
     early_exits: Vec<(Pid, ProcessExit)>,
     buffer: Vec<u8>,
-    quit: bool,
+    should_quit: bool,
 }
 
 struct Session {
@@ -83,9 +83,9 @@ impl Server {
     pub fn new(dir: PathBuf, program: Option<PathBuf>, listener: OwnedFd, children: SignalFd) -> Self {
         Self {
             dir,
-            program,
+            oci_runtime: program,
             listener,
-            children,
+            child_signals: children,
             connections: BTreeMap::new(),
             next_connection: 0,
             containers: BTreeMap::new(),
@@ -94,12 +94,12 @@ impl Server {
             pause: None,
             early_exits: Vec::new(),
             buffer: vec![0; MAX_MESSAGE_BYTES],
-            quit: false,
+            should_quit: false,
         }
     }
 
     pub fn run(&mut self) -> io::Result<()> {
-        while !self.quit {
+        while !self.should_quit {
             for ready in self.wait()? {
                 match ready {
                     Ready::Children => self.reap()?,
@@ -135,7 +135,7 @@ impl Server {
     fn wait(&self) -> io::Result<Vec<Ready>> {
         let mut sources = vec![Ready::Children, Ready::Listener];
         let mut fds = vec![
-            PollFd::new(self.children.as_fd(), PollFlags::POLLIN),
+            PollFd::new(self.child_signals.as_fd(), PollFlags::POLLIN),
             PollFd::new(self.listener.as_fd(), PollFlags::POLLIN),
         ];
 
@@ -150,13 +150,13 @@ impl Server {
                 fds.push(PollFd::new(pipe, PollFlags::POLLIN));
             }
 
-            for (flags, viewer) in container.viewers_polled() {
+            for (flags, viewer) in container.viewer_poll_fds() {
                 sources.push(Ready::Viewer(name.clone()));
                 fds.push(PollFd::new(viewer, flags));
             }
         }
 
-        let mut poll_result = poll(&mut fds, self.timeout());
+        let mut poll_result = poll(&mut fds, self.poll_timeout());
         if poll_result == Ok(0) && self.operations.is_empty() {
             // Every pod has a shim and most are idle, so release memory just before a long wait.
             crate::sys::release_memory();
@@ -179,7 +179,7 @@ impl Server {
         Ok(ready.collect())
     }
 
-    fn timeout(&self) -> PollTimeout {
+    fn poll_timeout(&self) -> PollTimeout {
         let Some(next) = self.operations.values().map(|operation| operation.deadline).min() else {
             return PollTimeout::try_from(IDLE_TIME).unwrap_or(PollTimeout::MAX);
         };
@@ -202,7 +202,7 @@ impl Server {
         match protocol::receive::<Request>(socket, &mut self.buffer) {
             Ok(Some((request, fds))) => {
                 let caller = Caller { connection, request: request.id };
-                match self.call(caller, request.call, fds) {
+                match self.handle_call(caller, request.call, fds) {
                     // The response is sent when the runtime call finishes.
                     Ok(None) => {}
                     Ok(Some(answer)) => self.reply(caller, Ok(answer)),
@@ -210,12 +210,12 @@ impl Server {
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Ok(None) | Err(_) => self.hang_up(connection),
+            Ok(None) | Err(_) => self.disconnect(connection),
         }
     }
 
     /// Handles an agent's disconnect, after which nobody reads the output of its exec processes.
-    fn hang_up(&mut self, connection: u64) {
+    fn disconnect(&mut self, connection: u64) {
         self.connections.remove(&connection);
         for (pid, session) in &self.sessions {
             if session.connection == connection && session.session != protocol::DETACHED_SESSION {
@@ -225,15 +225,20 @@ impl Server {
     }
 
     /// `Ok(None)` means that the response follows when the OCI runtime has finished.
-    fn call(&mut self, caller: Caller, call: Call, fds: Vec<OwnedFd>) -> Result<Option<Response>, Refusal> {
+    fn handle_call(
+        &mut self,
+        caller: Caller,
+        call: Call,
+        fds: Vec<OwnedFd>,
+    ) -> Result<Option<Response>, Refusal> {
         match call {
             Call::Create(create) => self.create(caller, create),
             Call::Start { name, limit_ms } => {
                 let container = self.container(&name)?;
                 container.started_at = Some(clock::wall());
                 let id = container.id();
-                let kind = Kind::Start { name };
-                let plan = Plan { kind, id, input: None, stdio: None, tty: false, limit_ms };
+                let kind = OperationKind::Start { name };
+                let plan = OciCall { kind, id, input: None, stdio: None, tty: false, limit_ms };
                 self.spawn(caller, plan)
             }
             Call::Exec { name, session, process, limit_ms, tty } => {
@@ -244,11 +249,11 @@ impl Server {
 
                 let id = container.id();
                 let stdio = fds.try_into().map_err(|_| Refusal::Io("exec needs three descriptors".into()))?;
-                let kind = Kind::Exec { session };
+                let kind = OperationKind::Exec { session };
 
                 self.spawn(
                     caller,
-                    Plan { kind, id, input: Some(&process), stdio: Some(stdio), tty, limit_ms },
+                    OciCall { kind, id, input: Some(&process), stdio: Some(stdio), tty, limit_ms },
                 )
             }
             Call::Attach { name, stdin } => {
@@ -287,8 +292,8 @@ impl Server {
             }
             Call::Delete { name, limit_ms } => {
                 let id = self.container(&name)?.id();
-                let kind = Kind::Delete { name };
-                let plan = Plan { kind, id, input: None, stdio: None, tty: false, limit_ms };
+                let kind = OperationKind::Delete { name };
+                let plan = OciCall { kind, id, input: None, stdio: None, tty: false, limit_ms };
                 self.spawn(caller, plan)
             }
             Call::Status => {
@@ -297,7 +302,7 @@ impl Server {
             }
             Call::Quit if self.containers.values().any(Container::is_running) => Err(Refusal::StillRunning),
             Call::Quit => {
-                self.quit = true;
+                self.should_quit = true;
                 Ok(Some(Answer::Done.into()))
             }
         }
@@ -318,22 +323,22 @@ impl Server {
         let io_refusal = |error: io::Error| Refusal::Io(error.to_string());
 
         if create.shared_pid && self.pause.is_none() {
-            self.pause = Some(Pause::spawn(&self.dir.join(SHARED_PID)).map_err(io_refusal)?);
+            self.pause = Some(Pause::spawn(&self.dir.join(SHARED_PID_LINK)).map_err(io_refusal)?);
         }
 
         let tty = create.tty;
         let (container, stdio) = Container::new(create).map_err(io_refusal)?;
-        let kind = Kind::Create { name: name.clone() };
+        let kind = OperationKind::Create { name: name.clone() };
         let id = container.id();
         let stdio = Some(stdio);
-        let result = self.spawn(caller, Plan { kind, id, input: Some(&bundle), stdio, tty, limit_ms });
+        let result = self.spawn(caller, OciCall { kind, id, input: Some(&bundle), stdio, tty, limit_ms });
         self.containers.insert(name, container);
 
         result
     }
 
-    fn spawn(&mut self, caller: Caller, plan: Plan) -> Result<Option<Response>, Refusal> {
-        let result = operation::spawn(&self.dir, self.program.as_deref(), plan, caller);
+    fn spawn(&mut self, caller: Caller, plan: OciCall) -> Result<Option<Response>, Refusal> {
+        let result = operation::spawn(&self.dir, self.oci_runtime.as_deref(), plan, caller);
         let (pid, operation) = result.map_err(|error| Refusal::Io(error.to_string()))?;
         self.operations.insert(pid, operation);
         Ok(None)
@@ -341,7 +346,7 @@ impl Server {
 
     fn reap(&mut self) -> io::Result<()> {
         // Signals coalesce, so they are only drained. `waitpid` finds every child that has exited.
-        while self.children.read_signal()?.is_some() {}
+        while self.child_signals.read_signal()?.is_some() {}
 
         loop {
             let (pid, process_exit) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
@@ -375,7 +380,7 @@ impl Server {
             let answer = self.apply_operation(operation, pid);
             let terminal = operation.terminal()?;
             match (&operation.kind, terminal) {
-                (Kind::Create { name }, Some(terminal)) => {
+                (OperationKind::Create { name }, Some(terminal)) => {
                     let result = self.container(name)?.set_terminal(terminal);
                     result.map_err(|error| Refusal::Io(error.to_string()))?;
                     Ok(answer.into())
@@ -384,7 +389,7 @@ impl Server {
             }
         });
 
-        if let (Err(_), Kind::Delete { name }) = (&answer, &operation.kind) {
+        if let (Err(_), OperationKind::Delete { name }) = (&answer, &operation.kind) {
             // The ID is never reused, so any state that the runtime left behind is harmless.
             self.containers.retain(|other_name, container| other_name != name || container.is_running());
         }
@@ -399,13 +404,13 @@ impl Server {
 
     fn apply_operation(&mut self, operation: &Operation, pid: Option<Pid>) -> Answer {
         match (&operation.kind, pid) {
-            (Kind::Create { name }, Some(pid)) => {
+            (OperationKind::Create { name }, Some(pid)) => {
                 if let Some(container) = self.containers.get_mut(name) {
                     container.pid = Some(pid);
                 }
                 Answer::Pid(pid.as_raw())
             }
-            (Kind::Exec { session }, Some(pid)) => {
+            (OperationKind::Exec { session }, Some(pid)) => {
                 let connection = operation.caller.connection;
                 let session = *session;
                 self.sessions.insert(pid, Session { connection, session });
@@ -416,10 +421,10 @@ impl Server {
 
                 Answer::Pid(pid.as_raw())
             }
-            (Kind::Start { name }, _) => {
+            (OperationKind::Start { name }, _) => {
                 self.containers.get(name).and_then(Container::started).map_or(Answer::Done, Answer::Started)
             }
-            (Kind::Delete { name }, _) => {
+            (OperationKind::Delete { name }, _) => {
                 self.containers.remove(name);
                 Answer::Done
             }
@@ -479,7 +484,7 @@ impl Server {
     fn send_message_with(&mut self, connection: u64, message: &Message, fds: &[BorrowedFd]) {
         let Some(socket) = self.connections.get(&connection) else { return };
         if protocol::send(socket, message, fds).is_err() {
-            self.hang_up(connection);
+            self.disconnect(connection);
         }
     }
 }

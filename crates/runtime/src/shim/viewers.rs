@@ -12,9 +12,9 @@ const MAX_HELD_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Viewers {
-    all: Vec<Viewer>,
+    viewers: Vec<Viewer>,
     /// The stdout and stderr of a container that exited before the first client attached.
-    held: Option<[Vec<u8>; 2]>,
+    held_output: Option<[Vec<u8>; 2]>,
 }
 
 struct Viewer {
@@ -29,45 +29,45 @@ struct Viewer {
 impl Viewers {
     /// `pipe` must be non-blocking.
     pub fn add(&mut self, stream: usize, pipe: OwnedFd) {
-        self.all.push(Viewer { stream, pipe: pipe.into(), pending: Vec::new(), has_ended: false });
+        self.viewers.push(Viewer { stream, pipe: pipe.into(), pending: Vec::new(), has_ended: false });
     }
 
     /// Buffers all further output until a client attaches.
     pub fn hold_output(&mut self) {
-        self.held = Some(Default::default());
+        self.held_output = Some(Default::default());
     }
 
     pub fn holds_output(&self) -> bool {
-        self.held.is_some()
+        self.held_output.is_some()
     }
 
     /// Writes the held output to these pipes, and then closes them.
     pub fn hand_over(&mut self, pipes: [OwnedFd; 2]) {
-        let held = self.held.take().unwrap_or_default();
+        let held = self.held_output.take().unwrap_or_default();
         for (stream, (pipe, pending)) in pipes.into_iter().zip(held).enumerate() {
-            self.all.push(Viewer { stream, pipe: pipe.into(), pending, has_ended: true });
+            self.viewers.push(Viewer { stream, pipe: pipe.into(), pending, has_ended: true });
         }
         self.flush();
     }
 
     pub fn is_behind(&self) -> bool {
-        self.all.iter().any(|viewer| !viewer.pending.is_empty())
+        self.viewers.iter().any(|viewer| !viewer.pending.is_empty())
     }
 
     /// The events to poll for: `POLLOUT` if a client has pending output. `poll` always reports a disconnect.
-    pub fn polled(&self) -> impl Iterator<Item = (PollFlags, BorrowedFd<'_>)> {
-        self.all.iter().map(|viewer| {
+    pub fn poll_fds(&self) -> impl Iterator<Item = (PollFlags, BorrowedFd<'_>)> {
+        self.viewers.iter().map(|viewer| {
             let flags = if viewer.pending.is_empty() { PollFlags::empty() } else { PollFlags::POLLOUT };
             (flags, viewer.pipe.as_fd())
         })
     }
 
     pub fn broadcast(&mut self, stream: usize, bytes: &[u8]) {
-        if let Some(held) = self.held.as_mut().filter(|held| held[stream].len() < MAX_HELD_BYTES) {
+        if let Some(held) = self.held_output.as_mut().filter(|held| held[stream].len() < MAX_HELD_BYTES) {
             held[stream].extend_from_slice(bytes);
         }
 
-        for viewer in self.all.iter_mut().filter(|viewer| viewer.stream == stream) {
+        for viewer in self.viewers.iter_mut().filter(|viewer| viewer.stream == stream) {
             viewer.pending.extend_from_slice(bytes);
         }
 
@@ -76,18 +76,18 @@ impl Viewers {
 
     /// Ends a stream. Its clients see EOF after the pending output.
     pub fn end(&mut self, stream: usize) {
-        for viewer in self.all.iter_mut().filter(|viewer| viewer.stream == stream) {
+        for viewer in self.viewers.iter_mut().filter(|viewer| viewer.stream == stream) {
             viewer.has_ended = true;
         }
         self.flush();
     }
 
     pub fn hang_up(&mut self, pipe: RawFd) {
-        self.all.retain(|viewer| viewer.pipe.as_raw_fd() != pipe);
+        self.viewers.retain(|viewer| viewer.pipe.as_raw_fd() != pipe);
     }
 
     pub fn flush(&mut self) {
-        self.all
+        self.viewers
             .retain_mut(|viewer| viewer.write().is_ok() && !(viewer.has_ended && viewer.pending.is_empty()));
     }
 }

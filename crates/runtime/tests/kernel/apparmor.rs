@@ -11,7 +11,7 @@ fn default_profile_applies_and_allows_mounts() {
     on_host(async |host| {
         let is_available = apparmor::is_enabled() && apparmor::ensure_default().is_ok();
         let script = "grep -c skein-default /proc/self/attr/current; mount -t tmpfs x /tmp && echo mounted";
-        let uid = host.pod("p1").await;
+        let uid = host.create_pod("p1").await;
 
         for (name, profile, is_privileged, is_confined) in [
             ("default", AppArmorProfile::Default, false, is_available),
@@ -19,7 +19,7 @@ fn default_profile_applies_and_allows_mounts() {
             ("privileged", AppArmorProfile::Default, true, false),
             ("named", AppArmorProfile::Named(apparmor::DEFAULT_PROFILE.into()), true, is_available),
         ] {
-            let mut spec = host.shell(name, &format!("{script}; exec sleep 1000"));
+            let mut spec = host.shell_spec(name, &format!("{script}; exec sleep 1000"));
             spec.security.apparmor = profile;
             spec.security.privileged = is_privileged;
             spec.security.add_capabilities = vec!["SYS_ADMIN".into()];
@@ -42,8 +42,8 @@ pub fn use_missing_profile(spec: &mut ContainerSpec) {
 #[test]
 fn missing_named_profile_prevents_the_start() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
-        let mut spec = host.shell("main", "true");
+        let uid = host.create_pod("p1").await;
+        let mut spec = host.shell_spec("main", "true");
         use_missing_profile(&mut spec);
 
         let result = host.runtime().start_container(&uid, spec).await;

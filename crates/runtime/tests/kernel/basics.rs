@@ -6,17 +6,18 @@ use runtime::StartError;
 use runtime::state::{ContainerStatus, Event, ExitReason};
 use serde_json::json;
 
-use crate::harness::{container, on_host, until};
+use crate::harness::{container_name, on_host, poll_until};
 use crate::images;
 
 #[test]
 fn container_reports_exit_code_and_output() {
     on_host(async |host| {
-        let (log, exit) = host.output("p1", |_| {}, "echo out; echo err >&2; exit 7").await;
+        let (log, exit) = host.run_in_new_pod("p1", |_| {}, "echo out; echo err >&2; exit 7").await;
         assert_eq!((exit.code, exit.reason, exit.signal), (7, ExitReason::Error, None));
         assert_eq!(log, "out\nerr\n");
 
-        let Event::ContainerExited { container, attempt, exit: reported, .. } = host.event().await else {
+        let Event::ContainerExited { container, attempt, exit: reported, .. } = host.next_event().await
+        else {
             panic!("no exit event");
         };
 
@@ -27,7 +28,7 @@ fn container_reports_exit_code_and_output() {
 #[test]
 fn process_merges_the_image_and_the_spec() {
     on_host(async |host| {
-        let image = host.load(&images::busybox(json!({
+        let image = host.load_image(&images::busybox(json!({
             "Entrypoint": ["/bin/echo", "entry"], "Cmd": ["cmd"],
             "Env": ["PATH=/bin", "A=image", "B=image"], "WorkingDir": "/made/here", "User": "web",
         })));
@@ -47,7 +48,7 @@ fn process_merges_the_image_and_the_spec() {
                 spec.args = args.map(to_strings);
             };
 
-            let (log, exit) = host.output(&format!("case{number}"), change, "").await;
+            let (log, exit) = host.run_in_new_pod(&format!("case{number}"), change, "").await;
             assert_eq!((log.as_str(), exit.code), (expected, 0));
         }
 
@@ -56,7 +57,7 @@ fn process_merges_the_image_and_the_spec() {
             spec.image = image;
             spec.env = vec![("B".into(), "pod".into()), ("C".into(), "x=y z".into())];
         };
-        let (log, _) = host.output("env", change, script).await;
+        let (log, _) = host.run_in_new_pod("env", change, script).await;
         let expected = "image pod x=y z\n/made/here\n1000\n1001\n1001 1002\nweb-0\n0022\n";
         assert!(log.starts_with(expected) && log.ends_with("no\n"), "{log}");
     });
@@ -65,11 +66,11 @@ fn process_merges_the_image_and_the_spec() {
 #[test]
 fn unrunnable_command_exits_with_127_or_126() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
+        let uid = host.create_pod("p1").await;
         for (name, command, code) in
             [("a", "/no/such", 127), ("b", "nosuch", 127), ("c", "/etc/plain", 126), ("d", "/etc", 126)]
         {
-            let mut spec = host.shell(name, "");
+            let mut spec = host.shell_spec(name, "");
             spec.command = Some(vec![command.to_owned()]);
 
             let result = host.runtime().start_container(&uid, spec.clone()).await;
@@ -90,19 +91,22 @@ fn unrunnable_command_exits_with_127_or_126() {
 #[test]
 fn stop_kills_after_the_grace_period() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
-        let handles_term =
-            host.shell("polite", "trap 'echo bye; exit 3' TERM; echo up; while true; do sleep 0.05; done");
-        let ignores_term = host.shell("deaf", "trap '' TERM; echo up; while true; do sleep 0.05; done");
+        let uid = host.create_pod("p1").await;
+        let handles_term = host
+            .shell_spec("polite", "trap 'echo bye; exit 3' TERM; echo up; while true; do sleep 0.05; done");
+        let ignores_term = host.shell_spec("deaf", "trap '' TERM; echo up; while true; do sleep 0.05; done");
         for spec in [handles_term, ignores_term] {
             let name = spec.name.clone();
             host.runtime().start_container(&uid, spec).await.unwrap();
             let is_up = async || (host.log(&uid, name.as_str()).await == "up\n").then_some(());
-            until("it has set its trap", is_up).await;
+            poll_until("it has set its trap", is_up).await;
         }
 
         let stop = async |name: &str, grace| {
-            host.runtime().stop_container(&uid, &container(name), Duration::from_millis(grace)).await.unwrap()
+            host.runtime()
+                .stop_container(&uid, &container_name(name), Duration::from_millis(grace))
+                .await
+                .unwrap()
         };
         assert_eq!(stop("polite", 5000).await.code, 3);
 
@@ -115,10 +119,10 @@ fn stop_kills_after_the_grace_period() {
 #[test]
 fn restart_has_a_fresh_root_and_a_previous_log() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
+        let uid = host.create_pod("p1").await;
         for attempt in 0..3 {
             let script = format!("test -e /mark && echo dirty; touch /mark; echo try {attempt}");
-            let mut spec = host.shell("main", &script);
+            let mut spec = host.shell_spec("main", &script);
             spec.attempt = attempt;
             host.run(&uid, spec).await;
         }

@@ -11,7 +11,7 @@ use runtime::spec::{ContainerSpec, Propagation};
 use crate::harness::{Host, host_path, on_host, on_v2_host};
 
 /// A loop device that starts with "secret". It is detached when the file is closed.
-fn disk(host: &Host) -> (PathBuf, File) {
+fn create_loop_disk(host: &Host) -> (PathBuf, File) {
     let image = host.dir.join("disk");
     fs::write(&image, format!("{:512}", "secret")).unwrap();
 
@@ -24,7 +24,7 @@ fn disk(host: &Host) -> (PathBuf, File) {
 }
 
 /// A stand-in for the host's /dev, in which `disk` and `sub/disk` (a submount) are that disk.
-fn dev(host: &Host, disk: &File) -> PathBuf {
+fn create_fake_dev(host: &Host, disk: &File) -> PathBuf {
     let dev = host.tmpfs("dev");
     let node = |name: &str, kind, number| mknod(&dev.join(name), kind, Mode::S_IRWXU, number).unwrap();
 
@@ -44,8 +44,8 @@ fn dev(host: &Host, disk: &File) -> PathBuf {
 }
 
 async fn only_a_privileged_container_opens_a_disk(host: &mut Host) {
-    let (path, disk) = disk(host);
-    let dev = dev(host, &disk);
+    let (path, disk) = create_loop_disk(host);
+    let dev = create_fake_dev(host, &disk);
     let number = disk.metadata().unwrap().rdev();
     let mknod_command = format!("mknod /dev/made b {} {}", libc::major(number), libc::minor(number));
     let script = format!(
@@ -60,7 +60,7 @@ async fn only_a_privileged_container_opens_a_disk(host: &mut Host) {
         spec.security.add_capabilities = vec!["MKNOD".into()];
     };
 
-    let (log, _) = host.output("p1", confine, &script).await;
+    let (log, _) = host.run_in_new_pod("p1", confine, &script).await;
     assert!(log.matches("Operation not permitted").count() == 4 && log.ends_with("\n3\n4\n"), "{log}");
     assert!(!log.contains("mknod"), "{log}");
 
@@ -74,7 +74,7 @@ async fn only_a_privileged_container_opens_a_disk(host: &mut Host) {
         };
 
         let script = "exec 2> /dev/null; head -c 6 /dev/given/disk; (: >> /dev/given/disk) && printf written";
-        let (log, _) = host.output(pod, |spec| spec.devices = vec![device], script).await;
+        let (log, _) = host.run_in_new_pod(pod, |spec| spec.devices = vec![device], script).await;
         assert_eq!(log.trim_end(), expected, "{permissions}");
     }
 
@@ -86,7 +86,7 @@ async fn only_a_privileged_container_opens_a_disk(host: &mut Host) {
     };
 
     let (log, _) =
-        host.output("p2", make_privileged, &format!("{script}; head -c 6 {}", path.display())).await;
+        host.run_in_new_pod("p2", make_privileged, &format!("{script}; head -c 6 {}", path.display())).await;
     assert_eq!(log.trim_end(), "secretsecretsecretsecret3\n4\nsecret");
     assert_eq!(fs::read_dir(empty_volume).unwrap().count(), 0, "no node is created in a volume");
 }
@@ -112,13 +112,13 @@ fn snapshot(directory: &Path) -> (Vec<(PathBuf, u64)>, Vec<PathBuf>) {
 fn volume_at_dev_keeps_terminals_and_is_unchanged() {
     on_host(async |host| {
         host.share_mounts();
-        let (_, disk) = disk(host);
-        let dev = dev(host, &disk);
+        let (_, disk) = create_loop_disk(host);
+        let dev = create_fake_dev(host, &disk);
         for (pod, privileged, expected) in [("p1", false, "not permitted"), ("p2", true, "secret")] {
-            let uid = host.pod(pod).await;
+            let uid = host.create_pod(pod).await;
             let snapshot_before = snapshot(&dev);
             let mut spec =
-                host.shell("main", "tty; touch /dev/shm/own; echo up > /dev/console; exec sleep 1000");
+                host.shell_spec("main", "tty; touch /dev/shm/own; echo up > /dev/console; exec sleep 1000");
             spec.mounts = vec![host_path(&dev, "/dev")];
 
             if privileged {

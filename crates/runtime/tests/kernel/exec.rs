@@ -6,7 +6,7 @@ use runtime::spec::ExecSpec;
 use runtime::{CgroupVersion, ExecError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::harness::{container, on_host, until};
+use crate::harness::{container_name, on_host, poll_until};
 
 fn shell(script: &str) -> ExecSpec {
     ExecSpec { args: ["/bin/sh", "-c", script].map(str::to_owned).to_vec(), ..ExecSpec::default() }
@@ -15,12 +15,12 @@ fn shell(script: &str) -> ExecSpec {
 #[test]
 fn exec_has_streams_exit_code_and_confinement() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
-        let mut spec = host.shell("main", "exec sleep 1000");
+        let uid = host.create_pod("p1").await;
+        let mut spec = host.shell_spec("main", "exec sleep 1000");
         spec.env = vec![("A".into(), "container".into())];
         host.runtime().start_container(&uid, spec).await.unwrap();
 
-        let name = container("main");
+        let name = container_name("main");
         let run = async |spec: ExecSpec, input: &str| {
             let mut session = host.runtime().exec(&uid, &name, spec).await.unwrap();
             if let Some(mut stdin) = session.stdin.take() {
@@ -78,10 +78,10 @@ fn exec_has_streams_exit_code_and_confinement() {
 #[test]
 fn dropped_session_kills_only_its_process() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
-        host.runtime().start_container(&uid, host.shell("main", "exec sleep 1000")).await.unwrap();
+        let uid = host.create_pod("p1").await;
+        host.runtime().start_container(&uid, host.shell_spec("main", "exec sleep 1000")).await.unwrap();
 
-        let name = container("main");
+        let name = container_name("main");
         let session = host.runtime().exec(&uid, &name, shell("exec sleep 77")).await.unwrap();
         let tree = if CgroupVersion::of_host() == Some(CgroupVersion::V1) { "/pids" } else { "" };
         let procs = format!("/sys/fs/cgroup{tree}{}/podp1/main/cgroup.procs", host.config.cgroup_parent);
@@ -89,7 +89,7 @@ fn dropped_session_kills_only_its_process() {
         assert_eq!(count(), 2);
 
         drop(session);
-        until("its process has ended", async || (count() == 1).then_some(())).await;
+        poll_until("its process has ended", async || (count() == 1).then_some(())).await;
         host.runtime().stop_container(&uid, &name, Duration::ZERO).await.unwrap();
         let result = host.runtime().exec(&uid, &name, shell("true")).await;
         assert!(matches!(result, Err(ExecError::NotRunning)));

@@ -19,9 +19,9 @@ use tokio::io::AsyncReadExt;
 use crate::images;
 use crate::slowdown::stretch;
 
-const BASE: &str = "/var/tmp";
-const CGROUPS: &str = "/sys/fs/cgroup";
-static NEXT: AtomicU32 = AtomicU32::new(0);
+const BASE_DIRECTORY: &str = "/var/tmp";
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
+static NEXT_HOST_NUMBER: AtomicU32 = AtomicU32::new(0);
 static SWEEP: Once = Once::new();
 
 pub struct Host {
@@ -41,35 +41,37 @@ pub fn on_host(test: impl AsyncFnOnce(&mut Host)) {
 /// Like `on_host`, with cgroup v2 only. On a hybrid machine, the controllers bound to v1 are unavailable.
 pub fn on_v2_host(test: impl AsyncFnOnce(&mut Host)) {
     enter_namespace();
-    let unified = Path::new(CGROUPS).join("unified");
+    let unified = Path::new(CGROUP_ROOT).join("unified");
     if unified.exists() {
         let move_mount =
             |from: &Path, to| mount(Some(from), to, None::<&str>, MsFlags::MS_MOVE, None::<&str>);
-        move_mount(&unified, BASE).unwrap();
-        umount2(CGROUPS, MntFlags::MNT_DETACH).unwrap();
-        move_mount(Path::new(BASE), CGROUPS).unwrap();
+        move_mount(&unified, BASE_DIRECTORY).unwrap();
+        umount2(CGROUP_ROOT, MntFlags::MNT_DETACH).unwrap();
+        move_mount(Path::new(BASE_DIRECTORY), CGROUP_ROOT).unwrap();
     }
 
     run_test(test);
 }
 
 fn enter_namespace() {
-    SWEEP.call_once(sweep);
+    SWEEP.call_once(remove_stale_runs);
     unshare(CloneFlags::CLONE_NEWNS).expect("tests need root");
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
 }
 
 fn run_test(test: impl AsyncFnOnce(&mut Host)) {
     let tokio = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    let name = format!("rt-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-    let cleanup =
-        Cleanup { dir: Path::new(BASE).join(format!("skein-{name}")), cgroup: format!("/skein-test/{name}") };
+    let name = format!("rt-{}-{}", std::process::id(), NEXT_HOST_NUMBER.fetch_add(1, Ordering::Relaxed));
+    let cleanup = Cleanup {
+        dir: Path::new(BASE_DIRECTORY).join(format!("skein-{name}")),
+        cgroup: format!("/skein-test/{name}"),
+    };
     tokio.block_on(async {
         let mut host = Host::new(&cleanup).await;
         test(&mut host).await;
         host.remove_pods().await;
         let _ = umount2(&host.dir.join("host"), MntFlags::MNT_DETACH);
-        host.check_clean(&cleanup.cgroup);
+        host.assert_clean(&cleanup.cgroup);
     });
 }
 
@@ -86,12 +88,12 @@ impl Drop for Cleanup {
 
 /// Where a hierarchy of either cgroup version may be mounted.
 fn hierarchies() -> impl Iterator<Item = PathBuf> {
-    fs::read_dir(CGROUPS).unwrap().flatten().map(|entry| entry.path()).chain([CGROUPS.into()])
+    fs::read_dir(CGROUP_ROOT).unwrap().flatten().map(|entry| entry.path()).chain([CGROUP_ROOT.into()])
 }
 
 /// Kills the shims of a directory and the processes of a cgroup parent, and removes both.
 fn remove_leftovers(dir: &Path, cgroup: &str) {
-    for pid in shims(dir) {
+    for pid in shim_pids(dir) {
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
     }
 
@@ -132,8 +134,8 @@ fn remove_leftovers(dir: &Path, cgroup: &str) {
 }
 
 /// Removes the leftovers of killed test runs, whose PIDs no longer exist.
-fn sweep() {
-    for entry in fs::read_dir(BASE).unwrap().flatten() {
+fn remove_stale_runs() {
+    for entry in fs::read_dir(BASE_DIRECTORY).unwrap().flatten() {
         let name = entry.file_name().into_string().unwrap_or_default();
         let Some(run) = name.strip_prefix("skein-rt-") else { continue };
 
@@ -145,7 +147,7 @@ fn sweep() {
 }
 
 /// The shims that serve pods below `dir`.
-pub fn shims(dir: &Path) -> Vec<i32> {
+pub fn shim_pids(dir: &Path) -> Vec<i32> {
     let directory = dir.to_string_lossy().into_owned();
     let is_ours = |pid: &i32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -159,7 +161,7 @@ pub fn shims(dir: &Path) -> Vec<i32> {
 }
 
 /// Polls until `check` returns a value. Panics after 10 seconds, or later on a slow machine.
-pub async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+pub async fn poll_until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
     let polling = async {
         loop {
             match check().await {
@@ -221,12 +223,12 @@ impl Host {
 
         let mut host = Self { dir, config, image: Digest::of(b""), runtime: None, events: None };
         host.open().await.unwrap();
-        host.image = host.load(&images::busybox(serde_json::json!({ "Cmd": ["sh"] })));
+        host.image = host.load_image(&images::busybox(serde_json::json!({ "Cmd": ["sh"] })));
 
         host
     }
 
-    pub fn load(&self, archive: &images::Archive) -> Digest {
+    pub fn load_image(&self, archive: &images::Archive) -> Digest {
         let loaded = self.runtime().images().load_archive(archive.tar().as_slice(), None).unwrap();
         loaded[0].manifest
     }
@@ -248,7 +250,7 @@ impl Host {
         self.runtime.as_ref().unwrap()
     }
 
-    pub async fn event(&mut self) -> Event {
+    pub async fn next_event(&mut self) -> Event {
         let events = self.events.as_mut().unwrap();
         tokio::time::timeout(stretch(Duration::from_secs(10)), events.recv())
             .await
@@ -256,14 +258,14 @@ impl Host {
             .unwrap()
     }
 
-    pub async fn pod(&self, uid: &str) -> PodUid {
+    pub async fn create_pod(&self, uid: &str) -> PodUid {
         let uid = PodUid::new(uid).unwrap();
         self.runtime().create_pod(PodSpec::new(uid.clone(), "default", "web-0")).await.unwrap();
         uid
     }
 
-    pub fn shell(&self, name: &str, script: &str) -> ContainerSpec {
-        let mut spec = ContainerSpec::new(container(name), self.image);
+    pub fn shell_spec(&self, name: &str, script: &str) -> ContainerSpec {
+        let mut spec = ContainerSpec::new(container_name(name), self.image);
         spec.command = Some(["/bin/sh", "-c", script].map(str::to_owned).to_vec());
         spec
     }
@@ -277,7 +279,7 @@ impl Host {
 
     pub async fn wait_for_exit(&self, uid: &PodUid, name: &ContainerName) -> Exit {
         // Poll the status, so that the exit event is left for the test.
-        until(&format!("{name} ends"), async || match self.status(uid, name).await {
+        poll_until(&format!("{name} ends"), async || match self.status(uid, name).await {
             ContainerStatus::Exited(exit) => Some(exit),
             _ => None,
         })
@@ -294,7 +296,7 @@ impl Host {
     }
 
     pub async fn log_with(&self, uid: &PodUid, name: &str, options: LogOptions) -> String {
-        let mut lines = self.runtime().logs(uid, &container(name), options).unwrap();
+        let mut lines = self.runtime().logs(uid, &container_name(name), options).unwrap();
         let mut text = Vec::new();
         while let Some(line) = lines.recv().await {
             text.extend(line.render(false));
@@ -303,14 +305,14 @@ impl Host {
     }
 
     /// Runs a script in a container of a fresh pod. Returns its output and exit status.
-    pub async fn output(
+    pub async fn run_in_new_pod(
         &self,
         uid: &str,
         change: impl FnOnce(&mut ContainerSpec),
         script: &str,
     ) -> (String, Exit) {
-        let uid = self.pod(uid).await;
-        let mut spec = self.shell("main", script);
+        let uid = self.create_pod(uid).await;
+        let mut spec = self.shell_spec("main", script);
         change(&mut spec);
         let exit = self.run(&uid, spec).await;
         let log = self.log(&uid, "main").await;
@@ -319,8 +321,9 @@ impl Host {
 
     /// Waits until a container's log contains the text, and returns the log.
     pub async fn until_logged(&self, uid: &PodUid, name: &str, text: &str) -> String {
-        until(text, async || {
-            let has_exited = matches!(self.status(uid, &container(name)).await, ContainerStatus::Exited(_));
+        poll_until(text, async || {
+            let has_exited =
+                matches!(self.status(uid, &container_name(name)).await, ContainerStatus::Exited(_));
             let log = self.log(uid, name).await;
             assert!(!has_exited || log.contains(text), "{name} has exited: {log}");
             log.contains(text).then_some(log)
@@ -340,7 +343,7 @@ impl Host {
             ExecSpec { args: ["/bin/sh", "-c", script].map(String::from).into(), ..ExecSpec::default() };
         change(&mut spec);
 
-        let mut session = self.runtime().exec(uid, &container(name), spec).await.unwrap();
+        let mut session = self.runtime().exec(uid, &container_name(name), spec).await.unwrap();
         let mut output = Vec::new();
         for pipe in [&mut session.stdout, &mut session.stderr] {
             // A closed terminal returns an error instead of EOF.
@@ -384,8 +387,8 @@ impl Host {
     }
 
     /// Asserts that no process, mount, namespace, cgroup or file of a pod is left.
-    pub fn check_clean(&self, cgroup: &str) {
-        assert_eq!(shims(&self.dir), Vec::<i32>::new(), "shims");
+    pub fn assert_clean(&self, cgroup: &str) {
+        assert_eq!(shim_pids(&self.dir), Vec::<i32>::new(), "shims");
         for controller in hierarchies() {
             let parent = controller.join(cgroup.trim_start_matches('/'));
             let leftover: Vec<_> =
@@ -413,7 +416,7 @@ fn executable() -> PathBuf {
     std::env::var_os("SKEIN_TEST_EXECUTABLE").unwrap_or(env!("CARGO_BIN_EXE_runtime-host").into()).into()
 }
 
-pub fn container(name: &str) -> ContainerName {
+pub fn container_name(name: &str) -> ContainerName {
     ContainerName::new(name).unwrap()
 }
 

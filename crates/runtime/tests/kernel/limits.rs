@@ -12,10 +12,10 @@ fn memory_limit_causes_an_oom_kill() {
         let limit = |spec: &mut runtime::spec::ContainerSpec| {
             spec.resources.memory_limit_bytes = Some(16 << 20);
         };
-        let (_, exit) = host.output("p1", limit, "exec tail /dev/zero").await;
+        let (_, exit) = host.run_in_new_pod("p1", limit, "exec tail /dev/zero").await;
         assert_eq!((exit.code, exit.oom_killed, exit.reason), (137, true, ExitReason::OomKilled));
 
-        let (_, exit) = host.output("p2", limit, "tail /dev/zero; exit 0").await;
+        let (_, exit) = host.run_in_new_pod("p2", limit, "tail /dev/zero; exit 0").await;
         assert_eq!((exit.code, exit.reason), (0, ExitReason::Completed), "the main process lived on");
     });
 }
@@ -30,7 +30,7 @@ pub fn limit_memory_as_a_group(spec: &mut ContainerSpec) {
 fn oom_kill_ends_the_whole_container_on_v2() {
     on_host(async |host| {
         // The pause keeps the shell from exiting between the kernel's two kills.
-        let (_, exit) = host.output("p1", limit_memory_as_a_group, "tail /dev/zero; sleep 1").await;
+        let (_, exit) = host.run_in_new_pod("p1", limit_memory_as_a_group, "tail /dev/zero; sleep 1").await;
 
         let expected = match CgroupVersion::of_host().unwrap() {
             CgroupVersion::V1 => (0, ExitReason::Completed),
@@ -44,7 +44,8 @@ fn oom_kill_ends_the_whole_container_on_v2() {
 fn pids_limit_refuses_forks() {
     on_host(async |host| {
         let script = "for i in $(seq 50); do sleep 5 & done; echo all";
-        let (log, exit) = host.output("p1", |spec| spec.resources.pids_limit = Some(10), script).await;
+        let (log, exit) =
+            host.run_in_new_pod("p1", |spec| spec.resources.pids_limit = Some(10), script).await;
         assert!(log.contains("can't fork") && !log.contains("all"), "{log}");
         assert_ne!(exit.code, 0);
     });
@@ -59,8 +60,8 @@ fn cpu_and_scores_reach_the_kernel_clamped() {
             spec.resources.oom_score_adj = Some(-999);
         };
 
-        let uid = host.pod("p1").await;
-        let mut spec = host.shell("main", "exec sleep 100");
+        let uid = host.create_pod("p1").await;
+        let mut spec = host.shell_spec("main", "exec sleep 100");
         change(&mut spec);
 
         let started = host.runtime().start_container(&uid, spec).await.unwrap();
@@ -83,7 +84,7 @@ fn cpu_and_scores_reach_the_kernel_clamped() {
         };
         let initial_weight = weight();
         host.runtime()
-            .set_cpu_weights(&uid, 512, vec![(crate::harness::container("main"), 512)])
+            .set_cpu_weights(&uid, 512, vec![(crate::harness::container_name("main"), 512)])
             .await
             .unwrap();
         assert_eq!(weight(), initial_weight, "an adopted container has the same weight as a new one");

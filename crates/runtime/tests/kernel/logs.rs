@@ -3,7 +3,7 @@
 use runtime::LogOptions;
 use runtime::spec::ContainerSpec;
 
-use crate::harness::{container, on_host};
+use crate::harness::{container_name, on_host};
 
 #[test]
 fn termination_message_falls_back_to_the_log() {
@@ -12,20 +12,21 @@ fn termination_message_falls_back_to_the_log() {
             spec.message_path = Some("/dev/termination-log".into());
             spec.message_from_log = true;
         };
-        let (_, failed_exit) = host.output("p1", from_log, "seq 200; exit 3").await;
+        let (_, failed_exit) = host.run_in_new_pod("p1", from_log, "seq 200; exit 3").await;
         // The message has the last 80 lines, and at most 2048 bytes.
         let last_lines: Vec<String> = (121..=200).map(|number| format!("{number}\n")).collect();
         assert_eq!(failed_exit.message, last_lines.concat());
 
-        let (_, long_line_exit) = host.output("p2", from_log, "seq 100000 101000 | tr '\\n' x; exit 3").await;
+        let (_, long_line_exit) =
+            host.run_in_new_pod("p2", from_log, "seq 100000 101000 | tr '\\n' x; exit 3").await;
         assert!(
             long_line_exit.message.len() == 2048 && long_line_exit.message.ends_with("101000x"),
             "{long_line_exit:?}"
         );
 
-        let (_, clean_exit) = host.output("p3", from_log, "echo fine").await;
+        let (_, clean_exit) = host.run_in_new_pod("p3", from_log, "echo fine").await;
         let (_, explicit_exit) =
-            host.output("p4", from_log, "echo -n why > /dev/termination-log; exit 3").await;
+            host.run_in_new_pod("p4", from_log, "echo -n why > /dev/termination-log; exit 3").await;
         assert_eq!((clean_exit.message.as_str(), explicit_exit.message.as_str()), ("", "why"));
     });
 }
@@ -38,9 +39,9 @@ fn follow_crosses_rotations_and_ends_on_exit() {
         host.config.log_max_files = 3;
         host.open().await.unwrap();
 
-        let uid = host.pod("p1").await;
+        let uid = host.create_pod("p1").await;
         let script = "for i in $(seq 3000); do echo line $i; test $((i % 50)) = 0 && usleep 20000; done";
-        host.runtime().start_container(&uid, host.shell("main", script)).await.unwrap();
+        host.runtime().start_container(&uid, host.shell_spec("main", script)).await.unwrap();
 
         let follow = LogOptions { follow: true, ..LogOptions::default() };
         let text = host.log_with(&uid, "main", follow).await;
@@ -64,10 +65,10 @@ fn follow_crosses_rotations_and_ends_on_exit() {
 fn since_limit_and_long_lines() {
     on_host(async |host| {
         let script = "head -c 40000 /dev/zero | tr '\\0' x; echo; usleep 200000; printf last";
-        let uid = host.pod("p1").await;
-        host.run(&uid, host.shell("main", &script.replace("tr '\\0' x", "cat"))).await;
+        let uid = host.create_pod("p1").await;
+        host.run(&uid, host.shell_spec("main", &script.replace("tr '\\0' x", "cat"))).await;
 
-        let mut lines = host.runtime().logs(&uid, &container("main"), LogOptions::default()).unwrap();
+        let mut lines = host.runtime().logs(&uid, &container_name("main"), LogOptions::default()).unwrap();
         let mut records = Vec::new();
         while let Some(line) = lines.recv().await {
             records.push(line);

@@ -7,7 +7,7 @@ use runtime::ids::{PodUid, VolumeName};
 use runtime::spec::{HostPathKind, Mount, MountSource, PodSpec, VolumeFile};
 use runtime::state::ContainerStatus;
 
-use crate::harness::{container, is_gone, on_host, shims, until};
+use crate::harness::{container_name, is_gone, on_host, poll_until, shim_pids};
 use crate::slowdown::stretch;
 
 fn empty_dir(name: &str, target: &str, memory: bool) -> Mount {
@@ -25,13 +25,13 @@ fn empty_dir(name: &str, target: &str, memory: bool) -> Mount {
 #[test]
 fn containers_share_namespaces_and_volumes() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
+        let uid = host.create_pod("p1").await;
         let show_script =
             "for n in net uts ipc; do readlink /proc/self/ns/$n; done; hostname; ls /dev/shm /tmp/v";
         let mut first =
-            host.shell("first", &format!("touch /dev/shm/s /tmp/v/v; {show_script}; ip link show lo"));
+            host.shell_spec("first", &format!("touch /dev/shm/s /tmp/v/v; {show_script}; ip link show lo"));
         let mut second =
-            host.shell("second", &format!("{show_script}; readlink /proc/self/ns/mnt; ps | wc -l"));
+            host.shell_spec("second", &format!("{show_script}; readlink /proc/self/ns/mnt; ps | wc -l"));
         for spec in [&mut first, &mut second] {
             spec.mounts = vec![empty_dir("v", "/tmp/v", false)];
         }
@@ -72,18 +72,18 @@ fn containers_may_share_a_pid_namespace() {
 
         let wait_script =
             "sleep 7777 & trap 'echo told; exit 3' HUP; echo up; while :; do usleep 20000; done";
-        let mut first = host.shell("first", wait_script);
+        let mut first = host.shell_spec("first", wait_script);
         host.runtime().start_container(&uid, first.clone()).await.unwrap();
-        until("it listens", async || host.log(&uid, "first").await.contains("up").then_some(())).await;
+        poll_until("it listens", async || host.log(&uid, "first").await.contains("up").then_some(())).await;
 
         // Even a container that may trace PID 1 gains nothing from it.
         let inspect_script = "ps; ls -A /proc/1/root/ | wc -l; grep CapPrm /proc/1/status; exec sleep 8888";
-        let mut second = host.shell("second", inspect_script);
+        let mut second = host.shell_spec("second", inspect_script);
         second.security.add_capabilities = vec!["SYS_PTRACE".to_owned()];
 
         let started = host.runtime().start_container(&uid, second.clone()).await.unwrap();
         let has_reported = async || host.log(&uid, "second").await.contains("CapPrm:\t").then_some(());
-        until("it has listed the processes", has_reported).await;
+        poll_until("it has listed the processes", has_reported).await;
         let inspection = host.log(&uid, "second").await;
         assert!(
             inspection.contains("sleep 7777") && inspection.contains("\n0\nCapPrm:\t0000000000000000"),
@@ -93,7 +93,7 @@ fn containers_may_share_a_pid_namespace() {
         host.kill_agent();
         host.open().await.unwrap();
         let signal = "kill -HUP $(ps | awk '/[e]cho told/ {print $1; exit}')";
-        assert_eq!(host.run(&uid, host.shell("third", signal)).await.code, 0);
+        assert_eq!(host.run(&uid, host.shell_spec("third", signal)).await.code, 0);
         assert_eq!(host.wait_for_exit(&uid, &first.name).await.code, 3);
 
         let link = std::fs::read_link(host.config.run.join("pods/p1/pidns")).unwrap();
@@ -112,7 +112,7 @@ fn containers_may_share_a_pid_namespace() {
         assert!(!is_gone(pause_pid));
 
         host.runtime().remove_pod(&uid).await.unwrap();
-        until("the first process ends with its shim", async || is_gone(pause_pid).then_some(())).await;
+        poll_until("the first process ends with its shim", async || is_gone(pause_pid).then_some(())).await;
     });
 }
 
@@ -127,7 +127,7 @@ fn etc_files_follow_the_pod_spec() {
         assert!(sandbox.network_namespace.as_ref().unwrap().exists());
         assert_eq!(host.runtime().create_pod(spec.clone()).await.unwrap(), sandbox, "idempotent");
 
-        let script = host.shell("main", "cat /etc/hosts /etc/resolv.conf /etc/hostname");
+        let script = host.shell_spec("main", "cat /etc/hosts /etc/resolv.conf /etc/hostname");
         host.run(&spec.uid, script).await;
 
         let log = host.log(&spec.uid, "main").await;
@@ -140,7 +140,7 @@ fn etc_files_follow_the_pod_spec() {
 #[test]
 fn volumes_mount_and_sub_paths_cannot_escape() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
+        let uid = host.create_pod("p1").await;
         let shared_directory = host.dir.join("shared");
         std::fs::create_dir_all(shared_directory.join("sub")).unwrap();
         std::fs::write(shared_directory.join("sub/file"), "from the host").unwrap();
@@ -165,7 +165,7 @@ fn volumes_mount_and_sub_paths_cannot_escape() {
             propagation: Default::default(),
         };
 
-        let mut spec = host.shell(
+        let mut spec = host.shell_spec(
             "main",
             "cat /sub/file /config/key; echo; touch /all/w; touch /ro/w || echo refused; \
              ls /up; df /mem | grep -c tmpfs; stat -L -c %a /config/key; touch /config/x || echo refused",
@@ -194,7 +194,7 @@ fn volumes_mount_and_sub_paths_cannot_escape() {
         assert!(shared_directory.join("w").exists());
 
         for (sub_path, kind) in [(Some("../data"), HostPathKind::Directory), (None, HostPathKind::File)] {
-            let mut invalid_spec = host.shell("bad", "true");
+            let mut invalid_spec = host.shell_spec("bad", "true");
             let source = MountSource::HostPath { path: shared_directory.clone(), kind };
             let sub_path = sub_path.map(str::to_owned);
             invalid_spec.mounts = vec![Mount {
@@ -220,16 +220,16 @@ fn many_pods_leave_nothing() {
         let mut start_times = Vec::new();
         for round in 0..count {
             let started = runtime::clock::monotonic();
-            let uid = host.pod(&format!("p{round}")).await;
+            let uid = host.create_pod(&format!("p{round}")).await;
             sandbox_times.push(started.elapsed());
 
-            let mut spec = host.shell("main", "exec sleep 1000");
+            let mut spec = host.shell_spec("main", "exec sleep 1000");
             spec.resources.memory_limit_bytes = Some(64 << 20);
             host.runtime().start_container(&uid, spec).await.unwrap();
             start_times.push(started.elapsed());
 
             if round % 2 == 0 {
-                host.runtime().remove_container(&uid, &container("main")).await.unwrap();
+                host.runtime().remove_container(&uid, &container_name("main")).await.unwrap();
             }
 
             if round >= 5 {
@@ -248,7 +248,7 @@ fn many_pods_leave_nothing() {
             sandbox_times[median_index], start_times[median_index]
         );
         println!("the slowest: {:?}", start_times[start_times.len() - 1]);
-        println!("shim PSS: {:?} KiB", shims(&host.dir).into_iter().map(pss).collect::<Vec<_>>());
+        println!("shim PSS: {:?} KiB", shim_pids(&host.dir).into_iter().map(pss).collect::<Vec<_>>());
         assert!(start_times[median_index] < stretch(Duration::from_millis(500)));
     });
 }
@@ -267,7 +267,7 @@ fn pod_cpu_weight_follows_its_requests() {
 
         let uid = spec.uid.clone();
         host.runtime().create_pod(spec).await.unwrap();
-        host.runtime().start_container(&uid, host.shell("main", "exec sleep 999")).await.unwrap();
+        host.runtime().start_container(&uid, host.shell_spec("main", "exec sleep 999")).await.unwrap();
 
         // Read the host's cgroup files. v1 has one hierarchy per controller.
         let read = |tree: &str, file: &str| {
@@ -276,7 +276,7 @@ fn pod_cpu_weight_follows_its_requests() {
         let weight = read("/cpu", "cpu.shares").or_else(|_| read("", "cpu.weight")).unwrap();
         assert!(["512", "20"].contains(&weight.trim()), "{weight}");
 
-        host.runtime().set_cpu_weights(&uid, 1024, vec![(container("main"), 2)]).await.unwrap();
+        host.runtime().set_cpu_weights(&uid, 1024, vec![(container_name("main"), 2)]).await.unwrap();
         let weights = ["", "main/"].map(|subdirectory| {
             let v1 = read("/cpu", &format!("{subdirectory}cpu.shares"));
             v1.or_else(|_| read("", &format!("{subdirectory}cpu.weight"))).unwrap().trim().to_owned()

@@ -7,9 +7,9 @@ use runtime::mount_points_below;
 use runtime::spec::Propagation::{self, Bidirectional, HostToContainer, Private};
 use runtime::spec::{Mount, MountSource};
 
-use crate::harness::{container, host_path, on_host};
+use crate::harness::{container_name, host_path, on_host};
 
-fn propagating(source: &Path, target: &str, propagation: Propagation) -> Mount {
+fn propagating_mount(source: &Path, target: &str, propagation: Propagation) -> Mount {
     Mount { propagation, ..host_path(source, target) }
 }
 
@@ -17,13 +17,13 @@ fn propagating(source: &Path, target: &str, propagation: Propagation) -> Mount {
 fn later_mounts_propagate_as_each_volume_specifies() {
     on_host(async |host| {
         host.share_mounts();
-        let uid = host.pod("p1").await;
+        let uid = host.create_pod("p1").await;
         let modes = [("a", Private), ("b", HostToContainer), ("c", Bidirectional)];
 
         let script = "mkdir own; mount -t tmpfs x own; touch own/file; /bin/pwd -P; exec sleep 1000";
-        let mut spec = host.shell("main", script);
+        let mut spec = host.shell_spec("main", script);
         spec.mounts =
-            modes.map(|(name, mode)| propagating(&host.tmpfs(name), &format!("/{name}"), mode)).into();
+            modes.map(|(name, mode)| propagating_mount(&host.tmpfs(name), &format!("/{name}"), mode)).into();
         spec.security.privileged = true;
         spec.working_dir = Some("/c".into());
         host.runtime().start_container(&uid, spec).await.unwrap();
@@ -50,7 +50,7 @@ fn later_mounts_propagate_as_each_volume_specifies() {
 fn pod_removal_keeps_host_mounts_and_files() {
     on_host(async |host| {
         host.share_mounts();
-        let uid = host.pod("p1").await;
+        let uid = host.create_pod("p1").await;
         let data = host.tmpfs("data");
 
         for directory in ["plain", "part"] {
@@ -59,9 +59,9 @@ fn pod_removal_keeps_host_mounts_and_files() {
 
         let mut files = vec![data.join("plain/file"), host.tmpfs("data/disk").join("file")];
         let source = MountSource::EmptyDir { name: "v".parse().unwrap(), memory: false, size_bytes: None };
-        let volume = Mount { source, ..propagating(&data, "/v", Bidirectional) };
+        let volume = Mount { source, ..propagating_mount(&data, "/v", Bidirectional) };
 
-        let mut reader = host.shell("reader", "exec sleep 1000");
+        let mut reader = host.shell_spec("reader", "exec sleep 1000");
         reader.mounts = vec![
             Mount { propagation: HostToContainer, ..volume.clone() },
             Mount { sub_path: Some("part".into()), ..host_path(&data, "/part") },
@@ -70,8 +70,8 @@ fn pod_removal_keeps_host_mounts_and_files() {
 
         let script = "cd /v; mkdir tree stack $'\\xff'; mount -o rbind /data tree; mount -o bind /data/plain stack; \
             mount -o bind /data/plain $'\\xff'";
-        let mut mounter = host.shell("mounter", script);
-        mounter.mounts = vec![volume, propagating(&data, "/data", Bidirectional)];
+        let mut mounter = host.shell_spec("mounter", script);
+        mounter.mounts = vec![volume, propagating_mount(&data, "/data", Bidirectional)];
         mounter.security.privileged = true;
         assert_eq!(host.run(&uid, mounter).await.code, 0);
 
@@ -88,7 +88,7 @@ fn pod_removal_keeps_host_mounts_and_files() {
         }
 
         let mounts_before = mount_points_below(&data).unwrap();
-        host.runtime().remove_container(&uid, &container("reader")).await.unwrap();
+        host.runtime().remove_container(&uid, &container_name("reader")).await.unwrap();
         host.runtime().remove_pod(&uid).await.unwrap();
         assert_eq!(mount_points_below(&data).unwrap(), mounts_before);
         assert!(files.iter().all(|file| file.exists()), "{files:?}");
@@ -101,12 +101,12 @@ fn pod_removal_keeps_host_mounts_and_files() {
 #[test]
 fn a_bidirectional_mount_that_cannot_work_is_refused() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
+        let uid = host.create_pod("p1").await;
         let data = host.tmpfs("data");
         let refusal = async |privileged: bool, extra_mount: Option<Mount>| {
-            let mut spec = host.shell("main", "true");
+            let mut spec = host.shell_spec("main", "true");
             spec.mounts =
-                extra_mount.into_iter().chain([propagating(&data, "/data", Bidirectional)]).collect();
+                extra_mount.into_iter().chain([propagating_mount(&data, "/data", Bidirectional)]).collect();
             spec.security.privileged = privileged;
             host.runtime().start_container(&uid, spec).await.unwrap_err().to_string()
         };

@@ -19,7 +19,7 @@ fn the_default_profile_denies_with_eperm() {
             mount -t tmpfs x /tmp; unshare -n true; unshare -U true; mknod /tmp/n c 1 3; \
             echo x > /proc/sys/kernel/hostname; echo x > /sys/kernel/x; head -c 1 /proc/keys | wc -c; \
             ls /proc/self/fd; touch /rootfs-is-writable && echo ok";
-        let (log, _) = host.output("p1", |_| {}, script).await;
+        let (log, _) = host.run_in_new_pod("p1", |_| {}, script).await;
         assert!(log.contains("Seccomp:\t2\n") && log.contains("NoNewPrivs:\t1\n"), "{log}");
 
         // AUDIT_WRITE … SYS_CHROOT without MKNOD.
@@ -60,7 +60,7 @@ fn non_root_reopens_stdout_and_binds_low_ports() {
         };
         let script = "echo said > /dev/stdout; echo $HOME > /dev/stderr; timeout 1 nc -l -p 80; echo $?; trap 'echo trapped' INT PIPE; \
             kill -INT $$; kill -PIPE $$; grep SigBlk /proc/self/status";
-        let (log, _) = host.output("p1", unprivileged, script).await;
+        let (log, _) = host.run_in_new_pod("p1", unprivileged, script).await;
         assert!(log.contains("said\n") && log.contains("/\n"), "{log}");
         assert!(log.contains("143\n"), "it listened until it was ended: {log}");
 
@@ -79,24 +79,28 @@ fn privileges_can_be_given_and_taken() {
             spec.security.read_only_root = true;
         };
 
-        let (log, _) = host.output("p1", drop_all, &format!("{status}; touch /x")).await;
+        let (log, _) = host.run_in_new_pod("p1", drop_all, &format!("{status}; touch /x")).await;
         assert!(log.contains("CapEff:\t0000000000000400\n") && log.contains("Read-only"), "{log}");
 
         let allow_new_privileges = |spec: &mut ContainerSpec| spec.security.no_new_privileges = false;
-        let (log, _) = host.output("p2", allow_new_privileges, status).await;
+        let (log, _) = host.run_in_new_pod("p2", allow_new_privileges, status).await;
         assert!(log.contains("NoNewPrivs:\t0\n") && log.contains("Seccomp:\t2\n"), "{log}");
 
         let make_privileged = |spec: &mut ContainerSpec| spec.security.privileged = true;
         let (log, _) = host
-            .output("p3", make_privileged, &format!("{status}; mount -t tmpfs x /tmp && echo mounted"))
+            .run_in_new_pod(
+                "p3",
+                make_privileged,
+                &format!("{status}; mount -t tmpfs x /tmp && echo mounted"),
+            )
             .await;
         assert!(log.contains("Seccomp:\t0\n") && log.contains("mounted"), "{log}");
 
         let as_web_user = |spec: &mut ContainerSpec| spec.security.user = Some("web".into());
-        let (log, _) = host.output("p4", as_web_user, status).await;
+        let (log, _) = host.run_in_new_pod("p4", as_web_user, status).await;
         assert!(log.contains("CapEff:\t0000000000000000\n"), "{log}");
 
-        let mut unknown_user_spec = host.shell("main", "true");
+        let mut unknown_user_spec = host.shell_spec("main", "true");
         unknown_user_spec.security.user = Some("nobody-here".into());
         let result = host.runtime().start_container(&"p4".parse().unwrap(), unknown_user_spec).await;
         assert!(result.unwrap_err().to_string().contains("numeric uid"));
@@ -113,8 +117,8 @@ fn with_privileged_programs(host: &Host) -> ContainerSpec {
     tar.append_pax_extensions([("SCHILY.xattr.security.capability", capability.as_flattened())]).unwrap();
     images::add_file(&mut tar, "bin/iputils-ping", &std::fs::read("/usr/bin/ping").unwrap(), 0o755, 0);
 
-    let mut spec = host.shell("main", "exec sleep 1000");
-    spec.image = host.load(&images::archive(&[busybox_layer(), tar.into_inner().unwrap()], json!({})));
+    let mut spec = host.shell_spec("main", "exec sleep 1000");
+    spec.image = host.load_image(&images::archive(&[busybox_layer(), tar.into_inner().unwrap()], json!({})));
 
     let libraries = ["/lib", "/lib64"].into_iter().filter(|path| Path::new(path).exists());
     spec.mounts =
@@ -129,11 +133,11 @@ fn setuid_in_exec_matches_the_container() {
     on_host(async |host| {
         let mut spec = with_privileged_programs(host);
         let script = "setuid-id -u; grep -E '^(Seccomp|CapBnd):' /proc/self/status";
-        spec.command = host.shell("main", &format!("{script}; exec sleep 1000")).command;
+        spec.command = host.shell_spec("main", &format!("{script}; exec sleep 1000")).command;
         spec.security.user = Some("web".into());
 
         for (pod, no_new_privileges, user) in [("p1", false, 0), ("p2", true, 1000)] {
-            let uid = host.pod(pod).await;
+            let uid = host.create_pod(pod).await;
             spec.security.no_new_privileges = no_new_privileges;
             host.runtime().start_container(&uid, spec.clone()).await.unwrap();
             let expected = format!("{user}\nCapBnd:\t00000000a00425fb\nSeccomp:\t2\n");
@@ -157,7 +161,7 @@ fn seccomp_refuses_kernel_crypto_sockets() {
         let script = "perl -e 'socket(S, 38, 15, 0); print $! + 0'";
 
         for (pod, is_unconfined, errno) in [("p1", false, libc::EPERM), ("p2", true, libc::EINVAL)] {
-            let uid = host.pod(pod).await;
+            let uid = host.create_pod(pod).await;
             spec.security.seccomp_unconfined = is_unconfined;
             host.runtime().start_container(&uid, spec.clone()).await.unwrap();
 
@@ -169,9 +173,9 @@ fn seccomp_refuses_kernel_crypto_sockets() {
 #[test]
 fn the_primary_group_is_also_a_supplementary_group() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
+        let uid = host.create_pod("p1").await;
         let script = "echo $(grep Groups /proc/self/status)";
-        let mut spec = host.shell("main", &format!("{script}; exec sleep 1000"));
+        let mut spec = host.shell_spec("main", &format!("{script}; exec sleep 1000"));
         spec.security.user = Some("2000:3000".into());
         host.runtime().start_container(&uid, spec).await.unwrap();
 
@@ -188,7 +192,7 @@ fn ping_works_unless_net_raw_is_dropped() {
     on_host(async |host| {
         let mut spec = with_privileged_programs(host);
         for (pod, is_dropped) in [("p1", false), ("p2", true)] {
-            let uid = host.pod(pod).await;
+            let uid = host.create_pod(pod).await;
             if is_dropped {
                 spec.security.drop_capabilities.push("NET_RAW".into());
             }
@@ -212,7 +216,7 @@ fn symlinked_system_directories_are_refused() {
         let canary = host.dir.join("canary");
         std::fs::create_dir(&canary).unwrap();
 
-        let uid = host.pod("p1").await;
+        let uid = host.create_pod("p1").await;
         for name in ["dev", "proc", "sys", "etc"] {
             let mut tar = tar::Builder::new(Vec::new());
             if name == "etc" {
@@ -225,8 +229,9 @@ fn symlinked_system_directories_are_refused() {
             }
 
             add_raw(&mut tar, EntryType::Symlink, name, canary.to_str().unwrap());
-            let image = host.load(&images::archive(&[busybox_layer(), tar.into_inner().unwrap()], json!({})));
-            let mut spec = host.shell("main", "true");
+            let image =
+                host.load_image(&images::archive(&[busybox_layer(), tar.into_inner().unwrap()], json!({})));
+            let mut spec = host.shell_spec("main", "true");
             spec.image = image;
 
             let result = host.runtime().start_container(&uid, spec).await;
@@ -267,15 +272,16 @@ fn layers_cannot_write_outside() {
             vec![(EntryType::Symlink, "x", &outside_file), (EntryType::Regular, "x", "")],
         ];
 
-        let uid = host.pod("p1").await;
+        let uid = host.create_pod("p1").await;
         for (number, case) in cases.iter().enumerate() {
             let mut tar = tar::Builder::new(Vec::new());
             for (kind, path, link) in case {
                 add_raw(&mut tar, *kind, path, link);
             }
 
-            let image = host.load(&images::archive(&[busybox_layer(), tar.into_inner().unwrap()], json!({})));
-            let mut spec = host.shell(&format!("c{number}"), "true");
+            let image =
+                host.load_image(&images::archive(&[busybox_layer(), tar.into_inner().unwrap()], json!({})));
+            let mut spec = host.shell_spec(&format!("c{number}"), "true");
             spec.image = image;
 
             match host.runtime().start_container(&uid, spec).await {
@@ -298,9 +304,9 @@ fn layers_cannot_write_outside() {
 #[test]
 fn a_working_directory_outside_is_refused() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
+        let uid = host.create_pod("p1").await;
         for fd in 3..32 {
-            let mut spec = host.shell("main", "pwd; ls ../../..");
+            let mut spec = host.shell_spec("main", "pwd; ls ../../..");
             spec.working_dir = Some(format!("/proc/self/fd/{fd}"));
             let result = host.runtime().start_container(&uid, spec).await;
             assert!(matches!(result, Err(StartError::CannotRun(_))), "{fd}: {result:?}");

@@ -12,9 +12,9 @@ use tar::EntryType;
 use crate::harness::on_host;
 use crate::images::{self, Archive, add_file, add_raw, busybox_layer};
 
-struct Dir(std::path::PathBuf);
+struct StoreDirectory(std::path::PathBuf);
 
-impl Dir {
+impl StoreDirectory {
     fn new(name: &str) -> Self {
         let dir = std::env::temp_dir().join(format!("skein-store-{name}-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
@@ -25,18 +25,18 @@ impl Dir {
         ImageStore::open(&self.0).unwrap()
     }
 
-    fn files(&self, below: &str) -> usize {
+    fn entry_count(&self, below: &str) -> usize {
         std::fs::read_dir(self.0.join(below)).unwrap().count()
     }
 }
 
-impl Drop for Dir {
+impl Drop for StoreDirectory {
     fn drop(&mut self) {
         std::fs::remove_dir_all(&self.0).unwrap();
     }
 }
 
-fn small() -> Archive {
+fn small_archive() -> Archive {
     let mut tar = tar::Builder::new(Vec::new());
     add_file(&mut tar, "a", b"text", 0o644, 0);
     images::archive(&[tar.into_inner().unwrap()], json!({ "Cmd": ["/a"], "Labels": { "x": "y" } }))
@@ -44,9 +44,9 @@ fn small() -> Archive {
 
 #[test]
 fn a_loaded_image_is_complete_and_named() {
-    let dir = Dir::new("good");
+    let dir = StoreDirectory::new("good");
     let store = dir.open();
-    let archive = small();
+    let archive = small_archive();
 
     for _ in 0..2 {
         let loaded = store.load_archive(archive.tar().as_slice(), None).unwrap();
@@ -62,33 +62,33 @@ fn a_loaded_image_is_complete_and_named() {
 
     store.remove(&archive.layers[0]).unwrap();
     assert_eq!(store.missing(&archive.manifest).unwrap(), archive.layers);
-    assert_eq!(dir.files("staging"), 0);
+    assert_eq!(dir.entry_count("staging"), 0);
 }
 
 #[test]
 fn truncated_archive_is_refused_and_leaves_nothing() {
-    let dir = Dir::new("cut");
+    let dir = StoreDirectory::new("cut");
     let store = dir.open();
-    let tar = small().tar();
+    let tar = small_archive().tar();
 
     // The last 1024 bytes are tar's end marker, which is optional.
     let blocks = (tar.len() - 1024) / 512;
     for cut in (0..blocks).map(|block| block * 512).chain((0..20).map(|i| i * 397 % tar.len().min(4000))) {
         let result = store.load_archive(&tar[..cut], None);
         assert!(result.is_err(), "cut at {cut} of {}", tar.len());
-        assert_eq!((dir.files("blobs/sha256"), dir.files("staging")), (0, 0), "cut at {cut}");
+        assert_eq!((dir.entry_count("blobs/sha256"), dir.entry_count("staging")), (0, 0), "cut at {cut}");
     }
 }
 
 #[test]
 fn wrong_archives_are_refused_with_the_reason() {
-    let dir = Dir::new("wrong");
+    let dir = StoreDirectory::new("wrong");
     let store = dir.open();
     let refuse = |change: &dyn Fn(&mut Archive)| {
-        let mut archive = small();
+        let mut archive = small_archive();
         change(&mut archive);
         let error = store.load_archive(archive.tar().as_slice(), None).unwrap_err();
-        assert_eq!((dir.files("blobs/sha256"), dir.files("staging")), (0, 0), "{error}");
+        assert_eq!((dir.entry_count("blobs/sha256"), dir.entry_count("staging")), (0, 0), "{error}");
         error
     };
 
@@ -120,28 +120,28 @@ fn wrong_archives_are_refused_with_the_reason() {
     });
     assert!(matches!(json, ArchiveError::BadIndex { .. }), "{json}");
 
-    let mut tar = tar::Builder::new(small().tar()[..small().tar().len() - 1024].to_vec());
+    let mut tar = tar::Builder::new(small_archive().tar()[..small_archive().tar().len() - 1024].to_vec());
     add_raw(&mut tar, EntryType::Regular, "blobs/sha256/../../../evil", "");
     let escape_error = store.load_archive(tar.into_inner().unwrap().as_slice(), None).unwrap_err();
     assert!(matches!(escape_error, ArchiveError::Escapes(_)), "{escape_error}");
-    assert_eq!((dir.files("blobs/sha256"), dir.files("staging")), (0, 0));
+    assert_eq!((dir.entry_count("blobs/sha256"), dir.entry_count("staging")), (0, 0));
 }
 
 #[test]
 fn blobs_from_peers_are_verified() {
-    let dir = Dir::new("put");
+    let dir = StoreDirectory::new("put");
     let store = dir.open();
     let bytes = b"hello".as_slice();
     let digest = Digest::of(b"hello");
     assert!(matches!(store.put(&digest, 5, b"hellO".as_slice()), Err(PutError::WrongDigest { .. })));
     assert!(matches!(store.put(&digest, 4, bytes), Err(PutError::WrongSize { .. })));
     assert!(matches!(store.put(&digest, 6, bytes), Err(PutError::WrongSize { .. })));
-    assert!(!store.has(&digest) && dir.files("staging") == 0);
+    assert!(!store.has(&digest) && dir.entry_count("staging") == 0);
 
     let mut partial_ingest = store.ingest(&digest, 5).unwrap();
     partial_ingest.write(b"hel").unwrap();
     drop(partial_ingest);
-    assert_eq!(dir.files("staging"), 0);
+    assert_eq!(dir.entry_count("staging"), 0);
 
     store.put(&digest, 5, bytes).unwrap();
     assert_eq!(store.list().unwrap(), [(digest, 5)]);
@@ -149,9 +149,9 @@ fn blobs_from_peers_are_verified() {
 
 #[test]
 fn damaged_blob_is_quarantined_and_replaced() {
-    let dir = Dir::new("damaged");
+    let dir = StoreDirectory::new("damaged");
     let store = dir.open();
-    let archive = small();
+    let archive = small_archive();
     store.load_archive(archive.tar().as_slice(), None).unwrap();
 
     for digest in store.references(&archive.manifest).unwrap() {
@@ -171,21 +171,21 @@ fn damaged_blob_is_quarantined_and_replaced() {
         assert!(store.has(&digest) && !store.is_quarantined(&digest) && store.verify(&digest));
     }
 
-    assert_eq!(dir.files("blobs/sha256"), 3, "the quarantined copies are removed");
+    assert_eq!(dir.entry_count("blobs/sha256"), 3, "the quarantined copies are removed");
     store.unpacked(&archive.manifest).unwrap();
     std::fs::write(dir.0.join("blobs/sha256").join(archive.layers[0].hex()), "bad").unwrap();
     assert!(!store.verify(&archive.layers[0]));
 
     store.collect_garbage(&BTreeSet::new(), Duration::ZERO, wall().seconds()).unwrap();
-    assert_eq!(dir.files("blobs/sha256"), 0, "a quarantined blob does not outlive its image");
+    assert_eq!(dir.entry_count("blobs/sha256"), 0, "a quarantined blob does not outlive its image");
 }
 
 #[test]
 fn an_archive_whose_name_is_refused_leaves_nothing() {
-    let dir = Dir::new("name");
+    let dir = StoreDirectory::new("name");
     let store = dir.open();
 
-    let archive = small().tar();
+    let archive = small_archive().tar();
     let reject_name = |name: Option<&str>| Some(format!("not {name:?}"));
     let error_for = |name| {
         store
@@ -195,19 +195,19 @@ fn an_archive_whose_name_is_refused_leaves_nothing() {
     };
     assert_eq!(error_for(None), "not Some(\"box:1\")");
     assert_eq!(error_for(Some("mine")), "not Some(\"mine\")");
-    assert_eq!((dir.files("blobs/sha256"), dir.files("staging")), (0, 0));
+    assert_eq!((dir.entry_count("blobs/sha256"), dir.entry_count("staging")), (0, 0));
 }
 
 #[test]
 fn crash_leftovers_and_garbage_are_removed() {
-    let dir = Dir::new("crash");
+    let dir = StoreDirectory::new("crash");
     drop(dir.open());
     std::fs::write(dir.0.join("staging/0"), "half a blob").unwrap();
     std::fs::create_dir_all(dir.0.join("staging/1/half/a/layer")).unwrap();
     let store = dir.open();
-    assert_eq!(dir.files("staging"), 0);
+    assert_eq!(dir.entry_count("staging"), 0);
 
-    let archive = small();
+    let archive = small_archive();
     store.load_archive(archive.tar().as_slice(), None).unwrap();
     store.unpacked(&archive.manifest).unwrap();
     store.put(&Digest::of(b"stray"), 5, b"stray".as_slice()).unwrap();
@@ -222,7 +222,7 @@ fn crash_leftovers_and_garbage_are_removed() {
     );
 
     let collected_all = store.collect_garbage(&BTreeSet::new(), Duration::ZERO, wall().seconds()).unwrap();
-    assert_eq!((collected_all.blobs.len(), collected_all.layers.len(), dir.files("layers")), (3, 1, 0));
+    assert_eq!((collected_all.blobs.len(), collected_all.layers.len(), dir.entry_count("layers")), (3, 1, 0));
 }
 
 #[test]
@@ -252,9 +252,9 @@ fn upper_layers_hide_replace_and_link() {
         add_file(&mut third, "etc/group", b"replaced\n", 0o644, 0);
 
         let layers = [busybox_layer(), upper.into_inner().unwrap(), third.into_inner().unwrap()];
-        let image = host.load(&images::archive(&layers, json!({})));
+        let image = host.load_image(&images::archive(&layers, json!({})));
         let script = "ls /etc/plain; ls /home; ls /usr/share /var; cat /etc/group; stat -c '%a %u %h' /home/new; ls -a / | grep wh";
-        let (log, _) = host.output("p1", |spec| spec.image = image, script).await;
+        let (log, _) = host.run_in_new_pod("p1", |spec| spec.image = image, script).await;
 
         let expected = "ls: /etc/plain: No such file or directory\nhard\nnew\n/usr/share:\nown\n\n/var:\nown\nreplaced\n4751 1000 2\n";
         let mut lines: Vec<&str> = log.lines().collect();
@@ -266,7 +266,7 @@ fn upper_layers_hide_replace_and_link() {
         let layers = host.config.data.join("layers");
         let layers_before: Vec<_> =
             std::fs::read_dir(&layers).unwrap().flatten().map(|e| e.file_name()).collect();
-        host.output("p2", |spec| spec.image = image, "true").await;
+        host.run_in_new_pod("p2", |spec| spec.image = image, "true").await;
         assert_eq!(std::fs::read_dir(&layers).unwrap().count(), layers_before.len(), "unpacked once");
     });
 }
@@ -282,8 +282,9 @@ fn an_image_of_127_layers_runs() {
         };
 
         let layers: Vec<_> = std::iter::once(busybox_layer()).chain((1..127).map(layer)).collect();
-        let image = host.load(&images::archive(&layers, json!({})));
-        let (log, _) = host.output("p1", |spec| spec.image = image, "ls /tmp | wc -l; stat -c %a /tmp").await;
+        let image = host.load_image(&images::archive(&layers, json!({})));
+        let (log, _) =
+            host.run_in_new_pod("p1", |spec| spec.image = image, "ls /tmp | wc -l; stat -c %a /tmp").await;
         assert_eq!(log, "126\n1777\n");
     });
 }
@@ -291,10 +292,10 @@ fn an_image_of_127_layers_runs() {
 /// Users typically create archives with skopeo.
 #[test]
 fn an_archive_written_by_skopeo_loads() {
-    let dir = Dir::new("skopeo");
+    let dir = StoreDirectory::new("skopeo");
     let source = dir.0.join("ours.tar");
     let copy = dir.0.join("theirs.tar");
-    std::fs::write(&source, small().tar()).unwrap();
+    std::fs::write(&source, small_archive().tar()).unwrap();
 
     let mut skopeo = std::process::Command::new("skopeo");
     skopeo.args(["--insecure-policy", "copy", "--quiet"]);
@@ -310,5 +311,5 @@ fn an_archive_written_by_skopeo_loads() {
     }
 
     let loaded = dir.open().load_archive(std::fs::read(&copy).unwrap().as_slice(), None).unwrap();
-    assert_eq!((loaded[0].name.as_deref(), loaded[0].manifest), (Some("box:2"), small().manifest));
+    assert_eq!((loaded[0].name.as_deref(), loaded[0].manifest), (Some("box:2"), small_archive().manifest));
 }

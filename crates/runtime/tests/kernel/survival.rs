@@ -6,15 +6,15 @@ use runtime::spec::PodSpec;
 use runtime::state::{ContainerStatus, Event, ExitReason};
 use runtime::{LogOptions, OpenError, StartError};
 
-use crate::harness::{container, is_gone, on_host, shims, until};
+use crate::harness::{container_name, is_gone, on_host, poll_until, shim_pids};
 use crate::slowdown::stretch;
 
 #[test]
 fn a_new_agent_finds_containers_exit_codes_and_logs() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
+        let uid = host.create_pod("p1").await;
         let script = "echo begun; while ! test -e /tmp/v/go; do usleep 20000; done; echo ended; exit 9";
-        let mut spec = host.shell("main", script);
+        let mut spec = host.shell_spec("main", script);
         let shared_directory = host.dir.join("v");
         std::fs::create_dir(&shared_directory).unwrap();
 
@@ -40,7 +40,8 @@ fn a_new_agent_finds_containers_exit_codes_and_logs() {
 
         host.kill_agent();
         std::fs::write(shared_directory.join("go"), "").unwrap();
-        until("it has ended while there was no agent", async || is_gone(started.pid).then_some(())).await;
+        poll_until("it has ended while there was no agent", async || is_gone(started.pid).then_some(()))
+            .await;
         host.open().await.unwrap();
 
         // The shim may not have recorded the exit yet.
@@ -51,7 +52,7 @@ fn a_new_agent_finds_containers_exit_codes_and_logs() {
         // The new agent is fully functional: it restarts the container and receives its exit event.
         spec.attempt = 1;
         host.runtime().start_container(&uid, spec.clone()).await.unwrap();
-        let event = host.event().await;
+        let event = host.next_event().await;
         assert!(matches!(event, Event::ContainerExited { attempt: 1, exit, .. } if exit.code == 9));
     });
 }
@@ -69,8 +70,8 @@ fn shims_have_cgroups_of_their_own() {
     };
 
     on_host(async |host| {
-        host.pod("p1").await;
-        let shim = shims(&host.dir)[0];
+        host.create_pod("p1").await;
+        let shim = shim_pids(&host.dir)[0];
         let shim_procs =
             root.join(host.config.cgroup_parent.trim_start_matches('/')).join("shimp1/cgroup.procs");
         let is_in_own_cgroup =
@@ -90,8 +91,8 @@ fn shims_have_cgroups_of_their_own() {
 fn lost_shim_kills_its_pod_and_is_reported() {
     on_host(async |host| {
         for agent_lives in [true, false] {
-            let uid = host.pod("p1").await;
-            let spec = host.shell("main", "sleep 1000 & trap '' TERM; exec sleep 1000");
+            let uid = host.create_pod("p1").await;
+            let spec = host.shell_spec("main", "sleep 1000 & trap '' TERM; exec sleep 1000");
             let name = spec.name.clone();
             let started = host.runtime().start_container(&uid, spec.clone()).await.unwrap();
 
@@ -99,7 +100,7 @@ fn lost_shim_kills_its_pod_and_is_reported() {
                 host.kill_agent();
             }
 
-            let shim = shims(&host.dir);
+            let shim = shim_pids(&host.dir);
             assert_eq!(shim.len(), 1);
 
             nix::sys::signal::kill(nix::unistd::Pid::from_raw(shim[0]), nix::sys::signal::SIGKILL).unwrap();
@@ -107,9 +108,9 @@ fn lost_shim_kills_its_pod_and_is_reported() {
                 host.open().await.unwrap();
             }
 
-            let Event::ContainerExited { exit, .. } = host.event().await else { panic!("no exit") };
+            let Event::ContainerExited { exit, .. } = host.next_event().await else { panic!("no exit") };
             assert_eq!((exit.code, exit.reason), (137, ExitReason::ShimLost));
-            assert_eq!(host.event().await, Event::ShimLost { uid: uid.clone() });
+            assert_eq!(host.next_event().await, Event::ShimLost { uid: uid.clone() });
             assert!(is_gone(started.pid), "its process is dead");
             assert!(!host.runtime().pod(&uid).await.unwrap().sandboxed);
             assert!(matches!(host.status(&uid, &name).await, ContainerStatus::Exited(_)));
@@ -118,13 +119,13 @@ fn lost_shim_kills_its_pod_and_is_reported() {
             assert!(matches!(result, Err(StartError::NoSandbox)));
 
             // Another shim for the same pod; the network namespace is the old one.
-            host.pod("p1").await;
+            host.create_pod("p1").await;
 
-            let mut next_attempt = host.shell("main", "echo again");
+            let mut next_attempt = host.shell_spec("main", "echo again");
             next_attempt.attempt = 1;
             assert_eq!(host.run(&uid, next_attempt).await.code, 0);
             assert_eq!(host.log(&uid, "main").await, "again\n");
-            assert!(matches!(host.event().await, Event::ContainerExited { attempt: 1, .. }));
+            assert!(matches!(host.next_event().await, Event::ContainerExited { attempt: 1, .. }));
 
             host.runtime().remove_pod(&uid).await.unwrap();
         }
@@ -134,8 +135,8 @@ fn lost_shim_kills_its_pod_and_is_reported() {
 #[test]
 fn reboot_keeps_volumes() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
-        let mut spec = host.shell("main", "echo kept >> /v/file; echo written; exec sleep 1000");
+        let uid = host.create_pod("p1").await;
+        let mut spec = host.shell_spec("main", "echo kept >> /v/file; echo written; exec sleep 1000");
         let name = "v".parse().unwrap();
 
         let source = runtime::spec::MountSource::EmptyDir { name, memory: false, size_bytes: None };
@@ -149,17 +150,17 @@ fn reboot_keeps_volumes() {
 
         host.runtime().start_container(&uid, spec.clone()).await.unwrap();
         let is_written = async || (host.log(&uid, "main").await == "written\n").then_some(());
-        until("the volume holds it", is_written).await;
+        poll_until("the volume holds it", is_written).await;
         host.kill_agent();
 
         // Simulate a reboot: the shims die, and the run directory loses its mounts and files.
-        let shims = shims(&host.dir);
+        let shims = shim_pids(&host.dir);
         for pid in &shims {
             nix::sys::signal::kill(nix::unistd::Pid::from_raw(*pid), nix::sys::signal::SIGKILL).unwrap();
         }
 
         let are_shims_gone = async || shims.iter().all(|pid| is_gone(*pid)).then_some(());
-        until("the shim is gone", are_shims_gone).await;
+        poll_until("the shim is gone", are_shims_gone).await;
 
         for kind in ["net", "uts", "ipc"] {
             nix::mount::umount(&host.config.run.join(format!("{kind}ns/p1"))).unwrap();
@@ -171,10 +172,10 @@ fn reboot_keeps_volumes() {
         }
 
         host.open().await.unwrap();
-        assert!(matches!(host.event().await, Event::ContainerExited { .. }));
-        assert!(matches!(host.event().await, Event::ShimLost { .. }));
+        assert!(matches!(host.next_event().await, Event::ContainerExited { .. }));
+        assert!(matches!(host.next_event().await, Event::ShimLost { .. }));
 
-        host.pod("p1").await;
+        host.create_pod("p1").await;
         spec.attempt = 1;
         spec.command.as_mut().unwrap()[2] = "cat /v/file".to_owned();
         host.run(&uid, spec).await;
@@ -187,7 +188,7 @@ fn interrupted_removal_is_finished() {
     on_host(async |host| {
         let spec = PodSpec::new("p1".parse().unwrap(), "default", "web");
         host.runtime().create_pod(spec.clone()).await.unwrap();
-        host.runtime().start_container(&spec.uid, host.shell("main", "exec sleep 1000")).await.unwrap();
+        host.runtime().start_container(&spec.uid, host.shell_spec("main", "exec sleep 1000")).await.unwrap();
         host.kill_agent();
 
         // Simulate `remove_pod` being killed after deleting the record, with everything else still present.
@@ -195,7 +196,7 @@ fn interrupted_removal_is_finished() {
         host.open().await.unwrap();
         assert!(host.runtime().pods().await.is_empty());
 
-        let follow = host.runtime().logs(&spec.uid, &container("main"), LogOptions::default());
+        let follow = host.runtime().logs(&spec.uid, &container_name("main"), LogOptions::default());
         assert!(follow.is_err());
     });
 }
@@ -215,22 +216,22 @@ fn runc_can_replace_the_built_in_runtime() {
         host.config.oci_runtime = runtime::OciRuntime::Program(runc.to_owned());
         host.open().await.unwrap();
         let (log, exit) =
-            host.output("p1", |_| {}, "echo out; grep Seccomp: /proc/self/status; exit 4").await;
+            host.run_in_new_pod("p1", |_| {}, "echo out; grep Seccomp: /proc/self/status; exit 4").await;
         assert_eq!((log.as_str(), exit.code), ("out\nSeccomp:\t2\n", 4));
 
-        let uid = host.pod("p2").await;
-        host.runtime().start_container(&uid, host.shell("main", "exec sleep 1000")).await.unwrap();
+        let uid = host.create_pod("p2").await;
+        host.runtime().start_container(&uid, host.shell_spec("main", "exec sleep 1000")).await.unwrap();
 
         let spec = runtime::spec::ExecSpec { args: vec!["/bin/false".into()], ..Default::default() };
-        let mut session = host.runtime().exec(&uid, &container("main"), spec).await.unwrap();
+        let mut session = host.runtime().exec(&uid, &container_name("main"), spec).await.unwrap();
         assert_eq!(session.wait().await.unwrap(), 1);
 
-        let mut missing = host.shell("missing", "");
+        let mut missing = host.shell_spec("missing", "");
         missing.command = Some(vec!["/no/such".to_owned()]);
         let result = host.runtime().start_container(&uid, missing).await;
         assert!(matches!(&result, Err(StartError::CannotRun(exit)) if exit.code == 127), "{result:?}");
 
-        host.runtime().remove_container(&uid, &container("main")).await.unwrap();
+        host.runtime().remove_container(&uid, &container_name("main")).await.unwrap();
     });
 }
 
@@ -246,24 +247,24 @@ fn hanging_runtime_call_is_killed() {
         host.config.operation_timeout = Duration::from_millis(200);
         host.open().await.unwrap();
 
-        let uid = host.pod("p1").await;
-        let result = host.runtime().start_container(&uid, host.shell("main", "true")).await;
+        let uid = host.create_pod("p1").await;
+        let result = host.runtime().start_container(&uid, host.shell_spec("main", "true")).await;
         let message = result.unwrap_err().to_string();
         assert!(message.contains("create within 200 ms"), "{message}");
         assert!(host.runtime().pod(&uid).await.unwrap().containers.is_empty());
 
         // The name is free again.
-        assert!(host.runtime().start_container(&uid, host.shell("main", "true")).await.is_err());
+        assert!(host.runtime().start_container(&uid, host.shell_spec("main", "true")).await.is_err());
     });
 }
 
 #[test]
 fn a_stopped_shim_cannot_hold_up_removal() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
-        host.runtime().start_container(&uid, host.shell("main", "exec sleep 1000")).await.unwrap();
+        let uid = host.create_pod("p1").await;
+        host.runtime().start_container(&uid, host.shell_spec("main", "exec sleep 1000")).await.unwrap();
 
-        let shim = nix::unistd::Pid::from_raw(shims(&host.dir)[0]);
+        let shim = nix::unistd::Pid::from_raw(shim_pids(&host.dir)[0]);
         nix::sys::signal::kill(shim, nix::sys::signal::SIGSTOP).unwrap();
 
         let start = runtime::clock::monotonic();
@@ -275,9 +276,9 @@ fn a_stopped_shim_cannot_hold_up_removal() {
 #[test]
 fn interrupted_release_keeps_logs_and_exits() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
-        let exit = host.run(&uid, host.shell("main", "echo said; exit 4")).await;
-        assert_eq!((exit.code, shims(&host.dir).len()), (4, 1));
+        let uid = host.create_pod("p1").await;
+        let exit = host.run(&uid, host.shell_spec("main", "echo said; exit 4")).await;
+        assert_eq!((exit.code, shim_pids(&host.dir).len()), (4, 1));
 
         host.kill_agent();
 
@@ -294,9 +295,12 @@ fn interrupted_release_keeps_logs_and_exits() {
 
             let state = host.runtime().pod(&uid).await.unwrap();
             assert!(state.released && !state.sandboxed);
-            assert!(shims(&host.dir).is_empty());
+            assert!(shim_pids(&host.dir).is_empty());
             assert_eq!(host.log(&uid, "main").await, "said\n");
-            assert_eq!(host.status(&uid, &container("main")).await, ContainerStatus::Exited(exit.clone()));
+            assert_eq!(
+                host.status(&uid, &container_name("main")).await,
+                ContainerStatus::Exited(exit.clone())
+            );
         }
 
         host.runtime().remove_pod(&uid).await.unwrap();
@@ -307,7 +311,7 @@ fn interrupted_release_keeps_logs_and_exits() {
 #[test]
 fn a_pod_of_an_older_agent_does_not_gain_net_raw() {
     on_host(async |host| {
-        host.pod("p1").await;
+        host.create_pod("p1").await;
         host.kill_agent();
 
         let record = host.dir.join("data/pods/p1/pod.json");
@@ -318,7 +322,7 @@ fn a_pod_of_an_older_agent_does_not_gain_net_raw() {
         .unwrap();
 
         host.open().await.unwrap();
-        let (log, _) = host.output("p1", |_| {}, "grep CapBnd /proc/self/status").await;
+        let (log, _) = host.run_in_new_pod("p1", |_| {}, "grep CapBnd /proc/self/status").await;
         // The default capabilities, a00425fb, without NET_RAW (0x2000).
         assert_eq!(log, "CapBnd:\t00000000a00405fb\n");
     });
@@ -327,7 +331,7 @@ fn a_pod_of_an_older_agent_does_not_gain_net_raw() {
 #[test]
 fn older_pod_keeps_its_oom_and_apparmor_defaults() {
     on_host(async |host| {
-        host.pod("p1").await;
+        host.create_pod("p1").await;
         host.kill_agent();
 
         let path = host.dir.join("data/pods/p1/pod.json");
@@ -342,7 +346,7 @@ fn older_pod_keeps_its_oom_and_apparmor_defaults() {
             crate::limits::limit_memory_as_a_group(spec);
             crate::apparmor::use_missing_profile(spec);
         };
-        let (_, exit) = host.output("p1", change, "tail /dev/zero; sleep 1").await;
+        let (_, exit) = host.run_in_new_pod("p1", change, "tail /dev/zero; sleep 1").await;
 
         assert_eq!(exit.code, 0);
     });

@@ -3,7 +3,7 @@
 use runtime::spec::ExecSpec;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
-use crate::harness::{container, on_host};
+use crate::harness::{container_name, on_host};
 
 /// Reads until the output contains the text.
 async fn read_until(output: &mut (impl AsyncRead + Unpin), text: &str) -> String {
@@ -21,8 +21,8 @@ async fn read_until(output: &mut (impl AsyncRead + Unpin), text: &str) -> String
 #[test]
 fn terminal_passes_size_and_control_keys() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
-        host.runtime().start_container(&uid, host.shell("main", "exec sleep 1000")).await.unwrap();
+        let uid = host.create_pod("p1").await;
+        host.runtime().start_container(&uid, host.shell_spec("main", "exec sleep 1000")).await.unwrap();
 
         let args =
             ["/bin/sh", "-c", "tty; echo $TERM; read x; stty size; trap 'exit 7' HUP; echo ready; sleep 100"];
@@ -33,7 +33,7 @@ fn terminal_passes_size_and_control_keys() {
             ..ExecSpec::default()
         };
 
-        let mut session = host.runtime().exec(&uid, &container("main"), spec).await.unwrap();
+        let mut session = host.runtime().exec(&uid, &container_name("main"), spec).await.unwrap();
         let received = read_until(&mut session.stdout, "xterm").await;
         assert!(received.starts_with("/dev/pts/"), "{received:?}");
 
@@ -51,13 +51,13 @@ fn terminal_passes_size_and_control_keys() {
 #[test]
 fn attach_serves_several_clients() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
-        let mut spec = host.shell("main", "while read line; do echo got $line; done; echo over; exit 3");
+        let uid = host.create_pod("p1").await;
+        let mut spec = host.shell_spec("main", "while read line; do echo got $line; done; echo over; exit 3");
         spec.stdin = true;
         spec.stdin_once = true;
         host.runtime().start_container(&uid, spec).await.unwrap();
 
-        let name = container("main");
+        let name = container_name("main");
         let mut viewer = host.runtime().attach(&uid, &name, false).await.unwrap();
         assert!(viewer.stdin.is_none());
 
@@ -81,13 +81,13 @@ fn attach_serves_several_clients() {
 #[test]
 fn terminal_output_is_attached_and_logged() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
-        let mut spec = host.shell("main", "read x; tty; stty size; read y; exit 4");
+        let uid = host.create_pod("p1").await;
+        let mut spec = host.shell_spec("main", "read x; tty; stty size; read y; exit 4");
         spec.stdin = true;
         spec.tty = true;
         host.runtime().start_container(&uid, spec).await.unwrap();
 
-        let name = container("main");
+        let name = container_name("main");
         let mut client = host.runtime().attach(&uid, &name, true).await.unwrap();
         client.terminal.as_ref().unwrap().resize(80, 25).unwrap();
 
@@ -110,8 +110,8 @@ fn terminal_output_is_attached_and_logged() {
 #[test]
 fn unprivileged_user_can_reopen_its_terminal() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
-        let mut spec = host.shell("main", "set -e; echo reopened > /dev/stdout; exec sleep 1000");
+        let uid = host.create_pod("p1").await;
+        let mut spec = host.shell_spec("main", "set -e; echo reopened > /dev/stdout; exec sleep 1000");
         spec.tty = true;
         spec.security.user = Some("web".into());
         spec.security.drop_capabilities = vec!["ALL".into()];

@@ -40,11 +40,11 @@ pub fn render(report: &Report) -> String {
          <p>Duration {duration} · nodes {nodes} · faults {faults} · seed {seed}</p>\n\
          <h2>Checks</h2>{}\n<h2>Failover</h2>{}\n<h2>Probes</h2>{}\n<h2>Timeline</h2>{LEGEND}{}\n\
          <details><summary>All events</summary>{}</details></html>\n",
-        checks(report),
-        failover(report),
-        probes(report),
+        checks_table(report),
+        failover_table(report),
+        probes_table(report),
         timeline::render(report),
-        events(report),
+        events_table(report),
     )
 }
 
@@ -66,7 +66,7 @@ fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]
     format!("<table><tr><th>{}\n{rows}</table>", head.join("<th>"))
 }
 
-fn checks(report: &Report) -> String {
+fn checks_table(report: &Report) -> String {
     let rows = report.checks.iter().map(|check| {
         let mut details: String =
             check.details.iter().take(MAX_DETAILS).map(|line| format!("<li>{}", escape(line))).collect();
@@ -81,7 +81,7 @@ fn checks(report: &Report) -> String {
     table(["Check", "Verdict", "Evidence"], rows)
 }
 
-fn failover(report: &Report) -> String {
+fn failover_table(report: &Report) -> String {
     let rows = report.failover.iter().map(|row| {
         let [p50, p90, p99, max] = [row.p50_ms, row.p90_ms, row.p99_ms, row.max_ms].map(span);
         [row.name.to_owned(), row.count.to_string(), p50, p90, p99, max]
@@ -89,7 +89,7 @@ fn failover(report: &Report) -> String {
     table(["Time", "Count", "p50", "p90", "p99", "Maximum"], rows)
 }
 
-fn probes(report: &Report) -> String {
+fn probes_table(report: &Report) -> String {
     let rows = report.probes.iter().map(|probe| {
         let [total, longest, slowest] =
             [probe.total_outage_ms, probe.longest_outage_ms, probe.slowest_ms].map(span);
@@ -98,11 +98,14 @@ fn probes(report: &Report) -> String {
     table(["Probe", "Requests", "Failed", "Total outage", "Longest outage", "Slowest success"], rows)
 }
 
-fn events(report: &Report) -> String {
+fn events_table(report: &Report) -> String {
     let events =
         report.events.iter().map(|event| (event.at_ms, terminal::label(event.kind), event.text.clone()));
     let outages = report.probes.iter().flat_map(|probe| {
-        probe.outages.iter().map(|outage| (outage.from_ms, "outage", timeline::describe(&probe.name, outage)))
+        probe
+            .outages
+            .iter()
+            .map(|outage| (outage.from_ms, "outage", timeline::describe_outage(&probe.name, outage)))
     });
     let mut rows: Vec<_> = events.chain(outages).collect();
     rows.sort_by_key(|row| row.0);

@@ -9,7 +9,7 @@ const LANE_HEIGHT: usize = 28;
 const AXIS_HEIGHT: usize = 16;
 const CHARACTER_WIDTH: f64 = 6.2;
 /// The lane of steps that name no node.
-const CLUSTER: &str = "cluster";
+const CLUSTER_LANE: &str = "cluster";
 
 /// A rectangle in a lane.
 struct Mark {
@@ -25,12 +25,12 @@ pub fn escape(text: &str) -> String {
     text.replace('"', "&quot;").replace('\'', "&#39;")
 }
 
-pub fn describe(probe: &str, outage: &Outage) -> String {
+pub fn describe_outage(probe: &str, outage: &Outage) -> String {
     format!("{probe} failed for {}: {}", span(outage.to_ms - outage.from_ms), outage.error)
 }
 
 pub fn render(report: &Report) -> String {
-    let lanes: Vec<&str> = [CLUSTER]
+    let lanes: Vec<&str> = [CLUSTER_LANE]
         .into_iter()
         .chain(report.nodes.iter().map(String::as_str))
         .chain(report.probes.iter().map(|probe| probe.name.as_str()))
@@ -40,7 +40,7 @@ pub fn render(report: &Report) -> String {
     let strip_count = report.duration_ms.div_ceil(STRIP_MS).max(1);
     let strip_ms = report.duration_ms.div_ceil(strip_count).max(1);
 
-    (0..strip_count).map(|index| strip(report, &lanes, &marks, index * strip_ms, strip_ms)).collect()
+    (0..strip_count).map(|index| draw_strip(report, &lanes, &marks, index * strip_ms, strip_ms)).collect()
 }
 
 fn marks(report: &Report) -> Vec<Mark> {
@@ -85,14 +85,14 @@ fn marks(report: &Report) -> Vec<Mark> {
             from_ms: outage.from_ms,
             to_ms: outage.to_ms,
             class: "outage",
-            text: describe(&probe.name, outage),
+            text: describe_outage(&probe.name, outage),
         }));
     }
 
     marks
 }
 
-fn strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u64) -> String {
+fn draw_strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u64) -> String {
     let end = start + length;
     let x = |ms: u64| LEFT_MARGIN + (ms.clamp(start, end) - start) as f64 / length as f64 * WIDTH;
     let visible_marks: Vec<&Mark> =
@@ -117,7 +117,7 @@ fn strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u6
         );
 
         for mark in visible_marks.iter().filter(|mark| mark.lane == lane) {
-            body += &draw(mark, x(mark.from_ms), x(mark.to_ms), top);
+            body += &draw_mark(mark, x(mark.from_ms), x(mark.to_ms), top);
         }
 
         top += LANE_HEIGHT;
@@ -141,7 +141,7 @@ fn strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u6
     format!("<svg viewBox='0 0 1100 {top}' role='img'>{}{body}</svg>\n", ticks.collect::<String>())
 }
 
-fn draw(mark: &Mark, from: f64, to: f64, top: usize) -> String {
+fn draw_mark(mark: &Mark, from: f64, to: f64, top: usize) -> String {
     let (offset, height, min_width) = match mark.class {
         "leader" => (22, 3, 1.0),
         "move" => (15, 7, 4.0),

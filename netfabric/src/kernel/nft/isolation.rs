@@ -11,7 +11,7 @@ use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 
 use crate::drill;
-use crate::table::NAME;
+use crate::table::TABLE_NAME;
 
 /// How to run a script without reading other tables.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,8 +31,8 @@ pub fn isolate(script: &str) -> Isolated {
     };
 
     let is_drill = script.starts_with(&format!("add table {family} {}", drill::TABLE));
-    let name = if is_drill { drill::TABLE } else { NAME };
-    if script.ends_with(&format!("delete table {family} {NAME}")) {
+    let name = if is_drill { drill::TABLE } else { TABLE_NAME };
+    if script.ends_with(&format!("delete table {family} {TABLE_NAME}")) {
         Isolated::Deletion(number as u8)
     } else {
         Isolated::Script(format!("{script}; list table {family} {name}"))
@@ -48,9 +48,9 @@ pub fn delete_table(family: u8, name: &str) -> io::Result<()> {
     let length = 4 + name.len() as u16 + 1;
     let table = [&[family, 0, 0, 0][..], &length.to_ne_bytes(), &1u16.to_ne_bytes(), name.as_bytes(), &[0]];
     let request = [
-        message(libc::NFNL_MSG_BATCH_BEGIN as u16, 0, &batch_header),
-        message(subsystem << 8 | libc::NFT_MSG_DELTABLE as u16, NLM_F_ACK, &table.concat()),
-        message(libc::NFNL_MSG_BATCH_END as u16, 0, &batch_header),
+        netlink_message(libc::NFNL_MSG_BATCH_BEGIN as u16, 0, &batch_header),
+        netlink_message(subsystem << 8 | libc::NFT_MSG_DELTABLE as u16, NLM_F_ACK, &table.concat()),
+        netlink_message(libc::NFNL_MSG_BATCH_END as u16, 0, &batch_header),
     ];
 
     let socket = Socket::new(NETLINK_NETFILTER)?;
@@ -64,7 +64,7 @@ pub fn delete_table(family: u8, name: &str) -> io::Result<()> {
     }
 }
 
-fn message(kind: u16, flags: u16, payload: &[u8]) -> Vec<u8> {
+fn netlink_message(kind: u16, flags: u16, payload: &[u8]) -> Vec<u8> {
     // The header has 16 bytes, and ends with a sequence number and a port ID of zero.
     let length = (16 + payload.len()).next_multiple_of(4);
     let flags = NLM_F_REQUEST | flags;

@@ -11,9 +11,9 @@ use super::Routing;
 /// An address as the kernel lists it.
 #[derive(Debug, Clone)]
 pub struct AddressInfo {
-    pub index: u32,
+    pub link_index: u32,
     pub address: IpAddr,
-    pub length: u8,
+    pub prefix_length: u8,
     pub label: String,
 }
 
@@ -52,9 +52,9 @@ pub fn read_address(message: AddressMessage) -> Option<AddressInfo> {
     }
 
     Some(AddressInfo {
-        index: message.header.index,
+        link_index: message.header.index,
         address: local.or(fallback)?,
-        length: message.header.prefix_len,
+        prefix_length: message.header.prefix_len,
         label,
     })
 }

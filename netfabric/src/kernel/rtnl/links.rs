@@ -21,12 +21,12 @@ use crate::observed::PodEnd;
 pub struct LinkInfo {
     pub index: u32,
     pub name: String,
-    pub up: bool,
+    pub is_up: bool,
     pub mtu: u32,
     pub mac: Option<Mac>,
     pub group: u32,
-    pub veth: bool,
-    pub wireguard: bool,
+    pub is_veth: bool,
+    pub is_wireguard: bool,
     /// The other end of a veth, or the parent interface of a VLAN or macvlan.
     pub peer: Option<u32>,
     /// The bond or bridge that it is a port of.
@@ -121,7 +121,7 @@ pub fn list(routing: &Routing) -> io::Result<Vec<LinkInfo>> {
 
 /// One interface by name, if it exists.
 pub fn link_by_name(routing: &Routing, name: &str) -> io::Result<Option<LinkInfo>> {
-    match routing.execute(get(routing, name)) {
+    match routing.execute(request_link(routing, name)) {
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
         result => result,
     }
@@ -129,7 +129,7 @@ pub fn link_by_name(routing: &Routing, name: &str) -> io::Result<Option<LinkInfo
 
 /// The crate's own request does not ask for an acknowledgement, so it would hang on a response that it cannot
 /// decode.
-async fn get(routing: &Routing, name: &str) -> Result<Option<LinkInfo>, Error> {
+async fn request_link(routing: &Routing, name: &str) -> Result<Option<LinkInfo>, Error> {
     let selector = LinkUnspec::new_with_name(name).build();
     let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetLink(selector));
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK;
@@ -151,7 +151,7 @@ async fn get(routing: &Routing, name: &str) -> Result<Option<LinkInfo>, Error> {
 pub fn read_link(message: &LinkMessage) -> LinkInfo {
     let mut link = LinkInfo {
         index: message.header.index,
-        up: message.header.flags.contains(LinkFlags::Up),
+        is_up: message.header.flags.contains(LinkFlags::Up),
         ..LinkInfo::default()
     };
 
@@ -174,8 +174,8 @@ pub fn read_link(message: &LinkMessage) -> LinkInfo {
 fn read_kind(link: &mut LinkInfo, infos: &[Info]) {
     for info in infos {
         match info {
-            Info::Kind(InfoKind::Veth) => link.veth = true,
-            Info::Kind(InfoKind::Wireguard) => link.wireguard = true,
+            Info::Kind(InfoKind::Veth) => link.is_veth = true,
+            Info::Kind(InfoKind::Wireguard) => link.is_wireguard = true,
             Info::Data(InfoData::Vxlan(data)) => link.vxlan = Some(read_vxlan(data)),
             _ => {}
         }

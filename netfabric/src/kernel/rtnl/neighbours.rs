@@ -60,7 +60,7 @@ pub fn list(routing: &Routing) -> io::Result<Vec<NeighbourInfo>> {
 }
 
 /// Permanent forwarding entries of VXLAN devices.
-pub fn forwardings(routing: &Routing) -> io::Result<Vec<NeighbourInfo>> {
+pub fn list_forwarding(routing: &Routing) -> io::Result<Vec<NeighbourInfo>> {
     permanent_entries(routing, AddressFamily::Bridge)
 }
 

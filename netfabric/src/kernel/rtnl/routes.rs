@@ -32,7 +32,7 @@ impl RouteInfo {
     }
 
     /// A route through a gateway that is assumed to be on the link.
-    pub fn through(to: Ipv4Net, link: u32, via: Ipv4Addr, source: Option<Ipv4Addr>) -> Self {
+    pub fn via_gateway(to: Ipv4Net, link: u32, via: Ipv4Addr, source: Option<Ipv4Addr>) -> Self {
         Self { via: Some(via), onlink: true, ..Self::direct(to, link, source) }
     }
 
@@ -116,7 +116,7 @@ pub fn list_foreign(routing: &Routing) -> io::Result<Vec<(Ipv4Net, Option<u32>)>
 }
 
 /// The destination of any route in the main table.
-pub fn read_target(message: &RouteMessage) -> Option<Ipv4Net> {
+pub fn main_table_destination(message: &RouteMessage) -> Option<Ipv4Net> {
     if message.header.table != RouteHeader::RT_TABLE_MAIN {
         return None;
     }
@@ -143,7 +143,7 @@ pub fn read_route(message: &RouteMessage) -> Option<RouteInfo> {
     if u8::from(header.protocol) != ROUTE_PROTOCOL {
         return None;
     }
-    let to = read_target(message)?;
+    let to = main_table_destination(message)?;
 
     let mut link = None;
     let mut via = None;

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use crate::action::{Action, Subject};
 use crate::desired::{Desired, NodeName};
 use crate::encryption::Slot::{First, Second};
-use crate::encryption::{Encryption, PrivateKey, PublicKey, RANGE, Slot, Tunnel};
+use crate::encryption::{Encryption, PrivateKey, PublicKey, Slot, TUNNEL_RANGE, Tunnel};
 use crate::net::LinkName;
 use crate::observed::{Observed, Route};
 use crate::plan::plan;
@@ -24,9 +24,9 @@ const PHASES: [(&[Slot], Option<Slot>, bool); 10] = [
     (&[Second], None, false),
     (&[], None, false),
 ];
-const ON: usize = 3;
+const ENCRYPTED_PHASE: usize = 3;
 
-fn in_phase(phase: usize) -> Desired {
+fn desired_in_phase(phase: usize) -> Desired {
     let (slots, sends_through, refuses_clear_text) = PHASES[phase];
     let nodes = || ["a", "b", "c"].map(NodeName::from).into_iter().zip(1u8..);
     let tunnel = |slot: &Slot| {
@@ -42,7 +42,7 @@ fn in_phase(phase: usize) -> Desired {
     Desired { encryption: Encryption { tunnels, sends_through, refuses_clear_text, numbers }, ..desired() }
 }
 
-fn settle(desired: &Desired, observed: &mut Observed) -> Vec<Action> {
+fn plan_and_apply(desired: &Desired, observed: &mut Observed) -> Vec<Action> {
     let actions: Vec<Action> = plan(desired, observed).steps.into_iter().map(|step| step.action).collect();
     for action in &actions {
         observed.absorb(action);
@@ -52,23 +52,23 @@ fn settle(desired: &Desired, observed: &mut Observed) -> Vec<Action> {
     actions
 }
 
-fn settled(phase: usize) -> Observed {
+fn observed_in_phase(phase: usize) -> Observed {
     let mut observed = empty_host();
-    settle(&in_phase(phase), &mut observed);
+    plan_and_apply(&desired_in_phase(phase), &mut observed);
     observed
 }
 
 /// Whether no VXLAN packet can take the default route.
-fn is_sealed(observed: &Observed) -> bool {
-    let is_routed_nowhere_else = observed.routes.get(&RANGE) == Some(&Route::Unreachable);
-    observed.forwarding.values().all(|to| RANGE.contains(*to) && is_routed_nowhere_else)
+fn cannot_leak(observed: &Observed) -> bool {
+    let is_routed_nowhere_else = observed.routes.get(&TUNNEL_RANGE) == Some(&Route::Unreachable);
+    observed.forwarding.values().all(|to| TUNNEL_RANGE.contains(*to) && is_routed_nowhere_else)
 }
 
 #[test]
 fn phase_changes_do_not_disrupt_the_overlay() {
-    let mut observed = settled(0);
+    let mut observed = observed_in_phase(0);
     for (phase, (slots, ..)) in PHASES.iter().enumerate() {
-        for action in settle(&in_phase(phase), &mut observed) {
+        for action in plan_and_apply(&desired_in_phase(phase), &mut observed) {
             let disrupts = match &action {
                 Action::DeleteLink { link } => !link.is_tunnel(),
                 Action::DeleteForwarding { .. } | Action::DeleteTunnelPeer { .. } => true,
@@ -89,56 +89,56 @@ fn phase_changes_do_not_disrupt_the_overlay() {
         );
     }
 
-    assert_eq!(observed, settled(0), "nothing is left behind");
+    assert_eq!(observed, observed_in_phase(0), "nothing is left behind");
 }
 
 #[test]
 fn peer_without_a_key_gets_no_clear_text() {
-    let mut state = in_phase(ON);
+    let mut state = desired_in_phase(ENCRYPTED_PHASE);
     let mut observed = empty_host();
     state.encryption.tunnels[0].peers.remove(&"b".into());
-    settle(&state, &mut observed);
+    plan_and_apply(&state, &mut observed);
     assert_eq!((observed.forwarding.len(), observed.tunnels[&First.link()].peers.len()), (2, 1));
-    assert!(is_sealed(&observed));
+    assert!(cannot_leak(&observed));
 }
 
 #[test]
 fn removed_nodes_key_is_deleted() {
-    let mut state = in_phase(ON);
-    let mut observed = settled(ON);
+    let mut state = desired_in_phase(ENCRYPTED_PHASE);
+    let mut observed = observed_in_phase(ENCRYPTED_PHASE);
     state.peers.remove(0);
-    settle(&state, &mut observed);
+    plan_and_apply(&state, &mut observed);
     assert_eq!(Vec::from_iter(observed.tunnels[&First.link()].peers.keys()), [&PublicKey([3; 32])]);
 }
 
 #[test]
 fn plans_do_not_print_the_private_key() {
-    let text = format!("{:?}", plan(&in_phase(ON), &empty_host()));
+    let text = format!("{:?}", plan(&desired_in_phase(ENCRYPTED_PHASE), &empty_host()));
     assert!(text.contains("SetTunnelKey") && !text.contains("171, 171") && !text.contains("abab"), "{text}");
 }
 
 proptest! {
     #[test]
     fn any_phase_is_reached_from_any_other(from in 0..PHASES.len(), to in 0..PHASES.len()) {
-        let mut observed = settled(from);
-        settle(&in_phase(to), &mut observed);
-        prop_assert_eq!(observed, settled(to));
+        let mut observed = observed_in_phase(from);
+        plan_and_apply(&desired_in_phase(to), &mut observed);
+        prop_assert_eq!(observed, observed_in_phase(to));
     }
 
     /// Covers recovery from a reboot or a deleted device, even if the rules or the device cannot be created.
     #[test]
     fn no_step_exposes_traffic_once_clear_text_is_refused(
-        phase in ON..=6,
+        phase in ENCRYPTED_PHASE..=6,
         deleted in proptest::option::of(prop_oneof![Just(First.link()), Just(Second.link()), Just(LinkName::of_overlay(0))]),
         failing in proptest::sample::subsequence(vec![Subject::Rules, Subject::Tunnel], 0..=2),
     ) {
-        let mut observed = if deleted.is_some() { settled(phase) } else { empty_host() };
+        let mut observed = if deleted.is_some() { observed_in_phase(phase) } else { empty_host() };
         if let Some(link) = deleted {
             observed.absorb(&Action::DeleteLink { link });
         }
-        for step in plan(&in_phase(phase), &observed).steps.iter().filter(|step| !failing.contains(&step.subject)) {
+        for step in plan(&desired_in_phase(phase), &observed).steps.iter().filter(|step| !failing.contains(&step.subject)) {
             observed.absorb(&step.action);
-            prop_assert!(is_sealed(&observed), "after {:?}", step.action);
+            prop_assert!(cannot_leak(&observed), "after {:?}", step.action);
         }
         prop_assert_eq!(observed.forwarding.len(), 2);
     }

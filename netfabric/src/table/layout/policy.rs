@@ -24,7 +24,7 @@ pub fn chains(desired: &Desired) -> Vec<Chain> {
             let name = match chain_names.iter().find(|(allowed, _)| *allowed == filter.allowed) {
                 Some((_, name)) => name.clone(),
                 None => {
-                    let rules = rules(desired, filter);
+                    let rules = filter_rules(desired, filter);
                     let name = format!("allow_{:016x}", fnv64(&[rules.concat().as_bytes()]));
                     chains.insert(name.clone(), regular_chain(&name, rules));
                     chain_names.push((&filter.allowed, name.clone()));
@@ -49,14 +49,14 @@ pub fn jump(desired: &Desired, condition: &str) -> Option<String> {
     (!desired.filters.is_empty()).then(|| format!("{condition}jump policies"))
 }
 
-fn rules(desired: &Desired, filter: &Filter) -> Vec<String> {
+fn filter_rules(desired: &Desired, filter: &Filter) -> Vec<String> {
     let is_egress = filter.direction == Direction::Egress;
     let mut rules = Vec::new();
     for Allowed { peers, proxies, ports } in &filter.allowed {
         let mut peer_matches = Vec::new();
         if !peers.is_empty() {
             let side = if is_egress { "daddr" } else { "saddr" };
-            peer_matches.push(format!("ip {side} {}", merged(peers, Ipv4Addr::to_bits)));
+            peer_matches.push(format!("ip {side} {}", merged_set(peers, Ipv4Addr::to_bits)));
         }
 
         // A fallback DNS server counts as this node's own.
@@ -87,8 +87,8 @@ fn rules(desired: &Desired, filter: &Filter) -> Vec<String> {
         }
 
         let port_matches = by_protocol.iter().map(|(protocol, ports)| match &ports[..] {
-            [only] => format!("meta l4proto {protocol} th dport {} ", span(only)),
-            _ => format!("meta l4proto {protocol} th dport {} ", merged(ports, u32::from)),
+            [only] => format!("meta l4proto {protocol} th dport {} ", range_literal(only)),
+            _ => format!("meta l4proto {protocol} th dport {} ", merged_set(ports, u32::from)),
         });
         for port_match in port_matches.chain(ports.is_none().then(String::new)) {
             rules.extend(peer_matches.iter().map(|peer_match| format!("{port_match}{peer_match} return")));
@@ -99,7 +99,7 @@ fn rules(desired: &Desired, filter: &Filter) -> Vec<String> {
     rules
 }
 
-fn span<T: PartialEq + std::fmt::Display>(range: &RangeInclusive<T>) -> String {
+fn range_literal<T: PartialEq + std::fmt::Display>(range: &RangeInclusive<T>) -> String {
     if range.start() == range.end() {
         range.start().to_string()
     } else {
@@ -108,7 +108,10 @@ fn span<T: PartialEq + std::fmt::Display>(range: &RangeInclusive<T>) -> String {
 }
 
 /// Merges ranges, because an nft set rejects overlapping ones.
-fn merged<T: Copy + Ord + std::fmt::Display>(ranges: &[RangeInclusive<T>], number: fn(T) -> u32) -> String {
+fn merged_set<T: Copy + Ord + std::fmt::Display>(
+    ranges: &[RangeInclusive<T>],
+    number: fn(T) -> u32,
+) -> String {
     let mut ranges = ranges.to_vec();
     ranges.sort_by_key(|range| *range.start());
 
@@ -120,5 +123,5 @@ fn merged<T: Copy + Ord + std::fmt::Display>(ranges: &[RangeInclusive<T>], numbe
         touches
     });
 
-    set_literal(ranges.iter().map(span))
+    set_literal(ranges.iter().map(range_literal))
 }

@@ -8,7 +8,7 @@ use super::{regular_chain, set_literal};
 use crate::desired::{Balancer, Desired, Endpoint, Network};
 use crate::net::fnv64;
 use crate::observed::Frontend;
-use crate::table::{Chain, sticky_chain};
+use crate::table::{Chain, sticky_chain_name};
 
 /// The number of other nodes' DNS servers that act as fallbacks for this node's.
 const FALLBACK_SERVERS: usize = 2;
@@ -92,5 +92,5 @@ pub fn affinity_chain(
         new_client_rules.push(format!("numgen random mod {} 0 {translate}", endpoints.len() - index));
     }
 
-    regular_chain(&sticky_chain(frontend), [known_client_rules, new_client_rules].concat())
+    regular_chain(&sticky_chain_name(frontend), [known_client_rules, new_client_rules].concat())
 }

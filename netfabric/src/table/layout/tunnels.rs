@@ -2,7 +2,7 @@
 
 use super::{base_chain, set_literal};
 use crate::desired::Desired;
-use crate::encryption::RANGE;
+use crate::encryption::TUNNEL_RANGE;
 use crate::table::Chain;
 
 /// A match that exempts VXLAN from the checks of underlay addresses, if WireGuard has authenticated it.
@@ -22,15 +22,16 @@ pub fn chains(desired: &Desired) -> Vec<Chain> {
     let ports = set_literal(encryption.tunnels.iter().map(|tunnel| tunnel.port));
     let notrack_rule = |side| format!("ip {side} @peers udp sport {ports} udp dport {ports} notrack");
     let prerouting_rules = vec![
-        format!(r#"iifname "skxwg*" ip daddr {RANGE} udp dport {vxlan_port} accept"#),
+        format!(r#"iifname "skxwg*" ip daddr {TUNNEL_RANGE} udp dport {vxlan_port} accept"#),
         r#"iifname "skxwg*" counter name strangers drop"#.into(),
         // A pod's packets to a tunnel address would be trusted as this node's.
-        format!(r#"iifname != "lo" ip daddr {RANGE} counter name spoofed drop"#),
+        format!(r#"iifname != "lo" ip daddr {TUNNEL_RANGE} counter name spoofed drop"#),
         notrack_rule("saddr"),
     ];
 
-    let mut postrouting_rules =
-        vec![format!(r#"ip daddr {RANGE} oifname != "skxwg*" oifname != "lo" counter name exposed drop"#)];
+    let mut postrouting_rules = vec![format!(
+        r#"ip daddr {TUNNEL_RANGE} oifname != "skxwg*" oifname != "lo" counter name exposed drop"#
+    )];
     let mut input_rules = Vec::new();
     if encryption.refuses_clear_text {
         postrouting_rules.push(format!("ip daddr @peers udp dport {vxlan_port} counter name exposed drop"));

@@ -5,10 +5,10 @@ use super::*;
 
 #[test]
 fn full_voter_suggests_caught_up_subscribers() {
-    let store = Store::with(5);
+    let store = Store::with_entries(5);
     let voter = || FeederContext { is_voter: true, ..store.context(14) };
     let subscribe = |feeder: &mut Feeder, from: u64, position| {
-        feeder.subscribe(Millis(1), (NodeId(from), 1), (FULL, position), &voter())
+        feeder.subscribe(Millis(1), (NodeId(from), 1), (FULL_SCOPE, position), &voter())
     };
 
     let full_feeder = |position: fn(u64) -> LogPosition| {
@@ -18,7 +18,7 @@ fn full_voter_suggests_caught_up_subscribers() {
             subscribe(&mut feeder, from.0, position(14)).unwrap();
         }
 
-        assert_eq!(subscribe(&mut feeder, 9, at(12, 3)), Err(RejectReason::Full));
+        assert_eq!(subscribe(&mut feeder, 9, position_at(12, 3)), Err(RejectReason::Full));
         poll_messages(&mut feeder, 1, &voter());
         (feeder, subscribers.collect::<Vec<_>>())
     };
@@ -30,7 +30,7 @@ fn full_voter_suggests_caught_up_subscribers() {
         "those have nothing yet"
     );
 
-    let (feeder, subscribers) = full_feeder(|index| at(index, 3));
+    let (feeder, subscribers) = full_feeder(|index| position_at(index, 3));
     assert_eq!(feeder.suggestions(RejectReason::Full, &[NodeId(2)], 14), subscribers);
     assert_eq!(feeder.suggestions(RejectReason::Behind, &[NodeId(2)], 14), [NodeId(2)]);
     assert_eq!(
@@ -44,11 +44,11 @@ fn full_voter_suggests_caught_up_subscribers() {
 fn lagging_subscriber_is_evicted_for_a_new_one() {
     const MANY: u64 = limits::SUBSCRIBER_LAG_ENTRIES + 100;
 
-    let store = Store::with(MANY as usize + 1);
+    let store = Store::with_entries(MANY as usize + 1);
     let voter = || FeederContext { is_voter: true, other_voters: vec![], ..store.context(10 + MANY) };
     let mut feeder = Feeder::default();
     let subscribe = |feeder: &mut Feeder, now, from: u64| {
-        feeder.subscribe(Millis(now), (NodeId(from), 1), (FULL, at(11, 3)), &voter())
+        feeder.subscribe(Millis(now), (NodeId(from), 1), (FULL_SCOPE, position_at(11, 3)), &voter())
     };
 
     let subscribers = 100..100 + limits::SOLE_VOTER_FEEDS as u64;
@@ -85,11 +85,11 @@ fn lagging_subscriber_is_evicted_for_a_new_one() {
 fn voter_evicts_its_only_subscriber_if_it_lags() {
     const MANY: u64 = limits::SUBSCRIBER_LAG_ENTRIES + 100;
 
-    let store = Store::with(MANY as usize + 1);
+    let store = Store::with_entries(MANY as usize + 1);
     let voter = || FeederContext { is_voter: true, ..store.context(10 + MANY) };
     let mut feeder = Feeder::default();
     let subscribe = |feeder: &mut Feeder, now, from: u64| {
-        feeder.subscribe(Millis(now), (NodeId(from), 1), (FULL, at(11, 3)), &voter())
+        feeder.subscribe(Millis(now), (NodeId(from), 1), (FULL_SCOPE, position_at(11, 3)), &voter())
     };
     subscribe(&mut feeder, 1, 100).unwrap();
 
@@ -116,7 +116,7 @@ fn voter_evicts_its_only_subscriber_if_it_lags() {
 fn promoted_feeder_keeps_caught_up_subscribers() {
     const MANY: u64 = limits::SUBSCRIBER_LAG_ENTRIES + 100;
 
-    let store = Store::with(MANY as usize + 1);
+    let store = Store::with_entries(MANY as usize + 1);
     let last_index = 10 + MANY;
     let sole_voter_slots = limits::SOLE_VOTER_FEEDS;
     for (is_leader, others, slots) in [
@@ -127,7 +127,12 @@ fn promoted_feeder_keeps_caught_up_subscribers() {
         let mut feeder = Feeder::default();
         for from in 100..140 {
             feeder
-                .subscribe(Millis(1), (NodeId(from), 1), (FULL, at(11, 3)), &store.context(last_index))
+                .subscribe(
+                    Millis(1),
+                    (NodeId(from), 1),
+                    (FULL_SCOPE, position_at(11, 3)),
+                    &store.context(last_index),
+                )
                 .unwrap();
         }
 
@@ -163,20 +168,20 @@ fn promoted_feeder_keeps_caught_up_subscribers() {
 
 #[test]
 fn snapshot_receiver_gets_an_extra_slot() {
-    let mut store = Store::with(5);
+    let mut store = Store::with_entries(5);
     store.log.set_state(State { applied_index: 12, applied_term: 3, ..State::first(NodeId(1)) });
 
     let voter = || FeederContext { is_voter: true, ..store.context(14) };
     let mut feeder = Feeder::default();
     let subscribe = |feeder: &mut Feeder, now, from: u64, position| {
-        feeder.subscribe(Millis(now), (NodeId(from), 1), (FULL, position), &voter())
+        feeder.subscribe(Millis(now), (NodeId(from), 1), (FULL_SCOPE, position), &voter())
     };
     subscribe(&mut feeder, 1, 100, LogPosition::default()).unwrap();
 
     let has_chunks = |sent: &[FeedMessage]| sent.iter().any(|feed| matches!(feed, FeedMessage::Chunk(_)));
     assert!(has_chunks(&poll_messages(&mut feeder, 1, &voter())), "it is sent a snapshot");
-    assert_eq!(subscribe(&mut feeder, 2, 101, at(14, 3)), Ok(()), "one more");
-    assert_eq!(subscribe(&mut feeder, 2, 102, at(14, 3)), Err(RejectReason::Full), "and no more");
+    assert_eq!(subscribe(&mut feeder, 2, 101, position_at(14, 3)), Ok(()), "one more");
+    assert_eq!(subscribe(&mut feeder, 2, 102, position_at(14, 3)), Err(RejectReason::Full), "and no more");
 
     // The subscriber has the snapshot, but not the later entries. The log keeps those while it stays subscribed.
     feeder.handle_ack(Millis(9), NodeId(100), 1, (12, true));
@@ -195,11 +200,11 @@ fn snapshot_receiver_gets_an_extra_slot() {
 
 #[test]
 fn stuck_subscriber_is_not_suggested_and_is_evicted() {
-    let store = Store::with(5);
+    let store = Store::with_entries(5);
     let voter = || FeederContext { is_voter: true, ..store.context(14) };
     let mut feeder = Feeder::default();
     let subscribe = |feeder: &mut Feeder, now, from: u64| {
-        feeder.subscribe(Millis(now), (NodeId(from), 1), (FULL, at(12, 3)), &voter())
+        feeder.subscribe(Millis(now), (NodeId(from), 1), (FULL_SCOPE, position_at(12, 3)), &voter())
     };
     subscribe(&mut feeder, 1, 100).unwrap();
 
@@ -222,11 +227,11 @@ fn stuck_subscriber_is_not_suggested_and_is_evicted() {
 
 #[test]
 fn subscriber_with_a_full_disk_is_evicted() {
-    let store = Store::with(5);
+    let store = Store::with_entries(5);
     let voter = || FeederContext { is_voter: true, ..store.context(14) };
     let mut feeder = Feeder::default();
     let subscribe = |feeder: &mut Feeder, now, from: u64, position| {
-        feeder.subscribe(Millis(now), (NodeId(from), 1), (FULL, position), &voter())
+        feeder.subscribe(Millis(now), (NodeId(from), 1), (FULL_SCOPE, position), &voter())
     };
     subscribe(&mut feeder, 1, 100, LogPosition::default()).unwrap();
     poll_messages(&mut feeder, 1, &voter());
@@ -239,7 +244,7 @@ fn subscriber_with_a_full_disk_is_evicted() {
         (index, 0, ChunkResponse::DiskFull),
     );
     poll_messages(&mut feeder, timing::SUBSCRIBER_EVICTION_MS, &voter());
-    assert_eq!(subscribe(&mut feeder, timing::SUBSCRIBER_EVICTION_MS + 1, 101, at(14, 3)), Ok(()));
+    assert_eq!(subscribe(&mut feeder, timing::SUBSCRIBER_EVICTION_MS + 1, 101, position_at(14, 3)), Ok(()));
     assert_eq!(feeder.subscriber_count(), limits::VOTER_FEEDS);
 }
 
@@ -253,13 +258,13 @@ fn hop_count_survives_a_brief_loss_of_contact() {
 
 #[test]
 fn voter_gets_an_extra_slot_at_a_full_leader() {
-    let mut store = Store::with(5);
+    let mut store = Store::with_entries(5);
     store.members.voters = [1, 2, 3].map(NodeId).to_vec();
 
     let leader = || FeederContext { is_voter: true, is_leader: true, ..store.context(14) };
     let mut feeder = Feeder::default();
     let subscribe = |feeder: &mut Feeder, from: u64| {
-        feeder.subscribe(Millis(1), (NodeId(from), 1), (FULL, at(12, 3)), &leader())
+        feeder.subscribe(Millis(1), (NodeId(from), 1), (FULL_SCOPE, position_at(12, 3)), &leader())
     };
 
     let subscribers = 100..100 + limits::LEADER_FEEDS as u64;

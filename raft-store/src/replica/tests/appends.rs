@@ -3,7 +3,7 @@
 use super::*;
 
 /// A leader that is the sole voter, with one learner whose position it knows.
-fn with_a_follower() -> Replica<MemDisk> {
+fn leader_with_follower() -> Replica<MemDisk> {
     let mut replica = leader(MemberChange::AddLearner(PEER));
     acknowledge(&mut replica, 1);
     let last = replica.status().last_index;
@@ -14,7 +14,7 @@ fn with_a_follower() -> Replica<MemDisk> {
 /// The peer acknowledges `index`. Returns the appends that are sent in response.
 fn acknowledge(replica: &mut Replica<MemDisk>, index: u64) -> Vec<Message> {
     let effects = deliver(replica, MessageType::MsgAppendResponse, Message { index, ..Message::default() });
-    sent(&effects, MessageType::MsgAppend)
+    sent_messages(&effects, MessageType::MsgAppend)
 }
 
 /// Proposes values of these lengths in one round, and returns the appends that are sent.
@@ -23,30 +23,30 @@ fn write(replica: &mut Replica<MemDisk>, lengths: &[usize]) -> Vec<Message> {
         let command = put("k", *length);
         replica.handle(Millis(2), Input::Propose { id: ProposalId(id), command });
     }
-    sent(&replica.advance(Millis(2)).unwrap(), MessageType::MsgAppend)
+    sent_messages(&replica.advance(Millis(2)).unwrap(), MessageType::MsgAppend)
 }
 
-fn bytes(append: &Message) -> u64 {
+fn data_bytes(append: &Message) -> u64 {
     append.entries.iter().map(|entry| entry.data.len() as u64).sum()
 }
 
-fn entries(appends: &[Message]) -> usize {
+fn entry_count(appends: &[Message]) -> usize {
     appends.iter().map(|append| append.entries.len()).sum()
 }
 
 #[test]
 fn append_size_is_limited() {
-    let mut replica = with_a_follower();
+    let mut replica = leader_with_follower();
     let start_index = replica.status().last_index;
     let value_bytes = limits::APPEND_BYTES as usize / 4;
     let first_appends = write(&mut replica, &[value_bytes; 12]);
     let later_appends =
         acknowledge(&mut replica, first_appends.last().unwrap().entries.last().unwrap().index);
     let appends = [first_appends, later_appends].concat();
-    assert_eq!(entries(&appends) as u64, replica.status().last_index - start_index, "all is sent");
+    assert_eq!(entry_count(&appends) as u64, replica.status().last_index - start_index, "all is sent");
 
     for append in &appends {
-        assert!(bytes(append) <= limits::APPEND_BYTES, "{} bytes in one append", bytes(append));
+        assert!(data_bytes(append) <= limits::APPEND_BYTES, "{} bytes in one append", data_bytes(append));
         assert!(append.entries.len() > 1, "as many as fit");
     }
 
@@ -54,12 +54,12 @@ fn append_size_is_limited() {
     let long_appends = write(&mut replica, &[limits::VALUE_BYTES]);
     let start_index = replica.status().last_index - 1;
     let later_appends = acknowledge(&mut replica, start_index);
-    assert_eq!(entries(&[long_appends, later_appends].concat()), 1);
+    assert_eq!(entry_count(&[long_appends, later_appends].concat()), 1);
 }
 
 #[test]
 fn appends_in_flight_are_limited() {
-    let mut replica = with_a_follower();
+    let mut replica = leader_with_follower();
     let start_index = replica.status().last_index;
     let rounds = limits::INFLIGHT_APPENDS + 20;
     let appends: Vec<Message> = (0..rounds).flat_map(|_| write(&mut replica, &[100])).collect();
@@ -69,5 +69,5 @@ fn appends_in_flight_are_limited() {
     // The first append is acknowledged, which allows one more.
     let next_appends = acknowledge(&mut replica, start_index + 1);
     assert_eq!(next_appends.iter().filter(|append| !append.entries.is_empty()).count(), 1);
-    assert_eq!(entries(&next_appends), 20, "with all that waited");
+    assert_eq!(entry_count(&next_appends), 20, "with all that waited");
 }

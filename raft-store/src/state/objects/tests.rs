@@ -23,7 +23,7 @@ fn tree_of(numbers: impl IntoIterator<Item = u64>) -> Objects {
 
 /// Checks that in every node the bounds separate the children, siblings have equal depth, and nothing is
 /// empty. Returns the depth and the numbers of entries and leaves.
-fn check(node: &Node, low: &[u8], high: Option<&[u8]>) -> (usize, usize, usize) {
+fn check_subtree(node: &Node, low: &[u8], high: Option<&[u8]>) -> (usize, usize, usize) {
     match node {
         Node::Leaf(leaf) => {
             assert!(!leaf.is_empty());
@@ -42,7 +42,7 @@ fn check(node: &Node, low: &[u8], high: Option<&[u8]>) -> (usize, usize, usize) 
                 .children
                 .iter()
                 .zip(lows.zip(highs))
-                .map(|(child, (low, high))| check(child, low, high))
+                .map(|(child, (low, high))| check_subtree(child, low, high))
                 .collect();
             assert!(subtrees.iter().all(|subtree| subtree.0 == subtrees[0].0), "equally deep");
 
@@ -53,20 +53,20 @@ fn check(node: &Node, low: &[u8], high: Option<&[u8]>) -> (usize, usize, usize) 
 }
 
 /// Checks the whole tree, and returns the number of leaves.
-fn leaves(objects: &Objects) -> usize {
+fn check_and_count_leaves(objects: &Objects) -> usize {
     let Some(root) = &objects.root else {
         assert_eq!(objects.length, 0);
         return 0;
     };
 
-    let (_, entries, leaves) = check(root, b"", None);
+    let (_, entries, leaves) = check_subtree(root, b"", None);
     assert_eq!(entries, objects.length);
 
     leaves
 }
 
 fn assert_matches_model(objects: &Objects, model: &BTreeMap<Vec<u8>, u64>) {
-    leaves(objects);
+    check_and_count_leaves(objects);
     let actual = objects.iter().map(|entry| (entry.key().to_vec(), entry.mod_revision().0));
     assert!(actual.eq(model.iter().map(|(key, revision)| (key.clone(), *revision))));
     assert_eq!(objects.bytes(), objects.iter().map(|entry| weight(entry.key(), entry.value())).sum::<u64>());
@@ -112,7 +112,7 @@ fn tree_matches_btree_map() {
 
         for target in remaining {
             assert_eq!(objects.remove(&target).map(|entry| entry.mod_revision().0), model.remove(&target));
-            leaves(&objects);
+            check_and_count_leaves(&objects);
         }
 
         assert!(objects.is_empty() && objects.root.is_none());
@@ -129,17 +129,17 @@ fn leaf_fill_depends_on_insertion_order() {
     const MANY: u64 = 20_000;
 
     let min_leaves = MANY as usize / LEAF_CAPACITY;
-    assert_eq!(leaves(&tree_of(0..MANY)), min_leaves);
-    assert_eq!(leaves(&tree_of((0..MANY).rev())), min_leaves);
+    assert_eq!(check_and_count_leaves(&tree_of(0..MANY)), min_leaves);
+    assert_eq!(check_and_count_leaves(&tree_of((0..MANY).rev())), min_leaves);
 
     // Many writers, each with ascending keys.
     let turns = (0..MANY / 50).flat_map(|turn| (0..50).map(move |writer| writer * 10_000 + turn));
-    let interleaved = leaves(&tree_of(turns));
+    let interleaved = check_and_count_leaves(&tree_of(turns));
     assert!(interleaved < min_leaves * 5 / 4, "{interleaved} leaves, {min_leaves} when all are full");
 
     let mut shuffled: Vec<u64> = (0..MANY).collect();
     shuffled.shuffle(&mut SmallRng::seed_from_u64(1));
-    let random_order = leaves(&tree_of(shuffled));
+    let random_order = check_and_count_leaves(&tree_of(shuffled));
     assert!(
         (min_leaves..min_leaves * 7 / 4).contains(&random_order),
         "{random_order} leaves, {min_leaves} when all are full"
@@ -158,7 +158,7 @@ fn multi_key_transactions_keep_leaves_half_full() {
     let pairs = pairs.flat_map(|(revision, number)| [2 * number, 2 * number + 1].map(|key| (key, revision)));
     for transactions in [many.collect::<Vec<_>>(), pairs.collect()] {
         let entries = transactions.iter().map(|(number, revision)| entry(&key(*number), *revision));
-        let count = leaves(&entries.collect());
+        let count = check_and_count_leaves(&entries.collect());
         let min_leaves = 40_000 / LEAF_CAPACITY;
         assert!(count < min_leaves * 7 / 4, "{count} leaves, {min_leaves} when all are full");
     }
@@ -175,7 +175,7 @@ fn inserts_at_a_leaf_boundary_share_leaves() {
         objects.insert(entry(&between, number));
     }
 
-    assert!(leaves(&objects) <= 1_000 / LEAF_CAPACITY + 3);
+    assert!(check_and_count_leaves(&objects) <= 1_000 / LEAF_CAPACITY + 3);
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn removals_merge_sparse_leaves() {
     }
 
     assert_eq!(objects.len(), 1_250);
-    assert!(leaves(&objects) < 1_250 / 8 + 2, "a quarter full at least, but for the last");
+    assert!(check_and_count_leaves(&objects) < 1_250 / 8 + 2, "a quarter full at least, but for the last");
 }
 
 #[test]

@@ -12,7 +12,7 @@ impl Clients {
     /// revision. Also checks that each contended key is linearizable, and returns the number of keys for
     /// which that was undecided.
     pub fn verify(&self, world: &World, view: &View) -> u64 {
-        let counts = world.checks.counts();
+        let counts = world.checks.change_counts();
         for Acked { key, revision, changes } in &self.acked {
             let entry = view.get(&key.0).unwrap_or_else(|| panic!("C3: acknowledged {key:?} is lost"));
             assert_eq!(
@@ -34,7 +34,7 @@ impl Clients {
         }
 
         let mut undecided_count = 0;
-        for (hot, operations) in &self.hot {
+        for (hot, operations) in &self.hot_histories {
             let mut history = operations.clone();
             // A request without a result may or may not have taken effect.
             let unanswered = self.open.iter().chain(&self.undecided).filter(|r| r.hot() == Some(*hot));

@@ -25,7 +25,7 @@ impl World {
     }
 
     fn assert_durable(&self, id: u64, term: u64, index: u64) {
-        let survivor = match self.after_a_power_cut(id) {
+        let survivor = match self.reopen_after_power_cut(id) {
             Ok(replica) => replica,
             Err(error) => {
                 panic!("C5: node {id} promises term {term} and entry {index}, and its disk: {error}")
@@ -69,7 +69,7 @@ impl World {
         // A disk that has been lost since may have had the entry, so it counts.
         let stores_entry = |id: &&NodeId| {
             self.nodes.get(&id.0).is_none_or(|node| node.broken)
-                || self.after_a_power_cut(id.0).is_ok_and(|replica| has_entry(replica, index, term))
+                || self.reopen_after_power_cut(id.0).is_ok_and(|replica| has_entry(replica, index, term))
         };
 
         for set in [&view.members().voters, &view.members().voters_outgoing] {
@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    fn after_a_power_cut(&self, id: u64) -> Result<Replica<MemDisk>, OpenError> {
+    fn reopen_after_power_cut(&self, id: u64) -> Result<Replica<MemDisk>, OpenError> {
         let image = self.nodes[&id].disk.image();
         image.lose_unsynced();
         Replica::open(image, self.config(id, 9_997))

@@ -6,7 +6,9 @@ impl World {
     /// Adds learners and promotes voters until the membership is as requested.
     pub fn grow(&mut self, voters: &[u64], learners: &[u64]) {
         for id in voters.iter().chain(learners) {
-            self.change(vec![MemberChange::AddLearner(NodeId(*id))], |s| s.learners.contains(&NodeId(*id)));
+            self.change_members_until(vec![MemberChange::AddLearner(NodeId(*id))], |s| {
+                s.learners.contains(&NodeId(*id))
+            });
         }
 
         for id in voters {
@@ -16,11 +18,13 @@ impl World {
             };
             assert!(self.run_until(5_000, has_caught_up), "{id} catches up");
 
-            self.change(vec![MemberChange::AddVoter(NodeId(*id))], |s| s.voters.contains(&NodeId(*id)));
+            self.change_members_until(vec![MemberChange::AddVoter(NodeId(*id))], |s| {
+                s.voters.contains(&NodeId(*id))
+            });
         }
     }
 
-    pub fn change(&mut self, changes: Vec<MemberChange>, is_done: impl Fn(&Status) -> bool) {
+    pub fn change_members_until(&mut self, changes: Vec<MemberChange>, is_done: impl Fn(&Status) -> bool) {
         for _ in 0..100 {
             let leader = self.leader();
             let is_complete =

@@ -20,7 +20,7 @@ impl World {
         if are_healed { NO_FAULTS } else { self.faults }
     }
 
-    pub(super) fn delay(&mut self, faults: &Faults) -> u64 {
+    pub(super) fn random_delay(&mut self, faults: &Faults) -> u64 {
         if faults.long_delay > 0.0 && self.rng.random_bool(faults.long_delay) {
             self.count("message: delayed for up to 5 s");
             return self.rng.random_range(1..=5_000);
@@ -29,14 +29,14 @@ impl World {
     }
 
     pub(super) fn send(&mut self, from: u64, to: u64, bytes: Vec<u8>, bulk: bool) {
-        self.bulk_sent += u64::from(bulk);
+        self.snapshots_sent += u64::from(bulk);
         if let Some(message) = self.decode_for_checks(&bytes) {
             self.appends += u64::from(message.msg_type == MessageType::MsgAppend as i32);
             self.check_message(from, to, &message, hash(&bytes).is_multiple_of(ACK_SAMPLE_RATE));
         }
 
         let faults = self.faults_of([from, to]);
-        let is_feed = bytes[0] == FEED;
+        let is_feed = bytes[0] == FEED_VERSION;
         if is_feed {
             // The variant number follows the 8 bytes of the stream ID.
             let kind = FEED_KINDS.get(bytes[ENVELOPE_BYTES + 8] as usize).unwrap_or(&"?");
@@ -65,11 +65,11 @@ impl World {
 
         if self.rng.random_bool(faults.duplicate) {
             self.count("message: duplicated");
-            let time = self.now + self.delay(&faults) * 3;
+            let time = self.now + self.random_delay(&faults) * 3;
             self.schedule(time, Event::Deliver { from, to, bytes: bytes.clone(), bulk });
         }
 
-        let time = self.now + self.delay(&faults);
+        let time = self.now + self.random_delay(&faults);
         self.schedule(time, Event::Deliver { from, to, bytes, bulk });
     }
 
@@ -99,7 +99,7 @@ impl World {
     /// A snapshot has its own connection, and arrives either whole or not at all. Its sender may miss the
     /// confirmation and send it again.
     fn send_bulk(&mut self, faults: &Faults, from: u64, to: u64, bytes: Vec<u8>) {
-        let time = self.now + self.delay(faults);
+        let time = self.now + self.random_delay(faults);
         let peer = to;
         let breaks = faults.snapshot_failure > 0.0 && self.rng.random_bool(faults.snapshot_failure);
         let fate = if breaks { self.rng.random_range(0..3) } else { 3 };
@@ -111,12 +111,12 @@ impl World {
             1 => {
                 self.count("snapshot delivered but reported lost");
                 self.schedule(time, Event::Deliver { from, to, bytes, bulk: false });
-                let reported_at = time + self.delay(faults);
+                let reported_at = time + self.random_delay(faults);
                 self.schedule(reported_at, Event::SnapshotReport { peer, to: from, ok: false });
             }
             2 => {
                 self.count("snapshot duplicated");
-                let duplicate_at = time + self.delay(faults) * 3;
+                let duplicate_at = time + self.random_delay(faults) * 3;
                 self.schedule(duplicate_at, Event::Deliver { from, to, bytes: bytes.clone(), bulk: false });
                 self.schedule(time, Event::Deliver { from, to, bytes, bulk: true });
             }
@@ -126,7 +126,7 @@ impl World {
 
     /// Decodes a Raft message for checking. Long messages and feed messages are skipped.
     fn decode_for_checks(&self, bytes: &[u8]) -> Option<Message> {
-        let is_skipped = self.skips_checks || bytes.len() > 200 || bytes[0] == FEED;
+        let is_skipped = self.skips_checks || bytes.len() > 200 || bytes[0] == FEED_VERSION;
         if is_skipped { None } else { Message::decode(&bytes[ENVELOPE_BYTES..]).ok() }
     }
 

@@ -73,10 +73,10 @@ impl World {
         let input = Input::Message { from: NodeId(from), bytes };
         let sent_by = bulk.then_some(from);
         match paused_ms {
-            _ if !is_reachable => self.report(sent_by, to, false),
+            _ if !is_reachable => self.report_snapshot_delivery(sent_by, to, false),
             0 => {
                 self.input(to, input);
-                self.report(sent_by, to, true);
+                self.report_snapshot_delivery(sent_by, to, true);
             }
             IDLE_MS.. if bulk => {
                 self.schedule(self.now + IDLE_MS, Event::SnapshotReport { peer: to, to: from, ok: false })
@@ -85,9 +85,9 @@ impl World {
         }
     }
 
-    fn report(&mut self, sent_by: Option<u64>, peer: u64, ok: bool) {
+    fn report_snapshot_delivery(&mut self, sent_by: Option<u64>, peer: u64, ok: bool) {
         if let Some(to) = sent_by {
-            let delay = self.delay(&self.faults_of([peer, to]));
+            let delay = self.random_delay(&self.faults_of([peer, to]));
             self.schedule(self.now + delay, Event::SnapshotReport { peer, to, ok });
         }
     }
@@ -139,7 +139,7 @@ impl World {
 
         for QueuedInput { input, sent_by } in queued {
             self.input(id, input);
-            self.report(sent_by, id, true);
+            self.report_snapshot_delivery(sent_by, id, true);
         }
     }
 
@@ -148,7 +148,7 @@ impl World {
         let node = self.nodes.get_mut(&id).unwrap();
         node.stall = None;
         for QueuedInput { sent_by, .. } in std::mem::take(&mut node.queued) {
-            self.report(sent_by, id, false);
+            self.report_snapshot_delivery(sent_by, id, false);
         }
     }
 }

@@ -113,7 +113,7 @@ impl World {
 
     /// Performs a round's effects once its sync has completed.
     pub(super) fn finish_round(&mut self, id: u64, effects: Vec<Effect>) {
-        if !self.skips_checks && self.checks.is_due(NodeId(id), &effects, self.now) {
+        if !self.skips_checks && self.checks.claim_status_check(NodeId(id), &effects, self.now) {
             crate::membership::check_joint_duration(self);
             let replica = self.nodes[&id].replica.as_ref().unwrap();
             let status = replica.status();
@@ -139,8 +139,8 @@ impl World {
 
         // A replica may be due again immediately after a round, but one that stays due would make a driver
         // spin forever.
-        node.overdue = if due <= now { node.overdue + 1 } else { 0 };
-        assert!(node.overdue < 20, "node {id} was due at {due:?} in so many rounds, at {now:?} still");
+        node.overdue_rounds = if due <= now { node.overdue_rounds + 1 } else { 0 };
+        assert!(node.overdue_rounds < 20, "node {id} was due at {due:?} in so many rounds, at {now:?} still");
 
         let due = node.clock.true_time_of(due);
         // Reschedule if the replica is due earlier than planned.

@@ -15,7 +15,7 @@ use tokio_rustls::TlsConnector;
 use crate::clock;
 
 pub const ALPN: &[u8] = b"h2";
-const WINDOW: u32 = 4 << 20;
+const FLOW_CONTROL_WINDOW: u32 = 4 << 20;
 
 /// A request failed, or its response was wrong.
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +61,7 @@ impl Client {
         let tls = TlsConnector::from(endpoint.tls.clone()).connect(name, tcp).await?;
 
         let mut builder = h2::client::Builder::new();
-        builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
+        builder.initial_window_size(FLOW_CONTROL_WINDOW).initial_connection_window_size(FLOW_CONTROL_WINDOW);
         let (sender, connection) = builder.handshake(tls).await?;
         // The requests report a broken connection.
         clock::spawn(async move { drop(connection.await) });

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::super::BenchError;
-use super::super::store::etcd::{self, DATA, Etcd};
+use super::super::store::etcd::{self, DATA_DIRECTORY, Etcd};
 use super::super::store::{System, load};
 use super::client::{self, Client, Endpoint};
 use crate::bench::store::skein;
@@ -17,7 +17,7 @@ use crate::{Host, TestbedConfig, clock, images};
 
 pub const NAME: &str = "kube-apiserver";
 /// Where the hosts see the installation.
-const PREFIX: &str = "/opt/apiserver";
+const INSTALL_DIRECTORY: &str = "/opt/apiserver";
 const PORT: u16 = 6443;
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,11 +37,11 @@ impl Peer {
             return Err(io::Error::other(problem).into());
         }
 
-        let binds = vec![Bind { source, target: PREFIX.into(), writable: false }];
+        let binds = vec![Bind { source, target: INSTALL_DIRECTORY.into(), writable: false }];
         let settings = TestbedConfig { binds, ..TestbedConfig::new("bench-apiserver", 3, directory) };
-        let etcd = Etcd::start_in(settings, &format!("{PREFIX}/bin/etcd"), &[])?;
+        let etcd = Etcd::start_in(settings, &format!("{INSTALL_DIRECTORY}/bin/etcd"), &[])?;
         let host = etcd.host(etcd.leader()?);
-        let process = host.spawn(command(host))?;
+        let process = host.spawn(apiserver_command(host))?;
 
         let admin = etcd.authority.sign_client("bench", &["system:masters"], agent::clock::wall());
         let admin = admin.map_err(io::Error::other)?;
@@ -74,8 +74,9 @@ impl Peer {
 }
 
 /// Everything that affects speed has its default. The host's etcd certificate serves all purposes.
-fn command(host: &Host) -> Vec<String> {
-    let [authority, certificate, key] = ["ca.pem", "own.pem", "own.key"].map(|name| format!("{DATA}/{name}"));
+fn apiserver_command(host: &Host) -> Vec<String> {
+    let [authority, certificate, key] =
+        ["ca.pem", "own.pem", "own.key"].map(|name| format!("{DATA_DIRECTORY}/{name}"));
     let flags = [
         ("etcd-servers", &*etcd::client_url(host)),
         ("etcd-cafile", &authority),
@@ -94,5 +95,5 @@ fn command(host: &Host) -> Vec<String> {
     ]
     .map(|(name, value)| format!("--{name}={value}"));
 
-    std::iter::once(format!("{PREFIX}/bin/{NAME}")).chain(flags).collect()
+    std::iter::once(format!("{INSTALL_DIRECTORY}/bin/{NAME}")).chain(flags).collect()
 }

@@ -16,10 +16,10 @@ use crate::clock;
 const VALUE_BYTES: usize = 256;
 /// The namespace that gets and lists read, and the number of its ConfigMaps.
 const READ_NAMESPACE: &str = "bench-read";
-const READ_OBJECTS: usize = 1000;
-const WATCHERS: usize = 100;
-/// ConfigMaps are named `PREFIX`, client, `-`, sequence number.
-const PREFIX: &str = "bench-";
+const READ_OBJECT_COUNT: usize = 1000;
+const WATCHER_COUNT: usize = 100;
+/// ConfigMaps are named `NAME_PREFIX`, client, `-`, sequence number.
+const NAME_PREFIX: &str = "bench-";
 /// The ConfigMap that is created after all others, and ends the watches.
 const LAST_OBJECT: &str = "bench-last";
 /// The ConfigMap that a cluster's controllers add to every namespace. The checks skip it.
@@ -28,7 +28,7 @@ const ROOT_CA: &str = "kube-root-ca.crt";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Numbers the namespaces of the rounds that write.
-static NAMESPACES: AtomicU64 = AtomicU64::new(0);
+static NEXT_NAMESPACE: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
@@ -86,8 +86,8 @@ pub async fn populate(endpoint: &Endpoint) -> Result<(), RequestError> {
         let client = Client::connect(endpoint).await?;
         create_namespace(&client, READ_NAMESPACE).await?;
 
-        for sequence in 0..READ_OBJECTS {
-            create(&client, &collection(READ_NAMESPACE), &name(0, sequence)).await?;
+        for sequence in 0..READ_OBJECT_COUNT {
+            create(&client, &collection_path(READ_NAMESPACE), &name(0, sequence)).await?;
         }
         Ok(())
     })
@@ -105,16 +105,16 @@ pub async fn round(
         let setup_client = Client::connect(endpoint).await?;
         let mut namespace = READ_NAMESPACE.to_owned();
         if operation.is_write() {
-            namespace = format!("bench-{}", NAMESPACES.fetch_add(1, Ordering::Relaxed));
+            namespace = format!("bench-{}", NEXT_NAMESPACE.fetch_add(1, Ordering::Relaxed));
             create_namespace(&setup_client, &namespace).await?;
         }
 
-        let path = collection(&namespace);
+        let path = collection_path(&namespace);
         let mut watchers = JoinSet::new();
         if operation == Operation::WatchedCreate {
             let empty_list = setup_client.get(&path).await?;
             let version = serde_json::from_slice::<List>(&empty_list)?.metadata.resource_version;
-            for _ in 0..WATCHERS {
+            for _ in 0..WATCHER_COUNT {
                 let client = Client::connect(endpoint).await?;
                 let body = open_watch(&client, &path, version).await?;
                 let progress = Progress::new(clients, version);
@@ -176,7 +176,7 @@ async fn run_client(
         match operation {
             Operation::Get => {
                 // The primes spread the clients' reads over the objects.
-                let name = name(0, (sequence * 37 + number * 101) % READ_OBJECTS);
+                let name = name(0, (sequence * 37 + number * 101) % READ_OBJECT_COUNT);
                 check_object(&client.get(&format!("{path}/{name}")).await?, &name)?;
             }
             Operation::List => check_list(&client.get(&path).await?)?,
@@ -191,12 +191,12 @@ async fn run_client(
     Ok((number, latencies))
 }
 
-fn collection(namespace: &str) -> String {
+fn collection_path(namespace: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/configmaps")
 }
 
 fn name(client: usize, sequence: usize) -> String {
-    format!("{PREFIX}{client}-{sequence}")
+    format!("{NAME_PREFIX}{client}-{sequence}")
 }
 
 async fn create_namespace(client: &Client, name: &str) -> Result<(), RequestError> {
@@ -234,7 +234,11 @@ fn check_list(body: &[u8]) -> Result<(), RequestError> {
     let mut list: List = serde_json::from_slice(body)?;
     list.items.retain(|item| item.metadata.name != ROOT_CA);
     let complete_count = list.items.iter().filter(|item| item.data.value.len() == VALUE_BYTES).count();
-    expect_equal("items and complete items", (READ_OBJECTS, READ_OBJECTS), (list.items.len(), complete_count))
+    expect_equal(
+        "items and complete items",
+        (READ_OBJECT_COUNT, READ_OBJECT_COUNT),
+        (list.items.len(), complete_count),
+    )
 }
 
 async fn open_watch(client: &Client, path: &str, version: &str) -> Result<Body, RequestError> {
@@ -309,7 +313,7 @@ impl Progress {
             return Ok(());
         }
 
-        let numbers = name.strip_prefix(PREFIX).and_then(|rest| rest.split_once('-'));
+        let numbers = name.strip_prefix(NAME_PREFIX).and_then(|rest| rest.split_once('-'));
         let next_sequence = numbers.and_then(|(client, sequence)| {
             self.received
                 .get_mut(client.parse::<usize>().ok()?)
@@ -365,8 +369,8 @@ mod tests {
     #[test]
     fn checks_reject_short_list_and_wrong_object() {
         let list = |count| json!({"metadata": {"resourceVersion": "7"}, "items": vec![object("a"); count]});
-        assert!(check_list(list(READ_OBJECTS).to_string().as_bytes()).is_ok());
-        assert!(check_list(list(READ_OBJECTS - 1).to_string().as_bytes()).is_err());
+        assert!(check_list(list(READ_OBJECT_COUNT).to_string().as_bytes()).is_ok());
+        assert!(check_list(list(READ_OBJECT_COUNT - 1).to_string().as_bytes()).is_err());
         assert!(check_object(object("a").to_string().as_bytes(), "a").is_ok());
         assert!(check_object(object("a").to_string().as_bytes(), "b").is_err());
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent::members::membership::{Effect, Input, Membership};
-use agent::timing::{GOSSIP_EXCHANGE, GOSSIP_MEMBERS, GOSSIP_PROBE_PERIOD};
+use agent::timing::{GOSSIP_EXCHANGE, GOSSIP_MEMBERS_INTERVAL, GOSSIP_PROBE_PERIOD};
 use raft_store::NodeId;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -11,8 +11,8 @@ use rand::{Rng, SeedableRng};
 use super::leader::cpu_time;
 
 const DELAY_MS: u64 = 1;
-const LOSS: f64 = 0.001;
-const DEATHS: usize = 3;
+const LOSS_RATE: f64 = 0.001;
+const DEATH_COUNT: usize = 3;
 /// The time before the first death.
 const WARM_UP_MS: u64 = 1_000;
 /// The time within which every node must know of a death.
@@ -32,10 +32,10 @@ struct Simulation {
     cores: Vec<Option<Membership>>,
     suspects: Vec<BTreeSet<NodeId>>,
     /// Every node that any other has ever suspected.
-    suspected: BTreeSet<NodeId>,
+    ever_suspected: BTreeSet<NodeId>,
     events: BTreeMap<u64, Vec<(usize, Event)>>,
     rng: SmallRng,
-    now: u64,
+    now_ms: u64,
     packets: usize,
     bytes: usize,
 }
@@ -45,10 +45,10 @@ pub fn run(nodes: usize) -> Result<(), String> {
         ids: (1..=nodes as u64).collect(),
         cores: (0..nodes).map(|_| None).collect(),
         suspects: vec![BTreeSet::new(); nodes],
-        suspected: BTreeSet::new(),
+        ever_suspected: BTreeSet::new(),
         events: BTreeMap::new(),
         rng: SmallRng::seed_from_u64(1),
-        now: 0,
+        now_ms: 0,
         packets: 0,
         bytes: 0,
     };
@@ -58,7 +58,7 @@ pub fn run(nodes: usize) -> Result<(), String> {
     for node in 0..nodes {
         for (event, interval) in [
             (Event::Start, GOSSIP_PROBE_PERIOD),
-            (Event::Members, GOSSIP_MEMBERS),
+            (Event::Members, GOSSIP_MEMBERS_INTERVAL),
             (Event::Exchange, GOSSIP_EXCHANGE),
         ] {
             let offset = if matches!(event, Event::Start) { 0 } else { period };
@@ -72,32 +72,32 @@ pub fn run(nodes: usize) -> Result<(), String> {
     }
 
     let cpu_before = cpu_time();
-    let measured_from = simulation.now;
+    let measured_from = simulation.now_ms;
     for _ in 0..WARM_UP_MS {
         simulation.tick();
     }
 
     let mut times = Vec::new();
-    for victim in 0..DEATHS {
+    for victim in 0..DEATH_COUNT {
         simulation.cores[victim] = None;
         let id = NodeId(simulation.ids[victim]);
-        let start = simulation.now;
+        let start = simulation.now_ms;
 
         while !simulation.suspects[victim + 1..].iter().all(|suspects| suspects.contains(&id)) {
-            if simulation.now - start > SPREAD_TIMEOUT_MS {
+            if simulation.now_ms - start > SPREAD_TIMEOUT_MS {
                 return Err(format!("a death was not known everywhere after {SPREAD_TIMEOUT_MS} ms"));
             }
             simulation.tick();
         }
 
-        times.push(simulation.now - start);
+        times.push(simulation.now_ms - start);
     }
 
-    let node_seconds = (nodes as u64 * (simulation.now - measured_from)) as f64 / 1e3;
-    println!("gossip among {nodes} nodes, with {DELAY_MS} ms of delay and {}% loss", LOSS * 100.0);
+    let node_seconds = (nodes as u64 * (simulation.now_ms - measured_from)) as f64 / 1e3;
+    println!("gossip among {nodes} nodes, with {DELAY_MS} ms of delay and {}% loss", LOSS_RATE * 100.0);
     println!(
         "  from a death until every node knows: {times:?} ms; live nodes ever suspected: {}",
-        simulation.suspected.len() - DEATHS
+        simulation.ever_suspected.len() - DEATH_COUNT
     );
 
     println!(
@@ -112,17 +112,17 @@ pub fn run(nodes: usize) -> Result<(), String> {
 
 impl Simulation {
     fn schedule(&mut self, delay_ms: u64, node: usize, event: Event) {
-        self.events.entry(self.now + delay_ms).or_default().push((node, event));
+        self.events.entry(self.now_ms + delay_ms).or_default().push((node, event));
     }
 
     /// Advances by one millisecond.
     fn tick(&mut self) {
-        while let Some(due) = self.events.remove(&self.now) {
+        while let Some(due) = self.events.remove(&self.now_ms) {
             for (node, event) in due {
                 self.handle(node, event);
             }
         }
-        self.now += 1;
+        self.now_ms += 1;
     }
 
     fn handle(&mut self, node: usize, event: Event) {
@@ -134,7 +134,7 @@ impl Simulation {
             }
             Event::Input(input) => input,
             Event::Members => {
-                self.schedule(GOSSIP_MEMBERS.as_millis() as u64, node, Event::Members);
+                self.schedule(GOSSIP_MEMBERS_INTERVAL.as_millis() as u64, node, Event::Members);
                 Input::Members(self.ids.clone())
             }
             Event::Exchange => {
@@ -163,7 +163,7 @@ impl Simulation {
                 Effect::Send { to, bytes } => {
                     self.packets += 1;
                     self.bytes += bytes.len();
-                    if !self.rng.random_bool(LOSS) {
+                    if !self.rng.random_bool(LOSS_RATE) {
                         // Node IDs start at 1, and indexes at 0.
                         self.schedule(DELAY_MS, to.0 as usize - 1, Event::Input(Input::Datagram(bytes)));
                     }
@@ -172,7 +172,7 @@ impl Simulation {
                     self.schedule(after.as_millis() as u64, node, Event::Input(Input::Timer(timer)))
                 }
                 Effect::Suspects(suspects) => {
-                    self.suspected.extend(&suspects);
+                    self.ever_suspected.extend(&suspects);
                     self.suspects[node] = suspects;
                 }
             }

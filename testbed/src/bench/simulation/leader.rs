@@ -32,9 +32,9 @@ struct Leader {
     sequence: u64,
     millis: u64,
     /// The CPU time of the controllers and the scheduler, and their longest round.
-    planning: Duration,
+    planning_time: Duration,
     longest_round: Duration,
-    storing: Duration,
+    store_time: Duration,
 }
 
 pub fn cpu_time() -> Duration {
@@ -53,16 +53,16 @@ pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), Stri
     leader.propose(Command::OpenSession { session: SESSION })?;
     let namespaces = (0..deployments.div_ceil(DEPLOYMENTS_PER_NAMESPACE))
         .map(|number| object(Namespace::KIND, "", &format!("team-{number}"), json!({})));
-    leader.write(namespaces.chain((0..nodes).map(node)))?;
+    leader.write_and_settle(namespaces.chain((0..nodes).map(node)))?;
     leader.report("the nodes register");
 
-    leader.write((0..deployments).flat_map(application))?;
+    leader.write_and_settle((0..deployments).flat_map(application))?;
     let cpu_spent = leader.report("all Deployments are applied at once, until every pod is scheduled");
     println!("    {:.0} pods per second, including the store", pods as f64 / cpu_spent.as_secs_f64());
     leader.check_placement(pods, nodes, None)?;
 
     let view = leader.replica.view();
-    leader.write(objects(&view, Pod::KIND).enumerate().map(with_running_status))?;
+    leader.write_and_settle(objects(&view, Pod::KIND).enumerate().map(with_running_status))?;
     drop(view);
     leader.report("every pod becomes ready");
 
@@ -75,18 +75,21 @@ pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), Stri
 
     at_peak();
 
-    leader.write([changed_node(&leader, 1, |node| node.set_annotation("example.com/note", "changed"))?])?;
+    leader.write_and_settle([changed_node(&leader, 1, |node| {
+        node.set_annotation("example.com/note", "changed")
+    })?])?;
     leader.report("one node changes");
-    leader.write([deployment("team-0", "one-more", 1)])?;
+    leader.write_and_settle([deployment("team-0", "one-more", 1)])?;
     leader.report("one more pod is created and scheduled");
 
     // A pod is replaced only once its node's lease has expired, so the node takes one first.
     let victim_name = node(0).name().to_owned();
     let lease = control::fencing::Leases::new(&victim_name, [].into()).renew(0, &leader.replica.view(), true);
-    leader.write(lease.map(|update| update.node))?;
+    leader.write_and_settle(lease.map(|update| update.node))?;
     let unknown_conditions = json!([{"type": "Ready", "status": "Unknown"}]);
-    leader
-        .write([changed_node(&leader, 0, |node| node.set(&["status", "conditions"], unknown_conditions))?])?;
+    leader.write_and_settle([changed_node(&leader, 0, |node| {
+        node.set(&["status", "conditions"], unknown_conditions)
+    })?])?;
     leader.report("a node dies, until its pods are scheduled elsewhere");
     leader.check_placement(pods + 1, nodes, Some(&victim_name))?;
 
@@ -98,7 +101,7 @@ pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), Stri
     let view = leader.replica.view();
     let started_at = cpu_time();
     leader.control = Control::new(&view, 2, "", Default::default());
-    leader.planning = cpu_time() - started_at;
+    leader.planning_time = cpu_time() - started_at;
     leader.longest_round = cpu_time() - started_at;
     leader.settle()?;
     leader.report("a new leader loads and checks everything");
@@ -121,9 +124,9 @@ impl Leader {
             observed_revision,
             sequence: 0,
             millis: 0,
-            planning: zero,
+            planning_time: zero,
             longest_round: zero,
-            storing: zero,
+            store_time: zero,
         })
     }
 
@@ -133,7 +136,7 @@ impl Leader {
         self.replica.handle(Millis(1), Input::Propose { id: ProposalId(self.sequence), command });
 
         let effects = self.replica.advance(Millis(1)).map_err(|error| error.to_string())?;
-        self.storing += cpu_time() - started_at;
+        self.store_time += cpu_time() - started_at;
 
         let mut outcomes = effects.into_iter().filter_map(|effect| match effect {
             Effect::Answer { outcome, .. } => Some(outcome),
@@ -156,7 +159,7 @@ impl Leader {
     }
 
     /// Stores the objects as their clients would, and runs the controllers until they have nothing left to do.
-    fn write(&mut self, objects: impl IntoIterator<Item = Object>) -> Result<(), String> {
+    fn write_and_settle(&mut self, objects: impl IntoIterator<Item = Object>) -> Result<(), String> {
         let put = |object: Object| {
             let key = keys::object(Kind::by_name(object.kind())?, object.namespace(), object.name());
             Some(Op::Put { key: Key::from(&key), value: object.to_vec().into() })
@@ -168,14 +171,14 @@ impl Leader {
                 Transaction { compares: Vec::new(), ops: ops.by_ref().take(WRITES_PER_ROUND).collect() },
                 None,
             )?;
-            self.round()?;
+            self.plan_round()?;
         }
 
         self.settle()
     }
 
     /// Plans once and applies the result. Returns whether anything was written.
-    fn round(&mut self) -> Result<bool, String> {
+    fn plan_round(&mut self) -> Result<bool, String> {
         let view = self.replica.view();
         let started_at = cpu_time();
 
@@ -189,7 +192,7 @@ impl Leader {
         let batches = self.control.plan(&view, now, false);
         let cpu_spent = cpu_time() - started_at;
         let has_writes = !batches.is_empty();
-        self.planning += cpu_spent;
+        self.planning_time += cpu_spent;
         self.longest_round = self.longest_round.max(cpu_spent);
 
         for batch in batches {
@@ -204,7 +207,7 @@ impl Leader {
     fn settle(&mut self) -> Result<(), String> {
         let end = self.millis + TIMER_HORIZON_MS;
         loop {
-            while self.round()? {}
+            while self.plan_round()? {}
             match self.control.next_wake().filter(|at| *at <= end) {
                 Some(at) => self.millis = at.max(self.millis + 1),
                 None => return Ok(()),
@@ -215,7 +218,7 @@ impl Leader {
     /// Prints the CPU time since the last report, and returns it.
     fn report(&mut self, what: &str) -> Duration {
         let [planning, longest, storing] =
-            [&mut self.planning, &mut self.longest_round, &mut self.storing].map(std::mem::take);
+            [&mut self.planning_time, &mut self.longest_round, &mut self.store_time].map(std::mem::take);
         println!("  {what}: {planning:.1?} (longest round {longest:.1?}), and {storing:.1?} in the store");
         planning + storing
     }

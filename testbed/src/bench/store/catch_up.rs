@@ -12,11 +12,11 @@ use super::super::BenchError;
 use super::{System, load, skein};
 use crate::clock;
 
-const WRITERS: usize = 16;
+const WRITER_COUNT: usize = 16;
 /// Large enough that the entries which the voter misses during `DOWNTIME` are no longer in the log. The same keys are
 /// rewritten, so the size of the state stays constant.
 const VALUE_BYTES: usize = 32 << 10;
-const KEYS: u64 = 500;
+const KEY_COUNT: u64 = 500;
 /// The pause between one writer's writes, for about 10 MB per second in total.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// Longer than `raft_store::timing::PEER_RETENTION_MS`.
@@ -59,7 +59,7 @@ pub fn run(system: &skein::Skein, directory: &Path) -> Result<(), BenchError> {
 
     measure(system, "a backup takes", || {
         let started_at = clock::now();
-        system.host(leader).command(["skein", "cluster", "backup", "/srv/all"]).timeout(TIMEOUT).ok()?;
+        system.host(leader).command(["skein", "cluster", "backup", "/srv/all"]).timeout(TIMEOUT).run_ok()?;
         let elapsed = started_at.elapsed();
         std::fs::remove_file(system.host(leader).srv_path().join("all"))?;
         Ok(elapsed)
@@ -83,8 +83,9 @@ fn measure(
 
     let write_load = WriteLoad::default();
     let work_time = clock::threads(|scope| {
-        let writer_thread =
-            scope.spawn(|| load::run_outside(system, async || write(system, leader, &write_load).await));
+        let writer_thread = scope.spawn(|| {
+            load::run_outside(system, async || write_until_stopped(system, leader, &write_load).await)
+        });
         let work_time = work();
         write_load.stop.store(true, Ordering::Relaxed);
 
@@ -94,7 +95,7 @@ fn measure(
 
     let longest_ms = write_load.slowest_ms.into_inner();
     let writes = write_load.completed.into_inner();
-    let peak_megabytes = system.memory("VmHWM:");
+    let peak_megabytes = system.memory_megabytes("VmHWM:");
     println!(
         "{what} {:.1} s; meanwhile {} MB written, slowest write {longest_ms} ms; term {initial_term} to {}; peak MB {peak_megabytes:.0?}",
         work_time.as_secs_f64(),
@@ -105,7 +106,7 @@ fn measure(
     Ok(())
 }
 
-async fn write(
+async fn write_until_stopped(
     system: &skein::Skein,
     leader: usize,
     WriteLoad { stop, slowest_ms, completed }: &WriteLoad,
@@ -114,9 +115,9 @@ async fn write(
     let mut in_flight = JoinSet::new();
     let mut write_number = 0;
     while !stop.load(Ordering::Relaxed) || !in_flight.is_empty() {
-        while in_flight.len() < WRITERS && !stop.load(Ordering::Relaxed) {
+        while in_flight.len() < WRITER_COUNT && !stop.load(Ordering::Relaxed) {
             let client = client.clone();
-            let key = format!("stream/beside/{:03}", write_number % KEYS);
+            let key = format!("stream/beside/{:03}", write_number % KEY_COUNT);
             write_number += 1;
 
             clock::spawn_in(&mut in_flight, async move {

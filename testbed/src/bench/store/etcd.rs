@@ -16,18 +16,18 @@ use crate::{Host, Testbed, TestbedConfig, clock};
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 /// The data directory inside a host. It is on the same disk as skein's store.
-pub const DATA: &str = "/var/lib/skein";
+pub const DATA_DIRECTORY: &str = "/var/lib/skein";
 /// As in agent/src/mesh/priority.rs.
-const PRIORITY: &str = "-10";
+const NICE_VALUE: &str = "-10";
 
 pub struct Etcd {
     testbed: Testbed,
-    /// Signed each host's `own.pem` in [`DATA`], and is its `ca.pem`.
+    /// Signed each host's `own.pem` in [`DATA_DIRECTORY`], and is its `ca.pem`.
     pub authority: Authority,
     /// The command line of each host's etcd.
     arguments: Vec<Vec<String>>,
-    access: ClientSettings,
-    written: AtomicU64,
+    client_settings: ClientSettings,
+    written_key_count: AtomicU64,
 }
 
 impl Etcd {
@@ -64,8 +64,8 @@ impl Etcd {
             testbed,
             authority,
             arguments,
-            access: ClientSettings { tls, server_name: None, port: CLIENT_PORT },
-            written: AtomicU64::new(0),
+            client_settings: ClientSettings { tls, server_name: None, port: CLIENT_PORT },
+            written_key_count: AtomicU64::new(0),
         };
 
         for index in 0..3 {
@@ -117,24 +117,24 @@ fn arguments(program: &str, host: &Host, cluster: &str, extra_flags: &[&str]) ->
     let client = client_url(host);
     let flags = [
         ("name", host.name().to_owned()),
-        ("data-dir", format!("{DATA}/etcd")),
+        ("data-dir", format!("{DATA_DIRECTORY}/etcd")),
         ("listen-client-urls", client.clone()),
         ("advertise-client-urls", client),
         ("listen-peer-urls", peer_url(host)),
         ("initial-advertise-peer-urls", peer_url(host)),
         ("initial-cluster", cluster.to_owned()),
-        ("cert-file", format!("{DATA}/own.pem")),
-        ("key-file", format!("{DATA}/own.key")),
-        ("trusted-ca-file", format!("{DATA}/ca.pem")),
+        ("cert-file", format!("{DATA_DIRECTORY}/own.pem")),
+        ("key-file", format!("{DATA_DIRECTORY}/own.key")),
+        ("trusted-ca-file", format!("{DATA_DIRECTORY}/ca.pem")),
         ("client-cert-auth", "true".to_owned()),
-        ("peer-cert-file", format!("{DATA}/own.pem")),
-        ("peer-key-file", format!("{DATA}/own.key")),
-        ("peer-trusted-ca-file", format!("{DATA}/ca.pem")),
+        ("peer-cert-file", format!("{DATA_DIRECTORY}/own.pem")),
+        ("peer-key-file", format!("{DATA_DIRECTORY}/own.key")),
+        ("peer-trusted-ca-file", format!("{DATA_DIRECTORY}/ca.pem")),
         ("peer-client-cert-auth", "true".to_owned()),
     ];
 
     let flags = flags.into_iter().map(|(name, value)| format!("--{name}={value}"));
-    let program = ["/usr/bin/nice", "-n", PRIORITY, program].map(String::from);
+    let program = ["/usr/bin/nice", "-n", NICE_VALUE, program].map(String::from);
     program.into_iter().chain(flags).chain(extra_flags.iter().copied().map(String::from)).collect()
 }
 
@@ -148,7 +148,7 @@ impl System for Etcd {
     }
 
     fn written_keys(&self) -> &AtomicU64 {
-        &self.written
+        &self.written_key_count
     }
 
     fn start_member(&self, index: usize) -> Result<(), BenchError> {
@@ -157,8 +157,8 @@ impl System for Etcd {
     }
 
     async fn connect(&self, host: usize) -> Result<Client, BenchError> {
-        let address = SocketAddr::new(self.host(host).address().into(), self.access.port);
-        let client = grpc::Client::connect(&self.access, address).await;
+        let address = SocketAddr::new(self.host(host).address().into(), self.client_settings.port);
+        let client = grpc::Client::connect(&self.client_settings, address).await;
         Ok(Client::Etcd(Box::new(client.map_err(std::io::Error::other)?)))
     }
 

@@ -13,14 +13,14 @@ use tokio_rustls::TlsConnector;
 use super::ClientSettings;
 use crate::clock;
 
-const WINDOW: u32 = 4 << 20;
+const FLOW_CONTROL_WINDOW: u32 = 4 << 20;
 /// etcd's default limit on operations per transaction.
 const MAX_TRANSACTION_OPERATIONS: usize = 128;
 
 /// A connection; clones share it.
 #[derive(Clone)]
 pub struct Client {
-    send: SendRequest<Bytes>,
+    sender: SendRequest<Bytes>,
     put: Uri,
     transact: Uri,
     range: Uri,
@@ -39,7 +39,7 @@ impl Client {
             .await
             .map_err(|error| to_message(&error))?;
         let mut builder = h2::client::Builder::new();
-        builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
+        builder.initial_window_size(FLOW_CONTROL_WINDOW).initial_connection_window_size(FLOW_CONTROL_WINDOW);
 
         let (send, connection) = builder.handshake(tls).await.map_err(|error| to_message(&error))?;
         clock::spawn(async move {
@@ -50,7 +50,7 @@ impl Client {
             format!("https://{address}/etcdserverpb.{path}").parse().map_err(|error| to_message(&error))
         };
         Ok(Client {
-            send,
+            sender: send,
             put: uri("KV/Put")?,
             transact: uri("KV/Txn")?,
             range: uri("KV/Range")?,
@@ -115,7 +115,7 @@ impl Client {
 
         let request = Request::builder().method(Method::POST).version(Version::HTTP_2).uri(uri.clone());
         let request = request.header("content-type", "application/grpc").header("te", "trailers").body(());
-        let mut sender = self.send.clone().ready().await.map_err(to_message)?;
+        let mut sender = self.sender.clone().ready().await.map_err(to_message)?;
         let (response, mut body) =
             sender.send_request(request.map_err(|error| error.to_string())?, false).map_err(to_message)?;
         body.send_data(message.freeze(), true).map_err(to_message)?;

@@ -9,7 +9,7 @@ use super::super::BenchError;
 use super::{System, load};
 use crate::clock;
 
-const KILLS: usize = 30;
+const KILL_COUNT: usize = 30;
 /// The interval between new writes to each survivor. A write sent during the outage may block until its own timeout.
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -18,7 +18,7 @@ const KILL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub fn run<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     let mut times = Vec::new();
-    for number in 0..KILLS {
+    for number in 0..KILL_COUNT {
         let leader = system.leader()?;
         times.push(load::run_outside(system, async move || measure_outage(system, leader, number).await)?);
         std::thread::sleep(KILL_INTERVAL);

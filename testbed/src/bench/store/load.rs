@@ -14,7 +14,7 @@ use crate::clock;
 
 const VALUE_BYTES: usize = 256;
 /// The number of distinct keys that are read.
-const READ_KEYS: u64 = 1000;
+const READ_KEY_COUNT: u64 = 1000;
 
 static NEXT_ROUND: AtomicU64 = AtomicU64::new(0);
 
@@ -136,7 +136,7 @@ pub fn round<S: System + Sync>(
         }
 
         if matches!(workload, Workload::Read | Workload::Local) {
-            write_read_keys(&connections[0]).await?;
+            create_keys_to_read(&connections[0]).await?;
         }
 
         let round = NEXT_ROUND.fetch_add(1, Ordering::Relaxed);
@@ -183,7 +183,7 @@ pub fn reads_under_write_load<S: System + Sync>(
     run_outside(system, async move || {
         let writer = system.connect(leader).await?;
         let reader = system.connect(host).await?;
-        write_read_keys(&writer).await?;
+        create_keys_to_read(&writer).await?;
 
         let round = NEXT_ROUND.fetch_add(1, Ordering::Relaxed);
         let started_at = clock::now();
@@ -208,15 +208,15 @@ pub fn reads_under_write_load<S: System + Sync>(
     })
 }
 
-async fn write_read_keys(client: &Client) -> Result<(), BenchError> {
-    for number in 0..READ_KEYS {
+async fn create_keys_to_read(client: &Client) -> Result<(), BenchError> {
+    for number in 0..READ_KEY_COUNT {
         client.put(&read_key(number), &[7; VALUE_BYTES]).await.map_err(std::io::Error::other)?;
     }
     Ok(())
 }
 
 fn read_key(number: u64) -> Vec<u8> {
-    format!("stream/read/{:08}", number % READ_KEYS).into_bytes()
+    format!("stream/read/{:08}", number % READ_KEY_COUNT).into_bytes()
 }
 
 /// The results of one client.

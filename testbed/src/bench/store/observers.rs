@@ -29,9 +29,9 @@ const VOTERS: usize = 3;
 const OBSERVERS: usize = 20;
 const OBSERVED_HOSTS: usize = VOTERS + OBSERVERS;
 const NEIGHBOUR_HOSTS: usize = VOTERS + 12;
-const CLIENTS: [usize; 3] = [1, 16, 64];
+const DEFAULT_CLIENT_COUNTS: [usize; 3] = [1, 16, 64];
 /// The number of observers that keep running while reads are measured.
-const READERS: usize = 3;
+const OBSERVERS_DURING_READS: usize = 3;
 /// The default number of rounds of each kind, and their duration.
 const ROUNDS: Rounds = Rounds { count: 5, length: ROUND_LENGTH };
 /// The same for explicit client counts. Rounds are short, because the machine's speed varies by a third within half a
@@ -63,7 +63,7 @@ struct Clusters {
     neighbour: skein::Skein,
 }
 
-/// Runs the benchmark for each of `CLIENTS`. If `client_counts` is not empty, it uses those instead, measures each for
+/// Runs the benchmark for each of `DEFAULT_CLIENT_COUNTS`. If `client_counts` is not empty, it uses those instead, measures each for
 /// longer, and runs only the write comparison with pinned cores.
 pub fn run(directory: &Path, client_counts: &[usize]) -> Result<(), BenchError> {
     let keep_data_on_disk = |_: &Host| Ok(());
@@ -89,7 +89,7 @@ pub fn run(directory: &Path, client_counts: &[usize]) -> Result<(), BenchError> 
     let cores = Cores::of_this_machine()?;
     if client_counts.is_empty() {
         println!("all processes on all cores");
-        for clients in CLIENTS {
+        for clients in DEFAULT_CLIENT_COUNTS {
             clusters.compare(&cores, clients, ROUNDS, &[RoundKind::Plain, RoundKind::Observed])?;
         }
     }
@@ -97,8 +97,11 @@ pub fn run(directory: &Path, client_counts: &[usize]) -> Result<(), BenchError> 
     clusters.pin_to_cores(&cores)?;
     println!("voters and load generator on core {}, everything else on the other cores", cores.disk_core);
 
-    let (clients, rounds) =
-        if client_counts.is_empty() { (&CLIENTS[..], ROUNDS) } else { (client_counts, EXPLICIT_ROUNDS) };
+    let (clients, rounds) = if client_counts.is_empty() {
+        (&DEFAULT_CLIENT_COUNTS[..], ROUNDS)
+    } else {
+        (client_counts, EXPLICIT_ROUNDS)
+    };
     for clients in clients {
         clusters.compare(
             &cores,
@@ -118,7 +121,9 @@ pub fn run(directory: &Path, client_counts: &[usize]) -> Result<(), BenchError> 
 
     for (role, host) in [("a voter", voter), ("an observer", VOTERS)] {
         let reads = load::reads_under_write_load(&clusters.observed, host, 16, ROUND_LENGTH)?;
-        println!("linearizable reads at {role}, {READERS} observers, with 16 concurrent writers: {reads}");
+        println!(
+            "linearizable reads at {role}, {OBSERVERS_DURING_READS} observers, with 16 concurrent writers: {reads}"
+        );
     }
 
     Ok(())
@@ -168,10 +173,10 @@ fn join_observers(system: &skein::Skein) -> Result<(), BenchError> {
 /// Kills all but a few observers. With twenty on one core, waiting for the CPU would dominate replication latency,
 /// whereas a real machine runs only one.
 fn stop_most_observers(system: &skein::Skein) -> Result<(), BenchError> {
-    for host in system.cluster.testbed.hosts().iter().skip(VOTERS + READERS) {
+    for host in system.cluster.testbed.hosts().iter().skip(VOTERS + OBSERVERS_DURING_READS) {
         host.stop_agent(Signal::SIGKILL)?;
     }
-    wait_for_catch_up(system, VOTERS + READERS)
+    wait_for_catch_up(system, VOTERS + OBSERVERS_DURING_READS)
 }
 
 /// Waits until the observers among the first `hosts` hosts have caught up with the leader.
@@ -182,7 +187,7 @@ fn wait_for_catch_up(system: &skein::Skein, host_count: usize) -> Result<(), Ben
         Ok(status["feed"]["from"].is_string() && status["revision"].as_u64() >= leader_revision)
     };
     (VOTERS..host_count)
-        .try_for_each(|index| system.cluster.wait("an observer to catch up", || has_caught_up(index)))
+        .try_for_each(|index| system.cluster.wait_until("an observer to catch up", || has_caught_up(index)))
 }
 
 impl Clusters {
@@ -207,7 +212,7 @@ impl Clusters {
             }
         }
 
-        print(clients, kinds, &rounds);
+        print_results(clients, kinds, &rounds);
         Ok(())
     }
 
@@ -220,7 +225,7 @@ impl Clusters {
                 let (set, mask) = if index < voters {
                     (&cores.voters, 1 << cores.disk_core)
                 } else {
-                    (&cores.others, cores.mask())
+                    (&cores.others, cores.others_mask())
                 };
 
                 pin_process(agent_pid(&system.cluster, index)?, set)?;
@@ -282,7 +287,7 @@ impl Cores {
     }
 
     /// The CPU ticks of all cores except the voters' (proc_stat(5)).
-    fn ticks(&self) -> io::Result<Ticks> {
+    fn other_cores_ticks(&self) -> io::Result<Ticks> {
         let mut ticks = Ticks { busy: 0.0, total: 0.0 };
         for line in std::fs::read_to_string("/proc/stat")?.lines() {
             let mut words = line.split_whitespace();
@@ -303,7 +308,7 @@ impl Cores {
     }
 
     /// The other cores as a kernel CPU mask.
-    fn mask(&self) -> u64 {
+    fn others_mask(&self) -> u64 {
         ((1 << self.count.min(63)) - 1) & !(1 << self.disk_core)
     }
 }
@@ -351,7 +356,7 @@ fn measure_idle(system: &skein::Skein, hosts: usize) -> Result<(), BenchError> {
 }
 
 /// Prints the results of each kind. Each is compared with the earlier kinds by the median of the per-turn rate ratios.
-fn print(clients: usize, kinds: &[RoundKind], rounds_by_kind: &[Vec<Measurement>]) {
+fn print_results(clients: usize, kinds: &[RoundKind], rounds_by_kind: &[Vec<Measurement>]) {
     for (index, (kind, rounds)) in kinds.iter().zip(rounds_by_kind).enumerate() {
         let figures = load::median(rounds.iter().map(|round| round.figures).collect());
         let sum = |value: &dyn Fn(&Measurement) -> f64| rounds.iter().map(value).sum::<f64>();
@@ -398,11 +403,11 @@ fn measure(
         .collect::<Result<Vec<i32>, BenchError>>()?;
     let cpu_times = || pids.iter().map(|pid| idle::cpu_seconds(*pid)).collect::<Vec<f64>>();
     let before = cpu_times();
-    let ticks_before = cores.ticks()?;
+    let ticks_before = cores.other_cores_ticks()?;
 
     let figures = load::round(system, Workload::Overwrite, clients, length)?;
     let cpu_used: Vec<f64> = cpu_times().iter().zip(before).map(|(after, before)| after - before).collect();
-    let other_cores_utilization = cores.ticks()?.share_since(&ticks_before);
+    let other_cores_utilization = cores.other_cores_ticks()?.utilization_since(&ticks_before);
 
     let leader = system.leader()?;
     let mean = |values: &[f64]| values.iter().sum::<f64>() / values.len().max(1) as f64;
@@ -427,7 +432,7 @@ struct Ticks {
 }
 
 impl Ticks {
-    fn share_since(&self, before: &Ticks) -> f64 {
+    fn utilization_since(&self, before: &Ticks) -> f64 {
         (self.busy - before.busy) / (self.total - before.total).max(1.0)
     }
 }

@@ -13,7 +13,7 @@ use super::super::BenchError;
 use super::{System, catch_up, etcd, load, skein};
 use crate::clock;
 
-const OBJECTS: u64 = 1_000_000;
+const OBJECT_COUNT: u64 = 1_000_000;
 const BATCH_SIZE: u64 = 500;
 const MAX_IN_FLIGHT: usize = 4;
 /// By default, etcd takes a snapshot every 100,000 entries, and replays the log from there at startup. Each entry has
@@ -52,9 +52,9 @@ fn fill<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     load::run_outside(system, async || put_objects(system, leader).await)?;
 
     let seconds = started_at.elapsed().as_secs_f64();
-    let resident_megabytes = system.memory("VmRSS:");
+    let resident_megabytes = system.memory_megabytes("VmRSS:");
     println!(
-        "{}: {OBJECTS} objects of 1 KB written in {seconds:.1} s, resident MB {resident_megabytes:.0?}",
+        "{}: {OBJECT_COUNT} objects of 1 KB written in {seconds:.1} s, resident MB {resident_megabytes:.0?}",
         system.name()
     );
 
@@ -75,7 +75,10 @@ fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     let response = clock::poll(TIMEOUT, Duration::from_millis(10), || {
         load::run_outside(system, async || {
             let client = system.connect(victim).await?;
-            client.get(&key(OBJECTS - 1), true).await.map_err(|error| std::io::Error::other(error).into())
+            client
+                .get(&key(OBJECT_COUNT - 1), true)
+                .await
+                .map_err(|error| std::io::Error::other(error).into())
         })
         .ok()
     });
@@ -100,17 +103,17 @@ fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
 
 /// Touches and frees as much memory as a member will use. Returns the µs per page.
 fn touch_memory() -> f64 {
-    const PAGE: usize = 4 << 10;
-    const PAGES: usize = (2 << 30) / PAGE;
+    const PAGE_BYTES: usize = 4 << 10;
+    const PAGE_COUNT: usize = (2 << 30) / PAGE_BYTES;
 
     let started_at = clock::now();
-    let mut memory = vec![0u8; PAGES * PAGE];
-    for page in memory.chunks_mut(PAGE) {
+    let mut memory = vec![0u8; PAGE_COUNT * PAGE_BYTES];
+    for page in memory.chunks_mut(PAGE_BYTES) {
         page[0] = 1;
     }
 
     std::hint::black_box(&memory);
-    started_at.elapsed().as_secs_f64() * 1e6 / PAGES as f64
+    started_at.elapsed().as_secs_f64() * 1e6 / PAGE_COUNT as f64
 }
 
 /// A process's user and system CPU time in milliseconds, with a resolution of 10 ms. It excludes other processes.
@@ -128,7 +131,7 @@ fn key(number: u64) -> Vec<u8> {
 async fn put_objects<S: System>(system: &S, leader: usize) -> Result<(), BenchError> {
     let client = system.connect(leader).await?;
     let mut writes = tokio::task::JoinSet::new();
-    for first_number in (0..OBJECTS).step_by(BATCH_SIZE as usize) {
+    for first_number in (0..OBJECT_COUNT).step_by(BATCH_SIZE as usize) {
         let object = |number: u64| {
             let value =
                 (0..1024u64).map(|index| (index ^ number.rotate_left(index as u32 % 64)) as u8).collect();

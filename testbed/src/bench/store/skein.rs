@@ -22,7 +22,7 @@ const API_PORT: u16 = 6443;
 pub struct Skein {
     pub cluster: Cluster,
     pub access: ClientSettings,
-    written: AtomicU64,
+    written_key_count: AtomicU64,
 }
 
 impl Skein {
@@ -34,7 +34,7 @@ impl Skein {
     /// Wraps a running cluster.
     pub fn from_cluster(cluster: Cluster) -> Result<Skein, BenchError> {
         let access = access(&cluster.api(0))?;
-        Ok(Skein { cluster, access, written: AtomicU64::new(0) })
+        Ok(Skein { cluster, access, written_key_count: AtomicU64::new(0) })
     }
 }
 
@@ -93,7 +93,7 @@ impl System for Skein {
     }
 
     fn written_keys(&self) -> &AtomicU64 {
-        &self.written
+        &self.written_key_count
     }
 
     fn start_member(&self, index: usize) -> Result<(), BenchError> {

@@ -56,7 +56,7 @@ pub fn build_disks(systems: &[System], cache: &Path, scratch: &Path) -> Result<(
 pub fn boots_with_kvm(system: System, cache: &Path) -> bool {
     let mut qemu = Command::new(system.emulator().0);
     qemu.args(["-accel", "kvm", "-no-reboot", "-serial", "stdio"]);
-    qemu.args(system.machine(cache, MachineSize::default(), "quiet panic=-1 rdinit=/bin/true"));
+    qemu.args(system.machine_arguments(cache, MachineSize::default(), "quiet panic=-1 rdinit=/bin/true"));
 
     let output = process::run(qemu, "qemu".to_owned(), &[], KVM_TIMEOUT);
     output.is_ok_and(|output| output.success() && output.stdout.contains("kill init! exitcode=0x00000000"))

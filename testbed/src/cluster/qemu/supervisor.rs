@@ -15,7 +15,7 @@ pub enum Supervisor {
 }
 
 impl Supervisor {
-    pub fn of(system: System) -> Supervisor {
+    pub fn for_system(system: System) -> Supervisor {
         match system {
             System::Minimal => Supervisor::Runit,
             System::Debian12 | System::Debian13 | System::Debian12Arm64 => Supervisor::Systemd,
@@ -23,7 +23,7 @@ impl Supervisor {
     }
 
     /// The definition of the service. `environment` holds the agent's `NAME=VALUE` pairs.
-    pub fn service(self, environment: &[String]) -> String {
+    pub fn service_definition(self, environment: &[String]) -> String {
         let environment = environment.join(" ");
         match self {
             Supervisor::Systemd => {

@@ -5,7 +5,7 @@ use crate::report::Verdict;
 
 const END_MS: u64 = 60_000;
 
-fn set(items: &[&str]) -> BTreeSet<String> {
+fn string_set(items: &[&str]) -> BTreeSet<String> {
     items.iter().map(|&item| item.into()).collect()
 }
 
@@ -28,15 +28,19 @@ fn valid_histories() -> Histories {
         writes: writes(),
         pushes: writes(),
         instances: ["a", "b", "c"].map(String::from).into_iter().zip(instances).collect(),
-        holders: vec![AddressHolders { at_ms: 0, address: "10.77.0.200".into(), answers: set(&["aa"]) }],
+        holders: vec![AddressHolders {
+            at_ms: 0,
+            address: "10.77.0.200".into(),
+            answers: string_set(&["aa"]),
+        }],
         isolation: (0..10)
             .flat_map(|at| [crossing(at, Barrier::Policy), crossing(at, Barrier::Network)])
             .collect(),
-        changes: vec![Change { current: set(&["host1"]), ..Change::default() }],
+        changes: vec![Change { current: string_set(&["host1"]), ..Change::default() }],
         settlings: vec![ConvergenceWait { at_ms: 0, took_ms: 900, problems: Vec::new() }],
-        alarms: [("host1".into(), set(&[]))].into(),
-        before: [("host1".into(), set(&["interface eth0"]))].into(),
-        after: [("host4".into(), Ok(set(&["interface eth0"])))].into(),
+        alarms: [("host1".into(), string_set(&[]))].into(),
+        before: [("host1".into(), string_set(&["interface eth0"]))].into(),
+        after: [("host4".into(), Ok(string_set(&["interface eth0"])))].into(),
     }
 }
 
@@ -44,7 +48,8 @@ fn valid_histories() -> Histories {
 fn failing_checks(change: impl FnOnce(&mut Histories)) -> Vec<(String, Verdict)> {
     let mut histories = valid_histories();
     change(&mut histories);
-    let checks = all(&histories, END_MS, 0).into_iter().filter(|check| check.verdict != Verdict::Passed);
+    let checks =
+        check_all(&histories, END_MS, 0).into_iter().filter(|check| check.verdict != Verdict::Passed);
     checks.map(|check| (check.name, check.verdict)).collect()
 }
 
@@ -59,14 +64,14 @@ fn violation_fails_only_its_checker() {
         ("images", |h| h.pushes.found = Some((0..19).collect())),
         ("fencing", |h| drop(h.instances.insert("a".into(), instance("host1", 0, 13_001)))),
         ("fencing", |h| drop(h.instances.insert("twin".into(), instance("host3", 20_000, 21_000)))),
-        ("addresses", |h| h.holders[0].answers = set(&["aa", "bb"])),
+        ("addresses", |h| h.holders[0].answers = string_set(&["aa", "bb"])),
         ("addresses", |h| h.holders[0].answers.clear()),
         ("policy", |h| h.isolation[0].crossed = true),
         ("network", |h| h.isolation[1].crossed = true),
         ("freshness", |h| drop(h.changes[0].stale.insert("host2".into(), "its Service fails".into()))),
         ("convergence", |h| h.settlings[0].problems.push("host2 is dead".into())),
-        ("agents", |h| drop(h.alarms.insert("host2".into(), set(&["panicked at"])))),
-        ("leaks", |h| drop(h.after.insert("host2".into(), Ok(set(&["shim 17"]))))),
+        ("agents", |h| drop(h.alarms.insert("host2".into(), string_set(&["panicked at"])))),
+        ("leaks", |h| drop(h.after.insert("host2".into(), Ok(string_set(&["shim 17"]))))),
     ];
 
     for (name, change) in cases {
@@ -76,7 +81,11 @@ fn violation_fails_only_its_checker() {
 
 #[test]
 fn too_little_data_is_inconclusive() {
-    assert!(all(&Histories::default(), END_MS, 0).iter().all(|check| check.verdict == Verdict::Inconclusive));
+    assert!(
+        check_all(&Histories::default(), END_MS, 0)
+            .iter()
+            .all(|check| check.verdict == Verdict::Inconclusive)
+    );
 
     let cases: [(&str, Edit); 6] = [
         ("writes", |h| h.writes.found = None),

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use testbed::KillMode;
 
 use crate::support::cases::{cases, run_in_order};
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 use server::Server;
 
 const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1";
@@ -28,13 +28,13 @@ pub fn webhook(server: &Server, path: &str, resource: &str, label: &str) -> Valu
     })
 }
 
-fn with(mut webhook: Value, field: &str, value: Value) -> Value {
+fn with_field(mut webhook: Value, field: &str, value: Value) -> Value {
     webhook[field] = value;
     webhook
 }
 
 /// Replaces the `mutating` or `validating` configuration. Other nodes must obey it at once.
-pub fn configure(world: &World, host: usize, kind: &str, webhooks: &[Value]) {
+pub fn configure_webhooks(world: &World, host: usize, kind: &str, webhooks: &[Value]) {
     let path = format!("{CONFIGURATIONS}/{kind}webhookconfigurations");
     let _ = world.api(host).delete(&format!("{path}/test"));
     world.api(host).post(&path, &json!({"metadata": {"name": "test"}, "webhooks": webhooks})).unwrap();
@@ -74,26 +74,27 @@ fn admission_and_aggregation() {
 
 /// Kills `leader`, and observes the cluster through `host`.
 fn webhooks_and_quotas_hold_through_failover(world: &World, server: &Server, leader: usize, host: usize) {
-    let replicas =
-        |app: &str| world.running(host, app).iter().filter(|node| *node != world.host(leader).name()).count();
-    world.apply(host, &app("other", 3));
-    world.until("pods run on every node", || world.running(host, "other").len() == 3);
-    quotas::fill(world, host);
+    let replicas = |app: &str| {
+        world.running_pod_nodes(host, app).iter().filter(|node| *node != world.host(leader).name()).count()
+    };
+    world.apply(host, &web_deployment("other", 3));
+    world.until("pods run on every node", || world.running_pod_nodes(host, "other").len() == 3);
+    quotas::fill_pod_quota(world, host);
 
     // One webhook never answers about `stuck`, nodes or leases. The other holds its answers until the leader is dead.
     let hanging = [("nodes", ""), ("nodes/*", ""), ("leases", ""), ("pods/status", ""), ("pods", "stuck")];
     let mut webhooks = Vec::new();
     for (index, (resource, label)) in hanging.into_iter().enumerate() {
         let name = json!(format!("n{index}.hook.test"));
-        webhooks.push(with(webhook(server, "hang", resource, label), "name", name));
+        webhooks.push(with_field(webhook(server, "hang", resource, label), "name", name));
     }
-    configure(world, host, "validating", &webhooks);
+    configure_webhooks(world, host, "validating", &webhooks);
 
-    configure(
+    configure_webhooks(
         world,
         host,
         "mutating",
-        &[with(webhook(server, "inject", "pods", "meshed"), "timeoutSeconds", json!(30))],
+        &[with_field(webhook(server, "inject", "pods", "meshed"), "timeoutSeconds", json!(30))],
     );
 
     server.is_holding.store(true, SeqCst);
@@ -103,7 +104,7 @@ fn webhooks_and_quotas_hold_through_failover(world: &World, server: &Server, lea
         .unwrap();
 
     for name in ["stuck", "meshed"] {
-        world.apply(host, &app(name, 3));
+        world.apply(host, &web_deployment(name, 3));
     }
 
     world.until("the leader waits for the webhook", || server.reviews("/inject").len() == 3);
@@ -111,7 +112,7 @@ fn webhooks_and_quotas_hold_through_failover(world: &World, server: &Server, lea
         server.reviews("/inject")[0]["userInfo"]["username"],
         "system:serviceaccount:kube-system:replicaset-controller"
     );
-    assert!(world.pods(host, "meshed").is_empty());
+    assert!(world.pod_names(host, "meshed").is_empty());
 
     server.is_holding.store(false, SeqCst);
     world.host(leader).kill(KillMode::Silent).unwrap();
@@ -140,7 +141,10 @@ fn webhooks_and_quotas_hold_through_failover(world: &World, server: &Server, lea
         }
     }
 
-    assert_eq!((created_count, world.pods(host, "meshed").len(), world.pods(host, "stuck").len()), (3, 3, 0));
+    assert_eq!(
+        (created_count, world.pod_names(host, "meshed").len(), world.pod_names(host, "stuck").len()),
+        (3, 3, 0)
+    );
     world.until("the dead webhook is reported", || {
         let events = world.get_list(host, "events");
         events.iter().any(|event| {
@@ -157,14 +161,17 @@ fn webhooks_and_quotas_hold_through_failover(world: &World, server: &Server, lea
 }
 
 fn webhooks_mutate_and_deny_writes(world: &World, server: &Server) {
-    let count =
-        with(webhook(server, "count", "configmaps", "changed"), "reinvocationPolicy", json!("IfNeeded"));
-    configure(world, 0, "mutating", &[count, webhook(server, "add", "configmaps", "changed")]);
+    let count = with_field(
+        webhook(server, "count", "configmaps", "changed"),
+        "reinvocationPolicy",
+        json!("IfNeeded"),
+    );
+    configure_webhooks(world, 0, "mutating", &[count, webhook(server, "add", "configmaps", "changed")]);
 
     let conditions =
         json!([{"name": "a", "expression": "request.operation == 'DELETE' || has(object.data.bad)"}]);
-    let deny = with(webhook(server, "deny", "configmaps", "kept"), "matchConditions", conditions);
-    configure(world, 0, "validating", &[deny, webhook(server, "allow", "*", "changed")]);
+    let deny = with_field(webhook(server, "deny", "configmaps", "kept"), "matchConditions", conditions);
+    configure_webhooks(world, 0, "validating", &[deny, webhook(server, "allow", "*", "changed")]);
 
     let created_map = world.api(1).post(&format!("{MAPS}?dryRun=All"), &config_map("changed")).unwrap();
     assert_eq!(
@@ -204,45 +211,53 @@ fn webhooks_mutate_and_deny_writes(world: &World, server: &Server) {
 fn broken_webhooks_follow_their_failure_policy(world: &World, server: &Server) {
     let hook = |path: &str| webhook(server, path, "configmaps", "");
     let hook_at = |url: &str, bundle: &str| {
-        with(hook("allow"), "clientConfig", json!({"url": url, "caBundle": bundle}))
+        with_field(hook("allow"), "clientConfig", json!({"url": url, "caBundle": bundle}))
     };
-    configure(world, 0, "mutating", &[hook_at("https://10.77.0.100:8443/add", &server.ca_bundle)]);
+    configure_webhooks(world, 0, "mutating", &[hook_at("https://10.77.0.100:8443/add", &server.ca_bundle)]);
     assert_eq!(world.api(1).post(MAPS, &config_map("a")).unwrap()["data"]["added"], "yes");
 
     for (broken_hook, error) in [
-        (with(hook("hang"), "timeoutSeconds", json!(1)), "no response from hook.default.svc:443 within 1 s"),
-        (with(hook("huge"), "timeoutSeconds", json!(30)), "length limit exceeded"),
+        (
+            with_field(hook("hang"), "timeoutSeconds", json!(1)),
+            "no response from hook.default.svc:443 within 1 s",
+        ),
+        (with_field(hook("huge"), "timeoutSeconds", json!(30)), "length limit exceeded"),
         (hook("other-uid"), "response.uid"),
         (hook_at("https://10.77.0.100:8443/add", ""), "UnknownIssuer"),
     ] {
-        configure(world, 0, "mutating", std::slice::from_ref(&broken_hook));
+        configure_webhooks(world, 0, "mutating", std::slice::from_ref(&broken_hook));
         assert_fails(world.api(1).post(MAPS, &config_map("a")), error);
-        configure(world, 0, "mutating", &[with(broken_hook, "failurePolicy", json!("Ignore"))]);
+        configure_webhooks(
+            world,
+            0,
+            "mutating",
+            &[with_field(broken_hook, "failurePolicy", json!("Ignore"))],
+        );
         world.api(2).post(MAPS, &config_map("a")).unwrap();
     }
 
-    configure(world, 0, "mutating", &[hook("broken")]);
+    configure_webhooks(world, 0, "mutating", &[hook("broken")]);
     assert_fails(world.api(1).post(MAPS, &config_map("a")), "its patch leads to an invalid object");
 
     // Even a webhook that denies everything can be replaced.
-    configure(world, 0, "validating", &[webhook(server, "deny", "*/*", "")]);
+    configure_webhooks(world, 0, "validating", &[webhook(server, "deny", "*/*", "")]);
 
     for kind in ["mutating", "validating"] {
-        configure(world, 0, kind, &[]);
+        configure_webhooks(world, 0, kind, &[]);
     }
 
     server.clear_reviews();
 }
 
 fn webhooks_see_subresources_and_other_versions(world: &World, server: &Server) {
-    world.apply(0, &app("scaled", 0));
+    world.apply(0, &web_deployment("scaled", 0));
     world.apply(0, &pod("p", "sleep 1000", "Always"));
 
     let mut v1_hook = webhook(server, "allow", "horizontalpodautoscalers", "");
     v1_hook["rules"][0]["apiVersions"] = json!(["v1"]);
 
-    configure(world, 0, "mutating", &[webhook(server, "two", "deployments/scale", "")]);
-    configure(world, 0, "validating", &[webhook(server, "deny", "pods/*", ""), v1_hook]);
+    configure_webhooks(world, 0, "mutating", &[webhook(server, "two", "deployments/scale", "")]);
+    configure_webhooks(world, 0, "validating", &[webhook(server, "deny", "pods/*", ""), v1_hook]);
     world
         .api(1)
         .merge("/apis/apps/v1/namespaces/default/deployments/scaled/scale", &json!({"spec": {"replicas": 5}}))
@@ -273,7 +288,7 @@ fn webhooks_see_subresources_and_other_versions(world: &World, server: &Server) 
         [json!(["CONNECT", "PodExecOptions", ["id"]]), json!(["CREATE", "Eviction", null])]
     );
 
-    configure(world, 0, "validating", &[]);
+    configure_webhooks(world, 0, "validating", &[]);
     world.run(0, &["skein", "delete", "deployment/scaled", "pod/p"]);
 }
 
@@ -285,11 +300,11 @@ fn pod_security_checks_mutated_pods(world: &World, server: &Server) {
         .unwrap();
 
     let selector = json!({"matchLabels": {"kubernetes.io/metadata.name": "safe"}});
-    configure(
+    configure_webhooks(
         world,
         0,
         "mutating",
-        &[with(webhook(server, "host-pid", "pods", ""), "namespaceSelector", selector)],
+        &[with_field(webhook(server, "host-pid", "pods", ""), "namespaceSelector", selector)],
     );
 
     assert_fails(
@@ -298,7 +313,7 @@ fn pod_security_checks_mutated_pods(world: &World, server: &Server) {
     );
 
     let deployments = "/apis/apps/v1/namespaces/safe/deployments";
-    world.api(1).post(deployments, &app("web", 1)).unwrap();
+    world.api(1).post(deployments, &web_deployment("web", 1)).unwrap();
     world.until("the controller's pod is rejected too", || {
         world.api(1).get(&format!("{deployments}/web")).unwrap()["status"]
             .to_string()

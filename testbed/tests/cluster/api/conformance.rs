@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use serde_json::{Value, json};
 use testbed::KillMode;
 
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
@@ -37,7 +37,7 @@ fn response(world: &World, path: &str, headers: &str, end: &[u8]) -> String {
 fn run_to_end(world: &World, pod: &Value) -> String {
     let name = pod["metadata"]["name"].as_str().unwrap();
     world.apply(0, pod);
-    world.until("it has ended", || matches!(world.phase(0, name).as_str(), "Succeeded" | "Failed"));
+    world.until("it has ended", || matches!(world.pod_phase(0, name).as_str(), "Succeeded" | "Failed"));
     kubectl(world, &format!("kubectl logs {name}"))
 }
 
@@ -159,7 +159,7 @@ pub fn kubectl_apply_prunes(world: &World) {
 #[test]
 fn replication_controller_survives_failover() {
     let world = World::cluster(3, "replication");
-    let template = app("web", 1)["spec"]["template"].take();
+    let template = web_deployment("web", 1)["spec"]["template"].take();
     world.apply(0, &json!({"apiVersion": "v1", "kind": "ReplicationController", "metadata": {"name": "web"}, "spec": {"template": template}}));
     world.run(0, &["skein", "scale", "rc/web", "--replicas=3"]);
     world.until("three pods are ready", || world.get(0, "rc", "web")["status"]["readyReplicas"] == 3);
@@ -167,14 +167,14 @@ fn replication_controller_survives_failover() {
     let leader = world.status(0).unwrap()["leader"].clone();
     let victim = (0..3).find(|index| leader == world.host(*index).name()).unwrap();
     let survivor = (victim + 1) % 3;
-    assert!(world.running(survivor, "web").iter().any(|node| leader == *node));
+    assert!(world.running_pod_nodes(survivor, "web").iter().any(|node| leader == *node));
 
     world.host(victim).kill(KillMode::Silent).unwrap();
     world.until("its pod is replaced", || {
-        world.running(survivor, "web").iter().filter(|node| leader != **node).count() == 3
+        world.running_pod_nodes(survivor, "web").iter().filter(|node| leader != **node).count() == 3
     });
     world.run(survivor, &["skein", "delete", "rc", "web"]);
-    world.until("the pods are deleted", || world.running(survivor, "web").is_empty());
+    world.until("the pods are deleted", || world.running_pod_nodes(survivor, "web").is_empty());
 }
 
 pub fn kubectl_works_unmodified(world: &World) {
@@ -188,7 +188,7 @@ pub fn kubectl_works_unmodified(world: &World) {
     };
 
     let manifest = world.host(0).srv_path().join("typed.json");
-    std::fs::write(&manifest, app("typed", 2).to_string()).unwrap();
+    std::fs::write(&manifest, web_deployment("typed", 2).to_string()).unwrap();
     assert_eq!(kubectl(&["apply", "-f", "/srv/typed.json"]).trim(), "deployment.apps/typed created");
     assert_eq!(kubectl(&["apply", "-f", "/srv/typed.json"]).trim(), "deployment.apps/typed unchanged");
 
@@ -196,20 +196,20 @@ pub fn kubectl_works_unmodified(world: &World) {
     assert!(kubectl(&["get", "pods", "-l", "app=typed", "-o", "wide"]).contains("Running"));
     assert!(kubectl(&["get", "deployment", "typed", "-o", "yaml"]).contains("readyReplicas: 2"));
 
-    std::fs::write(&manifest, app("typed", 3).to_string()).unwrap();
+    std::fs::write(&manifest, web_deployment("typed", 3).to_string()).unwrap();
     assert_eq!(kubectl(&["apply", "-f", "/srv/typed.json"]).trim(), "deployment.apps/typed configured");
 
     kubectl(&["scale", "deployment/typed", "--replicas=1"]);
     kubectl(&["rollout", "status", "deployment/typed", "--timeout=30s"]);
-    world.until("one pod is left", || world.running(0, "typed").len() == 1);
-    let name = world.pods(0, "typed")[0].clone();
+    world.until("one pod is left", || world.running_pod_nodes(0, "typed").len() == 1);
+    let name = world.pod_names(0, "typed")[0].clone();
     assert!(kubectl(&["describe", "pod", &name]).contains("Controlled By:  ReplicaSet/typed-"));
     assert!(kubectl(&["describe", "deployment", "typed"]).contains("NewReplicaSet:"));
     assert!(kubectl(&["describe", "node", "host1"]).contains("PodCIDR:"));
     assert!(kubectl(&["logs", &name]).contains("ready"));
 
     kubectl(&["delete", "deployment", "typed"]);
-    world.until("its pods are gone too", || world.pods(0, "typed").is_empty());
+    world.until("its pods are gone too", || world.pod_names(0, "typed").is_empty());
     let anonymous = world.host(0).run(["curl", "-ks", "https://10.77.0.12:6443/api/v1/nodes"]).unwrap();
     assert!(anonymous.stdout.contains("Unauthorized"), "{}", anonymous.stdout);
 }

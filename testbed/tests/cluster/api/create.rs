@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::support::shell::{kubectl, run_with_input};
 use crate::support::world::World;
 
-const DRY: [&str; 3] = ["--dry-run=server", "-o", "json"];
+const SERVER_DRY_RUN: [&str; 3] = ["--dry-run=server", "-o", "json"];
 
 fn succeeds(world: &World, words: &[&str], stdin: &str) -> String {
     let (code, output) = kubectl(world, words, stdin);
@@ -77,9 +77,10 @@ pub fn create_with_flags_equals_create_from_manifest(world: &World) {
         let create = |dry_run: &[&str]| succeeds(world, &[flags, dry_run, command].concat(), "");
 
         let document = create(&["--dry-run=client", "-o", "json"]);
-        let from_document = succeeds(world, &[&["create", "-f", "-"], &DRY[..]].concat(), &document);
+        let from_document =
+            succeeds(world, &[&["create", "-f", "-"], &SERVER_DRY_RUN[..]].concat(), &document);
         assert_eq!(
-            without_generated_fields(&first_object(&create(&DRY))),
+            without_generated_fields(&first_object(&create(&SERVER_DRY_RUN))),
             without_generated_fields(&first_object(&from_document)),
             "{words:?}"
         );

@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::ingress::{deploy_web, ingress, tls, until_event};
+use crate::support::ingress::{deploy_web, ingress, until_event, web_tls_spec};
 use crate::support::shell::sh;
 use crate::support::world::World;
 
@@ -145,7 +145,7 @@ fn cert_manager_crd_takes_over_stored_issuers() {
         .host(0)
         .command(["sh", "-c", "skein apply -f - 2>&1"])
         .stdin(upstream.to_string())
-        .ok()
+        .run_ok()
         .unwrap();
     assert!(output.contains("cert-manager must now renew"), "{output}");
     assert_eq!(api.get(&format!("{issuers}/old")).unwrap(), old_issuer);
@@ -167,7 +167,7 @@ fn cert_manager_crd_takes_over_stored_issuers() {
     );
 
     // The built-in client still serves Issuers, so its report on the later Ingress shows that it has seen both.
-    world.apply(0, &ingress("web", json!({"cert-manager.io/cluster-issuer": "absent"}), tls()));
+    world.apply(0, &ingress("web", json!({"cert-manager.io/cluster-issuer": "absent"}), web_tls_spec()));
 
     world.apply(
         0,

@@ -26,7 +26,7 @@ fn start_remote_pod(world: &World, name: &str) {
     let mut remote_pod = pod(name, "httpd -f -p 127.0.0.1:8080 -h /www", "Always");
     remote_pod["spec"]["nodeName"] = "host2".into();
     world.apply(0, &remote_pod);
-    world.until("the pod runs", || world.phase(0, name) == "Running");
+    world.until("the pod runs", || world.pod_phase(0, name) == "Running");
 }
 
 pub fn kubectl_exec_and_cp_cross_nodes(world: &World) {
@@ -43,7 +43,7 @@ pub fn kubectl_exec_and_cp_cross_nodes(world: &World) {
         );
 
         let cat = kubectl_command(websocket, &["exec", "-i", "talk", "--", "cat"]);
-        assert_eq!(world.host(0).command(cat).stdin("in").ok().unwrap(), "in");
+        assert_eq!(world.host(0).command(cat).stdin("in").run_ok().unwrap(), "in");
 
         let assert_refused = |output: Output, why: &str| {
             assert!(!output.success() && output.stderr.contains(why), "{}", output.stderr);

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
 const KUBECTL: &str = "kubectl --kubeconfig /srv/kubeconfig --cache-dir /tmp/kube";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -56,7 +56,7 @@ pub fn client_side_apply_migrates_to_server_side(world: &World) {
 
 pub fn conflicts_are_reported_and_managed_fields_hidden(world: &World) {
     let apply = |flags: &str| format!("skein apply --server-side {flags}");
-    let mut web = app("ssa", 0);
+    let mut web = web_deployment("ssa", 0);
     let path = "/apis/apps/v1/namespaces/default/deployments/ssa";
     assert!(run(world, &web, &apply("--field-manager ci")).ends_with(" created\n"));
 
@@ -118,7 +118,7 @@ pub fn size_limit_covers_dry_runs_and_managed_fields(world: &World) {
     let send = |method: &str, path: &str, media: &str, body: &Value| {
         world.api(0).request(method, path, media, &body.to_string())
     };
-    let mut web = app("ssa-large", 0);
+    let mut web = web_deployment("ssa-large", 0);
     web["spec"]["template"]["spec"]["containers"][0]["args"] = json!(["a".repeat(2 << 20)]);
 
     for query in ["", "?dryRun=All"] {

@@ -13,7 +13,7 @@ use testbed::clock;
 
 use crate::support::world::World;
 
-fn put(key: &str, value: &str) -> Transaction {
+fn put_if_absent(key: &str, value: &str) -> Transaction {
     let compares = vec![Compare { key: Key::from(key), expect: Expect::Absent }];
     Transaction { compares, ops: vec![Op::Put { key: Key::from(key), value: value.into() }] }
 }
@@ -33,7 +33,7 @@ pub fn store_stream_serves_only_stream_keys(world: &World) {
 
         for (index, client) in clients.iter().enumerate() {
             let key = format!("stream/{index}");
-            let answer = client.request(Operation::Transact(put(&key, "value"))).await.unwrap();
+            let answer = client.request(Operation::Transact(put_if_absent(&key, "value"))).await.unwrap();
             let Answer::Done { revision } = answer else { panic!("{answer:?}") };
 
             for reader in &clients {
@@ -43,7 +43,8 @@ pub fn store_stream_serves_only_stream_keys(world: &World) {
                 }
             }
 
-            let second_answer = client.request(Operation::Transact(put(&key, "value"))).await.unwrap();
+            let second_answer =
+                client.request(Operation::Transact(put_if_absent(&key, "value"))).await.unwrap();
             assert!(matches!(second_answer, Answer::CompareFailed { index: 0, .. }), "{second_answer:?}");
         }
 
@@ -61,7 +62,8 @@ pub fn store_stream_serves_only_stream_keys(world: &World) {
             answer => panic!("{answer:?}"),
         }
 
-        for operation in [get("o/core/namespaces/default", Read::Local), Operation::Transact(put("o/x", "y"))]
+        for operation in
+            [get("o/core/namespaces/default", Read::Local), Operation::Transact(put_if_absent("o/x", "y"))]
         {
             let answer = clients[0].request(operation).await.unwrap();
             assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
@@ -85,7 +87,7 @@ pub fn store_stream_serves_only_stream_keys(world: &World) {
 }
 
 /// The awaited revision is so far ahead that background writes alone do not reach it.
-const AHEAD: u64 = 40;
+const REVISIONS_AHEAD: u64 = 40;
 
 #[test]
 fn stream_waits_for_a_revision_until_timeout() {
@@ -96,11 +98,11 @@ fn stream_waits_for_a_revision_until_timeout() {
         let writer = Client::connect(&access, address(0)).await.unwrap();
         let reader = Client::connect(&access, address(2)).await.unwrap();
         let current_revision =
-            match writer.request(Operation::Transact(put("stream/first", "1"))).await.unwrap() {
+            match writer.request(Operation::Transact(put_if_absent("stream/first", "1"))).await.unwrap() {
                 Answer::Done { revision } => revision,
                 answer => panic!("{answer:?}"),
             };
-        let expected = Revision(current_revision.0 + AHEAD);
+        let expected = Revision(current_revision.0 + REVISIONS_AHEAD);
         let mut pending = std::pin::pin!(reader.request(get("stream/last", Read::AtLeast(expected))));
 
         // A later request is answered while this one is pending.
@@ -114,7 +116,7 @@ fn stream_waits_for_a_revision_until_timeout() {
             "{local_answer:?}"
         );
 
-        for n in 0..AHEAD {
+        for n in 0..REVISIONS_AHEAD {
             writer.put(b"stream/last", n.to_string().as_bytes()).await.unwrap();
         }
 
@@ -154,7 +156,8 @@ fn leader_without_followers_fails_and_recovers() {
 
         let others = (0..3).filter(|index| *index != leader).map(|index| Paused::new(&world, index));
         let others: Vec<Paused> = others.collect();
-        let answer = client.request(Operation::Transact(put("stream/silence", "value"))).await.unwrap();
+        let answer =
+            client.request(Operation::Transact(put_if_absent("stream/silence", "value"))).await.unwrap();
         assert!(matches!(answer, Answer::NoLeader(_) | Answer::Unknown(_)), "{answer:?}");
 
         drop(others);

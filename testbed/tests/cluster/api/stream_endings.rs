@@ -41,7 +41,7 @@ impl<'a> Container<'a> {
     }
 
     /// Waits until a file has content, and returns it.
-    fn file(&self, name: &str) -> String {
+    fn await_file(&self, name: &str) -> String {
         let mut text = String::new();
         self.world.until(&format!("{name} is written"), || {
             text = self.sh(&format!("cat {name}"));
@@ -90,7 +90,7 @@ pub fn exec_gets_all_input_after_a_disconnect(world: &World) {
         let mut client = container.exec(route, &format!("busybox sha256sum > short-{route}"));
         client.send(b"short");
         client.close();
-        assert_eq!(container.file(&format!("short-{route}")), checksum(b"short"), "{route}");
+        assert_eq!(container.await_file(&format!("short-{route}")), checksum(b"short"), "{route}");
 
         let late = late_output(route);
         let script = format!("readlink /proc/$$/fd/2 > pipe; {late} && busybox sha256sum > {route}; exit 3");
@@ -98,9 +98,9 @@ pub fn exec_gets_all_input_after_a_disconnect(world: &World) {
         let inspect = format!("/exec/{}/json", client.exec_id);
         let sent = client.fill_and_disconnect();
         container.sh(&format!("touch go-{route}"));
-        assert_eq!(container.file(&route.to_string()), checksum(&sent), "{route}");
+        assert_eq!(container.await_file(&route.to_string()), checksum(&sent), "{route}");
 
-        container.until_released(&container.file("pipe"));
+        container.until_released(&container.await_file("pipe"));
         if route.0 == Docker {
             world.until("its exit code is known", || client::docker(world, &inspect, &[])["ExitCode"] == 3);
         }
@@ -117,7 +117,7 @@ pub fn half_closed_client_gets_all_output(world: &World) {
         client.send(&input);
         client.half_close();
 
-        container.file(&route.to_string());
+        container.await_file(&route.to_string());
         assert!(client.output() == input, "{route}");
     }
 
@@ -131,13 +131,13 @@ pub fn terminal_hangs_up_after_its_last_input(world: &World) {
             "trap 'echo got $line > {route}; exit' HUP; echo yes > ready-{route}; read line; sleep 4321 & wait"
         );
         let mut client = Client::exec(world, route, container.name, &script, true);
-        container.file(&format!("ready-{route}"));
+        container.await_file(&format!("ready-{route}"));
         client.send(b"last\n");
         client.close();
     }
 
     for route in ROUTES {
-        assert_eq!(container.file(&route.to_string()), "got last\n", "{route}");
+        assert_eq!(container.await_file(&route.to_string()), "got last\n", "{route}");
     }
     world.until("no process is left", || !container.sh("ps").contains("4321"));
     container.remove();
@@ -154,7 +154,7 @@ pub fn attach_gets_all_input_after_a_disconnect(world: &World) {
     for route in ROUTES {
         let sent = Client::attach(world, route, container.name).fill_and_disconnect();
         container.sh(&format!("echo {} > size; touch go-{route}", sent.len()));
-        assert_eq!(container.file(&route.to_string()), checksum(&sent), "{route}");
+        assert_eq!(container.await_file(&route.to_string()), checksum(&sent), "{route}");
     }
     container.until_released(&container.sh("readlink /proc/1/fd/0"));
     container.remove();
@@ -170,7 +170,11 @@ pub fn port_forward_delivers_all_in_any_close_order(world: &World) {
         let script = format!("-e sh -c '{} && busybox sha256sum > {route}'", late_output(route));
         let sent = container.serve(route, port, &script).fill_and_disconnect();
         container.sh(&format!("touch go-{route}"));
-        assert_eq!(container.file(&route.to_string()), checksum(&sent), "{route}: the client disconnects");
+        assert_eq!(
+            container.await_file(&route.to_string()),
+            checksum(&sent),
+            "{route}: the client disconnects"
+        );
 
         let script = format!("< /dev/null | busybox sha256sum > half-{route}");
         let mut client = container.serve(route, port + 1, &script);
@@ -178,7 +182,7 @@ pub fn port_forward_delivers_all_in_any_close_order(world: &World) {
         client.send(&input);
         client.close();
         assert_eq!(
-            container.file(&format!("half-{route}")),
+            container.await_file(&format!("half-{route}")),
             checksum(&input),
             "{route}: the pod half-closes"
         );
@@ -213,7 +217,7 @@ pub fn copy_completes_after_a_disconnect(world: &World) {
             archive.append_data(&mut header, &name, content.as_bytes()).unwrap();
 
             client::copy_and_leave(world, route, container.name, &archive.into_inner().unwrap());
-            assert!(container.file(&name) == content, "{name}");
+            assert!(container.await_file(&name) == content, "{name}");
         }
     }
 

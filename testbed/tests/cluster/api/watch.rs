@@ -17,7 +17,7 @@ const WATCHERS: u64 = 6;
 /// Changes between two watchers, which are more than sockets and buffers hold.
 const CHANGES: u64 = 700;
 /// Transactions of other keys between two watchers; with 500 keys of 1 KB each they take up two thirds of the history.
-const FILLERS: u64 = 40;
+const FILLER_TRANSACTIONS: u64 = 40;
 /// The resident memory that all watchers together may add.
 const MAX_GROWTH_KB: u64 = 96 << 10;
 
@@ -33,12 +33,12 @@ fn revision(object: &Value) -> u64 {
 }
 
 /// Writes each number of a range to the ConfigMap, with 1 KB of padding. Returns the revisions.
-fn change(api: &Api, from: u64, to: u64) -> Vec<u64> {
+fn write_changes(api: &Api, from: u64, to: u64) -> Vec<u64> {
     let change = |n: u64| {
         let data = json!({"n": n.to_string(), "pad": "x".repeat(1_000)});
         revision(&api.merge(&format!("{MAPS}/m"), &json!({"data": data})).unwrap())
     };
-    (from..to).map(change).collect()
+    (from..to).map(write_changes).collect()
 }
 
 /// Overwrites keys that the watchers do not watch.
@@ -47,7 +47,7 @@ fn fill_history(world: &World) {
     let address = SocketAddr::new(world.host(0).address().into(), access.port);
     let steps = async {
         let client = Client::connect(&access, address).await.unwrap();
-        for round in 0..FILLERS {
+        for round in 0..FILLER_TRANSACTIONS {
             let value = format!("{round:0>1024}");
             let put =
                 |n: u64| Op::Put { key: Key::from(format!("stream/{n}")), value: value.as_str().into() };
@@ -62,7 +62,7 @@ fn fill_history(world: &World) {
 }
 
 /// Reads a watch up to change `last`, or to its end. Returns the next change's number and the closing events.
-fn read(events: Events, first: u64, last: u64) -> (u64, Vec<Value>) {
+fn read_changes(events: Events, first: u64, last: u64) -> (u64, Vec<Value>) {
     let mut expected = first;
     let mut closing_events = Vec::new();
     for event in events {
@@ -124,7 +124,7 @@ fn slow_watchers_use_bounded_memory_and_miss_nothing() {
         let path =
             format!("{MAPS}?watch=1&allowWatchBookmarks=true&timeoutSeconds=600&resourceVersion={from}");
         watchers.push((first, api.watch(&path).unwrap()));
-        revisions.extend(change(&api, first, first + CHANGES));
+        revisions.extend(write_changes(&api, first, first + CHANGES));
     }
 
     let after = resident_kb(&world);
@@ -136,7 +136,7 @@ fn slow_watchers_use_bounded_memory_and_miss_nothing() {
     let mut complete_count = 0;
     let mut cut_count = 0;
     for (first, events) in watchers {
-        let (next, closing_events) = read(events, first, last);
+        let (next, closing_events) = read_changes(events, first, last);
         if next > last {
             complete_count += 1;
             continue;

@@ -1,6 +1,6 @@
 //! Commands that Docker and kubectl users type by habit, and their expected results.
 
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 /// Runs `skein` commands in a separate namespace, and returns their output.
 struct Cli<'a> {
@@ -25,9 +25,9 @@ pub fn objects_are_found_without_a_kind(world: &World) {
     let cli = Cli { world, namespace: "alone" };
     let apply_manifest = |document| {
         let apply = world.host(0).command(["skein", "apply", "-n", "alone", "-f", "-"]);
-        apply.stdin(serde_json::Value::to_string(&document)).ok().unwrap();
+        apply.stdin(serde_json::Value::to_string(&document)).run_ok().unwrap();
     };
-    apply_manifest(app("front", 1));
+    apply_manifest(web_deployment("front", 1));
     apply_manifest(pod("lone", "echo one; echo two; exec sleep 1000", "Never"));
 
     let status = cli.output("rollout status front --timeout=1m");
@@ -65,7 +65,7 @@ pub fn imperative_commands_change_existing_objects(world: &World) {
     world.create_namespace("changed");
     let cli = Cli { world, namespace: "changed" };
     let apply = world.host(0).command(["skein", "apply", "-n", "changed", "-f", "-"]);
-    apply.stdin(app("shop", 1).to_string()).ok().unwrap();
+    apply.stdin(web_deployment("shop", 1).to_string()).run_ok().unwrap();
 
     let shop = |path: &str| cli.output(&format!("get deploy shop -o jsonpath='{{{path}}}'"));
     cli.output("label shop tier=front");
@@ -128,7 +128,7 @@ pub fn imperative_commands_create_and_wait(world: &World) {
 
     let manifest = cli.output("create deployment other --image=small:1 --dry-run=client -o yaml");
     let apply_output =
-        world.host(0).command(["skein", "-n", "typed", "apply", "-f", "-"]).stdin(manifest).ok().unwrap();
+        world.host(0).command(["skein", "-n", "typed", "apply", "-f", "-"]).stdin(manifest).run_ok().unwrap();
     assert_eq!(apply_output, "deployment.apps/other created\n");
 
     let wait_output = cli.output("wait --for=condition=available door --timeout=1m");
@@ -170,7 +170,7 @@ tab() {
 fn run_section(world: &World, title: &str, namespace: &str) {
     let paragraph =
         include_str!("compatibility.txt").split("\n\n").find(|text| text.starts_with(title)).unwrap();
-    run_lines(world, paragraph, namespace, &[("web.yaml", app("web", 1).to_string())]);
+    run_lines(world, paragraph, namespace, &[("web.yaml", web_deployment("web", 1).to_string())]);
 }
 
 /// Runs the lines in a new namespace, and in a directory with these files.
@@ -213,5 +213,5 @@ fn node_commands_accept_kubectl_syntax() {
     assert!(world.run(0, &["skein", "init"]).contains("skein apply -f FILE"));
     world.load_image(0);
     run_section(&world, "# kubectl: machines", "of-machines");
-    assert!(world.host(1).ok(world.join_command(0)).unwrap().contains("skein cluster status"));
+    assert!(world.host(1).run_ok(world.join_command(0)).unwrap().contains("skein cluster status"));
 }

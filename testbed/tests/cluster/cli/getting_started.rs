@@ -101,7 +101,7 @@ impl Step {
 /// The testbed cannot reach Docker Hub, so the image that the guide pulls is loaded from an archive.
 pub fn load_busybox(world: &World) {
     let archive = small_image::archive_of(&small_image::layer().unwrap(), "docker.io/library/busybox:1.37");
-    world.host(0).command(["skein", "load"]).stdin(archive.unwrap()).ok().unwrap();
+    world.host(0).command(["skein", "load"]).stdin(archive.unwrap()).run_ok().unwrap();
 }
 
 #[test]
@@ -113,10 +113,10 @@ fn guide_commands_print_what_it_shows() {
         if step.command == "poweroff -f" {
             world.wait_for_voters(3);
 
-            assert!(world.running(0, "hello").contains(&world.host(step.host).name().to_owned()));
+            assert!(world.running_pod_nodes(0, "hello").contains(&world.host(step.host).name().to_owned()));
             world.host(step.host).kill(KillMode::Silent).unwrap();
             world.until("the pod of the dead node is replaced", || {
-                let nodes = world.running(0, "hello");
+                let nodes = world.running_pod_nodes(0, "hello");
                 nodes.len() == 3 && nodes.iter().all(|node| node != world.host(step.host).name())
             });
             continue;

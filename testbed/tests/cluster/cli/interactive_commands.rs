@@ -8,17 +8,17 @@ use crate::support::shell::kubectl;
 use crate::support::world::{World, pod};
 
 /// Places the pod on the third node. The commands run on the first.
-fn place(world: &World, name: &str, line: &str, change: impl Fn(&mut serde_json::Value)) {
+fn start_remote_pod(world: &World, name: &str, line: &str, change: impl Fn(&mut serde_json::Value)) {
     let mut document = pod(name, line, "Never");
     document["spec"]["nodeName"] = json!("host3");
     change(&mut document);
     world.apply(0, &document);
-    world.until("it runs", || world.phase(0, name) == "Running");
+    world.until("it runs", || world.pod_phase(0, name) == "Running");
 }
 
 pub fn cp_port_forward_and_attach_cross_nodes(world: &World) {
     // It listens only on the pod's loopback interface.
-    place(
+    start_remote_pod(
         world,
         "reached",
         "httpd -p 127.0.0.1:8080 -h /www; read line; echo got $line; exit 7",
@@ -58,7 +58,7 @@ pub fn cp_port_forward_and_attach_cross_nodes(world: &World) {
 
 /// Such pods respond from the node's own address.
 pub fn node_port_reaches_host_network_pods(world: &World) {
-    place(world, "on-host", "httpd -f -p 8765 -h /www", |document| {
+    start_remote_pod(world, "on-host", "httpd -f -p 8765 -h /www", |document| {
         document["metadata"]["labels"] = json!({"app": "on-host"});
         document["spec"]["hostNetwork"] = json!(true);
     });
@@ -92,7 +92,7 @@ pub fn kubectl_run_debug_and_explain(world: &World) {
         "{code}: {output}"
     );
 
-    place(world, "bare", "exec sleep 1000", |_| {});
+    start_remote_pod(world, "bare", "exec sleep 1000", |_| {});
 
     let words = [
         "debug",

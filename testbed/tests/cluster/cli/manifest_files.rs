@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::support::world::World;
 
 /// Manifests with unusual formatting. `b.yaml` is invalid.
-const DIRECTORY: [(&str, &str); 4] = [
+const MANIFEST_FILES: [(&str, &str); 4] = [
     (
         "a.yaml",
         "\u{feff}# Two objects\r\n---\r\napiVersion: gateway.networking.k8s.io/v1\r\nkind: Gateway\r\nmetadata: {name: door}\r\n---\r\n\
@@ -32,7 +32,7 @@ pub fn manifests_in_any_encoding_round_trip(world: &World) {
     let directory = world.host(0).srv_path().join("files");
     std::fs::create_dir(&directory).unwrap();
 
-    for (name, text) in DIRECTORY {
+    for (name, text) in MANIFEST_FILES {
         std::fs::write(directory.join(name), text).unwrap();
     }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use testbed::wire::End;
 
 use crate::support::cases::{cases, run_in_order};
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -22,7 +22,7 @@ fn logs_follow_across_nodes_until_the_pod_exits(world: &World) {
     let mut talker = pod("talker", line, "Never");
     talker["spec"]["nodeName"] = json!("host2");
     world.apply(0, &talker);
-    world.until("the pod runs", || world.phase(0, "talker") == "Running");
+    world.until("the pod runs", || world.pod_phase(0, "talker") == "Running");
 
     let cli = world.host(0).spawn(["skein", "logs", "-f", "talker"]).unwrap();
     let address = "http://skein/api/v1/namespaces/default/pods/talker/log?follow=true";
@@ -49,7 +49,7 @@ fn an_interrupted_log_stream_is_an_error(world: &World) {
     let mut steady_pod = pod("steady", "echo one; exec sleep 1000", "Never");
     steady_pod["spec"]["nodeName"] = json!("host2");
     world.apply(0, &steady_pod);
-    world.until("the pod runs", || world.phase(0, "steady") == "Running");
+    world.until("the pod runs", || world.pod_phase(0, "steady") == "Running");
 
     let logs = world.host(0).spawn(["skein", "logs", "-f", "steady"]).unwrap();
     world.until("it shows it", || logs.stdout() == "one\n");
@@ -128,8 +128,8 @@ fn get_prints_every_output_format(world: &World) {
 }
 
 fn describe_shows_replica_sets_and_events(world: &World) {
-    world.apply(0, &app("web", 2));
-    world.until("it is rolled out", || world.running(0, "web").len() == 2);
+    world.apply(0, &web_deployment("web", 2));
+    world.until("it is rolled out", || world.running_pod_nodes(0, "web").len() == 2);
     world.until("the deployment knows", || world.get(0, "deployment", "web")["status"]["readyReplicas"] == 2);
 
     let set = world.get_list(0, "replicasets")[0]["metadata"]["name"].as_str().unwrap().to_owned();
@@ -233,7 +233,7 @@ fn every_patch_type_is_applied(world: &World) {
 
 /// Two containers, each with an image and variables.
 fn two_containers(first: (&str, Value), second: (&str, Value)) -> Value {
-    let mut deployment = app("two", 1);
+    let mut deployment = web_deployment("two", 1);
     let spec = &mut deployment["spec"]["template"]["spec"];
     spec["containers"][0]["image"] = json!(first.0);
     spec["containers"][0]["env"] = first.1;
@@ -250,7 +250,7 @@ fn kubectl_changes_one_of_two_containers(world: &World) {
     let apply = |document: &Value| {
         let line =
             ["kubectl", "--kubeconfig", "/srv/kubeconfig", "--cache-dir", "/tmp/kube", "apply", "-f", "-"];
-        world.host(0).command(line).stdin(document.to_string()).ok().unwrap()
+        world.host(0).command(line).stdin(document.to_string()).run_ok().unwrap()
     };
 
     let env = |pairs: &[(&str, &str)]| -> Value {
@@ -287,7 +287,7 @@ fn kubectl_changes_one_of_two_containers(world: &World) {
         }) && pods.next().is_none()
     });
 
-    let name = world.pods(0, "two")[0].clone();
+    let name = world.pod_names(0, "two")[0].clone();
     let variables = world.run(0, &["skein", "exec", &name, "-c", "d", "--", "sh", "-c", "echo $A$B$C"]);
     assert_eq!(variables, "94\n");
 }
@@ -295,7 +295,7 @@ fn kubectl_changes_one_of_two_containers(world: &World) {
 /// Covers a pipe without a reader, as after `| head`, and closed descriptors.
 fn closed_output_ends_a_command_quietly(world: &World) {
     world.apply(0, &pod("chatty", "while :; do echo line; sleep 0.05; done", "Never"));
-    world.until("the pod runs", || world.phase(0, "chatty") == "Running");
+    world.until("the pod runs", || world.pod_phase(0, "chatty") == "Running");
 
     let pipe = "mkfifo /tmp/gone; exec 3<>/tmp/gone 4>/tmp/gone 3<&-; rm /tmp/gone";
     for args in [

@@ -5,7 +5,7 @@ use serde_json::json;
 use testbed::KillMode;
 
 use crate::support::shell::sh;
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
 /// The exit code and both outputs of a shell line on the first host.
 fn exit_and_output(world: &World, line: &str) -> (i32, String) {
@@ -182,7 +182,7 @@ pub fn volumes_are_populated_and_prune_spares_claims(world: &World) {
         &json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}),
     );
 
-    let mut idle_deployment = app("resting", 0);
+    let mut idle_deployment = web_deployment("resting", 0);
     idle_deployment["metadata"]["namespace"] = json!("filled");
     idle_deployment["spec"]["template"]["spec"]["volumes"] =
         json!([{"name": "v", "persistentVolumeClaim": {"claimName": "wanted"}}]);

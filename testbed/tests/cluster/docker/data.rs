@@ -49,7 +49,7 @@ impl Shell<'_> {
         self.run("skein image inspect -f '{{.Id}}' app:1")
     }
 
-    fn volumes(&self) -> usize {
+    fn volume_count(&self) -> usize {
         self.run("skein volume ls -q").lines().count()
     }
 }
@@ -95,13 +95,13 @@ fn containers_keep_their_image_and_volumes() {
     sh.fails(&format!("skein rmi -f {first_digest}"), "in use by container");
     assert!(!sh.run("skein image prune -af").contains(&first_digest));
 
-    let old_volume_count = sh.volumes();
+    let old_volume_count = sh.volume_count();
     // Its anonymous volumes would otherwise make it wait five minutes for its node.
     sh.run("skein annotate pod moves skein.dev/failover-delay=false");
     world.host(2).kill(KillMode::Silent).unwrap();
     sh.until("skein inspect -f '{{.State.Status}}' stays moves | xargs", "unknown running");
     sh.until("skein exec moves cat /data/runs", "1");
-    assert_eq!(sh.volumes(), old_volume_count + 2, "it has new volumes, and the old ones are kept");
+    assert_eq!(sh.volume_count(), old_volume_count + 2, "it has new volumes, and the old ones are kept");
 
     world.host(2).boot().unwrap();
     world.host(2).start_agent().unwrap();
@@ -155,7 +155,7 @@ fn anonymous_volumes_outlive_their_container(sh: &Shell<'_>) {
     sh.fails("skein run --name v app:1 true", "is in use");
     sh.fails("skein run app:1 missing-command", "missing-command");
     sh.run("skein run --name w app:1 true; skein rm -v w");
-    assert_eq!(sh.volumes(), 3, "only those of v are left");
+    assert_eq!(sh.volume_count(), 3, "only those of v are left");
 
     sh.run("skein run -d --rm app:1 true");
     sh.until("skein volume ls -q | wc -l", "3");
@@ -165,11 +165,11 @@ fn anonymous_volumes_outlive_their_container(sh: &Shell<'_>) {
 
     sh.run("skein rm v");
     assert_eq!(sh.run(&format!("skein run --rm -v {data}:/d small:1 cat /d/x")), "kept");
-    assert_eq!(sh.volumes(), 3, "--rm spares a volume that is mounted by name");
+    assert_eq!(sh.volume_count(), 3, "--rm spares a volume that is mounted by name");
 
     let directory = sh.run(&format!("skein volume inspect -f '{{{{.Mountpoint}}}}' {data}"));
     sh.run(&format!("test -d {directory}; skein volume prune -f"));
-    assert_eq!(sh.volumes(), 0);
+    assert_eq!(sh.volume_count(), 0);
 
     sh.until(&format!("test ! -e {directory}"), "");
 }

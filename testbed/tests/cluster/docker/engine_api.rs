@@ -15,20 +15,20 @@ fn call(world: &World, host: usize, request: &str) -> (u16, String) {
     (body.split_off(body.len() - 3).parse().unwrap(), body)
 }
 
-fn document(world: &World, request: &str) -> Value {
+fn call_for_json(world: &World, request: &str) -> Value {
     serde_json::from_str(&call(world, 0, request).1).unwrap()
 }
 
 pub fn container_runs_through_its_nodes_socket(world: &World) {
     let command = "echo out; until test -e /go; do sleep 0.1; done; echo err >&2; exit 3";
     let request = json!({"Image": "small:1", "Cmd": ["sh", "-c", command], "Labels": {"engine": "a/b c"}, "ExposedPorts": {"80/tcp": {}}});
-    let created = document(world, &format!("POST /v1.41/containers/create?name=engine -d '{request}'"));
+    let created = call_for_json(world, &format!("POST /v1.41/containers/create?name=engine -d '{request}'"));
     assert_eq!(created["Warnings"], json!([]));
     let starts = ["POST /containers/engine/start"; 2].map(|request| call(world, 0, request).0);
     assert_eq!(starts, [204, 304]);
 
     let list = r#"GET /containers/json -G --data-urlencode 'filters={"label":["engine=a/b c"]}'"#;
-    let rows = document(world, list);
+    let rows = call_for_json(world, list);
     assert_eq!(
         (&rows[0]["Id"], &rows[0]["Ports"]),
         (&created["Id"], &json!([{"PrivatePort": 80, "Type": "tcp"}]))
@@ -38,20 +38,20 @@ pub fn container_runs_through_its_nodes_socket(world: &World) {
     assert_eq!(call(world, 0, "DELETE /containers/engine").0, 409);
 
     let exec = json!({"Cmd": ["sh", "-c", "echo in; exit 2"], "AttachStdout": true});
-    let id = document(world, &format!("POST /containers/engine/exec -d '{exec}'"))["Id"]
+    let id = call_for_json(world, &format!("POST /containers/engine/exec -d '{exec}'"))["Id"]
         .as_str()
         .unwrap()
         .to_string();
     // A frame of Docker's stream: the stream's number, three zeros, a length of four bytes, and the data.
     assert_eq!(call(world, 0, &format!("POST /exec/{id}/start -d {{}}")).1, "\x01\0\0\0\0\0\0\x03in\n");
-    assert_eq!(document(world, &format!("GET /exec/{id}/json"))["ExitCode"], 2);
+    assert_eq!(call_for_json(world, &format!("GET /exec/{id}/json"))["ExitCode"], 2);
 
     sh(world, 0, "mkdir -p /tmp/engine && cd /tmp/engine && touch go && tar -cf go.tar go");
     assert_eq!(
         call(world, 0, "PUT /containers/engine/archive?path=/ --data-binary @/tmp/engine/go.tar").0,
         200
     );
-    assert_eq!(document(world, "POST /containers/engine/wait")["StatusCode"], 3);
+    assert_eq!(call_for_json(world, "POST /containers/engine/wait")["StatusCode"], 3);
     assert_eq!(call(world, 0, "GET /containers/engine/logs?stderr=1").1, "\x02\0\0\0\0\0\0\x04err\n");
     assert_eq!(call(world, 0, "DELETE /containers/engine").0, 204);
 }

@@ -7,18 +7,18 @@ use crate::docker::containers::User;
 use crate::support::world::World;
 
 /// Counts in /count, about twenty times a second.
-const COUNTER: &str = "sh -c 'trap \"exit 3\" TERM; while :; do echo x >> /count; sleep 0.05; done'";
-const CHECK: &str = "--health-cmd 'cat /ok' --health-interval 200ms --health-retries 2";
+const COUNTER_COMMAND: &str = "sh -c 'trap \"exit 3\" TERM; while :; do echo x >> /count; sleep 0.05; done'";
+const HEALTH_FLAGS: &str = "--health-cmd 'cat /ok' --health-interval 200ms --health-retries 2";
 /// Checks that fail before the test has created `/ok` do not count.
 const START_PERIOD: &str = "--health-start-period 1h --health-start-interval 100ms";
 
-fn field(user: &User, name: &str, path: &str) -> String {
+fn state_field(user: &User, name: &str, path: &str) -> String {
     user.exit_and_output(&format!("skein inspect -f '{{{{.State.{path}}}}}' {name}")).1
 }
 
 /// Whether a container on the first host runs and is not frozen, judged by its counter.
 fn is_counting(user: &User, name: &str) -> bool {
-    let size = format!("wc -c < /proc/{}/root/count", field(user, name, "Pid"));
+    let size = format!("wc -c < /proc/{}/root/count", state_field(user, name, "Pid"));
     let sizes = user.run(&format!("{size}; sleep 0.5; {size}"));
     sizes.lines().next() != sizes.lines().last()
 }
@@ -47,7 +47,7 @@ pub fn created_container_holds_no_port_until_started(world: &World) {
     );
 
     user.fails("skein start new", 1, "belongs to old");
-    assert_eq!(field(&user, "new", "Status"), "created");
+    assert_eq!(state_field(&user, "new", "Status"), "created");
 
     user.run("skein rm -f old && skein start new");
     world.until("the new one has the port", || {
@@ -67,11 +67,11 @@ pub fn created_container_holds_no_port_until_started(world: &World) {
 pub fn health_check_writes_only_status_changes(world: &World) {
     let user = User::new(world, "health");
     user.run(&format!(
-        "skein run -d --node host2 --name h --restart always {CHECK} {START_PERIOD} small:1 sleep 1000"
+        "skein run -d --node host2 --name h --restart always {HEALTH_FLAGS} {START_PERIOD} small:1 sleep 1000"
     ));
     user.run("skein run -d --name slow --health-cmd 'sleep 9' --health-timeout 200ms --health-interval 100ms small:1 sleep 1000");
 
-    let health = |name| field(&user, name, "Health.Status");
+    let health = |name| state_field(&user, name, "Health.Status");
     world.until("three checks have timed out", || health("slow") == "unhealthy");
     assert!(user.run("skein inspect slow").contains("timed out after 200ms"));
     assert!(user.run("skein ps --filter name=h").contains("(health: starting)"));
@@ -83,7 +83,7 @@ pub fn health_check_writes_only_status_changes(world: &World) {
 
     user.run("skein exec h sh -c 'rm /ok'");
     world.until("it is unhealthy", || health("h") == "unhealthy");
-    assert_eq!(field(&user, "h", "Health.FailingStreak"), "2");
+    assert_eq!(state_field(&user, "h", "Health.FailingStreak"), "2");
     assert!(user.run("skein inspect h").contains("can't open '/ok'"));
 
     user.run("skein restart -t 0 h");
@@ -102,9 +102,9 @@ pub fn health_check_writes_only_status_changes(world: &World) {
 pub fn paused_container_is_frozen(world: &World) {
     let user = User::new(world, "paused");
     user.run(&format!(
-        "skein run -d --name p -l tier=web {CHECK} {START_PERIOD} small:1 {COUNTER} && skein exec p touch /ok"
+        "skein run -d --name p -l tier=web {HEALTH_FLAGS} {START_PERIOD} small:1 {COUNTER_COMMAND} && skein exec p touch /ok"
     ));
-    world.until("it is healthy", || field(&user, "p", "Health.Status") == "healthy");
+    world.until("it is healthy", || state_field(&user, "p", "Health.Status") == "healthy");
     user.fails("skein unpause p", 1, "container p is not paused");
     assert_eq!(user.run("skein pause p"), "p");
     assert!(user.run("skein ps").contains("(Paused)"));
@@ -124,7 +124,7 @@ pub fn paused_container_is_frozen(world: &World) {
     user.run("skein unpause p");
     assert!(is_counting(&user, "p"));
 
-    world.until("its checks have resumed", || field(&user, "p", "Health.Status") == "healthy");
+    world.until("its checks have resumed", || state_field(&user, "p", "Health.Status") == "healthy");
     assert_eq!(
         user.run("skein exec p sh -c 'rm /ok'; skein pause p; skein stop -t 100 p; skein wait p"),
         "p\np\n3",
@@ -172,8 +172,8 @@ fn states_survive_agent_kill_and_reboot() {
     user.run("skein annotate pod earlier skein.dev/restart-");
     user.run("skein create --name created --restart always small:1 sh -c 'cat /copied; exit 0'");
     user.run("echo copied > /srv/copied && skein cp /srv/copied created:/copied");
-    user.run(&format!("skein run -d --name paused --restart always small:1 {COUNTER}"));
-    user.run(&format!("skein run -d --name checked {CHECK} small:1 sh -c 'touch /ok; sleep 1000'"));
+    user.run(&format!("skein run -d --name paused --restart always small:1 {COUNTER_COMMAND}"));
+    user.run(&format!("skein run -d --name checked {HEALTH_FLAGS} small:1 sh -c 'touch /ok; sleep 1000'"));
 
     world.run(
         1,
@@ -199,10 +199,10 @@ fn states_survive_agent_kill_and_reboot() {
     ));
     user.run(&format!("skein run -d --name web {web}"));
     user.fails(&format!("skein create --name refused {web} && skein start refused"), 1, "belongs to web");
-    world.until("it is healthy", || field(&user, "checked", "Health.Status") == "healthy");
+    world.until("it is healthy", || state_field(&user, "checked", "Health.Status") == "healthy");
 
     // An agent's restart changes none of these states.
-    let size = format!("wc -c < /proc/{}/root/count", field(&user, "paused", "Pid"));
+    let size = format!("wc -c < /proc/{}/root/count", state_field(&user, "paused", "Pid"));
     let paused_size = user.run(&size);
     host.stop_agent(Signal::SIGKILL).unwrap();
     host.start_agent().unwrap();
@@ -223,7 +223,7 @@ fn states_survive_agent_kill_and_reboot() {
     assert_eq!(states(), "exited exited exited created paused running");
 
     user.run("skein exec checked sh -c 'rm /ok'");
-    world.until("the new agent checks it", || field(&user, "checked", "Health.Status") == "unhealthy");
+    world.until("the new agent checks it", || state_field(&user, "checked", "Health.Status") == "unhealthy");
 
     let line = "skein events -n surviving --until 0s -f container=checked -f event=health_status --format {{.Status}}";
     world.until("another node has seen only these changes", || {
@@ -247,5 +247,5 @@ fn states_survive_agent_kill_and_reboot() {
     world.until("it starts the created one", || {
         user.exit_and_output("skein start -a created") == (0, "copied".into())
     });
-    assert_eq!(field(&user, "always", "Status"), "exited", "an agent's restart is not a boot");
+    assert_eq!(state_field(&user, "always", "Status"), "exited", "an agent's restart is not a boot");
 }

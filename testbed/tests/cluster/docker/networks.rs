@@ -11,7 +11,7 @@ use crate::support::services::{ECHO_SERVER, apply_service};
 use crate::support::shell::sh;
 use crate::support::world::World;
 
-const FIXED: &str = "172.20.0.100";
+const FIXED_IP: &str = "172.20.0.100";
 
 fn serve(world: &World, host: usize, name: &str, flags: &str) {
     let words = ["skein", "run", "-d", "--stop-timeout=0", "--name", name]
@@ -26,7 +26,7 @@ fn outcome(world: &World, host: usize, line: &str) -> String {
 }
 
 #[track_caller]
-fn refused(world: &World, host: usize, line: &str, why: &str) {
+fn assert_refused(world: &World, host: usize, line: &str, why: &str) {
     let text = world.fails(host, &["sh", "-c", line]);
     assert!(text.contains(why), "{line}: {text}");
 }
@@ -36,7 +36,7 @@ fn fetch(world: &World, from: &str, to: &str) -> String {
 }
 
 /// Waits until the server with this host name answers.
-fn reaches(world: &World, from: &str, to: &str, server: &str) {
+fn until_reaches(world: &World, from: &str, to: &str, server: &str) {
     world.until(&format!("{from} reaches {to}"), || {
         fetch(world, from, &format!("{to}:8080")).starts_with(&format!("{server} "))
     });
@@ -48,12 +48,12 @@ fn assert_unreachable(world: &World, from: &str, to: &str) {
     assert!(!text.ends_with("exit 0\n"), "{from} reaches {to}: {text}");
 }
 
-fn field(world: &World, name: &str, path: &str) -> String {
+fn inspect_field(world: &World, name: &str, path: &str) -> String {
     world.run(0, &["skein", "inspect", "-f", &format!("{{{{{path}}}}}"), name]).trim().into()
 }
 
 fn address(world: &World, name: &str, network: &str) -> String {
-    field(world, name, &format!(".NetworkSettings.Networks.{network}.IPAddress"))
+    inspect_field(world, name, &format!(".NetworkSettings.Networks.{network}.IPAddress"))
 }
 
 #[test]
@@ -70,33 +70,33 @@ fn network_attachments_survive_failures() {
         world,
         0,
         "db",
-        &format!("--network back --ip {FIXED} --network-alias store --mac-address 02:42:ac:11:00:02"),
+        &format!("--network back --ip {FIXED_IP} --network-alias store --mac-address 02:42:ac:11:00:02"),
     );
 
     // A running container is connected to a second network.
     serve(world, 1, "app", "--restart always --network front -p 8088:8080 --sysctl net.ipv4.ip_forward=1");
-    let started_at = field(world, "app", ".State.StartedAt");
-    assert_unreachable(world, "app", &format!("{FIXED}:8080"));
+    let started_at = inspect_field(world, "app", ".State.StartedAt");
+    assert_unreachable(world, "app", &format!("{FIXED_IP}:8080"));
     sh(world, 2, "skein network connect --alias api back app");
 
     for (from, to, server) in
         [("app", "web", "web"), ("app", "store", "db"), ("db", "api", "app"), ("web", "app", "app")]
     {
-        reaches(world, from, to, server);
+        until_reaches(world, from, to, server);
     }
 
     let front_address = address(world, "app", "front");
     let back_address = address(world, "app", "back");
     assert_eq!(fetch(world, "app", "db:8080"), format!("db {back_address}\nexit 0\n"));
-    assert_eq!(fetch(world, "db", "app:8080"), format!("app {FIXED}\nexit 0\n"));
+    assert_eq!(fetch(world, "db", "app:8080"), format!("app {FIXED_IP}\nexit 0\n"));
     assert!(sh(world, 0, "skein exec db ip link show eth0").contains("02:42:ac:11:00:02"));
 
     sh(world, 0, "skein exec app busybox ping -c1 -W2 172.20.0.254");
-    for to in [FIXED, &back_address, "api"] {
+    for to in [FIXED_IP, &back_address, "api"] {
         assert_unreachable(world, "web", &format!("{to}:8080"));
     }
 
-    refused(world, 0, "skein network connect back app", "already connected");
+    assert_refused(world, 0, "skein network connect back app", "already connected");
     fixed_addresses_are_unique(world);
     internal_network_has_no_egress(world);
 
@@ -108,11 +108,11 @@ fn network_attachments_survive_failures() {
     let links = || sh(world, 1, "ip -o link | grep -o '^[0-9]*: skp[0-9a-f]*'");
     let original_links = links();
     world.host(1).stop_agent(Signal::SIGKILL).unwrap();
-    reaches(world, "db", "api", "app");
+    until_reaches(world, "db", "api", "app");
 
     let uid = world.get(0, "pod", "app")["metadata"]["uid"].as_str().unwrap().to_string();
     let dig = format!("nsenter --net=/run/skein/netns/{uid} dig +short +tries=1 @10.43.0.10 store");
-    assert_eq!(sh(world, 1, &dig), format!("{FIXED}\n"), "another node knows all its networks");
+    assert_eq!(sh(world, 1, &dig), format!("{FIXED_IP}\n"), "another node knows all its networks");
 
     world.host(1).start_agent().unwrap();
     world.until("the kernels match", || world.host(0).run(["skein", "net", "check"]).unwrap().success());
@@ -120,21 +120,21 @@ fn network_attachments_survive_failures() {
 
     // The first stream to the restarted agent must not use the previous agent's connection.
     sh(world, 0, "skein exec app true");
-    reaches(world, "app", "store", "db");
+    until_reaches(world, "app", "store", "db");
     sh(world, 0, "skein network disconnect back app && skein exec app touch /tmp/go");
-    assert_unreachable(world, "app", &format!("{FIXED}:8080"));
+    assert_unreachable(world, "app", &format!("{FIXED_IP}:8080"));
     world.until("the connection has survived", || {
         sh(world, 0, "skein exec app cat /tmp/held").contains("web ")
     });
 
     // The published port and the default route move to the remaining network.
     sh(world, 0, "skein network connect --ip 172.20.0.5 back app && skein network disconnect front app");
-    reaches(world, "db", "172.20.0.5", "app");
-    reaches(world, "app", "db", "db");
+    until_reaches(world, "db", "172.20.0.5", "app");
+    until_reaches(world, "app", "db", "db");
     assert_unreachable(world, "web", &format!("{front_address}:8080"));
     assert!(world.http(&format!("{}:8088", world.host(1).address())).is_some());
     assert!(sh(world, 0, "skein exec app cat /etc/hosts").contains("172.20.0.5\tapp"));
-    assert_eq!(field(world, "app", ".State.StartedAt"), started_at);
+    assert_eq!(inspect_field(world, "app", ".State.StartedAt"), started_at);
 
     // While its node is cut off, the container keeps its address.
     let names = |hosts: &[usize]| Vec::from_iter(hosts.iter().map(|host| world.host(*host).name()));
@@ -143,41 +143,51 @@ fn network_attachments_survive_failures() {
         outcome(world, 0, "skein annotate --overwrite pod web a=b").ends_with("exit 0\n")
     });
 
-    refused(world, 0, "skein run --rm --network back --ip 172.20.0.5 small:1 true", "already in use by app");
-    refused(world, 0, "skein network connect front app", "has not confirmed");
+    assert_refused(
+        world,
+        0,
+        "skein run --rm --network back --ip 172.20.0.5 small:1 true",
+        "already in use by app",
+    );
+    assert_refused(world, 0, "skein network connect front app", "has not confirmed");
     world.testbed.heal().unwrap();
-    reaches(world, "web", "app", "app");
+    until_reaches(world, "web", "app", "app");
 
     // Both attachments survive a reboot.
     let front_address = address(world, "app", "front");
     world.host(1).kill(KillMode::Silent).unwrap();
     world.host(1).boot().unwrap();
     world.host(1).start_agent().unwrap();
-    reaches(world, "db", "172.20.0.5", "app");
-    reaches(world, "web", &front_address, "app");
+    until_reaches(world, "db", "172.20.0.5", "app");
+    until_reaches(world, "web", &front_address, "app");
 
     sh(world, 0, "skein rm -f web && skein stop app");
-    refused(world, 0, "skein network rm front", "in use by container app");
+    assert_refused(world, 0, "skein network rm front", "in use by container app");
     sh(world, 0, "skein network disconnect front app && skein network rm front && skein start app");
-    reaches(world, "app", "db", "db");
+    until_reaches(world, "app", "db", "db");
     sh(world, 0, "skein rm -f app db");
-    world.until("the fixed addresses are released", || !sh(world, 2, "ip route").contains(FIXED));
+    world.until("the fixed addresses are released", || !sh(world, 2, "ip route").contains(FIXED_IP));
 }
 
 fn fixed_addresses_are_unique(world: &World) {
     let dynamic_address = address(world, "app", "back");
     for (flags, why) in [
-        (format!("--network back --ip {FIXED}"), "already in use by db"),
+        (format!("--network back --ip {FIXED_IP}"), "already in use by db"),
         (format!("--network back --ip {dynamic_address}"), "already in use by app"),
         ("--network back --ip 172.20.0.33".into(), "reserved for a node"),
         ("--network back --ip 172.20.0.254".into(), "it is the gateway"),
         ("--network back --ip 172.21.0.9".into(), "outside the subnet"),
         ("--ip 10.42.0.9".into(), "a network of your own"),
     ] {
-        refused(world, 2, &format!("skein run --rm {flags} small:1 true"), why);
+        assert_refused(world, 2, &format!("skein run --rm {flags} small:1 true"), why);
     }
 
-    refused(world, 0, &format!("skein network connect --ip {FIXED} back web"), "already in use by db");
+    assert_refused(
+        world,
+        0,
+        &format!("skein network connect --ip {FIXED_IP} back web"),
+        "already in use by db",
+    );
     let run = |node| {
         format!("skein run -d --name on-{node} --node {node} --network back --ip 172.20.0.7 small:1 sleep 99")
     };
@@ -191,16 +201,16 @@ fn fixed_addresses_are_unique(world: &World) {
         world,
         2,
         &format!(
-            "skein create --name next --stop-timeout=0 --network back --ip {FIXED} small:1 httpd -f -p 8080 -h /www"
+            "skein create --name next --stop-timeout=0 --network back --ip {FIXED_IP} small:1 httpd -f -p 8080 -h /www"
         ),
     );
 
     sh(world, 0, "skein stop db && skein start next");
     world.until("the address has moved", || {
-        fetch(world, "app", &format!("{FIXED}:8080")).starts_with("hello")
+        fetch(world, "app", &format!("{FIXED_IP}:8080")).starts_with("hello")
     });
     sh(world, 0, "skein rm -f next && skein start db");
-    reaches(world, "app", FIXED, "db");
+    until_reaches(world, "app", FIXED_IP, "db");
 }
 
 fn internal_network_has_no_egress(world: &World) {
@@ -210,8 +220,8 @@ fn internal_network_has_no_egress(world: &World) {
     let published = format!("{}:8088", world.host(1).address());
     assert_unreachable(world, "secret", &published);
     sh(world, 0, "skein network connect vault web");
-    reaches(world, "secret", "web", "web");
-    reaches(world, "web", "secret", "secret");
+    until_reaches(world, "secret", "web", "web");
+    until_reaches(world, "web", "secret", "secret");
     assert!(fetch(world, "web", &published).starts_with("app "));
 
     sh(world, 0, "skein network connect front secret");
@@ -267,7 +277,7 @@ fn resolvers_ports_and_shared_namespaces() {
     );
 
     sh(world, 0, "skein pause a && skein network connect closed a && skein unpause a");
-    reaches(world, "locked", "a", "a");
+    until_reaches(world, "locked", "a", "a");
     sh(world, 0, "skein rename a b");
     world.until("only the new name resolves", || {
         ["a", "b"].map(|name| run("--network n", &format!("nslookup {name}")).ends_with("exit 0\n"))

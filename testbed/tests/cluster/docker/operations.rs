@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 use testbed::KillMode;
 
 use crate::api::admission::server::Server;
-use crate::api::admission::{configure, webhook};
+use crate::api::admission::{configure_webhooks, webhook};
 use crate::support::cases::{cases, run_in_order};
 use crate::support::shell::sh;
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
-const ENGINE: &str = "curl -gs --unix-socket /run/skein/docker.sock";
+const ENGINE_CURL: &str = "curl -gs --unix-socket /run/skein/docker.sock";
 const CLAIMS: &str = "persistentvolumeclaims";
 const DEPLOY: &str = "PATH=/srv/bin:$PATH skein stack deploy --wait shop";
 
@@ -43,23 +43,23 @@ fn assert_refused(world: &World, line: &str, why: &str) {
 }
 
 fn engine(world: &World, host: usize, method: &str, rest: &str) -> Value {
-    serde_json::from_str(&sh(world, host, &format!("{ENGINE} -X {method} localhost{rest}"))).unwrap()
+    serde_json::from_str(&sh(world, host, &format!("{ENGINE_CURL} -X {method} localhost{rest}"))).unwrap()
 }
 
 /// A command whose first `operation` on a `resource` with the label `app=held` is delayed.
-struct Held<'a> {
+struct DelayedCommand<'a> {
     line: &'a str,
     operation: &'a str,
     resource: &'a str,
 }
 
-impl Held<'_> {
+impl DelayedCommand<'_> {
     /// Runs `rival` on another node during the delay, and returns the output of the held command.
     fn overtaken_by(&self, world: &World, server: &Server, rival: &str) -> String {
         let mut hook = webhook(server, "gate", self.resource, "held");
         hook["rules"][0]["operations"] = json!([self.operation]);
         hook["timeoutSeconds"] = json!(30);
-        configure(world, 0, "validating", &[hook]);
+        configure_webhooks(world, 0, "validating", &[hook]);
         server.clear_reviews();
 
         testbed::clock::threads(|scope| {
@@ -101,7 +101,7 @@ fn cli_and_api_see_the_same_objects(world: &World) {
     assert_eq!(sh(world, 0, "skein volume prune -af"), "Deleted Volumes:\nMy_data\n");
     assert_eq!(engine(world, 0, "POST", "/networks/prune")["NetworksDeleted"], json!(["lab"]));
 
-    world.apply(0, &app("resting", 0));
+    world.apply(0, &web_deployment("resting", 0));
     sh(world, 0, "skein tag small:1 spare:1");
     assert_contains(&sh(world, 0, "skein system prune -af --volumes"), "Untagged: spare:1\nTotal");
     sh(world, 0, "skein tag small:1 spare:1");
@@ -110,7 +110,7 @@ fn cli_and_api_see_the_same_objects(world: &World) {
 }
 
 fn volume_used_or_recreated_meanwhile_is_kept(world: &World, server: &Server) {
-    let engine_remove = format!("{ENGINE} -X DELETE localhost/volumes/data");
+    let engine_remove = format!("{ENGINE_CURL} -X DELETE localhost/volumes/data");
     let mount = "skein create --name user -v data:/data small:1";
     let recreate = "skein volume rm data && skein volume create data";
 
@@ -121,7 +121,8 @@ fn volume_used_or_recreated_meanwhile_is_kept(world: &World, server: &Server) {
         (engine_remove.as_str(), mount, "volume is in use by container user"),
     ] {
         sh(world, 0, "skein volume create --label app=held data");
-        let output = Held { line, operation: "DELETE", resource: CLAIMS }.overtaken_by(world, server, rival);
+        let output =
+            DelayedCommand { line, operation: "DELETE", resource: CLAIMS }.overtaken_by(world, server, rival);
         assert_contains(output.lines().next().unwrap(), expected);
 
         let metadata = &world.get(0, CLAIMS, "data")["metadata"];
@@ -136,7 +137,7 @@ fn volume_used_or_recreated_meanwhile_is_kept(world: &World, server: &Server) {
 fn network_or_container_used_meanwhile_is_kept(world: &World, server: &Server) {
     sh(world, 0, "skein network create --label app=held lab");
     let patch = json!({"spec": {"template": {"metadata": {"annotations": {"skein.dev/network": "lab"}}}}});
-    let prune = Held { line: "skein network prune -f", operation: "DELETE", resource: "networks" };
+    let prune = DelayedCommand { line: "skein network prune -f", operation: "DELETE", resource: "networks" };
     assert_eq!(
         prune.overtaken_by(world, server, &format!("skein patch deployment resting -p '{patch}'")),
         ""
@@ -145,7 +146,7 @@ fn network_or_container_used_meanwhile_is_kept(world: &World, server: &Server) {
     sh(world, 0, "skein delete deployment resting && skein network rm lab");
 
     sh(world, 0, "skein create --name late --label app=held small:1 sleep 999");
-    let prune = Held { line: "skein prune -f", operation: "DELETE", resource: "pods" };
+    let prune = DelayedCommand { line: "skein prune -f", operation: "DELETE", resource: "pods" };
     assert_eq!(prune.overtaken_by(world, server, "skein start late"), "");
     sh(world, 0, "skein exec late true && skein stop -t 0 late");
     assert_contains(&sh(world, 0, "skein prune -f"), "Deleted Containers:");
@@ -155,14 +156,15 @@ fn create_fails_if_volume_or_network_is_removed(world: &World, server: &Server) 
     for (noun, flags) in [("volume", "-v gone:/data"), ("network", "--network gone")] {
         sh(world, 0, &format!("skein {noun} create gone"));
         let line = &format!("skein create --label app=held {flags} small:1");
-        let create = Held { line, operation: "CREATE", resource: "pods" };
+        let create = DelayedCommand { line, operation: "CREATE", resource: "pods" };
 
         let output = create.overtaken_by(world, server, &format!("skein {noun} rm gone"));
         assert_contains(&output, &format!("{noun} gone was removed while"));
     }
 
     sh(world, 0, "skein network create gone && skein create --name late --label app=held small:1");
-    let connect = Held { line: "skein network connect gone late", operation: "UPDATE", resource: "pods" };
+    let connect =
+        DelayedCommand { line: "skein network connect gone late", operation: "UPDATE", resource: "pods" };
     assert_contains(&connect.overtaken_by(world, server, "skein network rm gone"), "not found");
     sh(world, 0, "skein rm late");
 }

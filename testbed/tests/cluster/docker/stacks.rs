@@ -51,26 +51,26 @@ fn project() -> Value {
     project
 }
 
-fn write(world: &World, project: &Value) {
+fn write_project(world: &World, project: &Value) {
     std::fs::write(world.host(0).srv_path().join("project.json"), project.to_string()).unwrap();
 }
 
 /// The objects that a deploy changes.
-fn changes(world: &World, project: &Value) -> Vec<String> {
-    write(world, project);
+fn deploy_and_list_changes(world: &World, project: &Value) -> Vec<String> {
+    write_project(world, project);
     let is_change =
         |line: &&str| [" created", " configured", " deleted"].iter().any(|word| line.ends_with(word));
     sh(world, 0, DEPLOY).lines().filter(is_change).map(String::from).collect()
 }
 
 #[track_caller]
-fn refused(world: &World, project: &Value, why: &str) {
-    write(world, project);
+fn assert_deploy_refused(world: &World, project: &Value, why: &str) {
+    write_project(world, project);
     let text = sh(world, 0, &format!("! {DEPLOY}"));
     assert!(text.contains(why), "{text}");
 }
 
-fn inside(world: &World, service: &str, line: &str) -> String {
+fn exec_in_service(world: &World, service: &str, line: &str) -> String {
     sh(world, 0, &format!("skein exec deployment/shop-{service} -- sh -c 'exec 2>&1; {line}' || true"))
 }
 
@@ -80,7 +80,7 @@ fn stack_starts_in_order_updates_and_fails_over() {
     let mut project = project();
     let stand_in = r"printf '#!/bin/sh\ncat /srv/project.json\n' > /srv/bin/docker; chmod +x /srv/bin/docker";
     sh(world, 0, &format!("mkdir /srv/bin; {stand_in}; printf one > /srv/token"));
-    write(world, &project);
+    write_project(world, &project);
 
     let manifests = sh(world, 0, &DEPLOY.replace("2>&1", "--dry-run -o yaml"));
     assert!(
@@ -100,11 +100,11 @@ fn stack_starts_in_order_updates_and_fails_over() {
         ["shop", "4", "4"]
     );
     assert!(sh(world, 0, "skein stack services shop").contains("*:8081->8080/tcp"));
-    assert_eq!(inside(world, "web", "cat /run/secrets/token; echo $BUILT"), "one1\n");
-    assert_eq!(inside(world, "client", "cat /motd; id -u"), "$55\n");
-    assert!(inside(world, "web", "wget -qO- db:8080").starts_with("database "));
-    assert!(inside(world, "client", "wget -qO- site:8080").starts_with("shop-web-"));
-    assert!(inside(world, "client", "wget -qO- db:8080").contains("bad address"));
+    assert_eq!(exec_in_service(world, "web", "cat /run/secrets/token; echo $BUILT"), "one1\n");
+    assert_eq!(exec_in_service(world, "client", "cat /motd; id -u"), "$55\n");
+    assert!(exec_in_service(world, "web", "wget -qO- db:8080").starts_with("database "));
+    assert!(exec_in_service(world, "client", "wget -qO- site:8080").starts_with("shop-web-"));
+    assert!(exec_in_service(world, "client", "wget -qO- db:8080").contains("bad address"));
 
     let is_served = |host: usize| {
         world.http(&format!("10.77.0.1{host}:8081")).is_some_and(|text| text.contains("shop-web-"))
@@ -112,34 +112,37 @@ fn stack_starts_in_order_updates_and_fails_over() {
     world.until("every node serves the port", || (1..=3).all(is_served));
 
     // A deploy changes only what has changed in the project.
-    assert_eq!(changes(world, &project), [""; 0]);
+    assert_eq!(deploy_and_list_changes(world, &project), [""; 0]);
     sh(world, 0, "printf two > /srv/token");
     assert_eq!(
-        changes(world, &project),
+        deploy_and_list_changes(world, &project),
         ["secret/shop-token configured", "deployment.apps/shop-web configured"]
     );
 
     project["services"]["setup"]["environment"] = json!({"A": "1"});
-    assert_eq!(changes(world, &project), ["job.batch/shop-setup deleted", "job.batch/shop-setup created"]);
+    assert_eq!(
+        deploy_and_list_changes(world, &project),
+        ["job.batch/shop-setup deleted", "job.batch/shop-setup created"]
+    );
 
     // Deploys that fail say why.
     let mut broken_project = project.clone();
     broken_project["services"]["web"]["ports"][0]["published"] = json!("6443");
-    refused(world, &broken_project, "cannot publish port 6443 on all nodes");
+    assert_deploy_refused(world, &broken_project, "cannot publish port 6443 on all nodes");
 
     broken_project = project.clone();
     broken_project["services"]["setup"]["command"] = json!(["sh", "-c", "exit 1"]);
-    refused(world, &broken_project, "service setup did not complete: it failed");
+    assert_deploy_refused(world, &broken_project, "service setup did not complete: it failed");
 
     broken_project = project.clone();
     broken_project["services"]["client"]["command"] = json!(["sh", "-c", "sleep 1; exit 7"]);
-    write(world, &broken_project);
+    write_project(world, &broken_project);
 
     let text = sh(world, 0, &format!("! {}", DEPLOY.replace("40", "9")));
     assert!(text.contains("Waiting for client to"), "{text}");
 
     world.until("the exit code is shown", || sh(world, 0, "skein stack ps shop").contains("exit code 7"));
-    changes(world, &project);
+    deploy_and_list_changes(world, &project);
 
     // A node with a replica dies.
     let nodes = || {
@@ -157,13 +160,13 @@ fn stack_starts_in_order_updates_and_fails_over() {
 
     let fetch_eight_times = "for i in 1 2 3 4 5 6 7 8; do busybox timeout 1 wget -qO- web:8080; done";
     world.until("the name has only live replicas", || {
-        inside(world, "client", fetch_eight_times).matches("shop-web-").count() == 8
+        exec_in_service(world, "client", fetch_eight_times).matches("shop-web-").count() == 8
     });
     assert!(is_served(1));
 
     project["services"].as_object_mut().unwrap().remove("client");
     assert_eq!(
-        changes(world, &project),
+        deploy_and_list_changes(world, &project),
         ["deployment.apps/shop-client deleted", "configmap/shop-motd deleted"]
     );
 

@@ -4,14 +4,14 @@
 use api::annotations::FAILOVER_DELAY;
 use serde_json::{Value, json};
 
-use crate::support::faults::{isolate, until_state};
+use crate::support::faults::{isolate, until_member_state};
 use crate::support::workloads::{first_beat_elsewhere, heartbeat_workload, last_beat};
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
 /// Each node has one, so that two pods which need it do not fit together.
 const SLOT: &str = "example.com/slot";
 const WRITERS: [&str; 2] = ["claimed", "nightly"];
-const WAITING: [&str; 2] = ["work", "files"];
+const WAITING_WORKLOADS: [&str; 2] = ["work", "files"];
 const WEBHOOKS: [&str; 2] = ["first", "second"];
 
 #[test]
@@ -33,17 +33,18 @@ fn partition_overlaps_no_writers_and_spares_pods() {
     assert!(report.contains("Job default/work stops and is restarted after about 300 s"), "{report}");
 
     // Cut the node off: the single writers are replaced, and the other pods wait for it.
-    let staying_pods =
-        || WAITING.iter().chain(&WEBHOOKS).flat_map(|app| world.pods(0, app)).collect::<Vec<_>>();
+    let staying_pods = || {
+        WAITING_WORKLOADS.iter().chain(&WEBHOOKS).flat_map(|app| world.pod_names(0, app)).collect::<Vec<_>>()
+    };
     let original_pods = staying_pods();
     isolate(world, victim);
-    until_state(world, victim, "dead");
+    until_member_state(world, victim, "dead");
 
     let refusal = world.fails(0, &["skein", "volume", "move", "data-ordered-1", other_node]);
     assert!(refusal.contains("ordered-0 is not available"), "{refusal}");
 
     let starts = WRITERS.map(|name| first_beat_elsewhere(world, victim, name));
-    world.until("the pod with a local volume is preempted", || world.phase(0, "stored-0") == "Pending");
+    world.until("the pod with a local volume is preempted", || world.pod_phase(0, "stored-0") == "Pending");
     assert_eq!(staying_pods(), original_pods);
 
     // Reconnect it: each writer must have stopped before its replacement started.
@@ -57,8 +58,8 @@ fn partition_overlaps_no_writers_and_spares_pods() {
     }
 
     world.run(0, &["skein", "rebalance"]);
-    world.until("the preempted pod runs again", || world.running(0, "stored") == [other_node]);
-    assert_eq!(world.running(0, "urgent"), [node]);
+    world.until("the preempted pod runs again", || world.running_pod_nodes(0, "stored") == [other_node]);
+    assert_eq!(world.running_pod_nodes(0, "urgent"), [node]);
 }
 
 fn is_ready(world: &World, pod: &str) -> bool {
@@ -68,19 +69,19 @@ fn is_ready(world: &World, pod: &str) -> bool {
     conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
-fn start(world: &World, workload: &Value, node: &str) {
+fn start_on_node(world: &World, workload: &Value, node: &str) {
     let name = workload["metadata"]["name"].as_str().unwrap();
 
     world.apply(0, workload);
-    world.until(&format!("{name} runs on {node}"), || world.running(0, name) == [node]);
+    world.until(&format!("{name} runs on {node}"), || world.running_pod_nodes(0, name) == [node]);
 }
 
 /// A Deployment without volumes that prefers a node.
-fn preferring(name: &str, node: &str) -> Value {
+fn deployment_preferring(name: &str, node: &str) -> Value {
     let affinity =
         heartbeat_workload("Deployment", name, node)["spec"]["template"]["spec"]["affinity"].take();
 
-    let mut workload = app(name, 1);
+    let mut workload = web_deployment(name, 1);
     workload["spec"]["template"]["spec"]["affinity"] = affinity;
     workload
 }
@@ -115,7 +116,7 @@ fn start_single_writers(world: &World, node: &str) {
     let mut claimed = heartbeat_workload("Deployment", "claimed", node);
     claimed["spec"]["template"]["spec"]["volumes"] =
         json!([{"name": "srv", "persistentVolumeClaim": {"claimName": "shared"}}]);
-    start(world, &claimed, node);
+    start_on_node(world, &claimed, node);
 
     // The run is started by hand, because a schedule would take up to a minute.
     let mut run = plain_job("nightly", node);
@@ -126,26 +127,26 @@ fn start_single_writers(world: &World, node: &str) {
     );
     let uid = world.get(0, "cronjob", "nightly")["metadata"]["uid"].take();
     run["metadata"]["ownerReferences"] = json!([{"apiVersion": "batch/v1", "kind": "CronJob", "name": "nightly", "uid": uid, "controller": true}]);
-    start(world, &run, node);
+    start_on_node(world, &run, node);
 }
 
 fn start_waiting_pods(world: &World, node: &str) {
     for mut workload in [plain_job("work", node), heartbeat_workload("Deployment", "files", node)] {
         workload["metadata"]["annotations"].as_object_mut().unwrap().remove(FAILOVER_DELAY);
-        start(world, &workload, node);
+        start_on_node(world, &workload, node);
     }
 }
 
 /// Ordinal 0 runs on `node`, and ordinal 1 on the first host.
 fn start_ordered_set(world: &World, node: &str) {
-    let mut set = with_local_volume(preferring("ordered", node));
+    let mut set = with_local_volume(deployment_preferring("ordered", node));
     set["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
-    start(world, &set, node);
+    start_on_node(world, &set, node);
 
     set["spec"]["replicas"] = json!(2);
     set["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "host1"});
     world.apply(0, &set);
-    world.until("the second ordinal runs", || world.phase(0, "ordered-1") == "Running");
+    world.until("the second ordinal runs", || world.pod_phase(0, "ordered-1") == "Running");
 
     // The pod must be free to move, so it is recreated without the selector. Its volume keeps it on its node.
     let old_uid = world.get(0, "pod", "ordered-1")["metadata"]["uid"].take();
@@ -154,7 +155,7 @@ fn start_ordered_set(world: &World, node: &str) {
     world.run(0, &["skein", "delete", "pod", "ordered-1"]);
     world.until("it is recreated", || {
         world.get(0, "pod", "ordered-1")["metadata"]["uid"] != old_uid
-            && world.phase(0, "ordered-1") == "Running"
+            && world.pod_phase(0, "ordered-1") == "Running"
     });
 }
 
@@ -171,13 +172,13 @@ fn start_preemptor(world: &World, node: &str, other_node: &str) {
         });
     }
 
-    let mut urgent = preferring("urgent", node);
+    let mut urgent = deployment_preferring("urgent", node);
     urgent["spec"]["template"]["spec"]["priorityClassName"] = json!("high");
     for (mut workload, target) in
-        [(urgent, node), (with_local_volume(preferring("stored", other_node)), other_node)]
+        [(urgent, node), (with_local_volume(deployment_preferring("stored", other_node)), other_node)]
     {
         workload["spec"]["template"]["spec"]["containers"][0]["resources"] = json!({"limits": {SLOT: "1"}});
-        start(world, &workload, target);
+        start_on_node(world, &workload, target);
     }
 }
 
@@ -186,7 +187,7 @@ fn start_webhook_cycle(world: &World, node: &str) {
     let mut webhooks = Vec::new();
 
     for (name, checked) in WEBHOOKS.into_iter().zip(WEBHOOKS.into_iter().rev()) {
-        start(world, &preferring(name, node), node);
+        start_on_node(world, &deployment_preferring(name, node), node);
         let spec = json!({"selector": {"app": name}, "ports": [{"port": 443}]});
         world.apply(
             0,

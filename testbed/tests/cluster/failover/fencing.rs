@@ -4,16 +4,16 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::KillMode;
 
-use crate::support::faults::{isolate, until_state};
+use crate::support::faults::{isolate, until_member_state};
 use crate::support::shell::srv_file;
 use crate::support::workloads::{first_beat_elsewhere, heartbeat_workload, last_beat, uptime};
 use crate::support::world::World;
 
 /// Longer than a lease and the leader's margin together, in seconds.
-const BEYOND_LEASE: f64 = 14.0;
+const BEYOND_LEASE_S: f64 = 14.0;
 
 /// Three hosts, with these workloads running on a follower. Returns that host's index.
-fn cluster(name: &str, workloads: impl Fn(&str) -> Vec<Value>) -> (World, usize) {
+fn cluster_with_workloads(name: &str, workloads: impl Fn(&str) -> Vec<Value>) -> (World, usize) {
     let world = World::cluster(3, name);
     let victim = world.follower();
     let node = world.host(victim).name().to_string();
@@ -22,23 +22,23 @@ fn cluster(name: &str, workloads: impl Fn(&str) -> Vec<Value>) -> (World, usize)
         let name = workload["metadata"]["name"].as_str().unwrap();
         world.apply(0, &workload);
         world.until("the pod runs", || {
-            world.running(0, name) == [node.clone()] && last_beat(&world, victim, name) > 0.0
+            world.running_pod_nodes(0, name) == [node.clone()] && last_beat(&world, victim, name) > 0.0
         });
     }
 
     (world, victim)
 }
 
-fn uid(world: &World, pod: &str) -> Value {
+fn pod_uid(world: &World, pod: &str) -> Value {
     world.get(0, "pod", pod)["metadata"]["uid"].clone()
 }
 
 #[test]
 fn partitioned_pod_is_frozen_before_its_replacement() {
-    let (world, victim) = cluster("fenced", |node| {
+    let (world, victim) = cluster_with_workloads("fenced", |node| {
         vec![heartbeat_workload("StatefulSet", "db", node), heartbeat_workload("Job", "work", node)]
     });
-    let old_uid = uid(&world, "db-0");
+    let old_uid = pod_uid(&world, "db-0");
 
     // The guard alone has to act: the agent is frozen too.
     let agent = world.host(victim).agent_pid().unwrap().unwrap().to_string();
@@ -59,13 +59,13 @@ fn partitioned_pod_is_frozen_before_its_replacement() {
         assert_eq!(srv_file(&world, victim, &format!("{name}.term")), "", "it was killed while frozen");
     }
 
-    assert_ne!(uid(&world, "db-0"), old_uid);
+    assert_ne!(pod_uid(&world, "db-0"), old_uid);
     assert_eq!(world.get(0, "job", "work")["status"]["failed"], 1);
 }
 
 #[test]
 fn fenced_pod_pauses_only_during_quorum_loss() {
-    let (world, victim) = cluster("thawed", |node| {
+    let (world, victim) = cluster_with_workloads("thawed", |node| {
         let mut set = heartbeat_workload("StatefulSet", "db", node);
         let probe = json!({"exec": {"command": ["true"]}, "periodSeconds": 1, "timeoutSeconds": 5, "failureThreshold": 1});
         set["spec"]["template"]["spec"]["containers"][0]["livenessProbe"] = probe;
@@ -73,12 +73,12 @@ fn fenced_pod_pauses_only_during_quorum_loss() {
     });
 
     // Cut off from the leader only, the pod keeps running.
-    let original_uid = uid(&world, "db-0");
+    let original_uid = pod_uid(&world, "db-0");
     let node = world.host(victim).name();
     let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
     world.testbed.partition(&[&[node], &[&leader]]).unwrap();
     let cut_at = uptime();
-    world.until("it outlives its lease", || last_beat(&world, victim, "db") > cut_at + BEYOND_LEASE);
+    world.until("it outlives its lease", || last_beat(&world, victim, "db") > cut_at + BEYOND_LEASE_S);
 
     // Without a quorum, it is frozen.
     world.testbed.partition(&[&["host1"], &["host2"], &["host3"]]).unwrap();
@@ -102,8 +102,9 @@ fn fenced_pod_pauses_only_during_quorum_loss() {
 
 #[test]
 fn clean_stop_disarms_fencing_until_confirm_dead() {
-    let (world, victim) = cluster("disarmed", |node| vec![heartbeat_workload("StatefulSet", "db", node)]);
-    let original_uid = uid(&world, "db-0");
+    let (world, victim) =
+        cluster_with_workloads("disarmed", |node| vec![heartbeat_workload("StatefulSet", "db", node)]);
+    let original_uid = pod_uid(&world, "db-0");
     let node = world.host(victim).name();
     let fencing_record =
         || world.get(0, "node", node)["metadata"]["annotations"]["skein.dev/fenced-pods"].to_string();
@@ -112,15 +113,15 @@ fn clean_stop_disarms_fencing_until_confirm_dead() {
     // A clean stop of the agent disarms fencing, so the pod keeps running.
     world.host(victim).stop_agent(Signal::SIGTERM).unwrap();
     assert!(fencing_record().contains(":null}"), "{}", fencing_record());
-    until_state(&world, victim, "agent-away");
+    until_member_state(&world, victim, "agent-away");
     let stopped_at = uptime();
-    world.until("it outlives its lease", || last_beat(&world, victim, "db") > stopped_at + BEYOND_LEASE);
+    world.until("it outlives its lease", || last_beat(&world, victim, "db") > stopped_at + BEYOND_LEASE_S);
 
     // If the node then dies, the pod is replaced only after `confirm-dead`.
     world.host(victim).kill(KillMode::Silent).unwrap();
     let advice = format!("skein node confirm-dead {node}");
     world.until("an event names the remedy", || world.run(0, &["skein", "events"]).contains(&advice));
-    assert_eq!(uid(&world, "db-0"), original_uid);
+    assert_eq!(pod_uid(&world, "db-0"), original_uid);
     world.run(0, &["skein", "node", "confirm-dead", node]);
     first_beat_elsewhere(&world, victim, "db");
 

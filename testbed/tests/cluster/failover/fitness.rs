@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 use crate::support::disks::{fill_store_disk, free_store_disk, with_small_disks, write_large_map};
 use crate::support::services::expose;
 use crate::support::workloads::condition;
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
-const BALANCER: &str = "10.77.0.230";
+const BALANCER_IP: &str = "10.77.0.230";
 
-fn holder(world: &World, seen_by: usize) -> Option<usize> {
+fn address_holder(world: &World, seen_by: usize) -> Option<usize> {
     let service = world.get(seen_by, "service", "web");
     let name = &service["metadata"]["annotations"]["skein.dev/holder"];
 
@@ -28,23 +28,23 @@ fn serving_nodes(world: &World, seen_by: usize, service: &str) -> Vec<Value> {
 }
 
 fn responds(world: &World) -> bool {
-    (0..10).all(|_| world.http(&format!("{BALANCER}:80")).is_some_and(|text| text.contains("hello")))
+    (0..10).all(|_| world.http(&format!("{BALANCER_IP}:80")).is_some_and(|text| text.contains("hello")))
 }
 
 #[test]
 fn full_store_makes_a_node_unfit_until_freed() {
     let world = &with_small_disks(3, "unfit");
     world.load_image(0);
-    world.run(0, &["skein", "address-pool", "add", BALANCER]);
+    world.run(0, &["skein", "address-pool", "add", BALANCER_IP]);
 
     // Without a grace period, a deleted pod does not wait for its node.
-    let mut web = app("web", 3);
+    let mut web = web_deployment("web", 3);
     web["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(1);
     world.apply(0, &web);
     expose(world, "web", "LoadBalancer");
     world.until("the address answers", || serving_nodes(world, 0, "web").len() == 3 && responds(world));
 
-    let victim = holder(world, 0).unwrap();
+    let victim = address_holder(world, 0).unwrap();
     let name = world.host(victim).name();
     let observer = (victim + 1) % 3;
     let prints = |words: &[&str], text: &str| world.run(observer, words).contains(text);
@@ -68,7 +68,7 @@ fn full_store_makes_a_node_unfit_until_freed() {
     world.until("an event names the cause", || prints(&["skein", "events"], "is unfit (StoreFull)"));
     world.until("the node has no endpoints and no address", || {
         let serves = |service| serving_nodes(world, observer, service).contains(&json!(name));
-        !serves("web") && !serves("kubernetes") && holder(world, observer) != Some(victim)
+        !serves("web") && !serves("kubernetes") && address_holder(world, observer) != Some(victim)
     });
 
     // The node never learns that it has lost the address, or that the pods in its rules are gone.
@@ -76,7 +76,7 @@ fn full_store_makes_a_node_unfit_until_freed() {
     world.run(observer, &["skein", "rollout", "status", "deployment/web"]);
     world.until("the address leads to the new pods", || responds(world));
     world.until("the node has released the address", || {
-        !world.run(victim, &["ip", "address"]).contains(BALANCER)
+        !world.run(victim, &["ip", "address"]).contains(BALANCER_IP)
     });
     world.until("the old pod says what it waits for", || {
         prints(&["skein", "events"], "confirms that it has stopped")
@@ -93,6 +93,6 @@ fn full_store_makes_a_node_unfit_until_freed() {
     free_store_disk(world, victim);
     world.until("the node is ready, and has stopped the old pod", || {
         condition(&world.get(observer, "node", name), "Ready")["status"] == "True"
-            && world.pods(observer, "web").len() == 3
+            && world.pod_names(observer, "web").len() == 3
     });
 }

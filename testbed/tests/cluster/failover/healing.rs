@@ -6,14 +6,14 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::KillMode;
 
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
 fn skein(world: &World, index: usize, line: &str) -> String {
     world.run(index, &std::iter::once("skein").chain(line.split(' ')).collect::<Vec<_>>())
 }
 
 fn web(replicas: u32) -> Value {
-    let mut web = app("web", replicas);
+    let mut web = web_deployment("web", replicas);
     let spec = &mut web["spec"]["template"]["spec"];
     spec["terminationGracePeriodSeconds"] = json!(2);
     spec["containers"][0]["readinessProbe"] =
@@ -21,14 +21,14 @@ fn web(replicas: u32) -> Value {
     web
 }
 
-fn on_node(world: &World, node: &str) -> usize {
-    world.running(0, "web").iter().filter(|name| *name == node).count()
+fn replicas_on(world: &World, node: &str) -> usize {
+    world.running_pod_nodes(0, "web").iter().filter(|name| *name == node).count()
 }
 
 /// Sets a flag when dropped, so that a client thread also ends when the test fails.
-struct Stop<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Stop<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -58,14 +58,14 @@ fn rebalancing_loses_no_request() {
     // A node dies and returns without pods.
     world.host(victim).kill(KillMode::Silent).unwrap();
     world.until("its pods run elsewhere", || {
-        on_node(&world, &name) == 0 && world.running(0, "web").len() == 6
+        replicas_on(&world, &name) == 0 && world.running_pod_nodes(0, "web").len() == 6
     });
     world.host(victim).boot().unwrap();
     world.host(victim).start_agent().unwrap();
 
     let plan = || serde_json::from_str::<Value>(&skein(&world, 0, "rebalance --dry-run -o json")).unwrap();
     world.until("two moves are planned", || plan()["moves"].as_array().unwrap().len() == 2);
-    assert_eq!((plan()["moves"][0]["to"].as_str(), on_node(&world, &name)), (Some(name.as_str()), 0));
+    assert_eq!((plan()["moves"][0]["to"].as_str(), replicas_on(&world, &name)), (Some(name.as_str()), 0));
 
     // Automatic rebalancing, while a client keeps sending requests.
     let stop = AtomicBool::new(false);
@@ -76,10 +76,10 @@ fn rebalancing_loses_no_request() {
             paced.take_while(|_| !stop.load(Ordering::Relaxed)).collect::<Vec<_>>()
         });
 
-        let stop = Stop(&stop);
+        let stop = StopOnDrop(&stop);
         skein(&world, 0, "cluster rebalancing on --after 2s");
         world.until("two replicas have moved", || {
-            on_node(&world, &name) == 2 && world.pods(0, "web").len() == 6
+            replicas_on(&world, &name) == 2 && world.pod_names(0, "web").len() == 6
         });
         drop(stop);
 
@@ -107,14 +107,15 @@ fn rebalancing_loses_no_request() {
     testbed::clock::threads(|scope| {
         let command = scope.spawn(|| skein(&world, (leader + 1) % 3, "rebalance"));
         // The seventh pod is the replacement of the first one to move.
-        world.until("a move has started", || world.pods(0, "web").len() == 7);
+        world.until("a move has started", || world.pod_names(0, "web").len() == 7);
         world.host(leader).stop_agent(Signal::SIGKILL).unwrap();
         world.host(leader).start_agent().unwrap();
         let output = command.join().unwrap();
         assert!(output.contains("default: Moved web-"), "{output}");
     });
 
-    world.until("they have moved", || on_node(&world, &name) == 2 && world.pods(0, "web").len() == 6);
+    world
+        .until("they have moved", || replicas_on(&world, &name) == 2 && world.pod_names(0, "web").len() == 6);
 }
 
 #[test]
@@ -134,7 +135,7 @@ fn failed_rollout_is_rolled_back_across_failover() {
     let leader = world.leader(0).unwrap();
     let outcome = testbed::clock::threads(|scope| {
         let command = scope.spawn(|| apply(&broken_web));
-        world.until("the rollout has started", || world.pods(index, "web").len() == 3);
+        world.until("the rollout has started", || world.pod_names(index, "web").len() == 3);
         world.host(leader).stop_agent(Signal::SIGKILL).unwrap();
         let outcome = command.join().unwrap();
         world.host(leader).start_agent().unwrap();

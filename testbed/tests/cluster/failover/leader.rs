@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::http::{Api, HttpError};
 
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const WRITERS: usize = 4;
@@ -31,7 +31,7 @@ fn outcome(result: &Result<Value, HttpError>) -> Outcome {
 }
 
 /// Creates ConfigMaps with generated names, one at a time, until `stop`.
-fn create(api: &Api, writer: usize, stop: &AtomicBool) -> Vec<(String, Outcome)> {
+fn keep_creating(api: &Api, writer: usize, stop: &AtomicBool) -> Vec<(String, Outcome)> {
     let mut written = Vec::new();
     while !stop.load(Ordering::Relaxed) {
         let mark = format!("{writer}-{}", written.len());
@@ -48,7 +48,7 @@ fn create(api: &Api, writer: usize, stop: &AtomicBool) -> Vec<(String, Outcome)>
 }
 
 /// Increments a counter by read and replace. Returns the numbers of certain and of possible increments.
-fn count(api: &Api, stop: &AtomicBool) -> (u64, u64) {
+fn keep_incrementing(api: &Api, stop: &AtomicBool) -> (u64, u64) {
     let mut certain = 0;
     let mut possible = 0;
     let path = format!("{MAPS}/counter");
@@ -87,9 +87,9 @@ fn kill_leaders(world: &World, through: usize, progress: impl Fn() -> u64) -> Ve
 }
 
 /// Stops the threads even if the test fails.
-struct Stop<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Stop<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -108,12 +108,12 @@ fn forwarded_writes_apply_once_across_failovers() {
             .map(|writer| {
                 let api = &api;
                 let stop = &stop;
-                scope.spawn(move || create(api, writer, stop))
+                scope.spawn(move || keep_creating(api, writer, stop))
             })
             .collect();
 
-        let counters: Vec<_> = (0..2).map(|_| scope.spawn(|| count(&api, &stop))).collect();
-        let guard = Stop(&stop);
+        let counters: Vec<_> = (0..2).map(|_| scope.spawn(|| keep_incrementing(&api, &stop))).collect();
+        let guard = StopOnDrop(&stop);
         let killed = kill_leaders(&world, writer_host, || {
             world.status(writer_host).map_or(0, |status| status["revision"].as_u64().unwrap_or(0))
         });
@@ -168,7 +168,7 @@ fn check_maps(world: &World, written: &[(String, Outcome)]) {
 }
 
 /// The application's pods that are neither terminating nor finished.
-fn active(api: &Api) -> Option<usize> {
+fn active_count(api: &Api) -> Option<usize> {
     active_names(api).map(|names| names.len())
 }
 
@@ -200,12 +200,12 @@ fn pause_leader_during(
         let watcher = scope.spawn(|| {
             let mut peak_pods = 0;
             while !stop.load(Ordering::Relaxed) {
-                peak_pods = peak_pods.max(active(&api).unwrap_or(0));
+                peak_pods = peak_pods.max(active_count(&api).unwrap_or(0));
             }
             peak_pods
         });
 
-        let guard = Stop(&stop);
+        let guard = StopOnDrop(&stop);
         change(witness);
         world.until("it has begun", || has_started(&api));
         world.run(old_leader, &["kill", "-STOP", &pid]);
@@ -236,15 +236,16 @@ fn pause_leader_during(
 #[test]
 fn paused_leader_creates_no_surplus_pods() {
     let world = World::cluster(3, "paused");
-    world.apply(0, &app("web", 2));
-    world.until("two pods run", || world.running(0, "web").len() == 2);
+    world.apply(0, &web_deployment("web", 2));
+    world.until("two pods run", || world.running_pod_nodes(0, "web").len() == 2);
 
-    let is_scaled =
-        |host: usize| world.running(host, "web").len() == 12 && active(&world.api(host)) == Some(12);
+    let is_scaled = |host: usize| {
+        world.running_pod_nodes(host, "web").len() == 12 && active_count(&world.api(host)) == Some(12)
+    };
     let scale = |host: usize| {
         world.run(host, &["skein", "scale", "deployment/web", "--replicas", "12"]);
     };
-    let has_started = |api: &Api| active(api).is_some_and(|count| count > 2);
+    let has_started = |api: &Api| active_count(api).is_some_and(|count| count > 2);
 
     // Retry if the leader finished before the signal arrived.
     let was_interrupted = (0..5).any(|_| {
@@ -253,15 +254,15 @@ fn paused_leader_creates_no_surplus_pods() {
         }
 
         world.run(0, &["skein", "scale", "deployment/web", "--replicas", "2"]);
-        world.until("two pods are left", || world.pods(0, "web").len() == 2);
+        world.until("two pods are left", || world.pod_names(0, "web").len() == 2);
         false
     });
     assert!(was_interrupted, "a leader was paused in the midst of its work");
 
     // The same during a rollout, which may add 25 % to the 12 replicas.
-    let old_pods = world.pods(0, "web");
+    let old_pods = world.pod_names(0, "web");
     let roll = |host: usize| {
-        let mut updated_web = app("web", 12);
+        let mut updated_web = web_deployment("web", 12);
         updated_web["spec"]["template"]["metadata"]["annotations"] = json!({"round": "2"});
         world.apply(host, &updated_web);
     };
@@ -270,7 +271,7 @@ fn paused_leader_creates_no_surplus_pods() {
         let names = active_names(&world.api(host)).unwrap_or_default();
         is_scaled(host) && names.iter().all(|name| !old_pods.contains(name))
     };
-    let has_started = |api: &Api| active(api).is_some_and(|count| count != 12);
+    let has_started = |api: &Api| active_count(api).is_some_and(|count| count != 12);
     assert!(
         pause_leader_during(&world, 15, roll, has_started, is_replaced),
         "the leader was paused during the rollout"

@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::KillMode;
 
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 fn leader_name(world: &World, seen_by: usize) -> Option<String> {
     world.status(seen_by)?["leader"].as_str().map(String::from)
@@ -24,8 +24,8 @@ fn placements(world: &World, app: &str) -> Vec<(String, String)> {
 #[test]
 fn mass_failure_pauses_eviction_until_confirmed() {
     let world = World::cluster(7, "brake");
-    world.apply(0, &app("web", 14));
-    world.until("fourteen pods run", || world.running(0, "web").len() == 14);
+    world.apply(0, &web_deployment("web", 14));
+    world.until("fourteen pods run", || world.running_pod_nodes(0, "web").len() == 14);
 
     // The last three die.
     let dead_nodes: BTreeSet<String> = (4..7).map(|index| world.host(index).name().to_string()).collect();
@@ -65,10 +65,10 @@ fn mass_failure_pauses_eviction_until_confirmed() {
     world.until("another one leads", || leader_name(&world, 3).is_some_and(|leader| leader != old_leader));
     world.host(index).start_agent().unwrap();
 
-    let mut probe = app("probe", 1);
+    let mut probe = web_deployment("probe", 1);
     probe["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "host4"});
     world.apply(3, &probe);
-    world.until("the new leader's controllers work", || world.running(3, "probe").len() == 1);
+    world.until("the new leader's controllers work", || world.running_pod_nodes(3, "probe").len() == 1);
     world.until("the old leader is back", || {
         world.member_state(3, &old_leader) == "alive" && world.status(0).is_some()
     });
@@ -81,7 +81,7 @@ fn mass_failure_pauses_eviction_until_confirmed() {
     assert_eq!(world.run(follower, &["skein", "node", "confirm-dead"]).trim(), "Eviction resumed.");
 
     world.until("all pods run on live nodes", || {
-        world.running(3, "web").len() == 14 && pods_on_dead_nodes().is_empty()
+        world.running_pod_nodes(3, "web").len() == 14 && pods_on_dead_nodes().is_empty()
     });
     assert!(!world.run(3, &["skein", "cluster", "status"]).contains("confirm-dead"));
     assert!(world.run(follower, &["skein", "node", "confirm-dead"]).contains("Eviction is not paused"));
@@ -92,8 +92,8 @@ fn node_cut_off_from_only_the_leader_is_alive() {
     let world = World::cluster(4, "veto");
     let old_leader = leader_name(&world, 0).unwrap();
     let witness = (0..3).find(|index| world.host(*index).name() != old_leader).unwrap();
-    world.apply(witness, &app("web", 4));
-    world.until("four pods run", || world.running(witness, "web").len() == 4);
+    world.apply(witness, &web_deployment("web", 4));
+    world.until("four pods run", || world.running_pod_nodes(witness, "web").len() == 4);
 
     let original_placements = placements(&world, "web");
     world.testbed.cut(&old_leader, "host4").unwrap();
@@ -122,8 +122,8 @@ fn node_keeps_its_pods_until_it_is_unreachable() {
     let world = World::cluster(3, "away");
     let index = world.follower();
     let name = world.host(index).name().to_string();
-    world.apply(0, &app("web", 3));
-    world.until("three pods run", || world.running(0, "web").len() == 3);
+    world.apply(0, &web_deployment("web", 3));
+    world.until("three pods run", || world.running_pod_nodes(0, "web").len() == 3);
     let original_placements = placements(&world, "web");
     assert!(original_placements.iter().any(|(_, node)| *node == name), "{original_placements:?}");
 
@@ -156,16 +156,16 @@ fn node_keeps_its_pods_until_it_is_unreachable() {
     // Nor does a stopped agent.
     world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     world.until("its agent is away", || world.member_state(0, &name) == "agent-away");
-    world.apply(0, &app("other", 3));
-    world.until("the controllers have run", || world.running(0, "other").len() == 3);
-    assert!(!world.running(0, "other").contains(&name), "nothing new goes there");
+    world.apply(0, &web_deployment("other", 3));
+    world.until("the controllers have run", || world.running_pod_nodes(0, "other").len() == 3);
+    assert!(!world.running_pod_nodes(0, "other").contains(&name), "nothing new goes there");
     assert_eq!(placements(&world, "web"), original_placements, "nothing was replaced");
 
     // Only the silence of the whole node does.
     world.host(index).kill(KillMode::Silent).unwrap();
     world.until("a silent node is dead", || world.member_state(0, &name) == "dead");
     world.until("its pods run elsewhere", || {
-        let running = world.running(0, "web");
+        let running = world.running_pod_nodes(0, "web");
         running.len() == 3 && !running.contains(&name)
     });
 }
@@ -267,7 +267,7 @@ fn deleted_node_object_is_recreated() {
     let mut pinned_pod = pod("p", "sleep 1000", "Always");
     pinned_pod["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "host2"});
     world.apply(0, &pinned_pod);
-    world.until("pods run on it", || world.phase(0, "p") == "Running");
+    world.until("pods run on it", || world.pod_phase(0, "p") == "Running");
 
     // Removal from the cluster is permanent.
     world.run(0, &["skein", "node", "rm", "host2", "--force"]);

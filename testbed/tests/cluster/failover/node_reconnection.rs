@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::support::leaks::resources_of;
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
 /// Uids of the application's pods, with their nodes.
 fn uids(world: &World, seen_by: usize, app: &str) -> BTreeMap<String, String> {
@@ -27,8 +27,8 @@ fn pod_resources(world: &World, index: usize, uid: &str) -> Vec<String> {
 #[test]
 fn reconnected_node_stops_its_replaced_pods() {
     let world = World::cluster(3, "returned");
-    world.apply(0, &app("web", 6));
-    world.until("six pods run", || world.running(0, "web").len() == 6);
+    world.apply(0, &web_deployment("web", 6));
+    world.until("six pods run", || world.running_pod_nodes(0, "web").len() == 6);
 
     let victim = world.follower();
     let name = world.host(victim).name().to_owned();
@@ -42,7 +42,7 @@ fn reconnected_node_stops_its_replaced_pods() {
     world.testbed.partition(&[&[&name], &others]).unwrap();
     world.until("it is dead", || world.member_state(0, &name) == "dead");
     world.until("six pods run on the other two", || {
-        let nodes = world.running(0, "web");
+        let nodes = world.running_pod_nodes(0, "web");
         nodes.len() == 6 && !nodes.contains(&name)
     });
 

@@ -4,15 +4,15 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use crate::support::faults::{isolate, until_state};
+use crate::support::faults::{isolate, until_member_state};
 use crate::support::services::{connects, expose, start_server};
 use crate::support::shell::srv_file;
 use crate::support::workloads::condition;
 use crate::support::world::{World, pod};
 
-const BALANCER: &str = "10.77.0.230";
+const BALANCER_IP: &str = "10.77.0.230";
 
-fn route(world: &World, app: &str) {
+fn apply_default_ingress(world: &World, app: &str) {
     let backend = json!({"service": {"name": app, "port": {"number": 80}}});
     let spec = json!({"defaultBackend": backend});
     let api = "networking.k8s.io/v1";
@@ -32,7 +32,7 @@ fn index_of(world: &World, name: &Value) -> Option<usize> {
     world.testbed.hosts().iter().position(|host| *name == host.name())
 }
 
-fn holder(world: &World, seen_by: usize, path: &str) -> Option<usize> {
+fn address_holder(world: &World, seen_by: usize, path: &str) -> Option<usize> {
     index_of(world, &world.api(seen_by).get(path).ok()?["metadata"]["annotations"]["skein.dev/holder"])
 }
 
@@ -59,7 +59,7 @@ fn broken_paths_are_avoided_and_reported() {
     }
 
     let service = format!("{}:80", expose(&world, "web", "ClusterIP"));
-    route(&world, "web");
+    apply_default_ingress(&world, "web");
 
     let name = |index: usize| world.host(index).name();
     let report = |seen_by: usize, index: usize| {
@@ -103,9 +103,9 @@ fn broken_paths_are_avoided_and_reported() {
     expose(&world, "single", "LoadBalancer");
 
     let path = "/api/v1/namespaces/default/services/single";
-    world.until("the address has a holder", || holder(&world, 0, path).is_some());
+    world.until("the address has a holder", || address_holder(&world, 0, path).is_some());
 
-    let broken_host = holder(&world, 0, path).unwrap();
+    let broken_host = address_holder(&world, 0, path).unwrap();
     start_server(&world, "single", "single", (broken_host + 1) % 3);
 
     let address = world.get(0, "service", "single")["status"]["loadBalancer"]["ingress"][0]["ip"].clone();
@@ -133,16 +133,16 @@ fn broken_paths_are_avoided_and_reported() {
 #[test]
 fn addresses_and_dns_outlive_a_frozen_agent() {
     let world = World::cluster(3, "holders");
-    world.run(0, &["skein", "address-pool", "add", BALANCER]);
+    world.run(0, &["skein", "address-pool", "add", BALANCER_IP]);
     expose(&world, "web", "LoadBalancer");
 
     let path = "/api/v1/namespaces/default/services/web";
-    world.until("the address has a holder", || holder(&world, 0, path).is_some());
+    world.until("the address has a holder", || address_holder(&world, 0, path).is_some());
 
-    let victim = holder(&world, 0, path).unwrap();
+    let victim = address_holder(&world, 0, path).unwrap();
     let survivor = (victim + 1) % 3;
     start_server(&world, "old", "web", survivor);
-    world.until("the address answers", || responds(&world, BALANCER, 1));
+    world.until("the address answers", || responds(&world, BALANCER_IP, 1));
 
     // A client on the holder, which resolves a name once `/srv/go` exists.
     let mut client = pod("client", "exec sleep 3600", "Always");
@@ -154,7 +154,7 @@ fn addresses_and_dns_outlive_a_frozen_agent() {
     client["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
     client["spec"]["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
     world.apply(0, &client);
-    world.until("the client runs", || world.phase(0, "client") == "Running");
+    world.until("the client runs", || world.pod_phase(0, "client") == "Running");
 
     let mut replacement = world.get(0, "pod", "old");
     replacement["metadata"] = json!({"name": "new", "labels": {"app": "web"}});
@@ -171,30 +171,31 @@ fn addresses_and_dns_outlive_a_frozen_agent() {
     world.until("another node answers the lookup", || {
         srv_file(&world, victim, "lookup").contains("web.default.svc.cluster.local")
     });
-    assert!(responds(&world, BALANCER, 3), "the holder's kernel still forwards");
+    assert!(responds(&world, BALANCER_IP, 3), "the holder's kernel still forwards");
 
     // Replace the endpoint, which the frozen agent cannot follow.
     world.apply(survivor, &replacement);
     world.run(survivor, &["skein", "delete", "pod", "old"]);
     world.until("the address moves", || {
-        holder(&world, survivor, path).is_some_and(|current_holder| current_holder != victim)
+        address_holder(&world, survivor, path).is_some_and(|current_holder| current_holder != victim)
     });
-    world.until("the address leads to the new pod", || responds(&world, BALANCER, 3));
-    world.until("only the new holder answers ARP", || arp_replies(&world, BALANCER) == 1);
-    assert!(world.run(victim, &["ip", "address"]).contains(BALANCER), "its kernel yields by itself");
+    world.until("the address leads to the new pod", || responds(&world, BALANCER_IP, 3));
+    world.until("only the new holder answers ARP", || arp_replies(&world, BALANCER_IP) == 1);
+    assert!(world.run(victim, &["ip", "address"]).contains(BALANCER_IP), "its kernel yields by itself");
 
     kill(agent, Signal::SIGCONT).unwrap();
-    world
-        .until("the agent removes the address", || !world.run(victim, &["ip", "address"]).contains(BALANCER));
+    world.until("the agent removes the address", || {
+        !world.run(victim, &["ip", "address"]).contains(BALANCER_IP)
+    });
 
     // Without a quorum, the last agent answers for the Ingress address.
     world.run(0, &["skein", "address-pool", "add", "10.77.0.231"]);
-    route(&world, "web");
+    apply_default_ingress(&world, "web");
     world.until("the Ingress address answers", || responds(&world, "10.77.0.231", 1));
 
     let (namespace, name) = api::ingress::SERVICE;
     let ingress_holder =
-        holder(&world, 0, &format!("/api/v1/namespaces/{namespace}/services/{name}")).unwrap();
+        address_holder(&world, 0, &format!("/api/v1/namespaces/{namespace}/services/{name}")).unwrap();
     let last_host = (ingress_holder + 1) % 3;
     world
         .until("the last node listens", || responds(&world, &world.host(last_host).address().to_string(), 1));
@@ -222,7 +223,7 @@ fn removed_node_stops_serving() {
     let victim = world.follower();
     start_server(&world, "web", "web", victim);
     expose(&world, "web", "NodePort");
-    route(&world, "web");
+    apply_default_ingress(&world, "web");
     let address = world.host(victim).address().to_string();
     world.until("its Ingress answers", || responds(&world, &address, 1));
 
@@ -234,7 +235,7 @@ fn removed_node_stops_serving() {
 
     // Remove the node while it is cut off.
     isolate(&world, victim);
-    until_state(&world, victim, "dead");
+    until_member_state(&world, victim, "dead");
     assert_eq!([code("6443/readyz"), code("6443/livez")], ["503", "200"]);
     world.run(0, &["skein", "node", "rm", world.host(victim).name()]);
     assert!(is_running(), "a partition alone stops nothing");

@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use crate::support::faults::{isolate, until_state};
+use crate::support::faults::{isolate, until_member_state};
 use crate::support::shell::srv_file;
 use crate::support::workloads::workload;
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
 /// A workload that writes each stage of its life into `/srv/NAME`.
-fn recording(kind: &str, name: &str, node: &str) -> Value {
+fn recording_workload(kind: &str, name: &str, node: &str) -> Value {
     let line = format!(
         "trap 'echo TERM >>/srv/{name}; sleep 3; echo flushed >>/srv/{name}; exit' TERM; \
          echo start >>/srv/{name}; while :; do sleep 0.2; done"
@@ -27,18 +27,18 @@ fn short_partition_spares_or_stops_pods_gracefully() {
     let node = world.host(victim).name().to_string();
     let stages = |name: &str| srv_file(&world, victim, name).split_whitespace().collect::<Vec<_>>().join(" ");
 
-    let mut database = recording("StatefulSet", "database", &node);
+    let mut database = recording_workload("StatefulSet", "database", &node);
     let storage = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
     database["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": storage}]);
 
-    let mut pinned = recording("Deployment", "pinned", &node);
+    let mut pinned = recording_workload("Deployment", "pinned", &node);
     pinned["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": node});
 
-    let mut tolerant = recording("Deployment", "tolerant", &node);
+    let mut tolerant = recording_workload("Deployment", "tolerant", &node);
     tolerant["spec"]["template"]["spec"]["tolerations"] =
         json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists", "tolerationSeconds": 3600}]);
 
-    let mut migration = recording("Job", "migration", &node);
+    let mut migration = recording_workload("Job", "migration", &node);
     migration["spec"]["backoffLimit"] = json!(0);
 
     let staying_workloads = ["database", "pinned", "tolerant", "migration"];
@@ -48,16 +48,16 @@ fn short_partition_spares_or_stops_pods_gracefully() {
 
     // The second time, the agent that has to stop the replaced pod has never seen its object.
     for (web, restarts_agent) in [("web", false), ("api", true)] {
-        world.apply(0, &recording("Deployment", web, &node));
+        world.apply(0, &recording_workload("Deployment", web, &node));
         for name in staying_workloads.iter().chain([&web]) {
             world.until("the pod runs", || {
-                stages(name) == "start" && world.running(0, name) == [node.clone()]
+                stages(name) == "start" && world.running_pod_nodes(0, name) == [node.clone()]
             });
         }
 
         isolate(&world, victim);
         world.until("the stateless pod is replaced", || {
-            world.running(0, web).first().is_some_and(|other| *other != node)
+            world.running_pod_nodes(0, web).first().is_some_and(|other| *other != node)
         });
 
         if restarts_agent {
@@ -78,7 +78,7 @@ fn short_partition_spares_or_stops_pods_gracefully() {
 
         for name in staying_workloads {
             assert_eq!(
-                (stages(name), world.running(0, name)),
+                (stages(name), world.running_pod_nodes(0, name)),
                 ("start".into(), vec![node.clone()]),
                 "{name}"
             );
@@ -90,7 +90,7 @@ fn short_partition_spares_or_stops_pods_gracefully() {
 
     // The grace period of a deletion starts when the node learns of it.
     isolate(&world, victim);
-    until_state(&world, victim, "dead");
+    until_member_state(&world, victim, "dead");
 
     let path = "/api/v1/namespaces/default/pods/database-0";
     let deleted_pod = world.api(0).delete(&format!("{path}?gracePeriodSeconds=8")).unwrap();
@@ -117,13 +117,13 @@ fn pod_with_a_taken_host_port_is_rejected() {
     let mut first = pod("first");
     first["metadata"]["finalizers"] = json!(["example.com/hold"]);
     world.apply(0, &first);
-    world.until("the first pod runs", || world.phase(0, "first") == "Running");
+    world.until("the first pod runs", || world.pod_phase(0, "first") == "Running");
 
-    let mut set = app("set", 1);
+    let mut set = web_deployment("set", 1);
     set["kind"] = json!("StatefulSet");
     set["spec"]["template"]["spec"] = pod("")["spec"].clone();
     world.apply(0, &pod("second"));
-    world.until("the second pod is rejected", || world.phase(0, "second") == "Failed");
+    world.until("the second pod is rejected", || world.pod_phase(0, "second") == "Failed");
     let status = &world.get(0, "pod", "second")["status"];
     assert!(status["message"].as_str().unwrap().contains("used by pod default/first"), "{status}");
 
@@ -134,7 +134,7 @@ fn pod_with_a_taken_host_port_is_rejected() {
         uids.len() > 1
     });
     world.api(0).delete("/api/v1/namespaces/default/pods/first").unwrap();
-    world.until("its pod runs once the port is free", || world.phase(0, "set-0") == "Running");
+    world.until("its pod runs once the port is free", || world.pod_phase(0, "set-0") == "Running");
 
     let log_count = || world.testbed.logs("host1").unwrap().matches("waiting for finalizers").count();
     world.until("the wait is logged", || log_count() > 0);

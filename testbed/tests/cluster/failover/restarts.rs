@@ -6,13 +6,13 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::KillMode;
 
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 #[test]
 fn single_node_survives_agent_and_host_kills() {
     let world = World::cluster(1, "one");
     world.apply(0, &pod("p", "sleep 1000", "Always"));
-    world.until("the pod runs", || world.phase(0, "p") == "Running");
+    world.until("the pod runs", || world.pod_phase(0, "p") == "Running");
 
     let before = world.get(0, "pod", "p");
     let agent = world.host(0).agent_pid().unwrap();
@@ -80,17 +80,17 @@ fn state_survives_killing_every_agent_at_once() {
 fn dead_node_is_replaced_and_cleans_up_on_return() {
     let world = World::cluster(3, "death");
     world.load_image(0);
-    world.apply(0, &app("web", 6));
-    world.until("six pods run", || world.running(0, "web").len() == 6);
+    world.apply(0, &web_deployment("web", 6));
+    world.until("six pods run", || world.running_pod_nodes(0, "web").len() == 6);
 
     let victim = world.follower();
     let name = world.host(victim).name().to_string();
-    assert!(world.running(0, "web").contains(&name), "pods are spread over all hosts");
+    assert!(world.running_pod_nodes(0, "web").contains(&name), "pods are spread over all hosts");
 
     world.host(victim).kill(KillMode::Silent).unwrap();
     let witness = (0..3).find(|index| *index != victim).unwrap();
     world.until("six pods run on the other two", || {
-        let nodes = world.running(witness, "web");
+        let nodes = world.running_pod_nodes(witness, "web");
         nodes.len() == 6 && !nodes.contains(&name)
     });
 
@@ -108,5 +108,5 @@ fn dead_node_is_replaced_and_cleans_up_on_return() {
         let shims = world.host(victim).run(["sh", "-c", "ls /run/skein/pods 2>/dev/null | wc -l"]).unwrap();
         shims.stdout.trim() == "0"
     });
-    assert_eq!(world.running(witness, "web").len(), 6, "no surplus pods");
+    assert_eq!(world.running_pod_nodes(witness, "web").len(), 6, "no surplus pods");
 }

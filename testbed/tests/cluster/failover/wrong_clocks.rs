@@ -6,7 +6,7 @@ use scenario::fault::OFFSET_LINK;
 use serde_json::{Value, json};
 
 use crate::support::cases::{cases, run_in_order};
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 /// A little over 400 days, so that the message does not depend on rounding.
 const AHEAD_S: i64 = 400 * 86_400 + 60;
@@ -72,7 +72,7 @@ fn leader_with_a_clock_jump_expires_nothing() {
     world.apply(0, &job("finished", "true", json!({"ttlSecondsAfterFinished": 3_600})));
     save_kubeconfig(&world, victim, "before");
     world.until("the workloads run", || {
-        world.phase(0, "limited") == "Running"
+        world.pod_phase(0, "limited") == "Running"
             && job_status(&world, "running")["ready"] == 1
             && job_status(&world, "finished")["completionTime"].is_string()
     });
@@ -94,7 +94,7 @@ fn leader_with_a_clock_jump_expires_nothing() {
 
     assert!(is_accepted(&world, victim, "before") && is_accepted(&world, victim, "meanwhile"));
     assert!(is_current(&world.get(0, "pod", "created")["metadata"]["creationTimestamp"]));
-    assert_eq!(world.phase(0, "limited"), "Running");
+    assert_eq!(world.pod_phase(0, "limited"), "Running");
     assert_eq!(job_status(&world, "running")["active"], 1);
     assert_eq!(job_status(&world, "finished")["succeeded"], 1);
 
@@ -123,7 +123,7 @@ fn recovers_from_a_voter_in_1970(world: &World) {
     world.apply(1, &client);
     world.apply(1, &job("limited", "sleep 1000", json!({"activeDeadlineSeconds": 3_600})));
     world.until("pods still start", || {
-        world.phase(0, "client") == "Running" && job_status(world, "limited")["ready"] == 1
+        world.pod_phase(0, "client") == "Running" && job_status(world, "limited")["ready"] == 1
     });
     assert!(!is_current(&job_status(world, "limited")["startTime"]));
 
@@ -160,7 +160,7 @@ fn recovers_from_all_clocks_being_ahead(world: &World) {
             "spec": {"schedule": "* * * * *", "jobTemplate": template},
         }),
     );
-    world.apply(0, &app("web", 1));
+    world.apply(0, &web_deployment("web", 1));
     world.run(0, &["skein", "expose", "deployment", "web", "--port", "8080"]);
 
     for index in 0..2 {

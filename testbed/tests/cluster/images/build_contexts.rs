@@ -3,7 +3,7 @@
 use crate::support::shell::sh;
 use crate::support::world::World;
 
-const SOURCES: &str = r#"mkdir -p /srv/contexts && cd /srv/contexts && mkdir -p repo/web extra && cd repo
+const CREATE_SOURCES: &str = r#"mkdir -p /srv/contexts && cd /srv/contexts && mkdir -p repo/web extra && cd repo
 printf 'FROM small:1\nCOPY . /c\n' > web/Dockerfile && echo one > web/file && ln -s /etc/passwd web/Outside
 git() { command git -c user.name=test -c user.email=test@example.com "$@"; }
 git init -q && git add . && git commit -qm one && git tag v1 && echo two > web/file && git commit -qam two
@@ -11,7 +11,7 @@ git clone -q --bare . ../web.git && tar -C web -czf ../web.tgz . && cd ..
 echo extra > extra/kept && touch extra/hidden && echo hidden > extra/.dockerignore && chown 7:7 extra/kept"#;
 
 pub fn build_contexts_come_from_git_archives_and_names(world: &World) {
-    sh(world, 0, SOURCES);
+    sh(world, 0, CREATE_SOURCES);
     let run = |line: &str| sh(world, 0, &format!("cd /srv/contexts && {line}"));
 
     let git = "file:///srv/contexts/web.git";

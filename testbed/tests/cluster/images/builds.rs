@@ -139,7 +139,7 @@ fn build(world: &World, host: usize, name: &str, flags: &str, dockerfile: &str) 
     let line = format!(
         "mkdir -p /srv/{name} && cd /srv/{name} && cat > Dockerfile && skein build -t {name} {flags} . 2>&1; echo \"code $?\""
     );
-    world.host(host).command(["sh", "-c", &line]).stdin(dockerfile).ok().unwrap()
+    world.host(host).command(["sh", "-c", &line]).stdin(dockerfile).run_ok().unwrap()
 }
 
 pub fn build_and_cache_are_shared_between_nodes(world: &World) {
@@ -165,7 +165,7 @@ pub fn build_and_cache_are_shared_between_nodes(world: &World) {
     pod["spec"]["nodeName"] = json!("host3");
     world.apply(0, &pod);
 
-    world.until("it has run", || world.phase(0, "homemade") == "Succeeded");
+    world.until("it has run", || world.pod_phase(0, "homemade") == "Succeeded");
     assert_eq!(sh(world, 0, "skein logs homemade"), "'all'\nall\nscript\ntwo\n");
     assert_eq!(
         sh(world, 2, "skein run --rm $(printf 'FROM homemade\\nCMD cat /note' | skein build -q -)"),

@@ -13,7 +13,7 @@ fn skein(world: &World, host: usize, line: &str) -> String {
     world.run(host, &["sh", "-c", &format!("export DOCKER_CONFIG=/srv/docker; {line}")])
 }
 
-fn refuses(world: &World, line: &str, words: &str) {
+fn assert_refused(world: &World, line: &str, words: &str) {
     let output = world.fails(0, &["sh", "-c", &format!("export DOCKER_CONFIG=/srv/docker; {line}")]);
     assert!(output.contains(words), "{line}: {output}");
 }
@@ -26,13 +26,13 @@ pub fn push_pull_save_and_load_follow_docker(world: &World) {
     let app = format!("{name}/verbs/app:1");
     skein(world, 0, &format!("skein tag verbs:1 {app}"));
 
-    refuses(world, &format!("skein push {app}"), &format!("'skein login {name}' first"));
-    refuses(
+    assert_refused(world, &format!("skein push {app}"), &format!("'skein login {name}' first"));
+    assert_refused(
         world,
         &format!("echo wrong | skein login -u user --password-stdin {name}"),
         "rejected the username",
     );
-    refuses(world, &format!("skein login {name} </dev/null"), "--password-stdin");
+    assert_refused(world, &format!("skein login {name} </dev/null"), "--password-stdin");
     let login = format!("echo secret | skein login -u user --password-stdin {name}");
     assert_eq!(skein(world, 0, &login), "Login Succeeded\n");
 
@@ -57,7 +57,11 @@ pub fn push_pull_save_and_load_follow_docker(world: &World) {
     assert_eq!(inspection["Digest"], digest, "the registry has the digest that push printed");
 
     skein(world, 0, &format!("skein rmi {app} verbs:1"));
-    refuses(world, &format!("DOCKER_CONFIG=/srv/none skein pull {app}"), "requires authentication for");
+    assert_refused(
+        world,
+        &format!("DOCKER_CONFIG=/srv/none skein pull {app}"),
+        "requires authentication for",
+    );
     let pull_output = skein(world, 0, &format!("skein pull {app}"));
     assert!(
         pull_output.contains(&format!("Digest: {digest}\nStatus: Downloaded newer image for {app}")),
@@ -152,7 +156,7 @@ fn mirror_login_applies_to_the_mirrored_registry(world: &World, mirror: &str) {
     }
 
     let image = "mirrored.invalid/verbs/app:1";
-    refuses(
+    assert_refused(
         world,
         &format!("DOCKER_CONFIG=/srv/none skein pull {image}"),
         &format!("its mirror was tried first: registry {mirror} requires authentication for verbs/app"),
@@ -163,18 +167,18 @@ fn mirror_login_applies_to_the_mirrored_registry(world: &World, mirror: &str) {
 
 fn mistyped_image_names_are_explained(world: &World) {
     skein(world, 0, "skein load --name localhost/built:1 /srv/verbs.tar");
-    refuses(
+    assert_refused(
         world,
         "skein tag built:1 other:1",
         "use that name, or run 'skein tag localhost/built:1 built:1'",
     );
 
-    refuses(world, "skein pull built:1", "but there is localhost/built:1 (podman adds");
+    assert_refused(world, "skein pull built:1", "but there is localhost/built:1 (podman adds");
     skein(world, 0, "skein rmi localhost/built:1");
 
     let words = "registry is registry.skein:5000, not registry.skein: include the port";
-    refuses(world, "skein pull registry.skein/jane/app", words);
-    refuses(world, "echo secret | skein login registry.skein -u jane --password-stdin", words);
+    assert_refused(world, "skein pull registry.skein/jane/app", words);
+    assert_refused(world, "echo secret | skein login registry.skein -u jane --password-stdin", words);
 }
 
 fn archives_are_interchangeable_with_other_tools(world: &World, app: &str, digest: &str) {
@@ -189,7 +193,7 @@ fn archives_are_interchangeable_with_other_tools(world: &World, app: &str, diges
     let mut reader = pod("verbs", "cat /www/verbs", "Never");
     reader["spec"]["containers"][0]["image"] = json!("verbs-old:1");
     world.apply(0, &reader);
-    world.until("an image of docker's archive runs", || world.phase(0, "verbs") == "Succeeded");
+    world.until("an image of docker's archive runs", || world.pod_phase(0, "verbs") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "verbs"]), "verbs\n");
 
     world.run(0, &["skein", "delete", "pod", "verbs"]);
@@ -199,7 +203,7 @@ fn archives_are_interchangeable_with_other_tools(world: &World, app: &str, diges
     let output = skein(world, 2, &format!("skein save {id} | skein load --name by-id:1"));
     assert_eq!(output, "Loaded image: by-id:1\n");
 
-    refuses(world, "skein save nothing:1 >/srv/none.tar", "nothing:1");
+    assert_refused(world, "skein save nothing:1 >/srv/none.tar", "nothing:1");
 }
 
 fn images_can_be_inspected(world: &World, app: &str, digest: &str) {
@@ -215,7 +219,7 @@ fn images_can_be_inspected(world: &World, app: &str, digest: &str) {
     assert_eq!(skein(world, 0, &format!("skein image inspect -f '{{{{.Id}}}}' {id}")), format!("{digest}\n"));
     assert!(skein(world, 0, &format!("skein history {app}")).contains(id));
 
-    refuses(world, &format!("skein rmi {id}"), "has several names");
+    assert_refused(world, &format!("skein rmi {id}"), "has several names");
     skein(world, 0, &format!("skein tag {id} registry.skein:5000/verbs:1"));
     let push_output = skein(world, 0, "skein push registry.skein:5000/verbs:1");
     assert!(push_output.contains(&format!("1: digest: {digest} size: ")), "{push_output}");

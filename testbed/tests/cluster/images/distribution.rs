@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use crate::support::registry_client::{Client, Response};
 use crate::support::world::World;
 
-const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
-const INDEX: &str = "application/vnd.oci.image.index.v1+json";
-const EMPTY: &str = "application/vnd.oci.empty.v1+json";
+const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
+const EMPTY_TYPE: &str = "application/vnd.oci.empty.v1+json";
 const MIB: usize = 1 << 20;
 
 /// Sends requests, and collects every response that violates the specification.
@@ -92,8 +92,8 @@ fn descriptor(kind: &str, bytes: &[u8]) -> Value {
 /// A manifest of these bytes as its only layer; its configuration is the empty one.
 fn artifact(kind: &str, layer: &[u8]) -> Value {
     json!({
-        "schemaVersion": 2, "mediaType": MANIFEST, "artifactType": kind,
-        "config": descriptor(EMPTY, b"{}"), "layers": [descriptor("text/plain", layer)],
+        "schemaVersion": 2, "mediaType": MANIFEST_TYPE, "artifactType": kind,
+        "config": descriptor(EMPTY_TYPE, b"{}"), "layers": [descriptor("text/plain", layer)],
     })
 }
 
@@ -263,9 +263,9 @@ fn check_manifests(checks: &Checks) {
     push(b"layer");
 
     let manifest = artifact("text/x", b"layer");
-    let digest = checks.put("spec/a", "one", MANIFEST, &manifest);
+    let digest = checks.put("spec/a", "one", MANIFEST_TYPE, &manifest);
     let digest = digest.to_string();
-    checks.put("spec/a", &digest, MANIFEST, &manifest);
+    checks.put("spec/a", &digest, MANIFEST_TYPE, &manifest);
 
     let head = checks.request("HEAD", "/v2/spec/a/manifests/one", "", b"", (200, ""));
     let length = manifest.to_string().len().to_string();
@@ -277,7 +277,7 @@ fn check_manifests(checks: &Checks) {
         checks.request(
             "PUT",
             &format!("/v2/spec/a/manifests/{name}"),
-            &content_type(MANIFEST),
+            &content_type(MANIFEST_TYPE),
             body,
             expected,
         )
@@ -294,37 +294,37 @@ fn check_manifests(checks: &Checks) {
 
     let mut long_manifest = manifest.clone();
     long_manifest["annotations"] = json!({"long": "A".repeat(4 * MIB - 1000)});
-    checks.put("spec/a", "long", MANIFEST, &long_manifest);
+    checks.put("spec/a", "long", MANIFEST_TYPE, &long_manifest);
     long_manifest["annotations"] = json!({"long": "A".repeat(4 * MIB)});
     put("longer", long_manifest.to_string().as_bytes(), (413, "MANIFEST_INVALID"));
 
     let mut no_layers = manifest;
     no_layers["layers"] = json!([]);
     no_layers["unknown"] = json!({"field": [1, 2]});
-    checks.put("spec/a", "no-layers", MANIFEST, &no_layers);
+    checks.put("spec/a", "no-layers", MANIFEST_TYPE, &no_layers);
 
     let index_entry = |digest: &Digest, platform: &str| {
         let size = checks.client.get(&format!("/v2/spec/a/manifests/{digest}")).body.len();
-        json!({"mediaType": MANIFEST, "digest": digest, "size": size, "platform": {"os": "linux", "architecture": platform}})
+        json!({"mediaType": MANIFEST_TYPE, "digest": digest, "size": size, "platform": {"os": "linux", "architecture": platform}})
     };
     let parts = ["amd64", "arm64"].map(|platform| {
         push(platform.as_bytes());
         let digest = checks.put(
             "spec/a",
             &Digest::of(artifact("text/x", platform.as_bytes()).to_string().as_bytes()).to_string(),
-            MANIFEST,
+            MANIFEST_TYPE,
             &artifact("text/x", platform.as_bytes()),
         );
 
         index_entry(&digest, platform)
     });
 
-    let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": parts});
-    let inner = checks.put("spec/a", "index", INDEX, &index);
+    let index = json!({"schemaVersion": 2, "mediaType": INDEX_TYPE, "manifests": parts});
+    let inner = checks.put("spec/a", "index", INDEX_TYPE, &index);
     let nested = json!({"schemaVersion": 2, "manifests": [
-        {"mediaType": INDEX, "digest": inner, "size": index.to_string().len()}]});
-    checks.put("spec/a", "nested", INDEX, &nested);
-    checks.put("spec/a", "nothing", INDEX, &json!({"schemaVersion": 2, "manifests": []}));
+        {"mediaType": INDEX_TYPE, "digest": inner, "size": index.to_string().len()}]});
+    checks.put("spec/a", "nested", INDEX_TYPE, &nested);
+    checks.put("spec/a", "nothing", INDEX_TYPE, &json!({"schemaVersion": 2, "manifests": []}));
 
     for part in &parts {
         let target = format!("/v2/spec/a/manifests/{}", part["digest"].as_str().unwrap());
@@ -371,7 +371,7 @@ fn check_referrers(checks: &Checks) {
     let target = format!("/v2/spec/a/referrers/{digest}");
     let list_referrers = |query: &str| {
         let response_to_get = checks.request("GET", &format!("{target}{query}"), "", b"", (200, ""));
-        checks.equals("the list is an index", response_to_get.header("content-type"), INDEX);
+        checks.equals("the list is an index", response_to_get.header("content-type"), INDEX_TYPE);
         let applied_filters = response_to_get.header("oci-filters-applied").to_string();
         (response_to_get.json()["manifests"].as_array().cloned().unwrap_or_default(), applied_filters)
     };
@@ -380,17 +380,17 @@ fn check_referrers(checks: &Checks) {
 
     let push_referrer = |kind: &str, subject: &[u8]| {
         let mut manifest = artifact(kind, b"layer");
-        manifest["subject"] = descriptor(MANIFEST, subject);
+        manifest["subject"] = descriptor(MANIFEST_TYPE, subject);
         manifest["annotations"] = json!({"of": kind});
 
         let text = manifest.to_string();
         let digest = Digest::of(manifest.to_string().as_bytes());
         let at = format!("/v2/spec/a/manifests/{digest}");
-        let put = checks.request("PUT", &at, &content_type(MANIFEST), text.as_bytes(), (201, ""));
+        let put = checks.request("PUT", &at, &content_type(MANIFEST_TYPE), text.as_bytes(), (201, ""));
         let has_subject = put.header("oci-subject") == Digest::of(subject).to_string();
         checks.check("the subject is understood", has_subject);
 
-        let mut descriptor = descriptor(MANIFEST, text.as_bytes());
+        let mut descriptor = descriptor(MANIFEST_TYPE, text.as_bytes());
         descriptor["artifactType"] = json!(kind);
         descriptor["annotations"] = json!({"of": kind});
 
@@ -410,8 +410,8 @@ fn check_referrers(checks: &Checks) {
     checks.check("none of that type", list_referrers("?artifactType=text/none").0.is_empty());
 
     // They remain referrers when an index includes them.
-    let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [bill]});
-    checks.put("spec/a", "bill", INDEX, &index);
+    let index = json!({"schemaVersion": 2, "mediaType": INDEX_TYPE, "manifests": [bill]});
+    checks.put("spec/a", "bill", INDEX_TYPE, &index);
     checks.check("still both", list_referrers("").0.len() == 2);
 }
 
@@ -426,7 +426,13 @@ fn check_deletion(checks: &Checks) {
     checks.request("GET", &at("manifests/one"), "", b"", (404, "MANIFEST_UNKNOWN"));
     checks.request("GET", &by_digest, "", b"", (200, ""));
     checks.request("DELETE", &at(&format!("blobs/{layer}")), "", b"", (405, "UNSUPPORTED"));
-    checks.request("PUT", &at("manifests/again"), &content_type(MANIFEST), manifest.as_bytes(), (201, ""));
+    checks.request(
+        "PUT",
+        &at("manifests/again"),
+        &content_type(MANIFEST_TYPE),
+        manifest.as_bytes(),
+        (201, ""),
+    );
     checks.request("DELETE", &by_digest, "", b"", (202, ""));
     checks.request("DELETE", &by_digest, "", b"", (404, "MANIFEST_UNKNOWN"));
     checks.request("GET", &at("manifests/again"), "", b"", (404, "MANIFEST_UNKNOWN"));
@@ -434,7 +440,7 @@ fn check_deletion(checks: &Checks) {
 
 fn check_push_of_lost_blobs(checks: &Checks, world: &World) {
     let layer = checks.client.push_blob("spec/a", b"lost");
-    checks.put("spec/a", "lost", MANIFEST, &artifact("text/x", b"lost"));
+    checks.put("spec/a", "lost", MANIFEST_TYPE, &artifact("text/x", b"lost"));
 
     for host in world.testbed.hosts() {
         let _ = std::fs::remove_file(host.data_path().join("blobs/sha256").join(layer.hex()));
@@ -445,7 +451,7 @@ fn check_push_of_lost_blobs(checks: &Checks, world: &World) {
     let upload = checks.request("POST", &mount, "", b"", (202, ""));
     checks.request("DELETE", upload.header("location"), "", b"", (204, ""));
     checks.client.push_blob("spec/a", b"lost");
-    checks.put("spec/a", "lost", MANIFEST, &artifact("text/x", b"lost"));
+    checks.put("spec/a", "lost", MANIFEST_TYPE, &artifact("text/x", b"lost"));
 }
 
 /// Removes all of a user's images, and thereby the repositories.

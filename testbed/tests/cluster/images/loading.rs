@@ -6,7 +6,7 @@ use crate::support::images::{append_file, image_with, pack, start_registry, unpa
 use crate::support::world::{World, pod};
 
 /// The archive with one file changed, or left out.
-fn changed(archive: &[u8], path: &str, change: impl Fn(Vec<u8>) -> Option<Vec<u8>>) -> Vec<u8> {
+fn with_changed_file(archive: &[u8], path: &str, change: impl Fn(Vec<u8>) -> Option<Vec<u8>>) -> Vec<u8> {
     let files = unpack(archive).into_iter().filter_map(|(name, bytes)| {
         if name == path { Some((name, change(bytes)?)) } else { Some((name, bytes)) }
     });
@@ -25,7 +25,7 @@ fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
 
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     let unknown_digest = format!("sha256:{}", "0".repeat(64));
-    let wrong_digest = changed(good, "index.json", |bytes| {
+    let wrong_digest = with_changed_file(good, "index.json", |bytes| {
         let mut index: serde_json::Value = serde_json::from_slice(&bytes).unwrap();
         index["manifests"][0]["digest"] = json!(unknown_digest);
         Some(index.to_string().into_bytes())
@@ -50,11 +50,11 @@ fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("cut near the end", good[..good.len() - 2048].to_vec(), "; recreate"),
         ("a flipped byte in the layer", flipped_archive, "has the digest"),
         ("a wrong digest in the index", wrong_digest, "is incomplete: the blob sha256:0000"),
-        ("no layer", changed(good, &layer, |_| None), "is incomplete: the blob"),
-        ("no index", changed(good, "index.json", |_| None), "neither index.json nor manifest.json"),
+        ("no layer", with_changed_file(good, &layer, |_| None), "is incomplete: the blob"),
+        ("no index", with_changed_file(good, "index.json", |_| None), "neither index.json nor manifest.json"),
         (
             "half an index",
-            changed(good, "index.json", |b| Some(text(&b)[..20].into())),
+            with_changed_file(good, "index.json", |b| Some(text(&b)[..20].into())),
             "index.json is not valid",
         ),
         ("of old docker, its configuration empty", docker, "is not a valid document"),
@@ -91,7 +91,7 @@ fn bad_archives_are_refused_and_change_nothing() {
     let mut reader = pod("o", "cat /www/other", "Never");
     reader["spec"]["containers"][0]["image"] = json!("other:1");
     world.apply(0, &reader);
-    world.until("the intact archive runs", || world.phase(0, "o") == "Succeeded");
+    world.until("the intact archive runs", || world.pod_phase(0, "o") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "o"]), "other\n");
 
     prune_spares_images_in_use(&world);
@@ -130,7 +130,7 @@ pub fn layer_that_escapes_its_root_writes_nothing(world: &World) {
     assert!(!world.host(0).srv_path().join("evil").exists(), "nothing was written");
 
     world.apply(0, &pod("g", "true", "Never"));
-    world.until("other images run", || world.phase(0, "g") == "Succeeded");
+    world.until("other images run", || world.pod_phase(0, "g") == "Succeeded");
 }
 
 pub fn missing_image_backs_off_until_loaded(world: &World) {
@@ -152,7 +152,7 @@ pub fn missing_image_backs_off_until_loaded(world: &World) {
 
     assert!(world.run(0, &["skein", "events"]).contains("image late:1 is not in this cluster"));
     world.run(0, &["skein", "image", "load", "--name", "late:1", "/srv/small.tar"]);
-    world.until("the pod has run", || world.phase(0, "late") == "Succeeded");
+    world.until("the pod has run", || world.pod_phase(0, "late") == "Succeeded");
 }
 
 fn pull_tag_list_and_remove(world: &World, app: &str) {
@@ -212,7 +212,7 @@ pub fn pods_pull_from_the_registry_they_name(world: &World) {
         world.until(words, || world.run(0, &["skein", "describe", "pod", pod]).contains(words));
     };
     let assert_prints = |pod: &str, text: &str| {
-        world.until("the pod has run", || world.phase(0, pod) == "Succeeded");
+        world.until("the pod has run", || world.pod_phase(0, pod) == "Succeeded");
         assert_eq!(world.run(0, &["skein", "logs", pod]), text);
     };
 
@@ -317,6 +317,6 @@ fn agent_umask_does_not_affect_containers() {
     reader["spec"]["containers"][0]["image"] = json!("deep:1");
     reader["spec"]["containers"][0]["workingDir"] = json!("/made/for/it");
     world.apply(0, &reader);
-    world.until("the pod has ended", || ["Succeeded", "Failed"].contains(&&*world.phase(0, "reader")));
+    world.until("the pod has ended", || ["Succeeded", "Failed"].contains(&&*world.pod_phase(0, "reader")));
     assert_eq!(world.run(0, &["skein", "logs", "reader"]), "text\n/made/for/it\n");
 }

@@ -15,12 +15,12 @@ use crate::support::world::World;
 const MIB: usize = 1 << 20;
 /// Long enough to be killed while it is copied.
 const LAYER_BYTES: usize = 32 * MIB;
-const EMPTY: &str = "application/vnd.oci.empty.v1+json";
+const EMPTY_TYPE: &str = "application/vnd.oci.empty.v1+json";
 
 /// The manifest of an artifact with this layer.
 fn manifest(layer: &[u8]) -> Vec<u8> {
     let descriptor = |kind: &str, bytes: &[u8]| json!({"mediaType": kind, "digest": Digest::of(bytes), "size": bytes.len()});
-    let config = descriptor(EMPTY, b"{}");
+    let config = descriptor(EMPTY_TYPE, b"{}");
     let layer = descriptor("application/octet-stream", layer);
     json!({"schemaVersion": 2, "artifactType": "text/x", "config": config, "layers": [layer]})
         .to_string()
@@ -58,7 +58,7 @@ fn assert_complete(client: &Client, tag: &str, layer: &[u8]) {
     }
 }
 
-fn staged(world: &World, host: usize) -> usize {
+fn staged_file_count(world: &World, host: usize) -> usize {
     std::fs::read_dir(world.host(host).data_path().join("staging")).map_or(0, Iterator::count)
 }
 
@@ -110,13 +110,13 @@ fn push_survives_death_of_the_receiver(world: &World, clients: &[Client]) {
         .to_string();
     let mut partial_upload = clients[receiver].send_head("PATCH", &upload, "", LAYER_BYTES).unwrap();
     std::io::Write::write_all(&mut partial_upload, &layer[..LAYER_BYTES / 2]).unwrap();
-    world.until("it has some of it", || staged(world, receiver) == 1);
+    world.until("it has some of it", || staged_file_count(world, receiver) == 1);
     world.host(receiver).kill(KillMode::Silent).unwrap();
 
     let survivor = (receiver + 1) % 3;
     push(&clients[survivor], "taker", &layer);
     boot_again(world, receiver);
-    assert_eq!(staged(world, receiver), 0, "the partial blob is removed");
+    assert_eq!(staged_file_count(world, receiver), 0, "the partial blob is removed");
 
     for client in clients {
         assert_complete(client, "taker", &layer);
@@ -126,7 +126,7 @@ fn push_survives_death_of_the_receiver(world: &World, clients: &[Client]) {
 fn push_survives_death_of_the_replica(world: &World, clients: &[Client]) {
     let layer = vec![2; LAYER_BYTES];
     let receiver = world.follower();
-    let copying = || (0..3).find(|host| *host != receiver && staged(world, *host) > 0);
+    let copying = || (0..3).find(|host| *host != receiver && staged_file_count(world, *host) > 0);
     let killed = kill_during(world, || push(&clients[receiver], "copier", &layer), copying);
 
     let killed = killed.expect("a second node copies it before it is acknowledged");
@@ -142,7 +142,8 @@ fn push_survives_death_of_the_leader(world: &World, clients: &[Client]) {
     let receiver = world.follower();
     let leader = world.leader(0).unwrap();
 
-    let is_copied = || (0..3).any(|host| host != receiver && staged(world, host) > 0).then_some(leader);
+    let is_copied =
+        || (0..3).any(|host| host != receiver && staged_file_count(world, host) > 0).then_some(leader);
     let killed = kill_during(world, || push(&clients[receiver], "leader", &layer), is_copied);
     for client in clients.iter().filter(|client| Some(client.host) != killed) {
         assert_complete(client, "leader", &layer);
@@ -159,7 +160,7 @@ fn pull_survives_death_of_the_sender(world: &World, clients: &[Client]) {
     let hex = Digest::of(&layer).hex();
     let has_layer = |host: &usize| world.host(*host).data_path().join("blobs/sha256").join(&hex).exists();
     let third = (0..3).find(|host| !has_layer(host)).expect("two keep it");
-    let sender = || (staged(world, third) > 0).then_some(receiver);
+    let sender = || (staged_file_count(world, third) > 0).then_some(receiver);
     let killed = kill_during(world, || assert_complete(&clients[third], "sender", &layer), sender);
     boot_again(world, killed.expect("the third fetches it"));
 }
@@ -193,7 +194,7 @@ fn agent_restart_drops_partial_uploads(world: &World, clients: &[Client]) {
         let result = clients[0].try_request("PATCH", &upload, "", b", another");
         result.is_ok_and(|response| response.code() == "BLOB_UPLOAD_UNKNOWN")
     });
-    assert_eq!(staged(world, 0), 0);
+    assert_eq!(staged_file_count(world, 0), 0);
 }
 
 fn full_disk_refuses_a_push_cleanly(world: &World, clients: &[Client]) {
@@ -248,7 +249,7 @@ fn concurrent_pushes_are_all_complete(world: &World, clients: &[Client]) {
         assert_complete(&clients[2], &Digest::of(&manifest(rival_layer)).to_string(), rival_layer);
     }
 
-    assert_eq!((0..3).map(|host| staged(world, host)).sum::<usize>(), 0);
+    assert_eq!((0..3).map(|host| staged_file_count(world, host)).sum::<usize>(), 0);
 }
 
 #[test]

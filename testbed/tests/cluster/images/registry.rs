@@ -16,11 +16,11 @@ fn fails(world: &World, host: usize, line: &str, words: &str) {
     assert!(output.contains(words), "{words}: {output}");
 }
 
-fn prints(world: &World, name: &str, image: &str, text: &str) {
+fn assert_image_prints(world: &World, name: &str, image: &str, text: &str) {
     let mut pod = pod(name, "cat /www/pushed", "Never");
     pod["spec"]["containers"][0]["image"] = json!(image);
     world.apply(0, &pod);
-    world.until("the pod has run", || world.phase(0, name) == "Succeeded");
+    world.until("the pod has run", || world.pod_phase(0, name) == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", name]), text);
 
     world.run(0, &["skein", "delete", "pod", name]);
@@ -67,7 +67,7 @@ fn pod_fetches_only_its_own_platform(world: &World, push: &str) {
     pod["spec"]["containers"][0]["image"] = json!(app);
     pod["spec"]["nodeName"] = json!(world.host(third).name());
     world.apply(0, &pod);
-    world.until("the pod has run", || world.phase(0, "of-platforms") == "Succeeded");
+    world.until("the pod has run", || world.pod_phase(0, "of-platforms") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "of-platforms"]), "near\n");
     assert!(!has_foreign_layer(&third), "the other platform's layer is not fetched");
 
@@ -93,7 +93,7 @@ pub fn registry_works_with_real_clients(world: &World) {
     fails(world, 1, &format!("{push} --dest-creds jane:wrong"), "unauthorized");
     fails(world, 1, &format!("{push} --dest-creds eve:secret"), "403 (Forbidden)");
     sh(world, 1, &format!("{push} --dest-creds jane:secret"));
-    prints(world, "of-skopeo", &app, "pushed\n");
+    assert_image_prints(world, "of-skopeo", &app, "pushed\n");
 
     let inspect = format!("{skopeo} inspect docker://{app} --format '{{{{.Digest}}}}' --creds");
     let digest = sh(world, 2, &format!("{inspect} jane:secret"));
@@ -120,7 +120,7 @@ pub fn registry_works_with_real_clients(world: &World) {
 
     let line = "nslookup registry.skein && nc registry.skein 5000 </dev/null && echo reached";
     world.apply(0, &pod("of-pods", line, "Never"));
-    world.until("a pod reaches the registry", || world.phase(0, "of-pods") == "Succeeded");
+    world.until("a pod reaches the registry", || world.pod_phase(0, "of-pods") == "Succeeded");
     world.run(0, &["skein", "delete", "pod", "of-pods"]);
 
     // The vfs driver needs nothing from the kernel, which all hosts share.
@@ -128,14 +128,14 @@ pub fn registry_works_with_real_clients(world: &World) {
     sh(world, 2, &format!("{podman} login {REGISTRY} -u jane -p secret"));
     sh(world, 2, &format!("{podman} pull {app} && {podman} tag {app} {REGISTRY}/jane/podman:1"));
     sh(world, 2, &format!("{podman} push {REGISTRY}/jane/podman:1 && {podman} rmi --all --force"));
-    prints(world, "of-podman", &format!("{REGISTRY}/jane/podman:1"), "pushed\n");
+    assert_image_prints(world, "of-podman", &format!("{REGISTRY}/jane/podman:1"), "pushed\n");
 
     let buildah = "buildah --storage-driver vfs --root /srv/buildah --runroot /srv/buildah-run";
     let build = format!(
         "made=$({buildah} from {app}) && echo built > /srv/text && {buildah} copy $made /srv/text /www/pushed && {buildah} commit $made docker://{REGISTRY}/jane/buildah:1 && {buildah} rm $made && {buildah} rmi --all --force"
     );
     sh(world, 2, &build);
-    prints(world, "of-buildah", &format!("{REGISTRY}/jane/buildah:1"), "built\n");
+    assert_image_prints(world, "of-buildah", &format!("{REGISTRY}/jane/buildah:1"), "built\n");
 
     pod_fetches_only_its_own_platform(world, &push.replace("jane/app", "jane/platforms"));
     let tags = format!("{skopeo} list-tags docker://{REGISTRY}/jane/app --creds jane:secret");

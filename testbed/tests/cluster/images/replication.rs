@@ -25,18 +25,18 @@ fn assert_runs_on(world: &World, seen_by: usize, name: &str, index: usize) {
     reader["spec"]["containers"][0]["image"] = json!(format!("{name}:1"));
     reader["spec"]["nodeName"] = json!(world.host(index).name());
     world.apply(seen_by, &reader);
-    world.until("the image runs there", || world.phase(seen_by, name) == "Succeeded");
+    world.until("the image runs there", || world.pod_phase(seen_by, name) == "Succeeded");
     assert_eq!(world.run(seen_by, &["skein", "logs", name]), format!("{name}\n"));
 }
 
-fn record(world: &World, seen_by: usize, name: &str) -> Option<Value> {
+fn image_record(world: &World, seen_by: usize, name: &str) -> Option<Value> {
     let reference = format!("docker.io/library/{name}:1");
     world.get_list(seen_by, "images").into_iter().find(|image| image["spec"]["reference"] == reference)
 }
 
 /// Indices of the hosts that hold the image, in the order in which they are tried.
 fn holders(world: &World, seen_by: usize, name: &str) -> Vec<usize> {
-    let image = record(world, seen_by, name).unwrap_or_default();
+    let image = image_record(world, seen_by, name).unwrap_or_default();
     let holder_names = image["status"]["holders"].as_array().cloned().unwrap_or_default();
     let index =
         |name: &Value| (0..world.testbed.hosts().len()).find(|index| world.host(*index).name() == name);
@@ -44,8 +44,8 @@ fn holders(world: &World, seen_by: usize, name: &str) -> Vec<usize> {
 }
 
 /// The file of the image's largest blob.
-fn layer(world: &World, seen_by: usize, index: usize, name: &str) -> PathBuf {
-    let image = record(world, seen_by, name).unwrap();
+fn layer_path(world: &World, seen_by: usize, index: usize, name: &str) -> PathBuf {
+    let image = image_record(world, seen_by, name).unwrap();
     let blobs = image["spec"]["blobs"].as_array().unwrap();
     let largest = blobs.iter().max_by_key(|blob| blob["size"].as_u64()).unwrap();
     let digest = largest["digest"].as_str().unwrap().replace("sha256:", "");
@@ -89,7 +89,7 @@ fn unreplicated_load_is_not_acknowledged(world: &World) {
     let words =
         "docker.io/library/second:1 is on this node only: the image could not be copied to a second node";
     assert!(output.contains(words) && output.contains("load it again"), "{output}");
-    assert_eq!(record(world, 0, "second"), None, "nothing is recorded");
+    assert_eq!(image_record(world, 0, "second"), None, "nothing is recorded");
 
     for index in [1, 2] {
         world.run(index, &["umount", staging]);
@@ -104,15 +104,15 @@ fn holder_with_a_corrupt_blob_is_skipped(world: &World) {
     assert_eq!((copies.len(), copies[0]), (2, 0), "the first holder is tried first");
 
     let non_holder = (0..3).find(|index| !copies.contains(index)).unwrap();
-    let good_path = layer(world, 0, copies[1], "second");
-    let bad_path = layer(world, 0, 0, "second");
+    let good_path = layer_path(world, 0, copies[1], "second");
+    let bad_path = layer_path(world, 0, 0, "second");
     let mut bytes = std::fs::read(&bad_path).unwrap();
     let intact_bytes = bytes.clone();
     bytes[intact_bytes.len() / 2] ^= 1;
     std::fs::write(&bad_path, &bytes).unwrap();
     assert_runs_on(world, 0, "second", non_holder);
 
-    let fetched_bytes = std::fs::read(layer(world, 0, non_holder, "second")).unwrap();
+    let fetched_bytes = std::fs::read(layer_path(world, 0, non_holder, "second")).unwrap();
     assert!(
         fetched_bytes == intact_bytes && fetched_bytes == std::fs::read(good_path).unwrap(),
         "the second holder's bytes"
@@ -122,7 +122,7 @@ fn holder_with_a_corrupt_blob_is_skipped(world: &World) {
     repair_pod["spec"]["containers"][0]["image"] = json!("second:1");
     repair_pod["spec"]["nodeName"] = json!("host1");
     world.apply(0, &repair_pod);
-    world.until("a pod runs where the bad bytes were", || world.phase(0, "repaired") == "Succeeded");
+    world.until("a pod runs where the bad bytes were", || world.pod_phase(0, "repaired") == "Succeeded");
     assert!(std::fs::read(&bad_path).unwrap() == intact_bytes, "they were fetched again");
 }
 
@@ -134,7 +134,7 @@ fn dead_holder_is_skipped(world: &World) {
     assert_eq!((copies.len(), copies[0]), (2, first_holder));
 
     let non_holder = (0..3).find(|index| !copies.contains(index)).unwrap();
-    assert!(!layer(world, 0, non_holder, "third").exists());
+    assert!(!layer_path(world, 0, non_holder, "third").exists());
 
     world.host(first_holder).kill(KillMode::Silent).unwrap();
     assert_runs_on(world, 0, "third", non_holder);
@@ -170,8 +170,8 @@ fn load_is_replicated_when_the_other_node_returns() {
     world.host(1).boot().unwrap();
     world.host(1).start_agent().unwrap();
     world.until("both keep it", || holders(&world, 0, "second") == [0, 1]);
-    let copy = std::fs::read(layer(&world, 0, 1, "second")).unwrap();
-    assert!(copy == std::fs::read(layer(&world, 0, 0, "second")).unwrap());
+    let copy = std::fs::read(layer_path(&world, 0, 1, "second")).unwrap();
+    assert!(copy == std::fs::read(layer_path(&world, 0, 0, "second")).unwrap());
 
     load(&world, 0, "third");
     assert_eq!(holders(&world, 0, "third"), [0, 1]);

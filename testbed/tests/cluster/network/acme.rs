@@ -5,7 +5,9 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::host::Process;
 
-use crate::support::ingress::{curl_outside, deploy_web, ingress, tls, until_event, write_certificate};
+use crate::support::ingress::{
+    curl_outside, deploy_web, ingress, until_event, web_tls_spec, write_certificate,
+};
 use crate::support::shell::sh;
 use crate::support::world::World;
 
@@ -56,7 +58,7 @@ fn certificates_are_ordered_and_renewed() {
     // Every name resolves to the node that does not place the order.
     let [ca, _names] = start_pebble(world, 18, "10.77.0.12");
     let annotations = json!({"cert-manager.io/cluster-issuer": "test"});
-    world.apply(0, &ingress("web", annotations.clone(), tls()));
+    world.apply(0, &ingress("web", annotations.clone(), web_tls_spec()));
     until_event(world, "ClusterIssuer test not found");
     world.apply(0, &issuer(world, "https://10.77.0.11:14000/dir"));
     until_event(world, "web.test does not resolve");
@@ -94,7 +96,7 @@ fn certificates_are_ordered_and_renewed() {
 }
 
 /// Stores a response for `openssl s_server -HTTP`, which adds what Debian's pebble lacks.
-fn mock(world: &World, path: &str, head: &str, body: &Value) {
+fn store_mock_response(world: &World, path: &str, head: &str, body: &Value) {
     let body = body.to_string();
     let file = world.host(0).srv_path().join(path);
     std::fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -140,8 +142,13 @@ fn back_off_survives_failover_and_revocation_renews() {
     let mut directory: Value =
         serde_json::from_str(&sh(world, 0, "curl -sk https://10.77.0.11:14000/dir")).unwrap();
     directory["renewalInfo"] = json!("https://10.77.0.11:14001/ari");
-    mock(world, "dir", "200 OK", &directory);
-    mock(world, "busy", "503 Service Unavailable\r\nRetry-After: 3600", &json!({"detail": "maintenance"}));
+    store_mock_response(world, "dir", "200 OK", &directory);
+    store_mock_response(
+        world,
+        "busy",
+        "503 Service Unavailable\r\nRetry-After: 3600",
+        &json!({"detail": "maintenance"}),
+    );
 
     let event_count = |text: &str| -> u64 {
         let events = world.api(survivor).get("/api/v1/namespaces/default/events").unwrap_or_default();
@@ -156,7 +163,7 @@ fn back_off_survives_failover_and_revocation_renews() {
 
     resolve_on_nodes(world, "web.test", &address);
     world.apply(0, &issuer(world, "https://10.77.0.11:14001/busy"));
-    world.apply(0, &ingress("web", json!({"cert-manager.io/cluster-issuer": "test"}), tls()));
+    world.apply(0, &ingress("web", json!({"cert-manager.io/cluster-issuer": "test"}), web_tls_spec()));
     world.until("Retry-After is honored", || {
         event_count("maintenance") > 0 && event_count("as the CA requested") > 0
     });
@@ -182,7 +189,7 @@ fn back_off_survives_failover_and_revocation_renews() {
 
     let revoked_id = certificate_id(world, survivor);
     let window = json!({"suggestedWindow": {"start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z"}});
-    mock(world, &format!("ari/{revoked_id}"), "200 OK", &window);
+    store_mock_response(world, &format!("ari/{revoked_id}"), "200 OK", &window);
 
     // The CA is asked again after any change, and otherwise only after hours.
     retry(2);

@@ -9,11 +9,11 @@ use crate::support::services::echo_pod;
 use crate::support::shell::sh;
 use crate::support::world::World;
 
-const API: &str = "10.77.0.210";
-const NAMES: [&str; 3] = ["host1", "host2", "host3"];
+const API_ADDRESS: &str = "10.77.0.210";
+const NODE_NAMES: [&str; 3] = ["host1", "host2", "host3"];
 
 /// Saves a new kubeconfig for clients outside the cluster, and returns its path.
-fn kubeconfig(world: &World, name: &str, flags: &str) -> String {
+fn save_kubeconfig(world: &World, name: &str, flags: &str) -> String {
     let path = world.testbed.directory().join(name);
     std::fs::write(&path, sh(world, 0, &format!("skein kubeconfig {flags}"))).unwrap();
     path.display().to_string()
@@ -28,7 +28,7 @@ fn get(world: &World, kubeconfig: &str, flags: &[&str], path: &str) -> Option<St
 /// The node that answers, with or without a quorum.
 fn responding_node(world: &World, kubeconfig: &str, flags: &[&str]) -> Option<usize> {
     let status: Value = serde_json::from_str(&get(world, kubeconfig, flags, "/skein/v1/cluster")?).unwrap();
-    NAMES.iter().position(|name| status["node"] == *name)
+    NODE_NAMES.iter().position(|name| status["node"] == *name)
 }
 
 /// Waits until all nodes are ready and the one that answers is the holder.
@@ -38,7 +38,7 @@ fn wait_for_holder(world: &World, kubeconfig: &str) -> usize {
         let Some(status) = world.status(0) else { return false };
         node = responding_node(world, kubeconfig, &[]);
         status["members"].as_array().unwrap().iter().all(|member| member["state"] == "alive")
-            && node.is_some_and(|node| status["apiAddress"]["holder"] == NAMES[node])
+            && node.is_some_and(|node| status["apiAddress"]["holder"] == NODE_NAMES[node])
     });
 
     node.unwrap()
@@ -57,37 +57,40 @@ fn until_described(world: &World, service: &str, text: &str) {
 fn api_address_fails_over_after_any_fault() {
     let world = &World::cluster(3, "api-address");
     let refusal = |line: &str| world.fails(1, &["sh", "-c", line]);
-    let old_config = &kubeconfig(world, "old", "");
-    assert!(refusal(&format!("skein cluster api-address {API}")).contains("skein address-pool add"));
+    let old_config = &save_kubeconfig(world, "old", "");
+    assert!(refusal(&format!("skein cluster api-address {API_ADDRESS}")).contains("skein address-pool add"));
 
     sh(world, 0, "skein address-pool add 10.77.0.210-10.77.0.211");
     world.apply(0, &balancer("first", 80, json!({})));
-    until_described(world, "first", API);
-    assert!(refusal(&format!("skein cluster api-address {API}")).contains("Service default/first"));
+    until_described(world, "first", API_ADDRESS);
+    assert!(refusal(&format!("skein cluster api-address {API_ADDRESS}")).contains("Service default/first"));
 
     sh(world, 0, "skein delete service first");
-    assert!(sh(world, 1, &format!("skein cluster api-address {API}")).contains("held by host"));
+    assert!(sh(world, 1, &format!("skein cluster api-address {API_ADDRESS}")).contains("held by host"));
     assert!(
-        sh(world, 1, "skein cluster status").contains(&format!("API:       https://{API}:6443, held by"))
+        sh(world, 1, "skein cluster status")
+            .contains(&format!("API:       https://{API_ADDRESS}:6443, held by"))
     );
 
     sh(world, 0, "skein user add jane --no-password");
-    let new_config = &kubeconfig(world, "new", "");
-    for path in [new_config, &kubeconfig(world, "jane", "--user jane")] {
-        assert!(std::fs::read_to_string(path).unwrap().contains(&format!("server: https://{API}:6443")));
+    let new_config = &save_kubeconfig(world, "new", "");
+    for path in [new_config, &save_kubeconfig(world, "jane", "--user jane")] {
+        assert!(
+            std::fs::read_to_string(path).unwrap().contains(&format!("server: https://{API_ADDRESS}:6443"))
+        );
     }
 
     wait_for_holder(world, new_config);
     assert_eq!(responding_node(world, old_config, &[]), Some(0));
 
     // No Service can take or share the address.
-    let annotations = json!({"metallb.io/loadBalancerIPs": API, "metallb.io/allow-shared-ip": "api"});
+    let annotations = json!({"metallb.io/loadBalancerIPs": API_ADDRESS, "metallb.io/allow-shared-ip": "api"});
     world.apply(0, &balancer("greedy", 443, annotations));
     assert!(refusal("skein delete service skein-api -n kube-system").contains("api-address off"));
 
     until_described(world, "greedy", "is the cluster's API address");
     wait_for_holder(world, new_config);
-    assert!(refusal(&format!("skein address-pool rm {API}")).contains("skein-api"));
+    assert!(refusal(&format!("skein address-pool rm {API_ADDRESS}")).contains("skein-api"));
 
     assert!(refusal("skein cluster tls-san add https://api.example.com").contains("without a scheme"));
 
@@ -106,7 +109,7 @@ fn api_address_fails_over_after_any_fault() {
     for fault in ["stop", "freeze", "partition", "kill"] {
         let holder = wait_for_holder(world, new_config);
         let host = world.host(holder);
-        let others: Vec<&str> = NAMES.into_iter().filter(|name| *name != NAMES[holder]).collect();
+        let others: Vec<&str> = NODE_NAMES.into_iter().filter(|name| *name != NODE_NAMES[holder]).collect();
         let agent = Pid::from_raw(host.machine_pid(host.agent_pid().unwrap().unwrap()).unwrap().unwrap());
         let started = testbed::clock::now();
 
@@ -118,8 +121,8 @@ fn api_address_fails_over_after_any_fault() {
             // The client still reaches both sides.
             "partition" => {
                 for other in &others {
-                    world.testbed.cut(NAMES[holder], other).unwrap();
-                    world.testbed.cut(other, NAMES[holder]).unwrap();
+                    world.testbed.cut(NODE_NAMES[holder], other).unwrap();
+                    world.testbed.cut(other, NODE_NAMES[holder]).unwrap();
                 }
             }
             _ => host.kill(KillMode::Silent).unwrap(),
@@ -131,7 +134,13 @@ fn api_address_fails_over_after_any_fault() {
         println!("{fault}: another node answered after {:?}", started.elapsed());
 
         for _ in 0..8 {
-            world.testbed.outside().run(["ip", "neighbour", "flush", "to", API]).unwrap().ok().unwrap();
+            world
+                .testbed
+                .outside()
+                .run(["ip", "neighbour", "flush", "to", API_ADDRESS])
+                .unwrap()
+                .ok()
+                .unwrap();
             world.until("a new client is served", || {
                 responding_node(world, new_config, &[])
                     .inspect(|node| assert_ne!(*node, holder, "{fault}"))
@@ -151,7 +160,7 @@ fn api_address_fails_over_after_any_fault() {
 
                 world.until("nobody answers", || responding_node(world, new_config, &[]).is_none());
                 world.until("the address is free", || {
-                    sh(world, other, "skein get service greedy").contains(API)
+                    sh(world, other, "skein get service greedy").contains(API_ADDRESS)
                 });
             }
         }
@@ -160,7 +169,7 @@ fn api_address_fails_over_after_any_fault() {
 
 #[test]
 fn shared_address_fails_over_for_all_services() {
-    const SHARED: &str = "10.77.0.215";
+    const SHARED_ADDRESS: &str = "10.77.0.215";
 
     let world = &World::cluster(3, "shared-address");
     let apply = |object: &Value| {
@@ -169,7 +178,8 @@ fn shared_address_fails_over_for_all_services() {
         output.stdout + &output.stderr
     };
 
-    let answer = |port: u16| Some(world.http(&format!("{SHARED}:{port}"))?.lines().last()?.to_string());
+    let answer =
+        |port: u16| Some(world.http(&format!("{SHARED_ADDRESS}:{port}"))?.lines().last()?.to_string());
     sh(world, 0, "skein address-pool add 10.77.0.200-10.77.0.220 --name lan; skein create namespace other");
 
     for (name, node) in [("a", "host1"), ("a", "host2"), ("b", "host2"), ("b", "host3")] {
@@ -177,7 +187,7 @@ fn shared_address_fails_over_for_all_services() {
     }
 
     let annotations =
-        json!({"metallb.universe.tf/loadBalancerIPs": SHARED, "metallb.io/allow-shared-ip": "k"});
+        json!({"metallb.universe.tf/loadBalancerIPs": SHARED_ADDRESS, "metallb.io/allow-shared-ip": "k"});
     let mut service_b = balancer("b", 81, annotations.clone());
     service_b["metadata"]["annotations"]["metallb.io/ip-allocated-from-pool"] = json!("lan");
     world.apply(0, &balancer("a", 80, annotations.clone()));
@@ -196,14 +206,14 @@ fn shared_address_fails_over_for_all_services() {
     world.apply(0, &foreign_service);
     until_described(world, "c -n other", "skein.dev/shared-by=default,other");
     sh(world, 0, "skein annotate addresspool lan skein.dev/shared-by=default,other");
-    until_described(world, "c -n other", &format!("{SHARED} is held by"));
+    until_described(world, "c -n other", &format!("{SHARED_ADDRESS} is held by"));
 
-    let has_address = |host: &usize| sh(world, *host, "ip -4 addr show dev eth0").contains(SHARED);
+    let has_address = |host: &usize| sh(world, *host, "ip -4 addr show dev eth0").contains(SHARED_ADDRESS);
     let [holder] = (0..3).filter(has_address).collect::<Vec<_>>()[..] else { panic!("not one holder") };
 
     let others: Vec<&str> =
-        NAMES.into_iter().filter(|name| *name != NAMES[holder]).chain(["outside"]).collect();
-    world.testbed.partition(&[&[NAMES[holder]], &others]).unwrap();
+        NODE_NAMES.into_iter().filter(|name| *name != NODE_NAMES[holder]).chain(["outside"]).collect();
+    world.testbed.partition(&[&[NODE_NAMES[holder]], &others]).unwrap();
     world.until("both answer from another node", both_answer);
     world.testbed.heal().unwrap();
     world.until("one node has the address", || (0..3).filter(has_address).count() == 1);

@@ -32,7 +32,7 @@ fn idle_connections_close_and_streams_continue() {
         pod("quiet", "echo first; until [ -e /go ]; do sleep 0.1; done; echo second; sleep 1000", "Never");
     quiet_pod["spec"]["nodeName"] = json!(world.host(writer).name());
     world.apply(0, &quiet_pod);
-    world.until("the pod runs", || world.phase(0, "quiet") == "Running");
+    world.until("the pod runs", || world.pod_phase(0, "quiet") == "Running");
 
     let follow = "skein logs -f quiet >/srv/log; echo ended >>/srv/log";
     let _follower = world.host(reader).spawn(["sh", "-c", follow]).unwrap();
@@ -92,6 +92,6 @@ fn idle_connections_close_and_streams_continue() {
     let mut other_pod = pod("other", "echo other", "Never");
     other_pod["metadata"]["labels"] = json!({"app": "quiet"});
     world.apply(voter, &other_pod);
-    world.until("the other pod has run", || world.phase(voter, "other") == "Succeeded");
+    world.until("the other pod has run", || world.pod_phase(voter, "other") == "Succeeded");
     assert_eq!(world.run(voter, &["sh", "-c", "skein logs -l app=quiet; echo $?"]), "other\n1\n");
 }

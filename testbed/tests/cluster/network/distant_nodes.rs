@@ -11,14 +11,14 @@ use crate::support::services::{connects, expose, start_server};
 use crate::support::workloads::condition;
 use crate::support::world::{World, pod};
 
-fn public(index: usize) -> String {
+fn public_address(index: usize) -> String {
     format!("203.0.113.{}", 11 + index)
 }
 
 /// Makes the router translate each host's address to a public one. Hosts reach each other only at those, and
 /// do not reach their own.
-fn translate(world: &World) {
-    let pairs = || (0..3).map(|index| (world.host(index).address(), public(index)));
+fn set_up_nat(world: &World) {
+    let pairs = || (0..3).map(|index| (world.host(index).address(), public_address(index)));
     let inwards: String = pairs()
         .map(|(local, public)| format!("ip daddr {public} ip saddr != {local} dnat to {local};"))
         .collect();
@@ -57,19 +57,19 @@ fn count_in_log(world: &World, index: usize, text: &str) -> usize {
 #[test]
 fn nodes_behind_nat_use_advertised_addresses() {
     let world = World::unjoined(3, "nat");
-    translate(&world);
+    set_up_nat(&world);
     assert!(
         world.fails(0, &["skein", "init", "--advertise-address", "0.0.0.0"]).contains("cannot be advertised")
     );
 
-    world.run(0, &["skein", "init", "--advertise-address", &public(0)]);
+    world.run(0, &["skein", "init", "--advertise-address", &public_address(0)]);
     let join = world.join_command(0);
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
-    assert_eq!(join[2], format!("{}:7443", public(0)));
+    assert_eq!(join[2], format!("{}:7443", public_address(0)));
 
     let join_advertising = |address| [&join[..], &["--advertise-address", address]].concat();
-    let second_address = public(1);
-    let third_address = public(2);
+    let second_address = public_address(1);
+    let third_address = public_address(2);
 
     for wrong_join in [join.clone(), join_advertising("203.0.113.99")] {
         let refusal = world.fails(1, &wrong_join);
@@ -88,7 +88,8 @@ fn nodes_behind_nat_use_advertised_addresses() {
     let has_addresses = |index: usize, local: &str| {
         let node = world.get(0, "node", world.host(index).name());
         node["status"]["addresses"][0] == json!({"type": "InternalIP", "address": local})
-            && node["status"]["addresses"][1] == json!({"type": "ExternalIP", "address": public(index)})
+            && node["status"]["addresses"][1]
+                == json!({"type": "ExternalIP", "address": public_address(index)})
     };
 
     world.until("the Nodes list both addresses", || {

@@ -28,7 +28,7 @@ fn start_stream(world: &World) {
         let mut pod = pod(name, line, "Never");
         pod["spec"]["nodeName"] = json!(node);
         world.apply(0, &pod);
-        world.until("the pod runs", || world.phase(0, name) == "Running");
+        world.until("the pod runs", || world.pod_phase(0, name) == "Running");
     };
 
     start("sink", "host1", "touch /got; sleep 1000000 | nc -l -p 9000 >>/got");

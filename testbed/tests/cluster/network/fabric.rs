@@ -7,11 +7,11 @@ use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 const NODE_PORT: u16 = 30080;
 
-fn members(world: &World, index: usize) -> usize {
+fn member_count(world: &World, index: usize) -> usize {
     world.status(index).map_or(0, |status| status["members"].as_array().map_or(0, Vec::len))
 }
 
@@ -33,15 +33,15 @@ fn responds(world: &World, host: usize) -> bool {
 }
 
 /// A cluster with a web server on every host and a node port that leads to them.
-fn serving(hosts: usize, name: &str) -> World {
-    serving_with(hosts, name, &app("web", hosts as u32))
+fn serving_cluster(hosts: usize, name: &str) -> World {
+    serving_cluster_with(hosts, name, &web_deployment("web", hosts as u32))
 }
 
-fn serving_with(hosts: usize, name: &str, deployment: &Value) -> World {
+fn serving_cluster_with(hosts: usize, name: &str, deployment: &Value) -> World {
     let world = World::cluster(hosts, name);
     world.apply(0, deployment);
     world.apply(0, &service());
-    world.until("the web servers run", || world.running(0, "web").len() == hosts);
+    world.until("the web servers run", || world.running_pod_nodes(0, "web").len() == hosts);
 
     for host in 0..hosts {
         world.until("the node port answers", || responds(&world, host));
@@ -67,10 +67,10 @@ fn join_without_nft_names_the_package() {
         assert!(text.contains("cannot run nft") && text.contains("apt-get install nftables"), "{text}");
     }
 
-    assert_eq!(members(&world, 0), 1, "no node has joined");
+    assert_eq!(member_count(&world, 0), 1, "no node has joined");
     world.run(1, &["mv", &hidden_path, nft]);
     world.run(1, &join);
-    world.until("both are members", || members(&world, 1) == 2);
+    world.until("both are members", || member_count(&world, 1) == 2);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn kernel_without_nf_tables_is_refused() {
     world.host(0).start_agent().unwrap();
     world.wait_for_unjoined_agent(0);
     world.run(0, &["skein", "init"]);
-    assert_eq!(members(&world, 0), 1);
+    assert_eq!(member_count(&world, 0), 1);
 }
 
 #[test]
@@ -117,16 +117,16 @@ fn kernel_without_vxlan_is_refused() {
         assert!(text.contains("Operation not supported"), "the kernel's error: {text}");
     }
 
-    assert_eq!(members(&world, 0), 1, "no node has joined");
+    assert_eq!(member_count(&world, 0), 1, "no node has joined");
     world.host(1).stop_agent(Signal::SIGTERM).unwrap();
     world.host(1).start_agent().unwrap();
     world.wait_for_unjoined_agent(1);
     world.run(1, &join);
-    world.until("both are members", || members(&world, 1) == 2);
+    world.until("both are members", || member_count(&world, 1) == 2);
 }
 
 /// The status and message of the node's `NetworkBlocked` condition.
-fn blocked(world: &World, node: &str) -> Option<(String, String)> {
+fn blocked_condition(world: &World, node: &str) -> Option<(String, String)> {
     let node = world.get(0, "node", node);
     let conditions = node["status"]["conditions"].as_array()?.clone();
     let entry = conditions.into_iter().find(|condition| condition["type"] == "NetworkBlocked")?;
@@ -136,14 +136,15 @@ fn blocked(world: &World, node: &str) -> Option<(String, String)> {
 
 #[test]
 fn foreign_firewall_sets_a_node_condition() {
-    let world = serving(2, "firewall");
-    assert_eq!(blocked(&world, "host2"), None, "nothing is blocked yet");
+    let world = serving_cluster(2, "firewall");
+    assert_eq!(blocked_condition(&world, "host2"), None, "nothing is blocked yet");
 
     let chain =
         "table inet theirs { chain forwarding { type filter hook forward priority 0; policy drop; }; }";
-    world.host(1).command(["nft", "-f", "-"]).stdin(format!("{chain}\n")).ok().unwrap();
+    world.host(1).command(["nft", "-f", "-"]).stdin(format!("{chain}\n")).run_ok().unwrap();
 
-    let has_status = |expected: &str| blocked(&world, "host2").is_some_and(|(status, _)| status == expected);
+    let has_status =
+        |expected: &str| blocked_condition(&world, "host2").is_some_and(|(status, _)| status == expected);
     world.until("the node says that it is blocked", || has_status("True"));
     let description = world.run(0, &["skein", "describe", "node", "host2"]);
     assert!(
@@ -152,9 +153,9 @@ fn foreign_firewall_sets_a_node_condition() {
     );
     assert!(world.run(0, &["skein", "cluster", "status"]).contains("a firewall on host2"));
 
-    let (_, message) = blocked(&world, "host2").unwrap();
+    let (_, message) = blocked_condition(&world, "host2").unwrap();
     let line = message.split_once("with: ").unwrap_or_else(|| panic!("no suggested command: {message}")).1;
-    assert_eq!(blocked(&world, "host1"), None, "the other node is not affected");
+    assert_eq!(blocked_condition(&world, "host1"), None, "the other node is not affected");
     assert!(!responds(&world, 1), "nothing passes through the node");
 
     // One of the two web servers is behind the firewall.
@@ -199,7 +200,7 @@ fn reset_removes_only_skeins_state() {
 
     world.run(0, &["skein", "init"]);
     world.join(0, 1);
-    world.until("both are members", || members(&world, 1) == 2);
+    world.until("both are members", || member_count(&world, 1) == 2);
     world.load_image(0);
 
     let mut server = pod("p", "httpd -f -p 8080 -h /www", "Always");
@@ -210,7 +211,7 @@ fn reset_removes_only_skeins_state() {
 
     world.apply(0, &server);
     world.apply(0, &service());
-    world.until("the pod runs and answers", || world.phase(0, "p") == "Running" && responds(&world, 1));
+    world.until("the pod runs and answers", || world.pod_phase(0, "p") == "Running" && responds(&world, 1));
     assert_ne!(host_state(&world, 1), before);
 
     let parent = world.host(1).cgroup_parent();
@@ -244,17 +245,17 @@ fn reset_removes_only_skeins_state() {
     world.wait_for_unjoined_agent(1);
 
     world.join(0, 1);
-    world.until("both are members again", || members(&world, 1) == 2);
+    world.until("both are members again", || member_count(&world, 1) == 2);
     world.until("the old pod is gone", || world.get(0, "pod", "p").is_null());
     world.apply(0, &server);
     world.until("a pod runs and answers there again", || {
-        world.phase(0, "p") == "Running" && responds(&world, 1)
+        world.pod_phase(0, "p") == "Running" && responds(&world, 1)
     });
 }
 
 /// A web server with a readiness probe, which exits at once on SIGTERM.
-fn probed(version: u32) -> Value {
-    let mut app = app("web", 3);
+fn probed_deployment(version: u32) -> Value {
+    let mut app = web_deployment("web", 3);
     let line = "trap 'exit 0' TERM; httpd -f -p 8080 -h /www & wait";
     app["spec"]["template"]["spec"] = json!({"terminationGracePeriodSeconds": 30, "containers": [{
         "name": "c", "image": "small:1", "command": ["sh", "-c", line], "env": [{"name": "V", "value": version.to_string()}],
@@ -264,22 +265,22 @@ fn probed(version: u32) -> Value {
     app
 }
 
-fn updated(world: &World) -> bool {
+fn is_rolled_out(world: &World) -> bool {
     let status = world.get(0, "deployment", "web")["status"].clone();
     ["updatedReplicas", "readyReplicas", "replicas"].iter().all(|count| status[*count] == 3)
 }
 
-fn update(world: &World, version: u32) {
-    world.apply(0, &probed(version));
-    world.until("an update begins", || !updated(world));
-    world.until("an update ends", || updated(world));
+fn roll_out(world: &World, version: u32) {
+    world.apply(0, &probed_deployment(version));
+    world.until("an update begins", || !is_rolled_out(world));
+    world.until("an update ends", || is_rolled_out(world));
 }
 
 #[test]
 fn requests_survive_agent_outages_and_rollouts() {
     // No pod without a grace period may precede these: it would stop before all nodes have dropped it from their rules.
-    let world = serving_with(3, "agentless", &probed(0));
-    world.until("all are ready", || updated(&world));
+    let world = serving_cluster_with(3, "agentless", &probed_deployment(0));
+    world.until("all are ready", || is_rolled_out(&world));
 
     let is_done = AtomicBool::new(false);
     let request_count = AtomicUsize::new(0);
@@ -330,13 +331,13 @@ fn requests_survive_agent_outages_and_rollouts() {
         }
 
         begin_step("rolling update".into());
-        update(&world, 1);
+        roll_out(&world, 1);
 
         for _ in 0..6 {
-            let pods = world.pods(0, "web");
+            let pods = world.pod_names(0, "web");
             begin_step(format!("deleting {}", pods[0]));
             world.run(0, &["skein", "delete", "pod", &pods[0]]);
-            world.until("another pod is ready", || updated(&world));
+            world.until("another pod is ready", || is_rolled_out(&world));
         }
 
         is_done.store(true, Ordering::Relaxed);
@@ -358,7 +359,7 @@ fn network_state(world: &World, host: usize) -> Vec<String> {
 
 #[test]
 fn killed_agent_converges_to_the_same_rules() {
-    let world = serving(2, "amid");
+    let world = serving_cluster(2, "amid");
     let slots = || world.run(1, &["nft", "-s", "list", "map", "inet", "skein", "vip_slots"]);
 
     for round in 0..4 {
@@ -374,7 +375,7 @@ fn killed_agent_converges_to_the_same_rules() {
 
     world.run(0, &["skein", "scale", "deployment/web", "--replicas", "3"]);
     world.until("three web servers run", || {
-        world.pods(0, "web").len() == 3 && world.running(0, "web").len() == 3
+        world.pod_names(0, "web").len() == 3 && world.running_pod_nodes(0, "web").len() == 3
     });
 
     let endpoints = || slots().matches(" . 8080").count();

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::support::ingress::{curl_outside, deploy_web, ingress, tls, until_event, write_certificate};
+use crate::support::ingress::{
+    curl_outside, deploy_web, ingress, until_event, web_tls_spec, write_certificate,
+};
 use crate::support::shell::sh;
 use crate::support::world::World;
 
@@ -36,7 +38,7 @@ fn ingress_is_served_through_changes_and_failures() {
 
     let port_squatter = world.host(2).spawn(["busybox", "httpd", "-f", "-p", "80", "-h", "/srv"]).unwrap();
     world.until("another program has the port", || sh(world, 2, "ss -ltn").contains(":80 "));
-    world.apply(0, &ingress("web", json!({}), tls()));
+    world.apply(0, &ingress("web", json!({}), web_tls_spec()));
 
     for text in ["Port 80 on host3", "Service web not found", "Secret web-tls not found"] {
         until_event(world, text);
@@ -141,7 +143,7 @@ fn trusted_proxies_apply_at_once_and_persist() {
     deploy_web(world, 1);
 
     let denylist = json!({"nginx.ingress.kubernetes.io/denylist-source-range": "192.0.2.1"});
-    world.apply(0, &ingress("web", denylist, tls()));
+    world.apply(0, &ingress("web", denylist, web_tls_spec()));
 
     let get = |flags: &str| curl_outside(world, "10.77.0.11", flags);
     let forwarded_request = "-H 'X-Forwarded-Proto: https' -H 'X-Forwarded-For: 192.0.2.2' web.test";

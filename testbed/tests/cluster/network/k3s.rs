@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 use testbed::KillMode;
 
-use crate::support::ingress::{curl_outside, deploy_web, ingress, tls, until_event};
+use crate::support::ingress::{curl_outside, deploy_web, ingress, until_event, web_tls_spec};
 use crate::support::shell::sh;
 use crate::support::world::{World, pod};
 
-const SETTINGS: &str = "skein annotate --overwrite namespace kube-system";
+const ANNOTATE_SETTINGS: &str = "skein annotate --overwrite namespace kube-system";
 
 /// The output of `skein apply`, with its warnings and errors.
 fn apply(world: &World, document: &Value) -> String {
@@ -31,7 +31,7 @@ fn certificate(namespace: &str, name: &str, issuer: Value, mut spec: Value) -> V
 }
 
 /// Writes a key of a Secret to /srv, and returns it.
-fn save(world: &World, host: usize, secret: &str, key: &str, file: &str) -> String {
+fn save_secret_key(world: &World, host: usize, secret: &str, key: &str, file: &str) -> String {
     let path = key.replace('.', "\\.");
     sh(
         world,
@@ -41,11 +41,11 @@ fn save(world: &World, host: usize, secret: &str, key: &str, file: &str) -> Stri
 }
 
 /// Starts a pod, and returns a function that runs `dig` in its network.
-fn resolver<'a>(world: &'a World, name: &str, host: usize) -> impl Fn(&str) -> String + use<'a> {
+fn start_resolver<'a>(world: &'a World, name: &str, host: usize) -> impl Fn(&str) -> String + use<'a> {
     let mut client = pod(name, "sleep 1000", "Always");
     client["spec"]["nodeName"] = json!(world.host(host).name());
     world.apply(0, &client);
-    world.until("the client runs", || world.phase(0, name) == "Running");
+    world.until("the client runs", || world.pod_phase(0, name) == "Running");
 
     let uid = world.get(0, "pod", name)["metadata"]["uid"].as_str().unwrap().to_string();
     move |query| {
@@ -75,11 +75,11 @@ fn patch_as(world: &World, user: &str, resource: &str, path: &str, patch: &Value
          -H 'Content-Type: application/merge-patch+json' -d @- http://localhost{path}"
     );
 
-    world.host(0).command(["sh", "-c", &line]).stdin(patch.to_string()).ok().unwrap()
+    world.host(0).command(["sh", "-c", &line]).stdin(patch.to_string()).run_ok().unwrap()
 }
 
 pub fn dns_has_nodes_records_and_forwarders(world: &World) {
-    let dig = resolver(world, "resolving", 1);
+    let dig = start_resolver(world, "resolving", 1);
     assert_eq!(dig("host3"), "10.77.0.13\n");
     assert_eq!(dig("kube-dns.kube-system.svc.cluster.local"), "10.43.0.10\n");
     assert_eq!(
@@ -95,7 +95,7 @@ pub fn dns_has_nodes_records_and_forwarders(world: &World) {
         world,
         0,
         &format!(
-            "{SETTINGS} 'skein.dev/dns-records={records}' skein.dev/dns-forwarders=corp.test=10.77.0.13:5300"
+            "{ANNOTATE_SETTINGS} 'skein.dev/dns-records={records}' skein.dev/dns-forwarders=corp.test=10.77.0.13:5300"
         ),
     );
 
@@ -125,14 +125,14 @@ pub fn dns_has_nodes_records_and_forwarders(world: &World) {
         ("skein.dev/dns-records=nas.home.test", "NAME=ADDRESS"),
         ("skein.dev/dns-forwarders=corp.test=10.43.0.10", "would loop"),
     ] {
-        let error = world.fails(0, &["sh", "-c", &format!("{SETTINGS} {arguments}")]);
+        let error = world.fails(0, &["sh", "-c", &format!("{ANNOTATE_SETTINGS} {arguments}")]);
         assert!(error.contains(expected), "{error}");
     }
 
     let output = sh(world, 0, "skein create configmap -n kube-system coredns-custom --dry-run=server 2>&1");
     assert!(output.contains("skein.dev/dns-records"), "{output}");
 
-    sh(world, 0, &format!("{SETTINGS} skein.dev/dns-records- skein.dev/dns-forwarders-"));
+    sh(world, 0, &format!("{ANNOTATE_SETTINGS} skein.dev/dns-records- skein.dev/dns-forwarders-"));
     world.until("the names are gone, also from the cache", || {
         !dig("nas.home.test a.b.corp.test").contains("192.0.2.")
     });
@@ -159,9 +159,12 @@ pub fn ca_issuer_signs_with_an_existing_key(world: &World) {
     let create = "cd /srv && openssl genrsa -traditional -out own.key 2048 && openssl req -x509 -key own.key -subj /O=own/CN=own -out own.crt";
     sh(world, 0, &format!("{create} && skein create secret tls -n signing own --cert own.crt --key own.key"));
     sh(world, 0, "skein wait -n signing --for=condition=Ready issuer/own certificate/db");
-    assert_eq!(save(world, 0, "-n signing db", "ca.crt", "db-ca.crt"), sh(world, 0, "cat /srv/own.crt"));
+    assert_eq!(
+        save_secret_key(world, 0, "-n signing db", "ca.crt", "db-ca.crt"),
+        sh(world, 0, "cat /srv/own.crt")
+    );
 
-    save(world, 0, "-n signing db", "tls.crt", "db.crt");
+    save_secret_key(world, 0, "-n signing db", "tls.crt", "db.crt");
     sh(
         world,
         0,
@@ -174,7 +177,10 @@ pub fn ca_issuer_signs_with_an_existing_key(world: &World) {
     world
         .apply(0, &certificate("signing", "own", issuer.clone(), json!({"isCA": true, "commonName": "own"})));
     until("circular");
-    assert_eq!(save(world, 0, "-n signing own", "tls.crt", "kept.crt"), sh(world, 0, "cat /srv/own.crt"));
+    assert_eq!(
+        save_secret_key(world, 0, "-n signing own", "tls.crt", "kept.crt"),
+        sh(world, 0, "cat /srv/own.crt")
+    );
 
     let mut second = certificate("signing", "db", issuer, json!({"commonName": "second"}));
     second["metadata"]["name"] = json!("second");
@@ -190,7 +196,7 @@ fn traefik_class_ca_and_dns_survive_failover() {
 
     let survivor = world.follower();
     let address = format!("10.77.0.1{}", survivor + 1);
-    let dig = resolver(world, "client", survivor);
+    let dig = start_resolver(world, "client", survivor);
     let cluster_issuer = |name: &str| json!({"kind": "ClusterIssuer", "name": name});
     let root = json!({"isCA": true, "commonName": "root", "privateKey": {"algorithm": "ECDSA", "size": 384}});
     let brief_spec = json!({"dnsNames": ["brief.test"], "duration": "1h", "renewBefore": "59m50s"});
@@ -202,7 +208,7 @@ fn traefik_class_ca_and_dns_survive_failover() {
         object
     };
 
-    let site = traefik_ingress("web", json!({"cert-manager.io/cluster-issuer": "private"}), tls());
+    let site = traefik_ingress("web", json!({"cert-manager.io/cluster-issuer": "private"}), web_tls_spec());
     let mut guarded = traefik_ingress(
         "guarded",
         json!({"traefik.ingress.kubernetes.io/router.middlewares": "default-login@kubernetescrd"}),
@@ -236,14 +242,14 @@ fn traefik_class_ca_and_dns_survive_failover() {
     ]);
 
     world.apply(0, &json!({"apiVersion": "v1", "kind": "List", "items": items}));
-    sh(world, 0, &format!("{SETTINGS} skein.dev/dns-records=nas.test=192.0.2.5"));
+    sh(world, 0, &format!("{ANNOTATE_SETTINGS} skein.dev/dns-records=nas.test=192.0.2.5"));
     sh(
         world,
         0,
         "skein wait --for=condition=Ready clusterissuer/private certificate/brief && skein net check",
     );
 
-    let root_certificate = save(world, survivor, "brief", "ca.crt", "ca.crt");
+    let root_certificate = save_secret_key(world, survivor, "brief", "ca.crt", "ca.crt");
     let flags = format!("--cacert {}/ca.crt https://web.test", world.host(survivor).srv_path().display());
     world.until("the site has a trusted certificate", || curl_outside(world, &address, &flags) == "hello\n");
     assert!(curl_outside(world, &address, &format!("{flags}/index.html")).starts_with("503 "));
@@ -291,7 +297,7 @@ fn traefik_class_ca_and_dns_survive_failover() {
     // After a failover, renewal continues with the same CA.
     let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
     let victim = (0..3).find(|host| world.host(*host).name() == leader && *host != survivor).unwrap();
-    let site_certificate = save(world, survivor, "web-tls", "tls.crt", "web.crt");
+    let site_certificate = save_secret_key(world, survivor, "web-tls", "tls.crt", "web.crt");
     world.host(victim).kill(KillMode::Silent).unwrap();
     assert_eq!(dig("nas.test"), "192.0.2.5\n");
 
@@ -301,13 +307,16 @@ fn traefik_class_ca_and_dns_survive_failover() {
             .is_some_and(|status| status["leader"].as_str().is_some_and(|new| new != leader))
     });
 
-    let old_certificate = save(world, survivor, "brief", "tls.crt", "brief.crt");
+    let old_certificate = save_secret_key(world, survivor, "brief", "tls.crt", "brief.crt");
     world.until("the new leader renews", || {
-        save(world, survivor, "brief", "tls.crt", "brief.crt") != old_certificate
+        save_secret_key(world, survivor, "brief", "tls.crt", "brief.crt") != old_certificate
     });
     sh(world, survivor, "openssl verify -CAfile /srv/ca.crt -verify_hostname brief.test /srv/brief.crt");
-    assert_eq!(save(world, survivor, "-n kube-system root", "tls.crt", "root.crt"), root_certificate);
-    assert_eq!(save(world, survivor, "web-tls", "tls.crt", "web.crt"), site_certificate);
+    assert_eq!(
+        save_secret_key(world, survivor, "-n kube-system root", "tls.crt", "root.crt"),
+        root_certificate
+    );
+    assert_eq!(save_secret_key(world, survivor, "web-tls", "tls.crt", "web.crt"), site_certificate);
 
     world.until("the site answers", || curl_outside(world, &address, &flags) == "hello\n");
 }

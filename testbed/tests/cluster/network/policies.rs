@@ -12,7 +12,7 @@ use crate::support::world::{World, pod};
 const PODS: [(&str, &str, usize, u16); 4] =
     [("a", "default", 0, 80), ("b", "default", 0, 81), ("c", "default", 1, 82), ("x", "other", 1, 80)];
 
-fn policy(world: &World, mut spec: Value) {
+fn apply_policy(world: &World, mut spec: Value) {
     spec["podSelector"] = json!({"matchLabels": {"pod": "a"}});
     let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "p"}, "spec": spec});
     world.apply(0, &policy);
@@ -28,7 +28,7 @@ struct Endpoint {
 
 impl Endpoint {
     /// The last digits of the ports that answer.
-    fn reaches(&self, world: &World, to: &str) -> String {
+    fn open_ports(&self, world: &World, to: &str) -> String {
         let output = sh(
             world,
             self.host,
@@ -68,8 +68,8 @@ fn network_policies_allow_only_what_they_name() {
 
     // For each of b, c and x, the last digits of the open ports: `0,,12` is 80 for b, none for c, and 81 and 82
     // for x.
-    let inwards = || [b, c, x].map(|from| from.reaches(world, &a.address)).join(",");
-    let outwards = || [b, c, x].map(|to| a.reaches(world, &to.address)).join(",");
+    let inwards = || [b, c, x].map(|from| from.open_ports(world, &a.address)).join(",");
+    let outwards = || [b, c, x].map(|to| a.open_ports(world, &to.address)).join(",");
 
     let not_b = json!({"matchExpressions": [{"key": "pod", "operator": "NotIn", "values": ["b"]}]});
     let block = json!({"cidr": "0.0.0.0/0", "except": [format!("{}/32", c.address), "0.0.0.0/8"]});
@@ -92,7 +92,7 @@ fn network_policies_allow_only_what_they_name() {
         ),
         (json!([]), json!([{"port": "web"}]), ["0,0,0", "1,2,0"]),
     ] {
-        policy(
+        apply_policy(
             world,
             json!({"ingress": [{"from": peers, "ports": ports}], "egress": [{"to": peers, "ports": ports}]}),
         );
@@ -127,20 +127,20 @@ fn network_policies_allow_only_what_they_name() {
         .contains(&vip)
     };
 
-    policy(world, json!({"policyTypes": ["Ingress", "Egress"]}));
+    apply_policy(world, json!({"policyTypes": ["Ingress", "Egress"]}));
     world.until("no proxy gets through", || proxied() == ["504"; 2]);
     assert!(
         !resolves() && sh(world, 0, &format!("curl -sm 5 {}", a.address)).contains("hello"),
         "only its own node reaches it"
     );
 
-    policy(
+    apply_policy(
         world,
         json!({"ingress": [{"from": system_peers}], "egress": [{"to": system_peers, "ports": [{"port": 53, "protocol": "UDP"}]}]}),
     );
     assert_eq!(proxied(), ["hel"; 2]);
     assert_eq!(
-        (world.http(&format!("{}:30080", world.host(2).address())), c.reaches(world, &vip)),
+        (world.http(&format!("{}:30080", world.host(2).address())), c.open_ports(world, &vip)),
         (None, "".into())
     );
 
@@ -161,13 +161,13 @@ fn network_policies_allow_only_what_they_name() {
     probing_pod["metadata"]["labels"] = json!({"pod": "a"});
     probing_pod["spec"]["nodeName"] = json!("host1");
     world.apply(0, &probing_pod);
-    world.until("it runs", || world.phase(0, "new") == "Running");
+    world.until("it runs", || world.pod_phase(0, "new") == "Running");
 
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();
     world.until("names are answered by others", resolves);
     world.host(0).start_agent().unwrap();
     world.until("it is back", || world.host(0).run(["skein", "net", "check"]).unwrap().success());
-    policy(world, json!({"policyTypes": ["Egress"]}));
+    apply_policy(world, json!({"policyTypes": ["Egress"]}));
     assert_eq!([inwards(), outwards()], ["012,012,012", ",,"]);
 
     let is_quiet = || sh(world, 1, &format!("{} nft list table t", c.nsenter)).contains("packets 0 ");

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 /// Holds one of the agent's ports until it is dropped.
 pub enum BoundPort {
@@ -189,7 +189,7 @@ fn host_port_survives_agent_restarts() {
     world.until("a later pod has ended", || {
         consecutive_failures = if responds(&world, 1, 8081) { 0 } else { consecutive_failures + 1 };
         assert!(consecutive_failures < 2, "while the agent starts");
-        world.phase(0, name) == "Succeeded"
+        world.pod_phase(0, name) == "Succeeded"
     });
 
     world.run(0, &["skein", "delete", "pod", "web"]);
@@ -203,12 +203,12 @@ fn replica_waits_for_a_taken_host_port() {
     world.until("it answers from outside", || responds(&world, 0, 8081));
 
     // Uids are random: with several, one that sorts before the first's is among them.
-    let mut replicas = app("later", 4);
+    let mut replicas = web_deployment("later", 4);
     replicas["spec"]["template"]["spec"] = server_pod("later", 8081, "host1")["spec"].clone();
     world.apply(0, &replicas);
-    world.until("the replicas exist", || world.pods(0, "later").len() == 4);
+    world.until("the replicas exist", || world.pod_names(0, "later").len() == 4);
 
-    let replica_names = world.pods(0, "later");
+    let replica_names = world.pod_names(0, "later");
     let waits = |name: &str| {
         let text = world.run(0, &["skein", "describe", "pod", name]);
         text.contains("FailedCreatePodSandBox") && text.contains("node port 8081/tcp already belongs to")
@@ -225,16 +225,16 @@ fn replica_waits_for_a_taken_host_port() {
     let mut later_pod = pod("after", "true", "Never");
     later_pod["spec"]["nodeName"] = json!("host1");
     world.apply(0, &later_pod);
-    world.until("a later pod has ended", || world.phase(0, "after") == "Succeeded");
+    world.until("a later pod has ended", || world.pod_phase(0, "after") == "Succeeded");
 
     for name in &replica_names {
-        assert_eq!(world.phase(0, name), "Pending", "{name}");
+        assert_eq!(world.pod_phase(0, name), "Pending", "{name}");
     }
 
-    assert_eq!(world.phase(0, "first"), "Running");
+    assert_eq!(world.pod_phase(0, "first"), "Running");
     world.run(0, &["skein", "delete", "pod", "first"]);
 
-    let running = || replica_names.iter().filter(|name| world.phase(0, name) == "Running").count();
+    let running = || replica_names.iter().filter(|name| world.pod_phase(0, name) == "Running").count();
     world.until("one of them has it", || running() == 1 && responds(&world, 0, 8081));
 }
 
@@ -259,7 +259,7 @@ pub fn unavailable_host_port_is_reported(world: &World) {
             let text = world.run(0, &["skein", "describe", "pod", name]);
             text.contains("FailedCreatePodSandBox") && text.contains(words)
         });
-        assert_eq!(world.phase(0, name), "Pending");
+        assert_eq!(world.pod_phase(0, name), "Pending");
     }
 
     assert!(!members(world).is_empty(), "the API is still there");

@@ -15,7 +15,7 @@ const RUN: &str = "skein run -d --stop-timeout=0";
 const SERVER: &str = "small:1 httpd -f -p 8080 -h /www";
 
 /// Waits until exactly these of the three addresses answer on a port.
-fn answers_on(world: &World, port: u16, expected: &[&str]) {
+fn until_answers_on(world: &World, port: u16, expected: &[&str]) {
     world.until(&format!("port {port} answers on {expected:?}"), || {
         let responds = |address: &&str| world.http(&format!("{address}:{port}")).is_some();
         let responding: Vec<&str> = [PRIMARY, SECOND, THIRD].into_iter().filter(responds).collect();
@@ -44,16 +44,16 @@ fn ports_are_published_on_the_selected_addresses() {
     world.apply(0, &ingress("web", json!({}), Value::Null));
     sh(world, 0, &format!("ip addr add {SECOND}/24 dev eth0 && ip addr add {THIRD}/24 dev eth0"));
     for port in [8095, 30080, 80] {
-        answers_on(world, port, &[PRIMARY, SECOND, THIRD]);
+        until_answers_on(world, port, &[PRIMARY, SECOND, THIRD]);
     }
     assert_eq!(sh(world, 0, "skein port web 8080; curl -sm 5 127.0.1.1:8095"), "0.0.0.0:8095\nhello\n");
     let text = world.fails(0, &["sh", "-c", &format!("{RUN} --name local -p 127.0.0.1:8095:8080 {SERVER}")]);
     assert!(text.contains("8095/tcp already belongs to web"), "{text}");
 
     restart(world, &["--publish-addresses", "10.77.0.96/27"], SECOND);
-    answers_on(world, 8095, &[SECOND]);
-    answers_on(world, 30080, &[SECOND]);
-    answers_on(world, 80, &[PRIMARY, SECOND]);
+    until_answers_on(world, 8095, &[SECOND]);
+    until_answers_on(world, 30080, &[SECOND]);
+    until_answers_on(world, 80, &[PRIMARY, SECOND]);
 
     // The identity of a node in a cluster that an earlier release created.
     let path = world.host(0).data_path().join("member/identity.json");
@@ -61,12 +61,12 @@ fn ports_are_published_on_the_selected_addresses() {
     identity.as_object_mut().unwrap().remove("network").unwrap();
     std::fs::write(&path, identity.to_string()).unwrap();
     restart(world, &[], PRIMARY);
-    answers_on(world, 8095, &[PRIMARY]);
-    answers_on(world, 30080, &[PRIMARY]);
-    answers_on(world, 80, &[PRIMARY, SECOND, THIRD]);
+    until_answers_on(world, 8095, &[PRIMARY]);
+    until_answers_on(world, 30080, &[PRIMARY]);
+    until_answers_on(world, 80, &[PRIMARY, SECOND, THIRD]);
     assert!(sh(world, 0, "skein ps").contains(" 10.77.0.11:8095->8080/tcp "));
     assert_eq!(sh(world, 0, "skein ps -f name=web --format '{{.Ports}}'"), "0.0.0.0:8095->8080/tcp\n");
 
     restart(world, &["--publish-addresses", "all"], "0.0.0.0");
-    answers_on(world, 8095, &[PRIMARY, SECOND, THIRD]);
+    until_answers_on(world, 8095, &[PRIMARY, SECOND, THIRD]);
 }

@@ -25,14 +25,14 @@ fn serve(world: &World, host: usize, name: &str) -> String {
 }
 
 /// Waits until the container `from` on this host gets a response from the container `server`.
-fn reaches(world: &World, host: usize, from: &str, to: &str, server: &str) {
+fn until_reaches(world: &World, host: usize, from: &str, to: &str, server: &str) {
     let line = format!("skein exec {from} -- busybox timeout 2 wget -qO- http://{to}");
     world.until(&format!("{from} reaches {to}"), || {
         world.host(host).run(["sh", "-c", &line]).unwrap().stdout.starts_with(server)
     });
 }
 
-fn refused(world: &World, host: usize, line: &str, words: &[&str]) {
+fn assert_refused(world: &World, host: usize, line: &str, words: &[&str]) {
     let text = world.fails(host, &["sh", "-c", line]);
     assert!(words.iter().all(|word| text.contains(word)), "{line}: {text}");
 }
@@ -59,14 +59,14 @@ fn custom_ranges_survive_failover_and_restore() {
     assert_eq!(world.get(0, "node", "host3")["spec"]["podCIDR"], "172.24.2.0/24");
     assert_eq!(world.get(0, "network", "default")["spec"]["cidr"], "172.24.0.0/14");
 
-    refused(
+    assert_refused(
         world,
         0,
         "skein network create --subnet 192.168.130.0/24 lab",
         &["the Service range (192.168.128.0/20)"],
     );
 
-    refused(world, 0, "skein init --vxlan-port 9", &["already a member"]);
+    assert_refused(world, 0, "skein init --vxlan-port 9", &["already a member"]);
 
     let old_leader = world.leader(0).unwrap();
     let client_host = (old_leader + 1) % 3;
@@ -80,7 +80,7 @@ fn custom_ranges_survive_failover_and_restore() {
     assert!(range.contains(vip.parse().unwrap()), "{vip}");
 
     for to in [&format!("{address}:8080"), &vip, "web"] {
-        reaches(world, client_host, "client", to, "web");
+        until_reaches(world, client_host, "client", to, "web");
     }
 
     let dns_output =
@@ -105,7 +105,7 @@ fn custom_ranges_survive_failover_and_restore() {
         client_host,
         &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "later"}, "spec": spec}),
     );
-    reaches(world, client_host, "client", "later", "web");
+    until_reaches(world, client_host, "client", "later", "web");
 
     // After a reboot, nothing is left in the kernel.
     world.host(old_leader).boot().unwrap();
@@ -120,7 +120,7 @@ fn custom_ranges_survive_failover_and_restore() {
     });
 
     assert!(serve(world, old_leader, "rebooted").starts_with(&format!("172.24.{old_leader}.")));
-    reaches(world, old_leader, "rebooted", "later", "web");
+    until_reaches(world, old_leader, "rebooted", "later", "web");
 
     // A restore keeps the ranges, and checks them against its machine.
     sh(world, client_host, "skein cluster backup /srv/backup");
@@ -128,7 +128,7 @@ fn custom_ranges_survive_failover_and_restore() {
         .unwrap();
     sh(world, 3, "ip addr add 172.25.0.1/24 dev other");
 
-    refused(
+    assert_refused(
         world,
         3,
         "skein cluster restore /srv/backup",
@@ -152,16 +152,16 @@ fn overlapping_node_is_refused_without_changes() {
     sh(world, 0, "ip link add lan up type bridge && ip addr add 10.42.7.5/24 dev lan");
 
     let before = state(0);
-    refused(
+    assert_refused(
         world,
         0,
         "skein init",
         &["10.42.0.0/16 overlaps 10.42.7.5/24 on lan", "--pod-cidr 10.44.0.0/16"],
     );
 
-    refused(world, 0, "skein init --pod-cidr 10.50.0.1/16", &["use 10.50.0.0/16"]);
+    assert_refused(world, 0, "skein init --pod-cidr 10.50.0.1/16", &["use 10.50.0.0/16"]);
     let init = "skein init --pod-cidr 10.50.0.0/23";
-    refused(
+    assert_refused(
         world,
         0,
         &format!("{init} --service-cidr 10.77.0.0/16"),
@@ -169,7 +169,7 @@ fn overlapping_node_is_refused_without_changes() {
     );
 
     let socket = occupy_port(world, 0, 4789);
-    refused(world, 0, init, &["4789/udp is in use", "--vxlan-port"]);
+    assert_refused(world, 0, init, &["4789/udp is in use", "--vxlan-port"]);
     drop(socket);
 
     assert!(
@@ -187,17 +187,17 @@ fn overlapping_node_is_refused_without_changes() {
     sh(world, 1, "ip link add lan up type bridge && ip addr add 10.50.1.9/32 dev lan");
 
     let before = state(1);
-    refused(world, 1, &join, &["10.50.0.0/23 overlaps 10.50.1.9/32 on lan", "cannot be changed"]);
+    assert_refused(world, 1, &join, &["10.50.0.0/23 overlaps 10.50.1.9/32 on lan", "cannot be changed"]);
     assert_eq!((state(1), members()), (before, 1));
 
     sh(world, 1, "ip addr flush dev lan");
     let socket = occupy_port(world, 1, 4789);
-    refused(world, 1, &join, &["4789/udp is in use"]);
+    assert_refused(world, 1, &join, &["4789/udp is in use"]);
     assert_eq!(members(), 1);
 
     drop(socket);
     sh(world, 1, &join);
-    refused(world, 2, &join, &["10.50.0.0/23 has addresses for 2 node", "--pod-cidr"]);
+    assert_refused(world, 2, &join, &["10.50.0.0/23 has addresses for 2 node", "--pod-cidr"]);
 
     // A member starts even if an overlap has appeared since.
     sh(world, 1, "ip addr add 10.43.9.9/24 dev lan");
@@ -246,8 +246,8 @@ fn subnet_of_the_257th_node_works() {
     assert_eq!(last_address, "10.49.0.2");
 
     apply_service(world, "first", json!({}));
-    reaches(world, 0, "first", &format!("{last_address}:8080"), "last");
-    reaches(world, 1, "last", "first", "first");
+    until_reaches(world, 0, "first", &format!("{last_address}:8080"), "last");
+    until_reaches(world, 1, "last", "first", "first");
 
     // A new network has a block for it too.
     sh(world, 1, "skein network create lab && skein run --rm --network lab small:1 true");

@@ -9,7 +9,7 @@ use testbed::OUTSIDE_ADDRESS;
 
 use crate::support::services::{apply_service, echo_pod};
 use crate::support::shell::sh;
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
 const ADDRESS: &str = "10.77.0.200";
 
@@ -88,7 +88,7 @@ pub fn kubectl_applies_tcp_and_udp_on_one_port(world: &World) {
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "pair"}, "spec": {"ports": ports}});
 
         let apply = world.host(0).command(["kubectl", "--kubeconfig=/srv/kubeconfig", "apply", "-f", "-"]);
-        apply.stdin(service.to_string()).ok().unwrap();
+        apply.stdin(service.to_string()).run_ok().unwrap();
         assert_eq!(
             sh(world, 0, "skein get service pair -o jsonpath='{.spec.ports[*].protocol}'"),
             protocols.join(" ")
@@ -217,14 +217,14 @@ fn responses_during(world: &World, address: &str, act: impl FnOnce() + Send) -> 
 }
 
 pub fn service_names_and_node_ports_work_everywhere(world: &World) {
-    world.apply(0, &app("served", 3));
+    world.apply(0, &web_deployment("served", 3));
     world.apply(0, &json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": "served"},
         "spec": {"type": "NodePort", "selector": {"app": "served"}, "ports": [{"port": 80, "targetPort": 8080, "nodePort": 30080}]},
     }));
-    world.until("three pods run", || world.running(0, "served").len() == 3);
+    world.until("three pods run", || world.running_pod_nodes(0, "served").len() == 3);
 
-    let name = world.pods(0, "served")[0].clone();
+    let name = world.pod_names(0, "served")[0].clone();
     world.until("the service answers by name inside a pod", || {
         let output = world.host(0).run([
             "skein",

@@ -6,12 +6,12 @@ use testbed::KillMode;
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::shell::sh;
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 const DELETED_LOGS: &str = "/var/lib/skein/pods/.deleted";
 
 /// The output of a command that may fail.
-fn attempt(world: &World, host: usize, line: &str) -> String {
+fn output_of(world: &World, host: usize, line: &str) -> String {
     let output = world.host(host).run(["sh", "-c", line]).unwrap();
     output.stdout + &output.stderr
 }
@@ -23,36 +23,36 @@ fn run_until_logged(world: &World, host: usize, namespace: &str, name: &str, wor
     pod["spec"]["nodeName"] = json!(world.host(host).name());
     world.apply(0, &pod);
     world.until("it logs", || {
-        attempt(world, 0, &format!("skein logs -n {namespace} {name}")) == format!("{word}\n")
+        output_of(world, 0, &format!("skein logs -n {namespace} {name}")) == format!("{word}\n")
     });
 }
 
 /// Deletes a pod, and waits until its word is in the kept logs.
-fn delete(world: &World, namespace: &str, name: &str, word: &str) {
+fn delete_and_await_logs(world: &World, namespace: &str, name: &str, word: &str) {
     sh(world, 0, &format!("skein delete pod -n {namespace} {name}"));
     let line = format!("skein logs --deleted -n {namespace} {name} 2>/dev/null");
-    world.until("its logs are kept", || attempt(world, 0, &line) == format!("{word}\n"));
+    world.until("its logs are kept", || output_of(world, 0, &line) == format!("{word}\n"));
 }
 
 fn until_erased(world: &World, host: usize, word: &str) {
     world.until("the logs are erased", || {
-        attempt(world, host, &format!("grep -rls {word} {DELETED_LOGS}")).is_empty()
+        output_of(world, host, &format!("grep -rls {word} {DELETED_LOGS}")).is_empty()
     });
 }
 
-fn restart(world: &World, host: usize, flags: &[&str]) {
+fn restart_agent(world: &World, host: usize, flags: &[&str]) {
     world.host(host).stop_agent(Signal::SIGKILL).unwrap();
     world.host(host).start_agent_with(flags, true).unwrap();
     world.until("it is back", || {
         world.host(host).run(["skein", "get", "nodes"]).unwrap().success()
-            && !attempt(world, 0, "skein logs --deleted").contains("did not respond")
+            && !output_of(world, 0, "skein logs --deleted").contains("did not respond")
     });
 }
 
 fn reused_name_has_the_logs_of_each_pod(world: &World, host: usize) {
     for word in ["first", "second"] {
         run_until_logged(world, host, "default", "db-0", word);
-        delete(world, "default", "db-0", word);
+        delete_and_await_logs(world, "default", "db-0", word);
     }
 
     let output = world.host(0).run(["skein", "logs", "db-0"]).unwrap();
@@ -62,7 +62,7 @@ fn reused_name_has_the_logs_of_each_pod(world: &World, host: usize) {
     assert!(!world.fails(0, &["skein", "logs", "never"]).contains("--deleted"));
     assert!(world.fails(0, &["skein", "logs", "--deleted", "never"]).contains("no logs of a deleted pod"));
 
-    restart(world, host, &[]);
+    restart_agent(world, host, &[]);
     let list = sh(world, 0, "skein logs --deleted");
     // Below the header, the second column is the pod's ID.
     let ids: Vec<&str> = list.lines().skip(1).map(|line| line.split_whitespace().nth(1).unwrap()).collect();
@@ -74,7 +74,7 @@ fn reused_name_has_the_logs_of_each_pod(world: &World, host: usize) {
 fn recreated_namespace_gets_no_old_logs(world: &World, host: usize) {
     world.create_namespace("team");
     run_until_logged(world, host, "team", "app", "private");
-    delete(world, "team", "app", "private");
+    delete_and_await_logs(world, "team", "app", "private");
 
     let list = world.api(0).get("/skein/v1/deleted-pods/team").unwrap();
     let node = world.host(host).name();
@@ -96,13 +96,13 @@ fn recreated_namespace_gets_no_old_logs(world: &World, host: usize) {
 fn returning_node_keeps_logs_of_replaced_pods(world: &World, host: usize) {
     run_until_logged(world, host, "default", "away", "farewell");
     world.host(host).kill(KillMode::Silent).unwrap();
-    world.until("it is dead", || attempt(world, 0, "skein cluster history").contains("NodeDied"));
+    world.until("it is dead", || output_of(world, 0, "skein cluster history").contains("NodeDied"));
     sh(world, 0, "skein delete pod away --force");
     assert!(world.fails(0, &["skein", "logs", "away"]).contains("unreachable node"));
 
     world.host(host).boot().unwrap();
     world.host(host).start_agent().unwrap();
-    world.until("the logs are back", || attempt(world, 0, "skein logs --deleted away") == "farewell\n");
+    world.until("the logs are back", || output_of(world, 0, "skein logs --deleted away") == "farewell\n");
 }
 
 #[test]
@@ -120,15 +120,15 @@ fn deleted_pod_logs() {
 
 fn retention_flag_disables_or_expires_logs(world: &World, host: usize) {
     run_until_logged(world, host, "default", "off", "erased");
-    restart(world, host, &["--keep-deleted-logs", "0"]);
+    restart_agent(world, host, &["--keep-deleted-logs", "0"]);
     sh(world, 0, "skein delete pod off");
     world.until("no log remains", || {
-        attempt(world, host, "find /var/lib/skein/pods -name '*.log'").is_empty()
+        output_of(world, host, "find /var/lib/skein/pods -name '*.log'").is_empty()
     });
 
-    restart(world, host, &["--keep-deleted-logs", "5s"]);
+    restart_agent(world, host, &["--keep-deleted-logs", "5s"]);
     run_until_logged(world, host, "default", "brief", "expires");
-    delete(world, "default", "brief", "expires");
+    delete_and_await_logs(world, "default", "brief", "expires");
     until_erased(world, host, "expires");
 }
 
@@ -140,13 +140,13 @@ fn deleted_pod_logs_yield_to_pressure_and_reset() {
     world.wait_for_unjoined_agent(0);
     world.form_cluster();
     run_until_logged(&world, 0, "default", "a", "yields");
-    delete(&world, "default", "a", "yields");
+    delete_and_await_logs(&world, "default", "a", "yields");
 
     run_until_logged(&world, 0, "default", "b", "remains");
     sh(&world, 0, "fallocate -l 30m /var/lib/skein/pods/.filler");
     until_erased(&world, 0, "yields");
     sh(&world, 0, "rm /var/lib/skein/pods/.filler");
-    delete(&world, "default", "b", "remains");
+    delete_and_await_logs(&world, "default", "b", "remains");
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();
     sh(&world, 0, &format!("skein node reset --yes --cgroup-parent {}", world.host(0).cgroup_parent()));
     assert_eq!(sh(&world, 0, "ls -A /var/lib/skein/pods"), "");
@@ -175,7 +175,7 @@ fn plant_secrets(world: &World) -> Vec<String> {
     apply_pod("ended", "echo hunter2; exit 1", json!({"terminationMessagePolicy": "FallbackToLogsOnError"}));
     apply_pod("unstarted", "", json!({"command": ["hunter2"], "args": ["--password=hunter2"]}));
 
-    let mut app = app("web", 1);
+    let mut app = web_deployment("web", 1);
     app["spec"]["template"]["spec"]["containers"][0]["args"] = json!(["hunter2"]);
     world.apply(0, &app);
     world.until("the failures quote it", || {
@@ -193,7 +193,7 @@ fn plant_secrets(world: &World) -> Vec<String> {
 }
 
 /// Unpacks a new bundle, checks it for secrets, and returns its list of missing files.
-fn bundle(world: &World, name: &str, secrets: &[String]) -> String {
+fn unpack_checked_bundle(world: &World, name: &str, secrets: &[String]) -> String {
     sh(
         world,
         0,
@@ -204,7 +204,7 @@ fn bundle(world: &World, name: &str, secrets: &[String]) -> String {
     sh(world, 0, &format!("cd /srv && rm -rf skein-bundle && tar xzf {name}.tar.gz"));
 
     for secret in secrets {
-        assert_eq!(attempt(world, 0, &format!("grep -r -e '{secret}' /srv/skein-bundle")), "");
+        assert_eq!(output_of(world, 0, &format!("grep -r -e '{secret}' /srv/skein-bundle")), "");
     }
 
     sh(world, 0, "cat /srv/skein-bundle/missing.txt")
@@ -229,7 +229,7 @@ fn bundle_has_no_secrets_and_needs_no_quorum() {
         let content = sh(&world, 0, &format!("cat /srv/skein-bundle/{file}"));
         assert!(content.contains(text), "{file}: {content}");
     };
-    assert_eq!(bundle(&world, "healthy", &secrets), "");
+    assert_eq!(unpack_checked_bundle(&world, "healthy", &secrets), "");
 
     assert_file_contains("doctor.txt", "host2");
     assert_file_contains("cluster/history.json", "LeaderElected");
@@ -244,7 +244,10 @@ fn bundle_has_no_secrets_and_needs_no_quorum() {
 
     // The first node is the only voter, so the second has no quorum without it.
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();
-    assert!(bundle(&world, "stopped", &secrets).contains("cluster/status.json: cannot connect to the agent"));
+    assert!(
+        unpack_checked_bundle(&world, "stopped", &secrets)
+            .contains("cluster/status.json: cannot connect to the agent")
+    );
 
     assert_file_contains("node/routes.txt", "10.42.");
     let listing = sh(&world, 1, "cd /srv && skein doctor --bundle b.tgz && tar xzOf b.tgz");
@@ -270,7 +273,7 @@ fn history_records_a_quorum_loss() {
         world.host(host).start_agent().unwrap();
     }
     world.until("it is recorded", || {
-        let history = attempt(&world, 0, "skein cluster history");
+        let history = output_of(&world, 0, "skein cluster history");
         history
             .lines()
             .any(|line| line.contains("QuorumLost") && line.ends_with("could not reach host2, host3"))

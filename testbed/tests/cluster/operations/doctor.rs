@@ -273,12 +273,12 @@ fn node_with_locked_rules_starts_no_pods() {
     pinned_pod["spec"]["nodeName"] = json!("host1");
     world.apply(0, &pinned_pod);
     world.until("the pod waits", || sh(world, 0, "skein events").contains("FailedCreatePodSandBox"));
-    assert_eq!(world.phase(0, "pinned"), "Pending");
+    assert_eq!(world.pod_phase(0, "pinned"), "Pending");
 
     sh(world, 0, "touch /srv/done");
     world.until("doctor finds nothing", || !report(world).contains("FAULT"));
     world.until("the node recovers", || {
-        !node_description().contains(taint) && world.phase(0, "pinned") == "Running"
+        !node_description().contains(taint) && world.pod_phase(0, "pinned") == "Running"
     });
 }
 

@@ -12,10 +12,10 @@ use crate::support::images::image_with;
 use crate::support::registry_client::Client;
 use crate::support::world::{World, pod};
 
-const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
-const INDEX: &str = "application/vnd.oci.image.index.v1+json";
-const SMALL: &str = "docker.io/library/small:1";
-const STAGING: &str = "/var/lib/skein/staging";
+const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
+const SMALL_IMAGE: &str = "docker.io/library/small:1";
+const STAGING_DIRECTORY: &str = "/var/lib/skein/staging";
 
 /// Runs `skein` and returns whether it succeeded, with both of its outputs.
 fn skein(world: &World, host: usize, line: &str) -> (bool, String) {
@@ -45,7 +45,7 @@ fn assert_contains_all(output: &str, phrases: &[&str]) {
 }
 
 /// Loads an image `NAME:1` with a layer of its own.
-fn load(world: &World, host: usize, name: &str) {
+fn load_unique_image(world: &World, host: usize, name: &str) {
     let archive = image_with("www/name", name.as_bytes(), &format!("{name}:1"));
     std::fs::write(world.host(host).srv_path().join("image.tar"), archive).unwrap();
     succeeds(world, host, "load /srv/image.tar");
@@ -80,7 +80,7 @@ fn wait_for_single_voter(world: &World) {
     });
 }
 
-fn reset(world: &World, host: usize) -> String {
+fn stop_and_reset(world: &World, host: usize) -> String {
     world.host(host).stop_agent(Signal::SIGTERM).unwrap();
     succeeds(world, host, "node reset --yes")
 }
@@ -115,7 +115,7 @@ fn push(client: &Client, name: &str, layer: &[u8]) -> bool {
 
     upload(b"{}") == 201
         && upload(layer) == 201
-        && put_manifest(client, name, MANIFEST, &artifact(layer)) == 201
+        && put_manifest(client, name, MANIFEST_TYPE, &artifact(layer)) == 201
 }
 
 #[track_caller]
@@ -136,9 +136,9 @@ fn has_blob(world: &World, host: usize, blob: &[u8]) -> bool {
 /// Makes a host refuse new blobs, or accept them again.
 fn refuse_blobs(world: &World, host: usize, refuses: bool) {
     if refuses {
-        world.run(host, &["mount", "-t", "tmpfs", "-o", "ro", "none", STAGING]);
+        world.run(host, &["mount", "-t", "tmpfs", "-o", "ro", "none", STAGING_DIRECTORY]);
     } else {
-        world.run(host, &["umount", STAGING]);
+        world.run(host, &["umount", STAGING_DIRECTORY]);
     }
 }
 
@@ -151,14 +151,14 @@ fn retiring_nodes_keeps_every_acknowledged_image() {
 
     // With host1 cordoned, all of these are on the two nodes that are retired.
     succeeds(world, 0, "cordon host1");
-    load(world, 1, "loaded");
+    load_unique_image(world, 1, "loaded");
     assert!(push(&clients[1], "moved", b"untagged") && push(&clients[2], "moved", b"tagged"));
 
     let child = artifact(b"below an index");
     assert!(push(&clients[2], &Digest::of(&child).to_string(), b"below an index"));
 
-    let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [descriptor(MANIFEST, &child)]});
-    assert_eq!(put_manifest(&clients[1], "index", INDEX, index.to_string().as_bytes()), 201);
+    let index = json!({"schemaVersion": 2, "mediaType": INDEX_TYPE, "manifests": [descriptor(MANIFEST_TYPE, &child)]});
+    assert_eq!(put_manifest(&clients[1], "index", INDEX_TYPE, index.to_string().as_bytes()), 201);
     assert_eq!(holders(world, "loaded:1"), ["host2", "host3"]);
     assert!(!has_blob(world, 0, b"tagged"), "a cordoned node takes no copy");
 
@@ -199,7 +199,8 @@ fn retiring_nodes_keeps_every_acknowledged_image() {
     // Remove them. The first node must have everything.
     wait_for_single_voter(world);
     for host in [1, 2] {
-        let output = reset(world, host) + &succeeds(world, 0, &format!("node rm host{} --force", host + 1));
+        let output =
+            stop_and_reset(world, host) + &succeeds(world, 0, &format!("node rm host{} --force", host + 1));
         assert!(!output.contains("last copy") && !output.contains("could not"), "{output}");
     }
 
@@ -213,7 +214,7 @@ fn retiring_nodes_keeps_every_acknowledged_image() {
     assert_eq!(image_health(world), json!({"lost": [], "unavailable": [], "underReplicated": []}));
 
     // The last node can be drained too, and still takes images.
-    assert_contains_all(&succeeds(world, 0, "node drain host1"), &["every node is cordoned", SMALL]);
+    assert_contains_all(&succeeds(world, 0, "node drain host1"), &["every node is cordoned", SMALL_IMAGE]);
     assert!(push(&clients[0], "alone", b"alone"));
 }
 
@@ -271,7 +272,7 @@ fn start_database(world: &World) {
     database["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
     database["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
     world.apply(0, &database);
-    world.until("the pod runs", || world.phase(0, "database") == "Running");
+    world.until("the pod runs", || world.pod_phase(0, "database") == "Running");
 }
 
 fn database_runs(world: &World) -> bool {
@@ -279,7 +280,7 @@ fn database_runs(world: &World) -> bool {
 }
 
 /// How often an event with this reason was written about the image.
-fn events(world: &World, reason: &str, image: &str) -> i64 {
+fn event_count(world: &World, reason: &str, image: &str) -> i64 {
     let is_match =
         |event: &&Value| event["reason"] == reason && event["message"].as_str().unwrap().contains(image);
     world.get_list(0, "events").iter().filter(is_match).filter_map(|event| event["count"].as_i64()).sum()
@@ -290,21 +291,21 @@ fn reset_stops_containers_and_names_lost_data() {
     let world = &World::cluster(2, "last-copies");
     add_user(world);
     succeeds(world, 0, "cordon host1");
-    load(world, 1, "only");
+    load_unique_image(world, 1, "only");
     assert!(push(&Client::new(world, 1, "jane:secret"), "only", b"only"));
 
     start_database(world);
     let expected_warnings = ["has the last copy", "library/only:1", "jane/app:only", "default/data (pvc-"];
     let output = fails(world, 1, "node reset");
     assert_contains_all(&output, &expected_warnings);
-    assert!(!output.contains(SMALL), "{output}");
+    assert!(!output.contains(SMALL_IMAGE), "{output}");
     assert_contains_all(&fails(world, 0, "node rm host2"), &expected_warnings);
     assert_contains_all(&fails(world, 0, "node confirm-dead host2"), &["still responds"]);
     assert_contains_all(&fails(world, 1, "node reset --yes --run /run/other"), &["stop the agent first"]);
 
     // With its agent stopped, the node's images are unavailable, but not yet lost.
     world.host(1).stop_agent(Signal::SIGTERM).unwrap();
-    world.until("the images are unavailable", || events(world, "ImageUnavailable", "only:1") == 1);
+    world.until("the images are unavailable", || event_count(world, "ImageUnavailable", "only:1") == 1);
     assert_contains_all(
         &succeeds(world, 0, "cluster status"),
         &["2 images are unavailable", "1 image is under-replicated"],
@@ -326,8 +327,8 @@ fn reset_stops_containers_and_names_lost_data() {
     assert_contains_all(&output, &[&world.host(1).cgroup_parent()]);
     assert!(!database_runs(world), "the agent's --cgroup-parent was not given");
 
-    world.until("the images are lost", || events(world, "ImageLost", "only:1") == 1);
-    assert!(holders(world, "only:1").is_empty() && holders(world, SMALL) == ["host1"]);
+    world.until("the images are lost", || event_count(world, "ImageLost", "only:1") == 1);
+    assert!(holders(world, "only:1").is_empty() && holders(world, SMALL_IMAGE) == ["host1"]);
     assert_contains_all(&fails(world, 0, "doctor"), &["FAULT images", "2 images are lost"]);
     assert_contains_all(&fails(world, 0, "node confirm-dead host2"), &["still responds"]);
 
@@ -343,7 +344,7 @@ fn reset_stops_containers_and_names_lost_data() {
         1
     );
     assert_contains_all(&succeeds(world, 0, "node rm host2"), &["default/data (pvc-", "2 images are lost"]);
-    assert_eq!(events(world, "ImageLost", "only:1"), 1);
+    assert_eq!(event_count(world, "ImageLost", "only:1"), 1);
 
     // Pushing or loading a lost image again restores it.
     let client = Client::new(world, 0, "jane:secret");
@@ -356,7 +357,7 @@ fn reset_stops_containers_and_names_lost_data() {
     assert!(push(&client, "only", b"only"));
     assert_pullable(&client, b"only");
 
-    load(world, 0, "only");
+    load_unique_image(world, 0, "only");
     assert_eq!(image_health(world)["lost"], json!([]));
 }
 
@@ -366,7 +367,7 @@ fn restore_reports_lost_images_until_reloaded() {
     let app = "registry.skein:5000/jane/app:1";
     add_user(world);
     succeeds(world, 0, &format!("tag small:1 {app}"));
-    load(world, 0, "kept");
+    load_unique_image(world, 0, "kept");
     succeeds(world, 0, &format!("save small:1 {app} -o /srv/images.tar"));
     succeeds(world, 0, "cluster backup /srv/backup");
     world.run(0, &["cp", "-a", "/var/lib/skein/blobs", "/srv/blobs"]);
@@ -374,14 +375,14 @@ fn restore_reports_lost_images_until_reloaded() {
     world.host(1).kill(KillMode::Silent).unwrap();
     wait_for_state(world, 1, "dead");
     assert_contains_all(
-        &reset(world, 0),
-        &["may have the last copy", SMALL, "could not check", "could not be notified"],
+        &stop_and_reset(world, 0),
+        &["may have the last copy", SMALL_IMAGE, "could not check", "could not be notified"],
     );
     world.host(0).start_agent().unwrap();
     world.wait_for_unjoined_agent(0);
     let output = succeeds(world, 0, "cluster restore /srv/backup");
     assert_contains_all(&output, &["does not contain image data", "3 images are lost"]);
-    assert!(holders(world, SMALL).is_empty());
+    assert!(holders(world, SMALL_IMAGE).is_empty());
 
     succeeds(world, 0, "load /srv/images.tar");
     assert_eq!(image_health(world)["lost"], json!(["docker.io/library/kept:1"]));

@@ -14,12 +14,12 @@ use crate::support::shell::{sh, srv_file};
 use crate::support::workloads::{uptime, workload};
 use crate::support::world::{World, pod};
 
-const BALANCER: &str = "10.77.0.200";
+const BALANCER_IP: &str = "10.77.0.200";
 /// The API, the registry, the Ingress proxy, a NodePort, one without endpoints, a host port, and a pod in the host's network.
 const SKEIN_PORTS: [u16; 7] = [6443, 5000, 80, 30080, 30081, 8081, 8082];
 /// Where other programs listen, also in the NodePort range and on a port that the Ingress proxy wants.
 const OTHER_PORTS: [u16; 3] = [22, 30022, 443];
-const SILENCE: Duration = Duration::from_millis(300);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 fn chaos(world: &World, host: usize, words: &str) -> String {
     sh(world, host, &format!("skein chaos {words} 2>&1"))
@@ -58,14 +58,14 @@ fn until_healthy(world: &World) {
 
 /// Whether a node accepts or refuses a connection from outside.
 fn responds(world: &World, host: usize, port: u16) -> bool {
-    let result = world.testbed.outside().connect((world.host(host).address(), port).into(), SILENCE);
+    let result = world.testbed.outside().connect((world.host(host).address(), port).into(), CONNECT_TIMEOUT);
     result.map_or_else(|error| error.kind() != ErrorKind::TimedOut, |_| true)
 }
 
 /// Whether any machine answers ARP for the load balancer's address.
 fn is_claimed(world: &World) -> bool {
     let claimed =
-        world.testbed.outside().within(|| netfabric::arp::claimed(&[BALANCER.parse().unwrap()].into()));
+        world.testbed.outside().within(|| netfabric::arp::claimed(&[BALANCER_IP.parse().unwrap()].into()));
     !claimed.unwrap().unwrap().is_empty()
 }
 
@@ -77,7 +77,7 @@ fn has_rules(world: &World, host: usize) -> bool {
 struct Bystanders(Vec<(TcpListener, TcpStream, TcpStream)>);
 
 impl Bystanders {
-    fn on(world: &World, host: usize) -> Bystanders {
+    fn start_on(world: &World, host: usize) -> Bystanders {
         let connect = |port| {
             let listener = world.host(host).within(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)));
             let listener = listener.unwrap().unwrap();
@@ -104,16 +104,16 @@ impl Bystanders {
 
 /// Serves all of [`SKEIN_PORTS`] on the node that holds the load balancer's address, and returns that node.
 fn serve_everything(world: &World) -> (usize, Bystanders) {
-    sh(world, 0, &format!("skein address-pool add {BALANCER}"));
+    sh(world, 0, &format!("skein address-pool add {BALANCER_IP}"));
     let ports = |node_port| json!([{"port": 80, "targetPort": 8080, "nodePort": node_port}]);
     apply_service(world, "web", json!({"type": "LoadBalancer", "ports": ports(30080)}));
     apply_service(world, "empty", json!({"type": "NodePort", "ports": ports(30081)}));
 
-    let holder = || (0..3).find(|host| sh(world, *host, "ip -o address").contains(BALANCER));
+    let holder = || (0..3).find(|host| sh(world, *host, "ip -o address").contains(BALANCER_IP));
     world.until("the address has a holder", || holder().is_some());
 
     let victim = holder().unwrap();
-    let bystanders = Bystanders::on(world, victim);
+    let bystanders = Bystanders::start_on(world, victim);
     let mut web = pod("web", "httpd -f -p 8080 -h /www", "Always");
     web["metadata"]["labels"] = json!({"app": "web"});
     web["spec"]["containers"][0]["ports"] = json!([{"containerPort": 8080, "hostPort": 8081}]);
@@ -162,15 +162,18 @@ fn isolation_blocks_only_skein_and_always_ends() {
         refusal(world, witness, &isolate).contains("would lose its quorum")
     });
 
-    let mut open_connection =
-        world.testbed.outside().connect((world.host(victim).address(), 30080).into(), SILENCE).unwrap();
+    let mut open_connection = world
+        .testbed
+        .outside()
+        .connect((world.host(victim).address(), 30080).into(), CONNECT_TIMEOUT)
+        .unwrap();
     assert!(is_claimed(world) && reaches_pod(witness));
     assert!(chaos(world, witness, &format!("{isolate} --force")).contains("LOSES ITS QUORUM"));
 
     world.until("the API is silent", || !responds(world, victim, 6443));
     assert_eq!(SKEIN_PORTS.map(|port| responds(world, victim, port)), [false; 7]);
 
-    open_connection.set_read_timeout(Some(SILENCE)).unwrap();
+    open_connection.set_read_timeout(Some(CONNECT_TIMEOUT)).unwrap();
     open_connection.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
     assert_eq!(open_connection.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
     assert!(!is_claimed(world) && !reaches_pod(witness) && reaches_pod(victim));
@@ -271,7 +274,7 @@ fn kill_and_stop_agent_expire_or_can_be_stopped() {
     let victim = world.leader(0).unwrap();
     let node = world.host(victim).name();
     let witness = (victim + 1) % 3;
-    let bystanders = Bystanders::on(world, victim);
+    let bystanders = Bystanders::start_on(world, victim);
 
     let beat = "trap 'echo TERM >/srv/term' TERM; while :; do read now _ </proc/uptime; echo $now >>/srv/beats; sleep 0.1; done";
     let mut db = workload("StatefulSet", "db", node, beat);
@@ -279,7 +282,7 @@ fn kill_and_stop_agent_expire_or_can_be_stopped() {
     db["spec"]["template"]["spec"]["tolerations"] = json!([toleration]);
     world.apply(0, &db);
     world.apply(0, &workload("Deployment", "web", node, "sleep 1000"));
-    world.until("the pods run", || ["db", "web"].iter().all(|app| world.running(0, app) == [node]));
+    world.until("the pods run", || ["db", "web"].iter().all(|app| world.running_pod_nodes(0, app) == [node]));
 
     let last_beat = || {
         srv_file(world, victim, "beats")
@@ -323,7 +326,7 @@ fn kill_and_stop_agent_expire_or_can_be_stopped() {
 
     until_healthy(world);
     world.until("the fenced pod restarts, and the other one has moved", || {
-        let web = world.running(witness, "web");
+        let web = world.running_pod_nodes(witness, "web");
         restarts() == 1 && last_beat() > requested_at + 8.0 && web.len() == 1 && web != [node]
     });
     assert_eq!(srv_file(world, victim, "term"), "");

@@ -31,11 +31,11 @@ fn init_and_join_are_refused_in_a_user_namespace() {
     host.start_program_as_agent(agent.map(String::from).into(), false).unwrap();
     world.wait_for_unjoined_agent(0);
 
-    let refusal = host.ok(["skein", "init"]).unwrap_err().to_string();
+    let refusal = host.run_ok(["skein", "init"]).unwrap_err().to_string();
     assert!(refusal.contains("user namespace, such as that of an unprivileged LXC container"), "{refusal}");
 
     let token = format!("skein1.{}.{}", "0".repeat(64), "a".repeat(16));
-    let refusal = host.ok(["skein", "join", "127.0.0.1", "--token", &token]).unwrap_err().to_string();
+    let refusal = host.run_ok(["skein", "join", "127.0.0.1", "--token", &token]).unwrap_err().to_string();
     assert!(refusal.contains("user namespace"), "{refusal}");
 
     let report = host.run(["skein", "doctor"]).unwrap().stdout;

@@ -10,11 +10,11 @@ use raft_store::{Supported, Version};
 use serde_json::json;
 use testbed::KillMode;
 
-use crate::support::faults::until_state;
-use crate::support::shell::{attempt, expect, expect_success};
+use crate::support::faults::until_member_state;
+use crate::support::shell::{expect_exit, expect_success, try_sh};
 use crate::support::world::World;
 
-fn names(world: &World) -> Vec<String> {
+fn member_names(world: &World) -> Vec<String> {
     let status = world.status(0).unwrap_or_default();
     let members = status["members"].as_array().cloned().unwrap_or_default();
     members.iter().map(|member| member["name"].as_str().unwrap_or("").to_string()).collect()
@@ -30,7 +30,7 @@ fn dead_node_is_removed_and_can_join_as_new() {
     assert!(world.fails(0, &["skein", "node", "rm", "nobody"]).contains("not found: list the nodes"));
 
     world.host(victim).kill(KillMode::Silent).unwrap();
-    until_state(&world, victim, "dead");
+    until_member_state(&world, victim, "dead");
 
     let others: Vec<usize> = (0..3).filter(|index| *index != victim).collect();
     for index in others {
@@ -41,7 +41,7 @@ fn dead_node_is_removed_and_can_join_as_new() {
 
     assert!(world.run(0, &["skein", "node", "rm", &name]).contains("is no longer a member"));
     world.until("two members have one voter", || voter_count() == Some(1));
-    assert!(!names(&world).contains(&name));
+    assert!(!member_names(&world).contains(&name));
     assert_eq!(world.get(0, "node", &name), serde_json::Value::Null);
 
     // The node returns with its old disk. Its key is rejected, and its log names the remedy.
@@ -71,7 +71,7 @@ fn dead_node_is_removed_and_can_join_as_new() {
         "{refusal}"
     );
 
-    assert!(!names(&world).contains(&name));
+    assert!(!member_names(&world).contains(&name));
     assert_eq!(voter_count(), Some(1));
 
     world.host(victim).stop_agent(Signal::SIGTERM).unwrap();
@@ -81,7 +81,7 @@ fn dead_node_is_removed_and_can_join_as_new() {
 
     world.join(0, victim);
     world.until("three voters again", || voter_count() == Some(3));
-    assert!(names(&world).contains(&name));
+    assert!(member_names(&world).contains(&name));
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn voter_with_a_lost_disk_rejoins_after_removal() {
     let refusal = world.fails(victim, &join_command);
     assert!(refusal.contains(&format!("the name \"{name}\" is taken by another node")), "{refusal}");
     assert!(refusal.contains("remove it ('skein node rm"), "{refusal}");
-    assert!(names(&world).contains(&name), "a join under the same name does not replace the member");
+    assert!(member_names(&world).contains(&name), "a join under the same name does not replace the member");
 
     world.run(0, &["skein", "node", "rm", &name, "--force"]);
     let refusal = world.fails(victim, &join_command);
@@ -177,7 +177,7 @@ fn interrupted_join_is_repeated_or_removed() {
         output.success()
     });
 
-    assert_eq!(names(&world), ["host1"]);
+    assert_eq!(member_names(&world), ["host1"]);
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn join_with_incompatible_version_is_refused() {
 
     let text = join_error(newest + 1, newest + 1);
     assert!(text.contains("too new: upgrade skein on all nodes first"), "{text}");
-    assert_eq!(names(&world), ["host1"]);
+    assert_eq!(member_names(&world), ["host1"]);
 
     let status = world.run(0, &["skein", "cluster", "status"]);
     assert!(
@@ -297,7 +297,7 @@ fn outdated_node_is_told_to_reset_and_join() {
     world.join(0, 3);
     world.until("the new nodes vote", || [0, 2, 3].iter().all(|index| has_voters(*index, 3)));
     world.until("host1 is removed", || {
-        attempt(&world, 2, "skein node rm host1 --force").1.contains("not found")
+        try_sh(&world, 2, "skein node rm host1 --force").1.contains("not found")
     });
     world.until("a new node is the only voter", || {
         has_voters(2, 1) && world.status(2).is_some_and(|status| status["leader"] == status["voters"][0])
@@ -308,16 +308,16 @@ fn outdated_node_is_told_to_reset_and_join() {
     world.host(1).start_agent().unwrap();
     let remedy = "run 'skein node reset' here and 'skein node rm host2' there";
     world.until("its status names the remedy", || {
-        let (_, status) = attempt(&world, 1, "skein cluster status");
+        let (_, status) = try_sh(&world, 1, "skein cluster status");
         status.contains(remedy) && !status.contains("cluster recover")
     });
-    expect(&world, 1, &format!("skein node locate {}", world.host(2).address()), 1, remedy);
-    expect(&world, 1, "skein cluster recover", 1, remedy);
+    expect_exit(&world, 1, &format!("skein node locate {}", world.host(2).address()), 1, remedy);
+    expect_exit(&world, 1, "skein cluster recover", 1, remedy);
 
     // Follow the remedy.
     world.host(1).stop_agent(Signal::SIGKILL).unwrap();
     expect_success(&world, 1, "skein node reset --yes");
-    world.until("host2 is removed", || attempt(&world, 2, "skein node rm host2").1.contains("not found"));
+    world.until("host2 is removed", || try_sh(&world, 2, "skein node rm host2").1.contains("not found"));
     world.host(1).start_agent().unwrap();
     world.wait_for_unjoined_agent(1);
     world.join(2, 1);

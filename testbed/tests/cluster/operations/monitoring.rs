@@ -3,14 +3,14 @@
 use serde_json::{Value, json};
 use testbed::KillMode;
 
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
 fn kubectl(world: &World, host: usize, words: &str) -> String {
     world.run(host, &["sh", "-c", &format!("kubectl --kubeconfig /srv/kubeconfig {words}")])
 }
 
 /// The value of the first series that starts with this text.
-fn value(page: &str, series: &str) -> f64 {
+fn metric_value(page: &str, series: &str) -> f64 {
     let line =
         page.lines().find(|line| line.starts_with(series)).unwrap_or_else(|| panic!("no {series} in {page}"));
     line.rsplit(' ').next().unwrap().parse().unwrap()
@@ -23,36 +23,39 @@ fn every_node_reports(world: &World, host: usize, leader: &str, busy_node: &str)
     let local_metrics = kubectl(world, host, "get --raw /metrics");
     let leader_metrics = proxy_get(leader, "metrics");
     assert_eq!(
-        [value(&local_metrics, "skein_raft_is_leader"), value(&leader_metrics, "skein_raft_is_leader")],
+        [
+            metric_value(&local_metrics, "skein_raft_is_leader"),
+            metric_value(&leader_metrics, "skein_raft_is_leader")
+        ],
         [0.0, 1.0]
     );
-    assert_eq!(value(&local_metrics, "skein_nodes{state=\"alive\"}"), 3.0);
+    assert_eq!(metric_value(&local_metrics, "skein_nodes{state=\"alive\"}"), 3.0);
 
     assert!(
-        value(
+        metric_value(
             &local_metrics,
             "skein_api_requests_total{verb=\"create\",resource=\"deployments\",code=\"201\"}"
         ) >= 1.0
     );
     assert!(
-        value(&local_metrics, "skein_node_certificate_expiry") > 1e9
-            && value(&local_metrics, "skein_disk_available_bytes") > 0.0
+        metric_value(&local_metrics, "skein_node_certificate_expiry") > 1e9
+            && metric_value(&local_metrics, "skein_disk_available_bytes") > 0.0
     );
-    assert!(value(&leader_metrics, "skein_pods{state=\"ready\"}") >= 1.0);
+    assert!(metric_value(&leader_metrics, "skein_pods{state=\"ready\"}") >= 1.0);
 
     let containers = proxy_get(busy_node, "metrics/cadvisor");
     for series in
         ["container_cpu_usage_seconds_total", "container_memory_working_set_bytes", "container_threads"]
     {
         assert!(
-            value(&containers, &format!("{series}{{namespace=\"default\",pod=\"busy-")) > 0.0,
+            metric_value(&containers, &format!("{series}{{namespace=\"default\",pod=\"busy-")) > 0.0,
             "{containers}"
         );
     }
 
-    assert!(value(&containers, "container_cpu_cfs_throttled_periods_total") > 0.0);
-    assert!(value(&containers, "container_network_transmit_bytes_total") >= 0.0);
-    assert!(value(&proxy_get(busy_node, "metrics/resource"), "node_memory_working_set_bytes") > 0.0);
+    assert!(metric_value(&containers, "container_cpu_cfs_throttled_periods_total") > 0.0);
+    assert!(metric_value(&containers, "container_network_transmit_bytes_total") >= 0.0);
+    assert!(metric_value(&proxy_get(busy_node, "metrics/resource"), "node_memory_working_set_bytes") > 0.0);
 
     let summary: Value = serde_json::from_str(&proxy_get(busy_node, "stats/summary")).unwrap();
     assert!(summary["pods"][0]["cpu"]["usageNanoCores"].as_u64().unwrap() > 0, "{summary}");
@@ -72,7 +75,7 @@ fn usage_is_reported_and_scales_across_failover() {
         .unwrap();
 
     // Busy, at five times its request, until the file exists.
-    let mut busy = app("busy", 1);
+    let mut busy = web_deployment("busy", 1);
     let spec = &mut busy["spec"]["template"]["spec"];
     spec["nodeName"] = json!(world.host(host).name());
     spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
@@ -85,7 +88,7 @@ fn usage_is_reported_and_scales_across_failover() {
     let autoscalers_v1 = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
     world.api(host).post(autoscalers_v1, &json!({"metadata": {"name": "busy"}, "spec": spec})).unwrap();
 
-    world.until("it is scaled up", || world.running(host, "busy").len() == 3);
+    world.until("it is scaled up", || world.running_pod_nodes(host, "busy").len() == 3);
     world.until("autoscaling/v1 lists its usage", || {
         world.api(host).get(autoscalers_v1).unwrap()["items"][0]["status"]["currentCPUUtilizationPercentage"]
             .as_i64()
@@ -107,7 +110,10 @@ fn usage_is_reported_and_scales_across_failover() {
     };
     world.until("the history has the failure", || history_has("NodeDied"));
     assert!(history().contains(&format!("the previous leader was {leader}")), "{}", history());
-    assert_eq!(value(&kubectl(&world, host, "get --raw /metrics"), "skein_nodes{state=\"dead\"}"), 1.0);
+    assert_eq!(
+        metric_value(&kubectl(&world, host, "get --raw /metrics"), "skein_nodes{state=\"dead\"}"),
+        1.0
+    );
     assert!(kubectl(&world, host, "top pods").contains("busy-"));
 
     kubectl(
@@ -116,7 +122,7 @@ fn usage_is_reported_and_scales_across_failover() {
         r#"patch hpa busy -p '{"spec":{"behavior":{"scaleDown":{"stabilizationWindowSeconds":0}}}}'"#,
     );
 
-    world.until("the new leader scales it down", || world.running(host, "busy").len() == 1);
+    world.until("the new leader scales it down", || world.running_pod_nodes(host, "busy").len() == 1);
     victim.boot().unwrap();
     victim.start_agent().unwrap();
     world.until("the history has the return", || history_has("NodeReturned"));

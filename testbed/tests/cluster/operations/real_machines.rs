@@ -9,8 +9,8 @@ use crate::support::images::{image_with, pack, start_registry, unpack};
 use crate::support::shell::sh;
 use crate::support::world::{World, pod};
 
-const NATIVE: &str = ::api::ARCHITECTURE;
-const FOREIGN: &str = if cfg!(target_arch = "aarch64") { "amd64" } else { "arm64" };
+const NATIVE_ARCH: &str = ::api::ARCHITECTURE;
+const FOREIGN_ARCH: &str = if cfg!(target_arch = "aarch64") { "amd64" } else { "arm64" };
 
 /// Answers the waiting queries: `mirror.lan` has this address, and no other name exists.
 pub fn serve_dns(socket: &UdpSocket, address: [u8; 4]) {
@@ -78,7 +78,7 @@ let stub = bind("127.0.0.53");
         for (_, stub) in &sockets {
             serve_dns(stub, world.host(1).address().octets());
         }
-        policies.iter().all(|policy| world.phase(0, &policy.to_lowercase()) == "Succeeded")
+        policies.iter().all(|policy| world.pod_phase(0, &policy.to_lowercase()) == "Succeeded")
     });
 }
 
@@ -160,35 +160,35 @@ fn images_are_kept_for_every_nodes_architecture() {
         world.until(words, || sh(world, 0, &line).contains(words));
     };
 
-    assert_eq!(world.get(0, "node", "host2")["metadata"]["labels"]["kubernetes.io/arch"], NATIVE);
-    push(&[FOREIGN, "s390x", NATIVE], "both:1");
+    assert_eq!(world.get(0, "node", "host2")["metadata"]["labels"]["kubernetes.io/arch"], NATIVE_ARCH);
+    push(&[FOREIGN_ARCH, "s390x", NATIVE_ARCH], "both:1");
     sh(world, 1, &format!("skein pull {address}/both:1"));
-    assert_eq!(recorded_architectures("both:1"), [NATIVE]);
+    assert_eq!(recorded_architectures("both:1"), [NATIVE_ARCH]);
 
     // Stands in for a node that has joined.
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "pi"}, "spec": {"unschedulable": true}});
     world.api(0).post("/api/v1/nodes", &node).unwrap();
 
-    let status = json!({"status": {"nodeInfo": {"architecture": FOREIGN}}});
+    let status = json!({"status": {"nodeInfo": {"architecture": FOREIGN_ARCH}}});
     world.api(0).merge("/api/v1/nodes/pi/status", &status).unwrap();
     world.until("both nodes know it", || {
-        (0..2).all(|host| world.get(host, "node", "pi")["status"]["nodeInfo"]["architecture"] == FOREIGN)
+        (0..2).all(|host| world.get(host, "node", "pi")["status"]["nodeInfo"]["architecture"] == FOREIGN_ARCH)
     });
     sh(world, 1, &format!("skein pull {address}/both:1; skein load --name loaded:1 /srv/a.tar"));
 
     for (pod, name) in [("pulled", format!("{address}/both:1")), ("loaded", "loaded:1".into())] {
         assert_eq!(recorded_architectures(&name), ["amd64", "arm64"], "{name}");
-        run(pod, &name, &format!("built for {NATIVE}"));
+        run(pod, &name, &format!("built for {NATIVE_ARCH}"));
     }
 
-    let mismatch = format!("is for {FOREIGN}, but this node is {NATIVE}");
-    push(&[FOREIGN], "foreign:1");
+    let mismatch = format!("is for {FOREIGN_ARCH}, but this node is {NATIVE_ARCH}");
+    push(&[FOREIGN_ARCH], "foreign:1");
     run("foreign", &format!("{address}/foreign:1"), &mismatch);
-    write(&[FOREIGN], false);
+    write(&[FOREIGN_ARCH], false);
     assert!(sh(world, 1, "skein load --name lone:1 /srv/a.tar 2>&1").contains(&mismatch));
 
     run("lone", "lone:1", "ImagePlatformMismatch");
     sh(world, 1, "mkdir /srv/b && echo 'FROM lone:1' >/srv/b/Dockerfile && skein build -t derived:1 /srv/b");
-    assert_eq!(recorded_architectures("derived:1"), [FOREIGN]);
+    assert_eq!(recorded_architectures("derived:1"), [FOREIGN_ARCH]);
     assert!(sh(world, 1, "skein run --rm derived:1 true 2>&1").contains(&mismatch));
 }

@@ -14,7 +14,7 @@ fn release_directory(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(release)
 }
 
-fn unpack(program: &str, args: &[&str], file: &Path) -> Vec<u8> {
+fn run_unpacker(program: &str, args: &[&str], file: &Path) -> Vec<u8> {
     let output = Command::new(program).args(args).arg(file).output().unwrap();
     assert!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
     output.stdout
@@ -55,7 +55,7 @@ fn open_stores(release: &str) -> World {
         let archive_path = format!("{}/data", host.name());
         let directory = host.data_path();
         let args = ["--strip-components=2", "-C", directory.to_str().unwrap(), "-x", &archive_path, "-Jf"];
-        unpack("tar", &args, &release_directory(release).join("stores.tar.xz"));
+        run_unpacker("tar", &args, &release_directory(release).join("stores.tar.xz"));
         host.start_agent().unwrap();
     }
 
@@ -75,11 +75,11 @@ fn open_stores(release: &str) -> World {
 
 fn restore_backup(release: &str, recovery_key: &str) -> World {
     let world = World::unjoined(1, &format!("backup-{release}"));
-    let backup = unpack("xz", &["-dc"], &release_directory(release).join("cluster.skein-backup.xz"));
+    let backup = run_unpacker("xz", &["-dc"], &release_directory(release).join("cluster.skein-backup.xz"));
     std::fs::write(world.host(0).srv_path().join("state"), backup).unwrap();
 
     let restore = ["skein", "cluster", "restore", "/srv/state", "--recovery-key", "-"];
-    world.host(0).command(restore).stdin(recovery_key).ok().unwrap();
+    world.host(0).command(restore).stdin(recovery_key).run_ok().unwrap();
     assert_objects_unchanged(&world, release);
 
     world
@@ -173,7 +173,7 @@ fn backup_of_469c8bf_is_restored() {
 fn restic_repository_of_469c8bf_is_restored() {
     let world = &World::unjoined(2, "repository-469c8bf");
     let srv = world.host(0).srv_path();
-    unpack(
+    run_unpacker(
         "tar",
         &["-C", srv.to_str().unwrap(), "-xJf"],
         &release_directory("469c8bf").join("repository.tar.xz"),

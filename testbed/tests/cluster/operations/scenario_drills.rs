@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
-const RUN: &str = "skein chaos run /srv/scenario.yaml --directory /srv/report";
+const RUN_COMMAND: &str = "skein chaos run /srv/scenario.yaml --directory /srv/report";
 
-struct Runs<'w> {
+struct ScenarioRunner<'w> {
     world: &'w World,
     /// The node that runs the command.
     node: usize,
 }
 
-impl Runs<'_> {
+impl ScenarioRunner<'_> {
     fn write(&self, name: &str, text: &str) {
         fs::write(self.world.host(self.node).srv_path().join(name), text).unwrap();
     }
@@ -54,7 +54,7 @@ impl Runs<'_> {
     }
 
     /// No drill is running, and the objects are those of before.
-    fn state(&self) -> String {
+    fn cluster_state(&self) -> String {
         let line =
             "skein chaos status; skein get namespaces,deployments,daemonsets,services,configmaps -A -o name";
         self.world.run(self.node, &["sh", "-c", line])
@@ -68,40 +68,42 @@ fn scenario_runs_drills_checks_budgets_and_cleans_up() {
     let runner_on = |is_leader: bool| {
         let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_owned();
         let node = (0..3).find(|index| (world.host(*index).name() == leader) == is_leader).unwrap();
-        (Runs { world: &world, node }, leader)
+        (ScenarioRunner { world: &world, node }, leader)
     };
 
     world.run(0, &["skein", "tag", "small:1", "busybox:1.37"]);
-    world.apply(0, &app("shop", 3));
+    world.apply(0, &web_deployment("shop", 3));
     world.run(0, &["skein", "expose", "deployment", "shop", "--port", "8080"]);
 
     let config = |key: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "data": {key: "1"}});
     let kubeconfig = world.run(0, &["skein", "kubeconfig"]);
-    for runner in (0..3).map(|node| Runs { world: &world, node }) {
+    for runner in (0..3).map(|node| ScenarioRunner { world: &world, node }) {
         runner.write("web.yaml", include_str!("../../../../examples/drills/web.yaml"));
-        runner.write("shop.yaml", &app("shop", 1).to_string());
+        runner.write("shop.yaml", &web_deployment("shop", 1).to_string());
         runner.write("old.yaml", &config("old").to_string());
         runner.write("new.yaml", &config("new").to_string());
         runner.write("kubeconfig", &kubeconfig);
     }
 
     let example = include_str!("../../../../examples/drills/kill-leader.yaml");
-    let confirmed_run = format!("{RUN} --yes");
+    let confirmed_run = format!("{RUN_COMMAND} --yes");
 
     // Refused runs and a dry run change nothing.
     let (runner, _) = runner_on(true);
     assert!(runner.expect(2, &confirmed_run, example).contains("skein chaos enable"));
 
     world.run(0, &["skein", "chaos", "enable"]);
-    let initial_state = runner.state();
+    let initial_state = runner.cluster_state();
     assert!(
-        runner.expect(0, &format!("{RUN} --dry-run"), example).contains("create namespace/chaos-example")
+        runner
+            .expect(0, &format!("{RUN_COMMAND} --dry-run"), example)
+            .contains("create namespace/chaos-example")
     );
-    assert!(runner.expect(2, RUN, example).contains("--yes"));
+    assert!(runner.expect(2, RUN_COMMAND, example).contains("--yes"));
 
     let refusal = runner.expect(2, &confirmed_run, "probes: [dns: shop]\nmanifests: [shop.yaml]");
     assert!(refusal.contains("scenario.yaml:2: ") && refusal.contains("already exists"), "{refusal}");
-    assert_eq!(runner.state(), initial_state);
+    assert_eq!(runner.cluster_state(), initial_state);
 
     // As from a laptop. One application is the run's own, and the other already runs.
     let within_budget = "manifests: [web.yaml, old.yaml]
@@ -121,7 +123,7 @@ budget: 60s";
     runner.expect(0, &format!("{confirmed_run} --kubeconfig /srv/kubeconfig"), within_budget);
     assert_eq!(runner.events("fault"), [format!("kill {leader}")]);
     assert!(runner.events("leader").len() >= 2 && runner.report()["passed"] == true);
-    assert_eq!(runner.state(), initial_state);
+    assert_eq!(runner.cluster_state(), initial_state);
 
     // On the target itself. The drill outlasts the timeline, so its end cannot hide the outage.
     let (runner, leader) = runner_on(true);
@@ -136,7 +138,7 @@ duration: 2s"
 
     assert!(runner.expect(1, &confirmed_run, &over_budget).contains("which may be a target"));
     assert_eq!(runner.failed_checks(), ["budget:api"]);
-    assert_eq!(runner.state(), initial_state);
+    assert_eq!(runner.cluster_state(), initial_state);
 
     // A failed step ends the run.
     let command = "probes: [{command: 'true'}]\nduration: 10m\ntimeline:\n- {at: 0s, do: isolate follower}\n";
@@ -147,7 +149,7 @@ duration: 2s"
     );
 
     assert_eq!((runner.failed_checks(), runner.events("repair").len()), (vec![json!("steps")], 0));
-    assert_eq!(runner.state(), initial_state);
+    assert_eq!(runner.cluster_state(), initial_state);
 
     // So does SIGINT, with exit code 130.
     let interrupt = format!(
@@ -155,5 +157,5 @@ duration: 2s"
     );
     runner.expect(130, &interrupt, &command.replace("isolate", "stop-agent"));
     assert_eq!(runner.report()["interrupted"], true);
-    assert_eq!(runner.state(), initial_state);
+    assert_eq!(runner.cluster_state(), initial_state);
 }

@@ -6,13 +6,13 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::support::shell::sh;
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 use crate::upgrade::{builds, start_installed_agent};
 
-const MARK: &str = "skein.dev/upgrading-until";
+const UPGRADE_ANNOTATION: &str = "skein.dev/upgrading-until";
 
 /// A cluster in which each node has its own binary, which an upgrade can replace.
-fn installed(nodes: usize, name: &str) -> World {
+fn cluster_with_own_binaries(nodes: usize, name: &str) -> World {
     let world = World::without_agents(nodes, name);
     for index in 0..nodes {
         sh(&world, index, "mkdir /srv/bin && strip -o /srv/bin/skein /usr/local/bin/skein");
@@ -25,14 +25,14 @@ fn installed(nodes: usize, name: &str) -> World {
 }
 
 fn is_marked(node: &Value) -> bool {
-    node["metadata"]["annotations"][MARK].is_string()
+    node["metadata"]["annotations"][UPGRADE_ANNOTATION].is_string()
 }
 
 #[test]
 fn upgrade_installs_only_a_valid_binary() {
-    let world = &installed(2, "rolling");
-    world.apply(0, &app("web", 2));
-    world.until("they run", || world.running(0, "web").len() == 2);
+    let world = &cluster_with_own_binaries(2, "rolling");
+    world.apply(0, &web_deployment("web", 2));
+    world.until("they run", || world.running_pod_nodes(0, "web").len() == 2);
 
     let containers = || [0, 1].map(|host| sh(world, host, "grep -ls 'h[t]tpd' /proc/[0-9]*/cmdline | sort"));
     let original_containers = containers();
@@ -50,7 +50,7 @@ fn upgrade_installs_only_a_valid_binary() {
 
     let upgrade = |words: &str| {
         let line = format!("skein upgrade {words} 2>&1; echo code $?");
-        world.host(0).command(["sh", "-c", &line]).timeout(Duration::from_secs(150)).ok().unwrap()
+        world.host(0).command(["sh", "-c", &line]).timeout(Duration::from_secs(150)).run_ok().unwrap()
     };
     assert!(upgrade("/srv/small.tar").contains("is not a skein binary"));
 
@@ -87,7 +87,7 @@ fn upgrade_installs_only_a_valid_binary() {
 }
 
 /// A "binary" that keeps the upgrade of a node waiting while `/srv/hold` exists there, and then fails.
-const HELD: &str = "#!/bin/sh
+const BLOCKING_BINARY: &str = "#!/bin/sh
 [ -e /srv/hold ] || exec echo skein 9
 touch /srv/held
 while [ -e /srv/hold ]; do sleep 0.1; done
@@ -96,7 +96,7 @@ exit 1
 
 #[test]
 fn only_the_upgrading_node_outlasts_a_partition() {
-    let world = &installed(3, "rolling-partition");
+    let world = &cluster_with_own_binaries(3, "rolling-partition");
     let name = |index: usize| world.host(index).name();
     let isolate = |index: usize| {
         let others = [name((index + 1) % 3), name((index + 2) % 3)];
@@ -119,16 +119,16 @@ fn only_the_upgrading_node_outlasts_a_partition() {
         heal();
     };
 
-    let mut web = app("web", 1);
+    let mut web = web_deployment("web", 1);
     web["spec"]["template"]["spec"]["nodeName"] = json!(name(1));
     world.apply(0, &web);
-    world.until("the pod runs", || world.running(0, "web").len() == 1);
-    let pods = world.pods(0, "web");
+    world.until("the pod runs", || world.running_pod_nodes(0, "web").len() == 1);
+    let pods = world.pod_names(0, "web");
 
     // The first node leads, so the upgrade starts with the second.
     assert_eq!(world.status(0).unwrap()["leader"], name(0));
 
-    std::fs::write(world.host(0).srv_path().join("binary"), HELD).unwrap();
+    std::fs::write(world.host(0).srv_path().join("binary"), BLOCKING_BINARY).unwrap();
     sh(world, 1, "touch /srv/hold");
 
     let upgrade = world.host(0).spawn(["skein", "upgrade", "/srv/binary"]).unwrap();
@@ -154,7 +154,7 @@ fn only_the_upgrading_node_outlasts_a_partition() {
     assert_eq!(death, None);
 
     heal();
-    assert_eq!((world.pods(0, "web"), world.running(0, "web").len()), (pods, 1));
+    assert_eq!((world.pod_names(0, "web"), world.running_pod_nodes(0, "web").len()), (pods, 1));
 
     fails_over_quickly(2);
 
@@ -165,6 +165,10 @@ fn only_the_upgrading_node_outlasts_a_partition() {
     assert!(!world.get_list(0, "nodes").iter().any(is_marked));
 
     // The mark of an interrupted upgrade expires.
-    sh(world, 0, &format!("skein annotate node {} {MARK}=$(date -u -d +4sec +%FT%TZ)", name(1)));
+    sh(
+        world,
+        0,
+        &format!("skein annotate node {} {UPGRADE_ANNOTATION}=$(date -u -d +4sec +%FT%TZ)", name(1)),
+    );
     fails_over_quickly(1);
 }

@@ -5,16 +5,16 @@ use testbed::images;
 
 use crate::storage::backups::until_with_restic;
 use crate::support::faults::destroy;
-use crate::support::shell::{attempt, expect, expect_success};
+use crate::support::shell::{expect_exit, expect_success, try_sh};
 use crate::support::world::World;
 use crate::workloads::postgres::database;
 
 const IMAGE: &str = "registry.skein:5000/jane/postgres:15";
 const REPOSITORY: &str = "--repository s3:http://10.77.0.14:8333/backups/cluster --password-file /srv/password --s3-credentials /srv/s3";
-const WEED: &str = "mkdir /srv/objects; exec /srv/weed server -dir=/srv/objects -ip=10.77.0.14 -master.telemetry=false \
+const START_S3_SERVER: &str = "mkdir /srv/objects; exec /srv/weed server -dir=/srv/objects -ip=10.77.0.14 -master.telemetry=false \
     -master.volumeSizeLimitMB=256 -volume.max=50 -volume.minFreeSpace=100MiB -s3 -s3.config=/srv/s3.json >/srv/weed.log 2>&1";
 
-fn copy(world: &World, program: &str, index: usize) {
+fn install_program(world: &World, program: &str, index: usize) {
     let from = images::cache().join("s3/bin").join(program);
     std::fs::copy(from, world.host(index).srv_path().join(program))
         .expect("run 'scripts/setup.sh programs' first");
@@ -22,7 +22,7 @@ fn copy(world: &World, program: &str, index: usize) {
 
 /// Makes a node use the current restic instead of Debian's.
 fn use_current_restic(world: &World, index: usize) {
-    copy(world, "restic", index);
+    install_program(world, "restic", index);
     expect_success(world, index, "ln -s /srv/restic /usr/local/bin/restic");
 }
 
@@ -31,13 +31,13 @@ fn postgres_is_restored_from_s3_after_total_loss() {
     let archive = images::postgres(&images::cache()).unwrap();
     // The fourth host is the S3 server.
     let world = World::unjoined(4, "s3");
-    copy(&world, "weed", 3);
+    install_program(&world, "weed", 3);
 
     let credentials = json!([{"accessKey": "key", "secretKey": "secret"}]);
     let identities = json!({"identities": [{"name": "a", "credentials": credentials, "actions": ["Admin"]}]});
     std::fs::write(world.host(3).srv_path().join("s3.json"), identities.to_string()).unwrap();
 
-    let _server = world.host(3).spawn(["sh", "-c", WEED]).unwrap();
+    let _server = world.host(3).spawn(["sh", "-c", START_S3_SERVER]).unwrap();
     world.run(0, &["skein", "init"]);
 
     for index in 1..3 {
@@ -61,13 +61,13 @@ fn postgres_is_restored_from_s3_after_total_loss() {
     world.apply(0, &set);
 
     let query = |sql: &str| {
-        attempt(&world, 0, &format!("skein exec db-0 -- psql -h 127.0.0.1 -U postgres -Atc '{sql}'"))
+        try_sh(&world, 0, &format!("skein exec db-0 -- psql -h 127.0.0.1 -U postgres -Atc '{sql}'"))
     };
     until_with_restic(&world, 0, "PostgreSQL answers", || query("select 1").0 == 0);
     assert_eq!(query("create table rows as select generate_series(1, 100000) n").0, 0);
 
     until_with_restic(&world, 0, "the S3 server answers", || {
-        attempt(&world, 0, "curl -sm2 http://10.77.0.14:8333/").0 == 0
+        try_sh(&world, 0, "curl -sm2 http://10.77.0.14:8333/").0 == 0
     });
 
     let keys =
@@ -75,14 +75,14 @@ fn postgres_is_restored_from_s3_after_total_loss() {
 
     let configure = format!("skein backup configure {REPOSITORY} --every off");
     let wrong_keys = format!("echo p >/srv/password; {}; {configure}", keys("wrong"));
-    let refusal = expect(&world, 0, &wrong_keys, 1, "restic on host1");
+    let refusal = expect_exit(&world, 0, &wrong_keys, 1, "restic on host1");
     println!("{refusal}");
 
     expect_success(&world, 0, &format!("{}; {configure}", keys("secret")));
 
     // The new recovery key is thrown away: the repository's password is enough.
     expect_success(&world, 0, "skein cluster recovery-key");
-    expect(&world, 0, "skein backup create", 0, "is complete");
+    expect_exit(&world, 0, "skein backup create", 0, "is complete");
 
     println!(
         "{}",
@@ -98,16 +98,16 @@ fn postgres_is_restored_from_s3_after_total_loss() {
     use_current_restic(&world, 0);
     println!(
         "{}",
-        expect(&world, 0, &format!("skein backup restore {REPOSITORY}"), 0, "default/data-db-0   host2")
+        expect_exit(&world, 0, &format!("skein backup restore {REPOSITORY}"), 0, "default/data-db-0   host2")
     );
     world.join(0, 2);
 
     println!("{}", expect_success(&world, 0, "skein volume restore data-db-0 --node host3 --yes"));
     until_with_restic(&world, 0, "PostgreSQL answers again", || query("select 1").0 == 0);
     assert_eq!(query("select count(*), sum(n) from rows").1, "100000|5000050000\n");
-    assert_eq!(world.running(0, "db"), ["host3"]);
+    assert_eq!(world.running_pod_nodes(0, "db"), ["host3"]);
 
-    expect(&world, 0, "skein backup create", 0, "is complete");
+    expect_exit(&world, 0, "skein backup create", 0, "is complete");
     assert_eq!(
         expect_success(&world, 0, "skein backup ls").lines().count(),
         3,
@@ -144,7 +144,7 @@ fn current_restic_keeps_holes_and_attributes() {
     );
 
     for _ in 0..2 {
-        assert!(!expect(&world, 0, "skein backup create", 0, "is complete").contains("arning"));
+        assert!(!expect_exit(&world, 0, "skein backup create", 0, "is complete").contains("arning"));
     }
 
     assert_eq!(expect_success(&world, 0, "skein backup ls").lines().count(), 2);
@@ -159,7 +159,7 @@ fn current_restic_keeps_holes_and_attributes() {
 fn peak_memory_mib(world: &World, index: usize, process: &str) -> u64 {
     let script =
         format!("for f in $(grep -lx {process} /proc/[0-9]*/comm); do grep -h VmHWM ${{f%comm}}status; done");
-    let sizes = attempt(world, index, &script).1;
+    let sizes = try_sh(world, index, &script).1;
     sizes.lines().filter_map(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok()).max().unwrap_or(0)
         >> 10
 }
@@ -176,7 +176,7 @@ fn agent_memory_does_not_grow_with_a_volume() {
         "echo p | skein backup configure --repository /srv/repository --password-file - --every off",
     );
 
-    expect(&world, 0, "skein backup create", 0, "is complete");
+    expect_exit(&world, 0, "skein backup create", 0, "is complete");
     let agents = || [0, 1].map(|index| peak_memory_mib(&world, index, "skein"));
     let before = agents();
 

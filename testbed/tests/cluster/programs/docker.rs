@@ -13,7 +13,7 @@ const SET_UP: &str =
     "set -eu; export PATH=/srv:$PATH DOCKER_HOST=unix:///run/skein/docker.sock DOCKER_BUILDKIT=0 HOME=/srv
 mkdir -p /srv/shop; cd /srv/shop; exec 2>&1";
 
-fn cluster(name: &str, programs: &[&str]) -> World {
+fn cluster_with_docker(name: &str, programs: &[&str]) -> World {
     let world = World::cluster(2, name);
     for program in ["../compose/bin/docker"].iter().chain(programs) {
         copy_program(&world, program, 0);
@@ -51,7 +51,7 @@ fn write(world: &World, name: &str, text: &str) {
 
 #[test]
 fn docker_cli_runs_everyday_commands() {
-    let world = &cluster("docker-cli", &[]);
+    let world = &cluster_with_docker("docker-cli", &[]);
     let mut failures = Vec::new();
     for line in include_str!("docker_cli.txt").lines().filter(|line| !line.is_empty()) {
         let (script, expected) = line.rsplit_once(" => ").unwrap();
@@ -67,7 +67,7 @@ fn docker_cli_runs_everyday_commands() {
 
 #[test]
 fn docker_cli_logs_in_pushes_and_pulls() {
-    let world = &cluster("docker-registry", &[]);
+    let world = &cluster_with_docker("docker-registry", &[]);
     let (_server, registry) = start_registry(world, 5003, true);
     let image = format!("{registry}/team/app:1");
     let login =
@@ -114,7 +114,7 @@ fn docker_cli_logs_in_pushes_and_pulls() {
 
 #[test]
 fn compose_project_survives_change_and_reboot() {
-    let world = &cluster("compose", &["../compose/bin/docker-compose"]);
+    let world = &cluster_with_docker("compose", &["../compose/bin/docker-compose"]);
     write(world, "compose.yaml", include_str!("compose.yaml"));
     write(world, "web/Dockerfile", "FROM small:1\nRUN echo built > /www/index.html\n");
     write(world, "password", "secret\n");
@@ -158,7 +158,7 @@ fn compose_project_survives_change_and_reboot() {
 
 #[test]
 fn python_sdk_and_testcontainers_work() {
-    let world = &cluster("docker-python", &["docker-python"]);
+    let world = &cluster_with_docker("docker-python", &["docker-python"]);
     write(world, "clients.py", include_str!("../../../programs/docker_clients.py"));
     write(world, "reaper/reap", include_str!("reaper.sh"));
     write(world, "reaper/Dockerfile", "FROM libc:1\nCOPY . /\nEXPOSE 8080\nCMD [\"sh\", \"/reap\"]\n");
@@ -178,7 +178,7 @@ fn python_sdk_and_testcontainers_work() {
 
 #[test]
 fn traefik_follows_containers_across_agent_restart() {
-    let world = &cluster("docker-traefik", &["bin/traefik"]);
+    let world = &cluster_with_docker("docker-traefik", &["bin/traefik"]);
     build_base(world);
 
     let mounts = "-v /var/run/docker.sock:/var/run/docker.sock:ro -v /srv/traefik:/traefik";

@@ -6,7 +6,7 @@ use testbed::KillMode;
 use super::{copy_program, curl, load_python};
 use crate::api::custom_resources::definition;
 use crate::support::shell::sh;
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 /// Traefik waits until it can list each of these.
 const TRAEFIK_KINDS: &str = "IngressRoute IngressRouteTCP IngressRouteUDP Middleware MiddlewareTCP ServersTransport \
@@ -80,7 +80,7 @@ fn operators_follow_resources_across_failover() {
         "exec /srv/traefik --providers.kubernetescrd --entrypoints.web.address=:8000 --global.checknewversion=false",
     );
 
-    let mut web = app("web", 1);
+    let mut web = web_deployment("web", 1);
     web["spec"]["template"]["spec"]["nodeName"] = json!(world.host(node).name());
     world.apply(node, &web);
     sh(world, node, "skein expose deployment/web --port=8080");

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{copy_program, load_python};
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 const OPERATOR: &str = r#"
 import kopf
@@ -76,10 +76,10 @@ fn kopf_admits_the_pods_of_clients_and_controllers() {
     let registration = testbed::clock::poll(limit, interval, || is_ready().then_some(()));
     assert!(registration.is_some(), "{}", world.run(0, &["sh", "-c", "skein logs --tail 40 kopf 2>&1"]));
 
-    world.apply(0, &app("web", 2));
-    world.until("the Deployment's pods run", || world.running(0, "web").len() == 2);
+    world.apply(0, &web_deployment("web", 2));
+    world.until("the Deployment's pods run", || world.running_pod_nodes(0, "web").len() == 2);
 
-    for name in world.pods(0, "web") {
+    for name in world.pod_names(0, "web") {
         assert_eq!(
             world.run(0, &["skein", "exec", &name, "--", "sh", "-c", "echo $GREETING"]),
             "from kopf\n"
@@ -91,5 +91,5 @@ fn kopf_admits_the_pods_of_clients_and_controllers() {
     world.until("the update is refused", || {
         world.get(0, "deployment", "web")["status"].to_string().contains("hostIPC is not allowed")
     });
-    assert_eq!(world.pods(0, "web").len(), 2);
+    assert_eq!(world.pod_names(0, "web").len(), 2);
 }

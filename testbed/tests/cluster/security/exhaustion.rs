@@ -12,7 +12,7 @@ use crate::support::world::{World, pod};
 const REGISTRY_SLOTS: usize = 2048;
 
 /// A pod that exceeds its `ephemeral-storage` limit in every run in which `/scratch/fill` exists. It exits once `/exit` does.
-fn writer(name: &str) -> Value {
+fn writer_pod(name: &str) -> Value {
     let line = "until test -e /scratch/fill; do sleep 1; done; dd if=/dev/zero of=/big bs=1M count=3; \
                 touch /full; until test -e /exit; do sleep 1; done";
     let mut pod = pod(name, line, "Always");
@@ -25,18 +25,18 @@ fn writer(name: &str) -> Value {
 }
 
 /// Waits until a shell line succeeds in the pod.
-fn exec(world: &World, name: &str, line: &str) {
-    world.until(line, || world.host(0).ok(["skein", "exec", name, "--", "sh", "-c", line]).is_ok());
+fn until_exec_succeeds(world: &World, name: &str, line: &str) {
+    world.until(line, || world.host(0).run_ok(["skein", "exec", name, "--", "sh", "-c", line]).is_ok());
 }
 
-fn uid(world: &World, name: &str) -> String {
+fn pod_uid(world: &World, name: &str) -> String {
     world.get(0, "pod", name)["metadata"]["uid"].as_str().unwrap().into()
 }
 
 /// The `pids.max` of a running pod's cgroup, on cgroup v1 or v2.
 fn pid_limit(world: &World, name: &str) -> String {
-    exec(world, name, "true");
-    let file = format!("{}/pod{}/pids.max", world.host(0).cgroup_parent(), uid(world, name));
+    until_exec_succeeds(world, name, "true");
+    let file = format!("{}/pod{}/pids.max", world.host(0).cgroup_parent(), pod_uid(world, name));
     let read = format!("cat /sys/fs/cgroup/pids{file} || cat /sys/fs/cgroup{file}");
     world.run(0, &["sh", "-c", &read]).trim().into()
 }
@@ -155,7 +155,7 @@ fn full_disk_evicts_writer_and_keeps_container_files() {
     }
 
     world.until("all run", || {
-        ["quiet", "writer", "container"].iter().all(|name| world.phase(0, name) == "Running")
+        ["quiet", "writer", "container"].iter().all(|name| world.pod_phase(0, name) == "Running")
     });
 
     for (name, count) in [("container", "count=2"), ("writer", "count=57")] {
@@ -169,7 +169,7 @@ fn full_disk_evicts_writer_and_keeps_container_files() {
         world.get(0, "pod", "container")["status"]["containerStatuses"][0]["state"]["terminated"].is_object()
     });
     world.until("the writer is evicted", || world.get(0, "pod", "writer")["status"]["reason"] == "Evicted");
-    assert_eq!(world.phase(0, "quiet"), "Running");
+    assert_eq!(world.pod_phase(0, "quiet"), "Running");
 
     world.run(0, &["skein", "start", "container"]);
     world.run(0, &["skein", "exec", "container", "--", "sh", "-c", "test -s /big"]);
@@ -179,10 +179,10 @@ fn full_disk_evicts_writer_and_keeps_container_files() {
 fn pod_of_0_1_0_stays_exempt_from_limits() {
     let world = &World::cluster(1, "exempt");
     let host = world.host(0);
-    world.apply(0, &writer("old"));
+    world.apply(0, &writer_pod("old"));
     assert_eq!(pid_limit(world, "old"), default_pid_limit(world));
 
-    let record = host.data_path().join(format!("pods/{}/pod.json", uid(world, "old")));
+    let record = host.data_path().join(format!("pods/{}/pod.json", pod_uid(world, "old")));
     // The pod's cgroup, with its limit, goes with the node. What remains is the record that 0.1.0 would have left.
     host.kill(KillMode::Silent).unwrap();
 
@@ -202,17 +202,17 @@ fn pod_of_0_1_0_stays_exempt_from_limits() {
     // The second reboot reads the record that this version has written.
     host.kill(KillMode::Silent).unwrap();
     boot();
-    exec(world, "old", "touch /scratch/fill /exit");
+    until_exec_succeeds(world, "old", "touch /scratch/fill /exit");
 
     // A restarted container has a new writable layer.
-    exec(world, "old", "test ! -e /exit && test -e /full");
+    until_exec_succeeds(world, "old", "test ! -e /exit && test -e /full");
     assert_eq!(pid_limit(world, "old"), "max");
 
     // By the time that a later pod is evicted, this one has been checked too.
-    world.apply(0, &writer("new"));
-    exec(world, "new", "touch /scratch/fill");
+    world.apply(0, &writer_pod("new"));
+    until_exec_succeeds(world, "new", "touch /scratch/fill");
     world.until("the new pod is evicted", || world.get(0, "pod", "new")["status"]["reason"] == "Evicted");
-    assert_eq!(world.phase(0, "old"), "Running");
+    assert_eq!(world.pod_phase(0, "old"), "Running");
 }
 
 #[test]
@@ -235,13 +235,13 @@ fn idle_clients_block_nobody_and_flags_lift_limits() {
     later_pod["spec"]["containers"][0]["volumeMounts"] =
         json!([{"name": "scratch", "mountPath": "/scratch"}]);
     later_pod["spec"]["volumes"] = json!([{"name": "scratch", "emptyDir": {"sizeLimit": "1Mi"}}]);
-    world.apply(0, &writer("free"));
+    world.apply(0, &writer_pod("free"));
     assert_eq!(pid_limit(world, "free"), "max");
 
-    exec(world, "free", "touch /scratch/fill; test -e /full");
+    until_exec_succeeds(world, "free", "touch /scratch/fill; test -e /full");
     world.apply(0, &later_pod);
     assert_eq!(status_at_a_full_registry(world), "000", "no connection is closed to make room");
 
     world.until("the later pod is evicted", || world.get(0, "pod", "later")["status"]["reason"] == "Evicted");
-    assert_eq!(world.phase(0, "free"), "Running");
+    assert_eq!(world.pod_phase(0, "free"), "Running");
 }

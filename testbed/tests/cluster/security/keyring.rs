@@ -52,11 +52,11 @@ fn seal_key(world: &World, index: usize) -> (SealKey, NodeId) {
 }
 
 /// Takes a backup. Returns its bytes, the keyring that is in it, and the cluster's ID.
-fn backup(world: &World, index: usize) -> (Vec<u8>, Ring, String) {
+fn take_backup(world: &World, index: usize) -> (Vec<u8>, Ring, String) {
     world.run(index, &["skein", "cluster", "backup", "/srv/state"]);
     let bytes = std::fs::read(world.host(index).srv_path().join("state")).unwrap();
     let (rescued, cluster) = Rescued::from_backup(&bytes).unwrap();
-    (bytes, Ring::in_view(&rescued.view()).unwrap(), cluster.to_string())
+    (bytes, Ring::from_view(&rescued.view()).unwrap(), cluster.to_string())
 }
 
 /// The secrets in every encoding in which they might leak, each with a description.
@@ -146,7 +146,7 @@ fn no_file_holds_a_secret_in_plain_text() {
     });
 
     // Open the keyring as one of its holders, to learn what to search for.
-    let (bytes, ring, cluster) = backup(&world, 0);
+    let (bytes, ring, cluster) = take_backup(&world, 0);
     let holder = ring.holders().into_keys().next().unwrap();
     let holder = (0..4).map(|index| seal_key(&world, index)).find(|(_, id)| *id == holder).unwrap();
     let secrets = ring.open(&cluster, holder.1, &holder.0).unwrap();
@@ -439,7 +439,7 @@ fn recovery_key_unlocks_a_surviving_observer() {
     let wrong_key = format!("skein-recovery1.{}", "ab".repeat(32));
     assert!(!world.host(survivor).command(unlock).stdin(wrong_key).run().unwrap().success());
 
-    world.host(survivor).command(unlock).stdin(key).ok().unwrap();
+    world.host(survivor).command(unlock).stdin(key).run_ok().unwrap();
     world.run(4, &join);
     world.until("the status no longer mentions the keyring", || !status_text().contains("keyring"));
 }
@@ -452,7 +452,7 @@ fn restore_keeps_data_keys_with_the_recovery_key() {
     let text = world.run(0, &["skein", "cluster", "recovery-key"]);
     let key = text.lines().map(str::trim).find(|line| recovery_key(line).is_some()).unwrap().to_string();
     let token = request_token(&world, 0);
-    let (bytes, old_ring, old_cluster) = backup(&world, 0);
+    let (bytes, old_ring, old_cluster) = take_backup(&world, 0);
     std::fs::write(world.host(1).srv_path().join("state"), &bytes).unwrap();
 
     let words = ["skein", "cluster", "restore", "/srv/state", "--recovery-key", "-"];
@@ -460,8 +460,8 @@ fn restore_keeps_data_keys_with_the_recovery_key() {
     let output = world.host(1).command(words).stdin(wrong_key).run().unwrap();
     assert!(output.stderr.contains("this key does not open the keyring"), "{}", output.stderr);
 
-    world.host(1).command(words).stdin(key.clone()).ok().unwrap();
-    let (_, ring, cluster) = backup(&world, 1);
+    world.host(1).command(words).stdin(key.clone()).run_ok().unwrap();
+    let (_, ring, cluster) = take_backup(&world, 1);
     let (node_key, id) = seal_key(&world, 1);
     let secrets = ring.open(&cluster, id, &node_key).unwrap();
 
@@ -478,7 +478,7 @@ fn legacy_ca_key_file_moves_into_the_keyring() {
     let world = World::unjoined(2, "old-ca-key");
     world.run(0, &["skein", "init"]);
 
-    let (bytes, ring, cluster) = backup(&world, 0);
+    let (bytes, ring, cluster) = take_backup(&world, 0);
     let (key, id) = seal_key(&world, 0);
     let secrets = ring.open(&cluster, id, &key).unwrap();
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
@@ -490,7 +490,7 @@ fn legacy_ca_key_file_moves_into_the_keyring() {
     let (rescued, _) = Rescued::from_backup(&bytes).unwrap();
     let cluster_id = hex::decode(&cluster).unwrap();
     let config = Config::new(id, ClusterId(cluster_id.try_into().unwrap()), 1);
-    let ops = vec![Op::Delete { key: Key::from(agent::keyring::KEY) }];
+    let ops = vec![Op::Delete { key: Key::from(agent::keyring::KEYRING_KEY) }];
     let changes = Transaction { compares: Vec::new(), ops };
     drop(rescued.bootstrap_new_epoch(FileDisk::open(&log).unwrap(), config, &changes).unwrap());
 
@@ -503,7 +503,7 @@ fn legacy_ca_key_file_moves_into_the_keyring() {
     });
     world.until("the file is gone", || !file.exists());
 
-    let (_, ring, _) = backup(&world, 0);
+    let (_, ring, _) = take_backup(&world, 0);
     assert_eq!(ring.open(&cluster, id, &key).unwrap().ca_key, secrets.ca_key);
 
     world.join(0, 1);

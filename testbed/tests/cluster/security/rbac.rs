@@ -25,7 +25,7 @@ const READABLE: &str =
 const CREATABLE: &str = "localsubjectaccessreviews pods/eviction serviceaccounts/token";
 
 /// Creates a service account, and returns its token.
-fn account(world: &World, namespace: &str, name: &str) -> String {
+fn create_account(world: &World, namespace: &str, name: &str) -> String {
     world.run(0, &["skein", "create", "serviceaccount", name, "-n", namespace]);
     world.run(0, &["skein", "create", "token", name, "-n", namespace, "--duration=20m"]).trim().into()
 }
@@ -36,7 +36,7 @@ fn binding(name: &str, role: &str, account: &str) -> Value {
 }
 
 /// Creates the namespace "team", and returns the token of its administrator.
-fn team(world: &World) -> String {
+fn create_team(world: &World) -> String {
     world.create_namespace("team");
     world.until("the default roles exist", || {
         world.api(0).get(&format!("{RBAC}/clusterroles/admin")).is_ok_and(|role| role["rules"][0].is_object())
@@ -44,7 +44,7 @@ fn team(world: &World) -> String {
 
     let words = "skein create rolebinding lead --clusterrole=admin --serviceaccount=team:lead -n team";
     world.run(0, &words.split(' ').collect::<Vec<_>>());
-    account(world, "team", "lead")
+    create_account(world, "team", "lead")
 }
 
 /// Every path of a kind in a namespace, with the resource as a rule names it.
@@ -61,7 +61,7 @@ fn paths_of(kind: &Kind, namespace: Option<&str>) -> Vec<(String, String)> {
 }
 
 /// The paths of all endpoints below /skein/v1, so that a new route is walked too.
-fn own_paths(namespace: &str) -> BTreeSet<String> {
+fn skein_endpoint_paths(namespace: &str) -> BTreeSet<String> {
     let endpoints = Endpoint::all(|parameter| if parameter == "namespace" { namespace } else { "x" });
     let paths: BTreeSet<String> = endpoints.into_iter().map(Endpoint::path).collect();
     assert!(paths.len() > 35 && paths.contains("/skein/v1/images/pull"), "endpoints are missing: {paths:?}");
@@ -75,7 +75,7 @@ enum Needs {
     Nothing,
     Login,
     NamespaceAdmin,
-    More,
+    HigherRights,
 }
 
 fn routes() -> Vec<(&'static str, String, Needs)> {
@@ -83,7 +83,7 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
     let is_in = |list: &str, resource: &str| list.split_whitespace().any(|name| name == resource);
     for method in METHODS {
         let mut add = |path: &str, is_open: bool, needs| {
-            routes.push((method, path.to_string(), if is_open { needs } else { Needs::More }));
+            routes.push((method, path.to_string(), if is_open { needs } else { Needs::HigherRights }));
         };
         let is_get = method == "GET";
         let is_post = method == "POST";
@@ -125,7 +125,7 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
 
         add("/api/v1/namespaces/team", is_get, Needs::NamespaceAdmin);
 
-        for path in own_paths("team").into_iter().chain(own_paths("default")) {
+        for path in skein_endpoint_paths("team").into_iter().chain(skein_endpoint_paths("default")) {
             let last = path.rsplit('/').next().unwrap();
             let is_allowed = match last {
                 "usage" | "changes" => is_get,
@@ -164,7 +164,7 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
         ]
         .iter()
         {
-            add(path, false, Needs::More);
+            add(path, false, Needs::HigherRights);
         }
     }
 
@@ -174,8 +174,8 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
 #[test]
 fn routes_are_denied_unless_a_role_allows_them() {
     let world = World::cluster(1, "routes");
-    let lead = team(&world);
-    let nobody = account(&world, "default", "nobody");
+    let lead = create_team(&world);
+    let nobody = create_account(&world, "default", "nobody");
     let mut mismatches = Vec::new();
     for (granted, token) in
         [(Needs::Nothing, None), (Needs::Login, Some(&*nobody)), (Needs::NamespaceAdmin, Some(&*lead))]
@@ -197,7 +197,7 @@ fn routes_are_denied_unless_a_role_allows_them() {
 }
 
 /// The entries of one of a node's audit files.
-fn audit(world: &World, host: usize, file: &str) -> Vec<Value> {
+fn audit_entries(world: &World, host: usize, file: &str) -> Vec<Value> {
     let text = world.host(host).run(["cat", &format!("/var/lib/skein/audit/{file}")]).unwrap().stdout;
     assert!(!text.contains("hunter2") && !text.contains("aHVudGVyMg"), "{text}");
     text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
@@ -214,7 +214,7 @@ fn until_logged(world: &World, host: usize, file: &str, expected: &[&str]) {
 
     for line in expected {
         world.until(&format!("{file} has {line:?}"), || {
-            audit(world, host, file).iter().any(|entry| summary(entry) == *line)
+            audit_entries(world, host, file).iter().any(|entry| summary(entry) == *line)
         });
     }
 }
@@ -264,11 +264,11 @@ fn audit_log_records_requests_but_no_secrets(world: &World, lead: &str) {
     assert_eq!(ApiClient::new(world, 0, Some("hunter2")).status("GET", secrets), 401);
 
     world.apply(0, &pod("p", "sleep 600", "Always"));
-    world.until("the pod runs", || world.phase(0, "p") == "Running");
+    world.until("the pod runs", || world.pod_phase(0, "p") == "Running");
     world.run(0, &["skein", "exec", "p", "--", "echo", "hunter2"]);
 
     let add = ["skein", "user", "add", "jane", "--password-stdin"];
-    world.host(0).command(add).stdin("hunter2hunter2").ok().unwrap();
+    world.host(0).command(add).stdin("hunter2hunter2").run_ok().unwrap();
     assert_eq!(registry_client::Client::new(world, 0, "jane:hunter2").get("/v2/").status, 401);
 
     let jane = registry_client::Client::new(world, 0, "jane:hunter2hunter2");
@@ -296,14 +296,14 @@ fn audit_log_records_requests_but_no_secrets(world: &World, lead: &str) {
 
     until_logged(world, 0, "audit.log", &allowed);
     until_logged(world, 0, "denied.log", &["lead list secrets 403", "get 401", "jane get 401"]);
-    assert!(audit(world, 0, "denied.log").iter().all(|entry| entry["sourceIPs"][0].is_string()));
+    assert!(audit_entries(world, 0, "denied.log").iter().all(|entry| entry["sourceIPs"][0].is_string()));
 }
 
 #[test]
 fn roles_and_audit_log() {
     let world = &World::cluster(3, "rbac");
-    let lead = &team(world);
-    let reader = &account(world, "team", "reader");
+    let lead = &create_team(world);
+    let reader = &create_account(world, "team", "reader");
 
     run_in_order(cases![
         namespace_admin_cannot_escalate(world, lead),
@@ -359,7 +359,7 @@ fn roles_hold_through_failover_and_quorum_loss(world: &World, reader: &str) {
     world.until("the credential is logged", || {
         let is_janes =
             |entry: &Value| entry["user"]["username"] == "jane" && entry["user"]["extra"].is_object();
-        audit(world, survivor, "denied.log").iter().any(is_janes)
+        audit_entries(world, survivor, "denied.log").iter().any(is_janes)
     });
 
     // Without a quorum, a node decides by the roles that it knows.

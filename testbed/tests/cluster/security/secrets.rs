@@ -28,7 +28,7 @@ pub fn secrets_reach_pods_as_variables_and_files(world: &World) {
     assert_eq!(waiting_state()["reason"], "CreateContainerConfigError");
 
     world.apply(1, &secret("login", "hunter2"));
-    world.until("it runs", || world.phase(0, "reads-secrets") == "Running");
+    world.until("it runs", || world.pod_phase(0, "reads-secrets") == "Running");
 
     let logs = || world.run(0, &["skein", "logs", "reads-secrets"]);
     world.until("it has them", || logs().contains("hunter2 me\ntmpfs"));

@@ -8,11 +8,11 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::KillMode;
 
-use crate::support::disks::MAPS;
+use crate::support::disks::CONFIG_MAPS_PATH;
 use crate::support::shell::kubectl;
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
-const DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const TOKEN_DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// Runs a kubectl command that must succeed.
 fn run(world: &World, line: &str, stdin: &Value) -> String {
@@ -80,7 +80,7 @@ pub fn kubectl_in_a_pod_needs_only_its_token(world: &World) {
 
     let program = world.run(0, &["sh", "-c", "readlink -f $(command -v kubectl)"]);
     let line = format!(
-        "set -e; cd {DIRECTORY}; echo $ACCOUNT $(ls) $(cat namespace) $(busybox stat -f -c %T .)
+        "set -e; cd {TOKEN_DIRECTORY}; echo $ACCOUNT $(ls) $(cat namespace) $(busybox stat -f -c %T .)
         /kubectl get serviceaccount inside -o name
         /kubectl --server=https://kubernetes.default.svc --certificate-authority=ca.crt --token=$(cat token) \
             auth whoami -o jsonpath={{.status.userInfo.username}}"
@@ -106,7 +106,9 @@ pub fn kubectl_in_a_pod_needs_only_its_token(world: &World) {
     }
 
     for (name, _) in pods {
-        world.until("the pod has ended", || ["Succeeded", "Failed"].contains(&world.phase(0, name).as_str()));
+        world.until("the pod has ended", || {
+            ["Succeeded", "Failed"].contains(&world.pod_phase(0, name).as_str())
+        });
         let expected = "inside ca.crt namespace token default tmpfs\nserviceaccount/inside\nsystem:serviceaccount:default:inside";
         assert_eq!(run(&format!("logs {name}")), expected, "{name}");
         run(&format!("delete pod {name}"));
@@ -132,10 +134,10 @@ pub fn token_is_bound_to_its_audience_and_pod(world: &World) {
     let token_claims = claims(&requested_token);
     assert_eq!(token_claims["exp"].as_i64().unwrap() - token_claims["iat"].as_i64().unwrap(), 1200);
     assert_eq!([0, 1, 2].map(|index| status_with(world, index, &requested_token)), [200; 3]);
-    assert_eq!(get(world, 1, MAPS, &[&bearer(&requested_token)]).0, 403);
+    assert_eq!(get(world, 1, CONFIG_MAPS_PATH, &[&bearer(&requested_token)]).0, 403);
     assert_eq!(review(world, &foreign_token, &["b", "c"])["audiences"], json!(["b"]));
 
-    world.until("the pod runs", || world.phase(0, "bound") == "Running");
+    world.until("the pod runs", || world.pod_phase(0, "bound") == "Running");
     let projected_token = run("exec bound -- cat /v/t");
     let user = &review(world, &projected_token, &["vault"])["user"];
     assert_eq!(user["extra"]["authentication.kubernetes.io/pod-name"], json!(["bound"]));
@@ -179,7 +181,7 @@ pub fn token_is_bound_to_its_audience_and_pod(world: &World) {
 }
 
 pub fn pod_gets_its_token_once_the_account_exists(world: &World) {
-    let mut deployment = app("early", 1);
+    let mut deployment = web_deployment("early", 1);
     deployment["spec"]["template"]["spec"]["serviceAccountName"] = json!("late");
     world.apply(0, &deployment);
 
@@ -187,10 +189,10 @@ pub fn pod_gets_its_token_once_the_account_exists(world: &World) {
     bare_pod["spec"]["serviceAccountName"] = json!("late");
     assert!(run(world, "create --dry-run=server -f -", &bare_pod).contains("\"late\" does not exist"));
 
-    world.until("the pod runs", || world.running(0, "early").len() == 1);
+    world.until("the pod runs", || world.running_pod_nodes(0, "early").len() == 1);
     let run = |line: &str| run(world, line, &Value::Null);
-    let name = &world.pods(0, "early")[0];
-    assert_eq!(run(&format!("exec {name} -- ls {DIRECTORY}")), "ca.crt\nnamespace");
+    let name = &world.pod_names(0, "early")[0];
+    assert_eq!(run(&format!("exec {name} -- ls {TOKEN_DIRECTORY}")), "ca.crt\nnamespace");
 
     world
         .until("an event says why", || run(&format!("events --for=pod/{name}")).contains("TokenUnavailable"));
@@ -199,7 +201,7 @@ pub fn pod_gets_its_token_once_the_account_exists(world: &World) {
         run("create serviceaccount late");
         let mut token = String::new();
         world.until("the container has a valid token", || {
-            token = kubectl(world, &["exec", name, "--", "cat", &format!("{DIRECTORY}/token")], "").1;
+            token = kubectl(world, &["exec", name, "--", "cat", &format!("{TOKEN_DIRECTORY}/token")], "").1;
             token.starts_with("ey") && status_with(world, 0, &token) == 200
         });
         run("delete serviceaccount late");
@@ -264,7 +266,7 @@ fn tokens_survive_failover_reboot_and_quorum_loss() {
         world.join(0, index);
     }
 
-    world.run(OBSERVER, &["sh", "-c", join_as_observer(&world).trim()]);
+    world.run(OBSERVER, &["sh", "-c", observer_join_command(&world).trim()]);
     world.wait_for_voters(3);
 
     world.load_image(OBSERVER);
@@ -273,7 +275,7 @@ fn tokens_survive_failover_reboot_and_quorum_loss() {
 
     // Each start of the container records its token, and the file `exit` ends it.
     let line = format!(
-        "echo $(cat {DIRECTORY}/token) >>/srv/starts; until busybox rm /srv/exit 2>/dev/null; do sleep 0.2; done"
+        "echo $(cat {TOKEN_DIRECTORY}/token) >>/srv/starts; until busybox rm /srv/exit 2>/dev/null; do sleep 0.2; done"
     );
     let mut recorder = pod("recorder", &line, "Always");
     recorder["spec"]["nodeName"] = json!(world.host(OBSERVER).name());
@@ -294,8 +296,13 @@ fn tokens_survive_failover_reboot_and_quorum_loss() {
     // Tokens and a watch survive the leader's death.
     let old_leader = world.leader(0).unwrap();
     let [watch_host, other_voter] = [1, 2].map(|step| (old_leader + step) % 3);
-    let watch =
-        ["curl", "-skN", "-H", &bearer(&first_token), &url(&world, watch_host, &format!("{MAPS}?watch=1"))];
+    let watch = [
+        "curl",
+        "-skN",
+        "-H",
+        &bearer(&first_token),
+        &url(&world, watch_host, &format!("{CONFIG_MAPS_PATH}?watch=1")),
+    ];
     let watch = world.host(watch_host).spawn(watch).unwrap();
     world.until("the watch has begun", || watch.stdout().contains("kube-root-ca.crt"));
     let watch_started_at = testbed::clock::now();
@@ -336,7 +343,7 @@ fn tokens_survive_failover_reboot_and_quorum_loss() {
     world.until("the watch is old enough", || {
         testbed::clock::now() - watch_started_at > Duration::from_secs(32)
     });
-    world.api(other_voter).post(MAPS, &json!({"metadata": {"name": "still-watched"}})).unwrap();
+    world.api(other_voter).post(CONFIG_MAPS_PATH, &json!({"metadata": {"name": "still-watched"}})).unwrap();
     world.until("the watch shows the change", || watch.stdout().contains("still-watched"));
 
     // Without a quorum, a restarted container keeps its token.
@@ -348,7 +355,7 @@ fn tokens_survive_failover_reboot_and_quorum_loss() {
     assert_eq!(status_with(&world, OBSERVER, &after_reboot), 200);
 }
 
-fn join_as_observer(world: &World) -> String {
+fn observer_join_command(world: &World) -> String {
     let text = world.run(0, &["skein", "token", "create", "--no-voter"]);
     text.lines().find(|line| line.trim().starts_with("skein join")).unwrap().into()
 }

@@ -5,15 +5,15 @@ use testbed::KillMode;
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::images::image_with;
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 const NAMESPACE: &str = "/api/v1/namespaces/ann";
 const PODS: &str = "/api/v1/namespaces/ann/pods";
 const SERVICES: &str = "/api/v1/namespaces/ann/services";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/ann/deployments";
 const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/ann/ingresses";
-const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
-const PRIVATE: &str = "registry.skein:5000/jane/app:1";
+const ENFORCE_LABEL: &str = "pod-security.kubernetes.io/enforce";
+const PRIVATE_IMAGE: &str = "registry.skein:5000/jane/app:1";
 
 /// The user `ann`, who has the role `admin` in the namespace `ann`, impersonated on one host.
 #[derive(Clone, Copy)]
@@ -30,7 +30,8 @@ impl Ann<'_> {
             "curl -si --unix-socket /run/skein/agent.sock -X {method} -H 'Impersonate-User: ann' -H Expect: \
              -H 'Content-Type: application/{media}' -d @- 'http://localhost{path}'"
         );
-        let response = self.world.host(self.host).command(["sh", "-c", &line]).stdin(body.to_string()).ok();
+        let response =
+            self.world.host(self.host).command(["sh", "-c", &line]).stdin(body.to_string()).run_ok();
 
         response.unwrap().replace("\\\"", "\"")
     }
@@ -49,7 +50,7 @@ impl Ann<'_> {
     }
 
     /// Runs a command as root.
-    fn sh(self, line: &str) -> String {
+    fn sh_as_root(self, line: &str) -> String {
         self.world.run(self.host, &["sh", "-c", &format!("exec 2>&1; {line}")])
     }
 
@@ -90,7 +91,7 @@ fn pod_with_image(name: &str, image: &str) -> Value {
 }
 
 fn with_host_pid(name: &str) -> Value {
-    let mut deployment = app(name, 1);
+    let mut deployment = web_deployment(name, 1);
     deployment["spec"]["template"]["spec"]["hostPID"] = json!(true);
     deployment
 }
@@ -99,8 +100,8 @@ fn with_host_pid(name: &str) -> Value {
 fn namespace_admin_is_confined() {
     let world = &World::cluster(3, "tenants");
     let ann = Ann { world, host: world.follower() };
-    ann.sh("skein create namespace ann && skein network create own && skein network create other");
-    ann.sh("skein annotate namespace ann skein.dev/network=own");
+    ann.sh_as_root("skein create namespace ann && skein network create own && skein network create other");
+    ann.sh_as_root("skein annotate namespace ann skein.dev/network=own");
 
     let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/ann/rolebindings";
     world.api(ann.host).post(bindings, &binding("admin")).unwrap();
@@ -137,9 +138,9 @@ fn restrictions_hold_after_failover(ann: Ann<'_>) {
     ann.may_not("POST", PODS, &pod_with_image("p", "registry.skein:5000/jane/next:1"), "cannot run image");
     ann.may("POST", DEPLOYMENTS, &with_host_pid("late"));
     ann.until_shown(&format!("{DEPLOYMENTS}/late"), "ReplicaFailure");
-    assert!(!ann.sh("skein get pods -n ann").contains("late-"));
+    assert!(!ann.sh_as_root("skein get pods -n ann").contains("late-"));
 
-    ann.sh(&format!("skein label namespace ann {ENFORCE}-"));
+    ann.sh_as_root(&format!("skein label namespace ann {ENFORCE_LABEL}-"));
     ann.until_shown(&format!("{DEPLOYMENTS}/late"), "\"readyReplicas\":1");
 }
 
@@ -149,15 +150,15 @@ fn pod_security_applies_to_new_pods_only(ann: Ann<'_>) {
     early_pod["spec"]["hostPID"] = json!(true);
     ann.may("POST", PODS, &early_pod);
     ann.until_shown(&path, "Running");
-    ann.sh("skein run -n ann --name ended --pid host small:1 true");
+    ann.sh_as_root("skein run -n ann --name ended --pid host small:1 true");
     ann.until_shown(&format!("{PODS}/ended"), "Succeeded");
 
     // Doctor suggests a command, in single quotes, that enforces the baseline level.
-    let report = ann.sh("skein doctor || true");
+    let report = ann.sh_as_root("skein doctor || true");
     let note = report.lines().find(|line| line.contains("user ann (RoleBinding admin)")).expect(&report);
-    let labels = json!({"metadata": {"labels": {ENFORCE: "privileged"}}});
+    let labels = json!({"metadata": {"labels": {ENFORCE_LABEL: "privileged"}}});
     ann.may_not("PATCH", NAMESPACE, &labels, "cannot patch");
-    let warnings = ann.sh(note.split('\'').nth(1).unwrap());
+    let warnings = ann.sh_as_root(note.split('\'').nth(1).unwrap());
     assert!(warnings.contains("early (and 1 other pod): host namespaces"), "{warnings}");
 
     let violation = "violates PodSecurity \"baseline:latest\": host namespaces";
@@ -167,7 +168,7 @@ fn pod_security_applies_to_new_pods_only(ann: Ann<'_>) {
     ann.may("PATCH", &path, &json!({"metadata": {"labels": {"a": "b"}}}));
     ann.may_not("PATCH", &path, &annotated(json!({}), "user", "root"), violation);
 
-    let refusal = ann.sh("! skein run -n ann --pid host small:1 true");
+    let refusal = ann.sh_as_root("! skein run -n ann --pid host small:1 true");
     assert!(refusal.contains(violation), "{refusal}");
 
     ann.may_not("POST", "/skein/v1/containers/ann/ended/start", &json!({}), violation);
@@ -184,12 +185,12 @@ fn pod_security_applies_to_new_pods_only(ann: Ann<'_>) {
 
     ann.until_shown(&format!("{DEPLOYMENTS}/web"), "\"readyReplicas\":1");
 
-    ann.sh("skein exec -n ann -u 0 early -- true");
-    ann.sh(&format!("skein label --overwrite namespace ann {ENFORCE}=restricted"));
-    assert!(ann.sh("! skein exec -n ann -u 0 early -- true").contains("exec as another user"));
+    ann.sh_as_root("skein exec -n ann -u 0 early -- true");
+    ann.sh_as_root(&format!("skein label --overwrite namespace ann {ENFORCE_LABEL}=restricted"));
+    assert!(ann.sh_as_root("! skein exec -n ann -u 0 early -- true").contains("exec as another user"));
 
-    ann.sh(&format!(
-        "skein label --overwrite namespace ann {ENFORCE}=baseline pod-security.kubernetes.io/audit=restricted"
+    ann.sh_as_root(&format!(
+        "skein label --overwrite namespace ann {ENFORCE_LABEL}=baseline pod-security.kubernetes.io/audit=restricted"
     ));
     ann.may("POST", PODS, &pod("audited", "true", "Never"));
 
@@ -252,7 +253,7 @@ fn other_networks_need_a_grant(ann: Ann<'_>) {
     ann.grant("use", "networks", "other");
     ann.may("POST", dry_run, &in_network("other"));
 
-    ann.sh("skein annotate namespace ann skein.dev/network-");
+    ann.sh_as_root("skein annotate namespace ann skein.dev/network-");
     let named = |key, name| annotated(pod("p", "true", "Never"), key, name);
     ann.may("POST", dry_run, &named("network-aliases", "db"));
 
@@ -260,7 +261,7 @@ fn other_networks_need_a_grant(ann: Ann<'_>) {
         ann.may_not("POST", PODS, &named(key, "db.other.svc.cluster.local"), "for the DNS name");
     }
 
-    ann.sh("skein annotate namespace ann skein.dev/network=own");
+    ann.sh_as_root("skein annotate namespace ann skein.dev/network=own");
 }
 
 /// Loads a new image into a repository of `jane`, and returns its digest.
@@ -268,13 +269,15 @@ fn publish(ann: Ann<'_>, repository: &str) -> String {
     let archive = image_with("www/private", repository.as_bytes(), "private:1");
     std::fs::write(ann.world.host(ann.host).srv_path().join("private.tar"), archive).unwrap();
     let name = format!("registry.skein:5000/jane/{repository}:1");
-    ann.sh(&format!("skein load /srv/private.tar && skein tag private:1 {name} && skein rmi private:1"));
-    ann.sh(&format!("skein image inspect -f '{{{{.Id}}}}' {name}")).trim().into()
+    ann.sh_as_root(&format!(
+        "skein load /srv/private.tar && skein tag private:1 {name} && skein rmi private:1"
+    ));
+    ann.sh_as_root(&format!("skein image inspect -f '{{{{.Id}}}}' {name}")).trim().into()
 }
 
 fn add_pull_secret(ann: Ann<'_>, namespace: &str, name: &str, server: &str, password: &str) {
     let login = format!("--docker-server={server} --docker-username=jane --docker-password={password}");
-    ann.sh(&format!("skein create secret docker-registry -n {namespace} {name} {login}"));
+    ann.sh_as_root(&format!("skein create secret docker-registry -n {namespace} {name} {login}"));
 }
 
 fn with_secret(mut pod: Value, name: &str) -> Value {
@@ -283,20 +286,24 @@ fn with_secret(mut pod: Value, name: &str) -> Value {
 }
 
 fn private_images_need_access(ann: Ann<'_>) {
-    ann.sh("for user in jane ann; do echo secret | skein user add $user --password-stdin; done");
+    ann.sh_as_root("for user in jane ann; do echo secret | skein user add $user --password-stdin; done");
     let digest = publish(ann, "app");
     let refusal = "cannot run image";
     let pinned_pod = annotated(pod_with_image("p", "small:1"), "image", &format!("small:1={digest}"));
     let mut init_pod = pod_with_image("p", "small:1");
-    init_pod["spec"]["initContainers"] = json!([{"name": "i", "image": PRIVATE}]);
+    init_pod["spec"]["initContainers"] = json!([{"name": "i", "image": PRIVATE_IMAGE}]);
 
-    for pod in
-        [pod_with_image("p", PRIVATE), pod_with_image("p", &format!("small@{digest}")), pinned_pod, init_pod]
-    {
+    for pod in [
+        pod_with_image("p", PRIVATE_IMAGE),
+        pod_with_image("p", &format!("small@{digest}")),
+        pinned_pod,
+        init_pod,
+    ] {
         ann.may_not("POST", PODS, &pod, refusal);
     }
 
-    let containers = json!({"spec": {"containers": pod_with_image("p", PRIVATE)["spec"]["containers"]}});
+    let containers =
+        json!({"spec": {"containers": pod_with_image("p", PRIVATE_IMAGE)["spec"]["containers"]}});
     ann.may_not("PATCH", &format!("{PODS}/audited"), &containers, refusal);
     ann.may_not("PATCH", &format!("{DEPLOYMENTS}/web"), &json!({"spec": {"template": containers}}), refusal);
 
@@ -306,13 +313,13 @@ fn private_images_need_access(ann: Ann<'_>) {
 
     add_pull_secret(ann, "ann", "wrong", "registry.skein:5000", "guess");
     add_pull_secret(ann, "ann", "right", "registry.skein:5000", "secret");
-    ann.may_not("POST", PODS, &with_secret(pod_with_image("p", PRIVATE), "wrong"), refusal);
-    ann.may("POST", PODS, &with_secret(pod_with_image("proven", PRIVATE), "right"));
+    ann.may_not("POST", PODS, &with_secret(pod_with_image("p", PRIVATE_IMAGE), "wrong"), refusal);
+    ann.may("POST", PODS, &with_secret(pod_with_image("proven", PRIVATE_IMAGE), "right"));
     ann.until_shown(&format!("{PODS}/proven"), "Succeeded");
 
     let dry_run = &format!("{PODS}?dryRun=All");
-    ann.sh("skein repository share jane/app --read ann");
-    ann.may("POST", dry_run, &pod_with_image("p", PRIVATE));
+    ann.sh_as_root("skein repository share jane/app --read ann");
+    ann.may("POST", dry_run, &pod_with_image("p", PRIVATE_IMAGE));
     ann.grant("use", "repositories", "jane/granted");
     ann.may("POST", dry_run, &pod_with_image("p", "registry.skein:5000/jane/granted:1"));
 }
@@ -333,7 +340,7 @@ fn images_pulled_by_others_need_credentials(ann: Ann<'_>) {
 
     add_pull_secret(ann, "default", "corp", "corp.test", "secret");
     world.apply(ann.host, &with_secret(pod_with_image("first", image), "corp"));
-    world.until("the owner's pod has run", || world.phase(ann.host, "first") == "Succeeded");
+    world.until("the owner's pod has run", || world.pod_phase(ann.host, "first") == "Succeeded");
     ann.may_not("POST", PODS, &pod_with_image("p", &format!("small@{digest}")), "cannot run image");
 
     for policy in ["Never", "Always"] {
@@ -396,11 +403,13 @@ fn class_change_gives_away_no_host(ann: Ann<'_>) {
     let apply_class = |name: &str, controller: &str| {
         let class = json!({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
             "metadata": {"name": name}, "spec": {"controller": controller}});
-        ann.sh(&format!("echo '{class}' | skein apply -f -"))
+        ann.sh_as_root(&format!("echo '{class}' | skein apply -f -"))
     };
     let status = |host: &str, name: &str| {
         let address = ann.world.host(ann.host).address();
-        ann.sh(&format!("curl -so /dev/null -w '%{{http_code}}' -H 'Host: {host}' {address}/{name} || true"))
+        ann.sh_as_root(&format!(
+            "curl -so /dev/null -w '%{{http_code}}' -H 'Host: {host}' {address}/{name} || true"
+        ))
     };
     let has_certificate = |name: &str| api.get(&format!("{NAMESPACE}/secrets/{name}")).is_ok();
 
@@ -419,7 +428,7 @@ fn class_change_gives_away_no_host(ann: Ann<'_>) {
     api.post(&INGRESSES.replace("/ann/", "/default/"), &unserved_ingress).unwrap();
     ann.may_not("POST", INGRESSES, &ingress_of_class("early", "skein", "soon.example"), "another namespace");
 
-    ann.sh("skein delete ingressclass nginx");
+    ann.sh_as_root("skein delete ingressclass nginx");
     let warnings = apply_class("public", "skein.dev/ingress");
     assert!(warnings.contains("ann/by-creation is not served"), "{warnings}");
     ann.world.until("the harmless Ingress is served", || {
@@ -435,6 +444,6 @@ fn class_change_gives_away_no_host(ann: Ann<'_>) {
         ann.may_not("PATCH", &format!("{INGRESSES}/{name}"), &approval, "another namespace");
     }
 
-    ann.sh("skein annotate ingress -n ann by-creation skein.dev/withheld-");
+    ann.sh_as_root("skein annotate ingress -n ann by-creation skein.dev/withheld-");
     ann.world.until("the approved Ingress is served", || status("shop.example", "by-creation") == "503");
 }

@@ -13,15 +13,15 @@ use testbed::bench::store::{ClientSettings, skein};
 use testbed::host::{Command, Process};
 
 use crate::support::cases::{cases, run_in_order};
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
 const NODES: usize = 3;
 /// The host without an agent.
 const LAPTOP: usize = 3;
-const UNPRIVILEGED: [&str; 6] = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"];
+const AS_NOBODY: [&str; 6] = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"];
 /// The limit for what must happen within seconds, on a loaded machine.
-const SOON: Duration = Duration::from_secs(20);
-const REJECTED: &str = "invalid, expired or revoked";
+const PROMPT_TIMEOUT: Duration = Duration::from_secs(20);
+const REJECTION_MESSAGE: &str = "invalid, expired or revoked";
 
 /// An unprivileged account on the laptop, with a kubeconfig in its home directory.
 struct Account<'a> {
@@ -32,15 +32,15 @@ struct Account<'a> {
 
 impl<'a> Account<'a> {
     /// With the output of `skein kubeconfig FLAGS` on a node.
-    fn issued(world: &'a World, node: usize, flags: &str) -> Account<'a> {
-        Account::with(world, parse(&root(world, node, &format!("skein kubeconfig {flags}"))))
+    fn issue(world: &'a World, node: usize, flags: &str) -> Account<'a> {
+        Account::with_config(world, parse(&run_as_root(world, node, &format!("skein kubeconfig {flags}"))))
     }
 
-    fn with(world: &'a World, config: Value) -> Account<'a> {
+    fn with_config(world: &'a World, config: Value) -> Account<'a> {
         let home = format!("/tmp/home-{}", agent::clock::uuid());
         let account = Account { world, home, config };
         let save = account.command("mkdir -p ~/.kube && cat >~/.kube/config");
-        save.stdin(account.config.to_string()).ok().unwrap();
+        save.stdin(account.config.to_string()).run_ok().unwrap();
         account
     }
 
@@ -50,11 +50,11 @@ impl<'a> Account<'a> {
         let cluster = config["clusters"][0]["cluster"].as_object_mut().unwrap();
         cluster.remove("extensions");
         cluster.insert("server".into(), json!(format!("https://{}:6443", self.world.host(node).address())));
-        Account::with(self.world, config)
+        Account::with_config(self.world, config)
     }
 
     fn command(&self, line: &str) -> Command<'a> {
-        let words = UNPRIVILEGED.into_iter().chain(["sh", "-ec", line]);
+        let words = AS_NOBODY.into_iter().chain(["sh", "-ec", line]);
         self.world.host(LAPTOP).command(words).env("HOME", &self.home)
     }
 
@@ -104,8 +104,11 @@ impl<'a> Account<'a> {
         let url = format!("https://{}:5000{path}", self.world.host(1).address());
         let curl = "curl -s --noproxy '*' -o /dev/null -w '%{http_code}' --cacert ~/pem --cert ~/own";
         let [ca, certificate, key] = self.pems();
-        self.command("cat >~/pem").stdin(ca).ok().unwrap();
-        self.command(&format!("cat >~/own; {curl} -X {method} {url}")).stdin(certificate + &key).ok().unwrap()
+        self.command("cat >~/pem").stdin(ca).run_ok().unwrap();
+        self.command(&format!("cat >~/own; {curl} -X {method} {url}"))
+            .stdin(certificate + &key)
+            .run_ok()
+            .unwrap()
     }
 
     fn id(&self) -> String {
@@ -118,7 +121,7 @@ fn parse(yaml: &str) -> Value {
     api::document::yaml::read(yaml).remove(0).unwrap().1.value
 }
 
-fn root(world: &World, node: usize, line: &str) -> String {
+fn run_as_root(world: &World, node: usize, line: &str) -> String {
     world.run(node, &["sh", "-ec", line])
 }
 
@@ -146,18 +149,18 @@ fn remote_users_and_credentials() {
         world.wait_for_unjoined_agent(node);
     }
 
-    root(world, 0, "skein init");
+    run_as_root(world, 0, "skein init");
     for node in 1..NODES {
         world.join(0, node);
     }
 
     world.until("three nodes vote", || world.status(0).is_some_and(|status| status["voters"][2].is_string()));
     world.load_image(0);
-    root(world, 0, "skein create namespace shop; skein user add ann --no-password");
+    run_as_root(world, 0, "skein create namespace shop; skein user add ann --no-password");
 
-    let ann = Account::issued(world, 1, "--user ann --default-namespace shop");
+    let ann = Account::issue(world, 1, "--user ann --default-namespace shop");
     ann.fails("skein get pods", "skein auth can-i --list");
-    root(world, 0, "skein create rolebinding ann -n shop --clusterrole admin --user ann");
+    run_as_root(world, 0, "skein create rolebinding ann -n shop --clusterrole admin --user ann");
 
     run_in_order(cases![
         namespace_admin_uses_everyday_commands(&ann),
@@ -171,7 +174,7 @@ fn remote_users_and_credentials() {
 }
 
 fn namespace_admin_uses_everyday_commands(ann: &Account<'_>) {
-    ann.command("skein apply -f -").stdin(app("web", 1).to_string()).ok().unwrap();
+    ann.command("skein apply -f -").stdin(web_deployment("web", 1).to_string()).run_ok().unwrap();
 
     for (line, expected) in [
         ("skein rollout status deployment/web", "successfully rolled out"),
@@ -222,7 +225,7 @@ fn unsupported_commands_name_the_remedy(ann: &Account<'_>) {
     config["clusters"][0]["cluster"]["certificate-authority-data"] =
         json!(base64::engine::general_purpose::STANDARD.encode(ca));
 
-    let foreign_account = Account::with(world, config);
+    let foreign_account = Account::with_config(world, config);
     foreign_account.fails("skein delete deployment web", "not a skein cluster");
     foreign_account.prints("skein version", "skein");
     foreign_account
@@ -230,7 +233,8 @@ fn unsupported_commands_name_the_remedy(ann: &Account<'_>) {
 
     // Root on a node uses a kubeconfig only if a flag asks for it.
     std::fs::write(world.host(0).srv_path().join("ann"), ann.config.to_string()).unwrap();
-    let whoami = |flags: &str| root(world, 0, &format!("KUBECONFIG=/srv/ann skein auth whoami {flags}"));
+    let whoami =
+        |flags: &str| run_as_root(world, 0, &format!("KUBECONFIG=/srv/ann skein auth whoami {flags}"));
     assert!(whoami("").contains("root") && whoami("--context ann@skein").contains("ann"));
 
     for (flags, expected) in [
@@ -244,8 +248,8 @@ fn unsupported_commands_name_the_remedy(ann: &Account<'_>) {
 }
 
 fn registry_admin_has_no_api_rights(world: &World) {
-    root(world, 0, "echo secret | skein user add bob --admin --password-stdin");
-    let bob = Account::issued(world, 0, "--user bob");
+    run_as_root(world, 0, "echo secret | skein user add bob --admin --password-stdin");
+    let bob = Account::issue(world, 0, "--user bob");
     assert_eq!(bob.registry_status("POST", "/v2/anyones/blobs/uploads/"), "202");
 
     bob.fails("skein get secrets -A", "forbidden");
@@ -253,16 +257,16 @@ fn registry_admin_has_no_api_rights(world: &World) {
     bob.prints(&format!("curl -s --noproxy '*' --cacert ~/pem -u bob:secret {url}"), "Unauthorized");
 
     let old_user = world.get(0, "user", "bob");
-    root(world, 0, "skein user rm bob");
+    run_as_root(world, 0, "skein user rm bob");
     world.apply(
         0,
         &json!({"apiVersion": old_user["apiVersion"], "kind": "User", "spec": old_user["spec"],
         "metadata": {"name": "bob", "uid": old_user["metadata"]["uid"]}}),
     );
 
-    bob.fails("skein auth whoami", REJECTED);
+    bob.fails("skein auth whoami", REJECTION_MESSAGE);
     assert_eq!(bob.registry_status("GET", "/v2/"), "401");
-    assert!(!root(world, 0, "skein credential ls").contains("bob"));
+    assert!(!run_as_root(world, 0, "skein credential ls").contains("bob"));
 }
 
 fn issuing_needs_the_right_to_impersonate(ann: &Account<'_>) {
@@ -278,20 +282,20 @@ fn issuing_needs_the_right_to_impersonate(ann: &Account<'_>) {
         "cannot impersonate resource \"groups\"",
     );
 
-    let bob = Account::with(
+    let bob = Account::with_config(
         world,
-        parse(&ann.command("skein kubeconfig --user bob --group a --group b").ok().unwrap()),
+        parse(&ann.command("skein kubeconfig --user bob --group a --group b").run_ok().unwrap()),
     );
     bob.prints("skein auth whoami", "a, b, system:authenticated");
     let credentials: Value =
-        serde_json::from_str(&root(world, 2, "skein credential ls --user bob -o json")).unwrap();
+        serde_json::from_str(&run_as_root(world, 2, "skein credential ls --user bob -o json")).unwrap();
     assert_eq!(
         (&credentials["items"][0]["id"], &credentials["items"][0]["issuedBy"]),
         (&json!(bob.id()), &json!("ann"))
     );
 
-    root(world, 2, "skein credential revoke --user bob");
-    bob.fails("skein auth whoami", REJECTED);
+    run_as_root(world, 2, "skein credential revoke --user bob");
+    bob.fails("skein auth whoami", REJECTION_MESSAGE);
 }
 
 fn revocation_and_expiry_end_open_streams(world: &World) {
@@ -300,7 +304,7 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
     world.run(0, &["skein", "run", "-d", "-n", "shop", "--name", "echo", "small:1", "sh", "-c", &servers]);
 
     // Open one stream of each kind, over all nodes.
-    let admin = Account::issued(world, 0, "--default-namespace shop");
+    let admin = Account::issue(world, 0, "--default-namespace shop");
     let nodes: Vec<Account<'_>> = (0..NODES).map(|node| admin.pinned_to(node)).collect();
     let _forward = nodes[0].start("skein port-forward echo 7000:7");
 
@@ -327,23 +331,27 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
     nodes[0].prints(&format!("skein credential revoke {}", admin.id()), "revoked");
 
     for stream in streams {
-        let output = stream.wait(SOON).unwrap();
+        let output = stream.wait(PROMPT_TIMEOUT).unwrap();
         assert!(!output.timed_out, "{} is still open", output.command);
     }
 
     world.until("the store stream is closed", || runtime.block_on(store.put(b"stream/a", b"")).is_err());
     for node in &nodes {
-        node.fails("skein get pods", REJECTED);
+        node.fails("skein get pods", REJECTION_MESSAGE);
     }
 
     assert_eq!(admin.registry_status("GET", "/v2/"), "401");
 
     // Expiry ends a stream too.
-    let short_lived_account = Account::issued(world, 2, "--ttl 6s");
-    let watch_output = short_lived_account.start("skein get nodes --watch").wait(SOON).unwrap();
-    assert!(!watch_output.timed_out && watch_output.stderr.contains(REJECTED), "{}", watch_output.stderr);
+    let short_lived_account = Account::issue(world, 2, "--ttl 6s");
+    let watch_output = short_lived_account.start("skein get nodes --watch").wait(PROMPT_TIMEOUT).unwrap();
+    assert!(
+        !watch_output.timed_out && watch_output.stderr.contains(REJECTION_MESSAGE),
+        "{}",
+        watch_output.stderr
+    );
 
-    let listing = root(world, 0, "skein credential ls");
+    let listing = run_as_root(world, 0, "skein credential ls");
     assert!(listing.contains("ann") && !listing.contains("skein-admin"), "{listing}");
 }
 
@@ -375,7 +383,7 @@ fn cli_fails_over(ann: &Account<'_>) {
     world.until("the node is back", || {
         pinned_account.command("skein get configmaps").run().unwrap().success()
     });
-    root(world, 0, &format!("skein node rm --force {}", names[1]));
+    run_as_root(world, 0, &format!("skein node rm --force {}", names[1]));
     world.until("the node knows of its removal", || {
         pinned_account.command("skein get pods").run().unwrap().stderr.contains("has been removed")
     });
@@ -383,7 +391,7 @@ fn cli_fails_over(ann: &Account<'_>) {
 }
 
 fn restore_keeps_users_but_no_credentials(world: &World) {
-    root(world, 0, "skein cluster backup /srv/backup");
+    run_as_root(world, 0, "skein cluster backup /srv/backup");
     for node in [0, 2] {
         world.host(node).stop_agent(Signal::SIGKILL).unwrap();
     }
@@ -392,8 +400,8 @@ fn restore_keeps_users_but_no_credentials(world: &World) {
         .unwrap();
     world.host(LAPTOP).start_agent().unwrap();
     world.wait_for_unjoined_agent(LAPTOP);
-    root(world, LAPTOP, "skein cluster restore /srv/backup");
-    assert_eq!(root(world, LAPTOP, "skein credential ls").lines().count(), 1);
+    run_as_root(world, LAPTOP, "skein cluster restore /srv/backup");
+    assert_eq!(run_as_root(world, LAPTOP, "skein credential ls").lines().count(), 1);
 
-    Account::issued(world, LAPTOP, "--user ann").prints("skein get deployments -n shop", "web");
+    Account::issue(world, LAPTOP, "--user ann").prints("skein get deployments -n shop", "web");
 }

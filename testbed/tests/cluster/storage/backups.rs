@@ -5,16 +5,16 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use testbed::KillMode;
 
-use crate::support::faults::{destroy, until_state};
-use crate::support::shell::{attempt, expect, expect_success, srv_file};
+use crate::support::faults::{destroy, until_member_state};
+use crate::support::shell::{expect_exit, expect_success, srv_file, try_sh};
 use crate::support::workloads::workload;
 use crate::support::world::World;
 
-const REPOSITORY: &str = "--repository /srv/repository --password-file /srv/password";
+const REPOSITORY_FLAGS: &str = "--repository /srv/repository --password-file /srv/password";
 const CLAIM: &str = "data-db-0";
 /// Files with every attribute that a restore must keep.
-const FILES: &str = "echo first >rows; mkdir -m 2750 own; chown 70:71 own .; chmod 710 .; ln rows own/hard; ln -s /etc etc; mkfifo pipe";
-const LISTING: &str = "stat -c '%n %F %a %u:%g %h' . rows own own/hard etc pipe; readlink etc; cat rows";
+const CREATE_FILES: &str = "echo first >rows; mkdir -m 2750 own; chown 70:71 own .; chmod 710 .; ln rows own/hard; ln -s /etc etc; mkfifo pipe";
+const LIST_FILES: &str = "stat -c '%n %F %a %u:%g %h' . rows own own/hard etc pipe; readlink etc; cat rows";
 
 /// Like [`World::until`], with a timeout that suits restic.
 #[track_caller]
@@ -23,7 +23,7 @@ pub fn until_with_restic(world: &World, index: usize, what: &str, condition: imp
         condition().then_some(())
     });
     let describe_state = "skein backup status; skein get pods,pv -o wide; skein get events | tail -n 20";
-    assert!(outcome.is_some(), "{what}: {}", attempt(world, index, describe_state).1);
+    assert!(outcome.is_some(), "{what}: {}", try_sh(world, index, describe_state).1);
 }
 
 /// A StatefulSet whose pod writes what it finds in its volume to `/srv/found` when it starts.
@@ -42,7 +42,7 @@ fn start_database(world: &World, node: &str) {
     let storage = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": storage}]);
     world.apply(0, &set);
-    world.until("the database runs", || world.running(0, "db") == [node]);
+    world.until("the database runs", || world.running_pod_nodes(0, "db") == [node]);
 }
 
 /// A shell line that runs `line` in a claim's directory, on its node.
@@ -51,7 +51,7 @@ fn in_volume(claim: &str, line: &str) -> String {
     format!("set -e; path=$(skein get pv {volume} -o jsonpath='{{.spec.local.path}}'); cd \"$path\"; {line}")
 }
 
-fn status(world: &World, index: usize) -> Value {
+fn backup_status(world: &World, index: usize) -> Value {
     world.api(index).get("/skein/v1/backup-status").unwrap_or_default()
 }
 
@@ -64,11 +64,11 @@ fn start_long_backup(world: &World, repository_host: usize, volume_host: usize) 
     expect_success(world, volume_host, &in_volume(CLAIM, "truncate -s 1T endless; : >/srv/hooks"));
     expect_success(world, repository_host, "skein backup create -d");
     until_with_restic(world, repository_host, "restic reads the volume", || {
-        srv_file(world, volume_host, "hooks") == "pre\n" && locks(world, repository_host) > 0
+        srv_file(world, volume_host, "hooks") == "pre\n" && lock_count(world, repository_host) > 0
     });
 }
 
-fn locks(world: &World, index: usize) -> usize {
+fn lock_count(world: &World, index: usize) -> usize {
     let entries = std::fs::read_dir(world.host(index).srv_path().join("repository/locks")).unwrap();
     // A finished lock file is named by its SHA-256 digest.
     entries.flatten().filter(|entry| entry.file_name().len() == 64).count()
@@ -82,14 +82,14 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
     // The victim is host 1 or 2, and the spare is the other of the two.
     let spare = 3 - victim;
     start_database(&world, node);
-    expect_success(&world, victim, &in_volume(CLAIM, FILES));
-    let listing = expect_success(&world, victim, &in_volume(CLAIM, LISTING));
+    expect_success(&world, victim, &in_volume(CLAIM, CREATE_FILES));
+    let listing = expect_success(&world, victim, &in_volume(CLAIM, LIST_FILES));
 
     // Configuration, with its mistakes.
     expect_success(&world, 0, "echo correct-horse >/srv/password");
-    expect(&world, 0, "skein backup create", 1, "run 'skein backup configure'");
+    expect_exit(&world, 0, "skein backup create", 1, "run 'skein backup configure'");
 
-    expect(
+    expect_exit(
         &world,
         0,
         "skein backup configure --repository here --password-file /srv/password",
@@ -99,26 +99,26 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
 
     let configure_in_data_directory =
         "skein backup configure --repository /var/lib/skein/restic --password-file /srv/password";
-    expect(&world, 0, configure_in_data_directory, 1, "choose a directory outside it");
+    expect_exit(&world, 0, configure_in_data_directory, 1, "choose a directory outside it");
     expect_success(&world, spare, "mv /usr/bin/restic /usr/bin/absent");
 
     let restic_warning = format!("restic 0.14 or newer is missing on {}", world.host(spare).name());
-    expect(
+    expect_exit(
         &world,
         0,
-        &format!("skein backup configure {REPOSITORY} --every off --keep 1"),
+        &format!("skein backup configure {REPOSITORY_FLAGS} --every off --keep 1"),
         0,
         &restic_warning,
     );
     expect_success(&world, spare, "mv /usr/bin/absent /usr/bin/restic");
-    expect(
+    expect_exit(
         &world,
         0,
         &configure_in_data_directory.replace("/var/lib/skein", "/srv/unmounted"),
         1,
         "mount its disk",
     );
-    expect(
+    expect_exit(
         &world,
         0,
         &configure_in_data_directory.replace("/var/lib/skein/restic", "/srv"),
@@ -128,34 +128,34 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
 
     let configure_with_wrong_password =
         "echo wrong | skein backup configure --repository /srv/repository --password-file -";
-    expect(&world, 0, configure_with_wrong_password, 1, "wrong password");
+    expect_exit(&world, 0, configure_with_wrong_password, 1, "wrong password");
 
     // A snapshot that is not skein's, which must survive to the end.
     let restic = "restic -r /srv/repository -p /srv/password --no-cache";
     expect_success(&world, 0, &format!("{restic} backup --tag foreign /srv/password"));
 
     let risk_warning = "The backup repository /srv/repository is on this node";
-    expect(&world, spare, "skein cluster check-failover host1 --fail-on data", 3, risk_warning);
+    expect_exit(&world, spare, "skein cluster check-failover host1 --fail-on data", 3, risk_warning);
 
-    expect(&world, spare, "skein backup create", 0, "is complete");
+    expect_exit(&world, spare, "skein backup create", 0, "is complete");
     assert_eq!(srv_file(&world, victim, "hooks"), "pre\npost\n");
 
-    expect(&world, 0, "grep -r correct-horse /var/lib/skein", 1, "");
+    expect_exit(&world, 0, "grep -r correct-horse /var/lib/skein", 1, "");
 
     // In place: the pod starts again on the backed-up files.
     expect_success(&world, victim, &in_volume(CLAIM, "echo second >rows; touch later"));
-    expect(&world, 0, &format!("skein volume restore {CLAIM}"), 1, "nothing was restored");
+    expect_exit(&world, 0, &format!("skein volume restore {CLAIM}"), 1, "nothing was restored");
     expect_success(&world, 0, &format!("skein volume restore {CLAIM} --yes"));
-    assert_eq!(expect_success(&world, victim, &in_volume(CLAIM, LISTING)), listing);
+    assert_eq!(expect_success(&world, victim, &in_volume(CLAIM, LIST_FILES)), listing);
 
     world.until("the pod finds the dump", || {
         srv_file(&world, victim, "found") == "dump\netc\nown\npipe\nrows\n"
     });
-    world.until("the database runs", || world.running(0, "db") == [node]);
+    world.until("the database runs", || world.running_pod_nodes(0, "db") == [node]);
 
     // A failed hook makes the backup partial.
     expect_success(&world, victim, "touch /srv/refuse");
-    expect(
+    expect_exit(
         &world,
         0,
         "skein backup create",
@@ -169,24 +169,24 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
     start_long_backup(&world, 0, victim);
     let in_restic_proc =
         |line: &str| format!("cd $(dirname $(grep -lx restic /proc/[0-9]*/comm 2>/dev/null)) && {line}");
-    expect(&world, victim, &in_restic_proc(&format!("grep {CLAIM} mountinfo")), 0, "nosymfollow");
-    expect(&world, victim, &in_restic_proc("grep -c correct-horse cmdline"), 1, "0");
+    expect_exit(&world, victim, &in_restic_proc(&format!("grep {CLAIM} mountinfo")), 0, "nosymfollow");
+    expect_exit(&world, victim, &in_restic_proc("grep -c correct-horse cmdline"), 1, "0");
 
     let url =
         "url=$(tr '\\0' '\\n' <environ | sed -n 's/^RESTIC_REPOSITORY=rest://p'); curl -sfI --noproxy '*'";
-    expect(&world, victim, &in_restic_proc(&format!("{url} ${{url}}config")), 0, "200 OK");
-    assert_ne!(attempt(&world, victim, &in_restic_proc(&format!("{url} ${{url%/*/}}/guess/config"))).0, 0);
+    expect_exit(&world, victim, &in_restic_proc(&format!("{url} ${{url}}config")), 0, "200 OK");
+    assert_ne!(try_sh(&world, victim, &in_restic_proc(&format!("{url} ${{url%/*/}}/guess/config"))).0, 0);
 
     // The volume's node dies during the backup.
     world.host(victim).kill(KillMode::Silent).unwrap();
-    until_with_restic(&world, 0, "the backup has ended", || status(&world, 0)["running"].is_null());
-    let last_backup = &status(&world, 0)["last"];
+    until_with_restic(&world, 0, "the backup has ended", || backup_status(&world, 0)["running"].is_null());
+    let last_backup = &backup_status(&world, 0)["last"];
     assert!(
         last_backup["problems"][0].as_str().unwrap().contains(&format!("{node} is unreachable")),
         "{last_backup}"
     );
     assert_eq!(
-        (&last_backup["warnings"], locks(&world, 0)),
+        (&last_backup["warnings"], lock_count(&world, 0)),
         (&json!([]), 0),
         "the stale lock blocked nothing"
     );
@@ -204,10 +204,10 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
         (1, &last_backup["id"], &json!("partial"))
     );
 
-    expect(&world, spare, "skein cluster status", 0, "lacks the current data");
+    expect_exit(&world, spare, "skein cluster status", 0, "lacks the current data");
     // Either host 0 or the spare leads.
     let leader = usize::from(world.status(0).unwrap()["leader"] != "host1") * spare;
-    expect(
+    expect_exit(
         &world,
         leader,
         "curl -s --unix-socket /run/skein/agent.sock http://skein/metrics",
@@ -217,8 +217,8 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
 
     // The only backup is the second partial one in a row, and still has the volume.
     let target = world.host(spare).name();
-    until_state(&world, victim, "dead");
-    expect(&world, 0, &format!("skein volume restore {CLAIM} --yes"), 1, "choose another with --node");
+    until_member_state(&world, victim, "dead");
+    expect_exit(&world, 0, &format!("skein volume restore {CLAIM} --yes"), 1, "choose another with --node");
     expect_success(
         &world,
         0,
@@ -226,13 +226,19 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
     );
 
     until_with_restic(&world, 0, "the database runs on the other node", || {
-        world.running(0, "db") == [target]
+        world.running_pod_nodes(0, "db") == [target]
     });
-    assert_eq!(expect_success(&world, spare, &in_volume(CLAIM, LISTING)), listing);
+    assert_eq!(expect_success(&world, spare, &in_volume(CLAIM, LIST_FILES)), listing);
 
     // A claim that does not exist is created.
-    expect(&world, 0, "skein volume restore other", 1, "no backup of this cluster has a copy");
-    expect(&world, 0, &format!("skein volume restore copy --from {CLAIM}"), 1, "choose another with --node");
+    expect_exit(&world, 0, "skein volume restore other", 1, "no backup of this cluster has a copy");
+    expect_exit(
+        &world,
+        0,
+        &format!("skein volume restore copy --from {CLAIM}"),
+        1,
+        "choose another with --node",
+    );
     expect_success(&world, 0, &format!("skein volume restore copy --from {CLAIM} --node host1"));
     assert_eq!(expect_success(&world, 0, "skein run --rm -v copy:/data small:1 cat /data/dump"), "first\n");
 
@@ -242,23 +248,25 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
     assert_eq!((&snapshots[0]["tags"], &snapshots[1]), (&json!(["foreign"]), &Value::Null));
 
     expect_success(&world, 0, &format!("{restic} check --read-data"));
-    expect(&world, 0, "skein node reset || true", 0, "the backup repository /srv/repository is on");
+    expect_exit(&world, 0, "skein node reset || true", 0, "the backup repository /srv/repository is on");
 }
 
 #[test]
 fn cluster_restores_from_a_scheduled_backup() {
     let world = World::cluster(3, "disaster");
     start_database(&world, "host3");
-    expect_success(&world, 2, &in_volume(CLAIM, FILES));
-    let listing = expect_success(&world, 2, &in_volume(CLAIM, LISTING));
+    expect_success(&world, 2, &in_volume(CLAIM, CREATE_FILES));
+    let listing = expect_success(&world, 2, &in_volume(CLAIM, LIST_FILES));
     expect_success(&world, 0, "skein create secret generic key --from-literal=k=hunter2");
     expect_success(
         &world,
         1,
-        &format!("echo correct-horse >/srv/password; skein backup configure {REPOSITORY}"),
+        &format!("echo correct-horse >/srv/password; skein backup configure {REPOSITORY_FLAGS}"),
     );
-    until_with_restic(&world, 1, "the first backup has ended", || status(&world, 1)["last"].is_object());
-    assert_eq!(status(&world, 1)["last"]["result"], "complete", "{}", status(&world, 1));
+    until_with_restic(&world, 1, "the first backup has ended", || {
+        backup_status(&world, 1)["last"].is_object()
+    });
+    assert_eq!(backup_status(&world, 1)["last"]["result"], "complete", "{}", backup_status(&world, 1));
 
     // The agent of the volume's node dies: restic dies with it, and the next agent runs the hook that it owes.
     start_long_backup(&world, 1, 2);
@@ -266,8 +274,10 @@ fn cluster_restores_from_a_scheduled_backup() {
     until_with_restic(&world, 1, "the post-backup command has run", || {
         srv_file(&world, 2, "hooks") == "pre\npost\n"
     });
-    expect(&world, 2, "grep -lx restic /proc/[0-9]*/comm 2>/dev/null | wc -l", 0, "0");
-    until_with_restic(&world, 1, "the backup has ended", || status(&world, 1)["last"]["result"] == "partial");
+    expect_exit(&world, 2, "grep -lx restic /proc/[0-9]*/comm 2>/dev/null | wc -l", 0, "0");
+    until_with_restic(&world, 1, "the backup has ended", || {
+        backup_status(&world, 1)["last"]["result"] == "partial"
+    });
 
     // The leader dies during a backup.
     let leader = world.leader(1).unwrap();
@@ -275,9 +285,9 @@ fn cluster_restores_from_a_scheduled_backup() {
     world.host(leader).kill(KillMode::Silent).unwrap();
     let witness = (leader + 1) % 3;
     until_with_restic(&world, witness, "the backup has failed", || {
-        status(&world, witness)["last"]["result"] == "failed"
+        backup_status(&world, witness)["last"]["result"] == "failed"
     });
-    expect(&world, witness, "skein cluster status", 0, "failed: see 'skein backup status'");
+    expect_exit(&world, witness, "skein cluster status", 0, "failed: see 'skein backup status'");
     until_with_restic(&world, witness, "the job has ended", || {
         leader == 2 || srv_file(&world, 2, "hooks") == "pre\npost\n"
     });
@@ -285,10 +295,22 @@ fn cluster_restores_from_a_scheduled_backup() {
     // All nodes are lost, and the cluster is restored from the repository.
     destroy(&world, 0..3);
     expect_success(&world, 2, "rm /srv/found");
-    let backup_list = expect_success(&world, 1, &format!("skein backup ls {REPOSITORY}"));
+    let backup_list = expect_success(&world, 1, &format!("skein backup ls {REPOSITORY_FLAGS}"));
     assert_eq!(backup_list.lines().count(), 3, "the unfinished backup is not offered: {backup_list}");
-    expect(&world, 1, &format!("skein backup restore 1 {REPOSITORY}"), 1, "there is no backup \"1\"");
-    expect(&world, 1, &format!("skein backup restore {REPOSITORY}"), 0, "default/data-db-0   host3");
+    expect_exit(
+        &world,
+        1,
+        &format!("skein backup restore 1 {REPOSITORY_FLAGS}"),
+        1,
+        "there is no backup \"1\"",
+    );
+    expect_exit(
+        &world,
+        1,
+        &format!("skein backup restore {REPOSITORY_FLAGS}"),
+        0,
+        "default/data-db-0   host3",
+    );
     assert_eq!(world.get(1, "secret", "key")["data"]["k"], "aHVudGVyMg==");
 
     // While the volume cannot be restored, its pod waits.
@@ -296,7 +318,7 @@ fn cluster_restores_from_a_scheduled_backup() {
     world.join(1, 2);
     until_with_restic(&world, 1, "the pod and the claim say why they wait", || {
         let description =
-            attempt(&world, 1, &format!("skein describe pod db-0; skein describe pvc {CLAIM}")).1;
+            try_sh(&world, 1, &format!("skein describe pod db-0; skein describe pvc {CLAIM}")).1;
         description.contains("waiting for its data")
             && description.contains("restic 0.14 or newer is missing on host3")
     });
@@ -305,22 +327,22 @@ fn cluster_restores_from_a_scheduled_backup() {
     until_with_restic(&world, 1, "the pod starts on its data", || {
         srv_file(&world, 2, "found") == "dump\netc\nown\npipe\nrows\n"
     });
-    assert_eq!(expect_success(&world, 2, &in_volume(CLAIM, LISTING)), listing);
-    until_with_restic(&world, 1, "nothing waits", || status(&world, 1)["restoring"] == json!([]));
+    assert_eq!(expect_success(&world, 2, &in_volume(CLAIM, LIST_FILES)), listing);
+    until_with_restic(&world, 1, "nothing waits", || backup_status(&world, 1)["restoring"] == json!([]));
 }
 
 #[test]
 fn incomplete_removal_is_an_error() {
     let world = &World::cluster(1, "backups-removal");
     expect_success(world, 0, "echo correct-horse >/srv/password");
-    expect_success(world, 0, &format!("skein backup configure {REPOSITORY} --every off"));
+    expect_success(world, 0, &format!("skein backup configure {REPOSITORY_FLAGS} --every off"));
     expect_success(world, 0, "skein backup create");
     let remove = format!("skein backup rm {}", backups(world, 0)[0]["id"].as_str().unwrap());
 
     // restic skips a snapshot that it cannot read. It could be a manifest that refers to the others.
     let damaged_snapshot = format!("/srv/repository/snapshots/{}", "a".repeat(64));
     expect_success(world, 0, &format!("echo damaged >{damaged_snapshot}"));
-    expect(world, 0, &remove, 1, "cannot read snapshot aaaa");
+    expect_exit(world, 0, &remove, 1, "cannot read snapshot aaaa");
     assert_eq!(backups(world, 0).len(), 1, "backups are still listed");
     expect_success(world, 0, &format!("rm {damaged_snapshot}"));
 
@@ -333,7 +355,7 @@ fn incomplete_removal_is_an_error() {
             0,
             &format!("printf '%s\\n' '#!/bin/sh' '{wrapper}' >/usr/bin/restic; chmod +x /usr/bin/restic"),
         );
-        expect(world, 0, &remove, 1, error);
+        expect_exit(world, 0, &remove, 1, error);
     }
     expect_success(world, 0, "mv /usr/bin/real-restic /usr/bin/restic");
 

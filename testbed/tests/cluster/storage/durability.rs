@@ -6,7 +6,7 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::support::shell::{attempt, expect, expect_success, until_prints};
+use crate::support::shell::{expect_exit, expect_success, try_sh, until_prints};
 use crate::support::volumes::{pod_with_claim, start_pod, storage_class, volume_path};
 use crate::support::world::World;
 
@@ -25,7 +25,7 @@ fn node_with_disk(name: &str) -> World {
         .status();
     assert!(mkfs_status.unwrap().success());
 
-    boot(&world);
+    boot_with_loop_devices(&world);
     host.start_agent().unwrap();
     world.wait_for_unjoined_agent(0);
     world.form_cluster();
@@ -33,7 +33,7 @@ fn node_with_disk(name: &str) -> World {
 }
 
 /// Boots the node with the device files for a second disk. A loop device is released with its mount.
-fn boot(world: &World) {
+fn boot_with_loop_devices(world: &World) {
     world.host(0).boot().unwrap();
     expect_success(
         world,
@@ -69,7 +69,7 @@ fn workload_data_survives_a_power_cut() {
     expect_success(world, 0, "skein run -d --name kept --restart always -v page:/www small:1 sleep 9999");
     expect_success(world, 0, "skein create --name unstarted small:1 cat /file");
     expect_success(world, 0, "skein cp /srv/file kept:/file && skein cp /srv/file unstarted:/file");
-    expect(world, 0, "skein run --name ended small:1 sh -c 'exit 3'", 3, "");
+    expect_exit(world, 0, "skein run --name ended small:1 sh -c 'exit 3'", 3, "");
     start_pod(world, &pod_with_claim(world, "last", "ssd"));
 
     // Cut the power. The copy stands for what the second disk holds at that moment.
@@ -77,7 +77,7 @@ fn workload_data_survives_a_power_cut() {
     let host = world.host(0);
     host.cut_power().unwrap();
     host.wait_for_disk_release().unwrap();
-    boot(world);
+    boot_with_loop_devices(world);
     assert_eq!(expect_success(world, 0, "find /var/lib/skein/pods -name '*.json' -empty"), "");
     expect_success(world, 0, "mount -o loop /srv/after.img /srv/ssd");
     host.start_agent().unwrap();
@@ -85,8 +85,8 @@ fn workload_data_survives_a_power_cut() {
     until_prints(world, "skein exec last -- sh -c 'touch /v/file && echo writable'", "writable");
     until_prints(world, "skein exec large cat /many/1 /many/50 /many/100", "1\n50\n100\n");
     until_prints(world, "skein exec kept sh -c 'cat /file /www/*.html'", "copied\nhello");
-    expect(world, 0, "skein start -a unstarted", 0, "copied");
-    expect(world, 0, "skein ps -a", 0, "Exited (3)");
+    expect_exit(world, 0, "skein start -a unstarted", 0, "copied");
+    expect_exit(world, 0, "skein ps -a", 0, "Exited (3)");
 }
 
 fn each_step_on_a_second_disk_is_durable(world: &World) {
@@ -121,7 +121,7 @@ fn each_step_on_a_second_disk_is_durable(world: &World) {
 fn data_is_private_to_root() {
     let world = &World::cluster(1, "private");
     let readable_files = || {
-        attempt(
+        try_sh(
             world,
             0,
             &format!("{AS_NOBODY} find -L /var/lib/skein /srv/disk -type f -readable 2>/dev/null"),
@@ -152,7 +152,7 @@ fn data_is_private_to_root() {
     assert_eq!(expect_success(world, 0, "skein exec old -- cat /v/orders"), "one\ntwo\n");
 
     expect_success(world, 0, "chmod 755 /var/lib/skein/volumes /var/lib/skein/layers");
-    let report = expect(world, 0, "skein doctor", 1, "can reach the volumes in /var/lib/skein/volumes");
+    let report = expect_exit(world, 0, "skein doctor", 1, "can reach the volumes in /var/lib/skein/volumes");
     assert!(report.contains("can reach the files in /var/lib/skein/layers"), "{report}");
 
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::support::world::{World, pod};
 
-const OPTIONS: &str = "--opt type=nfs --opt o=addr=127.0.0.1,nfsvers=4.1 --opt device=:/share";
+const NFS_OPTIONS: &str = "--opt type=nfs --opt o=addr=127.0.0.1,nfsvers=4.1 --opt device=:/share";
 
 /// Both outputs of a shell line on the first host.
 fn sh(world: &World, line: &str) -> String {
@@ -36,16 +36,16 @@ fn silent_server_blocks_only_its_own_pod() {
     let world = &World::cluster(1, "nfs");
     assert_prints(
         world,
-        &format!("skein volume create {OPTIONS} --opt o=addr=nas,bind bad"),
+        &format!("skein volume create {NFS_OPTIONS} --opt o=addr=nas,bind bad"),
         "invalid NFS mount option",
     );
 
     assert_eq!(
-        sh(world, &format!("for _ in 1 2; do skein volume create {OPTIONS} share; done")),
+        sh(world, &format!("for _ in 1 2; do skein volume create {NFS_OPTIONS} share; done")),
         "share\nshare"
     );
 
-    assert_prints(world, &format!("skein volume create {OPTIONS}2 share"), "exists with other options");
+    assert_prints(world, &format!("skein volume create {NFS_OPTIONS}2 share"), "exists with other options");
     assert_prints(world, "skein volume inspect share", ":/share");
     only_administrators_name_exports(world);
 
@@ -63,7 +63,7 @@ fn silent_server_blocks_only_its_own_pod() {
     assert_eq!(sh(world, &line), "");
 
     world.apply(0, &sleeper("other", None));
-    world.until("the other pod runs", || world.phase(0, "other") == "Running");
+    world.until("the other pod runs", || world.pod_phase(0, "other") == "Running");
     until_reported("the NFS server did not answer");
 
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();

@@ -11,7 +11,7 @@ use crate::support::shell::{expect_success, until_prints};
 use crate::support::volumes::{pod_with_claim, start_pod, storage_class, volume_path};
 use crate::support::world::{World, pod};
 
-const STALLED: &str = "/srv/disk/skein-volumes";
+const STALLED_PATH: &str = "/srv/disk/skein-volumes";
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
@@ -25,9 +25,10 @@ fn stalled_volume_blocks_no_agent_thread() {
     expect_success(world, 0, "skein run -d --name user -v /srv/disk:/v small:1 sleep 9999");
 
     let mount = "mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0,allow_other silent";
-    let stall =
-        host.spawn(["sh", "-ec", &format!("exec 3<>/dev/fuse; {mount} {STALLED}; exec sleep 9999")]).unwrap();
-    until_prints(world, "cat /proc/mounts", STALLED);
+    let stall = host
+        .spawn(["sh", "-ec", &format!("exec 3<>/dev/fuse; {mount} {STALLED_PATH}; exec sleep 9999")])
+        .unwrap();
+    until_prints(world, "cat /proc/mounts", STALLED_PATH);
 
     // Start four operations on the stalled path: a copy, two pod starts and a deletion.
     let copy = host.spawn(["skein", "cp", "/etc/hosts", "user:/v/skein-volumes/"]).unwrap();
@@ -62,10 +63,10 @@ fn stalled_volume_blocks_no_agent_thread() {
     host.wait_for_new_agent(Some(agent), TIMEOUT).unwrap();
     until_prints(world, "skein exec user echo adopted", "adopted");
 
-    expect_success(world, 0, &format!("umount -cil {STALLED}"));
+    expect_success(world, 0, &format!("umount -cil {STALLED_PATH}"));
     stall.signal(Signal::SIGKILL).unwrap();
     for name in ["grouped", "nested"] {
-        world.until("the pod starts once its volume responds", || world.phase(0, name) == "Running");
+        world.until("the pod starts once its volume responds", || world.pod_phase(0, name) == "Running");
     }
 }
 

@@ -11,8 +11,8 @@ use testbed::KillMode;
 
 use crate::support::world::{World, pod};
 
-const MOVES: &str = "/skein/v1/volume-moves";
-const VOLUMES: &str = "/var/lib/skein/volumes";
+const MOVES_PATH: &str = "/skein/v1/volume-moves";
+const VOLUMES_DIRECTORY: &str = "/var/lib/skein/volumes";
 /// The node that is never disturbed, and never has the database.
 const WITNESS: usize = 2;
 
@@ -23,11 +23,11 @@ const WRITER: &str = "trap 'stop=1' TERM; touch /data/log; n=$(busybox wc -l < /
     done";
 
 /// Every kind of entry and of metadata.
-const TREE: &str = r#"mkdir -p d/empty && echo a > d/file && ln d/file hard && ln -s /etc/passwd out && ln -s d/file in
+const CREATE_TREE: &str = r#"mkdir -p d/empty && echo a > d/file && ln d/file hard && ln -s /etc/passwd out && ln -s d/file in
     mkfifo fifo && mknod null c 1 3 && echo b > "$(printf 'not\377utf8\nline')" && head -c 3M /dev/urandom > large
     truncate -s 1G sparse && echo end >> sparse && chown -h 12:34 d/file in fifo && chmod 4711 d/file && chmod 1700 d
     touch -h -d '2001-02-03 04:05:06.789' d/file in d"#;
-const LISTING: &str = r"find . ! -name log -printf '%p %y %m %U:%G %n %T@ %l\n' | sort | cat -v
+const LIST_TREE: &str = r"find . ! -name log -printf '%p %y %m %U:%G %n %T@ %l\n' | sort | cat -v
     stat -c '%s %t:%T' sparse null; cat d/file not* large | cksum; tail -c 4 sparse";
 
 /// The StatefulSet `db`, with the claims `data-db-0` and `wal-db-0`, on the first or the second node.
@@ -54,7 +54,7 @@ impl Database {
                 "template": {"metadata": {"labels": {"app": "db"}}, "spec": spec}},
         }));
 
-        world.until("the database runs", || world.phase(0, "db-0") == "Running");
+        world.until("the database runs", || world.pod_phase(0, "db-0") == "Running");
         Database(world)
     }
 
@@ -83,31 +83,31 @@ impl Database {
         self.0.run(index, &["sh", "-ec", &format!("cd {path}; {script}")])
     }
 
-    fn acknowledged(&self, index: usize) -> Vec<usize> {
+    fn acknowledged_writes(&self, index: usize) -> Vec<usize> {
         let text = fs::read_to_string(self.0.host(index).srv_path().join("acknowledged"));
         text.unwrap_or_default().lines().map(|line| line.parse().unwrap()).collect()
     }
 
     /// Waits until the database writes on the node of its volumes and no other copy is left, and checks its log.
-    fn check(&self, case: &str) -> usize {
+    fn verify_no_write_lost(&self, case: &str) -> usize {
         let world = &self.0;
         let node = self.node();
         assert_eq!(self.location("wal-db-0").0, node, "{case}");
 
-        let earlier_writes = self.acknowledged(node).len();
+        let earlier_writes = self.acknowledged_writes(node).len();
         world.until(&format!("{case}: the database writes"), || {
             let pod = world.get(WITNESS, "pod", "db-0");
             let is_current =
                 pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] == "Running";
-            is_current && self.acknowledged(node).len() > earlier_writes
+            is_current && self.acknowledged_writes(node).len() > earlier_writes
         });
 
-        let copies = |index| world.run(index, &["sh", "-c", &format!("ls {VOLUMES} | wc -l")]);
+        let copies = |index| world.run(index, &["sh", "-c", &format!("ls {VOLUMES_DIRECTORY} | wc -l")]);
         world.until(&format!("{case}: one copy is left"), || {
             copies(node) == "2\n" && copies(1 - node) == "0\n"
         });
 
-        let acknowledged_numbers = [self.acknowledged(0), self.acknowledged(1)].concat();
+        let acknowledged_numbers = [self.acknowledged_writes(0), self.acknowledged_writes(1)].concat();
         let log = fs::read_to_string(self.directory().join("log")).unwrap();
         assert!(log.lines().zip(1..).all(|(line, number)| line == number.to_string()), "{case}: {log}");
         assert!(
@@ -124,7 +124,7 @@ impl Database {
     }
 
     /// A budget that keeps a move which respects it in `Copying`.
-    fn protect(&self, min_available: u32) {
+    fn set_disruption_budget(&self, min_available: u32) {
         let spec = json!({"minAvailable": min_available, "selector": {"matchLabels": {"app": "db"}}});
         let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "db"}, "spec": spec});
         self.0.apply(WITNESS, &budget);
@@ -143,14 +143,14 @@ impl Database {
 
         // A node that has just returned may not be ready yet.
         world.until("the move is accepted", || {
-            response = world.api(WITNESS).post(MOVES, &request).ok();
+            response = world.api(WITNESS).post(MOVES_PATH, &request).ok();
             response.is_some()
         });
 
-        format!("{MOVES}/{}", response.unwrap()["id"].as_str().unwrap())
+        format!("{MOVES_PATH}/{}", response.unwrap()["id"].as_str().unwrap())
     }
 
-    fn until(&self, path: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
+    fn until_status(&self, path: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let mut status = Value::Null;
         self.0.until(what, || {
             status = self.0.api(WITNESS).get(path).unwrap_or_default();
@@ -160,16 +160,18 @@ impl Database {
     }
 
     fn until_blocked(&self, path: &str) {
-        self.until(path, "the move waits", |status| {
+        self.until_status(path, "the move waits", |status| {
             status["progress"]["waiting"].to_string().contains("budget")
         });
     }
 
     fn until_ended(&self, path: &str) -> Value {
-        self.until(path, "the move ends", |status| status["phase"] == "Moved" || status["phase"] == "Failed")
+        self.until_status(path, "the move ends", |status| {
+            status["phase"] == "Moved" || status["phase"] == "Failed"
+        })
     }
 
-    fn hold(&self, index: usize, is_held: bool) {
+    fn hold_shutdown(&self, index: usize, is_held: bool) {
         let path = self.0.host(index).srv_path().join("hold");
         if is_held { fs::write(path, "").unwrap() } else { fs::remove_file(path).unwrap() }
     }
@@ -178,23 +180,23 @@ impl Database {
     fn start_move_until(&self, phase: &str) -> String {
         let source = self.node();
         if phase == "Copying" {
-            self.protect(1);
+            self.set_disruption_budget(1);
             let path = self.start_move(true);
             self.until_blocked(&path);
             return path;
         }
 
-        self.hold(source, true);
+        self.hold_shutdown(source, true);
         let path = self.start_move(false);
-        self.until(&path, "the move stops the pod", |status| status["phase"] == "Stopping");
+        self.until_status(&path, "the move stops the pod", |status| status["phase"] == "Stopping");
         self.0.until("the pod terminates", || {
             self.0.get(WITNESS, "pod", "db-0")["metadata"]["deletionTimestamp"].is_string()
         });
 
         if phase == "Finishing" {
             self.signal_agent(1 - source, Signal::SIGSTOP);
-            self.hold(source, false);
-            self.until(&path, "the pod has stopped", |status| status["phase"] == "Finishing");
+            self.hold_shutdown(source, false);
+            self.until_status(&path, "the pod has stopped", |status| status["phase"] == "Finishing");
         }
 
         path
@@ -219,10 +221,10 @@ fn move_keeps_metadata_and_drain_moves_back() {
     let source = db.node();
     let from = world.host(source).name();
     let to = world.host(1 - source).name();
-    db.shell(TREE);
+    db.shell(CREATE_TREE);
     xattr::set(db.directory().join("d/file"), "user.note", b"\0kept").unwrap();
 
-    let original_listing = db.shell(LISTING);
+    let original_listing = db.shell(LIST_TREE);
     let assert_refused = |words: &[&str], expected: &str| {
         let output = world.fails(WITNESS, &[&["skein"], words].concat());
         assert!(output.contains(expected), "{output}");
@@ -257,8 +259,8 @@ fn move_keeps_metadata_and_drain_moves_back() {
 
     let output = db.skein(&["volume", "move", "data-db-0", to]);
     assert!(output.contains(&format!("Volumes data-db-0, wal-db-0 are now on {to}")), "{output}");
-    assert_eq!(db.check("moved"), 1 - source);
-    assert_eq!(db.shell(LISTING), original_listing);
+    assert_eq!(db.verify_no_write_lost("moved"), 1 - source);
+    assert_eq!(db.shell(LIST_TREE), original_listing);
     assert_eq!(xattr::get(db.directory().join("hard"), "user.note").unwrap().unwrap(), b"\0kept");
     assert!(fs::metadata(db.directory().join("sparse")).unwrap().blocks() < 1024);
 
@@ -266,15 +268,15 @@ fn move_keeps_metadata_and_drain_moves_back() {
     assert!(description.contains(&format!("Moved the volume from {from} to {to}")), "{description}");
 
     // A drain moves the volumes back, once the budget allows it.
-    db.protect(1);
+    db.set_disruption_budget(1);
     let drain = world.host(WITNESS).spawn(["skein", "node", "drain", to, "--move-volumes"]).unwrap();
     world.until("the drain waits", || drain.stderr().contains("a disruption budget protects pod db-0"));
     assert!(db.skein(&["volume", "ls"]).contains(&format!("{to} (moving to {from})")));
 
-    db.protect(0);
+    db.set_disruption_budget(0);
     drain.wait(std::time::Duration::from_secs(60)).unwrap().ok().unwrap();
-    assert_eq!(db.check("drained"), source);
-    assert_eq!(db.shell(LISTING), original_listing);
+    assert_eq!(db.verify_no_write_lost("drained"), source);
+    assert_eq!(db.shell(LIST_TREE), original_listing);
 }
 
 #[test]
@@ -291,19 +293,21 @@ fn move_loses_no_write_when_a_node_is_killed() {
             db.0.host(victim).kill(KillMode::Silent).unwrap();
 
             match (phase, kills_source) {
-                ("Stopping", _) => db.hold(source, false),
+                ("Stopping", _) => db.hold_shutdown(source, false),
                 ("Finishing", true) => db.signal_agent(1 - source, Signal::SIGCONT),
                 ("Finishing", false) => {
                     assert_eq!(db.until_ended(&path)["phase"], "Failed", "{case}");
-                    let before = db.acknowledged(source).len();
-                    db.0.until("the pod runs without the target", || db.acknowledged(source).len() > before);
+                    let before = db.acknowledged_writes(source).len();
+                    db.0.until("the pod runs without the target", || {
+                        db.acknowledged_writes(source).len() > before
+                    });
                 }
                 _ => {}
             }
 
             db.boot(victim);
             if phase == "Copying" {
-                db.protect(0);
+                db.set_disruption_budget(0);
             }
 
             let final_status = db.until_ended(&path);
@@ -311,7 +315,11 @@ fn move_loses_no_write_when_a_node_is_killed() {
                 phase != "Copying" || final_status["phase"] == "Moved",
                 "{case}: it continues: {final_status}"
             );
-            assert_eq!(db.check(&case) != source, final_status["phase"] == "Moved", "{case}: {final_status}");
+            assert_eq!(
+                db.verify_no_write_lost(&case) != source,
+                final_status["phase"] == "Moved",
+                "{case}: {final_status}"
+            );
         }
     }
 }
@@ -328,29 +336,29 @@ fn failed_move_leaves_the_volume_in_place() {
     let path = db.start_move_until("Stopping");
     world.testbed.partition(&[&[from], &[to, "host3"]]).unwrap();
     assert_eq!(db.until_ended(&path)["reason"], format!("node {from} is unreachable"));
-    db.hold(source, false);
+    db.hold_shutdown(source, false);
     world.testbed.heal().unwrap();
-    assert_eq!(db.check("partition"), source);
+    assert_eq!(db.verify_no_write_lost("partition"), source);
 
     // The move is cancelled.
     db.start_move_until("Stopping");
     db.skein(&["volume", "move", "--cancel", "wal-db-0"]);
-    db.hold(source, false);
-    assert_eq!(db.check("cancelled"), source);
+    db.hold_shutdown(source, false);
+    assert_eq!(db.verify_no_write_lost("cancelled"), source);
 
     // The target's disk is too small.
-    world.run(1 - source, &["mount", "-t", "tmpfs", "-o", "size=16m", "small", VOLUMES]);
+    world.run(1 - source, &["mount", "-t", "tmpfs", "-o", "size=16m", "small", VOLUMES_DIRECTORY]);
     let path = db.start_move_until("Copying");
     db.shell("head -c 20M /dev/urandom > grown");
     let reason = db.until_ended(&path)["reason"].to_string();
     assert!(reason.contains("not enough disk space") || reason.contains("No space left"), "{reason}");
-    assert_eq!(db.check("full during the copy"), source);
+    assert_eq!(db.verify_no_write_lost("full during the copy"), source);
     let output = world.fails(WITNESS, &["skein", "volume", "move", "data-db-0", to]);
     assert!(
         output.contains("not enough disk space") && output.contains(&format!("unchanged on {from}")),
         "{output}"
     );
-    assert_eq!(db.check("too small from the start"), source);
+    assert_eq!(db.verify_no_write_lost("too small from the start"), source);
 }
 
 #[test]
@@ -370,7 +378,7 @@ fn move_copies_writes_to_a_dirty_mapping() {
     let status_path = db.start_move_until("Stopping");
     page.write(2);
     drop(page);
-    db.hold(source, false);
+    db.hold_shutdown(source, false);
     assert_eq!(db.until_ended(&status_path)["phase"], "Moved");
     assert_eq!(fs::read(db.directory().join("mapped")).unwrap()[0], 2);
 }

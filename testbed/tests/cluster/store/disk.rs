@@ -10,9 +10,10 @@ use serde_json::json;
 use testbed::KillMode;
 
 use crate::support::disks::{
-    MAPS, STORE, crc32c, fill_store_disk, free_store_disk, has_map, with_small_disks, write_large_map,
+    CONFIG_MAPS_PATH, STORE_DIRECTORY, crc32c, fill_store_disk, free_store_disk, has_map, with_small_disks,
+    write_large_map,
 };
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 /// The deadline of a request, plus a margin for a busy machine.
 const MAX_RESPONSE_TIME: Duration = Duration::from_millis(3_900);
@@ -108,25 +109,27 @@ fn disk_pressure_keeps_pods_off_the_node() {
     let mut bound_pod = pod("bound", "sleep 1000", "Always");
     bound_pod["spec"]["nodeName"] = json!("host2");
     world.apply(0, &bound_pod);
-    world.apply(0, &app("web", 4));
+    world.apply(0, &web_deployment("web", 4));
 
-    world.until("all pods of a deployment run elsewhere", || world.running(0, "web") == ["host1"; 4]);
+    world.until("all pods of a deployment run elsewhere", || {
+        world.running_pod_nodes(0, "web") == ["host1"; 4]
+    });
     world.until("the waiting pod reports the reason", || {
         world
             .run(0, &["skein", "describe", "pod", "bound"])
             .contains("host2 has too little disk space to start the pod")
     });
 
-    assert_ne!(world.phase(0, "bound"), "Running");
+    assert_ne!(world.pod_phase(0, "bound"), "Running");
 
     world.run(1, &["rm", &filler]);
     world.until("the taint is removed, and the pod starts", || {
-        !is_tainted() && world.phase(0, "bound") == "Running"
+        !is_tainted() && world.pod_phase(0, "bound") == "Running"
     });
 }
 
 /// The error of a write that must fail, and fail in time.
-fn refused(world: &World, index: usize, name: &str) -> String {
+fn expect_write_error(world: &World, index: usize, name: &str) -> String {
     let started = testbed::clock::now();
     let error = write_large_map(world, index, name).expect_err("no majority can store it");
     assert!(started.elapsed() < MAX_RESPONSE_TIME, "failed after {:?}: {error}", started.elapsed());
@@ -165,7 +168,7 @@ fn full_majority_is_named_in_write_errors() {
     assert!(error.contains("may or may not") || error.contains("Nothing was written"), "{error}");
 
     for index in 0..3 {
-        let error = refused(&world, index, "later");
+        let error = expect_write_error(&world, index, "later");
         assert!(names_full_nodes(&error) && error.contains("Nothing was written"), "{error}");
 
         let text = world.run(index, &["skein", "cluster", "status"]);
@@ -225,7 +228,7 @@ fn full_follower_is_harmless_and_full_leader_yields() {
 
     let last_name = write_maps(&world, 0, 1).pop().unwrap();
     world.until("it has caught up", || {
-        world.api(full_host).get(&format!("{MAPS}/{last_name}?resourceVersion=0")).is_ok()
+        world.api(full_host).get(&format!("{CONFIG_MAPS_PATH}/{last_name}?resourceVersion=0")).is_ok()
     });
 
     // Now the leader's disk fills up.
@@ -252,10 +255,10 @@ fn full_follower_is_harmless_and_full_leader_yields() {
 #[test]
 fn init_can_be_retried_after_a_full_disk() {
     let world = World::without_agents(1, "small");
-    world.run(0, &["mkdir", "-p", STORE]);
+    world.run(0, &["mkdir", "-p", STORE_DIRECTORY]);
 
     // Enough for a log, and not for its reserve.
-    world.run(0, &["mount", "-t", "tmpfs", "-o", "size=12m,mode=700", "small", STORE]);
+    world.run(0, &["mount", "-t", "tmpfs", "-o", "size=12m,mode=700", "small", STORE_DIRECTORY]);
     world.host(0).start_agent().unwrap();
     world.wait_for_unjoined_agent(0);
     let refusal = world.fails(0, &["skein", "init"]);
@@ -264,7 +267,7 @@ fn init_can_be_retried_after_a_full_disk() {
         "{refusal}"
     );
 
-    world.run(0, &["mount", "-o", "remount,size=64m", STORE]);
+    world.run(0, &["mount", "-o", "remount,size=64m", STORE_DIRECTORY]);
 
     world.until("init succeeds", || {
         let output = world.host(0).run(["skein", "init"]).unwrap();
@@ -291,13 +294,13 @@ fn recovery_checks_free_space_and_cleans_up() {
 
     // Enough for the old store, which has a reserve.
     fill_store_disk(&world, survivor);
-    world.run(survivor, &["truncate", "-s", "-4M", &format!("{STORE}/filler")]);
+    world.run(survivor, &["truncate", "-s", "-4M", &format!("{STORE_DIRECTORY}/filler")]);
 
     let confirmed_recover: Vec<&str> = recover.into_iter().chain(["--yes"]).collect();
     world.until("the recovery is refused for lack of space", || {
         world.fails(survivor, &confirmed_recover).contains("free up space there")
     });
-    assert!(!world.run(survivor, &["ls", STORE]).contains("new-epoch"));
+    assert!(!world.run(survivor, &["ls", STORE_DIRECTORY]).contains("new-epoch"));
 
     // As if the disk had filled up after that check.
     world.host(survivor).stop_agent(Signal::SIGTERM).unwrap();
@@ -318,7 +321,7 @@ fn recovery_checks_free_space_and_cleans_up() {
         let text = recovery_report();
         text.contains("could not start the recovery") && text.contains("No space left on device")
     });
-    assert!(!world.run(survivor, &["ls", STORE]).contains("epoch"), "the partial store is removed");
+    assert!(!world.run(survivor, &["ls", STORE_DIRECTORY]).contains("epoch"), "the partial store is removed");
 
     free_store_disk(&world, survivor);
     world.run(survivor, &confirmed_recover);
@@ -327,18 +330,18 @@ fn recovery_checks_free_space_and_cleans_up() {
     });
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_tree(from: &Path, to: &Path) {
     if from.is_dir() {
         fs::create_dir_all(to).unwrap();
         for entry in fs::read_dir(from).unwrap().flatten() {
-            copy(&entry.path(), &to.join(entry.file_name()));
+            copy_tree(&entry.path(), &to.join(entry.file_name()));
         }
     } else {
         fs::copy(from, to).unwrap();
     }
 }
 
-fn store_of(world: &World, index: usize) -> PathBuf {
+fn store_path(world: &World, index: usize) -> PathBuf {
     world.host(index).data_path().join("store")
 }
 
@@ -350,15 +353,15 @@ fn store_of_another_cluster_is_refused() {
         world.host(index).stop_agent(Signal::SIGTERM).unwrap();
     }
 
-    let original_store = store_of(&world, 0).with_file_name("aside");
-    fs::rename(store_of(&world, 0), &original_store).unwrap();
-    copy(&store_of(&world, 1), &store_of(&world, 0));
+    let original_store = store_path(&world, 0).with_file_name("aside");
+    fs::rename(store_path(&world, 0), &original_store).unwrap();
+    copy_tree(&store_path(&world, 1), &store_path(&world, 0));
     world.host(0).start_agent().unwrap();
     world.until("the error is logged", || world.agent_log(0).contains("belongs to cluster"));
     assert!(world.fails(0, &["skein", "get", "nodes"]).contains("agent"));
 
-    fs::remove_dir_all(store_of(&world, 0)).unwrap();
-    fs::rename(&original_store, store_of(&world, 0)).unwrap();
+    fs::remove_dir_all(store_path(&world, 0)).unwrap();
+    fs::rename(&original_store, store_path(&world, 0)).unwrap();
     world.until("the agent opens its own store", || {
         world.status(0).is_some_and(|status| status["leader"] == "host1")
     });
@@ -366,24 +369,24 @@ fn store_of_another_cluster_is_refused() {
 
 #[test]
 fn store_of_a_newer_version_is_refused_unchanged() {
-    const FIELDS: usize = 116; // docs/formats/raft-store.md, "Segment"
+    const CHECKSUM_OFFSET: usize = 116; // docs/formats/raft-store.md, "Segment"
 
     let world = World::unjoined(1, "newer");
     world.run(0, &["skein", "init"]);
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
 
-    let logs = fs::read_dir(store_of(&world, 0).join("log")).unwrap().flatten();
+    let logs = fs::read_dir(store_path(&world, 0).join("log")).unwrap().flatten();
     let segment =
         logs.map(|entry| entry.path()).filter(|path| path.to_string_lossy().contains("/log-")).max().unwrap();
     let mut bytes = fs::read(&segment).unwrap();
-    assert_eq!(crc32c(&bytes[..FIELDS]).to_le_bytes(), bytes[FIELDS..FIELDS + 4]);
+    assert_eq!(crc32c(&bytes[..CHECKSUM_OFFSET]).to_le_bytes(), bytes[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4]);
 
     // Bytes 8 to 11 hold the format version.
     let newer_version = u32::from_le_bytes(bytes[8..12].try_into().unwrap()) + 1;
     bytes[8..12].copy_from_slice(&newer_version.to_le_bytes());
 
-    let checksum = crc32c(&bytes[..FIELDS]);
-    bytes[FIELDS..FIELDS + 4].copy_from_slice(&checksum.to_le_bytes());
+    let checksum = crc32c(&bytes[..CHECKSUM_OFFSET]);
+    bytes[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].copy_from_slice(&checksum.to_le_bytes());
     fs::write(&segment, &bytes).unwrap();
     world.host(0).start_agent().unwrap();
 
@@ -412,8 +415,8 @@ fn cloned_disk_stops_both_nodes() {
     let original = world.follower();
     let name = world.host(original).name().to_owned();
     world.host(original).kill(KillMode::Silent).unwrap();
-    copy(&world.host(original).data_path().join("member"), &world.host(3).data_path().join("member"));
-    copy(&store_of(&world, original), &store_of(&world, 3));
+    copy_tree(&world.host(original).data_path().join("member"), &world.host(3).data_path().join("member"));
+    copy_tree(&store_path(&world, original), &store_path(&world, 3));
     world.host(original).boot().unwrap();
 
     for index in [original, 3] {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::network::ports;
-use crate::support::disks::{MAPS, STORE, has_map, write_large_map};
+use crate::support::disks::{CONFIG_MAPS_PATH, STORE_DIRECTORY, has_map, write_large_map};
 use crate::support::world::World;
 
 /// A cluster in which each store is on its own ext4 file system. The loop devices are released with the hosts' mounts.
@@ -21,8 +21,8 @@ fn on_ext4(hosts: usize, name: &str) -> World {
         let devices =
             "mknod /dev/loop-control c 10 237; for n in $(seq 0 63); do mknod /dev/loop$n b 7 $n; done";
         let disk = "truncate -s 128M /srv/disk && mkfs.ext4 -q /srv/disk";
-        world.run(index, &["sh", "-c", &format!("{devices}; {disk} && mkdir -p {STORE}")]);
-        mount(&world, index);
+        world.run(index, &["sh", "-c", &format!("{devices}; {disk} && mkdir -p {STORE_DIRECTORY}")]);
+        mount_store_disk(&world, index);
         world.host(index).start_agent().unwrap();
         world.wait_for_unjoined_agent(index);
     }
@@ -37,28 +37,28 @@ fn on_ext4(hosts: usize, name: &str) -> World {
 }
 
 /// Kills the agent, and waits until its port is free: a child that it was starting may hold the port briefly.
-fn kill(world: &World, index: usize) {
+fn kill_agent_and_free_port(world: &World, index: usize) {
     world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     drop(ports::occupy_port(world, index, 6443));
 }
 
-fn mount(world: &World, index: usize) {
-    world.run(index, &["mount", "-o", "loop,errors=remount-ro", "/srv/disk", STORE]);
+fn mount_store_disk(world: &World, index: usize) {
+    world.run(index, &["mount", "-o", "loop,errors=remount-ro", "/srv/disk", STORE_DIRECTORY]);
 }
 
 /// Stops the agent, checks the file system and mounts it again, as an operator would.
 fn repair_file_system(world: &World, index: usize) {
     world.host(index).stop_agent(Signal::SIGTERM).unwrap();
-    world.run(index, &["umount", STORE]);
+    world.run(index, &["umount", STORE_DIRECTORY]);
     // `e2fsck` exits with 1 if it has corrected errors.
     world.run(index, &["sh", "-c", "e2fsck -p /srv/disk; test $? -le 1"]);
-    mount(world, index);
+    mount_store_disk(world, index);
     world.host(index).start_agent().unwrap();
 }
 
 /// The store's directory in the host's mount namespace.
-fn store(world: &World, index: usize) -> PathBuf {
-    PathBuf::from(format!("/proc/{}/root{STORE}", world.host(index).init_pid().unwrap()))
+fn store_path(world: &World, index: usize) -> PathBuf {
+    PathBuf::from(format!("/proc/{}/root{STORE_DIRECTORY}", world.host(index).init_pid().unwrap()))
 }
 
 fn sees_all_voting(world: &World, index: usize) -> bool {
@@ -85,7 +85,7 @@ fn write_during_fault(world: &World, failing: usize, inject_fault: impl FnOnce()
     let keep_writing = |writer_host: usize| {
         for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
             let body = json!({"metadata": {"name": format!("m{writer_host}-{number}")}, "data": {"v": "x"}});
-            if world.api(writer_host).post(MAPS, &body).is_ok() {
+            if world.api(writer_host).post(CONFIG_MAPS_PATH, &body).is_ok() {
                 acknowledged.lock().push(format!("m{writer_host}-{number}"));
             }
         }
@@ -123,7 +123,8 @@ fn write_during_fault(world: &World, failing: usize, inject_fault: impl FnOnce()
 fn until_all_have(world: &World, written: &[String]) {
     for index in 0..world.testbed.hosts().len() {
         world.until("the host has all acknowledged writes", || {
-            let list = world.api(index).get(&format!("{MAPS}?resourceVersion=0")).unwrap_or_default();
+            let list =
+                world.api(index).get(&format!("{CONFIG_MAPS_PATH}?resourceVersion=0")).unwrap_or_default();
             let items = list["items"].as_array().cloned().unwrap_or_default();
             let names: BTreeSet<&str> =
                 items.iter().filter_map(|item| item["metadata"]["name"].as_str()).collect();
@@ -137,7 +138,7 @@ fn sync_error_stops_the_agent_without_acknowledging() {
     let world = World::unjoined(1, "eio");
     world.run(0, &["skein", "init"]);
     write_large_map(&world, 0, "before").unwrap();
-    kill(&world, 0);
+    kill_agent_and_free_port(&world, 0);
 
     world.start_agent_under(0, &["without-sync"]);
     world.until("the agent has exited", || world.host(0).agent_pid().unwrap().is_none());
@@ -162,7 +163,7 @@ fn voter_with_sync_errors_stops_alone_and_recovers() {
 
     until_all_vote(&world);
     let failing = world.follower();
-    kill(&world, failing);
+    kill_agent_and_free_port(&world, failing);
 
     world.start_agent_under(failing, &["without-sync", "--once", "/srv/bad-disk"]);
     world.until("it votes again", || sees_all_voting(&world, failing));
@@ -197,7 +198,7 @@ fn assert_stops_at_the_segment_end(target: &str, operation: &str) {
 
     let world = World::unjoined(1, target);
     world.run(0, &["skein", "init"]);
-    kill(&world, 0);
+    kill_agent_and_free_port(&world, 0);
 
     world.start_agent_under(0, &["without-sync", "--of", target, "--once", "/srv/bad-disk"]);
     world.until("it leads", || world.leader(0).is_some());
@@ -206,7 +207,7 @@ fn assert_stops_at_the_segment_end(target: &str, operation: &str) {
     let body =
         |number| json!({"metadata": {"name": format!("m{number}")}, "data": {"v": "x".repeat(VALUE_BYTES)}});
     let written: Vec<String> = (0..20)
-        .take_while(|number| world.api(0).post(MAPS, &body(*number)).is_ok())
+        .take_while(|number| world.api(0).post(CONFIG_MAPS_PATH, &body(*number)).is_ok())
         .map(|number| format!("m{number}"))
         .collect();
     assert!((1..20).contains(&written.len()), "{written:?}");
@@ -232,7 +233,7 @@ fn leader_with_a_slow_disk_yields_and_stays_a_voter() {
 
     // Every disk can be made slow, because the next leader is not known yet.
     for index in 0..3 {
-        kill(&world, index);
+        kill_agent_and_free_port(&world, index);
         world.start_agent_under(index, &["slow-sync", "--there", "/srv/slow", "--milliseconds", "400"]);
     }
 
@@ -253,12 +254,12 @@ fn leader_with_a_slow_disk_yields_and_stays_a_voter() {
 fn read_only_disk_is_reported_and_recovers() {
     let world = on_ext4(1, "read-only");
     write_large_map(&world, 0, "before").unwrap();
-    kill(&world, 0);
-    world.run(0, &["mount", "-o", "remount,ro", STORE]);
+    kill_agent_and_free_port(&world, 0);
+    world.run(0, &["mount", "-o", "remount,ro", STORE_DIRECTORY]);
 
     world.host(0).start_agent().unwrap();
     world.until("the error is logged", || world.agent_log(0).contains("Read-only file system"));
-    world.run(0, &["mount", "-o", "remount,rw", STORE]);
+    world.run(0, &["mount", "-o", "remount,rw", STORE_DIRECTORY]);
     world.until("it is back", || has_map(&world, 0, "before"));
     write_large_map(&world, 0, "after").unwrap();
 }
@@ -269,7 +270,7 @@ fn remount_read_only_stops_only_that_leader() {
     let world = on_ext4(3, "remount");
     let failing = world.leader(0).unwrap();
     let written = write_during_fault(&world, failing, || {
-        world.run(failing, &["mount", "-o", "remount,abort", STORE]);
+        world.run(failing, &["mount", "-o", "remount,abort", STORE_DIRECTORY]);
         world.until("the error is logged", || world.agent_log(failing).contains("Read-only file system"));
     });
     assert!(
@@ -289,7 +290,7 @@ fn detached_disk_is_not_reported_as_corruption() {
     let before = fs::read(world.host(failing).data_path().join("member/identity.json")).unwrap();
 
     let written = write_during_fault(&world, failing, || {
-        testbed::syscall_faults::unplug_disk(&store(&world, failing)).unwrap();
+        testbed::syscall_faults::unplug_disk(&store_path(&world, failing)).unwrap();
         world.until("the error is logged", || world.agent_log(failing).contains("Input/output error"));
         // The agent keeps restarting, because it cannot read.
         world.until("reading fails", || world.host(failing).agent().unwrap().starts > 2);

@@ -12,7 +12,7 @@ fn role(world: &World, index: usize, name: &str) -> String {
     found["role"].as_str().unwrap_or("").into()
 }
 
-fn votes(world: &World, index: usize, name: &str) -> bool {
+fn is_voter(world: &World, index: usize, name: &str) -> bool {
     world
         .status(index)
         .is_some_and(|status| status["voters"].as_array().into_iter().flatten().any(|voter| voter == name))
@@ -23,7 +23,7 @@ fn replication_source(world: &World, index: usize) -> Option<String> {
     world.status(index)?["feed"]["from"].as_str().map(String::from)
 }
 
-fn write(world: &World, index: usize, name: &str) {
+fn write_map(world: &World, index: usize, name: &str) {
     let document = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
     world.until("a write succeeds", || {
         let response = world.api(index).post("/api/v1/namespaces/default/configmaps", &document);
@@ -31,7 +31,7 @@ fn write(world: &World, index: usize, name: &str) {
     });
 }
 
-fn shows(world: &World, index: usize, name: &str, query: &str) -> bool {
+fn can_read_map(world: &World, index: usize, name: &str, query: &str) -> bool {
     world.api(index).get(&format!("/api/v1/namespaces/default/configmaps/{name}{query}")).is_ok()
 }
 
@@ -51,7 +51,7 @@ fn observer_survives_its_source_and_is_promoted() {
 
     let name = |index: usize| world.host(index).name().to_string();
     let index_of = |expected: &str| (0..5).find(|index| name(*index) == expected).unwrap();
-    let voters = || (0..4).filter(|index| votes(&world, 0, &name(*index))).collect::<Vec<_>>();
+    let voters = || (0..4).filter(|index| is_voter(&world, 0, &name(*index))).collect::<Vec<_>>();
     world.until("three of four vote", || voters().len() == 3);
 
     let spare = (0..4).find(|index| !voters().contains(index)).unwrap();
@@ -67,32 +67,32 @@ fn observer_survives_its_source_and_is_promoted() {
             return false;
         };
         victim_name = if source == name(spare) { spare_source.clone() } else { source.clone() };
-        leader != source && leader != spare_source && votes(&world, 0, &victim_name)
+        leader != source && leader != spare_source && is_voter(&world, 0, &victim_name)
     });
 
     assert_eq!([role(&world, 0, &name(spare)), role(&world, 4, &name(4))], ["observer", "observer"]);
     assert!(world.run(0, &["skein", "node", "ls"]).contains("observer"));
 
-    write(&world, 4, "before");
-    assert!(shows(&world, 4, "before", ""), "a linearizable read at an observer");
+    write_map(&world, 4, "before");
+    assert!(can_read_map(&world, 4, "before", ""), "a linearizable read at an observer");
 
     world.host(index_of(&victim_name)).kill(KillMode::Silent).unwrap();
     let survivors: Vec<usize> = (0..4).filter(|index| name(*index) != victim_name).collect();
-    assert!(shows(&world, 4, "before", "?resourceVersion=0"), "it still serves reads");
+    assert!(can_read_map(&world, 4, "before", "?resourceVersion=0"), "it still serves reads");
 
-    write(&world, survivors[0], "after");
-    world.until("its state advances", || shows(&world, 4, "after", "?resourceVersion=0"));
+    write_map(&world, survivors[0], "after");
+    world.until("its state advances", || can_read_map(&world, 4, "after", "?resourceVersion=0"));
     assert_ne!(replication_source(&world, 4), Some(victim_name.clone()));
 
     world.until("the spare observer replaces the dead voter", || {
-        votes(&world, survivors[0], &name(spare)) && !votes(&world, survivors[0], &victim_name)
+        is_voter(&world, survivors[0], &name(spare)) && !is_voter(&world, survivors[0], &victim_name)
     });
     world.until("the new voter has no replication source", || {
         world
             .status(spare)
-            .is_some_and(|status| status["feed"] == Value::Null && votes(&world, spare, &name(spare)))
+            .is_some_and(|status| status["feed"] == Value::Null && is_voter(&world, spare, &name(spare)))
     });
 
     assert_eq!(role(&world, 4, &name(4)), "observer");
-    assert!(shows(&world, 4, "after", ""));
+    assert!(can_read_map(&world, 4, "after", ""));
 }

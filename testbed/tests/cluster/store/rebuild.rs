@@ -7,15 +7,15 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::disks::{STORE, crc32c, with_small_disks};
+use crate::support::disks::{STORE_DIRECTORY, crc32c, with_small_disks};
 use crate::support::world::{World, pod};
 
 fn log_files(world: &World, index: usize, prefix: &str) -> Vec<PathBuf> {
     let host_root = PathBuf::from(format!("/proc/{}/root", world.host(index).init_pid().unwrap()));
-    files_of(&host_root.join("var/lib/skein/store/log"), prefix)
+    files_with_prefix(&host_root.join("var/lib/skein/store/log"), prefix)
 }
 
-fn files_of(directory: &Path, prefix: &str) -> Vec<PathBuf> {
+fn files_with_prefix(directory: &Path, prefix: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     files.retain(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix)));
@@ -46,7 +46,7 @@ fn member(world: &World, seen_by: usize, name: &str) -> Value {
         .unwrap_or_default()
 }
 
-fn write(world: &World, index: usize, name: &str) {
+fn write_map(world: &World, index: usize, name: &str) {
     let map =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"k": name}});
     world.apply(index, &map);
@@ -61,10 +61,10 @@ fn voter_with_a_corrupt_log_rejoins_with_its_pods() {
     let mut sleeper = pod("s", "sleep 1000", "Always");
     sleeper["spec"]["nodeName"] = json!(name);
     world.apply(0, &sleeper);
-    world.until("the pod runs", || world.phase(witness, "s") == "Running");
+    world.until("the pod runs", || world.pod_phase(witness, "s") == "Running");
 
     for n in 0..5 {
-        write(&world, witness, &format!("before-{n}"));
+        write_map(&world, witness, &format!("before-{n}"));
     }
 
     let container = |world: &World| world.get(witness, "pod", "s")["status"]["containerStatuses"][0].clone();
@@ -94,7 +94,7 @@ fn voter_with_a_corrupt_log_rejoins_with_its_pods() {
         })
     });
 
-    write(&world, victim, "after");
+    write_map(&world, victim, "after");
     assert_eq!(world.get(victim, "configmap", "before-4")["data"]["k"], "before-4");
     assert_eq!(member(&world, witness, &name)["podCIDR"], old_member["podCIDR"]);
 
@@ -145,7 +145,7 @@ fn rolled_back_store_rejoins_with_a_new_identity() {
     copy_store("log", "kept-by-hand");
     host.start_agent().unwrap();
     world.until("it is back", || world.status(victim).is_some_and(|status| status["leader"].is_string()));
-    write(&world, victim, "acknowledged");
+    write_map(&world, victim, "acknowledged");
 
     let old_member = member(&world, late_host, host.name());
     // No leader is running that could detect the rollback.
@@ -182,7 +182,7 @@ fn corrupt_store_is_moved_aside_on_its_own_disk() {
     let witness = (0..3).find(|index| *index != victim).unwrap();
 
     for n in 0..5 {
-        write(&world, witness, &format!("before-{n}"));
+        write_map(&world, witness, &format!("before-{n}"));
     }
 
     let old_member = member(&world, witness, &name);
@@ -198,7 +198,7 @@ fn corrupt_store_is_moved_aside_on_its_own_disk() {
     });
 
     assert_eq!(world.get(victim, "configmap", "before-4")["data"]["k"], "before-4");
-    assert!(world.run(victim, &["ls", STORE]).contains("log.set-aside-"));
+    assert!(world.run(victim, &["ls", STORE_DIRECTORY]).contains("log.set-aside-"));
 }
 
 #[test]
@@ -207,12 +207,12 @@ fn sole_voter_with_a_corrupt_log_needs_a_snapshot() {
     world.run(0, &["skein", "init"]);
 
     for n in 0..5 {
-        write(&world, 0, &format!("m{n}"));
+        write_map(&world, 0, &format!("m{n}"));
     }
 
     // Removing the first scheduled backup makes the next agent write one that has these objects.
     let backups = || {
-        let mut files = files_of(&world.host(0).data_path().join("backups"), "");
+        let mut files = files_with_prefix(&world.host(0).data_path().join("backups"), "");
         files.retain(|path| path.extension().is_some_and(|extension| extension == "skein-backup"));
         files
     };
@@ -225,7 +225,7 @@ fn sole_voter_with_a_corrupt_log_needs_a_snapshot() {
 
     let file = backups().remove(0).file_name().unwrap().to_string_lossy().into_owned();
     for n in 5..10 {
-        write(&world, 0, &format!("m{n}"));
+        write_map(&world, 0, &format!("m{n}"));
     }
 
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
@@ -253,7 +253,7 @@ fn sole_voter_with_a_corrupt_log_needs_a_snapshot() {
     world.run(0, &["skein", "cluster", "restore", &format!("/var/lib/skein/backups/{file}")]);
     assert_eq!(world.get(0, "configmap", "m4")["data"]["k"], "m4");
 
-    write(&world, 0, "after");
+    write_map(&world, 0, "after");
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn observer_recovers_from_a_corrupt_sole_voter() {
     let key = key.lines().map(str::trim).find(is_key).unwrap().to_string();
 
     for n in 0..5 {
-        write(&world, victim, &format!("m{n}"));
+        write_map(&world, victim, &format!("m{n}"));
     }
 
     world.until("the other has it", || {
@@ -303,16 +303,16 @@ fn observer_recovers_from_a_corrupt_sole_voter() {
     world.wait_for_unjoined_agent(victim);
     world.join(observer, victim);
     world.until("it shows what was written", || world.get(victim, "configmap", "m4")["data"]["k"] == "m4");
-    write(&world, victim, "after");
+    write_map(&world, victim, "after");
 }
 
 #[test]
 fn diverged_replica_is_reported() {
-    const HEADER: usize = 48; // docs/formats/raft-store.md, "Snapshot"
+    const HEADER_BYTES: usize = 48; // docs/formats/raft-store.md, "Snapshot"
 
     let world = World::unjoined(3, "differs");
     world.run(0, &["skein", "init"]);
-    write(&world, 0, "told");
+    write_map(&world, 0, "told");
     world.join(0, 1);
     world.join(0, 2);
     world.wait_for_voters(3);
@@ -332,7 +332,7 @@ fn diverged_replica_is_reported() {
 
     // The checksum is the last four bytes.
     let end = bytes.len() - 4;
-    let checksum = crc32c(&bytes[HEADER..end]).to_le_bytes();
+    let checksum = crc32c(&bytes[HEADER_BYTES..end]).to_le_bytes();
     bytes[end..].copy_from_slice(&checksum);
     fs::write(&path, bytes).unwrap();
 

@@ -4,10 +4,10 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::KillMode;
 
-use crate::support::disks::{STORE, fill_store_disk, free_store_disk, with_small_disks};
+use crate::support::disks::{STORE_DIRECTORY, fill_store_disk, free_store_disk, with_small_disks};
 use crate::support::faults::destroy;
 use crate::support::shell::expect_success;
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 fn config_map(name: &str) -> serde_json::Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"k": name}})
@@ -37,7 +37,7 @@ fn recover_continues_after_losing_two_of_three() {
         world.apply(survivor, &sleeper);
     }
 
-    world.until("the pods run", || pods.iter().all(|(name, _)| world.phase(survivor, name) == "Running"));
+    world.until("the pods run", || pods.iter().all(|(name, _)| world.pod_phase(survivor, name) == "Running"));
     let containers = || {
         pods.map(|(name, _)| {
             world.get(survivor, "pod", name)["status"]["containerStatuses"][0]["containerID"].clone()
@@ -123,7 +123,7 @@ fn recover_continues_after_losing_two_of_three() {
     assert!(text.contains("Recovered:") && text.contains(&voters[1]), "{text}");
 
     world.until("the pods are known to run", || {
-        pods.iter().all(|(name, _)| world.phase(survivor, name) == "Running")
+        pods.iter().all(|(name, _)| world.pod_phase(survivor, name) == "Running")
     });
     assert_eq!(container_ids, containers(), "the containers were not restarted");
     assert!(
@@ -259,14 +259,18 @@ fn recover_and_reset_work_on_separate_disks() {
 
     for index in [survivor, observer] {
         assert_eq!(world.get(index, "configmap", "before")["data"]["k"], "before");
-        assert!(world.run(index, &["ls", STORE]).contains("log.epoch-0"), "the old store is kept");
+        assert!(world.run(index, &["ls", STORE_DIRECTORY]).contains("log.epoch-0"), "the old store is kept");
     }
 
     for index in [survivor, observer] {
         world.host(index).stop_agent(Signal::SIGTERM).unwrap();
         world.run(index, &["skein", "node", "reset", "--yes"]);
-        assert_eq!(world.run(index, &["ls", "-A", STORE]).trim(), "", "nothing is left on the disk");
-        world.run(index, &["mountpoint", STORE]);
+        assert_eq!(
+            world.run(index, &["ls", "-A", STORE_DIRECTORY]).trim(),
+            "",
+            "nothing is left on the disk"
+        );
+        world.run(index, &["mountpoint", STORE_DIRECTORY]);
     }
 }
 
@@ -330,9 +334,9 @@ fn snapshot_restores_into_a_new_cluster() {
     let world = World::unjoined(2, "backup");
     world.run(0, &["skein", "init"]);
     world.load_image(0);
-    world.apply(0, &app("web", 2));
+    world.apply(0, &web_deployment("web", 2));
     world.apply(0, &config_map("kept"));
-    world.until("two pods run", || world.running(0, "web").len() == 2);
+    world.until("two pods run", || world.running_pod_nodes(0, "web").len() == 2);
 
     let text = world.run(0, &["skein", "snapshot", "save", "/srv/state"]);
     assert!(text.contains("bytes"), "{text}");
@@ -373,8 +377,8 @@ fn snapshot_restores_into_a_new_cluster() {
     std::fs::copy(world.host(0).srv_path().join("small.tar"), world.host(1).srv_path().join("small.tar"))
         .unwrap();
     world.run(1, &["skein", "image", "load", "/srv/small.tar"]);
-    world.until("the deployment runs here", || world.running(1, "web") == ["host2", "host2"]);
-    assert_eq!(world.running(0, "web").len(), 2, "and there as before");
+    world.until("the deployment runs here", || world.running_pod_nodes(1, "web") == ["host2", "host2"]);
+    assert_eq!(world.running_pod_nodes(0, "web").len(), 2, "and there as before");
 }
 
 #[test]
@@ -436,7 +440,7 @@ fn restore_keeps_node_settings_and_reruns_no_pod() {
     job["spec"]["template"]["spec"]["nodeName"] = json!("host1");
     world.apply(0, &job);
     expect_success(&world, 1, "skein run -d --name manual small:1 sleep 600");
-    world.until("the Job runs", || world.running(0, "once") == ["host1"]);
+    world.until("the Job runs", || world.running_pod_nodes(0, "once") == ["host1"]);
 
     let taints = json!([{"key": "dedicated", "effect": "PreferNoSchedule"}]);
     for name in NODES {
@@ -462,7 +466,7 @@ fn restore_keeps_node_settings_and_reruns_no_pod() {
     }
 
     world.until("the Job has failed", || world.get(0, "job", "once")["status"]["failed"] == 1);
-    world.until("the container has exited", || world.phase(0, "manual") == "Failed");
+    world.until("the container has exited", || world.pod_phase(0, "manual") == "Failed");
     for pod in world.get_list(0, "pods") {
         let status = &pod["status"]["containerStatuses"][0];
         assert_eq!(status["restartCount"], 0, "{pod}");
@@ -470,5 +474,5 @@ fn restore_keeps_node_settings_and_reruns_no_pod() {
     }
 
     expect_success(&world, 0, "skein start manual");
-    world.until("the container runs on request", || world.phase(0, "manual") == "Running");
+    world.until("the container runs on request", || world.pod_phase(0, "manual") == "Running");
 }

@@ -6,9 +6,9 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::KillMode;
 
-use crate::support::disks::MAPS;
-use crate::support::shell::{expect, expect_success};
-use crate::support::world::{World, app};
+use crate::support::disks::CONFIG_MAPS_PATH;
+use crate::support::shell::{expect_exit, expect_success};
+use crate::support::world::{World, web_deployment};
 
 #[test]
 fn restarted_node_serves_only_committed_state() {
@@ -16,7 +16,7 @@ fn restarted_node_serves_only_committed_state() {
     let survivor = world.leader(0).unwrap();
     let write = |n: u32| {
         let body = json!({"metadata": {"name": format!("m{n}")}});
-        world.api(survivor).post(MAPS, &body).is_ok()
+        world.api(survivor).post(CONFIG_MAPS_PATH, &body).is_ok()
     };
     assert!((0..30).all(write), "writes succeed with three voters");
 
@@ -48,7 +48,8 @@ fn restarted_node_serves_only_committed_state() {
 
     let mut names = Vec::new();
     world.until("it shows what it has", || {
-        let list = world.api(survivor).get(&format!("{MAPS}?resourceVersion=0")).unwrap_or_default();
+        let list =
+            world.api(survivor).get(&format!("{CONFIG_MAPS_PATH}?resourceVersion=0")).unwrap_or_default();
         let items = list["items"].as_array().cloned().unwrap_or_default();
         names = items.iter().filter_map(|item| item["metadata"]["name"].as_str().map(String::from)).collect();
         !names.is_empty()
@@ -59,7 +60,7 @@ fn restarted_node_serves_only_committed_state() {
 
     let socket = ["--unix-socket", "/run/skein/agent.sock"];
     let read = |version: &str| {
-        let url = format!("http://skein{MAPS}/m1{version}");
+        let url = format!("http://skein{CONFIG_MAPS_PATH}/m1{version}");
         world.run(survivor, &["curl", "-s", "-D", "-", socket[0], socket[1], &url])
     };
     let local_read = read("?resourceVersion=0");
@@ -84,7 +85,7 @@ fn start_workloads(world: &World) {
     expect_success(world, 0, "skein create secret generic key --from-literal=KEY=value");
 
     for (kind, name) in [("DaemonSet", "daemon"), ("DaemonSet", "secret"), ("Deployment", "replica")] {
-        let mut workload = app(name, 1);
+        let mut workload = web_deployment(name, 1);
         workload["kind"] = json!(kind);
         workload["spec"].as_object_mut().unwrap().remove("replicas");
 
@@ -111,8 +112,8 @@ fn start_workloads(world: &World) {
 
 #[test]
 fn reboot_starts_only_what_cannot_run_elsewhere() {
-    const STARTING: [&str; 2] = ["daemon", "always"];
-    const WAITING: [&str; 4] = ["secret", "replica", "movable", "volume"];
+    const STARTING_WORKLOADS: [&str; 2] = ["daemon", "always"];
+    const WAITING_WORKLOADS: [&str; 4] = ["secret", "replica", "movable", "volume"];
 
     let world = World::cluster(2, "no-quorum");
     let node = world.host(1);
@@ -123,20 +124,24 @@ fn reboot_starts_only_what_cannot_run_elsewhere() {
             pods["items"].as_array().into_iter().flatten().map(|pod| &pod["status"]["containerStatuses"][0]);
         let running = statuses.filter(|status| status["ready"] == true && status["restartCount"] == restarts);
 
-        running.count() == 6 && STARTING.iter().chain(&WAITING).all(|name| start_count(name) == restarts + 1)
+        running.count() == 6
+            && STARTING_WORKLOADS
+                .iter()
+                .chain(&WAITING_WORKLOADS)
+                .all(|name| start_count(name) == restarts + 1)
     };
     start_workloads(&world);
     world.until("all pods run", || all_run(0));
-    let daemon = world.pods(1, "daemon").remove(0);
+    let daemon = world.pod_names(1, "daemon").remove(0);
 
     // Lose the quorum, then reboot the remaining node.
     world.host(0).kill(KillMode::Silent).unwrap();
-    expect(&world, 1, "skein logs always", 0, "started");
+    expect_exit(&world, 1, "skein logs always", 0, "started");
 
     node.kill(KillMode::Silent).unwrap();
     node.boot().unwrap();
     node.start_agent().unwrap();
-    world.until("the node's own pods start", || STARTING.map(start_count) == [2; 2]);
+    world.until("the node's own pods start", || STARTING_WORKLOADS.map(start_count) == [2; 2]);
     world.until("the published port answers", || {
         world.http(&format!("{}:8081", node.address())).is_some_and(|response| response.contains("hello"))
     });
@@ -151,7 +156,7 @@ fn reboot_starts_only_what_cannot_run_elsewhere() {
     world.until("the status says what runs", || {
         world.status(1).is_some_and(|status| status["advice"].to_string().contains("a rebooted node starts"))
     });
-    assert_eq!(WAITING.map(start_count), [1; 4]);
+    assert_eq!(WAITING_WORKLOADS.map(start_count), [1; 4]);
 
     world.host(0).boot().unwrap();
     world.host(0).start_agent().unwrap();

@@ -8,7 +8,7 @@ use crate::support::workloads::{first_beat_elsewhere, heartbeat_workload, last_b
 use crate::support::world::World;
 
 /// Three nodes whose syncs can be delayed.
-fn cluster(name: &str) -> World {
+fn cluster_with_delayable_syncs(name: &str) -> World {
     let world = World::without_agents(3, name);
 
     for (index, host) in world.testbed.hosts().iter().enumerate() {
@@ -37,11 +37,11 @@ fn until_leader(world: &World, seen_by: usize, former_leader: Option<usize>) -> 
 
 #[test]
 fn slow_disks_elect_a_leader_and_freeze_no_pod() {
-    let world = cluster("slow-disks");
+    let world = cluster_with_delayable_syncs("slow-disks");
     let sets = ["db1", "db2", "db3"];
     for (index, set) in sets.into_iter().enumerate() {
         world.apply(0, &heartbeat_workload("StatefulSet", set, world.host(index).name()));
-        world.until("the pod runs", || world.running(0, set) == [world.host(index).name()]);
+        world.until("the pod runs", || world.running_pod_nodes(0, set) == [world.host(index).name()]);
     }
 
     let old_leader = until_leader(&world, 0, None);
@@ -73,7 +73,7 @@ fn slow_disks_elect_a_leader_and_freeze_no_pod() {
 
 #[test]
 fn leader_with_a_stalled_disk_yields() {
-    let world = cluster("stalled-leader");
+    let world = cluster_with_delayable_syncs("stalled-leader");
     let old_leader = until_leader(&world, 0, None);
     let follower = (old_leader + 1) % 3;
 

@@ -35,7 +35,7 @@ fn write(world: &World, index: usize, name: &str) {
 struct Load<'a> {
     world: &'a World,
     /// For each node, whether its clients must stop.
-    stopped: Vec<AtomicBool>,
+    stop_flags: Vec<AtomicBool>,
     /// The start of each pending request, by node and by whether the client writes.
     in_flight: Mutex<BTreeMap<(usize, bool), Instant>>,
     /// The time and the latency of each response.
@@ -48,7 +48,7 @@ impl Load<'_> {
         let stopped = world.testbed.hosts().iter().map(|_| AtomicBool::new(false)).collect();
         Load {
             world,
-            stopped,
+            stop_flags: stopped,
             in_flight: Mutex::default(),
             responses: Mutex::default(),
             written: Mutex::default(),
@@ -56,7 +56,7 @@ impl Load<'_> {
     }
 
     fn stop(&self, index: usize) {
-        self.stopped[index].store(true, Ordering::SeqCst);
+        self.stop_flags[index].store(true, Ordering::SeqCst);
     }
 
     fn has_ended(&self, index: usize) -> bool {
@@ -67,7 +67,7 @@ impl Load<'_> {
     fn run_client(&self, index: usize, writes: bool, mut request: impl FnMut() -> bool) {
         let client = (index, writes);
         let mut started = testbed::clock::now();
-        while !self.stopped[index].load(Ordering::SeqCst) {
+        while !self.stop_flags[index].load(Ordering::SeqCst) {
             self.in_flight.lock().insert(client, started);
             if request() {
                 self.in_flight.lock().remove(&client);
@@ -81,11 +81,11 @@ impl Load<'_> {
         self.in_flight.lock().remove(&client);
     }
 
-    fn read(&self, index: usize) {
+    fn keep_reading(&self, index: usize) {
         self.run_client(index, false, || self.world.api(index).get(&format!("{MAPS}?limit=1")).is_ok());
     }
 
-    fn write(&self, index: usize) {
+    fn keep_writing(&self, index: usize) {
         let mut number = 0;
         self.run_client(index, true, || {
             let name = format!("by-{index}-{number}");
@@ -117,7 +117,7 @@ struct StopOnDrop<'a, 'b>(&'a Load<'b>);
 
 impl Drop for StopOnDrop<'_, '_> {
     fn drop(&mut self) {
-        for index in 0..self.0.stopped.len() {
+        for index in 0..self.0.stop_flags.len() {
             self.0.stop(index);
         }
     }
@@ -138,8 +138,8 @@ fn seven_nodes_die_with_one_election_each() {
         let load = &load;
 
         for index in survivors.iter().copied() {
-            scope.spawn(move || load.read(index));
-            scope.spawn(move || load.write(index));
+            scope.spawn(move || load.keep_reading(index));
+            scope.spawn(move || load.keep_writing(index));
         }
 
         let mut elections = 0;

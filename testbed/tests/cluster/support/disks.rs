@@ -4,16 +4,16 @@ use serde_json::{Value, json};
 
 use crate::support::world::World;
 
-pub const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub const CONFIG_MAPS_PATH: &str = "/api/v1/namespaces/default/configmaps";
 
-pub const STORE: &str = "/var/lib/skein/store";
+pub const STORE_DIRECTORY: &str = "/var/lib/skein/store";
 
 /// A cluster in which each host has its store on a small, separate disk.
 pub fn with_small_disks(hosts: usize, name: &str) -> World {
     let world = World::without_agents(hosts, name);
     for index in 0..hosts {
-        world.run(index, &["mkdir", "-p", STORE]);
-        world.run(index, &["mount", "-t", "tmpfs", "-o", "size=64m,mode=700", "small", STORE]);
+        world.run(index, &["mkdir", "-p", STORE_DIRECTORY]);
+        world.run(index, &["mount", "-t", "tmpfs", "-o", "size=64m,mode=700", "small", STORE_DIRECTORY]);
         world.host(index).start_agent().unwrap();
         world.wait_for_unjoined_agent(index);
     }
@@ -36,22 +36,22 @@ pub fn with_small_disks(hosts: usize, name: &str) -> World {
 }
 
 pub fn fill_store_disk(world: &World, index: usize) {
-    let line = format!("cat /dev/zero > {STORE}/filler 2>/dev/null; true");
+    let line = format!("cat /dev/zero > {STORE_DIRECTORY}/filler 2>/dev/null; true");
     world.run(index, &["sh", "-c", &line]);
 }
 
 pub fn free_store_disk(world: &World, index: usize) {
-    world.run(index, &["rm", &format!("{STORE}/filler")]);
+    world.run(index, &["rm", &format!("{STORE_DIRECTORY}/filler")]);
 }
 
 /// Creates a large ConfigMap. Returns the error message if that is refused.
 pub fn write_large_map(world: &World, index: usize, name: &str) -> Result<(), String> {
     let body = json!({"metadata": {"name": name}, "data": {"v": "x".repeat(700_000), "name": name}});
-    world.api(index).post(MAPS, &body).map(drop).map_err(|error| error.to_string())
+    world.api(index).post(CONFIG_MAPS_PATH, &body).map(drop).map_err(|error| error.to_string())
 }
 
 pub fn has_map(world: &World, index: usize, name: &str) -> bool {
-    let map = world.api(index).get(&format!("{MAPS}/{name}")).unwrap_or(Value::Null);
+    let map = world.api(index).get(&format!("{CONFIG_MAPS_PATH}/{name}")).unwrap_or(Value::Null);
     map["data"]["name"] == name
 }
 

@@ -13,7 +13,7 @@ pub fn isolate(world: &World, index: usize) {
 }
 
 /// Waits until the first host reports host `index` in this state.
-pub fn until_state(world: &World, index: usize, state: &str) {
+pub fn until_member_state(world: &World, index: usize, state: &str) {
     let name = world.host(index).name();
     world.until(&format!("{name} is {state}"), || {
         let status = world.status(0).unwrap_or_default();

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::support::services::apply_service;
 use crate::support::shell::sh;
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
 /// Routes `NAME.test` to the Service of that name.
 pub fn ingress(name: &str, annotations: Value, tls: Value) -> Value {
@@ -15,12 +15,12 @@ pub fn ingress(name: &str, annotations: Value, tls: Value) -> Value {
     })
 }
 
-pub fn tls() -> Value {
+pub fn web_tls_spec() -> Value {
     json!([{"hosts": ["web.test"], "secretName": "web-tls"}])
 }
 
 pub fn deploy_web(world: &World, replicas: u32) {
-    let mut web = app("web", replicas);
+    let mut web = web_deployment("web", replicas);
     web["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(2);
     web["spec"]["template"]["spec"]["containers"][0]["readinessProbe"] =
         json!({"tcpSocket": {"port": 8080}, "periodSeconds": 1});

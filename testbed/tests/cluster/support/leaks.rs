@@ -18,7 +18,7 @@ true # a file may vanish while find runs
 pub fn resources_of(host: &Host) -> Vec<String> {
     let parent = host.cgroup_parent();
     // The argument after the script is its `$0`, so the cgroup parent is `$1`.
-    let text = host.ok(["sh", "-c", LIST_RESOURCES, "look", &parent]).unwrap();
+    let text = host.run_ok(["sh", "-c", LIST_RESOURCES, "look", &parent]).unwrap();
     let mut lines: Vec<String> = text.lines().map(String::from).collect();
     lines.sort();
     lines

@@ -10,7 +10,7 @@ pub fn sh(world: &World, host: usize, line: &str) -> String {
 }
 
 /// Runs a shell line with a long timeout. Returns its exit code and both outputs.
-pub fn attempt(world: &World, index: usize, line: &str) -> (i32, String) {
+pub fn try_sh(world: &World, index: usize, line: &str) -> (i32, String) {
     let output =
         world.host(index).command(["sh", "-c", line]).timeout(Duration::from_secs(400)).run().unwrap();
     (output.code().unwrap_or(-1), format!("{}{}", output.stdout, output.stderr))
@@ -18,20 +18,20 @@ pub fn attempt(world: &World, index: usize, line: &str) -> (i32, String) {
 
 /// Runs a shell line that must exit with `code` and print `text`. Returns both outputs.
 #[track_caller]
-pub fn expect(world: &World, index: usize, line: &str, code: i32, text: &str) -> String {
-    let (actual_code, output) = attempt(world, index, line);
+pub fn expect_exit(world: &World, index: usize, line: &str, code: i32, text: &str) -> String {
+    let (actual_code, output) = try_sh(world, index, line);
     assert!(actual_code == code && output.contains(text), "{line}: exit code {actual_code}: {output}");
     output
 }
 
 #[track_caller]
 pub fn expect_success(world: &World, index: usize, line: &str) -> String {
-    expect(world, index, line, 0, "")
+    expect_exit(world, index, line, 0, "")
 }
 
 /// Repeats a shell line on the first host until it prints `text`.
 pub fn until_prints(world: &World, line: &str, text: &str) {
-    world.until(&format!("{line} prints {text}"), || attempt(world, 0, line).1.contains(text));
+    world.until(&format!("{line} prints {text}"), || try_sh(world, 0, line).1.contains(text));
 }
 
 /// Runs a command on the first host. Returns its exit code and both outputs.

@@ -26,7 +26,7 @@ pub fn pod_with_claim(world: &World, name: &str, class: &str) -> Value {
 pub fn start_pod(world: &World, pod: &Value) {
     let name = pod["metadata"]["name"].as_str().unwrap();
     world.apply(0, pod);
-    world.until(&format!("{name} runs"), || world.phase(0, name) == "Running");
+    world.until(&format!("{name} runs"), || world.pod_phase(0, name) == "Running");
 }
 
 pub fn volume_path(world: &World, claim: &str) -> String {

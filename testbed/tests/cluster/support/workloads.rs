@@ -4,12 +4,12 @@ use api::annotations::FAILOVER_DELAY;
 use serde_json::{Value, json};
 
 use crate::support::shell::srv_file;
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
 /// A workload of one pod that runs a shell line. It prefers `node`, and has the host's `/srv` at `/srv`.
 /// That is only for the test to read, so the pod does not wait for a dead node.
 pub fn workload(kind: &str, name: &str, node: &str, line: &str) -> Value {
-    let mut workload = app(name, 1);
+    let mut workload = web_deployment(name, 1);
     workload["kind"] = json!(kind);
     workload["metadata"]["annotations"] = json!({FAILOVER_DELAY: "false"});
 
@@ -52,7 +52,7 @@ pub fn heartbeat_workload(kind: &str, name: &str, node: &str) -> Value {
 }
 
 /// The uptimes that a [`heartbeat_workload`] has recorded on a host.
-fn beats(world: &World, index: usize, name: &str) -> Vec<f64> {
+fn heartbeats(world: &World, index: usize, name: &str) -> Vec<f64> {
     srv_file(world, index, name).lines().filter_map(|line| line.parse().ok()).collect()
 }
 
@@ -61,13 +61,15 @@ pub fn uptime() -> f64 {
 }
 
 pub fn last_beat(world: &World, index: usize, name: &str) -> f64 {
-    beats(world, index, name).last().copied().unwrap_or(0.0)
+    heartbeats(world, index, name).last().copied().unwrap_or(0.0)
 }
 
 /// When the replacement first ran.
 pub fn first_beat_elsewhere(world: &World, victim: usize, name: &str) -> f64 {
     let first_beat = || {
-        (0..3).filter(|index| *index != victim).find_map(|index| beats(world, index, name).first().copied())
+        (0..3)
+            .filter(|index| *index != victim)
+            .find_map(|index| heartbeats(world, index, name).first().copied())
     };
     world.until("the replacement runs", || first_beat().is_some());
     first_beat().unwrap()

@@ -159,7 +159,7 @@ impl World {
     }
 
     pub fn apply(&self, index: usize, document: &Value) {
-        self.host(index).command(["skein", "apply", "-f", "-"]).stdin(document.to_string()).ok().unwrap();
+        self.host(index).command(["skein", "apply", "-f", "-"]).stdin(document.to_string()).run_ok().unwrap();
     }
 
     /// The object, or `Null` if it cannot be read.
@@ -174,7 +174,7 @@ impl World {
         list["items"].as_array().cloned().unwrap_or_default()
     }
 
-    pub fn phase(&self, index: usize, name: &str) -> String {
+    pub fn pod_phase(&self, index: usize, name: &str) -> String {
         self.get(index, "pod", name)["status"]["phase"].as_str().unwrap_or("").into()
     }
 
@@ -185,7 +185,7 @@ impl World {
     }
 
     /// Nodes of the application's running pods.
-    pub fn running(&self, index: usize, app: &str) -> Vec<String> {
+    pub fn running_pod_nodes(&self, index: usize, app: &str) -> Vec<String> {
         let is_running = |pod: &Value| {
             pod["status"]["phase"] == "Running" && pod["metadata"]["deletionTimestamp"].is_null()
         };
@@ -194,7 +194,7 @@ impl World {
     }
 
     /// Names of the application's pods.
-    pub fn pods(&self, index: usize, app: &str) -> Vec<String> {
+    pub fn pod_names(&self, index: usize, app: &str) -> Vec<String> {
         self.pods_of_app(index, app)
             .iter()
             .map(|pod| pod["metadata"]["name"].as_str().unwrap_or("").into())
@@ -294,7 +294,7 @@ pub fn pod(name: &str, line: &str, restart_policy: &str) -> Value {
 }
 
 /// A Deployment of small web servers that respond with "hello".
-pub fn app(name: &str, replicas: u32) -> Value {
+pub fn web_deployment(name: &str, replicas: u32) -> Value {
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
         "spec": {"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": {

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::release::THIRD;
+use super::release::THIRD_RELEASE;
 use super::{
     HOSTS, cluster_of_release, keeps_workloads, until_version_is_raised, upgrade, upgrade_all,
     upgrade_by_own_command, upgrades_one_node_and_rolls_back,
@@ -13,22 +13,22 @@ use crate::support::world::World;
 
 #[test]
 fn rolling_upgrade_disturbs_no_pod() {
-    keeps_workloads(THIRD, |world, pods| upgrade_all(world, THIRD, pods));
+    keeps_workloads(THIRD_RELEASE, |world, pods| upgrade_all(world, THIRD_RELEASE, pods));
 }
 
 #[test]
 fn upgrade_command_installs_this_build() {
-    keeps_workloads(THIRD, |world, _| upgrade_by_own_command(world));
+    keeps_workloads(THIRD_RELEASE, |world, _| upgrade_by_own_command(world));
 }
 
 #[test]
 fn node_is_upgraded_and_rolled_back() {
-    upgrades_one_node_and_rolls_back(THIRD);
+    upgrades_one_node_and_rolls_back(THIRD_RELEASE);
 }
 
 #[test]
 fn credentials_and_custom_resources_keep_working() {
-    let world = &cluster_of_release(THIRD);
+    let world = &cluster_of_release(THIRD_RELEASE);
     sh(world, 0, "skein kubeconfig >/srv/old");
     define_widgets(world);
 
@@ -50,7 +50,7 @@ fn credentials_and_custom_resources_keep_working() {
 
 #[test]
 fn volume_moves_between_versions_and_turns_private() {
-    let world = &cluster_of_release(THIRD);
+    let world = &cluster_of_release(THIRD_RELEASE);
     world.apply(0, &storage_class("disk", "/srv/disk"));
     for name in ["stays", "moves"] {
         let mut pod = pod_with_claim(world, name, "disk");

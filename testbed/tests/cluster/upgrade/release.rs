@@ -10,15 +10,15 @@ pub struct Release {
 }
 
 /// It has no Jobs, StatefulSets, `skein run` or `skein upgrade`, and considers a node without an agent dead.
-pub const FIRST: Release = Release { cluster_version: 3, commit: "1b41fc6", version: "0.1.0" };
+pub const FIRST_RELEASE: Release = Release { cluster_version: 3, commit: "1b41fc6", version: "0.1.0" };
 /// It stores role bindings and Pod Security labels, but does not enforce them.
-pub const SECOND: Release = Release { cluster_version: 4, commit: "ab0409d", version: "0.1.0" };
-pub const THIRD: Release = Release { cluster_version: 5, commit: "469c8bf", version: "0.2.0" };
+pub const SECOND_RELEASE: Release = Release { cluster_version: 4, commit: "ab0409d", version: "0.1.0" };
+pub const THIRD_RELEASE: Release = Release { cluster_version: 5, commit: "469c8bf", version: "0.2.0" };
 
 impl Release {
     /// Whether a node's "VERSION COMMIT" is that of this release. Before 0.2.0, nodes report no commit.
     pub fn is_build(self, build: &str) -> bool {
-        if self < THIRD {
+        if self < THIRD_RELEASE {
             build == format!("{} <unknown>", self.version)
         } else {
             build.starts_with(&format!("{} ", self.version))

@@ -43,11 +43,11 @@ pub fn start(world: &World) -> usize {
     );
 
     sh(world, 0, "skein run -d --name kept -v notes:/notes small:1 sleep 100000");
-    world.until("the pods run", || ["db-0", "kept"].iter().all(|name| world.phase(0, name) == "Running"));
+    world.until("the pods run", || ["db-0", "kept"].iter().all(|name| world.pod_phase(0, name) == "Running"));
     sh(world, 0, "skein exec db-0 -- sh -c 'echo in-claim >/data/f'");
     sh(world, 0, "skein exec kept -- sh -c 'echo in-volume >/notes/f; echo in-layer >/f'");
     world.until("the Job's third pod runs", || {
-        counts(world) == [1, 1, 1] && world.running(0, "work").len() == 1
+        job_pod_counts(world) == [1, 1, 1] && world.running_pod_nodes(0, "work").len() == 1
     });
 
     // The Job's third pod, `db-0` and `kept`.
@@ -55,13 +55,13 @@ pub fn start(world: &World) -> usize {
 }
 
 /// The Job's active, succeeded and failed pods.
-fn counts(world: &World) -> [u64; 3] {
+fn job_pod_counts(world: &World) -> [u64; 3] {
     let job = world.get(0, "job", "work");
     ["active", "succeeded", "failed"].map(|count| job["status"][count].as_u64().unwrap_or(0))
 }
 
 pub fn assert_job_is_unchanged(world: &World) {
-    assert_eq!(counts(world), [1, 1, 1]);
+    assert_eq!(job_pod_counts(world), [1, 1, 1]);
 }
 
 /// Finishes the Job and restarts the other two.
@@ -69,7 +69,7 @@ pub fn assert_nothing_is_lost(world: &World) {
     assert_job_is_unchanged(world);
     sh(world, 1, "touch /srv/finish");
     world.until("the Job completes", || world.get(0, "job", "work")["status"]["completionTime"].is_string());
-    assert_eq!((counts(world), sh(world, 1, "wc -l </srv/runs").trim()), ([0, 2, 1], "3"));
+    assert_eq!((job_pod_counts(world), sh(world, 1, "wc -l </srv/runs").trim()), ([0, 2, 1], "3"));
 
     let uid = || -> Value { world.get(0, "pod", "db-0")["metadata"]["uid"].take() };
     let old_uid = uid();

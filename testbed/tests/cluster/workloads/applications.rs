@@ -70,7 +70,7 @@ pub fn six_applications_run_unmodified(world: &World) {
     rolling_update_loses_no_request(world);
 
     for file in FILES {
-        world.host(0).command(["skein", "delete", "-f", "-"]).stdin(manifest(file)).ok().unwrap();
+        world.host(0).command(["skein", "delete", "-f", "-"]).stdin(manifest(file)).run_ok().unwrap();
     }
 }
 
@@ -89,7 +89,7 @@ fn rolling_update_loses_no_request(world: &World) {
         });
 
         let new_manifest = manifest("site.yaml").replace("version: \"1\"", "version: \"2\"");
-        world.host(0).command(["skein", "apply", "-f", "-"]).stdin(new_manifest).ok().unwrap();
+        world.host(0).command(["skein", "apply", "-f", "-"]).stdin(new_manifest).run_ok().unwrap();
 
         world.until("all replicas are updated", || {
             let site = world.get(0, "deployment", "site");
@@ -144,7 +144,7 @@ pub fn database_keeps_its_entries_and_is_backed_up(world: &World) {
     assert!(world.run(0, &["skein", "logs", "job/copied-now"]).starts_with("first"));
 
     for file in ["backup.yaml", "database.yaml"] {
-        world.host(0).command(["skein", "delete", "-f", "-"]).stdin(manifest(file)).ok().unwrap();
+        world.host(0).command(["skein", "delete", "-f", "-"]).stdin(manifest(file)).run_ok().unwrap();
     }
 
     for ordinal in 0..3 {

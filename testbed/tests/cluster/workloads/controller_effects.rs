@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::support::shell::kubectl;
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 use crate::workloads::stateful_and_daemon_sets::workload_of_kind;
 
 pub fn indexed_job_pods_know_their_index(world: &World) {
@@ -105,15 +105,15 @@ pub fn budget_admits_one_of_two_concurrent_evictions(world: &World) {
 }
 
 pub fn anti_affinity_places_one_pod_per_node(world: &World) {
-    let mut deployment = app("apart", 4);
+    let mut deployment = web_deployment("apart", 4);
     let term =
         json!({"labelSelector": {"matchLabels": {"app": "apart"}}, "topologyKey": "kubernetes.io/hostname"});
     deployment["spec"]["template"]["spec"]["affinity"] =
         json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
     world.apply(0, &deployment);
-    world.until("three of four run", || world.running(0, "apart").len() == 3);
+    world.until("three of four run", || world.running_pod_nodes(0, "apart").len() == 3);
 
-    let mut hosts = world.running(0, "apart");
+    let mut hosts = world.running_pod_nodes(0, "apart");
     hosts.sort();
     assert_eq!(hosts, ["host1", "host2", "host3"]);
 
@@ -129,7 +129,7 @@ pub fn anti_affinity_places_one_pod_per_node(world: &World) {
 pub fn pods_reach_the_api_by_its_service_name(world: &World) {
     let script = "until echo | nc -w 5 kubernetes.default $KUBERNETES_SERVICE_PORT; do sleep 1; done; echo at $KUBERNETES_SERVICE_HOST";
     world.apply(0, &pod("asks", script, "Never"));
-    world.until("it was reached", || world.phase(0, "asks") == "Succeeded");
+    world.until("it was reached", || world.pod_phase(0, "asks") == "Succeeded");
     let output = world.run(0, &["skein", "logs", "asks"]);
     assert!(output.ends_with("at 10.43.0.1\n"), "{output}");
 
@@ -172,7 +172,7 @@ pub fn service_without_selector_uses_manual_endpoints(world: &World) {
 }
 
 pub fn unchanged_apply_writes_nothing(world: &World) {
-    let mut deployment = app("lazy", 0);
+    let mut deployment = web_deployment("lazy", 0);
     deployment["spec"]["strategy"] = json!({"rollingUpdate": {"maxSurge": 1}});
 
     let ports = |names: &[&str]| {
@@ -205,18 +205,18 @@ pub fn unchanged_apply_writes_nothing(world: &World) {
 /// Evicts the node's pods, so it cannot run on the shared cluster.
 pub fn kubectl_drains_a_node(world: &World, name: &str) {
     world.write_kubeconfig();
-    world.apply(0, &app("moved", 4));
+    world.apply(0, &web_deployment("moved", 4));
     world.apply(0, &workload_of_kind("DaemonSet", "stays", &json!({})));
 
     let mut bare_pod = pod("alone", "sleep 1000", "Never");
     bare_pod["spec"]["nodeName"] = json!(name);
     world.apply(0, &bare_pod);
 
-    let daemons = || world.running(0, "stays");
+    let daemons = || world.running_pod_nodes(0, "stays");
     world.until("all run", || {
-        let replica_count = world.running(0, "moved").len();
+        let replica_count = world.running_pod_nodes(0, "moved").len();
         replica_count == 4
-            && world.phase(0, "alone") == "Running"
+            && world.pod_phase(0, "alone") == "Running"
             && daemons().iter().any(|host| host == name)
     });
     let evict = |options: Value| {
@@ -250,7 +250,7 @@ pub fn kubectl_drains_a_node(world: &World, name: &str) {
     assert!(!world.get_list(0, "pods").iter().any(is_on_node), "{output}");
     assert!(daemons().iter().any(|host| host == name), "{output}");
 
-    world.until("others run instead", || world.running(0, "moved").len() == 4);
+    world.until("others run instead", || world.running_pod_nodes(0, "moved").len() == 4);
     assert!(!world.get_list(0, "pods").iter().any(is_on_node), "nothing new is placed there");
 
     let (code, output) = kubectl(world, &["uncordon", name], "");
@@ -276,7 +276,7 @@ pub fn jobs_logs_and_exec_work_across_nodes(world: &World) {
     let mut sleeper = pod("s", "sleep 1000", "Always");
     sleeper["spec"]["nodeName"] = json!("host2");
     world.apply(0, &sleeper);
-    world.until("the pod runs", || world.phase(0, "s") == "Running");
+    world.until("the pod runs", || world.pod_phase(0, "s") == "Running");
 
     let exec_output = world
         .host(0)

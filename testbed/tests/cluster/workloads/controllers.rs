@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::support::cases::{cases, run_in_order};
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 const CORE: &str = "/api/v1/namespaces/default";
 const APPS: &str = "/apis/apps/v1/namespaces/default";
@@ -34,7 +34,7 @@ fn until_observed(world: &World, path: &str) {
 }
 
 /// The replicas of all ReplicaSets, by revision.
-fn sizes(world: &World) -> Vec<i64> {
+fn replica_set_sizes(world: &World) -> Vec<i64> {
     let mut sets = world.get_list(0, "replicasets");
     sets.sort_by_key(|set| set["metadata"]["annotations"]["deployment.kubernetes.io/revision"].to_string());
     sets.iter().map(|set| set["spec"]["replicas"].as_i64().unwrap()).collect()
@@ -42,14 +42,14 @@ fn sizes(world: &World) -> Vec<i64> {
 
 fn broken_rollouts_keep_the_working_pods(world: &World) {
     let path = format!("{APPS}/deployments/web");
-    let mut web = app("web", 2);
+    let mut web = web_deployment("web", 2);
     web["spec"]["strategy"] = json!({"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}});
     world.apply(0, &web);
     world.until("both pods are available", || {
         world.get(0, "deployment", "web")["status"]["availableReplicas"] == 2
     });
 
-    let working_pods = world.pods(0, "web");
+    let working_pods = world.pod_names(0, "web");
     for (image, expected) in [("localhost/none:1", &[2, 1][..]), ("localhost/none:2", &[2, 0, 1])] {
         let containers = json!([{"name": "c", "image": image, "imagePullPolicy": "Never"}]);
         merge(
@@ -57,12 +57,14 @@ fn broken_rollouts_keep_the_working_pods(world: &World) {
             &path,
             &json!({"spec": {"minReadySeconds": 600, "template": {"spec": {"containers": containers}}}}),
         );
-        world.until("the broken set has the only extra pod", || sizes(world) == expected);
+        world.until("the broken set has the only extra pod", || replica_set_sizes(world) == expected);
     }
 
     merge(world, &path, &json!({"spec": {"replicas": 5}}));
-    world.until("both sets grow", || sizes(world) == [4, 0, 2] && world.running(0, "web").len() == 4);
-    assert!(working_pods.iter().all(|name| world.phase(0, name) == "Running"));
+    world.until("both sets grow", || {
+        replica_set_sizes(world) == [4, 0, 2] && world.running_pod_nodes(0, "web").len() == 4
+    });
+    assert!(working_pods.iter().all(|name| world.pod_phase(0, name) == "Running"));
 
     world.run(0, &["skein", "delete", "deployment/web"]);
 }
@@ -104,19 +106,19 @@ fn a_job_adopts_its_pod_again(world: &World) {
     let template =
         json!({"metadata": {"labels": {"app": "work"}}, "spec": pod("", "sleep 600", "Never")["spec"]});
     world.apply(0, &json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "work"}, "spec": {"template": template}}));
-    world.until("its pod runs", || world.running(0, "work").len() == 1);
+    world.until("its pod runs", || world.running_pod_nodes(0, "work").len() == 1);
 
-    let pods = world.pods(0, "work");
+    let pods = world.pod_names(0, "work");
     merge(world, &format!("{CORE}/pods/{}", pods[0]), &json!({"metadata": {"ownerReferences": null}}));
     world.until("it is adopted", || {
         world.get(0, "pod", &pods[0])["metadata"]["ownerReferences"][0]["name"] == "work"
     });
-    assert_eq!(world.pods(0, "work"), pods);
+    assert_eq!(world.pod_names(0, "work"), pods);
 }
 
 fn an_unready_stateful_set_does_not_shrink(world: &World) {
     let path = format!("{APPS}/statefulsets/db");
-    let mut set = app("db", 2);
+    let mut set = web_deployment("db", 2);
     set["kind"] = json!("StatefulSet");
     set["spec"]["serviceName"] = json!("db");
 
@@ -135,8 +137,8 @@ fn an_unready_stateful_set_does_not_shrink(world: &World) {
     world.until("neither is ready", || ready() == 0);
     merge(world, &path, &json!({"spec": {"replicas": 0}}));
     until_observed(world, &path);
-    assert_eq!(world.running(0, "db").len(), 2);
+    assert_eq!(world.running_pod_nodes(0, "db").len(), 2);
 
     exec("db-0", "rm /unready");
-    world.until("the set shrinks once the lower ordinal is ready", || world.pods(0, "db").is_empty());
+    world.until("the set shrinks once the lower ordinal is ready", || world.pod_names(0, "db").is_empty());
 }

@@ -40,7 +40,7 @@ fn status(world: &World, name: &str) -> Value {
 }
 
 /// Succeeded, failed and active pods.
-fn counts(world: &World, name: &str) -> [i64; 3] {
+fn pod_counts(world: &World, name: &str) -> [i64; 3] {
     let status = status(world, name);
     ["succeeded", "failed", "active"].map(|field| status[field].as_i64().unwrap_or(0))
 }
@@ -50,13 +50,13 @@ fn has_condition(world: &World, name: &str, condition: &str) -> bool {
     status["conditions"].as_array().into_iter().flatten().any(|entry| entry["type"] == condition)
 }
 
-fn start(world: &World, node: &str, jobs: &[(&str, Value)]) {
+fn start_jobs(world: &World, node: &str, jobs: &[(&str, Value)]) {
     for (name, spec) in jobs {
         world.apply(0, &job(name, GRACEFUL_WORK, node, spec.clone()));
     }
 
     for (name, _) in jobs {
-        world.until("the Job runs on the preferred node", || world.running(0, name) == [node]);
+        world.until("the Job runs on the preferred node", || world.running_pod_nodes(0, name) == [node]);
         world.until("its program handles SIGTERM", || {
             world.run(0, &["skein", "logs", &format!("job/{name}")]).contains("started")
         });
@@ -65,9 +65,10 @@ fn start(world: &World, node: &str, jobs: &[(&str, Value)]) {
 
 fn until_replaced(world: &World, name: &str, node: &str, failed: i64) {
     world.until(&format!("{name} runs on another node"), || {
-        matches!(&world.running(0, name)[..], [other] if other != node) && world.pods(0, name).len() == 1
+        matches!(&world.running_pod_nodes(0, name)[..], [other] if other != node)
+            && world.pod_names(0, name).len() == 1
     });
-    assert_eq!(counts(world, name), [0, failed, 1], "{name}");
+    assert_eq!(pod_counts(world, name), [0, failed, 1], "{name}");
 }
 
 #[test]
@@ -96,15 +97,15 @@ fn deleted_finished_pods_still_count(world: &World) {
             }
         }
 
-        has_condition(world, "short", "Complete") && world.pods(0, "short").is_empty()
+        has_condition(world, "short", "Complete") && world.pod_names(0, "short").is_empty()
     });
 
-    assert_eq!((counts(world, "short"), deleted_names.len()), ([4, 0, 0], 4));
+    assert_eq!((pod_counts(world, "short"), deleted_names.len()), ([4, 0, 0], 4));
 }
 
 fn drained_pods_count_once(world: &World, node: &str) {
     let waiting_spec = json!({"podReplacementPolicy": "Failed"});
-    start(
+    start_jobs(
         world,
         node,
         &[("plain", json!({})), ("waits", waiting_spec.clone()), ("ignores", ignoring_disruptions())],
@@ -116,7 +117,8 @@ fn drained_pods_count_once(world: &World, node: &str) {
         json!([{"configMapRef": {"name": "missing"}}]);
     world.apply(0, &stuck_job);
     world.until("its node has seen it", || {
-        let pod = world.pods(0, "stuck").first().map(|name| world.get(0, "pod", name)).unwrap_or_default();
+        let pod =
+            world.pod_names(0, "stuck").first().map(|name| world.get(0, "pod", name)).unwrap_or_default();
         pod["spec"]["nodeName"] == node && pod["status"]["containerStatuses"].is_array()
     });
     world.run(0, &["skein", "drain", node]);
@@ -125,7 +127,7 @@ fn drained_pods_count_once(world: &World, node: &str) {
         until_replaced(world, name, node, failed);
     }
 
-    assert_eq!(counts(world, "stuck"), [0, 1, 1]);
+    assert_eq!(pod_counts(world, "stuck"), [0, 1, 1]);
     world.run(0, &["skein", "delete", "job/plain", "job/waits", "job/ignores", "job/stuck"]);
     world.until("the pods of deleted Jobs are gone", || world.get_list(0, "pods").is_empty());
     world.run(0, &["skein", "uncordon", node]);
@@ -133,7 +135,7 @@ fn drained_pods_count_once(world: &World, node: &str) {
 
 fn pods_of_a_killed_node_count_once(world: &World, index: usize) {
     let node = world.host(index).name();
-    start(
+    start_jobs(
         world,
         node,
         &[("again", json!({})), ("once", json!({"backoffLimit": 0})), ("free", ignoring_disruptions())],
@@ -143,5 +145,5 @@ fn pods_of_a_killed_node_count_once(world: &World, index: usize) {
     until_replaced(world, "again", node, 1);
     until_replaced(world, "free", node, 0);
     world.until("the Job without retries has failed", || has_condition(world, "once", "Failed"));
-    assert_eq!((counts(world, "once"), world.pods(0, "once").len()), ([0, 1, 0], 0));
+    assert_eq!((pod_counts(world, "once"), world.pod_names(0, "once").len()), ([0, 1, 0], 0));
 }

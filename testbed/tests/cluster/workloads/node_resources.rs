@@ -28,7 +28,7 @@ fn until_as_before(world: &World, what: &str, before: &[String]) {
 /// The resources of a host after its first pod, which unpacks layers and creates directories.
 fn idle_resources(world: &World) -> Vec<String> {
     world.apply(0, &pod("warm", "true", "Never"));
-    world.until("the first pod has ended", || world.phase(0, "warm") == "Succeeded");
+    world.until("the first pod has ended", || world.pod_phase(0, "warm") == "Succeeded");
     world.run(0, &["skein", "delete", "pod", "warm"]);
     world.until("it is gone", || world.get_list(0, "pods").is_empty());
 
@@ -45,14 +45,14 @@ fn idle_resources(world: &World) -> Vec<String> {
     previous
 }
 
-fn container(world: &World, name: &str) -> Value {
+fn container_status(world: &World, name: &str) -> Value {
     world.get(0, "pod", name)["status"]["containerStatuses"][0].clone()
 }
 
 /// The PIDs, as the host sees them, of all processes that have `word` among their arguments.
-fn pids(world: &World, word: &str) -> Vec<i32> {
+fn pids_with_argument(world: &World, word: &str) -> Vec<i32> {
     let line = r#"for p in /proc/[0-9]*; do tr '\0' '\n' < $p/cmdline | grep -qx -e "$1" && echo ${p#/proc/}; done; true"#;
-    let text = world.host(0).ok(["sh", "-c", line, "look", word]).unwrap();
+    let text = world.host(0).run_ok(["sh", "-c", line, "look", word]).unwrap();
     text.lines()
         .filter_map(|line| line.trim().parse().ok())
         .filter(|pid| is_alive(world, *pid, word))
@@ -73,7 +73,7 @@ fn finished_pod_releases_all_but_its_logs() {
     job["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {"medium": "Memory"}}]);
     job["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
     world.apply(0, &job);
-    world.until("the pod has failed", || world.phase(0, "j") == "Failed");
+    world.until("the pod has failed", || world.pod_phase(0, "j") == "Failed");
 
     let status = world.get(0, "pod", "j")["status"].clone();
     let is_pod_file = |line: &String| line.starts_with("/var/lib/skein/pods/");
@@ -82,7 +82,7 @@ fn finished_pod_releases_all_but_its_logs() {
         added_lines(&current, &before).lines().map(String::from).filter(|line| !is_pod_file(line)).collect()
     };
     world.until("it holds nothing but files", || held_resources().is_empty());
-    assert!(pids(&world, "shim").is_empty(), "no shim");
+    assert!(pids_with_argument(&world, "shim").is_empty(), "no shim");
 
     let files = added_lines(&resources_of(world.host(0)), &before);
     assert!(!files.contains("/upper") && !files.contains("/volumes"), "only records and logs: {files}");
@@ -102,7 +102,7 @@ fn finished_pod_releases_all_but_its_logs() {
 
     // Once a pod that was created after the restart has run, the agent has checked all its pods.
     world.apply(0, &pod("after", "true", "Never"));
-    world.until("a later pod has ended", || world.phase(0, "after") == "Succeeded");
+    world.until("a later pod has ended", || world.pod_phase(0, "after") == "Succeeded");
 
     world.run(0, &["skein", "delete", "pod", "after"]);
     world.until("it is gone", || world.get_list(0, "pods").len() == 1);
@@ -121,13 +121,13 @@ fn killed_shim_is_reported_and_restarted() {
 
     for (restarts, agent_lives) in [true, false].into_iter().enumerate() {
         world.until("the pod runs", || {
-            let pod = container(&world, "p");
+            let pod = container_status(&world, "p");
             pod["state"].get("running").is_some() && pod["restartCount"] == restarts
         });
-        world.until("both its processes run", || pids(&world, "4711").len() == 2);
+        world.until("both its processes run", || pids_with_argument(&world, "4711").len() == 2);
 
-        let shim = pids(&world, "shim");
-        let old_pids = pids(&world, "4711");
+        let shim = pids_with_argument(&world, "shim");
+        let old_pids = pids_with_argument(&world, "4711");
         assert_eq!((shim.len(), old_pids.len()), (1, 2), "{shim:?} {old_pids:?}");
 
         if !agent_lives {
@@ -140,16 +140,16 @@ fn killed_shim_is_reported_and_restarted() {
         }
 
         world.until("its container was lost with the shim", || {
-            container(&world, "p")["lastState"]["terminated"]["reason"] == "ShimLost"
+            container_status(&world, "p")["lastState"]["terminated"]["reason"] == "ShimLost"
         });
         world.until("the old processes are dead", || {
-            let current_pids = pids(&world, "4711");
+            let current_pids = pids_with_argument(&world, "4711");
             old_pids.iter().all(|pid| !current_pids.contains(pid))
         });
         // The second restart waits out its back-off, so only the first one is waited for.
     }
 
-    let termination = container(&world, "p")["lastState"]["terminated"].clone();
+    let termination = container_status(&world, "p")["lastState"]["terminated"].clone();
     assert_eq!((termination["exitCode"].as_i64(), termination["signal"].as_i64()), (Some(137), Some(9)));
 
     world.run(0, &["skein", "delete", "pod", "p"]);
@@ -160,14 +160,14 @@ fn killed_shim_is_reported_and_restarted() {
 fn lost_shim_fails_a_pod_that_never_restarts() {
     let world = World::cluster(1, "never");
     world.apply(0, &pod("n", "exec sleep 4711", "Never"));
-    world.until("the pod runs", || world.phase(0, "n") == "Running");
+    world.until("the pod runs", || world.pod_phase(0, "n") == "Running");
 
-    let shim = pids(&world, "shim")[0];
+    let shim = pids_with_argument(&world, "shim")[0];
     world.run(0, &["sh", "-c", &format!("kill -KILL {shim}")]);
-    world.until("the pod has failed", || world.phase(0, "n") == "Failed");
-    assert_eq!(container(&world, "n")["state"]["terminated"]["reason"], "ShimLost");
+    world.until("the pod has failed", || world.pod_phase(0, "n") == "Failed");
+    assert_eq!(container_status(&world, "n")["state"]["terminated"]["reason"], "ShimLost");
 
-    world.until("its process is dead", || pids(&world, "4711").is_empty());
+    world.until("its process is dead", || pids_with_argument(&world, "4711").is_empty());
 }
 
 /// Four kinds of pods in turn: one that runs, one that finishes, one that keeps failing, and one with volumes and several containers.

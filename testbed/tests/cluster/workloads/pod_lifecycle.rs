@@ -75,7 +75,7 @@ pub fn shared_process_namespace_allows_signals(world: &World) {
     let sender = "until kill -HUP $(ps | awk '/[e]cho told/ {print $1; exit}'); do sleep 1; done";
     shared_pod["spec"]["containers"].as_array_mut().unwrap().push(container("tells", sender));
     world.apply(0, &shared_pod);
-    world.until("both have ended", || world.phase(0, "shared") == "Succeeded");
+    world.until("both have ended", || world.pod_phase(0, "shared") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "shared", "-c", "c"]), "told\n");
 }
 
@@ -95,7 +95,7 @@ pub fn pod_above_its_volume_limit_is_evicted(world: &World) {
     writer["spec"]["volumes"] = json!([{"name": "work", "emptyDir": {"sizeLimit": "1Mi"}}]);
     writer["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "work", "mountPath": "/own"}]);
     world.apply(0, &writer);
-    world.until("it is evicted", || world.phase(0, "hoards") == "Failed");
+    world.until("it is evicted", || world.pod_phase(0, "hoards") == "Failed");
 
     let status = world.get(0, "pod", "hoards")["status"].clone();
     let message = "Usage of EmptyDir volume \"work\" exceeds the limit \"1Mi\". ";
@@ -249,7 +249,7 @@ pub fn run_as_non_root_and_deadline_are_enforced(world: &World) {
     unstartable_pod["spec"]["containers"][0]["image"] = json!("missing:1");
     unstartable_pod["spec"]["activeDeadlineSeconds"] = json!(1);
     world.apply(0, &unstartable_pod);
-    world.until("it is past its deadline", || world.phase(0, "never-begun") == "Failed");
+    world.until("it is past its deadline", || world.pod_phase(0, "never-begun") == "Failed");
 
     let status = world.get(0, "pod", "never-begun")["status"].clone();
     let state = json!({"waiting": {"reason": "DeadlineExceeded"}});

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use nix::sys::signal::Signal;
 
 use crate::support::cases::{cases, run_in_order};
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 /// A job whose pods run on the first host.
 fn job(name: &str, line: &str) -> Value {
@@ -95,7 +95,7 @@ fn unschedulable_pod_reports_the_reason(world: &World) {
         });
     }
 
-    assert_eq!(world.phase(0, "big"), "Pending");
+    assert_eq!(world.pod_phase(0, "big"), "Pending");
     let text = world.run(0, &["skein", "describe", "pod", "big"]);
     assert!(
         text.lines().any(|line| line.contains("PodScheduled") && line.contains("Unschedulable")),
@@ -103,7 +103,7 @@ fn unschedulable_pod_reports_the_reason(world: &World) {
     );
 }
 
-fn inside(world: &World, words: &[&str]) -> String {
+fn exec_in_pod(world: &World, words: &[&str]) -> String {
     let line: Vec<&str> = ["skein", "exec", "seen", "--"].iter().chain(words).copied().collect();
     world.run(0, &line)
 }
@@ -111,7 +111,7 @@ fn inside(world: &World, words: &[&str]) -> String {
 fn container_has_the_settings_of_its_spec(world: &World) {
     // Check both the main process and one started by exec.
     for process in ["1", "self"] {
-        let status = inside(world, &["cat", &format!("/proc/{process}/status")]);
+        let status = exec_in_pod(world, &["cat", &format!("/proc/{process}/status")]);
         let assert_field = |name: &str, value: &str| {
             assert!(status.contains(&format!("{name}:\t{value}\n")), "{name} {value}: {status}");
         };
@@ -127,11 +127,11 @@ fn container_has_the_settings_of_its_spec(world: &World) {
             assert_field(set, "0000000000000000");
         }
 
-        assert_eq!(inside(world, &["busybox", "readlink", &format!("/proc/{process}/cwd")]), "/www\n");
+        assert_eq!(exec_in_pod(world, &["busybox", "readlink", &format!("/proc/{process}/cwd")]), "/www\n");
     }
 
-    assert_eq!(inside(world, &["cat", "index.html"]), "hello\n");
-    let resolv_conf = inside(world, &["cat", "/etc/resolv.conf"]);
+    assert_eq!(exec_in_pod(world, &["cat", "index.html"]), "hello\n");
+    let resolv_conf = exec_in_pod(world, &["cat", "/etc/resolv.conf"]);
     let servers: Vec<&str> =
         resolv_conf.lines().filter_map(|line| line.strip_prefix("nameserver ")).collect();
     assert_eq!(servers, ["10.43.0.10", "10.43.0.11"], "{resolv_conf}");
@@ -189,7 +189,7 @@ fn pod_settings_and_job_retries() {
     world.apply(0, &job("again", "[ -e /v/tried ] && echo done && exit 0; touch /v/tried; exit 1"));
     world.apply(0, &job("hopeless", "exit 3"));
 
-    let mut web = app("web", 1);
+    let mut web = web_deployment("web", 1);
     web["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "host1"});
     world.apply(0, &web);
 
@@ -206,7 +206,7 @@ fn pod_settings_and_job_retries() {
     inspected_pod["spec"]["containers"][0]["workingDir"] = json!("/www");
     inspected_pod["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": "48Mi"}});
     world.apply(0, &inspected_pod);
-    world.until("the pod runs", || world.phase(0, "seen") == "Running");
+    world.until("the pod runs", || world.pod_phase(0, "seen") == "Running");
 
     run_in_order(cases![
         unschedulable_pod_reports_the_reason(&world),

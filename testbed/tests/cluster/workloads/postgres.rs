@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use testbed::{KillMode, images};
 
 use crate::cli::getting_started::load_busybox;
-use crate::support::faults::{isolate, until_state};
+use crate::support::faults::{isolate, until_member_state};
 use crate::support::shell::srv_file;
 use crate::support::workloads::workload;
 use crate::support::world::World;
@@ -82,7 +82,7 @@ fn no_acknowledged_commit_or_image_is_lost() {
     };
 
     let example_serves = || {
-        world.until("three pods of the example run", || world.running(0, "hello").len() == 3);
+        world.until("three pods of the example run", || world.running_pod_nodes(0, "hello").len() == 3);
         world.until("it responds", || {
             world.http("10.77.0.11:30000").is_some_and(|page| page.contains("hello from"))
         });
@@ -105,13 +105,15 @@ fn no_acknowledged_commit_or_image_is_lost() {
     };
 
     assert_no_commit_lost("the start");
-    assert_eq!(world.running(0, "db"), [node]);
+    assert_eq!(world.running_pod_nodes(0, "db"), [node]);
 
     // A partition does not restart the server.
     let start_time = query("select pg_postmaster_start_time()");
     isolate(&world, victim);
-    until_state(&world, victim, "dead");
-    world.until("the example has left the node", || !world.running(0, "hello").contains(&node.to_string()));
+    until_member_state(&world, victim, "dead");
+    world.until("the example has left the node", || {
+        !world.running_pod_nodes(0, "hello").contains(&node.to_string())
+    });
     example_serves();
     world.testbed.heal().unwrap();
     assert_no_commit_lost("a partition");
@@ -119,7 +121,7 @@ fn no_acknowledged_commit_or_image_is_lost() {
 
     // After a node kill, it returns with its node.
     world.host(victim).kill(KillMode::Silent).unwrap();
-    until_state(&world, victim, "dead");
+    until_member_state(&world, victim, "dead");
     example_serves();
     world.host(victim).boot().unwrap();
     world.host(victim).start_agent().unwrap();

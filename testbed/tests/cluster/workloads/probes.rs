@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
-fn container(world: &World, name: &str) -> Value {
+fn container_status(world: &World, name: &str) -> Value {
     world.get(0, "pod", name)["status"]["containerStatuses"][0].clone()
 }
 
-fn inside(world: &World, pod: &str, line: &str) {
+fn exec_in_pod(world: &World, pod: &str, line: &str) {
     world.run(0, &["skein", "exec", pod, "--", "sh", "-c", line]);
 }
 
@@ -26,27 +26,27 @@ fn probes_control_start_readiness_and_restarts() {
 
     world.apply(0, &probed_pod);
     world.until("it has started and is not ready", || {
-        let container = container(&world, "p");
+        let container = container_status(&world, "p");
         container["started"] == true && container["ready"] == false
     });
     world.until("an event gives the reason", || {
         world.run(0, &["skein", "events"]).contains("Readiness probe failed: HTTP status 404")
     });
-    inside(&world, "p", "echo yes > /tmp/ready");
-    world.until("it is ready", || container(&world, "p")["ready"] == true);
+    exec_in_pod(&world, "p", "echo yes > /tmp/ready");
+    world.until("it is ready", || container_status(&world, "p")["ready"] == true);
 
     let agent = world.host(0).agent_pid().unwrap();
     let before = world.get(0, "pod", "p")["status"].clone();
     world.host(0).kill_agent(nix::sys::signal::Signal::SIGKILL).unwrap();
     world.host(0).wait_for_new_agent(agent, std::time::Duration::from_secs(5)).unwrap();
     world.until("the API is back", || world.status(0).is_some_and(|status| status["leader"] == "host1"));
-    inside(&world, "p", "true");
+    exec_in_pod(&world, "p", "true");
     assert_eq!(world.get(0, "pod", "p")["status"], before, "a new agent keeps the pod's readiness");
 
-    inside(&world, "p", "echo > /tmp/sick");
-    world.until("its liveness probe restarts it", || container(&world, "p")["restartCount"] == 1);
+    exec_in_pod(&world, "p", "echo > /tmp/sick");
+    world.until("its liveness probe restarts it", || container_status(&world, "p")["restartCount"] == 1);
     world.until("it is up again, and not ready", || {
-        let container = container(&world, "p");
+        let container = container_status(&world, "p");
         container["started"] == true && container["ready"] == false
     });
     assert!(world.run(0, &["skein", "events"]).contains("Liveness probe failed"));
@@ -54,7 +54,7 @@ fn probes_control_start_readiness_and_restarts() {
 
 pub fn rolling_update_waits_for_readiness(world: &World) {
     let with_probe = |path: &str| {
-        let mut web = app("rolling", 2);
+        let mut web = web_deployment("rolling", 2);
         let container = &mut web["spec"]["template"]["spec"]["containers"][0];
         container["readinessProbe"] = json!({"httpGet": {"path": path, "port": 8080}, "periodSeconds": 1});
         web
@@ -64,7 +64,7 @@ pub fn rolling_update_waits_for_readiness(world: &World) {
     world.apply(0, &with_probe("/index.html"));
     world.until("both are ready", || ready() == 2);
 
-    let old_pods = world.pods(0, "rolling");
+    let old_pods = world.pod_names(0, "rolling");
     world.apply(0, &with_probe("/nothing"));
     let probe_failure = testbed::clock::poll(
         std::time::Duration::from_secs(20),
@@ -85,12 +85,12 @@ pub fn rolling_update_waits_for_readiness(world: &World) {
     );
 
     assert_eq!(ready(), 2, "the old ones stay until new ones are ready");
-    let current_pods = world.pods(0, "rolling");
+    let current_pods = world.pod_names(0, "rolling");
     assert!(old_pods.iter().all(|name| current_pods.contains(name)), "{old_pods:?} {current_pods:?}");
 
     world.apply(0, &with_probe("/"));
     world.until("the update that gets ready replaces them", || {
-        let current_pods = world.pods(0, "rolling");
+        let current_pods = world.pod_names(0, "rolling");
         ready() == 2 && current_pods.len() == 2 && !old_pods.iter().any(|name| current_pods.contains(name))
     });
 }

@@ -2,12 +2,12 @@
 
 use serde_json::json;
 
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
 pub fn rollout_undo_pause_and_restart(world: &World) {
     let rollout = |verb: &str| world.run(0, &["skein", "rollout", verb, "deployment/back"]);
     let roll_out_version = |text: &str| {
-        let mut deployment = app("back", 1);
+        let mut deployment = web_deployment("back", 1);
         deployment["spec"]["template"]["metadata"]["annotations"] = json!({"version": text});
         deployment["metadata"]["annotations"] = json!({"kubernetes.io/change-cause": text});
         world.apply(0, &deployment);
@@ -37,7 +37,7 @@ pub fn rollout_undo_pause_and_restart(world: &World) {
     assert!(world.fails(0, &["skein", "rollout", "pause", "deployment/back"]).contains("already paused"));
 
     rollout("resume");
-    let pods = || world.pods(0, "back");
+    let pods = || world.pod_names(0, "back");
     let before = pods();
     rollout("restart");
     rollout("status");

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use testbed::KillMode;
 
 use crate::support::cases::{cases, run_in_order};
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const SLOT: &str = "example.com/slot";
@@ -30,13 +30,13 @@ fn high_priority_pods_preempt_after_node_loss(world: &World, host: usize, victim
     world.api(host).post("/apis/scheduling.k8s.io/v1/priorityclasses", &class).unwrap();
 
     for (name, class) in [("web", "high"), ("batch", "")] {
-        let mut workload = app(name, 3);
+        let mut workload = web_deployment(name, 3);
         let spec = &mut workload["spec"]["template"]["spec"];
         spec["priorityClassName"] = json!(class);
         spec["terminationGracePeriodSeconds"] = json!(2);
         spec["containers"][0]["resources"] = json!({"limits": {SLOT: "1"}});
         world.apply(host, &workload);
-        world.until("the pods run", || world.running(host, name).len() == 3);
+        world.until("the pods run", || world.running_pod_nodes(host, name).len() == 3);
     }
 
     let description = world.run(host, &["skein", "describe", "node", world.host(host).name()]);
@@ -46,8 +46,9 @@ fn high_priority_pods_preempt_after_node_loss(world: &World, host: usize, victim
     );
 
     world.host(victim).kill(KillMode::Silent).unwrap();
-    let surviving_count =
-        |app| world.running(host, app).iter().filter(|node| *node != world.host(victim).name()).count();
+    let surviving_count = |app| {
+        world.running_pod_nodes(host, app).iter().filter(|node| *node != world.host(victim).name()).count()
+    };
     world.until("web displaces one pod", || (surviving_count("web"), surviving_count("batch")) == (3, 1));
 
     let events =
@@ -100,12 +101,12 @@ fn is_ready(status: &Value) -> bool {
 }
 
 fn readiness_gates_hold_back_endpoints_and_rollouts(world: &World, host: usize) {
-    let mut deployment = app("gated", 1);
+    let mut deployment = web_deployment("gated", 1);
     deployment["spec"]["template"]["spec"]["readinessGates"] = json!([{"conditionType": "example.com/lb"}]);
     world.apply(host, &deployment);
     world.run(host, &["skein", "expose", "deployment", "gated", "--port=8080"]);
-    world.until("the pod runs", || world.running(host, "gated").len() == 1);
-    let name = &world.pods(host, "gated")[0];
+    world.until("the pod runs", || world.running_pod_nodes(host, "gated").len() == 1);
+    let name = &world.pod_names(host, "gated")[0];
     assert!(world.run(host, &["skein", "describe", "pod", name]).contains("ReadinessGatesNotReady"));
 
     for (status, is_open) in [("True", true), ("False", false)] {
@@ -129,11 +130,11 @@ fn readiness_gates_hold_back_endpoints_and_rollouts(world: &World, host: usize) 
 
 fn system_classes_need_a_permission(world: &World, host: usize) {
     let as_ann = |class: &str| {
-        let mut workload = app("tenant", 0);
+        let mut workload = web_deployment("tenant", 0);
         workload["spec"]["template"]["spec"]["priorityClassName"] = json!(class);
         let line = "curl -si --unix-socket /run/skein/agent.sock -H 'Impersonate-User: ann' -H Expect: -d @- \
                     -H 'Content-Type: application/json' localhost/apis/apps/v1/namespaces/default/deployments?dryRun=All";
-        world.host(host).command(["sh", "-c", line]).stdin(workload.to_string()).ok().unwrap()
+        world.host(host).command(["sh", "-c", line]).stdin(workload.to_string()).run_ok().unwrap()
     };
 
     world.run(host, &["skein", "create", "rolebinding", "ann", "--clusterrole=admin", "--user=ann"]);

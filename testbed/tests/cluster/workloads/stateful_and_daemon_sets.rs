@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 
 use crate::support::shell::kubectl;
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
-/// The web servers of [`app`] as another kind of workload.
+/// The web servers of [`web_deployment`] as another kind of workload.
 pub fn workload_of_kind(kind: &str, name: &str, extra: &Value) -> Value {
-    let mut set = app(name, 2);
+    let mut set = web_deployment(name, 2);
     set["kind"] = json!(kind);
 
     let spec = set["spec"].as_object_mut().unwrap();
@@ -72,16 +72,16 @@ pub fn stateful_set_resolves_peers_and_rolls_back(world: &World) {
 
     kubectl_prints(world, &["rollout", "history", "sts/ring"], "\n2         <none>\n3         <none>\n");
     kubectl_prints(world, &["scale", "sts/ring", "--replicas=1"], "scaled");
-    world.until("the last one is gone", || world.pods(0, "ring") == ["ring-0"]);
+    world.until("the last one is gone", || world.pod_names(0, "ring") == ["ring-0"]);
     world.run(0, &["skein", "delete", "statefulset/ring", "service/ring"]);
-    world.until("its pod goes with it", || world.pods(0, "ring").is_empty());
+    world.until("its pod goes with it", || world.pod_names(0, "ring").is_empty());
     world.run(0, &["skein", "delete", "pvc/data-ring-0", "pvc/data-ring-1"]);
 }
 
 pub fn daemon_set_runs_and_updates_on_every_node(world: &World) {
     world.apply(0, &workload_of_kind("DaemonSet", "each", &json!({})));
     let hosts = || {
-        let mut hosts = world.running(0, "each");
+        let mut hosts = world.running_pod_nodes(0, "each");
         hosts.sort();
         hosts
     };

@@ -48,7 +48,7 @@ fn probes_hooks_and_endpoints() {
 
 fn hung_container_is_unready_and_delays_no_other(world: &World) {
     let mut hung = container("a");
-    hung["livenessProbe"] = fails_with("a.sick");
+    hung["livenessProbe"] = probe_failing_on_file("a.sick");
     let pod = TestPod::start(world, "hung", json!({"containers": [hung, container("b")]}));
 
     pod.touch("a.sick");
@@ -138,7 +138,7 @@ fn hooks_run_at_once_and_sidecars_stop_last(world: &World) {
     let mut sidecar = container("s");
     sidecar["restartPolicy"] = json!("Always");
     sidecar["lifecycle"] = json!({"preStop": blocking_hook("s")});
-    sidecar["livenessProbe"] = fails_with("s.hook");
+    sidecar["livenessProbe"] = probe_failing_on_file("s.hook");
     let spec = json!({"initContainers": [sidecar], "containers": [hooked, container("b")]});
     let pod = TestPod::start(world, "pre-stop", spec);
 
@@ -295,7 +295,7 @@ fn probe(script: &str) -> Value {
     json!({"exec": {"command": ["sh", "-c", script]}, "periodSeconds": 1, "timeoutSeconds": 30, "failureThreshold": 1})
 }
 
-fn fails_with(file: &str) -> Value {
+fn probe_failing_on_file(file: &str) -> Value {
     probe(&format!("test ! -e /v/{file}"))
 }
 

@@ -94,8 +94,8 @@ fn new_image_needs_a_copy_on_a_schedulable_node() {
     assert!(acknowledged("Ac", "A") && acknowledged("A Bd", "A") && acknowledged("A Bc", "A"));
     assert!(acknowledged("A Bc C", "BA") && acknowledged("Ac Bc", "AB"));
     assert!(!acknowledged("A B", "A") && !acknowledged("A Bc Cc", "BC") && !acknowledged("Ad Bc", "B"));
-    assert_eq!(nodes("A Bc C").to_record(names("BAC")), names("AC"));
-    assert_eq!(nodes("A Bc Cc").to_record(names("BA")), names("BA"));
+    assert_eq!(nodes("A Bc C").holders_to_record(names("BAC")), names("AC"));
+    assert_eq!(nodes("A Bc Cc").holders_to_record(names("BA")), names("BA"));
 }
 
 #[test]

@@ -37,7 +37,7 @@ struct Model {
 }
 
 impl Model {
-    fn of(count: usize) -> Model {
+    fn with_nodes(count: usize) -> Model {
         let mut model = Model {
             core: Fitness::default(),
             now: 0,
@@ -118,7 +118,7 @@ impl Model {
     }
 
     /// Breaks the overlay between two nodes.
-    fn cut(&mut self, one: usize, other: usize) {
+    fn cut_overlay(&mut self, one: usize, other: usize) {
         self.nodes[one].observation.unreachable_peers.insert(NodeId(other as u64));
         self.nodes[other].observation.unreachable_peers.insert(NodeId(one as u64));
     }
@@ -160,7 +160,7 @@ impl Node {
 
 #[test]
 fn full_store_is_unfit_until_it_catches_up() {
-    let mut model = Model::of(3);
+    let mut model = Model::with_nodes(3);
     model.nodes[1].observation.is_store_full = true;
     assert_eq!(model.seconds_until(1, Some(Cause::StoreFull)), 4);
 
@@ -174,7 +174,7 @@ fn full_store_is_unfit_until_it_catches_up() {
 #[test]
 fn very_slow_disk_stays_unfit() {
     for is_busy in [true, false] {
-        let mut model = Model::of(3);
+        let mut model = Model::with_nodes(3);
         model.nodes[2].sync_ms = 60 * SECOND_MS;
         assert!((18..=25).contains(&model.seconds_until(2, Some(Cause::StoreStalled))));
 
@@ -189,7 +189,7 @@ fn very_slow_disk_stays_unfit() {
 
 #[test]
 fn slow_disks_snapshots_and_restarts_make_no_node_unfit() {
-    let mut model = Model::of(3);
+    let mut model = Model::with_nodes(3);
     for node in &mut model.nodes {
         node.sync_ms = 10 * SECOND_MS;
     }
@@ -203,7 +203,7 @@ fn slow_disks_snapshots_and_restarts_make_no_node_unfit() {
 
 #[test]
 fn loading_or_silent_node_is_unfit_eventually() {
-    let mut model = Model::of(3);
+    let mut model = Model::with_nodes(3);
     model.nodes[1].loading_until = u64::MAX;
     model.nodes[2].silent_until = u64::MAX;
 
@@ -213,7 +213,7 @@ fn loading_or_silent_node_is_unfit_eventually() {
 
 #[test]
 fn leader_pause_does_not_count_against_a_node() {
-    let mut model = Model::of(3);
+    let mut model = Model::with_nodes(3);
     model.nodes[1].silent_until = model.now + 3_700 * SECOND_MS;
     model.run(10);
 
@@ -224,7 +224,7 @@ fn leader_pause_does_not_count_against_a_node() {
 
 #[test]
 fn the_timeout_factor_stretches_the_wait() {
-    let mut model = Model::of(3);
+    let mut model = Model::with_nodes(3);
     model.timeout_factor = 4;
     model.nodes[1].sync_ms = u64::from(u32::MAX);
 
@@ -233,7 +233,7 @@ fn the_timeout_factor_stretches_the_wait() {
 
 #[test]
 fn a_new_leader_keeps_a_verdict_until_it_has_seen_the_node_recover() {
-    let mut model = Model::of(3);
+    let mut model = Model::with_nodes(3);
     model.nodes[1].sync_ms = u64::from(u32::MAX);
     model.nodes[2].observation.is_blocked = true;
     model.run(30);
@@ -251,7 +251,7 @@ fn a_new_leader_keeps_a_verdict_until_it_has_seen_the_node_recover() {
 
 #[test]
 fn a_verdict_that_was_not_stored_is_repeated() {
-    let mut model = Model::of(3);
+    let mut model = Model::with_nodes(3);
     model.nodes[1].observation.is_store_full = true;
     model.loses_writes = true;
     model.run(30);
@@ -270,7 +270,7 @@ fn nodes_that_all_have_the_same_fault_keep_serving() {
     ];
 
     for (fault, count) in faults.into_iter().flat_map(|fault| [(fault, 1), (fault, 2), (fault, 5)]) {
-        let mut model = Model::of(count);
+        let mut model = Model::with_nodes(count);
         for node in &mut model.nodes {
             fault(&mut node.observation);
         }
@@ -282,7 +282,7 @@ fn nodes_that_all_have_the_same_fault_keep_serving() {
 
 #[test]
 fn a_network_verdict_is_lifted_when_most_nodes_have_a_fault() {
-    let mut model = Model::of(3);
+    let mut model = Model::with_nodes(3);
     model.nodes[0].observation.is_blocked = true;
     assert_eq!(model.seconds_until(0, Some(Cause::NetworkBlocked)), 6);
 
@@ -293,17 +293,17 @@ fn a_network_verdict_is_lifted_when_most_nodes_have_a_fault() {
 
 #[test]
 fn a_node_is_unfit_only_if_no_peer_reaches_it() {
-    let mut pair = Model::of(2);
-    pair.cut(0, 1);
+    let mut pair = Model::with_nodes(2);
+    pair.cut_overlay(0, 1);
     pair.run(60);
     assert_eq!(pair.changes, []);
 
-    let mut model = Model::of(3);
-    model.cut(0, 1);
+    let mut model = Model::with_nodes(3);
+    model.cut_overlay(0, 1);
     model.run(60);
     assert_eq!(model.changes, []);
 
-    model.cut(0, 2);
+    model.cut_overlay(0, 2);
     model.run(60);
     assert_eq!(model.changes, [(0, Some(Cause::PeersUnreachable))]);
 }
@@ -311,7 +311,7 @@ fn a_node_is_unfit_only_if_no_peer_reaches_it() {
 #[test]
 fn a_flapping_fault_changes_the_verdict_at_most_once() {
     for (seconds, changes) in [(3, 0), (8, 1)] {
-        let mut model = Model::of(3);
+        let mut model = Model::with_nodes(3);
         for turn in 0..50 {
             model.nodes[1].observation.is_blocked = turn % 2 == 0;
             model.nodes[2].observation.is_store_full = turn % 2 == 0;
@@ -324,7 +324,7 @@ fn a_flapping_fault_changes_the_verdict_at_most_once() {
 
 #[test]
 fn an_exempt_node_is_fit_at_once() {
-    let mut model = Model::of(3);
+    let mut model = Model::with_nodes(3);
     model.nodes[1].observation.is_blocked = true;
     model.seconds_until(1, Some(Cause::NetworkBlocked));
 
@@ -362,7 +362,7 @@ impl Simulation {
         let count = random.random_range(3..=7);
 
         Simulation {
-            model: Model::of(count),
+            model: Model::with_nodes(count),
             random,
             faults: vec![(Fault::Harmless, 0); count],
             last_faulty: vec![None; count],
@@ -403,7 +403,7 @@ impl Simulation {
         for isolated in 0..count {
             if self.faults[isolated].0 == Fault::Isolated {
                 for other in (0..count).filter(|other| *other != isolated) {
-                    self.model.cut(isolated, other);
+                    self.model.cut_overlay(isolated, other);
                 }
             }
         }

@@ -59,8 +59,9 @@ impl PodTask {
         let mut endpoints = sandbox.endpoints(pod, &networks::of_namespace(view, pod.namespace()));
         if let (None, [endpoint], Some(address)) =
             (&sandbox.networks, &mut endpoints[..], self.host.addresses.get(pod.uid()))
-            && !networks::named(view, &endpoint.network).is_ok_and(|network| network.cidr.contains(address))
-            && let Some(current_network) = Networks::in_view(view).of_address(address)
+            && !networks::find_by_name(view, &endpoint.network)
+                .is_ok_and(|network| network.cidr.contains(address))
+            && let Some(current_network) = Networks::from_view(view).of_address(address)
         {
             endpoint.network.clone_from(&current_network.name);
         }
@@ -70,7 +71,7 @@ impl PodTask {
 
     async fn address_request(&self, pod: &Object, endpoint: &Endpoint) -> Result<(Network, Request), String> {
         let view = self.cluster.store.view();
-        let network = networks::named(&view, &endpoint.network)?;
+        let network = networks::find_by_name(&view, &endpoint.network)?;
         let block = networks::block(&view, &network, self.cluster.identity.member.block)?;
         let mac = endpoint.mac_bytes()?.map(Mac);
 
@@ -90,11 +91,7 @@ impl PodTask {
     }
 
     /// Connects a pod that has a sandbox to its new networks, and disconnects it from those that it has left.
-    pub(in crate::pods::pod_task) async fn follow_networks(
-        &mut self,
-        pod: &Object,
-        state: Option<&PodState>,
-    ) {
+    pub(in crate::pods::pod_task) async fn sync_networks(&mut self, pod: &Object, state: Option<&PodState>) {
         let is_live = self.attached && !plan::is_terminal(pod);
         let Some(state) = state.filter(|state| is_live && state.sandboxed) else { return };
         if state.spec.host_network || state.spec.joined.network.is_some() {

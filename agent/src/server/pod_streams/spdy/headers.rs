@@ -12,26 +12,26 @@ const MAX_BLOCK_BYTES: usize = 4 << 10;
 
 /// The protocol's compression dictionary (draft 3, section 2.6.10.1): these words, each preceded by its
 /// length, and then the tail.
-const WORDS: &str = "options,head,post,put,delete,trace,accept,accept-charset,accept-encoding,accept-language,accept-ranges,age,allow,\
+const DICTIONARY_WORDS: &str = "options,head,post,put,delete,trace,accept,accept-charset,accept-encoding,accept-language,accept-ranges,age,allow,\
     authorization,cache-control,connection,content-base,content-encoding,content-language,content-length,content-location,\
     content-md5,content-range,content-type,date,etag,expect,expires,from,host,if-match,if-modified-since,if-none-match,if-range,\
     if-unmodified-since,last-modified,location,max-forwards,pragma,proxy-authenticate,proxy-authorization,range,referer,\
     retry-after,server,te,trailer,transfer-encoding,upgrade,user-agent,vary,via,warning,www-authenticate,method,get,status,\
     200 OK,version,HTTP/1.1,url,public,set-cookie,keep-alive,origin";
-const TAIL: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505\
+const DICTIONARY_TAIL: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505\
     203 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden404 Not Found\
     500 Internal Server Error501 Not Implemented503 Service UnavailableJan Feb Mar Apr May Jun Jul Aug Sept Oct Nov Dec 00:00:00 \
     Mon, Tue, Wed, Thu, Fri, Sat, Sun, GMTchunked,text/html,image/png,image/jpg,image/gif,application/xml,application/xhtml+xml,\
     text/plain,text/javascript,publicprivatemax-age=gzip,deflate,sdchcharset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
 /// The zlib header (RFC 1950) for this dictionary: the flags and the dictionary's checksum.
-pub(super) const START: [u8; 6] = [0x78, 0xbb, 0xe3, 0xc6, 0xa7, 0xc2];
+pub(super) const ZLIB_HEADER: [u8; 6] = [0x78, 0xbb, 0xe3, 0xc6, 0xa7, 0xc2];
 /// A block without headers, stored as it is, and the flush after it.
-pub(super) const NONE: [u8; 14] = [0, 4, 0, 0xfb, 0xff, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
+pub(super) const EMPTY_BLOCK: [u8; 14] = [0, 4, 0, 0xfb, 0xff, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
 
 fn dictionary() -> Vec<u8> {
     let word = |word: &str| [&[0, 0, 0, word.len() as u8], word.as_bytes()].concat();
-    let mut bytes: Vec<u8> = WORDS.split(',').flat_map(word).collect();
-    bytes.extend_from_slice(TAIL.as_bytes());
+    let mut bytes: Vec<u8> = DICTIONARY_WORDS.split(',').flat_map(word).collect();
+    bytes.extend_from_slice(DICTIONARY_TAIL.as_bytes());
     bytes
 }
 
@@ -56,7 +56,7 @@ impl Headers {
     pub fn read(&mut self, mut compressed: &[u8]) -> Result<BTreeMap<String, String>, ProtocolError> {
         if !self.has_begun {
             // The flags vary with the client's compression level.
-            let blocks = compressed.get(2..).and_then(|rest| rest.strip_prefix(&START[2..]));
+            let blocks = compressed.get(2..).and_then(|rest| rest.strip_prefix(&ZLIB_HEADER[2..]));
             compressed = blocks.ok_or(ProtocolError::Headers)?;
             self.has_begun = true;
         }
@@ -117,14 +117,14 @@ mod tests {
             b = (b + a) % 65521;
         }
 
-        assert_eq!((b << 16 | a).to_be_bytes(), START[2..]);
+        assert_eq!((b << 16 | a).to_be_bytes(), ZLIB_HEADER[2..]);
     }
 
     #[test]
     fn a_reply_has_no_headers() {
         let mut headers = Headers::new();
-        assert_eq!(headers.read(&[&START[..], &NONE].concat()), Ok(BTreeMap::new()));
-        assert_eq!(headers.read(&NONE), Ok(BTreeMap::new()));
-        assert_eq!(Headers::new().read(&NONE), Err(ProtocolError::Headers));
+        assert_eq!(headers.read(&[&ZLIB_HEADER[..], &EMPTY_BLOCK].concat()), Ok(BTreeMap::new()));
+        assert_eq!(headers.read(&EMPTY_BLOCK), Ok(BTreeMap::new()));
+        assert_eq!(Headers::new().read(&EMPTY_BLOCK), Err(ProtocolError::Headers));
     }
 }

@@ -30,7 +30,7 @@ struct History {
     bytes: usize,
 }
 
-fn size(event: &Event) -> usize {
+fn estimated_size(event: &Event) -> usize {
     size_of::<Event>()
         + event.attributes.iter().map(|(key, value)| 64 + key.len() + value.len()).sum::<usize>()
 }
@@ -41,11 +41,11 @@ impl History {
         while self.bytes > MAX_HISTORY_BYTES
             && let Some(oldest) = self.events.pop_front()
         {
-            self.bytes -= size(&oldest);
+            self.bytes -= estimated_size(&oldest);
             self.dropped += 1;
         }
 
-        self.bytes += events.iter().map(size).sum::<usize>();
+        self.bytes += events.iter().map(estimated_size).sum::<usize>();
         self.events.extend(events);
     }
 }
@@ -74,7 +74,7 @@ impl ContainerEvents {
     /// Records events until the process ends.
     pub async fn record(self, store: Store) {
         // The changes that a replica catches up on are not recent.
-        while store.linearizable().await.is_none() {}
+        while store.linearizable_view().await.is_none() {}
 
         let mut changes = store.subscribe().kinds(&[Pod::KIND]);
         let prefix = keys::prefix(Pod::KIND, None);

@@ -8,8 +8,8 @@ use clap::Args;
 use crate::commands::CommandError;
 use crate::commands::cluster::recovery::read_secret;
 
-const KEY_NAMES: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
-const TOKEN: &str = "AWS_SESSION_TOKEN";
+const ACCESS_KEY_VARIABLES: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+const SESSION_TOKEN_VARIABLE: &str = "AWS_SESSION_TOKEN";
 
 #[derive(Debug, Args)]
 pub struct Repository {
@@ -41,8 +41,8 @@ impl Repository {
         let s3_variable = |name: &str| std::env::var(name).ok().filter(|_| location.starts_with("s3:"));
         let [access_key_id, secret_access_key] = match &self.s3_credentials {
             Some(path) => parse_access_key(&read_secret(path)?, path)?,
-            None if s3_variable(TOKEN).is_some() => return Err(expiring_credentials_error()),
-            None => KEY_NAMES.map(|name| s3_variable(name).unwrap_or_default()),
+            None if s3_variable(SESSION_TOKEN_VARIABLE).is_some() => return Err(expiring_credentials_error()),
+            None => ACCESS_KEY_VARIABLES.map(|name| s3_variable(name).unwrap_or_default()),
         };
 
         let credentials = BackupCredentials {
@@ -58,7 +58,9 @@ impl Repository {
 }
 
 fn expiring_credentials_error() -> CommandError {
-    CommandError::Failed(format!("credentials with an {TOKEN} expire: use a permanent access key"))
+    CommandError::Failed(format!(
+        "credentials with an {SESSION_TOKEN_VARIABLE} expire: use a permanent access key"
+    ))
 }
 
 /// Reads an environment file, or AWS's credentials file with one profile.
@@ -71,13 +73,13 @@ fn parse_access_key(text: &str, path: &Path) -> Result<[String; 2], CommandError
             .collect::<Vec<_>>()
     };
 
-    match KEY_NAMES.map(|name| <[String; 1]>::try_from(values(name))) {
-        _ if !values(TOKEN).is_empty() => Err(expiring_credentials_error()),
+    match ACCESS_KEY_VARIABLES.map(|name| <[String; 1]>::try_from(values(name))) {
+        _ if !values(SESSION_TOKEN_VARIABLE).is_empty() => Err(expiring_credentials_error()),
         [Ok([id]), Ok([secret])] => Ok([id, secret]),
         _ => Err(CommandError::Failed(format!(
             "{} must set {} once each",
             path.display(),
-            KEY_NAMES.join(" and ")
+            ACCESS_KEY_VARIABLES.join(" and ")
         ))),
     }
 }

@@ -35,7 +35,11 @@ pub struct Restore {
 }
 
 fn describe(RestoringVolume { claim, backup, copy, .. }: &RestoringVolume) -> String {
-    format!("volume {claim} to its state of {:.0} (backup {backup}, {})", copy.time, super::size(copy.bytes))
+    format!(
+        "volume {claim} to its state of {:.0} (backup {backup}, {})",
+        copy.time,
+        super::format_size(copy.bytes)
+    )
 }
 
 impl Restore {

@@ -22,11 +22,11 @@ use rand::rngs::StdRng;
 use scenario::cluster::{Cluster, NodeState, NodeStatus};
 use scenario::fault::NodeNames;
 use scenario::file::{Scenario, Site};
-use scenario::play::{self, OnFailure, RESULTS};
+use scenario::play::{self, OnFailure, RESULT_FILES};
 use scenario::probe::Origin;
 use scenario::readiness::{self, READY_LIMIT};
 use scenario::report::{Check, terminal};
-use scenario::session::{INTERRUPTED, INVALID, RunError, Session, interrupt};
+use scenario::session::{EXIT_INTERRUPTED, EXIT_INVALID, RunError, Session, interrupt};
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -74,7 +74,7 @@ impl Run {
     pub async fn run(self, client: &Client) -> ExitCode {
         self.check_and_play(client).await.unwrap_or_else(|error| {
             output::error(&error);
-            ExitCode::from(INVALID)
+            ExitCode::from(EXIT_INVALID)
         })
     }
 
@@ -155,10 +155,10 @@ impl Run {
 
         session.cluster.clean_up();
         match passed {
-            _ if session.is_interrupted() => ExitCode::from(INTERRUPTED),
+            _ if session.is_interrupted() => ExitCode::from(EXIT_INTERRUPTED),
             Ok(true) => ExitCode::SUCCESS,
             Ok(false) => ExitCode::FAILURE,
-            Err(_) => ExitCode::from(INVALID),
+            Err(_) => ExitCode::from(EXIT_INVALID),
         }
     }
 
@@ -275,7 +275,7 @@ async fn check_drills(client: &Client, plan: &Plan, facts: &Facts) -> Result<(),
 
 /// A run that cannot start must not leave an earlier run's verdict for CI to read.
 fn remove_old_report(directory: &Path) -> Result<(), CommandError> {
-    let files = RESULTS.iter().chain([&EVIDENCE_FILE]).map(|name| directory.join(name));
+    let files = RESULT_FILES.iter().chain([&EVIDENCE_FILE]).map(|name| directory.join(name));
     let files: Vec<PathBuf> = files.filter(|path| path.exists()).collect();
 
     let report = fs::read_to_string(directory.join("report.json")).unwrap_or_default();

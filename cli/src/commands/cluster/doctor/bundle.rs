@@ -34,7 +34,7 @@ const MAX_CONCURRENT_NODES: usize = 32;
 const MAX_LOG_BYTES: u64 = 4 << 20;
 /// The log of an agent without systemd, as `skein agent` suggests it.
 const LOG_FILE: &str = "/var/log/skein.log";
-const DIRECTORY: &str = "skein-bundle";
+const ARCHIVE_DIRECTORY: &str = "skein-bundle";
 
 /// None prints an environment, a command line or mount options, which can hold passwords.
 const COMMANDS: [(&str, &str); 17] = [
@@ -195,7 +195,8 @@ async fn metrics(client: &Client) -> Vec<File> {
         let path =
             if member.name == *local_node { String::new() } else { format!("/api/v1/nodes/{name}/proxy") };
         let page = async {
-            let bytes = client.bytes(&format!("{path}/metrics")).await.map_err(|error| error.to_string())?;
+            let bytes =
+                client.get_bytes(&format!("{path}/metrics")).await.map_err(|error| error.to_string())?;
             Ok(String::from_utf8_lossy(&bytes).into_owned())
         };
 
@@ -220,7 +221,7 @@ async fn run(line: &str) -> Content {
 /// From the file that the running agent logs to, or else the journal, or else the usual file.
 async fn agent_log(socket: &Path) -> Content {
     let redact_log = |text: String| Some(redact::log(&text)).filter(|lines| !lines.is_empty());
-    if let Some(path) = standard_error(socket).await
+    if let Some(path) = agent_stderr_path(socket).await
         && let Some(lines) = tail(&path).await.ok().and_then(redact_log)
     {
         return Ok(lines);
@@ -236,7 +237,7 @@ async fn agent_log(socket: &Path) -> Content {
 }
 
 /// The standard error of the process that listens on the socket.
-async fn standard_error(socket: &Path) -> Option<PathBuf> {
+async fn agent_stderr_path(socket: &Path) -> Option<PathBuf> {
     let pid = tokio::net::UnixStream::connect(socket).await.ok()?.peer_cred().ok()?.pid()?;
     Some(format!("/proc/{pid}/fd/2").into())
 }
@@ -269,7 +270,7 @@ fn write_archive(file: impl Write, texts: &[(String, String)]) -> io::Result<()>
         header.set_uid(0);
         header.set_gid(0);
         header.set_mtime(agent::clock::wall().as_second().try_into().unwrap_or(0));
-        archive.append_data(&mut header, format!("{DIRECTORY}/{name}"), text.as_bytes())?;
+        archive.append_data(&mut header, format!("{ARCHIVE_DIRECTORY}/{name}"), text.as_bytes())?;
     }
 
     archive.into_inner()?.finish()?.flush()

@@ -4,10 +4,10 @@
 
 use serde_json::{Map, Value};
 
-const METADATA: &str = "metadata.{namespace,name,uid,generation,creationTimestamp,deletionTimestamp,finalizers} \
+const COMMON_FIELDS: &str = "metadata.{namespace,name,uid,generation,creationTimestamp,deletionTimestamp,finalizers} \
     metadata.ownerReferences.{kind,name} status.conditions.{type,status,reason,lastTransitionTime}";
 
-/// The fields of each kind, besides [`METADATA`]. A path passes through lists, and includes everything below its end.
+/// The fields of each kind, besides [`COMMON_FIELDS`]. A path passes through lists, and includes everything below its end.
 pub const KINDS: [(&str, &str); 19] = [
     (
         "nodes",
@@ -76,14 +76,15 @@ const QUOTING_MODULES: [&str; 7] = [
 /// The fields that are kept in their log lines.
 const PLAIN_FIELDS: [&str; 3] = ["pod=", "uid=", "container="];
 /// The crates whose log lines are kept.
-const CRATES: [&str; 7] = ["agent", "control", "images", "ingress", "netfabric", "raft_store", "runtime"];
+const LOGGED_CRATES: [&str; 7] =
+    ["agent", "control", "images", "ingress", "netfabric", "raft_store", "runtime"];
 
 const REDACTED: &str = "[redacted]";
 
 /// The listed fields of an object.
 pub fn summary(object: &Value, fields: &str) -> Value {
     let is_plain = PLAIN_EVENTS.split(' ').any(|reason| object["reason"] == reason);
-    let paths = [METADATA, fields, if is_plain { "message" } else { "" }];
+    let paths = [COMMON_FIELDS, fields, if is_plain { "message" } else { "" }];
     let paths = paths.iter().flat_map(|paths| paths.split_whitespace());
     let paths: Vec<Vec<&str>> = paths.map(|path| path.split('.').collect()).collect();
     select(object, &paths.iter().map(Vec::as_slice).collect::<Vec<_>>())
@@ -152,7 +153,7 @@ fn log_line(line: &str) -> Option<String> {
         module = words.next()?;
     }
 
-    if !["INFO", "WARN", "ERROR"].contains(&level) || !CRATES.contains(&module.split(':').next()?) {
+    if !["INFO", "WARN", "ERROR"].contains(&level) || !LOGGED_CRATES.contains(&module.split(':').next()?) {
         return None;
     }
 

@@ -27,7 +27,7 @@ pub fn read_binary(file: &Path) -> Result<Vec<u8>, CommandError> {
     match candidate {
         Some(binary)
             if !is_truncated(&binary)
-                && (!matches_architecture(&binary, api::ARCHITECTURE) || runs(&binary)?) =>
+                && (!matches_architecture(&binary, api::ARCHITECTURE) || is_runnable(&binary)?) =>
         {
             Ok(binary)
         }
@@ -78,7 +78,7 @@ fn is_truncated(binary: &[u8]) -> bool {
 }
 
 /// Whether the binary runs. Passes if temporary files cannot be executed, because each node checks it again.
-fn runs(binary: &[u8]) -> io::Result<bool> {
+fn is_runnable(binary: &[u8]) -> io::Result<bool> {
     let mut copy = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempfile()?;
     copy.write_all(binary)?;
 

@@ -30,7 +30,7 @@ pub struct Progress {
     is_cached: bool,
     output: VecDeque<String>,
     /// Lines on the terminal that are redrawn.
-    drawn: usize,
+    drawn_lines: usize,
 }
 
 fn columns() -> Option<usize> {
@@ -48,7 +48,7 @@ impl Progress {
             started_ms: 0,
             is_cached: false,
             output: VecDeque::new(),
-            drawn: 0,
+            drawn_lines: 0,
         }
     }
 
@@ -124,12 +124,12 @@ impl Progress {
         // Move the cursor back to the start, and disable wrapping so that wide characters cannot add lines.
         let mut text = format!(
             "{}\x1b[J\x1b[?7l\x1b[{color}m => {title:width$.width$} {:>6.1}s\x1b[0m",
-            "\x1b[A".repeat(self.drawn),
+            "\x1b[A".repeat(self.drawn_lines),
             self.seconds()
         );
 
         let last_lines = self.output.range(self.output.len().saturating_sub(max_lines)..);
-        self.drawn = 1 + last_lines.len();
+        self.drawn_lines = 1 + last_lines.len();
         text.extend(last_lines.map(|line| format!("\n\x1b[2m => => # {:.width$}\x1b[0m", printable(line))));
         crate::output::styled_error_line(&format!("{text}\x1b[?7h"));
     }

@@ -22,7 +22,7 @@ use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, pods};
 use crate::output;
 
-const TABLE: &str = r"table {{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t{{.Names}}\t{{.Node}}";
+const DEFAULT_TABLE_FORMAT: &str = r"table {{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t{{.Names}}\t{{.Node}}";
 
 #[derive(Debug, Args)]
 pub struct Ps {
@@ -115,7 +115,7 @@ impl Ps {
 
         // JSON and templates are read by programs, and keep showing the requested address.
         let is_table = !self.quiet && self.format.as_deref().is_none_or(|format| format.starts_with("table"));
-        let nodes = ports::NodeAddresses::of(client, if is_table { &pods } else { &[] }).await;
+        let nodes = ports::NodeAddresses::fetch(client, if is_table { &pods } else { &[] }).await;
         let rows = pods.iter().flat_map(|pod| {
             let rows = rows(pod, &image_configs, nodes.for_pod(pod), now, self.no_trunc).into_iter();
             rows.filter(|row| filters.matches(|field, value| matches(pod, row, field, value)))
@@ -144,8 +144,8 @@ impl Ps {
 
         let titles = [("IMAGE ID", "CONTAINER ID"), ("RUNNING FOR", "CREATED")];
         output::print(&images::format_rows_with_titles(
-            self.format.as_deref().unwrap_or(TABLE),
-            TABLE,
+            self.format.as_deref().unwrap_or(DEFAULT_TABLE_FORMAT),
+            DEFAULT_TABLE_FORMAT,
             &rows,
             &titles,
         )?);

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::client::Client;
 use crate::commands::kubernetes::resources;
 
-const ANY: &str = "0.0.0.0";
+const ANY_ADDRESS: &str = "0.0.0.0";
 
 /// For each node, the addresses on which its ports without a `hostIP` answer.
 #[derive(Default)]
@@ -20,7 +20,7 @@ pub struct NodeAddresses(BTreeMap<String, Vec<String>>);
 
 impl NodeAddresses {
     /// Lists the nodes if one of the pods has a host port. If that fails, ports are shown as they were requested.
-    pub async fn of(client: &Client, pods: &[&Value]) -> NodeAddresses {
+    pub async fn fetch(client: &Client, pods: &[&Value]) -> NodeAddresses {
         let mut containers = pods.iter().flat_map(|pod| Pod::new(pod).spec().containers());
         if !containers.any(|container| container.ports().any(|port| port.host_port() > 0)) {
             return NodeAddresses::default();
@@ -69,7 +69,7 @@ impl Range<'_> {
 
     /// The mappings on a node that publishes on these addresses.
     fn mappings(&self, addresses: &[String]) -> Vec<String> {
-        if addresses.is_empty() || self.host.is_none() || !matches!(self.address, "" | ANY | "::") {
+        if addresses.is_empty() || self.host.is_none() || !matches!(self.address, "" | ANY_ADDRESS | "::") {
             return vec![self.mapping()];
         }
         addresses.iter().map(|address| Range { address, ..*self }.mapping()).collect()
@@ -85,7 +85,7 @@ impl Range<'_> {
 fn single_ports(container: &Value) -> impl Iterator<Item = Range<'_>> {
     container["ports"].as_array().into_iter().flatten().map(|port| Range {
         protocol: port["protocol"].as_str().unwrap_or("TCP"),
-        address: port["hostIP"].as_str().unwrap_or(ANY),
+        address: port["hostIP"].as_str().unwrap_or(ANY_ADDRESS),
         host: port["hostPort"].as_u64(),
         container: port["containerPort"].as_u64().unwrap_or(0),
         count: 1,

@@ -8,7 +8,7 @@ use docker_compat::filters::{Filters, PRUNE_FIELDS};
 
 use crate::client::Client;
 use crate::commands::CommandError;
-use crate::commands::docker::operations::{call, filter_query, report};
+use crate::commands::docker::operations::{call_endpoint, filter_query, report_pruned};
 use crate::commands::docker::{images, volume};
 use crate::output;
 
@@ -53,8 +53,8 @@ impl Prune {
         }
 
         let query = filter_query(&self.filter);
-        let pruned = call(client, Endpoint::PruneContainers(&self.namespace), &query, None).await?;
-        report(pruned, Some("Deleted Containers:"), |id: &String| println!("{id}"))
+        let pruned = call_endpoint(client, Endpoint::PruneContainers(&self.namespace), &query, None).await?;
+        report_pruned(pruned, Some("Deleted Containers:"), |id: &String| println!("{id}"))
     }
 }
 

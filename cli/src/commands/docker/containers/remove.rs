@@ -9,8 +9,8 @@ use docker_compat::lookup;
 use serde_json::Value;
 
 use super::{
-    Action, MAX_CONCURRENT_STOPS, Named, TIMEOUT, delete, for_each_container, is_up, names, report_failures,
-    stop_and_wait,
+    Action, MAX_CONCURRENT_STOPS, Named, OPTIONAL_RESPONSE_TIMEOUT, delete, for_each_container, is_up, names,
+    report_failures, stop_and_wait,
 };
 use crate::client::Client;
 use crate::commands::docker::run::{is_lost, select_node};
@@ -94,7 +94,9 @@ impl Rm {
 
         if is_up(pod) && is_container(pod) {
             // Free the ports and volumes for the next container.
-            let kill_result = tokio::time::timeout(TIMEOUT, stop_and_wait(client, pod, Action::Kill)).await;
+            let kill_result =
+                tokio::time::timeout(OPTIONAL_RESPONSE_TIMEOUT, stop_and_wait(client, pod, Action::Kill))
+                    .await;
             if kill_result.is_err() || is_lost(pod) {
                 output::warn(&format!(
                     "node {node} has not confirmed that {name} has stopped: it may run until the node is reachable"

@@ -17,7 +17,7 @@ use nix::unistd::{getegid, geteuid};
 use runtime::Confinement;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
-use super::{Cp, Remote, STANDARD_STREAM, into_async, join, spawn_blocking};
+use super::{ContainerPath, Cp, STANDARD_STREAM, into_async, join, spawn_blocking};
 use crate::client::{ClientError, escape};
 use crate::commands::CommandError;
 use crate::output;
@@ -83,7 +83,7 @@ async fn next_frame(session: &mut (impl AsyncRead + Unpin)) -> Result<ExecFrame,
     }
 }
 
-impl Remote<'_> {
+impl ContainerPath<'_> {
     async fn open_session(&self, path: &str, action: &str) -> Result<TokioIo<Upgraded>, ClientError> {
         let path = escape(if path.is_empty() { "/" } else { path });
         let container = escape(self.container.as_deref().unwrap_or_default());
@@ -109,14 +109,14 @@ impl Remote<'_> {
         }
     }
 
-    fn missing(&self, path: &str) -> CommandError {
+    fn not_found_error(&self, path: &str) -> CommandError {
         CommandError::Failed(format!("{}:{path}: No such file or directory", self.pod))
     }
 
     pub(super) async fn download(&self, stat: Option<FileStat>, cp: &Cp) -> Result<(), CommandError> {
         let (path, stat) =
             if cp.follow_link { self.follow_link(stat).await? } else { (self.path.into(), stat) };
-        let stat = stat.ok_or_else(|| self.missing(&path))?;
+        let stat = stat.ok_or_else(|| self.not_found_error(&path))?;
         let read = async |name: &str| self.open_session(&path, &format!("read&name={}", escape(name))).await;
 
         if cp.to == STANDARD_STREAM {
@@ -184,7 +184,7 @@ impl Remote<'_> {
 
         let (directory, name) = target((&cp.from, kind.is_dir()), (&path, is_existing_directory))?;
         if is_existing_directory.is_none() && self.stat(directory).await?.is_none() {
-            return Err(self.missing(directory));
+            return Err(self.not_found_error(directory));
         }
 
         let (reader, writer) = Pipe::pair()?;

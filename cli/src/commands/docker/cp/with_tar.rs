@@ -10,7 +10,7 @@ use agent::server::pod_streams::{read_frame, write_frame};
 use api::skein_v1::Endpoint;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{Remote, into_async, join, spawn_blocking};
+use super::{ContainerPath, into_async, join, spawn_blocking};
 use crate::client::{ClientError, escape, spawn};
 use crate::commands::CommandError;
 
@@ -25,7 +25,7 @@ fn split(path: &str) -> (&str, &str) {
     }
 }
 
-impl Remote<'_> {
+impl ContainerPath<'_> {
     pub(super) async fn upload_with_tar(&self, from: &Path) -> Result<(), CommandError> {
         let metadata = from.metadata().map_err(|cause| CommandError::File { path: from.into(), cause })?;
         let is_directory = self.run(&["test", "-d", self.path], None, None).await?.0 == 0;
@@ -58,7 +58,7 @@ impl Remote<'_> {
 
         let (code, stderr) = self.run(&["tar", "xmf", "-", "-C", directory], Some(reader), None).await?;
         if code != 0 {
-            return Err(self.failed(code, &stderr));
+            return Err(self.tar_error(code, &stderr));
         }
 
         join(packer).await
@@ -74,13 +74,13 @@ impl Remote<'_> {
         let unpack_result = join(unpacker).await;
 
         if code != 0 {
-            return Err(self.failed(code, &stderr));
+            return Err(self.tar_error(code, &stderr));
         }
 
         unpack_result
     }
 
-    fn failed(&self, code: i32, stderr: &str) -> CommandError {
+    fn tar_error(&self, code: i32, stderr: &str) -> CommandError {
         CommandError::Failed(match code {
             126 | 127 => format!(
                 "copying requires tar in the container: to copy a single file without it, use 'skein exec -i {} -- sh -c \"cat > FILE\"'",

@@ -14,7 +14,8 @@ use crate::commands::CommandError;
 use crate::commands::docker::template::Template;
 use crate::output;
 
-const HISTORY: &str = r"table {{.ID}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t{{.Size}}\t{{.Comment}}";
+const HISTORY_TABLE_FORMAT: &str =
+    r"table {{.ID}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t{{.Size}}\t{{.Comment}}";
 /// The length to which a step's command is truncated without `--no-trunc`.
 const COMMAND_CHARS: usize = 45;
 
@@ -91,7 +92,11 @@ impl History {
             return Ok(());
         }
 
-        output::print(&format_rows(self.format.as_deref().unwrap_or(HISTORY), HISTORY, &rows)?);
+        output::print(&format_rows(
+            self.format.as_deref().unwrap_or(HISTORY_TABLE_FORMAT),
+            HISTORY_TABLE_FORMAT,
+            &rows,
+        )?);
         Ok(())
     }
 }

@@ -7,15 +7,15 @@ use clap::Args;
 use docker_compat::image::{is_dangling, matches_glob};
 use serde_json::{Value, json};
 
-use super::{align_columns, familiar, text, transfer};
+use super::{align_columns, familiar_parts, text, transfer};
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::docker::template::Template;
 use crate::commands::kubernetes::resources;
 use crate::output;
 
-const TABLE: &str = r"table {{.Repository}}\t{{.Tag}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}";
-const WITH_DIGESTS: &str =
+const DEFAULT_TABLE_FORMAT: &str = r"table {{.Repository}}\t{{.Tag}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}";
+const DIGESTS_TABLE_FORMAT: &str =
     r"table {{.Repository}}\t{{.Tag}}\t{{.Digest}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}";
 
 #[derive(Debug, Args)]
@@ -76,13 +76,13 @@ impl Images {
             return Ok(());
         }
 
-        let default_table = if self.digests { WITH_DIGESTS } else { TABLE };
+        let default_table = if self.digests { DIGESTS_TABLE_FORMAT } else { DEFAULT_TABLE_FORMAT };
         output::print(&format_rows(self.format.as_deref().unwrap_or(default_table), default_table, &rows)?);
         Ok(())
     }
 
     fn row(&self, image: &Value, now: jiff::Timestamp) -> Value {
-        let (repository, tag) = familiar(text(image, "/spec/reference"));
+        let (repository, tag) = familiar_parts(text(image, "/spec/reference"));
         let created = text(image, "/metadata/creationTimestamp");
         json!({
             "Repository": repository, "Tag": tag, "Digest": transfer::digest(image), "CreatedAt": created,
@@ -172,7 +172,7 @@ impl Filter {
         let created = text(image, "/metadata/creationTimestamp");
         match self {
             Filter::Reference(pattern) => {
-                let (repository, tag) = familiar(text(image, "/spec/reference"));
+                let (repository, tag) = familiar_parts(text(image, "/spec/reference"));
                 let full = Reference::parse(pattern)
                     .is_ok_and(|full| full.to_string() == text(image, "/spec/reference"));
                 full || matches_glob(pattern, &repository)
@@ -229,9 +229,9 @@ mod tests {
     #[test]
     fn a_format_may_be_a_table() {
         let rows = [json!({"ID": "a", "Tag": "long"}), json!({"ID": "bcd", "Tag": "x"})];
-        let table = format_rows(r"table {{.Tag}}\t{{.ID}}", TABLE, &rows).unwrap();
+        let table = format_rows(r"table {{.Tag}}\t{{.ID}}", DEFAULT_TABLE_FORMAT, &rows).unwrap();
         assert_eq!(table, "TAG    IMAGE ID\nlong   a\nx      bcd\n");
-        assert_eq!(format_rows("{{.Tag}}", TABLE, &rows).unwrap(), "long\nx\n");
-        assert_eq!(format_rows("json", TABLE, &rows).unwrap().lines().count(), 2);
+        assert_eq!(format_rows("{{.Tag}}", DEFAULT_TABLE_FORMAT, &rows).unwrap(), "long\nx\n");
+        assert_eq!(format_rows("json", DEFAULT_TABLE_FORMAT, &rows).unwrap().lines().count(), 2);
     }
 }

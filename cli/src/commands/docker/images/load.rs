@@ -88,7 +88,10 @@ impl Load {
                 sent_bytes += count as u64;
                 let percent = sent_bytes * 100 / size.max(1);
                 if let Some(width) = width.filter(|_| percent > shown_percent) {
-                    output::raw(&format!("\r\x1b[2KLoading {}", transfer::bar(sent_bytes, size, width)));
+                    output::raw(&format!(
+                        "\r\x1b[2KLoading {}",
+                        transfer::progress_bar(sent_bytes, size, width)
+                    ));
                     shown_percent = percent;
                 }
 

@@ -22,7 +22,7 @@ use crate::commands::CommandError;
 use crate::{output, terminal};
 
 /// Docker's key for Docker Hub.
-const HUB: &str = "https://index.docker.io/v1/";
+const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
 
 #[derive(Debug, Args)]
 pub struct Login {
@@ -49,7 +49,7 @@ impl Login {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let registry = registry(self.server.as_deref())?;
         let mut config = Config::read(docker_file()?)?;
-        let stored_credentials = config.login(&registry)?;
+        let stored_credentials = config.stored_credentials(&registry)?;
 
         let is_interactive = self.username.is_none() && self.password.is_none();
         if let Some(login) = stored_credentials.as_ref().filter(|_| is_interactive) {
@@ -192,7 +192,7 @@ fn host(server: &str) -> &str {
 
 /// The key under which Docker stores a registry's credentials.
 fn key(registry: &str) -> &str {
-    if registry == "docker.io" { HUB } else { registry }
+    if registry == "docker.io" { DOCKER_HUB_KEY } else { registry }
 }
 
 fn home() -> Option<PathBuf> {
@@ -310,7 +310,7 @@ impl Config {
         Some(Credentials { user: text("Username")?, password: text("Secret")? })
     }
 
-    fn login(&self, registry: &str) -> Result<Option<Credentials>, CommandError> {
+    fn stored_credentials(&self, registry: &str) -> Result<Option<Credentials>, CommandError> {
         if let Some(login) = self.helper_credentials(registry) {
             return Ok(Some(login));
         }
@@ -454,14 +454,14 @@ mod tests {
 
         let document = open().document;
         assert_eq!(document["psFormat"], "table");
-        assert_eq!(document["auths"][HUB]["auth"], STANDARD.encode("hub:a:b"));
-        assert_eq!(open().login("r.io:5000").unwrap(), Some(login("me")));
+        assert_eq!(document["auths"][DOCKER_HUB_KEY]["auth"], STANDARD.encode("hub:a:b"));
+        assert_eq!(open().stored_credentials("r.io:5000").unwrap(), Some(login("me")));
         assert_eq!(open().entries("docker.io").len(), 1);
 
         assert!(open().entries("r.io").is_empty());
         assert!(open().remove("docker.io").unwrap());
         assert!(!open().remove("docker.io").unwrap());
-        assert_eq!(open().login("r.io:5000").unwrap(), Some(login("me")));
+        assert_eq!(open().stored_credentials("r.io:5000").unwrap(), Some(login("me")));
 
         fs::write(&path, "{").unwrap();
         assert!(Config::read(path.clone()).unwrap_err().to_string().contains("is not valid JSON"));

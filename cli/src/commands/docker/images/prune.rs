@@ -8,7 +8,7 @@ use clap::Args;
 use super::familiar_name;
 use crate::client::Client;
 use crate::commands::CommandError;
-use crate::commands::docker::operations::{call, report};
+use crate::commands::docker::operations::{call_endpoint, report_pruned};
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -30,9 +30,9 @@ impl Prune {
         }
 
         let query = format!("all={}", self.all);
-        let pruned: PrunedImages = call(client, Endpoint::PruneImages, &query, None).await?;
+        let pruned: PrunedImages = call_endpoint(client, Endpoint::PruneImages, &query, None).await?;
 
-        report(pruned.images, None, |image| {
+        report_pruned(pruned.images, None, |image| {
             println!("Untagged: {}", familiar_name(&image.removed));
             if let Some(digest) = &image.deleted {
                 println!("Deleted: {digest}");

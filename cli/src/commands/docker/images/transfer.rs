@@ -53,7 +53,7 @@ impl Pull {
             client,
             &path,
             logins(client, &parse_reference(name)?).await?,
-            &mut Layers::new(PULL, true),
+            &mut Layers::new(PULL_LABELS, true),
         )
         .await?;
         warn_about_platform(client, &result["image"]);
@@ -76,7 +76,7 @@ impl Pull {
             }
 
             let path = Endpoint::PullImage.with_query(&format!("progress=true&name={}", escape(name)));
-            let mut layers = Layers::new(PULL, self.quiet);
+            let mut layers = Layers::new(PULL_LABELS, self.quiet);
             let result = follow(client, &path, logins(client, &reference).await?, &mut layers).await?;
             warn_about_platform(client, &result["image"]);
 
@@ -126,7 +126,7 @@ pub fn warn_about_platform(client: &Client, image: &Value) {
 }
 
 impl Push {
-    pub fn of(name: String, quiet: bool) -> Push {
+    pub fn new(name: String, quiet: bool) -> Push {
         Push { name, all_tags: false, quiet }
     }
 
@@ -159,7 +159,7 @@ impl Push {
         }
 
         let path = Endpoint::PushImage.with_query(&format!("name={}", escape(name)));
-        let mut layers = Layers::new(PUSH, self.quiet);
+        let mut layers = Layers::new(PUSH_LABELS, self.quiet);
         let result = follow(client, &path, logins(client, &reference).await?, &mut layers).await?;
 
         if self.quiet {
@@ -221,7 +221,7 @@ async fn follow(
 ) -> Result<Value, CommandError> {
     let make_request = || {
         let request = request_builder(Method::POST, path).header(CONTENT_TYPE, "application/json");
-        request.body(client::full(logins.clone()))
+        request.body(client::full_body(logins.clone()))
     };
     let mut lines =
         Lines::new(client.send_with_retries(make_request).await.map_err(explain_missing)?.into_body());
@@ -253,7 +253,7 @@ async fn follow(
 }
 
 /// Formats the transferred size, with a bar if the line is wide enough.
-pub fn bar(transferred: u64, size: u64, width: usize) -> String {
+pub fn progress_bar(transferred: u64, size: u64, width: usize) -> String {
     let format_size = |count: u64| bytes(i64::try_from(count).unwrap_or(i64::MAX));
     let filled_width =
         usize::try_from(transferred * BAR_WIDTH as u64 / size.max(1)).unwrap_or(0).min(BAR_WIDTH);
@@ -283,13 +283,13 @@ struct LayerLabels {
     exists: &'static str,
 }
 
-const PULL: LayerLabels = LayerLabels {
+const PULL_LABELS: LayerLabels = LayerLabels {
     waiting: "Pulling fs layer",
     transferring: "Downloading",
     done: "Pull complete",
     exists: "Already exists",
 };
-const PUSH: LayerLabels = LayerLabels {
+const PUSH_LABELS: LayerLabels = LayerLabels {
     waiting: "Preparing",
     transferring: "Pushing",
     done: "Pushed",
@@ -305,12 +305,12 @@ struct Layers {
     terminal: Option<(usize, usize)>,
     /// The layers' IDs, in the order of their lines.
     order: Vec<String>,
-    shown: BTreeMap<String, String>,
+    shown_lines: BTreeMap<String, String>,
 }
 
 impl Layers {
     fn new(labels: LayerLabels, quiet: bool) -> Layers {
-        Layers { labels, quiet, terminal: terminal(), order: Vec::new(), shown: BTreeMap::new() }
+        Layers { labels, quiet, terminal: terminal(), order: Vec::new(), shown_lines: BTreeMap::new() }
     }
 
     fn show(&mut self, layers: &Value) {
@@ -324,8 +324,9 @@ impl Layers {
     /// Marks as done the layers that finished after the last progress line.
     fn finish<'a>(&mut self, digests: impl Iterator<Item = &'a str>) {
         let LayerLabels { done, exists, .. } = self.labels;
-        let is_settled =
-            |id: &String| self.shown.get(id).is_some_and(|line| [done, exists].contains(&line.as_str()));
+        let is_settled = |id: &String| {
+            self.shown_lines.get(id).is_some_and(|line| [done, exists].contains(&line.as_str()))
+        };
         let final_lines = digests.map(short_id).filter(|id| !is_settled(id)).map(|id| (id, done.to_string()));
         self.print(final_lines.collect());
     }
@@ -334,7 +335,7 @@ impl Layers {
         let LayerLabels { waiting, transferring, done, exists } = self.labels;
         match (layer.stage, self.terminal) {
             (LayerStage::Transferring, Some((width, _))) if layer.size > 0 => {
-                format!("{transferring} {}", bar(layer.transferred, layer.size, width))
+                format!("{transferring} {}", progress_bar(layer.transferred, layer.size, width))
             }
             (LayerStage::Transferring, _) => transferring.into(),
             (LayerStage::Done, _) => done.into(),
@@ -354,13 +355,13 @@ impl Layers {
         let previous_line_count = self.order.len();
         let mut changes = Vec::new();
         for (id, line) in new_lines {
-            if !self.shown.contains_key(&id) {
+            if !self.shown_lines.contains_key(&id) {
                 self.order.push(id.clone());
             }
 
-            if self.shown.get(&id) != Some(&line) {
+            if self.shown_lines.get(&id) != Some(&line) {
                 changes.push(format!("{id}: {line}\n"));
-                self.shown.insert(id, line);
+                self.shown_lines.insert(id, line);
             }
         }
 
@@ -371,10 +372,9 @@ impl Layers {
                 } else {
                     String::new()
                 };
-                let lines = self
-                    .order
-                    .iter()
-                    .map(|id| format!("\x1b[2K{}\n", output::one_line(&format!("{id}: {}", self.shown[id]))));
+                let lines = self.order.iter().map(|id| {
+                    format!("\x1b[2K{}\n", output::one_line(&format!("{id}: {}", self.shown_lines[id])))
+                });
                 output::raw(&(cursor_up + &lines.collect::<String>()));
             }
             Some(_) => {}
@@ -396,7 +396,7 @@ mod tests {
 
     #[test]
     fn a_layer_shows_its_progress() {
-        let mut layers = Layers { terminal: Some((120, 40)), ..Layers::new(PULL, true) };
+        let mut layers = Layers { terminal: Some((120, 40)), ..Layers::new(PULL_LABELS, true) };
         let layer = |stage: &str| {
             let layer = json!({"digest": "sha256:0123456789abcdef", "size": 10_000_000, "stage": stage, "moved": 3_000_000});
             decode(layer).unwrap()

@@ -46,7 +46,7 @@ impl Environment<'_> {
     }
 }
 
-pub fn of(
+pub fn from_flags(
     flags: &Flags,
     is_detached: bool,
     environment: &Environment<'_>,

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::is_lost;
-use crate::client::{Client, ClientError, Lines, across_restart, escape, spawn};
+use crate::client::{Client, ClientError, Lines, escape, retry_across_restart, spawn};
 use crate::commands::docker::containers;
 use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, exec};
@@ -40,11 +40,11 @@ async fn watch(client: &Client, pod: &Object) -> Result<Lines, CommandError> {
         pod.text("/metadata/resourceVersion")
     );
 
-    Ok(Lines::new(across_restart(|| client.stream(&path, "application/json")).await?))
+    Ok(Lines::new(retry_across_restart(|| client.stream(&path, "application/json")).await?))
 }
 
 impl<'a> StatusWatch<'a> {
-    pub async fn of(client: &'a Client, pod: &Value) -> Result<StatusWatch<'a>, CommandError> {
+    pub async fn open(client: &'a Client, pod: &Value) -> Result<StatusWatch<'a>, CommandError> {
         let pod = Object(pod.clone());
         Ok(StatusWatch { client, lines: watch(client, &pod).await?, pod, is_first: true })
     }
@@ -72,7 +72,7 @@ impl<'a> StatusWatch<'a> {
         self.lines = watch(self.client, &self.pod.clone().without_resource_version()).await?;
 
         let path = self.path()?;
-        match across_restart(|| self.client.get(&path)).await {
+        match retry_across_restart(|| self.client.get(&path)).await {
             Err(error) if error.code() == Some(404) => return Ok(Status::Removed),
             pod => self.pod = Object(pod?),
         }
@@ -86,7 +86,7 @@ impl<'a> StatusWatch<'a> {
     }
 
     /// Waits until the node has prepared a container that is not to start yet.
-    pub async fn created(&mut self) -> Result<(), CommandError> {
+    pub async fn wait_until_created(&mut self) -> Result<(), CommandError> {
         loop {
             match self.next().await? {
                 Status::Blocked(reason) => return Err(CommandError::Failed(reason)),
@@ -98,7 +98,7 @@ impl<'a> StatusWatch<'a> {
     }
 
     /// Waits until the node has frozen or thawed the container.
-    pub async fn paused(&mut self, should_be_paused: bool) -> Result<(), CommandError> {
+    pub async fn wait_until_paused(&mut self, should_be_paused: bool) -> Result<(), CommandError> {
         loop {
             match self.next().await? {
                 Status::Blocked(reason) => return Err(CommandError::Failed(reason)),
@@ -110,7 +110,7 @@ impl<'a> StatusWatch<'a> {
     }
 
     /// Waits until the container has started, even if it has already exited.
-    pub async fn started(&mut self) -> Result<(), CommandError> {
+    pub async fn wait_until_started(&mut self) -> Result<(), CommandError> {
         loop {
             let reason = match self.next().await? {
                 Status::Blocked(reason) => reason,
@@ -127,7 +127,7 @@ impl<'a> StatusWatch<'a> {
     }
 
     /// Waits until the container has stopped, and for its removal if it has `--rm`.
-    pub async fn stopped(&mut self) -> Result<(), CommandError> {
+    pub async fn wait_until_stopped(&mut self) -> Result<(), CommandError> {
         loop {
             match self.next().await? {
                 Status::Running | Status::Restarting(_) => {}
@@ -158,7 +158,7 @@ impl<'a> StatusWatch<'a> {
         // container still runs.
         self.is_first = true;
 
-        let _ = tokio::time::timeout(EXIT_REPORT_TIMEOUT, self.stopped()).await;
+        let _ = tokio::time::timeout(EXIT_REPORT_TIMEOUT, self.wait_until_stopped()).await;
         if self.pod.annotation_is_true(REMOVE)
             && let Err(error) = containers::delete(self.client, &self.pod.0, true).await
         {
@@ -192,7 +192,7 @@ impl<'a> StatusWatch<'a> {
                 }
                 Status::Ended(code) | Status::Restarting(code) => {
                     if !has_broken && streams.stdout {
-                        output::write(&self.client.bytes(&format!("{}/log", self.path()?)).await?);
+                        output::write(&self.client.get_bytes(&format!("{}/log", self.path()?)).await?);
                     }
                     return Ok(Some(ExitCode::from(code)));
                 }

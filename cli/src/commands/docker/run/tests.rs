@@ -42,20 +42,20 @@ fn translated(line: &str) -> Result<create::Translation, String> {
         node: Some("host1"),
         image: &image,
         reschedule: run.flags.reschedule,
-        container: &|word| {
+        find_container: &|word| {
             if word == "db" { Ok(Object(other_pod.clone())) } else { Err("no such container".into()) }
         },
-        network: &|word| Ok(if word.is_empty() { "default" } else { word }.into()),
+        resolve_network: &|word| Ok(if word.is_empty() { "default" } else { word }.into()),
         is_missing: &|path| path == "/none",
         is_shared_volume: &|_| false,
         new_volume_name: &|| "generated".into(),
     };
 
-    let request = request::of(&run.flags, run.detach, &environment)?;
+    let request = request::from_flags(&run.flags, run.detach, &environment)?;
     create::translate(request::to_json(&request, &run.flags), &context)
 }
 
-fn made(line: &str) -> Result<(Value, Vec<String>), String> {
+fn pod_and_volumes(line: &str) -> Result<(Value, Vec<String>), String> {
     translated(line).map(|new| (new.pod.0, new.volumes.into_iter().map(|volume| volume.name).collect()))
 }
 
@@ -131,19 +131,20 @@ fn no_unsupported_flag_is_dropped_silently() {
         );
     }
 
-    assert!(made("--gpus all nginx").unwrap_err().contains("--device"));
+    assert!(pod_and_volumes("--gpus all nginx").unwrap_err().contains("--device"));
 }
 
 #[test]
 fn an_images_ports_are_added_to_the_explicit_ones() {
     let mut translation = translated("-P -p 8080:80 nginx").unwrap();
     translation.open_ports.allocate(&mut translation.pod, Default::default(), 0).unwrap();
-    assert_eq!(docker_compat::ports::of_host(&translation.pod).collect::<Vec<_>>(), [8080, 61_000]);
+    assert_eq!(docker_compat::ports::host_ports(&translation.pod).collect::<Vec<_>>(), [8080, 61_000]);
 }
 
 #[test]
 fn an_images_volumes_are_anonymous_unless_a_flag_mounts_their_path() {
-    let (pod, volumes) = made("-v own:/data -v /cache --tmpfs /run:mode=700,noexec postgres").unwrap();
+    let (pod, volumes) =
+        pod_and_volumes("-v own:/data -v /cache --tmpfs /run:mode=700,noexec postgres").unwrap();
     assert_eq!(volumes, ["own", "generated", "generated"]);
 
     let pod = Object(pod);
@@ -158,7 +159,7 @@ fn an_images_volumes_are_anonymous_unless_a_flag_mounts_their_path() {
 #[test]
 fn flags_become_fields_of_a_pod() {
     let line = "-d --name web -e A=9 -e HOME -e GONE --env-file vars -p 8080:80 -v data:/data -v ./src:/src:ro --restart always --cpus 1.5 -m 64m -u 1000:100 -w /src --cap-add CAP_NET_ADMIN nginx:1 sh -c ls";
-    let (pod, volumes) = made(line).unwrap();
+    let (pod, volumes) = pod_and_volumes(line).unwrap();
     let spec = &pod["spec"];
     let container = &pod["spec"]["containers"][0];
     assert_eq!(volumes, ["data"]);
@@ -179,9 +180,10 @@ fn flags_become_fields_of_a_pod() {
 
 #[test]
 fn options_without_a_pod_field_become_annotations() {
-    let (pod, _) =
-        made("--rm -it -u www --reschedule --label com.example/a=b --label team=x.y -e PRICE=$(5) busybox")
-            .unwrap();
+    let (pod, _) = pod_and_volumes(
+        "--rm -it -u www --reschedule --label com.example/a=b --label team=x.y -e PRICE=$(5) busybox",
+    )
+    .unwrap();
     let annotations = &pod["metadata"]["annotations"];
 
     for name in [containers::CONTAINER, containers::REMOVE, containers::RESCHEDULE] {
@@ -198,7 +200,7 @@ fn options_without_a_pod_field_become_annotations() {
 
 #[test]
 fn an_entrypoint_discards_the_images_command() {
-    let container = |line| made(line).unwrap().0["spec"]["containers"][0].clone();
+    let container = |line| pod_and_volumes(line).unwrap().0["spec"]["containers"][0].clone();
     let overridden_container = container("--entrypoint /bin/ls nginx /etc");
     assert_eq!(
         (&overridden_container["command"], &overridden_container["args"]),
@@ -234,7 +236,7 @@ fn an_invalid_flag_shows_the_valid_form() {
         ("-v /a --tmpfs /a/ nginx", "duplicate mount point /a"),
         ("--reschedule -v data:/a nginx", "cannot be rescheduled"),
     ] {
-        let message = made(line).unwrap_err();
+        let message = pod_and_volumes(line).unwrap_err();
         assert!(message.contains(words), "{line}: {message}");
     }
 }

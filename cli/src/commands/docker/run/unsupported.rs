@@ -14,7 +14,7 @@ const OBJECTS: Shape = |_| json!([{}]);
 const MAP: Shape = |text| json!({text: "1"});
 
 /// Each flag with its field of `HostConfig`.
-const FLAGS: [(&str, &str, Shape); 20] = [
+const HOST_CONFIG_FLAGS: [(&str, &str, Shape); 20] = [
     ("annotation", "Annotations", MAP),
     ("blkio-weight", "BlkioWeight", NUMBER),
     ("blkio-weight-device", "BlkioWeightDevice", OBJECTS),
@@ -38,7 +38,7 @@ const FLAGS: [(&str, &str, Shape); 20] = [
 ];
 
 /// Flags that the client reports itself, and whether they take a value.
-const IGNORED: [(&str, bool); 6] = [
+const IGNORED_FLAGS: [(&str, bool); 6] = [
     ("detach-keys", true),
     ("domainname", true),
     ("kernel-memory", true),
@@ -57,11 +57,11 @@ pub struct Unsupported {
 impl FromArgMatches for Unsupported {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Unsupported, clap::Error> {
         let value = |flag| matches.get_one::<String>(flag);
-        let fields = FLAGS.iter().filter_map(|(flag, field, shape)| Some((*field, shape(value(flag)?))));
-        let ignored_flags =
-            IGNORED.iter().filter(
-                |(flag, has_value)| if *has_value { value(flag).is_some() } else { matches.get_flag(flag) },
-            );
+        let fields =
+            HOST_CONFIG_FLAGS.iter().filter_map(|(flag, field, shape)| Some((*field, shape(value(flag)?))));
+        let ignored_flags = IGNORED_FLAGS.iter().filter(|(flag, has_value)| {
+            if *has_value { value(flag).is_some() } else { matches.get_flag(flag) }
+        });
         let warnings =
             ignored_flags.map(|(flag, _)| format!("--{flag} is not supported and has no effect")).collect();
 
@@ -75,7 +75,11 @@ impl FromArgMatches for Unsupported {
 
 impl Args for Unsupported {
     fn augment_args(command: Command) -> Command {
-        let flags = FLAGS.iter().map(|(flag, ..)| (*flag, true)).chain(IGNORED).chain([("ip6", true)]);
+        let flags = HOST_CONFIG_FLAGS
+            .iter()
+            .map(|(flag, ..)| (*flag, true))
+            .chain(IGNORED_FLAGS)
+            .chain([("ip6", true)]);
         command.args(flags.map(|(flag, has_value)| {
             let arg = Arg::new(flag).long(flag).hide(true).help("Not supported");
             if has_value { arg.allow_negative_numbers(true) } else { arg.action(ArgAction::SetTrue) }

@@ -11,7 +11,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::project::{self, Project};
-use super::{Deployed, FILES, NAMESPACE, Named, WORKLOADS, kind_of, list, waiting};
+use super::{DeployedStack, FILE_KINDS, NAMESPACE_LABEL, Named, WORKLOAD_KINDS, kind_of, list, waiting};
 use crate::client::{Client, ClientError};
 use crate::commands::docker::run;
 use crate::commands::kubernetes::apply::Applied;
@@ -50,7 +50,7 @@ pub struct Deploy {
 
 impl Deploy {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let deployed = self.named.of(client);
+        let deployed = self.named.in_cluster(client);
         let project = self.project.load(deployed.name)?;
         let node = run::select_node(client, None).await?;
         let existing_objects = deployed.resources(&project).await?;
@@ -106,7 +106,7 @@ impl Deploy {
 
     async fn apply(
         &self,
-        deployed: Deployed<'_>,
+        deployed: DeployedStack<'_>,
         mut stack: Stack,
         existing_objects: Vec<Object>,
     ) -> Result<(), CommandError> {
@@ -118,7 +118,7 @@ impl Deploy {
         {
             let mut object = object.clone();
             if kind_of(&object)? == Network::KIND {
-                object.set_label(NAMESPACE, deployed.namespace);
+                object.set_label(NAMESPACE_LABEL, deployed.namespace);
             }
             deployed.apply(&object).await?;
         }
@@ -133,7 +133,7 @@ impl Deploy {
         }
 
         // These go first, because their ports may be needed.
-        for object in deployed.list_owned(&[&[Service::KIND], &WORKLOADS[..]].concat()).await? {
+        for object in deployed.list_owned(&[&[Service::KIND], &WORKLOAD_KINDS[..]].concat()).await? {
             if is_orphaned(&stack, &object) || loses_a_port(&stack, &object) {
                 deployed.delete(&object).await?;
             }
@@ -142,7 +142,7 @@ impl Deploy {
         self.start(deployed, &stack).await?;
 
         for object in deployed
-            .list_owned(&FILES)
+            .list_owned(&FILE_KINDS)
             .await?
             .iter()
             .filter(|object| is_orphaned(&stack, object) && !is_used(&stack, object))
@@ -155,10 +155,10 @@ impl Deploy {
         deployed.delete_networks(&networks).await
     }
 
-    async fn start(&self, deployed: Deployed<'_>, stack: &Stack) -> Result<(), CommandError> {
+    async fn start(&self, deployed: DeployedStack<'_>, stack: &Stack) -> Result<(), CommandError> {
         let timeout = Duration::from_secs(self.wait_timeout);
         for service in &stack.services {
-            for dependency in &service.dependencies {
+            for dependency in &service.take_dependencies {
                 let Some(required_service) = stack
                     .services
                     .iter()
@@ -218,7 +218,7 @@ fn loses_a_port(stack: &Stack, stored: &Object) -> bool {
     wanted_ports.any(|number| stored.list("/spec/ports").iter().any(|port| port["nodePort"] == *number))
 }
 
-impl Deployed<'_> {
+impl DeployedStack<'_> {
     /// The stack's workloads, and the existing objects of the other kinds that the project has.
     async fn resources(self, project: &Value) -> Result<Vec<Object>, CommandError> {
         let kinds = [
@@ -229,7 +229,7 @@ impl Deployed<'_> {
             ("configs", ConfigMap::KIND),
         ];
 
-        let mut objects = self.list_owned(&WORKLOADS).await?;
+        let mut objects = self.list_owned(&WORKLOAD_KINDS).await?;
         for (_, kind) in kinds.into_iter().filter(|(key, _)| project.get(key).is_some()) {
             objects.extend(
                 if_allowed(list(self.client, &[kind], self.namespace, None).await)?.unwrap_or_default(),
@@ -239,7 +239,7 @@ impl Deployed<'_> {
         Ok(objects)
     }
 
-    async fn stored(self, object: &Object) -> Result<Option<Object>, CommandError> {
+    async fn get_stored(self, object: &Object) -> Result<Option<Object>, CommandError> {
         match self.client.get(&resources::path(kind_of(object)?, self.namespace, object.name())).await {
             Err(ClientError::Api { code: 404, .. }) => Ok(None),
             response => Ok(Some(Object(response?))),
@@ -263,7 +263,7 @@ impl Deployed<'_> {
         let stack_services = self.list_owned(&[Service::KIND]).await?;
         let ports_move = stack_services.iter().any(|stored| loses_a_port(stack, stored));
         for object in stack.objects().skip(stack.shared.len()) {
-            let stored = self.stored(object).await?;
+            let stored = self.get_stored(object).await?;
             if let Some(stored) = stored.as_ref().filter(|stored| stored.label(STACK) != Some(self.name)) {
                 return Err(CommandError::Failed(format!(
                     "{} exists and is not part of stack {}: delete it, or choose another name",
@@ -286,7 +286,7 @@ impl Deployed<'_> {
 
     /// A Job is replaced if it has failed or its pod differs, and so runs again.
     async fn apply(self, object: &Object) -> Result<Object, CommandError> {
-        let mut before = self.stored(object).await?;
+        let mut before = self.get_stored(object).await?;
         if let Some(job) = before.as_ref().filter(|_| object.kind() == "Job") {
             let is_immutable = |error: CommandError| matches!(error, CommandError::Client(error) if error.code() == Some(422));
             if waiting::has_condition(job, "Failed")

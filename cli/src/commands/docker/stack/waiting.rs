@@ -7,15 +7,15 @@ use api::containers::sandbox;
 use api::typed::Pod;
 use docker_compat::stack::{Condition, SERVICE, Service};
 
-use super::{Deployed, counts, kind_of};
+use super::{DeployedStack, kind_of, pod_counts};
 use crate::commands::kubernetes::resources;
 use crate::commands::kubernetes::rollout::progress;
 use crate::commands::kubernetes::rollout::progress::Progress;
 use crate::commands::{CommandError, pods};
 
-const INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the containers must keep running before a stack counts as ready, as in Swarm.
-const STABLE: Duration = Duration::from_secs(5);
+const STABLE_PERIOD: Duration = Duration::from_secs(5);
 /// How long pods may take to leave a network, besides their grace period.
 const LEAVING_SECONDS: u64 = 10;
 
@@ -30,7 +30,7 @@ fn is_met(condition: Condition, workload: &Object, pods: &[Object]) -> Result<bo
     let is_job = workload.kind() == "Job";
     let has_started =
         |pod: &Object| !pod.is_deleting() && !["", "Pending"].contains(&pod.text("/status/phase"));
-    let (running, desired) = counts(workload);
+    let (running, desired) = pod_counts(workload);
     Ok(match condition {
         Condition::Started if pods.iter().any(has_started) => true,
         _ if is_job && has_condition(workload, "Failed") => {
@@ -42,7 +42,7 @@ fn is_met(condition: Condition, workload: &Object, pods: &[Object]) -> Result<bo
     })
 }
 
-impl Deployed<'_> {
+impl DeployedStack<'_> {
     pub async fn wait_for(
         self,
         service: &Service,
@@ -76,7 +76,7 @@ impl Deployed<'_> {
                     shown_problems.push(problem);
                 }
 
-                tokio::time::sleep(INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
 
@@ -104,13 +104,13 @@ impl Deployed<'_> {
             (pod.uid().to_string(), pod.0["status"]["containerStatuses"][0]["state"].get("running").cloned())
         };
         let mut unstable_service = String::new();
-        for _ in 0..=timeout.as_secs() / STABLE.as_secs() {
+        for _ in 0..=timeout.as_secs() / STABLE_PERIOD.as_secs() {
             for service in services {
                 self.wait_for(service, Condition::Healthy, timeout).await?;
             }
 
             let earlier_runs: Vec<_> = long_running_pods().await?.iter().map(current_run).collect();
-            tokio::time::sleep(STABLE).await;
+            tokio::time::sleep(STABLE_PERIOD).await;
 
             let mut later_pods = long_running_pods().await?.into_iter();
             let Some(pod) = later_pods
@@ -146,8 +146,8 @@ impl Deployed<'_> {
                 return Ok(());
             }
 
-            tokio::time::sleep(INTERVAL).await;
-            elapsed += INTERVAL;
+            tokio::time::sleep(POLL_INTERVAL).await;
+            elapsed += POLL_INTERVAL;
         }
     }
 }

@@ -46,7 +46,7 @@ impl<'a> Resolver<'a> {
         let mut error = match parsed_object {
             Ok(object) => {
                 if object.kind == CustomResourceDefinition::KIND {
-                    self.declared.extend(api::definitions::served(&declared(&object.value)));
+                    self.declared.extend(api::definitions::served_kinds(&declared(&object.value)));
                 }
                 return Ok(Ok(object));
             }
@@ -111,7 +111,7 @@ impl<'a> Resolver<'a> {
                     conflict["message"].as_str().unwrap_or_default()
                 );
                 break;
-            } else if !api::definitions::served(&declared(&definition)).contains(&kind) {
+            } else if !api::definitions::served_kinds(&declared(&definition)).contains(&kind) {
                 reason = "its definition was not applied".into();
                 break;
             }

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use super::CommandError;
 
-const HASH: &str = "pod-template-hash";
-const REVISION: &str = "deployment.kubernetes.io/revision";
-const CAUSE: &str = "kubernetes.io/change-cause";
+const HASH_LABEL: &str = "pod-template-hash";
+const REVISION_ANNOTATION: &str = "deployment.kubernetes.io/revision";
+const CAUSE_ANNOTATION: &str = "kubernetes.io/change-cause";
 
 /// One version of a pod template.
 #[derive(Debug, Clone, PartialEq)]
@@ -30,7 +30,7 @@ pub fn of(workload: &Object, candidates: Vec<Value>) -> Vec<Version> {
 }
 
 fn version(object: &Object) -> Option<Version> {
-    let cause = object.annotation(CAUSE).map(String::from);
+    let cause = object.annotation(CAUSE_ANNOTATION).map(String::from);
     if object.kind() == "ControllerRevision" || object.0.get("revision").is_some() {
         let mut template = object.0.pointer("/data/spec/template")?.clone();
         template.as_object_mut()?.remove("$patch");
@@ -39,9 +39,9 @@ fn version(object: &Object) -> Option<Version> {
 
     let mut template = object.0["spec"]["template"].clone();
     if let Some(labels) = template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
-        labels.remove(HASH);
+        labels.remove(HASH_LABEL);
     }
-    Some(Version { revision: object.annotation(REVISION)?.parse().ok()?, cause, template })
+    Some(Version { revision: object.annotation(REVISION_ANNOTATION)?.parse().ok()?, cause, template })
 }
 
 /// The revision with this number; 0 selects the previous one.
@@ -65,8 +65,8 @@ pub fn select(versions: &[Version], revision: i64) -> Result<&Version, CommandEr
 /// The JSON patch that rolls a workload back to a revision, including its change cause.
 pub fn rollback_patch(workload: &Object, version: &Version) -> Value {
     let mut patch = vec![json!({"op": "replace", "path": "/spec/template", "value": version.template})];
-    let path = format!("/metadata/annotations/{}", CAUSE.replace('/', "~1"));
-    match (&version.cause, workload.annotation(CAUSE)) {
+    let path = format!("/metadata/annotations/{}", CAUSE_ANNOTATION.replace('/', "~1"));
+    match (&version.cause, workload.annotation(CAUSE_ANNOTATION)) {
         (Some(cause), _) => {
             if workload.0["metadata"]["annotations"].is_null() {
                 patch.push(json!({"op": "add", "path": "/metadata/annotations", "value": {}}));
@@ -86,8 +86,8 @@ mod tests {
 
     fn set(owner: &str, revision: &str, image: &str) -> Value {
         json!({
-            "metadata": {"annotations": {REVISION: revision, CAUSE: image}, "ownerReferences": [{"uid": owner, "controller": true}]},
-            "spec": {"template": {"metadata": {"labels": {"app": "a", HASH: "x"}}, "spec": {"image": image}}},
+            "metadata": {"annotations": {REVISION_ANNOTATION: revision, CAUSE_ANNOTATION: image}, "ownerReferences": [{"uid": owner, "controller": true}]},
+            "spec": {"template": {"metadata": {"labels": {"app": "a", HASH_LABEL: "x"}}, "spec": {"image": image}}},
         })
     }
 
@@ -127,7 +127,7 @@ mod tests {
         };
 
         let plain = Object(json!({"metadata": {}}));
-        let annotated = Object(json!({"metadata": {"annotations": {CAUSE: "new"}}}));
+        let annotated = Object(json!({"metadata": {"annotations": {CAUSE_ANNOTATION: "new"}}}));
 
         let ops = |workload: &Object, cause| {
             let patch = rollback_patch(workload, &version(cause));

@@ -93,12 +93,12 @@ fn float(text: &str) -> Option<Value> {
     let number =
         is_decimal(text).then(|| text.parse::<f64>().ok()).flatten().filter(|number| number.is_finite())?;
     let mut value = number.into();
-    make_whole(&mut value);
+    convert_whole_floats(&mut value);
     Some(value)
 }
 
 /// Recursively converts whole floats to integers: 3.0 becomes 3.
-pub fn make_whole(value: &mut Value) {
+pub fn convert_whole_floats(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(make_whole),
         Value::Object(entries) => entries.values_mut().for_each(make_whole),

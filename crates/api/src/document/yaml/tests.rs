@@ -64,7 +64,7 @@ fn merge_keys_use_kubectls_precedence() {
     ] {
         let text = format!("{maps}z: {text}");
         assert_eq!(read_single(&text).unwrap()["z"], expected, "{text}");
-        assert!(read(&text)[0].as_ref().unwrap().1.repeated.is_empty(), "{text}");
+        assert!(read(&text)[0].as_ref().unwrap().1.duplicate_fields.is_empty(), "{text}");
     }
 
     assert!(error("a: {<<: ~}").contains("'<<' requires a map"));
@@ -103,8 +103,11 @@ fn alias_expansion_is_limited() {
 #[test]
 fn concatenated_json_documents_are_accepted() {
     let documents = read("{\"a\": \"\\ud83d\\ude00\\/\"}\n\n{\"a\": 1, \"a\": 2.0} {}\n");
-    let documents: Vec<_> =
-        documents.into_iter().map(Result::unwrap).map(|(line, d)| (line, d.value, d.repeated)).collect();
+    let documents: Vec<_> = documents
+        .into_iter()
+        .map(Result::unwrap)
+        .map(|(line, d)| (line, d.value, d.duplicate_fields))
+        .collect();
     assert_eq!(
         documents,
         [(1, json!({"a": "😀/"}), vec![]), (3, json!({"a": 2}), vec!["a".into()]), (3, json!({}), vec![])]

@@ -15,7 +15,7 @@ pub const IMAGE: Kind = Kind {
     type_name: "skein.v1.Image",
     columns: tables::IMAGE,
     cells: tables::image,
-    validate: validate::image,
+    validate: validate::check_image,
     ..SKEIN_BASE
 };
 

@@ -7,9 +7,9 @@ use crate::names::{self, NameForm};
 
 const LABEL: Rule = Name(NameForm::Label);
 const SUBDOMAIN: Rule = Name(NameForm::Subdomain);
-const QUALIFIED: &str =
+const QUALIFIED_NAME_RULE: &str =
     "must be PREFIX/NAME or NAME, where NAME has at most 63 letters, digits, '-', '_' or '.'";
-const KEY: Rule = Text(names::is_label_key, QUALIFIED);
+const KEY: Rule = Text(names::is_label_key, QUALIFIED_NAME_RULE);
 const VALUE: Rule = Text(names::is_label_value, "must be at most 63 letters, digits, '-', '_' or '.'");
 const IP: Rule = Text(|text| text.parse::<IpAddr>().is_ok(), "must be an IP address");
 const MODE: Rule = Between(0, 0o777);
@@ -80,7 +80,7 @@ pub fn of_field(type_name: &str, field: &str) -> Option<Rule> {
             Text(is_finalizer, "must be DOMAIN/NAME, such as example.com/cleanup")
         }
         ("ObjectMeta", "annotations") => {
-            Keys(|key| names::is_label_key(&key.to_ascii_lowercase()), QUALIFIED)
+            Keys(|key| names::is_label_key(&key.to_ascii_lowercase()), QUALIFIED_NAME_RULE)
         }
         ("LabelSelector", "matchLabels") | ("Scheduling", "nodeSelector") => Labels,
         ("LabelSelectorRequirement" | "NodeSelectorRequirement" | "Taint" | "Toleration", "key") => KEY,
@@ -166,7 +166,7 @@ pub fn of_field(type_name: &str, field: &str) -> Option<Rule> {
             "must be the name of a StorageClass",
         ),
         ("StorageClass", "provisioner") => {
-            Text(|name| names::is_label_key(&name.to_ascii_lowercase()), QUALIFIED)
+            Text(|name| names::is_label_key(&name.to_ascii_lowercase()), QUALIFIED_NAME_RULE)
         }
         ("CSIDriverSpec", "fsGroupPolicy") => OneOf(&["File", "None", "ReadWriteOnceWithFSType"]),
         ("CSIDriverSpec", "volumeLifecycleModes") => OneOf(&["Persistent", "Ephemeral"]),

@@ -28,7 +28,7 @@ pub(super) fn objects(view: &View, kind: &Kind, namespace: Option<&str>) -> std:
 }
 
 /// The pods of a namespace that have claims and may still run.
-pub(super) fn pods(view: &View, namespace: &str) -> Vec<Object> {
+pub(super) fn pods_with_claims(view: &View, namespace: &str) -> Vec<Object> {
     let prefix = keys::prefix(Pod::KIND, Some(namespace));
     let has_claims = |value: &[u8]| std::str::from_utf8(value).is_ok_and(|text| text.contains("claimName"));
     let entries = view.prefix(prefix.as_bytes(), None).filter(|entry| has_claims(entry.value()));
@@ -88,7 +88,8 @@ fn mounted_together(view: &View, namespace: &str) -> Vec<BTreeSet<String>> {
     };
     let objects_of = |kind| objects(view, kind, Some(namespace));
 
-    let mut sets: Vec<_> = pods(view, namespace).iter().map(|pod| claims_of(pod).collect()).collect();
+    let mut sets: Vec<_> =
+        pods_with_claims(view, namespace).iter().map(|pod| claims_of(pod).collect()).collect();
     for deployment in objects_of(Deployment::KIND) {
         sets.push(template_claims(Workload::of(&deployment).spec().template()));
     }
@@ -158,7 +159,7 @@ fn check_movable(claim: &Object, volume: &Object, from: &str) -> Result<(), Stri
 }
 
 /// The requested claims, and those on the same node that are mounted together with them.
-fn group(view: &View, request: &MoveRequest, from: &str) -> BTreeSet<String> {
+fn claims_to_move(view: &View, request: &MoveRequest, from: &str) -> BTreeSet<String> {
     let is_here = |name: &String| {
         bound_claim(view, &request.namespace, name)
             .is_ok_and(|(_, volume)| directory::volume_node(&volume) == Some(from))
@@ -219,7 +220,7 @@ pub fn plan(
     let names = if is_in_place {
         request.claims.iter().cloned().collect()
     } else {
-        group(view, request, &record.from)
+        claims_to_move(view, request, &record.from)
     };
     let mut claims = Vec::new();
     for name in names {
@@ -253,11 +254,11 @@ pub fn plan(
         return Err(reason);
     }
 
-    let node = target(&cx, &record, requested_node.as_deref(), &users)?;
+    let node = choose_target(&cx, &record, requested_node.as_deref(), &users)?;
     record.to = node.name.into();
 
     for (moved_volume, claim) in record.volumes.iter_mut().zip(&claims) {
-        let parent = Class::of(cx.cache, claim).directory(node.volumes().unwrap_or_default());
+        let parent = Class::of(cx.cache, claim).directory(node.volumes_dir().unwrap_or_default());
         // The name includes the move's ID, so that no earlier directory of the volume is ever reused.
         let name = binding::directory_name(
             &format!("{}_{}", moved_volume.volume, record.id),
@@ -272,7 +273,7 @@ pub fn plan(
 
 /// The requested node, if it can take the volumes and their pods. Without a request, the suitable node with the fewest
 /// volumes.
-fn target<'a>(
+fn choose_target<'a>(
     cx: &'a Context<'a>,
     record: &VolumeMove,
     requested_node: Option<&str>,
@@ -287,7 +288,7 @@ fn target<'a>(
             None
         } else if node.is_cordoned {
             Some("it is cordoned".into())
-        } else if node.volumes().is_none() {
+        } else if node.volumes_dir().is_none() {
             Some("its agent does not support volumes".into())
         } else {
             scheduler::relocation_obstacle(cx, &pods, node.name)

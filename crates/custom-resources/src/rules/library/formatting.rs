@@ -97,7 +97,7 @@ fn format<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
             }
         };
 
-        meter.bytes(formatted.len() + 10)?;
+        meter.charge_bytes(formatted.len() + 10)?;
         out.push_str(&formatted);
     }
 
@@ -149,5 +149,5 @@ fn display(value: &Val, is_nested: bool, meter: &Meter) -> Result<String, Error>
         _ => to_text(value)?,
     };
 
-    meter.bytes(rendering.len() + 30).map(|()| rendering)
+    meter.charge_bytes(rendering.len() + 30).map(|()| rendering)
 }

@@ -13,7 +13,7 @@ use crate::rules::function::{Function, function};
 use crate::rules::value::{Entries, Error, Evaluated, Meter, Val, no_overload};
 use crate::schema::formats::Url;
 
-const TEST: &str = "(string) bool";
+const STRING_TEST: &str = "(string) bool";
 const URL_PART: &str = "URL.() string";
 const IP_TEST: &str = "IP.() bool";
 
@@ -31,10 +31,10 @@ const ESCAPED_IN_PATHS: &AsciiSet = &CONTROLS
     .add(b'}');
 
 pub const FUNCTIONS: &[Function] = &[
-    function("isURL", TEST, Reads, |args, _| Ok(Val::Bool(Url::parse(args[0].text()?).is_some()))),
+    function("isURL", STRING_TEST, Reads, |args, _| Ok(Val::Bool(Url::parse(args[0].text()?).is_some()))),
     function("url", "(string) URL", Reads, |args, meter| {
         let text = args[0].text()?;
-        meter.items(4)?;
+        meter.charge_items(4)?;
         Url::parse(text).map(|url| Val::Url(Rc::new(url))).ok_or_else(|| cannot_convert(text, "a URL"))
     }),
     function("getScheme", URL_PART, Reads, |args, meter| Val::string(&url(&args[0])?.scheme, meter)),
@@ -47,12 +47,12 @@ pub const FUNCTIONS: &[Function] = &[
         Val::string(&escape(&url(&args[0])?.path), meter)
     }),
     function("getQuery", "URL.() map<list<string>>", Reads, query),
-    function("isIP", TEST, Scan, |args, _| Ok(Val::Bool(parse_ip(args[0].text()?).is_some()))),
+    function("isIP", STRING_TEST, Scan, |args, _| Ok(Val::Bool(parse_ip(args[0].text()?).is_some()))),
     function("ip", "(string) IP | CIDR.() IP", Scan, |args, _| match &args[0] {
         Val::Cidr(network) => Ok(Val::Ip(network.addr())),
         other => ip(other).map(Val::Ip),
     }),
-    function("ip.isCanonical", TEST, Scan, |args, _| {
+    function("ip.isCanonical", STRING_TEST, Scan, |args, _| {
         Ok(Val::Bool(ip(&args[0])?.to_string() == args[0].text()?))
     }),
     function("family", "IP.() int", Fixed, |args, _| {
@@ -73,7 +73,7 @@ pub const FUNCTIONS: &[Function] = &[
         let is_special = address.is_unspecified() || address.is_loopback() || address.is_multicast();
         Ok(Val::Bool(!is_special && !is_link_local(address) && address != Ipv4Addr::BROADCAST))
     }),
-    function("isCIDR", TEST, Scan, |args, _| Ok(Val::Bool(parse_cidr(args[0].text()?).is_some()))),
+    function("isCIDR", STRING_TEST, Scan, |args, _| Ok(Val::Bool(parse_cidr(args[0].text()?).is_some()))),
     function("cidr", "(string) CIDR", Scan, |args, _| cidr(&args[0]).map(Val::Cidr)),
     function("containsIP", "CIDR.(IP) bool | CIDR.(string) bool", Reads, |args, _| {
         Ok(Val::Bool(cidr(&args[0])?.contains(&ip(&args[1])?)))
@@ -108,10 +108,10 @@ fn unescape(text: &str) -> Option<String> {
 
 fn query<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
     let mut values = BTreeMap::<String, Vec<Evaluated>>::new();
-    meter.items(20)?;
+    meter.charge_items(20)?;
 
     for pair in url(&args[0])?.query.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')) {
-        meter.items(8)?;
+        meter.charge_items(8)?;
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         if let Some((name, value)) = unescape(name).zip(unescape(value)) {
             values.entry(name).or_default().push(Val::string(&value, meter));

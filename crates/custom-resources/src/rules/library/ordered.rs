@@ -11,12 +11,12 @@ use crate::rules::function::{Function, function};
 use crate::rules::operators::overflow;
 use crate::rules::value::{Error, Evaluated, Semver, Val, failed, no_overload};
 
-const TEST: &str = "Quantity.(Quantity) bool | Semver.(Semver) bool";
-const SUM: &str = "Quantity.(Quantity) Quantity | Quantity.(int) Quantity";
+const COMPARISON_SIGNATURES: &str = "Quantity.(Quantity) bool | Semver.(Semver) bool";
+const ARITHMETIC_SIGNATURES: &str = "Quantity.(Quantity) Quantity | Quantity.(int) Quantity";
 
 pub const FUNCTIONS: &[Function] = &[
-    function("isLessThan", TEST, Reads, |args, _| Ok(Val::Bool(compare(args)?.is_lt()))),
-    function("isGreaterThan", TEST, Reads, |args, _| Ok(Val::Bool(compare(args)?.is_gt()))),
+    function("isLessThan", COMPARISON_SIGNATURES, Reads, |args, _| Ok(Val::Bool(compare(args)?.is_lt()))),
+    function("isGreaterThan", COMPARISON_SIGNATURES, Reads, |args, _| Ok(Val::Bool(compare(args)?.is_gt()))),
     function("compareTo", "Quantity.(Quantity) int | Semver.(Semver) int", Reads, |args, _| {
         Ok(Val::Int(compare(args)? as i64))
     }),
@@ -39,8 +39,12 @@ pub const FUNCTIONS: &[Function] = &[
     function("asApproximateFloat", "Quantity.() double", Fixed, |args, _| {
         Ok(Val::Double(millis(&args[0])? as f64 / 1e3))
     }),
-    function("add", SUM, Fixed, |args, _| quantity(millis(&args[0])?.checked_add(millis(&args[1])?))),
-    function("sub", SUM, Fixed, |args, _| quantity(millis(&args[0])?.checked_sub(millis(&args[1])?))),
+    function("add", ARITHMETIC_SIGNATURES, Fixed, |args, _| {
+        quantity(millis(&args[0])?.checked_add(millis(&args[1])?))
+    }),
+    function("sub", ARITHMETIC_SIGNATURES, Fixed, |args, _| {
+        quantity(millis(&args[0])?.checked_sub(millis(&args[1])?))
+    }),
     function("isSemver", "(string) bool | (string, bool) bool", Scan, |args, _| {
         Ok(Val::Bool(semver(args)?.is_some()))
     }),
@@ -48,9 +52,9 @@ pub const FUNCTIONS: &[Function] = &[
         Some(version) => Ok(Val::Semver(Rc::new(version))),
         None => Err(cannot_convert(args[0].text()?, "a semantic version")),
     }),
-    function("major", "Semver.() int", Fixed, |args, _| number(&args[0], 0)),
-    function("minor", "Semver.() int", Fixed, |args, _| number(&args[0], 1)),
-    function("patch", "Semver.() int", Fixed, |args, _| number(&args[0], 2)),
+    function("major", "Semver.() int", Fixed, |args, _| version_number(&args[0], 0)),
+    function("minor", "Semver.() int", Fixed, |args, _| version_number(&args[0], 1)),
+    function("patch", "Semver.() int", Fixed, |args, _| version_number(&args[0], 2)),
 ];
 
 fn compare(args: &[Val]) -> Result<Ordering, Error> {
@@ -81,7 +85,7 @@ fn units(millis: i128) -> Option<i64> {
     if millis % 1000 == 0 { (millis / 1000).try_into().ok() } else { None }
 }
 
-fn number<'a>(version: &Val, index: usize) -> Evaluated<'a> {
+fn version_number<'a>(version: &Val, index: usize) -> Evaluated<'a> {
     let Val::Semver(version) = version else { return Err(no_overload()) };
     version.numbers[index].try_into().map(Val::Int).map_err(|_| overflow())
 }

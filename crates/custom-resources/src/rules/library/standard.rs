@@ -7,13 +7,13 @@ use crate::rules::value::{Error, Evaluated, Meter, Val, failed, no_overload};
 use crate::schema::formats::SECOND;
 use crate::schema::path::shorten;
 
-const SIZE: &str = "(string) int | (bytes) int | (list<T>) int | (map) int | \
+const SIZE_SIGNATURES: &str = "(string) int | (bytes) int | (list<T>) int | (map) int | \
                     string.() int | bytes.() int | list<T>.() int | map.() int";
-const STRING: &str = "(string) string | (bool) string | (int) string | (uint) string | (double) string | (bytes) string | \
+const STRING_SIGNATURES: &str = "(string) string | (bool) string | (int) string | (uint) string | (double) string | (bytes) string | \
                       (duration) string | (timestamp) string | (IP) string | (CIDR) string";
 
 pub const FUNCTIONS: &[Function] = &[
-    function("size", SIZE, Fixed, size),
+    function("size", SIZE_SIGNATURES, Fixed, size),
     function("type", "(dyn) type", Fixed, |args, _| Ok(Val::Type(args[0].type_name()))),
     function("dyn", "(dyn) dyn", Fixed, |args, _| Ok(args[0].clone())),
     function(
@@ -25,7 +25,7 @@ pub const FUNCTIONS: &[Function] = &[
     function("uint", "(int) uint | (uint) uint | (double) uint | (string) uint", Reads, uint),
     function("double", "(int) double | (uint) double | (double) double | (string) double", Reads, double),
     function("bool", "(bool) bool | (string) bool", Reads, bool),
-    function("string", STRING, Reads, |args, meter| Val::string(&to_text(&args[0])?, meter)),
+    function("string", STRING_SIGNATURES, Reads, |args, meter| Val::string(&to_text(&args[0])?, meter)),
     function("bytes", "(bytes) bytes | (string) bytes", Reads, |args, _| match &args[0] {
         Val::Bytes(_) => Ok(args[0].clone()),
         other => Ok(Val::Bytes(other.text()?.as_bytes().into())),

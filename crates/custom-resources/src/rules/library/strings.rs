@@ -5,28 +5,32 @@ use crate::rules::function::{Function, function};
 use crate::rules::value::{Error, Evaluated, Meter, Val, failed};
 use crate::schema::pattern::Matcher;
 
-const TEST: &str = "string.(string) bool";
-const CHANGE: &str = "string.() string";
-const POSITION: &str = "string.(string) int | string.(string, int) int";
-const PARTS: &str = "string.(string) list<string> | string.(string, int) list<string>";
+const TEST_SIGNATURE: &str = "string.(string) bool";
+const TRANSFORM_SIGNATURE: &str = "string.() string";
+const POSITION_SIGNATURES: &str = "string.(string) int | string.(string, int) int";
+const PARTS_SIGNATURES: &str = "string.(string) list<string> | string.(string, int) list<string>";
 
 /// The steps of a regular expression that count as one unit of cost.
 const STEPS_PER_UNIT: u64 = 40;
 
 pub const FUNCTIONS: &[Function] = &[
-    function("contains", TEST, Search, |args, _| Ok(Val::Bool(args[0].text()?.contains(args[1].text()?)))),
-    function("startsWith", TEST, Affix, |args, _| {
+    function("contains", TEST_SIGNATURE, Search, |args, _| {
+        Ok(Val::Bool(args[0].text()?.contains(args[1].text()?)))
+    }),
+    function("startsWith", TEST_SIGNATURE, Affix, |args, _| {
         Ok(Val::Bool(args[0].text()?.starts_with(args[1].text()?)))
     }),
-    function("endsWith", TEST, Affix, |args, _| Ok(Val::Bool(args[0].text()?.ends_with(args[1].text()?)))),
-    function("lowerAscii", CHANGE, Scan, |args, meter| {
+    function("endsWith", TEST_SIGNATURE, Affix, |args, _| {
+        Ok(Val::Bool(args[0].text()?.ends_with(args[1].text()?)))
+    }),
+    function("lowerAscii", TRANSFORM_SIGNATURE, Scan, |args, meter| {
         Val::string(&args[0].text()?.to_ascii_lowercase(), meter)
     }),
-    function("upperAscii", CHANGE, Scan, |args, meter| {
+    function("upperAscii", TRANSFORM_SIGNATURE, Scan, |args, meter| {
         Val::string(&args[0].text()?.to_ascii_uppercase(), meter)
     }),
-    function("trim", CHANGE, Scan, |args, meter| Val::string(args[0].text()?.trim(), meter)),
-    function("reverse", CHANGE, Reads, |args, meter| {
+    function("trim", TRANSFORM_SIGNATURE, Scan, |args, meter| Val::string(args[0].text()?.trim(), meter)),
+    function("reverse", TRANSFORM_SIGNATURE, Reads, |args, meter| {
         Val::string(&args[0].text()?.chars().rev().collect::<String>(), meter)
     }),
     function("charAt", "string.(int) string", Reads, |args, meter| {
@@ -41,12 +45,12 @@ pub const FUNCTIONS: &[Function] = &[
             meter,
         )
     }),
-    function("indexOf", POSITION, Scan, |args, _| {
+    function("indexOf", POSITION_SIGNATURES, Scan, |args, _| {
         let text = args[0].text()?;
         let start = args.get(2).map_or(Ok(0), |start| offset(&args[0], start))?;
         Ok(position(text, text[start..].find(args[1].text()?).map(|found| start + found)))
     }),
-    function("lastIndexOf", POSITION, Scan, |args, _| {
+    function("lastIndexOf", POSITION_SIGNATURES, Scan, |args, _| {
         let text = args[0].text()?;
         let wanted = args[1].text()?;
         let last = args.get(2).map_or(Ok(text.len()), |last| offset(&args[0], last))?;
@@ -58,7 +62,7 @@ pub const FUNCTIONS: &[Function] = &[
         Split,
         replace,
     ),
-    function("split", PARTS, Split, split),
+    function("split", PARTS_SIGNATURES, Split, split),
     function("join", "list<string>.() string | list<string>.(string) string", Reads, join),
     function("matches", "string.(string) bool | (string, string) bool", Regex, |args, meter| {
         with_matcher(args, meter, |matcher, text| Ok(Val::Bool(matcher.regex.is_match(text))))
@@ -71,7 +75,7 @@ pub const FUNCTIONS: &[Function] = &[
             )
         })
     }),
-    function("findAll", PARTS, Regex, find_all),
+    function("findAll", PARTS_SIGNATURES, Regex, find_all),
 ];
 
 /// The byte offset of a character, or of the end.
@@ -97,7 +101,7 @@ fn replace<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
     let old = args[1].text()?;
     let new = args[2].text()?;
     let count = text.matches(old).take(limit(args.get(3))?).count();
-    meter.bytes(count.saturating_mul(new.len() + 2))?;
+    meter.charge_bytes(count.saturating_mul(new.len() + 2))?;
     Val::string(&text.replacen(old, new, count), meter)
 }
 
@@ -125,7 +129,7 @@ fn join<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
     let mut joined = String::new();
     for (index, item) in args[0].items(meter)?.enumerate() {
         let item = item?;
-        meter.bytes(item.bytes_len() + separator.len())?;
+        meter.charge_bytes(item.bytes_len() + separator.len())?;
         joined.extend([if index == 0 { "" } else { separator }, item.text()?]);
     }
 
@@ -147,7 +151,9 @@ fn with_matcher<'a>(
         source => {
             meter.charge(200 + 50 * source.text()?.len() as u64)?;
             dynamic_matcher = Matcher::compile(source.text()?);
-            meter.bytes(dynamic_matcher.as_ref().map_or(10 << 20, |matcher| matcher.regex.memory_usage()))?;
+            meter.charge_bytes(
+                dynamic_matcher.as_ref().map_or(10 << 20, |matcher| matcher.regex.memory_usage()),
+            )?;
             dynamic_matcher.as_ref().map_err(|why| invalid(why))?
         }
     };

@@ -11,8 +11,8 @@ use crate::rules::operators::overflow;
 use crate::rules::value::{Evaluated, Meter, Val, no_overload};
 use crate::schema::formats::{self, SECOND};
 
-const OF_DATE: &str = "timestamp.() int | timestamp.(string) int";
-const OF_TIME: &str = "timestamp.() int | timestamp.(string) int | duration.() int";
+const DATE_PART_SIGNATURES: &str = "timestamp.() int | timestamp.(string) int";
+const TIME_PART_SIGNATURES: &str = "timestamp.() int | timestamp.(string) int | duration.() int";
 
 pub const FUNCTIONS: &[Function] = &[
     function("duration", "(string) duration | (duration) duration", Reads, |args, _| match &args[0] {
@@ -34,30 +34,34 @@ pub const FUNCTIONS: &[Function] = &[
             other => Timestamp::from_second(other.int()?).map(Val::Timestamp).map_err(|_| overflow()),
         },
     ),
-    function("getFullYear", OF_DATE, Reads, |args, meter| part(args, meter, 0, |time| time.year())),
-    function("getMonth", OF_DATE, Reads, |args, meter| {
+    function("getFullYear", DATE_PART_SIGNATURES, Reads, |args, meter| {
+        part(args, meter, 0, |time| time.year())
+    }),
+    function("getMonth", DATE_PART_SIGNATURES, Reads, |args, meter| {
         part(args, meter, 0, |time| (time.month() - 1).into())
     }),
-    function("getDate", OF_DATE, Reads, |args, meter| part(args, meter, 0, |time| time.day().into())),
-    function("getDayOfMonth", OF_DATE, Reads, |args, meter| {
+    function("getDate", DATE_PART_SIGNATURES, Reads, |args, meter| {
+        part(args, meter, 0, |time| time.day().into())
+    }),
+    function("getDayOfMonth", DATE_PART_SIGNATURES, Reads, |args, meter| {
         part(args, meter, 0, |time| (time.day() - 1).into())
     }),
-    function("getDayOfYear", OF_DATE, Reads, |args, meter| {
+    function("getDayOfYear", DATE_PART_SIGNATURES, Reads, |args, meter| {
         part(args, meter, 0, |time| time.day_of_year() - 1)
     }),
-    function("getDayOfWeek", OF_DATE, Reads, |args, meter| {
+    function("getDayOfWeek", DATE_PART_SIGNATURES, Reads, |args, meter| {
         part(args, meter, 0, |time| time.weekday().to_sunday_zero_offset().into())
     }),
-    function("getHours", OF_TIME, Reads, |args, meter| {
+    function("getHours", TIME_PART_SIGNATURES, Reads, |args, meter| {
         part(args, meter, 3600 * SECOND, |time| time.hour().into())
     }),
-    function("getMinutes", OF_TIME, Reads, |args, meter| {
+    function("getMinutes", TIME_PART_SIGNATURES, Reads, |args, meter| {
         part(args, meter, 60 * SECOND, |time| time.minute().into())
     }),
-    function("getSeconds", OF_TIME, Reads, |args, meter| {
+    function("getSeconds", TIME_PART_SIGNATURES, Reads, |args, meter| {
         part(args, meter, SECOND, |time| time.second().into())
     }),
-    function("getMilliseconds", OF_TIME, Reads, |args, meter| {
+    function("getMilliseconds", TIME_PART_SIGNATURES, Reads, |args, meter| {
         part(args, meter, 1_000_000, |time| time.millisecond())
     }),
 ];

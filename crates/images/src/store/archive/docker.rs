@@ -11,8 +11,8 @@ use super::{ArchiveError, FULL_NAME_ANNOTATION, Loader, Staged};
 use crate::Digest;
 use crate::manifest::{Descriptor, Index, MAX_LAYERS, ManifestError, OCI_MANIFEST};
 
-const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
-const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
+const CONFIG_MEDIA_TYPE: &str = "application/vnd.oci.image.config.v1+json";
+const LAYER_MEDIA_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
 /// Fields of the oldest format's layer metadata that do not belong in an image configuration.
 const LAYER_ONLY_FIELDS: [&str; 6] = ["id", "parent", "layer_id", "parent_id", "Size", "throwaway"];
 
@@ -30,7 +30,7 @@ pub(super) fn tags(loader: &Loader<'_>) -> Result<BTreeMap<Digest, Vec<String>>,
     let entries: Vec<ManifestEntry> = loader.parse_json("manifest.json")?.unwrap_or_default();
     let tagged = entries.into_iter().filter_map(|image| {
         let tags = image.repo_tags.filter(|tags| !tags.is_empty())?;
-        Some((loader.file(&image.config)?, tags))
+        Some((loader.file_digest(&image.config)?, tags))
     });
     Ok(tagged.collect())
 }
@@ -40,9 +40,10 @@ pub(super) fn index(loader: &mut Loader<'_>) -> Result<Option<Index>, ArchiveErr
     let mut manifests = Vec::new();
     if let Some(entries) = loader.parse_json::<Vec<ManifestEntry>>("manifest.json")? {
         for image in entries {
-            let config = find(loader, &image.config)?;
+            let config = require_file(loader, &image.config)?;
             let layers = image.layers.unwrap_or_default();
-            let layers = layers.iter().map(|path| find(loader, path)).collect::<Result<Vec<_>, _>>()?;
+            let layers =
+                layers.iter().map(|path| require_file(loader, path)).collect::<Result<Vec<_>, _>>()?;
             manifests.extend(manifest(loader, config, &layers, &image.repo_tags.unwrap_or_default())?);
         }
     } else if let Some(names) =
@@ -61,8 +62,8 @@ pub(super) fn index(loader: &mut Loader<'_>) -> Result<Option<Index>, ArchiveErr
     Ok(Some(Index { manifests }))
 }
 
-fn find(loader: &Loader<'_>, path: &str) -> Result<Digest, ArchiveError> {
-    loader.file(path).ok_or_else(|| ArchiveError::MissingFile(path.chars().take(200).collect()))
+fn require_file(loader: &Loader<'_>, path: &str) -> Result<Digest, ArchiveError> {
+    loader.file_digest(path).ok_or_else(|| ArchiveError::MissingFile(path.chars().take(200).collect()))
 }
 
 /// Generates an image's manifest, and returns one descriptor per tag.
@@ -76,14 +77,14 @@ fn manifest(
         let size = loader.staged.get(digest).map_or(0, |(_, size)| *size);
         json!({"mediaType": kind, "digest": digest, "size": size})
     };
-    let layers = layers
-        .iter()
-        .map(|digest| Ok(descriptor(&format!("{LAYER}{}", loader.compression_suffix(digest)?), digest)));
+    let layers = layers.iter().map(|digest| {
+        Ok(descriptor(&format!("{LAYER_MEDIA_TYPE}{}", loader.compression_suffix(digest)?), digest))
+    });
     let document = json!({
-        "schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": descriptor(CONFIG, &config),
+        "schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": descriptor(CONFIG_MEDIA_TYPE, &config),
         "layers": layers.collect::<Result<Vec<_>, ArchiveError>>()?,
     });
-    let (digest, size) = loader.add(document.to_string().as_bytes())?;
+    let (digest, size) = loader.stage_document(document.to_string().as_bytes())?;
 
     let descriptor_for_tag = |tag: Option<&String>| Descriptor {
         media_type: OCI_MANIFEST.into(),
@@ -112,8 +113,8 @@ fn follow_parents(loader: &mut Loader<'_>, top: String) -> Result<(Digest, Vec<D
             return Err(ManifestError::TooManyLayers { digest, count }.into());
         }
 
-        layers.push(find(loader, &format!("{id}/layer.tar"))?);
-        let document = find(loader, &format!("{id}/json"))?;
+        layers.push(require_file(loader, &format!("{id}/layer.tar"))?);
+        let document = require_file(loader, &format!("{id}/json"))?;
         let malformed = |source| ManifestError::Malformed { digest: document, source };
         let image: Value = serde_json::from_slice(&loader.bytes(&document)?).map_err(malformed)?;
         next = image["parent"].as_str().filter(|parent| !parent.is_empty()).map(String::from);
@@ -127,13 +128,13 @@ fn follow_parents(loader: &mut Loader<'_>, top: String) -> Result<(Digest, Vec<D
         fields.insert("rootfs".into(), json!({"type": "layers", "diff_ids": layers}));
     }
 
-    let (config, _) = loader.add(config.to_string().as_bytes())?;
+    let (config, _) = loader.stage_document(config.to_string().as_bytes())?;
     Ok((config, layers))
 }
 
 impl Loader<'_> {
     /// Stages a generated document as if it were in the archive.
-    fn add(&mut self, bytes: &[u8]) -> Result<(Digest, u64), ArchiveError> {
+    fn stage_document(&mut self, bytes: &[u8]) -> Result<(Digest, u64), ArchiveError> {
         let staged = Staged(self.store.staging_path());
         std::fs::write(&staged.0, bytes).map_err(ArchiveError::Store)?;
         let digest = Digest::of(bytes);

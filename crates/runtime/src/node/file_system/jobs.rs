@@ -136,7 +136,7 @@ impl Job for CopyFiles {
         let root = match self.root {
             Root::Running(process) => process.enter(|| detached_copy(Path::new("/"), false))?,
             Root::Stopped { rootfs, binds, read_only } => {
-                Some(on_own_thread(|| assemble(&rootfs, &binds, read_only))?)
+                Some(on_own_thread(|| assemble_root(&rootfs, &binds, read_only))?)
             }
         };
         child::send(&root.is_some())?;
@@ -165,14 +165,14 @@ impl Job for CopyFiles {
 }
 
 /// Mounts the volumes below a root, in a mount namespace that ends with the calling thread.
-fn assemble(rootfs: &Path, binds: &[BindMount], read_only: bool) -> io::Result<OwnedFd> {
+fn assemble_root(rootfs: &Path, binds: &[BindMount], read_only: bool) -> io::Result<OwnedFd> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mounts::make_private(Path::new("/"))?;
 
     let root = mounts::open_path(rootfs)?;
     for bind in binds {
         let attach = || {
-            let point = mount_point(&root, Path::new(&bind.target), bind.source.is_dir())?;
+            let point = create_mount_point(&root, Path::new(&bind.target), bind.source.is_dir())?;
             let point = format!("/proc/self/fd/{}", point.as_raw_fd());
             sys::attach_mount(&detached_copy(&bind.source, bind.read_only)?, Path::new(&point))
         };
@@ -182,7 +182,7 @@ fn assemble(rootfs: &Path, binds: &[BindMount], read_only: bool) -> io::Result<O
     detached_copy(rootfs, read_only)
 }
 
-fn mount_point(root: &OwnedFd, target: &Path, is_directory: bool) -> io::Result<OwnedFd> {
+fn create_mount_point(root: &OwnedFd, target: &Path, is_directory: bool) -> io::Result<OwnedFd> {
     match (target.parent(), target.file_name()) {
         (Some(parent), Some(name)) if !is_directory => {
             // It usually exists. Otherwise, a failure shows when it is opened.
@@ -226,7 +226,7 @@ impl Files {
     }
 
     /// A relative path starts at the working directory, unless its first component exists only in the root.
-    fn absolute(&self, path: &str) -> PathBuf {
+    fn absolute_path(&self, path: &str) -> PathBuf {
         let has_first_component = |directory: &Path| {
             let first_component = Path::new(path).iter().next().unwrap_or_default();
             open_in_root(&self.root, &directory.join(first_component), OFlag::O_PATH | OFlag::O_NOFOLLOW)
@@ -245,7 +245,7 @@ impl Files {
     fn open(&self, path: &str) -> io::Result<OwnedFd> {
         let last_component_flag =
             if path.ends_with('/') || path.ends_with("/.") { OFlag::O_DIRECTORY } else { OFlag::O_NOFOLLOW };
-        open_in_root(&self.root, &self.absolute(path), OFlag::O_PATH | last_component_flag)
+        open_in_root(&self.root, &self.absolute_path(path), OFlag::O_PATH | last_component_flag)
     }
 
     /// A file's metadata and, for a symlink, its final target, which need not exist.
@@ -255,7 +255,7 @@ impl Files {
             return Ok((stat, None));
         }
 
-        let mut path = self.absolute(path);
+        let mut path = self.absolute_path(path);
         for _ in 0..MAX_SYMLINKS {
             let link = open_in_root(&self.root, &path, OFlag::O_PATH | OFlag::O_NOFOLLOW);
             let Ok(target) = link.and_then(|link| Ok(readlinkat(link, "")?)) else { break };
@@ -280,7 +280,7 @@ impl Files {
         allows_tmpfs: bool,
     ) -> io::Result<Unsynced> {
         let root = &self.root;
-        let directory = &self.absolute(directory);
+        let directory = &self.absolute_path(directory);
         open_in_root(root, directory, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
 
         let result =

@@ -107,7 +107,7 @@ fn prepare_host_path(path: &Path, kind: HostPathKind) -> Result<(), &'static str
 }
 
 fn check_shared(source: &Path, target: &str) -> Result<(), VolumeError> {
-    match mounts::containing(source) {
+    match mounts::mount_containing(source) {
         Ok(mount) if mount.is_shared => Ok(()),
         Ok(mount) => Err(VolumeError::NotShared { target: target.to_owned(), point: mount.point }),
         Err(source) => Err(VolumeError::Io { target: target.to_owned(), source }),
@@ -124,7 +124,7 @@ pub(crate) fn pin_sub_path(volume: &Path, sub_path: &Path, pin: &Path) -> io::Re
         Err(error) if error.kind() == ErrorKind::NotFound => create_sub_path(&volume, sub_path)?,
         sub_path_fd => sub_path_fd?,
     };
-    let is_directory = fs::metadata(path_of(&sub_path_fd))?.is_dir();
+    let is_directory = fs::metadata(fd_path(&sub_path_fd))?.is_dir();
 
     // A file copy resolves an attempt's mounts again, so the pin may already be mounted.
     mounts::unmount(pin)?;
@@ -139,7 +139,7 @@ pub(crate) fn pin_sub_path(volume: &Path, sub_path: &Path, pin: &Path) -> io::Re
 
 /// Creates a directory with the volume's group and mode.
 fn create_sub_path(volume: &OwnedFd, sub_path: &Path) -> io::Result<OwnedFd> {
-    let volume_metadata = fs::metadata(path_of(volume))?;
+    let volume_metadata = fs::metadata(fd_path(volume))?;
 
     // The mode is set at once, because a later attempt leaves an existing directory alone.
     let previous_mask = umask(Mode::empty());
@@ -155,20 +155,20 @@ fn create_sub_path(volume: &OwnedFd, sub_path: &Path) -> io::Result<OwnedFd> {
     umask(previous_mask);
 
     let new_directory = open_in_root(volume, sub_path, OFlag::O_DIRECTORY)?;
-    match chown(path_of(&new_directory), None, Some(volume_metadata.gid())) {
+    match chown(fd_path(&new_directory), None, Some(volume_metadata.gid())) {
         // An NFS server may map root to another user.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
         result => result?,
     }
-    fs::set_permissions(path_of(&new_directory), volume_metadata.permissions())?;
+    fs::set_permissions(fd_path(&new_directory), volume_metadata.permissions())?;
 
     for directory in sub_path.ancestors() {
-        durable::sync(&path_of(&open_in_root(volume, directory, OFlag::O_DIRECTORY)?))?;
+        durable::sync(&fd_path(&open_in_root(volume, directory, OFlag::O_DIRECTORY)?))?;
     }
     Ok(new_directory)
 }
 
-fn path_of(file: &OwnedFd) -> PathBuf {
+fn fd_path(file: &OwnedFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 

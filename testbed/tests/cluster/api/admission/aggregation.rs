@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 
 use super::assert_fails;
-use super::server::{AUTHENTICATION, Server};
+use super::server::{AUTHENTICATION_MAP, Server};
 use crate::support::api_client::ApiClient;
 use crate::support::world::World;
 
-const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
+const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const THINGS: &str = "/apis/things.test/v1/namespaces/default/things";
 
 fn register(world: &World, group: &str, version: &str, service: &str, mut spec: Value) {
@@ -19,7 +19,7 @@ fn register(world: &World, group: &str, version: &str, service: &str, mut spec: 
 
     world
         .api(0)
-        .post(SERVICES, &json!({"metadata": {"name": format!("{version}.{group}")}, "spec": spec}))
+        .post(API_SERVICES, &json!({"metadata": {"name": format!("{version}.{group}")}, "spec": spec}))
         .unwrap();
 }
 
@@ -27,7 +27,7 @@ fn until_reason(world: &World, host: usize, name: &str, reason: &str) {
     world.until(&format!("{name} is {reason}"), || {
         world
             .api(host)
-            .get(&format!("{SERVICES}/{name}"))
+            .get(&format!("{API_SERVICES}/{name}"))
             .is_ok_and(|api_service| api_service["status"]["conditions"][0]["reason"] == reason)
     });
 }
@@ -70,7 +70,7 @@ pub fn forwards_authorized_requests(world: &World, server: &Server) {
     );
     assert!(["someone", "others", "authorization"].iter().all(|text| !headers.contains(text)), "{headers}");
 
-    let names = world.api(0).get(AUTHENTICATION).unwrap()["data"]["requestheader-allowed-names"].take();
+    let names = world.api(0).get(AUTHENTICATION_MAP).unwrap()["data"]["requestheader-allowed-names"].take();
     assert_eq!(echo["client"], "system:node:host3");
     assert_eq!(
         names,
@@ -101,6 +101,6 @@ pub fn reports_a_lost_server(world: &World, host: usize) {
     assert_fails(world.api(host).get(THINGS), "503: the server of APIService v1.things.test is unavailable");
 
     until_reason(world, host, "v1.things.test", "MissingEndpoints");
-    world.api(host).delete(&format!("{SERVICES}/v1.things.test")).unwrap();
+    world.api(host).delete(&format!("{API_SERVICES}/v1.things.test")).unwrap();
     assert_fails(world.api(host).get(THINGS), "404");
 }

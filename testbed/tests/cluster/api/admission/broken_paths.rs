@@ -4,7 +4,7 @@ use serde_json::json;
 use testbed::OUTSIDE_ADDRESS;
 
 use super::server::Server;
-use super::{MAPS, config_map, configure, webhook};
+use super::{MAPS, config_map, configure_webhooks, webhook};
 use crate::support::world::World;
 
 /// A second address of the server, which exists only in the first node's rules.
@@ -22,7 +22,7 @@ pub fn another_endpoint_answers_in_time(world: &World, server: &Server) {
         "ports": [{"port": 8443}], "endpoints": [{"addresses": [SECOND]}],
     });
     world.apply(0, &slice);
-    configure(world, 0, "validating", &[webhook(server, "allow", "configmaps", "paths")]);
+    configure_webhooks(world, 0, "validating", &[webhook(server, "allow", "configmaps", "paths")]);
 
     // Each request starts at a random endpoint.
     let create_maps = || {
@@ -41,7 +41,7 @@ pub fn another_endpoint_answers_in_time(world: &World, server: &Server) {
     world.run(0, &["nft", &cut]);
     create_maps();
 
-    configure(world, 0, "validating", &[]);
+    configure_webhooks(world, 0, "validating", &[]);
     world.run(0, &["skein", "delete", "endpointslice", "hook-second"]);
     world.run(0, &["nft", "delete table ip paths"]);
     server.clear_reviews();

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::assert_fails;
-use crate::support::world::{World, app, pod};
+use crate::support::world::{World, pod, web_deployment};
 
 fn create_limited_namespace(world: &World, host: usize, namespace: &str, hard: Value) -> String {
     let path = format!("/api/v1/namespaces/{namespace}");
@@ -31,7 +31,7 @@ pub fn are_exact_under_concurrent_writes(world: &World) {
     let path =
         &create_limited_namespace(world, 0, "race", json!({"requests.cpu": "250m", "count/secrets": "7"}));
     let mut gated_pod = pod("", "true", "Never");
-    let mut workload = app("web", 15);
+    let mut workload = web_deployment("web", 15);
     gated_pod["metadata"] = json!({"generateName": "p-"});
 
     for spec in [&mut gated_pod["spec"], &mut workload["spec"]["template"]["spec"]] {
@@ -78,9 +78,9 @@ pub fn are_exact_under_concurrent_writes(world: &World) {
 }
 
 /// A Deployment that wants one more pod than its quota allows.
-pub fn fill(world: &World, host: usize) {
+pub fn fill_pod_quota(world: &World, host: usize) {
     let path = create_limited_namespace(world, host, "full", json!({"pods": "3"}));
-    world.api(host).post("/apis/apps/v1/namespaces/full/deployments", &app("web", 4)).unwrap();
+    world.api(host).post("/apis/apps/v1/namespaces/full/deployments", &web_deployment("web", 4)).unwrap();
     world.until("three pods run", || {
         pods(world, host, &path).iter().filter(|pod| pod["status"]["phase"] == "Running").count() == 3
     });

@@ -20,7 +20,7 @@ use testbed::OUTSIDE_ADDRESS;
 
 use crate::support::world::World;
 
-pub const AUTHENTICATION: &str =
+pub const AUTHENTICATION_MAP: &str =
     "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
 
 #[derive(Default)]
@@ -45,9 +45,9 @@ impl Server {
         let certificate = authority
             .sign_member(&request, "hook.default.svc", &[OUTSIDE_ADDRESS.to_string()], now, day)
             .unwrap();
-        world.until("the front proxy's CA is published", || world.api(0).get(AUTHENTICATION).is_ok());
+        world.until("the front proxy's CA is published", || world.api(0).get(AUTHENTICATION_MAP).is_ok());
 
-        let config_map = world.api(0).get(AUTHENTICATION).unwrap();
+        let config_map = world.api(0).get(AUTHENTICATION_MAP).unwrap();
         let mut roots = RootCertStore::empty();
         let client_ca = config_map["data"]["requestheader-client-ca-file"].as_str().unwrap();
         roots.add(pki::certificate_der(client_ca).unwrap()).unwrap();

@@ -12,7 +12,7 @@ use crate::support::world::World;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// A write that blocks for this long shows that the buffers of all hops are full.
-const STALL: Duration = Duration::from_millis(200);
+const STALL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Small enough that a Unix socket takes a frame whole or not at all.
 const CHUNK_BYTES: usize = 16_000;
 
@@ -179,7 +179,7 @@ impl Client {
 
     /// Sends input until no hop takes more, and disconnects. Returns what was sent.
     pub fn fill_and_disconnect(mut self) -> Vec<u8> {
-        self.socket.set_write_timeout(Some(STALL)).unwrap();
+        self.socket.set_write_timeout(Some(STALL_TIMEOUT)).unwrap();
 
         let mut sent = Vec::new();
         for number in 0..2_000 {

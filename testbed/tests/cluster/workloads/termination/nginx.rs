@@ -12,7 +12,7 @@ use super::TestPod;
 use crate::support::ingress::ingress;
 use crate::support::services::apply_service;
 use crate::support::shell::sh;
-use crate::support::world::{World, app};
+use crate::support::world::{World, web_deployment};
 
 const NODE_PORT: u16 = 30080;
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -33,7 +33,7 @@ fn rollouts_kills_and_drains_drop_no_request() {
     let world = &World::cluster(3, "nginx");
     std::fs::copy(archive, world.host(0).srv_path().join("nginx.tar")).unwrap();
     let clients = world.host(0).command(["skein", "load", "/srv/nginx.tar"]);
-    clients.timeout(Duration::from_secs(180)).ok().unwrap();
+    clients.timeout(Duration::from_secs(180)).run_ok().unwrap();
 
     world.apply(0, &deployment(3, Value::Null));
     let port = json!({"port": 80, "targetPort": 8080, "nodePort": NODE_PORT});
@@ -50,7 +50,7 @@ fn rollouts_kills_and_drains_drop_no_request() {
     });
 
     under_load(world, "a liveness kill", |clients| {
-        let name = &world.pods(0, "web")[0];
+        let name = &world.pod_names(0, "web")[0];
         let pod = TestPod { world, name };
         sh(world, 0, &format!("skein exec {name} -- touch /hold /sick"));
 
@@ -61,7 +61,7 @@ fn rollouts_kills_and_drains_drop_no_request() {
     });
 
     under_load(world, "a drain", |_| {
-        let node = &world.running(0, "web")[0];
+        let node = &world.running_pod_nodes(0, "web")[0];
         sh(world, 0, &format!("skein node drain {node} && skein node undrain {node}"));
         until_settled(world, 3);
     });
@@ -72,8 +72,8 @@ fn rollouts_kills_and_drains_drop_no_request() {
     });
 
     under_load(world, "a drain of the only replica", |clients| {
-        let name = &world.pods(0, "web")[0];
-        let node = &world.running(0, "web")[0];
+        let name = &world.pod_names(0, "web")[0];
+        let node = &world.running_pod_nodes(0, "web")[0];
         sh(world, 0, &format!("skein exec {name} -- touch /hold"));
 
         // kubectl evicts the pod before a replacement exists.
@@ -100,7 +100,7 @@ fn deployment(replicas: u32, lifecycle: Value) -> Value {
         container["lifecycle"] = lifecycle;
     }
 
-    let mut web = app("web", replicas);
+    let mut web = web_deployment("web", replicas);
     web["spec"]["template"]["spec"] =
         json!({"terminationGracePeriodSeconds": 600, "containers": [container]});
     web
@@ -108,7 +108,7 @@ fn deployment(replicas: u32, lifecycle: Value) -> Value {
 
 fn until_settled(world: &World, replicas: usize) {
     sh(world, 0, "skein rollout status deployment/web");
-    world.until("the old pods are gone", || world.pods(0, "web").len() == replicas);
+    world.until("the old pods are gone", || world.pod_names(0, "web").len() == replicas);
 }
 
 /// Ends a pod's `preStop` hook once the other pods serve every client.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use api::skein_v1::Endpoint;
 use futures_util::future::join_all;
-use scenario::session::text;
+use scenario::session::text_at;
 use serde_json::json;
 
 use crate::client::Client;
@@ -21,7 +21,7 @@ pub struct Endpoints {
     /// By node. With the agent's socket, there is only this machine's.
     clients: Vec<(String, Client)>,
     /// The command's own client.
-    pub any: Client,
+    pub default_client: Client,
     /// The environment variable that leads other programs to this cluster.
     pub variable: (&'static str, OsString),
     /// The flag that does so for `skein`, whatever its environment.
@@ -41,7 +41,7 @@ impl Endpoints {
             let clients = vec![(node.to_owned(), client.clone())];
             return Ok(Endpoints {
                 clients,
-                any,
+                default_client: any,
                 variable: ("SKEIN_SOCKET", socket),
                 flag,
                 _selection: None,
@@ -54,7 +54,7 @@ impl Endpoints {
                 .await
                 .ok()?
                 .ok()?;
-            Some((text(&status, "/node").to_owned(), client))
+            Some((text_at(&status, "/node").to_owned(), client))
         };
 
         // The first server may be the cluster's API address, which moves. A node's own address takes precedence.
@@ -77,7 +77,13 @@ impl Endpoints {
         let paths = std::env::join_paths(paths.collect::<io::Result<Vec<_>>>()?).map_err(io::Error::other)?;
         let flag = format!("--context={}", context.name).into();
 
-        Ok(Endpoints { clients, any, variable: ("KUBECONFIG", paths), flag, _selection: Some(selection) })
+        Ok(Endpoints {
+            clients,
+            default_client: any,
+            variable: ("KUBECONFIG", paths),
+            flag,
+            _selection: Some(selection),
+        })
     }
 
     pub fn nodes(&self) -> Vec<String> {

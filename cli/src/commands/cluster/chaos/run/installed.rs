@@ -24,14 +24,14 @@ use scenario::fault::{Fault, Target};
 use scenario::process::{self, End, Output};
 use scenario::readiness::Problem;
 use scenario::report::terminal;
-use scenario::session::{COMMAND_LIMIT, items, text};
+use scenario::session::{COMMAND_LIMIT, json_items, text_at};
 use serde_json::Value;
 use tokio::runtime::Handle;
 
 use super::endpoints::Endpoints;
 use super::objects::Objects;
 use super::plan::{self, Change, Facts, Plan, PlannedDrill};
-use crate::client::{Client, decode, escape, full, request_builder};
+use crate::client::{Client, decode, escape, full_body, request_builder};
 use crate::commands::CommandError;
 use crate::commands::cluster::{ClusterStatus, chaos};
 use crate::output;
@@ -49,17 +49,17 @@ pub struct Installed {
     endpoints: Endpoints,
     interrupted: Arc<AtomicBool>,
     /// The drills that are still to start.
-    planned: Mutex<VecDeque<PlannedDrill>>,
+    planned_drills: Mutex<VecDeque<PlannedDrill>>,
     /// This run's drills, by node.
-    running: Mutex<BTreeMap<String, Running>>,
+    running_drills: Mutex<BTreeMap<String, RunningDrill>>,
     /// The nodes that have had a drill. They may still be recovering.
-    disturbed: Mutex<Vec<String>>,
+    disturbed_nodes: Mutex<Vec<String>>,
     /// By node: its prober pod, as last seen.
     probers: Mutex<BTreeMap<String, String>>,
 }
 
 #[derive(Clone, Copy)]
-struct Running {
+struct RunningDrill {
     kind: DrillKind,
     /// It does not end by itself before this.
     end: Instant,
@@ -80,14 +80,14 @@ impl Installed {
             objects,
             endpoints,
             interrupted,
-            planned: Mutex::new(plan.drills.iter().cloned().collect()),
-            running: Mutex::default(),
-            disturbed: Mutex::default(),
+            planned_drills: Mutex::new(plan.drills.iter().cloned().collect()),
+            running_drills: Mutex::default(),
+            disturbed_nodes: Mutex::default(),
             probers: Mutex::default(),
         }
     }
 
-    fn wait<T, E: Into<Failure>>(
+    fn block_on<T, E: Into<Failure>>(
         &self,
         timeout: Duration,
         request: impl Future<Output = Result<T, E>>,
@@ -97,12 +97,12 @@ impl Installed {
     }
 
     fn has_drill(&self, node: &str) -> bool {
-        self.running.lock().contains_key(node)
+        self.running_drills.lock().contains_key(node)
     }
 
     /// A node that has had no drill, or else the one whose drill was longest ago.
     fn api(&self) -> &Client {
-        let disturbed_nodes = self.disturbed.lock().clone();
+        let disturbed_nodes = self.disturbed_nodes.lock().clone();
         let recovered_client = || {
             disturbed_nodes
                 .iter()
@@ -112,19 +112,21 @@ impl Installed {
 
         let spared_client =
             self.endpoints.find(|node| !disturbed_nodes.iter().any(|disturbed_node| disturbed_node == node));
-        spared_client.or_else(recovered_client).unwrap_or(&self.endpoints.any)
+        spared_client.or_else(recovered_client).unwrap_or(&self.endpoints.default_client)
     }
 
     fn status(&self) -> Result<ClusterStatus, Failure> {
-        self.wait(QUERY_TIMEOUT, async { decode(self.api().poll(&Endpoint::ClusterStatus.path()).await?) })
+        self.block_on(QUERY_TIMEOUT, async {
+            decode(self.api().poll(&Endpoint::ClusterStatus.path()).await?)
+        })
     }
 
     fn is_ready(&self, client: &Client) -> bool {
-        let Ok(request) = request_builder(Method::GET, "/readyz").body(full("")) else { return false };
-        self.wait(QUERY_TIMEOUT, client.send(request)).is_ok()
+        let Ok(request) = request_builder(Method::GET, "/readyz").body(full_body("")) else { return false };
+        self.block_on(QUERY_TIMEOUT, client.send(request)).is_ok()
     }
 
-    fn choose(&self, target: &Target, rng: &mut StdRng) -> Result<String, Failure> {
+    fn choose_node(&self, target: &Target, rng: &mut StdRng) -> Result<String, Failure> {
         let leader = || {
             let leader_name = clock::poll(LEADER_TIMEOUT, POLL_INTERVAL, || {
                 self.leader().filter(|node| !self.has_drill(node))
@@ -159,8 +161,8 @@ impl Installed {
     }
 
     fn start(&self, kind: DrillKind, target: &Target, rng: &mut StdRng) -> Result<Applied, Failure> {
-        let planned_drill = self.planned.lock().pop_front().ok_or("this drill is not in the plan")?;
-        let node = self.choose(target, rng)?;
+        let planned_drill = self.planned_drills.lock().pop_front().ok_or("this drill is not in the plan")?;
+        let node = self.choose_node(target, rng)?;
         if self.has_drill(&node) {
             return Err(format!("{node} already has a drill").into());
         }
@@ -170,12 +172,13 @@ impl Installed {
 
         let seconds = planned_drill.seconds;
         let force = planned_drill.loses_quorum;
-        let drill = Running { kind, end: clock::now() + Duration::from_secs(seconds), is_in_effect: false };
+        let drill =
+            RunningDrill { kind, end: clock::now() + Duration::from_secs(seconds), is_in_effect: false };
 
         // From here on, requests and probes avoid the node.
-        self.running.lock().insert(node.clone(), drill);
-        self.disturbed.lock().retain(|disturbed_node| *disturbed_node != node);
-        self.disturbed.lock().push(node.clone());
+        self.running_drills.lock().insert(node.clone(), drill);
+        self.disturbed_nodes.lock().retain(|disturbed_node| *disturbed_node != node);
+        self.disturbed_nodes.lock().push(node.clone());
 
         let request = DrillRequest { kind, node: node.clone(), seconds, force, dry_run: false };
         let start_result = self.runtime.block_on(chaos::start(self.api(), &request));
@@ -183,23 +186,24 @@ impl Installed {
         // After any other error, the drill may have started.
         if matches!(&start_result, Err(CommandError::Client(error)) if error.code().is_some_and(|code| code < 500))
         {
-            self.running.lock().remove(&node);
+            self.running_drills.lock().remove(&node);
         }
 
         start_result?;
-        self.running.lock().insert(node.clone(), Running { is_in_effect: true, ..drill });
+        self.running_drills.lock().insert(node.clone(), RunningDrill { is_in_effect: true, ..drill });
         Ok(Applied { description: format!("{kind} {node}"), nodes: vec![node] })
     }
 
     fn stop(&self, node: &str) -> Result<(), Failure> {
-        let Some(Running { kind, end, is_in_effect }) = self.running.lock().get(node).copied() else {
+        let Some(RunningDrill { kind, end, is_in_effect }) = self.running_drills.lock().get(node).copied()
+        else {
             return Ok(());
         };
 
         // Once it is over, the node may have somebody else's drill.
         let mut was_running = false;
         if clock::now() < end {
-            let stopped_drills = self.wait(COMMAND_LIMIT, chaos::stop(self.api(), Some(node))).map_err(|error| {
+            let stopped_drills = self.block_on(COMMAND_LIMIT, chaos::stop(self.api(), Some(node))).map_err(|error| {
                 let remaining = end.saturating_duration_since(clock::now()).as_secs();
                 format!(
                     "cannot stop the {kind} drill on {node}, which ends by itself in {remaining}s: {error}"
@@ -208,7 +212,7 @@ impl Installed {
             was_running = !stopped_drills.is_empty();
         }
 
-        self.running.lock().remove(node);
+        self.running_drills.lock().remove(node);
         let ended_early_message = || {
             format!(
                 "the {kind} drill on {node} was already over: it was stopped, or slow steps delayed the timeline"
@@ -220,7 +224,7 @@ impl Installed {
 
     /// Ends this run's drills. Returns what did not go as planned.
     pub fn stop_drills(&self) -> Vec<String> {
-        let nodes: Vec<String> = self.running.lock().keys().cloned().collect();
+        let nodes: Vec<String> = self.running_drills.lock().keys().cloned().collect();
         let stop = |node: &String| {
             terminal::print(&format!("Ending the drill on {node}."));
             self.stop(node).err().map(|error| error.to_string())
@@ -233,18 +237,18 @@ impl Installed {
     }
 
     pub fn create_prober(&self) -> Result<(), Failure> {
-        self.wait(COMMAND_LIMIT, self.objects.create_prober(self.api()))
+        self.block_on(COMMAND_LIMIT, self.objects.create_prober(self.api()))
     }
 
     /// Why the run's workloads are not ready, or else the errors of `probe`.
     pub fn problems(&self, probe: impl FnOnce() -> Vec<String>) -> Result<Vec<Problem>, Failure> {
         let pods = self.pods("", COMMAND_LIMIT)?;
-        let mut problems = self.wait(COMMAND_LIMIT, self.objects.problems(self.api()))?;
+        let mut problems = self.block_on(COMMAND_LIMIT, self.objects.problems(self.api()))?;
         if problems.is_empty() {
             problems.extend(probe().into_iter().map(Problem::from));
         }
         if !problems.is_empty() {
-            problems.extend(items(&pods["items"]).filter_map(|pod| self.objects.pod_problem(pod)));
+            problems.extend(json_items(&pods["items"]).filter_map(|pod| self.objects.pod_problem(pod)));
         }
 
         Ok(problems)
@@ -252,7 +256,7 @@ impl Installed {
 
     /// Waits for the nodes to return, and deletes what the run created.
     pub fn clean_up(&self) {
-        let mut pending_nodes = self.disturbed.lock().clone();
+        let mut pending_nodes = self.disturbed_nodes.lock().clone();
         pending_nodes.retain(|node| !self.has_drill(node));
 
         clock::poll(RETURN_TIMEOUT, POLL_INTERVAL, || {
@@ -301,7 +305,7 @@ impl Installed {
 impl Cluster for Installed {
     fn nodes(&self) -> Vec<NodeStatus> {
         let mut nodes = self.facts.nodes.clone();
-        let running = self.running.lock();
+        let running = self.running_drills.lock();
         for node in &mut nodes {
             match running.get(&node.name).map(|drill| drill.kind) {
                 Some(DrillKind::Kill) => node.state = NodeState::Down,
@@ -319,8 +323,9 @@ impl Cluster for Installed {
         }
 
         let leader = self.status().ok()?.leader?;
-        let is_stopped = |drill: &Running| drill.is_in_effect && drill.kind != DrillKind::Isolate;
-        (self.is_observable() && !self.running.lock().get(&leader).is_some_and(is_stopped)).then_some(leader)
+        let is_stopped = |drill: &RunningDrill| drill.is_in_effect && drill.kind != DrillKind::Isolate;
+        (self.is_observable() && !self.running_drills.lock().get(&leader).is_some_and(is_stopped))
+            .then_some(leader)
     }
 
     fn is_observable(&self) -> bool {
@@ -332,11 +337,11 @@ impl Cluster for Installed {
     }
 
     fn pods(&self, _leader: &str, timeout: Duration) -> Result<Value, Failure> {
-        let list = self.wait(timeout, self.api().poll("/api/v1/pods"))?;
-        let probers = items(&list["items"])
+        let list = self.block_on(timeout, self.api().poll("/api/v1/pods"))?;
+        let probers = json_items(&list["items"])
             .filter(|pod| self.objects.is_prober(pod) && pod["metadata"]["deletionTimestamp"].is_null());
         *self.probers.lock() = probers
-            .map(|pod| (text(pod, "/spec/nodeName").into(), text(pod, "/metadata/name").into()))
+            .map(|pod| (text_at(pod, "/spec/nodeName").into(), text_at(pod, "/metadata/name").into()))
             .collect();
 
         Ok(list)
@@ -347,7 +352,7 @@ impl Cluster for Installed {
             Change::Start(kind, target) => return self.start(kind, &target, rng),
             Change::End(ending) => ending,
         };
-        let running = self.running.lock().clone().into_iter();
+        let running = self.running_drills.lock().clone().into_iter();
         let nodes: Vec<String> = running
             .filter(|(node, drill)| ending.covers(drill.kind, Some(node)))
             .map(|(node, _)| node)
@@ -370,7 +375,7 @@ impl Cluster for Installed {
 
     fn apply(&self, manifest: &str) -> Result<(), Failure> {
         for object in self.objects.parse("the manifest", manifest)? {
-            if self.wait(COMMAND_LIMIT, self.objects.create(self.api(), &object))? {
+            if self.block_on(COMMAND_LIMIT, self.objects.create(self.api(), &object))? {
                 self.run_skein(&["apply", "-f", "-"], object.value.to_string().as_bytes(), COMMAND_LIMIT)?;
             }
         }

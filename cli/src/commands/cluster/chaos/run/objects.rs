@@ -9,8 +9,8 @@ use api::typed::{
     ReplicaSet, Secret, Service, ServiceAccount, StatefulSet,
 };
 use hyper::Method;
-use scenario::readiness::{Problem, unready};
-use scenario::session::{items, text};
+use scenario::readiness::{Problem, problem_of};
+use scenario::session::{json_items, text_at};
 use serde_json::{Value, json};
 
 use super::plan::Refusal;
@@ -21,7 +21,7 @@ use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, Scope};
 use crate::output;
 
-const LABEL: &str = "skein.dev/chaos-run";
+const RUN_LABEL: &str = "skein.dev/chaos-run";
 /// The kinds that may join a namespace that exists. Others, such as policies, would affect its workloads.
 const KINDS_FOR_EXISTING_NAMESPACES: [&Kind; 13] = [
     Deployment::KIND,
@@ -38,7 +38,7 @@ const KINDS_FOR_EXISTING_NAMESPACES: [&Kind; 13] = [
     PersistentVolumeClaim::KIND,
     ServiceAccount::KIND,
 ];
-const WORKLOADS: [&Kind; 4] = [Deployment::KIND, StatefulSet::KIND, DaemonSet::KIND, Pod::KIND];
+const WORKLOAD_KINDS: [&Kind; 4] = [Deployment::KIND, StatefulSet::KIND, DaemonSet::KIND, Pod::KIND];
 const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -99,7 +99,7 @@ impl Objects {
     }
 
     fn belongs_to_run(&self, live: &Value) -> bool {
-        live["metadata"]["labels"][LABEL] == self.id
+        live["metadata"]["labels"][RUN_LABEL] == self.id
     }
 
     /// A manifest's objects, as this run writes them.
@@ -117,7 +117,7 @@ impl Objects {
             }
 
             let mut edited = api::Object(object.value.take());
-            edited.set_label(LABEL, &self.id);
+            edited.set_label(RUN_LABEL, &self.id);
 
             if is_kind(object, StatefulSet::KIND) {
                 edited.set(&["spec", "persistentVolumeClaimRetentionPolicy", "whenDeleted"], json!("Delete"));
@@ -237,7 +237,7 @@ impl Objects {
 
         let manifest = json!({
             "apiVersion": "apps/v1", "kind": "DaemonSet",
-            "metadata": {"name": format!("chaos-prober-{}", self.id), "labels": {LABEL: self.id}},
+            "metadata": {"name": format!("chaos-prober-{}", self.id), "labels": {RUN_LABEL: self.id}},
             "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": {
                 "automountServiceAccountToken": false, "terminationGracePeriodSeconds": 1,
                 "tolerations": [{"operator": "Exists"}], "containers": [container],
@@ -260,7 +260,7 @@ impl Objects {
     pub fn is_prober(&self, pod: &Value) -> bool {
         self.prober
             .as_ref()
-            .is_some_and(|prober| text(pod, "/metadata/ownerReferences/0/name") == prober.name)
+            .is_some_and(|prober| text_at(pod, "/metadata/ownerReferences/0/name") == prober.name)
     }
 
     /// Creates the object, unless this run has done so. Returns whether it has to be updated instead.
@@ -275,23 +275,24 @@ impl Objects {
     /// Why the workloads that exist so far are not ready.
     pub async fn problems(&self, client: &Client) -> Result<Vec<Problem>, ClientError> {
         let mut problems = Vec::new();
-        for (_, object) in self.planned.iter().filter(|(_, o)| WORKLOADS.iter().any(|kind| is_kind(o, kind)))
+        for (_, object) in
+            self.planned.iter().filter(|(_, o)| WORKLOAD_KINDS.iter().any(|kind| is_kind(o, kind)))
         {
-            problems.extend(get(client, object).await?.as_ref().and_then(unready));
+            problems.extend(get(client, object).await?.as_ref().and_then(problem_of));
         }
         Ok(problems)
     }
 
     /// Why the pod is not ready, if its name is that of one of the run's workloads.
     pub fn pod_problem(&self, pod: &Value) -> Option<Problem> {
-        let namespace = text(pod, "/metadata/namespace");
-        let name = text(pod, "/metadata/name");
+        let namespace = text_at(pod, "/metadata/namespace");
+        let name = text_at(pod, "/metadata/name");
         self.all()
             .find(|object| object.namespace == namespace && name.starts_with(&format!("{}-", object.name)))?;
 
         let mut pod = pod.clone();
         pod["kind"] = json!(Pod::KIND.kind);
-        unready(&pod)
+        problem_of(&pod)
     }
 
     /// Deletes what the run created, and waits until it is gone. Returns a message for each object that is left.
@@ -365,7 +366,7 @@ fn remedy(object: &Object) -> String {
 }
 
 fn already_exists_message(object: &Object, live: &Value) -> String {
-    if live["metadata"]["labels"][LABEL].is_string() {
+    if live["metadata"]["labels"][RUN_LABEL].is_string() {
         return format!("belongs to another run: if that one was killed, {}", remedy(object));
     }
     "already exists: to probe what already runs, remove it from the manifests; otherwise rename it".into()
@@ -374,7 +375,7 @@ fn already_exists_message(object: &Object, live: &Value) -> String {
 /// How a new object would get mixed up with the pods, Services and claims that its namespace has.
 fn overlap(object: &Object, pods: &Value, services: &Value, claims: &Value) -> Option<String> {
     let spec = &object.value["spec"];
-    let name = |other: &Value| text(other, "/metadata/name").to_owned();
+    let name = |other: &Value| text_at(other, "/metadata/name").to_owned();
 
     // A Service without pods of its own is a way to probe those that already run.
     let selector = spec.get("selector").filter(|_| !is_kind(object, Service::KIND));
@@ -398,14 +399,15 @@ fn overlap(object: &Object, pods: &Value, services: &Value, claims: &Value) -> O
 
     let is_claimed = |claim: &&Value| {
         let prefix = |template| format!("{}-{}-", name(template), object.name);
-        items(&spec["volumeClaimTemplates"]).any(|template| name(claim).starts_with(&prefix(template)))
+        json_items(&spec["volumeClaimTemplates"]).any(|template| name(claim).starts_with(&prefix(template)))
     };
-    let pod = items(&pods["items"]).find(is_selected).map(|pod| format!("select the pod {}", name(pod)));
-    let service = items(&services["items"])
+    let pod = json_items(&pods["items"]).find(is_selected).map(|pod| format!("select the pod {}", name(pod)));
+    let service = json_items(&services["items"])
         .find(selects_template)
         .map(|s| format!("get the traffic of the Service {}", name(s)));
-    let claim =
-        items(&claims["items"]).find(is_claimed).map(|claim| format!("take over the claim {}", name(claim)));
+    let claim = json_items(&claims["items"])
+        .find(is_claimed)
+        .map(|claim| format!("take over the claim {}", name(claim)));
 
     pod.or(service)
         .or(claim)
@@ -416,7 +418,7 @@ fn overlap(object: &Object, pods: &Value, services: &Value, claims: &Value) -> O
 mod tests {
     use super::*;
 
-    const SET: &str = "{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: db}, spec: {selector: {matchLabels: {app: db}},
+    const STATEFUL_SET: &str = "{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: db}, spec: {selector: {matchLabels: {app: db}},
         template: {metadata: {labels: {app: db, tier: back}}}, volumeClaimTemplates: [{metadata: {name: data}}]}}";
 
     #[test]
@@ -442,7 +444,7 @@ mod tests {
     #[test]
     fn workload_does_not_overlap_with_existing_objects() {
         let objects = Objects::new("default");
-        let set = objects.parse("a.yaml", &format!("---\n{SET}")).unwrap().remove(0);
+        let set = objects.parse("a.yaml", &format!("---\n{STATEFUL_SET}")).unwrap().remove(0);
         assert!(objects.belongs_to_run(&set.value) && !Objects::new("default").belongs_to_run(&set.value));
         assert_eq!(set.value["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"], "Delete");
 

@@ -17,7 +17,7 @@ use crate::commands::help;
 use crate::commands::parser::{self, ParseError};
 
 /// How much longer a drill may last than planned, because slow steps delay the step that ends it.
-const SLACK: Duration = Duration::from_secs(30);
+const DRILL_MARGIN: Duration = Duration::from_secs(30);
 /// The commands that change no object.
 const READ_ONLY_COMMANDS: [&str; 17] = [
     "get",
@@ -38,7 +38,7 @@ const READ_ONLY_COMMANDS: [&str; 17] = [
     "network check",
     "net check",
 ];
-const TESTBED: &str = "or use 'skein-testbed run'";
+const TESTBED_HINT: &str = "or use 'skein-testbed run'";
 
 /// The cluster before the run.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ pub struct Plan {
     /// In the order of the timeline.
     pub drills: Vec<PlannedDrill>,
     /// The timeline, with the time for which an outage at its end is still measured.
-    longest: Duration,
+    max_duration: Duration,
     steps: Vec<String>,
     /// Whether this machine is expected to be a target.
     hits_local_node: bool,
@@ -142,8 +142,9 @@ pub fn change(fault: &Fault, nodes: usize) -> Result<Change, String> {
     let end = |kinds: &'static [DrillKind], node: Option<&str>| {
         Ok(Change::End(Ending { kinds, node: node.map(String::from) }))
     };
-    let refuse =
-        |reason: &str| Err(format!("'{fault}' is not possible on an installed cluster: {reason}, {TESTBED}"));
+    let refuse = |reason: &str| {
+        Err(format!("'{fault}' is not possible on an installed cluster: {reason}, {TESTBED_HINT}"))
+    };
 
     match fault {
         Fault::Kill { target } => Ok(Change::Start(Kill, target.clone())),
@@ -178,7 +179,7 @@ struct Planner<'a> {
     objects: &'a mut Objects,
     force: bool,
     probes_inside: bool,
-    running: Vec<(DrillKind, Target)>,
+    running_drills: Vec<(DrillKind, Target)>,
     plan: Plan,
 }
 
@@ -192,10 +193,11 @@ impl Plan {
     ) -> Result<Plan, Vec<Refusal>> {
         let budgets = scenario.probes.iter().filter_map(|(_, b)| b.total.into_iter().chain(b.longest).min());
         let longest = scenario.duration + budgets.max().unwrap_or_default();
-        let plan = Plan { drills: Vec::new(), longest, steps: Vec::new(), hits_local_node: false };
+        let plan =
+            Plan { drills: Vec::new(), max_duration: longest, steps: Vec::new(), hits_local_node: false };
         let probes_inside = scenario.probes.iter().any(|(probe, _)| probe.from == Origin::Cluster);
 
-        let mut planner = Planner { facts, objects, force, probes_inside, running: Vec::new(), plan };
+        let mut planner = Planner { facts, objects, force, probes_inside, running_drills: Vec::new(), plan };
         let mut refusals: Vec<Refusal> = scenario.images.iter().map(refuse_image).collect();
         let setup = scenario.setup.iter().map(|step| (step, "First".to_owned(), &[][..]));
         let timeline = scenario.timeline.iter().enumerate().map(|(index, step)| {
@@ -283,10 +285,10 @@ impl Planner<'_> {
                 Change::End(ending) => self.end(&ending).map(|()| fault.to_string()),
             },
             Action::Drain(_) | Action::Undrain(_) => Err(format!(
-                "a drain does not end by itself: run 'skein node drain' while a scenario without this step probes, {TESTBED}"
+                "a drain does not end by itself: run 'skein node drain' while a scenario without this step probes, {TESTBED_HINT}"
             )),
             Action::CheckFreshness => Err(format!(
-                "'check-freshness' is not possible on an installed cluster: remove the step, {TESTBED}"
+                "'check-freshness' is not possible on an installed cluster: remove the step, {TESTBED_HINT}"
             )),
             Action::Rollout(words) => {
                 self.objects.check_rollout(words).map(|title| format!("restart {title}"))
@@ -303,8 +305,8 @@ impl Planner<'_> {
         target: Target,
         later_steps: &[Step],
     ) -> Result<String, String> {
-        let overlaps: Vec<Target> = self.running.iter().map(|(_, target)| target.clone()).collect();
-        self.running.push((kind, target.clone()));
+        let overlaps: Vec<Target> = self.running_drills.iter().map(|(_, target)| target.clone()).collect();
+        self.running_drills.push((kind, target.clone()));
 
         match name(&target) {
             Some(node) if !self.facts.is_up(node) => {
@@ -326,8 +328,8 @@ impl Planner<'_> {
 
         let end_index =
             later_steps.iter().position(|step| ending(step).is_some_and(|e| e.covers(kind, name(&target))));
-        let end_at = end_index.map_or(self.plan.longest, |index| later_steps[index].at);
-        let seconds = (end_at - step.at + SLACK).as_secs_f64().ceil() as u64;
+        let end_at = end_index.map_or(self.plan.max_duration, |index| later_steps[index].at);
+        let seconds = (end_at - step.at + DRILL_MARGIN).as_secs_f64().ceil() as u64;
         if seconds > MAX_DRILL_SECONDS {
             return Err(format!(
                 "this drill could last {seconds}s, but the limit is {MAX_DRILL_SECONDS}s: end it earlier with 'start' or 'heal'"
@@ -370,7 +372,7 @@ impl Planner<'_> {
         let voters = &self.facts.voters;
         let is_voter =
             |target: &Target| name(target).is_none_or(|node| voters.iter().any(|voter| voter == node));
-        let lost_voters = self.running.iter().filter(|(_, target)| is_voter(target)).count();
+        let lost_voters = self.running_drills.iter().filter(|(_, target)| is_voter(target)).count();
         let remaining_voters =
             voters.iter().filter(|voter| self.facts.is_up(voter)).count().saturating_sub(lost_voters);
 
@@ -404,14 +406,14 @@ impl Planner<'_> {
             ending.covers(*kind, name(target).or(ending.node.as_deref()))
         };
         if let Some(node) = &ending.node
-            && !self.running.iter().any(may_end)
+            && !self.running_drills.iter().any(may_end)
         {
             return Err(format!(
                 "no earlier step stops {node}: remove this step, or use 'heal' after 'isolate'"
             ));
         }
 
-        self.running.retain(|(kind, target)| !ending.covers(*kind, name(target)));
+        self.running_drills.retain(|(kind, target)| !ending.covers(*kind, name(target)));
         Ok(())
     }
 }

@@ -20,7 +20,7 @@ use crate::timing;
 /// The join request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    #[error("no response from {address} within 5 s: {}", advice(*address))]
+    #[error("no response from {address} within 5 s: {}", unreachable_advice(*address))]
     Unreachable { address: SocketAddr },
     #[error("cannot verify the node at {address}: {why}; check that the token belongs to that cluster")]
     Untrusted { address: SocketAddr, why: String },

@@ -321,7 +321,7 @@ impl Branch {
         if at <= middle {
             self.insert_child(at, lower_bound, child);
         } else {
-            right.add(at - middle, lower_bound, child);
+            right.insert_child(at - middle, lower_bound, child);
         }
 
         Inserted::Split(separator, Node::Branch(Arc::new(right)))

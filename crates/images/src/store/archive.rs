@@ -42,7 +42,7 @@ fn brief_message(error: &io::Error) -> String {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    #[error("the archive is corrupted or truncated: {}; recreate it, for example with skopeo", brief(.0))]
+    #[error("the archive is corrupted or truncated: {}; recreate it, for example with skopeo", brief_message(.0))]
     Corrupted(#[source] io::Error),
     #[error("the archive is compressed with {0}: decompress it with '{0} -dc FILE | skein load'")]
     UnsupportedCompression(&'static str),

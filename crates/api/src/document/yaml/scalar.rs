@@ -100,8 +100,8 @@ fn float(text: &str) -> Option<Value> {
 /// Recursively converts whole floats to integers: 3.0 becomes 3.
 pub fn convert_whole_floats(value: &mut Value) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(make_whole),
-        Value::Object(entries) => entries.values_mut().for_each(make_whole),
+        Value::Array(items) => items.iter_mut().for_each(convert_whole_floats),
+        Value::Object(entries) => entries.values_mut().for_each(convert_whole_floats),
         Value::Number(number) if number.is_f64() => {
             let whole = number.as_f64().filter(|number| number.fract() == 0.0 && number.abs() < 1e15);
             if let Some(whole) = whole {

@@ -38,7 +38,7 @@ fn write_changes(api: &Api, from: u64, to: u64) -> Vec<u64> {
         let data = json!({"n": n.to_string(), "pad": "x".repeat(1_000)});
         revision(&api.merge(&format!("{MAPS}/m"), &json!({"data": data})).unwrap())
     };
-    (from..to).map(write_changes).collect()
+    (from..to).map(change).collect()
 }
 
 /// Overwrites keys that the watchers do not watch.

@@ -1,4 +1,4 @@
-//! Describes, tags, removes and prunes the cluster's images. Transfers are in [`crate::image_kind`].
+//! Describes, tags, removes and prunes the cluster's images. Transfers are in [`crate::images`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -55,7 +55,7 @@ impl NetworkChoice {
 }
 
 impl Networks {
-    /// What [`Networks::advance_to`] reads.
+    /// What [`Networks::follow`] reads.
     pub const KINDS: [&'static Kind; 2] = [typed::Network::KIND, typed::Namespace::KIND];
 
     pub fn new(settings: &ClusterNetwork) -> Networks {

@@ -28,9 +28,9 @@ pub(crate) mod plan;
 mod sys;
 pub(crate) mod table;
 
+pub use action::{Condition, Failure, Reason, Report, Subject};
 #[doc(hidden)]
 pub use deprecated::root::*;
-pub use action::{Condition, Failure, Reason, Report, Subject};
 pub use desired::{
     Allowed, Balancer, ChecksumOffload, Desired, Direction, DnsAddresses, Endpoint, Filter, HostPort,
     Interface, LocalNode, LocalPod, Network, NetworkId, NetworkOptions, NodeName, Peer, PeerNetwork, PodUid,

@@ -38,7 +38,12 @@ impl crate::Supported {
 impl crate::rescue::Rescued {
     #[doc(hidden)]
     #[deprecated(since = "0.3.0", note = "renamed to `bootstrap_new_epoch`")]
-    pub fn begin_anew<D: Disk>(self, disk: D, config: crate::Config, changes: &crate::Transaction) -> Result<Replica<D>, crate::rescue::RescueError> {
+    pub fn begin_anew<D: Disk>(
+        self,
+        disk: D,
+        config: crate::Config,
+        changes: &crate::Transaction,
+    ) -> Result<Replica<D>, crate::rescue::RescueError> {
         self.bootstrap_new_epoch(disk, config, changes)
     }
 }

@@ -114,7 +114,9 @@ pruning-and-defaults:
   - {<<: *valid, set: {spec: {list: [{b: 1}, null], map: {a: null}, plain: null, nullable: null, nested: null}}}
   - {<<: *valid, set: {spec.pod: {apiVersion: v1, kind: Pod, metadata: {name: a, typo: 1}, spec: {a: 1}}}}
   - {<<: *invalid, set: {spec.pod: {kind: "1"}}}
-  - {<<: *invalid, set: {spec.pod: {apiVersion: a/b/c, kind: Pod, metadata: {name: a/b, labels: {a: "-"}}}}}
+  # kube-apiserver checks these fields in random order, so each has its own step.
+  - {<<: *invalid, set: {spec.pod: {apiVersion: a/b/c, kind: Pod}}}
+  - {<<: *invalid, set: {spec.pod: {apiVersion: v1, kind: Pod, metadata: {name: a/b, labels: {a: "-"}}}}}
 values:
   - <<: *define
     set:

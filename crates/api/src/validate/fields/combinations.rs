@@ -236,3 +236,23 @@ fn is_divisor(resource: &str, divisor: &str) -> bool {
     };
     divisor == "0" || divisor.strip_prefix('1').is_some_and(|unit| units.contains(&unit))
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::schema::Schema;
+
+    #[test]
+    fn every_matched_type_is_in_the_schema() {
+        let source = include_str!("combinations.rs");
+        let (_, rest) = source.split_once("match type_name {").unwrap();
+        let (arms, _) = rest.split_once("\n}\n").unwrap();
+
+        let patterns = arms.lines().filter_map(|line| Some(line.split_once(" => ")?.0));
+        let names: Vec<&str> = patterns.flat_map(|pattern| pattern.split('"').skip(1).step_by(2)).collect();
+        assert!(names.contains(&"core.v1.PodSpec"));
+
+        for name in names {
+            assert!(Schema::get().lookup(name).is_some(), "{name} is not in the schema");
+        }
+    }
+}

@@ -1,6 +1,8 @@
 //! The rules for single fields.
 
+use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::LazyLock;
 
 use super::Rule::{self, AtLeast, Between, Keys, Labels, Name, OneOf, Port, Text};
 use crate::names::{self, NameForm};
@@ -70,40 +72,44 @@ fn is_container_resource(name: &str) -> bool {
     })
 }
 
-/// Types are named without their group, except where two groups have the name.
-pub fn of_field(type_name: &str, field: &str) -> Option<Rule> {
-    let (group, name) =
-        type_name.split_once('.').and_then(|(group, rest)| Some((group, rest.split_once('.')?.1)))?;
-    Some(match (name, field) {
-        _ if ["skein", "certmanager"].contains(&group) => return None,
-        ("ObjectMeta", "finalizers") | ("NamespaceSpec", "finalizers") => {
-            Text(is_finalizer, "must be DOMAIN/NAME, such as example.com/cleanup")
-        }
-        ("ObjectMeta", "annotations") => {
-            Keys(|key| names::is_label_key(&key.to_ascii_lowercase()), QUALIFIED_NAME_RULE)
-        }
-        ("LabelSelector", "matchLabels") | ("Scheduling", "nodeSelector") => Labels,
-        ("LabelSelectorRequirement" | "NodeSelectorRequirement" | "Taint" | "Toleration", "key") => KEY,
-        ("LabelSelectorRequirement", "operator") => OneOf(&["In", "NotIn", "Exists", "DoesNotExist"]),
-        ("LabelSelectorRequirement", "values") | ("Taint" | "Toleration", "value") => VALUE,
-        ("Taint" | "Toleration", "effect") => EFFECT,
-        ("Toleration", "operator") => OneOf(&["Equal", "Exists"]),
-
-        ("PodSpec", "activeDeadlineSeconds") => Between(1, i32::MAX.into()),
-        ("PodSpec", "serviceAccountName" | "serviceAccount" | "nodeName") => SUBDOMAIN,
-        ("PodSecurityContext", "supplementalGroupsPolicy") => OneOf(&["Merge", "Strict"]),
-        ("SecurityContext", "procMount") => OneOf(&["Default", "Unmasked"]),
-        ("VolumeMount", "recursiveReadOnly") => OneOf(&["Disabled", "Enabled", "IfPossible"]),
-        ("OwnerReference", "apiVersion") => {
-            Text(|version| version.matches('/').count() < 2, "must be VERSION or GROUP/VERSION")
-        }
-        ("NodeSpec", "podCIDR" | "podCIDRs") => Text(is_range, "must be a CIDR range such as 192.0.2.0/24"),
-        ("IngressTLS", "hosts") => Text(|host| !host.is_empty(), "must not be empty"),
-        ("ServiceSpec", "clusterIPs") => {
-            Text(|text| text == "None" || text.parse::<IpAddr>().is_ok(), "must be an IP address or None")
-        }
-        ("HostAlias", "hostnames") => SUBDOMAIN,
-        ("PodDNSConfig", "searches") => Text(
+/// Each rule with its fields, as `TYPE.FIELD`. A type has no group or version here, so the rule applies in every
+/// Kubernetes group that has a type of this name.
+const RULES: &[(&[&str], Rule)] = &[
+    // Metadata, selectors and taints.
+    (
+        &["ObjectMeta.finalizers", "NamespaceSpec.finalizers"],
+        Text(is_finalizer, "must be DOMAIN/NAME, such as example.com/cleanup"),
+    ),
+    (
+        &["ObjectMeta.annotations"],
+        Keys(|key| names::is_label_key(&key.to_ascii_lowercase()), QUALIFIED_NAME_RULE),
+    ),
+    (&["LabelSelector.matchLabels", "Scheduling.nodeSelector"], Labels),
+    (&["LabelSelectorRequirement.key", "NodeSelectorRequirement.key", "Taint.key", "Toleration.key"], KEY),
+    (&["LabelSelectorRequirement.operator"], OneOf(&["In", "NotIn", "Exists", "DoesNotExist"])),
+    (&["LabelSelectorRequirement.values", "Taint.value", "Toleration.value"], VALUE),
+    (&["Taint.effect", "Toleration.effect"], EFFECT),
+    (&["Toleration.operator"], OneOf(&["Equal", "Exists"])),
+    // Mostly pods and containers.
+    (&["PodSpec.activeDeadlineSeconds"], Between(1, i32::MAX as i64)),
+    (&["PodSpec.serviceAccountName", "PodSpec.serviceAccount", "PodSpec.nodeName"], SUBDOMAIN),
+    (&["PodSecurityContext.supplementalGroupsPolicy"], OneOf(&["Merge", "Strict"])),
+    (&["SecurityContext.procMount"], OneOf(&["Default", "Unmasked"])),
+    (&["VolumeMount.recursiveReadOnly"], OneOf(&["Disabled", "Enabled", "IfPossible"])),
+    (
+        &["OwnerReference.apiVersion"],
+        Text(|version| version.matches('/').count() < 2, "must be VERSION or GROUP/VERSION"),
+    ),
+    (&["NodeSpec.podCIDR", "NodeSpec.podCIDRs"], Text(is_range, "must be a CIDR range such as 192.0.2.0/24")),
+    (&["IngressTLS.hosts"], Text(|host| !host.is_empty(), "must not be empty")),
+    (
+        &["ServiceSpec.clusterIPs"],
+        Text(|text| text == "None" || text.parse::<IpAddr>().is_ok(), "must be an IP address or None"),
+    ),
+    (&["HostAlias.hostnames"], SUBDOMAIN),
+    (
+        &["PodDNSConfig.searches"],
+        Text(
             |name| {
                 name == "."
                     || names::problem(
@@ -114,43 +120,75 @@ pub fn of_field(type_name: &str, field: &str) -> Option<Rule> {
             },
             "must be a lowercase DNS name",
         ),
-        ("PodOS", "name") => OneOf(&["linux", "windows"]),
-        ("PodSecurityContext", "fsGroupChangePolicy") => OneOf(&["Always", "OnRootMismatch"]),
-        ("SeccompProfile" | "AppArmorProfile", "type") => {
-            OneOf(&["Localhost", "RuntimeDefault", "Unconfined"])
-        }
-        ("Sysctl", "name") => Text(is_sysctl, "must be lowercase words that are separated by '.' or '/'"),
-        ("PodDNSConfig", "nameservers") | ("HostAlias", "ip") => IP,
-        ("PodAffinityTerm", "topologyKey" | "matchLabelKeys" | "mismatchLabelKeys")
-        | ("TopologySpreadConstraint", "matchLabelKeys") => KEY,
-        ("PodAffinityTerm", "namespaces") => LABEL,
-        ("Container", "restartPolicy") => OneOf(&["Always", "Never", "OnFailure"]),
-        ("ContainerPort", "name") => PORT_NAME,
-        (
-            "HTTPGetAction" | "TCPSocketAction" | "ServicePort" | "NetworkPolicyPort",
-            "port" | "targetPort",
-        ) => Port,
-        ("HTTPHeader", "name") => Text(
+    ),
+    (&["PodOS.name"], OneOf(&["linux", "windows"])),
+    (&["PodSecurityContext.fsGroupChangePolicy"], OneOf(&["Always", "OnRootMismatch"])),
+    (&["SeccompProfile.type", "AppArmorProfile.type"], OneOf(&["Localhost", "RuntimeDefault", "Unconfined"])),
+    (&["Sysctl.name"], Text(is_sysctl, "must be lowercase words that are separated by '.' or '/'")),
+    (&["PodDNSConfig.nameservers", "HostAlias.ip"], IP),
+    (
+        &[
+            "PodAffinityTerm.topologyKey",
+            "PodAffinityTerm.matchLabelKeys",
+            "PodAffinityTerm.mismatchLabelKeys",
+            "TopologySpreadConstraint.matchLabelKeys",
+        ],
+        KEY,
+    ),
+    (&["PodAffinityTerm.namespaces"], LABEL),
+    (&["Container.restartPolicy"], OneOf(&["Always", "Never", "OnFailure"])),
+    (&["ContainerPort.name"], PORT_NAME),
+    (
+        &[
+            "HTTPGetAction.port",
+            "TCPSocketAction.port",
+            "ServicePort.port",
+            "ServicePort.targetPort",
+            "NetworkPolicyPort.port",
+        ],
+        Port,
+    ),
+    (
+        &["HTTPHeader.name"],
+        Text(
             |name| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-'),
             "must consist of letters, digits or '-'",
         ),
-        ("Probe", "terminationGracePeriodSeconds") => AtLeast(1),
-        ("SleepAction", "seconds") | ("EmptyDirVolumeSource", "sizeLimit") | ("Overhead", "podFixed") => {
-            AtLeast(0)
-        }
-        ("ConfigMapKeySelector" | "SecretKeySelector" | "ConfigMapEnvSource" | "SecretEnvSource", "name") => {
-            SUBDOMAIN
-        }
-        ("ConfigMapKeySelector" | "SecretKeySelector", "key") => DATA_KEY,
-        ("ObjectFieldSelector", "apiVersion") => OneOf(&["v1"]),
-        ("ResourceFieldSelector", "resource") => {
-            Text(is_container_resource, "must be the limit or request of a resource, such as limits.cpu")
-        }
-
-        ("KeyToPath" | "DownwardAPIVolumeFile" | "ServiceAccountTokenProjection", "path") => FILE,
-        ("KeyToPath" | "DownwardAPIVolumeFile", "mode") | (_, "defaultMode") => MODE,
-        ("HostPathVolumeSource", "path") => Text(|path| !has_parent_step(path), "must not contain '..'"),
-        ("HostPathVolumeSource", "type") => OneOf(&[
+    ),
+    (&["Probe.terminationGracePeriodSeconds"], AtLeast(1)),
+    (&["SleepAction.seconds", "EmptyDirVolumeSource.sizeLimit", "Overhead.podFixed"], AtLeast(0)),
+    (
+        &[
+            "ConfigMapKeySelector.name",
+            "SecretKeySelector.name",
+            "ConfigMapEnvSource.name",
+            "SecretEnvSource.name",
+        ],
+        SUBDOMAIN,
+    ),
+    (&["ConfigMapKeySelector.key", "SecretKeySelector.key"], DATA_KEY),
+    (&["ObjectFieldSelector.apiVersion"], OneOf(&["v1"])),
+    (
+        &["ResourceFieldSelector.resource"],
+        Text(is_container_resource, "must be the limit or request of a resource, such as limits.cpu"),
+    ),
+    // Storage.
+    (&["KeyToPath.path", "DownwardAPIVolumeFile.path", "ServiceAccountTokenProjection.path"], FILE),
+    (
+        &[
+            "KeyToPath.mode",
+            "DownwardAPIVolumeFile.mode",
+            "ConfigMapVolumeSource.defaultMode",
+            "DownwardAPIVolumeSource.defaultMode",
+            "ProjectedVolumeSource.defaultMode",
+            "SecretVolumeSource.defaultMode",
+        ],
+        MODE,
+    ),
+    (&["HostPathVolumeSource.path"], Text(|path| !has_parent_step(path), "must not contain '..'")),
+    (
+        &["HostPathVolumeSource.type"],
+        OneOf(&[
             "",
             "BlockDevice",
             "CharDevice",
@@ -160,42 +198,89 @@ pub fn of_field(type_name: &str, field: &str) -> Option<Rule> {
             "FileOrCreate",
             "Socket",
         ]),
-        ("PersistentVolumeSpec", "storageClassName") => SUBDOMAIN,
-        ("PersistentVolumeClaimSpec", "storageClassName") => Text(
+    ),
+    (&["PersistentVolumeSpec.storageClassName"], SUBDOMAIN),
+    (
+        &["PersistentVolumeClaimSpec.storageClassName"],
+        Text(
             |name| name.is_empty() || names::problem(NameForm::Subdomain, name).is_none(),
             "must be the name of a StorageClass",
         ),
-        ("StorageClass", "provisioner") => {
-            Text(|name| names::is_label_key(&name.to_ascii_lowercase()), QUALIFIED_NAME_RULE)
-        }
-        ("CSIDriverSpec", "fsGroupPolicy") => OneOf(&["File", "None", "ReadWriteOnceWithFSType"]),
-        ("CSIDriverSpec", "volumeLifecycleModes") => OneOf(&["Persistent", "Ephemeral"]),
-        ("CSIDriverSpec", "nodeAllocatableUpdatePeriodSeconds") => AtLeast(10),
+    ),
+    (
+        &["StorageClass.provisioner"],
+        Text(|name| names::is_label_key(&name.to_ascii_lowercase()), QUALIFIED_NAME_RULE),
+    ),
+    (&["CSIDriverSpec.fsGroupPolicy"], OneOf(&["File", "None", "ReadWriteOnceWithFSType"])),
+    (&["CSIDriverSpec.volumeLifecycleModes"], OneOf(&["Persistent", "Ephemeral"])),
+    (&["CSIDriverSpec.nodeAllocatableUpdatePeriodSeconds"], AtLeast(10)),
+    // Workloads, leases and classes.
+    (&["DeploymentSpec.progressDeadlineSeconds", "LeaseSpec.leaseDurationSeconds"], AtLeast(1)),
+    (&["LeaseSpec.leaseTransitions"], AtLeast(0)),
+    (&["JobSpec.managedBy", "IngressClassSpec.controller"], WITH_DOMAIN),
+    (&["PodFailurePolicyOnPodConditionsPattern.type"], KEY),
+    (&["PodFailurePolicyOnPodConditionsPattern.status"], OneOf(&["True", "False", "Unknown"])),
+    (&["CrossVersionObjectReference.kind", "CrossVersionObjectReference.name"], Name(NameForm::PathSegment)),
+    (&["MetricTarget.type"], OneOf(&["Utilization", "Value", "AverageValue"])),
+    (&["MetricTarget.value", "MetricTarget.averageValue"], AtLeast(1)),
+    (&["RuntimeClass.handler"], LABEL),
+    // Services, endpoints and Ingresses.
+    (
+        &["ServicePort.name", "EndpointAddress.hostname", "Endpoint.hostname", "IngressServiceBackend.name"],
+        LABEL,
+    ),
+    (&["EndpointPort.name"], Text(|name| name.is_empty() || names::is_label(name), "must be a DNS label")),
+    (&["EndpointPort.protocol"], PROTOCOL),
+    (&["ServicePort.appProtocol", "EndpointPort.appProtocol", "ServiceSpec.loadBalancerClass"], KEY),
+    (&["ServiceSpec.ipFamilyPolicy"], OneOf(&["PreferDualStack", "RequireDualStack", "SingleStack"])),
+    (&["EndpointSlice.addressType"], OneOf(&["FQDN", "IPv4", "IPv6"])),
+    (
+        &[
+            "EndpointAddress.nodeName",
+            "Endpoint.nodeName",
+            "IngressSpec.ingressClassName",
+            "IngressTLS.secretName",
+        ],
+        SUBDOMAIN,
+    ),
+    (&["ServiceBackendPort.name"], PORT_NAME),
+];
 
-        ("DeploymentSpec", "progressDeadlineSeconds") | ("LeaseSpec", "leaseDurationSeconds") => AtLeast(1),
-        ("LeaseSpec", "leaseTransitions") => AtLeast(0),
-        ("JobSpec", "managedBy") | ("IngressClassSpec", "controller") => WITH_DOMAIN,
-        ("PodFailurePolicyOnPodConditionsPattern", "type") => KEY,
-        ("PodFailurePolicyOnPodConditionsPattern", "status") => OneOf(&["True", "False", "Unknown"]),
-        ("CrossVersionObjectReference", "kind" | "name") => Name(NameForm::PathSegment),
-        ("MetricTarget", "type") => OneOf(&["Utilization", "Value", "AverageValue"]),
-        ("MetricTarget", "value" | "averageValue") => AtLeast(1),
-        ("RuntimeClass", "handler") => LABEL,
+/// `type_name` is the schema's name, such as `core.v1.PodSpec`.
+pub fn of_field(type_name: &str, field: &str) -> Option<Rule> {
+    static BY_FIELD: LazyLock<HashMap<(&str, &str), Rule>> = LazyLock::new(|| {
+        let entries = RULES.iter().flat_map(|(keys, rule)| keys.iter().map(move |key| (*key, *rule)));
+        entries.filter_map(|(key, rule)| Some((key.split_once('.')?, rule))).collect()
+    });
 
-        ("ServicePort", "name")
-        | ("EndpointAddress" | "Endpoint", "hostname")
-        | ("IngressServiceBackend", "name") => LABEL,
-        ("EndpointPort", "name") => {
-            Text(|name| name.is_empty() || names::is_label(name), "must be a DNS label")
+    BY_FIELD.get(&(short_name(type_name)?, field)).copied()
+}
+
+/// A Kubernetes type's name without its group and version. `None` for other types.
+fn short_name(type_name: &str) -> Option<&str> {
+    let (group, rest) = type_name.split_once('.')?;
+    let (_version, name) = rest.split_once('.')?;
+    (!["skein", "certmanager"].contains(&group)).then_some(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::schema::Schema;
+
+    #[test]
+    fn every_key_names_a_field_of_the_schema_once() {
+        let mut fields_with_rule = BTreeSet::new();
+        for (type_name, definition) in Schema::get().types() {
+            for field in definition.fields.keys().filter(|field| of_field(type_name, field).is_some()) {
+                fields_with_rule.insert(format!("{}.{field}", short_name(type_name).unwrap()));
+            }
         }
-        ("EndpointPort", "protocol") => PROTOCOL,
-        ("ServicePort" | "EndpointPort", "appProtocol") | ("ServiceSpec", "loadBalancerClass") => KEY,
-        ("ServiceSpec", "ipFamilyPolicy") => OneOf(&["PreferDualStack", "RequireDualStack", "SingleStack"]),
-        ("EndpointSlice", "addressType") => OneOf(&["FQDN", "IPv4", "IPv6"]),
-        ("EndpointAddress" | "Endpoint", "nodeName")
-        | ("IngressSpec", "ingressClassName")
-        | ("IngressTLS", "secretName") => SUBDOMAIN,
-        ("ServiceBackendPort", "name") => PORT_NAME,
-        _ => return None,
-    })
+
+        for key in RULES.iter().flat_map(|(keys, _)| keys.iter()) {
+            assert!(fields_with_rule.remove(*key), "{key} is not in the schema, or has two rules");
+        }
+    }
 }

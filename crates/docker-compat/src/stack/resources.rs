@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::containers::{self, NAME, NAMED, names};
 use api::{Object, nfs};
-use serde_json::{Value, json};
+use bollard_stubs::models::{Ipam, IpamConfig, NetworkCreateRequest};
+use serde_json::json;
 
 use super::keys::Keys;
 use super::{Context, STACK, find};
@@ -101,16 +102,28 @@ fn network(name: &str, keys: &mut Keys) -> Result<Object, String> {
     let mut ipam = keys.take_section("ipam");
     ipam.take_if_one_of("driver", &["default"]);
 
-    let ranges = ipam.take_items("config").into_iter();
-    let ranges: Value = ranges
-        .map(|mut range| json!({"Subnet": range.take("subnet"), "Gateway": range.take("gateway")}))
-        .collect();
-    let request = json!({
-        "Name": name, "Driver": keys.take("driver"), "Internal": keys.take("internal"), "Labels": keys.take("labels"),
-        "IPAM": {"Config": ranges}, "Options": keys.peek("driver_opts"),
+    let ranges = ipam.take_items("config").into_iter().map(|mut range| IpamConfig {
+        subnet: range.take_text("subnet"),
+        gateway: range.take_text("gateway"),
+        ..IpamConfig::default()
     });
 
-    crate::network::create(request).map(|(network, _)| network)
+    // The options are only checked for restrictions. They stay in `keys`, which warns that they have no effect.
+    let options = keys.peek("driver_opts").as_object().into_iter().flatten();
+    let options =
+        options.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect();
+
+    let request = NetworkCreateRequest {
+        name: name.into(),
+        driver: keys.take_text("driver"),
+        internal: keys.take_value("internal")?,
+        labels: keys.take_value("labels")?,
+        ipam: Some(Ipam { config: Some(ranges.collect()), ..Ipam::default() }),
+        options: Some(options),
+        ..NetworkCreateRequest::default()
+    };
+
+    crate::network::create(json!(request)).map(|(network, _)| network)
 }
 
 fn claim(name: &str, keys: &mut Keys) -> Result<Object, String> {

@@ -11,6 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use raft_store::{Entry, View};
 use serde_json::{Map, Value, json};
+use tracing::warn;
 
 use super::{Objects, secret};
 use crate::access::tokens::claims::{self, Claims, DIGEST_FIELD};
@@ -58,8 +59,13 @@ impl Cipher {
         let Some(ciphertext) = map.remove(SEALED_FIELD) else { return Ok(object) };
 
         map.remove(DIGEST_FIELD);
-        let ciphertext = STANDARD.decode(ciphertext.as_str().unwrap_or("")).unwrap_or_default();
-        let plaintext = keys.open_secret(associated_data(&object).as_bytes(), &ciphertext);
+        let key = associated_data(&object);
+        let ciphertext = STANDARD.decode(ciphertext.as_str().unwrap_or("")).unwrap_or_else(|_| {
+            warn!(%key, "the encrypted content of a stored object is not valid base64");
+            Vec::new()
+        });
+
+        let plaintext = keys.open_secret(key.as_bytes(), &ciphertext);
         let plaintext = plaintext.map_err(|error| {
             let name = format!("{}/{}", object.namespace(), object.name());
             ApiError::Internal(format!(
@@ -67,7 +73,12 @@ impl Cipher {
             ))
         })?;
 
-        let parts: Map<String, Value> = serde_json::from_slice(&plaintext).unwrap_or_default();
+        let parts: Map<String, Value> = serde_json::from_slice(&plaintext).unwrap_or_else(|error| {
+            // The error's message may quote the content.
+            warn!(%key, category = ?error.classify(), "skipping decrypted content that cannot be decoded");
+            Map::new()
+        });
+
         for (name, part) in parts {
             match name.as_str() {
                 "annotations" | "managedFields" => object.metadata_mut().insert(name, part),

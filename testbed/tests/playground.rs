@@ -1,6 +1,11 @@
 //! `testbed up` and every fault command, through the command line, each checked by its observable effect.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers fail as the test does")]
 
+#[path = "cluster/support"]
+mod support {
+    pub mod cases;
+}
+
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -10,6 +15,8 @@ use std::time::Duration;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use testbed::{clock, small_image};
+
+use support::cases::{cases, run_in_order};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -163,15 +170,38 @@ spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
 fn every_fault_command_has_its_effect() {
     let play = Playground::new();
     assert!(play.run_ok("up --nodes 3").contains("skein-testbed kill"));
+    deploy_web(&play);
 
+    run_in_order(cases![
+        invalid_commands_are_refused(&play),
+        clients_use_forwards(&play),
+        partitions(&play),
+        bad_links(&play),
+        bad_disks(&play),
+        stops(&play),
+        power_cuts(&play),
+        membership(&play),
+        down_keeps_only_logs(&play),
+    ]);
+}
+
+/// Writes the kubeconfig, and starts the workload that the cases observe.
+fn deploy_web(play: &Playground) {
+    small_image::write(&play.path("small.tar")).unwrap();
+    ok(&mut play.skein("image load small.tar"));
+
+    std::fs::write(play.path("web.yaml"), WEB).unwrap();
+    std::fs::write(play.path("kubeconfig"), play.run_ok("kubeconfig")).unwrap();
+    ok(play.program("kubectl").args(["--kubeconfig", "kubeconfig", "apply", "-f", "web.yaml"]));
+}
+
+fn invalid_commands_are_refused(play: &Playground) {
     play.assert_refused("up", "already running");
     play.assert_refused("kill host9", "the nodes are host1, host2, host3");
     play.assert_refused("start host1", "already running");
+}
 
-    for step in [clients_use_forwards, partitions, bad_links, bad_disks, stops, power_cuts, membership] {
-        step(&play);
-    }
-
+fn down_keeps_only_logs(play: &Playground) {
     let api = play.forward("api").unwrap();
     play.run_ok("down");
     assert!(TcpStream::connect(api).is_err());
@@ -183,11 +213,6 @@ fn every_fault_command_has_its_effect() {
 fn clients_use_forwards(play: &Playground) {
     assert_eq!(ok(&mut play.skein("run --rm testbed-busybox:1 echo preloaded")), "preloaded");
     play.assert_refused("forward 0", "0 is not in 1..");
-    small_image::write(&play.path("small.tar")).unwrap();
-    ok(&mut play.skein("image load small.tar"));
-    std::fs::write(play.path("web.yaml"), WEB).unwrap();
-    std::fs::write(play.path("kubeconfig"), play.run_ok("kubeconfig")).unwrap();
-    ok(play.program("kubectl").args(["--kubeconfig", "kubeconfig", "apply", "-f", "web.yaml"]));
 
     for name in ["service default/web:80", "ingress http"] {
         until(name, || (play.get(&play.forward(name)?) == "hello").then_some(()));

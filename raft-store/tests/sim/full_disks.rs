@@ -30,7 +30,7 @@ fn leader_with_a_full_disk_transfers_leadership() {
 
     let mut outcomes =
         (0..20u64).map(|n| propose(&mut world, put(next_sequence + n, "after", &n.to_string(), None)));
-    assert!(outcomes.any(|outcome| is_applied(&outcome)), "writes go on at the new leader");
+    assert!(outcomes.any(|outcome| is_applied(&outcome)), "writes continue at the new leader");
 
     world.nodes[&old_leader].disk.set_capacity(None);
     settle(&mut world);
@@ -90,7 +90,7 @@ fn reads_and_elections_survive_two_full_disks() {
     for _ in 0..3 {
         world.run_for(10_000);
         // The node that filled up first is missing what the other two have written since.
-        assert!((1..=3).all(|id| id == follower || can_read_at(&mut world, id)), "reads go on");
+        assert!((1..=3).all(|id| id == follower || can_read_at(&mut world, id)), "reads continue");
 
         let old_leader = world.leader().expect("somebody leads");
         world.isolate(old_leader);

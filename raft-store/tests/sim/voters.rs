@@ -66,7 +66,7 @@ pub fn three_voters_do_not_shrink_when_one_dies() {
         let dead = if dies_leading { leader } else { leader % 3 + 1 };
         world.crash(dead);
         world.run_for(2_000 + timing::REPLACE_VOTER_MS + 2_000);
-        let leader = world.leader().expect("two of three go on");
+        let leader = world.leader().expect("two of three voters have a leader");
         assert_eq!(world.status(leader).unwrap().voters, [1, 2, 3].map(NodeId));
     }
 }

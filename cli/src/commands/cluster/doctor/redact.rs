@@ -63,16 +63,10 @@ const PLAIN_EVENTS: &str = "AddressHeld AddressPending AgentAway BackOff Complet
     ScalingReplicaSet Scheduled Started StateDiffers StoreReplaced SuccessfulCreate SuccessfulDelete TaintManagerEviction Thawed";
 
 /// The modules whose errors can quote a pod's or a build's command, environment or output.
-const QUOTING_MODULES: [&str; 7] = [
-    "agent::pods",
-    "agent::builds",
-    "agent::images::build_cache",
-    "agent::volumes::ownership",
-    "runtime",
-    // A log may also have lines from agents of earlier releases.
-    "agent::node::worker",
-    "agent::node::build",
-];
+const QUOTING_MODULES: [&str; 5] =
+    ["agent::pods", "agent::builds", "agent::images::build_cache", "agent::volumes::ownership", "runtime"];
+/// Their names in earlier releases, whose lines a log may still have.
+const FORMER_QUOTING_MODULES: [&str; 2] = ["agent::node::worker", "agent::node::build"];
 /// The fields that are kept in their log lines.
 const PLAIN_FIELDS: [&str; 3] = ["pod=", "uid=", "container="];
 /// The crates whose log lines are kept.
@@ -158,7 +152,8 @@ fn log_line(line: &str) -> Option<String> {
     }
 
     // A span's fields come from users and could imitate a module, so such a line is always redacted.
-    if !has_spans && !QUOTING_MODULES.iter().any(|quoting| module.starts_with(quoting)) {
+    let mut quoting_modules = QUOTING_MODULES.iter().chain(&FORMER_QUOTING_MODULES);
+    if !has_spans && !quoting_modules.any(|quoting| module.starts_with(quoting)) {
         return Some(line.into());
     }
 
@@ -199,6 +194,8 @@ pub fn credentials(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use serde_json::json;
 
     use super::*;
@@ -263,5 +260,17 @@ mod tests {
             credentials(&text),
             "\"http://proxy:3128/a\" t=[redacted] [redacted]\nskein1.example.org é"
         );
+    }
+
+    #[test]
+    fn every_quoting_module_exists() {
+        let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        for module in QUOTING_MODULES {
+            let (package, path) = module.split_once("::").unwrap_or((module, "lib"));
+            let file = format!("{package}/src/{}.rs", path.replace("::", "/"));
+
+            let exists = repository.join(&file).exists() || repository.join("crates").join(&file).exists();
+            assert!(exists, "{module} has moved: list its new name, and keep this one as a former name");
+        }
     }
 }

@@ -9,7 +9,7 @@ use quinn::{RecvStream, SendStream};
 use raft_store::{Command, Input, NodeId, Op, Outcome, Transaction};
 use runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
-use tracing::{Instrument, debug, debug_span};
+use tracing::{Instrument, debug, debug_span, trace};
 
 use crate::access::tokens::issue;
 use crate::builds::commit;
@@ -63,11 +63,18 @@ pub async fn dispatch(peers: Arc<PeerServer>, mut incoming: mpsc::Receiver<Incom
             Incoming::Request { from, request, send, receive, serving } => {
                 let peers = peers.clone();
                 let span = debug_span!("peer_request", %from, kind = variant_name(&request));
+                let is_periodic = is_periodic(&request);
                 let handler = async move {
                     let start_time = clock::monotonic();
                     handle(peers, from, request, send, receive).await;
                     drop(serving);
-                    debug!(duration = ?(clock::monotonic() - start_time), "responded");
+
+                    let duration = clock::monotonic() - start_time;
+                    if is_periodic {
+                        trace!(?duration, "responded");
+                    } else {
+                        debug!(?duration, "responded");
+                    }
                 };
                 spawn(handler.instrument(span));
             }
@@ -83,6 +90,21 @@ pub async fn dispatch(peers: Arc<PeerServer>, mut incoming: mpsc::Receiver<Incom
             }
         }
     }
+}
+
+/// Whether nodes send this request on a timer, so that it would flood the debug log.
+fn is_periodic(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Exchange(_)
+            | Request::Incarnation { .. }
+            | Request::Checksums
+            | Request::Clocks
+            | Request::Progress { .. }
+            | Request::ConfirmLeases
+            | Request::Report(_)
+            | Request::PullProgress(_)
+    )
 }
 
 /// The name of a request's variant, without its fields, which may hold secrets.

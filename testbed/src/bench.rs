@@ -69,6 +69,8 @@ pub const HELP: &str = "Benchmarks:
              After it: 'gossip' or 'leader' for one part, and a NUMBER of nodes
   api        the Kubernetes API, compared with kube-apiserver; runs only when named first
 Arguments after 'api':
+  access                 if first: compare a service account with an administrator, both on skein
+  definitions            if first: compare skein with and without 100 CustomResourceDefinitions
   get, list, create      ConfigMap requests per second and 99th percentile latency
   watch                  creates while 100 watchers receive every object
   NUMBER                 number of concurrent clients, instead of 1 and 16

@@ -19,7 +19,7 @@ pub fn of_pod(pod: &Object) -> Value {
 
 /// Quality of service class, as Kubernetes derives it.
 fn qos_class(pod: &Object) -> &'static str {
-    let containers = pod.list("/spec/containers");
+    let containers = || pod.list("/spec/containers").iter().chain(pod.list("/spec/initContainers"));
     let has_resources = |container: &Value| {
         let has_section =
             |name: &str| container["resources"][name].as_object().is_some_and(|map| !map.is_empty());
@@ -34,9 +34,9 @@ fn qos_class(pod: &Object) -> &'static str {
         })
     };
 
-    if !containers.iter().any(has_resources) {
+    if !containers().any(has_resources) {
         "BestEffort"
-    } else if containers.iter().all(is_guaranteed) {
+    } else if containers().all(is_guaranteed) {
         "Guaranteed"
     } else {
         "Burstable"
@@ -52,5 +52,21 @@ mod tests {
         let status_with_gates = |gates: Value| of_pod(&Object(json!({"spec": {"schedulingGates": gates}})));
         assert_eq!(status_with_gates(json!([])), json!({"phase": "Pending", "qosClass": "BestEffort"}));
         assert_eq!(status_with_gates(json!([{"name": "g"}]))["conditions"][0]["reason"], "SchedulingGated");
+    }
+
+    #[test]
+    fn init_containers_count_for_the_qos_class() {
+        let limited = json!({"resources": {"limits": {"cpu": "1", "memory": "1Gi"}}});
+        let unlimited = json!({});
+
+        for (init, main, expected) in [
+            (&limited, &limited, "Guaranteed"),
+            (&unlimited, &limited, "Burstable"),
+            (&limited, &unlimited, "Burstable"),
+            (&unlimited, &unlimited, "BestEffort"),
+        ] {
+            let pod = Object(json!({"spec": {"initContainers": [init], "containers": [main]}}));
+            assert_eq!(qos_class(&pod), expected, "{init} {main}");
+        }
     }
 }

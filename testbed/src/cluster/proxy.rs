@@ -54,7 +54,8 @@ pub fn serve(listener: TcpListener) -> Result<Forward, ClusterError> {
 }
 
 fn variable(name: &str) -> String {
-    std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).unwrap_or_default()
+    let value = std::env::var(name).ok().filter(|value| !value.is_empty());
+    value.or_else(|| std::env::var(name.to_lowercase()).ok()).unwrap_or_default()
 }
 
 fn upstream(name: &str) -> io::Result<Option<Upstream>> {

@@ -29,10 +29,8 @@ pub struct Proxies(Arc<Matcher>);
 
 impl Proxies {
     pub fn from_environment() -> Result<Proxies, RegistryError> {
-        let read = |name: &'static str| {
-            let value = std::env::var(name).or_else(|_| std::env::var(name.to_lowercase()));
-            (name, value.unwrap_or_default())
-        };
+        let read =
+            |name: &'static str| (name, variable_in_either_case(name, |name| std::env::var(name).ok()));
         Proxies::new(read("HTTPS_PROXY"), read("HTTP_PROXY"), &read("NO_PROXY").1)
     }
 
@@ -72,6 +70,12 @@ impl Proxies {
 
         self.for_server(server)?.basic_auth().cloned()
     }
+}
+
+/// The value of a variable, or that of its lowercase form if it is unset or empty.
+fn variable_in_either_case(name: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
+    let value = lookup(name).filter(|value| !value.is_empty());
+    value.or_else(|| lookup(&name.to_lowercase())).unwrap_or_default()
 }
 
 /// Opens connections, directly or through a proxy.
@@ -166,5 +170,21 @@ impl Write for ProxyStream {
         bytes: &[IoSlice<'_>],
     ) -> Poll<Result<usize, Error>> {
         Pin::new(&mut self.stream).poll_write_vectored(context, bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_variable_does_not_hide_its_lowercase_form() {
+        for (uppercase, expected) in [(Some("upper"), "upper"), (Some(""), "lower"), (None, "lower")] {
+            let value = variable_in_either_case("HTTPS_PROXY", |name| match name {
+                "https_proxy" => Some("lower".into()),
+                _ => uppercase.map(String::from),
+            });
+            assert_eq!(value, expected);
+        }
     }
 }

@@ -37,7 +37,8 @@ pub struct Proxies(Arc<Matcher>);
 impl Proxies {
     pub fn from_environment() -> Result<Proxies, Failure> {
         Proxies::from_variables(|name| {
-            std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).unwrap_or_default()
+            let value = std::env::var(name).ok().filter(|value| !value.is_empty());
+            value.or_else(|| std::env::var(name.to_lowercase()).ok()).unwrap_or_default()
         })
     }
 

@@ -20,22 +20,29 @@ impl Worker {
         let _ = crate::arp::yield_when_announced(&BTreeSet::new());
         let drill_error = crate::drill::remove().err().map(|error| error.to_string());
 
-        let empty = empty_desired();
-        let observed = observe(&self.routing, &self.netfilter, &empty);
-        let mut report = Report::default();
-        match observed {
-            Err(error) => return vec![error.to_string()],
-            Ok(Observation { mut observed, indexes, .. }) => {
-                self.indexes = indexes;
-                let mut plan = crate::plan::plan(&empty, &observed);
-                plan.refused.clear();
-                plan.steps.retain(|step| is_removal(&step.action));
-                self.apply_plan(plan, &empty, &mut observed, &mut report);
-            }
-        }
+        let mut errors = self.remove_observed();
+        errors.extend(table_removal.err().map(|error| error.to_string()));
+        errors.extend(drill_error);
+        errors
+    }
 
-        let failures = report.failures.into_iter().map(|failure| failure.reason.to_string());
-        failures.chain(table_removal.err().map(|error| error.to_string())).chain(drill_error).collect()
+    /// Removes links, addresses, routes and rules, and returns the errors.
+    fn remove_observed(&mut self) -> Vec<String> {
+        let empty = empty_desired();
+        let Observation { mut observed, indexes, .. } = match observe(&self.routing, &self.netfilter, &empty)
+        {
+            Ok(observation) => observation,
+            Err(error) => return vec![error.to_string()],
+        };
+        self.indexes = indexes;
+
+        let mut plan = crate::plan::plan(&empty, &observed);
+        plan.refused.clear();
+        plan.steps.retain(|step| is_removal(&step.action));
+
+        let mut report = Report::default();
+        self.apply_plan(plan, &empty, &mut observed, &mut report);
+        report.failures.into_iter().map(|failure| failure.reason.to_string()).collect()
     }
 }
 

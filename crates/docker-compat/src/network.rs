@@ -259,4 +259,10 @@ mod tests {
 
         assert!(disconnect(&mut pod, "team", "team").unwrap_err().contains("not connected"));
     }
+
+    #[test]
+    fn repeated_aliases_are_dropped_and_the_order_is_kept() {
+        let (back, _) = endpoint("back", json!({"Aliases": ["web", "db", "web"]})).unwrap();
+        assert_eq!(back.aliases, ["web", "db"]);
+    }
 }

@@ -1,6 +1,6 @@
 //! Translates a container's networks, ports, names and shared namespaces.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 
 use api::containers::sandbox::{Endpoint, Link, Sandbox};
@@ -131,7 +131,9 @@ pub(crate) fn endpoint(
     mut settings: EndpointSettings,
 ) -> Result<(Endpoint, Vec<String>), String> {
     let mut aliases = take_list(&mut settings.aliases);
-    aliases.dedup();
+    // Not sorted, because `inspect` shows them in the given order.
+    let mut seen = BTreeSet::new();
+    aliases.retain(|alias| seen.insert(alias.clone()));
 
     if let Some(invalid_alias) = aliases.iter().find(|alias| !network::is_name(alias)) {
         return Err(format!("--network-alias {invalid_alias:?} {}", network::NAME_RULE));

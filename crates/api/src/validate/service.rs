@@ -99,6 +99,11 @@ fn check_traffic(spec: ServiceSpec<'_>, causes: &mut Vec<Cause>) {
         let why = "a LoadBalancer cannot be headless";
         causes.push(Cause::invalid("spec.clusterIP", spec.cluster_ip_json(), why));
     }
+
+    if spec.type_() == ServiceType::NodePort && is_headless(spec) {
+        let why = "may not be set to 'None' for NodePort services";
+        causes.push(Cause::invalid("spec.clusterIPs[0]", spec.cluster_ip_json(), why));
+    }
 }
 
 /// Services have only IPv4 addresses. A headless Service without a selector may declare any IP family.
@@ -218,5 +223,21 @@ mod tests {
         let service_with = |ip: &str| Object(json!({"spec": {"clusterIP": ip}}));
         assert!(check_update(&service_with(""), &service_with("10.43.0.5")).is_empty());
         assert_eq!(check_update(&service_with("10.43.0.5"), &service_with("10.43.0.6")).len(), 1);
+    }
+
+    #[test]
+    fn headless_node_port_service_is_rejected_unless_it_exists() {
+        let headless = |service_type: &str, port: u16| {
+            let spec = json!({"type": service_type, "clusterIP": "None", "ports": [{"port": port, "protocol": "TCP"}]});
+            Object(json!({"metadata": {"namespace": "default", "name": "web"}, "spec": spec}))
+        };
+        let update = |old: Object, new: Object| crate::validate::update(Service::KIND, &old, &new);
+
+        let causes = check(&headless("NodePort", 80));
+        let fields: Vec<String> = causes.into_iter().map(|cause| cause.field).collect();
+        assert_eq!(fields, ["spec.clusterIPs[0]"]);
+
+        assert!(update(headless("ClusterIP", 80), headless("NodePort", 80)).is_err());
+        assert_eq!(update(headless("NodePort", 80), headless("NodePort", 81)), Ok(()));
     }
 }

@@ -44,6 +44,7 @@ pub mod protobuf;
 pub mod quantity;
 pub mod quota;
 pub mod reference;
+pub mod replication;
 pub mod resources;
 pub mod schema;
 pub mod selector;

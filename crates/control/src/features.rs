@@ -55,3 +55,5 @@ pub const FITNESS: Version = Version(6);
 pub const CAUTIOUS_FAILOVER: Version = Version(6);
 /// Nodes compare their clocks with those of the voters.
 pub const CLOCK_CHECKS: Version = Version(6);
+/// Replicated volumes.
+pub const REPLICATED_VOLUMES: Version = Version(6);

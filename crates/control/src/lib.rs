@@ -50,6 +50,7 @@ pub mod quota;
 pub mod rebalance;
 mod removal;
 pub mod replacement;
+pub mod replication;
 mod replica_set;
 mod revisions;
 mod scheduler;
@@ -68,7 +69,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::network::ClusterNetwork;
 use api::typed::CustomResourceDefinition;
-use api::{Object, keys};
+use api::{Kind, Object, keys};
 use jiff::Timestamp;
 use raft_store::{Change, Entry, Version, View};
 
@@ -432,8 +433,7 @@ impl Control {
             return;
         }
 
-        let object =
-            entry.and_then(|entry| Some((definitions::read(kind, entry.value())?, entry.mod_revision())));
+        let object = entry.and_then(|entry| Some((read_for_cache(&key, kind, entry)?, entry.mod_revision())));
         let before = match object {
             Some((object, revision)) => self.cache.put(key.clone(), kind, object, revision),
             None => self.cache.remove(&key),
@@ -508,6 +508,20 @@ impl Control {
             }
         }
     }
+}
+
+/// Logs an undecodable entry, without its value, which may be secret.
+fn read_for_cache(key: &ObjectKey, kind: &Kind, entry: &Entry) -> Option<Object> {
+    let object = definitions::read(kind, entry.value());
+    if object.is_none() {
+        tracing::warn!(
+            key = key.as_str(),
+            revision = entry.mod_revision().0,
+            "the controllers skip a stored object that cannot be decoded"
+        );
+    }
+
+    object
 }
 
 /// Converts a wall-clock time to the monotonic clock. The result is always in the future.

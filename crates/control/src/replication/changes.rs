@@ -1,0 +1,98 @@
+//! The changes that nodes make to a record. [`super::roles`] decides when each is safe.
+
+use api::replication::{Record, Replica, ReplicaState, Request};
+
+/// Takes over a record from another store, which may be older than the copies. Nothing that it says about their data
+/// is believed.
+pub fn adopted(record: &Record, store: &str) -> Record {
+    let mut next = record.clone();
+    next.store = store.into();
+    next.is_confirmed = false;
+    next.primary.state = ReplicaState::Unverified;
+    next.secondary.state = ReplicaState::Unverified;
+    next.request = None;
+    next.sync_percent = None;
+    next
+}
+
+pub fn with_state(record: &Record, node: &str, state: ReplicaState) -> Record {
+    let mut next = record.clone();
+    if let Some(replica) = next.replica_on_mut(node) {
+        replica.state = state;
+    }
+
+    next
+}
+
+pub fn joining(record: &Record) -> Record {
+    let mut next = record.clone();
+    next.secondary.state = ReplicaState::Joining;
+    // The primary does not wait for a copy that has a problem.
+    next.secondary.problem = None;
+    next
+}
+
+pub fn confirmed(record: &Record, is_primary_up_to_date: bool) -> Record {
+    let mut next = record.clone();
+    next.is_confirmed = true;
+    next.secondary.state = ReplicaState::InSync;
+    next.sync_percent = None;
+
+    if is_primary_up_to_date {
+        next.primary.state = ReplicaState::InSync;
+    }
+    next
+}
+
+pub fn switched(record: &Record) -> Record {
+    let mut next = record.clone();
+    std::mem::swap(&mut next.primary, &mut next.secondary);
+    next.request = None;
+    next
+}
+
+/// The primary continues alone. This also settles the current request, unless that is for a user's promotion.
+pub fn without_secondary(record: &Record) -> Record {
+    let mut next = record.clone();
+    next.sync_percent = None;
+    next.request.take_if(|request| matches!(request, Request::Takeover | Request::Handover));
+
+    if next.secondary.state.may_be_newest() {
+        next.secondary.state = ReplicaState::Stale;
+    }
+    next
+}
+
+/// The primary continues alone, until an empty copy on `node` has caught up.
+pub fn with_new_secondary(record: &Record, node: &str) -> Record {
+    let mut next = without_secondary(record);
+    next.request = None;
+    next.lost_since = None;
+
+    if node == record.primary.node {
+        return next;
+    }
+
+    // DRBD tracks changes for one peer only, so even a node that once had a copy starts empty.
+    let old_secondary = std::mem::replace(&mut next.secondary, Replica::new(node, ReplicaState::New));
+    next.retired.push(old_secondary.node);
+    next.retired.retain(|retired| retired != node);
+    next
+}
+
+/// This node's copy is the volume from now on, whatever the other one has.
+pub fn forcibly_promoted(record: &Record, node: &str) -> Record {
+    let mut next = if record.primary.node == node { record.clone() } else { switched(record) };
+    next.is_confirmed = true;
+    next.primary.state = ReplicaState::InSync;
+    next.secondary = Replica::new(&next.secondary.node, ReplicaState::New);
+    next.request = None;
+    next.sync_percent = None;
+    next
+}
+
+pub fn without_retired(record: &Record, node: &str) -> Record {
+    let mut next = record.clone();
+    next.retired.retain(|retired| retired != node);
+    next
+}

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use api::kinds::{Kind, Registry};
-use api::typed::{CustomResourceDefinition, EndpointSlice, Node, Pod, Service};
+use api::replication::Record;
+use api::typed::{CustomResourceDefinition, EndpointSlice, Node, PersistentVolume, Pod, Service};
 use api::{Object, definitions, keys};
 use raft_store::Revision;
 use serde_json::{Map, Value};
@@ -113,6 +114,8 @@ pub struct Cache {
     slices_by_service: BTreeMap<ObjectKey, Keys>,
     /// The Services that need or have a load balancer address.
     balanced_service_keys: Keys,
+    /// The records of the replicated volumes, by the key of their PersistentVolume.
+    records: BTreeMap<ObjectKey, Record>,
     /// Pods without a controller.
     orphans: Keys,
     /// Unscheduled pods, by scheduling class.
@@ -277,6 +280,11 @@ impl Cache {
         self.resolve(Some(&self.balanced_service_keys))
     }
 
+    /// The records of the replicated volumes, by the key of their PersistentVolume.
+    pub fn records(&self) -> &BTreeMap<ObjectKey, Record> {
+        &self.records
+    }
+
     /// The unscheduled pods, grouped by scheduling class, each group with its size.
     pub fn unscheduled(&self) -> impl Iterator<Item = (usize, impl Iterator<Item = PodRef<'_>>)> {
         self.unscheduled.values().map(|keys| {
@@ -353,6 +361,11 @@ impl Cache {
         if cached.kind == Service::KIND && service::uses_load_balancer(&cached.object) {
             self.balanced_service_keys.insert(key.clone());
         }
+        if cached.kind == PersistentVolume::KIND
+            && let Some(record) = Record::of(&cached.object)
+        {
+            self.records.insert(key.clone(), record);
+        }
 
         let Some(pod) = &cached.pod else { return };
         for label in label_keys(&cached.object) {
@@ -405,6 +418,7 @@ impl Cache {
         }
 
         self.balanced_service_keys.remove(key);
+        self.records.remove(key);
 
         let Some(pod) = &cached.pod else { return };
         for label in label_keys(&cached.object) {

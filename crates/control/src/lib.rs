@@ -50,8 +50,8 @@ pub mod quota;
 pub mod rebalance;
 mod removal;
 pub mod replacement;
-pub mod replication;
 mod replica_set;
+pub mod replication;
 mod revisions;
 mod scheduler;
 mod service;
@@ -117,6 +117,8 @@ pub struct Control {
     /// The cluster version at the last round.
     version: Version,
     outages: Outages,
+    /// The number of voters that a new replicated volume needs. Tests lower it, because their store has one.
+    required_voters: usize,
     rebalancer: RefCell<Rebalancer>,
     admissions: Admissions,
     /// Nothing is stored, and no webhook is called.
@@ -152,6 +154,7 @@ impl Control {
             network,
             version: view.version(),
             outages: Outages::default(),
+            required_voters: fencing::MIN_VOTERS,
             rebalancer: RefCell::default(),
             admissions: Admissions::default(),
             is_simulation: false,
@@ -168,7 +171,7 @@ impl Control {
             control.update_cache(entry.key(), Some(entry));
         }
 
-        control.work_queue.queue.extend([Work::ExpireEvents, Work::Classes]);
+        control.work_queue.queue.insert(Work::ExpireEvents);
 
         // The work that an object causes depends on other objects, so queue everything again now that all are loaded.
         control.queue_all();
@@ -176,7 +179,7 @@ impl Control {
     }
 
     fn queue_all(&mut self) {
-        self.work_queue.queue.insert(Work::Rebalance);
+        self.work_queue.queue.extend([Work::Classes, Work::Rebalance]);
         for (key, cached) in self.cache.all_objects() {
             queue::on_change(&self.cache, key, None, Some(cached), &mut self.work_queue.queue);
             definitions::on_change(&self.cache, cached, &mut self.work_queue.queue);
@@ -303,6 +306,7 @@ impl Control {
             version: view.version(),
             view,
             outages,
+            required_voters: self.required_voters,
             tickets: Tickets::NONE,
             is_simulation: self.is_simulation,
             is_explaining: self.is_explaining,
@@ -313,6 +317,7 @@ impl Control {
         let cx = Context { tickets: self.admissions.tickets_of(work), ..self.context(view, now) };
         match work {
             Work::Quota(namespace) => quota::reconcile(&cx, namespace),
+            Work::Replication(key) => vec![volumes::replicated::reconcile(&cx, key)],
             Work::Node(name) => nodes::reconcile(&cx, name, replacement::permits_eviction),
             Work::Deployment(key) => vec![deployment::reconcile(&cx, key)],
             Work::ReplicaSet(key) => vec![replica_set::reconcile(&cx, key)],
@@ -322,6 +327,7 @@ impl Control {
             Work::Job(key) => vec![job::reconcile(&cx, key)],
             Work::Classes => vec![
                 volumes::class::reconcile(&cx),
+                volumes::class::create_replicated(&cx),
                 default_objects::create_priority_classes(&cx),
                 default_objects::create_default_network(&cx),
             ],

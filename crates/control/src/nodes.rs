@@ -6,6 +6,7 @@
 
 mod failover;
 mod grace;
+mod replicated;
 mod unfit;
 
 use api::fitness::Cause;
@@ -28,7 +29,9 @@ use super::{pod_security, removal};
 use crate::fencing::policy;
 use crate::health::{self, Health};
 use crate::volumes::anonymous;
-use failover::{Decision, Reason};
+pub use failover::Decision;
+use failover::Reason;
+pub use replicated::{decide_idle_takeover, decide_takeover, has_standby};
 
 /// Seconds that a pod without a toleration stays on a node whose agent is down, as in Kubernetes.
 const DEFAULT_TOLERATION_SECONDS: i64 = 300;
@@ -45,6 +48,11 @@ pub fn key(node: &str) -> ObjectKey {
 /// Whether the node was declared dead or removed from the cluster. Its pods do not count as ready.
 pub fn is_lost(cache: &Cache, node: &str) -> bool {
     health(cache, node) == Health::Dead
+}
+
+/// Whether the node has a member record. Its Node object can be missing regardless.
+pub fn is_member(cx: &Context<'_>, node: &str) -> bool {
+    cx.view.get(format!("{MEMBER_PREFIX}{node}").as_bytes()).is_some()
 }
 
 /// The address at which other nodes reach a node behind NAT.
@@ -275,7 +283,7 @@ pub fn mark_unready(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, message: S
     }
 
     // A removed node's address block is reassigned, and NetworkPolicies would mistake another pod for this one.
-    if cx.view.get(format!("{MEMBER_PREFIX}{}", pod.node).as_bytes()).is_none() {
+    if !is_member(cx, &pod.node) {
         Pod::edit(&mut updated).status().pod_ip().remove();
         Pod::edit(&mut updated).status().pod_ips().remove();
     }
@@ -290,7 +298,7 @@ pub fn mark_unready(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, message: S
 }
 
 /// A new pod with the same name, to be scheduled again.
-fn rescheduled(cx: &Context<'_>, pod: &Object) -> Object {
+pub fn rescheduled(cx: &Context<'_>, pod: &Object) -> Object {
     let mut new_pod = pod.clone();
     let mut edit = Pod::edit(&mut new_pod);
     edit.metadata().uid().set(&cx.random.uid());

@@ -11,9 +11,9 @@ use api::pod_security::Policy;
 use api::selector::LabelSelector;
 use api::typed::{
     AddressPool, ControllerRevision, CronJob, DaemonSet, Deployment, EndpointSlice, Endpoints, Event, Image,
-    Ingress, IngressClass, Job, MutatingWebhookConfiguration, Namespace, Node, PersistentVolumeClaim, Pod,
-    PodDisruptionBudget, PriorityClass, ReplicaSet, ReplicationController, ResourceQuota, Service,
-    StatefulSet,
+    Ingress, IngressClass, Job, MutatingWebhookConfiguration, Namespace, Node, PersistentVolume,
+    PersistentVolumeClaim, Pod, PodDisruptionBudget, PriorityClass, ReplicaSet, ReplicationController,
+    ResourceQuota, Service, StatefulSet,
 };
 
 use super::cache::{Cache, Cached, owner_uids, service_of_slice};
@@ -24,6 +24,7 @@ use super::key::{ObjectKey, Uid};
 use super::nodes;
 use super::pod::PodInfo;
 use super::step::namespace_key;
+use super::volumes::replicated::users;
 use super::{api_service, conditions, default_objects, priority};
 
 /// One reconciliation to run. The variants are in order of priority: deleting pods comes before creating them, creating before
@@ -32,6 +33,8 @@ use super::{api_service, conditions, default_objects, priority};
 pub enum Work {
     /// The quotas of a namespace. They come first, because creations are charged to their status.
     Quota(String),
+    /// The record of a replicated volume. It comes before the node, whose pods report what their volumes wait for.
+    Replication(ObjectKey),
     Node(String),
     Collect(ObjectKey),
     Namespace(String),
@@ -160,7 +163,7 @@ pub fn on_api_address() -> [Work; 2] {
 
 /// The work after a node has joined or left the cluster.
 pub fn on_membership_change(cache: &Cache) -> impl Iterator<Item = Work> {
-    volumes::terminating_volumes(cache).chain(api_services())
+    volumes::terminating_volumes(cache).chain(volumes::replicated_volumes(cache)).chain(api_services())
 }
 
 /// Queues the work for a change of `key` from `before` to `after`. The cache already holds `after`.
@@ -203,6 +206,12 @@ pub fn on_change(
                 on_unreachable_nodes(cache, queue);
             }
         }
+        PersistentVolume::ID if api::replication::is_replicated(&cached.object) => {
+            on_replicated_volume(cache, cached, queue);
+            if let Some(before) = before {
+                volumes::on_record_change(cache, key, before, queue);
+            }
+        }
         ResourceQuota::ID => {
             queue.insert(Work::Quota(cached.object.namespace().into()));
         }
@@ -241,6 +250,19 @@ pub fn on_change(
     }
 
     queue_terminating_namespace(cache, &cached.object, queue);
+}
+
+/// The record of a replicated volume decides whether its pods on an unreachable node are replaced.
+fn on_replicated_volume(cache: &Cache, volume: &Cached, queue: &mut Queue) {
+    for (_, _, pod) in users::pods_of(cache, &volume.object) {
+        volumes::queue_replicated_volumes_of(cache, pod, queue);
+
+        if !pod.node.is_empty() && nodes::is_unreachable(cache, &pod.node) {
+            let owner = pod.controller.as_ref().and_then(|uid| cache.by_uid(uid));
+            queue.insert(Work::Node(pod.node.clone()));
+            queue.extend(owner.and_then(|(key, cached)| work_for(key, cached)));
+        }
+    }
 }
 
 fn failover_settings(workload: Option<&Cached>) -> Option<(i64, [Option<&str>; 2])> {
@@ -393,6 +415,10 @@ fn on_pod_change(cache: &Cache, before: Option<&Cached>, after: Option<&Cached>,
         queue.insert(Work::Schedule);
     }
 
+    if frees_capacity && let Some(old) = &old {
+        volumes::on_capacity_freed(cache, &old.node, queue);
+    }
+
     let node = new.map(|pod| pod.node).filter(|node| !node.is_empty());
     queue.extend(node.filter(|node| nodes::needs_pod_checks(cache, node)).map(Work::Node));
     queue_selecting_objects(cache, before, after, queue);
@@ -441,6 +467,7 @@ fn queue_selecting_objects(
 pub fn on_node(cache: &Cache, node: &str, queue: &mut Queue) {
     queue.insert(Work::Node(node.to_string()));
     for (_, cached, pod) in cache.pods_on(node) {
+        volumes::queue_replicated_volumes_of(cache, pod, queue);
         let owner = pod.controller.as_ref().and_then(|uid: &Uid| cache.by_uid(uid));
         queue.extend(owner.and_then(|(key, cached)| work_for(key, cached)));
         queue_selecting_objects(cache, Some(cached), None, queue);

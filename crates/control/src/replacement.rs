@@ -23,7 +23,7 @@ pub use rehearsal::{Progress, Rehearsal};
 const RECHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 
 /// Succeeds if the pod would be recreated after its deletion, or needs no replacement from a built-in controller.
-fn check(cx: &Context<'_>, (_, pod, info): PodRef<'_>, step: &mut Step) -> Result<(), Obstacle> {
+pub(crate) fn check(cx: &Context<'_>, (_, pod, info): PodRef<'_>, step: &mut Step) -> Result<(), Obstacle> {
     let owner = info.controller.as_ref().and_then(|uid| cx.cache.by_uid(uid)).map(|(_, owner)| owner);
     let Some(owner) = owner.filter(|owner| !owner.object.is_deleting()) else { return Ok(()) };
 

@@ -439,7 +439,7 @@ impl<'a> Pass<'a> {
         step.read(node.key.clone());
         step.put(key.clone(), cached.kind, placed_pod);
 
-        for binding in claims.bind(self.cx, node, &mut step) {
+        for binding in claims.bind(self.cx, &cached.object, node, &mut step) {
             self.bindings.insert(binding.claim.0.clone(), Binding { is_provisioned: false, ..binding });
         }
 

@@ -84,6 +84,8 @@ pub struct Context<'a> {
     /// The store, for keys that are not objects.
     pub view: &'a View,
     pub outages: &'a Outages,
+    /// The number of voters that a new replicated volume needs.
+    pub required_voters: usize,
     /// What webhooks have decided for this work item.
     pub tickets: &'a Tickets,
     /// The cache holds a state that will never be stored.

@@ -12,12 +12,15 @@ pub mod matching;
 pub mod moves;
 mod nfs;
 mod placement;
+pub mod replicated;
 
-use api::Object;
+use api::typed::ConditionStatus::True;
 use api::typed::{ClaimPhase, PersistentVolume, PersistentVolumeClaim, ReclaimPolicy, VolumePhase};
+use api::{Object, replication};
 use raft_store::View;
 
 use super::cache::Cached;
+use super::conditions::{self, Condition};
 use super::key::MEMBER_PREFIX;
 use super::key::ObjectKey;
 use super::step::{Context, Step};
@@ -25,12 +28,20 @@ use super::{garbage, removal};
 use binding::{Binding, CLAIM_PROTECTION, VOLUME_PROTECTION};
 use class::{Class, PendingEvent};
 use directory::DIRECTORY_FINALIZER;
+use replicated::{lifecycle, provisioning};
+
+/// The condition of a claim whose replicated volume cannot be created. It has the reason of the last event.
+const PROVISIONING_BLOCKED: &str = "ProvisioningBlocked";
+/// The Kubernetes condition of a claim that cannot grow.
+const RESIZE_ERROR: &str = "ControllerResizeError";
 
 enum BindingState<'a> {
     Bound(ObjectKey, &'a Cached),
     Bindable(Box<Binding>),
     Lost(String),
     Pending(PendingEvent),
+    /// It cannot have two copies. Unlike `Pending`, this is reported whenever the reason changes.
+    Blocked(PendingEvent),
 }
 
 /// Sets a claim's defaults and binds it, or completes its deletion.
@@ -56,10 +67,18 @@ pub fn reconcile_claim(cx: &Context<'_>, key: &ObjectKey) -> Step {
         PersistentVolumeClaim::edit(&mut claim).spec().storage_class_name().set(name);
     }
 
-    match binding_state(cx, key, &claim) {
+    let state = binding_state(cx, key, &claim, &mut step);
+    if matches!(state, BindingState::Pending(_)) && conditions::get(&claim, PROVISIONING_BLOCKED).is_some() {
+        conditions::remove(&mut claim, PROVISIONING_BLOCKED);
+    }
+
+    match state {
         BindingState::Bindable(planned_binding) => {
             planned_binding.write(&mut step);
             return step;
+        }
+        BindingState::Bound(key, volume) if replication::is_replicated(&volume.object) => {
+            grow_replicated_volume(cx, &mut claim, &key, volume, &mut step);
         }
         BindingState::Bound(key, volume) => {
             let volume = expand_volume(cx, &claim, key, volume, &mut step);
@@ -80,13 +99,43 @@ pub fn reconcile_claim(cx: &Context<'_>, key: &ObjectKey) -> Step {
                 step.record_event((cached.kind, &claim), reason, message);
             }
         }
+        BindingState::Blocked(event) => {
+            PersistentVolumeClaim::edit(&mut claim).status().phase().set(ClaimPhase::Pending);
+            report_on_change(cx, &mut claim, PROVISIONING_BLOCKED, event, &mut step);
+        }
     }
 
     step.put_changed(key, cached, claim);
     step
 }
 
-fn binding_state<'a>(cx: &'a Context<'_>, key: &ObjectKey, claim: &Object) -> BindingState<'a> {
+/// Keeps an event in a condition of the claim, and records it if it differs from the previous one.
+fn report_on_change(
+    cx: &Context<'_>,
+    claim: &mut Object,
+    name: &'static str,
+    event: PendingEvent,
+    step: &mut Step,
+) {
+    let condition = Condition { name, status: True, reason: event.reason, message: &event.message };
+    if conditions::is_current(claim, &condition) {
+        return;
+    }
+
+    conditions::set(claim, &condition, &cx.time());
+    if event.is_warning {
+        step.warn((PersistentVolumeClaim::KIND, claim), event.reason, event.message);
+    } else {
+        step.record_event((PersistentVolumeClaim::KIND, claim), event.reason, event.message);
+    }
+}
+
+fn binding_state<'a>(
+    cx: &'a Context<'_>,
+    key: &ObjectKey,
+    claim: &Object,
+    step: &mut Step,
+) -> BindingState<'a> {
     let name = PersistentVolumeClaim::of(claim).spec().volume_name();
     if !name.is_empty() {
         return named_volume_state(cx, key, claim, name);
@@ -99,6 +148,13 @@ fn binding_state<'a>(cx: &'a Context<'_>, key: &ObjectKey, claim: &Object) -> Bi
     let mut consumer_nodes = cx.cache.pods_claiming(key).map(|(_, _, pod)| pod.node.as_str());
     let node = consumer_nodes.find(|node| !node.is_empty());
     if class.waits_for_consumer() && node.is_none() {
+        if class.is_replicated()
+            && matching::candidates(cx.cache, claim).is_empty()
+            && let Some(event) = provisioning::obstacle(cx, claim, class, step)
+        {
+            return BindingState::Blocked(event);
+        }
+
         let text = "waiting for first consumer to be created before binding";
         return BindingState::Pending(PendingEvent::normal("WaitForFirstConsumer", text.into()));
     }
@@ -107,6 +163,17 @@ fn binding_state<'a>(cx: &'a Context<'_>, key: &ObjectKey, claim: &Object) -> Bi
     if let Some(volume) = candidates.find(|(_, volume)| placement::can_access(cx.cache, &volume.object, node))
     {
         return BindingState::Bindable(Box::new(binding::bind_existing(cx, (key, claim), volume)));
+    }
+
+    if class.is_replicated() {
+        if let Some(event) = provisioning::obstacle(cx, claim, class, step) {
+            return BindingState::Blocked(event);
+        }
+
+        return match provisioning::provision(cx, (key, claim), class, node) {
+            Ok(planned) => BindingState::Bindable(Box::new(planned)),
+            Err(reason) => BindingState::Blocked(PendingEvent::warning("ProvisioningFailed", reason)),
+        };
     }
 
     if let Some(event) = class.provisioning_error(claim) {
@@ -178,6 +245,31 @@ fn expand_volume(
     expanded_volume
 }
 
+/// Passes a claim's size on to its replicated volume, and the volume's capacity back to the claim.
+fn grow_replicated_volume(
+    cx: &Context<'_>,
+    claim: &mut Object,
+    key: &ObjectKey,
+    cached: &Cached,
+    step: &mut Step,
+) {
+    let mut volume = cached.object.clone();
+    let result = lifecycle::grow(cx, claim, &mut volume);
+
+    let mut status = binding::status(&volume);
+    if result.is_err()
+        && let Some(previous) = conditions::get(claim, RESIZE_ERROR)
+    {
+        status["conditions"] = serde_json::json!([previous.json()]);
+    }
+    PersistentVolumeClaim::edit(claim).status().set_json(status);
+
+    if let Err(reason) = result {
+        report_on_change(cx, claim, RESIZE_ERROR, PendingEvent::warning("VolumeResizeFailed", reason), step);
+    }
+    step.put_changed(key, cached, volume);
+}
+
 /// Updates a volume's phase, and reclaims it once it is released.
 pub fn reconcile_volume(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step {
     let mut step = Step::default();
@@ -205,7 +297,7 @@ pub fn reconcile_volume(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
 
         if phase == VolumePhase::Released
             && has_delete_policy
-            && (is_provisioned || nfs::is_provisioned(&volume))
+            && (is_provisioned || nfs::is_provisioned(&volume) || replication::is_replicated(&volume))
         {
             removal::remove(cx, key, &Cached { object: volume, ..cached.clone() }, &mut step);
         } else {
@@ -218,6 +310,10 @@ pub fn reconcile_volume(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
     if phase == VolumePhase::Bound {
         step.put_changed(key, cached, volume);
         return step;
+    }
+
+    if replication::is_replicated(&volume) && lifecycle::release_copies(cx, &mut volume) {
+        volume.edit_meta().finalizers().retain(|name| name != replication::FINALIZER);
     }
 
     // The directories of a node that was removed from the cluster can no longer be deleted.

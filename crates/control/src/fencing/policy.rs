@@ -12,6 +12,7 @@ use std::sync::LazyLock;
 
 use api::annotations::FAILOVER_DELAY;
 use api::kinds::Kind;
+use api::replication::{self, Record};
 use api::typed::{
     CronJob, Job, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodReplacementPolicy, ReplicaSet,
     StatefulSet, Taint, Workload,
@@ -153,9 +154,19 @@ fn promises_single_writer(objects: &impl Objects, pod: &Object, owners: &Owners<
 pub fn needs_lease(state: &impl State, pod: &Object) -> bool {
     match exclusion(state, pod) {
         None => false,
+        Some(_) if is_fenced_by_volumes(state, pod) => false,
         Some(Exclusion::Replacement) => !is_last_attempt(state, pod, 1),
         Some(Exclusion::AnySuccessor) => true,
     }
+}
+
+/// A replicated volume stops the writes of its old primary itself. That does not protect other shared storage, or
+/// whatever made a user ask for fencing.
+fn is_fenced_by_volumes(state: &impl State, pod: &Object) -> bool {
+    !replicated_volumes(state, pod).is_empty()
+        && !storage::writes_shared_volume(state, pod)
+        && !storage::has_single_pod_claim(state, pod)
+        && Owners::of(state, pod).setting(pod, api::FENCING) != Some(true)
 }
 
 /// Whether an object that is about to lose `owner` must be annotated, so that it or its pods stay fenced.
@@ -215,14 +226,46 @@ pub fn delay(state: &impl State, pod: &Object) -> Option<Delay> {
 }
 
 /// Whether no other node could run a replacement, because of the pod's volumes, node selector or affinity, or its template's `nodeName`.
+/// A replicated volume allows the nodes of both its copies.
 pub fn is_pinned(objects: &impl Objects, pod: &Object) -> bool {
-    let node = Pod::of(pod).spec().node_name();
-    let names_node =
-        |owner: Cow<'_, Object>| Workload::of(&owner).spec().template().spec().node_name() == node;
-    if owner(objects, pod).is_some_and(names_node) {
+    if is_named_by_template(objects, pod) {
         return true;
     }
 
+    let node = Pod::of(pod).spec().node_name();
+    let volumes = lasting_volumes(objects, pod);
+    let records: Vec<Option<Record>> = volumes.iter().map(|volume| Record::of(volume)).collect();
+
+    !objects.nodes().filter(|other_node| other_node.name() != node).any(|other_node| {
+        let info = NodeInfo::read(&ObjectKey::new(Node::KIND, "", other_node.name()), &other_node);
+        let is_accessible = |(volume, record): (&Cow<'_, Object>, &Option<Record>)| match record {
+            Some(record) => record.replica_on(info.name).is_some(),
+            None => info.can_access(volume),
+        };
+        info.is_selected(pod) && volumes.iter().zip(&records).all(is_accessible)
+    })
+}
+
+/// Whether the pod or its replacement could run on another node, if its replicated volumes were there.
+pub(crate) fn can_follow_volumes(objects: &impl Objects, pod: &Object, node: &NodeInfo<'_>) -> bool {
+    let volumes = lasting_volumes(objects, pod);
+
+    !is_named_by_template(objects, pod)
+        && node.is_selected(pod)
+        && volumes.iter().all(|volume| replication::is_replicated(volume) || node.can_access(volume))
+}
+
+/// Whether the template of the pod's controller names the pod's node.
+fn is_named_by_template(objects: &impl Objects, pod: &Object) -> bool {
+    let node = Pod::of(pod).spec().node_name();
+    let names_node =
+        |owner: Cow<'_, Object>| Workload::of(&owner).spec().template().spec().node_name() == node;
+
+    !node.is_empty() && owner(objects, pod).is_some_and(names_node)
+}
+
+/// The PersistentVolumes that the pod's replacement would mount too.
+fn lasting_volumes<'a>(objects: &'a impl Objects, pod: &Object) -> Vec<Cow<'a, Object>> {
     // An ephemeral volume is created again with the replacement, and so are the anonymous volumes of a rescheduled container.
     let is_rescheduled = pod.annotation_is_true(containers::RESCHEDULE);
     let persistent_volumes = Pod::of(pod).spec().volumes().filter(|volume| {
@@ -230,19 +273,19 @@ pub fn is_pinned(objects: &impl Objects, pod: &Object) -> bool {
             || (is_rescheduled && containers::anonymous_claim(volume.json()).is_some()))
     });
 
-    let volumes: Vec<_> = persistent_volumes
+    persistent_volumes
         .filter_map(|volume| {
             objects.object(PersistentVolumeClaim::KIND, pod.namespace(), &claim_name(pod, volume.json())?)
         })
         .filter_map(|claim| {
             objects.object(PersistentVolume::KIND, "", PersistentVolumeClaim::of(&claim).spec().volume_name())
         })
-        .collect();
+        .collect()
+}
 
-    !objects.nodes().filter(|other_node| other_node.name() != node).any(|other_node| {
-        let info = NodeInfo::read(&ObjectKey::new(Node::KIND, "", other_node.name()), &other_node);
-        info.is_selected(pod) && volumes.iter().all(|volume| info.can_access(volume))
-    })
+/// The records of the replicated volumes that the pod's replacement would mount too.
+pub(crate) fn replicated_volumes(objects: &impl Objects, pod: &Object) -> Vec<Record> {
+    lasting_volumes(objects, pod).iter().filter_map(|volume| Record::of(volume)).collect()
 }
 
 /// Whether the pod belongs to a Job that would not replace it, if it were one of `lost_pods` pods that are lost together.

@@ -1,14 +1,15 @@
 //! Marks a node as dead in a [`Control`]'s cache, runs the controllers until nothing changes, and restores the cache.
 //!
 //! Time jumps from timer to timer. The other nodes are ideal: a pod is ready as soon as it is scheduled, and a
-//! terminating one takes its whole grace period. The cost depends on what changes, not on the size of the state.
+//! terminating one takes its whole grace period. A replicated volume switches its primary at once. The cost depends on what changes, not on the size of the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::Object;
 use api::duration::rfc3339;
+use api::replication::{ReplicaState, Request};
 use api::typed::ConditionStatus::True;
-use api::typed::{Pod, PodPhase, ResourceQuota};
+use api::typed::{PersistentVolume, Pod, PodPhase, ResourceQuota};
 use jiff::{SignedDuration, Timestamp};
 use raft_store::View;
 
@@ -18,7 +19,7 @@ use crate::health::{self, Health};
 use crate::key::ObjectKey;
 use crate::queue::Work;
 use crate::step::Step;
-use crate::{Control, Now, nodes, to_monotonic_millis};
+use crate::{Control, Now, nodes, replication, to_monotonic_millis};
 
 /// The simulation ends this long after the failure. Anything later is treated as never happening.
 const HORIZON_MS: u64 = 3_600_000;
@@ -77,7 +78,9 @@ pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating
 
     simulation.kill_node(node);
     // Repeat until the controllers fail to converge, or no node has work and no timer is left.
-    while simulation.run_controllers() && (simulation.run_nodes() || simulation.advance_clock()) {}
+    while simulation.run_controllers()
+        && (simulation.switch_primaries() || simulation.run_nodes() || simulation.advance_clock())
+    {}
 
     let outcome = simulation.outcome(node);
     simulation.restore_cache();
@@ -177,6 +180,30 @@ impl Simulation<'_> {
         let cache = &self.control.cache;
         let pods = self.pods.iter().filter_map(|key| Some((key, &cache.get(key)?.object)));
         pods.filter(|(_, pod)| !nodes::is_unreachable(cache, Pod::of(pod).spec().node_name()))
+    }
+
+    /// Carries out the takeovers and handovers of replicated volumes. Returns whether there were any.
+    fn switch_primaries(&mut self) -> bool {
+        let cache = &self.control.cache;
+        let mut step = Step::default();
+        for (key, record) in self.originals.keys().filter_map(|key| cache.records().get_key_value(key)) {
+            let Some(Request::Takeover | Request::Handover) = record.request else { continue };
+            let Some(cached) = cache.get(key) else { continue };
+
+            let mut next = record.clone();
+            std::mem::swap(&mut next.primary, &mut next.secondary);
+            if next.request.take() == Some(Request::Takeover) {
+                next.secondary.state = ReplicaState::Stale;
+            }
+
+            let mut volume = cached.object.clone();
+            replication::write(&mut volume, &next);
+            step.put(key.clone(), PersistentVolume::KIND, volume);
+        }
+
+        let has_acted = !step.writes.is_empty();
+        self.apply(step);
+        has_acted
     }
 
     /// Starts and stops pods. Returns whether there were any.

@@ -9,11 +9,12 @@ use api::typed::Node;
 use jiff::{SignedDuration, Timestamp};
 
 use super::grace::{self, LAST_ATTEMPT_SECONDS};
+use super::replicated;
 use crate::cache::Cached;
 use crate::features;
 use crate::fencing::{self, LEASE_SECONDS, Record, policy};
 use crate::health::{self, Health};
-use crate::key::{MEMBER_PREFIX, ObjectKey};
+use crate::key::ObjectKey;
 use crate::pod::{PodInfo, Tolerance};
 use crate::step::Context;
 
@@ -39,6 +40,12 @@ pub enum Reason {
     Delay(policy::Delay),
     Toleration,
     EvictionPaused,
+    /// The secondaries of its replicated volumes have been asked to take over.
+    VolumeFailingOver,
+    /// No other node has all its replicated volumes in sync.
+    VolumeDegraded,
+    /// A pod of its replicated volumes cannot run on the node of the secondaries.
+    VolumeCannotMove,
     /// The node's kernel still responds, or the pod has no controller.
     Other,
 }
@@ -49,6 +56,10 @@ pub fn decide(cx: &Context<'_>, cached: &Cached, info: &PodInfo, is_deleting: bo
     let node = cx.cached(&ObjectKey::new(Node::KIND, "", &info.node)).map(|node| &node.object);
     if node.is_some_and(health::is_out_of_service) || fencing::is_force_deleted(&cached.object) {
         return Decision::Abandon;
+    }
+
+    if let Some(decision) = replicated::decide(cx, &cached.object, info, node) {
+        return decision;
     }
 
     match decide_ignoring_pause(cx, &cached.object, info, node, is_deleting) {
@@ -65,11 +76,11 @@ fn decide_ignoring_pause(
     is_deleting: bool,
 ) -> Decision {
     let is_exclusive = policy::is_exclusive(cx, pod);
-    let is_pinned = policy::is_pinned(cx.cache, pod);
+    let is_pinned = policy::is_pinned(cx.cache, pod) || replicated::has_primary_on_own_node(cx, pod, info);
 
     let Some(node) = node else {
         // The record was deleted with the Node. A member recreates its Node; a node that was removed is presumed to be powered off.
-        let is_member = cx.view.get(format!("{MEMBER_PREFIX}{}", info.node).as_bytes()).is_some();
+        let is_member = super::is_member(cx, &info.node);
         if is_member && (is_exclusive || is_pinned) {
             return Decision::Stay(Reason::NodeDeleted);
         }
@@ -150,6 +161,19 @@ impl Reason {
             Reason::EvictionPaused => {
                 "Replacement is paused because many nodes failed at once. To resume it, run \
                  'skein node confirm-dead'"
+                    .into()
+            }
+            Reason::VolumeFailingOver => {
+                "The pod is replaced as soon as its replicated volumes have failed over".into()
+            }
+            Reason::VolumeDegraded => {
+                "No other available node has an up-to-date copy of each of the pod's replicated volumes, so it waits \
+                 for this one. 'skein volume ls' shows their state"
+                    .into()
+            }
+            Reason::VolumeCannotMove => {
+                "The pod's replicated volumes fail over once every pod that mounts them can run on the node with \
+                 their other copy. That node is cordoned, tainted or full, or one of the pods cannot move"
                     .into()
             }
             Reason::Other => "No controller replaces this pod".into(),

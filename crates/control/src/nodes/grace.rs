@@ -62,7 +62,7 @@ fn is_last_attempt(cx: &Context<'_>, pod: &Object, info: &PodInfo) -> bool {
     policy::is_last_attempt(cx.cache, pod, lost_pods.max(1))
 }
 
-fn abandon_after(cx: &Context<'_>, node: &Object, seconds: i64, reason: Reason) -> Decision {
+pub fn abandon_after(cx: &Context<'_>, node: &Object, seconds: i64, reason: Reason) -> Decision {
     let since = health::unreachable_since(node).unwrap_or(Timestamp::UNIX_EPOCH);
 
     match since.checked_add(SignedDuration::from_secs(seconds)) {

@@ -27,6 +27,10 @@ pub fn explain(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, decision: Decis
         Decision::Stay(Reason::Pinned) => "The pod cannot run on another node, so it waits for this one",
         Decision::Stay(Reason::Toleration) => "The pod stays for as long as it tolerates an unreachable node",
         Decision::Stay(Reason::EvictionPaused) => "Replacement is paused because many nodes failed at once",
+        Decision::Stay(Reason::VolumeFailingOver) => "The pod is replaced once its volumes have failed over",
+        Decision::Stay(Reason::VolumeDegraded | Reason::VolumeCannotMove) => {
+            "The pod's replicated volumes cannot fail over, so it waits for this node"
+        }
         Decision::Stay(_) | Decision::Wait(..) => return,
     };
 

@@ -1,20 +1,32 @@
 //! Finds the objects to reconcile when a claim, volume or StorageClass changes.
 
+use api::replication::Record;
 use api::typed::{Node, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass, VolumePhase};
 
 use super::{Queue, Work};
 use crate::cache::{Cache, Cached};
 use crate::key::ObjectKey;
+use crate::pod::PodInfo;
+use crate::volumes::replicated::users;
 
 pub fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue) {
     let object = &cached.object;
     match cached.kind.id() {
-        Pod::ID => queue.extend(cached.pod.iter().flat_map(|pod| &pod.claims).cloned().map(Work::Claim)),
+        Pod::ID => {
+            if let Some(pod) = &cached.pod {
+                queue.extend(pod.claims.iter().cloned().map(Work::Claim));
+                queue_replicated_volumes_of(cache, pod, queue);
+            }
+        }
         PersistentVolumeClaim::ID => {
             queue.insert(Work::Claim(key.clone()));
             let volume = PersistentVolumeClaim::of(object).spec().volume_name();
             if !volume.is_empty() {
-                queue.insert(Work::Volume(ObjectKey::new(PersistentVolume::KIND, "", volume)));
+                let volume_key = ObjectKey::new(PersistentVolume::KIND, "", volume);
+                if cache.records().contains_key(&volume_key) {
+                    queue.insert(Work::Replication(volume_key.clone()));
+                }
+                queue.insert(Work::Volume(volume_key));
             }
             if cache.pods_claiming(key).any(|(_, _, pod)| pod.scheduling_class.is_some()) {
                 queue.insert(Work::Schedule);
@@ -22,6 +34,10 @@ pub fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Q
         }
         PersistentVolume::ID => {
             queue.insert(Work::Volume(key.clone()));
+            if api::replication::is_replicated(object) {
+                queue.insert(Work::Replication(key.clone()));
+            }
+
             let claim = PersistentVolume::of(object).spec().claim_ref();
             if !claim.name().is_empty() {
                 let key = ObjectKey::new(PersistentVolumeClaim::KIND, claim.namespace(), claim.name());
@@ -40,7 +56,11 @@ pub fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Q
             queue.insert(Work::Classes);
             queue_unbound_claims(cache, queue);
         }
-        Node::ID => queue_unbound_claims(cache, queue),
+        Node::ID => {
+            queue_unbound_claims(cache, queue);
+            queue.extend(replicated_volumes(cache));
+            queue_claims_with_copy_on(cache, object.name(), queue);
+        }
         _ => {}
     }
 }
@@ -55,6 +75,37 @@ fn queue_unbound_claims(cache: &Cache, queue: &mut Queue) {
     if cache.has_unscheduled() {
         queue.insert(Work::Schedule);
     }
+}
+
+/// Space that a copy has allocated no longer counts as promised, so other claims may fit now.
+pub fn on_record_change(cache: &Cache, key: &ObjectKey, before: &Cached, queue: &mut Queue) {
+    let sizes = |record: &Record| record.replicas().map(|replica| replica.size);
+
+    if Record::of(&before.object).as_ref().map(sizes) != cache.records().get(key).map(sizes) {
+        queue_unbound_claims(cache, queue);
+    }
+}
+
+/// A claim may wait for space to grow on this node.
+fn queue_claims_with_copy_on(cache: &Cache, node: &str, queue: &mut Queue) {
+    let records = cache.records().iter().filter(|(_, record)| record.replica_on(node).is_some());
+    let claims = records.filter_map(|(key, _)| users::claim_of(cache, &cache.get(key)?.object));
+    queue.extend(claims.map(|(key, _)| Work::Claim(key)));
+}
+
+pub fn replicated_volumes(cache: &Cache) -> impl Iterator<Item = Work> {
+    cache.records().keys().cloned().map(Work::Replication)
+}
+
+pub fn queue_replicated_volumes_of(cache: &Cache, pod: &PodInfo, queue: &mut Queue) {
+    let volumes = users::volumes_of(cache, pod);
+    queue.extend(volumes.into_iter().map(|(key, _)| Work::Replication(key.clone())));
+}
+
+/// The pods of a replicated volume may now fit on the node of one of its copies.
+pub fn on_capacity_freed(cache: &Cache, node: &str, queue: &mut Queue) {
+    let records = cache.records().iter().filter(|(_, record)| record.replica_on(node).is_some());
+    queue.extend(records.map(|(key, _)| Work::Replication(key.clone())));
 }
 
 /// Volumes that are being deleted, which may be waiting for a node that has left the cluster.

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use api::Object;
+use api::replication::{Record, Request};
 use api::typed::{AccessMode, PersistentVolume, PersistentVolumeClaim, Pod};
 
 use super::Pass;
@@ -17,10 +18,16 @@ use crate::volumes::binding::{self, Binding};
 use crate::volumes::class::Class;
 use crate::volumes::directory::{self, claim_name};
 use crate::volumes::matching;
+use crate::volumes::replicated::inventory::{self, Inventory, Preferences};
+use crate::volumes::replicated::provisioning::{self, NewVolume};
 
 /// The claims of one pod.
 #[derive(Default)]
-pub struct Claims<'a>(Vec<ClaimState<'a>>);
+pub struct Claims<'a> {
+    states: Vec<ClaimState<'a>>,
+    /// Set if a replicated volume may have to be created.
+    inventory: Option<Inventory<'a>>,
+}
 
 enum ClaimState<'a> {
     Bound {
@@ -42,17 +49,31 @@ enum ClaimState<'a> {
 impl<'a> Claims<'a> {
     /// The state of the pod's claims, or the reason why it cannot run on any node.
     pub fn read(pass: &Pass<'a>, pod: &PodRef<'a>) -> Result<Claims<'a>, String> {
-        pod.2.claims.iter().map(|key| ClaimState::read(pass, key, pod)).collect::<Result<_, _>>().map(Claims)
+        let states = pod.2.claims.iter().map(|key| ClaimState::read(pass, key, pod));
+        let states: Vec<ClaimState<'a>> = states.collect::<Result<_, _>>()?;
+
+        let is_replicated = |state: &ClaimState<'_>| matches!(state, ClaimState::Unbound { class, .. } if class.is_replicated());
+        if !states.iter().any(is_replicated) {
+            return Ok(Claims { states, inventory: None });
+        }
+
+        let mut inventory = Inventory::of(pass.cx);
+        for planned in pass.bindings.values().filter(|planned| pass.cx.cached(&planned.volume.0).is_none()) {
+            inventory.add(&planned.volume.1);
+        }
+
+        check_replication(&states, &inventory)?;
+        Ok(Claims { states, inventory: Some(inventory) })
     }
 
     /// Why the claims rule out a node.
     pub fn rejection_reason(&self, node: &NodeInfo<'_>) -> Option<String> {
-        if !self.0.is_empty() && node.volumes_dir().is_none() {
+        if !self.states.is_empty() && node.volumes_dir().is_none() {
             return Some("node(s) had an agent that does not support volumes: upgrade it".into());
         }
 
         let mut taken_volumes = BTreeSet::new();
-        self.0.iter().find_map(|state| {
+        let reason = self.states.iter().find_map(|state| {
             let (is_satisfied, reason) = match state {
                 ClaimState::Bound { volume, .. } => {
                     (node.can_access(volume), "didn't match PersistentVolume's node affinity")
@@ -71,14 +92,66 @@ impl<'a> Claims<'a> {
             };
 
             (!is_satisfied).then(|| format!("node(s) {reason}"))
+        });
+
+        reason.or_else(|| {
+            Some(format!("node(s) could not hold a replicated volume ({})", self.check_copies(node).err()?))
         })
     }
 
-    /// Binds the claims on the pod's node.
-    pub fn bind(&self, cx: &Context<'_>, node: &NodeInfo<'_>, step: &mut Step) -> Vec<Binding> {
+    /// The replicated volumes that would be created for the pod on this node.
+    fn new_replicated_volumes(&self, node: &NodeInfo<'_>) -> Vec<NewVolume<'a>> {
+        let mut taken_volumes = BTreeSet::new();
+        let mut new_volumes = Vec::new();
+        for state in &self.states {
+            if let ClaimState::Unbound { claim, class, candidates, .. } = state
+                && take_best_volume(candidates, node, &mut taken_volumes).is_none()
+                && class.is_replicated()
+            {
+                new_volumes.push(NewVolume::for_claim(claim, *class));
+            }
+        }
+
+        new_volumes
+    }
+
+    /// Succeeds if this node can hold the new replicated volumes, and another one can too.
+    fn check_copies(&self, node: &NodeInfo<'_>) -> Result<(), String> {
+        let Some(inventory) = &self.inventory else { return Ok(()) };
+        let new_volumes = self.new_replicated_volumes(node);
+        if new_volumes.is_empty() {
+            return Ok(());
+        }
+
+        let space = provisioning::space_for(&new_volumes);
+        inventory.check_node(node.name, &space)?;
+        inventory.check_cluster(new_volumes.len(), &space)
+    }
+
+    /// The node for the secondaries of the new replicated volumes, if there are any.
+    fn choose_secondary(&self, pod: &Object, node: &NodeInfo<'_>) -> Option<&str> {
+        let inventory = self.inventory.as_ref()?;
+        let volumes = self.states.iter().filter_map(|state| match state {
+            ClaimState::Bound { volume, .. } => Some(*volume),
+            ClaimState::PendingBinding(planned_binding) => Some(&planned_binding.volume.1),
+            ClaimState::Unbound { .. } => None,
+        });
+        let records: Vec<Record> = volumes
+            .filter_map(|volume| Record::of(volume).or_else(|| inventory::planned_record(volume)))
+            .collect();
+
+        let nodes = records.iter().map(|record| record.secondary.node.as_str()).collect();
+        let preferences = Preferences { nodes, pods: vec![pod] };
+        let space = provisioning::space_for(&self.new_replicated_volumes(node));
+        inventory.rank(&space, Some(node.name), &preferences).first().copied()
+    }
+
+    /// Binds the claims on the pod's node, which they must not rule out.
+    pub fn bind(&self, cx: &Context<'_>, pod: &Object, node: &NodeInfo<'_>, step: &mut Step) -> Vec<Binding> {
+        let secondary = self.choose_secondary(pod, node);
         let mut taken_volumes = BTreeSet::new();
         let mut bindings = Vec::new();
-        for state in &self.0 {
+        for state in &self.states {
             bindings.push(match state {
                 ClaimState::Bound { key, volume, .. } => {
                     step.read((*key).clone());
@@ -90,6 +163,10 @@ impl<'a> Claims<'a> {
                 ClaimState::Unbound { key, claim, class, candidates } => {
                     match take_best_volume(candidates, node, &mut taken_volumes) {
                         Some(volume) => binding::bind_existing(cx, (key, claim), volume),
+                        None if class.is_replicated() => {
+                            let Some(secondary) = secondary else { continue };
+                            NewVolume::for_claim(claim, *class).bind_on(cx, key, node.name, secondary)
+                        }
                         None => binding::provision(
                             cx,
                             (key, claim),
@@ -110,12 +187,17 @@ impl<'a> Claims<'a> {
 
     /// For each bound claim that blocks the pod: where its data is, and the remedy.
     pub fn hints(&self, pass: &Pass<'_>, pod: &PodRef<'_>) -> Vec<String> {
-        let bound_claims = self.0.iter().filter_map(|state| match state {
-            ClaimState::Bound { claim, volume, .. } => Some((claim.name(), directory::volume_node(volume)?)),
+        let bound_claims = self.states.iter().filter_map(|state| match state {
+            ClaimState::Bound { claim, volume, .. } => Some((claim.name(), *volume)),
             _ => None,
         });
 
-        let hint = |(claim, node_name): (&str, &str)| {
+        let hint = |(claim, volume): (&str, &Object)| {
+            if let Some(record) = Record::of(volume) {
+                return Some(replication_hint(claim, &record));
+            }
+
+            let node_name = directory::volume_node(volume)?;
             let reason = match pass.index_by_name.get(node_name).map(|index| (&pass.nodes[*index], &pass.loads[*index])) {
                 None => "which is no longer in the cluster: the pod starts if the node rejoins with the same name and disk; deleting the claim abandons the data".to_string(),
                 Some((node, _)) if !node.ready => {
@@ -135,6 +217,37 @@ impl<'a> Claims<'a> {
 
         bound_claims.filter_map(hint).collect()
     }
+}
+
+/// Fails if a claim needs a new replicated volume that the cluster cannot provide.
+fn check_replication(states: &[ClaimState<'_>], inventory: &Inventory<'_>) -> Result<(), String> {
+    for state in states {
+        let ClaimState::Unbound { claim, class, candidates, .. } = state else { continue };
+        if class.is_replicated() && candidates.is_empty() {
+            NewVolume::for_claim(claim, *class).check(inventory).map_err(|reason| {
+                format!("persistentvolumeclaim \"{}\" cannot be provisioned: {reason}", claim.name())
+            })?;
+        }
+    }
+
+    Ok(())
+}
+
+fn replication_hint(claim: &str, record: &Record) -> String {
+    let primary = &record.primary.node;
+    let secondary = &record.secondary.node;
+    let condition = if record.is_redundant() { "" } else { " once that is up to date" };
+
+    format!(
+        "The data of persistentvolumeclaim \"{claim}\" is on node {primary}. While no other pod uses it, the pod can \
+         also start with the copy on {secondary}{condition}."
+    )
+}
+
+/// The node that is about to become the primary of a replicated volume.
+fn next_primary(volume: &Object) -> Option<String> {
+    let record = Record::of(volume)?;
+    matches!(record.request, Some(Request::Handover | Request::Takeover)).then_some(record.secondary.node)
 }
 
 /// The best volume for a node that no other claim of the pod has taken.
@@ -184,6 +297,9 @@ impl<'a> ClaimState<'a> {
                 Some(volume) if let Some(node) = directory::held_for(volume) => {
                     error(&format!("is being moved to node {node}"))
                 }
+                Some(volume) if let Some(node) = next_primary(volume) => {
+                    error(&format!("is switching to its copy on node {node}"))
+                }
                 Some(volume) => Ok(ClaimState::Bound { key, claim, volume }),
                 None => error(&format!("is not bound yet: it requests volume \"{volume}\"")),
             };
@@ -191,9 +307,12 @@ impl<'a> ClaimState<'a> {
 
         let class = Class::of(pass.cx.cache, claim);
         if !class.waits_for_consumer() {
-            let reason = class
-                .provisioning_error(claim)
-                .map_or_else(String::new, |event| format!(" ({})", event.message));
+            let reason = if class.is_replicated() {
+                NewVolume::for_claim(claim, class).check(&Inventory::of(pass.cx)).err()
+            } else {
+                class.provisioning_error(claim).map(|event| event.message)
+            };
+            let reason = reason.map_or_else(String::new, |reason| format!(" ({reason})"));
             return Err(format!("pod has unbound immediate PersistentVolumeClaims: \"{name}\"{reason}"));
         }
 

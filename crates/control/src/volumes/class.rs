@@ -1,16 +1,19 @@
-//! Resolves a claim's StorageClass, including the default class, and creates the `local-path` class in every
-//! cluster.
+//! Resolves a claim's StorageClass, including the default class, and creates the `local-path` and `replicated`
+//! classes in every cluster.
 
 use api::Object;
+use api::replication::{self, PATH_ATTRIBUTE};
 use api::tables::storage::IS_DEFAULT;
-use api::typed::{PersistentVolumeClaim, ReclaimPolicy, StorageClass, VolumeBindingMode};
+use api::typed::{
+    AccessMode, PersistentVolumeClaim, ReclaimPolicy, StorageClass, VolumeBindingMode, VolumeMode,
+};
 use serde_json::json;
 
 use super::directory::{self, PROVISIONERS};
 use crate::cache::Cache;
 use crate::key::ObjectKey;
 use crate::step::{Context, Step};
-use crate::template;
+use crate::{features, template};
 
 /// The StorageClass that every cluster has.
 pub const LOCAL_PATH: &str = "local-path";
@@ -58,6 +61,10 @@ impl<'a> Class<'a> {
         PROVISIONERS.contains(&self.provisioner())
     }
 
+    pub fn is_replicated(&self) -> bool {
+        self.provisioner() == replication::PROVISIONER
+    }
+
     pub fn waits_for_consumer(&self) -> bool {
         self.object
             .is_some_and(|class| class.volume_binding_mode() == VolumeBindingMode::WaitForFirstConsumer)
@@ -77,10 +84,17 @@ impl<'a> Class<'a> {
         if self.name.is_empty() {
             let text = "no persistent volumes available for this claim and no storage class is set";
             Some(PendingEvent::normal("FailedBinding", text.into()))
+        } else if self.object.is_none() && self.name == replication::CLASS {
+            let text = format!(
+                "storageclass.storage.k8s.io \"{}\" not found: it needs cluster version {}, so upgrade every node",
+                self.name,
+                features::REPLICATED_VOLUMES.0
+            );
+            Some(PendingEvent::warning("ProvisioningFailed", text))
         } else if self.object.is_none() {
             let text = format!("storageclass.storage.k8s.io \"{}\" not found", self.name);
             Some(PendingEvent::warning("ProvisioningFailed", text))
-        } else if !self.is_builtin_provisioner() {
+        } else if !self.is_builtin_provisioner() && !self.is_replicated() {
             let text = format!(
                 "no provisioner is available for {}: create a PersistentVolume of class {}",
                 self.provisioner(),
@@ -91,9 +105,39 @@ impl<'a> Class<'a> {
             let text =
                 "claim Selector is not supported for provisioning: it only selects among existing volumes";
             Some(PendingEvent::warning("ProvisioningFailed", text.into()))
+        } else if self.is_replicated() {
+            self.replication_error(claim).map(|text| PendingEvent::warning("ProvisioningFailed", text))
         } else {
             None
         }
+    }
+
+    /// What the claim or this class asks for that a replicated volume cannot do.
+    fn replication_error(&self, claim: &Object) -> Option<String> {
+        let name = self.name;
+        for (parameter, value) in self.object?.parameters().iter() {
+            if parameter != PATH_ATTRIBUTE {
+                return Some(format!(
+                    "StorageClass {name} has the unknown parameter \"{parameter}\": only \"{PATH_ATTRIBUTE}\" is supported"
+                ));
+            }
+            if !value.starts_with('/') || value.split('/').any(|part| part == "..") {
+                return Some(format!("the path of StorageClass {name} must be absolute, and without \"..\""));
+            }
+        }
+
+        let spec = PersistentVolumeClaim::of(claim).spec();
+        let is_shared =
+            |mode: &AccessMode<'_>| matches!(mode, AccessMode::ReadWriteMany | AccessMode::ReadOnlyMany);
+        if let Some(mode) = spec.access_modes().find(is_shared) {
+            return Some(format!(
+                "a replicated volume is mounted on one node at a time, so it cannot be {}: use ReadWriteOnce",
+                mode.as_str()
+            ));
+        }
+
+        (spec.volume_mode() == VolumeMode::Block)
+            .then(|| "a replicated volume cannot have the volumeMode Block: use Filesystem".into())
     }
 
     /// The parent directory of its new volumes, on a node whose own is `default`.
@@ -128,6 +172,24 @@ pub fn reconcile(cx: &Context<'_>) -> Step {
         let class = json!({
             "metadata": {"name": LOCAL_PATH, "annotations": {IS_DEFAULT: "true"}},
             "provisioner": PROVISIONERS[0], "reclaimPolicy": "Delete",
+            "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true,
+        });
+
+        let new = template::complete(cx, StorageClass::KIND, "", Object(class));
+        step.put(new.key, new.kind, new.object);
+    }
+
+    step
+}
+
+/// Creates the `replicated` class if no class has that name.
+pub fn create_replicated(cx: &Context<'_>) -> Step {
+    let mut step = Step::default();
+    let key = ObjectKey::new(StorageClass::KIND, "", replication::CLASS);
+    if cx.version >= features::REPLICATED_VOLUMES && cx.cached(&key).is_none() {
+        let class = json!({
+            "metadata": {"name": replication::CLASS},
+            "provisioner": replication::PROVISIONER, "reclaimPolicy": "Delete",
             "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true,
         });
 

@@ -7,6 +7,7 @@ use api::selector::LabelSelector;
 use api::typed::{PersistentVolume, PersistentVolumeClaim, VolumeMode};
 
 use super::class::name_of;
+use super::directory;
 use crate::cache::{Cache, Cached};
 use crate::key::ObjectKey;
 
@@ -48,7 +49,9 @@ pub fn fits(claim: &Object, volume: &Object) -> bool {
         return true;
     }
 
+    // A volume that a conversion or a restore is filling already has a purpose.
     !spec.claim_ref().exists()
+        && !directory::is_moving(volume)
         && name_of(volume).unwrap_or("") == name_of(claim).unwrap_or("")
         && claim_spec.access_modes().all(|mode| spec.access_modes().any(|offered| offered == mode))
         && LabelSelector::from_object(claim_spec.selector().json())

@@ -1,0 +1,187 @@
+//! Decides where the secondaries of a group are: replaces lost ones, and keeps them all on one node.
+
+use api::replication::{Record, Replica, ReplicaState, Request};
+use jiff::SignedDuration;
+
+use super::group::{Group, Volume};
+use super::inventory::{Inventory, Preferences, Space};
+use crate::step::{Context, Step};
+use crate::{nodes, wrong_clock};
+
+/// How long a lost copy is waited for. A node that returns needs only the blocks that have changed.
+const REPLACEMENT_DELAY: SignedDuration = SignedDuration::from_mins(10);
+/// How long a node may fail to create its copy of a new volume. Without a delay, two such nodes would take turns
+/// as fast as they can write.
+const CREATION_DELAY: SignedDuration = SignedDuration::from_secs(10);
+
+/// Keeps `lost_since` up to date, and forgets the files on nodes that were removed.
+pub fn track(cx: &Context<'_>, volume: &mut Volume<'_>, step: &mut Step) {
+    volume.next.retired.retain(|node| nodes::is_member(cx, node));
+
+    let Replica { node, problem, .. } = &volume.stored.secondary;
+    let loss =
+        if nodes::is_lost(cx.cache, node) { Some("its node is unreachable") } else { problem.as_deref() };
+
+    match (loss, volume.stored.lost_since) {
+        (Some(reason), None) => {
+            volume.next.lost_since = Some(cx.now.wall);
+            volume.warn("VolumeDegraded", format!("The copy on {node} is unavailable: {reason}"), step);
+        }
+        (Some(_), Some(since)) if cx.is_clock_trusted && wrong_clock::is_in_future(since, cx.now.wall) => {
+            volume.next.lost_since = Some(cx.now.wall);
+        }
+        (None, Some(_)) => {
+            volume.next.lost_since = None;
+            volume.report("VolumeCopyReturned", format!("The copy on {node} is available again"), step);
+        }
+        (Some(_), Some(_)) | (None, None) => {}
+    }
+}
+
+pub fn plan<'a>(cx: &Context<'a>, group: &mut Group<'a>, step: &mut Step) {
+    for index in 0..group.volumes.len() {
+        if group.volumes[index].next.lost_since.is_some() {
+            replace_lost(cx, group, index, step);
+        } else {
+            join_first_volume(cx, group, index, step);
+        }
+    }
+}
+
+fn replace_lost<'a>(cx: &Context<'a>, group: &mut Group<'a>, index: usize, step: &mut Step) {
+    let volume = &group.volumes[index];
+    let record = volume.stored;
+    let old_node = record.secondary.node.as_str();
+    let is_empty = !record.is_formatted() && record.secondary.size == 0 && volume.next.request.is_none();
+    if !(is_empty || volume.can_fill_copy(cx)) || !is_given_up(cx, &volume.next, is_empty, step) {
+        return;
+    }
+
+    let preferences = preferences(group);
+    let inventory = Inventory::of(cx);
+    let space = Space::of_copy(&volume.cached.object, record.size);
+    let mut candidates = inventory.rank(&space, Some(&record.primary.node), &preferences);
+    candidates.retain(|node| *node != old_node);
+
+    if is_empty {
+        let Some(node) = candidates.first() else { return };
+        let volume = &mut group.volumes[index];
+        volume.next.secondary = Replica::new(node, ReplicaState::Unverified);
+        volume.next.lost_since = None;
+        return volume.report(
+            "ReplacingCopy",
+            format!("The copy is created on {node} instead of {old_node}"),
+            step,
+        );
+    }
+
+    if candidates.is_empty() && !nodes::is_unreachable(cx.cache, old_node) {
+        candidates.push(old_node);
+    }
+
+    // The node that has the pod's other volumes is worth waiting for.
+    let is_suitable = |node: &&str| preferences.nodes.contains(node) || !is_receiving(cx, group, index, node);
+    let requested = candidates.iter().copied().find(|node| is_requested(record, node));
+    match requested.or_else(|| candidates.iter().copied().find(is_suitable)) {
+        Some(node) => request_copy(cx, group, index, node, step),
+        None => super::check_again(cx, super::RECHECK_INTERVAL, step),
+    }
+}
+
+/// Whether the secondary has been lost for long enough.
+fn is_given_up(cx: &Context<'_>, record: &Record, is_empty: bool, step: &mut Step) -> bool {
+    let node = &record.secondary.node;
+    let is_dead = nodes::is_lost(cx.cache, node);
+    if is_dead && (is_empty || !nodes::is_member(cx, node)) {
+        return true;
+    }
+
+    let delay = if is_empty { CREATION_DELAY } else { REPLACEMENT_DELAY };
+    let Some(due) = record.lost_since.and_then(|since| since.checked_add(delay).ok()) else { return false };
+    if due > cx.now.wall {
+        step.wake_at(due);
+    }
+
+    due <= cx.now.wall
+}
+
+fn preferences<'a>(group: &Group<'a>) -> Preferences<'a> {
+    let mut preferences = Preferences::default();
+    for volume in &group.volumes {
+        match &volume.stored.request {
+            Some(Request::Replace(node)) => preferences.nodes.push(node),
+            _ if volume.next.lost_since.is_none() => preferences.nodes.push(&volume.stored.secondary.node),
+            _ => {}
+        }
+    }
+
+    let pods = group.scheduled_pods.iter().chain(&group.pending_pods);
+    preferences.pods = pods.map(|(_, pod, _)| &pod.object).collect();
+    preferences
+}
+
+/// A pod can fail over only to a node that has all its volumes. The first volume never follows another, so this ends.
+fn join_first_volume<'a>(cx: &Context<'a>, group: &mut Group<'a>, index: usize, step: &mut Step) {
+    let first = group.volumes[0].stored;
+    let record = group.volumes[index].stored;
+    let target = &first.secondary.node;
+    if record.secondary.node == *target || record.primary.node != first.primary.node {
+        return;
+    }
+
+    let is_moving = group.volumes.iter().any(|volume| volume.next.destination.is_some());
+    let is_first_settled =
+        first.request.is_none() && first.is_redundant() && nodes::has_standby(cx.cache, first);
+    if !is_moving
+        && is_first_settled
+        && record.is_redundant()
+        && check_space(cx, &group.volumes[index], target).is_ok()
+    {
+        request_copy(cx, group, index, target, step);
+    }
+}
+
+/// Succeeds if the node can hold a new copy of the volume.
+pub fn check_space(cx: &Context<'_>, volume: &Volume<'_>, node: &str) -> Result<(), String> {
+    Inventory::of(cx).check_node(node, &Space::of_copy(&volume.cached.object, volume.stored.size))
+}
+
+/// Has the secondary of a group's volume replaced with a copy on `node`, as soon as both nodes are ready for it.
+pub fn request_copy(cx: &Context<'_>, group: &mut Group<'_>, index: usize, node: &str, step: &mut Step) {
+    let volume = &group.volumes[index];
+    if !volume.can_fill_copy(cx) {
+        return;
+    }
+    if !is_requested(volume.stored, node) && is_receiving(cx, group, index, node) {
+        return super::check_again(cx, super::RECHECK_INTERVAL, step);
+    }
+
+    let volume = &mut group.volumes[index];
+    if volume.request(Request::Replace(node.into())) {
+        let message = format!("A new copy on {node} replaces the one on {}", volume.stored.secondary.node);
+        volume.report("ReplacingCopy", message, step);
+    }
+}
+
+fn is_requested(record: &Record, node: &str) -> bool {
+    matches!(&record.request, Some(Request::Replace(target)) if target == node)
+}
+
+/// Whether the node is busy with the copy of another volume. Filling one at a time restores redundancy sooner, and
+/// leaves bandwidth for the pods.
+fn is_receiving(cx: &Context<'_>, group: &Group<'_>, index: usize, node: &str) -> bool {
+    let is_filling = |record: &Record| {
+        let secondary = &record.secondary;
+        secondary.node == node
+            && secondary.state != ReplicaState::InSync
+            && secondary.problem.is_none()
+            && record.is_confirmed
+            && record.primary.problem.is_none()
+            && !record.is_ending()
+            && !nodes::is_unreachable(cx.cache, &record.primary.node)
+    };
+
+    let mut others = cx.cache.records().iter().filter(|(key, _)| *key != group.volumes[index].key);
+    others.any(|(_, record)| is_requested(record, node) || is_filling(record))
+        || group.volumes.iter().any(|volume| is_requested(&volume.next, node))
+}

@@ -30,6 +30,7 @@ mod preemption_properties;
 mod priorities;
 mod rebalancing;
 mod replacements;
+mod replicated_volumes;
 mod replication_controllers;
 mod rollbacks;
 mod rollouts;

@@ -33,6 +33,7 @@ mod node;
 mod objects;
 mod pods;
 pub mod recovery;
+mod replication;
 mod restart;
 pub mod server;
 pub mod start;

@@ -7,6 +7,7 @@ pub(crate) mod jobs;
 pub(crate) mod ownership;
 pub(crate) mod privacy;
 mod removal;
+pub(crate) mod replicated;
 
 use std::collections::BTreeMap;
 use std::io;

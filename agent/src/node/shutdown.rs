@@ -19,6 +19,7 @@ use raft_store::View;
 use runtime::Runtime;
 use runtime::state::ContainerStatus;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
 use crate::clock;
@@ -28,21 +29,35 @@ use crate::node::is_condition_true;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Objects, Target};
 use crate::pods::{PodHost, fencing};
+use crate::replication::teardown;
 use crate::store::{self, Store};
 
 /// How long to wait for the cluster to record the shutdown, and the end of the last pod.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Stops the agent on a termination signal. If the whole machine is shutting down, stops its pods first.
-pub async fn run(host: Arc<PodHost>) {
+/// Stops the agent on a termination signal. If the whole machine is shutting down, stops its pods first, and then
+/// the task that runs its replicated volumes.
+pub async fn run(host: Arc<PodHost>, replication: JoinHandle<()>) {
     let Ok(mut terminate) = signal(SignalKind::terminate()) else { return };
     if terminate.recv().await.is_some() {
         if clock::blocking(is_system_stopping).await.unwrap_or(false) {
             stop_pods(&host).await;
+            release_volumes(&host, replication).await;
         } else {
             fencing::disarm(&host.fencing).await;
         }
         std::process::exit(0);
+    }
+}
+
+/// Once the network is down, a replicated volume would block its unmount, and with it the shutdown.
+async fn release_volumes(host: &PodHost, replication: JoinHandle<()>) {
+    replication.abort();
+    let _ = replication.await;
+
+    extend_stop_timeout(teardown::TIMEOUT + NOTIFY_TIMEOUT);
+    for problem in teardown::release_all(&host.cluster.config.run).await {
+        warn!("{problem}");
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::containers::process::Process;
 use api::typed::{Edit, List, PersistentVolume, PersistentVolumeClaim, Pod, VolumeMount};
-use api::{Object, containers, keys};
+use api::{Object, containers, keys, replication};
 use control::directory::{self, DIRECTORY_FINALIZER, claim_name};
 use raft_store::View;
 use runtime::Runtime;
@@ -17,15 +17,19 @@ use tracing::warn;
 
 use super::fields::claim_names;
 use super::spec::volume_group;
+use crate::clock;
 use crate::objects::Objects;
 use crate::objects::references::claim_key;
 use crate::store::{self, read_object, shared_object};
 use crate::volumes::jobs::Prepare;
 use crate::volumes::ownership::Scope;
-use crate::volumes::{record_directory, run_job};
+use crate::volumes::{record_directory, replicated, run_job};
 
 /// How long a container's start waits for its new claims to be bound before the attempt fails.
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for the mount of a replicated volume.
+const MOUNT_TIMEOUT_MS: u64 = 10_000;
+const MOUNT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A copy of the pod in which each claim is replaced with its volume's host path or NFS export.
 pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Result<Object, String> {
@@ -150,9 +154,13 @@ fn check_volume_is_local(volume: &Object, claim: &str, node: &str) -> Result<(),
     }
 }
 
+pub fn is_mounted_by(pod: &Object, claim: &str) -> bool {
+    claim_names(pod).iter().any(|name| name == claim)
+}
+
 /// Whether a pod on this node mounts the claim, or its object is unknown.
 pub fn may_use(runtime: &Runtime, state: &PodState, namespace: &str, claim: &str) -> bool {
-    let mounts_claim = |pod: Object| claim_names(&pod).iter().any(|name| name == claim);
+    let mounts_claim = |pod: Object| is_mounted_by(&pod, claim);
     state.spec.namespace == namespace
         && super::replaced::load_saved_pod(runtime, &state.spec.uid).is_none_or(mounts_claim)
 }
@@ -192,7 +200,8 @@ async fn prepare_host_path(
     group: Option<(u32, Scope)>,
 ) -> Result<Value, String> {
     let spec = PersistentVolume::of(volume).spec();
-    if spec.csi().exists() {
+    let is_replicated = replication::is_replicated(volume);
+    if spec.csi().exists() && !is_replicated {
         return Err(
             "this release cannot mount csi volumes: use a hostPath, local or nfs volume, or the class local-path"
                 .into(),
@@ -203,12 +212,14 @@ async fn prepare_host_path(
         return Ok(spec.host_path().into());
     }
 
-    let path = spec.local().path().to_string();
+    let path =
+        if is_replicated { wait_for_mount(objects, volume).await? } else { spec.local().path().to_string() };
     let is_new =
         directory::provisioned_path(volume).is_some() && !volume.finalizers().contains(&DIRECTORY_FINALIZER);
 
     run_job(Prepare { path: path.clone().into(), is_new, group }).await.map_err(|error| match error.kind() {
         io::ErrorKind::TimedOut => error.to_string(),
+        io::ErrorKind::NotFound if is_replicated => "it is no longer mounted on this node".into(),
         io::ErrorKind::NotFound if volume.annotation(directory::RESTORE_ANNOTATION).is_some() => {
             "waiting for its data to be restored from a backup".into()
         }
@@ -221,6 +232,20 @@ async fn prepare_host_path(
     }
 
     Ok(json!({"path": path, "type": "Directory"}))
+}
+
+/// The data directory of a replicated volume. After a failover, the pod can be here sooner than the mount.
+async fn wait_for_mount(objects: &Objects, volume: &Object) -> Result<String, String> {
+    let deadline = clock::millis() + MOUNT_TIMEOUT_MS;
+
+    loop {
+        let current = store::get(&objects.store.view(), PersistentVolume::KIND, "", volume.name());
+        match replicated::data_path(&objects.keys.cluster, current.as_ref().unwrap_or(volume)) {
+            Ok(path) => return Ok(path.to_string_lossy().into_owned()),
+            Err(reason) if clock::millis() >= deadline => return Err(reason),
+            Err(_) => tokio::time::sleep(MOUNT_POLL_INTERVAL).await,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use crate::identity;
 use crate::identity::stores::Stores;
 use crate::pods::processes;
 use crate::pods::processes::PodProcess;
+use crate::replication::teardown;
 use crate::server::listen::{self, ListenError};
 use crate::{clock, timing};
 
@@ -47,6 +48,8 @@ pub enum ResetError {
     Pod { uid: String, why: String },
     #[error("an NFS volume is still mounted at {}: run 'umount -fl' on it, then reset again", path.display())]
     Mounted { path: PathBuf },
+    #[error("{0}; reboot, then reset again")]
+    ReplicatedVolume(String),
     #[error("the network could not be removed: {0}")]
     Fabric(#[from] netfabric::ResetError),
     #[error("{}: {cause}", path.display())]
@@ -70,6 +73,7 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
         warn(&warning);
     }
 
+    release_replicated_volumes(config).await?;
     remove_pods(config, warn).await?;
     Fabric::reset(FabricConfig::default()).await?;
 
@@ -122,6 +126,23 @@ fn check_directories(config: &Config) -> Result<(), ResetError> {
 
     match processes::other_directories(&config.data, &config.run) {
         Some(processes::Directories { data, run }) => Err(ResetError::OtherDirectories { data, run }),
+        None => Ok(()),
+    }
+}
+
+/// This comes before the pods are removed, because a process that is blocked on such a volume cannot exit.
+async fn release_replicated_volumes(config: &Config) -> Result<(), ResetError> {
+    if !teardown::is_needed(&config.run) {
+        return Ok(());
+    }
+
+    let uids = processes::pod_uids(&config.data, &config.run);
+    for process in processes::of_pods(&uids).iter().filter(|process| !process.is_shim) {
+        process.kill();
+    }
+
+    match teardown::release_all(&config.run).await.into_iter().next() {
+        Some(problem) => Err(ResetError::ReplicatedVolume(problem)),
         None => Ok(()),
     }
 }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use runtime::helper::child::{self, Handler};
 
 use crate::backups::volume_jobs;
+use crate::replication::{file_system, files};
 use crate::volume_moves;
 use crate::volumes::{jobs, privacy};
 
@@ -18,6 +19,17 @@ const JOBS: &[Handler] = &[
     Handler::of::<privacy::jobs::CountExposed>(),
     Handler::of::<volume_moves::jobs::SendVolume>(),
     Handler::of::<volume_moves::jobs::ReceiveVolume>(),
+    Handler::of::<volume_moves::jobs::EmptyDirectory>(),
+    Handler::of::<files::Create>(),
+    Handler::of::<files::Open>(),
+    Handler::of::<files::Close>(),
+    Handler::of::<files::Flush>(),
+    Handler::of::<files::Grow>(),
+    Handler::of::<files::Remove>(),
+    Handler::of::<files::Measure>(),
+    Handler::of::<file_system::Format>(),
+    Handler::of::<file_system::Mount>(),
+    Handler::of::<file_system::Unmount>(),
     Handler::of::<volume_jobs::CreateStaging>(),
     Handler::of::<volume_jobs::Publish>(),
 ];

@@ -47,7 +47,7 @@ use crate::server::pod_streams::PodAccess;
 use crate::server::registry::Registry;
 use crate::server::{ApiServer, peer_requests};
 use crate::store::{self, OpenMode, Store};
-use crate::{controllers, disks, ingress, network, node, pods, server, volume_moves, volumes};
+use crate::{controllers, disks, ingress, network, node, pods, replication, server, volume_moves, volumes};
 
 use super::store_tasks::{
     connect_to_peers, follow_members, keep_connections, open_session, raft_sender, release_memory,
@@ -209,14 +209,14 @@ pub(super) async fn start(
     spawn(backups::jobs::run(backups.clone(), job_queue));
     spawn(backups::pending::run(backups));
     spawn(keyring::keeper::publish(keyring.clone()));
-    spawn(members::renewal::run(keyring, credential));
-    start_node(host, paths, events);
+    spawn(members::renewal::run(keyring.clone(), credential));
+    start_node(host, &keyring, paths, events);
 
     Ok(server)
 }
 
 /// Starts the drivers of this node's pods, network and Node object.
-fn start_node(host: Arc<PodHost>, paths: Paths, events: runtime::Events) {
+fn start_node(host: Arc<PodHost>, keyring: &KeyAccess, paths: Paths, events: runtime::Events) {
     let PodHost { cluster, objects, images, runtime, fabric, fencing, lifecycle, .. } = &*host;
     let ingress = IngressState::default();
     let status = StatusSources {
@@ -237,7 +237,9 @@ fn start_node(host: Arc<PodHost>, paths: Paths, events: runtime::Events) {
     spawn(dns::run(cluster.clone(), fabric.clone()));
     spawn(ingress::run(cluster.clone(), objects.clone(), paths, ingress, lifecycle.clone()));
     spawn(ingress::acme::run(cluster.clone(), objects.clone()));
-    spawn(shutdown::run(host));
+
+    let replication = spawn(replication::run(host.clone(), keyring.seal_key.clone()));
+    spawn(shutdown::run(host, replication));
 }
 
 fn api_server(

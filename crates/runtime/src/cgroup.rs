@@ -263,6 +263,11 @@ impl Cgroups {
         self.kill(&self.pod_path(uid))
     }
 
+    /// Sends SIGKILL to every process of the pod, and returns without waiting for them.
+    pub fn signal_kill_to_pod(&self, uid: &PodUid) -> Result<(), CgroupError> {
+        self.kill_round(&self.pod_path(uid))
+    }
+
     /// Kills every process of one container. Blocks.
     pub fn kill_container(&self, uid: &PodUid, name: &ContainerName) -> Result<(), CgroupError> {
         self.kill(&self.container_path(uid, name))

@@ -136,6 +136,13 @@ impl Runtime {
         .await
     }
 
+    /// Sends SIGKILL to every process of a pod. It does not wait, because they may be blocked in the kernel.
+    pub async fn kill_pod_without_waiting(&self, uid: &PodUid) -> Result<(), crate::CgroupError> {
+        let inner = Arc::clone(&self.inner);
+        let uid = uid.clone();
+        blocking(move || inner.cgroups.signal_kill_to_pod(&uid)).await
+    }
+
     pub async fn signal(&self, uid: &PodUid, name: &ContainerName, signal: i32) -> Result<(), StopError> {
         let pod = self.inner.find_pod(uid).ok_or(StopError::Unknown)?;
         let shim = pod.shim().ok_or(StopError::NotRunning)?;

@@ -90,6 +90,39 @@ fn read_mount_table() -> io::Result<Vec<MountEntry>> {
     Ok(table.split(|byte| *byte == b'\n').filter_map(entry).collect())
 }
 
+/// A mount of a block device.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeviceMount {
+    /// The directory of the file system that is mounted.
+    pub root: PathBuf,
+    pub point: PathBuf,
+}
+
+impl DeviceMount {
+    pub fn is_whole(&self) -> bool {
+        self.root == Path::new("/")
+    }
+}
+
+/// The mounts of a device that a process sees, oldest first. `None` is this thread. No file system is touched.
+pub fn mounts_of_device(major: u32, minor: u32, pid: Option<i32>) -> io::Result<Vec<DeviceMount>> {
+    let process = pid.map_or_else(|| "thread-self".into(), |pid| pid.to_string());
+    let table = fs::read(format!("/proc/{process}/mountinfo"))?;
+    let number = format!("{major}:{minor}");
+
+    let mut mounts = Vec::new();
+    for line in table.split(|byte| *byte == b'\n') {
+        let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
+        if let [_, _, device, root, point, ..] = fields[..]
+            && device == number.as_bytes()
+        {
+            mounts.push(DeviceMount { root: unescape(root), point: unescape(point) });
+        }
+    }
+
+    Ok(mounts)
+}
+
 /// The mount that a path is on.
 pub(super) fn mount_containing(path: &Path) -> io::Result<MountEntry> {
     let file = open_path(path)?;

@@ -11,7 +11,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("access", &["access"]),
     ("objects", &["webhooks", "objects", "controllers"]),
     ("node resources", &["volumes", "images", "disks", "network"]),
-    ("workloads", &["pods", "ingress", "builds", "volume_moves", "node"]),
+    ("workloads", &["pods", "ingress", "builds", "volume_moves", "replication", "node"]),
     ("operations", &["backups", "doctor", "monitor", "drills"]),
     ("server", &["docker", "server"]),
     ("start", &["start", "fuzzing"]),

@@ -1,0 +1,47 @@
+//! Wakes a volume's worker when DRBD reports a change of its device.
+
+use std::io;
+use std::process::Stdio;
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tracing::debug;
+
+use super::{Workers, commands, engine, status};
+
+const RESTART_DELAY: Duration = Duration::from_secs(2);
+
+/// Follows DRBD's events while this node has a copy.
+pub async fn run(workers: &Workers) {
+    let mut current_workers = workers.subscribe();
+
+    while current_workers.wait_for(|workers| !workers.is_empty()).await.is_ok() {
+        let has_no_workers = async { current_workers.wait_for(|workers| workers.is_empty()).await.is_ok() };
+        let result = tokio::select! {
+            result = follow_events(workers) => result,
+            _ = has_no_workers => continue,
+        };
+
+        debug!(?result, "the monitor of DRBD has ended");
+        tokio::time::sleep(RESTART_DELAY).await;
+    }
+}
+
+/// The events begin with the current state of every device, so none is missed between two runs.
+async fn follow_events(workers: &Workers) -> io::Result<()> {
+    engine::load_module().await?;
+
+    let mut command = tokio::process::Command::from(commands::command("drbdsetup", ["events2", "all"]));
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true).spawn()?;
+    let stdout = child.stdout.take().ok_or_else(|| io::Error::other("drbdsetup has no output"))?;
+
+    let mut lines = BufReader::new(stdout).lines();
+    while let Some(line) = lines.next_line().await? {
+        let workers = workers.borrow();
+        if let Some(device_changed) = status::resource_of(&line).and_then(|name| workers.get(name)) {
+            device_changed.notify_one();
+        }
+    }
+
+    Ok(())
+}

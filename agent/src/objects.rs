@@ -28,6 +28,7 @@ mod priority;
 mod quota;
 pub(crate) mod references;
 mod replacements;
+pub(crate) mod replicated;
 mod rules;
 pub(crate) mod sealed;
 mod secret;

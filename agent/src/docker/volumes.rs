@@ -10,11 +10,14 @@ use api::Object;
 use api::containers::{self, ANONYMOUS, NAME, NAMED, VOLUME, names};
 use api::errors::ApiError;
 use api::nfs::DriverOptions;
-use api::typed::{PersistentVolume, PersistentVolumeClaim};
+use api::replication;
+use api::skein_v1::ReplicatedVolume;
+use api::typed::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 use control::directory::{MOVE_PHASE, MOVING_TO};
 use docker_compat::create::VolumeRequest;
+use docker_compat::driver::{self, Driver};
 use docker_compat::filters::{Filters, has_label, is_named};
-use docker_compat::labels;
+use docker_compat::{labels, size};
 use raft_store::View;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -22,7 +25,7 @@ use serde_json::{Value, json};
 use super::{Context, Pruned, Scope, is_gone_or_needed, stored_object};
 use crate::clock;
 use crate::objects::unused_claims::ClaimUsers;
-use crate::objects::{Target, WriteOptions, state_conflict};
+use crate::objects::{Target, WriteOptions, replicated, state_conflict};
 use crate::store::list_shared;
 
 /// The fields by which volumes can be filtered.
@@ -59,23 +62,55 @@ pub fn find(cx: Context<'_>, view: &View, name: &str) -> Result<Arc<Object>, Api
 
 /// A claim in Docker's form. Its node and path are shown only to those who may read its PersistentVolume.
 fn describe(cx: Context<'_>, view: &View, claim: &Object) -> Value {
-    let bound_volume = stored_object(
-        view,
-        PersistentVolume::KIND,
-        "",
-        PersistentVolumeClaim::of(claim).spec().volume_name(),
-    );
-    let Some(bound_volume) =
-        bound_volume.filter(|bound_volume| cx.may("get", PersistentVolume::KIND, bound_volume.name()))
-    else {
-        return docker_compat::inspect::volume(&claim.0, &Value::Null);
+    let Some(bound_volume) = bound_volume(view, claim) else {
+        let mut volume = docker_compat::inspect::volume(&claim.0, &Value::Null);
+        if driver_of(view, claim) == Driver::Replicated {
+            volume["Status"] = json!({"State": "Pending"});
+        }
+        return volume;
     };
+    if !cx.may("get", PersistentVolume::KIND, bound_volume.name()) {
+        return docker_compat::inspect::volume(&claim.0, &Value::Null);
+    }
 
     let mut volume = docker_compat::inspect::volume(&claim.0, &bound_volume.0);
+    if let Some(replicated_volume) = replicated::describe(view, &bound_volume) {
+        volume["Status"] = replication_status(&replicated_volume);
+    }
     if let Some(node) = bound_volume.annotation(MOVING_TO) {
-        volume["Status"] = json!({"MovingTo": node, "Phase": bound_volume.annotation(MOVE_PHASE)});
+        volume["Status"]["MovingTo"] = json!(node);
+        volume["Status"]["Phase"] = json!(bound_volume.annotation(MOVE_PHASE));
     }
     volume
+}
+
+fn bound_volume(view: &View, claim: &Object) -> Option<Arc<Object>> {
+    stored_object(view, PersistentVolume::KIND, "", PersistentVolumeClaim::of(claim).spec().volume_name())
+}
+
+fn driver_of(view: &View, claim: &Object) -> Driver {
+    Driver::of(&claim.0, bound_volume(view, claim).as_deref().map_or(&Value::Null, |volume| &volume.0))
+}
+
+/// The field `Status`, which Docker leaves to the driver.
+fn replication_status(volume: &ReplicatedVolume) -> Value {
+    let record = &volume.record;
+    let copies = [("Primary", &record.primary), ("Secondary", &record.secondary)].map(|(role, replica)| {
+        json!({"Node": replica.node, "Role": role, "State": replica.state, "NodeDown": volume.is_down(&replica.node)})
+    });
+
+    let mut status = json!({
+        "State": volume.status().to_string(),
+        "Primary": record.primary.node,
+        "Secondary": record.secondary.node,
+        "Size": size::quantity(record.file_system_size),
+        "Copies": copies,
+        "Problems": record.problems(),
+    });
+    if let Some(node) = &record.destination {
+        status["MovingTo"] = json!(node);
+    }
+    status
 }
 
 /// The node that has the volume, if the scope is another node.
@@ -103,7 +138,7 @@ fn select(cx: Context<'_>, view: &View, users: &ClaimUsers, filters: &Filters) -
             "label" => has_label(&labels::of(&claim.0), value),
             "label!" => !has_label(&labels::of(&claim.0), value),
             "dangling" => is_dangling(claim, users) == matches!(value, "true" | "1"),
-            "driver" => value == "local",
+            "driver" => value == driver_of(view, claim).name(),
             // The Engine API sends the option "all" as a filter.
             _ => true,
         })
@@ -132,23 +167,22 @@ pub fn inspect(cx: Context<'_>, view: &View, name: &str) -> Result<Value, ApiErr
 pub async fn create(cx: Context<'_>, request: Value) -> Result<String, ApiError> {
     let request: CreateRequest = serde_json::from_value(request)
         .map_err(|error| ApiError::BadRequest(format!("invalid volume request: {error}")))?;
-    if !matches!(request.driver.as_deref(), None | Some("" | "local")) {
-        let why = "volume drivers are not supported: use the driver local, which can mount NFS";
-        return Err(ApiError::BadRequest(why.into()));
-    }
+    let driver =
+        Driver::parse(request.driver.as_deref().unwrap_or_default()).map_err(ApiError::BadRequest)?;
 
     let name = request.name.filter(|name| !name.is_empty());
     let volume = VolumeRequest {
         is_anonymous: name.is_none(),
         name: name.unwrap_or_else(|| containers::anonymous_name(clock::random_u64)),
         labels: string_pairs(request.labels).map(|(key, value)| format!("{key}={value}")).collect(),
+        driver,
         options: DriverOptions::from_iter(string_pairs(request.driver_opts)),
     };
 
     let view = cx.linearizable_view().await?;
     // The response tells whether the existing volume has these options.
     if let Ok(existing_claim) = find(cx, &view, &volume.name)
-        && !volume.options.is_empty()
+        && (driver != Driver::Local || !volume.options.is_empty())
     {
         cx.require("get", Target::of(CLAIM, &existing_claim)).await?;
     }
@@ -172,6 +206,12 @@ pub async fn ensure(cx: Context<'_>, view: &View, volume: &VolumeRequest) -> Res
 
     let claim = new_claim(volume).map_err(ApiError::BadRequest)?;
     cx.require("create", Target { kind: CLAIM, namespace: cx.namespace, name: "" }).await?;
+
+    if volume.driver == Driver::Replicated {
+        let class = stored_object(view, StorageClass::KIND, "", replication::CLASS);
+        driver::check_cluster(view.members().voters.len(), class.as_deref()).map_err(ApiError::BadRequest)?;
+    }
+
     match cx.writer(CLAIM).create(CLAIM, cx.namespace, claim.0.into(), WriteOptions::default()).await {
         Err(ApiError::AlreadyExists { .. }) => {
             let view = cx.linearizable_view().await?;
@@ -188,7 +228,7 @@ fn new_claim(volume: &VolumeRequest) -> Result<Object, String> {
 
     labels::store(&mut claim, labels::parse(&volume.labels));
     claim.set_annotation(NAME, &volume.name);
-    api::nfs::request(&mut claim, &volume.options)?;
+    volume.driver.request(&mut claim, &volume.options)?;
     Ok(claim)
 }
 
@@ -205,7 +245,9 @@ fn check_usable(
         )));
     }
 
-    api::nfs::check_existing(name, &claim.0, &request.options).map_err(ApiError::BadRequest)?;
+    let volume = bound_volume(view, claim);
+    let volume = volume.as_deref().map_or(&Value::Null, |volume| &volume.0);
+    request.driver.check_existing(name, &claim.0, volume, &request.options).map_err(ApiError::BadRequest)?;
 
     match foreign_node(cx, view, claim) {
         Some(node) => Err(ApiError::BadRequest(format!(

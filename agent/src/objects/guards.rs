@@ -11,6 +11,7 @@ mod nfs;
 mod node_ports;
 pub(crate) mod pod_security;
 mod priority;
+mod replicated;
 mod sandbox;
 
 use std::sync::Arc;
@@ -89,6 +90,7 @@ impl Objects {
         pod_security::check(caller, write)?;
         sandbox::check(caller, write)?;
         nfs::check(caller, write)?;
+        replicated::check(write)?;
         node_ports::check(caller, write)?;
         priority::warn(caller, write);
 

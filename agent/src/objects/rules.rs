@@ -18,7 +18,7 @@ use super::ingress::{
     admit_class, admit_ingress, certificate_warnings, change_class, check_issuer_version, class_warnings,
 };
 use super::references::{self, Reference};
-use super::{definition, dns, holds, namespace, network, pod, priority, secret, service};
+use super::{definition, dns, holds, namespace, network, pod, priority, replicated, secret, service};
 use crate::clock;
 use crate::store::TransactionBuilder;
 
@@ -242,6 +242,7 @@ static RULES: [Rules; 34] = [
             let now = duration::rfc3339(clock::agreed());
             typed::PersistentVolume::edit(volume).status().last_phase_transition_time().set(&now);
         },
+        preserve: replicated::keep_record,
         ..BASE
     },
     Rules { kind: typed::StorageClass::ID, is_deletable: |name| name != control::LOCAL_PATH, ..BASE },

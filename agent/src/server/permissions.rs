@@ -299,8 +299,12 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         }
         Endpoint::CreateVolume(namespace) => core("create", CLAIMS, namespace, ""),
         Endpoint::InspectVolume(namespace, claim) => core("get", CLAIMS, namespace, claim),
-        Endpoint::ListVolumeMoves => skein("list", "volumemoves"),
-        Endpoint::StartVolumeMove => skein("create", "volumemoves"),
+        Endpoint::ListVolumeMoves | Endpoint::ListReplicatedVolumes => skein("list", "volumemoves"),
+        Endpoint::StartVolumeMove | Endpoint::SetVolumeDestination(_) => skein("create", "volumemoves"),
+        Endpoint::ClearVolumeDestination(volume) => skein("delete", "volumemoves").named("", volume),
+        // Unlike a move, it loses data.
+        Endpoint::PromoteVolume(volume) => skein("create", "volumemoves/promote").named("", volume),
+        Endpoint::ConvertVolume => skein("create", "volumemoves"),
         Endpoint::GetVolumeMove(id) => skein("get", "volumemoves").named("", id),
         Endpoint::CancelVolumeMove(id) => skein("delete", "volumemoves").named("", id),
 

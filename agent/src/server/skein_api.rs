@@ -16,6 +16,7 @@ pub(crate) mod network;
 pub(crate) mod new_containers;
 mod nodes;
 mod rebalancing;
+mod replicated;
 mod status;
 pub(crate) mod users;
 
@@ -300,8 +301,17 @@ async fn dispatch(
         Endpoint::StartVolumeMove => {
             http::reply(201, &server.mover.start(read_json(request).await?, None).await?)
         }
+        Endpoint::ConvertVolume => http::reply(201, &server.mover.convert(read_json(request).await?).await?),
         Endpoint::GetVolumeMove(id) => http::reply(200, &server.mover.status(id).await?),
         Endpoint::CancelVolumeMove(id) => http::reply(200, &server.mover.cancel(id).await?),
+        Endpoint::ListReplicatedVolumes => replicated::list(objects).await,
+        Endpoint::SetVolumeDestination(volume) => {
+            replicated::set_destination(server, volume, read_json(request).await?).await
+        }
+        Endpoint::ClearVolumeDestination(volume) => replicated::clear_destination(objects, volume).await,
+        Endpoint::PromoteVolume(volume) => {
+            replicated::promote(objects, volume, read_json(request).await?).await
+        }
 
         Endpoint::ListNetworks => docker::list_networks(context(""), &query).await,
         Endpoint::CreateNetwork => docker::create_network(context(""), read_json(request).await?).await,

@@ -471,6 +471,11 @@ fn print_notes(status: &ClusterStatus) {
         println!("Note:      {note}");
     }
 
+    for volume in &status.unhealthy_volumes {
+        let problems: String = volume.problems.iter().map(|problem| format!("; {problem}")).collect();
+        println!("Volume:    {}: {}{}", volume.name, volume.status, output::one_line(&problems));
+    }
+
     for recovery in &status.recoveries {
         println!("Recovered: {}", recovery::format_recovery(recovery));
     }

@@ -11,6 +11,7 @@ mod encryption;
 mod endpoint;
 mod images;
 mod rebalancing;
+mod replicated;
 #[cfg(test)]
 mod tests;
 mod users;
@@ -24,5 +25,6 @@ pub use encryption::*;
 pub use endpoint::*;
 pub use images::*;
 pub use rebalancing::*;
+pub use replicated::*;
 pub use users::*;
 pub use volumes::*;

@@ -6,6 +6,7 @@ mod advice;
 use serde_json::Value;
 
 use crate::kinds::Kind;
+use crate::replication;
 use crate::schema::{Field, Schema, Shape};
 use crate::typed::{CSIDriver, Pod};
 
@@ -29,7 +30,7 @@ pub fn warnings(type_name: &str, document: &Value) -> Vec<String> {
     let spec = &document["spec"];
     if type_name == "core.v1.PersistentVolume"
         && !spec["mountOptions"][0].is_null()
-        && ["hostPath", "local"].iter().any(|kind| !spec[kind].is_null())
+        && (["hostPath", "local"].iter().any(|kind| !spec[kind].is_null()) || is_replicated(&spec["csi"]))
     {
         warnings.push("spec.mountOptions has no effect: it applies only to nfs volumes".into());
     }
@@ -69,6 +70,7 @@ fn collect_warnings(shape: &Shape, value: &Value, path: String, warnings: &mut V
                 let Some(field) = fields.and_then(|fields| fields.get(key)) else { continue };
                 let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
                 match &field.ignored {
+                    Some(_) if name == "core.v1.PersistentVolumeSpec" && is_replicated(value) => {}
                     Some(neutral) if is_non_default(field, neutral, value) => {
                         warnings.push(match field.is_unsupported {
                             true if key == "csi" => {
@@ -85,6 +87,11 @@ fn collect_warnings(shape: &Shape, value: &Value, path: String, warnings: &mut V
         }
         _ => {}
     }
+}
+
+/// Whether this is the `csi` source of a replicated volume, which skein mounts itself.
+fn is_replicated(source: &Value) -> bool {
+    source["driver"] == replication::PROVISIONER
 }
 
 /// Whether the value differs from the default behavior.
@@ -159,6 +166,17 @@ mod tests {
         let plain = pod(json!([]));
         assert!(of_dropped_change(Pod::KIND, &debugged, &plain).is_some());
         assert!(of_dropped_change(Pod::KIND, &plain, &debugged).is_none());
+    }
+
+    #[test]
+    fn the_source_of_a_replicated_volume_causes_no_warning() {
+        let count = |driver: &str| {
+            let volume = json!({"spec": {"csi": {"driver": driver, "volumeHandle": "a"}}});
+            warnings("core.v1.PersistentVolume", &volume).len()
+        };
+
+        assert_eq!(count(replication::PROVISIONER), 0);
+        assert_eq!(count("example.org/disk"), 1);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use api::containers::{self, names};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
+use crate::driver::Driver;
 use crate::mounts::propagation_name;
 use crate::{labels, state};
 
@@ -61,10 +62,11 @@ pub fn volume(claim: &Value, persistent_volume: &Value) -> Value {
     let rule = &spec["nodeAffinity"]["required"]["nodeSelectorTerms"][0]["matchExpressions"][0];
     let has_single_node =
         rule["key"] == "kubernetes.io/hostname" && rule["operator"] == "In" && rule["values"][1].is_null();
+    let driver = Driver::of(claim, persistent_volume);
 
     json!({
-        "Name": names::display_name(claim), "Driver": "local", "Scope": "local", "Mountpoint": path.unwrap_or(""),
-        "CreatedAt": claim["metadata"]["creationTimestamp"], "Labels": labels::of(claim), "Options": api::nfs::options_of(claim),
+        "Name": names::display_name(claim), "Driver": driver.name(), "Scope": "local", "Mountpoint": path.unwrap_or(""),
+        "CreatedAt": claim["metadata"]["creationTimestamp"], "Labels": labels::of(claim), "Options": driver.options_of(claim),
         "Node": rule["values"][0].as_str().filter(|_| has_single_node).unwrap_or(""),
     })
 }

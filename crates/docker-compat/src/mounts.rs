@@ -8,6 +8,7 @@ use api::containers::names;
 use bollard_stubs::models;
 use serde_json::{Value, json};
 
+use crate::driver::Driver;
 use crate::size::bytes;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +30,8 @@ pub struct Mount {
     pub sub_path: Option<String>,
     /// `KEY=VALUE`, for a volume that is created.
     pub labels: Vec<String>,
+    /// The driver of a volume that is created.
+    pub driver: Driver,
     /// The driver's options, for a volume that is created.
     pub options: api::nfs::DriverOptions,
     /// The size of a tmpfs in bytes.
@@ -57,6 +60,7 @@ impl Mount {
             no_copy: false,
             sub_path: None,
             labels: Vec::new(),
+            driver: Driver::Local,
             options: Default::default(),
             tmpfs_size: None,
             tmpfs: Vec::new(),
@@ -110,7 +114,7 @@ impl Mount {
                 }
             }
             "volume-nocopy" => self.no_copy = boolean()?,
-            "volume-driver" => _ = one_of(&["local"])?,
+            "volume-driver" => self.driver = Driver::parse(one_of(&Driver::NAMES)?)?,
             "volume-label" => self.labels.push(text()?.into()),
             "volume-subpath" | "volume-opt" if self.source == Source::Anonymous => {
                 return Err(format!("{key} needs a named volume: add source=NAME"));
@@ -129,7 +133,7 @@ impl Mount {
                 .push(tmpfs_mode_option(text()?).ok_or_else(|| invalid("an octal mode such as 1770"))?),
             _ => {
                 return Err(format!(
-                    "unknown option {key:?}: use type, source, target, readonly, bind-propagation, bind-create-src, volume-subpath, volume-nocopy, volume-label, volume-opt, tmpfs-size or tmpfs-mode"
+                    "unknown option {key:?}: use type, source, target, readonly, bind-propagation, bind-create-src, volume-subpath, volume-nocopy, volume-label, volume-driver, volume-opt, tmpfs-size or tmpfs-mode"
                 ));
             }
         }
@@ -227,7 +231,10 @@ fn of_parts(
     }
 
     if !mount.options.is_empty() {
-        api::nfs::volume_spec(&mount.options)?;
+        mount.driver.check_options(&mount.options)?;
+    }
+    if mount.driver == Driver::Replicated && mount.source == Source::Anonymous {
+        return Err("volume-driver=replicated needs a named volume: add source=NAME".into());
     }
 
     Ok(mount)
@@ -327,8 +334,9 @@ impl Mount {
     }
 
     fn volume_options(&self) -> models::MountVolumeOptions {
-        let driver_config = (!self.options.is_empty()).then(|| models::MountVolumeOptionsDriverConfig {
-            name: Some("local".into()),
+        let has_driver = self.driver != Driver::Local || !self.options.is_empty();
+        let driver_config = has_driver.then(|| models::MountVolumeOptionsDriverConfig {
+            name: Some(self.driver.name().into()),
             options: Some(self.options.clone().into_iter().collect()),
         });
 
@@ -478,6 +486,9 @@ mod tests {
         let nfs = parsed(r#"src=s,volume-opt=type=nfs,volume-opt=device=:/a,"volume-opt=o=addr=nas,soft""#);
         assert_eq!(nfs.options["o"], "addr=nas,soft");
 
+        let replicated = parsed("src=s,volume-opt=size=1g,volume-driver=replicated");
+        assert_eq!(replicated.driver, Driver::Replicated);
+
         let bind = |must_exist| Source::Host { path: "/a,b".into(), must_exist };
         assert_eq!(parsed(r#"type=bind,"src=/a,b",bind-propagation=rslave"#).source, bind(true));
         assert_eq!(parsed(r#"type=bind,"src=/a,b",bind-create-src"#).source, bind(false));
@@ -495,6 +506,8 @@ mod tests {
             ("src=n,volume-opt=type=none", "use a bind mount"),
             ("volume-opt=type=nfs", "needs a named volume"),
             ("src=n,volume-driver=nfs", "volume-driver=nfs is not supported"),
+            ("src=n,volume-driver=replicated,volume-opt=type=nfs", "its only option is size"),
+            ("volume-driver=replicated", "needs a named volume"),
             ("src=n,volume-subpath=../a", "without '..'"),
             ("src=n,volume-subpath", "volume-subpath needs a value"),
             ("volume-subpath=a", "needs a named volume"),

@@ -44,6 +44,8 @@ pub struct Context<'a> {
     pub read: &'a dyn Fn(Source<'_>) -> Result<Vec<u8>, String>,
     /// The networks, volumes, Secrets and ConfigMaps that exist, and the stack's workloads.
     pub existing: &'a [Object],
+    /// If set, the named volumes that would be local are replicated, with this size in bytes.
+    pub replicated_size: Option<u64>,
 }
 
 #[derive(Debug, Default)]

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use api::replication::{self, Record, ReplicaState};
 use api::typed::PersistentVolume;
 use api::{Object, keys};
 use control::directory;
@@ -12,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::{State, plan};
 use super::survey::{Survey, nodes, records};
+use crate::identity::roster;
+use crate::objects::replicated;
 use crate::store::read_unversioned;
 
 /// The maximum number of names in a one-line summary.
@@ -97,13 +100,21 @@ pub struct LastCopies {
     pub images: Vec<String>,
     /// Images whose other holders did not answer.
     pub unconfirmed_images: Vec<String>,
-    /// Volumes on the node: their claim, name and directory.
+    /// Volumes on the node: their claim, name and directory. Includes replicated ones that have no other good copy.
     pub volumes: Vec<String>,
+    /// Replicated volumes that have a good copy on another node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub replaceable_volumes: Vec<String>,
 }
 
 impl LastCopies {
     pub(crate) fn of(survey: &Survey, node: &str) -> LastCopies {
         let mut last_copies = LastCopies { volumes: volumes(&survey.view, node), ..LastCopies::default() };
+
+        let copies = ReplicatedCopies::on(&survey.view, node);
+        last_copies.volumes.extend(copies.irreplaceable);
+        last_copies.replaceable_volumes = copies.replaceable;
+
         for (_, record) in &survey.records {
             let plan = plan(&survey.nodes, &survey.inventory, record);
             if plan.holders.iter().any(|name| name == node) && plan.confirmed.iter().all(|name| name == node)
@@ -135,6 +146,10 @@ impl LastCopies {
                 &self.volumes,
                 "has the only copy of these volumes; the data stays on its disk, and pods that use them cannot run on another node",
             ),
+            (
+                &self.replaceable_volumes,
+                "has one of the two copies of these volumes; once it is removed, another node gets a new copy, if one has room for it",
+            ),
         ];
 
         let non_empty_lists = lists.into_iter().filter(|(names, _)| !names.is_empty());
@@ -157,7 +172,46 @@ fn volumes(view: &View, node: &str) -> Vec<String> {
         }
     };
 
-    all_volumes.filter(|volume| directory::volume_node(volume) == Some(node)).map(describe).collect()
+    let local_volumes = all_volumes.filter(|volume| !replication::is_replicated(volume));
+    local_volumes.filter(|volume| directory::volume_node(volume) == Some(node)).map(describe).collect()
+}
+
+/// The replicated volumes that have a copy on one node.
+#[derive(Debug, Default)]
+pub(crate) struct ReplicatedCopies {
+    pub replaceable: Vec<String>,
+    pub irreplaceable: Vec<String>,
+}
+
+impl ReplicatedCopies {
+    pub fn on(view: &View, node: &str) -> ReplicatedCopies {
+        let is_member = |name: &str| view.get(roster::key(name).as_bytes()).is_some();
+        let mut copies = ReplicatedCopies::default();
+
+        for volume in replicated::list(view) {
+            if volume.record.replica_on(node).is_none() || volume.record.is_ending() {
+                continue;
+            }
+
+            if has_only_good_copy(&volume.record, node, is_member) {
+                copies.irreplaceable.push(volume.title());
+            } else {
+                copies.replaceable.push(volume.title());
+            }
+        }
+
+        copies
+    }
+}
+
+/// Whether the node's copy may have data that no other member has.
+fn has_only_good_copy(record: &Record, node: &str, is_member: impl Fn(&str) -> bool) -> bool {
+    let (Some(own), Some(other)) = (record.replica_on(node), record.peer_of(node)) else { return false };
+    if !record.is_formatted() || own.state == ReplicaState::New {
+        return false;
+    }
+
+    !is_member(&other.node) || (own.state.may_be_newest() && other.state != ReplicaState::InSync)
 }
 
 /// The result of one round of copying images off a cordoned node.
@@ -181,4 +235,30 @@ pub struct CopyFailure {
     pub reason: String,
     /// Whether a node that stays has a copy, so that only the second one is missing.
     pub is_safe: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ReplicaState::{InSync, New, Stale, Unverified};
+
+    #[test]
+    fn a_copy_is_the_only_good_one_unless_another_member_has_its_data() {
+        for (own, other, is_other_member, expected) in [
+            (InSync, InSync, true, false),
+            (InSync, Stale, true, true),
+            (Stale, InSync, true, false),
+            (Unverified, Unverified, true, true),
+            (InSync, InSync, false, true),
+            (Stale, InSync, false, true),
+            (New, InSync, false, false),
+        ] {
+            let mut record = Record::new(0, 1, "a", "b");
+            record.file_system_size = 1;
+            record.primary.state = own;
+            record.secondary.state = other;
+
+            assert_eq!(has_only_good_copy(&record, "a", |_| is_other_member), expected, "{own:?} {other:?}");
+        }
+    }
 }

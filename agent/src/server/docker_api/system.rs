@@ -67,7 +67,7 @@ pub(super) async fn info(call: &Call) -> Outcome {
         "MemoryLimit": true, "CpuCfsPeriod": true, "CpuCfsQuota": true, "CPUShares": true, "CPUSet": true, "PidsLimit": true,
         "IPv4Forwarding": true, "LiveRestoreEnabled": true, "IndexServerAddress": "https://index.docker.io/v1/", "Labels": [],
         "Swarm": {"LocalNodeState": "inactive"}, "SecurityOptions": security_options,
-        "Plugins": {"Volume": ["local"], "Network": ["bridge", "host", "null", "overlay"], "Log": ["json-file", "local"]},
+        "Plugins": {"Volume": docker_compat::driver::Driver::NAMES, "Network": ["bridge", "host", "null", "overlay"], "Log": ["json-file", "local"]},
     }))
 }
 

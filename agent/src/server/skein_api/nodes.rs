@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::identity::roster;
 use crate::images::Images;
 use crate::images::copies::repair;
-use crate::images::copies::report::LastCopies;
+use crate::images::copies::report::{LastCopies, ReplicatedCopies};
 use crate::images::copies::survey;
 use crate::images::copies::survey::Survey;
 use crate::members::eviction_pause;
@@ -65,6 +65,10 @@ pub async fn copy_images(images: &Images, name: &str) -> Reply {
 }
 
 pub async fn remove(images: &Images, fabric: &FabricHandle, name: &str, force: bool) -> Reply {
+    if !force {
+        check_replicated_volumes(&images.objects.view(Freshness::Linearizable).await?, name)?;
+    }
+
     match join::remove(&images.cluster, name, force).await {
         Ok(()) => {}
         Err(RemoveError::Write(error)) => return Err(crate::objects::write_error(error)),
@@ -79,6 +83,20 @@ pub async fn remove(images: &Images, fabric: &FabricHandle, name: &str, force: b
 
     let still_trusted_by = super::encryption::members_still_trusting(&images.cluster, fabric).await;
     http::reply(200, &RemovedNode { removed: name.into(), still_trusted_by })
+}
+
+fn check_replicated_volumes(view: &View, name: &str) -> Result<(), ApiError> {
+    check_member(view, name)?;
+
+    let volumes = ReplicatedCopies::on(view, name).irreplaceable;
+    if volumes.is_empty() {
+        return Ok(());
+    }
+
+    Err(ApiError::BadRequest(format!(
+        "node \"{name}\" has the only good copy of these replicated volumes: {}. Keep it running until 'skein volume ls' shows them as healthy, or add --force to give up their data",
+        volumes.join(", ")
+    )))
 }
 
 fn check_member(view: &View, name: &str) -> Result<(), ApiError> {

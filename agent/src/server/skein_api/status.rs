@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use api::errors::ApiError;
 use api::keys;
 use api::skein_v1::{
-    ClusterStatus, FeedStatus, KeyringStatus, MemberRole, MemberState, MemberStatus, StoreSize,
+    ClusterStatus, FeedStatus, KeyringStatus, MemberRole, MemberState, MemberStatus, ReplicatedVolume,
+    StoreSize,
 };
 use api::typed::Node;
 use control::health::{Health, nodes_with_health};
@@ -18,6 +19,7 @@ use crate::images::copies::report::ImageHealth;
 use crate::keyring::{Ring, keeper};
 use crate::members::lifecycle::Lifecycle;
 use crate::members::{eviction_pause, removal, versions, voters};
+use crate::objects::replicated;
 use crate::recovery::{self, survey};
 use crate::server::http::{self, Reply};
 use crate::store::own_disk::OwnDiskFault;
@@ -142,6 +144,7 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         backups: crate::backups::health(&view),
         api_address: Some(super::api_address::status(&view)).filter(|api| *api != Default::default()),
         access_control: crate::access::activation::status(&view, crate::clock::agreed()),
+        unhealthy_volumes: replicated::list(&view).iter().filter_map(ReplicatedVolume::unhealthy).collect(),
     };
 
     http::reply(200, &status)

@@ -11,7 +11,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use crate::client::Client;
-use crate::commands::docker::volume::moves;
+use crate::commands::docker::volume::{moves, replicated};
 use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, durations};
 use crate::output;
@@ -63,6 +63,9 @@ pub struct DrainOptions {
     /// Move the node's volumes to nodes on which their pods fit.
     #[arg(long)]
     move_volumes: bool,
+    /// Do not wait until the node's replicated volumes are healthy.
+    #[arg(long)]
+    allow_degraded: bool,
 }
 
 #[derive(Debug, Args)]
@@ -161,6 +164,12 @@ pub(super) async fn drain(client: &Client, name: &str, options: &DrainOptions) -
         move_volumes(options.force).await?;
     }
 
+    // The pods of a replicated volume can start on another node only if the copy there is in sync.
+    if !options.allow_degraded {
+        check_controllers(client, name, options.force).await?;
+        replicated::wait_until_healthy(client, name, remaining_time(seconds)).await?;
+    }
+
     let eviction_result =
         tokio::time::timeout(remaining_time(seconds), evict_pods(client, name, options.force)).await;
     let evicted_count =
@@ -170,6 +179,11 @@ pub(super) async fn drain(client: &Client, name: &str, options: &DrainOptions) -
     if options.move_volumes {
         move_volumes(false).await?;
     }
+
+    let handover = replicated::move_primaries_away(client, name);
+    let handover_result = tokio::time::timeout(remaining_time(seconds), handover).await;
+    handover_result
+        .map_err(|_| timeout_error(seconds, "it is still the primary of a replicated volume"))??;
 
     moves::warn_about_remaining(client, name).await;
     if let Some(warning) = super::backup::repository_warning(client, name).await {

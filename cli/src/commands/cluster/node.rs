@@ -33,7 +33,7 @@ pub enum Node {
     Rm {
         /// Node name.
         name: String,
-        /// Remove the node even if it is alive.
+        /// Remove the node even if it is alive, or has the only good copy of a replicated volume.
         #[arg(long)]
         force: bool,
     },

@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 
 use super::{ClusterStatus, recovery};
 use crate::client::{Client, decode, escape};
+use crate::commands::docker::volume::replicated;
 use crate::commands::{CommandError, pods};
 
 const PODS_PATH: &str = "/api/v1/namespaces/kube-system/pods";
@@ -36,12 +37,15 @@ pub struct Upgrade {
     /// The new binary, or a .deb or .tar.gz that contains it. A mixed cluster needs one file for each architecture.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Seconds to wait for each new agent before its node is rolled back.
+    /// Seconds to wait for each new agent before its node is rolled back, and for replicated volumes to become healthy.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     timeout: u64,
     /// Directory for the snapshot that is taken before the upgrade.
     #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/skein/backups")]
     backups: PathBuf,
+    /// Do not wait until a node's replicated volumes are healthy.
+    #[arg(long)]
+    allow_degraded: bool,
 }
 
 impl Upgrade {
@@ -176,6 +180,12 @@ impl Upgrade {
             };
 
             eprintln!("Node {} of {}, {name}…", upgraded_count + 1, names.len());
+            if !self.allow_degraded {
+                let timeout = Duration::from_secs(self.recovery_timeout());
+                let result = replicated::wait_until_healthy(client, name, timeout).await;
+                result.map_err(|error| stop_error(error.to_string()))?;
+            }
+
             let pod = pod(name);
             self.mark_upgrading(client, name).await.map_err(stop_error)?;
 

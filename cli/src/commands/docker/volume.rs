@@ -2,12 +2,16 @@
 //!
 //! Parses and prints. The operations are in `agent::docker`.
 
+mod convert;
 pub mod moves;
+pub mod replicated;
+mod resize;
 
 use agent::docker::PrunedVolumes;
 use api::skein_v1::Endpoint;
 use api::{Object, containers};
 use clap::Subcommand;
+use docker_compat::driver::Driver;
 use serde_json::{Value, json};
 
 use super::containers::{names, report_failures, show};
@@ -18,6 +22,8 @@ use crate::commands::CommandError;
 use crate::output;
 
 const DEFAULT_TABLE_FORMAT: &str = r"table {{.Driver}}\t{{.Name}}\t{{.Node}}";
+/// Used instead if a listed volume is replicated.
+const REPLICATED_TABLE_FORMAT: &str = r"table {{.Driver}}\t{{.Name}}\t{{.Node}}\t{{.Secondary}}\t{{.State}}";
 
 #[derive(Debug, Subcommand)]
 pub enum Volume {
@@ -28,10 +34,10 @@ pub enum Volume {
         /// Set a label: KEY=VALUE.
         #[arg(long)]
         label: Vec<String>,
-        /// Volume driver (only 'local').
-        #[arg(short, long, value_parser = ["local"])]
+        /// Volume driver. 'replicated' keeps a copy on a second node.
+        #[arg(short, long, value_parser = Driver::NAMES)]
         driver: Option<String>,
-        /// Use an NFS export: --opt type=nfs --opt o=addr=SERVER --opt device=:/PATH.
+        /// The size of a replicated volume: --opt size=10G. Or an NFS export: --opt type=nfs --opt o=addr=SERVER --opt device=:/PATH.
         #[arg(short, long)]
         opt: Vec<String>,
         /// Namespace to use.
@@ -44,7 +50,7 @@ pub enum Volume {
         /// Print only volume names.
         #[arg(short, long)]
         quiet: bool,
-        /// Filter by name=, label= or dangling=true (repeatable).
+        /// Filter by name=, label=, driver= or dangling=true (repeatable).
         #[arg(short, long)]
         filter: Vec<String>,
         /// Output format: 'json' or a Go template, such as '{{.Name}} {{.Mountpoint}}'.
@@ -68,6 +74,12 @@ pub enum Volume {
     },
     /// Move a volume to another node. Its pods are stopped briefly, and start again there.
     Move(moves::Move),
+    /// Convert a volume to another storage class. Its pods are stopped briefly, and start again on the new volume.
+    Convert(convert::Convert),
+    /// Grow a volume while it is in use. Only replicated volumes enforce their size.
+    Resize(resize::Resize),
+    /// As a last resort, continue with a copy of a replicated volume that may lack recent writes.
+    Promote(replicated::Promote),
     /// Restore volumes from a backup. Their pods are stopped once the copy is complete, and start again on it.
     Restore(crate::commands::cluster::backup::volumes::Restore),
     /// Remove volumes and their data. The files of an NFS volume stay on the server.
@@ -157,18 +169,41 @@ pub async fn prune(
     Ok(())
 }
 
+fn format_volumes(mut rows: Vec<Value>, format: Option<&str>) -> Result<String, CommandError> {
+    let has_replicated = rows.iter().any(|row| row["Driver"] == Driver::Replicated.name());
+    let table_format = if has_replicated { REPLICATED_TABLE_FORMAT } else { DEFAULT_TABLE_FORMAT };
+
+    for row in &mut rows {
+        if let (None, Some(target)) = (format, row["Status"]["MovingTo"].as_str()) {
+            row["Node"] = format!("{} (moving to {target})", row["Node"].as_str().unwrap_or("")).into();
+        }
+        if has_replicated {
+            for column in ["Secondary", "State"] {
+                row[column] = json!(row["Status"][column].as_str().unwrap_or(""));
+            }
+        }
+    }
+
+    images::format_rows_with_titles(
+        format.unwrap_or(table_format),
+        table_format,
+        &rows,
+        &[("NAME", "VOLUME NAME")],
+    )
+}
+
 impl Volume {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
-            Volume::Create { name, label, opt, namespace, .. } => {
+            Volume::Create { name, label, driver, opt, namespace } => {
                 if let Some(name) = &name {
                     // The agent would take an empty name for none.
                     names::of_object(name).map_err(CommandError::Failed)?;
                 }
 
                 let labels = docker_compat::labels::parse(&label);
-                let body =
-                    json!({"Name": name, "Labels": labels, "DriverOpts": api::nfs::driver_options(&opt)});
+                let options = api::nfs::driver_options(&opt);
+                let body = json!({"Name": name, "Labels": labels, "Driver": driver, "DriverOpts": options});
 
                 let volume: Value =
                     call_endpoint(client, Endpoint::CreateVolume(&namespace), "", Some(body)).await?;
@@ -176,31 +211,21 @@ impl Volume {
             }
             Volume::Ls { quiet, filter, format, namespace } => {
                 let query = filter_query(&filter);
-                let mut rows: Vec<Value> =
+                let rows: Vec<Value> =
                     call_endpoint(client, Endpoint::ListVolumes(&namespace), &query, None).await?;
 
-                for row in &mut rows {
-                    if let (None, Some(target)) = (&format, row["Status"]["MovingTo"].as_str()) {
-                        row["Node"] =
-                            format!("{} (moving to {target})", row["Node"].as_str().unwrap_or("")).into();
-                    }
-                }
-
-                let format =
-                    if quiet { "{{.Name}}" } else { format.as_deref().unwrap_or(DEFAULT_TABLE_FORMAT) };
-                output::print(&images::format_rows_with_titles(
-                    format,
-                    DEFAULT_TABLE_FORMAT,
-                    &rows,
-                    &[("NAME", "VOLUME NAME")],
-                )?);
+                let format = if quiet { Some("{{.Name}}") } else { format.as_deref() };
+                output::print(&format_volumes(rows, format)?);
             }
             Volume::Inspect { names, format, namespace } => {
                 show(&names, format.as_deref(), async |name| inspect_volume(client, &namespace, name).await)
                     .await?;
             }
             Volume::Restore(command) => command.run(client).await?,
+            Volume::Convert(command) => command.run(client).await?,
             Volume::Move(command) => command.run(client).await?,
+            Volume::Resize(command) => command.run(client).await?,
+            Volume::Promote(command) => command.run(client).await?,
             Volume::Rm { names, force, namespace } => {
                 let mut failures = Vec::new();
                 for name in names {
@@ -224,5 +249,25 @@ impl Volume {
         }
 
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_gains_columns_only_if_a_volume_is_replicated() {
+        let local = json!({"Driver": "local", "Name": "cache", "Node": "a"});
+        let status = json!({"Secondary": "b", "State": "Healthy"});
+        let replicated = json!({"Driver": "replicated", "Name": "db", "Node": "a", "Status": status});
+        let words =
+            |rows| format_volumes(rows, None).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
+
+        assert_eq!(words(vec![local.clone()]), "DRIVER VOLUME NAME NODE local cache a");
+        assert_eq!(
+            words(vec![local, replicated]),
+            "DRIVER VOLUME NAME NODE SECONDARY STATE local cache a replicated db a b Healthy"
+        );
     }
 }

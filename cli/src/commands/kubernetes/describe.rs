@@ -10,11 +10,13 @@ mod quotas;
 #[cfg(test)]
 mod tests;
 
+use api::skein_v1::ReplicatedVolume;
 use clap::Args;
 use serde_json::{Map, Value};
 
 use super::{lookup, resources};
 use crate::client::{Client, escape};
+use crate::commands::docker::volume::replicated;
 use crate::commands::{CommandError, Scope};
 use crate::output;
 use page::Page;
@@ -111,6 +113,15 @@ impl Describe {
                     &list_in_namespace("limitranges").await?,
                 )
             }
+            "PersistentVolume" | "PersistentVolumeClaim" => {
+                // The object is described even if the user may not read this.
+                let volumes = replicated::list(client).await.unwrap_or_default();
+                let volume_name =
+                    if kind.namespaced { page::text_at(object, "/spec/volumeName") } else { name.into() };
+                let volume = volumes.iter().find(|volume| volume.volume == volume_name);
+
+                return Ok(generic_description(object) + &volume.map(replication).unwrap_or_default());
+            }
             "Secret" => return Ok(generic_description(&without_secret_values(object))),
             _ => return Ok(generic_description(object)),
         };
@@ -141,6 +152,19 @@ impl Describe {
         output::print(&events_table(&client.get_table(&path).await?, &object["metadata"]["uid"]));
         Ok(())
     }
+}
+
+fn replication(volume: &ReplicatedVolume) -> String {
+    let mut page = Page::default();
+    page.heading(0, "Replication");
+    page.field(1, "Status", volume.status().to_string());
+
+    for (role, replica) in [("Primary", &volume.record.primary), ("Secondary", &volume.record.secondary)] {
+        page.field(1, role, format!("{} ({:?})", replica.node, replica.state));
+    }
+    page.list(1, "Problems", volume.record.problems());
+
+    page.text()
 }
 
 fn items(list: Value) -> Vec<Value> {

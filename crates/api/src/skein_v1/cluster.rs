@@ -48,6 +48,9 @@ pub struct ClusterStatus<Images> {
     /// Absent unless an address or a name is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub api_address: Option<ApiAddress>,
+    /// The replicated volumes that are not healthy. Absent if there is none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unhealthy_volumes: Vec<super::UnhealthyVolume>,
 }
 
 /// Response of `GET api-address` and `PUT api-address`.

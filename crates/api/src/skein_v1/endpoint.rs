@@ -186,8 +186,14 @@ endpoints! {
     PruneVolumes(namespace) = POST ["prune", "volumes", namespace];
     ListVolumeMoves = GET ["volume-moves"];
     StartVolumeMove = POST ["volume-moves"];
+    ConvertVolume = POST ["volume-conversions"];
     GetVolumeMove(id) = GET ["volume-moves", id];
     CancelVolumeMove(id) = DELETE ["volume-moves", id];
+    ListReplicatedVolumes = GET ["replicated-volumes"];
+    /// `volume` is the name of the PersistentVolume, here and in the next two.
+    SetVolumeDestination(volume) = PUT ["replicated-volumes", volume, "destination"];
+    ClearVolumeDestination(volume) = DELETE ["replicated-volumes", volume, "destination"];
+    PromoteVolume(volume) = POST ["replicated-volumes", volume, "promote"];
 
     // Networks.
     ListNetworks = GET ["networks"];

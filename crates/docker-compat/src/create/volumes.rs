@@ -10,6 +10,7 @@ use api::containers::{ANONYMOUS_PREFIX, FILLED, TMPFS, names};
 use serde_json::{Value, json};
 
 use super::{Draft, take_list};
+use crate::driver::Driver;
 use crate::mounts::{self, Mount, Source};
 
 /// A volume that a new container mounts.
@@ -19,6 +20,7 @@ pub struct VolumeRequest {
     pub is_anonymous: bool,
     /// `KEY=VALUE`; an existing volume keeps its own.
     pub labels: Vec<String>,
+    pub driver: Driver,
     pub options: api::nfs::DriverOptions,
 }
 
@@ -116,11 +118,12 @@ impl Mounts {
             )),
             Source::Named(name)
                 if draft.context.reschedule
+                    && mount.driver == Driver::Local
                     && mount.options.is_empty()
                     && !(draft.context.is_shared_volume)(name) =>
             {
                 Err(format!(
-                    "volume {name} is local to one node, so its container cannot be rescheduled: omit --reschedule, or use an NFS volume"
+                    "volume {name} is local to one node, so its container cannot be rescheduled: omit --reschedule, or use an NFS volume or a replicated one"
                 ))
             }
             _ => {
@@ -185,6 +188,7 @@ impl Mounts {
                     name,
                     is_anonymous,
                     labels: mount.labels.clone(),
+                    driver: mount.driver,
                     options: mount.options.clone(),
                 });
 

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::containers::{self, NAME, NAMED, names};
+use api::typed::{PersistentVolume, PersistentVolumeClaim};
 use api::{Object, nfs};
 use bollard_stubs::models::{Ipam, IpamConfig, NetworkCreateRequest};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::keys::Keys;
 use super::{Context, STACK, find};
+use crate::driver::{self, Driver};
 use crate::labels;
 
 /// By their keys in the project.
@@ -18,6 +20,8 @@ pub(super) struct Resources {
     pub volumes: BTreeMap<String, String>,
     /// The names of the claims that every node can mount.
     pub nfs_claims: BTreeSet<String>,
+    /// The names of the claims that have a copy on a second node.
+    pub replicated_claims: BTreeSet<String>,
 }
 
 pub(super) struct Network {
@@ -64,11 +68,19 @@ pub(super) fn translate(
 
     for (key, mut keys) in project.take_entries("volumes") {
         let name = keys.take_text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
-        let claim = claim(&name, &mut keys).map_err(|why| format!("volume {key}: {why}"))?;
+        let in_volume = |why| format!("volume {key}: {why}");
+        let claim_name = names::of_object(&name).map_err(in_volume)?;
+        let existing = find(context.existing, PersistentVolumeClaim::KIND.kind, &claim_name);
 
-        let existing = find(context.existing, claim.kind(), claim.name());
-        if let Some((existing, options)) = existing.zip(nfs::options_of(&claim.0)) {
-            nfs::check_existing(&name, &existing.0, &options)?;
+        let storage = Storage::take(&mut keys, context, existing).map_err(in_volume)?;
+        let claim = claim(&name, &storage, &mut keys).map_err(in_volume)?;
+        let driver = match existing {
+            Some(existing) => storage.check_existing(&name, existing, context, &keys)?,
+            None => storage.driver,
+        };
+
+        if driver == Driver::Replicated {
+            resources.replicated_claims.insert(claim_name);
         }
 
         resources
@@ -126,14 +138,66 @@ fn network(name: &str, keys: &mut Keys) -> Result<Object, String> {
     crate::network::create(json!(request)).map(|(network, _)| network)
 }
 
-fn claim(name: &str, keys: &mut Keys) -> Result<Object, String> {
-    // The data would be stored elsewhere than the file says.
-    if keys.take_text("driver").is_some_and(|driver| driver != "local") {
-        return Err("volume drivers are not supported: use the driver local, which can mount NFS".into());
+/// Where the file and the command want a volume's data.
+struct Storage {
+    driver: Driver,
+    options: nfs::DriverOptions,
+    /// The file names the driver.
+    is_explicit: bool,
+}
+
+impl Storage {
+    fn take(keys: &mut Keys, context: &Context<'_>, existing: Option<&Object>) -> Result<Storage, String> {
+        let name = keys.take_text("driver");
+        let mut storage = Storage {
+            driver: Driver::parse(name.as_deref().unwrap_or_default())?,
+            options: keys.take_pairs("driver_opts").into_iter().collect(),
+            is_explicit: name.is_some(),
+        };
+
+        let is_on_nfs = existing.is_some_and(|claim| nfs::options_of(&claim.0).is_some());
+        if let Some(bytes) = context.replicated_size
+            && storage.options.is_empty()
+            && !is_on_nfs
+        {
+            storage.driver = Driver::Replicated;
+            storage.options = driver::size_options(bytes);
+        }
+
+        Ok(storage)
     }
 
+    /// Returns the driver that the volume has. A difference that `volume convert` or `volume resize` can cause is
+    /// only a warning, so that the file can still be deployed after either.
+    fn check_existing(
+        &self,
+        name: &str,
+        claim: &Object,
+        context: &Context<'_>,
+        keys: &Keys,
+    ) -> Result<Driver, String> {
+        let volume_name = PersistentVolumeClaim::of(claim).spec().volume_name();
+        let volume = find(context.existing, PersistentVolume::KIND.kind, volume_name);
+        let volume = volume.map_or(&Value::Null, |volume| &volume.0);
+        let existing_driver = Driver::of(&claim.0, volume);
+
+        let involves_nfs = self.driver == Driver::Local || nfs::options_of(&claim.0).is_some();
+        match self.driver.check_existing(name, &claim.0, volume, &self.options) {
+            Err(difference) if involves_nfs => return Err(difference),
+            Err(difference) => keys.warn(difference),
+            Ok(()) if self.is_explicit && self.driver != existing_driver => keys.warn(format!(
+                "volume {name} is replicated, although the file names the driver local: to change that, run 'skein volume convert {name} --class local-path'"
+            )),
+            Ok(()) => {}
+        }
+
+        Ok(existing_driver)
+    }
+}
+
+fn claim(name: &str, storage: &Storage, keys: &mut Keys) -> Result<Object, String> {
     let mut claim = containers::claim(&names::of_object(name)?, NAMED);
-    nfs::request(&mut claim, &keys.take_pairs("driver_opts").into_iter().collect())?;
+    storage.driver.request(&mut claim, &storage.options)?;
     labels::store(&mut claim, keys.take_pairs("labels"));
 
     if claim.name() != name {

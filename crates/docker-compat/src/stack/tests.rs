@@ -10,7 +10,18 @@ fn translate_on(node: Option<&str>, project: Value) -> Result<Stack, String> {
     let existing =
         [Object(json!({"kind": "Secret", "metadata": {"name": "old-key"}, "data": {"key.pem": ""}}))];
 
-    translate(project, &Context { name: "s", node, image, read: &|_| Ok(b"hi".into()), existing: &existing })
+    translate(project, &Context { node, image, read: &|_| Ok(b"hi".into()), ..context(&existing) })
+}
+
+fn context(existing: &[Object]) -> Context<'_> {
+    Context {
+        name: "s",
+        node: None,
+        image: &|_| None,
+        read: &|_| Ok(vec![]),
+        existing,
+        replicated_size: None,
+    }
 }
 
 fn project(mut service: Value) -> Value {
@@ -139,10 +150,7 @@ fn a_bind_mount_pins_its_service() {
 
 /// Translates on `node`, as a later deploy does.
 fn redeploy(node: &str, project: &Value, existing: &[Object]) -> Result<Stack, String> {
-    translate(
-        project.clone(),
-        &Context { name: "s", node: Some(node), image: &|_| None, read: &|_| Ok(vec![]), existing },
-    )
+    translate(project.clone(), &Context { node: Some(node), ..context(existing) })
 }
 
 #[test]
@@ -258,4 +266,56 @@ fn a_global_service_can_mount_an_nfs_volume() {
         find(&stack.shared, "PersistentVolumeClaim", &api::containers::names::of_object("s_data").unwrap());
     assert_eq!(api::nfs::options_of(&claim.unwrap().0).unwrap()["device"], ":/a");
     assert_eq!((stack.services[0].workload.kind(), stack.warnings.len()), ("DaemonSet", 0));
+}
+
+fn project_with_volume() -> Value {
+    let mut project = project(json!({"volumes": [{"type": "volume", "source": "data", "target": "/data"}]}));
+    project["secrets"] = json!({});
+    project
+}
+
+fn deploy_replicated(project: Value, existing: &[Object]) -> Stack {
+    translate(project, &Context { replicated_size: Some(1 << 30), ..context(existing) }).unwrap()
+}
+
+fn only_claim(stack: &Stack) -> &Object {
+    stack.shared.iter().find(|object| object.kind() == "PersistentVolumeClaim").unwrap()
+}
+
+#[test]
+fn a_service_with_a_replicated_volume_fails_over_and_has_one_writer() {
+    let mut project = project_with_volume();
+    project["volumes"]["data"] = json!({"driver": "replicated", "driver_opts": {"size": "10G"}});
+
+    let stack = translate_on(None, project.clone()).unwrap();
+    assert_eq!(stack.warnings, [""; 0]);
+    assert_eq!(only_claim(&stack).text("/spec/storageClassName"), "replicated");
+    assert_eq!(only_claim(&stack).text("/spec/resources/requests/storage"), "10Gi");
+
+    project["services"]["my_app"]["deploy"] = json!({"update_config": {"order": "start-first"}});
+    let stack = translate_on(None, project).unwrap();
+    assert_eq!(stack.services[0].workload.text("/spec/strategy/type"), "Recreate");
+    assert!(stack.warnings.concat().contains("single writer"));
+}
+
+#[test]
+fn the_flag_replicates_local_volumes_but_not_nfs() {
+    let stack = deploy_replicated(project_with_volume(), &[]);
+    assert_eq!(only_claim(&stack).text("/spec/storageClassName"), "replicated");
+
+    let mut project = project_with_volume();
+    project["volumes"]["data"]["driver_opts"] = json!({"type": "nfs", "o": "addr=nas", "device": ":/a"});
+    assert_eq!(only_claim(&deploy_replicated(project, &[])).text("/spec/storageClassName"), "");
+}
+
+#[test]
+fn an_existing_volume_keeps_its_class() {
+    let local = translate_on(None, project_with_volume()).unwrap();
+    let warnings = deploy_replicated(project_with_volume(), &local.shared).warnings.concat();
+    assert!(warnings.contains("skein volume convert s_data --class replicated --size 1Gi"), "{warnings}");
+    assert!(warnings.contains("does not fail over"), "{warnings}");
+
+    let converted = deploy_replicated(project_with_volume(), &[]).shared;
+    assert_eq!(deploy_replicated(project_with_volume(), &converted).warnings, [""; 0]);
+    assert_eq!(redeploy("host1", &project_with_volume(), &converted).unwrap().warnings, [""; 0]);
 }

@@ -6,6 +6,7 @@ use api::containers::sandbox::Sandbox;
 use serde_json::{Value, json};
 
 use super::{Draft, SERVICE, STACK, object_name, placement};
+use crate::inspect::claims;
 
 /// `is_awaited`: another service waits for it to complete.
 pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool) -> Result<Object, String> {
@@ -32,15 +33,18 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
     let replicas = replicas.or(scale).unwrap_or(1);
     let has_volume =
         pod.list("/spec/volumes").iter().any(|volume| volume.get("persistentVolumeClaim").is_some());
-    let has_local_volume =
-        crate::inspect::claims(&pod.0).any(|claim| !draft.resources.nfs_claims.contains(claim));
+    let resources = draft.resources;
+    let is_on_nfs = |claim: &str| resources.nfs_claims.contains(claim);
+    let is_replicated = |claim: &str| resources.replicated_claims.contains(claim);
+    let has_replicated_volume = claims(&pod.0).any(is_replicated);
+    let has_local_volume = claims(&pod.0).any(|claim| !is_on_nfs(claim) && !is_replicated(claim));
 
     let has_address = Sandbox::of(&pod)?.networks.iter().flatten().any(|endpoint| endpoint.address.is_some());
     if has_address && (replicas > 1 || kind == "DaemonSet") {
         return Err("replicas cannot share an ipv4_address: remove it".into());
     }
 
-    if has_local_volume && kind == "DaemonSet" {
+    if (has_local_volume || has_replicated_volume) && kind == "DaemonSet" {
         return Err(
             "a volume is on one node, so a global service cannot mount it: use a bind mount or NFS".into()
         );
@@ -87,12 +91,15 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
     }
 
     let needs_node = crate::ports::host_ports(&pod).next().is_some() || pod.0["spec"]["hostNetwork"] == true;
-    set_update_strategy(
-        draft,
-        &mut workload,
-        has_address || needs_node,
-        has_volume || has_address || replicas <= 1,
-    )?;
+    let exclusive_reason = if has_address || needs_node {
+        Some("the old pod has a port or an address that the new one needs, so it stops first")
+    } else if has_replicated_volume {
+        Some("a replicated volume has a single writer, so the old pod stops first")
+    } else {
+        None
+    };
+
+    set_update_strategy(draft, &mut workload, exclusive_reason, has_volume || has_address || replicas <= 1)?;
     Ok(workload)
 }
 
@@ -116,12 +123,12 @@ fn set_job_fields(spec: &mut Value, replicas: u32, retries: i32) {
     spec["podFailurePolicy"] = json!({"rules": [rule]});
 }
 
-/// `is_exclusive`: a new pod may be unable to start beside an old one. `is_single`: with `stop-first`, no new pod may
+/// `exclusive_reason`: why a new pod cannot start beside an old one. `is_single`: with `stop-first`, no new pod may
 /// start while an old one is still stopping.
 fn set_update_strategy(
     draft: &mut Draft<'_>,
     workload: &mut Object,
-    is_exclusive: bool,
+    exclusive_reason: Option<&str>,
     is_single: bool,
 ) -> Result<(), String> {
     let mut keys = draft.deploy.take_section("update_config");
@@ -132,11 +139,8 @@ fn set_update_strategy(
     };
 
     let mut starts_first = keys.take("order") == "start-first";
-    if starts_first && is_exclusive {
-        keys.warn_unsupported(
-            "order",
-            "the old pod has a port or an address that the new one needs, so it stops first",
-        );
+    if starts_first && let Some(reason) = exclusive_reason {
+        keys.warn_unsupported("order", reason);
         starts_first = false;
     }
 

@@ -4,8 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::Object;
-use api::typed::{ConfigMap, Network, PersistentVolume, PersistentVolumeClaim, Secret, Service};
+use api::replication;
+use api::skein_v1::{ClusterStatus, Endpoint};
+use api::typed::{
+    ConfigMap, Network, PersistentVolume, PersistentVolumeClaim, Secret, Service, StorageClass,
+};
 use clap::Args;
+use docker_compat::driver::{self, Driver};
+use docker_compat::size;
 use docker_compat::stack::{self, Context, STACK, Stack, find};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -34,6 +40,9 @@ pub struct Deploy {
     /// Use the existing images of services that have 'build'.
     #[arg(long)]
     no_build: bool,
+    /// Keep a copy of each named local volume on a second node. New volumes get this size, such as 10G.
+    #[arg(long, value_name = "SIZE", value_parser = size::volume_bytes)]
+    replicate_volumes: Option<u64>,
     /// Wait until all services are ready.
     #[arg(long)]
     wait: bool,
@@ -62,6 +71,7 @@ impl Deploy {
                 image,
                 read: &project::read,
                 existing: &existing_objects,
+                replicated_size: self.replicate_volumes,
             };
 
             stack::translate(project.clone(), &context).map_err(CommandError::Failed)
@@ -83,6 +93,7 @@ impl Deploy {
             return self.print(&stack);
         }
 
+        check_replication(client, &stack, &existing_objects).await?;
         deployed.check(&stack).await?;
         self.apply(deployed, stack, existing_objects).await
     }
@@ -184,6 +195,23 @@ impl Deploy {
 
         Ok(())
     }
+}
+
+/// Refuses new replicated volumes that would stay pending, as far as the user may read the cluster's state.
+async fn check_replication(client: &Client, stack: &Stack, existing: &[Object]) -> Result<(), CommandError> {
+    let mut new_objects =
+        stack.shared.iter().filter(|object| find(existing, object.kind(), object.name()).is_none());
+    if !new_objects.any(|object| Driver::of(&object.0, &Value::Null) == Driver::Replicated) {
+        return Ok(());
+    }
+
+    let status: Option<ClusterStatus<Value>> =
+        if_allowed(client.fetch(&Endpoint::ClusterStatus.path()).await)?;
+    let classes = if_allowed(list(client, &[StorageClass::KIND], "", None).await)?;
+    let Some((status, classes)) = status.zip(classes) else { return Ok(()) };
+
+    let class = classes.iter().find(|class| class.name() == replication::CLASS);
+    driver::check_cluster(status.voters.len(), class).map_err(CommandError::Failed)
 }
 
 fn is_orphaned(stack: &Stack, object: &Object) -> bool {

@@ -12,6 +12,7 @@ use api::skein_v1::{Endpoint, MovePhase, MoveRequest, MoveStatus, VolumeMove};
 use api::typed::{PersistentVolume, Pod, VolumePhase};
 use clap::Args;
 
+use super::replicated;
 use crate::client::{self, Client, ClientError};
 use crate::commands::CommandError;
 use crate::commands::kubernetes::resources;
@@ -27,8 +28,7 @@ const UNAVAILABLE_TIMEOUT_MS: u64 = 60_000;
 pub struct Move {
     /// Volume name. Volumes that its pods also mount move with it.
     name: String,
-    /// The node to move it to.
-    #[arg(required_unless_present = "cancel")]
+    /// The node to move it to [default for a replicated volume: that of its other copy].
     node: Option<String>,
     /// Return once the move has started. Run the command again to follow it.
     #[arg(short, long)]
@@ -47,6 +47,17 @@ impl Move {
         let name = &self.name;
         let running_move = find_running_move(client, &self.namespace, &claim).await?;
 
+        // A replicated volume has such a move only while it is converted or restored.
+        if running_move.is_none()
+            && let Some(volume) = replicated::find(client, &self.namespace, &claim).await?
+        {
+            return if self.cancel {
+                replicated::cancel_move(client, &volume, name).await
+            } else {
+                replicated::move_to(client, &volume, self.node, self.detach).await
+            };
+        }
+
         if self.cancel {
             let running_move = running_move
                 .ok_or_else(|| CommandError::NotFound(format!("volume {name} is not being moved")))?;
@@ -63,8 +74,12 @@ impl Move {
             return Ok(());
         }
 
+        if self.node.is_none() {
+            return Err(CommandError::Failed(format!("name the node: skein volume move {name} NODE")));
+        }
+
         let is_same = |running_move: &VolumeMove| {
-            running_move.origin.is_none() && Some(&running_move.to) == self.node.as_ref()
+            running_move.origin.is_none() && running_move.conversion.is_none() && Some(&running_move.to) == self.node.as_ref()
         };
         let record = match running_move.filter(is_same) {
             Some(running_move) => running_move,
@@ -85,7 +100,7 @@ impl Move {
 }
 
 /// The move that a claim is part of.
-async fn find_running_move(
+pub(super) async fn find_running_move(
     client: &Client,
     namespace: &str,
     claim: &str,
@@ -190,7 +205,10 @@ pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandE
         )));
     }
 
-    println!("{} on {}.", subject(&ended_move, "is now", "are now"), ended_move.to);
+    match &ended_move.conversion {
+        Some(conversion) => println!("{} the class {}.", subject(&ended_move, "now has", "now have"), conversion.class),
+        None => println!("{} on {}.", subject(&ended_move, "is now", "are now"), ended_move.to),
+    }
     Ok(())
 }
 
@@ -198,7 +216,7 @@ fn is_transient(error: &ClientError) -> bool {
     error.code().is_none_or(|code| code >= 500)
 }
 
-/// The volumes that would be lost with a node. Those that are deleted with their pod are left out.
+/// The volumes that would be lost with a node. Those that are replicated or deleted with their pod are left out.
 async fn volumes_on(client: &Client, node: &str) -> Result<Vec<Object>, CommandError> {
     let list = async |kind| -> Result<Vec<Object>, CommandError> {
         let list = Object(client.get(&resources::kind(kind)?.path(None)).await?);
@@ -206,6 +224,7 @@ async fn volumes_on(client: &Client, node: &str) -> Result<Vec<Object>, CommandE
     };
     let mut volumes = list("persistentvolumes").await?;
     volumes.retain(|volume| volume_node(volume) == Some(node) && !volume.is_deleting());
+    volumes.retain(|volume| !api::replication::is_replicated(volume));
 
     for claim in list("persistentvolumeclaims").await? {
         let mut owners = claim.meta().owner_references();

@@ -10,7 +10,7 @@ cache=$(realpath -m "${1:-$(dirname "$0")/../../.cache/vm}")
 version=$(sha256sum <"$0")
 packages=systemd,systemd-sysv,dbus,udev,procps,iproute2,nftables,openssh-server,sudo,curl,ca-certificates,zstd,initramfs-tools
 case ${2:-debian-12} in
-    debian-12) suite=bookworm arch=amd64 packages+=,grub-pc-bin,nfs-kernel-server,tcpdump ;;
+    debian-12) suite=bookworm arch=amd64 packages+=,grub-pc-bin,nfs-kernel-server,tcpdump,drbd-utils,e2fsprogs,mount ;;
     # With AppArmor and the NSS modules of a desktop installation. tcpdump brings an AppArmor profile.
     debian-13) suite=trixie arch=amd64 packages+=,network-manager,libpam-systemd,systemd-resolved,libnss-resolve,libnss-myhostname,apparmor,tcpdump ;;
     debian-12-arm64) suite=bookworm arch=arm64 ;;
@@ -90,6 +90,8 @@ else
 fi
 # Nothing of NFS runs or listens until a check starts it.
 [[ $packages != *nfs* ]] || systemctl --root="$root" --quiet disable nfs-server nfs-blkmap nfs-client.target rpcbind rpcbind.socket
+# The agent configures DRBD itself. The system `minimal` runs no packaged services.
+[[ $packages != *systemd*drbd* ]] || systemctl --root="$root" --quiet mask drbd.service
 
 # A box boots by itself. GRUB's two stages are put before the partition as they are: grub-install would want a loop device.
 if [[ $packages = *grub* ]]; then

@@ -5,6 +5,8 @@
 # BusyBox is the init, and runit restarts the agent.
 # shellcheck disable=SC2034
 MINIMAL_PACKAGES=busybox-static,runit,kmod,procps,iproute2,nftables,openssh-server,curl,ca-certificates,libseccomp2,zstd,initramfs-tools
+# For replicated volumes. losetup is in the package mount.
+MINIMAL_PACKAGES+=,drbd-utils,e2fsprogs,mount
 
 # install_minimal_init ROOT
 install_minimal_init() {

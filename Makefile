@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo check test lint fmt docs bench bench-store perf release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz fuzz-guided leaks vm clients parity console-test
+.PHONY: help demo check test lint fmt docs bench bench-store perf release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz fuzz-guided leaks vm vm-replicated clients parity console-test
 
 # Handed to demo, chaos, bench, check and test: make demo ARGS=--once, make test ARGS='-E "package(api)"'
 ARGS ?=
@@ -126,6 +126,11 @@ vm: ## Test packaging, shutdown, power loss, other software on the host, and the
 	@ARCH= scripts/package.sh
 	$(if $(filter arm64,$(or $(ARGS),arm64)),@scripts/setup.sh vm-arm64 arm64 && ARCH=arm64 SKEIN_BIN= scripts/package.sh)
 	@$(ENV); testbed/vm/checks.sh $(ARGS)
+
+vm-replicated: ## Test replicated volumes with DRBD and PostgreSQL in QEMU VMs (needs root; ARGS: faults many large speed lifecycle, or --help)
+	@$(SETUP_CLUSTER) vm-replicated package
+	$(if $(and $(SKEIN_BIN),$(TESTBED_BIN)),,@ARCH= scripts/release.sh $(if $(SKEIN_BIN),,skein) $(if $(TESTBED_BIN),,testbed))
+	@$(ENV); exec testbed/vm/replicated/run.py $(ARGS)
 
 box: ## Build the package and a libvirt box for `vagrant up` (needs root)
 	@[ "$$EUID" = 0 ] || { echo "box: building the disk needs root: run 'sudo make box'" >&2; exit 1; }

@@ -4,14 +4,14 @@
 # The caller sets `purposes`, `build` and `install`.
 
 PURPOSES=(demo test check lint console bench bench-api bench-compose bench-volumes bench-net package amd64 arm64 vm vm-arm64
-    clients parity programs fuzz docs)
+    vm-replicated clients parity programs fuzz docs)
 OLDEST_NODE=18.18
 
 validate_purposes() {
     local purpose
     for purpose in "${purposes[@]}"; do
         [[ " ${PURPOSES[*]} " = *" $purpose "* ]] || fail "unknown purpose '$purpose' (${PURPOSES[*]})"
-        [[ -n $build || $purpose =~ ^(demo|test|vm|vm-arm64)$ ]] || fail "--no-build is for demo, test and vm, not for $purpose"
+        [[ -n $build || $purpose =~ ^(demo|test|vm|vm-arm64|vm-replicated)$ ]] || fail "--no-build is for demo, test and vm, not for $purpose"
         [[ -n $install || $purpose = check ]] || fail "--no-install is for check, not for $purpose"
     done
 }
@@ -186,6 +186,11 @@ needs_of() {
             needs_of_qemu
             need_program qemu-system-aarch64 qemu-system-arm
             need "a static emulator for arm64 programs" qemu-user-static any_exists /usr/lib/binfmt.d/qemu-aarch64.conf
+            ;;
+        vm-replicated)
+            needs_of_qemu
+            need_program python3
+            need "PostgreSQL's server, for a small image of it" postgresql any_exists /usr/lib/postgresql/*/bin/postgres
             ;;
         clients)
             needs_of test

@@ -1,0 +1,163 @@
+#!/usr/bin/env -S python3 -B
+"""Tests replicated volumes with the real DRBD, on three virtual machines. Needs root.
+
+SKEIN_BIN and TESTBED_BIN name the binaries; the default is what `make release` builds. SKEIN_TEST_SLOWDOWN multiplies all timeouts.
+"""
+
+import argparse
+import contextlib
+import os
+import secrets
+import signal
+import subprocess
+import sys
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import evidence
+import faults
+import lifecycle
+import scale
+import speed
+from machines import SERVICE, CheckError, Machines, UnavailableError, until
+from replicas import delete_workloads
+
+CHECKOUT = Path(__file__).resolve().parents[3]
+CACHE = Path(os.environ.get("SKEIN_CACHE") or CHECKOUT / ".cache").resolve()
+SKEIN = Path(os.environ.get("SKEIN_BIN") or CHECKOUT / "target/dist/skein").resolve()
+TESTBED = Path(os.environ.get("TESTBED_BIN") or CHECKOUT / "target/dist/skein-testbed").resolve()
+SECTIONS = ["faults", "many", "large", "speed", "lifecycle"]
+# Set for the process that runs in the testbed's network.
+INSIDE = "SKEIN_REPLICATED_INSIDE"
+DIE_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
+INSTALL = "cd /usr/local/bin; cat >skein.new; chmod +x skein.new; mv skein.new skein; sync skein ."
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"any of {', '.join(SECTIONS)} (default: all)")
+    parser.add_argument("--seed", type=int, default=secrets.randbelow(1 << 30), help="repeats the faults, but not their timing")
+    parser.add_argument("--faults", type=int, default=50, metavar="COUNT", help="the number of faults (default: 50)")
+    parser.add_argument(
+        "--kind", action="append", choices=faults.KINDS, metavar="KIND", help=f"only these faults: {', '.join(faults.KINDS)}"
+    )
+    parser.add_argument("--keep", action="store_true", help="leave the cluster running; after a failure, with its faults and volumes")
+    parser.add_argument(
+        "--reuse", action="store_true", help="heal, empty and use the kept cluster, and keep it; installs a changed SKEIN_BIN"
+    )
+    parser.add_argument("--directory", type=Path, default=CACHE / "replicated", help="for the machines' disks and logs")
+    arguments = parser.parse_args()
+
+    for section in arguments.sections:
+        if section not in SECTIONS:
+            parser.error(f"unknown section '{section}': choose from {', '.join(SECTIONS)}")
+    if arguments.faults < 1:
+        parser.error("--faults must be at least 1")
+    for binary in SKEIN, TESTBED:
+        if not binary.is_file():
+            parser.error(f"{binary} does not exist: run 'make vm-replicated', or set SKEIN_BIN and TESTBED_BIN")
+
+    arguments.directory = arguments.directory.resolve()
+    return arguments
+
+
+def binary_version() -> str:
+    return f"{SKEIN} {SKEIN.stat().st_mtime_ns}"
+
+
+def reset(machines: Machines) -> None:
+    """Undoes what an interrupted run may have left."""
+    machines.heal()
+    machines.on_all(f"sv up {SERVICE}; {lifecycle.RESTORE_TOOLS}; {speed.REMOVE}")
+
+    installed = machines.directory / "installed"
+    if installed.read_text() != binary_version():
+        print(f"installing {SKEIN}")
+        machines.on_all(INSTALL, SKEIN.read_bytes())
+        for node in machines.nodes:
+            machines.restart_agent(node)
+        installed.write_text(binary_version())
+
+    until("the nodes", machines.require_ready_nodes)
+    for node in machines.nodes:
+        machines.set_cordoned(node, False)
+    delete_workloads(machines)
+
+
+def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
+    sections: dict[str, Callable[[Machines], None]] = {
+        "faults": lambda machines: faults.run(machines, arguments.seed, arguments.faults, arguments.kind or list(faults.KINDS)),
+        "many": scale.run_many,
+        "large": scale.run_large,
+        "speed": speed.run,
+        "lifecycle": lifecycle.run,
+    }
+    if arguments.reuse:
+        reset(machines)
+
+    for name in arguments.sections or SECTIONS:
+        print(f"=== {name}" + (f", seed {arguments.seed}" if name == "faults" else ""))
+        started_at = time.monotonic()
+        machines.set_buffered_copies(name in ("faults", "many"))
+        until("the nodes", machines.require_ready_nodes)
+
+        sections[name](machines)
+
+        delete_workloads(machines)
+        print(f"ok  deletion left no files, devices or mounts\n=== {name} passed in {time.monotonic() - started_at:.0f} s")
+
+
+def run_inside(arguments: argparse.Namespace) -> int:
+    machines = Machines(TESTBED, arguments.directory)
+    try:
+        run_sections(machines, arguments)
+    except (CheckError, UnavailableError) as error:
+        print(f"FAIL at {time.strftime('%T')}\n{traceback.format_exc()}")
+        evidence.print_all(machines)
+        print(f"FAIL (seed {arguments.seed}): {error}")
+        return 1
+
+    return 0
+
+
+@contextlib.contextmanager
+def removed_afterwards(directory: Path) -> Iterator[None]:
+    """A separate process stops the machines when its input closes, which also happens if this one is killed."""
+    # An interrupted `up` needs a moment to end, and `down` is refused until then.
+    script = 'read -r _; sleep 1; exec "$0" down --directory "$1" >/dev/null'
+    with subprocess.Popen(["sh", "-c", script, TESTBED, directory], stdin=subprocess.PIPE, start_new_session=True):
+        yield
+
+
+def run_outside(arguments: argparse.Namespace) -> int:
+    location = ["--directory", str(arguments.directory)]
+    environment = {**os.environ, "SKEIN_BIN": str(SKEIN), "SKEIN_CACHE": str(CACHE), INSIDE: "1"}
+
+    def testbed(command: str, *words: str) -> int:
+        return subprocess.run([*DIE_WITH_PARENT, str(TESTBED), command, *location, *words], env=environment, check=False).returncode
+
+    is_kept = arguments.keep or arguments.reuse
+    with contextlib.nullcontext() if is_kept else removed_afterwards(arguments.directory):
+        if not arguments.reuse:
+            testbed("down")
+            if testbed("up", "--driver", "qemu", "--system", "minimal", "--nodes", "3") != 0:
+                return 2
+            (arguments.directory / "installed").write_text(binary_version())
+
+        code = testbed("shell", "outside", sys.executable, "-B", "-u", __file__, *sys.argv[1:])
+
+    if is_kept:
+        print(f"The cluster is kept. To stop it: {TESTBED} down {' '.join(location)}")
+    return code
+
+
+def main() -> int:
+    arguments = parse_arguments()
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    return run_inside(arguments) if INSIDE in os.environ else run_outside(arguments)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -108,6 +108,7 @@ fn short_cases_on_one_cluster() {
         workloads::node_resources::containers_stop_together_or_are_killed(world),
         network::ports::unavailable_host_port_is_reported(world),
         storage::volumes::volume_outlives_its_pod_and_ends_with_its_claim(world),
+        storage::replicated::claim_waits_for_nodes_with_drbd_utils(world),
         network::services::session_affinity_and_local_traffic_policy(world),
         network::services::unready_pods_resolve_only_if_published(world),
         network::services::kubectl_applies_tcp_and_udp_on_one_port(world),

@@ -3,6 +3,7 @@
 pub mod backups;
 pub mod durability;
 pub mod nfs;
+pub mod replicated;
 pub mod stalled_volumes;
 pub mod volume_moves;
 pub mod volumes;

@@ -8,7 +8,7 @@ use testbed::KillMode;
 
 use crate::support::world::{World, pod};
 
-fn claim(name: &str) -> Value {
+pub fn claim(name: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}},
@@ -16,7 +16,7 @@ fn claim(name: &str) -> Value {
 }
 
 /// A pod that has the claim at `/data`.
-fn pod_using(claim: &str, name: &str, line: &str) -> Value {
+pub fn pod_using(claim: &str, name: &str, line: &str) -> Value {
     let mut pod = pod(name, line, "Always");
     pod["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": claim}}]);
     pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);

@@ -3,6 +3,7 @@
 //! `control::moves` decides. A move lives in the store, so each node continues its part after a restart.
 
 pub(crate) mod jobs;
+mod mounts;
 mod record;
 mod replacements;
 mod source;
@@ -17,12 +18,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api::errors::ApiError;
-use api::skein_v1::{MovePhase, MoveRequest, MoveStatus, VolumeMove};
+use api::network::ClusterNetwork;
+use api::skein_v1::{ConversionRequest, MovePhase, MoveRequest, MoveStatus, VolumeMove};
 use api::typed::{Node, PersistentVolume};
 use control::health::Health;
-use control::moves::{self, Action, Facts, Readiness};
+use control::moves::{self, Action, Facts, Plan, Readiness};
 use control::{Now, features};
 use parking_lot::{Mutex, MutexGuard};
+use raft_store::View;
 use runtime::Runtime;
 use serde_json::Value;
 use tracing::warn;
@@ -88,9 +91,28 @@ impl Mover {
 
     /// Checks a request and records its move. With an `origin`, the data comes from the [`Fill`].
     pub async fn start(&self, request: MoveRequest, origin: Option<Value>) -> Result<VolumeMove, ApiError> {
+        let dry_run = request.dry_run;
+        self.begin(dry_run, move |view, setting, template| {
+            moves::plan(view, setting, &request, VolumeMove { origin: origin.clone(), ..template })
+        })
+        .await
+    }
+
+    /// Checks a request and records the move that converts its volume.
+    pub async fn convert(&self, request: ConversionRequest) -> Result<VolumeMove, ApiError> {
+        self.begin(false, move |view, setting, template| {
+            moves::plan_conversion(view, setting, &request, template)
+        })
+        .await
+    }
+
+    async fn begin<P>(&self, dry_run: bool, plan: P) -> Result<VolumeMove, ApiError>
+    where
+        P: Fn(&View, (Now, ClusterNetwork), VolumeMove) -> Result<Plan, String> + Clone + Send + 'static,
+    {
         let id = format!("{:012x}", clock::random_u64() >> 16);
         let epoch = self.cluster.identity.epoch;
-        let template = VolumeMove { id, epoch, origin, started: clock::agreed(), ..VolumeMove::default() };
+        let template = VolumeMove { id, epoch, started: clock::agreed(), ..VolumeMove::default() };
         let mut attempts = Attempts::default();
         while attempts.next().await.is_some() {
             let view = self.objects.view(Freshness::Linearizable).await?;
@@ -101,16 +123,15 @@ impl Mover {
 
             let setting = (Now { millis: clock::millis(), wall: clock::agreed() }, *self.cluster.network());
             let plan_view = view.clone();
-            let move_request = request.clone();
+            let plan = plan.clone();
             let template = template.clone();
-            let planned_move =
-                clock::blocking(move || moves::plan(&plan_view, setting, &move_request, template)).await;
+            let planned_move = clock::blocking(move || plan(&plan_view, setting, template)).await;
             let planned_move = planned_move.map_err(|error| ApiError::Internal(error.to_string()))?;
-            let planned_move = planned_move.map_err(ApiError::BadRequest)?;
+            let Plan { record: planned_move, successors } = planned_move.map_err(ApiError::BadRequest)?;
             if let Readiness::Refused(reason) = replacements::check(self, &view, &planned_move).await? {
                 return Err(ApiError::BadRequest(reason));
             }
-            if request.dry_run || record::write(&self.cluster, &view, &planned_move).await? {
+            if dry_run || record::write(&self.cluster, &view, &planned_move, successors).await? {
                 return Ok(planned_move);
             }
         }
@@ -128,8 +149,12 @@ impl Mover {
                 return Ok(stored_move);
             }
 
-            let failed_move = moves::failed(&stored_move, "it was cancelled");
-            if record::write(&self.cluster, &view, &failed_move).await? {
+            let failed_move = if stored_move.epoch == self.cluster.identity.epoch {
+                moves::failed(&stored_move, "it was cancelled")
+            } else {
+                moves::interrupted(&stored_move)
+            };
+            if record::write(&self.cluster, &view, &failed_move, Vec::new()).await? {
                 return Ok(failed_move);
             }
         }
@@ -232,7 +257,7 @@ async fn perform(mover: &Mover, target: &Target, record: &VolumeMove, action: &A
 /// Removes the discarded directories of an ended move, retrying until they are gone.
 async fn remove_discarded_directories(mover: &Mover, record: &VolumeMove, paths: &[String]) {
     let cluster = &mover.cluster;
-    for (moved_volume, path) in record.volumes.iter().zip(paths) {
+    for path in paths {
         loop {
             // Removal is irreversible, so it is decided from a linearizable read.
             let Some(view) = cluster.store.linearizable_view().await else {
@@ -245,7 +270,11 @@ async fn remove_discarded_directories(mover: &Mover, record: &VolumeMove, paths:
 
             let Err(error) = volumes::run_job(Remove(path.into())).await else { break };
             warn!(path, %error, "cannot remove the discarded directory of a moved volume");
-            if let Some(volume) = get_object(&view, PersistentVolume::KIND, "", &moved_volume.volume) {
+            let moved =
+                record.volumes.iter().find(|moved| [&moved.from_path, &moved.to_path].contains(&path));
+            if let Some(volume) =
+                moved.and_then(|moved| get_object(&view, PersistentVolume::KIND, "", &moved.volume))
+            {
                 let message = format!("{path} on {}: {error}", cluster.name());
                 Report::warning(PersistentVolume::KIND, &volume, "VolumeFailedDelete", &message)
                     .send_in_background(cluster);

@@ -1,14 +1,17 @@
 //! Reads a backup on a machine that is in no cluster, for a restore of the whole cluster.
 //!
 //! The images are restored to this machine at once. The volumes wait for their nodes ([`super::pending`]).
+//! A replicated volume has no copies in the new cluster, so it becomes a local one.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use api::keys;
-use api::skein_v1::{BackupRepository, BackupSummary, ClusterRestore};
-use api::typed::PersistentVolume;
-use control::directory::{clear_move, is_moving, provisioned_path};
+use api::skein_v1::{BackupRepository, BackupSummary, ClusterRestore, VolumeCopy};
+use api::typed::{Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
+use api::{Object, keys, replication};
+use control::LOCAL_PATH;
+use control::directory::{self, VOLUMES_DIR_ANNOTATION, clear_move, is_moving, provisioned_path};
+use control::moves::{localize, successor};
 use images::{Digest, ImageStore, files};
 use raft_store::View;
 use serde_json::json;
@@ -18,7 +21,7 @@ use super::catalog::{self, Manifest};
 use super::restic::{self, Restic};
 use super::settings::{self, SETTINGS, Settings};
 use super::volume_jobs::restored_directory;
-use super::{BackupError, from_json, on_disk, pending};
+use super::{BackupError, from_json, on_disk, pending, restores, selection};
 use crate::clock;
 use crate::config::Config;
 use crate::keyring::Secrets;
@@ -29,6 +32,8 @@ pub struct FetchedBackup {
     restic: Restic,
     repository: BackupRepository,
     manifest: Manifest,
+    /// This machine's directory for volumes.
+    volumes_directory: String,
     /// The data keys of the backed-up cluster.
     pub keys: Secrets,
 }
@@ -63,7 +68,8 @@ pub async fn fetch(
 
     let keys =
         from_json(&Zeroizing::new(restic.split_file(&manifest.state, catalog::STATE_KIND, state).await?))?;
-    Ok(FetchedBackup { restic, repository: request.repository, manifest, keys })
+    let volumes_directory = config.data.join("volumes").to_string_lossy().into_owned();
+    Ok(FetchedBackup { restic, repository: request.repository, manifest, volumes_directory, keys })
 }
 
 impl FetchedBackup {
@@ -95,11 +101,30 @@ impl FetchedBackup {
     }
 
     /// What the operator must know about the restored data.
-    pub fn warnings(&self) -> Vec<String> {
+    pub fn warnings(&self, view: &View) -> Vec<String> {
         let contents = &self.manifest.contents;
         let left_out =
             contents.left_out.iter().map(|line| format!("the backup leaves out the volume {line}"));
-        contents.problems().into_iter().chain(left_out).collect()
+        let mut warnings: Vec<String> = contents.problems().into_iter().chain(left_out).collect();
+
+        for volume in store::list(view, PersistentVolume::KIND, None) {
+            if !replication::is_replicated(&volume) || successor::is_unfinished(&volume) {
+                continue;
+            }
+
+            let label = selection::claim_label(&volume);
+            let has_copy =
+                contents.volumes.iter().any(|saved| saved.name == volume.name() && saved.copy.is_some());
+            if has_copy {
+                warnings.push(restores::local_volume_warning(&label, &volume));
+            } else if selection::claim_of(view, &volume).is_some() {
+                warnings.push(format!(
+                    "the backup has no data of the replicated volume {label}, so it waits for the nodes that have its copies. If they are lost, delete it, then create it again or restore it from another backup"
+                ));
+            }
+        }
+
+        warnings
     }
 
     pub fn id(&self) -> &str {
@@ -113,6 +138,13 @@ impl FetchedBackup {
         for backup_volume in &self.manifest.contents.volumes {
             let volume = store::get(view, PersistentVolume::KIND, "", &backup_volume.name);
             let Some((mut volume, copy)) = volume.zip(backup_volume.copy.clone()) else { continue };
+            if replication::is_replicated(&volume) {
+                for (key, object) in self.localized(view, volume, copy, cluster, node) {
+                    plan = plan.put(&key, encode(object));
+                }
+                continue;
+            }
+
             let Some((parent, _)) = provisioned_path(&volume).and_then(|path| path.rsplit_once('/')) else {
                 continue;
             };
@@ -138,16 +170,46 @@ impl FetchedBackup {
 
         plan.put(SETTINGS, json!(new_settings).to_string())
     }
+
+    /// A replicated volume as a local one that waits for its data, and its claim, each with its key. It goes to the
+    /// first node, unless its pods need another.
+    fn localized(
+        &self,
+        view: &View,
+        mut volume: Object,
+        copy: VolumeCopy,
+        cluster: &str,
+        first_node: &str,
+    ) -> Vec<(String, Object)> {
+        let node = localize::required_node(view, &volume).unwrap_or_else(|| first_node.into());
+        let class = store::get(view, StorageClass::KIND, "", LOCAL_PATH);
+        let other_node = store::get(view, Node::KIND, "", &node).filter(|_| node != first_node);
+        let node_directory = other_node.as_ref().and_then(|node| node.annotation(VOLUMES_DIR_ANNOTATION));
+        let parent = class
+            .and_then(|class| directory::of_class(StorageClass::of(&class)))
+            .unwrap_or_else(|| node_directory.unwrap_or(&self.volumes_directory).into());
+
+        let mut objects = Vec::new();
+        if let Some(mut claim) = selection::claim_of(view, &volume) {
+            localize::localize_claim(&mut claim);
+            objects.push((keys::object(PersistentVolumeClaim::KIND, claim.namespace(), claim.name()), claim));
+        }
+
+        localize::localize(&mut volume, &node);
+        pending::mark(&mut volume, &parent, cluster, copy);
+        objects.push((keys::object(PersistentVolume::KIND, "", volume.name()), volume));
+        objects
+    }
 }
 
-fn encode(volume: api::Object) -> Vec<u8> {
+fn encode(volume: Object) -> Vec<u8> {
     volume.without_resource_version().to_vec()
 }
 
 /// Ends the moves of volumes in a restored state, whose records are not restored.
 pub fn end_moves(view: &View, mut plan: TransactionBuilder) -> TransactionBuilder {
     for mut volume in store::list(view, PersistentVolume::KIND, None).into_iter().filter(is_moving) {
-        clear_move(&mut volume);
+        successor::abandon(&mut volume);
         plan = plan.put(&keys::object(PersistentVolume::KIND, "", volume.name()), encode(volume));
     }
     plan

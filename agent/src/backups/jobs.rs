@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use api::Object;
 use api::skein_v1::{BackupRepository, VolumeCopy};
 use api::typed::{PersistentVolume, Pod};
+use api::{Object, replication};
 use control::directory::{provisioned_path, volume_node};
 use images::{Digest, files};
 use quinn::SendStream;
@@ -34,9 +34,12 @@ use crate::mesh::Class;
 use crate::mesh::wire::{self, Request, Response};
 use crate::pods::probing;
 use crate::store::{self, read_object};
+use crate::volumes::replicated;
 
 /// A node is given up once it has been suspected for this long.
 const SUSPICION_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a replicated volume that is being saved is checked for being mounted.
+const MOUNT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The directory of hard links to the blobs that are being saved, below the data directory. The links keep them from
 /// garbage collection, and give restic the same path each time, by which it finds the previous snapshot.
 const BLOB_LINKS_DIRECTORY: &str = "blobs/backup";
@@ -357,28 +360,52 @@ impl Backups {
         backup: &str,
         name: &str,
     ) -> Result<VolumeCopy, BackupError> {
-        let locate = || {
-            let volume = store::get(&self.cluster.store.view(), PersistentVolume::KIND, "", name)?;
-            if volume_node(&volume) != Some(self.cluster.name()) {
-                return None;
-            }
+        let volume = store::get(&self.cluster.store.view(), PersistentVolume::KIND, "", name);
+        let volume = volume.ok_or_else(gone_error)?;
+        let is_replicated = replication::is_replicated(&volume);
+        let mut tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::VOLUME_KIND);
+        tags.push(format!("claim={}", selection::claim_label(&volume)));
 
-            let path = provisioned_path(&volume)?;
-            let is_removable = volume.is_deleting() && volume.finalizers().len() <= 1;
-            (!is_removable).then(|| (PathBuf::from(path), selection::claim_label(&volume)))
+        let path = self.locate(&self.cluster.store.view(), name)?;
+        let time = clock::agreed();
+        let Saved { snapshot, bytes } = tokio::select! {
+            saved = restic.save(&path, &tags, &[]) => saved?,
+            // restic keeps the file system busy, so it must end before the volume can leave this node.
+            error = self.until_gone(name), if is_replicated => return Err(error),
         };
 
-        let gone_error = || BackupError::Invalid("it was moved or deleted during the backup".into());
-        let (path, claim) = locate().ok_or_else(gone_error)?;
-        let time = clock::agreed();
-        let mut tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::VOLUME_KIND);
-        tags.push(format!("claim={claim}"));
+        // A directory that was being removed would give a copy that lacks files, and a deposed primary an outdated one.
+        let view = if is_replicated { self.linearizable_view().await? } else { self.cluster.store.view() };
+        if self.locate(&view, name)? != path {
+            return Err(gone_error());
+        }
 
-        let Saved { snapshot, bytes } = restic.save(&path, &tags, &[]).await?;
-        // A directory that was being removed would give a copy that lacks files.
-        match locate() {
-            Some((current_path, _)) if current_path == path => Ok(VolumeCopy { snapshot, time, bytes }),
-            _ => Err(gone_error()),
+        Ok(VolumeCopy { snapshot, time, bytes })
+    }
+
+    /// The directory with a volume's data on this node.
+    fn locate(&self, view: &View, name: &str) -> Result<PathBuf, BackupError> {
+        let volume = store::get(view, PersistentVolume::KIND, "", name).ok_or_else(gone_error)?;
+        let is_removable = volume.is_deleting() && volume.finalizers().len() <= 1;
+        if is_removable || volume_node(&volume) != Some(self.cluster.name()) {
+            return Err(gone_error());
+        }
+
+        if replication::is_replicated(&volume) {
+            return replicated::data_path(&self.cluster, &volume).map_err(|why| {
+                BackupError::Invalid(format!("it is not mounted on {}: {why}", self.cluster.name()))
+            });
+        }
+
+        provisioned_path(&volume).map(PathBuf::from).ok_or_else(gone_error)
+    }
+
+    async fn until_gone(&self, name: &str) -> BackupError {
+        loop {
+            if let Err(error) = self.locate(&self.cluster.store.view(), name) {
+                return error;
+            }
+            tokio::time::sleep(MOUNT_CHECK_INTERVAL).await;
         }
     }
 
@@ -430,6 +457,10 @@ impl Backups {
 
         Err(report_failure(why, hook.may_fail))
     }
+}
+
+fn gone_error() -> BackupError {
+    BackupError::Invalid("it was moved or deleted during the backup".into())
 }
 
 /// Why a directory can neither be opened as a repository nor become one.

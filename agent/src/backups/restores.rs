@@ -1,14 +1,18 @@
 //! Restores single volumes into a running cluster.
 //!
 //! A claim that has a volume gets its data replaced by a move ([`crate::volume_moves`]), which keeps the current data
-//! until the copy is complete. Any other claim gets a new volume that waits for its data ([`super::pending`]).
+//! until the copy is complete. Any other claim gets a new volume that waits for its data ([`super::pending`]). That
+//! volume is always local.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::Object;
+use api::quantity::Quantity;
+use api::replication::{self, Record};
 use api::skein_v1::{BackupVolume, MoveRequest, RestoringVolume, VolumeCopy, VolumeRestore, VolumeRestoring};
 use api::typed::{Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
+use control::LOCAL_PATH;
 use control::directory::{self, DIRECTORY_FINALIZER, VOLUMES_DIR_ANNOTATION};
 use control::health::{Health, nodes_with_health};
 use raft_store::View;
@@ -87,14 +91,16 @@ impl Backups {
                 Some(id) => Some(catalog::find(&snapshots, id)?),
                 None => catalog::newest_with_claim(&snapshots, &self.lineage(&view), &label),
             };
-            let source = find_source(&restic, manifest_snapshot, &label).await?;
+            let mut source = find_source(&restic, manifest_snapshot, &label).await?;
 
             let claim = store::get(&view, PersistentVolumeClaim::KIND, &namespace, name);
             let is_bound = |claim: &Object| !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty();
             let replaces = claim.as_ref().is_some_and(is_bound);
             if replaces {
+                check_fit(&view, claim.as_ref(), &source)?;
                 origin.insert(name.clone(), source.copy.snapshot.clone());
             } else {
+                result.warnings.extend(make_local(&view, &mut source, claim.as_ref(), (&namespace, name)));
                 let location = choose_location(&view, node.as_deref(), &source)?;
                 to_create.push((
                     new_objects(&source, claim.clone(), (&namespace, name), &location),
@@ -185,6 +191,68 @@ async fn find_source(restic: &Restic, backup: Option<&Snapshot>, label: &str) ->
     };
 
     Ok(Source { backup: contents.id, node, copy, objects: objects.remove(&name).unwrap_or_default() })
+}
+
+/// Fails if the claim has a replicated volume that is too small for the source's data.
+fn check_fit(view: &View, claim: Option<&Object>, source: &Source) -> Result<(), BackupError> {
+    let Some(claim) = claim else { return Ok(()) };
+    let volume_name = PersistentVolumeClaim::of(claim).spec().volume_name();
+    let volume = store::get(view, PersistentVolume::KIND, "", volume_name);
+    let Some(record) = volume.as_ref().and_then(Record::of) else { return Ok(()) };
+
+    // The backup counts the holes of sparse files, so data can be larger than the volume that held it.
+    let source_size = Record::of(&Object(source.objects[0].clone())).map_or(u64::MAX, |record| record.size);
+    let needed_bytes = source_size.min(source.copy.bytes);
+    if needed_bytes <= record.size {
+        return Ok(());
+    }
+
+    let name = claim.name();
+    let suggested_mebibytes = needed_bytes.saturating_add(needed_bytes / 4).div_ceil(1 << 20);
+    Err(BackupError::Invalid(format!(
+        "the backup does not fit in volume {name}: run 'skein volume resize {name} {suggested_mebibytes}M' first"
+    )))
+}
+
+/// Gives a replicated source the class of local volumes. Returns a warning if the claim is meant to be replicated.
+fn make_local(
+    view: &View,
+    source: &mut Source,
+    claim: Option<&Object>,
+    (namespace, name): (&str, &str),
+) -> Option<String> {
+    let old_volume = Object(source.objects[0].clone());
+    if replication::is_replicated(&old_volume) {
+        source.objects[0]["spec"]["storageClassName"] = json!(LOCAL_PATH);
+    }
+
+    let label = format!("{namespace}/{name}");
+    let Some(claim) = claim else {
+        return replication::is_replicated(&old_volume).then(|| local_volume_warning(&label, &old_volume));
+    };
+
+    let spec = PersistentVolumeClaim::of(claim).spec();
+    let class = store::get(view, StorageClass::KIND, "", spec.storage_class_name()?)?;
+    let size = spec.resources().requests().quantity("storage").unwrap_or_default();
+    (StorageClass::of(&class).provisioner() == replication::PROVISIONER)
+        .then(|| conversion_hint(&label, class.name(), size))
+}
+
+/// Says that a volume, which was replicated as `old_volume`, is restored as a local one.
+pub(super) fn local_volume_warning(label: &str, old_volume: &Object) -> String {
+    let spec = PersistentVolume::of(old_volume).spec();
+    let class = spec.storage_class_name();
+
+    conversion_hint(label, class, spec.capacity().quantity("storage").unwrap_or_default())
+}
+
+fn conversion_hint(label: &str, class: &str, size: Quantity) -> String {
+    let (namespace, name) = label.split_once('/').unwrap_or(("default", label));
+    let mebibytes = replication::rounded_size(size.units().unsigned_abs()) >> 20;
+
+    format!(
+        "volume {label} is restored as a local volume, with one copy. To replicate it afterwards, run 'skein volume convert -n {namespace} {name} --class {class} --size {mebibytes}M'"
+    )
 }
 
 /// The node of a new volume, and the parent of its directory.

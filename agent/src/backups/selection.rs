@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::replication::{self, Record};
 use api::skein_v1::BackupVolume;
 use api::typed::{PersistentVolume, PersistentVolumeClaim, Pod};
 use api::{Object, keys};
 use control::directory::{DIRECTORY_FINALIZER, claim_name, provisioned_path, volume_node};
+use control::moves::successor;
 use raft_store::View;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -77,6 +79,16 @@ fn is_excluded(claim: &Object) -> bool {
         || claim.label("velero.io/exclude-from-backup") == Some("true")
 }
 
+/// False only for a volume that has never been used.
+fn may_have_data(volume: &Object) -> bool {
+    if replication::is_replicated(volume) {
+        // One without a readable record is reported as failed.
+        Record::of(volume).is_none_or(|record| record.is_formatted())
+    } else {
+        volume.finalizers().contains(&DIRECTORY_FINALIZER)
+    }
+}
+
 pub fn select(view: &View) -> Selection {
     let mut selection = Selection::default();
     let mut options_by_claim = claim_options(view);
@@ -91,16 +103,21 @@ pub fn select(view: &View) -> Selection {
             continue;
         };
 
+        // Its claim still has another volume.
+        if successor::is_unfinished(&volume) {
+            continue;
+        }
+
         let claim = claim_of(view, &volume);
         let label = claim_label(&volume);
         let options = claim.as_ref().and_then(|_| options_by_claim.remove(&label)).unwrap_or_default();
-        let Some(node) = provisioned_path(&volume).and(volume_node(&volume)) else {
+        let is_provisioned = provisioned_path(&volume).is_some() || replication::is_replicated(&volume);
+        let Some(node) = volume_node(&volume).filter(|_| is_provisioned) else {
             selection.left_out.push(format!("{label}: it is not a directory that skein provisioned"));
             continue;
         };
 
-        // Without the finalizer, it has never been used.
-        if !volume.finalizers().contains(&DIRECTORY_FINALIZER) || (volume.is_deleting() && claim.is_none()) {
+        if !may_have_data(&volume) || (volume.is_deleting() && claim.is_none()) {
             continue;
         }
 
@@ -179,6 +196,36 @@ mod tests {
         let groups = &select(&crate::testing::view(&entries)).groups["n"];
         let sizes: Vec<_> = groups.iter().map(|group| (group.volumes.len(), group.pods.len())).collect();
         assert_eq!(sizes, [(3, 2), (1, 0)]);
+    }
+
+    #[test]
+    fn formatted_replicated_volume_is_saved_by_its_primary() {
+        let replicated = |file_system_size| {
+            move |volume: &mut Value| {
+                let claim = volume["spec"]["claimRef"].take();
+                volume["spec"] = json!({"csi": {"driver": replication::PROVISIONER}, "claimRef": claim});
+                volume["metadata"]["finalizers"] = json!([]);
+
+                let mut object = Object(volume.take());
+                control::replication::write(
+                    &mut object,
+                    &Record { file_system_size, ..Record::new(0, 1, "p", "s") },
+                );
+                *volume = object.0;
+            }
+        };
+        let unfinished =
+            |volume: &mut Value| volume["metadata"]["annotations"]["skein.dev/replaces"] = json!("pvc-a");
+        let entries = [
+            volume("a", json!({}), replicated(1)),
+            volume("b", json!({}), replicated(0)),
+            volume("c", json!({}), unfinished),
+        ];
+
+        let selection = select(&crate::testing::view(&entries.concat()));
+        assert_eq!(selection.volumes.iter().map(|volume| &volume.claim).collect::<Vec<_>>(), ["x/a"]);
+        assert_eq!(selection.groups.keys().collect::<Vec<_>>(), ["p"]);
+        assert!(selection.left_out.is_empty());
     }
 
     #[test]

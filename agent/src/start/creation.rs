@@ -221,7 +221,7 @@ pub(super) async fn restore_cluster(
     let mut changes = TransactionBuilder::new();
     if let KeySource::Repository(fetched_backup) = keys {
         warnings.extend(fetched_backup.restore_images(&config.data).await?);
-        warnings.extend(fetched_backup.warnings());
+        warnings.extend(fetched_backup.warnings(&backup.view()));
         new_cluster.secrets.import_data_keys(&fetched_backup.keys, keyring::random_key_bytes());
         changes = fetched_backup.changes(
             &backup.view(),

@@ -1,12 +1,13 @@
 //! The two ends of a copy. Each runs in a helper process, whose stream the agent connects to the other node.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use images::files;
 use runtime::helper::Job;
 use runtime::helper::child::{self, Stream};
 use serde::{Deserialize, Serialize};
@@ -84,6 +85,8 @@ pub(super) struct Survey {
     /// Identifies the target's disk.
     pub device: u64,
     pub allocated_bytes: u64,
+    /// The free space on the target's disk.
+    pub available_bytes: u64,
     pub bytes: u64,
     pub files: u64,
 }
@@ -91,10 +94,43 @@ pub(super) struct Survey {
 /// Fills a directory, and obeys commands until it is killed. Only root can enter a new directory, until the copy gives
 /// it the source's mode.
 #[derive(Serialize, Deserialize)]
-pub struct ReceiveVolume(pub PathBuf);
+pub struct ReceiveVolume {
+    pub path: PathBuf,
+    /// The directory is on a file system of its own. If it is missing, that is not mounted, so it is never created.
+    pub is_replicated: bool,
+}
 
 impl Job for ReceiveVolume {
     const NAME: &'static str = "receive-volume";
+    type Output = ();
+
+    fn subject(&self) -> String {
+        self.path.display().to_string()
+    }
+
+    fn run(self) -> io::Result<()> {
+        if !self.is_replicated {
+            create_private(&self.path)?;
+        }
+        let root = File::open(&self.path)?;
+
+        // The reserve protects what else is on the node's disk.
+        let reserve = if self.is_replicated { 0 } else { disks::reserve_and_free(&self.path).0 };
+
+        child::with_long_timeout(|| {
+            // The previous agent's helper may be blocked in a write, which must not land after this one's.
+            root.lock()?;
+            serve_commands(&self.path, root, reserve)
+        })
+    }
+}
+
+/// Removes the entries of a directory, which must exist.
+#[derive(Serialize, Deserialize)]
+pub struct EmptyDirectory(pub PathBuf);
+
+impl Job for EmptyDirectory {
+    const NAME: &'static str = "empty-directory";
     type Output = ();
 
     fn subject(&self) -> String {
@@ -102,27 +138,28 @@ impl Job for ReceiveVolume {
     }
 
     fn run(self) -> io::Result<()> {
-        create_private(&self.0)?;
-        let root = File::open(&self.0)?;
+        for entry in fs::read_dir(&self.0)? {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                files::remove_tree(&entry.path())?;
+            } else {
+                fs::remove_file(entry.path())?;
+            }
+        }
 
-        child::with_long_timeout(|| {
-            // The previous agent's helper may be blocked in a write, which must not land after this one's.
-            root.lock()?;
-            serve_commands(&self.0, root)
-        })
+        Ok(())
     }
 }
 
-fn serve_commands(path: &Path, root: File) -> io::Result<()> {
+fn serve_commands(path: &Path, root: File, reserve: u64) -> io::Result<()> {
     let device = root.metadata()?.dev();
-    let (reserve, _) = disks::reserve_and_free(path);
     let progress = Arc::new(Progress::default());
     let input = ReportingStream { progress: progress.clone(), reported_ms: 0 };
     let mut receiver = Receiver::new(Channel::new(input, Stream), root, reserve, progress.clone());
 
     loop {
         match child::receive()? {
-            Command::Survey => respond(survey(&mut receiver, device))?,
+            Command::Survey => respond(survey(&mut receiver, path, device))?,
             Command::CheckSpace { bytes } => respond(receiver.check_space(bytes))?,
             Command::Pass { is_final } => {
                 let result = pass(&mut receiver, is_final);
@@ -133,12 +170,13 @@ fn serve_commands(path: &Path, root: File) -> io::Result<()> {
     }
 }
 
-fn survey(receiver: &mut Receiver, device: u64) -> Result<Survey, CopyError> {
+fn survey(receiver: &mut Receiver, path: &Path, device: u64) -> Result<Survey, CopyError> {
     let (source, copy) = receiver.survey()?;
 
     Ok(Survey {
         device,
         allocated_bytes: source.allocated_bytes.saturating_sub(copy.allocated_bytes),
+        available_bytes: disks::reserve_and_free(path).1,
         bytes: source.bytes.saturating_sub(copy.bytes),
         files: source.files,
     })

@@ -8,7 +8,7 @@ use api::kinds::Kind;
 use api::skein_v1::{MovePhase, VolumeMove};
 use api::typed::{Node, PersistentVolume, PersistentVolumeClaim};
 use api::{Object, keys};
-use control::moves;
+use control::moves::{self, Change};
 use raft_store::View;
 use tracing::info;
 
@@ -31,7 +31,13 @@ pub fn contention_error() -> ApiError {
 }
 
 /// Replaces the record that `view` has. Returns `false` if that, or one of its volumes, has changed since.
-pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> Result<bool, ApiError> {
+/// `successors` are created with it.
+pub async fn write(
+    cluster: &Arc<Cluster>,
+    view: &View,
+    record: &VolumeMove,
+    successors: Vec<Object>,
+) -> Result<bool, ApiError> {
     let key = moves::key(&record.id);
     let value = serde_json::to_vec(record).unwrap_or_default();
     let mut transaction = TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes()));
@@ -45,19 +51,16 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
     let is_new_phase =
         moves::get(view, &record.id).is_none_or(|stored_record| stored_record.phase != record.phase);
     let mut reports = Vec::new();
-    let changed_volumes = if is_new_phase { record.volumes.as_slice() } else { &[] };
-    for moved_volume in changed_volumes {
-        let key = keys::object(PersistentVolume::KIND, "", &moved_volume.volume);
-        transaction = transaction.expect_unchanged(&key, view.get(key.as_bytes()));
-
-        if let Some(old) = get_object(view, PersistentVolume::KIND, "", &moved_volume.volume) {
-            let mut new = moves::apply(record, moved_volume, &old).without_resource_version();
-            api::managed::system::record(PersistentVolume::KIND, &old, &mut new, clock::agreed());
-            transaction = transaction.put(&key, new.to_vec());
+    if is_new_phase {
+        let creations = successors.into_iter().map(|volume| Change::Put(PersistentVolume::KIND, volume));
+        for change in moves::changes(view, record).into_iter().chain(creations) {
+            transaction = add_change(transaction, view, change);
         }
 
-        let claim = get_object(view, PersistentVolumeClaim::KIND, &record.namespace, &moved_volume.claim);
-        reports.extend(claim.and_then(|claim| phase_event(view, record, &claim)));
+        for moved_volume in &record.volumes {
+            let claim = get_object(view, PersistentVolumeClaim::KIND, &record.namespace, &moved_volume.claim);
+            reports.extend(claim.and_then(|claim| phase_event(view, record, &claim)));
+        }
     }
 
     // The caller is interrupted as soon as the change is visible, which must not lose the events.
@@ -84,6 +87,25 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
     }
 }
 
+fn add_change(transaction: TransactionBuilder, view: &View, change: Change) -> TransactionBuilder {
+    match change {
+        Change::Put(kind, object) => {
+            let key = keys::object(kind, object.namespace(), object.name());
+            let entry = view.get(key.as_bytes());
+
+            let mut new = object.without_resource_version();
+            if let Some(old) = entry.and_then(shared_object) {
+                api::managed::system::record(kind, &old, &mut new, clock::agreed());
+            }
+            transaction.expect_unchanged(&key, entry).put(&key, new.to_vec())
+        }
+        Change::DeleteVolume(volume) => {
+            let key = keys::object(PersistentVolume::KIND, "", volume.name());
+            transaction.expect_unchanged(&key, view.get(key.as_bytes())).delete(&key)
+        }
+    }
+}
+
 /// Replaces `before` with `after`, retrying until the outcome is known. Returns whether `after` is stored.
 pub async fn advance(cluster: &Arc<Cluster>, before: &VolumeMove, mut after: VolumeMove) -> bool {
     loop {
@@ -97,7 +119,7 @@ pub async fn advance(cluster: &Arc<Cluster>, before: &VolumeMove, mut after: Vol
             if is_committing && let Some(reason) = moves::obstacle(&view, before) {
                 after = moves::failed(before, &reason);
             }
-            if write(cluster, &view, &after).await == Ok(true) {
+            if write(cluster, &view, &after, Vec::new()).await == Ok(true) {
                 return true;
             }
         }
@@ -109,7 +131,15 @@ pub async fn advance(cluster: &Arc<Cluster>, before: &VolumeMove, mut after: Vol
 fn phase_event(view: &View, record: &VolumeMove, claim: &Object) -> Option<Report> {
     let VolumeMove { from, to, reason, .. } = record;
     let normal = |name, text: String| Some(Report::normal(PersistentVolumeClaim::KIND, claim, name, &text));
+    let new_class = record.conversion.as_ref().map(|conversion| &conversion.class);
+
     match (record.phase, record.origin.is_some()) {
+        (MovePhase::Copying, _) if let Some(class) = new_class => {
+            normal("Converting", format!("Copying the data to a volume of the class {class}"))
+        }
+        (MovePhase::Moved, _) if let Some(class) = new_class => {
+            normal("Converted", format!("Converted the volume to the class {class}"))
+        }
         (MovePhase::Copying, false) => normal("Moving", format!("Copying the volume from {from} to {to}")),
         (MovePhase::Copying, true) => normal("Restoring", format!("Restoring the volume on {to}")),
         (MovePhase::Stopping, _) => normal("StoppingPods", "Stopping the pods that use the volume".into()),
@@ -124,7 +154,11 @@ fn phase_event(view: &View, record: &VolumeMove, claim: &Object) -> Option<Repor
                 ""
             };
 
-            let name = if is_restore { "RestoreFailed" } else { "MoveFailed" };
+            let name = match new_class {
+                Some(_) => "ConversionFailed",
+                None if is_restore => "RestoreFailed",
+                None => "MoveFailed",
+            };
             let text = format!("{reason}. The volume is unchanged on {from}{hint}");
             Some(Report::warning(PersistentVolumeClaim::KIND, claim, name, &text))
         }

@@ -1,7 +1,7 @@
 //! The part of a move on the node that has the volumes: serves their files, and stops the pods that use them.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use api::errors::ApiError;
@@ -9,14 +9,15 @@ use api::skein_v1::{MovedVolume, VolumeMove};
 use api::typed::{PersistentVolume, Pod};
 use control::directory::DIRECTORY_FINALIZER;
 use control::moves::{self, STOP_MARGIN_MS, STOPPED_NODE_TIMEOUT_MS};
-use quinn::{RecvStream, SendStream};
 use raft_store::{NodeId, View};
 use runtime::state::ContainerStatus;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use super::jobs::{SendVolume, unreadable_message};
 use super::record::get_object;
-use super::{Mover, replacements, stream, tree};
+use super::{Mover, mounts, replacements, stream, tree};
 use crate::clock;
+use crate::cluster::Cluster;
 use crate::mesh::wire;
 use crate::objects::Target;
 use crate::objects::delete::DeleteOptions;
@@ -33,18 +34,30 @@ pub async fn serve(
     peer: NodeId,
     id: &str,
     volume: &str,
-    mut send: SendStream,
-    receive: RecvStream,
+    send: quinn::SendStream,
+    receive: quinn::RecvStream,
+) {
+    serve_volume(&mover.cluster, peer, id, volume, send, receive).await;
+}
+
+/// Serves a volume to the target, which is this node in a conversion.
+pub async fn serve_volume(
+    cluster: &Cluster,
+    peer: NodeId,
+    id: &str,
+    volume: &str,
+    mut send: impl AsyncWrite + Unpin,
+    receive: impl AsyncRead + Unpin,
 ) {
     // The target tries again if the stream just ends.
-    let Some(view) = mover.cluster.store.linearizable_view().await else { return };
-    let location = locate(mover, &view, peer, id, volume);
+    let Some(view) = cluster.store.linearizable_view().await else { return };
+    let location = locate(cluster, &view, peer, id, volume);
     drop(view);
 
     let result = match location {
         Ok((path, is_new)) => {
-            let result = serve_directory(mover, Path::new(&path), is_new, &mut send, receive).await;
-            result.map_err(|error| unreadable_message(Path::new(&path), &error))
+            let result = serve_directory(cluster, &path, is_new, &mut send, receive).await;
+            result.map_err(|error| unreadable_message(&path, &error))
         }
         Err(refusal) => Err(refusal),
     };
@@ -57,11 +70,11 @@ pub async fn serve(
 }
 
 async fn serve_directory(
-    mover: &Mover,
+    cluster: &Cluster,
     path: &Path,
     is_new: bool,
-    send: &mut SendStream,
-    receive: RecvStream,
+    send: impl AsyncWrite + Unpin,
+    receive: impl AsyncRead + Unpin,
 ) -> io::Result<()> {
     let prepare = |is_new| volumes::run_job(Prepare { path: path.into(), is_new, group: None });
     match prepare(false).await {
@@ -69,20 +82,19 @@ async fn serve_directory(
         result => result?,
     }
 
-    let config = &mover.cluster.config;
+    let config = &cluster.config;
     let job = SendVolume { path: path.into(), data: config.data.clone(), run: config.run.clone() };
     stream::serve(job, send, receive).await
 }
 
 /// The directory that a node may copy, and whether no pod has used it yet.
 fn locate(
-    mover: &Mover,
+    cluster: &Cluster,
     view: &View,
     peer: NodeId,
     id: &str,
     volume: &str,
-) -> Result<(String, bool), String> {
-    let cluster = &mover.cluster;
+) -> Result<(PathBuf, bool), String> {
     let refusal = "the source has no such move in progress";
     let record = moves::get(view, id).filter(|record| {
         let is_target = cluster.roster.get(peer).is_some_and(|member| member.name == record.to);
@@ -92,10 +104,12 @@ fn locate(
         record.ok_or(refusal)?.volumes.into_iter().find(|moved_volume| moved_volume.volume == volume);
     let persistent_volume = get_object(view, PersistentVolume::KIND, "", volume).ok_or(refusal)?;
 
-    Ok((
-        moved_volume.ok_or(refusal)?.from_path,
-        !persistent_volume.finalizers().contains(&DIRECTORY_FINALIZER),
-    ))
+    let moved_volume = moved_volume.ok_or(refusal)?;
+    if moved_volume.is_from_replicated() {
+        return Ok((mounts::data_path(cluster, volume)?, false));
+    }
+
+    Ok((moved_volume.from_path.into(), !persistent_volume.finalizers().contains(&DIRECTORY_FINALIZER)))
 }
 
 /// Deletes the pods, and returns once none of their containers can write to the volumes. No new one starts,

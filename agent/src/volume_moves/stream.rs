@@ -4,7 +4,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 
-use quinn::{RecvStream, SendStream};
 use runtime::helper::Helper;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
@@ -15,7 +14,7 @@ use super::tree::{CopyError, Progress};
 use crate::clock;
 use crate::volumes;
 
-const BUFFER_BYTES: usize = 256 << 10;
+pub const BUFFER_BYTES: usize = 256 << 10;
 
 /// Copies until either side fails or ends. The helper or the other node notices an incomplete stream.
 async fn forward(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
@@ -31,7 +30,11 @@ async fn forward_or_discard(mut from: impl AsyncRead + Unpin, to: impl AsyncWrit
 }
 
 /// Serves a volume until the target leaves or the helper ends. Fails only if nothing has been sent.
-pub async fn serve(job: SendVolume, send: &mut SendStream, receive: RecvStream) -> io::Result<()> {
+pub async fn serve(
+    job: SendVolume,
+    send: impl AsyncWrite + Unpin,
+    receive: impl AsyncRead + Unpin,
+) -> io::Result<()> {
     let (mut helper, mut stream) = volumes::start_job(job).await?;
     let (output, input) = stream.split();
 
@@ -52,15 +55,20 @@ pub struct Download {
 }
 
 impl Download {
-    pub async fn start(path: &Path, send: SendStream, receive: RecvStream) -> Result<Download, CopyError> {
-        let result = volumes::start_job(ReceiveVolume(path.into())).await;
-        let (helper, mut stream) = result.map_err(|error| target_error(path, &error))?;
+    pub async fn start(
+        job: ReceiveVolume,
+        send: impl AsyncWrite + Unpin + Send + 'static,
+        receive: impl AsyncRead + Unpin + Send + 'static,
+    ) -> Result<Download, CopyError> {
+        let path = job.path.clone();
+        let result = volumes::start_job(job).await;
+        let (helper, mut stream) = result.map_err(|error| target_error(&path, &error))?;
 
         let relay = clock::spawn(async move {
             let (output, input) = stream.split();
             tokio::join!(forward_or_discard(output, send), forward(receive, input));
         });
-        Ok(Download { path: path.into(), helper, relay })
+        Ok(Download { path, helper, relay })
     }
 
     pub async fn run<T: DeserializeOwned>(

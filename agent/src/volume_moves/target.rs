@@ -1,7 +1,7 @@
 //! The part of a move on the node that gets the volumes: fills the new directories, and commits the switch.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use parking_lot::{Mutex, MutexGuard};
 use runtime::helper::Job;
 use tracing::{debug, info, warn};
 
-use super::jobs::{Command, Survey};
-use super::stream::{Download, target_error};
+use super::jobs::{Command, EmptyDirectory, ReceiveVolume, Survey};
+use super::stream::{BUFFER_BYTES, Download, target_error};
 use super::tree::{CopyError, Progress};
-use super::{FillRequest, Mover, record, source};
+use super::{FillRequest, Mover, mounts, record, source};
 use crate::clock;
 use crate::mesh::Class;
 use crate::mesh::wire::Request;
@@ -32,6 +32,11 @@ const IMAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause between passes while the pods may not be stopped.
 const BLOCKED_DELAY: Duration = Duration::from_secs(2);
 
+/// How long a move waits for a replicated volume while the pods run.
+const MOUNT_TIMEOUT_MS: u64 = 300_000;
+/// What a suggested size includes for the journal of a larger file system.
+const JOURNAL_BYTES: u64 = 64 << 20;
+
 /// What the target keeps from one phase to the next.
 #[derive(Default)]
 pub struct Target {
@@ -45,6 +50,21 @@ pub struct Target {
 /// Whether another pass would not shorten the pods' downtime by much.
 fn has_converged(passes: u32, previous_ms: u64, last_ms: u64) -> bool {
     last_ms < SHORT_PASS_MS || passes >= MAX_LIVE_PASSES || last_ms > previous_ms / 4 * 3
+}
+
+/// Fails with a size that is large enough, unless the data fits in a replicated volume of `size` bytes.
+fn check_fit(survey: &Survey, size: u64) -> Result<(), CopyError> {
+    let missing_bytes = survey.allocated_bytes.saturating_sub(survey.available_bytes);
+    if missing_bytes == 0 {
+        return Ok(());
+    }
+
+    // The file system's own structures grow with it.
+    let needed_mebibytes = (size + missing_bytes + missing_bytes / 4 + JOURNAL_BYTES).div_ceil(1 << 20);
+    Err(CopyError::Failed(format!(
+        "the data does not fit in a volume of {}M: use --size {needed_mebibytes}M or more",
+        size >> 20
+    )))
 }
 
 impl Target {
@@ -86,12 +106,9 @@ impl Target {
             self.set_waiting_reason("");
         }
 
-        let (result, next_phase) = match (attempt_record.phase, &attempt_record.origin) {
-            (MovePhase::Copying, None) => (self.copy_live(mover, &attempt_record).await, MovePhase::Stopping),
-            (MovePhase::Copying, Some(_)) => (self.fill(mover, &attempt_record).await, MovePhase::Stopping),
-            (_, None) => (self.pass(mover, &attempt_record, true).await, MovePhase::Moved),
-            (_, Some(_)) => (for_each_directory(&attempt_record, SyncFileSystem).await, MovePhase::Moved),
-        };
+        let result = self.transfer(mover, &attempt_record).await;
+        let next_phase =
+            if attempt_record.phase == MovePhase::Copying { MovePhase::Stopping } else { MovePhase::Moved };
 
         if result.is_err() || next_phase == MovePhase::Moved {
             self.release();
@@ -104,7 +121,7 @@ impl Target {
 
                 // If the disk is full, the store may need this space to record the failure.
                 if (attempt_record.origin.is_none() || attempt_record.phase == MovePhase::Copying)
-                    && let Err(error) = for_each_directory(&attempt_record, Remove).await
+                    && let Err(error) = remove_local_directories(&attempt_record).await
                 {
                     debug!(id = attempt_record.id, %error, "cannot remove the partial copy of a failed move");
                 }
@@ -115,17 +132,50 @@ impl Target {
         record::advance(&mover.cluster, &attempt_record, next_record).await;
     }
 
+    /// Does the work of the phase, for as long as the replicated volumes among its sides stay mounted.
+    async fn transfer(&self, mover: &Mover, record: &VolumeMove) -> Result<(), CopyError> {
+        let is_copying = record.phase == MovePhase::Copying;
+        let timeout_ms = if is_copying { MOUNT_TIMEOUT_MS } else { moves::node_timeout_ms(record.phase) };
+        let until_usable = || {
+            mounts::until_usable(&mover.cluster, record, timeout_ms, |reason| self.set_waiting_reason(reason))
+        };
+        until_usable().await.map_err(CopyError::Failed)?;
+
+        let work = async {
+            match (is_copying, &record.origin) {
+                (true, None) => self.copy_live(mover, record).await?,
+                (true, Some(_)) => self.fill(mover, record).await?,
+                (false, None) => self.pass(mover, record, true).await?,
+                (false, Some(_)) => sync_directories(mover, record).await?,
+            }
+
+            // A second copy may have been lost meanwhile.
+            until_usable().await.map_err(CopyError::Failed)
+        };
+
+        tokio::select! {
+            result = work => result,
+            reason = mounts::until_unmounted(&mover.cluster, record) => Err(CopyError::Failed(reason)),
+        }
+    }
+
     async fn fill(&self, mover: &Mover, record: &VolumeMove) -> Result<(), CopyError> {
         let fill =
             mover.fill.get().ok_or_else(|| CopyError::Failed("this agent cannot restore volumes".into()))?;
-        for_each_directory(record, Remove).await?;
-        for_each_directory(record, |path| Prepare { path, is_new: true, group: None }).await?;
+        remove_local_directories(record).await?;
 
-        for MovedVolume { claim, to_path, .. } in &record.volumes {
+        for moved in &record.volumes {
+            let directory = mounts::new_directory(&mover.cluster, moved).map_err(CopyError::Failed)?;
+            if moved.is_to_replicated() {
+                run_on(&directory, EmptyDirectory(directory.clone())).await?;
+            } else {
+                run_on(&directory, Prepare { path: directory.clone(), is_new: true, group: None }).await?;
+            }
+
             let request = FillRequest {
                 origin: record.origin.clone().unwrap_or_default(),
-                claim: claim.clone(),
-                directory: to_path.into(),
+                claim: moved.claim.clone(),
+                directory,
             };
             fill(request).await.map_err(CopyError::Failed)?;
         }
@@ -212,22 +262,22 @@ impl Target {
 
     /// Opens the streams, and checks that the volumes fit.
     async fn connect(&self, mover: &Mover, record: &VolumeMove) -> Result<Vec<Download>, CopyError> {
-        let source = mover.cluster.roster.by_name(&record.from);
-        let source = source.ok_or_else(|| CopyError::Failed(format!("node {} was removed", record.from)))?;
-
         let mut downloads = Vec::new();
         for moved_volume in &record.volumes {
-            let request = Request::CopyVolume { id: record.id.clone(), volume: moved_volume.volume.clone() };
-            let streams = mover.cluster.mesh.open(source.node_id(), Class::Bulk, &request).await;
-            let (send, receive) = streams.map_err(|error| CopyError::Lost(error.to_string()))?;
-            downloads.push(Download::start(Path::new(&moved_volume.to_path), send, receive).await?);
+            downloads.push(start_download(mover, record, moved_volume).await?);
         }
 
         let mut total_bytes = 0;
         let mut total_files = 0;
         let mut needed_by_disk = BTreeMap::new();
-        for download in &mut downloads {
+        for (download, moved_volume) in downloads.iter_mut().zip(&record.volumes) {
             let survey: Survey = download.run(Command::Survey, &self.progress).await?;
+            if moved_volume.is_to_replicated()
+                && let Some(conversion) = &record.conversion
+            {
+                check_fit(&survey, conversion.size)?;
+            }
+
             total_bytes += survey.bytes;
             total_files += survey.files;
 
@@ -243,14 +293,56 @@ impl Target {
     }
 }
 
-/// Runs a job on each new directory.
-async fn for_each_directory<J: Job<Output = ()>>(
+/// Starts the helper that fills a new directory, and connects it to the source.
+async fn start_download(
+    mover: &Mover,
     record: &VolumeMove,
-    job: fn(PathBuf) -> J,
-) -> Result<(), CopyError> {
-    for moved_volume in &record.volumes {
-        let path = Path::new(&moved_volume.to_path);
-        volumes::run_job(job(path.into())).await.map_err(|error| target_error(path, &error))?;
+    moved: &MovedVolume,
+) -> Result<Download, CopyError> {
+    let cluster = mover.cluster.clone();
+    let path = mounts::new_directory(&cluster, moved).map_err(CopyError::Failed)?;
+    let job = ReceiveVolume { path, is_replicated: moved.is_to_replicated() };
+    let id = record.id.clone();
+    let volume = moved.volume.clone();
+
+    if record.from == record.to {
+        let (target_end, source_end) = tokio::io::duplex(BUFFER_BYTES);
+
+        // The task ends when the download drops its end.
+        clock::spawn(async move {
+            let (receive, send) = tokio::io::split(source_end);
+            source::serve_volume(&cluster, cluster.me(), &id, &volume, send, receive).await;
+        });
+
+        let (receive, send) = tokio::io::split(target_end);
+        return Download::start(job, send, receive).await;
+    }
+
+    let source = cluster.roster.by_name(&record.from);
+    let source = source.ok_or_else(|| CopyError::Failed(format!("node {} was removed", record.from)))?;
+    let streams = cluster.mesh.open(source.node_id(), Class::Bulk, &Request::CopyVolume { id, volume }).await;
+    let (send, receive) = streams.map_err(|error| CopyError::Lost(error.to_string()))?;
+
+    Download::start(job, send, receive).await
+}
+
+/// Runs a job on a new directory.
+async fn run_on(directory: &Path, job: impl Job<Output = ()>) -> Result<(), CopyError> {
+    volumes::run_job(job).await.map_err(|error| target_error(directory, &error))
+}
+
+async fn remove_local_directories(record: &VolumeMove) -> Result<(), CopyError> {
+    for moved in record.volumes.iter().filter(|moved| !moved.is_to_replicated()) {
+        let directory = Path::new(&moved.to_path);
+        run_on(directory, Remove(directory.into())).await?;
+    }
+    Ok(())
+}
+
+async fn sync_directories(mover: &Mover, record: &VolumeMove) -> Result<(), CopyError> {
+    for moved in &record.volumes {
+        let directory = mounts::new_directory(&mover.cluster, moved).map_err(CopyError::Failed)?;
+        run_on(&directory, SyncFileSystem(directory.clone())).await?;
     }
     Ok(())
 }
@@ -272,6 +364,23 @@ async fn fetch_images(mover: &Mover, record: &VolumeMove) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn data_that_does_not_fit_is_refused_with_a_larger_size() {
+        let survey = |allocated_bytes| Survey {
+            device: 0,
+            allocated_bytes,
+            available_bytes: 90 << 20,
+            bytes: 0,
+            files: 0,
+        };
+
+        assert!(check_fit(&survey(90 << 20), 100 << 20).is_ok());
+        assert_eq!(
+            check_fit(&survey(490 << 20), 100 << 20).unwrap_err().to_string(),
+            "the data does not fit in a volume of 100M: use --size 664M or more"
+        );
+    }
 
     #[test]
     fn passes_repeat_while_long_and_shrinking() {

@@ -198,6 +198,8 @@ pub struct VolumeRestoring {
     pub volumes: Vec<RestoringVolume>,
     /// The move that replaces the data of existing volumes.
     pub replacement: Option<super::VolumeMove>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]

@@ -18,6 +18,26 @@ pub struct MoveRequest {
     pub dry_run: bool,
 }
 
+/// `POST /volume-conversions`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ConversionRequest {
+    pub namespace: String,
+    pub claim: String,
+    pub class: String,
+    /// In bytes. Required to replicate a local volume; otherwise `None` keeps the size.
+    pub size: Option<u64>,
+}
+
+/// What a conversion turns its volume into.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Conversion {
+    pub class: String,
+    /// In bytes.
+    pub size: u64,
+}
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MovePhase {
     /// The new directories are filled while the pods run.
@@ -54,6 +74,8 @@ pub struct VolumeMove {
     pub started: Timestamp,
     /// Where the data comes from, if not from the old directories.
     pub origin: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conversion: Option<Conversion>,
     /// The old node was unreachable at the start and its data is not needed, so it confirms nothing.
     pub abandons_source: bool,
     pub respects_budgets: bool,
@@ -71,8 +93,22 @@ pub struct MovedVolume {
     pub claim: String,
     /// The PersistentVolume.
     pub volume: String,
+    /// Either path is empty if that side is replicated. Only its node knows where it is mounted.
     pub from_path: String,
     pub to_path: String,
+    /// The new PersistentVolume that takes the place of `volume`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub successor: Option<String>,
+}
+
+impl MovedVolume {
+    pub fn is_from_replicated(&self) -> bool {
+        self.successor.is_some() && self.from_path.is_empty()
+    }
+
+    pub fn is_to_replicated(&self) -> bool {
+        self.successor.is_some() && self.to_path.is_empty()
+    }
 }
 
 /// Progress as reported by the target node. It is not stored.

@@ -348,8 +348,9 @@ fn moved_pods(fixture: &Fixture, origin: Option<Value>) -> Vec<Object> {
     let request =
         MoveRequest { namespace: "default".into(), claims: vec!["data-db-1".into()], ..Default::default() };
     let blank_record = VolumeMove { origin, ..Default::default() };
-    let record =
-        moves::plan(&fixture.view(), (fixture.now(), Default::default()), &request, blank_record).unwrap();
+    let record = moves::plan(&fixture.view(), (fixture.now(), Default::default()), &request, blank_record)
+        .unwrap()
+        .record;
 
     moves::pods_to_recreate(&fixture.view(), &record)
 }

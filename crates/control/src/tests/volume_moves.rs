@@ -1,5 +1,7 @@
 //! Tests the planning of volume moves, their state machine, and the scheduling of their pods.
 
+mod conversions;
+
 use api::skein_v1::{MovePhase, MoveRequest, MovedVolume, VolumeMove};
 use serde_json::{Value, json};
 
@@ -42,6 +44,7 @@ fn plan(fixture: &Fixture, node: Option<&str>, origin: Option<Value>) -> Result<
     let request = MoveRequest { namespace, claims, node: node.map(String::from), ..Default::default() };
     let record = VolumeMove { id: "id".into(), origin, ..Default::default() };
     moves::plan(&fixture.view(), (fixture.now(), Default::default()), &request, record)
+        .map(|plan| plan.record)
 }
 
 fn enter_phase(fixture: &mut Fixture, record: &VolumeMove, phase: MovePhase) {

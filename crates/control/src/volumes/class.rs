@@ -18,7 +18,7 @@ use crate::{features, template};
 /// The StorageClass that every cluster has.
 pub const LOCAL_PATH: &str = "local-path";
 /// The annotation that predates `storageClassName`.
-const LEGACY_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+pub(super) const LEGACY_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// The event that explains why a claim is still pending.
 pub struct PendingEvent {

@@ -5,13 +5,16 @@
 //! compare-and-swap of that record together with its PersistentVolumes, so a move either switches or fails, and
 //! a directory is removed only after that is decided.
 
+pub mod destination;
+pub mod localize;
 mod request;
+pub mod successor;
 
 use std::collections::BTreeMap;
 
-use api::Object;
 use api::skein_v1::{MovePhase, MovedVolume, VolumeMove};
 use api::typed::{PersistentVolume, Pod};
+use api::{Kind, Object, replication};
 use raft_store::View;
 
 use super::binding;
@@ -19,7 +22,7 @@ use super::directory::{self, DIRECTORY_FINALIZER, MOVE_PHASE, MOVING_TO};
 use crate::conditions;
 use crate::fencing::policy::Objects;
 use crate::step::admission::Obstacle;
-pub use request::plan;
+pub use request::{Plan, plan, plan_conversion};
 
 /// The prefix of the records' keys.
 pub const KEY_PREFIX: &str = "c/volume-moves/";
@@ -86,6 +89,29 @@ pub fn failed(record: &VolumeMove, reason: &str) -> VolumeMove {
     VolumeMove { phase: MovePhase::Failed, reason: reason.into(), ..record.clone() }
 }
 
+/// Ends a move that began before a recovery. The recovered state may lack a switch that had happened, so either side
+/// may have the newest data, and both are kept.
+pub fn interrupted(record: &VolumeMove) -> VolumeMove {
+    let mut reason = format!("the cluster was recovered during the move. The copy on {} is kept", record.to);
+    let successors: Vec<&str> =
+        record.volumes.iter().filter_map(|moved| moved.successor.as_deref()).collect();
+    if !successors.is_empty() {
+        reason = format!("{reason}, as the PersistentVolume {}", successors.join(", "));
+    }
+
+    VolumeMove { is_closed: true, ..failed(record, &reason) }
+}
+
+/// The directories that an ended move removes itself. The data of a released volume is deleted with that volume.
+fn discarded_paths(record: &VolumeMove) -> Vec<String> {
+    let discarded_path = |moved: &MovedVolume| match record.phase {
+        MovePhase::Moved => moved.successor.is_none().then(|| moved.from_path.clone()),
+        _ => (!moved.is_to_replicated()).then(|| moved.to_path.clone()),
+    };
+
+    record.volumes.iter().filter_map(discarded_path).collect()
+}
+
 pub fn next_action(record: &VolumeMove, facts: &Facts) -> Action {
     let close = |record: VolumeMove| Action::Close(Box::new(VolumeMove { is_closed: true, ..record }));
     let fail_unreachable = |node: &str| Action::Fail(format!("node {node} is unreachable"));
@@ -94,10 +120,6 @@ pub fn next_action(record: &VolumeMove, facts: &Facts) -> Action {
     // After the source's confirmation, only a copy from it still needs that node.
     let needs_source =
         !record.abandons_source && (record.origin.is_none() || record.phase != MovePhase::Finishing);
-    let discarded_path = |volume: &MovedVolume| match record.phase {
-        MovePhase::Moved => volume.from_path.clone(),
-        _ => volume.to_path.clone(),
-    };
 
     match record.phase {
         _ if record.is_closed => Action::Wait,
@@ -105,18 +127,14 @@ pub fn next_action(record: &VolumeMove, facts: &Facts) -> Action {
         MovePhase::Moved if record.abandons_source => close(record.clone()),
         MovePhase::Moved | MovePhase::Failed => {
             if facts.node == cleanup_node(record) {
-                Action::Remove(record.volumes.iter().map(discarded_path).collect())
+                Action::Remove(discarded_paths(record))
             } else if facts.is_cleanup_node_removed {
                 close(record.clone())
             } else {
                 Action::Wait
             }
         }
-        // The recovered state may lack a switch that had happened, so either directory may have the newest data.
-        _ if record.epoch != facts.epoch => close(failed(
-            record,
-            &format!("the cluster was recovered during the move. The copy on {} is kept", record.to),
-        )),
+        _ if record.epoch != facts.epoch => close(interrupted(record)),
         _ if let Some(reason) = &facts.obstacle => Action::Fail(reason.clone()),
         phase if facts.target_absent_ms > node_timeout_ms(phase) => fail_unreachable(&record.to),
         phase if needs_source && facts.source_absent_ms > node_timeout_ms(phase) => {
@@ -187,25 +205,54 @@ pub fn readiness(pods: &[Object], obstacles: &BTreeMap<String, Obstacle>) -> Rea
 
 /// Why a move that has begun must not continue.
 pub fn obstacle(view: &View, record: &VolumeMove) -> Option<String> {
-    let changed_volume = record.volumes.iter().find(|moved_volume| {
-        !view.object(PersistentVolume::KIND, "", &moved_volume.volume).is_some_and(|volume| {
-            !volume.is_deleting()
-                && directory::is_moving(&volume)
-                && is_at_source(record, moved_volume, &volume)
-        })
-    });
+    let volume_obstacle =
+        |moved| source_obstacle(view, record, moved).or_else(|| successor::obstacle(view, record, moved));
+    let pod_obstacle = || users(view, record).iter().find_map(|pod| request::refusal(view, record, pod));
 
-    let changed_volume =
-        changed_volume.map(|moved_volume| format!("volume {} was deleted or changed", moved_volume.claim));
-    changed_volume.or_else(|| users(view, record).iter().find_map(|pod| request::refusal(view, record, pod)))
+    record.volumes.iter().find_map(volume_obstacle).or_else(pod_obstacle)
 }
 
-fn is_at_source(record: &VolumeMove, moved_volume: &MovedVolume, volume: &Object) -> bool {
-    directory::volume_node(volume) == Some(&record.from)
-        && directory::provisioned_path(volume) == Some(&moved_volume.from_path)
+fn source_obstacle(view: &View, record: &VolumeMove, moved: &MovedVolume) -> Option<String> {
+    let changed = || format!("volume {} was deleted or changed", moved.claim);
+    let volume = view.object(PersistentVolume::KIND, "", &moved.volume);
+    let Some(volume) = volume.filter(|volume| !volume.is_deleting() && directory::is_moving(volume)) else {
+        return Some(changed());
+    };
+
+    let is_on_source = directory::volume_node(&volume) == Some(&record.from);
+    if !moved.is_from_replicated() {
+        return (!is_on_source || directory::provisioned_path(&volume) != Some(&moved.from_path))
+            .then(changed);
+    }
+
+    // A restore does not read the volume, whose failover may be pending forever.
+    let is_leaving = record.origin.is_none() && successor::is_leaving_its_node(&volume);
+    (!is_on_source || is_leaving || !replication::is_replicated(&volume))
+        .then(|| format!("volume {} failed over during the copy", moved.claim))
 }
 
-/// A volume as it is written together with its record.
+/// A write that belongs in one transaction with a move's record. The object must be unchanged since it was read.
+#[derive(Debug, Clone)]
+pub enum Change {
+    Put(&'static Kind, Object),
+    DeleteVolume(Object),
+}
+
+/// The writes with which a move enters its phase. For `Moved`, [`obstacle`] must have found nothing in the same view.
+pub fn changes(view: &View, record: &VolumeMove) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for moved in &record.volumes {
+        if moved.successor.is_some() {
+            changes.extend(successor::changes(view, record, moved));
+        } else if let Some(volume) = view.object(PersistentVolume::KIND, "", &moved.volume) {
+            changes.push(Change::Put(PersistentVolume::KIND, apply(record, moved, &volume)));
+        }
+    }
+
+    changes
+}
+
+/// A volume without a successor, as it is written together with its record.
 pub fn apply(record: &VolumeMove, moved_volume: &MovedVolume, volume: &Object) -> Object {
     let mut volume = volume.clone();
     if !record.phase.has_ended() {

@@ -72,18 +72,27 @@ impl Restore {
         }
 
         request.dry_run = false;
-        let VolumeRestoring { volumes, replacement } =
+        let VolumeRestoring { volumes, replacement, warnings } =
             client.post(&Endpoint::RestoreVolumes.path(), &request).await?;
         for volume in volumes.iter() {
             println!("Restoring {}.", describe(volume));
         }
+        for warning in &warnings {
+            output::warn(warning);
+        }
 
-        if let Some(from) =
-            replacement.as_ref().filter(|record| record.abandons_source).map(|record| &record.from)
-        {
+        if let Some(record) = replacement.as_ref().filter(|record| record.abandons_source) {
+            let from = &record.from;
             println!(
                 "The old data stays on {from}: delete it there when you no longer need it. If {from} still has a StatefulSet's pod, make sure that it is off, then run 'skein node confirm-dead {from}'."
             );
+
+            for moved in record.volumes.iter().filter(|moved| moved.is_from_replicated()) {
+                println!(
+                    "The old copies of {} are kept as the PersistentVolume {}.",
+                    moved.claim, moved.volume
+                );
+            }
         }
 
         if detach {

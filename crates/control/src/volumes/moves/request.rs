@@ -5,21 +5,33 @@ use std::collections::BTreeSet;
 
 use api::kinds::Kind;
 use api::network::ClusterNetwork;
-use api::skein_v1::{MoveRequest, MovedVolume, VolumeMove};
+use api::replication::{self, Record, Status};
+use api::skein_v1::{Conversion, ConversionRequest, MoveRequest, MovedVolume, VolumeMove};
 use api::typed::{CronJob, DaemonSet, Deployment, Node, PersistentVolume, PersistentVolumeClaim, Pod};
-use api::typed::{PodTemplateSpec, Service, StatefulSet, Workload};
+use api::typed::{PodTemplateSpec, Service, StatefulSet, StorageClass, Workload};
 use api::{Object, containers, keys};
 use raft_store::View;
 
+use super::successor;
 use crate::fencing::policy::{self, Objects};
 use crate::health::Health;
 use crate::key::ObjectKey;
 use crate::scheduler::{self, NodeInfo};
-use crate::step::Context;
-use crate::volumes::class::Class;
+use crate::step::{self, Context};
+use crate::volumes::class::{self, Class};
 use crate::volumes::directory::{self, claim_name};
+use crate::volumes::replicated::inventory::Inventory;
+use crate::volumes::replicated::provisioning::{self, NewVolume};
 use crate::volumes::{binding, matching};
-use crate::{Control, Now};
+use crate::{Control, Now, features};
+
+/// A move that may start.
+#[derive(Debug)]
+pub struct Plan {
+    pub record: VolumeMove,
+    /// The PersistentVolumes to create with the record.
+    pub successors: Vec<Object>,
+}
 
 pub(super) fn objects(view: &View, kind: &Kind, namespace: Option<&str>) -> std::vec::IntoIter<Object> {
     let prefix = keys::prefix(kind, namespace);
@@ -81,7 +93,7 @@ pub(super) fn refusal(view: &View, record: &VolumeMove, pod: &Object) -> Option<
 }
 
 /// The sets of claims that one pod mounts, or that a workload's next pod will mount.
-fn mounted_together(view: &View, namespace: &str) -> Vec<BTreeSet<String>> {
+pub(super) fn mounted_together(view: &View, namespace: &str) -> Vec<BTreeSet<String>> {
     let template_claims = |template: PodTemplateSpec<'_>| -> BTreeSet<String> {
         let sources = template.spec().volumes().map(|volume| volume.persistent_volume_claim());
         sources.filter(|source| source.exists()).map(|source| source.claim_name().into()).collect()
@@ -120,7 +132,7 @@ fn mounted_together(view: &View, namespace: &str) -> Vec<BTreeSet<String>> {
 }
 
 /// A claim and its volume.
-fn bound_claim(view: &View, namespace: &str, name: &str) -> Result<(Object, Object), String> {
+pub(super) fn bound_claim(view: &View, namespace: &str, name: &str) -> Result<(Object, Object), String> {
     let claim = view.object(PersistentVolumeClaim::KIND, namespace, name);
     let claim =
         claim.ok_or_else(|| format!("no such volume: {name}; list volumes with 'skein volume ls'"))?;
@@ -140,7 +152,9 @@ fn check_movable(claim: &Object, volume: &Object, from: &str) -> Result<(), Stri
         claim.meta().owner_references().any(|owner| owner.is_controller() && owner.is(Pod::KIND));
     Err(if !PersistentVolume::of(volume).spec().node_affinity().exists() {
         format!("volume {name} does not belong to a node, so there is nothing to move")
-    } else if directory::provisioned_path(volume).is_none() || node.is_none() {
+    } else if node.is_none()
+        || (directory::provisioned_path(volume).is_none() && Record::of(volume).is_none())
+    {
         format!(
             "skein did not create the PersistentVolume {} of volume {name}, and does not move it: copy its files and replace it yourself",
             volume.name()
@@ -174,17 +188,100 @@ fn claims_to_move(view: &View, request: &MoveRequest, from: &str) -> BTreeSet<St
     group
 }
 
+/// Fails if a volume of the move is replicated, and the move cannot replace it.
+fn check_replicated(
+    record: &VolumeMove,
+    request: &MoveRequest,
+    name: &str,
+    volume: &Object,
+) -> Result<(), String> {
+    let Some(copies) = Record::of(volume) else { return Ok(()) };
+    let is_replaced = record.origin.is_some() || record.conversion.is_some();
+
+    if !is_replaced && request.claims.iter().any(|claim| claim == name) {
+        Err(format!(
+            "volume {name} is replicated, so it is not copied to a new directory: use 'skein volume move {name}'"
+        ))
+    } else if !is_replaced {
+        Err(format!(
+            "a pod also mounts volume {name}, which is replicated and cannot move with local volumes: give them the same class with 'skein volume convert'"
+        ))
+    } else if copies.destination.is_some() {
+        Err(format!("volume {name} is being moved already: wait, or run 'skein volume move --cancel {name}'"))
+    } else {
+        Ok(())
+    }
+}
+
+/// Like [`plan`], for a conversion.
+pub fn plan_conversion(
+    view: &View,
+    setting: (Now, ClusterNetwork),
+    request: &ConversionRequest,
+    mut record: VolumeMove,
+) -> Result<Plan, String> {
+    let ConversionRequest { namespace, claim: name, class: class_name, size } = request;
+    if view.version() < features::REPLICATED_VOLUMES {
+        return Err("volumes can be converted once all nodes are upgraded: see 'skein cluster status'".into());
+    }
+
+    let (claim, volume) = bound_claim(view, namespace, name)?;
+    let class_object = view.object(StorageClass::KIND, "", class_name).ok_or_else(|| {
+        format!("no such storage class: {class_name:.253}; list them with 'skein get storageclasses'")
+    })?;
+    let class = Class { name: class_name, object: Some(StorageClass::of(&class_object)) };
+    check_convertible(view, name, &volume, class)?;
+
+    // The size of a local volume's claim says nothing about its data.
+    if class.is_replicated() && !replication::is_replicated(&volume) && size.is_none() {
+        return Err(
+            "a replicated volume has a fixed size: add one that holds the data, such as --size 10G".into()
+        );
+    }
+
+    let size = replication::rounded_size(size.unwrap_or_else(|| provisioning::requested_bytes(&claim)));
+    record.conversion = Some(Conversion { class: class_name.clone(), size });
+
+    let request =
+        MoveRequest { namespace: namespace.clone(), claims: vec![name.clone()], ..MoveRequest::default() };
+    plan(view, setting, &request, record)
+}
+
+fn check_convertible(view: &View, name: &str, volume: &Object, class: Class<'_>) -> Result<(), String> {
+    let is_same_kind = class.is_replicated() == replication::is_replicated(volume);
+    let status = Record::of(volume).map(|copies| successor::status(view, &copies));
+
+    Err(if !class.is_replicated() && !class.is_builtin_provisioner() {
+        format!("skein does not create volumes of the class {}: use replicated or local-path", class.name)
+    } else if !PersistentVolume::of(volume).spec().node_affinity().exists() {
+        format!(
+            "volume {name} is not stored on a node, and cannot be converted: copy its files to a new volume"
+        )
+    } else if is_same_kind && class::name_of(volume) == Some(class.name) {
+        format!("volume {name} has the class {} already", class.name)
+    } else if volume.annotation(directory::RESTORE_ANNOTATION).is_some() {
+        format!("volume {name} is being restored: wait until 'skein backup status' no longer lists it")
+    } else if successor::is_leaving_its_node(volume) {
+        format!("volume {name} is changing its node: try again afterwards")
+    } else if let Some(status @ (Status::Creating | Status::Waiting(_))) = status {
+        format!("volume {name} cannot be read now: its state is {status}")
+    } else {
+        return Ok(());
+    })
+}
+
 /// Completes `record`, which has its ID, time, epoch and origin. An error is a message with the remedy.
 pub fn plan(
     view: &View,
     (now, network): (Now, ClusterNetwork),
     request: &MoveRequest,
     mut record: VolumeMove,
-) -> Result<VolumeMove, String> {
+) -> Result<Plan, String> {
     let first_claim = request.claims.first().ok_or("name the volume to move")?;
     let (claim, volume) = bound_claim(view, &request.namespace, first_claim)?;
     record.from = directory::volume_node(&volume).unwrap_or_default().into();
     check_movable(&claim, &volume, &record.from)?;
+    check_replicated(&record, request, first_claim, &volume)?;
 
     // Without a healthy source, only a restore from a backup is possible.
     let health = view.object(Node::KIND, "", &record.from).map(|node| Health::of(&node));
@@ -209,10 +306,10 @@ pub fn plan(
     record.respects_budgets = request.respects_budgets;
     record.abandons_source = !is_up;
 
-    let requested_node =
-        request.node.clone().or((is_up && record.origin.is_some()).then(|| record.from.clone()));
+    let may_stay = record.origin.is_some() || record.conversion.is_some();
+    let requested_node = request.node.clone().or((is_up && may_stay).then(|| record.from.clone()));
     let is_in_place = requested_node.as_ref() == Some(&record.from);
-    if is_in_place && record.origin.is_none() {
+    if is_in_place && !may_stay {
         return Err(format!("volume {first_claim} is on node {} already", record.from));
     }
 
@@ -226,26 +323,30 @@ pub fn plan(
     for name in names {
         let (claim, volume) = bound_claim(view, &request.namespace, &name)?;
         check_movable(&claim, &volume, &record.from)?;
+        check_replicated(&record, request, &name, &volume)?;
 
         if record.origin.is_some() && !request.claims.contains(&name) {
             return Err(format!("a pod mounts {first_claim} together with volume {name}: name both"));
         }
 
         let from_path = directory::provisioned_path(&volume).unwrap_or_default().into();
+        let is_replaced = record.conversion.is_some() || replication::is_replicated(&volume);
         record.volumes.push(MovedVolume {
             claim: name,
             volume: volume.name().into(),
             from_path,
             to_path: String::new(),
+            successor: is_replaced.then(|| format!("pvc-{}-{}", claim.uid(), record.id)),
         });
 
-        claims.push(claim);
+        claims.push((claim, volume));
     }
 
     // Check their pods, and choose the target on a private copy of the state.
     let service_prefix = keys::prefix(Service::KIND, None);
+    let seed = record.id.bytes().fold(0, |seed, byte| step::mix(seed ^ u64::from(byte)));
     let control =
-        Control::load(view, 0, "", network, |entry| !entry.key().starts_with(service_prefix.as_bytes()));
+        Control::load(view, seed, "", network, |entry| !entry.key().starts_with(service_prefix.as_bytes()));
     let cx = control.context(view, now);
     let users = super::users(view, &record);
     record.to = requested_node.clone().unwrap_or_else(|| "NODE".into());
@@ -257,23 +358,61 @@ pub fn plan(
     let node = choose_target(&cx, &record, requested_node.as_deref(), &users)?;
     record.to = node.name.into();
 
-    for (moved_volume, claim) in record.volumes.iter_mut().zip(&claims) {
-        let parent = Class::of(cx.cache, claim).directory(node.volumes_dir().unwrap_or_default());
-        // The name includes the move's ID, so that no earlier directory of the volume is ever reused.
-        let name = binding::directory_name(
-            &format!("{}_{}", moved_volume.volume, record.id),
-            claim.namespace(),
-            claim.name(),
-        );
-        moved_volume.to_path = format!("{parent}/{name}");
+    plan_storage(&cx, record, &claims, node.volumes_dir().unwrap_or_default())
+}
+
+/// Chooses the new directories, and creates the successors. `claims` has the claim and the volume of each moved volume.
+fn plan_storage(
+    cx: &Context<'_>,
+    mut record: VolumeMove,
+    claims: &[(Object, Object)],
+    volumes_directory: &str,
+) -> Result<Plan, String> {
+    let mut inventory = Inventory::of_view(cx.view, successor::REQUIRED_VOTERS);
+    let mut successors = Vec::new();
+    for (index, (claim, volume)) in claims.iter().enumerate() {
+        let class_name = match &record.conversion {
+            Some(conversion) => conversion.class.clone(),
+            None if replication::is_replicated(volume) => class::name_of(volume).unwrap_or_default().into(),
+            None => class::name_of(claim).unwrap_or_default().into(),
+        };
+        let class_object = cx.cached(&ObjectKey::new(StorageClass::KIND, "", &class_name));
+        let class =
+            Class { name: &class_name, object: class_object.map(|cached| StorageClass::of(&cached.object)) };
+
+        let moved = &mut record.volumes[index];
+        if moved.successor.is_none() || !class.is_replicated() {
+            // The name includes the move's ID, so that no earlier directory of the volume is ever reused.
+            let prefix = format!("{}_{}", moved.successor.as_ref().unwrap_or(&moved.volume), record.id);
+            let name = binding::directory_name(&prefix, claim.namespace(), claim.name());
+            moved.to_path = format!("{}/{name}", class.directory(volumes_directory));
+        }
+
+        if moved.successor.is_some() {
+            let current_size = || Record::of(volume).map_or(0, |copies| copies.size);
+            let size = record.conversion.as_ref().map_or_else(current_size, |conversion| conversion.size);
+            let new = NewVolume { claim, class, size };
+            let created = successor::create(cx, &mut inventory, &record, &record.volumes[index], new);
+            successors.push(created.map_err(|reason| creation_error(&record, claim.name(), &reason))?);
+        }
     }
 
-    Ok(record)
+    Ok(Plan { record, successors })
+}
+
+fn creation_error(record: &VolumeMove, name: &str, reason: &str) -> String {
+    if record.origin.is_none() {
+        return format!("volume {name} cannot be converted: {reason}");
+    }
+
+    format!(
+        "volume {name} is restored into a new replicated volume, which cannot be created: {reason}. To get the data as a local volume, run 'skein volume restore NEW --from {name}'"
+    )
 }
 
 /// The requested node, if it can take the volumes and their pods. Without a request, the suitable node with the fewest
 /// volumes.
-fn choose_target<'a>(
+pub(super) fn choose_target<'a>(
     cx: &'a Context<'a>,
     record: &VolumeMove,
     requested_node: Option<&str>,

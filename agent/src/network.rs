@@ -14,6 +14,7 @@ pub(crate) mod ingress_state;
 pub(crate) mod networks;
 pub(crate) mod paths;
 mod policies;
+mod replication;
 pub(crate) mod resolv_conf;
 pub(crate) mod services;
 pub(crate) mod substitute;
@@ -27,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::network::{ClusterNetwork, node_address};
-use api::typed::{EndpointSlice, NetworkPolicy, Node, Pod, Service};
+use api::typed::{EndpointSlice, NetworkPolicy, Node, PersistentVolume, Pod, Service};
 use netfabric::{
     ChecksumOffload, Condition, Desired, DnsAddresses, Fabric, Failure, HostPort, Interface, Ipv4Net,
     LocalNode, LocalPod, Network, NetworkOptions, Peer, PeerNetwork, Protocol, Reason, Subject,
@@ -179,7 +180,7 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
         .prefix(fixed::CLAIMS_PREFIX)
         .prefix(crate::members::encryption::REPORT_PREFIX)
         .kinds(&kinds)
-        .kinds(&[api::typed::IngressClass::KIND])
+        .kinds(&[api::typed::IngressClass::KIND, PersistentVolume::KIND])
         .kinds(&networks::Networks::KINDS);
 
     let state = NetworkState::new(sources.settings.clone());
@@ -407,7 +408,9 @@ impl Driver {
         desired.encryption = self.sources.tunnels.desired(&self.state.members, &self.sources.roster);
 
         if *self.sources.is_removed.borrow_and_update() {
+            let private_ports = desired.services.private_ports().clone();
             desired.services = Default::default();
+            desired.services.set_private_ports(private_ports);
         }
 
         Arc::new(desired)
@@ -430,6 +433,7 @@ struct NetworkState {
     unhealthy_nodes: ObjectCache<(String, Health)>,
     services: Services,
     policies: policies::Policies,
+    replication_links: replication::Links,
 }
 
 impl NetworkState {
@@ -445,6 +449,7 @@ impl NetworkState {
             }),
             services: Services::new(&settings.network),
             policies: Default::default(),
+            replication_links: replication::Links::new(),
             settings,
         }
     }
@@ -460,6 +465,7 @@ impl NetworkState {
 
         self.unhealthy_nodes.advance_to(view, |_, _, _| has_changed = true);
         has_changed |= self.policies.follow(view);
+        has_changed |= self.replication_links.follow(view);
         self.services.follow(view) || has_changed || self.members.is_empty()
     }
 
@@ -493,7 +499,13 @@ impl NetworkState {
         }
 
         self.services.set_excluded(excluded.clone());
-        let services = self.services.desired(&me.name);
+        let mut services = self.services.desired(&me.name);
+
+        let overlay_address = |name: &str| {
+            let member = members.iter().find(|member| member.name == name)?;
+            self.settings.network.default_network().block(member.block).map(node_address)
+        };
+        services.set_private_ports(self.replication_links.private_ports(&me.name, overlay_address));
 
         let networks = &self.services.networks;
         let peer = |member: &Member| Peer {

@@ -87,6 +87,10 @@ pub enum Element {
     ServiceNetwork(Ipv4Addr, Option<NetworkId>),
     /// `balanced`: a load balancer's address.
     LoadBalancer(Ipv4Addr),
+    /// `private_ports`: a port of the overlay address that is closed to all but one peer.
+    PrivatePort(u16),
+    /// `private_peers`: that peer's overlay address, and the port.
+    PrivatePeer(Ipv4Addr, u16),
 }
 
 impl Element {
@@ -119,6 +123,8 @@ impl Element {
             Self::Sticky(Frontend::NodePort { .. }) => "port_sticky",
             Self::ServiceNetwork(..) => "homes",
             Self::LoadBalancer(_) => "balanced",
+            Self::PrivatePort(_) => "private_ports",
+            Self::PrivatePeer(..) => "private_peers",
         }
     }
 
@@ -130,6 +136,8 @@ impl Element {
             | Self::ServiceNetwork(address, _)
             | Self::LoadBalancer(address) => address.to_string(),
             Self::PodSource(link, address) => format!("{link} . {address}"),
+            Self::PrivatePort(port) => port.to_string(),
+            Self::PrivatePeer(address, port) => format!("{address} . {port}"),
             Self::Hairpin(pod, _) => format!("{pod} . {pod}"),
             Self::EndpointCount(frontend, _) | Self::Empty(frontend) | Self::Sticky(frontend) => {
                 frontend_key(*frontend)
@@ -152,6 +160,8 @@ impl Element {
             | Self::NodeAddress(_)
             | Self::LoadBalancer(_)
             | Self::PodSource(..)
+            | Self::PrivatePort(_)
+            | Self::PrivatePeer(..)
             | Self::Empty(_) => None,
         }
     }

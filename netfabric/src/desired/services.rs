@@ -1,5 +1,7 @@
 //! The set of all Services. Copying it is cheap, and comparing it with a copy takes time only for what has changed.
 
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -7,12 +9,18 @@ use imbl::ordmap::DiffItem;
 
 use super::{Service, ServiceId};
 
-/// Services in the order of their IDs.
+/// TCP ports of this node's overlay address in the default network, each with the overlay address of the only peer that
+/// may connect. `None` closes the port. The same port of that peer is reserved for this node's own connections.
+pub type PrivatePorts = BTreeMap<u16, Option<Ipv4Addr>>;
+
+/// Services in the order of their IDs, and the ports on which the node itself serves a single peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Services {
     by_id: OrdMap<ServiceId, Arc<Service>>,
     /// The Services that have a load balancer address.
     balanced: OrdMap<ServiceId, Arc<Service>>,
+    /// Not a field of `Desired`, because programs construct that with a struct literal.
+    private_ports: Arc<PrivatePorts>,
 }
 
 impl Services {
@@ -46,6 +54,14 @@ impl Services {
     /// The Services that have a load balancer address.
     pub fn balanced(&self) -> impl Iterator<Item = &Service> {
         self.balanced.values().map(Arc::as_ref)
+    }
+
+    pub fn private_ports(&self) -> &PrivatePorts {
+        &self.private_ports
+    }
+
+    pub fn set_private_ports(&mut self, ports: PrivatePorts) {
+        self.private_ports = Arc::new(ports);
     }
 
     /// The old and the new version of each Service that differs.

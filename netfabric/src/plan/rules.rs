@@ -66,6 +66,7 @@ impl<'a> DesiredTable<'a> {
 
         elements
             .extend(desired.load_balancers().map(|(_, balancer)| Element::LoadBalancer(balancer.address)));
+        elements.extend(private_port_elements(desired));
     }
 
     /// Also updates `counts`, the number of frontends with each number of endpoints.
@@ -183,6 +184,21 @@ impl<'a> DesiredTable<'a> {
 
         Changes { update: first, cleanup: Transaction::default() }
     }
+}
+
+fn private_port_elements(desired: &Desired) -> Vec<Element> {
+    // Without a network there is no overlay address, and the sets are not declared.
+    if desired.networks.is_empty() {
+        return Vec::new();
+    }
+
+    let mut elements = Vec::new();
+    for (&port, peer) in desired.services.private_ports() {
+        elements.push(Element::PrivatePort(port));
+        elements.extend(peer.map(|address| Element::PrivatePeer(address, port)));
+    }
+
+    elements
 }
 
 /// Maps Service addresses to their networks. Most belong to the first network and need no entry.

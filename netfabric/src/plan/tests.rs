@@ -452,3 +452,29 @@ fn second_pod_interface_leaves_the_first_alone() {
     state.networks[1].options.fixed.insert(address, "b".into());
     assert_eq!(plan(&state, &observed).refused.len(), 1, "another node has claimed the address");
 }
+
+#[test]
+fn private_ports_change_only_elements_and_leave_nothing_behind() {
+    let old_peer = Ipv4Addr::new(10, 42, 2, 0);
+    let new_peer = Ipv4Addr::new(10, 42, 3, 0);
+    let mut state = desired();
+    let mut observed = empty_host();
+    plan_and_apply(&state, &mut observed);
+    let original_table = observed.table.clone();
+
+    state.services.set_private_ports([(29_000, Some(old_peer))].into());
+    plan_and_apply(&state, &mut observed);
+    assert_settled(&state, &observed);
+    assert!(observed.table.as_ref().unwrap().chains.contains_key("private_in"));
+
+    state.services.set_private_ports([(29_000, Some(new_peer)), (29_001, None)].into());
+    let expected = crate::action::Transaction {
+        remove: vec![Element::PrivatePeer(old_peer, 29_000)],
+        add: vec![Element::PrivatePort(29_001), Element::PrivatePeer(new_peer, 29_000)],
+        ..Default::default()
+    };
+    assert_eq!(plan_and_apply(&state, &mut observed), [Action::Table(expected)]);
+
+    plan_and_apply(&desired(), &mut observed);
+    assert_eq!(observed.table, original_table);
+}

@@ -4,6 +4,7 @@
 
 mod forgery;
 pub mod policy;
+pub mod private_ports;
 pub mod services;
 mod tunnels;
 
@@ -103,8 +104,11 @@ pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
         base_chain("source", "type nat hook postrouting priority srcnat; policy accept;", source(desired)),
     ];
 
-    let fixed_chains =
-        fixed_chains.into_iter().chain(forgery::chains(desired)).chain(tunnels::chains(desired));
+    let fixed_chains = fixed_chains
+        .into_iter()
+        .chain(forgery::chains(desired))
+        .chain(tunnels::chains(desired))
+        .chain(private_ports::chains(desired));
     let overlays = desired.networks.iter().map(|network| from_overlay(desired, network));
     let confined = internal_ranges(desired).next().map(|_| regular_chain("confined", confined()));
 

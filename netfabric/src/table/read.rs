@@ -102,6 +102,8 @@ fn read_element(set: &str, element: &Value) -> Option<Element> {
         "vip_empty" | "port_empty" => Element::Empty(frontend(&parts)?),
         "vip_sticky" | "port_sticky" => Element::Sticky(frontend(&parts)?),
         "balanced" => Element::LoadBalancer(address(parts.first()?)?),
+        "private_ports" => Element::PrivatePort(port(parts.first()?)?),
+        "private_peers" => Element::PrivatePeer(address(parts.first()?)?, port(parts.get(1)?)?),
         "homes" => {
             let home = value?["goto"]["target"].as_str()?.strip_prefix("home_")?;
             Element::ServiceNetwork(address(parts.first()?)?, home.parse().ok().map(NetworkId))

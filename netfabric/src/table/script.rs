@@ -18,6 +18,10 @@ pub fn render(transaction: &Transaction) -> String {
         commands.extend(layout::ADDED_SETS.iter().copied().map(declare_set));
     }
 
+    if base_chains.iter().any(|chain| chain.name == layout::private_ports::INPUT_CHAIN) {
+        commands.extend(layout::private_ports::SETS.iter().copied().map(declare_set));
+    }
+
     // All chains exist before any rule is written, so that rules may jump to any of them.
     commands.extend(regular_chains.iter().chain(&base_chains).map(|chain| declare_chain(chain)));
     commands.extend(regular_chains.iter().chain(&base_chains).flat_map(|chain| fill_chain(chain)));

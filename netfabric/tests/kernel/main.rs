@@ -15,6 +15,7 @@ mod harness;
 mod host;
 mod isolation;
 mod pods;
+mod private_ports;
 mod raw_sockets;
 mod recovery;
 mod services;

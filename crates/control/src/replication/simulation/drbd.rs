@@ -353,6 +353,12 @@ impl Drbd {
         Some(self.files(source).contents())
     }
 
+    /// An unmount writes the superblock, and leaves the peer time to flush.
+    pub fn finish_writing(&mut self, node: usize) {
+        self.exchange_states(node);
+        self.flush_peer(node);
+    }
+
     /// The peer flushes shortly after each burst of writes.
     pub fn flush_peer(&mut self, node: usize) {
         if let Some(peer) = self.live_peer(node) {

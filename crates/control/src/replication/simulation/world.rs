@@ -263,7 +263,7 @@ impl World {
             }
             storage::Action::Unmount if self.nodes[node].application.is_some() => false,
             storage::Action::Unmount => {
-                self.drbd.flush_peer(node);
+                self.drbd.finish_writing(node);
                 self.nodes[node].is_mounted = false;
                 true
             }

@@ -54,7 +54,8 @@ impl Job for Format {
         fs::set_permissions(&data, Permissions::from_mode(0o777))?;
 
         let options = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
-        let mut format = command("mkfs.ext4", ["-q", "-F", "-b", "4096", "-m", "0", "-E", options, "-d"]);
+        let mut format =
+            command("mkfs.ext4", ["-q", "-F", "-b", "4096", "-I", "256", "-m", "0", "-E", options, "-d"]);
         format.arg(&self.scratch).arg(device);
         child::with_long_timeout(|| run_blocking(format)).map(drop)
     }

@@ -41,7 +41,7 @@ class Volume:
 
     @property
     def resource(self) -> str:
-        return f"skein-{self.record['index']}"
+        return self.name
 
     @property
     def mount(self) -> str:

@@ -11,6 +11,7 @@ mod overlay;
 mod peer;
 mod privacy;
 mod ranges;
+mod replicated;
 mod tenants;
 mod test_pods;
 mod traffic;
@@ -32,6 +33,7 @@ use crate::mesh::wire::{Request, Response};
 use crate::network::{FabricHandle, draining};
 use layout::Layout;
 pub use peer::{Overlay, Peer};
+pub(crate) use replicated::ListCopies;
 pub(crate) use test_pods::serve as serve_test_pods;
 
 /// How long to wait for a member's findings.
@@ -131,6 +133,7 @@ pub(crate) async fn check_cluster(
         }
 
         local_findings.extend(check_images(cluster));
+        local_findings.extend(replicated::examine_volumes(&cluster.store.view()));
         local_findings.extend(tenants::examine(&cluster.store.view()));
     }
 
@@ -225,6 +228,7 @@ pub(crate) async fn check_node(
     findings.extend(blocking(apparmor::examine).await.unwrap_or_default());
     findings.extend(machine::nfs_client(&cluster.store.view()).await);
     findings.extend(privacy::examine(cluster).await);
+    findings.extend(replicated::examine_node(cluster).await);
 
     if let Ok(Ok(host)) = blocking(netfabric::overlap::HostNetwork::read).await {
         findings.extend(ranges::examine(&host, cluster.network()));

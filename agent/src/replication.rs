@@ -3,7 +3,7 @@
 //! `control::replication` decides. Each volume has a [`worker`], which observes the kernel, and performs the planned
 //! actions through the [`engine`]. Devices and mounts outlive the agent, and the next one finds them again.
 
-mod capacity;
+pub(crate) mod capacity;
 mod commands;
 mod configuration;
 mod engine;

@@ -27,6 +27,7 @@ const JOBS: &[Handler] = &[
     Handler::of::<files::Grow>(),
     Handler::of::<files::Remove>(),
     Handler::of::<files::Measure>(),
+    Handler::of::<crate::doctor::ListCopies>(),
     Handler::of::<file_system::Format>(),
     Handler::of::<file_system::Mount>(),
     Handler::of::<file_system::Unmount>(),

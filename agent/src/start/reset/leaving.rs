@@ -8,6 +8,8 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::time::Duration;
 
+use api::replication::{self, Record};
+use api::typed::PersistentVolume;
 use futures_util::future::join_all;
 use images::ImageStore;
 use raft_store::rescue::Rescued;
@@ -24,7 +26,7 @@ use crate::images::copies::survey::{Stores, Survey};
 use crate::members::duplicate_members;
 use crate::mesh::Mesh;
 use crate::mesh::wire::{self, Request, Response};
-use crate::store::TransactionBuilder;
+use crate::store::{TransactionBuilder, list_shared};
 
 /// How long the cluster remembers a reset. The leader corrects the holder lists within seconds.
 const MARKER_LIFETIME: Duration = Duration::from_secs(3600);
@@ -103,12 +105,36 @@ async fn last_copy_warnings(
     let survey =
         Survey::take(&Stores { me: identity.member.node_id(), local: &image_store, mesh }, view, nodes).await;
     let mut warnings = LastCopies::of(&survey, name).warnings(name);
+    warnings.extend(kept_copies_warning(&survey.view, data, name));
+
     let is_cut_off = survey.inventory.0.keys().all(|responder| responder == name);
     if is_cut_off && survey.nodes.0.len() > 1 && !survey.records.is_empty() {
         warnings.push("could not check the copies on other nodes: none of them is reachable".into());
     }
 
     Ok(warnings)
+}
+
+/// Says where this node's copies of replicated volumes are, since they keep taking their full size.
+fn kept_copies_warning(view: &View, data: &Path, node: &str) -> Option<String> {
+    let default_parent = data.join("volumes");
+    let mut directories = Vec::new();
+    for volume in list_shared(view, PersistentVolume::KIND, None) {
+        if Record::of(&volume).is_some_and(|record| record.involves(node)) {
+            let class_directory = replication::class_directory(&volume).filter(|path| !path.is_empty());
+            let parent = class_directory.map_or(default_parent.as_path(), Path::new);
+            directories.push(format!("{}/{}.replica", parent.display(), volume.name()));
+        }
+    }
+
+    if directories.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "the copies of replicated volumes on \"{node}\" are kept; delete them once their volumes are healthy on other nodes:\n  {}",
+        directories.join("\n  ")
+    ))
 }
 
 /// The cluster state as it was when the agent stopped.

@@ -7,6 +7,7 @@ mod containers;
 pub(crate) mod failover;
 pub(crate) mod history;
 mod page;
+mod replicated;
 mod state;
 pub(crate) mod usage;
 

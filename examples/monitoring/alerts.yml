@@ -61,6 +61,11 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "Some images are {{ $labels.state }}. See 'skein cluster status'."}
+      - alert: SkeinReplicatedVolumeUnhealthy
+        expr: min by (persistentvolume, namespace, persistentvolumeclaim) (skein_replicated_volume_healthy) == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "The replicated volume {{ $labels.persistentvolume }} of {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} is not healthy. See 'skein doctor'."}
       - alert: SkeinBackupFailing
         expr: max(skein_backup_overdue) > 0 or max(skein_backup_last_result{result!="complete"}) > 0
         for: 15m

@@ -92,6 +92,7 @@ pub async fn page(monitor: &Monitor) -> String {
     if cluster.store.leader() == Some(cluster.me()) {
         add_objects(&mut page, monitor, &view);
         add_backups(&mut page, &view);
+        super::replicated::add_status(&mut page, &crate::objects::replicated::list(&view));
     }
 
     add_disks(&mut page, cluster, &view).await;
@@ -251,10 +252,10 @@ async fn add_disks(page: &mut Page, cluster: &Cluster, view: &View) {
 
     let mut claims = BTreeMap::new();
     for volume in volumes::on_node(view, cluster.name()) {
-        let Some(path) = provisioned_path(&volume) else { continue };
+        let Some(path) = measured_path(cluster, &volume) else { continue };
         let claim = PersistentVolume::of(&volume).spec().claim_ref();
         let claim = labels([("namespace", claim.namespace()), ("persistentvolumeclaim", claim.name())]);
-        claims.insert(PathBuf::from(path), claim);
+        claims.insert(path, claim);
     }
 
     // The volumes on a disk that does not respond are left out.
@@ -264,6 +265,15 @@ async fn add_disks(page: &mut Page, cluster: &Cluster, view: &View) {
 
     let rows: Vec<_> = spaces.filter_map(|(path, space)| Some((claims.remove(&path)?, space))).collect();
     add_space(page, "kubelet_volume_stats", &rows);
+}
+
+/// `None` unless skein has provisioned the volume, and its data is available here.
+fn measured_path(cluster: &Cluster, volume: &Object) -> Option<PathBuf> {
+    if api::replication::is_replicated(volume) {
+        return volumes::replicated::data_path(cluster, volume).ok();
+    }
+
+    provisioned_path(volume).map(PathBuf::from)
 }
 
 fn add_space(page: &mut Page, prefix: &str, disks: &[(Labels, Space)]) {

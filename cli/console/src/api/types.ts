@@ -197,6 +197,7 @@ export interface Claim extends ApiObject {
 export interface Volume extends ApiObject {
   spec: {
     capacity?: Labels;
+    csi?: { driver: string };
     persistentVolumeReclaimPolicy?: string;
     claimRef?: { namespace: string; name: string };
     nodeAffinity?: { required?: { nodeSelectorTerms: Selector[] } };

@@ -1,13 +1,14 @@
 // PersistentVolumeClaims and their volumes, and the page of one claim.
 
-import { useCollection } from "../api/collection";
-import { CLAIMS, VOLUMES } from "../api/resources";
+import { type Snapshot, useCollection } from "../api/collection";
+import { CLAIMS, NODES, VOLUMES } from "../api/resources";
 import type { Claim, Pod, Volume } from "../api/types";
 import { quantity } from "../model/format";
-import type { Health, Tone } from "../model/health";
+import { type Health, nodeHealth, type Tone } from "../model/health";
+import { recordOf, replicationHealth, type ReplicationRecord } from "../model/replication";
 import { type Route, scope } from "../router";
 import { useStore } from "../store";
-import { Link, Page } from "../ui/basics";
+import { Link, Note, Page } from "../ui/basics";
 import { AGE, byUid, type Column, NAME, NAMESPACE, statusColumn, Table } from "../ui/Table";
 import { Detail } from "./Detail";
 import { SelectedPods } from "./Pods";
@@ -28,8 +29,62 @@ function sizeColumn<T>(size: (row: T) => string): Column<T> {
   return { title: "Size", width: 6, value: size, order: (row) => quantity(size(row)) };
 }
 
+interface Replicated {
+  volume: Volume;
+  record: ReplicationRecord;
+}
+
+function nodeColumn(title: string, node: (row: Replicated) => string): Column<Replicated> {
+  return { title, width: 9, value: node, render: (row) => <Link kind="Node" name={node(row)} /> };
+}
+
+function ReplicatedVolumes({ source }: { source: Snapshot<Replicated> }) {
+  const nodes = useCollection(NODES);
+  const isDown = (name: string) => {
+    const node = nodes.items.find(({ metadata }) => metadata.name === name);
+    return node ? nodeHealth(node).label === "Down" : nodes.state === "live";
+  };
+  const healthOf = ({ record }: Replicated) => replicationHealth(record, isDown);
+  const titleOf = ({ volume }: Replicated) => claimOf(volume) || volume.metadata.name;
+
+  return (
+    <>
+      <Table<Replicated>
+        noun="replicated volumes"
+        title="Replicated volumes"
+        source={source}
+        rowKey={({ volume }) => byUid(volume)}
+        columns={[
+          { title: "Name", essential: true, value: titleOf },
+          statusColumn(healthOf),
+          nodeColumn("Primary", ({ record }) => record.primary.node),
+          nodeColumn("Secondary", ({ record }) => record.secondary.node),
+        ]}
+      />
+      {/* Problems include their remedy, and are too long for a cell. */}
+      {source.items.map((row) => {
+        const { tone, reason } = healthOf(row);
+        return (
+          reason && (
+            <Note key={byUid(row.volume)} tone={tone === "bad" ? "bad" : "warn"}>
+              {`Volume ${titleOf(row)}: ${reason}`}
+            </Note>
+          )
+        );
+      })}
+      {nodes.state === "forbidden" && <Note>You may not list nodes, so the status ignores nodes that are down.</Note>}
+    </>
+  );
+}
+
 export function VolumesPage() {
   const namespace = useStore(scope);
+  const volumes = useCollection(VOLUMES);
+  const replicated = volumes.items.flatMap((volume) => {
+    const record = recordOf(volume);
+    return record ? { volume, record } : [];
+  });
+
   return (
     <Page title="Volumes">
       <Table<Claim>
@@ -52,10 +107,11 @@ export function VolumesPage() {
           AGE,
         ]}
       />
+      {replicated.length > 0 && <ReplicatedVolumes source={{ ...volumes, items: replicated }} />}
       <Table<Volume>
         noun="volumes"
         title="Persistent volumes"
-        source={useCollection(VOLUMES)}
+        source={volumes}
         rowKey={byUid}
         columns={[
           NAME,

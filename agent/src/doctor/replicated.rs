@@ -20,10 +20,9 @@ use crate::objects::replicated;
 use crate::replication::capacity::{parent_directory, support_problem};
 use crate::store::{self, list_shared};
 use crate::volumes;
+use crate::volumes::replicated::COPY_SUFFIX;
 
 const TOPIC: &str = "replication";
-/// Follows the PersistentVolume's name in the name of a copy's directory.
-const COPY_SUFFIX: &str = ".replica";
 
 /// The findings about this node.
 pub(super) async fn examine_node(cluster: &Cluster) -> Vec<Finding> {

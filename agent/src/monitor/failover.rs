@@ -55,7 +55,7 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
         let _permit = permit;
         let mut forecaster = Forecaster::new(view.clone(), now, network, eviction_pause::is_on(&view));
         let predict = |member: Member| {
-            let LastCopies { mut images, unconfirmed_images, volumes } =
+            let LastCopies { mut images, unconfirmed_images, volumes, .. } =
                 LastCopies::of(&survey, &member.name);
             images.extend(unconfirmed_images);
 

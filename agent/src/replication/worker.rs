@@ -15,7 +15,7 @@ use api::{Object, keys};
 use control::health::Health;
 use control::replication::roles::{self, Action};
 use control::replication::{Device, Disk, Facts, Link};
-use raft_store::View;
+use raft_store::{Revision, View};
 use tokio::sync::{Notify, watch};
 use tracing::{debug, info, warn};
 
@@ -26,6 +26,7 @@ use super::{capacity, files, images};
 use crate::keyring::seal::SealKey;
 use crate::pods::PodHost;
 use crate::store::{self, Subscription, TransactError, TransactionBuilder};
+use crate::volumes::replicated::COPY_SUFFIX;
 use crate::{clock, volumes};
 use retries::Retries;
 
@@ -33,6 +34,7 @@ use retries::Retries;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The same for the progress of a resynchronization.
 const SYNC_POLL_INTERVAL: Duration = Duration::from_secs(3);
+const RULES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The record, and what was observed after it was read.
 struct Snapshot {
@@ -262,8 +264,8 @@ impl Worker<'_> {
             Action::Attach => {
                 engine.attach(&self.location(snapshot)?, &Endpoints::without_peer(cluster)?).await
             }
-            Action::Connect => engine.connect(&self.endpoints(snapshot)?, false).await,
-            Action::ConnectDiscarding => engine.connect(&self.endpoints(snapshot)?, true).await,
+            Action::Connect => self.connect(snapshot.stored()?, false).await,
+            Action::ConnectDiscarding => self.connect(snapshot.stored()?, true).await,
             Action::Disconnect if is_stand_alone => Ok(()),
             Action::Disconnect => engine.disconnect().await,
             Action::SkipInitialSync => engine.skip_initial_sync().await,
@@ -289,16 +291,24 @@ impl Worker<'_> {
         let parent = capacity::parent_directory(&self.host.cluster, replication::class_directory(volume));
 
         Ok(Location {
-            directory: parent.join(format!("{}.replica", self.name)),
+            directory: parent.join(format!("{}{COPY_SUFFIX}", self.name)),
             port: record.port(),
             size: record.size,
         })
     }
 
-    fn endpoints(&self, snapshot: &Snapshot) -> io::Result<Endpoints> {
-        let peer = snapshot.stored()?.record.peer_of(self.node());
+    async fn connect(&self, stored: &StoredRecord, discards: bool) -> io::Result<()> {
+        let peer = stored.record.peer_of(self.node());
         let peer = peer.ok_or_else(|| io::Error::other("this node has no copy of the volume"))?;
-        Endpoints::with_peer(&self.host.cluster, self.seal_key, self.name, &peer.node)
+        let endpoints = Endpoints::with_peer(&self.host.cluster, self.seal_key, self.name, &peer.node)?;
+
+        // DRBD must not listen before the rule that admits only this peer is in place.
+        let applied = self.host.fabric.applied(Revision(stored.revision));
+        if tokio::time::timeout(RULES_TIMEOUT, applied).await != Ok(true) {
+            return Err(io::Error::other("the node's packet rules are outdated: see 'skein describe node'"));
+        }
+
+        self.engine.connect(&endpoints, discards).await
     }
 
     /// Writes a record, if the volume is unchanged since it was read.

@@ -10,6 +10,8 @@ use crate::cluster::Cluster;
 
 /// The directory in the file system that pods get. Its root has `lost+found`, which some databases refuse.
 pub const DATA_DIRECTORY: &str = "data";
+/// The directory of a copy has the name of its volume, followed by this.
+pub const COPY_SUFFIX: &str = ".replica";
 /// The major number of DRBD's block devices.
 const DRBD_MAJOR: u32 = 147;
 

@@ -27,6 +27,7 @@ use crate::members::duplicate_members;
 use crate::mesh::Mesh;
 use crate::mesh::wire::{self, Request, Response};
 use crate::store::{TransactionBuilder, list_shared};
+use crate::volumes::replicated::COPY_SUFFIX;
 
 /// How long the cluster remembers a reset. The leader corrects the holder lists within seconds.
 const MARKER_LIFETIME: Duration = Duration::from_secs(3600);
@@ -123,7 +124,7 @@ fn kept_copies_warning(view: &View, data: &Path, node: &str) -> Option<String> {
         if Record::of(&volume).is_some_and(|record| record.involves(node)) {
             let class_directory = replication::class_directory(&volume).filter(|path| !path.is_empty());
             let parent = class_directory.map_or(default_parent.as_path(), Path::new);
-            directories.push(format!("{}/{}.replica", parent.display(), volume.name()));
+            directories.push(format!("{}/{}{COPY_SUFFIX}", parent.display(), volume.name()));
         }
     }
 

@@ -272,6 +272,11 @@ impl Planner<'_> {
 
     /// For a running primary.
     fn serve(&self, device: Device) -> Vec<Action> {
+        // It began to serve with the peer's data, and has received all of it since.
+        if self.record.is_confirmed && self.own.state != InSync && device.disk == Disk::UpToDate {
+            return vec![self.set_own_state(InSync)];
+        }
+
         let may_continue_alone = self.own.state == InSync && device.disk == Disk::UpToDate;
         if may_continue_alone && self.should_drop_peer(device) {
             return self.drop_peer(device);

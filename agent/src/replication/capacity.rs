@@ -1,6 +1,6 @@
 //! Publishes in this node's Node object whether it can hold copies, and how much space it has for them.
 //!
-//! A cluster without replicated volumes is neither probed nor written to.
+//! A cluster without claims is neither probed nor written to.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use raft_store::{Entry, View};
 use tracing::debug;
 
 use super::commands::{self, command};
-use super::files::Measure;
+use super::files::{self, Measure};
 use crate::cluster::Cluster;
 use crate::store::{self, read_unversioned};
 use crate::{clock, volumes};
@@ -37,8 +37,10 @@ pub async fn run(cluster: &Cluster) {
         is_supported = problem.is_none();
 
         let mut capacity = Capacity { problem, ..Capacity::default() };
-        for name in directories.iter().filter(|_| is_supported) {
-            capacity.directories.insert(name.clone(), measure(cluster, name).await);
+        if is_supported {
+            for name in &directories {
+                capacity.directories.insert(name.clone(), measure(cluster, name).await);
+            }
         }
         publish(cluster, &capacity).await;
 
@@ -77,7 +79,7 @@ fn needed_directories(view: &View) -> BTreeSet<String> {
 
 /// Why this node cannot run DRBD, with the remedy. The module is not loaded for this.
 pub async fn support_problem() -> Option<String> {
-    if let Some(remedy) = commands::missing_program() {
+    if let Some(remedy) = commands::missing_program().or_else(files::kernel_problem) {
         return Some(remedy);
     }
 

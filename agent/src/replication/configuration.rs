@@ -95,6 +95,7 @@ resource {volume} {{
     disk {{
         fencing resource-and-stonith;
         on-io-error detach;
+        disk-flushes no;
         c-plan-ahead 10;
         c-fill-target 4M;
         c-min-rate 20M;

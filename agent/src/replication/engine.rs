@@ -129,6 +129,11 @@ impl Engine {
 
         self.drbdadm(&["new-resource"]).await?;
         self.drbdadm_on_device(&["new-minor"]).await?;
+
+        // DRBD 8.4 never completes a flush that is in flight when it suspends I/O, and only a reboot frees the device
+        // then. With this setting the kernel sends it none. None is needed, because the data file is synchronous.
+        fs::write(format!("/sys/block/drbd{}/queue/write_cache", location.port), "write through")?;
+
         self.drbdadm(&["attach"]).await
     }
 

@@ -10,6 +10,7 @@ use images::{durable, files};
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
 use runtime::helper::{Job, child};
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use serde::{Deserialize, Serialize};
 
 use super::commands::{command, run_blocking};
@@ -22,8 +23,11 @@ const METADATA: &str = "metadata";
 const NEW_METADATA: &str = "metadata.new";
 const MIB: u64 = 1 << 20;
 
-/// Set by fault tests, in which a power cut of a virtual machine must lose the writes that were not flushed.
-const BUFFERED_VARIABLE: &str = "SKEIN_TEST_BUFFERED_COPIES";
+/// Direct I/O works with this size on every disk, and both copies must have the same.
+const DATA_SECTOR_BYTES: u32 = 4096;
+const METADATA_SECTOR_BYTES: u32 = 512;
+/// Before this version, a loop device's direct I/O ignores that its file is synchronous.
+const MIN_KERNEL_VERSION: u32 = 6;
 
 /// DRBD's bitmap has a bit for every 4 KiB, after a header and an activity log of 36 KiB.
 fn metadata_size(size: u64) -> u64 {
@@ -85,7 +89,7 @@ impl Create {
             allocate(&file, path, size)?;
         }
 
-        let device = attach_loop_device(&new_metadata)?;
+        let device = attach_loop_device(&new_metadata, METADATA_SECTOR_BYTES)?;
         let mut create_metadata = command("drbdmeta", ["--force", &self.minor.to_string(), "v08"]);
         create_metadata.arg(&device).args(["flex-external", "create-md"]);
         run_blocking(create_metadata)?;
@@ -152,14 +156,38 @@ impl Job for Open {
             )));
         }
 
-        Ok(LoopDevices { data: attach_loop_device(&data)?, metadata: attach_loop_device(&metadata)? })
+        make_synchronous(&data)?;
+        Ok(LoopDevices {
+            data: attach_loop_device(&data, DATA_SECTOR_BYTES)?,
+            metadata: attach_loop_device(&metadata, METADATA_SECTOR_BYTES)?,
+        })
     }
 }
 
-fn attach_loop_device(file: &Path) -> io::Result<PathBuf> {
-    let direct_io =
-        if std::env::var_os(BUFFERED_VARIABLE).is_some() { "--direct-io=off" } else { "--direct-io=on" };
-    let mut setup = command("losetup", ["--find", "--show", "--nooverlap", direct_io]);
+/// Makes every write to the file durable when it completes. The DRBD device passes on no flushes.
+fn make_synchronous(path: &Path) -> io::Result<()> {
+    if let Some(problem) = kernel_problem() {
+        return Err(io::Error::other(problem));
+    }
+
+    let file = File::open(path)?;
+    ioctl_setflags(&file, ioctl_getflags(&file)? | IFlags::SYNC)?;
+    file.sync_all()
+}
+
+/// The remedy if the kernel is too old.
+pub fn kernel_problem() -> Option<String> {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let major_version: u32 = release.split('.').next().and_then(|text| text.parse().ok()).unwrap_or(0);
+
+    (major_version < MIN_KERNEL_VERSION).then(|| {
+        format!("Linux {} is too old: install version {MIN_KERNEL_VERSION} or later", release.trim())
+    })
+}
+
+fn attach_loop_device(file: &Path, sector_bytes: u32) -> io::Result<PathBuf> {
+    let mut setup = command("losetup", ["--find", "--show", "--nooverlap", "--direct-io=on"]);
+    setup.arg(format!("--sector-size={sector_bytes}"));
     setup.arg(file);
     let device = PathBuf::from(run_blocking(setup)?.trim());
 

@@ -42,8 +42,11 @@ pub async fn prefetch(host: &PodHost, volume: &str) {
 
 fn needed_images(view: &View, volume: &str, node: &str) -> Vec<Object> {
     let Some(volume) = store::get(view, PersistentVolume::KIND, "", volume) else { return Vec::new() };
-    let is_secondary = Record::of(&volume).is_some_and(|record| record.secondary.node == node);
-    let (true, Some(claim)) = (is_secondary, Claim::of(view, &volume)) else { return Vec::new() };
+    if Record::of(&volume).is_none_or(|record| record.secondary.node != node) {
+        return Vec::new();
+    }
+
+    let Some(claim) = Claim::of(view, &volume) else { return Vec::new() };
 
     let mut needed = Vec::new();
     for pod in claim.pods(view) {

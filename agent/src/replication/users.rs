@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use api::Object;
 use api::typed::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -31,7 +32,7 @@ impl Claim {
     }
 
     /// The pods on any node that mount the claim, and have not ended.
-    pub fn pods(&self, view: &View) -> Vec<std::sync::Arc<Object>> {
+    pub fn pods(&self, view: &View) -> Vec<Arc<Object>> {
         let mut pods = store::list_shared(view, Pod::KIND, Some(&self.namespace));
         pods.retain(|pod| !Pod::of(pod).has_ended() && claims::is_mounted_by(pod, &self.name));
         pods

@@ -252,7 +252,6 @@ impl Worker<'_> {
 
     async fn perform(&self, snapshot: &Snapshot, action: &Action) -> io::Result<Progress> {
         let engine = &self.engine;
-        let cluster = &self.host.cluster;
         let started_ms = clock::millis();
         let is_stand_alone = snapshot.device.is_some_and(|device| device.link == Link::StandAlone);
 
@@ -261,9 +260,7 @@ impl Worker<'_> {
             Action::CreateFiles => engine.create_files(&self.location(snapshot)?, true).await,
             Action::CreateMissingFiles => engine.create_files(&self.location(snapshot)?, false).await,
             Action::RemoveFiles => volumes::run_job(files::Remove(self.location(snapshot)?.directory)).await,
-            Action::Attach => {
-                engine.attach(&self.location(snapshot)?, &Endpoints::without_peer(cluster)?).await
-            }
+            Action::Attach => self.attach(snapshot).await,
             Action::Connect => self.connect(snapshot.stored()?, false).await,
             Action::ConnectDiscarding => self.connect(snapshot.stored()?, true).await,
             Action::Disconnect if is_stand_alone => Ok(()),
@@ -302,13 +299,24 @@ impl Worker<'_> {
         let peer = peer.ok_or_else(|| io::Error::other("this node has no copy of the volume"))?;
         let endpoints = Endpoints::with_peer(&self.host.cluster, self.seal_key, self.name, &peer.node)?;
 
-        // DRBD must not listen before the rule that admits only this peer is in place.
-        let applied = self.host.fabric.applied(Revision(stored.revision));
-        if tokio::time::timeout(RULES_TIMEOUT, applied).await != Ok(true) {
-            return Err(io::Error::other("the node's packet rules are outdated: see 'skein describe node'"));
-        }
-
+        self.wait_for_network(stored).await?;
         self.engine.connect(&endpoints, discards).await
+    }
+
+    async fn attach(&self, snapshot: &Snapshot) -> io::Result<()> {
+        let endpoints = Endpoints::without_peer(&self.host.cluster)?;
+
+        self.wait_for_network(snapshot.stored()?).await?;
+        self.engine.attach(&self.location(snapshot)?, &endpoints).await
+    }
+
+    /// `drbdadm` needs the overlay address, and DRBD must not listen before the rule that admits only its peer exists.
+    async fn wait_for_network(&self, stored: &StoredRecord) -> io::Result<()> {
+        let applied = self.host.fabric.applied(Revision(stored.revision));
+        match tokio::time::timeout(RULES_TIMEOUT, applied).await {
+            Ok(true) => Ok(()),
+            _ => Err(io::Error::other("the node's packet rules are outdated: see 'skein describe node'")),
+        }
     }
 
     /// Writes a record, if the volume is unchanged since it was read.

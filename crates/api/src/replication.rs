@@ -223,7 +223,7 @@ impl Record {
     }
 }
 
-/// Whether a node can hold copies. It publishes this only while the cluster has a claim or volume that is replicated.
+/// Whether a node can hold copies. It publishes this only while the cluster has claims.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Capacity {

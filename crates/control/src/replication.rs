@@ -9,7 +9,7 @@
 //!
 //! 1. Read the record linearizably, and observe the facts after that.
 //! 2. Perform the actions in order, and stop at the first that fails.
-//! 3. Write a record only if the stored one still has the epoch that was read, with [`write`].
+//! 3. Write a record only if the stored one still has the epoch that was read, with [`write()`].
 //!
 //! What the leader asks of the nodes is decided in `volumes::replicated`. Safety does not depend on it.
 

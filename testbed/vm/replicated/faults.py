@@ -11,7 +11,7 @@ from typing import Literal
 
 import database
 from machines import Machines, check, require, until
-from replicas import CORE, Volume, check_identical, check_loop_mode, read_volume, third_node, until_healthy
+from replicas import CORE, Volume, check_identical, check_writes_are_durable, read_volume, third_node, until_healthy
 
 Role = Literal["primary", "secondary", "third"]
 
@@ -226,7 +226,7 @@ def run(machines: Machines, seed: int, count: int, kinds: list[str]) -> None:
 
     with database.Client(machines.nodes) as client:
         volume = until_healthy(machines, claim)
-        check_loop_mode(machines, volume, is_buffered=True)
+        check_writes_are_durable(machines, volume)
 
         for number, name in enumerate(plan(seed, count, kinds), start=1):
             current = Round(machines, client, claim, volume, random.Random(f"{seed}/{number}"))

@@ -18,7 +18,6 @@ Json = dict[str, Any]
 SLOWDOWN = float(os.environ.get("SKEIN_TEST_SLOWDOWN", "1"))
 TIMEOUT = 240
 SERVICE = "/etc/sv/skein"
-BUFFERED = "SKEIN_TEST_BUFFERED_COPIES=1"
 
 
 class CheckError(Exception):
@@ -129,17 +128,6 @@ class Machines:
     def restart_agent(self, node: str) -> None:
         self.testbed("stop-agent", node)
         self.testbed("start", node)
-
-    def set_buffered_copies(self, is_buffered: bool) -> None:
-        """Killing QEMU keeps what a guest has sent to its disk. Buffered loop devices lose what was not flushed."""
-        variable = f"{BUFFERED} " if is_buffered else ""
-        for node, definition in zip(self.nodes, self.on_all(f"cat {SERVICE}/run"), strict=True):
-            if (BUFFERED in definition) == is_buffered:
-                continue
-
-            changed = definition.replace(f"{BUFFERED} ", "").replace("exec env ", f"exec env {variable}")
-            self.shell(node, f"cat >{SERVICE}/run; sync {SERVICE}/run", f"{changed}\n".encode())
-            self.restart_agent(node)
 
     def request(self, method: str, path: str, body: Json | None = None) -> Json:
         """Asks the first node that answers."""

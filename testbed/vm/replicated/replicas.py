@@ -13,6 +13,9 @@ STATEFUL_SETS = "/apis/apps/v1/namespaces/default/statefulsets"
 VOLUMES = "/api/v1/persistentvolumes"
 CONNECTED = "cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate"
 MIB = 1 << 20
+PROBE_WRITES = 300
+# The position of the completed flushes in a disk's statistics.
+FLUSHES_FIELD = 15
 
 
 @dataclass(frozen=True)
@@ -113,10 +116,20 @@ def check_identical(machines: Machines, volume: Volume) -> None:
         machines.shell(volume.primary, f"fsfreeze --unfreeze {volume.mount}")
 
 
-def check_loop_mode(machines: Machines, volume: Volume, is_buffered: bool) -> None:
-    for node in volume.nodes:
+def check_writes_are_durable(machines: Machines, volume: Volume) -> None:
+    """Killing QEMU keeps what a guest has sent to its disk, so no power cut shows a missing flush. This counts them."""
+
+    def disk_flushes() -> list[int]:
+        return [int(machines.shell(node, "cat /sys/block/vda/stat").split()[FLUSHES_FIELD]) for node in volume.nodes]
+
+    before = disk_flushes()
+    machines.shell(volume.primary, f"dd if=/dev/zero of={volume.mount}/probe bs=4k count={PROBE_WRITES} oflag=direct")
+
+    for node, old_count, new_count in zip(volume.nodes, before, disk_flushes(), strict=True):
+        check(new_count - old_count >= PROBE_WRITES, f"{node} flushed its disk {new_count - old_count} times for {PROBE_WRITES} writes")
+
         direct_io = machines.shell(node, f"losetup --noheadings --output DIO --associated {data_file(machines, volume, node)}")
-        check(direct_io == ("0" if is_buffered else "1"), f"the loop device on {node} has direct I/O set to {direct_io!r}")
+        check(direct_io == "1", f"the loop device on {node} has direct I/O set to {direct_io!r}")
 
 
 def create_workload(

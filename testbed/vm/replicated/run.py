@@ -31,6 +31,7 @@ TESTBED = Path(os.environ.get("TESTBED_BIN") or CHECKOUT / "target/dist/skein-te
 SECTIONS = ["faults", "many", "large", "speed", "lifecycle"]
 # Set for the process that runs in the testbed's network.
 INSIDE = "SKEIN_REPLICATED_INSIDE"
+TIMEOUT_FACTOR = 3
 DIE_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
 INSTALL = "cd /usr/local/bin; cat >skein.new; chmod +x skein.new; mv skein.new skein; sync skein ."
 
@@ -97,10 +98,12 @@ def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
     if arguments.reuse:
         reset(machines)
 
+    # Three emulated machines on two cores pause often, and would be declared dead for that.
+    machines.shell(machines.nodes[0], f"skein cluster timeout-factor {TIMEOUT_FACTOR}")
+
     for name in arguments.sections or SECTIONS:
         print(f"=== {name}" + (f", seed {arguments.seed}" if name == "faults" else ""))
         started_at = time.monotonic()
-        machines.set_buffered_copies(name in ("faults", "many"))
         until("the nodes", machines.require_ready_nodes)
 
         sections[name](machines)

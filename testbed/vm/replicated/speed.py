@@ -4,7 +4,7 @@ import re
 import statistics
 
 from machines import Machines, address_of, in_parallel
-from replicas import check_loop_mode, until_healthy
+from replicas import check_writes_are_durable, until_healthy
 from writer import Writer
 
 SIZE_MIB = 256
@@ -69,7 +69,7 @@ def run(machines: Machines) -> None:
     writer = Writer(machines, 0, SIZE_MIB)
     writer.check_nothing_lost(machines.nodes[0])
     volume = until_healthy(machines, writer.claim)
-    check_loop_mode(machines, volume, is_buffered=False)
+    check_writes_are_durable(machines, volume)
 
     compare(machines, volume.nodes, f"{volume.mount}/data")
     machines.on_all(REMOVE)

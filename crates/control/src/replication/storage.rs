@@ -18,7 +18,7 @@ pub enum Action {
     GrowFileSystem,
 }
 
-/// The next actions. `record` is `None` if the volume no longer exists, or the node is shutting down.
+/// The next actions. `record` is `None` if the volume no longer exists.
 pub fn plan(record: Option<&Record>, facts: &Facts<'_>) -> Vec<Action> {
     let record = record.filter(|record| record.store == facts.store || facts.is_mounted);
     let is_served = record.is_some_and(|record| is_served(record, facts));

@@ -79,7 +79,9 @@ impl Move {
         }
 
         let is_same = |running_move: &VolumeMove| {
-            running_move.origin.is_none() && running_move.conversion.is_none() && Some(&running_move.to) == self.node.as_ref()
+            running_move.origin.is_none()
+                && running_move.conversion.is_none()
+                && Some(&running_move.to) == self.node.as_ref()
         };
         let record = match running_move.filter(is_same) {
             Some(running_move) => running_move,
@@ -206,7 +208,9 @@ pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandE
     }
 
     match &ended_move.conversion {
-        Some(conversion) => println!("{} the class {}.", subject(&ended_move, "now has", "now have"), conversion.class),
+        Some(conversion) => {
+            println!("{} the class {}.", subject(&ended_move, "now has", "now have"), conversion.class)
+        }
         None => println!("{} on {}.", subject(&ended_move, "is now", "are now"), ended_move.to),
     }
     Ok(())

@@ -2,7 +2,7 @@
 //! the states and the handshake of Linux 6.1's driver. The contents of a disk are the IDs of the writes that it has.
 //!
 //! Each side learns of the other's changes, and of a broken connection, in a step of its own. A write that the peer
-//! has acknowledged is in its cache until it flushes.
+//! has acknowledged is in its cache until it flushes, which is weaker than the agent's synchronous files.
 
 use std::collections::BTreeSet;
 
@@ -498,7 +498,8 @@ impl Drbd {
 
     /// The source of a resynchronization, if one is needed. An error refuses the connection.
     fn choose_source(&mut self, a: usize, b: usize) -> Result<Option<usize>, ()> {
-        let (own, other) = (self.kernel(a).clone(), self.kernel(b).clone());
+        let own = self.kernel(a).clone();
+        let other = self.kernel(b).clone();
         let own_history = self.files(a).history.clone();
         let other_history = self.files(b).history.clone();
         let pick = |is_own: bool| Some(if is_own { a } else { b });

@@ -13,8 +13,11 @@ use crate::Object;
 use crate::typed::PersistentVolume;
 pub use status::Status;
 
-/// The built-in StorageClass, and the name of Docker's volume driver.
+/// The name of Docker's volume driver, and of the StorageClass that it uses.
 pub const CLASS: &str = "replicated";
+/// Why [`CLASS`] may be missing. No cluster has it until an administrator creates it.
+pub const HOW_TO_ENABLE: &str = "replicated volumes are experimental; to turn them on, create the StorageClass \
+    replicated with the provisioner skein.dev/replicated, as in docs/run/replicated-volumes.md";
 /// The provisioner of such classes, and the `csi.driver` of their PersistentVolumes.
 pub const PROVISIONER: &str = "skein.dev/replicated";
 /// The annotation of a PersistentVolume that holds its [`Record`]. Only skein writes it.

@@ -15,7 +15,9 @@ mod placement;
 pub mod replicated;
 
 use api::typed::ConditionStatus::True;
-use api::typed::{ClaimPhase, PersistentVolume, PersistentVolumeClaim, ReclaimPolicy, VolumePhase};
+use api::typed::{
+    AnyObject, ClaimPhase, PersistentVolume, PersistentVolumeClaim, ReclaimPolicy, VolumePhase,
+};
 use api::{Object, replication};
 use raft_store::View;
 
@@ -256,13 +258,13 @@ fn grow_replicated_volume(
     let mut volume = cached.object.clone();
     let result = lifecycle::grow(cx, claim, &mut volume);
 
-    let mut status = binding::status(&volume);
+    let previous_error = conditions::get(claim, RESIZE_ERROR).map(|condition| condition.json().clone());
+    PersistentVolumeClaim::edit(claim).status().set_json(binding::status(&volume));
     if result.is_err()
-        && let Some(previous) = conditions::get(claim, RESIZE_ERROR)
+        && let Some(condition) = previous_error
     {
-        status["conditions"] = serde_json::json!([previous.json()]);
+        AnyObject::edit(claim).status().conditions().push(condition);
     }
-    PersistentVolumeClaim::edit(claim).status().set_json(status);
 
     if let Err(reason) = result {
         report_on_change(cx, claim, RESIZE_ERROR, PendingEvent::warning("VolumeResizeFailed", reason), step);

@@ -32,6 +32,7 @@ SECTIONS = ["faults", "many", "large", "speed", "lifecycle"]
 # Set for the process that runs in the testbed's network.
 INSIDE = "SKEIN_REPLICATED_INSIDE"
 TIMEOUT_FACTOR = 3
+STORAGE_CLASS = CHECKOUT / "examples/replicated-postgres/class.yaml"
 DIE_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
 INSTALL = "cd /usr/local/bin; cat >skein.new; chmod +x skein.new; mv skein.new skein; sync skein ."
 
@@ -100,6 +101,7 @@ def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
 
     # Three emulated machines on two cores pause often, and would be declared dead for that.
     machines.shell(machines.nodes[0], f"skein cluster timeout-factor {TIMEOUT_FACTOR}")
+    machines.shell(machines.nodes[0], "skein apply -f -", STORAGE_CLASS.read_bytes())
 
     for name in arguments.sections or SECTIONS:
         print(f"=== {name}" + (f", seed {arguments.seed}" if name == "faults" else ""))

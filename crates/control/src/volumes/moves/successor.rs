@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use api::Object;
-use api::replication::{self, FINALIZER, PATH_ATTRIBUTE, PROVISIONER, Record, Request, Status};
+use api::replication::{self, FINALIZER, Record, Request, Status};
 use api::skein_v1::{MovePhase, MovedVolume, VolumeMove};
 use api::typed::{Node, PersistentVolume, PersistentVolumeClaim, ReclaimPolicy, StorageClass, VolumePhase};
 use raft_store::View;
@@ -61,10 +61,7 @@ pub(super) fn create(
     }));
 
     if new.class.is_replicated() {
-        volume.0["spec"]["csi"] = json!({"driver": PROVISIONER, "volumeHandle": name});
-        if let Some(directory) = new.class.object.and_then(directory::of_class) {
-            volume.0["spec"]["csi"]["volumeAttributes"] = json!({PATH_ATTRIBUTE: directory});
-        }
+        PersistentVolume::edit(&mut volume).spec().csi().set_json(new.csi_source(name));
 
         // Nodes may not have reported their capacity for this class yet. The volume is then placed later.
         if let Err(reason) = plan_copies(cx.view, inventory, record, &mut volume, new)
@@ -250,9 +247,7 @@ fn mark(volume: &mut Object, record: &VolumeMove) {
 fn switch(record: &VolumeMove, claim: &mut Object, old: &mut Object, new: &mut Object) {
     let policy = PersistentVolume::of(old).spec().persistent_volume_reclaim_policy();
     PersistentVolume::edit(new).spec().persistent_volume_reclaim_policy().set(policy);
-    if let Some(labels) = old.0["metadata"].get("labels") {
-        new.0["metadata"]["labels"] = labels.clone();
-    }
+    new.edit_meta().labels().set_if_present(old.meta().labels());
     finish(new);
 
     let spec = PersistentVolume::of(new).spec();

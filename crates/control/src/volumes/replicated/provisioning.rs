@@ -4,7 +4,7 @@ use api::Object;
 use api::replication::{self, FINALIZER, PATH_ATTRIBUTE, PROVISIONER, Record};
 use api::typed::{PersistentVolume, PersistentVolumeClaim, ReclaimPolicy};
 use jiff::SignedDuration;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::inventory::{self, Inventory, PLANNED_RECORD, Preferences, Space};
 use super::users;
@@ -71,14 +71,19 @@ impl<'a> NewVolume<'a> {
         Ok(volume)
     }
 
+    /// The field `spec.csi` of the volume with this name.
+    pub fn csi_source(&self, name: &str) -> Value {
+        match self.directory() {
+            Some(directory) => json!({
+                "driver": PROVISIONER, "volumeHandle": name, "volumeAttributes": {PATH_ATTRIBUTE: directory},
+            }),
+            None => json!({"driver": PROVISIONER, "volumeHandle": name}),
+        }
+    }
+
     fn on_nodes(&self, name: &str, primary: &str, secondary: &str) -> Object {
         let size = replication::rounded_size(self.size);
         let record = Record::new(0, size, primary, secondary);
-
-        let mut source = json!({"driver": PROVISIONER, "volumeHandle": name});
-        if let Some(directory) = self.directory() {
-            source["volumeAttributes"] = json!({PATH_ATTRIBUTE: directory});
-        }
 
         Object(json!({
             "apiVersion": "v1", "kind": "PersistentVolume",
@@ -90,7 +95,7 @@ impl<'a> NewVolume<'a> {
                 "capacity": {"storage": inventory::mebibytes(size)},
                 "accessModes": PersistentVolumeClaim::of(self.claim).spec().access_modes().json(),
                 "persistentVolumeReclaimPolicy": self.class.reclaim_policy().or(ReclaimPolicy::Delete).as_str(),
-                "storageClassName": self.class.name, "volumeMode": "Filesystem", "csi": source,
+                "storageClassName": self.class.name, "volumeMode": "Filesystem", "csi": self.csi_source(name),
                 "nodeAffinity": binding::affinity(primary),
             },
         }))

@@ -45,12 +45,14 @@ pub struct Engine {
     mount_point: PathBuf,
 }
 
-pub async fn load_module() -> io::Result<()> {
-    if Path::new("/sys/module/drbd").exists() {
-        return Ok(());
+pub async fn load_modules() -> io::Result<()> {
+    for module in ["drbd", "loop"] {
+        if !Path::new("/sys/module").join(module).exists() {
+            commands::run(command("modprobe", [module])).await?;
+        }
     }
 
-    commands::run(command("modprobe", ["--all", "drbd", "loop"])).await.map(drop)
+    Ok(())
 }
 
 /// Observations.
@@ -111,14 +113,14 @@ impl Engine {
 /// The files and the DRBD device.
 impl Engine {
     pub async fn create_files(&self, location: &Location, replaces_existing: bool) -> io::Result<()> {
-        load_module().await?;
+        load_modules().await?;
 
         let Location { directory, port, size } = location.clone();
         run_job(files::Create { directory, size, minor: port, replaces_existing }).await
     }
 
     pub async fn attach(&self, location: &Location, endpoints: &Endpoints) -> io::Result<()> {
-        load_module().await?;
+        load_modules().await?;
         let devices = run_job(files::Open(location.directory.clone())).await?;
 
         small_files::create_private_dir(&self.directory)?;

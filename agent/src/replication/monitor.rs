@@ -29,7 +29,7 @@ pub async fn run(workers: &Workers) {
 
 /// The events begin with the current state of every device, so none is missed between two runs.
 async fn follow_events(workers: &Workers) -> io::Result<()> {
-    engine::load_module().await?;
+    engine::load_modules().await?;
 
     let mut command = tokio::process::Command::from(commands::command("drbdsetup", ["events2", "all"]));
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true).spawn()?;

@@ -1,6 +1,6 @@
 //! Publishes in this node's Node object whether it can hold copies, and how much space it has for them.
 //!
-//! A cluster without claims is neither probed nor written to.
+//! A cluster that has not turned replication on is neither probed nor written to.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use api::keys;
 use api::replication::{self, CAPACITY_ANNOTATION, Capacity, DirectoryCapacity, PROVISIONER};
-use api::typed::{Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
+use api::typed::{Node, PersistentVolume, StorageClass};
 use control::directory;
 use raft_store::{Entry, View};
 use tracing::debug;
@@ -24,7 +24,7 @@ const SUPPORTED_VERSION: &str = "8.4.";
 
 /// Runs until the store stops.
 pub async fn run(cluster: &Cluster) {
-    let kinds = [PersistentVolumeClaim::KIND, PersistentVolume::KIND, StorageClass::KIND];
+    let kinds = [PersistentVolume::KIND, StorageClass::KIND];
     let mut changes = cluster.store.subscribe().kinds(&kinds);
     let mut is_supported = false;
 
@@ -57,7 +57,7 @@ pub fn parent_directory(cluster: &Cluster, class_directory: Option<&str>) -> Pat
     }
 }
 
-/// The keys of [`Capacity::directories`] that a claim or volume needs.
+/// The keys of [`Capacity::directories`] that a class or volume needs.
 fn needed_directories(view: &View) -> BTreeSet<String> {
     let mut directories = BTreeSet::new();
     for volume in store::list_shared(view, PersistentVolume::KIND, None) {
@@ -66,10 +66,8 @@ fn needed_directories(view: &View) -> BTreeSet<String> {
         }
     }
 
-    let claims = store::list_shared(view, PersistentVolumeClaim::KIND, None);
     for class in store::list_shared(view, StorageClass::KIND, None) {
-        // A local volume may be converted at any time, so every claim counts.
-        if StorageClass::of(&class).provisioner() == PROVISIONER && !claims.is_empty() {
+        if StorageClass::of(&class).provisioner() == PROVISIONER {
             directories.insert(directory::of_class(StorageClass::of(&class)).unwrap_or_default());
         }
     }

@@ -266,8 +266,8 @@ impl Engine {
             return Ok(());
         }
 
-        // The new space is zeros in both copies.
-        self.drbdadm(&["resize", "--assume-clean"]).await?;
+        // The new space is zeros in both copies. `drbdadm` rejects this option.
+        commands::run(command("drbdsetup", ["resize", &minor.to_string(), "--assume-clean"])).await?;
         if device_size(minor)? < size {
             return Err(io::Error::other("the two copies have not agreed on the new size"));
         }

@@ -125,8 +125,8 @@ impl Worker<'_> {
             let (snapshot, facts) = match self.observe(view).await {
                 Ok(observation) => observation,
                 Err(error) => {
-                    debug!(%error, "cannot observe the device");
-                    tokio::time::sleep(retries.record_failure(&error)).await;
+                    let stored = self.read_record(&changes.view());
+                    self.back_off(&error, stored.as_ref(), &mut retries).await;
                     continue;
                 }
             };
@@ -144,21 +144,29 @@ impl Worker<'_> {
                 }
             } else {
                 retries.settle();
-                if self.report_problem(&snapshot, retries.problem()).await == Progress::Continued {
+                if self.report_problem(snapshot.stored.as_ref(), retries.problem()).await
+                    == Progress::Continued
+                {
                     self.wait_for_change(&snapshot, &mut changes).await;
                 }
                 Ok(())
             };
 
             if let Err(error) = result {
-                warn!(%error, "cannot update the copy of a replicated volume");
-                let delay = retries.record_failure(&error);
-                if retries.problem().is_some() {
-                    self.report_problem(&snapshot, retries.problem()).await;
-                }
-                tokio::time::sleep(delay).await;
+                self.back_off(&error, snapshot.stored.as_ref(), &mut retries).await;
             }
         }
+    }
+
+    /// Waits before the next attempt. An error that persists is shown in the volume's record.
+    async fn back_off(&self, error: &io::Error, stored: Option<&StoredRecord>, retries: &mut Retries) {
+        warn!(%error, "cannot update the copy of a replicated volume");
+
+        let delay = retries.record_failure(error);
+        if retries.problem().is_some() {
+            self.report_problem(stored, retries.problem()).await;
+        }
+        tokio::time::sleep(delay).await;
     }
 
     async fn observe(&self, view: View) -> io::Result<(Arc<Snapshot>, Facts<'_>)> {
@@ -343,8 +351,8 @@ impl Worker<'_> {
     }
 
     /// Is interrupted if the record had to change.
-    async fn report_problem(&self, snapshot: &Snapshot, problem: Option<String>) -> Progress {
-        let Some(stored) = &snapshot.stored else { return Progress::Continued };
+    async fn report_problem(&self, stored: Option<&StoredRecord>, problem: Option<String>) -> Progress {
+        let Some(stored) = stored else { return Progress::Continued };
         let mut record = stored.record.clone();
         if let Some(own) = record.replica_on_mut(self.node()) {
             own.problem = problem;

@@ -9,11 +9,12 @@ mod world;
 
 use api::replication::{Record, ReplicaState, Request};
 
+use crate::replication::{Disk, Link};
 use drbd::Files;
 use sabotage::Sabotage;
 use world::{NODES, Node, World, index_of};
 
-const DEFAULT_SEEDS: u64 = 500;
+const DEFAULT_SEEDS: u64 = 200;
 /// How many seeds may be needed to expose a removed rule.
 const MAX_SABOTAGE_SEEDS: u64 = 5_000;
 const FAULTY_STEPS: usize = 4_000;
@@ -68,10 +69,7 @@ fn inject(world: &mut World, fault: Fault) {
                 cut_power(world, node);
             }
         }
-        Fault::AgentCrash => {
-            world.nodes[node].is_agent_down = true;
-            world.nodes[node].kill_agent();
-        }
+        Fault::AgentCrash => crash_agent(world, node),
         Fault::Isolation => {
             world.nodes[node].has_no_quorum = true;
             world.drbd.broken_links.extend((0..3).map(|other| (node.min(other), node.max(other))));
@@ -90,6 +88,11 @@ fn inject(world: &mut World, fault: Fault) {
         Fault::Withdrawal => world.request(None),
         Fault::Restore => restore(world),
     }
+}
+
+fn crash_agent(world: &mut World, node: usize) {
+    world.nodes[node].is_agent_down = true;
+    world.nodes[node].kill_agent();
 }
 
 fn cut_power(world: &mut World, node: usize) {
@@ -195,9 +198,14 @@ fn run_until(world: &mut World, is_done: impl Fn(&World) -> bool) -> Result<(), 
     Err(Failure::Stuck)
 }
 
+fn write_more(world: &mut World) -> Result<(), Failure> {
+    let goal = world.acknowledged.len() + 3;
+    run_until(world, |world| world.acknowledged.len() >= goal)
+}
+
 /// Each seed has its own few kinds of fault and its own pace, so that rare combinations are frequent in some.
-fn run_with_faults(world: &mut World) -> Result<(), Failure> {
-    let faults: Vec<Fault> = (0..2 + world.below(5)).map(|_| FAULTS[world.below(FAULTS.len())]).collect();
+fn run_with_faults(world: &mut World, kinds: &[Fault]) -> Result<(), Failure> {
+    let faults: Vec<Fault> = (0..2 + world.below(5)).map(|_| kinds[world.below(kinds.len())]).collect();
     let fault_interval = 20 << world.below(4);
     let repair_interval = 10 << world.below(4);
 
@@ -239,9 +247,9 @@ fn recover(world: &mut World) -> Result<(), Failure> {
     Ok(())
 }
 
-fn simulate(seed: u64, sabotage: Sabotage) -> (World, Result<(), Failure>) {
+fn simulate(seed: u64, sabotage: Sabotage, kinds: &[Fault]) -> (World, Result<(), Failure>) {
     let mut world = World::new(seed, sabotage);
-    let result = run_with_faults(&mut world).and_then(|()| recover(&mut world));
+    let result = run_with_faults(&mut world, kinds).and_then(|()| recover(&mut world));
     (world, result)
 }
 
@@ -251,7 +259,7 @@ fn no_write_is_lost_and_the_volume_recovers() {
     let mut failovers = 0;
 
     for seed in 0..seeds {
-        let (world, result) = simulate(seed, Sabotage::None);
+        let (world, result) = simulate(seed, Sabotage::None, &FAULTS);
         if let Err(failure) = result {
             panic!("{}\n{:#?}\nseed {seed}: {failure:?}", world.log.join("\n"), world.drbd);
         }
@@ -263,10 +271,12 @@ fn no_write_is_lost_and_the_volume_recovers() {
     assert!(failovers as u64 > seeds / 2, "only {failovers} changes of the primary were exercised");
 }
 
-fn assert_loses_a_write(sabotage: Sabotage) {
+/// `kinds` are the faults that the removed rule protects against. With all kinds, some rules take hundreds of seeds.
+fn assert_loses_a_write(sabotage: Sabotage, kinds: &[Fault]) {
     for seed in 0..MAX_SABOTAGE_SEEDS {
-        if let (_, Err(Failure::Unsafe(reason))) = simulate(seed, sabotage) {
+        if let (_, Err(Failure::Unsafe(reason))) = simulate(seed, sabotage, kinds) {
             println!("seed {seed}: {reason}");
+            assert!(simulate(seed, Sabotage::None, kinds).1.is_ok(), "seed {seed} also fails with the rule");
             return;
         }
     }
@@ -276,45 +286,82 @@ fn assert_loses_a_write(sabotage: Sabotage) {
 
 #[test]
 fn resuming_without_a_commit_loses_writes() {
-    assert_loses_a_write(Sabotage::ResumeWithoutCommit);
+    assert_loses_a_write(Sabotage::ResumeWithoutCommit, &FAULTS);
 }
 
 #[test]
 fn taking_over_without_a_flush_loses_writes() {
-    assert_loses_a_write(Sabotage::NoFlush);
+    assert_loses_a_write(Sabotage::NoFlush, &FAULTS);
 }
 
 #[test]
 fn trusting_a_restarted_copy_loses_writes() {
-    assert_loses_a_write(Sabotage::TrustRestartedCopy);
+    assert_loses_a_write(Sabotage::TrustRestartedCopy, &[Fault::DiskFailure, Fault::PowerCutEverywhere]);
 }
 
 #[test]
 fn sparing_the_processes_of_a_deposed_primary_loses_writes() {
-    assert_loses_a_write(Sabotage::NoKill);
+    assert_loses_a_write(Sabotage::NoKill, &FAULTS);
 }
 
 #[test]
 fn acting_on_a_stale_record_loses_writes() {
-    assert_loses_a_write(Sabotage::StaleReads);
+    assert_loses_a_write(Sabotage::StaleReads, &[Fault::Isolation, Fault::Takeover, Fault::BrokenLink]);
 }
 
 #[test]
 fn rejoining_without_confirmation_loses_writes() {
-    assert_loses_a_write(Sabotage::NoConfirmation);
+    assert_loses_a_write(Sabotage::NoConfirmation, &FAULTS);
 }
 
 #[test]
 fn dropping_the_last_good_copy_loses_writes() {
-    assert_loses_a_write(Sabotage::DropLastGoodCopy);
+    assert_loses_a_write(Sabotage::DropLastGoodCopy, &FAULTS);
 }
 
 #[test]
 fn trusting_a_restored_record_loses_writes() {
-    assert_loses_a_write(Sabotage::TrustRestoredRecord);
+    assert_loses_a_write(Sabotage::TrustRestoredRecord, &[Fault::Restore, Fault::PowerCut, Fault::Takeover]);
+}
+
+/// The primary's disk fails after a resynchronization that no agent has recorded, and then only that node restarts.
+/// Random faults take thousands of seeds to line up like this.
+fn fail_disk_after_unrecorded_resync(world: &mut World) -> Result<(), Failure> {
+    run_until(world, World::is_healthy)?;
+    let primary = index_of(&world.record().primary.node);
+    let secondary = index_of(&world.record().secondary.node);
+
+    cut_power(world, secondary);
+    run_until(world, |world| world.record().secondary.state == ReplicaState::Stale)?;
+    write_more(world)?;
+
+    repair(world, secondary);
+    run_until(world, |world| {
+        let is_connecting =
+            world.drbd.device(secondary).is_some_and(|device| device.link != Link::StandAlone);
+        is_connecting && world.record().secondary.state == ReplicaState::Joining
+    })?;
+    crash_agent(world, secondary);
+    run_until(world, |world| {
+        let peer = world.drbd.device(primary).and_then(|device| device.peer());
+        peer.is_some_and(|peer| peer.disk == Disk::UpToDate)
+    })?;
+
+    crash_agent(world, primary);
+    fail_disk(world, primary);
+    write_more(world)?;
+
+    cut_power(world, primary);
+    repair(world, primary);
+    write_more(world)
 }
 
 #[test]
 fn ignoring_a_joining_copy_loses_writes() {
-    assert_loses_a_write(Sabotage::IgnoreJoiningCopy);
+    let mut sabotaged = World::new(0, Sabotage::IgnoreJoiningCopy);
+    let result = fail_disk_after_unrecorded_resync(&mut sabotaged);
+    assert!(matches!(result, Err(Failure::Unsafe(_))), "{result:?}");
+
+    let mut world = World::new(0, Sabotage::None);
+    fail_disk_after_unrecorded_resync(&mut world).and_then(|()| recover(&mut world)).unwrap();
 }

@@ -226,7 +226,7 @@ impl Record {
     }
 }
 
-/// Whether a node can hold copies. It publishes this only while the cluster has claims.
+/// Whether a node can hold copies. It publishes this only while the cluster has a replicated class or volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Capacity {

@@ -50,11 +50,20 @@ def refuse_without_space(machines: Machines) -> None:
     delete_workloads(machines)
 
 
+def until_tools_are_reported_missing(machines: Machines, node: str) -> None:
+    def attempt() -> None:
+        capacity = machines.get(f"/api/v1/nodes/{node}")["metadata"]["annotations"]["skein.dev/replication-capacity"]
+        require("drbd-utils" in capacity, f"it reports {capacity}")
+
+    until(f"{node} to report the missing tools", attempt, seconds=60)
+
+
 def start_after_tools_are_installed(machines: Machines) -> Writer:
     unfit_nodes = machines.nodes[1:]
     for node in unfit_nodes:
         machines.shell(node, HIDE_TOOLS)
         machines.restart_agent(node)
+        until_tools_are_reported_missing(machines, node)
 
     writer = Writer(machines, 0, SIZE_MIB)
     print(f"ok  only one fit node: {until_refused(machines, writer, 'drbd-utils')}")

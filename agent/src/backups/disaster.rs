@@ -183,7 +183,7 @@ impl FetchedBackup {
     ) -> Vec<(String, Object)> {
         let node = localize::required_node(view, &volume).unwrap_or_else(|| first_node.into());
         let class = store::get(view, StorageClass::KIND, "", LOCAL_PATH);
-        let other_node = store::get(view, Node::KIND, "", &node).filter(|_| node != first_node);
+        let other_node = if node == first_node { None } else { store::get(view, Node::KIND, "", &node) };
         let node_directory = other_node.as_ref().and_then(|node| node.annotation(VOLUMES_DIR_ANNOTATION));
         let parent = class
             .and_then(|class| directory::of_class(StorageClass::of(&class)))

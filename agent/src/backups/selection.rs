@@ -112,7 +112,8 @@ pub fn select(view: &View) -> Selection {
         let label = claim_label(&volume);
         let options = claim.as_ref().and_then(|_| options_by_claim.remove(&label)).unwrap_or_default();
         let is_provisioned = provisioned_path(&volume).is_some() || replication::is_replicated(&volume);
-        let Some(node) = volume_node(&volume).filter(|_| is_provisioned) else {
+        let node = if is_provisioned { volume_node(&volume) } else { None };
+        let Some(node) = node else {
             selection.left_out.push(format!("{label}: it is not a directory that skein provisioned"));
             continue;
         };

@@ -107,6 +107,9 @@ fn replication_status(volume: &ReplicatedVolume) -> Value {
         "Copies": copies,
         "Problems": record.problems(),
     });
+    if record.is_formatted() && record.file_system_size < record.size {
+        status["GrowingTo"] = json!(size::quantity(record.size));
+    }
     if let Some(node) = &record.destination {
         status["MovingTo"] = json!(node);
     }

@@ -44,10 +44,10 @@ fn bound_claim(view: &View, volume: &Object) -> Option<ClaimName> {
 /// Keeps what skein maintains if an update omits the record or has an outdated one, as a saved manifest does. Any
 /// other change of the record is left for the guard to refuse.
 pub(super) fn keep_record(old: &Object, new: &mut Object) {
-    let Some(stored_text) = old.annotation(RECORD_ANNOTATION).filter(|_| replication::is_replicated(old))
-    else {
+    if !replication::is_replicated(old) {
         return;
-    };
+    }
+    let Some(stored_text) = old.annotation(RECORD_ANNOTATION) else { return };
 
     let is_outdated = Record::of(new).zip(Record::of(old)).is_some_and(|(new, old)| new.epoch < old.epoch);
     if new.annotation(RECORD_ANNOTATION).is_some() && !is_outdated {

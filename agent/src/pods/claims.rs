@@ -6,6 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use api::containers::process::Process;
+use api::replication::Record;
 use api::typed::{Edit, List, PersistentVolume, PersistentVolumeClaim, Pod, VolumeMount};
 use api::{Object, containers, keys, replication};
 use control::directory::{self, DIRECTORY_FINALIZER, claim_name};
@@ -29,6 +30,8 @@ use crate::volumes::{record_directory, replicated, run_job};
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for the mount of a replicated volume.
 const MOUNT_TIMEOUT_MS: u64 = 10_000;
+/// The same while its two copies are allocated and formatted.
+const CREATION_TIMEOUT_MS: u64 = 30_000;
 const MOUNT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A copy of the pod in which each claim is replaced with its volume's host path or NFS export.
@@ -236,7 +239,9 @@ async fn prepare_host_path(
 
 /// The data directory of a replicated volume. After a failover, the pod can be here sooner than the mount.
 async fn wait_for_mount(objects: &Objects, volume: &Object) -> Result<String, String> {
-    let deadline = clock::millis() + MOUNT_TIMEOUT_MS;
+    let is_new =
+        Record::of(volume).is_none_or(|record| !record.is_formatted() && record.problems().is_empty());
+    let deadline = clock::millis() + if is_new { CREATION_TIMEOUT_MS } else { MOUNT_TIMEOUT_MS };
 
     loop {
         let current = store::get(&objects.store.view(), PersistentVolume::KIND, "", volume.name());

@@ -39,11 +39,11 @@ pub fn check(cluster: &Cluster, record: &VolumeMove) -> Result<(), String> {
     for moved in &record.volumes {
         let name = &moved.claim;
         new_directory(cluster, moved)
-            .map_err(|why| format!("the new volume of {name} is not mounted: {why}"))?;
+            .map_err(|why| format!("the new volume of {name} is not available: {why}"))?;
 
         if moved.is_from_replicated() && record.origin.is_none() {
             data_path(cluster, &moved.volume)
-                .map_err(|why| format!("volume {name} is not mounted: {why}"))?;
+                .map_err(|why| format!("volume {name} is not available: {why}"))?;
         }
     }
 

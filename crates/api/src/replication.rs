@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::Object;
-use crate::typed::PersistentVolume;
+use crate::typed::{AnyObject, PersistentVolume};
 pub use status::Status;
 
 /// The name of Docker's volume driver, and of the StorageClass that it uses.
@@ -24,6 +24,8 @@ pub const PROVISIONER: &str = "skein.dev/replicated";
 pub const RECORD_ANNOTATION: &str = "skein.dev/replication";
 /// The annotation of a Node that holds its [`Capacity`].
 pub const CAPACITY_ANNOTATION: &str = "skein.dev/replication-capacity";
+/// The Kubernetes condition of a claim whose volume cannot grow to the requested size.
+pub const RESIZE_ERROR: &str = "ControllerResizeError";
 /// Keeps a PersistentVolume until its nodes have released their copies.
 pub const FINALIZER: &str = "skein.dev/copies";
 /// The key in `csi.volumeAttributes` of the directory for the copies. Without it, each node uses its volume directory.
@@ -44,6 +46,12 @@ pub fn rounded_size(requested_bytes: u64) -> u64 {
 
 pub fn is_replicated(volume: &Object) -> bool {
     volume.text("/spec/csi/driver") == PROVISIONER
+}
+
+/// Why a claim's volume cannot grow to the size that it requests.
+pub fn resize_error(claim: &Object) -> Option<&str> {
+    let mut conditions = AnyObject::of(claim).status().conditions();
+    conditions.find(|condition| condition.type_() == RESIZE_ERROR).map(|condition| condition.message())
 }
 
 /// The directory that the volume's StorageClass chose for the copies.

@@ -14,6 +14,7 @@ mod nfs;
 mod placement;
 pub mod replicated;
 
+use api::replication::RESIZE_ERROR;
 use api::typed::ConditionStatus::True;
 use api::typed::{
     AnyObject, ClaimPhase, PersistentVolume, PersistentVolumeClaim, ReclaimPolicy, VolumePhase,
@@ -34,8 +35,6 @@ use replicated::{lifecycle, provisioning};
 
 /// The condition of a claim whose replicated volume cannot be created. It has the reason of the last event.
 const PROVISIONING_BLOCKED: &str = "ProvisioningBlocked";
-/// The Kubernetes condition of a claim that cannot grow.
-const RESIZE_ERROR: &str = "ControllerResizeError";
 
 enum BindingState<'a> {
     Bound(ObjectKey, &'a Cached),

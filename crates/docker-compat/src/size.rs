@@ -29,7 +29,7 @@ pub fn volume_bytes(text: &str) -> Result<u64, String> {
     let count = bytes(text).ok().or_else(quantity_bytes);
 
     count.filter(|count| (MIN_VOLUME_BYTES..MAX_AMOUNT.cast_unsigned()).contains(count)).ok_or_else(|| {
-        format!("{text:?} is not a valid size of a volume: use a value such as 500M, 10G or 10Gi")
+        format!("{text:?} is not a valid size of a volume: use at least 1M, such as 500M, 10G or 10Gi")
     })
 }
 

@@ -174,13 +174,13 @@ fn format_volumes(mut rows: Vec<Value>, format: Option<&str>) -> Result<String, 
     let table_format = if has_replicated { REPLICATED_TABLE_FORMAT } else { DEFAULT_TABLE_FORMAT };
 
     for row in &mut rows {
-        if let (None, Some(target)) = (format, row["Status"]["MovingTo"].as_str()) {
-            row["Node"] = format!("{} (moving to {target})", row["Node"].as_str().unwrap_or("")).into();
-        }
         if has_replicated {
             for column in ["Secondary", "State"] {
                 row[column] = json!(row["Status"][column].as_str().unwrap_or(""));
             }
+        }
+        if format.is_none() {
+            add_notes(row);
         }
     }
 
@@ -190,6 +190,26 @@ fn format_volumes(mut rows: Vec<Value>, format: Option<&str>) -> Result<String, 
         &rows,
         &[("NAME", "VOLUME NAME")],
     )
+}
+
+/// Adds what is being done to a volume to its columns in the default table.
+fn add_notes(row: &mut Value) {
+    let status = row["Status"].clone();
+    let node = row["Node"].as_str().unwrap_or("").to_owned();
+
+    if let Some(target) = status["MovingTo"].as_str() {
+        let is_copied_in_place = target == node && status["Phase"].is_string();
+        let note =
+            if is_copied_in_place { "being converted or restored" } else { &format!("moving to {target}") };
+        row["Node"] = json!(format!("{node} ({note})"));
+    }
+
+    let state = status["State"].as_str().unwrap_or("");
+    if let Some(size) = status["GrowingTo"].as_str() {
+        let has_problems = status["Problems"].as_array().is_some_and(|problems| !problems.is_empty());
+        let verb = if has_problems { "cannot grow" } else { "growing" };
+        row["State"] = json!(format!("{state} ({verb} to {size})"));
+    }
 }
 
 impl Volume {
@@ -255,6 +275,23 @@ impl Volume {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_table_says_what_is_being_done_to_a_volume() {
+        for (status, expected) in [
+            (json!({"MovingTo": "b", "Phase": "Copying"}), "a (moving to b)"),
+            (json!({"MovingTo": "a", "Phase": "Copying"}), "a (being converted or restored)"),
+            (json!({"State": "Healthy", "GrowingTo": "2Gi", "Problems": []}), "Healthy (growing to 2Gi)"),
+            (
+                json!({"State": "Healthy", "GrowingTo": "2Gi", "Problems": ["a: full"]}),
+                "(cannot grow to 2Gi)",
+            ),
+        ] {
+            let row = json!({"Driver": "replicated", "Name": "db", "Node": "a", "Status": status});
+            let table = format_volumes(vec![row], None).unwrap();
+            assert!(table.contains(expected), "{table}");
+        }
+    }
 
     #[test]
     fn the_table_gains_columns_only_if_a_volume_is_replicated() {

@@ -5,13 +5,13 @@ use serde_json::{Value, json};
 
 use super::values::{check_immutable, check_one_of};
 use crate::errors::Cause;
-use crate::nfs;
 use crate::object::Object;
 use crate::quantity::Quantity;
 use crate::typed::{
     AccessMode, Amount, CSIDriver, List, Map, NFSVolumeSource, PersistentVolume, PersistentVolumeClaim,
     PersistentVolumeClaimSpec, PersistentVolumeSpec, StorageClass, VolumeMode,
 };
+use crate::{nfs, replication};
 
 const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
@@ -89,9 +89,20 @@ pub fn check_claim_update(old: &Object, new: &Object) -> Vec<Cause> {
         return vec![Cause::forbidden(&format!("metadata.annotations[{}]", nfs::ANNOTATION), why)];
     }
 
-    let field = "spec.resources.requests.storage";
-    if storage(after.resources().requests()) < storage(before.resources().requests()) {
-        vec![Cause::forbidden(field, "field can not be less than previous value")]
+    check_new_size(old, after)
+}
+
+/// A request that could not be met may be lowered again. Otherwise a mistyped size would block every later one.
+fn check_new_size(old: &Object, after: PersistentVolumeClaimSpec<'_>) -> Vec<Cause> {
+    let claim = PersistentVolumeClaim::of(old);
+    let (minimum, why) = if replication::resize_error(old).is_some() {
+        (storage(claim.status().capacity()), "field can not be less than status.capacity")
+    } else {
+        (storage(claim.spec().resources().requests()), "field can not be less than previous value")
+    };
+
+    if storage(after.resources().requests()) < minimum {
+        vec![Cause::forbidden("spec.resources.requests.storage", why)]
     } else {
         Vec::new()
     }
@@ -304,6 +315,18 @@ mod tests {
             fields(super::super::pod::check_spec("spec", crate::typed::PodSpec::new(&pod))),
             [expected]
         );
+    }
+
+    #[test]
+    fn a_size_that_could_not_be_met_may_be_lowered_to_the_capacity() {
+        let requesting = |size: &str| claim(json!({"resources": {"requests": {"storage": size}}}));
+        let mut old = requesting("200Ti");
+        old.0["status"] = json!({"capacity": {"storage": "1Gi"}});
+        assert_eq!(check_claim_update(&old, &requesting("2Gi")).len(), 1);
+
+        old.0["status"]["conditions"] = json!([{"type": replication::RESIZE_ERROR, "status": "True"}]);
+        assert!(check_claim_update(&old, &requesting("1Gi")).is_empty());
+        assert_eq!(check_claim_update(&old, &requesting("500Mi")).len(), 1);
     }
 
     #[test]

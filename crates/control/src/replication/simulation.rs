@@ -14,7 +14,7 @@ use drbd::Files;
 use sabotage::Sabotage;
 use world::{NODES, Node, World, index_of};
 
-const DEFAULT_SEEDS: u64 = 200;
+const DEFAULT_SEEDS: u64 = 500;
 /// How many seeds may be needed to expose a removed rule.
 const MAX_SABOTAGE_SEEDS: u64 = 5_000;
 const FAULTY_STEPS: usize = 4_000;

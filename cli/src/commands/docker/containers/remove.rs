@@ -98,9 +98,12 @@ impl Rm {
                 tokio::time::timeout(OPTIONAL_RESPONSE_TIMEOUT, stop_and_wait(client, pod, Action::Kill))
                     .await;
             if kill_result.is_err() || is_lost(pod) {
-                output::warn(&format!(
-                    "node {node} has not confirmed that {name} has stopped: it may run until the node is reachable"
-                ));
+                let effect = if is_lost(pod) {
+                    "it may run until the node is reachable"
+                } else {
+                    "its ports and volumes may still be in use"
+                };
+                output::warn(&format!("node {node} has not confirmed that {name} has stopped: {effect}"));
             }
         }
 

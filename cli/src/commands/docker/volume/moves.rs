@@ -152,6 +152,9 @@ fn describe(status: &MoveStatus) -> String {
         (_, None) => format!("Waiting for {}", status.record.to),
         (_, Some(progress)) if !progress.waiting.is_empty() => format!("Waiting: {}", progress.waiting),
         (MovePhase::Copying, _) if status.record.origin.is_some() => "Restoring".into(),
+        (MovePhase::Copying, Some(progress)) if progress.passes == 0 && progress.files == 0 => {
+            "Copying".into()
+        }
         (MovePhase::Copying, Some(progress)) if progress.passes == 0 => {
             let bytes = size(progress.bytes);
             let total = size(progress.total_bytes.max(progress.bytes));

@@ -14,7 +14,7 @@ use crate::client::{self, Client, ClientError};
 use crate::commands::CommandError;
 use crate::output;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How long the cluster may be unavailable before a command stops waiting.
 const UNAVAILABLE_TIMEOUT_MS: u64 = 60_000;
 
@@ -82,12 +82,12 @@ fn report_promotion(volume: &ReplicatedVolume, name: &str, node: &str) -> Result
 
 /// Prints a line whenever it changes.
 #[derive(Default)]
-struct Progress {
+pub(super) struct Progress {
     shown_line: String,
 }
 
 impl Progress {
-    fn show(&mut self, line: String) {
+    pub(super) fn show(&mut self, line: String) {
         if line != self.shown_line {
             eprintln!("{}", output::one_line(&line));
             self.shown_line = line;
@@ -95,7 +95,7 @@ impl Progress {
     }
 }
 
-fn with_problems(text: String, problems: &[String]) -> String {
+pub(super) fn with_problems(text: String, problems: &[String]) -> String {
     if problems.is_empty() { text } else { format!("{text} ({})", problems.join("; ")) }
 }
 
@@ -146,6 +146,14 @@ async fn poll_again(
         return Err(CommandError::Failed("the volume has been deleted or converted".into()));
     }
     Ok(volumes)
+}
+
+pub(super) async fn poll_one(
+    client: &Client,
+    known: &ReplicatedVolume,
+) -> Result<ReplicatedVolume, CommandError> {
+    let mut volumes = poll_again(client, std::slice::from_ref(known)).await?;
+    Ok(volumes.remove(0))
 }
 
 /// The claims' names, followed by a verb in the right number.

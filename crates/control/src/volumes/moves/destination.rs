@@ -43,9 +43,12 @@ pub fn plan(
 ) -> Result<Plan, String> {
     let claim = PersistentVolume::of(volume).spec().claim_ref();
     let members = group(view, volume);
-    let Some(record) = Record::of(volume).filter(|_| !members.is_empty()) else {
-        return Err(format!("the PersistentVolume {} has no claim, so it cannot be moved", volume.name()));
-    };
+    let name = volume.name();
+    let record =
+        Record::of(volume).ok_or_else(|| format!("the PersistentVolume {name} is not replicated"))?;
+    if members.is_empty() {
+        return Err(format!("the PersistentVolume {name} has no claim, so it cannot be moved"));
+    }
 
     let node = node.or(record.destination.as_deref()).unwrap_or(&record.secondary.node);
     let records = members.iter().map(|member| movable_record(member, node)).collect::<Result<Vec<_>, _>>()?;

@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 /// Each program with its Debian package.
-const PROGRAMS: [(&str, &str); 8] = [
+const PROGRAMS: [(&str, &str); 9] = [
     ("drbdadm", "drbd-utils"),
     ("drbdsetup", "drbd-utils"),
     ("drbdmeta", "drbd-utils"),
     ("mkfs.ext4", "e2fsprogs"),
     ("resize2fs", "e2fsprogs"),
+    ("fsfreeze", "util-linux"),
     ("losetup", "mount"),
     ("modprobe", "kmod"),
     ("modinfo", "kmod"),

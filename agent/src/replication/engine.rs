@@ -242,7 +242,12 @@ impl Engine {
 impl Engine {
     pub async fn format(&self, size: u64) -> io::Result<()> {
         let minor = self.attachment()?.port;
-        self.grow_device(minor, size).await?;
+        if device_size(minor)? < size {
+            // The new space is zeros in both copies. `drbdadm` rejects this option.
+            commands::run(command("drbdsetup", ["resize", &minor.to_string(), "--assume-clean"])).await?;
+        }
+
+        check_device_size(minor, size)?;
         run_job(file_system::Format { minor, scratch: self.directory.join("initial") }).await
     }
 
@@ -257,22 +262,24 @@ impl Engine {
 
     pub async fn grow_file_system(&self, size: u64) -> io::Result<()> {
         let minor = self.attachment()?.port;
-        self.grow_device(minor, size).await?;
+        if device_size(minor)? < size {
+            let mut grow = command("sh", ["-c", include_str!("grow.sh"), "grow"]);
+            grow.arg(self.mount_point.join(replicated::DATA_DIRECTORY));
+            grow.arg(minor.to_string()).arg((size / SECTOR_BYTES).to_string());
+            commands::run(grow).await?;
+        }
+
+        check_device_size(minor, size)?;
         commands::run(command("resize2fs", [file_system::device_path(minor)])).await.map(drop)
     }
+}
 
-    async fn grow_device(&self, minor: u16, size: u64) -> io::Result<()> {
-        if device_size(minor)? >= size {
-            return Ok(());
-        }
-
-        // The new space is zeros in both copies. `drbdadm` rejects this option.
-        commands::run(command("drbdsetup", ["resize", &minor.to_string(), "--assume-clean"])).await?;
-        if device_size(minor)? < size {
-            return Err(io::Error::other("the two copies have not agreed on the new size"));
-        }
-        Ok(())
+fn check_device_size(minor: u16, size: u64) -> io::Result<()> {
+    if device_size(minor)? < size {
+        return Err(io::Error::other("the two copies have not agreed on the new size"));
     }
+
+    Ok(())
 }
 
 fn device_size(minor: u16) -> io::Result<u64> {

@@ -127,7 +127,7 @@ vm: ## Test packaging, shutdown, power loss, other software on the host, and the
 	$(if $(filter arm64,$(or $(ARGS),arm64)),@scripts/setup.sh vm-arm64 arm64 && ARCH=arm64 SKEIN_BIN= scripts/package.sh)
 	@$(ENV); testbed/vm/checks.sh $(ARGS)
 
-vm-replicated: ## Test replicated volumes with DRBD and PostgreSQL in QEMU VMs (needs root; ARGS: faults many large speed lifecycle, or --help)
+vm-replicated: ## Test replicated volumes with DRBD and PostgreSQL in QEMU VMs (needs root; ARGS: sections such as faults or speed, or --help)
 	@$(SETUP_CLUSTER) vm-replicated package
 	$(if $(and $(SKEIN_BIN),$(TESTBED_BIN)),,@ARCH= scripts/release.sh $(if $(SKEIN_BIN),,skein) $(if $(TESTBED_BIN),,testbed))
 	@$(ENV); exec testbed/vm/replicated/run.py $(ARGS)

@@ -18,7 +18,7 @@
 #   package         cargo-deb
 #   amd64, arm64    a cross toolchain for that architecture, unless it is this machine's
 #   vm, vm-arm64    QEMU
-#   vm-replicated   QEMU, Python and PostgreSQL
+#   vm-replicated   QEMU, Python, PostgreSQL, restic and Compose (needs micromamba)
 #   clients         third-party clients: kubectl, Python's and Rust's
 #   parity          what bench-api installs, and PyYAML
 #   programs        Helm, k9s, Docker's clients, SeaweedFS, restic, Traefik, Prometheus, Patroni and kopf (needs micromamba)

@@ -189,7 +189,9 @@ needs_of() {
             ;;
         vm-replicated)
             needs_of_qemu
+            needs_of_conda_forge
             need_program python3
+            need_program restic
             need "PostgreSQL's server, for a small image of it" postgresql any_exists /usr/lib/postgresql/*/bin/postgres
             ;;
         clients)

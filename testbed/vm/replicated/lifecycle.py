@@ -136,11 +136,7 @@ def replace_removed_secondary(machines: Machines, writer: Writer) -> None:
     machines.cut_power(before.secondary)
     writer.check_nothing_lost(before.primary)
 
-    # `remove` runs `skein node rm`. The new node restores the three voters.
-    machines.testbed("remove", before.secondary)
-    machines.testbed("add")
-    machines.refresh_nodes()
-
+    machines.replace(before.secondary)
     until("a new copy", lambda: require(before.secondary not in read_volume(machines, writer.claim).nodes, "the record has the old one"))
     volume = until_healthy(machines, writer.claim)
     writer.check_nothing_lost(volume.primary)

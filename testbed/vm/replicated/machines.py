@@ -15,6 +15,8 @@ T = TypeVar("T")
 R = TypeVar("R")
 Json = dict[str, Any]
 
+CHECKOUT = Path(__file__).resolve().parents[3]
+CACHE = Path(os.environ.get("SKEIN_CACHE") or CHECKOUT / ".cache").resolve()
 SLOWDOWN = float(os.environ.get("SKEIN_TEST_SLOWDOWN", "1"))
 TIMEOUT = 240
 SERVICE = "/etc/sv/skein"
@@ -80,8 +82,8 @@ class Machines:
         self.binary = binary
         self.directory = directory
         self.nodes: list[str] = []
-        # Nodes that are cut off or paused, so that their API is of no use.
-        self.isolated: set[str] = set()
+        # Nodes that are off, cut off or paused, so that their API is of no use.
+        self.unavailable: set[str] = set()
         self.refresh_nodes()
 
     def refresh_nodes(self) -> None:
@@ -107,16 +109,40 @@ class Machines:
     def on_all(self, script: str, stdin: bytes = b"") -> list[str]:
         return in_parallel(lambda node: self.shell(node, script, stdin), self.nodes)
 
+    def skein(self, arguments: str, seconds: float = TIMEOUT) -> str:
+        """Runs the command on the first node that is available."""
+        node = next(node for node in self.nodes if node not in self.unavailable)
+        return self.shell(node, f"skein {arguments}", seconds=seconds)
+
+    def check_refused(self, arguments: str, reason: str) -> None:
+        output = self.skein(f"{arguments} 2>&1 && echo accepted || true")
+        check(reason in output and not output.endswith("accepted"), f"'skein {arguments}' did not fail with '{reason}':\n{output}")
+
+    def install(self, node: str, program: Path) -> None:
+        target = f"/usr/local/bin/{program.name}"
+        self.shell(node, f"cat >{target}; chmod +x {target}; sync {target} /usr/local/bin", program.read_bytes())
+
     def cut_power(self, node: str) -> None:
+        self.unavailable.add(node)
         self.testbed("kill", node)
 
+    def start(self, node: str) -> None:
+        self.testbed("start", node)
+        self.unavailable.discard(node)
+
+    def replace(self, node: str) -> None:
+        """`remove` runs `skein node rm`. The new node restores the three voters."""
+        self.testbed("remove", node)
+        self.testbed("add")
+        self.refresh_nodes()
+
     def isolate(self, node: str) -> None:
-        self.isolated.add(node)
+        self.unavailable.add(node)
         self.testbed("partition", node)
 
     def heal(self) -> None:
         self.testbed("heal", "--all")
-        self.isolated.clear()
+        self.unavailable.clear()
 
     def kill_agent(self, node: str) -> None:
         """The agent stays down until `revive_agent`."""
@@ -134,7 +160,7 @@ class Machines:
         content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
         errors = []
         for node in self.nodes:
-            if node in self.isolated:
+            if node in self.unavailable:
                 continue
 
             connection = AgentConnection(self.directory / node / "agent.sock")

@@ -1,5 +1,6 @@
 """A replicated volume as the API and its nodes show it, and the checks of its copies."""
 
+import contextlib
 import json
 import re
 from dataclasses import dataclass
@@ -10,6 +11,7 @@ RECORD_ANNOTATION = "skein.dev/replication"
 FIRST_PORT = 29000
 CORE = "/api/v1/namespaces/default"
 STATEFUL_SETS = "/apis/apps/v1/namespaces/default/statefulsets"
+DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"
 VOLUMES = "/api/v1/persistentvolumes"
 CONNECTED = "cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate"
 MIB = 1 << 20
@@ -160,11 +162,13 @@ def create_workload(
 
 def delete_workloads(machines: Machines) -> None:
     """Deletes all workloads and claims, and checks that nothing of their volumes is left on any node."""
-    for collection in STATEFUL_SETS, f"{CORE}/services", f"{CORE}/persistentvolumeclaims":
+    for collection in STATEFUL_SETS, DEPLOYMENTS, f"{CORE}/pods", f"{CORE}/services", f"{CORE}/persistentvolumeclaims":
         for item in machines.items(collection):
             name = item["metadata"]["name"]
             if name != "kubernetes" and "deletionTimestamp" not in item["metadata"]:
-                machines.request("DELETE", f"{collection}/{name}")
+                # A pod may be gone already, together with its owner. Anything that remains is reported below.
+                with contextlib.suppress(UnavailableError):
+                    machines.request("DELETE", f"{collection}/{name}")
 
     def require_no_objects() -> None:
         for collection in f"{CORE}/pods", f"{CORE}/persistentvolumeclaims", VOLUMES:

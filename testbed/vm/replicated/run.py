@@ -16,23 +16,21 @@ import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import commands
 import evidence
 import faults
 import lifecycle
+import maintenance
 import scale
 import speed
-from machines import SERVICE, CheckError, Machines, UnavailableError, until
+from machines import CACHE, CHECKOUT, SERVICE, CheckError, Machines, UnavailableError, until
 from replicas import delete_workloads
 
-CHECKOUT = Path(__file__).resolve().parents[3]
-CACHE = Path(os.environ.get("SKEIN_CACHE") or CHECKOUT / ".cache").resolve()
 SKEIN = Path(os.environ.get("SKEIN_BIN") or CHECKOUT / "target/dist/skein").resolve()
 TESTBED = Path(os.environ.get("TESTBED_BIN") or CHECKOUT / "target/dist/skein-testbed").resolve()
-SECTIONS = ["faults", "many", "large", "speed", "lifecycle"]
+SECTIONS = ["faults", "many", "large", "speed", "commands", "maintenance", "lifecycle"]
 # Set for the process that runs in the testbed's network.
 INSIDE = "SKEIN_REPLICATED_INSIDE"
-TIMEOUT_FACTOR = 3
-STORAGE_CLASS = CHECKOUT / "examples/replicated-postgres/class.yaml"
 DIE_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
 INSTALL = "cd /usr/local/bin; cat >skein.new; chmod +x skein.new; mv skein.new skein; sync skein ."
 
@@ -45,6 +43,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--kind", action="append", choices=faults.KINDS, metavar="KIND", help=f"only these faults: {', '.join(faults.KINDS)}"
     )
+    # Three emulated machines on two cores pause often, and may be declared dead for that.
+    parser.add_argument("--timeout-factor", type=int, default=3, metavar="FACTOR", help="of failure detection (default: 3)")
     parser.add_argument("--keep", action="store_true", help="leave the cluster running; after a failure, with its faults and volumes")
     parser.add_argument(
         "--reuse", action="store_true", help="heal, empty and use the kept cluster, and keep it; installs a changed SKEIN_BIN"
@@ -72,7 +72,7 @@ def binary_version() -> str:
 def reset(machines: Machines) -> None:
     """Undoes what an interrupted run may have left."""
     machines.heal()
-    machines.on_all(f"sv up {SERVICE}; {lifecycle.RESTORE_TOOLS}; {speed.REMOVE}")
+    machines.on_all(f"sv up {SERVICE}; {lifecycle.RESTORE_TOOLS}; {commands.RESTORE_LINK}; {speed.REMOVE}")
 
     installed = machines.directory / "installed"
     if installed.read_text() != binary_version():
@@ -94,14 +94,14 @@ def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
         "many": scale.run_many,
         "large": scale.run_large,
         "speed": speed.run,
+        "commands": commands.run,
+        "maintenance": maintenance.run,
         "lifecycle": lifecycle.run,
     }
     if arguments.reuse:
         reset(machines)
 
-    # Three emulated machines on two cores pause often, and would be declared dead for that.
-    machines.shell(machines.nodes[0], f"skein cluster timeout-factor {TIMEOUT_FACTOR}")
-    machines.shell(machines.nodes[0], "skein apply -f -", STORAGE_CLASS.read_bytes())
+    machines.shell(machines.nodes[0], f"skein cluster timeout-factor {arguments.timeout_factor}")
 
     for name in arguments.sections or SECTIONS:
         print(f"=== {name}" + (f", seed {arguments.seed}" if name == "faults" else ""))

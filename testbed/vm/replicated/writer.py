@@ -9,25 +9,20 @@ from collections.abc import Iterator
 from machines import SLOWDOWN, Machines, UnavailableError, address_of, check, require, until
 from replicas import create_workload
 
+IMAGE = "testbed-busybox:1"
 FIRST_NODE_PORT = 30500
 # The leading newline ends a line that a power cut has torn.
 HANDLER = r'read -r line && printf "\n%s\n" "$line" >>/data/lines && busybox sync /data/lines /data && cat /data/lines && echo end'
 
 
-class Writer:
-    def __init__(self, machines: Machines, number: int, size_mib: int, storage_class: str = "replicated") -> None:
-        self.machines = machines
-        self.pod = f"writer{number}-0"
-        self.port = FIRST_NODE_PORT + number
+class LineClient:
+    """Writes to a server that runs HANDLER, and remembers what it has acknowledged."""
+
+    def __init__(self, name: str, port: int) -> None:
+        self.name = name
+        self.port = port
         self.keys = itertools.count()
         self.acknowledged: set[str] = set()
-
-        container = {
-            "image": "testbed-busybox:1",
-            "command": ["busybox", "nc", "-ll", "-p", "80", "-e", "sh", "-c", HANDLER],
-            "ports": [{"containerPort": 80}],
-        }
-        self.claim = create_workload(machines, f"writer{number}", container, size_mib, self.port, storage_class)
 
     def write(self, entry_node: str) -> set[str]:
         """Returns the lines that the volume has."""
@@ -38,15 +33,16 @@ class Writer:
             with connection.makefile(errors="replace") as response:
                 lines = response.read().split()
 
-        require(lines[-1:] == ["end"], f"{self.pod} did not acknowledge the write")
+        require(lines[-1:] == ["end"], f"{self.name} did not acknowledge the write")
         self.acknowledged.add(line)
         return set(lines)
 
-    def check_nothing_lost(self, entry_node: str) -> None:
-        """Waits until the pod accepts a write."""
+    def check_nothing_lost(self, entry_node: str) -> set[str]:
+        """Waits until the server accepts a write, and returns the lines that the volume has."""
         expected = set(self.acknowledged)
-        stored = until(f"a write to {self.pod}", lambda: self.write(entry_node), seconds=600)
-        check(expected <= stored, f"{self.pod} has LOST these acknowledged lines: {sorted(expected - stored)}")
+        stored = until(f"a write to {self.name}", lambda: self.write(entry_node), seconds=600)
+        check(expected <= stored, f"{self.name} has LOST these acknowledged lines: {sorted(expected - stored)}")
+        return stored
 
     @contextlib.contextmanager
     def writing(self, entry_node: str) -> Iterator[None]:
@@ -63,3 +59,18 @@ class Writer:
             yield
         finally:
             stopped.set()
+
+
+class Writer(LineClient):
+    """Creates its server as a StatefulSet."""
+
+    def __init__(self, machines: Machines, number: int, size_mib: int, storage_class: str = "replicated") -> None:
+        self.pod = f"writer{number}-0"
+        super().__init__(self.pod, FIRST_NODE_PORT + number)
+
+        container = {
+            "image": IMAGE,
+            "command": ["busybox", "nc", "-ll", "-p", "80", "-e", "sh", "-c", HANDLER],
+            "ports": [{"containerPort": 80}],
+        }
+        self.claim = create_workload(machines, f"writer{number}", container, size_mib, self.port, storage_class)

@@ -3,7 +3,7 @@
 #
 #   sudo skein-testbed run scenario.yaml --driver qemu --system minimal --allow-pulls
 name: Cut the power of PostgreSQL's node
-manifests: [class.yaml, postgres.yaml, client.yaml]
+manifests: [postgres.yaml, client.yaml]
 probes:
   - {name: postgres, tcp: "host1:30432", every: 500ms}
 timeline:

@@ -1,6 +1,4 @@
 //! Publishes in this node's Node object whether it can hold copies, and how much space it has for them.
-//!
-//! A cluster that has not turned replication on is neither probed nor written to.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

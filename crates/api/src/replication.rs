@@ -13,11 +13,8 @@ use crate::Object;
 use crate::typed::{AnyObject, PersistentVolume};
 pub use status::Status;
 
-/// The name of Docker's volume driver, and of the StorageClass that it uses.
+/// The built-in StorageClass, and the name of Docker's volume driver.
 pub const CLASS: &str = "replicated";
-/// Why [`CLASS`] may be missing. No cluster has it until an administrator creates it.
-pub const HOW_TO_ENABLE: &str = "replicated volumes are experimental; to turn them on, create the StorageClass \
-    replicated with the provisioner skein.dev/replicated, as in docs/run/replicated-volumes.md";
 /// The provisioner of such classes, and the `csi.driver` of their PersistentVolumes.
 pub const PROVISIONER: &str = "skein.dev/replicated";
 /// The annotation of a PersistentVolume that holds its [`Record`]. Only skein writes it.
@@ -234,7 +231,7 @@ impl Record {
     }
 }
 
-/// Whether a node can hold copies. It publishes this only while the cluster has a replicated class or volume.
+/// Whether a node can hold copies. It publishes this once the cluster has a replicated class.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Capacity {

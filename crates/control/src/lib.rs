@@ -327,6 +327,7 @@ impl Control {
             Work::Job(key) => vec![job::reconcile(&cx, key)],
             Work::Classes => vec![
                 volumes::class::reconcile(&cx),
+                volumes::class::create_replicated(&cx),
                 default_objects::create_priority_classes(&cx),
                 default_objects::create_default_network(&cx),
             ],

@@ -149,12 +149,14 @@ fn size_option(options: &DriverOptions) -> Result<u64, String> {
 /// Fails if a new replicated volume would stay pending. `class` is the StorageClass `replicated`.
 pub fn check_cluster(voter_count: usize, class: Option<&Object>) -> Result<(), String> {
     let Some(class) = class else {
-        return Err(replication::HOW_TO_ENABLE.into());
+        return Err(format!(
+            "the StorageClass {CLASS} does not exist yet: it is created once all nodes are upgraded; see 'skein cluster status'"
+        ));
     };
 
     if StorageClass::of(class).provisioner() != PROVISIONER {
         return Err(format!(
-            "the StorageClass {CLASS} has another provisioner than {PROVISIONER}: delete it, and create it with that one"
+            "the StorageClass {CLASS} has another provisioner than {PROVISIONER}: delete it, and skein creates its own"
         ));
     }
     if voter_count < MIN_VOTERS {
@@ -233,6 +235,6 @@ mod tests {
 
         assert_eq!(check_cluster(3, Some(&class)), Ok(()));
         assert!(check_cluster(1, Some(&class)).unwrap_err().contains("need 3 voters"));
-        assert!(check_cluster(3, None).unwrap_err().contains("experimental"));
+        assert!(check_cluster(3, None).unwrap_err().contains("does not exist"));
     }
 }

@@ -29,21 +29,11 @@ fn cluster() -> Fixture {
 fn cluster_without_reports() -> Fixture {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.control.required_voters = 1;
-    enable(&mut fixture);
     for node in ["a", "b", "c"] {
         fixture.set_member(node, true);
     }
 
     fixture
-}
-
-/// Creates the StorageClass that turns replicated volumes on.
-pub(super) fn enable(fixture: &mut Fixture) {
-    let class = json!({
-        "metadata": {"name": "replicated"}, "provisioner": "skein.dev/replicated",
-        "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true,
-    });
-    fixture.create("StorageClass", class);
 }
 
 fn publish(fixture: &mut Fixture, node: &str, capacity: &Capacity) {

@@ -1,8 +1,8 @@
-//! Resolves a claim's StorageClass, including the default class, and creates the `local-path` class in every
-//! cluster.
+//! Resolves a claim's StorageClass, including the default class, and creates the `local-path` and `replicated`
+//! classes in every cluster.
 
 use api::Object;
-use api::replication::{self, HOW_TO_ENABLE, PATH_ATTRIBUTE};
+use api::replication::{self, PATH_ATTRIBUTE};
 use api::tables::storage::IS_DEFAULT;
 use api::typed::{
     AccessMode, PersistentVolumeClaim, ReclaimPolicy, StorageClass, VolumeBindingMode, VolumeMode,
@@ -13,7 +13,7 @@ use super::directory::{self, PROVISIONERS};
 use crate::cache::Cache;
 use crate::key::ObjectKey;
 use crate::step::{Context, Step};
-use crate::template;
+use crate::{features, template};
 
 /// The StorageClass that every cluster has.
 pub const LOCAL_PATH: &str = "local-path";
@@ -85,7 +85,11 @@ impl<'a> Class<'a> {
             let text = "no persistent volumes available for this claim and no storage class is set";
             Some(PendingEvent::normal("FailedBinding", text.into()))
         } else if self.object.is_none() && self.name == replication::CLASS {
-            let text = format!("storageclass.storage.k8s.io \"{}\" not found: {HOW_TO_ENABLE}", self.name);
+            let text = format!(
+                "storageclass.storage.k8s.io \"{}\" not found: it needs cluster version {}, so upgrade every node",
+                self.name,
+                features::REPLICATED_VOLUMES.0
+            );
             Some(PendingEvent::warning("ProvisioningFailed", text))
         } else if self.object.is_none() {
             let text = format!("storageclass.storage.k8s.io \"{}\" not found", self.name);
@@ -168,6 +172,24 @@ pub fn reconcile(cx: &Context<'_>) -> Step {
         let class = json!({
             "metadata": {"name": LOCAL_PATH, "annotations": {IS_DEFAULT: "true"}},
             "provisioner": PROVISIONERS[0], "reclaimPolicy": "Delete",
+            "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true,
+        });
+
+        let new = template::complete(cx, StorageClass::KIND, "", Object(class));
+        step.put(new.key, new.kind, new.object);
+    }
+
+    step
+}
+
+/// Creates the `replicated` class if no class has that name.
+pub fn create_replicated(cx: &Context<'_>) -> Step {
+    let mut step = Step::default();
+    let key = ObjectKey::new(StorageClass::KIND, "", replication::CLASS);
+    if cx.version >= features::REPLICATED_VOLUMES && cx.cached(&key).is_none() {
+        let class = json!({
+            "metadata": {"name": replication::CLASS},
+            "provisioner": replication::PROVISIONER, "reclaimPolicy": "Delete",
             "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true,
         });
 

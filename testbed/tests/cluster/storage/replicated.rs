@@ -19,15 +19,6 @@ pub fn claim_waits_for_nodes_with_drbd_utils(world: &World) {
     world.apply(0, &replicated_claim);
     world.apply(0, &pod_using(name, name, "sleep 999"));
 
-    world.until("the pod's status says how to turn replication on", || {
-        world.get(0, "pod", name)["status"].to_string().contains("experimental")
-    });
-
-    let class = json!({
-        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "replicated"},
-        "provisioner": "skein.dev/replicated", "volumeBindingMode": "WaitForFirstConsumer",
-    });
-    world.apply(0, &class);
     world.until("the pod's status names the missing package", || {
         world.get(0, "pod", name)["status"].to_string().contains("drbd-utils")
     });
@@ -39,5 +30,4 @@ pub fn claim_waits_for_nodes_with_drbd_utils(world: &World) {
 
     world.run(0, &["skein", "delete", "pod", name]);
     world.run(0, &["skein", "delete", "pvc", name]);
-    world.run(0, &["skein", "delete", "storageclass", "replicated"]);
 }

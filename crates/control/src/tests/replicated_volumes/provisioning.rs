@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use api::replication::ReplicaState::Released;
 use api::replication::{FINALIZER, RECORD_ANNOTATION};
-use raft_store::Version;
+use raft_store::{Command, Version};
 
 use super::*;
 use crate::features;
@@ -31,22 +31,29 @@ fn create_class(fixture: &mut Fixture, parameters: &Value) -> Value {
 }
 
 #[test]
-fn claim_waits_until_the_class_is_created() {
-    let mut fixture = Fixture::new(&["a", "b", "c"]);
+fn class_waits_for_the_cluster_version() {
+    let mut fixture = Fixture::at_version(&["a", "b", "c"], Version(features::REPLICATED_VOLUMES.0 - 1));
     create_user(&mut fixture, claim("data"));
-
     assert!(fixture.get("StorageClass", "replicated").is_none());
-    assert_last_event(&fixture, "ProvisioningFailed", "experimental");
-    assert_pod_says(&fixture, "PodScheduled", "experimental");
+    assert_last_event(&fixture, "ProvisioningFailed", "upgrade every node");
+    assert_pod_says(&fixture, "PodScheduled", "upgrade every node");
+
+    fixture.propose(Command::SetVersion { version: features::REPLICATED_VOLUMES, epoch: fixture.epoch() });
+    fixture.settle();
+    assert_eq!(
+        fixture.get("StorageClass", "replicated").unwrap().text("/provisioner"),
+        "skein.dev/replicated"
+    );
 }
 
 #[test]
-fn claim_waits_for_the_cluster_version() {
-    let mut fixture = Fixture::at_version(&["a", "b", "c"], Version(features::REPLICATED_VOLUMES.0 - 1));
-    enable(&mut fixture);
-    create_user(&mut fixture, claim("data"));
+fn class_of_a_user_is_kept() {
+    let mut fixture = cluster();
+    fixture.change("StorageClass", "replicated", |class| class.0["provisioner"] = json!("example.com/other"));
+    fixture.new_leader();
+    fixture.settle();
 
-    assert_pod_says(&fixture, "PodScheduled", "upgrade every node");
+    assert_eq!(fixture.get("StorageClass", "replicated").unwrap().text("/provisioner"), "example.com/other");
 }
 
 #[test]

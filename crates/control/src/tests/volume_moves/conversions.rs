@@ -12,7 +12,6 @@ use super::{Fixture, actions, fixture, plan};
 use crate::directory::{self, DIRECTORY_FINALIZER};
 use crate::moves::successor::{self, Preparation};
 use crate::moves::{self, Action, Change, Facts, Plan, localize};
-use crate::tests::replicated_volumes::enable;
 
 const SIZE: u64 = 100 << 20;
 
@@ -84,7 +83,6 @@ fn make_healthy(record: &mut Record) {
 /// A conversion of `data` to the class `replicated`, whose new volume is healthy.
 fn converting() -> (Fixture, VolumeMove) {
     let mut fixture = fixture();
-    enable(&mut fixture);
     report_capacity(&mut fixture);
 
     let plan = plan_conversion(&fixture, "replicated", Some(SIZE)).unwrap();
@@ -192,7 +190,6 @@ fn switch_needs_two_good_copies_and_the_same_primary() {
 #[test]
 fn first_replicated_volume_is_placed_once_the_nodes_report() {
     let mut fixture = fixture();
-    enable(&mut fixture);
     let plan = plan_conversion(&fixture, "replicated", Some(SIZE)).unwrap();
     let record = start(&mut fixture, plan);
     let preparation =
@@ -216,7 +213,6 @@ fn first_replicated_volume_is_placed_once_the_nodes_report() {
 #[test]
 fn impossible_conversion_is_refused_with_a_reason() {
     let mut fixture = fixture();
-    enable(&mut fixture);
     report_capacity(&mut fixture);
 
     for (class, size, expected) in [

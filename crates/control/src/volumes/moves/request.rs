@@ -226,13 +226,9 @@ pub fn plan_conversion(
     }
 
     let (claim, volume) = bound_claim(view, namespace, name)?;
-    let Some(class_object) = view.object(StorageClass::KIND, "", class_name) else {
-        let remedy = match class_name.as_str() {
-            replication::CLASS => replication::HOW_TO_ENABLE,
-            _ => "list them with 'skein get storageclasses'",
-        };
-        return Err(format!("no such storage class: {class_name:.253}; {remedy}"));
-    };
+    let class_object = view.object(StorageClass::KIND, "", class_name).ok_or_else(|| {
+        format!("no such storage class: {class_name:.253}; list them with 'skein get storageclasses'")
+    })?;
     let class = Class { name: class_name, object: Some(StorageClass::of(&class_object)) };
     check_convertible(view, name, &volume, class)?;
 

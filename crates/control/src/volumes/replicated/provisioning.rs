@@ -150,7 +150,7 @@ pub fn obstacle(cx: &Context<'_>, claim: &Object, class: Class<'_>, step: &mut S
     if inventory.lacks_voters() {
         super::check_again(cx, VOTER_CHECK_INTERVAL, step);
     } else if inventory.awaits_report(&space) {
-        // Nodes begin to report when the first claim appears.
+        // Nodes report on a class soon after it is created.
         return Some(PendingEvent::normal("WaitForNodes", message));
     }
 

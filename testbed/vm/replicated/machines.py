@@ -19,6 +19,7 @@ CHECKOUT = Path(__file__).resolve().parents[3]
 CACHE = Path(os.environ.get("SKEIN_CACHE") or CHECKOUT / ".cache").resolve()
 SLOWDOWN = float(os.environ.get("SKEIN_TEST_SLOWDOWN", "1"))
 TIMEOUT = 240
+LONG_TIMEOUT = 900
 SERVICE = "/etc/sv/skein"
 
 
@@ -86,11 +87,14 @@ class Machines:
         self.unavailable: set[str] = set()
         self.refresh_nodes()
 
-    def refresh_nodes(self) -> None:
+    def states(self) -> dict[str, str]:
         status = json.loads(self.testbed("status", "-o", "json"))
-        self.nodes = [node["name"] for node in status["nodes"] if node["state"] != "removed"]
+        return {node["name"]: node["state"] for node in status["nodes"]}
 
-    def testbed(self, command: str, *arguments: str, stdin: bytes = b"", seconds: float = 900) -> str:
+    def refresh_nodes(self) -> None:
+        self.nodes = [node for node, state in self.states().items() if state != "removed"]
+
+    def testbed(self, command: str, *arguments: str, stdin: bytes = b"", seconds: float = LONG_TIMEOUT) -> str:
         argv = [str(self.binary), command, "--directory", str(self.directory), *arguments]
         description = " ".join([command, *arguments])
         try:
@@ -119,8 +123,8 @@ class Machines:
         check(reason in output and not output.endswith("accepted"), f"'skein {arguments}' did not fail with '{reason}':\n{output}")
 
     def install(self, node: str, program: Path) -> None:
-        target = f"/usr/local/bin/{program.name}"
-        self.shell(node, f"cat >{target}; chmod +x {target}; sync {target} /usr/local/bin", program.read_bytes())
+        target = f"/usr/bin/{program.name}"
+        self.shell(node, f"cat >{target}; chmod +x {target}; sync {target} /usr/bin", program.read_bytes())
 
     def cut_power(self, node: str) -> None:
         self.unavailable.add(node)

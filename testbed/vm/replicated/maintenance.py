@@ -1,15 +1,14 @@
-"""The section `maintenance`: reports, a drain, an upgrade, a backup, a forced promotion and a reset, under one volume."""
+"""The section `maintenance`: reports, a drain, a backup, a forced promotion and a reset, under one volume."""
 
 import re
 import shutil
 from pathlib import Path
 
-from machines import Machines, check, in_parallel, require, until
-from replicas import CORE, Volume, check_identical, data_file, read_volume, third_node, until_healthy
+from machines import LONG_TIMEOUT, Machines, check, in_parallel, require, until
+from replicas import Volume, check_identical, data_file, read_volume, third_node, until_healthy
 from writer import Writer
 
 SIZE_MIB = 32
-LONG_TIMEOUT = 900
 
 
 def until_state(machines: Machines, writer: Writer, expected: str) -> None:
@@ -32,7 +31,8 @@ def report_and_drain(machines: Machines, writer: Writer) -> None:
 
     check(copies_in_metrics(machines, machines.nodes) == ["2"], "the metrics do not show two copies")
     forecast = machines.skein("cluster check-failover")
-    print(f"ok  the metrics show two copies, and check-failover passes:\n{forecast}")
+    check("writer0 stops and is restarted at once" in forecast, f"check-failover expects no failover:\n{forecast}")
+    print("ok  the metrics show two copies, and check-failover expects a failover")
 
     machines.cut_power(volume.secondary)
     until_state(machines, writer, "Degraded")
@@ -52,25 +52,6 @@ def report_and_drain(machines: Machines, writer: Writer) -> None:
     writer.check_nothing_lost(volume.secondary)
     machines.skein(f"node undrain {volume.primary}")
     print("ok  a drain waits for the other copy, and switches to it")
-
-
-def upgrade(machines: Machines, writer: Writer) -> None:
-    def container() -> str:
-        return str(machines.get(f"{CORE}/pods/{writer.pod}")["status"]["containerStatuses"][0]["containerID"])
-
-    before = until_healthy(machines, writer.claim)
-    container_before = container()
-
-    # The extra byte makes it another binary.
-    script = "cp /usr/local/bin/skein /var/tmp/new; echo >>/var/tmp/new; skein upgrade --timeout 300 /var/tmp/new; rm /var/tmp/new"
-    with writer.writing(before.primary):
-        machines.shell(machines.nodes[0], script, seconds=LONG_TIMEOUT)
-
-    after = until_healthy(machines, writer.claim)
-    writer.check_nothing_lost(after.primary)
-    check(container() == container_before, "the pod was restarted")
-    check(after.record["epoch"] == before.record["epoch"], f"the record changed from {before.record} to {after.record}")
-    print("ok  an upgrade neither restarts the pod nor disconnects the copies")
 
 
 def back_up_and_restore(machines: Machines, writer: Writer) -> None:
@@ -146,7 +127,6 @@ def run(machines: Machines) -> None:
     writer.check_nothing_lost(machines.nodes[0])
 
     report_and_drain(machines, writer)
-    upgrade(machines, writer)
     back_up_and_restore(machines, writer)
     promote_stale_copy(machines, writer)
     reset_primary(machines, writer)

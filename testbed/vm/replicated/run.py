@@ -23,12 +23,15 @@ import lifecycle
 import maintenance
 import scale
 import speed
+import systemd
 from machines import CACHE, CHECKOUT, SERVICE, CheckError, Machines, UnavailableError, until
 from replicas import delete_workloads
 
 SKEIN = Path(os.environ.get("SKEIN_BIN") or CHECKOUT / "target/dist/skein").resolve()
 TESTBED = Path(os.environ.get("TESTBED_BIN") or CHECKOUT / "target/dist/skein-testbed").resolve()
 SECTIONS = ["faults", "many", "large", "speed", "commands", "maintenance", "lifecycle"]
+# It needs other machines, and so runs alone.
+SYSTEMD_SECTION = "systemd"
 # Set for the process that runs in the testbed's network.
 INSIDE = "SKEIN_REPLICATED_INSIDE"
 DIE_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
@@ -37,7 +40,8 @@ INSTALL = "cd /usr/local/bin; cat >skein.new; chmod +x skein.new; mv skein.new s
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"any of {', '.join(SECTIONS)} (default: all)")
+    sections_help = f"any of {', '.join(SECTIONS)} (default: all of these), or {SYSTEMD_SECTION} alone"
+    parser.add_argument("sections", nargs="*", metavar="SECTION", help=sections_help)
     parser.add_argument("--seed", type=int, default=secrets.randbelow(1 << 30), help="repeats the faults, but not their timing")
     parser.add_argument("--faults", type=int, default=50, metavar="COUNT", help="the number of faults (default: 50)")
     parser.add_argument(
@@ -53,8 +57,8 @@ def parse_arguments() -> argparse.Namespace:
     arguments = parser.parse_args()
 
     for section in arguments.sections:
-        if section not in SECTIONS:
-            parser.error(f"unknown section '{section}': choose from {', '.join(SECTIONS)}")
+        if section not in SECTIONS and arguments.sections != [SYSTEMD_SECTION]:
+            parser.error(f"invalid section '{section}': choose {sections_help}")
     if arguments.faults < 1:
         parser.error("--faults must be at least 1")
     for binary in SKEIN, TESTBED:
@@ -72,7 +76,7 @@ def binary_version() -> str:
 def reset(machines: Machines) -> None:
     """Undoes what an interrupted run may have left."""
     machines.heal()
-    machines.on_all(f"sv up {SERVICE}; {lifecycle.RESTORE_TOOLS}; {commands.RESTORE_LINK}; {speed.REMOVE}")
+    machines.on_all(f"[ ! -d {SERVICE} ] || sv up {SERVICE}; {lifecycle.RESTORE_TOOLS}; {commands.RESTORE_LINK}; {speed.REMOVE}")
 
     installed = machines.directory / "installed"
     if installed.read_text() != binary_version():
@@ -97,6 +101,7 @@ def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
         "commands": commands.run,
         "maintenance": maintenance.run,
         "lifecycle": lifecycle.run,
+        SYSTEMD_SECTION: systemd.run,
     }
     if arguments.reuse:
         reset(machines)
@@ -147,7 +152,8 @@ def run_outside(arguments: argparse.Namespace) -> int:
     with contextlib.nullcontext() if is_kept else removed_afterwards(arguments.directory):
         if not arguments.reuse:
             testbed("down")
-            if testbed("up", "--driver", "qemu", "--system", "minimal", "--nodes", "3") != 0:
+            system = "debian-12" if SYSTEMD_SECTION in arguments.sections else "minimal"
+            if testbed("up", "--driver", "qemu", "--system", system, "--nodes", "3") != 0:
                 return 2
             (arguments.directory / "installed").write_text(binary_version())
 

@@ -10,6 +10,8 @@ use crate::server::http::{self, HttpResponse};
 use crate::server::skein_api::containers::events::{self, Selection};
 
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
+/// The release of Docker that introduced [`API_VERSION`]. Installers compare it with the oldest that they support.
+const DOCKER_RELEASE: &str = "25.0.0";
 
 pub(super) fn ping() -> HttpResponse {
     let mut response = http::plain(200, "OK");
@@ -34,8 +36,11 @@ pub(super) fn capacity() -> (u64, u64) {
 pub(super) fn version() -> Value {
     let oldest_version = format!("1.{}", MINOR_VERSIONS.start());
     let mut version = json!({"ApiVersion": API_VERSION, "MinAPIVersion": oldest_version, "Os": "linux", "Arch": api::ARCHITECTURE, "KernelVersion": kernel_release()});
-    version["Components"] = json!([{"Name": "Engine", "Version": RELEASE, "Details": version}]);
-    version["Version"] = json!(RELEASE);
+    version["Components"] = json!([
+        {"Name": "Engine", "Version": DOCKER_RELEASE, "Details": version},
+        {"Name": "skein", "Version": RELEASE},
+    ]);
+    version["Version"] = json!(DOCKER_RELEASE);
     version["Platform"] = json!({"Name": "skein"});
     version
 }
@@ -58,7 +63,7 @@ pub(super) async fn info(call: &Call) -> Outcome {
     }
 
     json_ok(&json!({
-        "ID": format!("{}:{}", cluster.identity.cluster, call.node()), "Name": call.node(), "ServerVersion": RELEASE,
+        "ID": format!("{}:{}", cluster.identity.cluster, call.node()), "Name": call.node(), "ServerVersion": DOCKER_RELEASE,
         "Containers": pods.len(), "ContainersRunning": count(&["running", "restarting"]), "ContainersPaused": count(&["paused"]),
         "ContainersStopped": count(&["exited", "created"]), "Images": images::records_by_id(&view).len(),
         "OSType": "linux", "OperatingSystem": "skein", "Architecture": std::env::consts::ARCH, "KernelVersion": kernel_release(),

@@ -14,6 +14,8 @@ use crate::labels;
 
 /// The annotation with the warnings about a network's creation. Compose hides those, so each new container repeats them.
 pub const WARNINGS_ANNOTATION: &str = "skein.dev/warnings";
+/// What a network gets instead of IPv6.
+pub(crate) const IPV4_ONLY: &str = "the network has only IPv4 addresses";
 const BRIDGE_OPTION_PREFIX: &str = "com.docker.network.bridge.";
 
 /// The network with this name, or else the one whose ID starts with it.
@@ -37,6 +39,8 @@ pub fn not_found(reference: &str) -> String {
 /// Translates Docker's create request into a Network. Also returns warnings about the fields that have no effect.
 pub fn create(mut request: Value) -> Result<(Object, Vec<String>), String> {
     refuse_restrictions(&request["Options"])?;
+    remove_ipv6_subnets(&mut request);
+
     let mut take = |pointer: &str| request.pointer_mut(pointer).map(Value::take).filter(is_set);
     let name = take("/Name").ok_or("the request names no network")?;
 
@@ -46,8 +50,8 @@ pub fn create(mut request: Value) -> Result<(Object, Vec<String>), String> {
         ));
     }
 
-    if take("/IPAM/Config/1").is_some() || take("/EnableIPv6").is_some() {
-        return Err("a network has exactly one subnet, which is IPv4: omit --ipv6 and further subnets".into());
+    if take("/IPAM/Config/1").is_some() {
+        return Err("a network has exactly one IPv4 subnet: omit the others".into());
     }
 
     let spec_fields = [
@@ -87,14 +91,23 @@ pub fn create(mut request: Value) -> Result<(Object, Vec<String>), String> {
         .map(|_| "--ipam-driver");
     let ipv4 = (request["EnableIPv4"] == false).then_some("--ipv4=false");
 
-    Ok((
-        network,
-        ignored_flags
-            .chain(driver)
-            .chain(ipv4)
-            .map(|flag| format!("{flag} is not supported and has no effect"))
-            .collect(),
-    ))
+    let mut warnings: Vec<String> = ignored_flags
+        .chain(driver)
+        .chain(ipv4)
+        .map(|flag| format!("{flag} is not supported and has no effect"))
+        .collect();
+    if request["EnableIPv6"] == true {
+        warnings.push(format!("IPv6 is not supported: {IPV4_ONLY}"));
+    }
+
+    Ok((network, warnings))
+}
+
+/// Docker also ignores them unless IPv6 is enabled, and published Compose files rely on that.
+fn remove_ipv6_subnets(request: &mut Value) {
+    if let Some(Value::Array(subnets)) = request.pointer_mut("/IPAM/Config") {
+        subnets.retain(|subnet| !subnet["Subnet"].as_str().is_some_and(|range| range.contains(':')));
+    }
 }
 
 /// Fails for an option that restricts access, because ignoring it would expose containers.
@@ -231,11 +244,24 @@ mod tests {
         let isolated = json!({"Name": "n", "Options": {"com.docker.network.bridge.enable_icc": "false"}});
         for invalid_request in [
             json!({"Name": "n", "Driver": "macvlan"}),
-            json!({"Name": "n", "EnableIPv6": true}),
+            json!({"Name": "n", "IPAM": {"Config": [{"Subnet": "10.50.0.0/16"}, {"Subnet": "10.51.0.0/16"}]}}),
             isolated,
             json!([]),
         ] {
             assert!(create(invalid_request).is_err());
+        }
+    }
+
+    #[test]
+    fn an_ipv6_subnet_is_ignored_with_a_warning_only_if_ipv6_is_enabled() {
+        let subnets = json!([{"Subnet": "fd00:7::/64", "Gateway": "fd00:7::1"}, {"Subnet": "172.30.7.0/24"}]);
+
+        for is_enabled in [false, true] {
+            let request = json!({"Name": "n", "EnableIPv6": is_enabled, "IPAM": {"Config": subnets}});
+            let (network, warnings) = create(request).unwrap();
+
+            assert_eq!(network.0["spec"], json!({"cidr": "172.30.7.0/24"}));
+            assert_eq!(warnings.len(), usize::from(is_enabled), "{warnings:?}");
         }
     }
 

@@ -70,9 +70,14 @@ fn write_annotation<T: Serialize + Default + PartialEq>(pod: &mut Object, name: 
     }
 }
 
-/// A container's ID: its pod's UID without dashes.
-pub fn id(pod: &Value) -> String {
-    pod["metadata"]["uid"].as_str().unwrap_or("").replace('-', "")
+/// The ID of a container or a network.
+pub fn id(object: &Value) -> String {
+    id_of_uid(object["metadata"]["uid"].as_str().unwrap_or(""))
+}
+
+/// The UID's 32 digits, twice: programs expect Docker's 64, and the IDs of releases before 0.3.0 must remain prefixes.
+pub fn id_of_uid(uid: &str) -> String {
+    uid.replace('-', "").repeat(2)
 }
 
 /// The grace period in seconds, if a stop was requested.
@@ -153,6 +158,14 @@ pub fn anonymous_claims(pod: &Object) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_id_has_64_digits_and_starts_with_the_id_of_earlier_releases() {
+        let id = id(&json!({"metadata": {"uid": "0a1b2c3d-4e5f-6071-8293-a4b5c6d7e8f9"}}));
+
+        assert_eq!(id.len(), 64);
+        assert!(id.starts_with("0a1b2c3d4e5f60718293a4b5c6d7e8f9"));
+    }
 
     #[test]
     fn a_container_is_pinned_until_its_pod_names_another_image() {

@@ -46,7 +46,7 @@ mod tests {
         for (reference, id) in
             [("web-old", "ab1"), ("/A", "ab2"), ("a-c40bf6cc", "ab2"), ("db-x1y2z", "cd3"), ("cd", "cd3")]
         {
-            assert_eq!(uid(reference), Ok(Some(id.into())), "{reference}");
+            assert_eq!(uid(reference), Ok(Some(containers::id_of_uid(id))), "{reference}");
         }
 
         assert_eq!(uid("web"), Ok(None));

@@ -74,6 +74,10 @@ name!(
     /// A volume's name within its pod.
     VolumeName, "volume name", 63
 );
+name!(
+    /// The ID of a Docker-style container.
+    DockerId, "container ID", 64
+);
 
 fn is_name(text: &str, max: usize) -> bool {
     let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';

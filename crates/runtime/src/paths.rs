@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::ids::{ContainerName, PodUid, VolumeName};
+use crate::ids::{ContainerName, DockerId, PodUid, VolumeName};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Paths {
@@ -89,6 +89,11 @@ impl PodPaths {
         self.data.join("etc").join(file)
     }
 
+    /// Holds hard links to the files of `etc`, under the path that programs look for in their own mounts.
+    pub fn docker_etc(&self, id: &DockerId) -> PathBuf {
+        self.data.join("etc/docker/containers").join(id.as_str())
+    }
+
     pub fn volume(&self, name: &VolumeName) -> PathBuf {
         self.data.join("volumes").join(name.as_str())
     }
@@ -141,6 +146,9 @@ impl PodPaths {
 pub(crate) fn oci_root(run: &Path) -> PathBuf {
     run.join("oci")
 }
+
+/// The files that are mounted into every container's /etc.
+pub(crate) const ETC_FILES: [&str; 3] = ["hosts", "hostname", "resolv.conf"];
 
 /// The termination message file, next to the container's exit file.
 pub(crate) const MESSAGE_FILE: &str = "message";

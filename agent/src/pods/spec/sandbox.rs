@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use api::network::ClusterNetwork;
 use api::typed::{DnsPolicy, Pod};
 use api::{Object, containers};
-use runtime::ids::PodUid;
+use runtime::ids::{DockerId, PodUid};
 use runtime::spec::{DnsConfig, PodSpec};
 
 use super::{SpecError, cpu_shares_by_container, strings};
@@ -34,6 +34,11 @@ pub fn sandbox(
     spec.shared_pid = pod_spec.share_process_namespace() == Some(true);
     spec.sysctls = sysctls(pod)?;
     spec.cpu_shares = Some(cpu_shares_by_container(pod).iter().map(|(_, shares)| shares).sum());
+
+    if pod.annotation_is_true(containers::CONTAINER) {
+        let id = DockerId::new(containers::id(&pod.0));
+        spec.docker_id = Some(id.map_err(|error| SpecError::Invalid(error.to_string()))?);
+    }
 
     let mut names = vec![spec.hostname.clone()];
     if let Some(subdomain) = non_empty(pod_spec.subdomain()) {

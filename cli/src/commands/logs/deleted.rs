@@ -169,7 +169,7 @@ fn explain_old_agent(error: ClientError) -> CommandError {
 }
 
 fn id(pod: &DeletedPod) -> String {
-    pod.uid.replace('-', "")
+    api::containers::id_of_uid(&pod.uid)
 }
 
 fn namespace_flag(namespace: &str) -> String {

@@ -94,7 +94,7 @@ fn namespace_fields(pod: &Object) -> Value {
     let spec = &pod.0["spec"];
     let sandbox = Sandbox::of(pod).unwrap_or_default();
     let mode = |field: &str, shared_with: &Option<String>, default: &str| match shared_with {
-        Some(uid) => format!("container:{}", uid.replace('-', "")),
+        Some(uid) => format!("container:{}", api::containers::id_of_uid(uid)),
         None => if spec[field] == true { "host" } else { default }.into(),
     };
     let network =

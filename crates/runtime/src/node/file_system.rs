@@ -203,7 +203,7 @@ fn open_stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSy
     }
 
     let bare_root = mounts::open_path(&paths.rootfs()).map_err(failed_to("open the container's root"))?;
-    let mut binds = prepare::pod_binds(&pod.paths, spec);
+    let mut binds = prepare::pod_binds(&pod.paths, &pod.spec(), spec);
     binds.retain(|bind| bind.source.is_file());
     binds.extend(volumes::resolve(inner, &pod.spec().uid, &paths, spec).map_err(PrepareError::from)?.binds);
     binds.sort_by_key(|bind| Path::new(&bind.target).components().count());

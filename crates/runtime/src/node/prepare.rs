@@ -123,7 +123,7 @@ pub(super) fn prepare(
     // Mount the root, and collect the bind mounts.
     let root = mount_root(&layers, &paths, spec, &image)?;
 
-    let mut binds = pod_binds(&pod_paths, spec);
+    let mut binds = pod_binds(&pod_paths, pod, spec);
     if let Some(target) = spec.message_path.clone() {
         files::replace(&paths.message(), b"", 0o666)
             .map_err(failed_to("create the termination message file"))?;
@@ -334,9 +334,14 @@ pub(super) fn mount_root(
 }
 
 /// The pod's own files and shared memory, unless the container mounts something there itself.
-pub(super) fn pod_binds(pod: &PodPaths, spec: &ContainerSpec) -> Vec<BindMount> {
-    let etc_files = ["hosts", "hostname", "resolv.conf"].map(|file| (pod.etc(file), format!("/etc/{file}")));
-    let candidates = etc_files.into_iter().chain([(pod.shm(), "/dev/shm".to_owned())]);
+pub(super) fn pod_binds(paths: &PodPaths, pod: &PodSpec, spec: &ContainerSpec) -> Vec<BindMount> {
+    let source = |file: &str| match &pod.docker_id {
+        Some(id) => paths.docker_etc(id).join(file),
+        None => paths.etc(file),
+    };
+
+    let etc_files = crate::paths::ETC_FILES.map(|file| (source(file), format!("/etc/{file}")));
+    let candidates = etc_files.into_iter().chain([(paths.shm(), "/dev/shm".to_owned())]);
     let binds = candidates.filter(|(_, target)| !spec.mounts.iter().any(|mount| mount.target == *target));
     binds.map(|(source, target)| BindMount::implicit(source, target)).collect()
 }

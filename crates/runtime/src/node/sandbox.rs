@@ -15,7 +15,8 @@ use super::client::ShimError;
 use super::pod::Pod;
 use super::{Inner, OciRuntime, Runtime, blocking, deleted, executable, mounts, namespaces, nfs, volumes};
 use crate::cgroup::CgroupError;
-use crate::ids::PodUid;
+use crate::ids::{DockerId, PodUid};
+use crate::paths::{ETC_FILES, PodPaths};
 use crate::shim::protocol::Call;
 use crate::spec::PodSpec;
 use images::{durable, files};
@@ -160,7 +161,23 @@ fn write_files(inner: &Inner, spec: &PodSpec) -> io::Result<()> {
     files::replace(&paths.etc("hostname"), format!("{}\n", spec.hostname).as_bytes(), 0o644)?;
     files::replace(&paths.etc("hosts"), hosts_file(spec, &node_hosts).as_bytes(), 0o644)?;
 
-    files::replace(&paths.etc("resolv.conf"), resolv_conf(spec).as_bytes(), 0o644)
+    files::replace(&paths.etc("resolv.conf"), resolv_conf(spec).as_bytes(), 0o644)?;
+
+    spec.docker_id.as_ref().map_or(Ok(()), |id| link_docker_files(&paths, id))
+}
+
+/// The original names stay, because older agents mount those.
+fn link_docker_files(paths: &PodPaths, id: &DockerId) -> io::Result<()> {
+    let directory = paths.docker_etc(id);
+    files::create_public_dir(&directory)?;
+
+    for file in ETC_FILES {
+        let link = directory.join(file);
+        files::remove_file(&link)?;
+        std::fs::hard_link(paths.etc(file), link)?;
+    }
+
+    Ok(())
 }
 
 /// A pod on the host's network gets the node's entries first. Programs recognize a generated file by its first line.

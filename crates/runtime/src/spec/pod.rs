@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::{AppArmorProfile, ContainerSpec};
-use crate::ids::PodUid;
+use crate::ids::{DockerId, PodUid};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PodSpec {
@@ -60,6 +60,9 @@ pub struct PodSpec {
     /// The size of /dev/shm, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shm_size: Option<u64>,
+    /// Appears in the sources of the mounts in /etc, where a Docker-style container looks for its own ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub docker_id: Option<DockerId>,
 }
 
 /// The other pods whose namespaces a pod uses instead of its own.
@@ -114,6 +117,7 @@ impl PodSpec {
             namespace_uid: None,
             joined: Joined::default(),
             shm_size: None,
+            docker_id: None,
         }
     }
 

@@ -32,7 +32,7 @@ pub fn run_stop_start_and_remove(world: &World) {
 
     // A stopped container keeps its files.
     let id = sh(world, 0, "skein run -d --name kept small:1 sh -c 'echo x >> /count; sleep 1000'");
-    assert_eq!(id.trim().len(), 32);
+    assert_eq!(id.trim().len(), 64);
 
     let line = sh(world, 0, "skein ps --filter name=kept");
     assert!(line.contains("Up ") && line.contains(&id[..12]), "{line}");

@@ -73,8 +73,8 @@ fn inspect_returns_what_the_flags_asked_for() {
         ("--shm-size=1gb", "/HostConfig/ShmSize", json!(1 << 30)),
         ("--sysctl net.a=1", "/HostConfig/Sysctls", json!({"net.a": "1"})),
         ("--add-host h:host-gateway", "/HostConfig/ExtraHosts", json!(["h:host-gateway"])),
-        ("--network=container:db", "/HostConfig/NetworkMode", json!("container:12")),
-        ("--pid container:db", "/HostConfig/PidMode", json!("container:12")),
+        ("--network=container:db", "/HostConfig/NetworkMode", json!("container:1212")),
+        ("--pid container:db", "/HostConfig/PidMode", json!("container:1212")),
         ("--net none", "/HostConfig/NetworkMode", json!("none")),
         (
             "--net a --ip 10.1.0.5 --net name=b,alias=c",

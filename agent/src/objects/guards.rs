@@ -3,6 +3,7 @@
 //! Pod Security applies to every user. The other checks keep a user who is not an administrator from reaching
 //! beyond their roles (docs/security/multi-tenancy.md). They look only at what a write adds, so whatever is stored stays usable.
 
+mod bind;
 mod images;
 mod ingresses;
 mod issuers;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 
 use api::errors::{ApiError, Reason};
 use api::kinds::Kind;
-use api::typed::{PodTemplateSpec, Service};
+use api::typed::{ObjectMeta, PersistentVolumeClaim, PodTemplateSpec, Service, StatefulSet};
 use api::{Object, keys};
 use raft_store::View;
 
@@ -90,6 +91,7 @@ impl Objects {
         pod_security::check(caller, write)?;
         sandbox::check(caller, write)?;
         nfs::check(caller, write)?;
+        bind::check(caller, write)?;
         replicated::check(write)?;
         node_ports::check(caller, write)?;
         priority::warn(caller, write);
@@ -130,6 +132,24 @@ fn check_escalation(
 
     let grant = escalation::grant_of(&caller.authorizer.policy(), &caller.user, kind, old, new)?;
     grant.map_or(Ok(()), |grant| grant.check(&caller.user, kind, new.name()))
+}
+
+/// The metadata of the claims that an object is or has templates for.
+fn claim_metadata<'a>(kind: &Kind, object: &'a Object) -> Vec<ObjectMeta<'a>> {
+    let mut claims = match kind.id() {
+        PersistentVolumeClaim::ID => vec![object.meta()],
+        StatefulSet::ID => {
+            StatefulSet::of(object).spec().volume_claim_templates().map(|claim| claim.metadata()).collect()
+        }
+        _ => Vec::new(),
+    };
+
+    if let Some(pod) = api::pod_security::template(kind, object) {
+        claims
+            .extend(pod.spec().volumes().map(|volume| volume.ephemeral().volume_claim_template().metadata()));
+    }
+
+    claims
 }
 
 /// Whether the caller has the verb `use` on a cluster-wide object. A RoleBinding does not count, or a wildcard role

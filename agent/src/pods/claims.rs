@@ -8,7 +8,7 @@ use std::time::Duration;
 use api::containers::process::Process;
 use api::replication::Record;
 use api::typed::{Edit, List, PersistentVolume, PersistentVolumeClaim, Pod, VolumeMount};
-use api::{Object, containers, keys, replication};
+use api::{Object, bind, containers, keys, replication};
 use control::directory::{self, DIRECTORY_FINALIZER, claim_name};
 use raft_store::View;
 use runtime::Runtime;
@@ -20,6 +20,7 @@ use super::fields::claim_names;
 use super::spec::volume_group;
 use crate::clock;
 use crate::objects::Objects;
+use crate::objects::guards::pod_security;
 use crate::objects::references::claim_key;
 use crate::store::{self, read_object, shared_object};
 use crate::volumes::jobs::Prepare;
@@ -67,6 +68,7 @@ pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
         check_volume_is_local(&persistent_volume, &claim, Pod::of(pod).spec().node_name())?;
         if is_first_start {
             check_not_deleting(&view, pod, &claim)?;
+            check_pod_security(&view, pod, &claim, &persistent_volume)?;
         }
 
         let mut orphans = local_pods.iter().filter(|orphan| is_orphan(&view, orphan));
@@ -91,7 +93,7 @@ pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
         if let Some(mut item) = Pod::edit(&mut resolved_pod).spec().volumes().items().nth(index) {
             item.set_json(source);
         }
-        if volume.persistent_volume_claim().read_only() {
+        if volume.persistent_volume_claim().read_only() || bind::is_read_only(&persistent_volume) {
             mount_read_only(&mut resolved_pod, volume.name());
         }
     }
@@ -128,6 +130,18 @@ fn check_not_deleting(view: &View, pod: &Object, claim: &str) -> Result<(), Stri
         ));
     }
     Ok(())
+}
+
+/// Admission does not see every use of a bind volume: controllers create pods, and a claim may be newer than its pod.
+fn check_pod_security(view: &View, pod: &Object, claim: &str, volume: &Object) -> Result<(), String> {
+    if !bind::is_provisioned(volume) {
+        return Ok(());
+    }
+
+    match bind::violation(pod_security::policy(view, pod.namespace()).enforce, claim) {
+        Some(violation) => Err(format!("the pod violates {violation}")),
+        None => Ok(()),
+    }
 }
 
 /// The volume of a claim.

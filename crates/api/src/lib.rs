@@ -7,6 +7,7 @@ pub mod alternatives;
 pub mod annotations;
 pub mod api_address;
 pub mod balancer;
+pub mod bind;
 pub mod canonical;
 pub mod certificates;
 pub mod containers;

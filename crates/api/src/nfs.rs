@@ -53,8 +53,9 @@ pub fn volume_spec(options: &DriverOptions) -> Result<Value, String> {
     let get = |key: &str| options.get(key).map_or("", String::as_str);
     if !contains_word("nfs nfs4", get("type")) {
         return Err(format!(
-            "volume options of type {:?} are not supported: for NFS, {example}; mount anything else on the node, and use a bind mount",
-            get("type")
+            "volume options of type {:?} are not supported: for NFS, {example}; for a directory, {}; mount anything else on the node, and use a bind mount",
+            get("type"),
+            crate::bind::EXAMPLE
         ));
     }
 
@@ -114,17 +115,6 @@ pub fn options_of(claim: &Value) -> Option<DriverOptions> {
     serde_json::from_str(claim["metadata"]["annotations"][ANNOTATION].as_str()?).ok()
 }
 
-/// Fails if the volume already exists with different options: its data would not be where the user expects it.
-pub fn check_existing(name: &str, claim: &Value, options: &DriverOptions) -> Result<(), String> {
-    if options.is_empty() || options_of(claim).as_ref() == Some(options) {
-        Ok(())
-    } else {
-        Err(format!(
-            "volume {name} exists with other options: use another name, or remove it with 'skein volume rm {name}'"
-        ))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -154,7 +144,7 @@ mod tests {
         );
 
         for (options, words) in [
-            ("type=none o=bind device=/etc", "use a bind mount"),
+            ("type=tmpfs device=tmpfs", "use a bind mount"),
             ("type=nfs o=addr=nas device=/a", "use :/PATH"),
             ("type=nfs device=:/a", "no NFS server"),
             ("type=nfs o=addr=-x device=:/a", "must be a host name"),

@@ -57,3 +57,5 @@ pub const CAUTIOUS_FAILOVER: Version = Version(6);
 pub const CLOCK_CHECKS: Version = Version(6);
 /// Replicated volumes.
 pub const REPLICATED_VOLUMES: Version = Version(6);
+/// Docker volumes that are a directory of a node.
+pub const BIND_VOLUMES: Version = Version(6);

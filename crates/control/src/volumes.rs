@@ -4,6 +4,7 @@
 //! directory is removed by the agent on its node.
 
 pub mod anonymous;
+mod bind;
 pub mod binding;
 pub mod class;
 pub mod directory;
@@ -296,9 +297,11 @@ pub fn reconcile_volume(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
     if !volume.is_deleting() {
         binding::add_finalizer(&mut volume, VOLUME_PROTECTION);
 
+        // Removing one of these leaves its data alone.
+        let is_description = nfs::is_provisioned(&volume) || api::bind::is_provisioned(&volume);
         if phase == VolumePhase::Released
             && has_delete_policy
-            && (is_provisioned || nfs::is_provisioned(&volume) || replication::is_replicated(&volume))
+            && (is_provisioned || is_description || replication::is_replicated(&volume))
         {
             removal::remove(cx, key, &Cached { object: volume, ..cached.clone() }, &mut step);
         } else {

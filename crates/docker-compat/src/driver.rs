@@ -1,13 +1,13 @@
-//! Docker's volume drivers: `local`, which can also mount NFS, and `replicated`.
+//! Docker's volume drivers: `local`, which can also mount NFS or a directory of a node, and `replicated`.
 //!
 //! A replicated volume is a claim of the class `replicated`. Nothing else records the driver or the size, so both
 //! stay correct when the volume is converted or resized.
 
-use api::Object;
 use api::nfs::{self, DriverOptions};
 use api::quantity::Quantity;
 use api::replication::{self, CLASS, PROVISIONER};
 use api::typed::{PersistentVolumeClaim, PersistentVolumeSpec, StorageClass};
+use api::{Object, bind};
 use serde_json::Value;
 
 use crate::size;
@@ -59,7 +59,7 @@ impl Driver {
     /// The options that a claim of this driver shows.
     pub fn options_of(self, claim: &Value) -> Option<DriverOptions> {
         match self {
-            Driver::Local => nfs::options_of(claim),
+            Driver::Local => nfs::options_of(claim).or_else(|| bind::options_of(claim)),
             Driver::Replicated => Some(size_options(requested_bytes(claim))),
         }
     }
@@ -69,6 +69,7 @@ impl Driver {
             Driver::Local if options.contains_key(SIZE_OPTION) => Err(format!(
                 "the volume option {SIZE_OPTION:?} needs the driver replicated: the driver local does not limit sizes"
             )),
+            Driver::Local if bind::is_requested(options) => bind::Directory::parse(options).map(drop),
             Driver::Local => nfs::volume_spec(options).map(drop),
             Driver::Replicated => size_option(options).map(drop),
         }
@@ -78,6 +79,9 @@ impl Driver {
     pub fn request(self, claim: &mut Object, options: &DriverOptions) -> Result<(), String> {
         if !options.is_empty() {
             self.check_options(options)?;
+        }
+        if self == Driver::Local && bind::is_requested(options) {
+            return bind::request(claim, options);
         }
         if self == Driver::Local {
             return nfs::request(claim, options);
@@ -100,13 +104,16 @@ impl Driver {
         options: &DriverOptions,
     ) -> Result<(), String> {
         if self == Driver::Local {
-            return nfs::check_existing(name, claim, options);
+            return check_local_options(name, claim, options);
         }
 
         let bytes = if options.is_empty() { None } else { Some(size_option(options)?) };
         let size = bytes.map_or("SIZE".into(), size::quantity);
         if nfs::options_of(claim).is_some() {
             return Err(format!("volume {name} exists and is on an NFS server: use another name"));
+        }
+        if bind::options_of(claim).is_some() {
+            return Err(format!("volume {name} exists and is a directory of a node: use another name"));
         }
         if Driver::of(claim, volume) != Driver::Replicated {
             return Err(format!(
@@ -124,6 +131,17 @@ impl Driver {
 
         Ok(())
     }
+}
+
+/// Fails if the volume already exists with different options: its data would not be where the user expects it.
+fn check_local_options(name: &str, claim: &Value, options: &DriverOptions) -> Result<(), String> {
+    if options.is_empty() || Driver::Local.options_of(claim).as_ref() == Some(options) {
+        return Ok(());
+    }
+
+    Err(format!(
+        "volume {name} exists with other options: use another name, or remove it with 'skein volume rm {name}'"
+    ))
 }
 
 /// The size in a claim's request.
@@ -192,6 +210,18 @@ mod tests {
         assert_eq!(claim["spec"]["storageClassName"], "replicated");
         assert_eq!(Driver::of(&claim, &Value::Null), Driver::Replicated);
         assert_eq!(Driver::Replicated.options_of(&claim), Some(options("size=10Gi")));
+    }
+
+    #[test]
+    fn a_bind_volume_keeps_its_options() {
+        let text = "type=none o=bind device=/srv";
+        let claim = claim(Driver::Local, text).unwrap();
+        let check = |driver: Driver, text| driver.check_existing("db", &claim, &Value::Null, &options(text));
+
+        assert_eq!(Driver::Local.options_of(&claim), Some(options(text)));
+        assert_eq!(check(Driver::Local, text), Ok(()));
+        assert!(check(Driver::Local, "type=none o=bind device=/mnt").unwrap_err().contains("other options"));
+        assert!(check(Driver::Replicated, "size=1G").unwrap_err().contains("directory of a node"));
     }
 
     #[test]

@@ -5,12 +5,12 @@
 
 use api::errors::{ApiError, Reason};
 use api::pod_security::Level;
-use api::typed::{ObjectMeta, PersistentVolume, PersistentVolumeClaim, StatefulSet};
+use api::typed::PersistentVolume;
 use api::{Object, nfs};
 use control::features;
 use serde_json::Value;
 
-use super::{WriteAttempt, pod_security};
+use super::{WriteAttempt, claim_metadata, pod_security};
 use crate::access::{Attributes, Caller};
 
 pub(super) fn check(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiError> {
@@ -41,21 +41,14 @@ pub(super) fn check(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiE
 
 /// The `nfs` sources in an object, and the options of the claims that it is or has templates for.
 fn exports<'a>(write: WriteAttempt<'_>, object: &'a Object) -> Vec<&'a Value> {
-    let options = |claim: ObjectMeta<'a>| &claim.annotations().json()[nfs::ANNOTATION];
-    let mut sources = match write.kind.id() {
-        PersistentVolume::ID => vec![PersistentVolume::of(object).spec().nfs().json()],
-        PersistentVolumeClaim::ID => vec![options(object.meta())],
-        StatefulSet::ID => StatefulSet::of(object)
-            .spec()
-            .volume_claim_templates()
-            .map(|claim| options(claim.metadata()))
-            .collect(),
-        _ => Vec::new(),
-    };
+    let claims = claim_metadata(write.kind, object).into_iter();
+    let mut sources: Vec<&Value> = claims.map(|claim| &claim.annotations().json()[nfs::ANNOTATION]).collect();
 
-    let template = api::pod_security::template(write.kind, object);
-    for volume in template.into_iter().flat_map(|pod| pod.spec().volumes()) {
-        sources.extend([volume.nfs().json(), options(volume.ephemeral().volume_claim_template().metadata())]);
+    if write.kind == PersistentVolume::KIND {
+        sources.push(PersistentVolume::of(object).spec().nfs().json());
+    }
+    if let Some(pod) = api::pod_security::template(write.kind, object) {
+        sources.extend(pod.spec().volumes().map(|volume| volume.nfs().json()));
     }
 
     sources.retain(|export| !export.is_null());

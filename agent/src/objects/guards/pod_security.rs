@@ -1,15 +1,15 @@
 //! Applies [`api::pod_security`] to writes of pods, workloads and namespaces.
 
 use api::errors::{ApiError, Reason};
-use api::pod_security::{self, Level, PREFIX, Policy};
-use api::typed::{ControllerRevision, Namespace, Pod, PodPhase, PodTemplateSpec};
-use api::{Object, containers, keys};
+use api::pod_security::{self, Level, PREFIX, Policy, Standard};
+use api::typed::{ControllerRevision, Namespace, PersistentVolumeClaim, Pod, PodPhase, PodTemplateSpec};
+use api::{Object, bind, containers, keys};
 use control::features;
 use raft_store::View;
 
 use super::{Part, WriteAttempt, namespace_in};
 use crate::access::Caller;
-use crate::store::read_object;
+use crate::store::{read_object, shared_object};
 
 /// The number of existing pods that are checked when a namespace's label changes.
 const MAX_CHECKED_PODS: usize = 3_000;
@@ -18,6 +18,26 @@ const MAX_CHECKED_PODS: usize = 3_000;
 pub fn policy(view: &View, namespace: &str) -> Policy {
     let namespace = namespace_in(view, namespace).filter(|_| view.version() >= features::ACCESS_CONTROL);
     namespace.map(|namespace| Policy::of(&namespace)).unwrap_or_default()
+}
+
+/// Why a pod does not meet a standard, counting the bind volumes that it claims as `hostPath` volumes.
+pub fn violation(
+    view: &View,
+    namespace: &str,
+    standard: Standard,
+    pod: PodTemplateSpec<'_>,
+) -> Option<String> {
+    let bind_violation = |name: &str| {
+        let key = keys::object(PersistentVolumeClaim::KIND, namespace, name);
+        let claim = shared_object(view.get(key.as_bytes())?)?;
+
+        claim.annotation(bind::ANNOTATION)?;
+        bind::violation(standard, containers::names::display_name(&claim.0))
+    };
+
+    let sources = pod.spec().volumes().map(|volume| volume.persistent_volume_claim());
+    let mut claims = sources.filter(|source| source.exists()).map(|source| source.claim_name());
+    standard.violation(pod).or_else(|| claims.find_map(bind_violation))
 }
 
 /// Whether a command in a pod may run as another user than its container. The image decides which names are root.
@@ -34,7 +54,8 @@ pub fn check_exec_user(view: &View, namespace: &str, pod: &str) -> Result<(), Ap
 /// Starting a container that has stopped counts as creating a pod.
 pub fn check_start(view: &View, pod: &Object) -> Result<(), ApiError> {
     let has_ended = matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed);
-    let violation_text = policy(view, pod.namespace()).enforce.violation(PodTemplateSpec::of(pod));
+    let enforced_standard = policy(view, pod.namespace()).enforce;
+    let violation_text = violation(view, pod.namespace(), enforced_standard, PodTemplateSpec::of(pod));
     match violation_text.filter(|_| has_ended || containers::stop_grace_seconds(pod).is_some()) {
         Some(violation_text) => Err(denied(pod.name(), format!("violates {violation_text}"))),
         None => Ok(()),
@@ -65,9 +86,9 @@ fn check_pod(caller: &Caller, write: WriteAttempt<'_>, pod: PodTemplateSpec<'_>)
         return Ok(());
     }
 
-    let violation = |standard: pod_security::Standard| {
+    let violation = |standard: Standard| {
         let applies = !is_pod || write.old.is_none_or(|old| standard.applies_to_update(old, write.new));
-        applies.then(|| standard.violation(pod)).flatten()
+        applies.then(|| violation(write.view, write.new.namespace(), standard, pod)).flatten()
     };
     let annotate = |key, text| caller.notes().annotations.insert(format!("{PREFIX}{key}"), text);
 

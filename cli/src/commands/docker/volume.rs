@@ -38,6 +38,7 @@ pub enum Volume {
         #[arg(short, long, value_parser = Driver::NAMES)]
         driver: Option<String>,
         /// The size of a replicated volume: --opt size=10G. Or an NFS export: --opt type=nfs --opt o=addr=SERVER --opt device=:/PATH.
+        /// Or a directory of the node: --opt type=none --opt o=bind --opt device=/PATH.
         #[arg(short, long)]
         opt: Vec<String>,
         /// Namespace to use.

@@ -11,7 +11,7 @@ use crate::typed::{
     AccessMode, Amount, CSIDriver, List, Map, NFSVolumeSource, PersistentVolume, PersistentVolumeClaim,
     PersistentVolumeClaimSpec, PersistentVolumeSpec, StorageClass, VolumeMode,
 };
-use crate::{nfs, replication};
+use crate::{bind, nfs, replication};
 
 const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
@@ -25,6 +25,13 @@ pub fn check_claim(object: &Object) -> Vec<Cause> {
             &json!(text),
             &why,
         ));
+    }
+
+    if let Some(text) = object.annotation(bind::ANNOTATION)
+        && let Err(why) = bind::Directory::parse(&bind::options_of(&object.0).unwrap_or_default())
+    {
+        let field = format!("metadata.annotations[{}]", bind::ANNOTATION);
+        causes.push(Cause::invalid(&field, &json!(text), &why));
     }
 
     causes
@@ -84,9 +91,11 @@ pub fn check_claim_update(old: &Object, new: &Object) -> Vec<Cause> {
         return vec![Cause::forbidden("spec", why)];
     }
 
-    if old.annotation(nfs::ANNOTATION) != new.annotation(nfs::ANNOTATION) {
-        let why = "a volume's options are immutable: remove the volume and create it again";
-        return vec![Cause::forbidden(&format!("metadata.annotations[{}]", nfs::ANNOTATION), why)];
+    for annotation in [nfs::ANNOTATION, bind::ANNOTATION] {
+        if old.annotation(annotation) != new.annotation(annotation) {
+            let why = "a volume's options are immutable: remove the volume and create it again";
+            return vec![Cause::forbidden(&format!("metadata.annotations[{annotation}]"), why)];
+        }
     }
 
     check_new_size(old, after)

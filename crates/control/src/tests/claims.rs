@@ -79,6 +79,30 @@ fn remove_directory(fixture: &mut Fixture, name: &str) {
 }
 
 #[test]
+fn bind_volume_is_a_host_path_on_its_first_node_that_no_agent_may_remove() {
+    let mut fixture = fixture(&["a", "b"]);
+    fixture.create("PersistentVolume", volume("spare", "1Gi", json!({"storageClassName": "local-path"})));
+
+    let options = api::nfs::driver_options(&["o=bind,ro".into(), "device=/mnt/data".into()]);
+    let mut bind_claim = Object(claim("data", json!({})));
+    api::bind::request(&mut bind_claim, &options).unwrap();
+    fixture.create("PersistentVolumeClaim", bind_claim.0);
+    fixture.create("Pod", pod("user", &["data"]));
+    fixture.settle();
+
+    let volume = bound_volume(&fixture, "data");
+    assert_eq!(volume.0["spec"]["hostPath"], json!({"path": "/mnt/data", "type": "Directory"}));
+    assert_eq!(crate::volumes::directory::volume_node(&volume), Some(node_of(&fixture, "user").as_str()));
+    assert_eq!(crate::volumes::directory::provisioned_path(&volume), None);
+    assert!(api::bind::is_read_only(&volume));
+
+    let user = fixture.get("Pod", "user").unwrap();
+    fixture.remove(&user);
+    start_deletion(&mut fixture, "PersistentVolumeClaim", "data");
+    assert!(fixture.get("PersistentVolume", volume.name()).is_none());
+}
+
+#[test]
 fn claim_binds_on_the_node_of_its_first_consumer() {
     let mut fixture = fixture(&["a", "b", "c"]);
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));

@@ -59,6 +59,10 @@ pub fn provision(
     class: Class<'_>,
     (node, directory): (&str, &str),
 ) -> Binding {
+    if let Some(binding) = super::bind::provision(cx, claim.0, claim.1, node) {
+        return binding;
+    }
+
     let name = format!("pvc-{}", claim.1.uid());
     let spec = PersistentVolumeClaim::of(claim.1).spec();
     let directory = class.directory(directory);

@@ -13,6 +13,11 @@ use crate::key::ObjectKey;
 
 /// The volumes that a claim can bind to, best first: those reserved for it, then the smallest.
 pub fn candidates<'a>(cache: &'a Cache, claim: &Object) -> Vec<(&'a ObjectKey, &'a Cached)> {
+    // No existing volume is the directory that a bind volume names.
+    if claim.annotation(api::bind::ANNOTATION).is_some() {
+        return Vec::new();
+    }
+
     let volumes = cache.of_kind(PersistentVolume::KIND);
     let mut fitting_volumes: Vec<_> = volumes.filter(|(_, volume)| fits(claim, &volume.object)).collect();
     fitting_volumes

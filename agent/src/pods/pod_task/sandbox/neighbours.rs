@@ -33,7 +33,10 @@ impl PodTask {
         let enforced_policy = pod_security::policy(&view, pod.namespace()).enforce;
 
         for neighbour in &peer_pods {
-            if let Some(violation) = enforced_policy.violation(PodTemplateSpec::of(neighbour)) {
+            let template = PodTemplateSpec::of(neighbour);
+            if let Some(violation) =
+                pod_security::violation(&view, pod.namespace(), enforced_policy, template)
+            {
                 return Err(format!(
                     "cannot share namespaces with container {}, which violates {violation}",
                     names::display_name(&neighbour.0)

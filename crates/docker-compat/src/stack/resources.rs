@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::containers::{self, NAME, NAMED, names};
 use api::typed::{PersistentVolume, PersistentVolumeClaim};
-use api::{Object, nfs};
+use api::{Object, bind, nfs};
 use bollard_stubs::models::{Ipam, IpamConfig, NetworkCreateRequest};
 use serde_json::{Value, json};
 
@@ -22,6 +22,8 @@ pub(super) struct Resources {
     pub nfs_claims: BTreeSet<String>,
     /// The names of the claims that have a copy on a second node.
     pub replicated_claims: BTreeSet<String>,
+    /// The names of the claims that are a directory of a node.
+    pub bind_claims: BTreeSet<String>,
 }
 
 pub(super) struct Network {
@@ -79,6 +81,9 @@ pub(super) fn translate(
             None => storage.driver,
         };
 
+        if bind::options_of(&existing.unwrap_or(&claim).0).is_some() {
+            resources.bind_claims.insert(claim_name.clone());
+        }
         if driver == Driver::Replicated {
             resources.replicated_claims.insert(claim_name);
         }
@@ -110,6 +115,10 @@ pub(super) fn translate(
 fn network(name: &str, keys: &mut Keys) -> Result<Object, String> {
     // Containers can join every network.
     keys.take("attachable");
+
+    if keys.take("enable_ipv6") == true {
+        keys.warn_unsupported("enable_ipv6", crate::network::IPV4_ONLY);
+    }
 
     let mut ipam = keys.take_section("ipam");
     ipam.take_if_one_of("driver", &["default"]);
@@ -155,10 +164,10 @@ impl Storage {
             is_explicit: name.is_some(),
         };
 
-        let is_on_nfs = existing.is_some_and(|claim| nfs::options_of(&claim.0).is_some());
+        let has_location = existing.is_some_and(|claim| Driver::Local.options_of(&claim.0).is_some());
         if let Some(bytes) = context.replicated_size
             && storage.options.is_empty()
-            && !is_on_nfs
+            && !has_location
         {
             storage.driver = Driver::Replicated;
             storage.options = driver::size_options(bytes);
@@ -181,9 +190,9 @@ impl Storage {
         let volume = volume.map_or(&Value::Null, |volume| &volume.0);
         let existing_driver = Driver::of(&claim.0, volume);
 
-        let involves_nfs = self.driver == Driver::Local || nfs::options_of(&claim.0).is_some();
+        let involves_location = self.driver == Driver::Local || Driver::Local.options_of(&claim.0).is_some();
         match self.driver.check_existing(name, &claim.0, volume, &self.options) {
-            Err(difference) if involves_nfs => return Err(difference),
+            Err(difference) if involves_location => return Err(difference),
             Err(difference) => keys.warn(difference),
             Ok(()) if self.is_explicit && self.driver != existing_driver => keys.warn(format!(
                 "volume {name} is replicated, although the file names the driver local: to change that, run 'skein volume convert {name} --class local-path'"

@@ -268,6 +268,36 @@ fn a_global_service_can_mount_an_nfs_volume() {
     assert_eq!((stack.services[0].workload.kind(), stack.warnings.len()), ("DaemonSet", 0));
 }
 
+#[test]
+fn a_bind_volume_pins_its_service_and_is_never_replicated() {
+    let mut project = project_with_volume();
+    project["volumes"]["data"]["driver_opts"] = json!({"type": "none", "o": "bind", "device": "/srv"});
+
+    let context = Context { node: Some("host1"), replicated_size: Some(1 << 30), ..context(&[]) };
+    let stack = translate(project, &context).unwrap();
+    let claim = stack.shared.iter().find(|object| object.kind() == "PersistentVolumeClaim").unwrap();
+
+    assert_eq!(api::bind::Directory::of(&claim.0).unwrap().path, "/srv");
+    assert_eq!(
+        stack.warnings,
+        ["service my_app: pinned to node host1, because it has a bind volume: it does not fail over"]
+    );
+}
+
+#[test]
+fn an_ipv6_subnet_is_ignored_with_a_warning_only_if_ipv6_is_enabled() {
+    for is_enabled in [false, true] {
+        let mut project = project(json!({}));
+        let network = &mut project["networks"]["default"];
+        network["enable_ipv6"] = json!(is_enabled);
+        network["ipam"] = json!({"config": [{"subnet": "172.30.7.0/24"}, {"subnet": "fd00:7::/64"}]});
+
+        let stack = translate_on(None, project).unwrap();
+        assert_eq!(find(&stack.shared, "Network", "s_default").unwrap().text("/spec/cidr"), "172.30.7.0/24");
+        assert_eq!(stack.warnings.len(), usize::from(is_enabled), "{:?}", stack.warnings);
+    }
+}
+
 fn project_with_volume() -> Value {
     let mut project = project(json!({"volumes": [{"type": "volume", "source": "data", "target": "/data"}]}));
     project["secrets"] = json!({});

@@ -50,6 +50,11 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
         );
     }
 
+    // The scheduler cannot know which node has the directory.
+    if claims(&pod.0).any(|claim| resources.bind_claims.contains(claim)) {
+        draft.pinned_by = draft.pinned_by.or(Some("a bind volume"));
+    }
+
     if has_local_volume && draft.pinned_by.is_none() && kind == "Deployment" {
         draft.warn("it runs on the node that has its volumes, and does not fail over");
     }

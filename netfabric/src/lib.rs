@@ -15,6 +15,7 @@ mod deprecated;
 pub(crate) mod desired;
 pub mod dns;
 pub(crate) mod docker;
+pub mod docker_dns;
 pub mod drill;
 pub mod encryption;
 pub(crate) mod fabric;

@@ -217,6 +217,11 @@ pub fn run_once(script: &str, mut on_start: impl FnMut(u32)) -> Result<(), NftEr
     Session::default().run_with_crash_fallback(script, |_, script| run_file(script, &mut on_start))
 }
 
+/// Runs nft once on a script for a table in a pod's network namespace, which the calling thread must be in.
+pub fn run_in_pod(script: &str) -> Result<(), NftError> {
+    run_file(script, |_| {})
+}
+
 fn run_file(script: &str, on_start: impl FnOnce(u32)) -> Result<(), NftError> {
     let mut child = nft()
         .args(["-f", "-"])

@@ -89,7 +89,9 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
     let resolver = (!is_host_network && (is_container || addresses.len() > 1 || !sandbox.links.is_empty()))
         .then(|| {
             let dns_config = fields.spec().dns_config();
-            let cluster_dns = settings.dns_addresses().map(IpAddr::V4);
+            // Forwarding to one of these would be a loop.
+            let [local_dns, fallback_dns] = settings.dns_addresses();
+            let cluster_dns = [local_dns, fallback_dns, netfabric::docker_dns::ADDRESS].map(IpAddr::V4);
 
             let servers = dns_config.nameservers().filter_map(|text| text.parse().ok());
             let links =

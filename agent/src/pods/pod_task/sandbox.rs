@@ -1,5 +1,6 @@
 //! Creates a pod's sandbox and attaches it to the network.
 
+mod docker_dns;
 mod neighbours;
 mod networks;
 
@@ -67,6 +68,8 @@ impl PodTask {
             let started_ms = clock::millis();
             self.host.fabric.attach_all(pod.uid(), interfaces).await.map_err(ActionError::Network)?;
             debug!(took_ms = clock::millis().saturating_sub(started_ms), "attached the pod to the network");
+
+            self.redirect_docker_dns(pod, &report, netns).await.map_err(ActionError::Sandbox)?;
         }
 
         self.record_networks(pod, report);

@@ -114,9 +114,21 @@ fn network_attachments_survive_failures() {
     let dig = format!("nsenter --net=/run/skein/netns/{uid} dig +short +tries=1 @10.43.0.10 store");
     assert_eq!(sh(world, 1, &dig), format!("{FIXED_IP}\n"), "another node knows all its networks");
 
+    let dig_at_dockers_address = dig.replace("10.43.0.10", "127.0.0.11");
+    let assert_dockers_dns_answers = || {
+        for protocol in ["+notcp", "+tcp"] {
+            assert_eq!(
+                sh(world, 1, &format!("{dig_at_dockers_address} {protocol}")),
+                format!("{FIXED_IP}\n")
+            );
+        }
+    };
+    assert_dockers_dns_answers();
+
     world.host(1).start_agent().unwrap();
     world.until("the kernels match", || world.host(0).run(["skein", "net", "check"]).unwrap().success());
     assert_eq!(links(), original_links);
+    assert_dockers_dns_answers();
 
     // The first stream to the restarted agent must not use the previous agent's connection.
     sh(world, 0, "skein exec app true");

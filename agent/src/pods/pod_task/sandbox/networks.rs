@@ -116,6 +116,11 @@ impl PodTask {
                 .attach_all(pod.uid(), crate::network::local_pods(&state.spec, &leases, &netns))
                 .await;
             report.failure = report.failure.or(attach_result.err().map(|error| error.to_string()));
+
+            // The networks work without it, and the container may have put something in the way.
+            if let Err(why) = self.redirect_docker_dns(pod, &report, netns).await {
+                tracing::warn!(pod = %self.display_name(), why, "connected without Docker's DNS address");
+            }
         }
 
         if leases != previous_leases

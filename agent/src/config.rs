@@ -26,8 +26,10 @@ pub struct Config {
     pub advertise_address: Option<IpAddr>,
     pub mesh_port: u16,
     pub api_port: u16,
-    /// Whether this node serves the cluster's registry, on port 5000.
+    /// Whether this node serves the cluster's registry.
     pub is_registry: bool,
+    /// The TCP port on which it does.
+    pub registry_port: u16,
     /// Whether `/var/run/docker.sock` links to its Engine API.
     pub links_docker_socket: bool,
     /// Whether it serves Ingresses, at ports 80 and 443.
@@ -72,6 +74,7 @@ impl Default for Config {
             mesh_port: MESH_PORT,
             api_port: API_PORT,
             is_registry: true,
+            registry_port: api::reference::OWN_REGISTRY_PORT,
             links_docker_socket: false,
             is_ingress: true,
             publish_addresses: None,

@@ -143,6 +143,7 @@ pub struct Settings {
     pub local_address: IpAddr,
     pub publish_addresses: PublishAddresses,
     pub checksum_offload: ChecksumOffload,
+    pub registry_port: u16,
 }
 
 /// The driver's inputs.
@@ -536,7 +537,8 @@ impl NetworkState {
         });
 
         let dead_members = members.iter().filter(|member| excluded.dead.contains(&member.name));
-        let Settings { network, local_address, publish_addresses, checksum_offload } = &self.settings;
+        let Settings { network, local_address, publish_addresses, checksum_offload, registry_port } =
+            &self.settings;
         let (node_port_addresses, node_port_ranges) = published(publish_addresses, *local_address);
         let [local_dns, fallback_dns] = network.dns_addresses();
 
@@ -551,6 +553,7 @@ impl NetworkState {
             node_port_addresses,
             node_port_ranges,
             vxlan_port: network.vxlan_port,
+            registry_port: *registry_port,
             encryption: Default::default(),
             checksum_offload: *checksum_offload,
             dead_blocks: dead_members

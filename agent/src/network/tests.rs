@@ -186,6 +186,7 @@ fn rebuilt_state(view: &View) -> NetworkState {
         local_address: member(1).address.ip(),
         publish_addresses: PublishAddresses::Primary,
         checksum_offload: Default::default(),
+        registry_port: api::reference::OWN_REGISTRY_PORT,
     });
 
     state.follow(view);

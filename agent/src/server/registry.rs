@@ -1,4 +1,4 @@
-//! The HTTP API of the cluster's registry, on port 5000 of every node, for podman, docker, skopeo and
+//! The HTTP API of the cluster's registry, on every node, for podman, docker, skopeo and
 //! buildah.
 //!
 //! [`super::passwords`] controls access. The registry logic is in [`images::distribution`] and
@@ -39,7 +39,6 @@ use crate::members::lifecycle::Lifecycle;
 use crate::objects::Freshness;
 use crate::server::passwords::Passwords;
 
-pub const PORT: u16 = 5000;
 /// Interval for retrying a port that is in use.
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Longest manifest, as the specification has it.
@@ -68,7 +67,7 @@ struct RegistryRequest<'a> {
 
 /// Listens as soon as the port is free, until the process ends.
 pub async fn run(registry: Arc<Registry>, credential: Credential) {
-    let address = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), PORT);
+    let address = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), registry.images.cluster.config.registry_port);
     let mut has_warned = false;
     let listener = loop {
         match listen::bind(address).await {

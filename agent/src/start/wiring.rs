@@ -122,6 +122,7 @@ pub(super) async fn start(
             local_address: cluster.identity.local_ip(),
             publish_addresses: cluster.publish_addresses(),
             checksum_offload: config.checksum_offload,
+            registry_port: config.registry_port,
         },
         roster: roster.clone(),
         store: store.clone(),

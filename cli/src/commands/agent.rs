@@ -42,6 +42,15 @@ pub struct Agent {
     /// Disable the built-in registry on this node, leaving TCP port 5000 free.
     #[arg(long)]
     no_registry: bool,
+    /// TCP port of the built-in registry on this node's addresses. In the cluster, it remains registry.skein:5000.
+    #[arg(
+        long,
+        value_name = "PORT",
+        default_value_t = api::reference::OWN_REGISTRY_PORT,
+        value_parser = clap::value_parser!(u16).range(1..),
+        conflicts_with = "no_registry"
+    )]
+    registry_port: u16,
     /// Make /var/run/docker.sock a link to skein's Docker API, so that clients need no DOCKER_HOST.
     #[arg(long)]
     docker_socket: bool,
@@ -138,6 +147,7 @@ impl Agent {
             mesh_port: self.mesh_port,
             api_port: self.api_port,
             is_registry: !self.no_registry,
+            registry_port: self.registry_port,
             links_docker_socket: self.docker_socket,
             is_ingress: !self.no_ingress,
             publish_addresses: self.publish_addresses,

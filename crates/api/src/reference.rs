@@ -5,6 +5,8 @@ use std::fmt;
 
 /// The name of the built-in registry, which every node serves.
 pub const OWN_REGISTRY: &str = "registry.skein:5000";
+/// The port in that name. A node may listen on another one, and then translates this one.
+pub const OWN_REGISTRY_PORT: u16 = 5000;
 
 /// The maximum length of a path, and of a registry name.
 const MAX_NAME_LENGTH: usize = 255;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::pods::AcceptedPod;
-use super::services::{fallback_registry, pod_frontends, service_frontends};
+use super::services::{pod_frontends, registry_frontends, service_frontends};
 use crate::action::Failure;
 use crate::desired::{Desired, Endpoint, Service, ServiceId, Services};
 use crate::observed::{Flow, Frontend, Observed, Table};
@@ -121,7 +121,7 @@ impl History {
         self.local_frontends = pods
             .iter()
             .flat_map(pod_frontends)
-            .chain(fallback_registry(desired))
+            .chain(registry_frontends(desired))
             .map(|(frontend, _)| frontend)
             .collect();
         frontends.extend(&self.local_frontends);

@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use api::reference::OWN_REGISTRY_PORT;
+
 use super::Draft;
 use super::pods::AcceptedPod;
 use super::scope::Scope;
@@ -12,9 +14,6 @@ use crate::desired::{Desired, Endpoint, Protocol, Service};
 use crate::observed::{Flow, Frontend, Observed};
 use crate::table::layout::services;
 use crate::table::{Element, MAX_SLOTS};
-
-/// The port of the cluster's registry on every node.
-const REGISTRY_PORT: u16 = 5000;
 
 /// The targets of the frontends in a scope.
 pub type Frontends<'a> = BTreeMap<Frontend, Target<'a>>;
@@ -40,7 +39,7 @@ pub fn frontends<'a>(
 
     let mut frontends = Frontends::new();
     let mut owners: BTreeMap<Frontend, &str> = BTreeMap::new();
-    if let Some((frontend, endpoints)) = fallback_registry(desired) {
+    for (frontend, endpoints) in registry_frontends(desired) {
         owners.insert(frontend, "the cluster itself");
         frontends.insert(frontend, Target { endpoints, service: None });
     }
@@ -163,12 +162,28 @@ pub fn service_frontends(service: &Service) -> impl Iterator<Item = (Frontend, B
     })
 }
 
-/// The registry to use while this node's agent is down. Only one, because a push must continue where it began.
-pub fn fallback_registry(desired: &Desired) -> Option<(Frontend, BTreeSet<Endpoint>)> {
-    let frontend =
-        Frontend::Vip { address: desired.dns?.fallback, protocol: Protocol::Tcp, port: REGISTRY_PORT };
-    let address = *services::fallback_servers(desired, desired.networks.first()?).first()?;
-    Some((frontend, BTreeSet::from([Endpoint { address, port: REGISTRY_PORT }])))
+/// The frontends that lead to a registry at the port in its name.
+pub fn registry_frontends(desired: &Desired) -> Vec<(Frontend, BTreeSet<Endpoint>)> {
+    let (Some(dns), Some(network)) = (desired.dns, desired.networks.first()) else { return Vec::new() };
+    let route = |address, endpoint: Endpoint| {
+        let frontend = Frontend::Vip { address, protocol: Protocol::Tcp, port: OWN_REGISTRY_PORT };
+        (frontend, BTreeSet::from([endpoint]))
+    };
+    let mut frontends = Vec::new();
+
+    // The registry to use while this node's agent is down. Only one, because a push must continue where it began.
+    if let Some(address) = services::fallback_servers(desired, network).first() {
+        frontends.push(route(dns.fallback, Endpoint { address: *address, port: OWN_REGISTRY_PORT }));
+    }
+
+    // This node's clients use the first address, and the fallback of other nodes the second.
+    if desired.registry_port != OWN_REGISTRY_PORT {
+        for address in [dns.local, network.overlay] {
+            frontends.push(route(address, Endpoint { address, port: desired.registry_port }));
+        }
+    }
+
+    frontends
 }
 
 /// Assigns slots: endpoints below the new count keep theirs, and the others fill the gaps.

@@ -43,6 +43,30 @@ fn nothing_in_a_valid_state_is_rejected() {
 }
 
 #[test]
+fn moved_registry_keeps_its_port_at_the_clusters_addresses_only() {
+    let mut state = desired();
+    state.registry_port = 5050;
+    state.pods[1].host_ports = vec![host_port(5000)];
+    assert_eq!(plan(&state, &empty_host()).refused, []);
+
+    let mut observed = empty_host();
+    plan_and_apply(&state, &mut observed);
+    assert_settled(&state, &observed);
+
+    let translations = [Ipv4Addr::new(10, 43, 0, 10), Ipv4Addr::new(10, 42, 1, 0)].map(|address| {
+        let frontend = Frontend::Vip { address, protocol: Protocol::Tcp, port: 5000 };
+        Element::Slot(frontend, 0, Endpoint { address, port: 5050 })
+    });
+    let installed = |observed: &Observed| {
+        translations.iter().filter(|slot| observed.table.as_ref().unwrap().elements.contains(slot)).count()
+    };
+    assert_eq!(installed(&observed), 2);
+
+    plan_and_apply(&desired(), &mut observed);
+    assert_eq!(installed(&observed), 0);
+}
+
+#[test]
 fn node_port_wins_over_a_host_port() {
     let mut state = desired();
     state.pods[1].host_ports = [30001, 8080].map(host_port).to_vec();

@@ -16,6 +16,7 @@ use tracing::debug;
 
 use super::{ActionError, PodTask, failed};
 use crate::clock;
+use crate::config::Config;
 use crate::network::{self, FabricError, resolv_conf};
 use crate::pods::fields::first_container;
 use crate::pods::host_ports::{self, AgentPorts};
@@ -26,7 +27,6 @@ use crate::pods::status::Reason;
 /// Attempts whose failure is not reported, because a container that has just stopped may still hold the
 /// ports.
 const QUIET_SANDBOX_ATTEMPTS: u32 = 2;
-const REGISTRY_PORT: u16 = 5000;
 
 impl PodTask {
     pub(super) async fn create_sandbox(&mut self, pod: &Object) -> Result<(), ActionError> {
@@ -121,13 +121,11 @@ impl PodTask {
         // A program on another address, such as cluster DNS or systemd-resolved, is not in the way.
         let mut addresses = match port.host_ip().parse() {
             Ok(Ipv4Addr::UNSPECIFIED) | Err(_) => self.host.fabric.published_addresses.borrow().clone(),
-            Ok(address) => return bind_error_message(port, address, self.cluster.config.is_registry),
+            Ok(address) => return bind_error_message(port, address, &self.cluster.config),
         };
         addresses.insert(Ipv4Addr::LOCALHOST);
 
-        addresses
-            .into_iter()
-            .find_map(|address| bind_error_message(port, address, self.cluster.config.is_registry))
+        addresses.into_iter().find_map(|address| bind_error_message(port, address, &self.cluster.config))
     }
 
     /// Creates the sandbox. A rejected sandbox holds no ports.
@@ -169,7 +167,7 @@ fn sandbox_error(error: runtime::SandboxError) -> ActionError {
     ActionError::Rejected(Rejection::Sysctl(format!("the kernel refuses the {cause}: correct or remove it")))
 }
 
-fn bind_error_message(port: ContainerPort<'_>, address: Ipv4Addr, is_registry: bool) -> Option<String> {
+fn bind_error_message(port: ContainerPort<'_>, address: Ipv4Addr, config: &Config) -> Option<String> {
     let number = u16::try_from(port.host_port()).ok().filter(|number| *number > 0)?;
     let is_udp = port.protocol() == Protocol::UDP;
     let error = if is_udp {
@@ -179,10 +177,13 @@ fn bind_error_message(port: ContainerPort<'_>, address: Ipv4Addr, is_registry: b
     };
 
     match error.kind() {
-        ErrorKind::AddrInUse if number == REGISTRY_PORT && is_registry && !is_udp => Some(format!(
-            "port {number} is in use by skein's built-in registry: publish another port, as in -p 5001:{}, or start this node's agent with --no-registry, which leaves the registry to the other nodes",
-            port.container_port()
-        )),
+        ErrorKind::AddrInUse if number == config.registry_port && config.is_registry && !is_udp => {
+            Some(format!(
+                "port {number} is in use by skein's built-in registry: publish another port, as in -p {}:{}, or start this node's agent with --registry-port PORT or --no-registry",
+                number.saturating_add(1),
+                port.container_port()
+            ))
+        }
         ErrorKind::AddrInUse if matches!(number, 80 | 443) => Some(format!(
             "port {number} is in use by the Ingress proxy ('skein agent --no-ingress' frees it) or by another program: run 'ss -tlpn' on the node to see which"
         )),

@@ -157,4 +157,34 @@ fn registry_fails_over_while_an_agent_is_down() {
     sh(&world, 2, inspect);
     world.host(2).stop_agent(Signal::SIGKILL).unwrap();
     world.until("the image is still there", || world.host(2).run(["sh", "-c", inspect]).unwrap().success());
+
+    moved_registry_keeps_its_name(&world, inspect);
+}
+
+/// The last host's agent is down, so its clients use the registry of another.
+fn moved_registry_keeps_its_name(world: &World, inspect: &str) {
+    let flags = ["--registry-port", "5050"];
+    let succeeds = |host: usize, line: &str| world.host(host).run(["sh", "-c", line]).unwrap().success();
+
+    for host in [0, 1] {
+        world.host(host).stop_agent(Signal::SIGKILL).unwrap();
+        world.host(host).start_agent_with(&flags, true).unwrap();
+    }
+    world.until("another node's registry answers", || succeeds(2, inspect));
+
+    // The name also has the fallback address, which would hide a failure of the first.
+    sh(world, 0, "skein registry trust");
+    let curl = "curl -sf -u jane:secret --cacert /etc/docker/certs.d/registry.skein:5000/ca.crt";
+    for (port, address) in [(5000, "10.43.0.10".to_string()), (5050, world.host(1).address().to_string())] {
+        let url = format!("https://registry.skein:{port}/v2/app/tags/list");
+        let list_tags = format!("{curl} --resolve registry.skein:{port}:{address} {url}");
+        world.until(&list_tags, || succeeds(0, &list_tags));
+    }
+
+    sh(world, 0, "skein run -d -p 5000:80 registry.skein:5000/app:1 httpd -f -h /www");
+    let published = format!("{}:5000", world.host(0).address());
+    world.until("the container has the port", || {
+        world.http(&published).is_some_and(|text| text.contains("hello"))
+    });
+    sh(world, 0, inspect);
 }

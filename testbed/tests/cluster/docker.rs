@@ -1,5 +1,6 @@
 //! Docker-style containers, through the CLI and the Engine API, and stacks.
 
+pub mod assumptions;
 pub mod containers;
 pub mod data;
 pub mod engine_api;

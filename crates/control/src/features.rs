@@ -55,6 +55,8 @@ pub const FITNESS: Version = Version(6);
 pub const CAUTIOUS_FAILOVER: Version = Version(6);
 /// Nodes compare their clocks with those of the voters.
 pub const CLOCK_CHECKS: Version = Version(6);
+/// A container records the form in which its mounts and ports were requested.
+pub const REQUEST_FORMS: Version = Version(6);
 /// Replicated volumes.
 pub const REPLICATED_VOLUMES: Version = Version(6);
 /// Docker volumes that are a directory of a node.

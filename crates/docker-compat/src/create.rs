@@ -7,15 +7,16 @@ pub(crate) mod leftovers;
 mod lifecycle;
 mod process;
 pub(crate) mod sandbox;
-mod volumes;
+pub(crate) mod volumes;
 
 use api::Object;
-use api::containers::{CONTAINER, NAME, names};
+use api::containers::{CONTAINER, NAME, RESCHEDULE, names};
 use bollard_stubs::models::{ContainerCreateBody, HostConfig};
 use serde_json::{Value, json};
 
 use crate::labels;
 use crate::ports::OpenPorts;
+use crate::request_form::RequestForm;
 pub use leftovers::is_set;
 pub use volumes::VolumeRequest;
 
@@ -45,6 +46,8 @@ pub struct Translation {
     pub pod: Object,
     pub volumes: Vec<VolumeRequest>,
     pub open_ports: OpenPorts,
+    /// To be stored in the pod of a container.
+    pub form: RequestForm,
     pub warnings: Vec<String>,
     /// The request has options that nodes before 0.2.0 would ignore.
     pub needs_new_nodes: bool,
@@ -94,6 +97,7 @@ pub(crate) fn translate_body(
         pod,
         volumes: Vec::new(),
         open_ports: OpenPorts::default(),
+        form: RequestForm::default(),
         warnings: Vec::new(),
         needs_new_nodes: false,
     };
@@ -134,10 +138,14 @@ impl Draft<'_> {
         self.result.warnings.push(warning.into());
     }
 
+    fn is_rescheduled(&self) -> bool {
+        self.result.pod.annotation_is_true(RESCHEDULE)
+    }
+
     /// Finds a container with which the new one shares something, and pins the new one to its node.
     fn colocate_with(&mut self, flag: &str, reference: &str) -> Result<Object, String> {
         let container = (self.context.find_container)(reference).map_err(|why| format!("{flag}: {why}"))?;
-        if self.context.reschedule {
+        if self.is_rescheduled() {
             return Err(format!("{flag} ties the container to the node of {reference}: omit --reschedule"));
         }
 

@@ -1,11 +1,13 @@
 //! The Engine API's form of a container: its details, its row in a list, and the filters of that list.
 
+use api::Object;
 use api::network::DEFAULT;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::filters::{has_label, is_named};
 use crate::image::short_name;
+use crate::inspect::requested_bindings;
 
 pub const FILTERS: [&str; 11] = [
     "ancestor", "exited", "expose", "health", "id", "is-task", "label", "name", "network", "status", "volume",
@@ -32,7 +34,7 @@ pub(crate) fn unix_seconds(time: &Value) -> i64 {
 }
 
 /// Adapts the result of [`crate::inspect::container`], whose form `skein inspect` keeps.
-pub fn details(mut details: Value) -> Value {
+pub fn details(mut details: Value, pod: &Object) -> Value {
     // In Docker's older clients, `Node` is an object.
     if let Some(fields) = details.as_object_mut() {
         fields.retain(|name, _| name != "Node" && name != "Namespace");
@@ -42,6 +44,7 @@ pub fn details(mut details: Value) -> Value {
         .map(|(name, settings)| (network_name(name), settings.clone()));
     details["NetworkSettings"]["Networks"] = networks.collect();
     details["HostConfig"]["NetworkMode"] = json!(network_name(text(&details["HostConfig"]["NetworkMode"])));
+    details["HostConfig"]["PortBindings"] = json!(requested_bindings(pod));
 
     let exposed = entries(&details["Config"]["ExposedPorts"]).filter(|_| details["State"]["Running"] == true);
     for port in exposed.map(|(port, _)| port.clone()).collect::<Vec<_>>() {

@@ -1,19 +1,28 @@
 //! Translates a pod into Docker's inspect response.
+//!
+//! Its `Config`, `HostConfig` and networks are a create request for a container with the same settings.
 
 mod host_config;
+mod mounts;
+#[cfg(test)]
+mod settings;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 
 use api::Object;
 use api::containers::lifecycle::{self, HealthCheck};
 use api::containers::process::Process;
-use api::containers::sandbox::{self, Attached};
+use api::containers::sandbox::{self, Attached, Sandbox};
 use api::containers::{self, names};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
+use self::mounts::MountFields;
 use crate::driver::Driver;
 use crate::mounts::propagation_name;
+use crate::request_form::RequestForm;
 use crate::{labels, state};
 
 /// Docker's timestamp for an event that has not occurred.
@@ -27,6 +36,8 @@ pub struct Context<'a> {
     pub volume: &'a dyn Fn(&str) -> Value,
     /// The ID of a network.
     pub network_id: &'a dyn Fn(&str) -> String,
+    /// Finds another container of the namespace by name or ID.
+    pub find_container: &'a dyn Fn(&str) -> Option<Object>,
     pub now: Timestamp,
 }
 
@@ -109,18 +120,24 @@ pub fn container(pod: &Object, context: &Context<'_>) -> Value {
     let is_device = |mount: &Value| process.devices.iter().any(|device| mount["name"] == device.volume);
     let mounts = items(&spec["volumeMounts"]).filter(|mount| !is_device(mount));
     let mounts: Vec<Value> = mounts.map(|mount| mount_point(pod, mount, context)).collect();
+    let form = RequestForm::of(pod);
+    let mount_fields = MountFields::of(pod, &form, context);
+    let config = config(pod, &form, &process, &mount_fields, context.image);
+    let host_config = host_config::of(pod, &form, &process, &mount_fields);
+
     let image = status["imageID"].as_str().filter(|id| !id.is_empty()).or(containers::image(pod));
     json!({
         "Id": containers::id(&pod.0), "Name": format!("/{}", names::display_name(&pod.0)), "Created": pod.text("/metadata/creationTimestamp"),
         "Path": command.first(), "Args": command.get(1..), "Platform": "linux", "Image": image.unwrap_or(""), "State": state,
         "RestartCount": status["restartCount"].as_u64().unwrap_or(0).saturating_sub(containers::current_run(pod).into()),
-        "Config": config(pod, spec, &process, context.image), "HostConfig": host_config::of(pod, spec, &process, &mounts),
+        "Config": config, "HostConfig": host_config,
         "Mounts": mounts, "NetworkSettings": network_settings(pod, spec, is_up, context),
         "Node": pod.text("/spec/nodeName"), "Namespace": pod.namespace(),
     })
 }
 
-fn config(pod: &Object, spec: &Value, process: &Process, image: &Value) -> Value {
+fn config(pod: &Object, form: &RequestForm, process: &Process, mounts: &MountFields, image: &Value) -> Value {
+    let spec = &pod.0["spec"]["containers"][0];
     let declared_variables = items(&spec["env"]).map(|variable| {
         format!("{}={}", text(&variable["name"]), text(&variable["value"]).replace("$$", "$"))
     });
@@ -143,12 +160,14 @@ fn config(pod: &Object, spec: &Value, process: &Process, image: &Value) -> Value
     let mut exposed_ports = image["ExposedPorts"].as_object().cloned().unwrap_or_default();
     exposed_ports.extend(items(&spec["ports"]).map(|port| (port_key(port), json!({}))));
 
-    let hostname = pod.annotation(containers::HOSTNAME).or(pod.0["spec"]["hostname"].as_str());
+    let mut volumes = image["Volumes"].as_object().cloned().unwrap_or_default();
+    volumes.extend(mounts.anonymous.clone());
+
     let mut config = json!({
         "Image": spec["image"], "Env": variables, "Entrypoint": entrypoint, "Cmd": arguments, "User": user, "Labels": all_labels,
         "WorkingDir": spec["workingDir"].as_str().unwrap_or(text(&image["WorkingDir"])),
         "Tty": spec["tty"] == true, "OpenStdin": spec["stdin"] == true, "StdinOnce": spec["stdinOnce"] == true,
-        "Hostname": hostname.unwrap_or(pod.name()), "Domainname": "", "Volumes": image["Volumes"],
+        "Hostname": hostname(pod), "Domainname": "", "Volumes": Some(volumes).filter(|paths| !paths.is_empty()),
         "ExposedPorts": Some(exposed_ports).filter(|ports| !ports.is_empty()),
         "StopTimeout": pod.int("/spec/terminationGracePeriodSeconds"),
     });
@@ -156,11 +175,31 @@ fn config(pod: &Object, spec: &Value, process: &Process, image: &Value) -> Value
     if let Some(signal) = process.stop_signal.as_deref().or(image["StopSignal"].as_str()) {
         config["StopSignal"] = json!(signal);
     }
+
+    // A container of an earlier release has no record that the image's check was turned off.
+    let lacks_images_check =
+        pod.annotation_is_true(containers::CONTAINER) && image["Healthcheck"]["Test"][1].is_string();
     if let Some(check) = HealthCheck::of(pod).ok().filter(|check| !check.test.is_empty()) {
         config["Healthcheck"] = json!(check);
+    } else if form.no_health_check || lacks_images_check {
+        config["Healthcheck"] = json!({"Test": ["NONE"]});
     }
 
     config
+}
+
+/// Empty if the container takes it from the node or from another container.
+fn hostname(pod: &Object) -> String {
+    if let Some(name) = pod.annotation(containers::HOSTNAME).or(pod.0["spec"]["hostname"].as_str()) {
+        return name.into();
+    }
+
+    let shares_network = Sandbox::of(pod).is_ok_and(|sandbox| sandbox.network_of.is_some());
+    if shares_network || pod.0["spec"]["hostNetwork"] == true {
+        return String::new();
+    }
+
+    format!("{:.63}", pod.name()).trim_end_matches(['-', '.']).into()
 }
 
 /// `80/tcp`
@@ -178,6 +217,25 @@ fn bindings(spec: &Value) -> BTreeMap<String, Vec<Value>> {
     by_port
 }
 
+/// `PortBindings` as they were requested: without the host ports that skein has chosen.
+pub(crate) fn requested_bindings(pod: &Object) -> BTreeMap<String, Vec<Value>> {
+    let form = RequestForm::of(pod);
+    let ports = pod.list("/spec/containers/0/ports").iter().enumerate();
+
+    let mut by_port: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+    for (index, port) in ports.filter(|(_, port)| port["hostPort"].is_number()) {
+        let host_port = form.open_ports.get(&index).cloned().unwrap_or_else(|| port["hostPort"].to_string());
+        let binding = json!({"HostIp": text(&port["hostIP"]), "HostPort": host_port});
+        by_port.entry(port_key(port)).or_default().push(binding);
+    }
+
+    if form.publish_all {
+        let implied = [json!({"HostIp": "", "HostPort": ""})];
+        by_port.retain(|_, bindings| *bindings != implied);
+    }
+    by_port
+}
+
 fn network_settings(pod: &Object, spec: &Value, is_up: bool, context: &Context<'_>) -> Value {
     let without_stale_address = |attached: Attached| {
         if is_up { attached } else { Attached { endpoint: attached.endpoint, ..Attached::default() } }
@@ -186,7 +244,8 @@ fn network_settings(pod: &Object, spec: &Value, is_up: bool, context: &Context<'
     let networks = all.iter().map(|Attached { endpoint, address, prefix_length, gateway, mac }| {
         let settings = json!({
             "NetworkID": (context.network_id)(&endpoint.network), "IPAddress": address, "IPPrefixLen": prefix_length,
-            "Gateway": gateway, "MacAddress": mac, "Aliases": Some(&endpoint.aliases).filter(|all| !all.is_empty()),
+            "Gateway": gateway, "MacAddress": endpoint.mac.as_ref().unwrap_or(mac),
+            "Aliases": Some(&endpoint.aliases).filter(|all| !all.is_empty()),
             "IPAMConfig": endpoint.address.map(|address| json!({"IPv4Address": address})),
         });
         (endpoint.network.clone(), settings)

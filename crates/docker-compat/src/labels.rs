@@ -32,6 +32,11 @@ pub fn store(object: &mut Object, labels: impl IntoIterator<Item = (String, Stri
     }
 }
 
+/// Kubernetes leaves the prefix `app.kubernetes.io` to applications.
+fn is_system_annotation(key: &str) -> bool {
+    key.contains("skein.dev/") || (key.contains("kubernetes.io/") && !key.starts_with("app.kubernetes.io/"))
+}
+
 /// The Docker labels of a pod or claim.
 pub fn of(object: &Value) -> Map<String, Value> {
     let metadata_map = |field: &str| object["metadata"][field].as_object().cloned().unwrap_or_default();
@@ -40,7 +45,7 @@ pub fn of(object: &Value) -> Map<String, Value> {
         .get(EXTRA_LABELS_ANNOTATION)
         .and_then(Value::as_str)
         .and_then(|text| serde_json::from_str(text).ok());
-    labels.retain(|key, _| !key.contains("skein.dev/") && !key.contains("kubernetes.io/"));
+    labels.retain(|key, _| !is_system_annotation(key));
     labels.extend::<Map<String, Value>>(extra_labels.unwrap_or_default());
     labels.extend(metadata_map("labels"));
 

@@ -15,6 +15,7 @@ pub mod mounts;
 pub mod network;
 pub mod ports;
 pub mod progress;
+pub mod request_form;
 pub mod size;
 pub mod stack;
 pub mod state;

@@ -169,13 +169,22 @@ pub fn endpoint(network: &str, settings: Value) -> Result<(Endpoint, Vec<String>
 }
 
 /// Adds a network to a pod. `default_network` is the network of its namespace.
+///
+/// Updaters set up a new container's networks in any order before they start it. As in Docker, its settings in a network
+/// can therefore be replaced until then, and the network of its `NetworkMode` stays the first.
 pub fn connect(pod: &mut Object, default_network: &str, endpoint: Endpoint) -> Result<(), String> {
-    edit_endpoints(pod, default_network, |endpoints, name| {
-        if endpoints.iter().any(|existing| existing.network == endpoint.network) {
-            return Err(format!("container {name} is already connected to network {}", endpoint.network));
-        }
+    let is_new = containers::lifecycle::is_unstarted(pod);
+    let is_primary = api::network::named_by(pod) == Some(endpoint.network.as_str());
 
-        endpoints.push(endpoint);
+    edit_endpoints(pod, default_network, |endpoints, name| {
+        match endpoints.iter_mut().find(|existing| existing.network == endpoint.network) {
+            Some(existing) if is_new => *existing = endpoint,
+            Some(_) => {
+                return Err(format!("container {name} is already connected to network {}", endpoint.network));
+            }
+            None if is_new && is_primary => endpoints.insert(0, endpoint),
+            None => endpoints.push(endpoint),
+        }
         Ok(())
     })
 }

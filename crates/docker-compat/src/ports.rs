@@ -98,6 +98,14 @@ impl OpenPorts {
         self.0.is_empty()
     }
 
+    /// Each index with its `HostPort` in a request: a range, or nothing for any port.
+    pub(crate) fn as_requested(&self) -> BTreeMap<usize, String> {
+        let text = |range: &RangeInclusive<u16>| {
+            if *range == DYNAMIC_PORTS { String::new() } else { format!("{}-{}", range.start(), range.end()) }
+        };
+        self.0.iter().map(|(index, range)| (*index, text(range))).collect()
+    }
+
     /// Gives each a host port that is not `taken`, and returns them. `random` selects where the search starts.
     pub fn allocate(
         &self,

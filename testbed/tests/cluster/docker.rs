@@ -10,3 +10,4 @@ pub mod networks;
 pub mod operations;
 pub mod requests;
 pub mod stacks;
+pub mod updaters;

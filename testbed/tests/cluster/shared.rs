@@ -57,6 +57,7 @@ fn short_cases_on_one_cluster() {
         images::build_contexts::build_contexts_come_from_git_archives_and_names(world),
         docker::engine_api::container_runs_through_its_nodes_socket(world),
         docker::engine_api::errors_have_dockers_format(world),
+        docker::updaters::updater_recreates_containers_from_inspect(world),
         docker::assumptions::engine_reports_dockers_version(world),
         docker::assumptions::container_finds_its_id_in_its_mounts(world),
         docker::assumptions::dns_answers_at_dockers_address(world),

@@ -18,7 +18,7 @@ use crate::server::http;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn inspect(call: &Call, view: &View, pod: &Object) -> Value {
-    engine::details(call.container_api().describe(view, pod).await)
+    engine::details(call.container_api().describe(view, pod).await, pod)
 }
 
 /// Each container's row in a list, and its details. The newest comes first.

@@ -1,6 +1,7 @@
 //! Docker's routes for networks.
 
 use api::Object;
+use api::containers::sandbox;
 use api::errors::ApiError;
 use api::typed::{Network, Pod};
 use docker_compat::{filters, network};
@@ -64,8 +65,16 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
 }
 
 async fn change_endpoint(call: &Call, name_or_id: &str, verb: &str, request: Value) -> Outcome {
-    let network = networks::find(&call.view().await?, name_or_id).map_err(to_failure)?;
     let container = call.container(request["Container"].as_str().unwrap_or("")).await?;
+
+    // `inspect` shows a container without networks as a member of `none`, and updaters disconnect and connect that too.
+    let is_in_none =
+        || sandbox::attached(&container).iter().any(|attached| attached.endpoint.network == "none");
+    if name_or_id == "none" && is_in_none() {
+        return empty_response(200);
+    }
+
+    let network = networks::find(&call.view().await?, name_or_id).map_err(to_failure)?;
     let pod = target(Pod::KIND, &container);
     let objects = call.writer(Pod::KIND);
 

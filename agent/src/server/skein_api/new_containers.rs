@@ -194,6 +194,10 @@ impl ContainerApi<'_> {
             return Err("these options need every node to run this release: finish the upgrade ('skein cluster status')".into());
         }
 
+        if view.version() >= features::REQUEST_FORMS {
+            translation.form.store(&mut translation.pod);
+        }
+
         translation.pod.0["spec"]["containers"][0]["imagePullPolicy"] =
             json!(match options.pull.unwrap_or("missing") {
                 "always" => "Always",
@@ -355,6 +359,7 @@ impl ContainerApi<'_> {
                 stored_object(view, Network::KIND, "", name)
                     .map_or(String::new(), |network_object| containers::id(&network_object.0))
             },
+            find_container: &|name_or_id| self.find_container(view, name_or_id).ok(),
             now: clock::wall(),
         };
 

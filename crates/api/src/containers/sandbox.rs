@@ -235,6 +235,12 @@ pub fn addresses(pod: &Object) -> Vec<Ipv4Addr> {
     [first].into_iter().chain(reported_addresses.filter(|address| *address != first)).collect()
 }
 
+/// The MAC address of an interface for which none was requested.
+pub fn generated_mac(address: Ipv4Addr) -> String {
+    let [a, b, c, d] = address.octets();
+    format!("02:73:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
+}
+
 /// The networks of any pod, with the addresses that its node has reported. As in Docker, `host` and `none` count
 /// as networks, and a container that shares another's has none.
 pub fn attached(pod: &Object) -> Vec<Attached> {
@@ -275,8 +281,7 @@ pub fn attached(pod: &Object) -> Vec<Attached> {
             return Attached { endpoint, ..Attached::default() };
         };
 
-        let [a, b, c, d] = matching_interface.address.octets();
-        let mac = endpoint.mac.clone().unwrap_or_else(|| format!("02:73:{a:02x}:{b:02x}:{c:02x}:{d:02x}"));
+        let mac = endpoint.mac.clone().unwrap_or_else(|| generated_mac(matching_interface.address));
         let address = matching_interface.address.to_string();
         let gateway = matching_interface.gateway.to_string();
 

@@ -39,7 +39,12 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         draft.annotate(REMOVE, true);
     }
 
-    if draft.context.reschedule {
+    // Docker's request has no field for it, so `inspect` shows it as an annotation.
+    let annotation = draft.host.annotations.as_mut().and_then(|annotations| annotations.remove(RESCHEDULE));
+    if annotation.as_ref().is_some_and(|value| value != "true") {
+        return Err(format!("invalid annotation {RESCHEDULE}: set it to true, or remove it"));
+    }
+    if draft.context.reschedule || annotation.is_some() {
         draft.annotate(RESCHEDULE, true);
     }
 
@@ -86,7 +91,8 @@ fn translate_health_check(draft: &mut Draft<'_>) -> Result<(), String> {
         [] if is_requested => draft.warn(
             "the health check options have no effect: the image has no HEALTHCHECK, so add --health-cmd",
         ),
-        [] | ["NONE", ..] => {}
+        [] => {}
+        ["NONE", ..] => draft.result.form.no_health_check = is_requested,
         _ => {
             return Err(
                 "invalid health check: its test must be NONE, or CMD or CMD-SHELL with a command".into()

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 
-use api::containers::sandbox::{Endpoint, Link, Sandbox};
+use api::containers::sandbox::{Endpoint, Link, Sandbox, generated_mac};
 use api::containers::{HOSTNAME, names};
 use api::names::is_label;
 use api::network;
@@ -12,6 +12,9 @@ use serde_json::{Value, json};
 
 use super::{Draft, leftovers, take_flag, take_if_set, take_list, take_positive};
 use crate::ports;
+
+/// The size of `/dev/shm` unless the request gives one.
+pub(crate) const DEFAULT_SHM_BYTES: u64 = 64 << 20;
 
 pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     let mut sandbox =
@@ -26,6 +29,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         .and_then(|config| config.endpoints_config)
         .into_iter()
         .flatten()
+        .map(|(name, settings)| (name, without_state(settings)))
         .collect();
 
     let has_no_own_address = matches!(mode.as_str(), "host" | "none") || mode.starts_with("container:");
@@ -125,11 +129,33 @@ fn translate_networks(
     Ok(Some(endpoints).filter(|endpoints| !endpoints.is_empty()))
 }
 
+/// Removes the fields that describe an existing endpoint. Clients send back what `inspect` has shown them, but only
+/// `IPAMConfig` fixes an address.
+fn without_state(settings: EndpointSettings) -> EndpointSettings {
+    let current_address = settings.ip_address.and_then(|text| text.parse().ok());
+    let is_chosen = |mac: &String| current_address.map(generated_mac).as_ref() != Some(mac);
+
+    EndpointSettings {
+        mac_address: settings.mac_address.filter(is_chosen),
+        network_id: None,
+        endpoint_id: None,
+        gateway: None,
+        ip_address: None,
+        ip_prefix_len: None,
+        ipv6_gateway: None,
+        global_ipv6_address: None,
+        global_ipv6_prefix_len: None,
+        dns_names: None,
+        ..settings
+    }
+}
+
 /// Also returns warnings about the settings that have no effect.
 pub(crate) fn endpoint(
     network: String,
-    mut settings: EndpointSettings,
+    settings: EndpointSettings,
 ) -> Result<(Endpoint, Vec<String>), String> {
+    let mut settings = without_state(settings);
     let mut aliases = take_list(&mut settings.aliases);
     // Not sorted, because `inspect` shows them in the given order.
     let mut seen = BTreeSet::new();
@@ -140,14 +166,10 @@ pub(crate) fn endpoint(
     }
 
     let address = settings.ipam_config.as_mut().and_then(|config| take_if_set(&mut config.ipv4_address));
-    let fallback_address = take_if_set(&mut settings.ip_address);
-    let address = address
-        .or(fallback_address)
-        .map(|text| text.parse().map_err(|_| format!("--ip {text:?} is not an IPv4 address")));
+    let address =
+        address.map(|text| text.parse().map_err(|_| format!("--ip {text:?} is not an IPv4 address")));
     let mac = take_if_set(&mut settings.mac_address).map(|text| text.to_lowercase().replace('-', ":"));
 
-    // The network is already resolved, so its ID must not be reported as a leftover.
-    settings.network_id = None;
     let warnings = leftovers::check_remaining(&json!(settings))?;
 
     let endpoint = Endpoint { network, aliases, address: address.transpose()?, mac };
@@ -161,6 +183,10 @@ fn publish_ports(draft: &mut Draft<'_>, addressless_mode: Option<&String>) -> Re
     let mut exposed = take_list(&mut draft.config.exposed_ports);
     let publish_all = take_flag(&mut draft.host.publish_all_ports);
 
+    // `inspect` lists the image's ports too, whatever their protocol.
+    let image_ports = &draft.context.image["ExposedPorts"];
+    exposed.retain(|port| ports::is_supported(port) || image_ports.get(port).is_none());
+
     match addressless_mode {
         Some(_) if bindings.is_empty() && !publish_all => return Ok(()),
         Some(mode) if mode.starts_with("container:") => {
@@ -173,7 +199,7 @@ fn publish_ports(draft: &mut Draft<'_>, addressless_mode: Option<&String>) -> Re
             return Ok(());
         }
         None if publish_all => {
-            let image_ports = draft.context.image["ExposedPorts"].as_object().into_iter().flatten();
+            let image_ports = image_ports.as_object().into_iter().flatten();
             exposed
                 .extend(image_ports.map(|(port, _)| port.clone()).filter(|port| ports::is_supported(port)));
         }
@@ -194,6 +220,8 @@ fn publish_ports(draft: &mut Draft<'_>, addressless_mode: Option<&String>) -> Re
 
     let (ports, open_ports) = ports::translate(bindings, &exposed, publish_all)?;
     draft.container()["ports"] = ports;
+    draft.result.form.publish_all = publish_all;
+    draft.result.form.open_ports = open_ports.as_requested();
     draft.result.open_ports = open_ports;
 
     Ok(())
@@ -309,7 +337,8 @@ fn translate_shared_namespaces(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> 
         }
     }
 
-    if (ipc == "host" || sandbox.ipc_of.is_some()) && sandbox.shm_size.take().is_some() {
+    let shares_shm = ipc == "host" || sandbox.ipc_of.is_some();
+    if shares_shm && sandbox.shm_size.take().is_some_and(|bytes| bytes != DEFAULT_SHM_BYTES) {
         draft.warn(format!("--shm-size has no effect with --ipc {ipc}, which shares /dev/shm"));
     }
 

@@ -36,8 +36,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
             mounts::volume(&text, "/")
         }
     });
-    let long_form_mounts =
-        take_list(&mut draft.host.mounts).into_iter().map(|mount| mounts::of_request(&mount));
+    let long_form_mounts = take_long_form_mounts(draft)?.into_iter().map(Ok);
     let mut tmpfs: Vec<_> = draft.host.tmpfs.take().into_iter().flatten().collect();
     tmpfs.sort();
     let tmpfs = tmpfs.into_iter().map(|(path, options)| mounts::tmpfs(&format!("{path}:{options}")));
@@ -53,12 +52,12 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
             return Err(format!("invalid --volumes-from {text:?}: use NAME, NAME:ro or NAME:rw"));
         }
 
-        for mut mount in inheritable_mounts(&draft.colocate_with("--volumes-from", container)?) {
-            mount.read_only |= mode == "ro";
+        for mount in inheritable_mounts(&draft.colocate_with("--volumes-from", container)?, mode == "ro") {
             if !all_mounts.has_target(&mount.target) {
                 all_mounts.add(mount, draft)?;
             }
         }
+        draft.result.form.volumes_from.push(text);
     }
 
     let mut declared_paths = take_list(&mut draft.config.volumes);
@@ -74,8 +73,22 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     Ok(())
 }
 
+fn take_long_form_mounts(draft: &mut Draft<'_>) -> Result<Vec<Mount>, String> {
+    let requested = take_list(&mut draft.host.mounts);
+    let mounts = requested.iter().map(mounts::of_request).collect::<Result<Vec<_>, _>>()?;
+
+    for mount in &mounts {
+        draft.result.form.long_mounts.insert(mount.target.clone());
+        if matches!(mount.source, Source::Host { must_exist: false, .. }) {
+            draft.result.form.creating_mounts.insert(mount.target.clone());
+        }
+    }
+
+    Ok(mounts)
+}
+
 /// The bind mounts and volumes of another container, without its devices.
-fn inheritable_mounts(container: &Object) -> Vec<Mount> {
+pub(crate) fn inheritable_mounts(container: &Object, all_read_only: bool) -> Vec<Mount> {
     let devices = Process::of(container).unwrap_or_default().devices;
     let mounts = container.list("/spec/containers/0/volumeMounts").iter().filter_map(|volume_mount| {
         let volume =
@@ -86,7 +99,7 @@ fn inheritable_mounts(container: &Object) -> Vec<Mount> {
             None => Source::Named(volume["persistentVolumeClaim"]["claimName"].as_str()?.into()),
         };
 
-        let read_only = volume_mount["readOnly"] == true;
+        let read_only = all_read_only || volume_mount["readOnly"] == true;
         let sub_path = volume_mount["subPath"].as_str().map(String::from);
         Some(Mount {
             read_only,
@@ -117,7 +130,7 @@ impl Mounts {
                 "--mount: {path} does not exist; create it, or use -v, which creates a missing directory"
             )),
             Source::Named(name)
-                if draft.context.reschedule
+                if draft.is_rescheduled()
                     && mount.driver == Driver::Local
                     && mount.options.is_empty()
                     && !(draft.context.is_shared_volume)(name) =>

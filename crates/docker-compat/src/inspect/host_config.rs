@@ -1,16 +1,20 @@
 //! The `HostConfig` of an inspect response.
 
 use api::containers::lifecycle::RESTART;
+use api::containers::names;
 use api::containers::process::Process;
 use api::containers::sandbox::{self, Sandbox};
 use api::quantity::Quantity;
 use api::{Object, containers};
 use serde_json::{Map, Value, json};
 
+use super::mounts::MountFields;
 use super::{bindings, items, text, volume_of};
+use crate::create::sandbox::DEFAULT_SHM_BYTES;
+use crate::request_form::RequestForm;
 
-/// `mounts` are the response's `Mounts`.
-pub(super) fn of(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]) -> Value {
+pub(super) fn of(pod: &Object, form: &RequestForm, process: &Process, mounts: &MountFields) -> Value {
+    let spec = &pod.0["spec"]["containers"][0];
     let policy = match pod.text("/spec/restartPolicy") {
         "Never" => "no",
         "OnFailure" => "on-failure",
@@ -35,10 +39,14 @@ pub(super) fn of(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]
         "MemoryReservation": process.memory_reservation.unwrap_or(0), "CpuShares": process.cpu_shares.unwrap_or(0),
         "CpusetCpus": process.cpuset_cpus.as_deref().unwrap_or(""), "OomScoreAdj": process.oom_score_adj.unwrap_or(0),
         "PidsLimit": number(containers::PIDS_LIMIT), "Ulimits": list_or_null(ulimits),
-        "LogConfig": {"Type": "json-file", "Config": logs},
+        "LogConfig": {"Type": "json-file", "Config": logs}, "PublishAllPorts": form.publish_all,
     });
 
-    for part in [access_fields(pod, spec, process, mounts), namespace_fields(pod)] {
+    if pod.annotation_is_true(containers::RESCHEDULE) {
+        config["Annotations"] = json!({containers::RESCHEDULE: "true"});
+    }
+
+    for part in [access_fields(pod, spec, process), mount_fields(mounts), namespace_fields(pod)] {
         for (name, value) in part.as_object().into_iter().flatten() {
             config[name] = value.clone();
         }
@@ -52,20 +60,33 @@ fn list_or_null<T: Into<Value>>(items: impl Iterator<Item = T>) -> Value {
     Some(items.collect::<Value>()).filter(|all| *all != json!([])).unwrap_or_default()
 }
 
+fn mount_fields(mounts: &MountFields) -> Value {
+    let mut fields = json!({
+        "Binds": list_or_null(mounts.binds.iter().cloned()),
+        "VolumesFrom": list_or_null(mounts.volumes_from.iter().cloned()),
+    });
+
+    if !mounts.mounts.is_empty() {
+        fields["Mounts"] = json!(mounts.mounts);
+    }
+    if !mounts.tmpfs.is_empty() {
+        fields["Tmpfs"] = json!(mounts.tmpfs);
+    }
+
+    fields
+}
+
 /// What the container may reach of its node.
-fn access_fields(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]) -> Value {
+fn access_fields(pod: &Object, spec: &Value, process: &Process) -> Value {
     let security = &spec["securityContext"];
     let options = [
         ("no-new-privileges", security["allowPrivilegeEscalation"] == false),
         ("seccomp=unconfined", security["seccompProfile"]["type"] == "Unconfined"),
+        ("seccomp=builtin", security["seccompProfile"]["type"] == "RuntimeDefault"),
     ];
     let options = options.into_iter().filter(|(_, is_enabled)| *is_enabled).map(|(name, _)| name.to_owned());
     let options = options.chain(apparmor_option(&security["appArmorProfile"]));
 
-    let binds = mounts.iter().filter(|mount| mount["Type"] != "tmpfs").map(|mount| {
-        let source = text(&mount[if mount["Type"] == "bind" { "Source" } else { "Name" }]);
-        format!("{source}:{}{}", text(&mount["Destination"]), if mount["RW"] == true { "" } else { ":ro" })
-    });
     let devices = process.devices.iter().map(|device| {
         let mount = items(&spec["volumeMounts"]).find(|mount| mount["name"] == device.volume).unwrap_or(&Value::Null);
         let path = &volume_of(pod, &mount["name"])["hostPath"]["path"];
@@ -76,7 +97,7 @@ fn access_fields(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]
         "Privileged": security["privileged"] == true, "ReadonlyRootfs": security["readOnlyRootFilesystem"] == true,
         "CapAdd": security["capabilities"]["add"], "CapDrop": security["capabilities"]["drop"],
         "SecurityOpt": list_or_null(options),
-        "GroupAdd": list_or_null(process.groups.iter().cloned()), "Binds": list_or_null(binds), "Devices": devices.collect::<Value>(),
+        "GroupAdd": list_or_null(process.groups.iter().cloned()), "Devices": devices.collect::<Value>(),
     })
 }
 
@@ -111,13 +132,15 @@ fn namespace_fields(pod: &Object) -> Value {
     });
     let sysctls = items(&spec["securityContext"]["sysctls"])
         .map(|item| (text(&item["name"]).into(), item["value"].clone()));
+    let own_name = names::display_name(&pod.0);
+    let links = sandbox.links.iter().map(|link| format!("/{}:/{own_name}/{}", link.container, link.alias));
 
     json!({
         "NetworkMode": mode("hostNetwork", &sandbox.network_of, &network), "PidMode": mode("hostPID", &sandbox.pid_of, ""),
         "IpcMode": mode("hostIPC", &sandbox.ipc_of, "private"), "Init": spec["shareProcessNamespace"] == true,
-        "ShmSize": sandbox.shm_size.unwrap_or(64 << 20), "Sysctls": sysctls.collect::<Map<_, _>>(),
+        "ShmSize": sandbox.shm_size.unwrap_or(DEFAULT_SHM_BYTES), "Sysctls": sysctls.collect::<Map<_, _>>(),
         "Dns": spec["dnsConfig"]["nameservers"], "DnsSearch": spec["dnsConfig"]["searches"], "DnsOptions": list_or_null(options),
         "ExtraHosts": list_or_null(hosts.chain(gateways)),
-        "Links": list_or_null(sandbox.links.iter().map(|link| format!("{}:{}", link.container, link.alias))),
+        "Links": list_or_null(links),
     })
 }

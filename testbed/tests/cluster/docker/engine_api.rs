@@ -6,7 +6,7 @@ use crate::support::shell::sh;
 use crate::support::world::World;
 
 /// The status code and the body. `request` is a method, a path and further arguments of curl.
-fn call(world: &World, host: usize, request: &str) -> (u16, String) {
+pub fn call(world: &World, host: usize, request: &str) -> (u16, String) {
     let (method, rest) = request.split_once(' ').unwrap();
     let curl = format!(
         "curl -gs --unix-socket /run/skein/docker.sock -w '%{{http_code}}' -X {method} localhost{rest}"

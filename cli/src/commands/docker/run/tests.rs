@@ -99,6 +99,7 @@ fn inspect_returns_what_the_flags_asked_for() {
             image: &Value::Null,
             volume: &|_| Value::Null,
             network_id: &|_| String::new(),
+            find_container: &|_| None,
             now: jiff::Timestamp::UNIX_EPOCH,
         };
         assert_eq!(

@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo check test lint fmt docs bench bench-store perf release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz fuzz-guided leaks vm vm-replicated clients parity console-test
+.PHONY: help demo check test lint fmt docs bench bench-store perf release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz fuzz-guided leaks vm vm-replicated clients parity parity-docker console-test
 
 # Handed to demo, chaos, bench, check and test: make demo ARGS=--once, make test ARGS='-E "package(api)"'
 ARGS ?=
@@ -49,7 +49,7 @@ SIM = scripts/cargo.sh test --locked --profile $(SIM_PROFILE) -p raft-store --te
 SIM_PROFILE := sim
 
 help: ## Show this list
-	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | while IFS=$$'\t' read -r target text; do printf '  make %-12s %s\n' "$$target" "$$text"; done
+	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | while IFS=$$'\t' read -r target text; do printf '  make %-13s %s\n' "$$target" "$$text"; done
 
 demo: ## Run nginx and Redis on a local three-node cluster, and kill a node (needs root; ARGS=--once exits when done; SKEIN_BIN=FILE runs that binary and compiles nothing)
 	@exec scripts/demo.sh $(ARGS)
@@ -148,6 +148,11 @@ parity: ## Compare the API's responses with kube-apiserver's (needs root and mic
 	@$(SETUP_CLUSTER) parity
 	@scripts/build.sh --workspace --bins
 	@$(ENV); exec $(BUILT)/debug/testbed lend setpriv --pdeathsig KILL .cache/python/bin/python -B testbed/parity $(ARGS)
+
+parity-docker: ## Compare the Engine API's responses with those of Debian 13's Docker daemon (needs root; ARGS: TOPIC[/CASE]...)
+	@$(SETUP_CLUSTER) parity-docker
+	@scripts/build.sh --workspace --bins
+	@$(ENV); PYTHONPATH=testbed/parity exec $(BUILT)/debug/testbed lend-engines setpriv --pdeathsig KILL .cache/python/bin/python -B -m engine $(ARGS)
 
 console-test: ## Test the web console in Chromium against a cluster (needs root; ARGS are passed to Playwright)
 	@$(SETUP_CLUSTER) console

@@ -29,11 +29,11 @@ fi
 
 for purpose in "$@"; do
     case $purpose in
-        demo | test | console | bench* | vm* | clients | parity) provide_busybox ;;&
+        demo | test | console | bench* | vm* | clients | parity*) provide_busybox ;;&
         test | vm | clients) provide_kubectl ;;&
         check | lint) require_linters ;;&
         lint | console) console_tools ;;&
-        lint | parity | programs) python_environment .cache/python testbed/parity/requirements.txt ;;&
+        lint | parity* | programs) python_environment .cache/python testbed/parity/requirements.txt ;;&
         bench-api | parity) conda_forge apiserver "kubernetes-server=$APISERVER" "etcd=$APISERVER_ETCD" ;;&
         bench-compose | programs | vm-replicated) conda_forge compose "docker-compose=$COMPOSE" "docker-cli=$DOCKER_CLI" ;;&
         test)
@@ -46,6 +46,7 @@ for purpose in "$@"; do
         fuzz) cargo_tool cargo-fuzz "$FUZZ" --debug || fail "cargo-fuzz could not be built" ;;
         amd64 | arm64) cross_toolchain "$purpose" ;;
         docs) provide_mdbook ;;
+        parity-docker) provide_dockerd ;;
         clients) other_clients ;;
         programs) third_party_programs ;;
     esac

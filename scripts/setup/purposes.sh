@@ -4,7 +4,7 @@
 # The caller sets `purposes`, `build` and `install`.
 
 PURPOSES=(demo test check lint console bench bench-api bench-compose bench-volumes bench-net package amd64 arm64 vm vm-arm64
-    vm-replicated clients parity programs fuzz docs)
+    vm-replicated clients parity parity-docker programs fuzz docs)
 OLDEST_NODE=18.18
 
 validate_purposes() {
@@ -201,6 +201,13 @@ needs_of() {
         parity)
             needs_of bench-api
             need_program openssl
+            needs_of_python
+            ;;
+        parity-docker)
+            needs_of_nodes
+            need_program debootstrap
+            need_program dpkg-deb dpkg
+            need_program docker-registry
             needs_of_python
             ;;
         programs)

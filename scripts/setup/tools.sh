@@ -20,6 +20,7 @@ HELM=4.2.0
 COMPOSE=5.5.1
 DOCKER_CLI=29.5.2
 K9S=0.50.18
+DOCKERD_SUITE=trixie
 
 tools=$PWD/.cache/tools
 
@@ -123,6 +124,26 @@ conda_forge() {
     micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "$@" >/dev/null ||
         fail "micromamba could not install $*"
     echo "$*" >"$prefix/installed"
+}
+
+# Unpacks Debian 13's Docker daemon and its dependencies into .cache/dockerd. No package's scripts run: a testbed node mounts the
+# directory usr over its own.
+provide_dockerd() {
+    local root=$PWD/.cache/dockerd package program
+    [ "$(cat "$root/installed" 2>/dev/null)" != $DOCKERD_SUITE ] || return 0
+
+    say "debootstrap: downloading docker.io of Debian's suite $DOCKERD_SUITE"
+    rm -rf "$root"
+    mkdir -p "$root"
+    PATH=$PATH:/usr/sbin debootstrap --download-only --variant=minbase --include=docker.io,iptables,procps $DOCKERD_SUITE "$root/download" >"$root/log" ||
+        fail "debootstrap could not download docker.io: see $root/log"
+
+    for package in "$root"/download/var/cache/apt/archives/*.deb; do dpkg-deb --extract "$package" "$root"; done
+    # The package's script would choose these.
+    for program in iptables ip6tables; do ln -sf xtables-nft-multi "$root/usr/sbin/$program"; done
+
+    rm -rf "$root/download"
+    echo $DOCKERD_SUITE >"$root/installed"
 }
 
 # A second version of kubectl, Python's client libraries, and a program that uses Rust's.

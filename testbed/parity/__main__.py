@@ -20,14 +20,13 @@ from differences import Known
 from normalize import Normalizer
 from play import play
 from server import Kubeconfig, Server
+from verdict import LISTS, Verdict
 
 HERE = Path(__file__).parent
-LISTS = "intended.yaml", "gaps.yaml"
 # Set inside --shell: the process that holds the running reference.
 HOLDER = "SKEIN_PARITY_REFERENCE"
 CONCURRENT_CASES = 4
 GENERATED_PERCENT = 10
-LINE_WIDTH = 400
 
 
 def run(case: Case, skein: Server, peer: Server) -> list[str] | CaseError:
@@ -54,27 +53,11 @@ def check(selected: list[Case], known: list[Known], skein: Server, peer: Server,
     errors = [result for result in results if isinstance(result, CaseError)]
     found += [line for result in results if isinstance(result, list) for line in result]
     played = [case.name for case, result in zip(selected, results, strict=True) if isinstance(result, list)]
-    listed = {line: [entry for entry in known if entry.matches(line)] for line in found}
-    unlisted = [line for line in found if not listed[line]]
-    used = {entry for entries in listed.values() for entry in entries}
-    # A line with a wildcard in its case may be about a case that did not run.
-    stale = [e for e in known if e not in used and ((complete and not errors) or any(map(e.concerns, played)))]
+    verdict = Verdict(found, known, errors)
+    stale = verdict.stale(played, complete=complete)
     stale = [entry for entry in stale if not (sampled and entry.pattern.startswith(generated.TOPIC))]
-
-    log = reference.LOGS / "differences.txt"
-    log.write_text("".join(f"{listed[line][0].file if listed[line] else 'unlisted'} {line}\n" for line in found))
-    for line in unlisted:
-        print("unlisted:", line if len(line) <= LINE_WIDTH else line[:LINE_WIDTH] + "*")
-    for entry in stale:
-        print(f"no longer occurs, remove it from {entry.file}: {entry.pattern}")
-    for error in errors:
-        print("error:", error)
-    print(f"parity: {len(selected)} cases, {sum(len(case.steps) for case in selected)} steps, {len(found)} differences in {log}")
-    for name in LISTS:
-        count = sum(entries[0].file == name for entries in listed.values() if entries)
-        print(f"parity: {name}: {count} differences, {len({e.reason for e in used if e.file == name})} reasons")
-    print(f"parity: {len(unlisted)} unlisted, {len(stale)} no longer occur, {len(errors)} errors")
-    return not (unlisted or stale or errors)
+    scope = f"{len(selected)} cases, {sum(len(case.steps) for case in selected)} steps"
+    return verdict.report(scope, stale, reference.LOGS / "differences.txt")
 
 
 def main() -> int:

@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -110,8 +111,8 @@ def _credentials(identity: Json) -> tuple[list[tuple[str, str]], bool]:
     return headers, "token" not in identity
 
 
-def load(directory: Path) -> list[Case]:
-    cases = []
+def read(directory: Path) -> Iterator[tuple[str, list[dict[str, Any]]]]:
+    """Yields the name of each case, and its steps as they are written."""
     for file in sorted(directory.glob("*.yaml")):
         text = file.read_text()
         names = re.findall(r"^([\w-]+):", text, re.MULTILINE)
@@ -119,9 +120,11 @@ def load(directory: Path) -> list[Case]:
             raise CaseError(f"{file.name} repeats {', '.join(repeated)}")
         for key, steps in yaml.safe_load(text).items():
             if not key.startswith("."):
-                name = f"{file.stem}/{key}"
-                cases.append(Case(name, [parse_step(name, step) for step in (steps if isinstance(steps, list) else [steps])]))
-    return cases
+                yield f"{file.stem}/{key}", steps if isinstance(steps, list) else [steps]
+
+
+def load(directory: Path) -> list[Case]:
+    return [Case(name, [parse_step(name, step) for step in steps]) for name, steps in read(directory)]
 
 
 def parse_step(case: str, written: dict[str, Any]) -> Step:

@@ -25,6 +25,7 @@ pub mod syscall_faults;
 mod testbed;
 pub mod wire;
 pub mod with_cluster;
+pub mod with_engines;
 
 pub use ::scenario::{process, report};
 pub use host::{Host, HostError, KillMode};

@@ -9,7 +9,7 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use testbed::cluster::Fault;
 use testbed::playground::ClusterDirectory;
 use testbed::syscall_faults::SyncKind;
-use testbed::{bench, chaos, demo, images, init, playground, syscall_faults, with_cluster};
+use testbed::{bench, chaos, demo, images, init, playground, syscall_faults, with_cluster, with_engines};
 
 /// Run multi-host test clusters on one machine, and inject faults into them.
 #[derive(Debug, Parser)]
@@ -74,6 +74,12 @@ enum Commands {
         /// Directory for the hosts' data and logs [default: .cache/lend].
         #[arg(long)]
         directory: Option<PathBuf>,
+    },
+    /// Run a command with SKEIN_SOCKET and DOCKER_SOCKET set to a temporary node and a temporary Docker daemon.
+    #[command(name = "lend-engines", hide = true)]
+    WithEngines {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
+        command: Vec<String>,
     },
     #[command(name = "own", hide = true)]
     ServeCluster { launch: String },
@@ -182,6 +188,11 @@ fn run(command: Commands, matches: &clap::ArgMatches) -> io::Result<ExitCode> {
         Commands::WithCluster { command, directory } => {
             let directory = directory.unwrap_or_else(|| images::cache().join("lend"));
             let status = with_cluster::run(&directory, &command).map_err(io::Error::other)?;
+            return Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+        }
+        Commands::WithEngines { command } => {
+            let status =
+                with_engines::run(&images::cache().join("engines"), &command).map_err(io::Error::other)?;
             return Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         Commands::HostInit { setup } => init::main(&setup)?,

@@ -1,0 +1,57 @@
+lifecycle:
+  - {POST: /networks/create, body: {Name: front, Labels: {app: shop}}, save: front}
+  - {POST: /networks/create, body: {Name: front}, status: 409}
+  - {START: c1, body: {HostConfig: {NetworkMode: front}}}
+  - {GET: /networks/front}
+  - {GET: /networks, filters: {label: [app=shop]}, compare: [0.Id, "1"]}
+  - {DELETE: /networks/front, status: 403}
+  - {DELETE: "/containers/c1?force=1"}
+  - {DELETE: "/networks/${front.Id}"}
+  - {GET: /networks/front, status: 404, compare: [message]}
+  - {DELETE: /networks/bridge, status: 403}
+
+predefined:
+  - {GET: /networks/bridge, compare: [Name]}
+  - {GET: /networks/host, compare: [Name, Id]}
+  - {GET: /networks/none, compare: [Name, Id]}
+
+unused:
+  - {POST: /networks/create, body: {Name: front}}
+  - {GET: /networks, filters: {dangling: ["true"]}, compare: [0.Name, "1"]}
+  - {POST: /networks/prune}
+
+connect:
+  - {POST: /networks/create, body: {Name: back, IPAM: {Config: [{Subnet: 10.50.0.0/24, Gateway: 10.50.0.1}]}}, save: back}
+  - {START: c1}
+  - {POST: /networks/back/connect, body: {Container: c1, EndpointConfig: {Aliases: [db], IPAMConfig: {IPv4Address: 10.50.0.9}}}}
+  - {GET: /containers/c1/json, compare: [NetworkSettings.Networks.back]}
+  - {POST: /networks/back/connect, body: {Container: c1}, status: 403}
+  - {POST: /networks/back/disconnect, body: {Container: c1}}
+  - {POST: /networks/back/disconnect, body: {Container: c1}, status: 500}
+  - {POST: /networks/nothing/connect, body: {Container: c1}, status: 404}
+  - {POST: /networks/back/connect, body: {Container: nothing}, status: 404}
+
+# Only IPAMConfig fixes an address.
+address-is-state:
+  - {POST: /networks/create, body: {Name: back, IPAM: {Config: [{Subnet: 10.50.0.0/24}]}}}
+  - START: c1
+    body: {HostConfig: {NetworkMode: back}, NetworkingConfig: {EndpointsConfig: {back: {IPAddress: 10.50.0.99, IPPrefixLen: 24}}}}
+  - {GET: /containers/c1/json, compare: [NetworkSettings.Networks.back.IPAddress, NetworkSettings.Networks.back.IPAMConfig]}
+
+names:
+  - {POST: /networks/create, body: {Name: front}}
+  - START: web
+    body: {Cmd: [httpd, -f, -h, /www], HostConfig: {NetworkMode: front}, NetworkingConfig: {EndpointsConfig: {front: {Aliases: [shop]}}}}
+  - {START: client, body: {HostConfig: {NetworkMode: front}}}
+  - {EXEC: client, body: "for i in $(busybox seq 100); do wget -qO- shop 2>/dev/null && break; sleep 0.1; done; wget -qO- web"}
+  - {EXEC: client, body: "nslookup -type=a web. 127.0.0.11 2>&1 | busybox grep -c ^Name"}
+  - {EXEC: client, body: busybox grep nameserver /etc/resolv.conf}
+
+ipv6-subnet:
+  - POST: /networks/create
+    body: {Name: ignored, IPAM: &both {Config: [{Subnet: 10.51.0.0/24}, {Subnet: "fd00:51::/64"}]}}
+    compare: [Id]
+  - {GET: /networks/ignored, compare: [EnableIPv6, IPAM.Config.0.Subnet, IPAM.Config.1.Subnet]}
+  - {DELETE: /networks/ignored}
+  - {POST: /networks/create, body: {Name: enabled, EnableIPv6: true, IPAM: *both}, compare: [Id]}
+  - {GET: /networks/enabled, compare: [EnableIPv6]}

@@ -122,9 +122,10 @@ def interrupt_resync(role: Role, interrupt: Callable[[Machines, str], None], cur
     current.wait_up_to(8)
     machines.heal()
 
-    # This fails if the copy is not attached, and then the throttle is gone too.
+    # The peer has adopted the throttle. This fails if a copy is not attached, and then it has none.
     options = [f"--{name}={value}" for name, value in re.findall(r"(c-plan-ahead|resync-rate)\s+(\w+);", configuration)]
-    machines.shell(volume.secondary, f"drbdsetup disk-options {volume.minor} {' '.join(options)} || true")
+    for node in volume.nodes:
+        machines.shell(node, f"drbdsetup disk-options {volume.minor} {' '.join(options)} || true")
 
 
 def fill_disk(role: Role, current: Round) -> None:

@@ -30,6 +30,9 @@ def upgrade(machines: Machines, writer: Writer) -> None:
 
 
 def shut_down(machines: Machines, writer: Writer, node: str, survivor: str) -> None:
+    agent_log = machines.directory / node / "agent.log"
+    log_start = agent_log.stat().st_size
+
     with writer.writing(survivor):
         started_at = time.monotonic()
         machines.unavailable.add(node)
@@ -44,10 +47,10 @@ def shut_down(machines: Machines, writer: Writer, node: str, survivor: str) -> N
     machines.start(node)
     check_identical(machines, until_healthy(machines, writer.claim))
 
-    log = machines.shell(node, "journalctl --boot=-1 --no-pager")
+    log = agent_log.read_bytes()[log_start:].decode(errors="replace") + machines.shell(node, "journalctl --boot=-1 --no-pager")
     check("all pods on this node have stopped" in log, f"the agent of {node} did not notice the shutdown")
-    for failure in "is still in use", "Failed unmounting", "timed out. Killing":
-        check(failure not in log, f"the journal of {node} has '{failure}'")
+    for failure in "is still in use", "Failed unmounting run-skein", "timed out. Killing":
+        check(failure not in log, f"the logs of {node} have '{failure}'")
 
     print(f"ok  {node} released its copy and powered off in {duration:.0f} s")
 

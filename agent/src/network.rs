@@ -507,6 +507,7 @@ impl NetworkState {
             self.settings.network.default_network().block(member.block).map(node_address)
         };
         services.set_private_ports(self.replication_links.private_ports(&me.name, overlay_address));
+        services.set_registry_port(self.settings.registry_port);
 
         let networks = &self.services.networks;
         let peer = |member: &Member| Peer {
@@ -537,8 +538,7 @@ impl NetworkState {
         });
 
         let dead_members = members.iter().filter(|member| excluded.dead.contains(&member.name));
-        let Settings { network, local_address, publish_addresses, checksum_offload, registry_port } =
-            &self.settings;
+        let Settings { network, local_address, publish_addresses, checksum_offload, .. } = &self.settings;
         let (node_port_addresses, node_port_ranges) = published(publish_addresses, *local_address);
         let [local_dns, fallback_dns] = network.dns_addresses();
 
@@ -553,7 +553,6 @@ impl NetworkState {
             node_port_addresses,
             node_port_ranges,
             vxlan_port: network.vxlan_port,
-            registry_port: *registry_port,
             encryption: Default::default(),
             checksum_offload: *checksum_offload,
             dead_blocks: dead_members

@@ -80,8 +80,6 @@ pub struct Desired {
     pub node_port_ranges: Vec<Ipv4Net>,
     /// The UDP port of the overlay.
     pub vxlan_port: u16,
-    /// The TCP port on which this node's registry listens.
-    pub registry_port: u16,
     pub checksum_offload: ChecksumOffload,
     pub encryption: crate::encryption::Encryption,
     /// The blocks of nodes that are confirmed dead. Established connections to their pods are dropped once.

@@ -13,7 +13,7 @@ use super::{Service, ServiceId};
 /// may connect. `None` closes the port. The same port of that peer is reserved for this node's own connections.
 pub type PrivatePorts = BTreeMap<u16, Option<Ipv4Addr>>;
 
-/// Services in the order of their IDs, and the ports on which the node itself serves a single peer.
+/// Services in the order of their IDs, and the ports on which the node itself serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Services {
     by_id: OrdMap<ServiceId, Arc<Service>>,
@@ -21,6 +21,8 @@ pub struct Services {
     balanced: OrdMap<ServiceId, Arc<Service>>,
     /// Not a field of `Desired`, because programs construct that with a struct literal.
     private_ports: Arc<PrivatePorts>,
+    /// Here for the same reason.
+    registry_port: Option<u16>,
 }
 
 impl Services {
@@ -62,6 +64,15 @@ impl Services {
 
     pub fn set_private_ports(&mut self, ports: PrivatePorts) {
         self.private_ports = Arc::new(ports);
+    }
+
+    /// The TCP port on which this node's registry listens.
+    pub fn registry_port(&self) -> u16 {
+        self.registry_port.unwrap_or(api::reference::OWN_REGISTRY_PORT)
+    }
+
+    pub fn set_registry_port(&mut self, port: u16) {
+        self.registry_port = Some(port);
     }
 
     /// The old and the new version of each Service that differs.

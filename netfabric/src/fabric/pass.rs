@@ -221,7 +221,6 @@ pub(super) fn probe_script(has_socket_match: bool) -> String {
         node_port_addresses: BTreeSet::new(),
         node_port_ranges: Vec::new(),
         vxlan_port: 4789,
-        registry_port: api::reference::OWN_REGISTRY_PORT,
         encryption: Default::default(),
         checksum_offload: Default::default(),
         filters: Vec::new(),

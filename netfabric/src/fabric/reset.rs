@@ -71,7 +71,6 @@ fn empty_desired() -> Desired {
         node_port_addresses: BTreeSet::new(),
         node_port_ranges: Vec::new(),
         vxlan_port: 0,
-        registry_port: api::reference::OWN_REGISTRY_PORT,
         encryption: Default::default(),
         checksum_offload: Default::default(),
         filters: Vec::new(),

@@ -71,7 +71,6 @@ pub fn desired() -> Desired {
         node_port_addresses: BTreeSet::from([Ipv4Addr::new(192, 168, 0, 1)]),
         node_port_ranges: Vec::new(),
         vxlan_port: 4789,
-        registry_port: api::reference::OWN_REGISTRY_PORT,
         encryption: Default::default(),
         checksum_offload: Default::default(),
         filters: Vec::new(),

@@ -177,9 +177,10 @@ pub fn registry_frontends(desired: &Desired) -> Vec<(Frontend, BTreeSet<Endpoint
     }
 
     // This node's clients use the first address, and the fallback of other nodes the second.
-    if desired.registry_port != OWN_REGISTRY_PORT {
+    let port = desired.services.registry_port();
+    if port != OWN_REGISTRY_PORT {
         for address in [dns.local, network.overlay] {
-            frontends.push(route(address, Endpoint { address, port: desired.registry_port }));
+            frontends.push(route(address, Endpoint { address, port }));
         }
     }
 

@@ -45,7 +45,7 @@ fn nothing_in_a_valid_state_is_rejected() {
 #[test]
 fn moved_registry_keeps_its_port_at_the_clusters_addresses_only() {
     let mut state = desired();
-    state.registry_port = 5050;
+    state.services.set_registry_port(5050);
     state.pods[1].host_ports = vec![host_port(5000)];
     assert_eq!(plan(&state, &empty_host()).refused, []);
 

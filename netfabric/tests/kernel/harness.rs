@@ -288,7 +288,6 @@ impl World {
             node_port_addresses: [node.underlay()].into(),
             node_port_ranges: Vec::new(),
             vxlan_port: 4789,
-            registry_port: api::reference::OWN_REGISTRY_PORT,
             encryption: Default::default(),
             checksum_offload: Default::default(),
             filters: Vec::new(),

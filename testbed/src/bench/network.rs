@@ -212,7 +212,6 @@ fn services(count: u16, first_octet: u8) -> Option<Desired> {
         node_port_addresses: Default::default(),
         node_port_ranges: Vec::new(),
         vxlan_port: 4789,
-        registry_port: api::reference::OWN_REGISTRY_PORT,
         encryption: Default::default(),
         checksum_offload: Default::default(),
         filters: Vec::new(),

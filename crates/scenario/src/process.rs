@@ -3,13 +3,14 @@
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,8 @@ use crate::clock;
 
 /// How long output may still trickle in from grandchildren after a command ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long reading may take once all output has been written.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,6 +131,7 @@ pub fn run_until(
 #[derive(Debug)]
 pub struct Collector {
     bytes: Arc<Mutex<Vec<u8>>>,
+    stream: Arc<File>,
     thread: JoinHandle<()>,
 }
 
@@ -141,10 +145,11 @@ impl Collector {
     pub fn of(stream: OwnedFd) -> io::Result<Collector> {
         let bytes = Arc::new(Mutex::new(Vec::new()));
         let thread_bytes = Arc::clone(&bytes);
-        let thread = clock::thread("output", move || {
-            collect(File::from(stream), &thread_bytes);
-        })?;
-        Ok(Collector { bytes, thread })
+        let stream = Arc::new(File::from(stream));
+        let thread_stream = Arc::clone(&stream);
+
+        let thread = clock::thread("output", move || collect(&thread_stream, &thread_bytes))?;
+        Ok(Collector { bytes, stream, thread })
     }
 
     /// The output so far.
@@ -154,12 +159,21 @@ impl Collector {
 
     /// All of it, unless a grandchild keeps the stream open.
     pub fn finish(&self) -> String {
-        clock::poll(DRAIN_TIMEOUT, Duration::from_millis(1), || self.thread.is_finished().then_some(()));
+        // On a busy machine, the thread may not have run yet.
+        let timeout = if self.is_closed() { READ_TIMEOUT } else { DRAIN_TIMEOUT };
+
+        clock::poll(timeout, Duration::from_millis(1), || self.thread.is_finished().then_some(()));
         self.text()
+    }
+
+    /// Whether no process can write to the stream any more.
+    fn is_closed(&self) -> bool {
+        let mut descriptors = [PollFd::new(self.stream.as_fd(), PollFlags::empty())];
+        poll(&mut descriptors, PollTimeout::ZERO).is_ok_and(|hangup_count| hangup_count > 0)
     }
 }
 
-fn collect(mut stream: File, bytes: &Mutex<Vec<u8>>) {
+fn collect(mut stream: &File, bytes: &Mutex<Vec<u8>>) {
     let mut buffer = [0; 16 * 1024];
     loop {
         match stream.read(&mut buffer) {

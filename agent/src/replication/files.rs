@@ -1,7 +1,7 @@
 //! The two files of a copy, and their loop devices. Everything here runs in a helper process.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -268,6 +268,18 @@ pub struct Grow {
     pub size: u64,
 }
 
+impl Grow {
+    /// The loop devices are extended last, and never beyond their files.
+    fn is_complete(&self) -> io::Result<bool> {
+        let mut total_bytes = 0;
+        for device in loop_devices(&self.directory)? {
+            total_bytes += File::open(device)?.seek(SeekFrom::End(0))?;
+        }
+
+        Ok(total_bytes == self.size + metadata_size(self.size))
+    }
+}
+
 impl Job for Grow {
     const NAME: &'static str = "grow-copy";
     type Output = ();
@@ -277,6 +289,11 @@ impl Job for Grow {
     }
 
     fn run(self) -> io::Result<()> {
+        // The job is repeated whenever its commit loses to another, and its syncs would slow a resynchronization.
+        if self.is_complete()? {
+            return Ok(());
+        }
+
         child::with_long_timeout(|| {
             // DRBD uses a larger data file as soon as it can, and needs the bitmap for it then.
             for (name, size) in [(METADATA, metadata_size(self.size)), (DATA, self.size)] {

@@ -65,7 +65,8 @@ fn describe(cx: Context<'_>, view: &View, claim: &Object) -> Value {
     let Some(bound_volume) = bound_volume(view, claim) else {
         let mut volume = docker_compat::inspect::volume(&claim.0, &Value::Null);
         if driver_of(view, claim) == Driver::Replicated {
-            volume["Status"] = json!({"State": "Pending"});
+            let problems = Vec::from_iter(control::provisioning_error(claim));
+            volume["Status"] = json!({"State": "Pending", "Problems": problems});
         }
         return volume;
     };
@@ -75,7 +76,7 @@ fn describe(cx: Context<'_>, view: &View, claim: &Object) -> Value {
 
     let mut volume = docker_compat::inspect::volume(&claim.0, &bound_volume.0);
     if let Some(replicated_volume) = replicated::describe(view, &bound_volume) {
-        volume["Status"] = replication_status(&replicated_volume);
+        volume["Status"] = replication_status(&replicated_volume, claim);
     }
     if let Some(node) = bound_volume.annotation(MOVING_TO) {
         volume["Status"]["MovingTo"] = json!(node);
@@ -93,11 +94,16 @@ fn driver_of(view: &View, claim: &Object) -> Driver {
 }
 
 /// The field `Status`, which Docker leaves to the driver.
-fn replication_status(volume: &ReplicatedVolume) -> Value {
+fn replication_status(volume: &ReplicatedVolume, claim: &Object) -> Value {
     let record = &volume.record;
     let copies = [("Primary", &record.primary), ("Secondary", &record.secondary)].map(|(role, replica)| {
         json!({"Node": replica.node, "Role": role, "State": replica.state, "NodeDown": volume.is_down(&replica.node)})
     });
+
+    let resize_error = api::replication::resize_error(claim);
+    let mut problems = record.problems();
+    problems.extend(volume.down_nodes.iter().map(|node| format!("{node} is down")));
+    problems.extend(resize_error.map(String::from));
 
     let mut status = json!({
         "State": volume.status().to_string(),
@@ -105,9 +111,11 @@ fn replication_status(volume: &ReplicatedVolume) -> Value {
         "Secondary": record.secondary.node,
         "Size": size::quantity(record.file_system_size),
         "Copies": copies,
-        "Problems": record.problems(),
+        "Problems": problems,
     });
-    if record.is_formatted() && record.file_system_size < record.size {
+    if resize_error.is_some() {
+        status["GrowingTo"] = json!(size::quantity(docker_compat::driver::requested_bytes(&claim.0)));
+    } else if record.is_formatted() && record.file_system_size < record.size {
         status["GrowingTo"] = json!(size::quantity(record.size));
     }
     if let Some(node) = &record.destination {

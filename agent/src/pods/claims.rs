@@ -153,7 +153,10 @@ fn bound_volume(view: &View, namespace: &str, claim: &str) -> Result<Object, Str
     let volume =
         volume.filter(|volume| PersistentVolume::of(volume).spec().claim_ref().uid() == object.uid());
 
-    volume.ok_or_else(|| format!("persistentvolumeclaim \"{claim}\" is not bound yet"))
+    volume.ok_or_else(|| match control::provisioning_error(&object) {
+        Some(reason) => format!("persistentvolumeclaim \"{claim}\" is not bound yet: {reason}"),
+        None => format!("persistentvolumeclaim \"{claim}\" is not bound yet"),
+    })
 }
 
 /// Fails if a move has taken the volume from this node, or is about to.

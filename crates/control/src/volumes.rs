@@ -37,6 +37,11 @@ use replicated::{lifecycle, provisioning};
 /// The condition of a claim whose replicated volume cannot be created. It has the reason of the last event.
 const PROVISIONING_BLOCKED: &str = "ProvisioningBlocked";
 
+/// Why a claim's replicated volume cannot be created.
+pub fn provisioning_error(claim: &Object) -> Option<&str> {
+    conditions::get(claim, PROVISIONING_BLOCKED).map(|condition| condition.message())
+}
+
 enum BindingState<'a> {
     Bound(ObjectKey, &'a Cached),
     Bindable(Box<Binding>),

@@ -47,8 +47,15 @@ impl Resize {
             _ => requested_bytes,
         };
         if self.size < current_bytes {
+            let is_unused = PersistentVolumeClaim::of(&claim).spec().volume_name().is_empty();
+            let remedy = if is_unused {
+                "it has no data yet, so remove it and create it again"
+            } else {
+                "copy its data to a smaller volume"
+            };
+
             return Err(CommandError::Failed(format!(
-                "volume {name} has {}, and cannot shrink: copy its data to a smaller volume",
+                "volume {name} has {}, and cannot shrink: {remedy}",
                 size::quantity(current_bytes)
             )));
         }

@@ -51,6 +51,10 @@ pub fn plan(
     }
 
     let node = node.or(record.destination.as_deref()).unwrap_or(&record.secondary.node);
+    if view.object(Node::KIND, "", node).is_none() {
+        return Err(format!("{node:.253} is not a node: list them with 'skein node ls'"));
+    }
+
     let records = members.iter().map(|member| movable_record(member, node)).collect::<Result<Vec<_>, _>>()?;
     if records.iter().all(|record| record.primary.node == node) {
         return Err(format!("volume {} is on node {node} already", claim.name()));

@@ -19,7 +19,7 @@ data:
   verify: |
     set -e
     sort /state/acknowledged >/state/expected
-    psql -Atc 'select key from commits' >/state/stored
+    PGCONNECT_TIMEOUT=60 psql -Atc 'select key from commits' >/state/stored
     lost=$(awk 'FILENAME ~ /stored/ { stored[$0]; next } !($0 in stored) { lost++ } END { print lost + 0 }' /state/stored /state/expected)
     pause=$(awk -F- 'NR > 1 && $1 - last > longest { longest = $1 - last } { last = $1 } END { print longest + 0 }' /state/expected)
 

@@ -26,7 +26,7 @@ use libcontainer::oci_spec::runtime::{
 
 pub use user::UserError;
 
-pub(crate) use limits::max_rlimits;
+pub(crate) use limits::{max_rlimits, validate_cpuset};
 pub(crate) use mounts::{BindMount, LateBind, LateMounts, Origin, late_mounts};
 pub(crate) use process::{exec_as, exec_process, working_dir};
 pub(crate) use user::resolve as resolve_user;

@@ -4,6 +4,7 @@
 //! built here, below the configured parent, so nothing outside it is ever deleted or signalled.
 
 mod devices;
+mod limits;
 mod usage;
 mod version;
 mod weight;
@@ -44,6 +45,10 @@ pub enum CgroupError {
         "cannot pause the container: its cgroup {0} does not exist; if the agent's --cgroup-parent has changed, restart the container"
     )]
     NoCgroup(String),
+    #[error(
+        "cannot change the limit while the container runs, because {0} does not exist: stop the container first"
+    )]
+    NoLimitFile(PathBuf),
     #[error("no cgroup file system is mounted; mount cgroup2 at /sys/fs/cgroup")]
     NotMounted,
     #[error("the cgroup parent {0:?} must be an absolute path of plain names such as /skein")]

@@ -32,9 +32,9 @@ pub use images::{Confinement, export, extract};
 pub use logs::{LogError, LogLine, LogOptions, LogReceiver, LogStream};
 pub use node::{
     Attached, Config, DeletedPod, DeviceMount, Events, ExecEnd, ExecError, ExecSession, FileMetadata,
-    FileOperation, FileSystem, FileSystemError, Input, Interrupt, JOBS, LogRetention, OciRuntime, OpenError,
-    PrepareError, Runtime, Sandbox, SandboxError, ShimError, StartError, StopError, Terminal, VolumeError,
-    mount_points_below, mounts_of_device,
+    FileOperation, FileSystem, FileSystemError, Input, Interrupt, JOBS, LimitError, LogRetention, OciRuntime,
+    OpenError, PrepareError, Runtime, Sandbox, SandboxError, ShimError, StartError, StopError, Terminal,
+    VolumeError, mount_points_below, mounts_of_device,
 };
 pub use overlay::check_overlay;
 pub use sys::{terminal_size, trim_heap, use_builtin_name_services};

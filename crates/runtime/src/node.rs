@@ -48,6 +48,7 @@ pub use deleted::{DeletedPod, LogRetention};
 pub use exec::{ExecEnd, ExecError, ExecSession};
 pub use file_system::jobs::{FileMetadata, FileOperation};
 pub use file_system::{FileSystem, FileSystemError, Interrupt};
+pub use lifecycle::LimitError;
 pub use mounts::{DeviceMount, mount_points_below, mounts_of_device};
 pub use prepare::PrepareError;
 pub use sandbox::{Sandbox, SandboxError};

@@ -253,6 +253,15 @@ pub struct Resources {
     pub oom_kills_all: bool,
 }
 
+pub(crate) const CPU_PERIOD_MICROS: u64 = 100_000;
+
+impl Resources {
+    /// The CPU time in each [`CPU_PERIOD_MICROS`]. The kernel rejects a quota below one millisecond.
+    pub(crate) fn cpu_quota_micros(&self) -> Option<u64> {
+        self.cpu_quota_millis.map(|millis| (millis.saturating_mul(CPU_PERIOD_MICROS) / 1000).max(1000))
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Security {
     /// `uid`, `name`, `uid:gid` or `name:group`. Names are resolved in the image. Defaults to the image's user.

@@ -10,10 +10,9 @@ use libcontainer::oci_spec::runtime::{
 use nix::sys::resource::{Resource, getrlimit};
 
 use super::{BundleError, BundleInput, HostFacts};
-use crate::spec::Resources;
+use crate::spec::{CPU_PERIOD_MICROS, Resources};
 
 const DEFAULT_NOFILE: u64 = 65_536;
-const CPU_PERIOD_MICROS: u64 = 100_000;
 
 const RLIMITS: [(&str, Resource, PosixRlimitType); 15] = [
     ("core", Resource::RLIMIT_CORE, PosixRlimitType::RlimitCore),
@@ -113,9 +112,7 @@ pub(super) fn resources(input: &BundleInput) -> Result<LinuxResources, BundleErr
     }
 
     if requested.cpu_shares.is_some() || requested.cpu_quota_millis.is_some() || requested.cpuset.is_some() {
-        // The kernel rejects a quota below one millisecond.
-        let quota =
-            requested.cpu_quota_millis.map(|millis| to_i64((millis * CPU_PERIOD_MICROS / 1000).max(1000)));
+        let quota = requested.cpu_quota_micros().map(to_i64);
         let mut cpu = LinuxCpu::default();
         // The range that the kernel accepts.
         cpu.set_shares(requested.cpu_shares.map(|shares| shares.clamp(2, 262_144)));
@@ -150,7 +147,7 @@ fn device_rules(input: &BundleInput) -> Result<Vec<LinuxDeviceCgroup>, OciSpecEr
     [default_rule].into_iter().chain(granted_rules).collect()
 }
 
-fn validate_cpuset(list: &str, online: &str) -> Result<String, BundleError> {
+pub(crate) fn validate_cpuset(list: &str, online: &str) -> Result<String, BundleError> {
     fn ranges(list: &str) -> impl Iterator<Item = Option<(u32, u32)>> {
         let ends = list.split(',').map(|range| range.split_once('-').unwrap_or((range, range)));
         ends.map(|(first, last)| {

@@ -162,16 +162,18 @@ impl Runtime {
         name: &ContainerName,
         grace: Duration,
     ) -> Result<Exit, StopError> {
-        self.stop_containers(uid, std::slice::from_ref(name), grace).await?;
+        self.stop_containers(uid, std::slice::from_ref(name), None, grace).await?;
         let pod = self.inner.find_pod(uid).ok_or(StopError::Unknown)?;
         pod.wait_for_exit(name).await.ok_or(StopError::Unknown)
     }
 
-    /// Sends each container its stop signal, then SIGKILL to those still running after a shared `grace` period.
+    /// Sends each container `signal`, or else its own stop signal, then SIGKILL to those still running after a shared
+    /// `grace` period.
     pub async fn stop_containers(
         &self,
         uid: &PodUid,
         names: &[ContainerName],
+        signal: Option<i32>,
         grace: Duration,
     ) -> Result<(), StopError> {
         let pod = self.inner.find_pod(uid).ok_or(StopError::Unknown)?;
@@ -182,7 +184,7 @@ impl Runtime {
             }
 
             for (name, stop_signal) in &remaining {
-                let signal = if is_kill { libc::SIGKILL } else { *stop_signal };
+                let signal = if is_kill { libc::SIGKILL } else { signal.unwrap_or(*stop_signal) };
                 match self.signal(uid, name, signal).await {
                     Ok(()) | Err(StopError::NotRunning) => {}
                     Err(error) => return Err(error),

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use images::files;
+use images::{ImageConfig, files};
 use libcontainer::oci_spec::runtime::Spec;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
@@ -22,6 +22,7 @@ use super::{Inner, Runtime, blocking, executable, mounts, nfs, volumes};
 use crate::bundle;
 use crate::helper::Helper;
 use crate::ids::{ContainerName, PodUid};
+use crate::paths::ContainerPaths;
 use crate::spec::ContainerSpec;
 use crate::state::ContainerStatus;
 use jobs::{CopyFiles, FileMetadata, FileOperation, MainProcess, Remount, Root};
@@ -139,18 +140,36 @@ impl Runtime {
             let _changing = pod.change_lock.blocking_lock();
             match open_running(&inner, &pod, &uid, &spec.name) {
                 Err(FileSystemError::NotRunning) => {
-                    let paths = pod.paths.container(&spec.name, 0);
-                    let records = [paths.record(), paths.kept_record()];
-                    let record =
-                        records.iter().find_map(|path| files::read_json::<AttemptRecord>(path).ok()?);
-                    let image = record.ok_or(FileSystemError::NoFiles)?.image;
-                    open_stopped(&inner, &pod, &ContainerSpec { image, ..spec })
+                    open_stopped(&inner, &pod, &with_recorded_image(&pod, spec)?)
                 }
                 result => result,
             }
         })
         .await
     }
+
+    /// Opens the root file system of a container in any state for reading, without its volumes and other mounts.
+    pub async fn root_files(&self, uid: &PodUid, spec: ContainerSpec) -> Result<FileSystem, FileSystemError> {
+        let pod = self.inner.find_pod(uid).ok_or(FileSystemError::NoFiles)?;
+        let inner = Arc::clone(&self.inner);
+
+        blocking(move || {
+            let _changing = pod.change_lock.blocking_lock();
+            let (paths, _) = mount_last_root(&inner, &pod, &with_recorded_image(&pod, spec)?)?;
+
+            let root = Root::Stopped { rootfs: paths.rootfs(), binds: Vec::new(), read_only: true };
+            open_in_helper(&inner, &pod, root, "/".into(), (0, 0))
+        })
+        .await
+    }
+}
+
+fn with_recorded_image(pod: &Pod, spec: ContainerSpec) -> Result<ContainerSpec, FileSystemError> {
+    let paths = pod.paths.container(&spec.name, 0);
+    let records = [paths.record(), paths.kept_record()];
+    let record = records.iter().find_map(|path| files::read_json::<AttemptRecord>(path).ok()?);
+
+    Ok(ContainerSpec { image: record.ok_or(FileSystemError::NoFiles)?.image, ..spec })
 }
 
 /// A running container's main process, and the number of its attempt.
@@ -188,7 +207,12 @@ fn open_running(
     open_in_helper(inner, pod, Root::Running(container_process), process.cwd().clone(), user)
 }
 
-fn open_stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSystem, FileSystemError> {
+/// Mounts the root of the container's last attempt, unless it is mounted.
+fn mount_last_root(
+    inner: &Inner,
+    pod: &Pod,
+    spec: &ContainerSpec,
+) -> Result<(ContainerPaths, ImageConfig), FileSystemError> {
     let last_attempt = prepare::last_attempt(&pod.paths.container(&spec.name, 0))
         .map_err(failed_to("list the container's files"))?;
     let paths = pod.paths.container(&spec.name, last_attempt.unwrap_or(0));
@@ -201,6 +225,12 @@ fn open_stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSy
         result.map_err(failed_to("create the container's directories"))?;
         prepare::mount_root(&layers, &paths, spec, &image)?;
     }
+
+    Ok((paths, image))
+}
+
+fn open_stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSystem, FileSystemError> {
+    let (paths, image) = mount_last_root(inner, pod, spec)?;
 
     let bare_root = mounts::open_path(&paths.rootfs()).map_err(failed_to("open the container's root"))?;
     let mut binds = prepare::pod_binds(&pod.paths, &pod.spec(), spec);

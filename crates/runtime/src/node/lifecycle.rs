@@ -1,5 +1,5 @@
-//! The parts of Docker's life cycle that pods lack: a container that is created but not started, pausing, and
-//! detached commands.
+//! The parts of Docker's life cycle that pods lack: a container that is created but not started, pausing, changing
+//! its limits, and detached commands.
 //!
 //! A pause freezes the container's cgroup, and fencing freezes the pod's, so neither thaws the other.
 
@@ -17,12 +17,25 @@ use super::exec::write_process_file;
 use super::pod::Pod;
 use super::prepare::{self, PrepareError};
 use super::{ExecError, Inner, Runtime, blocking};
-use crate::cgroup::Cgroups;
+use crate::bundle::{self, BundleError};
+use crate::cgroup::{CgroupError, Cgroups};
 use crate::clock;
 use crate::ids::{ContainerName, PodUid};
 use crate::shim::protocol::{Call, DETACHED_SESSION, Refusal};
-use crate::spec::{ContainerSpec, ExecSpec, PodSpec};
+use crate::spec::{ContainerSpec, ExecSpec, PodSpec, Resources};
 use crate::state::{ContainerState, ContainerStatus, Exit, ExitReason};
+
+#[derive(Debug, thiserror::Error)]
+pub enum LimitError {
+    #[error(
+        "the container uses {used_bytes} bytes of memory: choose a higher limit, or stop the container first"
+    )]
+    BelowUsage { used_bytes: u64 },
+    #[error(transparent)]
+    Invalid(#[from] BundleError),
+    #[error(transparent)]
+    Cgroup(#[from] CgroupError),
+}
 
 impl ContainerState {
     /// Whether [`Runtime::create_container`] has prepared it, and it has not been started since.
@@ -55,6 +68,31 @@ impl Pod {
     pub(super) fn resume(&self, cgroups: &Cgroups, name: &ContainerName) -> io::Result<()> {
         cgroups.thaw(&self.spec().uid, name).map_err(io::Error::other)?;
         files::remove_file(&self.pause_marker(name))
+    }
+
+    fn set_limits(
+        &self,
+        cgroups: &Cgroups,
+        name: &ContainerName,
+        limits: &Resources,
+    ) -> Result<(), LimitError> {
+        if !self.container(name).is_some_and(|state| matches!(state.status, ContainerStatus::Running(_))) {
+            return Ok(());
+        }
+
+        // On cgroup v2, the kernel would kill the container to meet the limit.
+        let uid = self.spec().uid;
+        let counters = cgroups.counters(&uid, name);
+        let used_bytes = counters.working_set_bytes.min(counters.memory_limit_bytes.unwrap_or(u64::MAX));
+        if limits.memory_limit_bytes.is_some_and(|limit| limit < used_bytes) {
+            return Err(LimitError::BelowUsage { used_bytes });
+        }
+
+        cgroups.set_limits(&uid, name, limits)?;
+        if let Some(shares) = limits.cpu_shares {
+            cgroups.set_pod_weight(&uid, shares)?;
+        }
+        Ok(())
     }
 }
 
@@ -97,6 +135,31 @@ impl Runtime {
             if paused { pod.pause(&inner.cgroups, &name) } else { pod.resume(&inner.cgroups, &name) }
         })
         .await
+    }
+
+    /// Checks limits on CPU and memory, and applies them if the container runs. It must be alone in its pod, whose
+    /// weight changes too. They last until its next start. Returns warnings about what this node applies only in part.
+    pub async fn set_limits(
+        &self,
+        uid: &PodUid,
+        name: &ContainerName,
+        limits: Resources,
+    ) -> Result<Vec<String>, LimitError> {
+        if let Some(cpus) = &limits.cpuset {
+            bundle::validate_cpuset(cpus, &self.inner.host.online_cpus)?;
+        }
+        let warnings = self.inner.host.unmet_limits(&limits);
+
+        let Some(pod) = self.inner.find_pod(uid) else { return Ok(warnings) };
+        let inner = Arc::clone(&self.inner);
+        let name = name.clone();
+        blocking(move || {
+            let _changing = pod.change_lock.blocking_lock();
+            pod.set_limits(&inner.cgroups, &name, &limits)
+        })
+        .await?;
+
+        Ok(warnings)
     }
 
     /// Whether [`Runtime::mark_boot`] was called for this pod since the node booted.

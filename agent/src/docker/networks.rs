@@ -5,7 +5,7 @@ use api::errors::ApiError;
 use api::kinds::Kind;
 use api::network::DEFAULT;
 use api::typed::{Network, Pod};
-use docker_compat::filters::{Filters, has_label, is_named};
+use docker_compat::filters::{Filters, has_label};
 use docker_compat::{engine, labels};
 use raft_store::View;
 use serde_json::{Value, json};
@@ -50,7 +50,7 @@ pub fn list(scope: Scope<'_>, view: &View, filters: &Filters) -> Vec<Value> {
     let mut networks = list_shared(view, Network::KIND, None);
     networks.retain(|network| {
         filters.matches(|field, value| match field {
-            "name" => is_named(shown_name(scope, network), value),
+            "name" => filters.matches_name(shown_name(scope, network)),
             "label" => has_label(&labels::of(&network.0), value),
             "id" => api::containers::id(&network.0).starts_with(value),
             "driver" => matches!(value, "bridge" | "overlay"),

@@ -16,7 +16,7 @@ use api::typed::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 use control::directory::{MOVE_PHASE, MOVING_TO};
 use docker_compat::create::VolumeRequest;
 use docker_compat::driver::{self, Driver};
-use docker_compat::filters::{Filters, has_label, is_named};
+use docker_compat::filters::{Filters, has_label};
 use docker_compat::{labels, size};
 use raft_store::View;
 use serde::{Deserialize, Serialize};
@@ -145,7 +145,7 @@ fn is_dangling(claim: &Object, users: &ClaimUsers) -> bool {
 fn select(cx: Context<'_>, view: &View, users: &ClaimUsers, filters: &Filters) -> Vec<Arc<Object>> {
     let matches = |claim: &Object| {
         filters.matches(|field, value| match field {
-            "name" => is_named(names::display_name(&claim.0), value),
+            "name" => filters.matches_name(names::display_name(&claim.0)),
             "label" => has_label(&labels::of(&claim.0), value),
             "label!" => !has_label(&labels::of(&claim.0), value),
             "dangling" => is_dangling(claim, users) == matches!(value, "true" | "1"),

@@ -192,6 +192,8 @@ pub enum FileAction {
         keeps_owners: bool,
         allows_tmpfs: bool,
     },
+    /// Like `Read` with the name `.`, but of the root file system without any mounts. It is never sent to another node.
+    ReadUnmounted,
 }
 
 /// The metadata of a file in a container.

@@ -1,4 +1,4 @@
-//! Records a user's request to start, stop or pause a Docker-style container in its pod.
+//! Records a user's request to start, stop, pause or update a Docker-style container in its pod.
 //!
 //! The container's node acts on the stored request, even after a restart. Must not wait for the node.
 
@@ -7,18 +7,23 @@ use api::containers::lifecycle::{self, PAUSE, Request, UNSTARTED};
 use api::containers::process::Process;
 use api::containers::{self, ATTACHED, GRACE, RUN, STOPPED, names};
 use api::errors::ApiError;
-use api::typed::{Pod, PodPhase};
+use api::limit_range;
+use api::typed::{LimitRange, Pod, PodPhase};
 use control::features;
+use docker_compat::create::update::Update;
 use nix::sys::signal::Signal;
+use raft_store::View;
 
-use super::guards::pod_security;
+use super::guards::{list_shared, pod_security};
 use super::{Freshness, Objects, Target, volume_writers, write_error};
 use crate::store::{Attempts, TransactError, TransactionBuilder, decode_object};
 
 /// Attempts to write while the container's node updates its status.
 const MAX_ATTEMPTS: usize = 10;
+/// `SIGNAL CONTAINER_ID`: the signal that a user has chosen to stop this run. Later runs are not affected.
+const STOP_SIGNAL: &str = "skein.dev/stop-signal";
 
-/// `seconds` overrides the container's stop timeout.
+/// `seconds` overrides the container's stop timeout, and `signal` its stop signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// The output is held for a client that is about to attach if `attached` is set.
@@ -27,9 +32,11 @@ pub enum Action {
     },
     Stop {
         seconds: Option<u64>,
+        signal: Option<i32>,
     },
     Restart {
         seconds: Option<u64>,
+        signal: Option<i32>,
     },
     /// A stop with SIGKILL.
     Kill,
@@ -47,40 +54,95 @@ pub async fn submit_request(
     uid: Option<&str>,
     action: Action,
 ) -> Result<Object, ApiError> {
+    change_pod(objects, target, uid, |view, pod| {
+        check_action(view, pod, action)?;
+
+        apply(pod, action).map_err(|state| ApiError::Conflict {
+            resource: Pod::KIND.resource(),
+            name: target.name.into(),
+            why: format!("container {} {state}", names::display_name(&pod.0)),
+        })
+    })
+    .await
+}
+
+fn check_action(view: &View, pod: &Object, action: Action) -> Result<(), ApiError> {
+    let name = pod.name();
+    let refusal = match action {
+        Action::Pause | Action::Unpause if !pod.annotation_is_true(containers::CONTAINER) => {
+            format!("{name} was not created by 'skein run', and a pod cannot be paused")
+        }
+        _ if !pod.annotation_is_true(containers::CONTAINER) => format!(
+            "{name} was not created by 'skein run': delete it with 'skein delete pod {name}'; its controller may recreate it"
+        ),
+        Action::Stop { signal: Some(_), .. } | Action::Restart { signal: Some(_), .. }
+            if view.version() < features::STOP_SIGNALS =>
+        {
+            "--signal needs skein 0.3.0 or later on every node: run 'skein upgrade', or use kill".into()
+        }
+        Action::Start { .. } | Action::Restart { .. } => return pod_security::check_start(view, pod),
+        Action::Pause if view.version() < features::CONTAINERS => {
+            "pausing needs skein 0.2.0 or later on every node: run 'skein upgrade'".into()
+        }
+        _ => return Ok(()),
+    };
+
+    Err(ApiError::BadRequest(refusal))
+}
+
+/// Changes a container's restart policy and limits, which are immutable for other pods. Returns the pod as stored.
+pub async fn submit_update(objects: &Objects, pod: &Object, update: &Update) -> Result<Object, ApiError> {
+    let target = Target::of(Pod::KIND, pod);
+    change_pod(objects, target, Some(pod.uid()), |view, pod| apply_update(view, pod, update)).await
+}
+
+/// Checks an update, and applies it to a copy of the pod.
+pub fn apply_update(view: &View, pod: &mut Object, update: &Update) -> Result<(), ApiError> {
+    let old = pod.clone();
+    update.apply(pod).map_err(ApiError::BadRequest)?;
+
+    if update.changes_limits() {
+        check_limits(view, pod)?;
+    }
+    if *pod != old {
+        // A pod of an early release has no generation.
+        pod.edit_meta().generation().set(old.generation().max(1) + 1);
+    }
+    Ok(())
+}
+
+fn check_limits(view: &View, pod: &Object) -> Result<(), ApiError> {
+    if view.version() < features::CONTAINERS {
+        let why = "changing limits needs skein 0.2.0 or later on every node: run 'skein upgrade'";
+        return Err(ApiError::BadRequest(why.into()));
+    }
+
+    let ranges = list_shared(view, LimitRange::KIND, Some(pod.namespace()));
+    match ranges.iter().find_map(|range| limit_range::violation(range, Pod::KIND, pod)) {
+        Some(why) => Err(ApiError::Denied { resource: Pod::KIND.resource(), name: pod.name().into(), why }),
+        None => Ok(()),
+    }
+}
+
+/// Writes a change without admission, and repeats it after a conflict.
+async fn change_pod(
+    objects: &Objects,
+    target: Target<'_>,
+    uid: Option<&str>,
+    change: impl Fn(&View, &mut Object) -> Result<(), ApiError>,
+) -> Result<Object, ApiError> {
     let name = target.name;
     let mut attempts = Attempts::up_to(MAX_ATTEMPTS);
     while attempts.next().await.is_some() {
         let view = objects.view(Freshness::Linearizable).await?;
         let entry = view.get(target.key().as_bytes()).ok_or_else(|| target.not_found())?;
         let pod = decode_object(entry)?;
-
-        match action {
-            _ if uid.is_some_and(|uid| uid != pod.uid()) => return Err(target.not_found()),
-            Action::Pause | Action::Unpause if !pod.annotation_is_true(containers::CONTAINER) => {
-                return Err(ApiError::BadRequest(format!(
-                    "{name} was not created by 'skein run', and a pod cannot be paused"
-                )));
-            }
-            _ if !pod.annotation_is_true(containers::CONTAINER) => {
-                return Err(ApiError::BadRequest(format!(
-                    "{name} was not created by 'skein run': delete it with 'skein delete pod {name}'; its controller may recreate it"
-                )));
-            }
-            Action::Start { .. } | Action::Restart { .. } => pod_security::check_start(&view, &pod)?,
-            Action::Pause if view.version() < features::CONTAINERS => {
-                return Err(ApiError::BadRequest(
-                    "pausing needs skein 0.2.0 or later on every node: run 'skein upgrade'".into(),
-                ));
-            }
-            _ => {}
+        if uid.is_some_and(|uid| uid != pod.uid()) {
+            return Err(target.not_found());
         }
 
         let mut new = pod.clone().without_resource_version();
-        apply(&mut new, action).map_err(|state| ApiError::Conflict {
-            resource: Pod::KIND.resource(),
-            name: name.into(),
-            why: format!("container {} {state}", names::display_name(&pod.0)),
-        })?;
+        change(&view, &mut new)?;
 
         api::managed::system::record(Pod::KIND, &pod, &mut new, crate::clock::wall());
         let plan = TransactionBuilder::new().expect_unchanged(&target.key(), Some(entry));
@@ -114,11 +176,15 @@ fn apply(pod: &mut Object, action: Action) -> Result<(), &'static str> {
             set_or_remove_annotation(pod, ATTACHED, attached.then_some(true));
             Request::record(pod, "start", 0);
         }
-        Action::Restart { seconds } => {
-            Request::record(pod, "restart", stop_signal(pod));
+        Action::Restart { seconds, signal } => {
+            let signal = choose_stop_signal(pod, signal);
+            Request::record(pod, "restart", signal);
             begin_run(pod, seconds);
         }
-        Action::Stop { seconds } => stop(pod, seconds, "stop", stop_signal(pod)),
+        Action::Stop { seconds, signal } => {
+            let signal = choose_stop_signal(pod, signal);
+            stop(pod, seconds, "stop", signal);
+        }
         Action::Kill => stop(pod, Some(0), "kill", Signal::SIGKILL as i32),
         Action::Signal(_) | Action::Pause if !is_running => return Err("is not running"),
         Action::Signal(signal) => Request::record(pod, "kill", signal),
@@ -163,11 +229,21 @@ fn begin_run(pod: &mut Object, seconds: Option<u64>) {
     }
 }
 
-/// The signal that an event names for a stop. Only the node knows that of the image.
-fn stop_signal(pod: &Object) -> i32 {
+/// Records the user's choice for the current run. Returns the signal that an event names for the stop: only the node
+/// knows that of the image.
+fn choose_stop_signal(pod: &mut Object, requested: Option<i32>) -> i32 {
+    let choice = requested.map(|signal| format!("{signal} {}", lifecycle::status(pod).container_id()));
+    set_or_remove_annotation(pod, STOP_SIGNAL, choice);
+
     let configured_signal =
         Process::of(pod).ok().and_then(|process| parse_signal(&process.stop_signal?).ok());
-    configured_signal.unwrap_or(Signal::SIGTERM as i32)
+    requested.or(configured_signal).unwrap_or(Signal::SIGTERM as i32)
+}
+
+/// The signal that a user has chosen to stop the run with this ID.
+pub fn requested_stop_signal(pod: &Object, container_id: &str) -> Option<i32> {
+    let (signal, id) = pod.annotation(STOP_SIGNAL)?.split_once(' ')?;
+    parse_signal(signal).ok().filter(|_| id == container_id)
 }
 
 /// `HUP`, `SIGHUP` or `1`.
@@ -198,7 +274,7 @@ mod tests {
     #[test]
     fn a_container_is_stopped_and_started_through_its_pod() {
         let mut ended_pod = pod("Failed", "terminated");
-        apply(&mut ended_pod, Action::Stop { seconds: None }).unwrap();
+        apply(&mut ended_pod, Action::Stop { seconds: None, signal: None }).unwrap();
         assert_eq!(containers::stop_grace_seconds(&ended_pod), Some(7));
 
         apply(&mut ended_pod, Action::Kill).unwrap();
@@ -221,9 +297,12 @@ mod tests {
     fn only_a_running_container_is_paused_and_a_stop_or_signal_resumes_it() {
         assert_eq!(apply(&mut pod("Failed", "terminated"), Action::Pause), Err("is not running"));
 
-        for resuming_action in
-            [Action::Unpause, Action::Kill, Action::Signal(1), Action::Restart { seconds: None }]
-        {
+        for resuming_action in [
+            Action::Unpause,
+            Action::Kill,
+            Action::Signal(1),
+            Action::Restart { seconds: None, signal: None },
+        ] {
             let mut pod = pod("Running", "running");
             assert_eq!(apply(&mut pod, Action::Unpause), Err("is not paused"));
 
@@ -233,6 +312,18 @@ mod tests {
             apply(&mut pod, resuming_action).unwrap();
             assert_eq!(pod.annotation(PAUSE), None);
         }
+    }
+
+    #[test]
+    fn a_chosen_stop_signal_applies_to_one_request_and_one_run() {
+        let mut pod = pod("Running", "running");
+        apply(&mut pod, Action::Restart { seconds: None, signal: Some(10) }).unwrap();
+        assert_eq!(requested_stop_signal(&pod, "skein://u/a/2"), Some(10));
+        assert_eq!(requested_stop_signal(&pod, "skein://u/a/3"), None);
+        assert_eq!(Request::of(&pod).signal, 10);
+
+        apply(&mut pod, Action::Stop { seconds: None, signal: None }).unwrap();
+        assert_eq!(requested_stop_signal(&pod, "skein://u/a/2"), None);
     }
 
     #[test]

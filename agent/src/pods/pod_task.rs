@@ -96,6 +96,7 @@ pub struct PodTask {
     /// Messages about exceeded storage limits.
     limit_violations: mpsc::Receiver<String>,
     pending_eviction: Option<String>,
+    applied_update: Option<docker_style::AppliedUpdate>,
     /// The network is attached, including host ports.
     attached: bool,
     probes: Probes,
@@ -157,6 +158,7 @@ impl PodTask {
             failures: 0,
             limit_violations,
             pending_eviction: None,
+            applied_update: None,
             attached: false,
             probes: Probes::default(),
             health_checker: None,
@@ -329,11 +331,12 @@ impl PodTask {
         }
     }
 
-    /// Updates the pod's status, networks and generated files.
+    /// Updates the pod's status, networks, limits and generated files.
     async fn maintain(&mut self, pod: &Object, state: Option<&PodState>, facts: &ObservedPod) {
         self.report_status(pod, state).await;
         self.report_back_off(pod, facts);
         self.sync_networks(pod, state).await;
+        self.apply_updated_limits(pod, state).await;
         self.update_generated_files(pod, state).await;
 
         if docker_style::is_due_for_removal(pod) {

@@ -187,6 +187,15 @@ fn resources(resources: ResourceRequirements<'_>) -> Resources {
     }
 }
 
+/// The limits with which a Docker-style container would start now.
+pub fn container_limits(pod: &Object) -> Result<Resources, SpecError> {
+    let container = first_container(pod);
+    let mut limits = resources(container.resources());
+
+    process::apply_limits(&process::of(pod, container)?, &mut limits);
+    Ok(limits)
+}
+
 /// The kubelet's order of OOM kills: best-effort pods, burstable ones from the smallest request up, then
 /// guaranteed ones.
 fn oom_score_adj(class: QosClass<'_>, resources: ResourceRequirements<'_>, memory_bytes: i64) -> i32 {

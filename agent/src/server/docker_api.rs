@@ -12,6 +12,8 @@ mod networks;
 pub(crate) mod socket;
 mod streams;
 mod system;
+mod top;
+mod update;
 mod volumes;
 
 use std::sync::Arc;
@@ -24,6 +26,7 @@ use hyper::body::Incoming;
 use hyper::header::HeaderValue;
 use hyper::{Method, Request};
 use raft_store::View;
+use runtime::ids::{ContainerName, PodUid};
 use serde_json::{Value, json};
 
 use super::audit::Entry;
@@ -40,18 +43,7 @@ const NAMESPACE: &str = "default";
 const MINOR_VERSIONS: std::ops::RangeInclusive<u32> = 24..=44;
 const API_VERSION: &str = "1.44";
 /// The first path segments of Docker's features that skein lacks.
-const UNSUPPORTED_PREFIXES: [&str; 10] = [
-    "swarm",
-    "nodes",
-    "services",
-    "tasks",
-    "secrets",
-    "configs",
-    "plugins",
-    "distribution",
-    "session",
-    "grpc",
-];
+const UNSUPPORTED_PREFIXES: [&str; 3] = ["distribution", "session", "grpc"];
 
 /// An error, as a status code and a message.
 #[derive(Debug)]
@@ -187,6 +179,19 @@ fn target<'a>(kind: &'static Kind, object: &'a Object) -> Target<'a> {
     Target::of(kind, object)
 }
 
+/// The runtime's names for a container.
+fn runtime_ids(pod: &Object) -> Outcome<(PodUid, ContainerName)> {
+    let uid = PodUid::new(pod.uid()).map_err(|error| invalid(error.to_string()))?;
+    let name = ContainerName::new(pod.text("/spec/containers/0/name"))
+        .map_err(|error| invalid(error.to_string()))?;
+
+    Ok((uid, name))
+}
+
+fn not_running(pod: &Object) -> Failure {
+    Failure(409, format!("container {} is not running", api::containers::id(&pod.0)))
+}
+
 /// A JSON body. An empty one is an empty object.
 async fn read_json(request: Request<Incoming>) -> Outcome<Value> {
     let bytes = http::body(request).await?;
@@ -265,7 +270,7 @@ async fn route(call: &Call, path: &str, request: Request<Incoming>) -> Outcome {
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     match (method.as_str(), parts.as_slice()) {
         ("GET" | "HEAD", ["_ping"]) => Ok(system::ping()),
-        ("GET", ["version"]) => json_ok(&system::version()),
+        ("GET", ["version"]) => json_ok(&system::version(call)),
         ("GET", ["info"]) => system::info(call).await,
         ("GET", ["events"]) => system::events(call),
         ("GET", ["system", "df"]) => system::disk_usage(call).await,
@@ -285,6 +290,11 @@ async fn route(call: &Call, path: &str, request: Request<Incoming>) -> Outcome {
         (method, ["images", rest @ ..]) => images::route(call, method, rest, request).await,
         (method, ["networks", rest @ ..]) => networks::route(call, method, rest, request).await,
         (method, ["volumes", rest @ ..]) => volumes::route(call, method, rest, request).await,
+        (method, ["plugins", rest @ ..]) => system::plugins(method, rest),
+        (_, ["swarm", "init" | "join"]) => Err(unsupported("Swarm")),
+        (_, ["swarm" | "nodes" | "services" | "tasks" | "secrets" | "configs", ..]) => {
+            Err(system::no_swarm())
+        }
         (_, [first, ..]) if UNSUPPORTED_PREFIXES.contains(first) => Err(unsupported(&format!("/{first}"))),
         _ => Err(no_route()),
     }
@@ -305,15 +315,17 @@ async fn route_container(
         ("GET", ["json"]) => {
             json_ok(&containers::inspect(call, &call.server.cluster.store.view(), pod).await)
         }
-        ("GET", ["top"]) => containers::top(call, pod).await,
+        ("GET", ["top"]) => top::list_processes(call, pod).await,
         ("GET", ["stats"]) => containers::stats(call, pod),
         ("GET", ["changes"]) => build::changes(call, pod).await,
         ("GET", ["logs"]) => streams::logs(call, pod).await,
         ("POST", ["attach"]) => streams::attach(call, pod, request),
-        ("POST", ["resize"]) => streams::resize(call, &api::containers::id(&pod.0)),
+        ("POST", ["resize"]) => streams::resize_container(call, pod).await,
         ("POST", ["exec"]) => exec::create(call, pod, read_json(request).await?),
         ("GET" | "HEAD", ["archive"]) => archive::read(call, pod, method == "GET").await,
         ("PUT", ["archive"]) => archive::write(call, pod, request).await,
+        ("GET", ["export"]) => archive::export(call, pod).await,
+        ("POST", ["update"]) => update::update(call, pod, read_json(request).await?).await,
         ("POST", ["wait"]) => lifecycle::wait(call, pod),
         ("POST", ["rename"]) => {
             call.container_api().rename(pod.name(), call.parameter("name").unwrap_or("")).await?;
@@ -326,9 +338,7 @@ async fn route_container(
         ("DELETE", []) => lifecycle::remove(call, pod, call.is_flag_set("force"), call.is_flag_set("v"))
             .await
             .and(empty_response(204)),
-        (_, [verb @ ("update" | "export" | "checkpoints"), ..]) => {
-            Err(unsupported(&format!("'{verb}' of a container")))
-        }
+        (_, ["checkpoints", ..]) => Err(unsupported("checkpoints")),
         _ => Err(no_route()),
     }
 }

@@ -242,15 +242,15 @@ async fn dispatch(
             .await
         }
         Endpoint::StopContainer(namespace, pod) => {
-            containers::request_action(access, namespace, pod, Action::Stop { seconds: query.number("t")? })
-                .await
+            let action = Action::Stop { seconds: query.number("t")?, signal: None };
+            containers::request_action(access, namespace, pod, action).await
         }
         Endpoint::RestartContainer(namespace, pod) => {
             containers::request_action(
                 access,
                 namespace,
                 pod,
-                Action::Restart { seconds: query.number("t")? },
+                Action::Restart { seconds: query.number("t")?, signal: None },
             )
             .await
         }

@@ -57,6 +57,8 @@ pub const CAUTIOUS_FAILOVER: Version = Version(6);
 pub const CLOCK_CHECKS: Version = Version(6);
 /// A container records the form in which its mounts and ports were requested.
 pub const REQUEST_FORMS: Version = Version(6);
+/// A request to stop a container can name the signal.
+pub const STOP_SIGNALS: Version = Version(6);
 /// Replicated volumes.
 pub const REPLICATED_VOLUMES: Version = Version(6);
 /// Docker volumes that are a directory of a node.

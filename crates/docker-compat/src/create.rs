@@ -7,6 +7,7 @@ pub(crate) mod leftovers;
 mod lifecycle;
 mod process;
 pub(crate) mod sandbox;
+pub mod update;
 pub(crate) mod volumes;
 
 use api::Object;

@@ -5,12 +5,13 @@ use api::network::DEFAULT;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::filters::{has_label, is_named};
+use crate::filters::{Filters, has_label};
 use crate::image::short_name;
 use crate::inspect::requested_bindings;
 
-pub const FILTERS: [&str; 11] = [
-    "ancestor", "exited", "expose", "health", "id", "is-task", "label", "name", "network", "status", "volume",
+pub const FILTERS: [&str; 13] = [
+    "ancestor", "before", "exited", "expose", "health", "id", "is-task", "label", "name", "network", "since",
+    "status", "volume",
 ];
 
 pub fn network_name(name: &str) -> &str {
@@ -56,8 +57,56 @@ pub fn details(mut details: Value, pod: &Object) -> Value {
     details["Driver"] = json!("overlay2");
     details["LogPath"] = json!("");
     details["ExecIDs"] = Value::Null;
+    add_unused_fields(&mut details);
 
     details
+}
+
+/// Adds the fields of features that skein lacks, because clients index them. A create request accepts these values.
+fn add_unused_fields(details: &mut Value) {
+    add_missing(details, json!({"MountLabel": "", "ProcessLabel": ""}));
+
+    let config = json!({"AttachStdin": false, "AttachStdout": false, "AttachStderr": false, "OnBuild": null});
+    add_missing(&mut details["Config"], config);
+
+    let block_io = json!({
+        "BlkioWeight": 0, "BlkioWeightDevice": null, "BlkioDeviceReadBps": null, "BlkioDeviceReadIOps": null,
+        "BlkioDeviceWriteBps": null, "BlkioDeviceWriteIOps": null, "IOMaximumBandwidth": 0, "IOMaximumIOps": 0,
+    });
+    let cgroup = json!({
+        "Cgroup": "", "CgroupParent": "", "CpuCount": 0, "CpuPercent": 0, "CpuPeriod": 0, "CpuQuota": 0,
+        "CpuRealtimePeriod": 0, "CpuRealtimeRuntime": 0, "CpusetMems": "", "MemorySwappiness": null,
+        "DeviceCgroupRules": null, "DeviceRequests": null,
+    });
+    let others = json!({
+        "ConsoleSize": [0, 0], "ContainerIDFile": "", "Isolation": "", "Runtime": "runc", "UTSMode": "", "UsernsMode": "",
+        "VolumeDriver": "",
+    });
+    for fields in [block_io, cgroup, others] {
+        add_missing(&mut details["HostConfig"], fields);
+    }
+
+    let settings = &mut details["NetworkSettings"];
+    let ipv6 = json!({"GlobalIPv6Address": "", "GlobalIPv6PrefixLen": 0, "IPv6Gateway": ""});
+    let bridge = json!({
+        "Bridge": "", "HairpinMode": false, "LinkLocalIPv6Address": "", "LinkLocalIPv6PrefixLen": 0,
+        "SecondaryIPAddresses": null, "SecondaryIPv6Addresses": null,
+    });
+    add_missing(settings, ipv6.clone());
+    add_missing(settings, bridge);
+
+    for (_, endpoint) in settings["Networks"].as_object_mut().into_iter().flatten() {
+        add_missing(endpoint, ipv6.clone());
+        add_missing(endpoint, json!({"DriverOpts": null, "Links": null}));
+    }
+}
+
+fn add_missing(object: &mut Value, fields: Value) {
+    let (Value::Object(object), Value::Object(fields)) = (object, fields) else { return };
+
+    for (name, value) in fields {
+        object.entry(name).or_insert(value);
+    }
 }
 
 /// `status` is the text that `docker ps` shows.
@@ -82,8 +131,17 @@ pub fn summary(details: &Value, status: &str) -> Value {
     })
 }
 
-/// Whether a container's [`details`] match one of the [`FILTERS`].
-pub fn matches(details: &Value, field: &str, wanted: &str) -> bool {
+/// Whether a container's [`details`] match the [`FILTERS`]. `before` and `since` are left to the caller, who knows
+/// the order of creation.
+pub fn matches(details: &Value, filters: &Filters) -> bool {
+    filters.matches(|field, wanted| match field {
+        "name" => filters.matches_container_name(text(&details["Name"]).trim_start_matches('/')),
+        "before" | "since" => true,
+        _ => matches_field(details, field, wanted),
+    })
+}
+
+fn matches_field(details: &Value, field: &str, wanted: &str) -> bool {
     let state = &details["State"];
     let image = short_name(text(&details["Config"]["Image"]));
     match field {
@@ -98,7 +156,6 @@ pub fn matches(details: &Value, field: &str, wanted: &str) -> bool {
         "id" => text(&details["Id"]).starts_with(wanted),
         "is-task" => wanted == "false",
         "label" => details["Config"]["Labels"].as_object().is_some_and(|labels| has_label(labels, wanted)),
-        "name" => is_named(text(&details["Name"]).trim_start_matches('/'), wanted),
         "network" => entries(&details["NetworkSettings"]["Networks"]).any(|(name, settings)| {
             name == wanted || (wanted.len() >= 12 && text(&settings["NetworkID"]).starts_with(wanted))
         }),

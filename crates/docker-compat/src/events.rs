@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use api::Object;
 use api::containers::lifecycle::{self, Request};
-use api::containers::{self, CONTAINER, names};
+use api::containers::process::PROCESS;
+use api::containers::{self, CONTAINER, RETRIES, names};
 use api::typed::{ContainerStateTerminated, Pod};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -97,6 +98,9 @@ fn actions_between(before: &Object, after: &Object) -> Vec<Action> {
     if names::display_name(&before.0) != names::display_name(&after.0) {
         actions.push(action_with_detail("rename", "oldName", format!("/{}", names::display_name(&before.0))));
     }
+    if is_updated(before, after) {
+        actions.push(plain_action("update"));
+    }
     if request != Request::of(before) && request.signal != 0 && is_running(before) {
         actions.push(action_with_detail("kill", "signal", request.signal));
     }
@@ -117,6 +121,15 @@ fn actions_between(before: &Object, after: &Object) -> Vec<Action> {
     }
 
     actions
+}
+
+/// Whether the restart policy or a limit has changed.
+fn is_updated(before: &Object, after: &Object) -> bool {
+    let fields = ["/spec/restartPolicy", "/spec/containers/0/resources"];
+    let annotations = [lifecycle::RESTART, RETRIES, PROCESS];
+
+    fields.iter().any(|field| before.0.pointer(field) != after.0.pointer(field))
+        || annotations.iter().any(|name| before.annotation(name) != after.annotation(name))
 }
 
 /// Adds the starts and exits, including those of a run that was too short to be reported.
@@ -264,6 +277,7 @@ mod tests {
         assert_eq!(actions_after(pod, |pod| report(pod, 1, exited(143, ""), exited(0, ""))), "die 143 stop");
         assert_eq!(actions_after(pod, |pod| Request::record(pod, "stop", 15)), "");
         assert_eq!(actions_after(pod, |pod| pod.set_annotation(containers::NAME, "Old")), "rename /web");
+        assert_eq!(actions_after(pod, |pod| pod.set_annotation(RETRIES, "3")), "update");
     }
 
     #[test]

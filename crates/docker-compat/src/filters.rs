@@ -3,13 +3,22 @@
 //! An object must match at least one value of each field, and all label filters.
 
 use jiff::{SignedDuration, Timestamp};
+use regex::{Regex, RegexBuilder};
 use serde_json::{Map, Value};
 
 /// The fields that [`Filters::allow_pruning`] evaluates.
 pub const PRUNE_FIELDS: [&str; 3] = ["label", "label!", "until"];
 
+/// The most memory that one compiled regular expression may take.
+const MAX_PATTERN_BYTES: usize = 1 << 20;
+
 #[derive(Default)]
-pub struct Filters(Vec<(String, String)>);
+pub struct Filters {
+    /// Each field with a value.
+    pairs: Vec<(String, String)>,
+    /// The values of the field `name`, compiled.
+    name_patterns: Vec<Regex>,
+}
 
 impl Filters {
     /// Parses values of `--filter`.
@@ -29,8 +38,12 @@ impl Filters {
                 )
             })
         });
+        let pairs: Vec<(String, String)> = pairs.collect::<Result<_, _>>()?;
 
-        pairs.collect::<Result<_, _>>().map(Filters)
+        let names = pairs.iter().filter(|(field, _)| field == "name");
+        let name_patterns = names.map(|(_, text)| name_pattern(text)).collect::<Result<_, _>>()?;
+
+        Ok(Filters { pairs, name_patterns })
     }
 
     /// Parses the Engine API's parameter: for each field, a list of values or an object with them as keys.
@@ -54,7 +67,7 @@ impl Filters {
     }
 
     pub fn values(&self, field: &str) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(move |(name, _)| name == field).map(|(_, value)| value.as_str())
+        self.pairs.iter().filter(move |(name, _)| name == field).map(|(_, value)| value.as_str())
     }
 
     pub fn has(&self, field: &str) -> bool {
@@ -62,14 +75,24 @@ impl Filters {
     }
 
     pub fn texts(&self) -> impl Iterator<Item = String> {
-        self.0.iter().map(|(field, value)| format!("{field}={value}"))
+        self.pairs.iter().map(|(field, value)| format!("{field}={value}"))
     }
 
     pub fn matches(&self, is_match: impl Fn(&str, &str) -> bool) -> bool {
-        self.0.iter().all(|(field, wanted)| match field.as_str() {
+        self.pairs.iter().all(|(field, wanted)| match field.as_str() {
             "label" | "label!" => is_match(field, wanted),
             _ => self.values(field).any(|wanted| is_match(field, wanted)),
         })
+    }
+
+    /// Whether a filter `name` matches a part of this name.
+    pub fn matches_name(&self, name: &str) -> bool {
+        self.name_patterns.iter().any(|pattern| pattern.is_match(name))
+    }
+
+    /// Docker's API shows a container's name after a slash, so a filter may include that or not.
+    pub fn matches_container_name(&self, name: &str) -> bool {
+        self.matches_name(name) || self.matches_name(&format!("/{name}"))
     }
 
     /// Whether an object with these labels may be pruned.
@@ -103,9 +126,14 @@ pub fn has_label(labels: &Map<String, Value>, wanted: &str) -> bool {
     }
 }
 
-/// A part of the name; `^` and `$` are its ends.
-pub fn is_named(name: &str, wanted: &str) -> bool {
-    format!("^{name}$").contains(wanted) || format!("^/{name}$").contains(wanted)
+fn name_pattern(text: &str) -> Result<Regex, String> {
+    RegexBuilder::new(text).size_limit(MAX_PATTERN_BYTES).build().map_err(|error| {
+        // The lines before the last repeat the expression.
+        let description = error.to_string();
+        let reason = description.lines().last().unwrap_or("").trim_start_matches("error: ");
+
+        format!("invalid --filter name={text}: {reason}: use a part of the name, or a regular expression such as ^web-.*")
+    })
 }
 
 #[cfg(test)]
@@ -125,14 +153,52 @@ mod tests {
             ("label=app label=b", false),
         ] {
             let texts: Vec<String> = line.split(' ').map(String::from).collect();
+            let filters = Filters::parse(&texts, &["name", "label"]).unwrap();
+
             let is_match = |field: &str, wanted: &str| {
-                if field == "name" { is_named("web", wanted) } else { has_label(&labels, wanted) }
+                if field == "name" {
+                    filters.matches_container_name("web")
+                } else {
+                    has_label(&labels, wanted)
+                }
             };
-            assert_eq!(
-                Filters::parse(&texts, &["name", "label"]).unwrap().matches(is_match),
-                expected,
-                "{line}"
-            );
+            assert_eq!(filters.matches(is_match), expected, "{line}");
+        }
+    }
+
+    fn by_name(pattern: &str) -> Result<Filters, String> {
+        Filters::parse(&[format!("name={pattern}")], &["name"])
+    }
+
+    #[test]
+    fn a_name_filter_is_a_regular_expression() {
+        for pattern in ["^My.*1$", "^/My_\\w+\\.", "db|-[0-9]$", "(?i)^my_app"] {
+            assert!(by_name(pattern).unwrap().matches_container_name("My_App.v2-1"), "{pattern}");
+        }
+
+        for pattern in ["^App", "my_app", "-[2-9]$"] {
+            assert!(!by_name(pattern).unwrap().matches_container_name("My_App.v2-1"), "{pattern}");
+        }
+        assert!(!by_name("^[^d]").unwrap().matches_name("data"), "a volume's name has no slash");
+    }
+
+    #[test]
+    fn every_part_of_a_name_matches_it() {
+        for whole in ["^My_App.v2-1$", "^/My_App.v2-1$"] {
+            for start in 0..whole.len() {
+                for end in start..=whole.len() {
+                    let part = &whole[start..end];
+                    assert!(by_name(part).unwrap().matches_container_name("My_App.v2-1"), "{part}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn an_invalid_name_filter_is_explained_in_one_line() {
+        for pattern in ["*web*", "(web", "\\w{9999}"] {
+            let why = by_name(pattern).err().unwrap();
+            assert!(why.contains("regular expression such as") && !why.contains('\n'), "{why}");
         }
     }
 

@@ -3,6 +3,7 @@
 //! The crate does no I/O. The agent supplies what it knows of the cluster, and stores the result.
 
 pub mod create;
+pub mod detach_keys;
 pub mod driver;
 pub mod engine;
 pub mod events;

@@ -18,6 +18,7 @@ HANGUP_TIMEOUT_S = 10
 VERSION = "/v1.44"
 STREAMS = {1: "stdout", 2: "stderr"}
 FRAME_HEADER = struct.Struct(">B3xI")
+TAR_MAGIC_OFFSET = 257
 
 
 @dataclass(frozen=True)
@@ -82,7 +83,8 @@ def _decode(response: HTTPResponse, raw: bytes) -> Json:
     if content_type.startswith("application/json"):
         documents: list[Json] = [json.loads(line) for line in raw.splitlines() if line.strip()]
         return documents[0] if len(documents) == 1 else documents
-    if content_type == "application/x-tar":
+    # Docker exports a container as application/octet-stream.
+    if content_type == "application/x-tar" or raw.startswith(b"ustar", TAR_MAGIC_OFFSET):
         return _files(raw)
     if raw[0] in STREAMS and raw[1:4] == bytes(3):
         return _frames(raw)

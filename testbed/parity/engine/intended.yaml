@@ -7,6 +7,15 @@
     system/version#1 body.Components.0.Version: "25.0.0" != "26.*"
     system/info#3 body.ServerVersion: "25.0.0" != "26.*"
 
+- reason: skein is not written in Go, and has its own commits.
+  differences: |
+    system/fields#1 body.GoVersion: "" != "go*"
+    system/fields#1 body.GitCommit: "*" != "*"
+
+- reason: Docker answers an invalid regular expression with an empty list, which hides the mistake.
+  differences: |
+    containers/list#14 status: 400 != 200
+
 - reason: A container's host name is its name, as for a pod. The API finds the container by either.
   differences: |
     containers/inspect#4 body.Config.Hostname: "c1" != "<short id of c1>"
@@ -72,6 +81,8 @@
 
 - reason: A mistake of the client is answered with 400.
   differences: |
+    containers/top#5 status: 400 != 500
+    containers/top#6 status: 400 != 500
     images/build#4 status: 400 != 500
     networks/connect#7 status: 400 != 500
 

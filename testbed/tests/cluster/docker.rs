@@ -4,6 +4,7 @@ pub mod assumptions;
 pub mod containers;
 pub mod data;
 pub mod engine_api;
+pub mod engine_containers;
 pub mod files;
 pub mod lifecycle;
 pub mod networks;

@@ -1,4 +1,4 @@
-//! Creates, pauses and removes Docker-style containers, for whose start a user is waiting.
+//! Creates, pauses, updates and removes Docker-style containers, for whose start a user is waiting.
 //!
 //! A failure to start is reported in the container's state, which ends the wait, unless it is transient.
 
@@ -10,6 +10,7 @@ use runtime::spec::PodSpec;
 use runtime::state::{ContainerState, ContainerStatus, PodState};
 use tracing::warn;
 
+use super::observing::running_states;
 use super::{ActionError, PodTask, failed};
 use crate::events::Report;
 use crate::objects::Target;
@@ -17,7 +18,14 @@ use crate::objects::container_requests::{self, Action};
 use crate::objects::delete::DeleteOptions;
 use crate::pods::fields::first_container;
 use crate::pods::status::{self, Reason};
-use crate::pods::{claims, plan};
+use crate::pods::{claims, plan, spec};
+
+/// The attempt that has got the limits of this generation of its pod.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct AppliedUpdate {
+    attempt: u32,
+    generation: i64,
+}
 
 impl PodTask {
     /// Clears a stopped container's failures, so that the next start reports only its own.
@@ -62,6 +70,30 @@ impl PodTask {
     pub(super) async fn set_paused(&self, pod: &Object, paused: bool) -> Result<(), ActionError> {
         let name = ContainerName::new(first_container(pod).name()).map_err(failed)?;
         self.host.runtime.set_paused(&self.uid, &name, paused).await.map_err(failed)
+    }
+
+    /// Gives a running container the limits in its pod. The request for an update does that too, but may overlap with
+    /// a start or with another update.
+    pub(super) async fn apply_updated_limits(&mut self, pod: &Object, state: Option<&PodState>) {
+        let is_updated = pod.annotation_is_true(containers::CONTAINER) && pod.generation() > 1;
+        if !is_updated || pod.is_deleting() {
+            return;
+        }
+        let Some(container) = running_states(state).next() else { return };
+
+        let update = AppliedUpdate { attempt: container.attempt, generation: pod.generation() };
+        if self.applied_update.replace(update) == Some(update) {
+            return;
+        }
+
+        let result = async {
+            let limits = spec::container_limits(pod).map_err(failed)?;
+            self.host.runtime.set_limits(&self.uid, &container.name, limits).await.map_err(failed)
+        };
+        if let Err(error) = result.await {
+            let message = format!("The updated limits apply from the container's next start: {error}");
+            Report::warning(Pod::KIND, pod, "LimitNotApplied", &message).send_in_background(&self.cluster);
+        }
     }
 
     /// Starts a stopped container with the policy `always`, once per boot of the node.

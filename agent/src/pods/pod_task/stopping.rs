@@ -19,6 +19,7 @@ use super::{ActionError, PodTask, failed, retry_delay};
 use crate::clock;
 use crate::events::Report;
 use crate::network::draining;
+use crate::objects::container_requests::requested_stop_signal;
 use crate::pods::plan::{self, Activity, StopReason};
 use crate::pods::probes::Input;
 use crate::pods::{PodHost, fields};
@@ -34,23 +35,27 @@ pub(super) enum Turn {
     AfterOthers,
 }
 
-/// The terms of a stop, which can only become stricter.
+/// The terms of a stop. Its turn and deadline can only become stricter.
 #[derive(Debug, Clone, Copy)]
 struct StopTerms {
     turn: Turn,
     grace_seconds: i64,
     /// When the grace period ends, by the monotonic clock.
     deadline_ms: u64,
+    /// A user's choice, in place of the container's stop signal.
+    signal: Option<i32>,
 }
 
 impl StopTerms {
     fn new(turn: Turn, grace_seconds: i64, now_ms: u64) -> StopTerms {
         let grace_ms = u64::try_from(grace_seconds).unwrap_or(0).saturating_mul(1_000);
 
-        StopTerms { turn, grace_seconds, deadline_ms: now_ms.saturating_add(grace_ms) }
+        StopTerms { turn, grace_seconds, deadline_ms: now_ms.saturating_add(grace_ms), signal: None }
     }
 
     fn update(&mut self, pod: Option<&Object>, new_terms: StopTerms) {
+        self.signal = new_terms.signal.or(self.signal);
+
         if new_terms.turn == Turn::Now {
             self.turn = Turn::Now;
         }
@@ -126,7 +131,9 @@ impl PodTask {
         reason: StopReason,
     ) {
         let name = container.name.as_str();
-        let terms = StopTerms::new(turn, grace_seconds, clock::millis());
+        let signal =
+            pod.and_then(|pod| requested_stop_signal(pod, &plan::container_id(pod, name, container.attempt)));
+        let terms = StopTerms { signal, ..StopTerms::new(turn, grace_seconds, clock::millis()) };
         if let Some(stop) = self.stops.by_name.get(name) {
             stop.terms.send_modify(|current| current.update(pod, terms));
             return;
@@ -269,9 +276,12 @@ impl StopTask {
         let mut failures = 0;
         loop {
             let terms = self.terms();
+            let needs_new_signal = |new_terms: &StopTerms| {
+                new_terms.deadline_ms < terms.deadline_ms || new_terms.signal != terms.signal
+            };
             let result = tokio::select! {
                 result = self.signal(terms) => result,
-                () = self.wait_for_terms(|new_terms| new_terms.deadline_ms < terms.deadline_ms) => continue,
+                () = self.wait_for_terms(needs_new_signal) => continue,
             };
             let Err(error) = result else { return };
 
@@ -293,8 +303,8 @@ impl StopTask {
         self.resume().await?;
 
         let grace = terms.until_kill(clock::millis());
-        self.host.runtime.stop_container(&self.uid, &self.name, grace).await.map_err(failed)?;
-        Ok(())
+        let names = std::slice::from_ref(&self.name);
+        self.host.runtime.stop_containers(&self.uid, names, terms.signal, grace).await.map_err(failed)
     }
 
     /// A paused container cannot handle a signal, and on cgroup v1 it cannot even be killed.

@@ -3,7 +3,7 @@
 use api::containers::process::{PROCESS, Process, signal_number};
 use api::typed::Container;
 use api::{Object, containers};
-use runtime::spec::{ContainerSpec, Device, MountSource, Rlimit};
+use runtime::spec::{ContainerSpec, Device, MountSource, Resources, Rlimit};
 
 use super::SpecError;
 use crate::pods::fields::first_container;
@@ -25,6 +25,8 @@ pub(super) fn apply(
     spec: &mut ContainerSpec,
 ) -> Result<(), SpecError> {
     let process = of(pod, container)?;
+    apply_limits(&process, &mut spec.resources);
+
     for device in &process.devices {
         let target = container
             .volume_mounts()
@@ -57,10 +59,13 @@ pub(super) fn apply(
     // Images for VPNs create /dev/net/tun themselves.
     spec.security.may_create_devices = pod.annotation_is_true(containers::CONTAINER);
 
-    let resources = &mut spec.resources;
+    Ok(())
+}
+
+pub(super) fn apply_limits(process: &Process, resources: &mut Resources) {
     // -1 becomes the highest value, which is unlimited.
-    let rlimits = process.ulimits.into_iter().map(|limit| Rlimit {
-        name: limit.name,
+    let rlimits = process.ulimits.iter().map(|limit| Rlimit {
+        name: limit.name.clone(),
         soft: limit.soft.cast_unsigned(),
         hard: limit.hard.cast_unsigned(),
     });
@@ -73,9 +78,7 @@ pub(super) fn apply(
     };
 
     resources.memory_reservation_bytes = process.memory_reservation;
-    resources.cpuset = process.cpuset_cpus;
+    resources.cpuset = process.cpuset_cpus.clone();
     resources.cpu_shares = process.cpu_shares.or(resources.cpu_shares);
     resources.oom_score_adj = process.oom_score_adj.or(resources.oom_score_adj);
-
-    Ok(())
 }

@@ -1,4 +1,4 @@
-//! Copies files from and to a container as tar archives.
+//! Copies files from and to a container as tar archives, and exports its root file system.
 
 use api::Object;
 use base64::Engine;
@@ -13,7 +13,7 @@ use serde_json::json;
 use super::{Call, Failure, NAMESPACE, Outcome, empty_response, invalid};
 use crate::clock;
 use crate::mesh::wire::{ExecFrame, FileAction, FileStat};
-use crate::server::http;
+use crate::server::http::{self, HttpResponse};
 use crate::server::pod_streams::files;
 use crate::server::pod_streams::sessions::Session;
 
@@ -52,12 +52,7 @@ fn go_mode(mode: u32) -> u32 {
     bits.into_iter().fold(mode & 0o777, |mode, (is_set, bit)| mode | u32::from(is_set) << bit)
 }
 
-pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outcome {
-    let path = path_parameter(call)?;
-    let name = path.rsplit('/').find(|name| !name.is_empty()).unwrap_or(".").to_string();
-    let action = if with_content { FileAction::Read { name: name.clone() } } else { FileAction::Stat };
-    let (mut session, stat) = open_session(call, pod, &path, action).await?;
-
+fn archive_response(mut session: Session) -> HttpResponse {
     let (sender, body) = http::chunks(4);
     let abort = body.abort_handle();
     clock::spawn(async move {
@@ -84,6 +79,20 @@ pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outco
         }
     });
 
+    http::stream("application/x-tar", body.boxed())
+}
+
+pub(super) async fn export(call: &Call, pod: &Object) -> Outcome {
+    let (session, _) = open_session(call, pod, "/", FileAction::ReadUnmounted).await?;
+    Ok(archive_response(session))
+}
+
+pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outcome {
+    let path = path_parameter(call)?;
+    let name = path.rsplit('/').find(|name| !name.is_empty()).unwrap_or(".").to_string();
+    let action = if with_content { FileAction::Read { name: name.clone() } } else { FileAction::Stat };
+    let (session, stat) = open_session(call, pod, &path, action).await?;
+
     // The modification time is in seconds and nanoseconds.
     let modified = jiff::Timestamp::new(stat.modified.0, stat.modified.1 as i32).unwrap_or_default();
     let stat = json!({
@@ -91,7 +100,7 @@ pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outco
         "linkTarget": stat.link_target.unwrap_or_default(),
     });
 
-    let mut response = http::stream("application/x-tar", body.boxed());
+    let mut response = archive_response(session);
     if let Ok(value) = HeaderValue::try_from(STANDARD.encode(stat.to_string())) {
         response.headers_mut().insert("x-docker-container-path-stat", value);
     }

@@ -5,6 +5,9 @@
 use std::collections::VecDeque;
 
 use api::{Object, containers};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use docker_compat::detach_keys::DetachKeys;
 use hyper::Request;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
@@ -33,6 +36,7 @@ struct Config {
     env: Option<Vec<String>>,
     user: Option<String>,
     working_dir: Option<String>,
+    detach_keys: Option<String>,
     attach_stdin: bool,
     attach_stdout: bool,
     attach_stderr: bool,
@@ -40,6 +44,12 @@ struct Config {
     privileged: bool,
     /// Height and width.
     console_size: Option<(u16, u16)>,
+}
+
+impl Config {
+    fn detach_keys(&self) -> Outcome<DetachKeys> {
+        DetachKeys::parse(self.detach_keys.as_deref().unwrap_or("")).map_err(invalid)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -101,6 +111,7 @@ pub(super) fn create(call: &Call, pod: &Object, request: Value) -> Outcome {
         ));
     }
 
+    config.detach_keys()?;
     check_running(pod)?;
 
     let id = containers::anonymous_name(clock::random_u64);
@@ -139,6 +150,7 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     }
 
     // Describe the session.
+    let detach_keys = config.detach_keys()?;
     let args = config.cmd.unwrap_or_default();
     let stdin = config.attach_stdin && upgrade.is_some();
     let tty = config.tty;
@@ -185,10 +197,15 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     clock::spawn(async move {
         // As in Docker, the headers come first. Python's SDK loses output that arrives together with them.
         let code = match sessions::begin(&call.server.access, location, mode).await {
-            Ok(session) => match client.relay(session, &terminal, on_disconnect).await {
+            Ok(session) => match client.relay(session, &terminal, detach_keys, on_disconnect).await {
                 SessionEnd::Exited(code) => code,
                 SessionEnd::Disconnected => EXIT_HUNG_UP,
                 SessionEnd::Failed => EXIT_KILLED,
+                SessionEnd::Detached(session) => {
+                    // The connection ends, and the command keeps its terminal.
+                    drop(client);
+                    streams::await_exit(session).await.unwrap_or(EXIT_KILLED)
+                }
             },
             Err(error) => {
                 client.fail(error.to_string()).await;
@@ -205,11 +222,16 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
 
 pub(super) fn inspect(call: &Call, id: &str) -> Outcome {
     let Exec { container, config, state, .. } = call.sessions.execs.update_state(id, |state| state)?;
+    // Docker shows the bytes of the keys, and nothing for the default.
+    let has_own_keys = config.detach_keys.as_ref().is_some_and(|keys| !keys.is_empty());
+    let detach_keys = if has_own_keys { config.detach_keys()?.keys().to_vec() } else { Vec::new() };
+
     let command = config.cmd.unwrap_or_default();
     json_ok(&json!({
         "ID": id, "ContainerID": container, "Running": state == State::Running, "Pid": 0,
         "ExitCode": if let State::Exited(code) = state { Some(code) } else { None },
         "OpenStdin": config.attach_stdin, "OpenStdout": config.attach_stdout, "OpenStderr": config.attach_stderr,
-        "ProcessConfig": {"tty": config.tty, "entrypoint": command.first(), "arguments": command.get(1..), "user": config.user},
+        "ProcessConfig": {"tty": config.tty, "entrypoint": command.first(), "arguments": command.get(1..), "user": config.user, "privileged": config.privileged},
+        "CanRemove": false, "DetachKeys": STANDARD.encode(detach_keys),
     }))
 }

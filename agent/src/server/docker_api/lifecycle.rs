@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
 use super::{
-    Call, Failure, NAMESPACE, Outcome, empty_response, images, invalid, json_ok, networks,
+    Call, Failure, NAMESPACE, Outcome, empty_response, images, invalid, json_ok, networks, not_running,
     removed_or_failure, target,
 };
 use crate::images::find;
@@ -118,21 +118,16 @@ pub(super) async fn perform_action(call: &Call, pod: &Object, verb: &str) -> Out
             return empty_response(304);
         }
         ("kill", _) if !is_running_or_restarting(pod) => {
-            return Err(Failure(409, format!("container {} is not running", containers::id(&pod.0))));
+            return Err(not_running(pod));
         }
         ("kill", None | Some(nix::libc::SIGKILL)) => stop(call, pod, Action::Kill).await?,
         ("kill", Some(signal)) => send_signal(&call.server.access, NAMESPACE, pod.name(), signal).await?,
-        (_, Some(_)) => {
-            return Err(invalid(format!(
-                "{verb} --signal is not supported: use kill, or create the container with --stop-signal"
-            )));
-        }
         ("start", _) => {
             let attached = call.sessions.terminals.is_attached(&containers::id(&pod.0));
             start(call, pod, Action::Start { attached }).await?;
         }
-        ("restart", _) => start(call, pod, Action::Restart { seconds }).await?,
-        ("stop", _) => stop(call, pod, Action::Stop { seconds }).await?,
+        ("restart", signal) => start(call, pod, Action::Restart { seconds, signal }).await?,
+        ("stop", signal) => stop(call, pod, Action::Stop { seconds, signal }).await?,
         _ => {
             let should_pause = verb == "pause";
             let pod =
@@ -178,7 +173,7 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
     if pod.annotation_is_true(REMOVE) {
         let _ = remove(call, &pod, true, true).await;
     } else {
-        let _ = submit_action(call, &pod, Action::Stop { seconds: Some(0) }).await;
+        let _ = submit_action(call, &pod, Action::Stop { seconds: Some(0), signal: None }).await;
     }
 
     Err(failure)

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use api::{Object, containers};
 use bytes::Bytes;
+use docker_compat::detach_keys::DetachKeys;
 use docker_compat::progress::{Status, is_current, status_of};
 use futures_util::future::maybe_done;
 use http_body_util::BodyExt;
@@ -17,10 +18,13 @@ use hyper::header::{CONNECTION, HeaderValue, UPGRADE};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use runtime::ExecError;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 
-use super::{Call, Failure, NAMESPACE, Outcome, empty_response, invalid, lifecycle};
+use super::{
+    Call, Failure, NAMESPACE, Outcome, empty_response, invalid, lifecycle, not_running, runtime_ids,
+};
 use crate::clock;
 use crate::mesh::wire::{ExecFrame, LogSelection, SessionMode};
 use crate::objects::Freshness;
@@ -54,9 +58,42 @@ impl Terminals {
     }
 }
 
-pub(super) fn resize(call: &Call, id: &str) -> Outcome {
+/// The width and the height.
+fn requested_size(call: &Call) -> Outcome<(u16, u16)> {
     let size = |name| call.parameter(name).and_then(|text| text.parse().ok());
-    let size = size("w").zip(size("h")).ok_or_else(|| invalid("w and h must be numbers from 0 to 65535"))?;
+    size("w").zip(size("h")).ok_or_else(|| invalid("w and h must be numbers from 0 to 65535"))
+}
+
+/// A container's terminal exists without a client too.
+pub(super) async fn resize_container(call: &Call, pod: &Object) -> Outcome {
+    let id = containers::id(&pod.0);
+    if call.sessions.terminals.is_attached(&id) {
+        return resize(call, &id);
+    }
+
+    let (width, height) = requested_size(call)?;
+    if !matches!(status_of(&pod.0), Status::Running) {
+        return Err(not_running(pod));
+    }
+
+    let (uid, name) = runtime_ids(pod)?;
+    let attached =
+        call.server.access.runtime.attach(&uid, &name, false).await.map_err(|error| match error {
+            ExecError::NotRunning => not_running(pod),
+            error => Failure(500, error.to_string()),
+        })?;
+
+    let terminal =
+        attached.terminal.ok_or_else(|| invalid("the container has no terminal: create it with --tty"))?;
+    terminal
+        .resize(width, height)
+        .map_err(|error| Failure(500, format!("cannot resize the terminal: {error}")))?;
+    empty_response(200)
+}
+
+/// Passes the size to the clients that are attached to a container or exec.
+pub(super) fn resize(call: &Call, id: &str) -> Outcome {
+    let size = requested_size(call)?;
 
     if !call.sessions.terminals.is_attached(id) {
         return Err(Failure(409, "no client is attached to this terminal".into()));
@@ -175,11 +212,28 @@ pub(super) enum SessionEnd {
     Exited(i32),
     Failed,
     Disconnected,
+    /// The client has typed the detach keys. The session goes on until it is dropped.
+    Detached(Session),
+}
+
+/// How a session's output is divided into frames.
+#[derive(Clone, Copy)]
+enum Framing {
+    AsWritten,
+    /// Clients take each frame of a log as one entry.
+    ByLine,
+}
+
+/// Why a client's input has ended.
+#[derive(PartialEq, Eq)]
+enum InputEnd {
+    Closed,
+    Detached,
 }
 
 impl Streams {
     /// The bytes for a frame of output, if the client wants it.
-    fn encode(self, frame: ExecFrame) -> Option<Bytes> {
+    fn encode(self, frame: ExecFrame, framing: Framing) -> Option<Bytes> {
         let (stream_number, bytes) = match frame {
             ExecFrame::Stdout(bytes) if self.stdout => (1, bytes),
             ExecFrame::Stderr(bytes) if self.stderr => (2, bytes),
@@ -190,14 +244,25 @@ impl Streams {
             return Some(bytes.into());
         }
 
-        let header = [[stream_number, 0, 0, 0], (bytes.len() as u32).to_be_bytes()].concat();
-        Some([header, bytes].concat().into())
+        let payloads = match framing {
+            Framing::AsWritten => vec![bytes.as_slice()],
+            Framing::ByLine => bytes.split_inclusive(|byte| *byte == b'\n').collect(),
+        };
+
+        let mut encoded = Vec::new();
+        for payload in payloads {
+            encoded.extend([stream_number, 0, 0, 0]);
+            encoded.extend((payload.len() as u32).to_be_bytes());
+            encoded.extend_from_slice(payload);
+        }
+        Some(encoded.into())
     }
 
     async fn send(
         self,
-        mut output: mpsc::Receiver<ExecFrame>,
+        output: &mut mpsc::Receiver<ExecFrame>,
         sink: &mpsc::Sender<Bytes>,
+        framing: Framing,
         on_disconnect: OnDisconnect,
     ) -> SessionEnd {
         loop {
@@ -208,7 +273,7 @@ impl Streams {
             let bytes = match frame {
                 None => return SessionEnd::Failed,
                 Some(ExecFrame::Exit(code)) => return SessionEnd::Exited(code),
-                Some(frame) => self.encode(frame),
+                Some(frame) => self.encode(frame, framing),
             };
 
             if sink.is_closed() {
@@ -218,12 +283,62 @@ impl Streams {
             }
         }
     }
+
+    /// As in Docker, only a terminal has detach keys: other input may be any data.
+    async fn forward_input(
+        self,
+        client: &mut mpsc::Receiver<ExecFrame>,
+        input: &mpsc::Sender<ExecFrame>,
+        detach_keys: DetachKeys,
+    ) -> InputEnd {
+        if self.stdin && self.tty {
+            return forward_keys(client, input, detach_keys).await;
+        }
+
+        while let Some(frame) = client.recv().await {
+            if self.stdin {
+                let _ = input.send(frame).await;
+            }
+        }
+        if self.stdin {
+            let _ = input.send(ExecFrame::StdinEnd).await;
+        }
+        InputEnd::Closed
+    }
+}
+
+/// Passes input to a terminal, which has no end of input.
+async fn forward_keys(
+    client: &mut mpsc::Receiver<ExecFrame>,
+    input: &mpsc::Sender<ExecFrame>,
+    mut detach_keys: DetachKeys,
+) -> InputEnd {
+    while let Some(ExecFrame::Stdin(bytes)) = client.recv().await {
+        let _ = input.send(ExecFrame::Stdin(detach_keys.scan(&bytes))).await;
+
+        if detach_keys.were_typed() {
+            return InputEnd::Detached;
+        }
+    }
+
+    let _ = input.send(ExecFrame::Stdin(detach_keys.into_held())).await;
+    InputEnd::Closed
+}
+
+/// Keeps a session without a client open, and discards its output. Returns its exit code.
+pub(super) async fn await_exit(mut session: Session) -> Option<i32> {
+    loop {
+        if let ExecFrame::Exit(code) = session.output.recv().await? {
+            return Some(code);
+        }
+        tokio::time::sleep(ending::DISCARD_PAUSE).await;
+    }
 }
 
 impl Client {
     /// Reports a failure in the stream, because the response has begun.
     pub async fn fail(&self, why: String) {
-        if let Some(bytes) = self.requested_streams.encode(ExecFrame::Failed(why)) {
+        if let Some(bytes) = self.requested_streams.encode(ExecFrame::Failed(why), Framing::AsWritten) {
             let _ = self.output.send(bytes).await;
         }
     }
@@ -237,8 +352,10 @@ impl Client {
     }
 
     /// Sends a log. The client's input is left for the session that follows.
-    async fn send_log(&self, log: Session) {
-        self.requested_streams.send(log.output, &self.output, OnDisconnect::Close).await;
+    async fn send_log(&self, mut log: Session) {
+        self.requested_streams
+            .send(&mut log.output, &self.output, Framing::ByLine, OnDisconnect::Close)
+            .await;
     }
 
     /// Relays input, output and the terminal's size.
@@ -246,31 +363,37 @@ impl Client {
         &mut self,
         session: Session,
         terminal: &Terminal,
+        detach_keys: DetachKeys,
         on_disconnect: OnDisconnect,
     ) -> SessionEnd {
-        let Session { input, output } = session;
+        let Session { input, mut output } = session;
         let Client { requested_streams: streams, input: client_input, output: sink } = self;
 
-        let mut forward_input = std::pin::pin!(maybe_done(async {
-            while let Some(frame) = client_input.recv().await {
-                if streams.stdin {
-                    let _ = input.send(frame).await;
+        let end = {
+            let mut forwarding =
+                std::pin::pin!(maybe_done(streams.forward_input(client_input, &input, detach_keys)));
+            let detached = async {
+                forwarding.as_mut().await;
+                if forwarding.as_mut().output_mut().is_none_or(|end| *end != InputEnd::Detached) {
+                    std::future::pending::<()>().await;
                 }
+            };
+
+            let end = tokio::select! {
+                end = streams.send(&mut output, sink, Framing::AsWritten, on_disconnect) => Some(end),
+                () = follow_size(terminal, &input) => Some(SessionEnd::Failed),
+                () = detached => None,
+            };
+
+            if let Some(SessionEnd::Disconnected) = end {
+                // This tells the process that its client has left. It still gets the rest of the input.
+                output.close();
+                forwarding.await;
             }
-            // A terminal has no end of input.
-            if streams.stdin && !streams.tty {
-                let _ = input.send(ExecFrame::StdinEnd).await;
-            }
-        }));
-        let end = tokio::select! {
-            end = streams.send(output, sink, on_disconnect) => end,
-            _ = async { tokio::join!(follow_size(terminal, &input), &mut forward_input) } => SessionEnd::Failed,
+            end
         };
 
-        if let SessionEnd::Disconnected = end {
-            forward_input.await;
-        }
-        end
+        end.unwrap_or(SessionEnd::Detached(Session { input, output }))
     }
 }
 
@@ -347,6 +470,7 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
         return Err(Failure(409, "the container is paused: unpause it before you attach".into()));
     }
 
+    let detach_keys = DetachKeys::parse(call.parameter("detachKeys").unwrap_or("")).map_err(invalid)?;
     let terminal = call.sessions.terminals.open(&containers::id(&pod.0));
     let attach_time = clock::wall();
     let (response, mut client) = connect(upgrade(&mut request), requested_streams(call, pod));
@@ -411,7 +535,7 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
             };
 
             if let Ok(session) = session {
-                client.relay(session, &terminal, OnDisconnect::Close).await;
+                client.relay(session, &terminal, detach_keys, OnDisconnect::Close).await;
             }
         }
 

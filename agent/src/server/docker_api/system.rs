@@ -1,10 +1,12 @@
-//! Docker's routes about the daemon as a whole: its version, totals and events.
+//! Docker's routes about the daemon as a whole: its version, totals and events, and its lack of plugins and Swarm.
 
 use docker_compat::filters::Filters;
 use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 
-use super::{API_VERSION, Call, MINOR_VERSIONS, NAMESPACE, Outcome, containers, invalid, json_ok};
+use super::{
+    API_VERSION, Call, Failure, MINOR_VERSIONS, NAMESPACE, Outcome, containers, invalid, json_ok, unsupported,
+};
 use crate::docker::{images, volumes};
 use crate::server::http::{self, HttpResponse};
 use crate::server::skein_api::containers::events::{self, Selection};
@@ -33,9 +35,12 @@ pub(super) fn capacity() -> (u64, u64) {
     (std::thread::available_parallelism().map_or(1, |count| count.get() as u64), kilobytes << 10)
 }
 
-pub(super) fn version() -> Value {
+pub(super) fn version(call: &Call) -> Value {
     let oldest_version = format!("1.{}", MINOR_VERSIONS.start());
-    let mut version = json!({"ApiVersion": API_VERSION, "MinAPIVersion": oldest_version, "Os": "linux", "Arch": api::ARCHITECTURE, "KernelVersion": kernel_release()});
+    let mut version = json!({
+        "ApiVersion": API_VERSION, "MinAPIVersion": oldest_version, "Os": "linux", "Arch": api::ARCHITECTURE,
+        "KernelVersion": kernel_release(), "GitCommit": call.server.cluster.config.commit.unwrap_or(""), "GoVersion": "",
+    });
     version["Components"] = json!([
         {"Name": "Engine", "Version": DOCKER_RELEASE, "Details": version},
         {"Name": "skein", "Version": RELEASE},
@@ -62,7 +67,7 @@ pub(super) async fn info(call: &Call) -> Outcome {
         security_options.insert(0, "name=apparmor");
     }
 
-    json_ok(&json!({
+    let mut info = json!({
         "ID": format!("{}:{}", cluster.identity.cluster, call.node()), "Name": call.node(), "ServerVersion": DOCKER_RELEASE,
         "Containers": pods.len(), "ContainersRunning": count(&["running", "restarting"]), "ContainersPaused": count(&["paused"]),
         "ContainersStopped": count(&["exited", "created"]), "Images": images::records_by_id(&view).len(),
@@ -71,9 +76,41 @@ pub(super) async fn info(call: &Call) -> Outcome {
         "Driver": "overlay2", "LoggingDriver": "json-file", "CgroupDriver": "cgroupfs", "CgroupVersion": cgroup_version,
         "MemoryLimit": true, "CpuCfsPeriod": true, "CpuCfsQuota": true, "CPUShares": true, "CPUSet": true, "PidsLimit": true,
         "IPv4Forwarding": true, "LiveRestoreEnabled": true, "IndexServerAddress": "https://index.docker.io/v1/", "Labels": [],
-        "Swarm": {"LocalNodeState": "inactive"}, "SecurityOptions": security_options,
-        "Plugins": {"Volume": docker_compat::driver::Driver::NAMES, "Network": ["bridge", "host", "null", "overlay"], "Log": ["json-file", "local"]},
-    }))
+        "SecurityOptions": security_options,
+        "Plugins": {"Volume": docker_compat::driver::Driver::NAMES, "Network": ["bridge", "host", "null", "overlay"], "Log": ["json-file", "local"], "Authorization": null},
+    });
+
+    // Clients index these without a check.
+    let defaults = json!({
+        "Debug": false, "ExperimentalBuild": false, "DefaultRuntime": "runc", "Runtimes": {"runc": {}}, "Isolation": "",
+        "DriverStatus": [], "GenericResources": null, "OomKillDisable": false, "OSVersion": "", "Warnings": null,
+        "Swarm": {"LocalNodeState": "inactive", "ControlAvailable": false, "NodeID": "", "NodeAddr": "", "Error": "", "RemoteManagers": null},
+    });
+    for (name, value) in defaults.as_object().into_iter().flatten() {
+        info[name] = value.clone();
+    }
+
+    json_ok(&info)
+}
+
+/// Answers as a daemon without plugins, because `docker inspect` tries a name as a plugin's too.
+pub(super) fn plugins(method: &str, path: &[&str]) -> Outcome {
+    let name = match (method, path) {
+        ("GET", []) => return json_ok(&json!([])),
+        ("GET", [name @ .., "json"]) | ("POST", [name @ .., "enable" | "disable"]) | ("DELETE", name) => name,
+        _ => return Err(unsupported("plugins")),
+    };
+
+    Err(Failure(404, format!("plugin {:?} not found", name.join("/"))))
+}
+
+/// Clients recognize the status, or the first sentence.
+pub(super) fn no_swarm() -> Failure {
+    Failure(
+        503,
+        "This node is not a swarm manager. To run services across the cluster, use 'skein stack deploy'"
+            .into(),
+    )
 }
 
 pub(super) fn events(call: &Call) -> Outcome {

@@ -11,6 +11,7 @@ use api::pod_security::Level;
 use api::typed::Pod;
 use api::{containers, keys};
 use runtime::ids::{ContainerName, PodUid};
+use runtime::spec::ContainerSpec;
 use runtime::{FileMetadata, FileOperation, FileSystem, FileSystemError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -97,10 +98,17 @@ impl Transfer {
         let _slot = COPY_SLOTS
             .try_acquire()
             .map_err(|_| "too many copies are in progress on the container's node: try again")?;
-        let files = match access.runtime.running_files(uid, name).await {
-            Err(FileSystemError::NotRunning) => stopped_container_files(access, uid).await?,
-            open_result => open_result.map_err(|error| error.to_string())?,
+
+        let runtime = &access.runtime;
+        let open_result = if action == FileAction::ReadUnmounted {
+            runtime.root_files(uid, stored_spec(access, uid).await?).await
+        } else {
+            match runtime.running_files(uid, name).await {
+                Err(FileSystemError::NotRunning) => runtime.files(uid, stored_spec(access, uid).await?).await,
+                open_result => open_result,
+            }
         };
+        let files = open_result.map_err(|error| error.to_string())?;
 
         Ok(Transfer { files, path, action, _slot })
     }
@@ -140,6 +148,7 @@ impl Transfer {
         let operation = match self.action.clone() {
             FileAction::Stat => FileOperation::Stat,
             FileAction::Read { name } => FileOperation::Export { name },
+            FileAction::ReadUnmounted => FileOperation::Export { name: ".".into() },
             FileAction::Write { keeps_owners, allows_tmpfs } => {
                 FileOperation::Extract { keeps_owners, allows_tmpfs }
             }
@@ -158,7 +167,7 @@ impl Transfer {
         let transfer = async {
             match self.action {
                 FileAction::Stat => Ok(()),
-                FileAction::Read { .. } => download(archive, output).await,
+                FileAction::Read { .. } | FileAction::ReadUnmounted => download(archive, output).await,
                 FileAction::Write { .. } => upload(input, archive).await,
             }
         };
@@ -166,7 +175,8 @@ impl Transfer {
     }
 }
 
-async fn stopped_container_files(access: &PodAccess, uid: &PodUid) -> Result<FileSystem, String> {
+/// What the runtime needs to open a container's files without its process.
+async fn stored_spec(access: &PodAccess, uid: &PodUid) -> Result<ContainerSpec, String> {
     let no_files = || FileSystemError::NoFiles.to_string();
     let pod_spec = access.runtime.pod(uid).await.ok_or_else(no_files)?.spec;
     let key = keys::object(Pod::KIND, &pod_spec.namespace, &pod_spec.name);
@@ -174,9 +184,8 @@ async fn stopped_container_files(access: &PodAccess, uid: &PodUid) -> Result<Fil
     let stored_pod = access.cluster.store.view().get(key.as_bytes()).and_then(read_object);
     let pod = stored_pod.filter(|pod| pod.uid() == uid.as_str()).ok_or_else(no_files)?;
     let pod = claims::resolve(&access.objects, &access.runtime, &pod).await?;
-    let spec = spec::stopped_container(&pod).map_err(|error| error.to_string())?;
 
-    access.runtime.files(uid, spec).await.map_err(|error| error.to_string())
+    spec::stopped_container(&pod).map_err(|error| error.to_string())
 }
 
 async fn with_idle_timeout<T>(step: impl Future<Output = T>) -> io::Result<T> {

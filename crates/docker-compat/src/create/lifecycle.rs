@@ -1,8 +1,9 @@
 //! Translates how a container restarts, stops and is checked.
 
+use api::Object;
 use api::containers::lifecycle::{HealthCheck, RESTART};
 use api::containers::{REMOVE, RESCHEDULE, RETRIES};
-use bollard_stubs::models::{HealthConfig, RestartPolicyNameEnum as Policy};
+use bollard_stubs::models::{HealthConfig, RestartPolicy, RestartPolicyNameEnum as Policy};
 use serde_json::json;
 
 use super::{Draft, take_flag, take_if_set, take_list, take_positive};
@@ -13,31 +14,10 @@ const MAX_STOP_SECONDS: i64 = 365 * 24 * 3600;
 const MIN_HEALTH_NANOS: u64 = 1_000_000;
 
 pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
-    let mut restart = draft.host.restart_policy.take().unwrap_or_default();
-    let retries = take_positive(&mut restart.maximum_retry_count, "the number of restarts")?;
-    let policy = match restart.name.unwrap_or(Policy::NO) {
-        Policy::ON_FAILURE => "OnFailure",
-        _ if retries.is_some() => {
-            return Err("only the restart policy on-failure takes a number of retries".into());
-        }
-        Policy::EMPTY | Policy::NO => "Never",
-        name @ (Policy::ALWAYS | Policy::UNLESS_STOPPED) => {
-            draft.annotate(RESTART, name);
-            "Always"
-        }
-    };
-
-    draft.spec()["restartPolicy"] = json!(policy);
-    if let Some(count) = retries {
-        draft.annotate(RETRIES, count);
-    }
-
     if take_flag(&mut draft.host.auto_remove) {
-        if policy != "Never" {
-            return Err("--rm and --restart cannot be used together: omit one".into());
-        }
         draft.annotate(REMOVE, true);
     }
+    set_restart_policy(&mut draft.result.pod, draft.host.restart_policy.take().unwrap_or_default())?;
 
     // Docker's request has no field for it, so `inspect` shows it as an annotation.
     let annotation = draft.host.annotations.as_mut().and_then(|annotations| annotations.remove(RESCHEDULE));
@@ -53,6 +33,35 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         json!(if seconds < 0 { MAX_STOP_SECONDS } else { seconds });
 
     translate_health_check(draft)
+}
+
+/// Replaces the pod's restart policy.
+pub(super) fn set_restart_policy(pod: &mut Object, mut restart: RestartPolicy) -> Result<(), String> {
+    for name in [RESTART, RETRIES] {
+        pod.edit_meta().annotations().key(name).remove();
+    }
+
+    let retries = take_positive(&mut restart.maximum_retry_count, "the number of restarts")?;
+    let policy = match restart.name.unwrap_or(Policy::NO) {
+        Policy::ON_FAILURE => "OnFailure",
+        _ if retries.is_some() => {
+            return Err("only the restart policy on-failure takes a number of retries".into());
+        }
+        Policy::EMPTY | Policy::NO => "Never",
+        name @ (Policy::ALWAYS | Policy::UNLESS_STOPPED) => {
+            pod.set_annotation(RESTART, &name.to_string());
+            "Always"
+        }
+    };
+    if policy != "Never" && pod.annotation_is_true(REMOVE) {
+        return Err("--rm and --restart cannot be used together: omit one".into());
+    }
+
+    pod.set(&["spec", "restartPolicy"], json!(policy));
+    if let Some(count) = retries {
+        pod.set_annotation(RETRIES, &count.to_string());
+    }
+    Ok(())
 }
 
 /// The request's values override the image's one by one.

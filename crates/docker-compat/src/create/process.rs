@@ -2,7 +2,7 @@
 
 use api::containers::process::{Device, Process, Ulimit};
 use api::containers::{PIDS_LIMIT, USER};
-use bollard_stubs::models::{DeviceMapping, ResourcesUlimits};
+use bollard_stubs::models::{DeviceMapping, HostConfig, ResourcesUlimits};
 use serde_json::{Value, json};
 
 use super::{Draft, take_flag, take_if_set, take_list, take_positive};
@@ -31,16 +31,18 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     translate_log_options(draft, &mut process)?;
     process.check()?;
 
-    // Docker's default weight is 1024, so the user expects these values to lower the priority.
-    if process.cpu_shares.is_some_and(|shares| (3..1024).contains(&shares)) {
-        draft.warn(
-            "--cpu-shares raises this container's priority: containers without it have the lowest weight, 2",
-        );
-    }
+    draft.result.warnings.extend(priority_warning(process.cpu_shares));
 
     draft.result.needs_new_nodes |= process != Process::default();
     process.store(&mut draft.result.pod);
     Ok(())
+}
+
+/// Docker's default weight is 1024, so the user expects a smaller one to lower the priority.
+pub(super) fn priority_warning(cpu_shares: Option<u64>) -> Option<String> {
+    let warning =
+        "--cpu-shares raises this container's priority: containers without it have the lowest weight, 2";
+    cpu_shares.is_some_and(|shares| (3..1024).contains(&shares)).then(|| warning.into())
 }
 
 /// Escapes text so that it stays literal: a pod would reduce `$$` to `$` and expand `$(NAME)`.
@@ -219,7 +221,21 @@ fn add_device(draft: &mut Draft<'_>, mut mapping: DeviceMapping, number: usize) 
 }
 
 fn translate_limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
-    let host = &mut draft.host;
+    let limits = take_cpu_and_memory(&mut draft.host, process)?;
+    // Zero requests: a limit reserves nothing, so unused capacity stays available to other pods.
+    draft.container()["resources"] = json!({"limits": limits, "requests": {"cpu": "0", "memory": "0"}});
+
+    process.oom_score_adj =
+        take_if_set(&mut draft.host.oom_score_adj).map(|score| i32::try_from(score).unwrap_or(i32::MAX));
+
+    if let Some(limit) = take_if_set(&mut draft.host.pids_limit) {
+        draft.annotate(PIDS_LIMIT, limit);
+    }
+    Ok(())
+}
+
+/// Returns the `resources.limits` of the pod's container. The other limits go into `process`.
+pub(super) fn take_cpu_and_memory(host: &mut HostConfig, process: &mut Process) -> Result<Value, String> {
     let mut limits = json!({});
     let period = take_positive(&mut host.cpu_period, "--cpu-period")?.unwrap_or(DEFAULT_CPU_PERIOD);
 
@@ -258,16 +274,8 @@ fn translate_limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), 
 
     process.cpu_shares = take_positive(&mut host.cpu_shares, "--cpu-shares")?;
     process.cpuset_cpus = take_if_set(&mut host.cpuset_cpus);
-    process.oom_score_adj =
-        take_if_set(&mut host.oom_score_adj).map(|score| i32::try_from(score).unwrap_or(i32::MAX));
 
-    if let Some(limit) = take_if_set(&mut host.pids_limit) {
-        draft.annotate(PIDS_LIMIT, limit);
-    }
-
-    // Zero requests: a limit reserves nothing, so unused capacity stays available to other pods.
-    draft.container()["resources"] = json!({"limits": limits, "requests": {"cpu": "0", "memory": "0"}});
-    Ok(())
+    Ok(limits)
 }
 
 fn translate_log_options(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {

@@ -16,6 +16,10 @@ list:
   - {GET: "/containers/json?all=1", filters: {id: ["${k1.Id}"]}, compare: [0.Names, "1"]}
   - {GET: "/containers/json?all=1", filters: {before: [other]}, compare: [0.Names, "1"]}
   - {GET: /containers/json, filters: {colour: [red]}, status: 400}
+  - {GET: "/containers/json?all=1", filters: {since: [k1]}, compare: [0.Names, "1"]}
+  - {GET: "/containers/json?all=1", filters: {name: ["^/(k|o)[a-z]+$"]}, compare: [0.Names, "1"]}
+  - {GET: "/containers/json?all=1", filters: {name: ["*k1"]}}
+  - {GET: "/containers/json?all=1", filters: {before: [nothing]}, status: 404}
 
 lifecycle:
   - {CREATE: c1}
@@ -44,6 +48,11 @@ signals:
   - {START: c2, body: *trap}
   - {EXEC: c2, body: *ready}
   - {POST: "/containers/c2/stop?signal=USR1"}
+  - {POST: /containers/c2/wait, compare: [StatusCode]}
+  - {START: c3, body: "trap 'echo USR1; exit' USR1; touch /ready; while true; do sleep 0.1; done"}
+  - {EXEC: c3, body: *ready}
+  - {POST: "/containers/c3/restart?signal=USR1"}
+  - {GET: "/containers/c3/logs?stdout=1"}
 
 names:
   - {CREATE: My_App.1}
@@ -88,6 +97,19 @@ health:
 update:
   - {START: c1, body: {HostConfig: {RestartPolicy: {Name: always}}}}
   - {POST: /containers/c1/update, body: {RestartPolicy: {Name: "no"}}}
+  - {POST: /containers/c1/update, body: {Memory: 67108864, MemorySwap: 134217728, NanoCpus: 500000000, CpuShares: 2048}}
+  - GET: /containers/c1/json
+    compare: [State.Running, RestartCount, HostConfig.RestartPolicy, HostConfig.Memory, HostConfig.MemorySwap, HostConfig.NanoCpus, HostConfig.CpuShares]
+  - {EXEC: c1, body: &limits "cd /sys/fs/cgroup; cat memory/memory.limit_in_bytes cpu/cpu.cfs_quota_us 2>&- || cat memory.max cpu.max"}
+  - {POST: "/containers/c1/stop?t=0"}
+  - {POST: /containers/c1/update, body: {Memory: 33554432, RestartPolicy: {Name: always}}}
+  - {GET: /containers/c1/json, compare: [State.Status, HostConfig.RestartPolicy]}
+  - {POST: /containers/c1/start}
+  - {EXEC: c1, body: *limits}
+  - {POST: /containers/c1/update, body: {Memory: 512}, status: 400}
+  - {POST: /containers/c1/update, body: {CpusetCpus: "999"}, status: 400}
+  - {POST: /containers/c1/update, body: {RestartPolicy: {Name: always, MaximumRetryCount: 1}}, status: 400}
+  - {GET: "/events?since=${began}&until=${now}", filters: {container: ["${c1.Id}"], event: [update]}, compare: [0.Action, 2.Action]}
 
 ports:
   - START: c1
@@ -101,13 +123,18 @@ ports:
 
 top:
   - {START: c1}
-  - {GET: /containers/c1/top, compare: [Titles]}
-  - {GET: "/containers/c1/top?ps_args=aux", compare: []}
+  - {GET: /containers/c1/top, compare: [Titles, Processes.0.0, Processes.0.7, Processes.1]}
+  - {GET: "/containers/c1/top?ps_args=aux", compare: [Titles, Processes.0.10, Processes.1]}
+  - {GET: "/containers/c1/top?ps_args=-o%20pid,comm", compare: [Titles, Processes.0.1]}
+  - {GET: "/containers/c1/top?ps_args=-o%20comm", status: 500}
+  - {GET: "/containers/c1/top?ps_args=--nothing", status: 500}
 
 stats:
   - {START: c1}
   - GET: /containers/c1/stats?stream=0&one-shot=1
-    compare: [read, pids_stats.current, cpu_stats.online_cpus, networks.eth0.rx_errors]
+    compare: [read, pids_stats.current, cpu_stats.online_cpus, networks.eth0.rx_errors, networks.eth0.tx_errors, networks.lo, num_procs, storage_stats]
+  - {START: c2, body: {HostConfig: {NetworkMode: host}}}
+  - {GET: "/containers/c2/stats?stream=0&one-shot=1", compare: [networks]}
 
 files:
   - {START: c1}
@@ -116,7 +143,7 @@ files:
   - {HEAD: "/containers/c1/archive?path=/tmp/note"}
   - {GET: "/containers/c1/archive?path=/nothing", status: 404}
   - {GET: /containers/c1/changes}
-  - {GET: /containers/c1/export, compare: [tmp/note]}
+  - {GET: /containers/c1/export, compare: [tmp/note, proc/version]}
 
 prune:
   - {START: c1}

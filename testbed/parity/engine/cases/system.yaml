@@ -11,7 +11,7 @@ version:
 # Clients index these without a check.
 fields:
   - {GET: /version, compare: [GoVersion, GitCommit]}
-  - {GET: /info, compare: [Debug, ExperimentalBuild]}
+  - {GET: /info, compare: [Debug, ExperimentalBuild, DefaultRuntime, Isolation, GenericResources, Plugins.Authorization, Swarm]}
 
 info:
   - {START: c1}
@@ -42,3 +42,5 @@ unknown-routes:
   - {GET: /swarm, status: 503}
   - {GET: /services/nothing, status: 503}
   - {GET: /nodes, status: 503}
+  - {GET: /secrets/nothing, status: 503}
+  - {DELETE: /plugins/nothing, status: 404, compare: [message]}

@@ -74,7 +74,10 @@ pub fn errors_have_dockers_format(world: &World) {
         ("GET /containers/json?filters=x", 400, "invalid parameter filters"),
         ("GET /containers/none/json", 404, "No such container"),
         ("GET /v1.99/version", 400, "too new"),
-        ("GET /swarm", 501, "does not support"),
+        ("GET /swarm", 503, "not a swarm manager"),
+        ("POST /swarm/init", 501, "does not support"),
+        ("GET /plugins/team/none/json", 404, "not found"),
+        ("POST /plugins/pull", 501, "does not support"),
         ("GET /none", 404, "page not found"),
     ] {
         let (status, body) = call(world, 0, request);

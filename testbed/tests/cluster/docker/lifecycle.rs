@@ -4,6 +4,7 @@ use nix::sys::signal::Signal;
 use testbed::KillMode;
 
 use crate::docker::containers::User;
+use crate::docker::engine_containers;
 use crate::support::world::World;
 
 /// Counts in /count, about twenty times a second.
@@ -201,6 +202,8 @@ fn states_survive_agent_kill_and_reboot() {
     user.fails(&format!("skein create --name refused {web} && skein start refused"), 1, "belongs to web");
     world.until("it is healthy", || state_field(&user, "checked", "Health.Status") == "healthy");
 
+    engine_containers::update_before_reboot(world);
+
     // An agent's restart changes none of these states.
     let size = format!("wc -c < /proc/{}/root/count", state_field(&user, "paused", "Pid"));
     let paused_size = user.run(&size);
@@ -240,6 +243,7 @@ fn states_survive_agent_kill_and_reboot() {
 
     let listing = user.run("skein get pod checked");
     assert!(listing.contains("Interrupted"), "{listing}");
+    engine_containers::update_after_reboot(world);
 
     user.run("skein kill always");
     host.stop_agent(Signal::SIGKILL).unwrap();
@@ -248,4 +252,5 @@ fn states_survive_agent_kill_and_reboot() {
         user.exit_and_output("skein start -a created") == (0, "copied".into())
     });
     assert_eq!(state_field(&user, "always", "Status"), "exited", "an agent's restart is not a boot");
+    engine_containers::assert_updates_hold(world);
 }

@@ -6,7 +6,7 @@ use std::collections::btree_map::Entry;
 use api::Object;
 use api::containers::sandbox;
 use clap::Args;
-use docker_compat::filters::{Filters, has_label, is_named};
+use docker_compat::filters::{Filters, has_label};
 use docker_compat::inspect::{command, image_key};
 use docker_compat::labels::of as labels;
 use docker_compat::state::{age, state};
@@ -118,7 +118,7 @@ impl Ps {
         let nodes = ports::NodeAddresses::fetch(client, if is_table { &pods } else { &[] }).await;
         let rows = pods.iter().flat_map(|pod| {
             let rows = rows(pod, &image_configs, nodes.for_pod(pod), now, self.no_trunc).into_iter();
-            rows.filter(|row| filters.matches(|field, value| matches(pod, row, field, value)))
+            rows.filter(|row| filters.matches(|field, value| matches(pod, row, &filters, field, value)))
         });
 
         let mut rows: Vec<Value> = rows.collect();
@@ -153,10 +153,10 @@ impl Ps {
     }
 }
 
-fn matches(pod: &Value, row: &Value, field: &str, value: &str) -> bool {
+fn matches(pod: &Value, row: &Value, filters: &Filters, field: &str, value: &str) -> bool {
     let text = |field: &str| row[field].as_str().unwrap_or("");
     match field {
-        "name" => is_named(text("Names"), value),
+        "name" => filters.matches_container_name(text("Names")),
         "id" => pods::id(pod).starts_with(value),
         "status" => text("State") == value,
         "exited" => text("Status").starts_with(&format!("Exited ({value})")),

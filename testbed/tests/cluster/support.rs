@@ -10,6 +10,7 @@ pub mod leaks;
 pub mod registry_client;
 pub mod services;
 pub mod shell;
+pub mod stop;
 pub mod volumes;
 pub mod workloads;
 pub mod world;

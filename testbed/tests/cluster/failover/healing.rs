@@ -6,6 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::KillMode;
 
+use crate::support::stop::StopOnDrop;
 use crate::support::world::{World, web_deployment};
 
 fn skein(world: &World, index: usize, line: &str) -> String {
@@ -23,15 +24,6 @@ fn web(replicas: u32) -> Value {
 
 fn replicas_on(world: &World, node: &str) -> usize {
     world.running_pod_nodes(0, "web").iter().filter(|name| *name == node).count()
-}
-
-/// Sets a flag when dropped, so that a client thread also ends when the test fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 #[test]

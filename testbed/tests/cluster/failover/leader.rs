@@ -8,6 +8,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::http::{Api, HttpError};
 
+use crate::support::stop::StopOnDrop;
 use crate::support::world::{World, web_deployment};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -84,15 +85,6 @@ fn kill_leaders(world: &World, through: usize, progress: impl Fn() -> u64) -> Ve
     }
 
     killed
-}
-
-/// Stops the threads even if the test fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 #[test]

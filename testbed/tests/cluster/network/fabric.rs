@@ -7,6 +7,7 @@ use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use crate::support::stop::StopOnDrop;
 use crate::support::world::{World, pod, web_deployment};
 
 const NODE_PORT: u16 = 30080;
@@ -276,6 +277,29 @@ fn roll_out(world: &World, version: u32) {
     world.until("an update ends", || is_rolled_out(world));
 }
 
+/// The Deployment's status lags behind a deletion and omits terminating pods, so this reads the pods themselves.
+fn delete_a_pod(world: &World, begin_step: impl Fn(String)) {
+    let settled_pods = || {
+        let pods = world.get_list(0, "pods");
+        let is_serving = |pod: &Value| {
+            pod["metadata"]["deletionTimestamp"].is_null()
+                && pod["status"]["containerStatuses"][0]["ready"] == true
+        };
+        (pods.len() == 3 && pods.iter().all(is_serving)).then_some(pods)
+    };
+
+    let mut pods = None;
+    world.until("three pods are ready, and no other is left", || {
+        pods = settled_pods();
+        pods.is_some()
+    });
+
+    let name = pods.unwrap()[0]["metadata"]["name"].as_str().unwrap().to_owned();
+    begin_step(format!("deleting {name}"));
+    world.run(0, &["skein", "delete", "pod", &name]);
+    world.until("another pod is ready", || settled_pods().is_some());
+}
+
 #[test]
 fn requests_survive_agent_outages_and_rollouts() {
     // No pod without a grace period may precede these: it would stop before all nodes have dropped it from their rules.
@@ -289,6 +313,8 @@ fn requests_survive_agent_outages_and_rollouts() {
     let begin_step = |name: String| *step.lock() = name;
 
     testbed::clock::threads(|scope| {
+        let _stop = StopOnDrop(&is_done);
+
         for host in 0..3 {
             let world = &world;
             let is_done = &is_done;
@@ -334,13 +360,8 @@ fn requests_survive_agent_outages_and_rollouts() {
         roll_out(&world, 1);
 
         for _ in 0..6 {
-            let pods = world.pod_names(0, "web");
-            begin_step(format!("deleting {}", pods[0]));
-            world.run(0, &["skein", "delete", "pod", &pods[0]]);
-            world.until("another pod is ready", || is_rolled_out(&world));
+            delete_a_pod(&world, begin_step);
         }
-
-        is_done.store(true, Ordering::Relaxed);
     });
 
     let failures = failures.into_inner();

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use serde_json::Value;
 
 use crate::support::shell::kubectl;
+use crate::support::stop::StopOnDrop;
 use crate::support::world::World;
 
 const FILES: [&str; 6] =
@@ -81,6 +82,7 @@ fn rolling_update_loses_no_request(world: &World) {
     let failure_count = AtomicUsize::new(0);
 
     testbed::clock::threads(|scope| {
+        let _stop = StopOnDrop(&is_done);
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
                 request_count.fetch_add(1, Ordering::Relaxed);
@@ -99,8 +101,6 @@ fn rolling_update_loses_no_request(world: &World) {
                 && status["replicas"] == 3
                 && status["readyReplicas"] == 3
         });
-
-        is_done.store(true, Ordering::Relaxed);
     });
 
     assert_eq!(failure_count.load(Ordering::Relaxed), 0, "of {}", request_count.load(Ordering::Relaxed));

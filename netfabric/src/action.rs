@@ -82,6 +82,8 @@ pub enum Action {
     DeleteConnections { flows: Vec<Flow>, dead: Vec<Ipv4Net> },
     /// Delete the tracked UDP flows that began before these frontends had endpoints, and so bypass them.
     DeleteBypassingFlows { frontends: BTreeSet<Frontend> },
+    /// Delete the UDP flows and unanswered connections to stable addresses that lead to a pod which is no longer behind them.
+    DeleteFlowsToFormerBackends,
 }
 
 impl Action {
@@ -132,7 +134,9 @@ impl Action {
             Self::DeleteTunnelPeer { link, key } => format!("key {key:?} on {link} belongs to no node"),
             Self::Table(transaction) => return transaction.differences(),
             // Tracked connections are transient, so they are not configuration differences.
-            Self::DeleteConnections { .. } | Self::DeleteBypassingFlows { .. } => return Vec::new(),
+            Self::DeleteConnections { .. }
+            | Self::DeleteBypassingFlows { .. }
+            | Self::DeleteFlowsToFormerBackends => return Vec::new(),
         }]
     }
 }

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use crate::net::{Ipv4Net, LinkName, Mac};
 use crate::observed::Frontend;
-pub use services::{PrivatePorts, Services};
+pub use services::{PrivatePorts, Services, StableAddresses};
 
 /// The number of a network, used in the names of its device and chains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

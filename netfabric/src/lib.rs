@@ -35,7 +35,7 @@ pub use deprecated::root::*;
 pub use desired::{
     Allowed, Balancer, ChecksumOffload, Desired, Direction, DnsAddresses, Endpoint, Filter, HostPort,
     Interface, LocalNode, LocalPod, Network, NetworkId, NetworkOptions, NodeName, Peer, PeerNetwork, PodUid,
-    PrivatePorts, Protocol, Service, ServiceId, ServicePort, Services, Traffic,
+    PrivatePorts, Protocol, Service, ServiceId, ServicePort, Services, StableAddresses, Traffic,
 };
 pub use fabric::{Fabric, FabricConfig, OpenError, ResetError};
 pub use firewall::Hook;

@@ -53,6 +53,8 @@ pub struct Observed {
     pub table: Option<Table>,
     /// Tracked connections that were translated to an endpoint and have not been answered (or are UDP).
     pub flows: BTreeSet<Flow>,
+    /// Whether such a connection to a stable address leads to a pod that is no longer behind it.
+    pub has_flows_to_former_backends: bool,
     /// UDP frontends with endpoints that a tracked flow bypasses.
     pub bypassed_frontends: BTreeSet<Frontend>,
     /// The blocks of dead nodes whose connections have been dropped.
@@ -331,6 +333,7 @@ impl Observed {
                 }
                 self.disconnected_blocks.extend(dead);
             }
+            Action::DeleteFlowsToFormerBackends => self.has_flows_to_former_backends = false,
             Action::DeleteBypassingFlows { frontends } => {
                 self.bypassed_frontends.retain(|frontend| !frontends.contains(frontend))
             }

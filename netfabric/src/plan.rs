@@ -13,6 +13,7 @@ mod tunnels;
 use crate::action::{Action, Failure, Plan, Reason, Step, Subject};
 use crate::desired::Desired;
 use crate::observed::Observed;
+use crate::table::layout::stable_addresses;
 
 /// Plans everything, from any state of the kernel.
 pub fn plan(desired: &Desired, observed: &Observed) -> Plan {
@@ -51,11 +52,17 @@ impl Planner {
 
         let changes = table.changes();
         let bypassed = services::bypassed_frontends(&frontends, &changes.update, observed);
+        let has_new_backends =
+            changes.update.put_chains.iter().any(|chain| stable_addresses::is_chain(&chain.name));
         draft.push_transaction(changes.update);
         services::delete_stale_connections(desired, &frontends, table.flows(), observed, &mut draft);
 
         if !bypassed.is_empty() {
             draft.push(Subject::Rules, Action::DeleteBypassingFlows { frontends: bypassed });
+        }
+
+        if has_new_backends || observed.has_flows_to_former_backends {
+            draft.push(Subject::Rules, Action::DeleteFlowsToFormerBackends);
         }
 
         forwarding::enable(&mut draft);

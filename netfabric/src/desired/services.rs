@@ -1,6 +1,6 @@
 //! The set of all Services. Copying it is cheap, and comparing it with a copy takes time only for what has changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -13,6 +13,10 @@ use super::{Service, ServiceId};
 /// may connect. `None` closes the port. The same port of that peer is reserved for this node's own connections.
 pub type PrivatePorts = BTreeMap<u16, Option<Ipv4Addr>>;
 
+/// Addresses within networks that belong to no pod, each with the pods that get its connections, on any port. Only pods
+/// of the same network can use one. Without a pod behind it, connections are refused.
+pub type StableAddresses = BTreeMap<Ipv4Addr, BTreeSet<Ipv4Addr>>;
+
 /// Services in the order of their IDs, and the ports on which the node itself serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Services {
@@ -23,6 +27,7 @@ pub struct Services {
     private_ports: Arc<PrivatePorts>,
     /// Here for the same reason.
     registry_port: Option<u16>,
+    stable_addresses: Arc<StableAddresses>,
 }
 
 impl Services {
@@ -73,6 +78,19 @@ impl Services {
 
     pub fn set_registry_port(&mut self, port: u16) {
         self.registry_port = Some(port);
+    }
+
+    pub fn stable_addresses(&self) -> &StableAddresses {
+        &self.stable_addresses
+    }
+
+    pub fn set_stable_addresses(&mut self, addresses: StableAddresses) {
+        self.stable_addresses = Arc::new(addresses);
+    }
+
+    /// Whether `address` is a stable address that does not lead to `backend`.
+    pub(crate) fn is_former_backend(&self, address: Ipv4Addr, backend: Ipv4Addr) -> bool {
+        self.stable_addresses.get(&address).is_some_and(|backends| !backends.contains(&backend))
     }
 
     /// The old and the new version of each Service that differs.

@@ -10,6 +10,8 @@ use super::records::RecordSet;
 pub enum Rank {
     Cluster,
     Service,
+    /// The address that stands for the pods of a stack's service.
+    StableAddress,
     ReadyPod,
     UnreadyPod,
     TerminatingPod,

@@ -163,6 +163,10 @@ impl Applier<'_> {
                 let result = self.delete_bypassing_flows(frontends);
                 self.with_context("delete tracked UDP flows".to_owned(), result)
             }
+            Action::DeleteFlowsToFormerBackends => {
+                let result = self.delete_flows_to_former_backends();
+                self.with_context("delete tracked connections to stable addresses".to_owned(), result)
+            }
             Action::AddRoutingRule(rule) => {
                 let result = ignore_existing(rules::add(self.routing, *rule));
                 self.with_context(format!("add the routing rule {rule}"), result)
@@ -289,6 +293,16 @@ impl Applier<'_> {
             conntrack::translated(self.netfilter, FlowFilter::All)?.iter().filter(is_to_dead_node)
         {
             conntrack::delete(self.netfilter, &connection.key)?;
+        }
+
+        Ok(())
+    }
+
+    fn delete_flows_to_former_backends(&self) -> io::Result<()> {
+        for connection in conntrack::list_movable(self.netfilter, &[Protocol::Tcp, Protocol::Udp])? {
+            if self.desired.services.is_former_backend(connection.address, connection.endpoint.address) {
+                conntrack::delete(self.netfilter, &connection.key)?;
+            }
         }
 
         Ok(())

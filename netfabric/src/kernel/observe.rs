@@ -293,6 +293,10 @@ fn observe_flows(
         if let Some(frontend) = frontend_of(&connection, desired, &addresses) {
             observed.flows.insert(Flow { frontend, endpoint: connection.endpoint });
         }
+
+        if desired.services.is_former_backend(connection.address, connection.endpoint.address) {
+            observed.has_flows_to_former_backends = true;
+        }
     }
 
     let elements = observed.table.iter().flat_map(|table| &table.elements);

@@ -38,6 +38,30 @@ fn second_plan_is_empty() {
 }
 
 #[test]
+fn flows_to_a_stable_address_are_deleted_when_its_pods_change() {
+    let with_backends = |last_octets: &[u8]| {
+        let backends = last_octets.iter().map(|last| Ipv4Addr::new(10, 42, 1, *last)).collect();
+        let mut state = desired();
+        state.services.set_stable_addresses([(Ipv4Addr::new(10, 42, 255, 0), backends)].into());
+        state
+    };
+
+    let mut observed = empty_host();
+    plan_and_apply(&with_backends(&[2, 3]), &mut observed);
+    assert_settled(&with_backends(&[2, 3]), &observed);
+
+    let actions = plan_and_apply(&with_backends(&[3]), &mut observed);
+    assert!(matches!(&actions[..], [Action::Table(_), Action::DeleteFlowsToFormerBackends]), "{actions:?}");
+
+    // The agent was killed between the two actions.
+    observed.has_flows_to_former_backends = true;
+    assert_eq!(plan_and_apply(&with_backends(&[3]), &mut observed), [Action::DeleteFlowsToFormerBackends]);
+
+    plan_and_apply(&desired(), &mut observed);
+    assert!(!observed.table.unwrap().chains.contains_key("stable_0"));
+}
+
+#[test]
 fn nothing_in_a_valid_state_is_rejected() {
     assert_eq!(plan(&desired(), &empty_host()).refused, []);
 }

@@ -6,6 +6,7 @@ mod forgery;
 pub mod policy;
 pub mod private_ports;
 pub mod services;
+pub mod stable_addresses;
 mod tunnels;
 
 use std::collections::BTreeSet;
@@ -112,7 +113,12 @@ pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
     let overlays = desired.networks.iter().map(|network| from_overlay(desired, network));
     let confined = internal_ranges(desired).next().map(|_| regular_chain("confined", confined()));
 
-    overlays.chain(isolation_chains(&desired.networks)).chain(confined).chain(fixed_chains).collect()
+    overlays
+        .chain(isolation_chains(&desired.networks))
+        .chain(confined)
+        .chain(stable_addresses::chains(desired))
+        .chain(fixed_chains)
+        .collect()
 }
 
 /// An anonymous set or map.
@@ -170,7 +176,7 @@ fn isolation_chains(networks: &[Network]) -> Vec<Chain> {
 /// The node's own connections bypass this chain, so it can reach the Services of all networks.
 fn translate(desired: &Desired) -> Vec<String> {
     let admit = (desired.networks.len() > 1).then(|| format!("ip daddr {} jump admit", desired.service_cidr));
-    admit.into_iter().chain(jump_services()).collect()
+    admit.into_iter().chain(jump_services()).chain(stable_addresses::jumps(desired)).collect()
 }
 
 /// The chain that randomly selects one of `count` slots.

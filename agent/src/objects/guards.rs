@@ -10,6 +10,7 @@ mod issuers;
 mod networks;
 mod nfs;
 mod node_ports;
+mod per_node_claims;
 pub(crate) mod pod_security;
 mod priority;
 mod replicated;
@@ -93,6 +94,7 @@ impl Objects {
         nfs::check(caller, write)?;
         bind::check(caller, write)?;
         replicated::check(write)?;
+        per_node_claims::check(write)?;
         node_ports::check(caller, write)?;
         priority::warn(caller, write);
 

@@ -51,6 +51,7 @@ pub mod schema;
 pub mod selector;
 pub mod service_accounts;
 pub mod skein_v1;
+pub mod stacks;
 pub mod tables;
 pub mod typed;
 pub mod unsupported_fields;

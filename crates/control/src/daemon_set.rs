@@ -2,6 +2,7 @@
 //!
 //! Pods on unreachable nodes are left alone. Updates are planned in [`rolling`].
 
+mod claims;
 mod rolling;
 
 use std::collections::BTreeMap;
@@ -232,6 +233,10 @@ impl<'a> Reconciler<'a> {
         }
 
         let mut template = self.template.clone();
+        if !claims::assign(self.cx, self.daemon_set, target.name, &mut template, step) {
+            return;
+        }
+
         let mut edit = PodTemplateSpec::edit_json(&mut template);
         edit.metadata().labels().key(revisions::LABEL).set(self.history.current());
 

@@ -63,3 +63,9 @@ pub const STOP_SIGNALS: Version = Version(6);
 pub const REPLICATED_VOLUMES: Version = Version(6);
 /// Docker volumes that are a directory of a node.
 pub const BIND_VOLUMES: Version = Version(6);
+/// Docker volumes that have a directory before their first use.
+pub const TENTATIVE_VOLUMES: Version = Version(6);
+/// Stable addresses for the services of stacks.
+pub const STABLE_ADDRESSES: Version = Version(6);
+/// A volume on each node for the global services of stacks.
+pub const PER_NODE_CLAIMS: Version = Version(6);

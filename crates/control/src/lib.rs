@@ -77,7 +77,7 @@ pub use draft::{Batch, BatchResult};
 pub use job::markers as job_tracking;
 pub use step::{EventRecord, Now};
 pub use volumes::class::LOCAL_PATH;
-pub use volumes::{directory, moves, provisioning_error};
+pub use volumes::{directory, moves, provisioning_error, tentative};
 
 use admission::tickets::Admissions;
 use cache::{Cache, Cached};

@@ -13,6 +13,7 @@ mod nominations;
 mod preemption;
 mod relocation;
 mod score;
+mod stack_volumes;
 mod terms;
 
 use std::cmp::Reverse;
@@ -189,7 +190,14 @@ impl<'a> Group<'a> {
             is_accepted.then(|| FeasibleNode::new(index, node, pod))
         });
 
-        let feasible = feasible.collect();
+        let mut feasible: Vec<FeasibleNode> = feasible.collect();
+        let preferred_nodes = stack_volumes::preferred_nodes(pass, &claims);
+        for node in &mut feasible {
+            if preferred_nodes.contains(pass.nodes[node.index].name) {
+                node.preferred_weight += stack_volumes::WEIGHT;
+            }
+        }
+
         let pod_rules = PodRules::read(pass, pod, info);
         let network = addresses::network_of(pass.cx, pod);
         Ok(Group {

@@ -14,6 +14,7 @@ pub mod moves;
 mod nfs;
 mod placement;
 pub mod replicated;
+pub mod tentative;
 
 use api::replication::RESIZE_ERROR;
 use api::typed::ConditionStatus::True;
@@ -153,7 +154,8 @@ fn binding_state<'a>(
 
     let class = Class::of(cx.cache, claim);
     let mut consumer_nodes = cx.cache.pods_claiming(key).map(|(_, _, pod)| pod.node.as_str());
-    let node = consumer_nodes.find(|node| !node.is_empty());
+    let tentative_node = tentative::node(claim).filter(|_| class.is_builtin_provisioner());
+    let node = consumer_nodes.find(|node| !node.is_empty()).or(tentative_node);
     if class.waits_for_consumer() && node.is_none() {
         if class.is_replicated()
             && matching::candidates(cx.cache, claim).is_empty()

@@ -99,6 +99,14 @@ impl<'a> Claims<'a> {
         })
     }
 
+    /// The claims that are bound with the pod, unless their class is replicated.
+    pub fn new_local_claims(&self) -> impl Iterator<Item = &'a Object> {
+        self.states.iter().filter_map(|state| match state {
+            ClaimState::Unbound { claim, class, .. } if !class.is_replicated() => Some(*claim),
+            _ => None,
+        })
+    }
+
     /// The replicated volumes that would be created for the pod on this node.
     fn new_replicated_volumes(&self, node: &NodeInfo<'_>) -> Vec<NewVolume<'a>> {
         let mut taken_volumes = BTreeSet::new();

@@ -556,3 +556,65 @@ fn replicas_with_claims_are_spread_across_nodes() {
         assert_eq!(nodes, ["a", "b", "c"], "{name}");
     }
 }
+
+#[test]
+fn local_volumes_of_a_stack_share_a_node() {
+    let mut fixture = fixture(&["a", "b", "c"]);
+    let create_service = |fixture: &mut Fixture, name: &str, annotations: Value| {
+        let mut claim = claim(name, json!({}));
+        claim["metadata"]["labels"] = json!({api::stacks::STACK: "shop"});
+        claim["metadata"]["annotations"] = annotations;
+        fixture.create("PersistentVolumeClaim", claim);
+        fixture.create("Pod", pod(name, &[name]));
+    };
+
+    // Two are scheduled in one pass, and the third in a later one.
+    create_service(&mut fixture, "db", json!({}));
+    create_service(&mut fixture, "queue", json!({}));
+    fixture.settle();
+    create_service(&mut fixture, "web", json!({}));
+    fixture.settle();
+
+    let node = node_of(&fixture, "db");
+    assert_eq!([node_of(&fixture, "queue"), node_of(&fixture, "web")], [node.as_str(); 2]);
+
+    let other_node = if node == "a" { "b" } else { "a" };
+    create_service(&mut fixture, "cache", json!({api::stacks::PREFERRED_NODE: other_node}));
+    fixture.settle();
+    assert_eq!(node_of(&fixture, "cache"), other_node);
+
+    create_service(&mut fixture, "search", json!({api::stacks::PREFERRED_NODE: "removed"}));
+    fixture.settle();
+    assert_ne!(node_of(&fixture, "search"), "", "it is only a preference");
+}
+
+#[test]
+fn global_service_has_a_claim_on_each_node_and_keeps_existing_data() {
+    let mut fixture = fixture(&["a", "b", "c"]);
+    fixture.create("PersistentVolumeClaim", claim("data", json!({})));
+    let first_user = fixture.create("Pod", pod("first", &["data"]));
+    fixture.settle();
+    let data_node = node_of(&fixture, "first");
+    fixture.remove(&first_user);
+
+    let metadata = json!({"labels": {"app": "log"}, "annotations": {api::stacks::PER_NODE_CLAIMS: "data"}});
+    let template = json!({"metadata": metadata, "spec": pod("", &["data"])["spec"]});
+    let spec = json!({"selector": {"matchLabels": {"app": "log"}}, "template": template});
+    fixture.create("DaemonSet", json!({"metadata": {"name": "log"}, "spec": spec}));
+    fixture.converge();
+
+    let pods = fixture.active_pods();
+    assert_eq!(pods.len(), 3);
+    for pod in &pods {
+        let node = pod.text("/spec/nodeName");
+        let claim_name = pod.text("/spec/volumes/0/persistentVolumeClaim/claimName");
+        let claim = fixture.get("PersistentVolumeClaim", claim_name).unwrap();
+
+        let expected_name = if node == data_node { "data".into() } else { format!("data_{node}") };
+        assert_eq!(api::containers::names::display_name(&claim.0), expected_name);
+    }
+
+    fixture.remove(&pods[0]);
+    fixture.converge();
+    assert_eq!(fixture.list("PersistentVolumeClaim").len(), 3, "a new pod takes its node's claim");
+}

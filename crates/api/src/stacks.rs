@@ -1,0 +1,20 @@
+//! The labels and annotations by which the objects of a stack tell the cluster what they need.
+
+/// The label with the name of an object's stack.
+pub const STACK: &str = "skein.dev/stack";
+/// The label with the name of the service that an object belongs to.
+pub const SERVICE: &str = "skein.dev/service";
+/// `"true"` on a service's workload gives the service a stable address in each of its networks.
+pub const STABLE_ADDRESS: &str = "skein.dev/stable-address";
+/// The node on which a stack's new local volume should be created, if its pod can run there.
+pub const PREFERRED_NODE: &str = "skein.dev/preferred-node";
+/// The comma-separated claims of a DaemonSet's pod template that stand for one claim on each node.
+pub const PER_NODE_CLAIMS: &str = "skein.dev/per-node-claims";
+
+/// The prefix of the names that resolve to a service's pods instead of its stable address.
+pub const TASKS_PREFIX: &str = "tasks.";
+
+/// The name of a service together with that of its stack, as in Swarm.
+pub fn qualified_name(stack: &str, service: &str) -> String {
+    format!("{stack}_{service}")
+}

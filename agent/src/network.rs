@@ -17,6 +17,7 @@ mod policies;
 mod replication;
 pub(crate) mod resolv_conf;
 pub(crate) mod services;
+mod stable_addresses;
 pub(crate) mod substitute;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -45,6 +46,7 @@ use crate::store::object_cache::ObjectCache;
 use crate::store::{PrefixChanges, Store, Subscription};
 use control::health::Health;
 use services::{Excluded, Services};
+use stable_addresses::backends::Backends;
 
 /// The address of the host name on Debian and Ubuntu. No interface has it.
 const HOST_NAME_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
@@ -179,6 +181,7 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
         .subscribe()
         .prefix(roster::MEMBER_PREFIX)
         .prefix(fixed::CLAIMS_PREFIX)
+        .prefix(stable_addresses::PREFIX)
         .prefix(crate::members::encryption::REPORT_PREFIX)
         .kinds(&kinds)
         .kinds(&[api::typed::IngressClass::KIND, PersistentVolume::KIND])
@@ -189,6 +192,7 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     let (held_sender, held_addresses) = watch::channel(None);
     spawn(holding::run(sources.store.clone(), sources.me.name.clone(), held_sender));
     spawn(fixed::release_unused(store.clone(), sources.me.node_id()));
+    spawn(stable_addresses::allocation::run(store.clone(), sources.me.node_id()));
 
     let driver = Driver {
         fabric,
@@ -433,6 +437,7 @@ struct NetworkState {
     /// The unhealthy nodes.
     unhealthy_nodes: ObjectCache<(String, Health)>,
     services: Services,
+    backends: Backends,
     policies: policies::Policies,
     replication_links: replication::Links,
 }
@@ -449,6 +454,7 @@ impl NetworkState {
                     .filter(|(_, health)| *health != Health::Healthy)
             }),
             services: Services::new(&settings.network),
+            backends: Backends::new(),
             policies: Default::default(),
             replication_links: replication::Links::new(),
             settings,
@@ -465,6 +471,7 @@ impl NetworkState {
         }
 
         self.unhealthy_nodes.advance_to(view, |_, _, _| has_changed = true);
+        has_changed |= self.backends.follow(view);
         has_changed |= self.policies.follow(view);
         has_changed |= self.replication_links.follow(view);
         self.services.follow(view) || has_changed || self.members.is_empty()
@@ -508,6 +515,7 @@ impl NetworkState {
         };
         services.set_private_ports(self.replication_links.private_ports(&me.name, overlay_address));
         services.set_registry_port(self.settings.registry_port);
+        services.set_stable_addresses(self.backends.desired(&self.services.networks, &excluded));
 
         let networks = &self.services.networks;
         let peer = |member: &Member| Peer {

@@ -16,7 +16,8 @@ use api::reference::OWN_REGISTRY;
 use api::{Object, typed};
 use netfabric::Protocol;
 use netfabric::dns::{
-    CustomRecords, DnsServer, NamedEndpoint, NamedPort, NamedService, Records, SERVER, ServiceAddresses,
+    CustomRecords, DnsServer, NamedEndpoint, NamedPod, NamedPort, NamedService, Rank, Records, SERVER,
+    ServiceAddresses,
 };
 use raft_store::{Revision, View};
 use tokio::sync::watch;
@@ -25,7 +26,8 @@ use tracing::warn;
 use crate::cluster::Cluster;
 use crate::network::networks::{NetworkChoice, Networks};
 use crate::network::services::{endpoint_address, is_ready, port_number, service_key, unready};
-use crate::network::{FabricHandle, resolv_conf};
+use crate::network::{FabricHandle, fixed, resolv_conf, stable_addresses};
+use crate::store::PrefixChanges;
 use crate::store::object_cache::{Key, ObjectCache};
 
 /// Interval for rereading the host's resolv.conf, and for retrying an address that could not be bound.
@@ -39,8 +41,14 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
 
     let kinds =
         [typed::Service::KIND, typed::EndpointSlice::KIND, typed::Pod::KIND, typed::NetworkPolicy::KIND];
-    let mut changes =
-        cluster.store.subscribe().kinds(&kinds).kinds(&[typed::Node::KIND]).kinds(&Networks::KINDS);
+    let mut changes = cluster
+        .store
+        .subscribe()
+        .kinds(&kinds)
+        .kinds(&[typed::Node::KIND])
+        .kinds(&Networks::KINDS)
+        .prefix(stable_addresses::PREFIX)
+        .prefix(fixed::CLAIMS_PREFIX);
     let cluster_dns @ [local_address, _] = cluster.network().dns_addresses();
 
     let mut names = Names::new(*cluster.network());
@@ -132,6 +140,9 @@ struct Names {
     /// The Services as they are in the records, with an address in each of their networks.
     published: BTreeMap<Key, (NamedService, Vec<Ipv4Addr>)>,
     pods: ObjectCache<Arc<pods::Pod>>,
+    stable_address_changes: PrefixChanges,
+    /// The stable addresses as they are in the records.
+    stable_addresses: Vec<NamedPod>,
     /// The namespace of each NetworkPolicy.
     policies: ObjectCache<String>,
     /// The namespaces that have one.
@@ -167,6 +178,8 @@ impl Names {
             slices_by_service: BTreeSet::new(),
             published: BTreeMap::new(),
             pods: ObjectCache::of(typed::Pod::KIND, move |pod| pods::of(pod, &settings).map(Arc::new)),
+            stable_address_changes: PrefixChanges::watching([stable_addresses::PREFIX, fixed::CLAIMS_PREFIX]),
+            stable_addresses: Vec::new(),
             restricted_namespaces: BTreeSet::new(),
             policies: ObjectCache::of(typed::NetworkPolicy::KIND, |policy| Some(policy.namespace().into())),
             nodes: ObjectCache::of(typed::Node::KIND, |node| {
@@ -197,6 +210,8 @@ impl Names {
             changes.services = self.services.entries().map(|(key, _)| key.clone()).collect();
             changes.pods = self.pods.values().map(|pod| (pod.clone(), true)).collect();
             changes.has_custom_changed = true;
+            self.stable_addresses.clear();
+            changes.stable_addresses = Some(named_stable_addresses(view));
 
             // Queries are answered from the old records meanwhile.
             let mut new_records = self.empty_records();
@@ -227,6 +242,10 @@ impl Names {
             changes.pods.extend(new.map(|new| (new.clone(), true)));
         });
 
+        if self.stable_address_changes.poll_changed(view) {
+            changes.stable_addresses = Some(named_stable_addresses(view));
+        }
+
         self.policies.advance_to(view, |_, _, _| have_policies_changed = true);
         if have_policies_changed {
             let namespaces: BTreeSet<&String> = self.policies.values().collect();
@@ -254,6 +273,15 @@ impl Names {
             }
 
             self.published.extend(new.map(|new| (key, new)));
+        }
+
+        if let Some(new_addresses) = changes.stable_addresses {
+            for (addresses, is_present) in [(&self.stable_addresses, false), (&new_addresses, true)] {
+                for named in addresses {
+                    records.of_address(named.address).set_pod(named, Rank::StableAddress, is_present);
+                }
+            }
+            self.stable_addresses = new_addresses;
         }
 
         let has_policies = &|namespace: &str| self.restricted_namespaces.contains(namespace);
@@ -344,9 +372,23 @@ struct Changes {
     services: BTreeSet<Key>,
     /// In order, the versions to remove (false) and to add (true).
     pods: Vec<(Arc<pods::Pod>, bool)>,
+    /// All of them, if any has changed.
+    stable_addresses: Option<Vec<NamedPod>>,
     /// Whether the set of namespaces with NetworkPolicies has changed.
     have_restrictions_changed: bool,
     has_custom_changed: bool,
+}
+
+/// A stable address has the same records as a pod with its names.
+fn named_stable_addresses(view: &View) -> Vec<NamedPod> {
+    let assignments = stable_addresses::in_effect(view).into_iter();
+    let named = assignments.map(|(address, assignment)| NamedPod {
+        namespace: assignment.owner.namespace,
+        address,
+        names: assignment.names.into_iter().collect(),
+    });
+
+    named.collect()
 }
 
 fn named_service(service: &Object) -> Option<NamedService> {

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use raft_store::{NodeId, Revision, View};
 
 use super::services::is_ready;
+use super::stable_addresses;
 use crate::cluster::Cluster;
 use crate::mesh::wire::{Request, Response};
 use crate::network::FabricHandle;
@@ -20,7 +21,10 @@ use control::health::{Health, nodes_with_health};
 
 /// Waits until the pod gets no new Service connections, for at most half of its grace period.
 pub async fn wait_until_drained(cluster: &Cluster, fabric: &FabricHandle, pod: &Object, grace: Duration) {
-    if !grace.is_zero() && is_selected_by_service(&cluster.store.view(), pod) {
+    let gets_connections =
+        |view: &View| is_selected_by_service(view, pod) || stable_addresses::is_backend(view, pod);
+
+    if !grace.is_zero() && gets_connections(&cluster.store.view()) {
         let limit = timing::LEAVE_SERVICES.get().min(grace / 2);
         let _ = tokio::time::timeout(limit, wait_until_removed_everywhere(cluster, fabric, pod)).await;
     }

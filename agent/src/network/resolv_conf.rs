@@ -2,7 +2,8 @@
 
 use std::net::IpAddr;
 
-use api::typed::{PodDNSConfig, PodSpec};
+use api::typed::{Pod, PodDNSConfig, PodSpec};
+use api::{Object, containers, stacks};
 use runtime::spec::DnsConfig;
 
 /// musl ignores a `search` line of more than 255 characters.
@@ -62,6 +63,12 @@ pub fn set_options(config: &mut DnsConfig, pod_config: PodDNSConfig<'_>) {
 pub fn search_override(pod_config: PodDNSConfig<'_>) -> Option<Vec<String>> {
     let domains = pod_config.searches().map(|domain| domain.trim_end_matches('.').to_lowercase());
     (!pod_config.searches().is_empty()).then(|| domains.filter(|domain| !domain.is_empty()).collect())
+}
+
+/// Whether a pod gets the file of [`of_container`]: a container does, and so does a stack's service with its own servers.
+pub fn is_docker_style(pod: &Object) -> bool {
+    let has_own_servers = !Pod::of(pod).spec().dns_config().nameservers().is_empty();
+    pod.annotation_is_true(containers::CONTAINER) || (pod.label(stacks::STACK).is_some() && has_own_servers)
 }
 
 /// The resolv.conf of a Docker-style container. The cluster's server completes its short names and forwards to its

@@ -5,11 +5,13 @@ use std::path::Path;
 
 use api::containers::sandbox::{self, Report, Sandbox};
 use api::network::{self, ClusterNetwork};
+use api::stacks::{TASKS_PREFIX, qualified_name};
 use api::{Object, containers, typed};
-use netfabric::dns::{Client, NamedPod, Rank, Records, Upstream};
+use netfabric::dns::{Client, DOMAIN, NamedPod, Rank, Records, Upstream};
 
 use crate::network::networks::Networks;
 use crate::network::resolv_conf;
+use crate::network::stable_addresses::Owner;
 
 #[derive(PartialEq)]
 pub struct Pod {
@@ -56,6 +58,21 @@ pub struct Server<'a> {
     pub has_policies: &'a dyn Fn(&str) -> bool,
 }
 
+/// Makes the name of a pod's own service resolve to the service's pods. A program that listens on that name, or finds
+/// its peers by it, has no use for the stable address.
+fn links_to_own_service(owner: &Owner) -> Vec<(String, String)> {
+    let target = format!("{TASKS_PREFIX}{}", owner.service).to_lowercase();
+
+    let mut links = Vec::new();
+    for name in [owner.service.to_lowercase(), qualified_name(&owner.stack, &owner.service).to_lowercase()] {
+        // Some resolvers try the first search domain before the name itself.
+        links.push((format!("{name}.{}.svc.{DOMAIN}", owner.namespace), target.clone()));
+        links.push((name, target.clone()));
+    }
+
+    links
+}
+
 pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
     let fields = typed::Pod::of(pod);
     let addresses = sandbox::addresses(pod);
@@ -68,6 +85,11 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
     let is_container = pod.annotation_is_true(containers::CONTAINER);
     let is_host_network = fields.spec().host_network();
 
+    let owner = Owner::of(pod);
+    // It is not among the aliases in the template, because adding it there would replace the pods.
+    let tasks_name =
+        owner.as_ref().map(|owner| format!("{TASKS_PREFIX}{}", qualified_name(&owner.stack, &owner.service)));
+
     let hostname = pod.annotation(containers::HOSTNAME).unwrap_or(fields.spec().hostname());
     let named_addresses = addresses.iter().map(|address| {
         // In the default network pods have the names that Kubernetes gives them, and no more.
@@ -77,6 +99,7 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
         let own_names = [containers::names::display_name(&pod.0), hostname].into_iter().filter(|_| is_named);
         let names = own_names
             .chain(aliases.iter().map(String::as_str))
+            .chain(tasks_name.as_deref().filter(|_| is_named))
             .filter(|name| network::is_name(name) && !is_host_network);
 
         NamedPod {
@@ -86,26 +109,10 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
         }
     });
 
-    let resolver = (!is_host_network && (is_container || addresses.len() > 1 || !sandbox.links.is_empty()))
-        .then(|| {
-            let dns_config = fields.spec().dns_config();
-            // Forwarding to one of these would be a loop.
-            let [local_dns, fallback_dns] = settings.dns_addresses();
-            let cluster_dns = [local_dns, fallback_dns, netfabric::docker_dns::ADDRESS].map(IpAddr::V4);
-
-            let servers = dns_config.nameservers().filter_map(|text| text.parse().ok());
-            let links =
-                sandbox.links.iter().map(|link| (link.alias.to_lowercase(), link.container.to_lowercase()));
-            let namespace = is_container.then(|| pod.namespace().into());
-            let search = resolv_conf::search_override(dns_config);
-
-            Box::new(Resolver {
-                client: Client { namespace, search, links: links.collect(), ..Client::default() },
-                servers: servers.filter(|server| is_container && !cluster_dns.contains(server)).collect(),
-                uid: pod.uid().into(),
-                node: fields.spec().node_name().into(),
-            })
-        });
+    let has_own_resolver =
+        is_container || owner.is_some() || addresses.len() > 1 || !sandbox.links.is_empty();
+    let resolver =
+        (has_own_resolver && !is_host_network).then(|| Box::new(Resolver::of(pod, &sandbox, settings)));
 
     Some(Pod { named_addresses: named_addresses.collect(), resolver, rank: rank(pod) })
 }
@@ -136,6 +143,35 @@ impl Pod {
 }
 
 impl Resolver {
+    fn of(pod: &Object, sandbox: &Sandbox, settings: &ClusterNetwork) -> Resolver {
+        let spec = typed::Pod::of(pod).spec();
+        let has_docker_resolv_conf = resolv_conf::is_docker_style(pod);
+
+        // Forwarding to one of these would be a loop.
+        let [local_dns, fallback_dns] = settings.dns_addresses();
+        let cluster_dns = [local_dns, fallback_dns, netfabric::docker_dns::ADDRESS].map(IpAddr::V4);
+        let servers = spec.dns_config().nameservers().filter_map(|text| text.parse().ok());
+        let servers = servers.filter(|server| has_docker_resolv_conf && !cluster_dns.contains(server));
+
+        let mut links: Vec<(String, String)> = sandbox
+            .links
+            .iter()
+            .map(|link| (link.alias.to_lowercase(), link.container.to_lowercase()))
+            .collect();
+        if let Some(owner) = Owner::of(pod).filter(|_| pod.annotation(network::ALIASES).is_some()) {
+            links.extend(links_to_own_service(&owner));
+        }
+
+        let client = Client {
+            namespace: has_docker_resolv_conf.then(|| pod.namespace().into()),
+            search: resolv_conf::search_override(spec.dns_config()),
+            links,
+            ..Client::default()
+        };
+
+        Resolver { client, servers: servers.collect(), uid: pod.uid().into(), node: spec.node_name().into() }
+    }
+
     /// Another node, which answers while the pod's agent is down, cannot send from the pod's namespace. It asks only the
     /// servers that the pod could certainly reach itself.
     fn upstream(&self, server: &Server<'_>, namespace: &str) -> Upstream {

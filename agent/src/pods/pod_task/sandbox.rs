@@ -100,7 +100,7 @@ impl PodTask {
         spec.hosts.extend(sandbox.gateway_names.iter().map(|name| (node_address, vec![name.clone()])));
 
         // Older nodes would answer in this one's place without applying the container's settings.
-        if pod.annotation_is_true(containers::CONTAINER)
+        if resolv_conf::is_docker_style(pod)
             && Pod::of(pod).spec().dns_policy() == DnsPolicy::ClusterFirst
             && self.cluster.store.view().version() >= features::CONTAINERS
         {

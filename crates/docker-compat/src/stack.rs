@@ -12,27 +12,31 @@ mod placement;
 mod ports;
 mod request;
 mod resources;
+pub mod shipping;
+pub mod survival;
 #[cfg(test)]
 mod tests;
 mod workload;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::Object;
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
+pub use api::stacks::{SERVICE, STACK};
 pub use build::Build;
 pub use files::Source;
 use keys::Keys;
+pub use placement::required_node;
+use survival::Tie;
 
-/// The label with the name of an object's stack.
-pub const STACK: &str = "skein.dev/stack";
-/// The label with the name of the service that an object belongs to.
-pub const SERVICE: &str = "skein.dev/service";
 /// The digest of a pod's image. It is in the template so that a new image under the same name replaces the pods.
 const IMAGE_DIGEST: &str = "skein.dev/stack-image";
 /// The same for the versions of its secrets and configs.
 const FILE_VERSIONS: &str = "skein.dev/stack-files";
+/// The same for the templates of the services that it is restarted with.
+const DEPENDENCY_VERSIONS: &str = "skein.dev/stack-dependencies";
 
 /// What the translation needs to know besides the project.
 pub struct Context<'a> {
@@ -46,6 +50,8 @@ pub struct Context<'a> {
     pub existing: &'a [Object],
     /// If set, the named volumes that would be local are replicated, with this size in bytes.
     pub replicated_size: Option<u64>,
+    /// If set, read-only bind mounts of the project's files become Secrets.
+    pub read_shipment: Option<shipping::ReadShipment<'a>>,
 }
 
 #[derive(Debug, Default)]
@@ -66,11 +72,14 @@ pub struct Service {
     pub build: Option<Build>,
     /// `always`, `missing` or `never`.
     pub pull: &'static str,
-    pub take_dependencies: Vec<Dependency>,
+    pub dependencies: Vec<Dependency>,
     /// A Deployment, DaemonSet or Job.
     pub workload: Object,
     /// The Service that publishes its ports on all nodes.
     pub published: Option<Object>,
+    ties: Vec<Tie>,
+    /// The mount points of its anonymous volumes.
+    temporary_paths: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -78,11 +87,15 @@ pub struct Dependency {
     pub service: String,
     pub condition: Condition,
     pub is_required: bool,
+    /// An update of the dependency replaces this service's pods too.
+    pub restarts: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
     Started,
+    /// Started, and no pod from before an update is left.
+    Replaced,
     Healthy,
     Completed,
 }
@@ -92,11 +105,12 @@ struct Draft<'a> {
     context: &'a Context<'a>,
     resources: &'a resources::Resources,
     files: &'a files::Files,
+    shipped: &'a shipping::Shipped,
     name: &'a str,
     keys: Keys,
     deploy: Keys,
-    /// Why it must run on the node that has the project.
-    pinned_by: Option<&'static str>,
+    ties: Vec<Tie>,
+    temporary_paths: Vec<String>,
 }
 
 impl Stack {
@@ -106,12 +120,34 @@ impl Stack {
             self.services.iter().flat_map(|service| service.published.iter().chain([&service.workload]));
         self.shared.iter().chain(&self.files).chain(services)
     }
+
+    /// Makes the pod templates depend on what else must replace their pods: the versions of the `stored` Secrets and
+    /// ConfigMaps that they mount, and the services that they are restarted with.
+    pub fn record_versions(&mut self, stored: &[Object]) {
+        // Dependencies come first, so their templates are final when they are read.
+        let mut templates: BTreeMap<String, String> = BTreeMap::new();
+        for service in &mut self.services {
+            service.record_file_versions(stored);
+
+            let dependencies = service.dependencies.iter().filter(|dependency| dependency.restarts);
+            let versions: Vec<&str> = dependencies
+                .filter_map(|dependency| templates.get(&dependency.service))
+                .map(String::as_str)
+                .collect();
+
+            let template = &mut service.workload.0["spec"]["template"];
+            if !versions.is_empty() {
+                template["metadata"]["annotations"][DEPENDENCY_VERSIONS] = json!(versions.join(","));
+            }
+            templates.insert(service.name.clone(), digest(&template.to_string()));
+        }
+    }
 }
 
 impl Service {
     /// Records which versions of the `stored` Secrets and ConfigMaps its pods mount. A hash would let readers of the
     /// pod guess a secret.
-    pub fn record_versions(&mut self, stored: &[Object]) {
+    fn record_file_versions(&mut self, stored: &[Object]) {
         let sources = [("Secret", "/secret/secretName"), ("ConfigMap", "/configMap/name")];
         let versions = self.workload.list("/spec/template/spec/volumes").iter().flat_map(|volume| {
             sources.into_iter().filter_map(|(kind, pointer)| {
@@ -148,6 +184,7 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
     let mut stack = Stack::default();
     let resources = resources::translate(&mut project, context, &mut stack.shared)?;
     let files = files::translate(&mut project, context, &mut stack.files)?;
+    let shipped = shipping::translate(&project, context, &mut stack.files);
 
     let mut entries = project.take_entries("services");
     if entries.is_empty() {
@@ -166,10 +203,12 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
             context,
             resources: &resources,
             files: &files,
+            shipped: &shipped,
             name: &name,
             keys,
             deploy,
-            pinned_by: None,
+            ties: Vec::new(),
+            temporary_paths: Vec::new(),
         };
         let service = draft.finish(awaited_services.contains(&name), dependencies);
         let service = service.map_err(|why| format!("service {name}: {why}"))?;
@@ -184,7 +223,9 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
     }
 
     ports::check_unique(&services)?;
-    groups::align(&mut services, &resources.nfs_claims, context)?;
+    ports::warn_about_sources(&services, &project);
+    groups::align(&mut services, &resources, context)?;
+    groups::prefer_one_node(&services, &resources, context, &mut stack.shared);
     stack.services = sort_by_dependencies(services)?;
     stack.warnings = project.finish();
 
@@ -222,10 +263,17 @@ impl Draft<'_> {
             image,
             build,
             pull,
-            take_dependencies: dependencies,
+            dependencies,
             workload,
             published,
+            ties: self.ties,
+            temporary_paths: self.temporary_paths,
         })
+    }
+
+    /// Why it must run on the node that has the project.
+    fn pin_reason(&self) -> Option<&'static str> {
+        self.ties.iter().find_map(Tie::pin_reason)
     }
 
     /// The labels that select its pods.
@@ -243,21 +291,27 @@ fn object_name(name: &str) -> String {
     name.to_lowercase().replace(['_', '.'], "-")
 }
 
+/// A short hash that is valid in names.
+fn digest(text: &str) -> String {
+    Sha256::digest(text.as_bytes())[..6].iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
 fn take_dependencies(service: &mut Keys) -> Vec<Dependency> {
     let links = service.peek("links").as_array().cloned().unwrap_or_default();
     let dependencies = service.take_entries("depends_on").into_iter().map(|(name, mut keys)| {
+        // Compose adds `restart` for each link, but a link leads to the service's stable address.
+        let is_linked =
+            links.iter().any(|link| link.as_str().and_then(|link| link.split(':').next()) == Some(&name));
+        let restarts = keys.take("restart") == true && !is_linked;
+
         let condition = match keys.take_text("condition").as_deref() {
             Some("service_healthy") => Condition::Healthy,
             Some("service_completed_successfully") => Condition::Completed,
+            _ if restarts => Condition::Replaced,
             _ => Condition::Started,
         };
 
-        // Compose adds it for each link.
-        if links.iter().any(|link| link.as_str().and_then(|link| link.split(':').next()) == Some(&name)) {
-            keys.take("restart");
-        }
-
-        Dependency { service: name, condition, is_required: keys.take("required") != false }
+        Dependency { service: name, condition, is_required: keys.take("required") != false, restarts }
     });
 
     dependencies.collect()
@@ -269,7 +323,7 @@ fn sort_by_dependencies(mut remaining: Vec<Service>) -> Result<Vec<Service>, Str
         let remaining_names: BTreeSet<String> =
             remaining.iter().map(|service| service.name.clone()).collect();
         let is_ready = |service: &mut Service| {
-            service.take_dependencies.iter().all(|dependency| !remaining_names.contains(&dependency.service))
+            service.dependencies.iter().all(|dependency| !remaining_names.contains(&dependency.service))
         };
         ordered.extend(remaining.extract_if(.., is_ready));
 

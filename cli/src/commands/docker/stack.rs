@@ -1,7 +1,9 @@
 //! `skein stack`: runs a Compose file across the cluster. `docker_compat::stack` decides what its objects are.
 
 mod deploy;
+mod nodes;
 mod project;
+mod shipping;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -205,9 +207,10 @@ impl DeployedStack<'_> {
 
     async fn ps(self) -> Result<(), CommandError> {
         self.workloads().await?;
+        let outages = nodes::Outages::read(self).await?;
 
         let rows = self.list_owned(&[Pod::KIND]).await?.into_iter().map(|pod| {
-            let problem = pods::startup_problem(&pod.0);
+            let problem = outages.problem_of(&pod).or_else(|| pods::startup_problem(&pod.0));
             let state = match pod.text("/status/phase") {
                 _ if pod.is_deleting() => "Terminating",
                 "Running" if !waiting::has_condition(&pod, "Ready") => "NotReady",

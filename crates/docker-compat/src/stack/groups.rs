@@ -1,4 +1,4 @@
-//! Keeps the services that share local volumes on one node.
+//! Keeps the services that share local volumes on one node, and suggests one node for the other local volumes.
 //!
 //! Each pod of such a group lists all of the group's volumes, also those that it does not mount, and gets all of
 //! the group's constraints. The first pod therefore binds every volume on a node that suits all.
@@ -6,9 +6,11 @@
 use std::collections::BTreeSet;
 
 use api::Object;
+use api::stacks::PREFERRED_NODE;
 use serde_json::{Value, json};
 
 use super::placement::{self, HOSTNAME_LABEL};
+use super::resources::Resources;
 use super::{Context, Service, find};
 use crate::inspect;
 
@@ -20,13 +22,13 @@ struct Group {
 
 pub(super) fn align(
     services: &mut [Service],
-    nfs_claims: &BTreeSet<String>,
+    resources: &Resources,
     context: &Context<'_>,
 ) -> Result<(), String> {
     // Merge the services into groups that share claims.
     let mut groups: Vec<Group> = Vec::new();
     for (index, service) in services.iter().enumerate() {
-        let claims = inspect::claims(&service.workload.0).filter(|claim| !nfs_claims.contains(*claim));
+        let claims = inspect::claims(&service.workload.0).filter(|claim| !resources.is_on_every_node(claim));
         let mounted_claims: BTreeSet<String> = claims.map(String::from).collect();
 
         let mut group = Group { members: [index].into(), claims: mounted_claims.clone() };
@@ -70,6 +72,40 @@ pub(super) fn align(
     Ok(())
 }
 
+/// Asks for new local volumes on a node that the stack cannot do without anyway. If there is none, the scheduler keeps
+/// them together.
+pub(super) fn prefer_one_node(
+    services: &[Service],
+    resources: &Resources,
+    context: &Context<'_>,
+    shared_objects: &mut [Object],
+) {
+    let is_local =
+        |claim: &str| !resources.is_on_every_node(claim) && !resources.replicated_claims.contains(claim);
+
+    let claims = services.iter().flat_map(|service| inspect::claims(&service.workload.0));
+    let volume_node =
+        claims.filter(|claim| is_local(claim)).find_map(|claim| location_of(claim, context.existing));
+    let pinned_node = services.iter().find_map(|service| placement::required_node(&service.workload));
+    let Some(node) = volume_node.as_ref().map(|(_, node)| node.as_str()).or(pinned_node) else { return };
+
+    for object in shared_objects {
+        if object.kind() == "PersistentVolumeClaim" && is_local(object.name()) {
+            object.set_annotation(PREFERRED_NODE, node);
+        }
+    }
+}
+
+/// The name of a claim's volume and its node, if it is on exactly one.
+fn location_of(claim_name: &str, existing: &[Object]) -> Option<(String, String)> {
+    let claim = find(existing, "PersistentVolumeClaim", claim_name)?;
+    let persistent_volume = find(existing, "PersistentVolume", claim.text("/spec/volumeName"))?;
+    let volume = inspect::volume(&claim.0, &persistent_volume.0);
+
+    let node = volume["Node"].as_str().filter(|node| !node.is_empty())?;
+    Some((volume["Name"].as_str()?.into(), node.into()))
+}
+
 fn check_one_node(group: &Group, services: &[Service], existing: &[Object]) -> Result<(), String> {
     let pinned_services = group.members.iter().map(|index| &services[*index]).flat_map(|service| {
         let rules = placement::rules(&service.workload).iter();
@@ -78,11 +114,8 @@ fn check_one_node(group: &Group, services: &[Service], existing: &[Object]) -> R
     });
 
     let bound_volumes = group.claims.iter().filter_map(|name| {
-        let claim = find(existing, "PersistentVolumeClaim", name)?;
-        let volume =
-            inspect::volume(&claim.0, &find(existing, "PersistentVolume", claim.text("/spec/volumeName"))?.0);
-        Some((format!("volume {}", volume["Name"].as_str()?), volume["Node"].clone()))
-            .filter(|(_, node)| node != "")
+        let (volume, node) = location_of(name, existing)?;
+        Some((format!("volume {volume}"), json!(node)))
     });
 
     let mut placements = pinned_services.chain(bound_volumes);

@@ -36,12 +36,12 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
     if let Some(node) = constrained_node
         .or(previous_node)
         .or(draft.context.node)
-        .filter(|_| draft.pinned_by.is_some() && !is_global)
+        .filter(|_| draft.pin_reason().is_some() && !is_global)
     {
         pod.set_annotation(PINNED_NODE_ANNOTATION, node);
     }
 
-    match (draft.pinned_by, constrained_node, previous_node.or(draft.context.node)) {
+    match (draft.pin_reason(), constrained_node, previous_node.or(draft.context.node)) {
         (None, ..) => {}
         (Some(why), Some(node), _) => draft.warn(&format!("it has {why}, which refers to node {node}")),
         (Some(why), None, _) if is_global => {
@@ -95,11 +95,18 @@ pub(super) fn require(spec: &mut Value, rules: Vec<Value>) {
     }
 }
 
-/// The rules that [`require`] has given a workload.
-pub(super) fn rules(workload: &Object) -> &[Value] {
-    workload.list(&format!(
-        "/spec/template/spec/affinity/nodeAffinity/{REQUIRED_AFFINITY}/nodeSelectorTerms/0/matchExpressions"
+/// The rules that [`require`] has given a workload or one of its pods.
+pub(super) fn rules(object: &Object) -> &[Value] {
+    let spec = if object.kind() == "Pod" { "/spec" } else { "/spec/template/spec" };
+    object.list(&format!(
+        "{spec}/affinity/nodeAffinity/{REQUIRED_AFFINITY}/nodeSelectorTerms/0/matchExpressions"
     ))
+}
+
+/// The only node on which a service's workload or pod may run.
+pub fn required_node(object: &Object) -> Option<&str> {
+    let rule = rules(object).iter().find(|rule| rule["key"] == HOSTNAME_LABEL && rule["operator"] == "In")?;
+    rule["values"][0].as_str()
 }
 
 fn constraint(text: &str) -> Result<Value, String> {

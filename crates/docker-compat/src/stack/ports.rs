@@ -7,6 +7,8 @@ use api::network::{ANY_NODE_PORT, NETWORK, NODE_PORTS};
 use bollard_stubs::models::{PortBinding, PortMap};
 use serde_json::{Value, json};
 
+use super::keys::Keys;
+use super::survival::Tie;
 use super::{Draft, Service};
 
 #[derive(Default)]
@@ -52,7 +54,10 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
         if keys.take("mode") == "host" || address.is_some() {
             let published = published
                 .ok_or(format!("port {target} is published on one node: give it a published port"))?;
-            draft.pinned_by = draft.pinned_by.or(address.as_ref().map(|_| "a port on one address"));
+            if address.is_some() && !draft.ties.contains(&Tie::PortAddress) {
+                draft.ties.push(Tie::PortAddress);
+            }
+
             let binding = PortBinding { host_ip: address, host_port: Some(published.to_string()) };
             let bindings = ports.on_host.entry(format!("{target}/{protocol}")).or_default();
             bindings.get_or_insert_default().push(binding);
@@ -91,6 +96,19 @@ pub(super) fn service(draft: &Draft<'_>, ports: Vec<Value>, workload: &Object) -
     }
 
     (!ports.is_empty()).then_some(service)
+}
+
+/// A node that forwards a connection to another node replaces its source with its own address in the pod's network.
+pub(super) fn warn_about_sources(services: &[Service], project: &Keys) {
+    let published = services.iter().filter(|service| service.published.is_some());
+    let names: Vec<&str> = published.map(|service| service.name.as_str()).collect();
+
+    if !names.is_empty() {
+        project.warn(format!(
+            "outside clients of {} can appear to come from the stack's own subnet: if a server trusts that subnet or needs their addresses, publish its port with 'mode: host'",
+            names.join(", ")
+        ));
+    }
 }
 
 pub(super) fn check_unique(services: &[Service]) -> Result<(), String> {

@@ -1,8 +1,10 @@
 //! Translates the keys of a service that describe one container into Docker's create request, and that into a pod.
 
 use api::Object;
+use api::containers::process::Process;
 use api::containers::sandbox::{Endpoint, Link, Sandbox};
 use api::containers::{CONTAINER, anonymous_claim};
+use api::stacks::{TASKS_PREFIX, qualified_name};
 use bollard_stubs::models::{
     ContainerCreateBody, DeviceMapping, HealthConfig, HostConfig, HostConfigLogConfig, Mount,
     MountBindOptions, MountTmpfsOptions, MountType, MountVolumeOptions, PortMap, ResourcesUlimits,
@@ -11,6 +13,7 @@ use jiff::SignedDuration;
 use serde_json::{Value, json};
 
 use super::keys::Keys;
+use super::survival::Tie;
 use super::{Draft, IMAGE_DIGEST, object_name};
 use crate::create;
 
@@ -153,6 +156,7 @@ fn host_config(keys: &mut Keys) -> Result<HostConfig, String> {
         cap_drop: keys.take_value("cap_drop")?,
         cpuset_cpus: keys.take_value("cpuset")?,
         device_cgroup_rules: keys.take_value("device_cgroup_rules")?,
+        dns: keys.take_value("dns")?,
         dns_options: keys.take_value("dns_opt")?,
         dns_search: keys.take_value("dns_search")?,
         extra_hosts: keys.take_value("extra_hosts")?,
@@ -274,25 +278,46 @@ fn mount(draft: &Draft<'_>, mut keys: Keys) -> Result<Mount, String> {
     })
 }
 
-/// Gives each pod its own anonymous volumes, and notes what ties it to a node.
+/// Gives each pod its own anonymous volumes and its shipped files, and notes what ties it to a node.
 fn adapt_volumes(draft: &mut Draft<'_>, pod: &mut Object) {
-    let mounts = pod.list("/spec/containers/0/volumeMounts").to_vec();
-    for (volume, mount) in pod.0["spec"]["volumes"].as_array_mut().into_iter().flatten().zip(mounts) {
+    let devices = Process::of(pod).unwrap_or_default().devices;
+    let mut mounts = pod.list("/spec/containers/0/volumeMounts").to_vec();
+
+    for (volume, mount) in pod.0["spec"]["volumes"].as_array_mut().into_iter().flatten().zip(&mut mounts) {
         if anonymous_claim(volume).is_some() {
             *volume = json!({"name": volume["name"], "emptyDir": {}});
             let path = mount["mountPath"].as_str().unwrap_or("");
             draft.warn(&format!(
                 "the data in {path} is deleted when a pod is replaced: to keep it, mount a named volume"
             ));
-        } else if volume.get("hostPath").is_some() {
-            draft.pinned_by = Some("a bind mount or a device");
-            if DOCKER_SOCKETS.iter().any(|path| volume["hostPath"]["path"] == *path) {
-                volume["hostPath"] = json!({"path": "/run/skein/docker.sock", "type": "Socket"});
-                draft.warn(
-                    "Docker's socket shows the containers of its node, but no services of stacks: to route to these, use an Ingress or static routes",
-                );
-            }
+            draft.temporary_paths.push(path.into());
         }
+
+        if draft.shipped.replace(volume, mount) {
+            continue;
+        }
+
+        let Some(path) = volume["hostPath"]["path"].as_str().map(String::from) else { continue };
+        let is_socket = DOCKER_SOCKETS.contains(&path.as_str());
+        if is_socket {
+            volume["hostPath"] = json!({"path": "/run/skein/docker.sock", "type": "Socket"});
+            draft.warn(
+                "Docker's socket shows the containers of its node, but no services of stacks: to route to these, use an Ingress or static routes",
+            );
+        }
+
+        let tie = if is_socket || devices.iter().any(|device| volume["name"] == device.volume) {
+            Tie::Device(path)
+        } else if mount["readOnly"] == true {
+            Tie::ReadOnlyBindMount(path)
+        } else {
+            Tie::WritableBindMount(path)
+        };
+        draft.ties.push(tie);
+    }
+
+    if !mounts.is_empty() {
+        pod.0["spec"]["containers"][0]["volumeMounts"] = json!(mounts);
     }
 }
 
@@ -300,7 +325,7 @@ fn adapt_volumes(draft: &mut Draft<'_>, pod: &mut Object) {
 fn endpoints(draft: &mut Draft<'_>) -> Result<Vec<Endpoint>, String> {
     let stack = draft.context.name;
     let name = draft.name;
-    let mut names = vec![name.into(), format!("{stack}_{name}"), format!("tasks.{name}")];
+    let mut names = vec![name.into(), qualified_name(stack, name), format!("{TASKS_PREFIX}{name}")];
     names.extend(draft.keys.take_text("container_name"));
 
     let mut mac = draft.keys.take_text("mac_address");

@@ -24,6 +24,21 @@ pub(super) struct Resources {
     pub replicated_claims: BTreeSet<String>,
     /// The names of the claims that are a directory of a node.
     pub bind_claims: BTreeSet<String>,
+    /// The names of the local claims that global services mount. Each stands for one claim on every node.
+    pub per_node_claims: BTreeSet<String>,
+}
+
+impl Resources {
+    pub fn is_on_every_node(&self, claim: &str) -> bool {
+        self.nfs_claims.contains(claim) || self.per_node_claims.contains(claim)
+    }
+
+    /// The name by which users know a claim.
+    pub fn volume_name<'a>(&'a self, claim: &'a str) -> &'a str {
+        let is_of_claim =
+            |name: &&String| names::of_object(name).is_ok_and(|object_name| object_name == claim);
+        self.volumes.values().find(is_of_claim).map_or(claim, String::as_str)
+    }
 }
 
 pub(super) struct Network {
@@ -68,29 +83,32 @@ pub(super) fn translate(
         resources.networks.insert(key, Network { name, is_internal });
     }
 
+    let global_volumes = volumes_of_global_services(project.peek("services"));
     for (key, mut keys) in project.take_entries("volumes") {
         let name = keys.take_text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
         let in_volume = |why| format!("volume {key}: {why}");
         let claim_name = names::of_object(&name).map_err(in_volume)?;
         let existing = find(context.existing, PersistentVolumeClaim::KIND.kind, &claim_name);
 
-        let storage = Storage::take(&mut keys, context, existing).map_err(in_volume)?;
+        let is_global = global_volumes.contains(&key);
+        let replicated_size = context.replicated_size.filter(|_| !is_global);
+        let storage = Storage::take(&mut keys, replicated_size, existing).map_err(in_volume)?;
         let claim = claim(&name, &storage, &mut keys).map_err(in_volume)?;
         let driver = match existing {
             Some(existing) => storage.check_existing(&name, existing, context, &keys)?,
             None => storage.driver,
         };
 
-        if bind::options_of(&existing.unwrap_or(&claim).0).is_some() {
-            resources.bind_claims.insert(claim_name.clone());
-        }
-        if driver == Driver::Replicated {
+        let effective_claim = &existing.unwrap_or(&claim).0;
+        if bind::options_of(effective_claim).is_some() {
+            resources.bind_claims.insert(claim_name);
+        } else if nfs::options_of(effective_claim).is_some() {
+            resources.nfs_claims.insert(claim_name);
+        } else if driver == Driver::Replicated {
             resources.replicated_claims.insert(claim_name);
+        } else if is_global {
+            resources.per_node_claims.insert(claim_name);
         }
-
-        resources
-            .nfs_claims
-            .extend(nfs::options_of(&existing.unwrap_or(&claim).0).map(|_| claim.name().into()));
 
         match keys.take("external") == true {
             true if existing.is_none() => {
@@ -110,6 +128,15 @@ pub(super) fn translate(
     }
 
     Ok(resources)
+}
+
+/// Their keys in the project.
+fn volumes_of_global_services(services: &Value) -> BTreeSet<String> {
+    let services = services.as_object().into_iter().flat_map(|all| all.values());
+    let global_services = services.filter(|service| service["deploy"]["mode"] == "global");
+
+    let mounts = global_services.filter_map(|service| service["volumes"].as_array()).flatten();
+    mounts.filter_map(|mount| mount["source"].as_str()).map(String::from).collect()
 }
 
 fn network(name: &str, keys: &mut Keys) -> Result<Object, String> {
@@ -156,7 +183,11 @@ struct Storage {
 }
 
 impl Storage {
-    fn take(keys: &mut Keys, context: &Context<'_>, existing: Option<&Object>) -> Result<Storage, String> {
+    fn take(
+        keys: &mut Keys,
+        replicated_size: Option<u64>,
+        existing: Option<&Object>,
+    ) -> Result<Storage, String> {
         let name = keys.take_text("driver");
         let mut storage = Storage {
             driver: Driver::parse(name.as_deref().unwrap_or_default())?,
@@ -165,7 +196,7 @@ impl Storage {
         };
 
         let has_location = existing.is_some_and(|claim| Driver::Local.options_of(&claim.0).is_some());
-        if let Some(bytes) = context.replicated_size
+        if let Some(bytes) = replicated_size
             && storage.options.is_empty()
             && !has_location
         {

@@ -1,5 +1,7 @@
 //! Tests the translation of projects, written as Compose prints them.
 
+mod failover;
+
 use super::*;
 
 fn translate_on(node: Option<&str>, project: Value) -> Result<Stack, String> {
@@ -21,6 +23,7 @@ fn context(existing: &[Object]) -> Context<'_> {
         read: &|_| Ok(vec![]),
         existing,
         replicated_size: None,
+        read_shipment: None,
     }
 }
 
@@ -81,7 +84,7 @@ fn a_service_is_a_deployment_with_its_name_in_each_network() {
 #[test]
 fn every_key_that_is_not_honoured_is_named() {
     let stack = stack(json!({
-        "dns": ["192.0.2.1"], "develop": {"watch": []}, "x-own": 1, "build": {"context": "/a", "ssh": ["default"]},
+        "cgroup_parent": "a", "develop": {"watch": []}, "x-own": 1, "build": {"context": "/a", "ssh": ["default"]},
         "deploy": {"update_config": {"monitor": "1s"}, "placement": {"max_replicas_per_node": 2}, "restart_policy": {"delay": "1s"}},
         "networks": {"default": {"ipv6_address": "2001:db8::1"}}, "secrets": [{"source": "token", "uid": "5"}],
     }));
@@ -93,7 +96,7 @@ fn every_key_that_is_not_honoured_is_named() {
         .collect();
 
     named.sort_unstable();
-    let expected = "build.ssh deploy.placement.max_replicas_per_node deploy.restart_policy.delay deploy.update_config.monitor develop dns networks.default.ipv6_address secrets.uid";
+    let expected = "build.ssh cgroup_parent deploy.placement.max_replicas_per_node deploy.restart_policy.delay deploy.update_config.monitor develop networks.default.ipv6_address secrets.uid";
     assert_eq!(named.join(" "), expected);
 }
 
@@ -108,11 +111,9 @@ fn docker_socket_and_hostname_template_warn() {
 
 #[test]
 fn settings_with_another_meaning_are_refused() {
-    let volume = json!([{"type": "volume", "source": "data", "target": "/a"}]);
     for (service, words) in [
         (json!({"network_mode": "service:vpn"}), "network_mode refers to another container"),
         (json!({"volumes_from": ["a"]}), "volumes_from refers"),
-        (json!({"volumes": volume, "deploy": {"mode": "global"}}), "a global service cannot mount it"),
         (
             json!({"networks": {"back": {"ipv4_address": "10.9.0.5"}}, "scale": 2}),
             "cannot share an ipv4_address",

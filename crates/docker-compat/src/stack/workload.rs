@@ -1,10 +1,15 @@
 //! Wraps a service's pod in a Deployment, DaemonSet or Job, according to `deploy` and `restart`.
 
+use std::collections::BTreeSet;
+
 use api::Object;
 use api::annotations::ROLLBACK;
 use api::containers::sandbox::Sandbox;
+use api::network::ALIASES;
+use api::stacks::{PER_NODE_CLAIMS, STABLE_ADDRESS};
 use serde_json::{Value, json};
 
+use super::survival::Tie;
 use super::{Draft, SERVICE, STACK, object_name, placement};
 use crate::inspect::claims;
 
@@ -33,39 +38,34 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
     let replicas = replicas.or(scale).unwrap_or(1);
     let has_volume =
         pod.list("/spec/volumes").iter().any(|volume| volume.get("persistentVolumeClaim").is_some());
-    let resources = draft.resources;
-    let is_on_nfs = |claim: &str| resources.nfs_claims.contains(claim);
-    let is_replicated = |claim: &str| resources.replicated_claims.contains(claim);
-    let has_replicated_volume = claims(&pod.0).any(is_replicated);
-    let has_local_volume = claims(&pod.0).any(|claim| !is_on_nfs(claim) && !is_replicated(claim));
+    let has_replicated_volume = claims(&pod.0).any(|claim| draft.resources.replicated_claims.contains(claim));
 
     let has_address = Sandbox::of(&pod)?.networks.iter().flatten().any(|endpoint| endpoint.address.is_some());
     if has_address && (replicas > 1 || kind == "DaemonSet") {
         return Err("replicas cannot share an ipv4_address: remove it".into());
     }
 
-    if (has_local_volume || has_replicated_volume) && kind == "DaemonSet" {
-        return Err(
-            "a volume is on one node, so a global service cannot mount it: use a bind mount or NFS".into()
-        );
+    if kind == "DaemonSet" {
+        request_claims_per_node(draft, &mut pod)?;
+    } else {
+        note_volumes(draft, &pod)?;
     }
 
-    // The scheduler cannot know which node has the directory.
-    if claims(&pod.0).any(|claim| resources.bind_claims.contains(claim)) {
-        draft.pinned_by = draft.pinned_by.or(Some("a bind volume"));
-    }
-
-    if has_local_volume && draft.pinned_by.is_none() && kind == "Deployment" {
+    let has_local_volume = draft.ties.iter().any(|tie| matches!(tie, Tie::LocalVolume(_)));
+    if has_local_volume && draft.pin_reason().is_none() && kind == "Deployment" {
         draft.warn("it runs on the node that has its volumes, and does not fail over");
     }
 
     placement::translate(draft, &mut pod, kind == "DaemonSet")?;
 
-    // Names resolve to the addresses of the pods.
-    draft.deploy.take_if_one_of("endpoint_mode", &["dnsrr"]);
-
     let mut workload = Object(json!({"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": name}}));
     crate::labels::store(&mut workload, draft.deploy.take_pairs("labels"));
+
+    let is_round_robin = draft.deploy.peek("endpoint_mode") == "dnsrr";
+    draft.deploy.take_if_one_of("endpoint_mode", &["vip", "dnsrr"]);
+    if !is_round_robin && !is_awaited && pod.annotation(ALIASES).is_some() {
+        workload.set_annotation(STABLE_ADDRESS, "true");
+    }
 
     for object in [&mut workload, &mut pod] {
         object.set_label(STACK, draft.context.name);
@@ -106,6 +106,47 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
 
     set_update_strategy(draft, &mut workload, exclusive_reason, has_volume || has_address || replicas <= 1)?;
     Ok(workload)
+}
+
+/// As in Swarm, a global service has a separate volume on each node.
+fn request_claims_per_node(draft: &Draft<'_>, pod: &mut Object) -> Result<(), String> {
+    let resources = draft.resources;
+    if let Some(claim) = claims(&pod.0).find(|claim| !resources.is_on_every_node(claim)) {
+        return Err(format!(
+            "volume {} is on one node, so a global service cannot mount it: use a plain named volume, a bind mount or NFS",
+            resources.volume_name(claim)
+        ));
+    }
+
+    let per_node_claims: BTreeSet<&str> =
+        claims(&pod.0).filter(|claim| resources.per_node_claims.contains(*claim)).collect();
+    let list = Vec::from_iter(per_node_claims).join(",");
+    if !list.is_empty() {
+        pod.set_annotation(PER_NODE_CLAIMS, &list);
+    }
+
+    Ok(())
+}
+
+/// Notes the volumes that tie a service which is not global to a node.
+fn note_volumes(draft: &mut Draft<'_>, pod: &Object) -> Result<(), String> {
+    let resources = draft.resources;
+    for claim in claims(&pod.0).collect::<BTreeSet<_>>() {
+        let name = resources.volume_name(claim);
+        if resources.per_node_claims.contains(claim) {
+            return Err(format!(
+                "a global service has a separate volume {name} on each node, which only global services can mount: make this one global too, or use NFS"
+            ));
+        }
+
+        if resources.bind_claims.contains(claim) {
+            draft.ties.push(Tie::BindVolume(name.into()));
+        } else if !resources.nfs_claims.contains(claim) && !resources.replicated_claims.contains(claim) {
+            draft.ties.push(Tie::LocalVolume(name.into()));
+        }
+    }
+
+    Ok(())
 }
 
 /// The condition in the words of `restart`, or empty if there is none; and the limit on attempts.

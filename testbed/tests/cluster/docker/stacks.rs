@@ -32,7 +32,7 @@ fn project() -> Value {
                 "deploy": {"replicas": 2, "placement": {"constraints": ["node.hostname != host1"]}},
             },
             "client": {
-                "command": ["sleep", "999"], "networks": {"front": null}, "links": ["web:site"], "dns": ["192.0.2.1"],
+                "command": ["sleep", "999"], "networks": {"front": null}, "links": ["web:site"], "cgroup_parent": "a",
                 "volumes": [{"type": "bind", "source": "/srv/bin", "target": "/host"}],
                 "configs": [{"source": "motd"}], "user": "5",
             },
@@ -91,7 +91,7 @@ fn stack_starts_in_order_updates_and_fails_over() {
     // The job has one attempt, so it succeeds only if it waits for the database.
     let text = sh(world, 0, DEPLOY);
 
-    for words in ["service client: pinned to node host1", "services.client.dns is not supported"] {
+    for words in ["service client: pinned to node host1", "services.client.cgroup_parent is not supported"] {
         assert!(text.contains(words), "{text}");
     }
 

@@ -1,6 +1,7 @@
 //! `skein stack deploy`: applies a project's objects in the order of `depends_on`, and deletes those that left it.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use api::Object;
@@ -17,7 +18,10 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::project::{self, Project};
-use super::{DeployedStack, FILE_KINDS, NAMESPACE_LABEL, Named, WORKLOAD_KINDS, kind_of, list, waiting};
+use super::{
+    DeployedStack, FILE_KINDS, NAMESPACE_LABEL, Named, WORKLOAD_KINDS, kind_of, list, nodes, shipping,
+    waiting,
+};
 use crate::client::{Client, ClientError};
 use crate::commands::docker::run;
 use crate::commands::kubernetes::apply::Applied;
@@ -43,6 +47,9 @@ pub struct Deploy {
     /// Keep a copy of each named local volume on a second node. New volumes get this size, such as 10G.
     #[arg(long, value_name = "SIZE", value_parser = size::volume_bytes)]
     replicate_volumes: Option<u64>,
+    /// Send the project's files that services mount read-only with the stack, so that these can run on any node.
+    #[arg(long)]
+    ship_files: bool,
     /// Wait until all services are ready.
     #[arg(long)]
     wait: bool,
@@ -63,6 +70,9 @@ impl Deploy {
         let project = self.project.load(deployed.name)?;
         let node = run::select_node(client, None).await?;
         let existing_objects = deployed.resources(&project).await?;
+
+        let folder = self.project.folder()?;
+        let read_shipment = |source: &Path| shipping::read(&folder, source);
         let translate = |images: &BTreeMap<String, (String, Value)>| {
             let image = &|name: &str| images.get(name).cloned();
             let context = Context {
@@ -72,6 +82,7 @@ impl Deploy {
                 read: &project::read,
                 existing: &existing_objects,
                 replicated_size: self.replicate_volumes,
+                read_shipment: if self.ship_files { Some(&read_shipment) } else { None },
             };
 
             stack::translate(project.clone(), &context).map_err(CommandError::Failed)
@@ -84,18 +95,21 @@ impl Deploy {
             project::provide_images(client, &services, !self.no_build).await?;
         }
 
-        let stack = translate(&project::inspect_images(client, &services).await?)?;
+        let mut stack = translate(&project::inspect_images(client, &services).await?)?;
         for warning in stack.warnings.iter() {
             output::warn(warning);
         }
 
         if self.dry_run {
-            return self.print(&stack);
+            self.print(&stack)?;
+        } else {
+            check_replication(client, &stack, &existing_objects).await?;
+            deployed.check(&stack).await?;
+            self.apply(deployed, &mut stack, &existing_objects).await?;
         }
 
-        check_replication(client, &stack, &existing_objects).await?;
-        deployed.check(&stack).await?;
-        self.apply(deployed, stack, existing_objects).await
+        nodes::print_survival(client, &stack).await;
+        Ok(())
     }
 
     fn print(&self, stack: &Stack) -> Result<(), CommandError> {
@@ -118,14 +132,14 @@ impl Deploy {
     async fn apply(
         &self,
         deployed: DeployedStack<'_>,
-        mut stack: Stack,
-        existing_objects: Vec<Object>,
+        stack: &mut Stack,
+        existing_objects: &[Object],
     ) -> Result<(), CommandError> {
         let mut stored_objects = Vec::new();
         for object in stack
             .shared
             .iter()
-            .filter(|object| find(&existing_objects, object.kind(), object.name()).is_none())
+            .filter(|object| find(existing_objects, object.kind(), object.name()).is_none())
         {
             let mut object = object.clone();
             if kind_of(&object)? == Network::KIND {
@@ -138,38 +152,36 @@ impl Deploy {
             stored_objects.push(deployed.apply(object).await?);
         }
 
-        stored_objects.extend(existing_objects);
-        for service in stack.services.iter_mut() {
-            service.record_versions(&stored_objects);
-        }
+        stored_objects.extend_from_slice(existing_objects);
+        stack.record_versions(&stored_objects);
 
         // These go first, because their ports may be needed.
         for object in deployed.list_owned(&[&[Service::KIND], &WORKLOAD_KINDS[..]].concat()).await? {
-            if is_orphaned(&stack, &object) || loses_a_port(&stack, &object) {
+            if is_orphaned(stack, &object) || loses_a_port(stack, &object) {
                 deployed.delete(&object).await?;
             }
         }
 
-        self.start(deployed, &stack).await?;
+        self.start(deployed, stack).await?;
 
         for object in deployed
             .list_owned(&FILE_KINDS)
             .await?
             .iter()
-            .filter(|object| is_orphaned(&stack, object) && !is_used(&stack, object))
+            .filter(|object| is_orphaned(stack, object) && !is_used(stack, object))
         {
             deployed.delete(object).await?;
         }
 
         let mut networks = deployed.networks().await?;
-        networks.retain(|network| is_orphaned(&stack, network) && !is_used(&stack, network));
+        networks.retain(|network| is_orphaned(stack, network) && !is_used(stack, network));
         deployed.delete_networks(&networks).await
     }
 
     async fn start(&self, deployed: DeployedStack<'_>, stack: &Stack) -> Result<(), CommandError> {
         let timeout = Duration::from_secs(self.wait_timeout);
         for service in &stack.services {
-            for dependency in &service.take_dependencies {
+            for dependency in &service.dependencies {
                 let Some(required_service) = stack
                     .services
                     .iter()

@@ -1,7 +1,7 @@
 //! Reads a project through the installed Compose, and provides its images and files.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use api::skein_v1::{Endpoint, ImageDetails};
@@ -12,6 +12,9 @@ use serde_json::Value;
 use crate::client::{Client, ClientError, escape};
 use crate::commands::CommandError;
 use crate::commands::docker::{build, compose, images};
+
+/// The files that Compose looks for, in the working directory and then in its parents.
+const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
 #[derive(Debug, Args)]
 pub struct Project {
@@ -27,6 +30,22 @@ pub struct Project {
 }
 
 impl Project {
+    /// The directory of the first Compose file, in which Compose resolves relative paths.
+    pub fn folder(&self) -> Result<PathBuf, CommandError> {
+        let working_directory = std::env::current_dir()?;
+        let listed_files = std::env::var_os("COMPOSE_FILE").filter(|list| !list.is_empty());
+        let listed_file = listed_files.and_then(|list| std::env::split_paths(&list).next());
+
+        // For '-', this yields the working directory.
+        if let Some(file) = self.compose_file.first().or(listed_file.as_ref()) {
+            let path = working_directory.join(file);
+            return Ok(path.parent().unwrap_or(&working_directory).into());
+        }
+
+        let has_project = |directory: &&Path| DEFAULT_FILES.iter().any(|name| directory.join(name).exists());
+        Ok(working_directory.ancestors().find(has_project).unwrap_or(&working_directory).into())
+    }
+
     pub fn load(&self, name: &str) -> Result<Value, CommandError> {
         let mut command = compose::program()?;
         command.args(["--project-name", name]);

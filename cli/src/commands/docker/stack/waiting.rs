@@ -26,6 +26,18 @@ pub fn has_condition(object: &Object, name: &str) -> bool {
         .any(|condition| condition["type"] == name && condition["status"] == "True")
 }
 
+fn has_only_new_pods(workload: &Object, pods: &[Object]) -> bool {
+    let updated_pods = match workload.kind() {
+        // A changed Job is deleted and created again.
+        "Job" => return pods.iter().all(|pod| pod.controller_uid() == Some(workload.uid())),
+        "DaemonSet" => workload.int("/status/updatedNumberScheduled"),
+        _ => workload.int("/status/updatedReplicas"),
+    };
+
+    let is_observed = workload.int("/status/observedGeneration") >= workload.int("/metadata/generation");
+    is_observed && usize::try_from(updated_pods) == Ok(pods.iter().filter(|pod| !pod.is_deleting()).count())
+}
+
 fn is_met(condition: Condition, workload: &Object, pods: &[Object]) -> Result<bool, CommandError> {
     let is_job = workload.kind() == "Job";
     let has_started =
@@ -33,6 +45,7 @@ fn is_met(condition: Condition, workload: &Object, pods: &[Object]) -> Result<bo
     let (running, desired) = pod_counts(workload);
     Ok(match condition {
         Condition::Started if pods.iter().any(has_started) => true,
+        Condition::Replaced if pods.iter().any(has_started) && has_only_new_pods(workload, pods) => true,
         _ if is_job && has_condition(workload, "Failed") => {
             return Err(CommandError::Failed(format!("it failed: see 'skein logs job/{}'", workload.name())));
         }
@@ -51,7 +64,7 @@ impl DeployedStack<'_> {
     ) -> Result<(), CommandError> {
         let path = resources::path(kind_of(&service.workload)?, self.namespace, service.workload.name());
         let goal = match condition {
-            Condition::Started => "start",
+            Condition::Started | Condition::Replaced => "start",
             Condition::Healthy => "become ready",
             Condition::Completed => "complete",
         };

@@ -49,7 +49,7 @@ pub(super) fn set_restart_policy(pod: &mut Object, mut restart: RestartPolicy) -
         }
         Policy::EMPTY | Policy::NO => "Never",
         name @ (Policy::ALWAYS | Policy::UNLESS_STOPPED) => {
-            pod.set_annotation(RESTART, &name.to_string());
+            pod.set_annotation(RESTART, name.as_ref());
             "Always"
         }
     };

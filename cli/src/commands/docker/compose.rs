@@ -1,5 +1,8 @@
 //! `skein compose`: runs the installed Docker Compose against this node's Engine API.
 
+mod arguments;
+mod inline;
+
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -9,6 +12,7 @@ use clap::Args;
 
 use crate::client::Client;
 use crate::commands::CommandError;
+use arguments::Arguments;
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
@@ -54,17 +58,21 @@ impl Compose {
         let socket = client.socket().map(|socket| Path::new(socket).with_file_name("docker.sock")).ok_or_else(|| {
             CommandError::Failed("a Compose project runs on the node that has its files: run 'skein compose' there, as root".into())
         })?;
-        let mut command = program()?;
-        command
-            .args(self.arguments)
-            .env("DOCKER_HOST", format!("unix://{}", socket.display()))
-            .env_remove("DOCKER_CONTEXT");
-        command.env_remove("DOCKER_TLS_VERIFY");
+        let mut compose = program()?;
+        compose.env("DOCKER_HOST", format!("unix://{}", socket.display()));
+        compose.env_remove("DOCKER_CONTEXT").env_remove("DOCKER_TLS_VERIFY");
 
-        if std::env::var_os("DOCKER_BUILDKIT").is_none() {
-            command.env("DOCKER_BUILDKIT", "0");
-        }
+        let buildkit = std::env::var_os("DOCKER_BUILDKIT").filter(|value| !value.is_empty());
+        compose.env("DOCKER_BUILDKIT", buildkit.unwrap_or_else(|| "0".into()));
 
-        Err(command.exec().into())
+        let Some(arguments) = Arguments::parse(&self.arguments).filter(Arguments::may_build) else {
+            return Err(compose.args(self.arguments).exec().into());
+        };
+
+        // It holds the files that Compose is about to read.
+        let mut project = inline::Project::open(&compose, arguments)?;
+        project.extract_dockerfiles()?;
+
+        Err(project.command()?.exec().into())
     }
 }

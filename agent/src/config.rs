@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use api::prefix::Ipv4Net;
 pub use netfabric::ChecksumOffload;
+use nix::unistd::Gid;
 
 /// UDP port of the mesh.
 pub const MESH_PORT: u16 = 7443;
@@ -32,6 +33,8 @@ pub struct Config {
     pub registry_port: u16,
     /// Whether `/var/run/docker.sock` links to its Engine API.
     pub links_docker_socket: bool,
+    /// The group whose members may use the Engine API, besides root.
+    pub docker_socket_group: Option<Gid>,
     /// Whether it serves Ingresses, at ports 80 and 443.
     pub is_ingress: bool,
     /// Where published ports answer. If absent, the cluster's default applies.
@@ -76,6 +79,7 @@ impl Default for Config {
             is_registry: true,
             registry_port: api::reference::OWN_REGISTRY_PORT,
             links_docker_socket: false,
+            docker_socket_group: None,
             is_ingress: true,
             publish_addresses: None,
             checksum_offload: ChecksumOffload::Auto,

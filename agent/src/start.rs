@@ -183,8 +183,9 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     // The sockets are served from the start, so that clients learn which phase the agent is in.
     let state = SharedPhase::default();
     let (requests, mut setup_requests) = mpsc::channel::<SetupRequest>(1);
-    listen::serve_unix(&config.socket(), socket_handler(config.clone(), state.clone(), requests))?;
-    listen::serve_unix(&config.docker_socket(), docker_handler(state.clone()))?;
+    listen::serve_unix(&config.socket(), None, socket_handler(config.clone(), state.clone(), requests))?;
+    docker_api::socket::update_directory(&config)?;
+    listen::serve_unix(&config.docker_socket(), config.docker_socket_group, docker_handler(state.clone()))?;
 
     if let Err(error) = docker_api::socket::update_link(&config, config.links_docker_socket) {
         warn!(%error, "cannot change /var/run/docker.sock");

@@ -1,6 +1,6 @@
 //! The API listeners: TLS on the API port, and plain HTTP on the Unix socket.
 //!
-//! A TLS peer is identified by its certificate ([`super::certificates`]), and a socket peer by being root.
+//! A TLS peer is identified by its certificate ([`super::certificates`]), and a socket peer by its user ID.
 
 mod closable;
 
@@ -19,6 +19,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use ingress::clients::{Clients, Requests, StreamExecutor, UNREAD_TIMEOUT, are_limited};
 use nix::sys::socket::{setsockopt, sockopt};
+use nix::unistd::Gid;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::{Notify, Semaphore};
@@ -334,12 +335,15 @@ pub async fn claim(socket: &Path) -> Result<File, ListenError> {
     Err(ListenError::AnotherAgent(socket.display().to_string()))
 }
 
-/// Serves the unix socket (mode 0600, so that only root gets in) until the process ends.
-pub fn serve_unix(path: &Path, handler: Handler) -> Result<(), ListenError> {
+/// Serves a Unix socket to root, and to the members of `group`, until the process ends.
+pub fn serve_unix(path: &Path, group: Option<Gid>, handler: Handler) -> Result<(), ListenError> {
     let to_error = |cause| ListenError::Socket { path: path.display().to_string(), cause };
     let _ = std::fs::remove_file(path);
     let listener = UnixListener::bind(path).map_err(to_error)?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(to_error)?;
+
+    let mode = if group.is_some() { 0o660 } else { 0o600 };
+    std::os::unix::fs::chown(path, None, group.map(Gid::as_raw)).map_err(to_error)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).map_err(to_error)?;
 
     spawn(async move {
         loop {
@@ -348,8 +352,13 @@ pub fn serve_unix(path: &Path, handler: Handler) -> Result<(), ListenError> {
                 continue;
             };
 
-            let is_root = stream.peer_cred().is_ok_and(|peer| peer.uid() == 0);
-            spawn(serve(stream, move || is_root.then(User::root), handler.clone(), Session::default()));
+            let user = match stream.peer_cred().map(|peer| peer.uid()) {
+                Ok(0) => Some(User::root()),
+                // The kernel has checked the membership, by the socket's mode.
+                Ok(uid) if group.is_some() => Some(User { name: format!("local:{uid}"), ..User::root() }),
+                _ => None,
+            };
+            spawn(serve(stream, move || user.clone(), handler.clone(), Session::default()));
         }
     });
 

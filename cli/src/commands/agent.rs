@@ -9,6 +9,7 @@ use std::time::Duration;
 use ::agent::config::{ChecksumOffload, PublishAddresses};
 use clap::{Args, ValueEnum};
 use nix::sys::stat::{Mode, umask};
+use nix::unistd::{Gid, Group};
 
 use crate::commands::CommandError;
 
@@ -54,6 +55,9 @@ pub struct Agent {
     /// Make /var/run/docker.sock a link to skein's Docker API, so that clients need no DOCKER_HOST.
     #[arg(long)]
     docker_socket: bool,
+    /// Let the members of this group, by name or ID, use skein's Docker API. That is equal to root on every node.
+    #[arg(long, value_name = "GROUP", value_parser = group_id)]
+    docker_socket_group: Option<Gid>,
     /// Disable the Ingress proxy on this node, leaving TCP ports 80 and 443 free.
     #[arg(long)]
     no_ingress: bool,
@@ -149,6 +153,7 @@ impl Agent {
             is_registry: !self.no_registry,
             registry_port: self.registry_port,
             links_docker_socket: self.docker_socket,
+            docker_socket_group: self.docker_socket_group,
             is_ingress: !self.no_ingress,
             publish_addresses: self.publish_addresses,
             checksum_offload: match self.vxlan_checksum_offload {
@@ -187,6 +192,19 @@ impl Agent {
     }
 }
 
+fn group_id(name_or_id: &str) -> Result<Gid, String> {
+    // The largest ID tells chown to keep the group.
+    if let Some(id) = name_or_id.parse().ok().filter(|id| *id != u32::MAX) {
+        return Ok(Gid::from_raw(id));
+    }
+
+    match Group::from_name(name_or_id) {
+        Ok(Some(group)) => Ok(group.gid),
+        Ok(None) => Err("/etc/group has no such group: create it with groupadd, or give a numeric ID".into()),
+        Err(error) => Err(format!("cannot read /etc/group: {error}")),
+    }
+}
+
 /// Adds a directive that suppresses per-query DNS logs, unless the filter names that crate or already
 /// excludes warnings.
 fn filter(requested_filter: &str) -> String {
@@ -200,7 +218,17 @@ fn filter(requested_filter: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::filter;
+    use super::*;
+
+    #[test]
+    fn a_group_is_a_known_name_or_an_id() {
+        assert_eq!(group_id("root"), Ok(Gid::from_raw(0)));
+        assert_eq!(group_id("4711"), Ok(Gid::from_raw(4711)));
+
+        for unknown_group in ["", "no-such-group", "4294967295"] {
+            assert!(group_id(unknown_group).unwrap_err().contains("groupadd"), "{unknown_group}");
+        }
+    }
 
     #[test]
     fn dns_queries_are_logged_only_on_request() {

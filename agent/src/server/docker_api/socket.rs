@@ -1,6 +1,8 @@
-//! Keeps the Engine API's socket reachable: at Docker's own path on request, and in the containers that mount it.
+//! Keeps the Engine API's socket reachable: at Docker's own path and for a group on request, and in the containers that mount it.
 
+use std::fs::{self, File, Permissions};
 use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,22 +14,69 @@ use tracing::warn;
 use crate::config::Config;
 use crate::objects::guards;
 use crate::server::ApiServer;
+use crate::server::listen::ListenError;
 
 /// `/var/run` is a link to `/run`.
 pub const DOCKER_SOCKET_PATHS: [&str; 2] = ["/run/docker.sock", "/var/run/docker.sock"];
+
+/// The entries of the run directory that would otherwise be created readable, or were by an earlier release.
+const RUN_DIRECTORIES: [&str; 7] = ["addresses", "ipcns", "netns", "nfs", "pods", "replicated", "utsns"];
+const RUN_FILES: [&str; 3] = ["agent.lock", "guard.lock", "runtime.lock"];
+const PRIVATE_MODE: u32 = 0o700;
+/// The group may pass through the directory, but not list it.
+const GROUP_MODE: u32 = 0o710;
+
+/// Lets the socket's group reach the socket and nothing else in the run directory, or takes that back.
+pub fn update_directory(config: &Config) -> Result<(), ListenError> {
+    let run = &config.run;
+    let update = || {
+        let mode = run.metadata()?.mode() & 0o777;
+        match config.docker_socket_group {
+            Some(group) => {
+                restrict_entries(run)?;
+                set_access(run, group.as_raw(), if mode == PRIVATE_MODE { GROUP_MODE } else { mode | 0o010 })
+            }
+            None if mode == GROUP_MODE => set_access(run, 0, PRIVATE_MODE),
+            None => Ok(()),
+        }
+    };
+
+    update()
+        .map_err(|cause| ListenError::Socket { path: config.docker_socket().display().to_string(), cause })
+}
+
+fn set_access(path: &Path, group: u32, mode: u32) -> io::Result<()> {
+    chown(path, None, Some(group))?;
+    fs::set_permissions(path, Permissions::from_mode(mode))
+}
+
+/// Creates the entries in advance, since their users keep an existing mode.
+fn restrict_entries(run: &Path) -> io::Result<()> {
+    for name in RUN_DIRECTORIES {
+        let path = run.join(name);
+        fs::create_dir_all(&path)?;
+        fs::set_permissions(path, Permissions::from_mode(PRIVATE_MODE))?;
+    }
+
+    for name in RUN_FILES {
+        let file = File::options().create(true).append(true).open(run.join(name))?;
+        file.set_permissions(Permissions::from_mode(0o600))?;
+    }
+    Ok(())
+}
 
 /// Links Docker's path to skein's socket, or removes that link. A daemon that listens there is left alone.
 pub fn update_link(config: &Config, is_wanted: bool) -> io::Result<()> {
     let path = Path::new(DOCKER_SOCKET_PATHS[0]);
     let socket_path = config.docker_socket();
     match (path.read_link().is_ok_and(|target| target == socket_path), is_wanted) {
-        (true, false) => std::fs::remove_file(path),
+        (true, false) => fs::remove_file(path),
         (false, true) if UnixStream::connect(path).is_ok() => Err(io::Error::other(
             "another daemon listens there: stop it, as with 'systemctl disable --now docker.socket docker'",
         )),
         (false, true) => {
             // A dead socket, or the empty directory that a bind mount has created.
-            let _ = std::fs::remove_file(path).or_else(|_| std::fs::remove_dir(path));
+            let _ = fs::remove_file(path).or_else(|_| fs::remove_dir(path));
             std::os::unix::fs::symlink(socket_path, path)
         }
         _ => Ok(()),

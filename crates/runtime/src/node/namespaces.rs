@@ -43,7 +43,7 @@ pub(super) fn pin(paths: &Paths, spec: &PodSpec) -> io::Result<()> {
     unpin(paths, &spec.uid)?;
     for (_, path) in &namespaces {
         if let Some(directory) = path.parent() {
-            files::create_public_dir(directory)?;
+            files::create_private_dir(directory)?;
         }
         File::create(path)?;
     }

@@ -19,12 +19,9 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::Sender;
 
 use crate::clock;
-use crate::images::{ImageError, Images, build_cache, copies, find, parse_name, platforms, pulls};
+use crate::images::{ImageError, Images, UNTAGGED, build_cache, copies, find, parse_name, platforms, pulls};
 use crate::network::FabricHandle;
 use crate::pods::addresses::Addresses;
-
-/// The repository of untagged images.
-const UNTAGGED: &str = "localhost/untagged";
 
 /// What a build needs: the images, and a container with a network for each RUN step.
 pub struct Builder {

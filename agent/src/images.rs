@@ -30,6 +30,9 @@ use crate::objects::image_records::record_by_name;
 pub use crate::objects::image_records::{has_digest, object_names};
 use crate::store::{TransactError, read_object};
 
+/// The repository of untagged images.
+pub const UNTAGGED: &str = "localhost/untagged";
+
 /// An image operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {

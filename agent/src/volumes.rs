@@ -8,6 +8,7 @@ pub(crate) mod ownership;
 pub(crate) mod privacy;
 mod removal;
 pub(crate) mod replicated;
+pub(crate) mod tentative;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,9 +33,13 @@ pub const EXECUTABLE: &str = "/proc/self/exe";
 /// The timeout of a job whose result is only one part of a response.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Protects and removes directories, until the process ends.
+/// Creates, protects and removes directories, until the process ends.
 pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
-    tokio::join!(privacy::run(&cluster), removal::run(&cluster, &objects));
+    tokio::join!(
+        privacy::run(&cluster),
+        removal::run(&cluster, &objects),
+        tentative::run(&cluster, &objects)
+    );
 }
 
 pub async fn run_job<J: Job>(job: J) -> io::Result<J::Output> {

@@ -251,6 +251,36 @@ enum Command {
     },
 }
 
+impl Command {
+    /// `diff`, `top` and `wait` are Docker's or Kubernetes', depending on their arguments, and decide for themselves.
+    fn is_about_containers(&self) -> bool {
+        matches!(
+            self,
+            Command::Attach(_)
+                | Command::Commit(_)
+                | Command::Container(_)
+                | Command::Cp(_)
+                | Command::Exec(_)
+                | Command::Inspect(_)
+                | Command::Kill(_)
+                | Command::Logs(_)
+                | Command::Network(_)
+                | Command::Pause(_)
+                | Command::Port(_)
+                | Command::Prune(_)
+                | Command::Ps(_)
+                | Command::Rename(_)
+                | Command::Restart(_)
+                | Command::Rm(_)
+                | Command::Run(_)
+                | Command::Start(_)
+                | Command::Stats(_)
+                | Command::Stop(_)
+                | Command::Unpause(_)
+        )
+    }
+}
+
 /// The commit that this binary was built from, if `build.rs` found one.
 const COMMIT: Option<&str> = option_env!("SKEIN_BUILD_COMMIT");
 
@@ -258,6 +288,10 @@ const COMMIT: Option<&str> = option_env!("SKEIN_BUILD_COMMIT");
 pub fn run(skein: Skein, client: Client) -> Result<ExitCode, CommandError> {
     if let Command::Agent(agent) = skein.command {
         return agent.run();
+    }
+
+    if skein.command.is_about_containers() {
+        crate::output::speak_of_containers();
     }
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -5,6 +5,7 @@
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::Value;
 
@@ -28,6 +29,9 @@ macro_rules! eprintln {
 
 /// The error that ended writes to standard output.
 static WRITE_ERROR: OnceLock<ErrorKind> = OnceLock::new();
+
+/// Whether the command is one of Docker's.
+static SPEAKS_OF_CONTAINERS: AtomicBool = AtomicBool::new(false);
 
 /// Writes to standard output, unless an earlier write failed.
 pub fn write(bytes: &[u8]) {
@@ -112,13 +116,19 @@ pub fn warn(text: &str) {
     styled_error_line(&format!("{} {}", colored("Warning:", "\x1b[33m"), escaped(text, LAYOUT_CHARACTERS)));
 }
 
+/// From now on, errors speak of containers instead of pods.
+pub fn speak_of_containers() {
+    SPEAKS_OF_CONTAINERS.store(true, Ordering::Relaxed);
+}
+
 /// Prints an error to standard error.
 pub fn error(error: &dyn std::fmt::Display) {
-    styled_error_line(&format!(
-        "{} {}",
-        colored("error:", "\x1b[31m"),
-        escaped(&error.to_string(), LAYOUT_CHARACTERS)
-    ));
+    let mut message = error.to_string();
+    if SPEAKS_OF_CONTAINERS.load(Ordering::Relaxed) {
+        message = docker_compat::wording::for_containers(&message);
+    }
+
+    styled_error_line(&format!("{} {}", colored("error:", "\x1b[31m"), escaped(&message, LAYOUT_CHARACTERS)));
 }
 
 /// Colors the word on a terminal, unless the user has disabled color (<https://no-color.org>).

@@ -19,6 +19,7 @@ PATRONI=4.1.5
 HELM=4.2.0
 COMPOSE=5.5.1
 DOCKER_CLI=29.5.2
+BUILDX=0.34.1
 K9S=0.50.18
 DOCKERD_SUITE=trixie
 
@@ -176,7 +177,7 @@ pod_libraries() {
 }
 
 third_party_programs() {
-    conda_forge programs "traefik=$TRAEFIK" "prometheus=$PROMETHEUS"
+    conda_forge programs "traefik=$TRAEFIK" "prometheus=$PROMETHEUS" "docker-buildx=$BUILDX"
     conda_forge helm "kubernetes-helm=$HELM"
     conda_forge k9s "k9s=$K9S"
     conda_forge s3 "seaweedfs=$SEAWEEDFS" "restic=$RESTIC"

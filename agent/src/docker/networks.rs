@@ -1,16 +1,21 @@
 //! Docker's networks. They span the cluster, and in a node's scope the default one is called `bridge`.
+//! Only a node's scope lists `host` and `none`.
+
+use std::collections::BTreeSet;
 
 use api::Object;
+use api::containers::CONTAINER;
 use api::errors::ApiError;
 use api::kinds::Kind;
 use api::network::DEFAULT;
-use api::typed::{Network, Pod};
+use api::typed::{Namespace, Network, Pod};
 use docker_compat::filters::{Filters, has_label};
+use docker_compat::network::Predefined;
 use docker_compat::{engine, labels};
 use raft_store::View;
 use serde_json::{Value, json};
 
-use super::{Context, Pruned, Scope};
+use super::{Context, Pruned, Scope, stored_object};
 use crate::clock;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::references::{self, USER_KINDS};
@@ -18,7 +23,7 @@ use crate::objects::{Target, WriteOptions, Written, network};
 use crate::store::list_shared;
 
 /// The fields by which a list of networks can be filtered.
-pub const FILTERS: [&str; 5] = ["name", "label", "id", "driver", "type"];
+pub const FILTERS: [&str; 6] = ["name", "label", "id", "driver", "type", "dangling"];
 
 fn all_cloned(view: &View, kind: &Kind) -> Vec<Object> {
     list_shared(view, kind, None).into_iter().map(std::sync::Arc::unwrap_or_clone).collect()
@@ -30,6 +35,14 @@ pub fn find(view: &View, name_or_id: &str) -> Result<Object, ApiError> {
     let lookup_result = docker_compat::network::find(&networks, name_or_id).cloned();
     lookup_result
         .map_err(|_| ApiError::NotFound { resource: Network::KIND.resource(), name: name_or_id.into() })
+}
+
+/// The ID of the network with this name.
+pub fn id(view: &View, name: &str) -> Option<String> {
+    match stored_object(view, Network::KIND, "", name) {
+        Some(network) => Some(api::containers::id(&network.0)),
+        None => Predefined::find(name).map(|network| network.id().into()),
+    }
 }
 
 fn shown_name<'a>(scope: Scope<'_>, network: &'a Object) -> &'a str {
@@ -47,22 +60,70 @@ fn describe(scope: Scope<'_>, network: &Object, pods: &[Object]) -> Value {
 
 /// The networks that match, without their containers.
 pub fn list(scope: Scope<'_>, view: &View, filters: &Filters) -> Vec<Value> {
-    let mut networks = list_shared(view, Network::KIND, None);
-    networks.retain(|network| {
-        filters.matches(|field, value| match field {
-            "name" => filters.matches_name(shown_name(scope, network)),
-            "label" => has_label(&labels::of(&network.0), value),
-            "id" => api::containers::id(&network.0).starts_with(value),
-            "driver" => matches!(value, "bridge" | "overlay"),
-            // The filter `type`.
-            _ => (value == "builtin") == (network.name() == DEFAULT),
-        })
-    });
+    let used_names = if filters.has("dangling") { used_names(view) } else { BTreeSet::new() };
 
-    networks.iter().map(|network| describe(scope, network, &[])).collect()
+    let mut rows = Vec::new();
+    for network in list_shared(view, Network::KIND, None) {
+        let is_builtin = network.name() == DEFAULT;
+        let is_dangling = !is_builtin && !used_names.contains(network.name());
+        rows.push(Row { description: describe(scope, &network, &[]), is_builtin, is_dangling });
+    }
+
+    if scope != Scope::Cluster {
+        for network in Predefined::ALL {
+            rows.push(Row { description: network.inspect(&[]), is_builtin: true, is_dangling: false });
+        }
+    }
+
+    rows.retain(|row| filters.matches(|field, value| row.matches(filters, field, value)));
+    rows.into_iter().map(|row| row.description).collect()
+}
+
+/// A network in a list.
+struct Row {
+    description: Value,
+    is_builtin: bool,
+    is_dangling: bool,
+}
+
+impl Row {
+    fn matches(&self, filters: &Filters, field: &str, value: &str) -> bool {
+        let text = |name: &str| self.description[name].as_str().unwrap_or("");
+        match field {
+            "name" => filters.matches_name(text("Name")),
+            "label" => self.description["Labels"].as_object().is_some_and(|labels| has_label(labels, value)),
+            "id" => text("Id").starts_with(value),
+            // Both drivers create the same network.
+            "driver" => value == text("Driver") || (value == "bridge" && text("Driver") == "overlay"),
+            "dangling" => self.is_dangling == matches!(value, "true" | "1"),
+            // The filter `type`.
+            _ => self.is_builtin == (value == "builtin"),
+        }
+    }
+}
+
+/// The networks that a pod, workload or namespace names.
+fn used_names(view: &View) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for kind in USER_KINDS.into_iter().chain([Namespace::KIND]) {
+        for user in list_shared(view, kind, None).iter().filter(|user| !is_old_revision(user)) {
+            names.extend(references::networks(kind, user));
+        }
+    }
+    names
+}
+
+fn is_old_revision(workload: &Object) -> bool {
+    workload.controller_uid().is_some() && workload.0["spec"]["replicas"] == 0
 }
 
 pub fn inspect(scope: Scope<'_>, view: &View, name_or_id: &str) -> Result<Value, ApiError> {
+    if let (Scope::Node(node), Some(network)) = (scope, Predefined::find(name_or_id)) {
+        let mut pods = all_cloned(view, Pod::KIND);
+        pods.retain(|pod| Pod::of(pod).spec().node_name() == node && pod.annotation_is_true(CONTAINER));
+        return Ok(network.inspect(&pods));
+    }
+
     Ok(describe(scope, &find(view, name_or_id)?, &all_cloned(view, Pod::KIND)))
 }
 
@@ -80,6 +141,11 @@ pub async fn create(cx: Context<'_>, request: Value) -> Result<Written, ApiError
 
 /// Removes a network that nothing uses, and returns its name.
 pub async fn remove(cx: Context<'_>, name_or_id: &str) -> Result<String, ApiError> {
+    if let (Scope::Node(_), Some(network)) = (cx.scope, Predefined::find(name_or_id)) {
+        let name = network.name();
+        return Err(ApiError::Forbidden(format!("{name} is a predefined network and cannot be removed")));
+    }
+
     let network = find(&cx.linearizable_view().await?, name_or_id)?;
     remove_network(cx, &network).await
 }
@@ -124,8 +190,7 @@ async fn remove_network(cx: Context<'_>, network: &Object) -> Result<String, Api
 fn check_no_workload(network: &Object, view: &View) -> Result<(), ApiError> {
     for kind in USER_KINDS.into_iter().filter(|kind| *kind != Pod::KIND) {
         for workload in list_shared(view, kind, None) {
-            let is_old_revision = workload.controller_uid().is_some() && workload.0["spec"]["replicas"] == 0;
-            if !is_old_revision
+            if !is_old_revision(&workload)
                 && references::networks(kind, &workload).iter().any(|name| name == network.name())
             {
                 return Err(ApiError::Forbidden(format!(

@@ -13,7 +13,8 @@ use api::nfs::DriverOptions;
 use api::replication;
 use api::skein_v1::ReplicatedVolume;
 use api::typed::{PersistentVolume, PersistentVolumeClaim, StorageClass};
-use control::directory::{MOVE_PHASE, MOVING_TO};
+use control::directory::{self, DIRECTORY_FINALIZER, MOVE_PHASE, MOVING_TO};
+use control::{features, tentative};
 use docker_compat::create::VolumeRequest;
 use docker_compat::driver::{self, Driver};
 use docker_compat::filters::{Filters, has_label};
@@ -32,6 +33,10 @@ use crate::store::list_shared;
 pub const FILTERS: [&str; 5] = ["name", "label", "label!", "dangling", "driver"];
 /// How long to wait for the name of a removed volume to become free.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for the directory of a new volume.
+const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The `Mountpoint` of a volume without a directory here. Not even root can create it, so a script that writes there fails.
+const NO_MOUNTPOINT: &str = "/dev/null/no-local-directory";
 const CLAIM: &api::Kind = PersistentVolumeClaim::KIND;
 
 /// Docker's request for a new volume. Clients send null for what they omit.
@@ -60,8 +65,31 @@ pub fn find(cx: Context<'_>, view: &View, name: &str) -> Result<Arc<Object>, Api
     claim.ok_or_else(|| ApiError::NotFound { resource: CLAIM.resource(), name: name.into() })
 }
 
-/// A claim in Docker's form. Its node and path are shown only to those who may read its PersistentVolume.
+/// A claim in Docker's form.
 fn describe(cx: Context<'_>, view: &View, claim: &Object) -> Value {
+    let mut volume = describe_storage(cx, view, claim);
+    let is_usable = match cx.scope {
+        Scope::Node(node) => bound_volume(view, claim).is_some_and(|volume| has_directory_on(node, &volume)),
+        Scope::Cluster => true,
+    };
+
+    if !is_usable || volume["Mountpoint"] == "" {
+        volume["Mountpoint"] = json!(NO_MOUNTPOINT);
+    }
+    volume
+}
+
+/// Whether pods see what is written to the volume's path on this node.
+fn has_directory_on(node: &str, volume: &Object) -> bool {
+    let exists =
+        directory::provisioned_path(volume).is_none() || volume.finalizers().contains(&DIRECTORY_FINALIZER);
+    exists
+        && !directory::is_moving(volume)
+        && directory::volume_node(volume).is_none_or(|holder| holder == node)
+}
+
+/// The node and the path are shown only to those who may read the claim's PersistentVolume.
+fn describe_storage(cx: Context<'_>, view: &View, claim: &Object) -> Value {
     let Some(bound_volume) = bound_volume(view, claim) else {
         let mut volume = docker_compat::inspect::volume(&claim.0, &Value::Null);
         if driver_of(view, claim) == Driver::Replicated {
@@ -202,6 +230,47 @@ pub async fn create(cx: Context<'_>, request: Value) -> Result<String, ApiError>
     Ok(volume.name)
 }
 
+/// Gives an unused volume a directory on the scope's node, [tentatively](control::tentative). Other volumes stay as they are.
+pub async fn provide_directory(cx: Context<'_>, view: &View, name: &str) -> Result<(), ApiError> {
+    let Scope::Node(node) = cx.scope else { return Ok(()) };
+    let claim = find(cx, view, name)?;
+    let target = Target::of(CLAIM, &claim);
+
+    if needs_directory(view, &claim) {
+        let place = |current: &Object| {
+            let mut placed_claim = current.clone();
+            if current.uid() == claim.uid() && needs_directory(view, current) {
+                placed_claim.set_annotation(tentative::NODE_ANNOTATION, node);
+            }
+            Ok(placed_claim)
+        };
+        cx.writer(CLAIM).change(target, WriteOptions::default(), place).await?;
+        cx.linearizable_view().await?;
+    }
+
+    let is_settled = |view: &View| {
+        let Ok(claim) = find(cx, view, name) else { return true };
+        tentative::node(&claim) != Some(node)
+            || bound_volume(view, &claim).is_some_and(|volume| has_directory_on(node, &volume))
+    };
+
+    // After a timeout, the volume is shown without a directory.
+    let mut changes = cx.objects.store.subscribe().key(target.key()).kinds(&[PersistentVolume::KIND]);
+    let _ = tokio::time::timeout(DIRECTORY_TIMEOUT, changes.wait_for(is_settled)).await;
+    Ok(())
+}
+
+fn needs_directory(view: &View, claim: &Object) -> bool {
+    let classes = list_shared(view, StorageClass::KIND, None);
+    let classes: Vec<&Object> = classes.iter().map(Arc::as_ref).collect();
+
+    view.version() >= features::TENTATIVE_VOLUMES
+        && tentative::node(claim).is_none()
+        && tentative::is_eligible(claim, &classes)
+        && Driver::Local.options_of(&claim.0).is_none()
+        && is_dangling(claim, &ClaimUsers::in_namespace(view, claim.namespace()))
+}
+
 fn string_pairs(map: Option<serde_json::Map<String, Value>>) -> impl Iterator<Item = (String, String)> {
     map.into_iter().flatten().map(|(key, value)| (key, value.as_str().unwrap_or("").into()))
 }
@@ -259,6 +328,11 @@ fn check_usable(
     let volume = bound_volume(view, claim);
     let volume = volume.as_deref().map_or(&Value::Null, |volume| &volume.0);
     request.driver.check_existing(name, &claim.0, volume, &request.options).map_err(ApiError::BadRequest)?;
+
+    // A tentative node gives the volume up, unless it has files.
+    if tentative::node(claim).is_some() {
+        return Ok(());
+    }
 
     match foreign_node(cx, view, claim) {
         Some(node) => Err(ApiError::BadRequest(format!(

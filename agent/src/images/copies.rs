@@ -28,8 +28,8 @@ use tokio::task::JoinHandle;
 use tracing::warn;
 
 use super::{
-    ImageError, Images, blobs_of, image_kind, object_names, parse_digest, parse_name, platforms,
-    primary_blobs,
+    ImageError, Images, UNTAGGED, blobs_of, find, image_kind, object_names, parse_digest, parse_name,
+    platforms, primary_blobs,
 };
 use crate::clock;
 use crate::cluster::Cluster;
@@ -290,11 +290,12 @@ impl Images {
         &self,
         archive: impl BufRead + Send + 'static,
         name: Option<String>,
+        unnamed: Unnamed,
     ) -> Result<Vec<Object>, ImageError> {
         let store = self.store.clone();
         let architectures = platforms::cluster_architectures(&self.cluster.store.view());
-        let name_error = |name: Option<&str>| match name {
-            None => Some(ImageError::NoName.to_string()),
+        let name_error = move |name: Option<&str>| match name {
+            None => (unnamed == Unnamed::Refuse).then(|| ImageError::NoName.to_string()),
             Some(name) => parse_name(name).err().map(|error| error.to_string()),
         };
 
@@ -305,12 +306,35 @@ impl Images {
 
         let mut records = Vec::new();
         for image in loaded_images {
-            let reference = parse_name(image.name.as_deref().unwrap_or(""))?.to_string();
-            records.push(replicate_and_record(self, &reference, &image, false).await?);
+            let record = match &image.name {
+                Some(name) => {
+                    replicate_and_record(self, &parse_name(name)?.to_string(), &image, false).await?
+                }
+                None => self.record_untagged(&image).await?,
+            };
+            records.push(record);
         }
 
         Ok(records)
     }
+
+    /// Returns a record without a tag. It is not stored if the cluster has the image, which would then outlive its names.
+    async fn record_untagged(&self, image: &Loaded) -> Result<Object, ImageError> {
+        let reference = format!("{UNTAGGED}@{}", image.manifest);
+        let existing_record = find(&self.cluster.store.view(), &reference);
+
+        match existing_record {
+            Some(record) => Ok(with_name(&record, &reference).1),
+            None => replicate_and_record(self, &reference, image, false).await,
+        }
+    }
+}
+
+/// What a load does with an image that has no name in its archive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unnamed {
+    Refuse,
+    Keep,
 }
 
 type Writer = JoinHandle<Result<(), PutError>>;

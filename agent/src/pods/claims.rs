@@ -38,6 +38,8 @@ const MOUNT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A copy of the pod in which each claim is replaced with its volume's host path or NFS export.
 pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Result<Object, String> {
     if pod.annotation_is_true(containers::CONTAINER) {
+        crate::volumes::tentative::wait_for_other_nodes(&objects.store, pod).await;
+
         let claims = claim_names(pod);
         let are_bound =
             |view: &View| claims.iter().all(|claim| bound_volume(view, pod.namespace(), claim).is_ok());

@@ -4,6 +4,7 @@
 
 mod archive;
 mod build;
+mod buildkit;
 mod containers;
 mod exec;
 mod images;
@@ -13,6 +14,7 @@ pub(crate) mod socket;
 mod streams;
 mod system;
 mod top;
+mod transfers;
 mod update;
 mod volumes;
 
@@ -42,8 +44,6 @@ const NAMESPACE: &str = "default";
 /// The minor API versions that are accepted. All get the responses of the newest.
 const MINOR_VERSIONS: std::ops::RangeInclusive<u32> = 24..=44;
 const API_VERSION: &str = "1.44";
-/// The first path segments of Docker's features that skein lacks.
-const UNSUPPORTED_PREFIXES: [&str; 3] = ["distribution", "session", "grpc"];
 
 /// An error, as a status code and a message.
 #[derive(Debug)]
@@ -233,8 +233,9 @@ pub(crate) async fn handle(
         }
     };
 
-    let mut response =
-        outcome.unwrap_or_else(|Failure(code, message)| http::json(code, &json!({"message": message})));
+    let mut response = outcome.unwrap_or_else(|Failure(code, message)| {
+        http::json(code, &json!({"message": docker_compat::wording::for_containers(&message)}))
+    });
     for (name, value) in [("api-version", API_VERSION), ("ostype", "linux"), ("docker-experimental", "false")]
     {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
@@ -277,6 +278,12 @@ async fn route(call: &Call, path: &str, request: Request<Incoming>) -> Outcome {
         ("POST", ["auth"]) => images::login(call, read_json(request).await?).await,
         ("POST", ["build"]) => build::run(call, request).await,
         ("POST", ["build", "prune"]) => build::prune(call).await,
+        (_, ["grpc" | "session"]) => Err(buildkit::refusal(501)),
+        ("GET", ["containers", buildkit::DEFAULT_BUILDER, "json"])
+            if let Err(refusal) = buildkit::require_default_builder(call).await =>
+        {
+            Err(refusal)
+        }
         ("POST", ["commit"]) => build::commit(call, read_json(request).await?).await,
         ("GET", ["containers", "json"]) => json_ok(&json!(containers::list(call).await?)),
         ("POST", ["containers", "create"]) => lifecycle::create(call, read_json(request).await?).await,
@@ -295,7 +302,7 @@ async fn route(call: &Call, path: &str, request: Request<Incoming>) -> Outcome {
         (_, ["swarm" | "nodes" | "services" | "tasks" | "secrets" | "configs", ..]) => {
             Err(system::no_swarm())
         }
-        (_, [first, ..]) if UNSUPPORTED_PREFIXES.contains(first) => Err(unsupported(&format!("/{first}"))),
+        (_, ["distribution", ..]) => Err(unsupported("/distribution")),
         _ => Err(no_route()),
     }
 }

@@ -12,6 +12,7 @@ use crate::volumes::{jobs, privacy};
 const JOBS: &[Handler] = &[
     Handler::of::<jobs::Prepare>(),
     Handler::of::<jobs::Remove>(),
+    Handler::of::<jobs::RemoveEmpty>(),
     Handler::of::<jobs::Resolve>(),
     Handler::of::<jobs::SyncFileSystem>(),
     Handler::of::<jobs::MeasureSpace>(),

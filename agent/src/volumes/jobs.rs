@@ -93,6 +93,24 @@ impl Job for Remove {
     }
 }
 
+/// Removes a directory, and fails unless it is empty.
+#[derive(Serialize, Deserialize)]
+pub struct RemoveEmpty(pub PathBuf);
+
+impl Job for RemoveEmpty {
+    const NAME: &'static str = "remove-empty-volume";
+    type Output = ();
+
+    fn subject(&self) -> String {
+        self.0.display().to_string()
+    }
+
+    fn run(self) -> io::Result<()> {
+        fs::remove_dir(&self.0)?;
+        durable::sync_parent(&self.0)
+    }
+}
+
 /// Syncs the whole file system of a directory.
 #[derive(Serialize, Deserialize)]
 pub struct SyncFileSystem(pub PathBuf);

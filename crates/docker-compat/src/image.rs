@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::engine::unix_seconds;
 use crate::filters::has_label;
-pub use messages::{build_messages, transfer_messages};
+pub use messages::{build_messages, error_messages, transfer_messages};
 pub use pruning::{add_used, reclaimed_bytes, unused};
 
 fn text<'a>(image: &'a Value, pointer: &str) -> &'a str {
@@ -39,6 +39,10 @@ pub fn familiar_name(reference: &str) -> String {
         Some((_, digest)) if tag == "<none>" => format!("{repository}@{digest}"),
         _ => format!("{repository}:{tag}"),
     }
+}
+
+pub fn has_tag_or_digest(name: &str) -> bool {
+    name.rsplit('/').next().is_some_and(|last_segment| last_segment.contains([':', '@']))
 }
 
 /// Whether it has a digest only, and no tag.

@@ -101,7 +101,7 @@ pub fn container(pod: &Object, context: &Context<'_>) -> Value {
     let mut state = json!({
         "Status": state_name, "Running": is_up, "Restarting": state_name == "restarting", "Paused": state_name == "paused", "Dead": false,
         "Pid": if is_up { lifecycle::pid(pod) } else { 0 },
-        "ExitCode": termination["exitCode"].as_i64().unwrap_or(0), "Error": text(&termination["message"]),
+        "ExitCode": termination["exitCode"].as_i64().unwrap_or(0), "Error": crate::wording::for_containers(text(&termination["message"])),
         "OOMKilled": termination["reason"] == "OOMKilled", "FinishedAt": termination["finishedAt"].as_str().unwrap_or(NEVER),
         "StartedAt": running["startedAt"].as_str().or(termination["startedAt"].as_str()).unwrap_or(NEVER),
     });
@@ -241,10 +241,14 @@ fn network_settings(pod: &Object, spec: &Value, is_up: bool, context: &Context<'
         if is_up { attached } else { Attached { endpoint: attached.endpoint, ..Attached::default() } }
     };
     let all: Vec<Attached> = sandbox::attached(pod).into_iter().map(without_stale_address).collect();
+    let endpoint_id = |network: &str| {
+        let network_id = if is_up { (context.network_id)(network) } else { String::new() };
+        crate::network::endpoint_id(&containers::id(&pod.0), &network_id)
+    };
     let networks = all.iter().map(|Attached { endpoint, address, prefix_length, gateway, mac }| {
         let settings = json!({
             "NetworkID": (context.network_id)(&endpoint.network), "IPAddress": address, "IPPrefixLen": prefix_length,
-            "Gateway": gateway, "MacAddress": endpoint.mac.as_ref().unwrap_or(mac),
+            "Gateway": gateway, "MacAddress": endpoint.mac.as_ref().unwrap_or(mac), "EndpointID": endpoint_id(&endpoint.network),
             "Aliases": Some(&endpoint.aliases).filter(|all| !all.is_empty()),
             "IPAMConfig": endpoint.address.map(|address| json!({"IPv4Address": address})),
         });
@@ -254,6 +258,7 @@ fn network_settings(pod: &Object, spec: &Value, is_up: bool, context: &Context<'
     let primary = all.first().cloned().unwrap_or_default();
     json!({
         "IPAddress": primary.address, "IPPrefixLen": primary.prefix_length, "Gateway": primary.gateway, "MacAddress": primary.mac,
+        "EndpointID": endpoint_id(&primary.endpoint.network),
         "Ports": if is_up { bindings(spec) } else { BTreeMap::new() }, "Networks": networks.collect::<Map<_, _>>(),
     })
 }

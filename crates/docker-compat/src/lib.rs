@@ -20,5 +20,6 @@ pub mod request_form;
 pub mod size;
 pub mod stack;
 pub mod state;
+pub mod wording;
 
 pub use bollard_stubs::models;

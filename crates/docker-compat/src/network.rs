@@ -1,5 +1,7 @@
 //! Docker's view of networks: the create request, the inspect response, and connecting and disconnecting containers.
 
+mod predefined;
+
 use std::collections::BTreeMap;
 
 use api::Object;
@@ -11,6 +13,7 @@ use serde_json::{Map, Value, json};
 
 use crate::create::leftovers::is_set;
 use crate::labels;
+pub use predefined::Predefined;
 
 /// The annotation with the warnings about a network's creation. Compose hides those, so each new container repeats them.
 pub const WARNINGS_ANNOTATION: &str = "skein.dev/warnings";
@@ -132,6 +135,13 @@ fn refuse_restrictions(options: &Value) -> Result<(), String> {
     Ok(())
 }
 
+/// The ID of a container's endpoint in a network. Endpoints are not stored, so it combines the other two.
+pub fn endpoint_id(container_id: &str, network_id: &str) -> String {
+    let digit = |c: char| c.to_digit(16).unwrap_or(0);
+    let digits = container_id.chars().zip(network_id.chars()).map(|(left, right)| digit(left) ^ digit(right));
+    digits.filter_map(|digit| char::from_digit(digit, 16)).collect()
+}
+
 /// A network and those of `pods` that have an address in it.
 pub fn inspect(network: &Object, pods: &[Object]) -> Value {
     let cidr = Network::of(network).map(|range| range.cidr);
@@ -145,6 +155,7 @@ pub fn inspect(network: &Object, pods: &[Object]) -> Value {
         let member = json!({
             "Name": names::display_name(&pod.0), "Namespace": pod.namespace(), "Node": pod.text("/spec/nodeName"),
             "IPv4Address": format!("{address}/{}", cidr.length()), "IPv6Address": "", "MacAddress": mac.unwrap_or_default(),
+            "EndpointID": endpoint_id(&containers::id(&pod.0), &containers::id(&network.0)),
         });
 
         Some((containers::id(&pod.0), member))
@@ -156,7 +167,8 @@ pub fn inspect(network: &Object, pods: &[Object]) -> Value {
     json!({
         "Name": network.name(), "Id": containers::id(&network.0), "Created": network.text("/metadata/creationTimestamp"),
         "Scope": "cluster", "Driver": "overlay", "EnableIPv6": false, "Internal": network.0["spec"]["internal"] == true,
-        "Attachable": true, "IPAM": {"Driver": "default", "Config": [config]}, "VNI": network.int("/spec/vni"),
+        "Attachable": true, "IPAM": {"Driver": "default", "Options": null, "Config": [config]}, "VNI": network.int("/spec/vni"),
+        "Ingress": false, "ConfigOnly": false, "ConfigFrom": {"Network": ""},
         "Containers": members.collect::<Value>(), "Labels": labels::of(&network.0), "Options": {},
     })
 }

@@ -11,6 +11,7 @@ mod push;
 mod redirects;
 mod resolver;
 mod retry_after;
+mod tags;
 mod tokens;
 
 use std::collections::BTreeSet;
@@ -123,6 +124,11 @@ impl RegistryError {
                 | Self::Manifest { .. }
                 | Self::Status { retry_after: Some(_), .. }
         )
+    }
+
+    /// Whether the image does not exist. Registries give the same response for one that the user may not see.
+    pub fn is_missing(&self) -> bool {
+        matches!(self.last_error(), Self::NotFound { .. }) || self.is_denial()
     }
 
     /// The registry's `Retry-After` delay, if any.
@@ -485,7 +491,12 @@ impl Registry {
         subpath: &str,
         headers: &[(HeaderName, String)],
     ) -> Result<Response<Incoming>, RegistryError> {
-        let url = format!("{}/{}/{subpath}{}", server.host.base, self.path, self.namespace_query(server));
+        let mut query = self.namespace_query(server);
+        if subpath.contains('?') {
+            query = query.replacen('?', "&", 1);
+        }
+
+        let url = format!("{}/{}/{subpath}{query}", server.host.base, self.path);
         let call = RegistryCall { method, subpath, headers, payload: Payload::Empty };
         self.request_with_auth(server, &url, &call).await
     }

@@ -56,7 +56,7 @@
     networks/lifecycle#4 body.VNI: * != absent
     networks/lifecycle#4 body.Containers.<id of c1>.Namespace: "default" != absent
     networks/lifecycle#4 body.Containers.<id of c1>.Node: "host1" != absent
-    volumes/lifecycle#1 body.Node: "" != absent
+    volumes/lifecycle#1 body.Node: "host1" != absent
 
 - reason: Each node has a gateway address of its own, unless the network was created with one.
   differences: |
@@ -90,6 +90,11 @@
   differences: |
     containers/invalid-requests#2 body.message: "No such image: nothing" != "No such image: nothing:latest"
     images/inspect#4 body.message: "No such image: nothing" != "No such image: nothing:latest"
+
+- reason: "`host` and `none` are not stored, so they have no time of creation."
+  differences: |
+    networks/predefined#2 body.Created: "1970-01-01T00:00:00Z" != "<time>"
+    networks/predefined#3 body.Created: "1970-01-01T00:00:00Z" != "<time>"
 
 - reason: skein has no BuildKit server.
   differences: |

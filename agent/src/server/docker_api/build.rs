@@ -9,11 +9,12 @@ use ::images::build::{LineError, StagePlan};
 use api::Object;
 use api::skein_v1::{BuildOptions, BuildRequest, CommitRequest};
 use docker_compat::image;
+use docker_compat::network::Predefined;
 use hyper::Request;
 use hyper::body::Incoming;
 use serde_json::{Value, json};
 
-use super::{Call, Failure, NAMESPACE, Outcome, images, invalid, json_ok, unsupported};
+use super::{Call, Failure, NAMESPACE, Outcome, buildkit, images, invalid, json_ok, networks, unsupported};
 use crate::clock;
 use crate::images::find;
 use crate::images::pulls::PullRequest;
@@ -77,9 +78,21 @@ async fn unpack_context(call: &Call, request: Request<Incoming>) -> Outcome<temp
         .map_err(|error| invalid(format!("invalid build context: {error}")))
 }
 
+/// The network of the RUN steps, unless it is the default one.
+async fn network_name(call: &Call) -> Outcome<Option<String>> {
+    let mode = call.parameter("networkmode").filter(|mode| !matches!(*mode, "default" | "bridge"));
+    let Some(name_or_id) = mode else { return Ok(None) };
+
+    let name = match Predefined::find(name_or_id) {
+        Some(network) => network.name().into(),
+        None => networks::find(&call.view().await?, name_or_id)?.name().into(),
+    };
+    Ok(Some(name))
+}
+
 pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
     if call.parameter("version") == Some("2") {
-        return Err(invalid("skein does not support BuildKit's protocol: set DOCKER_BUILDKIT=0"));
+        return Err(buildkit::refusal(400));
     }
     if call.parameter("remote").is_some() {
         return Err(unsupported("URLs as build contexts here; 'skein build URL' does"));
@@ -88,6 +101,7 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
     images::check_platform(call)?;
     let credentials = images::registry_credentials(&images::json_header(&request, "x-registry-config"));
     let directory = unpack_context(call, request).await?;
+    let network = network_name(call).await?;
 
     let name = call.parameter("dockerfile").unwrap_or("Dockerfile");
     let options = BuildOptions {
@@ -125,8 +139,6 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
 
     let hosts = call.query.all("extrahosts").filter_map(|entry| entry.split_once(['=', ':']));
     let hosts = hosts.map(|(name, address)| (name.into(), address.into())).collect();
-    let network =
-        call.parameter("networkmode").filter(|mode| !matches!(*mode, "default" | "bridge")).map(String::from);
 
     let ignored_parameters = IGNORED_PARAMETERS
         .into_iter()

@@ -1,4 +1,4 @@
-//! Docker's routes for images. They act on the cluster's images. Transfers use the handlers of skein's own API.
+//! Docker's routes for images. They act on the cluster's images. Pulls, pushes and loads are in [`super::transfers`].
 
 use ::images::registry::Credential;
 use api::Object;
@@ -14,14 +14,15 @@ use raft_store::View;
 use serde_json::{Value, json};
 
 use super::{
-    Call, Failure, Outcome, empty_response, invalid, json_ok, no_route, removed_or_failure, unsupported,
+    Call, Failure, Outcome, empty_response, invalid, json_ok, no_route, removed_or_failure, transfers,
+    unsupported,
 };
 use crate::docker;
 use crate::server::http::{self, HttpResponse, Reply};
-use crate::server::skein_api::images as transfers;
+use crate::server::skein_api::images as handlers;
 
 /// Clients recognize a missing image by these words.
-fn to_failure(error: ApiError) -> Failure {
+pub(super) fn to_failure(error: ApiError) -> Failure {
     match error {
         ApiError::NotFound { name, .. } => Failure(404, format!("No such image: {name}")),
         error => error.into(),
@@ -32,7 +33,7 @@ pub(super) fn find_one(view: &View, name: &str) -> Outcome<Object> {
     docker::images::find_one(view, name).map_err(to_failure)
 }
 
-fn json_or_null(bytes: &[u8]) -> Value {
+pub(super) fn json_or_null(bytes: &[u8]) -> Value {
     serde_json::from_slice(bytes).unwrap_or_default()
 }
 
@@ -68,11 +69,6 @@ pub(super) fn registry_credentials(auths: &Value) -> Vec<Credential> {
     Credential::from_docker_config(json!({"auths": auths}).to_string().as_bytes()).unwrap_or_default()
 }
 
-fn request_credentials(request: &Request<Incoming>, image: &str) -> Vec<Credential> {
-    let registry = api::reference::Reference::parse(image).map(|reference| reference.registry().to_string());
-    registry_credentials(&json!({registry.unwrap_or_default(): json_header(request, "x-registry-auth")}))
-}
-
 /// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`, from two parameters.
 pub(super) fn with_tag(call: &Call, name: &str) -> String {
     match call.parameter("tag") {
@@ -91,37 +87,21 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
     match (method, rest) {
         ("GET", ["json"]) => list(call).await,
         ("GET", ["search"]) => Err(unsupported("searching registries")),
-        ("GET", ["get"]) => transfers::save(images, &call.query.all("names").collect::<Vec<_>>().join(","))
+        ("GET", ["get"]) => handlers::save(images, &call.query.all("names").collect::<Vec<_>>().join(","))
             .await
             .map_err(to_failure),
-        ("GET", [name @ .., "get"]) => transfers::save(images, &name.join("/")).await.map_err(to_failure),
+        ("GET", [name @ .., "get"]) => handlers::save(images, &name.join("/")).await.map_err(to_failure),
         ("GET", [name @ .., "json"]) => json_ok(&image::inspect(&details(name).await?)),
         ("GET", [name @ .., "history"]) => json_ok(&json!(image::history(&details(name).await?))),
-        ("POST", ["create"]) => pull(call, &request).await,
+        ("POST", ["create"]) => transfers::pull(call, &request).await,
         ("POST", ["prune"]) => prune(call).await,
-        ("POST", ["load"]) => {
-            let loaded_images = Object(response_json(transfers::load(images, None, request).await).await?);
-            let names = loaded_images
-                .list("/items")
-                .iter()
-                .map(|item| image::familiar_name(item["spec"]["reference"].as_str().unwrap_or("")));
-            let lines =
-                names.map(|name| format!("{}\r\n", json!({"stream": format!("Loaded image: {name}\n")})));
-
-            Ok(http::text(200, "application/json", lines.collect::<String>().into()))
-        }
+        ("POST", ["load"]) => transfers::load(call, request).await,
         ("POST", [name @ .., "tag"]) => {
             let target = with_tag(call, call.parameter("repo").unwrap_or(""));
             docker::images::tag(objects, &name.join("/"), &target).await.map_err(to_failure)?;
             empty_response(201)
         }
-        ("POST", [name @ .., "push"]) => {
-            let name = with_tag(call, &name.join("/"));
-            let progress = transfers::push(images, &name, request_credentials(&request, &name))
-                .await
-                .map_err(to_failure)?;
-            Ok(translate_lines(progress, |line| image::transfer_messages(&line, "Pushing")))
-        }
+        ("POST", [name @ .., "push"]) => transfers::push(call, &name.join("/"), &request).await,
         ("DELETE", [_, ..]) => {
             match docker::images::remove(objects, &rest.join("/"), call.is_flag_set("force")).await {
                 Ok(removed_image) => json_ok(&removal_steps(&removed_image).into()),
@@ -131,18 +111,6 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
         }
         _ => Err(no_route()),
     }
-}
-
-async fn pull(call: &Call, request: &Request<Incoming>) -> Outcome {
-    let repository =
-        call.parameter("fromImage").ok_or_else(|| unsupported("importing a file system as an image"))?;
-    let name = with_tag(call, repository);
-    check_platform(call)?;
-
-    let progress = transfers::pull(&call.server.images, &name, true, request_credentials(request, &name))
-        .await
-        .map_err(to_failure)?;
-    Ok(translate_lines(progress, |line| image::transfer_messages(&line, "Downloading")))
 }
 
 pub(super) fn check_platform(call: &Call) -> Outcome<()> {
@@ -163,7 +131,7 @@ pub(super) async fn login(call: &Call, credentials: Value) -> Outcome {
     let host = server.rsplit("://").next().and_then(|rest| rest.split('/').next()).unwrap_or(server);
     let registry = if host.ends_with(".docker.io") { "docker.io" } else { host };
 
-    let login_check = transfers::login(
+    let login_check = handlers::login(
         &call.server.objects,
         &call.server.passwords,
         registry,

@@ -1,9 +1,10 @@
 //! Docker's routes for networks.
 
 use api::Object;
-use api::containers::sandbox;
+use api::containers::{lifecycle, names, sandbox};
 use api::errors::ApiError;
 use api::typed::{Network, Pod};
+use docker_compat::network::Predefined;
 use docker_compat::{filters, network};
 use hyper::Request;
 use hyper::body::Incoming;
@@ -23,6 +24,10 @@ fn to_failure(error: ApiError) -> Failure {
         ApiError::NotFound { name, .. } => Failure(404, format!("network {name} not found")),
         error => error.into(),
     }
+}
+
+pub(super) fn find(view: &View, name_or_id: &str) -> Outcome<Object> {
+    networks::find(view, name_or_id).map_err(to_failure)
 }
 
 /// The warnings about the networks of a new container.
@@ -64,23 +69,50 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
     }
 }
 
+/// Updaters disconnect and connect every network that `inspect` shows. For these two, that changes nothing.
+fn change_predefined(network: Predefined, container: &Object, verb: &str) -> Outcome {
+    let name = names::display_name(&container.0);
+    let mode = network.name();
+    let is_running =
+        Pod::of(container).status().container_statuses().any(|status| status.state().running().exists());
+
+    if !network.has_member(container) {
+        return Err(invalid(match verb {
+            "connect" => {
+                format!("container {name} cannot join network {mode}: recreate it with --network {mode}")
+            }
+            _ => format!("container {name} is not connected to network {mode}"),
+        }));
+    }
+    if network == Predefined::Host && is_running {
+        return Err(invalid(format!("container {name} uses the host's network: recreate it to change that")));
+    }
+
+    empty_response(200)
+}
+
 async fn change_endpoint(call: &Call, name_or_id: &str, verb: &str, request: Value) -> Outcome {
     let container = call.container(request["Container"].as_str().unwrap_or("")).await?;
 
-    // `inspect` shows a container without networks as a member of `none`, and updaters disconnect and connect that too.
-    let is_in_none =
-        || sandbox::attached(&container).iter().any(|attached| attached.endpoint.network == "none");
-    if name_or_id == "none" && is_in_none() {
-        return empty_response(200);
+    if let Some(network) = Predefined::find(name_or_id) {
+        return change_predefined(network, &container, verb);
     }
 
-    let network = networks::find(&call.view().await?, name_or_id).map_err(to_failure)?;
+    let network = find(&call.view().await?, name_or_id)?;
     let pod = target(Pod::KIND, &container);
     let objects = call.writer(Pod::KIND);
 
     if verb == "disconnect" {
         endpoints::disconnect(&objects, pod, network.name()).await?;
         return empty_response(200);
+    }
+
+    let is_member =
+        sandbox::attached(&container).iter().any(|attached| attached.endpoint.network == network.name());
+    if is_member && !lifecycle::is_unstarted(&container) {
+        let name = names::display_name(&container.0);
+        let network = docker_compat::engine::network_name(network.name());
+        return Err(Failure(403, format!("container {name} is already connected to network {network}")));
     }
 
     // The response has no place for warnings.

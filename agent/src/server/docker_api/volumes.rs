@@ -3,7 +3,8 @@
 use api::errors::ApiError;
 use hyper::Request;
 use hyper::body::Incoming;
-use serde_json::json;
+use serde_json::{Value, json};
+use tracing::debug;
 
 use super::{Call, Failure, Outcome, empty_response, json_ok, no_route, read_json, removed_or_failure};
 use crate::docker::volumes;
@@ -17,6 +18,19 @@ fn to_failure(error: ApiError) -> Failure {
     }
 }
 
+/// Clients expect a `Mountpoint` as soon as a volume exists.
+async fn inspect(call: &Call, name: &str) -> Outcome<Value> {
+    let cx = call.context();
+    let view = call.view().await?;
+
+    // A volume can be inspected without a quorum.
+    if let Err(error) = volumes::provide_directory(cx, &view, name).await {
+        debug!(volume = name, %error, "cannot provide a directory");
+    }
+
+    volumes::inspect(cx, &call.server.cluster.store.view(), name).map_err(to_failure)
+}
+
 pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Request<Incoming>) -> Outcome {
     let cx = call.context();
     match (method, rest) {
@@ -24,10 +38,10 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
             let volumes = volumes::list(cx, &call.view().await?, &call.filters(&volumes::FILTERS)?);
             json_ok(&json!({"Volumes": volumes, "Warnings": []}))
         }
-        ("GET", [name]) => json_ok(&volumes::inspect(cx, &call.view().await?, name).map_err(to_failure)?),
+        ("GET", [name]) => json_ok(&inspect(call, name).await?),
         ("POST", ["create"]) => {
             let name = volumes::create(cx, read_json(request).await?).await?;
-            Ok(http::json(201, &volumes::inspect(cx, &call.view().await?, &name).map_err(to_failure)?))
+            Ok(http::json(201, &inspect(call, &name).await?))
         }
         ("POST", ["prune"]) => {
             let filters = call.filters(&["all", "label", "label!"])?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ::images::registry::{CONFIG_DIRECTORY, Credential, Registry, RegistryError};
 use ::images::{Digest, ImageToSave};
+use api::Object;
 use api::errors::ApiError;
 use api::reference::OWN_REGISTRY;
 use api::skein_v1::{LoadedImages, Mirrors, PulledImage, PushedImage, TransferEvent};
@@ -28,6 +29,7 @@ use crate::docker;
 use crate::docker::images::image_error;
 use crate::images;
 use crate::images::Images;
+use crate::images::copies::Unnamed;
 use crate::images::progress::Progress;
 use crate::images::pulls::PullRequest;
 use crate::objects::{Freshness, Objects};
@@ -62,6 +64,17 @@ pub async fn load(images: &Images, name: Option<String>, request: Request<Incomi
         return http::refuse(request, image_error(error)).await;
     }
 
+    let records = load_archive(images, name, Unnamed::Refuse, request).await?;
+    http::reply(201, &LoadedImages { items: records.into_iter().map(|record| record.0).collect() })
+}
+
+/// Loads the archive in a request's body, and returns the records of its images.
+pub async fn load_archive(
+    images: &Images,
+    name: Option<String>,
+    unnamed: Unnamed,
+    request: Request<Incoming>,
+) -> Result<Vec<Object>, ApiError> {
     let (sender, chunks) = mpsc::channel(BUFFERED_CHUNKS);
     let archive = BufReader::with_capacity(128 << 10, ChunkReader { chunks, chunk: Bytes::new() });
 
@@ -79,9 +92,8 @@ pub async fn load(images: &Images, name: Option<String>, request: Request<Incomi
         http::drain(body).await;
     };
 
-    let (load_result, ()) = tokio::join!(images.load(archive, name), feeding);
-    let items: Vec<Value> = load_result.map_err(image_error)?.into_iter().map(|image| image.0).collect();
-    http::reply(201, &LoadedImages { items })
+    let (load_result, ()) = tokio::join!(images.load(archive, name, unnamed), feeding);
+    load_result.map_err(image_error)
 }
 
 /// A blocking reader of a request body.

@@ -355,10 +355,7 @@ impl ContainerApi<'_> {
         let context = inspect::Context {
             image: image.as_ref().map_or(&Value::Null, |image| &image.config["config"]),
             volume: &|claim| self.volume(view, claim),
-            network_id: &|name| {
-                stored_object(view, Network::KIND, "", name)
-                    .map_or(String::new(), |network_object| containers::id(&network_object.0))
-            },
+            network_id: &|name| crate::docker::networks::id(view, name).unwrap_or_default(),
             find_container: &|name_or_id| self.find_container(view, name_or_id).ok(),
             now: clock::wall(),
         };

@@ -301,6 +301,8 @@ impl Named {
 
     /// Waits for each container to exit and prints its exit code.
     pub async fn wait(self, client: &Client) -> Result<(), CommandError> {
+        output::speak_of_containers();
+
         for name_or_id in &self.containers {
             let pod = pods::find_pod(client, &self.namespace, name_or_id).await?;
             let mut watch = StatusWatch::open(client, &pod).await?;

@@ -11,6 +11,7 @@ use bollard_stubs::models::{EndpointSettings, PortBinding};
 use serde_json::{Value, json};
 
 use super::{Draft, leftovers, take_flag, take_if_set, take_list, take_positive};
+use crate::network::Predefined;
 use crate::ports;
 
 /// The size of `/dev/shm` unless the request gives one.
@@ -19,7 +20,7 @@ pub(crate) const DEFAULT_SHM_BYTES: u64 = 64 << 20;
 pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     let mut sandbox =
         Sandbox { shm_size: take_positive(&mut draft.host.shm_size, "--shm-size")?, ..Sandbox::default() };
-    let mode = draft.host.network_mode.take().unwrap_or_default();
+    let mode = Predefined::resolve(draft.host.network_mode.take().unwrap_or_default());
     let mode = if take_flag(&mut draft.config.network_disabled) { "none".into() } else { mode };
 
     let mut requested_endpoints: BTreeMap<String, EndpointSettings> = draft
@@ -29,7 +30,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         .and_then(|config| config.endpoints_config)
         .into_iter()
         .flatten()
-        .map(|(name, settings)| (name, without_state(settings)))
+        .map(|(name, settings)| (Predefined::resolve(name), without_state(settings)))
         .collect();
 
     let has_no_own_address = matches!(mode.as_str(), "host" | "none") || mode.starts_with("container:");

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{familiar_name, registry_digest, text};
 
-fn error_messages(message: &str) -> Vec<Value> {
+pub fn error_messages(message: &str) -> Vec<Value> {
     vec![json!({"error": message, "errorDetail": {"message": message}})]
 }
 

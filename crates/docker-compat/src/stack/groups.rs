@@ -14,6 +14,9 @@ use super::resources::Resources;
 use super::{Context, Service, find};
 use crate::inspect;
 
+/// The annotation of `control::tentative`.
+const TENTATIVE_NODE: &str = "skein.dev/tentative-node";
+
 #[derive(Default)]
 struct Group {
     members: BTreeSet<usize>,
@@ -114,6 +117,11 @@ fn check_one_node(group: &Group, services: &[Service], existing: &[Object]) -> R
     });
 
     let bound_volumes = group.claims.iter().filter_map(|name| {
+        // An unused volume follows its first pod, unless it has files. Only its node knows that.
+        if find(existing, "PersistentVolumeClaim", name)?.annotation(TENTATIVE_NODE).is_some() {
+            return None;
+        }
+
         let (volume, node) = location_of(name, existing)?;
         Some((format!("volume {volume}"), json!(node)))
     });

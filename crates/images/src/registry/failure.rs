@@ -46,7 +46,11 @@ impl Registry {
             (StatusCode::NOT_FOUND, _) => {
                 let separator = if self.digest.is_some() { '@' } else { ':' };
                 let image = format!("{}{separator}{}", self.path, self.tag_or_digest);
-                let what = if what.starts_with("blobs/") { format!("{what} of {image}") } else { image };
+                let what = match what.split('/').next() {
+                    Some("blobs") => format!("{what} of {image}"),
+                    Some("tags") => format!("repository {}", self.path),
+                    _ => image,
+                };
                 RegistryError::NotFound { registry: self.name.clone(), what }
             }
             (status, _) => RegistryError::Status {

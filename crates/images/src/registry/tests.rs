@@ -89,6 +89,11 @@ fn respond(request: &str, port: u16) -> Vec<u8> {
         _ if path.contains("/blobs/") => {
             http_response(&format!("307 Temporary Redirect\r\nLocation: http://localhost:{port}/store"), b"")
         }
+        "/v2/team/app/tags/list" => http_response(
+            "200 OK\r\nLink: <https://elsewhere.invalid/v2/other/tags/list?last=2>; rel=\"next\"",
+            br#"{"tags": ["1", "2"]}"#,
+        ),
+        "/v2/team/app/tags/list?last=2" => http_response("200 OK", br#"{"tags": ["3"]}"#),
         "/v2/team/app/manifests/busy" => http_response(
             "429 Too Many Requests",
             br#"{"errors": [{"code": "TOOMANYREQUESTS", "message": "slow\ndown"}]}"#,
@@ -140,6 +145,17 @@ pub fn credentials(port: u16) -> Vec<Credential> {
         format!("127.0.0.1:{port}"): {"username": "user", "password": "secret"},
     }});
     Credential::from_docker_config(auths.to_string().as_bytes()).unwrap()
+}
+
+#[test]
+fn tags_are_listed_from_all_pages_of_the_same_repository() {
+    with_registry(async |port| {
+        let tags = client_for(port, "team/app", &credentials(port)).tags().await;
+        assert_eq!(tags.unwrap(), ["1", "2", "3"]);
+
+        let error = client_for(port, "team/app:9", &credentials(port)).digest().await.unwrap_err();
+        assert!(error.is_missing(), "{error}");
+    });
 }
 
 #[test]

@@ -12,8 +12,21 @@ lifecycle:
 
 predefined:
   - {GET: /networks/bridge, compare: [Name]}
-  - {GET: /networks/host, compare: [Name, Id]}
-  - {GET: /networks/none, compare: [Name, Id]}
+  - {GET: /networks/host, save: host}
+  - {GET: /networks/none, save: none}
+  - {GET: /networks, filters: {driver: [host]}, compare: [0.Id, "1"]}
+  - {DELETE: "/networks/${host.Id}", status: 403}
+  - {RUN: c1, body: {sh: ls /sys/class/net, HostConfig: {NetworkMode: "${none.Id}"}}}
+
+# Portainer's Recreate stops a container, and then names its networks by their IDs.
+predefined-by-id:
+  - {GET: /networks/host, save: host, compare: []}
+  - {START: c1, body: {HostConfig: {NetworkMode: host}}}
+  - {GET: /containers/c1/json, compare: [NetworkSettings.Networks.host.NetworkID]}
+  - {POST: "/containers/c1/stop?t=0"}
+  - {POST: "/networks/${host.Id}/disconnect", body: {Container: c1, Force: true}}
+  - {POST: "/networks/${host.Id}/connect", body: {Container: c1}}
+  - {POST: /containers/c1/start}
 
 unused:
   - {POST: /networks/create, body: {Name: front}}

@@ -11,6 +11,11 @@ lifecycle:
   - {GET: /volumes/data, status: 404, compare: [message]}
   - {DELETE: "/volumes/data?force=1"}
 
+restore-into-the-mountpoint:
+  - {POST: /volumes/create, body: {Name: data}, save: data, compare: [Mountpoint]}
+  - {RUN: c1, body: {sh: echo restored >/host/note, HostConfig: {Mounts: [{Type: bind, Source: "${data.Mountpoint}", Target: /host}]}}}
+  - {RUN: c2, body: {sh: cat /data/note, HostConfig: {Binds: ["data:/data"]}}}
+
 filled-from-the-image:
   - {RUN: c1, body: {sh: ls /www, HostConfig: {Binds: ["one:/www"]}}}
   - {RUN: c2, body: {sh: ls /www, HostConfig: {Binds: ["two:/www:nocopy"]}}}

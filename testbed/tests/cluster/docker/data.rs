@@ -237,6 +237,8 @@ fn privileged_mounts_survive_an_agent_restart() {
     sh.until("ls /var/lib/skein/pods", "");
     sh.run("ls /srv/data/own/file /srv/data/disk/file");
     assert_eq!(dev(), before);
+
+    super::engine_objects::socket_group_reaches_only_the_socket(world);
 }
 
 fn port_ranges_are_printed_as_ranges(sh: &Shell<'_>) {

@@ -157,6 +157,36 @@ fn compose_project_survives_change_and_reboot() {
 }
 
 #[test]
+fn builds_need_no_variable_or_name_the_remedy() {
+    let world =
+        &cluster_with_docker("docker-buildx", &["../compose/bin/docker-compose", "bin/docker-buildx"]);
+    write(world, "compose.yaml", include_str!("compose_builds.yaml"));
+    write(world, "compose.override.yaml", "services: {text: {environment: {WORD: overridden}}}\n");
+    write(world, "Dockerfile", "FROM small:1\nCMD echo from the file\n");
+    run(world, "mkdir -p /srv/.docker/cli-plugins /tmp/inline; mv /srv/docker-* /srv/.docker/cli-plugins");
+
+    let with_defaults = |script: &str| format!("unset DOCKER_BUILDKIT; export TMPDIR=/tmp/inline; {script}");
+    for script in ["docker build -t a .", "docker buildx build ."] {
+        let (is_ok, text) = attempt(world, &with_defaults(script));
+        assert!(!is_ok && text.contains("set DOCKER_BUILDKIT=0"), "{script}: {text}");
+    }
+
+    for (script, expected) in [
+        ("skein compose build && docker run --rm shop-file", "from the file"),
+        ("skein compose up --build", "from the file"),
+        ("skein compose run --rm -T text", "inline overridden"),
+        ("WORD=piped skein compose -f - run --build --rm -T -e WORD text < compose.yaml", "inline piped"),
+        ("skein compose --env-file <(echo KIND=other) run --build --rm -T text", "other overridden"),
+        ("docker buildx create --name own", "own"),
+    ] {
+        let text = run(world, &with_defaults(script));
+        assert!(text.contains(expected), "{script}: {text}");
+    }
+
+    world.until("the temporary files are gone", || run(world, "ls -A /tmp/inline").is_empty());
+}
+
+#[test]
 fn python_sdk_and_testcontainers_work() {
     let world = &cluster_with_docker("docker-python", &["docker-python"]);
     write(world, "clients.py", include_str!("../../../programs/docker_clients.py"));

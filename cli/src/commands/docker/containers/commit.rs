@@ -69,6 +69,8 @@ async fn resolve_container(
     name: &str,
     container: Option<&str>,
 ) -> Result<(String, String), CommandError> {
+    crate::output::speak_of_containers();
+
     let pod = pods::find_pod(client, namespace, name).await?;
     let pod_name = pod["metadata"]["name"].as_str().unwrap_or("").to_string();
     Ok((pod_name, pods::containers(&pod, container, false).concat()))

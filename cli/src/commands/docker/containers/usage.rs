@@ -54,6 +54,8 @@ fn cells<const N: usize>(cells: [&str; N]) -> Vec<String> {
 
 impl Top {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        crate::output::speak_of_containers();
+
         let name = pods::resolve_name(client, &self.namespace, &self.container).await?;
         let pod = client.get(&resources::path(resources::kind("pods")?, &self.namespace, &name)).await?;
         let container = pods::container(client, &self.namespace, &name, None).await?;

@@ -192,6 +192,7 @@ needs_of() {
             needs_of_conda_forge
             need_program python3
             need_program restic
+            need "nginx, for a small image of it" nginx any_exists /usr/sbin/nginx
             need "PostgreSQL's server, for a small image of it" postgresql any_exists /usr/lib/postgresql/*/bin/postgres
             ;;
         clients)

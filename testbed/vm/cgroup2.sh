@@ -9,6 +9,7 @@ WORKSTATION_SLOWDOWN=$((10 * ${SKEIN_TEST_SLOWDOWN:-1}))
 CLUSTER_TESTS=(
     docker::files::process_settings_logs_and_copies
     docker::lifecycle::states_survive_agent_kill_and_reboot
+    docker::stack_failover::stack_keeps_its_addresses
     failover::fencing::fenced_pod_pauses_only_during_quorum_loss
     failover::fencing::partitioned_pod_is_frozen_before_its_replacement
     failover::node_reconnection::reconnected_node_stops_its_replaced_pods

@@ -25,10 +25,14 @@ STALL_SECONDS = 2
 SESSIONS_PER_SERVER = 2
 
 
-def deploy(machines: Machines, storage_class: str = "replicated") -> str:
-    """Returns the name of the claim."""
+def load_image(machines: Machines) -> None:
     if not machines.shell(machines.nodes[0], f"skein image ls --quiet {database_image.NAME}"):
         machines.shell(machines.nodes[0], "skein image load", database_image.build(), seconds=600)
+
+
+def deploy(machines: Machines, storage_class: str = "replicated") -> str:
+    """Returns the name of the claim."""
+    load_image(machines)
 
     container = {
         "image": database_image.NAME,

@@ -1,4 +1,4 @@
-"""Builds a small PostgreSQL image from this machine's Debian package. Emulated nodes take minutes to unpack a complete one."""
+"""Builds a small image of PostgreSQL and nginx from this machine's packages. Emulated nodes take minutes to unpack complete ones."""
 
 import hashlib
 import io
@@ -13,6 +13,7 @@ from pathlib import Path
 from machines import check
 
 NAME = "testbed-postgres:1"
+NGINX = Path("/usr/sbin/nginx")
 USER_ID = 65534
 SETTINGS = """listen_addresses = '*'
 unix_socket_directories = ''
@@ -56,7 +57,7 @@ def copy_into(root: Path, path: Path) -> None:
 
 
 def add_programs(root: Path, programs: Path) -> None:
-    executables = [programs / "postgres", programs / "psql"]
+    executables = [programs / "postgres", programs / "psql", NGINX]
     libraries = {Path(path) for path in re.findall(r"\s(/\S+) \(", run("ldd", *executables))}
     time_zones = Path("/usr/share/postgresql") / programs.parent.name / "timezonesets"
     for path in *executables, *libraries, programs.parent / "lib/plpgsql.so", time_zones:

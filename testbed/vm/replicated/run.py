@@ -23,13 +23,14 @@ import lifecycle
 import maintenance
 import scale
 import speed
+import stack
 import systemd
 from machines import CACHE, CHECKOUT, SERVICE, CheckError, Machines, UnavailableError, until
 from replicas import delete_workloads
 
 SKEIN = Path(os.environ.get("SKEIN_BIN") or CHECKOUT / "target/dist/skein").resolve()
 TESTBED = Path(os.environ.get("TESTBED_BIN") or CHECKOUT / "target/dist/skein-testbed").resolve()
-SECTIONS = ["faults", "many", "large", "speed", "commands", "maintenance", "lifecycle"]
+SECTIONS = ["faults", "many", "large", "speed", "commands", "stack", "maintenance", "lifecycle"]
 # It needs other machines, and so runs alone.
 SYSTEMD_SECTION = "systemd"
 # Set for the process that runs in the testbed's network.
@@ -49,6 +50,7 @@ def parse_arguments() -> argparse.Namespace:
     )
     # Three emulated machines on two cores pause often, and may be declared dead for that.
     parser.add_argument("--timeout-factor", type=int, default=3, metavar="FACTOR", help="of failure detection (default: 3)")
+    parser.add_argument("--system", choices=["minimal", "debian-12"], default="minimal", help="of the machines (default: minimal)")
     parser.add_argument("--keep", action="store_true", help="leave the cluster running; after a failure, with its faults and volumes")
     parser.add_argument(
         "--reuse", action="store_true", help="heal, empty and use the kept cluster, and keep it; installs a changed SKEIN_BIN"
@@ -99,6 +101,7 @@ def run_sections(machines: Machines, arguments: argparse.Namespace) -> None:
         "large": scale.run_large,
         "speed": speed.run,
         "commands": commands.run,
+        "stack": stack.run,
         "maintenance": maintenance.run,
         "lifecycle": lifecycle.run,
         SYSTEMD_SECTION: systemd.run,
@@ -152,7 +155,7 @@ def run_outside(arguments: argparse.Namespace) -> int:
     with contextlib.nullcontext() if is_kept else removed_afterwards(arguments.directory):
         if not arguments.reuse:
             testbed("down")
-            system = "debian-12" if SYSTEMD_SECTION in arguments.sections else "minimal"
+            system = "debian-12" if SYSTEMD_SECTION in arguments.sections else arguments.system
             if testbed("up", "--driver", "qemu", "--system", system, "--nodes", "3") != 0:
                 return 2
             (arguments.directory / "installed").write_text(binary_version())

@@ -69,6 +69,8 @@ metadata:
 apiVersion: apps/v1
 kind: Deployment
 metadata:
+  annotations:
+    skein.dev/stable-address: 'true'
   labels:
     skein.dev/service: db
     skein.dev/stack: tally
@@ -208,6 +210,7 @@ kind: Deployment
 metadata:
   annotations:
     skein.dev/rollback-on-failure: 'true'
+    skein.dev/stable-address: 'true'
   labels:
     skein.dev/service: web
     skein.dev/stack: tally
@@ -303,6 +306,8 @@ spec:
 apiVersion: apps/v1
 kind: Deployment
 metadata:
+  annotations:
+    skein.dev/stable-address: 'true'
   labels:
     skein.dev/service: worker
     skein.dev/stack: tally

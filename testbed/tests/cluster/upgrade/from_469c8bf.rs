@@ -127,3 +127,51 @@ fn assert_kubeconfigs_work(world: &World, through: usize) {
         world.run(0, &["kubectl", "--kubeconfig", file, "--server", &server, "get", "nodes"]);
     }
 }
+
+#[test]
+fn stack_gets_stable_addresses_without_new_pods() {
+    let world = &cluster_of_release(THIRD_RELEASE);
+    world.load_image(0);
+
+    let service = |command: &str| json!({"image": "small:1", "command": ["sh", "-c", command], "networks": {"default": null}});
+    let mut project = json!({
+        "services": {"app": service("httpd -f -p 80 -h /www"), "client": service("sleep 999")},
+        "networks": {"default": {}}, "volumes": {"data": {}},
+    });
+    project["services"]["app"]["volumes"] = json!([
+        {"type": "volume", "source": "data", "target": "/data"},
+        {"type": "bind", "source": "/srv/bin", "target": "/programs", "read_only": true},
+    ]);
+
+    // A stand-in for Compose prints the project.
+    std::fs::write(world.host(0).srv_path().join("project.json"), project.to_string()).unwrap();
+    sh(world, 0, r"printf '#!/bin/sh\ncat /srv/project.json\n' > /srv/bin/docker; chmod +x /srv/bin/docker");
+
+    let in_client = |line: &str| sh(world, 0, &format!("skein exec deployment/shop-client -- {line}"));
+    let deploy = || {
+        sh(world, 0, "skein stack deploy --wait shop");
+        assert_eq!(in_client("wget -qO- app"), "hello\n");
+        sh(world, 0, "skein get pods -o name")
+    };
+
+    let pods = deploy();
+    let pod_address =
+        sh(world, 0, "skein get pods -l skein.dev/service=app -o jsonpath='{.items[0].status.podIP}'");
+    let resolves_to_pod = || {
+        in_client("nslookup -type=a app.default.svc.cluster.local")
+            .lines()
+            .any(|line| line.ends_with(pod_address.trim()))
+    };
+
+    upgrade(world, 0, false);
+    assert_eq!(deploy(), pods);
+    assert!(resolves_to_pod(), "older nodes cannot translate a stable address");
+
+    for index in 1..HOSTS {
+        upgrade(world, index, false);
+    }
+
+    until_version_is_raised(world);
+    world.until("the name has a stable address", || !resolves_to_pod());
+    assert_eq!(deploy(), pods);
+}

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::replication::{self, Record};
 use api::skein_v1::BackupVolume;
 use api::typed::{PersistentVolume, PersistentVolumeClaim, Pod};
-use api::{Object, keys};
+use api::{Object, keys, tmpfs};
 use control::directory::{DIRECTORY_FINALIZER, claim_name, provisioned_path, volume_node};
 use control::moves::successor;
 use raft_store::View;
@@ -111,6 +111,11 @@ pub fn select(view: &View) -> Selection {
         let claim = claim_of(view, &volume);
         let label = claim_label(&volume);
         let options = claim.as_ref().and_then(|_| options_by_claim.remove(&label)).unwrap_or_default();
+        if tmpfs::is_provisioned(&volume) {
+            selection.left_out.push(format!("{label}: it is a tmpfs"));
+            continue;
+        }
+
         let is_provisioned = provisioned_path(&volume).is_some() || replication::is_replicated(&volume);
         let node = if is_provisioned { volume_node(&volume) } else { None };
         let Some(node) = node else {

@@ -240,7 +240,7 @@ pub async fn provide_directory(cx: Context<'_>, view: &View, name: &str) -> Resu
         let place = |current: &Object| {
             let mut placed_claim = current.clone();
             if current.uid() == claim.uid() && needs_directory(view, current) {
-                placed_claim.set_annotation(tentative::NODE_ANNOTATION, node);
+                placed_claim.set_annotation(containers::TENTATIVE_NODE, node);
             }
             Ok(placed_claim)
         };
@@ -336,7 +336,7 @@ fn check_usable(
 
     match foreign_node(cx, view, claim) {
         Some(node) => Err(ApiError::BadRequest(format!(
-            "volume {name} is on node {node}: use '--node {node}' to run the container there, or run Compose on that node"
+            "volume {name} is on node {node}: use '--node {node}' with 'skein run', or run Docker or Compose on that node"
         ))),
         None => Ok(()),
     }

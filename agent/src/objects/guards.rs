@@ -15,6 +15,7 @@ pub(crate) mod pod_security;
 mod priority;
 mod replicated;
 mod sandbox;
+mod tmpfs;
 
 use std::sync::Arc;
 
@@ -93,6 +94,7 @@ impl Objects {
         sandbox::check(caller, write)?;
         nfs::check(caller, write)?;
         bind::check(caller, write)?;
+        tmpfs::check(write)?;
         replicated::check(write)?;
         per_node_claims::check(write)?;
         node_ports::check(caller, write)?;

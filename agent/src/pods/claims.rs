@@ -6,9 +6,10 @@ use std::io;
 use std::time::Duration;
 
 use api::containers::process::Process;
+use api::pod_security::Level;
 use api::replication::Record;
 use api::typed::{Edit, List, PersistentVolume, PersistentVolumeClaim, Pod, VolumeMount};
-use api::{Object, bind, containers, keys, replication};
+use api::{Object, bind, containers, keys, replication, tmpfs};
 use control::directory::{self, DIRECTORY_FINALIZER, claim_name};
 use raft_store::View;
 use runtime::Runtime;
@@ -35,7 +36,7 @@ const MOUNT_TIMEOUT_MS: u64 = 10_000;
 const CREATION_TIMEOUT_MS: u64 = 30_000;
 const MOUNT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A copy of the pod in which each claim is replaced with its volume's host path or NFS export.
+/// A copy of the pod in which each claim is replaced with its volume's host path, NFS export or tmpfs.
 pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Result<Object, String> {
     if pod.annotation_is_true(containers::CONTAINER) {
         crate::volumes::tentative::wait_for_other_nodes(&objects.store, pod).await;
@@ -57,6 +58,11 @@ pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
     let mut resolved_pod = pod.clone();
 
     for (index, volume) in Pod::of(pod).spec().volumes().enumerate() {
+        // It could name the volume of another namespace.
+        if super::volumes::is_resolved_tmpfs(volume) {
+            return Err(format!("volume {} has an unknown type: use a persistentVolumeClaim", volume.name()));
+        }
+
         let Some(claim) = claim_name(pod, volume.json()) else { continue };
 
         // A container can create device nodes in its volumes.
@@ -71,6 +77,7 @@ pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
         if is_first_start {
             check_not_deleting(&view, pod, &claim)?;
             check_pod_security(&view, pod, &claim, &persistent_volume)?;
+            check_memory_limit(&view, pod, &claim, &persistent_volume)?;
         }
 
         let mut orphans = local_pods.iter().filter(|orphan| is_orphan(&view, orphan));
@@ -86,6 +93,9 @@ pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
         let group = if assigns_group { volume_group(pod) } else { None };
         let source = match super::volumes::of_nfs_volume(volume.name(), &persistent_volume) {
             Some(source) => source,
+            None if let Some(settings) = tmpfs::Settings::of_volume(&persistent_volume) => {
+                super::volumes::of_tmpfs_volume(volume.name(), &persistent_volume, settings?)?
+            }
             None => prepare_host_path(objects, &persistent_volume, group.map(|group| (group, scope)))
                 .await
                 .map(|path| json!({"name": volume.name(), "hostPath": path}))
@@ -146,6 +156,26 @@ fn check_pod_security(view: &View, pod: &Object, claim: &str, volume: &Object) -
     }
 }
 
+/// No memory limit covers the files that the agent copies into a tmpfs volume, or those of a container that has exited.
+fn check_memory_limit(view: &View, pod: &Object, claim: &str, volume: &Object) -> Result<(), String> {
+    if !tmpfs::is_provisioned(volume) {
+        return Ok(());
+    }
+
+    let spec = Pod::of(pod).spec();
+    let mut containers = spec.containers().chain(spec.init_containers());
+    let has_limit = containers.any(|container| container.resources().limits().quantity("memory").is_some());
+
+    let standard = pod_security::policy(view, pod.namespace()).enforce;
+    if has_limit && standard.level > Level::Privileged {
+        return Err(format!(
+            "the tmpfs volume {claim} would bypass the container's memory limit, which PodSecurity \"{standard}\" forbids: use --tmpfs, or a volume without the option type=tmpfs"
+        ));
+    }
+
+    Ok(())
+}
+
 /// The volume of a claim.
 fn bound_volume(view: &View, namespace: &str, claim: &str) -> Result<Object, String> {
     let get = |kind, namespace, name| store::get(view, kind, namespace, name);
@@ -169,9 +199,9 @@ fn check_volume_is_local(volume: &Object, claim: &str, node: &str) -> Result<(),
 
     let is_provisioned = directory::provisioned_path(volume).is_some();
     match directory::volume_node(volume) {
-        Some(holder) if is_provisioned && holder != node => {
-            Err(format!("persistentvolumeclaim \"{claim}\" is on node {holder}"))
-        }
+        Some(holder) if is_provisioned && holder != node => Err(format!(
+            "persistentvolumeclaim \"{claim}\" is on node {holder}: use it there, or move it with 'skein volume move'"
+        )),
         _ => Ok(()),
     }
 }

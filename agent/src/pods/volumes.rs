@@ -9,11 +9,13 @@ use api::typed::{
     ConfigMap, Container, HostPathType, KeyToPath, List, MountPropagation, PersistentVolume,
     PersistentVolumeSpec, Pod, Secret, StorageMedium, Volume, VolumeProjection,
 };
-use api::{Object, nfs, service_accounts};
+use api::{Object, nfs, service_accounts, tmpfs};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use runtime::ids::VolumeName;
-use runtime::spec::{HostPathKind, Mount, MountSource, NfsExport, Propagation, VolumeFile};
+use runtime::spec::{
+    HostPathKind, Mount, MountSource, NfsExport, Propagation, TmpfsOptions, TmpfsVolume, VolumeFile,
+};
 use serde_json::{Value, json};
 
 use super::environment::{downward_api_value, expand_variables};
@@ -26,6 +28,8 @@ pub type Files = BTreeMap<String, VolumeFile>;
 type Data = BTreeMap<String, Vec<u8>>;
 
 const DEFAULT_MODE: u32 = 0o644;
+/// The field of a resolved pod volume that stands for a tmpfs volume.
+const TMPFS_FIELD: &str = "tmpfsVolume";
 
 pub fn mounts(
     pod: &Object,
@@ -117,6 +121,11 @@ fn mount_source(
         return Ok(MountSource::Nfs { name, export: nfs_export(volume.json()).map_err(SpecError::Invalid)? });
     }
 
+    if let Some(source) = volume.json().get(TMPFS_FIELD) {
+        let tmpfs = serde_json::from_value(source.clone());
+        return tmpfs.map(MountSource::Tmpfs).map_err(|error| SpecError::Invalid(error.to_string()));
+    }
+
     let files = match files(volume, pod, context) {
         // Most containers never read the token that they did not ask for. It appears once it is issued.
         Err(SpecError::Token(_)) if service_accounts::is_automounted(volume) => {
@@ -135,6 +144,20 @@ pub fn of_nfs_volume(name: &str, volume: &Object) -> Option<Value> {
     let source = spec.nfs();
     let options = spec.mount_options();
     source.exists().then(|| json!({"name": name, "nfs": source.json(), "mountOptions": options.json()}))
+}
+
+/// The pod volume that stands for the PersistentVolume of a tmpfs volume.
+pub fn of_tmpfs_volume(name: &str, volume: &Object, settings: tmpfs::Settings) -> Result<Value, String> {
+    let tmpfs::Settings { size_bytes, mode, uid, gid, flags } = settings;
+    let id = VolumeName::new(volume.uid()).map_err(|error| error.to_string())?;
+
+    let source = TmpfsVolume { id, size_bytes, options: TmpfsOptions { mode, uid, gid, flags } };
+    Ok(json!({"name": name, TMPFS_FIELD: source}))
+}
+
+/// Whether a pod volume has the form that only [`of_tmpfs_volume`] may give it.
+pub fn is_resolved_tmpfs(volume: Volume<'_>) -> bool {
+    volume.json().get(TMPFS_FIELD).is_some()
 }
 
 /// This validates again, because older releases stored pods with any `nfs` source.
@@ -283,13 +306,15 @@ fn select_files(
     Ok(files)
 }
 
-/// The current files of a container's generated volumes. A volume that cannot be generated is left out.
+/// The current files of a container's generated volumes. A volume that cannot be generated is left out. So is one that
+/// is mounted only with a subPath: such a mount never sees new files, and a mounted directory would lose its old ones.
 pub fn generated_files(
     pod: &Object,
     container: Container<'_>,
     context: &PodContext<'_>,
 ) -> Vec<(VolumeName, Files)> {
-    let names: BTreeSet<&str> = container.volume_mounts().map(|mount| mount.name()).collect();
+    let whole_mounts = container.volume_mounts().filter(|mount| mount.sub_path().is_empty());
+    let names: BTreeSet<&str> = whole_mounts.map(|mount| mount.name()).collect();
     let volumes = names.into_iter().filter_map(|name| {
         let files = files(find_volume(pod, name)?, pod, context).ok()??;
         Some((VolumeName::new(name).ok()?, files))
@@ -304,6 +329,16 @@ mod tests {
     fn files_of(volume: Value) -> Result<Option<Files>, SpecError> {
         let pod = Object(json!({"metadata": {"name": "p", "labels": {"b": "2", "a": "1"}}, "spec": {}}));
         context(|context| files(Volume::new(&volume), &pod, context))
+    }
+
+    #[test]
+    fn volume_that_is_mounted_only_in_parts_is_not_updated() {
+        let volumes = ["whole", "part"].map(|name| json!({"name": name, "configMap": {"name": "c"}}));
+        let container = json!({"volumeMounts": [{"name": "whole"}, {"name": "part", "subPath": "k"}]});
+        let pod = Object(json!({"spec": {"volumes": volumes}}));
+
+        let updates = context(|context| generated_files(&pod, Container::new(&container), context));
+        assert_eq!(Vec::from_iter(updates.iter().map(|(name, _)| name.as_str())), ["whole"]);
     }
 
     fn context<T>(read: impl FnOnce(&PodContext<'_>) -> T) -> T {

@@ -42,6 +42,8 @@ pub const VOLUME: &str = "skein.dev/volume";
 pub const NAMED: &str = "named";
 /// The value of [`VOLUME`] for a volume with a generated name.
 pub const ANONYMOUS: &str = "anonymous";
+/// The node on which an unused volume has a directory for now. Its first pod may take it elsewhere.
+pub const TENTATIVE_NODE: &str = "skein.dev/tentative-node";
 /// The image that the container is pinned to, as `NAME=DIGEST`. The pin lapses when the pod names another
 /// image.
 pub const IMAGE: &str = "skein.dev/image";

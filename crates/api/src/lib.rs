@@ -53,6 +53,7 @@ pub mod service_accounts;
 pub mod skein_v1;
 pub mod stacks;
 pub mod tables;
+pub mod tmpfs;
 pub mod typed;
 pub mod unsupported_fields;
 pub mod validate;

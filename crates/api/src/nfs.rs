@@ -53,8 +53,9 @@ pub fn volume_spec(options: &DriverOptions) -> Result<Value, String> {
     let get = |key: &str| options.get(key).map_or("", String::as_str);
     if !contains_word("nfs nfs4", get("type")) {
         return Err(format!(
-            "volume options of type {:?} are not supported: for NFS, {example}; for a directory, {}; mount anything else on the node, and use a bind mount",
+            "volume options of type {:?} are not supported: for NFS, {example}; for memory, {}; mount anything else on the node, and use a bind mount of that directory: {}",
             get("type"),
+            crate::tmpfs::EXAMPLE,
             crate::bind::EXAMPLE
         ));
     }
@@ -144,7 +145,8 @@ mod tests {
         );
 
         for (options, words) in [
-            ("type=tmpfs device=tmpfs", "use a bind mount"),
+            ("type=cifs device=//nas/a", "use a bind mount"),
+            ("type=ext4 device=/dev/sdb1", "o=bind"),
             ("type=nfs o=addr=nas device=/a", "use :/PATH"),
             ("type=nfs device=:/a", "no NFS server"),
             ("type=nfs o=addr=-x device=:/a", "must be a host name"),

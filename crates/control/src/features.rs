@@ -63,6 +63,8 @@ pub const STOP_SIGNALS: Version = Version(6);
 pub const REPLICATED_VOLUMES: Version = Version(6);
 /// Docker volumes that are a directory of a node.
 pub const BIND_VOLUMES: Version = Version(6);
+/// Docker volumes in memory.
+pub const TMPFS_VOLUMES: Version = Version(6);
 /// Docker volumes that have a directory before their first use.
 pub const TENTATIVE_VOLUMES: Version = Version(6);
 /// Stable addresses for the services of stacks.

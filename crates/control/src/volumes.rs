@@ -15,6 +15,7 @@ mod nfs;
 mod placement;
 pub mod replicated;
 pub mod tentative;
+mod tmpfs;
 
 use api::replication::RESIZE_ERROR;
 use api::typed::ConditionStatus::True;
@@ -148,7 +149,7 @@ fn binding_state<'a>(
     if !name.is_empty() {
         return named_volume_state(cx, key, claim, name);
     }
-    if let Some(planned) = nfs::provision(cx, key, claim) {
+    if let Some(planned) = nfs::provision(cx, key, claim).or_else(|| tmpfs::provision(cx, key, claim)) {
         return BindingState::Bindable(Box::new(planned));
     }
 
@@ -305,7 +306,9 @@ pub fn reconcile_volume(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
         binding::add_finalizer(&mut volume, VOLUME_PROTECTION);
 
         // Removing one of these leaves its data alone.
-        let is_description = nfs::is_provisioned(&volume) || api::bind::is_provisioned(&volume);
+        let is_description = nfs::is_provisioned(&volume)
+            || api::bind::is_provisioned(&volume)
+            || api::tmpfs::is_provisioned(&volume);
         if phase == VolumePhase::Released
             && has_delete_policy
             && (is_provisioned || is_description || replication::is_replicated(&volume))

@@ -1,4 +1,4 @@
-//! Docker's volume drivers: `local`, which can also mount NFS or a directory of a node, and `replicated`.
+//! Docker's volume drivers: `local`, which can also mount NFS, a tmpfs or a directory of a node, and `replicated`.
 //!
 //! A replicated volume is a claim of the class `replicated`. Nothing else records the driver or the size, so both
 //! stay correct when the volume is converted or resized.
@@ -7,7 +7,7 @@ use api::nfs::{self, DriverOptions};
 use api::quantity::Quantity;
 use api::replication::{self, CLASS, PROVISIONER};
 use api::typed::{PersistentVolumeClaim, PersistentVolumeSpec, StorageClass};
-use api::{Object, bind};
+use api::{Object, bind, tmpfs};
 use serde_json::Value;
 
 use crate::size;
@@ -59,7 +59,9 @@ impl Driver {
     /// The options that a claim of this driver shows.
     pub fn options_of(self, claim: &Value) -> Option<DriverOptions> {
         match self {
-            Driver::Local => nfs::options_of(claim).or_else(|| bind::options_of(claim)),
+            Driver::Local => nfs::options_of(claim)
+                .or_else(|| bind::options_of(claim))
+                .or_else(|| tmpfs::options_of(claim)),
             Driver::Replicated => Some(size_options(requested_bytes(claim))),
         }
     }
@@ -70,6 +72,7 @@ impl Driver {
                 "the volume option {SIZE_OPTION:?} needs the driver replicated: the driver local does not limit sizes"
             )),
             Driver::Local if bind::is_requested(options) => bind::Directory::parse(options).map(drop),
+            Driver::Local if tmpfs::is_requested(options) => tmpfs::Settings::parse(options).map(drop),
             Driver::Local => nfs::volume_spec(options).map(drop),
             Driver::Replicated => size_option(options).map(drop),
         }
@@ -82,6 +85,9 @@ impl Driver {
         }
         if self == Driver::Local && bind::is_requested(options) {
             return bind::request(claim, options);
+        }
+        if self == Driver::Local && tmpfs::is_requested(options) {
+            return tmpfs::request(claim, options);
         }
         if self == Driver::Local {
             return nfs::request(claim, options);
@@ -114,6 +120,9 @@ impl Driver {
         }
         if bind::options_of(claim).is_some() {
             return Err(format!("volume {name} exists and is a directory of a node: use another name"));
+        }
+        if tmpfs::options_of(claim).is_some() {
+            return Err(format!("volume {name} exists and is a tmpfs: use another name"));
         }
         if Driver::of(claim, volume) != Driver::Replicated {
             return Err(format!(

@@ -26,6 +26,7 @@ mod prepare;
 mod release;
 mod sandbox;
 mod terminal;
+mod tmpfs;
 mod volume_files;
 pub(crate) mod volumes;
 
@@ -156,6 +157,7 @@ pub(crate) struct Inner {
     pub executable: OwnedFd,
     pods: Mutex<BTreeMap<PodUid, Arc<Pod>>>,
     deleted: deleted::Index,
+    tmpfs: tmpfs::Volumes,
     deadlines: Mutex<guard::Deadlines>,
     events: mpsc::UnboundedSender<Event>,
     _lock: Flock<File>,
@@ -171,6 +173,7 @@ impl Runtime {
         let opened = blocking(move || Inner::open(config, events)).await?;
         let inner = Arc::new(opened);
         adopt::adopt_all(&inner).await?;
+        tmpfs::finish_adoption(&inner).await;
         Ok((Self { inner }, receiver))
     }
 
@@ -293,6 +296,7 @@ impl Inner {
             executable,
             pods,
             deleted,
+            tmpfs: tmpfs::Volumes::default(),
             deadlines,
             events,
             _lock: lock,

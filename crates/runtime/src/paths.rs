@@ -47,6 +47,11 @@ impl Paths {
         self.run.join("nfs").join(uid.as_str())
     }
 
+    /// Holds a directory for each mounted tmpfs volume.
+    pub fn tmpfs_volumes(&self) -> PathBuf {
+        self.run.join("tmpfs")
+    }
+
     pub fn pod(&self, uid: &PodUid) -> PodPaths {
         PodPaths { data: self.pods().join(uid.as_str()), run: self.run_pods().join(uid.as_str()) }
     }

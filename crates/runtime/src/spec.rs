@@ -175,6 +175,16 @@ pub enum MountSource {
         name: VolumeName,
         export: NfsExport,
     },
+    /// Shared by the node's containers, until the last of them has stopped.
+    Tmpfs(TmpfsVolume),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TmpfsVolume {
+    /// Unique among the volumes of all pods.
+    pub id: VolumeName,
+    pub size_bytes: Option<u64>,
+    pub options: TmpfsOptions,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,6 +213,14 @@ impl std::fmt::Display for NfsExport {
 }
 
 impl ContainerSpec {
+    /// The tmpfs volume that is mounted at a path.
+    pub(crate) fn tmpfs_volume_at(&self, target: &str) -> Option<&TmpfsVolume> {
+        match &self.mounts.iter().find(|mount| mount.target == target)?.source {
+            MountSource::Tmpfs(volume) => Some(volume),
+            _ => None,
+        }
+    }
+
     /// The export that is mounted at a path.
     pub(crate) fn nfs_at(&self, target: &str) -> Option<&NfsExport> {
         match &self.mounts.iter().find(|mount| mount.target == target)?.source {

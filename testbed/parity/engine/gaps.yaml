@@ -1,10 +1,5 @@
 # Where skein differs from Docker's daemon and should not. Remove the lines together with the defect. The format is that of intended.yaml.
 
-- reason: The driver `local` has no volumes in memory.
-  differences: |
-    volumes/tmpfs-options#1 status: 400 != 201
-    volumes/tmpfs-options#2 body.stdout: "*" != "tmpfs\n"
-
 - reason: Only containers have events.
   differences: |
     system/other-events#2 body.Action: null != "create"

@@ -13,4 +13,5 @@ pub mod operations;
 pub mod requests;
 pub mod stack_failover;
 pub mod stacks;
+pub mod tmpfs_volumes;
 pub mod updaters;

@@ -73,6 +73,7 @@ fn short_cases_on_one_cluster() {
         docker::assumptions::container_finds_its_id_in_its_mounts(world),
         docker::assumptions::dns_answers_at_dockers_address(world),
         docker::assumptions::bind_volume_keeps_its_data_and_counts_as_a_host_path(world),
+        docker::tmpfs_volumes::tmpfs_volume_lasts_while_its_containers_run(world),
         docker::assumptions::stack_has_dockers_dns_and_ignores_its_ipv6_subnet(world),
         images::builds::build_and_cache_are_shared_between_nodes(world),
         images::builds::failed_build_names_its_line_and_is_confined(world),

@@ -39,6 +39,7 @@ pub enum Volume {
         driver: Option<String>,
         /// The size of a replicated volume: --opt size=10G. Or an NFS export: --opt type=nfs --opt o=addr=SERVER --opt device=:/PATH.
         /// Or a directory of the node: --opt type=none --opt o=bind --opt device=/PATH.
+        /// Or memory: --opt type=tmpfs --opt device=tmpfs --opt o=size=64m.
         #[arg(short, long)]
         opt: Vec<String>,
         /// Namespace to use.

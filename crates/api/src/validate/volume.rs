@@ -11,7 +11,7 @@ use crate::typed::{
     AccessMode, Amount, CSIDriver, List, Map, NFSVolumeSource, PersistentVolume, PersistentVolumeClaim,
     PersistentVolumeClaimSpec, PersistentVolumeSpec, StorageClass, VolumeMode,
 };
-use crate::{bind, nfs, replication};
+use crate::{bind, nfs, replication, tmpfs};
 
 const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
@@ -31,6 +31,13 @@ pub fn check_claim(object: &Object) -> Vec<Cause> {
         && let Err(why) = bind::Directory::parse(&bind::options_of(&object.0).unwrap_or_default())
     {
         let field = format!("metadata.annotations[{}]", bind::ANNOTATION);
+        causes.push(Cause::invalid(&field, &json!(text), &why));
+    }
+
+    if let Some(text) = object.annotation(tmpfs::ANNOTATION)
+        && let Err(why) = tmpfs::Settings::parse(&tmpfs::options_of(&object.0).unwrap_or_default())
+    {
+        let field = format!("metadata.annotations[{}]", tmpfs::ANNOTATION);
         causes.push(Cause::invalid(&field, &json!(text), &why));
     }
 
@@ -91,7 +98,7 @@ pub fn check_claim_update(old: &Object, new: &Object) -> Vec<Cause> {
         return vec![Cause::forbidden("spec", why)];
     }
 
-    for annotation in [nfs::ANNOTATION, bind::ANNOTATION] {
+    for annotation in [nfs::ANNOTATION, bind::ANNOTATION, tmpfs::ANNOTATION] {
         if old.annotation(annotation) != new.annotation(annotation) {
             let why = "a volume's options are immutable: remove the volume and create it again";
             return vec![Cause::forbidden(&format!("metadata.annotations[{annotation}]"), why)];

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use api::Object;
 use api::replication::{Record, Request};
 use api::typed::{AccessMode, PersistentVolume, PersistentVolumeClaim, Pod};
+use api::{Object, tmpfs};
 
 use super::Pass;
-use super::filter::NodeInfo;
+use super::filter::{NodeInfo, pinned_node};
 use crate::cache::{Cached, PodRef};
 use crate::key::ObjectKey;
 use crate::step::{Context, Step};
@@ -27,6 +27,8 @@ pub struct Claims<'a> {
     states: Vec<ClaimState<'a>>,
     /// Set if a replicated volume may have to be created.
     inventory: Option<Inventory<'a>>,
+    /// For each tmpfs volume that the pod must share with others, the nodes of those.
+    tmpfs_nodes: Vec<BTreeSet<&'a str>>,
 }
 
 enum ClaimState<'a> {
@@ -51,10 +53,11 @@ impl<'a> Claims<'a> {
     pub fn read(pass: &Pass<'a>, pod: &PodRef<'a>) -> Result<Claims<'a>, String> {
         let states = pod.2.claims.iter().map(|key| ClaimState::read(pass, key, pod));
         let states: Vec<ClaimState<'a>> = states.collect::<Result<_, _>>()?;
+        let tmpfs_nodes = tmpfs_nodes(pass, pod, &states);
 
         let is_replicated = |state: &ClaimState<'_>| matches!(state, ClaimState::Unbound { class, .. } if class.is_replicated());
         if !states.iter().any(is_replicated) {
-            return Ok(Claims { states, inventory: None });
+            return Ok(Claims { states, inventory: None, tmpfs_nodes });
         }
 
         let mut inventory = Inventory::of(pass.cx);
@@ -63,13 +66,16 @@ impl<'a> Claims<'a> {
         }
 
         check_replication(&states, &inventory)?;
-        Ok(Claims { states, inventory: Some(inventory) })
+        Ok(Claims { states, inventory: Some(inventory), tmpfs_nodes })
     }
 
     /// Why the claims rule out a node.
     pub fn rejection_reason(&self, node: &NodeInfo<'_>) -> Option<String> {
         if !self.states.is_empty() && node.volumes_dir().is_none() {
             return Some("node(s) had an agent that does not support volumes: upgrade it".into());
+        }
+        if self.tmpfs_nodes.iter().any(|nodes| !nodes.contains(node.name)) {
+            return Some("node(s) didn't run the pods that share its tmpfs volume".into());
         }
 
         let mut taken_volumes = BTreeSet::new();
@@ -225,6 +231,45 @@ impl<'a> Claims<'a> {
 
         bound_claims.filter_map(hint).collect()
     }
+}
+
+/// Only the pods of one node share a tmpfs volume, so a pod joins those that use it already.
+fn tmpfs_nodes<'a>(pass: &Pass<'a>, pod: &PodRef<'_>, states: &[ClaimState<'_>]) -> Vec<BTreeSet<&'a str>> {
+    let mut tmpfs_claims = Vec::new();
+    for state in states {
+        match state {
+            ClaimState::Bound { key, volume, .. } if tmpfs::is_provisioned(volume) => tmpfs_claims.push(*key),
+            // Lasting data decides where the pod runs, also when that data moves.
+            ClaimState::Bound { volume, .. } if directory::volume_node(volume).is_some() => {
+                return Vec::new();
+            }
+            _ => {}
+        }
+    }
+
+    if pinned_node(&pod.1.object).is_some() {
+        return Vec::new();
+    }
+
+    let nodes = tmpfs_claims.into_iter().map(|claim| nodes_to_join(pass, pod, claim));
+    nodes.filter(|nodes| !nodes.is_empty()).collect()
+}
+
+/// The nodes on which other pods use a claim, except those that are lost or that the pod can never run on. A cordoned
+/// node counts until its pods are evicted, so that they all move to the same node.
+fn nodes_to_join<'a>(pass: &Pass<'a>, pod: &PodRef<'_>, claim: &ObjectKey) -> BTreeSet<&'a str> {
+    let users = pass.cx.cache.pods_claiming(claim).filter(|(key, _, user)| *key != pod.0 && user.is_active());
+    let current_nodes = users.filter_map(|(_, _, user)| pass.node(&user.node));
+
+    let is_user = |cached: &Cached| cached.pod.as_ref().is_some_and(|user| user.claims.contains(claim));
+    let assumed_users = pass.assumed_pods.iter().filter(|(cached, _)| is_user(cached));
+    let assumed_nodes = assumed_users.map(|(_, index)| &pass.nodes[*index]);
+
+    current_nodes
+        .chain(assumed_nodes)
+        .filter(|node| node.ready && (node.is_cordoned || node.rejection_reason(&pod.1.object).is_none()))
+        .map(|node| node.name)
+        .collect()
 }
 
 /// Fails if a claim needs a new replicated volume that the cluster cannot provide.

@@ -103,6 +103,35 @@ fn bind_volume_is_a_host_path_on_its_first_node_that_no_agent_may_remove() {
 }
 
 #[test]
+fn pods_that_share_a_tmpfs_volume_stay_together_but_can_move() {
+    let mut fixture = fixture(&["a", "b", "c"]);
+    let options = api::nfs::driver_options(&["type=tmpfs".into(), "device=tmpfs".into()]);
+    let mut tmpfs_claim = Object(claim("data", json!({})));
+    api::tmpfs::request(&mut tmpfs_claim, &options).unwrap();
+    fixture.create("PersistentVolumeClaim", tmpfs_claim.0);
+
+    let start_together = |fixture: &mut Fixture, names: [&str; 3]| {
+        // Two pods are placed in one pass, and the third in another.
+        fixture.create("Pod", pod(names[0], &["data"]));
+        fixture.create("Pod", pod(names[1], &["data"]));
+        fixture.settle();
+        fixture.create("Pod", pod(names[2], &["data"]));
+        fixture.settle();
+
+        let node = node_of(fixture, names[0]);
+        assert_ne!(node, "");
+        assert_eq!(names.map(|name| node_of(fixture, name)), [node.as_str(); 3]);
+        node
+    };
+
+    let first_node = start_together(&mut fixture, ["p1", "p2", "p3"]);
+    fixture.kill_node(&first_node);
+    fixture.settle();
+
+    assert_ne!(start_together(&mut fixture, ["q1", "q2", "q3"]), first_node);
+}
+
+#[test]
 fn claim_binds_on_the_node_of_its_first_consumer() {
     let mut fixture = fixture(&["a", "b", "c"]);
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));

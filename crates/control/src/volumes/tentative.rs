@@ -4,15 +4,13 @@
 //! still empty, that node unbinds it, so it follows the pod like any new claim.
 
 use api::Object;
+use api::containers::TENTATIVE_NODE;
 use api::typed::{PersistentVolumeClaim, Pod, StorageClass};
 use serde_json::json;
 
 use super::class;
 use super::directory::{self, DIRECTORY_FINALIZER, PROVISIONERS, RESTORE_ANNOTATION};
 use crate::conditions;
-
-/// The annotation of a claim with its tentative node.
-pub const NODE_ANNOTATION: &str = "skein.dev/tentative-node";
 
 /// What the tentative node does about a bound claim.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,7 +24,7 @@ pub enum Action<'a> {
 }
 
 pub fn node(claim: &Object) -> Option<&str> {
-    claim.annotation(NODE_ANNOTATION)
+    claim.annotation(TENTATIVE_NODE)
 }
 
 /// Whether a claim is unbound, and its class provides directories. `classes` are all StorageClasses.
@@ -63,7 +61,7 @@ fn is_unschedulable(pod: &Object) -> bool {
 
 pub fn confirmed(claim: &Object) -> Object {
     let mut claim = claim.clone();
-    claim.edit_meta().annotations().key(NODE_ANNOTATION).remove();
+    claim.edit_meta().annotations().key(TENTATIVE_NODE).remove();
     claim
 }
 

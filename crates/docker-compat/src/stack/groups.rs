@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use api::Object;
+use api::containers::TENTATIVE_NODE;
 use api::stacks::PREFERRED_NODE;
 use serde_json::{Value, json};
 
@@ -13,9 +14,6 @@ use super::placement::{self, HOSTNAME_LABEL};
 use super::resources::Resources;
 use super::{Context, Service, find};
 use crate::inspect;
-
-/// The annotation of `control::tentative`.
-const TENTATIVE_NODE: &str = "skein.dev/tentative-node";
 
 #[derive(Default)]
 struct Group {
@@ -83,8 +81,7 @@ pub(super) fn prefer_one_node(
     context: &Context<'_>,
     shared_objects: &mut [Object],
 ) {
-    let is_local =
-        |claim: &str| !resources.is_on_every_node(claim) && !resources.replicated_claims.contains(claim);
+    let is_local = |claim: &str| resources.is_on_one_node(claim);
 
     let claims = services.iter().flat_map(|service| inspect::claims(&service.workload.0));
     let volume_node =

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::containers::{self, NAME, NAMED, names};
 use api::typed::{PersistentVolume, PersistentVolumeClaim};
-use api::{Object, bind, nfs};
+use api::{Object, bind, nfs, tmpfs};
 use bollard_stubs::models::{Ipam, IpamConfig, NetworkCreateRequest};
 use serde_json::{Value, json};
 
@@ -18,19 +18,28 @@ use crate::labels;
 pub(super) struct Resources {
     pub networks: BTreeMap<String, Network>,
     pub volumes: BTreeMap<String, String>,
-    /// The names of the claims that every node can mount.
-    pub nfs_claims: BTreeSet<String>,
+    /// The names of the claims that every node can mount: NFS exports, and the tmpfs volumes of global services.
+    pub cluster_wide_claims: BTreeSet<String>,
     /// The names of the claims that have a copy on a second node.
     pub replicated_claims: BTreeSet<String>,
     /// The names of the claims that are a directory of a node.
     pub bind_claims: BTreeSet<String>,
+    /// The names of the other claims that are a tmpfs. Their services stay together, but on any node.
+    pub tmpfs_claims: BTreeSet<String>,
     /// The names of the local claims that global services mount. Each stands for one claim on every node.
     pub per_node_claims: BTreeSet<String>,
 }
 
 impl Resources {
     pub fn is_on_every_node(&self, claim: &str) -> bool {
-        self.nfs_claims.contains(claim) || self.per_node_claims.contains(claim)
+        self.cluster_wide_claims.contains(claim) || self.per_node_claims.contains(claim)
+    }
+
+    /// Whether the claim has data that only one node holds.
+    pub fn is_on_one_node(&self, claim: &str) -> bool {
+        !self.is_on_every_node(claim)
+            && !self.replicated_claims.contains(claim)
+            && !self.tmpfs_claims.contains(claim)
     }
 
     /// The name by which users know a claim.
@@ -100,10 +109,13 @@ pub(super) fn translate(
         };
 
         let effective_claim = &existing.unwrap_or(&claim).0;
+        let is_tmpfs = tmpfs::options_of(effective_claim).is_some();
         if bind::options_of(effective_claim).is_some() {
             resources.bind_claims.insert(claim_name);
-        } else if nfs::options_of(effective_claim).is_some() {
-            resources.nfs_claims.insert(claim_name);
+        } else if nfs::options_of(effective_claim).is_some() || (is_tmpfs && is_global) {
+            resources.cluster_wide_claims.insert(claim_name);
+        } else if is_tmpfs {
+            resources.tmpfs_claims.insert(claim_name);
         } else if driver == Driver::Replicated {
             resources.replicated_claims.insert(claim_name);
         } else if is_global {

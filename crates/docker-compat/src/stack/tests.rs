@@ -286,6 +286,21 @@ fn a_bind_volume_pins_its_service_and_is_never_replicated() {
 }
 
 #[test]
+fn a_tmpfs_volume_neither_pins_its_service_nor_is_replicated() {
+    for mode in ["replicated", "global"] {
+        let mut project = project_with_volume();
+        project["volumes"]["data"]["driver_opts"] = json!({"type": "tmpfs", "device": "tmpfs"});
+        project["services"]["my_app"]["deploy"] = json!({"mode": mode});
+
+        let stack = deploy_replicated(project, &[]);
+
+        assert!(api::tmpfs::options_of(&only_claim(&stack).0).is_some());
+        assert_eq!(stack.services[0].ties, []);
+        assert_eq!(stack.warnings, [""; 0]);
+    }
+}
+
+#[test]
 fn an_ipv6_subnet_is_ignored_with_a_warning_only_if_ipv6_is_enabled() {
     for is_enabled in [false, true] {
         let mut project = project(json!({}));

@@ -141,7 +141,7 @@ fn note_volumes(draft: &mut Draft<'_>, pod: &Object) -> Result<(), String> {
 
         if resources.bind_claims.contains(claim) {
             draft.ties.push(Tie::BindVolume(name.into()));
-        } else if !resources.nfs_claims.contains(claim) && !resources.replicated_claims.contains(claim) {
+        } else if resources.is_on_one_node(claim) {
             draft.ties.push(Tie::LocalVolume(name.into()));
         }
     }

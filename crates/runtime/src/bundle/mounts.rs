@@ -112,7 +112,9 @@ pub(super) fn mounts(input: &BundleInput) -> Result<Vec<Mount>, BundleError> {
         if input.spec.nfs_at(&bind.target).is_some_and(|nfs| nfs.has_option("noexec")) {
             options.push("noexec");
         }
-        if let Some(tmpfs) = input.spec.tmpfs.get(&bind.target) {
+
+        let volume_options = input.spec.tmpfs_volume_at(&bind.target).map(|volume| &volume.options);
+        if let Some(tmpfs) = volume_options.or(input.spec.tmpfs.get(&bind.target)) {
             options.extend(tmpfs.flags.iter().map(String::as_str));
         }
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use super::client::{Shim, ShimError, ShimEvent};
 use super::pod::Pod;
 use super::prepare::AttemptRecord;
-use super::{Inner, OpenError, blocking, release, sandbox};
+use super::{Inner, OpenError, blocking, release, sandbox, tmpfs};
 use crate::clock;
 use crate::ids::{ContainerName, PodUid};
 use crate::paths::PodPaths;
@@ -191,6 +191,7 @@ fn spawn_kill_remaining(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
     tokio::spawn(async move {
         let _changing = pod.change_lock.lock().await;
         kill_remaining(&inner, &pod, &uid).await;
+        tmpfs::release_unused(&inner).await;
     });
 }
 
@@ -210,10 +211,11 @@ fn spawn_recovery(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
             && let Ok(reports) = fetch_reports(&pod).await
         {
             report_missed_exits(&inner, &pod, &uid, reports);
-            return;
+        } else {
+            handle_lost_shim(&inner, &pod, &uid).await;
         }
 
-        handle_lost_shim(&inner, &pod, &uid).await;
+        tmpfs::release_unused(&inner).await;
     });
 }
 

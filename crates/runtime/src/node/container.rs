@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::client::ShimError;
 use super::pod::Pod;
 use super::prepare::{self, AttemptRecord, PrepareError};
-use super::{Inner, Runtime, blocking, late_mounts};
+use super::{Inner, Runtime, blocking, late_mounts, tmpfs};
 use crate::cgroup::{CgroupError, Usage};
 use crate::clock;
 use crate::ids::{ContainerName, PodUid};
@@ -81,6 +81,9 @@ impl Runtime {
             }
         }
 
+        // The content of a volume whose last container has just exited must not reach this one.
+        tmpfs::release_unused(&self.inner).await;
+
         let name = spec.name.clone();
         let attempt = spec.attempt;
         let image = spec.image;
@@ -93,7 +96,11 @@ impl Runtime {
                 pod.record_start(&name, started);
                 Ok(started)
             }
-            Err(error) => Err(roll_back_start(&self.inner, &pod, &spec, error).await),
+            Err(error) => {
+                let error = roll_back_start(&self.inner, &pod, &spec, error).await;
+                tmpfs::release_unused(&self.inner).await;
+                Err(error)
+            }
         }
     }
 

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::pod::Pod;
 use super::prepare::{self, AttemptRecord, PrepareError, failed_to};
-use super::{Inner, Runtime, blocking, executable, mounts, nfs, volumes};
+use super::{Inner, Runtime, blocking, executable, mounts, nfs, tmpfs, volumes};
 use crate::bundle;
 use crate::helper::Helper;
 use crate::ids::{ContainerName, PodUid};
@@ -136,7 +136,7 @@ impl Runtime {
         let pod = self.inner.find_pod(uid).ok_or(FileSystemError::NoFiles)?;
         let inner = Arc::clone(&self.inner);
         let uid = uid.clone();
-        blocking(move || {
+        let result = blocking(move || {
             let _changing = pod.change_lock.blocking_lock();
             match open_running(&inner, &pod, &uid, &spec.name) {
                 Err(FileSystemError::NotRunning) => {
@@ -145,7 +145,11 @@ impl Runtime {
                 result => result,
             }
         })
-        .await
+        .await;
+
+        // The helper has its own reference to a volume that was mounted only for it.
+        tmpfs::release_unused(&self.inner).await;
+        result
     }
 
     /// Opens the root file system of a container in any state for reading, without its volumes and other mounts.

@@ -22,7 +22,7 @@ use crate::cgroup::{CgroupError, Cgroups};
 use crate::clock;
 use crate::ids::{ContainerName, PodUid};
 use crate::shim::protocol::{Call, DETACHED_SESSION, Refusal};
-use crate::spec::{ContainerSpec, ExecSpec, PodSpec, Resources};
+use crate::spec::{ContainerSpec, ExecSpec, MountSource, PodSpec, Resources};
 use crate::state::{ContainerState, ContainerStatus, Exit, ExitReason};
 
 #[derive(Debug, thiserror::Error)]
@@ -99,7 +99,14 @@ impl Pod {
 impl Runtime {
     /// Prepares a container's root file system and volumes without a sandbox or a process. It is recorded like one
     /// that has exited, so its files can be read and written, and its first start keeps them.
-    pub async fn create_container(&self, pod_spec: PodSpec, spec: ContainerSpec) -> Result<(), PrepareError> {
+    pub async fn create_container(
+        &self,
+        pod_spec: PodSpec,
+        mut spec: ContainerSpec,
+    ) -> Result<(), PrepareError> {
+        // These exist only for running containers.
+        spec.mounts.retain(|mount| !matches!(mount.source, MountSource::Tmpfs(_)));
+
         let inner = Arc::clone(&self.inner);
         let uid = pod_spec.uid.clone();
         let pod = inner.find_or_insert_pod(&uid, || Pod::new(pod_spec, inner.paths.pod(&uid)));

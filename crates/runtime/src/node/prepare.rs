@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::volumes::jobs::Fill;
 use super::volumes::{self, VolumeError};
-use super::{Inner, devices, mounts, namespaces, nfs};
+use super::{Inner, devices, mounts, namespaces, nfs, tmpfs};
 use crate::apparmor::{self, AppArmorError};
 use crate::bundle::{self, BindMount, BundleError, BundleInput, GrantedDevice, LateMounts, Origin};
 use crate::cgroup::CgroupError;
@@ -133,10 +133,8 @@ pub(super) fn prepare(
     let resolved = volumes::resolve(inner, &pod.uid, &paths, spec)?;
     binds.extend(resolved.binds);
 
-    if paths.unfilled_marker().exists() {
-        fill_volumes(inner, pod, &paths, spec, &binds)
-            .map_err(failed_to("copy the image's files into a new volume"))?;
-    }
+    fill_volumes(inner, pod, &paths, spec, &binds)
+        .map_err(failed_to("copy the image's files into a new volume"))?;
 
     let granted_devices = spec.devices.iter().map(devices::resolve).collect::<Result<Vec<_>, _>>()?.concat();
     binds.extend(granted_devices.iter().filter_map(device_bind));
@@ -194,6 +192,8 @@ fn fill_volumes(
     spec: &ContainerSpec,
     binds: &[BindMount],
 ) -> io::Result<()> {
+    let is_new = paths.unfilled_marker().exists();
+
     for bind in binds.iter().filter(|bind| spec.filled.contains(&bind.target)) {
         let fill = Fill {
             pod: pod.uid.clone(),
@@ -202,7 +202,15 @@ fn fill_volumes(
             volume: bind.source.clone(),
         };
 
+        // A tmpfs volume may be empty again at any start. Its options override the image's owner and mode.
+        if let Some(volume) = spec.tmpfs_volume_at(&bind.target) {
+            inner.run_job_blocking(&fill)?;
+            volumes::set_access(&tmpfs::mount_point(inner, volume), &volume.options)?;
+            continue;
+        }
+
         match spec.nfs_at(&bind.target) {
+            _ if !is_new => {}
             Some(export) if export.has_option("ro") => {}
             Some(_) => nfs::fill(inner, fill)?,
             None => inner.run_job_blocking(&fill)?,

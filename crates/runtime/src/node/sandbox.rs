@@ -13,7 +13,9 @@ use std::time::Duration;
 use super::adopt;
 use super::client::ShimError;
 use super::pod::Pod;
-use super::{Inner, OciRuntime, Runtime, blocking, deleted, executable, mounts, namespaces, nfs, volumes};
+use super::{
+    Inner, OciRuntime, Runtime, blocking, deleted, executable, mounts, namespaces, nfs, tmpfs, volumes,
+};
 use crate::cgroup::CgroupError;
 use crate::ids::{DockerId, PodUid};
 use crate::paths::{ETC_FILES, PodPaths};
@@ -278,6 +280,7 @@ pub(super) fn free_kernel_resources(inner: &Inner, uid: &PodUid) -> Result<(), S
         inner.cgroups.kill_pod(uid).and_then(|()| inner.cgroups.remove_pod(uid))
     })?;
     nfs::unmount_all(inner, uid).map_err(failed_to(uid, "unmount its NFS volumes"))?;
+    tmpfs::release(inner, Some(uid)).map_err(failed_to(uid, "unmount its tmpfs volumes"))?;
     namespaces::unpin(&inner.paths, uid).map_err(failed_to(uid, "release its namespaces"))?;
 
     for directory in [&paths.data, &paths.run] {

@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use super::{Inner, Runtime, blocking, mounts, nfs, volume_files};
+use super::{Inner, Runtime, blocking, mounts, nfs, tmpfs, volume_files};
 use crate::bundle::{BindMount, Origin};
 use crate::ids::{ContainerName, PodUid, VolumeName};
 use crate::paths::{ContainerPaths, SUB_PATHS_DIRECTORY};
@@ -102,9 +102,12 @@ pub(super) fn resolve(
             sub_path: sub_path(mount).map(String::from),
             pin: container.attempt.join(SUB_PATHS_DIRECTORY).join(index.to_string()),
         };
-        match mount.source {
-            MountSource::HostPath { kind, .. } => job.host_path_kind = Some(kind),
+        match &mount.source {
+            MountSource::HostPath { kind, .. } => job.host_path_kind = Some(*kind),
             MountSource::Nfs { .. } => job.sub_path = None,
+            MountSource::Tmpfs(volume) => {
+                job.pin = tmpfs::user_directory(inner, volume, uid, &spec.name).join(index.to_string());
+            }
             MountSource::EmptyDir { .. } | MountSource::Files { .. } => {}
         }
 
@@ -170,6 +173,7 @@ fn prepare_source(
         MountSource::Nfs { name, export } => {
             nfs::mount(inner, uid, (name, export), (&spec.name, index), sub_path(mount))
         }
+        MountSource::Tmpfs(volume) => tmpfs::mount(inner, volume, uid, &spec.name).map_err(io_error),
         MountSource::EmptyDir { name, memory, size_bytes } => {
             let path = inner.paths.pod(uid).volume(name);
             prepare_empty_dir(&path, *memory, *size_bytes, group).map_err(io_error)?;
@@ -255,7 +259,7 @@ fn prepare_empty_dir(
     Ok(())
 }
 
-fn set_access(path: &Path, options: &TmpfsOptions) -> io::Result<()> {
+pub(super) fn set_access(path: &Path, options: &TmpfsOptions) -> io::Result<()> {
     chown(path, options.uid, options.gid)?;
     if let Some(mode) = options.mode {
         fs::set_permissions(path, Permissions::from_mode(mode))?;

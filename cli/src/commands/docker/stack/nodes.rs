@@ -51,6 +51,10 @@ impl Outages {
             return None;
         }
 
+        if waiting::has_condition(pod, "Ready") {
+            return Some(format!("node {name} is not ready: see 'skein node ls'"));
+        }
+
         Some(match (self.local_volume_of(pod), pinned_node) {
             (Some(volume), _) => {
                 format!("waiting for node {name}, which has volume {volume} and is not ready")
@@ -64,7 +68,9 @@ impl Outages {
 
     fn local_volume_of(&self, pod: &Object) -> Option<&str> {
         let is_local = |claim: &&Object| {
-            Driver::of(&claim.0, &Value::Null) == Driver::Local && api::nfs::options_of(&claim.0).is_none()
+            Driver::of(&claim.0, &Value::Null) == Driver::Local
+                && api::nfs::options_of(&claim.0).is_none()
+                && api::tmpfs::options_of(&claim.0).is_none()
         };
 
         let names = inspect::claims(&pod.0);

@@ -6,7 +6,7 @@ use std::path::Path;
 use api::typed::{
     AccessMode, HostPathType, HostPathVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
 };
-use api::{Object, containers};
+use api::{Object, containers, tmpfs};
 
 use super::Objects;
 use crate::volumes::directory;
@@ -46,8 +46,9 @@ impl<'a> BoundClaim<'a> {
     }
 
     /// Whether pods on several nodes can use it. A volume of one node needs no fencing, because it pins its pods.
+    /// Nor does a tmpfs, of which each node has its own.
     fn is_shared(&self) -> bool {
-        directory::volume_node(&self.volume).is_none()
+        directory::volume_node(&self.volume).is_none() && !tmpfs::is_provisioned(&self.volume)
     }
 
     fn admits_one_pod(&self) -> bool {

@@ -9,7 +9,7 @@ use api::replication::{self, Record, Status};
 use api::skein_v1::{Conversion, ConversionRequest, MoveRequest, MovedVolume, VolumeMove};
 use api::typed::{CronJob, DaemonSet, Deployment, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use api::typed::{PodTemplateSpec, Service, StatefulSet, StorageClass, Workload};
-use api::{Object, containers, keys};
+use api::{Object, containers, keys, tmpfs};
 use raft_store::View;
 
 use super::successor;
@@ -131,11 +131,15 @@ pub(super) fn mounted_together(view: &View, namespace: &str) -> Vec<BTreeSet<Str
     sets
 }
 
-/// A claim and its volume.
+/// A claim and its volume, unless that has no data.
 pub(super) fn bound_claim(view: &View, namespace: &str, name: &str) -> Result<(Object, Object), String> {
     let claim = view.object(PersistentVolumeClaim::KIND, namespace, name);
     let claim =
         claim.ok_or_else(|| format!("no such volume: {name}; list volumes with 'skein volume ls'"))?;
+    if tmpfs::options_of(&claim.0).is_some() {
+        return Err(format!("volume {name} is a tmpfs, so it has no lasting data to move or convert"));
+    }
+
     let volume =
         view.object(PersistentVolume::KIND, "", PersistentVolumeClaim::of(&claim).spec().volume_name());
     let volume = volume.filter(|volume| matching::is_bound(volume, &claim)).ok_or_else(|| {

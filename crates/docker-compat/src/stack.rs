@@ -78,6 +78,8 @@ pub struct Service {
     /// The Service that publishes its ports on all nodes.
     pub published: Option<Object>,
     ties: Vec<Tie>,
+    /// It requires one node for a reason of its own, and not only because it shares a volume.
+    names_its_node: bool,
     /// The mount points of its anonymous volumes.
     temporary_paths: Vec<String>,
 }
@@ -184,7 +186,7 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
     let mut stack = Stack::default();
     let resources = resources::translate(&mut project, context, &mut stack.shared)?;
     let files = files::translate(&mut project, context, &mut stack.files)?;
-    let shipped = shipping::translate(&project, context, &mut stack.files);
+    let shipped = shipping::translate(&project, context, &mut stack.files)?;
 
     let mut entries = project.take_entries("services");
     if entries.is_empty() {
@@ -258,6 +260,8 @@ impl Draft<'_> {
 
         let workload = workload::translate(&mut self, pod, is_awaited)?;
         let published = ports::service(&self, ports.on_all_nodes, &workload);
+        let names_its_node = required_node(&workload).is_some();
+
         Ok(Service {
             name: self.name.into(),
             image,
@@ -267,6 +271,7 @@ impl Draft<'_> {
             workload,
             published,
             ties: self.ties,
+            names_its_node,
             temporary_paths: self.temporary_paths,
         })
     }

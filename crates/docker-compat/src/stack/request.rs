@@ -309,7 +309,7 @@ fn adapt_volumes(draft: &mut Draft<'_>, pod: &mut Object) {
         let tie = if is_socket || devices.iter().any(|device| volume["name"] == device.volume) {
             Tie::Device(path)
         } else if mount["readOnly"] == true {
-            Tie::ReadOnlyBindMount(path)
+            Tie::ReadOnlyBindMount { refusal: draft.shipped.refusal(&path), path }
         } else {
             Tie::WritableBindMount(path)
         };

@@ -12,11 +12,21 @@ use super::{Context, STACK, digest};
 
 /// The annotation of a Secret with the path that it was read from, relative to the project's folder.
 const SOURCE_ANNOTATION: &str = "skein.dev/shipped-from";
-/// The name of a single file within its Secret's volume.
-const SINGLE_FILE: &str = "file";
+/// The subPath of the file or directory within its Secret's volume. The volume's top level has symbolic links instead of
+/// plain files, which programs such as `cp` and `find` treat differently.
+const SUB_PATH: &str = "content";
 
-/// Reads the source of a bind mount, or says why it cannot be shipped.
-pub type ReadShipment<'a> = &'a dyn Fn(&Path) -> Result<Shipment, String>;
+/// Reads the source of a bind mount.
+pub type ReadShipment<'a> = &'a dyn Fn(&Path) -> Result<Shipment, Refusal>;
+
+/// Why a source cannot be shipped.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// It would be in the project's folder, so its name is probably mistyped.
+    Missing,
+    /// It stays a bind mount. The text ends with the remedy.
+    Unsuitable(String),
+}
 
 /// The source of a bind mount.
 #[derive(Debug)]
@@ -24,6 +34,8 @@ pub struct Shipment {
     /// Relative to the project's folder, so that it is the same wherever the project is checked out.
     pub path: String,
     pub content: Content,
+    /// How the access to the copies differs from that to the originals.
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -39,15 +51,9 @@ pub struct File {
     pub mode: u32,
 }
 
-/// The shipped sources, by their paths on this machine.
+/// By their paths on this machine, the sources' `secret` for a pod's volume, or why they are not shipped.
 #[derive(Default)]
-pub(super) struct Shipped(BTreeMap<PathBuf, StoredSource>);
-
-struct StoredSource {
-    /// The `secret` of a pod's volume.
-    volume_source: Value,
-    is_file: bool,
-}
+pub(super) struct Shipped(BTreeMap<PathBuf, Result<Value, String>>);
 
 struct BindMount<'a> {
     service: &'a str,
@@ -57,28 +63,46 @@ struct BindMount<'a> {
     contains_a_mount: bool,
 }
 
-pub(super) fn translate(project: &Keys, context: &Context<'_>, objects: &mut Vec<Object>) -> Shipped {
+pub(super) fn translate(
+    project: &Keys,
+    context: &Context<'_>,
+    objects: &mut Vec<Object>,
+) -> Result<Shipped, String> {
     let mut shipped = Shipped::default();
-    let Some(read) = context.read_shipment else { return shipped };
+    let Some(read) = context.read_shipment else { return Ok(shipped) };
 
     let mounts = bind_mounts(project.peek("services"));
-    for source in mounts.iter().filter(|mount| mount.is_read_only).map(|mount| mount.source) {
+    for mount in mounts.iter().filter(|mount| mount.is_read_only) {
+        let source = mount.source;
         if shipped.0.contains_key(source) {
             continue;
         }
 
-        match check_mounts(source, &mounts).and_then(|()| read(source)) {
-            Ok(shipment) => {
-                let stored_source = store(shipment, context.name, objects);
-                shipped.0.insert(source.into(), stored_source);
-            }
-            Err(why) => {
-                project.warn(format!("{} is not shipped, and stays a bind mount: {why}", source.display()))
-            }
-        }
+        let outcome =
+            match check_mounts(source, &mounts).map_err(Refusal::Unsuitable).and_then(|()| read(source)) {
+                Ok(shipment) => {
+                    for warning in &shipment.warnings {
+                        project.warn(warning.clone());
+                    }
+                    Ok(store(shipment, context.name, objects))
+                }
+                Err(Refusal::Unsuitable(why)) => {
+                    project
+                        .warn(format!("{} is not shipped, and stays a bind mount: {why}", source.display()));
+                    Err(why)
+                }
+                Err(Refusal::Missing) => {
+                    let service = mount.service;
+                    return Err(format!(
+                        "service {service}: {} does not exist: create it, or correct the path",
+                        source.display()
+                    ));
+                }
+            };
+        shipped.0.insert(source.into(), outcome);
     }
 
-    shipped
+    Ok(shipped)
 }
 
 fn bind_mounts(services: &Value) -> Vec<BindMount<'_>> {
@@ -111,23 +135,31 @@ fn check_mounts(source: &Path, mounts: &[BindMount<'_>]) -> Result<(), String> {
     for mount in mounts {
         let overlaps = mount.source.starts_with(source) || source.starts_with(mount.source);
         if overlaps && !mount.is_read_only {
-            return Err(format!("service {} can write to {}", mount.service, mount.source.display()));
+            return Err(format!(
+                "service {} can write to {}; use a named volume",
+                mount.service,
+                mount.source.display()
+            ));
         }
         if mount.source == source && mount.contains_a_mount {
-            return Err(format!("service {} has another mount inside it", mount.service));
+            return Err(format!(
+                "service {} has another mount inside it; mount its parts separately",
+                mount.service
+            ));
         }
     }
 
     Ok(())
 }
 
-/// Adds the shipment's Secret to `objects`.
-fn store(shipment: Shipment, stack: &str, objects: &mut Vec<Object>) -> StoredSource {
+/// Adds the shipment's Secret to `objects`, and returns the `secret` for a pod's volume.
+fn store(shipment: Shipment, stack: &str, objects: &mut Vec<Object>) -> Value {
     let name = format!("{}-file-{}", super::object_name(stack), digest(&shipment.path));
-    let is_file = matches!(shipment.content, Content::File(_));
     let files = match shipment.content {
-        Content::File(file) => BTreeMap::from([(SINGLE_FILE.to_owned(), file)]),
-        Content::Directory(files) => files,
+        Content::File(file) => BTreeMap::from([(SUB_PATH.to_owned(), file)]),
+        Content::Directory(files) => {
+            files.into_iter().map(|(path, file)| (format!("{SUB_PATH}/{path}"), file)).collect()
+        }
     };
 
     let mut secret = Object(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}}));
@@ -143,20 +175,22 @@ fn store(shipment: Shipment, stack: &str, objects: &mut Vec<Object>) -> StoredSo
     }
 
     objects.push(secret);
-    StoredSource { volume_source: json!({"secretName": name, "items": items}), is_file }
+    json!({"secretName": name, "items": items})
 }
 
 impl Shipped {
     /// Replaces the `hostPath` of a pod's volume if it is shipped. Returns whether it was.
     pub fn replace(&self, volume: &mut Value, mount: &mut Value) -> bool {
         let source = volume["hostPath"]["path"].as_str().and_then(|path| self.0.get(Path::new(path)));
-        let Some(source) = source.filter(|_| mount["readOnly"] == true) else { return false };
+        let Some(Ok(secret)) = source.filter(|_| mount["readOnly"] == true) else { return false };
 
-        *volume = json!({"name": volume["name"], "secret": source.volume_source});
-        if source.is_file {
-            mount["subPath"] = json!(SINGLE_FILE);
-        }
-
+        *volume = json!({"name": volume["name"], "secret": secret});
+        mount["subPath"] = json!(SUB_PATH);
         true
+    }
+
+    /// Why a source was not shipped, although that was requested.
+    pub fn refusal(&self, path: &str) -> Option<String> {
+        self.0.get(Path::new(path))?.as_ref().err().cloned()
     }
 }

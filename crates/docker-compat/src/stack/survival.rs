@@ -9,11 +9,16 @@ use super::{Condition, Service, Stack, placement};
 
 /// The smallest number of voters that keeps a quorum without one of them.
 const FAULT_TOLERANT_VOTERS: usize = 3;
+const TIME_ZONE_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 
 /// Something that only one node has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Tie {
-    ReadOnlyBindMount(String),
+    ReadOnlyBindMount {
+        path: String,
+        /// Why `--ship-files` has left it alone.
+        refusal: Option<String>,
+    },
     WritableBindMount(String),
     /// Also Docker's socket.
     Device(String),
@@ -26,7 +31,7 @@ impl Tie {
     /// What the service has, if that is on the node with the project. A local volume can be created anywhere.
     pub(super) fn pin_reason(&self) -> Option<&'static str> {
         match self {
-            Tie::ReadOnlyBindMount(_) | Tie::WritableBindMount(_) | Tie::Device(_) => {
+            Tie::ReadOnlyBindMount { .. } | Tie::WritableBindMount(_) | Tie::Device(_) => {
                 Some("a bind mount or a device")
             }
             Tie::BindVolume(_) => Some("a bind volume"),
@@ -37,7 +42,13 @@ impl Tie {
 
     fn advice(&self) -> String {
         match self {
-            Tie::ReadOnlyBindMount(path) => {
+            Tie::ReadOnlyBindMount { path, .. } if TIME_ZONE_FILES.contains(&path.as_str()) => {
+                format!("It mounts {path}: set the variable TZ instead")
+            }
+            Tie::ReadOnlyBindMount { path, refusal: Some(why) } => {
+                format!("It mounts {path}, which is not shipped: {why}")
+            }
+            Tie::ReadOnlyBindMount { path, refusal: None } => {
                 format!("It mounts {path}: keep that in the project's folder and deploy with --ship-files")
             }
             Tie::WritableBindMount(path) => format!(
@@ -85,6 +96,12 @@ pub fn summary(stack: &Stack, cluster: &Cluster) -> Vec<String> {
     let mut details = Vec::new();
     for service in services {
         let name = service.name.as_str();
+        if count_suitable_nodes(service, cluster) == Some(0) {
+            affected.insert(name);
+            details.push(format!("Service {name} cannot run: no node meets its placement constraints."));
+            continue;
+        }
+
         let obstacles = obstacles(service, cluster);
         if !obstacles.is_empty() {
             affected.insert(name);
@@ -133,23 +150,29 @@ fn obstacles(service: &Service, cluster: &Cluster) -> Vec<String> {
         return service.ties.iter().map(Tie::advice).collect();
     }
 
-    if let Some(node) = placement::required_node(&service.workload) {
-        return vec![format!(
-            "It must run on node {node}, for a constraint of its own or because it shares a volume with a service that must: remove that cause"
-        )];
-    }
+    let advice = match placement::required_node(&service.workload) {
+        Some(node) if service.names_its_node => {
+            format!(
+                "It must run on node {node}: replace the constraint with one on a label that several nodes have"
+            )
+        }
+        Some(node) => {
+            format!("It shares a volume with a service that must run on node {node}: fix that service")
+        }
+        None if count_suitable_nodes(service, cluster) == Some(1) => {
+            "No second node meets its placement constraints: label another node, or relax them".into()
+        }
+        None => return Vec::new(),
+    };
 
+    vec![advice]
+}
+
+/// `None` if the nodes are unknown.
+fn count_suitable_nodes(service: &Service, cluster: &Cluster) -> Option<usize> {
     let rules = placement::rules(&service.workload);
-    let Some(nodes) = cluster.nodes.as_ref().filter(|_| !rules.is_empty()) else { return Vec::new() };
-    let suitable_nodes = nodes.iter().filter(|node| rules.iter().all(|rule| meets(node, rule)));
-
-    if suitable_nodes.count() < 2 {
-        return vec![
-            "No second node meets its placement constraints: label another node, or relax them".into(),
-        ];
-    }
-
-    Vec::new()
+    let nodes = cluster.nodes.as_ref()?.iter();
+    Some(nodes.filter(|node| rules.iter().all(|rule| meets(node, rule))).count())
 }
 
 fn meets(node: &Object, rule: &Value) -> bool {

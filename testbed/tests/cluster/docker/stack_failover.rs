@@ -24,7 +24,7 @@ fn project(version: u32) -> Value {
     let mut services = json!({
         "app": {
             "command": serve, "environment": {"V": version.to_string()}, "networks": {"back": null},
-            "volumes": [shipped("app.conf"), shipped("pages")], "deploy": elsewhere,
+            "volumes": [shipped("app.conf"), shipped("pages"), shipped("empty")], "deploy": elsewhere,
         },
         "proxy": {"networks": {"front": null, "back": null}, "deploy": on_first_node},
         "guest": {"networks": {"front": null}, "dns": [LAN_DNS], "deploy": on_first_node},
@@ -40,8 +40,12 @@ fn project(version: u32) -> Value {
     json!({"services": services, "networks": {"front": {}, "back": {"internal": true}}, "volumes": {"state": {}}})
 }
 
-fn deploy(world: &World, project: &Value) -> String {
+fn write_project(world: &World, project: &Value) {
     std::fs::write(world.host(0).srv_path().join("project.json"), project.to_string()).unwrap();
+}
+
+fn deploy(world: &World, project: &Value) -> String {
+    write_project(world, project);
     sh(world, 0, DEPLOY)
 }
 
@@ -102,13 +106,24 @@ fn until_app_is_reached(world: &World, address: Ipv4Addr, sender: &UdpSocket) {
 fn stack_keeps_its_addresses_and_files_through_an_update_and_a_failure() {
     let world = &World::cluster(3, "stack-failover");
     let stand_in = r"printf '#!/bin/sh\ncat /srv/project.json\n' > /srv/bin/docker; chmod +x /srv/bin/docker";
-    sh(world, 0, &format!("mkdir -p /srv/bin /srv/shop/pages/docs; {stand_in}"));
+    sh(world, 0, &format!("mkdir -p /srv/bin /srv/shop/pages/docs /srv/shop/empty; {stand_in}"));
     sh(world, 0, "cd /srv/shop; printf one > app.conf; printf page > pages/docs/a");
 
     let output = deploy(world, &project(1));
     assert!(output.contains("Services that survive the loss of a node: agent, app, follower."), "{output}");
     assert!(output.contains("Service proxy stops if its node is lost."), "{output}");
     assert_eq!(exec(world, "app", "cat /app.conf /pages/docs/a"), "onepage");
+    assert_eq!(exec(world, "app", "busybox find /pages ! -type d; ls -A /empty"), "/pages/docs/a\n");
+
+    let mut invalid_project = project(1);
+    invalid_project["networks"]["extra"] = json!({});
+    invalid_project["networks"]["tiny"] = json!({"ipam": {"config": [{"subnet": "172.30.2.0/28"}]}});
+    write_project(world, &invalid_project);
+    assert_eq!(try_sh(world, 0, DEPLOY).0, 1);
+    assert!(
+        !sh(world, 0, "skein network ls").contains("shop_extra"),
+        "nothing is created before all is checked"
+    );
 
     let address = resolve(world, "proxy", "app");
     let sender = udp_socket(world, "proxy");
@@ -228,7 +243,7 @@ fn volumes_of_a_stack_share_a_node(world: &World) -> usize {
     let services = json!({"db": service("rows"), "queue": service("jobs"), "web": service("files")});
     let project = json!({"services": services, "volumes": {"rows": {}, "jobs": {}, "files": {}}});
 
-    std::fs::write(world.host(0).srv_path().join("project.json"), project.to_string()).unwrap();
+    write_project(world, &project);
     let output = sh(world, 0, &DEPLOY.replace("--wait shop", "--wait data"));
     assert!(output.contains("skein volume convert data_rows --class replicated"), "{output}");
 

@@ -104,7 +104,7 @@ impl Deploy {
             self.print(&stack)?;
         } else {
             check_replication(client, &stack, &existing_objects).await?;
-            deployed.check(&stack).await?;
+            deployed.check(&stack, &existing_objects).await?;
             self.apply(deployed, &mut stack, &existing_objects).await?;
         }
 
@@ -299,7 +299,13 @@ impl DeployedStack<'_> {
     }
 
     /// Refuses objects that are invalid or that are not the stack's, before anything is changed.
-    async fn check(self, stack: &Stack) -> Result<(), CommandError> {
+    async fn check(self, stack: &Stack, existing: &[Object]) -> Result<(), CommandError> {
+        for object in &stack.shared {
+            if find(existing, object.kind(), object.name()).is_none() {
+                self.send(object, "&dryRun=All").await?;
+            }
+        }
+
         let stack_services = self.list_owned(&[Service::KIND]).await?;
         let ports_move = stack_services.iter().any(|stored| loses_a_port(stack, stored));
         for object in stack.objects().skip(stack.shared.len()) {

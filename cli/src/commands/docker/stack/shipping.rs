@@ -3,48 +3,58 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use docker_compat::stack::shipping::{Content, File, Shipment};
+use docker_compat::stack::shipping::{Content, File, Refusal, Shipment};
 
 /// The size limit of a Secret.
 const MAX_BYTES: u64 = 1 << 20;
 /// Counts directories too, which ends a cycle of links.
 const MAX_ENTRIES: usize = 1000;
 
-/// An error says why the source cannot be shipped.
-pub fn read(folder: &Path, source: &Path) -> Result<Shipment, String> {
-    let real_folder = fs::canonicalize(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+pub fn read(folder: &Path, source: &Path) -> Result<Shipment, Refusal> {
+    let real_folder = fs::canonicalize(folder)
+        .map_err(|error| Refusal::Unsuitable(format!("{}: {error}", folder.display())))?;
 
     // Compose may have reached the folder through a link.
     let is_folder = |path: &&Path| fs::canonicalize(path).is_ok_and(|real_path| real_path == real_folder);
     let outermost_folder = source.ancestors().filter(is_folder).last();
     let Some(relative_path) = outermost_folder.and_then(|folder| source.strip_prefix(folder).ok()) else {
-        return Err(format!("it is outside the project's folder, {}", real_folder.display()));
+        let why = format!("it is outside the project's folder; copy it into {}", real_folder.display());
+        return Err(Refusal::Unsuitable(why));
     };
 
-    let mut reader = Reader { real_folder, bytes_left: MAX_BYTES, entries_left: MAX_ENTRIES };
-    let (real_source, metadata) = reader.resolve(source)?;
-    let content = if metadata.is_dir() {
-        let mut files = BTreeMap::new();
-        reader.read_directory(&real_source, "", &mut files)?;
-        Content::Directory(files)
-    } else {
-        Content::File(reader.read_file(&real_source, &metadata)?)
-    };
+    if fs::symlink_metadata(source).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+        return Err(Refusal::Missing);
+    }
 
-    Ok(Shipment { path: format!("./{}", relative_path.display()), content })
+    let mut reader =
+        Reader { real_folder, bytes_left: MAX_BYTES, entries_left: MAX_ENTRIES, warnings: Vec::new() };
+    let content = reader.read_content(source).map_err(Refusal::Unsuitable)?;
+
+    Ok(Shipment { path: format!("./{}", relative_path.display()), content, warnings: reader.warnings })
 }
 
+/// Its errors say why the source cannot be shipped.
 struct Reader {
     real_folder: PathBuf,
     bytes_left: u64,
     entries_left: usize,
+    warnings: Vec<String>,
 }
 
 impl Reader {
+    fn read_content(&mut self, source: &Path) -> Result<Content, String> {
+        let (real_source, metadata) = self.resolve(source)?;
+        if !metadata.is_dir() {
+            return self.read_file(&real_source, &metadata).map(Content::File);
+        }
+
+        self.read_tree(real_source).map(Content::Directory)
+    }
+
     /// Follows the links in a path.
     fn resolve(&mut self, path: &Path) -> Result<(PathBuf, Metadata), String> {
         let Some(entries_left) = self.entries_left.checked_sub(1) else {
@@ -66,35 +76,31 @@ impl Reader {
         Ok((real_path, metadata))
     }
 
-    fn read_directory(
-        &mut self,
-        directory: &Path,
-        prefix: &str,
-        files: &mut BTreeMap<String, File>,
-    ) -> Result<(), String> {
-        let describe = |error| format!("{}: {error}", directory.display());
-        let entries: Vec<fs::DirEntry> =
-            fs::read_dir(directory).and_then(Iterator::collect).map_err(describe)?;
+    fn read_tree(&mut self, root: PathBuf) -> Result<BTreeMap<String, File>, String> {
+        let mut files = BTreeMap::new();
+        // Each with its path within the tree.
+        let mut directories = vec![(root, String::new())];
 
-        for entry in entries {
-            let file_name = entry.file_name();
-            // The volume of a Secret reserves the names that begin with two dots.
-            let Some(name) = file_name.to_str().filter(|name| !name.starts_with("..")) else {
-                return Err(format!(
-                    "a Secret cannot hold the name of {}; rename it",
-                    entry.path().display()
-                ));
-            };
+        while let Some((directory, prefix)) = directories.pop() {
+            let describe = |error| format!("{}: {error}", directory.display());
+            let entries: Vec<fs::DirEntry> =
+                fs::read_dir(&directory).and_then(Iterator::collect).map_err(describe)?;
 
-            let (real_path, metadata) = self.resolve(&entry.path())?;
-            if metadata.is_dir() {
-                self.read_directory(&real_path, &format!("{prefix}{name}/"), files)?;
-            } else {
-                files.insert(format!("{prefix}{name}"), self.read_file(&real_path, &metadata)?);
+            for entry in entries {
+                let Ok(name) = entry.file_name().into_string() else {
+                    return Err(format!("the name of {} is not UTF-8; rename it", entry.path().display()));
+                };
+
+                let (real_path, metadata) = self.resolve(&entry.path())?;
+                if metadata.is_dir() {
+                    directories.push((real_path, format!("{prefix}{name}/")));
+                } else {
+                    files.insert(format!("{prefix}{name}"), self.read_file(&real_path, &metadata)?);
+                }
             }
         }
 
-        Ok(())
+        Ok(files)
     }
 
     fn read_file(&mut self, path: &Path, metadata: &Metadata) -> Result<File, String> {
@@ -112,19 +118,37 @@ impl Reader {
         };
         self.bytes_left = bytes_left;
 
-        Ok(File { bytes, mode: shipped_mode(metadata) })
+        let (mode, change) = shipped_mode(metadata.mode(), metadata.uid(), metadata.gid());
+        if let Some(change) = change {
+            self.warnings
+                .push(format!("the shipped copy of {} belongs to root, and {change}", path.display()));
+        }
+
+        Ok(File { bytes, mode })
     }
 }
 
-/// The copy belongs to root. If the original does not, everyone in the container may read and run what its owner could.
-fn shipped_mode(metadata: &Metadata) -> u32 {
-    let mode = metadata.mode() & 0o777;
-    if metadata.uid() == 0 && metadata.gid() == 0 {
-        return mode;
+/// The mode of a copy that belongs to root, and how that changes who can read it.
+fn shipped_mode(mode: u32, user: u32, group: u32) -> (u32, Option<&'static str>) {
+    let mode = mode & 0o777;
+    let is_private = mode & 0o004 == 0;
+
+    if user == 0 {
+        let loses_group = is_private && group != 0 && mode & 0o040 != 0;
+        return (
+            mode,
+            loses_group
+                .then_some("its group cannot read it: make it readable by all, or run the service as root"),
+        );
     }
 
+    // The container's user may be the file's owner.
     let owner_rights = (mode >> 6) & 0o5;
-    mode | (owner_rights << 3) | owner_rights
+    let shared_mode = mode | (owner_rights << 3) | owner_rights;
+    (
+        shared_mode,
+        is_private.then_some("every user of the container can read it: to keep it private, give it to root"),
+    )
 }
 
 #[cfg(test)]
@@ -142,6 +166,26 @@ mod tests {
         fs::write(parent.path().join("private"), "private").unwrap();
 
         (parent, folder)
+    }
+
+    fn reason(folder: &Path, source: &Path) -> String {
+        match read(folder, source) {
+            Err(Refusal::Unsuitable(why)) => why,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_change_of_access_is_named() {
+        let change = |mode, user, group| {
+            let (mode, warning) = shipped_mode(mode, user, group);
+            (mode, warning.is_some())
+        };
+
+        assert_eq!(change(0o600, 0, 0), (0o600, false));
+        assert_eq!(change(0o640, 0, 999), (0o640, true));
+        assert_eq!(change(0o744, 1000, 1000), (0o755, false));
+        assert_eq!(change(0o600, 1000, 1000), (0o644, true));
     }
 
     #[test]
@@ -165,11 +209,11 @@ mod tests {
         symlink(parent.path().join("private"), folder.join("conf/sites/b.conf")).unwrap();
 
         for source in ["file", "parent", "parent/private", "conf", "../private"] {
-            let error = read(&folder, &folder.join(source)).unwrap_err();
+            let error = reason(&folder, &folder.join(source));
             assert!(error.contains("leads out of the project's folder"), "{source}: {error}");
         }
 
-        assert!(read(&folder, &parent.path().join("private")).unwrap_err().contains("it is outside"));
+        assert!(reason(&folder, &parent.path().join("private")).contains("it is outside"));
     }
 
     #[test]
@@ -179,15 +223,13 @@ mod tests {
         fs::write(folder.join("large"), vec![0; (1 << 20) + 1]).unwrap();
         let _socket = std::os::unix::net::UnixListener::bind(folder.join("socket")).unwrap();
 
-        let reasons = [
-            ("conf", "cycle of links"),
-            ("large", "larger than 1 MiB"),
-            ("socket", "not a regular file"),
-            ("missing", "No such file"),
-        ];
-        for (source, reason) in reasons {
-            let error = read(&folder, &folder.join(source)).unwrap_err();
-            assert!(error.contains(reason), "{source}: {error}");
+        let reasons =
+            [("conf", "cycle of links"), ("large", "larger than 1 MiB"), ("socket", "not a regular file")];
+        for (source, expected) in reasons {
+            let error = reason(&folder, &folder.join(source));
+            assert!(error.contains(expected), "{source}: {error}");
         }
+
+        assert_eq!(read(&folder, &folder.join("mistyped")).unwrap_err(), Refusal::Missing);
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use api::stacks::{PER_NODE_CLAIMS, PREFERRED_NODE, STABLE_ADDRESS};
 
-use super::super::shipping::{Content, File, Shipment};
+use super::super::shipping::{Content, File, Refusal, Shipment};
 use super::super::survival::{Cluster, summary};
 use super::*;
 
@@ -31,13 +31,14 @@ fn workload<'a>(stack: &'a Stack, name: &str) -> &'a Object {
 
 fn deploy_with_files(services: Value) -> Stack {
     let read = |source: &Path| {
-        let path = source.strip_prefix("/project").map_err(|_| "it is outside")?;
+        let path =
+            source.strip_prefix("/project").map_err(|_| Refusal::Unsuitable("it is outside".into()))?;
         let file = File { bytes: b"hi".into(), mode: 0o640 };
         let content = match path.extension() {
             Some(_) => Content::File(file),
             None => Content::Directory([("sites/a.conf".into(), file)].into()),
         };
-        Ok(Shipment { path: path.display().to_string(), content })
+        Ok(Shipment { path: path.display().to_string(), content, warnings: Vec::new() })
     };
 
     let context = Context { node: Some("host1"), read_shipment: Some(&read), ..context(&[]) };
@@ -90,8 +91,8 @@ fn shipped_files_do_not_pin_their_services() {
         pod.text("/spec/containers/0/volumeMounts/0/subPath"),
         pod.text("/spec/volumes/0/secret/items/0/path")
     );
-    assert_eq!(pod.text("/spec/containers/0/volumeMounts/1/subPath"), "");
-    assert_eq!(pod.text("/spec/volumes/1/secret/items/0/path"), "sites/a.conf");
+    assert_eq!(pod.text("/spec/containers/0/volumeMounts/1/subPath"), "content");
+    assert_eq!(pod.text("/spec/volumes/1/secret/items/0/path"), "content/sites/a.conf");
     assert_eq!(pod.int("/spec/volumes/1/secret/items/0/mode"), 0o640);
 }
 
@@ -114,6 +115,13 @@ fn a_source_that_a_copy_cannot_replace_stays_a_bind_mount() {
     {
         assert!(warnings.contains(reason), "{warnings}");
     }
+
+    let lines = summary(&stack, &Cluster::default()).concat();
+    assert!(
+        lines.contains("is not shipped: service nested has another mount") && lines.contains("variable TZ"),
+        "{lines}"
+    );
+    assert!(!lines.contains("keep that in the project's folder"), "{lines}");
 }
 
 #[test]
@@ -148,13 +156,16 @@ fn the_summary_names_each_obstacle_and_its_remedy() {
         "cache": {"image": "db"},
         "front": {"volumes": [bind("/project/nginx.conf", "/etc/nginx.conf", true)]},
         "gpu": constrained("node.labels.gpu == yes"),
+        "lost": constrained("node.labels.gpu == maybe"),
+        "named": constrained("node.hostname == host1"),
         "plain": constrained("node.labels.gpu != yes"),
         "setup": {"volumes": [bind("/project", "/project", false)]},
         "store": {"volumes": [volume("data")]},
     });
     let stack = translate_on(Some("host1"), project_of(services)).unwrap();
 
-    let node = |gpu: &str| Object(json!({"metadata": {"labels": {"gpu": gpu}}}));
+    let node =
+        |gpu: &str| Object(json!({"metadata": {"labels": {"gpu": gpu, "kubernetes.io/hostname": "host1"}}}));
     let cluster = Cluster { voters: Some(3), nodes: Some(vec![node("yes"), node("no"), node("no")]) };
     let expected = [
         "Services that survive the loss of a node: agent, cache, plain, app.",
@@ -163,6 +174,9 @@ fn the_summary_names_each_obstacle_and_its_remedy() {
         "  It mounts /project/nginx.conf: keep that in the project's folder and deploy with --ship-files.",
         "Service gpu stops if its node is lost.",
         "  No second node meets its placement constraints: label another node, or relax them.",
+        "Service lost cannot run: no node meets its placement constraints.",
+        "Service named stops if its node is lost.",
+        "  It must run on node host1: replace the constraint with one on a label that several nodes have.",
         "Service store stops if its node is lost.",
         "  Volume s_data is on one node: run 'skein volume convert s_data --class replicated --size SIZE' (for a new stack, deploy with --replicate-volumes SIZE).",
         "Service app survives, but depends on store.",

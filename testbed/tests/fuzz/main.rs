@@ -300,6 +300,7 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("crates/images/src/registry.rs", 2, Ok("image-index")),
     ("crates/images/src/registry/credentials.rs", 2, Err("derived JSON of Secrets, from administrators")),
     ("crates/images/src/registry/failure.rs", 1, Err("any JSON, with a limit")),
+    ("crates/images/src/registry/tags.rs", 1, Err("derived JSON of a list of texts, with a limit")),
     ("crates/images/src/registry/tokens.rs", 1, Err("derived JSON of two texts, with a limit")),
     ("crates/images/src/store/archive.rs", 2, Ok("image-archive")),
     ("crates/images/src/store/archive/docker.rs", 1, Ok("image-archive")),

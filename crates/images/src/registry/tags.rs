@@ -7,7 +7,8 @@ use serde::Deserialize;
 use super::{Registry, RegistryError, http};
 
 const MAX_PAGES: usize = 1000;
-const MAX_PAGE_BYTES: u64 = 4 << 20;
+/// Of all pages together.
+const MAX_BYTES: u64 = 16 << 20;
 const MAX_TAGS: usize = 100_000;
 
 #[derive(Deserialize)]
@@ -21,13 +22,16 @@ impl Registry {
     pub async fn tags(&self) -> Result<Vec<String>, RegistryError> {
         let mut tags = Vec::new();
         let mut subpath = "tags/list".to_string();
+        let mut bytes_left = MAX_BYTES;
 
         for _ in 0..MAX_PAGES {
             let response = self.request(&Method::GET, &subpath, &[], true).await?;
             let link = response.headers().get(LINK).and_then(|link| link.to_str().ok());
             let next_subpath = link.and_then(next_page);
 
-            let bytes = http::read_to_end(response.into_body(), &self.name, MAX_PAGE_BYTES).await?;
+            let bytes = http::read_to_end(response.into_body(), &self.name, bytes_left).await?;
+            bytes_left = bytes_left.saturating_sub(bytes.len() as u64);
+
             let page: Page = serde_json::from_slice(&bytes)
                 .map_err(|error| self.invalid_response(&format!("the list of tags is malformed: {error}")))?;
             tags.extend(page.tags.unwrap_or_default());

@@ -135,23 +135,8 @@ fn stack_keeps_its_addresses_and_files_through_an_update_and_a_failure() {
     update_keeps_the_address_and_the_volumes(world, address, &sender);
     let second_stack_node = volumes_of_a_stack_share_a_node(world);
 
-    // The second stack's node is among those that the application may use.
-    let pod = pods_of(world, "app").remove(0);
-    if host_of(world, &pod) != second_stack_node {
-        let other_node = text(&pod, "/spec/nodeName");
-        sh(
-            world,
-            0,
-            &format!("skein cordon {other_node} && skein delete pod {}", text(&pod, "/metadata/name")),
-        );
-        sh(world, 0, &format!("skein rollout status deployment/shop-app && skein uncordon {other_node}"));
-    }
-
     let victim = world.host(second_stack_node);
-    world.until(
-        "the application runs there",
-        || matches!(&pods_of(world, "app")[..], [pod] if pod["spec"]["nodeName"] == victim.name()),
-    );
+    move_app_to(world, victim.name());
     victim.kill(KillMode::Silent).unwrap();
 
     world.until("the application has moved", || {
@@ -166,6 +151,23 @@ fn stack_keeps_its_addresses_and_files_through_an_update_and_a_failure() {
     world.until("the other stack says what it waits for", || {
         sh(world, 0, "skein stack ps data").contains(&explanation)
     });
+}
+
+/// The application may run on the second and the third host.
+fn move_app_to(world: &World, node: &str) {
+    let other_node = if node == "host2" { "host3" } else { "host2" };
+    sh(world, 0, &format!("skein cordon {other_node}"));
+
+    let pod = pods_of(world, "app").remove(0);
+    if pod["spec"]["nodeName"] != node {
+        sh(world, 0, &format!("skein delete pod {}", text(&pod, "/metadata/name")));
+    }
+
+    world.until("the application runs there", || {
+        let is_there = |pod: &Value| pod["spec"]["nodeName"] == node && pod["status"]["phase"] == "Running";
+        matches!(&pods_of(world, "app")[..], [pod] if is_there(pod))
+    });
+    sh(world, 0, &format!("skein uncordon {other_node}"));
 }
 
 fn names_and_isolation_are_as_in_swarm(world: &World, address: Ipv4Addr) {

@@ -92,7 +92,7 @@ fn tmpfs_volume_survives_its_agent_but_not_a_reset() {
     skein("run -d --name part --mount src=kept,dst=/part,volume-subpath=part small:1 sleep 999");
     skein("exec part sh -c 'echo old > /part/file'");
 
-    world.host(0).kill_agent(Signal::SIGKILL).unwrap();
+    world.host(0).stop_agent(Signal::SIGKILL).unwrap();
     world.host(0).start_agent().unwrap();
     world.until("the container is adopted", || try_sh(world, 0, "skein exec holder true").0 == 0);
     assert_eq!(skein("run --rm -v kept:/data small:1 cat /data/part/file"), "old\n");
@@ -103,7 +103,7 @@ fn tmpfs_volume_survives_its_agent_but_not_a_reset() {
     skein("start holder");
     assert_ne!(traces(world, 0), "");
 
-    world.host(0).kill_agent(Signal::SIGKILL).unwrap();
-    skein("node reset --yes");
+    world.host(0).stop_agent(Signal::SIGKILL).unwrap();
+    skein(&format!("node reset --yes --cgroup-parent {}", world.host(0).cgroup_parent()));
     assert_eq!(traces(world, 0), "");
 }

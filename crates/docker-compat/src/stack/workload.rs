@@ -210,6 +210,13 @@ fn set_update_strategy(
     if is_deployment && keys.peek("failure_action") == "rollback" {
         keys.take("failure_action");
         workload.set_annotation(ROLLBACK, "true");
+
+        let has_files = |volume: &Value| volume.get("secret").is_some() || volume.get("configMap").is_some();
+        if workload.list("/spec/template/spec/volumes").iter().any(has_files) {
+            draft.warn(
+                "a rollback does not restore its secrets, configs or shipped files: after a bad edit, restore the file and deploy again",
+            );
+        }
     }
 
     keys.take_if_one_of("failure_action", &["pause"]);

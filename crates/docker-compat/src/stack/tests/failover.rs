@@ -125,6 +125,19 @@ fn a_source_that_a_copy_cannot_replace_stays_a_bind_mount() {
 }
 
 #[test]
+fn a_rollback_warns_that_it_leaves_files_alone() {
+    let deploy = json!({"update_config": {"failure_action": "rollback"}});
+    let stack = deploy_with_files(json!({
+        "plain": {"deploy": deploy},
+        "web": {"deploy": deploy, "volumes": [bind("/project/a.conf", "/a.conf", true)]},
+    }));
+
+    assert!(
+        matches!(&stack.warnings[..], [one] if one.starts_with("service web: a rollback does not restore"))
+    );
+}
+
+#[test]
 fn new_volumes_prefer_the_node_of_a_pinned_service() {
     let services =
         json!({"db": {"volumes": [volume("data")]}, "proxy": {"volumes": [bind("/a", "/a", false)]}});

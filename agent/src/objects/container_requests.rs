@@ -243,7 +243,11 @@ fn choose_stop_signal(pod: &mut Object, requested: Option<i32>) -> i32 {
 /// The signal that a user has chosen to stop the run with this ID.
 pub fn requested_stop_signal(pod: &Object, container_id: &str) -> Option<i32> {
     let (signal, id) = pod.annotation(STOP_SIGNAL)?.split_once(' ')?;
-    parse_signal(signal).ok().filter(|_| id == container_id)
+    if id != container_id {
+        return None;
+    }
+
+    parse_signal(signal).ok()
 }
 
 /// `HUP`, `SIGHUP` or `1`.

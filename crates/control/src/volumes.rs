@@ -155,7 +155,7 @@ fn binding_state<'a>(
 
     let class = Class::of(cx.cache, claim);
     let mut consumer_nodes = cx.cache.pods_claiming(key).map(|(_, _, pod)| pod.node.as_str());
-    let tentative_node = tentative::node(claim).filter(|_| class.is_builtin_provisioner());
+    let tentative_node = if class.is_builtin_provisioner() { tentative::node(claim) } else { None };
     let node = consumer_nodes.find(|node| !node.is_empty()).or(tentative_node);
     if class.waits_for_consumer() && node.is_none() {
         if class.is_replicated()

@@ -96,16 +96,21 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
         let is_named = is_container || !settings.pod_cidr.contains(*address);
         let interface = report.interfaces.iter().find(|interface| interface.address == *address);
         let aliases = sandbox.aliases_in(pod, interface.map_or("", |interface| &interface.network));
-        let own_names = [containers::names::display_name(&pod.0), hostname].into_iter().filter(|_| is_named);
-        let names = own_names
-            .chain(aliases.iter().map(String::as_str))
-            .chain(tasks_name.as_deref().filter(|_| is_named))
-            .filter(|name| network::is_name(name) && !is_host_network);
+
+        let mut names: Vec<&str> = Vec::new();
+        if is_named {
+            names.extend([containers::names::display_name(&pod.0), hostname]);
+        }
+        names.extend(aliases.iter().map(String::as_str));
+        if is_named {
+            names.extend(tasks_name.as_deref());
+        }
+        names.retain(|name| network::is_name(name) && !is_host_network);
 
         NamedPod {
             namespace: pod.namespace().into(),
             address: *address,
-            names: names.map(str::to_lowercase).collect(),
+            names: names.into_iter().map(str::to_lowercase).collect(),
         }
     });
 
@@ -158,7 +163,9 @@ impl Resolver {
             .iter()
             .map(|link| (link.alias.to_lowercase(), link.container.to_lowercase()))
             .collect();
-        if let Some(owner) = Owner::of(pod).filter(|_| pod.annotation(network::ALIASES).is_some()) {
+        if let Some(owner) = Owner::of(pod)
+            && pod.annotation(network::ALIASES).is_some()
+        {
             links.extend(links_to_own_service(&owner));
         }
 

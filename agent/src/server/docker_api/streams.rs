@@ -212,7 +212,7 @@ pub(super) enum SessionEnd {
     Exited(i32),
     Failed,
     Disconnected,
-    /// The client has typed the detach keys. The session goes on until it is dropped.
+    /// The client has typed the detach keys. The session continues until it is dropped.
     Detached(Session),
 }
 

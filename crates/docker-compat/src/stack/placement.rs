@@ -33,11 +33,9 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
     let mut templates = stored.map(|stored| &stored.0["spec"]["template"]);
     let previous_node =
         templates.find_map(|template| template["metadata"]["annotations"][PINNED_NODE_ANNOTATION].as_str());
-    if let Some(node) = constrained_node
-        .or(previous_node)
-        .or(draft.context.node)
-        .filter(|_| draft.pin_reason().is_some() && !is_global)
-    {
+
+    let is_pinned = draft.pin_reason().is_some() && !is_global;
+    if is_pinned && let Some(node) = constrained_node.or(previous_node).or(draft.context.node) {
         pod.set_annotation(PINNED_NODE_ANNOTATION, node);
     }
 

@@ -100,7 +100,7 @@ pub(super) fn translate(
         let existing = find(context.existing, PersistentVolumeClaim::KIND.kind, &claim_name);
 
         let is_global = global_volumes.contains(&key);
-        let replicated_size = context.replicated_size.filter(|_| !is_global);
+        let replicated_size = if is_global { None } else { context.replicated_size };
         let storage = Storage::take(&mut keys, replicated_size, existing).map_err(in_volume)?;
         let claim = claim(&name, &storage, &mut keys).map_err(in_volume)?;
         let driver = match existing {

@@ -181,8 +181,12 @@ fn store(shipment: Shipment, stack: &str, objects: &mut Vec<Object>) -> Value {
 impl Shipped {
     /// Replaces the `hostPath` of a pod's volume if it is shipped. Returns whether it was.
     pub fn replace(&self, volume: &mut Value, mount: &mut Value) -> bool {
+        if mount["readOnly"] != true {
+            return false;
+        }
+
         let source = volume["hostPath"]["path"].as_str().and_then(|path| self.0.get(Path::new(path)));
-        let Some(Ok(secret)) = source.filter(|_| mount["readOnly"] == true) else { return false };
+        let Some(Ok(secret)) = source else { return false };
 
         *volume = json!({"name": volume["name"], "secret": secret});
         mount["subPath"] = json!(SUB_PATH);

@@ -85,9 +85,11 @@ impl Arguments {
 
     /// Names the directory of the first file as the project's, so that the file can be replaced with a copy.
     pub fn fix_project_directory(&mut self) {
-        let Some(file) = self.first_file().filter(|_| self.value(PROJECT_DIRECTORY).is_none()) else {
+        if self.value(PROJECT_DIRECTORY).is_some() {
             return;
-        };
+        }
+
+        let Some(file) = self.first_file() else { return };
         let directory = Path::new(file).with_file_name(".").display().to_string();
         self.options.push(GlobalOption { name: PROJECT_DIRECTORY.into(), value: Some(directory) });
     }

@@ -71,3 +71,17 @@ pub const TENTATIVE_VOLUMES: Version = Version(6);
 pub const STABLE_ADDRESSES: Version = Version(6);
 /// A volume on each node for the global services of stacks.
 pub const PER_NODE_CLAIMS: Version = Version(6);
+/// ValidatingAdmissionPolicies and their bindings.
+pub const ADMISSION_POLICIES: Version = Version(6);
+/// CertificateSigningRequests.
+pub const SIGNING_REQUESTS: Version = Version(6);
+/// Kinds that are stored only because programs list them, such as FlowSchema.
+pub const LISTED_KINDS: Version = Version(6);
+/// Changing the resources of a running pod.
+pub const POD_RESIZE: Version = Version(6);
+/// Volumes whose content is an image.
+pub const IMAGE_VOLUMES: Version = Version(6);
+/// Pods that name a RuntimeClass.
+pub const RUNTIME_CLASSES: Version = Version(6);
+/// The health check port of a load balancer whose traffic policy is `Local`.
+pub const HEALTH_CHECK_PORTS: Version = Version(6);

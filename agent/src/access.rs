@@ -9,6 +9,7 @@ pub(crate) mod escalation;
 pub(crate) mod keeper;
 pub(crate) mod policy;
 pub(crate) mod rules;
+pub(crate) mod signing_requests;
 pub(crate) mod tokens;
 
 use std::collections::BTreeMap;

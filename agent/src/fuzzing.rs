@@ -9,7 +9,7 @@ use raft_store::{
 };
 
 use crate::access::tokens::claims::Claims;
-use crate::identity::pki::Token;
+use crate::identity::pki::{self, Token};
 use crate::members::membership::{Effect, Input, Membership};
 use crate::mesh::wire::{
     self, Datagram, ExecFrame, FileAction, FileStat, ForwardOutcome, Forwarded, JoinRequest, JoinResponse,
@@ -56,6 +56,7 @@ decoders! {
         ("stream-frame", frames, check_frame);
         ("spdy", spdy_clients, check_spdy);
         ("join-token", tokens, check_token);
+        ("signing-request", signing_requests, check_signing_request);
         ("service-account-token", account_tokens, check_account_token);
         ("gossip-packet", gossip_packets, check_gossip_packet);
         ("gossip-knowledge", gossip_states, check_gossip_state);
@@ -255,6 +256,15 @@ fn check_token(bytes: &[u8]) -> Result<bool, String> {
         Ok(reparsed) if reparsed == token => Ok(true),
         other => Err(format!("the token {token} reads as {other:?}")),
     }
+}
+
+fn signing_requests() -> Vec<Vec<u8>> {
+    let request = pki::new_key().and_then(|key| pki::signing_request(&key));
+    vec![request.unwrap_or_default().into_bytes()]
+}
+
+fn check_signing_request(bytes: &[u8]) -> Result<bool, String> {
+    Ok(pki::requests::Request::parse(bytes).is_ok())
 }
 
 fn account_tokens() -> Vec<Vec<u8>> {

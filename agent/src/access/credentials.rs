@@ -4,6 +4,8 @@
 //! objects, so no role can write one. The exception is a legacy certificate: an administrator's from before cluster
 //! version 5, which has no record. These can only be revoked together.
 
+pub(crate) mod adoption;
+
 use std::time::Duration;
 
 use api::skein_v1::{CredentialInfo, LEGACY_CREDENTIALS};
@@ -19,6 +21,9 @@ use crate::timing;
 
 /// The prefix of the records; the ID follows. A record with the ID `legacy` means that those are revoked.
 pub const PREFIX: &str = "u/";
+pub const MAX_GROUPS: usize = 32;
+/// The limit for the name of a user or group.
+pub const MAX_NAME_BYTES: usize = 253;
 /// The key of [`User::extra`] under which Kubernetes identifies a credential.
 const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 /// The hex digits of a certificate's fingerprint that form its ID.
@@ -34,13 +39,19 @@ pub fn key(id: &str) -> String {
     format!("{PREFIX}{id}")
 }
 
+/// The ID of the certificate with this fingerprint.
+pub fn id_of(fingerprint: &str) -> &str {
+    fingerprint.get(..ID_DIGITS).unwrap_or(fingerprint)
+}
+
 /// One credential, as stored in JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
     #[serde(flatten)]
     pub info: CredentialInfo,
-    /// The UID of its User, so that a later user of the same name does not inherit it. Empty for an administrator's.
+    /// The UID of its User, so that a later user of the same name does not inherit it. Empty for an administrator's,
+    /// and for a requested one whose name no User has.
     pub user_uid: String,
 }
 
@@ -56,6 +67,15 @@ impl Record {
 
     fn has_user(&self, view: &View) -> bool {
         self.user_uid.is_empty() || uid_of(view, &self.info.user).is_some_and(|uid| uid == self.user_uid)
+    }
+
+    /// Stores the credential of a CertificateSigningRequest, which needs no User.
+    pub fn plan_requested(info: CredentialInfo, view: &View) -> TransactionBuilder {
+        let user_key = user_key(&info.user);
+        let user_uid = uid_of(view, &info.user).unwrap_or_default();
+
+        // A User that appears meanwhile would not adopt the record.
+        Record { info, user_uid }.plan_write(view).expect_unchanged(&user_key, view.get(user_key.as_bytes()))
     }
 
     /// Stores it, and deletes the records of removed users and those that expired first.
@@ -131,7 +151,7 @@ pub struct Certificate {
 
 impl Certificate {
     pub fn id(&self) -> &str {
-        self.fingerprint.get(..ID_DIGITS).unwrap_or(&self.fingerprint)
+        id_of(&self.fingerprint)
     }
 
     /// Recorded certificates have no groups in their subject.

@@ -202,6 +202,16 @@ pub fn default_objects() -> Vec<(&'static Kind, Object)> {
         }
     }
 
+    for signer in ["kube-apiserver-client", "kube-apiserver-client-kubelet", "kubelet-serving"] {
+        let mut approver = rules(&[("approve", "certificates.k8s.io", "signers")]);
+        for rule in &mut approver {
+            rule.resource_names = vec![format!("kubernetes.io/{signer}")];
+        }
+
+        let name = format!("system:certificates.k8s.io:{signer}-approver");
+        objects.push(object(ClusterRole::KIND, &name, json!({"rules": approver})));
+    }
+
     // Charts of API extensions and metrics proxies bind this role.
     let mut reader = rules(&[(READ, "", "configmaps")]);
     for rule in &mut reader {

@@ -2,6 +2,8 @@
 //!
 //! Membership is determined by the replicated member list, not by certificates.
 
+pub mod requests;
+
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -12,7 +14,7 @@ use rcgen::{
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use sha2::{Digest, Sha256};
-use x509_parser::extensions::GeneralName;
+use x509_parser::extensions::{GeneralName, ParsedExtension};
 use zeroize::Zeroize;
 
 /// The server name in every member's certificate, which members verify regardless of the address.
@@ -82,14 +84,14 @@ impl Authority {
         lifetime: Duration,
     ) -> Result<String, PkiError> {
         let mut csr = CertificateSigningRequestParams::from_pem(request)?;
-        let mut params = CertificateParams::new([&server_names(name), extra_names].concat())?;
+        let mut params = leaf_params([&server_names(name), extra_names].concat())?;
         params.distinguished_name.push(DnType::CommonName, format!("system:node:{name}"));
         params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
 
-        set_validity(&mut params, now, i64::try_from(lifetime.as_secs()).unwrap_or(DAY_S));
+        set_validity(&mut params, now, BACKDATED_S, i64::try_from(lifetime.as_secs()).unwrap_or(DAY_S));
         csr.params = params;
 
         Ok(csr.signed_by(&self.issuer()?)?.pem())
@@ -114,7 +116,7 @@ impl Authority {
         lifetime_s: i64,
     ) -> Result<Credential, PkiError> {
         let key = KeyPair::generate()?;
-        let mut params = CertificateParams::default();
+        let mut params = leaf_params(Vec::new())?;
         params.distinguished_name.push(DnType::CommonName, user);
         for group in groups {
             params.distinguished_name.push(DnType::OrganizationName, *group);
@@ -122,7 +124,7 @@ impl Authority {
 
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        set_validity(&mut params, now, lifetime_s);
+        set_validity(&mut params, now, BACKDATED_S, lifetime_s);
 
         let certificate = params.signed_by(&key, &self.issuer()?)?.pem();
         Ok(Credential { certificate, key: key.serialize_pem() })
@@ -140,6 +142,15 @@ impl Authority {
     }
 }
 
+/// What all certificates that the CA signs have in common.
+fn leaf_params(alternative_names: Vec<String>) -> Result<CertificateParams, PkiError> {
+    let mut params = CertificateParams::new(alternative_names)?;
+    // Strict verifiers require it, such as that of Python 3.13 and later.
+    params.use_authority_key_identifier_extension = true;
+
+    Ok(params)
+}
+
 fn server_names(name: &str) -> Vec<String> {
     [
         SERVER_NAME,
@@ -155,12 +166,12 @@ fn server_names(name: &str) -> Vec<String> {
     .to_vec()
 }
 
-fn set_validity(params: &mut CertificateParams, now: jiff::Timestamp, seconds: i64) {
+fn set_validity(params: &mut CertificateParams, now: jiff::Timestamp, backdated_s: i64, seconds: i64) {
     let at = |seconds: i64| {
         let unix = std::time::Duration::from_secs(u64::try_from(now.as_second() + seconds).unwrap_or(0));
         rcgen::date_time_ymd(1970, 1, 1) + unix
     };
-    params.not_before = at(-BACKDATED_S);
+    params.not_before = at(-backdated_s);
     params.not_after = at(seconds);
 }
 
@@ -224,6 +235,14 @@ pub fn covers_address(certificate: &CertificateDer<'_>, address: IpAddr) -> bool
 /// Whether a certificate covers the cluster's registry. Those of older releases do not.
 pub fn covers_registry(certificate: &CertificateDer<'_>) -> bool {
     covers_name(certificate, REGISTRY_NAME)
+}
+
+/// Whether a certificate names the key of its CA. Those of older releases do not.
+pub fn identifies_authority(certificate: &CertificateDer<'_>) -> bool {
+    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
+    let mut extensions = parsed.iter_extensions().map(|extension| extension.parsed_extension());
+
+    extensions.any(|extension| matches!(extension, ParsedExtension::AuthorityKeyIdentifier(_)))
 }
 
 /// Whether a certificate lists this DNS name or IP address.
@@ -340,6 +359,18 @@ mod tests {
             (name.as_str(), groups.as_slice()),
             ("system:node:host1", &["system:nodes".to_string()][..])
         );
+    }
+
+    #[test]
+    fn signed_certificates_identify_their_authority() {
+        let now = jiff::Timestamp::from_second(1_800_000_000).unwrap();
+        let ca = Authority::create("test").unwrap();
+        let key = new_key().unwrap();
+        let identifies = |pem: &str| identifies_authority(&certificate_der(pem).unwrap());
+
+        assert!(identifies(&ca.sign_member(&signing_request(&key).unwrap(), "a", &[], now, WEEK).unwrap()));
+        assert!(identifies(&ca.sign_client("ann", &[], now).unwrap().certificate));
+        assert!(!identifies(&self_signed_certificate(&key).unwrap()));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 
 use crate::definitions::keywords::Form;
 use crate::document::Document;
-use crate::schema::{Field, Schema, Shape, Type};
+use crate::schema::{Field, Number, Schema, Shape, Type};
 use wire::Part;
 
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
@@ -94,8 +94,10 @@ fn read_message(
             if numbering.is_zero_explicit || is_set(field, &value) {
                 into.insert(field.name.clone(), value);
             }
-        } else if within == 0 && numbered_fields.any(|(_, numbering)| numbering.within == number) {
-            read_message(kind, number, part, into)?;
+        } else if let Some(inlined) = Number::inlined(within, number)
+            && numbered_fields.any(|(_, numbering)| numbering.within == inlined)
+        {
+            read_message(kind, inlined, part, into)?;
         }
     }
 
@@ -152,7 +154,11 @@ fn read(shape: &Shape, part: Part<'_>, earlier: Option<Value>) -> Result<Value, 
         }
         Shape::Map(item) => {
             let mut entries = map(earlier);
-            entries.insert(part.field(1)?.text()?.into(), read(item, part.field(2)?, None)?);
+            let value = match **item {
+                Shape::List(_) => read_wrapped_list(item, part.field(2)?)?,
+                _ => read(item, part.field(2)?, None)?,
+            };
+            entries.insert(part.field(1)?.text()?.into(), value);
             entries.into()
         }
         Shape::Type(name) => {
@@ -163,6 +169,18 @@ fn read(shape: &Shape, part: Part<'_>, earlier: Option<Value>) -> Result<Value, 
             fields.into()
         }
     })
+}
+
+/// A map's value cannot be a list, so it is a message with the list in field 1.
+fn read_wrapped_list(shape: &Shape, mut message: Part<'_>) -> Result<Value, ProtobufError> {
+    let mut items = Value::Array(Vec::new());
+    while let Some((number, part)) = message.next()? {
+        if number == 1 {
+            items = read(shape, part, Some(items))?;
+        }
+    }
+
+    Ok(items)
 }
 
 /// Seconds (1) and nanoseconds (2) since 1970; an empty message is an unset time. JSON has second or

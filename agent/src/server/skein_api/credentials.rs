@@ -12,8 +12,8 @@ use raft_store::View;
 use serde_json::{Value, json};
 
 use super::read_json;
-use crate::access::credentials::{self, Certificate, Record};
-use crate::access::{Caller, MASTERS, User};
+use crate::access::credentials::{self, MAX_GROUPS, MAX_NAME_BYTES, Record};
+use crate::access::{Caller, MASTERS};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity::pki::{self, Credential};
@@ -27,8 +27,6 @@ use crate::server::{ApiServer, permissions};
 
 const YEAR_S: u64 = 365 * 86_400;
 const MAX_LIFETIME_S: u64 = 10 * YEAR_S;
-const MAX_GROUPS: usize = 32;
-const MAX_GROUP_BYTES: usize = 253;
 /// The most nodes that a kubeconfig lists besides its server.
 const MAX_OTHER_SERVERS: usize = 9;
 
@@ -76,7 +74,7 @@ pub async fn create(
 
 fn validate(user: Option<&str>, NewCredential { groups, ttl_seconds }: &NewCredential) -> Result<(), String> {
     let is_invalid = |group: &&String| {
-        !(1..=MAX_GROUP_BYTES).contains(&group.len())
+        !(1..=MAX_NAME_BYTES).contains(&group.len())
             || group.contains(char::is_control)
             || matches!(group.as_str(), "system:nodes" | "system:unauthenticated")
     };
@@ -119,9 +117,8 @@ async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, credenti
     let der = pki::certificate_der(&signed_credential.certificate).map_err(to_error)?;
     let (not_before, expires) = pki::validity(&der).map_err(to_error)?;
 
-    let certificate = Certificate { fingerprint: pki::fingerprint(&der), subject: User::default() };
     let info = CredentialInfo {
-        id: certificate.id().into(),
+        id: credentials::id_of(&pki::fingerprint(&der)).into(),
         user: name.into(),
         groups,
         issued_by: caller.user.name.clone(),

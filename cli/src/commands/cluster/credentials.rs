@@ -1,4 +1,4 @@
-//! `skein credential`: lists and revokes the certificates that `skein kubeconfig` has issued.
+//! `skein credential`: lists and revokes the certificates of `skein kubeconfig` and of CertificateSigningRequests.
 
 use api::skein_v1::{CredentialInfo, CredentialList, Endpoint, LEGACY_CREDENTIALS};
 use clap::Subcommand;

@@ -30,6 +30,14 @@ fn a_config_map_decodes_with_string_and_binary_data() {
 }
 
 #[test]
+fn a_list_in_a_map_is_unwrapped() {
+    let entry = [field(1, b"key"), field(2, &[field(1, b"a"), field(1, b"b")].concat())].concat();
+    let request = body("certificates.k8s.io/v1", "CertificateSigningRequest", &field(2, &field(6, &entry)));
+
+    assert_eq!(decode(&request).unwrap()["spec"], json!({"extra": {"key": ["a", "b"]}}));
+}
+
+#[test]
 fn only_explicit_zeros_are_kept() {
     let labels = json!({"app": "web"});
     let container =
@@ -83,6 +91,23 @@ fn fields_of_an_embedded_message_are_inlined() {
         "securityContext": {"supplementalGroups": [7, 8, 129]},
     });
     assert_eq!(pod["spec"], expected);
+}
+
+#[test]
+fn fields_of_a_twice_embedded_message_are_inlined() {
+    // resourceNames (1), and ruleWithOperations (2) with operations (1) and rule (2).
+    let rule = [field(1, b"apps"), field(2, b"v1"), field(3, b"deployments")].concat();
+    let named_rule = [field(1, b"web"), field(2, &[field(1, b"CREATE"), field(2, &rule)].concat())].concat();
+
+    // spec (2): matchConstraints (2): resourceRules (3).
+    let object = field(2, &field(2, &field(3, &named_rule)));
+    let policy =
+        decode(&body("admissionregistration.k8s.io/v1", "ValidatingAdmissionPolicy", &object)).unwrap();
+    let expected = json!([{
+        "resourceNames": ["web"], "operations": ["CREATE"],
+        "apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments"],
+    }]);
+    assert_eq!(policy["spec"]["matchConstraints"]["resourceRules"], expected);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Users and their credentials, and the CLI on a machine that is not a node.
 
+mod signing_requests;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -168,6 +170,9 @@ fn remote_users_and_credentials() {
         registry_admin_has_no_api_rights(world),
         issuing_needs_the_right_to_impersonate(&ann),
         revocation_and_expiry_end_open_streams(world),
+        signing_requests::approved_request_becomes_a_revocable_credential(&ann),
+        signing_requests::reserved_identities_fail_and_other_signers_wait(&ann),
+        signing_requests::every_certificate_is_listed_after_the_leader_is_killed(world),
         cli_fails_over(&ann),
         restore_keeps_users_but_no_credentials(world),
     ]);

@@ -247,6 +247,57 @@ csi-volume:
     metadata: *global
     spec: {storageClassName: other, capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], csi: {driver: a.test, volumeHandle: a}}
 csi-driver: {path: /apis/storage.k8s.io/v1/csidrivers, type: storage.v1.CSIDriver, skip: [metadata], body: {kind: CSIDriver, metadata: *global, spec: {}}}
+csi-node:
+  path: /apis/storage.k8s.io/v1/csinodes
+  type: storage.v1.CSINode
+  skip: [metadata]
+  body: {kind: CSINode, metadata: *global, spec: {drivers: [{name: a.test, nodeID: a, topologyKeys: [a.test/zone], allocatable: {count: 1}}]}}
+storage-capacity:
+  path: storage.k8s.io/v1/csistoragecapacities
+  type: storage.v1.CSIStorageCapacity
+  skip: [metadata]
+  body: {kind: CSIStorageCapacity, metadata: *meta, storageClassName: a, nodeTopology: *selector}
+volume-attachment:
+  path: /apis/storage.k8s.io/v1/volumeattachments
+  type: storage.v1.VolumeAttachment
+  skip: [metadata]
+  body: {kind: VolumeAttachment, metadata: *global, spec: {attacher: a.test, nodeName: a, source: {persistentVolumeName: a}}}
+attributes-class:
+  path: /apis/storage.k8s.io/v1/volumeattributesclasses
+  type: storage.v1.VolumeAttributesClass
+  skip: [metadata]
+  body: {kind: VolumeAttributesClass, metadata: *global, driverName: a.test, parameters: {a: b}}
+flow-schema:
+  path: /apis/flowcontrol.apiserver.k8s.io/v1/flowschemas
+  type: flowcontrol.v1.FlowSchema
+  skip: [metadata]
+  body:
+    kind: FlowSchema
+    metadata: *global
+    spec:
+      priorityLevelConfiguration: {name: exempt}
+      distinguisherMethod: {type: ByUser}
+      rules:
+        - subjects: [{kind: User, user: {name: nobody}}, {kind: ServiceAccount, serviceAccount: {namespace: a, name: "*"}}]
+          resourceRules: [{verbs: [get], apiGroups: ["*"], resources: [pods], namespaces: [a]}]
+          nonResourceRules: [{verbs: ["*"], nonResourceURLs: [/a/*]}]
+priority-level:
+  path: /apis/flowcontrol.apiserver.k8s.io/v1/prioritylevelconfigurations
+  type: flowcontrol.v1.PriorityLevelConfiguration
+  skip: [metadata]
+  body: {kind: PriorityLevelConfiguration, metadata: *global, spec: {type: Limited, limited: {limitResponse: {type: Queue, queuing: {}}}}}
+service-range:
+  path: /apis/networking.k8s.io/v1/servicecidrs
+  type: networking.v1.ServiceCIDR
+  # Patches would race with the controller that adds a finalizer.
+  patched: false
+  skip: [metadata]
+  body: {kind: ServiceCIDR, metadata: *global, spec: {cidrs: [10.43.255.0/24]}}
+address:
+  path: /apis/networking.k8s.io/v1/ipaddresses
+  type: networking.v1.IPAddress
+  skip: [metadata]
+  body: {kind: IPAddress, metadata: {name: 192.0.2.1}, spec: {parentRef: {resource: things, name: a}}}
 storage-class:
   path: /apis/storage.k8s.io/v1/storageclasses
   type: storage.v1.StorageClass
@@ -348,6 +399,26 @@ validating-webhook:
   type: admissionregistration.v1.ValidatingWebhookConfiguration
   skip: [metadata]
   body: {kind: ValidatingWebhookConfiguration, metadata: *global, webhooks: *webhooks}
+# This policy has no binding, and this binding has no policy.
+admission-policy:
+  path: /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies
+  type: admissionregistration.v1.ValidatingAdmissionPolicy
+  patched: false
+  skip: [metadata]
+  body:
+    kind: ValidatingAdmissionPolicy
+    metadata: *global
+    spec:
+      matchConstraints: {resourceRules: [{operations: [CREATE], apiGroups: [none.test], apiVersions: [v1], resources: [things]}]}
+      validations: [{expression: "true"}]
+admission-policy-binding:
+  path: /apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings
+  type: admissionregistration.v1.ValidatingAdmissionPolicyBinding
+  skip: [metadata]
+  body:
+    kind: ValidatingAdmissionPolicyBinding
+    metadata: *global
+    spec: {policyName: none, validationActions: [Audit], paramRef: {name: a, parameterNotFoundAction: Allow}}
 api-service:
   path: /apis/apiregistration.k8s.io/v1/apiservices
   type: apiregistration.v1.APIService

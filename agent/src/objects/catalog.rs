@@ -57,10 +57,10 @@ impl Catalog {
         view.prefix(prefix.as_bytes(), None).filter_map(|entry| self.get_or_parse(view, entry)).collect()
     }
 
-    /// The kind that a path names. An established definition replaces the built-in kind with the same resource.
+    /// The kind that a path names. An established definition replaces the built-in kind with the same resource:
+    /// one of cert-manager's, or one that was stored before a release added the kind.
     pub fn resolve(&self, view: &View, group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
-        let definition =
-            definitions::may_define(group, plural).then(|| self.get(view, group, plural)).flatten();
+        let definition = if group.contains('.') { self.get(view, group, plural) } else { None };
         match definition
             .filter(|definition| status::is_condition_true(&definition.summary, status::ESTABLISHED))
         {

@@ -15,6 +15,7 @@ const GROUP_ORDER: &[&str] = &[
     "authorization.k8s.io",
     "autoscaling",
     "batch",
+    "certificates.k8s.io",
     "networking.k8s.io",
     "policy",
     "rbac.authorization.k8s.io",
@@ -25,6 +26,7 @@ const GROUP_ORDER: &[&str] = &[
     "coordination.k8s.io",
     "node.k8s.io",
     "discovery.k8s.io",
+    "flowcontrol.apiserver.k8s.io",
 ];
 
 /// The served kinds. The order of the groups decides which one an ambiguous name means.
@@ -45,6 +47,10 @@ impl Discovery {
         kinds.extend(custom);
 
         Discovery(kinds)
+    }
+
+    pub(crate) fn kinds(&self) -> &[&'static Kind] {
+        &self.0
     }
 
     pub(crate) fn kinds_of(&self, group: &str, version: &str) -> impl Iterator<Item = &'static Kind> {
@@ -149,6 +155,7 @@ fn subresource_kind(row: &Kind, subresource: &str) -> (&'static str, &'static st
     match subresource {
         "scale" => ("autoscaling", "v1", "Scale"),
         "attach" => ("", "v1", "PodAttachOptions"),
+        "binding" => ("", "v1", "Binding"),
         "eviction" => ("policy", "v1", "Eviction"),
         "exec" => ("", "v1", "PodExecOptions"),
         "portforward" => ("", "v1", "PodPortForwardOptions"),
@@ -164,7 +171,7 @@ fn subresource_verbs(subresource: &str) -> &'static [&'static str] {
     match subresource {
         "log" => &["get"],
         "attach" | "exec" | "portforward" => &["create", "get"],
-        "eviction" | "token" => &["create"],
+        "binding" | "eviction" | "token" => &["create"],
         "finalize" => &["update"],
         "proxy" => &["create", "delete", "get", "patch", "update"],
         _ => &["get", "patch", "update"],

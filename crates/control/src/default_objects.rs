@@ -1,9 +1,11 @@
 //! Creates the default objects, and recreates them if they are deleted: each namespace's service account and
-//! CA certificate, the default network, the `kube-dns` Service, and the system priority classes.
+//! CA certificate, the default network, the ServiceCIDR, the `kube-dns` Service, and the system priority classes.
 
 use api::kinds::Kind;
 use api::network::{Network, SETTINGS_NAMESPACE};
-use api::typed::{self, ConfigMap, PriorityClass, Service, ServiceAccount};
+use api::typed::{
+    self, ConfigMap, CustomResourceDefinition, PriorityClass, Service, ServiceAccount, ServiceCIDR,
+};
 use api::{Object, dns, service_accounts};
 use serde_json::{Value, json};
 
@@ -15,6 +17,9 @@ use crate::features;
 /// The objects of every namespace, by kind and name.
 const NAMESPACE_OBJECTS: [(&Kind, &str); 2] =
     [(ServiceAccount::KIND, service_accounts::DEFAULT), (ConfigMap::KIND, service_accounts::ROOT_CA)];
+
+/// The name of the ServiceCIDR that reports the Service range.
+const SERVICE_RANGE: &str = "kubernetes";
 
 /// Whether a namespace may have a default object of this kind and name.
 pub fn is_default_object(kind: &Kind, name: &str) -> bool {
@@ -90,6 +95,37 @@ pub fn create_default_network(cx: &Context<'_>) -> Step {
     if cx.cached(&ObjectKey::new(typed::Network::KIND, "", &name)).is_none() {
         let spec = json!({"cidr": cidr.to_string(), "vni": vni, "blockSize": block_size});
         create(cx, typed::Network::KIND, "", json!({"metadata": {"name": name}, "spec": spec}), &mut step);
+    }
+
+    step
+}
+
+/// Whether a change of this object may require creating the ServiceCIDR.
+pub fn affects_service_range(kind: &Kind, name: &str) -> bool {
+    (kind == ServiceCIDR::KIND && name == SERVICE_RANGE)
+        || (kind == CustomResourceDefinition::KIND && name == ServiceCIDR::KIND.resource())
+}
+
+/// Creates the ServiceCIDR, unless a definition from before the kind was built in has its name.
+pub fn create_service_range(cx: &Context<'_>) -> Step {
+    let mut step = Step::default();
+    let key = ObjectKey::new(ServiceCIDR::KIND, "", SERVICE_RANGE);
+    let definition_key = ObjectKey::new(CustomResourceDefinition::KIND, "", &ServiceCIDR::KIND.resource());
+
+    if cx.version >= features::LISTED_KINDS
+        && cx.cached(&key).is_none()
+        && cx.cached(&definition_key).is_none()
+    {
+        let ready = json!({
+            "type": "Ready", "status": "True", "reason": "", "lastTransitionTime": cx.time(),
+            "message": "Services get their addresses from this range",
+        });
+        let range = json!({
+            "metadata": {"name": SERVICE_RANGE},
+            "spec": {"cidrs": [cx.network.service_cidr.to_string()]},
+            "status": {"conditions": [ready]},
+        });
+        create(cx, ServiceCIDR::KIND, "", range, &mut step);
     }
 
     step

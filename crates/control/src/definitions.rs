@@ -70,12 +70,18 @@ pub fn expand_summaries(step: &mut Step, view: &View) {
 
 /// The key and kind of any stored object whose kind is known.
 pub fn parse_key(cache: &Cache, bytes: &[u8]) -> Option<(ObjectKey, &'static Kind)> {
-    ObjectKey::parse(bytes).or_else(|| {
+    let parse_custom = || {
         let text = std::str::from_utf8(bytes).ok()?;
         let (group, plural) = keys::resource(text)?;
         let kind = cache.custom_kind(&definitions::key(group, plural))?;
         Some((ObjectKey::from_store_key(text), kind))
-    })
+    };
+
+    match ObjectKey::parse(bytes) {
+        // A definition that is older than the built-in kind of its name keeps its objects.
+        Some((key, kind)) if status::is_protected(kind.group) => parse_custom().or(Some((key, kind))),
+        builtin => builtin.or_else(parse_custom),
+    }
 }
 
 fn definitions_in_group<'a>(

@@ -22,7 +22,10 @@ pub fn check(old: Option<&Object>, new: &Object) -> Vec<Cause> {
         ));
     }
 
-    check_group(spec, &mut causes);
+    // A definition stays valid when a later release builds in a kind of its name.
+    if old.is_none_or(|old| CustomResourceDefinition::of(old).spec().names().kind() != spec.names().kind()) {
+        check_group(spec, &mut causes);
+    }
     if !["Cluster", "Namespaced"].contains(&spec.scope()) {
         causes.push(Cause::not_supported("spec.scope", spec.scope(), &["Cluster", "Namespaced"]));
     }

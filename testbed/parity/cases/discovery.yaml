@@ -8,6 +8,9 @@ apps: {GET: /apis/apps/v1}
 batch: {GET: /apis/batch/v1}
 networking: {GET: /apis/networking.k8s.io/v1}
 policy: {GET: /apis/policy/v1}
+certificates: {GET: /apis/certificates.k8s.io/v1}
+flow-control: {GET: /apis/flowcontrol.apiserver.k8s.io/v1}
+storage: {GET: /apis/storage.k8s.io/v1}
 rbac: {GET: /apis/rbac.authorization.k8s.io/v1}
 authentication: {GET: /apis/authentication.k8s.io/v1}
 authorization: {GET: /apis/authorization.k8s.io/v1}

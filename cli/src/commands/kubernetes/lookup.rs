@@ -11,7 +11,8 @@ use crate::client::{Client, escape};
 use crate::commands::CommandError;
 
 /// Kinds that controllers create, usually with their owner's name.
-const DERIVED_KINDS: [&str; 5] = ["Endpoints", "EndpointSlice", "Event", "ReplicaSet", "ControllerRevision"];
+const DERIVED_KINDS: [&str; 7] =
+    ["Endpoints", "EndpointSlice", "Event", "ReplicaSet", "ControllerRevision", "CSINode", "ServiceCIDR"];
 
 /// An error message lists at most this many kinds.
 const MAX_LISTED_KINDS: usize = 5;

@@ -68,3 +68,50 @@ fn system_priority_classes_are_created_and_restored() {
     fixture.settle();
     assert_eq!(fixture.list("PriorityClass").len(), 2);
 }
+
+#[test]
+fn service_range_needs_version_6_and_is_recreated() {
+    let mut fixture = Fixture::at_version(&[], Version(5));
+    fixture.settle();
+    assert!(fixture.list("ServiceCIDR").is_empty());
+
+    fixture.propose(Command::SetVersion { version: features::LISTED_KINDS, epoch: fixture.epoch() });
+    fixture.settle();
+    let range = fixture.get("ServiceCIDR", "kubernetes").unwrap();
+    assert_eq!(range.0["spec"], json!({"cidrs": ["10.43.0.0/16"]}));
+
+    fixture.remove(&range);
+    fixture.settle();
+    assert_eq!(fixture.list("ServiceCIDR").len(), 1);
+    assert_eq!(fixture.settle(), 0);
+}
+
+#[test]
+fn earlier_definition_of_a_built_in_kind_keeps_its_objects_until_it_is_deleted() {
+    const NAME: &str = "servicecidrs.networking.k8s.io";
+
+    let mut fixture = Fixture::at_version(&[], Version(5));
+    let names = json!({"kind": "ServiceCIDR", "plural": "servicecidrs"});
+    let versions = json!([{"name": "v1", "served": true, "storage": true}]);
+    let spec =
+        json!({"group": "networking.k8s.io", "scope": "Cluster", "names": names, "versions": versions});
+    fixture.create("CustomResourceDefinition", json!({"metadata": {"name": NAME}, "spec": spec}));
+    fixture.settle();
+    let own_range = fixture
+        .create("ServiceCIDR", json!({"metadata": {"name": "own"}, "spec": {"cidrs": ["10.1.0.0/16"]}}));
+
+    fixture.propose(Command::SetVersion { version: features::LISTED_KINDS, epoch: fixture.epoch() });
+    fixture.new_leader();
+    fixture.settle();
+    let specs: Vec<_> = fixture.list("ServiceCIDR").iter().map(|range| range.0["spec"].clone()).collect();
+    assert_eq!(specs, [own_range.0["spec"].clone()]);
+
+    fixture.change("CustomResourceDefinition", NAME, |definition| {
+        definition.edit_meta().deletion_timestamp().set("2027-01-01T00:00:00Z");
+        api::definitions::mark_terminating(definition, "2027-01-01T00:00:00Z");
+    });
+    fixture.settle();
+    let names: Vec<_> = fixture.list("ServiceCIDR").iter().map(|range| range.name().to_string()).collect();
+    assert_eq!(names, ["kubernetes"]);
+    assert!(fixture.list("CustomResourceDefinition").is_empty());
+}

@@ -118,7 +118,10 @@ fn namespace_is_deleted_once_it_is_empty() {
     let mut remaining_keys: Vec<_> =
         view.prefix(b"", None).map(|entry| String::from_utf8_lossy(entry.key()).into_owned()).collect();
     remaining_keys.retain(|key| !key.contains("classes/"));
-    assert_eq!(remaining_keys, ["o/core/nodes/a", "o/skein.dev/networks/default"]);
+    assert_eq!(
+        remaining_keys,
+        ["o/core/nodes/a", "o/networking.k8s.io/servicecidrs/kubernetes", "o/skein.dev/networks/default"]
+    );
 }
 
 #[test]

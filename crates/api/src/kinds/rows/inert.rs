@@ -1,0 +1,121 @@
+//! The rows of the kinds that are stored only because programs list them.
+
+use super::{BASE, Kind};
+use crate::names::NameForm;
+use crate::tables::inert;
+use crate::validate;
+
+const INERT: Kind = Kind { namespaced: false, is_inert: true, ..BASE };
+
+const FLOW_CONTROL: Kind = Kind {
+    group: "flowcontrol.apiserver.k8s.io",
+    subresources: &["status"],
+    counts_generation: true,
+    ..INERT
+};
+
+pub(super) const FLOW_SCHEMA: Kind = Kind {
+    kind: "FlowSchema",
+    plural: "flowschemas",
+    singular: "flowschema",
+    type_name: "flowcontrol.v1.FlowSchema",
+    columns: inert::FLOW_SCHEMA,
+    cells: inert::flow_schema,
+    validate: validate::flow_control::check_schema,
+    ..FLOW_CONTROL
+};
+
+pub(super) const PRIORITY_LEVEL: Kind = Kind {
+    kind: "PriorityLevelConfiguration",
+    plural: "prioritylevelconfigurations",
+    singular: "prioritylevelconfiguration",
+    type_name: "flowcontrol.v1.PriorityLevelConfiguration",
+    columns: inert::PRIORITY_LEVEL,
+    cells: inert::priority_level,
+    validate: validate::flow_control::check_level,
+    ..FLOW_CONTROL
+};
+
+pub(super) const CSI_NODE: Kind = Kind {
+    group: "storage.k8s.io",
+    kind: "CSINode",
+    plural: "csinodes",
+    singular: "csinode",
+    type_name: "storage.v1.CSINode",
+    columns: inert::CSI_NODE,
+    cells: inert::csi_node,
+    validate: validate::csi::check_node,
+    validate_update: validate::csi::check_node_update,
+    ..INERT
+};
+
+pub(super) const STORAGE_CAPACITY: Kind = Kind {
+    group: "storage.k8s.io",
+    kind: "CSIStorageCapacity",
+    plural: "csistoragecapacities",
+    singular: "csistoragecapacity",
+    namespaced: true,
+    type_name: "storage.v1.CSIStorageCapacity",
+    columns: inert::STORAGE_CAPACITY,
+    cells: inert::storage_capacity,
+    validate: validate::csi::check_capacity,
+    validate_update: |old, new| validate::immutable_fields(old, new, &["nodeTopology", "storageClassName"]),
+    ..INERT
+};
+
+pub(super) const VOLUME_ATTACHMENT: Kind = Kind {
+    group: "storage.k8s.io",
+    kind: "VolumeAttachment",
+    plural: "volumeattachments",
+    singular: "volumeattachment",
+    subresources: &["status"],
+    type_name: "storage.v1.VolumeAttachment",
+    columns: inert::VOLUME_ATTACHMENT,
+    cells: inert::volume_attachment,
+    validate: validate::csi::check_attachment,
+    validate_update: validate::csi::check_attachment_update,
+    ..INERT
+};
+
+pub(super) const ATTRIBUTES_CLASS: Kind = Kind {
+    group: "storage.k8s.io",
+    kind: "VolumeAttributesClass",
+    plural: "volumeattributesclasses",
+    singular: "volumeattributesclass",
+    short_names: &["vac"],
+    type_name: "storage.v1.VolumeAttributesClass",
+    columns: inert::ATTRIBUTES_CLASS,
+    cells: inert::attributes_class,
+    validate: validate::csi::check_attributes_class,
+    validate_update: |old, new| validate::immutable_fields(old, new, &["driverName", "parameters"]),
+    ..INERT
+};
+
+pub(super) const SERVICE_CIDR: Kind = Kind {
+    group: "networking.k8s.io",
+    kind: "ServiceCIDR",
+    plural: "servicecidrs",
+    singular: "servicecidr",
+    subresources: &["status"],
+    type_name: "networking.v1.ServiceCIDR",
+    columns: inert::SERVICE_CIDR,
+    cells: inert::service_cidr,
+    validate: validate::service_ranges::check_range,
+    validate_update: validate::service_ranges::check_range_update,
+    ..INERT
+};
+
+pub(super) const IP_ADDRESS: Kind = Kind {
+    group: "networking.k8s.io",
+    kind: "IPAddress",
+    plural: "ipaddresses",
+    singular: "ipaddress",
+    short_names: &["ip"],
+    name_form: NameForm::PathSegment,
+    type_name: "networking.v1.IPAddress",
+    columns: inert::IP_ADDRESS,
+    cells: inert::ip_address,
+    validate: validate::service_ranges::check_address,
+    validate_update: validate::service_ranges::check_address_update,
+    ..INERT
+};

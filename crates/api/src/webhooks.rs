@@ -6,12 +6,15 @@ use crate::kinds::Kind;
 use crate::object::Object;
 use crate::selector::LabelSelector;
 use crate::typed::{
-    List, MutatingWebhook, MutatingWebhookConfiguration, Namespace, RuleWithOperations,
-    ValidatingWebhookConfiguration,
+    self, List, MutatingWebhook, MutatingWebhookConfiguration, Namespace, RuleWithOperations,
+    ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding, ValidatingWebhookConfiguration,
 };
 
 /// The kinds that configure webhooks. No webhook sees them, so a broken configuration can always be deleted.
 pub const KINDS: [&Kind; 2] = [MutatingWebhookConfiguration::KIND, ValidatingWebhookConfiguration::KIND];
+/// The kinds that configure policies. No policy or webhook sees them, so a broken policy can always be deleted.
+pub const POLICY_KINDS: [&Kind; 2] =
+    [ValidatingAdmissionPolicy::KIND, ValidatingAdmissionPolicyBinding::KIND];
 /// The versions of `AdmissionReview` that can be sent. They have the same fields.
 pub const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
@@ -56,17 +59,22 @@ pub struct Action<'a> {
 impl Action<'_> {
     /// The version in which the webhook's rules ask for this request; `None` if they do not.
     pub fn version_for(&self, webhook: Webhook<'_>) -> Option<&'static Kind> {
-        if KINDS.contains(&self.kind) {
+        if KINDS.contains(&self.kind) || POLICY_KINDS.contains(&self.kind) {
             return None;
         }
 
-        let other_versions =
-            self.equivalents.iter().copied().filter(|_| webhook.match_policy() != Some("Exact"));
-        let mut versions = std::iter::once(self.kind).chain(other_versions);
-        versions.find(|kind| webhook.rules().any(|rule| self.matches(rule, kind)))
+        self.versions(webhook.match_policy())
+            .find(|kind| webhook.rules().any(|rule| self.matches(rule, kind)))
     }
 
-    fn matches(&self, rule: RuleWithOperations<'_>, kind: &Kind) -> bool {
+    /// The versions that rules with this `matchPolicy` are compared with, the requested one first.
+    pub(crate) fn versions(&self, match_policy: Option<&str>) -> impl Iterator<Item = &'static Kind> {
+        let other_versions = if match_policy == Some("Exact") { &[] } else { self.equivalents };
+
+        std::iter::once(self.kind).chain(other_versions.iter().copied())
+    }
+
+    pub(crate) fn matches(&self, rule: RuleWithOperations<'_>, kind: &Kind) -> bool {
         let matches_pattern = |pattern: &str, value: &str| pattern == "*" || pattern == value;
         let is_resource = |pattern: &str| {
             let (resource, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
@@ -89,15 +97,25 @@ pub fn selects(
     namespace: Option<&Object>,
     objects: [Option<&Object>; 2],
 ) -> bool {
+    labels_match([webhook.namespace_selector(), webhook.object_selector()], kind, namespace, objects)
+}
+
+/// Like [`selects`], for any namespace selector and object selector.
+pub(crate) fn labels_match(
+    [namespace_selector, object_selector]: [typed::LabelSelector<'_>; 2],
+    kind: &Kind,
+    namespace: Option<&Object>,
+    objects: [Option<&Object>; 2],
+) -> bool {
     // A stored selector is valid. If one were not, the webhook should see too much rather than too little.
     let selector = |value: &Value| LabelSelector::from_object(value).unwrap_or(LabelSelector(Vec::new()));
     let mut objects = objects.into_iter().flatten();
     let namespace = if kind == Namespace::KIND { objects.clone().next() } else { namespace };
-    let by_object = selector(webhook.object_selector().json());
+    let by_object = selector(object_selector.json());
     let has_labels = |object: &Object| object.meta().exists() && by_object.matches(object.labels());
 
     namespace.is_none_or(|namespace| {
-        selector(webhook.namespace_selector().json()).matches(Some(&labels_of_namespace(namespace)))
+        selector(namespace_selector.json()).matches(Some(&labels_of_namespace(namespace)))
     }) && (by_object.is_empty() || objects.any(has_labels))
 }
 
@@ -161,6 +179,7 @@ mod tests {
             ("*", "Cluster", Pod::KIND, "", false),
             ("*", "Cluster", Node::KIND, "", true),
             ("*/*", "*", KINDS[0], "", false),
+            ("*/*", "*", POLICY_KINDS[0], "", false),
         ] {
             let action = Action { operation: Operation::Create, kind, subresource, equivalents: &[] };
             let version = action.version_for(Webhook::new(&webhook(resource, "*", scope)));

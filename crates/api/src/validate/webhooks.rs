@@ -6,7 +6,8 @@ use crate::errors::Cause;
 use crate::names::{self, NameForm};
 use crate::object::Object;
 use crate::typed::{
-    APIService, LabelSelector, List, RuleWithOperations, ServiceReference, WebhookClientConfig,
+    APIService, LabelSelector, List, MatchCondition, RuleWithOperations, ServiceReference,
+    WebhookClientConfig,
 };
 use crate::webhooks::{self, REVIEW_VERSIONS, Url, Webhook};
 
@@ -62,7 +63,7 @@ fn check_webhook(at: &str, webhook: Webhook<'_>, causes: &mut Vec<Cause>) {
     check_selector(&format!("{at}.namespaceSelector"), webhook.namespace_selector(), causes);
     check_selector(&format!("{at}.objectSelector"), webhook.object_selector(), causes);
     causes.extend(check_client_config(&format!("{at}.clientConfig"), webhook.client_config()));
-    check_conditions(&format!("{at}.matchConditions"), webhook, causes);
+    check_conditions(&format!("{at}.matchConditions"), webhook.match_conditions(), causes);
 
     let field = format!("{at}.admissionReviewVersions");
     let mut versions = webhook.admission_review_versions();
@@ -74,7 +75,7 @@ fn check_webhook(at: &str, webhook: Webhook<'_>, causes: &mut Vec<Cause>) {
     }
 }
 
-fn check_rule(at: &str, rule: RuleWithOperations<'_>, causes: &mut Vec<Cause>) {
+pub(super) fn check_rule(at: &str, rule: RuleWithOperations<'_>, causes: &mut Vec<Cause>) {
     const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
     const SCOPES: [&str; 3] = ["*", "Cluster", "Namespaced"];
 
@@ -109,7 +110,7 @@ fn check_rule(at: &str, rule: RuleWithOperations<'_>, causes: &mut Vec<Cause>) {
     causes.extend(scope.map(|scope| Cause::not_supported(&format!("{at}.scope"), scope, &SCOPES)));
 }
 
-fn check_selector(at: &str, selector: LabelSelector<'_>, causes: &mut Vec<Cause>) {
+pub(super) fn check_selector(at: &str, selector: LabelSelector<'_>, causes: &mut Vec<Cause>) {
     causes.extend(super::check_labels(&format!("{at}.matchLabels"), selector.match_labels()));
 
     for (index, expression) in selector.match_expressions().enumerate() {
@@ -142,13 +143,13 @@ pub(super) fn check_operator(at: &str, operator: &str, values: List<'_, &str>) -
     }
 }
 
-fn check_conditions(at: &str, webhook: Webhook<'_>, causes: &mut Vec<Cause>) {
-    if webhook.match_conditions().len() > MAX_CONDITIONS {
+pub(super) fn check_conditions(at: &str, conditions: List<'_, MatchCondition<'_>>, causes: &mut Vec<Cause>) {
+    if conditions.len() > MAX_CONDITIONS {
         return causes
             .push(Cause::forbidden(at, &format!("at most {MAX_CONDITIONS} conditions are allowed")));
     }
 
-    for (index, condition) in webhook.match_conditions().enumerate() {
+    for (index, condition) in conditions.clone().enumerate() {
         let field = format!("{at}[{index}].name");
         let name = condition.name();
 
@@ -160,7 +161,7 @@ fn check_conditions(at: &str, webhook: Webhook<'_>, causes: &mut Vec<Cause>) {
             causes.push(Cause::required(&field, ""));
         } else if !names::is_label_key(name) {
             causes.push(Cause::invalid(&field, &json!(name), "must have the form of a label key"));
-        } else if webhook.match_conditions().take(index).any(|other| other.name() == name) {
+        } else if conditions.clone().take(index).any(|other| other.name() == name) {
             causes.push(Cause::duplicate(&field, name));
         }
     }

@@ -82,19 +82,20 @@ impl Schema {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the thread only provides a stack, and is joined at once")]
 pub(crate) fn on_large_stack(work: impl FnOnce() -> Vec<Cause> + Send) -> Vec<Cause> {
-    let internal_error = |why: String| {
+    with_large_stack(work).unwrap_or_else(|why| {
         let message = format!("Internal error: {why}");
         vec![Cause { reason: "InternalError", message, field: causes::NO_FIELD.into() }]
-    };
+    })
+}
+
+#[expect(clippy::disallowed_methods, reason = "the thread only provides a stack, and is joined at once")]
+pub(crate) fn with_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, String> {
     std::thread::scope(|scope| {
         let builder = std::thread::Builder::new().name("schema".into()).stack_size(STACK_BYTES);
         match builder.spawn_scoped(scope, work) {
-            Ok(thread) => {
-                thread.join().unwrap_or_else(|_| internal_error("validation failed unexpectedly".into()))
-            }
-            Err(error) => internal_error(format!("cannot start a thread for validation: {error}; try again")),
+            Ok(thread) => thread.join().map_err(|_| "validation failed unexpectedly".into()),
+            Err(error) => Err(format!("cannot start a thread for validation: {error}; try again")),
         }
     })
 }

@@ -21,7 +21,7 @@ pub fn check(
 ) -> Result<u64, String> {
     let self_type = sizes.type_of(node).ok_or("a field without a type cannot have rules")?;
     let old = if optional_old { self_type.clone().optional() } else { self_type.clone() };
-    let (ty, cost) = Checker { variables: vec![self_type, old], sizes }.check(&program.root)?;
+    let (ty, cost) = Checker { variables: vec![self_type, old], named: &[], sizes }.check(&program.root)?;
     if ty.to_string() != result.to_string() {
         return Err(format!("it must evaluate to {result}, not {ty}"));
     }
@@ -31,14 +31,27 @@ pub fn check(
 
 /// Checks a condition whose variables have no schema.
 pub fn check_untyped(program: &Program, variables: usize) -> Result<(), String> {
-    let mut checker = Checker { variables: vec![Ty::DYN; variables], sizes: &Sizes::default() };
+    let mut checker = Checker { variables: vec![Ty::DYN; variables], named: &[], sizes: &Sizes::default() };
     checker.check_condition(&program.root).map(drop)
+}
+
+/// The type of a policy's expression, given those of the variables in its slots and of the named ones.
+pub fn type_of<'a>(
+    program: &Program,
+    variables: &[Ty<'a>],
+    named: &[Ty<'a>],
+    sizes: &Sizes,
+) -> Result<Ty<'a>, String> {
+    let (ty, _) = Checker { variables: variables.to_vec(), named, sizes }.check(&program.root)?;
+
+    Ok(ty)
 }
 
 type Checked<'a> = Result<(Ty<'a>, u64), String>;
 
 struct Checker<'a, 'b> {
     variables: Vec<Ty<'a>>,
+    named: &'b [Ty<'a>],
     sizes: &'b Sizes,
 }
 
@@ -53,7 +66,7 @@ fn scan_cost(size: u64) -> u64 {
 
 fn no_overload(name: &str, types: &[Ty]) -> String {
     let types: Vec<String> = types.iter().take(8).map(Ty::to_string).collect();
-    format!("found no matching overload for '{name}' applied to ({})", shorten(&types.join(", ")))
+    format!("found no matching overload for '{name}' applied to '({})'", shorten(&types.join(", ")))
 }
 
 /// The value of an optional, or the type itself, and whether it was an optional.
@@ -77,6 +90,7 @@ impl<'a> Checker<'a, '_> {
             Expr::Bytes(bytes) => (Ty::Bytes(bytes.len() as u64), 0),
             Expr::Type(_) => (Ty::Named("type"), 1),
             Expr::Variable(slot) => (self.variables.get(*slot).cloned().unwrap_or(Ty::DYN), 1),
+            Expr::Named(index) => (self.named.get(*index).cloned().unwrap_or(Ty::DYN), 1),
             Expr::Select(select) => self.select(select)?,
             Expr::List(items) => {
                 let (item, cost) =
@@ -98,7 +112,7 @@ impl<'a> Checker<'a, '_> {
                 let (left, first_cost) = self.check(&operands[0])?;
                 let (right, second_cost) = self.check(&operands[1])?;
                 let result = binary(*operator, &left, &right);
-                let (ty, cost) = result.ok_or_else(|| no_overload(&operator.symbol(), &[left, right]))?;
+                let (ty, cost) = result.ok_or_else(|| no_overload(operator.name(), &[left, right]))?;
                 (ty, total_cost([first_cost, second_cost, cost]))
             }
             Expr::Conditional(parts) => {
@@ -173,9 +187,12 @@ impl<'a> Checker<'a, '_> {
 
         let checked_args = args.iter().map(|arg| self.check(arg)).collect::<Result<Vec<_>, _>>()?;
         let (types, costs): (Vec<Ty>, Vec<u64>) = checked_args.into_iter().unzip();
-        let overload =
-            overloads.find_map(|function| Some((function.result_type(is_method, &types)?, function.cost)));
-        let (ty, cost) = overload.ok_or_else(|| no_overload(name, &types))?;
+        let mut candidates =
+            overloads.filter_map(|function| Some((function.result_type(is_method, &types)?, function.cost)));
+        let (ty, cost) = candidates.next().ok_or_else(|| no_overload(name, &types))?;
+
+        // An argument of unknown type can fit several functions, such as `reverse` of strings and of lists.
+        let ty = if candidates.all(|(other, _)| other.fits(&ty)) { ty } else { Ty::DYN };
 
         let size = |index: usize| types.get(index).map_or(0, Ty::size);
         let (ty, call_cost) = match cost {

@@ -1,14 +1,19 @@
 //! Evaluates an expression. Every step is charged to the meter, which thus bounds both time and memory.
 
+use std::cell::OnceCell;
 use std::rc::Rc;
 
 use serde_json::Value;
 
 use super::function::Cost;
 use super::syntax::{Access, Expr, Fold, Loop, Operator, Program, Select};
-use super::value::{Entries, Error, Evaluated, Meter, Text, Val, failed, no_overload, sort};
+use super::value::{Entries, Error, Evaluated, Meter, Permission, Text, Val, failed, no_overload, sort};
 use super::{library, operators};
 use crate::schema::node::Node;
+use crate::schema::path::shorten;
+
+/// The cost of one question to the authorizer, which holds a lock that all requests need.
+const CHECK_COST: u64 = 20_000;
 
 /// What `self` and `oldSelf` are.
 #[derive(Clone, Copy)]
@@ -24,18 +29,75 @@ pub fn evaluate<'a>(program: &'a Program, bindings: Bindings<'a>, meter: &Meter)
     let bind = |value| Val::from_json(value, bindings.node, meter);
     let old = if program.uses_old_self { bindings.old.map(bind).transpose()? } else { None };
     let old = if bindings.optional_old { Val::optional(old) } else { old.unwrap_or(Val::Null) };
-    Evaluator { variables: vec![bind(bindings.new)?, old], meter }.eval(&program.root)
+    Evaluator { variables: vec![bind(bindings.new)?, old], meter, environment: None }.eval(&program.root)
 }
 
 /// Evaluates a program whose variables have no schema.
 pub fn evaluate_untyped<'a>(program: &'a Program, variables: &[&'a Value], meter: &Meter) -> Evaluated<'a> {
     let variables = variables.iter().map(|value| Val::from_json(value, Node::any(), meter));
-    Evaluator { variables: variables.collect::<Result<_, _>>()?, meter }.eval(&program.root)
+    Evaluator { variables: variables.collect::<Result<_, _>>()?, meter, environment: None }
+        .eval(&program.root)
+}
+
+/// What the expressions of an admission policy share during one evaluation of it.
+pub struct Environment<'a> {
+    variables: Vec<Val<'a>>,
+    named: Vec<Named<'a>>,
+    /// Also takes the verb.
+    authorize: &'a dyn Fn(&Permission, &str) -> bool,
+}
+
+/// One of a policy's `variables`. It is evaluated when it is first used, at the cost of that expression.
+struct Named<'a> {
+    name: &'a str,
+    program: &'a Program,
+    result: OnceCell<Evaluated<'a>>,
+}
+
+impl<'a> Environment<'a> {
+    pub fn new(
+        variables: Vec<Val<'a>>,
+        named: impl Iterator<Item = (&'a str, &'a Program)>,
+        authorize: &'a dyn Fn(&Permission, &str) -> bool,
+    ) -> Environment<'a> {
+        let named = named.map(|(name, program)| Named { name, program, result: OnceCell::new() });
+
+        Environment { variables, named: named.collect(), authorize }
+    }
+
+    pub fn evaluate(&self, program: &'a Program, meter: &Meter) -> Evaluated<'a> {
+        meter.charge_items(1)?;
+
+        Evaluator { variables: self.variables.clone(), meter, environment: Some(self) }.eval(&program.root)
+    }
+
+    fn named_value(&self, index: usize, meter: &Meter) -> Evaluated<'a> {
+        let named = self.named.get(index).ok_or_else(no_overload)?;
+        if let Some(result) = named.result.get() {
+            // An error is copied.
+            if let Err(Error::Failed(why)) = result {
+                meter.charge_bytes(why.len())?;
+            }
+            return result.clone();
+        }
+
+        let result = match self.evaluate(named.program, meter) {
+            // A later expression has a meter of its own.
+            Err(Error::TooExpensive) => return Err(Error::TooExpensive),
+            Err(Error::Failed(why)) => {
+                Err(failed(format!("composited variable {:?} fails to evaluate: {why}", shorten(named.name))))
+            }
+            Ok(value) => Ok(value),
+        };
+
+        named.result.get_or_init(|| result).clone()
+    }
 }
 
 struct Evaluator<'a, 'm> {
     variables: Vec<Val<'a>>,
     meter: &'m Meter,
+    environment: Option<&'m Environment<'a>>,
 }
 
 /// Says which operation had no overload for its operands.
@@ -65,6 +127,9 @@ impl<'a> Evaluator<'a, '_> {
             Expr::Pattern(pattern) => Val::Pattern(pattern),
             Expr::Type(name) => Val::Type(name),
             Expr::Variable(slot) => self.variables.get(*slot).cloned().unwrap_or(Val::Null),
+            Expr::Named(index) => {
+                self.environment.ok_or_else(no_overload)?.named_value(*index, self.meter)?
+            }
             Expr::Select(select) => self.select(select)?,
             Expr::List(items) => {
                 let meter = self.meter;
@@ -140,6 +205,13 @@ impl<'a> Evaluator<'a, '_> {
         }
 
         let args = args.iter().map(|arg| self.eval(arg)).collect::<Result<Vec<_>, _>>()?;
+        if let ("check", [Val::Permission(permission), Val::String(verb)], Some(environment)) =
+            (name, &args[..], self.environment)
+        {
+            self.meter.charge(CHECK_COST)?;
+            return Ok(Val::Decision((environment.authorize)(permission, verb)));
+        }
+
         for function in library::overloads(name) {
             // A prefix or suffix test reads only as much as its second argument has.
             let bytes_read = args

@@ -1,5 +1,6 @@
 //! The functions that rules can call.
 
+mod authorizer;
 mod formatting;
 mod lists;
 mod network;
@@ -24,6 +25,7 @@ pub fn overloads(name: &str) -> &'static [&'static Function] {
             lists::FUNCTIONS,
             network::FUNCTIONS,
             ordered::FUNCTIONS,
+            authorizer::FUNCTIONS,
         ];
 
         let mut by_name = BTreeMap::<_, Vec<_>>::new();

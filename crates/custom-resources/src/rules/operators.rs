@@ -34,7 +34,12 @@ pub fn index<'a>(container: &Val<'a>, key: &Val, optional: bool, meter: &Meter) 
         (Val::Optional(Some(value)), _) => return index(value, key, true, meter),
         (Val::Optional(None), _) => return Ok(Val::Optional(None)),
         (_, Some(length)) => {
-            let position = usize::try_from(key.int()?).ok().filter(|position| *position < length);
+            let position = match key {
+                Val::Uint(number) => i128::from(*number),
+                Val::Double(number) if number.fract() == 0.0 => *number as i128,
+                other => other.int()?.into(),
+            };
+            let position = usize::try_from(position).ok().filter(|position| *position < length);
             position.map(|position| container.item(position, meter)).transpose()?
         }
         _ => container.get(key, meter)?,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api::validate::policies::RESERVED_WORDS;
 use cel::IdedExpr;
 use cel::common::ast::{self, CallExpr, ComprehensionExpr, EntryExpr, LiteralValue, operators};
 use cel::parser::PrattParser;
@@ -11,14 +12,14 @@ use crate::schema::path::shorten;
 use crate::schema::pattern::Pattern;
 use crate::schema::shared::{Lazy, Pool};
 
-const MAX_TOKENS: usize = 4096;
+pub const MAX_TOKENS: usize = 4096;
 const MAX_DEPTH: usize = 128;
 
 /// The slot of `oldSelf`. `self` comes before it, and loop variables after it.
 pub const OLD_SELF: usize = 1;
 
 const NAMESPACES: [&str; 6] = ["format", "ip", "lists", "optional", "sets", "strings"];
-const TYPES: [&str; 13] = [
+const TYPES: [&str; 15] = [
     "bool",
     "bytes",
     "double",
@@ -32,29 +33,8 @@ const TYPES: [&str; 13] = [
     "uint",
     "google.protobuf.Duration",
     "google.protobuf.Timestamp",
-];
-const RESERVED: [&str; 21] = [
-    "true",
-    "false",
-    "null",
-    "in",
-    "as",
-    "break",
-    "const",
-    "continue",
-    "else",
-    "for",
-    "function",
-    "if",
-    "import",
-    "let",
-    "loop",
-    "package",
-    "namespace",
-    "return",
-    "var",
-    "void",
-    "while",
+    "net.IP",
+    "net.CIDR",
 ];
 
 /// The text of a rule or of its message.
@@ -80,6 +60,9 @@ pub struct Program {
     pub root: Expr,
     pub uses_old_self: bool,
     pub patterns: Vec<Pattern>,
+    /// The indexes of the named variables that it uses.
+    pub named_uses: Vec<usize>,
+    pub tokens: usize,
 }
 
 pub enum Expr {
@@ -94,6 +77,8 @@ pub enum Expr {
     Pattern(Pattern),
     Type(&'static str),
     Variable(usize),
+    /// One of a policy's `variables`, by its index.
+    Named(usize),
     Select(Box<Select>),
     /// The flag marks an optional item, `[?item]`.
     List(Vec<(Expr, bool)>),
@@ -169,9 +154,13 @@ const OPERATORS: [(&str, Operator); 16] = [
 ];
 
 impl Operator {
+    /// The name in CEL's own messages, such as `_+_`.
+    pub fn name(self) -> &'static str {
+        OPERATORS.iter().find(|(_, candidate)| *candidate == self).map_or("", |(name, _)| name)
+    }
+
     pub fn symbol(self) -> String {
-        let name = OPERATORS.iter().find(|(_, candidate)| *candidate == self).map_or("", |(name, _)| name);
-        name.replace(['_', '@'], "")
+        self.name().replace(['_', '@'], "")
     }
 }
 
@@ -207,10 +196,16 @@ fn parse(source: &str) -> Result<Program, String> {
 
 /// The variables take the first slots. Needs a large stack.
 pub fn parse_with(source: &str, variables: &[&'static str]) -> Result<Program, String> {
+    parse_in(source, variables, &[])
+}
+
+/// Like [`parse_with`], for an expression that can also use `variables.NAME` for each of the `named`.
+pub fn parse_in(source: &str, variables: &[&'static str], named: &[&str]) -> Result<Program, String> {
     // The parser recurses for each operator of a chain.
     let mut lexer = Lexer::new(source);
     let tokens = std::iter::repeat_with(|| lexer.lex().kind).take_while(|kind| *kind != TokenKind::TokEnd);
-    if tokens.filter(|kind| *kind != TokenKind::TokWhitespace).take(MAX_TOKENS + 1).count() > MAX_TOKENS {
+    let tokens = tokens.filter(|kind| *kind != TokenKind::TokWhitespace).take(MAX_TOKENS + 1).count();
+    if tokens > MAX_TOKENS {
         return Err(format!("it has more than {MAX_TOKENS} tokens; split it into several rules"));
     }
 
@@ -221,18 +216,27 @@ pub fn parse_with(source: &str, variables: &[&'static str]) -> Result<Program, S
             .unwrap_or_default()
     })?;
 
-    let mut lowering =
-        Lowering { scope: variables.to_vec(), depth: 0, uses_old_self: false, patterns: vec![] };
+    let mut lowering = Lowering {
+        scope: variables.to_vec(),
+        named,
+        depth: 0,
+        uses_old_self: false,
+        patterns: vec![],
+        named_uses: vec![],
+    };
     let root = lowering.lower(&parsed)?;
 
-    Ok(Program { root, uses_old_self: lowering.uses_old_self, patterns: lowering.patterns })
+    let Lowering { uses_old_self, patterns, named_uses, .. } = lowering;
+    Ok(Program { root, uses_old_self, patterns, named_uses, tokens })
 }
 
 struct Lowering<'a> {
     scope: Vec<&'a str>,
+    named: &'a [&'a str],
     depth: usize,
     uses_old_self: bool,
     patterns: Vec<Pattern>,
+    named_uses: Vec<usize>,
 }
 
 type Lowered = Result<Expr, String>;
@@ -302,8 +306,33 @@ impl<'a> Lowering<'a> {
     }
 
     fn select(&mut self, operand: &'a IdedExpr, key: &str, access: Access) -> Lowered {
+        match (self.free_name(operand), identifier(operand), key) {
+            (Some("variables"), ..) if !self.named.is_empty() => return self.select_named(key, access),
+            (Some("net"), ..) => return self.resolve_name(&format!("net.{key}")),
+            (_, Ok("authorizer"), "requestResource")
+                if self.scope.contains(&"authorizer.requestResource") =>
+            {
+                return self.resolve_name("authorizer.requestResource");
+            }
+            _ => {}
+        }
+
         let operand = self.lower(operand)?;
         Ok(Expr::Select(Box::new(Select { operand, key: key.into(), field: unescape(key).into(), access })))
+    }
+
+    fn select_named(&mut self, name: &str, access: Access) -> Lowered {
+        let index = self.named.iter().rposition(|candidate| *candidate == name);
+        let index = index.ok_or_else(|| format!("undefined field '{}'", shorten(name)))?;
+        self.named_uses.push(index);
+
+        Ok(match access {
+            Access::Value => Expr::Named(index),
+            Access::Presence => Expr::Bool(true),
+            Access::Optional => {
+                Expr::Call { name: "optional.of".into(), is_method: false, args: vec![Expr::Named(index)] }
+            }
+        })
     }
 
     fn call(&mut self, call: &'a CallExpr) -> Lowered {
@@ -450,7 +479,7 @@ fn lower_literal(literal: &LiteralValue) -> Expr {
 /// The property that an identifier stands for: `x__dash__y` is `x-y`, and `__if__` is `if`.
 fn unescape(identifier: &str) -> String {
     let inner = identifier.strip_prefix("__").and_then(|rest| rest.strip_suffix("__"));
-    if let Some(word) = inner.filter(|word| RESERVED.contains(word)) {
+    if let Some(word) = inner.filter(|word| RESERVED_WORDS.contains(word)) {
         return word.into();
     }
 

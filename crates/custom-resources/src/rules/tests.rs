@@ -67,6 +67,9 @@ cidr('10.0.0.1/8').containsIP('10.1.1.1') && cidr('10.0.0.1/8').masked().ip() ==
 ip.isCanonical('::1') && ['fe80::1'].all(ip, ip(ip).isLinkLocalUnicast() && ip.size() == 7)
 quantity('1Gi').isGreaterThan(quantity('1G')) && quantity('500m').add(1).asApproximateFloat() == 1.5 && !isQuantity('1GB')
 semver('1.0.0-rc.10').isGreaterThan(semver('1.0.0-rc.9')) && semver('v1.2', true).minor() == 2 && !isSemver('1.2')
+type(ip('192.0.2.1')) == net.IP && type(cidr('10.0.0.0/8')) == net.CIDR && [1, 2][dyn(1u)] == 2 && 'a'.indexOf('a', 2) == -1
+[1e21, 1234567.5, 123456.0, 0.0001, 0.00001, -1.0 / 0.0].map(n, string(n)).join(' ') == '1e+21 1.2345675e+06 123456 0.0001 1e-05 -Inf'
+'%s'.format([[dyn(1.5), dyn(b'a'), dyn(duration('1s'))]]) == '[1.500000, b"a", duration("1s")]' && dyn([1, 2]).reverse()[0] == 2
 !format.dns1123LabelPrefix().validate('a-').hasValue() && format.named('uuid').value().validate('a').hasValue()
 "#;
 
@@ -94,7 +97,7 @@ fn errors_name_the_mistake() {
         ("other == 1", "undeclared reference to 'other'"),
         ("self.text.shout()", "the function 'shout' is not supported"),
         ("math.abs(1) == 1", "the function 'math.abs' is not supported"),
-        ("self.count == 'a'", "no matching overload for '==' applied to (int, string)"),
+        ("self.count == 'a'", "no matching overload for '_==_' applied to '(int, string)'"),
         ("self.count.size() == 1", "no matching overload for 'size'"),
         ("self.count", "must evaluate to bool"),
         ("self.text.matches('(')", "invalid regular expression"),

@@ -18,7 +18,7 @@ use crate::schema::node::{Node, Type, integer};
 use crate::schema::path::shorten;
 use crate::schema::pattern::Pattern;
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Error {
     /// An error of the language, which `&&` and `||` may absorb.
     Failed(String),
@@ -97,6 +97,29 @@ pub struct Semver {
     pub prerelease: String,
 }
 
+/// What an expression asks the authorizer about, apart from the verb. Empty strings are unset.
+#[derive(Debug, Clone, Default)]
+pub struct Permission {
+    /// The namespace and name of the account to ask about, instead of the request's user.
+    pub service_account: Option<(String, String)>,
+    /// A URL path, instead of a resource.
+    pub path: Option<String>,
+    pub group: String,
+    pub resource: String,
+    pub subresource: String,
+    pub namespace: String,
+    pub name: String,
+}
+
+impl Permission {
+    fn bytes_len(&self) -> usize {
+        let account = self.service_account.iter().flat_map(|(namespace, name)| [namespace, name]);
+        let texts = [&self.group, &self.resource, &self.subresource, &self.namespace, &self.name];
+
+        account.chain(&self.path).chain(texts).map(String::len).sum()
+    }
+}
+
 #[derive(Clone)]
 pub enum Val<'a> {
     Null,
@@ -123,6 +146,10 @@ pub enum Val<'a> {
     Quantity(Rc<i128>),
     Semver(Rc<Semver>),
     Format(&'static str),
+    /// The authorizer, or a check that is being built.
+    Permission(Rc<Permission>),
+    /// Whether a check has allowed it.
+    Decision(bool),
 }
 
 impl<'a> Val<'a> {
@@ -197,6 +224,7 @@ impl<'a> Val<'a> {
             Val::Bytes(bytes) => bytes.len(),
             Val::Url(url) => url.scheme.len() + url.host.len() + url.path.len() + url.query.len(),
             Val::Semver(version) => version.prerelease.len(),
+            Val::Permission(permission) => permission.bytes_len(),
             _ => 0,
         }
     }
@@ -265,14 +293,14 @@ impl<'a> Val<'a> {
         })
     }
 
-    /// The value of a map's key or an object's field. A field that is null is absent.
+    /// The value of a map's key or an object's field. A declared field that is null is absent.
     pub fn get(&self, key: &Val, meter: &Meter) -> Result<Option<Val<'a>>, Error> {
         match self {
             Val::Map(entries) => Ok(entries.get(&key.key(meter)?).map(|(_, value)| value.clone())),
             Val::JsonObject(fields, node) => {
                 let name = key.text()?;
                 meter.charge_bytes(name.len())?;
-                let value = fields.get(name).filter(|value| !value.is_null() || node.map_values().is_some());
+                let value = fields.get(name).filter(|value| !value.is_null() || !node.is_struct());
                 let child = node.rule_field(name).or(node.additional()).unwrap_or(Node::any());
                 value.map(|value| Val::from_json(value, child, meter)).transpose()
             }
@@ -292,16 +320,18 @@ impl<'a> Val<'a> {
             Val::Duration(_) => "google.protobuf.Duration",
             Val::Timestamp(_) => "google.protobuf.Timestamp",
             Val::List(_) | Val::JsonList(..) => "list",
-            Val::JsonObject(_, node) if node.map_values().is_none() => "object",
+            Val::JsonObject(_, node) if node.is_struct() => "object",
             Val::Map(_) | Val::JsonObject(..) => "map",
             Val::Optional(_) => "optional_type",
             Val::Type(_) => "type",
-            Val::Url(_) => "URL",
-            Val::Ip(_) => "IP",
-            Val::Cidr(_) => "CIDR",
-            Val::Quantity(_) => "Quantity",
-            Val::Semver(_) => "Semver",
+            Val::Url(_) => "kubernetes.URL",
+            Val::Ip(_) => "net.IP",
+            Val::Cidr(_) => "net.CIDR",
+            Val::Quantity(_) => "kubernetes.Quantity",
+            Val::Semver(_) => "kubernetes.Semver",
             Val::Format(_) => "Format",
+            Val::Permission(_) => "Authorizer",
+            Val::Decision(_) => "Decision",
         }
     }
 

@@ -183,6 +183,11 @@ impl Node {
         self.additional().filter(|values| values.of_type != Type::Any)
     }
 
+    /// Whether rules see this object as one with declared fields. One without a schema is a map.
+    pub fn is_struct(&self) -> bool {
+        self.of_type != Type::Any && self.map_values().is_none()
+    }
+
     /// The schema of a field as rules see it. Of a resource's metadata, they see only the names.
     pub fn rule_field(&self, name: &str) -> Option<&Node> {
         static RESOURCE: LazyLock<Node> = LazyLock::new(|| {

@@ -129,12 +129,16 @@ fn format_one(verb: char, precision: usize, value: &Val, meter: &Meter) -> Resul
     })
 }
 
-/// Strings are quoted inside lists and maps.
+/// Inside lists and maps, values are written as literals.
 fn display(value: &Val, is_nested: bool, meter: &Meter) -> Result<String, Error> {
     let rendering = match value {
         Val::Null => "null".into(),
         Val::Type(name) => name.to_string(),
         Val::String(text) if is_nested => quote(text),
+        Val::Double(number) if is_nested && number.is_finite() => format!("{number:.6}"),
+        Val::Bytes(_) if is_nested => format!("b{}", quote(&to_text(value)?)),
+        Val::Duration(_) if is_nested => format!("duration({})", quote(&to_text(value)?)),
+        Val::Timestamp(_) if is_nested => format!("timestamp({})", quote(&to_text(value)?)),
         _ if value.list_len().is_some() => {
             let items = value.items(meter)?.map(|item| display(&item?, true, meter));
             format!("[{}]", items.collect::<Result<Vec<_>, _>>()?.join(", "))

@@ -35,7 +35,7 @@ pub const FUNCTIONS: &[Function] = &[
     function("url", "(string) URL", Reads, |args, meter| {
         let text = args[0].text()?;
         meter.charge_items(4)?;
-        Url::parse(text).map(|url| Val::Url(Rc::new(url))).ok_or_else(|| cannot_convert(text, "a URL"))
+        Url::parse(text).map(|url| Val::Url(Rc::new(url))).ok_or_else(|| cannot_convert("a URL"))
     }),
     function("getScheme", URL_PART, Reads, |args, meter| Val::string(&url(&args[0])?.scheme, meter)),
     function("getHost", URL_PART, Reads, |args, meter| Val::string(&url(&args[0])?.host, meter)),
@@ -140,18 +140,14 @@ fn parse_cidr(text: &str) -> Option<IpNet> {
 fn ip(value: &Val) -> Result<IpAddr, Error> {
     match value {
         Val::Ip(address) => Ok(*address),
-        other => {
-            other.text().and_then(|text| parse_ip(text).ok_or_else(|| cannot_convert(text, "an IP address")))
-        }
+        other => other.text().and_then(|text| parse_ip(text).ok_or_else(|| cannot_convert("an IP address"))),
     }
 }
 
 fn cidr(value: &Val) -> Result<IpNet, Error> {
     match value {
         Val::Cidr(network) => Ok(*network),
-        other => {
-            other.text().and_then(|text| parse_cidr(text).ok_or_else(|| cannot_convert(text, "a CIDR range")))
-        }
+        other => other.text().and_then(|text| parse_cidr(text).ok_or_else(|| cannot_convert("a CIDR range"))),
     }
 }
 

@@ -25,7 +25,7 @@ pub const FUNCTIONS: &[Function] = &[
     }),
     function("quantity", "(string) Quantity", Scan, |args, _| {
         let text = args[0].text()?;
-        quantity(Some(parse_quantity(text).ok_or_else(|| cannot_convert(text, "a quantity"))?))
+        quantity(Some(parse_quantity(text).ok_or_else(|| cannot_convert("a quantity"))?))
     }),
     function("sign", "Quantity.() int | (Quantity) int", Fixed, |args, _| {
         Ok(Val::Int(millis(&args[0])?.signum() as i64))
@@ -50,7 +50,7 @@ pub const FUNCTIONS: &[Function] = &[
     }),
     function("semver", "(string) Semver | (string, bool) Semver", Scan, |args, _| match semver(args)? {
         Some(version) => Ok(Val::Semver(Rc::new(version))),
-        None => Err(cannot_convert(args[0].text()?, "a semantic version")),
+        None => Err(cannot_convert("a semantic version")),
     }),
     function("major", "Semver.() int", Fixed, |args, _| version_number(&args[0], 0)),
     function("minor", "Semver.() int", Fixed, |args, _| version_number(&args[0], 1)),

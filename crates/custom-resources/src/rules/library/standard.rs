@@ -5,7 +5,6 @@ use crate::rules::function::{Function, function};
 use crate::rules::operators::overflow;
 use crate::rules::value::{Error, Evaluated, Meter, Val, failed, no_overload};
 use crate::schema::formats::SECOND;
-use crate::schema::path::shorten;
 
 const SIZE_SIGNATURES: &str = "(string) int | (bytes) int | (list<T>) int | (map) int | \
                     string.() int | bytes.() int | list<T>.() int | map.() int";
@@ -55,8 +54,9 @@ fn size<'a>(args: &[Val<'a>], _: &Meter) -> Evaluated<'a> {
     Ok(Val::Int(size as i64))
 }
 
-pub fn cannot_convert(text: &str, to: &str) -> Error {
-    failed(format!("cannot convert '{}' to {to}", shorten(text)))
+/// Does not quote the string, which may come from an object that the reader of the message cannot see.
+pub fn cannot_convert(to: &str) -> Error {
+    failed(format!("cannot convert the string to {to}"))
 }
 
 fn to_integer(value: &Val) -> Result<i128, Error> {
@@ -66,7 +66,7 @@ fn to_integer(value: &Val) -> Result<i128, Error> {
         Val::Double(number) if number.is_nan() => Err(overflow()),
         Val::Double(number) => Ok(*number as i128),
         Val::Timestamp(time) => Ok(time.as_second().into()),
-        Val::String(text) => text.parse().map_err(|_| cannot_convert(text, "an integer")),
+        Val::String(text) => text.parse().map_err(|_| cannot_convert("an integer")),
         _ => Err(no_overload()),
     }
 }
@@ -82,7 +82,7 @@ fn uint<'a>(args: &[Val<'a>], _: &Meter) -> Evaluated<'a> {
 fn double<'a>(args: &[Val<'a>], _: &Meter) -> Evaluated<'a> {
     match &args[0] {
         Val::Double(number) => Ok(Val::Double(*number)),
-        Val::String(text) => text.parse().map(Val::Double).map_err(|_| cannot_convert(text, "double")),
+        Val::String(text) => text.parse().map(Val::Double).map_err(|_| cannot_convert("double")),
         other => Ok(Val::Double(to_integer(other)? as f64)),
     }
 }
@@ -95,7 +95,7 @@ fn bool<'a>(args: &[Val<'a>], _: &Meter) -> Evaluated<'a> {
     match args[0].text()? {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(Val::Bool(true)),
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(Val::Bool(false)),
-        other => Err(cannot_convert(other, "bool")),
+        _ => Err(cannot_convert("bool")),
     }
 }
 
@@ -105,7 +105,7 @@ pub fn to_text(value: &Val) -> Result<String, Error> {
         Val::Bool(value) => value.to_string(),
         Val::Int(number) => number.to_string(),
         Val::Uint(number) => number.to_string(),
-        Val::Double(number) => number.to_string(),
+        Val::Double(number) => double_to_text(*number),
         Val::Bytes(bytes) => {
             String::from_utf8(bytes.to_vec()).map_err(|_| failed("the bytes are not UTF-8"))?
         }
@@ -115,6 +115,20 @@ pub fn to_text(value: &Val) -> Result<String, Error> {
         Val::Cidr(network) => network.to_string(),
         _ => return Err(no_overload()),
     })
+}
+
+/// As Go's `%g`: the shortest digits, with an exponent below 0.0001 and from a million.
+fn double_to_text(number: f64) -> String {
+    if number.is_infinite() {
+        return if number > 0.0 { "+Inf" } else { "-Inf" }.into();
+    }
+
+    let scientific = format!("{number:e}");
+    let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };
+    match exponent.parse::<i32>() {
+        Ok(exponent) if !(-4..6).contains(&exponent) => format!("{digits}e{exponent:+03}"),
+        _ => number.to_string(),
+    }
 }
 
 fn is_zero(value: &Val) -> bool {

@@ -47,11 +47,19 @@ pub const FUNCTIONS: &[Function] = &[
     }),
     function("indexOf", POSITION_SIGNATURES, Scan, |args, _| {
         let text = args[0].text()?;
+        if is_beyond_end(text, args.get(2)) {
+            return Ok(Val::Int(-1));
+        }
+
         let start = args.get(2).map_or(Ok(0), |start| offset(&args[0], start))?;
         Ok(position(text, text[start..].find(args[1].text()?).map(|found| start + found)))
     }),
     function("lastIndexOf", POSITION_SIGNATURES, Scan, |args, _| {
         let text = args[0].text()?;
+        if is_beyond_end(text, args.get(2)) {
+            return Ok(Val::Int(-1));
+        }
+
         let wanted = args[1].text()?;
         let last = args.get(2).map_or(Ok(text.len()), |last| offset(&args[0], last))?;
         Ok(position(text, text[..text.floor_char_boundary(last + wanted.len())].rfind(wanted)))
@@ -85,6 +93,11 @@ fn offset(text: &Val, position: &Val) -> Result<usize, Error> {
     let mut offsets = text.char_indices().map(|(offset, _)| offset).chain([text.len()]);
     let byte_offset = usize::try_from(position).ok().and_then(|position| offsets.nth(position));
     byte_offset.ok_or_else(|| failed(format!("index out of range: {position}")))
+}
+
+/// A search that starts there finds nothing.
+fn is_beyond_end(text: &str, start: Option<&Val>) -> bool {
+    matches!(start, Some(Val::Int(start)) if *start > text.chars().count() as i64)
 }
 
 fn position<'a>(text: &str, offset: Option<usize>) -> Val<'a> {

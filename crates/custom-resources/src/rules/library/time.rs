@@ -17,7 +17,7 @@ const TIME_PART_SIGNATURES: &str = "timestamp.() int | timestamp.(string) int | 
 pub const FUNCTIONS: &[Function] = &[
     function("duration", "(string) duration | (duration) duration", Reads, |args, _| match &args[0] {
         Val::String(text) => {
-            formats::go_duration(text).map(Val::Duration).ok_or_else(|| cannot_convert(text, "duration"))
+            formats::go_duration(text).map(Val::Duration).ok_or_else(|| cannot_convert("duration"))
         }
         Val::Duration(span) => Ok(Val::Duration(*span)),
         _ => Err(no_overload()),
@@ -28,7 +28,7 @@ pub const FUNCTIONS: &[Function] = &[
         Reads,
         |args, _| match &args[0] {
             Val::String(text) => {
-                formats::date_time(text).map(Val::Timestamp).ok_or_else(|| cannot_convert(text, "timestamp"))
+                formats::date_time(text).map(Val::Timestamp).ok_or_else(|| cannot_convert("timestamp"))
             }
             Val::Timestamp(time) => Ok(Val::Timestamp(*time)),
             other => Timestamp::from_second(other.int()?).map(Val::Timestamp).map_err(|_| overflow()),
@@ -73,7 +73,7 @@ fn part<'a>(args: &[Val<'a>], meter: &Meter, unit_ns: i64, read: fn(DateTime) ->
         [Val::Timestamp(time)] => (time, TimeZone::UTC),
         [Val::Timestamp(time), Val::String(name)] => {
             meter.charge(100)?;
-            (time, zone(name).ok_or_else(|| cannot_convert(name, "a time zone"))?)
+            (time, zone(name).ok_or_else(|| cannot_convert("a time zone"))?)
         }
         _ => return Err(no_overload()),
     };

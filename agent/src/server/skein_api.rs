@@ -32,7 +32,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::http::{self, Reply};
 use super::path::Query;
-use super::pod_streams;
+use super::{connect, pod_streams};
 use crate::access::Caller;
 use crate::cluster::Cluster;
 use crate::docker::{Context, Scope};
@@ -105,6 +105,10 @@ async fn dispatch(
     let query = Query::parse(request.uri().query());
     let name_parameter = query.get("name").unwrap_or("");
     let context = |namespace| Context { objects, caller, namespace, scope: Scope::Cluster };
+
+    if let Err(denial) = connect::admit_endpoint(objects, caller, endpoint, &query).await {
+        return http::refuse(request, denial).await;
+    }
 
     match endpoint {
         Endpoint::CheckUnjoined => Err(ApiError::NoSuchPath),

@@ -98,7 +98,7 @@ fn check_running(pod: &Object) -> Outcome<()> {
     Err(Failure(409, format!("container {} {problem}", containers::id(&pod.0))))
 }
 
-pub(super) fn create(call: &Call, pod: &Object, request: Value) -> Outcome {
+pub(super) async fn create(call: &Call, pod: &Object, request: Value) -> Outcome {
     let config: Config =
         serde_json::from_value(request).map_err(|error| invalid(format!("invalid exec request: {error}")))?;
     if config.cmd.as_ref().is_none_or(Vec::is_empty) {
@@ -113,6 +113,14 @@ pub(super) fn create(call: &Call, pod: &Object, request: Value) -> Outcome {
 
     config.detach_keys()?;
     check_running(pod)?;
+
+    let requested_streams = Streams {
+        stdin: config.attach_stdin,
+        stdout: config.attach_stdout,
+        stderr: config.attach_stderr,
+        tty: config.tty,
+    };
+    streams::admit(call, pod, config.cmd.as_deref(), requested_streams).await?;
 
     let id = containers::anonymous_name(clock::random_u64);
     let mut execs = call.sessions.execs.0.lock();

@@ -28,6 +28,7 @@ use super::{
 use crate::clock;
 use crate::mesh::wire::{ExecFrame, LogSelection, SessionMode};
 use crate::objects::Freshness;
+use crate::server::connect;
 use crate::server::http::{self, HttpResponse};
 use crate::server::pod_streams::sessions::{self, Session};
 use crate::server::pod_streams::{ending, locate_container, logs};
@@ -421,6 +422,27 @@ fn requested_streams(call: &Call, pod: &Object) -> Streams {
     }
 }
 
+/// Asks the webhooks and policies about a command in the container, or without one, about attaching to it.
+pub(super) async fn admit(
+    call: &Call,
+    pod: &Object,
+    command: Option<&[String]>,
+    streams: Streams,
+) -> Outcome<()> {
+    let Streams { stdin, stdout, stderr, tty } = streams;
+    let container = pod.0["spec"]["containers"][0]["name"].as_str();
+    let terminal = connect::Terminal { container, stdin, stdout, stderr, tty };
+    let session = match command {
+        Some(command) => {
+            connect::Session::Exec { command: command.iter().map(String::as_str).collect(), terminal }
+        }
+        None => connect::Session::Attach(terminal),
+    };
+
+    let objects = call.server.objects.on_behalf_of(&call.caller);
+    Ok(connect::admit_session(&objects, NAMESPACE, pod.name(), session).await?)
+}
+
 fn log_selection(since: Option<jiff::Timestamp>) -> LogSelection {
     let since = since.map(|time| time.to_string());
     LogSelection { follow: false, previous: false, timestamps: false, tail: None, since, limit_bytes: None }
@@ -465,12 +487,14 @@ pub(super) async fn logs(call: &Call, pod: &Object) -> Outcome {
 }
 
 /// Attaches to the current run, or else to the next one, whose output the node then holds for this client.
-pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) -> Outcome {
+pub(super) async fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) -> Outcome {
     if containers::lifecycle::is_paused(pod) {
         return Err(Failure(409, "the container is paused: unpause it before you attach".into()));
     }
 
     let detach_keys = DetachKeys::parse(call.parameter("detachKeys").unwrap_or("")).map_err(invalid)?;
+    admit(call, pod, None, requested_streams(call, pod)).await?;
+
     let terminal = call.sessions.terminals.open(&containers::id(&pod.0));
     let attach_time = clock::wall();
     let (response, mut client) = connect(upgrade(&mut request), requested_streams(call, pod));

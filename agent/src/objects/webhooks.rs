@@ -1,9 +1,10 @@
-//! Admission by webhooks and LimitRanges, for one request (docs/reference/admission-webhooks.md).
+//! Admission by webhooks, policies and LimitRanges, for one request (docs/reference/admission-webhooks.md).
 //!
-//! The agent's own writes have no user and are never sent to a webhook, so a dead one cannot stop a node.
+//! The agent's own writes have no user and are never seen by a webhook or policy, so a broken one cannot stop a node.
 
 mod conditions;
 mod controllers;
+mod policies;
 mod review;
 mod versions;
 
@@ -30,8 +31,8 @@ use crate::clock;
 use crate::store::{TransactError, TransactionBuilder};
 use review::{Failure, Review};
 
-/// A store key that changes with every webhook configuration, quota and LimitRange. A write that was admitted by
-/// this node's possibly stale state compares it.
+/// A store key that changes with every webhook configuration, policy, binding, quota and LimitRange. A write that was
+/// admitted by this node's possibly stale state compares it.
 const POLICY_KEY: &str = "admission/policy";
 
 /// What webhooks get as `object` and `oldObject`.
@@ -106,15 +107,17 @@ impl Admission<'_> {
         matching
     }
 
-    /// Whether the rules of any webhook match.
-    fn has_matching_webhooks(&self, view: &View) -> bool {
+    /// Whether the rules of any webhook or policy match.
+    fn has_matching_rules(&self, view: &View) -> bool {
         webhooks::KINDS.iter().any(|kind| !self.configurations(view, kind).is_empty())
+            || self.has_matching_policies(view)
     }
 
     /// The number of a write's first attempt. Attempt 0 rests on this node's state and is repeated if it fails. It is
-    /// skipped if that would call a webhook twice, and for a dry run, which no transaction checks.
+    /// skipped if that would call a webhook twice or read a policy's stale parameters, and for a dry run, which no
+    /// transaction checks.
     pub async fn first_attempt(&self) -> Result<usize, ApiError> {
-        if !self.dry_run && !self.has_matching_webhooks(&self.objects.store.view()) {
+        if !self.dry_run && !self.has_matching_rules(&self.objects.store.view()) {
             return Ok(0);
         }
         self.objects.view(Freshness::Linearizable).await.map(|_| 1)
@@ -143,11 +146,13 @@ impl Admission<'_> {
         Ok(())
     }
 
-    /// Checks a valid object against the LimitRanges and the validating webhooks.
+    /// Checks a valid object against the LimitRanges, the policies and the validating webhooks.
     pub async fn validate(&self, view: &View, old: Option<&Object>, new: &Object) -> Result<(), ApiError> {
         let kind = self.model.kind;
         if webhooks::KINDS.contains(&kind) {
-            return conditions::check(kind, new).await;
+            conditions::check(kind, new).await?;
+        } else if webhooks::POLICY_KINDS.contains(&kind) {
+            return Box::pin(self.check_policy(view, old, new)).await;
         }
 
         if limit_range::applies(kind, old, new)
@@ -172,9 +177,9 @@ impl Admission<'_> {
         }
     }
 
-    /// Asks both kinds of webhooks whether an object may be deleted.
+    /// Asks the webhooks and policies whether an object may be deleted.
     pub async fn check_deletion(&self, view: &View, stored_object: &Object) -> Result<(), ApiError> {
-        if !self.has_matching_webhooks(view) {
+        if !self.has_matching_rules(view) {
             return Ok(());
         }
 
@@ -190,7 +195,12 @@ impl Admission<'_> {
         self.run_validating(view, old.name(), Some(old), None).await
     }
 
-    /// Asks both kinds of webhooks about a request to a subresource that stores nothing, such as `exec`.
+    /// For a request whose path does not name the subresource that it corresponds to.
+    pub fn for_subresource(self, subresource: &str) -> Self {
+        Admission { subresource: subresource.into(), ..self }
+    }
+
+    /// Asks the webhooks and policies about a request to a subresource that stores nothing, such as `exec`.
     pub async fn check_options(mut self, view: &View, name: &str, options: Value) -> Result<(), ApiError> {
         self.payload = Payload::Options;
         let configurations = self.configurations(view, MutatingWebhookConfiguration::KIND);
@@ -217,7 +227,9 @@ impl Admission<'_> {
             if attempt == 0 {
                 plan = plan.expect_unchanged(POLICY_KEY, view.get(POLICY_KEY.as_bytes()));
             }
-            if webhooks::KINDS.contains(&write.kind) || super::quota::KINDS.contains(&write.kind) {
+
+            let configuring_kinds = [webhooks::KINDS, webhooks::POLICY_KINDS, super::quota::KINDS];
+            if configuring_kinds.as_flattened().contains(&write.kind) {
                 plan = plan.put(POLICY_KEY, clock::uuid());
             }
         }
@@ -321,7 +333,8 @@ impl Admission<'_> {
         Ok(())
     }
 
-    /// Calls the webhooks at the same time. The first in the order of names decides among several denials.
+    /// Evaluates the policies, and then calls the webhooks at the same time. The first in the order of names decides
+    /// among several denials.
     async fn run_validating(
         &self,
         view: &View,
@@ -329,6 +342,11 @@ impl Admission<'_> {
         old: Option<&Object>,
         new: Option<&Object>,
     ) -> Result<(), ApiError> {
+        if self.has_matching_policies(view) {
+            // Boxed, so that the futures of all other writes stay small.
+            Box::pin(self.run_policies(view, name, old, new)).await?;
+        }
+
         let configurations = self.configurations(view, ValidatingWebhookConfiguration::KIND);
         let mut calls = Vec::new();
         for webhook in webhooks_of(&configurations) {

@@ -42,7 +42,10 @@ pub async fn run(
                 () = crate::members::encryption::lead(&cluster.store, cluster.network(), epoch) => {}
                 () = versions::run(&cluster.store, epoch) => {}
                 () = crate::access::keeper::run(cluster) => {}
+                () = crate::access::credentials::adoption::run(&cluster.store, epoch) => {}
+                () = crate::objects::signer::run(&images.objects, epoch) => {}
                 () = crate::server::aggregation::keeper::run(&images.objects, &credential) => {}
+                () = images.objects.check_policy_types() => {}
                 () = backups::runs::lead(&backups, epoch) => {}
                 () = sessions::run(&cluster.store) => {}
                 _ = leadership.wait_for(|state| state.epoch != Some(epoch)) => {}

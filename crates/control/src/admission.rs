@@ -1,8 +1,8 @@
-//! Admits the objects that controllers create: LimitRanges, webhooks, Pod Security and quotas, in this order.
+//! Admits the objects that controllers create: LimitRanges, webhooks and policies, Pod Security and quotas, in this order.
 //!
-//! An object that no webhook matches is decided immediately, so it stays in its controller's transaction. Any other is
-//! handed to the agent ([`Request`]), and its controller creates it in a later step if it still needs the same object.
-//! Until then it exists only in the leader's memory, so a change of leader can neither duplicate it nor let it run.
+//! An object that no webhook or policy matches is decided immediately, so it stays in its controller's transaction. Any
+//! other is handed to the agent ([`Request`]), and its controller creates it in a later step if it still needs the same
+//! object. Until then it exists only in the leader's memory, so a change of leader can neither duplicate it nor let it run.
 
 pub(crate) mod availability;
 pub(crate) mod tickets;
@@ -11,16 +11,18 @@ pub(crate) mod trial;
 use std::collections::BTreeSet;
 
 use api::kinds::Kind;
+use api::policies::Subject;
 use api::quota::Meter;
 use api::typed::{
     Job, LimitRange, MutatingWebhookConfiguration, PersistentVolumeClaim, Pod, PodTemplateSpec, ReplicaSet,
-    ResourceQuota,
+    ResourceQuota, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
 };
 use api::webhooks::{self, Action, Operation, Webhook};
 use api::{Object, first_status, keys, limit_range};
 
 use crate::cache::Cached;
 use crate::features;
+use crate::key::ObjectKey;
 use crate::pod_security;
 use crate::quota::{self, Census, Transition};
 pub use crate::step::admission::Request;
@@ -46,7 +48,7 @@ pub(crate) fn admit(cx: &Context<'_>, owner: &Cached, new: NewObject, step: &mut
 /// An object that has passed every check except the quotas.
 struct Reviewed {
     new: NewObject,
-    /// The approval of the webhooks, if any matched.
+    /// The approval of the webhooks and policies, if any matched.
     ticket: Option<u64>,
 }
 
@@ -69,7 +71,9 @@ fn review(cx: &Context<'_>, owner: &Cached, mut new: NewObject, step: &mut Step)
     }
 
     let mut ticket = None;
-    if has_matching_webhook(cx, &webhooks::KINDS, namespace, new.kind, &new.object) {
+    if has_matching_webhook(cx, &webhooks::KINDS, namespace, new.kind, &new.object)
+        || has_matching_policy(cx, namespace, new.kind, &new.object)
+    {
         if !cx.is_simulation {
             let (id, admitted) = cx.tickets.redeem(cx, owner, &new, step)?;
             ticket = Some(id);
@@ -78,6 +82,14 @@ fn review(cx: &Context<'_>, owner: &Cached, mut new: NewObject, step: &mut Step)
             step.admission.refuse(namespace, why);
             return None;
         }
+    }
+
+    // A webhook may have chosen the class.
+    if new.kind == Pod::KIND
+        && let Err(refusal) = crate::runtime_class::admit(cx, &mut new.object)
+    {
+        step.admission.refuse(namespace, forbidden(new.kind, &refusal.to_string()));
+        return None;
     }
 
     if original_pod.is_some_and(|original_pod| original_pod != new.object) {
@@ -120,6 +132,24 @@ fn has_matching_webhook(
     let mut hooks = configurations.flat_map(|(_, cached)| webhooks::of(&cached.object));
 
     hooks.any(|webhook| matches(cx, webhook, namespace, kind, object))
+}
+
+/// Whether a binding and its policy both match the creation of this object.
+fn has_matching_policy(cx: &Context<'_>, namespace: &str, kind: &'static Kind, object: &Object) -> bool {
+    cx.cache.of_kind(ValidatingAdmissionPolicyBinding::KIND).any(|(_, binding)| {
+        let subject = Subject {
+            action: Action { operation: Operation::Create, kind, subresource: "", equivalents: &[] },
+            name: object.name(),
+            namespace: cx.cached(&namespace_key(namespace)).map(|cached| &cached.object),
+            objects: [Some(object), None],
+        };
+
+        let policy_name = ValidatingAdmissionPolicyBinding::of(&binding.object).spec().policy_name();
+        let policy = cx.cached(&ObjectKey::new(ValidatingAdmissionPolicy::KIND, "", policy_name));
+
+        policy.is_some_and(|policy| subject.version_for(&policy.object).is_some())
+            && subject.is_bound_by(&binding.object)
+    })
 }
 
 /// Whether a webhook's rules and selectors match the creation of this object.

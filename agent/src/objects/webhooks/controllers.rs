@@ -1,5 +1,5 @@
-//! Sends the objects that controllers create to the webhooks. `control` checks the result against Pod Security,
-//! LimitRanges and quotas in the step that stores it.
+//! Sends the objects that controllers create to the webhooks and policies. `control` checks the result against Pod
+//! Security, LimitRanges and quotas in the step that stores it.
 
 use api::Object;
 use api::errors::ApiError;
@@ -14,7 +14,7 @@ use crate::objects::model::Model;
 use crate::objects::{Objects, Part, WriteOptions, priority};
 
 impl Objects {
-    /// The object as the webhooks admit it, or the message for its owner's `FailedCreate` event.
+    /// The object as the webhooks and policies admit it, or the message for its owner's `FailedCreate` event.
     pub async fn admit_for_controller(
         &self,
         request: Request,
@@ -41,9 +41,17 @@ impl Objects {
             admission.run_validating(&view, new.name(), None, Some(&new)).await
         };
 
-        admission_steps.await.map_err(|error| error.to_string())?;
+        admission_steps.await.map_err(|error| stable_message(&original, &error))?;
         Ok(new)
     }
+}
+
+/// Replaces a pod's generated name with its prefix. Otherwise each retry would rewrite the owner's condition.
+fn stable_message(object: &Object, error: &ApiError) -> String {
+    let prefix = object.meta().generate_name();
+    let has_generated_name = !prefix.is_empty() && Pod::of(object).spec().hostname() != object.name();
+
+    if has_generated_name { error.to_string().replace(object.name(), prefix) } else { error.to_string() }
 }
 
 /// The service account that Kubernetes' controller of this kind has. Policies name these.

@@ -56,38 +56,8 @@ impl Review {
         objects: [Value; 2],
     ) -> Review {
         let [object, old] = objects;
-        let kind_of = |kind: &Kind| match admission.payload {
-            Payload::Object => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
-            Payload::Scale | Payload::Options => {
-                let version = object["apiVersion"].as_str().unwrap_or("");
-                let (group, version) = version.split_once('/').unwrap_or(("", version));
-                json!({"group": group, "version": version, "kind": object["kind"]})
-            }
-        };
-
-        let resource_of =
-            |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
-        let mut request = json!({
-            "uid": clock::uuid(), "operation": admission.operation.as_str(), "dryRun": admission.dry_run,
-            "kind": kind_of(kind), "resource": resource_of(kind),
-            "requestKind": kind_of(admission.requested_kind), "requestResource": resource_of(admission.requested_kind),
-            "userInfo": admission.user.map(|user| user.info()), "options": options(admission),
-        });
-
-        let subresource = admission.subresource.as_str();
-        // A Namespace counts as being in itself.
-        let namespace = if kind == api::typed::Namespace::KIND { name } else { admission.namespace };
-        for (field, value) in [
-            ("name", name),
-            ("namespace", namespace),
-            ("subResource", subresource),
-            ("requestSubResource", subresource),
-        ] {
-            if !value.is_empty() {
-                request[field] = value.into();
-            }
-        }
-
+        let mut request = attributes(admission, kind, name, &object);
+        request["uid"] = clock::uuid().into();
         request["object"] = object;
         request["oldObject"] = old;
 
@@ -198,6 +168,43 @@ impl Review {
 
         Ok((object != self.request()["object"]).then_some(Object(object)))
     }
+}
+
+/// The `request` of a review in the version of `kind`, without its UID and objects.
+pub fn attributes(admission: &Admission<'_>, kind: &'static Kind, name: &str, object: &Value) -> Value {
+    let kind_of = |kind: &Kind| match admission.payload {
+        Payload::Object => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
+        Payload::Scale | Payload::Options => {
+            let version = object["apiVersion"].as_str().unwrap_or("");
+            let (group, version) = version.split_once('/').unwrap_or(("", version));
+            json!({"group": group, "version": version, "kind": object["kind"]})
+        }
+    };
+
+    let resource_of =
+        |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
+    let mut request = json!({
+        "operation": admission.operation.as_str(), "dryRun": admission.dry_run,
+        "kind": kind_of(kind), "resource": resource_of(kind),
+        "requestKind": kind_of(admission.requested_kind), "requestResource": resource_of(admission.requested_kind),
+        "userInfo": admission.user.map(|user| user.info()), "options": options(admission),
+    });
+
+    let subresource = admission.subresource.as_str();
+    // A Namespace counts as being in itself.
+    let namespace = if kind == api::typed::Namespace::KIND { name } else { admission.namespace };
+    for (field, value) in [
+        ("name", name),
+        ("namespace", namespace),
+        ("subResource", subresource),
+        ("requestSubResource", subresource),
+    ] {
+        if !value.is_empty() {
+            request[field] = value.into();
+        }
+    }
+
+    request
 }
 
 fn options(admission: &Admission<'_>) -> Value {

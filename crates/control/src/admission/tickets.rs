@@ -1,4 +1,4 @@
-//! Tracks the objects that have been sent to webhooks, and the refusals, for each work item.
+//! Tracks the objects that have been sent to webhooks and policies, and the refusals, for each work item.
 //!
 //! A reconciliation only reads the tickets, because its step may be discarded. It finds its own by a fingerprint of
 //! the object without the parts that differ on every attempt.
@@ -199,8 +199,8 @@ impl Admissions {
         let namespace = match cached.kind.id() {
             ResourceQuota::ID | LimitRange::ID => cached.object.namespace(),
             Namespace::ID => cached.object.name(),
-            // Responses from the old webhook configuration are ignored.
-            _ if webhooks::KINDS.contains(&cached.kind) => {
+            // Responses from the old webhooks and policies are ignored.
+            _ if webhooks::KINDS.contains(&cached.kind) || webhooks::POLICY_KINDS.contains(&cached.kind) => {
                 return queue.extend(std::mem::take(&mut self.by_work).into_keys());
             }
             _ => return,

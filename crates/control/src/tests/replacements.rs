@@ -106,6 +106,29 @@ fn lost_pod_waits_for_webhook_approval() {
 }
 
 #[test]
+fn lost_pod_stays_while_a_policy_denies_its_replacement() {
+    for mut case in cases() {
+        let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]});
+        let policy =
+            json!({"metadata": {"name": "p"}, "spec": {"matchConstraints": {"resourceRules": [rule]}}});
+        let binding = json!({"metadata": {"name": "b"}, "spec": {"policyName": "p"}});
+        case.fixture.create("ValidatingAdmissionPolicy", policy);
+        case.fixture.create("ValidatingAdmissionPolicyBinding", binding);
+
+        case.set_health(Health::Dead);
+        assert!(case.stays_for(FAILOVER_SECONDS));
+        assert_eq!(respond(&mut case.fixture, false), 1);
+        assert!(case.stays_for(0));
+
+        // The backoff has not passed.
+        case.fixture.delete("ValidatingAdmissionPolicyBinding", "b", None);
+        assert_eq!(respond(&mut case.fixture, false), 0);
+        assert!(!case.stays_for(0));
+        assert_eq!(case.fixture.active_pods().len(), 1);
+    }
+}
+
+#[test]
 fn lost_pod_stays_if_its_replacement_is_rejected() {
     type Restriction = fn(&mut Fixture);
 

@@ -1,8 +1,9 @@
-//! Admission webhooks, quotas and aggregated APIs on one cluster, whose leader is killed while all three are in use.
+//! Admission webhooks, policies, quotas and aggregated APIs on one cluster, whose leader is killed while all are in use.
 
 mod aggregation;
 mod broken_paths;
 mod conversion;
+mod policies;
 mod quotas;
 pub mod server;
 
@@ -58,6 +59,10 @@ fn admission_and_aggregation() {
     let host = (leader + 1) % 3;
 
     run_in_order(cases![
+        policies::apply_on_every_node_at_once(world),
+        policies::apply_to_docker_requests(world),
+        policies::cannot_block_their_own_removal(world),
+        policies::that_mutate_are_listed_but_refused(world),
         webhooks_mutate_and_deny_writes(world, server),
         conversion::versions_are_converted_by_the_webhook(world, server),
         broken_webhooks_follow_their_failure_policy(world, server),
@@ -80,6 +85,7 @@ fn webhooks_and_quotas_hold_through_failover(world: &World, server: &Server, lea
     world.apply(host, &web_deployment("other", 3));
     world.until("pods run on every node", || world.running_pod_nodes(host, "other").len() == 3);
     quotas::fill_pod_quota(world, host);
+    policies::forbid_replacements(world, host);
 
     // One webhook never answers about `stuck`, nodes or leases. The other holds its answers until the leader is dead.
     let hanging = [("nodes", ""), ("nodes/*", ""), ("leases", ""), ("pods/status", ""), ("pods", "stuck")];
@@ -121,6 +127,7 @@ fn webhooks_and_quotas_hold_through_failover(world: &World, server: &Server, lea
         (replicas("other"), replicas("meshed")) == (3, 3)
     });
     quotas::let_pods_fail_over(world, host, world.host(leader).name());
+    policies::keep_the_lost_pod_until_they_are_removed(world, host, world.host(leader).name());
 
     // A pod that was placed on the dead node is replaced, in the transaction that deletes it.
     let mut created_count = 0;
@@ -219,7 +226,7 @@ fn broken_webhooks_follow_their_failure_policy(world: &World, server: &Server) {
     for (broken_hook, error) in [
         (
             with_field(hook("hang"), "timeoutSeconds", json!(1)),
-            "no response from hook.default.svc:443 within 1 s",
+            "?timeout=1s\": context deadline exceeded: no response from hook.default.svc:443 within 1 s",
         ),
         (with_field(hook("huge"), "timeoutSeconds", json!(30)), "length limit exceeded"),
         (hook("other-uid"), "response.uid"),

@@ -4,6 +4,7 @@
 use serde_json::{Map, Value, json};
 
 use crate::object::Object;
+use crate::reference::{Reference, ReferenceError};
 use crate::schema::{Schema, Shape};
 
 /// Fills in the defaults of the named type.
@@ -208,11 +209,17 @@ fn default_job(map: &mut Map<String, Value>) {
 }
 
 pub(crate) fn default_pull_policy(map: &mut Map<String, Value>) {
-    let image = map.get("image").and_then(Value::as_str).unwrap_or("");
+    let policy = pull_policy_of(map.get("image").and_then(Value::as_str).unwrap_or(""));
+    map.entry("imagePullPolicy").or_insert(json!(policy));
+}
+
+pub(crate) fn pull_policy_of(image: &str) -> &'static str {
     let name = image.rsplit('/').next().unwrap_or("");
     let tag = name.split_once('@').map(|_| "digest").or_else(|| name.split_once(':').map(|(_, tag)| tag));
-    let policy = if matches!(tag, None | Some("latest")) { "Always" } else { "IfNotPresent" };
-    map.entry("imagePullPolicy").or_insert(json!(policy));
+
+    // As in Kubernetes, an invalid name has no tag, not even the implied one.
+    let is_name = matches!(Reference::parse(image), Ok(_) | Err(ReferenceError::Id));
+    if is_name && matches!(tag, None | Some("latest")) { "Always" } else { "IfNotPresent" }
 }
 
 fn default_service(map: &mut Map<String, Value>) {

@@ -18,7 +18,7 @@ pub fn of_pod(pod: &Object) -> Value {
 }
 
 /// Quality of service class, as Kubernetes derives it.
-fn qos_class(pod: &Object) -> &'static str {
+pub(crate) fn qos_class(pod: &Object) -> &'static str {
     let containers = || pod.list("/spec/containers").iter().chain(pod.list("/spec/initContainers"));
     let has_resources = |container: &Value| {
         let has_section =

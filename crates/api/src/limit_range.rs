@@ -90,11 +90,10 @@ fn fill(item: LimitRangeItem<'_>, mut container: Edit<'_, Container<'_>>, noun: 
     notes
 }
 
-/// Whether LimitRanges constrain this write. A pod's resources cannot change, and a stored claim is checked only
-/// when it is resized.
+/// Whether LimitRanges constrain this write. A stored pod or claim is checked only when it is resized.
 pub fn applies(kind: &Kind, old: Option<&Object>, new: &Object) -> bool {
     match kind.id() {
-        Pod::ID => old.is_none(),
+        Pod::ID => old.is_none_or(|old| crate::resize::is_resized(old, new)),
         PersistentVolumeClaim::ID => old.is_none_or(|old| storage(old) != storage(new)),
         _ => false,
     }

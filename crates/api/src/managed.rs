@@ -49,8 +49,11 @@ pub enum Scope {
     /// Everything except a status that has its own subresource.
     Main,
     Status,
+    /// The conditions of a CertificateSigningRequest.
+    Approval,
     Scale,
     EphemeralContainers,
+    Resize,
 }
 
 /// One write by one field manager.
@@ -112,8 +115,10 @@ impl Writer<'_> {
         let subresource = match self.scope {
             Scope::Main => "",
             Scope::Status => "status",
+            Scope::Approval => "approval",
             Scope::Scale => "scale",
             Scope::EphemeralContainers => "ephemeralcontainers",
+            Scope::Resize => "resize",
         };
 
         Owner { manager: self.manager.into(), operation, subresource: subresource.into() }
@@ -127,6 +132,11 @@ impl Writer<'_> {
     fn in_scope(&self, mut fields: FieldSet) -> FieldSet {
         let mut take_subtree = |path: &[&str]| fields.take(path).prefixed(path);
         match self.scope {
+            Scope::Approval => {
+                let mut conditions = take_subtree(&["status", "conditions"]);
+                conditions.add(take_subtree(&["metadata", "annotations"]));
+                conditions
+            }
             Scope::Status => {
                 let mut status = take_subtree(&["status"]);
                 if !self.kind.is_custom() {
@@ -135,6 +145,13 @@ impl Writer<'_> {
                 status
             }
             Scope::EphemeralContainers => take_subtree(&["spec", "ephemeralContainers"]),
+            Scope::Resize => {
+                let mut containers = take_subtree(&["spec", "containers"]);
+                containers.add(take_subtree(&["spec", "initContainers"]));
+                // The containers are three steps down: the spec, a list, and an item.
+                containers.retain_at_depth(3, &["name", "resources"]);
+                containers
+            }
             Scope::Main | Scope::Scale => {
                 let mut metadata = fields.take(&["metadata"]);
                 metadata.strip(&UNOWNED_METADATA);

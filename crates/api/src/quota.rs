@@ -5,7 +5,7 @@ use jiff::{SignedDuration, Timestamp};
 use crate::kinds::Kind;
 use crate::object::Object;
 use crate::quantity::Quantity;
-use crate::resources;
+use crate::resources::{self, Section};
 use crate::typed::{
     Container, PersistentVolumeClaim, Pod, PodPhase, PodSpec, ResourceQuota, Service, ServiceType,
 };
@@ -87,9 +87,11 @@ impl Meter {
         match kind.id() {
             _ if name.starts_with("count/") => ONE,
             Pod::ID if !self.is_running(object) => Quantity(0),
-            Pod::ID => {
-                compute_resource(name).map_or(ONE, |resource| pod_usage(Pod::of(object).spec(), resource))
-            }
+            Pod::ID => match compute_resource(name) {
+                Some((true, resource)) => resources::charged(object, Section::Limits, resource),
+                Some((false, resource)) => resources::charged(object, Section::Requests, resource),
+                None => ONE,
+            },
             Service::ID => service_usage(name, object),
             PersistentVolumeClaim::ID => self.claim_usage(name, object),
             _ => ONE,
@@ -123,10 +125,6 @@ pub fn released_at(pod: &Object) -> Option<Timestamp> {
         ..=0 => Some(Timestamp::UNIX_EPOCH),
         seconds => deadline.checked_add(SignedDuration::from_secs(seconds)).ok(),
     }
-}
-
-fn pod_usage(spec: PodSpec<'_>, (is_limit, name): (bool, &str)) -> Quantity {
-    if is_limit { resources::limit(spec, name) } else { resources::request(spec, name) }
 }
 
 fn service_usage(name: &str, service: &Object) -> Quantity {
@@ -177,8 +175,9 @@ pub fn is_in_scope(quota: &Object, kind: &Kind, object: &Object) -> bool {
 }
 
 fn is_best_effort(spec: PodSpec<'_>) -> bool {
-    let resources = [(false, "cpu"), (true, "cpu"), (false, "memory"), (true, "memory")];
-    resources.into_iter().all(|resource| pod_usage(spec, resource).0 == 0)
+    ["cpu", "memory"]
+        .iter()
+        .all(|name| resources::request(spec, name).0 == 0 && resources::limit(spec, name).0 == 0)
 }
 
 fn crosses_namespaces(spec: PodSpec<'_>) -> bool {

@@ -4,7 +4,7 @@
 use serde_json::{Map, Value, json};
 
 use crate::decode::ensure_map;
-use crate::defaults::default_pull_policy;
+use crate::defaults::{default_pull_policy, pull_policy_of};
 use crate::service_accounts::DEFAULT_LIFETIME_S;
 
 type Fields = Map<String, Value>;
@@ -17,6 +17,10 @@ pub fn fill(type_name: &str, map: &mut Fields) {
             default_pull_policy(map);
             set_default(map, "terminationMessagePath", "/dev/termination-log");
             set_default(map, "terminationMessagePolicy", "File");
+        }
+        "core.v1.ImageVolumeSource" => {
+            let policy = pull_policy_of(map.get("reference").and_then(Value::as_str).unwrap_or(""));
+            set_default(map, "pullPolicy", policy);
         }
         "meta.v1.ObjectMeta" => {
             if let Some(Value::Array(owners)) = map.get_mut("ownerReferences") {

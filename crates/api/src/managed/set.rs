@@ -70,6 +70,18 @@ impl FieldSet {
             .retain(|element, _| !element.strip_prefix("f:").is_some_and(|name| names.contains(&name)));
     }
 
+    /// In every map that is `depth` steps down, removes all fields but these.
+    pub fn retain_at_depth(&mut self, depth: usize, names: &[&str]) {
+        self.children.retain(|element, child| {
+            if depth == 0 {
+                return element.strip_prefix("f:").is_some_and(|name| names.contains(&name));
+            }
+
+            child.retain_at_depth(depth - 1, names);
+            !child.is_empty()
+        });
+    }
+
     pub fn add(&mut self, other: FieldSet) {
         if self.is_empty() {
             *self = other;

@@ -2,8 +2,11 @@
 
 use serde_json::Value;
 
-use crate::limit_range;
-use crate::typed::{Container, LimitRangeItem, MountPropagation, PodSpec, ResourceRequirements, VolumeMount};
+use crate::typed::{
+    Container, ImageVolumeSource, LimitRangeItem, MountPropagation, PodSpec, PullPolicy,
+    ResourceRequirements, VolumeMount,
+};
+use crate::{limit_range, pod_spec, resize, runtime_class};
 
 const MIN_PLAUSIBLE_BYTES: i128 = 1024;
 
@@ -11,8 +14,11 @@ const MIN_PLAUSIBLE_BYTES: i128 = 1024;
 pub fn of_type(type_name: &str, value: &Value) -> Vec<String> {
     match type_name {
         "core.v1.Container" => repeated_variables(Container::new(value)),
+        "core.v1.ImageVolumeSource" => Vec::from_iter(incomplete_image_volume(ImageVolumeSource::new(value))),
         "core.v1.LimitRangeItem" => unknown_resources(LimitRangeItem::new(value)),
-        "core.v1.PodSpec" => sysctls_of_the_node(PodSpec::new(value)),
+        "core.v1.PodSpec" => {
+            [sysctls_of_the_node(PodSpec::new(value)), ineffective_pod_fields(PodSpec::new(value))].concat()
+        }
         "core.v1.ResourceRequirements" => fractions_of_bytes(ResourceRequirements::new(value)),
         "core.v1.ServiceSpec" => Vec::from_iter(other_addresses(value)),
         "core.v1.VolumeMount" => Vec::from_iter(shared_devices(VolumeMount::new(value))),
@@ -95,6 +101,35 @@ fn sysctls_of_the_node(spec: PodSpec<'_>) -> Vec<String> {
 
     let sysctls = spec.security_context().sysctls().enumerate();
     sysctls.filter_map(|(index, sysctl)| warning(index, sysctl.name().replace('/', "."))).collect()
+}
+
+/// Kubernetes rejects these, but earlier releases did not.
+fn ineffective_pod_fields(spec: PodSpec<'_>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Err(why) = pod_spec::hostname_override(spec) {
+        warnings.push(format!("hostnameOverride has no effect: {why}"));
+    }
+    if !spec.overhead().is_empty() && runtime_class::name(spec).is_none() {
+        warnings.push("overhead has no effect: set it in a RuntimeClass".into());
+    }
+
+    for cause in resize::check_policies(spec) {
+        warnings.push(format!("{} prevents resizing the pod: {}", cause.field, cause.message));
+    }
+
+    warnings
+}
+
+fn incomplete_image_volume(source: ImageVolumeSource<'_>) -> Option<String> {
+    match source.pull_policy() {
+        _ if source.reference().is_empty() => {
+            Some("reference is missing, so the volume cannot be mounted".into())
+        }
+        PullPolicy::Other(policy) if !policy.is_empty() => {
+            Some(format!("pullPolicy {policy:?} acts as IfNotPresent: use that, Always or Never"))
+        }
+        _ => None,
+    }
 }
 
 fn other_addresses(spec: &Value) -> Option<String> {

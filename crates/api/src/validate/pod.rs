@@ -127,10 +127,10 @@ pub fn check_spec(path: &str, spec: PodSpec<'_>) -> Vec<Cause> {
         &mut causes,
     );
 
-    // A pod that requests a sandboxed runtime must not run without one.
-    if spec.runtime_class_name().is_some_and(|name| !name.is_empty()) {
-        let why = "this release runs all containers with its built-in runtime and has no RuntimeClasses";
-        causes.push(Cause::forbidden(&format!("{path}.runtimeClassName"), why));
+    if let Some(class) = crate::runtime_class::name(spec)
+        && let Some(why) = names::problem(names::NameForm::Subdomain, class)
+    {
+        causes.push(Cause::invalid(&format!("{path}.runtimeClassName"), &json!(class), why));
     }
 
     if spec.host_users() == Some(false) {

@@ -16,13 +16,15 @@ pub fn add_used(object: &Object, used: &mut BTreeSet<String>) {
     used.extend(containers::image(object).map(|digest| format!("@{digest}")));
 }
 
-/// Collects the `image` of every container anywhere in a document.
+/// Collects the `image` of every container and volume anywhere in a document.
 fn collect_images(value: &Value, images: &mut BTreeSet<String>) {
     match value {
         Value::Array(items) => items.iter().for_each(|item| collect_images(item, images)),
         Value::Object(fields) => {
             for (name, value) in fields {
-                match value.as_str().filter(|_| name == "image").map(Reference::parse) {
+                let reference =
+                    if name == "image" { value.as_str().or(value["reference"].as_str()) } else { None };
+                match reference.map(Reference::parse) {
                     Some(Ok(image)) => _ = images.insert(image.to_string()),
                     _ => collect_images(value, images),
                 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use api::Object;
 use api::quantity::Quantity;
+use api::resources::{self, Section};
 use api::typed::ConditionStatus::True;
 use api::typed::{
     Container, ContainerStatus, PersistentVolumeClaim, Pod, PodPhase, PodSpec, Protocol, RestartPolicy,
@@ -98,9 +99,9 @@ impl PodInfo {
             deleting: pod.is_deleting(),
             ready_since: ready_since(pod),
             controller: pod.controller_uid().map(Uid::new),
-            requests: requests(spec),
+            requests: requests(pod),
             host_ports: host_ports(spec),
-            extended_requests: extended_requests(spec),
+            extended_requests: extended_requests(pod),
             claims: claims(pod),
             group: group(pod),
             scheduling_class: None,
@@ -208,12 +209,16 @@ fn claims(pod: &Object) -> Vec<ObjectKey> {
     claims
 }
 
-fn extended_requests(spec: PodSpec<'_>) -> Vec<(String, i64)> {
+fn extended_requests(pod: &Object) -> Vec<(String, i64)> {
+    let spec = Pod::of(pod).spec();
     let containers = spec.containers().chain(spec.init_containers());
     let names =
         containers.flat_map(|container| container.resources().requests().iter().map(|(name, _)| name));
+    let names = names.chain(spec.overhead().iter().map(|(name, _)| name));
     let names: BTreeSet<&str> = names.filter(|name| !matches!(*name, "cpu" | "memory")).collect();
-    let sums = names.into_iter().map(|name| (name.to_string(), api::resources::request(spec, name).units()));
+    let sums = names
+        .into_iter()
+        .map(|name| (name.to_string(), resources::charged(pod, Section::Requests, name).units()));
     sums.filter(|(_, amount)| *amount > 0).collect()
 }
 
@@ -227,11 +232,13 @@ fn host_ports(spec: PodSpec<'_>) -> Vec<HostPort> {
 }
 
 /// The sum over containers and sidecars, or the peak of an init container and the sidecars started before it, if that is higher.
-fn requests(spec: PodSpec<'_>) -> Requests {
+/// The pod's overhead is added.
+fn requests(pod: &Object) -> Requests {
+    let spec = Pod::of(pod).spec();
     let mut sidecars = Requests::default();
     let mut peak = Requests::default();
     for container in spec.init_containers() {
-        let with_sidecars = sidecars.plus(&container_requests(container));
+        let with_sidecars = sidecars.plus(&container_requests(pod, container));
         if container.restart_policy() == RestartPolicy::Always {
             sidecars = with_sidecars;
         } else {
@@ -239,11 +246,29 @@ fn requests(spec: PodSpec<'_>) -> Requests {
         }
     }
 
-    let per_container = spec.containers().map(container_requests);
-    per_container.fold(sidecars, |sum, next| sum.plus(&next)).max_with(&peak)
+    let per_container = spec.containers().map(|container| container_requests(pod, container));
+    let containers = per_container.fold(sidecars, |sum, next| sum.plus(&next)).max_with(&peak);
+
+    let [cpu, memory] = ["cpu", "memory"].map(|name| Some(resources::overhead(spec, name)));
+    containers.plus(&Requests::new(cpu, memory))
 }
 
 impl Requests {
+    fn new(cpu: Option<Quantity>, memory: Option<Quantity>) -> Requests {
+        let cpu = cpu.map(Quantity::millis);
+        let memory = memory.map(Quantity::units);
+        Requests {
+            cpu_millis: cpu.unwrap_or(0),
+            memory_bytes: memory.unwrap_or(0),
+            scored_cpu_millis: cpu.unwrap_or(DEFAULT_CPU_MILLIS),
+            scored_memory_bytes: memory.unwrap_or(DEFAULT_MEMORY_BYTES),
+        }
+    }
+
+    pub fn is_less_in_any(&self, other: &Requests) -> bool {
+        self.cpu_millis < other.cpu_millis || self.memory_bytes < other.memory_bytes
+    }
+
     fn plus(&self, other: &Requests) -> Requests {
         self.combined(other, |a, b| a + b)
     }
@@ -262,16 +287,15 @@ impl Requests {
     }
 }
 
-fn container_requests(container: Container<'_>) -> Requests {
-    let requests = container.resources().requests();
-    let cpu = requests.quantity("cpu").map(Quantity::millis);
-    let memory = requests.quantity("memory").map(Quantity::units);
-    Requests {
-        cpu_millis: cpu.unwrap_or(0),
-        memory_bytes: memory.unwrap_or(0),
-        scored_cpu_millis: cpu.unwrap_or(DEFAULT_CPU_MILLIS),
-        scored_memory_bytes: memory.unwrap_or(DEFAULT_MEMORY_BYTES),
-    }
+/// During a resize, the larger of what is desired and what the node has granted, unless the node can never grant it.
+fn container_requests(pod: &Object, container: Container<'_>) -> Requests {
+    let [cpu, memory] = ["cpu", "memory"].map(|name| {
+        let desired = container.resources().requests().quantity(name);
+        let granted = resources::granted(pod, container, Section::Requests, name);
+        if desired > granted && !api::resize::is_infeasible(pod) { desired } else { granted }
+    });
+
+    Requests::new(cpu, memory)
 }
 
 /// The statuses of a pod's containers, then those of its init containers.

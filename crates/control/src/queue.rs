@@ -13,7 +13,7 @@ use api::typed::{
     AddressPool, ControllerRevision, CronJob, DaemonSet, Deployment, EndpointSlice, Endpoints, Event, Image,
     Ingress, IngressClass, Job, MutatingWebhookConfiguration, Namespace, Node, PersistentVolume,
     PersistentVolumeClaim, Pod, PodDisruptionBudget, PriorityClass, ReplicaSet, ReplicationController,
-    ResourceQuota, Service, StatefulSet,
+    ResourceQuota, RuntimeClass, Service, StatefulSet,
 };
 
 use super::cache::{Cache, Cached, owner_uids, service_of_slice};
@@ -215,6 +215,12 @@ pub fn on_change(
         ResourceQuota::ID => {
             queue.insert(Work::Quota(cached.object.namespace().into()));
         }
+        // Pods that name it were refused while it was missing.
+        RuntimeClass::ID => {
+            let owners = POD_OWNERS.iter().flat_map(|kind| cache.of_kind(kind));
+            queue.extend(owners.filter_map(|(key, cached)| work_for(key, cached)));
+            on_unreachable_nodes(cache, queue);
+        }
         // A mutating webhook may make rejected pods acceptable.
         MutatingWebhookConfiguration::ID => {
             let owners = POD_OWNERS.iter().flat_map(|kind| cache.of_kind(kind));
@@ -324,6 +330,9 @@ fn on_object_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mu
         Endpoints::ID => {
             queue.insert(Work::Endpoints(ObjectKey::new(Service::KIND, object.namespace(), object.name())));
         }
+        _ if default_objects::affects_service_range(cached.kind, object.name()) => {
+            queue.insert(Work::Classes);
+        }
         PriorityClass::ID => {
             queue.insert(Work::Classes);
             let unresolved_pods = cache.of_kind(Pod::KIND).filter(|(_, pod)| priority::is_unresolved(pod));
@@ -395,7 +404,9 @@ fn on_pod_change(cache: &Cache, before: Option<&Cached>, after: Option<&Cached>,
         && scheduling_class(&new) != scheduling_class(&old);
 
     let occupies_node = |pod: &PodInfo| !pod.node.is_empty() && !pod.is_terminated();
-    let frees_capacity = old.as_ref().is_some_and(occupies_node) && !new.as_ref().is_some_and(occupies_node);
+    let frees_capacity = old.as_ref().filter(|old| occupies_node(old)).is_some_and(|old| {
+        new.as_ref().is_none_or(|new| !occupies_node(new) || new.requests.is_less_in_any(&old.requests))
+    });
     let labels = |version: Option<&Cached>| version.and_then(|cached| cached.object.labels().cloned());
     let occupied_node =
         |pod: &Option<PodInfo>| pod.as_ref().filter(|pod| occupies_node(pod)).map(|pod| pod.node.clone());

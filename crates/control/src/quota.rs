@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use api::kinds::Kind;
 use api::quantity::Quantity;
 use api::quota::{self, Meter};
+use api::resources::{self, Section};
 use api::typed::{PersistentVolumeClaim, Pod, ResourceQuota, Service, StorageClass};
 use api::{Object, keys};
 use jiff::Timestamp;
@@ -173,12 +174,15 @@ pub(crate) fn affected_by(cache: &Cache, change: &Change) -> Option<String> {
     let is_of_kind = |kind: &Kind| key.starts_with(&keys::prefix(kind, None));
     let is_affected = match (&change.before, &change.after) {
         _ if is_of_kind(ResourceQuota::KIND) => true,
-        // Most pod changes are status updates from the node, which do not affect usage.
+        // Most pod changes are status updates from the node, which affect usage only during a resize.
         (Some(before), Some(after)) if is_of_kind(Pod::KIND) => {
             let usage_inputs = |entry| {
                 let pod = decode(entry)?;
                 let has_ended = Pod::of(&pod).has_ended();
-                Some((has_ended, quota::released_at(&pod), pod.generation(), pod.uid().to_string()))
+                let charged = Section::ALL.map(|section| {
+                    api::resize::RESOURCES.map(|name| resources::charged(&pod, section, name))
+                });
+                Some((has_ended, quota::released_at(&pod), pod.generation(), pod.uid().to_string(), charged))
             };
             usage_inputs(before) != usage_inputs(after)
         }

@@ -101,6 +101,9 @@ pub fn named_pod(
     }
 
     super::priority::admit(cx, &mut new.object);
+    // Webhooks are to see the class's settings. Admission reports a refusal.
+    let _ = super::runtime_class::admit(cx, &mut new.object);
+
     let status = first_status::of_pod(&new.object);
     Pod::edit(&mut new.object).status().set_json(status);
 

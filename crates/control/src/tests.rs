@@ -24,6 +24,7 @@ mod jobs;
 mod ownership;
 mod placement;
 mod planning_time;
+mod pod_resources;
 mod pod_security;
 mod preemption;
 mod preemption_properties;

@@ -27,14 +27,14 @@ mod thread;
 mod user_namespace;
 
 pub use bundle::BundleError;
-pub use cgroup::{CgroupError, CgroupVersion, Counters, Process, Usage};
+pub use cgroup::{CgroupError, CgroupVersion, Counters, DiskCounters, Process, Usage};
 pub use images::{Confinement, export, extract};
 pub use logs::{LogError, LogLine, LogOptions, LogReceiver, LogStream};
 pub use node::{
     Attached, Config, DeletedPod, DeviceMount, Events, ExecEnd, ExecError, ExecSession, FileMetadata,
     FileOperation, FileSystem, FileSystemError, Input, Interrupt, JOBS, LimitError, LogRetention, OciRuntime,
     OpenError, PrepareError, Runtime, Sandbox, SandboxError, ShimError, StartError, StopError, Terminal,
-    VolumeError, mount_points_below, mounts_of_device,
+    VolumeError, mount_points_below, mounts_of_device, remove_log_links,
 };
 pub use overlay::check_overlay;
 pub use sys::{terminal_size, trim_heap, use_builtin_name_services};

@@ -15,9 +15,12 @@ mod dial;
 mod exec;
 mod executable;
 mod file_system;
+mod image_volumes;
 mod late_mounts;
 mod leases;
 mod lifecycle;
+mod log_links;
+mod log_store;
 pub(crate) mod mounts;
 mod namespaces;
 mod nfs;
@@ -50,6 +53,7 @@ pub use exec::{ExecEnd, ExecError, ExecSession};
 pub use file_system::jobs::{FileMetadata, FileOperation};
 pub use file_system::{FileSystem, FileSystemError, Interrupt};
 pub use lifecycle::LimitError;
+pub use log_links::remove_log_links;
 pub use mounts::{DeviceMount, mount_points_below, mounts_of_device};
 pub use prepare::PrepareError;
 pub use sandbox::{Sandbox, SandboxError};
@@ -84,6 +88,8 @@ pub struct Config {
     pub log_max_bytes: u64,
     pub log_max_files: u32,
     pub log_retention: LogRetention,
+    /// Where the logs are linked at the kubelet's paths, such as /var/log.
+    pub var_log: Option<PathBuf>,
     /// The timeout of one OCI runtime call.
     pub operation_timeout: Duration,
 }
@@ -99,6 +105,7 @@ impl Default for Config {
             log_max_bytes: 10 << 20,
             log_max_files: 5,
             log_retention: LogRetention::default(),
+            var_log: None,
             operation_timeout: Duration::from_secs(30),
         }
     }
@@ -157,6 +164,8 @@ pub(crate) struct Inner {
     pub executable: OwnedFd,
     pods: Mutex<BTreeMap<PodUid, Arc<Pod>>>,
     deleted: deleted::Index,
+    /// Signals that a log has appeared or gone.
+    logs_changed: Arc<tokio::sync::Notify>,
     tmpfs: tmpfs::Volumes,
     deadlines: Mutex<guard::Deadlines>,
     events: mpsc::UnboundedSender<Event>,
@@ -174,6 +183,7 @@ impl Runtime {
         let inner = Arc::new(opened);
         adopt::adopt_all(&inner).await?;
         tmpfs::finish_adoption(&inner).await;
+        log_links::start(&inner).await;
         Ok((Self { inner }, receiver))
     }
 
@@ -193,6 +203,11 @@ impl Runtime {
     /// Where the agent may keep a copy of a pod's object. It is removed with the sandbox.
     pub fn document_path(&self, uid: &PodUid) -> PathBuf {
         self.inner.paths.pod(uid).document()
+    }
+
+    /// Where the agent may keep the resources of a pod's containers. It is removed with the sandbox.
+    pub fn sizes_path(&self, uid: &PodUid) -> PathBuf {
+        self.inner.paths.pod(uid).sizes()
     }
 
     /// Stops the guard and removes the pods' parent cgroup. Used for a node reset, once no pod is left.
@@ -245,15 +260,19 @@ impl Runtime {
         crate::logs::read(log_paths, options, is_finished)
     }
 
-    /// Collects the image store's garbage, keeping the images of local containers that may run again.
+    /// Collects the image store's garbage, keeping the images of local containers that may run again, and of
+    /// their volumes.
     pub async fn collect_garbage(
         &self,
         mut live_images: BTreeSet<Digest>,
         min_age: Duration,
     ) -> Result<Collected, StoreError> {
         let states = self.inner.all_pods().into_iter().map(|pod| pod.state()).filter(|state| !state.released);
-        let containers = states.flat_map(|state| state.containers);
-        live_images.extend(containers.map(|container| container.image));
+        for state in states {
+            live_images.extend(state.containers.iter().map(|container| container.image));
+            live_images.extend(state.spec.volume_images.into_values());
+        }
+
         let images = Arc::clone(&self.inner.images);
         blocking(move || images.collect_garbage(&live_images, min_age, crate::clock::wall().seconds())).await
     }
@@ -296,6 +315,7 @@ impl Inner {
             executable,
             pods,
             deleted,
+            logs_changed: Arc::default(),
             tmpfs: tmpfs::Volumes::default(),
             deadlines,
             events,
@@ -328,6 +348,7 @@ impl Inner {
 
     pub fn forget_pod(&self, uid: &PodUid) {
         self.pods.lock().remove(uid);
+        self.logs_changed.notify_one();
     }
 
     /// Sends an event to the agent. It is dropped if the agent is shutting down and has closed its receiver.

@@ -134,6 +134,11 @@ impl PodPaths {
         self.run.join("object.json")
     }
 
+    /// The agent's record of the containers' resources.
+    pub fn sizes(&self) -> PathBuf {
+        self.run.join("sizes.json")
+    }
+
     pub fn shm(&self) -> PathBuf {
         self.run.join("shm")
     }
@@ -214,6 +219,10 @@ impl ContainerPaths {
 
     pub fn rootfs(&self) -> PathBuf {
         self.attempt.join("rootfs")
+    }
+
+    pub fn image_volume(&self, volume: &VolumeName) -> PathBuf {
+        self.attempt.join("images").join(volume.as_str())
     }
 
     pub fn files(&self, volume: &VolumeName) -> PathBuf {

@@ -175,6 +175,11 @@ pub enum MountSource {
         name: VolumeName,
         export: NfsExport,
     },
+    /// The files of an image that is in the store. They are always read-only.
+    Image {
+        name: VolumeName,
+        image: Digest,
+    },
     /// Shared by the node's containers, until the last of them has stopped.
     Tmpfs(TmpfsVolume),
 }

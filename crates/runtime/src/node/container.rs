@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::client::ShimError;
 use super::pod::Pod;
 use super::prepare::{self, AttemptRecord, PrepareError};
-use super::{Inner, Runtime, blocking, late_mounts, tmpfs};
+use super::{Inner, Runtime, blocking, image_volumes, late_mounts, tmpfs};
 use crate::cgroup::{CgroupError, Usage};
 use crate::clock;
 use crate::ids::{ContainerName, PodUid};
@@ -91,7 +91,10 @@ impl Runtime {
         let status = ContainerStatus::Creating;
         pod.set_container(ContainerState { name: name.clone(), attempt, image, image_name, status });
 
-        match create_and_start(&self.inner, &pod, uid, &spec).await {
+        let result = create_and_start(&self.inner, &pod, uid, &spec).await;
+        self.inner.logs_changed.notify_one();
+
+        match result {
             Ok(started) => {
                 pod.record_start(&name, started);
                 Ok(started)
@@ -114,6 +117,18 @@ impl Runtime {
         let uid = uid.clone();
         let name = name.clone();
         blocking(move || inner.cgroups.counters(&uid, &name)).await
+    }
+
+    /// A container's disk operations, by the device's path.
+    pub async fn disk_counters(
+        &self,
+        uid: &PodUid,
+        name: &ContainerName,
+    ) -> std::collections::BTreeMap<String, crate::DiskCounters> {
+        let inner = Arc::clone(&self.inner);
+        let uid = uid.clone();
+        let name = name.clone();
+        blocking(move || inner.cgroups.disk_counters(&uid, &name)).await
     }
 
     /// A container's current resource usage.
@@ -276,8 +291,13 @@ async fn create_and_start(
 
     let task_inner = Arc::clone(inner);
     let task_spec = spec.clone();
-    let prepare::Prepared { late: late_binds, devices } =
-        blocking(move || prepare::prepare(&task_inner, &pod_spec, &task_spec, target_pid)).await?;
+    let task_pod = Arc::clone(pod);
+    let prepare::Prepared { late: late_binds, devices } = blocking(move || {
+        image_volumes::record(&task_pod, &task_spec)
+            .map_err(prepare::failed_to("record the volumes' images"))?;
+        prepare::prepare(&task_inner, &pod_spec, &task_spec, target_pid)
+    })
+    .await?;
 
     let shim = pod.shim().ok_or(StartError::NoSandbox)?;
     let paths = pod.paths.container(&spec.name, spec.attempt);

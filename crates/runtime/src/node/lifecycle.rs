@@ -16,7 +16,7 @@ use super::container::failure_exit_code;
 use super::exec::write_process_file;
 use super::pod::Pod;
 use super::prepare::{self, PrepareError};
-use super::{ExecError, Inner, Runtime, blocking};
+use super::{ExecError, Inner, Runtime, blocking, image_volumes};
 use crate::bundle::{self, BundleError};
 use crate::cgroup::{CgroupError, Cgroups};
 use crate::clock;
@@ -35,6 +35,8 @@ pub enum LimitError {
     Invalid(#[from] BundleError),
     #[error(transparent)]
     Cgroup(#[from] CgroupError),
+    #[error("cannot update the pod's record: {0}")]
+    Record(#[source] io::Error),
 }
 
 impl ContainerState {
@@ -76,7 +78,7 @@ impl Pod {
         name: &ContainerName,
         limits: &Resources,
     ) -> Result<(), LimitError> {
-        if !self.container(name).is_some_and(|state| matches!(state.status, ContainerStatus::Running(_))) {
+        if !self.is_running(name) {
             return Ok(());
         }
 
@@ -88,11 +90,11 @@ impl Pod {
             return Err(LimitError::BelowUsage { used_bytes });
         }
 
-        cgroups.set_limits(&uid, name, limits)?;
-        if let Some(shares) = limits.cpu_shares {
-            cgroups.set_pod_weight(&uid, shares)?;
-        }
-        Ok(())
+        Ok(cgroups.set_limits(&uid, name, limits)?)
+    }
+
+    fn is_running(&self, name: &ContainerName) -> bool {
+        self.container(name).is_some_and(|state| matches!(state.status, ContainerStatus::Running(_)))
     }
 }
 
@@ -162,11 +164,49 @@ impl Runtime {
         let name = name.clone();
         blocking(move || {
             let _changing = pod.change_lock.blocking_lock();
-            pod.set_limits(&inner.cgroups, &name, &limits)
+            pod.set_limits(&inner.cgroups, &name, &limits)?;
+
+            if pod.is_running(&name)
+                && let Some(shares) = limits.cpu_shares
+            {
+                inner.cgroups.set_pod_weight(&pod.spec().uid, shares)?;
+            }
+            Ok::<_, LimitError>(())
         })
         .await?;
 
         Ok(warnings)
+    }
+
+    /// Changes the limits of one of a pod's containers, if it runs. They last until its next start.
+    pub async fn resize_container(
+        &self,
+        uid: &PodUid,
+        name: &ContainerName,
+        limits: Resources,
+    ) -> Result<(), LimitError> {
+        let Some(pod) = self.inner.find_pod(uid) else { return Ok(()) };
+        let inner = Arc::clone(&self.inner);
+        let name = name.clone();
+
+        blocking(move || {
+            let _changing = pod.change_lock.blocking_lock();
+            pod.set_limits(&inner.cgroups, &name, &limits)
+        })
+        .await
+    }
+
+    /// Changes [`PodSpec::cpu_shares`], now and for later starts.
+    pub async fn resize_pod(&self, uid: &PodUid, cpu_shares: u64) -> Result<(), LimitError> {
+        let Some(pod) = self.inner.find_pod(uid) else { return Ok(()) };
+        let inner = Arc::clone(&self.inner);
+
+        blocking(move || {
+            let _changing = pod.change_lock.blocking_lock();
+            inner.cgroups.set_pod_weight(&pod.spec().uid, cpu_shares)?;
+            pod.update_spec(|spec| spec.cpu_shares = Some(cpu_shares)).map_err(LimitError::Record)
+        })
+        .await
     }
 
     /// Whether [`Runtime::mark_boot`] was called for this pod since the node booted.
@@ -230,6 +270,8 @@ fn create_unstarted(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<()
     let pod_spec = pod.spec();
     files::create_private_dir(&pod.paths.data).map_err(record_error)?;
     durable::write_json(&pod.paths.spec(), &pod_spec).map_err(record_error)?;
+
+    image_volumes::record(pod, spec).map_err(record_error)?;
 
     // An earlier agent may have been interrupted here.
     prepare::discard(inner, &pod_spec, &spec.name, true)?;

@@ -23,11 +23,30 @@ const MAX_OPTIONS_BYTES: usize = 4000;
 
 /// Mounts a container's root: the layers, lowest first, under a new writable directory.
 pub(super) fn overlay(layers: &[PathBuf], paths: &ContainerPaths, spec: &ContainerSpec) -> io::Result<()> {
+    with_layer_paths(layers, |layers| mount_overlay(layers, paths, spec))
+}
+
+/// Mounts at least two layers, lowest first. Without an upper directory, no remount can make them writable.
+pub(super) fn read_only_overlay(layers: &[PathBuf], target: &Path) -> io::Result<()> {
+    with_layer_paths(layers, |layers| {
+        let lower = layers.iter().rev().map(String::as_str).collect::<Vec<_>>().join(":");
+        let options = format!("lowerdir={lower},redirect_dir=off,metacopy=off");
+        let flags = MsFlags::MS_RDONLY | MsFlags::MS_NODEV | MsFlags::MS_NOSUID;
+
+        Ok(mount(Some("overlay"), target, Some("overlay"), flags, Some(options.as_str()))?)
+    })
+}
+
+/// Calls `mount_layers` with paths that fit in the mount options.
+fn with_layer_paths(
+    layers: &[PathBuf],
+    mount_layers: impl FnOnce(&[String]) -> io::Result<()>,
+) -> io::Result<()> {
     let layer_paths: Vec<String> = layers.iter().map(|layer| layer.display().to_string()).collect();
     let length: usize = layer_paths.iter().map(|layer| layer.len() + 1).sum();
     // Leave space for the other options.
     if length < MAX_OPTIONS_BYTES - 1000 {
-        return mount_overlay(&layer_paths, paths, spec);
+        return mount_layers(&layer_paths);
     }
 
     // With many layers, refer to them by file descriptor to keep the options short.
@@ -36,7 +55,7 @@ pub(super) fn overlay(layers: &[PathBuf], paths: &ContainerPaths, spec: &Contain
     let fd_paths: Vec<String> =
         descriptors.iter().map(|fd| format!("/proc/self/fd/{}", fd.as_raw_fd())).collect();
 
-    mount_overlay(&fd_paths, paths, spec)
+    mount_layers(&fd_paths)
 }
 
 fn mount_overlay(layers: &[String], paths: &ContainerPaths, spec: &ContainerSpec) -> io::Result<()> {

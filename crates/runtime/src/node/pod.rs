@@ -2,8 +2,10 @@
 //! it. An older "running" event never overwrites an exit.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 
+use images::durable;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
@@ -61,6 +63,19 @@ impl Pod {
 
     pub fn set_spec(&self, spec: PodSpec) {
         self.locked().spec = spec;
+    }
+
+    /// Changes the spec and its record. The caller must hold `change_lock`. Blocks.
+    pub fn update_spec(&self, change: impl FnOnce(&mut PodSpec)) -> io::Result<()> {
+        let old = self.spec();
+        let mut new = old.clone();
+        change(&mut new);
+
+        if new != old {
+            durable::write_json(&self.paths.spec(), &new)?;
+            self.set_spec(new);
+        }
+        Ok(())
     }
 
     pub fn container(&self, name: &ContainerName) -> Option<ContainerState> {

@@ -288,7 +288,8 @@ pub(super) fn make_directories(
     paths: &ContainerPaths,
     spec: &ContainerSpec,
 ) -> io::Result<()> {
-    for directory in [&paths.attempt, &paths.bundle, &pod.logs(&spec.name)] {
+    super::log_store::create_directory(&pod.logs(&spec.name))?;
+    for directory in [&paths.attempt, &paths.bundle] {
         files::create_private_dir(directory)?;
     }
 

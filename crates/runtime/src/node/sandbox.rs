@@ -14,7 +14,8 @@ use super::adopt;
 use super::client::ShimError;
 use super::pod::Pod;
 use super::{
-    Inner, OciRuntime, Runtime, blocking, deleted, executable, mounts, namespaces, nfs, tmpfs, volumes,
+    Inner, OciRuntime, Runtime, blocking, deleted, executable, log_store, mounts, namespaces, nfs, tmpfs,
+    volumes,
 };
 use crate::cgroup::CgroupError;
 use crate::ids::{DockerId, PodUid};
@@ -146,7 +147,7 @@ fn create_sandbox(inner: &Inner, spec: &PodSpec) -> Result<(), SandboxError> {
     };
     result.map_err(failed_to(uid, "mount /dev/shm"))?;
 
-    spawn_shim(inner, uid)
+    spawn_shim(inner, spec)
 }
 
 fn write_files(inner: &Inner, spec: &PodSpec) -> io::Result<()> {
@@ -157,6 +158,7 @@ fn write_files(inner: &Inner, spec: &PodSpec) -> io::Result<()> {
 
     durable::write_json(&paths.spec(), spec)?;
     files::remove_file(&paths.released_marker())?;
+    log_store::prepare(&inner.paths, &spec.uid, inner.config.var_log.is_some())?;
     files::create_public_dir(&paths.data.join("etc"))?;
 
     let node_hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
@@ -221,12 +223,23 @@ fn resolv_conf(spec: &PodSpec) -> String {
     text
 }
 
+/// The OCI runtime of a pod, unless that is the built-in one.
+fn oci_program(inner: &Inner, spec: &PodSpec) -> Option<PathBuf> {
+    let requested = spec.runtime_handler.as_ref().and_then(|handler| handler.program.clone());
+
+    requested.or_else(|| match &inner.config.oci_runtime {
+        OciRuntime::BuiltIn => None,
+        OciRuntime::Program(program) => Some(program.clone()),
+    })
+}
+
 /// The command returns once the socket is listening. The shim keeps running as a daemon.
-fn spawn_shim(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
+fn spawn_shim(inner: &Inner, spec: &PodSpec) -> Result<(), SandboxError> {
+    let uid = &spec.uid;
     let mut command = Command::new(executable::path(&inner.executable));
     command.arg0("skein").arg("shim").arg("--dir").arg(inner.paths.pod(uid).run).env_clear();
 
-    if let OciRuntime::Program(program) = &inner.config.oci_runtime {
+    if let Some(program) = oci_program(inner, spec) {
         command.arg("--oci-runtime").arg(program);
     }
 
@@ -242,7 +255,7 @@ fn spawn_shim(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
 /// Kills the containers, lets the shim reap them and exit, and kills the shim if it does not.
 pub(super) async fn stop_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> Result<(), SandboxError> {
     let Some(shim) = pod.shim() else { return Ok(()) };
-    if matches!(inner.config.oci_runtime, OciRuntime::Program(_)) {
+    if oci_program(inner, &pod.spec()).is_some() {
         for container in pod.state().containers {
             let call = Call::Delete { name: container.name, limit_ms: inner.timeout_ms() };
             // Errors are ignored, because any leftovers are removed below.
@@ -294,6 +307,8 @@ pub(super) fn free_kernel_resources(inner: &Inner, uid: &PodUid) -> Result<(), S
 pub(super) fn remove_pod_resources(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     let paths = inner.paths.pod(uid);
     free_kernel_resources(inner, uid)?;
+
+    files::remove_tree(&log_store::of_pod(&inner.paths, uid)).map_err(failed_to(uid, "remove its logs"))?;
 
     // Remove the record last, so that after a crash the next agent knows that cleanup is unfinished.
     for name in files::names(&paths.data).map_err(failed_to(uid, "list its files"))? {

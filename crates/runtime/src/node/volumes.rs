@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use super::{Inner, Runtime, blocking, mounts, nfs, tmpfs, volume_files};
+use super::{Inner, Runtime, blocking, image_volumes, mounts, nfs, tmpfs, volume_files};
 use crate::bundle::{BindMount, Origin};
 use crate::ids::{ContainerName, PodUid, VolumeName};
 use crate::paths::{ContainerPaths, SUB_PATHS_DIRECTORY};
@@ -108,7 +108,7 @@ pub(super) fn resolve(
             MountSource::Tmpfs(volume) => {
                 job.pin = tmpfs::user_directory(inner, volume, uid, &spec.name).join(index.to_string());
             }
-            MountSource::EmptyDir { .. } | MountSource::Files { .. } => {}
+            MountSource::EmptyDir { .. } | MountSource::Files { .. } | MountSource::Image { .. } => {}
         }
 
         let origin = if job.host_path_kind.is_some() { Origin::HostPath } else { Origin::Volume };
@@ -174,6 +174,17 @@ fn prepare_source(
             nfs::mount(inner, uid, (name, export), (&spec.name, index), sub_path(mount))
         }
         MountSource::Tmpfs(volume) => tmpfs::mount(inner, volume, uid, &spec.name).map_err(io_error),
+        MountSource::Image { name, image } => {
+            let root = image_volumes::mount(inner, container, name, image).map_err(io_error)?;
+            if let Some(path) = sub_path(mount) {
+                image_volumes::check_sub_path(&root, path).map_err(|source| VolumeError::SubPath {
+                    path: path.into(),
+                    target: mount.target.clone(),
+                    source,
+                })?;
+            }
+            Ok(root)
+        }
         MountSource::EmptyDir { name, memory, size_bytes } => {
             let path = inner.paths.pod(uid).volume(name);
             prepare_empty_dir(&path, *memory, *size_bytes, group).map_err(io_error)?;

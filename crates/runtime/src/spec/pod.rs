@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::PathBuf;
 
+use images::Digest;
 use serde::{Deserialize, Serialize};
 
 use super::{AppArmorProfile, ContainerSpec};
-use crate::ids::{DockerId, PodUid};
+use crate::ids::{DockerId, PodUid, VolumeName};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PodSpec {
@@ -63,6 +65,19 @@ pub struct PodSpec {
     /// Appears in the sources of the mounts in /etc, where a Docker-style container looks for its own ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub docker_id: Option<DockerId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runtime_handler: Option<RuntimeHandler>,
+    /// The images that its containers have mounted as volumes. The runtime maintains this field.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volume_images: BTreeMap<VolumeName, Digest>,
+}
+
+/// The OCI runtime that a pod has asked for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RuntimeHandler {
+    pub name: String,
+    /// A program with crun's command line. `None` is the node's default runtime.
+    pub program: Option<PathBuf>,
 }
 
 /// The other pods whose namespaces a pod uses instead of its own.
@@ -118,15 +133,18 @@ impl PodSpec {
             joined: Joined::default(),
             shm_size: None,
             docker_id: None,
+            runtime_handler: None,
+            volume_images: BTreeMap::new(),
         }
     }
 
-    /// Keeps the defaults of the agent that first set up the pod.
+    /// Keeps the defaults of the agent that first set up the pod, and the images of its volumes.
     pub(crate) fn with_defaults_of(self, first: &PodSpec) -> Self {
         Self {
             has_net_raw: first.has_net_raw,
             has_group_oom_kill: first.has_group_oom_kill,
             has_named_apparmor: first.has_named_apparmor,
+            volume_images: first.volume_images.clone(),
             ..self
         }
     }

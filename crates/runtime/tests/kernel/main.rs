@@ -15,6 +15,7 @@ mod basics;
 mod cgroups;
 mod devices;
 mod exec;
+mod image_volumes;
 mod limits;
 mod logs;
 mod pods;

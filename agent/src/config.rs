@@ -1,5 +1,6 @@
 //! The agent's configuration from its flags: defaults and validation.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -13,6 +14,12 @@ use nix::unistd::Gid;
 pub const MESH_PORT: u16 = 7443;
 /// TCP port of the API, the same as in Kubernetes.
 pub const API_PORT: u16 = 6443;
+/// The runtime handler that every node has.
+pub const BUILT_IN_HANDLER: &str = "skein";
+/// TCP port of the kubelet's read endpoints.
+pub const KUBELET_PORT: u16 = 10250;
+/// Where log collectors look for the pods' logs.
+pub const VAR_LOG: &str = "/var/log";
 
 /// Settings of one agent.
 #[derive(Debug, Clone)]
@@ -27,6 +34,10 @@ pub struct Config {
     pub advertise_address: Option<IpAddr>,
     pub mesh_port: u16,
     pub api_port: u16,
+    /// The port of the kubelet's read endpoints, or 0 for none. If absent, the cluster's default applies.
+    pub kubelet_port: Option<u16>,
+    /// Whether the pods' logs are linked in [`VAR_LOG`].
+    pub links_logs: bool,
     /// Whether this node serves the cluster's registry.
     pub is_registry: bool,
     /// The TCP port on which it does.
@@ -45,6 +56,8 @@ pub struct Config {
     pub pod_max_pids: Option<i64>,
     /// Whether an OOM kill spares the other processes of a pod's container, as it always does on cgroup v1.
     pub single_process_oom_kill: bool,
+    /// The OCI runtimes that RuntimeClasses can name, by handler.
+    pub runtime_handlers: BTreeMap<String, PathBuf>,
     /// Whether pods are evicted for `ephemeral-storage` limits and under disk pressure.
     pub evicts_for_storage: bool,
     /// How long the logs of deleted pods are kept.
@@ -76,6 +89,8 @@ impl Default for Config {
             advertise_address: None,
             mesh_port: MESH_PORT,
             api_port: API_PORT,
+            kubelet_port: None,
+            links_logs: true,
             is_registry: true,
             registry_port: api::reference::OWN_REGISTRY_PORT,
             links_docker_socket: false,
@@ -86,6 +101,7 @@ impl Default for Config {
             cgroup_parent: "/skein".into(),
             pod_max_pids: None,
             single_process_oom_kill: false,
+            runtime_handlers: BTreeMap::new(),
             evicts_for_storage: true,
             keep_deleted_logs: Duration::from_secs(24 * 3600),
             limits_clients: true,
@@ -149,6 +165,30 @@ pub enum ConfigError {
     BadRange(String),
     #[error("{0} cannot be advertised: use the IPv4 address at which other nodes reach this one")]
     BadAdvertised(IpAddr),
+    #[error(
+        "\"{0}\" is not a runtime handler: use a lowercase name and an absolute path, such as crun=/usr/bin/crun"
+    )]
+    BadHandler(String),
+    #[error("the runtime handler \"{0}\" is already defined: choose another name")]
+    DuplicateHandler(String),
+}
+
+/// Parses settings of the form `NAME=PROGRAM`.
+pub fn runtime_handlers(settings: &[String]) -> Result<BTreeMap<String, PathBuf>, ConfigError> {
+    let mut handlers = BTreeMap::new();
+    for setting in settings {
+        let (name, program) = setting.split_once('=').unwrap_or_default();
+        if !api::names::is_label(name) || !program.starts_with('/') {
+            return Err(ConfigError::BadHandler(setting.clone()));
+        }
+        if name == BUILT_IN_HANDLER || handlers.contains_key(name) {
+            return Err(ConfigError::DuplicateHandler(name.into()));
+        }
+
+        handlers.insert(name.into(), program.into());
+    }
+
+    Ok(handlers)
 }
 
 /// Checks that other machines could reach a node at this address.
@@ -212,6 +252,19 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn runtime_handlers_have_unique_names_and_absolute_paths() {
+        let parse = |line: &str| runtime_handlers(&line.split(' ').map(String::from).collect::<Vec<_>>());
+        assert_eq!(parse("a=/bin/a b=/bin/b").unwrap()["b"], PathBuf::from("/bin/b"));
+
+        for invalid in ["crun", "crun=crun", "=/bin/a", "A=/bin/a"] {
+            assert_eq!(parse(invalid), Err(ConfigError::BadHandler(invalid.into())));
+        }
+        for duplicate in ["a=/bin/a a=/bin/b", "skein=/bin/a"] {
+            assert!(matches!(parse(duplicate), Err(ConfigError::DuplicateHandler(_))), "{duplicate}");
+        }
+    }
 
     #[test]
     fn publish_addresses_are_a_keyword_or_a_list_of_ranges() {

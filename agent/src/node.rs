@@ -56,6 +56,8 @@ pub struct StatusSources {
     pub fabric: FabricHandle,
     pub paths: Paths,
     pub ingress: IngressState,
+    /// The port at which this node is scraped, once that is known.
+    pub kubelet_port: watch::Receiver<Option<u16>>,
     pub lifecycle: Lifecycle,
 }
 
@@ -76,6 +78,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
     let mut disk_full = cluster.store.disk_full();
     let mut shutdown = sources.lifecycle.shutdown.subscribe();
     let mut ingress = sources.ingress.subscribe();
+    let mut kubelet_port = sources.kubelet_port.clone();
     let mut broken_paths = sources.paths.broken_paths.clone();
     let mut clock_suspicion = cluster.clock_suspicion.subscribe();
     let node_key = keys::object(Node::KIND, "", cluster.name());
@@ -107,6 +110,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
             _ = shortage.changed() => {}
             _ = shutdown.changed() => {}
             _ = ingress.changed() => {}
+            Ok(()) = kubelet_port.changed() => {}
             _ = broken_paths.changed() => {}
             _ = clock_suspicion.changed() => {}
         }
@@ -190,9 +194,11 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
     set_capacity(&mut updated_node, capacity(&cluster.config));
 
     let mut edit = Node::edit(&mut updated_node);
-    // Prometheus scrapes a node at this port.
-    edit.status().daemon_endpoints().kubelet_endpoint().port().set(cluster.identity.member.api_port.into());
+    if let Some(port) = *sources.kubelet_port.borrow() {
+        edit.status().daemon_endpoints().kubelet_endpoint().port().set(port.into());
+    }
     edit.status().node_info().set_json(node_info(cluster.config.commit));
+    edit.status().runtime_handlers().set_json(runtime_handlers(&cluster.config));
 
     let address = |type_, address: &str| json!({"type": type_, "address": address});
     let mut addresses = vec![address("InternalIP", &cluster.host_ip()), address("Hostname", cluster.name())];
@@ -390,6 +396,14 @@ fn set_capacity(node: &mut Object, mut capacity: Value) {
 
     Node::edit(node).status().capacity().set_json(capacity.clone());
     Node::edit(node).status().allocatable().set_json(capacity);
+}
+
+fn runtime_handlers(config: &crate::config::Config) -> Vec<Value> {
+    let configured = config.runtime_handlers.keys().map(String::as_str);
+    let features = json!({"recursiveReadOnlyMounts": false, "userNamespaces": false});
+
+    let names = [crate::config::BUILT_IN_HANDLER].into_iter().chain(configured);
+    names.map(|name| json!({"name": name, "features": features})).collect()
 }
 
 fn capacity(config: &crate::config::Config) -> Value {

@@ -4,6 +4,7 @@
 //! The other submodules build the runtime's specs, and handle a pod's addresses, volumes, probes and leases.
 
 pub(crate) mod addresses;
+mod allocations;
 pub(crate) mod claims;
 mod dependencies;
 mod environment;
@@ -23,6 +24,7 @@ mod references;
 mod rejection;
 mod replaced;
 mod shared;
+mod sizes;
 pub(crate) mod spec;
 pub(crate) mod status;
 mod tokens;
@@ -235,6 +237,12 @@ impl Worker {
         }
 
         self.is_unreachable = is_unreachable(view.get(self.node_key().as_bytes()));
+
+        // All of them must count before the first task decides on a resize.
+        for (uid, pod) in &desired_pods {
+            self.shared.add_pod(uid, pod);
+        }
+
         for (uid, pod) in desired_pods {
             self.update_task(uid, Some(pod));
         }
@@ -285,6 +293,7 @@ impl Worker {
         if let Some(pod) = after
             && let Ok(uid) = PodUid::new(pod.uid())
         {
+            self.shared.add_pod(&uid, pod);
             self.update_task(uid, Some(pod.clone()));
         }
     }

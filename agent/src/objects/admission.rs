@@ -43,14 +43,26 @@ pub fn prepare_create(kind: &Kind, namespace: &str, object: &mut Object, now: Ti
 /// Restores the fields that a client may not change, applies the part that it may, and updates the generation.
 pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object) {
     let kind = model.kind;
-    if part == Part::Status {
+    if part.is_status() {
         let mut merged_object = old.clone();
         copy_status(new, &mut merged_object);
         super::rules::take_annotations(kind, old, new, &mut merged_object);
         *new = merged_object;
+        (Rules::of(kind).prepare_status)(old, new, part);
 
         if kind.is_custom() {
             model.default(new);
+        }
+
+        return;
+    }
+
+    if part == Part::Resize {
+        *new = api::resize::merge(old, new);
+        model.default_update(old, new);
+
+        if model.is_new_generation(old, new) {
+            new.edit_meta().generation().set(old.generation() + 1);
         }
 
         return;

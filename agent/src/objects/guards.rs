@@ -11,10 +11,13 @@ mod networks;
 mod nfs;
 mod node_ports;
 mod per_node_claims;
+pub(crate) mod platform;
 pub(crate) mod pod_security;
+mod pod_versions;
 mod priority;
 mod replicated;
 mod sandbox;
+mod signing_requests;
 mod tmpfs;
 
 use std::sync::Arc;
@@ -90,6 +93,7 @@ impl Objects {
         mut plan: TransactionBuilder,
     ) -> Result<TransactionBuilder, ApiError> {
         let Some(caller) = &self.caller else { return Ok(plan) };
+        pod_versions::check(write)?;
         pod_security::check(caller, write)?;
         sandbox::check(caller, write)?;
         nfs::check(caller, write)?;
@@ -98,6 +102,8 @@ impl Objects {
         replicated::check(write)?;
         per_node_claims::check(write)?;
         node_ports::check(caller, write)?;
+        signing_requests::check(caller, write)?;
+        platform::check(caller, write)?;
         priority::warn(caller, write);
 
         // A creation compares its namespace anyway.

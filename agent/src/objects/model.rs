@@ -143,7 +143,11 @@ impl Model {
         fields.filter(is_counted).any(|field| old.0.get(field) != new.0.get(field))
     }
 
-    pub async fn validate(&self, old: Option<&Object>, new: &Object, _part: Part) -> Result<(), ApiError> {
+    pub async fn validate(&self, old: Option<&Object>, new: &Object, part: Part) -> Result<(), ApiError> {
+        if let (Part::Resize, Some(old)) = (part, old) {
+            return api::resize::validate(old, new);
+        }
+
         let mut causes = match old
             .map_or_else(|| validate::create(self.kind, new), |old| validate::update(self.kind, old, new))
         {

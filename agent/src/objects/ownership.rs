@@ -58,8 +58,10 @@ impl Objects {
         let scope = match part {
             Part::Main => Scope::Main,
             Part::Status => Scope::Status,
+            Part::Approval => Scope::Approval,
             Part::Scale => Scope::Scale,
             Part::EphemeralContainers => Scope::EphemeralContainers,
+            Part::Resize => Scope::Resize,
         };
 
         Writer { kind, topology, manager, scope, now: clock::agreed() }
@@ -88,7 +90,7 @@ impl Objects {
         let mut defaulted_object = new.clone();
         match old {
             // Such a write keeps the annotations.
-            Some(old) if options.part == Part::Status && !new.meta().annotations().exists() => {
+            Some(old) if options.part.is_status() && !new.meta().annotations().exists() => {
                 defaulted_object.edit_meta().annotations().set_or_omit(old.meta().annotations());
                 model.default_update(old, &mut defaulted_object);
             }
@@ -141,7 +143,7 @@ impl Objects {
         while attempts.next().await.is_some() {
             let build_object = |live: &Object| {
                 let mut new = model.decode(merge(Some(live))?, FieldValidation::Ignore)?.0;
-                if options.part == Part::Status {
+                if options.part.is_status() {
                     // A status write removes the last annotation only if it has an empty map.
                     new.metadata_mut().entry("annotations").or_insert_with(|| Value::Object(Map::new()));
                 }

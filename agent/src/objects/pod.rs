@@ -1,8 +1,9 @@
-//! API rules for pods: their initial status, their service account, their grace period, and the condition that
-//! records an eviction.
+//! API rules for pods: their initial status, their service account and RuntimeClass, their grace period, and the
+//! condition that records an eviction.
 
-use api::typed::{ConditionStatus, Pod, ServiceAccount};
-use api::{Object, duration, first_status, keys, service_accounts};
+use api::errors::ApiError;
+use api::typed::{ConditionStatus, Pod, RuntimeClass, ServiceAccount};
+use api::{Object, duration, first_status, keys, runtime_class, service_accounts};
 use control::features;
 use jiff::Timestamp;
 use raft_store::View;
@@ -32,6 +33,27 @@ pub fn admit_account(
     service_accounts::admit(pod, entry.and_then(shared_object).as_deref(), random);
 
     plan.expect_unchanged(&key, entry)
+}
+
+/// Gives a new pod the settings of its RuntimeClass. The write fails if this view's class is outdated.
+pub fn admit_runtime_class(
+    plan: TransactionBuilder,
+    pod: &mut Object,
+    view: &View,
+) -> Result<TransactionBuilder, ApiError> {
+    let Some(name) = runtime_class::name(Pod::of(pod).spec()) else { return Ok(plan) };
+    let key = keys::object(RuntimeClass::KIND, "", name);
+    let entry = view.get(key.as_bytes());
+
+    if let Err(refusal) = runtime_class::admit(pod, entry.and_then(shared_object).as_deref()) {
+        return Err(ApiError::Denied {
+            resource: Pod::KIND.resource(),
+            name: pod.name().into(),
+            why: refusal.to_string(),
+        });
+    }
+
+    Ok(plan.expect_unchanged(&key, entry))
 }
 
 /// Warns about a manifest whose account does not exist. Kubernetes rejects it, but earlier releases did not.

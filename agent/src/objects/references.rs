@@ -12,7 +12,7 @@ use std::sync::Arc;
 use api::containers::sandbox::Sandbox;
 use api::containers::{self, CONTAINER};
 use api::kinds::Kind;
-use api::pod_security::{all_containers, template};
+use api::pod_security::template;
 use api::typed::{
     CronJob, DaemonSet, Deployment, Image, Job, Namespace, Network, PersistentVolumeClaim, Pod, ReplicaSet,
     ReplicationController, StatefulSet,
@@ -123,8 +123,8 @@ fn references_of(kind: &Kind, object: &Object) -> BTreeSet<Reference> {
         references.insert(Reference::Claim(claim_key(object.namespace(), claim)));
     }
 
-    for container in all_containers(template) {
-        if let Ok(image) = api::reference::Reference::parse(container.image()) {
+    for name in api::pod_spec::images(template.spec()) {
+        if let Ok(image) = api::reference::Reference::parse(name) {
             references
                 .insert(Reference::Image(image.digest().map_or_else(|| image.to_string(), String::from)));
         }

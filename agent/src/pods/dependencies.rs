@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 
 use api::typed::{ConfigMap, Image, Job, Pod, Secret, ServiceAccount, StatefulSet};
-use api::{Object, containers, keys};
+use api::{Object, containers, keys, pod_spec};
 use raft_store::View;
 
-use super::fields::{all_containers, non_empty};
+use super::fields::non_empty;
 use super::references::{self, DataKind};
 use crate::images::object_names;
 use crate::store::shared_object;
@@ -45,7 +45,7 @@ pub fn of(pod: &Object, view: &View, obstacles: Obstacles) -> Dependencies {
     store_keys
         .extend(pull_secrets(pod, view).iter().map(|name| keys::object(Secret::KIND, pod.namespace(), name)));
 
-    let images = all_containers(pod).flat_map(|container| object_names(container.image()));
+    let images = pod_spec::images(Pod::of(pod).spec()).flat_map(object_names);
     store_keys.extend(images.map(|name| keys::object(Image::KIND, "", &name)));
 
     // The controller decides whether the pod needs a lease. Its status changes too often to follow it all the time.
@@ -55,7 +55,7 @@ pub fn of(pod: &Object, view: &View, obstacles: Obstacles) -> Dependencies {
     }
 
     let may_use_digest = pod.annotation_is_true(containers::CONTAINER)
-        || all_containers(pod).any(|container| container.image().contains('@'));
+        || pod_spec::images(Pod::of(pod).spec()).any(|name| name.contains('@'));
     Dependencies { keys: store_keys, all_images: obstacles.has_failed && may_use_digest }
 }
 

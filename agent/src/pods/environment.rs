@@ -288,6 +288,7 @@ mod tests {
             },
             token: &|_| Ok(None),
             services: &|_| vec![service()],
+            volume_image: &|_| None,
             pod_ip: "10.42.0.2",
             host_ip: "10.0.0.1",
             node: "host1",

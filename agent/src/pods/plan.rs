@@ -32,7 +32,7 @@ pub struct ObservedContainer {
     pub state: ContainerState,
     /// It runs, and its startup probe has succeeded.
     pub is_started: bool,
-    /// The pod's spec now names another image, so it restarts regardless of the restart policy.
+    /// Its image has changed, or a resize asks for it, so it restarts regardless of the restart policy.
     pub needs_replacement: bool,
 }
 
@@ -198,7 +198,8 @@ pub enum StopReason {
     NodeShutdown,
     /// Only sidecars are left.
     MainContainersExited,
-    ImageChanged,
+    /// Its image or its resources have changed.
+    SpecChanged,
     ProbeFailed,
     PostStartHookFailed,
 }
@@ -212,7 +213,7 @@ pub fn stop_reason(pod: Option<&Object>, facts: &ObservedPod) -> StopReason {
         Some(pod) if containers::stop_grace_seconds(pod).is_some() => StopReason::StoppedByUser,
         Some(_) if facts.shutdown => StopReason::NodeShutdown,
         Some(pod) if has_finished(pod, facts) => StopReason::MainContainersExited,
-        Some(_) => StopReason::ImageChanged,
+        Some(_) => StopReason::SpecChanged,
     }
 }
 

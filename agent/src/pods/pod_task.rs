@@ -15,6 +15,7 @@ mod lookups;
 mod observing;
 mod pulling;
 mod reporting;
+mod resizing;
 mod sandbox;
 mod starting;
 mod stopping;
@@ -37,6 +38,7 @@ use super::plan::{self, ObservedPod, Step, StopReason};
 use super::probes::{Effect, Input, ProbeId, Probes};
 use super::probing;
 use super::shared::Shared;
+use super::sizes::Sizes;
 use super::status::{self, Waiting};
 use super::tokens::PodTokens;
 use crate::clock;
@@ -97,6 +99,8 @@ pub struct PodTask {
     limit_violations: mpsc::Receiver<String>,
     pending_eviction: Option<String>,
     applied_update: Option<docker_style::AppliedUpdate>,
+    sizes: Sizes,
+    resizing: resizing::Resizing,
     /// The network is attached, including host ports.
     attached: bool,
     probes: Probes,
@@ -159,6 +163,8 @@ impl PodTask {
             limit_violations,
             pending_eviction: None,
             applied_update: None,
+            sizes: Sizes::default(),
+            resizing: resizing::Resizing::default(),
             attached: false,
             probes: Probes::default(),
             health_checker: None,
@@ -204,7 +210,7 @@ impl PodTask {
         let stored_pod = self.pod.borrow_and_update().clone();
         let state = self.host.runtime.pod(&self.uid).await;
         let state = state.as_ref();
-        let pod = self.effective_pod(stored_pod, state);
+        let pod = self.effective_pod(stored_pod, state).map(|pod| self.allocate(pod, state));
         let pod = pod.as_ref();
 
         self.starts.follow(state, clock::millis());
@@ -262,7 +268,8 @@ impl PodTask {
     fn observe_pod(&self, pod: Option<&Object>, state: Option<&PodState>) -> ObservedPod {
         let first_container = pod.and_then(|pod| status::first_container_state(pod, state));
 
-        let mut facts = observe(pod, state, &self.restart_streaks, clock::wall().as_millisecond());
+        let mut facts =
+            observe(pod, state, &self.restart_streaks, &self.sizes.record, clock::wall().as_millisecond());
         facts.sandboxed &= self.attached;
         facts.attached = facts.sandboxed;
         facts.paused = first_container.is_some_and(|first_container| self.is_paused(first_container));
@@ -333,6 +340,7 @@ impl PodTask {
 
     /// Updates the pod's status, networks, limits and generated files.
     async fn maintain(&mut self, pod: &Object, state: Option<&PodState>, facts: &ObservedPod) {
+        self.apply_sizes(pod, state).await;
         self.report_status(pod, state).await;
         self.report_back_off(pod, facts);
         self.sync_networks(pod, state).await;
@@ -458,6 +466,7 @@ impl PodTask {
         let result_sender = self.probe_result_sender.clone();
         clock::spawn_in_span(async move {
             let outcome = probing::run_probe(&runtime, &target).await;
+            super::probes::counts::record(&runtime, &target.uid, &probe_id, outcome.is_ok()).await;
             // The pod's task may have ended meanwhile.
             let _ = result_sender.send(Input::Ended { which: probe_id, outcome });
         });
@@ -603,7 +612,7 @@ fn log_restart(step: &Step, state: Option<&PodState>, facts: &ObservedPod) {
         exit_code = exit.code,
         exit_reason = ?exit.reason,
         oom_killed = exit.oom_killed,
-        image_changed = facts.containers.iter().any(|fact| fact.name == *name && fact.needs_replacement),
+        spec_changed = facts.containers.iter().any(|fact| fact.name == *name && fact.needs_replacement),
         "restarting a container"
     );
 }

@@ -1,20 +1,26 @@
-//! State shared by the worker and its pod tasks: a way to wake each task, and the pods that were replaced.
+//! State shared by the worker and its pod tasks: a way to wake each task, the resources that the pods hold, and
+//! the pods that were replaced.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use api::Object;
+use api::typed::Pod;
 use parking_lot::{Mutex, MutexGuard};
 use runtime::ids::PodUid;
 use tokio::sync::Notify;
 
+use super::allocations::{Allocations, Amounts, Shortage};
 use super::replaced::Replaced;
+use super::sizes::Record;
 
 #[derive(Default)]
 pub struct Shared {
     wakes: Mutex<HashMap<PodUid, Arc<Notify>>>,
     /// The messages of evictions that the pods' tasks have yet to carry out.
     evictions: Mutex<HashMap<PodUid, String>>,
+    allocations: Mutex<Allocations>,
     pub replaced: Replaced,
     is_confirmed: AtomicBool,
 }
@@ -47,7 +53,37 @@ impl Shared {
         self.evictions.lock().remove(uid)
     }
 
+    /// Counts the resources of a pod whose task may not have run yet.
+    pub fn add_pod(&self, uid: &PodUid, pod: &Object) {
+        if !Pod::of(pod).has_ended() {
+            let amounts = || Amounts::requested_by(&Record::assumed(pod).allocated_pod(pod.clone()));
+            self.allocations.lock().add(uid, amounts);
+        }
+    }
+
+    /// Records the resources that a pod holds, if any.
+    pub fn hold(&self, uid: &PodUid, amounts: Option<Amounts>) {
+        let deferred = self.allocations.lock().set(uid, amounts);
+        for uid in &deferred {
+            self.wake(uid);
+        }
+    }
+
+    /// Like [`Shared::hold`], provided that the node has room.
+    pub fn resize(&self, uid: &PodUid, wanted: Amounts, capacity: Amounts) -> Result<(), Shortage> {
+        let mut allocations = self.allocations.lock();
+        allocations.check(uid, wanted, capacity)?;
+        let deferred = allocations.set(uid, Some(wanted));
+        drop(allocations);
+
+        for uid in &deferred {
+            self.wake(uid);
+        }
+        Ok(())
+    }
+
     pub fn forget(&self, uid: &PodUid) {
+        self.hold(uid, None);
         self.take_eviction(uid);
         self.wakes().remove(uid);
         if self.replaced.remove(uid) {

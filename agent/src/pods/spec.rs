@@ -48,6 +48,8 @@ pub struct PodContext<'a> {
     pub token: &'a TokenLookup<'a>,
     /// The services of a namespace.
     pub services: &'a (dyn Fn(&str) -> Vec<Object> + Sync),
+    /// The image of an image volume, by the volume's name.
+    pub volume_image: &'a (dyn Fn(&str) -> Option<Digest> + Sync),
     pub pod_ip: &'a str,
     pub host_ip: &'a str,
     pub node: &'a str,
@@ -121,7 +123,7 @@ fn is_from_docker(pod: &Object) -> bool {
     pod.annotation_is_true(containers::CONTAINER) || labels.get(docker_compat::stack::STACK).is_some()
 }
 
-/// What the runtime needs to open the files of a stopped container. Volumes that are generated from other objects are
+/// What the runtime needs to open the files of a stopped container. Volumes that come from images or other objects are
 /// left out, and the runtime supplies the image.
 pub fn stopped_container(pod: &Object) -> Result<ContainerSpec, SpecError> {
     let context = PodContext {
@@ -129,6 +131,7 @@ pub fn stopped_container(pod: &Object) -> Result<ContainerSpec, SpecError> {
         secret: &|_| Some(Object(serde_json::json!({}))),
         token: &|_| Ok(None),
         services: &|_| Vec::new(),
+        volume_image: &|_| Some(Digest::of(b"")),
         pod_ip: "",
         host_ip: "",
         node: "",
@@ -137,7 +140,8 @@ pub fn stopped_container(pod: &Object) -> Result<ContainerSpec, SpecError> {
     };
 
     let mut spec = container(pod, first_container(pod), 0, Digest::of(b""), &context)?;
-    spec.mounts.retain(|mount| !matches!(mount.source, MountSource::Files { .. }));
+    spec.mounts
+        .retain(|mount| !matches!(mount.source, MountSource::Files { .. } | MountSource::Image { .. }));
     Ok(spec)
 }
 
@@ -189,7 +193,11 @@ fn resources(resources: ResourceRequirements<'_>) -> Resources {
 
 /// The limits with which a Docker-style container would start now.
 pub fn container_limits(pod: &Object) -> Result<Resources, SpecError> {
-    let container = first_container(pod);
+    limits_of(pod, first_container(pod))
+}
+
+/// The limits with which a container would start now.
+pub fn limits_of(pod: &Object, container: Container<'_>) -> Result<Resources, SpecError> {
     let mut limits = resources(container.resources());
 
     process::apply_limits(&process::of(pod, container)?, &mut limits);
@@ -216,6 +224,14 @@ pub fn cpu_shares_by_container(pod: &Object) -> Vec<(ContainerName, u64)> {
         Some((ContainerName::new(container.name()).ok()?, shares.min(1 << 32)))
     });
     weights.collect()
+}
+
+/// The CPU shares of the whole pod.
+pub fn pod_cpu_shares(pod: &Object) -> u64 {
+    let containers: u64 = cpu_shares_by_container(pod).iter().map(|(_, shares)| shares).sum();
+    let overhead = api::resources::overhead(Pod::of(pod).spec(), "cpu").millis() * 1024 / 1000;
+
+    containers + u64::try_from(overhead).unwrap_or(0)
 }
 
 /// The group that owns the files in the pod's volumes.

@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use super::fields::{first_container, is_sidecar, non_empty, reported_status};
 use super::plan::{self, init_policy, is_terminal, should_restart};
 use super::probes::Probes;
+use super::sizes::Sizes;
 use super::{lost, readiness_gates};
 pub use docker_style::has_not_run;
 
@@ -52,6 +53,7 @@ pub struct Observed<'a> {
     pub pod_ip: Option<String>,
     pub host_ip: &'a str,
     pub probes: &'a Probes,
+    pub sizes: &'a Sizes,
     /// The exit of each container's previous attempt.
     pub previous_exits: &'a BTreeMap<String, Exit>,
     /// The health of a running Docker-style container with a check.
@@ -153,6 +155,7 @@ pub fn of(pod: &Object, observed: &Observed<'_>) -> Value {
         edit.pod_ips().set_json(json!([{"ip": ip}]));
     }
 
+    observed.sizes.report(&mut status, pod, observed.containers, observed.now);
     status
 }
 
@@ -254,7 +257,7 @@ fn container_status(
     edit.container_id().set(&container_id(pod, state));
     edit.image().set_if_present(running_image_name(pod, state));
 
-    let needs_replacement = is_replaced(pod, state);
+    let needs_replacement = is_replaced(pod, state) || observed.sizes.record.replaces(state);
     match &state.status {
         ContainerStatus::Creating => {}
         ContainerStatus::Running(started) => {
@@ -463,6 +466,7 @@ mod tests {
                 host_ip: "10.0.0.1",
                 previous_exits: &earlier,
                 probes: &probes,
+                sizes: &Sizes::default(),
                 health: None,
                 is_paused: false,
                 now: Timestamp::from_second(100).unwrap(),
@@ -501,6 +505,7 @@ mod tests {
                 host_ip: "10.0.0.1",
                 previous_exits: &BTreeMap::new(),
                 probes: &Probes::default(),
+                sizes: &Sizes::default(),
                 health: None,
                 is_paused: false,
                 now: "2027-01-01T00:00:00Z".parse().unwrap(),

@@ -57,6 +57,7 @@ pub fn mounts(
         let source = mount_source(volume, pod, context)?;
         Ok(Mount {
             read_only: mount.read_only()
+                || matches!(source, MountSource::Image { .. })
                 || matches!(&source, MountSource::Nfs { export, .. } if export.has_option("ro")),
             source,
             target: format!("{root}{}", mount.mount_path()),
@@ -115,6 +116,12 @@ fn mount_source(
         };
 
         return Ok(MountSource::HostPath { path: host_path.path().into(), kind });
+    }
+
+    if let Some(image) = (context.volume_image)(volume.name())
+        && volume.image().exists()
+    {
+        return Ok(MountSource::Image { name, image });
     }
 
     if volume.nfs().exists() {
@@ -348,6 +355,7 @@ mod tests {
             secret: &|name| (name == "s").then(|| Object(json!({"data": {"p": "aHVudGVyMg=="}}))),
             token: &|_| Err("no voter".into()),
             services: &|_| Vec::new(),
+            volume_image: &|_| None,
             pod_ip: "10.42.0.2",
             host_ip: "10.0.0.1",
             node: "host1",

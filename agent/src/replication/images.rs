@@ -50,9 +50,8 @@ fn needed_images(view: &View, volume: &str, node: &str) -> Vec<Object> {
 
     let mut needed = Vec::new();
     for pod in claim.pods(view) {
-        let spec = Pod::of(&pod).spec();
-        let containers = spec.containers().chain(spec.init_containers());
-        needed.extend(containers.filter_map(|container| images::find(view, container.image())));
+        let names = api::pod_spec::images(Pod::of(&pod).spec());
+        needed.extend(names.filter_map(|name| images::find(view, name)));
     }
 
     needed

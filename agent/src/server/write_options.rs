@@ -65,8 +65,10 @@ impl WriteRequest {
 
         let part = match resource.subresource.as_deref() {
             Some("status") => Part::Status,
+            Some("approval") => Part::Approval,
             Some("scale") => Part::Scale,
             Some("ephemeralcontainers") => Part::EphemeralContainers,
+            Some("resize") => Part::Resize,
             _ => Part::Main,
         };
 
@@ -84,7 +86,9 @@ impl WriteRequest {
 /// The body of an apply, which is JSON or YAML.
 pub async fn read_apply_body(request: Request<Incoming>) -> Result<Document, ApiError> {
     let bytes = http::body(request).await?;
-    Document::from_json(&bytes).or_else(|_| Document::from_body("application/yaml", &bytes))
+    let document = Document::from_json(&bytes).or_else(|_| Document::from_body("application/yaml", &bytes))?;
+
+    Ok(Document { is_apply: true, ..document })
 }
 
 /// Whether a deletion or eviction is a dry run, by its query and its `DeleteOptions`.

@@ -351,9 +351,9 @@ async fn sync_directories(mover: &Mover, record: &VolumeMove) -> Result<(), Copy
 async fn fetch_images(mover: &Mover, record: &VolumeMove) {
     let view = mover.cluster.store.view();
     for pod in moves::pods_to_stop(&view, record) {
-        let spec = Pod::of(&pod).spec();
-        let containers = spec.containers().chain(spec.init_containers());
-        for image in containers.filter_map(|container| images::find(&view, container.image())) {
+        let names = api::pod_spec::images(Pod::of(&pod).spec());
+        let records: Vec<_> = names.filter_map(|name| images::find(&view, name)).collect();
+        for image in records {
             let images = mover.images.clone();
             let unpacking = clock::spawn(async move { images.ensure_unpacked(&image).await });
             let _ = tokio::time::timeout(IMAGE_TIMEOUT, unpacking).await;

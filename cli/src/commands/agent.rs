@@ -40,6 +40,13 @@ pub struct Agent {
     /// TCP port of the Kubernetes API.
     #[arg(long, default_value_t = ::agent::config::API_PORT)]
     api_port: u16,
+    /// TCP port of the kubelet's read endpoints, such as /metrics/cadvisor; 0 turns them off [default: 10250; 0 in a cluster
+    /// created before 0.3.0].
+    #[arg(long, value_name = "PORT")]
+    kubelet_port: Option<u16>,
+    /// Do not link the pods' logs in /var/log/pods and /var/log/containers.
+    #[arg(long)]
+    no_log_links: bool,
     /// Disable the built-in registry on this node, leaving TCP port 5000 free.
     #[arg(long)]
     no_registry: bool,
@@ -77,6 +84,9 @@ pub struct Agent {
     /// On cgroup v2, kill only the chosen process of a pod's container that runs out of memory, not all of its processes.
     #[arg(long)]
     single_process_oom_kill: bool,
+    /// Run pods whose RuntimeClass has this handler with an installed OCI runtime, as in crun=/usr/bin/crun; repeatable.
+    #[arg(long, value_name = "NAME=PROGRAM")]
+    runtime_handler: Vec<String>,
     /// Do not evict pods for ephemeral-storage limits or under disk pressure, and ignore ephemeral-storage requests.
     #[arg(long)]
     no_storage_eviction: bool,
@@ -143,6 +153,9 @@ impl Agent {
         // Whether container users can read a file must not depend on the invoking shell's umask.
         umask(Mode::from_bits_truncate(0o022));
 
+        let runtime_handlers = ::agent::config::runtime_handlers(&self.runtime_handler)
+            .map_err(|error| CommandError::Failed(format!("--runtime-handler: {error}")))?;
+
         let config = ::agent::Config {
             data: self.data,
             run: self.run,
@@ -150,6 +163,8 @@ impl Agent {
             advertise_address: self.advertise_address,
             mesh_port: self.mesh_port,
             api_port: self.api_port,
+            kubelet_port: self.kubelet_port,
+            links_logs: !self.no_log_links,
             is_registry: !self.no_registry,
             registry_port: self.registry_port,
             links_docker_socket: self.docker_socket,
@@ -164,6 +179,7 @@ impl Agent {
             cgroup_parent: self.cgroup_parent,
             pod_max_pids: self.pod_max_pids,
             single_process_oom_kill: self.single_process_oom_kill,
+            runtime_handlers,
             evicts_for_storage: !self.no_storage_eviction,
             keep_deleted_logs: Duration::from_secs(self.keep_deleted_logs),
             limits_clients: !self.no_client_limits,

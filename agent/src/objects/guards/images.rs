@@ -1,4 +1,4 @@
-//! Keeps a user from running an image of the built-in registry that they could not pull.
+//! Keeps a user from running or mounting an image of the built-in registry that they could not pull.
 //!
 //! Nodes read that registry without credentials, and find an image by its digest under any name. Images from other
 //! registries are checked by the node (`node/images/private.rs`).
@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use api::errors::{ApiError, Reason};
-use api::pod_security::{all_containers, annotated_pin, pins};
+use api::pod_security::{annotated_pin, pins};
 use api::reference::{OWN_REGISTRY, Reference};
 use api::typed::{Image, Pod, PodTemplateSpec, Repository, Secret, ServiceAccount};
 use api::{Object, keys};
@@ -124,7 +124,7 @@ impl Objects {
 }
 
 fn image_uses(pod: PodTemplateSpec<'_>) -> BTreeSet<ImageUse<'_>> {
-    let names = all_containers(pod).map(|container| ImageUse::Name(container.image()));
+    let names = api::pod_spec::images(pod.spec()).map(ImageUse::Name);
     names.chain(annotated_pin(pod).map(ImageUse::Pin)).collect()
 }
 

@@ -398,7 +398,7 @@ fn stop_reason_names_the_rule_that_stops_a_container() {
         ),
         (json!({"status": {"phase": "Failed"}}), &running, StopReason::PodEnded),
         (json!({}), &shutdown, StopReason::NodeShutdown),
-        (json!({}), &replaced, StopReason::ImageChanged),
+        (json!({}), &replaced, StopReason::SpecChanged),
     ] {
         let pod = pod("Always", extra);
         assert!(matches!(next(Some(&pod), facts), Step::Stop { .. }), "{reason:?}");

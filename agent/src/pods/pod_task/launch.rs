@@ -102,15 +102,20 @@ impl Launch {
         };
 
         let container = fields::container(&pod, &self.name);
+        let volume_images = self.puller.volume_images(&pod, container, self.last_reason).await?;
         let image = self.puller.image(&pod, container, self.last_reason).await?;
 
         let load_result = self.lookups.load_data_keys(&pod).await;
         load_result.map_err(|error| self.container_error(Reason::CreateContainerConfigError, error))?;
         self.lookups.tokens.wait_until_settled().await;
 
-        self.lookups
-            .with_context(&pod, |context| spec::container(&pod, container, attempt, image, context))
-            .map_err(|error| self.container_error(Reason::CreateContainerConfigError, error))
+        let volume_image = |name: &str| volume_images.get(name).copied();
+        let result = self.lookups.with_context(&pod, |context| {
+            let context = spec::PodContext { volume_image: &volume_image, ..*context };
+            spec::container(&pod, container, attempt, image, &context)
+        });
+
+        result.map_err(|error| self.container_error(Reason::CreateContainerConfigError, error))
     }
 
     async fn start_process(&self, mut spec: ContainerSpec) -> Result<(), StartError> {

@@ -61,6 +61,7 @@ impl Lookups {
             secret: &secret,
             token: &|projection| self.tokens.get(projection).map(Some),
             services: &services,
+            volume_image: &|_| None,
             pod_ip: &if is_host_network { host_ip.clone() } else { pod_address.unwrap_or_default() },
             host_ip: &host_ip,
             node: self.host.cluster.name(),

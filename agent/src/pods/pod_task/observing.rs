@@ -7,7 +7,7 @@ use runtime::state::{ContainerState, ContainerStatus, Exit, ExitReason, PodState
 
 use crate::pods::plan::{self, ObservedContainer, ObservedPod};
 use crate::pods::probes::Running;
-use crate::pods::status;
+use crate::pods::{sizes, status};
 
 /// Whether a sandbox that a previous agent created counts as attached. The fabric reattaches it at startup, but may
 /// have rejected its host ports. So a pod with host ports is attached again, harmlessly, unless a container shows that
@@ -52,6 +52,7 @@ pub(super) fn observe(
     pod: Option<&Object>,
     state: Option<&PodState>,
     streaks: &BTreeMap<String, u32>,
+    sizes: &sizes::Record,
     now: i64,
 ) -> ObservedPod {
     let Some(state) = state else { return ObservedPod { now, ..ObservedPod::default() } };
@@ -68,7 +69,8 @@ pub(super) fn observe(
         attempt: container.attempt,
         restart_streak: if is_lost(&container.status) { 0 } else { streak(container.name.as_str()) },
         is_started: false,
-        needs_replacement: pod.is_some_and(|pod| status::is_replaced(pod, container)),
+        needs_replacement: pod.is_some_and(|pod| status::is_replaced(pod, container))
+            || sizes.replaces(container),
         state: match &container.status {
             ContainerStatus::Creating => plan::ContainerState::Stale,
             ContainerStatus::Running(started) => {

@@ -1,4 +1,4 @@
-//! Chooses the image that a container starts from.
+//! Chooses the image that a container starts from, and the images of its volumes.
 //!
 //! A container created by `skein run` keeps its image. For other pods, the pull policy determines whether to
 //! contact the registry, and failed pulls are retried with a back-off.
@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::typed::{Container, Image, Pod, PullPolicy};
+use api::typed::{Container, Image, Pod, PullPolicy, Volume};
 use api::{Object, containers};
+use control::features;
 use images::Digest;
 use images::registry::Credential;
 use runtime::ids::PodUid;
@@ -92,11 +93,70 @@ pub(super) struct Puller {
     uid: PodUid,
     lookups: Lookups,
     pull_state: PullState,
+    /// By the volume's name. They are not resolved again while the start waits for another image.
+    resolved_volumes: BTreeMap<String, Digest>,
 }
 
 impl Puller {
     pub(super) fn new(host: Arc<PodHost>, uid: PodUid, lookups: Lookups) -> Puller {
-        Puller { cluster: host.cluster.clone(), host, uid, lookups, pull_state: PullState::default() }
+        Puller {
+            cluster: host.cluster.clone(),
+            host,
+            uid,
+            lookups,
+            pull_state: PullState::default(),
+            resolved_volumes: BTreeMap::new(),
+        }
+    }
+
+    /// The images of the volumes that a container mounts, by the volume's name.
+    pub(super) async fn volume_images(
+        &mut self,
+        pod: &Object,
+        container: Container<'_>,
+        last_reason: Option<Reason>,
+    ) -> Result<BTreeMap<String, Digest>, ActionError> {
+        let is_mounted =
+            |volume: &Volume<'_>| container.volume_mounts().any(|mount| mount.name() == volume.name());
+        let volumes = Pod::of(pod).spec().volumes().filter(|volume| volume.image().exists());
+        let volumes: Vec<Volume<'_>> = volumes.filter(is_mounted).collect();
+
+        // An older node would admit the pod without checking its access to the image.
+        if !volumes.is_empty() && self.cluster.store.view().version() < features::IMAGE_VOLUMES {
+            return Err(ActionError::Container {
+                name: container.name().into(),
+                reason: Reason::CreateContainerConfigError,
+                message: "image volumes need skein 0.3.0 or later on every node: run 'skein upgrade'".into(),
+            });
+        }
+
+        for volume in volumes {
+            let result = self.volume_image(pod, volume).await;
+            let digest = result.map_err(|error| {
+                start_error(container.name(), volume.image().reference(), last_reason, error)
+            })?;
+            self.resolved_volumes.insert(volume.name().into(), digest);
+        }
+
+        Ok(self.resolved_volumes.clone())
+    }
+
+    /// A volume keeps its image for the life of the pod, so all its containers see the same files.
+    async fn volume_image(&mut self, pod: &Object, volume: Volume<'_>) -> Result<Digest, ImageError> {
+        let mounted =
+            self.host.runtime.pod(&self.uid).await.map(|state| state.spec.volume_images).unwrap_or_default();
+        let mounted =
+            mounted.into_iter().find(|(name, _)| name.as_str() == volume.name()).map(|(_, digest)| digest);
+
+        if let Some(digest) = mounted.or(self.resolved_volumes.get(volume.name()).copied())
+            && self.is_local(digest).await
+        {
+            return Ok(digest);
+        }
+
+        // No container has an empty name, so none of their images stands in for this one.
+        let policy = volume.image().pull_policy().or(PullPolicy::IfNotPresent);
+        self.choose_by_policy(pod, "", volume.image().reference(), policy).await
     }
 
     /// `last_reason` is why the container's previous start failed.
@@ -109,7 +169,6 @@ impl Puller {
         let name = container.name();
         let reference = container.image();
         let policy = container.image_pull_policy().or(PullPolicy::IfNotPresent);
-        let is_retry = matches!(last_reason, Some(Reason::ErrImagePull | Reason::ImagePullBackOff));
 
         let result = match self.pinned_digest(pod, name, reference).await {
             Some(digest) => match self.get_pinned(pod, digest, reference, policy).await {
@@ -134,18 +193,7 @@ impl Puller {
             None => self.choose_by_policy(pod, name, reference, policy).await,
         };
 
-        result.map_err(|error| {
-            let (reason, message) = match error {
-                ImageError::Pulling { .. } => return ActionError::ImagePending,
-                ImageError::Never { .. } => (Reason::ErrImageNeverPull, error.to_string()),
-                error if is_retry => {
-                    (Reason::ImagePullBackOff, format!("Back-off pulling image \"{reference}\": {error}"))
-                }
-                error => (Reason::ErrImagePull, error.to_string()),
-            };
-
-            ActionError::Container { name: name.into(), reason, message }
-        })
+        result.map_err(|error| start_error(name, reference, last_reason, error))
     }
 
     /// The image that a container of `skein run` is pinned to. The runtime's record is newer than the pod's status.
@@ -422,6 +470,26 @@ impl Puller {
         let store = self.host.images.store.clone();
         clock::blocking(move || store.unpacked(&image).is_ok()).await.unwrap_or(false)
     }
+}
+
+/// Why a container cannot start without this image.
+fn start_error(
+    container: &str,
+    reference: &str,
+    last_reason: Option<Reason>,
+    error: ImageError,
+) -> ActionError {
+    let is_retry = matches!(last_reason, Some(Reason::ErrImagePull | Reason::ImagePullBackOff));
+    let (reason, message) = match error {
+        ImageError::Pulling { .. } => return ActionError::ImagePending,
+        ImageError::Never { .. } => (Reason::ErrImageNeverPull, error.to_string()),
+        error if is_retry => {
+            (Reason::ImagePullBackOff, format!("Back-off pulling image \"{reference}\": {error}"))
+        }
+        error => (Reason::ErrImagePull, error.to_string()),
+    };
+
+    ActionError::Container { name: container.into(), reason, message }
 }
 
 #[cfg(test)]

@@ -114,6 +114,7 @@ impl PodTask {
             host_ip: &host_ip,
             previous_exits: &self.previous_exits,
             probes: &self.probes,
+            sizes: &self.sizes,
             health: first_container
                 .and_then(|first_container| self.health_checker.as_ref()?.health_of(first_container)),
             is_paused: first_container.is_some_and(|first_container| self.is_paused(first_container)),

@@ -3,6 +3,7 @@
 mod docker_dns;
 mod neighbours;
 mod networks;
+mod runtime_handler;
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
@@ -32,6 +33,7 @@ impl PodTask {
     pub(super) async fn create_sandbox(&mut self, pod: &Object) -> Result<(), ActionError> {
         self.attached = false;
         rejection::check(pod).map_err(ActionError::Rejected)?;
+        let runtime_handler = self.runtime_handler(pod).await?;
 
         let sandbox = Sandbox::of(pod).map_err(ActionError::Sandbox)?;
         let previous_leases = self.host.addresses.leases(pod.uid());
@@ -45,6 +47,7 @@ impl PodTask {
         let mut spec = self.sandbox_spec(pod, &sandbox).map_err(ActionError::Sandbox)?;
         self.join_namespaces(pod, &sandbox, &mut spec).await.map_err(ActionError::Sandbox)?;
         spec.shm_size = sandbox.shm_size;
+        spec.runtime_handler = runtime_handler;
         spec.namespace_uid = crate::disks::deleted_logs::namespace_uid_of(&self.cluster.store.view(), pod);
 
         let mesh_port = self.cluster.identity.member.address.port();

@@ -116,6 +116,11 @@ impl Starts {
 impl PodTask {
     pub(super) async fn begin_start(&mut self, pod: &Object, name: &str, work: Work) {
         let state = self.host.runtime.pod(&self.uid).await;
+        if let Work::Start { attempt } = work {
+            self.sizes.record.set_applied(name, attempt);
+            self.save_sizes(state.as_ref());
+        }
+
         let mut containers = state.into_iter().flat_map(|state| state.containers);
         let previous_state = containers.find(|container| container.name.as_str() == name);
 
@@ -222,11 +227,12 @@ impl PodTask {
 
         if exit.reason != ExitReason::ShimLost {
             let streak = self.restart_streaks.entry(name.into()).or_default();
-            *streak = if status::is_replaced(pod, previous_state) {
-                0
-            } else {
-                plan::next_restart_streak(*streak, run_time_ms(exit))
-            };
+            *streak =
+                if status::is_replaced(pod, previous_state) || self.sizes.record.replaces(previous_state) {
+                    0
+                } else {
+                    plan::next_restart_streak(*streak, run_time_ms(exit))
+                };
         }
     }
 }

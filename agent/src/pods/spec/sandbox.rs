@@ -9,7 +9,7 @@ use api::{Object, containers};
 use runtime::ids::{DockerId, PodUid};
 use runtime::spec::{DnsConfig, PodSpec};
 
-use super::{SpecError, cpu_shares_by_container, strings};
+use super::{SpecError, pod_cpu_shares, strings};
 use crate::network::resolv_conf;
 use crate::pods::fields::non_empty;
 
@@ -33,7 +33,7 @@ pub fn sandbox(
     spec.host_ipc = pod_spec.host_ipc();
     spec.shared_pid = pod_spec.share_process_namespace() == Some(true);
     spec.sysctls = sysctls(pod)?;
-    spec.cpu_shares = Some(cpu_shares_by_container(pod).iter().map(|(_, shares)| shares).sum());
+    spec.cpu_shares = Some(pod_cpu_shares(pod));
 
     if pod.annotation_is_true(containers::CONTAINER) {
         let id = DockerId::new(containers::id(&pod.0));
@@ -41,7 +41,10 @@ pub fn sandbox(
     }
 
     let mut names = vec![spec.hostname.clone()];
-    if let Some(subdomain) = non_empty(pod_spec.subdomain()) {
+    if let Ok(Some(name)) = api::pod_spec::hostname_override(pod_spec) {
+        spec.hostname = name.into();
+        names = vec![name.into()];
+    } else if let Some(subdomain) = non_empty(pod_spec.subdomain()) {
         let fqdn = format!("{}.{subdomain}.{}.svc.cluster.local", spec.hostname, pod.namespace());
         if pod_spec.set_hostname_as_fqdn() == Some(true) {
             spec.hostname = fqdn.clone();

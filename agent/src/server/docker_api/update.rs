@@ -18,6 +18,7 @@ pub(super) async fn update(call: &Call, pod: &Object, request: Value) -> Outcome
     let update = Update::parse(request).map_err(invalid)?;
     let mut updated_pod = pod.clone();
     apply_update(&call.server.cluster.store.view(), &mut updated_pod, &update)?;
+    call.writer(api::typed::Pod::KIND).check_pod_update(pod, &updated_pod).await?;
 
     if updated_pod.annotation(RESTART) != pod.annotation(RESTART) {
         prevent_start_for_this_boot(call, pod).await?;
@@ -76,7 +77,7 @@ async fn set_limits(call: &Call, pod: &Object) -> Outcome<Vec<String>> {
     call.server.access.runtime.set_limits(&uid, &name, limits).await.map_err(|error| match error {
         LimitError::Invalid(_) => invalid(error.to_string()),
         LimitError::BelowUsage { .. } => Failure(409, error.to_string()),
-        LimitError::Cgroup(_) => Failure(500, error.to_string()),
+        LimitError::Cgroup(_) | LimitError::Record(_) => Failure(500, error.to_string()),
     })
 }
 

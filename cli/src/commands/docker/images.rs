@@ -187,9 +187,7 @@ impl Rmi {
 /// The pods that reference an image by any form of its name, and resolve that name at their next start.
 fn pods_using(pods: &Value, name: &str) -> Vec<String> {
     let references_image = |pod: &&Value| {
-        let lists = ["/spec/containers", "/spec/initContainers"];
-        let containers = lists.iter().filter_map(|list| pod.pointer(list)?.as_array()).flatten();
-        let mut images = containers.filter_map(|container| container["image"].as_str());
+        let mut images = api::pod_spec::images(api::typed::Pod::new(pod).spec());
         images.any(|image| Reference::parse(image).is_ok_and(|image| image.to_string() == name))
     };
 

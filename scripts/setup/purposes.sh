@@ -212,6 +212,7 @@ needs_of() {
             needs_of_python
             ;;
         programs)
+            need_program crun
             needs_of_conda_forge
             needs_of_python
             ;;

@@ -90,14 +90,24 @@
     discovery/groups#1 body.groups[skein.dev]: {*} != absent
     discovery/groups#1 body.groups[cert-manager.io]: {*} != absent
 
+- reason: Mutating admission policies, which Kubernetes serves from 1.36, list as empty for programs that watch them.
+  differences: |
+    policies/discovery#1 body.resources[mutatingadmissionpolic*]: {*} != absent
+
+- reason: A policy's type warnings name the mistake, but not its position in the expression.
+  differences: |
+    policies/type-checking#3 body.status.typeChecking.expressionWarnings[*].warning: "apps/v1, Kind=Deployment: ERROR: *" != "apps/v1, Kind=Deployment: ERROR: <input>*"
+
 - reason: Clients look up resources by name, so their order within a group has no meaning.
   differences: |
     discovery/* body.resources order: *
+    policies/discovery#1 body.resources order: *
     discovery/aggregated#1 body.items[0].versions[v1].resources order: *
 
 - reason: The storage version hash is optional, and describes kube-apiserver's encoding in etcd.
   differences: |
     discovery/* body.resources[*].storageVersionHash: absent != "*"
+    policies/discovery#1 body.resources[*].storageVersionHash: absent != "*"
 
 - reason: skein fills in type fields that kube-apiserver leaves empty for the core group.
   differences: |
@@ -107,6 +117,8 @@
 - reason: skein does not carry Kubernetes' field descriptions.
   differences: |
     tables/* body.columnDefinitions[*].description: "*" != "*"
+    listed-kinds/* body.columnDefinitions[*].description: "*" != "*"
+    signing-requests/* body.columnDefinitions[*].description: "*" != "*"
 
 - reason: Columns that hold numbers are declared as integers.
   differences: |
@@ -198,6 +210,7 @@
   differences: |
     generated/* body.spec.clusterIP*: "<address of *" != "<address of *"
     generated/* body.spec.ports[*].nodePort: "<port of *" != *
+    generated/* body.spec.healthCheckNodePort: "<port of *" != *
 
 - reason: These fields are enabled in Kubernetes 1.35, whose schema skein serves, or need a feature gate. The reference drops them.
   differences: |
@@ -242,9 +255,23 @@
 - reason: skein refuses what it cannot provide, rather than running a pod without it.
   differences: |
     generated/*hostUsers=false status: 422 != 20*
-    generated/*runtimeClassName=* status: * != *
     generated/*volumeMode='Block' status: 422 != 20*
     generated/*ReclaimPolicy='Recycle' status: 422 != 20*
+
+- reason: Earlier releases accepted any value of these fields of a pod, so an invalid one causes a warning at most.
+  differences: |
+    generated/*spec.hostnameOverride=* status: 20* != 422
+    generated/*spec.overhead=* status: 20* != 4*
+    generated/*.resizePolicy=* status: 20* != 422
+    generated/*runtimeClassName='' status: 20* != *
+
+- reason: A malformed name is that of a missing RuntimeClass, not an internal error.
+  differences: |
+    generated/pod#create:spec.runtimeClassName='Not/valid/!' status: 403 != 500
+
+- reason: A resize does not take ownership of the fields whose changes it drops.
+  differences: |
+    pod-features/resize-ownership#2 body.metadata.managedFields.*.f:image: * != *
 
 - reason: skein refuses values that kube-apiserver stores, but that fail or are misread later.
   differences: |
@@ -273,11 +300,19 @@
     lenient/sysctl-of-the-node#1 status: 201 != 422
     lenient/ephemeral-container-in-an-update#2 status: 200 != 422
     lenient/limit-of-an-unknown-resource#1 status: 201 != 422
+    health-check-port/not-needed#1 status: 201 != 422
+    health-check-port/out-of-range#1 status: 201 != 500
+    generated/*:spec.healthCheckNodePort=* status: 20* != 422
     generated/*:spec.clusterIPs=* status: 20* != 422
     generated/pod#create:spec.hostIPC=true status: 201 != 422
     generated/pod#*:spec.ephemeralContainers=* status: 200 != 422
     generated/limit-range#*{'a':* status: 20* != 422
     generated/limit-range#*'Not/valid/!':* status: 20* != 422
+
+- reason: kube-apiserver gives an internal error's message a prefix, and repeats it as a cause.
+  differences: |
+    health-check-port/* body.message: "failed to allocate*" != "Internal error occurred: failed to allocate*"
+    health-check-port/* body.details.causes: null != [{"message": "failed to allocate*"}]
 
 - reason: Earlier releases deleted namespaces by a selector, and always returned the replicas of a Scale.
   differences: |
@@ -313,3 +348,27 @@
   differences: |
     custom-schemas/declared-rules#12 body.details.causes[*.x-kubernetes-validations]: absent != {*"InternalError"}
     custom-schemas/declared-rules#12 body.details.causes[*.rule]: {*"FieldValueInvalid"} != absent
+
+- reason: skein warns that a kind, or a change to a signing request, has no effect.
+  differences: |
+    listed-kinds/* warnings: [*stored but has no effect*] != []
+    signing-requests/spec-is-fixed#3 warnings: [*no effect in an update*] != []
+
+- reason: Nothing uses a VolumeAttributesClass, so none needs protection.
+  differences: |
+    listed-kinds/attributes-class#1 body.metadata.finalizers: absent != ["kubernetes.io/vac-protection"]
+    generated/attributes-class#* body.metadata.finalizers: null != ["kubernetes.io/vac-protection"]
+
+- reason: Kubernetes 1.35 lets a CSI driver update its number of volumes. The reference needs a feature gate for that.
+  differences: |
+    generated/csi-node#*:spec.drivers.0.allocatable* status: 200 != 422
+
+- reason: A creator owns all that it sets, also a request's spec and the list of a CSINode's drivers.
+  differences: |
+    signing-requests/life-cycle#1 body.metadata.managedFields: {*"f:spec"*} != *
+    signing-requests/apply#2 body.metadata.managedFields.parity/Update/*: {*"f:spec"*} != absent
+    listed-kinds/csi-node#1 body.metadata.managedFields.*.f:drivers..: {} != absent
+
+- reason: A request for system:masters is stored with a warning and fails when it is approved, like those for other reserved names.
+  differences: |
+    signing-requests/masters#1 status: 201 != 403

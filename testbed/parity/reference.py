@@ -31,7 +31,7 @@ ETCD = "etcd --data-dir=etcd --unsafe-no-fsync"
 API_SERVER = f"""kube-apiserver --etcd-servers=http://{HOST}:2379 --bind-address={HOST} --advertise-address={HOST}
     --secure-port={PORT} --tls-cert-file=server.pem --tls-private-key-file=server.key --client-ca-file=admin.pem
     --authorization-mode=RBAC --allow-privileged --service-cluster-ip-range={SERVICE_RANGE}
-    --endpoint-reconciler-type=none --enable-aggregator-routing
+    --endpoint-reconciler-type=none --enable-aggregator-routing --feature-gates=ImageVolume=true,HostnameOverride=true
     --service-account-issuer=https://kubernetes.default.svc.cluster.local
     --service-account-key-file=server.key --service-account-signing-key-file=server.key"""
 CONTROLLERS = """kube-controller-manager --kubeconfig=kubeconfig --secure-port=0 --leader-elect=false

@@ -285,6 +285,13 @@ fn with_secret(mut pod: Value, name: &str) -> Value {
     pod
 }
 
+fn pod_with_image_volume(name: &str, image: &str) -> Value {
+    let mut pod = pod_with_image(name, "small:1");
+    pod["spec"]["volumes"] = json!([{"name": "v", "image": {"reference": image}}]);
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    pod
+}
+
 fn private_images_need_access(ann: Ann<'_>) {
     ann.sh_as_root("for user in jane ann; do echo secret | skein user add $user --password-stdin; done");
     let digest = publish(ann, "app");
@@ -298,6 +305,8 @@ fn private_images_need_access(ann: Ann<'_>) {
         pod_with_image("p", &format!("small@{digest}")),
         pinned_pod,
         init_pod,
+        pod_with_image_volume("p", PRIVATE_IMAGE),
+        pod_with_image_volume("p", &format!("small@{digest}")),
     ] {
         ann.may_not("POST", PODS, &pod, refusal);
     }
@@ -316,6 +325,8 @@ fn private_images_need_access(ann: Ann<'_>) {
     ann.may_not("POST", PODS, &with_secret(pod_with_image("p", PRIVATE_IMAGE), "wrong"), refusal);
     ann.may("POST", PODS, &with_secret(pod_with_image("proven", PRIVATE_IMAGE), "right"));
     ann.until_shown(&format!("{PODS}/proven"), "Succeeded");
+    ann.may("POST", PODS, &with_secret(pod_with_image_volume("mounted", PRIVATE_IMAGE), "right"));
+    ann.until_shown(&format!("{PODS}/mounted"), "Succeeded");
 
     let dry_run = &format!("{PODS}?dryRun=All");
     ann.sh_as_root("skein repository share jane/app --read ann");
@@ -350,8 +361,12 @@ fn images_pulled_by_others_need_credentials(ann: Ann<'_>) {
         ann.until_shown(&format!("{PODS}/{}", policy.to_lowercase()), "another namespace's credentials");
     }
 
+    ann.may("POST", PODS, &with_secret(pod_with_image_volume("volume", image), "corp"));
+    ann.until_shown(&format!("{PODS}/volume"), "another namespace's credentials");
+
     add_pull_secret(ann, "ann", "corp", "corp.test", "secret");
     ann.until_shown(&format!("{PODS}/never"), "Succeeded");
+    ann.until_shown(&format!("{PODS}/volume"), "Succeeded");
     ann.until_shown("/apis/skein.dev/v1/images", "\"skein.dev/pulled-by\":\"default,ann\"");
 }
 

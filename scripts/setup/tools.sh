@@ -21,6 +21,10 @@ COMPOSE=5.5.1
 DOCKER_CLI=29.5.2
 BUILDX=0.34.1
 K9S=0.50.18
+OPENTOFU=1.11.5
+OPENTOFU_PROVIDER=3.1.0
+ANSIBLE=13.4.0
+PYTHON_KUBERNETES=35.0.0
 DOCKERD_SUITE=trixie
 
 tools=$PWD/.cache/tools
@@ -180,6 +184,8 @@ third_party_programs() {
     conda_forge programs "traefik=$TRAEFIK" "prometheus=$PROMETHEUS" "docker-buildx=$BUILDX"
     conda_forge helm "kubernetes-helm=$HELM"
     conda_forge k9s "k9s=$K9S"
+    conda_forge opentofu "opentofu=$OPENTOFU" "terraform-provider-kubernetes=$OPENTOFU_PROVIDER"
+    conda_forge ansible "ansible=$ANSIBLE" "python-kubernetes=$PYTHON_KUBERNETES" jsonpatch
     conda_forge s3 "seaweedfs=$SEAWEEDFS" "restic=$RESTIC"
 
     # Patroni's libraries come with the test's image.
@@ -187,6 +193,11 @@ third_party_programs() {
         rm -rf .cache/programs/patroni
         pip_install --target .cache/programs/patroni "patroni==$PATRONI"
     fi
+    # Installing rsyslog would replace this machine's own log daemon.
+    if [ ! -x .cache/programs/rsyslog/usr/sbin/rsyslogd ]; then
+        unpack_packages "$(dpkg --print-architecture)" .cache/programs/rsyslog rsyslog libestr0 libfastjson4
+    fi
+
     pod_libraries kopf requirements.txt
     pod_libraries docker-python docker-requirements.txt
 }

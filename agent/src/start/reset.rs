@@ -13,7 +13,7 @@ use netfabric::{Fabric, FabricConfig};
 use raft_store::{FileDisk, FileDiskError};
 use runtime::Runtime;
 
-use crate::config::Config;
+use crate::config::{Config, VAR_LOG};
 use crate::identity;
 use crate::identity::stores::Stores;
 use crate::pods::processes;
@@ -74,7 +74,11 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
     }
 
     release_replicated_volumes(config).await?;
-    remove_pods(config, warn).await?;
+    remove_pods(config, &warn).await?;
+    if let Err(error) = runtime::remove_log_links(Path::new(VAR_LOG), &config.data) {
+        warn(&format!("the links to the pods' logs in {VAR_LOG} could not be removed: {error}"));
+    }
+
     Fabric::reset(FabricConfig::default()).await?;
 
     // Unknown entries are kept. So are backups and the data of PersistentVolumes, which the node finds again

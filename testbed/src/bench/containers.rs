@@ -54,7 +54,10 @@ pub fn compare_with_podman(cluster: &Cluster, archive: &Path) -> Result<(), Benc
             time_shell(cluster, &format!("{for_each_name} {remove} NAME"))?;
             let pods = cluster.host(0).data_path().join("pods");
             cluster.wait_until("the containers' files to be deleted", || {
-                Ok(std::fs::read_dir(&pods)?.next().is_none())
+                // The names of skein's own entries begin with a dot.
+                Ok(std::fs::read_dir(&pods)?
+                    .flatten()
+                    .all(|entry| entry.file_name().to_string_lossy().starts_with('.')))
             })?;
         }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-use super::{Inner, Runtime, blocking};
+use super::{Inner, Runtime, blocking, log_store};
 use crate::clock::{self, Timestamp};
 use crate::ids::{ContainerName, PodUid};
 use crate::logs::{LogError, LogOptions, LogReceiver};
@@ -180,7 +180,7 @@ fn move_logs(inner: &Inner, PodState { spec, mut containers, .. }: PodState) -> 
 
     let target = inner.paths.deleted_pod(&pod.uid);
     files::remove_tree(&target)?;
-    std::fs::rename(paths.all_logs(), target)?;
+    std::fs::rename(log_store::resolve(&inner.paths, &pod.uid), target)?;
     inner.deleted.lock().push(pod);
 
     Ok(())

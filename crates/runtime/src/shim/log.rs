@@ -93,7 +93,7 @@ impl LogFile {
 }
 
 fn open_for_append(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).mode(0o600).custom_flags(libc::O_NOFOLLOW).open(path)
+    OpenOptions::new().create(true).append(true).mode(0o640).custom_flags(libc::O_NOFOLLOW).open(path)
 }
 
 pub(crate) fn numbered_path(path: &Path, number: u32) -> PathBuf {

@@ -12,6 +12,9 @@ use crate::support::world::{World, pod};
 /// Sets the number of pods in the leak test. `make leaks` uses 200.
 const POD_COUNT_VARIABLE: &str = "SKEIN_TEST_PODS";
 
+/// What the pods directory holds without any pod.
+const PERMANENT_ENTRIES: [&str; 4] = [".created-containers", ".created-pods", ".deleted", ".logs"];
+
 fn until_as_before(world: &World, what: &str, before: &[String]) {
     let outcome = testbed::clock::poll(Duration::from_secs(60), Duration::from_millis(200), || {
         (resources_of(world.host(0)) == before).then_some(())
@@ -37,7 +40,10 @@ fn idle_resources(world: &World) -> Vec<String> {
     world.until("its resources are released", || {
         let current = resources_of(world.host(0));
         let is_stable = current == previous;
-        let has_pod_files = current.iter().any(|line| line.contains("/pods/"));
+        let is_permanent = |line: &str| {
+            PERMANENT_ENTRIES.iter().any(|name| line.ends_with(name)) || line.ends_with("/.skein")
+        };
+        let has_pod_files = current.iter().any(|line| line.contains("/pods/") && !is_permanent(line));
         previous = current;
         is_stable && !has_pod_files
     });
@@ -76,7 +82,8 @@ fn finished_pod_releases_all_but_its_logs() {
     world.until("the pod has failed", || world.pod_phase(0, "j") == "Failed");
 
     let status = world.get(0, "pod", "j")["status"].clone();
-    let is_pod_file = |line: &String| line.starts_with("/var/lib/skein/pods/");
+    let is_pod_file =
+        |line: &String| line.starts_with("/var/lib/skein/pods/") || line.starts_with("/var/log/");
     let held_resources = || -> Vec<String> {
         let current = resources_of(world.host(0));
         added_lines(&current, &before).lines().map(String::from).filter(|line| !is_pod_file(line)).collect()
@@ -241,11 +248,9 @@ fn many_pods_leak_nothing() {
 
     until_as_before(&world, "many pods", &before);
     let entries = Path::new(&world.host(0).data_path()).join("pods").read_dir().unwrap();
-    assert_eq!(
-        entries.map(|entry| entry.unwrap().file_name()).collect::<Vec<_>>(),
-        [".deleted"],
-        "only their logs"
-    );
+    let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
+    names.retain(|name| !PERMANENT_ENTRIES.iter().any(|permanent| name == permanent));
+    assert!(names.is_empty(), "only their logs remain: {names:?}");
 
     println!("{count} pods came and went in {:.1} s", (testbed::clock::now() - started).as_secs_f64());
 }

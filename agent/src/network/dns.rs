@@ -25,10 +25,14 @@ use tracing::warn;
 
 use crate::cluster::Cluster;
 use crate::network::networks::{NetworkChoice, Networks};
+use crate::network::platform::PlatformPods;
 use crate::network::services::{endpoint_address, is_ready, port_number, service_key, unready};
 use crate::network::{FabricHandle, fixed, resolv_conf, stable_addresses};
 use crate::store::PrefixChanges;
 use crate::store::object_cache::{Key, ObjectCache};
+
+/// The packet rules lead port 53 of the server's addresses here, which leaves that port to programs on the host.
+pub const LISTEN_PORT: u16 = 10_053;
 
 /// Interval for rereading the host's resolv.conf, and for retrying an address that could not be bound.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -93,8 +97,11 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
         }
 
         let blocks = names.networks.all().filter_map(|network| network.block(cluster.identity.member.block));
-        let addresses: Vec<SocketAddr> =
-            blocks.map(network::node_address).chain([local_address]).map(|ip| (ip, 53).into()).collect();
+        let addresses: Vec<SocketAddr> = blocks
+            .map(network::node_address)
+            .chain([local_address])
+            .map(|ip| (ip, LISTEN_PORT).into())
+            .collect();
 
         let result = server.listen(&addresses);
         if result.is_err() {
@@ -140,6 +147,7 @@ struct Names {
     /// The Services as they are in the records, with an address in each of their networks.
     published: BTreeMap<Key, (NamedService, Vec<Ipv4Addr>)>,
     pods: ObjectCache<Arc<pods::Pod>>,
+    platform_pods: PlatformPods,
     stable_address_changes: PrefixChanges,
     /// The stable addresses as they are in the records.
     stable_addresses: Vec<NamedPod>,
@@ -178,6 +186,7 @@ impl Names {
             slices_by_service: BTreeSet::new(),
             published: BTreeMap::new(),
             pods: ObjectCache::of(typed::Pod::KIND, move |pod| pods::of(pod, &settings).map(Arc::new)),
+            platform_pods: PlatformPods::new(),
             stable_address_changes: PrefixChanges::watching([stable_addresses::PREFIX, fixed::CLAIMS_PREFIX]),
             stable_addresses: Vec::new(),
             restricted_namespaces: BTreeSet::new(),
@@ -210,6 +219,7 @@ impl Names {
             changes.services = self.services.entries().map(|(key, _)| key.clone()).collect();
             changes.pods = self.pods.values().map(|pod| (pod.clone(), true)).collect();
             changes.has_custom_changed = true;
+            changes.have_platform_pods_changed = true;
             self.stable_addresses.clear();
             changes.stable_addresses = Some(named_stable_addresses(view));
 
@@ -256,6 +266,7 @@ impl Names {
 
         self.nodes.advance_to(view, |_, _, _| changes.has_custom_changed = true);
         self.custom_settings.advance_to(view, |_, _, _| changes.has_custom_changed = true);
+        changes.have_platform_pods_changed = self.platform_pods.follow(view);
         changes
     }
 
@@ -297,6 +308,10 @@ impl Names {
             for pod in self.pods.values() {
                 pod.set_client(records, &server, true);
             }
+        }
+
+        if changes.have_platform_pods_changed {
+            records.set_platform_clients(self.platform_pods.addresses(&[]));
         }
 
         if changes.has_custom_changed {
@@ -376,6 +391,7 @@ struct Changes {
     stable_addresses: Option<Vec<NamedPod>>,
     /// Whether the set of namespaces with NetworkPolicies has changed.
     have_restrictions_changed: bool,
+    have_platform_pods_changed: bool,
     has_custom_changed: bool,
 }
 

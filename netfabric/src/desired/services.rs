@@ -28,9 +28,14 @@ pub struct Services {
     /// Here for the same reason.
     registry_port: Option<u16>,
     stable_addresses: Arc<StableAddresses>,
+    dns_port: Option<u16>,
+    platform_pods: Arc<BTreeSet<Ipv4Addr>>,
 }
 
 impl Services {
+    /// The port to which clients send their DNS queries.
+    pub(crate) const DNS_PORT: u16 = 53;
+
     /// Adds a Service, or replaces the one with its ID.
     pub fn insert(&mut self, service: Service) {
         if self.get(&service.id) == Some(&service) {
@@ -78,6 +83,24 @@ impl Services {
 
     pub fn set_registry_port(&mut self, port: u16) {
         self.registry_port = Some(port);
+    }
+
+    /// The port on which this node's DNS server listens.
+    pub fn dns_port(&self) -> u16 {
+        self.dns_port.unwrap_or(Self::DNS_PORT)
+    }
+
+    pub fn set_dns_port(&mut self, port: u16) {
+        self.dns_port = Some(port);
+    }
+
+    /// The addresses of the pods, on any node, that may open connections into every network.
+    pub fn platform_pods(&self) -> &BTreeSet<Ipv4Addr> {
+        &self.platform_pods
+    }
+
+    pub fn set_platform_pods(&mut self, addresses: BTreeSet<Ipv4Addr>) {
+        self.platform_pods = Arc::new(addresses);
     }
 
     pub fn stable_addresses(&self) -> &StableAddresses {

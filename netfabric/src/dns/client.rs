@@ -35,6 +35,8 @@ pub enum Upstream {
 /// The records that one client sees.
 pub struct Scope<'a> {
     pub(super) networks: Vec<&'a Records>,
+    /// Set for a client that may resolve the Services of every network.
+    pub(super) all_networks: Option<&'a Records>,
     pub(super) client: Option<&'a Client>,
     pub(super) node_search: &'a [String],
     pub(super) custom: &'a CustomRecords,
@@ -58,7 +60,9 @@ impl<'a> Scope<'a> {
         // An entry without records is only the ancestor of a name.
         let find_with_records = |name: &str| {
             let mut results = self.networks.iter().map(|records| records.find(name));
-            results.find(|result| matches!(result, LookupResult::Found(record_set) if !record_set.is_empty()))
+            results
+                .find(|result| matches!(result, LookupResult::Found(record_set) if !record_set.is_empty()))
+                .or_else(|| self.all_networks?.find_service_anywhere(name).map(LookupResult::Found))
         };
         let result = expansions
             .into_iter()
@@ -107,7 +111,32 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
-    use crate::dns::NamedPod;
+    use crate::dns::{NamedPod, NamedService, ServiceAddresses};
+
+    #[test]
+    fn platform_client_resolves_only_the_services_of_other_networks() {
+        let address = Ipv4Addr::new(10, 44, 0, 2);
+        let names = vec!["example.com".into(), "db.other.svc.cluster.local".into()];
+        let pod = NamedPod { namespace: "shop".into(), address, names };
+        let service = NamedService {
+            name: "web".into(),
+            namespace: "shop".into(),
+            addresses: ServiceAddresses::Vip(Ipv4Addr::new(10, 43, 1, 1)),
+            endpoints: Vec::new(),
+            ports: Vec::new(),
+        };
+
+        let tenant = (Ipv4Net::around(address, 16), Records::build("shop", [&service], [&pod]));
+        let mut records = Records::build("default", [], []).with_networks(vec![tenant]);
+        let platform_pod = Ipv4Addr::new(10, 42, 0, 2);
+        records.set_platform_clients([platform_pod].into());
+
+        let is_known = |from, name| matches!(records.seen_by(from).find(name), LookupResult::Found(_));
+        assert!(is_known(platform_pod, "web.shop.svc.cluster.local"));
+        assert!(!is_known(Ipv4Addr::new(10, 42, 0, 3), "web.shop.svc.cluster.local"));
+        assert!(!is_known(platform_pod, "example.com"));
+        assert!(!is_known(platform_pod, "db.other.svc.cluster.local"));
+    }
 
     #[test]
     fn client_resolves_names_only_in_its_networks() {

@@ -1,7 +1,7 @@
 //! Resolves cluster names from Services and pods, without I/O. The result is a set of records, no data, no
 //! such name, or not a cluster name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::DOMAIN;
@@ -81,6 +81,8 @@ pub struct Records {
     /// reused.
     clients: BTreeMap<(Ipv4Addr, String), Client>,
     custom: CustomRecords,
+    /// The clients that also resolve the Services of all other networks.
+    platform_clients: BTreeSet<Ipv4Addr>,
     pub(super) is_internal: bool,
 }
 
@@ -256,6 +258,18 @@ impl Records {
         self.custom = custom;
     }
 
+    /// These clients also resolve the Services of all other networks.
+    pub fn set_platform_clients(&mut self, addresses: BTreeSet<Ipv4Addr>) {
+        self.platform_clients = addresses;
+    }
+
+    /// Looks up a Service's name in every network. Pods choose their other names freely, so those are left out.
+    pub(super) fn find_service_anywhere(&self, name: &str) -> Option<&RecordSet> {
+        let mut networks =
+            std::iter::once(self).chain(self.other_networks.iter().map(|(_, records)| records));
+        networks.find_map(|records| records.names.get_service(name).filter(|found| !found.is_empty()))
+    }
+
     /// The records for a client.
     pub fn seen_by(&self, address: Ipv4Addr) -> Scope<'_> {
         let records_of = |address| {
@@ -273,7 +287,8 @@ impl Records {
             None => vec![records_of(address)],
         };
 
-        Scope { networks, client, node_search: &self.search, custom: &self.custom }
+        let all_networks = self.platform_clients.contains(&address).then_some(self);
+        Scope { networks, all_networks, client, node_search: &self.search, custom: &self.custom }
     }
 
     /// Adds a name for the cluster itself.

@@ -49,7 +49,7 @@ pub fn responses() -> impl Iterator<Item = (&'static str, u64)> {
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// A socket could not be bound.
-    #[error("cannot serve DNS at {0}: {1}; another DNS server may be bound there (ss -lnup 'sport = :53')")]
+    #[error("cannot serve DNS at {0}: {1}; another program may be bound there (ss -lntup)")]
     Bind(SocketAddr, #[source] io::Error),
 }
 

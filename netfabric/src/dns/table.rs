@@ -43,6 +43,12 @@ impl Table {
         (entry.descendants > 0 || *record_set != EMPTY).then_some(record_set)
     }
 
+    /// The records of a name, if they are those of a Service.
+    pub fn get_service(&self, name: &str) -> Option<&RecordSet> {
+        let (rank, _) = self.0.get(name)?.claims.first()?;
+        if *rank == Rank::Service { self.get(name) } else { None }
+    }
+
     /// Adds a claim, or removes an equal one.
     pub fn set_claim(&mut self, name: &str, claim: (Rank, RecordSet), is_present: bool) {
         let has_records = claim.1 != EMPTY;

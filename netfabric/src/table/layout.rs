@@ -2,7 +2,9 @@
 //! Service range and the DNS address. Pods, peers and Services are in sets and maps, or in the chains of
 //! `services`. A function that returns rules is named after the chain that holds them.
 
+mod dns_port;
 mod forgery;
+mod platform;
 pub mod policy;
 pub mod private_ports;
 pub mod services;
@@ -63,17 +65,20 @@ pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
     // Without a fallback node, ignore the heartbeat: a slow DNS server is better than none.
     let has_fallback = desired.peers.iter().any(|peer| peer.serves_dns);
     let heartbeat_match = if has_fallback { "ip daddr @dns_alive " } else { "" };
+    let local_server_verdict = match dns_port::moved_port(desired) {
+        Some(_) => format!("{heartbeat_match}jump {}", dns_port::LISTENING_CHAIN),
+        None => format!("{heartbeat_match}{socket_match}notrack"),
+    };
+
     let fixed_chains = [
         regular_chain("outsider", outsider(&desired.allowed_sources)),
         regular_chain("refuse", refuse()),
         regular_chain("unserved", unserved()),
-        regular_chain("unheard", vec![format!("{socket_match}return"), "drop".into()]),
         regular_chain("services", services(desired)),
         base_chain(
             "guard",
             "type filter hook prerouting priority raw; policy accept;",
-            [guard(desired), untracked_dns_rules(local_dns, &format!("{heartbeat_match}{socket_match}"))]
-                .concat(),
+            [guard(desired), untracked_dns_rules(local_dns, &local_server_verdict)].concat(),
         ),
         base_chain(
             "enter",
@@ -83,7 +88,8 @@ pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
         base_chain(
             "guard_out",
             "type filter hook output priority raw; policy accept;",
-            [heartbeat(local_dns), untracked_dns_rules(local_dns, heartbeat_match)].concat(),
+            [heartbeat(desired), untracked_dns_rules(local_dns, &format!("{heartbeat_match}notrack"))]
+                .concat(),
         ),
         base_chain(
             "translate",
@@ -113,9 +119,15 @@ pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
     let overlays = desired.networks.iter().map(|network| from_overlay(desired, network));
     let confined = internal_ranges(desired).next().map(|_| regular_chain("confined", confined()));
 
-    overlays
-        .chain(isolation_chains(&desired.networks))
+    let unheard = regular_chain("unheard", vec![format!("{socket_match}return"), "drop".into()]);
+
+    platform::foreign_chain(desired)
+        .into_iter()
+        .chain(overlays)
+        .chain(isolation_chains(desired))
         .chain(confined)
+        .chain([unheard])
+        .chain(dns_port::chains(desired, socket_match))
         .chain(stable_addresses::chains(desired))
         .chain(fixed_chains)
         .collect()
@@ -140,17 +152,23 @@ fn cidr_set(networks: &[Network]) -> String {
 
 /// Isolates the networks from each other. A packet traverses the same few rules regardless of the number of
 /// networks.
-fn isolation_chains(networks: &[Network]) -> Vec<Chain> {
+fn isolation_chains(desired: &Desired) -> Vec<Chain> {
+    let networks = desired.networks.as_slice();
     let [default_network, _, ..] = networks else { return Vec::new() };
     let all_ranges = cidr_set(networks);
+
+    // Published ports are open to all networks, and a Service's address is translated only for its own.
+    let mut crossing = platform::crossing(desired);
+    crossing.push("ct status dnat return".into());
+    crossing.push(format!("ip daddr {all_ranges} counter name crossed drop"));
+
+    // Accepting the packet skips translation, so it is later rejected like one to an unassigned address.
+    let mut guest = Vec::from_iter(platform::guest(desired));
+    guest.push(format!("ip saddr {all_ranges} counter name crossed accept"));
+
     let mut chains = vec![
-        // Published ports are open to all networks, and a Service's address is translated only for its own.
-        regular_chain(
-            "crossing",
-            vec!["ct status dnat return".into(), format!("ip daddr {all_ranges} counter name crossed drop")],
-        ),
-        // Accepting the packet skips translation, so it is later rejected like one to an unassigned address.
-        regular_chain("guest", vec![format!("ip saddr {all_ranges} counter name crossed accept")]),
+        regular_chain("crossing", crossing),
+        regular_chain("guest", guest),
         regular_chain(
             "admit",
             vec![
@@ -292,10 +310,12 @@ fn outsider(allowed: &[Ipv4Net]) -> Vec<String> {
 }
 
 /// Records the datagrams that a running DNS server sends to itself. A frozen agent keeps its socket but sends none.
-fn heartbeat(local_dns: Option<Ipv4Addr>) -> Vec<String> {
-    Vec::from_iter(local_dns.map(|address| {
+fn heartbeat(desired: &Desired) -> Vec<String> {
+    let port = desired.services.dns_port();
+    Vec::from_iter(desired.dns.map(|dns| {
+        let address = dns.local;
         format!(
-            "ip saddr {address} ip daddr {address} udp sport 53 udp dport 53 update @dns_alive {{ ip daddr timeout {DNS_ALIVE_MS}ms }} drop"
+            "ip saddr {address} ip daddr {address} udp sport 53 udp dport {port} update @dns_alive {{ ip daddr timeout {DNS_ALIVE_MS}ms }} drop"
         )
     }))
 }
@@ -320,21 +340,20 @@ fn from_overlay(desired: &Desired, network: &Network) -> Chain {
     } else {
         format!(" ip saddr != {}", set_literal(remote_addresses))
     };
-    let spoof_matches = [
-        format!("saddr != {}", network.cidr),
-        format!("saddr {}{exception}", network.block),
-        "daddr 127.0.0.0/8".into(),
-    ];
 
-    let rules = spoof_matches.map(|condition| format!("ip {condition} counter name spoofed drop"));
+    let rules = [
+        format!("ip saddr != {} {}", network.cidr, platform::foreign_verdict(desired)),
+        format!("ip saddr {}{exception} counter name spoofed drop", network.block),
+        "ip daddr 127.0.0.0/8 counter name spoofed drop".into(),
+    ];
     regular_chain(&format!("from_{}", LinkName::of_overlay(network.id.0)), rules.into())
 }
 
 /// Queries to the local DNS address are not tracked. While the server is down they are, and so go to a fallback server.
-fn untracked_dns_rules(local_dns: Option<Ipv4Addr>, condition: &str) -> Vec<String> {
+fn untracked_dns_rules(local_dns: Option<Ipv4Addr>, query_verdict: &str) -> Vec<String> {
     let Some(address) = local_dns else { return Vec::new() };
     vec![
-        format!("ip daddr {address} meta l4proto {{ tcp, udp }} th dport 53 {condition}notrack"),
+        format!("ip daddr {address} meta l4proto {{ tcp, udp }} th dport 53 {query_verdict}"),
         format!("ip saddr {address} meta l4proto {{ tcp, udp }} th sport 53 notrack"),
     ]
 }
@@ -353,7 +372,7 @@ fn arrive(desired: &Desired, local_dns: Option<Ipv4Addr>) -> Vec<String> {
     rules.push(unserved_jump(desired.service_cidr, local_dns));
     rules.extend(policy::jump(desired, r#"iifname "skp*" "#));
 
-    if local_dns.is_some() && !desired.networks.is_empty() {
+    if local_dns.is_some() && !desired.networks.is_empty() && dns_port::moved_port(desired).is_none() {
         // A resolver retries after a timeout, but gives up after a rejection.
         rules.push(format!("udp dport 53 ip daddr {} jump unheard", cidr_set(&desired.networks)));
     }
@@ -413,6 +432,8 @@ fn source(desired: &Desired) -> Vec<String> {
     if desired.networks.is_empty() {
         return rules;
     }
+
+    rules.extend(platform::source(desired));
 
     let cidrs = cidr_set(&desired.networks);
     let own_addresses =

@@ -132,7 +132,7 @@ fn dns_finding(
 ) -> Finding {
     let server = layout.dns();
     let fallback_advice = || {
-        "stop any other program that 'ss -lnup sport = :53' shows on 0.0.0.0, and see 'journalctl -u skein'"
+        "stop any other program that 'ss -lnup sport = :10053' shows on 0.0.0.0, and see 'journalctl -u skein'"
             .into()
     };
 

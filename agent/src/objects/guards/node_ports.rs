@@ -55,7 +55,7 @@ pub(super) fn check(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiE
 
 /// What uses a port already. This node stands for all: each has the agent's ports, and probably the same programs.
 fn port_user(write: WriteAttempt<'_>, number: u16, is_udp: bool) -> Option<String> {
-    // Cluster DNS and systemd-resolved listen on addresses where nothing is published.
+    // systemd-resolved listens on addresses where nothing is published.
     let address = (if number == 53 { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED }, number);
     let error = if is_udp { UdpSocket::bind(address).err() } else { TcpListener::bind(address).err() };
     if error.is_some_and(|error| error.kind() == ErrorKind::AddrInUse) {

@@ -3,6 +3,7 @@
 use nix::sys::signal::Signal;
 use serde_json::json;
 
+use crate::support::api_client::ApiClient;
 use crate::support::cases::{cases, run_in_order};
 use crate::support::services::{ECHO_SERVER, apply_service, echo_pod};
 use crate::support::shell::sh;
@@ -26,6 +27,7 @@ fn networks_isolate_containers() {
         create_networks_without_overlap(world),
         containers_reach_only_their_network(world),
         pods_are_in_the_network_of_their_namespace(world),
+        platform_namespace_reaches_every_network(world),
         lookups_work_without_the_agent(world),
         net_check_reports_differences(world),
         unused_network_is_pruned(world),
@@ -124,6 +126,62 @@ fn pods_are_in_the_network_of_their_namespace(world: &World) {
     world.until("it is there", || {
         fetch(world, "-n team member", "member.late:8080").is_some_and(|output| output.contains(" 10.45.2."))
     });
+}
+
+fn platform_namespace_reaches_every_network(world: &World) {
+    sh(world, 0, "skein create namespace tools");
+    let scraper = "-n tools scraper";
+    let mut pod = echo_pod("scraper", "scraper", "host1");
+    pod["metadata"]["namespace"] = json!("tools");
+    world.apply(0, &pod);
+    world.until("the scraper runs", || fetch(world, scraper, "localhost:8080").is_some());
+
+    let address_of = |pod: &str| sh(world, 0, &format!("skein get pod {pod} -o jsonpath={{.status.podIP}}"));
+    let [source, front, db] = [scraper, "front", "db"].map(|pod| address_of(pod).trim().to_string());
+    assert_only_an_administrator_grants_it(world);
+
+    // Only the real source address lets a policy select the namespace from another node.
+    let peer = json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "tools"}}});
+    let spec = json!({"podSelector": {"matchLabels": {"app": "db"}}, "ingress": [{"from": [peer]}]});
+    let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "db"}, "spec": spec});
+    world.apply(0, &policy);
+
+    sh(world, 0, "skein annotate namespace tools skein.dev/reach-all-networks=true");
+    for (to, name) in
+        [(format!("{front}:8080"), "front"), (format!("{db}:8080"), "db"), ("data.default".into(), "db")]
+    {
+        world.until(&to, || fetch(world, scraper, &to) == Some(format!("{name} {source}\n")));
+    }
+
+    assert_eq!(fetch(world, "front", &format!("{source}:8080")), None, "tenants do not reach the platform");
+    assert!(lookup(world, "plain", "data.default.svc.cluster.local").contains("NXDOMAIN"));
+
+    sh(
+        world,
+        0,
+        "skein annotate namespace tools skein.dev/reach-all-networks- && skein delete networkpolicy db",
+    );
+    world
+        .until("the exception ends", || !sh(world, 0, "nft list table inet skein").contains("chain foreign"));
+    assert_eq!(fetch(world, scraper, &format!("{front}:8080")), None);
+}
+
+fn assert_only_an_administrator_grants_it(world: &World) {
+    let rule = json!({"apiGroups": [""], "verbs": ["patch"], "resources": ["namespaces"]});
+    let role = json!({"metadata": {"name": "namespaces"}, "rules": [rule]});
+    world.api(0).post("/apis/rbac.authorization.k8s.io/v1/clusterroles", &role).unwrap();
+
+    let binding =
+        "skein create clusterrolebinding namespaces --clusterrole=namespaces --serviceaccount=tools:default";
+    sh(world, 0, binding);
+
+    let token_path = "/api/v1/namespaces/tools/serviceaccounts/default/token";
+    let response = world.api(0).post(token_path, &json!({"spec": {}})).unwrap();
+    let mut client = ApiClient::new(world, 0, response["status"]["token"].as_str());
+
+    let patch = json!({"metadata": {"annotations": {"skein.dev/reach-all-networks": "true"}}});
+    let (status, body) = client.send("PATCH", "/api/v1/namespaces/tools", &patch);
+    assert!(status == 403 && body.to_string().contains("only an administrator"), "{body}");
 }
 
 fn lookups_work_without_the_agent(world: &World) {

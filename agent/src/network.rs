@@ -9,10 +9,12 @@ pub(crate) mod dns;
 pub(crate) mod draining;
 pub(crate) mod encryption;
 pub(crate) mod fixed;
+mod health_checks;
 mod holding;
 pub(crate) mod ingress_state;
 pub(crate) mod networks;
 pub(crate) mod paths;
+mod platform;
 mod policies;
 mod replication;
 pub(crate) mod resolv_conf;
@@ -193,6 +195,12 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     spawn(holding::run(sources.store.clone(), sources.me.name.clone(), held_sender));
     spawn(fixed::release_unused(store.clone(), sources.me.node_id()));
     spawn(stable_addresses::allocation::run(store.clone(), sources.me.node_id()));
+    spawn(health_checks::run(
+        store.clone(),
+        sources.me.name.clone(),
+        published_receiver.clone(),
+        sources.is_removed.clone(),
+    ));
 
     let driver = Driver {
         fabric,
@@ -416,6 +424,7 @@ impl Driver {
             let private_ports = desired.services.private_ports().clone();
             desired.services = Default::default();
             desired.services.set_private_ports(private_ports);
+            desired.services.set_dns_port(dns::LISTEN_PORT);
         }
 
         Arc::new(desired)
@@ -440,6 +449,7 @@ struct NetworkState {
     backends: Backends,
     policies: policies::Policies,
     replication_links: replication::Links,
+    platform_pods: platform::PlatformPods,
 }
 
 impl NetworkState {
@@ -457,6 +467,7 @@ impl NetworkState {
             backends: Backends::new(),
             policies: Default::default(),
             replication_links: replication::Links::new(),
+            platform_pods: platform::PlatformPods::new(),
             settings,
         }
     }
@@ -474,6 +485,7 @@ impl NetworkState {
         has_changed |= self.backends.follow(view);
         has_changed |= self.policies.follow(view);
         has_changed |= self.replication_links.follow(view);
+        has_changed |= self.platform_pods.follow(view);
         self.services.follow(view) || has_changed || self.members.is_empty()
     }
 
@@ -515,6 +527,8 @@ impl NetworkState {
         };
         services.set_private_ports(self.replication_links.private_ports(&me.name, overlay_address));
         services.set_registry_port(self.settings.registry_port);
+        services.set_dns_port(dns::LISTEN_PORT);
+        services.set_platform_pods(self.platform_pods.addresses(&pods));
         services.set_stable_addresses(self.backends.desired(&self.services.networks, &excluded));
 
         let networks = &self.services.networks;

@@ -17,7 +17,7 @@ use crate::store::object_cache::{Key, ObjectCache};
 const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 
 /// Marks a Service that another proxy implements.
-const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
+pub const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 /// Marks a slice that no Service address leads to.
 const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 

@@ -191,12 +191,14 @@ impl Objects {
                 new.is_deleting() && new.finalizers().is_empty() && !(rules.outlives_finalizers)(&new);
             let plan = checked_plan.expect_revision(&target.key(), entry.mod_revision().0);
             let plan = if is_finished {
-                delete::remove_with_allocations(target, &new, plan)
+                delete::remove_with_allocations(target, &new, &view, plan)
             } else {
                 plan.put(&target.key(), commit::encode(&cipher, &stored_form, options)?)
             };
 
             match webhooks.commit((&view, attempt), plan, Some(&old), Some(&new)).await? {
+                // The response shows the object as it was last stored.
+                Ok(_) if is_finished => return Ok(new.with_resource_version(entry.mod_revision().0)),
                 Ok(revision) => {
                     return Ok(new.with_resource_version(revision.unwrap_or(entry.mod_revision()).0));
                 }

@@ -104,9 +104,10 @@ pub fn decide(kind: &Kind, object: &Object, options: &DeleteOptions, now: Timest
 pub fn remove_with_allocations(
     target: Target<'_>,
     object: &Object,
+    view: &View,
     plan: TransactionBuilder,
 ) -> TransactionBuilder {
-    let allocation_keys = (Rules::of(target.kind).allocations)(object);
+    let allocation_keys = (Rules::of(target.kind).allocations)(object, view);
     allocation_keys.iter().fold(plan.delete(&target.key()), |plan, key| plan.delete(key))
 }
 
@@ -176,7 +177,7 @@ impl Objects {
             let (plan, remaining_object) = match verdict {
                 Verdict::Remove => {
                     let plan = (Rules::of(target.kind).on_removal)(&object, &view, plan)?;
-                    (remove_with_allocations(target, &object, plan), None)
+                    (remove_with_allocations(target, &object, &view, plan), None)
                 }
                 Verdict::Keep(terminating_object) => {
                     (plan.put(&target.key(), terminating_object.to_vec()), Some(terminating_object))

@@ -2,13 +2,15 @@
 //!
 //! Each allocation is a record in the store, created by a transaction that requires it to be absent.
 
+pub(crate) mod health_check;
+
 use api::Object;
 use api::balancer::HOLDER_ANNOTATION;
 use api::balancer::request::{self, Request};
 use api::errors::{ApiError, Cause};
 use api::typed::{Service, ServicePort, ServiceSpec, ServiceType};
 use api::validate::service::NODE_PORTS;
-use control::features;
+use control::{features, held_health_check_port};
 use raft_store::View;
 use serde_json::json;
 
@@ -33,6 +35,7 @@ pub fn keep_addresses(old: &Object, new: &mut Object) {
 
     request::mark_movable(old, new);
     drop_fields_of_old_type(old, new);
+    health_check::preserve(old, new);
 
     if spec(new).type_() == ServiceType::ExternalName {
         return;
@@ -61,6 +64,8 @@ pub fn users(service: &Object, view: &View) -> Vec<String> {
 /// Warnings about the parts of a Service that have no effect.
 pub fn warnings(service: &Object, _namespace: &str, view: &View) -> Vec<String> {
     let mut warnings = request::warnings(service);
+    warnings.extend(health_check::warning(service, view));
+
     if has_api_address(service, view) {
         let text = "skein reverts changes to this Service's spec, except to loadBalancerSourceRanges: use 'skein cluster api-address'";
         warnings.push(text.into());
@@ -200,8 +205,18 @@ pub fn allocate(
         }
     }
 
-    let new_ports = node_ports(object);
-    for released_port in old_ports.iter().filter(|port| !new_ports.contains(port)) {
+    let old_health_port = old.and_then(|old| held_health_check_port(old, view));
+    let health_port = health_check::choose(old, object, view, random)?;
+    if let Some(port) = health_port
+        && health_port != old_health_port
+    {
+        let key = format!("{PORT_KEY_PREFIX}{port}");
+        plan = plan.expect_absent(&key).put(&key, &owner);
+    }
+
+    let mut new_ports = node_ports(object);
+    new_ports.extend(health_port);
+    for released_port in old_ports.iter().chain(&old_health_port).filter(|port| !new_ports.contains(port)) {
         plan = plan.delete(&format!("{PORT_KEY_PREFIX}{released_port}"));
     }
 
@@ -209,9 +224,10 @@ pub fn allocate(
 }
 
 /// The keys of its allocation records.
-pub fn allocations(service: &Object) -> Vec<String> {
-    let ports = node_ports(service).into_iter().map(|port| format!("{PORT_KEY_PREFIX}{port}"));
-    address_key(service).into_iter().chain(ports).collect()
+pub fn allocations(service: &Object, view: &View) -> Vec<String> {
+    let ports = node_ports(service).into_iter().chain(held_health_check_port(service, view));
+    let port_keys = ports.map(|port| format!("{PORT_KEY_PREFIX}{port}"));
+    address_key(service).into_iter().chain(port_keys).collect()
 }
 
 /// The key of the record of its cluster IP, if it has one.
@@ -275,6 +291,19 @@ fn choose_address(object: &Object, view: &View, random: &dyn Fn() -> u64) -> Res
     })
 }
 
+fn is_port_free(view: &View, port: i64) -> bool {
+    view.get(format!("{PORT_KEY_PREFIX}{port}").as_bytes()).is_none()
+}
+
+fn random_free_port(view: &View, excluded: &[i64], random: &dyn Fn() -> u64) -> Result<i64, ApiError> {
+    let range_size = NODE_PORTS.end() - NODE_PORTS.start() + 1;
+    let start = (random() % range_size as u64) as i64;
+
+    let mut ports = (0..range_size).map(|step| NODE_PORTS.start() + (start + step) % range_size);
+    let free_port = ports.find(|port| !excluded.contains(port) && is_port_free(view, *port));
+    free_port.ok_or_else(|| ApiError::Internal("all node ports 30000-32767 are allocated".into()))
+}
+
 fn choose_ports(
     object: &mut Object,
     old_ports: &[i64],
@@ -285,12 +314,11 @@ fn choose_ports(
 ) -> Result<TransactionBuilder, ApiError> {
     let spec = spec(object);
     let mut used_ports = node_ports(object);
-    let range_size = NODE_PORTS.end() - NODE_PORTS.start() + 1;
+    used_ports.push(spec.health_check_node_port());
 
     let mut ports: Vec<_> = spec.ports().map(|port| port.json().clone()).collect();
     for (index, port) in spec.ports().enumerate() {
         let requested_port = Some(port.node_port()).filter(|number| *number > 0);
-        let is_free = |number: i64| view.get(format!("{PORT_KEY_PREFIX}{number}").as_bytes()).is_none();
         let node_port = match requested_port {
             Some(number) if old_ports.contains(&number) => continue,
             // A TCP and a UDP port may share one.
@@ -302,7 +330,7 @@ fn choose_ports(
             {
                 continue;
             }
-            Some(number) if is_free(number) => number,
+            Some(number) if is_port_free(view, number) => number,
             Some(number) => {
                 let field = format!("spec.ports[{index}].nodePort");
                 return Err(invalid(
@@ -315,14 +343,7 @@ fn choose_ports(
             {
                 continue;
             }
-            None => {
-                let start = (random() % range_size as u64) as i64;
-                let free_port = (0..range_size)
-                    .map(|step| NODE_PORTS.start() + (start + step) % range_size)
-                    .find(|n| !used_ports.contains(n) && is_free(*n));
-                free_port
-                    .ok_or_else(|| ApiError::Internal("all node ports 30000-32767 are allocated".into()))?
-            }
+            None => random_free_port(view, &used_ports, random)?,
         };
 
         used_ports.push(node_port);
@@ -340,6 +361,18 @@ fn choose_ports(
 mod tests {
     use super::*;
     use serde_json::Value;
+
+    #[test]
+    fn a_health_check_port_of_an_earlier_release_frees_nobody_elses_record() {
+        let spec =
+            json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30001});
+        let service = Object(json!({"metadata": {"namespace": "n", "name": "a"}, "spec": spec}));
+        let view_with_owner =
+            |owner: &str| crate::testing::view(&[("a/port/30001".to_string(), Vec::from(owner))]);
+
+        assert_eq!(allocations(&service, &view_with_owner("n/a")), ["a/port/30001"]);
+        assert!(allocations(&service, &view_with_owner("n/b")).is_empty());
+    }
 
     #[test]
     fn a_port_keeps_its_node_port_by_name() {

@@ -181,13 +181,13 @@ fn release_dependents(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: 
     let finalizers = cached.object.finalizers();
     if finalizers.contains(&ORPHAN) {
         if orphan(cx, cached, step) {
-            remove_finalizer(key, cached, ORPHAN, step);
+            remove_finalizer(cx, key, cached, ORPHAN, step);
         }
         return;
     }
 
     if finalizers.contains(&FOREGROUND) && (!is_blocked(cx, cached) || is_deadlocked(cx, cached)) {
-        remove_finalizer(key, cached, FOREGROUND, step);
+        remove_finalizer(cx, key, cached, FOREGROUND, step);
     }
 }
 
@@ -212,11 +212,18 @@ fn orphan(cx: &Context<'_>, owner: &Cached, step: &mut Step) -> bool {
 
 /// Removes a finalizer, and deletes the object with the last one. A scheduled pod is deleted by its node instead, and a namespace
 /// or definition once it is empty.
-pub fn remove_finalizer(key: &ObjectKey, cached: &Cached, finalizer: &str, step: &mut Step) {
+pub fn remove_finalizer(
+    cx: &Context<'_>,
+    key: &ObjectKey,
+    cached: &Cached,
+    finalizer: &str,
+    step: &mut Step,
+) {
     let object = without_finalizer(&cached.object, finalizer);
     let is_deleted_elsewhere =
         removal::has_content(cached.kind) || cached.pod.as_ref().is_some_and(|pod| !pod.node.is_empty());
     if object.finalizers().is_empty() && !is_deleted_elsewhere {
+        removal::release_health_check_port(cx.view, cached, step);
         return removal::delete_now(key, cached, step);
     }
 

@@ -5,6 +5,7 @@ use api::duration::rfc3339;
 use api::typed::{CustomResourceDefinition, Namespace, NamespacePhase, Pod, Service, ServicePort};
 use api::{Kind, Object};
 use jiff::{SignedDuration, Timestamp};
+use raft_store::View;
 
 use super::cache::Cached;
 use super::explanation::{DeletionCause, Explanation, PodAction};
@@ -24,6 +25,7 @@ pub fn remove(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Ste
     let is_final = grace == 0 && cached.object.finalizers().is_empty() && !has_content(cached.kind);
     if is_final {
         delete_now(key, cached, step);
+        release_health_check_port(cx.view, cached, step);
     } else if !cached.object.is_deleting() || (is_lost && !fencing::is_force_deleted(&cached.object)) {
         step.put(key.clone(), cached.kind, marked_terminating(cached, grace, cx.now.wall));
     } else {
@@ -75,6 +77,27 @@ pub fn delete_now(key: &ObjectKey, cached: &Cached, step: &mut Step) {
 
     let ports = spec.ports().map(ServicePort::node_port);
     step.raw_deletes.extend(ports.filter(|port| *port > 0).map(|port| format!("{NODE_PORT_PREFIX}{port}")));
+}
+
+/// A Service's `healthCheckNodePort`, if it is allocated to that Service. Earlier releases stored the field unchecked,
+/// so it may name the port of another.
+pub fn held_health_check_port(service: &Object, view: &View) -> Option<i64> {
+    let spec = Service::of(service).spec();
+    let port = spec.health_check_node_port();
+    let record = view.get(format!("{NODE_PORT_PREFIX}{port}").as_bytes())?;
+
+    let owner = format!("{}/{}", service.namespace(), service.name());
+    let is_node_port = spec.ports().any(|other| other.node_port() == port);
+    (record.value() == owner.as_bytes() && !is_node_port).then_some(port)
+}
+
+/// Accompanies [`delete_now`] where the object may be a user's Service.
+pub fn release_health_check_port(view: &View, cached: &Cached, step: &mut Step) {
+    if cached.kind == Service::KIND
+        && let Some(port) = held_health_check_port(&cached.object, view)
+    {
+        step.raw_deletes.push(format!("{NODE_PORT_PREFIX}{port}"));
+    }
 }
 
 fn marked_terminating(cached: &Cached, grace: i64, now: Timestamp) -> Object {

@@ -61,7 +61,7 @@ pub fn reconcile_claim(cx: &Context<'_>, key: &ObjectKey) -> Step {
     if cached.object.is_deleting() {
         let is_used = cx.cache.pods_claiming(key).any(|(_, _, pod)| !pod.node.is_empty());
         if cached.object.finalizers().contains(&CLAIM_PROTECTION) && !is_used {
-            garbage::remove_finalizer(key, cached, CLAIM_PROTECTION, &mut step);
+            garbage::remove_finalizer(cx, key, cached, CLAIM_PROTECTION, &mut step);
         }
         return step;
     }

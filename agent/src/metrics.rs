@@ -14,7 +14,9 @@ use prometheus_client::registry::Registry;
 type Labels<const N: usize, V = &'static str> = [(&'static str, V); N];
 
 pub struct Metrics {
-    pub api_requests: Family<Labels<3, String>, Counter>,
+    api_requests: Family<Labels<3, String>, Counter>,
+    /// The same requests, with kube-apiserver's labels.
+    kubernetes_requests: Family<Labels<4, String>, Counter>,
     pub api_seconds: Family<Labels<1, String>, Histogram>,
     pub registry_requests: Family<Labels<2, String>, Counter>,
     pub write_seconds: Family<Labels<1>, Histogram>,
@@ -29,6 +31,7 @@ fn seconds_histogram() -> Histogram {
 
 pub static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
     api_requests: Family::default(),
+    kubernetes_requests: Family::default(),
     api_seconds: Family::new_with_constructor(seconds_histogram),
     registry_requests: Family::default(),
     write_seconds: Family::new_with_constructor(seconds_histogram),
@@ -37,8 +40,28 @@ pub static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
 });
 
 impl Metrics {
+    /// `verb` and `resource` are those of RBAC.
+    pub fn count_api_request(&self, verb: &str, resource: &str, code: &str) {
+        let labels = [("verb", verb), ("resource", resource), ("code", code)];
+        self.api_requests.get_or_create(&labels.map(|(name, value)| (name, value.into()))).inc();
+
+        let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+        let method = match verb {
+            "create" => "POST".into(),
+            "update" => "PUT".into(),
+            "deletecollection" => "DELETE".into(),
+            _ => verb.to_uppercase(),
+        };
+
+        let labels =
+            [("verb", &*method), ("resource", resource), ("subresource", subresource), ("code", code)];
+        self.kubernetes_requests.get_or_create(&labels.map(|(name, value)| (name, value.into()))).inc();
+    }
+
     pub fn register(&self, registry: &mut Registry) {
         registry.register("skein_api_requests", "API requests", self.api_requests.clone());
+        registry.register("apiserver_request", "API requests", self.kubernetes_requests.clone());
+
         let help = "Time until the API begins its response";
         registry.register("skein_api_request_duration_seconds", help, self.api_seconds.clone());
         registry.register("skein_registry_requests", "Registry requests", self.registry_requests.clone());

@@ -6,6 +6,7 @@ pub(crate) mod autoscaler;
 mod containers;
 pub(crate) mod failover;
 pub(crate) mod history;
+mod kubelet;
 mod page;
 mod replicated;
 mod state;
@@ -41,16 +42,25 @@ pub enum Report {
     Resources,
     /// The kubelet's summary, in JSON.
     Summary,
+    /// The results of probes, as the kubelet counts them.
+    Probes,
+    /// The node's pods, as a PodList.
+    Pods,
+    /// `ok`.
+    Health,
     /// A [`NodeUsage`] in JSON, for other nodes.
     Usage,
 }
 
 impl Report {
-    const PATHS: [(Report, &str); 5] = [
+    const PATHS: [(Report, &str); 8] = [
         (Report::Metrics, "metrics"),
         (Report::Containers, "metrics/cadvisor"),
         (Report::Resources, "metrics/resource"),
         (Report::Summary, "stats/summary"),
+        (Report::Probes, "metrics/probes"),
+        (Report::Pods, "pods"),
+        (Report::Health, "healthz"),
         (Report::Usage, "stats/usage"),
     ];
 
@@ -64,7 +74,8 @@ impl Report {
 
     pub fn media_type(self) -> &'static str {
         match self {
-            Report::Summary | Report::Usage => "application/json",
+            Report::Summary | Report::Usage | Report::Pods => "application/json",
+            Report::Health => "text/plain; charset=utf-8",
             _ => "text/plain; version=0.0.4; charset=utf-8",
         }
     }
@@ -76,11 +87,20 @@ pub struct Monitor {
     credential: Credential,
     sampler: Sampler,
     counts: Mutex<state::Counts>,
+    assigned_pods: Mutex<kubelet::AssignedPods>,
 }
 
 impl Monitor {
     pub fn new(cluster: Arc<Cluster>, runtime: Arc<Runtime>, credential: Credential) -> Monitor {
-        Monitor { cluster, runtime, credential, sampler: Sampler::default(), counts: Mutex::default() }
+        let assigned_pods = Mutex::new(kubelet::AssignedPods::new(cluster.name().into()));
+        Monitor {
+            cluster,
+            runtime,
+            credential,
+            sampler: Sampler::default(),
+            counts: Mutex::default(),
+            assigned_pods,
+        }
     }
 
     /// This node's report.
@@ -88,11 +108,14 @@ impl Monitor {
         let name = self.cluster.name();
         let text = match report {
             Report::Metrics => state::page(self).await,
-            Report::Containers => containers::cadvisor(&usage::read(&self.runtime).await),
+            Report::Containers => containers::cadvisor(&usage::read_with_disks(&self.runtime).await),
             Report::Resources => containers::resources(&usage::read(&self.runtime).await),
             Report::Summary => {
                 containers::summary(name, &*self.sampler.sample(&self.runtime).await).to_string()
             }
+            Report::Probes => kubelet::probes(&self.runtime).await,
+            Report::Pods => self.assigned_pods.lock().list(&self.cluster.store.view()).to_string(),
+            Report::Health => "ok".into(),
             Report::Usage => serde_json::json!(*self.sampler.sample(&self.runtime).await).to_string(),
         };
 

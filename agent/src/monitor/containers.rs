@@ -1,5 +1,6 @@
 //! Presents container usage under the names of cAdvisor and the kubelet, which existing dashboards query.
 
+use runtime::DiskCounters;
 use serde_json::{Value, json};
 
 use super::page::{Labels, Page, labels};
@@ -12,7 +13,7 @@ fn seconds(nanoseconds: u64) -> f64 {
 }
 
 /// The first three are also the kubelet's resource metrics.
-const COLUMNS: [Column; 12] = [
+const COLUMNS: [Column; 13] = [
     ("container_cpu_usage_seconds_total", "CPU time", |c| Some(seconds(c.used.cpu_ns))),
     ("container_memory_working_set_bytes", "Memory that cannot be reclaimed", |c| {
         Some(c.used.memory_bytes as f64)
@@ -21,6 +22,7 @@ const COLUMNS: [Column; 12] = [
     ("container_memory_usage_bytes", "Memory including all caches", |c| Some(c.counters.memory_bytes as f64)),
     ("container_memory_rss", "Anonymous memory", |c| Some(c.counters.anonymous_bytes as f64)),
     ("container_memory_cache", "Page cache", |c| Some(c.counters.cache_bytes as f64)),
+    ("container_memory_swap", "Swap in use", |c| Some(c.counters.swap_bytes as f64)),
     ("container_spec_memory_limit_bytes", "Memory limit, or 0", |c| {
         Some(c.counters.memory_limit_bytes.unwrap_or(0) as f64)
     }),
@@ -37,6 +39,25 @@ const COLUMNS: [Column; 12] = [
         Some(c.counters.oom_kills as f64)
     }),
     ("container_threads", "Processes and threads", |c| Some(c.counters.threads as f64)),
+];
+
+type DiskColumn = (&'static str, &'static str, fn(&DiskCounters) -> u64);
+
+const DISK_COLUMNS: [DiskColumn; 4] = [
+    ("container_fs_reads_total", "Reads from a block device", |disk| disk.reads),
+    ("container_fs_writes_total", "Writes to a block device", |disk| disk.writes),
+    ("container_fs_reads_bytes_total", "Bytes read from a block device", |disk| disk.read_bytes),
+    ("container_fs_writes_bytes_total", "Bytes written to a block device", |disk| disk.written_bytes),
+];
+
+/// The value is that of a direction: 0 for received, and 1 for sent.
+type NetworkColumn = (&'static str, &'static str, fn(&PodUsage, usize) -> Option<u64>);
+
+const NETWORK_COLUMNS: [NetworkColumn; 4] = [
+    ("bytes", "The pod's network traffic", |pod, direction| Some(pod.network?[direction])),
+    ("packets", "The pod's packets", |pod, direction| Some(pod.packets?[direction].total)),
+    ("packets_dropped", "Packets that were dropped", |pod, direction| Some(pod.packets?[direction].dropped)),
+    ("errors", "Packets with errors", |pod, direction| Some(pod.packets?[direction].errors)),
 ];
 
 fn if_cpu_limited(container: &ContainerUsage, value: f64) -> Option<f64> {
@@ -69,23 +90,55 @@ fn add_columns(
     }
 }
 
+/// Dashboards select containers by a non-empty `image` or `name`.
+fn cadvisor_labels(uid: &str, name: &str, image: &str) -> Labels {
+    labels([("name", &format!("{uid}/{name}")), ("image", image)])
+}
+
+fn add_disks(page: &mut Page, node: &NodeUsage) {
+    let mut disks = Vec::new();
+    for (uid, pod) in &node.pods {
+        for (name, container) in &pod.containers {
+            for (device, counters) in &container.disks {
+                let label_groups = [
+                    pod_labels(pod),
+                    labels([("container", name), ("device", device)]),
+                    cadvisor_labels(uid, name, &container.image),
+                ];
+                disks.push((label_groups.concat(), counters));
+            }
+        }
+    }
+
+    for (metric, help, value) in DISK_COLUMNS {
+        page.add(
+            metric,
+            help,
+            disks.iter().map(|(labels, counters)| (labels.clone(), value(counters) as f64)),
+        );
+    }
+}
+
+fn add_network(page: &mut Page, node: &NodeUsage) {
+    for (index, direction) in ["receive", "transmit"].into_iter().enumerate() {
+        for (what, help, value) in NETWORK_COLUMNS {
+            let rows = node.pods.iter().filter_map(|(uid, pod)| {
+                let image = &pod.containers.values().next()?.image;
+                let label_groups =
+                    [pod_labels(pod), labels([("interface", "eth0"), ("name", uid), ("image", image)])];
+                Some((label_groups.concat(), value(pod, index)? as f64))
+            });
+            page.add(&format!("container_network_{direction}_{what}_total"), help, rows);
+        }
+    }
+}
+
 /// `/metrics/cadvisor`.
 pub fn cadvisor(node: &NodeUsage) -> String {
     let mut page = Page::default();
-    // Dashboards select containers by a non-empty `image` or `name`.
-    let extra_labels =
-        |uid: &str, name: &str, image: &str| labels([("name", &format!("{uid}/{name}")), ("image", image)]);
-    add_columns(&mut page, node, &COLUMNS, extra_labels);
-
-    for (index, direction) in ["receive", "transmit"].into_iter().enumerate() {
-        let rows = node.pods.iter().filter_map(|(uid, pod)| {
-            let image = &pod.containers.values().next()?.image;
-            let label_groups =
-                [pod_labels(pod), labels([("interface", "eth0"), ("name", uid), ("image", image)])];
-            Some((label_groups.concat(), pod.network?[index] as f64))
-        });
-        page.add(&format!("container_network_{direction}_bytes_total"), "The pod's network traffic", rows);
-    }
+    add_columns(&mut page, node, &COLUMNS, cadvisor_labels);
+    add_disks(&mut page, node);
+    add_network(&mut page, node);
 
     page.gauge(
         "machine_cpu_cores",

@@ -79,6 +79,7 @@ pub async fn page(monitor: &Monitor) -> String {
 
     add_nodes(&mut page, cluster, &view);
     add_traffic(&mut page);
+    super::kubelet::add_running(&mut page, &monitor.runtime, cluster.name()).await;
 
     let certificate = pki::certificate_der(&monitor.credential.certificate());
     if let Ok((_, expiry)) = certificate.and_then(|certificate| pki::validity(&certificate)) {
@@ -277,12 +278,15 @@ fn measured_path(cluster: &Cluster, volume: &Object) -> Option<PathBuf> {
 }
 
 fn add_space(page: &mut Page, prefix: &str, disks: &[(Labels, Space)]) {
-    let mut add = |what: &str, bytes: fn(&Space) -> u64| {
-        let rows = disks.iter().map(|(labels, space)| (labels.clone(), bytes(space) as f64));
-        page.add(&format!("{prefix}_{what}_bytes"), "Space on the file system", rows);
+    let mut add = |what: &str, value: fn(&Space) -> u64| {
+        let rows = disks.iter().map(|(labels, space)| (labels.clone(), value(space) as f64));
+        page.add(&format!("{prefix}_{what}"), "Space on the file system", rows);
     };
 
-    add("capacity", |space| space.capacity);
-    add("available", |space| space.available);
-    add("used", |space| space.used);
+    add("capacity_bytes", |space| space.capacity);
+    add("available_bytes", |space| space.available);
+    add("used_bytes", |space| space.used);
+    add("inodes", |space| space.inodes);
+    add("inodes_free", |space| space.free_inodes);
+    add("inodes_used", |space| space.inodes.saturating_sub(space.free_inodes));
 }

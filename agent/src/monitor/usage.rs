@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use runtime::Runtime;
+use runtime::ids::{ContainerName, PodUid};
 use runtime::state::ContainerStatus;
+use runtime::{DiskCounters, Runtime};
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
@@ -49,6 +50,9 @@ pub struct PodUsage {
     pub name: String,
     /// Bytes received and sent. `None` on the host's network.
     pub network: Option<[u64; 2]>,
+    /// Received and sent. Other nodes have no use for them.
+    #[serde(skip)]
+    pub packets: Option<[Packets; 2]>,
     pub containers: BTreeMap<String, ContainerUsage>,
 }
 
@@ -59,6 +63,17 @@ pub struct ContainerUsage {
     pub started: Timestamp,
     pub used: ResourceUsage,
     pub counters: runtime::Counters,
+    /// By device. Only [`read_with_disks`] fills it.
+    #[serde(skip)]
+    pub disks: BTreeMap<String, DiskCounters>,
+}
+
+/// An interface's packets in one direction.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Packets {
+    pub total: u64,
+    pub errors: u64,
+    pub dropped: u64,
 }
 
 fn parse_column(text: &str, name: &str, column: usize) -> Option<u64> {
@@ -86,11 +101,31 @@ fn parse_machine(stat: &str, meminfo: &str) -> (ResourceUsage, u64) {
     (used, total)
 }
 
-fn read_network(pid: i32) -> Option<[u64; 2]> {
+/// The bytes and the packets of a pod's first interface, from its /proc/net/dev.
+fn parse_network(table: &str) -> Option<([u64; 2], [Packets; 2])> {
     // A long count follows the colon without a space.
-    let table = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?.replace(':', ": ");
+    let table = table.replace(':', ": ");
+    let column = |index| parse_column(&table, "eth0:", index);
+    let packets = |first| {
+        Some(Packets { total: column(first)?, errors: column(first + 1)?, dropped: column(first + 2)? })
+    };
+
     // Column 1 has the received bytes, and column 9 the sent bytes.
-    Some([parse_column(&table, "eth0:", 1)?, parse_column(&table, "eth0:", 9)?])
+    Some(([column(1)?, column(9)?], [packets(2)?, packets(10)?]))
+}
+
+/// Like [`read`], with each container's disk operations.
+pub async fn read_with_disks(runtime: &Runtime) -> NodeUsage {
+    let mut node = read(runtime).await;
+    for (uid, pod) in &mut node.pods {
+        for (name, container) in &mut pod.containers {
+            if let (Ok(uid), Ok(name)) = (PodUid::new(uid.as_str()), ContainerName::new(name.as_str())) {
+                container.disks = runtime.disk_counters(&uid, &name).await;
+            }
+        }
+    }
+
+    node
 }
 
 /// The current counters, without rates.
@@ -115,11 +150,13 @@ pub async fn read(runtime: &Runtime) -> NodeUsage {
                     .unwrap_or_default(),
                 used,
                 counters,
+                disks: BTreeMap::new(),
             };
 
             usage.containers.insert(container.name.as_str().into(), container_usage);
             if usage.network.is_none() && !spec.host_network {
-                usage.network = read_network(started.pid);
+                let table = std::fs::read_to_string(format!("/proc/{}/net/dev", started.pid));
+                (usage.network, usage.packets) = parse_network(&table.unwrap_or_default()).unzip();
             }
         }
 
@@ -210,6 +247,13 @@ mod tests {
         let meminfo = "MemTotal:  100 kB\nMemFree:  5 kB\nMemAvailable:  98 kB\n";
         let (used, total) = parse_machine("cpu  1 2 3 900 800 4 5 700 1 0\ncpu0 1 1 1\n", meminfo);
         assert_eq!((used.cpu_ns, used.memory_bytes, total), (150_000_000, 2048, 102_400));
+    }
+
+    #[test]
+    fn network_counters_are_read_by_direction() {
+        let table = "    lo: 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0\n  eth0:100 1 2 3 0 0 0 0 200 4 5 6 0 0 0 0\n";
+        let packets = [1, 4].map(|total| Packets { total, errors: total + 1, dropped: total + 2 });
+        assert_eq!(parse_network(table), Some(([100, 200], packets)));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! This is a synchronous core: `super::probing` runs the probes, and times are milliseconds of a monotonic
 //! clock.
 
+pub mod counts;
 pub mod health;
 
 use std::collections::BTreeMap;

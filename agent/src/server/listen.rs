@@ -104,6 +104,16 @@ impl ListenerOptions {
         }
     }
 
+    pub fn for_kubelet(handler: Handler, credentials: Store) -> ListenerOptions {
+        ListenerOptions {
+            handler,
+            credential_store: credentials,
+            store_server: None,
+            max_unauthenticated: MAX_UNAUTHENTICATED,
+            unauthenticated_lifetime: UNAUTHENTICATED_LIFETIME,
+        }
+    }
+
     /// Registry users authenticate in each request, and large images take long to transfer.
     pub fn for_registry(handler: Handler, credentials: Store) -> ListenerOptions {
         ListenerOptions {

@@ -72,11 +72,14 @@ impl RequestInfo {
                 vec![self.resource_permission(resource)]
             }
             // As the kubelet authorizes them.
-            Some(Route::Report(Report::Containers | Report::Resources)) => {
+            Some(Route::Report(Report::Containers | Report::Resources | Report::Probes)) => {
                 vec![Attributes::resource(self.verb(), "", "nodes/metrics")]
             }
             Some(Route::Report(Report::Summary | Report::Usage)) => {
                 vec![Attributes::resource(self.verb(), "", "nodes/stats")]
+            }
+            Some(Route::Report(Report::Pods | Report::Health)) => {
+                vec![Attributes::resource(self.verb(), "", "nodes/proxy")]
             }
             Some(Route::Review(kind, namespace)) => {
                 vec![Attributes::kind(self.verb(), kind).named(namespace, "")]

@@ -297,6 +297,7 @@ async fn write_first_objects(cluster: &Cluster) -> Result<(), RunError> {
         members::join::join_transaction(&cluster.identity.member, cluster.network(), &cluster.store.view());
     let settings = TransactionBuilder::new()
         .put(SETTINGS_KEY, json!(cluster.network()).to_string())
+        .put(crate::server::kubelet::DEFAULT_ON_KEY, "true")
         .put(members::timeout_factor::KEY, timing::factor().to_string())
         .put(rebalance::SETTING, json!(rebalance::DEFAULT).to_string());
     transaction.ops.extend(settings.build().ops);

@@ -146,12 +146,14 @@ impl Job for Resolve {
     }
 }
 
-/// The space on a file system, in bytes.
+/// The space on a file system, in bytes and in inodes.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct Space {
     pub capacity: u64,
     pub available: u64,
     pub used: u64,
+    pub inodes: u64,
+    pub free_inodes: u64,
 }
 
 impl Space {
@@ -163,6 +165,8 @@ impl Space {
             capacity: bytes(disk.blocks()),
             available: bytes(disk.blocks_available()),
             used: bytes(disk.blocks() - disk.blocks_free()),
+            inodes: disk.files(),
+            free_inodes: disk.files_free(),
         })
     }
 }

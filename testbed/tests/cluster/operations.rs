@@ -5,6 +5,7 @@ pub mod doctor;
 pub mod drain;
 pub mod drills;
 pub mod host_setup;
+pub mod kubelet;
 pub mod members;
 pub mod monitoring;
 pub mod real_machines;

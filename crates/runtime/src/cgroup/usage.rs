@@ -44,6 +44,7 @@ pub struct Counters {
     pub working_set_bytes: u64,
     pub anonymous_bytes: u64,
     pub cache_bytes: u64,
+    pub swap_bytes: u64,
     pub memory_limit_bytes: Option<u64>,
     pub oom_kills: u64,
     pub threads: u64,
@@ -69,6 +70,12 @@ impl Cgroups {
         let memory_bytes =
             parse_number(&read("memory", by_version("memory.current", "memory.usage_in_bytes")));
         let limit = parse_number(&read("memory", by_version("memory.max", "memory.limit_in_bytes")));
+        let swap_bytes = if self.is_v2 {
+            parse_number(&read("memory", "memory.swap.current"))
+        } else {
+            stat_field(&memory, "total_swap")
+        };
+
         Counters {
             cpu_ns,
             periods: stat_field(&cpu, "nr_periods"),
@@ -79,6 +86,7 @@ impl Cgroups {
                 .saturating_sub(stat_field(&memory, by_version("inactive_file", "total_inactive_file"))),
             anonymous_bytes: stat_field(&memory, by_version("anon", "total_rss")),
             cache_bytes: stat_field(&memory, by_version("file", "total_cache")),
+            swap_bytes,
             memory_limit_bytes: Some(limit).filter(|limit| (1..NO_LIMIT).contains(limit)),
             oom_kills: stat_field(
                 &read("memory", by_version("memory.events", "memory.oom_control")),

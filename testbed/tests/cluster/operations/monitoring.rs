@@ -61,7 +61,7 @@ fn every_node_reports(world: &World, host: usize, leader: &str, busy_node: &str)
     assert!(summary["pods"][0]["cpu"]["usageNanoCores"].as_u64().unwrap() > 0, "{summary}");
 
     let port = "get nodes -o jsonpath={.items[0].status.daemonEndpoints.kubeletEndpoint.Port}";
-    assert_eq!([kubectl(world, host, port), kubectl(world, host, "get --raw /livez/ping")], ["6443", "ok"]);
+    assert_eq!([kubectl(world, host, port), kubectl(world, host, "get --raw /livez/ping")], ["10250", "ok"]);
     assert!(kubectl(world, host, "top pods -l app=busy --containers").contains("busy-"));
     assert_eq!(kubectl(world, host, "top nodes --no-headers").lines().count(), 3);
 }

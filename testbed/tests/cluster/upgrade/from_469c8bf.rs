@@ -1,5 +1,7 @@
 //! Upgrades from 0.2.0, whose features must keep working while the nodes run different versions.
 
+mod earlier_definitions;
+
 use serde_json::json;
 
 use super::release::THIRD_RELEASE;
@@ -7,9 +9,9 @@ use super::{
     HOSTS, cluster_of_release, keeps_workloads, until_version_is_raised, upgrade, upgrade_all,
     upgrade_by_own_command, upgrades_one_node_and_rolls_back,
 };
-use crate::support::shell::{sh, until_prints};
+use crate::support::shell::{sh, try_sh, until_prints};
 use crate::support::volumes::{pod_with_claim, start_pod, storage_class, volume_path};
-use crate::support::world::World;
+use crate::support::world::{World, pod};
 
 #[test]
 fn rolling_upgrade_disturbs_no_pod() {
@@ -75,6 +77,37 @@ fn volume_moves_between_versions_and_turns_private() {
     sh(world, 0, "skein exec stays -- sh -c 'echo two >>/v/orders'");
     assert_eq!(sh(world, 0, &format!("cat {path}/orders")), "one\ntwo\n");
     assert_eq!(world.get(0, "pod", "stays")["status"]["containerStatuses"][0]["restartCount"], 0);
+}
+
+#[test]
+fn running_pod_gets_the_kubelets_log_paths_and_keeps_its_dns() {
+    let world = &cluster_of_release(THIRD_RELEASE);
+    let line = "echo first; while :; do nslookup -type=a kubernetes.default.svc.cluster.local >/dev/null && echo resolved || echo failed; sleep 0.1; done";
+    let mut talker = pod("talker", line, "Always");
+    talker["spec"]["nodeName"] = json!("host1");
+    world.apply(0, &talker);
+    until_prints(world, "skein logs talker", "resolved");
+
+    let linked_log = || try_sh(world, 0, "cat /var/log/containers/talker_default_c-*.log").1;
+    for index in 0..HOSTS {
+        upgrade(world, index, false);
+        let before = linked_log().matches("resolved").count();
+        world.until("the linked log grows", || linked_log().matches("resolved").count() > before + 5);
+    }
+
+    until_version_is_raised(world);
+    let log = sh(world, 0, "skein logs talker");
+    assert!(log.starts_with("first\n") && !log.contains("failed"), "{log}");
+    assert_eq!(world.get(0, "pod", "talker")["status"]["containerStatuses"][0]["restartCount"], 0);
+
+    let listeners = sh(world, 0, "ss -lntu");
+    assert!(!listeners.contains(":10250 ") && !listeners.contains(":53 "), "{listeners}");
+
+    world.host(0).stop_agent(nix::sys::signal::Signal::SIGTERM).unwrap();
+    world.host(0).start_agent_with(&["--kubelet-port", "10250", "--no-log-links"], true).unwrap();
+    until_prints(world, "ss -ltn", ":10250 ");
+    until_prints(world, "skein logs talker", "first");
+    assert!(linked_log().contains("No such file"));
 }
 
 fn define_widgets(world: &World) {

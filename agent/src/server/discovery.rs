@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use api::discovery::Discovery;
 use api::errors::ApiError;
+use api::openapi::v2::{self, Encoding};
 use api::{definitions, openapi};
-use hyper::Method;
+use hyper::header::{CACHE_CONTROL, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
+use hyper::{HeaderMap, Method};
 use raft_store::View;
 
 use super::aggregation::{self, discovery as remote};
@@ -80,7 +82,7 @@ pub async fn handle(objects: &Objects, credential: &Credential, route: Route, ac
             let revisions = definitions.iter().flat_map(|definition| {
                 definition.kinds.iter().map(|kind| (*kind, definition.entry.mod_revision().0))
             });
-            Some(openapi::index(revisions))
+            Some(openapi::v3::index(revisions))
         }
         Route::OpenApi(path) => return open_api(path, definitions).await,
         _ => None,
@@ -99,13 +101,57 @@ async fn open_api(path: String, definitions: Vec<Arc<Definition>>) -> Reply {
         .filter_map(|definition| Some((kind_in(definition)?, definition.entry.clone())))
         .collect();
     if custom_kinds.is_empty() {
-        return openapi::v3(&path).map(|document| http::json(200, document)).ok_or(ApiError::NoSuchPath);
+        return openapi::v3::builtin_document(&path)
+            .map(|document| http::json(200, document))
+            .ok_or(ApiError::NoSuchPath);
     }
 
     catalog::run_cpu_bound(move || {
         let custom_definitions =
             custom_kinds.iter().filter_map(|(kind, entry)| Some((*kind, read_object(entry)?)));
-        Ok(http::text(200, "application/json", openapi::v3_with(&path, custom_definitions)))
+        Ok(http::text(200, "application/json", openapi::v3::document(&path, custom_definitions)))
     })
     .await
+}
+
+/// `/openapi/v2`. kubectl requests it for every `apply`, so a client that has the current document is not sent it again.
+pub async fn open_api_v2(objects: &Objects, headers: &HeaderMap, accept: Accept) -> Reply {
+    let (encoding, media_type) = if accept.openapi_protobuf {
+        // As in Kubernetes: with the '@' of the requested type, the media type would be invalid.
+        (Encoding::Protobuf, "application/com.github.proto-openapi.spec.v2.v1.0+protobuf")
+    } else {
+        (Encoding::Json, "application/json")
+    };
+
+    let definitions = objects.catalog.definitions(&newest_view(objects).await);
+    let revisions =
+        definitions.iter().map(|definition| (definition.summary.uid(), definition.entry.mod_revision().0));
+    let tag = format!("\"{:016X}\"", v2::fingerprint(encoding, revisions));
+    let tag = HeaderValue::try_from(tag).map_err(|error| ApiError::Internal(error.to_string()))?;
+
+    let mut response = if headers.get(IF_NONE_MATCH) == Some(&tag) {
+        http::text(304, media_type, Vec::new())
+    } else {
+        let document = catalog::run_cpu_bound(move || Ok(build_v2(encoding, &definitions))).await?;
+        http::text(200, media_type, document)
+    };
+
+    let headers = response.headers_mut();
+    headers.insert(ETAG, tag);
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+    headers.insert(VARY, HeaderValue::from_static("Accept"));
+    Ok(response)
+}
+
+fn build_v2(encoding: Encoding, definitions: &[Arc<Definition>]) -> Vec<u8> {
+    let custom_kinds: Vec<_> = definitions.iter().flat_map(|definition| &definition.kinds).copied().collect();
+
+    let mut document = v2::Document::new(encoding, &custom_kinds);
+    for definition in definitions {
+        if let Some(object) = read_object(&definition.entry) {
+            document.add_definition(&object, &definition.kinds);
+        }
+    }
+
+    document.finish()
 }

@@ -110,12 +110,6 @@ pub fn reply(code: u16, body: &impl serde::Serialize) -> Reply {
     Ok(json(code, &value))
 }
 
-/// The OpenAPI document of version 2 as kubectl reads it.
-pub fn openapi_v2(bytes: &'static [u8]) -> HttpResponse {
-    // As in Kubernetes: with the '@' of the requested type, the media type would be invalid.
-    with_content_type(200, "application/com.github.proto-openapi.spec.v2.v1.0+protobuf", full_body(bytes))
-}
-
 /// An aggregated discovery document, whose content type says so.
 pub fn discovery(value: &Value) -> HttpResponse {
     with_content_type(

@@ -129,6 +129,8 @@ pub enum ApiError {
     NotAcceptable,
     #[error("Request entity too large: limit is {limit} bytes")]
     TooLarge { limit: usize },
+    #[error("Request entity too large: the JSON patch has {count} operations, and the limit is {limit}")]
+    TooManyOperations { limit: usize, count: usize },
     #[error("too old resource version: {asked} ({floor})")]
     Expired { asked: u64, floor: u64 },
     /// `token` continues after the same object, in the current state.
@@ -189,7 +191,7 @@ impl ApiError {
             ApiError::MethodNotAllowed => (405, "MethodNotAllowed"),
             ApiError::UnsupportedMediaType { .. } => (415, "UnsupportedMediaType"),
             ApiError::NotAcceptable => (406, "NotAcceptable"),
-            ApiError::TooLarge { .. } => (413, "RequestEntityTooLarge"),
+            ApiError::TooLarge { .. } | ApiError::TooManyOperations { .. } => (413, "RequestEntityTooLarge"),
             ApiError::Expired { .. } | ApiError::ExpiredPage { .. } => (410, "Expired"),
             ApiError::Disruption(_) => (429, "TooManyRequests"),
             ApiError::FutureRevision { .. } => (504, "Timeout"),

@@ -1,5 +1,6 @@
 //! Applies JSON patches, merge patches and strategic merge patches. The caller validates the result.
 
+mod json;
 pub(crate) mod strategic;
 pub mod three_way;
 
@@ -12,7 +13,7 @@ use crate::kinds::Kind;
 /// The supported patch formats, by media type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PatchFormat {
-    /// RFC 6902.
+    /// RFC 6902, with the additions of kube-apiserver.
     Json,
     /// RFC 7386.
     Merge,
@@ -44,20 +45,7 @@ pub fn apply(
     document: &mut Value,
 ) -> Result<(), ApiError> {
     match format {
-        PatchFormat::Json => {
-            let operations = json_patch::Patch::deserialize(patch)
-                .map_err(|error| ApiError::BadRequest(format!("invalid JSON patch: {error}")))?;
-            json_patch::patch(document, &operations).map_err(|error| ApiError::Invalid {
-                kind: kind.kind.into(),
-                group: kind.group.into(),
-                name: name.into(),
-                causes: vec![Cause {
-                    reason: "FieldValueInvalid",
-                    message: error.to_string(),
-                    field: "patch".into(),
-                }],
-            })
-        }
+        PatchFormat::Json => apply_operations(kind, name, patch, document),
         PatchFormat::Merge => {
             require_object(patch)?;
             json_patch::merge(document, patch);
@@ -75,6 +63,29 @@ pub fn apply(
                 .map_err(|error| ApiError::BadRequest(error.to_string()))
         }
     }
+}
+
+fn apply_operations(kind: &Kind, name: &str, patch: &Value, document: &mut Value) -> Result<(), ApiError> {
+    // Go clients encode an empty list as null.
+    let operations = Option::<Vec<json::Operation>>::deserialize(patch)
+        .map_err(|error| ApiError::BadRequest(format!("invalid JSON patch: {error}")))?
+        .unwrap_or_default();
+    if operations.len() > json::MAX_OPERATIONS {
+        return Err(ApiError::TooManyOperations { limit: json::MAX_OPERATIONS, count: operations.len() });
+    }
+
+    *document = json::apply(document.clone(), operations).map_err(|failure| ApiError::Invalid {
+        kind: kind.kind.into(),
+        group: kind.group.into(),
+        name: name.into(),
+        causes: vec![Cause {
+            reason: "FieldValueInvalid",
+            message: failure.to_string(),
+            field: "patch".into(),
+        }],
+    })?;
+
+    Ok(())
 }
 
 fn require_object(patch: &Value) -> Result<(), ApiError> {

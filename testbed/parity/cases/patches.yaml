@@ -22,6 +22,24 @@ json:
     body: [{op: test, path: /data/a, value: "1"}, {op: move, from: /data/a, path: /data/c}, {op: add, path: /metadata/finalizers/-, value: a.test/b}]
 json-failed-test: [*create, {<<: *json, body: [{op: test, path: /data/a, value: "2"}], status: 422}]
 json-missing-path: [*create, {<<: *json, body: [{op: remove, path: /data/z}], status: 422}]
+json-beyond-the-standard:
+  - *create
+  - {<<: *json, body: [{op: replace, path: /data/c, value: "3"}]}
+  - {<<: *json, body: [{op: test, path: /data/z, value: null}, {op: add, path: /metadata/labels}]}
+  - {<<: *json, body: [{op: add, path: /metadata/finalizers/-1, value: a.test/b}, {op: add, path: /metadata/finalizers/-3, value: a.test/c}]}
+  - {<<: *json, body: [{op: replace, path: /metadata/finalizers/-1, value: a.test/d}, {op: remove, path: /metadata/finalizers/-3}]}
+  - {<<: *json, body: [{op: copy, from: /data/z, path: /metadata/labels}, {op: copy, from: /metadata/finalizers/-1, path: /data/d}]}
+  - {<<: *json, body: "null"}
+json-errors:
+  - *create
+  - &json-error {<<: *json, body: [{op: replace, path: /none/a, value: a}], status: 422, compare: [reason]}
+  - {<<: *json-error, body: [{op: replace, path: /metadata/finalizers/1, value: a.test/b}]}
+  - {<<: *json-error, body: [{op: add, path: /metadata/finalizers/-3, value: a.test/b}]}
+  - {<<: *json-error, body: [{op: move, from: /data/z, path: /data/y}]}
+  - {<<: *json-error, body: [{op: move, path: /data/y}]}
+  - {<<: *json-error, body: [{op: other, path: /data/a}]}
+  - {<<: *json-error, body: [{op: add, path: data, value: a}]}
+  - {<<: *json-error, body: [{op: add, path: 1}], status: 400}
 json-not-a-list: [*create, {<<: *json, body: {data: {}}, status: 400}]
 wrong-type: [*create, {PATCH: v1/configmaps/a, type: merge, body: {data: {a: 1}}, status: 422}]
 rename: [*create, {PATCH: v1/configmaps/a, type: merge, body: {metadata: {name: b}}, status: 400}]

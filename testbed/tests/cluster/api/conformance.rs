@@ -10,13 +10,13 @@ use crate::support::world::{World, pod, web_deployment};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-fn kubectl(world: &World, line: &str) -> String {
+pub fn kubectl(world: &World, line: &str) -> String {
     let client = "kubectl --kubeconfig /srv/kubeconfig --cache-dir /tmp/kube";
     world.run(0, &["sh", "-c", &line.replace("kubectl", client)])
 }
 
 /// Sends a GET request to the agent's socket, and reads the response until it contains `end`.
-fn response(world: &World, path: &str, headers: &str, end: &[u8]) -> String {
+pub fn response(world: &World, path: &str, headers: &str, end: &[u8]) -> String {
     let mut socket =
         UnixStream::connect(format!("/proc/{}/root/run/skein/agent.sock", world.host(0).init_pid().unwrap()))
             .unwrap();

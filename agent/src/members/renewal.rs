@@ -97,12 +97,16 @@ fn covers_extra_names(credential: &Credential, setting: &Setting) -> bool {
 
 fn covers_this_node(cluster: &Cluster, credential: &Credential) -> bool {
     let der = pki::certificate_der(&credential.certificate());
-    // An older leader would leave the registry out again.
-    let all_are_registries = cluster.store.view().version() >= features::REGISTRY;
+
+    // An older leader would leave these out again.
+    let version = cluster.store.view().version();
+    let needs_registry = version >= features::REGISTRY;
+    let needs_key_identifier = version >= features::KEY_IDENTIFIERS;
 
     der.is_ok_and(|der| {
         pki::covers_address(&der, cluster.identity.member.address.ip())
-            && (!all_are_registries || pki::covers_registry(&der))
+            && (!needs_registry || pki::covers_registry(&der))
+            && (!needs_key_identifier || pki::identifies_authority(&der))
     })
 }
 

@@ -2,8 +2,11 @@
 //! `scripts/setup.sh programs` installs them.
 
 mod backups;
+mod crun;
 mod docker;
 mod helm;
+mod infrastructure;
+mod logs;
 mod operators;
 mod stack;
 mod webhook;

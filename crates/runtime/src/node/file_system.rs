@@ -140,7 +140,8 @@ impl Runtime {
             let _changing = pod.change_lock.blocking_lock();
             match open_running(&inner, &pod, &uid, &spec.name) {
                 Err(FileSystemError::NotRunning) => {
-                    open_stopped(&inner, &pod, &with_recorded_image(&pod, spec)?)
+                    let spec = with_recorded_image(&pod, spec)?;
+                    tmpfs::keep_mounted(&inner, &uid, || open_stopped(&inner, &pod, &spec))
                 }
                 result => result,
             }

@@ -3,6 +3,7 @@
 //! A volume's directory holds its mount and an entry for each container that has used it. An entry is created before
 //! the mount, and counts only while its container starts or runs, so the next agent can clean up after a crash.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,6 +29,8 @@ pub(super) struct Volumes(Mutex<State>);
 struct State {
     /// Until all pods are adopted, a running container may be unknown.
     knows_all_pods: bool,
+    /// The pods whose stopped containers are being opened for a copy.
+    opening: BTreeSet<PodUid>,
 }
 
 /// A container's entry in a volume. Its subPaths are pinned there, because a pin would keep the memory in use.
@@ -69,6 +72,15 @@ pub(super) fn mount(
     Ok(point)
 }
 
+/// Keeps the volumes that `open` mounts for a stopped container until it returns. The caller holds the pod's lock.
+pub(super) fn keep_mounted<T>(inner: &Inner, uid: &PodUid, open: impl FnOnce() -> T) -> T {
+    inner.tmpfs.0.lock().opening.insert(uid.clone());
+    let result = open();
+    inner.tmpfs.0.lock().opening.remove(uid);
+
+    result
+}
+
 /// Allows unmounting, and catches up on the containers that exited while no agent ran.
 pub(super) async fn finish_adoption(inner: &Arc<Inner>) {
     inner.tmpfs.0.lock().knows_all_pods = true;
@@ -95,7 +107,7 @@ pub(super) fn release(inner: &Inner, ended_pod: Option<&PodUid>) -> io::Result<(
         let volume = root.join(id);
         let users = volume.join(USERS_DIRECTORY);
         for user in files::names(&users)? {
-            if !is_active(inner, &user, ended_pod) {
+            if !is_active(inner, &state, &user, ended_pod) {
                 remove(&users.join(user))?;
             }
         }
@@ -108,12 +120,15 @@ pub(super) fn release(inner: &Inner, ended_pod: Option<&PodUid>) -> io::Result<(
     Ok(())
 }
 
-/// Whether the container of an entry is starting or running.
-fn is_active(inner: &Inner, entry: &str, ended_pod: Option<&PodUid>) -> bool {
+/// Whether the container of an entry is starting, running or being opened.
+fn is_active(inner: &Inner, state: &State, entry: &str, ended_pod: Option<&PodUid>) -> bool {
     let Some((uid, name)) = entry.split_once(SEPARATOR) else { return false };
     let (Ok(uid), Ok(name)) = (PodUid::new(uid), ContainerName::new(name)) else { return false };
     if ended_pod == Some(&uid) {
         return false;
+    }
+    if state.opening.contains(&uid) {
+        return true;
     }
 
     let container = inner.find_pod(&uid).and_then(|pod| pod.container(&name));

@@ -11,6 +11,7 @@ mod commit;
 pub(crate) mod container_claims;
 pub(crate) mod container_requests;
 mod create;
+mod daemon_set;
 mod definition;
 pub(crate) mod delete;
 mod dns;
@@ -32,7 +33,9 @@ pub(crate) mod replicated;
 mod rules;
 pub(crate) mod sealed;
 mod secret;
-mod service;
+pub(crate) mod service;
+pub(crate) mod signer;
+mod signing_requests;
 pub(crate) mod token_secrets;
 pub(crate) mod unused_claims;
 pub(crate) mod verbatim;
@@ -77,9 +80,20 @@ pub enum Part {
     #[default]
     Main,
     Status,
+    /// The conditions of a CertificateSigningRequest.
+    Approval,
     Scale,
     /// Containers that are added to a pod while it runs.
     EphemeralContainers,
+    /// The CPU and memory of a pod's containers.
+    Resize,
+}
+
+impl Part {
+    /// Whether a write changes only the status and the annotations.
+    fn is_status(self) -> bool {
+        matches!(self, Part::Status | Part::Approval)
+    }
 }
 
 /// Options of a write.

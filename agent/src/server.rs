@@ -5,6 +5,7 @@
 pub(crate) mod aggregation;
 pub(crate) mod audit;
 mod authentication;
+mod binding;
 pub(crate) mod certificates;
 mod connect;
 mod conversion;
@@ -13,6 +14,7 @@ pub(crate) mod docker_api;
 mod eviction;
 pub(crate) mod http;
 mod impersonation;
+pub(crate) mod kubelet;
 pub(crate) mod listen;
 pub(crate) mod lists;
 mod local_pods;
@@ -40,7 +42,7 @@ use std::sync::Arc;
 
 use api::errors::{ApiError, Reason};
 use api::skein_v1::Endpoint;
-use api::{openapi, tables};
+use api::tables;
 use hyper::body::Incoming;
 use hyper::{Method, Request, StatusCode};
 
@@ -147,20 +149,17 @@ pub(crate) async fn handle(
     }
 
     entry.code = Some(response.status().as_u16());
-    record_metrics(verb, resource, response.status(), crate::clock::monotonic() - start_time);
+    record_metrics(&verb, &resource, response.status(), crate::clock::monotonic() - start_time);
 
     response
 }
 
-fn record_metrics(verb: String, resource: String, status: StatusCode, duration: std::time::Duration) {
-    METRICS.api_seconds.get_or_create(&[("verb", verb.clone())]).observe(duration.as_secs_f64());
+fn record_metrics(verb: &str, resource: &str, status: StatusCode, duration: std::time::Duration) {
+    METRICS.api_seconds.get_or_create(&[("verb", verb.into())]).observe(duration.as_secs_f64());
 
     // A proxied server may choose any status.
     let code = if status.canonical_reason().is_some() { status.as_str() } else { "other" };
-    METRICS
-        .api_requests
-        .get_or_create(&[("verb", verb), ("resource", resource), ("code", code.into())])
-        .inc();
+    METRICS.count_api_request(verb, resource, code);
 }
 
 /// Authenticates and authorizes a request. Every handler is behind this check.
@@ -172,11 +171,34 @@ async fn admit(
     request: &mut Request<Incoming>,
     entry: &mut Entry,
 ) -> Result<(Arc<Caller>, Route), ApiError> {
+    let user = identify(server, connection_user, request, entry).await?;
+
+    // Authorize, as the impersonated user if there is one.
+    let permissions = info.permissions(route.as_ref().ok());
+    require_permissions(server, &user, &permissions, entry).await?;
+
+    if let Some(permission) = permissions.first()
+        && audit::is_notable(permission)
+    {
+        entry.describe(permission);
+    }
+
+    let caller = Arc::new(Caller::new(user, server.authorizer.clone()));
+    entry.caller = Some(caller.clone());
+    Ok((caller, route?))
+}
+
+/// The authenticated user, or the one that it impersonates.
+async fn identify(
+    server: &ApiServer,
+    connection_user: Option<User>,
+    request: &mut Request<Incoming>,
+    entry: &mut Entry,
+) -> Result<User, ApiError> {
     if server.lifecycle.is_removed() && connection_user.as_ref().is_none_or(|user| !user.is_local) {
         return Err(ApiError::Unavailable(removal::REMOTE_ERROR.into()));
     }
 
-    // Authenticate.
     let connection_user = authentication::authenticate(connection_user);
     let is_unconfirmed =
         request.extensions().get().is_some_and(|connection: &Connection| connection.is_unconfirmed);
@@ -199,19 +221,7 @@ async fn admit(
         entry.impersonated = Some(user.clone());
     }
 
-    // Authorize, as the impersonated user if there is one.
-    let permissions = info.permissions(route.as_ref().ok());
-    require_permissions(server, &user, &permissions, entry).await?;
-
-    if let Some(permission) = permissions.first()
-        && audit::is_notable(permission)
-    {
-        entry.describe(permission);
-    }
-
-    let caller = Arc::new(Caller::new(user, server.authorizer.clone()));
-    entry.caller = Some(caller.clone());
-    Ok((caller, route?))
+    Ok(user)
 }
 
 async fn require_permissions(
@@ -298,8 +308,7 @@ async fn dispatch(
         Route::Aggregated(remote) => {
             aggregation::handle(objects, &server.credential, &caller.user, &remote, request).await
         }
-        Route::OpenApiV2 if accept.openapi_protobuf => Ok(http::openapi_v2(openapi::V2_PROTOBUF)),
-        Route::OpenApiV2 => Ok(http::json(200, &openapi::v2())),
+        Route::OpenApiV2 => discovery::open_api_v2(objects, request.headers(), accept).await,
         Route::Issuer => Ok(tokens::issuer()),
         Route::IssuerKeys => tokens::keys(objects).await,
         Route::Review(kind, _) if kind.kind == "TokenReview" => {
@@ -337,9 +346,10 @@ async fn dispatch_resource(
         (Method::GET | Method::POST, Some("portforward")) => {
             pod_streams::forward(&server.access, &resource, request).await
         }
+        (Method::POST, Some("binding")) => binding::handle(objects, &resource, request).await,
         (Method::POST, Some("eviction")) => eviction::handle(objects, &resource, request).await,
         (Method::POST, Some("token")) => tokens::request(objects, &resource, request).await,
-        (_, Some("log" | "exec" | "attach" | "portforward" | "eviction" | "token")) => {
+        (_, Some("log" | "exec" | "attach" | "portforward" | "binding" | "eviction" | "token")) => {
             http::refuse(request, ApiError::MethodNotAllowed).await
         }
         (_, Some("proxy")) if !resource.kind.namespaced => {

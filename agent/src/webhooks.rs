@@ -85,8 +85,13 @@ impl Peer {
                     .await;
             self.exchange(&store.view(), &request).await
         };
-        let timed_out =
-            |_| format!("no response from {} within {} s", self.destination.authority(), timeout.as_secs());
+        // Includes the phrase that Kubernetes uses, which people search for.
+        let timed_out = |_| {
+            let server = self.destination.authority();
+            let url = format!("https://{server}{}", request.uri());
+            let seconds = timeout.as_secs();
+            format!("{url:?}: context deadline exceeded: no response from {server} within {seconds} s")
+        };
 
         match tokio::time::timeout(timeout, exchange).await.map_err(timed_out)?? {
             (status, body) if status.is_success() => {

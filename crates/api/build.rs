@@ -108,6 +108,7 @@ impl<'a> Schema<'a> {
             let exists_in_group =
                 |other: &str| self.types.contains_key(format!("{other}.v1.{short_name}").as_str());
             let collides = (group != "core" && exists_in_group("core"))
+                || (group == "flowcontrol" && exists_in_group("rbac"))
                 || (group == "apiextensions" && exists_in_group("admissionregistration"));
             let prefix = if collides { group[..1].to_uppercase() + &group[1..] } else { String::new() };
             if names.insert(name, prefix + short_name).is_none() {

@@ -62,6 +62,9 @@ impl Objects {
             let locks = complete(&mut new, &view)?;
             webhooks.mutate(&view, None, &mut new).await?;
             admission::prepare_create(kind, namespace, &mut new, clock::agreed(), &clock::uuid());
+            if let Some(caller) = &self.caller {
+                (Rules::of(kind).record_creator)(&mut new, &caller.user);
+            }
             model.default(&mut new);
 
             let allocations = match (Rules::of(kind).allocate)(None, &mut new, &view, &clock::random_u64) {

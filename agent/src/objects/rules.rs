@@ -13,12 +13,15 @@ use jiff::Timestamp;
 use raft_store::View;
 use serde_json::{Value, json};
 
+use super::daemon_set;
 use super::delete::DeleteOptions;
 use super::ingress::{
     admit_class, admit_ingress, certificate_warnings, change_class, check_issuer_version, class_warnings,
 };
 use super::references::{self, Reference};
+use super::{Part, signing_requests};
 use super::{definition, dns, holds, namespace, network, pod, priority, replicated, secret, service};
+use crate::access::User;
 use crate::clock;
 use crate::store::TransactionBuilder;
 
@@ -30,6 +33,10 @@ pub struct Rules {
     kind: GroupKind<'static>,
     /// Completes a new object: its initial status, and the fields derived from its name and UID.
     pub prepare: fn(&mut Object),
+    /// Records in a new object who creates it.
+    pub record_creator: fn(&mut Object, &User),
+    /// Completes a write to the status or a part of it, given the old object (the first argument).
+    pub prepare_status: fn(&Object, &mut Object, Part),
     /// Adjusts the defaulted copy of a request (the second argument) to the fields that its manager owns in
     /// Kubernetes.
     pub as_requested: fn(&Object, &mut Object),
@@ -41,7 +48,7 @@ pub struct Rules {
     /// The warnings for the client that writes it, given its namespace.
     pub warnings: fn(&Object, &str, &View) -> Vec<String>,
     /// The keys that are deleted with it.
-    pub allocations: fn(&Object) -> Vec<String>,
+    pub allocations: fn(&Object, &View) -> Vec<String>,
     /// Adds the writes to other objects that a DELETE needs if it removes this one.
     pub on_removal: fn(&Object, &View, TransactionBuilder) -> Result<TransactionBuilder, ApiError>,
     /// Whether an object of this name may be deleted.
@@ -63,11 +70,13 @@ pub struct Rules {
 const BASE: Rules = Rules {
     kind: GroupKind { group: "", kind: "" },
     prepare: |_| {},
+    record_creator: |_, _| {},
+    prepare_status: |_, _, _| {},
     as_requested: |_, _| {},
     preserve: |_, _| {},
     allocate: |_, _, _, _| Ok(TransactionBuilder::new()),
     warnings: |object, _, _| Vec::from_iter(api::alternatives::warning(object.api_version(), object.kind())),
-    allocations: |_| Vec::new(),
+    allocations: |_, _| Vec::new(),
     on_removal: |_, _, plan| Ok(plan),
     is_deletable: |_| true,
     users: |_, _| Vec::new(),
@@ -85,7 +94,12 @@ const ISSUER: Rules = Rules {
     ..BASE
 };
 
-static RULES: [Rules; 34] = [
+/// A kind that is stored only because programs list it.
+const LISTED: Rules =
+    Rules { allocate: |_, new, view, _| require_version(features::LISTED_KINDS, new, view), ..BASE };
+const LISTED_WITH_STATUS: Rules = Rules { prepare: |object| set_status(object, json!({})), ..LISTED };
+
+static RULES: [Rules; 47] = [
     Rules {
         kind: typed::CustomResourceDefinition::ID,
         prepare: definition::prepare,
@@ -175,11 +189,11 @@ static RULES: [Rules; 34] = [
             api::priority::preserve(old, new);
         },
         allocate: |old, new, view, random| match old {
-            None => priority::admit_pod(
-                pod::admit_account(holds::hold_image(new, view), new, view, random()),
-                new,
-                view,
-            ),
+            None => {
+                let plan = pod::admit_account(holds::hold_image(new, view), new, view, random());
+                let plan = priority::admit_pod(plan, new, view)?;
+                pod::admit_runtime_class(plan, new, view)
+            }
             Some(old) => super::container_claims::check_rename(old, new, view),
         },
         warnings: pod::missing_account_warnings,
@@ -222,13 +236,47 @@ static RULES: [Rules; 34] = [
         ..BASE
     },
     Rules { kind: typed::PodTemplate::ID, allocate: require_upgraded_cluster, ..BASE },
-    Rules { kind: typed::CSIDriver::ID, allocate: require_upgraded_cluster, ..BASE },
+    Rules {
+        kind: typed::CSIDriver::ID,
+        // As in Kubernetes, the first change starts the count.
+        prepare: |object| _ = object.edit_meta().generation().remove(),
+        allocate: require_upgraded_cluster,
+        ..BASE
+    },
+    Rules {
+        kind: typed::CertificateSigningRequest::ID,
+        prepare: |object| set_status(object, json!({})),
+        record_creator: signing_requests::record_requester,
+        prepare_status: signing_requests::prepare_status,
+        preserve: signing_requests::keep_spec,
+        allocate: |_, new, view, _| require_version(features::SIGNING_REQUESTS, new, view),
+        ..BASE
+    },
+    Rules { kind: typed::FlowSchema::ID, ..LISTED_WITH_STATUS },
+    Rules { kind: typed::PriorityLevelConfiguration::ID, ..LISTED_WITH_STATUS },
+    Rules { kind: typed::ServiceCIDR::ID, ..LISTED_WITH_STATUS },
+    Rules { kind: typed::VolumeAttachment::ID, ..LISTED_WITH_STATUS },
+    Rules { kind: typed::VolumeAttributesClass::ID, ..LISTED },
+    Rules { kind: typed::CSINode::ID, ..LISTED },
+    Rules { kind: typed::CSIStorageCapacity::ID, ..LISTED },
+    Rules { kind: typed::IPAddress::ID, ..LISTED },
     Rules {
         kind: typed::StatefulSet::ID,
         prepare: |object| set_status(object, json!({"availableReplicas": 0, "replicas": 0})),
         ..BASE
     },
-    Rules { kind: typed::DaemonSet::ID, prepare: prepare_daemon_set, ..BASE },
+    Rules {
+        kind: typed::DaemonSet::ID,
+        prepare: daemon_set::prepare,
+        as_requested: daemon_set::as_requested,
+        allocate: |old, new, _, _| {
+            if let Some(old) = old {
+                daemon_set::count_template_change(old, new);
+            }
+            Ok(TransactionBuilder::new())
+        },
+        ..BASE
+    },
     Rules {
         kind: typed::PersistentVolumeClaim::ID,
         prepare: |claim| prepare_storage(claim, "kubernetes.io/pvc-protection"),
@@ -274,6 +322,23 @@ static RULES: [Rules; 34] = [
     },
     Rules { kind: typed::MutatingWebhookConfiguration::ID, allocate: require_upgraded_cluster, ..BASE },
     Rules { kind: typed::ValidatingWebhookConfiguration::ID, allocate: require_upgraded_cluster, ..BASE },
+    Rules {
+        kind: typed::ValidatingAdmissionPolicy::ID,
+        prepare: |object| set_status(object, json!({})),
+        allocate: |_, new, view, _| require_version(features::ADMISSION_POLICIES, new, view),
+        ..BASE
+    },
+    Rules {
+        kind: typed::ValidatingAdmissionPolicyBinding::ID,
+        allocate: |_, new, view, _| require_version(features::ADMISSION_POLICIES, new, view),
+        ..BASE
+    },
+    Rules { kind: typed::MutatingAdmissionPolicy::ID, allocate: |_, new, _, _| refuse_mutation(new), ..BASE },
+    Rules {
+        kind: typed::MutatingAdmissionPolicyBinding::ID,
+        allocate: |_, new, _, _| refuse_mutation(new),
+        ..BASE
+    },
     Rules {
         kind: typed::APIService::ID,
         prepare: |object| set_status(object, json!({})),
@@ -329,12 +394,29 @@ fn require_upgraded_cluster(
     view: &View,
     _: &dyn Fn() -> u64,
 ) -> Result<TransactionBuilder, ApiError> {
-    if view.version() >= features::EXTENSIONS {
+    require_version(features::EXTENSIONS, new, view)
+}
+
+fn require_version(
+    version: raft_store::Version,
+    new: &Object,
+    view: &View,
+) -> Result<TransactionBuilder, ApiError> {
+    if view.version() >= version {
         return Ok(TransactionBuilder::new());
     }
 
     let why = "requires all nodes to be upgraded: 'skein cluster status' shows which are not";
     Err(ApiError::Unavailable(format!("a {} {why}", new.kind())))
+}
+
+/// Storing a mutating policy would suggest that it is applied.
+fn refuse_mutation(new: &Object) -> Result<TransactionBuilder, ApiError> {
+    Err(ApiError::Forbidden(format!(
+        "skein does not support {}: use a MutatingWebhookConfiguration to change objects, or a \
+         ValidatingAdmissionPolicy to require a value",
+        new.kind()
+    )))
 }
 
 fn prepare_disruption_budget(object: &mut Object) {
@@ -355,11 +437,6 @@ fn keep_schedule(old: &Object, new: &mut Object, now: Timestamp) {
     }
 }
 
-fn prepare_daemon_set(object: &mut Object) {
-    let counts = ["currentNumberScheduled", "desiredNumberScheduled", "numberMisscheduled", "numberReady"];
-    set_status(object, counts.into_iter().map(|count| (count, 0)).collect());
-}
-
 /// The finalizer keeps a claim or volume while it is in use.
 fn prepare_storage(object: &mut Object, finalizer: &str) {
     if !object.finalizers().contains(&finalizer) {
@@ -371,6 +448,11 @@ fn prepare_storage(object: &mut Object, finalizer: &str) {
 impl Rules {
     pub fn of(kind: &Kind) -> &'static Rules {
         let [specific_rules @ .., base] = &RULES;
+        // A definition that is older than the built-in kind of its name keeps its own behavior.
+        if kind.is_custom() && kind.group != api::definitions::CERT_MANAGER {
+            return base;
+        }
+
         specific_rules.iter().find(|rules| rules.kind == kind.id()).unwrap_or(base)
     }
 }

@@ -86,7 +86,8 @@ impl WriteRequest {
 /// The body of an apply, which is JSON or YAML.
 pub async fn read_apply_body(request: Request<Incoming>) -> Result<Document, ApiError> {
     let bytes = http::body(request).await?;
-    let document = Document::from_json(&bytes).or_else(|_| Document::from_body("application/yaml", &bytes))?;
+    let document =
+        Document::from_json(&bytes).or_else(|_| Document::from_body("application/yaml", &bytes))?;
 
     Ok(Document { is_apply: true, ..document })
 }

@@ -15,7 +15,7 @@ use crate::builds::Builder;
 use crate::clock::comparison::Comparison;
 use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
-use crate::config::Config;
+use crate::config::{Config, VAR_LOG};
 use crate::drills::{self, Drills};
 use crate::identity::credential::Credential;
 use crate::identity::roster::Roster;
@@ -211,13 +211,19 @@ pub(super) async fn start(
     spawn(backups::pending::run(backups));
     spawn(keyring::keeper::publish(keyring.clone()));
     spawn(members::renewal::run(keyring.clone(), credential));
-    start_node(host, &keyring, paths, events);
+    start_node(host, &keyring, paths, events, server::kubelet::start(server.clone()));
 
     Ok(server)
 }
 
 /// Starts the drivers of this node's pods, network and Node object.
-fn start_node(host: Arc<PodHost>, keyring: &KeyAccess, paths: Paths, events: runtime::Events) {
+fn start_node(
+    host: Arc<PodHost>,
+    keyring: &KeyAccess,
+    paths: Paths,
+    events: runtime::Events,
+    kubelet_port: watch::Receiver<Option<u16>>,
+) {
     let PodHost { cluster, objects, images, runtime, fabric, fencing, lifecycle, .. } = &*host;
     let ingress = IngressState::default();
     let status = StatusSources {
@@ -225,6 +231,7 @@ fn start_node(host: Arc<PodHost>, keyring: &KeyAccess, paths: Paths, events: run
         fabric: fabric.clone(),
         paths: paths.clone(),
         ingress: ingress.clone(),
+        kubelet_port,
         lifecycle: lifecycle.clone(),
     };
 
@@ -354,11 +361,18 @@ fn open_store(
 }
 
 pub(super) async fn open_runtime(config: &Config) -> Result<(Runtime, runtime::Events), RunError> {
+    if !config.links_logs
+        && let Err(error) = runtime::remove_log_links(VAR_LOG.as_ref(), &config.data)
+    {
+        tracing::warn!(%error, "cannot remove the links to the pods' logs from {VAR_LOG}");
+    }
+
     let settings = runtime::Config {
         data: config.data.clone(),
         run: config.run.clone(),
         cgroup_parent: config.cgroup_parent.clone(),
         log_retention: runtime::LogRetention { age: config.keep_deleted_logs, ..Default::default() },
+        var_log: config.links_logs.then(|| VAR_LOG.into()),
         ..runtime::Config::default()
     };
 

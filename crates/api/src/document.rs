@@ -20,6 +20,16 @@ pub struct Document {
     pub duplicate_fields: Vec<String>,
     /// The JSON that it was read from, if any.
     pub source: Vec<u8>,
+    /// The duplicate fields of a YAML document, by their lines.
+    pub repeated_keys: Vec<RepeatedKey>,
+    /// Whether it is the body of a server-side apply, whose problems Kubernetes words differently.
+    pub is_apply: bool,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct RepeatedKey {
+    pub line: usize,
+    pub key: String,
 }
 
 impl From<Value> for Document {
@@ -32,7 +42,7 @@ impl Document {
     pub fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Document, D::Error> {
         let mut duplicate_fields = Vec::new();
         let value = Reader(&mut duplicate_fields).deserialize(source)?;
-        Ok(Document { value, duplicate_fields, source: Vec::new() })
+        Ok(Document { value, duplicate_fields, ..Document::default() })
     }
 
     pub fn from_json(bytes: &[u8]) -> Result<Document, serde_json::Error> {
@@ -43,13 +53,23 @@ impl Document {
 
     /// Another value that was derived from this document, such as the result of a patch.
     pub fn with_value(&self, value: Value) -> Document {
-        Document { value, duplicate_fields: self.duplicate_fields.clone(), source: self.source.clone() }
+        Document {
+            value,
+            duplicate_fields: self.duplicate_fields.clone(),
+            source: self.source.clone(),
+            repeated_keys: self.repeated_keys.clone(),
+            is_apply: self.is_apply,
+        }
     }
 
     /// The messages about the duplicate and the `unknown` fields, in the order of the source.
     pub fn field_problems(&self, unknown: &[String]) -> Vec<String> {
         /// Each search reads the whole source.
         const MAX_SORTED: usize = 32;
+
+        if self.is_apply {
+            return self.apply_problems(unknown);
+        }
 
         let duplicates = self.duplicate_fields.iter().map(|path| ("duplicate", path));
         let mut problems: Vec<_> = duplicates.chain(unknown.iter().map(|path| ("unknown", path))).collect();
@@ -59,6 +79,21 @@ impl Document {
         }
 
         problems.iter().map(|(problem, path)| format!("{problem} field \"{path}\"")).collect()
+    }
+
+    fn apply_problems(&self, unknown: &[String]) -> Vec<String> {
+        let mut problems = Vec::new();
+        for RepeatedKey { line, key } in &self.repeated_keys {
+            problems.push(format!("line {line}: key \"{key}\" already set in map"));
+        }
+
+        // The lines of JSON are not known.
+        if self.repeated_keys.is_empty() {
+            problems.extend(self.duplicate_fields.iter().map(|path| format!("duplicate field \"{path}\"")));
+        }
+
+        problems.extend(unknown.iter().map(|path| format!(".{path}: field not declared in schema")));
+        problems
     }
 
     /// Parses a request body according to its media type.

@@ -53,11 +53,23 @@ pub enum ListType {
 /// A field's protobuf number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Number {
-    /// The number of the enclosing message that JSON inlines; 0 if there is none.
+    /// The enclosing message that JSON inlines, as [`Number::inlined`] identifies it; 0 if there is none.
     pub within: u32,
     pub number: u32,
     /// Zero is an explicit value and does not mean unset.
     pub is_zero_explicit: bool,
+}
+
+impl Number {
+    /// Identifies the inlined message that is the field `number` of the message `within`.
+    pub fn inlined(within: u32, number: u32) -> Option<u32> {
+        const BASE: u32 = 1000;
+
+        if number >= BASE {
+            return None;
+        }
+        within.checked_mul(BASE)?.checked_add(number)
+    }
 }
 
 /// One field of a type.
@@ -223,12 +235,12 @@ fn parse_field(line: &str) -> Result<Field, String> {
     Ok(field)
 }
 
-/// `5`, `2.5` or `5?`.
+/// `5`, `2.5`, `2.2.5` or `5?`.
 fn parse_number(text: &str) -> Option<Number> {
     let digits = text.strip_suffix('?');
-    let (within, number) = digits.unwrap_or(text).split_once('.').unwrap_or(("0", digits.unwrap_or(text)));
+    let (path, number) = digits.unwrap_or(text).rsplit_once('.').unwrap_or(("0", digits.unwrap_or(text)));
     Some(Number {
-        within: within.parse().ok()?,
+        within: path.split('.').try_fold(0, |within, part| Number::inlined(within, part.parse().ok()?))?,
         number: number.parse().ok()?,
         is_zero_explicit: digits.is_some(),
     })

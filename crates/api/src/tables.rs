@@ -8,7 +8,10 @@ use crate::kind::{Column, Kind};
 use crate::object::Object;
 
 pub(crate) mod admission;
+pub(crate) mod inert;
+pub(crate) mod policies;
 pub(crate) mod rest;
+pub(crate) mod signing_request;
 pub mod storage;
 pub(crate) mod workload;
 pub use workload::{

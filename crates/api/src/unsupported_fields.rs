@@ -8,7 +8,8 @@ use serde_json::Value;
 use crate::kinds::Kind;
 use crate::replication;
 use crate::schema::{Field, Schema, Shape};
-use crate::typed::{CSIDriver, Pod};
+use crate::signing_requests::asks_for_change;
+use crate::typed::{CSIDriver, CertificateSigningRequest, Pod};
 
 const NO_CSI: &str = "in this release, nothing mounts csi volumes";
 
@@ -42,8 +43,17 @@ pub fn warnings(type_name: &str, document: &Value) -> Vec<String> {
     warnings
 }
 
-/// The warning for a write to a pod whose ephemeral containers were dropped. Omitting the newest is not a change.
+/// The warning for a write whose change was dropped: to a signing request, or to a pod's ephemeral containers.
+/// Omitting the newest container is not a change.
 pub fn of_dropped_change(kind: &Kind, requested: &Value, written: &Value) -> Option<String> {
+    if kind == CertificateSigningRequest::KIND {
+        return asks_for_change(
+            CertificateSigningRequest::new(requested),
+            CertificateSigningRequest::new(written),
+        )
+        .then(|| "spec has no effect in an update: delete the request, and create another".into());
+    }
+
     let canonical = |pod: &Value| {
         let mut containers = pod["spec"]["ephemeralContainers"].as_array().cloned().unwrap_or_default();
         for container in containers.iter_mut() {

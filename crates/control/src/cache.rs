@@ -174,9 +174,10 @@ impl Cache {
     /// All stored kinds, each resource once.
     pub fn kinds(&self) -> impl Iterator<Item = &'static Kind> {
         let builtin = Registry::builtin();
-        builtin
-            .iter()
-            .chain(self.custom_kinds.values().copied().filter(|kind| builtin.get(kind.id()).is_none()))
+        let is_distinct =
+            |kind: &&Kind| builtin.get(kind.id()).is_none_or(|row| row.namespaced != kind.namespaced);
+
+        builtin.iter().chain(self.custom_kinds.values().copied().filter(is_distinct))
     }
 
     /// The object with this UID.

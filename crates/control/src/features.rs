@@ -85,3 +85,7 @@ pub const IMAGE_VOLUMES: Version = Version(6);
 pub const RUNTIME_CLASSES: Version = Version(6);
 /// The health check port of a load balancer whose traffic policy is `Local`.
 pub const HEALTH_CHECK_PORTS: Version = Version(6);
+/// Namespaces whose pods reach every network.
+pub const PLATFORM_NAMESPACES: Version = Version(6);
+/// Certificates name the key of their CA.
+pub const KEY_IDENTIFIERS: Version = Version(6);

@@ -53,6 +53,7 @@ pub mod replacement;
 mod replica_set;
 pub mod replication;
 mod revisions;
+mod runtime_class;
 mod scheduler;
 mod service;
 mod stateful_set;
@@ -75,6 +76,7 @@ use raft_store::{Change, Entry, Version, View};
 
 pub use draft::{Batch, BatchResult};
 pub use job::markers as job_tracking;
+pub use removal::held_health_check_port;
 pub use step::{EventRecord, Now};
 pub use volumes::class::LOCAL_PATH;
 pub use volumes::{directory, moves, provisioning_error, tentative};
@@ -330,6 +332,7 @@ impl Control {
                 volumes::class::create_replicated(&cx),
                 default_objects::create_priority_classes(&cx),
                 default_objects::create_default_network(&cx),
+                default_objects::create_service_range(&cx),
             ],
             Work::Ingresses => ingresses::reconcile(&cx, None),
             Work::Ingress(key) => ingresses::reconcile(&cx, Some(key)),

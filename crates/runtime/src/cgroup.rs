@@ -4,6 +4,7 @@
 //! built here, below the configured parent, so nothing outside it is ever deleted or signalled.
 
 mod devices;
+mod disks;
 mod limits;
 mod usage;
 mod version;
@@ -21,6 +22,7 @@ use nix::unistd::Pid;
 
 use crate::ids::{ContainerName, PodUid};
 pub(crate) use devices::DeviceFilter;
+pub use disks::DiskCounters;
 pub use usage::{Counters, Process, Usage};
 pub use version::CgroupVersion;
 use weight::CpuWeight;

@@ -159,6 +159,7 @@ fuzz_tests! {
     spdy_frames_survive_mutation: "spdy",
     proxy_protocol_headers_survive_mutation: "proxy-protocol",
     join_tokens_survive_mutation: "join-token",
+    signing_requests_survive_mutation: "signing-request",
     service_account_tokens_survive_mutation: "service-account-token",
     gossip_survives_mutation: "gossip-packet",
     gossip_knowledge_survives_mutation: "gossip-knowledge",
@@ -193,6 +194,7 @@ fn every_decoder_has_a_test_and_accepts_its_seeds() {
 /// Functions that make something of bytes, and the target that reaches each of them, or why it needs none. (What the mesh and the
 /// store's streams decode is held to this by the compiler: `agent::mesh::wire::Fuzzed`.)
 const READERS: &[(&str, &str, Result<&str, &str>)] = &[
+    ("agent/src/identity/pki/requests.rs", "parse", Ok("signing-request")),
     ("agent/src/members/timeout_factor.rs", "parse", Err("a number that an agent has stored")),
     ("crates/api/src/manifest.rs", "parse", Ok("manifest")),
     ("crates/api/src/protobuf.rs", "decode", Ok("protobuf")),

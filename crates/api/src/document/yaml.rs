@@ -10,7 +10,7 @@ use std::collections::{HashMap, HashSet};
 use granit_parser::{Event, Parser, ScalarStyle, Span, StrInput, Tag};
 use serde_json::{Map, Value};
 
-use crate::document::Document;
+use crate::document::{Document, RepeatedKey};
 pub use write::to_string;
 
 /// The maximum nesting depth, the same as for JSON.
@@ -42,6 +42,7 @@ pub fn read(text: &str) -> Vec<Result<(usize, Document), YamlError>> {
         anchors: HashMap::new(),
         path: Vec::new(),
         duplicate_fields: Vec::new(),
+        repeated_keys: Vec::new(),
         alias_bytes: 0,
     };
 
@@ -92,6 +93,7 @@ struct Reader<'a> {
     anchors: HashMap<usize, Value>,
     path: Vec<Step>,
     duplicate_fields: Vec<String>,
+    repeated_keys: Vec<RepeatedKey>,
     alias_bytes: usize,
 }
 
@@ -115,9 +117,14 @@ impl<'a> Reader<'a> {
 
                     // Reading the next event detects invalid trailing content.
                     self.next()?;
-                    let duplicate_fields = std::mem::take(&mut self.duplicate_fields);
+                    let document = Document {
+                        value,
+                        duplicate_fields: std::mem::take(&mut self.duplicate_fields),
+                        repeated_keys: std::mem::take(&mut self.repeated_keys),
+                        ..Document::default()
+                    };
 
-                    return Ok(Some((line, Document { value, duplicate_fields, source: Vec::new() })));
+                    return Ok(Some((line, document)));
                 }
             }
         }
@@ -215,6 +222,8 @@ impl<'a> Reader<'a> {
                     let path = format_path(&self.path);
                     if !self.duplicate_fields.contains(&path) {
                         self.duplicate_fields.push(path);
+                        self.repeated_keys
+                            .push(RepeatedKey { line: key_span.start.line(), key: key.clone() });
                     }
                 }
 

@@ -2,9 +2,12 @@
 
 mod admission;
 mod definitions;
+mod inert;
 mod legacy;
 mod metrics;
+mod policies;
 mod reviews;
+mod signing_requests;
 mod skein;
 
 use super::Kind;
@@ -37,7 +40,7 @@ pub(super) const BASE: Kind = Kind {
 };
 
 /// All kinds of stored objects, core group first.
-pub static KINDS: [Kind; 49] = [
+pub static KINDS: [Kind; 62] = [
     Kind {
         kind: "Namespace",
         plural: "namespaces",
@@ -81,12 +84,14 @@ pub static KINDS: [Kind; 49] = [
         categories: &["all"],
         subresources: &[
             "attach",
+            "binding",
             "ephemeralcontainers",
             "eviction",
             "exec",
             "log",
             "portforward",
             "proxy",
+            "resize",
             "status",
         ],
         type_name: "core.v1.Pod",
@@ -364,6 +369,7 @@ pub static KINDS: [Kind; 49] = [
         singular: "csidriver",
         namespaced: false,
         type_name: "storage.v1.CSIDriver",
+        counts_generation: true,
         is_inert: true,
         columns: tables::CSI_DRIVER,
         cells: tables::storage::csi_driver,
@@ -445,7 +451,6 @@ pub static KINDS: [Kind; 49] = [
         singular: "runtimeclass",
         namespaced: false,
         type_name: "node.v1.RuntimeClass",
-        is_inert: true,
         columns: tables::RUNTIME_CLASS,
         cells: tables::rest::runtime_class,
         validate_update: |old, new| validate::immutable_fields(old, new, &["handler"]),
@@ -530,8 +535,21 @@ pub static KINDS: [Kind; 49] = [
     },
     admission::MUTATING_WEBHOOKS,
     admission::VALIDATING_WEBHOOKS,
+    policies::VALIDATING_POLICY,
+    policies::VALIDATING_BINDING,
+    policies::MUTATING_POLICY,
+    policies::MUTATING_BINDING,
     admission::API_SERVICE,
     definitions::DEFINITION,
+    signing_requests::SIGNING_REQUEST,
+    inert::FLOW_SCHEMA,
+    inert::PRIORITY_LEVEL,
+    inert::CSI_NODE,
+    inert::STORAGE_CAPACITY,
+    inert::VOLUME_ATTACHMENT,
+    inert::ATTRIBUTES_CLASS,
+    inert::SERVICE_CIDR,
+    inert::IP_ADDRESS,
     skein::CLUSTER_ISSUER,
     skein::ISSUER,
     skein::CERTIFICATE,

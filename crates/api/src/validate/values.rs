@@ -1,9 +1,12 @@
 //! Checks of single values, shared by all kinds. The caller reads the value through a view, and names the field only
 //! for the message.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use crate::errors::Cause;
+use crate::names::{self, NameForm};
 use crate::object::Object;
 use crate::typed::{List, Read};
 
@@ -47,6 +50,22 @@ pub(super) fn check_not_negative(
     if let Some(number @ ..0) = value.into() {
         let why = "must be greater than or equal to 0";
         causes.push(Cause::invalid(format!("{at}.{field}").trim_start_matches('.'), &json!(number), why));
+    }
+}
+
+pub(super) fn check_name(at: &str, name: &str, form: NameForm, causes: &mut Vec<Cause>) {
+    if let Some(why) = names::problem(form, name) {
+        causes.push(Cause::invalid(at, &json!(name), why));
+    }
+}
+
+/// Reports each repetition among these values, which come with their paths.
+pub(super) fn check_unique<'a>(values: impl IntoIterator<Item = (String, &'a str)>, causes: &mut Vec<Cause>) {
+    let mut seen = BTreeSet::new();
+    for (at, value) in values {
+        if !seen.insert(value) {
+            causes.push(Cause::duplicate(&at, value));
+        }
     }
 }
 

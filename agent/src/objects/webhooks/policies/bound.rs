@@ -6,8 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
+use api::kinds::Kind;
 use api::typed::{ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding};
-use api::{Object, keys};
+use api::webhooks::POLICY_KINDS;
+use api::{Object, definitions, keys};
 use custom_resources::policies::Policy;
 use parking_lot::Mutex;
 use raft_store::{Revision, View};
@@ -41,6 +43,12 @@ pub fn policies(view: &View) -> Arc<Vec<BoundPolicy>> {
             view.prefix(POLICY_PREFIX.as_bytes(), None).chain(view.prefix(BINDING_PREFIX.as_bytes(), None));
         entries.map(|entry| (entry.key(), entry.mod_revision()))
     };
+
+    // The objects of a CustomResourceDefinition with such a name are unchecked, and never had an effect.
+    let is_defined = |kind: &&Kind| view.get(definitions::key(kind.group, kind.plural).as_bytes()).is_some();
+    if sources().next().is_some() && POLICY_KINDS.iter().any(is_defined) {
+        return Arc::default();
+    }
 
     let mut cache = CACHE.lock();
     if !sources().eq(cache.sources.iter().map(|(key, revision)| (key.as_slice(), *revision))) {

@@ -172,3 +172,14 @@ fn every_string_round_trips() {
         "a: |\n  x\n  y\nl:\n- b: 1\n  c:\n  - true\n"
     );
 }
+
+#[test]
+fn the_problems_of_an_apply_name_lines_and_paths() {
+    let (_, document) = read("spec:\n  a: 1\n  a: 2\n").remove(0).unwrap();
+    let apply = Document { is_apply: true, ..document };
+
+    assert_eq!(
+        apply.field_problems(&["spec.b".into()]),
+        ["line 3: key \"a\" already set in map", ".spec.b: field not declared in schema"]
+    );
+}

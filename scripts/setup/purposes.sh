@@ -179,6 +179,7 @@ needs_of() {
         package) need_tool readelf binutils ;;
         amd64 | arm64) needs_of_cross_build "$1" ;;
         vm)
+            need_program crun
             needs_of_qemu
             needs_of_kubectl
             ;;
@@ -212,7 +213,6 @@ needs_of() {
             needs_of_python
             ;;
         programs)
-            need_program crun
             needs_of_conda_forge
             needs_of_python
             ;;

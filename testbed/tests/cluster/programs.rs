@@ -2,12 +2,12 @@
 //! `scripts/setup.sh programs` installs them.
 
 mod backups;
-mod crun;
 mod docker;
 mod helm;
 mod infrastructure;
 mod logs;
 mod operators;
+mod runtime_class;
 mod stack;
 mod webhook;
 

@@ -25,6 +25,9 @@ pub(crate) struct BindMount {
     pub read_only: bool,
     pub propagation: Propagation,
     pub origin: Origin,
+    /// The source is known not to be a directory.
+    #[serde(skip)]
+    pub is_file: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,9 +58,12 @@ pub(crate) struct LateBind {
 }
 
 impl BindMount {
+    /// Blocks. The source is on one of the node's own file systems.
     pub fn implicit(source: PathBuf, target: String) -> Self {
         let propagation = Propagation::default();
-        Self { source, target, read_only: false, propagation, origin: Origin::Implicit }
+        let is_file = !source.is_dir();
+
+        Self { source, target, read_only: false, propagation, origin: Origin::Implicit, is_file }
     }
 
     pub fn is_dev(&self) -> bool {
@@ -107,7 +113,8 @@ pub(super) fn mounts(input: &BundleInput) -> Result<Vec<Mount>, BundleError> {
     for bind in valid_binds(input)?.into_iter().filter(|bind| !bind.must_bypass_oci_runtime()) {
         let mut options = vec!["rbind", "rslave", "nosuid", if bind.read_only { "ro" } else { "rw" }];
         if !allows_devices(input, bind) {
-            options.push("rnodev");
+            // crun 1.8 fails on a recursive option for a file, which has no submounts anyway.
+            options.push(if bind.is_file { "nodev" } else { "rnodev" });
         }
         if input.spec.nfs_at(&bind.target).is_some_and(|nfs| nfs.has_option("noexec")) {
             options.push("noexec");

@@ -39,8 +39,14 @@ fn config_with(change: impl FnOnce(&mut ContainerSpec, &mut HostFacts)) -> Resul
     let root = OwnedFd::from(std::fs::File::open("/proc/self/ns").unwrap());
     let propagation = Propagation::default();
     let origin = Origin::HostPath;
-    let binds =
-        [BindMount { source: "/src".into(), target: "/dst".into(), read_only: true, propagation, origin }];
+    let binds = [BindMount {
+        source: "/src".into(),
+        target: "/dst".into(),
+        read_only: true,
+        propagation,
+        origin,
+        is_file: false,
+    }];
 
     let config = config(&BundleInput {
         spec: &spec,

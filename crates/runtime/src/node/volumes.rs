@@ -122,7 +122,15 @@ pub(super) fn resolve(
         }
 
         let Mount { read_only, propagation, .. } = *mount;
-        resolved.binds.push(BindMount { source, target: job.target, read_only, propagation, origin });
+        let is_file = job.has_work() && !is_directory;
+        resolved.binds.push(BindMount {
+            source,
+            target: job.target,
+            read_only,
+            propagation,
+            origin,
+            is_file,
+        });
     }
 
     Ok(resolved)

@@ -1,4 +1,4 @@
-//! A RuntimeClass runs its pods with Debian's crun or runc.
+//! A RuntimeClass runs its pods with Debian's runc. crun needs cgroup v2, so `testbed/vm/kubelet.sh` tests it.
 
 use std::path::Path;
 
@@ -97,19 +97,4 @@ fn runtime_class_runs_its_pods_with_runc() {
 
     deploy_with(world, program);
     check_life_cycle(world, program);
-}
-
-#[test]
-fn runtime_class_runs_its_pods_with_crun_or_reports_its_refusal() {
-    let world = &World::cluster(1, "crun");
-    let program = &installed("crun");
-    deploy_with(world, program);
-
-    // crun does not work on a machine that has controllers in both cgroup versions.
-    let v2_controllers = std::fs::read_to_string("/sys/fs/cgroup/unified/cgroup.controllers");
-    if v2_controllers.is_ok_and(|controllers| !controllers.trim().is_empty()) {
-        until_prints(world, "skein get pods -o json", "cgroups in hybrid mode not supported");
-    } else {
-        check_life_cycle(world, program);
-    }
 }

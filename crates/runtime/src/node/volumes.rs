@@ -112,7 +112,8 @@ pub(super) fn resolve(
         }
 
         let origin = if job.host_path_kind.is_some() { Origin::HostPath } else { Origin::Volume };
-        let PreparedMount { source, is_directory } = if job.has_work() {
+        let is_examined = job.has_work();
+        let PreparedMount { source, is_directory } = if is_examined {
             inner.run_job_blocking(&job).map_err(VolumeError::Helper)?
         } else {
             PreparedMount { source: job.source, is_directory: false }
@@ -122,7 +123,7 @@ pub(super) fn resolve(
         }
 
         let Mount { read_only, propagation, .. } = *mount;
-        let is_file = job.has_work() && !is_directory;
+        let is_file = is_examined && !is_directory;
         resolved.binds.push(BindMount {
             source,
             target: job.target,

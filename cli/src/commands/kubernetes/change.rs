@@ -128,7 +128,7 @@ async fn send_patch_to(
         output::warn(warning);
     }
 
-    let ignores_status = subresource.is_none() && kind.subresources.contains(&"status");
+    let ignores_status = subresource != Some("status") && kind.subresources.contains(&"status");
     Ok(comparable_content(&response.value, ignores_status) != comparable_content(object, ignores_status))
 }
 
@@ -166,8 +166,8 @@ pub struct Patch {
     /// Patch type [default: strategic, or merge for a custom kind].
     #[arg(value_name = "TYPE", long = "type", value_enum)]
     form: Option<Form>,
-    /// Patch this subresource instead, such as a node's capacity in its status.
-    #[arg(long, value_name = "NAME", value_parser = ["status"])]
+    /// Patch this subresource instead, such as a node's capacity in its status, or a running pod's resources.
+    #[arg(long, value_name = "NAME", value_parser = ["status", "resize"])]
     subresource: Option<String>,
 }
 

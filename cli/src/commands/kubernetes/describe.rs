@@ -7,6 +7,7 @@ mod nodes;
 mod page;
 mod pods;
 mod quotas;
+mod signing_requests;
 #[cfg(test)]
 mod tests;
 
@@ -97,6 +98,7 @@ impl Describe {
                     format!("?labelSelector={}", escape(&format!("kubernetes.io/service-name={name}")));
                 nodes::service(object, &self.list(client, "endpointslices", &query).await?)
             }
+            "CertificateSigningRequest" => signing_requests::signing_request(object),
             "ResourceQuota" => quotas::quota(object),
             "LimitRange" => quotas::limit_range(object),
             "Namespace" => {

@@ -100,7 +100,8 @@ fn running_container_gets_new_limits(world: &World) {
     start(world, pod("live", "exec sleep 1000", "Always"), &sized("100m", "64Mi"));
     let weight = pod_weight(world, "live");
 
-    resize(world, "live", &sized("300m", "128Mi")).unwrap();
+    let patch = json!({"spec": {"containers": [{"name": "c", "resources": sized("300m", "128Mi")}]}});
+    world.run(0, &["skein", "patch", "pod", "live", "--subresource", "resize", "-p", &patch.to_string()]);
     until_resized(world, "live", &sized("300m", "128Mi"));
     assert_eq!(limits(world, "live"), [128, 30_000]);
     assert!(pod_weight(world, "live") > weight);

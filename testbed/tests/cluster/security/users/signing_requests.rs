@@ -77,6 +77,7 @@ pub fn approved_request_becomes_a_revocable_credential(ann: &Account<'_>) {
     request["spec"]["username"] = json!("someone-else");
     ann.command("kubectl create -f -").stdin(request.to_string()).run_ok().unwrap();
     ann.prints("kubectl get csr cy --no-headers | xargs", "ann 60m Pending");
+    ann.prints("skein describe csr cy | xargs", "Subject: User (CN): cy Groups (O): testers staff");
 
     ann.fails("kubectl certificate approve cy", "needs the verb approve");
     grant(world, "ann", "approve", GROUP, "signers", &["kubernetes.io/*"]);

@@ -43,6 +43,7 @@ use std::sync::Arc;
 use api::errors::{ApiError, Reason};
 use api::skein_v1::Endpoint;
 use api::tables;
+use api::typed::Secret;
 use hyper::body::Incoming;
 use hyper::{Method, Request, StatusCode};
 
@@ -334,6 +335,14 @@ async fn dispatch_resource(
     accept: http::Accept,
     request: Request<Incoming>,
 ) -> Reply {
+    // A node that cannot store changes may have missed the revocation of the caller's access.
+    if resource.kind == Secret::KIND
+        && objects.store.own_disk_fault().is_some()
+        && let Err(error) = objects.view(Freshness::Linearizable).await
+    {
+        return http::refuse(request, error).await;
+    }
+
     match (request.method().clone(), resource.subresource.as_deref()) {
         (Method::GET, None) if local_pods::is_requested(&resource, request.uri().query()) => {
             let query = Query::parse(request.uri().query());

@@ -66,6 +66,11 @@ fn full_store_makes_a_node_unfit_until_freed() {
     assert!(prints(&["skein", "node", "ls"], "alive, disk full, unfit (StoreFull)"));
     assert!(prints(&["skein", "cluster", "status"], &format!("{name} is unfit: its store's disk is full")));
     world.until("an event names the cause", || prints(&["skein", "events"], "is unfit (StoreFull)"));
+
+    let outdated_read = |plural: &str| world.api(victim).get(&format!("/api/v1/{plural}?resourceVersion=0"));
+    assert!(outdated_read("services").is_ok());
+    assert!(outdated_read("secrets").unwrap_err().to_string().contains("disk is full"));
+
     world.until("the node has no endpoints and no address", || {
         let serves = |service| serving_nodes(world, observer, service).contains(&json!(name));
         !serves("web") && !serves("kubernetes") && address_holder(world, observer) != Some(victim)

@@ -372,3 +372,7 @@
 - reason: A request for system:masters is stored with a warning and fails when it is approved, like those for other reserved names.
   differences: |
     signing-requests/masters#1 status: 201 != 403
+
+- reason: skein warns about a binding whose policy does not exist.
+  differences: |
+    generated/admission-policy-binding#* warnings: [*has no effect until*] != []

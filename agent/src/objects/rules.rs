@@ -331,6 +331,7 @@ static RULES: [Rules; 47] = [
     Rules {
         kind: typed::ValidatingAdmissionPolicyBinding::ID,
         allocate: |_, new, view, _| require_version(features::ADMISSION_POLICIES, new, view),
+        warnings: |binding, _, view| missing_policy_warnings(binding, view),
         ..BASE
     },
     Rules { kind: typed::MutatingAdmissionPolicy::ID, allocate: |_, new, _, _| refuse_mutation(new), ..BASE },
@@ -408,6 +409,16 @@ fn require_version(
 
     let why = "requires all nodes to be upgraded: 'skein cluster status' shows which are not";
     Err(ApiError::Unavailable(format!("a {} {why}", new.kind())))
+}
+
+fn missing_policy_warnings(binding: &Object, view: &View) -> Vec<String> {
+    let name = typed::ValidatingAdmissionPolicyBinding::of(binding).spec().policy_name();
+    let key = api::keys::object(typed::ValidatingAdmissionPolicy::KIND, "", name);
+    if view.get(key.as_bytes()).is_some() {
+        return Vec::new();
+    }
+
+    vec![format!("the binding has no effect until the ValidatingAdmissionPolicy {name:?} exists")]
 }
 
 /// Storing a mutating policy would suggest that it is applied.

@@ -144,7 +144,7 @@ pub async fn share(
     let named_users = sharing.readers.iter().chain(&sharing.writers);
     if let Some(unknown_user) = named_users.clone().find(|name| !is_user(name)) {
         return Err(ApiError::BadRequest(format!(
-            "user {unknown_user:?} not found: list the users with 'skein user ls'"
+            "user {unknown_user:?} not found: list the users with 'skein user ls', or add one with 'skein user add'"
         )));
     }
 

@@ -291,6 +291,14 @@ async fn dispatch(
         return http::refuse(request, ApiError::Unavailable(removal::ADVICE.into())).await;
     }
 
+    // A node that cannot store changes may have missed the revocation of the caller's access.
+    if server.cluster.store.own_disk_fault().is_some()
+        && needs_current_access(&caller.user, request.method(), &target)
+        && let Err(error) = objects.view(Freshness::Linearizable).await
+    {
+        return http::refuse(request, error).await;
+    }
+
     if let Route::Resource(resource) = &target {
         caller.notes().resource = Some((resource.kind, resource.subresource.clone().unwrap_or_default()));
         if let Err(error) = connect::admit(objects, resource, request.uri()).await {
@@ -327,6 +335,14 @@ async fn dispatch(
     }
 }
 
+/// Other reads stay available, because monitoring needs them most on a faulty node.
+fn needs_current_access(user: &User, method: &Method, target: &Route) -> bool {
+    let is_remote_write = !user.is_local && !method.is_safe();
+    let is_about_secrets = matches!(target, Route::Resource(resource) if resource.kind == Secret::KIND);
+
+    is_remote_write || is_about_secrets
+}
+
 async fn dispatch_resource(
     server: &ApiServer,
     caller: &Caller,
@@ -335,14 +351,6 @@ async fn dispatch_resource(
     accept: http::Accept,
     request: Request<Incoming>,
 ) -> Reply {
-    // A node that cannot store changes may have missed the revocation of the caller's access.
-    if resource.kind == Secret::KIND
-        && objects.store.own_disk_fault().is_some()
-        && let Err(error) = objects.view(Freshness::Linearizable).await
-    {
-        return http::refuse(request, error).await;
-    }
-
     match (request.method().clone(), resource.subresource.as_deref()) {
         (Method::GET, None) if local_pods::is_requested(&resource, request.uri().query()) => {
             let query = Query::parse(request.uri().query());

@@ -31,6 +31,18 @@ fn responds(world: &World) -> bool {
     (0..10).all(|_| world.http(&format!("{BALANCER_IP}:80")).is_some_and(|text| text.contains("hello")))
 }
 
+/// The response to an administrator's request. kubectl would retry a refusal until it times out.
+fn write_over_the_network(world: &World, index: usize) -> String {
+    let url = format!("https://{}:6443/api/v1/namespaces/default/configmaps", world.host(index).address());
+    let body = json!({"metadata": {"name": "remote"}});
+    let script = format!(
+        "for part in certificate key; do sed -n \"s/.*client-$part-data: *//p\" /srv/kubeconfig | base64 -d; done >/srv/client.pem
+        curl -sk --noproxy '*' --cert /srv/client.pem -H 'Content-Type: application/json' -d '{body}' {url}"
+    );
+
+    world.run(0, &["sh", "-c", &script])
+}
+
 #[test]
 fn full_store_makes_a_node_unfit_until_freed() {
     let world = &with_small_disks(3, "unfit");
@@ -48,6 +60,8 @@ fn full_store_makes_a_node_unfit_until_freed() {
     let name = world.host(victim).name();
     let observer = (victim + 1) % 3;
     let prints = |words: &[&str], text: &str| world.run(observer, words).contains(text);
+
+    world.write_kubeconfig();
 
     // Fill the disk of the node that holds the address.
     fill_store_disk(world, victim);
@@ -70,6 +84,9 @@ fn full_store_makes_a_node_unfit_until_freed() {
     let outdated_read = |plural: &str| world.api(victim).get(&format!("/api/v1/{plural}?resourceVersion=0"));
     assert!(outdated_read("services").is_ok());
     assert!(outdated_read("secrets").unwrap_err().to_string().contains("disk is full"));
+
+    let refusal = write_over_the_network(world, victim);
+    assert!(refusal.contains("disk is full"), "{refusal}");
 
     world.until("the node has no endpoints and no address", || {
         let serves = |service| serving_nodes(world, observer, service).contains(&json!(name));

@@ -54,6 +54,9 @@ pub async fn run(objects: &Objects, epoch: Epoch) {
             }
         }
 
+        // A view that is held would keep old state in memory.
+        drop(view);
+
         if let Ok(Err(_)) = tokio::time::timeout(wait, changes.changed()).await {
             return;
         }

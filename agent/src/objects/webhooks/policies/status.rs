@@ -38,7 +38,9 @@ impl Objects {
             }
 
             // A view that is held would keep old state in memory.
-            drop((view, entries));
+            drop(view);
+            drop(entries);
+
             if let Ok(Err(_)) = tokio::time::timeout(wait, changes.changed()).await {
                 return;
             }

@@ -8,6 +8,7 @@ use api::kinds::Kind;
 use api::typed::Event;
 use api::{Object, duration, keys};
 use raft_store::View;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use tracing::debug;
@@ -16,6 +17,29 @@ use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
 use crate::store::{Store, TransactError, TransactionBuilder, read_object};
 use crate::timing;
+
+/// The object that an event is about. It may be a custom resource.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Subject {
+    pub api_version: String,
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+}
+
+impl Subject {
+    pub fn of(kind: &Kind, object: &Object) -> Subject {
+        Subject {
+            api_version: kind.api_version(),
+            kind: kind.kind.into(),
+            namespace: object.namespace().into(),
+            name: object.name().into(),
+            uid: object.uid().into(),
+        }
+    }
+}
 
 /// An event to record.
 #[derive(Debug, Clone)]
@@ -30,22 +54,30 @@ pub struct Report {
 
 impl Report {
     pub fn normal(kind: &Kind, object: &Object, reason: &str, message: &str) -> Report {
-        Report::new(kind, object, reason, message, false)
+        Report::normal_about(&Subject::of(kind, object), reason, message)
     }
 
     pub fn warning(kind: &Kind, object: &Object, reason: &str, message: &str) -> Report {
-        Report::new(kind, object, reason, message, true)
+        Report::warning_about(&Subject::of(kind, object), reason, message)
     }
 
-    fn new(kind: &Kind, object: &Object, reason: &str, message: &str, warning: bool) -> Report {
-        let namespace = if object.namespace().is_empty() { "default" } else { object.namespace() };
+    pub fn normal_about(subject: &Subject, reason: &str, message: &str) -> Report {
+        Report::new(subject, reason, message, false)
+    }
+
+    pub fn warning_about(subject: &Subject, reason: &str, message: &str) -> Report {
+        Report::new(subject, reason, message, true)
+    }
+
+    fn new(subject: &Subject, reason: &str, message: &str, warning: bool) -> Report {
+        let namespace = if subject.namespace.is_empty() { "default" } else { &subject.namespace };
         let involved = json!({
-            "kind": kind.kind, "apiVersion": kind.api_version(), "namespace": object.namespace(), "name": object.name(), "uid": object.uid(),
+            "kind": subject.kind, "apiVersion": subject.api_version, "namespace": subject.namespace, "name": subject.name, "uid": subject.uid,
         });
 
         // Identical reports get the same name, so that they are counted as one event.
         let digest = Sha256::digest(format!("{involved}{reason}{message}"));
-        let name = format!("{}.{}", object.name(), hex::encode(&digest[..8]));
+        let name = format!("{}.{}", subject.name, hex::encode(&digest[..8]));
         Report {
             involved_object: involved,
             namespace: namespace.into(),

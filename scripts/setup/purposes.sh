@@ -215,6 +215,7 @@ needs_of() {
         programs)
             needs_of_conda_forge
             needs_of_python
+            need_program named bind9 # for the DNS-01 challenge
             ;;
     esac
 }

@@ -1,5 +1,7 @@
 //! Validates cert-manager's Certificates and issuers, as far as skein implements them.
 
+pub mod solvers;
+
 use std::net::IpAddr;
 
 use jiff::SignedDuration;
@@ -172,12 +174,57 @@ pub fn warnings(certificate: &Object) -> Vec<String> {
     }))
 }
 
+/// The names that an ACME order for a Certificate has, in lowercase.
+pub fn host_names(spec: CertificateSpec<'_>) -> Vec<String> {
+    let common_name = Some(spec.common_name()).filter(|name| !name.is_empty());
+    spec.dns_names().chain(common_name).map(str::to_ascii_lowercase).collect()
+}
+
+/// Fails with the reason if a valid Certificate asks for more than an ACME order can have.
+pub fn check_for_acme(spec: CertificateSpec<'_>) -> Result<(), String> {
+    let other_names = [spec.ip_addresses(), spec.uris(), spec.email_addresses()];
+    if spec.is_ca() || other_names.iter().any(|list| !list.is_empty()) {
+        return Err(
+            "an ACME issuer supports only host names: remove isCA, ipAddresses, uris and emailAddresses"
+                .into(),
+        );
+    }
+
+    for name in host_names(spec) {
+        if !is_name(name.strip_prefix("*.").unwrap_or(&name)) || name.parse::<IpAddr>().is_ok() {
+            return Err(format!("{name:?} is not a host name, as an ACME issuer requires"));
+        }
+    }
+
+    Ok(())
+}
+
+/// The warnings for a Certificate whose issuer uses ACME.
+pub fn acme_warnings(spec: CertificateSpec<'_>) -> Vec<String> {
+    let mut warnings = Vec::from_iter(check_for_acme(spec).err());
+    for (field, is_set) in [
+        ("duration", !spec.duration().is_empty()),
+        ("subject", spec.subject().exists()),
+        ("usages", !spec.usages().is_empty()),
+    ] {
+        if is_set {
+            warnings.push(format!("spec.{field} has no effect: the ACME server decides it"));
+        }
+    }
+
+    warnings
+}
+
 pub fn check_issuer(issuer: &Object) -> Vec<Cause> {
     let spec = Issuer::of(issuer).spec();
     let types: Vec<&str> =
         spec.json().as_object().into_iter().flatten().map(|(key, _)| key.as_str()).collect();
     match types[..] {
-        ["acme"] => crate::validate::ingress::check_issuer(issuer),
+        ["acme"] => {
+            let mut causes = solvers::check(issuer);
+            causes.extend(crate::validate::ingress::check_issuer(issuer));
+            causes
+        }
         ["ca"] if !is_name(spec.ca().secret_name()) => {
             vec![Cause::invalid(
                 "spec.ca.secretName",

@@ -1,6 +1,7 @@
-//! ACME client (RFC 8555) with the HTTP-01 challenge. The agent stores the accounts, challenge responses and
-//! certificates.
+//! ACME client (RFC 8555) with the HTTP-01 and DNS-01 challenges. The agent stores the accounts, challenge
+//! responses and certificates.
 
+pub mod dns;
 mod history;
 mod http;
 mod renewal;
@@ -8,7 +9,7 @@ mod self_check;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
@@ -22,8 +23,8 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Method, Request, StatusCode};
 use instant_acme::{
-    AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeType, Error, HttpClient,
-    Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeStatus, ChallengeType,
+    Error, HttpClient, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use serde_json::{Value, json};
 
@@ -108,6 +109,31 @@ impl HttpClient for Session {
     }
 }
 
+pub struct OrderRequest<'a> {
+    pub names: &'a BTreeSet<String>,
+    /// The names that are proved with DNS-01. The others use HTTP-01.
+    pub dns_names: BTreeSet<String>,
+    /// The ARI identifier of the current certificate.
+    pub replaces: Option<&'a str>,
+    /// In DER.
+    pub signing_request: &'a [u8],
+}
+
+impl OrderRequest<'_> {
+    fn challenge_type(&self, name: &str) -> ChallengeType {
+        if self.dns_names.contains(name) { ChallengeType::Dns01 } else { ChallengeType::Http01 }
+    }
+}
+
+/// What the CA must find in order to validate the names that it does not know yet.
+#[derive(Default)]
+pub struct Proofs {
+    /// The key authorizations that every node must serve, by token.
+    pub http: BTreeMap<String, String>,
+    /// The values of TXT records, by name of the certificate.
+    pub dns: BTreeMap<String, String>,
+}
+
 pub struct Account {
     account: instant_acme::Account,
     session: Session,
@@ -142,41 +168,32 @@ impl Account {
         Ok((Account { account, session }, Some(data)))
     }
 
-    /// Returns the data of a TLS Secret. `replaces` is the ARI identifier of the current certificate, and
-    /// `publish` makes every node serve the key authorization for a challenge token.
+    /// Returns the certificate chain in PEM. `publish` returns once the CA can find the proofs.
     pub async fn order<F>(
         &self,
-        names: &BTreeSet<String>,
-        replaces: Option<&str>,
-        publish: impl Fn(String, String) -> F,
-    ) -> Result<Value, Failure>
+        request: &OrderRequest<'_>,
+        publish: impl FnOnce(Proofs) -> F,
+    ) -> Result<String, Failure>
     where
         F: Future<Output = Result<(), Failure>>,
     {
-        let mut order = self.new_order(names, replaces).await?;
+        let mut order = self.new_order(request.names, request.replaces).await?;
 
-        let mut authorizations = order.authorizations();
-        while let Some(mut authorization) = authorizations.next().await.transpose()? {
-            if authorization.status == AuthorizationStatus::Pending {
-                let mut challenge = authorization
-                    .challenge(ChallengeType::Http01)
-                    .ok_or("the ACME server does not offer the HTTP-01 challenge")?;
-                publish(challenge.token.clone(), challenge.key_authorization().as_str().into()).await?;
-                challenge.set_ready().await?;
-            }
-        }
+        // A name and its wildcard share a record name, so all proofs are published before the CA looks for any.
+        let proofs = pending_proofs(&mut order, request).await?;
+        publish(proofs).await?;
+        start_validation(&mut order, request).await?;
 
         let status = order.poll_ready(&POLL_POLICY).await;
         if !matches!(status, Ok(OrderStatus::Ready)) {
             if !self.session.is_throttled() {
-                check_authorizations(&mut order).await?;
+                check_authorizations(&mut order, request).await?;
             }
             return Err(format!("the ACME order has status {:?}", status?).into());
         }
 
-        let key = order.finalize().await?;
-        let chain = order.poll_certificate(&POLL_POLICY).await?;
-        Ok(json!({"tls.crt": STANDARD.encode(chain), "tls.key": STANDARD.encode(key)}))
+        order.finalize_csr(request.signing_request).await?;
+        Ok(order.poll_certificate(&POLL_POLICY).await?)
     }
 
     async fn new_order(&self, names: &BTreeSet<String>, replaces: Option<&str>) -> Result<Order, Error> {
@@ -194,17 +211,62 @@ impl Account {
     }
 }
 
+async fn pending_proofs(order: &mut Order, request: &OrderRequest<'_>) -> Result<Proofs, Failure> {
+    let mut proofs = Proofs::default();
+    let mut authorizations = order.authorizations();
+    while let Some(mut authorization) = authorizations.next().await.transpose()? {
+        if authorization.status != AuthorizationStatus::Pending {
+            continue;
+        }
+
+        let name = authorization.identifier().to_string();
+        let uses_dns = request.dns_names.contains(&name);
+        let Some(challenge) = authorization.challenge(request.challenge_type(&name)) else {
+            let kind = if uses_dns { "DNS-01" } else { "HTTP-01" };
+            return Err(format!("the ACME server does not offer the {kind} challenge for {name}").into());
+        };
+
+        let key_authorization = challenge.key_authorization();
+        if uses_dns {
+            proofs.dns.insert(name, key_authorization.dns_value());
+        } else {
+            proofs.http.insert(challenge.token.clone(), key_authorization.as_str().into());
+        }
+    }
+
+    Ok(proofs)
+}
+
+async fn start_validation(order: &mut Order, request: &OrderRequest<'_>) -> Result<(), Failure> {
+    let mut authorizations = order.authorizations();
+    while let Some(mut authorization) = authorizations.next().await.transpose()? {
+        let challenge_type = request.challenge_type(&authorization.identifier().to_string());
+
+        // An interrupted order may have started the validation already.
+        if authorization.status == AuthorizationStatus::Pending
+            && let Some(mut challenge) = authorization.challenge(challenge_type)
+            && challenge.status == ChallengeStatus::Pending
+        {
+            challenge.set_ready().await?;
+        }
+    }
+
+    Ok(())
+}
+
 /// Fails with the CA's reason if it could not validate a name.
-async fn check_authorizations(order: &mut Order) -> Result<(), Failure> {
+async fn check_authorizations(order: &mut Order, request: &OrderRequest<'_>) -> Result<(), Failure> {
     let mut authorizations = order.authorizations();
     while let Some(mut authorization) = authorizations.next().await.transpose()? {
         let state = authorization.refresh().await?;
         if let Some(problem) = state.challenges.iter().find_map(|challenge| challenge.error.as_ref()) {
-            let name = state.identifier();
-            return Err(format!(
-                "{name} must resolve to the Ingress's address and be reachable on port 80: {problem}"
-            )
-            .into());
+            let name = state.identifier().to_string();
+            let requirement = if request.dns_names.contains(&name) {
+                "must have its TXT record on the name servers that the CA sees"
+            } else {
+                "must resolve to the Ingress's address and be reachable on port 80"
+            };
+            return Err(format!("{name} {requirement}: {problem}").into());
         }
     }
 

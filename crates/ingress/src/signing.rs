@@ -177,6 +177,61 @@ fn ip_addresses(spec: CertificateSpec<'_>) -> impl Iterator<Item = IpAddr> {
     spec.ip_addresses().filter_map(|text| text.parse().ok())
 }
 
+fn key_algorithm(spec: CertificateSpec<'_>) -> &'static SignatureAlgorithm {
+    match (spec.private_key().algorithm(), spec.private_key().size()) {
+        ("Ed25519", _) => &rcgen::PKCS_ED25519,
+        ("ECDSA", 384) => &rcgen::PKCS_ECDSA_P384_SHA384,
+        _ => &rcgen::PKCS_ECDSA_P256_SHA256,
+    }
+}
+
+/// Whether a Secret's key has the algorithm that the spec asks for. skein cannot generate RSA, so any key serves for it.
+pub fn has_requested_key(spec: CertificateSpec<'_>, secret: &Object) -> bool {
+    matches!(spec.private_key().algorithm(), "" | "RSA")
+        || Credential::from_secret(secret).is_ok_and(|credential| credential.algorithm == key_algorithm(spec))
+}
+
+fn key_to_keep(spec: CertificateSpec<'_>, old: Option<&Object>) -> Option<Credential> {
+    let policy = spec.private_key().rotation_policy();
+    let keeps_key = policy == "Never" || policy.is_empty() && spec.is_ca();
+
+    let old = old?;
+    if keeps_key && has_requested_key(spec, old) { Credential::from_secret(old).ok() } else { None }
+}
+
+/// A request to an ACME server, with its private key.
+pub struct SigningRequest {
+    pub der: Vec<u8>,
+    key_pem: Vec<u8>,
+}
+
+impl SigningRequest {
+    /// `spec` determines only the key.
+    pub fn new(
+        names: &BTreeSet<String>,
+        spec: CertificateSpec<'_>,
+        old: Option<&Object>,
+    ) -> Result<SigningRequest, Failure> {
+        let mut params = CertificateParams::new(Vec::from_iter(names.iter().cloned()))?;
+        params.distinguished_name = DistinguishedName::new();
+
+        let (request, key_pem) = match key_to_keep(spec, old) {
+            Some(old) => (params.serialize_request(&old)?, old.key_pem),
+            None => {
+                let key = KeyPair::generate_for(key_algorithm(spec))?;
+                (params.serialize_request(&key)?, key.serialize_pem().into())
+            }
+        };
+
+        Ok(SigningRequest { der: request.der().to_vec(), key_pem })
+    }
+
+    /// The data of a Secret with the chain that was issued for this request.
+    pub fn secret_data(&self, chain: &str) -> Value {
+        json!({"tls.crt": STANDARD.encode(chain), "tls.key": STANDARD.encode(&self.key_pem)})
+    }
+}
+
 /// The data of a Secret with a new certificate. A CA keeps the key in `old` by default, so its clients keep trusting it.
 pub fn issue(
     spec: CertificateSpec<'_>,
@@ -184,22 +239,11 @@ pub fn issue(
     old: Option<&Object>,
     now: i64,
 ) -> Result<Value, Failure> {
-    let key = spec.private_key();
     let params = params(spec, now)?;
-    let algorithm = match (key.algorithm(), key.size()) {
-        ("Ed25519", _) => &rcgen::PKCS_ED25519,
-        ("ECDSA", 384) => &rcgen::PKCS_ECDSA_P384_SHA384,
-        _ => &rcgen::PKCS_ECDSA_P256_SHA256,
-    };
-
-    let keeps_key = key.rotation_policy() == "Never" || key.rotation_policy().is_empty() && spec.is_ca();
-    let has_right_algorithm =
-        |old: &Credential| matches!(key.algorithm(), "" | "RSA") || old.algorithm == algorithm;
-    let old = if keeps_key { old.and_then(|old| Credential::from_secret(old).ok()) } else { None };
-    let (certificate, key_pem) = match old.filter(has_right_algorithm) {
+    let (certificate, key_pem) = match key_to_keep(spec, old) {
         Some(old) => (sign(&params, &old, authority)?, old.key_pem),
         None => {
-            let key = KeyPair::generate_for(algorithm)?;
+            let key = KeyPair::generate_for(key_algorithm(spec))?;
             (sign(&params, &key, authority)?, key.serialize_pem().into())
         }
     };

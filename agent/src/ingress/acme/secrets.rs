@@ -3,7 +3,7 @@
 use api::Object;
 use api::document::Document;
 use api::errors::ApiError;
-use api::typed::{Map, Opaque, Read, Secret};
+use api::typed::{CertificateSpec, Map, Opaque, Read, Secret};
 use ingress::acme::SERVER_ANNOTATION;
 use ingress::signing::SPEC_DIGEST_ANNOTATION;
 use serde_json::{Value, json};
@@ -21,15 +21,28 @@ pub async fn read_secret(objects: &Objects, target: Target<'_>) -> Result<Option
     }
 }
 
+/// Adds the labels and annotations of a Certificate's `secretTemplate`.
+pub fn apply_template(secret: &mut Object, spec: CertificateSpec<'_>) {
+    for (key, value) in spec.secret_template().labels().iter() {
+        secret.set_label(key, value);
+    }
+
+    for (key, value) in spec.secret_template().annotations().iter() {
+        secret.set_annotation(key, value);
+    }
+}
+
 /// Writes an ACME account or certificate.
 pub async fn write_acme(
     objects: &Objects,
     target: Target<'_>,
     server: &str,
+    spec: CertificateSpec<'_>,
     data: &Value,
     dry_run: bool,
 ) -> Result<(), ApiError> {
     let set_metadata = |secret: &mut Object| {
+        apply_template(secret, spec);
         secret.set_annotation(SERVER_ANNOTATION, server);
         if secret.edit_meta().annotations().key(SPEC_DIGEST_ANNOTATION).remove() {
             Secret::edit(secret).data().key("ca.crt").remove();

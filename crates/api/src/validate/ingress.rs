@@ -70,19 +70,10 @@ fn check_backend(at: &str, backend: IngressBackend<'_>) -> Option<Cause> {
         .then(|| Cause::invalid(&format!("{at}.service.port"), port.json(), why))
 }
 
-/// Validates an ACME issuer.
+/// Validates an ACME issuer, apart from its solvers.
 pub fn check_issuer(issuer: &Object) -> Vec<Cause> {
     let acme = Issuer::of(issuer).spec().acme();
     let mut causes = Vec::new();
-    for (at, solver) in items_with_paths("spec.acme", "solvers", acme.solvers()) {
-        if !solver.http01().exists() {
-            causes.push(Cause::required(
-                &format!("{at}.http01"),
-                "HTTP-01 is the only supported challenge type",
-            ));
-        }
-    }
-
     if !acme.server().starts_with("https://") {
         let why = "must be the https:// address of an ACME directory";
         causes.push(Cause::invalid("spec.acme.server", &json!(acme.server()), why));

@@ -270,8 +270,14 @@ async fn order_retries_without_replaces_unless_throttled() {
     for expected_orders in [2, 3] {
         let session = Session::new(http.clone());
         let (account, _) = Account::open(session.clone(), Acme::new(&issuer), None).await.unwrap();
-        let error =
-            account.order(&["a.test".into()].into(), Some("a.b"), async |_, _| Ok(())).await.unwrap_err();
+        let names = ["a.test".into()].into();
+        let request = OrderRequest {
+            names: &names,
+            dns_names: BTreeSet::new(),
+            replaces: Some("a.b"),
+            signing_request: &[],
+        };
+        let error = account.order(&request, async |_| Ok(())).await.unwrap_err();
         assert!(error.to_string().contains("rateLimited"), "{error}");
         assert!(session.retry_after().unwrap() > clock::wall().as_second() + HOUR);
         assert_eq!(mock.request_count("/order"), expected_orders);

@@ -61,3 +61,23 @@ fn only_a_ca_keeps_its_key_by_default() {
         assert_eq!(old.0["data"]["tls.key"] == new.0["data"]["tls.key"], is_kept, "{spec}");
     }
 }
+
+#[test]
+fn signing_request_keeps_a_key_only_on_request_and_with_the_right_algorithm() {
+    let old = issue_secret(&json!({"commonName": "a"}), None, None, NOW);
+
+    for (key, is_kept) in [
+        (json!({}), false),
+        (json!({"rotationPolicy": "Never"}), true),
+        (json!({"rotationPolicy": "Never", "algorithm": "ECDSA", "size": 384}), false),
+    ] {
+        let spec = json!({"privateKey": key});
+        let request =
+            SigningRequest::new(&["*.a.test".into()].into(), CertificateSpec::new(&spec), Some(&old));
+        assert_eq!(
+            request.unwrap().secret_data("")["tls.key"] == old.0["data"]["tls.key"],
+            is_kept,
+            "{spec}"
+        );
+    }
+}

@@ -13,6 +13,15 @@ use crate::support::world::World;
 
 /// Starts the CA and its name server on the first host. For the CA, every name resolves to `address`.
 pub fn start_pebble(world: &World, lifetime_s: u32, address: &str) -> [Process; 2] {
+    let command =
+        format!("pebble-challtestsrv -defaultIPv4 {address} -defaultIPv6= -http01= -https01= -tlsalpn01=");
+    let name_server = world.host(0).spawn(command.split(' ')).unwrap();
+
+    [start_ca(world, lifetime_s, "127.0.0.1:8053"), name_server]
+}
+
+/// Starts the CA on the first host, and saves its root as /srv/root.crt.
+pub fn start_ca(world: &World, lifetime_s: u32, name_server: &str) -> Process {
     write_certificate(world, "pebble", "IP:10.77.0.11");
     let settings = json!({"pebble": {
         "listenAddress": "10.77.0.11:14000", "managementListenAddress": "10.77.0.11:15000", "httpPort": 80, "tlsPort": 443,
@@ -20,16 +29,16 @@ pub fn start_pebble(world: &World, lifetime_s: u32, address: &str) -> [Process; 
     }});
     std::fs::write(world.host(0).srv_path().join("pebble.json"), settings.to_string()).unwrap();
 
-    let dns_server =
-        format!("pebble-challtestsrv -defaultIPv4 {address} -defaultIPv6= -http01= -https01= -tlsalpn01=");
-    let authority = "env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -config /srv/pebble.json -dnsserver 127.0.0.1:8053";
-    let servers = [authority, &dns_server].map(|line| world.host(0).spawn(line.split(' ')).unwrap());
+    let command = format!(
+        "env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -config /srv/pebble.json -dnsserver {name_server}"
+    );
+    let ca = world.host(0).spawn(command.split(' ')).unwrap();
     world.until("the CA responds", || {
         let root = world.host(0).run(["curl", "-ko", "/srv/root.crt", "https://10.77.0.11:15000/roots/0"]);
         root.unwrap().success()
     });
 
-    servers
+    ca
 }
 
 pub fn issuer(world: &World, server: &str) -> Value {
@@ -38,6 +47,14 @@ pub fn issuer(world: &World, server: &str) -> Value {
         "privateKeySecretRef": {"name": "account"}, "solvers": [{"http01": {"ingress": {"class": "nginx"}}}],
     });
     json!({"apiVersion": "cert-manager.io/v1", "kind": "ClusterIssuer", "metadata": {"name": "test"}, "spec": {"acme": acme}})
+}
+
+/// A Certificate from the ClusterIssuer `test`, for a Secret of the same name.
+pub fn certificate(namespace: &str, name: &str, hosts: &[&str]) -> Value {
+    json!({
+        "apiVersion": "cert-manager.io/v1", "kind": "Certificate", "metadata": {"name": name, "namespace": namespace},
+        "spec": {"secretName": name, "dnsNames": hosts, "issuerRef": {"kind": "ClusterIssuer", "name": "test"}},
+    })
 }
 
 fn resolve_on_nodes(world: &World, name: &str, address: &str) {
@@ -93,6 +110,106 @@ fn certificates_are_ordered_and_renewed() {
     sh(world, 0, "skein annotate ingress nat skein.dev/acme-self-check-");
     sh(world, 0, "skein annotate clusterissuer test skein.dev/acme-self-check=false");
     until_event(world, "Secret nat has a new certificate");
+
+    certificate_objects_use_acme(world);
+    dns_solvers_need_permissions(world);
+}
+
+fn certificate_objects_use_acme(world: &World) {
+    let mut mail = certificate("default", "mail", &["mail.test"]);
+    mail["spec"]["secretTemplate"] = json!({"labels": {"for": "mail"}});
+    mail["spec"]["privateKey"] = json!({"algorithm": "ECDSA", "size": 384});
+    world.apply(0, &mail);
+    world.apply(0, &certificate("kube-public", "rival", &["web.test"]));
+    world.apply(0, &certificate("default", "wildcard", &["*.web.test"]));
+
+    for (namespace, name, message) in [
+        ("default", "mail", "up to date"),
+        ("kube-public", "rival", "host web.test is used in another namespace"),
+        ("default", "wildcard", "add a dns01 solver"),
+    ] {
+        let path = format!("/apis/cert-manager.io/v1/namespaces/{namespace}/certificates/{name}");
+        world.until(message, || world.api(0).get(&path).unwrap()["status"].to_string().contains(message));
+    }
+
+    let secret = world.get(0, "secret", "mail");
+    let chain = &secret["data"]["tls.crt"];
+    assert_eq!(secret["metadata"]["labels"]["for"], "mail");
+    assert!(sh(world, 0, &format!("echo {chain} | base64 -d | openssl x509 -noout -text")).contains("P-384"));
+
+    sh(world, 0, "skein delete certificate mail wildcard");
+}
+
+/// Applies an object as a user, or as root if the name is empty. Returns the response with its headers.
+fn apply_as(world: &World, user: &str, object: &Value) -> String {
+    let collection = match object["kind"].as_str().unwrap() {
+        "ClusterIssuer" => "cert-manager.io/v1/clusterissuers",
+        "Issuer" => "cert-manager.io/v1/namespaces/default/issuers",
+        "Certificate" => "cert-manager.io/v1/namespaces/default/certificates",
+        _ => "networking.k8s.io/v1/namespaces/default/ingresses",
+    };
+
+    let name = object["metadata"]["name"].as_str().unwrap();
+    let line = format!(
+        "curl -si --unix-socket /run/skein/agent.sock -X PATCH -H 'Impersonate-User:{user}' -H Expect: \
+         -H 'Content-Type: application/apply-patch+yaml' -d @- \
+         'http://localhost/apis/{collection}/{name}?fieldManager=test&force=true'"
+    );
+
+    world.host(0).command(["sh", "-c", &line]).stdin(object.to_string()).run_ok().unwrap()
+}
+
+/// The only name server is a closed port of the first host, and no certificate refers to the Cloudflare solver.
+fn dns_solvers_need_permissions(world: &World) {
+    let grant = |role: &str, verbs: &[&str], resources: &[&str]| {
+        let base = "/apis/rbac.authorization.k8s.io/v1";
+        let metadata = json!({"name": role});
+        let rule = json!({"verbs": verbs, "apiGroups": ["*"], "resources": resources});
+        let subjects = json!([{"kind": "User", "name": "ann"}]);
+        let binding = json!({"metadata": metadata, "roleRef": {"kind": "ClusterRole", "name": role}, "subjects": subjects});
+
+        world
+            .api(0)
+            .post(&format!("{base}/clusterroles"), &json!({"metadata": metadata, "rules": [rule]}))
+            .unwrap();
+        world.api(0).post(&format!("{base}/clusterrolebindings"), &binding).unwrap();
+    };
+    let expect = |object: &Value, text: &str| {
+        let output = apply_as(world, "ann", object);
+        assert!(output.contains(text), "{text}: {output}");
+    };
+
+    grant("author", &["get", "create", "patch"], &["ingresses", "certificates", "issuers"]);
+    let stored = certificate("default", "stored", &["*.old.test"]);
+    expect(&stored, "201 Created");
+
+    let rfc2136 = json!({"dns01": {"rfc2136": {"nameserver": "10.77.0.11:5353"}}});
+    let mut with_dns = issuer(world, "https://10.77.0.11:14000/dir");
+    with_dns["spec"]["acme"]["solvers"] = json!([{"http01": {}}, rfc2136]);
+    let output = apply_as(world, "", &with_dns);
+    assert!(output.contains("such as *.old.test for Certificate default/stored"), "{output}");
+
+    // What is stored stays editable, and names for HTTP-01 need no permission.
+    expect(&certificate("default", "stored", &["*.old.test", "old.test"]), "200 OK");
+    let wildcard = certificate("default", "stored", &["*.old.test", "*.new.test"]);
+    expect(&wildcard, "can prove *.new.test through DNS");
+
+    let tls = json!([{"hosts": ["*.site.test"], "secretName": "site"}]);
+    expect(&ingress("site", json!({"cert-manager.io/cluster-issuer": "test"}), tls), "can prove *.site.test");
+
+    grant("issuer-user", &["use"], &["clusterissuers"]);
+    expect(&wildcard, "200 OK");
+
+    let mut own = with_dns;
+    own["kind"] = json!("Issuer");
+    expect(&own, "the leader connects to those servers");
+
+    let token = json!({"name": "cloudflare", "key": "token"});
+    own["spec"]["acme"]["solvers"] = json!([{"dns01": {"cloudflare": {"apiTokenSecretRef": token}}}]);
+    expect(&own, "201 Created");
+
+    own["metadata"]["annotations"] = json!({"skein.dev/acme-dns-resolvers": "10.77.0.11:5353"});
+    expect(&own, "the leader connects to those servers");
 }
 
 /// Stores a response for `openssl s_server -HTTP`, which adds what Debian's pebble lacks.

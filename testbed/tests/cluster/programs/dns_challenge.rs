@@ -1,0 +1,178 @@
+//! Wildcard certificates through the DNS-01 challenge, from the test CA pebble and BIND.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use testbed::host::Process;
+
+use crate::network::acme::{certificate, issuer, start_ca};
+use crate::support::ingress::{curl_outside, deploy_web, ingress, until_event};
+use crate::support::shell::sh;
+use crate::support::world::World;
+
+const PRIMARY: &str = "10.77.0.11";
+const KEY: &str = "c2tlaW4gdGVzdHMgc2lnbiB0aGVpciB1cGRhdGVzIQ==";
+const RECORD: &str = "_acme-challenge.zone.test";
+const ZONE: &str = "$TTL 60
+@ SOA ns admin 1 3600 600 86400 60
+@ NS ns
+@ NS stale
+ns A 10.77.0.11
+stale A 10.77.0.12
+_acme-challenge TXT foreign
+_acme-challenge.alias CNAME delegated
+";
+
+/// Serves `zone.test`. The servers do not know of each other, so the second one never gets an update.
+fn start_bind(world: &World, index: usize) -> Process {
+    let host = world.host(index);
+    let address = host.address();
+    let settings = format!(
+        r#"options {{
+            directory "/srv"; pid-file none; session-keyfile none;
+            listen-on {{ {address}; }}; listen-on-v6 {{ none; }};
+            recursion no; dnssec-validation no; notify no;
+        }};
+        controls {{ }};
+        key "skein" {{ algorithm hmac-sha256; secret "{KEY}"; }};
+        zone "zone.test" {{ type primary; file "zone"; update-policy {{ grant skein zonesub TXT NS; }}; }};"#
+    );
+    std::fs::write(host.srv_path().join("named.conf"), settings).unwrap();
+    std::fs::write(host.srv_path().join("zone"), ZONE).unwrap();
+
+    let server = host.spawn(["/usr/sbin/named", "-g", "-n", "1", "-c", "/srv/named.conf"]).unwrap();
+    world.until("BIND serves the zone", || {
+        let output = host.run(["dig", "+short", &format!("@{address}"), "TXT", RECORD]).unwrap();
+        output.stdout.contains("foreign")
+    });
+
+    server
+}
+
+fn text_values(world: &World, name: &str) -> BTreeSet<String> {
+    let output = sh(world, 0, &format!("dig +short @{PRIMARY} TXT {name}"));
+    output.lines().map(|line| line.trim_matches('"').into()).collect()
+}
+
+fn store_key(world: &World, key: &str) {
+    let metadata = json!({"name": "tsig", "namespace": "kube-system"});
+    world.apply(
+        0,
+        &json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {"key": key}}),
+    );
+}
+
+fn dns_issuer(world: &World) -> Value {
+    let server = json!({
+        "nameserver": PRIMARY, "tsigKeyName": "skein", "tsigAlgorithm": "HMACSHA256",
+        "tsigSecretSecretRef": {"name": "tsig", "key": "key"},
+    });
+    let mut over_tcp = server.clone();
+    over_tcp["protocol"] = json!("TCP");
+
+    let mut issuer = issuer(world, "https://10.77.0.11:14000/dir");
+    issuer["spec"]["acme"]["solvers"] = json!([
+        {"http01": {}},
+        {"dns01": {"rfc2136": server}, "selector": {"dnsZones": ["zone.test"]}},
+        {"dns01": {"rfc2136": over_tcp, "cnameStrategy": "Follow"}, "selector": {"dnsNames": ["alias.zone.test"]}},
+    ]);
+    issuer
+}
+
+#[test]
+fn wildcard_order_survives_a_killed_leader() {
+    let world = &World::cluster(3, "dns-challenge");
+    deploy_web(world, 1);
+    let _name_servers = [0, 1].map(|index| start_bind(world, index));
+    let ca = start_ca(world, 90 * 86_400, &format!("{PRIMARY}:53"));
+    let only_foreign = BTreeSet::from(["foreign".to_owned()]);
+
+    // Each mistake is reported before the CA is contacted, and its correction ends the back-off.
+    world.apply(0, &dns_issuer(world));
+    world.apply(0, &certificate("default", "wildcard", &["zone.test", "*.zone.test"]));
+    until_event(world, "Secret tsig is not in namespace kube-system");
+
+    store_key(world, "d3Jvbmc=");
+    until_event(world, "rejected the signature: check the key");
+
+    store_key(world, KEY);
+    until_event(world, "name other resolvers");
+    assert!(!(ca.stdout() + &ca.stderr()).contains("GET /dir"));
+
+    // The order waits for the stale server, with both values beside the foreign one.
+    sh(world, 0, &format!("skein annotate clusterissuer test skein.dev/acme-dns-resolvers={PRIMARY}"));
+    world.until("both values are published", || text_values(world, RECORD).len() == 3);
+
+    // The CA is paused, so that no later order can be what removes them.
+    let survivor = world.follower();
+    let leader = world.leader(survivor).unwrap();
+    assert!(world.api(survivor).get("/api/v1/namespaces/default/secrets/wildcard").is_err());
+    ca.signal(Signal::SIGSTOP).unwrap();
+    world.host(leader).stop_agent(Signal::SIGKILL).unwrap();
+    world.until("the next leader removes the values", || text_values(world, RECORD) == only_foreign);
+
+    let update =
+        format!("server {PRIMARY}\nzone zone.test\nupdate delete zone.test NS stale.zone.test\nsend\n");
+    world
+        .host(0)
+        .command(["nsupdate", "-y", &format!("hmac-sha256:skein:{KEY}")])
+        .stdin(update)
+        .run_ok()
+        .unwrap();
+    ca.signal(Signal::SIGCONT).unwrap();
+
+    sh(world, survivor, "skein annotate certificate wildcard skein.dev/acme-retry=1");
+    world.until("the Certificate is ready", || {
+        world.get(survivor, "certificate", "wildcard")["status"]["conditions"][0]["status"] == "True"
+    });
+    world.until("the values are removed", || text_values(world, RECORD) == only_foreign);
+
+    // One Ingress uses that Secret. Another orders its own certificate, through an alias.
+    let site = |name: &str, annotations: Value, host: &str, secret: &str| {
+        let mut site = ingress("web", annotations, json!([{"hosts": [host], "secretName": secret}]));
+        site["metadata"]["name"] = json!(name);
+        site["spec"]["rules"][0]["host"] = json!(host);
+        world.apply(survivor, &site);
+    };
+    site("base", json!({}), "zone.test", "wildcard");
+    site("shop", json!({}), "shop.zone.test", "wildcard");
+    site("alias", json!({"cert-manager.io/cluster-issuer": "test"}), "alias.zone.test", "alias");
+
+    let address = world.host(survivor).address().to_string();
+    let root = world.host(0).srv_path().join("root.crt");
+    for host in ["zone.test", "shop.zone.test", "alias.zone.test"] {
+        let flags = format!("--cacert {} https://{host}", root.display());
+        world.until(&format!("{host} is trusted"), || curl_outside(world, &address, &flags) == "hello\n");
+    }
+
+    world.until("the alias has its own certificate", || {
+        world.api(survivor).get("/api/v1/namespaces/default/secrets/alias").is_ok()
+    });
+    world.until("its value is removed", || text_values(world, "delegated.zone.test").is_empty());
+
+    order_without_self_check_needs_no_resolver(world, survivor);
+
+    // A record leaves the store only when no deposed leader can still publish it.
+    let is_forgotten = || (0..3).any(|index| world.agent_log(index).contains("removed a DNS-01 record"));
+    until_within_minutes("the stored records are deleted", is_forgotten);
+}
+
+fn order_without_self_check_needs_no_resolver(world: &World, survivor: usize) {
+    sh(world, survivor, "skein annotate clusterissuer test skein.dev/acme-dns-resolvers-");
+
+    let mut unchecked = certificate("default", "unchecked", &["unchecked.zone.test"]);
+    unchecked["metadata"]["annotations"] = json!({"skein.dev/acme-self-check": "false"});
+    world.apply(survivor, &unchecked);
+
+    until_within_minutes("it is issued after the fixed delay", || {
+        world.get(survivor, "certificate", "unchecked")["status"]["conditions"][0]["status"] == "True"
+    });
+}
+
+fn until_within_minutes(what: &str, condition: impl Fn() -> bool) {
+    let outcome =
+        testbed::clock::poll(Duration::from_secs(180), Duration::from_secs(1), || condition().then_some(()));
+    assert!(outcome.is_some(), "{what}");
+}

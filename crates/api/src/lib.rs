@@ -23,6 +23,7 @@ pub mod duration;
 pub mod errors;
 pub mod first_status;
 pub mod fitness;
+pub mod gateway;
 pub mod indexes;
 pub mod ingress;
 pub mod jsonpath;

@@ -89,3 +89,15 @@ pub const HEALTH_CHECK_PORTS: Version = Version(6);
 pub const PLATFORM_NAMESPACES: Version = Version(6);
 /// Certificates name the key of their CA.
 pub const KEY_IDENTIFIERS: Version = Version(6);
+/// The DNS-01 challenge, and Certificates from ACME issuers.
+pub const DNS_CHALLENGES: Version = Version(6);
+/// Gateways and their routes in the built-in proxy.
+pub const GATEWAY_API: Version = Version(6);
+/// Address pools whose addresses a routing daemon exports.
+pub const ROUTED_POOLS: Version = Version(6);
+/// Rotation of the CA, the token key and the data keys.
+pub const KEY_ROTATION: Version = Version(6);
+/// Gossip uses only keys that are exported from connections.
+pub const EXPORTED_PACKET_KEYS: Version = Version(6);
+/// Signing in with an OpenID Connect provider.
+pub const OIDC: Version = Version(6);

@@ -4,9 +4,9 @@
 pub mod access;
 pub mod proxies;
 
-use crate::Object;
 use crate::errors::Cause;
 use crate::typed::IngressClass;
+use crate::{Kind, Object};
 
 /// The `spec.controller` of skein's IngressClasses, and the name of the built-in class.
 pub const CONTROLLER: &str = "skein.dev/ingress";
@@ -32,9 +32,12 @@ pub const REPLACES_TRAEFIK: &str = "skein.dev/replaces-traefik";
 
 const ISSUERS: [(&str, &str); 2] =
     [("ClusterIssuer", "cert-manager.io/cluster-issuer"), ("Issuer", "cert-manager.io/issuer")];
-const SUPPORTED_ANNOTATIONS: &str = "allowlist-source-range app-root auth-realm auth-secret auth-secret-type auth-type backend-protocol \
-    denylist-source-range force-ssl-redirect permanent-redirect proxy-body-size proxy-connect-timeout proxy-read-timeout \
-    proxy-send-timeout rewrite-target ssl-redirect upstream-vhost use-regex whitelist-source-range x-forwarded-prefix";
+const SUPPORTED_ANNOTATIONS: &str = "allowlist-source-range app-root auth-always-set-cookie auth-method \
+    auth-proxy-set-headers auth-realm auth-request-redirect auth-response-headers auth-secret auth-secret-type auth-signin \
+    auth-signin-redirect-param auth-snippet auth-type auth-url backend-protocol canary canary-by-cookie canary-by-header \
+    canary-by-header-pattern canary-by-header-value canary-weight canary-weight-total custom-headers denylist-source-range \
+    force-ssl-redirect permanent-redirect proxy-body-size proxy-connect-timeout proxy-read-timeout proxy-send-timeout \
+    rewrite-target ssl-redirect upstream-vhost use-regex whitelist-source-range x-forwarded-prefix";
 
 pub fn class(ingress: &Object) -> &str {
     let class_name = ingress.0["spec"]["ingressClassName"].as_str().filter(|name| !name.is_empty());
@@ -82,7 +85,7 @@ pub fn unknown_class<'a>(ingress: &Object, classes: impl Iterator<Item = &'a Obj
     Some(format!("IngressClass {} not found: {remedy}", class(ingress)))
 }
 
-/// Whether this is a canary Ingress, which asks for a share of another's requests. It receives none.
+/// Whether this is a canary Ingress, which gets a share of another's requests.
 pub fn is_canary(ingress: &Object) -> bool {
     ingress.annotation(&format!("{NGINX_PREFIX}canary")) == Some("true")
 }
@@ -149,10 +152,11 @@ pub fn hosts(ingress: &Object) -> impl Iterator<Item = &str> {
         .filter(|host| !host.is_empty())
 }
 
-/// The warning for an Ingress whose host is also used by `other`, in another namespace.
-pub fn shared_host_warning(host: &str, other: &Object) -> String {
+/// The warning for an Ingress or a route whose host is also used by `other`, in another namespace.
+pub fn shared_host_warning(host: &str, other_kind: &Kind, other: &Object) -> String {
     format!(
-        "Host {host} is also used by Ingress {}/{} in another namespace: each request goes to the most specific path of either",
+        "Host {host} is also used by {} {}/{} in another namespace: each request goes to the most specific path of either",
+        other_kind.kind,
         other.namespace(),
         other.name()
     )

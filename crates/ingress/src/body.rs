@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use hyper::StatusCode;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::{HeaderMap, StatusCode};
 
 /// The progress of a request body.
 #[derive(Default)]
@@ -23,6 +23,7 @@ pub struct Upload {
     source: Option<(Incoming, Arc<Progress>)>,
     pub limit: u64,
     is_http2: bool,
+    drops_trailers: bool,
 }
 
 /// Drains an unfinished HTTP/2 body for a while, because some clients lose an early response if the stream is
@@ -42,7 +43,13 @@ impl Drop for Upload {
 
 impl Upload {
     pub fn new(body: Incoming, is_http2: bool) -> Upload {
-        Upload { source: (!body.is_end_stream()).then(|| (body, Arc::default())), limit: u64::MAX, is_http2 }
+        let source = (!body.is_end_stream()).then(|| (body, Arc::default()));
+        Upload { source, limit: u64::MAX, is_http2, drops_trailers: false }
+    }
+
+    /// Some servers merge trailers into the headers, which would let a client add identity headers.
+    pub fn drop_trailers(&mut self) {
+        self.drops_trailers = true;
     }
 
     /// `None` for an empty body.
@@ -59,13 +66,17 @@ impl Body for Upload {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let Upload { source: Some((body, progress)), limit, .. } = self.get_mut() else {
+        let Upload { source: Some((body, progress)), limit, drops_trailers, .. } = self.get_mut() else {
             return Poll::Ready(None);
         };
 
         let fail = |status| progress.error_status.get_or_init(|| status).canonical_reason().unwrap_or("");
         Poll::Ready(ready!(Pin::new(body).poll_frame(cx)).map(|frame| {
             let frame = frame.map_err(|_| fail(StatusCode::BAD_REQUEST))?;
+            if *drops_trailers && frame.is_trailers() {
+                return Ok(Frame::trailers(HeaderMap::new()));
+            }
+
             let size = frame.data_ref().map_or(0, Bytes::len) as u64;
             let fits = progress.bytes.fetch_add(size, Relaxed) + size <= *limit;
             if fits { Ok(frame) } else { Err(fail(StatusCode::PAYLOAD_TOO_LARGE)) }

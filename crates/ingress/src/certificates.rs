@@ -5,10 +5,12 @@ use std::sync::{Arc, LazyLock};
 use api::Object;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use rustls::client::verify_server_name;
 use rustls::crypto::ring::default_provider;
+use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
 /// The fallback certificate for hosts without one. A browser warning is more informative than a failed handshake.
 pub static FALLBACK: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
@@ -21,6 +23,25 @@ pub static FALLBACK: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
 pub fn secret_value(secret: &Object, key: &str) -> Result<Vec<u8>, String> {
     let bytes = secret.0["data"][key].as_str().and_then(|text| STANDARD.decode(text).ok());
     bytes.ok_or_else(|| format!("the key {key:?} is missing"))
+}
+
+/// Like [`from_secret`], with the Secret's name in the error.
+pub fn load(secret: Object) -> Result<Arc<CertifiedKey>, String> {
+    from_secret(&secret).map_err(|reason| format!("Secret {}: {reason}", secret.name()))
+}
+
+/// The first certificate that is valid for a host, or else the first.
+pub fn choose(choices: &[Arc<CertifiedKey>], host: &str) -> Option<Arc<CertifiedKey>> {
+    if let [only] = choices {
+        return Some(only.clone());
+    }
+
+    let has_name = |pair: &CertifiedKey| {
+        let certificate = ParsedCertificate::try_from(pair.cert.first()?).ok()?;
+        verify_server_name(&certificate, &ServerName::try_from(host).ok()?).ok()
+    };
+
+    choices.iter().find(|pair| has_name(pair).is_some()).or(choices.first()).cloned()
 }
 
 pub fn from_secret(secret: &Object) -> Result<Arc<CertifiedKey>, String> {

@@ -23,6 +23,8 @@ static FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefi
 /// The client of a connection.
 pub struct Client {
     pub origin: Origin,
+    /// The port that it connected to.
+    pub port: u16,
     pub flags: Arc<ConnectionFlags>,
     pub _slot: OwnedSemaphorePermit,
     pub _entry: crate::clients::Entry,
@@ -96,7 +98,7 @@ pub fn rewrite_for_backend(head: &mut Parts, authority: HeaderValue, origin: &Or
     set_header(&FORWARDED_FOR, Some(origin.address_text.clone()));
     set_header(&REAL_IP, Some(origin.address_text.clone()));
     set_header(&FORWARDED_HOST, Some(origin.authority.clone().unwrap_or(authority)));
-    set_header(&FORWARDED_PROTO, Some(HeaderValue::from_static(origin.scheme())));
+    set_header(&FORWARDED_PROTO, Some(HeaderValue::from_static(origin.scheme().as_str())));
     set_header(&FORWARDED_PORT, Some(origin.port()));
     set_header(&FORWARDED_PREFIX, settings.prefix.clone());
     set_header(&ORIGINAL_FORWARDED_FOR, claimed_addresses);

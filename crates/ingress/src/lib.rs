@@ -1,38 +1,48 @@
 //! The Ingress controller's HTTP proxy and ACME client.
 //!
-//! [`Routes`] is the routing table, built from Ingresses and Secrets, and [`Proxy`] forwards requests by it.
-//! The crate has no access to the store: the agent passes in objects and endpoints.
+//! [`Routes`] is the routing table, into which [`ingresses`] and [`gateway`] compile objects, and [`Proxy`] forwards
+//! requests by it. The crate has no access to the store: the agent passes in objects and endpoints.
 
 pub mod acme;
+mod auth;
 mod body;
 mod certificates;
 pub mod clients;
 mod clock;
+mod filters;
 mod forward;
 mod framing;
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod gateway;
 mod headers;
+pub mod ingresses;
 mod listen;
 mod log;
+mod matching;
 mod origin;
 mod passwords;
+mod port;
 mod proxy;
 mod proxy_protocol;
 mod rewrite;
 mod routes;
 mod settings;
 pub mod signing;
+mod split;
 mod table;
 mod target;
+mod template;
 #[cfg(test)]
 mod tests;
 mod totals;
 mod upstream;
 
+pub use auth::{AuthLocation, AuthServer, Reach};
 pub use listen::{bind, serve};
+pub use port::Port;
 pub use proxy::{Challenges, Proxy};
-pub use routes::{Backend, Routes};
+pub use routes::{Backend, Lookup, Routes, ServicePort};
 pub use settings::Protocol;
 pub use totals::{Totals, totals};
 pub use upstream::{Address, Dialer, Endpoints};

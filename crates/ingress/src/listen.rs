@@ -11,6 +11,8 @@ use std::time::Duration;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
@@ -22,6 +24,7 @@ use crate::clock;
 use crate::framing::{MAX_HEAD_BYTES, StrictStream};
 use crate::headers::Client;
 use crate::origin::Origin;
+use crate::port::Port;
 use crate::proxy::Proxy;
 use crate::proxy_protocol::{self, HeaderError};
 use crate::upstream::KEEPALIVE;
@@ -32,12 +35,17 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(75);
 /// The delay after a failed `accept`.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The HTTP and HTTPS ports share their slots, so a connection to one may displace a connection to the other.
+/// All ports share their slots, so a connection to one may displace a connection to another.
 static CLIENTS: LazyLock<Clients> = LazyLock::new(Clients::default);
 
 /// Opens a listening socket. Accepted connections inherit its options.
 pub fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None)?;
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
+    if address.is_ipv6() {
+        // IPv4 clients would otherwise get mapped addresses, which no IPv4 range matches.
+        socket.set_only_v6(true)?;
+    }
+
     socket.set_reuse_address(true)?;
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(&KEEPALIVE.with_time(CLIENT_TIMEOUT / 2))?;
@@ -49,9 +57,10 @@ pub fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
 }
 
 /// Serves a listener until the future is dropped. Open connections continue after that.
-pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, has_tls: bool) -> io::Result<()> {
+pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, port: Port) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
-    let tls = has_tls.then(|| acceptor(proxy.clone())).transpose().map_err(io::Error::other)?;
+    let tls =
+        port.has_tls.then(|| acceptor(proxy.clone(), port.number)).transpose().map_err(io::Error::other)?;
     loop {
         let Ok((stream, peer)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
@@ -75,8 +84,9 @@ pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, has_tls: 
                 entry.reassign(header.source);
             }
 
-            let origin = Origin::of_connection(peer.ip(), has_tls, header);
-            let client = Arc::new(Client { origin, flags: Arc::default(), _slot, _entry: entry });
+            let origin = Origin::of_connection(peer.ip(), port, header);
+            let client =
+                Arc::new(Client { origin, port: port.number, flags: Arc::default(), _slot, _entry: entry });
 
             // Boxed separately, so that a plain connection does not allocate the TLS state.
             let _ = match tls {
@@ -102,11 +112,24 @@ fn log_rejection(peer: IpAddr, error: HeaderError) {
     }
 }
 
-fn acceptor(proxy: Arc<Proxy>) -> Result<TlsAcceptor, rustls::Error> {
+#[derive(Debug)]
+struct CertificateResolver {
+    proxy: Arc<Proxy>,
+    port: u16,
+}
+
+impl ResolvesServerCert for CertificateResolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.proxy.certificate(self.port, hello.server_name().unwrap_or(""))
+    }
+}
+
+fn acceptor(proxy: Arc<Proxy>, port: u16) -> Result<TlsAcceptor, rustls::Error> {
+    let resolver = Arc::new(CertificateResolver { proxy, port });
     let builder =
         rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
     let mut config =
-        builder.with_safe_default_protocol_versions()?.with_no_client_auth().with_cert_resolver(proxy);
+        builder.with_safe_default_protocol_versions()?.with_no_client_auth().with_cert_resolver(resolver);
     config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
     config.ticketer = rustls::crypto::ring::Ticketer::new()?;
 

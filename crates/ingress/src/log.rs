@@ -1,4 +1,4 @@
-//! The access log: the combined log format, followed by host, duration, Ingress and endpoint. The agent
+//! The access log: the combined log format, followed by host, duration, Ingress or route, and endpoint. The agent
 //! writes the lines to a file; if it falls behind, lines are dropped so that requests are not delayed.
 
 use std::io::Write;

@@ -2,9 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use api::gateway::is_standard_port;
 use api::ingress::proxies::TrustedProxies;
 use hyper::header::{HeaderMap, HeaderValue};
 
+use crate::filters::Scheme;
+use crate::port::Port;
 use crate::proxy_protocol::Header;
 use crate::target;
 
@@ -21,15 +24,17 @@ pub struct Origin {
 }
 
 impl Origin {
-    pub fn of_connection(peer: IpAddr, has_tls: bool, header: Option<Header>) -> Origin {
+    pub fn of_connection(peer: IpAddr, port: Port, header: Option<Header>) -> Origin {
         let address = header.map_or(peer, |header| header.source);
         // Most load balancers that terminate TLS reveal it only by the port.
         let is_offloaded = header.is_some_and(|header| header.has_tls || header.destination_port == 443);
+        let own_port = Some(port.number).filter(|number| !is_standard_port(*number));
+
         Origin {
             address,
             address_text: address_header(address),
-            is_https: has_tls || is_offloaded,
-            port: header.map(|header| header.destination_port),
+            is_https: port.has_tls || is_offloaded,
+            port: header.map(|header| header.destination_port).or(own_port),
             authority: None,
         }
     }
@@ -75,8 +80,8 @@ impl Origin {
         })
     }
 
-    pub fn scheme(&self) -> &'static str {
-        if self.is_https { "https" } else { "http" }
+    pub fn scheme(&self) -> Scheme {
+        if self.is_https { Scheme::Https } else { Scheme::Http }
     }
 
     pub fn port(&self) -> HeaderValue {

@@ -1,4 +1,4 @@
-//! The proxy's routing table. Ingresses that share no host cannot affect each other, so the table consists of
+//! The proxy's routing table. Objects that share no host cannot affect each other, so the table consists of
 //! groups that are replaced independently. A request keeps the groups that it started with.
 
 use std::collections::HashMap;
@@ -10,23 +10,32 @@ use rustls::sign::CertifiedKey;
 
 use crate::certificates;
 use crate::forward::Pool;
-use crate::routes::{Route, Routes};
-use crate::settings::Protocol;
-use crate::target::host_keys;
-use crate::upstream::{Address, Endpoint, Endpoints};
+use crate::matching::RequestKey;
+use crate::routes::{BackendId, Route, Routes};
+use crate::target::HostKeys;
+use crate::upstream::{Endpoint, EndpointKey, Endpoints};
 
 pub struct Group {
     routes: Arc<Routes>,
     /// One pool for each backend of `routes`.
-    pub pools: Vec<Pool>,
+    pools: Vec<Pool>,
+}
+
+impl Group {
+    /// `None` if the backend has no endpoint.
+    pub fn ready_pool(&self, backend: BackendId) -> Option<&Pool> {
+        self.pools.get(backend.0).filter(|pool| !pool.endpoints.is_empty())
+    }
 }
 
 #[derive(Default)]
 pub struct Table {
-    /// By the keys of [`host_keys`].
-    groups: HashMap<String, Arc<Group>>,
+    /// By the keys of [`HostKeys`].
+    groups: HashMap<Arc<str>, Arc<Group>>,
+    /// The number of keys that are a Gateway's wildcard. Without any, a request need not look for them.
+    deep_wildcards: usize,
     /// Groups share the connections to an endpoint, and a new group keeps them.
-    endpoints: HashMap<(Address, Protocol), Weak<Endpoint>>,
+    endpoints: HashMap<EndpointKey, Weak<Endpoint>>,
     pub proxies: TrustedProxies,
 }
 
@@ -36,21 +45,26 @@ impl Table {
             added.into_iter().map(|(routes, backends)| self.build_group(routes, backends).into()).collect();
 
         for host in removed.iter().flat_map(|routes| routes.hosts()) {
-            self.groups.remove(host);
+            let was_present = self.groups.remove(host.as_str()).is_some();
+            self.deep_wildcards -= usize::from(was_present && HostKeys::is_deep_wildcard(host));
         }
 
         for group in added {
-            self.groups.extend(group.routes.hosts().map(|host| (host.clone(), group.clone())));
+            for host in group.routes.hosts() {
+                let is_new = self.groups.insert(host.as_str().into(), group.clone()).is_none();
+                self.deep_wildcards += usize::from(is_new && HostKeys::is_deep_wildcard(host));
+            }
         }
     }
 
     fn build_group(&mut self, routes: Arc<Routes>, backends: Vec<Endpoints>) -> Group {
-        let old_group = routes.hosts().find_map(|host| self.groups.get(host)).cloned();
+        let old_group = routes.hosts().find_map(|host| self.groups.get(host.as_str())).cloned();
 
         let mut pools = Vec::with_capacity(backends.len());
-        for (index, Endpoints { protocol, ready, lost }) in backends.into_iter().enumerate() {
+        for (index, Endpoints { protocol, ready, lost, reach }) in backends.into_iter().enumerate() {
+            let key_of = |address| EndpointKey { address, protocol, reach: reach.clone() };
             for address in lost {
-                if let Some(endpoint) = self.endpoints.get(&(address, protocol)).and_then(Weak::upgrade) {
+                if let Some(endpoint) = self.endpoints.get(&key_of(address)).and_then(Weak::upgrade) {
                     endpoint.is_lost.store(true, Relaxed);
                 }
             }
@@ -58,22 +72,22 @@ impl Table {
             // The round robin continues where the replaced pool left off.
             let old_pool = old_group.as_ref().and_then(|old_group| old_group.pools.get(index));
             let next_index = old_pool.map_or(0, |pool| pool.next_index.load(Relaxed));
-            let endpoints = ready.into_iter().map(|address| self.endpoint(address, protocol)).collect();
+            let endpoints = ready.into_iter().map(|address| self.endpoint(key_of(address))).collect();
             pools.push(Pool { endpoints, next_index: next_index.into() });
         }
 
         Group { pools, routes }
     }
 
-    fn endpoint(&mut self, address: Address, protocol: Protocol) -> Arc<Endpoint> {
-        let weak_endpoint = self.endpoints.entry((address.clone(), protocol)).or_default();
+    fn endpoint(&mut self, key: EndpointKey) -> Arc<Endpoint> {
+        let weak_endpoint = self.endpoints.entry(key.clone()).or_default();
         if let Some(endpoint) = weak_endpoint.upgrade()
             && !endpoint.is_lost.load(Relaxed)
         {
             return endpoint;
         }
 
-        let endpoint = Arc::new(Endpoint::new(address, protocol));
+        let endpoint = Arc::new(Endpoint::new(key));
         *weak_endpoint = Arc::downgrade(&endpoint);
         endpoint
     }
@@ -84,34 +98,56 @@ impl Table {
         self.endpoints.values().filter_map(Weak::upgrade).collect()
     }
 
-    pub fn select<'a>(&self, host: &'a str) -> HostGroups<'a> {
-        HostGroups(host_keys(host).map(|key| Some((key?, self.groups.get(key?)?.clone()))))
+    pub fn select(&self, host: &str) -> HostGroups {
+        let keys = HostKeys { host, has_deep_wildcards: self.deep_wildcards > 0 };
+        let entries = keys.iter().filter_map(|key| self.groups.get_key_value(&*key));
+        HostGroups(entries.map(|(key, group)| (key.clone(), group.clone())).collect())
     }
 }
 
-/// The groups for a host's name, for its wildcard and for all hosts, each with that key.
-pub struct HostGroups<'a>([Option<(&'a str, Arc<Group>)>; 3]);
+/// The groups that may serve a host, each with its key. The most specific comes first.
+pub struct HostGroups(Vec<(Arc<str>, Arc<Group>)>);
 
-impl HostGroups<'_> {
+/// The route for a request.
+pub struct Found<'a> {
+    pub route: &'a Route,
+    pub group: &'a Group,
+    /// The key under which the route is listed.
+    pub host_key: &'a str,
+}
+
+impl HostGroups {
     fn groups(&self) -> impl Iterator<Item = (&str, &Group)> {
-        self.0.iter().flatten().map(|(key, group)| (*key, &**group))
+        self.0.iter().map(|(key, group)| (&**key, &**group))
     }
 
-    /// The route for a normalized path.
-    pub fn find(&self, path: &str) -> Option<(&Route, &Group)> {
-        let route =
-            self.groups().find_map(|(key, group)| Some((group.routes.route_for_path(key, path)?, group)));
-        route
-            .or_else(|| self.groups().find_map(|(key, group)| Some((group.routes.defaults.get(key)?, group))))
+    /// Drops the groups that are more specific than this key. If the key is gone, none remains.
+    pub fn start_at(&mut self, host_key: &str) {
+        let start = self.groups().position(|(key, _)| key == host_key);
+        self.0.drain(..start.unwrap_or(self.0.len()));
+    }
+
+    pub fn find(&self, request: &RequestKey<'_>) -> Option<Found<'_>> {
+        let matching_route = self.groups().find_map(|(host_key, group)| {
+            Some(Found { route: group.routes.route_for(host_key, request)?, group, host_key })
+        });
+
+        matching_route.or_else(|| {
+            self.groups().find_map(|(host_key, group)| {
+                Some(Found { route: group.routes.default_for(host_key, request)?, group, host_key })
+            })
+        })
     }
 
     /// Whether an Ingress lists the host under `tls`.
     pub fn has_tls(&self) -> bool {
-        self.groups().any(|(key, group)| !key.is_empty() && group.routes.certificates.contains_key(key))
+        self.groups()
+            .any(|(key, group)| !key.is_empty() && group.routes.ingress_certificates.contains_key(key))
     }
 
-    pub fn certificate(&self) -> Option<Arc<CertifiedKey>> {
-        let certificate = self.groups().find_map(|(key, group)| group.routes.certificates.get(key)?.clone());
+    pub fn certificate(&self, port: u16, host: &str) -> Option<Arc<CertifiedKey>> {
+        let certificate =
+            self.groups().find_map(|(key, group)| group.routes.certificate_for(key, port, host));
         certificate.or_else(|| certificates::FALLBACK.clone())
     }
 }

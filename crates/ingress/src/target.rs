@@ -31,9 +31,14 @@ pub fn is_authority(value: &HeaderValue) -> bool {
     value.as_bytes().iter().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(byte))
 }
 
-/// The host name in lower case, without port and trailing dot.
+/// The host name in lower case, without port and trailing dot. An IPv6 address keeps its brackets.
 pub fn host(authority: &HeaderValue) -> Cow<'_, str> {
-    let name = authority.to_str().unwrap_or("").split(':').next().unwrap_or("").trim_end_matches('.');
+    let authority = authority.to_str().unwrap_or("");
+    let name = match authority.find(']') {
+        Some(end) if authority.starts_with('[') => &authority[..=end],
+        _ => authority.split(':').next().unwrap_or("").trim_end_matches('.'),
+    };
+
     if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
         name.to_ascii_lowercase().into()
     } else {
@@ -41,9 +46,34 @@ pub fn host(authority: &HeaderValue) -> Cow<'_, str> {
     }
 }
 
-/// The keys under which a host may be listed: its name, its wildcard without the `*`, and the empty catch-all key.
-pub fn host_keys(host: &str) -> [Option<&str>; 3] {
-    [Some(host).filter(|host| !host.is_empty()), host.find('.').map(|dot| &host[dot..]), Some("")]
+/// The keys under which a host may be listed. For `a.b.test`, from the most specific: `a.b.test`, `.b.test` for an
+/// Ingress's wildcard, `*.b.test` and `*.test` for a Gateway's, and the empty key for all hosts.
+pub struct HostKeys<'a> {
+    pub host: &'a str,
+    /// Whether to include the wildcards of Gateways, which must be allocated.
+    pub has_deep_wildcards: bool,
+}
+
+impl<'a> HostKeys<'a> {
+    /// A longer name is invalid in DNS, and would only make the lookup slow.
+    const MAX_HOST_LENGTH: usize = 253;
+
+    pub fn is_deep_wildcard(key: &str) -> bool {
+        key.starts_with('*')
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Cow<'a, str>> + use<'a> {
+        let host = self.host;
+        let exact = Some(host).filter(|host| !host.is_empty());
+        let wildcard = host.find('.').map(|dot| &host[dot..]);
+
+        let is_searched = self.has_deep_wildcards && host.len() <= HostKeys::MAX_HOST_LENGTH;
+        let searched_host = if is_searched { host } else { "" };
+        let deep_wildcards =
+            searched_host.match_indices('.').map(move |(dot, _)| format!("*{}", &host[dot..]).into());
+
+        exact.into_iter().chain(wildcard).map(Cow::from).chain(deep_wildcards).chain([Cow::from("")])
+    }
 }
 
 /// Normalizes a path for matching: decoded, without empty segments and `;parameters`. `None` if it is invalid

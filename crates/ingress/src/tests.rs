@@ -1,6 +1,10 @@
 //! Tests of the proxy with real clients and backends on loopback.
 
+mod auth;
+mod canaries;
+mod gateway;
 mod rewrites;
+mod site;
 mod trusted_proxies;
 
 use std::convert::Infallible;
@@ -22,7 +26,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::framing::Framing;
-use crate::{Address, Dialer, Endpoints, Proxy, Routes, clock, target};
+use crate::matching::RequestKey;
+use crate::routes::Route;
+use crate::target::HostKeys;
+use crate::{
+    Address, Backend, Dialer, Endpoints, Port, Proxy, Routes, ServicePort, clock, ingresses, target,
+};
 
 /// Each with the password "open sesame".
 const USERS: &str = "apr:$apr1$a15AE3Kv$R37CeQ4QoQG.9JGXxsH9H.\r\nbcrypt:$2y$04$abcdefghijklmnopqrstuu/LVz6MZlItEy42I2juLihZ66HnQx/cy\nsha:{SHA}W8r/fyL/UzygmbNAjq2HbA67qac=\n";
@@ -44,7 +53,31 @@ fn ingress(annotations: &[(&str, &str)], rules: &[&str]) -> Object {
 }
 
 fn add_ingress(routes: &mut Routes, ingress: &Object) -> String {
-    routes.add(ingress, &mut |_, _| Ok(Object(json!({"data": {"auth": STANDARD.encode(USERS)}})))).concat()
+    let mut lookup = |_: &api::Kind, _: &str, name: &str| match name {
+        "headers" => Ok(Object(json!({"data": {"X-Extra": "from a ConfigMap"}}))),
+        "missing" => Err("not found".into()),
+        _ => Ok(Object(json!({"data": {"auth": STANDARD.encode(USERS)}}))),
+    };
+
+    ingresses::add(routes, ingress, &mut lookup).concat()
+}
+
+impl Routes {
+    fn find(&self, host: &str, path: &str) -> Option<&Route> {
+        let (head, ()) = Request::new(()).into_parts();
+        let request = RequestKey { host, port: 80, path, head: &head };
+        let keys = HostKeys { host, has_deep_wildcards: true };
+
+        let route = keys.iter().find_map(|key| self.route_for(&key, &request));
+        route.or_else(|| keys.iter().find_map(|key| self.default_for(&key, &request)))
+    }
+
+    fn service_port(&self, index: usize) -> &ServicePort {
+        let Backend::Service(port) = &self.backends[index] else {
+            panic!("backend {index} is not a Service")
+        };
+        port
+    }
 }
 
 #[test]
@@ -66,7 +99,7 @@ fn routing_prefers_nearest_host_then_longest_path() {
 
     let find = |routes: &Routes, url: &str| {
         let (host, path) = url.split_at(url.find('/')?);
-        Some(routes.find(host, &target::canonical(path)?)?.destination.as_ref()?.1)
+        Some(routes.find(host, &target::canonical(path)?)?.handler.as_ref().ok()?.split.backends().next()?.0)
     };
 
     for (rule, urls) in [
@@ -86,14 +119,19 @@ fn routing_prefers_nearest_host_then_longest_path() {
     }
 
     add_ingress(&mut routes, &Object(json!({"spec": {"defaultBackend": {"service": {"name": "rest"}}}})));
-    assert_eq!(routes.backends[find(&routes, "test/y").unwrap()].service, "rest");
+    assert_eq!(routes.service_port(find(&routes, "test/y").unwrap()).service, "rest");
 }
 
 #[test]
 fn invalid_annotations_are_reported_and_fail_closed() {
     for (name, text, path, expected) in [
         ("whitelist-source-range", "10.0.0/8", "/x", "expected CIDR ranges"),
-        ("auth-url", "https://login.test", "/x", "auth-url is not supported"),
+        ("auth-tls-secret", "shop/ca", "/x", "auth-tls-secret is not supported"),
+        ("auth-url", "login.test/auth", "/x", "expected a URL"),
+        ("auth-url", "https://$http_x_server/auth", "/x", "must be $host"),
+        ("auth-url", "https://$host.login.test/auth", "/x", "must be $host"),
+        ("auth-url", "https://user@login.test/auth", "/x", "must be $host"),
+        ("auth-url", "https://login.test/$cookie_a", "/x", "$cookie_a is not supported"),
         ("auth-type", "digest", "/x", "expected basic"),
         ("rewrite-target", "/a\r\nEvil: 1", "/x", "expected a path"),
         ("use-regex", "true", "/x(?!y)", "look-around"),
@@ -102,10 +140,7 @@ fn invalid_annotations_are_reported_and_fail_closed() {
         let mut routes = Routes::default();
         add_ingress(&mut routes, &ingress(&[], &[" Prefix /"]));
         let problems = add_ingress(&mut routes, &ingress(&[(name, text)], &[&format!(" Prefix {path}")]));
-        assert!(
-            problems.contains(expected) && routes.find("", "/x").unwrap().destination.is_none(),
-            "{problems}"
-        );
+        assert!(problems.contains(expected) && routes.find("", "/x").unwrap().handler.is_err(), "{problems}");
     }
 }
 
@@ -172,29 +207,34 @@ impl TestProxy {
     }
 
     async fn start_trusting(proxies: TrustedProxies, annotations: &[(&str, &str)], path: &str) -> TestProxy {
-        let tls = rustls::ClientConfig::builder()
-            .with_root_certificates(rustls::RootCertStore::empty())
-            .with_no_client_auth();
-        let proxy = Arc::new(Proxy::new(Dialer::new(&tls, 16), Box::new(|_| Box::pin(async { None })), 16));
         let mut routes = Routes::default();
         assert_eq!(add_ingress(&mut routes, &ingress(annotations, &[&format!(" Prefix {path}")])), "");
 
-        proxy.set_trusted_proxies(proxies);
-        let listener = crate::bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let test_proxy = TestProxy {
-            proxy: proxy.clone(),
-            routes: routes.into(),
-            address: listener.local_addr().unwrap(),
-        };
-        clock::spawn(crate::serve(proxy, listener, false));
+        let test_proxy = TestProxy::listen(routes, Port::HTTP);
+        test_proxy.proxy.set_trusted_proxies(proxies);
         test_proxy.set_endpoints(vec![start_backend().await], Vec::new());
 
         test_proxy
     }
 
+    /// Listens on a free port that stands for `port`. The routes apply once they have endpoints.
+    fn listen(routes: Routes, port: Port) -> TestProxy {
+        let tls = rustls::ClientConfig::builder()
+            .with_root_certificates(rustls::RootCertStore::empty())
+            .with_no_client_auth();
+        let proxy = Arc::new(Proxy::new(Dialer::new(&tls, 16), Box::new(|_| Box::pin(async { None })), 16));
+
+        let listener = crate::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = listener.local_addr().unwrap();
+        clock::spawn(crate::serve(proxy.clone(), listener, port));
+
+        TestProxy { proxy, routes: routes.into(), address }
+    }
+
     fn set_endpoints(&self, ready: Vec<Address>, lost: Vec<Address>) {
-        let protocol = self.routes.backends[0].protocol.unwrap_or_default();
-        self.proxy.update(&[], vec![(self.routes.clone(), vec![Endpoints { protocol, ready, lost }])]);
+        let protocol = self.routes.service_port(0).protocol.unwrap_or_default();
+        self.proxy
+            .update(&[], vec![(self.routes.clone(), vec![Endpoints { protocol, ready, lost, reach: None }])]);
     }
 
     /// Sends `text`, with each `|` replaced by CRLF.

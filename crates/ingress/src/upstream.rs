@@ -1,7 +1,7 @@
 //! Backend endpoints and their pools of keep-alive connections.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -12,12 +12,15 @@ use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::{Mutex, MutexGuard};
+use rustls::{ClientConfig, RootCertStore};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
+use tokio_rustls::TlsConnector;
 
+use crate::auth::Reach;
 use crate::body::Upload;
 use crate::clock;
 use crate::settings::Protocol;
@@ -43,12 +46,25 @@ pub struct Endpoints {
     /// Endpoints on nodes that are suspected to have failed. Requests waiting for them are retried elsewhere
     /// if that is safe.
     pub lost: Vec<Address>,
+    /// Set for an external authentication server. Its certificate is verified, and policies do not admit its
+    /// connections as those of the proxy.
+    pub reach: Option<Arc<Reach>>,
+}
+
+/// Connections with equal keys are interchangeable.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct EndpointKey {
+    pub address: Address,
+    pub protocol: Protocol,
+    pub reach: Option<Arc<Reach>>,
 }
 
 /// Opens connections to backends.
 pub struct Dialer {
     /// For HTTP/1 and for HTTP/2.
-    tls: [tokio_rustls::TlsConnector; 2],
+    tls: [TlsConnector; 2],
+    /// Trusts the node's root certificates, which are loaded on first use.
+    verifying_tls: OnceCell<TlsConnector>,
     slots: Arc<Semaphore>,
     /// The pod address blocks of dead nodes.
     pub(crate) dead_blocks: tokio::sync::watch::Sender<Vec<api::prefix::Ipv4Net>>,
@@ -56,7 +72,7 @@ pub struct Dialer {
 
 impl Dialer {
     /// Creates a dialer that is limited to `connections` open connections.
-    pub fn new(tls: &rustls::ClientConfig, connections: usize) -> Dialer {
+    pub fn new(tls: &ClientConfig, connections: usize) -> Dialer {
         let connector_for = |protocol: &str| {
             let mut tls = tls.clone();
             tls.alpn_protocols = vec![protocol.into()];
@@ -65,9 +81,25 @@ impl Dialer {
 
         Dialer {
             tls: ["http/1.1", "h2"].map(connector_for),
+            verifying_tls: OnceCell::new(),
             slots: Arc::new(Semaphore::new(connections)),
             dead_blocks: Default::default(),
         }
+    }
+
+    async fn verifying_tls(&self) -> io::Result<&TlsConnector> {
+        let load = async || {
+            let mut roots = RootCertStore::empty();
+            let certificates = clock::blocking(|| rustls_native_certs::load_native_certs().certs).await;
+            roots.add_parsable_certificates(certificates.unwrap_or_default());
+
+            let builder =
+                ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+            let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
+            Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()).into())
+        };
+
+        self.verifying_tls.get_or_try_init(load).await
     }
 }
 
@@ -81,6 +113,7 @@ pub struct Endpoint {
     pub name: Arc<str>,
     address: Address,
     pub protocol: Protocol,
+    reach: Option<Arc<Reach>>,
     pub is_lost: AtomicBool,
     /// The pooled connections, each with the time of its last use.
     pooled: Mutex<Vec<(Sender, Instant)>>,
@@ -93,9 +126,9 @@ pub struct Lease {
 }
 
 impl Endpoint {
-    pub fn new(address: Address, protocol: Protocol) -> Endpoint {
+    pub fn new(EndpointKey { address, protocol, reach }: EndpointKey) -> Endpoint {
         let name = format!("{}:{}", address.0, address.1).into();
-        Endpoint { name, address, protocol, is_lost: false.into(), pooled: Mutex::default() }
+        Endpoint { name, address, protocol, reach, is_lost: false.into(), pooled: Mutex::default() }
     }
 
     fn pooled(&self) -> MutexGuard<'_, Vec<(Sender, Instant)>> {
@@ -149,8 +182,11 @@ impl Endpoint {
         let stream = self.connect().await?;
         let sender = if self.protocol.tls {
             let name = self.address.0.clone().try_into().map_err(io::Error::other)?;
-            self.handshake(dialer.tls[usize::from(self.protocol.http2)].connect(name, stream).await?, slot)
-                .await
+            let connector = match self.reach {
+                Some(_) => dialer.verifying_tls().await?,
+                None => &dialer.tls[usize::from(self.protocol.http2)],
+            };
+            self.handshake(connector.connect(name, stream).await?, slot).await
         } else {
             self.handshake(stream, slot).await
         };
@@ -159,22 +195,36 @@ impl Endpoint {
     }
 
     async fn connect(&self) -> io::Result<TcpStream> {
-        // Do not expose addresses that only this node can reach. Tests need loopback.
-        let is_allowed = |address: &SocketAddr| {
-            matches!(address, SocketAddr::V4(address) if !(address.ip().is_link_local() || address.ip().is_unspecified()))
-                && (cfg!(test) || !address.ip().is_loopback())
-        };
-        let address = tokio::net::lookup_host(&*self.name)
-            .await?
-            .find(is_allowed)
-            .ok_or(io::ErrorKind::AddrNotAvailable)?;
+        let mut addresses = tokio::net::lookup_host(&*self.name).await?;
+        let address =
+            addresses.find(|address| self.may_dial(address)).ok_or(io::ErrorKind::AddrNotAvailable)?;
 
         let socket = TcpSocket::new_v4()?;
         socket.set_nodelay(true)?;
         SockRef::from(&socket).set_tcp_keepalive(&KEEPALIVE)?;
-        SockRef::from(&socket).set_ttl_v4(PROXY_TTL)?;
+        if self.reach.is_none() {
+            SockRef::from(&socket).set_ttl_v4(PROXY_TTL)?;
+        }
 
-        socket.connect(address).await
+        let stream = socket.connect(address).await?;
+
+        // The kernel gives a connection to any of the node's own addresses that address as its source.
+        let is_own_node = stream.local_addr()?.ip() == address.ip();
+        if is_own_node && self.reach.as_ref().is_some_and(|reach| !reach.includes_own_node) {
+            return Err(io::ErrorKind::AddrNotAvailable.into());
+        }
+
+        Ok(stream)
+    }
+
+    fn may_dial(&self, address: &SocketAddr) -> bool {
+        let IpAddr::V4(address) = address.ip() else { return false };
+
+        // Do not expose addresses that only this node can reach. Tests need loopback.
+        let is_private_to_node =
+            address.is_link_local() || address.is_unspecified() || address.is_loopback() && !cfg!(test);
+
+        !is_private_to_node && self.reach.as_ref().is_none_or(|reach| reach.contains(address))
     }
 
     async fn handshake(

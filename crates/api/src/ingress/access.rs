@@ -35,14 +35,21 @@ fn contains_word(list: &str, word: &str) -> bool {
 
 /// The name, value and meaning of each restricting annotation, except the supported ones of ingress-nginx.
 pub fn restrictions(ingress: &Object) -> impl Iterator<Item = (&str, &str, Restriction)> {
-    let ignored = ingress.annotation(IGNORE).unwrap_or("");
     let annotations = ingress.0["metadata"]["annotations"].as_object().into_iter().flatten();
-    annotations.filter(move |(name, _)| ignored.split(',').all(|entry| entry.trim() != *name)).filter_map(
-        |(name, value)| {
-            let value = value.as_str()?.trim();
-            Some((name.as_str(), value, restriction(name, value)?))
-        },
-    )
+    annotations.filter(|(name, _)| !is_ignored(ingress, name)).filter_map(|(name, value)| {
+        let value = value.as_str()?.trim();
+        Some((name.as_str(), value, restriction(name, value)?))
+    })
+}
+
+/// Whether [`IGNORE`] lists an annotation.
+pub fn is_ignored(ingress: &Object, name: &str) -> bool {
+    ingress.annotation(IGNORE).unwrap_or("").split(',').any(|entry| entry.trim() == name)
+}
+
+/// Whether the value of a restricting annotation turns it off.
+pub fn is_off(value: &str) -> bool {
+    ["", "false", "off", "none"].iter().any(|word| value.eq_ignore_ascii_case(word))
 }
 
 fn restriction(name: &str, value: &str) -> Option<Restriction> {
@@ -55,7 +62,7 @@ fn restriction(name: &str, value: &str) -> Option<Restriction> {
     let is_known =
         DOMAINS.split_whitespace().any(|suffix| domain == suffix || domain.ends_with(&format!(".{suffix}")));
     let is_native = name.starts_with(NGINX_PREFIX) && is_supported(short_name);
-    if !is_known || is_native || matches!(value.as_str(), "" | "false" | "off" | "none") {
+    if !is_known || is_native || is_off(&value) {
         return None;
     }
 

@@ -22,6 +22,8 @@ pub enum Source {
         idle_timeout: Option<Duration>,
         /// The idle timer, which runs while waiting for data from the backend.
         timer: Option<Pin<Box<Sleep>>>,
+        /// When the whole response must have arrived.
+        deadline: Option<Pin<Box<Sleep>>>,
     },
 }
 
@@ -32,18 +34,25 @@ pub struct Download {
 
 pub fn local_response(status: StatusCode, header: Option<(HeaderName, HeaderValue)>) -> Response<Source> {
     let explanation = match status.as_u16() {
-        404 => ": no Ingress matches this host and path",
-        502 => ": the service refused or closed the connection",
-        503 => ": the service has no ready endpoint, or the Ingress is misconfigured",
-        504 => ": the service did not respond, or a NetworkPolicy blocks the proxy",
+        404 => "no route matches this host and path",
+        500 => "the route or its backend is invalid",
+        502 => "the service refused or closed the connection",
+        503 => "the service has no ready endpoint, or the route is invalid",
+        504 => "the service did not respond, or a NetworkPolicy blocks the proxy",
         _ => "",
     };
 
-    let mut response = Response::new(Source::Local(format!("{status}{explanation}\n").into()));
-    *response.status_mut() = status;
+    let mut response = explained_response(status, explanation);
+    response.headers_mut().extend(header);
     response
-        .headers_mut()
-        .extend(header.into_iter().chain([(CONTENT_TYPE, HeaderValue::from_static("text/plain"))]));
+}
+
+pub fn explained_response(status: StatusCode, explanation: &str) -> Response<Source> {
+    let separator = if explanation.is_empty() { "" } else { ": " };
+
+    let mut response = Response::new(Source::Local(format!("{status}{separator}{explanation}\n").into()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
 
     response
 }
@@ -60,7 +69,11 @@ impl Body for Download {
             Source::Local(text) => {
                 Some(std::mem::take(text)).filter(|text| !text.is_empty()).map(Frame::data)
             }
-            Source::Backend { body, idle_timeout, timer, .. } => {
+            Source::Backend { body, idle_timeout, timer, deadline, .. } => {
+                if deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
+                    return Poll::Ready(Some(Err("the backend timed out".into())));
+                }
+
                 match (Pin::new(body).poll_frame(cx)?, *idle_timeout) {
                     (Poll::Ready(frame), _) => {
                         *timer = None;

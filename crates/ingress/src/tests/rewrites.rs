@@ -70,6 +70,6 @@ fn default_backend_is_rewritten_like_the_root_path() {
         let mut ingress = ingress(&[("rewrite-target", target)], rules);
         ingress.0["spec"]["defaultBackend"] = json!({"service": {"name": "rest"}});
         add_ingress(&mut routes, &ingress);
-        assert_eq!(routes.find("", "/x").unwrap().rewrite.as_deref(), expected);
+        assert_eq!(routes.find("", "/x").unwrap().handler.as_ref().unwrap().rewrite.as_deref(), expected);
     }
 }

@@ -1,0 +1,152 @@
+//! Parses the filters of a rule or of one of its backends. The error names a filter that skein cannot apply.
+
+use hyper::StatusCode;
+use hyper::http::uri::PathAndQuery;
+use serde::Deserialize;
+
+use crate::filters::{self, HeaderFilter, HeaderFilters, PathChange, Redirect, Scheme};
+use crate::settings::Settings;
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct FilterSpec {
+    r#type: String,
+    request_header_modifier: HeaderModifier,
+    response_header_modifier: HeaderModifier,
+    request_redirect: UrlModifier,
+    url_rewrite: UrlModifier,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct HeaderModifier {
+    set: Vec<Header>,
+    add: Vec<Header>,
+    remove: Vec<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Header {
+    name: String,
+    value: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct UrlModifier {
+    scheme: Option<String>,
+    hostname: Option<String>,
+    port: Option<u16>,
+    path: Option<PathModifier>,
+    status_code: Option<u16>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct PathModifier {
+    r#type: String,
+    replace_full_path: String,
+    replace_prefix_match: String,
+}
+
+/// `matches_prefixes` tells whether every match of the rule is a `PathPrefix`.
+pub fn of_rule(specs: &[FilterSpec], matches_prefixes: bool) -> Result<Settings, String> {
+    let mut settings = Settings::default();
+    for spec in specs {
+        match spec.r#type.as_str() {
+            "RequestRedirect" => settings.redirect = Some(spec.request_redirect.redirect(matches_prefixes)?),
+            "URLRewrite" => {
+                let host = spec.url_rewrite.hostname.as_ref().map(|host| host.parse());
+                settings.host = host.transpose().map_err(|_| "the hostname of URLRewrite is invalid")?;
+                settings.path = spec.url_rewrite.path_change(matches_prefixes)?;
+            }
+            _ => spec.add_header_filter(&mut settings.headers, "")?,
+        }
+    }
+
+    Ok(settings)
+}
+
+pub fn of_backend(specs: &[FilterSpec]) -> Result<HeaderFilters, String> {
+    let mut headers = HeaderFilters::default();
+    for spec in specs {
+        spec.add_header_filter(&mut headers, " on a backend")?;
+    }
+
+    Ok(headers)
+}
+
+impl FilterSpec {
+    fn add_header_filter(&self, headers: &mut HeaderFilters, place: &str) -> Result<(), String> {
+        match self.r#type.as_str() {
+            "RequestHeaderModifier" => self.request_header_modifier.add_to(&mut headers.request),
+            "ResponseHeaderModifier" => self.response_header_modifier.add_to(&mut headers.response),
+            other => Err(format!("the filter {other} is not supported{place}")),
+        }
+    }
+}
+
+impl HeaderModifier {
+    fn add_to(&self, filter: &mut HeaderFilter) -> Result<(), String> {
+        for name in &self.remove {
+            filter.remove.push(filters::header_name(name)?);
+        }
+
+        // Of two entries for one name, the first counts.
+        for Header { name, value } in self.set.iter().rev() {
+            let (name, value) = filters::header(name, value)?;
+            filter.set(name, value);
+        }
+
+        for Header { name, value } in &self.add {
+            filter.add.push(filters::header(name, value)?);
+        }
+
+        Ok(())
+    }
+}
+
+impl UrlModifier {
+    fn redirect(&self, matches_prefixes: bool) -> Result<Redirect, String> {
+        let scheme = match self.scheme.as_deref() {
+            None => None,
+            Some("http") => Some(Scheme::Http),
+            Some("https") => Some(Scheme::Https),
+            Some(other) => return Err(format!("the scheme {other:?} is not supported")),
+        };
+
+        let status =
+            StatusCode::from_u16(self.status_code.unwrap_or(302)).ok().filter(StatusCode::is_redirection);
+        Ok(Redirect {
+            status: status.ok_or("the statusCode is not that of a redirect")?,
+            scheme,
+            host: self.hostname.clone(),
+            port: self.port,
+            path: self.path_change(matches_prefixes)?,
+        })
+    }
+
+    fn path_change(&self, matches_prefixes: bool) -> Result<Option<PathChange>, String> {
+        let Some(modifier) = &self.path else { return Ok(None) };
+
+        match modifier.r#type.as_str() {
+            "ReplaceFullPath" => Ok(Some(PathChange::Replace(path(&modifier.replace_full_path)?))),
+            "ReplacePrefixMatch" if matches_prefixes => {
+                Ok(Some(PathChange::ReplacePrefix(path(&modifier.replace_prefix_match)?)))
+            }
+            "ReplacePrefixMatch" => Err("ReplacePrefixMatch needs a PathPrefix match".into()),
+            other => Err(format!("the path type {other} is not supported")),
+        }
+    }
+}
+
+fn path(text: &str) -> Result<String, String> {
+    let is_path =
+        text.starts_with('/') && text.parse::<PathAndQuery>().is_ok_and(|parsed| parsed.path() == text);
+    if is_path || text.is_empty() {
+        return Ok(text.into());
+    }
+
+    Err(format!("the path {text:?} must start with a slash, and contain no space, query or fragment"))
+}

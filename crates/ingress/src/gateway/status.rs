@@ -1,0 +1,276 @@
+//! The status that a plan implies, and how it is merged into a stored object.
+
+use api::Object;
+use api::gateway::{CLASS, CONTROLLER, Class, GROUP, Identity};
+use serde_json::{Value, json};
+
+use super::listeners::check_class;
+use super::{GatewayPlan, ListenerPlan, Problem, Reason, RoutePlan};
+
+/// The limit of the definition.
+const MAX_ADDRESSES: usize = 16;
+
+/// The status for one generation of an object. Its conditions have no times yet.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Status {
+    uid: String,
+    generation: i64,
+    fields: Value,
+}
+
+/// What the proxy knows about a listener beyond its plan.
+#[derive(Default)]
+pub struct ListenerState<'a> {
+    pub attached_routes: usize,
+    /// Why one of its certificates cannot be loaded.
+    pub certificate_error: Option<&'a str>,
+}
+
+/// Builds the conditions of one generation.
+struct Conditions(i64);
+
+impl Conditions {
+    fn entry(&self, name: &str, is_true: bool, reason: &str, message: &str) -> Value {
+        let status = if is_true { "True" } else { "False" };
+        json!({"type": name, "status": status, "reason": reason, "message": message, "observedGeneration": self.0})
+    }
+
+    fn of_problem(&self, name: &str, is_true: bool, problem: &Problem) -> Value {
+        self.entry(name, is_true, &format!("{:?}", problem.reason), &problem.message)
+    }
+
+    /// A condition that is true unless there is a problem.
+    fn unless(&self, name: &str, problem: Option<&Problem>) -> Value {
+        match problem {
+            Some(problem) => self.of_problem(name, false, problem),
+            None => self.entry(name, true, name, ""),
+        }
+    }
+}
+
+impl Status {
+    fn new(identity: &Identity, fields: Value) -> Status {
+        Status { uid: identity.uid.clone(), generation: identity.generation, fields }
+    }
+
+    pub fn of_class(class: &Class) -> Status {
+        let accepted =
+            Conditions(class.identity.generation).unless("Accepted", check_class(class).err().as_ref());
+        Status::new(&class.identity, json!({"conditions": [accepted]}))
+    }
+
+    /// For a Gateway that names skein's default class while that does not exist.
+    pub fn of_gateway_without_class(identity: &Identity) -> Status {
+        let problem = Reason::Pending.because(format!(
+            "GatewayClass {CLASS} not found: create it with 'controllerName: {CONTROLLER}'"
+        ));
+        let conditions = ["Accepted", "Programmed"]
+            .map(|name| Conditions(identity.generation).unless(name, Some(&problem)));
+
+        Status::new(identity, json!({"addresses": [], "conditions": conditions, "listeners": []}))
+    }
+
+    pub fn of_gateway<'a>(
+        plan: &GatewayPlan,
+        addresses: &[String],
+        state_of: impl Fn(&ListenerPlan) -> ListenerState<'a>,
+    ) -> Status {
+        let conditions = Conditions(plan.identity.generation);
+        let is_served = plan.listeners.iter().any(ListenerPlan::is_served);
+
+        let unprogrammed = if !is_served {
+            Some(Reason::Invalid.because("No listener is served"))
+        } else if addresses.is_empty() {
+            Some(Reason::AddressNotAssigned.because("No node's proxy is listening: see the Gateway's events"))
+        } else {
+            None
+        };
+
+        let shown_addresses = if is_served { addresses } else { &[] };
+        let addresses: Vec<Value> = shown_addresses
+            .iter()
+            .take(MAX_ADDRESSES)
+            .map(|address| json!({"type": "IPAddress", "value": address}))
+            .collect();
+        let listeners: Vec<Value> = plan
+            .listeners
+            .iter()
+            .map(|listener| listener_status(listener, state_of(listener), &conditions))
+            .collect();
+
+        let fields = json!({
+            "addresses": addresses,
+            "conditions": [gateway_accepted(plan, &conditions), conditions.unless("Programmed", unprogrammed.as_ref())],
+            "listeners": listeners,
+        });
+        Status::new(&plan.identity, fields)
+    }
+
+    pub fn of_route(plan: &RoutePlan) -> Status {
+        let conditions = Conditions(plan.identity.generation);
+        let invalid_rules = plan.invalid_rules();
+        let invalid_rules =
+            (!invalid_rules.is_empty()).then(|| Reason::UnsupportedValue.because(invalid_rules.join(". ")));
+        let unusable_rules = if plan.has_valid_rule() { None } else { invalid_rules.as_ref() };
+
+        let mut parents = Vec::new();
+        for (parent, attachment) in &plan.parents {
+            let rejection = attachment.as_ref().err().or(unusable_rules);
+            let mut entries = vec![
+                conditions.unless("Accepted", rejection),
+                conditions.unless("ResolvedRefs", plan.invalid_backend()),
+            ];
+
+            if let (None, Some(problem)) = (rejection, &invalid_rules) {
+                entries.push(conditions.of_problem("PartiallyInvalid", true, problem));
+            }
+
+            parents.push(json!({"parentRef": parent, "controllerName": CONTROLLER, "conditions": entries}));
+        }
+
+        Status::new(&plan.identity, json!({"parents": parents}))
+    }
+
+    /// The object with this status. `None` if it already has it, or has changed since it was planned.
+    pub fn merged_into(&self, stored: &Object, now: &str) -> Option<Object> {
+        if stored.uid() != self.uid || stored.generation() != self.generation {
+            return None;
+        }
+
+        let old = &stored.0["status"];
+        let mut new = self.fields.clone();
+
+        if let Some(conditions) = new.get_mut("conditions") {
+            merge_conditions(conditions, &old["conditions"], now);
+        }
+
+        for listener in new.get_mut("listeners").and_then(Value::as_array_mut).into_iter().flatten() {
+            let old_listener = entries(&old["listeners"]).find(|other| other["name"] == listener["name"]);
+            merge_conditions(&mut listener["conditions"], conditions_of(old_listener), now);
+        }
+
+        if let Some(Value::Array(parents)) = new.get_mut("parents") {
+            *parents = merge_parents(std::mem::take(parents), &old["parents"], now);
+
+            // A route of other controllers is left without a status.
+            if parents.is_empty() && entries(&old["parents"]).next().is_none() {
+                return None;
+            }
+        }
+
+        if new == *old {
+            return None;
+        }
+
+        let mut object = stored.clone();
+        object.set(&["status"], new);
+        Some(object)
+    }
+}
+
+fn gateway_accepted(plan: &GatewayPlan, conditions: &Conditions) -> Value {
+    if let Some(problem) = &plan.rejection {
+        return conditions.unless("Accepted", Some(problem));
+    }
+
+    let rejections = plan.listeners.iter().filter_map(|listener| {
+        Some(format!(
+            "Listener {} is not served. {}",
+            listener.spec.name,
+            listener.rejection.as_ref()?.message
+        ))
+    });
+    let mut messages: Vec<String> = rejections.collect();
+    let has_invalid_listener = !messages.is_empty();
+
+    if !plan.ignored_fields.is_empty() {
+        messages.push(format!("These fields have no effect: {}", plan.ignored_fields.join(", ")));
+    }
+
+    let message = messages.join(". ");
+    if !has_invalid_listener {
+        return conditions.entry("Accepted", true, "Accepted", &message);
+    }
+
+    let is_served = plan.listeners.iter().any(ListenerPlan::is_served);
+    conditions.of_problem("Accepted", is_served, &Reason::ListenersNotValid.because(message))
+}
+
+fn listener_status(plan: &ListenerPlan, state: ListenerState<'_>, conditions: &Conditions) -> Value {
+    let unloadable = state.certificate_error.map(|error| Reason::InvalidCertificateRef.because(error));
+    let certificate_problem = plan.secrets.as_ref().err().or(unloadable.as_ref());
+    let unsupported_kind = plan.spec.unsupported_route_kind().map(|kind| {
+        Reason::InvalidRouteKinds.because(format!("{kind} is not supported: use HTTPRoute or GRPCRoute"))
+    });
+
+    let obstacle = plan.rejection.as_ref().or(certificate_problem);
+    let unprogrammed = obstacle.map(|problem| Reason::Invalid.because(&problem.message));
+
+    let is_conflict =
+        |problem: &&Problem| matches!(problem.reason, Reason::HostnameConflict | Reason::ProtocolConflict);
+    let conflicted = match plan.rejection.as_ref().filter(is_conflict) {
+        Some(problem) => conditions.of_problem("Conflicted", true, problem),
+        None => conditions.entry("Conflicted", false, "NoConflicts", ""),
+    };
+
+    let kinds = plan.spec.route_kinds();
+    let kinds: Vec<Value> =
+        kinds.iter().map(|resource| json!({"group": GROUP, "kind": resource.kind().kind})).collect();
+
+    json!({
+        "name": plan.spec.name,
+        "attachedRoutes": state.attached_routes,
+        "supportedKinds": kinds,
+        "conditions": [
+            conditions.unless("Accepted", plan.rejection.as_ref()),
+            conflicted,
+            conditions.unless("ResolvedRefs", certificate_problem.or(unsupported_kind.as_ref())),
+            conditions.unless("Programmed", unprogrammed.as_ref()),
+        ],
+    })
+}
+
+fn entries(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn conditions_of(entry: Option<&Value>) -> &Value {
+    entry.map_or(&Value::Null, |entry| &entry["conditions"])
+}
+
+/// Keeps the time of each unchanged condition, and the conditions of other programs, whose types have a domain.
+fn merge_conditions(new: &mut Value, old: &Value, now: &str) {
+    let Value::Array(conditions) = new else { return };
+
+    for condition in conditions.iter_mut() {
+        let is_unchanged =
+            |other: &&Value| other["type"] == condition["type"] && other["status"] == condition["status"];
+        let since = entries(old).find(is_unchanged).and_then(|other| other["lastTransitionTime"].as_str());
+        condition["lastTransitionTime"] = since.unwrap_or(now).into();
+    }
+
+    let is_foreign = |condition: &&Value| condition["type"].as_str().is_some_and(|name| name.contains('/'));
+    conditions.extend(entries(old).filter(is_foreign).cloned());
+}
+
+/// Keeps the entries of other controllers and the order, so that two controllers do not undo each other's writes.
+fn merge_parents(mut ours: Vec<Value>, old: &Value, now: &str) -> Vec<Value> {
+    let mut merged = Vec::new();
+    for old_entry in entries(old) {
+        if old_entry["controllerName"] != CONTROLLER {
+            merged.push(old_entry.clone());
+        } else if let Some(index) = ours.iter().position(|entry| entry["parentRef"] == old_entry["parentRef"])
+        {
+            let mut entry = ours.remove(index);
+            merge_conditions(&mut entry["conditions"], &old_entry["conditions"], now);
+            merged.push(entry);
+        }
+    }
+
+    for mut entry in ours {
+        merge_conditions(&mut entry["conditions"], &Value::Null, now);
+        merged.push(entry);
+    }
+
+    merged
+}

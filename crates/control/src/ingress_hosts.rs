@@ -1,13 +1,19 @@
-//! Decides which namespace may use an Ingress host.
+//! Decides which namespace may use a host, in an Ingress or in the Gateway API.
 //!
 //! An Ingress is checked at the moment at which it becomes served. If its own write causes that, the API server asks
 //! [`Hosts::conflicts`] and may refuse the write. If a change of IngressClasses does, the same transaction marks the
 //! Ingresses that [`withhold`] returns. Removing that mark is a write of the first kind.
 
+mod gateways;
+mod host;
+
 use std::collections::BTreeSet;
 
 use api::typed::{Ingress, Service};
-use api::{Object, ingress};
+use api::{Kind, Object, ingress};
+
+pub use gateways::{GatewayObjects, RequestedHosts};
+pub use host::Host;
 
 /// The annotation that keeps an Ingress from being served. Its value is the reason.
 pub const WITHHELD: &str = "skein.dev/withheld";
@@ -30,70 +36,84 @@ pub fn changes_claim(old: Option<&Object>, new: &Object) -> bool {
         || serving_annotations.iter().any(|name| old.annotation(name) != new.annotation(name))
 }
 
-/// The hosts that one Ingress asks for.
+/// Hosts that one object asks for.
 struct Claim<'a> {
-    ingress: &'a Object,
-    hosts: BTreeSet<&'a str>,
+    kind: &'static Kind,
+    object: &'a Object,
+    hosts: BTreeSet<Host>,
     is_served: bool,
+    /// The other namespaces that may use them too.
+    shared_with: BTreeSet<&'a str>,
 }
 
-/// A host that would get requests which are meant for an Ingress of another namespace.
+/// A host that would get requests which are meant for an object of another namespace.
 pub struct Conflict<'a> {
-    pub host: &'a str,
+    pub host: Host,
+    pub other_kind: &'static Kind,
     pub other: &'a Object,
 }
 
-/// The hosts of all Ingresses, served or not.
+/// The hosts of all Ingresses, Gateways and routes, served or not.
 pub struct Hosts<'a>(Vec<Claim<'a>>);
 
 impl<'a> Hosts<'a> {
-    pub fn new(ingresses: &[&'a Object], classes: &[&Object]) -> Hosts<'a> {
+    pub fn new(ingresses: &[&'a Object], classes: &[&Object], gateways: &'a GatewayObjects) -> Hosts<'a> {
         let claims = ingresses.iter().map(|&ingress| Claim {
-            ingress,
+            kind: Ingress::KIND,
+            object: ingress,
             hosts: hosts(ingress),
             is_served: is_served(ingress, classes.iter().copied()),
+            shared_with: BTreeSet::new(),
         });
-        Hosts(claims.collect())
+        Hosts(claims.chain(gateways.claims()).collect())
     }
 
     fn served(&self) -> impl Iterator<Item = &Claim<'a>> {
         self.0.iter().filter(|claim| claim.is_served)
     }
 
-    /// The conflicts that serving these hosts for an Ingress would add.
-    pub fn conflicts(&self, ingress: &Object, mut requested: BTreeSet<&'a str>) -> Vec<Conflict<'a>> {
-        let namespace = ingress.namespace();
-        for sibling in self.served().filter(|claim| claim.ingress.namespace() == namespace) {
-            requested.retain(|host| host.is_empty() || !sibling.hosts.contains(host));
+    /// The conflicts that serving these hosts for an object would add.
+    pub fn conflicts(&self, object: &Object, mut requested: BTreeSet<Host>) -> Vec<Conflict<'a>> {
+        let namespace = object.namespace();
+
+        for sibling in self.served().filter(|claim| claim.object.namespace() == namespace) {
+            requested.retain(|host| *host == Host::All || !sibling.hosts.contains(host));
         }
 
+        let is_foreign = |claim: &&Claim<'_>| {
+            claim.object.namespace() != namespace && !claim.shared_with.contains(namespace)
+        };
         let mut conflicts = Vec::new();
-        for other_claim in self.0.iter().filter(|claim| claim.ingress.namespace() != namespace) {
-            for &host in &requested {
-                let mut overlapping_hosts =
-                    other_claim.hosts.iter().filter(|taken_host| overlaps(host, taken_host));
-                if overlapping_hosts.any(|taken_host| {
-                    other_claim.is_served || self.reserves(other_claim.ingress, taken_host, ingress)
-                }) {
-                    conflicts.push(Conflict { host, other: other_claim.ingress });
+        for other in self.0.iter().filter(is_foreign) {
+            for host in &requested {
+                let mut overlapping_hosts = other.hosts.iter().filter(|taken_host| host.overlaps(taken_host));
+                if overlapping_hosts
+                    .any(|taken_host| other.is_served || self.reserves(other.object, taken_host, object))
+                {
+                    conflicts.push(Conflict {
+                        host: host.clone(),
+                        other_kind: other.kind,
+                        other: other.object,
+                    });
                 }
             }
         }
+
         conflicts
     }
 
-    /// Whether an Ingress that is not served keeps a host from `rival`. It has passed no check, so it does not if
+    /// Whether an object that is not served keeps a host from `rival`. It has passed no check, so it does not if
     /// the host is already served for another namespace, or if the rival asked first.
-    fn reserves(&self, unserved: &Object, host: &str, rival: &Object) -> bool {
+    fn reserves(&self, unserved: &Object, host: &Host, rival: &Object) -> bool {
         let created = |object: &Object| object.meta().creation_timestamp().timestamp();
-        // An edited Ingress may have got the host at any time since its creation.
+        // An edited object may have got the host at any time since its creation.
         if rival.generation() == 1 && created(rival) < created(unserved) {
             return false;
         }
 
         let mut foreign_claims =
-            self.served().filter(|claim| claim.ingress.namespace() != unserved.namespace());
-        !foreign_claims.any(|claim| claim.hosts.iter().any(|taken_host| overlaps(host, taken_host)))
+            self.served().filter(|claim| claim.object.namespace() != unserved.namespace());
+        !foreign_claims.any(|claim| claim.hosts.iter().any(|taken_host| host.overlaps(taken_host)))
     }
 }
 
@@ -103,22 +123,28 @@ pub fn withhold(
     ingresses: &[&Object],
     before: &[&Object],
     after: &[&Object],
+    gateways: &GatewayObjects,
     is_external: impl Fn(&str, &str) -> bool,
 ) -> Vec<Object> {
-    let all_hosts = Hosts::new(ingresses, before);
+    let all_hosts = Hosts::new(ingresses, before, gateways);
     let will_be_served = |ingress: &Object| is_served(ingress, after.iter().copied());
 
     let mut withheld = Vec::new();
-    for claim in all_hosts.0.iter().filter(|claim| !claim.is_served && will_be_served(claim.ingress)) {
-        let ingress = claim.ingress;
+    let waiting_claims = all_hosts.0.iter().filter(|claim| claim.kind == Ingress::KIND && !claim.is_served);
+    for claim in waiting_claims.filter(|claim| will_be_served(claim.object)) {
+        let ingress = claim.object;
         let mut conflicts = all_hosts.conflicts(ingress, claim.hosts.clone()).into_iter();
         // A catch-all takes nothing from the Ingresses of another controller.
-        let conflict = conflicts.find(|conflict| !conflict.host.is_empty() || will_be_served(conflict.other));
+        let conflict = conflicts.find(|conflict| {
+            conflict.host != Host::All
+                || conflict.other_kind != Ingress::KIND
+                || will_be_served(conflict.other)
+        });
         let external_backend =
             backends(ingress).into_iter().find(|name| is_external(ingress.namespace(), name));
 
         let reason = match (conflict, external_backend) {
-            (Some(Conflict { host: "", .. }), _) => {
+            (Some(Conflict { host: Host::All, .. }), _) => {
                 "it applies to all hosts, including those of other namespaces".into()
             }
             (Some(Conflict { host, .. }), _) => format!("host {host} is used in another namespace"),
@@ -160,45 +186,16 @@ pub fn external_name(service: &Object) -> &str {
     Service::of(service).spec().external_name()
 }
 
-/// The hosts of an Ingress's rules and certificates. The empty one stands for all.
-pub fn hosts(ingress: &Object) -> BTreeSet<&str> {
+/// The hosts of an Ingress's rules and certificates.
+pub fn hosts(ingress: &Object) -> BTreeSet<Host> {
     let spec = Ingress::of(ingress).spec();
     let is_default = spec.rules().is_empty() || spec.tls().any(|entry| entry.hosts().is_empty());
     let named_hosts = spec.rules().map(|rule| rule.host()).chain(spec.tls().flat_map(|entry| entry.hosts()));
-    named_hosts.chain(is_default.then_some("")).collect()
+    named_hosts.map(Host::of_ingress).chain(is_default.then_some(Host::All)).collect()
 }
 
 pub fn backends(ingress: &Object) -> BTreeSet<&str> {
     let spec = Ingress::of(ingress).spec();
     let rule_backends = spec.rules().flat_map(|rule| rule.http().paths()).map(|path| path.backend());
     rule_backends.chain([spec.default_backend()]).map(|backend| backend.service().name()).collect()
-}
-
-/// Whether a new host would get requests for one that is taken. A catch-all does not reserve the named hosts.
-fn overlaps(new: &str, taken: &str) -> bool {
-    // As in the proxy, which drops the asterisk of a wildcard.
-    let [new, taken] = [new, taken].map(|host| host.trim_start_matches('*'));
-    let covers = |wildcard: &str, host: &str| host.find('.').is_some_and(|dot| host[dot..] == *wildcard);
-    new.is_empty() || new == taken || covers(new, taken) || covers(taken, new)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn hosts_overlap_as_the_proxy_matches_them() {
-        for (new, taken, expected) in [
-            ("a.example", "a.example", true),
-            ("a.example", "*.example", true),
-            ("*.example", "a.example", true),
-            ("*", "a.example", true),
-            ("", "a.example", true),
-            ("a.example", "", false),
-            ("a.example", "b.example", false),
-            ("a.b.example", "*.example", false),
-        ] {
-            assert_eq!(overlaps(new, taken), expected, "{new} {taken}");
-        }
-    }
 }

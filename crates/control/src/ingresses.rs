@@ -1,11 +1,15 @@
 //! Manages the IngressClass, the LoadBalancer Service and the status of Ingresses.
 //!
-//! The Service is created once an Ingress and an address pool exist. It is never deleted, because DNS records
-//! point at its address, and users' changes to it are preserved.
+//! The Service is created once an address pool and an Ingress or a Gateway exist. It is never deleted, because DNS records
+//! point at its address, and users' changes to it are preserved, except to the ports of Gateways.
+
+use std::collections::BTreeSet;
 
 use api::ingress::{self, CLASS, CONTROLLER, READY, SERVICE};
 use api::kinds::Kind;
-use api::typed::{AddressPool, EndpointSlice, Ingress, IngressClass, Node, NodeAddress, Service};
+use api::typed::{
+    AddressPool, EndpointSlice, Ingress, IngressClass, Node, NodeAddressType, Service, ServicePort,
+};
 use api::{Object, balancer};
 use raft_store::{Compare, Expect, Key};
 use serde_json::{Value, json};
@@ -14,31 +18,49 @@ use super::cache::Cached;
 use super::conditions;
 use super::default_objects::create;
 use super::endpoints::{self, with_endpoints};
+use super::features;
 use super::health::Health;
-use super::ingress_hosts;
+use super::ingress_hosts::{self, GatewayObjects};
 use super::key::ObjectKey;
 use super::step::{Context, Step};
 
 /// Marks an Ingress whose status this controller has written, and may therefore clear.
 const SERVED: &str = "skein.dev/served";
 
+/// Starts the names of the Service's ports that Gateways ask for. The port's number follows.
+const GATEWAY_PORT_PREFIX: &str = "gateway-";
+
+/// The address of a node whose proxy is listening.
+pub fn listening_address(node: &Object) -> Option<&str> {
+    let is_listening = Health::of(node) == Health::Healthy
+        && conditions::is_true(node, "Ready")
+        && conditions::is_true(node, READY);
+    if !is_listening {
+        return None;
+    }
+
+    let addresses = || Node::of(node).status().addresses();
+    let external = addresses().find(|entry| entry.type_() == NodeAddressType::ExternalIP);
+    Some(external.or(addresses().next())?.address())
+}
+
+/// The address of the proxy's Service, or else those of the listening nodes.
+pub fn published_addresses<'a>(
+    service: Option<&Object>,
+    nodes: impl Iterator<Item = &'a str>,
+) -> Vec<String> {
+    match service.and_then(balancer::assigned_address) {
+        Some((address, _)) => vec![address.to_string()],
+        None => nodes.map(String::from).collect(),
+    }
+}
+
 /// Updates the shared objects, and the status of `only` or else of every Ingress.
-pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
+pub(crate) fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
     let objects_of = |kind: &Kind| cx.cache.of_kind(kind).map(|(_, cached)| &cached.object);
     let is_managed = |object: &Object| ingress_hosts::is_served(object, objects_of(IngressClass::KIND));
-    let is_listening = |node: &&Object| {
-        Health::of(node) == Health::Healthy
-            && conditions::is_true(node, "Ready")
-            && conditions::is_true(node, READY)
-    };
-
-    let listeners: Vec<(&str, &str)> = objects_of(Node::KIND)
-        .filter(is_listening)
-        .map(|node| {
-            let first_address = Node::of(node).status().addresses().next().map_or("", NodeAddress::address);
-            (node.name(), super::nodes::external_address(cx.cache, node.name()).unwrap_or(first_address))
-        })
-        .collect();
+    let listeners: Vec<(&str, &str)> =
+        objects_of(Node::KIND).filter_map(|node| Some((node.name(), listening_address(node)?))).collect();
 
     // The shared objects: the IngressClass, and the Service with its endpoints.
     let mut step = Step::default();
@@ -47,24 +69,31 @@ pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
         create(cx, IngressClass::KIND, "", class, &mut step);
     }
 
-    let service =
-        cx.cached(&ObjectKey::new(Service::KIND, SERVICE.0, SERVICE.1)).map(|cached| &cached.object);
+    // A change of one Ingress does not affect the Gateways' ports.
+    let gateway_ports = if only.is_none() { gateway_ports(cx) } else { None };
+    let service_key = ObjectKey::new(Service::KIND, SERVICE.0, SERVICE.1);
+    let service = cx.cached(&service_key);
+    let is_needed = || gateway_ports.is_some() || objects_of(Ingress::KIND).any(is_managed);
+
     match service {
-        Some(service) => set_endpoints(cx, service, &listeners, &mut step),
-        None if objects_of(AddressPool::KIND).next().is_some()
-            && objects_of(Ingress::KIND).any(is_managed) =>
-        {
+        Some(cached) => {
+            if only.is_none() {
+                let updated = with_gateway_ports(&cached.object, &gateway_ports.unwrap_or_default());
+                step.put_changed(&service_key, cached, updated);
+            }
+
+            set_endpoints(cx, &cached.object, &listeners, &mut step);
+        }
+        None if objects_of(AddressPool::KIND).next().is_some() && is_needed() => {
             create(cx, Service::KIND, SERVICE.0, new_service(cx), &mut step)
         }
         None => {}
     }
 
-    // Each Ingress shows the Service's address, or else those of the listening nodes.
-    let addresses: Vec<Value> = match service.and_then(balancer::assigned_address) {
-        Some((address, _)) => vec![json!({"ip": address})],
-        None => listeners.iter().map(|(_, address)| json!({"ip": address})).collect(),
-    };
-    let status = json!({"ingress": addresses});
+    let node_addresses = listeners.iter().map(|(_, address)| *address);
+    let addresses = published_addresses(service.map(|cached| &cached.object), node_addresses);
+    let status =
+        json!({"ingress": addresses.iter().map(|address| json!({"ip": address})).collect::<Value>()});
 
     let update_status = |(key, cached): (&ObjectKey, &Cached)| {
         let was_served = cached.object.annotation(SERVED).is_some();
@@ -110,7 +139,7 @@ pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
 }
 
 /// If the step deletes this object and it is an IngressClass, withholds Ingresses as the API server would.
-pub fn guard_class_removal(cx: &Context<'_>, key: &ObjectKey, class: &Cached, step: &mut Step) {
+pub(crate) fn guard_class_removal(cx: &Context<'_>, key: &ObjectKey, class: &Cached, step: &mut Step) {
     let is_removed = step.writes.iter().any(|(written, write)| written == key && write.object.is_none());
     if class.kind != IngressClass::KIND || !is_removed {
         return;
@@ -125,6 +154,7 @@ pub fn guard_class_removal(cx: &Context<'_>, key: &ObjectKey, class: &Cached, st
         &objects_of(Ingress::KIND),
         &classes_before,
         &classes_after,
+        &GatewayObjects::read(cx.view),
         |namespace, name| {
             let service = cx.cached(&ObjectKey::new(Service::KIND, namespace, name));
             service.is_some_and(|service| ingress_hosts::leaves_namespace(&service.object))
@@ -148,6 +178,48 @@ fn ports() -> Vec<Value> {
         .into()
 }
 
+/// The Gateways' ports other than 80 and 443. `None` if skein has no Gateway.
+fn gateway_ports(cx: &Context<'_>) -> Option<BTreeSet<u16>> {
+    if cx.version < features::GATEWAY_API {
+        return None;
+    }
+
+    let objects = GatewayObjects::without_routes(cx.view);
+    objects.our_gateways().next()?;
+    Some(objects.our_gateways().flat_map(|gateway| gateway.extra_ports()).collect())
+}
+
+fn is_gateway_port(port: &ServicePort<'_>) -> bool {
+    port.name().starts_with(GATEWAY_PORT_PREFIX)
+}
+
+fn with_gateway_ports(service: &Object, numbers: &BTreeSet<u16>) -> Object {
+    let old_ports = || Service::of(service).spec().ports();
+    let is_wanted =
+        |port: &ServicePort<'_>| u16::try_from(port.port()).is_ok_and(|number| numbers.contains(&number));
+    let mut ports: Vec<Value> =
+        old_ports().filter(|port| !is_gateway_port(port) || is_wanted(port)).map(Value::from).collect();
+
+    for &number in numbers {
+        if old_ports().all(|port| port.port() != i64::from(number)) {
+            let name = format!("{GATEWAY_PORT_PREFIX}{number}");
+            ports.push(json!({"name": name, "port": number, "targetPort": number, "protocol": "TCP"}));
+        }
+    }
+
+    let mut updated = service.clone();
+    Service::edit(&mut updated).spec().ports().set_json(Value::Array(ports));
+    updated
+}
+
+/// The ports on which the nodes listen for the Service.
+fn endpoint_ports(service: &Object) -> Vec<Value> {
+    let gateway_ports = Service::of(service).spec().ports().filter(is_gateway_port);
+    let gateway_ports =
+        gateway_ports.map(|port| json!({"name": port.name(), "port": port.port(), "protocol": "TCP"}));
+    ports().into_iter().chain(gateway_ports).collect()
+}
+
 fn new_service(cx: &Context<'_>) -> Value {
     let address = cx.network.ingress_address();
     let spec = json!({
@@ -167,12 +239,14 @@ fn set_endpoints(cx: &Context<'_>, service: &Object, listeners: &[(&str, &str)],
     let key = ObjectKey::new(EndpointSlice::KIND, SERVICE.0, SERVICE.1);
 
     match cx.cached(&key) {
-        Some(cached) => step.put_changed(&key, cached, with_endpoints(cached, ports(), ready_endpoints)),
+        Some(cached) => {
+            step.put_changed(&key, cached, with_endpoints(cached, endpoint_ports(service), ready_endpoints))
+        }
         None if service.is_deleting() => {}
         None => {
             let owner = json!({"apiVersion": "v1", "kind": "Service", "name": SERVICE.1, "uid": service.uid(), "controller": true});
             let metadata = json!({"name": SERVICE.1, "labels": {endpoints::SERVICE: SERVICE.1}, "ownerReferences": [owner]});
-            let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": ready_endpoints, "ports": ports()});
+            let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": ready_endpoints, "ports": endpoint_ports(service)});
             create(cx, EndpointSlice::KIND, SERVICE.0, slice, step);
         }
     }

@@ -33,7 +33,7 @@ pub mod forecast;
 mod garbage;
 pub mod health;
 pub mod ingress_hosts;
-mod ingresses;
+pub mod ingresses;
 mod job;
 mod key;
 mod lost_pods;

@@ -6,6 +6,7 @@ mod volumes;
 use std::collections::{BTreeSet, VecDeque};
 
 use api::Object;
+use api::gateway::Resource;
 use api::kinds::Kind;
 use api::pod_security::Policy;
 use api::selector::LabelSelector;
@@ -177,6 +178,14 @@ pub fn on_change(
     let Some(cached) = after.or(before) else { return };
     for version in versions_of(before, after) {
         on_object_version(cache, key, version, queue);
+    }
+
+    // Gateways decide the ports of the proxy's Service. Their status changes with every route, and does not matter.
+    let generation = |version: Option<&Cached>| version.map(|cached| cached.object.generation());
+    if matches!(Resource::of(cached.kind), Some(Resource::Class | Resource::Gateway))
+        && generation(before) != generation(after)
+    {
+        queue.insert(Work::Ingresses);
     }
 
     match cached.kind.id() {

@@ -6,7 +6,7 @@ use raft_store::{Key, Op, Transaction, Value};
 use serde_json::json;
 
 use super::fixture::Fixture;
-use crate::ingress_hosts::{Hosts, LOCK, WITHHELD, hosts, withhold};
+use crate::ingress_hosts::{GatewayObjects, Hosts, LOCK, WITHHELD, hosts, withhold};
 
 const FOREIGN: &str = "example.com/other";
 
@@ -27,7 +27,8 @@ fn class(name: &str, controller: &str, is_default: bool) -> Object {
 
 /// The namespaces of the withheld Ingresses.
 fn withheld(ingresses: &[&Object], before: &[&Object], after: &[&Object]) -> String {
-    let marked = withhold(ingresses, before, after, |_, service| service == "external");
+    let marked =
+        withhold(ingresses, before, after, &GatewayObjects::default(), |_, service| service == "external");
     marked.iter().map(Object::namespace).collect::<Vec<_>>().join(" ")
 }
 
@@ -94,9 +95,13 @@ fn waiting_ingress_reserves_only_available_hosts() {
     let waiting_ingress = ingress("b", "edge", "*.test", 2);
     let new_ingress = ingress("a", "skein", "blog.test", 3);
 
-    assert_eq!(Hosts::new(&[&waiting_ingress], &[]).conflicts(&new_ingress, hosts(&new_ingress)).len(), 1);
+    let gateways = GatewayObjects::default();
+    assert_eq!(
+        Hosts::new(&[&waiting_ingress], &[], &gateways).conflicts(&new_ingress, hosts(&new_ingress)).len(),
+        1
+    );
     assert!(
-        Hosts::new(&[&served_ingress, &waiting_ingress], &[])
+        Hosts::new(&[&served_ingress, &waiting_ingress], &[], &gateways)
             .conflicts(&new_ingress, hosts(&new_ingress))
             .is_empty()
     );

@@ -302,8 +302,9 @@ async fn check_address(cluster: &Cluster) -> Option<Finding> {
 }
 
 fn has_ingress(view: &raft_store::View) -> bool {
-    let prefix = api::kinds::Kind::by_name("Ingress").map(|kind| api::keys::prefix(kind, None));
-    prefix.is_some_and(|prefix| view.prefix(prefix.as_bytes(), None).next().is_some())
+    let kinds = [api::typed::Ingress::KIND, api::gateway::Resource::Gateway.kind()];
+    let prefixes = kinds.map(|kind| api::keys::prefix(kind, None));
+    prefixes.iter().any(|prefix| view.prefix(prefix.as_bytes(), None).next().is_some())
 }
 
 /// With `only_healthy`, omits nodes that are known to be down, which a new node need not report.

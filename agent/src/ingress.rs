@@ -1,25 +1,31 @@
-//! Drives this node's Ingress proxy: configures it from Ingresses, Secrets and endpoints, opens its ports and
-//! records events. On the leader, [`acme`] issues and renews the certificates.
+//! Drives this node's proxy: configures it from Ingresses, Gateways, routes, Secrets and endpoints, opens its ports
+//! and records events. The leader also writes the status of the Gateway API's objects, and [`acme`] issues certificates.
 //!
-//! The proxy runs only while an Ingress exists, and opens its ports only once it has a routing table.
+//! The proxy runs only while an Ingress or a Gateway exists, and opens its ports only once it has a routing table.
 
 pub(crate) mod acme;
+mod auth_servers;
 mod backends;
+mod changes;
+pub(crate) mod gateways;
 mod groups;
+mod member;
 pub(crate) mod ports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::gateway::Resource;
 use api::ingress::proxies::TrustedProxies;
 use api::kinds::Kind;
 use api::network::SETTINGS_NAMESPACE;
-use api::typed::{EndpointSlice, Ingress, IngressClass, Namespace, Node, Secret, Service};
+use api::typed::{ConfigMap, EndpointSlice, Ingress, IngressClass, Namespace, Node, Secret, Service};
 use api::{Object, ingress};
-use control::ingress_hosts;
-use raft_store::View;
+use control::{ingress_hosts, ingresses};
+use raft_store::{Epoch, View};
 
+use crate::clock::spawn;
 use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::members::lifecycle::Lifecycle;
@@ -28,14 +34,17 @@ use crate::network::ingress_state::{IngressState, Listening};
 use crate::network::paths::Paths;
 use crate::objects::Objects;
 use crate::objects::sealed::Cipher;
+use crate::store::get;
 use crate::store::object_cache::{Key, ObjectCache};
+use gateways::statuses::{self, StatusQueue, Surroundings};
 use groups::{Groups, Update};
+use member::Member;
 use ports::Ports;
 
 /// Interval for retrying a port that is in use, or loading the keys of Secrets.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A warning event: the key of an Ingress, a reason and a message.
+/// A warning event: the key of an Ingress, a route or a listener, a reason and a message.
 type Fault = (Key, &'static str, String);
 
 /// The Ingresses and their classes, updated from view to view.
@@ -70,9 +79,7 @@ impl Ingresses {
     }
 
     fn served(&self, key: &Key) -> Option<&Object> {
-        self.objects.get(key).filter(|object| {
-            ingress_hosts::is_served(object, self.classes.values()) && !ingress::is_canary(object)
-        })
+        self.objects.get(key).filter(|object| ingress_hosts::is_served(object, self.classes.values()))
     }
 
     /// The reason and message for an Ingress that no controller serves.
@@ -85,9 +92,10 @@ impl Ingresses {
         }
     }
 
-    /// The oldest first.
+    /// The oldest first, without canaries.
     fn all_served(&self) -> Vec<&Object> {
         let mut served: Vec<_> = self.objects.entries().filter_map(|(key, _)| self.served(key)).collect();
+        served.retain(|object| !ingress::is_canary(object));
         served.sort_by_key(|object| object.meta().creation_timestamp().as_str());
         served
     }
@@ -130,6 +138,11 @@ struct Driver {
     ports: Ports,
     /// For how many rounds each fault has existed.
     fault_ages: BTreeMap<Fault, u32>,
+    statuses: Arc<StatusQueue>,
+    /// The epoch in which this node has last queued statuses, and the addresses that they showed.
+    status_epoch: Option<Epoch>,
+    status_addresses: Vec<String>,
+    listening_nodes: ObjectCache<String>,
 }
 
 /// Runs until the process ends.
@@ -143,9 +156,17 @@ pub async fn run(
     cluster.store.startup_view().await;
     crate::network::encryption::wait_for_routes(&cluster).await;
 
-    let kinds = [Service::KIND, EndpointSlice::KIND, Node::KIND, Secret::KIND, Namespace::KIND];
-    let mut changes = cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&kinds);
+    let kinds =
+        [Service::KIND, EndpointSlice::KIND, Node::KIND, Secret::KIND, ConfigMap::KIND, Namespace::KIND];
+    let changes =
+        cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&kinds).kinds(&auth_servers::KINDS);
+    let mut changes = changes.kinds(&Resource::ALL.map(Resource::kind)).membership();
+    let mut leadership = cluster.store.leadership();
     let mut suspects = paths.avoided_nodes.clone();
+
+    let statuses = Arc::new(StatusQueue::default());
+    spawn(statuses::write(cluster.store.clone(), statuses.clone()));
+
     let groups = Groups::new();
     let settings = ObjectCache::of(Namespace::KIND, trusted_proxies);
     let mut driver = Driver {
@@ -159,6 +180,12 @@ pub async fn run(
         cipher: Cipher::default(),
         ports: Ports::default(),
         fault_ages: BTreeMap::new(),
+        statuses,
+        status_epoch: None,
+        status_addresses: Vec::new(),
+        listening_nodes: ObjectCache::of(Node::KIND, |node| {
+            ingresses::listening_address(node).map(String::from)
+        }),
     };
 
     let mut rounds = tokio::time::interval(ROUND_INTERVAL);
@@ -168,10 +195,12 @@ pub async fn run(
     loop {
         driver.follow(&changes.view(), std::mem::take(&mut is_round)).await;
         let has_ingresses = driver.groups.ingresses.objects.values().next().is_some();
+        let has_routes = has_ingresses || !driver.groups.is_empty();
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             changed = suspects.changed() => if changed.is_err() { return },
-            _ = rounds.tick(), if has_ingresses => is_round = true,
+            changed = leadership.changed() => if changed.is_err() { return },
+            _ = rounds.tick(), if has_routes => is_round = true,
         }
     }
 }
@@ -189,8 +218,14 @@ impl Driver {
         }
 
         let was_running = self.ports.proxy().is_some();
+        let gateway_ports = || self.groups.gateways.ports().map(|(port, _)| port).collect();
         let must_toggle_ports = (has_rebuilt || is_round)
-            && self.ports.set_wanted(&self.cluster, &self.lifecycle, !self.groups.is_empty());
+            && self.ports.set_wanted(
+                &self.cluster,
+                &self.lifecycle,
+                !self.groups.is_empty(),
+                gateway_ports(),
+            );
         self.configure(view, !was_running && self.ports.proxy().is_some());
 
         if must_toggle_ports || is_round {
@@ -198,9 +233,40 @@ impl Driver {
             self.ingress.send_if_modified(|current| current.replace(state.clone()) != Some(state));
         }
 
+        self.queue_statuses(view);
+
         if is_round {
             self.report_faults();
         }
+    }
+
+    /// On the leader, hands the changed statuses of the Gateway API's objects to their writer.
+    fn queue_statuses(&mut self, view: &View) {
+        let Groups { gateways, certificate_errors, .. } = &mut self.groups;
+        let epoch = self.cluster.store.leadership().borrow().epoch;
+        let is_new_epoch = std::mem::replace(&mut self.status_epoch, epoch) != epoch;
+        if epoch.is_none() {
+            return gateways.discard_outdated_statuses();
+        }
+
+        if is_new_epoch {
+            gateways.outdate_all_statuses();
+        }
+
+        if gateways.has_any() {
+            self.listening_nodes.advance_to(view, |_, _, _| {});
+            let service = get(view, Service::KIND, ingress::SERVICE.0, ingress::SERVICE.1);
+            let node_addresses = self.listening_nodes.values().map(String::as_str);
+            let addresses = ingresses::published_addresses(service.as_ref(), node_addresses);
+
+            if addresses != self.status_addresses {
+                self.status_addresses = addresses;
+                gateways.outdate_shared_statuses();
+            }
+        }
+
+        let surroundings = Surroundings { view, addresses: &self.status_addresses, certificate_errors };
+        self.statuses.push(gateways.take_outdated_statuses(&surroundings));
     }
 
     /// Passes the changes to the proxy, or everything if it has just started.
@@ -239,7 +305,10 @@ impl Driver {
         let is_leader = self.cluster.store.leadership().borrow().epoch.is_some();
         let mut faults = BTreeSet::<Fault>::new();
         let for_all_served = |reason, message: &String| {
-            self.groups.served().map(|key| (key.clone(), reason, message.clone())).collect::<Vec<_>>()
+            self.groups
+                .served_ingresses()
+                .map(|key| (key.clone(), reason, message.clone()))
+                .collect::<Vec<_>>()
         };
 
         if is_leader {
@@ -256,6 +325,12 @@ impl Driver {
             faults.extend(for_all_served("PortTaken", message));
         }
 
+        for (port, listener) in self.groups.gateways.ports() {
+            if let Some(message) = self.ports.taken_ports.get(&port) {
+                faults.insert((listener.clone(), "PortTaken", message.clone()));
+            }
+        }
+
         self.fault_ages = faults
             .into_iter()
             .map(|fault| {
@@ -265,8 +340,9 @@ impl Driver {
 
         // A fault is reported in its second round, and again each time its age wraps around.
         for ((key, reason, message), _) in self.fault_ages.iter().filter(|(_, age)| **age == 1) {
-            if let Some(ingress) = self.groups.ingresses.objects.get(key) {
-                Report::warning(Ingress::KIND, ingress, reason, message).send_in_background(&self.cluster);
+            let ingress = self.groups.ingresses.objects.get(key).map(Member::Ingress);
+            if let Some((kind, object)) = ingress.or_else(|| self.groups.member(key)).map(Member::subject) {
+                Report::warning(kind, &object, reason, message).send_in_background(&self.cluster);
             }
         }
     }

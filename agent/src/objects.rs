@@ -15,6 +15,7 @@ mod daemon_set;
 mod definition;
 pub(crate) mod delete;
 mod dns;
+mod gateway;
 pub(crate) mod guards;
 pub(crate) mod holds;
 pub(crate) mod image_records;

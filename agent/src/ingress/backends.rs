@@ -1,4 +1,4 @@
-//! Resolves Ingress backends to endpoints.
+//! Resolves the Services of routes to endpoints.
 //!
 //! As with Services, pods on dead nodes get no traffic, and terminating pods and pods on suspected nodes get it
 //! only if no others are left.
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::typed::{EndpointSlice, Node, Service, ServicePort};
 use api::{keys, typed};
 use control::health::Health;
-use ingress::{Backend, Endpoints, Protocol};
+use ingress::{Endpoints, Protocol};
 use raft_store::View;
 use serde_json::Value;
 
@@ -82,7 +82,11 @@ impl Backends {
     }
 
     /// The backend's endpoints, or why it can have none. Adds the keys of the Services that it reads to `read_keys`.
-    pub fn endpoints(&self, backend: &Backend, read_keys: &mut BTreeSet<Key>) -> Result<Endpoints, String> {
+    pub fn endpoints(
+        &self,
+        backend: &ingress::ServicePort,
+        read_keys: &mut BTreeSet<Key>,
+    ) -> Result<Endpoints, String> {
         let (mut key, mut port, external_name) =
             self.service_port(&backend.namespace, &backend.service, &backend.port, read_keys)?;
         let protocol =
@@ -95,7 +99,7 @@ impl Backends {
             let Some((name, namespace)) = cluster_name.and_then(|cluster_name| cluster_name.split_once('.'))
             else {
                 let ready = number.parse().map(|number| (external_name.into(), number)).into_iter().collect();
-                return Ok(Endpoints { protocol, ready, lost: Vec::new() });
+                return Ok(Endpoints { protocol, ready, ..Endpoints::default() });
             };
 
             (key, port, _) = self.service_port(namespace, name, &number, read_keys)?;
@@ -103,11 +107,7 @@ impl Backends {
 
         let mut tiers: BTreeMap<Tier, Vec<(String, u16)>> = BTreeMap::new();
         let mut lost = Vec::new();
-        let slices = self
-            .slices_by_service
-            .range((key.clone(), Key::new())..)
-            .take_while(|(service, _)| *service == key);
-        for slice in slices.filter_map(|(_, key)| self.slices.get(key)) {
+        for slice in self.slice_keys(key).filter_map(|key| self.slices.get(key)) {
             let Some((_, number)) = slice.ports.iter().find(|(name, _)| name == port.name()) else {
                 continue;
             };
@@ -130,7 +130,13 @@ impl Backends {
         tiers.remove(&Tier::Terminating);
         lost.extend(tiers.into_values().flatten());
 
-        Ok(Endpoints { protocol, ready, lost })
+        Ok(Endpoints { protocol, ready, lost, reach: None })
+    }
+
+    /// The keys of a Service's EndpointSlices.
+    pub fn slice_keys(&self, service: Key) -> impl Iterator<Item = &Key> {
+        let pairs = self.slices_by_service.range((service.clone(), Key::new())..);
+        pairs.take_while(move |(other, _)| *other == service).map(|(_, slice)| slice)
     }
 
     /// The Service's key, the port and the external name. A Service with an external name need not list the port.

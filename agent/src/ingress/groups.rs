@@ -1,5 +1,5 @@
-//! Plans the proxy's routes in groups: the Ingresses that are connected by shared hosts. A change rebuilds only the
-//! groups that it touches, and a change of endpoints does not parse their Ingresses again.
+//! Plans the proxy's routes in groups: the Ingresses, routes and listeners that are connected by shared hosts. A change
+//! rebuilds only the groups that it touches, and a change of endpoints does not parse their members again.
 
 #[cfg(test)]
 mod tests;
@@ -7,12 +7,17 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ::ingress::{Endpoints, Routes};
-use api::typed::Secret;
-use api::{Object, ingress, keys};
-use raft_store::{Revision, View};
+use api::keys;
+use api::kinds::Kind;
+use api::typed::{ConfigMap, Pod, Secret};
+use ingress::{Backend, Endpoints, Routes, ingresses};
+use raft_store::View;
 
+use super::auth_servers::{self, REACH_KEY};
 use super::backends::Backends;
+use super::changes::{Cursor, Readers};
+use super::gateways::Gateways;
+use super::member::Member;
 use super::{Fault, Ingresses};
 use crate::objects::sealed::Cipher;
 use crate::store::object_cache::Key;
@@ -21,17 +26,20 @@ type GroupId = u64;
 
 #[derive(Default)]
 struct Group {
-    /// The keys of its Ingresses, the oldest first.
+    /// The keys of its members, in their order.
     members: Vec<Key>,
     routes: Arc<Routes>,
-    /// For each backend, the key of its Ingress.
+    /// For each backend, the key of its member.
     owners: Vec<Key>,
-    /// What `routes` depends on: its Ingresses, their Secrets and their hosts.
+    /// What `routes` depends on: its members, their Secrets and ConfigMaps, and their hosts.
     inputs: BTreeSet<Key>,
     /// What the endpoints depend on.
-    services: BTreeSet<Key>,
+    endpoint_inputs: BTreeSet<Key>,
     faults: Vec<Fault>,
     missing_backends: Vec<Fault>,
+    /// For each listener with an unusable certificate, the reason.
+    certificate_errors: Vec<(Key, String)>,
+    has_undecrypted_secret: bool,
 }
 
 /// The arguments of `Proxy::update`.
@@ -43,16 +51,19 @@ pub struct Update {
 
 pub struct Groups {
     pub ingresses: Ingresses,
+    pub gateways: Gateways,
     pub backends: Backends,
     groups: BTreeMap<GroupId, Group>,
     next_id: GroupId,
-    /// The inputs and Services of all groups.
-    readers: BTreeSet<(Key, GroupId)>,
+    /// By the inputs and the endpoint inputs of all groups.
+    readers: Readers<GroupId>,
     /// The groups with a Secret that could not be decrypted.
     locked: BTreeSet<GroupId>,
     /// The faults of Ingresses that no controller serves.
     unserved: BTreeMap<Key, Fault>,
-    seen_revision: Option<Revision>,
+    /// Those of all groups.
+    pub certificate_errors: BTreeMap<Key, String>,
+    cursor: Cursor,
     /// What the next [`Update`] has to remove, and to add.
     removed: Vec<Arc<Routes>>,
     unpublished: BTreeSet<GroupId>,
@@ -61,21 +72,23 @@ pub struct Groups {
 }
 
 /// Hosts are indexed together with the store's keys.
-fn host_keys(ingress: &Object) -> impl Iterator<Item = Key> {
-    Routes::hosts_of(ingress).into_iter().map(|host| format!("host:{host}").into())
+fn host_keys(member: Member<'_>) -> impl Iterator<Item = Key> + use<> {
+    member.host_keys().into_iter().map(|host| format!("host:{host}").into())
 }
 
 impl Groups {
     pub fn new() -> Groups {
         Groups {
             ingresses: Ingresses::matching(|_| true),
+            gateways: Gateways::new(),
             backends: Backends::default(),
             groups: BTreeMap::new(),
             next_id: 0,
-            readers: BTreeSet::new(),
+            readers: Readers::default(),
             locked: BTreeSet::new(),
             unserved: BTreeMap::new(),
-            seen_revision: None,
+            certificate_errors: BTreeMap::new(),
+            cursor: Cursor::default(),
             removed: Vec::new(),
             unpublished: BTreeSet::new(),
             has_new_health: false,
@@ -91,8 +104,9 @@ impl Groups {
     }
 
     /// The keys of the Ingresses that the proxy serves.
-    pub fn served(&self) -> impl Iterator<Item = &Key> {
-        self.groups.values().flat_map(|group| &group.members)
+    pub fn served_ingresses(&self) -> impl Iterator<Item = &Key> {
+        let members = self.groups.values().flat_map(|group| &group.members);
+        members.filter(|key| self.ingresses.served(key).is_some())
     }
 
     pub fn faults(&self) -> impl Iterator<Item = &Fault> {
@@ -101,26 +115,31 @@ impl Groups {
         of_groups.chain(self.unserved.values())
     }
 
-    fn readers_of(&self, key: &Key) -> impl Iterator<Item = GroupId> + use<'_> {
-        self.readers.range((key.clone(), 0)..=(key.clone(), GroupId::MAX)).map(|(_, id)| *id)
+    /// `None` unless the proxy serves it.
+    pub fn member(&self, key: &Key) -> Option<Member<'_>> {
+        let route = || self.gateways.route(key).map(Member::Route);
+        let listener =
+            || self.gateways.listener(key).map(|(gateway, listener)| Member::Listener(gateway, listener));
+        self.ingresses.served(key).map(Member::Ingress).or_else(route).or_else(listener)
     }
 
     /// Advances the routes to this view. Returns whether any were rebuilt.
     pub fn follow(&mut self, view: &View, cipher: &Cipher) -> bool {
         let mut changed_keys = self.ingresses.follow(view);
-        let mut stale_groups = self.groups_with_changed_secrets(view);
-        stale_groups.extend(changed_keys.iter().flat_map(|key| self.readers_of(key)));
-
-        changed_keys.retain(|key| {
+        for key in &changed_keys {
             match self.ingresses.unserved_reason(key) {
                 Some((reason, message)) => self.unserved.insert(key.clone(), (key.clone(), reason, message)),
                 None => self.unserved.remove(key),
             };
-            self.ingresses.served(key).is_some()
-        });
+        }
+        changed_keys.append(&mut self.gateways.follow(view));
 
-        let hosts = changed_keys.iter().filter_map(|key| self.ingresses.served(key)).flat_map(host_keys);
-        stale_groups.extend(hosts.flat_map(|host| self.readers_of(&host)));
+        let mut stale_groups = self.follow_inputs(view);
+        stale_groups.extend(changed_keys.iter().flat_map(|key| self.readers.of(key)));
+        changed_keys.retain(|key| self.member(key).is_some());
+
+        let hosts = changed_keys.iter().filter_map(|key| self.member(key)).flat_map(host_keys);
+        stale_groups.extend(hosts.flat_map(|host| self.readers.of(&host)));
 
         let has_changed = !stale_groups.is_empty() || !changed_keys.is_empty();
         self.rebuild(stale_groups, changed_keys, view, cipher);
@@ -132,22 +151,46 @@ impl Groups {
         self.rebuild(self.locked.clone(), BTreeSet::new(), view, cipher);
     }
 
-    fn groups_with_changed_secrets(&mut self, view: &View) -> BTreeSet<GroupId> {
-        let previous_revision = self
-            .seen_revision
-            .replace(view.revision())
-            .filter(|previous_revision| *previous_revision <= view.revision());
-        let Some(Ok(changes)) = previous_revision.map(|previous_revision| view.changes(previous_revision))
-        else {
+    /// Returns the groups with a changed Secret or ConfigMap, and marks those whose authentication servers must be
+    /// checked again.
+    fn follow_inputs(&mut self, view: &View) -> BTreeSet<GroupId> {
+        let Some(changed_keys) = self.cursor.advance(view) else {
             return self.groups.keys().copied().collect();
         };
+        if self.groups.is_empty() {
+            return BTreeSet::new();
+        }
 
-        let prefix = keys::prefix(Secret::KIND, None);
-        let secrets = changes.map(|change| change.key()).filter(|key| key.starts_with(prefix.as_bytes()));
-        secrets.flat_map(|key| self.readers_of(&key.to_vec())).collect()
+        let prefixes =
+            |kinds: &[&Kind]| kinds.iter().map(|kind| keys::prefix(kind, None)).collect::<Vec<_>>();
+        let is_among = |prefixes: &[String], key: &[u8]| {
+            prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+        };
+        let route_inputs = prefixes(&[Secret::KIND, ConfigMap::KIND]);
+        let reach_inputs = prefixes(&auth_servers::KINDS);
+        let pods = prefixes(&[Pod::KIND]);
+        let proxy_service = auth_servers::proxy_service_key();
+
+        let mut stale_groups = BTreeSet::new();
+        let mut has_new_reach = false;
+        for key in changed_keys {
+            if is_among(&route_inputs, key) {
+                stale_groups.extend(self.readers.of(key));
+            } else if is_among(&pods, key) {
+                self.unpublished.extend(self.readers.of(key));
+            } else {
+                has_new_reach |= is_among(&reach_inputs, key) || key == proxy_service.as_bytes();
+            }
+        }
+
+        if has_new_reach {
+            self.unpublished.extend(self.readers.of(REACH_KEY));
+        }
+
+        stale_groups
     }
 
-    /// Dissolves groups, and forms new ones of their Ingresses and of `ungrouped`, which share no host with any other group.
+    /// Dissolves groups, and forms new ones of their members and of `ungrouped`, which share no host with any other group.
     fn rebuild(
         &mut self,
         stale_groups: BTreeSet<GroupId>,
@@ -157,27 +200,38 @@ impl Groups {
     ) {
         for id in stale_groups {
             let Some(group) = self.groups.remove(&id) else { continue };
-            for key in group.inputs.into_iter().chain(group.services) {
-                self.readers.remove(&(key, id));
-            }
-
+            self.readers.remove(&id, group.inputs.into_iter().chain(group.endpoint_inputs));
             self.locked.remove(&id);
             self.unpublished.remove(&id);
             self.removed.push(group.routes);
             ungrouped.extend(group.members);
+
+            for (listener, _) in group.certificate_errors {
+                self.certificate_errors.remove(&listener);
+                self.gateways.outdate_listener_status(&listener);
+            }
         }
 
-        let served = ungrouped.into_iter().filter_map(|key| Some((self.ingresses.served(&key)?, key)));
-        for members in connected_components(served.collect()) {
-            let (group, is_locked) = Group::of(members, view, cipher);
+        let members = ungrouped.into_iter().filter_map(|key| Some((self.member(&key)?, key)));
+        let components = connected_components(members.collect()).into_iter();
+        let new_groups: Vec<Group> = components.map(|members| Group::of(members, view, cipher)).collect();
+
+        for group in new_groups {
             let id = self.next_id;
-            self.readers.extend(group.inputs.iter().map(|key| (key.clone(), id)));
-            if is_locked {
+            self.next_id += 1;
+            self.readers.add(&id, &group.inputs);
+            self.unpublished.insert(id);
+
+            if group.has_undecrypted_secret {
                 self.locked.insert(id);
             }
-            self.unpublished.insert(id);
+
+            for (listener, error) in &group.certificate_errors {
+                self.certificate_errors.insert(listener.clone(), error.clone());
+                self.gateways.outdate_listener_status(listener);
+            }
+
             self.groups.insert(id, group);
-            self.next_id += 1;
         }
     }
 
@@ -189,13 +243,11 @@ impl Groups {
 
     /// Advances the endpoints to this view, and returns what has changed since the last call.
     pub fn update(&mut self, view: &View, suspected: BTreeSet<String>) -> Update {
-        // Without Ingresses, Services are not read.
+        // Without routes, Services are not read.
         if !self.groups.is_empty() {
             match self.backends.follow(view, suspected) {
                 Some(services) => {
-                    let affected_groups: Vec<GroupId> =
-                        services.iter().flat_map(|key| self.readers_of(key)).collect();
-                    self.unpublished.extend(affected_groups);
+                    self.unpublished.extend(services.iter().flat_map(|key| self.readers.of(key)))
                 }
                 None => self.republish(),
             }
@@ -204,40 +256,27 @@ impl Groups {
         let mut update = Update { removed: std::mem::take(&mut self.removed), added: Vec::new() };
         for id in std::mem::take(&mut self.unpublished) {
             let Some(group) = self.groups.get_mut(&id) else { continue };
-            for key in std::mem::take(&mut group.services) {
-                self.readers.remove(&(key, id));
-            }
-            group.missing_backends.clear();
+            self.readers.remove(&id, std::mem::take(&mut group.endpoint_inputs));
 
-            let mut endpoints = Vec::new();
-            for (backend, owner) in group.routes.backends.iter().zip(&group.owners) {
-                match self.backends.endpoints(backend, &mut group.services) {
-                    Ok(backend_endpoints) => endpoints.push(backend_endpoints),
-                    Err(message) => {
-                        group.missing_backends.push((owner.clone(), "NoBackend", message));
-                        endpoints.push(Endpoints::default());
-                    }
-                }
-            }
-
+            let endpoints = group.resolve_backends(&self.backends, view);
             update.added.push((group.routes.clone(), endpoints));
-            self.readers.extend(group.services.iter().map(|key| (key.clone(), id)));
+            self.readers.add(&id, &group.endpoint_inputs);
         }
 
         update
     }
 }
 
-/// Partitions Ingresses so that those which share a host are together, the oldest first.
-fn connected_components(ingresses: Vec<(&Object, Key)>) -> Vec<Vec<(&Object, Key)>> {
+/// Partitions members so that those which share a host are together, in their order.
+fn connected_components(members: Vec<(Member<'_>, Key)>) -> Vec<Vec<(Member<'_>, Key)>> {
     let mut indexes_by_host: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
-    for (index, (object, _)) in ingresses.iter().enumerate() {
-        for host in host_keys(object) {
+    for (index, (member, _)) in members.iter().enumerate() {
+        for host in host_keys(*member) {
             indexes_by_host.entry(host).or_default().push(index);
         }
     }
 
-    let mut unvisited = ingresses.into_iter().map(Some).collect::<Vec<_>>();
+    let mut unvisited = members.into_iter().map(Some).collect::<Vec<_>>();
     let mut components = Vec::new();
     for first in 0..unvisited.len() {
         let mut component = Vec::new();
@@ -248,8 +287,7 @@ fn connected_components(ingresses: Vec<(&Object, Key)>) -> Vec<Vec<(&Object, Key
             component.push(member);
         }
 
-        component
-            .sort_by_cached_key(|(object, key)| (object.meta().creation_timestamp().as_str(), key.clone()));
+        component.sort_by_cached_key(|(member, key)| (member.order(), key.clone()));
         if !component.is_empty() {
             components.push(component);
         }
@@ -259,59 +297,93 @@ fn connected_components(ingresses: Vec<(&Object, Key)>) -> Vec<Vec<(&Object, Key
 }
 
 impl Group {
-    /// Also returns whether a Secret could not be decrypted.
-    fn of(members: Vec<(&Object, Key)>, view: &View, cipher: &Cipher) -> (Group, bool) {
-        let mut group = Group::default();
+    fn of(members: Vec<(Member<'_>, Key)>, view: &View, cipher: &Cipher) -> Group {
+        let mut group = Group { faults: shared_hosts(&members), ..Group::default() };
         let mut routes = Routes::default();
-        let mut is_locked = false;
-        for (ingress, key) in &members {
-            let faults = routes.add(ingress, &mut |namespace, name| {
-                let key = keys::object(Secret::KIND, namespace, name).into_bytes();
+
+        for (member, key) in members {
+            let mut lookup = |kind: &Kind, namespace: &str, name: &str| {
+                let key = keys::object(kind, namespace, name).into_bytes();
                 let entry = view.get(&key);
                 group.inputs.insert(key);
-                is_locked |= entry.is_some() && (cipher.is_empty() || cipher.is_outdated(view));
 
-                cipher
-                    .read(entry.ok_or_else(|| format!("Secret {name} not found in namespace {namespace}"))?)
-                    .map_err(|error| error.to_string())
-            });
+                let entry = entry
+                    .ok_or_else(|| format!("{} {name} not found in namespace {namespace}", kind.kind))?;
+                group.has_undecrypted_secret |=
+                    kind == Secret::KIND && (cipher.is_empty() || cipher.is_outdated(view));
+                cipher.read(entry).map_err(|error| error.to_string())
+            };
 
-            group.faults.extend(faults.into_iter().map(|fault| (key.clone(), "Invalid", fault)));
+            match member {
+                Member::Ingress(object) => {
+                    let problems = ingresses::add(&mut routes, object, &mut lookup);
+                    group
+                        .faults
+                        .extend(problems.into_iter().map(|problem| (key.clone(), "Invalid", problem)));
+                }
+                Member::Route(plan) => plan.add_to(&mut routes),
+                Member::Listener(_, plan) => {
+                    if let Err(error) = plan.add_certificates(&mut routes, &mut lookup) {
+                        group.certificate_errors.push((key.clone(), error));
+                    }
+                }
+            }
+
             group.owners.resize(routes.backends.len(), key.clone());
-            group.inputs.extend(host_keys(ingress).chain([key.clone()]));
+            group.inputs.extend(host_keys(member).chain([key.clone()]));
+            group.members.push(key);
         }
 
-        group.faults.extend(shared_hosts(&members));
+        group.routes = routes.into();
+        group
+    }
 
-        (
-            Group {
-                routes: routes.into(),
-                members: members.into_iter().map(|(_, key)| key).collect(),
-                ..group
-            },
-            is_locked,
-        )
+    fn resolve_backends(&mut self, backends: &Backends, view: &View) -> Vec<Endpoints> {
+        self.missing_backends.clear();
+
+        let mut all_endpoints = Vec::new();
+        for (backend, owner) in self.routes.backends.iter().zip(&self.owners) {
+            let endpoints = match backend {
+                Backend::Service(port) => backends.endpoints(port, &mut self.endpoint_inputs),
+                Backend::Auth(server) => {
+                    auth_servers::endpoints(server, backends, view, &mut self.endpoint_inputs)
+                }
+            };
+
+            all_endpoints.push(endpoints.unwrap_or_else(|message| {
+                self.missing_backends.push((owner.clone(), "NoBackend", message));
+                Endpoints::default()
+            }));
+        }
+
+        all_endpoints
     }
 }
 
-/// A fault for each Ingress that shares a host with another namespace.
-fn shared_hosts(ingresses: &[(&Object, Key)]) -> Vec<Fault> {
-    let mut users: BTreeMap<&str, Vec<&(&Object, Key)>> = BTreeMap::new();
-    for member in ingresses {
-        for host in ingress::hosts(member.0) {
-            users.entry(host).or_default().push(member);
+/// A fault for each member that shares a host with another namespace.
+fn shared_hosts(members: &[(Member<'_>, Key)]) -> Vec<Fault> {
+    let mut users_by_host: BTreeMap<&str, Vec<&(Member<'_>, Key)>> = BTreeMap::new();
+    for user in members {
+        for host in user.0.routed_hosts() {
+            users_by_host.entry(host).or_default().push(user);
         }
     }
 
-    users.retain(|_, users| users.iter().any(|(member, _)| member.namespace() != users[0].0.namespace()));
-    let faults = users.iter().flat_map(|(host, users)| {
-        users.iter().filter_map(move |(member, key)| {
-            let (foreign_ingress, _) = users
-                .iter()
-                .find(|(foreign_ingress, _)| foreign_ingress.namespace() != member.namespace())?;
-            Some((key.clone(), "SharedHost", ingress::shared_host_warning(host, foreign_ingress)))
-        })
-    });
+    let mut faults = Vec::new();
+    for (host, users) in users_by_host {
+        // Routes share the hosts of a Gateway by design.
+        let has_ingress = users.iter().any(|(member, _)| matches!(member, Member::Ingress(_)));
+        let (first, _) = users[0];
+        let second =
+            users.iter().map(|(member, _)| member).find(|other| other.namespace() != first.namespace());
+        let (true, Some(second)) = (has_ingress, second) else { continue };
 
-    faults.collect()
+        for (member, key) in &users {
+            let foreign = if member.namespace() == first.namespace() { second } else { first };
+            let (kind, object) = foreign.subject();
+            faults.push((key.clone(), "SharedHost", api::ingress::shared_host_warning(host, kind, &object)));
+        }
+    }
+
+    faults
 }

@@ -1,8 +1,11 @@
-//! The Ingress proxy's resources on this node: its threads, two ports, its log file, and at most half of the
+//! The Ingress proxy's resources on this node: its threads, its ports, its log file, and at most half of the
 //! file descriptors.
 
+mod sockets;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
-use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,7 +14,7 @@ use std::time::Duration;
 use api::keys;
 use api::prefix::Ipv4Net;
 use api::typed::{self, Pod, PodPhase};
-use ingress::{Dialer, Proxy};
+use ingress::{Dialer, Port, Proxy};
 use nix::sys::resource::{Resource, getrlimit};
 use raft_store::View;
 use tokio::runtime::Runtime;
@@ -20,13 +23,13 @@ use tokio::task::JoinHandle;
 use super::acme;
 use crate::clock::{blocking, spawn};
 use crate::cluster::Cluster;
-use crate::config::PublishAddresses;
+use crate::config::{Ipv6Addresses, PublishAddresses};
 use crate::members::lifecycle::Lifecycle;
 use crate::network::ingress_state::Listening;
 use crate::pods::probing::tls;
 use crate::store::read_unversioned;
+use sockets::Sockets;
 
-const PORTS: [u16; 2] = [80, 443];
 const MAX_CLIENTS: u64 = 65_536;
 /// Below the data directory. When it is full it becomes `access.log.1`.
 const ACCESS_LOG: &str = "access.log";
@@ -36,37 +39,55 @@ const LOG_FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub struct Ports {
     is_wanted: bool,
-    /// The addresses on which the ports answer, if not on all.
+    /// The IPv4 addresses on which the ports answer, if not on all.
     restricted_to: Option<Vec<Ipv4Net>>,
+    ipv6_addresses: Option<Ipv6Addresses>,
     /// Started for the first Ingress, on a separate runtime so that its load cannot delay the agent.
     running: Option<(Arc<Proxy>, &'static Runtime)>,
-    listener_tasks: [Option<JoinHandle<io::Result<()>>>; 2],
+    /// The ports of the Gateways' listeners.
+    gateway_ports: BTreeSet<Port>,
+    listener_tasks: BTreeMap<Port, JoinHandle<io::Result<()>>>,
+    /// For each port that cannot be opened, the reason.
+    pub taken_ports: BTreeMap<Port, String>,
 }
 
 impl Ports {
     /// Returns whether the ports have to be opened or closed.
-    pub fn set_wanted(&mut self, cluster: &Cluster, lifecycle: &Lifecycle, has_ingresses: bool) -> bool {
+    pub fn set_wanted(
+        &mut self,
+        cluster: &Cluster,
+        lifecycle: &Lifecycle,
+        has_routes: bool,
+        gateway_ports: BTreeSet<Port>,
+    ) -> bool {
+        let has_new_ports = self.gateway_ports != gateway_ports;
+        self.gateway_ports = gateway_ports;
+
         let was_wanted = self.is_wanted;
-        self.is_wanted = has_ingresses && cluster.config.is_ingress && !lifecycle.is_removed();
+        self.is_wanted = has_routes && cluster.config.is_ingress && !lifecycle.is_removed();
 
         if self.is_wanted && self.running.is_none() {
             self.restricted_to = allowed_ranges(cluster);
+            self.ipv6_addresses.clone_from(&cluster.config.ipv6_addresses);
             self.running = start(cluster)
                 .inspect_err(|error| tracing::error!(%error, "the Ingress proxy cannot start"))
                 .ok();
         }
 
-        was_wanted != self.is_wanted
+        has_new_ports || was_wanted != self.is_wanted
     }
 
     pub fn proxy(&self) -> Option<&Proxy> {
         self.running.as_ref().map(|(proxy, _)| &**proxy)
     }
 
-    /// Opens or closes the ports to match the desired state.
+    /// Opens or closes the ports to match the desired state. Only ports 80 and 443 decide the result, so that one
+    /// Gateway's port cannot take the node away from all others.
     pub fn open_or_close(&mut self, view: &View, node_name: &str) -> Listening {
+        self.taken_ports.clear();
+
         let (true, Some((proxy, runtime))) = (self.is_wanted, &self.running) else {
-            for listener_task in self.listener_tasks.iter_mut().filter_map(Option::take) {
+            for listener_task in std::mem::take(&mut self.listener_tasks).into_values() {
                 listener_task.abort();
             }
             return Listening::Unwanted;
@@ -75,32 +96,46 @@ impl Ports {
         proxy.sweep();
         let _runtime_guard = runtime.enter();
 
-        let mut state = Listening::Open;
-        for (listener_task, port) in self.listener_tasks.iter_mut().zip(PORTS) {
-            if listener_task.as_ref().is_some_and(|task| !task.is_finished()) {
+        let wanted_ports = &self.gateway_ports | &BTreeSet::from([Port::HTTP, Port::HTTPS]);
+        self.listener_tasks.retain(|port, listener_task| {
+            let is_wanted = wanted_ports.contains(port);
+            if !is_wanted {
+                listener_task.abort();
+            }
+            is_wanted && !listener_task.is_finished()
+        });
+
+        for port in wanted_ports {
+            if self.listener_tasks.contains_key(&port) {
                 continue;
             }
 
-            let bind_result = match host_port_user(view, node_name, port) {
+            let bind_result = match host_port_user(view, node_name, port.number) {
                 Some(pod) => Err(format!("pod {pod} uses it as a host port")),
-                None => bind(port, self.restricted_to.as_deref()).map_err(|error| {
-                    format!("{}; run 'ss -ltnp' to see which program uses it", error.kind())
-                }),
+                None => Sockets::bind(port, self.restricted_to.as_deref(), self.ipv6_addresses.as_ref())
+                    .map_err(|error| {
+                        format!("{}; run 'ss -ltnp' to see which program uses it", error.kind())
+                    }),
             };
 
             match bind_result {
-                Ok(listener) => {
-                    *listener_task = Some(spawn(ingress::serve(proxy.clone(), listener, port == 443)))
+                Ok(sockets) => {
+                    self.listener_tasks.insert(port, spawn(sockets.serve(proxy.clone())));
                 }
                 Err(cause) => {
-                    state = Listening::PortTaken(format!(
-                        "Port {port} on {node_name} will be served once it is free: {cause}"
-                    ))
+                    let message = format!(
+                        "Port {} on {node_name} will be served once it is free: {cause}",
+                        port.number
+                    );
+                    self.taken_ports.insert(port, message);
                 }
             }
         }
 
-        state
+        match self.taken_ports.get(&Port::HTTPS).or(self.taken_ports.get(&Port::HTTP)) {
+            Some(message) => Listening::PortTaken(message.clone()),
+            None => Listening::Open,
+        }
     }
 }
 
@@ -119,14 +154,6 @@ fn allowed_ranges(cluster: &Cluster) -> Option<Vec<Ipv4Net>> {
     }
 
     Some(ranges)
-}
-
-fn bind(port: u16, restricted_to: Option<&[Ipv4Net]>) -> io::Result<TcpListener> {
-    let listener = ingress::bind((Ipv4Addr::UNSPECIFIED, port).into())?;
-    if let Some(ranges) = restricted_to {
-        netfabric::listener::restrict(&listener, ranges)?;
-    }
-    Ok(listener)
 }
 
 /// A published port has no socket, but still receives the connections.

@@ -18,6 +18,7 @@ use raft_store::View;
 use serde_json::{Value, json};
 
 use crate::store::object_cache::{Key, ObjectCache};
+pub use rules::namespace_reach::{Clients, Server};
 use rules::{Peers, Policy, Ports, Rules};
 
 /// The labels of the namespace `ingress-nginx` while it does not exist.

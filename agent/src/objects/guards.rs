@@ -4,6 +4,7 @@
 //! beyond their roles (docs/security/multi-tenancy.md). They look only at what a write adds, so whatever is stored stays usable.
 
 mod bind;
+mod gateways;
 mod images;
 mod ingresses;
 mod issuers;
@@ -104,6 +105,7 @@ impl Objects {
         node_ports::check(caller, write)?;
         signing_requests::check(caller, write)?;
         platform::check(caller, write)?;
+        issuers::check_acme(caller, write)?;
         priority::warn(caller, write);
 
         // A creation compares its namespace anyway.
@@ -128,6 +130,7 @@ impl Objects {
         priority::check(caller, write)?;
         self.check_images(caller, write).await?;
 
+        let plan = gateways::check(caller, write, plan)?;
         ingresses::check(caller, write, plan)
     }
 }

@@ -7,7 +7,7 @@ use api::ingress::{self, REPLACES_TRAEFIK, TRAEFIK};
 use api::typed::{Certificate, Ingress, IngressClass, Issuer, Service};
 use api::{Kind, Object, keys};
 use control::features;
-use control::ingress_hosts::{self, LOCK};
+use control::ingress_hosts::{self, GatewayObjects, LOCK};
 use raft_store::View;
 
 use crate::store::{TransactionBuilder, list_shared, shared_object};
@@ -76,11 +76,18 @@ fn ingresses_to_withhold(class: &str, new: Option<&Object>, view: &View) -> Vec<
     new_classes.sort_by_key(|other| other.name());
 
     let ingresses = list_shared(view, Ingress::KIND, None);
-    ingress_hosts::withhold(&as_object_refs(&ingresses), &old_classes, &new_classes, |namespace, name| {
-        let service =
-            view.get(keys::object(Service::KIND, namespace, name).as_bytes()).and_then(shared_object);
-        service.is_some_and(|service| ingress_hosts::leaves_namespace(&service))
-    })
+    let gateways = GatewayObjects::read(view);
+    ingress_hosts::withhold(
+        &as_object_refs(&ingresses),
+        &old_classes,
+        &new_classes,
+        &gateways,
+        |namespace, name| {
+            let service =
+                view.get(keys::object(Service::KIND, namespace, name).as_bytes()).and_then(shared_object);
+            service.is_some_and(|service| ingress_hosts::leaves_namespace(&service))
+        },
+    )
 }
 
 /// Warns about the Ingresses that are not served with this class, whether or not it is stored yet.

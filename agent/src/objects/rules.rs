@@ -20,7 +20,9 @@ use super::ingress::{
 };
 use super::references::{self, Reference};
 use super::{Part, signing_requests};
-use super::{definition, dns, holds, namespace, network, pod, priority, replicated, secret, service};
+use super::{
+    definition, dns, gateway, holds, namespace, network, pod, priority, replicated, secret, service,
+};
 use crate::access::User;
 use crate::clock;
 use crate::store::TransactionBuilder;
@@ -99,13 +101,18 @@ const LISTED: Rules =
     Rules { allocate: |_, new, view, _| require_version(features::LISTED_KINDS, new, view), ..BASE };
 const LISTED_WITH_STATUS: Rules = Rules { prepare: |object| set_status(object, json!({})), ..LISTED };
 
+/// For the custom resources of the Gateway API.
+static GATEWAY_API: Rules =
+    Rules { allocate: |old, new, view, _| Ok(gateway::admit(old, new, view)), ..BASE };
+
 static RULES: [Rules; 47] = [
     Rules {
         kind: typed::CustomResourceDefinition::ID,
         prepare: definition::prepare,
         allocate: |old, new, view, random| {
-            require_upgraded_cluster(old, new, view, random)
-                .inspect(|_| definition::establish(old, new, view))
+            let plan = require_upgraded_cluster(old, new, view, random)?;
+            definition::establish(old, new, view);
+            Ok(gateway::request_class(old, new, view, plan))
         },
         warnings: |object, _, view| definition::warnings(object, view),
         on_terminating: |object, _, now| api::definitions::mark_terminating(object, &duration::rfc3339(now)),
@@ -117,7 +124,7 @@ static RULES: [Rules; 47] = [
         prepare: |object| set_status(object, json!({"loadBalancer": {}})),
         allocate: |old, new, view, _| Ok(admit_ingress(old, new, view)),
         warnings: |object, namespace, view| {
-            [ingress::Routes::problems_of(object.clone()), network::shared_hosts(object, namespace, view)]
+            [ingress::ingresses::problems_of(object.clone()), network::shared_hosts(object, namespace, view)]
                 .concat()
         },
         ..BASE
@@ -459,6 +466,10 @@ fn prepare_storage(object: &mut Object, finalizer: &str) {
 impl Rules {
     pub fn of(kind: &Kind) -> &'static Rules {
         let [specific_rules @ .., base] = &RULES;
+        if api::gateway::Resource::of(kind).is_some() {
+            return &GATEWAY_API;
+        }
+
         // A definition that is older than the built-in kind of its name keeps its own behavior.
         if kind.is_custom() && kind.group != api::definitions::CERT_MANAGER {
             return base;

@@ -1,5 +1,7 @@
 //! Parses a NetworkPolicy once, and selects the rules that apply to a pod.
 
+pub mod namespace_reach;
+
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

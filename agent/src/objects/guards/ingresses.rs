@@ -2,10 +2,14 @@
 //!
 //! The proxy runs on the node's network, so an ExternalName backend could reach any pod and the node's own ports.
 
+use std::collections::BTreeSet;
+
 use api::Object;
 use api::errors::{ApiError, Reason};
 use api::typed::{Endpoints, Ingress, IngressClass, Service};
-use control::ingress_hosts::{self, Conflict, Hosts, LOCK, backends, external_name, hosts};
+use control::ingress_hosts::{
+    self, Conflict, GatewayObjects, Host, Hosts, LOCK, backends, external_name, hosts,
+};
 
 use super::{WriteAttempt, list_shared};
 use crate::access::{Attributes, Caller};
@@ -40,14 +44,13 @@ fn is_served(write: WriteAttempt<'_>) -> impl Fn(&Object) -> bool {
 /// Checks the hosts and backends that the write adds, or that become served through it.
 fn check_ingress(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiError> {
     let is_served = is_served(write);
-    let may_update_in =
-        |namespace: &str| caller.may(&Attributes::kind("update", Ingress::KIND).named(namespace, ""));
+    let may_update_all = || caller.may(&Attributes::kind("update", Ingress::KIND).named("", ""));
 
     // A catch-all also gets requests for the hosts that other namespaces add later. A change of classes cannot
     // foresee those, so this applies even to an Ingress that is not served.
     let accepted_ingress = write.old.filter(|old| is_served(old) || !is_served(write.new));
-    let is_catch_all = |ingress: &Object| hosts(ingress).contains("");
-    if is_catch_all(write.new) && !accepted_ingress.is_some_and(is_catch_all) && !may_update_in("") {
+    let is_catch_all = |ingress: &Object| hosts(ingress).contains(&Host::All);
+    if is_catch_all(write.new) && !accepted_ingress.is_some_and(is_catch_all) && !may_update_all() {
         return Err(write.denied(
             "a rule, default backend or TLS entry without a host would also apply to the Ingresses of other \
              namespaces: specify a host, or ask an administrator to create this Ingress"
@@ -65,15 +68,29 @@ fn check_ingress(caller: &Caller, write: WriteAttempt<'_>) -> Result<(), ApiErro
     // An Ingress that is not served is checked too. Otherwise it could wait for a host, and take it while its owner
     // recreates an Ingress.
     let new_hosts = &hosts(write.new) - &accepted_ingress.map(hosts).unwrap_or_default();
+    check_new_hosts(caller, write, new_hosts, &GatewayObjects::read(write.view))
+}
+
+/// Sharing a host takes the permission to change the object that has it.
+pub(super) fn check_new_hosts(
+    caller: &Caller,
+    write: WriteAttempt<'_>,
+    new_hosts: BTreeSet<Host>,
+    gateways: &GatewayObjects,
+) -> Result<(), ApiError> {
     let ingresses = list_shared(write.view, Ingress::KIND, None);
     let classes = list_shared(write.view, IngressClass::KIND, None);
-    let conflicts =
-        Hosts::new(&as_object_refs(&ingresses), &as_object_refs(&classes)).conflicts(write.new, new_hosts);
-    match conflicts.iter().find(|conflict| !may_update_in(conflict.other.namespace())) {
+    let all_hosts = Hosts::new(&as_object_refs(&ingresses), &as_object_refs(&classes), gateways);
+
+    let may_share = |conflict: &Conflict<'_>| {
+        caller.may(&Attributes::kind("update", conflict.other_kind).named(conflict.other.namespace(), ""))
+    };
+    match all_hosts.conflicts(write.new, new_hosts).iter().find(|conflict| !may_share(conflict)) {
         None => Ok(()),
         Some(Conflict { host, .. }) => Err(write.denied(format!(
-            "host {host:?} is used in another namespace: choose another host, or ask an administrator to create \
-             this Ingress"
+            "host \"{host}\" is used in another namespace: choose another host, or ask an administrator to create \
+             this {}",
+            write.kind.kind
         ))),
     }
 }

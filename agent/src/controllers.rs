@@ -16,6 +16,7 @@ use crate::clock::comparison::Verdict;
 use crate::clock::{self, spawn, spawn_in_span};
 use crate::cluster::Cluster;
 use crate::events::Report;
+use crate::keyring::trust::{self, Trust};
 use crate::members::clock_check;
 use crate::objects::{Objects, WriteOptions};
 use crate::store::TransactError;
@@ -59,7 +60,8 @@ pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
     }
 }
 
-/// Runs the controllers until leadership is lost or a write has an unknown outcome. The next run reloads everything.
+/// Runs the controllers until leadership is lost, the accepted CAs change or a write has an unknown outcome. The next
+/// run reloads everything.
 async fn lead(cluster: &Cluster, objects: &Objects, epoch: Epoch, events: &mpsc::Sender<EventRecord>) {
     clock_check::prepare_to_lead(cluster).await;
 
@@ -68,10 +70,10 @@ async fn lead(cluster: &Cluster, objects: &Objects, epoch: Epoch, events: &mpsc:
     let Some(view) = cluster.store.linearizable_view().await else { return };
     info!(epoch = epoch.0, objects = view.len(), "starting the controllers");
     let (sender, outcomes) = mpsc::unbounded_channel();
-    let control =
-        Control::new(&view, clock::random_u64(), &cluster.identity.ca_certificate, *cluster.network());
+    let roots = Trust::current(cluster, &view).roots();
+    let control = Control::new(&view, clock::random_u64(), &roots, *cluster.network());
     let views = cluster.store.objects();
-    Driver {
+    let driver = Driver {
         cluster,
         objects,
         epoch,
@@ -81,9 +83,12 @@ async fn lead(cluster: &Cluster, objects: &Objects, epoch: Epoch, events: &mpsc:
         outcome_sender: sender,
         outcomes,
         events,
+    };
+
+    tokio::select! {
+        () = driver.run() => {}
+        () = trust::until_roots_change(cluster, &roots) => {}
     }
-    .run()
-    .await;
 }
 
 struct Driver<'a> {
@@ -192,7 +197,7 @@ impl Driver<'_> {
         self.control = Control::new(
             view,
             clock::random_u64(),
-            &self.cluster.identity.ca_certificate,
+            &Trust::current(self.cluster, view).roots(),
             *self.cluster.network(),
         );
 

@@ -1,6 +1,6 @@
 //! This node's identity: the files in `DATA/member`, written so that they survive a power failure.
 //!
-//! While the agent runs, only join, init and certificate renewal write them.
+//! While the agent runs, only join, init, certificate renewal and key rotation write them.
 
 pub(crate) mod credential;
 pub mod pki;
@@ -65,6 +65,7 @@ pub struct Identity {
     pub key: String,
     #[serde(skip)]
     pub certificate: String,
+    /// The CAs that were accepted when the agent started. A key rotation changes them.
     #[serde(skip)]
     pub ca_certificate: String,
     /// The last known member list, to find the other nodes before the store is available.

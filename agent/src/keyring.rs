@@ -7,10 +7,13 @@
 pub(crate) mod data_keys;
 pub(crate) mod holders;
 pub(crate) mod keeper;
+pub(crate) mod reencryption;
+pub(crate) mod rotation;
 pub mod seal;
 pub(crate) mod secrets;
 pub(crate) mod signing;
 pub(crate) mod token_key;
+pub(crate) mod trust;
 
 use std::path::Path;
 
@@ -28,6 +31,7 @@ use holders::SealKeys;
 use seal::{SealKey, SealPublic};
 pub use secrets::Secrets;
 use token_key::{PublicKey, TokenKey};
+use trust::Trust;
 
 /// The keyring's key in the store.
 pub const KEYRING_KEY: &str = "k/keyring";
@@ -52,6 +56,9 @@ pub struct Ring {
     /// Hex of the public key that verifies service account tokens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     token_key: Option<String>,
+    /// Absent until the first rotation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    trust: Option<Trust>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +110,7 @@ impl Ring {
         let token_key = secrets.service_account_key.as_deref().and_then(TokenKey::from_pem);
         Ok(Ring {
             token_key: token_key.map(|key| key.public().to_hex()),
+            trust: secrets.trust.clone(),
             version: VERSION,
             generation: secrets.generation(),
             wraps: holders.iter().map(|(id, key)| wrap(id.0, key)).collect::<Result<_, _>>()?,
@@ -126,9 +134,20 @@ impl Ring {
         public_key_from_hex(&self.recovery.as_ref()?.key)
     }
 
-    /// The key that verifies service account tokens.
+    /// The key that verifies new service account tokens.
     pub(crate) fn token_key(&self) -> Option<PublicKey> {
         PublicKey::from_hex(self.token_key.as_ref()?)
+    }
+
+    /// Like [`Ring::token_key`], but only if the cluster may have had another one.
+    pub(crate) fn rotated_token_key(&self) -> Option<PublicKey> {
+        self.trust.as_ref().and(self.token_key())
+    }
+
+    /// All keys that verify service account tokens. There are two during a rotation.
+    pub(crate) fn accepted_token_keys(&self) -> Vec<PublicKey> {
+        let second_key = self.trust.as_ref().and_then(Trust::second_token_key);
+        self.token_key().into_iter().chain(second_key).collect()
     }
 
     /// Opens it as a member.

@@ -24,6 +24,7 @@ pub(crate) mod reach;
 pub(crate) mod removal;
 pub(crate) mod renewal;
 pub(crate) mod timeout_factor;
+pub(crate) mod trust;
 pub mod upgrading;
 pub(crate) mod versions;
 pub(crate) mod voters;

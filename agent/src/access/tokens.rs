@@ -26,6 +26,11 @@ impl Tokens {
 
     /// Checks everything but the audience.
     pub async fn verify(&self, token: &str) -> Result<Arc<VerifiedToken>, Rejection> {
+        // A node that has just started may still have a key that the cluster has dropped.
+        if self.store.try_local_view().is_none() {
+            self.store.local_view().await;
+        }
+
         match self.verifier.verify(token, &self.store.view(), clock::agreed()) {
             // The token may be newer than this node's state.
             Err(Rejection::NoKey | Rejection::Gone(_)) => {

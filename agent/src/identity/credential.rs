@@ -1,16 +1,16 @@
-//! This node's TLS certificate and key. Servers and clients fetch them at each handshake, so a renewed
-//! certificate takes effect immediately.
+//! This node's TLS certificate and key, and the CAs that it accepts. Servers and clients fetch them at each
+//! handshake, so a renewed certificate takes effect immediately.
 //!
 //! A certificate is accepted only if it matches the node's key.
 
 use std::sync::Arc;
 
-use parking_lot::RwLock;
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::PrivateKeyDer;
 use rustls_pki_types::pem::PemObject;
+use tokio::sync::watch;
 
 use crate::identity::Identity;
 use crate::identity::pki::{self, PkiError};
@@ -20,45 +20,84 @@ use crate::identity::pki::{self, PkiError};
 pub struct Credential(Arc<Inner>);
 
 struct Inner {
-    ca_certificate: String,
     key: String,
-    current: RwLock<Current>,
+    current: watch::Sender<Current>,
 }
 
-struct Current {
-    pem: String,
+pub struct Current {
+    /// This node's certificate and its intermediates, in PEM.
+    certificate: String,
+    /// The accepted CAs, in PEM.
+    pub roots: Arc<str>,
     certified_key: Arc<CertifiedKey>,
+}
+
+impl Current {
+    fn new(certificate: &str, roots: &str, key: &str) -> Result<Current, PkiError> {
+        let certified_key = certified_key(certificate, roots, key)?;
+        Ok(Current { certificate: certificate.into(), roots: roots.into(), certified_key })
+    }
 }
 
 impl Credential {
     pub fn new(identity: &Identity) -> Result<Credential, PkiError> {
-        let ca = identity.ca_certificate.clone();
-        let key = identity.key.clone();
-        let certified_key = certified_key(&identity.certificate, &ca, &key)?;
-        let current = RwLock::new(Current { pem: identity.certificate.clone(), certified_key });
-        Ok(Credential(Arc::new(Inner { ca_certificate: ca, key, current })))
+        let current = Current::new(&identity.certificate, &identity.ca_certificate, &identity.key)?;
+        Ok(Credential(Arc::new(Inner { key: identity.key.clone(), current: watch::Sender::new(current) })))
     }
 
     /// Switches to another certificate.
     pub fn replace(&self, certificate: &str) -> Result<(), PkiError> {
-        let certified_key = certified_key(certificate, &self.0.ca_certificate, &self.0.key)?;
-        *self.0.current.write() = Current { pem: certificate.to_string(), certified_key };
-        Ok(())
+        self.update(|current| Current::new(certificate, &current.roots, &self.0.key))
     }
 
-    /// PEM of the certificate in use.
+    /// Switches to other CAs.
+    pub fn set_roots(&self, roots: &str) -> Result<(), PkiError> {
+        if *self.roots() == *roots {
+            return Ok(());
+        }
+
+        self.update(|current| Current::new(&current.certificate, roots, &self.0.key))
+    }
+
+    fn update(&self, change: impl FnOnce(&Current) -> Result<Current, PkiError>) -> Result<(), PkiError> {
+        let mut result = Ok(());
+        self.0.current.send_if_modified(|current| {
+            result = change(current).map(|changed| *current = changed);
+            result.is_ok()
+        });
+
+        result
+    }
+
+    /// PEM of the certificate in use, followed by its intermediates.
     pub fn certificate(&self) -> String {
-        self.0.current.read().pem.clone()
+        self.0.current.borrow().certificate.clone()
+    }
+
+    /// PEM of the accepted CAs.
+    pub fn roots(&self) -> Arc<str> {
+        self.0.current.borrow().roots.clone()
+    }
+
+    /// Signals each change of the certificate or the CAs.
+    pub fn watch(&self) -> watch::Receiver<Current> {
+        self.0.current.subscribe()
     }
 
     fn current_key(&self) -> Arc<CertifiedKey> {
-        self.0.current.read().certified_key.clone()
+        self.0.current.borrow().certified_key.clone()
     }
 }
 
-fn certified_key(certificate: &str, authority: &str, key: &str) -> Result<Arc<CertifiedKey>, PkiError> {
+/// The chain includes the CAs, because a joining node knows only the hash of one.
+fn certified_key(certificate: &str, roots: &str, key: &str) -> Result<Arc<CertifiedKey>, PkiError> {
     let parse_error = |error: &dyn std::fmt::Display| PkiError::Parse(error.to_string());
-    let chain = vec![pki::certificate_der(certificate)?, pki::certificate_der(authority)?];
+    let mut chain = Vec::new();
+    for pem in [certificate, roots] {
+        chain.push(pki::certificate_der(pem)?);
+        chain.extend(pki::certificates_der(pem).into_iter().skip(1));
+    }
+
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| parse_error(&error))?;
     let key = rustls::crypto::ring::sign::any_supported_type(&key).map_err(|error| parse_error(&error))?;
 

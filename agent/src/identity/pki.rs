@@ -11,6 +11,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
 };
+use rustls::RootCertStore;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use sha2::{Digest, Sha256};
@@ -57,20 +58,21 @@ impl Drop for Authority {
 }
 
 impl Authority {
-    /// Creates a CA. It is valid from 2020 to 2120, because the clock may be wrong and the CA cannot be
-    /// replaced.
+    /// Creates a CA. It is valid from 2020 to 2120, because the clock may be wrong and only an operator
+    /// replaces the CA.
     pub fn create(cluster: &str) -> Result<Authority, PkiError> {
         let key = KeyPair::generate()?;
-        let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, format!("skein {cluster}"));
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages =
-            vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
-        params.not_before = rcgen::date_time_ymd(2020, 1, 1);
-        params.not_after = rcgen::date_time_ymd(2120, 1, 1);
-
-        let certificate = params.self_signed(&key)?.pem();
+        let certificate = authority_params(format!("skein {cluster}")).self_signed(&key)?.pem();
         Ok(Authority { certificate, key: key.serialize_pem() })
+    }
+
+    /// Certifies another CA's name and key, so that what it signs is valid for those who trust only this one.
+    pub fn cross_sign(&self, other: &Authority) -> Result<String, PkiError> {
+        let (name, _) = subject(&certificate_der(&other.certificate)?)?;
+        let mut params = authority_params(name);
+        params.use_authority_key_identifier_extension = true;
+
+        Ok(params.signed_by(&KeyPair::from_pem(&other.key)?, &self.issuer()?)?.pem())
     }
 
     /// Signs a member's request. Only the key is taken from the request. `extra_names` are further DNS names and IP
@@ -142,6 +144,18 @@ impl Authority {
     }
 }
 
+fn authority_params(name: String) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages =
+        vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
+    params.not_before = rcgen::date_time_ymd(2020, 1, 1);
+    params.not_after = rcgen::date_time_ymd(2120, 1, 1);
+
+    params
+}
+
 /// What all certificates that the CA signs have in common.
 fn leaf_params(alternative_names: Vec<String>) -> Result<CertificateParams, PkiError> {
     let mut params = CertificateParams::new(alternative_names)?;
@@ -195,6 +209,31 @@ pub fn self_signed_certificate(key: &str) -> Result<String, PkiError> {
 /// The first certificate of a PEM text.
 pub fn certificate_der(pem: &str) -> Result<CertificateDer<'static>, PkiError> {
     CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| PkiError::Parse(error.to_string()))
+}
+
+/// All readable certificates of a PEM text.
+pub fn certificates_der(pem: &str) -> Vec<CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect()
+}
+
+/// The CAs of a PEM text, for a verifier.
+pub fn root_store(pem: &str) -> Result<RootCertStore, PkiError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates_der(pem) {
+        roots.add(certificate).map_err(|error| PkiError::Parse(error.to_string()))?;
+    }
+
+    Ok(roots)
+}
+
+/// Whether a certificate names one of these CAs (PEM) as its issuer. This does not verify its signature.
+pub fn names_issuer_among(certificate: &CertificateDer<'_>, authorities: &str) -> bool {
+    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
+
+    certificates_der(authorities).iter().any(|authority| {
+        let authority = x509_parser::parse_x509_certificate(authority);
+        authority.is_ok_and(|(_, authority)| authority.subject().as_raw() == parsed.issuer().as_raw())
+    })
 }
 
 /// The SHA-256 of a certificate's public key (SubjectPublicKeyInfo), which identifies a member.

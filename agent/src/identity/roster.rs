@@ -55,6 +55,11 @@ impl Member {
         NodeId(self.id)
     }
 
+    /// Like [`is_member`], without reading the other records.
+    pub fn is_listed_in(&self, view: &View) -> bool {
+        view.get(key(&self.name).as_bytes()).and_then(read_member).is_some_and(|listed| listed.id == self.id)
+    }
+
     /// The cluster versions that its binary supports.
     pub fn version_range(&self) -> Supported {
         self.versions.map_or(Supported::UNDECLARED, |(oldest, newest)| Supported {
@@ -89,6 +94,11 @@ pub fn key(name: &str) -> String {
 /// All members in the store, by name. An undecodable record is logged and skipped.
 pub fn read_members(view: &View) -> Vec<Member> {
     view.prefix(MEMBER_PREFIX.as_bytes(), None).filter_map(read_member).collect()
+}
+
+/// Whether a node is a member in this state. The [`Roster`] follows it a moment later.
+pub fn is_member(view: &View, id: NodeId) -> bool {
+    view.prefix(MEMBER_PREFIX.as_bytes(), None).filter_map(read_member).any(|member| member.node_id() == id)
 }
 
 fn read_member(entry: &Entry) -> Option<Member> {

@@ -11,14 +11,14 @@ use api::kinds::Kind;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use control::features;
-use raft_store::{NodeId, View};
+use raft_store::{Entry, NodeId, View};
 
 use super::seal::SealKey;
 use super::secrets::generation_of;
 use super::{OpenError, Ring, Secrets};
 use crate::cluster::Cluster;
 use crate::mesh::wire::{Request, Response};
-use crate::store::{self, read_object};
+use crate::store::read_json;
 
 /// The keys that encrypt Secrets. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -103,8 +103,15 @@ impl KeyAccess {
     }
 
     /// Handles another member's request for the data keys.
-    pub fn handle_request(&self) -> Response {
-        let ring = Ring::from_view(&self.cluster.store.view()).ok_or(OpenError::Absent);
+    pub fn handle_request(&self, from: NodeId) -> Response {
+        // Both come from one state, so a node never gets a key that is newer than its removal.
+        let view = self.cluster.store.view();
+        let is_listed = self.cluster.roster.get(from).is_some_and(|member| member.is_listed_in(&view));
+        if !is_listed {
+            return Response::Refused("the node is not a cluster member".into());
+        }
+
+        let ring = Ring::from_view(&view).ok_or(OpenError::Absent);
         match ring.and_then(|ring| self.local_data_keys(&ring)) {
             Ok(keys) => Response::DataKeys(serde_json::to_vec(&*keys.0).unwrap_or_default()),
             Err(error) => Response::Refused(error.to_string()),
@@ -123,14 +130,19 @@ pub fn is_encrypted(kind: &Kind) -> bool {
     kind == api::typed::Secret::KIND
 }
 
+/// The entries that have a [`SEALED_FIELD`].
+pub fn encrypted_entries(view: &View) -> Vec<Entry> {
+    let mut entries = Vec::from_iter(view.get(BACKUP_SETTINGS_KEY.as_bytes()).cloned());
+    for kind in api::KINDS.iter().filter(|kind| is_encrypted(kind)) {
+        entries.extend(view.prefix(keys::prefix(kind, None).as_bytes(), None).cloned());
+    }
+
+    entries
+}
+
 /// The generations of the data keys that stored objects are encrypted with.
 pub fn generations_in_use(view: &View) -> BTreeSet<u64> {
-    let encrypted_kinds = api::KINDS.iter().filter(|kind| is_encrypted(kind));
-    let prefixes: Vec<String> = encrypted_kinds.map(|kind| keys::prefix(kind, None)).collect();
-    let entries = prefixes.iter().flat_map(|prefix| view.prefix(prefix.as_bytes(), None));
-    let settings = store::get_json(view, BACKUP_SETTINGS_KEY);
-    let objects = entries.filter_map(|entry| Some(read_object(entry)?.0));
     let generation =
         |value: serde_json::Value| generation_of(&STANDARD.decode(value[SEALED_FIELD].as_str()?).ok()?);
-    objects.chain(settings).filter_map(generation).collect()
+    encrypted_entries(view).iter().filter_map(read_json).filter_map(generation).collect()
 }

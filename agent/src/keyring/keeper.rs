@@ -34,6 +34,8 @@ pub enum KeeperError {
     Write(#[from] TransactError),
     #[error("the store has no keyring, and this node has none to write")]
     NoKeyring,
+    #[error("the node is not a cluster member")]
+    NotAMember,
 }
 
 /// The driver's state during one leadership term.
@@ -272,8 +274,19 @@ async fn publish_key(keyring: &KeyAccess, view: &View) -> Result<(), TransactErr
 }
 
 /// Seals the keyring to a new recovery key, which invalidates the previous one.
-pub async fn set_recovery(keyring: &KeyAccess, epoch: Epoch, public: SealPublic) -> Result<(), KeeperError> {
+pub async fn set_recovery(
+    keyring: &KeyAccess,
+    epoch: Epoch,
+    from: NodeId,
+    public: SealPublic,
+) -> Result<(), KeeperError> {
     let view = keyring.cluster.store.linearizable_view().await.ok_or(TransactError::NoLeader)?;
+
+    // A request that outlives its sender's removal must not open the keys that replace the sender's.
+    if !roster::is_member(&view, from) {
+        return Err(KeeperError::NotAMember);
+    }
+
     let ring = Ring::from_view(&view).ok_or(OpenError::Absent)?;
     let secrets = keyring.open(&ring)?;
     seal_and_store(&keyring.cluster, epoch, Some(&view), &secrets, &ring.holders(), Some(public)).await

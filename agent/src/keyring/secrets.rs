@@ -9,6 +9,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
 
+use super::trust::Trust;
 use crate::identity::pki;
 
 /// The first bytes of an encrypted Secret, which include the format version.
@@ -36,6 +37,26 @@ pub struct Secrets {
     /// PEM of the key that signs service accounts' tokens.
     #[serde(default)]
     pub service_account_key: Option<String>,
+    /// The keys that a rotation has published, until they sign.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) next_keys: Option<SigningKeys>,
+    /// Absent until the first rotation. It is public, and the keyring repeats it in plain text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) trust: Option<Trust>,
+}
+
+/// The private keys of a CA and for tokens, in PEM. They are wiped on drop.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SigningKeys {
+    pub ca_key: String,
+    pub service_account_key: String,
+}
+
+impl Drop for SigningKeys {
+    fn drop(&mut self) {
+        self.ca_key.zeroize();
+        self.service_account_key.zeroize();
+    }
 }
 
 /// An encrypted Secret cannot be read.
@@ -57,7 +78,16 @@ impl Secrets {
             generation: 1,
             data_keys: BTreeMap::from([(1, data_key)]),
             service_account_key: None,
+            next_keys: None,
+            trust: None,
         }
+    }
+
+    /// Replaces the CA key and the token key, and wipes all other signing keys.
+    pub(super) fn sign_with(&mut self, mut keys: SigningKeys) {
+        std::mem::swap(&mut self.ca_key, &mut keys.ca_key);
+        std::mem::swap(self.service_account_key.get_or_insert_default(), &mut keys.service_account_key);
+        self.next_keys = None;
     }
 
     /// Generates the key that signs service account tokens, unless there is one.
@@ -71,7 +101,14 @@ impl Secrets {
     pub fn only_data_keys(&self) -> Secrets {
         let generation = self.generation;
         let data_keys = self.data_keys.clone();
-        Secrets { ca_key: String::new(), generation, data_keys, service_account_key: None }
+        Secrets {
+            ca_key: String::new(),
+            generation,
+            data_keys,
+            service_account_key: None,
+            next_keys: None,
+            trust: None,
+        }
     }
 
     pub fn generation(&self) -> u64 {

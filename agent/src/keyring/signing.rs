@@ -10,6 +10,7 @@ use std::time::Duration;
 use api::network::ClusterNetwork;
 use raft_store::NodeId;
 
+use super::trust::Trust;
 use super::{KEYRING_KEY, OpenError, Ring};
 use crate::clock;
 use crate::cluster::Cluster;
@@ -44,7 +45,7 @@ pub fn authority(keyring: &KeyAccess) -> Result<Authority, SignError> {
     let ring = Ring::from_view(&view).ok_or(OpenError::Absent)?;
     let secrets = keyring.open(&ring)?;
     let authority = Authority {
-        certificate: keyring.cluster.identity.ca_certificate.clone(),
+        certificate: Trust::current(&keyring.cluster, &view).authority,
         key: secrets.ca_key.clone(),
     };
     if authority.has_matching_key()? { Ok(authority) } else { Err(SignError::KeyMismatch) }
@@ -124,14 +125,19 @@ pub fn is_better(new: (i64, i64), old: (i64, i64), now: i64) -> bool {
     (is_valid(new), new.1) > (is_valid(old), old.1)
 }
 
-/// Signs a member's request with the names that the running cluster's certificates have.
+/// Signs a member's request with the names that the running cluster's certificates have. The certificate is followed by
+/// its intermediates.
 pub fn sign_for_cluster(
     authority: &Authority,
     request: &JoinRequest,
     cluster: &Cluster,
 ) -> Result<String, pki::PkiError> {
-    let extra_names = control::api_service::setting(&cluster.store.view()).certificate_names();
-    sign_node(authority, request, cluster.network(), extra_names, cluster.config.certificate_lifetime)
+    let view = cluster.store.view();
+    let extra_names = control::api_service::setting(&view).certificate_names();
+    let certificate =
+        sign_node(authority, request, cluster.network(), extra_names, cluster.config.certificate_lifetime)?;
+
+    Ok(certificate + Trust::current(cluster, &view).intermediates())
 }
 
 /// Signs a member's request with the CA's key.

@@ -220,6 +220,7 @@ async fn switch_address(cluster: &Cluster, credential: &Credential, new: Address
         member: updated_member,
         local_address: Some(new.local).filter(|local| *local != new.listed),
         certificate: credential.certificate(),
+        ca_certificate: credential.roots().to_string(),
         known: cluster.roster.all(),
         ..cluster.identity.clone()
     };

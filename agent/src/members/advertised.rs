@@ -9,7 +9,7 @@ use raft_store::Supported;
 
 use crate::cluster::Cluster;
 use crate::config::{Config, ConfigError, check_advertised};
-use crate::identity::pki::{self, Token};
+use crate::identity::pki::Token;
 use crate::mesh::join::{self, Greeting, JoinError};
 
 /// How many members are asked for the address that they see.
@@ -101,8 +101,8 @@ pub async fn check_join(
 
 /// Checks an address for this member. It passes if any of the members asked agrees, or if none responds.
 pub async fn check_member(cluster: &Cluster, advertised: IpAddr) -> Result<(), AddressError> {
-    let Ok(authority) = pki::certificate_der(&cluster.identity.ca_certificate) else { return Ok(()) };
-    let token = Token { ca_hash: super::join::sha256(&authority), secret: String::new() };
+    let Ok(ca_hash) = super::join::authority_hash(cluster, &cluster.store.view()) else { return Ok(()) };
+    let token = Token { ca_hash, secret: String::new() };
     let suspects = cluster.suspects();
     let mut witnesses = cluster.roster.all();
     witnesses.retain(|member| member.node_id() != cluster.me() && !suspects.contains(&member.node_id()));

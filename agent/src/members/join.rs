@@ -17,7 +17,9 @@ use crate::identity::pki::{self, Token};
 use crate::identity::roster;
 use crate::identity::roster::{JOIN_TOKEN_PREFIX, Member, TokenRecord, read_members};
 use crate::keyring::data_keys::KeyAccess;
+use crate::keyring::rotation::{self, ROTATION_KEY};
 use crate::keyring::signing::{self, SignError};
+use crate::keyring::trust::Trust;
 use crate::members::node_settings::{self, NodeSettings};
 use crate::mesh::wire::{JoinRequest, JoinResponse};
 use crate::store::{self, Attempts, Store, TransactError, TransactionBuilder, read_object};
@@ -34,6 +36,10 @@ pub enum JoinError {
         "the join token is unknown, has expired, or was invalidated when a node was removed: create a new one with 'skein token create' on a cluster node"
     )]
     Token,
+    #[error(
+        "no node can join while the cluster replaces compromised keys: wait until 'skein cluster rotate --status' shows that it is complete, and create a new token"
+    )]
+    ReplacingKeys,
     #[error(
         "the name \"{0}\" is taken by another node: choose another with --name. If that node is gone or has lost its disk, remove it ('skein node rm {0}') and create a new token"
     )]
@@ -72,8 +78,9 @@ pub async fn create_token(cluster: &Cluster, no_voter: bool) -> Result<Token, Jo
     let mut bytes = [0u8; 16];
     clock::fill_random(&mut bytes);
 
-    let authority = pki::certificate_der(&cluster.identity.ca_certificate)?;
-    let token = Token { ca_hash: sha256(&authority), secret: pki::hex(&bytes) };
+    // A node that cannot confirm its state may still be able to write.
+    let view = cluster.store.linearizable_view().await.unwrap_or_else(|| cluster.store.view());
+    let token = Token { ca_hash: authority_hash(cluster, &view)?, secret: pki::hex(&bytes) };
 
     let record = TokenRecord {
         expires: clock::agreed().as_second() + timing::TOKEN_LIFETIME.as_secs() as i64,
@@ -87,9 +94,12 @@ pub async fn create_token(cluster: &Cluster, no_voter: bool) -> Result<Token, Jo
     Ok(token)
 }
 
-pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
+/// The hash of the CA by which a joining node verifies any member.
+pub(super) fn authority_hash(cluster: &Cluster, view: &View) -> Result<[u8; 32], pki::PkiError> {
     use sha2::Digest;
-    sha2::Sha256::digest(bytes).into()
+
+    let authority = pki::certificate_der(Trust::current(cluster, view).oldest_root())?;
+    Ok(sha2::Sha256::digest(authority).into())
 }
 
 /// Admits a node. Runs only on the leader.
@@ -123,7 +133,7 @@ pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinResp
         cluster: cluster.identity.cluster.clone(),
         epoch: cluster.identity.epoch,
         certificate,
-        ca_certificate: cluster.identity.ca_certificate.clone(),
+        ca_certificate: Trust::current(cluster, &view).roots(),
         ca_key: None,
         member: serde_json::to_string(&member).unwrap_or_default(),
         members: serde_json::to_string(&members).unwrap_or_default(),
@@ -149,6 +159,10 @@ async fn add_member(
     while attempts.next().await.is_some() {
         let view = store.linearizable_view().await.ok_or(TransactError::NoLeader)?;
         let members = read_members(&view);
+
+        if rotation::read(&view).is_some_and(|(current, _)| current.forbids_joins()) {
+            return Err(JoinError::ReplacingKeys);
+        }
 
         // A retry by the same node, after a lost response, returns the existing record.
         if let Some(existing) = members.iter().find(|member| member.key == pki::hex(&hash)) {
@@ -181,12 +195,13 @@ async fn add_member(
             versions: None,
         };
 
-        // The token may have been revoked in the meantime.
+        // The token may have been revoked in the meantime, or the keys declared compromised.
         let token_revision = view.get(token.as_bytes()).ok_or(JoinError::Token)?.mod_revision();
         let mut transaction = join_transaction(&member, network, &view);
-        transaction
-            .compares
-            .extend(TransactionBuilder::new().expect_revision(token, token_revision.0).build().compares);
+        let guards = TransactionBuilder::new()
+            .expect_revision(token, token_revision.0)
+            .expect_unchanged(ROTATION_KEY, view.get(ROTATION_KEY.as_bytes()));
+        transaction.compares.extend(guards.build().compares);
 
         match store.transact(transaction, None).await {
             Ok(revision) => {
@@ -282,7 +297,8 @@ fn removal_transaction(view: &View, member: &Member, voters: &[NodeId]) -> Trans
         .chain([super::duplicate_members::key(&member.name), super::encryption::report_key(&member.name)])
         .chain(tokens);
 
-    keys.fold(plan, |plan, key| plan.delete(&key)).build()
+    let plan = keys.fold(plan, |plan, key| plan.delete(&key));
+    rotation::with_removal(plan, view, &member.name, member.node_id()).build()
 }
 
 /// Whether the member is unreachable, or has never been reachable.

@@ -1,5 +1,5 @@
-//! Requests that only the leader can answer, because they need the keyring: joins, certificates and a new
-//! recovery key. Any node may send them, and retries until a leader responds.
+//! Requests that only the leader can answer, because they need the keyring: joins, certificates, a new
+//! recovery key and key rotation. Any node may send them, and retries until a leader responds.
 
 use raft_store::{Epoch, NodeId, Supported};
 
@@ -7,9 +7,10 @@ use super::{join, versions};
 use crate::identity::pki::Credential;
 use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::keeper::{self, KeeperError};
+use crate::keyring::rotation::{self, RotationError};
 use crate::keyring::signing;
 use crate::keyring::{KEYRING_KEY, public_key_from_hex};
-use crate::mesh::wire::{JoinRequest, JoinResponse, Request, Response};
+use crate::mesh::wire::{JoinRequest, JoinResponse, Request, Response, RotationOrder};
 use crate::timing;
 
 /// Sends a request to the leader, following leadership changes until it times out.
@@ -17,6 +18,9 @@ pub async fn send(keyring: &KeyAccess, request: Request) -> Response {
     let timeout_message = match request {
         Request::SetRecovery { .. } => {
             "timed out waiting for a leader: check 'skein cluster status' and run the command again, because the previous recovery key may no longer be valid"
+        }
+        Request::RotateKeys(RotationOrder::Replace { .. }) => {
+            "timed out waiting for a leader: check 'skein cluster status' and replace the keys again, because the previous recovery key may no longer be valid"
         }
         _ => "timed out waiting for a leader: see 'skein cluster status'",
     };
@@ -66,7 +70,8 @@ pub async fn handle(keyring: &KeyAccess, from: NodeId, request: Request) -> Resp
         Request::SignMember { signing_request, name, address } => {
             signing::renew_member(keyring, from, signing_request, &name, &address)
         }
-        Request::SetRecovery { public } => return set_recovery(keyring, epoch, &public).await,
+        Request::SetRecovery { public } => return set_recovery(keyring, epoch, from, &public).await,
+        Request::RotateKeys(order) => return rotate_keys(keyring, epoch, from, order).await,
         _ => return Response::Refused("the leader does not handle this type of request".into()),
     };
 
@@ -84,15 +89,24 @@ async fn handle_join(keyring: &KeyAccess, request: &JoinRequest) -> Response {
     }
 }
 
-async fn set_recovery(keyring: &KeyAccess, epoch: Epoch, public: &str) -> Response {
+async fn set_recovery(keyring: &KeyAccess, epoch: Epoch, from: NodeId, public: &str) -> Response {
     let Some(public) = public_key_from_hex(public) else {
         return Response::Refused("invalid public key".into());
     };
-    match keeper::set_recovery(keyring, epoch, public).await {
+    match keeper::set_recovery(keyring, epoch, from, public).await {
         Ok(()) => Response::Done,
         // The write may have succeeded, and only the client has the key, so it must retry until the outcome
         // is known.
         Err(KeeperError::Write(_)) => Response::NotLeader,
+        Err(error) => Response::Refused(error.to_string()),
+    }
+}
+
+async fn rotate_keys(keyring: &KeyAccess, epoch: Epoch, from: NodeId, order: RotationOrder) -> Response {
+    match rotation::handle(keyring, epoch, from, order).await {
+        Ok(()) => Response::Done,
+        // The write may have succeeded, and a repeated request does nothing then.
+        Err(RotationError::Write(_)) => Response::NotLeader,
         Err(error) => Response::Refused(error.to_string()),
     }
 }

@@ -1,5 +1,5 @@
 //! Renews this node's certificate when [`signing::renew_in`] says so, or immediately if it lacks the
-//! node's name or address, or the cluster's extra names have changed.
+//! node's name or address, or the cluster's extra names or its CA have changed.
 //!
 //! Only clients check expiry dates. Nodes authenticate each other by key, so one with an expired certificate
 //! can still reach the leader and renew it.
@@ -18,7 +18,8 @@ use crate::identity;
 use crate::identity::credential::Credential;
 use crate::identity::pki;
 use crate::keyring::data_keys::KeyAccess;
-use crate::keyring::signing;
+use crate::keyring::trust::Trust;
+use crate::keyring::{KEYRING_KEY, signing};
 use crate::members::leader_requests;
 use crate::mesh::wire::{Request, Response};
 
@@ -36,11 +37,16 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
     }
 
     let mut backoff = RETRY_DELAY;
-    let mut changes = keyring.cluster.store.subscribe().key(api::api_address::KEY);
+    let mut changes = keyring.cluster.store.subscribe().key(api::api_address::KEY).key(KEYRING_KEY);
     let mut signed_setting = setting(&keyring.cluster.store.startup_view().await);
     loop {
         let wanted_setting = setting(&changes.view());
-        let is_current = wanted_setting == signed_setting && covers_extra_names(&credential, &wanted_setting);
+        let wanted_trust = Trust::stored(&keyring.cluster.store.view());
+        let is_as_wanted = || {
+            covers_extra_names(&credential, &wanted_setting)
+                && wanted_trust.as_ref().is_none_or(|trust| trust.is_current_chain(&credential.certificate()))
+        };
+        let is_current = wanted_setting == signed_setting && is_as_wanted();
 
         let wait = if is_current { renewal_due_in(&keyring.cluster, &credential) } else { Duration::ZERO };
         if !wait.is_zero() {
@@ -52,8 +58,8 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
         }
 
         match renew(&keyring, &credential, is_current).await {
-            // This node or the leader has not applied the newest setting yet.
-            Ok(()) if !covers_extra_names(&credential, &wanted_setting) => {
+            // This node or the leader has not applied the newest setting or CA yet.
+            Ok(()) if !is_as_wanted() => {
                 let _ = tokio::time::timeout(RETRY_DELAY, changes.changed()).await;
             }
             Ok(()) if renewal_due_in(&keyring.cluster, &credential).is_zero() => {
@@ -116,7 +122,7 @@ fn validity(credential: &Credential) -> Option<(i64, i64)> {
     pki::validity(&der).ok()
 }
 
-/// A certificate that `is_current` has the right extra names, and is replaced only by a better one.
+/// A certificate that `is_current` has the right extra names and issuer, and is replaced only by a better one.
 async fn renew(keyring: &KeyAccess, credential: &Credential, is_current: bool) -> Result<(), String> {
     let cluster = &keyring.cluster;
     let to_message = |error: &dyn std::fmt::Display| error.to_string();

@@ -190,13 +190,12 @@ fn transport() -> quinn::TransportConfig {
     transport
 }
 
-/// The name in a node certificate that this CA has issued, at any time.
+/// The name in a node certificate that one of these CAs has issued, at any time.
 pub fn certified_node(ca_certificate: &str, certificate: &CertificateDer<'_>) -> Option<String> {
     let (subject, _) = pki::subject(certificate).ok()?;
     let name = subject.strip_prefix("system:node:")?;
 
-    let mut roots = RootCertStore::empty();
-    roots.add(pki::certificate_der(ca_certificate).ok()?).ok()?;
+    let roots = pki::root_store(ca_certificate).ok()?;
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build().ok()?;
 
     let (not_before, _) = pki::validity(certificate).ok()?;
@@ -345,7 +344,7 @@ impl ServerCertVerifier for PinnedAuthority {
             .build()
             .map_err(|error| rustls::Error::General(error.to_string()))?;
 
-        verifier.verify_server_cert(end_entity, &[], server_name, ocsp_response, now)
+        verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
     }
 
     fn verify_tls12_signature(

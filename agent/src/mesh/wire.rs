@@ -142,6 +142,19 @@ pub enum Request {
     /// Report how much of the log this node has applied. If it is not the receiver, the receiver asks it. Answered by
     /// `Progress`. From cluster version 6 on.
     Progress { node: u64 },
+    /// To the leader: start, finish or force a rotation of the cluster's keys. From cluster version 6 on.
+    RotateKeys(RotationOrder),
+}
+
+/// What an operator wants done with the cluster's keys (`crate::keyring::rotation`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub enum RotationOrder {
+    Start,
+    Finish,
+    /// Replace them at once, and seal them to this public recovery key.
+    Replace {
+        recovery: [u8; 32],
+    },
 }
 
 /// The kind of session that a client opens in a container.

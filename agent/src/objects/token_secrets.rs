@@ -22,6 +22,7 @@ use crate::access::tokens::claims::Claims;
 use crate::access::tokens::issue;
 use crate::access::{Attributes, Caller};
 use crate::keyring::token_key::PublicKey;
+use crate::keyring::trust::Trust;
 use crate::keyring::{self, Ring};
 use crate::store::object_cache::{Key, ObjectCache};
 use crate::store::{TransactionBuilder, decode_object};
@@ -57,16 +58,16 @@ enum Action {
 }
 
 /// `account` is the one that the Secret names.
-fn decide(secret: &Object, account: Option<&Object>, key: &PublicKey) -> Action {
+fn decide(secret: &Object, account: Option<&Object>, keys: &[PublicKey]) -> Action {
     let annotated_uid = secret.annotation(UID_ANNOTATION).filter(|uid| !uid.is_empty());
     let uid = account
         .map(Object::uid)
         .filter(|uid| annotated_uid.is_none_or(|annotated_uid| annotated_uid == *uid));
-    // `None` is a Secret without a token, and `Some(None)` one whose token this key has not signed.
-    match token(secret).map(|token| Claims::verified(&token, key)) {
+    // `None` is a Secret without a token, and `Some(None)` one whose token these keys have not signed.
+    match token(secret).map(|token| Claims::verified(&token, keys)) {
         _ if secret.is_deleting() => Action::Keep,
         None if uid.is_some() => Action::Issue,
-        // It names this cluster's account by UID, so the token is from before a restore.
+        // It names this cluster's account by UID, so the token is from before a restore or a rotation.
         Some(None) if uid.is_some() && uid == annotated_uid => Action::Issue,
         Some(Some(Claims::Secret(claims)))
             if (claims.namespace.as_str(), claims.secret.as_str()) == (secret.namespace(), secret.name()) =>
@@ -105,9 +106,16 @@ async fn lead(objects: &Objects) {
         secret.resource_version().filter(|_| is_token_secret(secret)).map(String::from)
     });
     let mut reconciled_secrets: BTreeMap<Key, Reconciled> = BTreeMap::new();
+    let mut reconciled_trust = None;
 
     loop {
         let view = changes.view();
+        let trust = Trust::stored(&view);
+        if trust != reconciled_trust {
+            reconciled_secrets.clear();
+            reconciled_trust = trust;
+        }
+
         let mut has_failed = false;
         secrets.advance_to(&view, |key, _, _| {
             reconciled_secrets.remove(key);
@@ -144,7 +152,7 @@ fn revision(view: &View, key: &str) -> Option<Revision> {
 
 async fn reconcile(objects: &Objects, view: &View, entry: &Entry) -> Result<Reconciled, ApiError> {
     let no_key = || ApiError::Unavailable("the keyring has no signing key yet".into());
-    let ring = Ring::from_view(view).ok_or_else(no_key)?;
+    let ring = Ring::from_view(view).filter(|ring| ring.token_key().is_some()).ok_or_else(no_key)?;
     let cipher = objects.cipher(Secret::KIND).await?;
     let secret = cipher.read(entry)?;
     let target = Target { kind: Secret::KIND, namespace: secret.namespace(), name: secret.name() };
@@ -152,7 +160,7 @@ async fn reconcile(objects: &Objects, view: &View, entry: &Entry) -> Result<Reco
     let account_key = keys::object(ServiceAccount::KIND, target.namespace, name);
 
     let account = view.get(account_key.as_bytes()).map(decode_object).transpose()?;
-    match (decide(&secret, account.as_ref(), &ring.token_key().ok_or_else(no_key)?), account) {
+    match (decide(&secret, account.as_ref(), &ring.accepted_token_keys()), account) {
         (Action::Delete, _) => {
             let resource_version = secret.resource_version().map(String::from);
             objects.delete(target, &DeleteOptions { resource_version, ..DeleteOptions::default() }).await?;
@@ -164,7 +172,7 @@ async fn reconcile(objects: &Objects, view: &View, entry: &Entry) -> Result<Reco
             let mut set_entry = |key, text: &str| {
                 Secret::edit(&mut filled_secret).data().key(key).set(&STANDARD.encode(text))
             };
-            set_entry("ca.crt", &objects.keys.cluster.identity.ca_certificate);
+            set_entry("ca.crt", &Trust::current(&objects.keys.cluster, view).roots());
             set_entry("namespace", target.namespace);
 
             if action == Action::Issue {
@@ -224,7 +232,7 @@ mod tests {
             let secret = Object(
                 json!({"apiVersion": "v1", "kind": "Secret", "type": SECRET_TYPE, "metadata": metadata, "data": data}),
             );
-            let action = decide(&secret, account_uid.map(account).as_ref(), &key.public());
+            let action = decide(&secret, account_uid.map(account).as_ref(), &[key.public()]);
             assert_eq!(action, expected, "{annotated_uid:?} {account_uid:?}");
         }
     }

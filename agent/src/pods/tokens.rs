@@ -24,6 +24,8 @@ use crate::access::tokens::issue::{self, BoundKind, TokenSpec};
 use crate::clock;
 use crate::events::Report;
 use crate::keyring::data_keys::KeyAccess;
+use crate::keyring::token_key::PublicKey;
+use crate::keyring::{KEYRING_KEY, Ring};
 use crate::store::shared_object;
 
 /// How long a container waits for a token that cannot be issued. Its account may be a moment behind it.
@@ -68,6 +70,11 @@ impl IssuedToken {
         self.account_uid == account_uid
             && (0..max_age_s).contains(&(now_s - self.issued_s))
             && self.has_fresh_claims(now_s)
+    }
+
+    /// A rotation replaces the key before it rejects the tokens of the old one.
+    fn is_signed_by(&self, key: &PublicKey) -> bool {
+        Claims::verified(&self.token, std::slice::from_ref(key)).is_some()
     }
 
     /// The claims are by the clock of the voter that signed them, which may have been wrong.
@@ -204,7 +211,7 @@ async fn keep_fresh(
         }
 
         let key = keys::object(ServiceAccount::KIND, pod.namespace(), service_accounts::name_of(&pod));
-        changes.set_keys([key.clone()]);
+        changes.set_keys([key.clone(), KEYRING_KEY.into()]);
 
         let view = changes.view();
         let mut state = sender.borrow().clone();
@@ -253,6 +260,7 @@ async fn refresh(
 ) -> bool {
     let account_uid = account.map_or("", Object::uid);
     let required_params = wanted(pod, account);
+    let rotated_key = Ring::from_view(view).and_then(|ring| ring.rotated_token_key());
     state.failure = None;
 
     // A token that the pod already has is kept fresh in any case.
@@ -264,11 +272,11 @@ async fn refresh(
         .collect();
     for params in all_params {
         let now_s = clock::agreed().as_second();
-        if state
-            .tokens
-            .iter()
-            .any(|issued_token| issued_token.wanted == params && issued_token.is_fresh(account_uid, now_s))
-        {
+        let is_usable = |issued_token: &IssuedToken| {
+            issued_token.is_fresh(account_uid, now_s)
+                && rotated_key.as_ref().is_none_or(|key| issued_token.is_signed_by(key))
+        };
+        if state.tokens.iter().any(|issued_token| issued_token.wanted == params && is_usable(issued_token)) {
             continue;
         }
 

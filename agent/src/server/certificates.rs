@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::User;
@@ -73,11 +73,10 @@ impl CertificateUser {
 }
 
 impl Certificates {
-    /// Accepts the certificates that this CA (PEM) has signed.
+    /// Accepts the certificates that one of these CAs (PEM) has signed.
     pub fn trusting_ca(ca_certificate: &str) -> Result<Certificates, PkiError> {
         let read_error = |error: &dyn std::fmt::Display| PkiError::Parse(error.to_string());
-        let mut roots = RootCertStore::empty();
-        roots.add(pki::certificate_der(ca_certificate)?).map_err(|error| read_error(&error))?;
+        let roots = pki::root_store(ca_certificate)?;
 
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)

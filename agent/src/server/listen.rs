@@ -3,6 +3,8 @@
 //! A TLS peer is identified by its certificate ([`super::certificates`]), and a socket peer by its user ID.
 
 mod closable;
+mod dropped_keys;
+mod sockets;
 
 use std::convert::Infallible;
 use std::fs::{File, TryLockError};
@@ -25,7 +27,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::{Notify, Semaphore};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use super::certificates::{CertificateUser, Certificates};
 use super::http::HttpResponse;
@@ -35,6 +37,7 @@ use crate::clock::{self, spawn};
 use crate::identity::credential::Credential;
 use crate::store::Store;
 use closable::Closable;
+pub use sockets::Sockets;
 
 /// Timeout of a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -181,19 +184,36 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, ListenError> {
     TcpListener::bind(address).await.map_err(|cause| ListenError::Port { address, cause })
 }
 
+/// Accepts connections and authenticates their clients, with one set of CAs.
+#[derive(Clone)]
+struct Tls {
+    roots: Arc<str>,
+    certificates: Certificates,
+    acceptor: TlsAcceptor,
+}
+
+impl Tls {
+    fn new(credential: &Credential, with_store: bool) -> Result<Tls, ListenError> {
+        let to_error = |error: &dyn std::fmt::Display| ListenError::Tls(error.to_string());
+        let roots = credential.roots();
+        let certificates = Certificates::trusting_ca(&roots).map_err(|error| to_error(&error))?;
+        let config = tls_config(&certificates, credential, with_store).map_err(|error| to_error(&error))?;
+
+        Ok(Tls { roots, certificates, acceptor: TlsAcceptor::from(Arc::new(config)) })
+    }
+}
+
 /// Serves HTTPS and store streams until the process ends.
 pub fn serve_https(
-    listener: TcpListener,
-    ca_certificate: &str,
+    listener: impl Into<Sockets>,
     credential: &Credential,
     options: ListenerOptions,
 ) -> Result<(), ListenError> {
-    let to_error = |error: &dyn std::fmt::Display| ListenError::Tls(error.to_string());
-    let certificates = Certificates::trusting_ca(ca_certificate).map_err(|error| to_error(&error))?;
-    let acceptor = TlsAcceptor::from(Arc::new(
-        tls_config(&certificates, credential, options.store_server.is_some())
-            .map_err(|error| to_error(&error))?,
-    ));
+    let credential = credential.clone();
+    let with_store = options.store_server.is_some();
+    let mut tls = Tls::new(&credential, with_store)?;
+
+    let listener: Sockets = listener.into();
     info!(address = listener.local_addr().ok().map(tracing::field::display), "HTTPS server is listening");
 
     let slots = Arc::new(Semaphore::new(options.max_unauthenticated));
@@ -205,6 +225,17 @@ pub fn serve_https(
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
+
+            // A key rotation has changed the CAs. Sessions from before cannot be resumed.
+            if tls.roots != credential.roots() {
+                match Tls::new(&credential, with_store) {
+                    Ok(new_tls) => tls = new_tls,
+                    Err(error) => {
+                        warn!(%error, "cannot accept connections with the cluster's new CA");
+                        continue;
+                    }
+                }
+            }
 
             let _ = stream.set_nodelay(true);
             enable_keep_alive(&stream);
@@ -226,8 +257,8 @@ pub fn serve_https(
             let mut session =
                 Session { requests: stream.requests(), unread_timeout: unread_limit, ..Session::default() };
             let slots = slots.clone();
-            let acceptor = acceptor.clone();
-            let certificates = certificates.clone();
+            let Tls { roots, certificates, acceptor } = tls.clone();
+            let credential = credential.clone();
             let options = options.clone();
             spawn(async move {
                 let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await;
@@ -258,10 +289,16 @@ pub fn serve_https(
                         session.connection.has_certificate = tls.peer_certificates().is_some();
 
                         let is_store_stream = tls.alpn_protocol() == Some(protocol::ALPN);
-                        let stream = Closable::until(
-                            stream,
-                            until_credential_lapses(identity.clone(), options.credential_store),
-                        );
+                        let certificate =
+                            identity.as_ref().and(tls.peer_certificates().and_then(<[_]>::first));
+                        let keys_dropped = dropped_keys::wait(credential, roots, certificate.cloned());
+                        let lapsed = until_credential_lapses(identity.clone(), options.credential_store);
+                        let stream = Closable::until(stream, async {
+                            tokio::select! {
+                                () = keys_dropped => {}
+                                () = lapsed => {}
+                            }
+                        });
                         match options.store_server {
                             Some(server) if is_store_stream => {
                                 let user = identity.map(|identity| identity.user);

@@ -158,7 +158,8 @@ async fn handle(
         | Request::SignCredential { .. }
         | Request::SignMember { .. }
         | Request::Enrol(_)
-        | Request::SetRecovery { .. }) => leader_requests::handle(&peers.keyring, from, request).await,
+        | Request::SetRecovery { .. }
+        | Request::RotateKeys(_)) => leader_requests::handle(&peers.keyring, from, request).await,
         Request::Survey => match recovery::survey::own_report(&peers.recovery).await {
             Some(report) => Response::Survey(serde_json::to_vec(&report).unwrap_or_default()),
             None => Response::Refused("the store has stopped".into()),
@@ -173,7 +174,7 @@ async fn handle(
         Request::Incarnation { number, place } => {
             duplicate_members::handle_announcement(cluster, &peers.incarnations, from, number, &place)
         }
-        Request::DataKeys => peers.keyring.handle_request(),
+        Request::DataKeys => peers.keyring.handle_request(from),
         Request::SignToken(bytes) => issue::handle_request(&peers.keyring, from, &bytes).await,
         Request::Pull(bytes) => peers.images.pull_for(&bytes).await,
         Request::PullProgress(key) => {

@@ -6,7 +6,6 @@
 
 mod blobs;
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -67,10 +66,10 @@ struct RegistryRequest<'a> {
 
 /// Listens as soon as the port is free, until the process ends.
 pub async fn run(registry: Arc<Registry>, credential: Credential) {
-    let address = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), registry.images.cluster.config.registry_port);
+    let config = &registry.images.cluster.config;
     let mut has_warned = false;
     let listener = loop {
-        match listen::bind(address).await {
+        match listen::Sockets::bind(config.registry_port, config.ipv6_addresses.as_ref()).await {
             Ok(listener) => break listener,
             Err(error) if !std::mem::replace(&mut has_warned, true) => {
                 warn!(%error, "this node does not serve the registry until its port is free; other nodes are not affected");
@@ -84,9 +83,8 @@ pub async fn run(registry: Arc<Registry>, credential: Credential) {
     let handler_registry = registry.clone();
     let handler: Handler =
         Arc::new(move |user, request| Box::pin(handle(handler_registry.clone(), user, request)));
-    let ca = &registry.images.cluster.identity.ca_certificate;
     let options = ListenerOptions::for_registry(handler, registry.images.cluster.store.clone());
-    if let Err(error) = listen::serve_https(listener, ca, &credential, options) {
+    if let Err(error) = listen::serve_https(listener, &credential, options) {
         warn!(%error, "cannot serve the registry on this node");
     }
 }

@@ -2,6 +2,7 @@
 //! exec. The routes and bodies are defined in [`api::skein_v1`].
 
 mod api_address;
+mod authentication;
 pub(crate) mod backups;
 pub(crate) mod build;
 pub(crate) mod containers;
@@ -17,6 +18,7 @@ pub(crate) mod new_containers;
 mod nodes;
 mod rebalancing;
 mod replicated;
+mod rotation;
 mod status;
 pub(crate) mod users;
 
@@ -66,6 +68,8 @@ fn is_root_only(endpoint: Endpoint<'_>) -> bool {
             | Endpoint::CreateAdminCredential
             | Endpoint::CreateRecoveryKey
             | Endpoint::Unlock
+            | Endpoint::GetRotation
+            | Endpoint::Rotate
             // A build reads a directory of this node.
             | Endpoint::Build
             | Endpoint::PlanBuild
@@ -142,6 +146,8 @@ async fn dispatch(
         Endpoint::Rebalance => rebalancing::request(cluster).await,
         Endpoint::CreateRecoveryKey => maintenance::replace_recovery_key(&server.keyring).await,
         Endpoint::Unlock => maintenance::unlock(&server.keyring, request).await,
+        Endpoint::GetRotation => rotation::status(cluster).await,
+        Endpoint::Rotate => rotation::change(&server.keyring, request).await,
         Endpoint::Recover => maintenance::recover(&server.recovery, request).await,
 
         Endpoint::NodeUsage(name) => machine_usage::handle(cluster, name).await,
@@ -183,10 +189,13 @@ async fn dispatch(
         Endpoint::RevokeCredential(id) => credentials::revoke(objects, id).await,
         Endpoint::AddUser => users::add(objects, request).await,
         Endpoint::SetPassword(user) => users::set_password(objects, user, request).await,
+        Endpoint::GetAuthentication => authentication::status(cluster).await,
+        Endpoint::SetAuthentication => authentication::set(cluster, request).await,
+        Endpoint::DisableAuthentication => authentication::disable(cluster).await,
 
         Endpoint::RegistryInfo => {
             let addresses = cluster.network().dns_addresses().map(|address| address.to_string()).into();
-            http::reply(200, &RegistryInfo { ca: cluster.identity.ca_certificate.clone(), addresses })
+            http::reply(200, &RegistryInfo { ca: server.credential.roots().to_string(), addresses })
         }
         Endpoint::ShareRepository(repository) => users::share(objects, None, repository, request).await,
         Endpoint::LoadImages => {
@@ -373,7 +382,8 @@ mod tests {
 
     #[test]
     fn root_only_routes_exclude_shared_paths() {
-        let root_only = ["kubeconfig", "recovery-key", "unlock", "build", "build-plan", "backup-search"];
+        let root_only =
+            ["kubeconfig", "recovery-key", "unlock", "rotation", "build", "build-plan", "backup-search"];
         for route in root_only {
             assert!(is_root_only_route(route), "{route}");
         }

@@ -32,6 +32,8 @@ pub async fn run(
                 () = lead(cluster, &pings, epoch) => {}
                 () = fitness::lead(cluster, epoch) => {}
                 () = voters::run(&keyring, epoch) => {}
+                () = crate::access::rotation::lead(&keyring, epoch) => {}
+                () = crate::keyring::rotation::replace_exposed_data_keys(&keyring, epoch) => {}
                 () = reach::run(cluster, &pings) => {}
                 () = clock_check::lead(cluster) => {}
                 () = announcement::announce(cluster) => {}
@@ -42,8 +44,10 @@ pub async fn run(
                 () = crate::members::encryption::lead(&cluster.store, cluster.network(), epoch) => {}
                 () = versions::run(&cluster.store, epoch) => {}
                 () = crate::access::keeper::run(cluster) => {}
+                () = crate::access::oidc::refresh::lead(&cluster.store) => {}
                 () = crate::access::credentials::adoption::run(&cluster.store, epoch) => {}
                 () = crate::objects::signer::run(&images.objects, epoch) => {}
+                () = crate::ingress::gateways::statuses::create_class_on_request(&images.objects, epoch) => {}
                 () = crate::server::aggregation::keeper::run(&images.objects, &credential) => {}
                 () = images.objects.check_policy_types() => {}
                 () = backups::runs::lead(&backups, epoch) => {}

@@ -94,10 +94,11 @@ impl Claims {
         Some(format!("{message}.{signature}"))
     }
 
-    /// The claims of a token that this key has signed. The token's header has no say in how it is verified.
-    pub fn verified(token: &str, key: &PublicKey) -> Option<Claims> {
+    /// The claims of a token that one of these keys has signed. The token's header has no say in how it is verified.
+    pub fn verified(token: &str, keys: &[PublicKey]) -> Option<Claims> {
         let (message, signature) = token.rsplit_once('.')?;
-        let is_signed = key.is_valid_signature(message.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?);
+        let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
+        let is_signed = keys.iter().any(|key| key.is_valid_signature(message.as_bytes(), &signature));
         if is_signed { Claims::unverified(token) } else { None }
     }
 

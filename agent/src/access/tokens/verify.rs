@@ -177,9 +177,9 @@ pub struct Verifier(Mutex<Cache>);
 
 #[derive(Default)]
 struct Cache {
-    /// The keyring's revision when `key` was read.
+    /// The keyring's revision when `keys` were read.
     revision: Option<Revision>,
-    key: Option<PublicKey>,
+    keys: Vec<PublicKey>,
     /// When `recent` is full, it replaces `older`. A token that is used moves back to `recent`.
     recent: HashMap<String, Arc<VerifiedToken>>,
     older: HashMap<String, Arc<VerifiedToken>>,
@@ -189,9 +189,9 @@ impl Cache {
     fn follow(&mut self, view: &View) {
         let revision = view.get(keyring::KEYRING_KEY.as_bytes()).map(Entry::mod_revision);
         if std::mem::replace(&mut self.revision, revision) != revision {
-            let key = Ring::from_view(view).and_then(|ring| ring.token_key());
-            if key != self.key {
-                *self = Cache { revision, key, ..Cache::default() };
+            let keys = Ring::from_view(view).map(|ring| ring.accepted_token_keys()).unwrap_or_default();
+            if keys != self.keys {
+                *self = Cache { revision, keys, ..Cache::default() };
             }
         }
     }
@@ -234,15 +234,19 @@ impl Verifier {
             return Ok(verified_token);
         }
 
-        let key = cache.key.clone().ok_or(Rejection::NoKey)?;
+        let keys = cache.keys.clone();
+        if keys.is_empty() {
+            return Err(Rejection::NoKey);
+        }
+
         // Other requests do not wait for the signature check.
         drop(cache);
 
-        let claims = Claims::verified(token, &key).ok_or(Rejection::Signature)?;
+        let claims = Claims::verified(token, &keys).ok_or(Rejection::Signature)?;
         let verified_token = Arc::new(VerifiedToken::new(token, claims));
 
         let mut cache = self.cache();
-        if token.len() <= MAX_CACHED_LENGTH && cache.key == Some(key) {
+        if token.len() <= MAX_CACHED_LENGTH && cache.keys == keys {
             cache.insert(token, &verified_token);
         }
 

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use super::PodTask;
+use crate::keyring::trust::Trust;
 use crate::network::fixed;
 use crate::objects::sealed::Cipher;
 use crate::pods::dependencies::Obstacles;
@@ -45,7 +46,7 @@ impl Lookups {
         let config_map = |name: &str| match entry(ConfigMap::KIND, name) {
             // A pod can be a moment ahead of the controller that creates it.
             None if name == service_accounts::ROOT_CA => {
-                Some(Object(json!({"data": {"ca.crt": self.host.cluster.identity.ca_certificate}})))
+                Some(Object(json!({"data": {"ca.crt": Trust::current(&self.host.cluster, &view).roots()}})))
             }
             stored_entry => read_object(stored_entry?),
         };

@@ -19,6 +19,7 @@ use crate::identity::roster;
 use crate::identity::roster::{Member, id_of_key, read_members};
 use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::signing::{self, SignError};
+use crate::keyring::trust::Trust;
 use crate::members::duplicate_members;
 use crate::members::incarnations::{Incarnations, MayReplace};
 use crate::mesh::wire::{JoinRequest, JoinResponse, Response};
@@ -110,7 +111,7 @@ async fn replace_key(
             cluster: cluster.identity.cluster.clone(),
             epoch: cluster.identity.epoch,
             certificate,
-            ca_certificate: cluster.identity.ca_certificate.clone(),
+            ca_certificate: Trust::current(cluster, &view).roots(),
             ca_key: None,
             member: serde_json::to_string(&new_member).unwrap_or_default(),
             members: serde_json::to_string(&members).unwrap_or_default(),

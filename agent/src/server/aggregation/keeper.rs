@@ -13,6 +13,8 @@ use super::{discovery, is_forwarded, peer};
 use crate::clock;
 use crate::identity::credential::Credential;
 use crate::identity::roster::MEMBER_PREFIX as MEMBERS;
+use crate::keyring::KEYRING_KEY;
+use crate::keyring::trust::Trust;
 use crate::objects::Objects;
 use crate::store::{TransactionBuilder, read_object};
 use crate::webhooks::Unreachable;
@@ -29,7 +31,7 @@ pub async fn run(objects: &Objects, credential: &Credential) {
     let key = keys::object(ConfigMap::KIND, NAMESPACE, NAME);
     let namespace_key = keys::object(Namespace::KIND, "", NAMESPACE);
     let subscription = objects.store.subscribe().kinds(&[APIService::KIND]).prefix(MEMBERS).membership();
-    let mut changes = subscription.key(&key).key(&namespace_key);
+    let mut changes = subscription.key(&key).key(&namespace_key).key(KEYRING_KEY);
 
     loop {
         let view = changes.view();
@@ -83,8 +85,9 @@ async fn publish_authentication(objects: &Objects, view: &View, key: &str) -> Op
         Object(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}))
     });
 
+    let roots = Trust::current(&objects.keys.cluster, view).roots();
     let mut edit = ConfigMap::edit(&mut object);
-    edit.data().key("requestheader-client-ca-file").set(&objects.keys.cluster.identity.ca_certificate);
+    edit.data().key("requestheader-client-ca-file").set(&roots);
     for (field, values) in [
         ("allowed-names", json!(nodes)),
         ("username-headers", json!(["X-Remote-User"])),

@@ -6,7 +6,7 @@ use api::errors::ApiError;
 use api::keys;
 use api::skein_v1::{
     ClusterStatus, FeedStatus, KeyringStatus, MemberRole, MemberState, MemberStatus, ReplicatedVolume,
-    StoreSize,
+    RotationPhase, StoreSize,
 };
 use api::typed::Node;
 use control::health::{Health, nodes_with_health};
@@ -16,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::identity::pki;
 use crate::identity::roster::{Member, read_members};
 use crate::images::copies::report::ImageHealth;
-use crate::keyring::{Ring, keeper};
+use crate::keyring::{Ring, keeper, rotation};
 use crate::members::lifecycle::Lifecycle;
 use crate::members::{eviction_pause, removal, versions, voters};
 use crate::objects::replicated;
@@ -152,10 +152,12 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
 
 fn keyring_status(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String) -> KeyringStatus {
     let ring = Ring::from_view(view);
+    let phase = rotation::read(view).map(|(current, _)| current.phase);
     KeyringStatus {
         holders: ring.iter().flat_map(|ring| ring.holders().into_keys()).map(&name).collect(),
         generation: ring.as_ref().map(|ring| ring.generation),
         recovery_key: ring.as_ref().is_some_and(|ring| ring.recovery().is_some()),
         note: keeper::status_warning(view, leader, name),
+        rotation: phase.filter(|phase| *phase != RotationPhase::Done),
     }
 }

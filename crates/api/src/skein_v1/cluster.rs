@@ -257,6 +257,9 @@ pub struct KeyringStatus {
     /// Whether a recovery key exists.
     pub recovery_key: bool,
     pub note: Option<String>,
+    /// The phase of an unfinished key rotation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<super::RotationPhase>,
 }
 
 /// Request of `POST init`. Agents before 0.2.0 ignore the network settings, and do not serve `GET init`.

@@ -9,7 +9,7 @@ use super::CommandError;
 use crate::client::{Client, kubeconfig};
 
 /// The commands that act on the machine they run on, or that the API accepts only from root on a node.
-const NODE_ONLY_COMMANDS: [&str; 15] = [
+const NODE_ONLY_COMMANDS: [&str; 16] = [
     "agent",
     "init",
     "join",
@@ -22,6 +22,7 @@ const NODE_ONLY_COMMANDS: [&str; 15] = [
     "cluster restore",
     "cluster unlock",
     "cluster recovery-key",
+    "cluster rotate",
     "node reset",
     "node locate",
     "registry trust",

@@ -11,7 +11,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::drain::{DrainOptions, drain, pods_of, set_drained};
-use super::{ClusterStatus, member_table};
+use super::{ClusterStatus, member_table, rotation};
 use crate::client::{Client, ClientError, escape};
 use crate::commands::CommandError;
 use crate::output;
@@ -36,6 +36,13 @@ pub enum Node {
         /// Remove the node even if it is alive, or has the only good copy of a replicated volume.
         #[arg(long)]
         force: bool,
+        /// Somebody else has the node or its disk: also replace all keys of the cluster, and revoke all credentials.
+        /// Implies --force. Without --yes, only shows the plan.
+        #[arg(long)]
+        stolen: bool,
+        /// Remove the stolen node and replace the keys.
+        #[arg(long, requires = "stolen")]
+        yes: bool,
     },
     /// Drain a node for maintenance: cordon it, evict its pods, copy its images to other nodes, and move its vote if
     /// another node can take it.
@@ -90,7 +97,12 @@ impl Node {
                 };
                 output::print(&member_table(&status, nodes.as_ref()));
             }
-            Node::Rm { name, force } => remove(client, &name, force).await?,
+            Node::Rm { name, force, stolen: false, .. } => remove(client, &name, force).await?,
+            Node::Rm { name, stolen: true, yes, .. } => {
+                rotation::confirm_replacement(client, Some(&name), yes).await?;
+                remove(client, &name, true).await?;
+                rotation::replace_after_removal(client).await?;
+            }
             Node::Drain { name, options } => drain(client, &name, &options).await?,
             Node::Undrain { name } => {
                 set_drained(client, &name, false).await?;

@@ -3,6 +3,7 @@
 pub mod exhaustion;
 pub mod keyring;
 pub mod rbac;
+pub mod rotation;
 pub mod secrets;
 pub mod service_accounts;
 pub mod tenants;

@@ -30,7 +30,7 @@ fn voters_and_holders(world: &World, index: usize) -> Option<(BTreeSet<String>, 
     Some((names(&status["voters"]), names(&status["keyring"]["holders"])))
 }
 
-fn generation(world: &World, index: usize) -> u64 {
+pub fn generation(world: &World, index: usize) -> u64 {
     world.status(index).and_then(|status| status["keyring"]["generation"].as_u64()).unwrap_or(0)
 }
 
@@ -39,7 +39,7 @@ fn index_of(world: &World, name: &str) -> usize {
 }
 
 /// A host's own sealing key, and its raft id.
-fn seal_key(world: &World, index: usize) -> (SealKey, NodeId) {
+pub fn seal_key(world: &World, index: usize) -> (SealKey, NodeId) {
     let member = world.host(index).data_path().join("member");
     let text = std::fs::read_to_string(member.join("seal.key")).unwrap();
     let identity: Value =
@@ -52,7 +52,7 @@ fn seal_key(world: &World, index: usize) -> (SealKey, NodeId) {
 }
 
 /// Takes a backup. Returns its bytes, the keyring that is in it, and the cluster's ID.
-fn take_backup(world: &World, index: usize) -> (Vec<u8>, Ring, String) {
+pub fn take_backup(world: &World, index: usize) -> (Vec<u8>, Ring, String) {
     world.run(index, &["skein", "cluster", "backup", "/srv/state"]);
     let bytes = std::fs::read(world.host(index).srv_path().join("state")).unwrap();
     let (rescued, cluster) = Rescued::from_backup(&bytes).unwrap();

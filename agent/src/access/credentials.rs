@@ -53,6 +53,9 @@ pub struct Record {
     /// The UID of its User, so that a later user of the same name does not inherit it. Empty for an administrator's,
     /// and for a requested one whose name no User has.
     pub user_uid: String,
+    /// The SHA-256 of its certificate, in hex. Absent if an agent before 0.3.0 has issued it: only the ID is known then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
 }
 
 impl Record {
@@ -70,12 +73,13 @@ impl Record {
     }
 
     /// Stores the credential of a CertificateSigningRequest, which needs no User.
-    pub fn plan_requested(info: CredentialInfo, view: &View) -> TransactionBuilder {
+    pub fn plan_requested(info: CredentialInfo, fingerprint: String, view: &View) -> TransactionBuilder {
         let user_key = user_key(&info.user);
         let user_uid = uid_of(view, &info.user).unwrap_or_default();
+        let record = Record { info, user_uid, fingerprint: Some(fingerprint) };
 
         // A User that appears meanwhile would not adopt the record.
-        Record { info, user_uid }.plan_write(view).expect_unchanged(&user_key, view.get(user_key.as_bytes()))
+        record.plan_write(view).expect_unchanged(&user_key, view.get(user_key.as_bytes()))
     }
 
     /// Stores it, and deletes the records of removed users and those that expired first.
@@ -173,7 +177,8 @@ impl Certificate {
         }
 
         let record = Record::of(view.get(key(self.id()).as_bytes())?)?;
-        if record.info.user != user.name || !record.has_user(view) {
+        let is_another_certificate = record.fingerprint.as_ref().is_some_and(|own| *own != self.fingerprint);
+        if is_another_certificate || record.info.user != user.name || !record.has_user(view) {
             return None;
         }
 
@@ -213,7 +218,7 @@ mod tests {
         let user = "ann".into();
         let groups = vec!["staff".into()];
         let info = CredentialInfo { id: id.into(), user, groups, created: 50, expires, ..Default::default() };
-        Record { info, user_uid: user_uid.into() }
+        Record { info, user_uid: user_uid.into(), fingerprint: None }
     }
 
     fn record_entry_of(record: &Record) -> (String, Vec<u8>) {
@@ -247,6 +252,23 @@ mod tests {
             assert_eq!(certificate("a", "ann", false).user(&view(&entries)), None);
             assert_eq!(live_credentials(&view(&entries), 0), []);
         }
+    }
+
+    #[test]
+    fn record_matches_the_whole_fingerprint_if_it_has_one() {
+        let issued = "ab".repeat(32);
+        let same_id = format!("{}00", &issued[..62]);
+        let accepts = |record: &Record, fingerprint: &str| {
+            certificate(fingerprint, "ann", false).user(&view(&[record_entry_of(record)])).is_some()
+        };
+
+        let older_record = record(id_of(&issued), "", 100);
+        assert!(json!(older_record).get("fingerprint").is_none());
+        assert!(accepts(&older_record, &issued));
+
+        let newer_record = Record { fingerprint: Some(issued.clone()), ..older_record };
+        assert!(accepts(&newer_record, &issued));
+        assert!(!accepts(&newer_record, &same_id));
     }
 
     #[test]

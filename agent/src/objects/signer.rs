@@ -129,7 +129,7 @@ fn issue(
         expires: now.as_second() + grant.certificate.lifetime_s,
     };
 
-    Ok(Record::plan_requested(info, &objects.store.view()))
+    Ok(Record::plan_requested(info, fingerprint, &objects.store.view()))
 }
 
 fn mark_failed(request: &mut Object, refusal: &Refusal, now: Timestamp) {

@@ -35,15 +35,15 @@ fn plan(view: &View) -> Vec<TransactionBuilder> {
     let mut plans = Vec::new();
 
     for entry in view.prefix(PREFIX.as_bytes(), None) {
-        if let Some(Record { info, user_uid }) = Record::of(entry)
-            && user_uid.is_empty()
-            && info.user != ADMIN
-            && let Some(user_uid) = uid_of(view, &info.user)
+        if let Some(record) = Record::of(entry)
+            && record.user_uid.is_empty()
+            && record.info.user != ADMIN
+            && let Some(user_uid) = uid_of(view, &record.info.user)
         {
             // The comparison keeps a credential that was revoked meanwhile from being stored again.
-            let key = key(&info.id);
+            let key = key(&record.info.id);
             let plan = TransactionBuilder::new().expect_unchanged(&key, Some(entry));
-            plans.push(plan.put(&key, serde_json::json!(Record { info, user_uid }).to_string()));
+            plans.push(plan.put(&key, serde_json::json!(Record { user_uid, ..record }).to_string()));
         }
     }
 

@@ -151,7 +151,7 @@ struct Inner {
     is_behind_nat: bool,
     client_configs: HashMap<Class, quinn::ClientConfig>,
     links: Links,
-    packets: OnceLock<Mutex<packets::Packets>>,
+    packets: Mutex<packets::Packets>,
     is_on_demand: AtomicBool,
     refusals: Refusals,
     unknown_nodes: Arc<UnknownNodes>,
@@ -229,7 +229,7 @@ impl Mesh {
             is_behind_nat: identity.local_address.is_some(),
             client_configs,
             links: Links::default(),
-            packets: OnceLock::new(),
+            packets: Mutex::new(packets::Packets::new(identity.member.node_id())),
             is_on_demand: AtomicBool::new(false),
             refusals: Refusals::default(),
             unknown_nodes,
@@ -412,9 +412,7 @@ impl Mesh {
         let is_listed = |id: NodeId| self.0.roster.get(id).is_some();
         self.0.links.close_non_members(is_listed);
 
-        if let Some(mut packets) = self.packets() {
-            packets.retain(is_listed);
-        }
+        self.packets().retain(is_listed);
         self.0.raft_queues.lock().retain(|(id, _), _| is_listed(*id));
     }
 

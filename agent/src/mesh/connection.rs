@@ -159,8 +159,9 @@ pub async fn dial_address(
 async fn serve(mesh: Mesh, link: Link, pair: Pair) {
     let (peer_id, class) = pair;
     let Link { connection, redundant } = link;
-    if let Some(mut packets) = mesh.packets() {
-        packets.reset_replay_window(peer_id);
+    mesh.packets().reset_static_replay_window(peer_id);
+    if class == Class::Control {
+        mesh.export_packet_key(peer_id, &connection);
     }
 
     let send = |datagram| {

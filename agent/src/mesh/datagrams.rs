@@ -3,25 +3,48 @@
 //! A connection reveals more than silence does, such as a rejected key or a moved node, so a node that may be
 //! down is also dialled.
 
+use std::sync::Weak;
 use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
-use quinn::AsyncUdpSocket;
 use quinn::udp::Transmit;
+use quinn::{AsyncUdpSocket, Connection};
 use raft_store::NodeId;
 use tokio::sync::mpsc;
 use tracing::debug;
 
-use super::packets::{self, Agreement, Packets};
+use super::packets::{self, Agreement, EXPORTER_LABEL, KeyMaterial, Nonce, Packets};
 use super::wire::{self, Datagram};
 use super::{Class, Incoming, Mesh};
-use crate::clock;
+use crate::identity::roster::Member;
+use crate::{clock, timing};
 
 impl Mesh {
-    /// Accepts packets from now on.
+    /// Uses static keys with members that confirm no exported key, until [`Mesh::retire_static_keys`].
     pub fn set_agreement(&self, agreement: Agreement) {
         let first_number = u64::try_from(clock::wall().as_microsecond()).unwrap_or(0);
-        let _ = self.0.packets.set(Packets::new(self.me(), agreement, first_number).into());
+        self.packets().use_static_keys(agreement, first_number);
+    }
+
+    /// Uses only exported keys from now on. All members must support them.
+    pub fn retire_static_keys(&self) {
+        self.packets().retire_static_keys();
+    }
+
+    /// Takes the key for packets from a new connection, and announces it.
+    pub(super) fn export_packet_key(&self, peer: NodeId, connection: &Connection) {
+        let mut material = KeyMaterial::new([0; _]);
+        if connection.export_keying_material(&mut *material, EXPORTER_LABEL, &[]).is_err() {
+            return debug!(%peer, "cannot export a key for packets");
+        }
+
+        let announcement = self.packets().add_key(peer, &material, random_nonce());
+        if self.is_on_demand()
+            && let Some(announcement) = announcement
+            && let Some(member) = self.0.roster.get(peer)
+        {
+            self.transmit(&member, &announcement);
+        }
     }
 
     /// Sends packets and releases idle connections from now on. All members must support that.
@@ -33,15 +56,16 @@ impl Mesh {
         self.0.is_on_demand.load(Ordering::Relaxed)
     }
 
-    pub(super) fn packets(&self) -> Option<MutexGuard<'_, Packets>> {
-        Some(self.0.packets.get()?.lock())
+    pub(super) fn packets(&self) -> MutexGuard<'_, Packets> {
+        self.0.packets.lock()
     }
 
     /// Sends a datagram. Delivery is best effort, and it may arrive twice.
     pub fn send_datagram(&self, to: NodeId, datagram: &Datagram) {
-        let is_sent = self.is_on_demand() && self.send_packet(to, datagram) == Some(true);
-        if !is_sent {
+        if !self.is_on_demand() {
             self.send_on_connection(to, Class::Control, datagram);
+        } else if !self.send_packet(to, datagram) {
+            self.send_once_connected(to, datagram);
         }
     }
 
@@ -76,15 +100,44 @@ impl Mesh {
         }
     }
 
-    /// Returns whether the member is known to read packets, if one was sent.
-    fn send_packet(&self, to: NodeId, datagram: &Datagram) -> Option<bool> {
-        let member = self.0.roster.get(to)?;
-        let socket = self.0.mesh_lane.socket.get()?.upgrade()?;
-        let mut nonce = [0; ring::aead::NONCE_LEN];
-        clock::fill_random(&mut nonce);
+    /// Without a connection, the datagram waits for the dial. Dropping a probe for want of a key would make a healthy
+    /// member suspect.
+    fn send_once_connected(&self, to: NodeId, datagram: &Datagram) {
+        let bytes = wire::encode(datagram).into();
+        if let Some(connection) = self.0.links.active((to, Class::Control)) {
+            let _ = connection.send_datagram(bytes);
+            return;
+        }
 
-        let contents = &self.packets()?.seal(&member, nonce, &wire::encode(datagram))?;
-        for destination in [member.address].into_iter().chain(self.address_hint(to)) {
+        // The dial has its own task, so that it outlasts the datagram's timeout.
+        self.dial_in_background(to, Class::Control);
+
+        let mesh = self.clone();
+        self.spawn(async move {
+            let dial_lock = mesh.0.links.dial_lock((to, Class::Control));
+            let has_ended = tokio::time::timeout(timing::DIAL_TIMEOUT.get(), dial_lock.lock()).await.is_ok();
+
+            if has_ended && let Some(connection) = mesh.0.links.active((to, Class::Control)) {
+                let _ = connection.send_datagram(bytes);
+            }
+        });
+    }
+
+    /// Returns whether the member is known to read what was sent.
+    fn send_packet(&self, to: NodeId, datagram: &Datagram) -> bool {
+        let Some(member) = self.0.roster.get(to) else { return false };
+        let sealed = self.packets().seal(&member, random_nonce(), &wire::encode(datagram));
+
+        for packet in &sealed.packets {
+            self.transmit(&member, packet);
+        }
+        sealed.is_readable
+    }
+
+    fn transmit(&self, to: &Member, contents: &[u8]) {
+        let Some(socket) = self.0.mesh_lane.socket.get().and_then(Weak::upgrade) else { return };
+
+        for destination in [to.address].into_iter().chain(self.address_hint(to.node_id())) {
             let _ = socket.try_send(&Transmit {
                 destination,
                 ecn: None,
@@ -93,8 +146,28 @@ impl Mesh {
                 src_ip: None,
             });
         }
+    }
 
-        Some(self.packets()?.is_heard(to))
+    fn handle_packet(&self, from: &Member, packet: &[u8]) {
+        let id = from.node_id();
+        let opened = self.packets().open(from, packet, random_nonce());
+        let Some(opened) = opened else {
+            let should_dial = self.packets().should_dial(id, clock::millis());
+            if should_dial && id != self.me() {
+                self.preconnect(id, Class::Control);
+            }
+            return;
+        };
+
+        if let Some(confirmation) = &opened.confirmation {
+            self.transmit(from, confirmation);
+        }
+
+        if !opened.message.is_empty()
+            && let Some(reply) = self.handle_datagram(id, &opened.message)
+        {
+            self.send_packet(id, &reply);
+        }
     }
 
     /// Handles a member's datagram, and returns the reply.
@@ -124,10 +197,14 @@ impl Mesh {
 /// Handles the packets that arrive on the mesh's port, until it closes.
 pub async fn receive(mesh: Mesh, mut packet_receiver: mpsc::Receiver<Vec<u8>>) {
     while let Some(packet) = packet_receiver.recv().await {
-        let Some(member) = packets::sender(&packet).and_then(|id| mesh.0.roster.get(id)) else { continue };
-        let message = mesh.packets().and_then(|mut packets| packets.open(&member, &packet));
-        if let Some(reply) = message.and_then(|message| mesh.handle_datagram(member.node_id(), &message)) {
-            mesh.send_packet(member.node_id(), &reply);
+        if let Some(member) = packets::sender(&packet).and_then(|id| mesh.0.roster.get(id)) {
+            mesh.handle_packet(&member, &packet);
         }
     }
+}
+
+fn random_nonce() -> Nonce {
+    let mut nonce = Nonce::default();
+    clock::fill_random(&mut nonce);
+    nonce
 }

@@ -1,63 +1,90 @@
 //! Encrypted datagrams between members that need no connection (docs/formats/mesh-packets.md).
 //!
-//! Gossip reaches every node in turn, so it would keep a connection open between each pair. The keys come from
-//! the two members' sealing keys on the member list. This module does no I/O.
+//! Gossip reaches every node in turn, so it would keep a connection open between each pair. Instead, each control
+//! connection exports a key that outlives it. Agents from before cluster version 6 know only the static key, which
+//! comes from the two members' sealing keys. This module does no I/O.
+
+mod cipher;
 
 use std::collections::HashMap;
 
 use raft_store::NodeId;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::hkdf::{HKDF_SHA256, Salt};
+use ring::aead::NONCE_LEN;
 use zeroize::Zeroizing;
 
 use crate::identity::roster::Member;
+use cipher::Cipher;
 
 /// The start of every packet. In QUIC it would be a connection ID that the mesh never issues.
 pub const PACKET_MARKER: [u8; 2] = [0, 0];
-const SALT: &[u8] = b"skein packet 1";
+/// The label for the TLS exporter (RFC 8446, section 7.5).
+pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-skein-packet";
+const EXPORTED_SALT: &[u8] = b"skein packet 2";
+const STATIC_SALT: &[u8] = b"skein packet 1";
+const KEY_ID_BYTES: usize = 8;
+/// The exported keys that are kept for each member. Two members that dial each other at once disagree on the newest.
+const MAX_KEYS: usize = 4;
+/// The minimum time between two dials that a member's unreadable packets cause, since anyone can send those.
+const DIAL_INTERVAL_MS: u64 = 1_000;
 
 /// Computes the secret that this node shares with a member. `None` if the member has no valid sealing key.
 pub type Agreement = Box<dyn Fn(&Member) -> Option<Zeroizing<[u8; 32]>> + Send + Sync>;
+/// What both ends export from a connection: a key ID, and a secret.
+pub type KeyMaterial = Zeroizing<[u8; KEY_ID_BYTES + 32]>;
+pub type Nonce = [u8; NONCE_LEN];
 
-/// The numbers of the latest packets received: the highest, and a bit for it and each of the 63 before it.
-#[derive(Default)]
-struct ReplayWindow {
-    highest: u64,
-    seen: u64,
+struct ExportedKey {
+    id: [u8; KEY_ID_BYTES],
+    cipher: Cipher,
 }
 
-impl ReplayWindow {
-    /// Records a number. False if it was seen before, or is too old to tell.
-    fn admit(&mut self, number: u64) -> bool {
-        let shift = |by: u64| u32::try_from(by).unwrap_or(u32::MAX);
-        if number > self.highest {
-            self.seen = self.seen.checked_shl(shift(number - self.highest)).unwrap_or(0);
-            self.highest = number;
-        }
+impl ExportedKey {
+    /// Until the peer has used the key, each packet asks it to do so.
+    fn seal(&mut self, me: NodeId, nonce: Nonce, message: &[u8]) -> Option<Vec<u8>> {
+        let wants_confirmation = u8::from(!self.cipher.is_confirmed());
+        let body = self.cipher.seal(nonce, &[&[wants_confirmation], message].concat())?;
 
-        let bit = 1u64.checked_shl(shift(self.highest - number)).unwrap_or(0);
-        let is_new = bit & !self.seen != 0;
-        self.seen |= bit;
-
-        is_new
+        Some([&PACKET_MARKER[..], &me.0.to_be_bytes(), &self.id, &body].concat())
     }
 }
 
-struct Peer {
-    /// The member's sealing key, from which the other two were derived.
+struct StaticKey {
+    /// The member's sealing key, from which it was derived.
     seal_key: String,
-    sending_key: LessSafeKey,
-    receiving_key: LessSafeKey,
-    replay_window: ReplayWindow,
-    last_sent_number: u64,
-    is_heard: bool,
+    cipher: Cipher,
+}
+
+#[derive(Default)]
+struct Peer {
+    /// Oldest first.
+    exported_keys: Vec<ExportedKey>,
+    static_key: Option<StaticKey>,
+    next_dial_ms: u64,
+}
+
+/// The packets that carry one message.
+#[derive(Default)]
+pub struct Sealed {
+    pub packets: Vec<Vec<u8>>,
+    /// Whether the member is known to read them. If not, the message also needs a connection.
+    pub is_readable: bool,
+}
+
+/// The content of a valid packet.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Opened {
+    /// Empty in a packet that only announces or confirms a key.
+    pub message: Vec<u8>,
+    /// The packet to send back, if the sender does not know yet that this node has the key.
+    pub confirmation: Option<Vec<u8>>,
 }
 
 /// This node's keys and counters for each member.
 pub struct Packets {
     me: NodeId,
-    agreement: Agreement,
-    first_number: u64,
+    /// Present while static keys are in use.
+    agreement: Option<Agreement>,
+    first_static_number: u64,
     peers: HashMap<NodeId, Peer>,
 }
 
@@ -67,71 +94,121 @@ pub fn sender(packet: &[u8]) -> Option<NodeId> {
 }
 
 impl Packets {
-    /// `first_number` should exceed the numbers that this node used before it restarted.
-    pub fn new(me: NodeId, agreement: Agreement, first_number: u64) -> Packets {
-        Packets { me, agreement, first_number, peers: HashMap::new() }
+    pub fn new(me: NodeId) -> Packets {
+        Packets { me, agreement: None, first_static_number: 0, peers: HashMap::new() }
     }
 
-    fn peer_or_insert(&mut self, member: &Member) -> Option<&mut Peer> {
-        let id = member.node_id();
-        if self.peers.get(&id).is_none_or(|peer| peer.seal_key != member.seal_key) {
-            let secret = Salt::new(HKDF_SHA256, SALT).extract(&*(self.agreement)(member)?);
-            let key = |from: NodeId, to: NodeId| {
-                let info = [&from.0.to_be_bytes()[..], &to.0.to_be_bytes()[..]];
-                Some(LessSafeKey::new(UnboundKey::from(secret.expand(&info, &CHACHA20_POLY1305).ok()?)))
-            };
+    /// `first_number` should exceed the numbers that this node used before it restarted.
+    pub fn use_static_keys(&mut self, agreement: Agreement, first_number: u64) {
+        self.agreement = Some(agreement);
+        self.first_static_number = first_number;
+    }
 
-            let peer = Peer {
-                seal_key: member.seal_key.clone(),
-                sending_key: key(self.me, id)?,
-                receiving_key: key(id, self.me)?,
-                replay_window: ReplayWindow::default(),
-                last_sent_number: self.first_number,
-                is_heard: false,
-            };
+    /// Neither sends nor accepts packets with a static key from now on.
+    pub fn retire_static_keys(&mut self) {
+        self.agreement = None;
+        for peer in self.peers.values_mut() {
+            peer.static_key = None;
+        }
+    }
 
-            self.peers.insert(id, peer);
+    /// Adds the key of a new connection. Returns a packet that asks the member to confirm it.
+    pub fn add_key(&mut self, id: NodeId, material: &KeyMaterial, nonce: Nonce) -> Option<Vec<u8>> {
+        let (key_id, secret) = material.split_first_chunk()?;
+        let cipher = Cipher::derive(EXPORTED_SALT, secret, self.me, id, 0)?;
+        let keys = &mut self.peers.entry(id).or_default().exported_keys;
+
+        // Connections that the member never completed must not displace the key that works.
+        if keys.len() >= MAX_KEYS {
+            let newest_confirmed = keys.iter().rposition(|key| key.cipher.is_confirmed());
+            keys.remove(usize::from(newest_confirmed == Some(0)));
         }
 
-        self.peers.get_mut(&id)
+        keys.push(ExportedKey { id: *key_id, cipher });
+        keys.last_mut()?.seal(self.me, nonce, &[])
     }
 
-    /// Encrypts a message. The nonce must be random, because keys outlive the process and disks can be cloned.
-    pub fn seal(&mut self, to: &Member, nonce: [u8; NONCE_LEN], message: &[u8]) -> Option<Vec<u8>> {
+    fn static_cipher(&mut self, member: &Member) -> Option<&mut Cipher> {
+        let agreement = self.agreement.as_ref()?;
+        let id = member.node_id();
+        let slot = &mut self.peers.entry(id).or_default().static_key;
+
+        if slot.as_ref().is_none_or(|key| key.seal_key != member.seal_key) {
+            let secret = agreement(member)?;
+            let cipher = Cipher::derive(STATIC_SALT, &*secret, self.me, id, self.first_static_number)?;
+            *slot = Some(StaticKey { seal_key: member.seal_key.clone(), cipher });
+        }
+
+        slot.as_mut().map(|key| &mut key.cipher)
+    }
+
+    /// Encrypts a message with the newest key. Until the member confirms that one, it also gets the message with the
+    /// key that it confirmed last.
+    ///
+    /// The nonce must be random, because a machine can be cloned with its keys and counters.
+    pub fn seal(&mut self, to: &Member, nonce: Nonce, message: &[u8]) -> Sealed {
         let me = self.me;
-        let peer = self.peer_or_insert(to)?;
-        peer.last_sent_number += 1;
+        let uses_static_keys = self.agreement.is_some();
+        let keys = &mut self.peers.entry(to.node_id()).or_default().exported_keys;
+        let mut sealed = Sealed::default();
 
-        let mut body = [&peer.last_sent_number.to_be_bytes(), message].concat();
-        let unique = Nonce::assume_unique_for_key(nonce);
-        peer.sending_key.seal_in_place_append_tag(unique, Aad::empty(), &mut body).ok()?;
+        if let Some(index) = keys.iter().rposition(|key| key.cipher.is_confirmed()) {
+            sealed.packets.extend(keys[index].seal(me, nonce, message));
+            sealed.is_readable = index + 1 == keys.len();
+        }
 
-        Some([&PACKET_MARKER[..], &me.0.to_be_bytes(), &nonce, &body].concat())
+        if sealed.is_readable {
+            return sealed;
+        }
+
+        if !uses_static_keys {
+            sealed.packets.extend(keys.last_mut().and_then(|key| key.seal(me, nonce, message)));
+        } else if let Some(cipher) = self.static_cipher(to)
+            && let Some(body) = cipher.seal(nonce, message)
+        {
+            // The member may be an older agent, which never confirms an exported key.
+            sealed.packets.push([&PACKET_MARKER[..], &me.0.to_be_bytes(), &body].concat());
+            sealed.is_readable = cipher.is_confirmed();
+        }
+
+        sealed
     }
 
-    /// Decrypts a packet of this member. `None` if it is forged, damaged or a duplicate.
-    pub fn open(&mut self, from: &Member, packet: &[u8]) -> Option<Vec<u8>> {
+    /// Decrypts a packet of this member. `None` if it is forged, damaged or a duplicate, or if its key is unknown.
+    /// The nonce is for the confirmation.
+    pub fn open(&mut self, from: &Member, packet: &[u8], nonce: Nonce) -> Option<Opened> {
         // Skips the marker and the sender's ID.
-        let (nonce, body) = packet.get(PACKET_MARKER.len() + size_of::<u64>()..)?.split_first_chunk()?;
-        let peer = self.peer_or_insert(from)?;
-        let mut body = body.to_vec();
-        let nonce = Nonce::assume_unique_for_key(*nonce);
-        let plaintext = peer.receiving_key.open_in_place(nonce, Aad::empty(), &mut body).ok()?;
-        let (number, message) = plaintext.split_first_chunk()?;
-        peer.is_heard = true;
+        let rest = packet.get(PACKET_MARKER.len() + size_of::<u64>()..)?;
+        let (key_id, body) = rest.split_first_chunk::<KEY_ID_BYTES>()?;
 
-        peer.replay_window.admit(u64::from_be_bytes(*number)).then(|| message.to_vec())
+        let keys = &mut self.peers.entry(from.node_id()).or_default().exported_keys;
+        let Some(key) = keys.iter_mut().find(|key| key.id == *key_id) else {
+            let message = self.static_cipher(from)?.open(rest)?;
+            return Some(Opened { message, confirmation: None });
+        };
+
+        let plaintext = key.cipher.open(body)?;
+        let (wants_confirmation, message) = plaintext.split_first()?;
+        let confirmation = if *wants_confirmation == 1 { key.seal(self.me, nonce, &[]) } else { None };
+
+        Some(Opened { message: message.to_vec(), confirmation })
     }
 
-    /// Whether this member has sent a valid packet, which proves that it can also read this node's.
-    pub fn is_heard(&self, id: NodeId) -> bool {
-        self.peers.get(&id).is_some_and(|peer| peer.is_heard)
+    /// Whether to dial a member whose packet was unreadable. It may still use a key from before this node restarted.
+    pub fn should_dial(&mut self, id: NodeId, now_ms: u64) -> bool {
+        let peer = self.peers.entry(id).or_default();
+        if !peer.exported_keys.is_empty() || now_ms < peer.next_dial_ms {
+            return false;
+        }
+
+        peer.next_dial_ms = now_ms + DIAL_INTERVAL_MS;
+        true
     }
 
-    /// Accepts lower numbers again, from a member that may have restarted with an earlier clock.
-    pub fn reset_replay_window(&mut self, id: NodeId) {
-        if let Some(peer) = self.peers.get_mut(&id) {
-            peer.replay_window = ReplayWindow::default();
+    /// Accepts lower numbers with the static key again, from a member that may have restarted with an earlier clock.
+    pub fn reset_static_replay_window(&mut self, id: NodeId) {
+        if let Some(key) = self.peers.get_mut(&id).and_then(|peer| peer.static_key.as_mut()) {
+            key.cipher.reset_replay_window();
         }
     }
 
@@ -141,66 +218,4 @@ impl Packets {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
-
-    fn node(id: u8, first_number: u64) -> (Member, Packets) {
-        let record = serde_json::json!({
-            "name": "", "id": id, "key": "", "address": "192.0.2.1:7443", "api_port": 0, "block": 0,
-            "seal_key": id.to_string(),
-        });
-        let agreement = move |member: &Member| {
-            let public = x25519([member.seal_key.parse().ok()?; 32], X25519_BASEPOINT_BYTES);
-            Some(x25519([id; 32], public).into())
-        };
-        let packets = Packets::new(NodeId(id.into()), Box::new(agreement), first_number);
-
-        (serde_json::from_value(record).unwrap(), packets)
-    }
-
-    #[test]
-    fn packet_opens_once_unchanged_for_its_recipient() {
-        let (a, mut at_a) = node(1, 0);
-        let (b, mut at_b) = node(2, 0);
-        let (c, mut at_c) = node(3, 0);
-        let packet = at_a.seal(&b, [1; NONCE_LEN], b"message").unwrap();
-        assert_eq!(sender(&packet), Some(a.node_id()));
-        assert_eq!(at_c.open(&a, &packet), None);
-        assert_eq!(at_b.open(&c, &packet), None);
-        assert_eq!(at_a.open(&b, &packet), None, "reflected");
-
-        for index in 0..packet.len() {
-            let mut damaged = packet.clone();
-            damaged[index] ^= 1;
-            assert!(sender(&damaged) != Some(a.node_id()) || at_b.open(&a, &damaged).is_none());
-            assert_eq!(at_b.open(&a, &packet[..index]), None);
-        }
-
-        assert!(!at_b.is_heard(a.node_id()));
-        assert_eq!(at_b.open(&a, &packet).unwrap(), b"message");
-        assert!(at_b.is_heard(a.node_id()));
-        assert_eq!(at_b.open(&a, &packet), None);
-        assert_eq!(at_a.seal(&Member { seal_key: String::new(), ..c }, [1; NONCE_LEN], b""), None);
-    }
-
-    #[test]
-    fn reconnect_resets_the_replay_window() {
-        let (a, mut before) = node(1, 9_000);
-        let (_, mut after) = node(1, 5);
-        let (b, mut at_b) = node(2, 0);
-        assert!(at_b.open(&a, &before.seal(&b, [1; NONCE_LEN], b"").unwrap()).is_some());
-        assert!(at_b.open(&a, &after.seal(&b, [2; NONCE_LEN], b"").unwrap()).is_none());
-
-        at_b.reset_replay_window(a.node_id());
-        assert!(at_b.open(&a, &after.seal(&b, [3; NONCE_LEN], b"").unwrap()).is_some());
-    }
-
-    #[test]
-    fn reordered_packets_are_admitted_within_the_window() {
-        let mut window = ReplayWindow::default();
-        let admitted =
-            [100, 98, 98, 100, 37, 36, 101, 98, 99, u64::MAX, 101].map(|number| window.admit(number));
-        assert_eq!(admitted, [true, true, false, false, true, false, true, false, true, true, false]);
-    }
-}
+mod tests;

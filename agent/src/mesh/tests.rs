@@ -277,32 +277,95 @@ async fn old_join_protocol_needs_default_network_settings() {
     }
 }
 
+/// Two members of a cluster of version 6.
+fn start_pair() -> [TestNode; 2] {
+    let nodes = [start_node("here"), start_node("there")];
+    for node in &nodes {
+        node.roster.replace(nodes.iter().map(|node| node.member.clone()).collect());
+        node.mesh.connect_on_demand();
+    }
+
+    nodes
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    let polling = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), polling).await.unwrap();
+}
+
+fn has_confirmed_key(from: &TestNode, to: &TestNode) -> bool {
+    let mut nonce = packets::Nonce::default();
+    clock::fill_random(&mut nonce);
+    from.mesh.packets().seal(&to.member, nonce, &[]).is_readable
+}
+
+/// Sends a single ping, and waits for its pong.
+async fn ping(from: &mut TestNode, to: &TestNode, number: u64) {
+    from.mesh.send_datagram(to.member.node_id(), &wire::Datagram::Ping(number));
+
+    let pong = async {
+        while !matches!(from.incoming.recv().await.unwrap(), Incoming::Pong { number: echoed, .. } if echoed == number)
+        {
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), pong).await.unwrap();
+}
+
+async fn disconnect(here: &TestNode, there: &TestNode) {
+    until(|| has_confirmed_key(here, there) && has_confirmed_key(there, here)).await;
+
+    let connection = here.mesh.0.links.active((there.member.node_id(), Class::Control)).unwrap();
+    connection.close(quinn::VarInt::from_u32(9), b"lost");
+    until(|| here.mesh.connection_counts().0 == 0 && there.mesh.connection_counts().0 == 0).await;
+}
+
 #[tokio::test]
 async fn datagrams_use_packets_only_once_all_members_support_them() {
-    let here = start_node("here");
+    let mut here = start_node("here");
     let mut there = start_node("there");
     for side in [&here, &there] {
         side.roster.replace(vec![here.member.clone(), there.member.clone()]);
-        side.mesh.set_agreement(Box::new(|_| Some([7; 32].into())));
     }
 
-    let from = here.member.node_id();
-    let to = there.member.node_id();
-    let has_packet = |mesh: &Mesh| mesh.packets().unwrap().is_heard(from);
-    let expect_notice = async |side: &mut TestNode| {
-        let incoming = tokio::time::timeout(Duration::from_secs(5), side.incoming.recv()).await;
-        assert!(matches!(incoming, Ok(Some(Incoming::DiskFull { full: true, .. }))));
-    };
+    here.mesh.connection(there.member.node_id(), Class::Control).await.unwrap();
+    ping(&mut here, &there, 1).await;
+    assert!(!has_confirmed_key(&there, &here));
 
-    here.mesh.connection(to, Class::Control).await.unwrap();
-    here.mesh.send_datagram(to, &wire::Datagram::DiskFull(true));
-    expect_notice(&mut there).await;
-    assert!(!has_packet(&there.mesh));
-
-    // The recipient has sent no packet yet, so it gets the datagram in both ways.
+    // The recipient has confirmed no key yet, so it gets the datagram in both ways.
     here.mesh.connect_on_demand();
-    here.mesh.send_datagram(to, &wire::Datagram::DiskFull(true));
-    expect_notice(&mut there).await;
-    expect_notice(&mut there).await;
-    assert!(has_packet(&there.mesh));
+    here.mesh.send_datagram(there.member.node_id(), &wire::Datagram::DiskFull(true));
+    for _ in 0..2 {
+        let incoming = tokio::time::timeout(Duration::from_secs(5), there.incoming.recv()).await;
+        assert!(matches!(incoming, Ok(Some(Incoming::DiskFull { full: true, .. }))));
+    }
+    assert!(has_confirmed_key(&there, &here));
+}
+
+#[tokio::test]
+async fn first_datagram_waits_for_a_key_that_outlives_its_connection() {
+    let [mut here, mut there] = start_pair();
+    ping(&mut here, &there, 1).await;
+    disconnect(&here, &there).await;
+
+    ping(&mut here, &there, 2).await;
+    ping(&mut there, &here, 3).await;
+    assert_eq!(here.mesh.connection_counts(), (0, 1), "no further connection was needed");
+}
+
+#[tokio::test]
+async fn node_that_lost_its_keys_dials_the_sender_of_a_packet() {
+    let [mut here, there] = start_pair();
+    ping(&mut here, &there, 1).await;
+    disconnect(&here, &there).await;
+
+    // As after a restart whose first dial has failed.
+    there.mesh.packets().retain(|_| false);
+    here.mesh.send_datagram(there.member.node_id(), &wire::Datagram::Ping(2));
+
+    until(|| has_confirmed_key(&there, &here)).await;
+    ping(&mut here, &there, 3).await;
 }

@@ -54,6 +54,14 @@ pub(super) async fn keep_connections(store: Store, mesh: Mesh) {
     }
 }
 
+/// Stops deriving the keys of packets from the sealing keys, once all nodes export them from connections.
+pub(super) async fn retire_static_packet_keys(store: Store, mesh: Mesh) {
+    let mut changes = store.subscribe().membership();
+    if changes.wait_for(|view| view.version() >= features::EXPORTED_PACKET_KEYS).await.is_ok() {
+        mesh.retire_static_keys();
+    }
+}
+
 /// Returns memory to the kernel whenever the history has been compacted, which frees what deleted objects held.
 pub(super) async fn release_memory(store: Store) {
     let mut floor = store.view().floor();

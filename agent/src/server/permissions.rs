@@ -190,6 +190,8 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         | Endpoint::CreateAdminCredential
         | Endpoint::CreateRecoveryKey
         | Endpoint::Unlock
+        | Endpoint::GetRotation
+        | Endpoint::Rotate
         | Endpoint::Build
         | Endpoint::PlanBuild
         | Endpoint::SearchBackups => Attributes::everything(),
@@ -254,6 +256,9 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::RevokeCredential(id) => skein("delete", "credentials").named("", id),
         Endpoint::AddUser => skein("create", "users"),
         Endpoint::SetPassword(user) => skein("update", "users").named("", user),
+        Endpoint::GetAuthentication => skein("get", "cluster/authentication"),
+        // Whoever chooses the provider can act as any of its users.
+        Endpoint::SetAuthentication | Endpoint::DisableAuthentication => Attributes::everything(),
 
         Endpoint::RegistryInfo => Attributes::url("get", "/skein/v1/registry"),
         Endpoint::ShareRepository(_) => skein("update", "repositories"),

@@ -1,4 +1,4 @@
-//! Service account tokens in HTTP: bearer authentication, TokenRequest, TokenReview and issuer discovery.
+//! Tokens in HTTP: bearer authentication and TokenReview, and the TokenRequests and issuer discovery of service accounts.
 
 use api::document::Document;
 use api::errors::ApiError;
@@ -13,10 +13,12 @@ use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue, SEC_WEBSOCKET_PROTOCO
 use hyper::{Method, Request};
 use jiff::SignedDuration;
 use serde_json::json;
+use tracing::debug;
 
 use super::http::{self, HttpResponse, Reply};
 use super::path::Resource;
 use super::resources;
+use crate::access::oidc::{self, Oidc};
 use crate::access::tokens::Tokens;
 use crate::access::tokens::claims::{Claims, ISSUER, Reference};
 use crate::access::tokens::issue::{self, BoundKind, TokenSpec};
@@ -34,6 +36,7 @@ const TOKEN_SUBPROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 /// request, so that a proxy does not pass it on.
 pub async fn authenticate(
     tokens: &Tokens,
+    oidc: &Oidc,
     connection_user: Option<User>,
     headers: &mut HeaderMap,
 ) -> Result<User, ApiError> {
@@ -46,11 +49,54 @@ pub async fn authenticate(
 
     let token =
         header.as_ref().and_then(bearer_token).or(subprotocol.as_deref()).ok_or(ApiError::Unauthorized)?;
-    match tokens.verify(token).await {
-        Ok(verified_token) if verified_token.is_for(ISSUER) => Ok(verified_token.user.clone()),
-        Err(error @ Rejection::Unconfirmed) => Err(ApiError::Unavailable(error.to_string())),
-        _ => Err(ApiError::Unauthorized),
+    match identify(tokens, oidc, token, vec![ISSUER.into()]).await {
+        Ok((user, _)) => Ok(user),
+        Err(refusal) if refusal.is_unconfirmed() => Err(ApiError::Unavailable(refusal.to_string())),
+        Err(refusal) => {
+            debug!(%refusal, "rejected a token");
+            Err(ApiError::Unauthorized)
+        }
     }
+}
+
+/// Why a token identifies nobody.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error(transparent)]
+    ServiceAccount(#[from] Rejection),
+    #[error(transparent)]
+    Provider(#[from] oidc::verify::Rejection),
+}
+
+impl Refusal {
+    /// Whether another node may accept the token.
+    fn is_unconfirmed(&self) -> bool {
+        matches!(
+            self,
+            Refusal::ServiceAccount(Rejection::Unconfirmed)
+                | Refusal::Provider(oidc::verify::Rejection::Unconfirmed)
+        )
+    }
+}
+
+/// The user of a token, and those of the audiences for which it is valid.
+async fn identify(
+    tokens: &Tokens,
+    oidc: &Oidc,
+    token: &str,
+    mut audiences: Vec<String>,
+) -> Result<(User, Vec<String>), Refusal> {
+    let user = if let Some(result) = oidc.verify(token).await {
+        // A provider's token is for the API alone.
+        audiences.retain(|audience| audience == ISSUER);
+        result?
+    } else {
+        let verified_token = tokens.verify(token).await?;
+        audiences.retain(|audience| verified_token.is_for(audience));
+        verified_token.user.clone()
+    };
+
+    if audiences.is_empty() { Err(Rejection::Audience.into()) } else { Ok((user, audiences)) }
 }
 
 fn bearer_token(header: &HeaderValue) -> Option<&str> {
@@ -166,7 +212,7 @@ fn audiences_or_default<'a>(audiences: impl Iterator<Item = &'a str>) -> Vec<Str
 }
 
 /// Handles a TokenReview.
-pub async fn review(tokens: &Tokens, kind: &Kind, request: Request<Incoming>) -> Reply {
+pub async fn review(tokens: &Tokens, oidc: &Oidc, kind: &Kind, request: Request<Incoming>) -> Reply {
     if request.method() != Method::POST {
         return http::refuse(request, ApiError::MethodNotAllowed).await;
     }
@@ -177,18 +223,12 @@ pub async fn review(tokens: &Tokens, kind: &Kind, request: Request<Incoming>) ->
         return Err(ApiError::BadRequest("a TokenReview requires spec.token".into()));
     }
 
-    let verification = tokens.verify(spec.token()).await.and_then(|verified_token| {
-        let mut audiences = audiences_or_default(spec.audiences());
-        audiences.retain(|audience| verified_token.is_for(audience));
-        if audiences.is_empty() { Err(Rejection::Audience) } else { Ok((verified_token, audiences)) }
-    });
-
-    let status = match verification {
-        Ok((verified_token, audiences)) => {
-            let user = verified_token.user.clone().with_group(AUTHENTICATED).info();
+    let status = match identify(tokens, oidc, spec.token(), audiences_or_default(spec.audiences())).await {
+        Ok((user, audiences)) => {
+            let user = user.with_group(AUTHENTICATED).info();
             json!({"authenticated": true, "user": user, "audiences": audiences})
         }
-        Err(error @ Rejection::Unconfirmed) => return Err(ApiError::Unavailable(error.to_string())),
+        Err(error) if error.is_unconfirmed() => return Err(ApiError::Unavailable(error.to_string())),
         Err(error) => json!({"user": {}, "error": error.to_string()}),
     };
 
@@ -207,8 +247,8 @@ pub fn issuer() -> HttpResponse {
 
 /// `/openid/v1/jwks`.
 pub async fn keys(objects: &Objects) -> Reply {
-    let key = Ring::from_view(&objects.view(Freshness::Any).await?).and_then(|ring| ring.token_key());
-    let keys: Vec<_> = key.iter().map(|key| key.jwk()).collect();
+    let ring = Ring::from_view(&objects.view(Freshness::Any).await?);
+    let keys: Vec<_> = ring.iter().flat_map(Ring::accepted_token_keys).map(|key| key.jwk()).collect();
     Ok(http::text(200, "application/jwk-set+json", json!({"keys": keys}).to_string().into_bytes()))
 }
 

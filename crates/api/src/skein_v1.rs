@@ -3,6 +3,7 @@
 //! The two may be of different releases. Unknown fields are therefore ignored, a field that is added needs a
 //! default, and a field's name and type never change. Stored objects and documents of other formats stay JSON.
 
+mod authentication;
 mod backups;
 mod cluster;
 mod diagnostics;
@@ -12,11 +13,13 @@ mod endpoint;
 mod images;
 mod rebalancing;
 mod replicated;
+mod rotation;
 #[cfg(test)]
 mod tests;
 mod users;
 mod volumes;
 
+pub use authentication::*;
 pub use backups::*;
 pub use cluster::*;
 pub use diagnostics::*;
@@ -26,5 +29,6 @@ pub use endpoint::*;
 pub use images::*;
 pub use rebalancing::*;
 pub use replicated::*;
+pub use rotation::*;
 pub use users::*;
 pub use volumes::*;

@@ -3,6 +3,7 @@
 
 mod challenge;
 mod credentials;
+mod document;
 mod failure;
 mod hosts;
 mod http;
@@ -31,6 +32,7 @@ use tokio::sync::mpsc;
 use crate::manifest::{self, Index};
 use crate::{Digest, Manifest, ManifestError, platform};
 pub use credentials::Credential;
+pub use document::{DocumentError, fetch_document};
 pub use hosts::{HostsConfigError, mirrors};
 use hosts::{RegistryHost, load_hosts};
 pub use http::download;

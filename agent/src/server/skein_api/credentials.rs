@@ -19,6 +19,7 @@ use crate::cluster::Cluster;
 use crate::identity::pki::{self, Credential};
 use crate::identity::roster::{self, Member};
 use crate::keyring::signing::ADMIN;
+use crate::keyring::trust::Trust;
 use crate::members::leader_requests;
 use crate::mesh::wire;
 use crate::objects::{Freshness, Objects, write_error};
@@ -117,8 +118,9 @@ async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, credenti
     let der = pki::certificate_der(&signed_credential.certificate).map_err(to_error)?;
     let (not_before, expires) = pki::validity(&der).map_err(to_error)?;
 
+    let fingerprint = pki::fingerprint(&der);
     let info = CredentialInfo {
-        id: credentials::id_of(&pki::fingerprint(&der)).into(),
+        id: credentials::id_of(&fingerprint).into(),
         user: name.into(),
         groups,
         issued_by: caller.user.name.clone(),
@@ -129,13 +131,26 @@ async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, credenti
     let audit_details = json!({"id": info.id, "groups": info.groups, "expires": expires});
     caller.notes().annotations.insert("skein.dev/credential".into(), audit_details.to_string());
 
-    let plan = Record { info, user_uid }.plan_write(&view);
+    let plan = Record { info, user_uid, fingerprint: Some(fingerprint) }.plan_write(&view);
     server.cluster.store.transact(plan.build(), None).await.map_err(write_error)?;
     Ok(http::json(200, &kubeconfig(&server.cluster, &view, name, &signed_credential)))
 }
 
+fn encode(text: &str) -> String {
+    base64::engine::general_purpose::STANDARD.encode(text)
+}
+
 fn kubeconfig(cluster: &Cluster, view: &View, user: &str, signed_credential: &Credential) -> Value {
-    let encode = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
+    json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": "skein", "preferences": {},
+        "clusters": [cluster_entry(cluster, view)],
+        "users": [{"name": user, "user": {"client-certificate-data": encode(&signed_credential.certificate), "client-key-data": encode(&signed_credential.key)}}],
+        "contexts": [{"name": "skein", "context": {"cluster": "skein", "user": user}}],
+    })
+}
+
+/// The cluster as an entry of a kubeconfig's `clusters`.
+pub(super) fn cluster_entry(cluster: &Cluster, view: &View) -> Value {
     let url = |member: &Member| {
         format!("https://{}", std::net::SocketAddr::new(member.address.ip(), member.api_port))
     };
@@ -149,16 +164,13 @@ fn kubeconfig(cluster: &Cluster, view: &View, user: &str, signed_credential: &Cr
 
     let nodes =
         KubeconfigNodes { servers: fallback_members.iter().take(MAX_OTHER_SERVERS).map(url).collect() };
+    // A CA that a rotation is about to drop must not stay trusted for the life of the kubeconfig.
+    let authority = Trust::current(cluster, view).authority;
     let server = stable_url.unwrap_or_else(|| url(&cluster.identity.member));
-    json!({
-        "apiVersion": "v1", "kind": "Config", "current-context": "skein", "preferences": {},
-        "clusters": [{"name": "skein", "cluster": {
-            "server": server, "certificate-authority-data": encode(&cluster.identity.ca_certificate),
-            "extensions": [{"name": KUBECONFIG_EXTENSION, "extension": nodes}],
-        }}],
-        "users": [{"name": user, "user": {"client-certificate-data": encode(&signed_credential.certificate), "client-key-data": encode(&signed_credential.key)}}],
-        "contexts": [{"name": "skein", "context": {"cluster": "skein", "user": user}}],
-    })
+    json!({"name": "skein", "cluster": {
+        "server": server, "certificate-authority-data": encode(&authority),
+        "extensions": [{"name": KUBECONFIG_EXTENSION, "extension": nodes}],
+    }})
 }
 
 /// With `expired=true`, also lists those that would authenticate again if the clock was set back.

@@ -91,6 +91,8 @@ endpoints! {
     Rebalance = POST ["rebalance"];
     CreateRecoveryKey = POST ["recovery-key"];
     Unlock = POST ["unlock"];
+    GetRotation = GET ["rotation"];
+    Rotate = POST ["rotation"];
     Recover = POST ["recover"];
 
     // Nodes.
@@ -130,6 +132,9 @@ endpoints! {
     RevokeCredential(id) = DELETE ["credentials", id];
     AddUser = POST ["users"];
     SetPassword(user) = PUT ["users", user];
+    GetAuthentication = GET ["authentication"];
+    SetAuthentication = PUT ["authentication"];
+    DisableAuthentication = DELETE ["authentication"];
 
     // Images and the registry.
     RegistryInfo = GET ["registry"];

@@ -104,12 +104,23 @@ impl HttpClient {
     }
 
     pub fn with_proxies(proxies: Proxies, options: &TlsOptions) -> Result<HttpClient, RegistryError> {
+        Ok(HttpClient::with_tls(proxies, &client_config(options)?))
+    }
+
+    /// Creates a client that trusts only these certificates, or the system's CAs if there are none.
+    pub fn trusting_only(certificates: Vec<CertificateDer<'static>>) -> Result<HttpClient, RegistryError> {
+        let roots = if certificates.is_empty() { system_roots() } else { RootCertStore::empty() };
+        let tls = client_config_with(roots, certificates, &TlsOptions::default())?;
+
+        Ok(HttpClient::with_tls(Proxies::from_environment()?, &tls))
+    }
+
+    fn with_tls(proxies: Proxies, tls: &ClientConfig) -> HttpClient {
         let resolver = Resolver::default();
         let mut direct = HttpConnector::new_with_resolver(resolver.clone());
         direct.enforce_http(false);
         direct.set_connect_timeout(Some(CONNECT_TIMEOUT));
 
-        let tls = client_config(options)?;
         let with_tls =
             || HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http().enable_http1();
         let to_proxy = with_tls().wrap_connector(direct.clone());
@@ -117,7 +128,7 @@ impl HttpClient {
         let mut builder = Client::builder(TokioExecutor::new());
         let client = builder.pool_timer(TokioTimer::new()).build(with_tls().wrap_connector(connector));
 
-        Ok(HttpClient { client, proxies, resolver })
+        HttpClient { client, proxies, resolver }
     }
 
     /// Sends a request and follows redirects. Returns the response with its body unread.
@@ -385,9 +396,6 @@ fn root_cause(error: &dyn std::error::Error) -> String {
 }
 
 fn client_config(options: &TlsOptions) -> Result<ClientConfig, RegistryError> {
-    let provider = Arc::new(ring::default_provider());
-    let unusable = |reason: String| RegistryError::Certificates { reason };
-
     let mut pinned_certificates = Vec::new();
     for path in &options.authorities {
         let unusable = |error: pem::Error| unusable(format!("{}: {error}", path.display()));
@@ -396,8 +404,25 @@ fn client_config(options: &TlsOptions) -> Result<ClientConfig, RegistryError> {
         }
     }
 
+    client_config_with(system_roots(), pinned_certificates, options)
+}
+
+fn unusable(reason: String) -> RegistryError {
+    RegistryError::Certificates { reason }
+}
+
+fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
+}
+
+fn client_config_with(
+    mut roots: RootCertStore,
+    pinned_certificates: Vec<CertificateDer<'static>>,
+    options: &TlsOptions,
+) -> Result<ClientConfig, RegistryError> {
+    let provider = Arc::new(ring::default_provider());
     roots.add_parsable_certificates(pinned_certificates.iter().cloned());
 
     // A node without CA certificates can still use plain HTTP.

@@ -4,6 +4,7 @@
 
 pub mod kubeconfig;
 mod local_reads;
+mod plugin;
 mod reasons;
 mod remote;
 
@@ -193,6 +194,10 @@ impl Client {
     /// Adds the remedy to an authentication or authorization error.
     fn with_remedy(&self, code: u16, reason: Option<Reason>, message: String) -> String {
         match (&self.transport, code) {
+            (Transport::Remote(remote), 401) if remote.context.plugin.is_some() => format!(
+                "{message}: the cluster does not accept the credential from the plugin of the {}; sign in again, or ask an administrator to check 'skein cluster authentication status'",
+                remote.context.title
+            ),
             (Transport::Remote(remote), 401) => format!(
                 "{message}: the credential in the {} is invalid, expired or revoked; ask an administrator for a new kubeconfig",
                 remote.context.title

@@ -14,14 +14,17 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
+
+use super::plugin::{self, Plugin};
 
 const REMEDY: &str = "create a kubeconfig with 'skein kubeconfig' on a node";
+/// The extension of a cluster that holds its settings for a credential plugin.
+const PLUGIN_EXTENSION: &str = "client.authentication.k8s.io/exec";
 /// Settings that only kubectl implements. Ignoring one would change the identity or the route.
-const UNSUPPORTED_FIELDS: [&str; 10] = [
+const UNSUPPORTED_FIELDS: [&str; 9] = [
     "insecure-skip-tls-verify",
     "proxy-url",
-    "exec",
     "auth-provider",
     "username",
     "password",
@@ -44,6 +47,8 @@ pub struct Context {
     pub server_name: ServerName<'static>,
     pub tls: Arc<ClientConfig>,
     pub authorization: Option<HeaderValue>,
+    /// Provides the token or the certificate, if the kubeconfig has neither.
+    pub plugin: Option<Arc<Plugin>>,
     pub namespace: Option<String>,
 }
 
@@ -151,6 +156,7 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String>
     cluster.check_support().and(user.check_support()).map_err(context_error)?;
 
     let authorization = authorization(user).map_err(context_error)?;
+    let plugin = credential_plugin(cluster, user).map_err(context_error)?;
     // Every node's certificate has this name, whatever address or tunnel leads to it.
     let server_name = cluster.text("tls-server-name").unwrap_or(pki::SERVER_NAME).to_string();
     Ok(Context {
@@ -160,8 +166,9 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String>
         server_name: server_name
             .try_into()
             .map_err(|error| context_error(invalid("tls-server-name", error)))?,
-        tls: Arc::new(tls(roots, user, authorization.is_some()).map_err(context_error)?),
+        tls: Arc::new(tls(roots, user, authorization.is_some(), plugin.clone()).map_err(context_error)?),
         authorization,
+        plugin,
         namespace: context.text("namespace").map(String::from),
         title,
     })
@@ -204,17 +211,56 @@ fn servers(cluster: Entry<'_>) -> Result<Vec<String>, String> {
 fn authorization(user: Entry<'_>) -> Result<Option<HeaderValue>, String> {
     let token = user.file("tokenFile")?.or_else(|| user.text("token").map(Into::into));
     let Some(token) = token else { return Ok(None) };
-    let value = HeaderValue::from_bytes(&[b"Bearer ", token.trim_ascii()].concat());
-    let mut value = value.map_err(|error| invalid("token", error))?;
-    value.set_sensitive(true);
-    Ok(Some(value))
+    plugin::bearer(&token).map(Some).map_err(|error| invalid("token", error))
 }
 
-fn tls(roots: RootCertStore, user: Entry<'_>, has_token: bool) -> Result<ClientConfig, String> {
+fn credential_plugin(cluster: Entry<'_>, user: Entry<'_>) -> Result<Option<Arc<Plugin>>, String> {
+    let exec = &user.fields["exec"];
+    if exec.is_null() {
+        return Ok(None);
+    }
+
+    let authority = cluster.data_or_file("certificate-authority")?.unwrap_or_default();
+    let mut info = json!({
+        "server": cluster.text("server"),
+        "certificate-authority-data": base64::engine::general_purpose::STANDARD.encode(authority),
+    });
+    if let Some(name) = cluster.text("tls-server-name") {
+        info["tls-server-name"] = name.into();
+    }
+
+    let mut extensions = cluster.fields["extensions"].as_array().into_iter().flatten();
+    if let Some(extension) = extensions.find(|extension| extension["name"] == PLUGIN_EXTENSION) {
+        info["config"] = extension["extension"].clone();
+    }
+
+    let plugin = Plugin::new(exec, user.path.parent().unwrap_or(user.path), info)?;
+    Ok(Some(Arc::new(plugin)))
+}
+
+fn tls(
+    roots: RootCertStore,
+    user: Entry<'_>,
+    has_token: bool,
+    plugin: Option<Arc<Plugin>>,
+) -> Result<ClientConfig, String> {
     let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let builder = builder.with_root_certificates(roots);
-    match (user.data_or_file("client-certificate")?, user.data_or_file("client-key")?) {
+
+    let certificate = user.data_or_file("client-certificate")?;
+    if let Some(plugin) = plugin {
+        if has_token || certificate.is_some() {
+            return Err("its user has 'exec', and also a token or a client certificate: remove one".into());
+        }
+
+        let mut config = builder.with_client_cert_resolver(plugin);
+        // A resumed session would keep the certificate that the plugin has replaced.
+        config.resumption = rustls::client::Resumption::disabled();
+        return Ok(config);
+    }
+
+    match (certificate, user.data_or_file("client-key")?) {
         (Some(certificate), Some(key)) => {
             let certificate = CertificateDer::from_pem_slice(&certificate);
             let certificate = certificate.map_err(|error| invalid("client-certificate", error))?;
@@ -224,14 +270,14 @@ fn tls(roots: RootCertStore, user: Entry<'_>, has_token: bool) -> Result<ClientC
                 .map_err(|error| invalid("client-key", error))
         }
         (None, None) if has_token => Ok(builder.with_no_client_auth()),
-        _ => Err(format!("its user needs a token, or a client certificate with its key: {REMEDY}")),
+        _ => Err(format!(
+            "its user needs a token, a client certificate with its key, or a credential plugin: {REMEDY}"
+        )),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     /// Loads a context whose cluster is in a second file, and whose CA is in a third.
@@ -268,10 +314,14 @@ mod tests {
     fn foreign_incomplete_and_unsupported_contexts_are_rejected() {
         let server = json!({"server": "https://one.example"});
         let token = json!({"token": "t"});
+        let exec = |version: &str| json!({"apiVersion": format!("client.authentication.k8s.io/{version}"), "command": "x"});
         for (authority, cluster, user, expected) in [
             ("other", &server, &json!({"exec": {}}), "not a skein cluster"),
             ("0123abcd", &server, &json!({"token": "t", "as": "ann"}), "does not support 'as'"),
             ("0123abcd", &server, &json!({}), "needs a token"),
+            ("0123abcd", &server, &json!({"exec": exec("v1")}), "set interactiveMode"),
+            ("0123abcd", &server, &json!({"exec": exec("v1alpha1")}), "set apiVersion"),
+            ("0123abcd", &server, &json!({"exec": exec("v1beta1"), "token": "t"}), "remove one"),
             ("0123abcd", &server, &json!({"tokenFile": "missing"}), "cannot read its tokenFile"),
             (
                 "0123abcd",

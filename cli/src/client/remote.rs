@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
-use hyper::header::{AUTHORIZATION, UPGRADE};
+use hyper::header::{AUTHORIZATION, HeaderValue, UPGRADE};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::{setsockopt, sockopt};
@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::kubeconfig::Context;
+use super::plugin::Credential;
 use super::{Body, ClientError, full_body, reasons, request_builder, spawn};
 
 /// How long one node is tried alone before the next one is tried as well.
@@ -87,6 +88,8 @@ pub struct Remote {
     /// Whether it has served the last request.
     is_working: AtomicBool,
     idle_connections: Arc<Mutex<Vec<Connection>>>,
+    /// The plugin's credential that the last request used.
+    last_credential: Mutex<Option<Arc<Credential>>>,
 }
 
 impl Remote {
@@ -96,11 +99,37 @@ impl Remote {
             current_server: AtomicUsize::new(0),
             is_working: AtomicBool::new(false),
             idle_connections: Arc::default(),
+            last_credential: Mutex::default(),
         }
     }
 
-    pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, ClientError> {
-        if let Some(authorization) = &self.context.authorization {
+    pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, ClientError> {
+        let Some(plugin) = &self.context.plugin else {
+            return self.send_as(self.context.authorization.as_ref(), request).await;
+        };
+
+        let credential = plugin.credential().await.map_err(ClientError::Unreachable)?;
+        let previous = self.last_credential.lock().replace(credential.clone());
+        if previous.is_some_and(|previous| previous.has_certificate() && !Arc::ptr_eq(&previous, &credential))
+        {
+            // They have authenticated with the previous certificate.
+            self.idle_connections.lock().clear();
+        }
+
+        let response = self.send_as(credential.authorization.as_ref(), request).await?;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            plugin.discard(&credential);
+        }
+
+        Ok(response)
+    }
+
+    async fn send_as(
+        &self,
+        authorization: Option<&HeaderValue>,
+        mut request: Request<Body>,
+    ) -> Result<Response<Incoming>, ClientError> {
+        if let Some(authorization) = authorization {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
         }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod address_pool;
 mod api_address;
+mod authentication;
 pub(crate) mod backup;
 pub(crate) mod chaos;
 pub(crate) mod credentials;
@@ -13,6 +14,7 @@ pub(crate) mod kubeconfig;
 mod node;
 pub(crate) mod rebalance;
 pub(crate) mod recovery;
+mod rotation;
 pub(crate) mod snapshot;
 pub(crate) mod upgrade;
 pub(crate) mod users;
@@ -259,6 +261,9 @@ pub enum Cluster {
         #[arg(long, value_name = "FILE")]
         recovery_key: std::path::PathBuf,
     },
+    /// Replace the cluster's CA, the key that signs tokens and the key that encrypts Secrets. The old CA and tokens
+    /// stay valid until --finish.
+    Rotate(rotation::Rotate),
     /// The former name of 'skein snapshot save'.
     #[command(hide = true)]
     Backup(snapshot::Save),
@@ -284,6 +289,9 @@ pub enum Cluster {
     /// Manage extra DNS names and IP addresses in the API's certificates.
     #[command(subcommand)]
     TlsSan(api_address::TlsSan),
+    /// Show or change the OpenID Connect providers with which people sign in.
+    #[command(subcommand)]
+    Authentication(authentication::Authentication),
     /// Show or change whether pod traffic between nodes is encrypted.
     #[command(subcommand)]
     Encryption(encryption::Encryption),
@@ -319,12 +327,14 @@ impl Cluster {
             }
             Cluster::ApiAddress(address) => address.run(client).await,
             Cluster::TlsSan(names) => names.run(client).await,
+            Cluster::Authentication(authentication) => authentication.run(client).await,
             Cluster::Encryption(encryption) => encryption.run(client).await,
             Cluster::Rebalancing(rebalancing) => rebalancing.run(client).await,
             Cluster::Recover { lost, yes } => recovery::recover(client, lost, yes).await,
             Cluster::Backup(save) => save.run(client).await,
             Cluster::Backups(schedule) => schedule.run(client).await,
             Cluster::Restore(restore) => restore.run(client).await,
+            Cluster::Rotate(rotate) => rotate.run(client).await,
             Cluster::RecoveryKey => {
                 let RecoveryKey { recovery_key } =
                     client.post(&Endpoint::CreateRecoveryKey.path(), &()).await?;
@@ -453,6 +463,10 @@ fn print_notes(status: &ClusterStatus) {
 
     for wait in status.encryption.iter().flat_map(|encryption| &encryption.waits_for) {
         println!("Note:      encryption is waiting for {}: {}", wait.node, wait.reason);
+    }
+
+    if status.keyring.rotation.is_some() {
+        println!("Note:      a key rotation is unfinished: see 'skein cluster rotate --status'");
     }
 
     if let Some(note) = &status.keyring.note {

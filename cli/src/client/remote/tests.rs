@@ -108,6 +108,7 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
         server_name: pki::SERVER_NAME.try_into().unwrap(),
         tls: Arc::new(tls.unwrap().with_root_certificates(roots).with_no_client_auth()),
         authorization: "Bearer t".parse().ok(),
+        plugin: None,
         namespace: None,
     };
 

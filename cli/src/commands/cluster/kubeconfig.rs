@@ -9,7 +9,7 @@ use api::skein_v1::{Endpoint, NewCredential};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::credentials;
+use super::{authentication, credentials};
 use crate::client::{Client, kubeconfig};
 use crate::commands::{CommandError, durations};
 use crate::output;
@@ -33,6 +33,9 @@ pub struct Kubeconfig {
     /// Lifetime of the credential, such as 8h or 30d [default: 365d].
     #[arg(long, value_name = "DURATION", value_parser = durations::lifetime)]
     ttl: Option<u64>,
+    /// Issue no credential, and sign in with the cluster's OpenID Connect provider instead. Name its issuer if there are several.
+    #[arg(long, value_name = "ISSUER", num_args = 0..=1, default_missing_value = "", conflicts_with_all = ["user", "ttl"])]
+    oidc: Option<String>,
     /// Namespace that commands use by default in this context.
     #[arg(long, value_name = "NAMESPACE", value_parser = namespace)]
     default_namespace: Option<String>,
@@ -45,7 +48,12 @@ fn namespace(name: &str) -> Result<String, String> {
 
 impl Kubeconfig {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let mut new_config = with_names(self.issue(client).await?, &self.name, self.user.as_deref());
+        let mut new_config = match &self.oidc {
+            Some(issuer) => {
+                with_names(authentication::kubeconfig(client, issuer).await?, &self.name, Some("oidc"))
+            }
+            None => with_names(self.issue(client).await?, &self.name, self.user.as_deref()),
+        };
         if let Some((context, namespace)) =
             new_config.pointer_mut("/contexts/0/context").zip(self.default_namespace)
         {

@@ -1,0 +1,151 @@
+//! `skein cluster authentication`: the OpenID Connect providers with which people sign in, and their kubeconfig.
+
+use std::path::{Path, PathBuf};
+
+use api::skein_v1::{AuthenticationStatus, Endpoint, IssuerStatus};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+use super::recovery;
+use crate::client::{Client, ClientError};
+use crate::commands::{CommandError, Output};
+use crate::output;
+
+#[derive(Debug, Subcommand)]
+pub enum Authentication {
+    /// Accept the ID tokens of the providers in a file, and of no others. Also fetches their keys again.
+    Set {
+        /// An AuthenticationConfiguration, as for kube-apiserver; '-' reads it from standard input.
+        file: PathBuf,
+    },
+    /// Show the providers and their keys. With --output, print the configuration.
+    Status {
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Stop accepting the tokens of all providers.
+    Off,
+}
+
+impl Authentication {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        match self {
+            Authentication::Set { file } => {
+                let request = client.put(&Endpoint::SetAuthentication.path(), &read(&file)?).await;
+                print(&request.map_err(explain_old_agent)?);
+            }
+            Authentication::Status { output } => {
+                let status = fetch(client).await?;
+                match output.format {
+                    Some(output::Format::Yaml) => output::raw(&output::yaml(&status.configuration)),
+                    Some(output::Format::Json) => output::raw(&output::json(&status.configuration)),
+                    _ => print(&status),
+                }
+            }
+            Authentication::Off => {
+                let request = client.delete(&Endpoint::DisableAuthentication.path()).await;
+                print(&request.map_err(explain_old_agent)?);
+            }
+        }
+
+        Ok(())
+    }
+}
+
+async fn fetch(client: &Client) -> Result<AuthenticationStatus, CommandError> {
+    client.fetch(&Endpoint::GetAuthentication.path()).await.map_err(explain_old_agent)
+}
+
+fn explain_old_agent(error: ClientError) -> CommandError {
+    match error.code() {
+        Some(404) => CommandError::Failed(
+            "the agent is too old for OpenID Connect: upgrade the cluster with 'skein upgrade FILE'".into(),
+        ),
+        _ => error.into(),
+    }
+}
+
+fn read(path: &Path) -> Result<Value, CommandError> {
+    let invalid =
+        |problem: &dyn std::fmt::Display| CommandError::Failed(format!("{}: {problem}", path.display()));
+
+    // The reader drops the last line break, which ends a PEM text in the last field.
+    let text = recovery::read_secret(path)? + "\n";
+    let mut documents = api::document::yaml::read(&text).into_iter();
+    match (documents.next(), documents.next()) {
+        (Some(Err(error)), _) => Err(invalid(&error)),
+        (Some(Ok((_, document))), None) => Ok(document.value),
+        _ => Err(invalid(&"expected exactly one document: list all providers under 'jwt'")),
+    }
+}
+
+fn print(status: &AuthenticationStatus) {
+    if status.issuers.is_empty() {
+        println!("No provider is configured: add one with 'skein cluster authentication set FILE'.");
+        return;
+    }
+
+    let row = |issuer: &IssuerStatus| {
+        let state = if issuer.problem.is_some() { "stale" } else { "current" };
+        vec![issuer.url.clone(), issuer.audiences.join(","), issuer.keys.len().to_string(), state.into()]
+    };
+    let rows: Vec<_> = status.issuers.iter().map(row).collect();
+    output::print(&output::layout(&["ISSUER", "AUDIENCES", "KEYS", "STATE"].map(String::from), &rows));
+
+    for IssuerStatus { url, problem, .. } in &status.issuers {
+        if let Some(problem) = problem {
+            output::warn(&format!(
+                "the keys of {url} cannot be refreshed, so the stored ones stay in use: {problem}"
+            ));
+        }
+    }
+}
+
+/// A kubeconfig without secrets, which signs in with kubelogin. `issuer_url` may be empty if there is one provider.
+pub async fn kubeconfig(client: &Client, issuer_url: &str) -> Result<Value, CommandError> {
+    let status = fetch(client).await?;
+    let issuer = match (&status.issuers[..], issuer_url) {
+        ([only], "") => Some(only),
+        (issuers, url) => issuers.iter().find(|issuer| issuer.url == url),
+    };
+    let issuer = issuer.ok_or_else(|| {
+        CommandError::Failed(
+            "--oidc needs one of the issuers that 'skein cluster authentication status' lists".into(),
+        )
+    })?;
+
+    Ok(json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": "", "preferences": {},
+        "clusters": [status.cluster],
+        "users": [{"name": "", "user": {"exec": kubelogin(issuer)}}],
+        "contexts": [{"name": "", "context": {"cluster": "", "user": ""}}],
+    }))
+}
+
+fn kubelogin(issuer: &IssuerStatus) -> Value {
+    let client_id = issuer.audiences.first().map_or("", String::as_str);
+    let mut args = vec![
+        "get-token".into(),
+        format!("--oidc-issuer-url={}", issuer.url),
+        format!("--oidc-client-id={client_id}"),
+    ];
+
+    // The scopes of these claims are standard (OpenID Connect Core 1.0, section 5.4).
+    match issuer.username_claim.as_str() {
+        "email" => args.push("--oidc-extra-scope=email".into()),
+        "preferred_username" => args.push("--oidc-extra-scope=profile".into()),
+        _ => {}
+    }
+
+    if !issuer.certificate_authority.is_empty() {
+        args.push(format!("--certificate-authority-data={}", STANDARD.encode(&issuer.certificate_authority)));
+    }
+
+    json!({
+        "apiVersion": "client.authentication.k8s.io/v1", "command": "kubectl-oidc_login", "args": args,
+        "interactiveMode": "IfAvailable",
+        "installHint": "Install kubelogin (https://github.com/int128/kubelogin) under this name.",
+    })
+}

@@ -13,6 +13,7 @@ APISERVER=1.34.3
 APISERVER_ETCD=3.4.16
 TRAEFIK=3.7.1
 PROMETHEUS=2.34.0
+OAUTH2_PROXY=7.15.1
 SEAWEEDFS=4.18
 RESTIC=0.18.1
 PATRONI=4.1.5
@@ -25,6 +26,7 @@ OPENTOFU=1.11.5
 OPENTOFU_PROVIDER=3.1.0
 ANSIBLE=13.4.0
 PYTHON_KUBERNETES=35.0.0
+PROVIDER_NODEJS=22.22.3
 DOCKERD_SUITE=trixie
 
 tools=$PWD/.cache/tools
@@ -170,6 +172,19 @@ other_clients() {
 
 pip_install() { .cache/python/bin/pip install --quiet --disable-pip-version-check --no-deps "$@"; }
 
+# An OpenID Connect provider, which needs a newer Node.js than the console's build.
+oidc_provider() {
+    local target=.cache/programs/oidc sources=testbed/programs/oidc
+    conda_forge nodejs "nodejs=$PROVIDER_NODEJS"
+    ! cmp -s "$sources/package-lock.json" "$target/installed" || return 0
+
+    say "npm: installing the packages of $sources/package-lock.json"
+    mkdir -p "$target"
+    cp "$sources"/{package.json,package-lock.json,.npmrc} "$target"
+    (cd "$target" && npm ci --prefer-offline --loglevel=error >/dev/null) || fail "npm could not install oidc-provider"
+    cp "$sources/package-lock.json" "$target/installed"
+}
+
 # Python libraries that tests copy into pods.
 pod_libraries() {
     local target=.cache/programs/$1 libraries=testbed/programs/$2
@@ -184,6 +199,7 @@ third_party_programs() {
     conda_forge programs "traefik=$TRAEFIK" "prometheus=$PROMETHEUS" "docker-buildx=$BUILDX"
     conda_forge helm "kubernetes-helm=$HELM"
     conda_forge k9s "k9s=$K9S"
+    conda_forge proxied "oauth2-proxy=$OAUTH2_PROXY" "etcd=$APISERVER_ETCD"
     conda_forge opentofu "opentofu=$OPENTOFU" "terraform-provider-kubernetes=$OPENTOFU_PROVIDER"
     conda_forge ansible "ansible=$ANSIBLE" "python-kubernetes=$PYTHON_KUBERNETES" jsonpatch
     conda_forge s3 "seaweedfs=$SEAWEEDFS" "restic=$RESTIC"
@@ -198,6 +214,12 @@ third_party_programs() {
         unpack_packages "$(dpkg --print-architecture)" .cache/programs/rsyslog rsyslog libestr0 libfastjson4
     fi
 
+    # Unpacked, so that this machine gets no routing daemon.
+    if [ ! -x .cache/programs/routing/usr/sbin/bird ]; then
+        unpack_packages "$(dpkg --print-architecture)" .cache/programs/routing bird2 libssh-gcrypt-4 frr libyang2 libc-ares2 libjson-c5
+    fi
+
     pod_libraries kopf requirements.txt
     pod_libraries docker-python docker-requirements.txt
+    oidc_provider
 }

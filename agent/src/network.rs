@@ -3,7 +3,7 @@
 //!
 //! That state covers the nodes, the local pods with their host ports, and the Services with their ready
 //! endpoints that this node can reach. The submodules compute parts of it, and run the tasks beside the driver:
-//! DNS, encryption, path probes and ARP for load balancer addresses.
+//! DNS, encryption, path probes, and ARP or routes for load balancer addresses.
 
 pub(crate) mod dns;
 pub(crate) mod draining;
@@ -15,9 +15,10 @@ pub(crate) mod ingress_state;
 pub(crate) mod networks;
 pub(crate) mod paths;
 mod platform;
-mod policies;
+pub(crate) mod policies;
 mod replication;
 pub(crate) mod resolv_conf;
+mod routed;
 pub(crate) mod services;
 mod stable_addresses;
 pub(crate) mod substitute;
@@ -192,7 +193,10 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     let state = NetworkState::new(sources.settings.clone());
     let failures = Vec::new();
     let (held_sender, held_addresses) = watch::channel(None);
-    spawn(holding::run(sources.store.clone(), sources.me.name.clone(), held_sender));
+    let (routed_sender, routed_holdings) = watch::channel(routed::Holding::default());
+    let (covered_routed_addresses, covered_receiver) = watch::channel(None);
+    spawn(holding::run(sources.store.clone(), sources.me.name.clone(), held_sender, routed_sender));
+    spawn(routed::run(routed_holdings, covered_receiver));
     spawn(fixed::release_unused(store.clone(), sources.me.node_id()));
     spawn(stable_addresses::allocation::run(store.clone(), sources.me.node_id()));
     spawn(health_checks::run(
@@ -206,6 +210,7 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
         fabric,
         sources,
         held_addresses,
+        covered_routed_addresses,
         changes,
         state,
         pods,
@@ -234,7 +239,9 @@ struct Driver {
     changes: Subscription,
     state: NetworkState,
     /// The load balancer addresses that this node holds, once they are known.
-    held_addresses: watch::Receiver<Option<holding::Addresses>>,
+    held_addresses: watch::Receiver<Option<holding::Held>>,
+    /// Those of routed pools that the rules cover, once the rules have been written.
+    covered_routed_addresses: watch::Sender<Option<holding::Addresses>>,
     pods: BTreeMap<String, Vec<LocalPod>>,
     conditions: watch::Sender<Vec<Condition>>,
     published: watch::Sender<BTreeSet<Ipv4Addr>>,
@@ -398,8 +405,19 @@ impl Driver {
     /// Publishes the revision that the rules reflect, unless they could not be changed.
     fn publish_applied(&self) {
         self.sources.tunnels.record_outcome(&self.failures);
-        if self.failures.iter().all(|failure| failure.subject != Subject::Rules) {
-            self.applied.send_replace(self.state.revision);
+        if self.failures.iter().any(|failure| failure.subject == Subject::Rules) {
+            return;
+        }
+
+        self.applied.send_replace(self.state.revision);
+
+        let covered = if *self.sources.is_removed.borrow() {
+            holding::Addresses::new()
+        } else {
+            self.state.services.held_addresses().routed.clone()
+        };
+        if self.covered_routed_addresses.borrow().as_ref() != Some(&covered) {
+            self.covered_routed_addresses.send_replace(Some(covered));
         }
     }
 

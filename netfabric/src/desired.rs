@@ -302,8 +302,8 @@ pub struct Balancer {
     pub address: Ipv4Addr,
     /// Whether this node holds the address.
     pub held: bool,
-    /// The address is not assigned to an interface. The agent answers ARP for it, so it disappears with the
-    /// agent.
+    /// The fabric does not assign the address to an interface. The agent announces it, by answering ARP or
+    /// through [`crate::routed`].
     pub by_agent: bool,
     /// Clients from other ranges get no response. `None` allows all.
     pub sources: Option<Vec<Ipv4Net>>,

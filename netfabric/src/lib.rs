@@ -2,7 +2,7 @@
 //!
 //! `plan` is a pure function from the `desired` and `observed` states to an ordered list of changes
 //! (`action`), which `kernel` applies. `fabric` is the driver that the agent uses. `table` is skein's
-//! nftables table, `dns` is the DNS server, `arp` announces addresses, `drill` isolates the node, and `overlap` checks whether a cluster's
+//! nftables table, `dns` is the DNS server, `arp` and `routed` announce addresses, `drill` isolates the node, and `overlap` checks whether a cluster's
 //! ranges fit a host.
 //!
 //! Other programs' interfaces, routes and rules are never touched; `docker` only adds a chain behind Docker's rules.
@@ -26,6 +26,7 @@ pub(crate) mod net;
 pub(crate) mod observed;
 pub mod overlap;
 pub(crate) mod plan;
+pub mod routed;
 mod sys;
 pub(crate) mod table;
 

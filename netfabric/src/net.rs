@@ -54,13 +54,26 @@ pub const POD_LINK_PREFIX: &str = "skp";
 pub const OVERLAY_LINK_PREFIX: &str = "skx";
 /// The name prefix of WireGuard devices. Firewall rules for the VXLAN devices match them too.
 pub const TUNNEL_LINK_PREFIX: &str = "skxwg";
+/// The interface of the routed addresses that the agent is renewing.
+pub const ACTIVE_LINK: &str = "skr-active";
+/// The interface of all routed addresses that this node holds.
+pub const STANDBY_LINK: &str = "skr-standby";
 /// The label suffix of addresses that skein adds to the host's own interfaces.
 pub const HELD_LABEL_SUFFIX: &str = ":sk";
 
 /// Whether an interface of this name, or an address with this label, is ours.
 pub fn is_our_link(name: &str) -> bool {
     let is_label = name.ends_with(HELD_LABEL_SUFFIX) || name == LOOPBACK_LABEL;
-    is_label || name.starts_with(POD_LINK_PREFIX) || name.starts_with(OVERLAY_LINK_PREFIX)
+    is_label
+        || is_routed_link(name)
+        || name.starts_with(POD_LINK_PREFIX)
+        || name.starts_with(OVERLAY_LINK_PREFIX)
+}
+
+/// Whether an interface of this name, or an address with this label, belongs to [`crate::routed`]. The fabric
+/// treats those neither as its own nor as the host's.
+pub fn is_routed_link(name: &str) -> bool {
+    name == ACTIVE_LINK || name == STANDBY_LINK
 }
 
 /// The link group of all skein interfaces ("sk"). Together with the name, it identifies an interface as ours.

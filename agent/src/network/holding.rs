@@ -3,22 +3,42 @@
 //!
 //! An address is announced only after a quorum has just confirmed the assignment. Without a quorum, the node
 //! keeps it until another node answers for it, but stops answering for the API address.
+//! The addresses of routed pools never use ARP, and go to [`super::routed`] with the result of each round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use api::balancer;
+use api::balancer::{self, Mode};
 use api::typed::{Node, Service};
 use control::health::Health;
 use netfabric::arp;
 use tokio::sync::watch;
 
+use super::routed::{Holding, RoutedPools};
 use crate::clock::{blocking, spawn};
 use crate::store::Store;
 use crate::store::object_cache::ObjectCache;
 use crate::timing::{HOLDER_CHECK, HOLDER_ROUND};
 
 pub type Addresses = BTreeSet<Ipv4Addr>;
+
+/// The addresses that this node holds, by the mode of their pool.
+#[derive(Clone, Default, PartialEq)]
+pub struct Held {
+    arp: Addresses,
+    pub routed: Addresses,
+}
+
+impl Held {
+    /// `None` if this node does not hold the address.
+    pub fn mode_of(&self, address: Ipv4Addr) -> Option<Mode> {
+        if self.routed.contains(&address) {
+            return Some(Mode::Routed);
+        }
+
+        self.arp.contains(&address).then_some(Mode::Arp)
+    }
+}
 
 /// After a change, addresses are announced for this many rounds, and then periodically.
 const INITIAL_ANNOUNCE_ROUNDS: u32 = 4;
@@ -65,7 +85,12 @@ impl Holder {
 }
 
 /// Publishes the addresses that this node may hold, once they are known. Runs until the process ends.
-pub async fn run(store: Store, node_name: String, held: watch::Sender<Option<Addresses>>) {
+pub async fn run(
+    store: Store,
+    node_name: String,
+    held: watch::Sender<Option<Held>>,
+    routed_holding: watch::Sender<Holding>,
+) {
     store.startup_view().await;
     let mut changes = store.subscribe().kinds(&[Service::KIND, Node::KIND]);
     let mut services = ObjectCache::of(Service::KIND, |service| {
@@ -86,16 +111,30 @@ pub async fn run(store: Store, node_name: String, held: watch::Sender<Option<Add
 
     let mut holder = Holder::default();
     let mut responder = ArpResponder::new();
+    let mut routed_pools = RoutedPools::new();
     let mut addresses_in_table = None;
     let (mut assigned, mut has_changed) = read_assigned();
     loop {
-        let round = probe(&store, &assigned).await;
+        routed_pools.follow(&store.view());
+        let round = probe(&store, &assigned, &routed_pools).await;
         let has_quorum = matches!(round, RoundResult::Confirmed);
 
         // Addresses that were assigned meanwhile have not been probed. The next round does that.
         let (latest_assigned, has_new_changes) = read_assigned();
         let (to_hold, should_announce) = holder.decide(&(&assigned & &latest_assigned), round, has_changed);
-        held.send_if_modified(|current| current.replace(to_hold.clone()).as_ref() != Some(&to_hold));
+
+        // From here on, `to_hold` has only the addresses that use ARP.
+        routed_pools.follow(&store.view());
+        let routed = routed_pools.select(&to_hold);
+        let to_hold = &to_hold - &routed;
+
+        // Every round renews the routed addresses, even if they have not changed.
+        if !routed.is_empty() || !routed_holding.borrow().addresses.is_empty() {
+            routed_holding.send_replace(Holding { addresses: routed.clone(), is_confirmed: has_quorum });
+        }
+
+        let all_held = Held { arp: to_hold.clone(), routed };
+        held.send_if_modified(|current| current.replace(all_held.clone()).as_ref() != Some(&all_held));
 
         let agent_addresses = responder.respond(&store.view(), &to_hold, has_quorum);
         // The previous holder's last announcement may have arrived after the first round.
@@ -180,14 +219,15 @@ impl ArpResponder {
     }
 }
 
-async fn probe(store: &Store, assigned: &Addresses) -> RoundResult {
+async fn probe(store: &Store, assigned: &Addresses, routed_pools: &RoutedPools) -> RoundResult {
     if assigned.is_empty()
         || matches!(tokio::time::timeout(HOLDER_CHECK.get(), store.linearizable_view()).await, Ok(Some(_)))
     {
         return RoundResult::Confirmed;
     }
 
-    let assigned = assigned.clone();
+    // A former holder answers ARP for a routed address too, so a reply would prove nothing.
+    let assigned = assigned - &routed_pools.select(assigned);
     RoundResult::NoQuorum(
         blocking(move || arp::claimed(&assigned).unwrap_or_default()).await.unwrap_or_default(),
     )

@@ -10,6 +10,7 @@ use api::{Object, balancer, keys, typed};
 use netfabric::{Balancer, Endpoint, Protocol, Service, ServiceId, ServicePort, Traffic};
 use raft_store::View;
 
+use super::holding::Held;
 use super::networks::{self, NetworkChoice, Networks};
 use crate::store::object_cache::{Key, ObjectCache};
 
@@ -101,7 +102,7 @@ pub struct Services {
     /// The keys of the Services that must be rebuilt.
     stale: BTreeSet<Key>,
     excluded: Excluded,
-    held_addresses: BTreeSet<Ipv4Addr>,
+    held_addresses: Held,
 }
 
 impl Services {
@@ -120,7 +121,7 @@ impl Services {
             table: Default::default(),
             stale: BTreeSet::new(),
             excluded: Excluded::default(),
-            held_addresses: BTreeSet::new(),
+            held_addresses: Held::default(),
         }
     }
 
@@ -171,13 +172,19 @@ impl Services {
         self.excluded = excluded;
     }
 
+    pub(super) fn held_addresses(&self) -> &Held {
+        &self.held_addresses
+    }
+
     /// Sets the load balancer addresses that this node holds.
-    pub fn set_held_addresses(&mut self, held: BTreeSet<Ipv4Addr>) {
+    pub(super) fn set_held_addresses(&mut self, held: Held) {
         if held == self.held_addresses {
             return;
         }
 
-        let is_outdated = |balancer: &Balancer| balancer.held != held.contains(&balancer.address);
+        let is_outdated = |balancer: &Balancer| {
+            held.mode_of(balancer.address) != self.held_addresses.mode_of(balancer.address)
+        };
         let outdated_services = self
             .table
             .balanced()
@@ -221,7 +228,9 @@ impl Services {
         let network_id = (spec.network != NetworkChoice::All).then(|| networks::id(network));
         let mut traffic = Traffic { network: network_id, ..spec.traffic.clone() };
         if let Some(balancer) = &mut traffic.balancer {
-            balancer.held = self.held_addresses.contains(&balancer.address);
+            let mode = self.held_addresses.mode_of(balancer.address);
+            balancer.held = mode.is_some();
+            balancer.by_agent |= mode == Some(balancer::Mode::Routed);
         }
 
         let ports = spec.ports.iter().map(|port| ServicePort {

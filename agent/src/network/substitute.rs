@@ -2,14 +2,16 @@
 //!
 //! Only an agent answers ARP for that address. A node steps in only if the holder's kernel responds, which
 //! shows that the two are not partitioned and that the silence is real.
+//! In a routed pool, every such node exports the address, and the router chooses among them.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use api::typed::Service;
 use netfabric::arp;
-use tracing::info;
+use tracing::{debug, info};
 
+use super::routed::RoutedPools;
 use crate::clock::blocking;
 use crate::cluster::Cluster;
 use crate::members::probe::kernel_responds;
@@ -41,12 +43,23 @@ async fn substitute(cluster: &Cluster, ingress: &IngressState) {
         Some((address, holder.to_owned()))
     });
 
+    let mut routed_pools = RoutedPools::new();
     let mut silent_rounds = 0;
     loop {
         tokio::time::sleep(HOLDER_ROUND).await;
         assignments.advance_to(&cluster.store.view(), |_, _, _| {});
+        routed_pools.follow(&cluster.store.view());
 
         let Some((address, holder)) = assignments.values().next().cloned() else { continue };
+        if routed_pools.contains(address) {
+            if can_replace(cluster, ingress, &holder).await
+                && let Ok(Err(error)) = blocking(move || netfabric::routed::substitute(address)).await
+            {
+                debug!(%error, %address, "cannot export the Ingress address in place of its holder");
+            }
+            continue;
+        }
+
         silent_rounds =
             if is_abandoned(cluster, ingress, address, &holder).await { silent_rounds + 1 } else { 0 };
 
@@ -75,11 +88,15 @@ async fn substitute(cluster: &Cluster, ingress: &IngressState) {
 }
 
 async fn is_abandoned(cluster: &Cluster, ingress: &IngressState, address: Ipv4Addr, holder: &str) -> bool {
+    can_replace(cluster, ingress, holder).await && is_unclaimed(address).await
+}
+
+/// Whether only the holder's agent is down, and this node serves Ingresses.
+async fn can_replace(cluster: &Cluster, ingress: &IngressState, holder: &str) -> bool {
     let Some(holder) = cluster.roster.by_name(holder) else { return false };
     is_listening(ingress)
         && cluster.suspects().contains(&holder.node_id())
         && kernel_responds(SocketAddr::new(holder.address.ip(), holder.api_port)).await
-        && is_unclaimed(address).await
 }
 
 fn is_listening(ingress: &IngressState) -> bool {

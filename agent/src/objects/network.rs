@@ -142,6 +142,11 @@ pub fn allocate_pool(
     view: &View,
     reserved_addresses: &[Ipv4Addr],
 ) -> Result<TransactionBuilder, ApiError> {
+    if !typed::AddressPool::of(pool).spec().mode().is_empty() && view.version() < features::ROUTED_POOLS {
+        let why = "spec.mode requires all nodes to be upgraded: 'skein cluster status' shows which are not";
+        return Err(ApiError::Unavailable(why.into()));
+    }
+
     let mut occupied_ranges = used_ranges(view, pool.name());
     let old_ranges = old.into_iter().flat_map(balancer::ranges).collect::<Vec<_>>();
     occupied_ranges.extend(
@@ -248,7 +253,7 @@ pub fn shared_hosts(ingress: &Object, namespace: &str, view: &View) -> Vec<Strin
         let other = other_ingresses
             .iter()
             .find(|other| api::ingress::hosts(other).any(|other_host| other_host == host))?;
-        Some(api::ingress::shared_host_warning(host, other))
+        Some(api::ingress::shared_host_warning(host, typed::Ingress::KIND, other))
     });
 
     warnings.collect()

@@ -7,10 +7,10 @@ pub fn advice(group: &str, kind: &str) -> Option<&'static str> {
             "skein has its own load balancer: add the addresses with 'skein address-pool add FIRST-LAST --name NAME'"
         }
         ("metallb.io", "L2Advertisement") => {
-            "skein announces the addresses of every 'skein address-pool' with ARP, so no advertisement is needed"
+            "skein announces the addresses of a 'skein address-pool' with ARP by default, so no advertisement is needed"
         }
         ("metallb.io", "BGPAdvertisement" | "BGPPeer" | "BFDProfile" | "Community") => {
-            "skein's load balancer has no BGP: it announces the addresses of every 'skein address-pool' with ARP"
+            "skein's load balancer has no BGP of its own: run BIRD or FRR on the nodes, and use 'skein address-pool add --routed'"
         }
         ("helm.cattle.io", "HelmChart") => {
             "skein has no Helm controller: run 'helm install' with the output of 'skein kubeconfig'"

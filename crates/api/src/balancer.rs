@@ -7,11 +7,40 @@ use std::ops::RangeInclusive;
 
 use crate::Object;
 use crate::prefix::Ipv4Net;
+use crate::typed::AddressPool;
 
 /// The annotation that records which node holds a Service's address.
 pub const HOLDER_ANNOTATION: &str = "skein.dev/holder";
 
 pub type Range = RangeInclusive<Ipv4Addr>;
+
+/// How clients find the node that holds an address of a pool.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// The holder answers ARP on the nodes' network.
+    Arp,
+    /// A routing daemon on the holder exports a route.
+    Routed,
+}
+
+impl Mode {
+    /// `None` if the pool's `spec.mode` is invalid.
+    pub fn of(pool: &Object) -> Option<Mode> {
+        match AddressPool::of(pool).spec().mode() {
+            "" | "arp" => Some(Mode::Arp),
+            "routed" => Some(Mode::Routed),
+            _ => None,
+        }
+    }
+
+    /// The value of `spec.mode`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Mode::Arp => "arp",
+            Mode::Routed => "routed",
+        }
+    }
+}
 
 /// Parses a single address, `FIRST-LAST`, or a CIDR range.
 pub fn range(text: &str) -> Option<Range> {

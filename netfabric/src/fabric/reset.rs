@@ -14,6 +14,8 @@ use crate::table::TABLE_NAME;
 impl Worker {
     /// Removes everything, and returns what could not be removed.
     pub(super) fn reset(&mut self) -> Vec<String> {
+        // First, because without the table these addresses would lead to the host's own programs.
+        let routed_error = crate::routed::remove(&self.routing).err().map(|error| error.to_string());
         let table_removal =
             self.nft.run(&format!("add table inet {TABLE_NAME}; delete table inet {TABLE_NAME}"));
         // Fails only on a kernel without ARP tables, which has none to remove.
@@ -23,6 +25,7 @@ impl Worker {
         let mut errors = self.remove_observed();
         errors.extend(table_removal.err().map(|error| error.to_string()));
         errors.extend(drill_error);
+        errors.extend(routed_error);
         errors
     }
 

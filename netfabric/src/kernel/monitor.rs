@@ -7,6 +7,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
+use netlink_packet_route::address::AddressMessage;
 use netlink_packet_route::link::LinkMessage;
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage};
 use netlink_packet_route::route::RouteMessage;
@@ -22,7 +23,7 @@ use super::rtnl::routes::{main_table_destination, read_route};
 use super::rtnl::rules::{RuleInfo, read_rule};
 use super::socket::{Listener, RawMessage};
 use crate::action::Action;
-use crate::net::{Ipv4Net, LINK_GROUP, LinkName, Mac};
+use crate::net::{Ipv4Net, LINK_GROUP, LinkName, Mac, is_routed_link};
 use crate::observed::{Observed, RoutingRule};
 use crate::table::TABLE_NAME;
 
@@ -139,15 +140,17 @@ impl Notifications {
             RouteNetlinkMessage::DelNeighbour(entry) => self.record_entry(&entry, false),
             RouteNetlinkMessage::NewRule(rule) => self.record_rule(&rule, true),
             RouteNetlinkMessage::DelRule(rule) => self.record_rule(&rule, false),
-            RouteNetlinkMessage::NewAddress(address) => {
-                self.addresses
-                    .extend(read_address(address).map(|entry| ((entry.link_index, entry.address), true)));
-            }
-            RouteNetlinkMessage::DelAddress(address) => {
-                self.addresses
-                    .extend(read_address(address).map(|entry| ((entry.link_index, entry.address), false)));
-            }
+            RouteNetlinkMessage::NewAddress(address) => self.record_address(address, true),
+            RouteNetlinkMessage::DelAddress(address) => self.record_address(address, false),
             _ => {}
+        }
+    }
+
+    fn record_address(&mut self, message: AddressMessage, exists: bool) {
+        if let Some(entry) = read_address(message)
+            && !is_routed_link(&entry.label)
+        {
+            self.addresses.insert((entry.link_index, entry.address), exists);
         }
     }
 

@@ -22,7 +22,9 @@ use super::{conntrack, ethtool, iptables, pod, wireguard};
 use crate::action::Condition;
 use crate::desired::{Desired, Protocol};
 use crate::firewall;
-use crate::net::{FORWARDING_SYSCTL, HELD_LABEL_SUFFIX, LINK_GROUP, LOOPBACK_LABEL, LinkName, TAG_SYSCTL};
+use crate::net::{
+    FORWARDING_SYSCTL, HELD_LABEL_SUFFIX, LINK_GROUP, LOOPBACK_LABEL, LinkName, TAG_SYSCTL, is_routed_link,
+};
 use crate::observed::{Flow, Frontend, Link, LinkKind, Observed, PodEnd, Route, Underlay};
 use crate::table::{Element, TABLE_NAME, read};
 
@@ -156,6 +158,10 @@ fn observe_addresses(
 ) -> Result<(), ObserveError> {
     let addresses = addresses::list(routing).map_err(|error| ObserveError::Netlink("addresses", error))?;
     for entry in addresses {
+        if is_routed_link(&entry.label) {
+            continue;
+        }
+
         let Some(link) = links.iter().find(|link| link.index == entry.link_index) else { continue };
         let name = LinkName::foreign(link.name.clone());
         let is_ours = observed.links.contains_key(&name)

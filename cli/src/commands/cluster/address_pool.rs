@@ -2,7 +2,7 @@
 //!
 //! Chooses a default name for a pool, and warns if its addresses may be unreachable.
 
-use api::balancer;
+use api::balancer::{self, Mode};
 use api::prefix::Ipv4Net;
 use api::skein_v1::Endpoint;
 use clap::Subcommand;
@@ -25,6 +25,10 @@ pub enum AddressPool {
         /// Name of the pool [default: derived from its first address].
         #[arg(long)]
         name: Option<String>,
+        /// Leave the announcement to a routing daemon on the nodes, such as BIRD or FRR, instead of using ARP. The
+        /// addresses must be outside the nodes' subnet.
+        #[arg(long)]
+        routed: bool,
     },
     /// List pools, and the Service and node of each allocated address.
     #[command(visible_alias = "list")]
@@ -41,7 +45,10 @@ pub enum AddressPool {
 impl AddressPool {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
-            AddressPool::Add { addresses, name } => add(client, &addresses, name).await,
+            AddressPool::Add { addresses, name, routed } => {
+                let mode = if routed { Mode::Routed } else { Mode::Arp };
+                add(client, &addresses, name, mode).await
+            }
             AddressPool::Ls => list(client).await,
             AddressPool::Rm { names } => {
                 let pools = resources::all(client, "addresspools").await?;
@@ -61,22 +68,41 @@ impl AddressPool {
     }
 }
 
-async fn add(client: &Client, addresses: &[String], name: Option<String>) -> Result<(), CommandError> {
+async fn add(
+    client: &Client,
+    addresses: &[String],
+    name: Option<String>,
+    mode: Mode,
+) -> Result<(), CommandError> {
     let first_addresses: Vec<_> =
         addresses.iter().filter_map(|text| Some(*balancer::range(text)?.start())).collect();
     let name = name.or(first_addresses.first().map(ToString::to_string)).unwrap_or("pool".into());
-    let body = json!({"metadata": {"name": name}, "spec": {"addresses": addresses}}).to_string();
     let kind = resources::kind("addresspools")?;
-    client.request_json(Method::POST, &kind.path(None), "application/json", body.into_bytes()).await?;
+
+    let mut pool = json!({"metadata": {"name": name}, "spec": {"addresses": addresses}});
+    let mut path = kind.path(None);
+    if mode == Mode::Routed {
+        pool["spec"]["mode"] = json!(mode.as_str());
+        // An older agent would otherwise drop the field, and create a pool that uses ARP.
+        path += "?fieldValidation=Strict";
+    }
+
+    client.request_json(Method::POST, &path, "application/json", pool.to_string().into_bytes()).await?;
     println!("{} created", resources::title(kind, &name));
 
     let subnets: Vec<String> = client.fetch(&Endpoint::Subnets.path()).await?;
     let subnets: Vec<Ipv4Net> = subnets.iter().filter_map(|subnet| subnet.parse().ok()).collect();
-    for first in first_addresses.iter().filter(|first| !subnets.iter().any(|subnet| subnet.contains(**first)))
-    {
-        output::warn(&format!(
-            "{first} is not in any subnet of this node: clients need a route for it to the nodes' network segment"
-        ));
+    for first in first_addresses {
+        let is_in_subnet = subnets.iter().any(|subnet| subnet.contains(first));
+        match mode {
+            Mode::Arp if !is_in_subnet => output::warn(&format!(
+                "{first} is not in any subnet of this node: clients need a route for it to the nodes' network segment"
+            )),
+            Mode::Routed if is_in_subnet => output::warn(&format!(
+                "{first} is in a subnet of this node: clients there use ARP instead of the route, and do not follow a failover"
+            )),
+            Mode::Arp | Mode::Routed => {}
+        }
     }
 
     Ok(())
@@ -98,12 +124,15 @@ async fn list(client: &Client) -> Result<(), CommandError> {
         let addresses: Vec<&str> =
             pool.list("/spec/addresses").iter().filter_map(|range| range.as_str()).collect();
         let pool_columns = [pool.name().to_string(), addresses.join(",")];
-        rows.push([&pool_columns[..], &allocations.next().unwrap_or_default()].concat());
-        rows.extend(allocations.map(|allocations| [&pool_columns[..], &allocations].concat()));
+        let mode_column = [Mode::of(pool).map_or("", Mode::as_str).to_string()];
+        let row = |allocation: [String; 3]| [&pool_columns[..], &allocation, &mode_column].concat();
+
+        rows.push(row(allocations.next().unwrap_or_default()));
+        rows.extend(allocations.map(row));
     }
 
     output::print(&output::layout(
-        &["NAME", "ADDRESSES", "IN USE", "SERVICE", "HOLDER"].map(String::from),
+        &["NAME", "ADDRESSES", "IN USE", "SERVICE", "HOLDER", "MODE"].map(String::from),
         &rows,
     ));
 

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::balancer::{self, Range};
+use crate::balancer::{self, Mode, Range};
 use crate::errors::Cause;
 use crate::network::{
     ALLOWED_SOURCES, NAME_RULE, SETTINGS_NAMESPACE, SMALLEST_BLOCK, allowed_sources, is_name,
@@ -88,6 +88,11 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
 }
 
 pub fn check_pool(pool: &Object) -> Vec<Cause> {
+    if Mode::of(pool).is_none() {
+        let mode = json!(AddressPool::of(pool).spec().mode());
+        return vec![Cause::invalid("spec.mode", &mode, "must be \"arp\" or \"routed\"")];
+    }
+
     let addresses = AddressPool::of(pool).spec().addresses();
     if addresses.is_empty() {
         return vec![Cause::required("spec.addresses", "")];

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-use netlink_packet_route::address::{AddressAttribute, AddressMessage};
+use netlink_packet_route::address::{AddressAttribute, AddressMessage, CacheInfo};
 use rtnetlink::AddressMessageBuilder;
 
 use super::Routing;
@@ -21,6 +21,25 @@ pub struct AddressInfo {
 pub fn add(routing: &Routing, index: u32, address: Ipv4Addr, label: Option<&str>) -> io::Result<()> {
     let mut request = routing.handle.address().add(index, address.into(), 32);
     request.message_mut().attributes.extend(label.map(|label| AddressAttribute::Label(label.to_owned())));
+    routing.execute(request.execute())
+}
+
+/// Adds a /32 address that the kernel removes after a time, or restarts that time.
+pub fn put(
+    routing: &Routing,
+    index: u32,
+    address: Ipv4Addr,
+    metric: u32,
+    lifetime_seconds: u32,
+) -> io::Result<()> {
+    let mut lifetimes = CacheInfo::default();
+    lifetimes.ifa_valid = lifetime_seconds;
+    lifetimes.ifa_preferred = lifetime_seconds;
+
+    let mut request = routing.handle.address().add(index, address.into(), 32).replace();
+    let attributes = [AddressAttribute::CacheInfo(lifetimes), AddressAttribute::RoutePriority(metric)];
+    request.message_mut().attributes.extend(attributes);
+
     routing.execute(request.execute())
 }
 

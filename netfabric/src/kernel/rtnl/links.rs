@@ -94,6 +94,15 @@ pub fn create_veth(
     routing.execute(routing.handle.link().add(device.build()).execute())
 }
 
+/// Creates a veth pair with both ends in this namespace, and leaves them down.
+pub fn create_veth_pair(routing: &Routing, name: &str, peer_name: &str) -> io::Result<()> {
+    let peer = LinkUnspec::new_with_name(peer_name).link_group(LINK_GROUP);
+    let peer = InfoData::Veth(InfoVeth::Peer(peer.build()));
+    let device = LinkVeth::new(name, peer_name).set_info_data(peer).link_group(LINK_GROUP);
+
+    routing.execute(routing.handle.link().add(device.build()).execute())
+}
+
 /// Sets MAC and MTU of an interface and brings it up.
 pub fn repair_link(routing: &Routing, index: u32, mac: Option<Mac>, mtu: Option<u32>) -> io::Result<()> {
     let mut changes = LinkUnspec::new_with_index(index).up();

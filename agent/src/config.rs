@@ -1,5 +1,7 @@
 //! The agent's configuration from its flags: defaults and validation.
 
+mod ipv6;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -7,6 +9,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use api::prefix::Ipv4Net;
+pub use ipv6::{Ipv6Addresses, Ipv6Error};
 pub use netfabric::ChecksumOffload;
 use nix::unistd::Gid;
 
@@ -50,6 +53,8 @@ pub struct Config {
     pub is_ingress: bool,
     /// Where published ports answer. If absent, the cluster's default applies.
     pub publish_addresses: Option<PublishAddresses>,
+    /// Where the Ingress proxy, the API and the registry accept IPv6 clients. If absent, nowhere.
+    pub ipv6_addresses: Option<Ipv6Addresses>,
     pub checksum_offload: ChecksumOffload,
     pub cgroup_parent: String,
     /// The PID limit of new pods: none if not positive, and derived from the kernel's limits if absent.
@@ -97,6 +102,7 @@ impl Default for Config {
             docker_socket_group: None,
             is_ingress: true,
             publish_addresses: None,
+            ipv6_addresses: None,
             checksum_offload: ChecksumOffload::Auto,
             cgroup_parent: "/skein".into(),
             pod_max_pids: None,

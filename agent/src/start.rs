@@ -11,7 +11,7 @@ mod store_tasks;
 pub mod volume_helper;
 mod wiring;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use api::errors::ApiError;
@@ -55,6 +55,8 @@ pub enum RunError {
     Identity(#[from] identity::IdentityError),
     #[error(transparent)]
     Config(#[from] crate::config::ConfigError),
+    #[error(transparent)]
+    Ipv6(#[from] crate::config::Ipv6Error),
     #[error(transparent)]
     Listen(#[from] listen::ListenError),
     #[error(transparent)]
@@ -167,6 +169,8 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     if let Some(address) = config.advertise_address {
         crate::config::check_advertised(address)?;
     }
+
+    check_ipv6(&config)?;
 
     crate::timing::set_factor(timeout_factor::saved_factor(&config.data));
     restart::reap_earlier_children();
@@ -503,6 +507,21 @@ async fn execute_setup(
     })
 }
 
+fn check_ipv6(config: &Config) -> Result<(), RunError> {
+    let Some(ipv6_addresses) = &config.ipv6_addresses else { return Ok(()) };
+    ipv6_addresses.check(config.publish_addresses.as_ref())?;
+
+    // Not an error, because an address from a router advertisement may arrive after the agent has started.
+    let is_published = |address| matches!(address, IpAddr::V6(address) if ipv6_addresses.publishes(address));
+    if !address::local_addresses().into_iter().any(is_published) {
+        warn!(
+            "no address of this node matches --ipv6-addresses, so IPv6 clients cannot connect until one is added: see 'ip -6 address'"
+        );
+    }
+
+    Ok(())
+}
+
 fn node_name(config: &Config, name: Option<String>) -> Result<String, RunError> {
     let config = Config { name: name.or_else(|| config.name.clone()), ..config.clone() };
     Ok(config.node_name()?)
@@ -511,7 +530,7 @@ fn node_name(config: &Config, name: Option<String>) -> Result<String, RunError> 
 /// Checks the privileges, the ports and the network before anything is saved, and before other nodes rely on this one.
 async fn check_prerequisites(config: &Config) -> Result<(), RunError> {
     runtime::check_user_namespace()?;
-    drop(listen::bind(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), config.api_port)).await?);
+    drop(listen::Sockets::bind(config.api_port, config.ipv6_addresses.as_ref()).await?);
     check_port(config.mesh_port).await?;
     drop(Fabric::open(FabricConfig::default()).await?);
     Ok(identity::set_store_aside(&config.data, clock::wall().as_second())?)

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ::agent::config::{ChecksumOffload, PublishAddresses};
+use ::agent::config::{ChecksumOffload, Ipv6Addresses, PublishAddresses};
 use clap::{Args, ValueEnum};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Gid, Group};
@@ -72,6 +72,10 @@ pub struct Agent {
     /// address), or comma-separated addresses and CIDR ranges [default: all; primary in a cluster created before 0.2.0].
     #[arg(long, value_name = "ADDRESSES")]
     publish_addresses: Option<PublishAddresses>,
+    /// Accept IPv6 clients of Ingresses, Gateways, the API and the registry on these addresses of the node: 'all', or
+    /// comma-separated addresses and CIDR ranges [default: IPv4 only].
+    #[arg(long, value_name = "ADDRESSES")]
+    ipv6_addresses: Option<Ipv6Addresses>,
     /// TX checksum offload of the VXLAN devices; 'auto' turns it off on VMware's vmxnet3 network cards.
     #[arg(long, value_name = "MODE", default_value = "auto")]
     vxlan_checksum_offload: Offload,
@@ -171,6 +175,7 @@ impl Agent {
             docker_socket_group: self.docker_socket_group,
             is_ingress: !self.no_ingress,
             publish_addresses: self.publish_addresses,
+            ipv6_addresses: self.ipv6_addresses,
             checksum_offload: match self.vxlan_checksum_offload {
                 Offload::Auto => ChecksumOffload::Auto,
                 Offload::On => ChecksumOffload::On,

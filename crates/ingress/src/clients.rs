@@ -3,6 +3,8 @@
 //! One address may use every free slot, as a NAT gateway or load balancer does. When none is free, the address
 //! with the most connections loses an idle one. Requests in flight and WebSockets are closed last, and only those
 //! of an address that holds more than a quarter of the slots.
+//!
+//! An IPv6 client can choose any address of its /64, so these count as one address.
 
 mod requests;
 
@@ -43,6 +45,14 @@ pub fn disable_limits() {
 /// False after [`disable_limits`].
 pub fn are_limited() -> bool {
     ARE_LIMITED.load(Relaxed)
+}
+
+/// The address under which a client's connections are counted.
+fn counted_address(client: IpAddr) -> IpAddr {
+    match client.to_canonical() {
+        IpAddr::V4(address) => address.into(),
+        IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
+    }
 }
 
 /// The connections that may be closed to admit new ones.
@@ -144,7 +154,7 @@ impl Clients {
     ) -> Option<OwnedSemaphorePermit> {
         loop {
             if slots.available_permits() == 0 && are_limited() {
-                self.table().shed(address)?;
+                self.table().shed(counted_address(address))?;
             }
             if let Ok(slot) = timeout(SHED_INTERVAL, slots.clone().acquire_owned()).await {
                 return slot.ok();
@@ -154,6 +164,7 @@ impl Clients {
 
     /// Tracks a connection. It may be shed for as long as the [`Entry`] exists.
     pub fn track(&self, stream: TcpStream, address: IpAddr) -> (Connection, Entry) {
+        let address = counted_address(address);
         let socket = Arc::new(Socket {
             stream,
             opened_at: clock::now(),
@@ -178,12 +189,9 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Attributes the connection to the client that a load balancer has reported. IPv6 clients are grouped by /64.
+    /// Attributes the connection to the client that a load balancer has reported.
     pub fn reassign(&mut self, client: IpAddr) {
-        let address = match client {
-            IpAddr::V4(_) => client,
-            IpAddr::V6(client) => IpAddr::V6((client.to_bits() >> 64 << 64).into()),
-        };
+        let address = counted_address(client);
         let mut table = self.clients.table();
         let socket = table.by_address.get(&self.address).and_then(|sockets| sockets.get(&self.id)).cloned();
 
@@ -308,6 +316,29 @@ mod tests {
         assert!(timeout(MIN_IDLE / 2, clients.acquire_slot(&slots, newcomer)).await.unwrap().is_some());
         assert_eq!(peers[1].read(&mut [0]).await.unwrap(), 0);
         assert!(clients.table().by_count.contains(&(1, light)));
+    }
+
+    #[tokio::test]
+    async fn ipv6_clients_are_counted_per_subnet() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let clients = Clients::default();
+        let slots = Arc::new(Semaphore::new(3));
+        let address = |subnet: u16, host: u16| IpAddr::from([0x2001, 0xdb8, 0, subnet, host, 0, 0, 1]);
+
+        let mut peers = Vec::new();
+        for host in 0..3 {
+            peers.push(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+            let slot = clients.acquire_slot(&slots, address(1, host)).await;
+            let (mut connection, entry) = clients.track(listener.accept().await.unwrap().0, address(1, host));
+            let request = connection.requests().begin();
+            clock::spawn(async move {
+                let _held = (slot, entry, request);
+                connection.read_u8().await
+            });
+        }
+
+        assert!(clients.acquire_slot(&slots, address(1, 99)).await.is_none(), "a new address gains nothing");
+        assert!(clients.acquire_slot(&slots, address(2, 0)).await.is_some());
     }
 
     #[tokio::test]

@@ -32,6 +32,15 @@ impl Ranges {
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.iter().any(|range| range.contains(&address))
     }
+
+    /// Whether a deny list of these ranges applies to a client. A list that names no IPv6 range and denies all of
+    /// IPv4 was written to deny everybody, so it denies IPv6 clients too.
+    pub fn denies(&self, client: IpAddr) -> bool {
+        let is_ipv4_only = self.0.iter().all(|range| range.addr().is_ipv4());
+        let denies_everybody = is_ipv4_only && self.0.iter().any(|range| range.prefix_len() == 0);
+
+        denies_everybody || self.contains(client)
+    }
 }
 
 /// Which peers may report a client's address, and how. By default, none.
@@ -139,6 +148,19 @@ mod tests {
 
         let valid = named("kube-system", json!({PROXY_PROTOCOL: "True", RANGES: "10.0.0.1, 2001:db8::/32"}));
         assert!(check(&valid).is_empty() && namespace_warnings(&valid).is_empty());
+    }
+
+    #[test]
+    fn denying_all_of_ipv4_denies_ipv6_unless_the_list_names_it() {
+        let client = "2001:db8::1".parse().unwrap();
+        for (list, is_denied) in [
+            ("0.0.0.0/0", true),
+            ("2001:db8::/32", true),
+            ("192.0.2.0/24", false),
+            ("0.0.0.0/0, 2001:db8:bad::/48", false),
+        ] {
+            assert_eq!(Ranges::parse(list).unwrap().denies(client), is_denied, "{list}");
+        }
     }
 
     #[test]

@@ -40,7 +40,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity::roster::Member;
 use crate::images::Images;
-use crate::keyring::data_keys::DataKeyError;
+use crate::keyring::data_keys::{DataKeyError, EXPOSED_BACKUP_KEY};
 use crate::objects::{Freshness, Objects, write_error};
 use crate::store::{self, TransactionBuilder};
 use catalog::{Manifest, Removal, Snapshot};
@@ -73,6 +73,11 @@ pub enum BackupError {
         "the repository's credentials cannot be decrypted: run 'skein backup configure --repository' again"
     )]
     LostCredentials,
+    #[error(
+        "the holder of the cluster's compromised keys may know the repository's password: run 'skein backup configure \
+         --repository' with a new repository and a new password"
+    )]
+    Exposed,
     #[error("there is no backup {0:?}: list the backups with 'skein backup ls'")]
     NoSuchBackup(String),
     #[error("backup {0} is running: try again when it has ended")]
@@ -217,6 +222,11 @@ impl Backups {
         self.cluster.roster.by_name(name).ok_or_else(|| BackupError::Invalid(unknown_node_message()))
     }
 
+    /// Fails while a new backup could be read by whoever has the cluster's compromised keys.
+    async fn check_not_exposed(&self) -> Result<(), BackupError> {
+        if is_exposed(&self.linearizable_view().await?) { Err(BackupError::Exposed) } else { Ok(()) }
+    }
+
     /// Access to the configured repository.
     async fn open_repository(&self, view: &View) -> Result<Restic, BackupError> {
         let settings = Settings::from_view(view)?;
@@ -288,6 +298,19 @@ impl Backups {
             (None, None) => return Err(BackupError::Invalid("name a repository with --repository".into())),
             (Some(repository), _) => {
                 settings::check(&repository)?;
+
+                let keys = self.objects.keys.data_keys().await?;
+                let old_repository = old_settings.as_ref().and_then(|old| old.decrypt_repository(&keys).ok());
+                let password = &repository.credentials.password;
+                if is_exposed(&view)
+                    && old_repository.is_some_and(|old| old.credentials.password == *password)
+                {
+                    return Err(BackupError::Exposed);
+                }
+
+                let marker = view.get(EXPOSED_BACKUP_KEY.as_bytes());
+                plan = plan.expect_unchanged(EXPOSED_BACKUP_KEY, marker).delete(EXPOSED_BACKUP_KEY);
+
                 let old_at_location =
                     old_settings.as_ref().filter(|old_settings| old_settings.location == repository.location);
                 let node = node.or(old_at_location.and_then(|old_settings| old_settings.node.clone()));
@@ -302,7 +325,6 @@ impl Backups {
                 let preparing_node = self.member(node.as_deref().unwrap_or(self.cluster.name()))?.name;
                 self.run_on::<()>(&preparing_node, &Job::Prepare(repository.clone())).await?;
 
-                let keys = self.objects.keys.data_keys().await?;
                 let sealed_credentials = settings::seal(&repository.credentials, &keys, random_nonce());
                 Settings {
                     location: repository.location,
@@ -381,6 +403,10 @@ impl Backups {
 
         forget_snapshots(&restic, &removal).await
     }
+}
+
+fn is_exposed(view: &View) -> bool {
+    view.get(EXPOSED_BACKUP_KEY.as_bytes()).is_some()
 }
 
 fn check_idle(view: &View) -> Result<(), BackupError> {

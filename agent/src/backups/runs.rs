@@ -142,6 +142,7 @@ fn finished_run(id: String, started: Timestamp, saved: Result<Manifest, String>)
 
 async fn run_backup(backups: &Backups, id: &str, started: Timestamp) -> BackupRun {
     let opened = async {
+        backups.check_not_exposed().await?;
         let restic = backups.open_repository(&backups.linearizable_view().await?).await?;
         restic.unlock().await.map(|()| restic)
     };
@@ -169,6 +170,9 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
     // After the view, so that they decrypt all that is in it.
     let keys = backups.objects.keys.data_keys().await?;
     let revision = view.revision().0;
+
+    // Again, because they may have been replaced since the backup began.
+    backups.check_not_exposed().await?;
 
     // Select the contents.
     let snapshot_view = view.clone();

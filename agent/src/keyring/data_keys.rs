@@ -124,6 +124,8 @@ pub const SEALED_FIELD: &str = "sealed";
 
 /// The key of the backup settings, whose credentials are encrypted like a Secret.
 pub const BACKUP_SETTINGS_KEY: &str = "s/backup-repository";
+/// Exists while somebody else may know the password in the backup settings.
+pub const EXPOSED_BACKUP_KEY: &str = "s/backup-exposed";
 
 /// Whether objects of this kind are stored encrypted.
 pub fn is_encrypted(kind: &Kind) -> bool {

@@ -11,7 +11,7 @@ use control::features;
 use raft_store::{Epoch, NodeId, View};
 use tracing::{debug, info};
 
-use super::data_keys::{KeyAccess, generations_in_use};
+use super::data_keys::{BACKUP_SETTINGS_KEY, EXPOSED_BACKUP_KEY, KeyAccess, generations_in_use};
 use super::seal::SealPublic;
 use super::trust::Trust;
 use super::{KEYRING_KEY, OpenError, Ring, SealError, Secrets, random_key_bytes};
@@ -128,6 +128,16 @@ pub async fn commit(
         }
 
         plan = with_keyring(plan, keyring, view, &ring, &secrets, new_recovery)?;
+    }
+
+    // A backup contains the data keys, so the next one would hand the new keys over.
+    if transition.keys == Some(KeyChange::Replace) {
+        let settings = view.get(BACKUP_SETTINGS_KEY.as_bytes());
+        plan = plan.expect_unchanged(BACKUP_SETTINGS_KEY, settings);
+
+        if settings.is_some() {
+            plan = plan.put(EXPOSED_BACKUP_KEY, "");
+        }
     }
 
     write(keyring, epoch, plan).await?;

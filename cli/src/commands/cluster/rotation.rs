@@ -251,7 +251,7 @@ fn print_exposed(predating: &Predating) {
     print_list("Secrets that have a new token; update its copies", &predating.token_secrets);
     print_list("Users whose password hash was readable; change their passwords", &predating.password_users);
     print_list(
-        "The backup repository, whose password and credentials were readable; move to a new one before the next backup",
+        "The backup repository, whose password and credentials were readable; backups fail until you configure a new one",
         predating.backup_repository.as_slice(),
     );
     print_pods(predating);

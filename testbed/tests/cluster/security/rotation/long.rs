@@ -191,6 +191,17 @@ fn backups_from_before_and_during_a_rotation_restore() {
     assert_eq!(readable_with(&world, 0, &old_keys), BTreeSet::new());
 
     copy_directory(world.host(0).srv_path().join("repository"), world.host(3).srv_path());
+
+    // Whoever has the old keys also has the repository's password.
+    expect_exit(&world, 0, "skein backup create", 1, "a new repository and a new password");
+    expect_exit(&world, 0, &format!("skein backup configure {REPOSITORY}"), 1, "a new password");
+
+    write_everywhere(&world, "new-password", b"q");
+    expect_success(
+        &world,
+        0,
+        "skein backup configure --repository /srv/new --password-file /srv/new-password",
+    );
     expect_exit(&world, 0, "skein backup create", 0, "is complete");
 
     expect_success(&world, 1, "skein snapshot restore /srv/before --recovery-key /srv/key");

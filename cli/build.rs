@@ -1,5 +1,4 @@
-//! Embeds the web console, the commit and its date, and links the binary at a fixed address: otherwise every pod's shim would have its own copy of
-//! each relocated page (docs/decisions/0011).
+//! Embeds the web console, the commit and its date, and sets the linker's options.
 
 #[path = "build/console.rs"]
 mod console;
@@ -18,7 +17,10 @@ const FALLBACK_TIME: u64 = 1_577_836_800;
 const TIME_MARGIN: u64 = 86_400;
 
 fn main() -> std::io::Result<()> {
-    println!("cargo::rustc-link-arg-bins=-no-pie");
+    // A debug build has several times as many pages to relocate in each process (docs/decisions/0011).
+    if std::env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
 
     // See src/sys.rs.
     println!("cargo::rustc-link-arg-bins=-Wl,--wrap=clock_gettime");

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds target/dist/skein: one static, stripped file, smaller than 80 MB.
+# Builds target/dist/skein: one static, position-independent, stripped file, smaller than 80 MB.
 #
 #   scripts/release.sh testbed         builds target/dist/skein-testbed in the same way
 #   scripts/release.sh skein testbed   builds both
@@ -20,8 +20,12 @@ done
 LIMIT=80000000
 # Own directory: these flags would make cargo build everything in target/ anew, each time they change.
 export CARGO_TARGET_DIR=$PWD/target/static
-export RUSTFLAGS="$RUSTFLAGS -C target-feature=+crt-static -C relocation-model=static"
+export RUSTFLAGS="$RUSTFLAGS -C target-feature=+crt-static"
 export LIBSECCOMP_LINK_TYPE=static
+if [[ $target == aarch64-* ]]; then
+    export SKEIN_LINKER=${CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER:-cc}
+    export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=$PWD/scripts/static-pie.sh
+fi
 
 # The selected packages decide the dependencies' features. Selecting both, whichever binary is wanted, compiles each crate once.
 # crates/tidy/tests/tidy/features.rs checks that skein gains no feature from that.
@@ -32,6 +36,7 @@ for binary in "$@"; do
     name=${binary/testbed/skein-testbed}
 
     if readelf --dynamic "$built" | grep NEEDED; then echo "release: $built is not static" >&2; exit 1; fi
+    [[ $(readelf --file-header "$built") == *" DYN "* ]] || { echo "release: $built is not position-independent" >&2; exit 1; }
     size=$(stat -c %s "$built")
     [ "$size" -lt $LIMIT ] || { echo "release: $built has $size bytes, the limit is $LIMIT" >&2; exit 1; }
     $emulator "$built" --version >/dev/null || { echo "release: $built does not run" >&2; exit 1; }

@@ -60,7 +60,7 @@ pub const HELP: &str = "Benchmarks:
   distant    false failures in ten minutes at 80 ms round trips and 1 % loss, and failover; runs only when named
   compose    'compose up -d' and 'down' of ten services, compared with dockerd; runs only when named
   changes    CPU time per agent for one change in small and large clusters; runs only when named.
-             After it: endpoints, ingresses, policies or memory for those rows, and a NUMBER that divides the sizes
+             After it: endpoints, ingresses, routes, policies or memory for those rows, and a NUMBER that divides the sizes
   fifty      fifty agents: time to form, idle cost and connections of a node, failover; runs only when named first.
              A NUMBER after it, from 6 to 80, is the number of agents
   volumes    moving 5 GB and 100,000 files to another node, compared with rsync; runs only when named first.

@@ -10,6 +10,7 @@ pub mod clock;
 pub mod cluster;
 pub mod demo;
 pub mod formation;
+pub mod gateway;
 pub mod host;
 pub mod http;
 pub mod images;

@@ -12,12 +12,18 @@ use serde_json::{Value, json};
 use super::idle::agent_pid_on_machine;
 use super::{BenchConfig, BenchError, Cluster, proc_kilobytes, start};
 use crate::clock;
+use crate::gateway;
 use crate::http::Api;
 
 /// A measurement, which takes the divisor of its sizes.
 type Row = fn(&Cluster, usize) -> Result<(), BenchError>;
-const ROWS: [(&str, Row); 4] =
-    [("endpoints", endpoints), ("ingresses", ingresses), ("policies", policies), ("memory", memory)];
+const ROWS: [(&str, Row); 5] = [
+    ("endpoints", endpoints),
+    ("ingresses", ingresses),
+    ("routes", routes),
+    ("policies", policies),
+    ("memory", memory),
+];
 
 const SERVICES_PATH: &str = "/api/v1/namespaces/default/services";
 const SLICES_PATH: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
@@ -110,6 +116,45 @@ fn ingresses(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
             create(api, size + index).map(drop)
         })?;
         created_count = size + CHANGE_COUNT;
+    }
+
+    Ok(())
+}
+
+/// HTTPRoutes on one Gateway, first with a host each, then with paths of one host.
+fn routes(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
+    super::network::expose(cluster, "web", "ClusterIP", 80)?;
+
+    let api = cluster.api(0);
+    for definition in gateway::definitions() {
+        api.post("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition)?;
+    }
+
+    let post = |api: &Api, kind: &str, name: String, spec: Value| {
+        let path = format!("/apis/{}/v1/namespaces/default/{}s", gateway::GROUP, kind.to_lowercase());
+        let object = json!({"apiVersion": format!("{}/v1", gateway::GROUP), "kind": kind, "metadata": {"name": name}, "spec": spec});
+        Ok::<_, BenchError>(api.post(&path, &object)?)
+    };
+
+    let listeners = json!([{"name": "web", "protocol": "HTTP", "port": 80}]);
+    post(&api, "Gateway", "edge".into(), json!({"gatewayClassName": "skein", "listeners": listeners}))?;
+
+    for (what, has_own_host) in [("hosts", true), ("paths", false)] {
+        let create = |api: &Api, index: usize| {
+            let host = format!("h{}.{what}.example.com", if has_own_host { index } else { 0 });
+            let rule = json!({"matches": [{"path": {"value": format!("/{index}")}}], "backendRefs": [{"name": "web", "port": 80}]});
+            let spec = json!({"parentRefs": [{"name": "edge"}], "hostnames": [host], "rules": [rule]});
+            post(api, "HTTPRoute", format!("{what}{index}"), spec)
+        };
+
+        let mut created_count = 0;
+        for size in [50, (500 / divisor).max(50 + CHANGE_COUNT)] {
+            in_parallel(cluster, created_count..size, create)?;
+            measure(cluster, &format!("one more HTTPRoute among {size} {what}"), |api, index| {
+                create(api, size + index).map(drop)
+            })?;
+            created_count = size + CHANGE_COUNT;
+        }
     }
 
     Ok(())

@@ -2,11 +2,15 @@
 //! `scripts/setup.sh programs` installs them.
 
 mod backups;
+mod dns_challenge;
 mod docker;
+mod gateway;
 mod helm;
 mod infrastructure;
 mod logs;
+mod oidc;
 mod operators;
+mod routing;
 mod runtime_class;
 mod stack;
 mod webhook;

@@ -4,6 +4,7 @@ pub mod api_client;
 pub mod cases;
 pub mod disks;
 pub mod faults;
+pub mod gateway;
 pub mod images;
 pub mod ingress;
 pub mod leaks;

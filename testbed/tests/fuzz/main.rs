@@ -161,6 +161,8 @@ fuzz_tests! {
     join_tokens_survive_mutation: "join-token",
     signing_requests_survive_mutation: "signing-request",
     service_account_tokens_survive_mutation: "service-account-token",
+    id_tokens_survive_mutation: "id-token",
+    provider_documents_survive_mutation: "provider-document",
     gossip_survives_mutation: "gossip-packet",
     gossip_knowledge_survives_mutation: "gossip-knowledge",
     shim_requests_survive_mutation: "shim-request",
@@ -224,6 +226,7 @@ const READERS: &[(&str, &str, Result<&str, &str>)] = &[
 /// Files that hand bytes to a decoder of others (serde, bincode, foca), how often, and the target that reaches it, or why it needs none. What the store
 /// holds (`entry.value()`) was checked before it was written, and is not counted.
 const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
+    ("agent/src/access/oidc/keys.rs", 2, Ok("provider-document")),
     ("agent/src/access/tokens/claims.rs", 2, Ok("service-account-token")),
     ("agent/src/access/tokens/issue.rs", 1, Err("derived JSON of an authenticated member")),
     ("agent/src/backups.rs", 1, Err("derived JSON of an authenticated member, or of restic")),

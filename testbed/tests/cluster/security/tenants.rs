@@ -1,5 +1,7 @@
 //! What the administrator of one namespace can and cannot do: Pod Security, networks, images and Ingresses.
 
+mod gateways;
+
 use serde_json::{Value, json};
 use testbed::KillMode;
 
@@ -114,6 +116,7 @@ fn namespace_admin_is_confined() {
         images_pulled_by_others_need_credentials(ann),
         ingresses_stay_within_the_namespace(ann),
         class_change_gives_away_no_host(ann),
+        gateways::hosts_are_owned_across_both_apis(ann),
         restrictions_hold_after_failover(ann),
     ]);
 }

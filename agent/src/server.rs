@@ -48,6 +48,7 @@ use hyper::body::Incoming;
 use hyper::{Method, Request, StatusCode};
 
 pub use crate::access::User;
+use crate::access::oidc::Oidc;
 use crate::access::tokens::Tokens;
 use crate::access::{AUTHENTICATED, Attributes, Authorizer, Caller};
 use crate::builds::Builder;
@@ -87,6 +88,7 @@ pub(crate) struct ApiServer {
     pub credential: crate::identity::credential::Credential,
     pub authorizer: Authorizer,
     pub tokens: Tokens,
+    pub oidc: Oidc,
     pub audit: AuditLog,
     pub lifecycle: Lifecycle,
 }
@@ -203,7 +205,8 @@ async fn identify(
     let connection_user = authentication::authenticate(connection_user);
     let is_unconfirmed =
         request.extensions().get().is_some_and(|connection: &Connection| connection.is_unconfirmed);
-    let mut user = match tokens::authenticate(&server.tokens, connection_user, request.headers_mut()).await {
+    let headers = request.headers_mut();
+    let mut user = match tokens::authenticate(&server.tokens, &server.oidc, connection_user, headers).await {
         Err(ApiError::Unauthorized) if is_unconfirmed => {
             return Err(ApiError::Unavailable(listen::UNCONFIRMED_MESSAGE.into()));
         }
@@ -321,7 +324,7 @@ async fn dispatch(
         Route::Issuer => Ok(tokens::issuer()),
         Route::IssuerKeys => tokens::keys(objects).await,
         Route::Review(kind, _) if kind.kind == "TokenReview" => {
-            tokens::review(&server.tokens, kind, request).await
+            tokens::review(&server.tokens, &server.oidc, kind, request).await
         }
         Route::Review(kind, namespace) => reviews::handle(kind, &namespace, caller, request).await,
         Route::Report(report) => {

@@ -53,6 +53,14 @@ pub fn hash(password: &str) -> Result<String, String> {
     hash.map(|hash| hash.to_string()).map_err(|error| error.to_string())
 }
 
+pub fn has_password(user: &Object) -> bool {
+    !matches!(password_hash(user), "" | NO_PASSWORD)
+}
+
+fn password_hash(user: &Object) -> &str {
+    user.text("/spec/passwordHash")
+}
+
 fn verify(password: &str, hash: &str) -> bool {
     let hash = phc::PasswordHash::new(hash);
     hash.is_ok_and(|hash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok())
@@ -92,7 +100,7 @@ impl Passwords {
     ) -> Result<Option<User>, BadCredentials> {
         let Some((name, password)) = basic_credentials(headers) else { return Ok(None) };
         let user_record = find_user(view, &name);
-        let hash = user_record.as_ref().map_or("", |user| user.text("/spec/passwordHash")).to_string();
+        let hash = user_record.as_ref().map_or("", password_hash).to_string();
         let key: [u8; 32] = Sha256::digest(format!("{name}\0{password}\0{hash}")).into();
         if !self.is_cached(&key) {
             let _slot = self.check_slots.acquire().await;

@@ -1,6 +1,5 @@
 //! Creates the subsystems of a member from the bottom up, and starts each driver with the handles that it uses.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use netfabric::{Fabric, FabricConfig, LocalPod};
@@ -9,6 +8,7 @@ use runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 
 use crate::access::Authorizer;
+use crate::access::oidc::Oidc;
 use crate::access::tokens::Tokens;
 use crate::backups::{self, Backups};
 use crate::builds::Builder;
@@ -51,6 +51,7 @@ use crate::{controllers, disks, ingress, network, node, pods, replication, serve
 
 use super::store_tasks::{
     connect_to_peers, follow_members, keep_connections, open_session, raft_sender, release_memory,
+    retire_static_packet_keys,
 };
 use super::{RunError, leader};
 
@@ -63,7 +64,7 @@ pub(super) async fn start(
 ) -> Result<Arc<ApiServer>, RunError> {
     let me = identity.member.clone();
     // Resources of the machine.
-    let api_listener = listen::bind(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), config.api_port)).await?;
+    let api_listener = listen::Sockets::bind(config.api_port, config.ipv6_addresses.as_ref()).await?;
     let network = Fabric::open(FabricConfig::default()).await?;
     let (runtime, events) = open_runtime(config).await?;
     let addresses = Addresses::open(&config.run)?;
@@ -89,6 +90,7 @@ pub(super) async fn start(
     spawn(open_session(store.clone(), Stores::in_data_dir(&config.data).session_file()));
     follow_members(store.clone(), roster.clone(), mesh.clone(), config.data.clone());
     spawn(keep_connections(store.clone(), mesh.clone()));
+    spawn(retire_static_packet_keys(store.clone(), mesh.clone()));
     spawn(members::timeout_factor::follow(store.clone(), config.data.clone()));
 
     // Gossip, and the handle that all subsystems share.
@@ -210,6 +212,7 @@ pub(super) async fn start(
     spawn(backups::jobs::run(backups.clone(), job_queue));
     spawn(backups::pending::run(backups));
     spawn(keyring::keeper::publish(keyring.clone()));
+    spawn(members::trust::run(cluster.clone(), credential.clone()));
     spawn(members::renewal::run(keyring.clone(), credential));
     start_node(host, &keyring, paths, events, server::kubelet::start(server.clone()));
 
@@ -286,6 +289,7 @@ fn api_server(
         credential: credential.clone(),
         authorizer: Authorizer::new(cluster.store.clone()),
         tokens: Tokens::new(cluster.store.clone()),
+        oidc: Oidc::new(cluster.store.clone()),
         audit: AuditLog::open(&cluster.config.data.join("audit")),
         lifecycle: lifecycle.clone(),
     }
@@ -295,7 +299,7 @@ fn api_server(
 fn serve_clients(
     server: &Arc<ApiServer>,
     credential: &Credential,
-    listener: tokio::net::TcpListener,
+    listener: listen::Sockets,
 ) -> Result<(), RunError> {
     let ApiServer { cluster, images, passwords, lifecycle, audit, .. } = &**server;
     spawn(server::docker_api::socket::remount(server.clone()));
@@ -305,7 +309,7 @@ fn serve_clients(
     let handler: Handler =
         Arc::new(move |user, request| Box::pin(server::handle(server.clone(), user, request)));
     let options = ListenerOptions::for_api(handler, store_stream_server);
-    listen::serve_https(listener, &cluster.identity.ca_certificate, credential, options)?;
+    listen::serve_https(listener, credential, options)?;
 
     if cluster.config.is_registry {
         let registry = Registry {

@@ -22,7 +22,8 @@ use api::kinds::Kind;
 use api::network::SETTINGS_NAMESPACE;
 use api::typed::{ConfigMap, EndpointSlice, Ingress, IngressClass, Namespace, Node, Secret, Service};
 use api::{Object, ingress};
-use control::{ingress_hosts, ingresses};
+use control::ingress_hosts;
+use control::ingresses::{ListeningNode, published_addresses};
 use raft_store::{Epoch, View};
 
 use crate::clock::spawn;
@@ -142,7 +143,7 @@ struct Driver {
     /// The epoch in which this node has last queued statuses, and the addresses that they showed.
     status_epoch: Option<Epoch>,
     status_addresses: Vec<String>,
-    listening_nodes: ObjectCache<String>,
+    listening_nodes: ObjectCache<ListeningNode>,
 }
 
 /// Runs until the process ends.
@@ -183,9 +184,7 @@ pub async fn run(
         statuses,
         status_epoch: None,
         status_addresses: Vec::new(),
-        listening_nodes: ObjectCache::of(Node::KIND, |node| {
-            ingresses::listening_address(node).map(String::from)
-        }),
+        listening_nodes: ObjectCache::of(Node::KIND, ListeningNode::of),
     };
 
     let mut rounds = tokio::time::interval(ROUND_INTERVAL);
@@ -253,19 +252,22 @@ impl Driver {
             gateways.outdate_all_statuses();
         }
 
+        let mut nodes = Vec::new();
         if gateways.has_any() {
-            self.listening_nodes.advance_to(view, |_, _, _| {});
-            let service = get(view, Service::KIND, ingress::SERVICE.0, ingress::SERVICE.1);
-            let node_addresses = self.listening_nodes.values().map(String::as_str);
-            let addresses = ingresses::published_addresses(service.as_ref(), node_addresses);
+            let mut have_nodes_changed = false;
+            self.listening_nodes.advance_to(view, |_, _, _| have_nodes_changed = true);
+            nodes.extend(self.listening_nodes.values().cloned());
 
-            if addresses != self.status_addresses {
+            let service = get(view, Service::KIND, ingress::SERVICE.0, ingress::SERVICE.1);
+            let addresses = published_addresses(service.as_ref(), &nodes);
+            if have_nodes_changed || addresses != self.status_addresses {
                 self.status_addresses = addresses;
                 gateways.outdate_shared_statuses();
             }
         }
 
-        let surroundings = Surroundings { view, addresses: &self.status_addresses, certificate_errors };
+        let surroundings =
+            Surroundings { view, addresses: &self.status_addresses, nodes: &nodes, certificate_errors };
         self.statuses.push(gateways.take_outdated_statuses(&surroundings));
     }
 

@@ -37,6 +37,7 @@ use crate::store::full_disks::{DISK_PRESSURE, STORE_FULL_REASON};
 use crate::store::{TransactError, TransactionBuilder, read_object};
 use crate::{clock, disks};
 use control::health::{self, Health};
+use control::ingresses::GATEWAY_PORTS;
 
 /// The condition of a node whose network another program's rules drop.
 pub const NETWORK_BLOCKED: &str = "NetworkBlocked";
@@ -268,18 +269,29 @@ fn set_paths_condition(node: &mut Object, broken: &tracker::BrokenPaths, vxlan_p
 fn set_ingress_condition(node: &mut Object, listening: Option<&Listening>) {
     let name = api::ingress::READY;
     match listening {
-        Some(Listening::Open) => set_condition(
-            node,
-            name,
-            "True",
-            "Listening",
-            "the Ingress proxy is listening on ports 80 and 443",
-        ),
+        Some(Listening::Open(gateway_ports)) => {
+            set_condition(
+                node,
+                name,
+                "True",
+                "Listening",
+                "the Ingress proxy is listening on ports 80 and 443",
+            );
+            annotate_gateway_ports(node, gateway_ports);
+        }
         Some(Listening::PortTaken(message)) => set_condition(node, name, "False", "PortTaken", message),
         Some(Listening::Unwanted) if has_condition(node, name) => {
             set_condition(node, name, "False", "NoIngress", "this node serves no Ingress")
         }
         _ => {}
+    }
+}
+
+fn annotate_gateway_ports(node: &mut Object, ports: &[u16]) {
+    if ports.is_empty() {
+        node.edit_meta().annotations().key(GATEWAY_PORTS).remove();
+    } else {
+        node.set_annotation(GATEWAY_PORTS, &ports.iter().map(u16::to_string).collect::<Vec<_>>().join(","));
     }
 }
 

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::gateway::is_standard_port;
 use api::keys;
 use api::prefix::Ipv4Net;
 use api::typed::{self, Pod, PodPhase};
@@ -134,7 +135,10 @@ impl Ports {
 
         match self.taken_ports.get(&Port::HTTPS).or(self.taken_ports.get(&Port::HTTP)) {
             Some(message) => Listening::PortTaken(message.clone()),
-            None => Listening::Open,
+            None => {
+                let numbers = self.listener_tasks.keys().map(|port| port.number);
+                Listening::Open(numbers.filter(|number| !is_standard_port(*number)).collect())
+            }
         }
     }
 }

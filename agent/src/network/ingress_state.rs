@@ -8,6 +8,7 @@ pub type IngressState = watch::Sender<Option<Listening>>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Listening {
     Unwanted,
-    Open,
+    /// With the Gateways' other ports that are open.
+    Open(Vec<u16>),
     PortTaken(String),
 }

@@ -100,7 +100,7 @@ async fn can_replace(cluster: &Cluster, ingress: &IngressState, holder: &str) ->
 }
 
 fn is_listening(ingress: &IngressState) -> bool {
-    *ingress.borrow() == Some(Listening::Open)
+    matches!(*ingress.borrow(), Some(Listening::Open(_)))
 }
 
 async fn is_unclaimed(address: Ipv4Addr) -> bool {

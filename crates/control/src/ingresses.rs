@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use api::gateway::is_standard_port;
 use api::ingress::{self, CLASS, CONTROLLER, READY, SERVICE};
 use api::kinds::Kind;
 use api::typed::{
@@ -30,28 +31,46 @@ const SERVED: &str = "skein.dev/served";
 /// Starts the names of the Service's ports that Gateways ask for. The port's number follows.
 const GATEWAY_PORT_PREFIX: &str = "gateway-";
 
-/// The address of a node whose proxy is listening.
-pub fn listening_address(node: &Object) -> Option<&str> {
-    let is_listening = Health::of(node) == Health::Healthy
-        && conditions::is_true(node, "Ready")
-        && conditions::is_true(node, READY);
-    if !is_listening {
-        return None;
+/// The annotation in which a node lists the ports other than 80 and 443 that its proxy has open, separated by commas.
+pub const GATEWAY_PORTS: &str = "skein.dev/gateway-ports";
+
+/// A node whose proxy is listening.
+#[derive(Clone, PartialEq)]
+pub struct ListeningNode {
+    pub name: String,
+    pub address: String,
+    gateway_ports: BTreeSet<u16>,
+}
+
+impl ListeningNode {
+    pub fn of(node: &Object) -> Option<ListeningNode> {
+        let is_listening = Health::of(node) == Health::Healthy
+            && conditions::is_true(node, "Ready")
+            && conditions::is_true(node, READY);
+        if !is_listening {
+            return None;
+        }
+
+        let addresses = || Node::of(node).status().addresses();
+        let external = addresses().find(|entry| entry.type_() == NodeAddressType::ExternalIP);
+        let address = external.or(addresses().next())?.address().into();
+
+        let ports = node.annotation(GATEWAY_PORTS).unwrap_or("").split(',');
+        let gateway_ports = ports.filter_map(|port| port.parse().ok()).collect();
+
+        Some(ListeningNode { name: node.name().into(), address, gateway_ports })
     }
 
-    let addresses = || Node::of(node).status().addresses();
-    let external = addresses().find(|entry| entry.type_() == NodeAddressType::ExternalIP);
-    Some(external.or(addresses().next())?.address())
+    pub fn has_port(&self, port: u16) -> bool {
+        is_standard_port(port) || self.gateway_ports.contains(&port)
+    }
 }
 
 /// The address of the proxy's Service, or else those of the listening nodes.
-pub fn published_addresses<'a>(
-    service: Option<&Object>,
-    nodes: impl Iterator<Item = &'a str>,
-) -> Vec<String> {
+pub fn published_addresses(service: Option<&Object>, nodes: &[ListeningNode]) -> Vec<String> {
     match service.and_then(balancer::assigned_address) {
         Some((address, _)) => vec![address.to_string()],
-        None => nodes.map(String::from).collect(),
+        None => nodes.iter().map(|node| node.address.clone()).collect(),
     }
 }
 
@@ -59,8 +78,7 @@ pub fn published_addresses<'a>(
 pub(crate) fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
     let objects_of = |kind: &Kind| cx.cache.of_kind(kind).map(|(_, cached)| &cached.object);
     let is_managed = |object: &Object| ingress_hosts::is_served(object, objects_of(IngressClass::KIND));
-    let listeners: Vec<(&str, &str)> =
-        objects_of(Node::KIND).filter_map(|node| Some((node.name(), listening_address(node)?))).collect();
+    let listeners: Vec<ListeningNode> = objects_of(Node::KIND).filter_map(ListeningNode::of).collect();
 
     // The shared objects: the IngressClass, and the Service with its endpoints.
     let mut step = Step::default();
@@ -78,8 +96,10 @@ pub(crate) fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step>
     match service {
         Some(cached) => {
             if only.is_none() {
-                let updated = with_gateway_ports(&cached.object, &gateway_ports.unwrap_or_default());
-                step.put_changed(&service_key, cached, updated);
+                // The address would otherwise lead to the program that has the port instead.
+                let mut open_ports = gateway_ports.unwrap_or_default();
+                open_ports.retain(|port| listeners.iter().all(|node| node.has_port(*port)));
+                step.put_changed(&service_key, cached, with_gateway_ports(&cached.object, &open_ports));
             }
 
             set_endpoints(cx, &cached.object, &listeners, &mut step);
@@ -90,8 +110,7 @@ pub(crate) fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step>
         None => {}
     }
 
-    let node_addresses = listeners.iter().map(|(_, address)| *address);
-    let addresses = published_addresses(service.map(|cached| &cached.object), node_addresses);
+    let addresses = published_addresses(service.map(|cached| &cached.object), &listeners);
     let status =
         json!({"ingress": addresses.iter().map(|address| json!({"ip": address})).collect::<Value>()});
 
@@ -230,11 +249,11 @@ fn new_service(cx: &Context<'_>) -> Value {
 }
 
 /// Sets the Service's endpoints to the nodes whose ingress proxy is listening.
-fn set_endpoints(cx: &Context<'_>, service: &Object, listeners: &[(&str, &str)], step: &mut Step) {
+fn set_endpoints(cx: &Context<'_>, service: &Object, listeners: &[ListeningNode], step: &mut Step) {
     let conditions = json!({"ready": true, "serving": true, "terminating": false});
     let ready_endpoints = listeners
         .iter()
-        .map(|(name, address)| json!({"addresses": [address], "conditions": conditions, "nodeName": name}))
+        .map(|node| json!({"addresses": [node.address], "conditions": conditions, "nodeName": node.name}))
         .collect();
     let key = ObjectKey::new(EndpointSlice::KIND, SERVICE.0, SERVICE.1);
 

@@ -7,8 +7,9 @@ use std::time::Duration;
 use api::errors::ApiError;
 use api::gateway::{CLASS, CLASS_REQUEST, CONTROLLER, Resource};
 use api::{definitions, duration, keys};
-use ingress::gateway::ListenerId;
+use control::ingresses::ListeningNode;
 use ingress::gateway::status::{ListenerState, Status};
+use ingress::gateway::{ListenerId, ListenerPlan};
 use parking_lot::Mutex;
 use raft_store::{Epoch, View};
 use serde_json::json;
@@ -30,6 +31,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub struct Surroundings<'a> {
     pub view: &'a View,
     pub addresses: &'a [String],
+    pub nodes: &'a [ListeningNode],
     /// By the keys of listeners.
     pub certificate_errors: &'a BTreeMap<Key, String>,
 }
@@ -79,17 +81,23 @@ impl Gateways {
         }
 
         if let Some(plan) = self.plans.get(key) {
-            return Some(Status::of_gateway(plan, surroundings.addresses, |listener| ListenerState {
-                attached_routes: self
-                    .attached_routes
-                    .get(&ListenerId::new(plan, listener))
-                    .copied()
-                    .unwrap_or(0),
-                certificate_error: surroundings
-                    .certificate_errors
-                    .get(&listener_key(key, listener))
-                    .map(String::as_str),
-            }));
+            let Surroundings { addresses, nodes, certificate_errors, .. } = surroundings;
+            let state_of = |listener: &ListenerPlan| {
+                let closed_node = nodes.iter().find(|node| !node.has_port(listener.spec.port));
+                ListenerState {
+                    attached_routes: self
+                        .attached_routes
+                        .get(&ListenerId::new(plan, listener))
+                        .copied()
+                        .unwrap_or(0),
+                    certificate_error: certificate_errors
+                        .get(&listener_key(key, listener))
+                        .map(String::as_str),
+                    node_without_port: closed_node.map(|node| node.name.as_str()),
+                }
+            };
+
+            return Some(Status::of_gateway(plan, addresses, state_of));
         }
 
         let gateway = self.specs.get(key)?;

@@ -131,7 +131,8 @@ fn cluster_with_gateway_class() -> Bed {
 
 /// Applies the statuses that `groups` has marked as outdated.
 fn update_statuses(groups: &mut Groups, view: &View, statuses: &mut BTreeMap<Key, Status>) {
-    let surroundings = Surroundings { view, addresses: &[], certificate_errors: &groups.certificate_errors };
+    let surroundings =
+        Surroundings { view, addresses: &[], nodes: &[], certificate_errors: &groups.certificate_errors };
     statuses.extend(groups.gateways.take_outdated_statuses(&surroundings));
 }
 

@@ -24,6 +24,8 @@ pub struct ListenerState<'a> {
     pub attached_routes: usize,
     /// Why one of its certificates cannot be loaded.
     pub certificate_error: Option<&'a str>,
+    /// A node whose proxy listens, but not on its port.
+    pub node_without_port: Option<&'a str>,
 }
 
 /// Builds the conditions of one generation.
@@ -78,8 +80,13 @@ impl Status {
         let conditions = Conditions(plan.identity.generation);
         let is_served = plan.listeners.iter().any(ListenerPlan::is_served);
 
+        let is_open =
+            |listener: &ListenerPlan| listener.is_served() && state_of(listener).node_without_port.is_none();
+
         let unprogrammed = if !is_served {
             Some(Reason::Invalid.because("No listener is served"))
+        } else if !plan.listeners.iter().any(is_open) {
+            Some(Reason::Pending.because("No listener's port is open on all nodes: see the Gateway's events"))
         } else if addresses.is_empty() {
             Some(Reason::AddressNotAssigned.because("No node's proxy is listening: see the Gateway's events"))
         } else {
@@ -204,7 +211,11 @@ fn listener_status(plan: &ListenerPlan, state: ListenerState<'_>, conditions: &C
     });
 
     let obstacle = plan.rejection.as_ref().or(certificate_problem);
-    let unprogrammed = obstacle.map(|problem| Reason::Invalid.because(&problem.message));
+    let closed_port = state.node_without_port.map(|node| {
+        Reason::Pending
+            .because(format!("Port {} is not open on {node}: see the Gateway's events", plan.spec.port))
+    });
+    let unprogrammed = obstacle.map(|problem| Reason::Invalid.because(&problem.message)).or(closed_port);
 
     let is_conflict =
         |problem: &&Problem| matches!(problem.reason, Reason::HostnameConflict | Reason::ProtocolConflict);

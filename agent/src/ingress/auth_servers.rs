@@ -81,6 +81,10 @@ fn service_endpoints(
         return Err(format!("Service {name} has an external name: use that name in the URL"));
     }
 
+    if endpoints.ready.is_empty() {
+        return Err(format!("Service {namespace}/{name} has no ready pod"));
+    }
+
     // The Ingress could as well have this Service as its backend.
     if namespace == client_namespace {
         return Ok(endpoints);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use api::keys;
 use api::kinds::Kind;
 use api::typed::{ConfigMap, Pod, Secret};
-use ingress::{Backend, Endpoints, Routes, ingresses};
+use ingress::{Backend, Endpoints, Routes, ingresses, review};
 use raft_store::View;
 
 use super::auth_servers::{self, REACH_KEY};
@@ -301,7 +301,7 @@ impl Group {
         let mut group = Group { faults: shared_hosts(&members), ..Group::default() };
         let mut routes = Routes::default();
 
-        for (member, key) in members {
+        for (member, key) in members.iter().cloned() {
             let mut lookup = |kind: &Kind, namespace: &str, name: &str| {
                 let key = keys::object(kind, namespace, name).into_bytes();
                 let entry = view.get(&key);
@@ -332,6 +332,12 @@ impl Group {
             group.owners.resize(routes.backends.len(), key.clone());
             group.inputs.extend(host_keys(member).chain([key.clone()]));
             group.members.push(key);
+        }
+
+        for finding in review::review(&routes) {
+            if let Some((_, key)) = members.iter().find(|(member, _)| member.is_subject_of(&finding)) {
+                group.faults.push((key.clone(), finding.reason, finding.message));
+            }
         }
 
         group.routes = routes.into();

@@ -8,6 +8,7 @@ use api::kinds::Kind;
 use api::typed::Ingress;
 use ingress::gateway::{GatewayPlan, ListenerPlan, RoutePlan};
 use ingress::ingresses;
+use ingress::review::Finding;
 use serde_json::json;
 
 #[derive(Clone, Copy)]
@@ -53,6 +54,17 @@ impl<'a> Member<'a> {
             Member::Route(plan) => &plan.identity.namespace,
             Member::Listener(gateway, _) => &gateway.identity.namespace,
         }
+    }
+
+    pub fn is_subject_of(self, finding: &Finding) -> bool {
+        let (is_ingress, name) = match self {
+            Member::Ingress(object) => (true, object.name()),
+            Member::Route(plan) => (false, plan.identity.name.as_str()),
+            Member::Listener(..) => return false,
+        };
+
+        is_ingress == finding.is_for_ingress
+            && finding.owner.split_once('/') == Some((self.namespace(), name))
     }
 
     /// The kind and the metadata of the object that gets its events.

@@ -102,8 +102,11 @@ const LISTED: Rules =
 const LISTED_WITH_STATUS: Rules = Rules { prepare: |object| set_status(object, json!({})), ..LISTED };
 
 /// For the custom resources of the Gateway API.
-static GATEWAY_API: Rules =
-    Rules { allocate: |old, new, view, _| Ok(gateway::admit(old, new, view)), ..BASE };
+static GATEWAY_API: Rules = Rules {
+    allocate: |old, new, view, _| Ok(gateway::admit(old, new, view)),
+    warnings: gateway::warnings,
+    ..BASE
+};
 
 static RULES: [Rules; 47] = [
     Rules {
@@ -466,7 +469,7 @@ fn prepare_storage(object: &mut Object, finalizer: &str) {
 impl Rules {
     pub fn of(kind: &Kind) -> &'static Rules {
         let [specific_rules @ .., base] = &RULES;
-        if api::gateway::Resource::of(kind).is_some() {
+        if kind.group == api::gateway::GROUP {
             return &GATEWAY_API;
         }
 

@@ -119,6 +119,9 @@ impl ForwardAuth {
         for (name, template) in &self.request_headers {
             trusted_headers.set(name.clone(), template.expand(values).parse().ok()?);
         }
+
+        // As in nginx, an empty value only removes the header.
+        trusted_headers.add.retain(|(_, value)| !value.is_empty());
         trusted_headers.set(SUBREQUEST.clone(), HeaderValue::from_static("1"));
 
         Some(Subrequest { head, trusted_headers })

@@ -93,6 +93,7 @@ impl Compiler<'_> {
         let rewrite_target = annotations.rewrite_target()?;
         let protocol = annotations.backend_protocol()?;
         self.problems.extend(forward_auth::unused_annotation(annotations));
+        self.problems.extend(canary::unused_annotation(annotations));
 
         // They restrict no access, so the Ingress is served without them.
         match annotations.response_headers(lookup) {

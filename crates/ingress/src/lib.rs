@@ -25,6 +25,7 @@ mod passwords;
 mod port;
 mod proxy;
 mod proxy_protocol;
+pub mod review;
 mod rewrite;
 mod routes;
 mod settings;

@@ -123,6 +123,10 @@ pub struct Conditions {
 }
 
 impl Conditions {
+    pub fn is_empty(&self) -> bool {
+        self.method.is_none() && self.headers.is_empty() && self.query.is_empty()
+    }
+
     /// Among routes with equally long paths, the greater value takes precedence.
     pub fn specificity(&self) -> (bool, usize, usize) {
         (self.method.is_some(), self.headers.len(), self.query.len())

@@ -81,6 +81,14 @@ impl Route {
         (self.path.rank(), Reverse(self.conditions.specificity()))
     }
 
+    /// An invalid Ingress may have been meant to.
+    pub(crate) fn restricts_access(&self) -> bool {
+        match &self.handler {
+            Ok(handler) => !handler.settings.access_annotations.is_empty(),
+            Err(_) => self.is_from_ingress(),
+        }
+    }
+
     pub(crate) fn is_from_ingress(&self) -> bool {
         matches!(self.scope, Scope::Ingress)
     }
@@ -141,10 +149,19 @@ impl Routes {
         BackendId(self.backends.len() - 1)
     }
 
-    /// Among routes of the same rank, the one that was inserted first takes precedence.
+    /// Among routes of the same rank, the one that was inserted first takes precedence. But an Ingress with access
+    /// control precedes a Gateway's route with its path, so that a login takes effect whichever is older.
     pub(crate) fn insert(&mut self, host: &str, route: Route) {
         let routes = self.by_host.entry(host.into()).or_default();
-        let index = routes.partition_point(|other| other.rank() <= route.rank());
+        let mut index = routes.partition_point(|other| other.rank() <= route.rank());
+
+        if route.restricts_access() {
+            let is_open_twin = |other: &Route| {
+                !other.is_from_ingress() && other.rank() == route.rank() && other.path.is_same(&route.path)
+            };
+            index = routes.iter().position(is_open_twin).unwrap_or(index);
+        }
+
         routes.insert(index, route);
     }
 

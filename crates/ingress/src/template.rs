@@ -20,12 +20,14 @@ enum Variable {
     ClientAddress,
 }
 
-const VARIABLES: [(&str, Variable); 13] = [
+const VARIABLES: [(&str, Variable); 15] = [
     ("host", Variable::Host),
     ("http_host", Variable::Authority),
     ("best_http_host", Variable::Authority),
+    ("http_x_forwarded_host", Variable::Authority),
     ("scheme", Variable::Scheme),
     ("pass_access_scheme", Variable::Scheme),
+    ("http_x_forwarded_proto", Variable::Scheme),
     ("request_method", Variable::Method),
     ("request_uri", Variable::RequestUri),
     ("escaped_request_uri", Variable::EscapedRequestUri),
@@ -76,6 +78,14 @@ impl Template {
         }
 
         Ok(Template(parts))
+    }
+
+    /// The text before the first variable.
+    pub fn literal_start(&self) -> &str {
+        match self.0.first() {
+            Some(Part::Text(text)) => text,
+            _ => "",
+        }
     }
 
     pub fn expand(&self, values: &Values<'_>) -> String {

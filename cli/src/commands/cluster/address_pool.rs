@@ -96,7 +96,7 @@ async fn add(
         let is_in_subnet = subnets.iter().any(|subnet| subnet.contains(first));
         match mode {
             Mode::Arp if !is_in_subnet => output::warn(&format!(
-                "{first} is not in any subnet of this node: clients need a route for it to the nodes' network segment"
+                "{first} is not in any subnet of this node: clients need a route for it to the nodes' network segment; for BGP, add the pool with --routed"
             )),
             Mode::Routed if is_in_subnet => output::warn(&format!(
                 "{first} is in a subnet of this node: clients there use ARP instead of the route, and do not follow a failover"

@@ -1,6 +1,7 @@
 //! Attaches a canary Ingress to the routes of its main Ingress, whose other annotations then apply to both.
 
 use api::Object;
+use api::ingress::NGINX_PREFIX;
 use serde_json::Value;
 
 use super::annotations::Annotations;
@@ -10,6 +11,17 @@ use crate::split::{Canary, CanaryRules};
 
 pub fn rules(ingress: &Object) -> Result<CanaryRules, String> {
     Annotations(ingress).canary_rules().map_err(|reason| format!("The canary gets no requests: {reason}"))
+}
+
+/// A warning for an Ingress that looks like a canary, but is a main Ingress.
+pub fn unused_annotation(annotations: Annotations<'_>) -> Option<String> {
+    let is_turned_off = annotations.text("canary") == Some("false");
+    let names = ["canary", "canary-weight", "canary-by-header", "canary-by-cookie"];
+    let has_annotation = names.into_iter().any(|name| annotations.text(name).is_some());
+
+    (has_annotation && !is_turned_off).then(|| {
+        format!("The Ingress is no canary, and asks for all requests: set {NGINX_PREFIX}canary to \"true\"")
+    })
 }
 
 /// Returns messages about its problems.

@@ -170,8 +170,12 @@ fn request_headers(
 
     let directives = annotations.text("auth-snippet").unwrap_or("").split(';').map(str::trim);
     for directive in directives.filter(|directive| !directive.is_empty()) {
-        let header = parse_directive(directive).and_then(|(name, value)| parse(name, value));
-        headers.push(header.map_err(invalid("auth-snippet"))?);
+        let (name, value) = parse_directive(directive).map_err(invalid("auth-snippet"))?;
+
+        // The proxy already removes the headers that cannot be changed, such as `Content-Length`.
+        if !value.is_empty() || filters::header_name(name).is_ok() {
+            headers.push(parse(name, value).map_err(invalid("auth-snippet"))?);
+        }
     }
 
     Ok(headers)

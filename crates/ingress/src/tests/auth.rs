@@ -2,6 +2,7 @@
 
 use super::site::{assert_contains, ingress_to, serve_ingresses};
 use super::*;
+use crate::review::review;
 
 const LOGIN_URL: (&str, &str) = ("auth-url", "http://login.sso.svc.cluster.local/verify?for=$host");
 const IDENTITY: (&str, &str) = ("auth-response-headers", "X-User, X-Groups,X-Asked");
@@ -53,7 +54,10 @@ async fn server_is_told_about_the_request() {
         LOGIN_URL,
         IDENTITY,
         ("auth-method", "POST"),
-        ("auth-snippet", "proxy_set_header X-Site \"$scheme $http_host\";\n"),
+        (
+            "auth-snippet",
+            "proxy_set_header X-Site \"$scheme $http_host\";\nproxy_set_header Content-Length \"\";",
+        ),
         ("auth-proxy-set-headers", "shop/headers"),
     ])
     .await;
@@ -165,4 +169,17 @@ fn unusable_settings_fail_closed() {
 
     let problems = ingresses::problems_of(ingress(&[IDENTITY], &[" Prefix /"])).concat();
     assert!(problems.contains("has no effect without auth-url"), "{problems}");
+}
+
+#[test]
+fn auth_url_that_leads_to_its_own_ingress_is_reported() {
+    let mut routes = Routes::default();
+    add_ingress(
+        &mut routes,
+        &ingress_to("app", "a.test", "/", &[("auth-url", "https://$host/oauth2/auth?a=$uri")]),
+    );
+    assert_contains(&review(&routes)[0].message, &["serve https://a.test/oauth2/auth with"]);
+
+    add_ingress(&mut routes, &ingress_to("login", "a.test", "/oauth2", &[]));
+    assert_eq!(review(&routes), []);
 }

@@ -68,6 +68,7 @@ fn unusable_canary_gets_no_requests() {
     for (canary, expected) in [
         (foreign, "needs a main Ingress in namespace other"),
         (ingress_to("next", "a.test", "/x", &[("canary", "true")]), "needs a main Ingress"),
+        (ingress_to("next", "b.test", "/", &[("canary-weight", "5")]), "is no canary"),
         (canary("next", &[("canary-weight", "half")]), "expected a whole number"),
         (canary("next", &[("allowlist-source-range", "192.0.2.1")]), "allowlist-source-range differs"),
     ] {

@@ -82,6 +82,7 @@ fn listeners_get_an_address_ports_and_certificates(site: Site<'_>) {
         {"name": "http", "protocol": "HTTP", "port": 80},
         {"name": "https", "protocol": "HTTPS", "port": 443, "hostname": "web.test", "tls": tls},
         {"name": "extra", "protocol": "HTTP", "port": 8088},
+        {"name": "taken", "protocol": "HTTP", "port": 6443},
     ]);
     site.apply(&object("Gateway", "edge", json!({"gatewayClassName": "skein", "listeners": listeners})));
     site.apply_route("web", json!([{"backendRefs": [backend("web", 1)]}]));
@@ -94,6 +95,10 @@ fn listeners_get_an_address_ports_and_certificates(site: Site<'_>) {
     });
     site.until_response("web.test", "web\n");
     site.until_response("web.test:8088", "web\n");
+
+    // The shared address must not lead to the program that has the port.
+    assert!(conditions(&site.gateway_status()["listeners"][3]).ends_with("Programmed=False/Pending"));
+    assert!(!site.sh("skein get -n kube-system service skein-ingress").contains("6443"));
 
     let issuer = json!({"apiVersion": "cert-manager.io/v1", "kind": "Issuer", "metadata": {"name": "own"}, "spec": {"selfSigned": {}}});
     site.apply(&issuer);
@@ -108,6 +113,10 @@ fn listeners_get_an_address_ports_and_certificates(site: Site<'_>) {
 }
 
 fn invalid_route_affects_only_itself(site: Site<'_>) {
+    let lost = object("HTTPRoute", "lost", json!({"parentRefs": [{"name": "egde"}]}));
+    let output = site.sh(&format!("echo '{lost}' | skein apply -f - 2>&1"));
+    assert!(output.contains("Gateway egde not found in namespace default"), "{output}");
+
     let extension = json!({"type": "ExtensionRef", "extensionRef": {"group": "example.test", "kind": "Login", "name": "a"}});
     let rules = json!([
         {"matches": [path_prefix("/private")], "filters": [extension], "backendRefs": [backend("web", 1)]},

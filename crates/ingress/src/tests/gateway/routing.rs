@@ -1,6 +1,7 @@
 //! Which backend gets a request, and what the filters do to it.
 
 use super::*;
+use crate::review::review;
 use crate::tests::site::{self, assert_contains, ingress_to};
 
 async fn serve(objects: &mut Objects, port: u16, specs: &[Value]) -> TestProxy {
@@ -257,4 +258,38 @@ fn listener_offers_the_certificate_for_the_requested_name() {
         assert_eq!(routes.certificate_for("", 8443, host).unwrap().cert[0], certificates[expected], "{host}");
     }
     assert!(routes.certificate_for("", 443, "a.test").is_none());
+}
+
+#[tokio::test]
+async fn access_control_wins_a_tie_and_other_bypasses_are_reported() {
+    let mut objects = Objects::with_listeners(json!([http_listener("web", "")]));
+    let rules = [rule("route", prefix("/")), rule("route", prefix("/api")), rule("route", prefix("/open"))];
+
+    let mut routes = Routes::default();
+    objects
+        .plan(Resource::HttpRoute, "shop", json!({"hostnames": ["a.test"], "rules": rules}))
+        .add_to(&mut routes);
+    add_ingress(&mut routes, &ingress_to("private", "a.test", "/", &[("auth-url", "http://login/")]));
+    add_ingress(&mut routes, &ingress_to("public", "a.test", "/open", &[]));
+
+    let findings: Vec<String> = review(&routes)
+        .iter()
+        .map(|finding| format!("{} {}: {}", finding.owner, finding.reason, finding.message))
+        .collect();
+    assert_contains(
+        &findings.join("\n"),
+        &[
+            "shop/route Shadowed: a.test/ goes to Ingress shop/private",
+            "shop/public Shadowed: a.test/open goes to the older route shop/route",
+            "shop/private Unprotected: Route shop/route takes requests for a.test/api",
+            "shop/route Unprotected: Route shop/route takes requests for a.test/api",
+        ],
+    );
+
+    let site = site::start(routes, Port::HTTP).await;
+    assert_outcomes(
+        &site,
+        &[("a.test/", "", "401"), ("a.test/api", "", "route"), ("a.test/open", "", "route")],
+    )
+    .await;
 }

@@ -1,0 +1,110 @@
+//! Finds routes that are valid by themselves, but that together do not do what their authors expect.
+
+use std::sync::Arc;
+
+use api::gateway::is_standard_port;
+use hyper::Request;
+
+use crate::auth::AuthTarget;
+use crate::filters::Scheme;
+use crate::matching::{PathKind, RequestKey};
+use crate::routes::{Route, Routes, Scope};
+
+/// A warning for the object that defines a route.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Finding {
+    /// Its `NAMESPACE/NAME`.
+    pub owner: Arc<str>,
+    pub is_for_ingress: bool,
+    pub reason: &'static str,
+    pub message: String,
+}
+
+impl Finding {
+    fn new(route: &Route, reason: &'static str, message: String) -> Finding {
+        Finding { owner: route.owner.clone(), is_for_ingress: route.is_from_ingress(), reason, message }
+    }
+}
+
+pub fn review(routes: &Routes) -> Vec<Finding> {
+    let mut findings = Vec::new();
+
+    for (host, host_routes) in &routes.by_host {
+        let ingress_routes = host_routes.iter().chain(routes.defaults.get(host)).enumerate();
+
+        for (index, ingress) in ingress_routes.filter(|(_, route)| route.is_from_ingress()) {
+            let (earlier, later) = host_routes.split_at(index);
+            findings.extend(auth_loop(routes, host, ingress));
+
+            for route in earlier.iter().filter(|route| shares_ports(route)) {
+                findings.extend(precedence(route, ingress, host));
+            }
+
+            for route in later.iter().filter(|route| shares_ports(route) && is_identical(route, ingress)) {
+                let message =
+                    format!("{} goes to Ingress {}: remove it there", describe(host, route), ingress.owner);
+                findings.push(Finding::new(route, "Shadowed", message));
+            }
+        }
+    }
+
+    findings.sort();
+    findings.dedup();
+    findings
+}
+
+/// Whether it is a Gateway's route on a port that Ingresses use too.
+fn shares_ports(route: &Route) -> bool {
+    matches!(route.scope, Scope::Listener { port, .. } if is_standard_port(port))
+}
+
+fn is_identical(route: &Route, ingress: &Route) -> bool {
+    route.path.is_same(&ingress.path) && route.conditions.is_empty()
+}
+
+/// The findings for a Gateway's route that is tried before a route of an Ingress.
+fn precedence(route: &Route, ingress: &Route, host: &str) -> Vec<Finding> {
+    let path = if route.path.path.is_empty() { "/" } else { &route.path.path };
+    let overlaps = route.path.kind == PathKind::Pattern || ingress.path.matches(path);
+    let requests = describe(host, route);
+
+    if overlaps && ingress.restricts_access() {
+        let message = format!(
+            "Route {} takes requests for {requests} from Ingress {}, whose access control does not apply to them",
+            route.owner, ingress.owner
+        );
+        return [route, ingress].map(|subject| Finding::new(subject, "Unprotected", message.clone())).into();
+    }
+
+    let message = format!("{requests} goes to the older route {}: remove it there", route.owner);
+    Vec::from_iter(is_identical(route, ingress).then(|| Finding::new(ingress, "Shadowed", message)))
+}
+
+/// The finding for a route whose `auth-url` leads to a route that needs authentication itself.
+fn auth_loop(routes: &Routes, host: &str, protected: &Route) -> Option<Finding> {
+    let auth = protected.handler.as_ref().ok()?.settings.auth.as_ref()?;
+    let AuthTarget::Proxy { host: fixed_host, scheme } = &auth.target else { return None };
+    if fixed_host.as_ref().is_some_and(|fixed_host| fixed_host != host) {
+        return None;
+    }
+
+    let scheme = scheme.unwrap_or(Scheme::Https);
+    let path = auth.path_and_query.literal_start().split('?').next()?;
+    let (head, ()) = Request::new(()).into_parts();
+    let request = RequestKey { host, port: scheme.default_port(), path, head: &head };
+
+    let server = routes.route_for(host, &request).or_else(|| routes.default_for(host, &request))?;
+    server.handler.as_ref().ok()?.settings.auth.as_ref()?;
+
+    let message = format!(
+        "The Ingress returns 500, because its auth-url needs authentication itself: serve {}://{host}{path} with an \
+         Ingress that has no auth-url",
+        scheme.as_str()
+    );
+    Some(Finding::new(protected, "Invalid", message))
+}
+
+fn describe(host: &str, route: &Route) -> String {
+    let path = &route.path.text;
+    format!("{host}{}", if path.is_empty() { "/" } else { path })
+}

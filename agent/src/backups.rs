@@ -7,6 +7,7 @@
 mod catalog;
 mod directory;
 pub(crate) mod disaster;
+pub(crate) mod exposure;
 mod hooks;
 pub(crate) mod jobs;
 pub(crate) mod pending;
@@ -40,11 +41,12 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity::roster::Member;
 use crate::images::Images;
-use crate::keyring::data_keys::{DataKeyError, EXPOSED_BACKUP_KEY};
+use crate::keyring::data_keys::DataKeyError;
 use crate::objects::{Freshness, Objects, write_error};
 use crate::store::{self, TransactionBuilder};
 use catalog::{Manifest, Removal, Snapshot};
 use directory::Tunnel;
+use exposure::{ExposedPasswords, is_exposed};
 use jobs::Job;
 use restic::Restic;
 use settings::{HISTORY_KEY, History, REQUEST_KEY, SETTINGS, Settings};
@@ -145,9 +147,20 @@ pub fn health(view: &View) -> Option<BackupHealth> {
     let mut health = settings.health(&History::from_view(view), clock::agreed().as_second());
     let is_removed =
         |node: &String| crate::identity::roster::read_members(view).iter().all(|member| member.name != *node);
-    if let Some(node) = settings.node.filter(is_removed) {
-        health.notes.push(format!("the backup repository was on {node}, which has been removed: copy its directory to a node, and run 'skein backup configure' there"));
-    }
+
+    let note = match (settings.node.filter(is_removed), is_exposed(view)) {
+        (Some(node), true) => Some(format!(
+            "the backup repository was on {node}, which has been removed: if it was stolen, the backups are with the \
+             thief. Run 'skein backup configure --repository' with a new repository and a new password"
+        )),
+        (Some(node), false) => Some(format!(
+            "the backup repository was on {node}, which has been removed: copy its directory to a node, and run \
+             'skein backup configure' there"
+        )),
+        (None, true) => Some(format!("backups fail, because {}", BackupError::Exposed)),
+        (None, false) => None,
+    };
+    health.notes.extend(note);
 
     Some(health)
 }
@@ -300,16 +313,9 @@ impl Backups {
                 settings::check(&repository)?;
 
                 let keys = self.objects.keys.data_keys().await?;
-                let old_repository = old_settings.as_ref().and_then(|old| old.decrypt_repository(&keys).ok());
-                let password = &repository.credentials.password;
-                if is_exposed(&view)
-                    && old_repository.is_some_and(|old| old.credentials.password == *password)
-                {
-                    return Err(BackupError::Exposed);
-                }
-
-                let marker = view.get(EXPOSED_BACKUP_KEY.as_bytes());
-                plan = plan.expect_unchanged(EXPOSED_BACKUP_KEY, marker).delete(EXPOSED_BACKUP_KEY);
+                let exposed_passwords = ExposedPasswords::read(&view, &self.objects.keys).await?;
+                exposed_passwords.check(&repository.credentials.password).await?;
+                plan = exposed_passwords.remember(plan, &view);
 
                 let old_at_location =
                     old_settings.as_ref().filter(|old_settings| old_settings.location == repository.location);
@@ -353,7 +359,11 @@ impl Backups {
 
     /// Forgets the repository, which also ends a running backup.
     pub async fn disable(&self) -> Result<BackupStatus, BackupError> {
-        let plan = TransactionBuilder::new().delete(SETTINGS).delete(HISTORY_KEY).delete(REQUEST_KEY);
+        let view = self.linearizable_view().await?;
+        let exposed_passwords = ExposedPasswords::read(&view, &self.objects.keys).await?;
+
+        let plan = exposed_passwords.remember(TransactionBuilder::new(), &view);
+        let plan = plan.delete(SETTINGS).delete(HISTORY_KEY).delete(REQUEST_KEY);
         Ok(status(&self.write(plan).await?))
     }
 
@@ -403,10 +413,6 @@ impl Backups {
 
         forget_snapshots(&restic, &removal).await
     }
-}
-
-fn is_exposed(view: &View) -> bool {
-    view.get(EXPOSED_BACKUP_KEY.as_bytes()).is_some()
 }
 
 fn check_idle(view: &View) -> Result<(), BackupError> {

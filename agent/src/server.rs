@@ -182,6 +182,7 @@ async fn admit(
 
     if let Some(permission) = permissions.first()
         && audit::is_notable(permission)
+        && !entry.is_status_poll()
     {
         entry.describe(permission);
     }

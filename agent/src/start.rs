@@ -91,7 +91,7 @@ pub enum RunError {
     Repository(#[from] crate::backups::BackupError),
     #[error(transparent)]
     Keyring(#[from] keyring::SealError),
-    #[error("cannot use the backup's keyring: {0}")]
+    #[error("cannot use the backup's keyring: {0}{hint}", hint = recovery_hint(.0))]
     Recovery(#[from] keyring::OpenError),
     #[error("cannot rejoin under a new identity: {0}")]
     Rebuild(#[from] rebuild::RebuildError),
@@ -106,6 +106,15 @@ pub enum RunError {
     NoLeader,
     #[error("cannot create the cluster's initial objects: {0}")]
     InitialObjects(store::TransactError),
+}
+
+fn recovery_hint(error: &keyring::OpenError) -> &'static str {
+    match error {
+        keyring::OpenError::Sealed => {
+            ". If the recovery key has been replaced, use the one that was current when the snapshot was saved"
+        }
+        _ => "",
+    }
 }
 
 /// The header that carries the recovery key in a restore request.

@@ -195,7 +195,7 @@ impl Client {
     fn with_remedy(&self, code: u16, reason: Option<Reason>, message: String) -> String {
         match (&self.transport, code) {
             (Transport::Remote(remote), 401) if remote.context.plugin.is_some() => format!(
-                "{message}: the cluster does not accept the credential from the plugin of the {}; sign in again, or ask an administrator to check 'skein cluster authentication status'",
+                "{message}: the cluster does not accept the credential from the plugin of the {}; sign in again, or ask an administrator to find the reason with a TokenReview (see \"Signing in\" in the manual)",
                 remote.context.title
             ),
             (Transport::Remote(remote), 401) => format!(

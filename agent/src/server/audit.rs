@@ -6,6 +6,7 @@ mod files;
 
 use std::sync::Arc;
 
+use api::skein_v1::Endpoint;
 use hyper::Request;
 use hyper::header::{AUTHORIZATION, USER_AGENT};
 use serde_json::{Value, json};
@@ -79,6 +80,11 @@ impl Entry {
             caller: None,
             code: None,
         }
+    }
+
+    /// Whether the request only reads a status, although it needs every permission and so looks like a write.
+    pub fn is_status_poll(&self) -> bool {
+        self.method == hyper::Method::GET && self.uri.path() == Endpoint::GetRotation.path()
     }
 
     /// Marks the request for logging.

@@ -147,7 +147,7 @@ async fn dispatch(
         Endpoint::CreateRecoveryKey => maintenance::replace_recovery_key(&server.keyring).await,
         Endpoint::Unlock => maintenance::unlock(&server.keyring, request).await,
         Endpoint::GetRotation => rotation::status(cluster).await,
-        Endpoint::Rotate => rotation::change(&server.keyring, request).await,
+        Endpoint::Rotate => rotation::change(&server.keyring, caller, request).await,
         Endpoint::Recover => maintenance::recover(&server.recovery, request).await,
 
         Endpoint::NodeUsage(name) => machine_usage::handle(cluster, name).await,

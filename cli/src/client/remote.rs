@@ -18,6 +18,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
+use rustls::CertificateError;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
@@ -39,6 +40,8 @@ const WRITE_SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEP_ALIVE: u32 = 5;
 const READ_ATTEMPTS: usize = 3;
 const MAX_IDLE_CONNECTIONS: usize = 8;
+/// Why a node that responds is not trusted.
+const OTHER_AUTHORITY: &str = "its certificate is from another CA";
 
 /// A connection to the server with this index.
 #[derive(Debug)]
@@ -78,6 +81,30 @@ impl Connection {
 
 fn error_text(error: impl ToString) -> String {
     error.to_string()
+}
+
+fn handshake_error(error: std::io::Error) -> String {
+    match error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) {
+        Some(rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        )) => OTHER_AUTHORITY.into(),
+        _ => error.to_string(),
+    }
+}
+
+/// The error when no node can be used. `failures` has a line for each.
+fn no_node_error(title: &str, failures: &[String]) -> ClientError {
+    let summary = if failures.iter().any(|failure| failure.ends_with(OTHER_AUTHORITY)) {
+        format!(
+            "the cluster's CA is not the one in the {title}, as after a key rotation or a restore; get a new kubeconfig"
+        )
+    } else {
+        format!(
+            "cannot reach any node of the {title}; check your network, or get a new kubeconfig if the nodes have changed"
+        )
+    };
+
+    ClientError::Unreachable(format!("{summary}:{}", failures.concat()))
 }
 
 #[derive(Debug)]
@@ -208,13 +235,7 @@ impl Remote {
             }
         };
 
-        let title = &self.context.title;
-        let connection = chosen_connection.ok_or_else(|| {
-            ClientError::Unreachable(format!(
-                "cannot reach any node of the {title}; check your network, or get a new kubeconfig if the nodes have changed:{}",
-                failures.concat()
-            ))
-        })?;
+        let connection = chosen_connection.ok_or_else(|| no_node_error(&self.context.title, &failures))?;
 
         self.current_server.store(connection.server, Relaxed);
         Ok(connection)
@@ -245,8 +266,10 @@ impl Remote {
         let _ = setsockopt(&stream, sockopt::TcpKeepInterval, &1);
         let _ = setsockopt(&stream, sockopt::TcpKeepCount, &KEEP_ALIVE);
 
-        let stream =
-            TlsConnector::from(tls.clone()).connect(server_name.clone(), stream).await.map_err(error_text)?;
+        let stream = TlsConnector::from(tls.clone())
+            .connect(server_name.clone(), stream)
+            .await
+            .map_err(handshake_error)?;
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(error_text)?;
         spawn(async move {
             let _ = connection.with_upgrades().await;

@@ -4,6 +4,7 @@
 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -99,6 +100,37 @@ pub struct PlainClaim {
 /// A field's path, and what is wrong with it.
 type Problem = (&'static str, &'static str);
 
+/// The path of a part that cannot be read, and why. serde's own errors have no path.
+fn malformed_field(document: &Value) -> Option<String> {
+    for (index, entry) in document["jwt"].as_array()?.iter().enumerate() {
+        let issuer = &entry["issuer"];
+        let mappings = &entry["claimMappings"];
+
+        // A part comes before what contains it.
+        let parts = [
+            ("issuer.audiences", reading_error::<Vec<String>>(&issuer["audiences"])),
+            ("issuer", reading_error::<Issuer>(issuer)),
+            ("claimMappings.username", reading_error::<PrefixedClaim>(&mappings["username"])),
+            ("claimMappings.groups", reading_error::<PrefixedClaim>(&mappings["groups"])),
+            ("claimMappings.uid", reading_error::<PlainClaim>(&mappings["uid"])),
+            ("claimMappings", reading_error::<ClaimMappings>(mappings)),
+            ("claimValidationRules", reading_error::<Vec<RequiredClaim>>(&entry["claimValidationRules"])),
+        ];
+        for (field, error) in parts {
+            if let Some(error) = error {
+                return Some(format!("jwt[{index}].{field}: {error}"));
+            }
+        }
+    }
+
+    None
+}
+
+/// An absent part has none: what contains it may require it.
+fn reading_error<T: DeserializeOwned>(part: &Value) -> Option<serde_json::Error> {
+    Option::<T>::deserialize(part).err()
+}
+
 impl Default for Configuration {
     fn default() -> Configuration {
         Configuration { api_version: API_VERSIONS[0].into(), kind: KIND.into(), jwt: Vec::new() }
@@ -112,8 +144,9 @@ impl Configuration {
             return Err(ConfigurationError::Structure(problem));
         }
 
-        let configuration = Configuration::deserialize(document)
-            .map_err(|error| ConfigurationError::Structure(error.to_string()))?;
+        let configuration = Configuration::deserialize(document).map_err(|error| {
+            ConfigurationError::Structure(malformed_field(document).unwrap_or_else(|| error.to_string()))
+        })?;
         if configuration.jwt.len() > MAX_ISSUERS || document.to_string().len() > MAX_BYTES {
             let problem = "may have at most 8 issuers and 256 KiB";
             return Err(ConfigurationError::Field { field: "jwt".into(), problem });

@@ -222,6 +222,7 @@ fn unsafe_and_unsupported_configurations_are_refused() {
         (issuer(json!({"discoveryURL": "http://login.example"})), "issuer.discoveryURL"),
         (issuer(json!({"certificateAuthority": "/etc/ca.crt"})), "PEM text"),
         (issuer(json!({"certificateAuthority": key})), "PEM text"),
+        (issuer(json!({"audiences": "skein"})), "jwt[0].issuer.audiences: invalid type"),
         (issuer(json!({"audiences": []})), "needs the client ID"),
         (issuer(json!({"audiences": ["a", "b"]})), "MatchAny"),
     ] {

@@ -17,17 +17,19 @@ pub fn advice(view: &View, alive: &BTreeSet<NodeId>, has_leader: bool) -> Option
     };
     let members = view.members();
 
-    VoterSets { voters: &members.voters, outgoing: &members.voters_outgoing, alive }.advice(
-        eligible_count(view),
-        has_leader,
-        name,
-    )
+    let mut removed = members.voters.to_vec();
+    removed.retain(|id| records.iter().all(|member| member.node_id() != *id));
+
+    VoterSets { voters: &members.voters, outgoing: &members.voters_outgoing, removed: &removed, alive }
+        .advice(eligible_count(view), has_leader, name)
 }
 
 struct VoterSets<'a> {
     voters: &'a [NodeId],
     /// The previous voters during a joint configuration, of which a majority is needed too.
     outgoing: &'a [NodeId],
+    /// The voters that are no longer members. They keep their seats until other nodes take them.
+    removed: &'a [NodeId],
     alive: &'a BTreeSet<NodeId>,
 }
 
@@ -45,6 +47,14 @@ impl VoterSets<'_> {
         let sets_without_margin =
             self.sets().filter(|set| self.alive_count(set).saturating_sub(1) * 2 <= set.len());
         sets_without_margin.flatten().copied().filter(|id| self.alive.contains(id)).collect()
+    }
+
+    fn remedy_for_missing_voter(&self) -> &'static str {
+        if self.removed.is_empty() {
+            "Start the missing voter, or add a node to replace it"
+        } else {
+            "A removed voter needs a replacement: add a node"
+        }
     }
 
     fn advice(&self, eligible: usize, has_leader: bool, name: impl Fn(NodeId) -> String) -> Option<String> {
@@ -84,8 +94,9 @@ impl VoterSets<'_> {
                 missing => format!("one voter: not redundant until {missing} more nodes join"),
             }),
             voters if alive == voters.len() / 2 + 1 && alive < voters.len() => Some(format!(
-                "{alive} of {} voters are reachable: one more failure stops writes. Start the missing voter, or add a node to replace it",
-                voters.len()
+                "{alive} of {} voters are reachable: one more failure stops writes. {}",
+                voters.len(),
+                self.remedy_for_missing_voter()
             )),
             _ => None,
         }
@@ -104,7 +115,7 @@ mod tests {
         let voters = ids(voters);
         let outgoing = ids(outgoing);
         let alive = ids(alive).into_iter().collect();
-        let votes = VoterSets { voters: &voters, outgoing: &outgoing, alive: &alive };
+        let votes = VoterSets { voters: &voters, outgoing: &outgoing, removed: &[], alive: &alive };
         votes.advice(eligible, true, |id| format!("host{}", id.0)).unwrap_or_default()
     }
 
@@ -133,6 +144,16 @@ mod tests {
         assert!(text.ends_with("the loss of host1 or host2"), "{text}");
         let text = advice_for(&[1, 2, 4], &[1, 2, 3], &[1, 2, 3, 4], 4);
         assert_eq!(text, "the voters are changing, which takes a few seconds");
+    }
+
+    #[test]
+    fn a_removed_voter_is_to_be_replaced_and_not_started() {
+        let voters = ids(&[1, 2, 3]);
+        let alive = ids(&[1, 2]).into_iter().collect();
+        let votes = VoterSets { voters: &voters, outgoing: &[], removed: &[NodeId(3)], alive: &alive };
+
+        let text = votes.advice(2, true, |id| id.to_string()).unwrap();
+        assert!(text.ends_with("A removed voter needs a replacement: add a node"), "{text}");
     }
 
     #[test]

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::{credentials, read_json};
 use crate::access::oidc::configuration::{Configuration, Issuer};
+use crate::access::oidc::keys::FetchError;
 use crate::access::oidc::{KEY, Provider, Settings, keys};
 use crate::cluster::Cluster;
 use crate::objects::{no_leader, write_error};
@@ -80,11 +81,15 @@ async fn discover(issuer: &Issuer, old_settings: &Settings) -> Result<Provider, 
         (Err(error), Some((_, provider))) => {
             Ok(Provider { keys: provider.keys.clone(), problem: Some(error.to_string()) })
         }
-        (Err(error), None) => Err(ApiError::BadRequest(format!(
-            "cannot fetch the keys of {}: {error}. The nodes must reach the provider, and trust its certificate or have \
-             issuer.certificateAuthority",
-            issuer.url
-        ))),
+        (Err(error), None) => {
+            let advice = match error {
+                FetchError::Request { .. } | FetchError::Timeout => {
+                    ". The nodes must reach the provider, and trust its certificate or have issuer.certificateAuthority"
+                }
+                _ => "",
+            };
+            Err(ApiError::BadRequest(format!("cannot fetch the keys of {}: {error}{advice}", issuer.url)))
+        }
     }
 }
 

@@ -13,8 +13,9 @@ use hyper::Request;
 use hyper::body::Incoming;
 use raft_store::View;
 
-use crate::access::credentials;
 use crate::access::rotation::{Unconfirmed, unpublished_namespaces};
+use crate::access::{Caller, credentials};
+use crate::backups::exposure::is_exposed;
 use crate::backups::settings::Settings;
 use crate::clock;
 use crate::cluster::Cluster;
@@ -40,8 +41,15 @@ async fn upgraded_view(cluster: &Cluster) -> Result<View, ApiError> {
 }
 
 /// A new recovery key is only in the response. The leader receives its public half.
-pub async fn change(keyring: &KeyAccess, request: Request<Incoming>) -> Reply {
+pub async fn change(keyring: &KeyAccess, caller: &Caller, request: Request<Incoming>) -> Reply {
     let RotationRequest { action } = super::read_json(request).await?;
+    let audited_action = match action {
+        RotationAction::Start => "start",
+        RotationAction::Finish => "finish",
+        RotationAction::Replace => "replace compromised keys",
+    };
+    caller.notes().annotations.insert("skein.dev/rotation".into(), audited_action.into());
+
     upgraded_view(&keyring.cluster).await?;
 
     let mut accepted = RotationAccepted::default();
@@ -104,6 +112,8 @@ fn predating(view: &View, revision: u64) -> Predating {
         entry.is_some_and(|entry| entry.create_revision().0 <= revision)
     });
 
+    let exposed_settings = if is_exposed(view) { Settings::from_view(view).ok() } else { None };
+
     Predating {
         credentials: old_credentials,
         legacy_credentials: credentials::accepts_legacy(view),
@@ -111,7 +121,7 @@ fn predating(view: &View, revision: u64) -> Predating {
         token_secrets: names(Secret::KIND, holds_token),
         secrets: names(Secret::KIND, |secret| !holds_token(secret)),
         password_users: names(User::KIND, has_password),
-        backup_repository: Settings::from_view(view).ok().map(|settings| settings.location),
+        backup_repository: exposed_settings.map(|settings| settings.location),
     }
 }
 

@@ -58,6 +58,11 @@ async fn fetch(client: &Client) -> Result<AuthenticationStatus, CommandError> {
     client.fetch(&Endpoint::GetAuthentication.path()).await.map_err(explain_old_agent)
 }
 
+/// Whether people sign in with a provider. False if that cannot be found out.
+pub(super) async fn has_provider(client: &Client) -> bool {
+    fetch(client).await.is_ok_and(|status| !status.issuers.is_empty())
+}
+
 fn explain_old_agent(error: ClientError) -> CommandError {
     match error.code() {
         Some(404) => CommandError::Failed(
@@ -68,11 +73,15 @@ fn explain_old_agent(error: ClientError) -> CommandError {
 }
 
 fn read(path: &Path) -> Result<Value, CommandError> {
+    parse(path, &recovery::read_secret(path)?)
+}
+
+fn parse(path: &Path, text: &str) -> Result<Value, CommandError> {
     let invalid =
         |problem: &dyn std::fmt::Display| CommandError::Failed(format!("{}: {problem}", path.display()));
 
-    // The reader drops the last line break, which ends a PEM text in the last field.
-    let text = recovery::read_secret(path)? + "\n";
+    // Reading drops the last line break, which ends a PEM text in the last field.
+    let text = format!("{}\n", text.trim_start_matches('\u{feff}'));
     let mut documents = api::document::yaml::read(&text).into_iter();
     match (documents.next(), documents.next()) {
         (Some(Err(error)), _) => Err(invalid(&error)),
@@ -106,6 +115,12 @@ fn print(status: &AuthenticationStatus) {
 /// A kubeconfig without secrets, which signs in with kubelogin. `issuer_url` may be empty if there is one provider.
 pub async fn kubeconfig(client: &Client, issuer_url: &str) -> Result<Value, CommandError> {
     let status = fetch(client).await?;
+    if status.issuers.is_empty() {
+        return Err(CommandError::Failed(
+            "no provider is configured: add one with 'skein cluster authentication set FILE'".into(),
+        ));
+    }
+
     let issuer = match (&status.issuers[..], issuer_url) {
         ([only], "") => Some(only),
         (issuers, url) => issuers.iter().find(|issuer| issuer.url == url),
@@ -148,4 +163,15 @@ fn kubelogin(issuer: &IssuerStatus) -> Value {
         "interactiveMode": "IfAvailable",
         "installHint": "Install kubelogin (https://github.com/int128/kubelogin) under this name.",
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_may_have_a_byte_order_mark_and_windows_line_breaks() {
+        let document = parse(Path::new("file"), "\u{feff}kind: a\r\npem: |\r\n  b\r\n  c").unwrap();
+        assert_eq!(document, json!({"kind": "a", "pem": "b\nc\n"}));
+    }
 }

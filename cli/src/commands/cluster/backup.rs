@@ -23,13 +23,27 @@ use crate::commands::{CommandError, Output};
 use crate::output;
 use repository::Repository;
 
+/// Why a node leaves the cluster.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Departure {
+    Retired,
+    Stolen,
+}
+
 /// A warning for a node that is about to leave, if the repository is one of its directories.
-pub async fn repository_warning(client: &Client, name: &str) -> Option<String> {
+pub(super) async fn repository_warning(client: &Client, name: &str, departure: Departure) -> Option<String> {
     let BackupStatus { repository, node, .. } = client.fetch(&Endpoint::BackupStatus.path()).await.ok()?;
     let path = repository.filter(|_| node.as_deref() == Some(name))?;
-    Some(format!(
-        "the backup repository {path} is on \"{name}\": before you retire the machine, copy that directory to another node, and run 'skein backup configure' there"
-    ))
+
+    let advice = match departure {
+        Departure::Retired => {
+            "before you retire the machine, copy that directory to another node, and run 'skein backup configure' there"
+        }
+        Departure::Stolen => {
+            "the backups are with the thief. Run 'skein backup configure --repository' with a new repository and a new password"
+        }
+    };
+    Some(format!("the backup repository {path} is on \"{name}\": {advice}"))
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);

@@ -10,6 +10,7 @@ use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 
+use super::backup::{Departure, repository_warning};
 use crate::client::Client;
 use crate::commands::docker::volume::{moves, replicated};
 use crate::commands::kubernetes::resources;
@@ -186,7 +187,7 @@ pub(super) async fn drain(client: &Client, name: &str, options: &DrainOptions) -
         .map_err(|_| timeout_error(seconds, "it is still the primary of a replicated volume"))??;
 
     moves::warn_about_remaining(client, name).await;
-    if let Some(warning) = super::backup::repository_warning(client, name).await {
+    if let Some(warning) = repository_warning(client, name, Departure::Retired).await {
         output::warn(&warning);
     }
 

@@ -10,6 +10,7 @@ use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
 
+use super::backup::Departure;
 use super::drain::{DrainOptions, drain, pods_of, set_drained};
 use super::{ClusterStatus, member_table, rotation};
 use crate::client::{Client, ClientError, escape};
@@ -97,10 +98,12 @@ impl Node {
                 };
                 output::print(&member_table(&status, nodes.as_ref()));
             }
-            Node::Rm { name, force, stolen: false, .. } => remove(client, &name, force).await?,
+            Node::Rm { name, force, stolen: false, .. } => {
+                remove(client, &name, force, Departure::Retired).await?
+            }
             Node::Rm { name, stolen: true, yes, .. } => {
                 rotation::confirm_replacement(client, Some(&name), yes).await?;
-                remove(client, &name, true).await?;
+                remove(client, &name, true, Departure::Stolen).await?;
                 rotation::replace_after_removal(client).await?;
             }
             Node::Drain { name, options } => drain(client, &name, &options).await?,
@@ -156,7 +159,7 @@ async fn preview_reset(config: &agent::Config) -> Vec<String> {
         Ok(warnings) => warnings,
         Err(ResetError::AgentRunning) => {
             match client.fetch::<ClusterStatus>(&Endpoint::ClusterStatus.path()).await {
-                Ok(status) => last_copies(&client, &status.node).await,
+                Ok(status) => last_copies(&client, &status.node, Departure::Retired).await,
                 Err(error) => vec![unchecked_warning(&error)],
             }
         }
@@ -165,7 +168,7 @@ async fn preview_reset(config: &agent::Config) -> Vec<String> {
 }
 
 /// Warnings about the images and volumes that only this node has.
-async fn last_copies(client: &Client, name: &str) -> Vec<String> {
+async fn last_copies(client: &Client, name: &str, departure: Departure) -> Vec<String> {
     let path = Endpoint::LastCopies(name).path();
     let data: NodeData<LastCopies> = match client.fetch(&path).await {
         Ok(data) => data,
@@ -179,7 +182,7 @@ async fn last_copies(client: &Client, name: &str) -> Vec<String> {
 
     let mut warnings = data.last_copies.warnings(name);
     if data.is_current {
-        warnings.extend(super::backup::repository_warning(client, name).await);
+        warnings.extend(super::backup::repository_warning(client, name, departure).await);
     } else {
         warnings.push("could not check recently added images and volumes: the cluster has no quorum".into());
     }
@@ -191,11 +194,11 @@ fn unchecked_warning(reason: &dyn std::fmt::Display) -> String {
     format!("could not check for the last copies of images and volumes: {reason}")
 }
 
-async fn remove(client: &Client, name: &str, force: bool) -> Result<(), CommandError> {
+async fn remove(client: &Client, name: &str, force: bool, departure: Departure) -> Result<(), CommandError> {
     client.get("/version").await?;
 
     // Read both first, because removing the node deletes its records.
-    let (pods, warnings) = tokio::join!(pods_of(client, name), last_copies(client, name));
+    let (pods, warnings) = tokio::join!(pods_of(client, name), last_copies(client, name, departure));
     for warning in warnings.iter() {
         output::warn(warning);
     }

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use api::skein_v1::{
-    Endpoint, Predating, RotationAccepted, RotationAction, RotationPhase, RotationRequest, RotationStatus,
+    Endpoint, MemberState, MemberStatus, Predating, RotationAccepted, RotationAction, RotationPhase,
+    RotationRequest, RotationStatus,
 };
 use clap::Args;
 
-use super::{ClusterStatus, member_table, print_recovery_key};
-use crate::client::Client;
+use super::{ClusterStatus, authentication, member_table, print_recovery_key};
+use crate::client::{Client, ClientError};
 use crate::commands::CommandError;
 use crate::commands::durations::seconds;
 use crate::output;
@@ -47,7 +48,7 @@ impl Rotate {
         let before = fetch(client).await?;
         if self.status {
             println!("{}", summary(&before));
-            print_details(&before);
+            print_details(client, &before).await;
             return Ok(());
         }
 
@@ -58,7 +59,8 @@ impl Rotate {
 
         send(client, RotationAction::Finish).await?;
         if let (Some(RotationPhase::Overlap), Some(predating)) = (before.phase, &before.predating) {
-            print_dependents(predating);
+            print_ended(predating);
+            print_shared_kubeconfig(client).await;
         }
 
         wait(client, self.timeout).await
@@ -80,7 +82,7 @@ pub(super) async fn confirm_replacement(
     is_confirmed: bool,
 ) -> Result<(), CommandError> {
     // This fails for a user or a cluster that cannot rotate, before any node is removed.
-    fetch(client).await?;
+    client.fetch::<RotationStatus>(&Endpoint::GetRotation.path()).await.map_err(explain_no_quorum)?;
 
     let mut status: ClusterStatus = client.fetch(&Endpoint::ClusterStatus.path()).await?;
     if let Some(name) = stolen_node {
@@ -104,6 +106,17 @@ pub(super) async fn confirm_replacement(
     ))
 }
 
+fn explain_no_quorum(error: ClientError) -> CommandError {
+    if error.code() != Some(503) {
+        return error.into();
+    }
+
+    CommandError::Failed(format!(
+        "{error}\nNothing was changed. If the quorum is lost for good, run 'skein cluster recover'. Then, once \
+         'skein node ls' lists no stolen node, run 'skein cluster rotate --compromised'"
+    ))
+}
+
 fn check_stolen_node(status: &ClusterStatus, name: &str) -> Result<(), CommandError> {
     if status.node == name {
         return Err(CommandError::Failed(format!(
@@ -113,7 +126,8 @@ fn check_stolen_node(status: &ClusterStatus, name: &str) -> Result<(), CommandEr
 
     if status.members.iter().all(|member| member.name != name) {
         return Err(CommandError::Failed(format!(
-            "node \"{name}\" not found: list the nodes with 'skein node ls'. If it has already been removed, run 'skein cluster rotate --compromised'"
+            "node \"{name}\" not found: check the name with 'skein node ls'. A stolen node that is still listed would get \
+             the new keys, so run 'skein cluster rotate --compromised' only if it is not"
         )));
     }
 
@@ -154,7 +168,7 @@ async fn wait(client: &Client, timeout_s: u64) -> Result<(), CommandError> {
 
     let mut status = RotationStatus::default();
     let result = tokio::time::timeout(Duration::from_secs(timeout_s), poll(client, &mut status)).await;
-    print_details(&status);
+    print_details(client, &status).await;
 
     result.map_err(|_| {
         CommandError::Failed(
@@ -196,32 +210,57 @@ fn summary(status: &RotationStatus) -> &'static str {
     }
 }
 
-fn print_details(status: &RotationStatus) {
+async fn print_details(client: &Client, status: &RotationStatus) {
     print_list("Waiting for these nodes; see their agents' logs", &status.pending_nodes);
     print_list("Waiting for the ConfigMap kube-root-ca.crt in these namespaces", &status.pending_namespaces);
 
     if !status.absent_nodes.is_empty() {
-        let names = status.absent_nodes.join(", ");
-        output::warn(&if status.compromised {
-            format!(
-                "these nodes did not respond, and trust the old keys and removed nodes until they reach the cluster again: {names}. Keep untrusted machines away from them until then, or remove and reset them"
-            )
-        } else {
-            format!("these nodes did not respond, and get the new keys when they return: {names}")
-        });
+        let cluster: ClusterStatus = client.fetch(&Endpoint::ClusterStatus.path()).await.unwrap_or_default();
+        output::warn(&skipped_nodes_warning(status, &cluster.members));
     }
 
     let Some(predating) = &status.predating else { return };
     if status.compromised {
         print_exposed(predating);
+        print_shared_kubeconfig(client).await;
     } else {
         print_dependents(predating);
+        print_shared_kubeconfig(client).await;
         println!("\nWhen nothing needs the old keys any more, run 'skein cluster rotate --finish'.");
     }
 }
 
-/// What stops working without the old keys.
-fn print_dependents(predating: &Predating) {
+/// Names the nodes that no phase waits for, each with the reason and the remedy.
+fn skipped_nodes_warning(status: &RotationStatus, members: &[MemberStatus]) -> String {
+    let mut warning = String::from(if status.compromised {
+        "these nodes were skipped, and trust the old keys and removed nodes until they catch up. Keep untrusted machines \
+         away from them until then, or remove and reset them:"
+    } else {
+        "these nodes were skipped, and get the new keys when they catch up:"
+    });
+
+    for name in &status.absent_nodes {
+        let member = members.iter().find(|member| member.name == *name);
+        let reason = match member.map(|member| (&member.state, member.unfit_cause())) {
+            Some((MemberState::Alive, Some(cause))) => format!("is unfit: {}", cause.message()),
+            Some((MemberState::Alive, None)) | None => "is down or unfit: see 'skein cluster status'".into(),
+            Some(_) => "is down or cut off: start it and its agent, or reconnect it".into(),
+        };
+        warning += &format!("\n  {name} {reason}");
+    }
+
+    warning
+}
+
+async fn print_shared_kubeconfig(client: &Client) {
+    if authentication::has_provider(client).await {
+        println!(
+            "People who sign in with a provider need the new CA too: distribute the output of 'skein kubeconfig --oidc' again."
+        );
+    }
+}
+
+fn credential_lines(predating: &Predating) -> Vec<String> {
     let mut credentials: Vec<String> = predating
         .credentials
         .iter()
@@ -231,9 +270,14 @@ fn print_dependents(predating: &Predating) {
         credentials.push("legacy  skein-admin".into());
     }
 
+    credentials
+}
+
+/// What will stop working without the old keys.
+fn print_dependents(predating: &Predating) {
     print_list(
         "Credentials that end with the old keys; issue new ones with 'skein kubeconfig'",
-        &credentials,
+        &credential_lines(predating),
     );
     print_list(
         "Secrets whose token is replaced when the old keys end; update its copies",
@@ -245,8 +289,34 @@ fn print_dependents(predating: &Predating) {
     );
 }
 
+/// What has stopped working with the end of the overlap.
+fn print_ended(predating: &Predating) {
+    print_list(
+        "Credentials that no longer work; 'skein kubeconfig' issues new ones",
+        &credential_lines(predating),
+    );
+    print_list(
+        "Secrets whose old token no longer works; its copies need the new one",
+        &predating.token_secrets,
+    );
+    print_list(
+        "Pods that started with the old CA; those that read it only once have lost the API until they are restarted",
+        &predating.pods,
+    );
+    println!(
+        "\nClients of the registry that have only the old CA no longer connect: see 'skein registry trust' and 'skein registry ca'."
+    );
+}
+
 /// What the holder of the old keys may know, and only the operator can change.
 fn print_exposed(predating: &Predating) {
+    // Neither a new revision nor a new ciphertext proves that a value is another.
+    if !predating.secrets.is_empty() || !predating.password_users.is_empty() {
+        println!(
+            "\nSecrets and users are listed if they existed when the keys were replaced, even if you have changed them since."
+        );
+    }
+
     print_list("Secrets that were readable; change each at its source", &predating.secrets);
     print_list("Secrets that have a new token; update its copies", &predating.token_secrets);
     print_list("Users whose password hash was readable; change their passwords", &predating.password_users);
@@ -277,5 +347,28 @@ fn print_list(title: &str, items: &[String]) {
     println!("\n{title}:");
     for item in items {
         println!("  {item}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::fitness::Cause;
+
+    use super::*;
+
+    #[test]
+    fn a_skipped_node_is_named_with_its_reason() {
+        let member = |name: &str, state| MemberStatus {
+            name: name.into(),
+            state,
+            unfit: Some(Cause::StoreFull.reason().into()),
+            ..MemberStatus::default()
+        };
+        let members = [member("full", MemberState::Alive), member("off", MemberState::Dead)];
+        let absent_nodes = vec!["full".into(), "off".into()];
+
+        let warning = skipped_nodes_warning(&RotationStatus { absent_nodes, ..Default::default() }, &members);
+        assert!(warning.contains("full is unfit: its store's disk is full"), "{warning}");
+        assert!(warning.contains("off is down or cut off"), "{warning}");
     }
 }

@@ -459,6 +459,7 @@ fn restore_keeps_data_keys_with_the_recovery_key() {
     let wrong_key = format!("skein-recovery1.{}", "ab".repeat(32));
     let output = world.host(1).command(words).stdin(wrong_key).run().unwrap();
     assert!(output.stderr.contains("this key does not open the keyring"), "{}", output.stderr);
+    assert!(output.stderr.contains("current when the snapshot was saved"), "{}", output.stderr);
 
     world.host(1).command(words).stdin(key.clone()).run_ok().unwrap();
     let (_, ring, cluster) = take_backup(&world, 1);

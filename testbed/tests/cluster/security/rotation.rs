@@ -119,6 +119,17 @@ fn stored_token(world: &World, index: usize) -> String {
     String::from_utf8(STANDARD.decode(read().unwrap()).unwrap()).unwrap()
 }
 
+/// The action of each logged request to the rotation's route that was not refused as forbidden.
+fn audited_actions(world: &World, index: usize) -> Vec<Value> {
+    let log = std::fs::read_to_string(world.host(index).data_path().join("audit/audit.log")).unwrap();
+    let mut events: Vec<Value> = log.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    events.retain(|event| {
+        event["requestURI"] == "/skein/v1/rotation" && event["responseStatus"]["code"] != 403
+    });
+
+    events.iter().map(|event| event["annotations"]["skein.dev/rotation"].clone()).collect()
+}
+
 #[test]
 fn keys_rotate_and_a_stolen_leader_is_locked_out() {
     let world = World::cluster(3, "rotation");
@@ -164,6 +175,17 @@ fn keys_rotate_and_a_stolen_leader_is_locked_out() {
         assert_eq!(status_of_certificate(&world, index, "old"), 401);
         assert_eq!(old_tokens.each_ref().map(|token| status_with(&world, index, token)), [401; 3]);
     }
+
+    expect_exit(
+        &world,
+        here,
+        "skein --kubeconfig /srv/old get pods",
+        1,
+        "the cluster's CA is not the one in",
+    );
+    expect_exit(&world, here, "skein kubeconfig --oidc", 1, "no provider is configured");
+    world.until("the audit log names the last action", || audited_actions(&world, here).len() >= 3);
+    assert_eq!(audited_actions(&world, here), ["finish", "start", "finish"]);
 
     expect_clients_work(&world, here, "new");
     expect_secret(&world, here, "password");

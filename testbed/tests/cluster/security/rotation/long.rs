@@ -97,7 +97,7 @@ fn rotate_with_failing_leaders(world: &World, old_token: &str) {
 
     release(world, SECOND_HELD);
     kill_leader_in(world, "overlap");
-    expect_exit(world, 0, "skein cluster rotate", 0, "get the new keys when they return: host5");
+    expect_exit(world, 0, "skein cluster rotate", 0, "host5 is down or cut off");
     expect_access(world, "old", old_token);
 
     issue_kubeconfig(world, 0, "new");
@@ -170,6 +170,8 @@ fn copy_directory(from: std::path::PathBuf, to: std::path::PathBuf) {
 #[test]
 fn backups_from_before_and_during_a_rotation_restore() {
     const REPOSITORY: &str = "--repository /srv/repository --password-file /srv/password";
+    const CONFIGURE_NEW: &str =
+        "skein backup configure --repository /srv/new --password-file /srv/new-password";
 
     let world = World::unjoined(4, "rotation-backups");
     let key = recovery_key_in(&world.run(0, &["skein", "init"]));
@@ -194,15 +196,29 @@ fn backups_from_before_and_during_a_rotation_restore() {
 
     // Whoever has the old keys also has the repository's password.
     expect_exit(&world, 0, "skein backup create", 1, "a new repository and a new password");
-    expect_exit(&world, 0, &format!("skein backup configure {REPOSITORY}"), 1, "a new password");
+    expect_exit(&world, 0, "skein cluster rotate --status", 0, "/srv/repository");
+
+    let configure_old = format!("skein backup configure {REPOSITORY}");
+    expect_exit(&world, 0, &configure_old, 1, "a new password");
+    expect_success(&world, 0, "skein backup disable");
+    expect_exit(&world, 0, &configure_old, 1, "a new password");
 
     write_everywhere(&world, "new-password", b"q");
+    expect_success(&world, 0, CONFIGURE_NEW);
+    expect_exit(&world, 0, "skein backup create", 0, "is complete");
+    expect_exit(&world, 0, &configure_old, 1, "a new password");
+    assert!(!expect_success(&world, 0, "skein cluster rotate --status").contains("backup repository"));
+
+    // A second exposed password, which is replaced without being disabled, does not displace the first.
+    expect_success(&world, 0, "skein cluster rotate --compromised --yes");
+    write_everywhere(&world, "third-password", b"r");
     expect_success(
         &world,
         0,
-        "skein backup configure --repository /srv/new --password-file /srv/new-password",
+        "skein backup configure --repository /srv/third --password-file /srv/third-password",
     );
-    expect_exit(&world, 0, "skein backup create", 0, "is complete");
+    expect_exit(&world, 0, CONFIGURE_NEW, 1, "a new password");
+    expect_exit(&world, 0, &configure_old, 1, "a new password");
 
     expect_success(&world, 1, "skein snapshot restore /srv/before --recovery-key /srv/key");
     expect_success(&world, 2, "skein snapshot restore /srv/during --recovery-key /srv/key");
@@ -271,7 +287,7 @@ fn replacing_keys_outlasts_a_partition_and_admits_no_node_meanwhile() {
     });
 
     release(&world, 1);
-    expect_exit(&world, 0, "skein cluster rotate --finish", 0, "until they reach the cluster again: host3");
+    expect_exit(&world, 0, "skein cluster rotate --finish", 0, "host3 is down or cut off");
     expect_exit(&world, NEWCOMER, &join, 1, "the join token is unknown");
     assert_eq!(status_of_kubeconfig(&world, 0, "meanwhile"), 401);
 

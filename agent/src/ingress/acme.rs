@@ -66,8 +66,13 @@ pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
     {
         let kinds = [ISSUERS[0], ISSUERS[1], Certificate::KIND];
         let gateway_kinds = [Resource::Class.kind(), Resource::Gateway.kind()];
-        let mut changes =
-            cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&gateway_kinds).kinds(&kinds).membership();
+        let mut changes = cluster
+            .store
+            .subscribe()
+            .kinds(&Ingresses::KINDS)
+            .kinds(&gateway_kinds)
+            .kinds(&kinds)
+            .membership();
         changes.set_keys(kinds.map(|kind| api::definitions::key(kind.group, kind.plural)));
 
         let leader = Arc::new(Leader::new(cluster.clone(), objects.clone(), epoch));

@@ -146,7 +146,9 @@ impl Gateways {
                     has_new_grants = true;
                 }
                 // Another program may have overwritten the status.
-                Some(_) => _ = self.outdated_statuses.insert(key.to_vec()),
+                Some(_) => {
+                    self.outdated_statuses.insert(key.to_vec());
+                }
                 None if self.routes.is_empty() => {}
                 None => stale_routes.extend(self.readers.of(key)),
             }

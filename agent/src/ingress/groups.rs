@@ -378,11 +378,13 @@ fn shared_hosts(members: &[(Member<'_>, Key)]) -> Vec<Fault> {
     let mut faults = Vec::new();
     for (host, users) in users_by_host {
         // Routes share the hosts of a Gateway by design.
-        let has_ingress = users.iter().any(|(member, _)| matches!(member, Member::Ingress(_)));
+        if !users.iter().any(|(member, _)| matches!(member, Member::Ingress(_))) {
+            continue;
+        }
+
         let (first, _) = users[0];
-        let second =
-            users.iter().map(|(member, _)| member).find(|other| other.namespace() != first.namespace());
-        let (true, Some(second)) = (has_ingress, second) else { continue };
+        let mut members = users.iter().map(|(member, _)| member);
+        let Some(second) = members.find(|other| other.namespace() != first.namespace()) else { continue };
 
         for (member, key) in &users {
             let foreign = if member.namespace() == first.namespace() { second } else { first };

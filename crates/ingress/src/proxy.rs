@@ -149,9 +149,9 @@ impl Proxy {
         let outcome = match authority {
             Some(authority) => {
                 let trusted_headers = HeaderFilter::default();
-                let exchange =
+                let mut exchange =
                     Exchange { head, body, authority, origin, client, dialer: &self.dialer, trusted_headers };
-                self.route(exchange, &mut entry).await
+                self.route(&mut exchange, &mut entry).await
             }
             None => Err(BAD_REQUEST),
         };
@@ -171,15 +171,16 @@ impl Proxy {
 
     async fn route(
         &self,
-        mut exchange: Exchange<'_>,
+        exchange: &mut Exchange<'_>,
         entry: &mut Entry,
     ) -> Result<Response<Source>, StatusCode> {
-        let Exchange { head, authority, client, .. } = &exchange;
+        let Exchange { head, authority, client, .. } = &*exchange;
         if client.flags.is_malformed.load(Relaxed) || head.method == Method::CONNECT {
             return Err(BAD_REQUEST);
         }
 
-        let host = target::host(authority);
+        let authority = authority.clone();
+        let host = target::host(&authority);
         let path = target::canonical(head.uri.path()).ok_or(BAD_REQUEST)?;
 
         if let Some(token) = path.strip_prefix(CHALLENGE_PATH)
@@ -202,7 +203,7 @@ impl Proxy {
         if let Some(auth) = &handler.settings.auth {
             // Boxed, so that other requests do not carry its state.
             let protected = Protected { auth, found: &found, handler };
-            let mut granted = match Box::pin(self.authenticate(&exchange, protected, entry)).await {
+            let mut granted = match Box::pin(self.authenticate(exchange, protected, entry)).await {
                 Ok(granted) => granted,
                 Err(rejection) => return Ok(rejection),
             };

@@ -31,7 +31,7 @@ impl Group {
 #[derive(Default)]
 pub struct Table {
     /// By the keys of [`HostKeys`].
-    groups: HashMap<Arc<str>, Arc<Group>>,
+    groups: HashMap<String, Arc<Group>>,
     /// The number of keys that are a Gateway's wildcard. Without any, a request need not look for them.
     deep_wildcards: usize,
     /// Groups share the connections to an endpoint, and a new group keeps them.
@@ -45,20 +45,20 @@ impl Table {
             added.into_iter().map(|(routes, backends)| self.build_group(routes, backends).into()).collect();
 
         for host in removed.iter().flat_map(|routes| routes.hosts()) {
-            let was_present = self.groups.remove(host.as_str()).is_some();
+            let was_present = self.groups.remove(host).is_some();
             self.deep_wildcards -= usize::from(was_present && HostKeys::is_deep_wildcard(host));
         }
 
         for group in added {
             for host in group.routes.hosts() {
-                let is_new = self.groups.insert(host.as_str().into(), group.clone()).is_none();
+                let is_new = self.groups.insert(host.clone(), group.clone()).is_none();
                 self.deep_wildcards += usize::from(is_new && HostKeys::is_deep_wildcard(host));
             }
         }
     }
 
     fn build_group(&mut self, routes: Arc<Routes>, backends: Vec<Endpoints>) -> Group {
-        let old_group = routes.hosts().find_map(|host| self.groups.get(host.as_str())).cloned();
+        let old_group = routes.hosts().find_map(|host| self.groups.get(host)).cloned();
 
         let mut pools = Vec::with_capacity(backends.len());
         for (index, Endpoints { protocol, ready, lost, reach }) in backends.into_iter().enumerate() {
@@ -98,15 +98,35 @@ impl Table {
         self.endpoints.values().filter_map(Weak::upgrade).collect()
     }
 
-    pub fn select(&self, host: &str) -> HostGroups {
-        let keys = HostKeys { host, has_deep_wildcards: self.deep_wildcards > 0 };
-        let entries = keys.iter().filter_map(|key| self.groups.get_key_value(&*key));
-        HostGroups(entries.map(|(key, group)| (key.clone(), group.clone())).collect())
+    pub fn select<'a>(&self, host: &'a str) -> HostGroups<'a> {
+        let keys = HostKeys(host);
+        let entry = |key: &'a str| Some((key, self.groups.get(key)?.clone()));
+
+        let mut deep_wildcards = Vec::new();
+        if self.deep_wildcards > 0 {
+            for key in keys.deep_wildcards() {
+                deep_wildcards.extend(self.groups.get(&key).cloned().map(|group| (key, group)));
+            }
+        }
+
+        HostGroups {
+            nearest: [keys.exact().and_then(entry), keys.wildcard().and_then(entry)],
+            deep_wildcards,
+            all_hosts: entry(HostKeys::ALL),
+            skipped: 0,
+        }
     }
 }
 
-/// The groups that may serve a host, each with its key. The most specific comes first.
-pub struct HostGroups(Vec<(Arc<str>, Arc<Group>)>);
+/// The groups that may serve a host, each with its key. Most requests need no allocation for them.
+pub struct HostGroups<'a> {
+    /// For the host's name, and for an Ingress's wildcard.
+    nearest: [Option<(&'a str, Arc<Group>)>; 2],
+    deep_wildcards: Vec<(String, Arc<Group>)>,
+    all_hosts: Option<(&'a str, Arc<Group>)>,
+    /// How many of the most specific are left out.
+    skipped: usize,
+}
 
 /// The route for a request.
 pub struct Found<'a> {
@@ -116,15 +136,20 @@ pub struct Found<'a> {
     pub host_key: &'a str,
 }
 
-impl HostGroups {
+impl HostGroups<'_> {
+    /// The most specific comes first.
     fn groups(&self) -> impl Iterator<Item = (&str, &Group)> {
-        self.0.iter().map(|(key, group)| (&**key, &**group))
+        let nearest = self.nearest.iter().flatten().map(|(key, group)| (*key, &**group));
+        let deep_wildcards = self.deep_wildcards.iter().map(|(key, group)| (key.as_str(), &**group));
+        let all_hosts = self.all_hosts.iter().map(|(key, group)| (*key, &**group));
+
+        nearest.chain(deep_wildcards).chain(all_hosts).skip(self.skipped)
     }
 
-    /// Drops the groups that are more specific than this key. If the key is gone, none remains.
+    /// Leaves out the groups that are more specific than this key. If the key is gone, none remains.
     pub fn start_at(&mut self, host_key: &str) {
         let start = self.groups().position(|(key, _)| key == host_key);
-        self.0.drain(..start.unwrap_or(self.0.len()));
+        self.skipped = start.unwrap_or(usize::MAX);
     }
 
     pub fn find(&self, request: &RequestKey<'_>) -> Option<Found<'_>> {

@@ -48,13 +48,11 @@ pub fn host(authority: &HeaderValue) -> Cow<'_, str> {
 
 /// The keys under which a host may be listed. For `a.b.test`, from the most specific: `a.b.test`, `.b.test` for an
 /// Ingress's wildcard, `*.b.test` and `*.test` for a Gateway's, and the empty key for all hosts.
-pub struct HostKeys<'a> {
-    pub host: &'a str,
-    /// Whether to include the wildcards of Gateways, which must be allocated.
-    pub has_deep_wildcards: bool,
-}
+#[derive(Clone, Copy)]
+pub struct HostKeys<'a>(pub &'a str);
 
 impl<'a> HostKeys<'a> {
+    pub const ALL: &'static str = "";
     /// A longer name is invalid in DNS, and would only make the lookup slow.
     const MAX_HOST_LENGTH: usize = 253;
 
@@ -62,17 +60,17 @@ impl<'a> HostKeys<'a> {
         key.starts_with('*')
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = Cow<'a, str>> + use<'a> {
-        let host = self.host;
-        let exact = Some(host).filter(|host| !host.is_empty());
-        let wildcard = host.find('.').map(|dot| &host[dot..]);
+    pub fn exact(self) -> Option<&'a str> {
+        Some(self.0).filter(|host| !host.is_empty())
+    }
 
-        let is_searched = self.has_deep_wildcards && host.len() <= HostKeys::MAX_HOST_LENGTH;
-        let searched_host = if is_searched { host } else { "" };
-        let deep_wildcards =
-            searched_host.match_indices('.').map(move |(dot, _)| format!("*{}", &host[dot..]).into());
+    pub fn wildcard(self) -> Option<&'a str> {
+        self.0.find('.').map(|dot| &self.0[dot..])
+    }
 
-        exact.into_iter().chain(wildcard).map(Cow::from).chain(deep_wildcards).chain([Cow::from("")])
+    pub fn deep_wildcards(self) -> impl Iterator<Item = String> + use<'a> {
+        let host = if self.0.len() <= HostKeys::MAX_HOST_LENGTH { self.0 } else { "" };
+        host.match_indices('.').map(move |(dot, _)| format!("*{}", &host[dot..]))
     }
 }
 

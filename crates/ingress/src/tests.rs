@@ -66,10 +66,10 @@ impl Routes {
     fn find(&self, host: &str, path: &str) -> Option<&Route> {
         let (head, ()) = Request::new(()).into_parts();
         let request = RequestKey { host, port: 80, path, head: &head };
-        let keys = HostKeys { host, has_deep_wildcards: true };
+        let keys = [HostKeys(host).exact(), HostKeys(host).wildcard(), Some(HostKeys::ALL)];
 
-        let route = keys.iter().find_map(|key| self.route_for(&key, &request));
-        route.or_else(|| keys.iter().find_map(|key| self.default_for(&key, &request)))
+        let route = keys.iter().flatten().find_map(|key| self.route_for(key, &request));
+        route.or_else(|| keys.iter().flatten().find_map(|key| self.default_for(key, &request)))
     }
 
     fn service_port(&self, index: usize) -> &ServicePort {

@@ -123,7 +123,12 @@ fn of_gateway(object: &Object, view: &View) -> Option<Vec<Request>> {
         return Some(vec![request("", Vec::new())]);
     }
 
-    Some(secrets.into_iter().map(|(secret, hostname)| request(secret, vec![hostname.as_str().into()])).collect())
+    Some(
+        secrets
+            .into_iter()
+            .map(|(secret, hostname)| request(secret, vec![hostname.as_str().into()]))
+            .collect(),
+    )
 }
 
 pub fn of_certificate(object: &Object) -> Request {

@@ -74,7 +74,7 @@ impl Exchange<'_> {
 
     /// Applies the route's filters, and sends the request to one of its backends.
     pub async fn forward(
-        mut self,
+        &mut self,
         found: &Found<'_>,
         handler: &Handler,
         entry: &mut Entry,
@@ -168,29 +168,35 @@ impl Exchange<'_> {
         self.trusted_headers.apply(&mut self.head.headers);
     }
 
-    /// Sends the request as it is. The pool must have an endpoint.
+    /// Takes the request out, with the client's upgrade if that is still allowed.
+    fn take_request(&mut self, protocol: Protocol) -> Option<(Request<Upload>, Option<OnUpgrade>)> {
+        let (empty_head, ()) = Request::new(()).into_parts();
+        let mut head = std::mem::replace(&mut self.head, empty_head);
+
+        let upgrade = head.extensions.remove::<OnUpgrade>();
+        let upgrade = if head.headers.contains_key(UPGRADE) { upgrade } else { None };
+
+        Some((backend_request(head, std::mem::take(&mut self.body), protocol)?, upgrade))
+    }
+
+    /// Sends the request as it is, once. The pool must have an endpoint.
     pub async fn send(
-        self,
+        &mut self,
         pool: &Pool,
         settings: &Settings,
         entry: &mut Entry,
     ) -> Result<Response<Source>, StatusCode> {
-        let Exchange { mut head, body, client, dialer, .. } = self;
-        let upgrade = head.extensions.remove::<OnUpgrade>();
-        let upgrade = if head.headers.contains_key(UPGRADE) { upgrade } else { None };
-        let request = backend_request(head, body, pool.endpoints[0].protocol).ok_or(BAD_REQUEST)?;
+        let (request, upgrade) = self.take_request(pool.endpoints[0].protocol).ok_or(BAD_REQUEST)?;
+        let client = self.client;
 
         let mut deadline = settings.total_timeout.map(|limit| Box::pin(tokio::time::sleep(limit)));
-        let expiry = async {
-            match &mut deadline {
-                Some(deadline) => deadline.await,
-                None => std::future::pending().await,
-            }
-        };
-        let (mut response, _lease) = tokio::select! {
-            biased;
-            outcome = pool.forward(request, settings, dialer, entry) => outcome?,
-            () = expiry => return Err(StatusCode::GATEWAY_TIMEOUT),
+        let (mut response, _lease) = match &mut deadline {
+            None => pool.forward(request, settings, self.dialer, entry).await?,
+            // Boxed, so that other requests do not carry a second copy of its state.
+            Some(deadline) => tokio::select! {
+                outcome = Box::pin(pool.forward(request, settings, self.dialer, entry)) => outcome?,
+                () = deadline => return Err(StatusCode::GATEWAY_TIMEOUT),
+            },
         };
 
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {

@@ -31,7 +31,7 @@ impl Mesh {
         self.packets().retire_static_keys();
     }
 
-    /// Takes the key for packets from a new connection, and announces it.
+    /// Takes the key for packets from a new connection. The end that accepted the connection announces it.
     pub(super) fn export_packet_key(&self, peer: NodeId, connection: &Connection) {
         let mut material = KeyMaterial::new([0; _]);
         if connection.export_keying_material(&mut *material, EXPORTER_LABEL, &[]).is_err() {
@@ -39,7 +39,10 @@ impl Mesh {
         }
 
         let announcement = self.packets().add_key(peer, &material, random_nonce());
+
+        // The dialler has the key first. Its announcement could arrive unreadable, and make the peer dial too.
         if self.is_on_demand()
+            && connection.side().is_server()
             && let Some(announcement) = announcement
             && let Some(member) = self.0.roster.get(peer)
         {

@@ -5,6 +5,9 @@
 use std::net::SocketAddr;
 
 use bincode::{Decode, Encode};
+use portable::codec;
+pub use portable::codec::encode;
+pub use portable::frames::{ExecFrame, FileStat};
 use quinn::{RecvStream, SendStream};
 
 /// The maximum length of a received frame.
@@ -144,6 +147,8 @@ pub enum Request {
     Progress { node: u64 },
     /// To the leader: start, finish or force a rotation of the cluster's keys. From cluster version 6 on.
     RotateKeys(RotationOrder),
+    /// Report the TCP addresses on which these pods of the receiver listen. From cluster version 6 on.
+    Listeners { uids: Vec<String> },
 }
 
 /// What an operator wants done with the cluster's keys (`crate::keyring::rotation`).
@@ -209,24 +214,6 @@ pub enum FileAction {
     ReadUnmounted,
 }
 
-/// The metadata of a file in a container.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct FileStat {
-    /// `st_mode`, including the file type.
-    pub mode: u32,
-    pub size: u64,
-    /// Unix seconds and nanoseconds.
-    pub modified: (i64, i64),
-    /// For a symlink, the absolute path that it finally leads to.
-    pub link_target: Option<String>,
-}
-
-impl FileStat {
-    pub fn is_directory(&self) -> bool {
-        self.mode & nix::libc::S_IFMT == nix::libc::S_IFDIR
-    }
-}
-
 /// The result of a voter's probe of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum ProbeResult {
@@ -261,25 +248,6 @@ pub struct LogSelection {
     /// RFC 3339.
     pub since: Option<String>,
     pub limit_bytes: Option<u64>,
-}
-
-/// One frame of an exec session.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum ExecFrame {
-    Stdin(Vec<u8>),
-    /// No more input.
-    StdinEnd,
-    Stdout(Vec<u8>),
-    Stderr(Vec<u8>),
-    Exit(i32),
-    Failed(String),
-    /// The new size of the client's terminal. From cluster version 4 on.
-    Resize {
-        width: u16,
-        height: u16,
-    },
-    /// Describes the path of `SessionMode::Files`; `None` if it does not exist. From cluster version 5 on.
-    Stat(Option<FileStat>),
 }
 
 /// The response to a request.
@@ -344,6 +312,8 @@ pub enum Response {
     /// The IDs of voters, and their Unix times in milliseconds.
     Clocks(Vec<(u64, i64)>),
     Progress(Progress),
+    /// The UIDs of pods, and the TCP addresses on which they listen.
+    Listeners(Vec<(String, Vec<SocketAddr>)>),
 }
 
 /// How much of the log a node has applied.
@@ -405,20 +375,12 @@ pub enum FrameError {
     Malformed(String),
 }
 
-pub fn encode<T: Encode>(message: &T) -> Vec<u8> {
-    // Encoding into a vector fails only if a type's own encoder does, and none of ours do.
-    bincode::encode_to_vec(message, bincode::config::standard()).unwrap_or_default()
-}
-
 /// A type that may be decoded from a peer's bytes. Implement it only in `crate::fuzzing`, together with a fuzz target.
 pub trait Fuzzed: Encode + Decode<()> + PartialEq {}
 
 /// Decodes a message that spans all of `bytes`, within the frame limit.
 pub fn decode<T: Fuzzed>(bytes: &[u8]) -> Result<T, FrameError> {
-    let config = bincode::config::standard().with_limit::<MAX_FRAME_BYTES>();
-    let (message, consumed) = bincode::decode_from_slice(bytes, config)
-        .map_err(|error| FrameError::Malformed(error.to_string()))?;
-    if consumed == bytes.len() { Ok(message) } else { Err(FrameError::Malformed("trailing bytes".into())) }
+    codec::decode::<T, MAX_FRAME_BYTES>(bytes).map_err(|error| FrameError::Malformed(error.to_string()))
 }
 
 /// Writes one length-prefixed message.

@@ -6,6 +6,7 @@
 mod rules;
 #[cfg(test)]
 mod tests;
+pub mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

@@ -103,6 +103,7 @@ fn is_periodic(request: &Request) -> bool {
             | Request::Progress { .. }
             | Request::ConfirmLeases
             | Request::Report(_)
+            | Request::Listeners { .. }
             | Request::PullProgress(_)
     )
 }
@@ -185,6 +186,9 @@ async fn handle(
         }
         Request::Usage { uid, container } => {
             skein_api::containers::local_usage(&peers.runtime, &uid, &container).await
+        }
+        Request::Listeners { uids } => {
+            Response::Listeners(skein_api::diagnosis::listeners::read_local(&peers.runtime, uids).await)
         }
         Request::Report(path) => peers.monitor.handle(&path).await,
         Request::NodeUsage => Response::Usage(skein_api::machine_usage::local_usage()),

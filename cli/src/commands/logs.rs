@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::durations::seconds;
 use super::kubernetes::resources;
-use super::{CommandError, Scope, pods};
+use super::{CommandError, Scope, pods, why};
 use crate::client::{Client, ClientError, escape, spawn};
 use crate::output;
 use source::{Chunk, Source};
@@ -39,6 +39,9 @@ pub struct Logs {
     /// Show the logs of all containers in the pod.
     #[arg(long, conflicts_with = "container")]
     all_containers: bool,
+    /// Show the logs of all pods of a workload that is given as KIND/NAME. Implies --prefix.
+    #[arg(long, conflicts_with = "deleted")]
+    all_pods: bool,
     /// Prefix each line with the pod and container name.
     #[arg(long)]
     prefix: bool,
@@ -136,12 +139,11 @@ impl Logs {
     }
 
     async fn print_existing(&self, client: &Client) -> Result<(), CommandError> {
-        if self.selector.is_some() || self.all_containers || self.prefix {
+        if self.selector.is_some() || self.all_containers || self.all_pods || self.prefix {
             return self.print_several(client).await;
         }
 
-        let pod =
-            pods::resolve_name(client, &self.scope.namespace, self.pod.as_deref().unwrap_or("")).await?;
+        let pod = self.resolve_pod(client).await?;
         let container =
             pods::container(client, &self.scope.namespace, &pod, self.container.as_deref()).await?;
         let pod_path = resources::path(resources::kind("pods")?, &self.scope.namespace, &pod);
@@ -151,7 +153,7 @@ impl Logs {
         // A user may be allowed to read a pod's log, but not the pod.
         let minimal_pod = || serde_json::json!({"metadata": {"name": pod}});
         let object = Object(client.get(&pod_path).await.unwrap_or_else(|_| minimal_pod()));
-        let mut source = Source::open(self, client, &object, &container, self.tail).await?;
+        let mut source = self.open(client, &object, &container, self.tail).await?;
         while let Some(chunk) = source.next().await
             && !output::is_closed()
         {
@@ -186,6 +188,36 @@ impl Logs {
         )))
     }
 
+    /// Resolves the argument. For a workload without pods, it also prints why it has none.
+    async fn resolve_pod(&self, client: &Client) -> Result<String, CommandError> {
+        let word = self.pod.as_deref().unwrap_or("");
+        let result = pods::resolve_name(client, &self.scope.namespace, word).await;
+
+        if let Err(CommandError::NotFound(_)) = &result
+            && let Some((kind, name)) = word.split_once('/')
+        {
+            why::warn_of_faults(client, resources::kind(kind)?, &self.scope.namespace, name).await;
+        }
+        result
+    }
+
+    /// Opens a log. If there is none, it also prints what is wrong with the pod.
+    async fn open(
+        &self,
+        client: &Client,
+        pod: &Object,
+        container: &str,
+        tail: Option<i64>,
+    ) -> Result<Source, CommandError> {
+        let result = Source::open(self, client, pod, container, tail).await;
+
+        // The errors of Docker-style containers do not speak of pods.
+        if result.is_err() && !pods::is_container(&pod.0) {
+            why::warn_of_faults(client, api::typed::Pod::KIND, &self.scope.namespace, pod.name()).await;
+        }
+        result
+    }
+
     fn query(&self, container: &str, tail: Option<i64>) -> String {
         let mut query =
             format!("follow={}&previous={}&timestamps={}", self.follow, self.previous, self.timestamps);
@@ -202,7 +234,7 @@ impl Logs {
         }
 
         let until = self.until.map(|until| match until {
-            Moment::SecondsAgo(seconds) => agent::clock::wall()
+            Moment::SecondsAgo(seconds) => portable::clock::wall()
                 .checked_sub(Duration::from_secs(seconds))
                 .unwrap_or(Timestamp::UNIX_EPOCH),
             Moment::At(time) => time,
@@ -230,8 +262,9 @@ impl Logs {
 
                 selected_pods
             }
-            (None, pod) => {
-                let name = pods::resolve_name(client, namespace, pod.as_deref().unwrap_or("")).await?;
+            (None, Some(word)) if self.all_pods => pods::of_workload(client, namespace, word).await?,
+            (None, _) => {
+                let name = self.resolve_pod(client).await?;
                 vec![client.get(&resources::path(kind, namespace, &name)).await?]
             }
         };
@@ -244,7 +277,8 @@ impl Logs {
         for pod in &pods {
             let name = pod["metadata"]["name"].as_str().unwrap_or("");
             for container in pods::containers(pod, self.container.as_deref(), self.all_containers) {
-                let prefix = if self.prefix { format!("[pod/{name}/{container}] ") } else { String::new() };
+                let has_prefix = self.prefix || self.all_pods;
+                let prefix = if has_prefix { format!("[pod/{name}/{container}] ") } else { String::new() };
                 let label = format!("{name}/{container}");
                 match Source::open(self, client, &Object(pod.clone()), &container, tail).await {
                     Ok(body) if self.follow => spawn(forward_lines(body, label, prefix, lines.clone())),

@@ -50,8 +50,24 @@ async fn resolve_in_kind(client: &Client, namespace: &str, word: &str) -> Result
     Ok(name.into())
 }
 
+/// All pods of `KIND/NAME`.
+pub async fn of_workload(client: &Client, namespace: &str, word: &str) -> Result<Vec<Value>, CommandError> {
+    let (kind, name) = word.split_once('/').ok_or_else(|| {
+        CommandError::Failed(format!("specify the workload with its kind, such as deployment/{word}"))
+    })?;
+    let kind = resources::kind(kind)?;
+
+    let object = client.get(&resources::path(kind, namespace, name)).await?;
+    if kind == api::typed::Pod::KIND {
+        return Ok(vec![object]);
+    }
+
+    let pods = selected_by(client, namespace, word, &object).await?;
+    if pods.is_empty() { Err(CommandError::NotFound(format!("{word} has no pods"))) } else { Ok(pods) }
+}
+
 /// The pods that an object selects.
-pub async fn selected_by(
+async fn selected_by(
     client: &Client,
     namespace: &str,
     word: &str,
@@ -74,7 +90,7 @@ pub async fn selected_by(
     Ok(client.get(&path).await?["items"].as_array().cloned().unwrap_or_default())
 }
 
-/// Why a pod cannot run, unless it is simply still starting.
+/// What a pod's own status reports, unless it is simply still starting. Unlike `why`, this works with any agent.
 pub fn startup_problem(pod: &Value) -> Option<String> {
     let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
     let mut unscheduled =

@@ -26,7 +26,7 @@ use super::key::ObjectKey;
 use super::step::{Context, Step};
 
 /// Marks an Ingress whose status this controller has written, and may therefore clear.
-const SERVED: &str = "skein.dev/served";
+pub const SERVED: &str = "skein.dev/served";
 
 /// Starts the names of the Service's ports that Gateways ask for. The port's number follows.
 const GATEWAY_PORT_PREFIX: &str = "gateway-";
@@ -76,7 +76,7 @@ pub fn published_addresses(service: Option<&Object>, nodes: &[ListeningNode]) ->
 
 /// Updates the shared objects, and the status of `only` or else of every Ingress.
 pub(crate) fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
-    let objects_of = |kind: &Kind| cx.cache.of_kind(kind).map(|(_, cached)| &cached.object);
+    let objects_of = |kind: &Kind| cx.cache.of_kind(kind).map(|(_, cached)| cached.object());
     let is_managed = |object: &Object| ingress_hosts::is_served(object, objects_of(IngressClass::KIND));
     let listeners: Vec<ListeningNode> = objects_of(Node::KIND).filter_map(ListeningNode::of).collect();
 
@@ -99,10 +99,10 @@ pub(crate) fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step>
                 // The address would otherwise lead to the program that has the port instead.
                 let mut open_ports = gateway_ports.unwrap_or_default();
                 open_ports.retain(|port| listeners.iter().all(|node| node.has_port(*port)));
-                step.put_changed(&service_key, cached, with_gateway_ports(&cached.object, &open_ports));
+                step.put_changed(&service_key, cached, with_gateway_ports(cached.object(), &open_ports));
             }
 
-            set_endpoints(cx, &cached.object, &listeners, &mut step);
+            set_endpoints(cx, cached.object(), &listeners, &mut step);
         }
         None if objects_of(AddressPool::KIND).next().is_some() && is_needed() => {
             create(cx, Service::KIND, SERVICE.0, new_service(cx), &mut step)
@@ -110,21 +110,21 @@ pub(crate) fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step>
         None => {}
     }
 
-    let addresses = published_addresses(service.map(|cached| &cached.object), &listeners);
+    let addresses = published_addresses(service.map(|cached| cached.object()), &listeners);
     let status =
         json!({"ingress": addresses.iter().map(|address| json!({"ip": address})).collect::<Value>()});
 
     let update_status = |(key, cached): (&ObjectKey, &Cached)| {
-        let was_served = cached.object.annotation(SERVED).is_some();
-        let is_served = is_managed(&cached.object) && !addresses.is_empty();
+        let was_served = cached.object().annotation(SERVED).is_some();
+        let is_served = is_managed(cached.object()) && !addresses.is_empty();
 
-        let is_current = *Ingress::of(&cached.object).status().load_balancer().json() == status;
+        let is_current = *Ingress::of(cached.object()).status().load_balancer().json() == status;
         if was_served == is_served && (is_current || !is_served) {
             return None;
         }
 
         let mut step = Step::default();
-        let mut object = cached.object.clone();
+        let mut object = cached.object().clone();
         if is_served {
             object.set_annotation(SERVED, "true");
             Ingress::edit(&mut object).status().load_balancer().set_json(status.clone());
@@ -165,10 +165,10 @@ pub(crate) fn guard_class_removal(cx: &Context<'_>, key: &ObjectKey, class: &Cac
     }
 
     let objects_of =
-        |kind: &Kind| cx.cache.of_kind(kind).map(|(_, cached)| &cached.object).collect::<Vec<_>>();
+        |kind: &Kind| cx.cache.of_kind(kind).map(|(_, cached)| cached.object()).collect::<Vec<_>>();
     let classes_before = objects_of(IngressClass::KIND);
     let classes_after: Vec<_> =
-        classes_before.iter().copied().filter(|other| other.name() != class.object.name()).collect();
+        classes_before.iter().copied().filter(|other| other.name() != class.name()).collect();
     let withheld = ingress_hosts::withhold(
         &objects_of(Ingress::KIND),
         &classes_before,
@@ -176,7 +176,7 @@ pub(crate) fn guard_class_removal(cx: &Context<'_>, key: &ObjectKey, class: &Cac
         &GatewayObjects::read(cx.view),
         |namespace, name| {
             let service = cx.cached(&ObjectKey::new(Service::KIND, namespace, name));
-            service.is_some_and(|service| ingress_hosts::leaves_namespace(&service.object))
+            service.is_some_and(|service| ingress_hosts::leaves_namespace(service.object()))
         },
     );
 

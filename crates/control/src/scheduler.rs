@@ -159,7 +159,7 @@ pub fn run(cx: &Context<'_>) -> Vec<Step> {
 impl<'a> Group<'a> {
     /// Fails with the reason why the pod's claims rule out every node.
     fn read(pass: &Pass<'a>, first: PodRef<'a>) -> Result<Group<'a>, String> {
-        let pod = &first.1.object;
+        let pod = first.1.object();
         let info = first.2;
         let claims = Claims::read(pass, &first)?;
         let active_count = |(node, count): (&str, Count)| (node.to_string(), count.active);
@@ -256,7 +256,7 @@ impl<'a> Pass<'a> {
         let existing_pods = term.selected_pods(self.cx.cache).filter(|(_, pod)| !pod.is_terminated());
         let existing_pods = existing_pods.filter_map(|(cached, pod)| Some((cached, self.node(&pod.node)?)));
         let assumed =
-            self.assumed_pods.iter().filter(|(cached, _)| term.selects(self.cx.cache, &cached.object));
+            self.assumed_pods.iter().filter(|(cached, _)| term.selects(self.cx.cache, cached.object()));
         existing_pods.chain(assumed.map(|(cached, index)| (*cached, &self.nodes[*index])))
     }
 
@@ -282,7 +282,7 @@ impl<'a> Pass<'a> {
 
         let mut groups: BTreeMap<String, Vec<PodRef<'a>>> = BTreeMap::new();
         for pod in pods {
-            groups.entry(json!(pod.1.object.labels()).to_string()).or_default().push(pod);
+            groups.entry(json!(pod.1.labels()).to_string()).or_default().push(pod);
         }
 
         groups.into_values().collect()
@@ -429,7 +429,7 @@ impl<'a> Pass<'a> {
 
     fn assign(&mut self, key: &ObjectKey, cached: &Cached, index: usize, claims: &Claims<'_>) -> Step {
         let node = &self.nodes[index];
-        let mut placed_pod = cached.object.clone();
+        let mut placed_pod = cached.object().clone();
         Pod::edit(&mut placed_pod).spec().node_name().set(node.name);
         Pod::edit(&mut placed_pod).status().nominated_node_name().remove();
 
@@ -443,11 +443,11 @@ impl<'a> Pass<'a> {
             placed_pod.name(),
             node.name
         );
-        step.record_event((cached.kind, &cached.object), "Scheduled", text);
+        step.record_event((cached.kind, cached.object()), "Scheduled", text);
         step.read(node.key.clone());
         step.put(key.clone(), cached.kind, placed_pod);
 
-        for binding in claims.bind(self.cx, &cached.object, node, &mut step) {
+        for binding in claims.bind(self.cx, cached.object(), node, &mut step) {
             self.bindings.insert(binding.claim.0.clone(), Binding { is_provisioned: false, ..binding });
         }
 
@@ -458,17 +458,17 @@ impl<'a> Pass<'a> {
     fn mark_unschedulable(&mut self, pods: &[PodRef<'_>], message: &str) {
         let condition = Condition { name: "PodScheduled", status: False, reason: "Unschedulable", message };
         let outdated_pods = pods.iter().filter(|(_, cached, pod)| {
-            !pod.nominated_node.is_empty() || !conditions::is_current(&cached.object, &condition)
+            !pod.nominated_node.is_empty() || !conditions::is_current(cached.object(), &condition)
         });
         for (key, cached, _) in
             outdated_pods.take(MAX_UNSCHEDULABLE.saturating_sub(self.unschedulable_steps.len()))
         {
-            let mut pending_pod = cached.object.clone();
+            let mut pending_pod = cached.object().clone();
             Pod::edit(&mut pending_pod).status().nominated_node_name().remove();
             conditions::set(&mut pending_pod, &condition, &self.cx.time());
 
             let mut step = Step::default();
-            step.warn((cached.kind, &cached.object), "FailedScheduling", message.into());
+            step.warn((cached.kind, cached.object()), "FailedScheduling", message.into());
             step.put((*key).clone(), cached.kind, pending_pod);
             self.unschedulable_steps.push(step);
         }
@@ -484,7 +484,7 @@ impl<'a> Pass<'a> {
         network: Option<&api::network::Network>,
     ) -> Vec<String> {
         let node = &self.nodes[index];
-        if let Some(reason) = node.rejection_reason(&cached.object).or_else(|| claims.rejection_reason(node))
+        if let Some(reason) = node.rejection_reason(cached.object()).or_else(|| claims.rejection_reason(node))
         {
             return vec![reason];
         }
@@ -513,7 +513,7 @@ impl<'a> Pass<'a> {
 
         let node = self.nodes[chosen].name.to_string();
         let candidates = self.nodes.len() - rejections.len();
-        Explanation::new(&pod.1.object, PodAction::Placed(Placement { node, candidates, rejections }))
+        Explanation::new(pod.1.object(), PodAction::Placed(Placement { node, candidates, rejections }))
     }
 
     /// Summarizes why each node rejects the pod.
@@ -528,7 +528,7 @@ impl<'a> Pass<'a> {
         }
 
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-        let network = addresses::network_of(self.cx, &pending.1.object);
+        let network = addresses::network_of(self.cx, pending.1.object());
         for index in 0..self.nodes.len() {
             for reason in self.rejection_reasons(index, pending, claims, pod_rules, network.as_ref()) {
                 *counts.entry(reason).or_default() += 1;
@@ -540,6 +540,15 @@ impl<'a> Pass<'a> {
         parts.sort();
 
         let sentence = format!("0/{} nodes are available: {}.", self.nodes.len(), parts.join(", "));
-        [vec![sentence], claims.hints(self, pending)].concat().join(" ")
+        [vec![sentence], self.label_hints(pending), claims.hints(self, pending)].concat().join(" ")
+    }
+
+    /// Names the labels of the pod's `nodeSelector` that no node has.
+    fn label_hints(&self, pending: &PodRef<'_>) -> Vec<String> {
+        let labels = Pod::of(pending.1.object()).spec().node_selector().iter();
+        let missing =
+            labels.filter(|(key, value)| self.nodes.iter().all(|node| node.label(key) != Some(*value)));
+
+        missing.map(|(key, value)| format!("No node has the label {key}={value}.")).collect()
     }
 }

@@ -6,3 +6,4 @@ pub mod getting_started;
 pub mod interactive_commands;
 pub mod manifest_files;
 pub mod output;
+pub mod why;

@@ -168,7 +168,7 @@ impl Peers {
     }
 }
 
-fn protocol_number(protocol: typed::Protocol<'_>) -> Option<u8> {
+pub(super) fn protocol_number(protocol: typed::Protocol<'_>) -> Option<u8> {
     match protocol {
         typed::Protocol::TCP => Some(6),
         typed::Protocol::UDP => Some(17),

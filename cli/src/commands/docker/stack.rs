@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use super::operations;
 use crate::client::{Client, ClientError};
 use crate::commands::kubernetes::resources;
-use crate::commands::{CommandError, Scope, if_allowed, pods};
+use crate::commands::{CommandError, Scope, if_allowed, pods, why};
 use crate::output;
 
 const WORKLOAD_KINDS: [&Kind; 3] = [Deployment::KIND, DaemonSet::KIND, Job::KIND];
@@ -207,28 +207,36 @@ impl DeployedStack<'_> {
 
     async fn ps(self) -> Result<(), CommandError> {
         self.workloads().await?;
-        let outages = nodes::Outages::read(self).await?;
 
-        let rows = self.list_owned(&[Pod::KIND]).await?.into_iter().map(|pod| {
-            let problem = outages.problem_of(&pod).or_else(|| pods::startup_problem(&pod.0));
+        let mut rows = Vec::new();
+        for pod in self.list_owned(&[Pod::KIND]).await? {
+            let problem = self.problem_of(Pod::KIND, &pod, std::slice::from_ref(&pod)).await;
             let state = match pod.text("/status/phase") {
                 _ if pod.is_deleting() => "Terminating",
                 "Running" if !waiting::has_condition(&pod, "Ready") => "NotReady",
                 phase => phase,
             };
 
-            vec![
+            rows.push(vec![
                 pod.label(SERVICE).unwrap_or("").into(),
                 pod.name().into(),
                 pod.text("/spec/nodeName").into(),
                 state.into(),
                 pod.int("/status/containerStatuses/0/restartCount").to_string(),
                 output::one_line(&problem.unwrap_or_default()),
-            ]
-        });
+            ]);
+        }
 
-        print_table(&["SERVICE", "POD", "NODE", "STATE", "RESTARTS", "ERROR"], rows.collect());
+        print_table(&["SERVICE", "POD", "NODE", "STATE", "RESTARTS", "ERROR"], rows);
         Ok(())
+    }
+
+    /// The worst fault of a workload or a pod. With an older agent, it is what the statuses of `its_pods` report.
+    async fn problem_of(self, kind: &Kind, object: &Object, its_pods: &[Object]) -> Option<String> {
+        match why::ask(self.client, kind, self.namespace, object.name()).await {
+            Some(diagnosis) => why::report::faults(&diagnosis).next().map(|cause| cause.message.clone()),
+            None => its_pods.iter().find_map(|pod| pods::startup_problem(&pod.0)),
+        }
     }
 
     async fn delete(self, object: &Object) -> Result<(), CommandError> {

@@ -11,13 +11,14 @@ mod signing_requests;
 #[cfg(test)]
 mod tests;
 
-use api::skein_v1::ReplicatedVolume;
+use api::skein_v1::{Diagnosis, Health, ReplicatedVolume};
 use clap::Args;
 use serde_json::{Map, Value};
 
 use super::{lookup, resources};
 use crate::client::{Client, escape};
 use crate::commands::docker::volume::replicated;
+use crate::commands::why::{self, report};
 use crate::commands::{CommandError, Scope};
 use crate::output;
 use page::Page;
@@ -61,6 +62,9 @@ impl Describe {
                 is_first = false;
 
                 output::print(&self.page(client, kind, &object).await?);
+                if let Some(diagnosis) = why::ask(client, kind, &self.scope.namespace, &name).await {
+                    output::print(&diagnosis_sections(&diagnosis));
+                }
                 self.events(client, kind, &object).await?;
             }
         }
@@ -154,6 +158,26 @@ impl Describe {
         output::print(&events_table(&client.get_table(&path).await?, &object["metadata"]["uid"]));
         Ok(())
     }
+}
+
+/// The backends of a route, and the causes of a problem.
+fn diagnosis_sections(diagnosis: &Diagnosis) -> String {
+    let indented = |text: String| {
+        text.lines().map(|line| format!("{}\n", format!("  {line}").trim_end())).collect::<String>()
+    };
+    let mut text = String::new();
+
+    // The description of a Service has its endpoints already.
+    if !diagnosis.backends.is_empty() && diagnosis.object.kind != "Service" {
+        text.push_str("Backends:\n");
+        text.push_str(&indented(report::backends(&diagnosis.backends)));
+    }
+    if !matches!(diagnosis.health, Health::Healthy | Health::Unknown) {
+        text.push_str(&format!("Diagnosis: {}\n", diagnosis.health.as_str()));
+        text.push_str(&indented(report::causes(diagnosis).join("\n")));
+    }
+
+    text
 }
 
 fn replication(volume: &ReplicatedVolume) -> String {

@@ -17,7 +17,8 @@ use serde_json::{Value, json};
 use super::{lookup, resources};
 use crate::client::{Client, Lines, escape, retry_across_restart};
 use crate::commands::durations::seconds;
-use crate::commands::{CommandError, Scope, pods};
+use crate::commands::why::{self, report};
+use crate::commands::{CommandError, Scope};
 use crate::output;
 use progress::{Progress, Rollback};
 use versions::Version;
@@ -77,6 +78,9 @@ pub struct Target {
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,
+    /// Label selector, such as app=web; use it with a kind and no name.
+    #[arg(short = 'l', long)]
+    selector: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -205,7 +209,7 @@ impl Workload {
             return Err(CommandError::Failed(message));
         }
 
-        let now = rfc3339(::agent::clock::wall());
+        let now = rfc3339(portable::clock::wall());
         let annotations = json!({"kubectl.kubernetes.io/restartedAt": now});
         let patch = json!({"spec": {"template": {"metadata": {"annotations": annotations}}}});
         self.patch(client, "merge-patch", &patch).await?;
@@ -214,22 +218,20 @@ impl Workload {
         Ok(())
     }
 
-    /// Reports what prevents the workload's pods from running, each problem once.
-    async fn report_obstacles(
-        &self,
-        client: &Client,
-        reported: &mut BTreeSet<String>,
-    ) -> Result<(), CommandError> {
-        for pod in pods::selected_by(client, self.object.namespace(), &self.title(), &self.object.0).await? {
-            if let Some(problem) = pods::startup_problem(&pod)
-                && !reported.contains(&problem)
-            {
-                output::warn(&format!("{}: {problem}", pod["metadata"]["name"].as_str().unwrap_or("")));
-                reported.insert(problem);
+    /// Reports what prevents the workload's pods from running, each cause once.
+    async fn report_obstacles(&self, client: &Client, reported: &mut BTreeSet<String>) {
+        let Some(diagnosis) = why::ask(client, self.kind, self.object.namespace(), self.object.name()).await
+        else {
+            return;
+        };
+
+        // A rollback is reported as the outcome.
+        for cause in report::faults(&diagnosis).filter(|cause| cause.reason != api::annotations::ROLLED_BACK)
+        {
+            if reported.insert(cause.message.clone()) {
+                output::warn(&report::one_line(cause));
             }
         }
-
-        Ok(())
     }
 
     /// Watches the workload until the rollout completes or fails. With `through_rollback`, a rollback counts as a part of it.
@@ -243,7 +245,7 @@ impl Workload {
         let mut reported_problems = BTreeSet::new();
         loop {
             let Ok(next) = tokio::time::timeout(STALL_TIMEOUT, lines.next()).await else {
-                self.report_obstacles(client, &mut reported_problems).await?;
+                self.report_obstacles(client, &mut reported_problems).await;
                 continue;
             };
             let Some(event) = next.filter(|event| event["type"] != "ERROR") else {
@@ -260,12 +262,15 @@ impl Workload {
             let rollback = progress::rollback(object);
             let progress = match &rollback {
                 Some(rollback) if rollback.is_pending && through_rollback => {
-                    Progress::Waiting(rollback.message.clone())
+                    Ok(Progress::Waiting(rollback.message.clone()))
                 }
-                _ => progress::of(self.kind.kind, object)?,
+                _ => progress::of(self.kind.kind, object),
             };
+            if progress.is_err() {
+                self.report_obstacles(client, &mut reported_problems).await;
+            }
 
-            match progress {
+            match progress? {
                 Progress::Done(text) => {
                     let is_replaced = object["spec"]["template"] != self.object.0["spec"]["template"];
                     match rollback {
@@ -332,9 +337,11 @@ impl Target {
             }
 
             let objects = match name {
+                Some(_) if self.selector.is_some() => return Err(resources::name_with_selector_error()),
                 Some(name) => vec![client.get(&resources::path(kind, &self.scope.namespace, &name)).await?],
                 None => {
-                    let list = client.get(&kind.path(Some(&self.scope.namespace))).await?;
+                    let path = resources::list_path(kind, &self.scope.namespace, self.selector.as_deref());
+                    let list = client.get(&path).await?;
                     list["items"].as_array().cloned().unwrap_or_default()
                 }
             };

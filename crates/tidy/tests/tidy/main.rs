@@ -1,5 +1,6 @@
 //! Checks the repository's conventions in every file, and lists all violations with file and line.
 
+mod client_only;
 mod cycles;
 mod features;
 mod fields;
@@ -15,17 +16,20 @@ use std::process::Command;
 /// Each crate's directory, and the crates of this workspace that it may depend on.
 const CRATES: &[(&str, &[&str])] = &[
     ("crates/api", &[]),
+    ("crates/portable", &[]),
     ("crates/docker-compat", &["api"]),
     ("crates/custom-resources", &["api"]),
     ("raft-store", &[]),
     ("netfabric", &["api"]),
     ("crates/ingress", &["api"]),
-    ("crates/images", &["api"]),
-    ("crates/runtime", &["images"]),
+    ("crates/images", &["api", "portable"]),
+    ("crates/runtime", &["api", "images"]),
     ("crates/control", &["api", "raft-store"]),
+    ("crates/diagnosis", &["api", "control", "ingress"]),
     (
         "agent",
         &[
+            "portable",
             "api",
             "docker-compat",
             "custom-resources",
@@ -35,10 +39,11 @@ const CRATES: &[(&str, &[&str])] = &[
             "images",
             "runtime",
             "control",
+            "diagnosis",
         ],
     ),
     ("crates/scenario", &["api"]),
-    ("cli", &["api", "agent", "docker-compat", "images", "runtime", "scenario"]),
+    ("cli", &["portable", "api", "agent", "docker-compat", "images", "runtime", "scenario"]),
     ("crates/fuzz", &["api", "raft-store", "ingress", "images", "runtime", "agent", "scenario"]),
     ("crates/tidy", &["api"]),
     (

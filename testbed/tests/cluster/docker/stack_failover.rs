@@ -147,10 +147,18 @@ fn stack_keeps_its_addresses_and_files_through_an_update_and_a_failure() {
     until_app_is_reached(world, address, &sender);
     assert_eq!(exec(world, "app", "cat /app.conf"), "two");
 
-    let explanation = format!("waiting for node {}, which has volume data_rows", victim.name());
+    let explanation = format!("volume data_rows is on node {}, which is not ready", victim.name());
     world.until("the other stack says what it waits for", || {
         sh(world, 0, "skein stack ps data").contains(&explanation)
     });
+
+    let (code, problems) = try_sh(world, 0, "skein why -A");
+    let has_entry =
+        |title: &str| problems.lines().any(|line| line.contains(title) && line.contains(victim.name()));
+    assert!(
+        code == 3 && ["node/", "deployment/data-", "persistentvolumeclaim/"].into_iter().all(has_entry),
+        "{problems}"
+    );
 }
 
 /// The application may run on the second and the third host.

@@ -128,6 +128,9 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
         for path in skein_endpoint_paths("team").into_iter().chain(skein_endpoint_paths("default")) {
             let last = path.rsplit('/').next().unwrap();
             let is_allowed = match last {
+                _ if ["/problems", "/diagnosis/", "/connection/"].iter().any(|part| path.contains(part)) => {
+                    is_get
+                }
                 "usage" | "changes" => is_get,
                 "x" if path.starts_with("/skein/v1/volumes/") => is_get || method == "DELETE",
                 _ if path.starts_with("/skein/v1/volumes/") => is_get || is_post,
@@ -138,6 +141,12 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
 
             match last {
                 "registry" => add(&path, is_get, Needs::Login),
+                "own-images" | "own-repositories" => add(&path, is_get, Needs::Login),
+                _ if path.contains("/own-repositories/") => add(&path, method == "PUT", Needs::Login),
+                _ if path.contains("/usable-images/") => {
+                    add(&path, is_get && last == "team", Needs::NamespaceAdmin)
+                }
+                _ if path.contains("/builds/") => add(&path, false, Needs::HigherRights),
                 _ => add(&path, is_allowed && format!("{path}/").contains("/team/"), Needs::NamespaceAdmin),
             }
         }

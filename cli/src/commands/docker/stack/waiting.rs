@@ -8,10 +8,11 @@ use api::typed::Pod;
 use docker_compat::stack::{Condition, SERVICE, Service};
 
 use super::{DeployedStack, kind_of, pod_counts};
+use crate::commands::CommandError;
 use crate::commands::kubernetes::resources;
 use crate::commands::kubernetes::rollout::progress;
 use crate::commands::kubernetes::rollout::progress::Progress;
-use crate::commands::{CommandError, pods};
+use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the containers must keep running before a stack counts as ready, as in Swarm.
@@ -62,7 +63,8 @@ impl DeployedStack<'_> {
         condition: Condition,
         timeout: Duration,
     ) -> Result<(), CommandError> {
-        let path = resources::path(kind_of(&service.workload)?, self.namespace, service.workload.name());
+        let kind = kind_of(&service.workload)?;
+        let path = resources::path(kind, self.namespace, service.workload.name());
         let goal = match condition {
             Condition::Started | Condition::Replaced => "start",
             Condition::Healthy => "become ready",
@@ -80,10 +82,8 @@ impl DeployedStack<'_> {
                     return Ok(());
                 }
 
-                let problem = service_pods
-                    .iter()
-                    .find_map(|pod| pods::startup_problem(&pod.0))
-                    .map(|why| format!(": {why}"));
+                let problem = self.problem_of(kind, &workload, &service_pods).await;
+                let problem = problem.map(|why| format!(": {}", output::one_line(&why)));
                 if !shown_problems.contains(&problem) {
                     eprintln!("Waiting for {} to {goal}{}", service.name, problem.as_deref().unwrap_or(""));
                     shown_problems.push(problem);

@@ -1,0 +1,212 @@
+//! `skein why`: prints the agent's diagnosis. Other commands ask for theirs through this module too.
+
+pub mod report;
+
+use std::process::ExitCode;
+
+use api::Kind;
+use api::skein_v1::{Diagnosis, Endpoint, Health, Problems, diagnosed_kind};
+use api::typed::Node;
+use clap::{Args, ValueEnum};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::docker::containers::explain_unknown_route;
+use super::kubernetes::{lookup, resources};
+use super::{CommandError, Scope, pods};
+use crate::client::{Client, decode, escape};
+use crate::output;
+
+/// Something is failing or degraded.
+const EXIT_FAULT: u8 = 3;
+/// Something is still starting, or could not be checked.
+const EXIT_UNDECIDED: u8 = 4;
+
+const STALE_WARNING: &str =
+    "the node cannot reach a quorum, so this is based on its last known state: see 'skein cluster status'";
+
+#[derive(Debug, Args)]
+pub struct Why {
+    /// The resource: KIND/NAME, KIND NAME or NAME. Without one, list the problems of the namespace.
+    #[arg(value_name = "RESOURCE")]
+    words: Vec<String>,
+    #[command(flatten)]
+    scope: Scope,
+    /// List the problems of all namespaces and of the nodes.
+    #[arg(short = 'A', long, conflicts_with = "words")]
+    all_namespaces: bool,
+    /// Find what blocks the pod's connections to a Service. For one in another namespace, use SERVICE.NAMESPACE:PORT.
+    #[arg(long, value_name = "SERVICE:PORT", requires = "words", value_parser = Destination::parse)]
+    to: Option<Destination>,
+    /// Output format.
+    #[arg(short, long)]
+    output: Option<Format>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Format {
+    Json,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+struct Destination {
+    service: String,
+    namespace: Option<String>,
+    port: String,
+}
+
+impl Destination {
+    fn parse(text: &str) -> Result<Destination, String> {
+        let invalid = || "expected SERVICE:PORT or SERVICE.NAMESPACE:PORT, such as db:5432".to_string();
+        let (host, port) = text.split_once(':').ok_or_else(invalid)?;
+
+        let labels: Vec<&str> = host.trim_end_matches('.').split('.').collect();
+        let (service, namespace) = match labels[..] {
+            [service] => (service, None),
+            [service, namespace] | [service, namespace, "svc", ..] => (service, Some(namespace)),
+            _ => return Err(invalid()),
+        };
+
+        let is_word =
+            |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+        if !is_word(service) || !is_word(port) || !namespace.is_none_or(is_word) {
+            return Err(invalid());
+        }
+        Ok(Destination { service: service.into(), namespace: namespace.map(String::from), port: port.into() })
+    }
+
+    fn query(&self, own_namespace: &str) -> String {
+        let namespace = self.namespace.as_deref().unwrap_or(own_namespace);
+        format!("service={}&namespace={}&port={}", self.service, escape(namespace), self.port)
+    }
+}
+
+impl Why {
+    pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
+        let health = match &self.to {
+            Some(destination) => self.show(self.connection(client, destination).await?),
+            None if self.words.is_empty() => self.list(client).await?,
+            None => self.show(self.object(client).await?),
+        };
+
+        Ok(match health {
+            Health::Healthy => ExitCode::SUCCESS,
+            Health::Degraded | Health::Failing => ExitCode::from(EXIT_FAULT),
+            Health::Progressing | Health::Unknown => ExitCode::from(EXIT_UNDECIDED),
+        })
+    }
+
+    async fn object(&self, client: &Client) -> Result<Diagnosis, CommandError> {
+        let namespace = &self.scope.namespace;
+        let targets = lookup::resolve(client, namespace, &self.words, is_diagnosed).await?;
+        let [(kind, Some(name))] = &targets[..] else {
+            return Err(CommandError::Failed(
+                "specify one object as KIND/NAME, or none to list the problems of the namespace".into(),
+            ));
+        };
+
+        let endpoint = endpoint(kind, namespace, name).ok_or_else(|| {
+            CommandError::Failed(format!(
+                "{} cannot be diagnosed: only workloads, pods, Services, Ingresses, routes, claims and nodes can. \
+                 See 'skein describe {}'",
+                kind.plural,
+                resources::title(kind, name)
+            ))
+        })?;
+        fetch(client, &endpoint.path()).await
+    }
+
+    async fn connection(
+        &self,
+        client: &Client,
+        destination: &Destination,
+    ) -> Result<Diagnosis, CommandError> {
+        let namespace = &self.scope.namespace;
+        let word = match &self.words[..] {
+            [word] => word.clone(),
+            [kind, name] => format!("{kind}/{name}"),
+            _ => return Err(CommandError::Failed("with --to, specify one pod or workload".into())),
+        };
+
+        let pod = pods::resolve_name(client, namespace, &word).await?;
+        let path = Endpoint::DiagnoseConnection(namespace, &pod).with_query(&destination.query(namespace));
+        fetch(client, &path).await
+    }
+
+    fn show(&self, diagnosis: Diagnosis) -> Health {
+        self.print(&diagnosis, diagnosis.is_stale, || report::full(&diagnosis));
+        diagnosis.health
+    }
+
+    async fn list(&self, client: &Client) -> Result<Health, CommandError> {
+        let namespace = (!self.all_namespaces).then_some(self.scope.namespace.as_str());
+        let endpoint = namespace.map_or(Endpoint::AllProblems, Endpoint::Problems);
+
+        let list: Problems = fetch(client, &endpoint.path()).await?;
+        self.print(&list, list.is_stale, || report::list(&list, namespace));
+
+        // The worst is first.
+        Ok(list.problems.first().map_or(Health::Healthy, |problem| problem.health))
+    }
+
+    fn print(&self, response: &impl Serialize, is_stale: bool, text: impl FnOnce() -> String) {
+        if is_stale {
+            output::warn(STALE_WARNING);
+        }
+
+        match self.output {
+            Some(Format::Json) => output::raw(&output::json(&serde_json::json!(response))),
+            None => output::print(&text()),
+        }
+    }
+}
+
+async fn fetch<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, CommandError> {
+    client.fetch(path).await.map_err(explain_unknown_route)
+}
+
+fn is_diagnosed(kind: &Kind) -> bool {
+    endpoint(kind, "", "").is_some()
+}
+
+fn endpoint<'a>(kind: &Kind, namespace: &'a str, name: &'a str) -> Option<Endpoint<'a>> {
+    if kind.id() == Node::ID {
+        return Some(Endpoint::DiagnoseNode(name));
+    }
+
+    let known = diagnosed_kind(kind.plural).filter(|known| known.id() == kind.id())?;
+    Some(Endpoint::Diagnose(namespace, known.plural, name))
+}
+
+/// The diagnosis for a command that can do without it. `None` for other kinds, from an older agent, or on an error.
+pub async fn ask(client: &Client, kind: &Kind, namespace: &str, name: &str) -> Option<Diagnosis> {
+    let response = client.poll(&endpoint(kind, namespace, name)?.path()).await.ok()?;
+    decode(response).ok()
+}
+
+/// Prints a warning for each fault of an object.
+pub async fn warn_of_faults(client: &Client, kind: &Kind, namespace: &str, name: &str) {
+    let Some(diagnosis) = ask(client, kind, namespace, name).await else { return };
+
+    for cause in report::faults(&diagnosis) {
+        output::warn(&report::one_line(cause));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn destination_is_a_service_with_a_port() {
+        let query = |text| Destination::parse(text).map(|destination| destination.query("own"));
+
+        assert_eq!(query("db:5432").unwrap(), "service=db&namespace=own&port=5432");
+        assert_eq!(query("db.shop:sql").unwrap(), "service=db&namespace=shop&port=sql");
+        assert_eq!(query("db.shop.svc.cluster.local:80"), query("db.shop:80"));
+
+        for text in ["db", "db:", ":80", "10.43.0.1:80", "a&b:80", "db..svc:80", "http://db:80"] {
+            assert!(query(text).unwrap_err().starts_with("expected SERVICE:PORT"), "{text}");
+        }
+    }
+}

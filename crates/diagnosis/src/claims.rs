@@ -1,0 +1,216 @@
+//! Follows a PersistentVolumeClaim to its class, its volume and the nodes that have the data.
+
+use api::containers::names::display_name;
+use api::replication::{self, Record, Status};
+use api::skein_v1::Health;
+use api::typed::{ClaimPhase, Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
+use api::{Object, tmpfs};
+use control::class::{self, Class};
+use control::directory;
+use control::health::Health as NodeHealth;
+
+use crate::finding::{Cause, Finding, link, listed, missing_link};
+use crate::nodes;
+use crate::reader::{Reader, Unreadable};
+
+const WAITS_FOR_POD: &str = "Pending until a pod uses it";
+const RECREATE: &str = "A claim's class cannot be changed: delete the claim and create it again";
+
+pub fn examine(reader: &Reader<'_>, claim: &Object) -> Finding {
+    let volume_name = PersistentVolumeClaim::of(claim).spec().volume_name();
+
+    match PersistentVolumeClaim::of(claim).status().phase() {
+        _ if claim.is_deleting() => {
+            let message = format!("Claim {} is being deleted, once no pod uses it", claim.name());
+            Finding::new("Terminating", [Cause::progressing("ClaimTerminating", &message)])
+        }
+        ClaimPhase::Bound => Finding::new("Bound", bound_causes(reader, claim, volume_name)),
+        ClaimPhase::Lost => {
+            let message = format!("Claim {} has lost its PersistentVolume {volume_name}", claim.name());
+            let cause = Cause::failing("ClaimLost", &message).remedy(
+                "Delete the claim and create it again, and restore its data with 'skein volume restore'",
+            );
+            Finding::new("Lost", [cause])
+        }
+        _ if !volume_name.is_empty() => {
+            Finding::new("Pending", [requested_volume(reader, claim, volume_name)])
+        }
+        _ => unbound(reader, claim),
+    }
+}
+
+fn requested_volume(reader: &Reader<'_>, claim: &Object, name: &str) -> Cause {
+    let request = format!("Claim {} requests the PersistentVolume {name}", claim.name());
+
+    match reader.get(PersistentVolume::KIND, "", name) {
+        Ok(volume) => {
+            Cause::failing("VolumeMismatch", &format!("{request}, which is taken or does not match"))
+                .remedy("Compare their class, size and access modes, and the volume's claimRef")
+                .via(link(
+                    PersistentVolume::KIND,
+                    &volume,
+                    PersistentVolume::of(&volume).status().phase().as_str(),
+                ))
+        }
+        Err(Unreadable::Missing) => {
+            Cause::failing("MissingVolume", &format!("{request}, which does not exist"))
+                .remedy("Create the volume, or recreate the claim without a volumeName")
+                .via(missing_link(PersistentVolume::KIND, "", name))
+        }
+        Err(Unreadable::Forbidden) => {
+            Cause::failing("ClaimNotBound", &format!("{request}, and is not bound to it"))
+                .remedy("Ask an administrator whether the volume exists and matches")
+                .continued_by(&Cause::forbidden(PersistentVolume::KIND, "", name))
+        }
+    }
+}
+
+fn unbound(reader: &Reader<'_>, claim: &Object) -> Finding {
+    let failure = |reason, detail: &str| {
+        Cause::failing(reason, &format!("Claim {} gets no volume: {detail}", claim.name()))
+    };
+    if let Some(detail) = control::provisioning_error(claim) {
+        return Finding::new("Pending", [failure("ProvisioningFailed", detail)]);
+    }
+
+    let name = class::name_of(claim).unwrap_or("");
+    let stored_class =
+        if name.is_empty() { Err(Unreadable::Missing) } else { reader.get(StorageClass::KIND, "", name) };
+    if stored_class == Err(Unreadable::Forbidden) {
+        return unbound_by_events(reader, claim, name);
+    }
+
+    let class = Class { name, object: stored_class.as_deref().ok().map(StorageClass::of) };
+    let cause = match class.provisioning_error(claim) {
+        // Such a class can have volumes that an administrator has created.
+        _ if class.waits_for_consumer()
+            && (class.provisioning_error(claim).is_none() || has_volumes(reader, name)) =>
+        {
+            return Finding::healthy(WAITS_FOR_POD);
+        }
+        None => Cause::progressing("Provisioning", &format!("Claim {} is being bound", claim.name())),
+        Some(error) if class.object.is_none() && !name.is_empty() => {
+            let classes = reader.list(StorageClass::KIND, "").unwrap_or_default();
+            let names = listed(classes.iter().map(Object::name));
+
+            failure("MissingStorageClass", &error.message)
+                .remedy(&format!("{RECREATE} with one of these: {names}"))
+                .via(missing_link(StorageClass::KIND, "", name))
+        }
+        Some(error) => failure("ProvisioningFailed", &error.message)
+            .remedy(&format!("Create a matching PersistentVolume, or use another class. {RECREATE}")),
+    };
+
+    Finding::new("Pending", [cause])
+}
+
+/// Whether a volume of this class exists, or the caller cannot tell.
+fn has_volumes(reader: &Reader<'_>, class_name: &str) -> bool {
+    let volumes = reader.list(PersistentVolume::KIND, "");
+    volumes.is_none_or(|volumes| volumes.iter().any(|volume| class::name_of(volume) == Some(class_name)))
+}
+
+/// For a caller who may not read the class. The controller reports its decision once, and that event expires.
+fn unbound_by_events(reader: &Reader<'_>, claim: &Object, class_name: &str) -> Finding {
+    let end = Cause::forbidden(StorageClass::KIND, "", class_name);
+
+    match reader.events(claim).first() {
+        Some(event) if event.reason == "WaitForFirstConsumer" => Finding::healthy(WAITS_FOR_POD),
+        Some(event) if event.is_warning || event.reason == "ExternalProvisioning" => {
+            let message = format!("Claim {} gets no volume: {}", claim.name(), event.message);
+            let cause = Cause::failing("ProvisioningFailed", &message)
+                .remedy(&format!("Ask an administrator for the available classes. {RECREATE}"));
+            Finding::new("Pending", [cause.continued_by(&end)])
+        }
+        _ => Finding::new("Pending", [end]),
+    }
+}
+
+fn bound_causes(reader: &Reader<'_>, claim: &Object, volume_name: &str) -> Vec<Cause> {
+    let mut causes = Vec::new();
+    if let Some(error) = replication::resize_error(claim) {
+        causes.push(Cause::degraded(
+            "VolumeResizeFailed",
+            &format!("Claim {} cannot grow: {error}", claim.name()),
+        ));
+    }
+
+    match reader.get(PersistentVolume::KIND, "", volume_name) {
+        Ok(volume) => {
+            let cause = match Record::of(&volume) {
+                Some(record) => replication_cause(reader, claim, &record),
+                None => data_node_cause(reader, claim, &volume),
+            };
+            causes.extend(cause.map(|cause| cause.via(link(PersistentVolume::KIND, &volume, "Bound"))));
+        }
+        Err(Unreadable::Forbidden) => causes.push(Cause::forbidden(PersistentVolume::KIND, "", volume_name)),
+        // The claim is about to be marked as lost.
+        Err(Unreadable::Missing) => {}
+    }
+
+    causes
+}
+
+/// Why the only node that has a volume's data cannot serve it.
+fn data_node_cause(reader: &Reader<'_>, claim: &Object, volume: &Object) -> Option<Cause> {
+    if tmpfs::is_provisioned(volume) {
+        return None;
+    }
+
+    let name = directory::volume_node(volume)?;
+    let location = format!("The data of volume {} is on node {name}", display_name(&claim.0));
+    let unavailable =
+        |state: &str| Cause::failing("VolumeOnUnavailableNode", &format!("{location}, which {state}"));
+    let remedy = format!(
+        "Its pods start when {name} is back. If the node is lost, restore the volume elsewhere with 'skein volume \
+         restore', or delete the claim and its data"
+    );
+
+    match reader.get(Node::KIND, "", name) {
+        Ok(node) => {
+            let cause =
+                unavailable("is not ready").remedy(&remedy).continued_by(&nodes::traced_outage(&node)?);
+            // The containers of a node that is not dead keep running.
+            Some(if NodeHealth::of(&node) == NodeHealth::Dead { cause } else { cause.at_most_degraded() })
+        }
+        Err(Unreadable::Missing) => {
+            Some(unavailable("is not in the cluster").remedy(&remedy).via(missing_link(Node::KIND, "", name)))
+        }
+        Err(Unreadable::Forbidden) => Some(Cause::forbidden(Node::KIND, "", name)),
+    }
+}
+
+fn replication_cause(reader: &Reader<'_>, claim: &Object, record: &Record) -> Option<Cause> {
+    let volume = display_name(&claim.0);
+    let is_down = |name: &str| match reader.get(Node::KIND, "", name) {
+        Ok(node) => NodeHealth::of(&node) == NodeHealth::Dead,
+        Err(error) => error == Unreadable::Missing,
+    };
+
+    let (health, reason, state) = match Status::of(record, is_down) {
+        Status::Healthy | Status::Deleting => return None,
+        Status::Creating => (Health::Progressing, "VolumeCreating", "is being created".into()),
+        Status::Syncing(percent) => {
+            (Health::Progressing, "VolumeSyncing", format!("is being copied to a second node, at {percent}%"))
+        }
+        Status::Degraded => (Health::Degraded, "VolumeDegraded", "has only one good copy".into()),
+        Status::Waiting(node) => {
+            let state = format!("waits for its copy on node {node}, which may have the newest data");
+            (Health::Failing, "VolumeOnUnavailableNode", state)
+        }
+    };
+
+    let details: String = record.problems().iter().map(|problem| format!("; {problem}")).collect();
+    let cause = Cause::new(health, reason, &format!("Replicated volume {volume} {state}{details}"));
+    if !health.is_fault() {
+        return Some(cause);
+    }
+
+    let cause = cause.remedy("Bring its nodes back. 'skein volume ls' shows the state of both copies");
+    let mut nodes =
+        record.replicas().into_iter().filter_map(|replica| reader.get(Node::KIND, "", &replica.node).ok());
+    Some(match nodes.find_map(|node| nodes::traced_outage(&node)) {
+        Some(outage) => cause.continued_by(&outage),
+        None => cause,
+    })
+}

@@ -1,0 +1,227 @@
+//! Finds what keeps a pod from connecting to a Service: its network, a NetworkPolicy, or the Service's own problem.
+
+use std::net::Ipv4Addr;
+
+use api::Object;
+use api::skein_v1::Health;
+use api::typed::{DnsPolicy, Network, NetworkPolicy, Pod, Protocol, Service, ServicePort};
+
+use crate::finding::{Cause, Finding, link, listed, named_link, softened, summed, worst};
+use crate::pods;
+use crate::reader::{Reader, Unreadable};
+use crate::services::{self, PortState, Target};
+use crate::source::{Direction, Peer, Port};
+
+/// The most endpoints for which the policies are checked.
+const MAX_CHECKED_ENDPOINTS: usize = 20;
+const DNS_PORT: Port<'static> = Port { protocol: Protocol::UDP, number: 53 };
+
+/// A port of a Service.
+#[derive(Debug, Clone)]
+pub struct Destination {
+    pub namespace: String,
+    pub service: String,
+    /// A name or a number.
+    pub port: String,
+}
+
+pub fn examine(reader: &Reader<'_>, pod: &Object, destination: &Destination) -> Finding {
+    let causes = causes(reader, pod, destination);
+    let verdict = match worst(&causes).map(Cause::health) {
+        None => "nothing blocks its connections to",
+        Some(Health::Failing) => "it cannot connect to",
+        Some(_) => "it may be unable to connect to",
+    };
+
+    Finding::new(format!("{verdict} {}:{}", destination.service, destination.port), causes)
+}
+
+fn causes(reader: &Reader<'_>, pod: &Object, destination: &Destination) -> Vec<Cause> {
+    let fields = Pod::of(pod);
+    if fields.status().pod_ip().is_empty() || fields.has_ended() {
+        let mut causes = pods::examine(reader, pod).causes;
+        if causes.is_empty() {
+            causes.push(Cause::failing("PodNotRunning", "The pod is not running, or is in no network"));
+        }
+        return causes;
+    }
+
+    let mut causes = Vec::from_iter(dns_blockage(reader, pod));
+    match services::find(reader, &destination.namespace, &destination.service) {
+        Ok(service) => causes.extend(service_causes(reader, pod, &service, &destination.port)),
+        Err(cause) => causes.push(*cause),
+    }
+
+    causes
+}
+
+fn dns_blockage(reader: &Reader<'_>, pod: &Object) -> Option<Cause> {
+    if matches!(Pod::of(pod).spec().dns_policy(), DnsPolicy::Default | DnsPolicy::None) {
+        return None;
+    }
+
+    let policies = reader.blocking_policies(pod, Direction::Egress, Peer::Dns, DNS_PORT)?;
+    let first = policies.first()?;
+    let message = format!(
+        "The pod cannot resolve names, because these NetworkPolicies limit its egress: {}",
+        listed(&policies)
+    );
+
+    Some(
+        Cause::failing("DnsBlockedByPolicy", &message)
+            .remedy("Allow egress to UDP and TCP port 53 of the pods in namespace kube-system with the label k8s-app=kube-dns")
+            .via(named_link(NetworkPolicy::KIND, pod.namespace(), first, "has no rule for DNS")),
+    )
+}
+
+fn service_causes(reader: &Reader<'_>, pod: &Object, service: &Object, wanted_port: &str) -> Vec<Cause> {
+    let alias = Service::of(service).spec().external_name();
+    if !alias.is_empty() {
+        let message = format!("Service {} is an alias of {alias}, which is not followed", service.name());
+        return vec![Cause::new(Health::Unknown, "ExternalName", &message).via(link(
+            Service::KIND,
+            service,
+            "ExternalName",
+        ))];
+    }
+
+    // Of two ports with one number, TCP is meant.
+    let ports = services::ports_named(service, wanted_port);
+    let Some(port) = ports.into_iter().min_by_key(|port| services::protocol(*port) != Protocol::TCP) else {
+        return vec![services::missing_port(service, wanted_port)];
+    };
+
+    let state = services::port_state(reader, service, port);
+    let mut causes = match network_blockage(reader, pod, service, &state) {
+        Some(cause) => vec![cause],
+        None => policy_blockages(reader, pod, service, port, &state),
+    };
+    causes.extend(state.causes.iter().cloned());
+
+    Finding::new(state.summary(), causes).traced(Service::KIND, service)
+}
+
+fn network_blockage(reader: &Reader<'_>, pod: &Object, service: &Object, state: &PortState) -> Option<Cause> {
+    let addresses: Vec<Ipv4Addr> =
+        state.ready.iter().filter_map(|target| target.address.parse().ok()).collect();
+    let separation = reader.separation(pod, service, &addresses)?;
+    let own = &separation.pod_network;
+    let other = &separation.service_network;
+
+    let message = format!(
+        "The pod is in network {own} and Service {} in network {other}, and networks are isolated",
+        service.name()
+    );
+    let remedy = format!(
+        "Recreate the pod with the annotation {}={other}, or publish the Service with a NodePort or an Ingress",
+        api::network::NETWORK
+    );
+    let mut network = named_link(Network::KIND, "", other, &format!("is closed to network {own}"));
+    network.readable = reader.get(Network::KIND, "", other).is_ok();
+
+    Some(Cause::failing("DifferentNetworks", &message).remedy(&remedy).via(network))
+}
+
+fn policy_blockages(
+    reader: &Reader<'_>,
+    pod: &Object,
+    service: &Object,
+    port: ServicePort<'_>,
+    state: &PortState,
+) -> Vec<Cause> {
+    let mut causes = Vec::new();
+    let mut is_any_open = false;
+
+    for target in state.ready.iter().take(MAX_CHECKED_ENDPOINTS) {
+        let port = Port { protocol: services::protocol(port), number: target.port };
+        let blockages = endpoint_blockages(reader, pod, service.namespace(), target, port);
+
+        is_any_open |= blockages.is_empty();
+        causes.extend(blockages);
+    }
+
+    softened(summed(causes), is_any_open)
+}
+
+/// The policies on both sides of a connection to one endpoint, which is in `namespace`.
+fn endpoint_blockages(
+    reader: &Reader<'_>,
+    client: &Object,
+    namespace: &str,
+    target: &Target,
+    port: Port<'_>,
+) -> Vec<Cause> {
+    let port_text = format!("{} port {}", port.protocol.as_str(), port.number);
+    if target.pod.is_empty() {
+        let Ok(address) = target.address.parse() else { return Vec::new() };
+        return Vec::from_iter(egress_blockage(
+            reader,
+            client,
+            Peer::Address(address),
+            port,
+            &format!("{port_text} of {address}"),
+        ));
+    }
+
+    let server = match reader.get(Pod::KIND, namespace, &target.pod) {
+        Ok(server) => server,
+        Err(Unreadable::Missing) => return Vec::new(),
+        Err(Unreadable::Forbidden) => return vec![Cause::forbidden(Pod::KIND, namespace, "")],
+    };
+
+    let goal = format!("{port_text} of the Service's pods");
+    let egress = egress_blockage(reader, client, Peer::Pod(&server), port, &goal);
+    let ingress = ingress_blockage(reader, client, &server, port, &goal);
+
+    let server_link = link(Pod::KIND, &server, &pods::state(&server));
+    egress.into_iter().chain(ingress).map(|cause| cause.via(server_link.clone())).collect()
+}
+
+fn egress_blockage(
+    reader: &Reader<'_>,
+    client: &Object,
+    server: Peer<'_>,
+    port: Port<'_>,
+    goal: &str,
+) -> Option<Cause> {
+    let namespace = client.namespace();
+    let Some(policies) = reader.blocking_policies(client, Direction::Egress, server, port) else {
+        return Some(Cause::forbidden(NetworkPolicy::KIND, namespace, ""));
+    };
+
+    let first = policies.first()?;
+    let message = format!(
+        "The pod may not connect to {goal}, because these NetworkPolicies limit its egress: {}",
+        listed(&policies)
+    );
+    Some(
+        Cause::failing("EgressBlockedByPolicy", &message)
+            .remedy(&format!("Add an egress rule for {goal}. A rule names the pods' port, not the Service's"))
+            .via(named_link(NetworkPolicy::KIND, namespace, first, "has no egress rule for it")),
+    )
+}
+
+fn ingress_blockage(
+    reader: &Reader<'_>,
+    client: &Object,
+    server: &Object,
+    port: Port<'_>,
+    goal: &str,
+) -> Option<Cause> {
+    let namespace = server.namespace();
+    let Some(policies) = reader.blocking_policies(server, Direction::Ingress, Peer::Pod(client), port) else {
+        return Some(Cause::forbidden(NetworkPolicy::KIND, namespace, ""));
+    };
+
+    let first = policies.first()?;
+    let message = format!(
+        "The pod may not connect to {goal}, which these NetworkPolicies isolate: {}",
+        listed(&policies)
+    );
+    let origin = if client.namespace() == namespace { "a podSelector" } else { "a namespaceSelector" };
+    Some(
+        Cause::failing("IngressBlockedByPolicy", &message)
+            .remedy(&format!("Add an ingress rule with {origin} that matches the pod. A rule names the pods' port, not the Service's"))
+            .via(named_link(NetworkPolicy::KIND, namespace, first, "has no ingress rule for it")),
+    )
+}

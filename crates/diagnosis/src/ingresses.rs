@@ -1,0 +1,205 @@
+//! Finds whether an Ingress is served, and what the proxy makes of its rules.
+
+use std::collections::BTreeMap;
+
+use api::ingress::{self as rules, NGINX_PREFIX};
+use api::typed::{Ingress, IngressBackend, IngressClass, Node, Secret};
+use api::{Kind, Object};
+use control::ingress_hosts;
+use control::ingresses::SERVED;
+use ingress::Routes;
+use serde_json::{Value, json};
+
+use crate::finding::{Cause, Finding, missing_link};
+use crate::nodes;
+use crate::paths::{self, Path};
+use crate::reader::Reader;
+
+/// How long a controller may take to serve a new Ingress.
+const SERVING_DELAY_SECONDS: i64 = 30;
+
+pub fn examine(reader: &Reader<'_>, ingress: &Object) -> Finding {
+    let is_proxied = is_proxied(ingress);
+    let causes = if is_proxied {
+        [rule_causes(reader, ingress), certificate_causes(reader, ingress)].concat()
+    } else {
+        Vec::from_iter(unserved_cause(reader, ingress))
+    };
+
+    paths::examine(reader, &paths_of(ingress), causes, is_proxied)
+}
+
+/// The controller's mark tells this also to a caller who may not read IngressClasses.
+fn is_proxied(ingress: &Object) -> bool {
+    ingress.annotation(SERVED).is_some()
+}
+
+fn paths_of(ingress: &Object) -> Vec<Path<'_>> {
+    let spec = Ingress::of(ingress).spec();
+    let mut backends: Vec<(String, IngressBackend<'_>)> = Vec::new();
+
+    for rule in spec.rules() {
+        let host = if rule.host().is_empty() { "*" } else { rule.host() };
+        backends.extend(rule.http().paths().map(|path| (format!("{host}{}", path.path()), path.backend())));
+    }
+    backends.push(("(default)".into(), spec.default_backend()));
+
+    let services = backends.into_iter().filter(|(_, backend)| backend.service().exists());
+    let paths = services.map(|(route, backend)| {
+        let port = backend.service().port();
+        let port = if port.name().is_empty() { port.number().to_string() } else { port.name().into() };
+        Path { route, namespace: ingress.namespace(), service: backend.service().name(), port }
+    });
+
+    paths.collect()
+}
+
+/// Why the proxy does not serve an Ingress. `None` if another controller may.
+fn unserved_cause(reader: &Reader<'_>, ingress: &Object) -> Option<Cause> {
+    if let Some(message) = ingress_hosts::withheld_message(ingress) {
+        return Some(Cause::failing("IngressWithheld", &message));
+    }
+
+    let Some(classes) = reader.list(IngressClass::KIND, "") else {
+        return unserved_by_events(reader, ingress);
+    };
+    if let Some(message) = rules::unknown_class(ingress, classes.iter()) {
+        let (problem, remedy) = message.split_once(": ").unwrap_or((&message, ""));
+        let link = missing_link(IngressClass::KIND, "", rules::class(ingress));
+        return Some(Cause::failing("MissingIngressClass", problem).remedy(remedy).via(link));
+    }
+    if !rules::is_ours(ingress, classes.iter()) {
+        return None;
+    }
+    if is_new(reader, ingress) {
+        return Some(Cause::progressing("AddressPending", "The Ingress has no address yet"));
+    }
+
+    let cause = Cause::failing("ProxyNotListening", "No node's Ingress proxy is listening")
+        .remedy("Free the ports 80 and 443 on a node: see 'skein doctor'");
+    let all_nodes = reader.list(Node::KIND, "").unwrap_or_default();
+    let node_cause = all_nodes.iter().find_map(|node| nodes::examine(node).traced(Node::KIND, node).pop());
+
+    Some(match node_cause {
+        Some(node_cause) => cause.continued_by(&node_cause),
+        None => cause,
+    })
+}
+
+fn is_new(reader: &Reader<'_>, ingress: &Object) -> bool {
+    reader.is_within(SERVING_DELAY_SECONDS, ingress.meta().creation_timestamp().timestamp())
+}
+
+/// For a caller who may not read IngressClasses.
+fn unserved_by_events(reader: &Reader<'_>, ingress: &Object) -> Option<Cause> {
+    if !Ingress::of(ingress).status().load_balancer().ingress().is_empty() {
+        return None;
+    }
+
+    let end = Cause::forbidden(IngressClass::KIND, "", rules::class(ingress));
+    let reported = reader.events(ingress).into_iter().find_map(|event| match event.reason.as_str() {
+        "UnknownClass" => Some(Cause::failing("MissingIngressClass", &event.message)),
+        "PortTaken" => Some(Cause::failing("ProxyNotListening", &event.message)),
+        _ => None,
+    });
+
+    Some(match reported {
+        Some(cause) => cause.continued_by(&end),
+        None if is_new(reader, ingress) => {
+            Cause::progressing("AddressPending", "The Ingress has no address yet")
+        }
+        None => end,
+    })
+}
+
+/// The messages of the proxy's compiler, by the name of the Ingress.
+struct RuleProblems(BTreeMap<String, Vec<String>>);
+
+fn rule_causes(reader: &Reader<'_>, ingress: &Object) -> Vec<Cause> {
+    let namespace = ingress.namespace();
+    let problems = match reader.list(Ingress::KIND, namespace) {
+        Some(all) => {
+            let compiled = reader.memo(namespace.into(), || compile(reader, &all));
+            compiled.0.get(ingress.name()).cloned().unwrap_or_default()
+        }
+        None => ingress::ingresses::problems_of(ingress.clone()),
+    };
+
+    let causes = problems.iter().map(|problem| {
+        let cause =
+            Cause::failing("InvalidIngress", problem).remedy("Correct the Ingress's rules or annotations");
+        // The compiler has only text for its findings, and begins so if no path is served.
+        if problem.starts_with("The Ingress returns 503") { cause } else { cause.at_most_degraded() }
+    });
+    causes.collect()
+}
+
+/// Compiles the Ingresses of one namespace as the proxy does, but with a placeholder for each Secret and ConfigMap.
+fn compile(reader: &Reader<'_>, ingresses: &[Object]) -> RuleProblems {
+    let mut served: Vec<Object> = ingresses.iter().filter(|ingress| is_proxied(ingress)).cloned().collect();
+    served.sort_by_cached_key(|ingress| {
+        (
+            rules::is_canary(ingress),
+            ingress.meta().creation_timestamp().timestamp(),
+            ingress.name().to_string(),
+        )
+    });
+
+    let mut lookup = |kind: &Kind, namespace: &str, name: &str| {
+        if reader.is_missing(kind, namespace, name) {
+            return Err(format!("{} {name} not found in namespace {namespace}", kind.kind));
+        }
+        Ok(Object(if kind == Secret::KIND { json!({"data": {"auth": ""}}) } else { json!({}) }))
+    };
+
+    let mut routes = Routes::default();
+    let mut problems = BTreeMap::new();
+    for mut ingress in served {
+        // A placeholder is neither a certificate nor a map of users.
+        ingress.set(&["spec", "tls"], Value::Null);
+        ingress.set_annotation(&format!("{NGINX_PREFIX}auth-secret-type"), "");
+
+        problems
+            .insert(ingress.name().to_string(), ingress::ingresses::add(&mut routes, &ingress, &mut lookup));
+    }
+
+    RuleProblems(problems)
+}
+
+fn certificate_causes(reader: &Reader<'_>, ingress: &Object) -> Vec<Cause> {
+    let namespace = ingress.namespace();
+    let names = Ingress::of(ingress).spec().tls().map(|entry| entry.secret_name());
+    let missing = names.filter(|name| !name.is_empty() && reader.is_missing(Secret::KIND, namespace, name));
+
+    let causes = missing.map(|name| {
+        let cause = match rules::issuer(ingress) {
+            Some((_, issuer)) => issuance_cause(reader, ingress, issuer),
+            None => Cause::degraded(
+                "MissingCertificate",
+                &format!("The Ingress has no certificate: Secret {name} does not exist"),
+            )
+            .remedy(&format!(
+                "Create it with 'skein create secret tls {name} -n {namespace}', or name an issuer"
+            )),
+        };
+        cause.via(missing_link(Secret::KIND, namespace, name))
+    });
+    causes.collect()
+}
+
+fn issuance_cause(reader: &Reader<'_>, ingress: &Object, issuer: &str) -> Cause {
+    let mut events = reader.events(ingress).into_iter();
+
+    match events
+        .find(|event| matches!(event.reason.as_str(), "OrderFailed" | "IssueFailed" | "SelfCheckFailed"))
+    {
+        Some(event) => Cause::degraded(
+            "CertificateNotIssued",
+            &format!("The Ingress has no certificate: {}", event.message),
+        ),
+        None => Cause::progressing(
+            "CertificatePending",
+            &format!("The issuer {issuer} has not issued the certificate yet"),
+        ),
+    }
+}

@@ -1,0 +1,85 @@
+//! Explains a node by its conditions.
+
+use api::Object;
+use api::typed::ConditionStatus::{False, True, Unknown};
+use api::typed::Node;
+use control::health::Health;
+
+use crate::finding::{Cause, Finding, link};
+use crate::reader::condition;
+
+/// The conditions that report a problem when they are true, each with its remedy.
+const PROBLEMS: [(&str, &str); 5] = [
+    ("DiskPressure", "Free disk space on the node, for example with 'skein system prune'"),
+    ("ClockSuspect", "Set the node's clock, and turn on NTP"),
+    ("NetworkBlocked", "Run 'skein doctor', which prints the command that allows the traffic"),
+    ("PeersUnreachable", "Repair the route or the firewall between the nodes: see 'skein doctor'"),
+    ("NetworkUnavailable", "See 'skein net check'"),
+];
+
+pub fn examine(node: &Object) -> Finding {
+    let name = node.name();
+    let mut causes = Vec::from_iter(outage(node));
+
+    // The other conditions of a node that is down are outdated.
+    if !Health::of(node).is_down() {
+        for (problem, remedy) in PROBLEMS {
+            if let Some(entry) = condition(node, problem, True) {
+                let message = format!("Node {name} reports {problem}: {}", entry.message());
+                causes.push(Cause::degraded(problem, &message).remedy(remedy));
+            }
+        }
+
+        if let Some(entry) = condition(node, api::ingress::READY, False)
+            && entry.reason() == "PortTaken"
+        {
+            let message = format!("Node {name} serves no Ingresses: {}", entry.message());
+            causes.push(
+                Cause::degraded("IngressPortTaken", &message).remedy("Stop the program that has the port"),
+            );
+        }
+    }
+
+    Finding::new(state(node), causes)
+}
+
+fn state(node: &Object) -> String {
+    let readiness = if condition(node, "Ready", True).is_some() { "Ready" } else { "NotReady" };
+    let cordon = if Node::of(node).spec().unschedulable() { ", cordoned" } else { "" };
+
+    format!("{readiness}{cordon}")
+}
+
+/// Why a node is not ready.
+fn outage(node: &Object) -> Option<Cause> {
+    let name = node.name();
+    if condition(node, "Ready", True).is_some() {
+        return None;
+    }
+
+    let Some(ready) = condition(node, "Ready", False).or(condition(node, "Ready", Unknown)) else {
+        return Some(Cause::progressing(
+            "NodeStarting",
+            &format!("Node {name} has not reported its state yet"),
+        ));
+    };
+
+    let (reason, remedy) = match Health::of(node) {
+        Health::Dead => (
+            "NodeDown",
+            format!(
+                "Start the node, or repair its network. If it is gone for good, run 'skein node rm {name}'"
+            ),
+        ),
+        Health::AgentDown => ("AgentDown", format!("Start the agent on {name}: 'systemctl start skein'")),
+        _ if api::fitness::Cause::of(node).is_some() => ("NodeUnfit", "Run 'skein doctor'".into()),
+        _ => ("NodeNotReady", format!("Check 'systemctl status skein' on {name}")),
+    };
+
+    Some(Cause::failing(reason, &format!("Node {name} is not ready: {}", ready.message())).remedy(&remedy))
+}
+
+/// Why a node is not ready, for the chain of an object that depends on it.
+pub fn traced_outage(node: &Object) -> Option<Cause> {
+    Some(outage(node)?.via(link(Node::KIND, node, &state(node))))
+}

@@ -1,0 +1,243 @@
+//! Finds why a pod is not ready: its node, its volumes, the scheduler or its containers.
+
+mod configuration;
+mod containers;
+mod scheduling;
+
+use std::collections::BTreeMap;
+
+use api::Object;
+use api::skein_v1::Health;
+use api::typed::ConditionStatus::{False, True};
+use api::typed::{Node, PersistentVolumeClaim, Pod, PodPhase};
+use control::directory::claim_name;
+
+use crate::finding::{Cause, Finding, missing_link, summed};
+use crate::reader::{Reader, Unreadable, condition};
+use crate::summary::Summary;
+use crate::{claims, nodes};
+
+/// The most pods with different symptoms that are examined for one workload or Service.
+const MAX_SYMPTOMS: usize = 20;
+/// How long a node may take to report a new pod, or to remove one after its grace period.
+const NODE_DELAY_SECONDS: i64 = 30;
+
+/// Whether a pod may have a problem.
+pub fn is_suspect(reader: &Reader<'_>, namespace: &str, summary: &Summary) -> bool {
+    let pod = &summary.pod;
+    let has_symptom = !pod.is_ready
+        || reader.is_node_unready(&pod.node)
+        || configuration::is_account_missing(reader, namespace, &pod.service_account)
+        || reader.is_within(containers::STABLE_AFTER_SECONDS, pod.last_exit);
+
+    summary.is_deleting || (has_symptom && !pod.has_succeeded)
+}
+
+/// The causes of several pods of one namespace. Of those with the same symptom, only the oldest is examined.
+pub fn causes_of_all<'a>(
+    reader: &Reader<'_>,
+    namespace: &str,
+    pods: impl IntoIterator<Item = &'a Summary>,
+) -> Vec<Cause> {
+    let mut groups: BTreeMap<_, Vec<&Summary>> = BTreeMap::new();
+    for summary in pods.into_iter().filter(|summary| is_suspect(reader, namespace, summary)) {
+        let unready_node = reader.is_node_unready(&summary.pod.node).then_some(&summary.pod.node);
+        let key = (summary.is_deleting, &summary.controller, &summary.pod.symptom, unready_node);
+        groups.entry(key).or_default().push(summary);
+    }
+
+    let mut causes = Vec::new();
+    for group in groups.values().take(MAX_SYMPTOMS) {
+        let Some(oldest) = group.iter().min_by_key(|summary| summary.created) else { continue };
+        let Ok(pod) = reader.get(Pod::KIND, namespace, &oldest.name) else { continue };
+
+        let pod_causes = examine(reader, &pod).traced(Pod::KIND, &pod);
+        causes.extend(pod_causes.into_iter().map(|cause| cause.shared_by(group.len())));
+    }
+
+    summed(causes)
+}
+
+pub fn examine(reader: &Reader<'_>, pod: &Object) -> Finding {
+    // A user has stopped this Docker-style container, or has not started it yet.
+    if api::containers::stop_grace_seconds(pod).is_some() && !pod.is_deleting() {
+        return Finding::healthy("Stopped");
+    }
+
+    Finding::new(state(pod), causes(reader, pod))
+}
+
+pub fn state(pod: &Object) -> String {
+    let status = Pod::of(pod).status();
+    let containers = status.init_container_statuses().chain(status.container_statuses());
+    let mut waiting_reasons = containers.map(|container| container.state().waiting().reason());
+
+    let state = match status.phase() {
+        _ if pod.is_deleting() => "Terminating",
+        phase @ (PodPhase::Succeeded | PodPhase::Failed) => phase.as_str(),
+        _ if let Some(reason) = waiting_reasons.find(|reason| !reason.is_empty()) => reason,
+        PodPhase::Running if !is_ready(pod) => "Running, not ready",
+        phase => phase.or(PodPhase::Pending).as_str(),
+    };
+
+    state.into()
+}
+
+fn is_ready(pod: &Object) -> bool {
+    condition(pod, "Ready", True).is_some()
+}
+
+fn causes(reader: &Reader<'_>, pod: &Object) -> Vec<Cause> {
+    let fields = Pod::of(pod);
+    let is_scheduled = !fields.spec().node_name().is_empty();
+
+    if is_scheduled
+        && !fields.has_ended()
+        && let Some(cause) = node_cause(reader, pod)
+    {
+        return vec![cause];
+    }
+
+    match fields.status().phase() {
+        _ if pod.is_deleting() => vec![termination_cause(reader, pod)],
+        PodPhase::Succeeded => Vec::new(),
+        PodPhase::Failed => failure_causes(reader, pod),
+        _ if !is_scheduled => scheduling::causes(reader, pod, claim_causes(reader, pod)),
+        _ => {
+            let mut causes = containers::causes(reader, pod);
+            if causes.is_empty() && !is_ready(pod) {
+                causes.push(unreadiness_cause(reader, pod));
+            }
+
+            causes.extend(configuration::account_cause(reader, pod));
+            causes
+        }
+    }
+}
+
+/// The problem of the node to which a pod is assigned.
+fn node_cause(reader: &Reader<'_>, pod: &Object) -> Option<Cause> {
+    let name = Pod::of(pod).spec().node_name();
+    // The controller says there whether and when it replaces the pod.
+    let lost = condition(pod, "Ready", False).filter(|ready| ready.reason() == "NodeLost");
+    let reported = lost.or(condition(pod, "NodeUnfit", True)).map(|entry| entry.message());
+
+    let cause = match reader.get(Node::KIND, "", name) {
+        Ok(node) => {
+            let outage = nodes::traced_outage(&node)?;
+            match reported {
+                Some(message) => outage.reworded(message),
+                None => outage,
+            }
+        }
+        Err(Unreadable::Missing) => Cause::failing(
+            "MissingNode",
+            &format!("The pod is assigned to node {name}, which is not in the cluster"),
+        )
+        .remedy("Correct its nodeName: see 'skein node ls'")
+        .via(missing_link(Node::KIND, "", name)),
+        Err(Unreadable::Forbidden) => Cause::failing("NodeNotReady", reported?)
+            .remedy(&format!("Ask an administrator to check node {name}"))
+            .continued_by(&Cause::forbidden(Node::KIND, "", name)),
+    };
+
+    if is_ready(pod) {
+        return Some(cause.at_most_degraded());
+    }
+
+    // A volume keeps the pod from going elsewhere.
+    let mut volume_causes = claim_causes(reader, pod).into_iter().map(|(_, cause)| cause);
+    Some(volume_causes.find(|cause| cause.health() == Health::Failing).unwrap_or(cause))
+}
+
+/// The causes of the pod's claims, each with the name of its claim.
+fn claim_causes(reader: &Reader<'_>, pod: &Object) -> Vec<(String, Cause)> {
+    let kind = PersistentVolumeClaim::KIND;
+    let namespace = pod.namespace();
+
+    let mut causes = Vec::new();
+    for name in Pod::of(pod).spec().volumes().filter_map(|volume| claim_name(pod, volume.json())) {
+        let own_causes = match reader.get(kind, namespace, &name) {
+            Ok(claim) => claims::examine(reader, &claim).traced(kind, &claim),
+            Err(Unreadable::Forbidden) => vec![Cause::forbidden(kind, namespace, &name)],
+            Err(Unreadable::Missing) => vec![
+                Cause::failing(
+                    "MissingClaim",
+                    &format!("The pod mounts the claim {name}, which does not exist"),
+                )
+                .remedy(&format!("Create it, or correct the claimName: see 'skein get pvc -n {namespace}'"))
+                .via(missing_link(kind, namespace, &name)),
+            ],
+        };
+
+        causes.extend(own_causes.into_iter().map(|cause| (name.clone(), cause)));
+    }
+
+    causes
+}
+
+fn termination_cause(reader: &Reader<'_>, pod: &Object) -> Cause {
+    let finalizers = pod.finalizers().join(", ");
+    // The deletion timestamp is the end of the grace period.
+    let is_overdue = !reader.is_within(NODE_DELAY_SECONDS, pod.meta().deletion_timestamp().timestamp());
+
+    if is_overdue && !finalizers.is_empty() {
+        Cause::degraded(
+            "BlockedByFinalizer",
+            &format!("The pod's deletion waits for the finalizers {finalizers}"),
+        )
+        .remedy("Start the controller that owns them, or remove them from metadata.finalizers")
+    } else {
+        Cause::progressing("Terminating", "The pod is shutting down")
+    }
+}
+
+fn failure_causes(reader: &Reader<'_>, pod: &Object) -> Vec<Cause> {
+    let status = Pod::of(pod).status();
+    let remedy = match status.reason() {
+        "" => {
+            let causes = containers::causes(reader, pod);
+            return if causes.is_empty() {
+                vec![Cause::failing("PodFailed", "The pod has failed")]
+            } else {
+                causes
+            };
+        }
+        "DeadlineExceeded" => "Raise its activeDeadlineSeconds",
+        _ => "Remove the cause, and create the pod again",
+    };
+
+    vec![Cause::failing(status.reason(), &format!("The pod has failed: {}", status.message())).remedy(remedy)]
+}
+
+/// For a pod that is not ready, although none of its containers reports a problem.
+fn unreadiness_cause(reader: &Reader<'_>, pod: &Object) -> Cause {
+    let fields = Pod::of(pod);
+    let mut gates = fields.spec().readiness_gates().map(|gate| gate.condition_type());
+    if condition(pod, "ContainersReady", True).is_some()
+        && let Some(gate) = gates.find(|gate| condition(pod, gate, True).is_none())
+    {
+        return Cause::failing(
+            "ReadinessGateNotMet",
+            &format!("The pod's readiness gate {gate} is not true"),
+        )
+        .remedy("Start the controller that sets this condition, or remove the gate");
+    }
+
+    // A failure before the sandbox exists is reported only as an event.
+    if fields.status().pod_ip().is_empty()
+        && let Some(event) = reader.events(pod).into_iter().find(|event| event.is_warning)
+        && !matches!(event.reason.as_str(), "FailedScheduling" | "TokenUnavailable")
+    {
+        return Cause::failing(&event.reason, &format!("The pod cannot start: {}", event.message));
+    }
+
+    let node = fields.spec().node_name();
+    let is_reported = fields.status().start_time().exists();
+    let is_new = reader.is_within(NODE_DELAY_SECONDS, pod.meta().creation_timestamp().timestamp());
+    if !is_reported && !is_new && !reader.may_get(Node::KIND, "", node) {
+        return Cause::forbidden(Node::KIND, "", node);
+    }
+
+    Cause::progressing("Starting", "The pod is starting, and may be waiting for its image")
+}

@@ -1,0 +1,228 @@
+//! Explains the containers of a pod that has a node: images, crashes and probes.
+
+use api::Object;
+use api::containers::{current_run, lifecycle};
+use api::skein_v1::Health;
+use api::typed::{Container, ContainerStateTerminated, ContainerStatus, Pod, RestartPolicy, Secret};
+use jiff::Timestamp;
+
+use super::configuration;
+use crate::finding::{Cause, missing_link};
+use crate::reader::Reader;
+
+/// A container that keeps crashing counts as recovered once it has run for this long.
+pub const STABLE_AFTER_SECONDS: i64 = 60;
+/// The exit codes of a process that has received SIGKILL or SIGTERM.
+const KILLED: [i64; 2] = [137, 143];
+
+pub fn causes(reader: &Reader<'_>, pod: &Object) -> Vec<Cause> {
+    let fields = Pod::of(pod);
+    let lists = [
+        (fields.spec().init_containers(), fields.status().init_container_statuses(), true),
+        (fields.spec().containers(), fields.status().container_statuses(), false),
+    ];
+
+    let mut causes = Vec::new();
+    for (specs, statuses, is_init) in lists {
+        for spec in specs {
+            let Some(status) = statuses.clone().find(|status| status.name() == spec.name()) else { continue };
+            causes.extend(Subject { reader, pod, spec, status, is_init }.cause());
+        }
+    }
+
+    causes
+}
+
+/// One container.
+struct Subject<'a> {
+    reader: &'a Reader<'a>,
+    pod: &'a Object,
+    spec: Container<'a>,
+    status: ContainerStatus<'a>,
+    is_init: bool,
+}
+
+impl Subject<'_> {
+    fn title(&self) -> String {
+        format!("{} {}", if self.is_init { "init container" } else { "container" }, self.spec.name())
+    }
+
+    fn logs_command(&self) -> String {
+        format!("'skein logs {} -c {} -n {}'", self.pod.name(), self.spec.name(), self.pod.namespace())
+    }
+
+    fn is_sidecar(&self) -> bool {
+        self.is_init && self.spec.restart_policy() == RestartPolicy::Always
+    }
+
+    fn cause(&self) -> Option<Cause> {
+        let state = self.status.state();
+
+        if state.running().exists() {
+            self.running_cause(state.running().started_at().timestamp())
+        } else if state.terminated().exists() {
+            // A sidecar is killed when the other containers have ended.
+            let has_failed = state.terminated().exit_code() != 0 && !self.is_sidecar();
+            has_failed.then(|| self.exit_cause(state.terminated(), "exited"))
+        } else {
+            self.waiting_cause(state.waiting().reason(), state.waiting().message())
+        }
+    }
+
+    fn waiting_cause(&self, reason: &str, detail: &str) -> Option<Cause> {
+        Some(match reason {
+            "" | "ContainerCreating" | "PodInitializing" => return None,
+            "CrashLoopBackOff" => self.exit_cause(self.status.last_state().terminated(), "keeps exiting"),
+            "ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" => self.image_cause(detail),
+            "CreateContainerConfigError" => {
+                configuration::cause(self.reader, self.pod, &self.title(), detail)
+            }
+            _ => Cause::failing(reason, &format!("{} cannot start: {detail}", self.title())),
+        })
+    }
+
+    fn image_cause(&self, detail: &str) -> Cause {
+        let image = self.spec.image();
+        let namespace = self.pod.namespace();
+
+        // The node alternates between two wordings of one failure.
+        let detail = detail.strip_prefix(&format!("Back-off pulling image \"{image}\": ")).unwrap_or(detail);
+        let failure = format!("{} cannot get the image {image}", self.title());
+
+        let mut pull_secrets = Pod::of(self.pod).spec().image_pull_secrets().map(|secret| secret.name());
+        match pull_secrets.find(|name| self.reader.is_missing(Secret::KIND, namespace, name)) {
+            Some(name) => Cause::failing(
+                "MissingPullSecret",
+                &format!("{failure}, and the pull secret {name} does not exist: {detail}"),
+            )
+            .remedy(&format!("Create it with 'skein create secret docker-registry {name} -n {namespace}'"))
+            .via(missing_link(Secret::KIND, namespace, name)),
+            None => Cause::failing("ImageUnavailable", &format!("{failure}: {detail}"))
+                .remedy("Check the image's name and tag. A private registry needs imagePullSecrets"),
+        }
+    }
+
+    /// `verb` tells whether the container is restarted.
+    fn exit_cause(&self, exit: ContainerStateTerminated<'_>, verb: &str) -> Cause {
+        let title = self.title();
+        let code = exit.exit_code();
+
+        if exit.reason() == "OOMKilled" {
+            let limit = self.spec.resources().limits().get("memory").and_then(|limit| limit.json().as_str());
+            let limit = limit.map(|limit| format!(", at its limit of {limit}")).unwrap_or_default();
+
+            Cause::failing("OutOfMemory", &format!("{title} ran out of memory{limit}"))
+                .remedy("Raise its resources.limits.memory, or make the program use less")
+        } else if exit.reason() == "ContainerCannotRun" {
+            Cause::failing("CommandCannotRun", &format!("{title} cannot run its command: {}", exit.message()))
+                .remedy("Check that the command exists in the image, is executable, and fits the node's architecture")
+        } else if let Some(cause) = self.probe_kill(exit) {
+            cause
+        } else if code == 0 {
+            Cause::failing(
+                "ContainerCompletes",
+                &format!("{title} {verb} with exit code 0, and is restarted"),
+            )
+            .remedy("Keep its program in the foreground, or use a Job for a task that ends")
+        } else {
+            let reason = if self.is_init { "InitContainerFails" } else { "ContainerFails" };
+            Cause::failing(reason, &format!("{title} {verb} with exit code {code}"))
+                .remedy(&format!("Read its output with {}", self.logs_command()))
+        }
+    }
+
+    /// The cause if the node has stopped this run because a probe failed.
+    fn probe_kill(&self, exit: ContainerStateTerminated<'_>) -> Option<Cause> {
+        // A program that handles SIGTERM exits with 0.
+        if exit.exit_code() != 0 && !KILLED.contains(&exit.exit_code()) {
+            return None;
+        }
+
+        let probes = [("Liveness", self.spec.liveness_probe()), ("Startup", self.spec.startup_probe())];
+        probes.into_iter().filter(|(_, probe)| probe.exists()).find_map(|(name, _)| {
+            let detail = self.probe_failure(name, exit.started_at().timestamp())?;
+            let message = format!("{} is restarted because its {} probe fails{detail}", self.title(), name.to_lowercase());
+
+            Some(Cause::failing(&format!("{name}ProbeFails"), &message).remedy(
+                "Check the probe's port, path or command. If the program starts slowly, give it a longer startupProbe",
+            ))
+        })
+    }
+
+    /// The newest failure of a probe since a time, as the end of a sentence.
+    fn probe_failure(&self, probe: &str, since: Option<Timestamp>) -> Option<String> {
+        let prefix = format!("{probe} probe failed:");
+        let events = self.reader.events(self.pod);
+        let mut failures = events.iter().filter(|event| event.reason == "Unhealthy" && event.time >= since);
+        let detail = failures.find_map(|event| event.message.strip_prefix(&prefix))?.trim();
+
+        // Without its address, the message is the same for all replicas.
+        let detail = match Pod::of(self.pod).status().pod_ip() {
+            "" => detail.into(),
+            address => detail.replace(&format!("{address}:"), "POD_IP:"),
+        };
+        Some(if detail.is_empty() { detail } else { format!(": {detail}") })
+    }
+
+    fn running_cause(&self, started: Option<Timestamp>) -> Option<Cause> {
+        if self.is_between_crashes() {
+            let cause = self.exit_cause(self.status.last_state().terminated(), "keeps exiting");
+            return Some(if self.status.ready() { cause.at_most_degraded() } else { cause });
+        }
+
+        if self.is_init && !self.is_sidecar() {
+            let cause = Cause::progressing("Initializing", &format!("{} has not finished yet", self.title()));
+            return Some(
+                cause.remedy(&format!("If that lasts, read its output with {}", self.logs_command())),
+            );
+        }
+
+        if self.status.ready() || lifecycle::is_paused(self.pod) {
+            return None;
+        }
+        self.unready_cause(started)
+    }
+
+    fn is_between_crashes(&self) -> bool {
+        let exit = self.status.last_state().terminated();
+        let restarts = self.status.restart_count() - i64::from(current_run(self.pod));
+        let finished = exit.finished_at().timestamp();
+
+        let run = exit.started_at().timestamp().zip(finished).map(|(start, end)| end.duration_since(start));
+        let was_short = run.is_some_and(|run| run.as_secs() < STABLE_AFTER_SECONDS);
+
+        restarts >= 2
+            && was_short
+            && exit.reason() != "ShimLost"
+            && self.reader.is_within(STABLE_AFTER_SECONDS, finished)
+    }
+
+    fn unready_cause(&self, started: Option<Timestamp>) -> Option<Cause> {
+        let title = self.title();
+
+        if self.status.started() == Some(false) && self.spec.startup_probe().exists() {
+            let detail = self.probe_failure("Startup", started).unwrap_or_default();
+            return Some(Cause::progressing(
+                "Starting",
+                &format!("{title} has not passed its startup probe yet{detail}"),
+            ));
+        }
+
+        let probe = self.spec.readiness_probe();
+        if !probe.exists() {
+            return None;
+        }
+
+        let attempts_seconds = probe.period_seconds().unwrap_or(10) * probe.failure_threshold().unwrap_or(3);
+        let is_starting = self.reader.is_within(probe.initial_delay_seconds() + attempts_seconds, started);
+        let health = if is_starting { Health::Progressing } else { Health::Failing };
+        let detail = self.probe_failure("Readiness", started).unwrap_or_default();
+
+        let cause = Cause::new(
+            health,
+            "ReadinessProbeFails",
+            &format!("{title} does not pass its readiness probe{detail}"),
+        );
+        Some(cause.remedy(&format!("Check the probe's port, path or command, and {}", self.logs_command())))
+    }
+}

@@ -1,0 +1,133 @@
+//! Explains why a pod has no node.
+//!
+//! The scheduler's verdict is in the pod's condition, which is all that a tenant may see of the nodes. Its wording
+//! is that of Kubernetes, and only selects the code and the remedy here.
+
+use api::Object;
+use api::skein_v1::Health;
+use api::typed::ConditionStatus::False;
+use api::typed::{Node, NodeSelectorRequirement, Operator, Pod};
+
+use crate::finding::{Cause, listed};
+use crate::nodes;
+use crate::reader::{Reader, condition};
+
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+const NO_MATCHING_NODE: &str = "NoMatchingNode";
+const LABEL_REMEDY: &str =
+    "Change the pod's nodeSelector or node affinity, or label a node with 'skein label node'";
+const CAPACITY_REMEDY: &str = "Lower the pod's requests, remove other pods, or add a node";
+const AFFINITY_REMEDY: &str =
+    "Make the rule preferred instead of required, run fewer replicas, or add a node";
+
+/// A phrase of the scheduler, the code and the remedy. If nodes are rejected for several reasons, the first row
+/// that matches applies: those nodes came closest to running the pod.
+const OBSTACLES: [(&str, &str, &str); 15] = [
+    ("No node has the label", NO_MATCHING_NODE, LABEL_REMEDY),
+    ("The data of persistentvolumeclaim", "VolumeOnUnavailableNode", "Make that node available to the pod"),
+    ("persistentvolumeclaim", "ClaimUnavailable", "Run 'skein why' on the claim"),
+    ("PersistentVolume", "ClaimUnavailable", "Run 'skein why' on the claim"),
+    ("Insufficient", "InsufficientResources", CAPACITY_REMEDY),
+    ("Too many pods", "InsufficientResources", CAPACITY_REMEDY),
+    (
+        "free ports",
+        "HostPortTaken",
+        "Use another hostPort or a Service, or run at most one such pod for each node",
+    ),
+    ("anti-affinity rules", "PodAffinityNotMet", AFFINITY_REMEDY),
+    ("pod affinity rules", "PodAffinityNotMet", AFFINITY_REMEDY),
+    ("topology spread", "PodAffinityNotMet", "Use 'whenUnsatisfiable: ScheduleAnyway', or raise the maxSkew"),
+    ("{node.kubernetes.io/", "NodeNotReady", "Repair the nodes: see 'skein why -A'"),
+    (
+        "untolerated taint",
+        "UntoleratedTaint",
+        "Add a toleration to the pod, or remove the taint with 'skein taint'",
+    ),
+    ("were unschedulable", "NodeCordoned", "Run 'skein uncordon NODE'"),
+    ("were not ready", "NodeNotReady", "Repair the nodes: see 'skein why -A'"),
+    ("node affinity/selector", NO_MATCHING_NODE, LABEL_REMEDY),
+];
+
+/// `claim_causes` are those of the pod's claims, each with the claim's name.
+pub fn causes(reader: &Reader<'_>, pod: &Object, claim_causes: Vec<(String, Cause)>) -> Vec<Cause> {
+    let fields = Pod::of(pod);
+    let gates = fields.spec().scheduling_gates();
+    if !gates.is_empty() {
+        let message = format!("The pod has the scheduling gates {}", listed(gates.map(|gate| gate.name())));
+        return vec![
+            Cause::failing("SchedulingGated", &message).remedy("Remove them from spec.schedulingGates"),
+        ];
+    }
+
+    let Some(verdict) = condition(pod, "PodScheduled", False).map(|entry| entry.message()) else {
+        return vec![Cause::progressing("Scheduling", "The pod is waiting for the scheduler")];
+    };
+    if !fields.status().nominated_node_name().is_empty() {
+        return vec![Cause::progressing(
+            "Preempting",
+            "The pod is waiting for pods of lower priority to stop",
+        )];
+    }
+
+    let failures =
+        claim_causes.iter().map(|(_, cause)| cause).filter(|cause| cause.health() == Health::Failing);
+    let failures: Vec<Cause> = failures.cloned().collect();
+    if !failures.is_empty() {
+        return failures;
+    }
+
+    if let Some(name) = pinned_node(pod)
+        && let Ok(node) = reader.get(Node::KIND, "", name)
+        && let Some(outage) = nodes::traced_outage(&node)
+    {
+        return vec![outage.reworded(&format!("The pod is pinned to node {name}, which is not ready"))];
+    }
+
+    let cause = from_verdict(pod, verdict);
+    let mut named_claims = claim_causes.iter().filter(|(claim, _)| verdict.contains(&format!("\"{claim}\"")));
+    vec![match named_claims.next() {
+        Some((_, claim_cause)) => cause.continued_by(claim_cause),
+        None => cause,
+    }]
+}
+
+fn from_verdict(pod: &Object, verdict: &str) -> Cause {
+    let obstacle = OBSTACLES.iter().find(|(phrase, ..)| verdict.contains(phrase));
+    let (_, reason, remedy) = obstacle.copied().unwrap_or(("", "Unschedulable", ""));
+
+    let rules: Vec<String> = required_rules(pod).map(describe_rule).collect();
+    let requirement = if reason == NO_MATCHING_NODE && !rules.is_empty() {
+        format!(" Its node affinity asks for {}.", listed(rules))
+    } else {
+        String::new()
+    };
+
+    Cause::failing(reason, &format!("The pod fits on no node. {verdict}{requirement}")).remedy(remedy)
+}
+
+fn required_rules(pod: &Object) -> impl Iterator<Item = NodeSelectorRequirement<'_>> {
+    let affinity = Pod::of(pod).spec().affinity().node_affinity();
+    let terms = affinity.required_during_scheduling_ignored_during_execution().node_selector_terms();
+
+    terms.flat_map(|term| term.match_expressions().chain(term.match_fields()))
+}
+
+fn describe_rule(rule: NodeSelectorRequirement<'_>) -> String {
+    let values: Vec<&str> = rule.values().collect();
+    format!("{} {} {}", rule.key(), rule.operator().as_str(), values.join("|")).trim_end().into()
+}
+
+/// The only node that the pod's selector or affinity names.
+fn pinned_node(pod: &Object) -> Option<&str> {
+    if let Some(name) = Pod::of(pod).spec().node_selector().get(HOSTNAME_LABEL) {
+        return Some(name);
+    }
+
+    let mut rules = required_rules(pod).filter(|rule| {
+        matches!(rule.key(), HOSTNAME_LABEL | "metadata.name") && rule.operator() == Operator::In
+    });
+    match (rules.next(), rules.next()) {
+        (Some(rule), None) => rule.values().only(),
+        _ => None,
+    }
+}

@@ -1,0 +1,182 @@
+//! Reads from a [`Source`] with the caller's rights, and reads nothing twice.
+
+use std::any::{Any, TypeId};
+use std::cell::{OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::rc::Rc;
+
+use api::typed::{AnyObject, Condition, ConditionStatus, Event, NetworkPolicy, Node, Pod, Secret};
+use api::{Kind, Object, keys};
+use jiff::Timestamp;
+
+use crate::source::{Direction, Peer, Port, Separation, Source};
+use crate::summary::Index;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unreadable {
+    Missing,
+    /// The caller does not learn whether it exists.
+    Forbidden,
+}
+
+/// An event about an object.
+pub struct Recorded {
+    pub reason: String,
+    pub message: String,
+    pub is_warning: bool,
+    pub time: Option<Timestamp>,
+}
+
+type Memos = BTreeMap<(TypeId, String), Rc<dyn Any>>;
+
+pub struct Reader<'a> {
+    source: &'a dyn Source,
+    now: Timestamp,
+    memos: RefCell<Memos>,
+    unready_nodes: OnceCell<BTreeSet<String>>,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(source: &'a dyn Source, now: Timestamp) -> Reader<'a> {
+        Reader { source, now, memos: RefCell::default(), unready_nodes: OnceCell::new() }
+    }
+
+    /// Whether a time is known, and less than this many seconds ago.
+    pub fn is_within(&self, seconds: i64, time: Option<Timestamp>) -> bool {
+        time.is_some_and(|time| self.now.duration_since(time).as_secs() < seconds)
+    }
+
+    /// Computes a value once for each type and key.
+    pub fn memo<T: 'static>(&self, key: String, compute: impl FnOnce() -> T) -> Rc<T> {
+        let key = (TypeId::of::<T>(), key);
+        let known = self.memos.borrow().get(&key).cloned();
+        if let Some(Ok(value)) = known.map(Rc::downcast) {
+            return value;
+        }
+
+        let value = Rc::new(compute());
+        self.memos.borrow_mut().insert(key, value.clone());
+        value
+    }
+
+    /// Frees what has been read.
+    pub fn forget(&self) {
+        self.memos.borrow_mut().clear();
+    }
+
+    pub fn get(&self, kind: &Kind, namespace: &str, name: &str) -> Result<Rc<Object>, Unreadable> {
+        assert!(kind != Secret::KIND, "the content of a Secret is never read");
+        let namespace = scope(kind, namespace);
+        if !self.may_get(kind, namespace, name) {
+            return Err(Unreadable::Forbidden);
+        }
+
+        let read = || self.source.get(kind, namespace, name).map(Rc::new);
+        Option::clone(&self.memo(keys::object(kind, namespace, name), read)).ok_or(Unreadable::Missing)
+    }
+
+    /// Whether the caller can know that an object does not exist.
+    pub fn is_missing(&self, kind: &Kind, namespace: &str, name: &str) -> bool {
+        let namespace = scope(kind, namespace);
+        self.may_get(kind, namespace, name) && !self.source.exists(kind, namespace, name)
+    }
+
+    pub fn may_get(&self, kind: &Kind, namespace: &str, name: &str) -> bool {
+        self.may_list(kind, namespace) || self.source.allows("get", kind, scope(kind, namespace), name)
+    }
+
+    fn may_list(&self, kind: &Kind, namespace: &str) -> bool {
+        let namespace = scope(kind, namespace);
+        *self.memo(keys::prefix(kind, Some(namespace)), || self.source.allows("list", kind, namespace, ""))
+    }
+
+    /// `None` if the caller may not list them.
+    pub fn index(&self, kind: &Kind, namespace: &str) -> Option<Rc<Index>> {
+        let namespace = scope(kind, namespace);
+        let read = || Index::new(self.source.summaries(kind, namespace));
+
+        self.may_list(kind, namespace).then(|| self.memo(keys::prefix(kind, Some(namespace)), read))
+    }
+
+    /// `None` if the caller may not list them. For kinds with many objects, use [`Reader::index`].
+    pub fn list(&self, kind: &Kind, namespace: &str) -> Option<Rc<Vec<Object>>> {
+        let namespace = scope(kind, namespace);
+        let read = || self.source.list(kind, namespace, "");
+
+        self.may_list(kind, namespace).then(|| self.memo(keys::prefix(kind, Some(namespace)), read))
+    }
+
+    /// The events of a namespaced object, the newest first. Empty if the caller may not list events.
+    pub fn events(&self, object: &Object) -> Vec<Recorded> {
+        if !self.may_list(Event::KIND, object.namespace()) {
+            return Vec::new();
+        }
+
+        let stored = self.source.list(Event::KIND, object.namespace(), &format!("{}.", object.name()));
+        let own_events =
+            stored.iter().map(Event::of).filter(|event| event.involved_object().uid() == object.uid());
+        let mut events: Vec<Recorded> = own_events
+            .map(|event| Recorded {
+                reason: event.reason().into(),
+                message: event.message().into(),
+                is_warning: event.type_() == "Warning",
+                time: event.last_timestamp().timestamp(),
+            })
+            .collect();
+
+        events.sort_by_key(|event| std::cmp::Reverse(event.time));
+        events
+    }
+
+    /// Whether the caller can know that a node is not ready.
+    pub fn is_node_unready(&self, name: &str) -> bool {
+        let unready_nodes = self.unready_nodes.get_or_init(|| {
+            let nodes = self.list(Node::KIND, "").unwrap_or_default();
+            let unready =
+                nodes.iter().filter(|node| condition(node, "Ready", ConditionStatus::True).is_none());
+            unready.map(|node| node.name().to_string()).collect()
+        });
+
+        unready_nodes.contains(name)
+    }
+
+    /// The TCP addresses on which a pod that the caller has read listens, if they are known.
+    pub fn listeners(&self, pod: &Object) -> Option<Vec<SocketAddr>> {
+        let spec = Pod::of(pod).spec();
+        // The sockets of the host's network are the node's, and another runtime may have a network stack of its own.
+        if spec.host_network() || spec.runtime_class_name().is_some() {
+            return None;
+        }
+
+        self.source.listeners(pod)
+    }
+
+    /// For a pod and a Service that the caller has read.
+    pub fn separation(&self, pod: &Object, service: &Object, endpoints: &[Ipv4Addr]) -> Option<Separation> {
+        self.source.separation(pod, service, endpoints)
+    }
+
+    /// `None` if the caller may not list the policies of the pod's namespace.
+    pub fn blocking_policies(
+        &self,
+        pod: &Object,
+        direction: Direction,
+        peer: Peer<'_>,
+        port: Port<'_>,
+    ) -> Option<Vec<String>> {
+        let is_allowed = self.may_list(NetworkPolicy::KIND, pod.namespace());
+        is_allowed.then(|| self.source.blocking_policies(pod, direction, peer, port))
+    }
+}
+
+/// A binding in a namespace must not count for a cluster-wide kind.
+fn scope<'a>(kind: &Kind, namespace: &'a str) -> &'a str {
+    if kind.namespaced { namespace } else { "" }
+}
+
+/// An object's condition of this type, if it has this status.
+pub fn condition<'a>(object: &'a Object, name: &str, status: ConditionStatus<'_>) -> Option<Condition<'a>> {
+    let mut conditions = AnyObject::of(object).status().conditions();
+    conditions.find(|entry| entry.type_() == name && entry.status().as_str() == status.as_str())
+}

@@ -1,0 +1,332 @@
+//! Mistakes in pods, workloads and volumes, and failures of nodes.
+
+use api::skein_v1::Health::{Degraded, Failing, Healthy, Progressing};
+use control::health::Health as NodeHealth;
+use serde_json::json;
+
+use super::fixture::{AN_HOUR_AGO, Cluster, JUST_NOW, chain, condition, crashed, owned_by, running, waiting};
+
+#[test]
+fn container_states_name_their_cause() {
+    let config_error = |message| waiting("CreateContainerConfigError", message);
+
+    for (status, reason, text) in [
+        (config_error("secret \"db\" not found"), "MissingSecret", "Secret db does not exist"),
+        (config_error("secret \"db\" has no key \"pasword\""), "MissingSecretKey", "no key \"pasword\""),
+        (config_error("configmap \"app\" not found"), "MissingConfigMap", "ConfigMap app does not exist"),
+        (
+            config_error("the container has runAsNonRoot but would run as root: set runAsUser"),
+            "RunsAsRoot",
+            "runAsUser",
+        ),
+        (config_error("volume v not found"), "InvalidContainerConfig", "volume v"),
+        (waiting("ErrImagePull", "manifest unknown"), "ImageUnavailable", "web:1: manifest unknown"),
+        (
+            waiting("ImagePullBackOff", "Back-off pulling image \"web:1\": manifest unknown"),
+            "ImageUnavailable",
+            "web:1: manifest unknown",
+        ),
+        (waiting("ErrImageNeverPull", "is not present"), "ImageUnavailable", "is not present"),
+        (waiting("CreatePodSandboxError", "port 80 is in use"), "CreatePodSandboxError", "port 80"),
+        (crashed("Error", 7, ""), "ContainerFails", "exit code 7"),
+        (crashed("Completed", 0, ""), "ContainerCompletes", "use a Job"),
+        (crashed("OOMKilled", 137, ""), "OutOfMemory", "ran out of memory"),
+        (crashed("ContainerCannotRun", 127, "serve: not found"), "CommandCannotRun", "serve: not found"),
+    ] {
+        let mut cluster = Cluster::site();
+        cluster.break_pod(status);
+        cluster.expect_outage(reason, text);
+    }
+}
+
+#[test]
+fn misspelled_config_map_key_gets_a_suggestion() {
+    let mut cluster = Cluster::site();
+    cluster.add("ConfigMap/app", json!({"data": {"level": "1", "mode": "x"}}));
+    cluster.break_pod(waiting("CreateContainerConfigError", "configmap \"app\" has no key \"levle\""));
+
+    let cause = cluster.expect_outage("MissingConfigMapKey", "Did you mean level?");
+    assert_eq!(chain(&cause), "Ingress/web Service/web Pod/web-1 ConfigMap/app");
+}
+
+#[test]
+fn missing_pull_secret_is_named() {
+    let mut cluster = Cluster::site();
+    cluster.set("Pod/web-1", "spec.imagePullSecrets", json!([{"name": "login"}]));
+    cluster.break_pod(waiting("ErrImagePull", "unauthorized"));
+    cluster.expect_outage("MissingPullSecret", "pull secret login");
+}
+
+#[test]
+fn running_pod_without_its_service_account_is_degraded() {
+    let mut cluster = Cluster::site();
+    cluster.set("Pod/web-1", "spec.serviceAccountName", json!("robot"));
+    cluster.expect("Deployment/web", Degraded, "MissingServiceAccount", "robot");
+
+    cluster.add("ServiceAccount/robot", json!({}));
+    assert_eq!(cluster.diagnose("Deployment/web").health, Healthy);
+}
+
+#[test]
+fn failing_init_container_is_named() {
+    let mut cluster = Cluster::site();
+    cluster.break_pod(waiting("PodInitializing", ""));
+
+    let mut status = crashed("Error", 1, "");
+    status["name"] = json!("migrate");
+    cluster.set("Pod/web-1", "spec.initContainers", json!([{"name": "migrate"}]));
+    cluster.set("Pod/web-1", "status.initContainerStatuses", json!([status]));
+
+    cluster.expect_outage("InitContainerFails", "-c migrate");
+}
+
+#[test]
+fn readiness_probe_fails_once_the_program_has_had_time_to_start() {
+    let mut cluster = Cluster::site();
+    cluster.set("Pod/web-1", "spec.containers.0.readinessProbe", json!({"tcpSocket": {"port": 81}}));
+    cluster.warn("Pod/web-1", "Unhealthy", "Readiness probe failed: 10.42.0.5:81: connection refused");
+
+    cluster.break_pod(running(JUST_NOW));
+    cluster.expect("Deployment/web", Progressing, "ReadinessProbeFails", "");
+
+    cluster.break_pod(running(AN_HOUR_AGO));
+    cluster.expect_outage("ReadinessProbeFails", "POD_IP:81: connection refused");
+}
+
+#[test]
+fn liveness_probe_is_blamed_only_for_a_killed_container() {
+    let mut cluster = Cluster::site();
+    cluster.set("Pod/web-1", "spec.containers.0.livenessProbe", json!({"tcpSocket": {"port": 81}}));
+    cluster.warn("Pod/web-1", "Unhealthy", "Liveness probe failed: connection refused");
+
+    cluster.break_pod(crashed("Error", 137, ""));
+    cluster.expect_outage("LivenessProbeFails", "connection refused");
+
+    cluster.break_pod(crashed("Error", 1, ""));
+    cluster.expect_outage("ContainerFails", "exit code 1");
+}
+
+#[test]
+fn container_between_two_crashes_is_not_healthy() {
+    let mut cluster = Cluster::site();
+    cluster.set(
+        "Pod/web-1",
+        "status.containerStatuses.0.lastState",
+        crashed("Error", 7, "")["lastState"].clone(),
+    );
+
+    cluster.set("Pod/web-1", "status.containerStatuses.0.restartCount", json!(1));
+    assert_eq!(cluster.diagnose("Deployment/web").health, Healthy);
+
+    cluster.set("Pod/web-1", "status.containerStatuses.0.restartCount", json!(4));
+    cluster.expect("Deployment/web", Degraded, "ContainerFails", "exit code 7");
+}
+
+#[test]
+fn starting_pod_is_no_fault_unless_its_sandbox_fails() {
+    let mut cluster = Cluster::site();
+    cluster.break_pod(waiting("ContainerCreating", ""));
+    cluster.set("Pod/web-1", "status.podIP", json!(""));
+    cluster.expect("Ingress/web", Progressing, "Starting", "");
+
+    cluster.warn("Pod/web-1", "FailedCreatePodSandBox", "network shop not found");
+    cluster.expect_outage("FailedCreatePodSandBox", "network shop");
+}
+
+#[test]
+fn scheduler_verdicts_have_a_remedy() {
+    let unmatched = "2 node(s) didn't match Pod's node affinity/selector.";
+
+    for (verdict, reason, text) in [
+        (format!("{unmatched} No node has the label disk=ssd.").as_str(), "NoMatchingNode", "disk=ssd"),
+        (
+            "1 Insufficient cpu, 1 node(s) didn't match Pod's node affinity/selector.",
+            "InsufficientResources",
+            "requests",
+        ),
+        ("2 node(s) had untolerated taint {only: db}.", "UntoleratedTaint", "toleration"),
+        ("2 node(s) were unschedulable.", "NodeCordoned", "uncordon"),
+        ("2 node(s) didn't have free ports for the requested pod ports.", "HostPortTaken", "hostPort"),
+        ("2 node(s) didn't match pod anti-affinity rules.", "PodAffinityNotMet", "preferred"),
+        ("something new.", "Unschedulable", "something new"),
+    ] {
+        let mut cluster = Cluster::site();
+        cluster.unschedule(verdict);
+        cluster.expect_outage(reason, text);
+    }
+}
+
+#[test]
+fn node_affinity_and_gates_are_named() {
+    let mut cluster = Cluster::site();
+    cluster.unschedule("2 node(s) didn't match Pod's node affinity/selector.");
+
+    let terms = json!([{"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a", "b"]}]}]);
+    let path = "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
+    cluster.set("Pod/web-1", path, terms);
+    cluster.expect_outage("NoMatchingNode", "zone In a|b");
+
+    cluster.set("Pod/web-1", "spec.schedulingGates", json!([{"name": "example.org/approval"}]));
+    cluster.expect_outage("SchedulingGated", "example.org/approval");
+}
+
+#[test]
+fn pending_claim_explains_its_pod() {
+    let mut cluster = Cluster::site();
+    cluster.mount_claim();
+    cluster.unschedule("persistentvolumeclaim \"data\" not found.");
+    cluster.expect_outage("MissingClaim", "claim data");
+
+    cluster.add("PersistentVolumeClaim/data", json!({"spec": {"storageClassName": "longhorn"}}));
+    let cause = cluster.expect_outage("MissingStorageClass", "one of these: local-path");
+    assert!(chain(&cause).ends_with("Pod/web-1 PersistentVolumeClaim/data StorageClass/longhorn!"));
+
+    cluster.add(
+        "StorageClass/longhorn",
+        json!({"provisioner": "driver.longhorn.io", "volumeBindingMode": "WaitForFirstConsumer"}),
+    );
+    cluster.expect_outage("ProvisioningFailed", "driver.longhorn.io");
+
+    cluster.add("PersistentVolumeClaim/data", json!({"spec": {"volumeName": "gone"}}));
+    cluster.expect_outage("MissingVolume", "gone");
+}
+
+#[test]
+fn unused_claim_is_healthy() {
+    let mut cluster = Cluster::site();
+    cluster.add("PersistentVolumeClaim/data", json!({"spec": {"storageClassName": "local-path"}}));
+
+    let diagnosis = cluster.diagnose("PersistentVolumeClaim/data");
+    assert_eq!((diagnosis.health, diagnosis.summary.as_str()), (Healthy, "Pending until a pod uses it"));
+}
+
+#[test]
+fn volume_on_a_dead_node_leads_to_that_node() {
+    let mut cluster = Cluster::site();
+    cluster.mount_volume_on("host1");
+    cluster.kill_node("host1");
+    let expected =
+        "Ingress/web Service/web Pod/web-1 PersistentVolumeClaim/data PersistentVolume/pv Node/host1";
+
+    cluster.break_pod(running(AN_HOUR_AGO));
+    assert_eq!(chain(&cluster.expect_outage("VolumeOnUnavailableNode", "on node host1")), expected);
+
+    cluster.unschedule("1 node(s) didn't match PersistentVolume's node affinity, 1 node(s) were not ready.");
+    assert_eq!(chain(&cluster.expect_outage("VolumeOnUnavailableNode", "on node host1")), expected);
+    cluster.expect("PersistentVolumeClaim/data", Failing, "VolumeOnUnavailableNode", "volume restore");
+}
+
+#[test]
+fn pod_that_is_pinned_to_a_dead_node_waits_for_it() {
+    let mut cluster = Cluster::site();
+    cluster.kill_node("host2");
+    cluster.unschedule("1 node(s) didn't match Pod's node affinity/selector, 1 node(s) were not ready.");
+    cluster.set("Pod/web-1", "spec.nodeSelector", json!({"kubernetes.io/hostname": "host2"}));
+
+    cluster.expect_outage("NodeDown", "pinned to node host2");
+}
+
+#[test]
+fn pod_on_a_node_without_its_agent_is_degraded() {
+    let mut cluster = Cluster::site();
+    cluster.set_node_health("host1", NodeHealth::AgentDown);
+
+    cluster.expect("Node/host1", Failing, "AgentDown", "systemctl start skein");
+    cluster.expect("Ingress/web", Degraded, "AgentDown", "Node host1");
+}
+
+#[test]
+fn unfit_node_and_full_disk_are_reported() {
+    let mut cluster = Cluster::site();
+    let node = cluster.object("Node/host1");
+    *node = control::health::with_verdict(node, Some(api::fitness::Cause::StoreFull), super::NOW);
+    cluster.expect("Node/host1", Failing, "NodeUnfit", "disk is full");
+
+    let conditions =
+        [condition("Ready", "True", "", ""), condition("DiskPressure", "True", "LittleRoom", "1 GB is free")];
+    cluster.set("Node/host2", "status.conditions", json!(conditions));
+    cluster.expect("Node/host2", Degraded, "DiskPressure", "1 GB");
+}
+
+#[test]
+fn refused_pods_explain_the_workload_and_its_service() {
+    for (message, reason) in [
+        ("pods is forbidden: exceeded quota: small, requested: pods=1", "QuotaExceeded"),
+        ("pods is forbidden: violates PodSecurity \"baseline:latest\": privileged", "PodSecurityViolation"),
+        ("admission webhook \"check\" denied the request", "PodsRefused"),
+    ] {
+        let mut cluster = Cluster::site();
+        cluster.break_pod(json!({}));
+        cluster.remove("Pod/web-1");
+        cluster.set(
+            "Deployment/web",
+            "status.conditions",
+            json!([condition("ReplicaFailure", "True", "FailedCreate", message)]),
+        );
+
+        assert_eq!(chain(&cluster.expect_outage(reason, message)), "Ingress/web Service/web Deployment/web");
+    }
+}
+
+#[test]
+fn paused_and_rolled_back_rollouts_are_reported() {
+    let mut cluster = Cluster::site();
+    cluster.set("Deployment/web", "spec.paused", json!(true));
+    assert_eq!(cluster.diagnose("Deployment/web").health, Healthy);
+
+    cluster.set("Deployment/web", "status.updatedReplicas", json!(0));
+    cluster.expect("Deployment/web", Degraded, "RolloutPaused", "rollout resume deployment/web");
+
+    let rollback = condition("RolledBack", "True", "CrashLoopBackOff", "Revision 2 failed");
+    cluster.set("Deployment/web", "status.conditions", json!([rollback]));
+    cluster.expect("Deployment/web", Degraded, "RolledBack", "Revision 2 failed");
+}
+
+#[test]
+fn cron_job_leads_to_the_exit_of_its_last_pod() {
+    let mut cluster = Cluster::site();
+    let failure =
+        condition("Failed", "True", "BackoffLimitExceeded", "Job has reached the specified backoff limit");
+    cluster.add("CronJob/report", json!({}));
+    cluster.add(
+        "Job/report-1",
+        json!({"metadata": {"ownerReferences": owned_by("CronJob", "report")}, "status": {"conditions": [failure]}}),
+    );
+    cluster.expect("CronJob/report", Failing, "BackoffLimitExceeded", "backoff limit");
+
+    let status = json!({"name": "c", "state": crashed("Error", 2, "")["lastState"]});
+    cluster.add(
+        "Pod/report-1-a",
+        json!({
+            "metadata": {"ownerReferences": owned_by("Job", "report-1")},
+            "spec": {"nodeName": "host1", "containers": [{"name": "c"}]},
+            "status": {"phase": "Failed", "containerStatuses": [status]},
+        }),
+    );
+
+    let cause = cluster.expect("CronJob/report", Failing, "ContainerFails", "exit code 2");
+    assert_eq!(chain(&cause), "CronJob/report Job/report-1 Pod/report-1-a");
+    assert_eq!(cluster.problems(), ["CronJob/report ContainerFails"]);
+}
+
+#[test]
+fn evicted_pod_fails_and_a_stopped_container_does_not() {
+    let mut cluster = Cluster::site();
+    cluster.add(
+        "Pod/bare",
+        json!({"status": {"phase": "Failed", "reason": "Evicted", "message": "its volume is too large"}}),
+    );
+    cluster.expect("Pod/bare", Failing, "Evicted", "too large");
+
+    cluster.object("Pod/bare").set_annotation(api::containers::STOPPED, "10");
+    assert_eq!(cluster.diagnose("Pod/bare").health, Healthy);
+}
+
+#[test]
+fn finalizer_that_blocks_a_deletion_is_named() {
+    let mut cluster = Cluster::site();
+    let metadata = json!({"deletionTimestamp": AN_HOUR_AGO, "finalizers": ["example.org/cleanup"]});
+    cluster.add("Pod/bare", json!({"metadata": metadata}));
+
+    cluster.expect("Pod/bare", Degraded, "BlockedByFinalizer", "example.org/cleanup");
+}

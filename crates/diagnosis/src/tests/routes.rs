@@ -1,0 +1,204 @@
+//! Mistakes in Services, Ingresses and routes, and connections that are blocked.
+
+use api::skein_v1::Diagnosis;
+use api::skein_v1::Health::{Degraded, Failing, Healthy, Progressing};
+use serde_json::json;
+
+use super::fixture::{Cluster, JUST_NOW, NOW, chain, condition, expect};
+use crate::{Destination, Direction, Peer, Separation};
+
+const BACKEND: &str = "spec.rules.0.http.paths.0.backend.service";
+
+fn without_endpoints() -> Cluster {
+    let mut cluster = Cluster::site();
+    cluster.remove("EndpointSlice/web-x");
+    cluster
+}
+
+pub fn connect(cluster: &Cluster, namespace: &str, port: &str) -> Diagnosis {
+    let destination = Destination { namespace: namespace.into(), service: "web".into(), port: port.into() };
+    crate::of_connection(cluster, NOW, "shop", "web-1", &destination).unwrap()
+}
+
+#[test]
+fn misspelled_selector_shows_the_pods_labels() {
+    let mut cluster = without_endpoints();
+
+    for selector in [json!({"app": "wbe"}), json!({"app": "web", "tier": "frontend"})] {
+        cluster.set("Service/web", "spec.selector", selector);
+        cluster.expect("Ingress/web", Failing, "SelectorMatchesNoPods", "similar pods have app=web.");
+    }
+
+    let backend = &cluster.diagnose("Ingress/web").backends[0];
+    assert_eq!((backend.route.as_str(), backend.target.as_str(), backend.ready), ("web.test/", "web:80", 0));
+    assert!(backend.problem.contains("matches no pod"), "{backend:?}");
+}
+
+#[test]
+fn undefined_port_name_lists_the_defined_ones() {
+    let mut cluster = without_endpoints();
+    cluster.set("Service/web", "spec.ports.0.targetPort", json!("http"));
+
+    cluster.expect("Ingress/web", Failing, "UndefinedTargetPort", "port names are: web");
+}
+
+#[test]
+fn service_without_pods_or_a_selector_is_explained() {
+    let mut cluster = without_endpoints();
+    cluster.remove("Pod/web-1");
+    cluster.set("Deployment/web", "spec.replicas", json!(0));
+    cluster.expect("Service/web", Failing, "NoReplicas", "scaled to 0");
+    assert_eq!(cluster.diagnose("Deployment/web").health, Healthy);
+
+    cluster.set("Service/web", "spec.selector", json!({}));
+    cluster.expect("Service/web", Failing, "NoEndpoints", "neither a selector");
+}
+
+#[test]
+fn target_port_must_be_one_that_the_pods_listen_on() {
+    let mut cluster = Cluster::site();
+
+    cluster.listeners = vec!["[::]:80", "127.0.0.11:53"];
+    cluster.expect("Ingress/web", Failing, "PortNotListening", "to port 8080, but its pods listen on 80.");
+
+    cluster.listeners = vec!["127.0.0.1:8080"];
+    cluster.expect("Ingress/web", Failing, "ListensOnLoopback", "0.0.0.0");
+
+    cluster.set("Pod/web-1", "status.containerStatuses.0.state.running.startedAt", json!(JUST_NOW));
+    cluster.expect("Ingress/web", Progressing, "ListensOnLoopback", "");
+
+    cluster.listeners = vec!["10.42.0.5:8080"];
+    assert_eq!(cluster.diagnose("Ingress/web").health, Healthy);
+}
+
+#[test]
+fn sockets_of_the_hosts_network_are_not_examined() {
+    let mut cluster = Cluster::site();
+    cluster.listeners = vec!["0.0.0.0:22"];
+    cluster.set("Pod/web-1", "spec.hostNetwork", json!(true));
+
+    assert_eq!(cluster.diagnose("Service/web").health, Healthy);
+}
+
+#[test]
+fn load_balancer_without_an_address_does_not_affect_the_ingress() {
+    let mut cluster = Cluster::site();
+    let pending = condition("LoadBalancerReady", "False", "AddressPending", "no address pool exists");
+    cluster.set("Service/web", "status.conditions", json!([pending]));
+
+    cluster.expect("Service/web", Degraded, "AddressPending", "no address pool");
+    assert_eq!(cluster.diagnose("Ingress/web").health, Healthy);
+}
+
+#[test]
+fn backend_must_name_a_service_and_one_of_its_ports() {
+    let mut cluster = Cluster::site();
+    cluster.set("Ingress/web", &format!("{BACKEND}.port.number"), json!(8080));
+    cluster.expect("Ingress/web", Failing, "MissingServicePort", "It has: 80/TCP");
+
+    cluster.set("Ingress/web", &format!("{BACKEND}.name"), json!("wbe"));
+    let cause = cluster.expect("Ingress/web", Failing, "MissingService", "Did you mean web?");
+    assert_eq!(chain(&cause), "Ingress/web Service/wbe!");
+
+    cluster.set("Ingress/web", "spec.defaultBackend.service", json!({"name": "web", "port": {"number": 80}}));
+    cluster.expect("Ingress/web", Degraded, "MissingService", "");
+    assert_eq!(cluster.diagnose("Ingress/web").summary, "1 of 2 paths work");
+}
+
+#[test]
+fn unserved_ingress_names_its_class_unless_another_controller_has_it() {
+    let mut cluster = Cluster::site();
+    cluster.set("Ingress/web", "metadata.annotations", json!({}));
+    cluster.expect("Ingress/web", Failing, "ProxyNotListening", "ports 80 and 443");
+
+    cluster.set("Ingress/web", "spec.ingressClassName", json!("haproxy"));
+    cluster.expect("Ingress/web", Failing, "MissingIngressClass", "ingressClassName: skein");
+
+    cluster.add("IngressClass/haproxy", json!({"spec": {"controller": "haproxy.org/ingress"}}));
+    assert_eq!(cluster.diagnose("Ingress/web").health, Healthy);
+}
+
+#[test]
+fn findings_of_the_proxys_compiler_are_reported() {
+    let mut cluster = Cluster::site();
+    let twin = cluster.object("Ingress/web").0.clone();
+    cluster.add("Ingress/web2", twin);
+    cluster.expect("Ingress/web2", Degraded, "InvalidIngress", "already belongs to Ingress shop/web");
+
+    for (name, value) in [("auth-type", "basic"), ("auth-secret", "users")] {
+        cluster.object("Ingress/web").set_annotation(&format!("{}{name}", api::ingress::NGINX_PREFIX), value);
+    }
+    cluster.expect("Ingress/web", Failing, "InvalidIngress", "Secret users not found");
+
+    cluster.add("Secret/users", json!({}));
+    assert_eq!(cluster.diagnose("Ingress/web").health, Healthy);
+}
+
+#[test]
+fn missing_certificate_degrades_an_ingress() {
+    let mut cluster = Cluster::site();
+    cluster.set("Ingress/web", "spec.tls", json!([{"secretName": "web-tls"}]));
+    cluster.expect("Ingress/web", Degraded, "MissingCertificate", "Secret web-tls");
+
+    cluster.object("Ingress/web").set_annotation("cert-manager.io/cluster-issuer", "acme");
+    cluster.expect("Ingress/web", Progressing, "CertificatePending", "acme");
+
+    cluster.warn("Ingress/web", "SelfCheckFailed", "web.test does not resolve");
+    cluster.expect("Ingress/web", Degraded, "CertificateNotIssued", "does not resolve");
+}
+
+#[test]
+fn policy_that_blocks_the_proxy_is_named() {
+    let mut cluster = Cluster::site();
+    cluster.is_blocked = |_, peer| matches!(peer, Peer::Proxy);
+
+    let cause = cluster.expect("Ingress/web", Failing, "ProxyBlockedByPolicy", "skein-ingress");
+    assert_eq!(chain(&cause), "Ingress/web Service/web Pod/web-1 NetworkPolicy/guard");
+}
+
+#[test]
+fn route_leads_to_its_gateway_and_its_service() {
+    let mut cluster = Cluster::site();
+    let rules = json!([{"backendRefs": [{"name": "web", "port": 80}]}]);
+    cluster.add("HTTPRoute/web", json!({"spec": {"parentRefs": [{"name": "main"}], "rules": rules}}));
+    cluster.expect("HTTPRoute/web", Failing, "MissingGateway", "Gateway main");
+
+    cluster.add("Gateway/main", json!({"spec": {"gatewayClassName": "istio"}}));
+    cluster.expect("HTTPRoute/web", Failing, "MissingGatewayClass", "istio");
+
+    let rejection =
+        condition("Accepted", "False", "NoMatchingListenerHostname", "No hostname of the route matches");
+    cluster.set(
+        "HTTPRoute/web",
+        "status.parents",
+        json!([{"parentRef": {"name": "main"}, "conditions": [rejection]}]),
+    );
+    cluster.expect("HTTPRoute/web", Failing, "RouteNotAccepted", "No hostname");
+
+    cluster.set("HTTPRoute/web", "status.parents.0.conditions", json!([]));
+    assert_eq!(cluster.diagnose("HTTPRoute/web").health, Healthy);
+
+    cluster.listeners = Vec::new();
+    cluster.expect("HTTPRoute/web", Failing, "PortNotListening", "no port");
+}
+
+#[test]
+fn connection_names_what_blocks_it() {
+    let mut cluster = Cluster::site();
+    assert_eq!(connect(&cluster, "shop", "80").health, Healthy);
+    expect(connect(&cluster, "shop", "8080"), Failing, "MissingServicePort", "8080");
+
+    cluster.is_blocked = |direction, _| direction == Direction::Ingress;
+    let cause = expect(connect(&cluster, "shop", "80"), Failing, "IngressBlockedByPolicy", "TCP port 8080");
+    assert_eq!(chain(&cause), "Pod/web-1 Service/web Pod/web-1 NetworkPolicy/guard");
+
+    cluster.is_blocked = |direction, peer| direction == Direction::Egress && matches!(peer, Peer::Pod(_));
+    expect(connect(&cluster, "shop", "80"), Failing, "EgressBlockedByPolicy", "guard");
+
+    cluster.is_blocked = |_, peer| matches!(peer, Peer::Dns);
+    expect(connect(&cluster, "shop", "80"), Failing, "DnsBlockedByPolicy", "kube-dns");
+
+    cluster.is_blocked = |_, _| false;
+    cluster.separation = Some(Separation { pod_network: "front".into(), service_network: "back".into() });
+    expect(connect(&cluster, "shop", "80"), Failing, "DifferentNetworks", "in network back");
+}

@@ -7,6 +7,7 @@ mod encryption;
 mod layout;
 mod machine;
 mod managers;
+mod notifications;
 mod overlay;
 mod peer;
 mod privacy;
@@ -21,16 +22,16 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use netfabric::Condition;
-use serde::{Deserialize, Serialize};
 
 use crate::clock::blocking;
 use crate::cluster::Cluster;
 use crate::identity::roster::Member;
-use crate::images::copies::report::ImageHealth;
+use crate::images::copies::report;
 use crate::members::lifecycle::Lifecycle;
 use crate::members::{address, advertised, removal, timeout_factor};
 use crate::mesh::wire::{Request, Response};
 use crate::network::{FabricHandle, draining};
+pub use api::skein_v1::doctor::Finding;
 use layout::Layout;
 pub use peer::{Overlay, Peer};
 pub(crate) use replicated::ListCopies;
@@ -41,33 +42,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long to wait for all members to add a new node to their overlay.
 const OVERLAY_TIMEOUT: Duration = Duration::from_secs(15);
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Finding {
-    pub topic: String,
-    pub is_fault: bool,
-    /// Worth mentioning, but possibly intentional.
-    #[serde(default)]
-    pub is_note: bool,
-    /// For a fault, this includes the remedy.
-    pub text: String,
-}
-
-impl Finding {
-    pub fn of(topic: &str, result: Result<String, String>) -> Finding {
-        Finding {
-            topic: topic.into(),
-            is_fault: result.is_err(),
-            is_note: false,
-            text: result.unwrap_or_else(|why| why),
-        }
-    }
-
-    fn note(topic: &str, text: String) -> Finding {
-        Finding { is_note: true, ..Finding::of(topic, Ok(text)) }
-    }
-}
 
 /// The findings of a machine that is not a running member, including the given status of its agent.
 pub async fn check_unjoined(
@@ -135,6 +109,7 @@ pub(crate) async fn check_cluster(
         local_findings.extend(check_images(cluster));
         local_findings.extend(replicated::examine_volumes(&cluster.store.view()));
         local_findings.extend(tenants::examine(&cluster.store.view()));
+        local_findings.extend(notifications::examine(&cluster.store.view()));
     }
 
     reports
@@ -142,7 +117,7 @@ pub(crate) async fn check_cluster(
 
 /// The images of the whole cluster that have too few copies. One copy is enough to use an image, so that is only a note.
 fn check_images(cluster: &Cluster) -> Vec<Finding> {
-    let notes = ImageHealth::of(&cluster.store.view(), &cluster.suspects()).notes();
+    let notes = report::image_health(&cluster.store.view(), &cluster.suspects()).notes();
     let finding = |(text, is_fault): (String, bool)| Finding {
         topic: "images".into(),
         is_fault,

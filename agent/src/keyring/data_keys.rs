@@ -126,6 +126,8 @@ pub const SEALED_FIELD: &str = "sealed";
 pub const BACKUP_SETTINGS_KEY: &str = "s/backup-repository";
 /// Exists while somebody else may know the password in the backup settings.
 pub const EXPOSED_BACKUP_KEY: &str = "s/backup-exposed";
+/// The prefix of the receivers of notifications and of the heartbeat, whose URLs are encrypted like a Secret.
+const NOTIFICATION_SETTINGS_PREFIX: &str = "s/notifications/";
 
 /// Whether objects of this kind are stored encrypted.
 pub fn is_encrypted(kind: &Kind) -> bool {
@@ -135,6 +137,8 @@ pub fn is_encrypted(kind: &Kind) -> bool {
 /// The entries that have a [`SEALED_FIELD`].
 pub fn encrypted_entries(view: &View) -> Vec<Entry> {
     let mut entries = Vec::from_iter(view.get(BACKUP_SETTINGS_KEY.as_bytes()).cloned());
+    entries.extend(view.prefix(NOTIFICATION_SETTINGS_PREFIX.as_bytes(), None).cloned());
+
     for kind in api::KINDS.iter().filter(|kind| is_encrypted(kind)) {
         entries.extend(view.prefix(keys::prefix(kind, None).as_bytes(), None).cloned());
     }

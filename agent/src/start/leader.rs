@@ -51,6 +51,7 @@ pub async fn run(
                 () = crate::server::aggregation::keeper::run(&images.objects, &credential) => {}
                 () = images.objects.check_policy_types() => {}
                 () = backups::runs::lead(&backups, epoch) => {}
+                () = crate::notifications::lead(&images.objects, epoch) => {}
                 () = sessions::run(&cluster.store) => {}
                 _ = leadership.wait_for(|state| state.epoch != Some(epoch)) => {}
             }

@@ -8,6 +8,7 @@ pub mod host_setup;
 pub mod kubelet;
 pub mod members;
 pub mod monitoring;
+pub mod notifications;
 pub mod real_machines;
 pub mod released;
 pub mod scenario_drills;

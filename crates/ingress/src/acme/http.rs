@@ -88,7 +88,7 @@ impl Http {
     }
 
     /// An error names the root cause and the proxy, but not the URL.
-    pub(super) async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Failure> {
+    pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Failure> {
         let proxy = self.proxies.for_url(request.uri());
         let proxy_note = proxy.as_ref().and_then(|proxy| proxy.uri().authority());
         let proxy_note = proxy_note.map(|proxy| format!(" (through the proxy {proxy})")).unwrap_or_default();

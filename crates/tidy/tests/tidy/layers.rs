@@ -12,7 +12,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("objects", &["webhooks", "objects", "controllers"]),
     ("node resources", &["volumes", "images", "disks", "network"]),
     ("workloads", &["pods", "ingress", "builds", "volume_moves", "replication", "node"]),
-    ("operations", &["backups", "doctor", "monitor", "drills"]),
+    ("operations", &["backups", "notifications", "doctor", "monitor", "drills"]),
     ("server", &["docker", "server"]),
     ("start", &["start", "fuzzing"]),
 ];

@@ -2,6 +2,8 @@
 //!
 //! A closed pipe is not an error, and does not keep a command from finishing its work.
 
+pub mod capture;
+
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::sync::OnceLock;
@@ -26,6 +28,15 @@ macro_rules! println {
 macro_rules! eprintln {
     ($($text:tt)*) => { $crate::output::error_line(format_args!($($text)*)) };
 }
+macro_rules! eprint {
+    ($($text:tt)*) => {{
+        let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!($($text)*));
+    }};
+}
+#[allow(unused_macros, reason = "it hides the standard macro")]
+macro_rules! print {
+    ($($text:tt)*) => { $crate::output::print(&format!($($text)*)) };
+}
 
 /// The error that ended writes to standard output.
 static WRITE_ERROR: OnceLock<ErrorKind> = OnceLock::new();
@@ -35,6 +46,10 @@ static SPEAKS_OF_CONTAINERS: AtomicBool = AtomicBool::new(false);
 
 /// Writes to standard output, unless an earlier write failed.
 pub fn write(bytes: &[u8]) {
+    if capture::intercept(bytes) {
+        return;
+    }
+
     let mut out = io::stdout().lock();
     if let (None, Err(error)) = (WRITE_ERROR.get(), out.write_all(bytes).and_then(|()| out.flush())) {
         let _ = WRITE_ERROR.set(error.kind());
@@ -62,6 +77,10 @@ pub fn error_line(text: Arguments) {
 
 /// Writes a line with this program's own escape sequences to standard error.
 pub fn styled_error_line(text: &str) {
+    if capture::intercept(text.as_bytes()) {
+        return;
+    }
+
     // A failure to write to standard error cannot be reported.
     let _ = io::stderr().write_all(format!("{text}\n").as_bytes());
 }

@@ -4,6 +4,10 @@
 //! namespaces and cgroups and ends with the process. The machine's interfaces, firewall rules, mounts and
 //! clock are never touched.
 
+// First, for its macros.
+#[macro_use]
+mod printing;
+
 pub mod bench;
 pub mod chaos;
 pub mod clock;

@@ -1,5 +1,8 @@
 //! The `testbed` binary. `host-init` must start before any thread exists.
 
+#[macro_use]
+mod printing;
+
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,6 +13,10 @@ use testbed::cluster::Fault;
 use testbed::playground::ClusterDirectory;
 use testbed::syscall_faults::SyncKind;
 use testbed::{bench, chaos, demo, images, init, playground, syscall_faults, with_cluster, with_engines};
+
+/// The same as the agent's, whose cores the simulations run.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Run multi-host test clusters on one machine, and inject faults into them.
 #[derive(Debug, Parser)]

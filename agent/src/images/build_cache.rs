@@ -63,8 +63,14 @@ pub fn blobs(view: &View) -> Vec<Digest> {
 
 /// Removes all records and returns their number.
 pub async fn clear(store: &Store, view: &View) -> Result<usize, TransactError> {
+    clear_used_before(store, view, i64::MAX).await
+}
+
+/// Removes the records whose last use was noted before a Unix time, and returns their number. A use is noted once a day.
+pub async fn clear_used_before(store: &Store, view: &View, seconds: i64) -> Result<usize, TransactError> {
     let keys: Vec<String> = view
         .prefix(RECORD_PREFIX.as_bytes(), None)
+        .filter(|entry| read_json::<Record>(entry).is_none_or(|record| record.used_seconds < seconds))
         .map(|entry| String::from_utf8_lossy(entry.key()).into())
         .collect();
     for batch in keys.chunks(1_000) {

@@ -139,6 +139,8 @@ impl Agent {
             .with_env_filter(filter)
             .with_writer(std::io::stderr)
             .with_ansi(false)
+            // It would report a closed standard error to standard error, and panic.
+            .log_internal_errors(false)
             .init();
 
         if std::io::stderr().is_terminal() {
@@ -206,7 +208,9 @@ impl Agent {
             let result = runtime.block_on(::agent::mesh::stand_in::run(&config.data));
             result.map_err(|error| CommandError::Failed(error.to_string()))?;
         } else {
-            runtime.block_on(::agent::run(config))?;
+            runtime
+                .block_on(::agent::run(config))
+                .map_err(|error| CommandError::Failed(error.to_string()))?;
         }
 
         Ok(ExitCode::SUCCESS)

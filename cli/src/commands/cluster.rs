@@ -5,6 +5,7 @@ mod api_address;
 mod authentication;
 pub(crate) mod backup;
 pub(crate) mod chaos;
+pub(crate) mod contexts;
 pub(crate) mod credentials;
 pub(crate) mod doctor;
 mod drain;
@@ -12,6 +13,7 @@ mod encryption;
 mod failover;
 pub(crate) mod kubeconfig;
 mod node;
+pub(crate) mod notifications;
 pub(crate) mod rebalance;
 pub(crate) mod recovery;
 mod rotation;
@@ -23,10 +25,11 @@ use std::io::Read;
 use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 
-use agent::copies::ImageHealth;
-use agent::start::parse_address;
+use api::members::parse_address;
+use api::skein_v1::copies::ImageHealth;
 use api::skein_v1::{
-    self, Endpoint, InitRequest, JoinRequest, JoinToken, MemberStatus, RecoveryKey, TimeoutFactor, VoterCount,
+    self, Endpoint, InitRequest, JoinRequest, JoinToken, JoinTokenInfo, MemberStatus, RecoveryKey,
+    TimeoutFactor, VoterCount,
 };
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -217,16 +220,34 @@ pub enum Token {
         #[arg(long)]
         no_voter: bool,
     },
+    /// List the join tokens that have not expired. The tokens themselves are not stored.
+    #[command(visible_alias = "list")]
+    Ls,
 }
 
 impl Token {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let Token::Create { no_voter } = self;
+        let Token::Create { no_voter } = self else { return list_tokens(client).await };
         let JoinToken { address, token } =
             client.post(&Endpoint::CreateJoinToken.with_query(&format!("noVoter={no_voter}")), &()).await?;
         print_join(&address, &token);
         Ok(())
     }
+}
+
+async fn list_tokens(client: &Client) -> Result<(), CommandError> {
+    let tokens: Vec<JoinTokenInfo> = match client.fetch(&Endpoint::ListJoinTokens.path()).await {
+        Err(error) if error.code() == Some(404) => return Err(CommandError::OlderAgent),
+        tokens => tokens?,
+    };
+
+    let row = |JoinTokenInfo { id, expires, no_voter }| {
+        vec![id, expires.to_string(), if no_voter { "no" } else { "yes" }.to_string()]
+    };
+    let rows: Vec<Vec<String>> = tokens.into_iter().map(row).collect();
+    output::print(&output::layout(&["ID", "EXPIRES", "MAY VOTE"].map(String::from), &rows));
+
+    Ok(())
 }
 
 #[derive(Debug, Subcommand)]

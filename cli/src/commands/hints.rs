@@ -20,6 +20,7 @@ const NOMAD_JOB: Hint = Instead("write a Kubernetes Deployment or Job, then run 
 const SEARCH: Hint = Instead("search on the website of the registry, then run 'skein pull IMAGE'");
 const INIT: Hint = Instead("'skein init' creates a cluster with this machine as its first node");
 const JOIN: Hint = Instead("'skein token create' prints the command that joins another node");
+const TOKENS_EXPIRE: Hint = Instead("a join token expires after one hour, or when a node is removed");
 const LEAVE: Hint = Instead("to remove a node, run 'skein node drain NAME', then 'skein node rm NAME'");
 const NODES: Hint = Instead("'skein node ls' lists the nodes");
 const STATUS: Hint = Instead("'skein cluster status' shows the cluster and its nodes");
@@ -62,7 +63,6 @@ const HINTS: &[(&str, Hint)] = &[
     ("config ls", Instead("'skein get configmaps' lists them")),
     ("config rm", Instead("use 'skein delete configmap NAME'")),
     ("config create", Instead("use 'skein create configmap NAME --from-file=FILE'")),
-    ("config", Kubectl),
     // swarm
     ("swarm init", INIT),
     (
@@ -149,6 +149,8 @@ const HINTS: &[(&str, Hint)] = &[
     ("crictl", Instead("'skein ps' lists containers, and 'skein images' lists images")),
     ("ctr", Instead("'skein ps' lists containers, and 'skein images' lists images")),
     ("etcd-snapshot", SNAPSHOT),
+    ("token delete", TOKENS_EXPIRE),
+    ("token rm", TOKENS_EXPIRE),
     ("secrets-encrypt", Instead("Secrets are always encrypted")),
     ("check-config", Instead("'skein doctor' checks the nodes and reports problems")),
     // uncloud and others
@@ -195,10 +197,19 @@ const HINTS: &[(&str, Hint)] = &[
     ("log", Instead("use 'skein logs NAME'")),
     // kubectl
     ("cluster-info", STATUS),
-    ("api-resources", Kubectl),
-    ("api-versions", Kubectl),
     ("autoscale", Kubectl),
     ("certificate", Kubectl),
+    ("config delete-cluster", Kubectl),
+    ("config delete-context", Kubectl),
+    ("config delete-user", Kubectl),
+    ("config get-clusters", Kubectl),
+    ("config get-users", Kubectl),
+    ("config rename-context", Kubectl),
+    ("config set", Kubectl),
+    ("config set-cluster", Kubectl),
+    ("config set-credentials", Kubectl),
+    ("config unset", Kubectl),
+    ("config view", Kubectl),
     ("create service", Instead("use 'skein expose deployment/NAME --port=80'")),
     ("create clusterrole", Kubectl),
     ("create cronjob", Kubectl),
@@ -210,7 +221,6 @@ const HINTS: &[(&str, Hint)] = &[
     ("debug", Kubectl),
     ("kustomize", Kubectl),
     ("proxy", Kubectl),
-    ("replace", Kubectl),
     ("set resources", Kubectl),
     ("set selector", Kubectl),
     ("set serviceaccount", Kubectl),

@@ -1,5 +1,6 @@
 //! The commands that follow kubectl's: they read and change objects of any kind.
 
+pub(crate) mod api_resources;
 pub(crate) mod apply;
 pub(crate) mod auth;
 pub(crate) mod change;
@@ -15,6 +16,8 @@ pub(crate) mod get;
 pub(crate) mod jsonpath;
 pub(crate) mod lookup;
 pub(crate) mod port_forward;
+mod preview;
+pub(crate) mod replace;
 pub(crate) mod resources;
 pub(crate) mod rollout;
 pub(crate) mod set;

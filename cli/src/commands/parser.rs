@@ -60,7 +60,7 @@ fn parse_as(command: Command, arguments: Vec<OsString>) -> Result<Skein, ParseEr
         if error.kind() == ErrorKind::UnknownArgument {
             drop_misleading_tips(&mut error);
             let flag = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
-            if let Some((_, hint)) = K3S_FLAGS.iter().find(|(name, _)| *name == flag) {
+            if let Some((_, hint)) = FOREIGN_FLAGS.iter().find(|(name, _)| *name == flag) {
                 return ParseError::Hint(format!("skein has no {flag}: {hint}"));
             }
         }
@@ -83,7 +83,9 @@ fn parse_as(command: Command, arguments: Vec<OsString>) -> Result<Skein, ParseEr
     })
 }
 
-const K3S_FLAGS: [(&str, &str); 2] = [
+/// Flags of k3s and kubectl, each with the alternative.
+const FOREIGN_FLAGS: [(&str, &str); 3] = [
+    ("--as", "'skein auth can-i VERB RESOURCE --as USER' checks a user's rights, and kubectl can act as one"),
     ("--tls-san", "run 'skein cluster tls-san add NAME' once the cluster exists"),
     ("--flannel-backend", "the network is built in; 'skein init --encrypt' turns on WireGuard"),
 ];

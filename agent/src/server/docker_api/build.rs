@@ -8,6 +8,7 @@ use std::path::Path;
 use ::images::build::{LineError, StagePlan};
 use api::Object;
 use api::skein_v1::{BuildOptions, BuildRequest, CommitRequest};
+use docker_compat::filters::{PRUNE_FIELDS, parse_time};
 use docker_compat::image;
 use docker_compat::network::Predefined;
 use hyper::Request;
@@ -16,8 +17,9 @@ use serde_json::{Value, json};
 
 use super::{Call, Failure, NAMESPACE, Outcome, buildkit, images, invalid, json_ok, networks, unsupported};
 use crate::clock;
-use crate::images::find;
 use crate::images::pulls::PullRequest;
+use crate::images::{build_cache, find};
+use crate::objects::write_error;
 use crate::server::http;
 use crate::server::skein_api::{Upload, build as builds, receive_upload};
 
@@ -160,9 +162,22 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
 }
 
 pub(super) async fn prune(call: &Call) -> Outcome {
-    // No filter is supported: this only rejects them.
-    call.filters(&[])?;
-    builds::prune(&call.server.builder).await?;
+    let filters = call.filters(&PRUNE_FIELDS)?;
+    let limit = filters.values("until").filter_map(|text| parse_time(text, clock::agreed())).max();
+
+    // The cache has no labels, so `label` matches none of it and `label!` all.
+    match limit {
+        _ if filters.has("label") => {}
+        Some(limit) => {
+            let view = call.view().await?;
+            let store = &call.server.cluster.store;
+            build_cache::clear_used_before(store, &view, limit.as_second()).await.map_err(write_error)?;
+        }
+        None => {
+            builds::prune(&call.server.builder).await?;
+        }
+    }
+
     json_ok(&json!({"CachesDeleted": [], "SpaceReclaimed": 0}))
 }
 

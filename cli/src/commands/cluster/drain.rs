@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use agent::clock;
-use agent::copies::{CopyFailure, DrainProgress};
 use api::skein_v1::Endpoint;
+use api::skein_v1::copies::{CopyFailure, DrainProgress};
 use api::typed::{DaemonSet, OwnerReference};
 use clap::Args;
 use hyper::Method;
+use portable::clock;
 use serde_json::{Value, json};
 
 use super::backup::{Departure, repository_warning};
@@ -67,6 +67,9 @@ pub struct DrainOptions {
     /// Do not wait until the node's replicated volumes are healthy.
     #[arg(long)]
     allow_degraded: bool,
+    /// Only list the pods that would be evicted. Disruption budgets, volumes and images are not checked.
+    #[arg(long, value_parser = ["none", "client", "server"], num_args = 0..=1, default_missing_value = "client", require_equals = true, conflicts_with = "move_volumes")]
+    dry_run: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -132,6 +135,10 @@ const COPY_RETRY_MS: u64 = 10_000;
 const COPY_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) async fn drain(client: &Client, name: &str, options: &DrainOptions) -> Result<(), CommandError> {
+    if options.dry_run.as_deref().is_some_and(|mode| mode != "none") {
+        return preview(client, name, options.force).await;
+    }
+
     let started_ms = clock::millis();
     let timeout_error = |seconds: u64, what: &str| {
         CommandError::Timeout(format!(
@@ -203,6 +210,23 @@ pub(super) async fn drain(client: &Client, name: &str, options: &DrainOptions) -
     println!(
         "\"{name}\" is drained: {evicted_count} pods evicted. Run 'skein node undrain {name}' to make it schedulable again."
     );
+
+    Ok(())
+}
+
+/// Sends no eviction, because an older agent might not treat it as a dry run.
+async fn preview(client: &Client, name: &str, force: bool) -> Result<(), CommandError> {
+    client.get(&resources::path(resources::kind("node")?, "", name)).await?;
+    check_controllers(client, name, force).await?;
+
+    println!("node/{name} cordoned (dry run)");
+    for pod in pods_of(client, name).await?.iter().filter(|pod| !has_ended(pod)) {
+        println!(
+            "pod {}/{} evicted (dry run)",
+            metadata_field(pod, "namespace"),
+            metadata_field(pod, "name")
+        );
+    }
 
     Ok(())
 }

@@ -129,7 +129,7 @@ fn with_names(mut config: Value, name: &str, user: Option<&str>) -> Value {
     config
 }
 
-fn read(text: &str) -> Result<Value, String> {
+pub(super) fn read(text: &str) -> Result<Value, String> {
     match api::document::yaml::read(text).into_iter().next() {
         None => Ok(Value::Null),
         Some(Ok((_, document))) if document.value.is_object() || document.value.is_null() => {
@@ -169,7 +169,7 @@ fn merge(old_config: Value, new_config: Value) -> Result<Value, String> {
 }
 
 /// Writes atomically, readable only by the owner of the previous file, or else of the directory.
-fn write(path: &Path, text: &str) -> std::io::Result<()> {
+pub(super) fn write(path: &Path, text: &str) -> std::io::Result<()> {
     // Preserve a symlink by writing to its target.
     let path = path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
 

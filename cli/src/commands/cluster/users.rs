@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use crate::client::{Client, escape};
 use crate::commands::CommandError;
+use crate::commands::docker::images::own;
 use crate::commands::kubernetes::resources;
 use crate::{output, terminal};
 
@@ -135,6 +136,23 @@ async fn list(client: &Client, kind: &str) -> Result<(), CommandError> {
     Ok(())
 }
 
+async fn list_repositories(client: &Client) -> Result<(), CommandError> {
+    if own::is_allowed(client, "list", "repositories").await? {
+        return list(client, "repositories").await;
+    }
+
+    let names = |names: &[String]| if names.is_empty() { "<none>".into() } else { names.join(",") };
+    let mut rows = Vec::new();
+    for repository in own::repositories(client).await?.items {
+        let sharing = repository.sharing;
+        let readers = if sharing.public == Some(true) { "everybody".into() } else { names(&sharing.readers) };
+        rows.push(vec![repository.name, readers, names(&sharing.writers)]);
+    }
+
+    output::print(&output::layout(&["NAME", "READ BY", "WRITTEN BY"].map(String::from), &rows));
+    Ok(())
+}
+
 /// Bindings refer to users by name, so they outlive a user and apply to the next one.
 async fn warn_about_bindings(client: &Client, user: &str) {
     let mut binding_names = Vec::new();
@@ -157,7 +175,7 @@ async fn warn_about_bindings(client: &Client, user: &str) {
 
 /// Whether the built-in registry has an image with a matching path. `None` if the images cannot be listed.
 async fn has_images(client: &Client, matches: impl Fn(&str) -> bool) -> Option<bool> {
-    let list = client.get(&api::typed::Image::KIND.path(None)).await.ok()?;
+    let list = own::visible_images(client).await.ok()?;
     let images = list["items"].as_array().into_iter().flatten();
     let references = images.filter_map(|image| Reference::parse(image["spec"]["reference"].as_str()?).ok());
     Some(references.into_iter().any(|image| image.registry() == OWN_REGISTRY && matches(image.path())))
@@ -165,7 +183,7 @@ async fn has_images(client: &Client, matches: impl Fn(&str) -> bool) -> Option<b
 
 #[derive(Debug, Subcommand)]
 pub enum Repository {
-    /// List shared repositories and who can access them.
+    /// List shared repositories and who can access them; without that permission, your own.
     Ls,
     /// Grant or revoke access to a repository.
     Share {
@@ -192,13 +210,13 @@ pub enum Repository {
 impl Repository {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let Repository::Share { repository, read, write, without, public, private } = self else {
-            return list(client, "repositories").await;
+            return list_repositories(client).await;
         };
 
         let repository = repository.strip_prefix(&format!("{OWN_REGISTRY}/")).unwrap_or(&repository);
         let public = (public || private).then_some(public);
         let change = Sharing { public, readers: read, writers: write, without };
-        let spec: Sharing = client.put(&Endpoint::ShareRepository(repository).path(), &change).await?;
+        let spec = own::share(client, repository, &change).await?;
         let names = |names: &[String]| if names.is_empty() { "nobody else".into() } else { names.join(", ") };
         let readers = if spec.public == Some(true) { "everybody".into() } else { names(&spec.readers) };
         println!("{repository}: read by {readers}, written by {}", names(&spec.writers));

@@ -18,6 +18,7 @@ use api::Object;
 use api::containers::REMOVE;
 pub use api::containers::names;
 use api::skein_v1::Endpoint;
+use api::typed::{DaemonSet, Deployment, StatefulSet};
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, stream};
 use hyper::Method;
@@ -27,7 +28,7 @@ pub use super::operations::explain_unknown_route;
 use super::run::{Run, Status, StatusWatch, is_lost, select_node, status_of};
 use super::{cp, volume};
 use crate::client::{Client, ClientError, escape};
-use crate::commands::kubernetes::resources;
+use crate::commands::kubernetes::{lookup, resources};
 use crate::commands::{CommandError, exec, logs, pods};
 use crate::output;
 pub use commit::{Commit, diff};
@@ -244,8 +245,32 @@ impl Stop {
     pub async fn restart(self, client: &Client) -> Result<(), CommandError> {
         let restart =
             async |pod| start_and_wait(client, &pod, Action::Restart { seconds: self.time }).await.map(drop);
-        report_failures(for_each_container(client, &self.named, 1, restart).await)
+        let mut failures = for_each_container(client, &self.named, 1, restart).await;
+
+        if !failures.is_empty() {
+            for word in &self.named.containers {
+                failures.extend(suggest_rollout(client, &self.named.namespace, word).await);
+            }
+        }
+
+        report_failures(failures)
     }
+}
+
+/// The remedy, if a word names a workload and no container.
+async fn suggest_rollout(client: &Client, namespace: &str, word: &str) -> Option<CommandError> {
+    if pods::find_pod(client, namespace, word).await.is_ok() {
+        return None;
+    }
+
+    let name = word.rsplit('/').next()?;
+    let kinds = [Deployment::KIND, StatefulSet::KIND, DaemonSet::KIND];
+    let kind = *lookup::kinds_with_name(client, namespace, name, &kinds).await.ok()?.first()?;
+
+    Some(CommandError::Failed(format!(
+        "{name} is a {}: use 'skein rollout restart {}/{name}'",
+        kind.kind, kind.singular
+    )))
 }
 
 impl Start {

@@ -253,6 +253,11 @@ impl Applied {
 }
 
 impl Applier {
+    /// Applies as the command does without flags.
+    pub fn strict() -> Applier {
+        Applier { is_dry_run: false, ..Applier::dry_run() }
+    }
+
     pub fn dry_run() -> Applier {
         Applier {
             validate: Validate::Strict,

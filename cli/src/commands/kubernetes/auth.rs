@@ -3,10 +3,12 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use hyper::Method;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::{Value, json};
 
 use super::resources;
-use crate::client::Client;
+use crate::client::{Client, full_body, read_json, request_builder};
 use crate::commands::{CommandError, Scope};
 use crate::output;
 
@@ -15,7 +17,21 @@ pub enum Auth {
     /// Check whether an action is allowed; exits with 1 if it is not.
     CanI(CanI),
     /// Print your username and groups.
-    Whoami,
+    Whoami(Identity),
+}
+
+#[derive(Debug, Args)]
+pub struct Identity {
+    /// Ask as this user, or as system:serviceaccount:NAMESPACE:NAME. You need the permission to impersonate it.
+    #[arg(long = "as", value_name = "USER", value_parser = header_value)]
+    user: Option<HeaderValue>,
+    /// Ask as a member of this group (repeatable).
+    #[arg(long = "as-group", value_name = "GROUP", value_parser = header_value, requires = "user")]
+    groups: Vec<HeaderValue>,
+}
+
+fn header_value(name: &str) -> Result<HeaderValue, &'static str> {
+    HeaderValue::from_str(name).ok().filter(|value| !value.is_empty()).ok_or("expected a name")
 }
 
 #[derive(Debug, Args)]
@@ -40,20 +56,24 @@ pub struct CanI {
     /// Check the action in all namespaces.
     #[arg(short = 'A', long)]
     all_namespaces: bool,
+    #[command(flatten)]
+    identity: Identity,
 }
 
 impl Auth {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         match self {
-            Auth::Whoami => {
-                let user =
-                    &review(client, "authentication", "SelfSubjectReview", Value::Null).await?["userInfo"];
+            Auth::Whoami(identity) => {
+                let user = &identity
+                    .review(client, "authentication", "SelfSubjectReview", Value::Null)
+                    .await?["userInfo"];
                 println!("Username:  {}", user["username"].as_str().unwrap_or(""));
                 println!("Groups:    {}", join_strings(&user["groups"]));
             }
             Auth::CanI(can_i) if can_i.list => {
                 let spec = json!({"namespace": can_i.scope.namespace});
-                let status = review(client, "authorization", "SelfSubjectRulesReview", spec).await?;
+                let status =
+                    can_i.identity.review(client, "authorization", "SelfSubjectRulesReview", spec).await?;
                 let rules = ["resourceRules", "nonResourceRules"]
                     .into_iter()
                     .filter_map(|list| status[list].as_array());
@@ -67,9 +87,9 @@ impl Auth {
                 output::print(&output::layout(&headers, &rows));
             }
             Auth::CanI(can_i) => {
+                let spec = can_i.spec(client).await?;
                 let status =
-                    review(client, "authorization", "SelfSubjectAccessReview", can_i.spec(client).await?)
-                        .await?;
+                    can_i.identity.review(client, "authorization", "SelfSubjectAccessReview", spec).await?;
                 let is_allowed = status["allowed"] == true;
 
                 match status["reason"].as_str() {
@@ -108,12 +128,34 @@ impl CanI {
     }
 }
 
-/// Submits a review and returns its status.
-async fn review(client: &Client, group: &str, kind: &str, spec: Value) -> Result<Value, CommandError> {
-    let version = format!("{group}.k8s.io/v1");
-    let path = format!("/apis/{version}/{}s", kind.to_lowercase());
-    let review = json!({"apiVersion": version, "kind": kind, "spec": spec});
-    Ok(client.post::<Value>(&path, &review).await?["status"].take())
+impl Identity {
+    /// Submits a review and returns its status.
+    async fn review(
+        &self,
+        client: &Client,
+        group: &str,
+        kind: &str,
+        spec: Value,
+    ) -> Result<Value, CommandError> {
+        let version = format!("{group}.k8s.io/v1");
+        let path = format!("/apis/{version}/{}s", kind.to_lowercase());
+        let review = json!({"apiVersion": version, "kind": kind, "spec": spec}).to_string();
+
+        let make_request = || {
+            let mut request = request_builder(Method::POST, &path).header(CONTENT_TYPE, "application/json");
+            if let Some(user) = &self.user {
+                request = request.header("impersonate-user", user);
+            }
+            for group in &self.groups {
+                request = request.header("impersonate-group", group);
+            }
+
+            request.body(full_body(review.clone()))
+        };
+
+        let response = client.send_with_retries(make_request).await?;
+        Ok(read_json(response.into_body()).await?["status"].take())
+    }
 }
 
 fn join_strings(list: &Value) -> String {

@@ -10,6 +10,7 @@ use clap::{Args, ValueEnum};
 use hyper::Method;
 use serde_json::{Map, Value, json};
 
+use super::preview::Preview;
 use super::{discovery, files, lookup, resources};
 use crate::client::Client;
 use crate::commands::{CommandError, Scope};
@@ -27,6 +28,8 @@ pub struct MetadataEdit {
     /// Overwrite existing values.
     #[arg(long)]
     overwrite: bool,
+    #[command(flatten)]
+    preview: Preview,
 }
 
 /// A name and a value. `None` removes the entry.
@@ -69,15 +72,12 @@ impl MetadataEdit {
             let fields: Map<String, Value> =
                 pairs.iter().map(|(key, value)| (key.clone(), json!(value))).collect();
             let patch = json!({"metadata": {field: fields}});
-            send_patch(client, (kind, &object), "merge-patch", &patch).await?;
+            let options = PatchOptions { is_dry_run: self.preview.is_dry_run(), ..PatchOptions::default() };
+            let patched = send_patch_with(client, (kind, &object), options, "merge-patch", &patch).await?;
 
             // The resource version also changes when a controller writes in the meantime.
             let has_changed = fields.iter().any(|(key, value)| current_entries[key] != *value);
-            println!(
-                "{} {}",
-                resources::title(kind, name),
-                if has_changed { past_tense } else { "unchanged" }
-            );
+            self.preview.print(kind, patched.object, if has_changed { past_tense } else { "unchanged" });
         }
 
         Ok(())
@@ -103,16 +103,27 @@ pub async fn send_patch(
     format: &str,
     patch: &Value,
 ) -> Result<bool, CommandError> {
-    send_patch_to(client, target, None, format, patch).await
+    Ok(send_patch_with(client, target, PatchOptions::default(), format, patch).await?.has_changed)
 }
 
-async fn send_patch_to(
+#[derive(Clone, Copy, Default)]
+pub struct PatchOptions<'a> {
+    pub subresource: Option<&'a str>,
+    pub is_dry_run: bool,
+}
+
+pub struct Patched {
+    pub object: Value,
+    pub has_changed: bool,
+}
+
+pub async fn send_patch_with(
     client: &Client,
     (kind, object): (&Kind, &Value),
-    subresource: Option<&str>,
+    PatchOptions { subresource, is_dry_run }: PatchOptions<'_>,
     format: &str,
     patch: &Value,
-) -> Result<bool, CommandError> {
+) -> Result<Patched, CommandError> {
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or("");
     let mut path = resources::path(kind, text("namespace"), text("name"));
     if let Some(subresource) = subresource {
@@ -120,6 +131,9 @@ async fn send_patch_to(
             return Err(CommandError::Failed(format!("{} have no subresource '{subresource}'", kind.plural)));
         }
         path = format!("{path}/{subresource}");
+    }
+    if is_dry_run {
+        path.push_str("?dryRun=All");
     }
 
     let media = format!("application/{format}+json");
@@ -129,7 +143,10 @@ async fn send_patch_to(
     }
 
     let ignores_status = subresource != Some("status") && kind.subresources.contains(&"status");
-    Ok(comparable_content(&response.value, ignores_status) != comparable_content(object, ignores_status))
+    let has_changed =
+        comparable_content(&response.value, ignores_status) != comparable_content(object, ignores_status);
+
+    Ok(Patched { object: response.value, has_changed })
 }
 
 /// An object without the fields that a controller's concurrent write changes. Items of a list have no type.
@@ -169,6 +186,8 @@ pub struct Patch {
     /// Patch this subresource instead, such as a node's capacity in its status, or a running pod's resources.
     #[arg(long, value_name = "NAME", value_parser = ["status", "resize"])]
     subresource: Option<String>,
+    #[command(flatten)]
+    preview: Preview,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -211,11 +230,13 @@ impl Patch {
                 Some(Form::Json) => "json-patch",
             };
 
-            let has_changed =
-                send_patch_to(client, (kind, &object), self.subresource.as_deref(), format, &document.value)
-                    .await?;
-            let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
-            println!("{title} patched{}", if has_changed { "" } else { " (no change)" });
+            let options = PatchOptions {
+                subresource: self.subresource.as_deref(),
+                is_dry_run: self.preview.is_dry_run(),
+            };
+            let patched = send_patch_with(client, (kind, &object), options, format, &document.value).await?;
+            let outcome = if patched.has_changed { "patched" } else { "patched (no change)" };
+            self.preview.print(kind, patched.object, outcome);
         }
 
         Ok(())

@@ -24,12 +24,12 @@ pub struct Create {
     #[command(flatten)]
     files: Files,
     #[command(flatten)]
-    scope: Scope,
+    common: CommonOptions,
     #[command(subcommand)]
     what: Option<Resource>,
 }
 
-// Options shared by all objects created from arguments. Not a doc comment, which would replace the commands'
+// Options shared by all ways to create an object. Not a doc comment, which would replace the commands'
 // help text.
 #[derive(Debug, Args)]
 pub struct CommonOptions {
@@ -197,7 +197,7 @@ enum Secret {
 
 impl Create {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let Some(resource) = self.what else { return from_files(client, &self.files, &self.scope).await };
+        let Some(resource) = self.what else { return from_files(client, &self.files, &self.common).await };
         let (common, object) = match resource {
             Resource::Namespace { name, common } => {
                 (common, json!({"kind": "Namespace", "metadata": {"name": name}}))
@@ -322,27 +322,45 @@ impl CommonOptions {
             object["metadata"]["namespace"] = json!(self.scope.namespace);
         }
 
+        let created = self.submit(client, kind, &self.scope.namespace, "", object).await?;
+        self.print(kind, &created);
+        Ok(())
+    }
+
+    /// Returns the object as it is or would be stored. `query` has further parameters.
+    async fn submit(
+        &self,
+        client: &Client,
+        kind: &api::Kind,
+        namespace: &str,
+        query: &str,
+        object: Value,
+    ) -> Result<Value, ClientError> {
+        let query = match self.dry_run {
+            DryRun::Client => return Ok(object),
+            DryRun::Server => format!("?dryRun=All&{query}"),
+            DryRun::None => format!("?{query}"),
+        };
+
+        let mut created = post(client, kind, namespace, query.trim_end_matches(['?', '&']), &object).await?;
+        api::managed::replace(&mut created, None);
+        Ok(created)
+    }
+
+    fn print(&self, kind: &api::Kind, object: &Value) {
         let note = match self.dry_run {
             DryRun::None => "",
             DryRun::Client => " (dry run)",
             DryRun::Server => " (server dry run)",
         };
 
-        if self.dry_run != DryRun::Client {
-            let query = if self.dry_run == DryRun::Server { "?dryRun=All" } else { "" };
-            object = post(client, kind, &self.scope.namespace, query, &object).await?;
-            api::managed::replace(&mut object, None);
-        }
-
         let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
         match self.output.format {
-            Some(Format::Yaml) => output::raw(&output::yaml(&object)),
-            Some(Format::Json) => output::raw(&output::json(&object)),
+            Some(Format::Yaml) => output::raw(&output::yaml(object)),
+            Some(Format::Json) => output::raw(&output::json(object)),
             Some(Format::Name) => println!("{title}"),
             Some(Format::Wide) | None => println!("{title} created{note}"),
         }
-
-        Ok(())
     }
 }
 
@@ -362,7 +380,7 @@ async fn post(
     Ok(response.value)
 }
 
-async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(), CommandError> {
+async fn from_files(client: &Client, files: &Files, common: &CommonOptions) -> Result<(), CommandError> {
     if !files.are_given() {
         return Err(CommandError::Failed(
             "nothing to create: specify -f FILE, or a resource such as 'deployment web --image=nginx'; see 'skein create --help'".into(),
@@ -370,16 +388,30 @@ async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(),
     }
 
     let mut all_created = true;
-    let mut resolver = Resolver::new(client, scope, false);
-    for object in files.objects(&[], "create", scope)? {
+    let mut resolver = Resolver::new(client, &common.scope, common.dry_run != DryRun::None);
+    for object in files.objects(&[], "create", &common.scope)? {
         let message = match resolver.resolve(object).await? {
             Ok(object) => {
-                let query = "?fieldValidation=Strict";
-                match post(client, object.kind, &object.namespace, query, &object.value).await {
+                let created = if object.is_served {
+                    common
+                        .submit(
+                            client,
+                            object.kind,
+                            &object.namespace,
+                            "fieldValidation=Strict",
+                            object.value,
+                        )
+                        .await
+                } else {
+                    Ok(object.value)
+                };
+
+                match created {
                     Ok(created) => {
-                        // The server generates the name if the manifest has only `generateName`.
-                        let name = created["metadata"]["name"].as_str().unwrap_or(&object.name);
-                        println!("{} created", resources::title(object.kind, name));
+                        if common.output.format == Some(Format::Yaml) {
+                            println!("---");
+                        }
+                        common.print(object.kind, &created);
                         continue;
                     }
                     Err(error) if error.is_unreachable() => return Err(error.into()),

@@ -87,7 +87,7 @@ fn report_failure(error: &dyn std::fmt::Display) -> u8 {
 }
 
 /// A unified diff; empty where nothing changes.
-fn difference(kind: &Kind, title: &str, applied: Applied) -> String {
+pub fn difference(kind: &Kind, title: &str, applied: Applied) -> String {
     let Applied { before, mut after } = applied;
     let mut before = before.unwrap_or_default();
     if kind == api::typed::Secret::KIND {

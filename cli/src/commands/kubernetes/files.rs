@@ -3,6 +3,7 @@
 //! Expands directories, resolves each object's kind, and names the file in errors.
 
 mod custom;
+mod download;
 
 use std::path::{Path, PathBuf};
 
@@ -16,10 +17,12 @@ use crate::commands::{CommandError, Scope};
 pub use custom::Resolver;
 
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
+const COMPOSE_ADVICE: &str = "this is a Compose file: run it across the cluster with 'skein stack deploy -c FILE NAME', \
+    or on one node with 'skein compose up -d'";
 
 #[derive(Debug, Args)]
 pub struct Files {
-    /// Manifest files or directories; '-' reads standard input.
+    /// Manifest files, directories or URLs; '-' reads standard input.
     #[arg(short = 'f', long = "filename", value_name = "FILE")]
     named: Vec<PathBuf>,
     /// Read directories recursively.
@@ -78,7 +81,7 @@ impl Files {
 
         let mut objects = Vec::new();
         for path in self.named.iter().chain(more) {
-            for (name, bytes) in self.read(path, verb)? {
+            for (name, bytes) in self.read(path)? {
                 objects.extend(parse(&name, &bytes, scope));
             }
         }
@@ -95,7 +98,7 @@ impl Files {
     }
 
     /// Reads the files at a path, with their names.
-    fn read(&self, path: &Path, verb: &str) -> Result<Vec<(String, Vec<u8>)>, CommandError> {
+    fn read(&self, path: &Path) -> Result<Vec<(String, Vec<u8>)>, CommandError> {
         let file_error = |path: &Path| {
             let path = path.to_path_buf();
             move |cause| CommandError::File { path, cause }
@@ -108,9 +111,8 @@ impl Files {
             return Ok(vec![("standard input".into(), bytes)]);
         }
 
-        if text.starts_with("https://") || text.starts_with("http://") {
-            let text = format!("URLs are not supported: use curl -fsSL {text} | skein {verb} -f -");
-            return Err(CommandError::Failed(text));
+        if download::is_url(&text) {
+            return Ok(vec![download::fetch(&text)?]);
         }
 
         if !path.is_dir() {
@@ -150,11 +152,19 @@ pub fn parse(name: &str, bytes: &[u8], scope: &Scope) -> Vec<ParsedObject> {
     let objects = api::manifest::parse(bytes).into_iter().map(|manifest| match manifest {
         Ok(manifest) => object(name, manifest, scope, None),
         Err(error) => {
-            Err(ManifestError { source_name: name.into(), message: error.to_string(), unknown_kind: None })
+            let message = if is_compose_file(bytes) { COMPOSE_ADVICE.into() } else { error.to_string() };
+            Err(ManifestError { source_name: name.into(), message, unknown_kind: None })
         }
     });
 
     objects.collect()
+}
+
+fn is_compose_file(bytes: &[u8]) -> bool {
+    match api::document::yaml::read(&String::from_utf8_lossy(bytes)).as_slice() {
+        [Ok((_, document))] => document.value["services"].is_object() && document.value["kind"].is_null(),
+        _ => false,
+    }
 }
 
 /// Parses a text that contains exactly one object, of a built-in kind or of `custom`.
@@ -301,7 +311,7 @@ mod tests {
 
         let names = |recursive| {
             let files = Files { named: Vec::new(), recursive, kustomization: None };
-            let found = files.read(directory.path(), "apply").unwrap();
+            let found = files.read(directory.path()).unwrap();
             let root = format!("{}/", directory.path().display());
             found.into_iter().map(|(name, _)| name.replace(&root, "")).collect::<Vec<_>>()
         };
@@ -310,11 +320,7 @@ mod tests {
 
         std::fs::create_dir(path_of("e")).unwrap();
         let files = Files { named: vec![path_of("e")], recursive: false, kustomization: None };
-        let error_of = |path: &Path| files.read(path, "apply").unwrap_err().to_string();
+        let error_of = |path: &Path| files.read(path).unwrap_err().to_string();
         assert!(error_of(&path_of("e")).ends_with("contains no .yaml, .yml or .json files"));
-        assert!(
-            error_of(Path::new("https://a/b.yaml"))
-                .ends_with("curl -fsSL https://a/b.yaml | skein apply -f -")
-        );
     }
 }

@@ -3,6 +3,7 @@
 mod shape;
 
 use clap::Args;
+use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
 use super::jsonpath::Path;
@@ -52,6 +53,12 @@ pub struct Get {
     /// Include metadata.managedFields in JSON and YAML output.
     #[arg(long)]
     show_managed_fields: bool,
+    /// Print the response to a GET of this API path, such as /readyz or /metrics.
+    #[arg(long, value_name = "PATH", value_parser = raw_path, conflicts_with_all = [
+        "words", "all_namespaces", "selector", "field_selector", "watch", "output", "no_headers", "sort_by",
+        "show_labels", "label_columns", "ignore_not_found",
+    ])]
+    raw: Option<String>,
 }
 
 /// A kind with the requested names; empty means all.
@@ -59,6 +66,10 @@ type Query = (&'static api::Kind, Vec<String>);
 
 impl Get {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        if let Some(path) = &self.raw {
+            return print_raw(client, path).await;
+        }
+
         let queries = group_by_kind(resources::resolve(client, &self.words).await?);
         if self.watch {
             return match queries.as_slice() {
@@ -353,6 +364,25 @@ impl Get {
 
         Ok(())
     }
+}
+
+fn raw_path(text: &str) -> Result<String, String> {
+    let is_path = text.starts_with('/') && text.parse::<hyper::Uri>().is_ok();
+    if is_path { Ok(text.into()) } else { Err("expected a percent-encoded path that starts with '/'".into()) }
+}
+
+/// Prints a response as it arrives, which may be a watch.
+async fn print_raw(client: &Client, path: &str) -> Result<(), CommandError> {
+    let mut body = client.stream(path, "application/json, */*").await?;
+
+    while !output::is_closed()
+        && let Some(frame) = body.frame().await
+    {
+        let frame = frame.map_err(|error| ClientError::Broken(error.to_string()))?;
+        output::write(&frame.into_data().unwrap_or_default());
+    }
+
+    Ok(())
 }
 
 /// Groups names by kind, preserving argument order.

@@ -5,7 +5,8 @@
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::change::{Pair, pairs, send_patch};
+use super::change::{Pair, PatchOptions, pairs, send_patch_with};
+use super::preview::Preview;
 use super::{lookup, resources};
 use crate::client::Client;
 use crate::commands::{CommandError, Scope};
@@ -37,6 +38,8 @@ pub struct Setting {
     scope: Scope,
     #[command(flatten)]
     selection: lookup::Selection,
+    #[command(flatten)]
+    preview: Preview,
 }
 
 impl Set {
@@ -84,8 +87,13 @@ impl Set {
 
             let patch = pointer.rsplit('/').filter(|field| !field.is_empty());
             let patch = patch.fold(changes, |inner, field| json!({field: inner}));
-            let has_changed = send_patch(client, (kind, &object), "strategic-merge-patch", &patch).await?;
-            println!("{title} {}", if has_changed { format!("{what} updated") } else { "unchanged".into() });
+            let options =
+                PatchOptions { is_dry_run: setting.preview.is_dry_run(), ..PatchOptions::default() };
+            let patched =
+                send_patch_with(client, (kind, &object), options, "strategic-merge-patch", &patch).await?;
+
+            let outcome = if patched.has_changed { format!("{what} updated") } else { "unchanged".into() };
+            setting.preview.print(kind, patched.object, &outcome);
         }
 
         Ok(())

@@ -159,6 +159,17 @@ pub fn imperative_commands_create_and_wait(world: &World) {
 /// The shell setup for the listed commands.
 const SHELL: &str = r#"
 skein() { command skein -n "$NS" "$@"; }
+served() {
+    busybox httpd -f -p 127.0.0.1:18084 -h . &
+    trap "kill $!" EXIT
+    until curl -s http://127.0.0.1:18084 >/dev/null; do :; done
+    "${@/URL/http://127.0.0.1:18084}"
+}
+unread() {
+    exec 3> >(:)
+    wait $!
+    "$@" >&3 2>&3
+}
 tab() {
     unset -f skein
     source <(skein completion bash)
@@ -207,6 +218,10 @@ pub fn kubectl_commands_work_or_name_an_alternative(world: &World) {
     run_section(world, "# kubectl: files", "of-kubectl");
 }
 
+pub fn kubectl_habits_work_or_name_an_alternative(world: &World) {
+    run_section(world, "# kubectl: habits", "of-habits");
+}
+
 #[test]
 fn node_commands_accept_kubectl_syntax() {
     let world = World::unjoined(2, "habits");
@@ -214,4 +229,15 @@ fn node_commands_accept_kubectl_syntax() {
     world.load_image(0);
     run_section(&world, "# kubectl: machines", "of-machines");
     assert!(world.host(1).run_ok(world.join_command(0)).unwrap().contains("skein cluster status"));
+}
+
+#[test]
+fn agent_survives_a_closed_log_pipe() {
+    let world = World::without_agents(1, "pipe");
+    let host = world.host(0);
+    let script = format!("exec 2> >(:); wait $!; exec skein agent --cgroup-parent {}", host.cgroup_parent());
+
+    host.start_program_as_agent(["bash", "-c", &script].map(String::from).into(), false).unwrap();
+    world.wait_for_unjoined_agent(0);
+    world.run(0, &["skein", "init"]);
 }

@@ -5,8 +5,6 @@ use std::fs::File;
 use std::io::{self, BufReader, IsTerminal};
 use std::path::{Path, PathBuf};
 
-use ::images::{Confinement, extract};
-
 use crate::commands::CommandError;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -85,12 +83,12 @@ impl Kind {
                 }
 
                 std::fs::create_dir_all(path)?;
-                let into = Confinement::Local { directory: &File::open(path)?.into(), name: Path::new(".") };
-                let owner = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
-
-                extract(BufReader::new(&archive), &into, Some(owner)).map(drop)
+                crate::platform::extract(BufReader::new(&archive), path, Path::new("."), false)
             }
-            _ if self.is_stdout() => io::copy(&mut archive, &mut io::stdout()).map(drop),
+            _ if self.is_stdout() => match io::copy(&mut archive, &mut io::stdout()) {
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+                result => result.map(drop),
+            },
             _ => io::copy(&mut archive, &mut File::create(path)?).map(drop),
         };
 

@@ -38,6 +38,9 @@ impl Shape {
 
                 columns.split(',').map(column).collect::<Result<_, String>>().map(Shape::Columns)
             }
+            _ if text.starts_with("go-template") || text.starts_with("template") => Err(
+                "Go templates need kubectl: use -o jsonpath='{.metadata.name}' or -o custom-columns=NAME:.metadata.name".into(),
+            ),
             _ => {
                 Err("supported formats are wide, json, yaml, name, jsonpath=TEMPLATE and custom-columns=TITLE:PATH,…"
                     .into())

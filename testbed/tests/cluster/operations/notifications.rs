@@ -5,7 +5,7 @@ mod receiver;
 use agent::identity::pki;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::KillMode;
@@ -134,7 +134,7 @@ fn idle_cluster_sends_heartbeats_and_writes_nothing(fixture: &Fixture) {
 fn expired_certificate() -> Value {
     let key = pki::new_key().unwrap();
     let request = pki::signing_request(&key).unwrap();
-    let issued = Timestamp::now() - SignedDuration::from_hours(2);
+    let issued: Timestamp = "2020-01-01T00:00:00Z".parse().unwrap();
     let lifetime = std::time::Duration::from_secs(3_600);
     let authority = pki::Authority::create("test").unwrap();
     let certificate = authority.sign_member(&request, "old.test", &[], issued, lifetime).unwrap();

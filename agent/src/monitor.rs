@@ -1,6 +1,6 @@
 //! Observes the node and the cluster: Prometheus metrics, resource usage, autoscaling and the cluster's history.
 //!
-//! Nothing is measured until someone asks, and no sample is written to the store.
+//! Except in `recent`, nothing is measured until someone asks. No sample is written to the store.
 
 pub(crate) mod autoscaler;
 mod containers;
@@ -8,6 +8,7 @@ pub(crate) mod failover;
 pub(crate) mod history;
 mod kubelet;
 mod page;
+pub(crate) mod recent;
 mod replicated;
 mod state;
 pub(crate) mod usage;
@@ -22,6 +23,7 @@ use futures_util::StreamExt;
 use parking_lot::Mutex;
 use runtime::Runtime;
 
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity::credential::Credential;
 use crate::mesh::wire::{Request, Response};
@@ -86,6 +88,7 @@ pub struct Monitor {
     runtime: Arc<Runtime>,
     credential: Credential,
     sampler: Sampler,
+    recent: Mutex<recent::RecentUsage>,
     counts: Mutex<state::Counts>,
     assigned_pods: Mutex<kubelet::AssignedPods>,
 }
@@ -98,6 +101,7 @@ impl Monitor {
             runtime,
             credential,
             sampler: Sampler::default(),
+            recent: Mutex::default(),
             counts: Mutex::default(),
             assigned_pods,
         }
@@ -116,7 +120,11 @@ impl Monitor {
             Report::Probes => kubelet::probes(&self.runtime).await,
             Report::Pods => self.assigned_pods.lock().list(&self.cluster.store.view()).to_string(),
             Report::Health => "ok".into(),
-            Report::Usage => serde_json::json!(*self.sampler.sample(&self.runtime).await).to_string(),
+            Report::Usage => {
+                let mut sample = NodeUsage::clone(&*self.sampler.sample(&self.runtime).await);
+                sample.disk_bytes = usage::read_disk(self.cluster.config.data.clone()).await;
+                serde_json::json!(sample).to_string()
+            }
         };
 
         text.into_bytes()
@@ -124,6 +132,10 @@ impl Monitor {
 
     /// Handles another node's request.
     pub async fn handle(&self, path: &str) -> Response {
+        if let Some(uid) = path.strip_prefix(recent::PATH_PREFIX) {
+            return Response::Usage(self.recent.lock().points(uid, clock::millis()).to_string().into_bytes());
+        }
+
         match Report::from_path(path) {
             Some(report) => Response::Usage(self.report(report).await),
             None => Response::Refused(format!("this node's release does not report {path}")),
@@ -132,10 +144,21 @@ impl Monitor {
 
     /// Any node's report.
     pub async fn report_of(&self, node: &str, report: Report) -> Result<Vec<u8>, ApiError> {
+        self.request(node, report.path()).await
+    }
+
+    /// The recent usage of a pod on any node, or of the node if `uid` is empty, in JSON.
+    pub async fn recent_usage_of(&self, node: &str, uid: &str) -> Result<Vec<u8>, ApiError> {
+        self.request(node, &format!("{}{uid}", recent::PATH_PREFIX)).await
+    }
+
+    async fn request(&self, node: &str, path: &str) -> Result<Vec<u8>, ApiError> {
         let not_found = || ApiError::NotFound { resource: "nodes".into(), name: node.into() };
         let id = self.cluster.roster.by_name(node).ok_or_else(not_found)?.node_id();
-        if id == self.cluster.me() {
-            return Ok(self.report(report).await);
+        if id == self.cluster.me()
+            && let Response::Usage(bytes) = self.handle(path).await
+        {
+            return Ok(bytes);
         }
 
         let unavailable = |why: &str| ApiError::Unavailable(format!("{node} did not report: {why}"));
@@ -146,7 +169,7 @@ impl Monitor {
             return Err(unavailable("it is unreachable"));
         }
 
-        let request = self.cluster.mesh.request(id, Request::Report(report.path().into()));
+        let request = self.cluster.mesh.request(id, Request::Report(path.into()));
         match tokio::time::timeout(TIMEOUT, request).await {
             Ok(Ok(Response::Usage(bytes))) => Ok(bytes),
             Ok(Ok(Response::Refused(why))) => Err(unavailable(&why)),

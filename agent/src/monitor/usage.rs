@@ -1,6 +1,7 @@
 //! Reads the resource usage of this node and its containers, and derives CPU rates from two readings.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use runtime::{DiskCounters, Runtime};
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
+use crate::volumes::jobs::Space;
 
 /// A clock tick of /proc on Linux.
 const TICK_NS: u64 = 10_000_000;
@@ -21,6 +23,8 @@ const REUSE_MS: u64 = 5_000;
 const MAX_WINDOW_MS: u64 = 60_000;
 /// The window of a sample that has no usable predecessor.
 const FIRST_WINDOW: Duration = Duration::from_secs(1);
+/// A disk that hangs must not hold back the other figures.
+const DISK_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -39,6 +43,8 @@ pub struct NodeUsage {
     pub window_ms: u64,
     pub used: ResourceUsage,
     pub memory_total: u64,
+    /// See [`read_disk`]. Only the report for the metrics API has it.
+    pub disk_bytes: Option<u64>,
     /// By UID. Only pods with a running container.
     pub pods: BTreeMap<String, PodUsage>,
 }
@@ -99,6 +105,13 @@ fn parse_machine(stat: &str, meminfo: &str) -> (ResourceUsage, u64) {
     let cpu_ns = ticks.wrapping_mul(TICK_NS);
     let used = ResourceUsage { cpu_ns, nanocores: 0, memory_bytes: total.saturating_sub(available) };
     (used, total)
+}
+
+/// The bytes that are not available on the disk whose size is the node's `ephemeral-storage` capacity.
+pub async fn read_disk(data: PathBuf) -> Option<u64> {
+    let measurement = clock::blocking(move || Space::of(&data.join("pods")).or_else(|| Space::of(&data)));
+    let space = tokio::time::timeout(DISK_TIMEOUT, measurement).await.ok()?.ok()??;
+    Some(space.capacity.saturating_sub(space.available))
 }
 
 /// The bytes and the packets of a pod's first interface, from its /proc/net/dev.
@@ -169,12 +182,12 @@ pub async fn read(runtime: &Runtime) -> NodeUsage {
     }
 
     let (used, memory_total) = read_machine();
-    NodeUsage { time: clock::wall(), window_ms: 0, used, memory_total, pods }
+    NodeUsage { time: clock::wall(), window_ms: 0, used, memory_total, disk_bytes: None, pods }
 }
 
 impl NodeUsage {
     /// Adds the CPU rates since an earlier reading. A container that has started since then is averaged over its life.
-    fn with_rates_since(mut self, earlier_reading: &NodeUsage, window_ms: u64) -> NodeUsage {
+    pub(super) fn with_rates_since(mut self, earlier_reading: &NodeUsage, window_ms: u64) -> NodeUsage {
         let rate = |ns: u64, ms: u64| (u128::from(ns) * 1000 / u128::from(ms.max(1))) as u64;
         self.used.nanocores = rate(self.used.cpu_ns.saturating_sub(earlier_reading.used.cpu_ns), window_ms);
 

@@ -89,6 +89,9 @@ fn metrics_item(kind: &api::Kind, source: &Object, node: &NodeUsage) -> Option<O
         item.set(&["metadata", "namespace"], json!(source.namespace()));
     } else {
         item.0["usage"] = usage(node.used);
+        if let Some(bytes) = node.disk_bytes {
+            item.0["usage"]["ephemeral-storage"] = json!(format!("{}Ki", bytes >> 10));
+        }
     }
 
     Some(item)

@@ -1,12 +1,15 @@
 //! Reports a whole node's resource usage: CPU time that is neither idle nor stolen, and memory that cannot be
-//! reclaimed.
+//! reclaimed. Also serves the recent usage of nodes and pods.
 
 use api::errors::ApiError;
 use api::skein_v1::ResourceUsage;
+use api::typed::Pod;
 use serde_json::json;
 
 use crate::cluster::Cluster;
 use crate::mesh::wire::{Request, Response};
+use crate::monitor::Monitor;
+use crate::objects::{Freshness, Objects, Target};
 use crate::server::http::{self, Reply};
 
 pub async fn handle(cluster: &Cluster, name: &str) -> Reply {
@@ -24,6 +27,20 @@ pub async fn handle(cluster: &Cluster, name: &str) -> Reply {
         Ok(_) => Err(ApiError::Unavailable(format!("{name} did not report its resource usage"))),
         Err(error) => Err(ApiError::Unavailable(format!("{name} is unreachable: {error}"))),
     }
+}
+
+pub async fn recent_of_node(monitor: &Monitor, name: &str) -> Reply {
+    Ok(http::text(200, "application/json", monitor.recent_usage_of(name, "").await?))
+}
+
+pub async fn recent_of_pod(monitor: &Monitor, objects: &Objects, namespace: &str, name: &str) -> Reply {
+    let pod = objects.get(Target { kind: Pod::KIND, namespace, name }, Freshness::Any).await?;
+    let node = Pod::of(&pod).spec().node_name();
+    if node.is_empty() {
+        return Ok(http::json(200, &json!([])));
+    }
+
+    Ok(http::text(200, "application/json", monitor.recent_usage_of(node, pod.uid()).await?))
 }
 
 /// This node's usage, as JSON.

@@ -1,7 +1,9 @@
 //! `skein console`: serves the web console on a loopback port, and forwards its requests with the caller's rights.
 
 mod assets;
+mod drains;
 mod guard;
+mod manifests;
 mod routes;
 mod server;
 mod stream;
@@ -14,6 +16,7 @@ use std::sync::Arc;
 use clap::Args;
 use tempfile::NamedTempFile;
 use tokio::net::TcpListener;
+use tokio::task::LocalSet;
 
 use super::CommandError;
 use crate::client::{Client, ClientError};
@@ -57,9 +60,10 @@ impl Console {
         println!("The link works once, and grants your rights in the cluster. Press Ctrl-C to stop.");
 
         let _page = (!self.no_open && has_desktop()).then(|| open_browser(&server.link()));
+        let tasks = LocalSet::new();
         // Returning removes the page.
         tokio::select! {
-            () = server.serve(listener) => Ok(()),
+            () = tasks.run_until(server.serve(listener)) => Ok(()),
             interrupted = tokio::signal::ctrl_c() => Ok(interrupted?),
         }
     }

@@ -1,8 +1,9 @@
-//! The API routes that the console forwards: only those that its pages use.
+//! The API routes that the console forwards, which are only those that its pages use, and its own routes.
 //!
 //! A proxied pod's content must never be served from the console's origin, and a session must not be able to
 //! fetch credentials that outlive it.
 
+use super::manifests::Mode;
 use crate::commands::kubernetes::discovery;
 
 /// How a request is forwarded.
@@ -15,9 +16,18 @@ pub enum Transport {
     Terminal,
 }
 
+/// What the console does itself. The fields are a namespace or a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Operation<'a> {
+    Manifests(Mode, &'a str),
+    ListDrains,
+    StartDrain(&'a str),
+    StopDrain(&'a str),
+}
+
 /// Collections that are listed and watched, in one namespace or in all.
 const COLLECTIONS: &[(&str, &str)] = &[
-    ("/api/v1", "events|namespaces|nodes|persistentvolumeclaims|persistentvolumes|pods|services"),
+    ("/api/v1", "configmaps|events|namespaces|nodes|persistentvolumeclaims|persistentvolumes|pods|services"),
     ("/apis/apiextensions.k8s.io/v1", "customresourcedefinitions"),
     ("/apis/apps/v1", "controllerrevisions|daemonsets|deployments|replicasets|statefulsets"),
     ("/apis/autoscaling/v2", "horizontalpodautoscalers"),
@@ -30,11 +40,24 @@ const COLLECTIONS: &[(&str, &str)] = &[
 /// Methods and paths. `*` is a name, and `|` separates alternatives. `WEBSOCKET` stands for an upgraded GET.
 const ROUTES: &[(&str, &str, Transport)] = &[
     ("GET", "/apis|version", Transport::Request),
-    ("GET", "/skein/v1/cluster|history|failover", Transport::Request),
-    ("GET", "/skein/v1/nodes/*/usage", Transport::Request),
-    ("GET", "/skein/v1/containers/*/*/usage", Transport::Request),
+    ("GET", "/skein/v1/cluster|history|failover|problems|backup-status", Transport::Request),
+    ("GET", "/skein/v1/problems|backup-sets/*", Transport::Request),
+    ("GET", "/skein/v1/diagnosis/nodes/*", Transport::Request),
+    ("GET", "/skein/v1/diagnosis/*/*/*", Transport::Request),
+    ("GET|POST", "/skein/v1/backup-sets", Transport::Request),
+    ("GET", "/skein/v1/nodes/*/usage|recent-usage", Transport::Request),
+    ("GET", "/skein/v1/containers/*/*/usage|recent-usage", Transport::Request),
+    ("POST", "/skein/v1/containers/*/*/start|stop", Transport::Request),
+    ("GET", "/apis/metrics.k8s.io/v1beta1/nodes|pods", Transport::Request),
+    ("GET", "/apis/metrics.k8s.io/v1beta1/namespaces/*/pods", Transport::Request),
+    ("PATCH", "/api/v1/nodes/*", Transport::Request),
+    ("PATCH|PUT", "/api/v1/namespaces/*/configmaps/*", Transport::Request),
     ("POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", Transport::Request),
-    ("POST", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", Transport::Request),
+    (
+        "POST",
+        "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews|selfsubjectrulesreviews",
+        Transport::Request,
+    ),
     ("PATCH|PUT", "/apis/apps/v1/namespaces/*/daemonsets|deployments|statefulsets/*", Transport::Request),
     ("PATCH", "/apis/apps/v1/namespaces/*/deployments|statefulsets/*/scale", Transport::Request),
     ("PUT", "/apis/batch/v1/namespaces/*/cronjobs|jobs/*", Transport::Request),
@@ -58,6 +81,22 @@ pub fn find(method: &str, path: &str) -> Option<Transport> {
                 .find(|(methods, pattern, _)| is_among(methods, method) && matches(pattern, path))
                 .map(|route| route.2)
         }
+    }
+}
+
+pub fn operation<'a>(method: &str, path: &'a str) -> Option<Operation<'a>> {
+    let parts: Vec<&str> = path.strip_prefix("/console/")?.split('/').collect();
+    if !parts.iter().all(|part| is_name(part)) {
+        return None;
+    }
+
+    match (method, parts.as_slice()) {
+        ("POST", &["dry-run", namespace]) => Some(Operation::Manifests(Mode::DryRun, namespace)),
+        ("POST", &["apply", namespace]) => Some(Operation::Manifests(Mode::Apply, namespace)),
+        ("GET", &["drains"]) => Some(Operation::ListDrains),
+        ("POST", &["drains", node]) => Some(Operation::StartDrain(node)),
+        ("DELETE", &["drains", node]) => Some(Operation::StopDrain(node)),
+        _ => None,
     }
 }
 
@@ -114,6 +153,16 @@ mod tests {
     }
 
     #[test]
+    fn an_operation_needs_its_method_and_a_plain_name() {
+        assert_eq!(operation("POST", "/console/dry-run/a"), Some(Operation::Manifests(Mode::DryRun, "a")));
+        assert_eq!(operation("POST", "/console/drains/host1"), Some(Operation::StartDrain("host1")));
+        assert_eq!(operation("GET", "/console/apply/a"), None);
+        for node in ["", "--force", "a/b", "a%2Fb", ".."] {
+            assert_eq!(operation("POST", &format!("/console/drains/{node}")), None, "{node}");
+        }
+    }
+
+    #[test]
     fn proxies_and_credentials_are_never_forwarded() {
         for path in [
             "/api/v1/namespaces/a/pods/b/proxy",
@@ -139,6 +188,8 @@ mod tests {
             "/skein/v1/recovery-key",
             "/skein/v1/recover",
             "/skein/v1/backup",
+            "/skein/v1/backup-settings",
+            "/skein/v1/volume-restores",
             "/skein/v1/cluster/",
         ] {
             for method in ["GET", "POST", "PUT", "PATCH", "DELETE", "WEBSOCKET"] {

@@ -1,4 +1,4 @@
-//! The console's HTTP server: static files, sign-in, and forwarding to the API.
+//! The console's HTTP server: static files, sign-in, forwarding to the API, and the commands that it runs.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -17,11 +17,14 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 use tokio::net::TcpListener;
+use tokio::task::spawn_local;
 
+use super::drains::Drains;
 use super::guard::{self, Sessions};
-use super::routes::{self, Transport};
+use super::manifests;
+use super::routes::{self, Operation, Transport};
 use super::{assets, stream};
-use crate::client::{self, Body, Client, ClientError, full_body, spawn};
+use crate::client::{self, Body, Client, ClientError, full_body};
 
 const JSON: &str = "application/json";
 /// The API's own limit.
@@ -49,11 +52,13 @@ pub struct Server {
     address: SocketAddr,
     namespace: Option<String>,
     sessions: Mutex<Sessions>,
+    drains: Mutex<Drains>,
 }
 
 impl Server {
     pub fn new(client: Client, address: SocketAddr, namespace: Option<String>) -> Server {
-        Server { client, address, namespace, sessions: Mutex::new(Sessions::new(random_token())) }
+        let sessions = Mutex::new(Sessions::new(random_token()));
+        Server { client, address, namespace, sessions, drains: Mutex::default() }
     }
 
     /// The address with the unused login token. Browsers do not send the fragment in requests.
@@ -61,7 +66,7 @@ impl Server {
         format!("http://{}/#login={}", self.address, self.sessions().login_token())
     }
 
-    /// Never returns.
+    /// Never returns. It needs a `LocalSet`, because the futures of commands are not `Send`.
     pub async fn serve(self: Arc<Self>, listener: TcpListener) {
         loop {
             let Ok((connection, _)) = listener.accept().await else {
@@ -85,7 +90,7 @@ impl Server {
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
                 .serve_connection(TokioIo::new(connection), service);
-            spawn(async move {
+            spawn_local(async move {
                 let _ = connection.with_upgrades().await;
             });
         }
@@ -112,6 +117,11 @@ impl Server {
             return failure(StatusCode::UNAUTHORIZED, "open the link that 'skein console' printed last");
         }
 
+        let uri = request.uri().clone();
+        if let Some(operation) = routes::operation(request.method().as_str(), uri.path()) {
+            return self.perform(operation, uri.query().unwrap_or(""), request.into_body()).await;
+        }
+
         let is_upgrade = is_get && request.headers().contains_key(UPGRADE);
         let target = request.uri().path_and_query().map(ToString::to_string).unwrap_or_default();
         match routes::find(if is_upgrade { "WEBSOCKET" } else { request.method().as_str() }, path) {
@@ -134,6 +144,40 @@ impl Server {
         println!("A browser signed in. For another one, use {}", self.link());
         let body = json!({"token": session, "namespace": self.namespace});
         response(StatusCode::OK, JSON, body.to_string())
+    }
+
+    async fn perform(&self, operation: Operation<'_>, query: &str, body: Incoming) -> Response<Body> {
+        match operation {
+            Operation::Manifests(mode, namespace) => return self.apply(mode, namespace.into(), body).await,
+            Operation::ListDrains => {}
+            Operation::StartDrain(node) => {
+                if let Err(reason) = self.drains.lock().start(self.client.clone(), node, query) {
+                    return failure(StatusCode::BAD_REQUEST, &reason);
+                }
+            }
+            Operation::StopDrain(node) => self.drains.lock().stop(node),
+        }
+
+        response(StatusCode::OK, JSON, self.drains.lock().status().to_string())
+    }
+
+    async fn apply(&self, mode: manifests::Mode, namespace: String, body: Incoming) -> Response<Body> {
+        let Ok(body) = Limited::new(body, MAX_BODY_BYTES).collect().await else {
+            return failure(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "the text is larger than 3 MiB: use 'skein apply'",
+            );
+        };
+
+        // In a task of its own, so that closing the page does not leave half of the objects applied.
+        let client = self.client.clone();
+        let task =
+            spawn_local(async move { manifests::apply(&client, namespace, &body.to_bytes(), mode).await });
+
+        match task.await {
+            Ok(entries) => response(StatusCode::OK, JSON, json!(entries).to_string()),
+            Err(error) => failure(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+        }
     }
 
     /// Passes on no header but the content type and warnings: the browser cannot impersonate a user, and never
@@ -164,7 +208,7 @@ impl Server {
 
 fn random_token() -> String {
     let mut bytes = [0; 18];
-    agent::clock::fill_random(&mut bytes);
+    portable::clock::fill_random(&mut bytes);
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 

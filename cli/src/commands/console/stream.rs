@@ -3,8 +3,7 @@
 //! Binary messages are the stream's bytes. The server's text messages are `{"open": true}` and, last, one of
 //! `{"exit": CODE}` and `{"code": STATUS, "message": TEXT}`. A terminal's client sends `{"width": W, "height": H}`.
 
-use agent::mesh::wire::ExecFrame;
-use agent::server::pod_streams::{read_frame, write_frame};
+use portable::frames::{ExecFrame, read_frame, write_frame};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};

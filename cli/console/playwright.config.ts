@@ -14,7 +14,7 @@ export default defineConfig({
   timeout: 300_000,
   expect: { timeout: 40_000 },
   use: {
-    viewport: { width: 1360, height: 850 },
+    viewport: { width: 1280, height: 800 },
     actionTimeout: 40_000,
     screenshot: "only-on-failure",
     launchOptions: {

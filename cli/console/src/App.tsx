@@ -1,4 +1,4 @@
-// The frame around every page: navigation, namespace, connection state and theme.
+// The frame around every page: navigation, namespace, search, connection state and theme.
 
 import type { FunctionComponent } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
@@ -6,9 +6,12 @@ import { userName } from "./api/access";
 import { interrupted, useCollection } from "./api/collection";
 import { cluster, outage } from "./api/connection";
 import { customKinds, discover } from "./api/discovery";
-import { CLAIMS, INGRESSES, NAMESPACES, NODES, PODS, SERVICES, WORKLOADS } from "./api/resources";
+import { BACKUPS, CLAIMS, CONFIG_MAPS, INGRESSES, NAMESPACES, NODES, PODS, SERVICES, WORKLOADS } from "./api/resources";
 import { signedOut } from "./api/session";
 import { capitalize } from "./model/format";
+import { ApplyPage } from "./pages/Apply";
+import { BackupPage, BackupsPage } from "./pages/Backups";
+import { ConfigMapPage, ConfigMapsPage } from "./pages/ConfigMaps";
 import { CustomPage, DefinitionsPage } from "./pages/Custom";
 import { EventsPage } from "./pages/Events";
 import { FailoverPage } from "./pages/Failover";
@@ -20,7 +23,10 @@ import { NodePage, NodesPage } from "./pages/Nodes";
 import { OverviewPage } from "./pages/Overview";
 import { PodPage } from "./pages/Pod";
 import { PodsPage } from "./pages/Pods";
+import { ProblemsPage } from "./pages/Problems";
+import { Search } from "./pages/Search";
 import { ServicePage, ServicesPage } from "./pages/Services";
+import { StackPage, StacksPage } from "./pages/Stacks";
 import { ClaimPage, VolumesPage } from "./pages/Volumes";
 import { WorkloadPage } from "./pages/Workload";
 import { WorkloadsPage } from "./pages/Workloads";
@@ -45,6 +51,7 @@ const CUSTOM: Section = { path: "custom", title: "Custom resources", icon: "puzz
 
 const SECTIONS: Section[] = [
   { path: "", title: "Overview", icon: "map", List: OverviewPage },
+  { path: "problems", title: "Problems", icon: "alert", List: ProblemsPage },
   { path: "nodes", title: "Nodes", icon: "server", List: NodesPage, Detail: NodePage, resources: [NODES] },
   {
     path: "workloads",
@@ -53,6 +60,14 @@ const SECTIONS: Section[] = [
     List: WorkloadsPage,
     Detail: WorkloadPage,
     resources: WORKLOADS,
+  },
+  {
+    path: "stacks",
+    title: "Stacks",
+    icon: "stack",
+    List: StacksPage,
+    Detail: StackPage,
+    resources: [{ plural: "stacks" }],
   },
   { path: "pods", title: "Pods", icon: "cube", List: PodsPage, Detail: PodPage, resources: [PODS] },
   {
@@ -71,14 +86,26 @@ const SECTIONS: Section[] = [
     Detail: IngressPage,
     resources: [INGRESSES],
   },
+  {
+    path: "configmaps",
+    title: "ConfigMaps",
+    icon: "sliders",
+    List: ConfigMapsPage,
+    Detail: ConfigMapPage,
+    resources: [CONFIG_MAPS],
+  },
   { path: "networks", title: "Networks", icon: "globe", List: NetworksPage },
   { path: "images", title: "Images", icon: "archive", List: ImagesPage },
   { path: "volumes", title: "Volumes", icon: "disk", List: VolumesPage, Detail: ClaimPage, resources: [CLAIMS] },
+  { path: "backups", title: "Backups", icon: "restore", List: BackupsPage, Detail: BackupPage, resources: [BACKUPS] },
   CUSTOM,
   { path: "events", title: "Events", icon: "pulse", List: EventsPage },
   { path: "history", title: "History", icon: "clock", List: HistoryPage },
   { path: "failover", title: "Failover", icon: "shield", List: FailoverPage },
+  { path: "apply", title: "Apply YAML", icon: "plus", List: ApplyPage },
 ];
+
+const PAGES = SECTIONS.map(({ path, title }) => ({ kind: "Page", name: title, address: `#/${path}` }));
 
 export function App() {
   const isDark = useIsDark();
@@ -138,6 +165,7 @@ function Frame() {
       </nav>
       <header class="bar">
         <NamespacePicker onPick={() => name && section && location.assign(`#/${isCustom ? page : section.path}`)} />
+        <Search pages={PAGES} />
         <Connection />
         <User />
         <ThemeButton />

@@ -2,12 +2,22 @@
 // A custom kind has `PLURAL.GROUP` in both places.
 
 import { customKinds, definitionName } from "./api/discovery";
-import { CLAIMS, INGRESSES, type KindReference, NODES, PODS, refersTo, SERVICES, WORKLOADS } from "./api/resources";
+import {
+  CLAIMS,
+  CONFIG_MAPS,
+  INGRESSES,
+  type KindReference,
+  NODES,
+  PODS,
+  refersTo,
+  SERVICES,
+  WORKLOADS,
+} from "./api/resources";
 import { Store } from "./store";
 
 /** Stands for the namespace of an object that has none. */
 const NO_NAMESPACE = "-";
-const WITH_PAGE = [NODES, PODS, SERVICES, INGRESSES, CLAIMS, ...WORKLOADS];
+const WITH_PAGE = [NODES, PODS, SERVICES, INGRESSES, CLAIMS, CONFIG_MAPS, ...WORKLOADS];
 
 export interface Route {
   page: string;

@@ -1,12 +1,13 @@
 // Every page, and what a user can do on it.
 
-import { leader, skein } from "./cluster";
-import { button, expect, region, row, screenshot, test, visit } from "./fixtures";
+import { GATEWAY, leader, PAYMENTS, skein, STACK } from "./cluster";
+import { button, expect, expectToFit, region, row, screenshot, test, visit } from "./fixtures";
 
 /** Each page, with a text that shows it has loaded. */
 const PAGES = {
   "": "db-0",
-  nodes: "host3",
+  problems: "pasword",
+  nodes: /host3.*\d%/,
   "nodes/-/host1": /(\dm|\d cores?) of \d+ cores?/,
   workloads: "report",
   "workloads/unknown/page": "no page",
@@ -14,7 +15,13 @@ const PAGES = {
   "deployments/shop/web/revisions": "Current",
   "deployments/shop/web/yaml": "kind: Deployment",
   "cronjobs/shop/report": "No jobs",
-  pods: "db-0",
+  "cronjobs/shop/report/logs": "No container has started",
+  [`deployments/${PAYMENTS}/${GATEWAY}-settlement-worker`]: /pasword.*2 total/,
+  [`deployments/${PAYMENTS}/${GATEWAY}-server/logs`]: "request 1",
+  stacks: STACK,
+  [`stacks/default/${STACK}`]: /30880.*3 total/,
+  [`stacks/default/${STACK}/logs`]: /(?=.*frontend is up)(?=.*worker is up)/,
+  pods: /pasword/,
   "pods/shop/db-0": /\d [KM]iB/,
   "pods/shop/db-0/logs": "checkpoint 1",
   "pods/shop/db-0/terminal": "built-in shell",
@@ -24,10 +31,17 @@ const PAGES = {
   "services/shop/web": "6 total",
   ingresses: "shop.example.org",
   "ingresses/shop/storefront": "shop.example.org",
+  [`ingresses/${PAYMENTS}/${GATEWAY}-public`]: "Endpoints",
+  [`services/${PAYMENTS}/${GATEWAY}-server-metrics`]: "Cause",
+  configmaps: `${GATEWAY}-server-configuration`,
+  [`configmaps/${PAYMENTS}/${GATEWAY}-server-configuration`]: /<img src=x onerror=alert\(3\)>.*3 B of binary data/s,
+  [`configmaps/${PAYMENTS}/${GATEWAY}-server-configuration/pods`]: "3 total",
   networks: "10.42.0.0/16",
   images: "testbed-busybox:1",
   volumes: "shop/data-db-0",
   "persistentvolumeclaims/shop/data-db-0": "1 total",
+  [`persistentvolumeclaims/${PAYMENTS}/${GATEWAY}-transaction-archive`]: "Cause",
+  backups: "1 total",
   custom: "services.example.org",
   "services.example.org": "shop",
   "services.example.org/shop/web": "<img src=x onerror=alert(2)>",
@@ -35,12 +49,13 @@ const PAGES = {
   events: "total",
   history: "LeaderElected",
   failover: "has no other copy",
+  apply: "Dry run",
 };
 
 for (const colorScheme of ["light", "dark"] as const) {
-  for (const width of [1360, 390]) {
+  for (const width of [1280, 390]) {
     test(`every page loads and fits: ${colorScheme}, ${width} pixels`, async ({ page, open }) => {
-      await page.setViewportSize({ width, height: 850 });
+      await page.setViewportSize({ width, height: 800 });
       await page.emulateMedia({ colorScheme });
       await open();
       await expect(page.locator("html")).toHaveAttribute("data-theme", colorScheme);
@@ -48,9 +63,7 @@ for (const colorScheme of ["light", "dark"] as const) {
         await visit(page, path);
         await expect(page.getByRole("main"), path).toContainText(text);
         await screenshot(page, `${colorScheme}-${width}/${path.replaceAll("/", "_") || "overview"}`);
-        const overflows = (all: Element[]) =>
-          all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.className || one.tagName);
-        expect(await page.locator("html, main, .rows").evaluateAll(overflows), path).toEqual([]);
+        await expectToFit(page, path);
         await expect(page.locator("main img")).toHaveCount(0);
       }
     });
@@ -69,7 +82,7 @@ test("a custom kind has its own columns, updates live, and is not taken for its 
 
   await page.getByRole("link", { name: "web" }).click();
   await expect(page.getByRole("main")).toContainText(/Tier\s*gold/);
-  await page.getByRole("link", { name: "YAML" }).click();
+  await page.getByRole("link", { name: "YAML", exact: true }).click();
   await expect(region(page, "YAML")).toContainText("apiVersion: example.org/v1");
   await expect(page.locator("main img")).toHaveCount(0);
   const tabs = page.getByRole("navigation", { name: "Tabs" });
@@ -118,10 +131,7 @@ test("the map shows roles and pods, and explains a failure", async ({ page, open
   await expect(region(page, "Problems")).toContainText(/default\/mailer.*code 3/);
   await visit(page, "events");
   await page.getByLabel("Filter events").fill("markup");
-  await button(page, "<img src=x onerror=alert(1)>").click();
-  await expect(page.getByRole("dialog")).toContainText(/Pod mailer.*<img/);
-  await screenshot(page, "event");
-  await button(page, "Close").click();
+  await expect(row(page, "Markup")).toContainText(/Pod mailer.*<img/);
   await visit(page, "");
   await page.getByLabel("Namespace").selectOption("shop");
   await expect(region(page, "Problems")).toContainText("No problems");
@@ -155,19 +165,21 @@ test("a workload is scaled, restarted, edited and rolled back", async ({ page, o
   await page.getByRole("link", { name: "Revisions" }).click();
   await expect(row(page, "Current")).toContainText(/^2/);
   expect(get(".spec.template.metadata")).toContain("restartedAt");
+  await expect(region(page, "Changes").locator(".good")).toHaveText([/annotations:/, /restartedAt/]);
+  await screenshot(page, "revisions");
   await button(page, "Roll back").click();
   await confirm("Roll back");
   await expect(row(page, "Current")).toContainText(/^3/);
   expect(get(".spec.template.metadata")).not.toContain("restartedAt");
   skein("rollout status -n shop deployment/web");
 
-  await page.getByRole("link", { name: "YAML" }).click();
+  await page.getByRole("link", { name: "YAML", exact: true }).click();
   await expect(region(page, "YAML")).toContainText(`resourceVersion: "${get(".metadata.resourceVersion")}"`);
   await button(page, "Edit").click();
   const manifest = await page.getByLabel("Manifest").inputValue();
   await page.getByLabel("Manifest").fill(manifest.replace("replicas: 2", "replicass: 6"));
   await page.getByRole("link", { name: "Revisions" }).click();
-  await page.getByRole("link", { name: "YAML" }).click();
+  await page.getByRole("link", { name: "YAML", exact: true }).click();
   await expect(page.getByLabel("Manifest")).toHaveValue(/replicass/);
   await button(page, "Save").click();
   await expect(page.getByRole("alert")).toContainText("replicass");

@@ -32,7 +32,7 @@ test("a link works once, and the session uses no cookie", async ({ page, context
   await expect(other.getByRole("heading")).toHaveText("Sign in with a new link");
   await screenshot(other, "signed-out");
   await other.goto(links[1] ?? "");
-  await expect(other.getByRole("article")).toHaveCount(3);
+  await expect(other.getByRole("article", { name: "host" })).toHaveCount(3);
   await other.close();
 });
 
@@ -64,6 +64,9 @@ test("the server checks the session, the host, the origin and the route", async 
     [404, "GET /skein/v1/kubeconfig", own],
     [404, "GET /skein/v1/backup", own],
     [404, "POST /skein/v1/tokens", own],
+    [401, "POST /console/apply/shop", { Origin: origin }],
+    [403, "POST /console/drains/host1", { ...own, Origin: "http://127.0.0.1:1" }],
+    [400, "POST /console/drains/host1?timeout=1", own],
   ];
   for (const [expected, line, headers] of cases) {
     expect(await status(origin, line, headers), `${line} ${JSON.stringify(headers)}`).toBe(expected);
@@ -91,12 +94,30 @@ test("a viewer of one namespace gets a usable console, until the credential is r
     "pods/shop/db-0": /\d [KM]iB/,
     "pods/shop/db-0/logs": "checkpoint",
     "pods/shop/db-0/terminal": "You do not have permission to run commands",
+    problems: "No problems",
+    backups: "You do not have permission to see backups.",
+    apply: "You do not have permission to change objects in the namespace shop.",
+    "statefulsets/shop/db/logs": "checkpoint",
     "deployments/shop/web": "6 total",
   })) {
     await visit(page, path);
     await expect(page.getByRole("main")).toContainText(text);
   }
   await expect(button(page, "Scale")).toBeDisabled();
+  await visit(page, "configmaps/shop/kube-root-ca.crt");
+  await expect(button(page, "Edit")).toBeDisabled();
+  await button(page, "Search").click();
+  await page.keyboard.type("storefront");
+  await expect(page.getByRole("dialog")).toContainText(/Ingress storefront.*Searches the namespace shop/);
+  await page.keyboard.press("Escape");
+
+  const rules = [{ apiGroups: [""], resources: ["nodes"], verbs: ["get", "list", "watch"] }];
+  const role = { apiVersion: "rbac.authorization.k8s.io/v1", kind: "ClusterRole", metadata: { name: "node-reader" } };
+  skein("apply -f -", JSON.stringify({ ...role, rules }));
+  skein("create clusterrolebinding jane --clusterrole=node-reader --user=jane");
+  await visit(page, "nodes/-/host1");
+  await expect(button(page, "Cordon")).toBeDisabled();
+  await expect(button(page, "Drain")).toBeDisabled();
   skein("credential revoke --user jane");
   await expect(page.getByRole("alert")).toContainText("revoked");
 });

@@ -1,6 +1,6 @@
 // The console while the node that it talks to fails.
 
-import { kubeconfig, leader, skein, socketOf, testbed } from "./cluster";
+import { GATEWAY, kubeconfig, leader, PAYMENTS, skein, socketOf, testbed } from "./cluster";
 import { connection, expect, region, row, screenshot, test, visit } from "./fixtures";
 
 test.afterEach(() => testbed("heal", "--all"));
@@ -16,7 +16,7 @@ test("the map shows pods moving when the leader, which serves the console, loses
   testbed("kill", victim);
   await expect(connection(page)).toHaveText(new RegExp(`Live via (?!${victim})`));
   await expect(card.getByText("Down", { exact: true })).toBeVisible();
-  await expect(region(page, "Problems")).toContainText(new RegExp(`Node ${victim}.*cannot reach this node`));
+  await expect(region(page, "Problems")).toContainText(`Node ${victim}`);
   await expect(card.getByRole("link", running)).toHaveCount(0);
   await expect(page.getByRole("link", running)).toHaveCount(6);
   await expect(page.getByRole("article").filter({ hasText: "Leader" })).toContainText(leader());
@@ -36,13 +36,52 @@ test("the map shows pods moving when the leader, which serves the console, loses
   await expect(card.getByText("Ready", { exact: true })).toBeVisible();
 });
 
+test("a dead node's volume and pod say what they wait for, and logs resume without repeating", async ({
+  page,
+  open,
+}) => {
+  const victim = skein("get pod -n shop db-0 -o jsonpath={.spec.nodeName}");
+  await open("--kubeconfig", kubeconfig(victim));
+  await visit(page, `deployments/${PAYMENTS}/${GATEWAY}-server/logs`);
+  await expect(region(page, "Logs")).toContainText("Following 3 containers");
+  const lines = () => page.getByRole("log").locator("div").allTextContents();
+
+  testbed("kill", victim);
+  await expect(connection(page)).toHaveText(new RegExp(`Live via (?!${victim})`));
+  await expect(region(page, "Logs")).toContainText("Following 3 containers", { timeout: 120_000 });
+  const before = new Set(await lines());
+  await expect.poll(async () => (await lines()).filter((line) => !before.has(line)).length).toBeGreaterThan(5);
+
+  // Each pod numbers its lines.
+  const last = new Map<string, number>();
+  for (const [pod = "", , number] of (await lines()).map((line) => line.split(" "))) {
+    expect(Number(number), pod).toBe((last.get(pod) ?? Number(number) - 1) + 1);
+    last.set(pod, Number(number));
+  }
+
+  await visit(page, "volumes");
+  await expect(row(page, "data-db-0").locator(".badge.bad")).toHaveCount(2);
+  await expect(row(page, "data-db-0").first().locator(".remark")).toContainText(victim);
+  await screenshot(page, "volumes-node-down");
+  await visit(page, "statefulsets/shop/db");
+  await expect(region(page, "Cause")).toContainText(new RegExp(`(?=.*volume)(?=.*${victim})`, "i"));
+  await screenshot(page, "workload-node-down");
+  await visit(page, "nodes");
+  await expect(row(page, "Down").locator(".remark")).toBeVisible();
+  await screenshot(page, "nodes-node-down");
+
+  testbed("start", victim);
+  await visit(page, "statefulsets/shop/db");
+  await expect(page.locator(".heading .badge")).toHaveText("Ready", { timeout: 120_000 });
+});
+
 test("on a node's socket, the page waits for the agent and then catches up", async ({ page, open }) => {
   await open("--socket", socketOf("host2"));
   await expect(connection(page)).toHaveText("Live via host2");
   testbed("stop-agent", "host2");
   await expect(page.getByRole("alert")).toContainText("connect to the agent");
   await expect(connection(page)).toHaveText("Reconnecting…");
-  await expect(page.getByRole("article")).toHaveCount(3);
+  await expect(page.getByRole("article", { name: "host" })).toHaveCount(3);
   await screenshot(page, "reconnecting");
   await expect(() => skein("delete pod mailer --wait=false")).toPass();
   testbed("start", "host2");

@@ -2,8 +2,8 @@
 
 import { execFile } from "node:child_process";
 import { promisify } from "node:util";
-import { SKEIN, skein, SOCKET } from "./cluster";
-import { expect, region, row, screenshot, test, visit } from "./fixtures";
+import { GATEWAY, SKEIN, skein, SOCKET } from "./cluster";
+import { button, expect, expectToFit, region, row, screenshot, test, visit } from "./fixtures";
 
 const PODS = 5000;
 const CHANGES = 300;
@@ -14,7 +14,7 @@ const MOST_ELEMENTS = 1500;
 /** No scheduler has this name, so the pods cost the nodes nothing. */
 const POD = { spec: { schedulerName: "none", containers: [{ name: "idle", image: "testbed-busybox:1" }] } };
 
-const name = (index: number) => `pod-${String(index).padStart(4, "0")}`;
+const name = (index: number) => `${GATEWAY}-load-test-pod-${String(index).padStart(4, "0")}`;
 
 async function create(from: number, count: number) {
   const pod = (_: unknown, index: number) => ({
@@ -54,16 +54,31 @@ test("5,000 pods are listed, scrolled, filtered and updated", async ({ page, ope
   await expect(row(page, name(1200))).toBeInViewport();
   await page.getByLabel("Filter pods").clear();
 
+  await button(page, "Search").click();
+  await page.keyboard.type("load-test");
+  await expect(page.getByRole("dialog")).toContainText("The first 50 of 5,000 matches");
+  await screenshot(page, "many-search");
+  await page.keyboard.press("Escape");
+
   // A slow machine only makes the batches longer.
-  const renders = await page.locator(".count").evaluateHandle((count) => {
-    const times: number[] = [];
-    new MutationObserver(() => times.push(performance.now())).observe(count, { subtree: true, characterData: true });
-    return times;
-  });
+  const renders = await region(page, "pods")
+    .locator(".count")
+    .evaluateHandle((count) => {
+      const times: number[] = [];
+      new MutationObserver(() => times.push(performance.now())).observe(count, { subtree: true, characterData: true });
+      return times;
+    });
   await create(PODS, CHANGES);
   await expect(page.getByText("5,300 total")).toBeVisible();
   const times = await renders.jsonValue();
   expect(times.length).toBeGreaterThan(0);
   expect(times.length).toBeLessThan(3 + (Math.max(...times) - Math.min(...times)) / SHORTEST_BATCH_MS);
   expect(await elements()).toBeLessThan(MOST_ELEMENTS);
+
+  await visit(page, "problems");
+  await expect(page.getByRole("main")).toContainText("No problems");
+  await expect(page.getByRole("main")).not.toContainText("not shown");
+  await expectToFit(page, "problems");
+  expect(await elements()).toBeLessThan(MOST_ELEMENTS);
+  await screenshot(page, "many-problems");
 });

@@ -10,6 +10,11 @@ export const SKEIN = `${SKEIN_BINARIES}/skein`;
 /** Leads to any running agent. */
 export const SOCKET = `${SKEIN_CLUSTER}/skein.sock`;
 
+/** The namespace of release.yaml, and how its names begin. */
+export const PAYMENTS = "payments-production-europe-west";
+export const GATEWAY = "quarterly-release-payment-gateway";
+export const STACK = "customer-photo-sharing";
+
 const run = (program: string, args: string[], input?: string) =>
   execFileSync(program, args, { encoding: "utf8", input, stdio: "pipe" }).trim();
 

@@ -62,6 +62,21 @@ export const button = (page: Page, name: string) => page.getByRole("button", { n
 export const row = (page: Page, text: string | RegExp) => page.getByRole("row").filter({ hasText: text });
 export const connection = (page: Page) => page.getByRole("status", { name: "Connection" });
 
+/** Starts an action, and confirms it in its dialog. */
+export async function confirm(page: Page, name: string) {
+  await button(page, name).click();
+  await page.getByRole("dialog").getByRole("button", { name }).click();
+  await expect(page.getByRole("dialog")).toHaveCount(0);
+}
+
+/** Nothing is cut off, and only logs and code scroll sideways. */
+export async function expectToFit(page: Page, message: string) {
+  const boxes = page.locator("html, main, .bar, .card, .node, .tile, .rows, th, td, .badge, .pod span");
+  const overflowing = (all: Element[]) =>
+    all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.className || one.textContent);
+  expect.soft(await boxes.evaluateAll(overflowing), message).toEqual([]);
+}
+
 /** Saves a picture in .cache/console/screenshots, for a person to look at. */
 export const screenshot = (page: Page, name: string) =>
   page.screenshot({ path: `../../.cache/console/screenshots/${name}.png`, animations: "disabled" });

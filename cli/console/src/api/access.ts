@@ -3,7 +3,6 @@
 import { useEffect, useState } from "preact/hooks";
 import { request } from "./http";
 import { groupOf, type Resource } from "./resources";
-import type { ApiObject } from "./types";
 
 interface Target {
   namespace?: string;
@@ -31,11 +30,28 @@ export async function isAllowed(verb: string, resource: Resource, target: Target
   );
 }
 
-export function useAllowed(verb: string, resource: Resource, object: ApiObject, subresource?: string) {
+interface Rules {
+  resourceRules?: { verbs: string[]; resources?: string[] }[] | null;
+  incomplete?: boolean;
+}
+
+/** Whether the user may create or patch any kind in the namespace. True also if that is unknown. */
+export async function mayChangeAnything(namespace: string) {
+  const status = review<Rules>("authorization", "SelfSubjectRulesReview", { namespace });
+  const { resourceRules, incomplete } = await status.catch((): Rules => ({ incomplete: true }));
+  const changes = (resourceRules ?? []).filter(({ verbs }) => verbs.some((verb) => /^(create|patch|\*)$/.test(verb)));
+  const resources = changes.flatMap(({ resources = [] }) => resources);
+  return Boolean(incomplete) || resources.some((resource) => !resource.startsWith("selfsubject"));
+}
+
+/** An object without a name stands for all in its namespace, and without a namespace for all in the cluster. */
+export function useAllowed(verb: string, resource: Resource, object: { metadata: Target }, subresource?: string) {
   const [allowed, setAllowed] = useState(true);
   const { namespace, name } = object.metadata;
   useEffect(() => {
-    void isAllowed(verb, resource, { namespace, name, subresource }).then(setAllowed);
+    let isCurrent = true;
+    void isAllowed(verb, resource, { namespace, name, subresource }).then((may) => isCurrent && setAllowed(may));
+    return () => void (isCurrent = false);
   }, [verb, resource, namespace, name, subresource]);
   return allowed;
 }

@@ -1,6 +1,6 @@
 // Keeps a list of objects current by listing and watching. Components share one watch, and see changes in batches.
 
-import { useLayoutEffect } from "preact/hooks";
+import { useLayoutEffect, useMemo, useState } from "preact/hooks";
 import { sleep, Store, useStore } from "../store";
 import { generation } from "./connection";
 import { ApiError, codeOf, lineSplitter, messageOf, request, stream } from "./http";
@@ -209,8 +209,27 @@ export function useCollection<T extends ApiObject>(resource: Resource<T>, filter
 }
 
 /** Several collections as one, in the worst of their states. */
-export function combine<T>(parts: Snapshot<T>[]): Snapshot<T> {
+function combine<T>(parts: Snapshot<T>[]): Snapshot<T> {
   const state = (["loading", "failed", "forbidden"] as const).find((one) => parts.some((part) => part.state === one));
   const messages = new Set(parts.flatMap((part) => part.message ?? []));
   return { items: parts.flatMap((part) => part.items), state: state ?? "live", message: [...messages].join(" ") };
+}
+
+/** The objects of several kinds. `resources` must be a constant. */
+export function useCollections<T extends ApiObject>(resources: Resource<T>[], filter: Filter): Snapshot<T> {
+  const { namespace, labelSelector, asTable } = filter;
+  const parts = useMemo(
+    () => resources.map((resource) => sharedCollection(resource, { namespace, labelSelector, asTable })),
+    [resources, namespace, labelSelector, asTable],
+  );
+
+  const [changes, setChanges] = useState(0);
+  useLayoutEffect(() => {
+    const onChange = () => setChanges((count) => count + 1);
+    const releases = parts.flatMap((part) => [part.snapshot.subscribe(onChange), part.acquire()]);
+    return () => releases.forEach((release) => release());
+  }, [parts]);
+
+  // eslint-disable-next-line react-hooks/exhaustive-deps -- `changes` stands for the snapshots
+  return useMemo(() => combine(parts.map(({ snapshot }) => snapshot.value)), [parts, changes]);
 }

@@ -20,6 +20,7 @@ export const NODES = resource<api.Node>("v1", "Node", false);
 export const PODS = resource<api.Pod>("v1", "Pod");
 export const EVENTS = resource<api.Event>("v1", "Event");
 export const SERVICES = resource<api.Service>("v1", "Service");
+export const CONFIG_MAPS = resource<api.ConfigMap>("v1", "ConfigMap");
 export const CLAIMS = resource<api.Claim>("v1", "PersistentVolumeClaim");
 export const VOLUMES = resource<api.Volume>("v1", "PersistentVolume", false);
 export const DEPLOYMENTS = resource<api.Workload>("apps/v1", "Deployment");
@@ -36,6 +37,8 @@ export const DEFINITIONS = resource("apiextensions.k8s.io/v1", "CustomResourceDe
 export const NETWORKS = resource<api.Network>("skein.dev/v1", "Network", false);
 export const ADDRESS_POOLS = resource<api.AddressPool>("skein.dev/v1", "AddressPool", false);
 export const IMAGES = resource<api.Image>("skein.dev/v1", "Image", false);
+/** Only for permissions: backups have their own routes. */
+export const BACKUPS = resource("skein.dev/v1", "Backup", false);
 
 export const WORKLOADS = [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, REPLICA_SETS, JOBS, CRON_JOBS];
 
@@ -68,4 +71,15 @@ export function labelSelector({ matchLabels = {}, matchExpressions = [] }: api.S
     return operator === "DoesNotExist" ? `!${key}` : `${key} ${operator.toLowerCase()} (${values.join(",")})`;
   });
   return [...Object.entries(matchLabels).map((pair) => pair.join("=")), ...expressions].join(",");
+}
+
+export function selects({ matchLabels = {}, matchExpressions = [] }: api.Selector, labels: api.Labels = {}) {
+  const satisfies = ({ key, operator, values = [] }: (typeof matchExpressions)[number]) => {
+    const value = Object.hasOwn(labels, key) ? labels[key] : undefined;
+    if (operator === "Exists" || operator === "DoesNotExist") return (value !== undefined) === (operator === "Exists");
+    return (value !== undefined && values.includes(value)) === (operator === "In");
+  };
+  return (
+    Object.entries(matchLabels).every(([key, value]) => labels[key] === value) && matchExpressions.every(satisfies)
+  );
 }

@@ -25,5 +25,5 @@ export async function signIn() {
   const response = await fetch("/session", { method: "POST", headers: { Authorization: `Bearer ${login}` } });
   if (!response.ok) return;
   localStorage.setItem(KEY, await response.text());
-  sessionStorage.clear();
+  sessionStorage.removeItem("namespace");
 }

@@ -46,10 +46,22 @@ export interface Condition {
   lastTransitionTime?: string;
 }
 
+export interface ConfigMap extends ApiObject {
+  data?: Record<string, string>;
+  binaryData?: Record<string, string>;
+  immutable?: boolean;
+}
+
+interface Reference {
+  name?: string;
+}
+
 export interface Container {
   name: string;
   image: string;
   restartPolicy?: string;
+  env?: { valueFrom?: { configMapKeyRef?: Reference } }[];
+  envFrom?: { configMapRef?: Reference }[];
   ports?: { containerPort: number; protocol?: string }[];
   resources?: { requests?: Labels; limits?: Labels };
 }
@@ -74,7 +86,11 @@ export interface PodSpec {
   serviceAccountName?: string;
   containers: Container[];
   initContainers?: Container[];
-  volumes?: { persistentVolumeClaim?: { claimName: string } }[];
+  volumes?: {
+    persistentVolumeClaim?: { claimName: string };
+    configMap?: Reference;
+    projected?: { sources?: { configMap?: Reference }[] };
+  }[];
 }
 
 export interface Pod extends ApiObject {

@@ -127,5 +127,5 @@ function ObjectPage({ resource, route }: { resource: Resource; route: Route }) {
   const filter = { namespace: route.namespace, fieldSelector: `metadata.name=${route.name}`, asTable: true };
   const cells = ownCells(useCollection(resource, filter).items[0]);
   const facts = Object.fromEntries(cells.map((cell) => [cell.column.name, show(cell)]));
-  return <Detail {...{ resource, route }} section={definitionName(resource)} view={() => ({ facts })} />;
+  return <Detail {...{ resource, route }} section={route.page} title={route.page} view={() => ({ facts })} />;
 }

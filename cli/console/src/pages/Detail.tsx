@@ -3,18 +3,23 @@
 import type { ComponentChildren } from "preact";
 import { useRef } from "preact/hooks";
 import { useCollection } from "../api/collection";
+import { type Diagnosis, useDiagnosis } from "../api/diagnosis";
 import { EVENTS, refersTo, type Resource } from "../api/resources";
 import type { ApiObject } from "../api/types";
 import { capitalize } from "../model/format";
-import { controllerOf, type Health } from "../model/health";
+import { controllerOf, diagnosed, type Health, UNKNOWN } from "../model/health";
 import { href, type Route } from "../router";
-import { Age, Facts, labelChips, Link, Note, Page } from "../ui/basics";
+import { Age, Facts, labelChips, Link, Note, Page, Tabs } from "../ui/basics";
+import { Causes } from "../ui/Causes";
 import { Yaml } from "../ui/Yaml";
 import { EventTable } from "./Events";
 
 interface View {
-  health?: Health;
+  /** What the object's status says. Its diagnosis takes precedence. */
+  state?: Health;
   actions?: ComponentChildren;
+  /** Shown above every tab. */
+  banner?: ComponentChildren;
   /** Shown on the first tab, above `overview`. */
   facts: Record<string, ComponentChildren>;
   overview?: ComponentChildren;
@@ -27,20 +32,22 @@ interface Props<T extends ApiObject> {
   route: Route;
   /** The path of the list that it belongs to. */
   section: string;
-  view: (object: T) => View;
+  /** That list's title, if it is not the capitalized path. */
+  title?: string;
+  view: (object: T, diagnosis?: Diagnosis) => View;
 }
 
-export function Detail<T extends ApiObject>({ resource, route, section, view }: Props<T>) {
+export function Detail<T extends ApiObject>({ resource, route, section, title, view }: Props<T>) {
   const { namespace, name } = route;
   const { items, state, message } = useCollection(resource, { namespace, fieldSelector: `metadata.name=${name}` });
   // A deleted object stays on the page, so that its last logs can still be read.
   const last = useRef<T>();
   const object = (last.current = items[0] ?? last.current);
   const isDeleted = state === "live" && items.length === 0;
+  const { diagnosis, note } = useDiagnosis(resource, items[0]?.metadata);
   const trail = (
     <>
-      <a href={`#/${section}`}>{section.includes(".") ? section : capitalize(section)}</a> /{" "}
-      {namespace && `${namespace} / `}
+      <a href={`#/${section}`}>{title ?? capitalize(section)}</a> / {namespace && `${namespace} / `}
       {resource.kind}
     </>
   );
@@ -55,22 +62,24 @@ export function Detail<T extends ApiObject>({ resource, route, section, view }: 
       </Page>
     );
   }
-  const { health, actions, facts, overview, editable, ...own } = view(object);
+
+  const { state: own = UNKNOWN, actions, banner, facts, overview, editable, tabs: ownTabs } = view(object, diagnosis);
+  const health = diagnosed(own, diagnosis);
   const tabs = {
     Overview: (
       <>
+        {note && <Note>{note}</Note>}
+        {diagnosis && diagnosis.causes.length > 0 && <Causes diagnosis={diagnosis} />}
         <Facts facts={{ ...facts, ...commonFacts(object) }} />
         {overview}
       </>
     ),
-    ...own.tabs,
+    ...ownTabs,
     Events: <ObjectEvents object={object} />,
     YAML: <Yaml resource={resource} object={object} editable={editable} />,
   };
-  const [title, content] = Object.entries(tabs).find(([title]) => title.toLowerCase() === route.tab) ?? [
-    "Overview",
-    tabs.Overview,
-  ];
+  const isOverview = ["", "overview"].includes(route.tab);
+
   return (
     <Page
       title={name}
@@ -78,23 +87,11 @@ export function Detail<T extends ApiObject>({ resource, route, section, view }: 
       health={isDeleted ? { tone: "idle", label: "Deleted" } : health}
       actions={!isDeleted && actions}
     >
-      <nav class="tabs" aria-label="Tabs">
-        {Object.keys(tabs).map((one) => (
-          <a
-            key={one}
-            href={`${href(resource, route)}/${one.toLowerCase()}`}
-            aria-current={one === title ? "page" : undefined}
-          >
-            {one}
-          </a>
-        ))}
-      </nav>
-      {isDeleted ? (
-        <Note>This {resource.kind} was deleted. The page shows its last known state.</Note>
-      ) : (
-        health?.reason && <Note tone={health.tone}>{health.reason}</Note>
-      )}
-      {content}
+      <Tabs address={href(resource, route)} current={route.tab} tabs={tabs}>
+        {isDeleted && <Note>This {resource.kind} was deleted. The page shows its last known state.</Note>}
+        {banner}
+        {!isOverview && health.reason && <Note tone={health.tone}>{health.reason}</Note>}
+      </Tabs>
     </Page>
   );
 }

@@ -1,12 +1,12 @@
 // Events, newest first.
 
-import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { type Snapshot, useCollection } from "../api/collection";
 import { EVENTS } from "../api/resources";
 import type { Event } from "../api/types";
 import { scope } from "../router";
 import { useStore } from "../store";
-import { Age, Badge, Link, Page } from "../ui/basics";
+import { Badge, Link, Page } from "../ui/basics";
 import { ageColumn, byUid, type Column, NAMESPACE, Table } from "../ui/Table";
 
 export const lastSeen = (event: Event) => event.lastTimestamp ?? event.eventTime ?? event.metadata.creationTimestamp;
@@ -16,14 +16,14 @@ export const recency = (event: Event) => -Number(event.metadata.resourceVersion)
 
 const REASON: Column<Event> = {
   title: "Reason",
-  width: 12,
+  width: 11,
   value: ({ type = "", reason = "" }) => `${reason} (${type})`,
   render: ({ type, reason = "" }) => <Badge tone={type === "Warning" ? "warn" : "idle"} label={reason} />,
 };
 
 const OBJECT: Column<Event> = {
   title: "Object",
-  width: 16,
+  share: 2.5,
   value: ({ involvedObject: { kind, name } }) => `${kind} ${name}`,
   render: ({ involvedObject }) => (
     <>
@@ -34,62 +34,27 @@ const OBJECT: Column<Event> = {
 
 const MESSAGE: Column<Event> = {
   title: "Message",
+  share: 5,
   essential: true,
   value: ({ message = "", count = 1 }) => (count > 1 ? `${message} (${count} times)` : message),
 };
 
-/** Shows all of a message that its row may cut off. */
-function EventDialog({ event, onClose }: { event: Event; onClose: () => void }) {
-  const dialog = useRef<HTMLDialogElement>(null);
-  useLayoutEffect(() => dialog.current?.showModal(), []);
-  return (
-    <dialog ref={dialog} aria-label="Event" onClose={onClose}>
-      <form>
-        <h2>{OBJECT.render?.(event)}</h2>
-        <p>
-          {REASON.render?.(event)} <Age since={lastSeen(event)} suffix="ago" />
-        </p>
-        <p>{MESSAGE.value(event)}</p>
-        <div class="actions">
-          <button type="button" onClick={() => dialog.current?.close()}>
-            Close
-          </button>
-        </div>
-      </form>
-    </dialog>
-  );
-}
-
 export function EventTable({ source, context = [] }: { source: Snapshot<Event>; context?: (Column<Event> | false)[] }) {
   const [onlyWarnings, setOnlyWarnings] = useState(false);
   const items = onlyWarnings ? source.items.filter(({ type }) => type === "Warning") : source.items;
-  const [opened, setOpened] = useState<Event>();
-  const render = (event: Event) => (
-    <button class="text" onClick={() => setOpened(event)}>
-      {MESSAGE.value(event)}
-    </button>
-  );
   return (
-    <>
-      {opened && <EventDialog event={opened} onClose={() => setOpened(undefined)} />}
-      <Table
-        noun="events"
-        source={{ ...source, items }}
-        rowKey={byUid}
-        hint="They are kept for one hour."
-        columns={[
-          { ...ageColumn("Age", lastSeen), order: recency, essential: true },
-          REASON,
-          ...context,
-          { ...MESSAGE, render },
-        ]}
-        controls={
-          <label>
-            <input type="checkbox" onChange={(event) => setOnlyWarnings(event.currentTarget.checked)} /> Warnings only
-          </label>
-        }
-      />
-    </>
+    <Table
+      noun="events"
+      source={{ ...source, items }}
+      rowKey={byUid}
+      hint="They are kept for one hour."
+      columns={[{ ...ageColumn("Age", lastSeen), order: recency, essential: true }, REASON, ...context, MESSAGE]}
+      controls={
+        <label>
+          <input type="checkbox" onChange={(event) => setOnlyWarnings(event.currentTarget.checked)} /> Warnings only
+        </label>
+      }
+    />
   );
 }
 

@@ -1,12 +1,12 @@
 // What would happen if each node died now.
 
 import type { ComponentChildren } from "preact";
-import { useState } from "preact/hooks";
-import { useReport } from "../api/report";
+import { refresh, useReport } from "../api/report";
 import { count, groupBy } from "../model/format";
 import type { Health } from "../model/health";
 import { Badge, Card, Link, Note, Page } from "../ui/basics";
 
+const PATH = "/skein/v1/failover";
 /** A check costs the node more than other requests. */
 const INTERVAL_MS = 60_000;
 
@@ -142,11 +142,10 @@ function NodeCard(forecast: Forecast) {
 }
 
 export function FailoverPage() {
-  const [round, setRound] = useState(0);
-  const report = useReport<{ isCurrent: boolean; nodes: Forecast[] }>("/skein/v1/failover", INTERVAL_MS, round);
+  const report = useReport<{ isCurrent: boolean; nodes: Forecast[] }>(PATH, INTERVAL_MS);
   const { value, state, message } = report;
   const again = (
-    <button disabled={state === "loading" || state === "forbidden"} onClick={() => setRound(round + 1)}>
+    <button disabled={state === "loading" || state === "forbidden"} onClick={() => refresh(PATH)}>
       Check again
     </button>
   );

@@ -39,12 +39,11 @@ const COLUMNS: Column<Row>[] = [
   },
   {
     title: "Node",
-    width: 8,
     essential: true,
     value: ({ node }) => node,
     render: ({ node }) => <Link kind="Node" name={node} />,
   },
-  { title: "Detail", value: ({ detail }) => detail },
+  { title: "Detail", share: 3, value: ({ detail }) => detail },
 ];
 
 export function HistoryPage() {

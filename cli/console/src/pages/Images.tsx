@@ -32,7 +32,7 @@ export function ImagesPage() {
           </>
         }
         columns={[
-          { title: "Name", essential: true, value: ({ spec }) => shortImage(spec.reference) },
+          { title: "Name", essential: true, share: 2, value: ({ spec }) => shortImage(spec.reference) },
           status ? statusColumn((image) => imageHealth(image, status)) : false,
           {
             title: "Digest",
@@ -40,7 +40,13 @@ export function ImagesPage() {
             value: ({ spec }) => spec.digest,
             render: ({ spec }) => <code>{spec.digest.split(":")[1]?.slice(0, 12)}</code>,
           },
-          { title: "Size", width: 7, value: ({ spec }) => bytes(spec.size ?? 0), order: ({ spec }) => spec.size ?? 0 },
+          {
+            title: "Size",
+            width: 7,
+            descending: true,
+            value: ({ spec }) => bytes(spec.size ?? 0),
+            order: ({ spec }) => spec.size ?? 0,
+          },
           { title: "Stored on", value: ({ status }) => status?.holders?.join(", ") ?? "" },
           AGE,
         ]}

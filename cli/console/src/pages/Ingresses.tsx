@@ -1,14 +1,19 @@
 // The list of Ingresses, and the page of one.
 
 import { useCollection } from "../api/collection";
+import { type Diagnosis, useProblems } from "../api/diagnosis";
 import { INGRESSES } from "../api/resources";
 import type { Backend, Ingress } from "../api/types";
+import { diagnosed, type Health, UNKNOWN } from "../model/health";
 import { type Route, scope } from "../router";
 import { useStore } from "../store";
 import { Link, Page } from "../ui/basics";
-import { AGE, byUid, known, NAME, NAMESPACE, Table } from "../ui/Table";
+import { Backends, ProblemsNote } from "../ui/Causes";
+import { AGE, byUid, known, NAME, NAMESPACE, statusColumn, Table } from "../ui/Table";
 import { Detail } from "./Detail";
 import { loadBalancerAddresses } from "./Services";
+
+const HEALTHY: Health = { tone: "good", label: "Healthy" };
 
 interface Rule extends Backend {
   id: number;
@@ -27,10 +32,24 @@ function rulesOf({ spec: { rules = [], defaultBackend } }: Ingress): Rule[] {
 const distinct = (ingress: Ingress, field: (rule: Rule) => string | undefined) =>
   [...new Set(rulesOf(ingress).map(field))].join(", ");
 
+/** An Ingress usually has the address of every node. */
+function firstAddress(ingress: Ingress) {
+  const [first, ...others] = loadBalancerAddresses(ingress);
+  return (
+    <>
+      {first} {others.length > 0 && <small>and {others.length} more</small>}
+    </>
+  );
+}
+
 export function IngressesPage() {
   const namespace = useStore(scope);
+  const problems = useProblems(namespace);
+  const health = ({ kind, metadata }: Ingress) =>
+    diagnosed(problems.isComplete ? HEALTHY : UNKNOWN, problems.find(kind, metadata));
   return (
     <Page title="Ingresses">
+      <ProblemsNote problems={problems} />
       <Table<Ingress>
         noun="Ingresses"
         source={useCollection(INGRESSES, { namespace })}
@@ -39,10 +58,16 @@ export function IngressesPage() {
         columns={[
           NAME,
           !namespace && NAMESPACE,
-          { title: "Hosts", essential: true, value: (ingress) => distinct(ingress, ({ host }) => host) },
-          { title: "Services", value: (ingress) => distinct(ingress, ({ service }) => service?.name) },
-          { title: "Addresses", value: (ingress) => loadBalancerAddresses(ingress).join(", ") },
-          { title: "TLS", width: 4.5, value: ({ spec }) => (spec.tls?.length ? "Yes" : "No") },
+          { ...statusColumn(health), width: 8.5 },
+          { title: "Hosts", share: 2.5, value: (ingress) => distinct(ingress, ({ host }) => host) },
+          { title: "Services", share: 2, value: (ingress) => distinct(ingress, ({ service }) => service?.name) },
+          {
+            title: "Addresses",
+            width: 8.5,
+            value: (ingress) => loadBalancerAddresses(ingress).join(", "),
+            render: firstAddress,
+          },
+          { title: "TLS", width: 3.5, value: ({ spec }) => (spec.tls?.length ? "Yes" : "No") },
           AGE,
         ]}
       />
@@ -51,13 +76,16 @@ export function IngressesPage() {
 }
 
 export function IngressPage(route: Route) {
-  const view = (ingress: Ingress) => ({
+  const view = (ingress: Ingress, diagnosis?: Diagnosis) => ({
+    state: diagnosis?.health === "healthy" ? HEALTHY : UNKNOWN,
     facts: {
       Class: ingress.spec.ingressClassName,
       Addresses: loadBalancerAddresses(ingress).join(", "),
       TLS: ingress.spec.tls?.flatMap(({ hosts = ["*"] }) => hosts).join(", ") ?? "No",
     },
-    overview: (
+    overview: diagnosis?.backends.length ? (
+      <Backends diagnosis={diagnosis} />
+    ) : (
       <Table<Rule>
         noun="rules"
         title="Rules"

@@ -1,25 +1,18 @@
 // Follows a container's log.
 
-import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { generation } from "../api/connection";
 import { codeOf, lineSplitter, messageOf, stream } from "../api/http";
 import { objectPath, PODS } from "../api/resources";
 import type { Health } from "../model/health";
 import { sleep, useStore } from "../store";
-import { Badge, Note } from "../ui/basics";
+import { type Line, LogView, useToggle } from "../ui/LogView";
 import type { ContainerProps } from "./Pod";
 
 const TAIL_LINES = 1000;
 const KEPT_LINES = 2000;
 const BATCH_MS = 200;
 const RETRY_MS = 2000;
-// eslint-disable-next-line no-control-regex -- color codes start with ESC
-const ESCAPES = /\x1b\[[0-9;?]*[a-zA-Z]|\r$/g;
-
-interface Line {
-  id: number;
-  text: string;
-}
 
 /** Starts over when `run` changes. While the container runs, the end of its log is an interruption. */
 function useLog(path: string, run: string, isRunning: boolean) {
@@ -31,7 +24,7 @@ function useLog(path: string, run: string, isRunning: boolean) {
     const { signal } = stop;
     let [kept, id, isChanged] = [[] as Line[], 0, false];
     const add = (texts: string[]) => {
-      kept = kept.concat(texts.map((text) => ({ id: id++, text: text.replace(ESCAPES, "") }))).slice(-KEPT_LINES);
+      kept = kept.concat(texts.map((text) => ({ id: id++, text }))).slice(-KEPT_LINES);
       isChanged = true;
     };
     const batch = setInterval(() => {
@@ -70,20 +63,8 @@ function useLog(path: string, run: string, isRunning: boolean) {
   return { lines, state };
 }
 
-function useToggle(label: string, initial = false) {
-  const [isOn, setOn] = useState(initial);
-  const control = (
-    <label>
-      <input type="checkbox" checked={isOn} onChange={() => setOn(!isOn)} /> {label}
-    </label>
-  );
-  return [isOn, control] as const;
-}
-
 export function Logs({ pod, container, status, picker }: ContainerProps) {
-  const [search, setSearch] = useState("");
   const [timestamps, timestampsControl] = useToggle("Timestamps");
-  const [wrap, wrapControl] = useToggle("Wrap", true);
   const [wantsPrevious, previousControl] = useToggle("Previous run");
   const hasPrevious = Boolean(status?.restartCount);
   const previous = wantsPrevious && hasPrevious;
@@ -94,45 +75,11 @@ export function Logs({ pod, container, status, picker }: ContainerProps) {
     run,
     !previous && Boolean(status?.state?.running),
   );
-  const shown = lines.filter(({ text }) => text.toLowerCase().includes(search.toLowerCase()));
-  const view = useRef<HTMLPreElement>(null);
-  const isAtEnd = useRef(true);
-  useLayoutEffect(() => {
-    if (isAtEnd.current) view.current?.scrollTo({ top: view.current.scrollHeight });
-  });
-  return (
-    <section class="card fill" aria-label="Logs">
-      <header>
-        {picker}
-        <input
-          type="search"
-          aria-label="Filter lines"
-          placeholder="Filter lines"
-          onInput={(event) => setSearch(event.currentTarget.value)}
-        />
-        {timestampsControl}
-        {wrapControl}
-        {hasPrevious && previousControl}
-        <span class="count">
-          <Badge {...state} />
-        </span>
-      </header>
-      {state.reason && <Note tone={state.tone}>{state.reason}</Note>}
-      <pre
-        ref={view}
-        class={`code screen ${wrap ? "wrap" : ""}`}
-        role="log"
-        aria-live="off"
-        tabIndex={0}
-        onScroll={({ currentTarget: { scrollHeight, scrollTop, clientHeight } }) =>
-          (isAtEnd.current = scrollHeight - scrollTop - clientHeight < 20)
-        }
-      >
-        {shown.map(({ id, text }) => (
-          <div key={id}>{text || " "}</div>
-        ))}
-        {shown.length === 0 && !state.reason && <i>{search ? "No lines match the filter." : "No output."}</i>}
-      </pre>
-    </section>
+  const controls = (
+    <>
+      {timestampsControl}
+      {hasPrevious && previousControl}
+    </>
   );
+  return <LogView {...{ lines, state, picker, controls }} />;
 }

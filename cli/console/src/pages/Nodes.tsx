@@ -2,17 +2,22 @@
 
 import { useCollection } from "../api/collection";
 import { cluster } from "../api/connection";
+import { useProblems } from "../api/diagnosis";
+import { useNodeMetrics } from "../api/metrics";
 import { NODES } from "../api/resources";
 import type { Member, Node } from "../api/types";
-import { bytes, capitalize, cores, quantity } from "../model/format";
-import { nodeHealth, type NodeSummary, summarizeNodes } from "../model/health";
+import { capitalize, quantity } from "../model/format";
+import { nodeState, type NodeSummary, summarizeNodes } from "../model/health";
 import type { Route } from "../router";
 import { useStore } from "../store";
 import { labelChips, Link, Page } from "../ui/basics";
+import { ProblemsNote } from "../ui/Causes";
+import { DISK, Gauge, gaugeColumns, readingOf } from "../ui/Gauge";
 import { Icon } from "../ui/Icon";
-import { ageColumn, type Column, statusColumn, Table } from "../ui/Table";
+import { ageColumn, statusColumn, Table } from "../ui/Table";
 import { Usage } from "../ui/Usage";
 import { Detail } from "./Detail";
+import { DrainProgress, NodeActions } from "./Maintenance";
 import { SelectedPods } from "./Pods";
 
 const capacity = (node: Node | undefined, name: string) => quantity(node?.status?.capacity?.[name]);
@@ -27,20 +32,14 @@ export function Role({ member }: { member?: Member }) {
   );
 }
 
-function capacityColumn(title: string, name: string, format: (value: number) => string): Column<NodeSummary> {
-  return {
-    title,
-    width: 7,
-    value: ({ node }) => format(capacity(node, name)),
-    order: ({ node }) => capacity(node, name),
-  };
-}
-
 export function NodesPage() {
   const nodes = useCollection(NODES);
-  const items = summarizeNodes(nodes.items, useStore(cluster)).filter(({ node }) => node);
+  const problems = useProblems("");
+  const metrics = useNodeMetrics();
+  const items = summarizeNodes(nodes.items, problems, useStore(cluster)).filter(({ node }) => node);
   return (
     <Page title="Nodes">
+      {nodes.state !== "forbidden" && <ProblemsNote problems={problems} />}
       <Table<NodeSummary>
         noun="nodes"
         source={{ ...nodes, items }}
@@ -49,20 +48,21 @@ export function NodesPage() {
           {
             title: "Name",
             essential: true,
-            value: ({ name }) => name,
-            render: ({ name }) => <Link kind="Node" name={name} />,
+            value: ({ name, address }) => `${name} ${address}`,
+            render: ({ name, address }) => (
+              <>
+                <Link kind="Node" name={name} /> <small>{address}</small>
+              </>
+            ),
           },
-          statusColumn(({ health }) => health),
+          { ...statusColumn<NodeSummary>(({ health }) => health), width: 8.5 },
           {
             title: "Role",
-            width: 7.5,
+            width: 6,
             value: ({ member }) => member?.role ?? "",
             render: ({ member }) => <Role member={member} />,
           },
-          { title: "Address", value: ({ address }) => address },
-          { title: "Pod range", value: ({ node }) => node?.spec?.podCIDR ?? "" },
-          capacityColumn("CPU", "cpu", cores),
-          capacityColumn("Memory", "memory", bytes),
+          ...gaugeColumns<NodeSummary>(({ name, node }, figure) => readingOf(figure, node, metrics.find({ name }))),
           ageColumn("Age", ({ node }) => node?.metadata.creationTimestamp ?? ""),
         ]}
       />
@@ -72,6 +72,7 @@ export function NodesPage() {
 
 export function NodePage(route: Route) {
   const member = useStore(cluster)?.members.find(({ name }) => name === route.name);
+  const usage = useNodeMetrics().find({ name: route.name });
   const view = (node: Node) => {
     const { name } = node.metadata;
     const info = node.status?.nodeInfo;
@@ -79,11 +80,14 @@ export function NodePage(route: Route) {
       ({ key, value, effect }) => [`${key}${value ? `=${value}` : ""}:${effect}`, ""] as const,
     );
     return {
-      health: nodeHealth(node, member),
+      state: nodeState(node, member),
+      actions: <NodeActions node={node} />,
+      banner: <DrainProgress name={name} />,
       facts: {
         Role: member && <Role member={member} />,
         Address: node.status?.addresses?.[0]?.address,
         "Pod range": node.spec?.podCIDR,
+        Disk: usage?.disk !== undefined && <Gauge reading={readingOf(DISK, node, usage)} />,
         System: [info?.osImage, info?.architecture].filter(Boolean).join(", "),
         Kernel: info?.kernelVersion,
         Runtime: info?.containerRuntimeVersion,
@@ -93,6 +97,7 @@ export function NodePage(route: Route) {
         <>
           <Usage
             paths={[`/skein/v1/nodes/${name}/usage`]}
+            recordPath={`/skein/v1/nodes/${name}/recent-usage`}
             cpu={capacity(node, "cpu")}
             memory={capacity(node, "memory")}
           />

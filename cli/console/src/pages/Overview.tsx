@@ -1,35 +1,29 @@
-// The first page: a map of the nodes and their pods, what is unhealthy, and what has just happened.
+// The first page: what is unhealthy, a map of the nodes and their pods, their usage, and what has just happened.
 
 import { Component, type ComponentChildren } from "preact";
 import { useMemo, useState } from "preact/hooks";
-import { combine, type Snapshot, useCollection } from "../api/collection";
+import { useCollection } from "../api/collection";
 import { cluster } from "../api/connection";
+import { useProblems } from "../api/diagnosis";
+import { type Metrics, useNodeMetrics, usePodMetrics } from "../api/metrics";
 import { EVENTS, NODES, PODS } from "../api/resources";
 import type { ClusterStatus, Pod } from "../api/types";
-import { capitalize, compare, count, groupBy, number } from "../model/format";
-import {
-  isUnhealthy,
-  type NodeSummary,
-  podHealth,
-  severity,
-  summarizeNodes,
-  type Tone,
-  workloadHealth,
-} from "../model/health";
-import { findProblems, type Problem } from "../model/problems";
+import { compare, count, groupBy, number } from "../model/format";
+import { isUnhealthy, type NodeSummary, podState, severity, summarizeNodes, type Tone } from "../model/health";
 import { href, scope } from "../router";
 import { useStore } from "../store";
 import { Age, Badge, Card, Link, Note, Page } from "../ui/basics";
+import { Gauge, NODE_FIGURES, percentOf, readingOf } from "../ui/Gauge";
 import { lastSeen, recency } from "./Events";
 import { Role } from "./Nodes";
-import { useWorkloads } from "./Workloads";
+import { PodTable } from "./Pods";
+import { ProblemsCard } from "./Problems";
+import { useWorkloads, workloadHealth } from "./Workloads";
 
 /** A node with more pods shows them as squares. */
 const NAMED_PODS = 8;
 /** The default capacity of a node. */
 const SHOWN_PODS = 110;
-const SHOWN_PROBLEMS = 5;
-const MOST_PROBLEMS = 100;
 const SHOWN_EVENTS = 8;
 
 const LEGEND: [Tone, string][] = [
@@ -49,11 +43,12 @@ export function OverviewPage() {
   const pods = useCollection(PODS, { namespace });
   const workloads = useWorkloads(namespace);
   const podsByNode = useMemo(() => groupBy(pods.items, (pod) => pod.spec.nodeName ?? ""), [pods.items]);
-  const nodes = summarizeNodes(nodeList.items, status, [...podsByNode.keys()].filter(Boolean));
-  const unscheduled = podsByNode.get("");
-  const active = pods.items.map(podHealth).filter(({ tone }) => tone !== "idle");
+  const problems = useProblems(namespace);
+  const nodes = summarizeNodes(nodeList.items, useProblems(""), status, [...podsByNode.keys()].filter(Boolean));
+  const active = pods.items.map(podState).filter(({ tone }) => tone !== "idle");
   const knownNodes = nodes.filter(({ node, member }) => node ?? member);
-  const { state } = combine<unknown>([pods, workloads]);
+  const podMetrics = usePodMetrics(namespace);
+  const measured = pods.items.filter(({ metadata }) => podMetrics.find(metadata));
   return (
     <Page title="Overview">
       <div class="tiles">
@@ -72,7 +67,7 @@ export function OverviewPage() {
           link="#/workloads"
           word="healthy"
           total={workloads.items.length}
-          bad={workloads.items.map(workloadHealth).filter(isUnhealthy).length}
+          bad={workloads.items.map((workload) => workloadHealth(workload, problems)).filter(isUnhealthy).length}
         />
         <Tile
           title="Pods"
@@ -83,37 +78,74 @@ export function OverviewPage() {
         />
       </div>
       <div class="overview">
-        <Problems problems={findProblems(status, nodes, workloads.items, pods.items)} state={state} />
-        <section class="map" aria-label="Cluster map">
+        <ProblemsCard namespace={namespace} />
+        <ClusterMap nodes={nodes} podsByNode={podsByNode}>
           {nodeList.state === "forbidden" && !status && (
             <Note>You do not have permission to list nodes. The map shows those that run your pods.</Note>
           )}
           {pods.state === "forbidden" && <Note>{pods.message} Choose another namespace above.</Note>}
-          <div class="nodes">
-            {nodes.map((node) => (
-              <NodeCard key={node.name} summary={node} pods={podsByNode.get(node.name) ?? NO_PODS} />
-            ))}
-            {unscheduled && (
-              <article class="node unscheduled" aria-label="Unscheduled">
-                <header>
-                  <h3>Unscheduled</h3>
-                </header>
-                <p class="muted">{count(unscheduled.length, "pod")} without a node</p>
-                <PodTiles pods={unscheduled} more="#/pods" />
-              </article>
-            )}
-          </div>
-          <p class="legend">
-            {LEGEND.map(([tone, label]) => (
-              <span key={tone} class={tone}>
-                <i class="dot" /> {label}
-              </span>
-            ))}
-          </p>
-        </section>
-        <RecentEvents namespace={namespace} />
+        </ClusterMap>
       </div>
+      {measured.length > 0 && (
+        <PodTable title="Usage of pods" namespace={namespace} source={{ ...pods, items: measured }} sortBy="CPU" />
+      )}
+      <RecentEvents namespace={namespace} />
     </Page>
+  );
+}
+
+interface MapProps {
+  nodes: NodeSummary[];
+  /** Unscheduled pods have the key "". */
+  podsByNode: Map<string, Pod[]>;
+  children: ComponentChildren;
+}
+
+function ClusterMap({ nodes, podsByNode, children }: MapProps) {
+  const metrics = useNodeMetrics();
+  const [order, setOrder] = useState("Name");
+  const figure = NODE_FIGURES.find(({ title }) => title === order);
+  const loadOf = ({ name, node }: NodeSummary) =>
+    figure ? percentOf(readingOf(figure, node, metrics.find({ name }))) : 0;
+  const unscheduled = podsByNode.get("");
+
+  return (
+    <section class="map" aria-label="Cluster map">
+      {children}
+      <div class="legend">
+        {LEGEND.map(([tone, label]) => (
+          <span key={tone} class={tone}>
+            <i class="dot" /> {label}
+          </span>
+        ))}
+        {!metrics.isForbidden && (
+          <label>
+            Sort nodes by
+            <select aria-label="Sort nodes by" value={order} onChange={(event) => setOrder(event.currentTarget.value)}>
+              {["Name", ...NODE_FIGURES.map(({ title }) => title)].map((title) => (
+                <option key={title}>{title}</option>
+              ))}
+            </select>
+          </label>
+        )}
+      </div>
+      <div class="nodes">
+        {[...nodes]
+          .sort((a, b) => loadOf(b) - loadOf(a))
+          .map((node) => (
+            <NodeCard key={node.name} summary={node} metrics={metrics} pods={podsByNode.get(node.name) ?? NO_PODS} />
+          ))}
+        {unscheduled && (
+          <article class="node unscheduled" aria-label="Unscheduled">
+            <header>
+              <h3>Unscheduled</h3>
+            </header>
+            <p class="muted">{count(unscheduled.length, "pod")} without a node</p>
+            <PodTiles pods={unscheduled} more="#/pods" />
+          </article>
+        )}
+      </div>
+    </section>
   );
 }
 
@@ -159,7 +191,8 @@ function Quorum({ status: { voters, members, leader } }: { status: ClusterStatus
   );
 }
 
-function NodeCard({ summary: { name, member, health, address }, pods }: { summary: NodeSummary; pods: Pod[] }) {
+function NodeCard({ summary, metrics, pods }: { summary: NodeSummary; metrics: Metrics; pods: Pod[] }) {
+  const { name, node, member, health, address } = summary;
   const link = href("Node", { name });
   return (
     <article class={`node ${health.tone}`} aria-label={name}>
@@ -169,6 +202,13 @@ function NodeCard({ summary: { name, member, health, address }, pods }: { summar
         <Badge {...health} />
       </header>
       <p class="muted">{[address, count(pods.length, "pod")].filter(Boolean).join(" · ")}</p>
+      {node && !metrics.isForbidden && (
+        <div class="gauges">
+          {NODE_FIGURES.map((figure) => (
+            <Gauge key={figure.title} reading={readingOf(figure, node, metrics.find({ name }))} isBrief />
+          ))}
+        </div>
+      )}
       <PodTiles pods={pods} more={health.label ? link : "#/pods"} />
     </article>
   );
@@ -190,13 +230,13 @@ class PodTiles extends Component<PodTilesProps> {
   render({ pods, more }: PodTilesProps) {
     const isNamed = pods.length <= NAMED_PODS;
     const worstFirst = (a: Pod, b: Pod) =>
-      severity(podHealth(a)) - severity(podHealth(b)) || compare(a.metadata.name, b.metadata.name);
+      severity(podState(a)) - severity(podState(b)) || compare(a.metadata.name, b.metadata.name);
     const tiles = [...pods]
       .sort(worstFirst)
       .slice(0, SHOWN_PODS)
       .map((pod) => {
         const { uid, namespace, name } = pod.metadata;
-        const { tone, label } = podHealth(pod);
+        const { tone, label } = podState(pod);
         const title = `${namespace}/${name}: ${label}`;
         // The keyboard reaches a crowded node's pods through its page.
         return (
@@ -231,38 +271,6 @@ class PodTiles extends Component<PodTilesProps> {
   }
 }
 
-function Problems({ problems, state }: { problems: Problem[]; state: Snapshot<unknown>["state"] }) {
-  const [limit, setLimit] = useState(SHOWN_PROBLEMS);
-  const hidden = problems.length - limit;
-  return (
-    <Card title="Problems" aside={problems.length > 0 && <span class="count">{number(problems.length)}</span>}>
-      {problems.length === 0 && state === "loading" && <p class="empty">Loading…</p>}
-      {problems.length === 0 && state === "live" && <Note tone="good">No problems found.</Note>}
-      {(state === "forbidden" || state === "failed") && <Note>Some pods or workloads could not be checked.</Note>}
-      <ul class="feed">
-        {problems.slice(0, limit).map(({ key, subject, link, tone, label, reason }) => (
-          <li key={key}>
-            <div>
-              {link ? <a href={link}>{subject}</a> : <strong>{subject}</strong>}
-              <Badge tone={tone} label={label} />
-            </div>
-            {reason && <p>{capitalize(reason)}</p>}
-          </li>
-        ))}
-        {hidden > 0 && (
-          <li>
-            {limit < MOST_PROBLEMS ? (
-              <button onClick={() => setLimit(MOST_PROBLEMS)}>Show more</button>
-            ) : (
-              <a href="#/pods">and {number(hidden)} more</a>
-            )}
-          </li>
-        )}
-      </ul>
-    </Card>
-  );
-}
-
 function RecentEvents({ namespace }: { namespace: string }) {
   const { items, state, message } = useCollection(EVENTS, { namespace });
   const recent = useMemo(() => [...items].sort((a, b) => recency(a) - recency(b)).slice(0, SHOWN_EVENTS), [items]);
@@ -280,13 +288,13 @@ function RecentEvents({ namespace }: { namespace: string }) {
       <ul class="feed">
         {recent.map((event) => (
           <li key={event.metadata.uid}>
-            <div>
+            <div class="title">
               <span class={event.type === "Warning" ? "warn" : "idle"}>
                 <i class="dot" /> <Link {...event.involvedObject} />
               </span>
               <Age since={lastSeen(event)} suffix="ago" />
             </div>
-            <p>{event.message}</p>
+            <p class="muted">{event.message}</p>
           </li>
         ))}
       </ul>

@@ -6,7 +6,7 @@ import { useAllowed } from "../api/access";
 import { objectPath, PODS } from "../api/resources";
 import type { Container, ContainerStatus, Pod } from "../api/types";
 import { quantity, shortImage } from "../model/format";
-import { containerHealth, controllerOf, podHealth, restarts } from "../model/health";
+import { containerState, controllerOf, podState, restarts } from "../model/health";
 import type { Route } from "../router";
 import { Action, change, FORBIDDEN } from "../ui/Action";
 import { Link } from "../ui/basics";
@@ -59,8 +59,13 @@ export function PodPage(route: Route) {
     const claims =
       pod.spec.volumes?.flatMap(({ persistentVolumeClaim }) => persistentVolumeClaim?.claimName ?? []) ?? [];
     return {
-      health: podHealth(pod),
-      actions: <Delete pod={pod} />,
+      state: podState(pod),
+      actions: (
+        <>
+          {pod.metadata.annotations?.["skein.dev/container"] === "true" && <StartOrStop pod={pod} />}
+          <Delete pod={pod} />
+        </>
+      ),
       facts: {
         Node: pod.spec.nodeName && <Link kind="Node" name={pod.spec.nodeName} />,
         Address: pod.status?.podIP,
@@ -86,7 +91,7 @@ function resources({ resources }: Row, name: string) {
 
 function Containers({ pod, containers }: { pod: Pod; containers: Row[] }) {
   const running = containers.filter(({ status }) => status?.state?.running);
-  const route = `/skein/v1/containers/${pod.metadata.namespace}/${pod.metadata.name}/usage`;
+  const route = `/skein/v1/containers/${pod.metadata.namespace}/${pod.metadata.name}`;
   // The pod has no limit if one of its containers has none.
   const limit = (name: string) => {
     const limits = running.map(({ resources }) => quantity(resources?.limits?.[name]));
@@ -96,7 +101,8 @@ function Containers({ pod, containers }: { pod: Pod; containers: Row[] }) {
     <>
       {running.length > 0 && (
         <Usage
-          paths={running.map(({ name }) => `${route}?container=${name}`)}
+          paths={running.map(({ name }) => `${route}/usage?container=${name}`)}
+          recordPath={`${route}/recent-usage`}
           cpu={limit("cpu")}
           memory={limit("memory")}
         />
@@ -108,19 +114,38 @@ function Containers({ pod, containers }: { pod: Pod; containers: Row[] }) {
         rowKey={({ name }) => name}
         columns={[
           { title: "Name", essential: true, value: ({ name, isInit }) => (isInit ? `${name} (init)` : name) },
-          statusColumn(({ status }) => containerHealth(status)),
+          statusColumn(({ status }) => containerState(status)),
           { title: "Image", value: ({ image }) => shortImage(image) },
           {
             title: "Ports",
-            width: 7,
+            width: 5.5,
             value: ({ ports }) => ports?.map(({ containerPort }) => containerPort).join(", ") ?? "–",
           },
-          { title: "CPU", width: 9, value: (row) => resources(row, "cpu") },
-          { title: "Memory", width: 10, value: (row) => resources(row, "memory") },
-          { title: "Restarts", width: 6, value: ({ status }) => status?.restartCount ?? 0 },
+          { title: "CPU", width: 7.5, value: (row) => resources(row, "cpu") },
+          { title: "Memory", width: 8.5, value: (row) => resources(row, "memory") },
+          { title: "Restarts", width: 5, value: ({ status }) => status?.restartCount ?? 0 },
         ]}
       />
     </>
+  );
+}
+
+/** For a container of `skein run`. */
+function StartOrStop({ pod }: { pod: Pod }) {
+  const { namespace, name } = pod.metadata;
+  const obstacle = !useAllowed("patch", PODS, pod) && FORBIDDEN;
+  const run = (verb: string, done: string) => () =>
+    change(`/skein/v1/containers/${namespace}/${name}/${verb}`, { method: "POST" }, `${done} ${name}.`);
+
+  // The keys close an open dialog if the container changes its state.
+  return ["Succeeded", "Failed"].includes(pod.status?.phase ?? "") ? (
+    <Action key="start" label="Start" title={`Start ${name}?`} obstacle={obstacle} run={run("start", "Starting")}>
+      <p>It runs its command again, with the files that it had when it stopped.</p>
+    </Action>
+  ) : (
+    <Action key="stop" label="Stop" title={`Stop ${name}?`} obstacle={obstacle} run={run("stop", "Stopping")}>
+      <p>It gets its stop signal, and is killed after its grace period. Its files and logs are kept.</p>
+    </Action>
   );
 }
 

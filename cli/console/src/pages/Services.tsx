@@ -1,13 +1,15 @@
 // The list of Services, and the page of one.
 
 import { useCollection } from "../api/collection";
+import { type Diagnosis, useProblems } from "../api/diagnosis";
 import { ENDPOINT_SLICES, labelSelector, SERVICES } from "../api/resources";
 import type { Ingress, Service } from "../api/types";
 import { count, groupBy } from "../model/format";
-import type { Health } from "../model/health";
+import { diagnosed, type Health, UNKNOWN } from "../model/health";
 import { type Route, scope } from "../router";
 import { useStore } from "../store";
 import { labelChips, Page } from "../ui/basics";
+import { Backends, ProblemsNote } from "../ui/Causes";
 import { AGE, byUid, NAME, NAMESPACE, statusColumn, Table } from "../ui/Table";
 import { Detail } from "./Detail";
 import { SelectedPods } from "./Pods";
@@ -23,7 +25,18 @@ function externalAddress(service: Service) {
   );
 }
 
-function ports({ spec }: Service) {
+function addresses(service: Service) {
+  const { clusterIP } = service.spec;
+  const external = externalAddress(service);
+  if (!external) return clusterIP;
+  return (
+    <>
+      {external} <small>{clusterIP}</small>
+    </>
+  );
+}
+
+export function ports({ spec }: Service) {
   return (
     spec.ports
       ?.map(({ port, nodePort, protocol = "TCP" }) => `${port}${nodePort ? `:${nodePort}` : ""}/${protocol}`)
@@ -31,7 +44,7 @@ function ports({ spec }: Service) {
   );
 }
 
-function useServiceHealth(namespace: string) {
+function useServiceState(namespace: string) {
   const { items, state } = useCollection(ENDPOINT_SLICES, { namespace });
   const slices = groupBy(
     items,
@@ -41,16 +54,20 @@ function useServiceHealth(namespace: string) {
     const endpoints = slices.get(`${metadata.namespace}/${metadata.name}`)?.flatMap(({ endpoints }) => endpoints ?? []);
     const ready = endpoints?.filter(({ conditions }) => conditions?.ready !== false).length;
     if (ready) return { tone: "good", label: count(ready, "endpoint") };
-    if (state !== "live") return { tone: "idle", label: "" };
+    if (state !== "live") return UNKNOWN;
     if (!spec.selector) return { tone: "idle", label: "No selector" };
-    return { tone: "warn", label: "No endpoints", reason: "No ready pod matches the selector of this Service." };
+    return { tone: "warn", label: "No endpoints" };
   };
 }
 
 export function ServicesPage() {
   const namespace = useStore(scope);
+  const problems = useProblems(namespace);
+  const state = useServiceState(namespace);
+  const health = (service: Service) => diagnosed(state(service), problems.find(service.kind, service.metadata));
   return (
     <Page title="Services">
+      <ProblemsNote problems={problems} />
       <Table<Service>
         noun="services"
         source={useCollection(SERVICES, { namespace })}
@@ -63,11 +80,15 @@ export function ServicesPage() {
         columns={[
           NAME,
           !namespace && NAMESPACE,
-          { ...statusColumn(useServiceHealth(namespace)), width: 9.5 },
-          { title: "Type", width: 8, value: ({ spec }) => spec.type ?? "" },
-          { title: "Cluster IP", width: 8.5, value: ({ spec }) => spec.clusterIP ?? "" },
-          { title: "External", value: (service) => externalAddress(service) || "–" },
-          { title: "Ports", value: ports },
+          { ...statusColumn(health), width: 8.5 },
+          { title: "Type", width: 7.5, value: ({ spec }) => spec.type ?? "" },
+          {
+            title: "Addresses",
+            width: 8.5,
+            value: (service) => `${externalAddress(service)} ${service.spec.clusterIP ?? ""}`.trim(),
+            render: addresses,
+          },
+          { title: "Ports", width: 9.5, value: ports },
           AGE,
         ]}
       />
@@ -76,11 +97,11 @@ export function ServicesPage() {
 }
 
 export function ServicePage(route: Route) {
-  const health = useServiceHealth(route.namespace);
-  const view = (service: Service) => {
+  const state = useServiceState(route.namespace);
+  const view = (service: Service, diagnosis?: Diagnosis) => {
     const { type, clusterIP, selector } = service.spec;
     return {
-      health: health(service),
+      state: state(service),
       facts: {
         Type: type,
         "Cluster IP": clusterIP,
@@ -88,8 +109,13 @@ export function ServicePage(route: Route) {
         Ports: ports(service),
         Selector: labelChips(selector),
       },
-      overview: selector && (
-        <SelectedPods namespace={route.namespace} labelSelector={labelSelector({ matchLabels: selector })} />
+      overview: (
+        <>
+          {diagnosis && diagnosis.backends.length > 0 && <Backends diagnosis={diagnosis} />}
+          {selector && (
+            <SelectedPods namespace={route.namespace} labelSelector={labelSelector({ matchLabels: selector })} />
+          )}
+        </>
       ),
     };
   };

@@ -1,21 +1,23 @@
 // PersistentVolumeClaims and their volumes, and the page of one claim.
 
 import { type Snapshot, useCollection } from "../api/collection";
+import { useProblems } from "../api/diagnosis";
 import { CLAIMS, NODES, VOLUMES } from "../api/resources";
 import type { Claim, Pod, Volume } from "../api/types";
 import { quantity } from "../model/format";
-import { type Health, nodeHealth, type Tone } from "../model/health";
+import { diagnosed, type Health, nodeState, type Tone } from "../model/health";
 import { recordOf, replicationHealth, type ReplicationRecord } from "../model/replication";
 import { type Route, scope } from "../router";
 import { useStore } from "../store";
 import { Link, Note, Page } from "../ui/basics";
+import { ProblemsNote } from "../ui/Causes";
 import { AGE, byUid, type Column, NAME, NAMESPACE, statusColumn, Table } from "../ui/Table";
 import { Detail } from "./Detail";
 import { SelectedPods } from "./Pods";
 
 const TONES: Record<string, Tone> = { Bound: "good", Pending: "busy", Lost: "bad", Failed: "bad" };
 
-function health({ metadata, status }: Claim | Volume): Health {
+function stateOf({ metadata, status }: Claim | Volume): Health {
   const label = metadata.deletionTimestamp ? "Terminating" : (status?.phase ?? "Pending");
   return { tone: TONES[label] ?? "idle", label };
 }
@@ -26,7 +28,7 @@ const nodeOf = ({ spec }: Volume) =>
 const claimOf = ({ spec: { claimRef } }: Volume) => (claimRef ? `${claimRef.namespace}/${claimRef.name}` : "");
 
 function sizeColumn<T>(size: (row: T) => string): Column<T> {
-  return { title: "Size", width: 6, value: size, order: (row) => quantity(size(row)) };
+  return { title: "Size", width: 5, descending: true, value: size, order: (row) => quantity(size(row)) };
 }
 
 interface Replicated {
@@ -35,14 +37,14 @@ interface Replicated {
 }
 
 function nodeColumn(title: string, node: (row: Replicated) => string): Column<Replicated> {
-  return { title, width: 9, value: node, render: (row) => <Link kind="Node" name={node(row)} /> };
+  return { title, value: node, render: (row) => <Link kind="Node" name={node(row)} /> };
 }
 
 function ReplicatedVolumes({ source }: { source: Snapshot<Replicated> }) {
   const nodes = useCollection(NODES);
   const isDown = (name: string) => {
     const node = nodes.items.find(({ metadata }) => metadata.name === name);
-    return node ? nodeHealth(node).label === "Down" : nodes.state === "live";
+    return node ? nodeState(node).label === "Down" : nodes.state === "live";
   };
   const healthOf = ({ record }: Replicated) => replicationHealth(record, isDown);
   const titleOf = ({ volume }: Replicated) => claimOf(volume) || volume.metadata.name;
@@ -55,25 +57,40 @@ function ReplicatedVolumes({ source }: { source: Snapshot<Replicated> }) {
         source={source}
         rowKey={({ volume }) => byUid(volume)}
         columns={[
-          { title: "Name", essential: true, value: titleOf },
+          { title: "Name", essential: true, share: 3, value: titleOf },
           statusColumn(healthOf),
           nodeColumn("Primary", ({ record }) => record.primary.node),
           nodeColumn("Secondary", ({ record }) => record.secondary.node),
         ]}
       />
-      {/* Problems include their remedy, and are too long for a cell. */}
-      {source.items.map((row) => {
-        const { tone, reason } = healthOf(row);
-        return (
-          reason && (
-            <Note key={byUid(row.volume)} tone={tone === "bad" ? "bad" : "warn"}>
-              {`Volume ${titleOf(row)}: ${reason}`}
-            </Note>
-          )
-        );
-      })}
       {nodes.state === "forbidden" && <Note>You may not list nodes, so the status ignores nodes that are down.</Note>}
     </>
+  );
+}
+
+export function Claims({ source, namespace }: { source: Snapshot<Claim>; namespace: string }) {
+  const problems = useProblems(namespace);
+  return (
+    <Table<Claim>
+      noun="claims"
+      title="Claims"
+      source={source}
+      rowKey={byUid}
+      hint={
+        <>
+          Create one with <code>skein volume create</code>.
+        </>
+      }
+      columns={[
+        NAME,
+        !namespace && NAMESPACE,
+        statusColumn((claim) => diagnosed(stateOf(claim), problems.find(claim.kind, claim.metadata))),
+        sizeColumn(sizeOf),
+        { title: "Class", width: 7, value: ({ spec }) => spec.storageClassName ?? "" },
+        { title: "Volume", share: 2, value: ({ spec }) => spec.volumeName ?? "–" },
+        AGE,
+      ]}
+    />
   );
 }
 
@@ -85,28 +102,17 @@ export function VolumesPage() {
     return record ? { volume, record } : [];
   });
 
+  // A bound volume is as healthy as its claim, which may be in any namespace.
+  const everywhere = useProblems("");
+  const volumeHealth = (volume: Volume) => {
+    const claim = volume.status?.phase === "Bound" ? volume.spec.claimRef : undefined;
+    return diagnosed(stateOf(volume), claim && everywhere.find(CLAIMS.kind, claim));
+  };
+
   return (
     <Page title="Volumes">
-      <Table<Claim>
-        noun="claims"
-        title="Claims"
-        source={useCollection(CLAIMS, { namespace })}
-        rowKey={byUid}
-        hint={
-          <>
-            Create one with <code>skein volume create</code>.
-          </>
-        }
-        columns={[
-          NAME,
-          !namespace && NAMESPACE,
-          statusColumn(health),
-          sizeColumn(sizeOf),
-          { title: "Class", width: 8, value: ({ spec }) => spec.storageClassName ?? "" },
-          { title: "Volume", value: ({ spec }) => spec.volumeName ?? "–" },
-          AGE,
-        ]}
-      />
+      <ProblemsNote problems={useProblems(namespace)} />
+      <Claims source={useCollection(CLAIMS, { namespace })} namespace={namespace} />
       {replicated.length > 0 && <ReplicatedVolumes source={{ ...volumes, items: replicated }} />}
       <Table<Volume>
         noun="volumes"
@@ -115,10 +121,11 @@ export function VolumesPage() {
         rowKey={byUid}
         columns={[
           NAME,
-          statusColumn(health),
+          statusColumn(volumeHealth),
           sizeColumn(({ spec }) => spec.capacity?.storage ?? ""),
           {
             title: "Claim",
+            share: 3,
             value: claimOf,
             render: (volume) => (
               <Link kind={CLAIMS.kind} {...volume.spec.claimRef}>
@@ -126,8 +133,8 @@ export function VolumesPage() {
               </Link>
             ),
           },
-          { title: "Node", width: 9, value: nodeOf, render: (volume) => <Link kind="Node" name={nodeOf(volume)} /> },
-          { title: "Reclaim", width: 6.5, value: ({ spec }) => spec.persistentVolumeReclaimPolicy ?? "" },
+          { title: "Node", share: 1.4, value: nodeOf, render: (volume) => <Link kind="Node" name={nodeOf(volume)} /> },
+          { title: "Reclaim", width: 5, value: ({ spec }) => spec.persistentVolumeReclaimPolicy ?? "" },
           AGE,
         ]}
       />
@@ -139,7 +146,7 @@ export function ClaimPage(route: Route) {
   const usesClaim = ({ spec }: Pod) =>
     spec.volumes?.some((volume) => volume.persistentVolumeClaim?.claimName === route.name) ?? false;
   const view = (claim: Claim) => ({
-    health: health(claim),
+    state: stateOf(claim),
     facts: { Size: sizeOf(claim), Class: claim.spec.storageClassName, Volume: claim.spec.volumeName },
     overview: <SelectedPods namespace={route.namespace} where={usesClaim} />,
   });

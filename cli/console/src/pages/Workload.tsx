@@ -1,8 +1,9 @@
-// The page of one workload: its pods and revisions, and the actions that scale, restart and roll it back.
+// The page of one workload: its pods, logs and revisions, and the actions that scale, restart and roll it back.
 
 import { useState } from "preact/hooks";
 import { useAllowed } from "../api/access";
 import { useCollection } from "../api/collection";
+import { useProblems } from "../api/diagnosis";
 import {
   AUTOSCALERS,
   CONTROLLER_REVISIONS,
@@ -11,25 +12,30 @@ import {
   JOBS,
   labelSelector,
   objectPath,
+  PODS,
   REPLICA_SETS,
   refersTo,
   type Resource,
   STATEFUL_SETS,
   WORKLOADS,
 } from "../api/resources";
-import type { ControllerRevision, Workload } from "../api/types";
+import type { ControllerRevision, Selector, Workload } from "../api/types";
+import { diffLines } from "../model/diff";
 import { count } from "../model/format";
-import { controllerOf, workloadHealth } from "../model/health";
+import { controllerOf, workloadState } from "../model/health";
 import { type Revision, revisionsOf, rollbackPatch } from "../model/revisions";
 import type { Route } from "../router";
-import { Action, change, FORBIDDEN } from "../ui/Action";
-import { Age, Badge, Note } from "../ui/basics";
+import { Action, change, FORBIDDEN, MERGE } from "../ui/Action";
+import { Age, Badge, Card, Note } from "../ui/basics";
+import { Diff } from "../ui/Diff";
 import { ageColumn, byUid, NAME, Table } from "../ui/Table";
+import { toYaml } from "../ui/Yaml";
 import { Detail } from "./Detail";
+import { MergedLogs } from "./MergedLogs";
 import { SelectedPods } from "./Pods";
-import { imagesOf, Progress, templateOf, WORKLOAD_COLUMNS } from "./Workloads";
+import { STACK, stackHref } from "./Stacks";
+import { imagesOf, Progress, templateOf, useWorkloadUsage, workloadColumns } from "./Workloads";
 
-const MERGE = { method: "PATCH", type: "application/merge-patch+json" };
 const PAUSED = "The rollout is paused. Resume it with 'skein rollout resume'.";
 
 interface Props {
@@ -44,8 +50,9 @@ export function WorkloadPage(route: Route) {
   const view = (workload: Workload) => {
     const { spec, status } = workload;
     const props = { resource, workload };
+    const stack = workload.metadata.labels?.[STACK];
     return {
-      health: workloadHealth(workload),
+      state: workloadState(workload),
       editable: resource !== REPLICA_SETS,
       actions: rollsOut && (
         <>
@@ -56,6 +63,7 @@ export function WorkloadPage(route: Route) {
       facts: {
         [spec.schedule ? "Schedule" : resource === JOBS ? "Completions" : "Ready"]: <Progress workload={workload} />,
         Images: imagesOf(templateOf(workload)),
+        Stack: stack && <a href={stackHref(route.namespace, stack)}>{stack}</a>,
         Strategy: (spec.strategy ?? spec.updateStrategy)?.type,
         "Last run": status?.lastScheduleTime && <Age since={status.lastScheduleTime} suffix="ago" />,
       },
@@ -64,23 +72,45 @@ export function WorkloadPage(route: Route) {
       ) : (
         <Jobs {...props} />
       ),
-      tabs: rollsOut ? { Revisions: <Revisions {...props} /> } : undefined,
+      tabs: {
+        Logs: spec.selector ? <PodLogs workload={workload} selector={spec.selector} /> : <JobLogs {...props} />,
+        ...(rollsOut && { Revisions: <Revisions {...props} /> }),
+      },
     };
   };
   return <Detail resource={resource} route={route} section="workloads" view={view} />;
 }
 
-function Jobs({ workload: { metadata } }: Props) {
+function PodLogs({ workload: { metadata }, selector }: { workload: Workload; selector: Selector }) {
+  const pods = useCollection(PODS, { namespace: metadata.namespace, labelSelector: labelSelector(selector) });
+  return <MergedLogs owner={metadata.name} pods={pods} />;
+}
+
+function useJobs({ metadata }: Workload) {
   const jobs = useCollection(JOBS, { namespace: metadata.namespace });
-  const items = jobs.items.filter((job) => controllerOf(job)?.uid === metadata.uid);
+  return { ...jobs, items: jobs.items.filter((job) => controllerOf(job)?.uid === metadata.uid) };
+}
+
+/** The logs of a CronJob's Jobs. */
+function JobLogs({ workload }: Props) {
+  const { namespace, name } = workload.metadata;
+  const jobs = new Set(useJobs(workload).items.map(byUid));
+  const pods = useCollection(PODS, { namespace });
+  const items = pods.items.filter((pod) => jobs.has(controllerOf(pod)?.uid ?? ""));
+  return <MergedLogs owner={name} pods={{ ...pods, items }} />;
+}
+
+function Jobs({ workload }: Props) {
+  const { namespace = "" } = workload.metadata;
+  const columns = workloadColumns(useProblems(namespace), useWorkloadUsage(namespace));
   return (
     <Table<Workload>
       noun="jobs"
       title="Jobs"
-      source={{ ...jobs, items }}
+      source={useJobs(workload)}
       rowKey={byUid}
       sortBy="Age"
-      columns={[NAME, ...WORKLOAD_COLUMNS]}
+      columns={[NAME, ...columns]}
     />
   );
 }
@@ -182,24 +212,65 @@ function Revisions({ resource, workload }: Props) {
     );
   };
   return (
-    <Table<Revision>
-      noun="revisions"
-      title="Revisions"
-      source={{ ...records, items }}
-      rowKey={({ number }) => String(number)}
-      columns={[
-        {
-          title: "Revision",
-          width: 6.5,
-          essential: true,
-          value: ({ number }) => number,
-          order: ({ number }) => -number,
-        },
-        { title: "Images", essential: true, value: ({ template }) => imagesOf(template) },
-        { title: "Change cause", value: ({ cause }) => cause ?? "–" },
-        ageColumn("Age", ({ created }) => created),
-        { title: "Action", width: 8, essential: true, value: () => "", render: action },
-      ]}
-    />
+    <>
+      <Table<Revision>
+        noun="revisions"
+        title="Revisions"
+        source={{ ...records, items }}
+        rowKey={({ number }) => String(number)}
+        columns={[
+          {
+            title: "Revision",
+            width: 6.5,
+            essential: true,
+            value: ({ number }) => number,
+            order: ({ number }) => -number,
+          },
+          { title: "Images", essential: true, value: ({ template }) => imagesOf(template) },
+          { title: "Change cause", value: ({ cause }) => cause ?? "–" },
+          ageColumn("Age", ({ created }) => created),
+          { title: "Action", width: 8, essential: true, value: () => "", render: action },
+        ]}
+      />
+      <Comparison revisions={items} />
+    </>
+  );
+}
+
+/** At first, it shows what the current revision has changed. `revisions` are newest first. */
+function Comparison({ revisions }: { revisions: Revision[] }) {
+  const [chosen, setChosen] = useState<{ From?: number; To?: number }>({});
+  const from = revisions.find(({ number }) => number === chosen.From) ?? revisions[1];
+  const to = revisions.find(({ number }) => number === chosen.To) ?? revisions[0];
+  if (!from || !to) return null;
+
+  const picker = (side: "From" | "To", shown: Revision) => (
+    <label>
+      {side}{" "}
+      <select
+        aria-label={`${side} revision`}
+        value={shown.number}
+        onChange={(event) => setChosen({ ...chosen, [side]: Number(event.currentTarget.value) })}
+      >
+        {revisions.map(({ number }) => (
+          <option key={number}>{number}</option>
+        ))}
+      </select>
+    </label>
+  );
+  const lines = diffLines(toYaml(from.template), toYaml(to.template));
+
+  return (
+    <Card
+      title="Changes"
+      aside={
+        <div class="actions">
+          {picker("From", from)}
+          {picker("To", to)}
+        </div>
+      }
+    >
+      {lines.length > 0 ? <Diff lines={lines} /> : <p class="empty">The pod templates are the same.</p>}
+    </Card>
   );
 }

@@ -1,23 +1,21 @@
 // The list of workloads of all kinds.
 
-import { combine, useCollection } from "../api/collection";
-import {
-  CRON_JOBS,
-  DAEMON_SETS,
-  DEPLOYMENTS,
-  JOBS,
-  refersTo,
-  REPLICA_SETS,
-  STATEFUL_SETS,
-  WORKLOADS,
-} from "../api/resources";
+import { useMemo } from "preact/hooks";
+import { useCollections } from "../api/collection";
+import { type Problems, useProblems } from "../api/diagnosis";
+import { type Consumption, type Measured, total, usePodMetrics } from "../api/metrics";
+import { refersTo, selects, WORKLOADS } from "../api/resources";
 import type { Template, Workload } from "../api/types";
-import { shortImage } from "../model/format";
-import { controllerOf, progress, workloadHealth } from "../model/health";
+import { groupBy, shortImage } from "../model/format";
+import { controllerOf, diagnosed, progress, workloadState } from "../model/health";
 import { scope } from "../router";
 import { useStore } from "../store";
 import { Meter, Page } from "../ui/basics";
+import { ProblemsNote } from "../ui/Causes";
+import { usageColumns } from "../ui/Gauge";
 import { AGE, byUid, type Column, NAME, NAMESPACE, statusColumn, Table } from "../ui/Table";
+
+type UsageOf = (workload: Workload) => Consumption | undefined;
 
 /** A workload that a custom object controls has no other row to stand for it. */
 function isTopLevel(workload: Workload) {
@@ -27,15 +25,30 @@ function isTopLevel(workload: Workload) {
 
 /** Omits those that belong to another workload. */
 export function useWorkloads(namespace: string) {
-  const all = combine([
-    useCollection(DEPLOYMENTS, { namespace }),
-    useCollection(STATEFUL_SETS, { namespace }),
-    useCollection(DAEMON_SETS, { namespace }),
-    useCollection(REPLICA_SETS, { namespace }),
-    useCollection(JOBS, { namespace }),
-    useCollection(CRON_JOBS, { namespace }),
-  ]);
+  const all = useCollections(WORKLOADS, { namespace });
   return { ...all, items: all.items.filter(isTopLevel) };
+}
+
+export const workloadHealth = (workload: Workload, problems: Problems) =>
+  diagnosed(workloadState(workload), problems.find(workload.kind, workload.metadata));
+
+/** Sums the usage of the pods that a workload selects. */
+export function useWorkloadUsage(namespace: string): UsageOf {
+  const { all } = usePodMetrics(namespace);
+  return useMemo(() => {
+    // One label of a selector narrows the search, which matters with thousands of pods.
+    const keyOf = ({ namespace }: Measured["metadata"], label: string[] = []) => [namespace, ...label].join(" ");
+    const entries = all.flatMap((pod) =>
+      [[], ...Object.entries(pod.metadata.labels ?? {})].map((label) => ({ key: keyOf(pod.metadata, label), pod })),
+    );
+    const index = groupBy(entries, ({ key }) => key);
+
+    return ({ metadata, spec: { selector } }) => {
+      if (!selector) return undefined;
+      const candidates = index.get(keyOf(metadata, Object.entries(selector.matchLabels ?? {})[0])) ?? [];
+      return total(candidates.map(({ pod }) => pod).filter((pod) => selects(selector, pod.metadata.labels)));
+    };
+  }, [all]);
 }
 
 export const templateOf = ({ spec }: Workload) => spec.template ?? spec.jobTemplate?.spec.template;
@@ -45,36 +58,48 @@ export const imagesOf = (template?: Template) =>
 
 export function Progress({ workload }: { workload: Workload }) {
   if (workload.spec.schedule) return <code>{workload.spec.schedule}</code>;
-  return <Meter {...progress(workload)} tone={workloadHealth(workload).tone} />;
+  return <Meter {...progress(workload)} tone={workloadState(workload).tone} />;
 }
 
-export const WORKLOAD_COLUMNS: Column<Workload>[] = [
-  statusColumn(workloadHealth),
-  {
-    title: "Ready",
-    width: 10,
-    value: () => "",
-    order: (workload) => progress(workload).ready,
-    render: (workload) => <Progress workload={workload} />,
-  },
-  { title: "Images", value: (workload) => imagesOf(templateOf(workload)) },
-  AGE,
-];
+export function workloadColumns(problems: Problems, usageOf: UsageOf): Column<Workload>[] {
+  return [
+    { ...statusColumn<Workload>((workload) => workloadHealth(workload, problems)), width: 8.5 },
+    {
+      title: "Ready",
+      width: 6.5,
+      value: () => "",
+      order: (workload) => progress(workload).ready,
+      render: (workload) => <Progress workload={workload} />,
+    },
+    ...usageColumns(usageOf),
+    { title: "Images", share: 2, value: (workload) => imagesOf(templateOf(workload)) },
+    AGE,
+  ];
+}
+
+/** The kind is below the name, which leaves more room for both. */
+const NAME_AND_KIND: Column<Workload> = {
+  ...NAME,
+  value: ({ kind, metadata }) => `${metadata.name} ${kind}`,
+  render: (workload) => (
+    <>
+      {NAME.render?.(workload)} <small>{workload.kind}</small>
+    </>
+  ),
+};
 
 export function WorkloadsPage() {
   const namespace = useStore(scope);
+  const problems = useProblems(namespace);
+  const usageOf = useWorkloadUsage(namespace);
   return (
     <Page title="Workloads">
+      <ProblemsNote problems={problems} />
       <Table<Workload>
         noun="workloads"
         source={useWorkloads(namespace)}
         rowKey={byUid}
-        columns={[
-          NAME,
-          !namespace && NAMESPACE,
-          { title: "Kind", width: 7.5, value: ({ kind }) => kind },
-          ...WORKLOAD_COLUMNS,
-        ]}
+        columns={[NAME_AND_KIND, !namespace && NAMESPACE, ...workloadColumns(problems, usageOf)]}
         hint={
           <>
             Create one with <code>skein apply -f FILE</code>.

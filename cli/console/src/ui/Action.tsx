@@ -11,6 +11,7 @@ const TOAST_MS = 5000;
 const WARNING_MS = 15_000;
 
 export const FORBIDDEN = "You do not have permission to do this.";
+export const MERGE = { method: "PATCH", type: "application/merge-patch+json" };
 
 const toasts = new Store<{ id: number; tone: Tone; text: string }[]>([]);
 let lastToast = 0;

@@ -1,17 +1,19 @@
-// A table that can be filtered and sorted. It renders only the rows in view, so its length does not matter.
+// A table that can be filtered and sorted. Its cells wrap, so that no name or message is cut off.
 
 import type { ComponentChildren } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { Snapshot } from "../api/collection";
 import type { ApiObject } from "../api/types";
 import { compare, number } from "../model/format";
-import { type Health, severity } from "../model/health";
+import { type Health, isUnhealthy, severity } from "../model/health";
 import { href } from "../router";
-import { Age, Badge, Note } from "./basics";
+import { Age, Badge, breakable, Note } from "./basics";
+import { Rows } from "./Rows";
 
-/** As in components.css. */
-const ROW_PIXELS = 40;
-const OVERSCAN_ROWS = 10;
+/** Between the parts of a host name, a path or an image. */
+export const NAME_PARTS = /(?<=[/.])(?=[a-z])/i;
+/** Fixed widths shrink by this on a narrow screen. */
+const NARROW_SCALE = 0.9;
 
 export interface Column<T> {
   title: string;
@@ -19,8 +21,13 @@ export interface Column<T> {
   value: (row: T) => string | number;
   render?: (row: T) => ComponentChildren;
   order?: (row: T) => string | number;
-  /** In rem. Columns without a width share the rest. */
+  /** Sorts the largest first at the first click. */
+  descending?: boolean;
+  /** Shown below the row's cells, across all columns. */
+  remark?: (row: T) => ComponentChildren;
+  /** In rem. Columns without a width divide the rest by their `share`, which is 1 by default. */
   width?: number;
+  share?: number;
   /** Shown on a narrow screen too. */
   essential?: boolean;
 }
@@ -59,10 +66,31 @@ function sorted<T>(rows: T[], columns: Column<T>[], title: string | undefined, d
     .map(({ row }) => row);
 }
 
+const firstDirection = <T,>(column?: Column<T>) => (column?.descending ? -1 : 1);
+
+function tracksOf<T>(columns: Column<T>[], scale: number) {
+  return columns.map(({ width, share = 1 }) => (width ? `${width * scale}rem` : `minmax(0, ${share}fr)`)).join(" ");
+}
+
+function cellsOf<T>(columns: Column<T>[], row: T) {
+  const remark = columns.find((column) => column.remark)?.remark?.(row);
+  return (
+    <>
+      {columns.map(({ title, value, render, essential }) => (
+        <td key={title} class={essential ? undefined : "wide"}>
+          {render ? render(row) : breakable(String(value(row)), NAME_PARTS)}
+        </td>
+      ))}
+      {remark && <td class="remark">{remark}</td>}
+    </>
+  );
+}
+
 export function Table<T>({ noun, source, rowKey, title, hint, controls, ...props }: Props<T>) {
   const columns = props.columns.filter((column) => column !== false);
   const [search, setSearch] = useState("");
-  const [sort, setSort] = useState({ title: props.sortBy ?? columns[0]?.title, direction: 1 });
+  const initial = columns.find(({ title }) => title === props.sortBy) ?? columns[0];
+  const [sort, setSort] = useState({ title: initial?.title, direction: firstDirection(initial) });
   const { items, state, message } = source;
   const rows = sorted(matching(items, columns, search), columns, sort.title, sort.direction);
   const input = useRef<HTMLInputElement>(null);
@@ -77,16 +105,20 @@ export function Table<T>({ noun, source, rowKey, title, hint, controls, ...props
     return () => removeEventListener("keydown", focus);
   }, []);
 
-  const head = columns.map(({ title, width, essential }) => (
+  const sortBy = (column: Column<T>) =>
+    setSort({ title: column.title, direction: column.title === sort.title ? -sort.direction : firstDirection(column) });
+  const head = columns.map((column) => (
     <th
-      key={title}
-      class={essential ? undefined : "wide"}
-      style={{ "--width": width && `${width}rem` }}
-      aria-sort={title !== sort.title ? undefined : sort.direction > 0 ? "ascending" : "descending"}
+      key={column.title}
+      class={column.essential ? undefined : "wide"}
+      aria-sort={column.title !== sort.title ? undefined : sort.direction > 0 ? "ascending" : "descending"}
     >
-      <button onClick={() => setSort({ title, direction: title === sort.title ? -sort.direction : 1 })}>{title}</button>
+      <button onClick={() => sortBy(column)}>{column.title}</button>
     </th>
   ));
+  const essentials = columns.filter(({ essential }) => essential);
+  const tracks = { wide: tracksOf(columns, 1), narrow: tracksOf(essentials, NARROW_SCALE) };
+
   return (
     <section class={`card table ${title ? "" : "fill"}`} aria-label={title ?? noun}>
       <header>
@@ -111,7 +143,7 @@ export function Table<T>({ noun, source, rowKey, title, hint, controls, ...props
       </header>
       {message && <Note tone={state === "failed" ? "warn" : "idle"}>{message}</Note>}
       {rows.length > 0 ? (
-        <Rows key={search} {...{ noun, head, rows, columns, rowKey }} />
+        <Rows key={search} {...{ noun, head, rows, rowKey, tracks }} cells={(row) => cellsOf(columns, row)} />
       ) : state === "loading" ? (
         <p class="empty">Loading…</p>
       ) : items.length > 0 ? (
@@ -127,49 +159,6 @@ export function Table<T>({ noun, source, rowKey, title, hint, controls, ...props
   );
 }
 
-interface RowsProps<T> extends Pick<Props<T>, "noun" | "rowKey"> {
-  head: ComponentChildren;
-  rows: T[];
-  columns: Column<T>[];
-}
-
-/** A component of its own, so that scrolling neither filters nor sorts. */
-function Rows<T>({ noun, head, rows, columns, rowKey }: RowsProps<T>) {
-  const [top, setTop] = useState(0);
-  const [height, setHeight] = useState(innerHeight);
-  useLayoutEffect(() => {
-    const resize = () => setHeight(innerHeight);
-    addEventListener("resize", resize);
-    return () => removeEventListener("resize", resize);
-  }, []);
-  const length = Math.ceil(height / ROW_PIXELS) + 2 * OVERSCAN_ROWS;
-  const first = Math.max(0, Math.min(top - OVERSCAN_ROWS, rows.length - length));
-  const shown = rows.slice(first, first + length);
-  const space = (count: number) => ({ height: `${count * ROW_PIXELS}px` });
-  return (
-    <div class="rows" onScroll={(event) => setTop(Math.floor(event.currentTarget.scrollTop / ROW_PIXELS))}>
-      <table aria-label={noun} aria-rowcount={rows.length + 1}>
-        <thead>
-          <tr>{head}</tr>
-        </thead>
-        <tbody>
-          <tr key="above" aria-hidden="true" class="spacer" style={space(first)} />
-          {shown.map((row, index) => (
-            <tr key={rowKey(row)} aria-rowindex={first + index + 2}>
-              {columns.map(({ title, value, render = value, essential }) => (
-                <td key={title} class={essential ? undefined : "wide"} title={String(value(row))}>
-                  {render(row)}
-                </td>
-              ))}
-            </tr>
-          ))}
-          <tr key="below" aria-hidden="true" class="spacer" style={space(rows.length - first - shown.length)} />
-        </tbody>
-      </table>
-    </div>
-  );
-}
-
 export const byUid = ({ metadata }: ApiObject) => metadata.uid;
 
 /** A source for rows that are already known. */
@@ -178,6 +167,7 @@ export const known = <T,>(items: T[]): Snapshot<T> => ({ items, state: "live" })
 export const NAME: Column<ApiObject> = {
   title: "Name",
   essential: true,
+  share: 3,
   value: ({ metadata }) => metadata.name,
   render: ({ apiVersion, kind, metadata }) => {
     const address = href({ apiVersion, kind }, metadata);
@@ -187,11 +177,11 @@ export const NAME: Column<ApiObject> = {
 
 export const NAMESPACE: Column<ApiObject> = {
   title: "Namespace",
-  width: 8.5,
+  share: 1.4,
   value: ({ metadata }) => metadata.namespace ?? "",
 };
 
-export function ageColumn<T>(title: string, since: (row: T) => string, width = 5): Column<T> {
+export function ageColumn<T>(title: string, since: (row: T) => string, width = 4): Column<T> {
   return {
     title,
     width,
@@ -206,10 +196,11 @@ export const AGE = ageColumn<ApiObject>("Age", ({ metadata }) => metadata.creati
 export function statusColumn<T>(health: (row: T) => Health): Column<T> {
   return {
     title: "Status",
-    width: 11.5,
+    width: 11.25,
     essential: true,
     value: (row) => health(row).label,
     order: (row) => severity(health(row)),
     render: (row) => <Badge {...health(row)} />,
+    remark: (row) => isUnhealthy(health(row)) && health(row).reason,
   };
 }

@@ -1,4 +1,4 @@
-// Charts of CPU and memory usage, sampled for as long as they are shown.
+// Charts of CPU and memory usage. They start with the node's record, and are sampled for as long as they are shown.
 
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import Plot from "uplot";
@@ -12,7 +12,7 @@ import { useIsDark } from "./theme";
 const INTERVAL_MS = 2000;
 /** CPU usage needs two samples. */
 const FIRST_INTERVAL_MS = 500;
-const SAMPLES = 300;
+const KEPT_SECONDS = 600;
 const SHORTEST_SECONDS = 60;
 const HEIGHT = 150;
 
@@ -20,6 +20,28 @@ interface Sample {
   seconds: number;
   cpu: number | null;
   memory: number | null;
+}
+
+/** What the node has recorded before now. An older or unreachable node has nothing. */
+function useRecord(path: string) {
+  const [samples, setSamples] = useState<Sample[]>([]);
+  useEffect(() => {
+    const stop = new AbortController();
+    const read = async () => {
+      const points = await request<{ ageMs: number; nanocores: number; memoryBytes: number }[]>(path, {
+        signal: stop.signal,
+      });
+      const now = Date.now();
+      return points.map(({ ageMs, nanocores, memoryBytes }) => ({
+        seconds: (now - ageMs) / 1000,
+        cpu: nanocores / 1e9,
+        memory: memoryBytes,
+      }));
+    };
+    read().then(setSamples, () => setSamples([]));
+    return () => stop.abort();
+  }, [path]);
+  return samples;
 }
 
 /** Sums the usage at the routes, which are separated by spaces. */
@@ -48,7 +70,9 @@ function useSamples(routes: string) {
           if (codeOf(error) === 403) return setError("You do not have permission to see the usage.");
           setError(`The usage is not available: ${messageOf(error)}`);
         }
-        setSamples((samples) => [...samples.slice(1 - SAMPLES), sample]);
+        // The first sample has no CPU rate, and would leave a gap.
+        const isRecent = ({ seconds }: Sample) => seconds > sample.seconds - KEPT_SECONDS;
+        if (!isFirst) setSamples((samples) => [...samples.filter(isRecent), sample]);
         await sleep(isFirst ? FIRST_INTERVAL_MS : INTERVAL_MS, signal);
       }
     };
@@ -60,13 +84,17 @@ function useSamples(routes: string) {
 
 interface Props {
   paths: string[];
+  recordPath: string;
   /** The limit or capacity, or 0. */
   cpu: number;
   memory: number;
 }
 
-export function Usage({ paths, cpu, memory }: Props) {
-  const { samples: measured, error } = useSamples(paths.join(" "));
+export function Usage({ paths, recordPath, cpu, memory }: Props) {
+  const { samples: live, error } = useSamples(paths.join(" "));
+  const start = (live.at(-1)?.seconds ?? 0) - KEPT_SECONDS;
+  const end = live[0]?.seconds ?? Infinity;
+  const measured = [...useRecord(recordPath).filter(({ seconds }) => seconds > start && seconds < end), ...live];
   // Varying response times can push a rate above the limit.
   const samples = measured.map((sample) => ({ ...sample, cpu: sample.cpu && Math.min(sample.cpu, cpu || Infinity) }));
   return (

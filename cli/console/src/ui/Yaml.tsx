@@ -1,6 +1,6 @@
-// Shows an object as YAML, and lets the user edit a workload.
+// Shows an object as YAML, and lets the user edit it.
 
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { stringify } from "yaml";
 import { useAllowed } from "../api/access";
 import { codeOf, messageOf } from "../api/http";
@@ -8,24 +8,17 @@ import { objectPath, type Resource } from "../api/resources";
 import type { ApiObject } from "../api/types";
 import { change, FORBIDDEN, toast } from "./Action";
 import { Note } from "./basics";
+import { useDraft } from "./drafts";
 
 const CONFLICT = "The object has changed since you began editing. Copy your changes, cancel, and edit it again.";
 
 /** Version 1.1 quotes strings such as `no`, which the API would read as a boolean. */
-const toYaml = (object: object) =>
+export const toYaml = (object: object) =>
   stringify(object, { version: "1.1", lineWidth: 0, indentSeq: false, aliasDuplicateObjects: false });
 
 function highlight(line: string, index: number) {
   const [, indent, key, rest] = /^(\s*(?:- )*)([\w./-]+:)( .*|)$/.exec(line) ?? [];
   return <div key={index}>{key ? [indent, <b key="key">{key}</b>, rest] : line || " "}</div>;
-}
-
-/** Unsaved edits by the object's UID. They outlive a visit to another page. */
-const drafts = new Map<string, string>();
-
-function keepDraft(uid: string, text?: string) {
-  if (text === undefined) drafts.delete(uid);
-  else drafts.set(uid, text);
 }
 
 interface Props {
@@ -35,14 +28,11 @@ interface Props {
 }
 
 export function Yaml({ resource, object, editable }: Props) {
-  const { uid } = object.metadata;
-  const [draft, setDraft] = useState(drafts.get(uid));
-  useEffect(() => setDraft(drafts.get(uid)), [uid]);
+  const [draft, setDraft] = useDraft(object.metadata.uid);
   const [error, setError] = useState("");
   const mayEdit = useAllowed("update", resource, object);
   const text = toYaml(object);
   const edit = (text?: string) => {
-    keepDraft(uid, text);
     setDraft(text);
     setError("");
   };
@@ -98,10 +88,7 @@ export function Yaml({ resource, object, editable }: Props) {
           spellcheck={false}
           wrap="off"
           value={draft}
-          onInput={(event) => {
-            keepDraft(uid, event.currentTarget.value);
-            setDraft(event.currentTarget.value);
-          }}
+          onInput={(event) => setDraft(event.currentTarget.value)}
         />
       )}
     </section>

@@ -49,13 +49,67 @@ export function Card({ title, aside, children }: Children & { title: string; asi
   );
 }
 
+/** Removes a terminal's color and cursor codes. */
+// eslint-disable-next-line no-control-regex -- they start with ESC
+export const withoutEscapes = (text: string) => text.replace(/\x1b\[[0-9;?]*[a-zA-Z]|\r$/g, "");
+
+/** A message, with the commands that it quotes set as code. */
+export function Prose({ text }: { text: string }) {
+  const parts = text.split(/'((?:skein|systemctl|journalctl) [^'\n]+)'(?=[\s.,;:)]|$)/);
+  return (
+    <>
+      {parts.map((part, index) =>
+        index % 2 ? (
+          <code key={index} class="chip">
+            {part}
+          </code>
+        ) : (
+          part
+        ),
+      )}
+    </>
+  );
+}
+
+interface TabsProps extends Children {
+  /** Of the page, without a tab. */
+  address?: string;
+  /** A title in lower case. The default is the first tab. */
+  current: string;
+  tabs: Record<string, ComponentChildren>;
+}
+
+/** `children` are shown above the content of every tab. */
+export function Tabs({ address, current, tabs, children }: TabsProps) {
+  const titles = Object.keys(tabs);
+  const shown = titles.find((title) => title.toLowerCase() === current) ?? titles[0] ?? "";
+  return (
+    <>
+      <nav class="tabs" aria-label="Tabs">
+        {titles.map((title) => (
+          <a key={title} href={`${address}/${title.toLowerCase()}`} aria-current={title === shown ? "page" : undefined}>
+            {title}
+          </a>
+        ))}
+      </nav>
+      {children}
+      {tabs[shown]}
+    </>
+  );
+}
+
 export function Note({ tone = "idle", children }: Children & { tone?: Tone }) {
   return (
     <p class={`note ${tone}`} role={tone === "bad" ? "alert" : undefined}>
       <Icon name={tone === "good" ? "check" : "info"} />
-      <span>{typeof children === "string" ? capitalize(children) : children}</span>
+      <span>{typeof children === "string" ? <Prose text={capitalize(children)} /> : children}</span>
     </p>
   );
+}
+
+/** Lets a line break at these positions, before it would break anywhere. */
+export function breakable(text: string, positions: RegExp) {
+  return text.split(positions).flatMap((part, index) => [index > 0 && <wbr key={index} />, part]);
 }
 
 export function Badge({ tone, label, reason }: Health) {
@@ -63,7 +117,7 @@ export function Badge({ tone, label, reason }: Health) {
   return (
     <span class={`badge ${tone}`} title={reason}>
       <i class="dot" />
-      {label}
+      <span>{breakable(label, /(?<=[a-z])(?=[A-Z])/)}</span>
     </span>
   );
 }

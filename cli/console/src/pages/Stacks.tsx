@@ -1,0 +1,180 @@
+// Stacks, which are the objects with one value of a label, and the page of one.
+
+import { type Snapshot, useCollection, useCollections } from "../api/collection";
+import { type Problems, useProblems } from "../api/diagnosis";
+import { total } from "../api/metrics";
+import { CLAIMS, DAEMON_SETS, DEPLOYMENTS, JOBS, PODS, SERVICES } from "../api/resources";
+import type { Service, Workload } from "../api/types";
+import { compare, groupBy } from "../model/format";
+import { type Health, progress, severity } from "../model/health";
+import { type Route, scope } from "../router";
+import { useStore } from "../store";
+import { Link, Meter, Note, Page, Tabs } from "../ui/basics";
+import { ProblemsNote } from "../ui/Causes";
+import { usageColumns } from "../ui/Gauge";
+import { ageColumn, byUid, NAME, statusColumn, Table } from "../ui/Table";
+import { MergedLogs } from "./MergedLogs";
+import { SelectedPods } from "./Pods";
+import { ports } from "./Services";
+import { Claims } from "./Volumes";
+import { useWorkloadUsage, workloadColumns, workloadHealth } from "./Workloads";
+
+export const STACK = "skein.dev/stack";
+const SERVICE = "skein.dev/service";
+const KINDS = [DEPLOYMENTS, DAEMON_SETS, JOBS];
+
+interface Stack {
+  namespace: string;
+  name: string;
+  workloads: Workload[];
+}
+
+export const stackHref = (namespace: string, name: string) => `#/stacks/${namespace}/${name}`;
+const serviceOf = ({ metadata }: Workload) => metadata.labels?.[SERVICE] ?? metadata.name;
+
+function stacksOf(workloads: Workload[]): Stack[] {
+  const groups = groupBy(workloads, ({ metadata }) => `${metadata.namespace}/${metadata.labels?.[STACK]}`);
+  return [...groups].map(([key, workloads]) => {
+    const [namespace = "", name = ""] = key.split("/");
+    return { namespace, name, workloads };
+  });
+}
+
+/** That of its worst service. */
+function stackHealth(workloads: Workload[], problems: Problems): Health | undefined {
+  const services = workloads.map((workload) => ({ ...workloadHealth(workload, problems), name: serviceOf(workload) }));
+  const [worst] = services.sort((a, b) => severity(a) - severity(b) || compare(a.name, b.name));
+  return (
+    worst && { tone: worst.tone, label: worst.label, reason: worst.reason && `Service ${worst.name}: ${worst.reason}` }
+  );
+}
+
+const isReady = (workload: Workload) => progress(workload).ready >= progress(workload).desired;
+
+export function StacksPage() {
+  const namespace = useStore(scope);
+  const workloads = useCollections(KINDS, { namespace, labelSelector: STACK });
+  const problems = useProblems(namespace);
+  const usageOf = useWorkloadUsage(namespace);
+  const health = (stack: Stack): Health => stackHealth(stack.workloads, problems) ?? { tone: "idle", label: "" };
+  const created = (stack: Stack) => stack.workloads.map(({ metadata }) => metadata.creationTimestamp).sort()[0] ?? "";
+
+  return (
+    <Page title="Stacks">
+      <ProblemsNote problems={problems} />
+      <Table<Stack>
+        noun="stacks"
+        source={{ ...workloads, items: stacksOf(workloads.items) }}
+        rowKey={({ namespace, name }) => `${namespace}/${name}`}
+        hint={
+          <>
+            Deploy a Compose file with <code>skein stack deploy</code>.
+          </>
+        }
+        columns={[
+          {
+            title: "Name",
+            essential: true,
+            share: 2,
+            value: ({ name }) => name,
+            render: ({ namespace, name }) => <a href={stackHref(namespace, name)}>{name}</a>,
+          },
+          !namespace && { title: "Namespace", value: ({ namespace }) => namespace },
+          statusColumn(health),
+          {
+            title: "Services ready",
+            width: 8,
+            value: ({ workloads }) => workloads.length,
+            render: (stack) => (
+              <Meter
+                ready={stack.workloads.filter(isReady).length}
+                desired={stack.workloads.length}
+                tone={health(stack).tone}
+              />
+            ),
+          },
+          ...usageColumns<Stack>(({ workloads }) => total(workloads.flatMap((one) => usageOf(one) ?? []))),
+          ageColumn("Age", created),
+        ]}
+      />
+    </Page>
+  );
+}
+
+interface Members {
+  namespace: string;
+  labelSelector: string;
+}
+
+function Services({ members, workloads }: { members: Members; workloads: Snapshot<Workload> }) {
+  const problems = useProblems(members.namespace);
+  const usageOf = useWorkloadUsage(members.namespace);
+  const services = useCollection(SERVICES, members).items;
+  const claims = useCollection(CLAIMS, members);
+  const serviceFor = (workload: Workload) => services.find(({ metadata }) => metadata.name === workload.metadata.name);
+  const portsLink = (service?: Service) =>
+    service && ports(service) ? (
+      <Link kind={SERVICES.kind} {...service.metadata}>
+        {ports(service)}
+      </Link>
+    ) : (
+      "–"
+    );
+
+  return (
+    <>
+      <ProblemsNote problems={problems} />
+      <Table<Workload>
+        noun="services"
+        title="Services"
+        source={workloads}
+        rowKey={byUid}
+        columns={[
+          {
+            ...NAME,
+            share: 1.5,
+            value: serviceOf,
+            render: (workload) => (
+              <Link kind={workload.kind} {...workload.metadata}>
+                {serviceOf(workload)}
+              </Link>
+            ),
+          },
+          { title: "Ports", width: 9.5, value: () => "", render: (workload) => portsLink(serviceFor(workload)) },
+          ...workloadColumns(problems, usageOf),
+        ]}
+      />
+      <SelectedPods {...members} />
+      {claims.items.length > 0 && <Claims source={claims} namespace={members.namespace} />}
+    </>
+  );
+}
+
+function StackLogs({ name, members }: { name: string; members: Members }) {
+  return <MergedLogs owner={name} pods={useCollection(PODS, members)} />;
+}
+
+export function StackPage({ namespace, name, tab }: Route) {
+  const members = { namespace, labelSelector: `${STACK}=${name}` };
+  const workloads = useCollections(KINDS, members);
+  const health = stackHealth(workloads.items, useProblems(namespace));
+  const trail = (
+    <>
+      <a href="#/stacks">Stacks</a> / {namespace}
+    </>
+  );
+
+  return (
+    <Page title={name} trail={trail} health={health}>
+      {workloads.state === "live" && workloads.items.length === 0 ? (
+        <Note>This stack does not exist.</Note>
+      ) : (
+        <Tabs
+          address={stackHref(namespace, name)}
+          current={tab}
+          tabs={{ Overview: <Services {...{ members, workloads }} />, Logs: <StackLogs {...{ name, members }} /> }}
+        />
+      )}
+    </Page>
+  );
+}

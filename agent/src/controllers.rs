@@ -3,6 +3,7 @@
 //!
 //! Every proposal carries the leader epoch in which it was planned.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::events::Report;
 use crate::keyring::trust::{self, Trust};
 use crate::members::clock_check;
 use crate::objects::{Objects, WriteOptions};
-use crate::store::TransactError;
+use crate::store::{Store, TransactError};
 
 /// Capacity of the event queue. Further events are deliberately dropped.
 const EVENT_QUEUE_LEN: usize = 1_000;
@@ -32,8 +33,6 @@ enum BatchOutcome {
     Completed(u64, BatchResult, Vec<EventRecord>),
     /// Not a batch: the webhooks' verdict on an object.
     Admitted(u64, Result<api::Object, String>),
-    /// The batch may or may not have been applied, or may be applied later.
-    Unknown,
     /// Another node has become the leader.
     Deposed,
 }
@@ -60,8 +59,8 @@ pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
     }
 }
 
-/// Runs the controllers until leadership is lost, the accepted CAs change or a write has an unknown outcome. The next
-/// run reloads everything.
+/// Runs the controllers until leadership is lost, the accepted CAs change or the store's history no longer reaches back
+/// to the last change seen. The next run loads everything again.
 async fn lead(cluster: &Cluster, objects: &Objects, epoch: Epoch, events: &mpsc::Sender<EventRecord>) {
     clock_check::prepare_to_lead(cluster).await;
 
@@ -71,14 +70,16 @@ async fn lead(cluster: &Cluster, objects: &Objects, epoch: Epoch, events: &mpsc:
     info!(epoch = epoch.0, objects = view.len(), "starting the controllers");
     let (sender, outcomes) = mpsc::unbounded_channel();
     let roots = Trust::current(cluster, &view).roots();
-    let control = Control::new(&view, clock::random_u64(), &roots, *cluster.network());
+    let last_revision = view.revision();
+    let Some(control) = load(cluster, view, roots.clone()).await else { return };
+
     let views = cluster.store.objects();
     let driver = Driver {
         cluster,
         objects,
         epoch,
         control,
-        last_revision: view.revision(),
+        last_revision,
         views,
         outcome_sender: sender,
         outcomes,
@@ -89,6 +90,12 @@ async fn lead(cluster: &Cluster, objects: &Objects, epoch: Epoch, events: &mpsc:
         () = driver.run() => {}
         () = trust::until_roots_change(cluster, &roots) => {}
     }
+}
+
+/// Decodes every object, which takes too long for a worker thread.
+async fn load(cluster: &Cluster, view: View, roots: String) -> Option<Control> {
+    let network = *cluster.network();
+    clock::blocking(move || Control::new(&view, clock::random_u64(), &roots, network)).await.ok()
 }
 
 struct Driver<'a> {
@@ -105,39 +112,40 @@ struct Driver<'a> {
 
 impl Driver<'_> {
     async fn run(mut self) {
-        loop {
-            self.plan();
+        while self.plan().is_continue() {
             let delay =
                 self.control.next_wake().map(|at| Duration::from_millis(at.saturating_sub(clock::millis())));
             let delay = delay.map_or(MAX_SLEEP, |delay| delay.min(MAX_SLEEP));
             tokio::select! {
                 changed = self.views.changed() => if changed.is_err() { return },
-                outcome = self.outcomes.recv() => if !self.handle_outcome(outcome).await { return },
+                outcome = self.outcomes.recv() => if !self.handle_outcome(outcome) { return },
                 () = tokio::time::sleep(delay) => {}
             }
 
             // Other pending outcomes are handled in the same round.
             while let Ok(outcome) = self.outcomes.try_recv() {
-                if !self.handle_outcome(Some(outcome)).await {
+                if !self.handle_outcome(Some(outcome)) {
                     return;
                 }
             }
         }
     }
 
-    fn plan(&mut self) {
+    fn plan(&mut self) -> ControlFlow<()> {
         let view = self.views.borrow_and_update().clone();
         let _pass = debug_span!("controllers", epoch = self.epoch.0, revision = view.revision().0).entered();
         let eviction_paused = crate::members::eviction_pause::is_on(&view);
         let now = Now { millis: clock::millis(), wall: clock::agreed() };
 
-        match view.changes(self.last_revision) {
-            Ok(changes) => {
-                for change in changes {
-                    self.control.observe(change);
-                }
-            }
-            Err(_) => self.reload(&view),
+        let Ok(changes) = view.changes(self.last_revision) else {
+            warn!(
+                seen = self.last_revision.0,
+                "the history was compacted: controllers are reloading all objects"
+            );
+            return ControlFlow::Break(());
+        };
+        for change in changes {
+            self.control.observe(change);
         }
 
         self.last_revision = view.revision().max(self.last_revision);
@@ -169,6 +177,8 @@ impl Driver<'_> {
             log_event(&event);
             self.queue_event(event);
         }
+
+        ControlFlow::Continue(())
     }
 
     fn queue_event(&self, event: EventRecord) {
@@ -186,23 +196,6 @@ impl Driver<'_> {
             let result = objects.admit_for_controller(request, WriteOptions::default()).await;
             let _ = sender.send(BatchOutcome::Admitted(id, result));
         });
-    }
-
-    /// Reloads everything, because the history no longer reaches back to the last revision seen.
-    fn reload(&mut self, view: &View) {
-        warn!(
-            seen = self.last_revision.0,
-            "the history was compacted: controllers are reloading all objects"
-        );
-        self.control = Control::new(
-            view,
-            clock::random_u64(),
-            &Trust::current(self.cluster, view).roots(),
-            *self.cluster.network(),
-        );
-
-        // Outcomes of the old batches are discarded. Those batches compare revisions, so they are harmless.
-        (self.outcome_sender, self.outcomes) = mpsc::unbounded_channel();
     }
 
     fn propose(&self, batch: Batch) {
@@ -227,10 +220,10 @@ impl Driver<'_> {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     BatchOutcome::Completed(id, BatchResult::Rejected, Vec::new())
                 }
-                Err(TransactError::Unknown) => BatchOutcome::Unknown,
                 Err(error) => {
-                    warn!(id, %error, "a controller write failed");
-                    BatchOutcome::Unknown
+                    warn!(id, %error, "the outcome of a controller write is unknown; reading its objects again");
+                    let Some(revision) = revision_after_write(&store, &sender).await else { return };
+                    BatchOutcome::Completed(id, BatchResult::Unknown(revision), Vec::new())
                 }
             };
 
@@ -239,7 +232,7 @@ impl Driver<'_> {
     }
 
     /// Returns whether to continue.
-    async fn handle_outcome(&mut self, outcome: Option<BatchOutcome>) -> bool {
+    fn handle_outcome(&mut self, outcome: Option<BatchOutcome>) -> bool {
         match outcome {
             Some(BatchOutcome::Completed(id, result, events)) => {
                 self.control.record_result(id, result);
@@ -252,13 +245,25 @@ impl Driver<'_> {
                 self.control.record_admission(id, result, clock::millis());
                 true
             }
-            Some(BatchOutcome::Unknown) => {
-                tokio::time::sleep(crate::timing::RETRY_PAUSE).await;
-                false
-            }
             Some(BatchOutcome::Deposed) | None => false,
         }
     }
+}
+
+/// A revision that shows a write with an unknown outcome, if it has been applied. `None` once the driver has stopped.
+async fn revision_after_write(
+    store: &Store,
+    driver: &mpsc::UnboundedSender<BatchOutcome>,
+) -> Option<Revision> {
+    while !driver.is_closed() {
+        tokio::time::sleep(crate::timing::RETRY_PAUSE).await;
+
+        if let Some(view) = store.linearizable_view().await {
+            return Some(view.revision());
+        }
+    }
+
+    None
 }
 
 fn log_applied(explanations: &[Explanation], events: &[EventRecord]) {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use api::typed::Node;
 use api::{Object, keys};
 use control::features;
+use jiff::Timestamp;
 use raft_store::{Entry, Epoch, NodeId};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
@@ -24,7 +25,8 @@ use crate::members::liveness;
 use crate::members::probe::Pings;
 use crate::members::{eviction_pause, upgrading};
 use crate::mesh::wire::{ProbeResult, Request, Response};
-use crate::store::{self, Store, TransactError, read_object};
+use crate::store::object_cache::ObjectCache;
+use crate::store::{Store, TransactError, read_object};
 use crate::timing;
 use control::health::{self, Health};
 use ordering::{Detector, Effect, Input, Write};
@@ -42,6 +44,7 @@ pub async fn lead(cluster: &Arc<Cluster>, pings: &Arc<Pings>, epoch: Epoch) {
         .key(eviction_pause::KEY)
         .membership();
     let mut voters = Vec::new();
+    let mut nodes = ObjectCache::of(Node::KIND, |node| Some(RecordedState::read(node)));
 
     // Created outside the loop, so that frequent changes cannot postpone the tick.
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
@@ -59,7 +62,7 @@ pub async fn lead(cluster: &Arc<Cluster>, pings: &Arc<Pings>, epoch: Epoch) {
             }
             Ok(()) = changes.changed() => {
                 voters = changes.view().members().voters.clone();
-                Input::Liveness(members_input(&cluster.store))
+                Input::Liveness(members_input(&cluster.store, &mut nodes))
             }
             _ = ticks.tick() => {
                 let previous_voters = std::mem::replace(&mut voters, cluster.store.view().members().voters.clone());
@@ -86,7 +89,9 @@ pub async fn lead(cluster: &Arc<Cluster>, pings: &Arc<Pings>, epoch: Epoch) {
                         next_input =
                             Some(Input::Stored { succeeded: perform_write(cluster, epoch, write).await })
                     }
-                    Effect::Reload => next_input = Some(Input::Liveness(members_input(&cluster.store))),
+                    Effect::Reload => {
+                        next_input = Some(Input::Liveness(members_input(&cluster.store, &mut nodes)))
+                    }
                 }
             }
         }
@@ -101,9 +106,28 @@ async fn perform_write(cluster: &Cluster, epoch: Epoch, write: Write) -> bool {
     }
 }
 
-fn members_input(store: &Store) -> liveness::Input {
+/// What a Node says about its liveness.
+#[derive(PartialEq)]
+struct RecordedState {
+    health: Health,
+    unreachable_since: Option<Timestamp>,
+    upgrading_until: Option<Timestamp>,
+}
+
+impl RecordedState {
+    fn read(node: &Object) -> RecordedState {
+        RecordedState {
+            health: Health::of(node),
+            unreachable_since: health::unreachable_since(node),
+            upgrading_until: upgrading::until(node),
+        }
+    }
+}
+
+fn members_input(store: &Store, states: &mut ObjectCache<RecordedState>) -> liveness::Input {
     let view = store.view();
     let members = read_members(&view);
+    states.advance_to(&view, |_, _, _| {});
 
     let monotonic_ms = clock::millis();
     let now = clock::agreed();
@@ -111,13 +135,12 @@ fn members_input(store: &Store) -> liveness::Input {
     let to_monotonic =
         |written: i64| monotonic_ms.saturating_sub(u64::try_from(wall_ms - written).unwrap_or(0));
 
-    let node = |member: &Member| store::get(&view, Node::KIND, "", &member.name);
-
-    let nodes: Vec<(NodeId, Object)> =
-        members.iter().filter_map(|member| Some((member.node_id(), node(member)?))).collect();
-    let with_health = |health| nodes.iter().filter(move |(_, node)| Health::of(node) == health);
-    let time_of_death = |node: &Object| {
-        to_monotonic(health::unreachable_since(node).map_or(wall_ms, |time| time.as_millisecond()))
+    let state_of = |member: &Member| states.get(&keys::object(Node::KIND, "", &member.name).into_bytes());
+    let nodes: Vec<(NodeId, &RecordedState)> =
+        members.iter().filter_map(|member| Some((member.node_id(), state_of(member)?))).collect();
+    let with_health = |health| nodes.iter().filter(move |(_, node)| node.health == health);
+    let time_of_death = |node: &RecordedState| {
+        to_monotonic(node.unreachable_since.map_or(wall_ms, |time| time.as_millisecond()))
     };
     let pause = eviction_pause::read_pause(&view);
 
@@ -126,7 +149,9 @@ fn members_input(store: &Store) -> liveness::Input {
         away: with_health(Health::AgentDown).map(|(id, _)| *id).collect(),
         upgrading: nodes
             .iter()
-            .filter_map(|(id, node)| Some((*id, monotonic_ms + upgrading::remaining_ms(node, now)?)))
+            .filter_map(|(id, node)| {
+                Some((*id, monotonic_ms + upgrading::millis_until(node.upgrading_until?, now)?))
+            })
             .collect(),
         members: members.iter().map(Member::node_id).collect(),
         voters: view.members().voters.iter().copied().collect(),

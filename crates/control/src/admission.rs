@@ -60,9 +60,9 @@ fn review(cx: &Context<'_>, owner: &Cached, mut new: NewObject, step: &mut Step)
         return None;
     }
 
-    let namespace = owner.object.namespace();
+    let namespace = owner.namespace();
     let original_pod = (new.kind == Pod::KIND).then(|| new.object.clone());
-    let ranges = || cx.cache.in_namespace(LimitRange::KIND, namespace).map(|(_, range)| &range.object);
+    let ranges = || cx.cache.in_namespace(LimitRange::KIND, namespace).map(|(_, range)| range.object());
 
     if new.kind == Pod::KIND {
         for range in ranges() {
@@ -129,7 +129,7 @@ fn has_matching_webhook(
     object: &Object,
 ) -> bool {
     let configurations = configurations.iter().flat_map(|kind| cx.cache.of_kind(kind));
-    let mut hooks = configurations.flat_map(|(_, cached)| webhooks::of(&cached.object));
+    let mut hooks = configurations.flat_map(|(_, cached)| webhooks::of(cached.object()));
 
     hooks.any(|webhook| matches(cx, webhook, namespace, kind, object))
 }
@@ -140,15 +140,15 @@ fn has_matching_policy(cx: &Context<'_>, namespace: &str, kind: &'static Kind, o
         let subject = Subject {
             action: Action { operation: Operation::Create, kind, subresource: "", equivalents: &[] },
             name: object.name(),
-            namespace: cx.cached(&namespace_key(namespace)).map(|cached| &cached.object),
+            namespace: cx.cached(&namespace_key(namespace)).map(|cached| cached.object()),
             objects: [Some(object), None],
         };
 
-        let policy_name = ValidatingAdmissionPolicyBinding::of(&binding.object).spec().policy_name();
+        let policy_name = ValidatingAdmissionPolicyBinding::of(binding.object()).spec().policy_name();
         let policy = cx.cached(&ObjectKey::new(ValidatingAdmissionPolicy::KIND, "", policy_name));
 
-        policy.is_some_and(|policy| subject.version_for(&policy.object).is_some())
-            && subject.is_bound_by(&binding.object)
+        policy.is_some_and(|policy| subject.version_for(policy.object()).is_some())
+            && subject.is_bound_by(binding.object())
     })
 }
 
@@ -161,7 +161,7 @@ fn matches(
     object: &Object,
 ) -> bool {
     let action = Action { operation: Operation::Create, kind, subresource: "", equivalents: &[] };
-    let namespace = cx.cached(&namespace_key(namespace)).map(|cached| &cached.object);
+    let namespace = cx.cached(&namespace_key(namespace)).map(|cached| cached.object());
 
     action.version_for(webhook).is_some() && webhooks::selects(webhook, kind, namespace, [Some(object), None])
 }
@@ -197,7 +197,7 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
             .map(|(kind, _)| *kind)
             .or(old.map(|old| old.kind))
             .filter(|kind| CHARGED_KINDS.contains(kind))?;
-        Some(Transition { kind, old: old.map(|old| &old.object), new: new.map(|(_, object)| object) })
+        Some(Transition { kind, old: old.map(|old| old.object()), new: new.map(|(_, object)| object) })
     });
 
     let writes: Vec<Transition<'_>> =
@@ -209,8 +209,8 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
     for (key, cached) in quotas {
         // The recorded usage includes planned writes, which a count of the store would miss.
         let recount =
-            |name: &str, recorded: Option<_>| recorded.unwrap_or_else(|| census.usage(&cached.object, name));
-        match quota::charge(&meter, &cached.object, &writes, recount) {
+            |name: &str, recorded: Option<_>| recorded.unwrap_or_else(|| census.usage(cached.object(), name));
+        match quota::charge(&meter, cached.object(), &writes, recount) {
             Ok(updated) => updated_quotas.extend(updated.map(|updated| (key, updated))),
             Err(why) => {
                 step.read(key.clone());
@@ -237,7 +237,7 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
 /// Reports the step's refusal with an event, for an owner that has no condition for it.
 pub(crate) fn report_refusal(owner: &Cached, reason: &'static str, step: &mut Step) {
     if let Some(message) = step.admission.refusal.clone() {
-        step.warn((owner.kind, &owner.object), reason, message);
+        step.warn((owner.kind, owner.object()), reason, message);
         step.admission.event = step.events.pop();
     }
 }

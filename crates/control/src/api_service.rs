@@ -56,7 +56,7 @@ pub(crate) fn reconcile(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
     let address = cx.network.api_address().to_string();
     match cx.cached(key) {
         // A user created a Service with this name before it was reserved.
-        Some(cached) if Service::of(&cached.object).spec().cluster_ip() != address => {
+        Some(cached) if Service::of(cached.object()).spec().cluster_ip() != address => {
             removal::delete_now(key, cached, &mut step);
         }
         Some(_) => {}
@@ -71,7 +71,7 @@ pub(crate) fn reconcile(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
 pub(crate) fn is_stable_service(cx: &Context<'_>, key: &ObjectKey) -> bool {
     *key == stable_key()
         && (setting(cx.view).address.is_some()
-            || cx.cached(key).is_some_and(|cached| has_reserved_ip(cx, &cached.object)))
+            || cx.cached(key).is_some_and(|cached| has_reserved_ip(cx, cached.object())))
 }
 
 fn has_reserved_ip(cx: &Context<'_>, service: &Object) -> bool {
@@ -93,15 +93,15 @@ pub(crate) fn reconcile_stable(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut desired_service =
         Object(json!({"metadata": {"name": name}, "spec": spec, "status": {"loadBalancer": {}}}));
     match cx.cached(key) {
-        Some(cached) if address.is_none() || !has_reserved_ip(cx, &cached.object) => {
+        Some(cached) if address.is_none() || !has_reserved_ip(cx, cached.object()) => {
             removal::delete_now(key, cached, &mut step)
         }
         Some(cached) => {
             api::defaults::apply(Service::KIND.type_name, &mut desired_service.0);
-            let mut service = cached.object.clone();
+            let mut service = cached.object().clone();
             Service::edit(&mut service).spec().set_json(Service::of(&desired_service).spec().json().clone());
 
-            let ranges = Service::of(&cached.object).spec().load_balancer_source_ranges();
+            let ranges = Service::of(cached.object()).spec().load_balancer_source_ranges();
             if !ranges.is_empty() {
                 Service::edit(&mut service)
                     .spec()
@@ -128,7 +128,7 @@ fn set_slices(
     step: &mut Step,
 ) {
     for (key, cached) in cx.cache.slices_of(&ObjectKey::new(Service::KIND, namespace, name)) {
-        let port = EndpointSlice::of(&cached.object).ports().next().and_then(|port| port.port());
+        let port = EndpointSlice::of(cached.object()).ports().next().and_then(|port| port.port());
         match port.and_then(|port| Some((port, desired.remove(&port)?))) {
             Some((port, endpoints)) => {
                 step.put_changed(key, cached, with_endpoints(cached, vec![slice_port(port)], endpoints));

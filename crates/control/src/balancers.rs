@@ -38,15 +38,19 @@ const AGENT_DOWN_LIMIT: SignedDuration = SignedDuration::from_secs(30);
 /// One step for each Service. Those that request a specific address come first, then the oldest.
 pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
     let mut services: Vec<_> = cx.cache.balanced_services().collect();
-    services.sort_by_key(|(_, cached)| cached.object.meta().creation_timestamp().as_str());
+    if services.is_empty() {
+        return Vec::new();
+    }
 
-    let mut addresses = Addresses::new(cx, services.iter().map(|(_, cached)| &cached.object));
-    services.sort_by_cached_key(|(_, cached)| addresses.request(&cached.object).address.is_none());
+    services.sort_by_key(|(_, cached)| cached.object().meta().creation_timestamp().as_str());
+
+    let mut addresses = Addresses::new(cx, services.iter().map(|(_, cached)| cached.object()));
+    services.sort_by_cached_key(|(_, cached)| addresses.request(cached.object()).address.is_none());
 
     let mut allocations = Vec::new();
     let mut services_by_address: BTreeMap<Ipv4Addr, Vec<_>> = BTreeMap::new();
     for (key, cached) in services {
-        let allocation = needs_address(&cached.object).then(|| addresses.allocate(&cached.object));
+        let allocation = needs_address(cached.object()).then(|| addresses.allocate(cached.object()));
         if let Some(Ok(Allocation { address, .. })) = allocation {
             services_by_address.entry(address).or_default().push((key, cached));
         }
@@ -55,7 +59,7 @@ pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
 
     let current_holders: BTreeMap<_, _> = allocations
         .iter()
-        .filter_map(|((_, cached), _)| balancer::assigned_address(&cached.object))
+        .filter_map(|((_, cached), _)| balancer::assigned_address(cached.object()))
         .collect();
 
     let mut loads = BTreeMap::new();
@@ -92,7 +96,7 @@ fn with_status(
     allocation: Option<Result<(Allocation, &str), String>>,
     step: &mut Step,
 ) -> Object {
-    let mut service = cached.object.clone();
+    let mut service = cached.object().clone();
     if service.edit_meta().annotations().key(HOLDER_ANNOTATION).remove() {
         Service::edit(&mut service).status().load_balancer().set_json(json!({}));
     }
@@ -121,9 +125,9 @@ fn with_status(
 
     conditions::set(&mut service, &Condition { name: READY, status, reason, message: &message }, &cx.time());
     if status == True && reason != ADDRESS_KEPT {
-        step.record_event((cached.kind, &cached.object), reason, message);
+        step.record_event((cached.kind, cached.object()), reason, message);
     } else {
-        step.warn((cached.kind, &cached.object), reason, message);
+        step.warn((cached.kind, cached.object()), reason, message);
     }
 
     service
@@ -137,14 +141,14 @@ fn choose_holder<'a>(
     loads: &mut BTreeMap<&'a str, usize>,
     step: &mut Step,
 ) -> Result<&'a str, String> {
-    let any_service = |test: fn(&Object) -> bool| services.iter().any(|(_, cached)| test(&cached.object));
+    let any_service = |test: fn(&Object) -> bool| services.iter().any(|(_, cached)| test(cached.object()));
     let is_local =
         any_service(|service| Service::of(service).spec().external_traffic_policy() == TrafficPolicy::Local);
     let is_ingress = any_service(api::ingress::is_service);
     let is_api = any_service(api_address::is_service);
 
     let slices = || services.iter().flat_map(|(key, _)| cx.cache.slices_of(key)).map(|(_, slice)| slice);
-    let endpoints = || slices().flat_map(|slice| EndpointSlice::of(&slice.object).endpoints());
+    let endpoints = || slices().flat_map(|slice| EndpointSlice::of(slice.object()).endpoints());
     let ready = endpoints().filter(|endpoint| endpoint.conditions().ready() != Some(false));
     let mut serving_nodes: BTreeSet<&str> = ready.filter_map(Endpoint::node_name).collect();
     if serving_nodes.is_empty() {
@@ -153,9 +157,9 @@ fn choose_holder<'a>(
         serving_nodes.extend(terminating.filter_map(Endpoint::node_name));
     }
 
-    let nodes = || cx.cache.of_kind(Node::KIND).map(|(_, cached)| &cached.object);
+    let nodes = || cx.cache.of_kind(Node::KIND).map(|(_, cached)| cached.object());
     let current_node = current.and_then(|name| cx.cached(&ObjectKey::new(Node::KIND, "", name)));
-    let down_node = current_node.filter(|node| Health::of(&node.object) == Health::AgentDown);
+    let down_node = current_node.filter(|node| Health::of(node.object()) == Health::AgentDown);
 
     // The node's kernel keeps forwarding with the last rules.
     if let Some(down_node) = down_node
@@ -163,16 +167,16 @@ fn choose_holder<'a>(
     {
         let mut inputs = slices().chain(services.iter().map(|(_, cached)| *cached));
         let is_outdated = inputs.any(|changed| changed.revision > down_node.revision);
-        let limit = health::unreachable_since(&down_node.object)
+        let limit = health::unreachable_since(down_node.object())
             .and_then(|since| since.checked_add(AGENT_DOWN_LIMIT).ok());
 
         if cx.version < ADDRESS_HANDOVER {
-            return Ok(down_node.object.name());
+            return Ok(down_node.name());
         }
 
         if let Some(limit) = limit.filter(|limit| !is_outdated && cx.now.wall < *limit) {
             step.wake_at(limit);
-            return Ok(down_node.object.name());
+            return Ok(down_node.name());
         }
     }
 

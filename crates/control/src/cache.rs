@@ -3,32 +3,26 @@
 //! It holds the observed state plus planned writes that are not applied yet. Only [`super::draft`]
 //! distinguishes the two.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod cached;
+mod document;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::Hash;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use api::kinds::{Kind, Registry};
 use api::replication::Record;
-use api::typed::{CustomResourceDefinition, EndpointSlice, Node, PersistentVolume, Pod, Service};
-use api::{Object, definitions, keys};
-use raft_store::Revision;
+use api::typed::{CustomResourceDefinition, EndpointSlice, PersistentVolume, Pod, Service};
+use api::{definitions, keys};
+use raft_store::Entry;
 use serde_json::{Map, Value};
 
 use super::key::{ObjectKey, Uid};
 use super::node::NodeSummary;
-use super::pod::{HostPort, PodInfo};
+use super::pod::{HostPort, PodInfo, SharedFields};
 use super::service;
-
-#[derive(Debug, Clone)]
-pub struct Cached {
-    pub kind: &'static Kind,
-    pub object: Object,
-    /// The revision of its last observed change; meaningless while a write to it is in flight.
-    pub revision: Revision,
-    /// Set for pods only.
-    pub pod: Option<PodInfo>,
-    /// Set for nodes only.
-    pub node: Option<NodeSummary>,
-}
+pub use cached::Cached;
 
 /// A cached pod with its key and parsed fields.
 pub type PodRef<'a> = (&'a ObjectKey, &'a Cached, &'a PodInfo);
@@ -98,20 +92,24 @@ impl Count {
     }
 }
 
-/// All objects with their indexes.
+/// All objects with their indexes. The hash maps serve only lookups, so their order never reaches a plan.
 #[derive(Debug, Default)]
 pub struct Cache {
-    objects: BTreeMap<ObjectKey, Cached>,
-    by_uid: BTreeMap<Uid, ObjectKey>,
-    by_owner: BTreeMap<Uid, Keys>,
+    objects: HashMap<ObjectKey, Box<Cached>>,
+    keys: Keys,
+    by_uid: HashMap<Uid, ObjectKey>,
+    by_owner: HashMap<Uid, Keys>,
+    nodes: HashMap<String, NodeSummary>,
+    /// Those of the latest pod of each group.
+    shared_fields: HashMap<String, Arc<SharedFields>>,
     /// By the key of their definition.
     custom_kinds: BTreeMap<ObjectKey, &'static Kind>,
-    pods_by_label: BTreeMap<String, Keys>,
-    pods_by_node: BTreeMap<String, Keys>,
-    pods_by_claim: BTreeMap<ObjectKey, Keys>,
+    pods_by_label: HashMap<String, Keys>,
+    pods_by_node: HashMap<String, Keys>,
+    pods_by_claim: HashMap<ObjectKey, Keys>,
     /// Each Service with a selector, under one of the selector's labels.
-    services_by_label: BTreeMap<String, Keys>,
-    slices_by_service: BTreeMap<ObjectKey, Keys>,
+    services_by_label: HashMap<String, Keys>,
+    slices_by_service: HashMap<ObjectKey, Keys>,
     /// The Services that need or have a load balancer address.
     balanced_service_keys: Keys,
     /// The records of the replicated volumes, by the key of their PersistentVolume.
@@ -126,7 +124,7 @@ pub struct Cache {
     /// The number of unscheduled pods whose placement depends on other pods.
     dependent_pods: usize,
     /// By group, then by node.
-    counts: BTreeMap<String, BTreeMap<String, Count>>,
+    counts: HashMap<String, BTreeMap<String, Count>>,
     /// The number of pods that occupy a node, by priority.
     priorities: BTreeMap<Option<i64>, i64>,
     /// The controllers whose pod creation is delayed, with the priority of those pods.
@@ -135,35 +133,99 @@ pub struct Cache {
 
 impl Cache {
     /// Inserts an object and returns its previous version.
-    pub fn put(
-        &mut self,
-        key: ObjectKey,
-        kind: &'static Kind,
-        object: Object,
-        revision: Revision,
-    ) -> Option<Cached> {
-        let previous = self.remove(&key);
-        let pod = (kind == Pod::KIND).then(|| PodInfo::read(&object));
-        let node = (kind == Node::KIND).then(|| NodeSummary::read(&object));
-        let cached = Cached { kind, object, revision, pod, node };
+    pub fn put(&mut self, key: ObjectKey, mut cached: Cached) -> Option<Cached> {
+        // The indexes then share one allocation of the key.
+        let (key, previous) = match self.objects.remove_entry(&key) {
+            Some((key, previous)) => (key, Some(*previous)),
+            None => (key, None),
+        };
 
-        self.add_to_indexes(&key, &cached);
-        self.objects.insert(key, cached);
+        if let Some(pod) = &mut cached.pod {
+            self.share_fields(pod, previous.as_ref());
+        }
+
+        match &previous {
+            Some(previous) if has_same_pod_metadata(previous, &cached) => {}
+            Some(previous) => {
+                self.remove_from_indexes(&key, previous);
+                self.add_to_indexes(&key, &cached);
+            }
+            None => {
+                self.keys.insert(key.clone());
+                self.add_to_indexes(&key, &cached);
+            }
+        }
+
+        if let Some(pod) = previous.as_ref().and_then(|previous| previous.pod.as_ref()) {
+            self.remove_pod(&key, pod);
+        }
+        if let Some(pod) = &cached.pod {
+            self.add_pod(&key, pod);
+        }
+
+        self.objects.insert(key, Box::new(cached));
         previous
     }
 
     pub fn remove(&mut self, key: &ObjectKey) -> Option<Cached> {
-        let cached = self.objects.remove(key)?;
+        let cached = *self.objects.remove(key)?;
+        self.keys.remove(key);
         self.remove_from_indexes(key, &cached);
+
+        if let Some(pod) = &cached.pod {
+            self.remove_pod(key, pod);
+        }
+
         Some(cached)
     }
 
+    /// Replaces a pod's shared fields by equal ones of its previous version or of a sibling.
+    fn share_fields(&self, pod: &mut PodInfo, previous: Option<&Cached>) {
+        let previous_fields = previous.and_then(|previous| Some(&previous.pod.as_ref()?.shared));
+        let mut candidates = previous_fields.into_iter().chain(self.shared_fields.get(&pod.group));
+
+        if let Some(fields) = candidates.find(|fields| **fields == pod.shared) {
+            pod.shared = fields.clone();
+        }
+    }
+
+    /// Records that the store holds the cached object in this entry. A pod's tree is then freed at once, because most
+    /// controllers read only its [`PodInfo`].
+    pub fn confirm(&mut self, key: &ObjectKey, entry: &Entry) {
+        let Some(cached) = self.objects.get_mut(key) else { return };
+        cached.set_entry(entry);
+
+        if cached.pod.is_some() {
+            cached.document.compact();
+        }
+    }
+
+    /// Frees the trees that were not read since the last call.
+    pub fn compact(&mut self) {
+        for cached in self.objects.values_mut() {
+            cached.document.compact_if_unused();
+        }
+    }
+
     pub fn get(&self, key: &ObjectKey) -> Option<&Cached> {
-        self.objects.get(key)
+        self.objects.get(key).map(Box::as_ref)
+    }
+
+    fn entry(&self, key: &ObjectKey) -> Option<(&ObjectKey, &Cached)> {
+        self.objects.get_key_value(key).map(|(key, cached)| (key, cached.as_ref()))
     }
 
     pub fn all_objects(&self) -> impl Iterator<Item = (&ObjectKey, &Cached)> {
-        self.objects.iter()
+        self.resolve(Some(&self.keys))
+    }
+
+    pub fn node(&self, name: &str) -> Option<&NodeSummary> {
+        self.nodes.get(name)
+    }
+
+    /// In no particular order.
+    pub fn nodes_with_pods(&self) -> impl Iterator<Item = &str> {
+        self.pods_by_node.keys().map(String::as_str)
     }
 
     /// The kind that the definition with this key declares.
@@ -181,13 +243,15 @@ impl Cache {
     }
 
     /// The object with this UID.
-    pub fn by_uid(&self, uid: &Uid) -> Option<(&ObjectKey, &Cached)> {
-        self.objects.get_key_value(self.by_uid.get(uid)?)
+    pub fn by_uid(&self, uid: &str) -> Option<(&ObjectKey, &Cached)> {
+        self.entry(self.by_uid.get(uid)?)
     }
 
     fn with_prefix(&self, prefix: String) -> impl Iterator<Item = (&ObjectKey, &Cached)> + use<'_> {
-        let entries = self.objects.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
-        entries.take_while(move |(key, _)| key.as_str().starts_with(&prefix))
+        let keys_from_prefix =
+            self.keys.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+        let keys = keys_from_prefix.take_while(move |key| key.as_str().starts_with(&prefix));
+        keys.filter_map(|key| self.entry(key))
     }
 
     pub fn of_kind(&self, kind: &Kind) -> impl Iterator<Item = (&ObjectKey, &Cached)> + use<'_> {
@@ -220,7 +284,7 @@ impl Cache {
         kind: &'a Kind,
     ) -> impl Iterator<Item = (&'a ObjectKey, &'a Cached)> {
         self.dependents(uid)
-            .filter(move |(_, cached)| cached.kind == kind && cached.object.controller_uid() == Some(uid))
+            .filter(move |(_, cached)| cached.kind == kind && cached.controller_uid() == Some(uid))
     }
 
     /// The pods that this UID controls.
@@ -243,7 +307,7 @@ impl Cache {
         let keys_from_prefix =
             self.orphans.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
         let keys = keys_from_prefix.take_while(move |key| key.as_str().starts_with(&prefix));
-        keys.filter_map(|key| self.objects.get_key_value(key))
+        keys.filter_map(|key| self.entry(key))
     }
 
     pub fn pods_on<'a>(&'a self, node: &str) -> impl Iterator<Item = PodRef<'a>> {
@@ -260,14 +324,13 @@ impl Cache {
         let sets =
             labels.iter().map(|(key, value)| self.pods_by_label.get(&label_key(namespace, key, value)));
         let rarest = sets.min_by_key(|set| set.map_or(0, BTreeSet::len)).flatten();
-        self.resolve(rarest).filter(move |(_, cached)| has_labels(&cached.object, labels))
+        self.resolve(rarest).filter(move |(_, cached)| cached.has_labels(labels))
     }
 
     /// The Services that select a pod.
-    pub fn services_selecting<'a>(&'a self, pod: &'a Object) -> impl Iterator<Item = &'a ObjectKey> {
-        let labels = label_keys(pod).into_iter();
-        let candidates = labels.flat_map(|label| self.resolve(self.services_by_label.get(&label)));
-        let selects = |service: &Cached| selector(service).is_some_and(|labels| has_labels(pod, labels));
+    pub fn services_selecting<'a>(&'a self, pod: &'a Cached) -> impl Iterator<Item = &'a ObjectKey> {
+        let candidates = label_keys(pod).flat_map(|label| self.resolve(self.services_by_label.get(&label)));
+        let selects = |service: &Cached| selector(service).is_some_and(|labels| pod.has_labels(labels));
         candidates.filter(move |(_, service)| selects(service)).map(|(key, _)| key)
     }
 
@@ -292,13 +355,6 @@ impl Cache {
             let pods = self.resolve(Some(keys));
             (keys.len(), pods.filter_map(|(key, cached)| Some((key, cached, cached.pod.as_ref()?))))
         })
-    }
-
-    /// Records that the store has confirmed a planned write.
-    pub fn confirm(&mut self, key: &ObjectKey, revision: Revision) {
-        if let Some(cached) = self.objects.get_mut(key) {
-            cached.revision = revision;
-        }
     }
 
     pub fn has_unscheduled(&self) -> bool {
@@ -336,19 +392,24 @@ impl Cache {
     }
 
     fn resolve<'a>(&'a self, keys: Option<&'a Keys>) -> impl Iterator<Item = (&'a ObjectKey, &'a Cached)> {
-        keys.into_iter().flatten().filter_map(|key| self.objects.get_key_value(key))
+        keys.into_iter().flatten().filter_map(|key| self.entry(key))
     }
 
     fn add_to_indexes(&mut self, key: &ObjectKey, cached: &Cached) {
-        self.by_uid.insert(Uid::new(cached.object.uid()), key.clone());
+        let uid = cached.pod.as_ref().map_or_else(|| Uid::new(cached.uid()), |pod| pod.uid.clone());
+        self.by_uid.insert(uid, key.clone());
+
+        if let Some(node) = cached.node {
+            self.nodes.insert(cached.name().into(), node);
+        }
         if cached.kind == CustomResourceDefinition::KIND
-            && let Some(kind) = definitions::stored_kind(&cached.object)
+            && let Some(kind) = definitions::stored_kind(cached.object())
         {
             self.custom_kinds.insert(key.clone(), kind);
         }
 
-        for owner in owner_uids(&cached.object) {
-            self.by_owner.entry(owner).or_default().insert(key.clone());
+        for owner in cached.owner_references() {
+            self.by_owner.entry(Uid::new(owner.uid())).or_default().insert(key.clone());
         }
 
         // Charts give many Services a label in common, which would make a poor index.
@@ -359,19 +420,24 @@ impl Cache {
         if let Some(service) = service_of_slice(cached) {
             self.slices_by_service.entry(service).or_default().insert(key.clone());
         }
-        if cached.kind == Service::KIND && service::uses_load_balancer(&cached.object) {
+        if cached.kind == Service::KIND && service::uses_load_balancer(cached.object()) {
             self.balanced_service_keys.insert(key.clone());
         }
         if cached.kind == PersistentVolume::KIND
-            && let Some(record) = Record::of(&cached.object)
+            && let Some(record) = Record::of(cached.object())
         {
             self.records.insert(key.clone(), record);
         }
 
-        let Some(pod) = &cached.pod else { return };
-        for label in label_keys(&cached.object) {
-            self.pods_by_label.entry(label).or_default().insert(key.clone());
+        if cached.pod.is_some() {
+            for label in label_keys(cached) {
+                self.pods_by_label.entry(label).or_default().insert(key.clone());
+            }
         }
+    }
+
+    fn add_pod(&mut self, key: &ObjectKey, pod: &PodInfo) {
+        self.shared_fields.insert(pod.group.clone(), pod.shared.clone());
 
         for claim in &pod.claims {
             self.pods_by_claim.entry(claim.clone()).or_default().insert(key.clone());
@@ -401,13 +467,15 @@ impl Cache {
 
     fn remove_from_indexes(&mut self, key: &ObjectKey, cached: &Cached) {
         self.custom_kinds.remove(key);
-        let uid = Uid::new(cached.object.uid());
-        if self.by_uid.get(&uid) == Some(key) {
-            self.by_uid.remove(&uid);
+        if self.by_uid.get(cached.uid()) == Some(key) {
+            self.by_uid.remove(cached.uid());
+        }
+        if cached.node.is_some() {
+            self.nodes.remove(cached.name());
         }
 
-        for owner in owner_uids(&cached.object) {
-            remove_from_index(&mut self.by_owner, &owner, key);
+        for owner in cached.owner_references() {
+            remove_from_index(&mut self.by_owner, &Uid::new(owner.uid()), key);
         }
 
         for label in selector_keys(cached) {
@@ -421,11 +489,14 @@ impl Cache {
         self.balanced_service_keys.remove(key);
         self.records.remove(key);
 
-        let Some(pod) = &cached.pod else { return };
-        for label in label_keys(&cached.object) {
-            remove_from_index(&mut self.pods_by_label, &label, key);
+        if cached.pod.is_some() {
+            for label in label_keys(cached) {
+                remove_from_index(&mut self.pods_by_label, &label, key);
+            }
         }
+    }
 
+    fn remove_pod(&mut self, key: &ObjectKey, pod: &PodInfo) {
         for claim in &pod.claims {
             remove_from_index(&mut self.pods_by_claim, claim, key);
         }
@@ -433,8 +504,13 @@ impl Cache {
         self.orphans.remove(key);
         self.count_in_group(pod, -1);
 
-        if let Some(scheduling_class) = &pod.scheduling_class {
-            remove_from_index(&mut self.unscheduled, scheduling_class, key);
+        if let Some(scheduling_class) = &pod.scheduling_class
+            && let Some(keys) = self.unscheduled.get_mut(scheduling_class)
+        {
+            keys.remove(key);
+            if keys.is_empty() {
+                self.unscheduled.remove(scheduling_class);
+            }
             self.dependent_pods -= usize::from(pod.depends_on_pods);
         }
 
@@ -481,11 +557,12 @@ impl Cache {
         }
         if nodes.is_empty() {
             self.counts.remove(&pod.group);
+            self.shared_fields.remove(&pod.group);
         }
     }
 }
 
-fn remove_from_index<K: Ord>(index: &mut BTreeMap<K, Keys>, index_key: &K, key: &ObjectKey) {
+fn remove_from_index<K: Eq + Hash>(index: &mut HashMap<K, Keys>, index_key: &K, key: &ObjectKey) {
     if let Some(keys) = index.get_mut(index_key) {
         keys.remove(key);
         if keys.is_empty() {
@@ -494,19 +571,19 @@ fn remove_from_index<K: Ord>(index: &mut BTreeMap<K, Keys>, index_key: &K, key: 
     }
 }
 
-/// The UIDs of an object's owners.
-pub fn owner_uids(object: &Object) -> Vec<Uid> {
-    object.meta().owner_references().map(|owner| Uid::new(owner.uid())).collect()
-}
-
-/// Whether an object has all these labels.
-pub fn has_labels(object: &Object, labels: &Map<String, Value>) -> bool {
-    labels.iter().all(|(key, value)| object.labels().is_some_and(|actual| actual.get(key) == Some(value)))
+/// Whether two versions of a pod have the same place in the indexes by UID, owner and label.
+fn has_same_pod_metadata(before: &Cached, after: &Cached) -> bool {
+    let (Some(before), Some(after)) = (&before.pod, &after.pod) else { return false };
+    before.uid == after.uid && Arc::ptr_eq(&before.shared, &after.shared)
 }
 
 /// The key of the Service that an EndpointSlice belongs to.
 pub fn service_of_slice(cached: &Cached) -> Option<ObjectKey> {
-    let slice = (cached.kind == EndpointSlice::KIND).then_some(&cached.object)?;
+    if cached.kind != EndpointSlice::KIND {
+        return None;
+    }
+
+    let slice = cached.object();
     Some(ObjectKey::new(Service::KIND, slice.namespace(), slice.label(service::NAME_LABEL)?))
 }
 
@@ -516,17 +593,17 @@ fn selector(cached: &Cached) -> Option<&Map<String, Value>> {
         return None;
     }
 
-    Service::of(&cached.object).spec().selector().as_object()
+    Service::of(cached.object()).spec().selector().as_object()
 }
 
 fn selector_keys(cached: &Cached) -> impl Iterator<Item = String> {
     let labels = selector(cached).into_iter().flatten();
-    labels.map(|(key, value)| label_key(cached.object.namespace(), key, value))
+    labels.map(|(key, value)| label_key(cached.namespace(), key, value))
 }
 
-fn label_keys(object: &Object) -> Vec<String> {
-    let labels = object.labels().into_iter().flatten();
-    labels.map(|(key, value)| label_key(object.namespace(), key, value)).collect()
+fn label_keys(cached: &Cached) -> impl Iterator<Item = String> {
+    let labels = cached.labels().into_iter().flatten();
+    labels.map(|(key, value)| label_key(cached.namespace(), key, value))
 }
 
 fn label_key(namespace: &str, key: &str, value: &Value) -> String {

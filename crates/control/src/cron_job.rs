@@ -28,11 +28,11 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(cron) = cx.cached(key) else { return step };
 
-    let jobs: Vec<JobRef<'_>> = cx.cache.controlled(cron.object.uid(), Job::KIND).collect();
-    let mut object = cron.object.clone();
+    let jobs: Vec<JobRef<'_>> = cx.cache.controlled(cron.uid(), Job::KIND).collect();
+    let mut object = cron.object().clone();
     let mut running: Vec<JobRef<'_>> = jobs
         .iter()
-        .filter(|(_, job)| job.object.annotation(SCHEDULED_TIMESTAMP).is_some() && !is_finished(job))
+        .filter(|(_, job)| job.object().annotation(SCHEDULED_TIMESTAMP).is_some() && !is_finished(job))
         .copied()
         .collect();
 
@@ -42,14 +42,14 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     }
 
     update_last_success(cx, &jobs, &mut object);
-    let run = if cron.object.is_deleting() || garbage::is_collectable(cx, &cron.object) {
+    let run = if cron.is_deleting() || garbage::is_collectable(cx, cron.owner_references()) {
         None
     } else {
         prune_history(cx, cron, &jobs, &mut step);
         start_due_run(cx, cron, &mut running, &mut object, &mut step)
     };
 
-    let running = running.iter().map(|(_, job)| &job.object).chain(&run);
+    let running = running.iter().map(|(_, job)| job.object()).chain(&run);
     let active: Vec<Value> = running.map(job_reference).collect();
     let mut edit = CronJob::edit(&mut object);
     if active.is_empty() {
@@ -63,7 +63,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 }
 
 fn is_finished(job: &Cached) -> bool {
-    ["Complete", "Failed"].iter().any(|condition| conditions::is_true(&job.object, condition))
+    ["Complete", "Failed"].iter().any(|condition| conditions::is_true(job.object(), condition))
 }
 
 fn job_reference(job: &Object) -> Value {
@@ -74,18 +74,18 @@ fn job_reference(job: &Object) -> Value {
 
 /// Records events for the Jobs that the status still lists as active, but that have finished or are gone.
 fn record_finished(cron: &Cached, jobs: &[JobRef<'_>], running: &[JobRef<'_>], step: &mut Step) {
-    for active_reference in CronJob::of(&cron.object).status().active() {
-        let is_same = |(_, job): &&JobRef<'_>| active_reference.uid() == job.object.uid();
+    for active_reference in CronJob::of(cron.object()).status().active() {
+        let is_same = |(_, job): &&JobRef<'_>| active_reference.uid() == job.uid();
         if running.iter().any(|job| is_same(&job)) {
             continue;
         }
 
         let name = active_reference.name();
-        let subject = (cron.kind, &cron.object);
+        let subject = (cron.kind, cron.object());
         match jobs.iter().find(is_same) {
             Some((_, job)) => {
                 let condition =
-                    if conditions::is_true(&job.object, "Complete") { "Complete" } else { "Failed" };
+                    if conditions::is_true(job.object(), "Complete") { "Complete" } else { "Failed" };
                 step.record_event(
                     subject,
                     "SawCompletedJob",
@@ -113,14 +113,14 @@ fn forget_future_times(cx: &Context<'_>, cron: &Cached, object: &mut Object, ste
         "The schedule had advanced to {}, so a clock is or was wrong: continuing from now",
         rfc3339(last)
     );
-    step.warn((cron.kind, &cron.object), "ClockSkew", message);
+    step.warn((cron.kind, cron.object()), "ClockSkew", message);
 }
 
 /// Updates the time of the last success, which may be that of a manually created Job.
 fn update_last_success(cx: &Context<'_>, jobs: &[JobRef<'_>], object: &mut Object) {
-    let completed = jobs.iter().filter(|(_, job)| conditions::is_true(&job.object, "Complete"));
+    let completed = jobs.iter().filter(|(_, job)| conditions::is_true(job.object(), "Complete"));
     let last = completed
-        .map(|(_, job)| Job::of(&job.object).status().completion_time())
+        .map(|(_, job)| Job::of(job.object()).status().completion_time())
         .filter(|time| !time.timestamp().is_some_and(|time| wrong_clock::is_in_future(time, cx.now.wall)))
         .map(|time| time.as_str())
         .max()
@@ -133,21 +133,21 @@ fn update_last_success(cx: &Context<'_>, jobs: &[JobRef<'_>], object: &mut Objec
 
 /// Deletes finished Jobs beyond the history limits, oldest first.
 fn prune_history(cx: &Context<'_>, cron: &Cached, jobs: &[JobRef<'_>], step: &mut Step) {
-    let spec = CronJob::of(&cron.object).spec();
+    let spec = CronJob::of(cron.object()).spec();
     for (condition, limit) in
         [("Complete", spec.successful_jobs_history_limit()), ("Failed", spec.failed_jobs_history_limit())]
     {
         let Some(limit) = limit else { continue };
         let mut finished: Vec<&JobRef<'_>> =
-            jobs.iter().filter(|(_, job)| conditions::is_true(&job.object, condition)).collect();
+            jobs.iter().filter(|(_, job)| conditions::is_true(job.object(), condition)).collect();
         finished.sort_by_key(|(key, job)| {
             // A Job from the future would otherwise count as the newest, and displace every later one.
-            let started = Job::of(&job.object).status().start_time().timestamp();
+            let started = Job::of(job.object()).status().start_time().timestamp();
             (started.filter(|time| !wrong_clock::is_in_future(*time, cx.now.wall)), *key)
         });
 
         let surplus = finished.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
-        for job in finished.into_iter().take(surplus).filter(|(_, job)| !job.object.is_deleting()) {
+        for job in finished.into_iter().take(surplus).filter(|(_, job)| !job.is_deleting()) {
             remove_job(cx, cron, *job, step);
         }
     }
@@ -156,8 +156,8 @@ fn prune_history(cx: &Context<'_>, cron: &Cached, jobs: &[JobRef<'_>], step: &mu
 fn remove_job(cx: &Context<'_>, cron: &Cached, (key, job): JobRef<'_>, step: &mut Step) {
     if step.has_capacity() {
         removal::remove(cx, key, job, step);
-        let message = format!("Deleted job {}", job.object.name());
-        step.record_event((cron.kind, &cron.object), "SuccessfulDelete", message);
+        let message = format!("Deleted job {}", job.name());
+        step.record_event((cron.kind, cron.object()), "SuccessfulDelete", message);
     }
 }
 
@@ -169,8 +169,8 @@ fn start_due_run(
     object: &mut Object,
     step: &mut Step,
 ) -> Option<Object> {
-    let spec = CronJob::of(&cron.object).spec();
-    if spec.suspend() == Some(true) || !cx.is_namespace_active(cron.object.namespace()) {
+    let spec = CronJob::of(cron.object()).spec();
+    if spec.suspend() == Some(true) || !cx.is_namespace_active(cron.namespace()) {
         return None;
     }
 
@@ -220,7 +220,7 @@ fn start_due_run(
     }
 
     CronJob::edit(object).status().last_schedule_time().set(&rfc3339(due));
-    step.read_namespace(cron.object.namespace());
+    step.read_namespace(cron.namespace());
     job
 }
 
@@ -237,7 +237,7 @@ fn last_run(cx: &Context<'_>, cron: &Object) -> Option<Timestamp> {
 }
 
 fn is_within_deadline(cx: &Context<'_>, cron: &Cached, due: Timestamp) -> bool {
-    let deadline = CronJob::of(&cron.object).spec().starting_deadline_seconds();
+    let deadline = CronJob::of(cron.object()).spec().starting_deadline_seconds();
     deadline.is_none_or(|seconds| due.as_second().saturating_add(seconds) >= cx.now.wall.as_second())
 }
 
@@ -256,7 +256,7 @@ fn record_missed(cron: &Cached, missed: &[Timestamp], step: &mut Step) {
         ),
     };
 
-    step.warn((cron.kind, &cron.object), reason, message);
+    step.warn((cron.kind, cron.object()), reason, message);
 }
 
 /// Creates the Job for a run. Its name contains the scheduled time.
@@ -267,26 +267,26 @@ fn create_job(
     zone: &TimeZone,
     step: &mut Step,
 ) -> Option<Object> {
-    let name = format!("{}-{}", cron.object.name(), due.as_second() / 60);
-    let template = CronJob::of(&cron.object).spec().job_template();
+    let name = format!("{}-{}", cron.name(), due.as_second() / 60);
+    let template = CronJob::of(cron.object()).spec().job_template();
     let mut job = template::instantiate(&name, template.metadata(), template.spec().json());
     job.edit_meta().owner_references().push(template::controller_reference(cron));
 
     let time = due.to_zoned(zone.clone()).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string();
     job.set_annotation(SCHEDULED_TIMESTAMP, &time.replace("+00:00", "Z"));
 
-    let mut new = template::complete(cx, Job::KIND, cron.object.namespace(), job);
+    let mut new = template::complete(cx, Job::KIND, cron.namespace(), job);
     api::defaults::default_job_selector(&mut new.object);
     Job::edit(&mut new.object).status().set_json(json!({}));
 
     if cx.cached(&new.key).is_some() {
         let message = format!("Error creating job: {name} already exists");
-        step.warn((cron.kind, &cron.object), "FailedCreate", message);
+        step.warn((cron.kind, cron.object()), "FailedCreate", message);
         return None;
     }
 
     let new = admission::admit(cx, cron, new, step)?;
-    step.record_event((cron.kind, &cron.object), "SuccessfulCreate", format!("Created job {name}"));
+    step.record_event((cron.kind, cron.object()), "SuccessfulCreate", format!("Created job {name}"));
     step.put(new.key, new.kind, new.object.clone());
 
     Some(new.object)

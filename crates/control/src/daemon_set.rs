@@ -61,11 +61,11 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(set) = cx.cached(key) else { return step };
 
-    if set.object.is_deleting() || garbage::is_collectable(cx, &set.object) {
+    if set.is_deleting() || garbage::is_collectable(cx, set.owner_references()) {
         return step;
     }
 
-    let mut object = set.object.clone();
+    let mut object = set.object().clone();
     let history = History::read(cx, set, &mut object);
     let reconciler = Reconciler::read(cx, set, history);
     reconciler.adopt(&mut step);
@@ -86,7 +86,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     reconciler.write_status(&mut object, &mut step);
     set_replica_failure(cx, set, &mut object, rejection.as_deref(), &mut step);
 
-    if object == set.object && !step.writes.is_empty() {
+    if object == *set.object() && !step.writes.is_empty() {
         step.read(key.clone());
     }
 
@@ -95,12 +95,12 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 }
 
 fn revision(pod: &Cached) -> &str {
-    pod.object.label(revisions::LABEL).unwrap_or("")
+    pod.object().label(revisions::LABEL).unwrap_or("")
 }
 
 /// The template with the default tolerations of DaemonSet pods.
 fn with_default_tolerations(set: &Cached) -> Value {
-    let original_template = DaemonSet::of(&set.object).spec().template();
+    let original_template = DaemonSet::of(set.object()).spec().template();
     let mut template = original_template.json().clone();
     let spec = original_template.spec();
     let network_taint = spec.host_network().then_some(("network-unavailable", "NoSchedule"));
@@ -121,22 +121,22 @@ impl<'a> Reconciler<'a> {
         let sample_pod = Object(template.clone());
 
         let mut by_node: BTreeMap<&str, Vec<PodRef<'a>>> = BTreeMap::new();
-        for (key, cached, info) in cx.cache.pods_of(set.object.uid()) {
+        for (key, cached, info) in cx.cache.pods_of(set.uid()) {
             let node =
-                if info.node.is_empty() { pinned_node(&cached.object) } else { Some(info.node.as_str()) };
+                if info.node.is_empty() { pinned_node(cached.object()) } else { Some(info.node.as_str()) };
             by_node.entry(node.unwrap_or("")).or_default().push((key, cached, info));
         }
 
         let nodes = cx.cache.of_kind(Node::KIND).map(|(key, cached)| {
-            let node = NodeInfo::read(key, &cached.object);
+            let node = NodeInfo::read(key, cached.object());
             let node_name = Pod::of(&sample_pod).spec().node_name();
             let may_stay =
                 (node_name.is_empty() || node_name == node.name) && node.allows_running_pod(&sample_pod);
             let is_eligible = may_stay && node.rejection_reason(&sample_pod).is_none();
             let mut pods = by_node.remove(node.name).unwrap_or_default();
-            pods.sort_by_key(|(key, cached, _)| (cached.object.meta().creation_timestamp().as_str(), *key));
+            pods.sort_by_key(|(key, cached, _)| (cached.object().meta().creation_timestamp().as_str(), *key));
 
-            NodePods { name: cached.object.name(), is_eligible, may_stay, pods }
+            NodePods { name: cached.name(), is_eligible, may_stay, pods }
         });
 
         let targets = nodes.collect();
@@ -160,10 +160,10 @@ impl<'a> Reconciler<'a> {
 
     /// Adopts matching pods that have no controller.
     fn adopt(&self, step: &mut Step) {
-        for (key, pod) in self.cx.cache.orphan_pods(self.daemon_set.object.namespace()) {
+        for (key, pod) in self.cx.cache.orphan_pods(self.daemon_set.namespace()) {
             let is_active = pod.pod.as_ref().is_some_and(PodInfo::is_active);
-            if is_active && queue::selects(self.daemon_set, &pod.object) && step.has_capacity() {
-                step.put(key.clone(), pod.kind, template::adopted(&pod.object, self.daemon_set));
+            if is_active && queue::selects(self.daemon_set, pod.labels()) && step.has_capacity() {
+                step.put(key.clone(), pod.kind, template::adopted(pod.object(), self.daemon_set));
             }
         }
     }
@@ -193,14 +193,14 @@ impl<'a> Reconciler<'a> {
     }
 
     fn replace_terminated(&self, target: &NodePods<'_>, pod: &PodRef<'_>, step: &mut Step) {
-        let created = pod.1.object.meta().creation_timestamp().timestamp();
+        let created = pod.1.object().meta().creation_timestamp().timestamp();
         let now = self.cx.now.wall;
         match created.and_then(|created| wrong_clock::pending_until(created, FAILED_POD_BACKOFF, now)) {
             Some(due) => step.wake_at(due),
             None => {
-                let name = pod.1.object.name();
+                let name = pod.1.name();
                 let text = format!("Found failed daemon pod {name} on node {}: recreating it", target.name);
-                step.warn((self.daemon_set.kind, &self.daemon_set.object), "FailedDaemonPod", text);
+                step.warn((self.daemon_set.kind, self.daemon_set.object()), "FailedDaemonPod", text);
                 self.remove_pod(pod, DeletionCause::Terminated, step);
             }
         }
@@ -210,10 +210,10 @@ impl<'a> Reconciler<'a> {
         if step.has_capacity() {
             removal::remove_because(self.cx, key, pod, cause, step);
             step.record_pod_event(
-                (self.daemon_set.kind, &self.daemon_set.object),
+                (self.daemon_set.kind, self.daemon_set.object()),
                 "SuccessfulDelete",
                 "Deleted",
-                &pod.object,
+                pod.object(),
             );
         }
     }
@@ -227,7 +227,7 @@ impl<'a> Reconciler<'a> {
     }
 
     fn create_pod(&self, target: &NodePods<'_>, step: &mut Step) {
-        let namespace = self.daemon_set.object.namespace();
+        let namespace = self.daemon_set.namespace();
         if !step.has_capacity() || step.admission.is_stalled || !self.cx.is_namespace_active(namespace) {
             return;
         }
@@ -249,12 +249,12 @@ impl<'a> Reconciler<'a> {
             .required_during_scheduling_ignored_during_execution()
             .set_json(selector);
 
-        let prefix = format!("{}-", self.daemon_set.object.name());
+        let prefix = format!("{}-", self.daemon_set.name());
         let new = template::generated_pod(self.cx, self.daemon_set, edit.view(), &prefix);
         let Some(new) = crate::admission::admit(self.cx, self.daemon_set, new, step) else { return };
 
         step.record_pod_event(
-            (self.daemon_set.kind, &self.daemon_set.object),
+            (self.daemon_set.kind, self.daemon_set.object()),
             "SuccessfulCreate",
             "Created",
             &new.object,
@@ -265,7 +265,7 @@ impl<'a> Reconciler<'a> {
 
     /// Replaces pods of older revisions. Nodes that currently accept no new pod are skipped.
     fn roll_out(&self, step: &mut Step) {
-        let strategy = DaemonSet::of(&self.daemon_set.object).spec().update_strategy();
+        let strategy = DaemonSet::of(self.daemon_set.object()).spec().update_strategy();
         if strategy.type_() == StrategyType::OnDelete {
             return;
         }
@@ -312,7 +312,7 @@ impl<'a> Reconciler<'a> {
         let is_updating =
             self.has_current_revision(pod) && self.pods().any(|pod| !self.has_current_revision(pod));
         let floor = if is_updating { MIN_READY_SECONDS } else { 0 };
-        DaemonSet::of(&self.daemon_set.object).spec().min_ready_seconds().max(floor)
+        DaemonSet::of(self.daemon_set.object()).spec().min_ready_seconds().max(floor)
     }
 
     fn available_from(&self, pod: &PodRef<'_>) -> Option<Timestamp> {
@@ -351,6 +351,6 @@ impl<'a> Reconciler<'a> {
             .set_or_omit(count(&eligible, &|pod| pod.2.is_active() && self.has_current_revision(pod)));
         status.number_available().set_or_omit(available);
         status.number_unavailable().set_or_omit(eligible.len() as i64 - available);
-        status.observed_generation().set(self.daemon_set.object.generation());
+        status.observed_generation().set(self.daemon_set.object().generation());
     }
 }

@@ -38,8 +38,8 @@ pub fn create_in_namespace(cx: &Context<'_>, namespace: &str) -> Step {
                 create(cx, kind, namespace, json!({"metadata": {"name": name}, "data": data}), &mut step)
             }
             None => create(cx, kind, namespace, json!({"metadata": {"name": name}}), &mut step),
-            Some(cached) if is_ca_config_map && *ConfigMap::of(&cached.object).data().json() != data => {
-                let mut object = cached.object.clone();
+            Some(cached) if is_ca_config_map && *ConfigMap::of(cached.object()).data().json() != data => {
+                let mut object = cached.object().clone();
                 ConfigMap::edit(&mut object).data().set_json(data.clone());
                 step.put(key, cached.kind, object);
             }

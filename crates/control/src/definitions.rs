@@ -91,18 +91,18 @@ fn definitions_in_group<'a>(
     let group = |object| CustomResourceDefinition::of(object).spec().group();
     cache
         .of_kind(CustomResourceDefinition::KIND)
-        .filter(move |(_, other)| group(&other.object) == group(definition))
+        .filter(move |(_, other)| group(other.object()) == group(definition))
 }
 
 /// Queues the definitions that a change of this object affects.
 pub fn on_change(cache: &Cache, changed: &Cached, queue: &mut Queue) {
     if changed.kind == CustomResourceDefinition::KIND {
         queue.extend(
-            definitions_in_group(cache, &changed.object).map(|(key, _)| Work::Definition(key.clone())),
+            definitions_in_group(cache, changed.object()).map(|(key, _)| Work::Definition(key.clone())),
         );
     } else if changed.kind.is_custom() || changed.kind.group == definitions::CERT_MANAGER {
         let key = ObjectKey::from_store_key(&definitions::key(changed.kind.group, changed.kind.plural));
-        if cache.get(&key).is_some_and(|definition| definition.object.is_deleting()) {
+        if cache.get(&key).is_some_and(|definition| definition.is_deleting()) {
             queue.extend([Work::Definition(key)]);
         }
     }
@@ -111,27 +111,27 @@ pub fn on_change(cache: &Cache, changed: &Cached, queue: &mut Queue) {
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
     let Some(cached) = cx.cached(key) else { return Vec::new() };
     let mut step = Step::default();
-    if !cached.object.is_deleting() {
+    if !cached.is_deleting() {
         let group: Vec<&Object> =
-            definitions_in_group(cx.cache, &cached.object).map(|(_, other)| &other.object).collect();
-        let mut object = cached.object.clone();
+            definitions_in_group(cx.cache, cached.object()).map(|(_, other)| other.object()).collect();
+        let mut object = cached.object().clone();
         status::accept_names(&mut object, &group, &cx.time());
         step.put_changed(key, cached, object);
         return vec![step];
     }
 
     // A definition that was never established has not taken over the built-in kind's objects.
-    let is_established = status::is_condition_true(&cached.object, status::ESTABLISHED);
+    let is_established = status::is_condition_true(cached.object(), status::ESTABLISHED);
     let kind = cx
         .cache
         .custom_kind(key.as_str())
         .filter(|kind| is_established || kind.group != definitions::CERT_MANAGER);
 
-    let waits_for_finalizers = cached.object.finalizers().contains(&CLEANUP_FINALIZER);
+    let waits_for_finalizers = cached.finalizers().contains(&CLEANUP_FINALIZER);
     let mut objects = kind.into_iter().flat_map(|kind| cx.cache.of_kind(kind)).peekable();
     if objects.peek().is_some() {
         let objects_to_delete =
-            objects.filter(|(_, instance)| !waits_for_finalizers || !instance.object.is_deleting());
+            objects.filter(|(_, instance)| !waits_for_finalizers || !instance.is_deleting());
         let delete = |(key, instance): (&ObjectKey, &Cached)| {
             let mut step = Step::default();
             if waits_for_finalizers {
@@ -148,10 +148,10 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
 
     if kind.is_some_and(|kind| has_garbage(cx, kind)) {
         step.wake = cx.now.wall.checked_add(SignedDuration::from_secs(1)).ok();
-    } else if cached.object.finalizers().iter().all(|name| *name == CLEANUP_FINALIZER) {
+    } else if cached.finalizers().iter().all(|name| *name == CLEANUP_FINALIZER) {
         step.delete(key.clone());
     } else {
-        step.put_changed(key, cached, garbage::without_finalizer(&cached.object, CLEANUP_FINALIZER));
+        step.put_changed(key, cached, garbage::without_finalizer(cached.object(), CLEANUP_FINALIZER));
     }
 
     vec![step]
@@ -160,8 +160,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
 /// Whether dependents of this kind are still to be collected. Without the definition, their owners would not count as gone.
 fn has_garbage(cx: &Context<'_>, kind: &Kind) -> bool {
     let names_kind =
-        |object: &Object| object.meta().owner_references().any(|owner| garbage::refers_to_kind(owner, kind));
-    let mut dependents =
-        cx.cache.all_objects().map(|(_, cached)| &cached.object).filter(|object| names_kind(object));
-    dependents.any(|object| !object.is_deleting() && garbage::is_collectable(cx, object))
+        |cached: &Cached| cached.owner_references().any(|owner| garbage::refers_to_kind(owner, kind));
+    let mut dependents = cx.cache.all_objects().map(|(_, cached)| cached).filter(|cached| names_kind(cached));
+    dependents.any(|cached| !cached.is_deleting() && garbage::is_collectable(cx, cached.owner_references()))
 }

@@ -74,7 +74,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let Some(cached) = cx.cached(key) else { return Step::default() };
     let mut rollout = Rollout::read(cx, cached);
     let mut step = Step::default();
-    if !cached.object.is_deleting() {
+    if !cached.is_deleting() {
         rollout.choose_current(&mut step);
         rollback::mark_target(&mut rollout);
         rolling::scale(&mut rollout);
@@ -91,24 +91,24 @@ impl<'a> Rollout<'a> {
         let mut rollout = Rollout {
             cx,
             cached,
-            object: cached.object.clone(),
+            object: cached.object().clone(),
             sets: Vec::new(),
             current: None,
             has_created_set: false,
             min_ready_floor: 0,
         };
 
-        let sets = || cx.cache.controlled(cached.object.uid(), ReplicaSet::KIND);
+        let sets = || cx.cache.controlled(cached.uid(), ReplicaSet::KIND);
         // Two or more sets with replicas mean that an update is in progress.
-        if sets().filter(|(_, set)| Workload::of(&set.object).spec().replicas() > 0).nth(1).is_some() {
+        if sets().filter(|(_, set)| Workload::of(set.object()).spec().replicas() > 0).nth(1).is_some() {
             rollout.min_ready_floor = MIN_READY_SECONDS;
         }
 
         for (key, set) in sets() {
-            rollout.sets.push(rollout.read_set(key, set, set.object.clone()));
+            rollout.sets.push(rollout.read_set(key, set, set.object().clone()));
         }
 
-        if !cached.object.is_deleting() {
+        if !cached.is_deleting() {
             rollout.adopt();
         }
 
@@ -129,10 +129,10 @@ impl<'a> Rollout<'a> {
             ReplicaSet::of(&object).spec().min_ready_seconds()
         };
 
-        let pod_counts = count_pods(self.cx, set.object.uid(), seconds);
+        let pod_counts = count_pods(self.cx, set.uid(), seconds);
         Set {
             key: key.clone(),
-            stored_object: Some(set.object.clone()),
+            stored_object: Some(set.object().clone()),
             object,
             pod_counts,
             is_pruned: false,
@@ -142,15 +142,15 @@ impl<'a> Rollout<'a> {
     /// Adopts matching ReplicaSets that have no controller.
     fn adopt(&mut self) {
         for (key, set) in self.cx.cache.in_namespace(ReplicaSet::KIND, self.object.namespace()) {
-            let is_orphan = set.object.controller_uid().is_none() && !set.object.is_deleting();
-            if is_orphan && queue::selects(self.cached, &set.object) {
-                self.sets.push(self.read_set(key, set, template::adopted(&set.object, self.cached)));
+            let is_orphan = set.controller_uid().is_none() && !set.is_deleting();
+            if is_orphan && queue::selects(self.cached, set.labels()) {
+                self.sets.push(self.read_set(key, set, template::adopted(set.object(), self.cached)));
             }
         }
     }
 
     fn spec(&self) -> DeploymentSpec<'a> {
-        Deployment::of(&self.cached.object).spec()
+        Deployment::of(self.cached.object()).spec()
     }
 
     fn replicas(&self) -> i64 {
@@ -283,13 +283,7 @@ impl<'a> Rollout<'a> {
                 Some(_) if !step.has_capacity() => step.read(set.key),
                 Some(before) if set.is_pruned => {
                     let revision = self.cx.cached(&set.key).map(|cached| cached.revision).unwrap_or_default();
-                    let cached = Cached {
-                        kind: ReplicaSet::KIND,
-                        object: before.clone(),
-                        revision,
-                        pod: None,
-                        node: None,
-                    };
+                    let cached = Cached::new(ReplicaSet::KIND, before.clone(), revision);
 
                     removal::remove(self.cx, &set.key, &cached, &mut step);
                 }
@@ -303,9 +297,9 @@ impl<'a> Rollout<'a> {
         }
 
         if self.has_created_set {
-            step.read_namespace(self.cached.object.namespace());
+            step.read_namespace(self.cached.namespace());
         }
-        if self.object == self.cached.object && !step.writes.is_empty() {
+        if self.object == *self.cached.object() && !step.writes.is_empty() {
             step.read(key.clone());
         }
 
@@ -322,7 +316,7 @@ fn record_scaling(cached: &Cached, set: &Set, old_replicas: i64, step: &mut Step
             "Scaled {direction} replica set {} from {old_replicas} to {new_replicas}",
             set.object.name()
         );
-        step.record_event((cached.kind, &cached.object), "ScalingReplicaSet", text);
+        step.record_event((cached.kind, cached.object()), "ScalingReplicaSet", text);
     }
 }
 

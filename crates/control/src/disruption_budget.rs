@@ -9,7 +9,7 @@ use api::validate::workload::share;
 
 use super::cache::Cached;
 use super::conditions::{self, Condition};
-use super::key::{ObjectKey, Uid};
+use super::key::ObjectKey;
 use super::nodes::is_serving;
 use super::step::{Context, Step};
 
@@ -29,14 +29,14 @@ struct Counts {
 /// Reconciles a budget's status with its pods.
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
-    let Some(budget) = cx.cached(key).filter(|budget| !budget.object.is_deleting()) else { return step };
+    let Some(budget) = cx.cached(key).filter(|budget| !budget.is_deleting()) else { return step };
 
     let pods = pods(cx, budget);
     let Counts { healthy, expected, allowed_disruptions: allowed } = count(cx, budget, &pods);
 
-    let mut object = budget.object.clone();
+    let mut object = budget.object().clone();
     let mut edit = PodDisruptionBudget::edit(&mut object);
-    edit.status().observed_generation().set(budget.object.generation());
+    edit.status().observed_generation().set(budget.object().generation());
     edit.status().disruptions_allowed().set(allowed);
 
     if let Ok(expected) = &expected {
@@ -56,7 +56,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     conditions::set(&mut object, &condition, &cx.time());
 
     if pods.is_empty() {
-        step.record_event((budget.kind, &budget.object), "NoPods", "No matching pods found".into());
+        step.record_event((budget.kind, budget.object()), "NoPods", "No matching pods found".into());
     }
 
     step.put_changed(key, budget, object);
@@ -71,7 +71,7 @@ pub fn allowed_disruptions(cx: &Context<'_>, budget: &Cached) -> i64 {
 fn count(cx: &Context<'_>, budget: &Cached, pods: &[&Cached]) -> Counts {
     let info = pods.iter().filter_map(|pod| pod.pod.as_ref());
     let healthy = info.filter(|pod| is_serving(cx, pod)).count() as i64;
-    let expected = expected(cx, PodDisruptionBudget::of(&budget.object).spec(), pods);
+    let expected = expected(cx, PodDisruptionBudget::of(budget.object()).spec(), pods);
     let allowed = match &expected {
         Ok(expected) if expected.pods > 0 => (healthy - expected.healthy).max(0),
         _ => 0,
@@ -81,9 +81,9 @@ fn count(cx: &Context<'_>, budget: &Cached, pods: &[&Cached]) -> Counts {
 }
 
 fn pods<'a>(cx: &Context<'a>, budget: &Cached) -> Vec<&'a Cached> {
-    let Some(selector) = LabelSelector::of_budget(&budget.object) else { return Vec::new() };
-    let pods = cx.cache.in_namespace(Pod::KIND, budget.object.namespace());
-    pods.map(|(_, pod)| pod).filter(|pod| selector.matches(pod.object.labels())).collect()
+    let Some(selector) = LabelSelector::of_budget(budget.object()) else { return Vec::new() };
+    let pods = cx.cache.in_namespace(Pod::KIND, budget.namespace());
+    pods.map(|(_, pod)| pod).filter(|pod| selector.matches(pod.labels())).collect()
 }
 
 /// With an integer `minAvailable`, the expected count is that of the existing pods. Otherwise it is their controllers' replicas.
@@ -110,21 +110,20 @@ fn expected(
 fn expected_scale(cx: &Context<'_>, pods: &[&Cached]) -> Result<i64, String> {
     let mut owners = std::collections::BTreeMap::new();
     for pod in pods {
-        let controller = |object: &api::Object| {
-            let (_, owner) = cx.cache.by_uid(&Uid::new(object.controller_uid()?))?;
+        let controller = |dependent: &Cached| {
+            let (_, owner) = cx.cache.by_uid(dependent.controller_uid()?)?;
             Some(owner)
         };
-        let Some(owner) = controller(&pod.object) else { continue };
+        let Some(owner) = controller(pod) else { continue };
 
         // A ReplicaSet's pods count towards its Deployment.
-        let workload =
-            controller(&owner.object).filter(|workload| workload.kind.subresources.contains(&"scale"));
+        let workload = controller(owner).filter(|workload| workload.kind.subresources.contains(&"scale"));
         let workload = workload.unwrap_or(owner);
         if !workload.kind.subresources.contains(&"scale") {
             return Err(format!("{} does not implement the scale subresource", workload.kind.resource()));
         }
 
-        owners.insert(workload.object.uid(), Workload::of(&workload.object).spec().replicas());
+        owners.insert(workload.uid(), Workload::of(workload.object()).spec().replicas());
     }
 
     Ok(owners.values().sum())

@@ -223,6 +223,9 @@ pub enum BatchResult {
     Applied(Revision),
     /// Nothing was written.
     Rejected,
+    /// The store did not tell. If the writes were applied by the time of a later read, they are visible at this revision.
+    /// They may also be applied afterwards, but not together with a plan that replaces them, which compares the same revisions.
+    Unknown(Revision),
 }
 
 #[derive(Debug)]
@@ -290,7 +293,9 @@ impl InFlight {
     /// Removes the batches whose result is visible at this revision, and returns their keys and planned values.
     pub fn take_completed(&mut self, visible_revision: Revision) -> Vec<(ObjectKey, Option<Value>)> {
         let is_complete = |batch: &PendingBatch| match batch.result {
-            Some(BatchResult::Applied(revision)) => revision <= visible_revision,
+            Some(BatchResult::Applied(revision) | BatchResult::Unknown(revision)) => {
+                revision <= visible_revision
+            }
             Some(BatchResult::Rejected) => true,
             None => false,
         };

@@ -3,26 +3,28 @@
 //! Every pod that has an address and has not terminated is an endpoint. Slices managed by others are left
 //! alone, and unchanged slices are not rewritten.
 
+mod endpoint;
 pub mod legacy;
 pub mod network;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use api::Object;
 use api::fitness::Cause;
 use api::typed::{
-    DiscoveryEndpointPort, Endpoint, EndpointSlice, Pod, Protocol, Service, ServicePort, ServiceType,
-    TrafficPolicy,
+    DiscoveryEndpointPort, EndpointSlice, Protocol, Service, ServicePort, ServiceType, TrafficPolicy,
 };
 use serde_json::{Value, json};
 
 use super::cache::Cached;
 use super::key::ObjectKey;
 use super::nodes;
-use super::pod::PodInfo;
+use super::pod::{PodInfo, SharedFields};
 pub use super::service::NAME_LABEL as SERVICE;
 use super::step::{Context, Step};
 use super::{removal, template};
+use endpoint::{Conditions, PodEndpoint};
 
 const MANAGER: &str = "endpointslice-controller.k8s.io";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
@@ -32,51 +34,68 @@ const MAX_ENDPOINTS: usize = 100;
 type Slice<'a> = (&'a ObjectKey, &'a Cached);
 
 /// Endpoints with the same resolved ports, by pod UID. They share slices.
-struct EndpointGroup {
+struct EndpointGroup<'a> {
     ports: Vec<Value>,
-    endpoints: BTreeMap<String, Value>,
+    endpoints: BTreeMap<&'a str, PodEndpoint<'a>>,
 }
 
 /// The desired content of one slice. `slice` is `None` for a new one.
 struct DesiredSlice<'a> {
     slice: Option<Slice<'a>>,
     ports: Vec<Value>,
-    endpoints: Vec<Value>,
+    endpoints: Vec<PodEndpoint<'a>>,
+}
+
+impl DesiredSlice<'_> {
+    fn is_stored(&self, service: &Cached) -> bool {
+        let Some((_, cached)) = self.slice else { return false };
+        let stored = EndpointSlice::of(cached.object());
+
+        cached.object().label(SERVICE) == Some(service.name())
+            && stored.ports().json().as_array() == Some(&self.ports)
+            && stored.endpoints().json().as_array().map(Vec::len) == Some(self.endpoints.len())
+            && stored.endpoints().zip(&self.endpoints).all(|(stored, desired)| desired.is_stored_as(stored))
+    }
 }
 
 /// Reconciles a Service's EndpointSlices with its pods.
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
-    let Some(service) = cx.cached(key).filter(|service| !service.object.is_deleting()) else { return step };
+    let Some(service) = cx.cached(key).filter(|service| !service.is_deleting()) else { return step };
 
-    let spec = Service::of(&service.object).spec();
+    let spec = Service::of(service.object()).spec();
     let selector = spec.selector().as_object().filter(|labels| !labels.is_empty());
     let Some(selector) = selector else { return step };
     if spec.type_() == ServiceType::ExternalName {
         return step;
     }
 
-    let pods = cx.cache.pods_with_labels(service.object.namespace(), selector);
+    let pods = cx.cache.pods_with_labels(service.namespace(), selector);
     let mut desired_slices =
-        assign_slices(group_by_ports(cx, &service.object, pods), managed_slices(cx, service));
+        assign_slices(group_by_ports(cx, service.object(), pods), managed_slices(cx, service));
 
     // Empty slices come last, so an endpoint that moves is briefly in both slices rather than in neither.
     desired_slices.sort_by_key(|desired| desired.endpoints.is_empty());
 
-    for (position, DesiredSlice { slice, ports, endpoints }) in desired_slices.into_iter().enumerate() {
+    for (position, desired) in desired_slices.into_iter().enumerate() {
         if !step.has_capacity() {
             step.requeue = true;
             break;
         }
 
+        // A Service without endpoints has one empty slice.
+        let is_surplus = desired.endpoints.is_empty() && position > 0;
+        if !is_surplus && desired.is_stored(service) {
+            continue;
+        }
+
+        let DesiredSlice { slice, ports, endpoints } = desired;
+        let endpoints = endpoints.into_iter().map(PodEndpoint::to_json).collect();
         match slice {
-            // A Service without endpoints has one empty slice.
-            Some((key, slice)) if endpoints.is_empty() && position > 0 => {
-                removal::remove(cx, key, slice, &mut step)
-            }
+            Some((key, slice)) if is_surplus => removal::remove(cx, key, slice, &mut step),
             Some((key, slice)) => {
                 let mut object = with_endpoints(slice, ports, endpoints);
-                object.set_label(SERVICE, service.object.name());
+                object.set_label(SERVICE, service.name());
                 step.put_changed(key, slice, object)
             }
             None => create_slice(cx, service, ports, endpoints, &mut step),
@@ -87,14 +106,14 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 }
 
 /// An endpoint's conditions. A terminating pod is ready only if the Service publishes unready addresses.
-fn conditions(cx: &Context<'_>, service: &Object, pod: &PodInfo, avoids_unfit_nodes: bool) -> Value {
+fn conditions(cx: &Context<'_>, service: &Object, pod: &PodInfo, avoids_unfit_nodes: bool) -> Conditions {
     let publishes_unready = Service::of(service).spec().publish_not_ready_addresses();
     let is_avoided = avoids_unfit_nodes && is_on_unfit_node(cx, pod);
     let is_node_usable = !nodes::is_lost(cx.cache, &pod.node) && !is_avoided;
 
     let serving = pod.is_ready() && is_node_usable;
     let ready = if publishes_unready { is_node_usable } else { serving && !pod.deleting };
-    json!({"ready": ready, "serving": serving, "terminating": pod.deleting})
+    Conditions { ready, serving, terminating: pod.deleting }
 }
 
 /// A node that its peers cannot reach keeps its endpoints: they avoid it by themselves, and its own clients have no others.
@@ -103,35 +122,35 @@ fn is_on_unfit_node(cx: &Context<'_>, pod: &PodInfo) -> bool {
 }
 
 /// Whether pods on fit nodes can take over the traffic of those on unfit nodes.
-fn can_avoid_unfit_nodes(cx: &Context<'_>, service: &Object, pods: &[(&Object, &PodInfo)]) -> bool {
+fn can_avoid_unfit_nodes(cx: &Context<'_>, service: &Object, pods: &[&PodInfo]) -> bool {
     let spec = Service::of(service).spec();
     // Clients of these Services need one particular pod.
     if spec.cluster_ip() == "None" || spec.internal_traffic_policy() == TrafficPolicy::Local {
         return false;
     }
 
-    pods.iter()
-        .any(|(_, pod)| nodes::is_serving(cx, pod) && nodes::unfit_cause(cx.cache, &pod.node).is_none())
+    pods.iter().any(|pod| nodes::is_serving(cx, pod) && nodes::unfit_cause(cx.cache, &pod.node).is_none())
 }
 
 fn group_by_ports<'a>(
-    cx: &Context<'_>,
-    service: &Object,
+    cx: &Context<'a>,
+    service: &'a Object,
     pods: impl Iterator<Item = (&'a ObjectKey, &'a Cached)>,
-) -> BTreeMap<String, EndpointGroup> {
-    let mut by_ports: BTreeMap<String, EndpointGroup> = BTreeMap::new();
-    let pods = pods.filter_map(|(_, cached)| Some((&cached.object, cached.pod.as_ref()?)));
-    let pods: Vec<(&Object, &PodInfo)> = pods
-        .filter(|(pod, info)| !info.is_terminated() && !Pod::of(pod).status().pod_ip().is_empty())
-        .collect();
+) -> BTreeMap<String, EndpointGroup<'a>> {
+    let pods = pods.filter_map(|(_, cached)| cached.pod.as_ref());
+    let pods: Vec<&PodInfo> = pods.filter(|pod| !pod.is_terminated() && !pod.address.is_empty()).collect();
     let avoids_unfit_nodes = can_avoid_unfit_nodes(cx, service, &pods);
 
-    for (pod, info) in pods {
-        let ports = ports(service, Some(pod));
+    let mut by_ports: BTreeMap<String, EndpointGroup<'a>> = BTreeMap::new();
+    for replicas in pods.chunk_by(|a, b| Arc::ptr_eq(&a.shared, &b.shared)) {
+        let ports = ports(service, Some(&replicas[0].shared));
         let group = by_ports.entry(json!(ports).to_string());
         let group = group.or_insert(EndpointGroup { ports, endpoints: BTreeMap::new() });
-        let endpoint = endpoint(cx, service, pod, conditions(cx, service, info, avoids_unfit_nodes));
-        group.endpoints.insert(pod.uid().to_string(), endpoint);
+
+        for pod in replicas {
+            let conditions = conditions(cx, service, pod, avoids_unfit_nodes);
+            group.endpoints.insert(pod.uid.as_str(), endpoint(cx, service, pod, conditions));
+        }
     }
 
     if by_ports.is_empty() {
@@ -143,15 +162,15 @@ fn group_by_ports<'a>(
 }
 
 /// Assigns each endpoint to a slice. Endpoints stay in their current slice, so adding or removing a pod changes only one.
-fn assign_slices(
-    mut by_ports: BTreeMap<String, EndpointGroup>,
-    slices: Vec<Slice<'_>>,
-) -> Vec<DesiredSlice<'_>> {
+fn assign_slices<'a>(
+    mut by_ports: BTreeMap<String, EndpointGroup<'a>>,
+    slices: Vec<Slice<'a>>,
+) -> Vec<DesiredSlice<'a>> {
     let mut desired_slices = Vec::new();
     let mut spare_slices = Vec::new();
     // Keep the endpoints that are already in a slice with the right ports.
     for slice in slices {
-        let stored_slice = EndpointSlice::of(&slice.1.object);
+        let stored_slice = EndpointSlice::of(slice.1.object());
         let Some(group) = by_ports.get_mut(&stored_slice.ports().json().to_string()) else {
             spare_slices.push(slice);
             continue;
@@ -178,7 +197,7 @@ fn assign_slices(
 
     // The remaining endpoints take spare slices, or new ones.
     for EndpointGroup { ports, endpoints } in by_ports.into_values() {
-        let new_endpoints: Vec<Value> = endpoints.into_values().collect();
+        let new_endpoints: Vec<PodEndpoint<'a>> = endpoints.into_values().collect();
         desired_slices.extend(new_endpoints.chunks(MAX_ENDPOINTS).map(|chunk| DesiredSlice {
             slice: spare_slices.pop(),
             ports: ports.clone(),
@@ -216,7 +235,7 @@ fn merge_small_slices(desired_slices: &mut [DesiredSlice<'_>]) {
     }
 }
 
-fn ports(service: &Object, pod: Option<&Object>) -> Vec<Value> {
+fn ports(service: &Object, pod: Option<&SharedFields>) -> Vec<Value> {
     let resolved = Service::of(service).spec().ports().filter_map(|port| {
         let protocol = port.protocol().or(Protocol::TCP);
         let mut resolved =
@@ -229,50 +248,52 @@ fn ports(service: &Object, pod: Option<&Object>) -> Vec<Value> {
 }
 
 /// The port number on the pod. A named port is looked up in its containers and sidecars.
-fn target_port(port: ServicePort<'_>, protocol: Protocol<'_>, pod: Option<&Object>) -> Option<i64> {
+fn target_port(port: ServicePort<'_>, protocol: Protocol<'_>, pod: Option<&SharedFields>) -> Option<i64> {
     let Some(name) = port.target_port().as_str() else {
         return port.target_port().as_int().or(Some(port.port()));
     };
 
-    let mut ports = Pod::of(pod?).spec().ports();
-    let port = ports.find(|port| port.name() == name && port.protocol().or(Protocol::TCP) == protocol)?;
-    Some(port.container_port())
+    pod?.port_named(name, protocol)
 }
 
-fn endpoint(cx: &Context<'_>, service: &Object, pod: &Object, conditions: Value) -> Value {
-    let spec = Pod::of(pod).spec();
-    let external_address = spec.host_network().then(|| nodes::external_address(cx.cache, spec.node_name()));
-    let address = external_address.flatten().unwrap_or(Pod::of(pod).status().pod_ip());
-    let mut endpoint = json!({
-        "addresses": [address], "conditions": conditions, "nodeName": spec.node_name(),
-        "targetRef": {"kind": "Pod", "namespace": pod.namespace(), "name": pod.name(), "uid": pod.uid()},
-    });
+fn endpoint<'a>(
+    cx: &Context<'a>,
+    service: &'a Object,
+    pod: &'a PodInfo,
+    conditions: Conditions,
+) -> PodEndpoint<'a> {
+    let shared = &pod.shared;
+    let external_address = shared.uses_host_network.then(|| nodes::external_address(cx.cache, &pod.node));
 
-    if spec.subdomain() == service.name() {
-        Endpoint::edit_json(&mut endpoint).hostname().set_or_omit(spec.hostname());
+    PodEndpoint {
+        namespace: service.namespace(),
+        name: &pod.name,
+        uid: &pod.uid,
+        node: &pod.node,
+        address: external_address.flatten().unwrap_or(&pod.address),
+        hostname: if shared.subdomain == service.name() { &shared.hostname } else { "" },
+        conditions,
     }
-
-    endpoint
 }
 
 fn managed_slices<'a>(cx: &Context<'a>, service: &Cached) -> Vec<Slice<'a>> {
-    let dependents = cx.cache.dependents(service.object.uid());
+    let dependents = cx.cache.dependents(service.uid());
     let is_managed = |cached: &Cached| {
         cached.kind == EndpointSlice::KIND
-            && cached.object.label(MANAGED_BY) == Some(MANAGER)
-            && !cached.object.is_deleting()
+            && cached.object().label(MANAGED_BY) == Some(MANAGER)
+            && !cached.is_deleting()
     };
 
     dependents.filter(|(_, cached)| is_managed(cached)).collect()
 }
 
 pub fn with_endpoints(slice: &Cached, ports: Vec<Value>, endpoints: Vec<Value>) -> Object {
-    let mut object = slice.object.clone();
+    let mut object = slice.object().clone();
     EndpointSlice::edit(&mut object).ports().set_json(ports);
     EndpointSlice::edit(&mut object).endpoints().set_json(endpoints);
 
-    if object != slice.object {
-        object.edit_meta().generation().set(slice.object.generation() + 1);
+    if object != *slice.object() {
+        object.edit_meta().generation().set(slice.object().generation() + 1);
     }
 
     object
@@ -286,8 +307,8 @@ fn create_slice(
     step: &mut Step,
 ) {
     let kind = EndpointSlice::KIND;
-    let name = service.object.name();
-    let namespace = service.object.namespace();
+    let name = service.name();
+    let namespace = service.namespace();
     if !cx.is_namespace_active(namespace) {
         return;
     }

@@ -101,3 +101,7 @@ pub const KEY_ROTATION: Version = Version(6);
 pub const EXPORTED_PACKET_KEYS: Version = Version(6);
 /// Signing in with an OpenID Connect provider.
 pub const OIDC: Version = Version(6);
+/// Nodes report the addresses on which their pods listen.
+pub const POD_LISTENERS: Version = Version(6);
+/// Notifications to webhooks, and the heartbeat.
+pub const NOTIFICATIONS: Version = Version(6);

@@ -15,7 +15,7 @@ use raft_store::View;
 
 use crate::cache::{Cache, Cached};
 use crate::fencing::Record;
-use crate::key::{ObjectKey, Uid};
+use crate::key::ObjectKey;
 use crate::{Control, Now, conditions, nodes};
 use simulation::Outcome;
 
@@ -67,9 +67,9 @@ impl Forecaster {
         let mut terminating = Vec::new();
         for (key, pod) in cache.of_kind(Pod::KIND) {
             if is_serving(cache, pod) {
-                *ready.entry(workload(cache, &pod.object)).or_default() += 1;
+                *ready.entry(workload(cache, pod.object())).or_default() += 1;
             }
-            if pod.object.is_deleting() {
+            if pod.is_deleting() {
                 terminating.push(key.clone());
             }
         }
@@ -120,11 +120,11 @@ impl Forecaster {
         let cache = &self.control.cache;
         let mut outcome = Outcome::default();
         for (_, node) in cache.of_kind(Node::KIND) {
-            let name = node.object.name();
-            let record = Record::of(&node.object);
+            let name = node.name();
+            let record = Record::of(node.object());
             let pods = cache.pods_on(name).filter(|(_, pod, _)| name != dead_node && is_serving(cache, pod));
-            let fenced_pods = pods.filter(|(_, pod, _)| record.lease(&pod.object).is_some());
-            outcome.displaced.extend(fenced_pods.map(|(_, pod, _)| (pod.object.clone(), FROZEN.into())));
+            let fenced_pods = pods.filter(|(_, pod, _)| record.lease(pod.object()).is_some());
+            outcome.displaced.extend(fenced_pods.map(|(_, pod, _)| (pod.object().clone(), FROZEN.into())));
         }
 
         outcome
@@ -135,7 +135,7 @@ impl Forecaster {
         let displaced = outcome.displaced.iter().filter(|(pod, _)| conditions::is_true(pod, "Ready"));
         let on_node = cache.pods_on(&partial.node).filter(|(_, pod, _)| is_serving(cache, pod));
         let mut affected_workloads: BTreeMap<Workload, WorkloadForecast> = BTreeMap::new();
-        for pod in on_node.map(|(_, pod, _)| &pod.object).chain(displaced.map(|(pod, _)| pod)) {
+        for pod in on_node.map(|(_, pod, _)| pod.object()).chain(displaced.map(|(pod, _)| pod)) {
             let forecast = affected_workloads.entry(workload(cache, pod)).or_insert_with_key(|workload| {
                 let ready = self.ready_replicas.get(workload).copied().unwrap_or(0);
                 let Workload { namespace, kind, name } = workload.clone();
@@ -201,9 +201,9 @@ fn is_serving(cache: &Cache, pod: &Cached) -> bool {
 }
 
 fn workload(cache: &Cache, pod: &Object) -> Workload {
-    let owner = pod.controller_uid().and_then(|uid| cache.by_uid(&Uid::new(uid)));
+    let owner = pod.controller_uid().and_then(|uid| cache.by_uid(uid));
     let set = owner.map(|(_, owner)| owner).filter(|owner| owner.kind == ReplicaSet::KIND);
-    let mut objects = set.map(|set| &set.object).into_iter().chain([pod]);
+    let mut objects = set.map(|set| set.object()).into_iter().chain([pod]);
     let top_owner =
         objects.find_map(|object| object.meta().owner_references().find(|owner| owner.is_controller()));
     let (kind, name) = match top_owner {

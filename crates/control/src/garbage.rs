@@ -11,15 +11,15 @@ use std::collections::BTreeSet;
 use api::Object;
 use api::kinds::Kind;
 use api::typed::{
-    DaemonSet, Deployment, Job, OwnerReference, PersistentVolumeClaim, ReplicaSet, ReplicationController,
-    StatefulSet,
+    DaemonSet, Deployment, Job, List, OwnerReference, PersistentVolumeClaim, ReplicaSet,
+    ReplicationController, StatefulSet,
 };
 
-use super::cache::{Cached, owner_uids};
+use super::cache::Cached;
 use super::explanation::DeletionCause;
 use super::fencing::policy;
 use super::job::tracking;
-use super::key::{ObjectKey, Uid};
+use super::key::ObjectKey;
 use super::step::{Context, Step};
 use super::{queue, removal};
 
@@ -34,15 +34,15 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(cached) = cx.cached(key) else { return step };
 
-    if cached.pod.is_some() && tracking::has_stale_finalizer(cx, &cached.object) {
+    if cached.pod.is_some() && tracking::has_stale_finalizer(cx, cached) {
         tracking::release(cx, key, cached, &mut step);
-    } else if cached.object.is_deleting() {
+    } else if cached.is_deleting() {
         release_dependents(cx, key, cached, &mut step);
-    } else if is_collectable(cx, &cached.object) {
+    } else if is_collectable(cx, cached.owner_references()) {
         let cached = with_foreground_finalizer(cx, cached);
         removal::remove_because(cx, key, &cached, DeletionCause::OwnerDeleted, &mut step);
     } else if let Some((owner_key, owner)) =
-        non_matching_controller(cx, cached).or_else(|| foreground_owner(cx, &cached.object))
+        non_matching_controller(cx, cached).or_else(|| foreground_owner(cx, cached))
     {
         // An object with another live owner is not deleted. It only loses its reference to this one.
         step.read(owner_key.clone());
@@ -56,14 +56,13 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 
 /// Removes the references to owners that are gone from an object that has another owner.
 fn forget_absent_owners(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Step) {
-    let object = &cached.object;
     let absent_owners: Vec<_> =
-        object.meta().owner_references().filter(|owner| !is_live_owner(cx, *owner)).collect();
+        cached.owner_references().filter(|owner| !is_live_owner(cx, *owner)).collect();
     if absent_owners.is_empty() {
         return;
     }
 
-    let mut released_object = object.clone();
+    let mut released_object = cached.object().clone();
     for owner in absent_owners.into_iter().take(MAX_ABSENT_OWNERS) {
         released_object.edit_meta().owner_references().retain(|reference| reference.uid() != owner.uid());
 
@@ -71,7 +70,7 @@ fn forget_absent_owners(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step
         if let Some(kind) = cx.cache.kinds().find(|kind| refers_to_kind(owner, kind))
             && owner.name().len() <= MAX_NAME_BYTES
         {
-            step.read(ObjectKey::new(kind, object.namespace(), owner.name()));
+            step.read(ObjectKey::new(kind, cached.namespace(), owner.name()));
         }
         if owner.is_controller() && policy::stays_fenced(cx, cached) {
             released_object.set_annotation(api::FENCING, "true");
@@ -82,29 +81,26 @@ fn forget_absent_owners(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step
 }
 
 /// An object's controller, if its selector no longer matches the object. The controller releases it and creates a replacement.
-fn non_matching_controller<'a>(
-    cx: &Context<'a>,
-    Cached { kind, object, .. }: &Cached,
-) -> Option<(&'a ObjectKey, &'a Cached)> {
-    let (key, owner) = cx.cache.by_uid(&Uid::new(object.controller_uid()?))?;
+fn non_matching_controller<'a>(cx: &Context<'a>, dependent: &Cached) -> Option<(&'a ObjectKey, &'a Cached)> {
+    let (key, owner) = cx.cache.by_uid(dependent.controller_uid()?)?;
     // Claims have the selector's labels only so that users can find them.
-    if *kind == PersistentVolumeClaim::KIND {
+    if dependent.kind == PersistentVolumeClaim::KIND {
         return None;
     }
 
     let kinds_with_selector =
         [Deployment::ID, ReplicaSet::ID, ReplicationController::ID, StatefulSet::ID, DaemonSet::ID, Job::ID];
-    if !kinds_with_selector.contains(&owner.kind.id()) || owner.object.is_deleting() {
+    if !kinds_with_selector.contains(&owner.kind.id()) || owner.is_deleting() {
         return None;
     }
 
     let selector = queue::selector(owner)?;
-    (!selector.matches(object.labels())).then_some((key, owner))
+    (!selector.matches(dependent.labels())).then_some((key, owner))
 }
 
 fn without_owner(cx: &Context<'_>, dependent: &Cached, owner: &Cached) -> Object {
-    let uid = owner.object.uid();
-    let mut released_object = dependent.object.clone();
+    let uid = owner.uid();
+    let mut released_object = dependent.object().clone();
     released_object.edit_meta().owner_references().retain(|reference| reference.uid() != uid).omit_if_empty();
 
     if policy::inherits_fencing(cx, dependent, owner) {
@@ -115,58 +111,53 @@ fn without_owner(cx: &Context<'_>, dependent: &Cached, owner: &Cached) -> Object
 
 /// Propagates a foreground deletion: a dependent with blocking dependents of its own waits for them too.
 fn with_foreground_finalizer(cx: &Context<'_>, cached: &Cached) -> Cached {
-    let mut updated = cached.clone();
-    if foreground_owner(cx, &cached.object).is_some() && is_blocked(cx, cached) {
-        updated.object.edit_meta().finalizers().push(FOREGROUND);
+    let mut object = cached.object().clone();
+    if foreground_owner(cx, cached).is_some() && is_blocked(cx, cached) {
+        object.edit_meta().finalizers().push(FOREGROUND);
     }
-    updated
+    cached.with_object(object)
 }
 
-fn is_deleting_dependents(object: &Object) -> bool {
+fn is_deleting_dependents(object: &Cached) -> bool {
     object.is_deleting() && object.finalizers().contains(&FOREGROUND)
 }
 
-fn foreground_owner<'a>(cx: &Context<'a>, object: &Object) -> Option<(&'a ObjectKey, &'a Cached)> {
-    owner_uids(object)
-        .iter()
-        .filter_map(|uid| cx.cache.by_uid(uid))
-        .find(|(_, owner)| is_deleting_dependents(&owner.object))
+fn foreground_owner<'a>(cx: &Context<'a>, dependent: &Cached) -> Option<(&'a ObjectKey, &'a Cached)> {
+    let mut owners = dependent.owner_references().filter_map(|owner| cx.cache.by_uid(owner.uid()));
+    owners.find(|(_, owner)| is_deleting_dependents(owner))
 }
 
 /// Whether the object is part of an ownership cycle, and all its blocking dependents are in foreground deletion too.
 fn is_deadlocked(cx: &Context<'_>, start: &Cached) -> bool {
     let mut visited_uids = BTreeSet::new();
-    let mut stack = vec![start.object.uid()];
+    let mut stack = vec![start.uid()];
     while let Some(uid) = stack.pop() {
-        for (_, dependent) in
-            cx.cache.dependents(uid).filter(|(_, cached)| blocks_deletion_of(&cached.object, uid))
-        {
-            if !is_deleting_dependents(&dependent.object) {
+        for (_, dependent) in cx.cache.dependents(uid).filter(|(_, cached)| blocks_deletion_of(cached, uid)) {
+            if !is_deleting_dependents(dependent) {
                 return false;
             }
-            if visited_uids.insert(dependent.object.uid()) {
-                stack.push(dependent.object.uid());
+            if visited_uids.insert(dependent.uid()) {
+                stack.push(dependent.uid());
             }
         }
     }
 
-    visited_uids.contains(start.object.uid())
+    visited_uids.contains(start.uid())
 }
 
 fn is_blocked(cx: &Context<'_>, owner: &Cached) -> bool {
-    let uid = owner.object.uid();
-    cx.cache.dependents(uid).any(|(_, dependent)| blocks_deletion_of(&dependent.object, uid))
+    let uid = owner.uid();
+    cx.cache.dependents(uid).any(|(_, dependent)| blocks_deletion_of(dependent, uid))
 }
 
 /// Whether every owner is gone or is being deleted in the foreground.
-pub fn is_collectable(cx: &Context<'_>, object: &Object) -> bool {
-    let mut owners = object.meta().owner_references();
+pub fn is_collectable<'a>(cx: &Context<'_>, mut owners: List<'a, OwnerReference<'a>>) -> bool {
     !owners.is_empty() && !owners.any(|owner| is_live_owner(cx, owner))
 }
 
 fn is_live_owner(cx: &Context<'_>, owner: OwnerReference<'_>) -> bool {
-    match cx.cache.by_uid(&Uid::new(owner.uid())) {
-        Some((_, cached)) => !is_deleting_dependents(&cached.object),
+    match cx.cache.by_uid(owner.uid()) {
+        Some((_, cached)) => !is_deleting_dependents(cached),
         None => !cx.cache.kinds().any(|kind| refers_to_kind(owner, kind) && queue::is_cached(kind)),
     }
 }
@@ -178,7 +169,7 @@ pub fn refers_to_kind(owner: OwnerReference<'_>, kind: &Kind) -> bool {
 
 /// Processes the `orphan` or foreground finalizer, and removes it when that is done.
 fn release_dependents(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Step) {
-    let finalizers = cached.object.finalizers();
+    let finalizers = cached.finalizers();
     if finalizers.contains(&ORPHAN) {
         if orphan(cx, cached, step) {
             remove_finalizer(cx, key, cached, ORPHAN, step);
@@ -191,16 +182,15 @@ fn release_dependents(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: 
     }
 }
 
-fn blocks_deletion_of(dependent: &Object, owner: &str) -> bool {
+fn blocks_deletion_of(dependent: &Cached, owner: &str) -> bool {
     dependent
-        .meta()
         .owner_references()
         .any(|reference| reference.uid() == owner && reference.block_owner_deletion() == Some(true))
 }
 
 /// Orphans the dependents and returns whether all of them fit into the step. Each change queues the owner again.
 fn orphan(cx: &Context<'_>, owner: &Cached, step: &mut Step) -> bool {
-    for (key, dependent) in cx.cache.dependents(owner.object.uid()) {
+    for (key, dependent) in cx.cache.dependents(owner.uid()) {
         if !step.has_capacity() {
             return false;
         }
@@ -219,7 +209,7 @@ pub fn remove_finalizer(
     finalizer: &str,
     step: &mut Step,
 ) {
-    let object = without_finalizer(&cached.object, finalizer);
+    let object = without_finalizer(cached.object(), finalizer);
     let is_deleted_elsewhere =
         removal::has_content(cached.kind) || cached.pod.as_ref().is_some_and(|pod| !pod.node.is_empty());
     if object.finalizers().is_empty() && !is_deleted_elsewhere {

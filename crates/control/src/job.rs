@@ -38,23 +38,23 @@ const MIN_TTL_SECONDS: i64 = 5;
 /// Reconciles a Job's pods and status with its spec.
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
-    let Some(job) = cx.cached(key).filter(|job| is_managed(&job.object)) else { return step };
+    let Some(job) = cx.cached(key).filter(|job| is_managed(job.object())) else { return step };
 
-    let is_live = is_live(cx, &job.object);
+    let is_live = is_live(cx, job.object());
     if is_live {
         tracking::claim_pods(cx, job, &mut step);
     }
 
     if !step.writes.is_empty() {
         // Writing the Job merges this step and the next, which depends on it, into one transaction.
-        step.put(key.clone(), job.kind, job.object.clone());
+        step.put(key.clone(), job.kind, job.object().clone());
         return step;
     }
 
     let mut pods = Pods::collect(cx, job, &mut step);
-    let mut object = job.object.clone();
+    let mut object = job.object().clone();
     let mut rejection = None;
-    if outcome::finished_at(&job.object).is_some() {
+    if outcome::finished_at(job.object()).is_some() {
         delete_active(cx, &mut pods, usize::MAX, CountAs::Uncounted, DeletionCause::JobEnded, &mut step);
         delete_after_ttl(cx, key, job, &mut step);
     } else if is_live {
@@ -72,7 +72,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     write_status(&mut object, &pods, pods.active.len() as i64 + created_count);
     set_replica_failure(cx, job, &mut object, rejection.as_deref(), &mut step);
 
-    if object == job.object && !step.writes.is_empty() {
+    if object == *job.object() && !step.writes.is_empty() {
         step.read(key.clone());
     }
 
@@ -89,7 +89,7 @@ fn is_live(cx: &Context<'_>, job: &Object) -> bool {
     is_managed(job)
         && outcome::finished_at(job).is_none()
         && !job.is_deleting()
-        && !garbage::is_collectable(cx, job)
+        && !garbage::is_collectable(cx, job.meta().owner_references())
 }
 
 /// Whether a terminating pod is counted and replaced only once it has stopped.
@@ -190,12 +190,12 @@ fn create_pods(cx: &Context<'_>, job: &Cached, pods: &Pods<'_>, missing: i64, st
     if !is_per_index && !is_backoff_over(cx, pods.last_failure, pods.consecutive_failures, step) {
         return;
     }
-    if !cx.is_namespace_active(job.object.namespace()) {
+    if !cx.is_namespace_active(job.namespace()) {
         return;
     }
 
-    step.read_namespace(job.object.namespace());
-    let allowance = unscheduled_allowance(cx, job.object.uid());
+    step.read_namespace(job.namespace());
+    let allowance = unscheduled_allowance(cx, job.uid());
 
     let limit = usize::try_from(missing.min(allowance)).unwrap_or(0);
     for index in pods.pods_to_create(limit) {
@@ -211,19 +211,19 @@ fn create_pods(cx: &Context<'_>, job: &Cached, pods: &Pods<'_>, missing: i64, st
         tracking::add_finalizer(cx, &mut pod.object);
         let Some(pod) = admission::admit(cx, job, pod, step) else { continue };
 
-        step.record_pod_event((job.kind, &job.object), "SuccessfulCreate", "Created", &pod.object);
+        step.record_pod_event((job.kind, job.object()), "SuccessfulCreate", "Created", &pod.object);
         step.put(pod.key, pod.kind, pod.object);
     }
 
     // Reported once, when the limit is reached.
     if (1..missing).contains(&allowance) {
-        step.warn((job.kind, &job.object), "FailedCreate", unscheduled_limit_message());
+        step.warn((job.kind, job.object()), "FailedCreate", unscheduled_limit_message());
     }
 }
 
 fn new_pod(cx: &Context<'_>, job: &Cached, pods: &Pods<'_>, index: Option<i64>) -> template::NewObject {
     let Some((progress, index)) = pods.progress.as_ref().zip(index) else { return template::pod(cx, job) };
-    let (template, prefix) = progress.pod_template(&job.object, index);
+    let (template, prefix) = progress.pod_template(job.object(), index);
     template::generated_pod(cx, job, PodTemplateSpec::of(&template), &prefix)
 }
 
@@ -300,20 +300,20 @@ fn update_suspended_condition(cx: &Context<'_>, job: &Cached, object: &mut Objec
     };
 
     let event_reason = if status == True { "Suspended" } else { "Resumed" };
-    step.record_event((job.kind, &job.object), event_reason, message.into());
+    step.record_event((job.kind, job.object()), event_reason, message.into());
     conditions::set(object, &Condition { name: "Suspended", status, reason, message }, &cx.time());
 }
 
 /// Deletes a finished Job after `ttlSecondsAfterFinished`. The garbage collector deletes its pods.
 fn delete_after_ttl(cx: &Context<'_>, key: &ObjectKey, job: &Cached, step: &mut Step) {
-    let Some(seconds) = Job::of(&job.object).spec().ttl_seconds_after_finished() else { return };
+    let Some(seconds) = Job::of(job.object()).spec().ttl_seconds_after_finished() else { return };
     let seconds = seconds.max(MIN_TTL_SECONDS);
 
-    let expiry = outcome::finished_at(&job.object)
+    let expiry = outcome::finished_at(job.object())
         .and_then(|at| at.checked_add(SignedDuration::from_secs(seconds)).ok());
     match expiry {
         Some(expiry) if expiry > cx.now.wall => step.wake_at(expiry),
-        Some(_) if !job.object.is_deleting() => removal::remove(cx, key, job, step),
+        Some(_) if !job.is_deleting() => removal::remove(cx, key, job, step),
         _ => {}
     }
 }

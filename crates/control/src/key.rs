@@ -2,6 +2,7 @@
 
 use std::borrow::Borrow;
 use std::fmt;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use api::keys;
@@ -11,11 +12,11 @@ use api::kinds::Kind;
 pub const MEMBER_PREFIX: &str = "m/";
 
 /// The store's key of one object. Cheap to clone; ordered like the store.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey(Arc<str>);
 
 /// An object's `metadata.uid`, by which owner references identify their owner.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Uid(Arc<str>);
 
 impl ObjectKey {
@@ -51,6 +52,14 @@ impl Uid {
 
 impl Borrow<str> for ObjectKey {
     fn borrow(&self) -> &str {
+        &self.0
+    }
+}
+
+impl Deref for Uid {
+    type Target = str;
+
+    fn deref(&self) -> &str {
         &self.0
     }
 }

@@ -79,7 +79,7 @@ pub use job::markers as job_tracking;
 pub use removal::held_health_check_port;
 pub use step::{EventRecord, Now};
 pub use volumes::class::LOCAL_PATH;
-pub use volumes::{directory, moves, provisioning_error, tentative};
+pub use volumes::{class, directory, moves, provisioning_error, tentative};
 
 use admission::tickets::Admissions;
 use cache::{Cache, Cached};
@@ -98,9 +98,14 @@ const MAX_WRITES_PER_ROUND: u32 = 32;
 /// Milliseconds by which the wall clock may drift from the monotonic clock before the timers are recomputed.
 const MAX_CLOCK_DRIFT_MS: u64 = 1_000;
 
+/// Milliseconds between two compactions of the cache. A tree that is read at least this often stays decoded.
+const COMPACTION_INTERVAL_MS: u64 = 20_000;
+
 /// The controllers and the scheduler of one leader term.
 pub struct Control {
     cache: Cache,
+    /// When to compact the cache next, in monotonic milliseconds.
+    next_compaction: u64,
     work_queue: WorkQueue,
     /// Work that waits for a write in flight.
     blocked_work: Queue,
@@ -126,6 +131,7 @@ pub struct Control {
     /// Nothing is stored, and no webhook is called.
     is_simulation: bool,
     is_explaining: bool,
+    reconciliations: u64,
 }
 
 impl Control {
@@ -143,6 +149,7 @@ impl Control {
     ) -> Control {
         let mut control = Control {
             cache: Cache::default(),
+            next_compaction: 0,
             work_queue: WorkQueue::default(),
             blocked_work: Queue::new(),
             timers: BTreeSet::new(),
@@ -161,6 +168,7 @@ impl Control {
             admissions: Admissions::default(),
             is_simulation: false,
             is_explaining: false,
+            reconciliations: 0,
         };
 
         // Definitions come first, because they name the kinds of other keys.
@@ -170,20 +178,24 @@ impl Control {
             .filter(|entry| !entry.key().starts_with(definition_prefix.as_bytes()));
 
         for entry in view.prefix(definition_prefix.as_bytes(), None).chain(other_entries).filter(is_wanted) {
-            control.update_cache(entry.key(), Some(entry));
+            if let Some((key, kind)) = control.cached_key(entry.key())
+                && let Some(cached) = read_for_cache(&key, kind, entry)
+            {
+                control.cache.put(key.clone(), cached);
+                control.cache.confirm(&key, entry);
+            }
         }
 
         control.work_queue.queue.insert(Work::ExpireEvents);
-
-        // The work that an object causes depends on other objects, so queue everything again now that all are loaded.
         control.queue_all();
         control
     }
 
     fn queue_all(&mut self) {
         self.work_queue.queue.extend([Work::Classes, Work::Rebalance]);
-        for (key, cached) in self.cache.all_objects() {
-            queue::on_change(&self.cache, key, None, Some(cached), &mut self.work_queue.queue);
+        queue::everything::queue(&self.cache, &mut self.work_queue.queue);
+
+        for (_, cached) in self.cache.of_kind(CustomResourceDefinition::KIND) {
             definitions::on_change(&self.cache, cached, &mut self.work_queue.queue);
         }
     }
@@ -227,21 +239,29 @@ impl Control {
         self.fire_due_timers(now);
         self.admissions.expire(now.millis);
 
+        if now.millis >= self.next_compaction {
+            self.cache.compact();
+            self.next_compaction = now.millis + COMPACTION_INTERVAL_MS;
+        }
+
         let mut draft = Draft::new(&self.pending_writes);
         let mut write_counts: BTreeMap<Work, u32> = BTreeMap::new();
         let mut has_run_throttled = false;
         'round: while !draft.is_full()
             && let Some((work, is_throttled_work)) = self.work_queue.pop(now.millis, has_run_throttled)
         {
-            let write_count = write_counts.entry(work.clone()).or_default();
-            if *write_count >= MAX_WRITES_PER_ROUND {
+            if write_counts.get(&work).is_some_and(|count| *count >= MAX_WRITES_PER_ROUND) {
                 tracing::error!(?work, "controllers did not converge; retrying on the next change");
                 continue;
             }
 
             let steps = self.reconcile(view, now, &work);
+            self.reconciliations += 1;
+
             // An owner is reconciled once for each of its dependents; only a step that writes or requeues can be part of a loop.
-            *write_count += u32::from(steps.iter().any(|step| step.requeue || !step.writes.is_empty()));
+            if steps.iter().any(|step| step.requeue || !step.writes.is_empty()) {
+                *write_counts.entry(work.clone()).or_default() += 1;
+            }
 
             for mut step in steps {
                 definitions::expand_summaries(&mut step, view);
@@ -287,6 +307,11 @@ impl Control {
     /// Records the object that the webhooks admitted, or why they did not, for the next `plan`.
     pub fn record_admission(&mut self, id: u64, result: Result<Object, String>, now_ms: u64) {
         self.work_queue.queue.extend(self.admissions.record_response(id, result, now_ms));
+    }
+
+    /// How many work items it has reconciled so far.
+    pub fn reconciliations(&self) -> u64 {
+        self.reconciliations
     }
 
     /// When to plan again even without a change, in monotonic milliseconds.
@@ -414,7 +439,7 @@ impl Control {
             None => self.cache.remove(&key),
             Some((kind, object)) => {
                 let revision = self.cache.get(&key).map(|cached| cached.revision).unwrap_or_default();
-                self.cache.put(key.clone(), kind, object, revision)
+                self.cache.put(key.clone(), Cached::new(kind, object, revision))
             }
         };
 
@@ -435,22 +460,31 @@ impl Control {
         }
     }
 
+    /// The key and kind of a stored object, if the cache holds its kind.
+    fn cached_key(&self, key: &[u8]) -> Option<(ObjectKey, &'static Kind)> {
+        definitions::parse_key(&self.cache, key).filter(|(_, kind)| queue::is_cached(kind))
+    }
+
     /// Updates the cache from one key of the store.
     fn update_cache(&mut self, key: &[u8], entry: Option<&Entry>) {
-        let Some((key, kind)) = definitions::parse_key(&self.cache, key) else { return };
-        if !queue::is_cached(kind) {
-            return;
+        let Some((key, kind)) = self.cached_key(key) else { return };
+        let after = entry.and_then(|entry| read_for_cache(&key, kind, entry));
+
+        let is_unchanged = match (self.cache.get(&key), &after) {
+            (Some(before), Some(after)) => before.is_same_as(after),
+            (before, after) => before.is_none() && after.is_none(),
+        };
+
+        if !is_unchanged {
+            let before = match after {
+                Some(after) => self.cache.put(key.clone(), after),
+                None => self.cache.remove(&key),
+            };
+            self.on_change(&key, before.as_ref());
         }
 
-        let object = entry.and_then(|entry| Some((read_for_cache(&key, kind, entry)?, entry.mod_revision())));
-        let before = match object {
-            Some((object, revision)) => self.cache.put(key.clone(), kind, object, revision),
-            None => self.cache.remove(&key),
-        };
-        let after = self.cache.get(&key);
-
-        if before.as_ref().map(|cached| &cached.object) != after.map(|cached| &cached.object) {
-            self.on_change(&key, before.as_ref());
+        if let Some(entry) = entry {
+            self.cache.confirm(&key, entry);
         }
     }
 
@@ -462,13 +496,13 @@ impl Control {
         }
 
         for (key, planned) in keys {
-            // A pod that is stored as it was planned need not be decoded again.
+            // An object that is stored as it was planned need not be decoded again.
             let stored_and_planned = view.get(key.as_str().as_bytes()).zip(planned);
             if let Some((entry, _)) =
                 stored_and_planned.filter(|(entry, planned)| entry.value() == &*planned.0)
-                && self.cache.get(&key).is_some_and(|cached| cached.pod.is_some())
+                && self.cache.get(&key).is_some_and(|cached| !definitions::is_summarized(cached.kind))
             {
-                self.cache.confirm(&key, entry.mod_revision());
+                self.cache.confirm(&key, entry);
                 continue;
             }
 
@@ -520,17 +554,17 @@ impl Control {
 }
 
 /// Logs an undecodable entry, without its value, which may be secret.
-fn read_for_cache(key: &ObjectKey, kind: &Kind, entry: &Entry) -> Option<Object> {
-    let object = definitions::read(kind, entry.value());
-    if object.is_none() {
+fn read_for_cache(key: &ObjectKey, kind: &'static Kind, entry: &Entry) -> Option<Cached> {
+    let Some(object) = definitions::read(kind, entry.value()) else {
         tracing::warn!(
             key = key.as_str(),
             revision = entry.mod_revision().0,
             "the controllers skip a stored object that cannot be decoded"
         );
-    }
+        return None;
+    };
 
-    object
+    Some(Cached::stored(kind, object, entry))
 }
 
 /// Converts a wall-clock time to the monotonic clock. The result is always in the future.

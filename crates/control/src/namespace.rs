@@ -23,7 +23,7 @@ const MAX_EVENTS: usize = 400;
 /// Deletes the namespace's objects, one step for each, or the namespace itself once it is empty.
 pub fn reconcile(cx: &Context<'_>, view: &View, name: &str) -> Vec<Step> {
     let key = namespace_key(name);
-    let Some(cached) = cx.cached(&key).filter(|cached| cached.object.is_deleting()) else {
+    let Some(cached) = cx.cached(&key).filter(|cached| cached.is_deleting()) else {
         return Vec::new();
     };
 
@@ -31,11 +31,11 @@ pub fn reconcile(cx: &Context<'_>, view: &View, name: &str) -> Vec<Step> {
     // A terminating pod may still need its configuration, credentials and network policies.
     let has_pods = content.iter().any(|(_, cached)| cached.pod.is_some());
     let deletable_objects = content.iter().filter(|(_, cached)| cached.pod.is_some() || !has_pods);
-    let objects_to_delete = deletable_objects.filter(|(_, cached)| !cached.object.is_deleting());
+    let objects_to_delete = deletable_objects.filter(|(_, cached)| !cached.is_deleting());
     let mut steps: Vec<Step> =
         objects_to_delete.take(MAX_DELETIONS).map(|(key, cached)| delete_object(cx, key, cached)).collect();
 
-    if content.is_empty() && cached.object.finalizers().is_empty() {
+    if content.is_empty() && cached.finalizers().is_empty() {
         steps.push(delete_namespace(&key, view, name));
     } else if steps.iter().all(|step| step.writes.is_empty()) {
         steps.push(report_remaining(cx, &key, cached, &content));
@@ -52,11 +52,11 @@ fn report_remaining(
     content: &[(&ObjectKey, &Cached)],
 ) -> Step {
     let kinds = format_counts(content.iter().map(|(_, cached)| cached.kind.plural));
-    let finalizers = format_counts(content.iter().flat_map(|(_, cached)| cached.object.finalizers()));
+    let finalizers = format_counts(content.iter().flat_map(|(_, cached)| cached.finalizers()));
     let resource_message = format!("Remaining resources: {kinds}");
     let finalizer_message = format!("Remaining finalizers: {finalizers}");
 
-    let mut object = cached.object.clone();
+    let mut object = cached.object().clone();
     let mut set_condition = |name, (status, reason, message)| {
         conditions::set(&mut object, &Condition { name, status, reason, message }, &cx.time());
     };

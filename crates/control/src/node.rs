@@ -4,13 +4,13 @@ use api::Object;
 use api::fitness::Cause;
 use api::prefix::Ipv4Net;
 use api::quantity::Quantity;
-use api::typed::Node;
+use api::typed::{Node, TaintEffect};
 
 use crate::conditions;
 use crate::health::Health;
 
 /// The fields of a node that every scheduling pass reads, parsed once per change.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub struct NodeSummary {
     pub cpu_millis: i64,
     pub memory_bytes: i64,
@@ -19,6 +19,7 @@ pub struct NodeSummary {
     pub health: Health,
     pub unfit_cause: Option<Cause>,
     has_taints: bool,
+    pub has_no_execute_taint: bool,
     pub is_cordoned: bool,
     pub is_deleting: bool,
     pub ready: bool,
@@ -36,6 +37,7 @@ impl NodeSummary {
             health: Health::of(node),
             unfit_cause: Cause::of(node),
             has_taints: !spec.taints().is_empty(),
+            has_no_execute_taint: spec.taints().any(|taint| taint.effect() == TaintEffect::NoExecute),
             is_cordoned: spec.unschedulable(),
             is_deleting: node.is_deleting(),
             ready: conditions::is_true(node, "Ready"),

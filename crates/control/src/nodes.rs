@@ -57,7 +57,7 @@ pub fn is_member(cx: &Context<'_>, node: &str) -> bool {
 
 /// The address at which other nodes reach a node behind NAT.
 pub fn external_address<'a>(cache: &'a Cache, node: &str) -> Option<&'a str> {
-    let mut addresses = api::typed::Node::of(&cache.get(&key(node))?.object).status().addresses();
+    let mut addresses = api::typed::Node::of(cache.get(&key(node))?.object()).status().addresses();
     Some(addresses.find(|entry| entry.type_() == api::typed::NodeAddressType::ExternalIP)?.address())
 }
 
@@ -68,7 +68,7 @@ pub fn is_serving(cx: &Context<'_>, pod: &PodInfo) -> bool {
 
 /// Why the leader has found the node unfit, if it has.
 pub fn unfit_cause(cache: &Cache, node: &str) -> Option<Cause> {
-    cache.get(&key(node))?.node?.unfit_cause
+    cache.node(node)?.unfit_cause
 }
 
 /// Whether changes do not reach the node's agent, for whatever reason.
@@ -78,14 +78,11 @@ pub fn is_unreachable(cache: &Cache, node: &str) -> bool {
 
 /// Whether a change to one of its pods must requeue the node: it is unreachable, or has a `NoExecute` taint.
 pub fn needs_pod_checks(cache: &Cache, node: &str) -> bool {
-    let cached = cache.get(&key(node));
-    cached.is_none_or(|cached| {
-        Health::of(&cached.object) != Health::Healthy || taints::has_no_execute_taint(&cached.object)
-    })
+    cache.node(node).is_none_or(|node| node.health != Health::Healthy || node.has_no_execute_taint)
 }
 
 fn health(cache: &Cache, node: &str) -> Health {
-    cache.get(&key(node)).and_then(|cached| cached.node).map_or(Health::Dead, |node| node.health)
+    cache.node(node).map_or(Health::Dead, |node| node.health)
 }
 
 /// Whether the pod's controller should abandon and replace it, because its node is unreachable.
@@ -130,7 +127,7 @@ pub fn abandon(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, step: &mut Step
 
     if step.writes.len() > write_count_before {
         let text = format!("Node {} is {}: replacing the pod", pod.node, state_label(cx.cache, &pod.node));
-        step.warn((cached.kind, &cached.object), "TaintManagerEviction", text);
+        step.warn((cached.kind, cached.object()), "TaintManagerEviction", text);
     }
 }
 
@@ -144,10 +141,10 @@ fn evict(
     may_evict: EvictionCheck,
 ) -> Option<Step> {
     let mut step = Step::default();
-    let since = health::unreachable_since(&node.object).unwrap_or(cx.now.wall);
+    let since = health::unreachable_since(node.object()).unwrap_or(cx.now.wall);
 
     // A pod that has not started has no work to continue.
-    let seconds = if pod.phase == PodPhase::Pending { 0 } else { tolerated_seconds(&cached.object)? };
+    let seconds = if pod.phase == PodPhase::Pending { 0 } else { tolerated_seconds(cached.object())? };
     let due = since.checked_add(SignedDuration::from_secs(seconds)).ok()?;
     if due > cx.now.wall {
         step.wake_at(due);
@@ -158,11 +155,11 @@ fn evict(
         removal::remove_because(cx, key, &disrupted_pod, DeletionCause::NodeFailure, &mut step);
         step.read(self::key(&pod.node));
 
-        let text = match Health::of(&node.object) {
+        let text = match Health::of(node.object()) {
             Health::Stale => format!("Node {} is unfit: replacing the pod", pod.node),
             _ => format!("The agent of node {} is unreachable: replacing the pod", pod.node),
         };
-        step.warn((cached.kind, &cached.object), "TaintManagerEviction", text);
+        step.warn((cached.kind, cached.object()), "TaintManagerEviction", text);
     }
 
     Some(step)
@@ -174,7 +171,7 @@ fn too_many_agents_down(cache: &Cache) -> bool {
     let mut down_count = 0;
     for (_, cached) in cache.of_kind(Node::KIND) {
         node_count += 1;
-        down_count += usize::from(matches!(Health::of(&cached.object), Health::AgentDown | Health::Stale));
+        down_count += usize::from(matches!(Health::of(cached.object()), Health::AgentDown | Health::Stale));
     }
 
     down_count > (node_count / 3).max(2)
@@ -208,7 +205,7 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
     let steps = cx.cache.pods_on(name).filter_map(|pod_ref @ (key, cached, pod)| {
         let mut step = Step::default();
         if pod.is_terminated() {
-            if pod.deleting && unmanaged_node.is_none() && cached.object.finalizers().is_empty() {
+            if pod.deleting && unmanaged_node.is_none() && cached.finalizers().is_empty() {
                 step.delete(key.clone());
             }
             return Some(step);
@@ -218,7 +215,7 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
         let is_replaced = owner.is_some_and(|(_, owner)| {
             matches!(owner.kind.id(), ReplicaSet::ID | ReplicationController::ID | StatefulSet::ID | Job::ID)
         });
-        let is_rescheduled = cached.object.annotation_is_true(containers::RESCHEDULE);
+        let is_rescheduled = cached.object().annotation_is_true(containers::RESCHEDULE);
         let decision = failover::decide(cx, cached, pod, pod.deleting);
 
         if health == Health::Stale {
@@ -230,8 +227,9 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
             (Decision::Abandon, _) if is_replaced && !pod.deleting => {}
             (Decision::Abandon, _) if pod.deleting => removal::remove(cx, key, cached, &mut step),
             (Decision::Abandon, _) if is_rescheduled => {
-                let namespace = cached.object.namespace();
-                if let Some(why) = pod_security::rejection(cx, namespace, PodTemplateSpec::of(&cached.object))
+                let namespace = cached.namespace();
+                if let Some(why) =
+                    pod_security::rejection(cx, namespace, PodTemplateSpec::of(cached.object()))
                 {
                     let message = format!("Node {name} is unreachable. The container is not moved: {why}");
                     mark_unready(cx, pod_ref, message, &mut step);
@@ -240,16 +238,16 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
 
                 step.read_namespace(namespace);
                 let text = format!("Node {name} is unreachable: starting the container on another node");
-                step.warn((cached.kind, &cached.object), "TaintManagerEviction", text);
+                step.warn((cached.kind, cached.object()), "TaintManagerEviction", text);
                 step.read(self::key(name));
 
-                let moved_pod = anonymous::with_new_claims(cx, rescheduled(cx, &cached.object), &mut step);
+                let moved_pod = anonymous::with_new_claims(cx, rescheduled(cx, cached.object()), &mut step);
                 step.put_changed(key, cached, moved_pod);
             }
             (Decision::Stay(Reason::Other), Some(node)) if is_replaced && pod.is_active() => {
                 // An exclusive pod is not replaced while it terminates, so it is left running.
                 return evict(cx, node, pod_ref, is_paused, may_evict)
-                    .filter(|_| !policy::is_exclusive(cx, &cached.object));
+                    .filter(|_| !policy::is_exclusive(cx, cached.object()));
             }
             (Decision::Wait(due, _), Some(_)) => step.wake_at(due),
             (_, Some(_)) => {}
@@ -276,7 +274,7 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
 
 /// The node rewrites the pod's status when it returns.
 pub fn mark_unready(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, message: String, step: &mut Step) {
-    let mut updated = cached.object.clone();
+    let mut updated = cached.object().clone();
     for name in ["Ready", "ContainersReady"] {
         let condition = Condition { name, status: False, reason: "NodeLost", message: &message };
         conditions::set(&mut updated, &condition, &cx.time());
@@ -288,13 +286,13 @@ pub fn mark_unready(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, message: S
         Pod::edit(&mut updated).status().pod_ips().remove();
     }
 
-    if updated == cached.object {
+    if updated == *cached.object() {
         return;
     }
 
     step.read(self::key(&pod.node));
     step.put(key.clone(), cached.kind, updated);
-    step.warn((cached.kind, &cached.object), "NodeNotReady", message);
+    step.warn((cached.kind, cached.object()), "NodeNotReady", message);
 }
 
 /// A new pod with the same name, to be scheduled again.

@@ -11,7 +11,7 @@ use super::step::Step;
 /// Updates the writes of a step, before it is applied to the cache.
 pub fn update_managed_fields(step: &mut Step, cache: &Cache, now: Timestamp) {
     for (key, mut write) in std::mem::take(&mut step.writes) {
-        let old = cache.get(&key).map(|cached| &cached.object);
+        let old = cache.get(&key).map(|cached| cached.object());
         let is_outdated = write.object.as_mut().is_some_and(|(kind, new)| match old {
             // A new object drops any managed fields that were copied from another object or a template.
             None => managed::replace(&mut new.0, None).is_some(),

@@ -1,7 +1,10 @@
 //! The pod fields that the controllers and the scheduler use (phase, conditions, requests), parsed once per
 //! change.
 
+mod shared;
+
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use api::Object;
 use api::quantity::Quantity;
@@ -16,7 +19,13 @@ use serde_json::{Value, json};
 
 use super::key::{ObjectKey, Uid};
 use super::volumes::directory::claim_name;
-use super::wrong_clock;
+use super::{conditions, wrong_clock};
+pub use shared::SharedFields;
+
+/// The annotation of a pod that rebalancing has created. Its value is the UID of the pod that it is to replace.
+pub const REPLACES: &str = "skein.dev/replaces";
+/// The condition of a pod that waits for its stale node.
+pub const NODE_UNFIT: &str = "NodeUnfit";
 
 /// The requests assumed for a container without any. As in Kubernetes, they affect scoring but not filtering.
 const DEFAULT_CPU_MILLIS: i64 = 100;
@@ -52,6 +61,11 @@ pub type HostPort = (String, u16);
 /// The parsed fields of a pod.
 #[derive(Debug, Clone)]
 pub struct PodInfo {
+    pub name: String,
+    pub uid: Uid,
+    pub shared: Arc<SharedFields>,
+    /// Empty until its node has assigned one.
+    pub address: String,
     /// Empty until the pod is scheduled.
     pub node: String,
     /// A missing or unknown phase counts as `Pending`.
@@ -78,6 +92,10 @@ pub struct PodInfo {
     pub priority: Option<i64>,
     /// The node whose capacity is held for it; empty unless it waits for this scheduler.
     pub nominated_node: String,
+    /// See [`REPLACES`].
+    pub replaces: Option<Uid>,
+    /// See [`NODE_UNFIT`].
+    pub has_unfit_condition: bool,
 }
 
 /// The scheduler of pods without a `schedulerName`.
@@ -94,6 +112,10 @@ impl PodInfo {
         };
 
         let mut info = PodInfo {
+            name: pod.name().into(),
+            uid: Uid::new(pod.uid()),
+            shared: Arc::new(SharedFields::read(pod)),
+            address: Pod::of(pod).status().pod_ip().into(),
             node: spec.node_name().to_string(),
             phase,
             deleting: pod.is_deleting(),
@@ -109,6 +131,8 @@ impl PodInfo {
             affinity_rules: affinity_rules(pod),
             priority: spec.priority(),
             nominated_node: String::new(),
+            replaces: pod.annotation(REPLACES).map(Uid::new),
+            has_unfit_condition: conditions::get(pod, NODE_UNFIT).is_some(),
         };
 
         info.depends_on_pods =

@@ -17,7 +17,7 @@ pub fn rejection(cx: &Context<'_>, namespace: &str, pod: PodTemplateSpec<'_>) ->
     }
 
     let namespace = cx.cached(&namespace_key(namespace))?;
-    let violation = Policy::of(&namespace.object).enforce.violation(pod)?;
+    let violation = Policy::of(namespace.object()).enforce.violation(pod)?;
     Some(format!("pods is forbidden: violates {violation}"))
 }
 

@@ -12,21 +12,21 @@ use super::step::{Context, Step};
 use crate::features;
 
 fn default_class(cache: &Cache) -> Option<&Object> {
-    priority::default_class(cache.of_kind(PriorityClass::KIND).map(|(_, class)| &class.object))
+    priority::default_class(cache.of_kind(PriorityClass::KIND).map(|(_, class)| class.object()))
 }
 
 /// The class that a pod names, or the default class if it names none.
 fn class_of<'a>(cache: &'a Cache, pod: &Object) -> Option<&'a Object> {
     match Pod::of(pod).spec().priority_class_name() {
         "" => default_class(cache),
-        name => cache.get(&ObjectKey::new(PriorityClass::KIND, "", name)).map(|class| &class.object),
+        name => cache.get(&ObjectKey::new(PriorityClass::KIND, "", name)).map(|class| class.object()),
     }
 }
 
 /// The priority by which a pod is scheduled and preempted.
 pub fn of_pod(cx: &Context<'_>, pod: &Cached) -> i64 {
     let priority_from_class =
-        || priority::value(class_of(cx.cache, &pod.object).or_else(|| default_class(cx.cache)));
+        || priority::value(class_of(cx.cache, pod.object()).or_else(|| default_class(cx.cache)));
     let stored_priority = pod.pod.as_ref().and_then(|pod| pod.priority);
     if cx.version < features::HEALING { 0 } else { stored_priority.unwrap_or_else(priority_from_class) }
 }
@@ -57,9 +57,9 @@ pub fn admit(cx: &Context<'_>, pod: &mut Object) {
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     if let Some(pod) = cx.cached(key).filter(|pod| cx.version >= features::HEALING && is_unresolved(pod))
-        && let Some(class) = class_of(cx.cache, &pod.object)
+        && let Some(class) = class_of(cx.cache, pod.object())
     {
-        let mut object = pod.object.clone();
+        let mut object = pod.object().clone();
         priority::resolve(&mut object, Some(class));
         step.put(key.clone(), pod.kind, object);
     }

@@ -1,11 +1,12 @@
 //! The work queue: uses the indexes to find the objects that must be reconciled after a change.
 
 pub mod delays;
+pub mod everything;
+mod node_changes;
 mod volumes;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use api::Object;
 use api::gateway::Resource;
 use api::kinds::Kind;
 use api::pod_security::Policy;
@@ -16,17 +17,19 @@ use api::typed::{
     PersistentVolumeClaim, Pod, PodDisruptionBudget, PriorityClass, ReplicaSet, ReplicationController,
     ResourceQuota, RuntimeClass, Service, StatefulSet,
 };
+use serde_json::{Map, Value};
 
-use super::cache::{Cache, Cached, owner_uids, service_of_slice};
+use super::cache::{Cache, Cached, service_of_slice};
 use super::conditions::REPLICA_FAILURE;
 use super::draft::InFlight;
 use super::job::markers;
-use super::key::{ObjectKey, Uid};
+use super::key::ObjectKey;
 use super::nodes;
 use super::pod::PodInfo;
 use super::step::namespace_key;
 use super::volumes::replicated::users;
 use super::{api_service, conditions, default_objects, priority};
+use node_changes::Reach;
 
 /// One reconciliation to run. The variants are in order of priority: deleting pods comes before creating them, creating before
 /// scheduling, and status reports come last.
@@ -157,6 +160,12 @@ fn api_services() -> [Work; 2] {
     [api_service::key(), api_service::stable_key()].map(Work::Endpoints)
 }
 
+/// Queues the work that reads every node.
+fn on_any_node(queue: &mut Queue) {
+    queue.extend(api_services());
+    queue.extend([Work::Schedule, Work::Ingresses, Work::Balancers]);
+}
+
 /// The work after the stable API address has changed.
 pub fn on_api_address() -> [Work; 2] {
     [Work::Endpoints(api_service::stable_key()), Work::Balancers]
@@ -176,12 +185,17 @@ pub fn on_change(
     queue: &mut Queue,
 ) {
     let Some(cached) = after.or(before) else { return };
+    let node_reach = (cached.kind == Node::KIND).then(|| node_changes::reach(before, after));
+    if node_reach == Some(Reach::Nothing) {
+        return;
+    }
+
     for version in versions_of(before, after) {
         on_object_version(cache, key, version, queue);
     }
 
     // Gateways decide the ports of the proxy's Service. Their status changes with every route, and does not matter.
-    let generation = |version: Option<&Cached>| version.map(|cached| cached.object.generation());
+    let generation = |version: Option<&Cached>| version.map(|cached| cached.object().generation());
     if matches!(Resource::of(cached.kind), Some(Resource::Class | Resource::Gateway))
         && generation(before) != generation(after)
     {
@@ -196,33 +210,35 @@ pub fn on_change(
             on_pod_change(cache, before, after, queue);
         }
         Node::ID => {
-            queue.extend(api_services().into_iter().chain([Work::Schedule]));
+            on_any_node(queue);
             queue.extend(cache.of_kind(DaemonSet::KIND).map(|(key, _)| Work::DaemonSet(key.clone())));
-            on_node(cache, cached.object.name(), queue);
+
+            if node_reach == Some(Reach::Pods) {
+                on_node(cache, cached.name(), queue);
+            }
 
             // A pod that was pinned to an unreachable node may now fit this one.
-            if before.map(|node| node.object.labels()) != after.map(|node| node.object.labels()) {
+            if before.map(|node| node.labels()) != after.map(|node| node.labels()) {
                 on_unreachable_nodes(cache, queue);
             }
         }
         Namespace::ID if before.is_some() => {
             let enforced_standard =
-                |version: Option<&Cached>| version.map(|cached| Policy::of(&cached.object).enforce);
+                |version: Option<&Cached>| version.map(|cached| Policy::of(cached.object()).enforce);
             if enforced_standard(before) != enforced_standard(after) {
-                let pod_owners =
-                    POD_OWNERS.iter().flat_map(|kind| cache.in_namespace(kind, cached.object.name()));
+                let pod_owners = POD_OWNERS.iter().flat_map(|kind| cache.in_namespace(kind, cached.name()));
                 queue.extend(pod_owners.filter_map(|(key, cached)| work_for(key, cached)));
                 on_unreachable_nodes(cache, queue);
             }
         }
-        PersistentVolume::ID if api::replication::is_replicated(&cached.object) => {
+        PersistentVolume::ID if api::replication::is_replicated(cached.object()) => {
             on_replicated_volume(cache, cached, queue);
             if let Some(before) = before {
                 volumes::on_record_change(cache, key, before, queue);
             }
         }
         ResourceQuota::ID => {
-            queue.insert(Work::Quota(cached.object.namespace().into()));
+            queue.insert(Work::Quota(cached.namespace().into()));
         }
         // Pods that name it were refused while it was missing.
         RuntimeClass::ID => {
@@ -234,7 +250,7 @@ pub fn on_change(
         MutatingWebhookConfiguration::ID => {
             let owners = POD_OWNERS.iter().flat_map(|kind| cache.of_kind(kind));
             let failing_owners =
-                owners.filter(|(_, owner)| conditions::is_true(&owner.object, REPLICA_FAILURE));
+                owners.filter(|(_, owner)| conditions::is_true(owner.object(), REPLICA_FAILURE));
             queue.extend(failing_owners.filter_map(|(key, cached)| work_for(key, cached)));
         }
         // Its settings decide whether, and for how long, its pods wait for their nodes.
@@ -243,33 +259,33 @@ pub fn on_change(
         }
         // Its selector can change, so it may have pods to release.
         ReplicationController::ID if before.map(selector) != after.map(selector) => {
-            let pods = cache.dependents(cached.object.uid());
+            let pods = cache.dependents(cached.uid());
             queue.extend(pods.map(|(key, _)| Work::Collect(key.clone())));
         }
         // The Job may no longer adopt an orphaned pod that kept the tracking finalizer for it.
         Job::ID => {
-            let pods = cache.orphan_pods(cached.object.namespace());
-            let tracked_pods = pods.filter(|(_, pod)| markers::is_tracked(&pod.object));
+            let pods = cache.orphan_pods(cached.namespace());
+            let tracked_pods = pods.filter(|(_, pod)| is_tracked(pod));
             queue.extend(tracked_pods.map(|(key, _)| Work::Collect(key.clone())));
         }
         _ => {}
     }
 
     if after.is_none() && matches!(cached.kind.id(), Pod::ID | PersistentVolumeClaim::ID) {
-        on_name_freed(cache, &cached.object, queue);
+        on_name_freed(cache, cached, queue);
     }
 
-    if after.is_none_or(|cached| cached.object.is_deleting()) || before.is_none() {
-        let dependents = cache.dependents(cached.object.uid());
+    if after.is_none_or(|cached| cached.is_deleting()) || before.is_none() {
+        let dependents = cache.dependents(cached.uid());
         queue.extend(dependents.map(|(key, _)| Work::Collect(key.clone())));
     }
 
-    queue_terminating_namespace(cache, &cached.object, queue);
+    queue_terminating_namespace(cache, cached.namespace(), queue);
 }
 
 /// The record of a replicated volume decides whether its pods on an unreachable node are replaced.
 fn on_replicated_volume(cache: &Cache, volume: &Cached, queue: &mut Queue) {
-    for (_, _, pod) in users::pods_of(cache, &volume.object) {
+    for (_, _, pod) in users::pods_of(cache, volume.object()) {
         volumes::queue_replicated_volumes_of(cache, pod, queue);
 
         if !pod.node.is_empty() && nodes::is_unreachable(cache, &pod.node) {
@@ -281,7 +297,7 @@ fn on_replicated_volume(cache: &Cache, volume: &Cached, queue: &mut Queue) {
 }
 
 fn failover_settings(workload: Option<&Cached>) -> Option<(i64, [Option<&str>; 2])> {
-    let object = &workload?.object;
+    let object = workload?.object();
     let annotations = [api::FENCING, api::annotations::FAILOVER_DELAY].map(|name| object.annotation(name));
 
     Some((object.generation(), annotations))
@@ -290,17 +306,15 @@ fn failover_settings(workload: Option<&Cached>) -> Option<(i64, [Option<&str>; 2
 /// Queues the work that one version of a changed object calls for. It runs for the old version and for the new
 /// one.
 fn on_object_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue) {
-    let object = &cached.object;
-    let has_owners = !object.meta().owner_references().is_empty();
-    if has_owners || markers::is_tracked(object) || (object.is_deleting() && !object.finalizers().is_empty())
-    {
+    let has_owners = !cached.owner_references().is_empty();
+    if has_owners || is_tracked(cached) || (cached.is_deleting() && !cached.finalizers().is_empty()) {
         queue.insert(Work::Collect(key.clone()));
     }
 
-    for owner in owner_uids(object) {
-        if let Some((owner, cached)) = cache.by_uid(&owner) {
+    for owner in cached.owner_references() {
+        if let Some((owner, cached)) = cache.by_uid(owner.uid()) {
             queue.extend(work_for(owner, cached));
-            if cached.object.is_deleting() {
+            if cached.is_deleting() {
                 queue.insert(Work::Collect(owner.clone()));
             }
         }
@@ -309,18 +323,18 @@ fn on_object_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mu
     queue.extend(work_for(key, cached));
     volumes::on_version(cache, key, cached, queue);
 
-    if matches!(cached.kind.id(), Node::ID | AddressPool::ID | IngressClass::ID)
-        || api::ingress::is_service(object)
+    if matches!(cached.kind.id(), AddressPool::ID | IngressClass::ID)
+        || (cached.kind == Service::KIND && api::ingress::is_service(cached.object()))
     {
         queue.insert(Work::Ingresses);
     }
 
     match cached.kind.id() {
-        Node::ID | AddressPool::ID => {
+        AddressPool::ID => {
             queue.insert(Work::Balancers);
         }
         Service::ID => {
-            if super::service::uses_load_balancer(object) {
+            if super::service::uses_load_balancer(cached.object()) {
                 queue.insert(Work::Balancers);
             }
             queue.insert(Work::Endpoints(key.clone()));
@@ -328,7 +342,7 @@ fn on_object_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mu
         EndpointSlice::ID => {
             let service = service_of_slice(cached);
             let cached = service.as_ref().and_then(|key| cache.get(key));
-            if cached.is_some_and(|cached| super::service::uses_load_balancer(&cached.object)) {
+            if cached.is_some_and(|cached| super::service::uses_load_balancer(cached.object())) {
                 queue.insert(Work::Balancers);
             }
             queue.extend(service.map(Work::Endpoints));
@@ -337,9 +351,9 @@ fn on_object_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mu
             queue.insert(Work::Ingress(key.clone()));
         }
         Endpoints::ID => {
-            queue.insert(Work::Endpoints(ObjectKey::new(Service::KIND, object.namespace(), object.name())));
+            queue.insert(Work::Endpoints(ObjectKey::new(Service::KIND, cached.namespace(), cached.name())));
         }
-        _ if default_objects::affects_service_range(cached.kind, object.name()) => {
+        _ if default_objects::affects_service_range(cached.kind, cached.name()) => {
             queue.insert(Work::Classes);
         }
         PriorityClass::ID => {
@@ -350,17 +364,22 @@ fn on_object_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mu
                 queue.insert(Work::Schedule);
             }
         }
-        _ if default_objects::is_default_object(cached.kind, object.name()) => {
-            queue.insert(Work::Namespace(object.namespace().to_string()));
+        _ if default_objects::is_default_object(cached.kind, cached.name()) => {
+            queue.insert(Work::Namespace(cached.namespace().to_string()));
         }
         Namespace::ID => {
-            queue.extend(api_services().into_iter().chain([Work::Namespace(object.name().to_string())]));
+            queue.extend(api_services().into_iter().chain([Work::Namespace(cached.name().to_string())]));
         }
-        ReplicaSet::ID => queue_adopters(cache, &[Deployment::KIND], object, queue),
-        Pod::ID => queue_adopters(cache, &POD_OWNERS, object, queue),
-        ControllerRevision::ID => queue_adopters(cache, &[StatefulSet::KIND, DaemonSet::KIND], object, queue),
+        ReplicaSet::ID => queue_adopters(cache, &[Deployment::KIND], cached, queue),
+        Pod::ID => queue_adopters(cache, &POD_OWNERS, cached, queue),
+        ControllerRevision::ID => queue_adopters(cache, &[StatefulSet::KIND, DaemonSet::KIND], cached, queue),
         _ => {}
     }
+}
+
+/// Whether a pod has yet to be counted by its Job.
+pub fn is_tracked(pod: &Cached) -> bool {
+    pod.finalizers().contains(&markers::FINALIZER)
 }
 
 /// The work item that reconciles this object.
@@ -378,7 +397,7 @@ fn work_for(key: &ObjectKey, cached: &Cached) -> Option<Work> {
 }
 
 /// A StatefulSet may wait for the name of a pod, `SET-ORDINAL`, or of a claim, `TEMPLATE-SET-ORDINAL`.
-fn on_name_freed(cache: &Cache, object: &Object, queue: &mut Queue) {
+fn on_name_freed(cache: &Cache, object: &Cached, queue: &mut Queue) {
     let Some((name, _)) = object.name().rsplit_once('-') else { return };
     let starts = std::iter::once(0).chain(name.match_indices('-').map(|(index, _)| index + 1));
     let keys = starts.map(|start| ObjectKey::new(StatefulSet::KIND, object.namespace(), &name[start..]));
@@ -386,46 +405,44 @@ fn on_name_freed(cache: &Cache, object: &Object, queue: &mut Queue) {
 }
 
 /// If an object has no controller, queues the workloads of these kinds that select it.
-fn queue_adopters(cache: &Cache, kinds: &[&Kind], object: &Object, queue: &mut Queue) {
+fn queue_adopters(cache: &Cache, kinds: &[&Kind], object: &Cached, queue: &mut Queue) {
     if object.controller_uid().is_none() {
         let workloads = kinds.iter().flat_map(|kind| cache.in_namespace(kind, object.namespace()));
-        let adopters = workloads.filter(|(_, cached)| selects(cached, object));
+        let adopters = workloads.filter(|(_, cached)| selects(cached, object.labels()));
         queue.extend(adopters.filter_map(|(key, cached)| work_for(key, cached)));
     }
 }
 
 /// A workload's selector; `None` if it is empty or invalid.
 pub fn selector(cached: &Cached) -> Option<LabelSelector> {
-    LabelSelector::of_workload(&cached.object).ok().filter(|selector| !selector.is_empty())
+    LabelSelector::of_workload(cached.object()).ok().filter(|selector| !selector.is_empty())
 }
 
-/// Whether a workload's selector matches an object.
-pub fn selects(cached: &Cached, object: &Object) -> bool {
-    selector(cached).is_some_and(|selector| selector.matches(object.labels()))
+/// Whether a workload's selector matches an object's labels.
+pub fn selects(cached: &Cached, labels: Option<&Map<String, Value>>) -> bool {
+    selector(cached).is_some_and(|selector| selector.matches(labels))
 }
 
 fn on_pod_change(cache: &Cache, before: Option<&Cached>, after: Option<&Cached>, queue: &mut Queue) {
-    let info = |version: Option<&Cached>| version.and_then(|cached| cached.pod.clone());
-    let old = info(before);
-    let new = info(after);
-    let scheduling_class = |pod: &Option<PodInfo>| pod.as_ref().and_then(|pod| pod.scheduling_class.clone());
-    let needs_scheduling = new.as_ref().is_some_and(|pod| pod.scheduling_class.is_some())
-        && scheduling_class(&new) != scheduling_class(&old);
+    let old = before.and_then(|cached| cached.pod.as_ref());
+    let new = after.and_then(|cached| cached.pod.as_ref());
+    let old_class = old.and_then(|pod| pod.scheduling_class.as_ref());
+    let new_class = new.and_then(|pod| pod.scheduling_class.as_ref());
+    let needs_scheduling = new_class.is_some() && new_class != old_class;
 
     let occupies_node = |pod: &PodInfo| !pod.node.is_empty() && !pod.is_terminated();
-    let frees_capacity = old.as_ref().filter(|old| occupies_node(old)).is_some_and(|old| {
-        new.as_ref().is_none_or(|new| !occupies_node(new) || new.requests.is_less_in_any(&old.requests))
-    });
-    let labels = |version: Option<&Cached>| version.and_then(|cached| cached.object.labels().cloned());
-    let occupied_node =
-        |pod: &Option<PodInfo>| pod.as_ref().filter(|pod| occupies_node(pod)).map(|pod| pod.node.clone());
+    let old_occupant = old.filter(|pod| occupies_node(pod));
+    let new_occupant = new.filter(|pod| occupies_node(pod));
+    let frees_capacity = old_occupant
+        .is_some_and(|old| new_occupant.is_none_or(|new| new.requests.is_less_in_any(&old.requests)));
     let affects_dependent_pods = cache.has_dependent_pods()
-        && (occupied_node(&old) != occupied_node(&new) || labels(before) != labels(after));
+        && (old_occupant.map(|pod| &pod.node) != new_occupant.map(|pod| &pod.node)
+            || before.and_then(Cached::labels) != after.and_then(Cached::labels));
 
     // A nomination holds capacity, and a new priority can make a pod a victim.
-    let releases_capacity = old.as_ref().is_some_and(|old| {
-        (!old.nominated_node.is_empty() && scheduling_class(&new).is_none())
-            || new.as_ref().is_some_and(|new| new.priority != old.priority)
+    let releases_capacity = old.is_some_and(|old| {
+        (!old.nominated_node.is_empty() && new_class.is_none())
+            || new.is_some_and(|new| new.priority != old.priority)
     });
 
     if needs_scheduling
@@ -439,8 +456,13 @@ fn on_pod_change(cache: &Cache, before: Option<&Cached>, after: Option<&Cached>,
         volumes::on_capacity_freed(cache, &old.node, queue);
     }
 
-    let node = new.map(|pod| pod.node).filter(|node| !node.is_empty());
-    queue.extend(node.filter(|node| nodes::needs_pod_checks(cache, node)).map(Work::Node));
+    if let Some(new) = new
+        && !new.node.is_empty()
+        && nodes::needs_pod_checks(cache, &new.node)
+    {
+        queue.insert(Work::Node(new.node.clone()));
+    }
+
     queue_selecting_objects(cache, before, after, queue);
 
     for pod in versions_of(before, after) {
@@ -457,8 +479,8 @@ fn versions_of<'a>(
 
 /// A Deployment counts the pods of its ReplicaSets, including those that the sets no longer count.
 fn queue_top_owner(cache: &Cache, pod: &Cached, queue: &mut Queue) {
-    let owner = pod.object.controller_uid().and_then(|uid| cache.by_uid(&Uid::new(uid)));
-    let top_owner = owner.and_then(|(_, owner)| cache.by_uid(&Uid::new(owner.object.controller_uid()?)));
+    let owner = pod.controller_uid().and_then(|uid| cache.by_uid(uid));
+    let top_owner = owner.and_then(|(_, owner)| cache.by_uid(owner.controller_uid()?));
     queue.extend(top_owner.and_then(|(key, cached)| work_for(key, cached)));
 }
 
@@ -469,17 +491,16 @@ fn queue_selecting_objects(
     after: Option<&Cached>,
     queue: &mut Queue,
 ) {
-    let Some(namespace) = after.or(before).map(|cached| cached.object.namespace()) else { return };
+    let Some(namespace) = after.or(before).map(|cached| cached.namespace()) else { return };
     for (key, budget) in cache.in_namespace(PodDisruptionBudget::KIND, namespace) {
-        let selector = LabelSelector::of_budget(&budget.object);
-        let selects =
-            |pod: &Cached| selector.as_ref().is_some_and(|selector| selector.matches(pod.object.labels()));
+        let selector = LabelSelector::of_budget(budget.object());
+        let selects = |pod: &Cached| selector.as_ref().is_some_and(|selector| selector.matches(pod.labels()));
         if versions_of(before, after).any(selects) {
             queue.insert(Work::DisruptionBudget(key.clone()));
         }
     }
 
-    let services = versions_of(before, after).flat_map(|pod| cache.services_selecting(&pod.object));
+    let services = versions_of(before, after).flat_map(|pod| cache.services_selecting(pod));
     queue.extend(services.cloned().map(Work::Endpoints));
 }
 
@@ -488,7 +509,7 @@ pub fn on_node(cache: &Cache, node: &str, queue: &mut Queue) {
     queue.insert(Work::Node(node.to_string()));
     for (_, cached, pod) in cache.pods_on(node) {
         volumes::queue_replicated_volumes_of(cache, pod, queue);
-        let owner = pod.controller.as_ref().and_then(|uid: &Uid| cache.by_uid(uid));
+        let owner = pod.controller.as_ref().and_then(|uid| cache.by_uid(uid));
         queue.extend(owner.and_then(|(key, cached)| work_for(key, cached)));
         queue_selecting_objects(cache, Some(cached), None, queue);
     }
@@ -502,10 +523,9 @@ pub fn on_unreachable_nodes(cache: &Cache, queue: &mut Queue) {
     }
 }
 
-fn queue_terminating_namespace(cache: &Cache, object: &Object, queue: &mut Queue) {
-    let namespace = object.namespace();
+fn queue_terminating_namespace(cache: &Cache, namespace: &str, queue: &mut Queue) {
     if !namespace.is_empty()
-        && cache.get(&namespace_key(namespace)).is_some_and(|cached| cached.object.is_deleting())
+        && cache.get(&namespace_key(namespace)).is_some_and(|cached| cached.is_deleting())
     {
         queue.insert(Work::Namespace(namespace.to_string()));
     }

@@ -147,7 +147,7 @@ impl<'a> Census<'a> {
         let objects = self.objects.entry(kind.plural).or_insert_with(|| match self.simulated_cache {
             Some(cache) => cache
                 .in_namespace(kind, self.namespace)
-                .map(|(_, cached)| Cow::Borrowed(&cached.object))
+                .map(|(_, cached)| Cow::Borrowed(cached.object()))
                 .collect(),
             None => view.prefix(prefix.as_bytes(), None).filter_map(decode).map(Cow::Owned).collect(),
         });
@@ -168,7 +168,7 @@ pub(crate) fn affected_by(cache: &Cache, change: &Change) -> Option<String> {
     let key = str::from_utf8(change.key()).ok()?;
     let namespace = keys::namespace_of(key)?;
     let mut quotas =
-        cache.in_namespace(ResourceQuota::KIND, namespace).map(|(_, cached)| &cached.object).peekable();
+        cache.in_namespace(ResourceQuota::KIND, namespace).map(|(_, cached)| cached.object()).peekable();
     quotas.peek()?;
 
     let is_of_kind = |kind: &Kind| key.starts_with(&keys::prefix(kind, None));
@@ -212,9 +212,9 @@ pub(crate) fn reconcile(cx: &Context<'_>, namespace: &str) -> Vec<Step> {
     };
     let quotas = cx.cache.in_namespace(ResourceQuota::KIND, namespace);
 
-    let steps = quotas.filter(|(key, cached)| is_stored(key, &cached.object)).map(|(key, cached)| {
-        let quota = &cached.object;
-        let mut updated = cached.object.clone();
+    let steps = quotas.filter(|(key, cached)| is_stored(key, cached.object())).map(|(key, cached)| {
+        let quota = cached.object();
+        let mut updated = cached.object().clone();
         let mut step = Step::default();
         let mut edit = ResourceQuota::edit(&mut updated);
         let mut status = edit.status();

@@ -113,7 +113,7 @@ impl Rebalancer {
 
     /// Continues a move. Returns when to reconcile again.
     fn advance_move(&mut self, cx: &Context<'_>, current: &Move<'_>, step: &mut Step) -> Option<u64> {
-        let set = current.set.object.uid();
+        let set = current.set.uid();
         match current.advance(cx, step) {
             Progress::Waiting => self.watched_move = Some(current.watch()),
             Progress::Released => {}
@@ -218,7 +218,7 @@ impl Rebalancer {
     /// Like [`eligibility::classify`], without the ReplicaSets whose moves have failed.
     fn classify<'a>(&self, cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
         let (mut movable, skipped) = eligibility::classify(cx, purpose);
-        movable.retain(|set| self.attempts.get(set.object.uid()).is_none_or(|count| *count < MAX_ATTEMPTS));
+        movable.retain(|set| self.attempts.get(set.uid()).is_none_or(|count| *count < MAX_ATTEMPTS));
 
         (movable, skipped)
     }
@@ -227,7 +227,7 @@ impl Rebalancer {
     fn start_move(&mut self, cx: &Context<'_>, choice: &Choice<'_>, step: &mut Step) -> Option<u64> {
         moving::start(cx, choice, step);
 
-        let attempts = self.attempts.entry(choice.set.object.uid().into()).or_default();
+        let attempts = self.attempts.entry(choice.set.uid().into()).or_default();
         match (&step.admission.refusal, step.admission.is_waiting) {
             (_, true) => {}
             // The other sets must not wait for this one's quota or webhook.
@@ -251,8 +251,8 @@ fn may_be_unschedulable(change: &Change) -> bool {
 }
 
 fn all_targets(cx: &Context<'_>) -> Vec<String> {
-    let nodes = cx.cache.of_kind(Node::KIND).filter(|(_, node)| settling::is_usable(&node.object));
-    nodes.map(|(_, node)| node.object.name().to_string()).collect()
+    let nodes = cx.cache.of_kind(Node::KIND).filter(|(_, node)| settling::is_usable(node.object()));
+    nodes.map(|(_, node)| node.name().to_string()).collect()
 }
 
 /// The moves that a request would make now. Takes time proportional to the size of the cluster.
@@ -278,11 +278,11 @@ pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
             balance.record_move(pod, &choice.target);
 
             let key = key.clone();
-            let mut moved_pod = cached.object.clone();
+            let mut moved_pod = cached.object().clone();
             let revision = cached.revision;
             Pod::edit(&mut moved_pod).spec().node_name().set(&choice.target);
             plan.moves.push(planned_move(&cx, &choice));
-            control.cache.put(key, Pod::KIND, moved_pod, revision);
+            control.cache.put(key, Cached::new(Pod::KIND, moved_pod, revision));
         }
     }
 
@@ -303,9 +303,9 @@ fn planned_move(cx: &Context<'_>, choice: &Choice<'_>) -> PlannedMove {
     let (_, pod, info) = choice.pod;
 
     PlannedMove {
-        namespace: pod.object.namespace().into(),
-        deployment: eligibility::owner(cx, choice.set).map_or("", |owner| owner.object.name()).into(),
-        pod: pod.object.name().into(),
+        namespace: pod.namespace().into(),
+        deployment: eligibility::owner(cx, choice.set).map_or("", |owner| owner.name()).into(),
+        pod: pod.name().into(),
         from: info.node.clone(),
         to: choice.target.clone(),
     }
@@ -313,8 +313,8 @@ fn planned_move(cx: &Context<'_>, choice: &Choice<'_>) -> PlannedMove {
 
 fn skipped_deployment(skip: &Skipped<'_>) -> SkippedDeployment {
     SkippedDeployment {
-        namespace: skip.deployment.object.namespace().into(),
-        deployment: skip.deployment.object.name().into(),
+        namespace: skip.deployment.namespace().into(),
+        deployment: skip.deployment.name().into(),
         reason: skip.reason.to_string(),
     }
 }

@@ -22,11 +22,11 @@ const NODE_PORT_PREFIX: &str = "a/port/";
 pub fn remove(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Step) {
     let is_lost = nodes::is_removable(cx, cached);
     let grace = if is_lost { 0 } else { grace_seconds(cx, cached) };
-    let is_final = grace == 0 && cached.object.finalizers().is_empty() && !has_content(cached.kind);
+    let is_final = grace == 0 && cached.finalizers().is_empty() && !has_content(cached.kind);
     if is_final {
         delete_now(key, cached, step);
         release_health_check_port(cx.view, cached, step);
-    } else if !cached.object.is_deleting() || (is_lost && !fencing::is_force_deleted(&cached.object)) {
+    } else if !cached.is_deleting() || (is_lost && !fencing::is_force_deleted(cached.object())) {
         step.put(key.clone(), cached.kind, marked_terminating(cached, grace, cx.now.wall));
     } else {
         return;
@@ -49,11 +49,11 @@ pub fn remove_because(
     remove(cx, key, cached, step);
 
     if cx.is_explaining
-        && !cached.object.is_deleting()
+        && !cached.is_deleting()
         && let Some(pod) = &cached.pod
     {
         let action = PodAction::Deleted { node: pod.node.to_string(), cause };
-        step.explanations.push(Explanation::new(&cached.object, action));
+        step.explanations.push(Explanation::new(cached.object(), action));
     }
 }
 
@@ -69,7 +69,7 @@ pub fn delete_now(key: &ObjectKey, cached: &Cached, step: &mut Step) {
         return;
     }
 
-    let spec = Service::of(&cached.object).spec();
+    let spec = Service::of(cached.object()).spec();
     let address = spec.cluster_ip();
     if !address.is_empty() && address != "None" {
         step.raw_deletes.push(format!("{CLUSTER_IP_PREFIX}{address}"));
@@ -94,16 +94,16 @@ pub fn held_health_check_port(service: &Object, view: &View) -> Option<i64> {
 /// Accompanies [`delete_now`] where the object may be a user's Service.
 pub fn release_health_check_port(view: &View, cached: &Cached, step: &mut Step) {
     if cached.kind == Service::KIND
-        && let Some(port) = held_health_check_port(&cached.object, view)
+        && let Some(port) = held_health_check_port(cached.object(), view)
     {
         step.raw_deletes.push(format!("{NODE_PORT_PREFIX}{port}"));
     }
 }
 
 fn marked_terminating(cached: &Cached, grace: i64, now: Timestamp) -> Object {
-    let mut object = cached.object.clone();
+    let mut object = cached.object().clone();
     if cached.kind.counts_generation {
-        object.edit_meta().generation().set(cached.object.generation() + 1);
+        object.edit_meta().generation().set(cached.object().generation() + 1);
     }
 
     let deadline = now.checked_add(SignedDuration::from_secs(grace)).unwrap_or(Timestamp::MAX);
@@ -121,7 +121,7 @@ fn marked_terminating(cached: &Cached, grace: i64, now: Timestamp) -> Object {
 
 /// Zero unless the object is a scheduled pod. Even a terminated pod must still be cleaned up by its node.
 fn grace_seconds(cx: &Context<'_>, cached: &Cached) -> i64 {
-    let object = &cached.object;
+    let object = cached.object();
     let Some(pod) = &cached.pod else { return 0 };
 
     let grace = Pod::of(object).spec().termination_grace_period_seconds().unwrap_or(30).max(0);

@@ -25,16 +25,16 @@ const RECHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 /// Succeeds if the pod would be recreated after its deletion, or needs no replacement from a built-in controller.
 pub(crate) fn check(cx: &Context<'_>, (_, pod, info): PodRef<'_>, step: &mut Step) -> Result<(), Obstacle> {
     let owner = info.controller.as_ref().and_then(|uid| cx.cache.by_uid(uid)).map(|(_, owner)| owner);
-    let Some(owner) = owner.filter(|owner| !owner.object.is_deleting()) else { return Ok(()) };
+    let Some(owner) = owner.filter(|owner| !owner.is_deleting()) else { return Ok(()) };
 
     match owner.kind.id() {
-        StatefulSet::ID => stateful_set::check_replacement(cx, owner, &pod.object, step),
-        Job::ID => job::replacement::check(cx, owner, &pod.object, Timing::AfterDeletion, step),
+        StatefulSet::ID => stateful_set::check_replacement(cx, owner, pod.object(), step),
+        Job::ID => job::replacement::check(cx, owner, pod.object(), Timing::AfterDeletion, step),
         ReplicaSet::ID | ReplicationController::ID | DaemonSet::ID => {
             if let Some(rejection) = replica_set::template_rejection(cx, owner) {
                 return Err(Obstacle::Refused(rejection));
             }
-            trial::check(cx, owner, &pod.object, template::pod(cx, owner), Timing::AfterDeletion, step)
+            trial::check(cx, owner, pod.object(), template::pod(cx, owner), Timing::AfterDeletion, step)
         }
         _ => Ok(()),
     }
@@ -55,7 +55,7 @@ pub(crate) fn permits_eviction(cx: &Context<'_>, pod: PodRef<'_>, step: &mut Ste
     if obstacle != Obstacle::Undecided {
         let message =
             format!("The pod is not evicted, because its replacement cannot be created: {obstacle}");
-        step.warn((pod.1.kind, &pod.1.object), "EvictionBlocked", message.clone());
+        step.warn((pod.1.kind, pod.1.object()), "EvictionBlocked", message.clone());
 
         // The step writes nothing, so the event is reported like that of any refusal.
         step.admission.event = step.events.pop();

@@ -16,7 +16,7 @@ use super::cache::{Cached, PodRef};
 use super::conditions::{self, Condition, REPLICA_FAILURE};
 use super::deployment::has_template_of;
 use super::explanation::DeletionCause;
-use super::key::{ObjectKey, Uid};
+use super::key::ObjectKey;
 pub use super::nodes::is_serving;
 use super::pod::PodInfo;
 use super::rebalance::moving::Move;
@@ -91,11 +91,7 @@ pub fn unscheduled_limit_message() -> String {
 
 /// Why Pod Security rejects the pods of an owner's template.
 pub fn template_rejection(cx: &Context<'_>, owner: &Cached) -> Option<String> {
-    pod_security::rejection_of_template(
-        cx,
-        owner.object.namespace(),
-        Workload::of(&owner.object).spec().template(),
-    )
+    pod_security::rejection_of_template(cx, owner.namespace(), Workload::of(owner.object()).spec().template())
 }
 
 /// Sets or clears the `ReplicaFailure` condition, and records an event when it changes.
@@ -117,7 +113,7 @@ pub fn set_replica_failure(
     let reason = "FailedCreate";
     let condition = Condition { name: REPLICA_FAILURE, status: True, reason, message };
     if conditions::set(updated, &condition, &cx.time()) {
-        step.warn((set.kind, &set.object), reason, message.into());
+        step.warn((set.kind, set.object()), reason, message.into());
     }
 }
 
@@ -127,7 +123,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let Some(set) = cx.cached(key) else { return step };
 
     // A set that is about to be garbage-collected creates no more pods.
-    let is_live = !set.object.is_deleting() && !garbage::is_collectable(cx, &set.object);
+    let is_live = !set.is_deleting() && !garbage::is_collectable(cx, set.owner_references());
     let created_count = if is_live { manage_replicas(cx, set, &mut step) } else { 0 };
 
     let counts = counts_after(cx, set, &step, created_count);
@@ -135,11 +131,11 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         step.wake_at(at);
     }
 
-    let mut updated_set = set.object.clone();
+    let mut updated_set = set.object().clone();
     write_status(&mut updated_set, counts);
 
-    let is_below_desired = is_live && counts.active < Workload::of(&set.object).spec().replicas();
-    let is_at_limit = created_count >= unscheduled_allowance(cx, set.object.uid());
+    let is_below_desired = is_live && counts.active < Workload::of(set.object()).spec().replicas();
+    let is_at_limit = created_count >= unscheduled_allowance(cx, set.uid());
     let failure = if is_below_desired {
         template_rejection(cx, set).or_else(|| is_at_limit.then(unscheduled_limit_message))
     } else {
@@ -148,7 +144,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     set_replica_failure(cx, set, &mut updated_set, failure.as_deref(), &mut step);
 
     // A step that creates or deletes pods must write or compare the set, even if its status is unchanged.
-    if updated_set == set.object && !step.writes.is_empty() {
+    if updated_set == *set.object() && !step.writes.is_empty() {
         step.read(key.clone());
     }
 
@@ -158,10 +154,10 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 
 /// Creates or deletes as many pods as fit into the step. Returns how many were created or adopted.
 fn manage_replicas(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
-    let uid = set.object.uid();
+    let uid = set.uid();
     let active_count: i64 = cx.cache.counts(uid).map(|(_, count)| count.active).sum();
     let adopted_count = adopt(cx, set, step);
-    let mut missing_count = Workload::of(&set.object).spec().replicas() - active_count - adopted_count;
+    let mut missing_count = Workload::of(set.object()).spec().replicas() - active_count - adopted_count;
 
     let allowance = unscheduled_allowance(cx, uid);
     let mut created_count = 0;
@@ -193,7 +189,7 @@ fn manage_replicas(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
     }
 
     if created_count > 0 {
-        step.read_namespace(set.object.namespace());
+        step.read_namespace(set.namespace());
     }
     adopted_count + created_count
 }
@@ -208,7 +204,7 @@ fn replace_lost_pod(
     if let Some(rejection) = template_rejection(cx, set) {
         return Err(Obstacle::Refused(rejection));
     }
-    if step.admission.is_stalled || !cx.is_namespace_active(set.object.namespace()) {
+    if step.admission.is_stalled || !cx.is_namespace_active(set.namespace()) {
         return Err(step.admission.obstacle());
     }
 
@@ -232,8 +228,8 @@ fn stopping_fenced_pods(cx: &Context<'_>, uid: &str) -> i64 {
     let stopping_pods = cx.cache.pods_of(uid).filter(|(_, cached, pod)| {
         pod.deleting
             && !pod.is_terminated()
-            && !fencing::is_force_deleted(&cached.object)
-            && fencing::is_exclusive(cx, &cached.object)
+            && !fencing::is_force_deleted(cached.object())
+            && fencing::is_exclusive(cx, cached.object())
             && !nodes::should_abandon(cx, cached)
     });
     stopping_pods.count() as i64
@@ -243,10 +239,10 @@ fn stopping_fenced_pods(cx: &Context<'_>, uid: &str) -> i64 {
 fn adopt(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
     let Some(selector) = queue::selector(set) else { return 0 };
     let mut adopted_count = 0;
-    for (key, pod) in cx.cache.orphan_pods(set.object.namespace()) {
+    for (key, pod) in cx.cache.orphan_pods(set.namespace()) {
         let is_active = pod.pod.as_ref().is_some_and(PodInfo::is_active);
-        if is_active && step.has_capacity() && selector.matches(pod.object.labels()) {
-            step.put(key.clone(), pod.kind, template::adopted(&pod.object, set));
+        if is_active && step.has_capacity() && selector.matches(pod.labels()) {
+            step.put(key.clone(), pod.kind, template::adopted(pod.object(), set));
             adopted_count += 1;
         }
     }
@@ -255,7 +251,7 @@ fn adopt(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
 }
 
 fn create_pods(cx: &Context<'_>, set: &Cached, count: i64, step: &mut Step) -> i64 {
-    if !cx.is_namespace_active(set.object.namespace()) || template_rejection(cx, set).is_some() {
+    if !cx.is_namespace_active(set.namespace()) || template_rejection(cx, set).is_some() {
         return 0;
     }
 
@@ -273,17 +269,17 @@ fn create_pods(cx: &Context<'_>, set: &Cached, count: i64, step: &mut Step) -> i
 fn create_pod(cx: &Context<'_>, set: &Cached, step: &mut Step) -> bool {
     let Some(pod) = admission::admit(cx, set, template::pod(cx, set), step) else { return false };
 
-    step.record_pod_event((set.kind, &set.object), "SuccessfulCreate", "Created", &pod.object);
+    step.record_pod_event((set.kind, set.object()), "SuccessfulCreate", "Created", &pod.object);
     step.put(pod.key, pod.kind, pod.object);
     true
 }
 
 fn delete_surplus(cx: &Context<'_>, set: &Cached, surplus: usize, step: &mut Step) {
-    let pods = cx.cache.pods_of(set.object.uid());
+    let pods = cx.cache.pods_of(set.uid());
     let mut active: Vec<PodRef<'_>> =
         pods.filter(|pod| pod.2.is_active() && !nodes::should_abandon(cx, pod.1)).collect();
     let per_node: BTreeMap<&str, i64> =
-        cx.cache.counts(set.object.uid()).map(|(node, count)| (node, count.active)).collect();
+        cx.cache.counts(set.uid()).map(|(node, count)| (node, count.active)).collect();
     active.sort_by_cached_key(|(key, cached, pod)| deletion_rank(cx, set, (key, cached, pod), &per_node));
 
     let is_rollout = cx.is_explaining && is_outdated(cx, set);
@@ -294,15 +290,15 @@ fn delete_surplus(cx: &Context<'_>, set: &Cached, surplus: usize, step: &mut Ste
         }
 
         removal::remove_because(cx, key, cached, cause, step);
-        step.record_pod_event((set.kind, &set.object), "SuccessfulDelete", "Deleted", &cached.object);
+        step.record_pod_event((set.kind, set.object()), "SuccessfulDelete", "Deleted", cached.object());
     }
 }
 
 /// Whether the set belongs to a Deployment that now has another template.
 fn is_outdated(cx: &Context<'_>, set: &Cached) -> bool {
-    let owner = set.object.controller_uid().and_then(|uid| cx.cache.by_uid(&Uid::new(uid)));
+    let owner = set.controller_uid().and_then(|uid| cx.cache.by_uid(uid));
     owner.is_some_and(|(_, owner)| {
-        owner.kind == Deployment::KIND && !has_template_of(&set.object, &owner.object)
+        owner.kind == Deployment::KIND && !has_template_of(set.object(), owner.object())
     })
 }
 
@@ -330,30 +326,30 @@ fn deletion_rank(
         is_scheduled: !pod.node.is_empty(),
         is_running: pod.phase == PodPhase::Running,
         is_ready: pod.is_ready() && !nodes::is_lost(cx.cache, &pod.node),
-        is_available: is_available(cx, pod, ReplicaSet::of(&set.object).spec().min_ready_seconds()),
+        is_available: is_available(cx, pod, ReplicaSet::of(set.object()).spec().min_ready_seconds()),
         deletion_cost: deletion_cost(cached),
         replicas_on_node: Reverse(per_node.get(pod.node.as_str()).copied().unwrap_or(0)),
         ready_since: Reverse(pod.ready_since.unwrap_or(Timestamp::MAX)),
-        created: Reverse(cached.object.meta().creation_timestamp().as_str().to_string()),
+        created: Reverse(cached.object().meta().creation_timestamp().as_str().to_string()),
         key: key.clone(),
     }
 }
 
 /// Pods with a lower cost are deleted first.
 pub fn deletion_cost(pod: &Cached) -> i64 {
-    let cost = pod.object.annotation("controller.kubernetes.io/pod-deletion-cost");
+    let cost = pod.object().annotation("controller.kubernetes.io/pod-deletion-cost");
     cost.and_then(|cost| cost.parse().ok()).unwrap_or(0)
 }
 
 /// The pod counts once the step has been applied.
 fn counts_after(cx: &Context<'_>, set: &Cached, step: &Step, created_count: i64) -> PodCounts {
-    let min_ready_seconds = ReplicaSet::of(&set.object).spec().min_ready_seconds();
-    let mut counts = count_pods(cx, set.object.uid(), min_ready_seconds);
+    let min_ready_seconds = ReplicaSet::of(set.object()).spec().min_ready_seconds();
+    let mut counts = count_pods(cx, set.uid(), min_ready_seconds);
     counts.active += created_count;
 
     for (key, write) in &step.writes {
         let Some(pod) = cx.cached(key).and_then(|cached| cached.pod.as_ref()) else { continue };
-        let is_controlled = pod.controller.as_ref().is_some_and(|uid| uid.as_str() == set.object.uid());
+        let is_controlled = pod.controller.as_ref().is_some_and(|uid| uid.as_str() == set.uid());
         let is_removed = write.object.as_ref().is_none_or(|(_, pod)| pod.is_deleting());
         if !is_controlled || !pod.is_active() || !is_removed {
             continue;

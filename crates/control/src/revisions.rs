@@ -36,15 +36,14 @@ pub struct History<'a> {
 impl<'a> History<'a> {
     /// Finds or creates the revision of the current template. Name collisions are counted in `status`, the owner's new version.
     pub fn read(cx: &Context<'a>, owner: &'a Cached, status: &mut Object) -> History<'a> {
-        let owned_revisions = cx.cache.controlled(owner.object.uid(), ControllerRevision::KIND);
-        let owned_revisions = owned_revisions.map(|(key, cached)| (key, cached, cached.object.clone()));
+        let owned_revisions = cx.cache.controlled(owner.uid(), ControllerRevision::KIND);
+        let owned_revisions = owned_revisions.map(|(key, cached)| (key, cached, cached.object().clone()));
 
-        let revisions_found = cx.cache.in_namespace(ControllerRevision::KIND, owner.object.namespace());
-        let orphans = revisions_found.filter(|(_, cached)| cached.object.controller_uid().is_none());
-        let orphans = orphans.filter(|(_, cached)| queue::selects(owner, &cached.object));
-        let orphans = orphans.map(|(key, cached)| (key, cached, template::adopted(&cached.object, owner)));
-        let revisions_found =
-            owned_revisions.chain(orphans).filter(|(_, cached, _)| !cached.object.is_deleting());
+        let revisions_found = cx.cache.in_namespace(ControllerRevision::KIND, owner.namespace());
+        let orphans = revisions_found.filter(|(_, cached)| cached.controller_uid().is_none());
+        let orphans = orphans.filter(|(_, cached)| queue::selects(owner, cached.labels()));
+        let orphans = orphans.map(|(key, cached)| (key, cached, template::adopted(cached.object(), owner)));
+        let revisions_found = owned_revisions.chain(orphans).filter(|(_, cached, _)| !cached.is_deleting());
 
         let revisions = revisions_found.map(|(key, cached, object)| Revision {
             key: key.clone(),
@@ -59,7 +58,7 @@ impl<'a> History<'a> {
     }
 
     fn choose_current(&mut self, cx: &Context<'_>, status: &mut Object) {
-        let desired_patch = restore_patch(Workload::of(&self.owner.object).spec().template());
+        let desired_patch = restore_patch(Workload::of(self.owner.object()).spec().template());
         let stored_patches =
             self.revisions.iter().map(|revision| ControllerRevision::of(&revision.object).data().json());
         let is_same = |data: &Value| {
@@ -89,7 +88,7 @@ impl<'a> History<'a> {
     }
 
     fn create(&self, cx: &Context<'_>, data: Value, status: &mut Object) -> Revision<'a> {
-        let owner = &self.owner.object;
+        let owner = self.owner.object();
         let prefix: String = owner.name().chars().take(MAX_PREFIX_LENGTH).collect();
         let template = Workload::of(owner).spec().template();
 
@@ -147,7 +146,7 @@ impl<'a> History<'a> {
 
     /// Writes the revisions, and prunes old ones that are not in use.
     pub fn write(&self, cx: &Context<'_>, is_used: impl Fn(&str) -> bool, step: &mut Step) {
-        let limit = Workload::of(&self.owner.object).spec().revision_history_limit().unwrap_or(10);
+        let limit = Workload::of(self.owner.object()).spec().revision_history_limit().unwrap_or(10);
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let is_old =
             |index: usize| index != self.current && !is_used(self.label_value(&self.revisions[index]));
@@ -161,7 +160,7 @@ impl<'a> History<'a> {
                 }
                 Some(cached) => step.put_changed(&revision.key, cached, revision.object.clone()),
                 None => {
-                    step.read_namespace(self.owner.object.namespace());
+                    step.read_namespace(self.owner.namespace());
                     step.put(revision.key.clone(), ControllerRevision::KIND, revision.object.clone());
                 }
             }

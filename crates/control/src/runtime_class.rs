@@ -16,5 +16,5 @@ pub fn admit(cx: &Context<'_>, pod: &mut Object) -> Result<(), Refusal> {
     let Some(name) = runtime_class::name(Pod::of(pod).spec()) else { return Ok(()) };
 
     let class = cx.cached(&ObjectKey::new(RuntimeClass::KIND, "", name));
-    runtime_class::admit(pod, class.map(|cached| &cached.object))
+    runtime_class::admit(pod, class.map(|cached| cached.object()))
 }

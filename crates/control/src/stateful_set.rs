@@ -45,18 +45,18 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(set) = cx.cached(key) else { return step };
 
-    if set.object.is_deleting() || garbage::is_collectable(cx, &set.object) {
+    if set.is_deleting() || garbage::is_collectable(cx, set.owner_references()) {
         return step;
     }
 
-    let mut object = set.object.clone();
+    let mut object = set.object().clone();
     let reconciler = Reconciler::new(cx, set, &mut object);
     let failure = reconciler.reconcile_pods(&mut step);
     reconciler.history.write(cx, |label| reconciler.uses_revision(label), &mut step);
     reconciler.write_status(&mut object, &mut step);
     set_replica_failure(cx, set, &mut object, failure.as_deref(), &mut step);
 
-    if object == set.object && !step.writes.is_empty() {
+    if object == *set.object() && !step.writes.is_empty() {
         step.read(key.clone());
     }
 
@@ -71,18 +71,18 @@ pub fn check_replacement(
     pod: &Object,
     step: &mut Step,
 ) -> Result<(), Obstacle> {
-    Reconciler::new(cx, set, &mut set.object.clone()).check_replacement(pod, step)
+    Reconciler::new(cx, set, &mut set.object().clone()).check_replacement(pod, step)
 }
 
 /// The ordinal in the name of a set's pod.
 fn ordinal(set: &Cached, pod: &str) -> Option<i64> {
-    let text = pod.strip_prefix(set.object.name())?.strip_prefix('-')?;
+    let text = pod.strip_prefix(set.name())?.strip_prefix('-')?;
     let number = text.parse::<u32>().ok()?;
     (number.to_string() == text).then_some(i64::from(number))
 }
 
 fn revision(pod: &Cached) -> &str {
-    pod.object.label(revisions::LABEL).unwrap_or("")
+    pod.object().label(revisions::LABEL).unwrap_or("")
 }
 
 /// Whether a pod that is unready now was ready before.
@@ -107,14 +107,14 @@ impl<'a> Reconciler<'a> {
     /// `updated` is the set as it will be written.
     fn new(cx: &'a Context<'a>, set: &'a Cached, updated: &mut Object) -> Reconciler<'a> {
         let history = History::read(cx, set, updated);
-        let pods = cx.cache.pods_of(set.object.uid());
-        let pods = pods.filter_map(|pod| Some((ordinal(set, pod.1.object.name())?, pod))).collect();
+        let pods = cx.cache.pods_of(set.uid());
+        let pods = pods.filter_map(|pod| Some((ordinal(set, pod.1.name())?, pod))).collect();
 
         Reconciler { cx, set, history, pods }
     }
 
     fn spec(&self) -> StatefulSetSpec<'a> {
-        StatefulSet::of(&self.set.object).spec()
+        StatefulSet::of(self.set.object()).spec()
     }
 
     fn replicas(&self) -> i64 {
@@ -123,7 +123,7 @@ impl<'a> Reconciler<'a> {
 
     /// `status.currentRevision`: the revision from before the update in progress.
     fn stable_revision(&self) -> &'a str {
-        StatefulSet::of(&self.set.object).status().current_revision()
+        StatefulSet::of(self.set.object()).status().current_revision()
     }
 
     fn first_ordinal(&self) -> i64 {
@@ -158,12 +158,12 @@ impl<'a> Reconciler<'a> {
 
             claims::update_owners(self.cx, self.set, pod, self.is_desired(*ordinal), step);
             if info.phase == PodPhase::Pending && info.is_active() {
-                claims::create(self.cx, self.set, pod.object.name(), step);
+                claims::create(self.cx, self.set, pod.name(), step);
             }
         }
 
         let mut failure = None;
-        let mut allowance = unscheduled_allowance(self.cx, self.set.object.uid());
+        let mut allowance = unscheduled_allowance(self.cx, self.set.uid());
         for action in order::next_actions(&self.slots(step), self.rules()) {
             match action {
                 _ if !step.has_capacity() => break,
@@ -185,13 +185,12 @@ impl<'a> Reconciler<'a> {
 
     /// Adopts matching pods that have no controller and are named like pods of this set.
     fn adopt(&self, step: &mut Step) {
-        for (key, pod) in self.cx.cache.orphan_pods(self.set.object.namespace()) {
+        for (key, pod) in self.cx.cache.orphan_pods(self.set.namespace()) {
             let is_active = pod.pod.as_ref().is_some_and(PodInfo::is_active);
-            let is_member =
-                ordinal(self.set, pod.object.name()).is_some() && queue::selects(self.set, &pod.object);
+            let is_member = ordinal(self.set, pod.name()).is_some() && queue::selects(self.set, pod.labels());
             if is_active && is_member && step.has_capacity() {
-                let mut adopted = template::adopted(&pod.object, self.set);
-                adopted.set_label(POD_NAME_LABEL, pod.object.name());
+                let mut adopted = template::adopted(pod.object(), self.set);
+                adopted.set_label(POD_NAME_LABEL, pod.name());
                 step.put(key.clone(), pod.kind, adopted);
             }
         }
@@ -234,7 +233,7 @@ impl<'a> Reconciler<'a> {
                 may_update: is_stale && self.target_revision(ordinal) == self.history.current(),
                 is_established: is_stale
                     && pod.is_some_and(|pod| {
-                        revision(pod.1) == self.stable_revision() && has_been_ready(&pod.1.object)
+                        revision(pod.1) == self.stable_revision() && has_been_ready(pod.1.object())
                     }),
             }
         };
@@ -277,17 +276,17 @@ impl<'a> Reconciler<'a> {
         };
 
         removal::remove_because(self.cx, key, pod, cause, step);
-        self.record_event("SuccessfulDelete", "delete", pod.object.name(), step);
+        self.record_event("SuccessfulDelete", "delete", pod.name(), step);
     }
 
     fn record_event(&self, reason: &'static str, verb: &str, pod: &str, step: &mut Step) {
-        let text = format!("{verb} Pod {pod} in StatefulSet {} successful", self.set.object.name());
-        step.record_event((self.set.kind, &self.set.object), reason, text);
+        let text = format!("{verb} Pod {pod} in StatefulSet {} successful", self.set.name());
+        step.record_event((self.set.kind, self.set.object()), reason, text);
     }
 
     /// The template of the pod with this ordinal, with its identity and claims.
     fn pod_template(&self, ordinal: i64) -> Option<Value> {
-        let name = format!("{}-{ordinal}", self.set.object.name());
+        let name = format!("{}-{ordinal}", self.set.name());
         let target = self.target_revision(ordinal);
         let mut template = self.history.template(target)?;
 
@@ -315,17 +314,13 @@ impl<'a> Reconciler<'a> {
         }
 
         let template = self.pod_template(ordinal)?;
-        pod_security::rejection_of_template(
-            self.cx,
-            self.set.object.namespace(),
-            PodTemplateSpec::new(&template),
-        )
+        pod_security::rejection_of_template(self.cx, self.set.namespace(), PodTemplateSpec::new(&template))
     }
 
     /// Creates a pod with its claims. The error is the reason why it cannot be created, or `None` if it only has to wait.
     fn create_pod(&self, ordinal: i64, step: &mut Step) -> Result<(), Option<String>> {
-        let name = format!("{}-{ordinal}", self.set.object.name());
-        let namespace = self.set.object.namespace();
+        let name = format!("{}-{ordinal}", self.set.name());
+        let namespace = self.set.namespace();
         if self.cx.cached(&ObjectKey::new(Pod::KIND, namespace, &name)).is_some() {
             return Err(Some(format!(
                 "pod {name} exists and does not belong to this StatefulSet: delete or rename it"
@@ -353,7 +348,7 @@ impl<'a> Reconciler<'a> {
     }
 
     fn new_pod(&self, template: PodTemplateSpec<'_>, name: &str) -> NewObject {
-        let prefix = format!("{}-", self.set.object.name());
+        let prefix = format!("{}-", self.set.name());
         template::named_pod(self.cx, self.set, template, &prefix, name)
     }
 
@@ -397,7 +392,7 @@ impl<'a> Reconciler<'a> {
         status.updated_replicas().set_or_omit(with_revision(update_revision) as i64);
         status.current_revision().set(current_revision);
         status.update_revision().set(update_revision);
-        status.observed_generation().set(self.set.object.generation());
+        status.observed_generation().set(self.set.object().generation());
         status.collision_count().set(collisions);
     }
 }

@@ -106,7 +106,7 @@ impl<'a> Context<'a> {
 
     /// Whether objects may be created in a namespace: it exists and is not terminating.
     pub fn is_namespace_active(&self, namespace: &str) -> bool {
-        self.cached(&namespace_key(namespace)).is_some_and(|cached| !cached.object.is_deleting())
+        self.cached(&namespace_key(namespace)).is_some_and(|cached| !cached.is_deleting())
     }
 
     /// An unused name for an object of this kind.
@@ -224,7 +224,7 @@ impl Step {
 
     /// Writes an object if it differs from the cached one.
     pub fn put_changed(&mut self, key: &ObjectKey, cached: &Cached, object: Object) {
-        if object != cached.object {
+        if object != *cached.object() {
             self.put(key.clone(), cached.kind, object);
         }
     }

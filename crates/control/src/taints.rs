@@ -17,11 +17,6 @@ use super::removal;
 use super::scheduler::filter::tolerates;
 use super::step::{Context, Step};
 
-/// Whether the node has a `NoExecute` taint.
-pub fn has_no_execute_taint(node: &Object) -> bool {
-    Node::of(node).spec().taints().any(is_no_execute)
-}
-
 fn is_no_execute(taint: Taint<'_>) -> bool {
     taint.effect() == TaintEffect::NoExecute
 }
@@ -34,23 +29,24 @@ pub fn toleration(pod: &Object, taint: Taint<'_>) -> Tolerance {
 /// Evicts the pods whose toleration has ended. A taint without `timeAdded` gets one if a toleration depends on it.
 pub fn evict(cx: &Context<'_>, key: &ObjectKey, node: &Cached) -> Vec<Step> {
     let taints: Vec<_> =
-        Node::of(&node.object).spec().taints().filter(|taint| is_no_execute(*taint)).collect();
+        Node::of(node.object()).spec().taints().filter(|taint| is_no_execute(*taint)).collect();
     let mut steps = Vec::new();
     let mut needs_time_added = false;
     if taints.is_empty() {
         return steps;
     }
 
-    let pods = cx.cache.pods_on(node.object.name());
+    let pods = cx.cache.pods_on(node.name());
     for (pod_key, pod, _) in pods.filter(|(_, _, pod)| pod.is_active()) {
-        let deadlines = taints.iter().filter_map(|taint| match toleration(&pod.object, *taint) {
+        let deadlines = taints.iter().filter_map(|taint| match toleration(pod.object(), *taint) {
             Tolerance::None => Some((cx.now.wall, *taint)),
             Tolerance::Forever => None,
             Tolerance::Seconds(seconds) => {
                 let added_at = taint.time_added().timestamp();
                 needs_time_added |= added_at.is_none();
-                let since =
-                    added_at.unwrap_or(cx.now.wall).max(pod.object.meta().creation_timestamp().timestamp()?);
+                let since = added_at
+                    .unwrap_or(cx.now.wall)
+                    .max(pod.object().meta().creation_timestamp().timestamp()?);
                 Some((since.checked_add(SignedDuration::from_secs(seconds)).ok()?, *taint))
             }
         });
@@ -66,9 +62,9 @@ pub fn evict(cx: &Context<'_>, key: &ObjectKey, node: &Cached) -> Vec<Step> {
             let name = taint.key();
             let text = format!(
                 "Node {} has the taint {name}, which the pod does not tolerate or no longer tolerates",
-                node.object.name()
+                node.name()
             );
-            step.warn((pod.kind, &pod.object), "TaintManagerEviction", text);
+            step.warn((pod.kind, pod.object()), "TaintManagerEviction", text);
         }
 
         steps.push(step);
@@ -82,7 +78,7 @@ pub fn evict(cx: &Context<'_>, key: &ObjectKey, node: &Cached) -> Vec<Step> {
 }
 
 fn set_time_added(cx: &Context<'_>, key: &ObjectKey, node: &Cached) -> Step {
-    let mut object = node.object.clone();
+    let mut object = node.object().clone();
     for mut taint in Node::edit(&mut object).spec().taints().items() {
         if is_no_execute(taint.view()) && !taint.view().time_added().exists() {
             taint.time_added().set(&cx.time());
@@ -96,10 +92,10 @@ fn set_time_added(cx: &Context<'_>, key: &ObjectKey, node: &Cached) -> Step {
 
 /// The pod with the condition by which Jobs distinguish a disruption from a failure.
 pub fn disrupted(cx: &Context<'_>, pod: &Cached) -> Cached {
-    let mut pod = pod.clone();
+    let mut object = pod.object().clone();
     let message = "Taint manager: deleting due to NoExecute taint";
     let condition =
         Condition { name: "DisruptionTarget", status: True, reason: "DeletionByTaintManager", message };
-    conditions::set(&mut pod.object, &condition, &cx.time());
-    pod
+    conditions::set(&mut object, &condition, &cx.time());
+    pod.with_object(object)
 }

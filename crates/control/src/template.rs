@@ -42,8 +42,8 @@ pub fn complete(cx: &Context<'_>, kind: &'static Kind, namespace: &str, mut obje
 /// The owner reference that makes `owner` the controller of an object.
 pub fn controller_reference(owner: &Cached) -> Value {
     json!({
-        "apiVersion": owner.kind.api_version(), "kind": owner.kind.kind, "name": owner.object.name(),
-        "uid": owner.object.uid(), "controller": true, "blockOwnerDeletion": true,
+        "apiVersion": owner.kind.api_version(), "kind": owner.kind.kind, "name": owner.name(),
+        "uid": owner.uid(), "controller": true, "blockOwnerDeletion": true,
     })
 }
 
@@ -64,8 +64,8 @@ pub fn instantiate(name: &str, metadata: ObjectMeta<'_>, spec: &Value) -> Object
 
 /// A pod from the template in its owner's spec.
 pub fn pod(cx: &Context<'_>, owner: &Cached) -> NewObject {
-    let prefix = format!("{}-", owner.object.name());
-    generated_pod(cx, owner, Workload::of(&owner.object).spec().template(), &prefix)
+    let prefix = format!("{}-", owner.name());
+    generated_pod(cx, owner, Workload::of(owner.object()).spec().template(), &prefix)
 }
 
 /// A pod from a template, with a generated name.
@@ -75,7 +75,7 @@ pub fn generated_pod(
     template: PodTemplateSpec<'_>,
     prefix: &str,
 ) -> NewObject {
-    let name = cx.unused_name(Pod::KIND, owner.object.namespace(), prefix);
+    let name = cx.unused_name(Pod::KIND, owner.namespace(), prefix);
     named_pod(cx, owner, template, prefix, &name)
 }
 
@@ -93,11 +93,11 @@ pub fn named_pod(
     metadata.owner_references().push(controller_reference(owner));
     metadata.finalizers().set_if_present(template.metadata().finalizers());
 
-    let mut new = complete(cx, Pod::KIND, owner.object.namespace(), object);
+    let mut new = complete(cx, Pod::KIND, owner.namespace(), object);
     if cx.version >= features::ACCESS_CONTROL {
         let name = service_accounts::requested_by(&new.object);
-        let account = cx.cached(&ObjectKey::new(ServiceAccount::KIND, owner.object.namespace(), name));
-        service_accounts::admit(&mut new.object, account.map(|cached| &cached.object), cx.random.next());
+        let account = cx.cached(&ObjectKey::new(ServiceAccount::KIND, owner.namespace(), name));
+        service_accounts::admit(&mut new.object, account.map(|cached| cached.object()), cx.random.next());
     }
 
     super::priority::admit(cx, &mut new.object);

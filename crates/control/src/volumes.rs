@@ -58,15 +58,15 @@ pub fn reconcile_claim(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(cached) = cx.cached(key) else { return ephemeral::create(cx, key) };
 
-    if cached.object.is_deleting() {
+    if cached.is_deleting() {
         let is_used = cx.cache.pods_claiming(key).any(|(_, _, pod)| !pod.node.is_empty());
-        if cached.object.finalizers().contains(&CLAIM_PROTECTION) && !is_used {
+        if cached.finalizers().contains(&CLAIM_PROTECTION) && !is_used {
             garbage::remove_finalizer(cx, key, cached, CLAIM_PROTECTION, &mut step);
         }
         return step;
     }
 
-    let mut claim = cached.object.clone();
+    let mut claim = cached.object().clone();
     // A claim without the finalizer is seen for the first time.
     let is_new = binding::add_finalizer(&mut claim, CLAIM_PROTECTION);
 
@@ -86,7 +86,7 @@ pub fn reconcile_claim(cx: &Context<'_>, key: &ObjectKey) -> Step {
             planned_binding.write(&mut step);
             return step;
         }
-        BindingState::Bound(key, volume) if replication::is_replicated(&volume.object) => {
+        BindingState::Bound(key, volume) if replication::is_replicated(volume.object()) => {
             grow_replicated_volume(cx, &mut claim, &key, volume, &mut step);
         }
         BindingState::Bound(key, volume) => {
@@ -170,7 +170,8 @@ fn binding_state<'a>(
     }
 
     let mut candidates = matching::candidates(cx.cache, claim).into_iter();
-    if let Some(volume) = candidates.find(|(_, volume)| placement::can_access(cx.cache, &volume.object, node))
+    if let Some(volume) =
+        candidates.find(|(_, volume)| placement::can_access(cx.cache, volume.object(), node))
     {
         return BindingState::Bindable(Box::new(binding::bind_existing(cx, (key, claim), volume)));
     }
@@ -211,8 +212,8 @@ fn named_volume_state<'a>(
     let volume_key = ObjectKey::new(PersistentVolume::KIND, "", name);
     let phase = PersistentVolumeClaim::of(claim).status().phase();
     match cx.cached(&volume_key) {
-        Some(volume) if matching::is_bound(&volume.object, claim) => BindingState::Bound(volume_key, volume),
-        Some(volume) if matching::fits(claim, &volume.object) => {
+        Some(volume) if matching::is_bound(volume.object(), claim) => BindingState::Bound(volume_key, volume),
+        Some(volume) if matching::fits(claim, volume.object()) => {
             BindingState::Bindable(Box::new(binding::bind_existing(cx, (key, claim), (&volume_key, volume))))
         }
         Some(_) => {
@@ -237,7 +238,7 @@ fn expand_volume(
     volume: &Cached,
     step: &mut Step,
 ) -> Object {
-    let mut expanded_volume = volume.object.clone();
+    let mut expanded_volume = volume.object().clone();
     let requests = PersistentVolumeClaim::of(claim).spec().resources().requests();
     let is_larger = requests.quantity("storage").is_some_and(|size| size > matching::size(&expanded_volume));
     if is_larger
@@ -263,7 +264,7 @@ fn grow_replicated_volume(
     cached: &Cached,
     step: &mut Step,
 ) {
-    let mut volume = cached.object.clone();
+    let mut volume = cached.object().clone();
     let result = lifecycle::grow(cx, claim, &mut volume);
 
     let previous_error = conditions::get(claim, RESIZE_ERROR).map(|condition| condition.json().clone());
@@ -285,13 +286,13 @@ pub fn reconcile_volume(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
     let mut step = Step::default();
     let Some(cached) = cx.cached(key) else { return step };
 
-    let mut volume = cached.object.clone();
-    let spec = PersistentVolume::of(&cached.object).spec();
+    let mut volume = cached.object().clone();
+    let spec = PersistentVolume::of(cached.object()).spec();
     let claim =
         ObjectKey::new(PersistentVolumeClaim::KIND, spec.claim_ref().namespace(), spec.claim_ref().name());
     let phase = match spec.claim_ref().uid() {
         "" => VolumePhase::Available,
-        uid if cx.cached(&claim).is_some_and(|claim| claim.object.uid() == uid) => VolumePhase::Bound,
+        uid if cx.cached(&claim).is_some_and(|claim| claim.uid() == uid) => VolumePhase::Bound,
         _ => VolumePhase::Released,
     };
 
@@ -313,7 +314,7 @@ pub fn reconcile_volume(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
             && has_delete_policy
             && (is_provisioned || is_description || replication::is_replicated(&volume))
         {
-            removal::remove(cx, key, &Cached { object: volume, ..cached.clone() }, &mut step);
+            removal::remove(cx, key, &cached.with_object(volume), &mut step);
         } else {
             step.put_changed(key, cached, volume);
         }

@@ -32,7 +32,7 @@ pub fn refusal(
     stopping_uids: &BTreeSet<&str>,
 ) -> Option<String> {
     let configurations = webhooks::KINDS.iter().flat_map(|kind| cx.cache.of_kind(kind));
-    let hooks = configurations.flat_map(|(_, cached)| webhooks::of(&cached.object));
+    let hooks = configurations.flat_map(|(_, cached)| webhooks::of(cached.object()));
     let outages: Vec<Outage<'_>> = hooks.filter_map(|webhook| outage(cx, webhook, stopping_uids)).collect();
 
     let first_match =
@@ -72,10 +72,10 @@ fn outage<'a>(cx: &Context<'a>, webhook: Webhook<'a>, stopping_uids: &BTreeSet<&
 
     let mut pods = Vec::new();
     for (key, pod) in cx.cache.pods_with_labels(reference.namespace(), selector) {
-        if is_answering(cx, pod) && !stopping_uids.contains(pod.object.uid()) {
+        if is_answering(cx, pod) && !stopping_uids.contains(pod.uid()) {
             return None;
         }
-        pods.extend(cx.cached(key).map(|pod| &pod.object));
+        pods.extend(cx.cached(key).map(|pod| pod.object()));
     }
     Some(Outage { webhook, pods })
 }

@@ -37,7 +37,7 @@ impl Tickets {
     ) -> Option<(u64, NewObject)> {
         let fingerprint = fingerprint(new);
         let notes = &mut step.admission;
-        let owner_version = (owner.object.uid().to_string(), owner.object.generation());
+        let owner_version = (owner.uid().to_string(), owner.object().generation());
         let key = |object: &Object| ObjectKey::new(new.kind, object.namespace(), object.name());
         let unmatched = || self.by_id.iter().filter(|(id, _)| !notes.matched.contains(id));
         let matching = || unmatched().filter(|(_, ticket)| ticket.fingerprint == fingerprint);
@@ -197,8 +197,8 @@ impl Admissions {
     /// Queues the work that may be decided differently after this object has changed.
     pub fn on_change(&mut self, cached: &Cached, queue: &mut Queue) {
         let namespace = match cached.kind.id() {
-            ResourceQuota::ID | LimitRange::ID => cached.object.namespace(),
-            Namespace::ID => cached.object.name(),
+            ResourceQuota::ID | LimitRange::ID => cached.namespace(),
+            Namespace::ID => cached.name(),
             // Responses from the old webhooks and policies are ignored.
             _ if webhooks::KINDS.contains(&cached.kind) || webhooks::POLICY_KINDS.contains(&cached.kind) => {
                 return queue.extend(std::mem::take(&mut self.by_work).into_keys());

@@ -66,7 +66,7 @@ fn quota_refusal(cx: &Context<'_>, old: &Object, new: &Object, timing: Timing) -
     let creation = Transition { kind: Pod::KIND, old: None, new: Some(new) };
 
     cx.cache.in_namespace(ResourceQuota::KIND, old.namespace()).find_map(|(_, cached)| {
-        let quota = &cached.object;
+        let quota = cached.object();
         let mut usage_of = |name: &str| {
             let recorded = ResourceQuota::of(quota).status().used().quantity(name);
             recorded.unwrap_or_else(|| census.usage(quota, name))

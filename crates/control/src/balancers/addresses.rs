@@ -32,7 +32,7 @@ pub struct Addresses<'a> {
 impl<'a> Addresses<'a> {
     /// Of Services that have the same address and cannot share it, the first keeps it.
     pub fn new(cx: &Context<'a>, services: impl Iterator<Item = &'a Object>) -> Addresses<'a> {
-        let pools = cx.cache.of_kind(AddressPool::KIND).map(|(_, pool)| &pool.object);
+        let pools = cx.cache.of_kind(AddressPool::KIND).map(|(_, pool)| pool.object());
         let mut allocator = Addresses {
             pools: pools.flat_map(|pool| balancer::ranges(pool).map(move |range| (range, pool))).collect(),
             owners: BTreeMap::new(),
@@ -40,7 +40,7 @@ impl<'a> Addresses<'a> {
             reads_annotations: cx.version >= features::SHARED_ADDRESSES,
         };
 
-        for node in cx.cache.of_kind(Node::KIND).map(|(_, node)| &node.object) {
+        for node in cx.cache.of_kind(Node::KIND).map(|(_, node)| node.object()) {
             let addresses = Node::of(node).status().addresses();
             allocator
                 .owners

@@ -51,12 +51,12 @@ fn claim_for_node(
     step: &mut Step,
 ) -> Option<String> {
     let kind = PersistentVolumeClaim::KIND;
-    let namespace = set.object.namespace();
-    let stored = |name: &str| cx.cached(&ObjectKey::new(kind, namespace, name)).map(|cached| &cached.object);
+    let namespace = set.namespace();
+    let stored = |name: &str| cx.cached(&ObjectKey::new(kind, namespace, name)).map(|cached| cached.object());
 
     let Some(original_claim) = stored(original) else {
         let text = format!("persistentvolumeclaim \"{original}\" not found: deploy the stack again");
-        step.warn((set.kind, &set.object), "FailedCreate", text);
+        step.warn((set.kind, set.object()), "FailedCreate", text);
         return None;
     };
 
@@ -86,7 +86,7 @@ fn serves_node(cx: &Context<'_>, claim: &Object, node: &str) -> bool {
 
     let volume_name = PersistentVolumeClaim::of(claim).spec().volume_name();
     let volume = cx.cached(&ObjectKey::new(PersistentVolume::KIND, "", volume_name));
-    volume.is_some_and(|volume| volume_node(&volume.object) == Some(node))
+    volume.is_some_and(|volume| volume_node(volume.object()) == Some(node))
 }
 
 fn copy(original: &Object, name: &str, volume_name: &str) -> Object {

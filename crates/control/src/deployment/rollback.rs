@@ -33,7 +33,7 @@ pub fn is_target(set: &Set) -> bool {
 
 /// Marks the last good ReplicaSet, or removes the mark when it is no longer needed.
 pub fn mark_target(rollout: &mut Rollout<'_>) {
-    let stored_deployment = &rollout.cached.object;
+    let stored_deployment = rollout.cached.object();
     let is_enabled =
         stored_deployment.annotation(ROLLBACK) == Some("true") && rollout.cx.version >= features::HEALING;
     let has_switched = stored_deployment.annotation(REVISION) != rollout.object.annotation(REVISION);
@@ -93,7 +93,7 @@ fn was_good(rollout: &Rollout<'_>, previous: &Set, is_observed: bool) -> bool {
             && previous.pod_counts.available >= rollout.replicas().max(1));
     let is_unstable = |(_, pod, info): PodRef<'_>| {
         info.is_active()
-            && (!info.is_ready() || container_statuses(&pod.object).any(|status| status.restart_count() > 0))
+            && (!info.is_ready() || container_statuses(pod.object()).any(|status| status.restart_count() > 0))
     };
 
     is_complete && !(is_observed && rollout.cx.cache.pods_of(previous.object.uid()).any(is_unstable))
@@ -153,7 +153,7 @@ pub fn roll_back_if_failed(rollout: &mut Rollout<'_>, step: &mut Step) {
                 rollout,
                 &Condition { name: ROLLED_BACK, status: True, reason: &reason, message: &message },
             );
-            step.warn((rollout.cached.kind, &rollout.cached.object), ROLLED_BACK, message);
+            step.warn((rollout.cached.kind, rollout.cached.object()), ROLLED_BACK, message);
             restore_template(rollout, target);
         }
     }
@@ -190,14 +190,14 @@ fn report_failure(rollout: &mut Rollout<'_>, current: usize, target: usize) {
 fn crash_loop(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
     let mut pods = rollout.cx.cache.pods_of(set.object.uid()).filter(|(_, _, pod)| pod.is_active());
     pods.find_map(|(_, pod, _)| {
-        let crashed_container = container_statuses(&pod.object).find(|status| {
+        let crashed_container = container_statuses(pod.object()).find(|status| {
             status.restart_count() >= CRASH_LOOP_RESTARTS
                 && status.state().waiting().reason() == "CrashLoopBackOff"
         })?;
         let name = crashed_container.name();
         let code = crashed_container.last_state().terminated().exit_code();
 
-        Some(format!("container {name} of pod {} keeps crashing (exit code {code})", pod.object.name()))
+        Some(format!("container {name} of pod {} keeps crashing (exit code {code})", pod.name()))
     })
 }
 
@@ -205,14 +205,14 @@ fn crash_loop(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
 fn unready_reason(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
     let mut pods = rollout.cx.cache.pods_of(set.object.uid());
     let (_, pod, info) = pods.find(|(_, _, pod)| pod.is_active() && !pod.is_ready())?;
-    let waiting = container_statuses(&pod.object).map(|status| status.state().waiting().reason());
+    let waiting = container_statuses(pod.object()).map(|status| status.state().waiting().reason());
     let state = match waiting.filter(|reason| !matches!(*reason, "" | "PodInitializing")).min() {
         Some(reason) => reason,
         None if info.node.is_empty() => "not scheduled",
         None => "not ready",
     };
 
-    Some(format!(" (pod {}: {state})", pod.object.name()))
+    Some(format!(" (pod {}: {state})", pod.name()))
 }
 
 fn restore_template(rollout: &mut Rollout<'_>, target: usize) {

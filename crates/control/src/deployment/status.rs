@@ -37,7 +37,7 @@ pub fn write(rollout: &mut Rollout<'_>, step: &mut Step) {
 
     let mut edit = Deployment::edit(&mut rollout.object);
     let mut status = edit.status();
-    status.observed_generation().set(rollout.cached.object.generation());
+    status.observed_generation().set(rollout.cached.object().generation());
     status.replicas().set_or_omit(counts.total);
     status.updated_replicas().set_or_omit(counts.updated);
     status.ready_replicas().set_or_omit(counts.ready);

@@ -35,12 +35,12 @@ const MIN_UPDATE_INTERVAL: SignedDuration = SignedDuration::from_secs(1);
 /// Syncs a Service's Endpoints from its slices, or its slices from its Endpoints.
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
-    let Some(service) = cx.cached(key).filter(|service| !service.object.is_deleting()) else { return step };
+    let Some(service) = cx.cached(key).filter(|service| !service.is_deleting()) else { return step };
 
-    let name = service.object.name();
-    let namespace = service.object.namespace();
+    let name = service.name();
+    let namespace = service.namespace();
 
-    let spec = Service::of(&service.object).spec();
+    let spec = Service::of(service.object()).spec();
     if spec.type_() == ServiceType::ExternalName || !cx.is_namespace_active(namespace) {
         return step;
     }
@@ -63,7 +63,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 }
 
 fn slices_of<'a>(cx: &Context<'a>, owner: &'a Cached) -> Vec<Slice<'a>> {
-    cx.cache.controlled(owner.object.uid(), EndpointSlice::KIND).collect()
+    cx.cache.controlled(owner.uid(), EndpointSlice::KIND).collect()
 }
 
 /// Writes the Endpoints of a Service whose slices the controllers manage.
@@ -75,17 +75,17 @@ fn write_endpoints(
     step: &mut Step,
 ) {
     let (subsets, is_truncated) = subsets(slices);
-    let mut labels = service.object.labels().cloned().unwrap_or_default();
+    let mut labels = service.labels().cloned().unwrap_or_default();
     labels.insert(MANAGED_LABEL.0.into(), json!(MANAGED_LABEL.1));
 
     let is_current = |old: &Cached| {
-        *Endpoints::of(&old.object).subsets().json() == subsets && old.object.labels() == Some(&labels)
+        *Endpoints::of(old.object()).subsets().json() == subsets && old.labels() == Some(&labels)
     };
     if old.is_some_and(is_current) {
         return;
     }
 
-    let last_change = old.and_then(|old| old.object.annotation(LAST_CHANGE)?.parse::<Timestamp>().ok());
+    let last_change = old.and_then(|old| old.object().annotation(LAST_CHANGE)?.parse::<Timestamp>().ok());
     // A time in the future comes from a wrong clock, and must not delay the update until then.
     let last_change = last_change.filter(|last_change| *last_change <= cx.now.wall);
     let due = last_change
@@ -101,21 +101,17 @@ fn write_endpoints(
     }
 
     let metadata = json!({
-        "name": service.object.name(), "labels": labels, "annotations": annotations,
+        "name": service.name(), "labels": labels, "annotations": annotations,
         "ownerReferences": [template::controller_reference(service)],
     });
     let Some(old) = old else {
         return create(cx, service, Endpoints::KIND, json!({"metadata": metadata, "subsets": subsets}), step);
     };
 
-    let mut object = old.object.clone();
+    let mut object = old.object().clone();
     object.metadata_mut().extend(metadata.as_object().cloned().unwrap_or_default());
     Endpoints::edit(&mut object).subsets().set_json(subsets);
-    step.put(
-        ObjectKey::new(Endpoints::KIND, service.object.namespace(), service.object.name()),
-        old.kind,
-        object,
-    );
+    step.put(ObjectKey::new(Endpoints::KIND, service.namespace(), service.name()), old.kind, object);
 }
 
 /// The addresses that have the same ports.
@@ -130,7 +126,7 @@ fn subsets(slices: &[Slice<'_>]) -> (Value, bool) {
     let mut by_ports: BTreeMap<String, SubsetAddresses> = BTreeMap::new();
     let mut count = 0;
     for (_, slice) in slices {
-        let slice = EndpointSlice::of(&slice.object);
+        let slice = EndpointSlice::of(slice.object());
         let addresses = by_ports.entry(slice.ports().json().to_string()).or_default();
         for endpoint in slice.endpoints() {
             let conditions = endpoint.conditions();
@@ -183,11 +179,11 @@ fn mirror_to_slices(
     step: &mut Step,
 ) {
     let is_mirrored = |source: &&Cached| {
-        let is_managed = source.object.label(MANAGED_LABEL.0) == Some(MANAGED_LABEL.1);
-        !is_managed && !source.object.is_deleting() && source.object.label(SKIP_MIRROR) != Some("true")
+        let is_managed = source.object().label(MANAGED_LABEL.0) == Some(MANAGED_LABEL.1);
+        !is_managed && !source.is_deleting() && source.object().label(SKIP_MIRROR) != Some("true")
     };
     let subsets =
-        source.filter(is_mirrored).into_iter().flat_map(|source| Endpoints::of(&source.object).subsets());
+        source.filter(is_mirrored).into_iter().flat_map(|source| Endpoints::of(source.object()).subsets());
 
     let mut slices = slices.into_iter();
     for subset in subsets {
@@ -195,10 +191,10 @@ fn mirror_to_slices(
         match slices.next() {
             Some((key, slice)) => step.put_changed(key, slice, with_endpoints(slice, ports, endpoints)),
             None => {
-                let prefix = format!("{}-", service.object.name());
-                let name = cx.unused_name(EndpointSlice::KIND, service.object.namespace(), &prefix);
+                let prefix = format!("{}-", service.name());
+                let name = cx.unused_name(EndpointSlice::KIND, service.namespace(), &prefix);
                 let metadata = json!({
-                    "name": name, "generateName": prefix, "labels": {SERVICE: service.object.name(), MANAGED_BY: MIRROR_MANAGER},
+                    "name": name, "generateName": prefix, "labels": {SERVICE: service.name(), MANAGED_BY: MIRROR_MANAGER},
                     "ownerReferences": source.iter().map(|source| template::controller_reference(source)).collect::<Vec<_>>(),
                 });
                 let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints});
@@ -235,7 +231,7 @@ fn slice_fields(subset: EndpointSubset<'_>) -> (Vec<Value>, Vec<Value>) {
 }
 
 fn create(cx: &Context<'_>, service: &Cached, kind: &'static Kind, object: Value, step: &mut Step) {
-    let new = template::complete(cx, kind, service.object.namespace(), Object(object));
-    step.read_namespace(service.object.namespace());
+    let new = template::complete(cx, kind, service.namespace(), Object(object));
+    step.read_namespace(service.namespace());
     step.put(new.key, new.kind, new.object);
 }

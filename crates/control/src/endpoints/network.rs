@@ -22,26 +22,26 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let networks: Vec<Network> = cx
         .cache
         .of_kind(typed::Network::KIND)
-        .filter_map(|(_, network)| Network::of(&network.object))
+        .filter_map(|(_, network)| Network::of(network.object()))
         .collect();
 
-    let slices = cx.cache.controlled(cached.object.uid(), EndpointSlice::KIND);
+    let slices = cx.cache.controlled(cached.uid(), EndpointSlice::KIND);
     let pod_networks =
-        slices.flat_map(|(_, slice)| EndpointSlice::of(&slice.object).endpoints()).filter_map(|endpoint| {
+        slices.flat_map(|(_, slice)| EndpointSlice::of(slice.object()).endpoints()).filter_map(|endpoint| {
             let address = endpoint.addresses().next()?.parse().ok()?;
             Some(networks.iter().find(|network| network.cidr.contains(address))?.name.as_str())
         });
     let pod_networks: BTreeSet<&str> = pod_networks.collect();
 
-    let mut service = cached.object.clone();
-    let previous_network = cached.object.annotation(FOUND_IN).unwrap_or(DEFAULT);
+    let mut service = cached.object().clone();
+    let previous_network = cached.object().annotation(FOUND_IN).unwrap_or(DEFAULT);
     let current_network =
         pod_networks.get(previous_network).or(pod_networks.first()).copied().unwrap_or(previous_network);
     if current_network != previous_network {
         service.set_annotation(FOUND_IN, current_network);
     }
 
-    let service_network = network::named_by(&cached.object).unwrap_or(current_network);
+    let service_network = network::named_by(cached.object()).unwrap_or(current_network);
     match pod_networks.iter().find(|name| **name != service_network) {
         Some(other_network) => {
             let message = format!(
@@ -53,7 +53,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
                 &cx.time(),
             );
 
-            step.warn((cached.kind, &cached.object), OTHER_NETWORK, message);
+            step.warn((cached.kind, cached.object()), OTHER_NETWORK, message);
         }
         None => conditions::remove(&mut service, OTHER_NETWORK),
     }

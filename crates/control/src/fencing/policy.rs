@@ -45,11 +45,11 @@ pub trait Objects {
 
 impl Objects for Cache {
     fn object(&self, kind: &Kind, namespace: &str, name: &str) -> Option<Cow<'_, Object>> {
-        self.get(&ObjectKey::new(kind, namespace, name)).map(|cached| Cow::Borrowed(&cached.object))
+        self.get(&ObjectKey::new(kind, namespace, name)).map(|cached| Cow::Borrowed(cached.object()))
     }
 
     fn nodes(&self) -> impl Iterator<Item = Cow<'_, Object>> {
-        self.of_kind(Node::KIND).map(|(_, cached)| Cow::Borrowed(&cached.object))
+        self.of_kind(Node::KIND).map(|(_, cached)| Cow::Borrowed(cached.object()))
     }
 }
 
@@ -171,9 +171,9 @@ fn is_fenced_by_volumes(state: &impl State, pod: &Object) -> bool {
 
 /// Whether an object that is about to lose `owner` must be annotated, so that it or its pods stay fenced.
 pub(crate) fn inherits_fencing(cx: &Context<'_>, dependent: &Cached, owner: &Cached) -> bool {
-    let object = &dependent.object;
+    let object = dependent.object();
     if cx.version < features::CAUTIOUS_FAILOVER
-        || object.controller_uid() != Some(owner.object.uid())
+        || object.controller_uid() != Some(owner.uid())
         || object.annotation(api::FENCING).is_some()
     {
         return false;
@@ -182,11 +182,11 @@ pub(crate) fn inherits_fencing(cx: &Context<'_>, dependent: &Cached, owner: &Cac
     match (dependent.kind.id(), &dependent.pod) {
         (_, Some(pod)) => !pod.is_terminated() && is_exclusive(cx, object),
         (ReplicaSet::ID, _) => {
-            cx.cache.pods_of(object.uid()).any(|(_, pod, _)| is_exclusive(cx, &pod.object))
+            cx.cache.pods_of(object.uid()).any(|(_, pod, _)| is_exclusive(cx, pod.object()))
         }
-        (Job::ID, _) if owner.kind == CronJob::KIND => match owner.object.annotation(api::FENCING) {
+        (Job::ID, _) if owner.kind == CronJob::KIND => match owner.object().annotation(api::FENCING) {
             Some(setting) => setting == "true",
-            None => owners::forbids_concurrent_runs(&owner.object),
+            None => owners::forbids_concurrent_runs(owner.object()),
         },
         _ => false,
     }
@@ -195,9 +195,9 @@ pub(crate) fn inherits_fencing(cx: &Context<'_>, dependent: &Cached, owner: &Cac
 /// Like [`inherits_fencing`], for a pod whose controller no longer exists.
 pub(crate) fn stays_fenced(cx: &Context<'_>, dependent: &Cached) -> bool {
     cx.version >= features::CAUTIOUS_FAILOVER
-        && dependent.object.annotation(api::FENCING).is_none()
+        && dependent.object().annotation(api::FENCING).is_none()
         && dependent.pod.as_ref().is_some_and(|pod| !pod.is_terminated())
-        && is_exclusive(cx, &dependent.object)
+        && is_exclusive(cx, dependent.object())
 }
 
 /// Why a pod waits [`DELAY_SECONDS`] for its node.

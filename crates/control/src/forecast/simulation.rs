@@ -109,7 +109,7 @@ impl Simulation<'_> {
         let key = nodes::key(name);
         let mut step = Step::default();
         if let Some(node) = self.control.cache.get(&key) {
-            step.put(key, node.kind, health::with_health(&node.object, Health::Dead, self.now.wall));
+            step.put(key, node.kind, health::with_health(node.object(), Health::Dead, self.now.wall));
         }
         self.apply(step);
     }
@@ -172,13 +172,13 @@ impl Simulation<'_> {
         let placement =
             |pod: &'_ Object| (pod.uid().to_string(), Pod::of(pod).spec().node_name().to_string());
         let original = self.originals.get(key);
-        original.is_some_and(|old| old.as_ref().is_none_or(|old| placement(&old.object) != placement(pod)))
+        original.is_some_and(|old| old.as_ref().is_none_or(|old| placement(old.object()) != placement(pod)))
     }
 
     /// The tracked pods on reachable nodes.
     fn managed_pods(&self) -> impl Iterator<Item = (&ObjectKey, &Object)> {
         let cache = &self.control.cache;
-        let pods = self.pods.iter().filter_map(|key| Some((key, &cache.get(key)?.object)));
+        let pods = self.pods.iter().filter_map(|key| Some((key, cache.get(key)?.object())));
         pods.filter(|(_, pod)| !nodes::is_unreachable(cache, Pod::of(pod).spec().node_name()))
     }
 
@@ -196,7 +196,7 @@ impl Simulation<'_> {
                 next.secondary.state = ReplicaState::Stale;
             }
 
-            let mut volume = cached.object.clone();
+            let mut volume = cached.object().clone();
             replication::write(&mut volume, &next);
             step.put(key.clone(), PersistentVolume::KIND, volume);
         }
@@ -273,7 +273,7 @@ impl Simulation<'_> {
         let mut outcome = Outcome::default();
         for (key, original) in &self.originals {
             let current = cache.get(key).filter(|pod| pod.pod.as_ref().is_some_and(|pod| pod.is_active()));
-            let current = current.map(|pod| &pod.object);
+            let current = current.map(|pod| pod.object());
             if let Some(pod) = current.filter(|pod| self.is_newly_placed(key, pod)) {
                 if let Some(seconds) = self.start_seconds.get(pod.uid()) {
                     outcome.started.push((pod.clone(), *seconds));
@@ -284,7 +284,8 @@ impl Simulation<'_> {
                 }
             }
 
-            let Some(Cached { object: old, pod: Some(info), .. }) = original else { continue };
+            let Some(original @ Cached { pod: Some(info), .. }) = original else { continue };
+            let old = original.object();
             if info.node == dead_node {
                 let prefix = format!("Node {dead_node} is unreachable. ");
                 let reason =
@@ -307,7 +308,7 @@ impl Simulation<'_> {
     fn restore_cache(self) {
         for (key, original) in self.originals {
             match original {
-                Some(old) => self.control.cache.put(key, old.kind, old.object, old.revision),
+                Some(old) => self.control.cache.put(key, old),
                 None => self.control.cache.remove(&key),
             };
         }

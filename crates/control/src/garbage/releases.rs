@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cache::{Cached, owner_uids};
+use crate::cache::Cached;
 use crate::draft::InFlight;
 use crate::key::{ObjectKey, Uid};
 use crate::step::Step;
@@ -17,11 +17,12 @@ pub struct Releases(BTreeMap<Uid, BTreeSet<ObjectKey>>);
 impl Releases {
     /// Records a planned write.
     pub fn record(&mut self, key: &ObjectKey, before: &Cached, after: Option<&Cached>) {
-        let remaining_owners = after.map(|after| owner_uids(&after.object)).unwrap_or_default();
+        let remains =
+            |uid: &str| after.is_some_and(|after| after.owner_references().any(|owner| owner.uid() == uid));
 
-        for owner in owner_uids(&before.object) {
-            if !remaining_owners.contains(&owner) {
-                self.0.entry(owner).or_default().insert(key.clone());
+        for owner in before.owner_references() {
+            if !remains(owner.uid()) {
+                self.0.entry(Uid::new(owner.uid())).or_default().insert(key.clone());
             }
         }
     }
@@ -36,9 +37,9 @@ impl Releases {
 
     /// Makes a step that writes a terminating owner share a transaction with these writes, or wait for their result.
     pub fn guard_owner_write(&self, key: &ObjectKey, owner: &Cached, step: &mut Step) {
-        if owner.object.is_deleting()
+        if owner.is_deleting()
             && step.writes.iter().any(|(written, _)| written == key)
-            && let Some(dependents) = self.0.get(&Uid::new(owner.object.uid()))
+            && let Some(dependents) = self.0.get(owner.uid())
         {
             step.reads.extend(dependents.iter().cloned());
         }

@@ -41,26 +41,26 @@ pub struct Pods<'a> {
 
 impl<'a> Pods<'a> {
     pub fn collect(cx: &Context<'a>, job: &'a Cached, step: &mut Step) -> Pods<'a> {
-        let mut pods = Pods { progress: Progress::read(&job.object), ..Pods::default() };
-        if !markers::is_incremental(&job.object) {
-            let finished_pods = cx.cache.pods_of(job.object.uid()).filter(|(_, _, pod)| pod.is_terminated());
+        let mut pods = Pods { progress: Progress::read(job.object()), ..Pods::default() };
+        if !markers::is_incremental(job.object()) {
+            let finished_pods = cx.cache.pods_of(job.uid()).filter(|(_, _, pod)| pod.is_terminated());
             for (_, cached, pod) in
-                finished_pods.filter(|(_, cached, _)| !markers::is_tracked(&cached.object))
+                finished_pods.filter(|(_, cached, _)| !markers::is_tracked(cached.object()))
             {
-                pods.count_finished(&job.object, &cached.object, pod.phase == PodPhase::Succeeded);
+                pods.count_finished(job.object(), cached.object(), pod.phase == PodPhase::Succeeded);
             }
         }
 
-        let status = Job::of(&job.object).status();
+        let status = Job::of(job.object()).status();
         pods.succeeded = pods.succeeded.max(status.succeeded());
         pods.failed = pods.failed.max(status.failed());
 
-        for pod in cx.cache.pods_of(job.object.uid()) {
+        for pod in cx.cache.pods_of(job.uid()) {
             let is_lost = replacement::should_abandon(cx, job, pod, step);
-            pods.classify(cx, &job.object, pod, is_lost, step);
+            pods.classify(cx, job.object(), pod, is_lost, step);
         }
 
-        pods.collect_failures(cx, &job.object);
+        pods.collect_failures(cx, job.object());
         pods.apply_indexes();
         pods
     }
@@ -76,21 +76,21 @@ impl<'a> Pods<'a> {
         if pod.is_active() && !is_lost {
             self.ready += i64::from(pod.is_ready());
             self.restarts +=
-                container_statuses(&cached.object).map(ContainerStatus::restart_count).sum::<i64>();
+                container_statuses(cached.object()).map(ContainerStatus::restart_count).sum::<i64>();
             return self.active.push((key, cached, pod));
         }
 
-        let is_terminating = !is_lost && !markers::has_stopped(&cached.object, pod);
-        let is_fenced = is_terminating && fencing::is_exclusive(cx, &cached.object);
+        let is_terminating = !is_lost && !markers::has_stopped(cached.object(), pod);
+        let is_fenced = is_terminating && fencing::is_exclusive(cx, cached.object());
         let is_awaited = is_fenced || (is_terminating && super::awaits_termination(job));
         self.has_stopping_fenced_pod |= is_fenced;
         self.terminating += i64::from(is_terminating);
 
         if is_awaited && let Some(progress) = &mut self.progress {
-            progress.reserve(&cached.object);
+            progress.reserve(cached.object());
         }
 
-        let is_tracked = markers::is_tracked(&cached.object);
+        let is_tracked = markers::is_tracked(cached.object());
         if !step.has_capacity() {
             self.backlog += i64::from(is_tracked || (is_lost && !pod.deleting));
         } else if !is_tracked {
@@ -98,13 +98,13 @@ impl<'a> Pods<'a> {
                 nodes::abandon(cx, (key, cached, pod), step);
             }
         } else if is_awaited {
-            step.put_changed(key, cached, tracking::with_interruption(cx, cached, pod).object);
-        } else if is_lost || markers::is_interrupted(&cached.object, pod) {
+            step.put_changed(key, cached, tracking::with_interruption(cx, cached, pod).object().clone());
+        } else if is_lost || markers::is_interrupted(cached.object(), pod) {
             let cached = tracking::with_interruption(cx, cached, pod);
-            self.count_finished(job, &cached.object, false);
+            self.count_finished(job, cached.object(), false);
             tracking::release(cx, key, &cached, step);
         } else {
-            self.count_finished(job, &cached.object, pod.phase == PodPhase::Succeeded);
+            self.count_finished(job, cached.object(), pod.phase == PodPhase::Succeeded);
             tracking::release(cx, key, cached, step);
         }
     }
@@ -138,13 +138,13 @@ impl<'a> Pods<'a> {
         let terminated =
             cx.cache.pods_of(job.uid()).filter(|(_, _, pod)| pod.is_terminated() && !pod.deleting);
         for (_, cached, pod) in terminated {
-            let at = finish_time(&cached.object);
+            let at = finish_time(cached.object());
             if pod.phase == PodPhase::Succeeded {
                 last_success = last_success.max(Some(at));
             } else {
                 failures.push(at);
                 if let Some(progress) = &mut self.progress {
-                    progress.record_failure_time(&cached.object, at);
+                    progress.record_failure_time(cached.object(), at);
                 }
             }
         }
@@ -161,7 +161,7 @@ impl<'a> Pods<'a> {
 
         let (needed, surplus): (Vec<_>, Vec<_>) = std::mem::take(&mut self.active)
             .into_iter()
-            .partition(|(_, cached, _)| progress.try_activate(&cached.object));
+            .partition(|(_, cached, _)| progress.try_activate(cached.object()));
         self.surplus = surplus.len();
         self.active = surplus.into_iter().chain(needed).collect();
     }

@@ -152,9 +152,9 @@ impl Outcome {
 
         if self.is_success {
             Job::edit(object).status().completion_time().set(&cx.time());
-            step.record_event((job.kind, &job.object), "Completed", "Job completed".into());
+            step.record_event((job.kind, job.object()), "Completed", "Job completed".into());
         } else {
-            step.warn((job.kind, &job.object), self.reason, self.message.clone());
+            step.warn((job.kind, job.object()), self.reason, self.message.clone());
         }
     }
 }

@@ -25,7 +25,7 @@ pub(super) fn should_abandon(cx: &Context<'_>, job: &Cached, pod: PodRef<'_>, st
         return true;
     }
 
-    match check(cx, job, &cached.object, Timing::WithDeletion, step) {
+    match check(cx, job, cached.object(), Timing::WithDeletion, step) {
         Ok(()) => true,
         Err(obstacle) => {
             lost_pods::report_kept(cx, pod, obstacle, step);
@@ -42,8 +42,8 @@ pub fn check(
     timing: Timing,
     step: &mut Step,
 ) -> Result<(), Obstacle> {
-    let is_running = super::is_live(cx, &job.object) && !super::is_suspended(&job.object);
-    if !is_running || !would_replace(&job.object, pod, 1) {
+    let is_running = super::is_live(cx, job.object()) && !super::is_suspended(job.object());
+    if !is_running || !would_replace(job.object(), pod, 1) {
         return Ok(());
     }
     if let Some(rejection) = template_rejection(cx, job) {
@@ -57,12 +57,12 @@ pub fn check(
 
 /// In an indexed Job, the replacement records the failures of its index, including this one.
 fn next_attempt_of_index(cx: &Context<'_>, job: &Cached, pod: &Object) -> Option<NewObject> {
-    let mut progress = Progress::read(&job.object)?;
+    let mut progress = Progress::read(job.object())?;
     let index = progress.index_of(pod)?;
 
     let lost_pod = markers::disrupted(pod, "");
-    progress.record_failure(&lost_pod, &policy::evaluate(&job.object, &lost_pod));
+    progress.record_failure(&lost_pod, &policy::evaluate(job.object(), &lost_pod));
 
-    let (template, prefix) = progress.pod_template(&job.object, index);
+    let (template, prefix) = progress.pod_template(job.object(), index);
     Some(template::generated_pod(cx, job, PodTemplateSpec::of(&template), &prefix))
 }

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::markers::{FINALIZER, disrupted, has_stopped, is_tracked, mark_interrupted};
 use crate::cache::Cached;
 use crate::conditions;
-use crate::key::{ObjectKey, Uid};
+use crate::key::ObjectKey;
 use crate::pod::PodInfo;
 use crate::step::{Context, Step};
 use crate::{fencing, garbage, nodes, queue, removal, template};
@@ -22,14 +22,12 @@ const TRACKING_VERSION: Version = Version(5);
 pub(super) fn with_interruption(cx: &Context<'_>, cached: &Cached, info: &PodInfo) -> Cached {
     let node = cx.cached(&nodes::key(&info.node));
     let is_ready =
-        info.node.is_empty() || node.is_some_and(|node| conditions::is_true(&node.object, "Ready"));
-    let mut cached = cached.clone();
-    if !is_ready || nodes::should_abandon(cx, &cached) {
-        cached.object = disrupted(&cached.object, &cx.time());
-    }
+        info.node.is_empty() || node.is_some_and(|node| conditions::is_true(node.object(), "Ready"));
+    let is_disrupted = !is_ready || nodes::should_abandon(cx, cached);
+    let mut pod = if is_disrupted { disrupted(cached.object(), &cx.time()) } else { cached.object().clone() };
 
-    mark_interrupted(&mut cached.object, false);
-    cached
+    mark_interrupted(&mut pod, false);
+    cached.with_object(pod)
 }
 
 /// Switches a Job to incremental counts. All its active pods must have the finalizer.
@@ -49,15 +47,15 @@ pub(super) fn add_finalizer(cx: &Context<'_>, pod: &mut Object) {
 /// Adopts the ownerless pods that the Job selects, and adds the finalizer to active pods that lack it.
 pub(super) fn claim_pods(cx: &Context<'_>, job: &Cached, step: &mut Step) {
     let selector = queue::selector(job);
-    let orphans = cx.cache.orphan_pods(job.object.namespace()).filter(|(_, pod)| {
-        selector.as_ref().is_some_and(|selector| selector.matches(pod.object.labels()))
-            && (is_tracked(&pod.object) || !pod.object.is_deleting())
+    let orphans = cx.cache.orphan_pods(job.namespace()).filter(|(_, pod)| {
+        selector.as_ref().is_some_and(|selector| selector.matches(pod.labels()))
+            && (is_tracked(pod.object()) || !pod.is_deleting())
     });
-    let orphans = orphans.map(|(key, pod)| (key, pod, template::adopted(&pod.object, job)));
-    let untracked = cx.cache.pods_of(job.object.uid()).filter(|(_, pod, info)| {
-        cx.version >= TRACKING_VERSION && info.is_active() && !is_tracked(&pod.object)
+    let orphans = orphans.map(|(key, pod)| (key, pod, template::adopted(pod.object(), job)));
+    let untracked = cx.cache.pods_of(job.uid()).filter(|(_, pod, info)| {
+        cx.version >= TRACKING_VERSION && info.is_active() && !is_tracked(pod.object())
     });
-    let untracked = untracked.map(|(key, pod, _)| (key, pod, pod.object.clone()));
+    let untracked = untracked.map(|(key, pod, _)| (key, pod, pod.object().clone()));
 
     for (key, pod, mut object) in orphans.chain(untracked) {
         if !step.has_capacity() {
@@ -73,7 +71,7 @@ pub(super) fn claim_pods(cx: &Context<'_>, job: &Cached, step: &mut Step) {
 
 /// The pod without the finalizer.
 pub(super) fn untracked(cached: &Cached) -> Cached {
-    Cached { object: garbage::without_finalizer(&cached.object, FINALIZER), ..cached.clone() }
+    cached.with_object(garbage::without_finalizer(cached.object(), FINALIZER))
 }
 
 /// Removes the finalizer, and completes a deletion that waited for nothing else.
@@ -84,8 +82,8 @@ pub(crate) fn release(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: 
 
     if nodes::should_abandon(cx, &cached) && info.controller.is_some() {
         nodes::abandon(cx, (key, &cached, info), step);
-    } else if fencing::is_force_deleted(&cached.object) {
-        if cached.object.finalizers().is_empty() && has_stopped(&cached.object, info) {
+    } else if fencing::is_force_deleted(cached.object()) {
+        if cached.finalizers().is_empty() && has_stopped(cached.object(), info) {
             removal::delete_now(key, &cached, step)
         } else {
             removal::remove(cx, key, &cached, step)
@@ -94,21 +92,21 @@ pub(crate) fn release(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: 
 
     // Nothing above has written the pod, so only the finalizer is removed.
     if step.writes.len() == write_count_before {
-        step.put(key.clone(), cached.kind, cached.object);
+        step.put(key.clone(), cached.kind, cached.object().clone());
     }
 }
 
 /// Whether a pod has the finalizer although no Job will count it.
-pub(crate) fn has_stale_finalizer(cx: &Context<'_>, pod: &Object) -> bool {
-    if !is_tracked(pod) {
+pub(crate) fn has_stale_finalizer(cx: &Context<'_>, pod: &Cached) -> bool {
+    if !queue::is_tracked(pod) {
         return false;
     }
 
     if let Some(uid) = pod.controller_uid() {
-        let owner = cx.cache.by_uid(&Uid::new(uid));
-        return !owner.is_some_and(|(_, job)| job.kind == Job::KIND && !job.object.is_deleting());
+        let owner = cx.cache.by_uid(uid);
+        return !owner.is_some_and(|(_, job)| job.kind == Job::KIND && !job.is_deleting());
     }
 
     let mut jobs = cx.cache.in_namespace(Job::KIND, pod.namespace());
-    !jobs.any(|(_, job)| super::is_live(cx, &job.object) && queue::selects(job, pod))
+    !jobs.any(|(_, job)| super::is_live(cx, job.object()) && queue::selects(job, pod.labels()))
 }

@@ -53,16 +53,16 @@ pub enum Reason {
 /// The decision for a pod that has not terminated, on a node that is not healthy. `is_deleting` is true if the pod is to be
 /// deleted anyway.
 pub fn decide(cx: &Context<'_>, cached: &Cached, info: &PodInfo, is_deleting: bool) -> Decision {
-    let node = cx.cached(&ObjectKey::new(Node::KIND, "", &info.node)).map(|node| &node.object);
-    if node.is_some_and(health::is_out_of_service) || fencing::is_force_deleted(&cached.object) {
+    let node = cx.cached(&ObjectKey::new(Node::KIND, "", &info.node)).map(|node| node.object());
+    if node.is_some_and(health::is_out_of_service) || fencing::is_force_deleted(cached.object()) {
         return Decision::Abandon;
     }
 
-    if let Some(decision) = replicated::decide(cx, &cached.object, info, node) {
+    if let Some(decision) = replicated::decide(cx, cached.object(), info, node) {
         return decision;
     }
 
-    match decide_ignoring_pause(cx, &cached.object, info, node, is_deleting) {
+    match decide_ignoring_pause(cx, cached.object(), info, node, is_deleting) {
         Decision::Abandon if cx.eviction_paused && !is_deleting => Decision::Stay(Reason::EvictionPaused),
         decision => decision,
     }

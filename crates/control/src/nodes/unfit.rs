@@ -7,10 +7,8 @@ use api::typed::ConditionStatus::True;
 use super::failover::{Decision, Reason};
 use crate::cache::PodRef;
 use crate::conditions::{self, Condition};
+use crate::pod::NODE_UNFIT;
 use crate::step::{Context, Step};
-
-/// The type of the pod condition, and the reason of the event.
-const NODE_UNFIT: &str = "NodeUnfit";
 
 /// Records why the pod stays on its stale node, unless it is simply running there until it is evicted.
 pub fn explain(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, decision: Decision, step: &mut Step) {
@@ -36,27 +34,27 @@ pub fn explain(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, decision: Decis
 
     let message = format!("Node {} is unfit ({}). {detail}", pod.node, cause.reason());
     let condition = Condition { name: NODE_UNFIT, status: True, reason: cause.reason(), message: &message };
-    if conditions::is_current(&cached.object, &condition) {
+    if conditions::is_current(cached.object(), &condition) {
         return;
     }
 
-    let mut updated = cached.object.clone();
+    let mut updated = cached.object().clone();
     conditions::set(&mut updated, &condition, &cx.time());
     step.read(super::key(&pod.node));
     step.put(key.clone(), cached.kind, updated);
-    step.warn((cached.kind, &cached.object), NODE_UNFIT, message);
+    step.warn((cached.kind, cached.object()), NODE_UNFIT, message);
 }
 
 /// Removes the condition from the pods of a node that has recovered.
 pub fn clear_pod_conditions(cx: &Context<'_>, node: &str) -> Vec<Step> {
     let mut steps = Vec::new();
 
-    for (key, cached, _) in cx.cache.pods_on(node) {
-        if conditions::get(&cached.object, NODE_UNFIT).is_none() {
+    for (key, cached, pod) in cx.cache.pods_on(node) {
+        if !pod.has_unfit_condition {
             continue;
         }
 
-        let mut updated = cached.object.clone();
+        let mut updated = cached.object().clone();
         conditions::remove(&mut updated, NODE_UNFIT);
 
         let mut step = Step::default();

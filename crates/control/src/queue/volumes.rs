@@ -1,7 +1,7 @@
 //! Finds the objects to reconcile when a claim, volume or StorageClass changes.
 
 use api::replication::Record;
-use api::typed::{Node, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass, VolumePhase};
+use api::typed::{Node, PersistentVolume, PersistentVolumeClaim, StorageClass, VolumePhase};
 
 use super::{Queue, Work};
 use crate::cache::{Cache, Cached};
@@ -10,14 +10,14 @@ use crate::pod::PodInfo;
 use crate::volumes::replicated::users;
 
 pub fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue) {
-    let object = &cached.object;
+    if let Some(pod) = &cached.pod {
+        queue.extend(pod.claims.iter().cloned().map(Work::Claim));
+        queue_replicated_volumes_of(cache, pod, queue);
+        return;
+    }
+
+    let object = cached.object();
     match cached.kind.id() {
-        Pod::ID => {
-            if let Some(pod) = &cached.pod {
-                queue.extend(pod.claims.iter().cloned().map(Work::Claim));
-                queue_replicated_volumes_of(cache, pod, queue);
-            }
-        }
         PersistentVolumeClaim::ID => {
             queue.insert(Work::Claim(key.clone()));
             let volume = PersistentVolumeClaim::of(object).spec().volume_name();
@@ -69,7 +69,7 @@ pub fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Q
 fn queue_unbound_claims(cache: &Cache, queue: &mut Queue) {
     let claims = cache.of_kind(PersistentVolumeClaim::KIND);
     let unbound_claims =
-        claims.filter(|(_, claim)| PersistentVolumeClaim::of(&claim.object).spec().volume_name().is_empty());
+        claims.filter(|(_, claim)| PersistentVolumeClaim::of(claim.object()).spec().volume_name().is_empty());
     queue.extend(unbound_claims.map(|(key, _)| Work::Claim(key.clone())));
 
     if cache.has_unscheduled() {
@@ -81,7 +81,7 @@ fn queue_unbound_claims(cache: &Cache, queue: &mut Queue) {
 pub fn on_record_change(cache: &Cache, key: &ObjectKey, before: &Cached, queue: &mut Queue) {
     let sizes = |record: &Record| record.replicas().map(|replica| replica.size);
 
-    if Record::of(&before.object).as_ref().map(sizes) != cache.records().get(key).map(sizes) {
+    if Record::of(before.object()).as_ref().map(sizes) != cache.records().get(key).map(sizes) {
         queue_unbound_claims(cache, queue);
     }
 }
@@ -89,7 +89,7 @@ pub fn on_record_change(cache: &Cache, key: &ObjectKey, before: &Cached, queue: 
 /// A claim may wait for space to grow on this node.
 fn queue_claims_with_copy_on(cache: &Cache, node: &str, queue: &mut Queue) {
     let records = cache.records().iter().filter(|(_, record)| record.replica_on(node).is_some());
-    let claims = records.filter_map(|(key, _)| users::claim_of(cache, &cache.get(key)?.object));
+    let claims = records.filter_map(|(key, _)| users::claim_of(cache, cache.get(key)?.object()));
     queue.extend(claims.map(|(key, _)| Work::Claim(key)));
 }
 
@@ -110,6 +110,6 @@ pub fn on_capacity_freed(cache: &Cache, node: &str, queue: &mut Queue) {
 
 /// Volumes that are being deleted, which may be waiting for a node that has left the cluster.
 pub fn terminating_volumes(cache: &Cache) -> impl Iterator<Item = Work> {
-    let volumes = cache.of_kind(PersistentVolume::KIND).filter(|(_, volume)| volume.object.is_deleting());
+    let volumes = cache.of_kind(PersistentVolume::KIND).filter(|(_, volume)| volume.is_deleting());
     volumes.map(|(key, _)| Work::Volume(key.clone()))
 }

@@ -46,11 +46,11 @@ pub fn stranded_pods<'a>(cx: &Context<'a>) -> Vec<PodRef<'a>> {
 }
 
 fn is_stranded((_, cached, pod): PodRef<'_>) -> bool {
-    let spec = Pod::of(&cached.object).spec();
+    let spec = Pod::of(cached.object()).spec();
     let affinity = spec.affinity().node_affinity().required_during_scheduling_ignored_during_execution();
     let is_limited = !pod.claims.is_empty() || !spec.node_selector().is_empty() || affinity.exists();
     let is_unschedulable =
-        conditions::get(&cached.object, "PodScheduled").is_some_and(|condition| condition.status() == False);
+        conditions::get(cached.object(), "PodScheduled").is_some_and(|condition| condition.status() == False);
 
     is_limited && is_unschedulable && pod.nominated_node.is_empty()
 }
@@ -82,7 +82,7 @@ pub fn search<'a>(
 }
 
 fn by_uid<'a>(sets: impl Iterator<Item = &'a Cached>) -> BTreeMap<&'a str, &'a Cached> {
-    sets.map(|set| (set.object.uid(), set)).collect()
+    sets.map(|set| (set.uid(), set)).collect()
 }
 
 fn set_of<'a>(sets: &BTreeMap<&str, &'a Cached>, (_, _, pod): PodRef<'_>) -> Option<&'a Cached> {
@@ -99,10 +99,10 @@ pub fn plan(control: &mut Control, view: &View, now: Now, plan: &mut RebalancePl
         for (key, node) in placements {
             let Some(cached) = control.cache.get(&key) else { continue };
             let revision = cached.revision;
-            let mut pod = cached.object.clone();
+            let mut pod = cached.object().clone();
 
             Pod::edit(&mut pod).spec().node_name().set(&node);
-            control.cache.put(key, Pod::KIND, pod, revision);
+            control.cache.put(key, Cached::new(Pod::KIND, pod, revision));
         }
     }
 }
@@ -138,12 +138,8 @@ fn plan_for<'a>(
         pod.2.claims.is_empty() && set_of(&all_sets, pod).is_some()
     })?;
     for skip in &skipped {
-        let uid = skip.set.object.uid();
-        if hypothetical_clearance
-            .moves
-            .iter()
-            .any(|((_, pod, _), _)| pod.object.controller_uid() == Some(uid))
-        {
+        let uid = skip.set.uid();
+        if hypothetical_clearance.moves.iter().any(|((_, pod, _), _)| pod.controller_uid() == Some(uid)) {
             plan.skipped.push(skipped_deployment(skip));
         }
     }

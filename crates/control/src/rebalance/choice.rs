@@ -76,8 +76,8 @@ pub struct Balance {
 impl Balance {
     pub fn read(cx: &Context<'_>, targets: &[String]) -> Balance {
         let mut usage = BTreeMap::new();
-        for (key, node) in cx.cache.of_kind(Node::KIND).filter(|(_, node)| is_usable(&node.object)) {
-            let node = NodeInfo::read(key, &node.object);
+        for (key, node) in cx.cache.of_kind(Node::KIND).filter(|(_, node)| is_usable(node.object())) {
+            let node = NodeInfo::read(key, node.object());
             let capacity = Resources { cpu_millis: node.cpu_millis, memory_bytes: node.memory_bytes };
             let empty_usage = Usage { capacity, requested: Resources::default() };
             let pods = cx.cache.pods_on(node.name).filter(|(_, _, pod)| pod.is_active());
@@ -118,7 +118,7 @@ impl Balance {
         goal: Goal,
     ) -> impl Iterator<Item = (PodRef<'a>, Vec<&'b str>)> + use<'a, 'b> {
         let cache = cx.cache;
-        let uid = set.object.uid();
+        let uid = set.uid();
         let counts: BTreeMap<&str, i64> =
             cache.counts(uid).map(|(node, count)| (node, count.active)).collect();
         let count = move |node: &str| counts.get(node).copied().unwrap_or(0);
@@ -146,8 +146,8 @@ impl Balance {
 
             let accepts = |name: &&String| {
                 let key = crate::nodes::key(name);
-                let node = cache.get(&key).map(|node| NodeInfo::read(&key, &node.object));
-                node.is_some_and(|node| node.rejection_reason(&cached.object).is_none())
+                let node = cache.get(&key).map(|node| NodeInfo::read(&key, node.object()));
+                node.is_some_and(|node| node.rejection_reason(cached.object()).is_none())
             };
 
             let targets: Vec<&str> =

@@ -8,7 +8,7 @@ use api::typed::{Deployment, PodDisruptionBudget, ReplicaSet, Workload};
 
 use crate::cache::Cached;
 use crate::deployment::{self, Bounds};
-use crate::key::{ObjectKey, Uid};
+use crate::key::ObjectKey;
 use crate::replica_set::{self, MIN_READY_SECONDS};
 use crate::step::Context;
 
@@ -81,18 +81,18 @@ pub struct Skipped<'a> {
 }
 
 pub fn key_of(cached: &Cached) -> ObjectKey {
-    ObjectKey::new(cached.kind, cached.object.namespace(), cached.object.name())
+    ObjectKey::new(cached.kind, cached.namespace(), cached.name())
 }
 
 /// The Deployment of a ReplicaSet.
 pub fn owner<'a>(cx: &Context<'a>, set: &Cached) -> Option<&'a Cached> {
-    let (_, owner) = cx.cache.by_uid(&Uid::new(set.object.controller_uid()?))?;
-    (owner.kind == Deployment::KIND && !owner.object.is_deleting()).then_some(owner)
+    let (_, owner) = cx.cache.by_uid(set.controller_uid()?)?;
+    (owner.kind == Deployment::KIND && !owner.is_deleting()).then_some(owner)
 }
 
 fn active_sets<'a>(cx: &Context<'a>, deployment: &'a Cached) -> impl Iterator<Item = &'a Cached> {
-    let sets = cx.cache.controlled(deployment.object.uid(), ReplicaSet::KIND).map(|(_, set)| set);
-    sets.filter(|set| Workload::of(&set.object).spec().replicas() > 0 && !set.object.is_deleting())
+    let sets = cx.cache.controlled(deployment.uid(), ReplicaSet::KIND).map(|(_, set)| set);
+    sets.filter(|set| Workload::of(set.object()).spec().replicas() > 0 && !set.is_deleting())
 }
 
 /// The ReplicaSets that may move, and the Deployments that may not.
@@ -100,10 +100,10 @@ pub fn classify<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec
     let mut movable_sets = Vec::new();
     let mut skipped = Vec::new();
     for (_, deployment) in
-        cx.cache.of_kind(Deployment::KIND).filter(|(_, deployment)| !deployment.object.is_deleting())
+        cx.cache.of_kind(Deployment::KIND).filter(|(_, deployment)| !deployment.is_deleting())
     {
         let Some(set) = active_sets(cx, deployment).next() else { continue };
-        let is_single = Deployment::of(&deployment.object).spec().replicas().unwrap_or(0) < 2;
+        let is_single = Deployment::of(deployment.object()).spec().replicas().unwrap_or(0) < 2;
         let reason = match spec_obstacle(cx, deployment, set) {
             reason @ Some(Reason::OptedOut(_)) => reason,
             _ if is_single && purpose == Purpose::Balance => Some(Reason::SingleReplica),
@@ -121,9 +121,9 @@ pub fn classify<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec
 
 /// The reasons that also end a move in progress.
 pub fn spec_obstacle<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached) -> Option<Reason> {
-    let spec = Deployment::of(&deployment.object).spec();
+    let spec = Deployment::of(deployment.object()).spec();
     let pod = spec.template().spec();
-    let setting = deployment.object.annotation(REBALANCE);
+    let setting = deployment.object().annotation(REBALANCE);
     let is_local = |volume: api::typed::Volume<'_>| {
         volume.persistent_volume_claim().exists()
             || volume.ephemeral().exists()
@@ -153,12 +153,10 @@ pub fn spec_obstacle<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached)
     } else if spec.paused() {
         Reason::Paused
     } else if active_sets(cx, deployment).nth(1).is_some()
-        || !deployment::has_template_of(&set.object, &deployment.object)
+        || !deployment::has_template_of(set.object(), deployment.object())
     {
         Reason::RollingOut
-    } else if !cx.is_namespace_active(set.object.namespace())
-        || replica_set::template_rejection(cx, set).is_some()
-    {
+    } else if !cx.is_namespace_active(set.namespace()) || replica_set::template_rejection(cx, set).is_some() {
         Reason::Rejected
     } else {
         return None;
@@ -166,33 +164,33 @@ pub fn spec_obstacle<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached)
 }
 
 fn pod_obstacle<'a>(cx: &Context<'a>, set: &'a Cached) -> Option<Reason> {
-    let replicas = Workload::of(&set.object).spec().replicas();
-    let counts = replica_set::count_pods(cx, set.object.uid(), min_ready_seconds(set));
+    let replicas = Workload::of(set.object()).spec().replicas();
+    let counts = replica_set::count_pods(cx, set.uid(), min_ready_seconds(set));
     if counts.active > replicas {
         Some(Reason::RollingOut)
     } else if counts.available < replicas {
         Some(Reason::Unavailable)
     } else {
-        let mut pods = cx.cache.pods_of(set.object.uid());
+        let mut pods = cx.cache.pods_of(set.uid());
         let exhausted_budget =
             pods.find_map(|(_, pod, _)| budgets(cx, pod).find(|budget| is_exhausted(budget)));
-        exhausted_budget.map(|budget| Reason::Budget(budget.object.name().into()))
+        exhausted_budget.map(|budget| Reason::Budget(budget.name().into()))
     }
 }
 
 /// How long a pod must have been ready before another may stop.
 pub fn min_ready_seconds(set: &Cached) -> i64 {
-    ReplicaSet::of(&set.object).spec().min_ready_seconds().max(MIN_READY_SECONDS)
+    ReplicaSet::of(set.object()).spec().min_ready_seconds().max(MIN_READY_SECONDS)
 }
 
 /// The disruption budgets that select a pod.
 pub fn budgets<'a>(cx: &Context<'a>, pod: &'a Cached) -> impl Iterator<Item = &'a Cached> + use<'a> {
-    let budgets = cx.cache.in_namespace(PodDisruptionBudget::KIND, pod.object.namespace());
+    let budgets = cx.cache.in_namespace(PodDisruptionBudget::KIND, pod.namespace());
     budgets.map(|(_, budget)| budget).filter(|budget| {
-        LabelSelector::of_budget(&budget.object).is_some_and(|selector| selector.matches(pod.object.labels()))
+        LabelSelector::of_budget(budget.object()).is_some_and(|selector| selector.matches(pod.labels()))
     })
 }
 
 pub fn is_exhausted(budget: &Cached) -> bool {
-    PodDisruptionBudget::of(&budget.object).status().disruptions_allowed() < 1
+    PodDisruptionBudget::of(budget.object()).status().disruptions_allowed() < 1
 }

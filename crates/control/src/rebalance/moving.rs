@@ -12,12 +12,11 @@ use crate::conditions::{self, Condition};
 use crate::explanation::DeletionCause;
 use crate::key::Uid;
 use crate::nodes::is_serving;
+use crate::pod::REPLACES;
 use crate::pod::container_statuses;
 use crate::step::{Context, Step};
 use crate::{admission, nodes, removal, template};
 
-/// The annotation of a new pod that holds the UID of the pod that it replaces.
-const REPLACES: &str = "skein.dev/replaces";
 /// The longest time for a move, which holds up all others. A shorter `progressDeadlineSeconds` applies instead.
 const MAX_MOVE_SECONDS: i64 = 600;
 
@@ -54,11 +53,11 @@ impl WatchedMove {
             "the new pod failed or was deleted"
         };
 
-        let text = format!("Did not move {} from {} to {}: {why}", old.object.name(), info.node, self.target);
-        step.warn((owner.kind, &owner.object), "RebalanceFailed", text);
+        let text = format!("Did not move {} from {} to {}: {why}", old.name(), info.node, self.target);
+        step.warn((owner.kind, owner.object()), "RebalanceFailed", text);
 
         // Events are recorded only together with a write.
-        step.put(key_of(owner), owner.kind, owner.object.clone());
+        step.put(key_of(owner), owner.kind, owner.object().clone());
     }
 }
 
@@ -67,7 +66,7 @@ pub fn start(cx: &Context<'_>, choice: &Choice<'_>, step: &mut Step) {
     let set = choice.set;
     let (old_key, old, info) = choice.pod;
     let mut new = template::pod(cx, set);
-    new.object.set_annotation(REPLACES, old.object.uid());
+    new.object.set_annotation(REPLACES, old.uid());
     Pod::edit(&mut new.object).spec().node_name().set(&choice.target);
 
     let scheduled = Condition { name: "PodScheduled", status: True, reason: "", message: "" };
@@ -85,25 +84,25 @@ pub fn start(cx: &Context<'_>, choice: &Choice<'_>, step: &mut Step) {
         "Starting {} on {} to replace {} on {}",
         new.object.name(),
         choice.target,
-        old.object.name(),
+        old.name(),
         info.node
     );
 
     if let Some(owner) = eligibility::owner(cx, set) {
-        step.record_event((owner.kind, &owner.object), "Rebalancing", text);
+        step.record_event((owner.kind, owner.object()), "Rebalancing", text);
     }
 
     step.put(new.key, new.kind, new.object);
     step.reads.extend([key_of(set), old_key.clone(), nodes::key(&choice.target)]);
-    step.read_namespace(set.object.namespace());
+    step.read_namespace(set.namespace());
 }
 
 impl<'a> Move<'a> {
     /// A ReplicaSet's move. It has ended once either of its pods is inactive.
     pub fn of(cx: &Context<'a>, set: &'a Cached) -> Option<Move<'a>> {
-        let mut pods = cx.cache.pods_of(set.object.uid()).filter(|(_, _, pod)| pod.is_active());
+        let mut pods = cx.cache.pods_of(set.uid()).filter(|(_, _, pod)| pod.is_active());
         pods.find_map(|new| {
-            let (key, cached) = cx.cache.by_uid(&Uid::new(new.1.object.annotation(REPLACES)?))?;
+            let (key, cached) = cx.cache.by_uid(new.2.replaces.as_ref()?)?;
             let info =
                 cached.pod.as_ref().filter(|old| old.is_active() && old.controller == new.2.controller)?;
             (key != new.0).then_some(Move { set, old_pod: (key, cached, info), new_pod: new })
@@ -115,20 +114,17 @@ impl<'a> Move<'a> {
     }
 
     pub fn watch(&self) -> WatchedMove {
-        WatchedMove {
-            old_pod_uid: Uid::new(self.old_pod.1.object.uid()),
-            target: self.new_pod.2.node.clone(),
-        }
+        WatchedMove { old_pod_uid: Uid::new(self.old_pod.1.uid()), target: self.new_pod.2.node.clone() }
     }
 
     /// Finishes or cancels the move when it is time.
     pub fn advance(&self, cx: &Context<'a>, step: &mut Step) -> Progress {
         let set = self.set;
         let (new_key, new, info) = self.new_pod;
-        let active_count: i64 = cx.cache.counts(set.object.uid()).map(|(_, count)| count.active).sum();
+        let active_count: i64 = cx.cache.counts(set.uid()).map(|(_, count)| count.active).sum();
         let owner =
             eligibility::owner(cx, set).filter(|owner| eligibility::spec_obstacle(cx, owner, set).is_none());
-        let has_surge_pod = active_count == Workload::of(&set.object).spec().replicas() + 1;
+        let has_surge_pod = active_count == Workload::of(set.object()).spec().replicas() + 1;
         let Some(owner) = owner.filter(|_| has_surge_pod) else {
             // The Deployment has changed, or needs the new pod in place of another. Its ReplicaSet takes over.
             self.release(step);
@@ -139,7 +135,7 @@ impl<'a> Move<'a> {
         let is_available = is_serving(cx, info) && available_from.is_some_and(|at| at <= cx.now.wall);
         let budgets = || eligibility::budgets(cx, self.old_pod.1);
         let failure = self.failure(cx, owner);
-        let old_name = self.old_pod.1.object.name();
+        let old_name = self.old_pod.1.name();
         let source = &self.old_pod.2.node;
         let target = &info.node;
 
@@ -152,7 +148,7 @@ impl<'a> Move<'a> {
             }
 
             let text = format!("Did not move {old_name} from {source} to {target}: {why}");
-            step.warn((owner.kind, &owner.object), "RebalanceFailed", text);
+            step.warn((owner.kind, owner.object()), "RebalanceFailed", text);
             return Progress::Failed;
         }
 
@@ -167,14 +163,14 @@ impl<'a> Move<'a> {
         step.reads.extend([key_of(set), new_key.clone(), nodes::key(target)]);
         step.reads.extend(budgets().map(key_of));
 
-        let text = format!("Moved {old_name} from {source} to {target}, as {}", new.object.name());
-        step.record_event((owner.kind, &owner.object), "Rebalanced", text);
+        let text = format!("Moved {old_name} from {source} to {target}, as {}", new.name());
+        step.record_event((owner.kind, owner.object()), "Rebalanced", text);
         Progress::Finished
     }
 
     /// Why the new pod will not replace the old one.
     fn failure(&self, cx: &Context<'_>, owner: &Cached) -> Option<String> {
-        let new = &self.new_pod.1.object;
+        let new = self.new_pod.1.object();
         for status in container_statuses(new) {
             let reason = status.state().waiting().reason();
             if status.restart_count() > 0 || reason == "CrashLoopBackOff" {
@@ -185,7 +181,7 @@ impl<'a> Move<'a> {
             }
         }
 
-        let deadline = Deployment::of(&owner.object).spec().progress_deadline_seconds();
+        let deadline = Deployment::of(owner.object()).spec().progress_deadline_seconds();
         let seconds = deadline.unwrap_or(MAX_MOVE_SECONDS).min(MAX_MOVE_SECONDS)
             + eligibility::min_ready_seconds(self.set);
         let created_at = new.meta().creation_timestamp().timestamp()?;
@@ -203,7 +199,7 @@ impl<'a> Move<'a> {
     /// Makes the new pod an ordinary replica.
     fn release(&self, step: &mut Step) {
         let (key, new, _) = self.new_pod;
-        let mut released_pod = new.object.clone();
+        let mut released_pod = new.object().clone();
         released_pod.edit_meta().annotations().key(REPLACES).remove();
         step.put(key.clone(), new.kind, released_pod);
     }

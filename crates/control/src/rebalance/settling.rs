@@ -69,7 +69,7 @@ impl Settling {
         let delay = super::setting(cx.view).after_seconds.saturating_mul(1_000);
         let mut previous_records = std::mem::take(&mut self.0);
         for (_, node) in cx.cache.of_kind(Node::KIND) {
-            let mut record = previous_records.remove(node.object.name()).unwrap_or_default();
+            let mut record = previous_records.remove(node.name()).unwrap_or_default();
             if std::mem::take(&mut record.has_died) {
                 let uptime = record.returned_at.take().map_or(0, |at| now - at);
                 let stable_uptime =
@@ -81,13 +81,13 @@ impl Settling {
                 record.usable_since = None;
             }
 
-            if record.usable_since.is_none() && is_usable(&node.object) {
+            if record.usable_since.is_none() && is_usable(node.object()) {
                 record.usable_since = Some(now);
                 record.is_balanced = false;
                 record.returned_at.get_or_insert(now);
             }
 
-            self.0.insert(node.object.name().into(), record);
+            self.0.insert(node.name().into(), record);
         }
     }
 

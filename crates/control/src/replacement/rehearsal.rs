@@ -73,12 +73,12 @@ impl Rehearsal {
 
         // A webhook that answers now may run in one of the pods that are about to stop.
         let stopping_uids: BTreeSet<&str> =
-            self.pods.iter().filter_map(|key| Some(cx.cached(key)?.object.uid())).collect();
-        let obstacle = match availability::refusal(cx, Pod::KIND, &pod.object, &stopping_uids) {
+            self.pods.iter().filter_map(|key| Some(cx.cached(key)?.uid())).collect();
+        let obstacle = match availability::refusal(cx, Pod::KIND, pod.object(), &stopping_uids) {
             Some(why) => Obstacle::Refused(why),
             None => super::check(cx, (key, pod, pod.pod.as_ref()?), step).err()?,
         };
 
-        Some((pod.object.uid().into(), obstacle))
+        Some((pod.uid().into(), obstacle))
     }
 }

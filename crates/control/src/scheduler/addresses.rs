@@ -19,7 +19,7 @@ pub const NO_FREE_ADDRESS: &str = "node(s) had no free address in the pod's netw
 fn network_name(cache: &Cache, pod: &Object) -> Option<String> {
     let namespace = cache.get(&ObjectKey::new(Namespace::KIND, "", pod.namespace()));
     let namespace_default =
-        namespace.and_then(|namespace| network::named_by(&namespace.object)).unwrap_or(DEFAULT);
+        namespace.and_then(|namespace| network::named_by(namespace.object())).unwrap_or(DEFAULT);
     Some(Sandbox::of(pod).ok()?.endpoints(pod, namespace_default).into_iter().next()?.network)
 }
 
@@ -27,7 +27,7 @@ fn network_name(cache: &Cache, pod: &Object) -> Option<String> {
 pub fn network_of(cx: &Context<'_>, pod: &Object) -> Option<Network> {
     match network_name(cx.cache, pod)?.as_str() {
         DEFAULT => Some(cx.network.default_network()),
-        name => Network::of(&cx.cache.get(&ObjectKey::new(typed::Network::KIND, "", name))?.object),
+        name => Network::of(cx.cache.get(&ObjectKey::new(typed::Network::KIND, "", name))?.object()),
     }
 }
 
@@ -57,9 +57,9 @@ impl Pass<'_> {
             .filter(|(_, node_index)| *node_index == index)
             .map(|(cached, _)| *cached);
         let users = running_pods.chain(placed_pods).filter(|cached| {
-            match Pod::of(&cached.object).status().pod_ip().parse() {
+            match Pod::of(cached.object()).status().pod_ip().parse() {
                 Ok(address) => network.cidr.contains(address),
-                Err(_) => network_name(cache, &cached.object).as_ref() == Some(&network.name),
+                Err(_) => network_name(cache, cached.object()).as_ref() == Some(&network.name),
             }
         });
 

@@ -53,7 +53,7 @@ impl PlacedRules {
                 && self.nodes.iter().any(|(node, count)| *count > 0 && pass.node(node).is_some_and(is_near))
                 && !pass
                     .matching_pods(term)
-                    .any(|(other_pod, node)| is_near(node) && is_other(&other_pod.object))
+                    .any(|(other_pod, node)| is_near(node) && is_other(other_pod.object()))
         })
     }
 }
@@ -117,15 +117,15 @@ impl PodRules {
 
     /// Changes how often the required rules count a pod that is on this node.
     pub fn adjust_counts(&mut self, cache: &Cache, other_pod: &Cached, node: &NodeInfo<'_>, change: i64) {
-        let is_required = self.requires(cache, &other_pod.object);
+        let is_required = self.requires(cache, other_pod.object());
         let other_rules = other_pod.pod.as_ref().and_then(|pod| pod.affinity_rules.as_ref());
         for rule in &mut self.0 {
             let is_counted = match (rule.kind, &rule.placed_text) {
                 (Constraint::AntiAffinity, Some(text)) => other_rules == Some(text),
-                (Constraint::AntiAffinity, None) => rule.term.selects(cache, &other_pod.object),
+                (Constraint::AntiAffinity, None) => rule.term.selects(cache, other_pod.object()),
                 (Constraint::Affinity, _) => is_required,
                 (Constraint::HardSpread { .. }, _) => {
-                    !other_pod.object.is_deleting() && rule.term.selects(cache, &other_pod.object)
+                    !other_pod.is_deleting() && rule.term.selects(cache, other_pod.object())
                 }
                 (Constraint::Preference(_) | Constraint::SoftSpread { .. }, _) => false,
             };
@@ -251,7 +251,7 @@ fn own_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
         let is_counted =
             |other_pod: &Object| term.kind != Constraint::Affinity || matches_all_affinity(other_pod);
         let mut rule = Rule::new(term, term.selects(cache, pod) && is_counted(pod));
-        let matching = pass.matching_pods(term).filter(|(other_pod, _)| is_counted(&other_pod.object));
+        let matching = pass.matching_pods(term).filter(|(other_pod, _)| is_counted(other_pod.object()));
         for (_, node) in matching {
             rule.add(Some(node), 1);
         }
@@ -298,7 +298,7 @@ fn spread_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
 
         let matching = pass
             .matching_pods(&term)
-            .filter(|(other_pod, node)| !other_pod.object.is_deleting() && is_eligible(node));
+            .filter(|(other_pod, node)| !other_pod.is_deleting() && is_eligible(node));
         for (_, node) in matching {
             rule.add(Some(node), 1);
         }

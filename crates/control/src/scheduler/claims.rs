@@ -221,7 +221,7 @@ impl<'a> Claims<'a> {
                     format!("which is cordoned: run 'kubectl uncordon {node_name}' to let the pod start there")
                 }
                 Some((node, load)) => {
-                    let reason = node.rejection_reason(&pod.1.object).map_or_else(|| node.insufficient_resources(load, pod.2), |reason| vec![reason]);
+                    let reason = node.rejection_reason(pod.1.object()).map_or_else(|| node.insufficient_resources(load, pod.2), |reason| vec![reason]);
                     format!("which cannot run the pod ({}): the pod starts there when that changes", reason.first()?)
                 }
             };
@@ -247,7 +247,7 @@ fn tmpfs_nodes<'a>(pass: &Pass<'a>, pod: &PodRef<'_>, states: &[ClaimState<'_>])
         }
     }
 
-    if pinned_node(&pod.1.object).is_some() {
+    if pinned_node(pod.1.object()).is_some() {
         return Vec::new();
     }
 
@@ -267,7 +267,7 @@ fn nodes_to_join<'a>(pass: &Pass<'a>, pod: &PodRef<'_>, claim: &ObjectKey) -> BT
 
     current_nodes
         .chain(assumed_nodes)
-        .filter(|node| node.ready && (node.is_cordoned || node.rejection_reason(&pod.1.object).is_none()))
+        .filter(|node| node.ready && (node.is_cordoned || node.rejection_reason(pod.1.object()).is_none()))
         .map(|node| node.name)
         .collect()
 }
@@ -310,7 +310,7 @@ fn take_best_volume<'a>(
     taken_volumes: &mut BTreeSet<&'a ObjectKey>,
 ) -> Option<(&'a ObjectKey, &'a Cached)> {
     let mut free = candidates.iter().filter(|(key, _)| !taken_volumes.contains(key));
-    let volume = free.find(|(_, volume)| node.can_access(&volume.object))?;
+    let volume = free.find(|(_, volume)| node.can_access(volume.object()))?;
     taken_volumes.insert(volume.0);
     Some(*volume)
 }
@@ -321,11 +321,11 @@ impl<'a> ClaimState<'a> {
         let error = |problem: &str| Err(format!("persistentvolumeclaim \"{name}\" {problem}"));
         let Some(cached) = pass.cx.cached(key) else { return error("not found") };
 
-        let claim = &cached.object;
+        let claim = cached.object();
         if claim.is_deleting() {
             return error("is being deleted");
         }
-        if !is_usable_by(claim, &pod.1.object, name) {
+        if !is_usable_by(claim, pod.1.object(), name) {
             return error("was not created for this pod, whose ephemeral volume needs that name");
         }
 
@@ -345,7 +345,7 @@ impl<'a> ClaimState<'a> {
             let named_volume = pass
                 .cx
                 .cached(&ObjectKey::new(PersistentVolume::KIND, "", volume))
-                .map(|cached| &cached.object);
+                .map(|cached| cached.object());
             return match named_volume.filter(|volume| matching::is_bound(volume, claim)) {
                 Some(volume) if let Some(node) = directory::held_for(volume) => {
                     error(&format!("is being moved to node {node}"))

@@ -47,7 +47,7 @@ pub fn clearance<'a>(
         let node = pass.nodes[feasible.index].name;
         let mut candidates: Vec<PodRef<'a>> = cx.cache.pods_on(node).collect();
         candidates.retain(|pod| {
-            pod.2.is_active() && is_movable(*pod) && !group.pod_rules.requires(cx.cache, &pod.1.object)
+            pod.2.is_active() && is_movable(*pod) && !group.pod_rules.requires(cx.cache, pod.1.object())
         });
 
         let moves = necessary_moves(cx, pass.trial(&group, feasible.index), candidates, &receivers)?;

@@ -39,7 +39,7 @@ impl<'a> NodeInfo<'a> {
     /// Like [`NodeInfo::read`], without reading the object.
     pub fn from_cached((key, node): (&'a ObjectKey, &'a Cached)) -> Option<NodeInfo<'a>> {
         let (_, name) = key.as_str().rsplit_once('/')?;
-        Some(NodeInfo { key: key.clone(), name, object: &node.object, summary: node.node? })
+        Some(NodeInfo { key: key.clone(), name, object: node.object(), summary: node.node? })
     }
 
     /// The directory of its volumes; `None` if its agent does not support volumes.

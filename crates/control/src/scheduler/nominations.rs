@@ -83,7 +83,7 @@ impl<'a> Pass<'a> {
 
     pub(super) fn nominate(&self, (key, cached, _): PodRef<'_>, index: usize, step: &mut Step) {
         let node = &self.nodes[index];
-        let mut pod = cached.object.clone();
+        let mut pod = cached.object().clone();
         Pod::edit(&mut pod).status().nominated_node_name().set(node.name);
 
         let message =
@@ -91,7 +91,7 @@ impl<'a> Pass<'a> {
         let condition =
             Condition { name: "PodScheduled", status: False, reason: "Unschedulable", message: &message };
         if conditions::set(&mut pod, &condition, &self.cx.time()) {
-            step.record_event((cached.kind, &cached.object), "Nominated", message);
+            step.record_event((cached.kind, cached.object()), "Nominated", message);
         }
 
         step.read(node.key.clone());

@@ -95,7 +95,7 @@ impl<'a> Victim<'a> {
         let (key, cached, pod) = self.pod;
         let extended: i64 = pod.extended_requests.iter().map(|(_, amount)| amount).sum();
         let size = (extended, pod.requests.cpu_millis, pod.requests.memory_bytes);
-        let created = cached.object.meta().creation_timestamp().as_str();
+        let created = cached.object().meta().creation_timestamp().as_str();
         (self.priority, self.is_irreplaceable, pod.is_ready(), Reverse(size), Reverse(created), key)
     }
 }
@@ -116,9 +116,9 @@ fn budget_violations(victims: &[Victim<'_>], budgets: &[Budget<'_>]) -> Vec<bool
 /// The budgets are computed from the pods: after a node failure, their statuses are written later than this pass.
 fn read_budgets<'a>(cx: &Context<'a>) -> Vec<Budget<'a>> {
     let budgets = cx.cache.of_kind(PodDisruptionBudget::KIND).filter_map(|(_, budget)| {
-        let selector = LabelSelector::of_budget(&budget.object)?;
+        let selector = LabelSelector::of_budget(budget.object())?;
         Some(Budget {
-            namespace: budget.object.namespace(),
+            namespace: budget.namespace(),
             selector,
             allowed: disruption_budget::allowed_disruptions(cx, budget),
         })
@@ -129,14 +129,14 @@ fn read_budgets<'a>(cx: &Context<'a>) -> Vec<Budget<'a>> {
 
 /// A Docker-style container takes no part in preemption: nothing recreates it, and its files are deleted with it.
 fn is_container((_, cached, pod): PodRef<'_>) -> bool {
-    pod.controller.is_none() && cached.object.annotation_is_true(containers::CONTAINER)
+    pod.controller.is_none() && cached.object().annotation_is_true(containers::CONTAINER)
 }
 
 impl<'a> Pass<'a> {
     /// Whether the group's pods may preempt others, and any pod has a lower priority.
     pub(super) fn may_preempt(&self, group: &Group<'a>) -> bool {
         priority::exceeds_any(self.cx, group.priority)
-            && Pod::of(&group.first_pod.1.object).spec().preemption_policy() != PreemptionPolicy::Never
+            && Pod::of(group.first_pod.1.object()).spec().preemption_policy() != PreemptionPolicy::Never
             && !is_container(group.first_pod)
     }
 
@@ -207,7 +207,7 @@ impl<'a> Pass<'a> {
         for pod @ (key, cached, _) in cache.pods_on(node.name).filter(|(_, _, pod)| !pod.is_terminated()) {
             if self.preemptions.victims.contains(key) {
                 trial.remove(pod);
-            } else if let Some(grace_end) = cached.object.meta().deletion_timestamp().timestamp()
+            } else if let Some(grace_end) = cached.object().meta().deletion_timestamp().timestamp()
                 && let Some(stuck_at) =
                     grace_end.checked_add(STUCK_AFTER).ok().filter(|stuck_at| *stuck_at > now)
                 && (grace_end.duration_since(now) <= MAX_WAIT
@@ -265,18 +265,18 @@ impl<'a> Pass<'a> {
         let owner = info.controller.as_ref().and_then(|uid| cache.by_uid(uid)).map(|(_, owner)| owner);
         // Its replacement would bypass the scheduler and return to the same node, causing a preemption loop.
         let would_return = owner.is_some_and(|owner| {
-            Workload::of(&owner.object).spec().template().spec().node_name() == info.node
+            Workload::of(owner.object()).spec().template().spec().node_name() == info.node
         });
-        if would_return || is_container(pod) || group.pod_rules.requires(cache, &cached.object) {
+        if would_return || is_container(pod) || group.pod_rules.requires(cache, cached.object()) {
             return None;
         }
 
         let is_irreplaceable = owner.is_none_or(|owner| owner.kind == DaemonSet::KIND)
-            || policy::is_last_attempt(cache, &cached.object, 1)
-            || (!info.claims.is_empty() && policy::is_pinned(cache, &cached.object));
+            || policy::is_last_attempt(cache, cached.object(), 1)
+            || (!info.claims.is_empty() && policy::is_pinned(cache, cached.object()));
         let covers = |budget: &Budget<'_>| {
-            budget.namespace == cached.object.namespace()
-                && budget.selector.matches(cached.object.labels())
+            budget.namespace == cached.namespace()
+                && budget.selector.matches(cached.labels())
                 && is_serving(self.cx, info)
         };
 
@@ -286,11 +286,11 @@ impl<'a> Pass<'a> {
 }
 
 fn delete_victim(cx: &Context<'_>, (key, cached, info): PodRef<'_>, preemptor: PodRef<'_>, step: &mut Step) {
-    let preemptor_pod = &preemptor.1.object;
-    let mut victim = cached.clone();
+    let preemptor_pod = preemptor.1.object();
+    let mut victim = cached.object().clone();
 
     // Pod names must not leak to other namespaces.
-    let name = if preemptor_pod.namespace() == cached.object.namespace() {
+    let name = if preemptor_pod.namespace() == cached.namespace() {
         preemptor_pod.name()
     } else {
         preemptor_pod.uid()
@@ -303,7 +303,7 @@ fn delete_victim(cx: &Context<'_>, (key, cached, info): PodRef<'_>, preemptor: P
         message: &message,
     };
 
-    conditions::set(&mut victim.object, &condition, &cx.time());
-    removal::remove_because(cx, key, &victim, DeletionCause::Preemption, step);
-    step.record_event((cached.kind, &cached.object), "Preempted", message);
+    conditions::set(&mut victim, &condition, &cx.time());
+    removal::remove_because(cx, key, &cached.with_object(victim), DeletionCause::Preemption, step);
+    step.record_event((cached.kind, cached.object()), "Preempted", message);
 }

@@ -23,7 +23,7 @@ pub(super) fn best_node<'a>(
     may_stay: bool,
 ) -> Option<&'a str> {
     let cx = pass.cx;
-    let object = &cached.object;
+    let object = cached.object();
     pass.assume_nominees();
 
     let source = *pass.index_by_name.get(pod.node.as_str())?;
@@ -72,7 +72,7 @@ pub fn relocation_obstacle<'a>(cx: &'a Context<'a>, pods: &[ObjectKey], target: 
     let index = *pass.index_by_name.get(target)?;
     pods.iter().find_map(|key| {
         let cached = cx.cached(key)?;
-        let object = &cached.object;
+        let object = cached.object();
         let pod = cached.pod.as_ref()?;
         let node = &pass.nodes[index];
 

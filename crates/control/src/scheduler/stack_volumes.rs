@@ -36,10 +36,10 @@ fn nodes_with_volumes(pass: &Pass<'_>, namespace: &str, stack: &str) -> Vec<Stri
 
     let mut volumes: Vec<&Object> = Vec::new();
     for (_, claim) in cache.in_namespace(PersistentVolumeClaim::KIND, namespace) {
-        if is_in_stack(&claim.object) {
-            let name = PersistentVolumeClaim::of(&claim.object).spec().volume_name();
+        if is_in_stack(claim.object()) {
+            let name = PersistentVolumeClaim::of(claim.object()).spec().volume_name();
             let volume = cache.get(&ObjectKey::new(PersistentVolume::KIND, "", name));
-            volumes.extend(volume.map(|volume| &volume.object));
+            volumes.extend(volume.map(|volume| volume.object()));
         }
     }
 

@@ -94,9 +94,7 @@ impl Term {
 
     fn includes_namespace(&self, cache: &Cache, namespace: &str) -> bool {
         let matches_labels = |selector: &LabelSelector| {
-            cache
-                .get(&namespace_key(namespace))
-                .is_some_and(|cached| selector.matches(cached.object.labels()))
+            cache.get(&namespace_key(namespace)).is_some_and(|cached| selector.matches(cached.labels()))
         };
 
         self.namespaces.iter().any(|name| name == namespace)
@@ -105,7 +103,7 @@ impl Term {
 
     /// The existing pods that the term selects, scheduled or not.
     pub fn selected_pods<'a>(&'a self, cache: &'a Cache) -> impl Iterator<Item = (&'a Cached, &'a PodInfo)> {
-        let namespaces = cache.of_kind(Namespace::KIND).map(|(_, cached)| cached.object.name());
+        let namespaces = cache.of_kind(Namespace::KIND).map(|(_, cached)| cached.name());
         let included_namespaces =
             namespaces.filter(|name| self.selector.is_some() && self.includes_namespace(cache, name));
         let pods = included_namespaces.flat_map(|namespace| {
@@ -116,7 +114,7 @@ impl Term {
         });
 
         let info = pods.filter_map(|(_, cached)| Some((cached, cached.pod.as_ref()?)));
-        info.filter(|(cached, _)| self.selects(cache, &cached.object))
+        info.filter(|(cached, _)| self.selects(cache, cached.object()))
     }
 }
 

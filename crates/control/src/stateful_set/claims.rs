@@ -17,7 +17,7 @@ fn claim_templates<'a>(
     set: &'a Cached,
     pod: &'a str,
 ) -> impl Iterator<Item = (PersistentVolumeClaim<'a>, String)> {
-    let templates = StatefulSet::of(&set.object).spec().volume_claim_templates();
+    let templates = StatefulSet::of(set.object()).spec().volume_claim_templates();
     templates.map(move |template| (template, format!("{}-{pod}", template.metadata().name())))
 }
 
@@ -32,12 +32,12 @@ pub fn volumes(set: &Cached, pod: &str, spec: PodSpec<'_>) -> Vec<Value> {
 /// Creates a pod's missing claims. Returns false if one of its claims is being deleted or is not admitted.
 pub fn create(cx: &Context<'_>, set: &Cached, pod: &str, step: &mut Step) -> bool {
     let kind = PersistentVolumeClaim::KIND;
-    let namespace = set.object.namespace();
+    let namespace = set.namespace();
 
     let mut missing_claims = Vec::new();
     for (template, name) in claim_templates(set, pod) {
         match cx.cached(&ObjectKey::new(kind, namespace, &name)) {
-            Some(claim) if claim.object.is_deleting() || garbage::is_collectable(cx, &claim.object) => {
+            Some(claim) if claim.is_deleting() || garbage::is_collectable(cx, claim.owner_references()) => {
                 return false;
             }
             Some(_) => {}
@@ -48,8 +48,8 @@ pub fn create(cx: &Context<'_>, set: &Cached, pod: &str, step: &mut Step) -> boo
     for (template, name) in missing_claims {
         let new = template::complete(cx, kind, namespace, claim(set, template, &name));
         let Some(new) = admission::admit(cx, set, new, step) else { return false };
-        let text = format!("create Claim {name} Pod {pod} in StatefulSet {} success", set.object.name());
-        step.record_event((set.kind, &set.object), "SuccessfulCreate", text);
+        let text = format!("create Claim {name} Pod {pod} in StatefulSet {} success", set.name());
+        step.record_event((set.kind, set.object()), "SuccessfulCreate", text);
         step.put(new.key, kind, new.object);
     }
 
@@ -60,7 +60,7 @@ fn claim(set: &Cached, template: PersistentVolumeClaim<'_>, name: &str) -> Objec
     let mut claim = template::instantiate(name, template.metadata(), template.spec().json());
     PersistentVolumeClaim::edit(&mut claim).status().phase().set(ClaimPhase::Pending);
 
-    for (label, value) in StatefulSet::of(&set.object).spec().selector().match_labels().iter() {
+    for (label, value) in StatefulSet::of(set.object()).spec().selector().match_labels().iter() {
         claim.set_label(label, value);
     }
 
@@ -73,7 +73,7 @@ fn claim(set: &Cached, template: PersistentVolumeClaim<'_>, name: &str) -> Objec
 
 /// A claim's owner under the retention policy: the set, or its pod if a scale-down removes that.
 fn owner(set: &Cached, surplus_pod: Option<&Cached>) -> Option<Value> {
-    let policy = StatefulSet::of(&set.object).spec().persistent_volume_claim_retention_policy();
+    let policy = StatefulSet::of(set.object()).spec().persistent_volume_claim_retention_policy();
     match surplus_pod {
         Some(pod) if policy.when_scaled() == RetentionPolicy::Delete => {
             Some(template::controller_reference(pod))
@@ -86,17 +86,16 @@ fn owner(set: &Cached, surplus_pod: Option<&Cached>) -> Option<Value> {
 /// Updates the owners of a pod's claims. Claims with another controller are left alone.
 pub fn update_owners(cx: &Context<'_>, set: &Cached, pod: &Cached, is_desired: bool, step: &mut Step) {
     let owner = owner(set, (!is_desired).then_some(pod));
-    for (_, name) in claim_templates(set, pod.object.name()) {
-        let key = ObjectKey::new(PersistentVolumeClaim::KIND, set.object.namespace(), &name);
-        let Some(claim) = cx.cached(&key).filter(|claim| !claim.object.is_deleting()) else { continue };
+    for (_, name) in claim_templates(set, pod.name()) {
+        let key = ObjectKey::new(PersistentVolumeClaim::KIND, set.namespace(), &name);
+        let Some(claim) = cx.cached(&key).filter(|claim| !claim.is_deleting()) else { continue };
 
-        let is_foreign =
-            |owner: OwnerReference<'_>| ![set.object.uid(), pod.object.uid()].contains(&owner.uid());
-        if claim.object.meta().owner_references().any(|owner| is_foreign(owner) && owner.is_controller()) {
+        let is_foreign = |owner: OwnerReference<'_>| ![set.uid(), pod.uid()].contains(&owner.uid());
+        if claim.object().meta().owner_references().any(|owner| is_foreign(owner) && owner.is_controller()) {
             continue;
         }
 
-        let mut updated = claim.object.clone();
+        let mut updated = claim.object().clone();
         updated.edit_meta().owner_references().retain(is_foreign).omit_if_empty();
 
         if let Some(owner) = &owner {

@@ -19,13 +19,13 @@ const STARTUP_TIME: SignedDuration = SignedDuration::from_mins(2);
 impl Reconciler<'_> {
     /// Abandons the pods on unreachable nodes that can be recreated now.
     pub(super) fn abandon_lost_pods(&self, step: &mut Step) {
-        for pod @ (_, cached, info) in nodes::pods_to_abandon(self.cx, self.set.object.uid()) {
+        for pod @ (_, cached, info) in nodes::pods_to_abandon(self.cx, self.set.uid()) {
             if !step.has_capacity() {
                 return;
             }
 
             if lost_pods::may_return(self.cx, info)
-                && let Err(obstacle) = self.check_replacement(&cached.object, step)
+                && let Err(obstacle) = self.check_replacement(cached.object(), step)
             {
                 lost_pods::report_kept(self.cx, pod, obstacle, step);
             } else {
@@ -65,7 +65,7 @@ impl Reconciler<'_> {
             return Ok(());
         };
 
-        let name = self.set.object.name();
+        let name = self.set.name();
         let why = format!(
             "StatefulSet {name} creates its pods in order, and {name}-{lower_ordinal} is not available"
         );
@@ -74,13 +74,13 @@ impl Reconciler<'_> {
 
     fn is_starting(&self, ordinal: i64) -> bool {
         let Some((_, pod, info)) = self.pods.get(&ordinal) else {
-            return !conditions::is_true(&self.set.object, REPLICA_FAILURE);
+            return !conditions::is_true(self.set.object(), REPLICA_FAILURE);
         };
         if !info.node.is_empty() && nodes::is_unreachable(self.cx.cache, &info.node) {
             return false;
         }
 
-        let metadata = pod.object.meta();
+        let metadata = pod.object().meta();
         let since = metadata.deletion_timestamp().timestamp().or(metadata.creation_timestamp().timestamp());
         since.is_some_and(|since| self.cx.now.wall.duration_since(since).abs() < STARTUP_TIME)
     }

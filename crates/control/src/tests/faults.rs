@@ -125,6 +125,49 @@ fn unobserved_batch_is_not_planned_again() {
 }
 
 #[test]
+fn batch_with_an_unknown_outcome_takes_effect_once_whenever_it_is_applied() {
+    #[derive(Debug, Clone, Copy, PartialEq)]
+    enum Arrival {
+        BeforeTheRead,
+        BeforeTheNewPlan,
+        AfterTheNewPlan,
+        Never,
+    }
+
+    for arrival in
+        [Arrival::BeforeTheRead, Arrival::BeforeTheNewPlan, Arrival::AfterTheNewPlan, Arrival::Never]
+    {
+        let mut fixture = Fixture::new(&["a", "b"]);
+        fixture.create_deployment("web", 4);
+
+        let batch = fixture.plan().pop().unwrap();
+        let arrive_at = |moment: Arrival, fixture: &mut Fixture| {
+            if moment == arrival {
+                fixture.transact(batch.transaction.clone(), Some(fixture.epoch()));
+            }
+        };
+
+        arrive_at(Arrival::BeforeTheRead, &mut fixture);
+        fixture.control.record_result(batch.id, BatchResult::Unknown(fixture.view().revision()));
+        let new_plan = fixture.plan();
+        assert_eq!(new_plan.is_empty(), arrival == Arrival::BeforeTheRead, "{arrival:?}");
+
+        arrive_at(Arrival::BeforeTheNewPlan, &mut fixture);
+        for batch in new_plan {
+            assert_eq!(fixture.apply(batch), arrival != Arrival::BeforeTheNewPlan, "{arrival:?}");
+        }
+
+        arrive_at(Arrival::AfterTheNewPlan, &mut fixture);
+        fixture.converge();
+        assert_eq!(
+            (fixture.list("Pod").len(), fixture.event_count("SuccessfulDelete")),
+            (4, 0),
+            "{arrival:?}"
+        );
+    }
+}
+
+#[test]
 fn rejected_batch_is_replanned_from_the_new_state() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.create_deployment("web", 4);

@@ -15,6 +15,7 @@ use raft_store::{
 use serde_json::{Value, json};
 
 use crate::explanation::Explanation;
+use crate::queue::{self, Queue};
 use crate::step::Random;
 use crate::volumes::directory::VOLUMES_DIR_ANNOTATION;
 use crate::{Batch, BatchResult, Control, Now};
@@ -269,6 +270,18 @@ impl Fixture {
 
     /// Simulates a leader change.
     pub fn new_leader(&mut self) {
+        self.restart_controllers();
+
+        // A new leader takes a shortcut, which must miss none of the work that any object causes.
+        let Control { cache, work_queue, .. } = &self.control;
+        let mut expected = Queue::new();
+        for (key, cached) in cache.all_objects() {
+            queue::on_change(cache, key, None, Some(cached), &mut expected);
+        }
+        assert_eq!(expected.difference(&work_queue.queue).next(), None);
+    }
+
+    pub fn restart_controllers(&mut self) {
         self.control = Control::new(&self.view(), self.millis, CA_CERTIFICATE, Default::default());
         self.observed_revision = self.view().revision();
     }
@@ -286,6 +299,13 @@ impl Fixture {
 
         self.millis = end;
         self.settle();
+    }
+
+    /// Advances the clock without a change, and plans every ten seconds, as the agent does.
+    pub fn advance_idle(&mut self, seconds: u64) {
+        for _ in 0..seconds / 10 {
+            self.advance(10);
+        }
     }
 
     pub fn set_pod_status(&mut self, pod: &Object, phase: &str, ready: bool) {

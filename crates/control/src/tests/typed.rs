@@ -6,7 +6,7 @@ use raft_store::Revision;
 use serde_json::json;
 
 use super::fixture::{Fixture, deployment};
-use crate::cache::Cache;
+use crate::cache::{Cache, Cached};
 use crate::key::ObjectKey;
 use crate::queue::{self, Queue, Work};
 
@@ -61,7 +61,7 @@ fn custom_kind_differs_from_a_built_in_namesake() {
         let mut queue = Queue::new();
         let key = ObjectKey::new(kind, "default", "web");
         let object = Object(json!({"metadata": {"namespace": "default", "name": "web", "uid": "1"}}));
-        cache.put(key.clone(), kind, object, Revision::default());
+        cache.put(key.clone(), Cached::new(kind, object, Revision::default()));
         queue::on_change(&cache, &key, None, cache.get(&key), &mut queue);
         assert_eq!(queue.contains(&Work::Endpoints(key)), is_core);
         assert_eq!(cache.of_kind(Service::KIND).count(), usize::from(is_core));

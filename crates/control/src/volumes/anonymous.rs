@@ -17,7 +17,7 @@ pub fn with_new_claims(cx: &Context<'_>, mut pod: Object, step: &mut Step) -> Ob
         let old = cx.cached(&ObjectKey::new(PersistentVolumeClaim::KIND, &namespace, old));
         let name = containers::anonymous_name(|| cx.random.next());
         let mut claim = containers::claim(&name, containers::ANONYMOUS);
-        claim.edit_meta().labels().set_if_present(old.map(|old| old.object.meta().labels()));
+        claim.edit_meta().labels().set_if_present(old.map(|old| old.object().meta().labels()));
 
         let new = template::complete(cx, PersistentVolumeClaim::KIND, &namespace, claim);
         step.read_namespace(&namespace);

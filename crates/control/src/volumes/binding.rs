@@ -49,7 +49,7 @@ pub fn bind_existing(
     claim: (&ObjectKey, &Object),
     volume: (&ObjectKey, &Cached),
 ) -> Binding {
-    bind(cx, claim, volume.0.clone(), volume.1.object.clone())
+    bind(cx, claim, volume.0.clone(), volume.1.object().clone())
 }
 
 /// Provisions a volume on a node and binds it to a claim.

@@ -49,7 +49,7 @@ impl<'a> Class<'a> {
     pub fn of(cache: &'a Cache, claim: &'a Object) -> Class<'a> {
         let name = name_of(claim).unwrap_or("");
         let key = ObjectKey::new(StorageClass::KIND, "", name);
-        Class { name, object: cache.get(&key).map(|cached| StorageClass::of(&cached.object)) }
+        Class { name, object: cache.get(&key).map(|cached| StorageClass::of(cached.object())) }
     }
 
     pub fn provisioner(&self) -> &'a str {
@@ -155,7 +155,7 @@ pub fn name_of(object: &Object) -> Option<&str> {
 
 /// The default class. Of several, the newest applies, as in Kubernetes.
 pub fn default(cache: &Cache) -> Option<&str> {
-    default_of(cache.of_kind(StorageClass::KIND).map(|(_, cached)| &cached.object))
+    default_of(cache.of_kind(StorageClass::KIND).map(|(_, cached)| cached.object()))
 }
 
 pub fn default_of<'a>(classes: impl Iterator<Item = &'a Object>) -> Option<&'a str> {

@@ -2,7 +2,9 @@
 //! directories skein may remove.
 
 use api::Object;
-use api::typed::{Operator, PersistentVolume, StorageClass, Volume};
+use api::typed::{StorageClass, Volume};
+pub(super) use api::volume_directory::{HOSTNAME, PROVISIONED_BY, PROVISIONERS};
+pub use api::volume_directory::{provisioned_path, volume_node};
 use serde_json::Value;
 
 /// The Node annotation with the parent directory of its volumes. A node without it has an agent that does not support volumes.
@@ -20,10 +22,6 @@ pub const RESTORE_ANNOTATION: &str = "skein.dev/restore";
 pub const PRIVATE_DIRECTORY: &str = "skein-volumes";
 /// With the value `false` on a StorageClass, the node's other accounts are not kept out of its volumes.
 const PRIVATE_ANNOTATION: &str = "skein.dev/private";
-/// skein's provisioner, and that of k3s, which manifests written for k3s name.
-pub(super) const PROVISIONERS: [&str; 2] = ["skein.dev/local-path", "rancher.io/local-path"];
-pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// The name of the claim behind an item of a pod's `spec.volumes`. An ephemeral one is named after the pod and the volume.
 pub fn claim_name(pod: &Object, volume: &Value) -> Option<String> {
@@ -32,17 +30,6 @@ pub fn claim_name(pod: &Object, volume: &Value) -> Option<String> {
         source if source.exists() => Some(source.claim_name().into()),
         _ => volume.ephemeral().exists().then(|| format!("{}-{}", pod.name(), volume.name())),
     }
-}
-
-/// The directory of a volume that skein provisioned; `None` for a volume that a user created, regardless of its path.
-pub fn provisioned_path(volume: &Object) -> Option<&str> {
-    let path = PersistentVolume::of(volume).spec().local().path();
-    let is_provisioned = volume.annotation(PROVISIONED_BY).is_some_and(|name| PROVISIONERS.contains(&name));
-    let name_suffix =
-        path.rsplit('/').next().and_then(|directory_name| directory_name.strip_prefix(volume.name()));
-    let is_named = volume.name().starts_with("pvc-")
-        && name_suffix.is_some_and(|name_suffix| name_suffix.starts_with('_'));
-    (is_provisioned && is_named && !path.split('/').any(|part| part == "..")).then_some(path)
 }
 
 pub fn is_private(class: StorageClass<'_>) -> bool {
@@ -55,15 +42,6 @@ pub fn of_class(class: StorageClass<'_>) -> Option<String> {
     let path = paths.find(|path| path.starts_with('/'))?.trim_end_matches('/');
 
     Some(if is_private(class) { format!("{path}/{PRIVATE_DIRECTORY}") } else { path.into() })
-}
-
-/// The node that holds a volume, if its affinity names exactly one.
-pub fn volume_node(volume: &Object) -> Option<&str> {
-    let term = PersistentVolume::of(volume).spec().node_affinity().required().node_selector_terms().only()?;
-    term.match_expressions()
-        .find(|rule| rule.key() == HOSTNAME && rule.operator() == Operator::In)?
-        .values()
-        .only()
 }
 
 pub fn is_moving(volume: &Object) -> bool {

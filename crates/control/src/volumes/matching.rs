@@ -19,9 +19,9 @@ pub fn candidates<'a>(cache: &'a Cache, claim: &Object) -> Vec<(&'a ObjectKey, &
     }
 
     let volumes = cache.of_kind(PersistentVolume::KIND);
-    let mut fitting_volumes: Vec<_> = volumes.filter(|(_, volume)| fits(claim, &volume.object)).collect();
+    let mut fitting_volumes: Vec<_> = volumes.filter(|(_, volume)| fits(claim, volume.object())).collect();
     fitting_volumes
-        .sort_by_key(|(_, volume)| (!is_reserved_for(&volume.object, claim), size(&volume.object)));
+        .sort_by_key(|(_, volume)| (!is_reserved_for(volume.object(), claim), size(volume.object())));
     fitting_volumes
 }
 

@@ -46,7 +46,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     takeover::plan(cx, &mut group, &mut step);
 
     // A conversion or a restore stops the pods itself, and needs the primary to stay where it is.
-    let is_converting = group.volumes.iter().any(|volume| directory::is_moving(&volume.cached.object));
+    let is_converting = group.volumes.iter().any(|volume| directory::is_moving(volume.cached.object()));
     if !is_converting && !destination::plan(cx, &mut group, &mut step) {
         following::plan(cx, &mut group, &mut step);
     }

@@ -382,7 +382,7 @@ fn plan_storage(
         };
         let class_object = cx.cached(&ObjectKey::new(StorageClass::KIND, "", &class_name));
         let class =
-            Class { name: &class_name, object: class_object.map(|cached| StorageClass::of(&cached.object)) };
+            Class { name: &class_name, object: class_object.map(|cached| StorageClass::of(cached.object())) };
 
         let moved = &mut record.volumes[index];
         if moved.successor.is_none() || !class.is_replicated() {
@@ -440,11 +440,11 @@ pub(super) fn choose_target<'a>(
 
     let is_candidate =
         |node: &NodeInfo<'_>| requested_node.map_or(node.name != record.from, |name| node.name == name);
-    let nodes = cx.cache.of_kind(Node::KIND).map(|(key, node)| NodeInfo::read(key, &node.object));
+    let nodes = cx.cache.of_kind(Node::KIND).map(|(key, node)| NodeInfo::read(key, node.object()));
     let mut nodes: Vec<_> = nodes.filter(is_candidate).collect();
     nodes.sort_by_cached_key(|node| {
         let volumes = cx.cache.of_kind(PersistentVolume::KIND);
-        volumes.filter(|(_, volume)| directory::volume_node(&volume.object) == Some(node.name)).count()
+        volumes.filter(|(_, volume)| directory::volume_node(volume.object()) == Some(node.name)).count()
     });
 
     let mut reasons = Vec::new();

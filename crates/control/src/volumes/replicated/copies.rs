@@ -59,7 +59,7 @@ fn replace_lost<'a>(cx: &Context<'a>, group: &mut Group<'a>, index: usize, step:
 
     let preferences = preferences(group);
     let inventory = Inventory::of(cx);
-    let space = Space::of_copy(&volume.cached.object, record.size);
+    let space = Space::of_copy(volume.cached.object(), record.size);
     let mut candidates = inventory.rank(&space, Some(&record.primary.node), &preferences);
     candidates.retain(|node| *node != old_node);
 
@@ -116,7 +116,7 @@ fn preferences<'a>(group: &Group<'a>) -> Preferences<'a> {
     }
 
     let pods = group.scheduled_pods.iter().chain(&group.pending_pods);
-    preferences.pods = pods.map(|(_, pod, _)| &pod.object).collect();
+    preferences.pods = pods.map(|(_, pod, _)| pod.object()).collect();
     preferences
 }
 
@@ -143,7 +143,7 @@ fn join_first_volume<'a>(cx: &Context<'a>, group: &mut Group<'a>, index: usize, 
 
 /// Succeeds if the node can hold a new copy of the volume.
 pub fn check_space(cx: &Context<'_>, volume: &Volume<'_>, node: &str) -> Result<(), String> {
-    Inventory::of(cx).check_node(node, &Space::of_copy(&volume.cached.object, volume.stored.size))
+    Inventory::of(cx).check_node(node, &Space::of_copy(volume.cached.object(), volume.stored.size))
 }
 
 /// Has the secondary of a group's volume replaced with a copy on `node`, as soon as both nodes are ready for it.

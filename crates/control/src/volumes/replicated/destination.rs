@@ -110,7 +110,7 @@ fn advance<'a>(
         return match obstacle {
             Obstacle::Undecided | Obstacle::Starting(_) => Ok(Progress::Waiting),
             Obstacle::Refused(reason) | Obstacle::Blocked(reason) => {
-                Err(format!("pod {} could not be recreated: {reason}", pod.1.object.name()))
+                Err(format!("pod {} could not be recreated: {reason}", pod.1.name()))
             }
         };
     }

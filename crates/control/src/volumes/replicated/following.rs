@@ -123,7 +123,7 @@ fn meeting_node<'a>(cx: &Context<'a>, pod: PodRef<'a>) -> Option<&'a str> {
 fn is_in_use(cx: &Context<'_>, key: &ObjectKey, record: &Record) -> bool {
     let Some(volume) = cx.cached(key) else { return false };
 
-    users::pods_of(cx.cache, &volume.object).iter().any(|(_, _, pod)| pod.node == record.primary.node)
+    users::pods_of(cx.cache, volume.object()).iter().any(|(_, _, pod)| pod.node == record.primary.node)
 }
 
 fn hand_over(cx: &Context<'_>, volume: &mut Volume<'_>, pod: PodRef<'_>, target: &str, step: &mut Step) {
@@ -133,7 +133,7 @@ fn hand_over(cx: &Context<'_>, volume: &mut Volume<'_>, pod: PodRef<'_>, target:
     }
 
     if volume.request(Request::Handover) {
-        let message = format!("The volume moves from {source} to {target} for pod {}", pod.1.object.name());
+        let message = format!("The volume moves from {source} to {target} for pod {}", pod.1.name());
         volume.report("VolumeHandover", message, step);
     }
 }

@@ -24,7 +24,7 @@ impl<'a> Volume<'a> {
     fn read(cx: &Context<'a>, key: &ObjectKey) -> Option<Volume<'a>> {
         let (key, stored) = cx.cache.records().get_key_value(key)?;
         let cached = cx.cached(key)?;
-        let claim = users::claim_of(cx.cache, &cached.object).map(|(_, claim)| claim);
+        let claim = users::claim_of(cx.cache, cached.object()).map(|(_, claim)| claim);
 
         let mut next = stored.clone();
         next.request.take_if(|request| {
@@ -63,12 +63,12 @@ impl<'a> Volume<'a> {
     /// Records an event on the claim, or on the volume if it has none.
     pub fn report(&self, reason: &'static str, message: String, step: &mut Step) {
         let subject = self.claim.unwrap_or(self.cached);
-        step.record_event((subject.kind, &subject.object), reason, message);
+        step.record_event((subject.kind, subject.object()), reason, message);
     }
 
     pub fn warn(&self, reason: &'static str, message: String, step: &mut Step) {
         let subject = self.claim.unwrap_or(self.cached);
-        step.warn((subject.kind, &subject.object), reason, message);
+        step.warn((subject.kind, subject.object()), reason, message);
     }
 }
 
@@ -94,7 +94,7 @@ impl<'a> Group<'a> {
             }
             let Some(volume) = Volume::read(cx, &key) else { continue };
 
-            for pod @ (pod_key, _, info) in users::pods_of(cx.cache, &volume.cached.object) {
+            for pod @ (pod_key, _, info) in users::pods_of(cx.cache, volume.cached.object()) {
                 if pods.insert(pod_key, pod).is_none() && !info.node.is_empty() {
                     unvisited
                         .extend(users::volumes_of(cx.cache, info).into_iter().map(|(key, _)| key.clone()));
@@ -131,7 +131,7 @@ impl<'a> Group<'a> {
     /// Writes the records that have changed.
     pub fn write(self, step: &mut Step) {
         for volume in self.volumes.iter().filter(|volume| volume.next != *volume.stored) {
-            let mut object = volume.cached.object.clone();
+            let mut object = volume.cached.object().clone();
             crate::replication::write(&mut object, &volume.next);
             step.put(volume.key.clone(), volume.cached.kind, object);
         }

@@ -131,7 +131,7 @@ impl<'a> Inventory<'a> {
         let cache = cx.cache;
         let mut inventory = Inventory::new(cache.nodes(), cx.view, cx.required_voters);
         for (_, volume) in cache.of_kind(PersistentVolume::KIND) {
-            inventory.add(&volume.object);
+            inventory.add(volume.object());
         }
 
         inventory

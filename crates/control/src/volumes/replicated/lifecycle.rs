@@ -18,8 +18,8 @@ use crate::volumes::matching;
 /// Turns the planned record of a new volume into its record. Any other volume without a record is left alone: its
 /// copies may have data.
 pub fn create_record(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Step) {
-    let Some(planned) = inventory::planned_record(&cached.object) else { return };
-    if cached.object.is_deleting() {
+    let Some(planned) = inventory::planned_record(cached.object()) else { return };
+    if cached.is_deleting() {
         return;
     }
 
@@ -28,7 +28,7 @@ pub fn create_record(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &
         return super::check_again(cx, super::RECHECK_INTERVAL, step);
     };
 
-    let mut volume = cached.object.clone();
+    let mut volume = cached.object().clone();
     volume.edit_meta().annotations().key(PLANNED_RECORD).remove();
     crate::replication::write(&mut volume, &Record { index, epoch: 0, ..planned });
     step.put(key.clone(), cached.kind, volume);

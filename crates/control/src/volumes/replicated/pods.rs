@@ -17,21 +17,21 @@ use crate::{nodes, pod_security, removal, replacement};
 
 /// Whether the leader starts the pod again itself.
 fn is_rescheduled(cx: &Context<'_>, (_, cached, _): PodRef<'_>) -> bool {
-    cached.object.annotation_is_true(containers::RESCHEDULE) && policy::owner(cx, &cached.object).is_none()
+    cached.object().annotation_is_true(containers::RESCHEDULE) && policy::owner(cx, cached.object()).is_none()
 }
 
 /// Why nothing would run the pod on `target`, even if that had the capacity.
 pub fn pinning_reason(cx: &Context<'_>, pod: PodRef<'_>, target: &str) -> Option<String> {
     let (_, cached, info) = pod;
-    let name = cached.object.name();
-    let is_replaced = policy::owner(cx, &cached.object).is_some() || is_rescheduled(cx, pod);
+    let name = cached.name();
+    let is_replaced = policy::owner(cx, cached.object()).is_some() || is_rescheduled(cx, pod);
     if !info.node.is_empty() && !is_replaced {
         return Some(format!("no controller would recreate pod {name}"));
     }
 
     let key = nodes::key(target);
-    let node = cx.cached(&key).map(|node| NodeInfo::read(&key, &node.object));
-    if !node.is_some_and(|node| policy::can_follow_volumes(cx, &cached.object, &node)) {
+    let node = cx.cached(&key).map(|node| NodeInfo::read(&key, node.object()));
+    if !node.is_some_and(|node| policy::can_follow_volumes(cx, cached.object(), &node)) {
         return Some(format!("pod {name} cannot run there, because of its node selector or another volume"));
     }
 
@@ -51,7 +51,7 @@ pub fn obstacle(cx: &Context<'_>, pods: &[PodRef<'_>], target: &str) -> Option<S
 
 /// What a working pod would lose by being replaced. That is accepted in a failover, but not in a move.
 pub fn loss(cx: &Context<'_>, pod: PodRef<'_>) -> Option<String> {
-    let object = &pod.1.object;
+    let object = pod.1.object();
     let mut volumes = Pod::of(object).spec().volumes();
 
     if is_rescheduled(cx, pod) && volumes.any(|volume| containers::anonymous_claim(volume.json()).is_some()) {
@@ -70,7 +70,7 @@ pub fn check_replacement(cx: &Context<'_>, pod: PodRef<'_>, step: &mut Step) -> 
     }
 
     // A rescheduled container starts again without waiting for the old one to stop.
-    let object = &pod.1.object;
+    let object = pod.1.object();
     if policy::needs_lease(cx, object) && !nodes::is_unreachable(cx.cache, &pod.2.node) {
         return Err(Obstacle::Refused("the container must run at most once, so stop it first".into()));
     }
@@ -88,17 +88,17 @@ pub fn replace(cx: &Context<'_>, pod: PodRef<'_>, message: String, step: &mut St
     step.read(nodes::key(&info.node));
 
     if is_rescheduled(cx, pod) {
-        step.read_namespace(cached.object.namespace());
-        let new_pod = anonymous::with_new_claims(cx, nodes::rescheduled(cx, &cached.object), step);
+        step.read_namespace(cached.namespace());
+        let new_pod = anonymous::with_new_claims(cx, nodes::rescheduled(cx, cached.object()), step);
         step.put(key.clone(), cached.kind, new_pod);
     } else {
         // By this condition, a Job distinguishes a disruption from a failure.
         let condition =
             Condition { name: "DisruptionTarget", status: True, reason: "VolumeMoved", message: &message };
-        let mut disrupted = cached.clone();
-        conditions::set(&mut disrupted.object, &condition, &cx.time());
-        removal::remove_because(cx, key, &disrupted, DeletionCause::VolumeMoved, step);
+        let mut disrupted = cached.object().clone();
+        conditions::set(&mut disrupted, &condition, &cx.time());
+        removal::remove_because(cx, key, &cached.with_object(disrupted), DeletionCause::VolumeMoved, step);
     }
 
-    step.record_event((cached.kind, &cached.object), "VolumeMoved", message);
+    step.record_event((cached.kind, cached.object()), "VolumeMoved", message);
 }

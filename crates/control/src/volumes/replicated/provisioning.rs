@@ -166,7 +166,7 @@ pub fn provision(
 ) -> Result<Binding, String> {
     let mut preferences = Preferences::default();
     for (_, cached, pod) in cx.cache.pods_claiming(key) {
-        preferences.pods.push(&cached.object);
+        preferences.pods.push(cached.object());
         for (_, record) in users::volumes_of(cx.cache, pod) {
             preferences.nodes.extend(record.replicas().map(|replica| replica.node.as_str()));
         }

@@ -37,7 +37,7 @@ pub fn plan<'a>(cx: &Context<'a>, group: &mut Group<'a>, step: &mut Step) {
 fn may_leave(cx: &Context<'_>, group: &Group<'_>, source: &str, target: &str, step: &mut Step) -> bool {
     // A member recreates its Node object. A node that was removed never returns, so there is nothing to wait for.
     let Some(node) = cx.cached(&nodes::key(source)) else { return !nodes::is_member(cx, source) };
-    let node = &node.object;
+    let node = node.object();
     if health::is_out_of_service(node) {
         return true;
     }
@@ -54,7 +54,7 @@ fn may_leave(cx: &Context<'_>, group: &Group<'_>, source: &str, target: &str, st
 
     if !local_pods
         .iter()
-        .all(|(_, pod, info)| is_due(nodes::decide_takeover(cx, &pod.object, info, node), step))
+        .all(|(_, pod, info)| is_due(nodes::decide_takeover(cx, pod.object(), info, node), step))
     {
         return false;
     }

@@ -16,8 +16,8 @@ pub fn claim_of<'a>(cache: &'a Cache, volume: &Object) -> Option<(ObjectKey, &'a
     let claim = cache.get(&key)?;
 
     // During a conversion, two volumes can refer to one claim.
-    let is_named = PersistentVolumeClaim::of(&claim.object).spec().volume_name() == volume.name();
-    (is_named && matching::is_bound(volume, &claim.object)).then_some((key, claim))
+    let is_named = PersistentVolumeClaim::of(claim.object()).spec().volume_name() == volume.name();
+    (is_named && matching::is_bound(volume, claim.object())).then_some((key, claim))
 }
 
 /// The pods that mount a volume and have not terminated, scheduled or not.
@@ -35,7 +35,7 @@ pub fn volumes_of<'a>(cache: &'a Cache, pod: &PodInfo) -> Vec<(&'a ObjectKey, &'
 
     let claims = pod.claims.iter().filter_map(|key| cache.get(key));
     let volumes = claims.filter_map(|claim| {
-        let name = PersistentVolumeClaim::of(&claim.object).spec().volume_name();
+        let name = PersistentVolumeClaim::of(claim.object()).spec().volume_name();
         cache.records().get_key_value(&ObjectKey::new(PersistentVolume::KIND, "", name))
     });
     volumes.collect()

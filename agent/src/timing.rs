@@ -51,8 +51,13 @@ pub const GOSSIP_SUSPECT_TO_DOWN: Duration = ms(2_000);
 pub const GOSSIP_MEMBERS_INTERVAL: Duration = ms(1_000);
 /// Number of unanswered announcements after which a node that gossip has never met is suspected.
 pub const GOSSIP_MAX_UNANSWERED: u32 = 4;
-/// Interval between full exchanges of gossip state over a stream.
-pub const GOSSIP_EXCHANGE: Duration = ms(10_000);
+
+/// Interval between full exchanges of gossip state over a stream. The state grows with the cluster, and beyond 100 nodes
+/// the interval does too, so that a node's traffic stays the same. Failure detection does not depend on it.
+pub fn gossip_exchange_interval(nodes: usize) -> Duration {
+    ms(100 * nodes.max(100) as u64)
+}
+
 /// Interval between the direct probes that decide whether a node is dead.
 pub const DEATH_PROBE_INTERVAL: Duration = ms(100);
 /// How long direct probes must go unanswered before a node is declared dead.

@@ -55,7 +55,7 @@ pub fn start(
                     Input::Members(roster.all().iter().map(|member| member.id).collect())
                 }
                 () = &mut exchange_timer => {
-                    exchange_timer.set_after(timing::GOSSIP_EXCHANGE);
+                    exchange_timer.set_after(timing::gossip_exchange_interval(roster.all().len()));
                     exchange_state(&core, &mesh, &roster, &feedback);
                     continue;
                 }

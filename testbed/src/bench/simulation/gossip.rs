@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent::members::membership::{Effect, Input, Membership};
-use agent::timing::{GOSSIP_EXCHANGE, GOSSIP_MEMBERS_INTERVAL, GOSSIP_PROBE_PERIOD};
+use agent::timing::{GOSSIP_MEMBERS_INTERVAL, GOSSIP_PROBE_PERIOD, gossip_exchange_interval};
 use raft_store::NodeId;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -59,7 +59,7 @@ pub fn run(nodes: usize) -> Result<(), String> {
         for (event, interval) in [
             (Event::Start, GOSSIP_PROBE_PERIOD),
             (Event::Members, GOSSIP_MEMBERS_INTERVAL),
-            (Event::Exchange, GOSSIP_EXCHANGE),
+            (Event::Exchange, gossip_exchange_interval(nodes)),
         ] {
             let offset = if matches!(event, Event::Start) { 0 } else { period };
             let delay_ms = offset + simulation.rng.random_range(0..interval.as_millis() as u64);
@@ -138,7 +138,11 @@ impl Simulation {
                 Input::Members(self.ids.clone())
             }
             Event::Exchange => {
-                self.schedule(GOSSIP_EXCHANGE.as_millis() as u64, node, Event::Exchange);
+                self.schedule(
+                    gossip_exchange_interval(self.ids.len()).as_millis() as u64,
+                    node,
+                    Event::Exchange,
+                );
                 let peer = (node + self.rng.random_range(1..self.ids.len())) % self.ids.len();
                 let (Some(node_core), Some(peer_core)) = (&self.cores[node], &self.cores[peer]) else {
                     return;

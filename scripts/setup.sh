@@ -13,7 +13,8 @@
 #   bench           etcd, to compare the store with
 #   bench-api       kube-apiserver and etcd, to compare the API with (needs micromamba)
 #   bench-compose   Docker's daemon and Compose (needs micromamba)
-#   bench-volumes   rsync
+#   bench-swarm     Debian 13's Docker daemon, unpacked into .cache
+#   bench-volumes   rsync and OpenSSH
 #   bench-net       iperf3, dnsperf, unbound, wrk and nginx
 #   package         cargo-deb
 #   amd64, arm64    a cross toolchain for that architecture, unless it is this machine's

@@ -46,7 +46,7 @@ for purpose in "$@"; do
         fuzz) cargo_tool cargo-fuzz "$FUZZ" --debug || fail "cargo-fuzz could not be built" ;;
         amd64 | arm64) cross_toolchain "$purpose" ;;
         docs) provide_mdbook ;;
-        parity-docker) provide_dockerd ;;
+        parity-docker | bench-swarm) provide_dockerd ;;
         clients) other_clients ;;
         programs) third_party_programs ;;
     esac

@@ -3,7 +3,7 @@
 #
 # The caller sets `purposes`, `build` and `install`.
 
-PURPOSES=(demo test check lint console bench bench-api bench-compose bench-volumes bench-net package amd64 arm64 vm vm-arm64
+PURPOSES=(demo test check lint console bench bench-api bench-compose bench-swarm bench-volumes bench-net package amd64 arm64 vm vm-arm64
     vm-replicated clients parity parity-docker programs fuzz docs)
 OLDEST_NODE=18.18
 
@@ -152,6 +152,7 @@ needs_of() {
         console)
             needs_of_nodes
             need_program chromium
+            need_program restic # backups
             need "the DejaVu fonts" fonts-dejavu-core any_exists /usr/share/fonts/{,*/}*/DejaVuSans.ttf
             ;;
         bench)
@@ -167,8 +168,15 @@ needs_of() {
             need_program iptables
             need_program dockerd docker.io
             ;;
+        bench-swarm)
+            needs_of_nodes
+            need_program debootstrap
+            need_program dpkg-deb dpkg
+            ;;
         bench-volumes)
             needs_of_nodes
+            need_program ssh openssh-client
+            need /usr/sbin/sshd openssh-server any_exists /usr/sbin/sshd
             need_program rsync
             ;;
         bench-net)

@@ -11,11 +11,15 @@ mod failover;
 mod fifty;
 mod idle;
 mod ingress;
+mod large;
 mod network;
+mod processes;
+mod rates;
 mod registry;
 mod simulation;
 mod start;
 pub mod store;
+mod swarm;
 mod trace;
 mod volumes;
 
@@ -39,6 +43,7 @@ type Benchmark = fn(&BenchConfig) -> Result<(), BenchError>;
 const STANDALONE_BENCHMARKS: &[(&str, Benchmark)] = &[
     ("crowd", |config| idle::measure_busy_crowd(&config.directory)),
     ("compose", compose::compare_with_docker),
+    ("swarm", swarm::compare),
     ("distant", distant::run),
     ("changes", changes::run),
 ];
@@ -59,11 +64,16 @@ pub const HELP: &str = "Benchmarks:
   crowd      like busy, with ten hosts; runs only when named
   distant    false failures in ten minutes at 80 ms round trips and 1 % loss, and failover; runs only when named
   compose    'compose up -d' and 'down' of ten services, compared with dockerd; runs only when named
+  swarm      deploy, scale, update, failover and memory, compared with Docker's swarm mode; runs only when named
   changes    CPU time per agent for one change in small and large clusters; runs only when named.
              After it: endpoints, ingresses, routes, policies or memory for those rows, and a NUMBER that divides the sizes
   fifty      fifty agents: time to form, idle cost and connections of a node, failover; runs only when named first.
-             A NUMBER after it, from 6 to 80, is the number of agents
-  volumes    moving 5 GB and 100,000 files to another node, compared with rsync; runs only when named first.
+             A NUMBER after it, from 6 to 120, is the number of agents
+  many-nodes 120 agents with a pod each, through the death of a tenth of them; runs only when named first.
+             A NUMBER after it, from 10, is the number of agents
+  many-pods  2,000 running pods on 30 nodes, through the same; runs only when named first.
+             A NUMBER after it, from 100, is the number of pods
+  volumes    moving 5 GB and 100,000 files to another node, compared with rsync over SSH; runs only when named first.
              A NUMBER after it divides both sizes
   simulation gossip and the leader's controllers with 5,000 simulated nodes; runs only when named first.
              After it: 'gossip' or 'leader' for one part, and a NUMBER of nodes
@@ -269,10 +279,19 @@ impl Cluster {
         what: &str,
         condition: impl Fn() -> Result<bool, BenchError>,
     ) -> Result<(), BenchError> {
-        let timeout = Duration::from_secs(60);
+        self.poll(what, Duration::from_secs(60), Duration::from_millis(10), condition)
+    }
+
+    fn poll(
+        &self,
+        what: &str,
+        timeout: Duration,
+        interval: Duration,
+        condition: impl Fn() -> Result<bool, BenchError>,
+    ) -> Result<(), BenchError> {
         let check = || matches!(condition(), Ok(true)).then_some(());
 
-        crate::clock::poll(timeout, Duration::from_millis(10), check).ok_or_else(|| BenchError::Timeout {
+        crate::clock::poll(timeout, interval, check).ok_or_else(|| BenchError::Timeout {
             what: what.into(),
             timeout,
             logs: self.directory.clone(),
@@ -307,6 +326,12 @@ pub fn summarize(mut times: Vec<f64>) -> String {
     }
 }
 
+fn median(values: &[f64]) -> f64 {
+    let mut values = values.to_vec();
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+}
+
 /// Reads a value in kilobytes from a /proc file.
 fn proc_kilobytes(path: &str, name: &str) -> f64 {
     let text = std::fs::read_to_string(path).unwrap_or_default();
@@ -319,8 +344,10 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     if let Some((first, arguments)) = config.selected.split_first() {
         match first.as_str() {
             "api" => return api::run(&config.directory, arguments),
-            "simulation" => return simulation::run(arguments),
+            "simulation" => return simulation::run(&config.directory, arguments),
             "fifty" => return fifty::run(config, arguments),
+            "many-nodes" => return large::run_many_nodes(config, arguments),
+            "many-pods" => return large::run_many_pods(config, arguments),
             "volumes" => return volumes::run(config, arguments),
             _ => {}
         }

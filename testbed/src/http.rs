@@ -1,5 +1,5 @@
 //! A minimal blocking HTTP/1.1 client for an agent's Unix socket, so that tests and benchmarks need no
-//! process per API request. It is meant only for skein agents.
+//! process per API request. It is meant only for skein's agent and Docker's daemon.
 //!
 //! It needs no runtime, so it can be called from any thread, and adds almost nothing to a measured request.
 
@@ -42,7 +42,12 @@ pub struct Api {
 impl Api {
     /// A client for the agent of the host whose init has this PID.
     pub fn for_init(pid: i32) -> Api {
-        Api { socket: format!("/proc/{pid}/root{AGENT_SOCKET}").into(), timeout: Duration::from_secs(60) }
+        Api::for_socket(pid, AGENT_SOCKET)
+    }
+
+    /// A client for another socket of that host.
+    pub fn for_socket(init_pid: i32, socket: &str) -> Api {
+        Api { socket: format!("/proc/{init_pid}/root{socket}").into(), timeout: Duration::from_secs(60) }
     }
 
     /// Sets the read timeout for responses.

@@ -5,6 +5,7 @@
 
 pub mod cgroups;
 mod config;
+pub(crate) mod limits;
 mod state_file;
 pub(crate) mod switch;
 
@@ -29,7 +30,10 @@ use switch::Switch;
 /// The address of the external network, which is every host's default gateway and name server.
 pub const OUTSIDE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 const FIRST_HOST_OCTET: u8 = 11;
+/// The most nodes of a cluster that users create.
 pub(crate) const MAX_HOSTS: u8 = 80;
+/// Benchmarks may have more.
+const MAX_TESTBED_HOSTS: u8 = 120;
 
 static NEXT_RUN_NUMBER: AtomicU32 = AtomicU32::new(0);
 
@@ -38,7 +42,7 @@ static NEXT_RUN_NUMBER: AtomicU32 = AtomicU32::new(0);
 pub enum TestbedError {
     #[error("test hosts require root: run this with sudo")]
     NotRoot,
-    #[error("cannot create {requested} hosts: a testbed has 1 to {MAX_HOSTS}")]
+    #[error("cannot create {requested} hosts: a testbed has 1 to {MAX_TESTBED_HOSTS}")]
     HostCount { requested: usize },
     #[error("{0} is in use by a running testbed (pid {1}): stop it, or use another directory")]
     InUse(PathBuf, i32),
@@ -114,7 +118,7 @@ impl Testbed {
         }
         slowdown::factor()?;
 
-        let count = u8::try_from(config.hosts).ok().filter(|n| (1..=MAX_HOSTS).contains(n));
+        let count = u8::try_from(config.hosts).ok().filter(|n| (1..=MAX_TESTBED_HOSTS).contains(n));
         let count = count.ok_or(TestbedError::HostCount { requested: config.hosts })?;
 
         let config = config.prepare_directory()?;

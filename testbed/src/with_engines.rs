@@ -15,20 +15,15 @@ use crate::{Host, Testbed, TestbedConfig, images};
 /// Where the hosts see Debian 13's `/usr`.
 const DEBIAN_USR: &str = "/opt/debian-13";
 const SKEIN_SOCKET: &str = "/run/skein/docker.sock";
-const DOCKER_SOCKET: &str = "/run/docker.sock";
+pub(crate) const DOCKER_SOCKET: &str = "/run/docker.sock";
 const REGISTRY: &str = "localhost:5004";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a command with the paths of the engines' sockets in `SKEIN_SOCKET` and `DOCKER_SOCKET`, and that of the small
 /// image in `IMAGE_ARCHIVE`.
 pub fn run(directory: &Path, command: &[String]) -> Result<ExitStatus, BenchError> {
-    let root = images::cache().join("dockerd");
-    if !root.join("installed").exists() {
-        return Err(io::Error::other("dockerd is not unpacked: run scripts/setup.sh parity-docker").into());
-    }
-
+    let binds = vec![dockerd_bind("parity-docker")?];
     let config = BenchConfig::with_small_image(directory)?;
-    let binds = vec![Bind { source: root.join("usr"), target: DEBIAN_USR.into(), writable: false }];
     let settings = TestbedConfig { binds, ..TestbedConfig::new("engines", 2, directory.join("bed")) };
     let testbed = Testbed::create(settings)?;
     let cluster = Cluster { directory: testbed.directory().into(), testbed, image: config.image };
@@ -44,6 +39,16 @@ pub fn run(directory: &Path, command: &[String]) -> Result<ExitStatus, BenchErro
     child.env("SKEIN_SOCKET", format!("/proc/{}/root{SKEIN_SOCKET}", skein.init_pid()?));
     child.env("DOCKER_SOCKET", format!("/proc/{}/root{DOCKER_SOCKET}", docker.init_pid()?));
     Ok(cluster.testbed.outside().within(|| child.status())??)
+}
+
+/// What the hosts need for [`start_dockerd`]. `purpose` is the set-up that provides it.
+pub(crate) fn dockerd_bind(purpose: &str) -> io::Result<Bind> {
+    let root = images::cache().join("dockerd");
+    if !root.join("installed").exists() {
+        return Err(io::Error::other(format!("dockerd is not unpacked: run scripts/setup.sh {purpose}")));
+    }
+
+    Ok(Bind { source: root.join("usr"), target: DEBIAN_USR.into(), writable: false })
 }
 
 fn start_registry(cluster: &Cluster, host: &Host) -> Result<Process, BenchError> {
@@ -68,7 +73,7 @@ fn start_skein(cluster: &Cluster, host: &Host) -> Result<(), BenchError> {
 }
 
 /// The daemon has a mount namespace of its own, in which Debian 13's programs and libraries replace the machine's.
-fn start_dockerd(cluster: &Cluster, host: &Host) -> Result<Process, BenchError> {
+pub(crate) fn start_dockerd(cluster: &Cluster, host: &Host) -> Result<Process, BenchError> {
     // The machine's own daemon.json must not apply.
     let config = serde_json::json!({
         "data-root": "/srv/docker",

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::idle::{agent_pid_on_machine, cpu_seconds};
+use super::idle::agent_pid_on_machine;
+use super::processes::cpu_seconds;
 use super::{BenchConfig, BenchError, Cluster, proc_kilobytes};
 use crate::formation::{DEFAULT_INIT, Formation};
 use crate::{Host, KillMode, Testbed, TestbedConfig, clock};
@@ -22,6 +23,7 @@ struct Sample {
     handshakes: f64,
     connections: f64,
     resident_kilobytes: f64,
+    private_kilobytes: f64,
     taken_at: Instant,
 }
 
@@ -39,14 +41,13 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
     let cluster = Cluster { testbed, image: String::new(), directory };
     pin_neighbours(cluster.testbed.hosts())?;
     measure_formation(&cluster)?;
-    std::thread::sleep(SETTLE_TIME);
     measure_idle(&cluster)?;
     measure_failover(&cluster, "observer")?;
     measure_failover(&cluster, "leader")
 }
 
 /// All namespaces share one ARP table, which holds 1,024 entries by default. Permanent ones do not count.
-fn pin_neighbours(hosts: &[Host]) -> Result<(), BenchError> {
+pub fn pin_neighbours(hosts: &[Host]) -> Result<(), BenchError> {
     let entry = |host: &Host| {
         let link = host.run_ok(["ip", "-brief", "link", "show", "eth0"])?;
         let mac = link.split_whitespace().nth(2).unwrap_or_default();
@@ -61,7 +62,7 @@ fn pin_neighbours(hosts: &[Host]) -> Result<(), BenchError> {
     Ok(())
 }
 
-fn measure_formation(cluster: &Cluster) -> Result<(), BenchError> {
+pub fn measure_formation(cluster: &Cluster) -> Result<(), BenchError> {
     let hosts = cluster.testbed.hosts();
     for host in hosts {
         host.start_agent()?;
@@ -91,7 +92,7 @@ fn measure_formation(cluster: &Cluster) -> Result<(), BenchError> {
     Ok(())
 }
 
-fn ready_status(cluster: &Cluster, queried_host: usize, name: &str) -> Result<String, BenchError> {
+pub fn ready_status(cluster: &Cluster, queried_host: usize, name: &str) -> Result<String, BenchError> {
     let node = cluster.api(queried_host).get(&format!("/api/v1/nodes/{name}?resourceVersion=0"))?;
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     let ready = conditions.find(|condition| condition["type"] == "Ready");
@@ -119,11 +120,12 @@ fn sample(cluster: &Cluster, index: usize) -> Result<Sample, BenchError> {
         handshakes: number(&metrics, "skein_mesh_connections_opened_total ", 0)?,
         connections: number(&metrics, "skein_mesh_connections ", 0)?,
         resident_kilobytes: proc_kilobytes(&format!("/proc/{pid}/status"), "VmRSS:"),
+        private_kilobytes: proc_kilobytes(&format!("/proc/{pid}/status"), "RssAnon:"),
         taken_at: clock::now(),
     })
 }
 
-fn hosts_with_role(cluster: &Cluster, queried_host: usize, role: &str) -> Result<Vec<usize>, BenchError> {
+pub fn hosts_with_role(cluster: &Cluster, queried_host: usize, role: &str) -> Result<Vec<usize>, BenchError> {
     let status = cluster.status(queried_host)?;
     let members = status["members"].as_array().into_iter().flatten().filter(|member| member["role"] == role);
     let index =
@@ -131,10 +133,12 @@ fn hosts_with_role(cluster: &Cluster, queried_host: usize, role: &str) -> Result
     Ok(members.filter_map(|member| index(&member["name"])).collect())
 }
 
-fn measure_idle(cluster: &Cluster) -> Result<(), BenchError> {
+pub fn measure_idle(cluster: &Cluster) -> Result<(), BenchError> {
     let samples = || -> Result<Vec<_>, BenchError> {
         (0..cluster.testbed.hosts().len()).map(|index| sample(cluster, index)).collect()
     };
+    std::thread::sleep(SETTLE_TIME);
+
     let initial_status = cluster.status(0)?;
     let before = samples()?;
     std::thread::sleep(IDLE_TIME);
@@ -159,6 +163,7 @@ fn measure_idle(cluster: &Cluster) -> Result<(), BenchError> {
             format!("{:.2} handshakes/min", mean_rate(|sample| sample.handshakes) * 60.0),
             format!("{:.2} connections", mean(&|node| after[node].connections)),
             format!("{:.2} MB resident", mean(&|node| after[node].resident_kilobytes) / 1000.0),
+            format!("{:.2} MB private", mean(&|node| after[node].private_kilobytes) / 1000.0),
         ];
         println!("idle {role} (mean of {}): {}", nodes.len(), figures.join(", "));
     }

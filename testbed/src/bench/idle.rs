@@ -3,13 +3,12 @@
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::Scope;
 use std::time::Duration;
 
+use super::processes::{self, cpu_seconds};
 use super::{BenchError, Cluster, proc_kilobytes, start};
 use crate::formation::Formation;
-
-/// Clock ticks per second of /proc/PID/stat on Linux.
-const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Measures the idle agents' memory, CPU and store writes, and the memory of a shim.
 pub fn measure_idle(cluster: &Cluster) -> Result<(), BenchError> {
@@ -52,14 +51,11 @@ fn measure_shims(cluster: &Cluster, pods: u32) -> Result<(), BenchError> {
     // A shim releases memory after it has been idle briefly.
     std::thread::sleep(Duration::from_secs(1));
 
-    let shim_kilobytes: Vec<f64> = all_pids()
-        .into_iter()
-        .filter(|pid| is_shim(*pid) && is_in_testbed(cluster, *pid))
-        .map(|pid| proc_kilobytes(&format!("/proc/{pid}/smaps_rollup"), "Pss:"))
-        .collect();
+    let shims = cluster.testbed.hosts().iter().flat_map(processes::of_host).filter(|pid| is_shim(*pid));
+    let megabytes: Vec<f64> = shims.map(processes::proportional_megabytes).collect();
 
-    let largest = shim_kilobytes.iter().copied().fold(0.0, f64::max);
-    println!("shims: {} idle, at most {:.2} MB proportional (PSS)", shim_kilobytes.len(), largest / 1000.0);
+    let largest = megabytes.iter().copied().fold(0.0, f64::max);
+    println!("shims: {} idle, at most {largest:.2} MB proportional (PSS)", megabytes.len());
     cluster.delete_deployment("shims")
 }
 
@@ -76,15 +72,8 @@ pub fn measure_busy(cluster: &Cluster) -> Result<(), BenchError> {
     let mut dead_count = 0;
     let first_term = cluster.status(0)?["term"].as_u64();
 
-    let cores = std::thread::available_parallelism().map_or(2, usize::from);
     crate::clock::threads(|scope| {
-        for _ in 0..cores {
-            scope.spawn(|| {
-                while !stop.load(Ordering::Relaxed) {
-                    std::hint::spin_loop();
-                }
-            });
-        }
+        occupy_all_cores(scope, &stop);
 
         let end = crate::clock::now() + BUSY_TIME;
         while crate::clock::now() < end {
@@ -112,6 +101,17 @@ pub fn measure_busy(cluster: &Cluster) -> Result<(), BenchError> {
     Ok(())
 }
 
+/// Spins on every core until `stop` is set.
+pub(super) fn occupy_all_cores<'scope>(scope: &'scope Scope<'scope, '_>, stop: &'scope AtomicBool) {
+    for _ in 0..std::thread::available_parallelism().map_or(2, usize::from) {
+        scope.spawn(|| {
+            while !stop.load(Ordering::Relaxed) {
+                std::hint::spin_loop();
+            }
+        });
+    }
+}
+
 /// Runs `measure_busy` with ten hosts, five of which are voters.
 pub fn measure_busy_crowd(directory: &Path) -> Result<(), BenchError> {
     let cluster = Cluster::form_with("bench-crowd", &directory.join("crowd"), CROWD_HOSTS, |_| Ok(()))?;
@@ -125,29 +125,7 @@ pub fn measure_busy_crowd(directory: &Path) -> Result<(), BenchError> {
 }
 
 pub(super) fn agent_pid_on_machine(cluster: &Cluster, index: usize) -> Option<i32> {
-    let host = cluster.host(index);
-    host.machine_pid(host.agent_pid().ok()??).ok()?
-}
-
-/// Seconds of CPU that a process has used.
-pub(super) fn cpu_seconds(pid: i32) -> f64 {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let fields: Vec<&str> = text.rsplit(')').next().unwrap_or("").split_whitespace().collect();
-    let ticks = |index: usize| fields.get(index).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
-    // The fields `utime` and `stime` of proc_pid_stat(5), counted from the one after the command name.
-    (ticks(11) + ticks(12)) / TICKS_PER_SECOND
-}
-
-fn all_pids() -> Vec<i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
-}
-
-/// Whether a process runs on one of the testbed's hosts.
-fn is_in_testbed(cluster: &Cluster, pid: i32) -> bool {
-    let namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
-    let hosts = cluster.testbed.hosts().iter().filter_map(|host| host.init_pid().ok());
-    hosts.map(namespace).any(|host_namespace| host_namespace.is_some() && host_namespace == namespace(pid))
+    processes::agent(cluster.host(index))
 }
 
 /// Whether a process is a pod's shim, which runs from the agent's sealed copy with the argument `shim`.

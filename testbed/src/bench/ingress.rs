@@ -3,8 +3,9 @@
 
 use serde_json::json;
 
-use super::network::{compare_rates, expose};
-use super::{BenchError, Cluster};
+use super::network::expose;
+use super::rates::{self, ROUND_SECONDS, Side};
+use super::{BenchError, Cluster, processes};
 
 const NGINX_COMMON_CONFIG: &str = "daemon off; user root root; pid /tmp/bench.pid; events { worker_connections 4096; }
 http { client_body_temp_path /tmp; proxy_temp_path /tmp; fastcgi_temp_path /tmp; uwsgi_temp_path /tmp; scgi_temp_path /tmp;
@@ -69,17 +70,17 @@ pub fn compare_with_nginx(cluster: &Cluster) -> Result<(), BenchError> {
         ("new connections", "-H 'Connection: close'", "http", 80),
         ("TLS", "", "https", 443),
     ] {
-        let line = |port| {
-            format!(
-                "wrk -t1 -c64 -d2s {flags} {scheme}://127.0.0.1:{port} | awk '/Non-2xx/ {{exit 1}} /^Requests/ {{print $2}}'"
-            )
+        let side = |name, port, pids| Side {
+            name,
+            command: format!(
+                "wrk -t1 -c64 -d{ROUND_SECONDS}s {flags} {scheme}://127.0.0.1:{port} | awk '/Non-2xx/ {{exit 1}} /^Requests/ {{print $2}}'"
+            ),
+            pids,
         };
 
-        compare_rates(
-            host,
-            &format!("requests per second, {case}"),
-            [("ours", line(port)), ("nginx", line(8000 + port))],
-        )?;
+        let ours = side("ours", port, processes::agent(host).into_iter().collect());
+        let nginx = side("nginx", 8000 + port, processes::named(host, "nginx"));
+        rates::compare(host, &format!("requests per second, {case}"), [ours, nginx])?;
     }
 
     shell("kill $(cat /srv/bench.pid); skein rm -f site; skein delete service/site ingress/site")?;

@@ -13,7 +13,8 @@ use netfabric::{
 };
 use serde_json::{Value, json};
 
-use super::{BenchError, Cluster, summarize};
+use super::rates::{self, ROUND_SECONDS, Side, run_for_number};
+use super::{BenchError, Cluster, processes, summarize};
 use crate::{Host, clock, namespace};
 
 const ROUNDS: usize = 5;
@@ -49,10 +50,12 @@ fn measure_throughput(cluster: &Cluster) -> Result<(), BenchError> {
     cluster.wait_until("the service to respond", || {
         Ok(run_for_number(cluster.host(0), &iperf_command(&vip))? > 0.0)
     })?;
-    compare_rates(
+
+    let side = |name, address| Side { name, command: iperf_command(address), pids: Vec::new() };
+    rates::compare(
         cluster.host(0),
         "TCP, Mbit/s",
-        [("through the VIP", iperf_command(&vip)), ("to the pod", iperf_command(&pod_ip))],
+        [side("through the VIP", &vip), side("to the pod", &pod_ip)],
     )?;
     shell("skein rm -f source sink; skein delete service sink")?;
 
@@ -77,14 +80,16 @@ fn measure_dns(cluster: &Cluster) -> Result<(), BenchError> {
         })?;
     }
 
-    let dnsperf_command = |address| {
-        format!("dnsperf -s {address} -d /srv/questions -c 8 -l 2 | awk '/per second/ {{print $4}}'")
+    let side = |(name, address), pids| Side {
+        name,
+        command: format!(
+            "dnsperf -s {address} -d /srv/questions -c 8 -l {ROUND_SECONDS} | awk '/per second/ {{print $4}}'"
+        ),
+        pids,
     };
-    compare_rates(
-        host,
-        "DNS, queries per second",
-        servers.map(|(name, address)| (name, dnsperf_command(address))),
-    )
+    let ours = side(servers[0], processes::agent(host).into_iter().collect());
+    let unbound = side(servers[1], processes::named(host, "unbound"));
+    rates::compare(host, "DNS, queries per second", [ours, unbound])
 }
 
 fn measure_balancer_failover(cluster: &Cluster) -> Result<(), BenchError> {
@@ -225,23 +230,4 @@ pub fn expose(cluster: &Cluster, app: &str, kind: &str, port: u16) -> Result<Val
     let spec = json!({"type": kind, "selector": {"app": app}, "ports": [{"port": port}]});
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": app}, "spec": spec});
     Ok(cluster.api(0).post(&format!("{NAMESPACE_PATH}/services"), &service)?)
-}
-
-/// Prints the medians of the rates that two named commands print, and their ratio.
-pub fn compare_rates(host: &Host, what: &str, sides: [(&str, String); 2]) -> Result<(), BenchError> {
-    let mut rates = [Vec::new(), Vec::new()];
-    // The two sides take turns at running first.
-    for side in (0..ROUNDS).flat_map(|round| [round % 2, 1 - round % 2]) {
-        rates[side].push(run_for_number(host, &sides[side].1)?);
-    }
-
-    let [first, second] = rates.map(|mut rates| *rates.select_nth_unstable_by(ROUNDS / 2, f64::total_cmp).1);
-    println!("{what}: {} {first:.0}, {} {second:.0}, ratio {:.2}", sides[0].0, sides[1].0, first / second);
-    Ok(())
-}
-
-fn run_for_number(host: &Host, line: &str) -> Result<f64, BenchError> {
-    let output = host.run(["sh", "-c", line])?;
-    let no_result = |_| io::Error::other(format!("no result from {line}: {}", output.stderr));
-    Ok(output.stdout.trim().parse().map_err(no_result)?)
 }

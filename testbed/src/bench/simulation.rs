@@ -4,13 +4,15 @@
 mod gossip;
 mod leader;
 
+use std::path::Path;
+
 use super::{BenchError, proc_kilobytes};
 
 const DEFAULT_NODE_COUNT: usize = 5_000;
 const PODS_PER_NODE: usize = 30;
 
 /// Measures the named parts, or both. A number replaces the default node count.
-pub(super) fn run(arguments: &[String]) -> Result<(), BenchError> {
+pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchError> {
     let mut nodes = DEFAULT_NODE_COUNT;
     let mut parts = Vec::new();
     for argument in arguments {
@@ -25,10 +27,11 @@ pub(super) fn run(arguments: &[String]) -> Result<(), BenchError> {
     let to_bench_error = |reason| BenchError::Io(std::io::Error::other(reason));
 
     if is_wanted("leader") {
+        let store = tempfile::tempdir_in(directory)?;
         let initial_kilobytes = proc_kilobytes("/proc/self/status", "VmRSS:");
-        leader::run(nodes, nodes * PODS_PER_NODE, || {
+        leader::run(store.path(), nodes, nodes * PODS_PER_NODE, |when| {
             let megabytes = (proc_kilobytes("/proc/self/status", "VmRSS:") - initial_kilobytes) / 1e3;
-            println!("  memory of the controllers, the store and its log: {megabytes:.0} MB");
+            println!("  memory of the controllers and the store, {when}: {megabytes:.0} MB");
         })
         .map_err(to_bench_error)?;
     }
@@ -44,6 +47,6 @@ pub(super) fn run(arguments: &[String]) -> Result<(), BenchError> {
 mod tests {
     #[test]
     fn simulation_of_small_cluster_converges() {
-        super::run(&["10".into()]).unwrap();
+        super::run(tempfile::tempdir().unwrap().path(), &["10".into()]).unwrap();
     }
 }

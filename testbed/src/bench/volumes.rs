@@ -1,12 +1,13 @@
-//! Compares `skein volume move` with rsync between the same two nodes, for one large file and for many small ones.
+//! Compares `skein volume move` with rsync over SSH between the same two nodes, for one large file and for many small ones.
 
 use std::time::Duration;
 
 use serde_json::json;
 
 use super::idle::agent_pid_on_machine;
-use super::{BenchConfig, BenchError, Cluster, proc_kilobytes, start};
+use super::{BenchConfig, BenchError, Cluster, median, proc_kilobytes, start};
 use crate::clock;
+use crate::host::Process;
 
 const LARGE_FILE_BYTES: u64 = 5_000_000_000;
 const SMALL_FILE_COUNT: u64 = 100_000;
@@ -14,6 +15,10 @@ const ROUNDS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(1800);
 /// Beside the volumes, so that rsync writes to the same file system.
 const RSYNC_TARGET: &str = "/var/lib/skein/rsync";
+const SSHD_CONFIG: &str = "HostKey /srv/key\nAuthorizedKeysFile /srv/authorized_keys\nStrictModes no\nPidFile none\n\
+    PasswordAuthentication no\nKbdInteractiveAuthentication no\n";
+/// AES-GCM, which the mesh uses too, is faster than SSH's default cipher.
+const SSH: &str = "ssh -F none -i /srv/key -c aes128-gcm@openssh.com -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
 /// Logs the node's uptime, which all nodes share, twenty times a second.
 const HEARTBEAT_SCRIPT: &str =
     "trap exit TERM; while read now idle < /proc/uptime; do echo $now >> /data/beats; sleep 0.05; done";
@@ -61,11 +66,6 @@ fn peak_megabytes(cluster: &Cluster, index: usize) -> f64 {
         .map_or(0.0, |pid| proc_kilobytes(&format!("/proc/{pid}/status"), "VmHWM:") / 1000.0)
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
-}
-
 fn measure(cluster: &Cluster, case: &str, fill_script: &str) -> Result<(), BenchError> {
     shell(cluster, 0, "skein volume create data")?;
     let mut writer = start::deployment(&cluster.image, "writer", 1);
@@ -94,14 +94,14 @@ fn measure(cluster: &Cluster, case: &str, fill_script: &str) -> Result<(), Bench
         downtimes.push(downtime);
     }
 
-    let rsync = median(rsync);
-    let move_time = median(move_times);
+    let rsync = median(&rsync);
+    let move_time = median(&move_times);
     let max_downtime = downtimes.iter().copied().fold(0.0, f64::max);
     println!(
         "volumes, {case}: move {move_time:.2} s, rsync {rsync:.2} s, speed ratio {:.2} (n {ROUNDS})",
         rsync / move_time
     );
-    println!("volumes, {case}: pod stopped for {:.2} s (max {max_downtime:.2})", median(downtimes));
+    println!("volumes, {case}: pod stopped for {:.2} s (max {max_downtime:.2})", median(&downtimes));
 
     let peak_after = nodes.map(|index| peak_megabytes(cluster, index));
     println!(
@@ -118,26 +118,38 @@ fn warm_page_cache(cluster: &Cluster, from: usize) -> Result<String, BenchError>
     Ok(path)
 }
 
-/// Seconds to pull the volume from an rsync daemon, without encryption, and to sync the copy.
-fn time_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchError> {
-    let host = cluster.host(from);
-    let path = warm_page_cache(cluster, from)?;
-    let settings = format!("uid = 0\ngid = 0\nlog file = /dev/null\n[data]\npath = {path}\n");
-    std::fs::write(host.srv_path().join("rsyncd.conf"), settings)?;
+/// Starts an SSH server on one host that accepts a new key of the other.
+fn start_sshd(cluster: &Cluster, server: usize, client: usize) -> Result<Process, BenchError> {
+    for index in [server, client] {
+        shell(cluster, index, "rm -f /srv/key*; ssh-keygen -q -t ed25519 -N '' -f /srv/key")?;
+    }
 
-    let _daemon = host.spawn(["rsync", "--daemon", "--no-detach", "--config=/srv/rsyncd.conf"])?;
-    let url = format!("rsync://{}/", host.address());
-    cluster.wait_until("the rsync daemon", || Ok(cluster.host(to).run(["rsync", &url])?.success()))?;
+    let directory = cluster.host(server).srv_path();
+    std::fs::copy(cluster.host(client).srv_path().join("key.pub"), directory.join("authorized_keys"))?;
+    std::fs::write(directory.join("sshd.conf"), SSHD_CONFIG)?;
+    shell(cluster, server, "mkdir -p /run/sshd")?;
+
+    let daemon = cluster.host(server).spawn(["/usr/sbin/sshd", "-D", "-e", "-f", "/srv/sshd.conf"])?;
+    let login = format!("{SSH} {} true", cluster.host(server).address());
+    cluster.wait_until("the SSH server", || shell(cluster, client, &login).map(|_| true))?;
+    Ok(daemon)
+}
+
+/// Seconds to pull the volume with rsync over SSH, and to sync the copy.
+fn time_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchError> {
+    let source = format!("{}:{}/", cluster.host(from).address(), warm_page_cache(cluster, from)?);
+    let daemon = start_sshd(cluster, from, to)?;
 
     let started_at = clock::now();
     shell(
         cluster,
         to,
-        &format!("rsync -aHAX --numeric-ids {url}data/ {RSYNC_TARGET}; sync -f {RSYNC_TARGET}"),
+        &format!("rsync -aHAX --numeric-ids -e '{SSH}' {source} {RSYNC_TARGET}; sync -f {RSYNC_TARGET}"),
     )?;
 
     let seconds = started_at.elapsed().as_secs_f64();
     shell(cluster, to, &format!("rm -r {RSYNC_TARGET}; sync -f /var/lib/skein"))?;
+    drop(daemon);
     Ok(seconds)
 }
 

@@ -85,7 +85,7 @@ pub fn remove_abandoned(is_owner_alive: impl Fn(&str) -> bool) {
     }
 }
 
-/// The existing cgroup directories of a run, for tests.
+/// The existing cgroup directories of a run.
 pub fn directories_of_run(run_id: &str) -> Vec<PathBuf> {
     hierarchies()
         .iter()

@@ -1,7 +1,8 @@
-//! The controllers and the scheduler on a real store with one voter and its log in memory. The nodes are
+//! The controllers and the scheduler on a real store with one voter. The nodes are
 //! simulated: they report their pods as running. Times are CPU time of this thread.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use api::kinds::Kind;
@@ -9,10 +10,9 @@ use api::typed::{Deployment, EndpointSlice, Namespace, Node, Pod, Service};
 use api::{Object, defaults, keys};
 use control::{BatchResult, Control, Now};
 use jiff::Timestamp;
-use raft_store::sim_disk::MemDisk;
 use raft_store::{
-    ClusterId, Command, Config, Effect, Epoch, Input, Key, Millis, NodeId, Op, Outcome, ProposalId, Replica,
-    Revision, SessionId, Transaction,
+    ClusterId, Command, Config, Effect, Epoch, FileDisk, Input, Key, Millis, NodeId, Op, Outcome, ProposalId,
+    Replica, Revision, SessionId, Transaction, View,
 };
 use serde_json::{Value, json};
 
@@ -26,7 +26,8 @@ const SESSION: SessionId = SessionId(1);
 const START: &str = "2027-01-01T00:00:00Z";
 
 struct Leader {
-    replica: Replica<MemDisk>,
+    replica: Replica<FileDisk>,
+    empty_view: View,
     control: Control,
     observed_revision: Revision,
     sequence: u64,
@@ -43,9 +44,9 @@ pub fn cpu_time() -> Duration {
         .unwrap_or_default()
 }
 
-/// Calls `at_peak` while all pods run.
-pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), String> {
-    let mut leader = Leader::new().map_err(|error| error.to_string())?;
+/// Calls `report_memory` while all pods run: at once, and after an idle minute.
+pub fn run(directory: &Path, nodes: usize, pods: usize, report_memory: impl Fn(&str)) -> Result<(), String> {
+    let mut leader = Leader::new(directory).map_err(|error| error.to_string())?;
     let deployments = pods / REPLICAS;
     let pods = deployments * REPLICAS;
     println!("one leader, {nodes} nodes, {deployments} Deployments and Services, {pods} pods");
@@ -73,12 +74,24 @@ pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), Stri
         return Err(format!("{endpoints} endpoints for {pods} pods"));
     }
 
-    at_peak();
+    report_memory("at once");
+    for _ in 0..6 {
+        leader.millis += 10_000;
+        leader.settle()?;
+    }
+    leader.report("a minute passes");
+    report_memory("after that minute");
 
     leader.write_and_settle([changed_node(&leader, 1, |node| {
         node.set_annotation("example.com/note", "changed")
     })?])?;
-    leader.report("one node changes");
+    leader.report("one node changes in a way that no controller reads");
+    leader.write_and_settle([changed_node(&leader, 1, |node| {
+        node.set(&["status", "capacity"], json!({"ephemeral-storage": "100Gi"}))
+    })?])?;
+    leader.report("one node updates its status");
+    leader.write_and_settle([changed_node(&leader, 1, |node| node.set_label("disk", "fast"))?])?;
+    leader.report("one node gets a label");
     leader.write_and_settle([deployment("team-0", "one-more", 1)])?;
     leader.report("one more pod is created and scheduled");
 
@@ -94,9 +107,7 @@ pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), Stri
     leader.check_placement(pods + 1, nodes, Some(&victim_name))?;
 
     // Frees the old controllers first, so that this is not measured.
-    let empty_leader = Leader::new().map_err(|error| error.to_string())?;
-    leader.control = Control::new(&empty_leader.replica.view(), 1, "", Default::default());
-    drop(empty_leader);
+    leader.control = Control::new(&leader.empty_view, 1, "", Default::default());
 
     let view = leader.replica.view();
     let started_at = cpu_time();
@@ -109,9 +120,9 @@ pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), Stri
 }
 
 impl Leader {
-    fn new() -> Result<Leader, Box<dyn std::error::Error>> {
+    fn new(directory: &Path) -> Result<Leader, Box<dyn std::error::Error>> {
         let mut replica =
-            Replica::create_first(MemDisk::new(), Config::new(NodeId(1), ClusterId([1; 16]), 1))?;
+            Replica::create_first(FileDisk::open(directory)?, Config::new(NodeId(1), ClusterId([1; 16]), 1))?;
         replica.advance(Millis(1))?;
 
         let view = replica.view();
@@ -120,6 +131,7 @@ impl Leader {
         let observed_revision = view.revision();
         Ok(Leader {
             replica,
+            empty_view: view,
             control,
             observed_revision,
             sequence: 0,
@@ -245,7 +257,7 @@ impl Leader {
     }
 }
 
-fn objects<'a>(view: &'a raft_store::View, kind: &Kind) -> impl Iterator<Item = Object> + use<'a> {
+fn objects<'a>(view: &'a View, kind: &Kind) -> impl Iterator<Item = Object> + use<'a> {
     let entries: Vec<_> = view.prefix(keys::prefix(kind, None).as_bytes(), None).cloned().collect();
     entries.into_iter().filter_map(|entry| Object::from_slice(entry.value()).ok())
 }

@@ -20,7 +20,7 @@ use nix::sched::{CpuSet, sched_setaffinity};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use super::super::{BenchError, Cluster, idle};
+use super::super::{BenchError, Cluster, idle, processes};
 use super::load::{self, RoundResult, Rounds, Workload};
 use super::{ROUND_LENGTH, System, skein};
 use crate::{Host, clock};
@@ -340,7 +340,7 @@ fn replication_sources(system: &skein::Skein) -> Result<String, BenchError> {
 /// Measures the agents' idle CPU use, which is a significant part of their use under write load.
 fn measure_idle(system: &skein::Skein, hosts: usize) -> Result<(), BenchError> {
     let pids = (0..hosts).map(|index| agent_pid(&system.cluster, index)).collect::<Result<Vec<i32>, _>>()?;
-    let cpu_times = || pids.iter().map(|pid| idle::cpu_seconds(*pid)).collect::<Vec<f64>>();
+    let cpu_times = || pids.iter().map(|pid| processes::cpu_seconds(*pid)).collect::<Vec<f64>>();
     std::thread::sleep(ROUND_LENGTH);
 
     let before = cpu_times();
@@ -401,7 +401,7 @@ fn measure(
     let pids = (0..hosts)
         .map(|index| agent_pid(&system.cluster, index))
         .collect::<Result<Vec<i32>, BenchError>>()?;
-    let cpu_times = || pids.iter().map(|pid| idle::cpu_seconds(*pid)).collect::<Vec<f64>>();
+    let cpu_times = || pids.iter().map(|pid| processes::cpu_seconds(*pid)).collect::<Vec<f64>>();
     let before = cpu_times();
     let ticks_before = cores.other_cores_ticks()?;
 

@@ -30,6 +30,7 @@ mod metrics;
 mod monitor;
 mod network;
 mod node;
+mod notifications;
 mod objects;
 mod pods;
 pub mod recovery;

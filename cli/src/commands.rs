@@ -1,5 +1,6 @@
 //! The list of all commands, and the dispatch to the module that implements each.
 
+#[cfg_attr(not(node), path = "commands/agent/client_only.rs")]
 mod agent;
 mod cluster;
 pub mod completion;
@@ -19,6 +20,7 @@ mod pods;
 mod target;
 mod top;
 mod wait;
+mod why;
 
 use std::process::ExitCode;
 
@@ -75,6 +77,9 @@ enum Command {
     /// Save only the cluster state to a file, and restore it.
     #[command(subcommand)]
     Snapshot(cluster::snapshot::Snapshot),
+    /// Send the cluster's problems to webhooks, and a heartbeat to a monitoring service.
+    #[command(subcommand)]
+    Notifications(cluster::notifications::Notifications),
     /// Show a summary of the cluster's nodes, pods and images.
     Info,
     /// Open the web console, served on this machine with your own rights.
@@ -84,6 +89,8 @@ enum Command {
     Node(cluster::Node),
     /// Print a kubeconfig with a new credential, for an administrator or a user.
     Kubeconfig(cluster::kubeconfig::Kubeconfig),
+    /// Show and select the contexts of a kubeconfig.
+    Config(cluster::contexts::Config),
     /// List and revoke the credentials of kubeconfigs.
     #[command(subcommand)]
     Credential(cluster::credentials::Credential),
@@ -99,6 +106,12 @@ enum Command {
     ///
     /// 'skein create IMAGE' is short for 'skein container create'.
     Create(kubernetes::create::Create),
+    /// Replace existing resources with manifests.
+    Replace(kubernetes::replace::Replace),
+    /// List the resource kinds that the cluster serves.
+    ApiResources(kubernetes::api_resources::ApiResources),
+    /// List the API versions that the cluster serves.
+    ApiVersions,
     /// Create a Service for a workload or pod.
     Expose(kubernetes::expose::Expose),
     /// Delete resources.
@@ -107,6 +120,11 @@ enum Command {
     Get(kubernetes::get::Get),
     /// Show the details and events of a resource.
     Describe(kubernetes::describe::Describe),
+    /// Find the root cause of a problem, or list all problems.
+    ///
+    /// The exit code is 0 if nothing is wrong, 3 if something is failing or degraded, 4 if it is still starting or could
+    /// not be checked, and 1 on an error.
+    Why(why::Why),
     /// List recent events, or follow the events of containers.
     Events(events::Events),
     /// Print the logs of a container.
@@ -316,6 +334,8 @@ async fn dispatch(client: Client, command: Command) -> Result<ExitCode, CommandE
         Command::Chaos(chaos) => return chaos.run(&client).await,
         Command::Node(node) => node.run(&client).await?,
         Command::Kubeconfig(kubeconfig) => kubeconfig.run(&client).await?,
+        Command::Config(config) => config.run(&client)?,
+        Command::Notifications(notifications) => notifications.run(&client).await?,
         Command::Credential(credential) => credential.run(&client).await?,
         Command::Apply(apply) => apply.run(&client).await?,
         Command::Diff(diff) => return Ok(diff.run(&client).await),
@@ -325,10 +345,14 @@ async fn dispatch(client: Client, command: Command) -> Result<ExitCode, CommandE
         Command::Taint(taint) => taint.run(&client).await?,
         Command::Auth(auth) => return auth.run(&client).await,
         Command::Create(create) => create.run(&client).await?,
+        Command::Replace(replace) => replace.run(&client).await?,
+        Command::ApiResources(resources) => resources.run(&client).await?,
+        Command::ApiVersions => kubernetes::api_resources::print_versions(&client).await?,
         Command::Expose(expose) => expose.run(&client).await?,
         Command::Delete(delete) => delete.run(&client).await?,
         Command::Get(get) => get.run(&client).await?,
         Command::Describe(describe) => describe.run(&client).await?,
+        Command::Why(why) => return why.run(&client).await,
         Command::Events(events) => events.run(&client).await?,
         Command::Logs(logs) => logs.run(&client).await?,
         Command::Exec(exec) => return exec.run(&client).await,
@@ -396,11 +420,11 @@ async fn dispatch(client: Client, command: Command) -> Result<ExitCode, CommandE
 }
 
 fn version() -> String {
-    let (oldest, newest) = ::agent::cluster_versions();
     format!(
-        "skein {} (Kubernetes API {}, cluster versions {oldest} to {newest}) commit {}",
+        "skein {} (Kubernetes API {}, {}) commit {}",
         env!("CARGO_PKG_VERSION"),
         api::KUBERNETES_VERSION,
+        crate::platform::supported_clusters(),
         COMMIT.unwrap_or("unknown")
     )
 }

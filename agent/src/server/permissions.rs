@@ -20,6 +20,11 @@ pub fn store_stream() -> Attributes<'static> {
     Attributes::resource("create", SKEIN_GROUP, "storestreams")
 }
 
+/// What a build with an uploaded context requires, for as long as it runs.
+pub fn remote_build(namespace: &str) -> Attributes<'_> {
+    Attributes::resource("create", SKEIN_GROUP, "builds").named(namespace, "")
+}
+
 /// What each group of a new credential requires. The groups are in the request's body, so its handler checks this.
 pub fn credential_group(group: &str) -> Attributes<'_> {
     Attributes::resource("impersonate", "", "groups").named("", group)
@@ -211,6 +216,7 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::Doctor | Endpoint::CheckNetwork | Endpoint::Locate(_) => skein("create", "cluster/checks"),
         Endpoint::Subnets => skein("get", "cluster/network"),
         Endpoint::CreateJoinToken => skein("create", "cluster/jointokens"),
+        Endpoint::ListJoinTokens => skein("list", "cluster/jointokens"),
         Endpoint::SetVoters => skein("update", "cluster/voters"),
         Endpoint::SetTimeoutFactor => skein("update", "cluster/timeout-factor"),
         Endpoint::GetApiAddress => skein("get", "cluster/apiaddress"),
@@ -222,10 +228,30 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::Rebalance => skein("create", "cluster/rebalancing"),
         Endpoint::Recover | Endpoint::ConfirmDead => skein("create", "cluster/recovery"),
 
-        Endpoint::NodeUsage(name) => core("get", "nodes/stats", "", name),
+        Endpoint::NodeUsage(name) | Endpoint::RecentNodeUsage(name) => core("get", "nodes/stats", "", name),
         Endpoint::LastCopies(_) => skein("list", "images"),
         Endpoint::CopyImages(_) => skein("update", "images"),
         Endpoint::RemoveNode(name) => core("delete", "nodes", "", name),
+
+        // The handlers of these read further objects only if the caller may.
+        Endpoint::AllProblems => core("list", "pods", "", ""),
+        Endpoint::Problems(namespace) => core("list", "pods", namespace, ""),
+        Endpoint::DiagnoseNode(name) => core("get", "nodes", "", name),
+        // The handler refuses an unknown resource.
+        Endpoint::Diagnose(namespace, resource, name) => {
+            let kind = api::skein_v1::diagnosed_kind(resource).unwrap_or(api::typed::Pod::KIND);
+            Attributes::kind("get", kind).named(namespace, name)
+        }
+        Endpoint::DiagnoseConnection(namespace, pod) => core("get", "pods", namespace, pod),
+
+        Endpoint::Notifications => skein("get", "cluster/notifications"),
+        // A receiver learns about all namespaces, and its URL makes a node send requests to any address.
+        Endpoint::SetReceiver(_)
+        | Endpoint::RemoveReceiver(_)
+        | Endpoint::TestReceiver(_)
+        | Endpoint::SetHeartbeat
+        | Endpoint::DisableHeartbeat
+        | Endpoint::TestHeartbeat => Attributes::everything(),
 
         Endpoint::ListDrills => skein("list", "drills"),
         Endpoint::StartDrill => skein("create", "drills"),
@@ -271,12 +297,21 @@ fn endpoint_permissions<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::PushImage => skein("create", "images/push"),
         Endpoint::TagImage => skein("create", "images/tag"),
         Endpoint::PruneBuildCache => skein("delete", "images/buildcache"),
+        // The handlers of these also apply the registry's rules to each repository.
+        Endpoint::CheckRemoteBuild(namespace) | Endpoint::RemoteBuild(namespace) => remote_build(namespace),
+        Endpoint::ListOwnImages | Endpoint::ListOwnRepositories => skein("list", "ownrepositories"),
+        Endpoint::ShareOwnRepository(repository) => skein("update", "ownrepositories").named("", repository),
+        // A pod could read the same from its image.
+        Endpoint::InspectUsableImage(namespace) => {
+            return vec![skein("get", "ownrepositories"), core("create", "pods", namespace, "")];
+        }
 
         // The handler also requires `create` on the claims of new volumes.
         Endpoint::CreateContainer(namespace) => core("create", "pods", namespace, ""),
         Endpoint::InspectContainer(namespace, pod) | Endpoint::ContainerUsage(namespace, pod) => {
             core("get", "pods", namespace, pod)
         }
+        Endpoint::RecentPodUsage(namespace, pod) => core("get", "pods", namespace, pod),
         Endpoint::CommitContainer(namespace, pod) => {
             return vec![core("create", "pods/exec", namespace, pod), skein("create", "images")];
         }

@@ -7,16 +7,21 @@ pub(crate) mod backups;
 pub(crate) mod build;
 pub(crate) mod containers;
 mod credentials;
+pub(crate) mod diagnosis;
 mod docker;
 mod drills;
 mod encryption;
 pub(crate) mod images;
+mod join_tokens;
 pub(crate) mod machine_usage;
 pub(crate) mod maintenance;
 pub(crate) mod network;
 pub(crate) mod new_containers;
 mod nodes;
+mod notifications;
+mod own_images;
 mod rebalancing;
+mod remote_build;
 mod replicated;
 mod rotation;
 mod status;
@@ -134,6 +139,7 @@ async fn dispatch(
         Endpoint::CheckNetwork => network::check(cluster, &server.fabric).await,
         Endpoint::Subnets => network::subnets(),
         Endpoint::CreateJoinToken => create_join_token(cluster, query.is_true("noVoter")).await,
+        Endpoint::ListJoinTokens => join_tokens::list(cluster).await,
         Endpoint::SetVoters => maintenance::pin_voters(&cluster.store, request).await,
         Endpoint::SetTimeoutFactor => maintenance::set_timeout_factor(&cluster.store, request).await,
         Endpoint::GetApiAddress => api_address::get(cluster).await,
@@ -151,6 +157,7 @@ async fn dispatch(
         Endpoint::Recover => maintenance::recover(&server.recovery, request).await,
 
         Endpoint::NodeUsage(name) => machine_usage::handle(cluster, name).await,
+        Endpoint::RecentNodeUsage(name) => machine_usage::recent_of_node(&server.monitor, name).await,
         Endpoint::LastCopies(name) => nodes::last_copies(&server.images, name).await,
         Endpoint::CopyImages(name) => nodes::copy_images(&server.images, name).await,
         Endpoint::RemoveNode(name) => {
@@ -160,6 +167,28 @@ async fn dispatch(
             http::reply(200, &EvictionResumed { was_paused: nodes::confirm_dead(&cluster.store).await? })
         }
         Endpoint::Locate(address) => nodes::locate(cluster, address).await,
+
+        Endpoint::AllProblems => diagnosis::problems(access, caller, None).await,
+        Endpoint::Problems(namespace) => diagnosis::problems(access, caller, Some(namespace)).await,
+        Endpoint::DiagnoseNode(name) => diagnosis::node(access, caller, name).await,
+        Endpoint::Diagnose(namespace, resource, name) => {
+            diagnosis::object(access, caller, namespace, resource, name).await
+        }
+        Endpoint::DiagnoseConnection(namespace, pod) => {
+            diagnosis::connection(access, caller, namespace, pod, &query).await
+        }
+
+        Endpoint::Notifications => notifications::status(&server.keyring).await,
+        Endpoint::SetReceiver(name) => {
+            notifications::set_receiver(&server.keyring, name, read_json(request).await?).await
+        }
+        Endpoint::RemoveReceiver(name) => notifications::remove_receiver(&server.keyring, name).await,
+        Endpoint::TestReceiver(name) => notifications::test_receiver(&server.keyring, name).await,
+        Endpoint::SetHeartbeat => {
+            notifications::set_heartbeat(&server.keyring, read_json(request).await?).await
+        }
+        Endpoint::DisableHeartbeat => notifications::disable_heartbeat(&server.keyring).await,
+        Endpoint::TestHeartbeat => notifications::test_heartbeat(&server.keyring).await,
 
         Endpoint::ListDrills => http::reply(200, &server.drills.status().await),
         Endpoint::StartDrill => drills::start(&server.drills, caller, request).await,
@@ -223,6 +252,20 @@ async fn dispatch(
         Endpoint::Build => build::start(&server.builder, read_json(request).await?, ()).await,
         Endpoint::PlanBuild => build::plan(&query, request).await,
         Endpoint::PruneBuildCache => build::prune(&server.builder).await,
+        Endpoint::CheckRemoteBuild(namespace) => {
+            remote_build::check(&server.builder, caller, namespace, request).await
+        }
+        Endpoint::RemoteBuild(namespace) => {
+            remote_build::run(&server.builder, caller, namespace, request).await
+        }
+        Endpoint::ListOwnImages => own_images::list(objects, caller).await,
+        Endpoint::InspectUsableImage(namespace) => {
+            own_images::inspect(&server.images, caller, namespace, name_parameter).await
+        }
+        Endpoint::ListOwnRepositories => own_images::repositories(objects, caller).await,
+        Endpoint::ShareOwnRepository(repository) => {
+            own_images::share(objects, caller, repository, request).await
+        }
 
         Endpoint::CreateContainer(namespace) => {
             let containers = ContainerApi { server, caller, namespace };
@@ -234,6 +277,9 @@ async fn dispatch(
         }
         Endpoint::ContainerUsage(namespace, pod) => {
             containers::usage(access, namespace, pod, query.get("container")).await
+        }
+        Endpoint::RecentPodUsage(namespace, pod) => {
+            machine_usage::recent_of_pod(&server.monitor, objects, namespace, pod).await
         }
         Endpoint::ContainerChanges(namespace, pod) => {
             build::changes(&server.builder, namespace, pod, query.get("container")).await

@@ -159,6 +159,7 @@ pub(super) async fn start(
 
     // The servers for clients and for other nodes.
     let monitor = Arc::new(Monitor::new(cluster.clone(), host.runtime.clone(), credential.clone()));
+    spawn(crate::monitor::recent::run(monitor.clone()));
     let (jobs, job_queue) = backups::jobs::queue();
     let backups = Arc::new(Backups::new(host.images.clone(), host.runtime.clone(), jobs));
     let server = Arc::new(api_server(&host, &keyring, &monitor, &pings, &credential, &backups));
@@ -269,6 +270,7 @@ fn api_server(
         runtime: runtime.clone(),
         fabric: fabric.clone(),
         addresses: addresses.clone(),
+        slots: Default::default(),
     };
 
     ApiServer {

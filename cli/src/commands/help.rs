@@ -13,12 +13,12 @@ use super::Skein;
 const GROUPS: &[(&str, &str)] = &[
     (
         "Cluster commands",
-        "init join token cluster node cordon uncordon drain taint info doctor backup snapshot chaos upgrade agent",
+        "init join token cluster node cordon uncordon drain taint info doctor notifications backup snapshot chaos upgrade agent",
     ),
-    ("Access commands", "user kubeconfig credential auth"),
+    ("Access commands", "user kubeconfig config credential auth"),
     (
         "Workload commands",
-        "apply create get describe delete edit patch set label annotate scale rollout rebalance diff events top explain stack",
+        "apply create replace get describe why delete edit patch set label annotate scale rollout rebalance diff events top explain api-resources api-versions stack",
     ),
     (
         "Container commands",
@@ -38,6 +38,9 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("join", &["192.0.2.11 --token TOKEN"]),
     ("console", &["", "--port 8001 --namespace shop"]),
     ("doctor", &["", "192.0.2.11"]),
+    ("notifications add", &["phone https://ntfy.example.com/alerts --format ntfy", "chat - --format slack"]),
+    ("notifications heartbeat", &["https://monitor.example.com/ping/1234 --every 1m", "off"]),
+    ("config set-context", &["--current --namespace shop"]),
     ("chaos kill", &["host2 --for 1m"]),
     ("chaos run", &["scenario.yaml --dry-run", "scenario.yaml --yes --directory report"]),
     ("chaos isolate", &["host2 --for 30s --yes"]),
@@ -60,6 +63,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("create secret generic", &["db --from-file=password.txt"]),
     ("get", &["pods -o wide", "deployments,services -A"]),
     ("describe", &["pod web-5d4f9c8b7-x2x9l"]),
+    ("why", &["-A", "ingress/shop", "deployment/web --to db:5432"]),
     ("delete", &["deployment web", "-f web.yaml"]),
     ("set image", &["deployment/web nginx=nginx:1.27"]),
     ("label", &["pod/web tier=front old-"]),

@@ -33,6 +33,7 @@ pub mod kinds;
 pub mod limit_range;
 pub mod managed;
 pub mod manifest;
+pub mod members;
 pub mod names;
 pub mod network;
 pub mod nfs;
@@ -63,6 +64,7 @@ pub mod tmpfs;
 pub mod typed;
 pub mod unsupported_fields;
 pub mod validate;
+pub mod volume_directory;
 pub mod webhooks;
 
 pub use errors::{ApiError, Cause};

@@ -196,7 +196,7 @@ fn every_decoder_has_a_test_and_accepts_its_seeds() {
 /// Functions that make something of bytes, and the target that reaches each of them, or why it needs none. (What the mesh and the
 /// store's streams decode is held to this by the compiler: `agent::mesh::wire::Fuzzed`.)
 const READERS: &[(&str, &str, Result<&str, &str>)] = &[
-    ("agent/src/identity/pki/requests.rs", "parse", Ok("signing-request")),
+    ("crates/portable/src/certificates.rs", "parse", Ok("signing-request")),
     ("agent/src/members/timeout_factor.rs", "parse", Err("a number that an agent has stored")),
     ("crates/api/src/manifest.rs", "parse", Ok("manifest")),
     ("crates/api/src/protobuf.rs", "decode", Ok("protobuf")),
@@ -221,6 +221,7 @@ const READERS: &[(&str, &str, Result<&str, &str>)] = &[
     ("crates/runtime/src/logs/line.rs", "parse", Err("lines of this machine's own logs; tested beside it")),
     ("crates/control/src/key.rs", "parse", Err("keys that admission has written")),
     ("agent/src/mesh/wire.rs", "decode", Ok("mesh-request")),
+    ("crates/portable/src/codec.rs", "decode", Ok("mesh-exec")),
 ];
 
 /// Files that hand bytes to a decoder of others (serde, bincode, foca), how often, and the target that reaches it, or why it needs none. What the store
@@ -239,7 +240,8 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("agent/src/keyring/data_keys.rs", 1, Err("derived JSON of a proven member that opens the keyring")),
     ("agent/src/keyring/keeper.rs", 1, Err("this machine's own file")),
     ("agent/src/members/membership.rs", 2, Ok("gossip-packet")),
-    ("agent/src/mesh/wire.rs", 1, Ok("mesh-request")),
+    ("crates/portable/src/codec.rs", 1, Ok("mesh-request")),
+    ("agent/src/server/skein_api/remote_build/upload.rs", 1, Err("derived JSON, with a limit, from who may build")),
     ("agent/src/monitor.rs", 1, Err("derived JSON of a proven member")),
     ("agent/src/builds/commit.rs", 1, Err("derived JSON of a proven member")),
     ("agent/src/network/encryption/saved.rs", 1, Err("this node's own file")),
@@ -249,6 +251,7 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
         Err("derived JSON of a proven member, any JSON for clients, and objects as the store has them"),
     ),
     ("agent/src/volume_moves.rs", 1, Err("derived JSON of an authenticated member")),
+    ("agent/src/notifications/settings.rs", 1, Err("what an agent has encrypted with a data key")),
     ("agent/src/pods/processes.rs", 1, Err("this node's own file")),
     ("agent/src/pods/replaced.rs", 1, Err("this node's own file")),
     ("agent/src/pods/tokens.rs", 1, Err("this node's own file")),
@@ -346,7 +349,7 @@ fn count_library_decodes(text: &str) -> usize {
 fn sources() -> Vec<(String, String)> {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf();
     let mut directories: Vec<PathBuf> =
-        ["agent", "raft-store", "crates/api", "crates/control", "crates/images", "crates/runtime"]
+        ["agent", "raft-store", "crates/api", "crates/control", "crates/images", "crates/portable", "crates/runtime"]
             .iter()
             .map(|package| root.join(package).join("src"))
             .collect();

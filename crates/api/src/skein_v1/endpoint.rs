@@ -79,6 +79,7 @@ endpoints! {
     CheckNetwork = GET ["network", "check"];
     Subnets = GET ["network", "subnets"];
     CreateJoinToken = POST ["tokens"];
+    ListJoinTokens = GET ["tokens"];
     SetVoters = PUT ["voters"];
     SetTimeoutFactor = PUT ["timeout-factor"];
     GetApiAddress = GET ["api-address"];
@@ -97,11 +98,30 @@ endpoints! {
 
     // Nodes.
     NodeUsage(name) = GET ["nodes", name, "usage"];
+    /// The last ten minutes, oldest first: `[{"ageMs", "nanocores", "memoryBytes"}]`.
+    RecentNodeUsage(name) = GET ["nodes", name, "recent-usage"];
     LastCopies(name) = GET ["nodes", name, "last-copies"];
     CopyImages(name) = POST ["nodes", name, "copy-images"];
     RemoveNode(name) = DELETE ["nodes", name];
     ConfirmDead = POST ["nodes", "confirm-dead"];
     Locate(address) = POST ["locate", address];
+
+    // Diagnosis.
+    AllProblems = GET ["problems"];
+    Problems(namespace) = GET ["problems", namespace];
+    DiagnoseNode(name) = GET ["diagnosis", "nodes", name];
+    /// `resource` is the plural name of a kind, without its group.
+    Diagnose(namespace, resource, name) = GET ["diagnosis", namespace, resource, name];
+    DiagnoseConnection(namespace, pod) = GET ["connection", namespace, pod];
+
+    // Notifications.
+    Notifications = GET ["notifications"];
+    SetReceiver(name) = PUT ["notifications", "receivers", name];
+    RemoveReceiver(name) = DELETE ["notifications", "receivers", name];
+    TestReceiver(name) = POST ["notifications", "receivers", name, "test"];
+    SetHeartbeat = PUT ["notifications", "heartbeat"];
+    DisableHeartbeat = DELETE ["notifications", "heartbeat"];
+    TestHeartbeat = POST ["notifications", "heartbeat", "test"];
 
     // Drills.
     ListDrills = GET ["drills"];
@@ -153,11 +173,20 @@ endpoints! {
     Build = POST ["build"];
     PlanBuild = POST ["build-plan"];
     PruneBuildCache = DELETE ["build-cache"];
+    CheckRemoteBuild(namespace) = POST ["builds", namespace, "check"];
+    RemoteBuild(namespace) = POST ["builds", namespace];
+    ListOwnImages = GET ["own-images"];
+    InspectUsableImage(namespace) = GET ["usable-images", namespace];
+    ListOwnRepositories = GET ["own-repositories"];
+    /// The repository's name may contain slashes.
+    ShareOwnRepository(repository) = PUT ["own-repositories", repository];
 
     // Containers.
     CreateContainer(namespace) = POST ["containers", namespace];
     InspectContainer(namespace, pod) = GET ["containers", namespace, pod];
     ContainerUsage(namespace, pod) = GET ["containers", namespace, pod, "usage"];
+    /// As for a node, summed over the pod's containers.
+    RecentPodUsage(namespace, pod) = GET ["containers", namespace, pod, "recent-usage"];
     ContainerChanges(namespace, pod) = GET ["containers", namespace, pod, "changes"];
     CommitContainer(namespace, pod) = POST ["containers", namespace, pod, "commit"];
     RenameContainer(namespace, pod) = POST ["containers", namespace, pod, "rename"];
@@ -213,6 +242,7 @@ impl<'a> Endpoint<'a> {
     pub fn parse(method: &Method, route: &'a str) -> Option<Endpoint<'a>> {
         let segments = match route.split_once('/').unwrap_or((route, "")) {
             ("repositories", repository) => vec!["repositories", repository],
+            ("own-repositories", repository) if !repository.is_empty() => vec!["own-repositories", repository],
             _ => route.split('/').collect(),
         };
         Endpoint::from_segments(method, &segments)
